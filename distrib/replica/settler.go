@@ -3,6 +3,8 @@ package replica
 import (
 	"sync"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/gather"
 )
 
 // settler has many wait for one sync. The zero value is ready for use.
@@ -17,9 +19,15 @@ type settler struct {
 // settlers is how many syncs are waited for at once: while one tells those that have waited for it, the next is under way.
 const settlers = 2
 
-// settleApart is how far apart syncs begin of which each serves several. A device, or the host of a virtual machine, has as much work with
-// a sync for two as with one for ten.
-const settleApart = time.Millisecond
+// settleApart is how long after a sync that has served so many the next one begins at the earliest. A device, or the host of a virtual
+// machine, has as much work with a sync for two as with one for ten; and the more one has served, the longer the node is busy with these.
+func settleApart(served int) time.Duration {
+	const least, each, most = time.Millisecond, time.Millisecond / 16, 3 * time.Millisecond
+	if served < 2 {
+		return 0
+	}
+	return min(max(least, time.Duration(served)*each), most)
+}
 
 // StartSettle is Settle without a goroutine that waits: done hears of its end. Others wait for done, so it must not wait.
 func (r *Replica) StartSettle(done func(error)) {
@@ -35,10 +43,10 @@ func (r *Replica) StartSettle(done func(error)) {
 
 // early is how long the next sync waits yet. s.mu is held.
 func (s *settler) early() time.Duration {
-	if s.served < 2 || len(s.waiting) == 0 {
+	if len(s.waiting) == 0 {
 		return 0
 	}
-	return settleApart - time.Since(s.began)
+	return settleApart(s.served) - time.Since(s.began)
 }
 
 // settleAll makes syncs until nobody waits for one.
@@ -51,6 +59,7 @@ func (r *Replica) settleAll() {
 			time.Sleep(early)
 			s.mu.Lock()
 		}
+		gather.More(&s.mu, func() int { return len(s.waiting) }) // the rest of the message whose first request has woken this
 		list := s.waiting
 		s.waiting = nil
 		if len(list) == 0 {

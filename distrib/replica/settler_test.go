@@ -66,11 +66,11 @@ func TestManyWaitForOneSync(t *testing.T) {
 			synctest.Wait()
 			require.Len(t, s.entered, settlers+1)
 		}
-		time.Sleep(settleApart)
+		time.Sleep(settleApart(50 - settlers))
 		synctest.Wait()
 		require.EqualValues(t, 52, told.Load())
 		require.Len(t, s.entered, settlers+2)
-		require.Equal(t, settleApart, time.Since(began))
+		require.Equal(t, settleApart(50-settlers), time.Since(began))
 	})
 }
 
@@ -88,4 +88,11 @@ func TestSettleFails(t *testing.T) {
 	_, durable, err := r.Step([]byte("k"), 1, 0, &register.Request{Kind: register.Ask, Ballot: ballot(1, 9)})
 	require.NoError(t, err)
 	require.False(t, durable)
+}
+
+// TestSettleApart: who is alone waits for nobody, and nobody waits for long.
+func TestSettleApart(t *testing.T) {
+	for served, ms := range map[int]int64{0: 0, 1: 0, 2: 1, 16: 1, 32: 2, 48: 3, 10000: 3} {
+		require.Equal(t, ms, settleApart(served).Milliseconds(), "after a sync for %d", served)
+	}
 }

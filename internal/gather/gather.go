@@ -1,4 +1,4 @@
-// Package gather makes messages of more than one request.
+// Package gather makes messages, and syncs, of more than one request.
 //
 //	mu.Lock()
 //	for len(queue) == 0 {

@@ -75,7 +75,7 @@ var allowed = map[string][]string{
 
 	"distrib/register":    {"distrib", "distrib/ring", "distrib/vclock", "internal/bugs", "internal/decode"},
 	"distrib/coordinator": append([]string{"distrib/hlc", "distrib/register", "internal/bugs"}, distribValues...),
-	"distrib/replica":     {"distrib", "distrib/register", "distrib/ring", "distrib/vclock", "internal/bugs"},
+	"distrib/replica":     {"distrib", "distrib/register", "distrib/ring", "distrib/vclock", "internal/bugs", "internal/gather"},
 	"distrib/hlc":         {"distrib"},
 	"distrib/recovery":    {"distrib", "distrib/replica", "distrib/vclock", "internal/bugs"},
 	"distrib/service":     {"distrib", "distrib/api", "distrib/observe", "distrib/vclock", "distrib/ring", "distrib/coordinator", "distrib/hlc", "distrib/register", "internal/gather", "internal/workers"},
