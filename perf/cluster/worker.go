@@ -21,8 +21,9 @@ type worker struct {
 	rng   *rand.Rand
 	key   []byte
 	value []byte
-	begun time.Time // of the step
-	last  time.Time // success
+	begun time.Time   // of the step
+	last  time.Time   // success
+	timer *time.Timer // one for all waits: collections of the clients' garbage count as latency of the servers
 
 	took *latencies
 
@@ -36,7 +37,7 @@ type worker struct {
 
 func newWorker(l *loader, s Step, id int, took *latencies) *worker {
 	return &worker{
-		l: l, s: s, id: int64(id), took: took,
+		l: l, s: s, id: int64(id), took: took, timer: time.NewTimer(0),
 		rng: rand.New(rand.NewPCG(l.job.Seed+s.Number<<32, uint64(id))),
 		key: []byte(l.job.Prefix + "0000000000"), value: make([]byte, l.job.ValueSize), errors: map[string]int64{},
 	}
@@ -65,7 +66,7 @@ func (w *worker) load(ctx context.Context) error {
 				w.unbegun += int64((w.s.Duration-intended-1)/every) + 1
 				return nil
 			}
-			if !wait(ctx, w.begun.Add(intended)) {
+			if !w.wait(ctx, w.begun.Add(intended)) {
 				break
 			}
 			from = w.begun.Add(intended)
@@ -85,13 +86,14 @@ func (w *worker) load(ctx context.Context) error {
 }
 
 // wait returns at a moment; false: ctx has ended before.
-func wait(ctx context.Context, at time.Time) bool {
+func (w *worker) wait(ctx context.Context, at time.Time) bool {
 	d := time.Until(at)
 	if d <= 0 {
 		return true
 	}
+	w.timer.Reset(d)
 	select {
-	case <-time.After(d):
+	case <-w.timer.C:
 		return true
 	case <-ctx.Done():
 		return false
