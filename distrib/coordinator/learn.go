@@ -34,7 +34,7 @@ func (c *Coordinator) learnDue() {
 	s.mu.Unlock()
 	c.work.Add(1) // what is due is counted until it is in list
 	defer c.work.Done()
-	var list lessons
+	list := lessons{of: map[uint64][]register.Decision{}, keys: len(due)}
 	for _, e := range due {
 		e.learn(&list)
 	}
@@ -56,10 +56,14 @@ func (c *Coordinator) learnDue() {
 // lessonBytes is about how many bytes of values are told at once.
 const lessonBytes = 1 << 20
 
+// usualLessons is for how many keys there is room at first: of a large cluster each node holds few of them.
+const usualLessons = 64
+
 // lessons are what nodes are to be told.
 type lessons struct {
 	nodes []uint64 // in the order in which they came
 	of    map[uint64][]register.Decision
+	keys  int // of how many at most
 }
 
 // learn adds what the owners of the key were not told yet.
@@ -72,9 +76,7 @@ func (e *proposing) learn(list *lessons) {
 		for i, s := range e.group.Seats {
 			if list.of[s.Node] == nil {
 				list.nodes = append(list.nodes, s.Node)
-			}
-			if list.of == nil {
-				list.of = map[uint64][]register.Decision{}
+				list.of[s.Node] = make([]register.Decision, 0, min(list.keys, usualLessons))
 			}
 			decision := register.Decision{Key: e.key, Ballot: d}
 			if e.lacking&(1<<i) != 0 && e.lesson.Ballot == d {

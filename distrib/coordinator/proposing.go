@@ -246,22 +246,21 @@ func (e *proposing) do(w *work) {
 	if len(w.sends) > 0 {
 		e.send(w.sends)
 	}
-	if len(w.ends) > 0 {
-		tell := func() {
-			for i := range w.ends {
-				w.ends[i].came(&w.ends[i])
-			}
-		}
-		if w.apart {
-			tell()
-		} else {
-			c.behindIt(tell)
-		}
+	if ends := w.ends; w.apart {
+		tellEnds(ends)
+	} else if len(ends) > 0 {
+		c.behindIt(func() { tellEnds(ends) })
 	}
 	for _, o := range w.hands {
 		o.handOver(w.node)
 	}
 	c.silent(w.silent)
+}
+
+func tellEnds(ends []ending) {
+	for i := range ends {
+		ends[i].came(&ends[i])
+	}
 }
 
 // tick is what the timer does.

@@ -90,10 +90,10 @@ func (o *operating) read(group *register.Group) *reading {
 	return r
 }
 
-// vouched takes what a node says to a question that was asked for a reading, among others, and then this one; nil: nothing, or not in time.
-func (r *reading) vouched(node uint64, reply, own *register.Reply) {
+// vouched takes what a node says to a question that was asked for a reading, among others, and then this one; zero: nothing, or not in time.
+func (r *reading) vouched(node uint64, reply, own register.Pledge) {
 	self, seat := r.o.c.opts.Self, uint64(1)<<r.group.Seat(node)
-	if reply == nil || !r.known.Vouches(node, reply) || r.self && (own == nil || !r.known.Vouches(self, own)) {
+	if !r.known.Vouches(node, reply) || r.self && !r.known.Vouches(self, own) {
 		if r.besides.Load()&seat == 0 && r.said.Or(over)&over == 0 {
 			r.o.submit(r.group)
 		}
@@ -119,7 +119,7 @@ func (r *reading) end() {
 func (c *Coordinator) vouch(r *reading) {
 	asked := r.asked // others may be added as soon as the first knows of it
 	if self := c.opts.Self; asked == 0 {
-		c.behindIt(func() { c.askToVouch(self, func(own *register.Reply) { r.vouched(self, own, own) }) })
+		c.behindIt(func() { c.askToVouch(self, func(own register.Pledge) { r.vouched(self, own, own) }) })
 		return
 	}
 	s := &c.vouchers
@@ -136,7 +136,7 @@ func (c *Coordinator) vouch(r *reading) {
 		}
 		if v.late {
 			s.mu.Unlock()
-			r.vouched(seat.Node, nil, nil)
+			none(seat.Node, r)
 			continue
 		}
 		v.waiting = append(v.waiting, r)
@@ -176,7 +176,7 @@ func (v *voucher) ask() {
 		v.watch()
 	}
 	v.c.vouchers.mu.Unlock()
-	v.c.askToVouch(v.node, func(reply *register.Reply) { v.answered(q, reply) })
+	v.c.askToVouch(v.node, func(reply register.Pledge) { v.answered(q, reply) })
 }
 
 // watch sets the timer for when the node is late with the earliest question.
@@ -193,8 +193,8 @@ func (v *voucher) untilLate() time.Duration {
 	return min(max(hedgeMin, hedgeFactor*usual), hedgeMax) - v.c.opts.Clock.Now().Sub(v.open[0].since)
 }
 
-// answered takes the answer for all that a question was asked for; nil: there is none.
-func (v *voucher) answered(q *question, reply *register.Reply) {
+// answered takes the answer for all that a question was asked for; zero: there is none.
+func (v *voucher) answered(q *question, reply register.Pledge) {
 	s := &v.c.vouchers
 	s.mu.Lock()
 	list := q.asked
@@ -211,11 +211,11 @@ func (v *voucher) answered(q *question, reply *register.Reply) {
 	} else {
 		s.mu.Unlock()
 	}
-	if reply == nil || len(list) == 0 {
-		none(v.node, list)
+	if reply == (register.Pledge{}) || len(list) == 0 {
+		none(v.node, list...)
 		return
 	}
-	v.c.askToVouch(v.c.opts.Self, func(own *register.Reply) {
+	v.c.askToVouch(v.c.opts.Self, func(own register.Pledge) {
 		for _, r := range list {
 			r.vouched(v.node, reply, own)
 		}
@@ -223,9 +223,9 @@ func (v *voucher) answered(q *question, reply *register.Reply) {
 }
 
 // none is that a node vouches for none of a list.
-func none(node uint64, list []*reading) {
+func none(node uint64, list ...*reading) {
 	for _, r := range list {
-		r.vouched(node, nil, nil)
+		r.vouched(node, register.Pledge{}, register.Pledge{})
 	}
 }
 
@@ -254,7 +254,7 @@ func (v *voucher) tick() {
 	if left <= 0 {
 		v.open, v.waiting, v.late = nil, nil, true
 		s.mu.Unlock()
-		none(v.node, list)
+		none(v.node, list...)
 		return
 	}
 	ask := []*voucher{v} // who came last may be the last to come
@@ -290,7 +290,7 @@ func (r *reading) another() (v *voucher, seat int) {
 }
 
 // askToVouch asks a node to vouch for what it has promised to this one.
-func (c *Coordinator) askToVouch(node uint64, done func(*register.Reply)) {
+func (c *Coordinator) askToVouch(node uint64, done func(register.Pledge)) {
 	began := c.opts.Clock.Now()
 	question := register.Request{Kind: register.Vouch, Ballot: register.Ballot{Node: c.opts.Self, Run: c.opts.Run}}
 	c.work.Add(1)
@@ -302,10 +302,10 @@ func (c *Coordinator) askToVouch(node uint64, done func(*register.Reply)) {
 			reply, err = register.DecodeReply(body)
 		}
 		if err != nil {
-			done(nil)
+			done(register.Pledge{})
 			return
 		}
 		c.latencies.of(node).sawRead(began, c.opts.Clock.Now())
-		done(&reply)
+		done(reply.Pledge())
 	})
 }

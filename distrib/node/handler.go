@@ -138,7 +138,7 @@ func (h *handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 	if err != nil {
 		return nil, false, err
 	}
-	return register.AppendReply(nil, r), durable, nil
+	return register.AppendReply(nil, &r), durable, nil
 }
 
 // Learn implements transport.Handler.

@@ -22,7 +22,7 @@ const MaxDecisions = 1024
 // Learn takes that the value of a ballot is decided. learned is what the data record must come to hold then; nil: nothing. behind
 // says that the acceptor has taken neither this value nor a later one.
 func (s *State) Learn(decided Ballot, data distrib.Record) (learned distrib.Record, behind bool) {
-	if decided == s.Accepted && s.Linearizable() && len(Strays(&Value{Record: data}, s.Value.Record)) > 0 {
+	if decided == s.Accepted && s.Linearizable() && lacks(data, s.Value.Record) {
 		learned = s.Value.Record
 	}
 	return learned, s.Accepted.Compare(decided) < 0
@@ -34,10 +34,16 @@ func (d *Decision) Learn(s *State, data distrib.Record) (learned distrib.Record,
 	if learned, behind = s.Learn(d.Ballot, data); !behind || len(d.Record) == 0 {
 		return learned, behind
 	}
-	if len(Strays(&Value{Record: data}, d.Record)) > 0 {
+	if lacks(data, d.Record) {
 		learned = d.Record
 	}
 	return learned, false
+}
+
+// lacks reports whether a version was decided of which a data record knows nothing.
+func lacks(data, decided distrib.Record) bool {
+	held := Value{Record: data}
+	return slices.ContainsFunc(decided, held.stray)
 }
 
 // AppendDecisions appends the encoding of list, of at most MaxDecisions, to dst and returns it.
@@ -64,7 +70,9 @@ func AppendDecisions(dst []byte, list []Decision) []byte {
 func DecodeDecisions(b []byte) (list []Decision, err error) {
 	d := newDecoder(b)
 	d.version()
-	for range d.places() {
+	n := d.places()
+	list = slices.Grow(list, n)
+	for range n {
 		list = append(list, Decision{Key: d.bytes(), Ballot: d.ballot()})
 		if record := d.bytes(); len(record) > 0 {
 			list[len(list)-1].Record = d.record(record)

@@ -45,6 +45,7 @@ func (p *Proposer) tick(now distrib.Timestamp) distrib.Timestamp {
 // begin asks all seats.
 func (p *Proposer) begin(to phase, e *Effects, request func(seat int) *Request) {
 	p.phase, p.heard = to, make([]answer, len(p.group.Seats))
+	e.Sends = slices.Grow(e.Sends, len(p.group.Seats))
 	for i, s := range p.group.Seats {
 		e.Sends = append(e.Sends, Send{s.Node, request(i)})
 	}

@@ -150,7 +150,7 @@ func (w *world) vouching(i int, try func(event, func(*world) string)) {
 			})
 		default:
 			try(event{"vouched", i, node, nil}, func(n *world) string {
-				if !r.known.Vouches(uint64(node+1), r.said[node]) {
+				if !r.known.Vouches(uint64(node+1), r.said[node].Pledge()) {
 					n.reads[i] = nil
 					return n.step(i, func(p *Proposer) Effects { return p.Submit(0, r.op) })
 				}

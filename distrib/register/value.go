@@ -150,12 +150,15 @@ func Strays(v *Value, data distrib.Record) (strays distrib.Record) {
 		return nil
 	}
 	for _, s := range data {
-		if !vclock.Sees(v.Record, s.Dot) && vclock.Tried(v.Record, s.Op) < 0 && !v.remembers(s.Op) {
+		if v.stray(s) {
 			strays = append(strays, s)
 		}
 	}
 	return strays
 }
+
+// stray reports whether v knows nothing of a version.
+func (v *Value) stray(s distrib.Sibling) bool { return !vclock.Sees(v.Record, s.Dot) && !v.has(s.Op) }
 
 // Absorb makes strays part of a value at a time, as siblings of what is there. It remembers them: another try of one may come. A stray whose
 // writer knew a version by another try alone is written anew, over what that had replaced too.

@@ -73,9 +73,23 @@ func (k *Known) Current(epoch uint64) bool {
 // Marked reports whether a node can vouch for the register.
 func (k *Known) Marked(node uint64) bool { return k.mark(node) != Mark{} }
 
+// Pledge is what counts of the answer to a Vouch. The zero one vouches for nothing.
+type Pledge struct {
+	fence uint64
+	mark  Mark
+}
+
+// Pledge is that of a reply; zero: it answers no Vouch, or refuses one.
+func (r *Reply) Pledge() Pledge {
+	if r.Kind != Vouch || !r.OK {
+		return Pledge{}
+	}
+	return Pledge{r.Fence, r.Mark}
+}
+
 // Vouches reports whether a node vouches for the register with its answer to a Vouch.
-func (k *Known) Vouches(node uint64, r *Reply) bool {
-	return r.Kind == Vouch && r.OK && r.Fence <= k.group.Epoch && r.Mark != Mark{} && r.Mark == k.mark(node)
+func (k *Known) Vouches(node uint64, p Pledge) bool {
+	return p.fence <= k.group.Epoch && p.mark != Mark{} && p.mark == k.mark(node)
 }
 
 // mark is the last one of a node; zero: there is none.

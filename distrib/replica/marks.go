@@ -34,7 +34,7 @@ func (r *Replica) markOf(node uint64) register.Mark {
 }
 
 // marked is the reply to a request, with a mark if it has earned one. linearizable: eventual writes of the key go to the register.
-func (r *Replica) marked(q *register.Request, reply *register.Reply, linearizable bool) *register.Reply {
+func (r *Replica) marked(q *register.Request, reply register.Reply, linearizable bool) register.Reply {
 	if linearizable && reply.Earns(q) {
 		reply.Mark = r.markOf(q.Ballot.Node)
 	}
@@ -42,6 +42,6 @@ func (r *Replica) marked(q *register.Request, reply *register.Reply, linearizabl
 }
 
 // vouch answers a register.Vouch.
-func (r *Replica) vouch(fence uint64, q *register.Request) *register.Reply {
-	return &register.Reply{Kind: q.Kind, Ballot: q.Ballot, OK: true, Fence: fence, Mark: r.markOf(q.Ballot.Node)}
+func (r *Replica) vouch(fence uint64, q *register.Request) register.Reply {
+	return register.Reply{Kind: q.Kind, Ballot: q.Ballot, OK: true, Fence: fence, Mark: r.markOf(q.Ballot.Node)}
 }

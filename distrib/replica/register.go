@@ -19,35 +19,35 @@ var ErrRegister = fmt.Errorf("what this node held of the register is being resto
 // 0, or the epoch since which a node that has lost its store takes part again, and has not copied all registers yet: what it
 // held before is refused to be told, with ErrRegister. Unless durable is true, a crash may take back what the reply tells: the
 // proposer may have it when a Settle that began after it has ended. A register.Vouch has no key.
-func (r *Replica) Step(key []byte, fence, since uint64, q *register.Request) (reply *register.Reply, durable bool, err error) {
+func (r *Replica) Step(key []byte, fence, since uint64, q *register.Request) (reply register.Reply, durable bool, err error) {
 	if q.Kind == register.Vouch {
 		return r.vouch(max(fence, since), q), true, nil
 	}
 	defer r.lock(key).Unlock()
 	if reply, err = r.step(key, fence, since, q); err != nil {
-		return nil, false, fmt.Errorf("%s of the register of %q: %w", q.Kind, key, err)
+		return register.Reply{}, false, fmt.Errorf("%s of the register of %q: %w", q.Kind, key, err)
 	}
 	return reply, r.stripeOf(key).needs <= r.settled.Load(), nil
 }
 
-func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (*register.Reply, error) {
+func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (register.Reply, error) {
 	head := r.headKey(key)
 	state, h, err := r.knows(key, head, q.Kind == register.Accept)
 	if err != nil {
-		return nil, err
+		return register.Reply{}, err
 	}
 	if !state.Answers(q.Kind, since) {
-		return nil, ErrRegister
+		return register.Reply{}, ErrRegister
 	}
 	s := state.Step(max(fence, since), q, h.Record)
 	if drawn(h.Record) && (s.Learned != nil || len(s.Reply.Data) > 0) { // the outline is not enough
 		if state, h, err = r.knows(key, head, false); err != nil {
-			return nil, err
+			return register.Reply{}, err
 		}
 		s = state.Step(max(fence, since), q, h.Record)
 	}
 	if err := r.fill(head, &h, s.Reply.Data); err != nil { // before what was learned replaces it
-		return nil, err
+		return register.Reply{}, err
 	}
 	next := distrib.Head{Minted: h.Minted, Linearizable: h.Linearizable, Record: h.Record}
 	if s.Learned != nil {
@@ -63,7 +63,7 @@ func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (*r
 	r.marks.promise(state.Promised, s.State.Promised)
 	changed, err := r.keep(key, head, h, next, save)
 	if err != nil {
-		return nil, err
+		return register.Reply{}, err
 	}
 	if changed && len(h.Missing) == 0 {
 		if s.Save && q.Kind == register.Accept {
@@ -71,7 +71,7 @@ func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (*r
 		}
 		r.knownOf(key).put(key, s.State, next)
 	}
-	return r.marked(q, &s.Reply, next.Linearizable), nil
+	return r.marked(q, s.Reply, next.Linearizable), nil
 }
 
 // knows returns the register of a key and the head of its record. Where an outline will do, the head's value may be blank, and what it has replaced in the

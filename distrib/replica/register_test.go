@@ -38,7 +38,7 @@ func step(r *Replica, key string, fence, since uint64, q register.Request) (*reg
 	if err == nil && !durable {
 		err = r.Settle()
 	}
-	return reply, err
+	return &reply, err
 }
 
 // learn has a register learn that the value of a ballot is decided.

@@ -450,7 +450,7 @@ type changes struct {
 // spareChanges are changes that were made, whose room is used again where it is not more than keptOps.
 var spareChanges = sync.Pool{New: func() any { return new(changes) }}
 
-const keptOps = 64
+const keptOps = register.MaxDecisions
 
 func newChanges() *changes { return spareChanges.Get().(*changes) }
 

@@ -270,7 +270,7 @@ func (n *node) step(key, request []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return register.AppendReply(nil, reply), nil
+	return register.AppendReply(nil, &reply), nil
 }
 
 // StartOperate implements distrib.Registers.

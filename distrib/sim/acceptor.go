@@ -70,7 +70,7 @@ func (p *process) step(v *ring.View, key, request []byte) (reply []byte, durable
 	if err != nil {
 		return nil, false, err
 	}
-	return register.AppendReply(nil, r), durable, nil
+	return register.AppendReply(nil, &r), durable, nil
 }
 
 // learn learns as an acceptor what is decided, as node's handler does.
