@@ -216,18 +216,19 @@ func both(r distrib.Record, s vclock.Seen) vclock.Seen {
 }
 
 // under is what somebody has seen who knows v and had seen s: where he knows a version by another try of its operation alone, also what that has
-// replaced here. A try that a replica has stored knows nothing of it, and it would come back. more reports whether there is such a version.
+// replaced here. A try that a replica has stored knows nothing of it, and it would come back. more reports whether s had not seen all of that.
 func (v *Value) under(s vclock.Seen) (seen vclock.Seen, more bool) {
 	var tries distrib.Record
 	for _, w := range v.Record {
-		if !s.Contains(w.Dot) && s.HasOp(w.Op) && s.Union(w.Past.Clock).Compare(s.Clock) != vclock.Equal {
+		if !s.Contains(w.Dot) && s.HasOp(w.Op) {
 			tries = append(tries, w)
+			more = more || s.Union(w.Past.Clock).Compare(s.Clock) != vclock.Equal
 		}
 	}
 	if len(tries) == 0 {
 		return s, false
 	}
-	return both(tries, s), true
+	return both(tries, s), more
 }
 
 // covers reports whether s has seen all of r.

@@ -135,11 +135,7 @@ func (v *Value) actor() vclock.Actor { return vclock.Actor{Birth: v.Birth} }
 // Promote makes the first value of a register, of what a quorum of replicas hold of the key as eventual writes left it: all
 // siblings of all of them. at is the ballot by which it is proposed.
 func Promote(at Ballot, records ...distrib.Record) Value {
-	v := Value{Birth: uint64(at.Time)}
-	for _, r := range records {
-		v = Absorb(v, at.Time, r)
-	}
-	return v
+	return Absorb(Value{Birth: uint64(at.Time)}, at.Time, records...)
 }
 
 // Strays are the versions of a replica's record of which a value knows nothing: eventual writes that replicas
@@ -161,16 +157,18 @@ func Strays(v *Value, data distrib.Record) (strays distrib.Record) {
 func (v *Value) stray(s distrib.Sibling) bool { return !vclock.Sees(v.Record, s.Dot) && !v.has(s.Op) }
 
 // Absorb makes strays part of a value at a time, as siblings of what is there. It remembers them: another try of one may come. A stray whose
-// writer knew a version by another try alone is written anew, over what that had replaced too.
-func Absorb(v Value, at distrib.Timestamp, strays distrib.Record) Value {
+// writer knew a version of v by another try alone is written anew, with the time that it has, over what that had replaced too.
+func Absorb(v Value, at distrib.Timestamp, strays ...distrib.Record) Value {
 	known := v
-	if len(strays) > 0 {
-		v.Record = vclock.Merge(v.Record, strays)
+	for _, r := range strays {
+		if len(r) > 0 {
+			v.Record = vclock.Merge(v.Record, r)
+		}
 	}
-	for _, s := range strays {
+	for _, s := range slices.Concat(strays...) {
 		if past, more := known.under(s.Past); more && slices.ContainsFunc(v.Record, func(w distrib.Sibling) bool { return w.Dot == s.Dot }) {
 			s.Past = past
-			v.write(&Operation{ID: s.Op, Value: s.Value, Retried: true}, s.Seen(), at)
+			v.write(&Operation{ID: s.Op, Value: s.Value, Retried: true}, s.Seen(), s.Value.Time)
 		}
 		if s.Op != (distrib.OpID{}) && !v.remembers(s.Op) {
 			v.remember(Change{Op: s.Op, Time: at, Retried: true})
