@@ -24,11 +24,12 @@ package replica
 import (
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
+
+	"github.com/zeebo/xxh3"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/register"
@@ -61,7 +62,6 @@ type Replica struct {
 	opts Options
 	size atomic.Int64
 
-	seed  maphash.Seed
 	locks [stripes]stripe // by hash of the key
 	known [shelves]known  // by hash of the key, too
 
@@ -128,7 +128,7 @@ func NextRun(s distrib.Store, known uint64) (*Births, error) {
 
 // New returns the replica of a node.
 func New(opts Options) *Replica {
-	return &Replica{opts: opts, seed: maphash.MakeSeed()}
+	return &Replica{opts: opts}
 }
 
 // lock makes changes of key wait for each other until what it returns is unlocked.
@@ -178,7 +178,8 @@ func (l stripeList) unlock() {
 	}
 }
 
-func (r *Replica) hash(key []byte) uint64 { return maphash.Bytes(r.seed, key) }
+// hash is the same in each process: which keys share a stripe decides who waits for a sync, and a simulation must do the same twice.
+func (r *Replica) hash(key []byte) uint64 { return xxh3.HashSeed(key, r.opts.Node) }
 
 func (r *Replica) stripeOf(key []byte) *stripe { return &r.locks[r.hash(key)%stripes] }
 

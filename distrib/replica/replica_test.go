@@ -538,3 +538,9 @@ func TestNothingNewIsSynced(t *testing.T) {
 		return err
 	})
 }
+
+// TestStripesAreTheSame: the simulator starts a node's replica anew for each run of a seed.
+func TestStripesAreTheSame(t *testing.T) {
+	key := []byte("k")
+	require.Equal(t, New(Options{Node: 1}).hash(key), New(Options{Node: 1}).hash(key))
+}

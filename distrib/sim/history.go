@@ -308,7 +308,7 @@ func (h *history) last() {
 
 // linearizable judges the histories of keys that are for linearizable operations.
 func (h *history) linearizable(w *world) {
-	m := check.Judge(h.steps, h.twice, time.Second)
+	m := check.Judge(h.steps, h.twice, w.patience)
 	w.stats.Twice += len(m.Twice)
 	w.stats.Undecided += len(m.Undecided)
 	for _, v := range m.Violations {

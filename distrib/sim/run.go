@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -21,6 +22,8 @@ import (
 type Options struct {
 	Seed uint64
 	Log  io.Writer // hears all that happens; nil: nobody does
+	// Patience is how long the history of a key is judged, in real time, until it counts as undecided; 0 is a second.
+	Patience time.Duration
 }
 
 // Stats count what a run did.
@@ -75,6 +78,7 @@ type scene struct {
 // Run runs one seed.
 func Run(o Options) *Result {
 	w := newWorld(o)
+	w.patience = cmp.Or(o.Patience, time.Second)
 	for _, n := range w.nodes {
 		n.start()
 	}

@@ -20,6 +20,7 @@ import (
 var (
 	oneSeed   = flag.Uint64("seed", 0, "what TestSeed runs")
 	manySeeds = flag.Uint64("seeds", 0, "how many TestSeeds runs; 0 is 300, or 20 with -short")
+	judgeFor  = flag.Duration("patience", 0, "how long TestSeed judges a key; 0 is a second")
 	fromSeed  = flag.Uint64("from", 1, "the first that TestSeeds runs")
 )
 
@@ -30,11 +31,12 @@ func TestSeed(t *testing.T) {
 	if *oneSeed == 0 {
 		t.Skip("-seed is not set")
 	}
-	r := Run(Options{Seed: *oneSeed, Log: os.Stdout})
+	r := Run(Options{Seed: *oneSeed, Log: os.Stdout, Patience: *judgeFor})
 	draw(t, r)
 	r.Pages = nil
 	t.Logf("%+v", *r)
 	require.Empty(t, r.Violations)
+	require.Zero(t, r.Stats.Undecided, "keys that are undecided: try a longer -patience")
 }
 
 // draw writes porcupine's pages; go test -artifacts -outputdir DIR keeps them.
@@ -67,6 +69,9 @@ func TestSeeds(t *testing.T) {
 		}
 		t.Logf("%d seeds, the next is %d: %v; %v", next-*fromSeed, next, &many, time.Since(began).Round(time.Second))
 	}
+	if len(many.undecided) > 0 {
+		t.Logf("seeds with a key that is undecided: %v\nto judge one for longer: go test ./distrib/sim -run 'TestSeed$' -seed N -patience 1m", many.undecided)
+	}
 	require.NotZero(t, many.sum.Acked)
 	require.NotZero(t, many.sum.LinearDone)
 	require.NotZero(t, many.sum.Uncommitted)
@@ -76,11 +81,13 @@ func TestSeeds(t *testing.T) {
 
 // tally is what many seeds have shown.
 type tally struct {
-	mu     sync.Mutex // guards what follows
-	events uint64
-	sum    Stats
-	seed   uint64  // the first that was wrong
-	wrong  *Result // of that
+	mu        sync.Mutex // guards what follows
+	events    uint64
+	traces    uint64 // their sum: the same seeds give the same
+	sum       Stats
+	undecided []uint64 // seeds with a key that the checker has not judged in time
+	seed      uint64   // the first that was wrong
+	wrong     *Result  // of that
 }
 
 // run runs seeds, as many at a time as there are processors, until one is wrong.
@@ -109,6 +116,10 @@ func (a *tally) add(seed uint64, r *Result) {
 		a.seed, a.wrong = seed, r
 	}
 	a.events += r.Events
+	a.traces += r.Trace
+	if r.Stats.Undecided > 0 {
+		a.undecided = append(a.undecided, seed)
+	}
 	sum := &a.sum
 	sum.Got += r.Stats.Got
 	sum.Acked += r.Stats.Acked
@@ -126,8 +137,8 @@ func (a *tally) add(seed uint64, r *Result) {
 }
 
 func (a *tally) String() string {
-	return fmt.Sprintf("%d events, %d reads, %d writes acknowledged; %d keys differed until all was compared, %d of them unnoted, %d late second copies came back; %d linearizable operations, and %d eventual writes carried out by registers, %d keys undecided; %d changes of the topology, %d of them aborted, %d to take a dead node out, %d nodes have left",
-		a.events, a.sum.Got, a.sum.Acked, a.sum.Different, a.sum.Unnoted, a.sum.Twice, a.sum.LinearDone, a.sum.Carried, a.sum.Undecided, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left)
+	return fmt.Sprintf("trace %016x, %d events, %d reads, %d writes acknowledged; %d keys differed until all was compared, %d of them unnoted, %d late second copies came back; %d linearizable operations, and %d eventual writes carried out by registers, %d keys undecided; %d changes of the topology, %d of them aborted, %d to take a dead node out, %d nodes have left",
+		a.traces, a.events, a.sum.Got, a.sum.Acked, a.sum.Different, a.sum.Unnoted, a.sum.Twice, a.sum.LinearDone, a.sum.Carried, a.sum.Undecided, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left)
 }
 
 // TestSame runs seeds twice: the same happens.

@@ -35,6 +35,8 @@ type world struct {
 	history history
 	healing bool
 	stats   Stats
+
+	patience time.Duration // of the checker
 }
 
 // event is something that happens at a time. Of one time, what was planned first happens first.
