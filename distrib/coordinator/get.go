@@ -44,15 +44,17 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 	}
 	g := c.newGet(ctx, key, nodes, need)
 	end := func(r *ReadResult, err error) {
-		c.endGet(key, release)
+		c.underWay.give(len(key))
 		done(r, err)
 	}
 	if o.Repair {
-		return g.startRepairing(end)
+		return g.startRepairing(release, end)
 	}
 	g.tell = func() {
 		if g.outcome == OK && len(g.result.Stale) > 0 {
-			c.repair(key, &g.result, false, nil)
+			c.repair(key, &g.result, false, release, nil)
+		} else {
+			release()
 		}
 		end(g.told(nil))
 	}
@@ -61,7 +63,7 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 }
 
 // startRepairing starts a get whose caller waits until the nodes that miss something have it.
-func (g *getting) startRepairing(done func(*ReadResult, error)) (giveUp func(why error)) {
+func (g *getting) startRepairing(release func(), done func(*ReadResult, error)) (giveUp func(why error)) {
 	var mu sync.Mutex // guards what follows
 	var r *repairing
 	ended := false
@@ -80,10 +82,11 @@ func (g *getting) startRepairing(done func(*ReadResult, error)) (giveUp func(why
 	}
 	g.tell = func() {
 		if g.outcome != OK || len(g.result.Stale) == 0 {
+			release()
 			end(nil, nil)
 			return
 		}
-		begun := g.c.repair(g.key, &g.result, true, func(r *repairing) { end(r, nil) })
+		begun := g.c.repair(g.key, &g.result, true, release, func(r *repairing) { end(r, nil) })
 		mu.Lock()
 		defer mu.Unlock()
 		r = begun
@@ -107,7 +110,7 @@ func (g *getting) giveUp(why error) {
 	g.release()
 }
 
-// beginGet finds whom a get may ask, of whom need must answer. endGet ends it.
+// beginGet finds whom a get may ask, of whom need must answer. It is admitted then, and holds a view.
 func (c *Coordinator) beginGet(key []byte, o ReadOptions) (nodes keyNodes, need int, release func(), err error) {
 	if err := distrib.CheckKey(key); err != nil {
 		return keyNodes{}, 0, nil, fmt.Errorf("get: %w", err)
@@ -118,15 +121,11 @@ func (c *Coordinator) beginGet(key []byte, o ReadOptions) (nodes keyNodes, need 
 	view, release := c.opts.View()
 	nodes = c.readersOf(view, ring.TokenOf(key), o.Strict)
 	if need, err = quorum(o.R, len(nodes.owners), "R"); err != nil {
-		c.endGet(key, release)
+		release()
+		c.underWay.give(len(key))
 		return keyNodes{}, 0, nil, fmt.Errorf("get %q: %w", key, err)
 	}
 	return nodes, need, release, nil
-}
-
-func (c *Coordinator) endGet(key []byte, release func()) {
-	release()
-	c.underWay.give(len(key))
 }
 
 // told is what the caller of a get that is settled is told, after a repair that it waited for, if any.

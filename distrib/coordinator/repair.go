@@ -12,8 +12,9 @@ import (
 
 // repairing is a read repair under way.
 type repairing struct {
-	c    *Coordinator
-	then func(*repairing) // called when all nodes have answered; nil: nobody waits
+	c       *Coordinator
+	release func()           // the view under which the record was read
+	then    func(*repairing) // called when all nodes have answered; nil: nobody waits
 
 	mu     sync.Mutex // guards what follows
 	open   int
@@ -21,18 +22,19 @@ type repairing struct {
 }
 
 // repair gives stale nodes what they miss, and has then called when they have it, or have not taken it: one that is waited
-// for. One that is not does not begin where too many are under way.
-func (c *Coordinator) repair(key []byte, res *ReadResult, waited bool, then func(*repairing)) *repairing {
+// for. One that is not does not begin where too many are under way. It releases the view of the read when it is over.
+func (c *Coordinator) repair(key []byte, res *ReadResult, waited bool, release func(), then func(*repairing)) *repairing {
 	limit := c.opts.Limits.Repairs
 	if waited {
 		limit = math.MaxInt // bounded with the operations
 	}
 	if !c.repairs.take(0, limit, math.MaxInt64) {
 		c.unfinished(key)
+		release()
 		return nil
 	}
 	c.work.Add(1)
-	r := &repairing{c: c, then: then, open: len(res.Stale)}
+	r := &repairing{c: c, release: release, then: then, open: len(res.Stale)}
 	deadline := c.opts.Clock.Now().Add(c.opts.After)
 	for _, p := range res.Stale {
 		q := &distrib.MergeRequest{Key: key, Record: res.Record, For: p.For}
@@ -72,6 +74,7 @@ func (r *repairing) came(p Place, err error) {
 	if !last {
 		return
 	}
+	r.release()
 	r.c.repairs.give(0)
 	if r.then != nil {
 		r.then(r)

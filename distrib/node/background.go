@@ -308,6 +308,8 @@ func (n *Node) stretches(s antientropy.Slots) (own, others []ring.Stretch) {
 // written there for a client. all: nobody was left out since he is down. own: so it is of what the node holds, or with RefillUp it
 // was compared with another at least.
 func (n *Node) compare(ctx context.Context, s antientropy.Slots, mode recovery.Refill) (all, own bool, err error) {
+	_, release := n.mover.Load().View() // records are carried
+	defer release()
 	mine, others := n.stretches(s)
 	all, some, err := n.compareStretches(ctx, s, mine, mode == recovery.RefillUp)
 	if err != nil {

@@ -156,7 +156,9 @@ func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) e
 	}
 	defer func() { s.log("ranges that were not compared", s.parts.dirty.End(false, left...)) }()
 	for _, piece := range pieces {
+		_, release := s.mover.Load().View() // records are carried
 		report, err := antientropy.Exchange(stream.Context(), patient{s.parts.client}, piece.nodes, piece.slots.First, piece.slots.Last, antientropy.Options{})
+		release()
 		progress.Compared += uint64(report.Compared)
 		progress.Listed += uint64(report.Listed)
 		progress.Sent += uint64(report.Sent)

@@ -93,6 +93,8 @@ func (p *process) known() bool {
 
 // compare compares slots, as node.compare does.
 func (p *process) compare(ctx context.Context, s antientropy.Slots, mode recovery.Refill) (all, own bool) {
+	_, release := p.mover.View()
+	defer release()
 	mine, others := p.stretches(s)
 	all, some, err := p.compareStretches(ctx, s, mine, mode == recovery.RefillUp)
 	if err != nil {

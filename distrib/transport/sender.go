@@ -20,15 +20,15 @@ type ticket struct {
 // above pieceBytes wait in a queue of their own, of which a piece goes after each message of small ones.
 type sender struct {
 	send  func(*outBatch) error
-	epoch func() uint64
+	epoch func() uint64 // as of when a frame is queued: who has sent it may have given up, and released its view, before it goes
 
 	mu     sync.Mutex // guards what follows
 	wake   sync.Cond
-	small  []*buffer
-	large  [][]byte  // frames
-	piece  int       // bytes of large[0] that were sent
-	bytes  int       // in both queues
-	taken  [2]uint64 // messages of small frames, and large frames, that the stream was given, or is being given
+	small  []outBatch
+	large  []outBatch // each piece is a whole frame
+	piece  int        // bytes of large[0] that were sent
+	bytes  int        // in both queues
+	taken  [2]uint64  // messages of small frames, and large frames, that the stream was given, or is being given
 	closed error
 }
 
@@ -47,7 +47,7 @@ func (s *sender) queue(k kind, id, arg uint64, o outgoing) (ticket, error) {
 		if s.closed != nil {
 			return ticket{}, s.closed
 		}
-		s.large = append(s.large, frame)
+		s.large = append(s.large, outBatch{epoch: s.epoch(), piece: frame, total: len(frame)})
 		s.grow(len(frame))
 		return ticket{true, s.taken[1] + uint64(len(s.large))}, nil
 	}
@@ -56,10 +56,10 @@ func (s *sender) queue(k kind, id, arg uint64, o outgoing) (ticket, error) {
 	if s.closed != nil {
 		return ticket{}, s.closed
 	}
-	if n := len(s.small); n == 0 || s.small[n-1].frames() >= batchBytes {
-		s.small = append(s.small, newBuffer())
+	if n := len(s.small); n == 0 || s.small[n-1].small.frames() >= batchBytes {
+		s.small = append(s.small, outBatch{epoch: s.epoch(), small: newBuffer()})
 	}
-	b := s.small[len(s.small)-1]
+	b := s.small[len(s.small)-1].small
 	before := len(b.b)
 	b.b = appendFrame(b.b, k, id, arg, o)
 	s.grow(len(b.b) - before)
@@ -114,7 +114,7 @@ func (s *sender) run() error {
 		small = len(s.large) == 0 || len(s.small) > 0 && !small
 		batch := s.take(small)
 		s.mu.Unlock()
-		if batch.epoch = s.epoch(); s.closedBy(s.send(&batch)) != nil {
+		if s.closedBy(s.send(&batch)) != nil {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			return s.closed
@@ -125,19 +125,18 @@ func (s *sender) run() error {
 // take removes the next message of small frames, or piece of a large one, from its queue.
 func (s *sender) take(small bool) (b outBatch) {
 	if small {
-		b.small = s.small[0]
-		s.small[0] = nil
+		b, s.small[0] = s.small[0], outBatch{}
 		s.small = s.small[1:]
 		s.bytes -= b.small.frames()
 		s.taken[0]++
 		return b
 	}
-	frame := s.large[0]
-	b.total = len(frame)
+	b = s.large[0]
+	frame := b.piece
 	b.piece = frame[s.piece:min(s.piece+pieceBytes, len(frame))]
 	s.bytes -= len(b.piece)
 	if s.piece += len(b.piece); s.piece == len(frame) {
-		s.large[0] = nil
+		s.large[0] = outBatch{}
 		s.large, s.piece = s.large[1:], 0
 		s.taken[1]++
 	}

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"errors"
+	"io"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -46,4 +47,19 @@ func TestWhatWasTaken(t *testing.T) {
 			require.True(t, taken || !arrived[uint64(id)], "frame %d has arrived", id)
 		}
 	}
+}
+
+// TestEpochIsThatOfTheQueue: a request that has waited through a change of the epoch does not pass for one of the new.
+func TestEpochIsThatOfTheQueue(t *testing.T) {
+	epoch := uint64(1)
+	var told []uint64
+	s := newSender(func(b *outBatch) error { told = append(told, b.epoch); return nil }, func() uint64 { return epoch })
+	for _, size := range []int{10, pieceBytes + 10} {
+		_, err := s.queue(kindRead, 1, 0, &readRequest{Key: make([]byte, size)})
+		require.NoError(t, err)
+	}
+	epoch++
+	s.close(io.EOF)
+	require.Equal(t, io.EOF, s.run())
+	require.Equal(t, []uint64{1, 1, 1}, told)
 }
