@@ -16,6 +16,7 @@ const (
 	SpaceData     Space = 0x10 // records of the ranges that the node holds
 	SpaceRegister Space = 0x20 // promised and accepted ballots
 	SpaceHint     Space = 0x30 // records kept for others
+	SpaceDead     Space = 0x40 // marks of records that are about to be reaped
 )
 
 const (

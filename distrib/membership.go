@@ -30,6 +30,8 @@ type Topology struct {
 	Joining []Member
 	// Change is the change of owners under way, nil: none.
 	Change *Change
+	// Reaping is the round under way in which dead records are removed, or the last one.
+	Reaping Reaping `json:",omitzero"`
 	// Fence is the oldest epoch whose requests are taken: what was begun under an older one must not happen any more.
 	Fence uint64
 	// Metadata are the client endpoints of the store of this topology, where nodes run it themselves.
@@ -49,7 +51,17 @@ type Change struct {
 	Bytes int64    // of keys and values that were planned to move
 }
 
-// Stage of a change of owners.
+// Reaping is a round in which records are removed of which all is deleted or has expired. Each stage is an epoch of the topology.
+type Reaping struct {
+	Began int64  // milliseconds since 1970
+	Stage Stage  // empty: it is over
+	Since uint64 // the epoch of the stage: in any other the round is over too
+	// Floor is an epoch that all nodes had when records were removed last. A store that has never had it is an old copy, and may hold
+	// what these had overwritten.
+	Floor uint64
+}
+
+// Stage of a change of owners, or of reaping.
 type Stage string
 
 // The stages, in their order. A change may be aborted up to StageVerify.

@@ -46,6 +46,7 @@ type Read struct {
 type History struct {
 	Writes []Write
 	Reads  []Read // no more is needed than those that a writer's context came from
+	Reaped Final  // deletes that nodes have removed: they are not lost, nor is what their writers had seen
 }
 
 // Final is the siblings that each key has in the end.
@@ -90,6 +91,7 @@ func Eventual(h History, final Final) (violations []Violation) {
 		at(key).final = ops
 	}
 	for key, k := range byKey {
+		k.reaped = h.Reaped[key]
 		violations = append(violations, k.check(key)...)
 	}
 	slices.SortFunc(violations, func(a, b Violation) int {
@@ -103,6 +105,7 @@ type keyHistory struct {
 	writes map[distrib.OpID]*Write
 	shown  []distrib.OpID // by reads
 	final  []distrib.OpID
+	reaped []distrib.OpID
 }
 
 func (k *keyHistory) check(key string) (violations []Violation) {
@@ -115,7 +118,7 @@ func (k *keyHistory) check(key string) (violations []Violation) {
 		}
 	}
 	accounted, overwritten := map[distrib.OpID]bool{}, map[distrib.OpID]bool{}
-	for _, op := range k.final {
+	for _, op := range slices.Concat(k.final, k.reaped) {
 		accounted[op] = true
 		k.follow(op, accounted)
 		k.follow(op, overwritten)

@@ -37,6 +37,7 @@ type Config struct {
 	NeverPromote                    bool  // linearizable operations are refused
 	Memory                          int64 // bytes; 0: as the engine says
 	HintBytes                       int64
+	ReapAfter                       time.Duration
 	HintRate                        int64
 	Operations                      int
 	OperationBytes                  int64

@@ -62,6 +62,8 @@ var settings = []setting{
 	size("memory", "0", "what the engine may take: its budget in bytes, or as 512MiB; 0: a quarter of the machine's, at most 1GiB", func(c *Config) *int64 { return &c.Memory }, minMemory, true),
 	size("hints.bytes", "1GiB", "what is kept at most for each node that does not answer", func(c *Config) *int64 { return &c.HintBytes }, minHintBytes, false),
 	size("hints.rate", "64MiB", "how much of it a second is handed over at most to those that are back", func(c *Config) *int64 { return &c.HintRate }, minHintRate, false),
+	{"reap-after", "duration", "6h0m0s", "how long a key is deleted or expired before it is removed, and how often all data is read for that", setReapAfter,
+		func(c *Config) string { return c.ReapAfter.String() }},
 	{"operations.limit", "number", "4096", fmt.Sprintf("how many operations of clients are carried out at a time, 1 to %d; others are refused", maxOperations), setOperations,
 		func(c *Config) string { return strconv.Itoa(c.Operations) }},
 	size("operations.bytes", "256MiB", "what their keys and values take at most", func(c *Config) *int64 { return &c.OperationBytes }, minOperationBytes, false),
@@ -179,6 +181,15 @@ func setReplicas(c *Config, text string) error {
 		return fmt.Errorf("want a number from 1 to %d", maxReplicas)
 	}
 	c.Replicas = n
+	return nil
+}
+
+func setReapAfter(c *Config, text string) error {
+	d, err := time.ParseDuration(text)
+	if err != nil || d < time.Minute {
+		return errors.New("want a duration such as 6h, 1m at least: longer than any client tries a write again")
+	}
+	c.ReapAfter = d
 	return nil
 }
 

@@ -52,7 +52,8 @@ type Options struct {
 
 // Hints are what a node keeps for others.
 type Hints struct {
-	opts Options
+	opts  Options
+	shown atomic.Int64
 
 	mu      sync.Mutex // guards targets, not what is in them
 	targets map[uint64]*target
@@ -200,6 +201,9 @@ func (h *Hints) Put(r *distrib.PutRequest) (*distrib.PutReply, error) {
 	if err != nil {
 		return nil, err
 	}
+	if w.Repeated {
+		h.shown.Add(1)
+	}
 	t.stats.kept.Add(1)
 	return &distrib.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, nil
 }
@@ -226,8 +230,15 @@ func (h *Hints) Merge(r *distrib.MergeRequest) error {
 func (h *Hints) Read(r *distrib.ReadRequest) (distrib.Record, error) {
 	t := h.take(r.For)
 	defer h.give(t)
-	return t.Read(r.Key)
+	record, err := t.Read(r.Key)
+	if len(record) > 0 {
+		h.shown.Add(1)
+	}
+	return record, err
 }
+
+// Shown is how often, since the start, Read or Put has returned something that was kept: who got it may store it anywhere.
+func (h *Hints) Shown() int64 { return h.shown.Load() }
 
 // Kept is what is kept for one node.
 type Kept struct {

@@ -21,7 +21,7 @@ func (n *Node) newMover(p *parts, s distrib.Store) (*topology.Mover, error) {
 	m, err := topology.New(topology.Options{
 		Self: n.self.Load().ID, Store: s, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: n.meta, Transport: patient{p.client},
 		Liveness: p.gossip.Liveness, Ask: n.askStage, Raise: n.registers.Raise, Whole: func() bool { return n.refilled() == recovery.RefillNot && n.registers.Since() == 0 }, MayLeave: n.mayLeave,
-		Logger: n.opts.Logger,
+		ReapAfter: n.opts.ReapAfter, Now: n.opts.Now, Logger: n.opts.Logger,
 	})
 	if err != nil {
 		return nil, err

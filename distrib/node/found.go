@@ -276,7 +276,7 @@ func (n *Node) begin(ctx context.Context) error {
 		return err
 	}
 	v, m := n.view(), *n.self.Load()
-	k := recovery.Known{Cluster: v.topology.ClusterID, ID: m.ID, Run: max(run, m.Run), Others: len(v.others(m.ID)) > 0}
+	k := recovery.Known{Cluster: v.topology.ClusterID, ID: m.ID, Run: max(run, m.Run), Others: len(v.others(m.ID)) > 0, Floor: v.topology.Reaping.Floor}
 	if n.verdict, err = recovery.Judge(n.found, n.opts.Name, k); err != nil {
 		return err
 	}

@@ -99,6 +99,7 @@ type testCluster struct {
 	addrs        map[string]string
 	etcd         []string // of the operator's
 	seatPatience time.Duration
+	reapAfter    time.Duration
 }
 
 var clusters atomic.Int32
@@ -142,7 +143,7 @@ func (c *testCluster) begin(t *testing.T, n int) {
 func (c *testCluster) options(name string) Options {
 	o := Options{
 		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", OpenStore: c.disks.open, Etcd: c.etcd, Sync: distrib.SyncNow, AllowFaults: true,
-		seatPatience: c.seatPatience,
+		seatPatience: c.seatPatience, ReapAfter: c.reapAfter,
 	}
 	if testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("at", name)

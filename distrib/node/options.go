@@ -52,6 +52,8 @@ type Options struct {
 	HintBytes int64
 	// HintRate is how many bytes a second of them are handed over at most; 0 is 64 MiB.
 	HintRate int64
+	// ReapAfter is how long a key has been deleted or expired before it is removed, and how often that is looked for; 0 is 6 hours.
+	ReapAfter time.Duration
 	// Operations is how many operations of clients are carried out at a time, and OperationBytes what their keys and
 	// values take: others are refused. 0 are 4096 and 256 MiB.
 	Operations     int

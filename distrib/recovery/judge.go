@@ -45,6 +45,7 @@ type Known struct {
 	Cluster string
 	ID, Run uint64 // of the node of its name and of its last start; 0: there is none
 	Others  bool   // there are other members
+	Floor   uint64 // distrib.Reaping.Floor
 }
 
 // Judge says how a node of a name starts, from what its store says and what others know.
@@ -66,7 +67,7 @@ func Judge(f Found, name string, k Known) (Verdict, error) {
 		return Verdict{}, fmt.Errorf("node %s was taken out of cluster %s: to come back it needs an empty directory", name, k.Cluster)
 	case w.ID != k.ID:
 		return Verdict{}, fmt.Errorf("the store is of node number %d, the cluster knows %s as %d: another node has taken that name", w.ID, name, k.ID)
-	case f.Run < k.Run: // an old copy
+	case f.Run < k.Run, k.Others && 0 < f.Epoch && f.Epoch < k.Floor: // an old copy
 		anew.Aside = true
 		return anew, nil
 	case f.Refill != RefillNot || f.Clean || !k.Others:

@@ -22,6 +22,8 @@ func TestJudge(t *testing.T) {
 		{name: "it was closed and comes back", found: Found{Self: mine, Run: 7, Clean: true}, known: Known{ID: 2, Run: 7, Others: true}},
 		{name: "its last run is known of nowhere", found: Found{Self: mine, Run: 7, Clean: true}, known: Known{ID: 2, Run: 6, Others: true}},
 		{name: "its directory is an old copy", found: Found{Self: mine, Run: 6, Clean: true}, known: Known{ID: 2, Run: 7, Others: true}, want: Verdict{Aside: true, Refill: RefillAll, Dirty: true}},
+		{name: "it is a copy of this run, from before records were reaped", found: Found{Self: mine, Run: 7, Epoch: 8}, known: Known{ID: 2, Run: 7, Others: true, Floor: 9}, want: Verdict{Aside: true, Refill: RefillAll, Dirty: true}},
+		{name: "it took part in reaping", found: Found{Self: mine, Run: 7, Epoch: 9, Clean: true}, known: Known{ID: 2, Run: 7, Others: true, Floor: 9}},
 		{name: "it crashed", found: Found{Self: mine, Run: 7}, known: Known{ID: 2, Run: 7, Others: true}, want: Verdict{Refill: RefillUp, Dirty: true}},
 		{name: "it crashed, and syncs each write", found: Found{Self: mine, Run: 7, Synced: true}, known: Known{ID: 2, Run: 7, Others: true}, want: Verdict{Dirty: true}},
 		{name: "it crashed, and is alone", found: Found{Self: mine, Run: 7}, known: Known{ID: 2, Run: 7}},

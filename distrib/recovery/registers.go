@@ -78,6 +78,9 @@ func (r *Registers) Raise(epoch uint64) error {
 func (r *Registers) note(what *atomic.Uint64, key []byte, epoch uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if what == &r.fence && epoch < what.Load() { // another has raised it meanwhile
+		return nil
+	}
 	if err := mark(r.store, key, epochBytes(epoch)); err != nil {
 		return fmt.Errorf("note epoch %d of the node's part in registers: %w", epoch, err)
 	}

@@ -21,6 +21,7 @@ type Self struct {
 type Found struct {
 	Self   *Self  // nil: nobody's yet
 	Run    uint64 // of its last start
+	Epoch  uint64 // the last that it had; 0: none
 	Clean  bool   // it was closed
 	Synced bool   // then a write was synced before it counted
 	Refill Refill // it was being refilled
@@ -49,6 +50,9 @@ func Look(s distrib.Store) (f Found, err error) {
 		return f, fmt.Errorf("whose the store is: %w", err)
 	}
 	if f.Run, err = replica.LastRun(s); err != nil {
+		return f, err
+	}
+	if f.Epoch, err = number(s, fenceKey); err != nil {
 		return f, err
 	}
 	if b, err = get(s, cleanKey); err != nil {

@@ -26,18 +26,22 @@ func (r *Replica) Parts(q *distrib.PartsRequest) ([]distrib.Part, error) {
 			at++
 		}
 		buf = binary.AppendUvarint(buf[:0], uint64(len(key)))
-		buf = append(buf, key...)
-		for _, s := range h.Record {
-			buf = binary.AppendUvarint(buf, s.Dot.Node)
-			buf = binary.AppendUvarint(buf, s.Dot.Birth)
-			buf = binary.AppendUvarint(buf, s.Dot.Counter)
-		}
+		buf = appendDots(append(buf, key...), h.Record)
 		parts[at].Keys++
 		parts[at].Bytes += h.Bytes(len(key))
 		parts[at].Sum += xxh3.Hash(buf)
 		return nil
 	})
 	return parts, err
+}
+
+func appendDots(buf []byte, r distrib.Record) []byte {
+	for _, s := range r {
+		buf = binary.AppendUvarint(buf, s.Dot.Node)
+		buf = binary.AppendUvarint(buf, s.Dot.Birth)
+		buf = binary.AppendUvarint(buf, s.Dot.Counter)
+	}
+	return buf
 }
 
 // divide makes n parts of first to last, or fewer where there are fewer tokens.

@@ -48,6 +48,9 @@ func (c *client) next() {
 		c.stays = 0
 		key, rests := w.keys[i], w.rests(i)
 		switch is := w.uses[string(key)]; {
+		case rests && w.reaps && is == eventual:
+			c.clear(key)
+			return
 		case rests && (is == eventual || is == mixed && w.chance(500)):
 			c.read(key, func(*seen) { c.next() })
 			return
@@ -77,10 +80,21 @@ func (c *client) next() {
 	})
 }
 
+// clear deletes the values of a key, if it has any.
+func (c *client) clear(key []byte) {
+	c.read(key, func(s *seen) {
+		if s == nil || len(s.values) == 0 {
+			c.next()
+		} else {
+			c.write(key, s, true)
+		}
+	})
+}
+
 // rests reports whether a key is only read for a while, where nodes come and go: what is written meanwhile the new owners get with or without
-// the help of the old ones.
+// the help of the old ones. Where records are reaped it stays deleted so long.
 func (w *world) rests(key int) bool {
-	return w.changes && (key+int(w.now/(6*time.Second)))%3 != 0
+	return (w.changes || w.reaps) && (key+int(w.now/(6*time.Second)))%3 != 0
 }
 
 // level is how many nodes must answer: mostly a majority.

@@ -17,6 +17,9 @@ func TestControls(t *testing.T) {
 		t.Run(bug.String(), func(t *testing.T) {
 			bugs.Bring(bug)
 			for seed := uint64(1); seed <= 1000; seed++ {
+				if bug == bugs.ReapedEarly && !reaps(seed) {
+					continue
+				}
 				r := Run(Options{Seed: seed})
 				if len(r.Violations) > 0 {
 					t.Logf("found by seed %d: %s", seed, r.Violations[0])

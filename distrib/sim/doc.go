@@ -20,6 +20,9 @@
 // dead ones out, under load and all faults. Plans, stages, views, what is refused by epoch, the part of each node in a change and who drives
 // it are distrib/topology's. There keys are only read for some seconds now and then, so that what was written before must have moved.
 //
+// In each fourth seed keys stay deleted for some seconds, and one round of reaping follows the other: once a tombstone is reaped no disk may hold
+// what it has overwritten, and no node be given that.
+//
 // Modelled: the network, where requests and answers are late, lost, carried out twice (but operations handed on) and cut in single directions;
 // disks, which lose what was not synced when a node crashes; pauses, after which a node handles all that waited;
 // clocks that are up to 20 s ahead or behind, drift and jump; directories that are gone or come back as they were before the last start; each node's opinion of the others, which lags

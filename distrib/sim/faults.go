@@ -7,6 +7,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/recovery"
 	"github.com/cambiumdb/cambium/distrib/storetest"
+	"github.com/cambiumdb/cambium/distrib/topology"
 )
 
 // fault is a kind of trouble.
@@ -192,7 +193,7 @@ func (w *world) owed() string {
 			return "a client waits"
 		}
 	}
-	if w.meta.topology.Change != nil {
+	if t := w.meta.topology; t.Change != nil || topology.Reaps(t) {
 		return "the topology changes"
 	}
 	here := w.here()

@@ -33,9 +33,11 @@ type history struct {
 
 // keyHistory is of one key.
 type keyHistory struct {
-	index map[distrib.OpID]int
-	past  []bits // of each write, by index: all that its writer had seen, at once or by way of others
-	acked []acked
+	index      map[distrib.OpID]int
+	past       []bits // of each write, by index: all that its writer had seen, at once or by way of others
+	acked      []acked
+	reaped     []distrib.Sibling // by any node
+	unpromoted bits              // of these, and what they had overwritten, when no owner had accepted a value of a register
 }
 
 // acked is a write that owners had acknowledged, each for itself, but so many at either end of the key at most.
@@ -179,7 +181,7 @@ func (h *history) crashed(w *world, n *node) {
 	}
 	for _, key := range w.keys {
 		k := h.of(string(key))
-		shown := k.closure(opsOf(must(n.replica().Read(key))))
+		shown := k.shown(opsOf(must(n.replica().Read(key))))
 		for i := range k.acked {
 			a, g := &k.acked[i], gap{n.id, k, i}
 			if a.at+time.Second > w.now && slices.Contains(a.by, n.id) && !shown.has(a.index) && !slices.Contains(h.gaps, g) {
@@ -233,7 +235,7 @@ func (h *history) read(n *node, key []byte, began time.Duration, v *ring.View, r
 	}
 	h.Reads = append(h.Reads, check.Read{Key: string(key), Ops: ops})
 	k := h.of(string(key))
-	shown, asked := k.closure(ops), owners(r.Places)
+	shown, asked := k.shown(ops), owners(r.Places)
 	if len(ops) == 0 { // who stands in and knows nothing does not count
 		asked = len(r.Places)
 	}
@@ -308,6 +310,7 @@ func (h *history) last() {
 
 // linearizable judges the histories of keys that are for linearizable operations.
 func (h *history) linearizable(w *world) {
+	h.excuse()
 	m := check.Judge(h.steps, h.twice, w.patience)
 	w.stats.Twice += len(m.Twice)
 	w.stats.Undecided += len(m.Undecided)

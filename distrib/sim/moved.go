@@ -56,7 +56,11 @@ func (w *world) decided(v *ring.View, key []byte) register.Ballot {
 func (n *node) replica() *replica.Replica { return n.replicaOn(n.store) }
 
 func (n *node) replicaOn(s distrib.Store) *replica.Replica {
-	return replica.New(replica.Options{Store: s, Prefix: distrib.DataPrefix(), Node: n.id})
+	return n.replicaAt(s, distrib.DataPrefix())
+}
+
+func (n *node) replicaAt(s distrib.Store, prefix []byte) *replica.Replica {
+	return replica.New(replica.Options{Store: s, Prefix: prefix, Node: n.id})
 }
 
 // accepted is the ballot of the last value that a node has taken for a key, durably.
@@ -86,7 +90,7 @@ func (w *world) moved(key []byte) {
 			continue
 		}
 		record := must(n.replica().Read(key))
-		shown := h.closure(opsOf(record))
+		shown := h.shown(opsOf(record))
 		for _, a := range h.acked {
 			if a.epoch < m.before.Epoch() && !shown.has(a.index) {
 				w.history.violation(w, "%s: reads ask %s now, which holds %s and not write %s, acknowledged before the change", key, n.name(), describe(record), short(a.op))
@@ -103,7 +107,7 @@ func (w *world) stranded() {
 		}
 		held := n.replica()
 		for _, key := range w.keys {
-			record, all := must(held.Read(key)), w.kept(key)
+			record, all := w.history.unreaped(key, must(held.Read(key))), w.kept(key)
 			if !slices.Equal(vclock.Dots(vclock.Merge(all, record)), vclock.Dots(all)) {
 				w.history.violation(w, "%s: %s, which does not own it, holds %s, the owners %s", key, n.name(), describe(record), describe(all))
 			}

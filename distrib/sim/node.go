@@ -178,7 +178,7 @@ func (n *node) begin() (ok bool) {
 	for _, o := range told {
 		run = max(run, must(recovery.KnownRun(o.store, n.id)))
 	}
-	verdict := must(recovery.Judge(found, n.name(), recovery.Known{Cluster: "c", ID: n.id, Run: run, Others: true}))
+	verdict := must(recovery.Judge(found, n.name(), recovery.Known{Cluster: "c", ID: n.id, Run: run, Others: true, Floor: t.Reaping.Floor}))
 	n.copies = append(n.copies, disk{n.store.Crash(n.store.Unsynced()), n.cached})
 	if verdict.Aside {
 		n.store = storetest.NewMem()
@@ -227,6 +227,7 @@ func (n *node) wire(births *replica.Births, verdict recovery.Verdict, t *distrib
 		Self: n.id, Store: n.store, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: fromMeta{p}, Transport: background{p},
 		Liveness: func(id uint64) distrib.Liveness { return n.opinion[id] }, Ask: p.askStage, Raise: p.registers.Raise,
 		Whole: func() bool { return p.refill == recovery.RefillNot && p.registers.Since() == 0 }, Rate: math.MaxInt64, Serial: true,
+		ReapAfter: reapAfter, Now: p.now, Reaped: p.reaped,
 	}))
 	mustNot(p.mover.Adopt(t))
 	p.coordinator = coordinator.New(coordinator.Options{
@@ -250,6 +251,9 @@ func (n *node) wire(births *replica.Births, verdict recovery.Verdict, t *distrib
 	p.after(w.between(time.Millisecond, 100*time.Millisecond), p.keepComparing)
 	p.after(w.between(0, 100*time.Millisecond), p.work)
 	p.after(w.between(0, 250*time.Millisecond), p.drive)
+	if w.reaps {
+		p.after(reapAfter, p.reap)
+	}
 	p.every(900*time.Millisecond, func() { mustNot(p.store.Apply(nil, distrib.SyncNow)) })
 }
 
@@ -400,6 +404,7 @@ func (p *process) startMerge(r *distrib.MergeRequest, done func(error)) {
 }
 
 func (p *process) merge(r *distrib.MergeRequest, sync distrib.Sync) error {
+	p.w.history.zombies(p.n, r.Key, r.Record)
 	q := *r
 	if q.Sync = sync; bugs.On(bugs.Unsynced) {
 		q.Sync = distrib.SyncLater

@@ -40,6 +40,7 @@ type Stats struct {
 	Undecided                            int // keys of which the checker did not find out whether they were linearizable
 
 	Changes, Aborted, Dead, Left int // changes of the topology that were begun, of these aborted, of these for a dead node; nodes that have left
+	Reaped                       int // records, at each node
 }
 
 // Result is what a run has shown.
@@ -72,6 +73,7 @@ type scene struct {
 	cut      [][]bool      // from, to; 0 is the metadata
 	lag      time.Duration // until a node hears of a topology at most
 	changes  bool          // nodes come and go
+	reaps    bool          // keys stay deleted for a while, and are reaped
 	mayCrash time.Duration
 }
 
@@ -116,6 +118,7 @@ func newWorld(o Options) *world {
 		think:  time.Duration(pick(5, 20, 100)) * time.Millisecond, calm: time.Duration(pick(300, 1500, 4000)) * time.Millisecond,
 		lasts: time.Duration(pick(1000, 3000, 8000)) * time.Millisecond, load: time.Duration(pick(5, 10, 20)) * time.Second,
 		lag: time.Duration(pick(50, 2000, 2000, 8000)) * time.Millisecond, changes: r.IntN(3) == 0,
+		reaps: reaps(o.Seed),
 	}
 	if r.IntN(4) == 0 {
 		w.sync = distrib.SyncSoon
@@ -200,7 +203,7 @@ func (w *world) different() (list []difference) {
 	for _, key := range w.keys {
 		var first distrib.Record
 		for i, n := range w.owners(key) {
-			record := must(n.data(key))
+			record := w.history.unreaped(key, must(n.data(key)))
 			if i == 0 {
 				first = record
 			} else if !slices.Equal(vclock.Dots(first), vclock.Dots(record)) {
@@ -243,10 +246,12 @@ func (w *world) judge() []string {
 	w.stranded()
 	h.linearizable(w)
 	final := check.Final{}
+	h.Reaped = check.Final{}
 	for _, key := range w.keys {
 		if w.uses[string(key)] != eventual {
 			continue
 		}
+		h.Reaped[string(key)] = opsOf(h.of(string(key)).reaped)
 		all := w.kept(key)
 		h.names(w, string(key), all)
 		for _, v := range all {

@@ -77,6 +77,7 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.Uncommitted)
 	require.NotZero(t, many.sum.Carried)
 	require.NotZero(t, many.sum.Changes)
+	require.NotZero(t, many.sum.Reaped)
 }
 
 // tally is what many seeds have shown.
@@ -133,12 +134,13 @@ func (a *tally) add(seed uint64, r *Result) {
 	sum.Changes += r.Stats.Changes
 	sum.Aborted += r.Stats.Aborted
 	sum.Dead += r.Stats.Dead
+	sum.Reaped += r.Stats.Reaped
 	sum.Left += r.Stats.Left
 }
 
 func (a *tally) String() string {
-	return fmt.Sprintf("trace %016x, %d events, %d reads, %d writes acknowledged; %d keys differed until all was compared, %d of them unnoted, %d late second copies came back; %d linearizable operations, and %d eventual writes carried out by registers, %d keys undecided; %d changes of the topology, %d of them aborted, %d to take a dead node out, %d nodes have left",
-		a.traces, a.events, a.sum.Got, a.sum.Acked, a.sum.Different, a.sum.Unnoted, a.sum.Twice, a.sum.LinearDone, a.sum.Carried, a.sum.Undecided, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left)
+	return fmt.Sprintf("trace %016x, %d events, %d reads, %d writes acknowledged; %d keys differed until all was compared, %d of them unnoted, %d late second copies came back; %d linearizable operations, and %d eventual writes carried out by registers, %d keys undecided; %d changes of the topology, %d of them aborted, %d to take a dead node out, %d nodes have left; %d records reaped",
+		a.traces, a.events, a.sum.Got, a.sum.Acked, a.sum.Different, a.sum.Unnoted, a.sum.Twice, a.sum.LinearDone, a.sum.Carried, a.sum.Undecided, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left, a.sum.Reaped)
 }
 
 // TestSame runs seeds twice: the same happens.

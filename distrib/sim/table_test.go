@@ -22,6 +22,7 @@ const (
 )
 
 var promises = []promise{
+	{"delete, time to live", "ONE, QUORUM, ALL", "any", "the key is removed once nothing that it has overwritten is left anywhere; not while a node is down", simBoth + ", node TestReaping"},
 	{"put, delete", "ONE, QUORUM, ALL", "none", "once acknowledged it is there, a sibling, or overwritten by who had seen it", "sim TestSeeds, chaos TestChaos"},
 	{"get", "strict QUORUM after strict QUORUM", "none", "what was acknowledged before it began", simSeeds},
 	{"get", "QUORUM", "a write under way", "it or what was before, and a later get may give the earlier again: QUORUM is not linearizable", simSeeds},

@@ -149,6 +149,9 @@ func (m *Mover) Report() Report {
 		r.Change, r.Stage, r.Done, r.Keys, r.Bytes = m.at.Change, m.at.Stage, m.at.Done, m.at.Moved.Keys, m.at.Moved.Bytes
 		r.Ranges, r.Of = m.at.count(len(m.part)), len(m.part)
 	}
+	if Reaps(t) {
+		m.reaper.report(&r, t.Reaping.Stage)
+	}
 	m.mu.Unlock()
 	r.Oldest = m.views.oldest()
 	return r

@@ -23,7 +23,7 @@ import (
 // DefaultRate is how many bytes a second a node gets by moves at most.
 const DefaultRate = 64 << 20
 
-// Options of a Mover. All but Dirty, Raise, Whole, MayLeave, Rate, Interval, Serial and Logger are required.
+// Options of a Mover. Those without a default are required.
 type Options struct {
 	Self    uint64
 	Store   distrib.Store
@@ -50,12 +50,17 @@ type Options struct {
 	Rate int64
 	// Interval is how often the owner of a change asks how far it is; 0 is 250 ms.
 	Interval time.Duration
+	// ReapAfter is how long a record has been dead, by Now, before this node reaps it, and how far apart it begins rounds; 0 is DefaultReapAfter.
+	ReapAfter time.Duration
+	Now       func() time.Time // nil: time.Now
+	// Reaped hears of each record that is reaped, as replica.Reap says. nil: nobody listens.
+	Reaped func(key []byte, record distrib.Record)
 	// Serial has one request made at a time, always in the same order: for simulations.
 	Serial bool
 	Logger *slog.Logger // nil: none
 }
 
-// Mover is a node's part in changes of owners. All methods may be called by many goroutines at once.
+// Mover is a node's part in changes of owners, and in reaping. All methods may be called by many goroutines at once.
 type Mover struct {
 	opts  Options
 	views views
@@ -63,11 +68,15 @@ type Mover struct {
 	wake  chan struct{} // holds one where there is a topology that work has not seen
 	turn  chan struct{} // likewise for drive
 
+	started time.Time
+	stuck   rate.Sometimes // says for what reaping waits
+
 	mu      sync.Mutex // guards what follows
 	at      progress
 	part    []piece // of the stage that at is of
 	trouble string
 	plans   plans
+	reaper  reaper
 }
 
 // New returns the mover of a node.
@@ -77,6 +86,15 @@ func New(opts Options) (*Mover, error) {
 	}
 	if opts.Interval == 0 {
 		opts.Interval = 250 * time.Millisecond
+	}
+	if opts.ReapAfter == 0 {
+		opts.ReapAfter = DefaultReapAfter
+	}
+	if opts.Now == nil {
+		opts.Now = time.Now
+	}
+	if opts.Reaped == nil {
+		opts.Reaped = func([]byte, distrib.Record) {}
 	}
 	if opts.Raise == nil {
 		opts.Raise = func(uint64) error { return nil }
@@ -91,6 +109,7 @@ func New(opts Options) (*Mover, error) {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
 	m := &Mover{opts: opts, wake: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
+	m.started, m.stuck.Interval = opts.Now(), 10*time.Minute
 	m.pace = rate.NewLimiter(rate.Limit(opts.Rate), int(max(opts.Rate/8, 1)))
 	var err error
 	m.at, err = loadProgress(opts.Store)
@@ -183,6 +202,7 @@ func (m *Mover) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	all.Go(func() { m.work(ctx) })
 	all.Go(func() { m.drive(ctx) })
+	all.Go(func() { m.keepReaping(ctx) })
 	all.Wait()
 }
 

@@ -110,7 +110,9 @@ func (m *Mover) start(ctx context.Context, t *distrib.Topology) (stop func()) {
 func (m *Mover) try(ctx context.Context, t *distrib.Topology) error {
 	err := m.carryOut(ctx, t)
 	if err != nil && ctx.Err() == nil {
-		m.opts.Logger.Warn("change of owners waits", "part", partOf(t), "error", err)
+		if !Reaps(t) { // who drives that says for what it waits
+			m.opts.Logger.Warn("change of owners waits", "part", partOf(t), "error", err)
+		}
 		m.setTrouble(err.Error())
 	}
 	return err
@@ -122,7 +124,10 @@ func (m *Mover) carryOut(ctx context.Context, t *distrib.Topology) error {
 		return err
 	}
 	if t.Change == nil {
-		return m.sweep(ctx)
+		if err := m.sweep(ctx); err != nil || !Reaps(t) {
+			return err
+		}
+		return m.reap(ctx, t)
 	}
 	if !works(t.Change.Stage) {
 		return nil

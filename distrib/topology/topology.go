@@ -30,6 +30,23 @@
 // older than the stage before (Topology.Fence), of nodes that slept meanwhile: with each message a node tells the oldest epoch under which something
 // goes on there. Dead members are waited for, unless the
 // change takes them out: then nobody takes a request of theirs, and one that is back and hears of it serves no client.
+//
+// # Reaping
+//
+// A record of which all is deleted or has expired is a tombstone. It may go when what it has overwritten is nowhere any more: not with an
+// owner, in a hint, in an operation or in a message, from where it would come back as a zombie. No time that has passed shows that; the
+// same epochs and fences do. In each stage a node first waits until nothing goes on there under an older one.
+//
+//	mark     each node notes its tombstones
+//	share    the owners of each range compare it: all have the tombstones, and none shows a zombie from now on
+//	settle   what may have read one from them has ended
+//	drain    and its requests are refused; each node is rid of its hints, and of what it does not own
+//	confirm  nobody has read a hint since share, who could have put a zombie into another; what was handing them over has ended
+//	fence    and its requests are refused; all of this is on the devices
+//	remove   each node removes what it had noted, where that has not changed
+//
+// A round waits for nodes that are down, and is given up when one starts anew, a hint was read, or anything else takes an epoch. Then nothing is
+// removed. Whatever carries a record from one node to another must hold a view meanwhile.
 package topology
 
 import (
@@ -83,8 +100,11 @@ func everybody(t *distrib.Topology) (all []distrib.Member) {
 	return all
 }
 
-// participants are the nodes that a change waits for: members before and after it, without the dead.
+// participants are the nodes that a change waits for: members before and after it, without the dead. Reaping waits for all.
 func participants(t *distrib.Topology) (list []distrib.Member) {
+	if t.Change == nil {
+		return everybody(t)
+	}
 	for _, m := range everybody(t) {
 		if in(t.Members, m.ID) || in(t.Change.Next, m.ID) {
 			if !slices.Contains(t.Change.Dead, m.ID) {

@@ -38,10 +38,11 @@ const (
 	UncommittedIsRead                                   // what is uncommitted is told as if it were decided
 )
 
-// The bug of changes of owners, which distrib/sim finds.
+// The bugs of changes of owners and of reaping, which distrib/sim finds.
 const (
-	RangesLeft Bug = UncommittedIsRead + 1 + iota // reads ask new owners before these were given what the old ones hold
-	Count                                         // how many distrib/sim finds, None included
+	RangesLeft  Bug = UncommittedIsRead + 1 + iota // reads ask new owners before these were given what the old ones hold
+	ReapedEarly                                    // tombstones go when all owners have them, whatever is in hints or on its way (riak_kv#311)
+	Count                                          // how many distrib/sim finds, None included
 )
 
 // RefusedIsUntaken is one that distrib/sim meets once in tens of thousands of seeds, and the explorations of distrib/register at once: a
@@ -54,5 +55,5 @@ func (b Bug) String() string {
 		"not found from who stands in", "digests ignored", "operations forgotten", "strays forgotten",
 		"answers without a round", "first value taken", "one replica believed", "lost answer called a failure",
 		"acceptors forget", "older ballots accepted", "changes forgotten", "strays untold", "resolved, not cancelled",
-		"a lost store ignored", "late tries made", "takeovers not counted", "uncommitted reads", "ranges left behind", "refused, so never taken"}[b]
+		"a lost store ignored", "late tries made", "takeovers not counted", "uncommitted reads", "ranges left behind", "reaped too early", "refused, so never taken"}[b]
 }

@@ -1,0 +1,74 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/internal/bugs"
+)
+
+// The stages of a round of reaping. The package comment says what each is for.
+const (
+	reapMark    distrib.Stage = "mark"
+	reapShare   distrib.Stage = "share"
+	reapSettle  distrib.Stage = "settle"
+	reapDrain   distrib.Stage = "drain"
+	reapConfirm distrib.Stage = "confirm"
+	reapFence   distrib.Stage = "fence"
+	reapRemove  distrib.Stage = "remove"
+
+	// reapVoid is what a node reports in place of a stage where it cannot answer for those before.
+	reapVoid distrib.Stage = "void"
+)
+
+var reapStages = []distrib.Stage{reapMark, reapShare, reapSettle, reapDrain, reapConfirm, reapFence, reapRemove}
+
+// Reaps reports whether a round of reaping is under way. Any other new epoch ends it.
+func Reaps(t *distrib.Topology) bool { return t.Reaping.Stage != "" && t.Reaping.Since == t.Epoch }
+
+// reapPart names what nodes do for a round in an epoch.
+func reapPart(epoch uint64) string { return fmt.Sprintf("reap %d", epoch) }
+
+// beginReaping is t with a round that begins at now, in milliseconds since 1970.
+func beginReaping(t *distrib.Topology, now int64) *distrib.Topology {
+	next := *t
+	next.Epoch++
+	next.Reaping.Began, next.Reaping.Stage, next.Reaping.Since = now, reapMark, next.Epoch
+	return &next
+}
+
+// stepReaping returns the topology of the next stage of the round of t, or without the round; nil: it waits. why names the nodes for
+// which it waits, or is given up.
+func stepReaping(t *distrib.Topology, reports map[uint64]Report) (next *distrib.Topology, why []Waiting) {
+	over := *t
+	over.Epoch++
+	over.Reaping.Stage = ""
+	records := 0
+	for _, m := range everybody(t) {
+		r := reports[m.ID]
+		switch current := r.Change == reapPart(t.Epoch); {
+		case current && r.Stage == reapVoid:
+			return &over, []Waiting{{m.Name, r.Trouble}}
+		case !current || !r.Done:
+			why = append(why, Waiting{m.Name, r.Trouble})
+		}
+		records += r.Keys
+	}
+	if len(why) > 0 {
+		return nil, why
+	}
+	if next = &over; records == 0 || t.Reaping.Stage == reapRemove {
+		return next, nil
+	}
+	r := &next.Reaping
+	next.Fence, r.Since = t.Epoch, next.Epoch
+	r.Stage = reapStages[slices.Index(reapStages, t.Reaping.Stage)+1]
+	if bugs.On(bugs.ReapedEarly) && r.Stage == reapSettle {
+		r.Stage = reapRemove
+	}
+	if r.Stage == reapRemove {
+		r.Floor = t.Epoch
+	}
+	return next, nil
+}
