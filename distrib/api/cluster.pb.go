@@ -93,6 +93,7 @@ type HelloResponse struct {
 	Topology      []byte                 `protobuf:"bytes,5,opt,name=topology,proto3" json:"topology,omitempty"`                     // the ring metadata, as JSON
 	Etcd          []string               `protobuf:"bytes,6,rep,name=etcd,proto3" json:"etcd,omitempty"`                             // where the metadata can be had
 	Gossip        string                 `protobuf:"bytes,7,opt,name=gossip,proto3" json:"gossip,omitempty"`                         // host:port of who answers
+	Floor         uint64                 `protobuf:"varint,8,opt,name=floor,proto3" json:"floor,omitempty"`                          // a store that has never had this epoch is from before records were reaped
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -174,6 +175,13 @@ func (x *HelloResponse) GetGossip() string {
 		return x.Gossip
 	}
 	return ""
+}
+
+func (x *HelloResponse) GetFloor() uint64 {
+	if x != nil {
+		return x.Floor
+	}
+	return 0
 }
 
 type StageRequest struct {
@@ -1868,7 +1876,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12&\n" +
 	"\x04self\x18\x02 \x01(\v2\x12.cambium.v1.MemberR\x04self\x12\x18\n" +
-	"\astarted\x18\x03 \x01(\bR\astarted\"\xd6\x01\n" +
+	"\astarted\x18\x03 \x01(\bR\astarted\"\xec\x01\n" +
 	"\rHelloResponse\x12&\n" +
 	"\x04self\x18\x01 \x01(\v2\x12.cambium.v1.MemberR\x04self\x12\x19\n" +
 	"\bknown_id\x18\x02 \x01(\x04R\aknownId\x12\x1b\n" +
@@ -1877,7 +1885,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"holds_data\x18\x04 \x01(\bR\tholdsData\x12\x1a\n" +
 	"\btopology\x18\x05 \x01(\fR\btopology\x12\x12\n" +
 	"\x04etcd\x18\x06 \x03(\tR\x04etcd\x12\x16\n" +
-	"\x06gossip\x18\a \x01(\tR\x06gossip\"C\n" +
+	"\x06gossip\x18\a \x01(\tR\x06gossip\x12\x14\n" +
+	"\x05floor\x18\b \x01(\x04R\x05floor\"C\n" +
 	"\fStageRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +

@@ -113,9 +113,9 @@ func aside(dir string, run uint64) string {
 
 func (n *Node) metaDir() string { return filepath.Join(n.opts.Dir, "meta") }
 
-// isOld reports whether one of those heard knows of a later start of this node: its directory is an old copy.
+// isOld reports whether one of those heard knows of a later start of this node, or of a reaping without it: its directory is an old copy.
 func (n *Node) isOld(told []*heard) bool {
-	return slices.ContainsFunc(told, func(h *heard) bool { return h.KnownRun > n.found.Run })
+	return slices.ContainsFunc(told, func(h *heard) bool { return n.found.Old(recovery.Known{Run: h.KnownRun, Floor: h.Floor}) })
 }
 
 // mayServe reports whether enough is known for the node's member of the metadata's etcd, if it has one, to start: a majority of
@@ -271,12 +271,12 @@ func (n *Node) change(ctx context.Context, next func(t *distrib.Topology) *distr
 
 // begin judges the store by what others know of the node, and begins a run that they hear of.
 func (n *Node) begin(ctx context.Context) error {
-	run, err := n.askForRun(ctx)
+	run, floor, err := n.askForRun(ctx)
 	if err != nil {
 		return err
 	}
 	v, m := n.view(), *n.self.Load()
-	k := recovery.Known{Cluster: v.topology.ClusterID, ID: m.ID, Run: max(run, m.Run), Others: len(v.others(m.ID)) > 0, Floor: v.topology.Reaping.Floor}
+	k := recovery.Known{Cluster: v.topology.ClusterID, ID: m.ID, Run: max(run, m.Run), Others: len(v.others(m.ID)) > 0, Floor: max(floor, topology.Floor(v.topology))}
 	if n.verdict, err = recovery.Judge(n.found, n.opts.Name, k); err != nil {
 		return err
 	}
@@ -315,29 +315,29 @@ func (n *Node) putAside() error {
 		return err
 	}
 	to := aside(n.dataDir(), n.found.Run)
-	n.opts.Logger.Warn("the store is older than the node's last start: it is put aside, and the node is refilled from the others", "aside", to, "run", n.found.Run)
+	n.opts.Logger.Warn("the store is older than the node's last start, or the last reaping: it is put aside, and the node is refilled from the others", "aside", to, "run", n.found.Run)
 	if err := os.Rename(n.dataDir(), to); err != nil {
 		return err
 	}
 	return n.openStore()
 }
 
-// askForRun returns the last run of this node that others know of. Where there are others, one of them or the metadata
+// askForRun returns the last run of this node that others know of, and their topology.Floor. Where there are others, one of them or the metadata
 // must have answered: an old copy would do again what the node did before. One that starts itself and does not know the
 // cluster yet has not.
-func (n *Node) askForRun(ctx context.Context) (run uint64, err error) {
+func (n *Node) askForRun(ctx context.Context) (run, floor uint64, err error) {
 	for tries := 0; ; tries++ {
 		v := n.view()
 		addrs := n.addresses(v.topology)
 		list, failed := n.helloAll(ctx, addrs, v.topology.ClusterID, false)
 		for _, h := range list {
-			run = max(run, h.KnownRun)
+			run, floor = max(run, h.KnownRun), max(floor, h.Floor)
 		}
 		if len(v.others(n.self.Load().ID)) == 0 || n.knownTo(list) || v.revision > 0 && n.meta.Stale() == nil {
-			return run, nil
+			return run, floor, nil
 		}
 		if err := n.again(ctx, tries, "it waits for the metadata or another node, to know of its own last start", failed); err != nil {
-			return 0, err
+			return 0, 0, err
 		}
 	}
 }

@@ -31,7 +31,7 @@ func (s *starting) Hello(context.Context, *api.HelloRequest) (*api.HelloResponse
 	if s.asked.Add(1) == 1 {
 		return &api.HelloResponse{}, nil
 	}
-	return &api.HelloResponse{KnownId: 1, KnownRun: 7}, nil
+	return &api.HelloResponse{KnownId: 1, KnownRun: 7, Floor: 9}, nil
 }
 
 // TestAnswerOfOneThatStarts: all nodes start at once and the metadata does not answer. What a node says that does not
@@ -49,9 +49,10 @@ func TestAnswerOfOneThatStarts(t *testing.T) {
 	n.self.Store(&distrib.Member{ID: 1, Name: "n1"})
 	top := topology.Founded("c", nil, 3, nil, distrib.Member{Name: "n1", Weight: 1})
 	require.NoError(t, n.setView(topology.Joined(top, distrib.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1}), 0))
-	run, err := n.askForRun(t.Context())
+	run, floor, err := n.askForRun(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 7, run)
+	require.EqualValues(t, 9, floor)
 }
 
 // TestOldCopyWaits: a node that keeps a part of the ring metadata waits for what the others know of its last start before that
@@ -77,6 +78,7 @@ func TestOldCopyWaits(t *testing.T) {
 
 	other := &Node{}
 	other.self.Store(&distrib.Member{ID: 2, Name: "n2"})
+	last.Reaping.Floor = 2
 	v, err := newView(last, 0)
 	require.NoError(t, err)
 	other.last.Store(v)
@@ -87,6 +89,7 @@ func TestOldCopyWaits(t *testing.T) {
 	answer, err := membership{Node: other}.Hello(t.Context(), &api.HelloRequest{ClusterId: "c", Self: &api.Member{Name: "n1"}})
 	require.NoError(t, err)
 	require.EqualValues(t, 7, answer.KnownRun)
+	require.EqualValues(t, 2, answer.Floor)
 	require.Empty(t, answer.Topology)
 }
 

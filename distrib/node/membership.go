@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/recovery"
+	"github.com/cambiumdb/cambium/distrib/topology"
 )
 
 // membership is what a node tells others that start. It answers before the node itself is ready, and of their last starts
@@ -40,6 +41,7 @@ func (s membership) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRes
 	if r.ClusterId != "" && r.ClusterId != t.ClusterID {
 		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, node %s is of cluster %s: look at its --join; a node moves to another cluster with an empty directory", t.ClusterID, r.Self.GetName(), r.ClusterId)
 	}
+	answer.Floor = topology.Floor(t)
 	var err error
 	if v != last {
 		if answer.Topology, err = json.Marshal(t); err != nil {

@@ -45,8 +45,11 @@ type Known struct {
 	Cluster string
 	ID, Run uint64 // of the node of its name and of its last start; 0: there is none
 	Others  bool   // there are other members
-	Floor   uint64 // distrib.Reaping.Floor
+	Floor   uint64 // of topology.Floor
 }
+
+// Old reports whether a store is a copy from before the node's last start, or from before records were reaped.
+func (f Found) Old(k Known) bool { return f.Run < k.Run || 0 < f.Epoch && f.Epoch < k.Floor }
 
 // Judge says how a node of a name starts, from what its store says and what others know.
 func Judge(f Found, name string, k Known) (Verdict, error) {
@@ -67,7 +70,7 @@ func Judge(f Found, name string, k Known) (Verdict, error) {
 		return Verdict{}, fmt.Errorf("node %s was taken out of cluster %s: to come back it needs an empty directory", name, k.Cluster)
 	case w.ID != k.ID:
 		return Verdict{}, fmt.Errorf("the store is of node number %d, the cluster knows %s as %d: another node has taken that name", w.ID, name, k.ID)
-	case f.Run < k.Run, k.Others && 0 < f.Epoch && f.Epoch < k.Floor: // an old copy
+	case f.Old(k):
 		anew.Aside = true
 		return anew, nil
 	case f.Refill != RefillNot || f.Clean || !k.Others:

@@ -13,6 +13,9 @@ import (
 // The bounds of the marks of dead records. A mark has the key of the record's head behind firstDead, and its dots.
 var firstDead, endDead = []byte{byte(distrib.SpaceDead)}, []byte{byte(distrib.SpaceDead) + 1}
 
+// markParts is in how many scans all is read: each holds what the store overwrites meanwhile.
+const markParts = 64
+
 // dead reports whether all of a record was deleted or has expired by a time, in milliseconds since 1970.
 func dead(r distrib.Record, by int64) bool {
 	for i := range r {
@@ -26,8 +29,12 @@ func dead(r distrib.Record, by int64) bool {
 // MarkDead notes the records of which all was deleted or has expired by a time, in milliseconds since 1970, in place of those that were
 // noted before, and returns how many they are. pace hears of the bytes of each record, and may wait; its error ends it.
 func (r *Replica) MarkDead(by int64, pace func(bytes int) error) (marked int, err error) {
-	if err = r.opts.Store.DeleteRange(firstDead, endDead, distrib.SyncLater); err == nil {
-		err = r.scan(0, math.MaxUint64, func(token uint64, key []byte, h distrib.Head) error {
+	err = r.opts.Store.DeleteRange(firstDead, endDead, distrib.SyncLater)
+	for _, part := range divide(0, math.MaxUint64, markParts) {
+		if err != nil {
+			break
+		}
+		err = r.scan(part.First, part.Last, func(token uint64, key []byte, h distrib.Head) error {
 			if err := pace(int(h.Bytes(len(key)))); err != nil || h.Linearizable || !dead(h.Record, by) {
 				return err
 			}

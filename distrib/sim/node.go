@@ -178,7 +178,7 @@ func (n *node) begin() (ok bool) {
 	for _, o := range told {
 		run = max(run, must(recovery.KnownRun(o.store, n.id)))
 	}
-	verdict := must(recovery.Judge(found, n.name(), recovery.Known{Cluster: "c", ID: n.id, Run: run, Others: true, Floor: t.Reaping.Floor}))
+	verdict := must(recovery.Judge(found, n.name(), recovery.Known{Cluster: "c", ID: n.id, Run: run, Others: true, Floor: topology.Floor(t)}))
 	n.copies = append(n.copies, disk{n.store.Crash(n.store.Unsynced()), n.cached})
 	if verdict.Aside {
 		n.store = storetest.NewMem()

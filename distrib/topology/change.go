@@ -18,7 +18,7 @@ type Kind string
 // The kinds.
 const (
 	Join    Kind = "join"    // Node, which waits, becomes a member
-	Leave   Kind = "leave"   // Node, a member, goes
+	Leave   Kind = "leave"   // Node goes: a member, or one that was to join and is down
 	Replace Kind = "replace" // Node, a member, goes and By, which waits, takes its place
 	Weight  Kind = "weight"  // Node gets Weight
 )
@@ -80,7 +80,7 @@ func decodeChange(s string) (c Change, err error) {
 }
 
 // membersAfter are the members of t after changes, by id.
-func membersAfter(t *distrib.Topology, changes []Change) (next []distrib.Member, err error) {
+func membersAfter(t *distrib.Topology, changes []Change, down func(node uint64) bool) (next []distrib.Member, err error) {
 	if len(changes) == 0 {
 		return nil, errors.New("no change is asked for")
 	}
@@ -91,6 +91,9 @@ func membersAfter(t *distrib.Topology, changes []Change) (next []distrib.Member,
 		case Join:
 			next, err = join(t, next, c.Node)
 		case Leave, Replace:
+			if j := named(t.Joining, c.Node); c.Kind == Leave && i < 0 && j >= 0 && down(t.Joining[j].ID) {
+				continue
+			}
 			if i < 0 {
 				return nil, fmt.Errorf("%s: %s is not a member: these are %s", c, c.Node, names(next))
 			}

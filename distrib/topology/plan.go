@@ -46,7 +46,7 @@ func NewPlan(t *distrib.Topology, changes []Change, down func(node uint64) bool)
 	if c := t.Change; c != nil {
 		return nil, fmt.Errorf("plan: change %s is in stage %s: let it end, or abort it", c.ID, c.Stage)
 	}
-	next, err := membersAfter(t, changes)
+	next, err := membersAfter(t, changes, down)
 	if err != nil {
 		return nil, fmt.Errorf("plan: %w", err)
 	}
@@ -58,6 +58,12 @@ func NewPlan(t *distrib.Topology, changes []Change, down func(node uint64) bool)
 			p.Notes = append(p.Notes, fmt.Sprintf("%s is down: what only it has is lost", m.Name))
 		case down(m.ID):
 			p.Notes = append(p.Notes, fmt.Sprintf("%s is down: the change waits for it", m.Name))
+		}
+	}
+	for _, m := range t.Joining {
+		if slices.Contains(changes, Change{Kind: Leave, Node: m.Name}) && !in(next, m.ID) {
+			p.dead = append(p.dead, m.ID)
+			p.Notes = append(p.Notes, fmt.Sprintf("%s has never joined: nobody waits for it any more", m.Name))
 		}
 	}
 	for _, m := range next {

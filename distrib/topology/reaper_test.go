@@ -85,6 +85,7 @@ func TestReapingWaitsForOperations(t *testing.T) {
 	require.ErrorIs(t, err, distrib.ErrRefused)
 	require.True(t, l.reaped())
 	require.Greater(t, l.topology().Reaping.Floor, old)
+	require.Zero(t, Floor(l.topology()), "the only copy is never put aside")
 }
 
 func TestReapingWaitsForHints(t *testing.T) {
@@ -111,4 +112,15 @@ func TestReapingIsGivenUpBehindAStart(t *testing.T) {
 		l.boot(l.opts, l.topology())
 		require.Equal(t, stage == reapMark, l.reaped(), "started in %s", stage)
 	}
+}
+
+// TestAbandonedJoinerLeaves: reaping would wait for it for ever.
+func TestAbandonedJoinerLeaves(t *testing.T) {
+	top := Joined(Founded("c", nil, 1, nil, distrib.Member{Name: "n1"}), distrib.Member{Name: "n2"})
+	p, err := NewPlan(top, []Change{{Kind: Leave, Node: "n2"}}, func(node uint64) bool { return node == 2 })
+	require.NoError(t, err)
+	for top = p.Commit(1); top.Change != nil; top = advance(top) {
+		require.Len(t, participants(top), 1)
+	}
+	require.Equal(t, "n1", names(everybody(top)))
 }

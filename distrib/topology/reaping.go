@@ -27,6 +27,15 @@ var reapStages = []distrib.Stage{reapMark, reapShare, reapSettle, reapDrain, rea
 // Reaps reports whether a round of reaping is under way. Any other new epoch ends it.
 func Reaps(t *distrib.Topology) bool { return t.Reaping.Stage != "" && t.Reaping.Since == t.Epoch }
 
+// Floor is an epoch that a store must have had, or it may bring back what was deleted and is reaped. It is 0 where each key has one
+// copy: that is better old than gone.
+func Floor(t *distrib.Topology) uint64 {
+	if min(t.Replicas, len(t.Members)) < 2 {
+		return 0
+	}
+	return t.Reaping.Floor
+}
+
 // reapPart names what nodes do for a round in an epoch.
 func reapPart(epoch uint64) string { return fmt.Sprintf("reap %d", epoch) }
 

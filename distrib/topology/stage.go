@@ -104,7 +104,7 @@ func advance(t *distrib.Topology) *distrib.Topology {
 		next.Members = append(next.Members, m)
 	}
 	for _, m := range t.Joining {
-		if !in(change.Next, m.ID) {
+		if !in(change.Next, m.ID) && !slices.Contains(change.Dead, m.ID) {
 			next.Joining = append(next.Joining, m)
 		}
 	}
