@@ -36,6 +36,8 @@ type Topology struct {
 	Fence uint64
 	// Metadata are the client endpoints of the store of this topology, where nodes run it themselves.
 	Metadata []string
+	// Namespaces are only ever added to.
+	Namespaces Namespaces `json:",omitempty"`
 }
 
 // Change of the owners of ranges. Each stage is an epoch of the topology.

@@ -49,8 +49,8 @@ func (a *app) run(ctx context.Context, args []string) int {
 }
 
 const longHelp = `kvctl looks into databases and their files and changes them, and reads and writes
-clusters: get, put, del, cas, batch, scan, where, resolve, hints, repair and
-cluster ask the nodes that --endpoint names.
+clusters: get, put, del, cas, batch, scan, where, resolve, hints, repair, cluster
+and namespace ask the nodes that --endpoint names.
 
 Data goes to stdout, talk to stderr. -o chooses the form of the data: table for
 people, json for one document, jsonl for one object a line. With --hex keys and
@@ -88,7 +88,7 @@ func (a *app) rootCommand() *cobra.Command {
 	manifest.AddCommand(a.manifestDumpCommand())
 	root.AddCommand(db, sst, wal, manifest, a.certCommand())
 	root.AddCommand(a.onlineGetCommand(), a.onlinePutCommand(), a.onlineDelCommand(), a.onlineCasCommand(), a.batchCommand(), a.onlineScanCommand(),
-		a.whereCommand(), a.resolveCommand(), a.hintsCommand(), a.repairCommand(), a.clusterCommand())
+		a.whereCommand(), a.resolveCommand(), a.hintsCommand(), a.repairCommand(), a.clusterCommand(), a.namespaceCommand())
 	return root
 }
 
@@ -146,6 +146,9 @@ func (a *app) command(use, short, long string, args int, do func(ctx context.Con
 				return err
 			}
 			if cmd.Flags().Lookup("db") != nil {
+				if a.conn.namespace != "" {
+					return errors.New("--namespace is of a cluster: a database has none")
+				}
 				if a.db == "" {
 					return errors.New("--db is empty: want the directory of a database")
 				}

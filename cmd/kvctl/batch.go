@@ -36,7 +36,7 @@ func (a *app) batchGetCommand() *cobra.Command {
 				return err
 			}
 			return a.online(ctx, func(c *client.Client) error {
-				var worst worstError
+				worst := worstError{app: a}
 				p := a.printer(true)
 				p.Begin("items")
 				for i, r := range c.BatchGet(ctx, keys, client.GetOptions{Level: level}) {
@@ -79,7 +79,7 @@ func (a *app) batchPutCommand() *cobra.Command {
 				writes[i] = client.Write{Key: key, Value: value, Options: o}
 			}
 			return a.online(ctx, func(c *client.Client) error {
-				var worst worstError
+				worst := worstError{app: a}
 				p := a.printer(true)
 				p.Begin("results")
 				for i, r := range c.BatchPut(ctx, writes) {
@@ -108,6 +108,7 @@ func (a *app) batchPutCommand() *cobra.Command {
 
 // worstError gathers errors of keys and keeps the worst.
 type worstError struct {
+	app    *app
 	failed int
 	worst  error
 	code   int
@@ -115,7 +116,7 @@ type worstError struct {
 }
 
 func (w *worstError) add(err error) {
-	code, try := (&app{}).judge(err)
+	code, try := w.app.judge(err)
 	if w.failed++; code > w.code {
 		w.worst, w.code, w.try = err, code, try
 	}

@@ -12,20 +12,23 @@ import (
 )
 
 // contexts remembers what was read last of each key of a cluster, so that a put of a shell replaces what a get showed:
-// a file for each key, which holds the context, in a directory for each set of endpoints.
+// a file for each key, which holds the context, in a directory for each set of endpoints and namespace.
 type contexts struct{ dir string }
 
 // keptContexts is how many are remembered, about: those that were not used for the longest time go.
 const keptContexts = 1000
 
-// contextsOf returns those of a set of endpoints.
-func contextsOf(endpoints []string) (*contexts, error) {
+// contextsOf returns those of a namespace at a set of endpoints.
+func contextsOf(endpoints []string, namespace string) (*contexts, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return nil, err
 	}
 	set := slices.Clone(endpoints)
 	slices.Sort(set)
+	if namespace != "" {
+		set = append(set, namespace)
+	}
 	return &contexts{filepath.Join(cache, "cambium", "contexts", digest([]byte(strings.Join(set, ","))))}, nil
 }
 

@@ -12,11 +12,11 @@ import (
 
 func TestContexts(t *testing.T) {
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
-	c, err := contextsOf([]string{"b:1", "a:1"})
+	c, err := contextsOf([]string{"b:1", "a:1"}, "")
 	require.NoError(t, err)
-	same, err := contextsOf([]string{"a:1", "b:1"})
+	same, err := contextsOf([]string{"a:1", "b:1"}, "")
 	require.NoError(t, err)
-	other, err := contextsOf([]string{"a:1"})
+	other, err := contextsOf([]string{"a:1"}, "")
 	require.NoError(t, err)
 	key := []byte("../k")
 	got, err := c.get(key)

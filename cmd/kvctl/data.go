@@ -40,7 +40,7 @@ func (a *app) recall(m *memory, key []byte) ([]byte, error) {
 	if m.noContext {
 		return nil, nil
 	}
-	kept, err := contextsOf(a.conn.endpoints)
+	kept, err := contextsOf(a.conn.endpoints, a.conn.namespace)
 	if err != nil {
 		return nil, nil // remember has said so
 	}
@@ -52,7 +52,7 @@ func (a *app) remember(m *memory, key, token []byte) {
 	if m.noContext {
 		return
 	}
-	kept, err := contextsOf(a.conn.endpoints)
+	kept, err := contextsOf(a.conn.endpoints, a.conn.namespace)
 	if err == nil {
 		err = kept.set(key, token)
 	}
@@ -99,7 +99,7 @@ key is not there.`, 1,
 				}
 				a.traced(trace, c, key, start, what)
 				a.strays(got.Strays)
-				if got.Linearizable && level.Consistency != client.Linearizable {
+				if got.Linearizable && !c.IsLinearizable(level) {
 					fmt.Fprintf(a.stderr, "%s is linearizable: what was written last may be missing here, --consistency linearizable shows it\n", args[0])
 				}
 				return a.printItem(args[0], got, raw)
@@ -128,20 +128,24 @@ func traceFlag(f *pflag.FlagSet, to *bool) {
 // printItem prints what a get has found; arg is the key as it was typed.
 func (a *app) printItem(arg string, got *client.Item, raw bool) error {
 	live := got.Live()
+	value, err := got.Value()
+	if got.Resolved() {
+		fmt.Fprintf(a.stderr, "%d concurrent values were resolved as the namespace says: -o json shows them all\n", len(got.Siblings))
+	}
 	if a.format != inspect.Text && !raw {
 		if err := a.printer(true).Report(itemOf(got, true)); err != nil {
 			return err
 		}
 	}
 	switch {
-	case len(live) == 0:
+	case !got.Found():
 		return &statusError{code: exitNotFound, err: fmt.Errorf("get %q: not found", got.Key)}
 	case a.format != inspect.Text && !raw:
 		return nil
-	case len(live) == 1:
-		return a.printValue(got.Key, live[0].Data, raw)
+	case err == nil:
+		return a.printValue(got.Key, value, raw)
 	case raw:
-		return &statusError{code: exitUsage, err: fmt.Errorf("get %q: there are %d concurrent values, --raw prints one", got.Key, len(live)), try: "kvctl get " + arg}
+		return &statusError{code: exitUsage, err: fmt.Errorf("get %q: there are %d concurrent values, --raw prints one", got.Key, len(live)), try: "kvctl get " + a.typed(arg)}
 	}
 	for _, s := range siblingsOf(got) {
 		s.WriteText(a.stdout, inspect.Style{Hex: a.hex, Full: true})
@@ -337,7 +341,7 @@ func (a *app) printSwap(arg string, s *client.Swap) error {
 	if err := a.printer(false).Report(r); err != nil || s.Swapped {
 		return err
 	}
-	return &statusError{code: exitNotFound, err: fmt.Errorf("cas %q: lost: %s", s.Current.Key, present(s.Current)), try: "kvctl get " + arg + " --consistency linearizable"}
+	return &statusError{code: exitNotFound, err: fmt.Errorf("cas %q: lost: %s", s.Current.Key, present(s.Current)), try: "kvctl get " + a.typed(arg) + " --consistency linearizable"}
 }
 
 // present says in short what is there.
@@ -402,7 +406,7 @@ NOT_HAPPENED is said of linearizable keys. Of a write that was linearizable say 
 					return &statusError{code: exitNotFound, err: fmt.Errorf("resolve %q: no node that answered knows it; it may still come", key),
 						try: fmt.Sprintf("the write again with --op %x: it is not done twice", id[:])}
 				}
-				return &statusError{code: exitUnknown, err: errors.New("too much has been written since to tell"), try: "kvctl get " + args[0]}
+				return &statusError{code: exitUnknown, err: errors.New("too much has been written since to tell"), try: "kvctl get " + a.typed(args[0])}
 			})
 		})
 	a.hexFlag(cmd.Flags())

@@ -78,7 +78,7 @@ func (a *app) report(ctx context.Context, err error) int {
 func (a *app) judge(err error) (code int, try string) {
 	var status *statusError
 	if !errors.As(err, &status) {
-		if code, try := judgeOnline(err); code != exitOK {
+		if code, try := a.judgeOnline(err); code != exitOK {
 			return code, try
 		}
 	}

@@ -85,11 +85,10 @@ func itemOf(i *client.Item, all bool) *item {
 	if len(i.Answered) > 0 {
 		v.Answered = placesOf(i.Answered)
 	}
-	live := i.Live()
-	if len(live) == 1 {
-		v.Value = inspect.NewValue(live[0].Data)
+	if value, err := i.Value(); err == nil {
+		v.Value = inspect.NewValue(value)
 	}
-	if all || len(live) > 1 {
+	if all || i.Resolved() || len(i.Live()) > 1 {
 		v.Siblings = siblingsOf(i)
 	}
 	return v

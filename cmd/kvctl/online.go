@@ -23,12 +23,14 @@ import (
 // connection is what the commands that ask a cluster have in common.
 type connection struct {
 	endpoints     []string
+	namespace     string
 	ca, cert, key string
 	timeout       time.Duration
 }
 
 func (c *connection) bind(f *pflag.FlagSet) {
 	f.StringSliceVar(&c.endpoints, "endpoint", nil, "nodes of the cluster to ask, host:port; one that answers names the others")
+	f.StringVar(&c.namespace, "namespace", "", "namespace of the keys of a cluster (default: none)")
 	f.StringVar(&c.ca, "ca", "", "certificate of the cluster's CA; without it nothing is encrypted")
 	f.StringVar(&c.cert, "cert", "", "certificate to show to nodes")
 	f.StringVar(&c.key, "key", "", "private key of --cert")
@@ -67,12 +69,23 @@ func (a *app) online(ctx context.Context, do func(c *client.Client) error) error
 	if err != nil {
 		return err
 	}
-	c, err := client.Open(ctx, client.Options{Endpoints: a.conn.endpoints, Credentials: creds, Timeout: a.conn.timeout})
+	c, err := client.Open(ctx, client.Options{Endpoints: a.conn.endpoints, Credentials: creds, Timeout: a.conn.timeout, Namespace: a.conn.namespace})
+	if errors.Is(err, client.ErrInvalid) {
+		return err
+	}
 	if err != nil {
 		return &statusError{code: exitUnavailable, err: err, try: "is the cluster running, and --endpoint the gRPC address of one of its nodes?"}
 	}
 	defer c.Close()
 	return do(c)
+}
+
+// typed is what to type for a key, in a command that is suggested.
+func (a *app) typed(arg string) string {
+	if a.conn.namespace == "" {
+		return arg
+	}
+	return "--namespace " + a.conn.namespace + " " + arg
 }
 
 // levelFlags say how many nodes must answer.
@@ -124,7 +137,7 @@ func parseOp(s string) (op distrib.OpID, err error) {
 }
 
 // judgeOnline returns the exit code of an error of a cluster, and what to try; code 0: it is none.
-func judgeOnline(err error) (code int, try string) {
+func (a *app) judgeOnline(err error) (code int, try string) {
 	var e *client.Error
 	if errors.As(err, &e) {
 		try = e.Try
@@ -136,7 +149,7 @@ func judgeOnline(err error) (code int, try string) {
 				if e.Linearizable {
 					way = " --consistency linearizable"
 				}
-				try = fmt.Sprintf("kvctl resolve %q --op %x%s tells whether it happened; with the same --op it can be written again", e.Key, e.OpID[:], way)
+				try = fmt.Sprintf("kvctl resolve %s --op %x%s tells whether it happened; with the same --op it can be written again", a.typed(fmt.Sprintf("%q", e.Key)), e.OpID[:], way)
 			}
 		case errors.Is(e, client.ErrMismatch):
 			code = exitNotFound

@@ -34,6 +34,7 @@ type testCluster struct {
 
 	mu   sync.Mutex // guards what follows
 	down map[uint64]bool
+	made distrib.Namespaces
 }
 
 // testNode is one of them. What it says of the cluster is made up.
@@ -69,7 +70,7 @@ func cluster(ts *testscript.TestScript, _ bool, args []string) {
 		c.nodes[id] = n
 		endpoints = append(endpoints, n.addr)
 		n.asks = coordinator.New(coordinator.Options{Self: id, Run: births.Run(), View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} }, Transport: c, Registers: c, Name: name})
-		s := service.New(service.Options{Self: name(id), Coordinator: n.asks, Name: name, Linearizable: true})
+		s := service.New(service.Options{Self: name(id), Coordinator: n.asks, Name: name, Namespaces: c.namespaces})
 		g := grpc.NewServer(append(options, service.ServerOptions()...)...)
 		s.Register(g)
 		api.RegisterClusterServer(g, n)
@@ -153,7 +154,7 @@ func (c *testCluster) Read(_ context.Context, to uint64, r *distrib.ReadRequest)
 func (c *testCluster) StartStep(_ time.Time, to uint64, key, request []byte, done func(reply []byte, err error)) {
 	go func() {
 		own, err := c.reach(to)
-		var reply *register.Reply
+		var reply register.Reply
 		if err == nil {
 			var r register.Request
 			if r, err = register.DecodeRequest(request); err == nil {
@@ -166,7 +167,7 @@ func (c *testCluster) StartStep(_ time.Time, to uint64, key, request []byte, don
 			done(nil, err)
 			return
 		}
-		done(register.AppendReply(nil, reply), nil)
+		done(register.AppendReply(nil, &reply), nil)
 	}()
 }
 
@@ -227,7 +228,26 @@ func (n *testNode) member() *api.Member {
 
 // Ring implements api.ClusterServer.
 func (n *testNode) Ring(context.Context, *api.RingRequest) (*api.RingResponse, error) {
-	return &api.RingResponse{ClusterId: "c1", Epoch: 4, Replicas: 3, Vnodes: 160, Members: n.cluster.members()}, nil
+	m := &api.RingResponse{ClusterId: "c1", Epoch: 4, Replicas: 3, Vnodes: 160, Members: n.cluster.members()}
+	for _, ns := range n.cluster.namespaces() {
+		m.Namespaces = append(m.Namespaces, &api.Namespace{Name: ns.Name, Resolver: ns.Resolver, Promote: string(ns.Promote)})
+	}
+	return m, nil
+}
+
+func (c *testCluster) namespaces() distrib.Namespaces {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.made
+}
+
+// CreateNamespace implements api.ClusterServer.
+func (n *testNode) CreateNamespace(_ context.Context, r *api.Namespace) (_ *api.Namespace, err error) {
+	c := n.cluster
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.made, err = c.made.With(distrib.Namespace{Name: r.Name, Resolver: r.Resolver, Promote: distrib.Promote(r.Promote)})
+	return r, err
 }
 
 // Where implements api.ClusterServer.

@@ -80,11 +80,10 @@ func (a *app) scanOnline(ctx context.Context, c *client.Client, o client.ScanOpt
 	}
 	n, several := int64(0), 0
 	err := c.Scan(ctx, o, func(i *client.Item) error {
-		live := len(i.Live())
-		if live == 0 && !o.KeysOnly { // it has expired since the node looked
+		if !i.Found() && !o.KeysOnly { // it has expired since the node looked, or a delete has won
 			return nil
 		}
-		if live > 1 {
+		if len(i.Live()) > 1 {
 			several++
 		}
 		n++
@@ -126,7 +125,7 @@ func (a *app) whereCommand() *cobra.Command {
 				return err
 			}
 			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
-				m, err := c.Where(ctx, &api.WhereRequest{Key: key})
+				m, err := c.Where(ctx, &api.WhereRequest{Key: key, Namespace: a.conn.namespace})
 				if err != nil {
 					return called("where", node, err)
 				}

@@ -496,8 +496,9 @@ type RingResponse struct {
 	Replicas      uint32                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"` // N
 	Vnodes        uint32                 `protobuf:"varint,4,opt,name=vnodes,proto3" json:"vnodes,omitempty"`
 	Members       []*Member              `protobuf:"bytes,5,rep,name=members,proto3" json:"members,omitempty"`
-	Next          []*Member              `protobuf:"bytes,6,rep,name=next,proto3" json:"next,omitempty"`   // after the change under way; empty: none
-	Stage         string                 `protobuf:"bytes,7,opt,name=stage,proto3" json:"stage,omitempty"` // of the change
+	Next          []*Member              `protobuf:"bytes,6,rep,name=next,proto3" json:"next,omitempty"`             // after the change under way; empty: none
+	Stage         string                 `protobuf:"bytes,7,opt,name=stage,proto3" json:"stage,omitempty"`           // of the change
+	Namespaces    []*Namespace           `protobuf:"bytes,8,rep,name=namespaces,proto3" json:"namespaces,omitempty"` // by name
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -581,6 +582,75 @@ func (x *RingResponse) GetStage() string {
 	return ""
 }
 
+func (x *RingResponse) GetNamespaces() []*Namespace {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+// A set of keys apart from all others. Their tokens are those of 0xff "namespace/" name "/" key.
+type Namespace struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`         // 1 to 64 of a-z 0-9 _ - .
+	Resolver string                 `protobuf:"bytes,2,opt,name=resolver,proto3" json:"resolver,omitempty"` // for clients to apply to siblings: none (or empty), last-write-wins, set-union, max
+	// on-demand (or empty); never: linearizable operations are refused; always: all but scans are carried out by the key's register.
+	Promote       string `protobuf:"bytes,3,opt,name=promote,proto3" json:"promote,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Namespace) Reset() {
+	*x = Namespace{}
+	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Namespace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Namespace) ProtoMessage() {}
+
+func (x *Namespace) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Namespace.ProtoReflect.Descriptor instead.
+func (*Namespace) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Namespace) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Namespace) GetResolver() string {
+	if x != nil {
+		return x.Resolver
+	}
+	return ""
+}
+
+func (x *Namespace) GetPromote() string {
+	if x != nil {
+		return x.Promote
+	}
+	return ""
+}
+
 type StatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -589,7 +659,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -601,7 +671,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -614,7 +684,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 type StatusResponse struct {
@@ -632,7 +702,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -644,7 +714,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -657,7 +727,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StatusResponse) GetRing() *RingResponse {
@@ -725,7 +795,7 @@ type MemberState struct {
 
 func (x *MemberState) Reset() {
 	*x = MemberState{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -737,7 +807,7 @@ func (x *MemberState) String() string {
 func (*MemberState) ProtoMessage() {}
 
 func (x *MemberState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -750,7 +820,7 @@ func (x *MemberState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberState.ProtoReflect.Descriptor instead.
 func (*MemberState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MemberState) GetMember() *Member {
@@ -825,7 +895,7 @@ type TransitionStatus struct {
 
 func (x *TransitionStatus) Reset() {
 	*x = TransitionStatus{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -837,7 +907,7 @@ func (x *TransitionStatus) String() string {
 func (*TransitionStatus) ProtoMessage() {}
 
 func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -850,7 +920,7 @@ func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransitionStatus.ProtoReflect.Descriptor instead.
 func (*TransitionStatus) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TransitionStatus) GetId() string {
@@ -912,13 +982,14 @@ func (x *TransitionStatus) GetWaiting() []string {
 type WhereRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Namespace     string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WhereRequest) Reset() {
 	*x = WhereRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -930,7 +1001,7 @@ func (x *WhereRequest) String() string {
 func (*WhereRequest) ProtoMessage() {}
 
 func (x *WhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -943,7 +1014,7 @@ func (x *WhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereRequest.ProtoReflect.Descriptor instead.
 func (*WhereRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WhereRequest) GetKey() []byte {
@@ -951,6 +1022,13 @@ func (x *WhereRequest) GetKey() []byte {
 		return x.Key
 	}
 	return nil
+}
+
+func (x *WhereRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
 }
 
 type WhereResponse struct {
@@ -964,7 +1042,7 @@ type WhereResponse struct {
 
 func (x *WhereResponse) Reset() {
 	*x = WhereResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -976,7 +1054,7 @@ func (x *WhereResponse) String() string {
 func (*WhereResponse) ProtoMessage() {}
 
 func (x *WhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -989,7 +1067,7 @@ func (x *WhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereResponse.ProtoReflect.Descriptor instead.
 func (*WhereResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WhereResponse) GetToken() uint64 {
@@ -1021,7 +1099,7 @@ type HintsRequest struct {
 
 func (x *HintsRequest) Reset() {
 	*x = HintsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1033,7 +1111,7 @@ func (x *HintsRequest) String() string {
 func (*HintsRequest) ProtoMessage() {}
 
 func (x *HintsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1046,7 +1124,7 @@ func (x *HintsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsRequest.ProtoReflect.Descriptor instead.
 func (*HintsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 type HintsResponse struct {
@@ -1058,7 +1136,7 @@ type HintsResponse struct {
 
 func (x *HintsResponse) Reset() {
 	*x = HintsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1148,7 @@ func (x *HintsResponse) String() string {
 func (*HintsResponse) ProtoMessage() {}
 
 func (x *HintsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1161,7 @@ func (x *HintsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsResponse.ProtoReflect.Descriptor instead.
 func (*HintsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *HintsResponse) GetHints() []*KeptHints {
@@ -1110,7 +1188,7 @@ type KeptHints struct {
 
 func (x *KeptHints) Reset() {
 	*x = KeptHints{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1122,7 +1200,7 @@ func (x *KeptHints) String() string {
 func (*KeptHints) ProtoMessage() {}
 
 func (x *KeptHints) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1135,7 +1213,7 @@ func (x *KeptHints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptHints.ProtoReflect.Descriptor instead.
 func (*KeptHints) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeptHints) GetNode() string {
@@ -1203,7 +1281,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1293,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1306,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RepairRequest) GetAll() bool {
@@ -1252,7 +1330,7 @@ type RepairProgress struct {
 
 func (x *RepairProgress) Reset() {
 	*x = RepairProgress{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1264,7 +1342,7 @@ func (x *RepairProgress) String() string {
 func (*RepairProgress) ProtoMessage() {}
 
 func (x *RepairProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1277,7 +1355,7 @@ func (x *RepairProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairProgress.ProtoReflect.Descriptor instead.
 func (*RepairProgress) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RepairProgress) GetRanges() uint64 {
@@ -1334,7 +1412,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1346,7 +1424,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1359,7 +1437,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Change) GetKind() string {
@@ -1399,7 +1477,7 @@ type PlanRequest struct {
 
 func (x *PlanRequest) Reset() {
 	*x = PlanRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1411,7 +1489,7 @@ func (x *PlanRequest) String() string {
 func (*PlanRequest) ProtoMessage() {}
 
 func (x *PlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1424,7 +1502,7 @@ func (x *PlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRequest.ProtoReflect.Descriptor instead.
 func (*PlanRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlanRequest) GetChanges() []*Change {
@@ -1449,7 +1527,7 @@ type PlanResponse struct {
 
 func (x *PlanResponse) Reset() {
 	*x = PlanResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1461,7 +1539,7 @@ func (x *PlanResponse) String() string {
 func (*PlanResponse) ProtoMessage() {}
 
 func (x *PlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1474,7 +1552,7 @@ func (x *PlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanResponse.ProtoReflect.Descriptor instead.
 func (*PlanResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlanResponse) GetId() string {
@@ -1538,7 +1616,7 @@ type PlannedMove struct {
 
 func (x *PlannedMove) Reset() {
 	*x = PlannedMove{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1550,7 +1628,7 @@ func (x *PlannedMove) String() string {
 func (*PlannedMove) ProtoMessage() {}
 
 func (x *PlannedMove) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1563,7 +1641,7 @@ func (x *PlannedMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedMove.ProtoReflect.Descriptor instead.
 func (*PlannedMove) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlannedMove) GetFrom() string {
@@ -1603,7 +1681,7 @@ type CommitRequest struct {
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1615,7 +1693,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1628,7 +1706,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CommitRequest) GetId() string {
@@ -1647,7 +1725,7 @@ type CommitResponse struct {
 
 func (x *CommitResponse) Reset() {
 	*x = CommitResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +1737,7 @@ func (x *CommitResponse) String() string {
 func (*CommitResponse) ProtoMessage() {}
 
 func (x *CommitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +1750,7 @@ func (x *CommitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
 func (*CommitResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CommitResponse) GetEpoch() uint64 {
@@ -1691,7 +1769,7 @@ type AbortRequest struct {
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1703,7 +1781,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1716,7 +1794,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AbortRequest) GetId() string {
@@ -1735,7 +1813,7 @@ type AbortResponse struct {
 
 func (x *AbortResponse) Reset() {
 	*x = AbortResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1747,7 +1825,7 @@ func (x *AbortResponse) String() string {
 func (*AbortResponse) ProtoMessage() {}
 
 func (x *AbortResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1760,7 +1838,7 @@ func (x *AbortResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortResponse.ProtoReflect.Descriptor instead.
 func (*AbortResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AbortResponse) GetEpoch() uint64 {
@@ -1781,7 +1859,7 @@ type FaultsRequest struct {
 
 func (x *FaultsRequest) Reset() {
 	*x = FaultsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1793,7 +1871,7 @@ func (x *FaultsRequest) String() string {
 func (*FaultsRequest) ProtoMessage() {}
 
 func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1806,7 +1884,7 @@ func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsRequest.ProtoReflect.Descriptor instead.
 func (*FaultsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FaultsRequest) GetCutTo() []string {
@@ -1838,7 +1916,7 @@ type FaultsResponse struct {
 
 func (x *FaultsResponse) Reset() {
 	*x = FaultsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +1928,7 @@ func (x *FaultsResponse) String() string {
 func (*FaultsResponse) ProtoMessage() {}
 
 func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +1941,7 @@ func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsResponse.ProtoReflect.Descriptor instead.
 func (*FaultsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 var File_cambium_v1_cluster_proto protoreflect.FileDescriptor
@@ -1913,7 +1991,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x03run\x18\a \x01(\x04R\x03run\".\n" +
 	"\vRingRequest\x12\x1f\n" +
 	"\vknown_epoch\x18\x01 \x01(\x04R\n" +
-	"knownEpoch\"\xe3\x01\n" +
+	"knownEpoch\"\x9a\x02\n" +
 	"\fRingResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -1922,7 +2000,14 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x06vnodes\x18\x04 \x01(\rR\x06vnodes\x12,\n" +
 	"\amembers\x18\x05 \x03(\v2\x12.cambium.v1.MemberR\amembers\x12&\n" +
 	"\x04next\x18\x06 \x03(\v2\x12.cambium.v1.MemberR\x04next\x12\x14\n" +
-	"\x05stage\x18\a \x01(\tR\x05stage\"\x0f\n" +
+	"\x05stage\x18\a \x01(\tR\x05stage\x125\n" +
+	"\n" +
+	"namespaces\x18\b \x03(\v2\x15.cambium.v1.NamespaceR\n" +
+	"namespaces\"U\n" +
+	"\tNamespace\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bresolver\x18\x02 \x01(\tR\bresolver\x12\x18\n" +
+	"\apromote\x18\x03 \x01(\tR\apromote\"\x0f\n" +
 	"\rStatusRequest\"\xc1\x02\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x04ring\x18\x01 \x01(\v2\x18.cambium.v1.RingResponseR\x04ring\x12&\n" +
@@ -1956,9 +2041,10 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"bytesMoved\x12\x1d\n" +
 	"\n" +
 	"keys_moved\x18\a \x01(\x04R\tkeysMoved\x12\x18\n" +
-	"\awaiting\x18\b \x03(\tR\awaiting\" \n" +
+	"\awaiting\x18\b \x03(\tR\awaiting\">\n" +
 	"\fWhereRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\"\x83\x01\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\"\x83\x01\n" +
 	"\rWhereResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\x06R\x05token\x12*\n" +
 	"\x06owners\x18\x02 \x03(\v2\x12.cambium.v1.MemberR\x06owners\x120\n" +
@@ -2017,7 +2103,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x06cut_to\x18\x01 \x03(\tR\x05cutTo\x12\x19\n" +
 	"\bcut_from\x18\x02 \x03(\tR\acutFrom\x12\x17\n" +
 	"\aslow_ms\x18\x03 \x01(\rR\x06slowMs\"\x10\n" +
-	"\x0eFaultsResponse2\xfe\x03\n" +
+	"\x0eFaultsResponse2\xbf\x04\n" +
 	"\aCluster\x129\n" +
 	"\x04Ring\x12\x17.cambium.v1.RingRequest\x1a\x18.cambium.v1.RingResponse\x12?\n" +
 	"\x06Status\x12\x19.cambium.v1.StatusRequest\x1a\x1a.cambium.v1.StatusResponse\x12<\n" +
@@ -2026,7 +2112,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x06Repair\x12\x19.cambium.v1.RepairRequest\x1a\x1a.cambium.v1.RepairProgress0\x01\x129\n" +
 	"\x04Plan\x12\x17.cambium.v1.PlanRequest\x1a\x18.cambium.v1.PlanResponse\x12?\n" +
 	"\x06Commit\x12\x19.cambium.v1.CommitRequest\x1a\x1a.cambium.v1.CommitResponse\x12<\n" +
-	"\x05Abort\x12\x18.cambium.v1.AbortRequest\x1a\x19.cambium.v1.AbortResponse2F\n" +
+	"\x05Abort\x12\x18.cambium.v1.AbortRequest\x1a\x19.cambium.v1.AbortResponse\x12?\n" +
+	"\x0fCreateNamespace\x12\x15.cambium.v1.Namespace\x1a\x15.cambium.v1.Namespace2F\n" +
 	"\x06Faults\x12<\n" +
 	"\x03Set\x12\x19.cambium.v1.FaultsRequest\x1a\x1a.cambium.v1.FaultsResponse2\x88\x01\n" +
 	"\n" +
@@ -2046,7 +2133,7 @@ func file_cambium_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cambium_v1_cluster_proto_rawDescData
 }
 
-var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_cambium_v1_cluster_proto_goTypes = []any{
 	(*HelloRequest)(nil),     // 0: cambium.v1.HelloRequest
 	(*HelloResponse)(nil),    // 1: cambium.v1.HelloResponse
@@ -2055,71 +2142,75 @@ var file_cambium_v1_cluster_proto_goTypes = []any{
 	(*Member)(nil),           // 4: cambium.v1.Member
 	(*RingRequest)(nil),      // 5: cambium.v1.RingRequest
 	(*RingResponse)(nil),     // 6: cambium.v1.RingResponse
-	(*StatusRequest)(nil),    // 7: cambium.v1.StatusRequest
-	(*StatusResponse)(nil),   // 8: cambium.v1.StatusResponse
-	(*MemberState)(nil),      // 9: cambium.v1.MemberState
-	(*TransitionStatus)(nil), // 10: cambium.v1.TransitionStatus
-	(*WhereRequest)(nil),     // 11: cambium.v1.WhereRequest
-	(*WhereResponse)(nil),    // 12: cambium.v1.WhereResponse
-	(*HintsRequest)(nil),     // 13: cambium.v1.HintsRequest
-	(*HintsResponse)(nil),    // 14: cambium.v1.HintsResponse
-	(*KeptHints)(nil),        // 15: cambium.v1.KeptHints
-	(*RepairRequest)(nil),    // 16: cambium.v1.RepairRequest
-	(*RepairProgress)(nil),   // 17: cambium.v1.RepairProgress
-	(*Change)(nil),           // 18: cambium.v1.Change
-	(*PlanRequest)(nil),      // 19: cambium.v1.PlanRequest
-	(*PlanResponse)(nil),     // 20: cambium.v1.PlanResponse
-	(*PlannedMove)(nil),      // 21: cambium.v1.PlannedMove
-	(*CommitRequest)(nil),    // 22: cambium.v1.CommitRequest
-	(*CommitResponse)(nil),   // 23: cambium.v1.CommitResponse
-	(*AbortRequest)(nil),     // 24: cambium.v1.AbortRequest
-	(*AbortResponse)(nil),    // 25: cambium.v1.AbortResponse
-	(*FaultsRequest)(nil),    // 26: cambium.v1.FaultsRequest
-	(*FaultsResponse)(nil),   // 27: cambium.v1.FaultsResponse
+	(*Namespace)(nil),        // 7: cambium.v1.Namespace
+	(*StatusRequest)(nil),    // 8: cambium.v1.StatusRequest
+	(*StatusResponse)(nil),   // 9: cambium.v1.StatusResponse
+	(*MemberState)(nil),      // 10: cambium.v1.MemberState
+	(*TransitionStatus)(nil), // 11: cambium.v1.TransitionStatus
+	(*WhereRequest)(nil),     // 12: cambium.v1.WhereRequest
+	(*WhereResponse)(nil),    // 13: cambium.v1.WhereResponse
+	(*HintsRequest)(nil),     // 14: cambium.v1.HintsRequest
+	(*HintsResponse)(nil),    // 15: cambium.v1.HintsResponse
+	(*KeptHints)(nil),        // 16: cambium.v1.KeptHints
+	(*RepairRequest)(nil),    // 17: cambium.v1.RepairRequest
+	(*RepairProgress)(nil),   // 18: cambium.v1.RepairProgress
+	(*Change)(nil),           // 19: cambium.v1.Change
+	(*PlanRequest)(nil),      // 20: cambium.v1.PlanRequest
+	(*PlanResponse)(nil),     // 21: cambium.v1.PlanResponse
+	(*PlannedMove)(nil),      // 22: cambium.v1.PlannedMove
+	(*CommitRequest)(nil),    // 23: cambium.v1.CommitRequest
+	(*CommitResponse)(nil),   // 24: cambium.v1.CommitResponse
+	(*AbortRequest)(nil),     // 25: cambium.v1.AbortRequest
+	(*AbortResponse)(nil),    // 26: cambium.v1.AbortResponse
+	(*FaultsRequest)(nil),    // 27: cambium.v1.FaultsRequest
+	(*FaultsResponse)(nil),   // 28: cambium.v1.FaultsResponse
 }
 var file_cambium_v1_cluster_proto_depIdxs = []int32{
 	4,  // 0: cambium.v1.HelloRequest.self:type_name -> cambium.v1.Member
 	4,  // 1: cambium.v1.HelloResponse.self:type_name -> cambium.v1.Member
 	4,  // 2: cambium.v1.RingResponse.members:type_name -> cambium.v1.Member
 	4,  // 3: cambium.v1.RingResponse.next:type_name -> cambium.v1.Member
-	6,  // 4: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
-	4,  // 5: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
-	9,  // 6: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
-	15, // 7: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.KeptHints
-	10, // 8: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
-	4,  // 9: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
-	4,  // 10: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
-	4,  // 11: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
-	15, // 12: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.KeptHints
-	18, // 13: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
-	21, // 14: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
-	5,  // 15: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
-	7,  // 16: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
-	11, // 17: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
-	13, // 18: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
-	16, // 19: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
-	19, // 20: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
-	22, // 21: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
-	24, // 22: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
-	26, // 23: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
-	0,  // 24: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
-	2,  // 25: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
-	6,  // 26: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
-	8,  // 27: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
-	12, // 28: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
-	14, // 29: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
-	17, // 30: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
-	20, // 31: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
-	23, // 32: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
-	25, // 33: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
-	27, // 34: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
-	1,  // 35: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
-	3,  // 36: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
-	26, // [26:37] is the sub-list for method output_type
-	15, // [15:26] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	7,  // 4: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
+	6,  // 5: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
+	4,  // 6: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
+	10, // 7: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
+	16, // 8: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.KeptHints
+	11, // 9: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
+	4,  // 10: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
+	4,  // 11: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
+	4,  // 12: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
+	16, // 13: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.KeptHints
+	19, // 14: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
+	22, // 15: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
+	5,  // 16: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
+	8,  // 17: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
+	12, // 18: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
+	14, // 19: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
+	17, // 20: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
+	20, // 21: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
+	23, // 22: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
+	25, // 23: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
+	7,  // 24: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
+	27, // 25: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
+	0,  // 26: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
+	2,  // 27: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
+	6,  // 28: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
+	9,  // 29: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
+	13, // 30: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
+	15, // 31: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
+	18, // 32: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
+	21, // 33: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
+	24, // 34: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
+	26, // 35: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
+	7,  // 36: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
+	28, // 37: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
+	1,  // 38: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
+	3,  // 39: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
+	28, // [28:40] is the sub-list for method output_type
+	16, // [16:28] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_cambium_v1_cluster_proto_init() }
@@ -2133,7 +2224,7 @@ func file_cambium_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_cluster_proto_rawDesc), len(file_cambium_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -21,14 +21,15 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Cluster_Ring_FullMethodName   = "/cambium.v1.Cluster/Ring"
-	Cluster_Status_FullMethodName = "/cambium.v1.Cluster/Status"
-	Cluster_Where_FullMethodName  = "/cambium.v1.Cluster/Where"
-	Cluster_Hints_FullMethodName  = "/cambium.v1.Cluster/Hints"
-	Cluster_Repair_FullMethodName = "/cambium.v1.Cluster/Repair"
-	Cluster_Plan_FullMethodName   = "/cambium.v1.Cluster/Plan"
-	Cluster_Commit_FullMethodName = "/cambium.v1.Cluster/Commit"
-	Cluster_Abort_FullMethodName  = "/cambium.v1.Cluster/Abort"
+	Cluster_Ring_FullMethodName            = "/cambium.v1.Cluster/Ring"
+	Cluster_Status_FullMethodName          = "/cambium.v1.Cluster/Status"
+	Cluster_Where_FullMethodName           = "/cambium.v1.Cluster/Where"
+	Cluster_Hints_FullMethodName           = "/cambium.v1.Cluster/Hints"
+	Cluster_Repair_FullMethodName          = "/cambium.v1.Cluster/Repair"
+	Cluster_Plan_FullMethodName            = "/cambium.v1.Cluster/Plan"
+	Cluster_Commit_FullMethodName          = "/cambium.v1.Cluster/Commit"
+	Cluster_Abort_FullMethodName           = "/cambium.v1.Cluster/Abort"
+	Cluster_CreateNamespace_FullMethodName = "/cambium.v1.Cluster/CreateNamespace"
 )
 
 // ClusterClient is the client API for Cluster service.
@@ -45,6 +46,8 @@ type ClusterClient interface {
 	Plan(ctx context.Context, in *PlanRequest, opts ...grpc.CallOption) (*PlanResponse, error)
 	Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*CommitResponse, error)
 	Abort(ctx context.Context, in *AbortRequest, opts ...grpc.CallOption) (*AbortResponse, error)
+	// Makes a namespace, for good; again with the same settings is no error. It waits, 2 s at most, until the nodes that answer know it. Ring lists them.
+	CreateNamespace(ctx context.Context, in *Namespace, opts ...grpc.CallOption) (*Namespace, error)
 }
 
 type clusterClient struct {
@@ -144,6 +147,16 @@ func (c *clusterClient) Abort(ctx context.Context, in *AbortRequest, opts ...grp
 	return out, nil
 }
 
+func (c *clusterClient) CreateNamespace(ctx context.Context, in *Namespace, opts ...grpc.CallOption) (*Namespace, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Namespace)
+	err := c.cc.Invoke(ctx, Cluster_CreateNamespace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ClusterServer is the server API for Cluster service.
 // All implementations must embed UnimplementedClusterServer
 // for forward compatibility.
@@ -158,6 +171,8 @@ type ClusterServer interface {
 	Plan(context.Context, *PlanRequest) (*PlanResponse, error)
 	Commit(context.Context, *CommitRequest) (*CommitResponse, error)
 	Abort(context.Context, *AbortRequest) (*AbortResponse, error)
+	// Makes a namespace, for good; again with the same settings is no error. It waits, 2 s at most, until the nodes that answer know it. Ring lists them.
+	CreateNamespace(context.Context, *Namespace) (*Namespace, error)
 	mustEmbedUnimplementedClusterServer()
 }
 
@@ -191,6 +206,9 @@ func (UnimplementedClusterServer) Commit(context.Context, *CommitRequest) (*Comm
 }
 func (UnimplementedClusterServer) Abort(context.Context, *AbortRequest) (*AbortResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Abort not implemented")
+}
+func (UnimplementedClusterServer) CreateNamespace(context.Context, *Namespace) (*Namespace, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateNamespace not implemented")
 }
 func (UnimplementedClusterServer) mustEmbedUnimplementedClusterServer() {}
 func (UnimplementedClusterServer) testEmbeddedByValue()                 {}
@@ -350,6 +368,24 @@ func _Cluster_Abort_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_CreateNamespace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Namespace)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).CreateNamespace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_CreateNamespace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).CreateNamespace(ctx, req.(*Namespace))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Cluster_ServiceDesc is the grpc.ServiceDesc for Cluster service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -384,6 +420,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Abort",
 			Handler:    _Cluster_Abort_Handler,
+		},
+		{
+			MethodName: "CreateNamespace",
+			Handler:    _Cluster_CreateNamespace_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -5,6 +5,10 @@
 //
 // Made with protoc 3.21, protoc-gen-go, protoc-gen-go-grpc and protoc-gen-go-vtproto of the versions below. The last makes what
 // encodes and decodes the messages of kv.proto without reflection, which saves 5 % of what a put costs a cluster.
+//
+// To make it anew, install protoc (Debian's protobuf-compiler) and run, at the root of the repository:
+//
+//	PATH="$(go env GOPATH)/bin:$PATH" go generate ./distrib/api
 package api
 
 //go:generate go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12

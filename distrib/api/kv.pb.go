@@ -580,6 +580,7 @@ type GetRequest struct {
 	Level         *Level                 `protobuf:"bytes,2,opt,name=level,proto3" json:"level,omitempty"`
 	Repair        bool                   `protobuf:"varint,3,opt,name=repair,proto3" json:"repair,omitempty"`           // nodes that lack something must have it before the answer is given
 	Uncommitted   bool                   `protobuf:"varint,4,opt,name=uncommitted,proto3" json:"uncommitted,omitempty"` // beside LINEARIZABLE: the answer may be of what is uncommitted
+	Namespace     string                 `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`     // of the key, see Cluster.CreateNamespace; empty: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -640,6 +641,13 @@ func (x *GetRequest) GetUncommitted() bool {
 		return x.Uncommitted
 	}
 	return false
+}
+
+func (x *GetRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
 }
 
 type GetResponse struct {
@@ -754,6 +762,7 @@ type PutRequest struct {
 	// LINEARIZABLE: a time of the cluster from before the first try, the same with each, in the form of Sibling.time: the latest that a
 	// value had, and not below that of a session's header and what has passed since. Then less is OVERTAKEN. 0: none is known.
 	Since         uint64 `protobuf:"varint,8,opt,name=since,proto3" json:"since,omitempty"`
+	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"` // as in GetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -842,6 +851,13 @@ func (x *PutRequest) GetSince() uint64 {
 		return x.Since
 	}
 	return 0
+}
+
+func (x *PutRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
 }
 
 type PutResponse struct {
@@ -934,8 +950,9 @@ type DeleteRequest struct {
 	Level         *Level                 `protobuf:"bytes,2,opt,name=level,proto3" json:"level,omitempty"`
 	Context       []byte                 `protobuf:"bytes,3,opt,name=context,proto3" json:"context,omitempty"` // as in PutRequest
 	OpId          []byte                 `protobuf:"bytes,4,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
-	Retried       bool                   `protobuf:"varint,5,opt,name=retried,proto3" json:"retried,omitempty"` // as in PutRequest
-	Since         uint64                 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`     // as in PutRequest
+	Retried       bool                   `protobuf:"varint,5,opt,name=retried,proto3" json:"retried,omitempty"`     // as in PutRequest
+	Since         uint64                 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`         // as in PutRequest
+	Namespace     string                 `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"` // as in GetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1012,6 +1029,13 @@ func (x *DeleteRequest) GetSince() uint64 {
 	return 0
 }
 
+func (x *DeleteRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
 // It is LINEARIZABLE.
 type CompareAndSwapRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1030,6 +1054,7 @@ type CompareAndSwapRequest struct {
 	Retried       bool                           `protobuf:"varint,9,opt,name=retried,proto3" json:"retried,omitempty"`          // as in PutRequest
 	Since         uint64                         `protobuf:"varint,10,opt,name=since,proto3" json:"since,omitempty"`             // as in PutRequest
 	Uncommitted   bool                           `protobuf:"varint,12,opt,name=uncommitted,proto3" json:"uncommitted,omitempty"` // where it is not swapped, current may be of what is uncommitted: for who tries again at once
+	Namespace     string                         `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`      // as in GetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1161,6 +1186,13 @@ func (x *CompareAndSwapRequest) GetUncommitted() bool {
 		return x.Uncommitted
 	}
 	return false
+}
+
+func (x *CompareAndSwapRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
 }
 
 type isCompareAndSwapRequest_Expect interface {
@@ -1442,7 +1474,8 @@ type ScanRequest struct {
 	Level         *Level                 `protobuf:"bytes,3,opt,name=level,proto3" json:"level,omitempty"`
 	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"` // keys; 0: all
 	KeysOnly      bool                   `protobuf:"varint,5,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
-	After         []byte                 `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"` // go on behind this key, the last that an earlier scan gave
+	After         []byte                 `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"`          // go on behind this key, the last that an earlier scan gave
+	Namespace     string                 `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"` // only its keys; empty: only those that are in none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1517,6 +1550,13 @@ func (x *ScanRequest) GetAfter() []byte {
 		return x.After
 	}
 	return nil
+}
+
+func (x *ScanRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
 }
 
 type ScanResponse struct {
@@ -1637,7 +1677,8 @@ type ResolveRequest struct {
 	OpId  []byte                 `protobuf:"bytes,2,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
 	// The operation was LINEARIZABLE, so the key's register is asked. It also is where nodes know the key to be linearizable.
 	Linearizable  bool   `protobuf:"varint,3,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
-	Since         uint64 `protobuf:"varint,4,opt,name=since,proto3" json:"since,omitempty"` // that of the operation
+	Since         uint64 `protobuf:"varint,4,opt,name=since,proto3" json:"since,omitempty"`         // that of the operation
+	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"` // as in GetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1698,6 +1739,13 @@ func (x *ResolveRequest) GetSince() uint64 {
 		return x.Since
 	}
 	return 0
+}
+
+func (x *ResolveRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
 }
 
 type ResolveResponse struct {
@@ -2239,7 +2287,7 @@ type Failure struct {
 	Code    uint32                 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"` // as of gRPC's status
 	Message string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	Outcome Failure_Outcome        `protobuf:"varint,3,opt,name=outcome,proto3,enum=cambium.v1.Failure_Outcome" json:"outcome,omitempty"`
-	// A word for programs: UNAVAILABLE, TIMEOUT, OVERLOADED, CANCELED, TOO_MANY_SIBLINGS, TOO_LARGE, INVALID_ARGUMENT, UNIMPLEMENTED.
+	// A word for programs: UNAVAILABLE, TIMEOUT, OVERLOADED, CANCELED, TOO_MANY_SIBLINGS, TOO_LARGE, INVALID_ARGUMENT.
 	// Of writes of linearizable keys: MISMATCH, the context has not seen all that is there; NOT_HAPPENED, as in ResolveResponse;
 	// OVERTAKEN, it was tried before, and too much has been written since to tell whether it happened; LINEARIZABLE_KEY, too few of the
 	// key's own nodes can be reached for an eventual write of a linearizable key.
@@ -2437,13 +2485,14 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x05op_id\x18\a \x01(\fR\x04opId\"-\n" +
 	"\x05Place\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x10\n" +
-	"\x03for\x18\x02 \x01(\tR\x03for\"\x81\x01\n" +
+	"\x03for\x18\x02 \x01(\tR\x03for\"\x9f\x01\n" +
 	"\n" +
 	"GetRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
 	"\x05level\x18\x02 \x01(\v2\x11.cambium.v1.LevelR\x05level\x12\x16\n" +
 	"\x06repair\x18\x03 \x01(\bR\x06repair\x12 \n" +
-	"\vuncommitted\x18\x04 \x01(\bR\vuncommitted\"\x81\x02\n" +
+	"\vuncommitted\x18\x04 \x01(\bR\vuncommitted\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x81\x02\n" +
 	"\vGetResponse\x12/\n" +
 	"\bsiblings\x18\x01 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
 	"\acontext\x18\x02 \x01(\fR\acontext\x12-\n" +
@@ -2451,7 +2500,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\brepaired\x18\x04 \x01(\bR\brepaired\x12\"\n" +
 	"\flinearizable\x18\x05 \x01(\bR\flinearizable\x12\x16\n" +
 	"\x06strays\x18\x06 \x01(\rR\x06strays\x12 \n" +
-	"\vuncommitted\x18\a \x01(\bR\vuncommitted\"\xd3\x01\n" +
+	"\vuncommitted\x18\a \x01(\bR\vuncommitted\"\xf1\x01\n" +
 	"\n" +
 	"PutRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
@@ -2461,21 +2510,23 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\x12\x13\n" +
 	"\x05op_id\x18\x06 \x01(\fR\x04opId\x12\x18\n" +
 	"\aretried\x18\a \x01(\bR\aretried\x12\x14\n" +
-	"\x05since\x18\b \x01(\x04R\x05since\"\xcb\x01\n" +
+	"\x05since\x18\b \x01(\x04R\x05since\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xcb\x01\n" +
 	"\vPutResponse\x12\x18\n" +
 	"\acontext\x18\x01 \x01(\fR\acontext\x12\x1a\n" +
 	"\bsiblings\x18\x02 \x01(\rR\bsiblings\x125\n" +
 	"\facknowledged\x18\x03 \x03(\v2\x11.cambium.v1.PlaceR\facknowledged\x12\x13\n" +
 	"\x05op_id\x18\x04 \x01(\fR\x04opId\x12\"\n" +
 	"\flinearizable\x18\x05 \x01(\bR\flinearizable\x12\x16\n" +
-	"\x06strays\x18\x06 \x01(\rR\x06strays\"\xa9\x01\n" +
+	"\x06strays\x18\x06 \x01(\rR\x06strays\"\xc7\x01\n" +
 	"\rDeleteRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
 	"\x05level\x18\x02 \x01(\v2\x11.cambium.v1.LevelR\x05level\x12\x18\n" +
 	"\acontext\x18\x03 \x01(\fR\acontext\x12\x13\n" +
 	"\x05op_id\x18\x04 \x01(\fR\x04opId\x12\x18\n" +
 	"\aretried\x18\x05 \x01(\bR\aretried\x12\x14\n" +
-	"\x05since\x18\x06 \x01(\x04R\x05since\"\xfd\x02\n" +
+	"\x05since\x18\x06 \x01(\x04R\x05since\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x9b\x03\n" +
 	"\x15CompareAndSwapRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -2489,7 +2540,8 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\aretried\x18\t \x01(\bR\aretried\x12\x14\n" +
 	"\x05since\x18\n" +
 	" \x01(\x04R\x05since\x12 \n" +
-	"\vuncommitted\x18\f \x01(\bR\vuncommittedB\b\n" +
+	"\vuncommitted\x18\f \x01(\bR\vuncommitted\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespaceB\b\n" +
 	"\x06expect\"\xf5\x01\n" +
 	"\x16CompareAndSwapResponse\x12\x18\n" +
 	"\aswapped\x18\x01 \x01(\bR\aswapped\x121\n" +
@@ -2507,26 +2559,28 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x0fBatchPutRequest\x12*\n" +
 	"\x04puts\x18\x01 \x03(\v2\x16.cambium.v1.PutRequestR\x04puts\"I\n" +
 	"\x10BatchPutResponse\x125\n" +
-	"\aresults\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\aresults\"\xa9\x01\n" +
+	"\aresults\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\aresults\"\xc7\x01\n" +
 	"\vScanRequest\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x06R\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x06R\x04last\x12'\n" +
 	"\x05level\x18\x03 \x01(\v2\x11.cambium.v1.LevelR\x05level\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x1b\n" +
 	"\tkeys_only\x18\x05 \x01(\bR\bkeysOnly\x12\x14\n" +
-	"\x05after\x18\x06 \x01(\fR\x05after\"?\n" +
+	"\x05after\x18\x06 \x01(\fR\x05after\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"?\n" +
 	"\fScanResponse\x12/\n" +
 	"\aentries\x18\x01 \x03(\v2\x15.cambium.v1.ScanEntryR\aentries\"~\n" +
 	"\tScanEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x06R\x05token\x12/\n" +
 	"\bsiblings\x18\x03 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
-	"\acontext\x18\x04 \x01(\fR\acontext\"q\n" +
+	"\acontext\x18\x04 \x01(\fR\acontext\"\x8f\x01\n" +
 	"\x0eResolveRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x13\n" +
 	"\x05op_id\x18\x02 \x01(\fR\x04opId\x12\"\n" +
 	"\flinearizable\x18\x03 \x01(\bR\flinearizable\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x04R\x05since\"\xd1\x01\n" +
+	"\x05since\x18\x04 \x01(\x04R\x05since\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xd1\x01\n" +
 	"\x0fResolveResponse\x124\n" +
 	"\x04fate\x18\x01 \x01(\x0e2 .cambium.v1.ResolveResponse.FateR\x04fate\x12-\n" +
 	"\banswered\x18\x02 \x03(\v2\x11.cambium.v1.PlaceR\banswered\"Y\n" +

@@ -50,6 +50,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
@@ -57,6 +58,8 @@ import (
 type Options struct {
 	// Endpoints are nodes of the cluster, host:port. One that answers is enough: it names the others.
 	Endpoints []string
+	// Namespace is that of all keys of this client; empty: none. Where the cluster has no such, the error of Open is an ErrInvalid.
+	Namespace string
 	// Credentials of TLS. nil: in the clear.
 	Credentials credentials.TransportCredentials
 	// Timeout bounds an operation, also where its context would allow more. Default 5 s.
@@ -87,7 +90,8 @@ func (o Options) withDefaults() (Options, error) {
 // Client is a connection to a cluster.
 type Client struct {
 	opts      Options
-	start     time.Time // what times of nodes count from
+	namespace *distrib.Namespace // set by Open; nil: none
+	start     time.Time          // what times of nodes count from
 	budget    budget
 	view      atomic.Pointer[view]
 	suspects  atomic.Int32  // how many nodes are

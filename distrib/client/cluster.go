@@ -26,7 +26,7 @@ func (c *Client) Where(key []byte) (owners, fallbacks []string) {
 		}
 		return owners, nil
 	}
-	t := ring.TokenOf(key)
+	t := c.token(key)
 	for _, i := range v.ring.Replicas(t) {
 		owners = append(owners, v.ring.Node(i).Name)
 	}

@@ -159,7 +159,7 @@ func TestResults(t *testing.T) {
 			}))
 			record = append(record, s)
 		}
-		d := decoder{map[string]string{"n1": "n1", "n2": "n2"}}
+		d := decoder{names: map[string]string{"n1": "n1", "n2": "n2"}}
 		encode := func(m proto.Message) []byte {
 			b, err := proto.Marshal(m)
 			require.NoError(t, err)

@@ -50,7 +50,12 @@ func (f *fields) next() bool {
 
 // decoder makes results of the messages of kv.proto. Their bytes alias the message.
 type decoder struct {
-	names map[string]string // of nodes, so that they need not be made anew
+	names    map[string]string // of nodes, so that they need not be made anew
+	resolver distrib.Resolver  // of items
+}
+
+func (c *Client) decoder() decoder {
+	return decoder{c.view.Load().names, c.namespace.DefaultResolver()}
 }
 
 // put reads a PutResponse.
@@ -76,7 +81,7 @@ func (d decoder) put(b []byte, op distrib.OpID) (*Put, error) {
 
 // item reads a GetResponse.
 func (d decoder) item(key, b []byte) (*Item, error) {
-	i := &Item{Key: key}
+	i := &Item{Key: key, resolver: d.resolver}
 	f := fields{rest: b}
 	for f.next() {
 		switch f.num {
@@ -167,7 +172,7 @@ func (d decoder) entries(b []byte, visit func(*Item) error) error {
 		if f.num != 1 {
 			continue
 		}
-		i := &Item{}
+		i := &Item{resolver: d.resolver}
 		e := fields{rest: f.body}
 		for e.next() {
 			switch e.num {

@@ -15,7 +15,7 @@ import (
 type Consistency uint8
 
 // The consistencies. Linearizable operations on a key have one order, which all clients see; the first of them makes the key
-// linearizable for good. A node that serves none answers ErrUnimplemented.
+// linearizable for good. In a namespace that never promotes they fail with ErrInvalid.
 const (
 	Quorum Consistency = iota
 	One
@@ -95,8 +95,9 @@ type Item struct {
 	// Strays is how many versions came to light that nodes had stored which did not know the key to be linearizable.
 	Strays int
 
-	decided     bool // as the key's register says: it has said what has expired too
-	uncommitted bool // it will be so if all writes that are under way succeed
+	resolver    distrib.Resolver // of its namespace; nil: none
+	decided     bool             // as the key's register says: it has said what has expired too
+	uncommitted bool             // it will be so if all writes that are under way succeed
 }
 
 // ErrSiblings is returned where one value is asked for and there are several, which were written concurrently.
@@ -124,11 +125,19 @@ func (i *Item) Live() []distrib.Value {
 	return live
 }
 
-// Found reports whether the key has a value.
-func (i *Item) Found() bool { return len(i.Live()) > 0 }
+// Found reports whether the key has a value, and the resolver of its namespace does not prefer a delete.
+func (i *Item) Found() bool {
+	return len(i.Live()) > 0 && !(i.Resolved() && i.resolver(i.Seen()).Deleted)
+}
 
-// Value returns the value where there is one; else the error is a distrib.ErrNotFound or an ErrSiblings.
+// Resolved reports whether Value and Found tell what the resolver of the namespace makes of several siblings.
+func (i *Item) Resolved() bool { return i.resolver != nil && len(i.Siblings) > 1 }
+
+// Value returns the value where there is one, or the resolver of the namespace makes one; else the error is a distrib.ErrNotFound or an ErrSiblings.
 func (i *Item) Value() ([]byte, error) {
+	if i.Resolved() {
+		return i.Resolve(i.resolver)
+	}
 	switch live := i.Live(); len(live) {
 	case 0:
 		return nil, fmt.Errorf("get %q: %w", i.Key, distrib.ErrNotFound)

@@ -78,11 +78,11 @@ func (c *Client) Get(ctx context.Context, key []byte, o GetOptions) (*Item, erro
 }
 
 func (c *Client) getOperation(key []byte, o GetOptions) (*operation, error) {
-	if err := errors.Join(distrib.CheckKey(key), o.Level.check()); err != nil {
+	if err := errors.Join(c.namespace.CheckKey(key), o.Level.check()); err != nil {
 		return nil, invalid("get", key, err)
 	}
 	op := c.newOperation("get", key, requestGet, responseGet)
-	op.read, op.linearizable = true, o.Level.Consistency == Linearizable
+	op.read, op.linearizable = true, c.IsLinearizable(o.Level)
 	op.body = appendGet(op.body, key, o)
 	return op, nil
 }
@@ -101,7 +101,7 @@ func (o *operation) item(body []byte, err error) (*Item, error) {
 	return item, nil
 }
 
-func (o *operation) decoder() decoder { return decoder{o.client.view.Load().names} }
+func (o *operation) decoder() decoder { return o.client.decoder() }
 
 // Put stores a value.
 func (c *Client) Put(ctx context.Context, key, value []byte, o PutOptions) (*Put, error) {
@@ -134,7 +134,7 @@ func (c *Client) put(ctx context.Context, key, value []byte, o PutOptions) (*Put
 }
 
 func (c *Client) putOperation(key, value []byte, o PutOptions) (*operation, error) {
-	err := errors.Join(distrib.CheckKey(key), distrib.CheckValue(value), o.Level.check())
+	err := errors.Join(c.namespace.CheckKey(key), distrib.CheckValue(value), o.Level.check())
 	if err == nil && o.TTL < 0 {
 		err = fmt.Errorf("ttl %s: want 0, for ever, or more", o.TTL)
 	}
@@ -142,7 +142,7 @@ func (c *Client) putOperation(key, value []byte, o PutOptions) (*operation, erro
 		return nil, invalid("put", key, err)
 	}
 	op := c.newOperation("put", key, requestPut, responsePut)
-	op.linearizable = o.Level.Consistency == Linearizable
+	op.linearizable = c.IsLinearizable(o.Level)
 	o.Op = op.called(o.Op)
 	op.mayBeRetried(putRetried, o.Retried)
 	op.begins(putSince, o.Since, o.Retried)
@@ -159,12 +159,12 @@ func (c *Client) Delete(ctx context.Context, key []byte, o DeleteOptions) (*Put,
 }
 
 func (c *Client) remove(ctx context.Context, key []byte, o DeleteOptions) (*Put, error) {
-	if err := errors.Join(distrib.CheckKey(key), o.Level.check()); err != nil {
+	if err := errors.Join(c.namespace.CheckKey(key), o.Level.check()); err != nil {
 		return nil, invalid("delete", key, err)
 	}
 	op := c.newOperation("delete", key, requestDelete, responsePut)
 	defer op.free()
-	op.linearizable = o.Level.Consistency == Linearizable
+	op.linearizable = c.IsLinearizable(o.Level)
 	o.Op = op.called(o.Op)
 	op.mayBeRetried(deleteRetried, o.Retried)
 	op.begins(deleteSince, o.Since, o.Retried)
@@ -191,7 +191,7 @@ type ResolveOptions struct {
 
 // Resolve finds out what became of an operation whose outcome was unknown.
 func (c *Client) Resolve(ctx context.Context, key []byte, id distrib.OpID, o ResolveOptions) (Fate, []Place, error) {
-	err := distrib.CheckKey(key)
+	err := c.namespace.CheckKey(key)
 	if err == nil && id == (distrib.OpID{}) {
 		err = errors.New("the operation has no name")
 	}
@@ -202,7 +202,7 @@ func (c *Client) Resolve(ctx context.Context, key []byte, id distrib.OpID, o Res
 	defer op.free()
 	op.read = true
 	op.body = appendBytes(appendBytes(op.body, 1, key), 2, id[:])
-	if o.Linearizable {
+	if o.Linearizable || c.IsLinearizable(Level{}) {
 		op.body = appendUint(appendUint(op.body, 3, 1), resolveSince, uint64(o.Since))
 	}
 	body, err := op.finish(ctx, op.begin(ctx))

@@ -72,9 +72,10 @@ func (c *Client) newOperation(name string, key []byte, field, want protowire.Num
 	return o
 }
 
-// begin makes the first try.
+// begin ends the body with the namespace, and makes the first try.
 func (o *operation) begin(ctx context.Context) step {
 	c := o.client
+	o.body = appendBytes(o.body, fieldNamespace, []byte(c.opts.Namespace))
 	c.budget.operation()
 	now := c.now()
 	o.deadline = now + c.opts.Timeout

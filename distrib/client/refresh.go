@@ -18,7 +18,7 @@ const (
 	askMax       = time.Second            // for the ring of one node
 )
 
-// find asks all endpoints for the ring and takes the first that is told.
+// find asks all endpoints for the ring and takes the first that is told with the client's namespace.
 func (c *Client) find(ctx context.Context) error {
 	type told struct {
 		by   *node
@@ -36,10 +36,14 @@ func (c *Client) find(ctx context.Context) error {
 		})
 	}
 	var failed []string
+	var unknown error
 	served := true
 	for range c.opts.Endpoints {
 		a := <-answers
 		if a.err == nil {
+			if c.namespace, unknown = namespaceOf(a.ring, c.opts.Namespace); unknown != nil {
+				continue // another may have heard of it
+			}
 			v, err := c.viewOf(a.ring)
 			if err == nil {
 				c.show(v)
@@ -50,7 +54,10 @@ func (c *Client) find(ctx context.Context) error {
 		served = served && status.Code(a.err) != codes.Unimplemented
 		failed = append(failed, a.by.addr+": "+Plain(a.err).Error())
 	}
-	if !served {
+	if unknown != nil {
+		return unknown
+	}
+	if !served && c.opts.Namespace == "" {
 		c.view.Store(c.endpointsOnly())
 		return nil
 	}

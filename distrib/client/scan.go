@@ -26,7 +26,7 @@ type ScanOptions struct {
 	KeysOnly    bool // items have no siblings
 }
 
-// Scan calls visit for every key of a range of tokens, each once, in the order of tokens; the item is visit's. Where the
+// Scan calls visit for every key of the client's namespace in a range of tokens, each once, in the order of tokens; the item is visit's. Where the
 // node that it asks breaks off, or sends nothing for Options.Timeout, it goes on at another one. It ends at the first
 // error of visit and returns it. Options.Timeout does not bound the whole.
 func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) error) error {
@@ -86,9 +86,9 @@ func (c *Client) scanFrom(ctx context.Context, n *node, o *ScanOptions, visit fu
 	defer silence.Stop()
 	stream, err := conn.NewStream(ctx, &scanDesc, api.KV_Scan_FullMethodName, grpc.ForceCodecV2(codec{}))
 	if err == nil {
-		err = ask(stream, o)
+		err = ask(stream, c.opts.Namespace, o)
 	}
-	d := decoder{c.view.Load().names}
+	d := c.decoder()
 	for err == nil {
 		var m incoming
 		if err = stream.RecvMsg(&m); err != nil {
@@ -120,9 +120,9 @@ func (c *Client) scanFrom(ctx context.Context, n *node, o *ScanOptions, visit fu
 var scanDesc = grpc.StreamDesc{StreamName: "Scan", ServerStreams: true}
 
 // ask sends the one request of a scan.
-func ask(stream grpc.ClientStream, o *ScanOptions) error {
+func ask(stream grpc.ClientStream, namespace string, o *ScanOptions) error {
 	b, err := proto.Marshal(&api.ScanRequest{First: o.First, Last: o.Last, After: o.After, Level: o.Level.message(),
-		Limit: uint32(max(o.Limit, 0)), KeysOnly: o.KeysOnly})
+		Limit: uint32(max(o.Limit, 0)), KeysOnly: o.KeysOnly, Namespace: namespace})
 	if err != nil {
 		return err
 	}

@@ -64,7 +64,7 @@ func (c *Client) swap(ctx context.Context, name string, r *api.CompareAndSwapReq
 }
 
 func (c *Client) swapOnce(ctx context.Context, name string, r *api.CompareAndSwapRequest, expected Expected, o SwapOptions) (*Swap, error) {
-	err := errors.Join(distrib.CheckKey(r.Key), distrib.CheckValue(r.Value))
+	err := errors.Join(c.namespace.CheckKey(r.Key), distrib.CheckValue(r.Value))
 	switch {
 	case err != nil:
 	case o.TTL < 0:

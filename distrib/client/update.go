@@ -21,7 +21,7 @@ type UpdateOptions struct {
 // another writer, so that there are several siblings again, it begins anew, with siblings that hold its own last
 // value.
 //
-// Where o.Level is Linearizable the put is a compare-and-swap: what change has seen is what is replaced, and nothing comes between. It
+// Where o.Level is Linearizable, or the namespace promotes always, the put is a compare-and-swap: what change has seen is what is replaced, and nothing comes between. It
 // begins anew where another writer did. So that many can update one key, change may be called with what others are about to write; if that does
 // not succeed, neither does the put, and change is called again. Of an error of change it is made sure that it is about what is there.
 //
@@ -35,7 +35,11 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []
 	if o.Tries <= 0 {
 		o.Tries = 10
 	}
-	if o.Level.Consistency == Linearizable {
+	if err := o.Level.check(); err != nil {
+		return nil, invalid("update", key, err)
+	}
+	if c.IsLinearizable(o.Level) {
+		o.Level = Level{Consistency: Linearizable}
 		return c.updateLinearizable(ctx, key, change, o)
 	}
 	for try := 1; ; try++ {
@@ -92,7 +96,7 @@ func (c *Client) updateLinearizable(ctx context.Context, key []byte, change func
 		case err != nil:
 			return nil, fmt.Errorf("update: %w", err)
 		case s.Swapped:
-			return s.updated(item), nil
+			return s.updated(item, c.namespace), nil
 		case try >= o.Tries:
 			return nil, fmt.Errorf("update %q: %w after %d tries", key, s.Mismatch, try)
 		}
@@ -112,13 +116,13 @@ func (i *Item) expected() Expected {
 }
 
 // updated is the put of an update that has replaced item.
-func (s *Swap) updated(item *Item) *Put {
+func (s *Swap) updated(item *Item, in *distrib.Namespace) *Put {
 	put := &Put{Context: item.Context, Siblings: len(s.Current.Live()), OpID: s.OpID, Linearizable: true, Strays: s.Current.Strays}
 	switch now := s.Current.Siblings; {
 	case len(now) == 1 && now[0].Op == s.OpID:
 		put.Context = s.Current.Context
 	case item.uncommitted: // an earlier try has done it, and others have written since: who has seen nothing of that does not replace it
-		put.Context = distrib.EncodeContext(item.Key, vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Counter: 1})))
+		put.Context = distrib.EncodeContext(in.Stored(item.Key), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Counter: 1})))
 	}
 	return put
 }

@@ -33,7 +33,7 @@ func (v *view) candidates(c *Client, key []byte, linearizable bool, dst *[maxCan
 			all[n] = v.nodes[(first+n)%len(v.nodes)]
 		}
 	} else {
-		n = v.preferred(ring.TokenOf(key), linearizable, &all)
+		n = v.preferred(c.token(key), linearizable, &all)
 	}
 	var ranks [maxCandidates]int
 	worst := 0

@@ -28,7 +28,7 @@ func (s cluster) Ring(_ context.Context, r *api.RingRequest) (*api.RingResponse,
 	return ringToAPI(s.view().topology, r.KnownEpoch), nil
 }
 
-// ringToAPI leaves the members out where they are known already.
+// ringToAPI leaves members and namespaces out where they are known already.
 func ringToAPI(t *distrib.Topology, known uint64) *api.RingResponse {
 	r := &api.RingResponse{ClusterId: t.ClusterID, Epoch: t.Epoch, Replicas: uint32(t.Replicas), Vnodes: uint32(t.VNodes)}
 	if t.Epoch == known {
@@ -36,6 +36,9 @@ func ringToAPI(t *distrib.Topology, known uint64) *api.RingResponse {
 	}
 	for i := range t.Members {
 		r.Members = append(r.Members, memberToAPI(&t.Members[i]))
+	}
+	for _, n := range t.Namespaces {
+		r.Namespaces = append(r.Namespaces, namespaceToAPI(n))
 	}
 	if c := t.Change; c != nil {
 		r.Stage = string(c.Stage)
@@ -101,10 +104,14 @@ func (s cluster) metadata(ctx context.Context) string {
 
 // Where implements api.ClusterServer.
 func (s cluster) Where(_ context.Context, r *api.WhereRequest) (*api.WhereResponse, error) {
-	if err := distrib.CheckKey(r.Key); err != nil {
+	ns, err := s.namespaces().Find(r.Namespace)
+	if err == nil {
+		err = ns.CheckKey(r.Key)
+	}
+	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	v, token := s.view(), ring.TokenOf(r.Key)
+	v, token := s.view(), ring.TokenOf(ns.Stored(r.Key))
 	answer := &api.WhereResponse{Token: token.Hi}
 	for _, id := range owners(v.keys.Reads(), token) {
 		m := v.members[id]

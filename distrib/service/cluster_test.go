@@ -75,7 +75,7 @@ func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	c.ring, err = ring.New(ring.Options{}, members)
 	require.NoError(t, err)
 	c.counts = prometheus.NewRegistry()
-	c.server = New(Options{Self: "n1", Coordinator: c.nodes[1].coordinator, Name: c.name, Now: c.now, Linearizable: true, Operations: observe.NewOperations(c.counts), Limits: limits})
+	c.server = New(Options{Self: "n1", Coordinator: c.nodes[1].coordinator, Name: c.name, Now: c.now, Namespaces: testNamespaces, Operations: observe.NewOperations(c.counts), Limits: limits})
 	c.serve(t)
 	return c
 }

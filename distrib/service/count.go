@@ -79,7 +79,7 @@ func outcomeOf(f *api.Failure) observe.Outcome {
 	switch {
 	case f == nil:
 		return observe.OK
-	case f.Code == uint32(codes.InvalidArgument), f.Code == uint32(codes.Unimplemented):
+	case f.Code == uint32(codes.InvalidArgument):
 		return observe.Invalid
 	case f.Outcome == api.Failure_UNKNOWN:
 		return observe.Unknown

@@ -19,33 +19,18 @@ import (
 
 // The words of Failure.reason.
 const (
-	reasonUnavailable   = "UNAVAILABLE"
-	reasonTimeout       = "TIMEOUT"
-	reasonCanceled      = "CANCELED"
-	reasonOverloaded    = "OVERLOADED"
-	reasonSiblings      = "TOO_MANY_SIBLINGS"
-	reasonTooLarge      = "TOO_LARGE"
-	reasonInvalid       = "INVALID_ARGUMENT"
-	reasonUnimplemented = "UNIMPLEMENTED"
-	reasonMismatch      = "MISMATCH"
-	reasonNotHappened   = "NOT_HAPPENED"
-	reasonOvertaken     = "OVERTAKEN"
-	reasonLinearizable  = "LINEARIZABLE_KEY"
+	reasonUnavailable  = "UNAVAILABLE"
+	reasonTimeout      = "TIMEOUT"
+	reasonCanceled     = "CANCELED"
+	reasonOverloaded   = "OVERLOADED"
+	reasonSiblings     = "TOO_MANY_SIBLINGS"
+	reasonTooLarge     = "TOO_LARGE"
+	reasonInvalid      = "INVALID_ARGUMENT"
+	reasonMismatch     = "MISMATCH"
+	reasonNotHappened  = "NOT_HAPPENED"
+	reasonOvertaken    = "OVERTAKEN"
+	reasonLinearizable = "LINEARIZABLE_KEY"
 )
-
-// attempt is an operation that failed, as far as its failure says so.
-type attempt struct {
-	op           string // "get", "put", "delete", "compare and swap", "resolve"
-	key          []byte
-	id           distrib.OpID // of a write
-	strict       bool
-	linearizable bool // the register of the key is asked
-	began        time.Time
-}
-
-func (s *Server) attempt(op string, key []byte, l *api.Level, began time.Time) attempt {
-	return attempt{op: op, key: key, strict: l.GetStrict(), linearizable: linearizable(l), began: began}
-}
 
 // failure is what a client is told of err.
 func (s *Server) failure(ctx context.Context, a attempt, err error) *api.Failure {
@@ -56,7 +41,6 @@ func (s *Server) failure(ctx context.Context, a attempt, err error) *api.Failure
 	var (
 		bad     *invalidError
 		quorum  *coordinator.QuorumError
-		not     *unimplementedError
 		failing *coordinator.Error
 	)
 	switch {
@@ -65,13 +49,13 @@ func (s *Server) failure(ctx context.Context, a attempt, err error) *api.Failure
 	case errors.As(err, &quorum):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), reasonInvalid
 		f.Message = fmt.Sprintf("%s: level.nodes: %s", a.op, quorum)
-	case errors.As(err, &not):
-		f.Code, f.Reason = uint32(codes.Unimplemented), reasonUnimplemented
 	default:
 		a.linearizable = a.linearizable || errors.Is(err, distrib.ErrLinearizable)
 		s.classify(ctx, f, err)
 		if errors.As(err, &failing) {
 			s.describe(f, a, failing)
+		} else if f.Reason == reasonSiblings {
+			f.Try = trySiblings(a)
 		}
 	}
 	return f
@@ -130,7 +114,7 @@ func (s *Server) describe(f *api.Failure, a attempt, e *coordinator.Error) {
 		}
 		others = append(others, name)
 	}
-	f.Message = fmt.Sprintf("%s %q: needs %d of replicas %s; %d acked in %s", a.op, a.key, e.Need, strings.Join(owners, " "), acknowledged,
+	f.Message = fmt.Sprintf("%s %q: needs %d of replicas %s; %d acked in %s", a.op, a.given(), e.Need, strings.Join(owners, " "), acknowledged,
 		s.opts.Now().Sub(a.began).Round(time.Millisecond))
 	if len(others) > 0 {
 		f.Message += " (" + strings.Join(others, ", ") + ")"
@@ -144,11 +128,11 @@ func (s *Server) describe(f *api.Failure, a attempt, e *coordinator.Error) {
 
 // try is what may help, in the words of kvctl.
 func try(f *api.Failure, a attempt, need int) string {
-	key := keyWord(a.key)
+	key := a.typed()
 	var ways []string
 	switch {
 	case f.Reason == reasonSiblings:
-		return fmt.Sprintf("kvctl get %s, then kvctl put %s VALUE with the context that it gave", key, key)
+		return trySiblings(a)
 	case f.Reason == reasonOverloaded:
 		return fmt.Sprintf("again in %d ms", f.RetryAfterMs)
 	case f.Reason == reasonOvertaken, f.Reason == reasonNotHappened:
@@ -159,7 +143,7 @@ func try(f *api.Failure, a attempt, need int) string {
 		ways = append(ways, fmt.Sprintf("kvctl resolve %s --op %x", key, a.id))
 	}
 	switch {
-	case a.linearizable && a.op == "get":
+	case a.linearizable && a.op == "get" && a.namespace.Promotes() != distrib.PromoteAlways:
 		ways = append(ways, "--consistency one, which may give an older value")
 	case !a.linearizable && need > 1:
 		ways = append(ways, "--consistency one")
@@ -171,6 +155,11 @@ func try(f *api.Failure, a attempt, need int) string {
 		return "kvctl cluster status"
 	}
 	return strings.Join(ways, ", or ")
+}
+
+// trySiblings is how to make one value of many.
+func trySiblings(a attempt) string {
+	return fmt.Sprintf("kvctl get %[1]s, then kvctl put %[1]s VALUE with the context that it gave", a.typed())
 }
 
 // keyWord is a key as it is typed: quoted where it has to be.

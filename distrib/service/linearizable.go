@@ -1,7 +1,9 @@
 package service
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"google.golang.org/grpc/codes"
@@ -13,20 +15,21 @@ import (
 	"github.com/cambiumdb/cambium/distrib/vclock"
 )
 
-var errNotServed = &unimplementedError{"this node serves no linearizable operations, only ONE, QUORUM and ALL: its setting promote is never"}
-
 // unexpired is a time, in milliseconds since 1970, as of which nothing has expired: what has is decided by the register, whose
 // record then says that it is deleted, and not by the clock of who reads it.
 const unexpired = 0
 
 // operate carries out a linearizable operation: the end of one that was ordered is what answer makes of it.
 func operate[A any](ctx context.Context, s *Server, a attempt, op register.Operation, answer func(*coordinator.Operated) (*A, *api.Failure), done func(*A, *api.Failure)) (giveUp func(why error)) {
-	if !s.opts.Linearizable {
-		done(nil, s.failure(ctx, a, errNotServed))
-		return noGiveUp
-	}
+	eventual := op.If == register.Beside
 	return s.opts.Coordinator.StartOperate(a.key, op, func(r *coordinator.Operated, err error) {
-		if err == nil && r.Verdict == register.BadPast {
+		switch {
+		case err != nil && eventual:
+			err = fmt.Errorf("%w: %w", distrib.ErrLinearizable, err)
+		case err != nil:
+		case r.Verdict == register.TooMany:
+			err = distrib.ErrTooManySiblings
+		case r.Verdict == register.BadPast:
 			err = invalid("context: no version can follow what it says it has seen")
 		}
 		if err != nil {
@@ -58,19 +61,26 @@ func current(key []byte, r *coordinator.Operated) *api.GetResponse {
 	return g
 }
 
-// writeLinearizable stores v in place of what is there. A context must have seen all of that.
-func (s *Server) writeLinearizable(ctx context.Context, a attempt, v distrib.Value, o coordinator.WriteOptions, since distrib.Timestamp, done func(*api.PutResponse, *api.Failure)) (giveUp func(why error)) {
-	op := register.Operation{Kind: register.Put, ID: o.Op, Value: v, Retried: o.Retried, Since: since}
-	if !o.Context.Empty() {
+// writeLinearizable stores v in place of what is there. A context must have seen all of that, unless the write is an eventual
+// one that its namespace has sent here: that becomes a sibling of the rest.
+func (s *Server) writeLinearizable(ctx context.Context, a attempt, q writeRequest, v distrib.Value, o coordinator.WriteOptions, done func(*api.PutResponse, *api.Failure)) (giveUp func(why error)) {
+	op := register.Operation{Kind: register.Put, ID: o.Op, Value: v, Retried: o.Retried, Since: distrib.Timestamp(q.GetSince())}
+	switch {
+	case !linearizable(q.GetLevel()):
+		op.If, op.Context = register.Beside, o.Context
+	case !o.Context.Empty():
 		op.If, op.Context = register.IfSeen, o.Context
 	}
 	return operate(ctx, s, a, op, func(r *coordinator.Operated) (*api.PutResponse, *api.Failure) {
 		if r.Verdict == register.Mismatch {
 			return nil, mismatch(a, r)
 		}
-		_, live := distrib.AsOf(r.Record, unexpired)
+		_, n := distrib.AsOf(r.Record, unexpired)
+		if !linearizable(q.GetLevel()) {
+			n = len(r.Record) // deletes too, as of any eventual write
+		}
 		return &api.PutResponse{
-			Context: distrib.EncodeContext(a.key, written(r, o)), Siblings: uint32(live), OpId: a.id[:], Linearizable: true, Strays: uint32(r.Strays),
+			Context: distrib.EncodeContext(a.key, written(r, o)), Siblings: uint32(n), OpId: a.id[:], Linearizable: true, Strays: uint32(r.Strays),
 		}, nil
 	}, done)
 }
@@ -86,19 +96,18 @@ func written(r *coordinator.Operated, o coordinator.WriteOptions) vclock.Seen {
 
 // mismatch is what the writer of a put is told that has not seen what is there.
 func mismatch(a attempt, r *coordinator.Operated) *api.Failure {
-	key := keyWord(a.key)
 	return &api.Failure{
 		Code: uint32(codes.Aborted), Reason: reasonMismatch, Outcome: api.Failure_FAILED, OpId: a.id[:], Current: current(a.key, r),
-		Message: a.op + " " + key + ": others have written since its context was read; outcome FAILED",
-		Try:     "kvctl get " + key + ", then again with the context that it gave",
+		Message: a.op + " " + keyWord(a.given()) + ": others have written since its context was read; outcome FAILED",
+		Try:     "kvctl get " + a.typed() + ", then again with the context that it gave",
 	}
 }
 
 func (s *Server) compareAndSwap(ctx context.Context, q *api.CompareAndSwapRequest, done func(*api.CompareAndSwapResponse, *api.Failure)) (giveUp func(why error)) {
 	now, at := s.opts.Now(), s.opts.Clock.Tick()
-	a := attempt{op: "compare and swap", key: q.GetKey(), linearizable: true, began: now}
-	op, err := swapOperation(q, now, at)
-	if err != nil {
+	a, refused := s.attempt("compare and swap", q, byRegister, now)
+	op, err := swapOperation(q, a.key, now, at)
+	if err = cmp.Or(refused, err); err != nil {
 		done(nil, s.failure(ctx, a, err))
 		return noGiveUp
 	}

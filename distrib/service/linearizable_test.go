@@ -274,25 +274,6 @@ func TestLinearizableBatch(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestNotServed(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
-		c.server.opts.Linearizable = false
-		key := []byte("k")
-		for _, q := range []*api.SessionRequest{
-			get(&api.GetRequest{Key: key, Level: linear}), put(&api.PutRequest{Key: key, Level: linear}), del(&api.DeleteRequest{Key: key, Level: linear}),
-			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}),
-			resolve(&api.ResolveRequest{Key: key, OpId: bytes.Repeat([]byte{7}, 16), Linearizable: true}),
-		} {
-			f := do(q).GetFailure()
-			require.Contains(t, f.GetMessage(), "this node serves no linearizable operations")
-			require.Equal(t, uint32(codes.Unimplemented), f.Code)
-			require.Equal(t, reasonUnimplemented, f.Reason)
-			require.Equal(t, api.Failure_FAILED, f.Outcome)
-		}
-		require.Zero(t, c.stored(t))
-	})
-}
-
 // TestBadPast: a context that counts to the end was made up.
 func TestBadPast(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {

@@ -1,8 +1,10 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -23,23 +25,23 @@ func awaited[Q, A any](start func(context.Context, Q, func(A, *api.Failure)) (gi
 func noGiveUp(error) {}
 
 func (s *Server) get(ctx context.Context, q *api.GetRequest, done func(*api.GetResponse, *api.Failure)) (giveUp func(why error)) {
-	a := s.attempt("get", q.GetKey(), q.GetLevel(), s.opts.Now())
+	a, refused := s.attempt("get", q, q.GetLevel(), s.opts.Now())
 	o, err := readOptions(q)
-	if err != nil {
+	if err = cmp.Or(refused, err); err != nil {
 		done(nil, s.failure(ctx, a, err))
 		return noGiveUp
 	}
 	if a.linearizable {
 		return s.getLinearizable(ctx, a, q.GetUncommitted(), done)
 	}
-	return s.opts.Coordinator.StartGet(ctx, q.GetKey(), o, func(r *coordinator.ReadResult, err error) {
+	return s.opts.Coordinator.StartGet(ctx, a.key, o, func(r *coordinator.ReadResult, err error) {
 		if err != nil {
 			done(nil, s.failure(ctx, a, err))
 			return
 		}
 		done(&api.GetResponse{
 			Siblings:     siblings(r.Record, s.opts.Now().UnixMilli()),
-			Context:      distrib.EncodeContext(q.GetKey(), r.Context),
+			Context:      distrib.EncodeContext(a.key, r.Context),
 			Answered:     s.places(r.Places),
 			Repaired:     len(r.Stale) > 0,
 			Linearizable: r.Linearizable,
@@ -50,36 +52,34 @@ func (s *Server) get(ctx context.Context, q *api.GetRequest, done func(*api.GetR
 func (s *Server) put(ctx context.Context, q *api.PutRequest, done func(*api.PutResponse, *api.Failure)) (giveUp func(why error)) {
 	now, at := s.opts.Now(), s.opts.Clock.Tick()
 	v, err := valueOf(q, now, at)
-	return s.write(ctx, q, v, s.attempt("put", q.GetKey(), q.GetLevel(), now), err, done)
+	return s.write(ctx, q, v, "put", now, err, done)
 }
 
 func (s *Server) del(ctx context.Context, q *api.DeleteRequest, done func(*api.PutResponse, *api.Failure)) (giveUp func(why error)) {
 	now, at := s.opts.Now(), s.opts.Clock.Tick()
-	return s.write(ctx, q, distrib.Value{Deleted: true, Time: at}, s.attempt("delete", q.GetKey(), q.GetLevel(), now), nil, done)
+	return s.write(ctx, q, distrib.Value{Deleted: true, Time: at}, "delete", now, nil, done)
 }
 
 // write stores v, unless bad says what is wrong with it.
-func (s *Server) write(ctx context.Context, q writeRequest, v distrib.Value, a attempt, bad error, done func(*api.PutResponse, *api.Failure)) (giveUp func(why error)) {
-	o, err := writeOptions(q, s.opts.Sync)
-	if err == nil {
-		err = bad
-	}
-	if err != nil {
+func (s *Server) write(ctx context.Context, q writeRequest, v distrib.Value, op string, now time.Time, bad error, done func(*api.PutResponse, *api.Failure)) (giveUp func(why error)) {
+	a, refused := s.attempt(op, q, q.GetLevel(), now)
+	o, err := writeOptions(q, a.key, s.opts.Sync)
+	if err = cmp.Or(refused, err, bad); err != nil {
 		done(nil, s.failure(ctx, a, err))
 		return noGiveUp
 	}
 	o.Op = named(o.Op)
 	a.id = o.Op
 	if a.linearizable {
-		return s.writeLinearizable(ctx, a, v, o, distrib.Timestamp(q.GetSince()), done)
+		return s.writeLinearizable(ctx, a, q, v, o, done)
 	}
-	return s.opts.Coordinator.StartPut(ctx, q.GetKey(), v, o, func(r *coordinator.WriteResult, err error) {
+	return s.opts.Coordinator.StartPut(ctx, a.key, v, o, func(r *coordinator.WriteResult, err error) {
 		if err != nil {
 			done(nil, s.failure(ctx, a, err))
 			return
 		}
 		done(&api.PutResponse{
-			Context:      distrib.EncodeContext(q.GetKey(), r.Context),
+			Context:      distrib.EncodeContext(a.key, r.Context),
 			Siblings:     uint32(r.Siblings),
 			Acknowledged: s.places(r.Places),
 			OpId:         a.id[:],
@@ -99,19 +99,20 @@ func named(id distrib.OpID) distrib.OpID {
 
 // resolve finds out what became of an operation. It waits for that, as nothing else here does.
 func (s *Server) resolve(ctx context.Context, q *api.ResolveRequest) (*api.ResolveResponse, *api.Failure) {
-	a := attempt{op: "resolve", key: q.GetKey(), linearizable: q.GetLinearizable(), began: s.opts.Now()}
-	if err := distrib.CheckKey(q.GetKey()); err != nil {
-		return nil, s.failure(ctx, a, invalid("%s", err))
+	var level *api.Level
+	if q.GetLinearizable() {
+		level = byRegister
 	}
+	a, refused := s.attempt("resolve", q, level, s.opts.Now())
 	id, err := opID(q.GetOpId())
-	if err != nil {
+	if err = cmp.Or(refused, err); err != nil {
 		return nil, s.failure(ctx, a, err)
 	}
 	a.id = id
 	if a.linearizable {
 		return s.resolveLinearizable(ctx, a, distrib.Timestamp(q.GetSince()))
 	}
-	fate, places, err := s.opts.Coordinator.Resolve(ctx, q.GetKey(), id)
+	fate, places, err := s.opts.Coordinator.Resolve(ctx, a.key, id)
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}

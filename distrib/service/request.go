@@ -25,11 +25,6 @@ func (e *invalidError) Error() string { return e.text }
 
 func invalid(format string, args ...any) error { return &invalidError{fmt.Sprintf(format, args...)} }
 
-// unimplementedError is a request that this server does not carry out.
-type unimplementedError struct{ text string }
-
-func (e *unimplementedError) Error() string { return e.text }
-
 // linearizable reports whether a level asks for the key's register.
 func linearizable(l *api.Level) bool { return l.GetConsistency() == api.Consistency_LINEARIZABLE }
 
@@ -62,9 +57,6 @@ func quorumOf(l *api.Level) (int, error) {
 }
 
 func readOptions(q *api.GetRequest) (o coordinator.ReadOptions, err error) {
-	if err := distrib.CheckKey(q.GetKey()); err != nil {
-		return o, invalid("%s", err)
-	}
 	o.R, err = quorumOf(q.GetLevel())
 	o.Strict, o.Repair = q.GetLevel().GetStrict(), q.GetRepair()
 	if err == nil && q.GetUncommitted() && !linearizable(q.GetLevel()) {
@@ -75,7 +67,7 @@ func readOptions(q *api.GetRequest) (o coordinator.ReadOptions, err error) {
 
 // writeRequest is what a put and a delete have in common.
 type writeRequest interface {
-	GetKey() []byte
+	keyRequest
 	GetLevel() *api.Level
 	GetContext() []byte
 	GetOpId() []byte
@@ -83,14 +75,11 @@ type writeRequest interface {
 	GetSince() uint64
 }
 
-func writeOptions(q writeRequest, sync distrib.Sync) (o coordinator.WriteOptions, err error) {
-	if err := distrib.CheckKey(q.GetKey()); err != nil {
-		return o, invalid("%s", err)
-	}
+func writeOptions(q writeRequest, key []byte, sync distrib.Sync) (o coordinator.WriteOptions, err error) {
 	if o.W, err = quorumOf(q.GetLevel()); err != nil {
 		return o, err
 	}
-	if o.Context, err = distrib.DecodeContext(q.GetKey(), q.GetContext()); err != nil {
+	if o.Context, err = distrib.DecodeContext(key, q.GetContext()); err != nil {
 		return o, invalid("%s", err)
 	}
 	if len(q.GetOpId()) > 0 {
@@ -103,11 +92,8 @@ func writeOptions(q writeRequest, sync distrib.Sync) (o coordinator.WriteOptions
 }
 
 // swapOperation is what a compare-and-swap asks for at that time.
-func swapOperation(q *api.CompareAndSwapRequest, now time.Time, at distrib.Timestamp) (op register.Operation, err error) {
+func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at distrib.Timestamp) (op register.Operation, err error) {
 	op = register.Operation{Kind: register.Put, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince()), Uncommitted: q.GetUncommitted()}
-	if err := distrib.CheckKey(q.GetKey()); err != nil {
-		return op, invalid("%s", err)
-	}
 	if len(q.GetOpId()) > 0 {
 		if op.ID, err = opID(q.GetOpId()); err != nil {
 			return op, err
@@ -127,7 +113,7 @@ func swapOperation(q *api.CompareAndSwapRequest, now time.Time, at distrib.Times
 		op.If, op.Expect = register.IfValue, e.ExpectValue
 	case *api.CompareAndSwapRequest_ExpectContext:
 		op.If = register.IfSeen
-		if op.Context, err = distrib.DecodeContext(q.GetKey(), e.ExpectContext); err != nil {
+		if op.Context, err = distrib.DecodeContext(key, e.ExpectContext); err != nil {
 			return op, invalid("%s", err)
 		}
 	case *api.CompareAndSwapRequest_ExpectAbsent:
@@ -175,19 +161,20 @@ func valueOf(q valueRequest, now time.Time, at distrib.Timestamp) (v distrib.Val
 	return v, nil
 }
 
-func scanOptions(q *api.ScanRequest, now time.Time) (o coordinator.ScanOptions, err error) {
+func scanOptions(q *api.ScanRequest, ns *distrib.Namespace, now time.Time) (o coordinator.ScanOptions, err error) {
 	if q.GetLast() != 0 && q.GetFirst() > q.GetLast() {
 		return o, invalid("first is token %016x, behind last, %016x", q.GetFirst(), q.GetLast())
 	}
 	if len(q.GetAfter()) > 0 {
-		if err := distrib.CheckKey(q.GetAfter()); err != nil {
+		if err := ns.CheckKey(q.GetAfter()); err != nil {
 			return o, invalid("after: %s", err)
 		}
+		o.After = ns.Stored(q.GetAfter())
 	}
 	if linearizable(q.GetLevel()) {
 		return o, invalid("level.consistency is LINEARIZABLE, which a scan cannot be: want ONE, QUORUM or ALL, and a get with LINEARIZABLE of each key for which it matters")
 	}
-	o = coordinator.ScanOptions{First: q.GetFirst(), Last: q.GetLast(), After: q.GetAfter(), Now: now.UnixMilli()}
+	o.First, o.Last, o.Now = q.GetFirst(), q.GetLast(), now.UnixMilli()
 	o.R, err = quorumOf(q.GetLevel())
 	return o, err
 }

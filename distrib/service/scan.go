@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
@@ -35,9 +36,10 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 	}
 	defer s.budget.give(1, operationBytes+pageBytes)
 	a := attempt{op: "scan", began: s.opts.Now()}
-	o, err := scanOptions(q, a.began)
-	if err == nil {
-		p := page{send: stream.Send, request: q, now: o.Now}
+	ns, refused := s.namespace(q.GetNamespace())
+	o, err := scanOptions(q, ns, a.began)
+	if err = cmp.Or(refused, err); err == nil {
+		p := page{send: stream.Send, request: q, namespace: ns, now: o.Now}
 		if err = s.opts.Coordinator.Scan(stream.Context(), o, p.add); err == nil || errors.Is(err, errEnough) {
 			err = p.flush()
 		}
@@ -50,19 +52,25 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 
 // page gathers the keys of a scan's next message.
 type page struct {
-	send    func(*api.ScanResponse) error
-	request *api.ScanRequest
-	now     int64
-	entries []*api.ScanEntry
-	bytes   int
-	keys    uint32 // so far, in all pages
+	send      func(*api.ScanResponse) error
+	request   *api.ScanRequest
+	namespace *distrib.Namespace
+	now       int64
+	entries   []*api.ScanEntry
+	passed    int // keys of other namespaces
+	bytes     int
+	keys      uint32 // so far, in all pages
 }
 
-func (p *page) add(key []byte, r distrib.Record) error {
-	e := &api.ScanEntry{Key: key, Token: ring.TokenOf(key).Hi}
+func (p *page) add(stored []byte, r distrib.Record) error {
+	key, ok := p.namespace.Cut(stored)
+	if !ok {
+		return p.pass(r)
+	}
+	e := &api.ScanEntry{Key: key, Token: ring.TokenOf(stored).Hi}
 	p.bytes += len(key)
 	if !p.request.GetKeysOnly() {
-		e.Siblings, e.Context = siblings(r, p.now), distrib.EncodeContext(key, vclock.Context(r))
+		e.Siblings, e.Context = siblings(r, p.now), distrib.EncodeContext(stored, vclock.Context(r))
 		for _, s := range e.Siblings {
 			p.bytes += len(s.Value)
 		}
@@ -72,17 +80,30 @@ func (p *page) add(key []byte, r distrib.Record) error {
 	if p.keys == p.request.GetLimit() {
 		return errEnough
 	}
-	if len(p.entries) < pageKeys && p.bytes < pageBytes {
+	return p.flushIfFull()
+}
+
+// pass leaves out a key of another namespace. It fills the page all the same: a client that hears nothing for long gives up.
+func (p *page) pass(r distrib.Record) error {
+	p.passed++
+	for i := range r {
+		p.bytes += len(r[i].Value.Data)
+	}
+	return p.flushIfFull()
+}
+
+func (p *page) flushIfFull() error {
+	if len(p.entries)+p.passed < pageKeys && p.bytes < pageBytes {
 		return nil
 	}
 	return p.flush()
 }
 
 func (p *page) flush() error {
-	if len(p.entries) == 0 {
+	if len(p.entries)+p.passed == 0 {
 		return nil
 	}
 	err := p.send(&api.ScanResponse{Entries: p.entries})
-	p.entries, p.bytes = nil, 0
+	p.entries, p.passed, p.bytes = nil, 0, 0
 	return err
 }

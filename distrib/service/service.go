@@ -36,13 +36,12 @@ type Options struct {
 	Self        string                 // the name of this node
 	Name        func(id uint64) string // of any node; nil: its number
 	Sync        distrib.Sync           // of all writes but linearizable ones, which are always on the device first
-	// Linearizable: linearizable operations are served. The coordinator must have registers that keep what they promise. Else they
-	// are refused as UNIMPLEMENTED.
-	Linearizable bool
-	Now          func() time.Time    // of expiry; nil: time.Now
-	Clock        *hlc.Clock          // gives the times of values; nil: one of its own, by Now
-	Operations   *observe.Operations // counts and times operations; nil: nobody does
-	Limits       Limits
+	// Namespaces are those that there are now; nil: none.
+	Namespaces func() distrib.Namespaces
+	Now        func() time.Time    // of expiry; nil: time.Now
+	Clock      *hlc.Clock          // gives the times of values; nil: one of its own, by Now
+	Operations *observe.Operations // counts and times operations; nil: nobody does
+	Limits     Limits
 }
 
 // Limits bound what a server takes on. Zero values are the defaults.
@@ -101,6 +100,9 @@ func New(opts Options) *Server {
 	}
 	if opts.Name == nil {
 		opts.Name = number
+	}
+	if opts.Namespaces == nil {
+		opts.Namespaces = func() distrib.Namespaces { return nil }
 	}
 	opts.Limits = opts.Limits.withDefaults()
 	s := &Server{opts: opts, ending: make(chan struct{})}

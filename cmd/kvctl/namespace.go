@@ -1,0 +1,79 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/engine/inspect"
+)
+
+// namespace is one of a cluster.
+type namespace struct {
+	Name     string `json:"name"`
+	Resolver string `json:"resolver"`
+	Promote  string `json:"promote"`
+}
+
+func namespaceOf(m *api.Namespace) *namespace {
+	return &namespace{m.GetName(), m.GetResolver(), m.GetPromote()}
+}
+
+// WriteText writes the name and the settings on a line.
+func (n *namespace) WriteText(w io.Writer, _ inspect.Style) {
+	fmt.Fprintf(w, "%s\tresolver %s\tpromote %s\n", n.Name, n.Resolver, n.Promote)
+}
+
+func (a *app) namespaceCommand() *cobra.Command {
+	group := a.group("namespace", "make and list the namespaces of a cluster",
+		"A namespace is a set of keys apart from all others: --namespace chooses one.")
+	group.AddCommand(a.namespaceCreateCommand(), a.namespaceListCommand())
+	return group
+}
+
+func (a *app) namespaceCreateCommand() *cobra.Command {
+	var resolver, promote string
+	cmd := a.command("create NAME", "make a namespace",
+		"It cannot be changed or removed. To make it again, with the same settings, is no error.", 1,
+		func(ctx context.Context, args []string) error {
+			if _, err := distrib.NewNamespace(args[0], resolver, distrib.Promote(promote)); err != nil {
+				return usagef("namespace create: %w", err)
+			}
+			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+				ctx, cancel := context.WithTimeout(ctx, a.conn.timeout)
+				defer cancel()
+				m, err := c.CreateNamespace(ctx, &api.Namespace{Name: args[0], Resolver: resolver, Promote: promote})
+				if err != nil {
+					return called("namespace create", node, err)
+				}
+				return a.printer(false).Report(namespaceOf(m))
+			})
+		})
+	cmd.Flags().StringVar(&resolver, "resolver", "none", "what readers make of concurrent values: none, last-write-wins, set-union, max")
+	cmd.Flags().StringVar(&promote, "promote", string(distrib.PromoteOnDemand), "when a key becomes linearizable: on-demand, never, always")
+	return cmd
+}
+
+func (a *app) namespaceListCommand() *cobra.Command {
+	return a.command("list", "print the namespaces", "Prints a line for each, with its settings.", 0,
+		func(ctx context.Context, _ []string) error {
+			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+				m, err := c.Ring(ctx, &api.RingRequest{})
+				if err != nil {
+					return called("namespace list", node, err)
+				}
+				p := a.printer(false)
+				p.Begin("namespaces")
+				for _, n := range m.GetNamespaces() {
+					if err := p.Item(namespaceOf(n)); err != nil {
+						return err
+					}
+				}
+				return p.Close(nil)
+			})
+		})
+}

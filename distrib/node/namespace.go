@@ -1,0 +1,66 @@
+package node
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// Other nodes are asked for spreadTimeout, each spreadEvery, whether they know of a new namespace.
+const spreadTimeout, spreadEvery = 2 * time.Second, 20 * time.Millisecond
+
+func (n *Node) namespaces() distrib.Namespaces { return n.view().topology.Namespaces }
+
+// CreateNamespace implements api.ClusterServer.
+func (s cluster) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Namespace, error) {
+	ns, err := distrib.NewNamespace(r.Name, r.Resolver, distrib.Promote(r.Promote))
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	var refused error
+	err = s.change(ctx, func(t *distrib.Topology) *distrib.Topology {
+		next := *t
+		if next.Namespaces, refused = t.Namespaces.With(ns); len(next.Namespaces) == len(t.Namespaces) {
+			return nil
+		}
+		next.Epoch++
+		return &next
+	})
+	switch {
+	case err != nil:
+		return nil, status.Error(codes.Unavailable, err.Error())
+	case refused != nil:
+		return nil, status.Error(codes.FailedPrecondition, refused.Error())
+	}
+	s.spread(ctx, s.view())
+	return namespaceToAPI(ns), nil
+}
+
+// spread waits until the nodes that answer have the topology of v: else the first request in a new namespace might be told that there is none.
+func (n *Node) spread(ctx context.Context, v *view) {
+	ctx, cancel := context.WithTimeout(ctx, spreadTimeout)
+	defer cancel()
+	q := &api.StageRequest{ClusterId: v.topology.ClusterID, Epoch: v.topology.Epoch}
+	var all sync.WaitGroup
+	for _, m := range v.others(n.self.Load().ID) {
+		all.Go(func() {
+			for {
+				if r, err := n.askStage(ctx, m, q); err != nil || r.Epoch >= q.Epoch {
+					return
+				}
+				time.Sleep(spreadEvery)
+			}
+		})
+	}
+	all.Wait()
+}
+
+func namespaceToAPI(n distrib.Namespace) *api.Namespace {
+	return &api.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: string(n.Promote)}
+}

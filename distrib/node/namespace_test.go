@@ -1,0 +1,71 @@
+package node
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/distrib/meta"
+)
+
+// TestNamespaces: what is made at one node holds at all of them at once, for the Go client, and after a start without the metadata.
+func TestNamespaces(t *testing.T) {
+	t.Parallel()
+	ctx, key := t.Context(), []byte("k")
+	etcd, err := meta.StartEmbedded(ctx, meta.EmbeddedOptions{Dir: t.TempDir(), Name: "etcd"})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = etcd.Close() })
+	c := &testCluster{etcd: etcd.Endpoints()}
+	c.begin(t, 3)
+	c.restored()
+	n1 := cluster{Node: c.nodes["n1"]}
+	create := func(name, promote string) codes.Code {
+		_, err := n1.CreateNamespace(ctx, &api.Namespace{Name: name, Promote: promote})
+		return status.Code(err)
+	}
+	require.Equal(t, codes.OK, create("locks", "always"))
+	for _, n := range c.nodes {
+		require.Len(t, n.namespaces(), 1)
+	}
+	require.Equal(t, codes.OK, create("locks", "always"))
+	require.Equal(t, codes.FailedPrecondition, create("locks", "never"))
+	require.Equal(t, codes.InvalidArgument, create("a/b", ""))
+
+	kv, err := client.Open(ctx, client.Options{Endpoints: []string{c.nodes["n3"].Addr()}, Namespace: "locks"})
+	require.NoError(t, err)
+	defer kv.Close()
+	for i := range 20 {
+		key := fmt.Append(nil, i)
+		where, err := n1.Where(ctx, &api.WhereRequest{Namespace: "locks", Key: key})
+		require.NoError(t, err)
+		owners, _ := kv.Where(key)
+		require.Equal(t, where.Owners[0].Name, owners[0])
+	}
+	_, err = kv.Update(ctx, key, func(siblings []distrib.Sibling) ([]byte, error) {
+		if len(siblings) > 0 {
+			return append(siblings[0].Value.Data, 'b'), nil
+		}
+		_, err := kv.Put(ctx, key, []byte("a"), client.PutOptions{}) // another comes between, and must not be lost
+		return []byte("b"), err
+	}, client.UpdateOptions{})
+	require.NoError(t, err)
+
+	for name := range c.nodes {
+		c.stop(name)
+	}
+	require.NoError(t, etcd.Close())
+	c.startAll()
+	for name := range c.nodes {
+		c.eventually(name+" serves the namespace", func() bool {
+			got, _ := c.kv(name).Get(ctx, &api.GetRequest{Namespace: "locks", Key: key})
+			return len(got.GetSiblings()) == 1 && string(got.Siblings[0].Value) == "ab"
+		})
+	}
+	require.Empty(t, c.values("n2", "k"))
+}

@@ -1,0 +1,122 @@
+package service
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+func testNamespaces() distrib.Namespaces {
+	return distrib.Namespaces{{Name: "always", Promote: distrib.PromoteAlways}, {Name: "never", Promote: distrib.PromoteNever}, {Name: "plain", Promote: distrib.PromoteOnDemand}}
+}
+
+func TestNamespaceRefusals(t *testing.T) {
+	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+		for _, bad := range []struct{ namespace, key, want string }{
+			{"nope", "k", `namespace "nope" is unknown, there are: always never plain; kvctl namespace create`},
+			{"never", "k", "namespace never has promote never"},
+			{"", "\xffnamespace/never/k", "which is reserved"},
+			{"plain", "", "key is empty"},
+			{"plain", string(make([]byte, 1008)), "the limit in namespace plain is 1007"},
+		} {
+			ns, key := bad.namespace, []byte(bad.key)
+			for _, q := range []*api.SessionRequest{
+				get(&api.GetRequest{Namespace: ns, Key: key, Level: linear}),
+				put(&api.PutRequest{Namespace: ns, Key: key, Level: linear}),
+				del(&api.DeleteRequest{Namespace: ns, Key: key, Level: linear}),
+				swap(&api.CompareAndSwapRequest{Namespace: ns, Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}),
+				resolve(&api.ResolveRequest{Namespace: ns, Key: key, OpId: bytes.Repeat([]byte{7}, 16), Linearizable: true}),
+			} {
+				f := do(q).GetFailure()
+				require.Contains(t, f.GetMessage(), bad.want)
+				require.Equal(t, uint32(codes.InvalidArgument), f.Code)
+				require.Equal(t, api.Failure_FAILED, f.Outcome)
+			}
+		}
+		require.Zero(t, c.stored(t))
+		require.NotNil(t, do(put(&api.PutRequest{Namespace: "never", Key: make([]byte, 1007)})).GetPut())
+	})
+}
+
+func TestNamespaceAlways(t *testing.T) {
+	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+		key, one := []byte("k"), level(api.Consistency_ONE)
+		write := func(value string, context []byte, l *api.Level) *api.SessionResponse {
+			return do(put(&api.PutRequest{Namespace: "always", Key: key, Value: []byte(value), Context: context, Level: l}))
+		}
+		read := func() *api.SessionResponse {
+			return do(get(&api.GetRequest{Namespace: "always", Key: key, Level: one}))
+		}
+		first := write("a", nil, one).GetPut()
+		require.True(t, first.GetLinearizable())
+		write("b", nil, one)
+		require.Equal(t, []string{"b"}, values(read()), "without a context it replaces")
+		write("c", first.Context, one)
+		require.ElementsMatch(t, []string{"b", "c"}, values(read()), "what its context has not seen stays")
+		require.Equal(t, reasonMismatch, write("d", first.Context, linear).GetFailure().GetReason())
+		for range distrib.SiblingsMax - 2 {
+			require.NotNil(t, write("e", first.Context, one).GetPut())
+		}
+		f := write("f", first.Context, one).GetFailure()
+		require.Equal(t, reasonSiblings, f.GetReason())
+		require.Contains(t, f.Try, "kvctl get --namespace always k,")
+		write("g", read().GetGet().GetContext(), one)
+		require.Equal(t, []string{"g"}, values(read()))
+
+		c.set(c.gone, 2, 3)
+		require.Equal(t, reasonLinearizable, write("h", nil, one).GetFailure().GetReason())
+		f = read().GetFailure()
+		require.Contains(t, f.GetMessage(), `get "k": needs 2`)
+		require.NotContains(t, f.Try, "--consistency one")
+	})
+}
+
+func TestNamespaceScan(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	for ns, n := range map[string]int{"": 2 * pageKeys, "plain": 9} {
+		for i := range n {
+			_, err := c.client.Put(t.Context(), &api.PutRequest{Namespace: ns, Key: fmt.Append(nil, i), Value: []byte(ns)})
+			require.NoError(t, err)
+		}
+	}
+	scan := func(q *api.ScanRequest) (keys [][]byte, pages int) {
+		stream, err := c.client.Scan(t.Context(), q)
+		require.NoError(t, err)
+		for ; ; pages++ {
+			page, err := stream.Recv()
+			if err == io.EOF {
+				return keys, pages
+			}
+			require.NoError(t, err)
+			for _, e := range page.Entries {
+				got, err := c.client.Get(t.Context(), &api.GetRequest{Namespace: q.Namespace, Key: e.Key})
+				require.NoError(t, err)
+				require.Equal(t, got.Context, e.Context)
+				require.Equal(t, q.Namespace, string(e.Siblings[0].Value))
+				keys = append(keys, e.Key)
+			}
+		}
+	}
+	keys, _ := scan(&api.ScanRequest{})
+	require.Len(t, keys, 2*pageKeys)
+	keys, _ = scan(&api.ScanRequest{Namespace: "plain"})
+	require.Len(t, keys, 9)
+	for i := range 7 {
+		next, _ := scan(&api.ScanRequest{Namespace: "plain", After: keys[i], Limit: 2})
+		require.Equal(t, keys[i+1:i+3], next)
+	}
+	keys, pages := scan(&api.ScanRequest{Namespace: "never"})
+	require.Empty(t, keys)
+	require.Equal(t, 3, pages, "the client hears that it goes on")
+	stream, err := c.client.Scan(t.Context(), &api.ScanRequest{Namespace: "nope"})
+	require.NoError(t, err)
+	_, err = stream.Recv()
+	require.ErrorContains(t, err, `InvalidArgument desc = scan: namespace "nope" is unknown`)
+}
