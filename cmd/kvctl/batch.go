@@ -90,6 +90,7 @@ func (a *app) batchPutCommand() *cobra.Command {
 					} else {
 						v = acknowledgedOf("put", writes[i].Key, r.Put)
 						a.remember(&w.memory, writes[i].Key, r.Put.Context)
+						a.warnOfSiblings(writes[i].Key, r.Put.Siblings)
 					}
 					if err := p.Item(v); err != nil {
 						return err

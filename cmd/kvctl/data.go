@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/engine/inspect"
 )
@@ -118,6 +119,13 @@ key is not there.`, 1,
 func (a *app) strays(n int) {
 	if n > 0 {
 		fmt.Fprintf(a.stderr, "%d values came to light that nodes had stored which did not know the key to be linearizable\n", n)
+	}
+}
+
+// warnOfSiblings says that a write has left n siblings, where they are on their way to the limit.
+func (a *app) warnOfSiblings(key []byte, n int) {
+	if n >= distrib.SiblingsWarn {
+		fmt.Fprintf(a.stderr, "warning: %q has %d concurrent values, and beyond %d puts are refused: somebody writes without reading first\n", key, n, distrib.SiblingsMax)
 	}
 }
 
@@ -250,6 +258,7 @@ func (a *app) writeOnline(ctx context.Context, w *putFlags, op string, key []byt
 		a.remember(&w.memory, key, p.Context)
 		a.traced(w.trace, c, key, start, fmt.Sprintf("stored by %s; op id %x", names(p.Acknowledged), p.OpID[:]))
 		a.strays(p.Strays)
+		a.warnOfSiblings(key, p.Siblings)
 		if p.Siblings > 1 {
 			fmt.Fprintf(a.stderr, "%d concurrent values: kvctl get shows them, and a put after it replaces them all\n", p.Siblings)
 		}

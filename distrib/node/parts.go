@@ -155,7 +155,7 @@ func (n *Node) work(ctx context.Context) error {
 		Unfinished: func(key []byte) { n.unfinished(p.dirty, key) },
 	})
 	p.operate = p.coordinator.StartServe
-	p.service = service.New(service.Options{Self: self.Name, Coordinator: p.coordinator, Name: n.nameOf, Sync: n.opts.Sync, Namespaces: n.namespaces, Now: n.opts.Now, Clock: n.clock, Operations: n.operations})
+	p.service = service.New(service.Options{Self: self.Name, Coordinator: p.coordinator, Name: n.nameOf, Sync: n.opts.Sync, Namespaces: n.namespaces, Now: n.opts.Now, Clock: n.clock, Operations: n.operations, Logger: n.opts.Logger})
 	n.gates.kv.KVServer = p.service
 	n.parts = p
 	n.registerFigures(p)

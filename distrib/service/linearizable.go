@@ -79,6 +79,7 @@ func (s *Server) writeLinearizable(ctx context.Context, a attempt, q writeReques
 		if !linearizable(q.GetLevel()) {
 			n = len(r.Record) // deletes too, as of any eventual write
 		}
+		s.warnOfSiblings(a, n)
 		return &api.PutResponse{
 			Context: distrib.EncodeContext(a.key, written(r, o)), Siblings: uint32(n), OpId: a.id[:], Linearizable: true, Strays: uint32(r.Strays),
 		}, nil

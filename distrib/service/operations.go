@@ -78,6 +78,7 @@ func (s *Server) write(ctx context.Context, q writeRequest, v distrib.Value, op 
 			done(nil, s.failure(ctx, a, err))
 			return
 		}
+		s.warnOfSiblings(a, r.Siblings)
 		done(&api.PutResponse{
 			Context:      distrib.EncodeContext(a.key, r.Context),
 			Siblings:     uint32(r.Siblings),

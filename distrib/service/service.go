@@ -16,10 +16,12 @@ package service
 
 import (
 	"context"
+	"log/slog"
 	"math"
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -41,6 +43,7 @@ type Options struct {
 	Now        func() time.Time    // of expiry; nil: time.Now
 	Clock      *hlc.Clock          // gives the times of values; nil: one of its own, by Now
 	Operations *observe.Operations // counts and times operations; nil: nobody does
+	Logger     *slog.Logger        // nil: nothing is logged
 	Limits     Limits
 }
 
@@ -78,9 +81,10 @@ const retryAfter = 50 * time.Millisecond
 // Server is an api.KVServer.
 type Server struct {
 	api.UnimplementedKVServer
-	opts    Options
-	budget  *budget // of all operations
-	workers *workers.Pool[*task]
+	opts     Options
+	budget   *budget // of all operations
+	workers  *workers.Pool[*task]
+	warnings *rate.Limiter // of siblings
 
 	mu      sync.Mutex // guards what follows
 	closed  bool
@@ -104,8 +108,11 @@ func New(opts Options) *Server {
 	if opts.Namespaces == nil {
 		opts.Namespaces = func() distrib.Namespaces { return nil }
 	}
+	if opts.Logger == nil {
+		opts.Logger = slog.New(slog.DiscardHandler)
+	}
 	opts.Limits = opts.Limits.withDefaults()
-	s := &Server{opts: opts, ending: make(chan struct{})}
+	s := &Server{opts: opts, ending: make(chan struct{}), warnings: rate.NewLimiter(rate.Every(warnEvery), 1)}
 	s.budget = newBudget("this node", opts.Limits.Operations, opts.Limits.Bytes)
 	s.workers = workers.New(math.MaxInt, s.carryOut) // the budget bounds them, but for those that hang with this node's device
 	return s
