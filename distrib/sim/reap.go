@@ -19,7 +19,7 @@ func reaps(seed uint64) bool { return seed%4 == 0 }
 // reap has the mover begin rounds of reaping and drive them, as its Run does, until the load ends.
 func (p *process) reap() {
 	again := func() { p.after(p.w.between(10*time.Millisecond, 200*time.Millisecond), p.reap) }
-	if p.w.healing && !topology.Reaps(p.topology) {
+	if p.w.healing && !topology.Reaps(p.w.meta.topology) {
 		p.after(time.Second, p.reap)
 		return
 	}
