@@ -37,6 +37,7 @@ type arena struct {
 	taught int             // requests that told them
 	dirty  map[string]bool // keys that were said to be unfinished
 	handed int             // operations
+	bytes  int             // of requests that came to another node, and of their answers
 	marks  bool            // nodes vouch for registers
 }
 
@@ -207,8 +208,8 @@ func (t *arenaTimer) Reset(d time.Duration) bool {
 	return was
 }
 
-// ask sends a request to a node, to which it comes so many times: carry answers it there, perhaps later.
-func (n *arenaNode) ask(deadline time.Time, to uint64, copies int, carry func(*arenaNode, func([]byte, error)), done func([]byte, error)) {
+// ask sends a request of a size to a node, to which it comes so many times: carry answers it there, perhaps later.
+func (n *arenaNode) ask(deadline time.Time, to uint64, size, copies int, carry func(*arenaNode, func([]byte, error)), done func([]byte, error)) {
 	s, life, ended := n.s, n.life, false
 	end := func(d time.Duration, reply []byte, err error) {
 		n.do(life, d, func() {
@@ -242,6 +243,9 @@ func (n *arenaNode) ask(deadline time.Time, to uint64, copies int, carry func(*a
 				return
 			}
 			carry(m, func(reply []byte, err error) {
+				if m != n {
+					s.bytes += size + len(reply)
+				}
 				if !lost(to, n.id) {
 					end(delay(), reply, err)
 				}
@@ -257,7 +261,7 @@ func (n *arenaNode) StartStep(deadline time.Time, to uint64, key, request []byte
 	if n.s.rng.IntN(1000) < n.s.loss {
 		copies = 2
 	}
-	n.ask(deadline, to, copies, func(m *arenaNode, answer func([]byte, error)) { answer(m.step(string(key), request)) }, done)
+	n.ask(deadline, to, len(request), copies, func(m *arenaNode, answer func([]byte, error)) { answer(m.step(string(key), request)) }, done)
 }
 
 func (n *arenaNode) step(key string, request []byte) ([]byte, error) {
@@ -291,7 +295,7 @@ func (n *arenaNode) mark(r *register.Request) register.Mark {
 
 // StartLearn implements distrib.Registers.
 func (n *arenaNode) StartLearn(deadline time.Time, to uint64, decisions []byte, done func([]byte, error)) {
-	n.ask(deadline, to, 1, func(m *arenaNode, answer func([]byte, error)) { answer(m.learn(decisions)) }, done)
+	n.ask(deadline, to, len(decisions), 1, func(m *arenaNode, answer func([]byte, error)) { answer(m.learn(decisions)) }, done)
 }
 
 func (n *arenaNode) learn(decisions []byte) ([]byte, error) {
@@ -316,7 +320,7 @@ func (n *arenaNode) learn(decisions []byte) ([]byte, error) {
 // StartOperate implements distrib.Registers.
 func (n *arenaNode) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func([]byte, error)) {
 	n.s.handed++
-	n.ask(deadline, to, 1, func(m *arenaNode, answer func([]byte, error)) {
+	n.ask(deadline, to, len(operation), 1, func(m *arenaNode, answer func([]byte, error)) {
 		if m.refuses != nil {
 			answer(nil, m.refuses)
 			return
@@ -346,7 +350,7 @@ func (p probed) StartMerge(time.Time, uint64, *distrib.MergeRequest, func(error)
 }
 
 func (p probed) StartRead(deadline time.Time, to uint64, _ *distrib.ReadRequest, done func(*distrib.ReadReply, error)) {
-	p.n.ask(deadline, to, 1, func(_ *arenaNode, answer func([]byte, error)) { answer(nil, nil) }, func(_ []byte, err error) { done(&distrib.ReadReply{}, err) })
+	p.n.ask(deadline, to, 0, 1, func(_ *arenaNode, answer func([]byte, error)) { answer(nil, nil) }, func(_ []byte, err error) { done(&distrib.ReadReply{}, err) })
 }
 
 // told is what became of an operation.
