@@ -89,6 +89,7 @@ func TestCounter(t *testing.T) {
 	r, err := RunCounter(t.Context(), o, Plan(3, 3, []Kind{Kill, Partition}, time.Minute), 16, 50)
 	right(t, r, err)
 	require.EqualValues(t, 16*50, r.Counter.Acknowledged)
+	require.NotZero(t, r.Counter.Resolved, "no increment was settled by Resolve")
 }
 
 // TestMetadataDown is the short form of metadata.

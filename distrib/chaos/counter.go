@@ -16,6 +16,16 @@ import (
 // counterKey is what all that count increment.
 const counterKey = "counter"
 
+// One client is hasty: it hangs up on its swaps until one in resolveEvery of its increments was settled by Resolve. Faults hardly bring
+// that about, since clients try again by themselves. It is one only: each write that is given up takes a place of those that a key
+// remembers, and many would push out what another is about to ask for.
+const (
+	resolveEvery = 10
+	// It hangs up after hasteLeast, twice that the next time, and begins again after hasteSteps: some fall within a round on any machine.
+	hasteLeast = 20 * time.Microsecond
+	hasteSteps = 8
+)
+
 // Counted is what a counter has shown.
 type Counted struct {
 	Clients, Each int
@@ -81,11 +91,13 @@ type counting struct {
 	number              int64 // that it knows
 	done, resolved, odd int   // odd: nobody knows
 	lost                int   // tries that found another number
+	hasty               bool
+	hurried             int // tries in haste
 }
 
 // counters are clients that increment.
 func (r *run) counters(ctx context.Context, n int) (list []*counting, err error) {
-	for range n {
+	for i := range n {
 		c, err := client.Open(ctx, client.Options{Endpoints: r.cluster.addresses()})
 		if err != nil {
 			return nil, err
@@ -93,7 +105,7 @@ func (r *run) counters(ctx context.Context, n int) (list []*counting, err error)
 		u := &user{load: r.load, Options: r.Options, number: len(r.load.users), client: c}
 		r.load.users = append(r.load.users, u) // which closes it
 		r.report.Linear++
-		list = append(list, &counting{user: u})
+		list = append(list, &counting{user: u, hasty: i == 0})
 	}
 	return list, nil
 }
@@ -102,7 +114,7 @@ func (r *run) counters(ctx context.Context, n int) (list []*counting, err error)
 func (c *counting) run(ctx context.Context, each int) {
 	for c.done < each && ctx.Err() == nil {
 		switch {
-		case c.user.number%2 == 0:
+		case c.user.number%2 == 0 && !c.hasty:
 			c.update()
 		case c.knows || c.read():
 			c.increment()
@@ -166,7 +178,13 @@ func (c *counting) increment() {
 	if !expected.Absent {
 		expected.Value = strconv.AppendInt(nil, c.number, 10)
 	}
-	swap, err := c.client.CompareAndSwap(context.Background(), []byte(counterKey), expected, strconv.AppendInt(nil, c.number+1, 10), client.SwapOptions{})
+	ctx, hangUp := context.WithCancel(context.Background()) // a deadline would travel, and the node give up too
+	defer hangUp()
+	if c.hasty && c.resolved*resolveEvery <= c.done {
+		defer time.AfterFunc(hasteLeast<<(c.hurried%hasteSteps), hangUp).Stop()
+		c.hurried++
+	}
+	swap, err := c.client.CompareAndSwap(ctx, []byte(counterKey), expected, strconv.AppendInt(nil, c.number+1, 10), client.SwapOptions{})
 	switch {
 	case err == nil && !swap.Swapped:
 		c.lost++
@@ -181,7 +199,9 @@ func (c *counting) increment() {
 
 // incremented takes what became of an increment.
 func (c *counting) incremented(s check.Count, err error) {
-	c.note(time.Duration(s.Call), err)
+	if !errors.Is(err, context.Canceled) { // haste is no failure of the cluster
+		c.note(time.Duration(s.Call), err)
+	}
 	if failed := new(client.Error); errors.As(err, &failed) {
 		s.Op = failed.OpID
 	}
