@@ -27,7 +27,7 @@ var promises = []promise{
 	{"get", "strict QUORUM after strict QUORUM", "none", "what was acknowledged before it began", simSeeds},
 	{"get", "QUORUM", "a write under way", "it or what was before, and a later get may give the earlier again: QUORUM is not linearizable", simSeeds},
 	{"put, get", "QUORUM", "one node killed, paused or cut off", "they go on; hints are handed over", "chaos TestChaos"},
-	{"put", "QUORUM", "partition", "each side goes on; both values come back as siblings", "chaos TestBothSidesOfAPartition"},
+	{"put", "QUORUM", "partition", "a side with too few nodes for QUORUM writes at ONE; both values come back as siblings", "chaos TestBothSidesOfAPartition"},
 	{"put", "any", "the answer is lost", "UNKNOWN; the same operation id makes no second sibling", simBoth},
 	{"get, put, delete", "linearizable", "none, crash, pause, cuts, clocks that are wrong", "one order of all, each between its begin and its end", simBoth + ", chaos TestChaos"},
 	{"any", "linearizable", "a minority", "FAILED at once, naming who is reachable", "coordinator TestOperateInMinority, chaos TestMinority"},
