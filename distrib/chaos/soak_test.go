@@ -2,6 +2,7 @@ package chaos
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/perf"
 )
 
@@ -79,7 +81,11 @@ func TestSoak(t *testing.T) {
 	step("wipe", "Directories lost, and brought back old", 3, 40, faults(Disks, 5*time.Minute))
 	step("topology", "Nodes join and leave", 3, 6000, func(t *testing.T, o Options) (*Report, error) {
 		o.steady()
-		return RunChanges(t.Context(), o, Changes(seed, 3, true))
+		changes := Changes(seed, 4, true)
+		for _, c := range changes[9:] { // this stage is often over by the time that who was killed in the one before is back
+			maps.DeleteFunc(c.Kills, func(s distrib.Stage, _ Role) bool { return s != distrib.StageSwitch })
+		}
+		return RunChanges(t.Context(), o, changes)
 	})
 	step("linear-3", "Linearizable operations, 3 nodes", 3, 40, linear(faults(Kinds, 15*time.Minute)))
 	step("linear-5", "Linearizable operations, 5 nodes", 5, 40, linear(faults(Kinds, 15*time.Minute)))

@@ -22,7 +22,7 @@ import (
 type ServerOptions struct {
 	Self     func() Identity
 	Handler  Handler
-	Epoch    func() uint64 // of the topology that this node has; told with every message
+	Epoch    func() uint64 // the oldest under which something goes on at this node; told with every message
 	SawEpoch func(uint64)  // called with the epochs of others when they change
 	// Admit lets a request of a node in, whose topology has epoch; release is called when it was carried out. Its error,
 	// an ErrRefused, is the answer. Default: all are let in.
