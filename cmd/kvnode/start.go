@@ -79,7 +79,7 @@ func nodeOptions(s *config.Config) (node.Options, error) {
 	security, err := s.Security(logger)
 	return node.Options{
 		Name: s.Name, Dir: s.Dir, Zone: s.Zone, Weight: s.Weight, Replicas: s.Replicas,
-		Listen: s.Listen, Advertise: s.Advertise, HTTP: s.HTTP, Gossip: s.Gossip, Join: s.Join, Etcd: s.Etcd,
+		Listen: s.Listen, Advertise: s.Advertise, HTTP: s.HTTP, Gossip: s.Gossip, Join: s.Join, Etcd: s.Etcd, MetaClientPort: s.MetaClientPort, MetaPeerPort: s.MetaPeerPort,
 		Sync: s.Sync, HintBytes: s.HintBytes, HintRate: s.HintRate, Operations: s.Operations, OperationBytes: s.OperationBytes, Security: security, Insecure: s.Insecure, AllowFaults: s.AllowFaults, Logger: logger,
 		Now:       func() time.Time { return time.Now().Add(s.ClockOffset) },
 		ReapAfter: s.ReapAfter,

@@ -31,6 +31,7 @@ type Config struct {
 	Name, Dir, Zone                 string
 	Listen, Advertise, HTTP, Gossip string
 	Join, Etcd                      []string
+	MetaClientPort, MetaPeerPort    int
 	Weight                          float64
 	Replicas                        int
 	Sync                            distrib.Sync
@@ -155,6 +156,9 @@ func (c *Config) check() (problems []error) {
 	}
 	if host, _, _ := net.SplitHostPort(c.Listen); c.Advertise == "" && (host == "" || net.ParseIP(host).IsUnspecified()) {
 		bad("listen is %s, all addresses of this machine: say with advertise by which one others reach it", c.Listen)
+	}
+	if c.MetaClientPort != 0 && c.MetaClientPort == c.MetaPeerPort {
+		bad("meta.client-port and meta.peer-port are both %d: give two ports", c.MetaPeerPort)
 	}
 	files := []string{c.TLS.CA, c.TLS.Cert, c.TLS.Key}
 	if n := len(slices.DeleteFunc(files, func(f string) bool { return f == "" })); n != 0 && n != 3 {

@@ -96,6 +96,8 @@ func TestRefuses(t *testing.T) {
 		{"hints: {bytes: 0}", `c.yaml:1: hints.bytes is "0", want 1MiB to 1024TiB`},
 		{"operations: {limit: 0}", `c.yaml:1: operations.limit is "0", want a number from 1 to 1048576`},
 		{"operations: {bytes: 9MiB}", `c.yaml:1: operations.bytes is "9MiB", want 16MiB to 1024TiB`},
+		{"meta: {peer-port: 65536}", `c.yaml:1: meta.peer-port is "65536", want a port from 0 to 65535`},
+		{"name: n\ndir: d\nmeta: {client-port: 7803, peer-port: 7803}", "meta.client-port and meta.peer-port are both 7803"},
 		{"hints: 5", `c.yaml:1: hints: want settings, as name: n1`},
 		{"listen: 7800", `c.yaml:1: listen is "7800", want host:port, with an IPv6 address in brackets`},
 		{"listen: 127.0.0.1:99999", `c.yaml:1: listen is "127.0.0.1:99999", the port is "99999", want 0 to 65535`},

@@ -65,6 +65,8 @@ var settings = []setting{
 	{"operations.limit", "number", "4096", fmt.Sprintf("how many operations of clients are carried out at a time, 1 to %d; others are refused", maxOperations), setOperations,
 		func(c *Config) string { return strconv.Itoa(c.Operations) }},
 	size("operations.bytes", "256MiB", "what their keys and values take at most", func(c *Config) *int64 { return &c.OperationBytes }, minOperationBytes, false),
+	port("meta.client-port", "port at which nodes ask this one for the ring metadata, on the host of listen; 0 is any that is free", func(c *Config) *int { return &c.MetaClientPort }),
+	port("meta.peer-port", "port at which those that keep the ring metadata agree on it; 0 is any that is free", func(c *Config) *int { return &c.MetaPeerPort }),
 	word("tls.ca", "", "file of the certificates of CAs to trust", func(c *Config) *string { return &c.TLS.CA }, nil),
 	word("tls.cert", "", "file of the node's certificate", func(c *Config) *string { return &c.TLS.Cert }, nil),
 	word("tls.key", "", "file of its private key", func(c *Config) *string { return &c.TLS.Key }, nil),
@@ -91,6 +93,17 @@ func address(key, value, help string, at func(*Config) *string, check func(strin
 	s := word(key, value, help, at, check)
 	s.kind = "host:port"
 	return s
+}
+
+func port(key, help string, at func(*Config) *int) setting {
+	return setting{key, "number", "0", help, func(c *Config, text string) error {
+		n, err := strconv.ParseUint(text, 10, 16)
+		if err != nil {
+			return errors.New("want a port from 0 to 65535")
+		}
+		*at(c) = int(n)
+		return nil
+	}, func(c *Config) string { return strconv.Itoa(*at(c)) }}
 }
 
 func list(key, help string, at func(*Config) *[]string, check func(string) error) setting {

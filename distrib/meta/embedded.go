@@ -36,24 +36,28 @@ func (t TLS) info() transport.TLSInfo {
 	return info
 }
 
+func (t TLS) scheme() string {
+	if t == (TLS{}) {
+		return "http"
+	}
+	return "https"
+}
+
 // EmbeddedOptions are of a member of an etcd in this process.
 type EmbeddedOptions struct {
-	Dir  string // its own
-	Name string // unique among the members
-	// ClientURL and PeerURL are where it listens and what it tells others, e.g. http://127.0.0.1:2379.
-	// Default: free ports of ListenHost. A Dir that holds a member already keeps those that it was given first.
-	ClientURL, PeerURL string
-	ListenHost         string // an IP, default 127.0.0.1
-	TLS                TLS
-	Logger             *slog.Logger // gets warnings and errors; nil: none
+	Dir     string // its own
+	Name    string // unique among the members
+	Address Address
+	TLS     TLS
+	Logger  *slog.Logger // gets warnings and errors; nil: none
 }
 
 // Embedded is a running member.
 type Embedded struct {
-	seat  seat
-	etcd  *embed.Etcd
-	quiet *atomic.Bool // nothing is logged any more
-	once  sync.Once    // the closing
+	client binding
+	etcd   *embed.Etcd
+	quiet  *atomic.Bool // nothing is logged any more
+	once   sync.Once    // the closing
 }
 
 // StartEmbedded starts a member and waits until it serves, or ctx ends; a member that comes back without a
@@ -63,19 +67,22 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 	if options.Logger == nil {
 		options.Logger = slog.New(slog.DiscardHandler)
 	}
-	if options.ListenHost == "" {
-		options.ListenHost = "127.0.0.1"
-	}
+	options.Address = options.Address.withDefaults()
 	s, err := takeSeat(options)
 	if err != nil {
 		return nil, fmt.Errorf("start etcd member %s in %s: %w", options.Name, options.Dir, err)
 	}
-	quiet := new(atomic.Bool)
-	config, err := configure(options, s, quiet)
-	if err != nil {
+	client, clientErr := s.bind(s.ClientURL, options)
+	peer, peerErr := s.bind(s.PeerURL, options)
+	if err := errors.Join(clientErr, peerErr); err != nil {
 		return nil, err
 	}
-	etcd, err := startEtcd(config)
+	if !client.isAsAsked(options, options.Address.ClientPort) || !peer.isAsAsked(options, options.Address.PeerPort) {
+		options.Logger.Warn("etcd member keeps the URLs that it began with, though the settings ask for another host, port or TLS: see Ports in docs/operations.md",
+			"client", s.ClientURL, "peer", s.PeerURL, "listen", client.listen.Hostname())
+	}
+	quiet := new(atomic.Bool)
+	etcd, err := startEtcd(configure(options, s, client, peer, quiet))
 	if err == nil && !s.Served {
 		s.Served = true
 		if err = writeSeat(filepath.Join(options.Dir, seatTaken), s); err != nil {
@@ -93,7 +100,7 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 	case <-ctx.Done():
 		options.Logger.Warn("etcd member waits for a majority of the others", "name", s.Name)
 	}
-	return &Embedded{seat: s, etcd: etcd, quiet: quiet}, nil
+	return &Embedded{client: client, etcd: etcd, quiet: quiet}, nil
 }
 
 // startEtcd also returns where etcd would end its goroutine or the process: that of the node goes on.
@@ -124,7 +131,7 @@ func (e *Embedded) stopped() bool {
 }
 
 // Endpoints are where clients of the member find it.
-func (e *Embedded) Endpoints() []string { return []string{e.seat.ClientURL} }
+func (e *Embedded) Endpoints() []string { return []string{e.client.told.String()} }
 
 // Close stops the member. Its seat stays: the others count it as down.
 func (e *Embedded) Close() error {
@@ -148,20 +155,12 @@ func survive(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle g
 var smallLog = sync.OnceFunc(func() { wal.SegmentSizeBytes = 4 << 20 }) // 64 MB are made ahead otherwise
 
 // configure makes a member small: a value of some hundred KB that changes a few times a day.
-func configure(options EmbeddedOptions, s seat, quiet *atomic.Bool) (*embed.Config, error) {
+func configure(options EmbeddedOptions, s seat, client, peer binding, quiet *atomic.Bool) *embed.Config {
 	smallLog()
-	client, err := url.Parse(s.ClientURL)
-	if err != nil {
-		return nil, fmt.Errorf("client URL of etcd member %s: %w", s.Name, err)
-	}
-	peer, err := url.Parse(s.PeerURL)
-	if err != nil {
-		return nil, fmt.Errorf("peer URL of etcd member %s: %w", s.Name, err)
-	}
 	c := embed.NewConfig()
 	c.Dir, c.Name = filepath.Join(options.Dir, "etcd"), s.Name
-	c.ListenClientUrls, c.AdvertiseClientUrls = []url.URL{*client}, []url.URL{*client}
-	c.ListenPeerUrls, c.AdvertisePeerUrls = []url.URL{*peer}, []url.URL{*peer}
+	c.ListenClientUrls, c.AdvertiseClientUrls = []url.URL{client.listen}, []url.URL{client.told}
+	c.ListenPeerUrls, c.AdvertisePeerUrls = []url.URL{peer.listen}, []url.URL{peer.told}
 	c.InitialCluster, c.ClusterState = s.Name+"="+s.PeerURL, embed.ClusterStateFlagNew
 	if s.Join != "" {
 		c.InitialCluster, c.ClusterState = s.Join, embed.ClusterStateFlagExisting
@@ -175,5 +174,5 @@ func configure(options EmbeddedOptions, s seat, quiet *atomic.Bool) (*embed.Conf
 	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 50 // both hold values in memory
 	c.QuotaBackendBytes = 256 << 20
 	c.AutoCompactionMode, c.AutoCompactionRetention = embed.CompactorModeRevision, "50"
-	return c, nil
+	return c
 }

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -29,6 +30,8 @@ type EtcdOptions struct {
 	Timeout   time.Duration // of one operation, default 2 s
 	Follow    bool          // replace Endpoints by Topology.Metadata of each topology seen: the members move
 	Logger    *slog.Logger  // nil: none
+
+	dial []grpc.DialOption
 }
 
 // Etcd is a store in an etcd: the topology is the value of PREFIX/topology, its revision that of the key's last
@@ -60,6 +63,7 @@ func DialEtcd(options EtcdOptions) (*Etcd, error) {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:            options.Endpoints,
 		TLS:                  options.TLS,
+		DialOptions:          options.dial,
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 3 * time.Second,
 		Logger:               zapLogger(options.Logger, new(atomic.Bool)),

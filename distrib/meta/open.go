@@ -6,8 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"path/filepath"
+	"sync/atomic"
 	"time"
+
+	"google.golang.org/grpc"
 
 	"github.com/cambiumdb/cambium/distrib"
 )
@@ -15,23 +19,24 @@ import (
 // Options say where a node's metadata is. What is first of these decides: External, a member in Dir from an
 // earlier start, Seeds; with none of them the node founds: it runs the first member itself.
 type Options struct {
-	Dir        string   // of the member that the node runs or may run
-	Name       string   // of the node
-	ListenHost string   // IP of the member, default 127.0.0.1
-	External   []string // endpoints of an etcd of the operator's
-	Seeds      []string // Topology.Metadata as another node has it
-	TLS        TLS
-	Prefix     string        // see EtcdOptions
-	Timeout    time.Duration // see EtcdOptions
-	Logger     *slog.Logger  // nil: none
+	Dir      string   // of the member that the node runs or may run
+	Name     string   // of the node
+	Address  Address  // of the member
+	External []string // endpoints of an etcd of the operator's
+	Seeds    []string // Topology.Metadata as another node has it
+	TLS      TLS
+	Prefix   string        // see EtcdOptions
+	Timeout  time.Duration // see EtcdOptions
+	Logger   *slog.Logger  // nil: none
 }
 
 // Store is the metadata as a node has it: a client, and the member that the node may run.
 type Store struct {
 	*Etcd
 	options Options
-	member  *Embedded    // nil: none
-	cut     func() error // of tests: its error cuts off what is done in steps, behind one of them
+	member  *Embedded               // nil: none
+	own     atomic.Pointer[binding] // for clients of member, read by who dials; nil: none
+	cut     func() error            // of tests: its error cuts off what is done in steps, behind one of them
 }
 
 var _ distrib.MetaStore = (*Store)(nil)
@@ -39,9 +44,7 @@ var _ distrib.MetaStore = (*Store)(nil)
 // Open waits for a member of this node to serve for as long as ctx allows, and 5 s at most. One that cannot start, such
 // as one that the others have taken out, does not matter where Seeds name others: Seats goes on from there.
 func Open(ctx context.Context, options Options) (*Store, error) {
-	if options.ListenHost == "" {
-		options.ListenHost = "127.0.0.1"
-	}
+	options.Address = options.Address.withDefaults()
 	if options.Logger == nil {
 		options.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -80,6 +83,7 @@ func (s *Store) closeMember() error {
 		return nil
 	}
 	s.member = nil
+	s.own.Store(nil)
 	return m.Close()
 }
 
@@ -103,7 +107,7 @@ func (s *Store) begin(ctx context.Context) (endpoints []string, err error) {
 }
 
 func (s *Store) embeddedOptions() EmbeddedOptions {
-	return EmbeddedOptions{Dir: s.options.Dir, Name: s.options.Name, ListenHost: s.options.ListenHost, TLS: s.options.TLS, Logger: s.options.Logger}
+	return EmbeddedOptions{Dir: s.options.Dir, Name: s.options.Name, Address: s.options.Address, TLS: s.options.TLS, Logger: s.options.Logger}
 }
 
 func (s *Store) dial(endpoints []string) (*Etcd, error) {
@@ -117,8 +121,20 @@ func (s *Store) dial(endpoints []string) (*Etcd, error) {
 			return nil, fmt.Errorf("TLS of the metadata store: %w", err)
 		}
 	}
+	var dial []grpc.DialOption
+	if len(s.options.External) == 0 {
+		dial = append(dial, grpc.WithContextDialer(s.connect))
+	}
 	return DialEtcd(EtcdOptions{
 		Endpoints: endpoints, TLS: config, Prefix: s.options.Prefix, Timeout: s.options.Timeout,
-		Follow: len(s.options.External) == 0, Logger: s.options.Logger,
+		Follow: len(s.options.External) == 0, Logger: s.options.Logger, dial: dial,
 	})
+}
+
+// connect reaches the own member where it listens: behind a NAT what others are told need not lead back here.
+func (s *Store) connect(ctx context.Context, addr string) (net.Conn, error) {
+	if own := s.own.Load(); own != nil && own.told.Host == addr {
+		addr = own.listen.Host
+	}
+	return new(net.Dialer).DialContext(ctx, "tcp", addr)
 }

@@ -6,14 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"go.etcd.io/etcd/server/v3/storage/wal"
-
-	"github.com/cambiumdb/cambium/internal/freeport"
 )
 
 // A seat is taken and given up in steps, each durable before the next begins, and Seats goes on from whatever is there:
@@ -33,6 +32,7 @@ const (
 // seat is what a member must come back with, kept as JSON.
 type seat struct {
 	Name, ClientURL, PeerURL string
+	ListenHost               string // where it listened first; empty: at the host of its URLs
 	Join                     string // the members beside which it began, NAME=PEERURL,..; empty: it founded
 	Served                   bool   // it has started: from then on it has data
 }
@@ -76,13 +76,15 @@ func takeSeat(options EmbeddedOptions) (t seat, err error) {
 
 // newSeat is the seat that options ask for.
 func newSeat(options EmbeddedOptions) (t seat, err error) {
-	t = seat{Name: options.Name, ClientURL: options.ClientURL, PeerURL: options.PeerURL}
-	for _, u := range []*string{&t.ClientURL, &t.PeerURL} {
-		if *u == "" {
-			if *u, err = freeURL(options.ListenHost, options.TLS); err != nil {
-				return t, err
-			}
-		}
+	a := options.Address
+	ports, err := a.freePorts()
+	if err != nil {
+		return t, err
+	}
+	at := func(port string) string { return options.TLS.scheme() + "://" + net.JoinHostPort(a.Host, port) }
+	t = seat{Name: options.Name, ClientURL: at(ports[0]), PeerURL: at(ports[1])}
+	if a.ListenHost != a.Host {
+		t.ListenHost = a.ListenHost
 	}
 	return t, nil
 }
@@ -109,19 +111,6 @@ func writeSeat(path string, t seat) error {
 		return err
 	}
 	return replace(path, b)
-}
-
-// freeURL returns a port of host that nobody listens on now.
-func freeURL(host string, files TLS) (string, error) {
-	addrs, err := freeport.Find(host, 1)
-	if err != nil {
-		return "", err
-	}
-	scheme := "http://"
-	if files != (TLS{}) {
-		scheme = "https://"
-	}
-	return scheme + addrs[0], nil
 }
 
 // place is what the node has of a seat.
@@ -187,6 +176,7 @@ func (s *Store) startMember(ctx context.Context, o EmbeddedOptions) error {
 	member, err := StartEmbedded(ctx, o)
 	if err == nil {
 		s.member = member
+		s.own.Store(&member.client)
 	}
 	return err
 }

@@ -45,7 +45,8 @@ func (n *Node) findCluster(ctx context.Context) error {
 		return fmt.Errorf("%s holds data of node %s of cluster %s, but no ring metadata: name some of its nodes (join)", n.opts.Dir, n.found.Self.Name, n.found.Self.ClusterID)
 	}
 	o := meta.Options{Dir: n.metaDir(), Name: n.opts.Name, External: n.opts.Etcd, TLS: n.opts.metaTLS(), Logger: n.opts.Logger}
-	if o.ListenHost, _, err = net.SplitHostPort(n.self.Load().Addr); err != nil {
+	o.Address = meta.Address{ListenHost: n.listenHost, ClientPort: n.opts.MetaClientPort, PeerPort: n.opts.MetaPeerPort}
+	if o.Address.Host, _, err = net.SplitHostPort(n.self.Load().Addr); err != nil {
 		return err
 	}
 	if best != nil {

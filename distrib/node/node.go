@@ -65,6 +65,8 @@ type Node struct {
 	faults transport.Faults
 	since  time.Time // its start
 
+	listenHost string // the IP that Options.Listen came to
+
 	found     recovery.Found
 	verdict   recovery.Verdict
 	births    *replica.Births
@@ -183,6 +185,7 @@ func (n *Node) listen(context.Context) error {
 	if err != nil {
 		return err
 	}
+	n.listenHost, _, _ = net.SplitHostPort(l.Addr().String()) // a listener has both
 	if n.opts.Advertise == "" {
 		m := *n.self.Load()
 		m.Addr = l.Addr().String()

@@ -99,7 +99,7 @@ type testCluster struct {
 	addrs        map[string]string
 	etcd         []string // of the operator's
 	seatPatience time.Duration
-	reapAfter    time.Duration
+	adjust       func(*Options) // of nodes that start from now on; nil: nothing
 }
 
 var clusters atomic.Int32
@@ -143,7 +143,7 @@ func (c *testCluster) begin(t *testing.T, n int) {
 func (c *testCluster) options(name string) Options {
 	o := Options{
 		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", OpenStore: c.disks.open, Etcd: c.etcd, Sync: distrib.SyncNow, AllowFaults: true,
-		seatPatience: c.seatPatience, ReapAfter: c.reapAfter,
+		seatPatience: c.seatPatience,
 	}
 	if testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("at", name)
@@ -155,6 +155,9 @@ func (c *testCluster) options(name string) Options {
 		if other != name {
 			o.Join = append(o.Join, addr)
 		}
+	}
+	if c.adjust != nil {
+		c.adjust(&o)
 	}
 	return o
 }

@@ -39,6 +39,9 @@ type Options struct {
 	Join []string
 	// Etcd are endpoints of the operator's own etcd for the ring metadata. Default: the nodes run it themselves.
 	Etcd []string
+	// MetaClientPort and MetaPeerPort are those of the node's member of that etcd, for all nodes and for the other members. It
+	// listens at the host of Listen and tells that of Advertise. 0 is any that is free. A member keeps those that it began with.
+	MetaClientPort, MetaPeerPort int
 
 	Zone     string  // where it fails together with others, empty: alone
 	Weight   float64 // how much it holds beside others; 0 is 1

@@ -1,0 +1,60 @@
+package meta
+
+import (
+	"encoding/json"
+	"net"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/certs"
+)
+
+func TestWhereASeatListens(t *testing.T) {
+	for _, c := range []struct {
+		why, seat string
+		now       Address
+		tls       TLS
+		listen    string
+		asAsked   bool
+	}{
+		{"a seat that names no host to listen at", `{"ClientURL":"http://10.0.0.1:5"}`, Address{ListenHost: "10.0.0.1"}, TLS{}, "http://10.0.0.1:5", true},
+		{"stays when its node moves", `{"ClientURL":"http://10.0.0.1:5"}`, Address{ListenHost: "10.0.0.2"}, TLS{}, "http://10.0.0.1:5", false},
+		{"and keeps its port", `{"ClientURL":"http://127.0.0.1:5"}`, Address{ClientPort: 6}, TLS{}, "http://127.0.0.1:5", false},
+		{"one that does follows", `{"ClientURL":"https://db1:5","ListenHost":"10.0.0.1"}`, Address{"::", "db1", 5, 0}, TLS{CA: "ca"}, "https://[::]:5", true},
+		{"but not in the clear", `{"ClientURL":"http://db1:5","ListenHost":"127.0.0.1"}`, Address{"::", "db1", 5, 0}, TLS{CA: "ca"}, "http://127.0.0.1:5", false},
+	} {
+		var s seat
+		require.NoError(t, json.Unmarshal([]byte(c.seat), &s))
+		o := EmbeddedOptions{Address: c.now.withDefaults(), TLS: c.tls}
+		b, err := s.bind(s.ClientURL, o)
+		require.NoError(t, err)
+		require.Equal(t, []any{s.ClientURL, c.listen, c.asAsked}, []any{b.told.String(), b.listen.String(), b.isAsAsked(o, c.now.ClientPort)}, c.why)
+	}
+}
+
+func TestPortInUseTakesNoSeat(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer l.Close()
+	dir := t.TempDir()
+	_, err = Open(t.Context(), Options{Dir: dir, Name: "a", Address: Address{PeerPort: l.Addr().(*net.TCPAddr).Port}})
+	require.ErrorContains(t, err, l.Addr().String())
+	require.False(t, HasSeat(dir), "another port can be given")
+}
+
+// The certificate holds a name and no IP.
+func TestMemberIsCalledByName(t *testing.T) {
+	o := certs.Options{CA: t.TempDir()}
+	ca, err := certs.CreateCA(o)
+	require.NoError(t, err)
+	p, err := certs.CreateNode(o, "a", []string{"localhost"})
+	require.NoError(t, err)
+	files := TLS{CA: ca.Cert, Cert: p.Cert, Key: p.Key, Host: certs.NodeHost}
+	a := open(t, Options{Dir: t.TempDir(), Name: "a", TLS: files, Address: Address{Host: "localhost"}})
+	require.Regexp(t, `^https://localhost:\d+$`, a.Endpoints()[0])
+	for _, s := range []*Store{a, open(t, Options{Dir: t.TempDir(), Name: "b", TLS: files, Seeds: a.Endpoints()})} {
+		_, _, err = s.Load(t.Context())
+		require.NoError(t, err)
+	}
+}

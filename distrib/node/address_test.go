@@ -1,0 +1,72 @@
+package node
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/meta"
+	"github.com/cambiumdb/cambium/internal/freeport"
+)
+
+func freePorts(t *testing.T, host string, n int) (ports []int) {
+	addrs, err := freeport.Find(host, n)
+	require.NoError(t, err)
+	for _, addr := range addrs {
+		ports = append(ports, int(netip.MustParseAddrPort(addr).Port()))
+	}
+	return ports
+}
+
+// TestAdvertisedElsewhere: the metadata listens where the node does, and is told at a host by which the node cannot reach itself.
+func TestAdvertisedElsewhere(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs two addresses of loopback")
+	}
+	t.Parallel()
+	c, outside := newTestCluster(t, 0), freshHost()
+	ports := freePorts(t, c.host, 2)
+	c.adjust = func(o *Options) { o.Advertise, o.MetaClientPort, o.MetaPeerPort = outside+":1", ports[0], ports[1] }
+	n := c.start("n1")
+	require.Equal(t, []string{fmt.Sprintf("http://%s:%d", outside, ports[0])}, n.view().topology.Metadata)
+	for _, port := range ports {
+		conn, err := net.Dial("tcp", net.JoinHostPort(c.host, fmt.Sprint(port)))
+		require.NoError(t, err)
+		require.NoError(t, conn.Close())
+		_, err = net.Dial("tcp", net.JoinHostPort(outside, fmt.Sprint(port)))
+		require.Error(t, err)
+	}
+}
+
+// TestSeatAtTheSamePorts: a node that has lost its member gets a new one, though the others know the old one by the same URL.
+func TestSeatAtTheSamePorts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("etcd lets a member in only when the others have been connected for 5 s")
+	}
+	t.Parallel()
+	c := newTestCluster(t, 2)
+	ports := freePorts(t, c.host, 2)
+	c.adjust = func(o *Options) { o.MetaClientPort, o.MetaPeerPort = ports[0], ports[1] }
+	dir := filepath.Join(c.dir, "n3", "meta")
+	seated := func() bool {
+		at := c.nodes["n1"].view().topology.Metadata
+		return meta.HasSeat(dir) && len(at) == 3 && slices.Contains(at, fmt.Sprintf("http://%s:%d", c.host, ports[0]))
+	}
+	c.start("n3")
+	c.eventually("it is a member", seated)
+	c.stop("n3")
+	require.NoError(t, os.RemoveAll(dir))
+	c.start("n3")
+	c.eventually("it is one again", seated)
+	own, err := meta.DialEtcd(meta.EtcdOptions{Endpoints: []string{fmt.Sprintf("%s:%d", c.host, ports[0])}})
+	require.NoError(t, err)
+	defer own.Close()
+	c.eventually("it votes", func() bool { _, _, err := own.Load(t.Context()); return err == nil })
+}
