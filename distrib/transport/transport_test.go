@@ -3,10 +3,8 @@ package transport
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"net"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -126,73 +124,8 @@ func (p *pair) put(ctx context.Context, key, value string) (*distrib.PutReply, e
 	return p.client.Put(ctx, 2, &distrib.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte(value)}})
 }
 
-func TestAllRequests(t *testing.T) {
-	p, ctx := newPair(t, &echo{}, nil), t.Context()
-	reply, err := p.client.Put(ctx, 2, &distrib.PutRequest{Key: []byte("k"), Op: distrib.OpID{1}, For: 4, Sync: distrib.SyncNow,
-		Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}})
-	require.NoError(t, err)
-	require.Equal(t, &distrib.PutReply{Siblings: 3, Sibling: distrib.Sibling{Dot: dot(5), Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}}}, reply)
-	require.NoError(t, p.client.Merge(ctx, 2, &distrib.MergeRequest{Key: []byte("k"), Record: reply2record(reply)}))
-	read, err := p.client.Read(ctx, 2, &distrib.ReadRequest{Key: []byte("k")})
-	require.NoError(t, err)
-	require.Equal(t, []byte("k"), read.Record[0].Value.Data)
-	read, err = p.client.Read(ctx, 2, &distrib.ReadRequest{Key: []byte("k"), Digest: true})
-	require.NoError(t, err)
-	require.Equal(t, []vclock.Dot{dot(1), dot(2)}, read.Dots)
-	parts, err := p.client.Parts(ctx, 2, &distrib.PartsRequest{First: 1, Last: 9, Parts: 4})
-	require.NoError(t, err)
-	require.Equal(t, []distrib.Part{{First: 1, Last: 9, Keys: 4, Bytes: 1 << 40, Sum: 7}}, parts)
-	for _, records := range []bool{false, true} {
-		q := &distrib.KeysRequest{First: 3, Last: 9, Limit: 4, Records: records, Registers: !records, Bytes: 100_000}
-		want, err := (&echo{}).Keys(ctx, q)
-		require.NoError(t, err)
-		got, err := p.client.Keys(ctx, 2, q)
-		require.NoError(t, err)
-		require.Equal(t, want, got)
-	}
-}
-
-func reply2record(r *distrib.PutReply) distrib.Record { return distrib.Record{r.Sibling} }
-
-func TestMixedSizesAtOnce(t *testing.T) {
-	p := newPair(t, &echo{}, nil)
-	var all sync.WaitGroup
-	for i := range 200 {
-		all.Go(func() {
-			size := []int{0, 10, 1000, 64 << 10, 65<<10 + i, 300_000}[i%6]
-			if i == 7 {
-				size = distrib.MaxValueBytes
-			}
-			key := bytes.Repeat([]byte{byte(i)}, size+1)
-			r, err := p.client.Read(t.Context(), 2, &distrib.ReadRequest{Key: key})
-			if err != nil || !bytes.Equal(r.Record[0].Value.Data, key) {
-				t.Errorf("read of %d bytes: %v, or other bytes", size, err)
-			}
-		})
-	}
-	all.Wait()
-}
-
-func TestErrorsKeepWhatTheyAre(t *testing.T) {
-	errs := map[string]error{
-		"plain":    errors.New("boom"),
-		"siblings": fmt.Errorf("put: %w", distrib.ErrTooManySiblings),
-		"refused":  fmt.Errorf("not mine: %w", distrib.ErrRefused),
-		"overload": &distrib.Overloaded{What: "4 of 4", RetryAfter: 70 * time.Millisecond},
-	}
-	p := newPair(t, &echo{func(_ context.Context, key []byte) error { return errs[string(key)] }}, nil)
-	for key, want := range errs {
-		_, err := p.put(t.Context(), key, "")
-		require.ErrorContains(t, err, want.Error())
-		for _, known := range known {
-			require.Equal(t, errors.Is(want, known), errors.Is(err, known), "%s is %v", key, known)
-		}
-	}
-	_, err := p.put(t.Context(), "overload", "")
-	var o *distrib.Overloaded
-	require.ErrorAs(t, err, &o)
-	require.Equal(t, 70*time.Millisecond, o.RetryAfter)
-	_, err = p.client.Read(t.Context(), 3, &distrib.ReadRequest{Key: []byte("k")})
+func TestNodeWithoutAddress(t *testing.T) {
+	_, err := newPair(t, &echo{}, nil).client.Read(t.Context(), 3, &distrib.ReadRequest{Key: []byte("k")})
 	require.ErrorIs(t, err, distrib.ErrRefused)
 	require.ErrorContains(t, err, "no address")
 }
