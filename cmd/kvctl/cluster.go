@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/engine/inspect"
 )
 
 // onlineCluster connects to the cluster and hands what a node that answers can be asked with to do.
@@ -30,6 +31,7 @@ func (a *app) clusterCommand() *cobra.Command {
 	cluster := a.group("cluster", "look at the nodes of a cluster and change which there are",
 		"A change is planned, committed, and carried out while reads and writes go on:\nkvctl cluster status shows how far it is.")
 	cluster.AddCommand(a.statusCommand(), a.ringCommand(), a.planCommand(), a.commitCommand(), a.abortCommand())
+	cluster.AddCommand(a.changeCommands()...)
 	return cluster
 }
 
@@ -92,12 +94,7 @@ func (a *app) planCommand() *cobra.Command {
 
 // changesOf reads the changes that the flags of a plan ask for.
 func changesOf(join, leave, replace, weight []string) (changes []*api.Change, err error) {
-	for _, node := range join {
-		changes = append(changes, &api.Change{Kind: "join", Node: node})
-	}
-	for _, node := range leave {
-		changes = append(changes, &api.Change{Kind: "leave", Node: node})
-	}
+	changes = append(changeEach("join", join), changeEach("leave", leave)...)
 	for _, pair := range replace {
 		old, by, ok := strings.Cut(pair, "=")
 		if !ok || old == "" || by == "" {
@@ -127,13 +124,51 @@ func (a *app) commitCommand() *cobra.Command {
 	return a.command("commit ID", "carry out a plan", "Returns when the plan is taken on. kvctl cluster status shows how far it is.", 1,
 		func(ctx context.Context, args []string) error {
 			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
-				m, err := c.Commit(ctx, &api.CommitRequest{Id: args[0]})
-				if err != nil {
-					return called("cluster commit "+args[0], node, err)
-				}
-				return a.printer(false).Report(&changed{"commit", args[0], m.GetEpoch()})
+				return a.commit(ctx, c, node, args[0])
 			})
 		})
+}
+
+func (a *app) commit(ctx context.Context, c api.ClusterClient, node, id string) error {
+	m, err := c.Commit(ctx, &api.CommitRequest{Id: id})
+	if err != nil {
+		return called("cluster commit "+id, node, err)
+	}
+	return a.printer(false).Report(&changed{"commit", id, m.GetEpoch()})
+}
+
+// changeCommands are plan and commit in one.
+func (a *app) changeCommands() []*cobra.Command {
+	const long = "Plans the change and commits it at once; kvctl cluster plan only says what would move.\nReturns when the plan is taken on. kvctl cluster status shows how far it is."
+	return []*cobra.Command{
+		a.command("join NODE..", "make members of nodes that wait to join", long, -1,
+			func(ctx context.Context, args []string) error { return a.planAndCommit(ctx, changeEach("join", args)) }),
+		a.command("leave NODE..", "have nodes hand over what they hold and leave", long, -1,
+			func(ctx context.Context, args []string) error { return a.planAndCommit(ctx, changeEach("leave", args)) }),
+		a.command("replace OLD NEW", "put a node that waits to join in the place of a dead one", long, 2,
+			func(ctx context.Context, args []string) error {
+				return a.planAndCommit(ctx, []*api.Change{{Kind: "replace", Node: args[0], By: args[1]}})
+			}),
+	}
+}
+
+// planAndCommit tells the plan on stderr, so that stdout has one report.
+func (a *app) planAndCommit(ctx context.Context, changes []*api.Change) error {
+	return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+		m, err := c.Plan(ctx, &api.PlanRequest{Changes: changes})
+		if err != nil {
+			return called("cluster "+changes[0].GetKind(), node, err)
+		}
+		planOf(m).WriteText(a.stderr, inspect.Style{})
+		return a.commit(ctx, c, node, m.GetId())
+	})
+}
+
+func changeEach(kind string, nodes []string) (changes []*api.Change) {
+	for _, node := range nodes {
+		changes = append(changes, &api.Change{Kind: kind, Node: node})
+	}
+	return changes
 }
 
 func (a *app) abortCommand() *cobra.Command {

@@ -299,6 +299,9 @@ func (n *testNode) Repair(r *api.RepairRequest, stream grpc.ServerStreamingServe
 func (n *testNode) Plan(_ context.Context, r *api.PlanRequest) (*api.PlanResponse, error) {
 	m := &api.PlanResponse{Id: "p1", Epoch: 4, Moves: []*api.PlannedMove{{From: "n1", To: "n4", Ranges: 40, Bytes: 1 << 20}}, Bytes: 1 << 20, Ranges: 40, Seconds: 1.5}
 	for _, c := range r.GetChanges() {
+		if c.GetNode() == "n9" {
+			return nil, status.Error(codes.InvalidArgument, "there is no node n9")
+		}
 		m.Notes = append(m.Notes, strings.TrimSpace(fmt.Sprintf("%s %s %s %v", c.GetKind(), c.GetNode(), c.GetBy(), c.GetWeight())))
 	}
 	return m, nil
