@@ -19,7 +19,8 @@
 //	                 when a majority has, v is decided: all operations are answered
 //
 // The accepts of one round are the promises of the next one by the same proposer (b' is right above b), which so
-// takes one round trip. It lasts until another proposer prepares, or the epoch changes.
+// takes one round trip. It lasts until another proposer prepares, or the epoch changes, and for a minute at most: by a new ballot
+// acceptors see whether the proposer's clock has run away.
 //
 // Who carries out the steps may ask a majority first, and others where one of these does not answer. An owner that was not asked to take a
 // value gets its record with the decision (Decision.Record), for eventual reads: as an acceptor it is one whose request was lost.

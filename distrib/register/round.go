@@ -9,6 +9,10 @@ import (
 	"github.com/cambiumdb/cambium/internal/bugs"
 )
 
+// promiseMillis is for how long a promise is used unasked. Acceptors judge a proposer's clock by its ballots, and those that follow
+// from a promise do not show it: one whose clock has leapt since would have values expire by it.
+const promiseMillis = 60_000
+
 // start begins a round if there is something to do.
 func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 	if p.phase != idle || len(p.queue) == 0 {
@@ -19,6 +23,10 @@ func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 	p.met, p.absorbed = Ballot{}, 0
 	if p.ready {
 		if next, results, changed := p.fold(p.promised, now); changed {
+			if now.Millis()-p.promised.Time.Millis() > promiseMillis {
+				p.prepare(now, e)
+				return
+			}
 			p.propose(p.promised, next, results, e)
 			return
 		}
