@@ -32,10 +32,12 @@ import (
 	"fmt"
 )
 
-// Limits of what users give. The store beneath must take MaxStoreKeyBytes and MaxValueBytes.
+// Limits of what users give. The store beneath must take MaxStoreKeyBytes and MaxStoreValueBytes.
 const (
 	MaxKeyBytes   = 1 << 10
 	MaxValueBytes = 10 << 20
+	// MaxStoreValueBytes bounds the state of a register, which holds all siblings of its key in one value.
+	MaxStoreValueBytes = 64 << 20
 
 	// SiblingsWarn is how many siblings are worth a warning: somebody writes without context.
 	SiblingsWarn = 25

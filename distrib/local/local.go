@@ -23,6 +23,7 @@ func Options(opts *engine.Options) *engine.Options {
 	}
 	o.PlainWrites, o.GentleCompaction, o.HugePages = true, true, true // a node is short of processors before it is of the device's bandwidth
 	o.MaxKeyBytes = max(o.MaxKeyBytes, distrib.MaxStoreKeyBytes)
+	o.MaxValueBytes = max(o.MaxValueBytes, distrib.MaxStoreValueBytes)
 	return &o
 }
 

@@ -91,7 +91,7 @@ func ownsItsBytes(t *testing.T, open Open) {
 func anyBytes(t *testing.T, open Open) {
 	s, _ := open(t)
 	long := bytes.Repeat([]byte{0xff}, distrib.MaxStoreKeyBytes)
-	large := bytes.Repeat([]byte("0123456789abcdef"), distrib.MaxValueBytes/16)
+	large := bytes.Repeat([]byte("0123456789abcdef"), distrib.MaxValueBytes/16+64) // with what a register keeps beside it
 	require.NoError(t, s.Apply([]distrib.Op{{Key: long, Value: large}, {Key: []byte{0}, Value: []byte{0}}}, distrib.SyncNow))
 	got, err := s.Get(long)
 	require.NoError(t, err)

@@ -1,0 +1,175 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/distrib/hlc"
+	"github.com/cambiumdb/cambium/distrib/local"
+	"github.com/cambiumdb/cambium/distrib/register"
+	"github.com/cambiumdb/cambium/engine"
+)
+
+func dial(t *testing.T, addr string) *grpc.ClientConn {
+	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+func (c *testCluster) client() *client.Client {
+	kv, err := client.Open(c.t.Context(), client.Options{Endpoints: []string{c.addrs["n1"]}, Timeout: time.Minute})
+	require.NoError(c.t, err)
+	c.t.Cleanup(kv.Close)
+	return kv
+}
+
+// TestHealth: who watches a node hears that it waits for its cluster, that it serves, and that it stops.
+func TestHealth(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 0)
+	ports := freePorts(t, c.host, 2)
+	c.addrs["n1"] = fmt.Sprintf("%s:%d", c.host, ports[0])
+	o := c.options("n2")
+	o.Listen = fmt.Sprintf("%s:%d", c.host, ports[1])
+	running, stop := context.WithCancel(t.Context())
+	defer stop()
+	ended := make(chan error, 1)
+	go func() {
+		n, err := Start(running, o)
+		if err == nil {
+			<-running.Done()
+			err = n.Close(t.Context())
+		}
+		ended <- err
+	}()
+	ctx, leave := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer leave()
+	watch, err := healthpb.NewHealthClient(dial(t, o.Listen)).Watch(ctx, &healthpb.HealthCheckRequest{}, grpc.WaitForReady(true))
+	require.NoError(t, err)
+	next := func() string {
+		r, err := watch.Recv()
+		require.NoError(t, err)
+		return r.Status.String()
+	}
+	require.Equal(t, "NOT_SERVING", next())
+	c.start("n1")
+	require.Equal(t, "SERVING", next())
+	stop()
+	require.Equal(t, "NOT_SERVING", next())
+	leave()
+	require.NoError(t, <-ended)
+}
+
+// TestReflection: a tool without the .proto files finds the services, and a description of each.
+func TestReflection(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	stream, err := reflectionpb.NewServerReflectionClient(dial(t, c.addrs["n1"])).ServerReflectionInfo(t.Context())
+	require.NoError(t, err)
+	ask := func(q *reflectionpb.ServerReflectionRequest) *reflectionpb.ServerReflectionResponse {
+		require.NoError(t, stream.Send(q))
+		r, err := stream.Recv()
+		require.NoError(t, err)
+		return r
+	}
+	var names []string
+	list := ask(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}})
+	for _, s := range list.GetListServicesResponse().GetService() {
+		names = append(names, s.Name)
+		r := ask(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: s.Name}})
+		require.NotEmpty(t, r.GetFileDescriptorResponse().GetFileDescriptorProto(), s.Name)
+	}
+	require.Subset(t, names, []string{"cambium.v1.KV", "cambium.v1.Cluster", "grpc.health.v1.Health"})
+}
+
+type engineStore struct {
+	*local.Store
+	db *engine.DB
+}
+
+func openEngine(dir string) (Store, error) {
+	db, err := engine.Open(dir, local.Options(&engine.Options{MemoryBudget: 256 << 20}))
+	if err != nil {
+		return nil, err
+	}
+	return engineStore{local.New(db), db}, nil
+}
+
+func (s engineStore) Close() error     { return s.db.Close() }
+func (s engineStore) DiskBytes() int64 { return s.db.Metrics().Space.Disk }
+
+// TestLargestValue: 10 MiB that do not compress go from the client to the engines of three nodes and back; a byte more does not.
+func TestLargestValue(t *testing.T) {
+	t.Parallel()
+	c := &testCluster{adjust: func(o *Options) { o.OpenStore = openEngine }}
+	c.begin(t, 3)
+	c.restored()
+	kv, random := c.client(), rand.NewChaCha8([32]byte{})
+	for _, consistency := range []client.Consistency{client.All, client.Linearizable} {
+		key, level, more := []byte(consistency.String()), client.Level{Consistency: consistency}, make([]byte, 10<<20+1)
+		_, _ = random.Read(more) // it never fails
+		value := more[1:]
+		_, err := kv.Put(t.Context(), key, value, client.PutOptions{Level: level})
+		require.NoError(t, err)
+		_, err = kv.Put(t.Context(), key, more, client.PutOptions{Level: level})
+		require.ErrorContains(t, err, "the limit is 10485760")
+		item, err := kv.Get(t.Context(), key, client.GetOptions{Level: level})
+		require.NoError(t, err)
+		got, err := item.Value()
+		require.NoError(t, err)
+		require.True(t, bytes.Equal(value, got), "%s: other bytes, %d of them", key, len(got))
+		require.Equal(t, consistency == client.Linearizable, item.Linearizable)
+		for name := range c.nodes {
+			c.eventually(name+" holds it", func() bool { return c.holds(name, string(key), string(value)) })
+		}
+	}
+}
+
+// TestClockBeyondTheBound: a node whose clock leaps ahead decides nothing, so no value expires by it, and it carries no other
+// clock away.
+func TestClockBeyondTheBound(t *testing.T) {
+	t.Parallel()
+	const leap = 1000 * hlc.MaxAhead
+	var ahead atomic.Int64
+	c := newTestCluster(t, 2)
+	c.adjust = func(o *Options) { o.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) } }
+	c.start("n3")
+	c.eventually("n1 knows all", func() bool { return len(c.nodes["n1"].view().topology.Members) == 3 })
+	c.restored()
+	kv, key := c.client(), "k"
+	for owners, _ := kv.Where([]byte(key)); owners[0] != "n3"; owners, _ = kv.Where([]byte(key)) {
+		key += "k" // until n3 proposes for it
+	}
+	lease := swap(1, "", "mine")
+	lease.Value.Expires = time.Now().Add(leap / 2).UnixMilli()
+	c.linear("n3", key, lease) // it has the promise for its next ballot now
+
+	ahead.Store(int64(leap))
+	for try := range byte(2) { // with that promise, and without
+		var err error
+		c.eventually("it is answered", func() bool {
+			_, err = c.operate("n3", key, swap(2+try, "", "stolen")) // by its clock the key is absent
+			return err == nil || strings.Contains(err.Error(), "clock")
+		})
+		require.ErrorContains(t, err, "one of the clocks is wrong")
+	}
+	for _, name := range []string{"n1", "n2"} {
+		require.Less(t, c.nodes[name].clock.Tick(), distrib.TimestampOf(time.Now().Add(leap/2)), name)
+	}
+	require.Equal(t, []string{"mine"}, c.linear("n1", key, register.Operation{Kind: register.Get}))
+}
