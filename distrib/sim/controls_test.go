@@ -3,6 +3,7 @@
 package sim
 
 import (
+	"runtime/debug"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -12,15 +13,16 @@ import (
 
 // TestControls brings known bugs back: each must be found.
 func TestControls(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(1000)) // little lives long
 	defer bugs.Bring(bugs.None)
 	for bug := bugs.None + 1; bug < bugs.Count; bug++ {
 		t.Run(bug.String(), func(t *testing.T) {
 			bugs.Bring(bug)
-			for seed := uint64(1); seed <= 1000; seed++ {
+			for seed := uint64(1); seed <= 2000; seed++ {
 				if bug == bugs.ReapedEarly && !reaps(seed) {
 					continue
 				}
-				r := Run(Options{Seed: seed})
+				r := Run(Options{Seed: seed, Reaps: bug == bugs.ReapedEarly})
 				if len(r.Violations) > 0 {
 					t.Logf("found by seed %d: %s", seed, r.Violations[0])
 					return
@@ -32,7 +34,7 @@ func TestControls(t *testing.T) {
 					return
 				}
 			}
-			t.Error("not found in 1000 seeds")
+			t.Error("not found in 2000 seeds")
 		})
 	}
 }

@@ -20,7 +20,7 @@
 // dead ones out, under load and all faults. Plans, stages, views, what is refused by epoch, the part of each node in a change and who drives
 // it are distrib/topology's. There keys are only read for some seconds now and then, so that what was written before must have moved.
 //
-// In each fourth seed keys stay deleted for some seconds, and one round of reaping follows the other: once a tombstone is reaped no disk may hold
+// With Options.Reaps, in each fourth seed of make sim, keys stay deleted for some seconds, and one round of reaping follows the other: once a tombstone is reaped no disk may hold
 // what it has overwritten, and no node be given that.
 //
 // Modelled: the network, where requests and answers are late, lost, carried out twice (but operations handed on) and cut in single directions;

@@ -13,9 +13,6 @@ import (
 // reapAfter is so short that only the proof keeps what was deleted from coming back.
 const reapAfter = 100 * time.Millisecond
 
-// reaps reports whether records are reaped in the run of a seed.
-func reaps(seed uint64) bool { return seed%4 == 0 }
-
 // reap has the mover begin rounds of reaping and drive them, as its Run does, until the load ends.
 func (p *process) reap() {
 	again := func() { p.after(p.w.between(10*time.Millisecond, 200*time.Millisecond), p.reap) }

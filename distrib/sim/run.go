@@ -20,8 +20,9 @@ import (
 
 // Options of a run.
 type Options struct {
-	Seed uint64
-	Log  io.Writer // hears all that happens; nil: nobody does
+	Seed  uint64
+	Reaps bool      // keys stay deleted for a while, and are reaped
+	Log   io.Writer // hears all that happens; nil: nobody does
 	// Patience is how long the history of a key is judged, in real time, until it counts as undecided; 0 is a second.
 	Patience time.Duration
 }
@@ -73,7 +74,7 @@ type scene struct {
 	cut      [][]bool      // from, to; 0 is the metadata
 	lag      time.Duration // until a node hears of a topology at most
 	changes  bool          // nodes come and go
-	reaps    bool          // keys stay deleted for a while, and are reaped
+	reaps    bool
 	mayCrash time.Duration
 }
 
@@ -118,7 +119,7 @@ func newWorld(o Options) *world {
 		think:  time.Duration(pick(5, 20, 100)) * time.Millisecond, calm: time.Duration(pick(300, 1500, 4000)) * time.Millisecond,
 		lasts: time.Duration(pick(1000, 3000, 8000)) * time.Millisecond, load: time.Duration(pick(5, 10, 20)) * time.Second,
 		lag: time.Duration(pick(50, 2000, 2000, 8000)) * time.Millisecond, changes: r.IntN(3) == 0,
-		reaps: reaps(o.Seed),
+		reaps: o.Reaps,
 	}
 	if r.IntN(4) == 0 {
 		w.sync = distrib.SyncSoon

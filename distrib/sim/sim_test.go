@@ -26,12 +26,15 @@ var (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
+// reaps reports whether records are reaped in the run of a seed.
+func reaps(seed uint64) bool { return seed%4 == 0 }
+
 // TestSeed runs one seed, and prints all that happens.
 func TestSeed(t *testing.T) {
 	if *oneSeed == 0 {
 		t.Skip("-seed is not set")
 	}
-	r := Run(Options{Seed: *oneSeed, Log: os.Stdout, Patience: *judgeFor})
+	r := Run(Options{Seed: *oneSeed, Reaps: reaps(*oneSeed), Log: os.Stdout, Patience: *judgeFor})
 	draw(t, r)
 	r.Pages = nil
 	t.Logf("%+v", *r)
@@ -97,7 +100,7 @@ func (a *tally) run(first, next uint64) {
 	g.SetLimit(runtime.GOMAXPROCS(0))
 	for seed := first; seed < next && a.right(); seed++ {
 		g.Go(func() error {
-			a.add(seed, Run(Options{Seed: seed}))
+			a.add(seed, Run(Options{Seed: seed, Reaps: reaps(seed)}))
 			return nil
 		})
 	}
@@ -146,7 +149,7 @@ func (a *tally) String() string {
 // TestSame runs seeds twice: the same happens.
 func TestSame(t *testing.T) {
 	for seed := uint64(1); seed <= 10; seed++ {
-		a, b := Run(Options{Seed: seed}), Run(Options{Seed: seed})
+		a, b := Run(Options{Seed: seed, Reaps: reaps(seed)}), Run(Options{Seed: seed, Reaps: reaps(seed)})
 		require.Equal(t, a, b, "seed %d", seed)
 	}
 }
