@@ -30,7 +30,7 @@ func load(t *testing.T, engine string, also []cluster.Step, endpoints ...string)
 	var in, out bytes.Buffer
 	orders := json.NewEncoder(&in)
 	require.NoError(t, orders.Encode(cluster.Job{
-		Protocol: 1, Engine: engine, Endpoints: endpoints, Clients: 4, Keys: 40, Prefix: "test:", ValueSize: 100, Compressible: 1, Timeout: 10 * time.Second,
+		Protocol: 2, Engine: engine, Endpoints: endpoints, Clients: 4, Keys: 40, Prefix: "test:", ValueSize: 100, Compressible: 1, Timeout: 10 * time.Second,
 	}))
 	for _, s := range append([]cluster.Step{{Do: "fill"}, {Do: "load", Mix: cluster.Mix{Name: "mix", Puts: 50}, Duration: 200 * time.Millisecond}}, append(also, cluster.Step{Do: "verify"})...) {
 		require.NoError(t, orders.Encode(s))
