@@ -16,7 +16,7 @@
 // stream's writer goes as one message; answers come in any order, and the goroutine that asked takes its own.
 //
 // A client that has several requests under way prefers one of the nodes that hold a key, the same for all keys, by chance: so they travel
-// together, and clients spread over the nodes. Where 48 are under way there it asks another. Who does one thing at a time asks
+// together, and clients spread over the nodes. Where 32 are under way there it asks another. Who does one thing at a time asks
 // the key's first node, as all do for linearizable operations, since that has the register.
 //
 // Of what is longer than 128 KiB a node sends parts, and other answers between them. What it does not take yet, for

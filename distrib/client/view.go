@@ -20,7 +20,7 @@ type view struct {
 
 // together is how many requests this client has under way at the owner that it prefers before it asks another. Messages cost more than what stands in
 // them, so fewer and longer ones save a tenth of the CPU time of puts and gets. Without a bound one node would have all the work of a busy client.
-const together = 48
+const together = 32
 
 // candidates fills dst with the nodes to ask for key, in this order: those that hold it, then those that stand in for
 // them, each as the ring has them; but first all that seem to answer. Where other requests are under way, and the key's first node need not have its
