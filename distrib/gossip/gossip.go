@@ -117,6 +117,7 @@ func (g *Gossip) config() (*memberlist.Config, error) {
 	c.Name, c.Label, c.SecretKey = g.opts.Name, g.opts.ClusterID, g.opts.Key
 	c.BindAddr, c.BindPort, c.AdvertisePort = host, port, port
 	c.GossipNodes = 2
+	c.EnableCompression = false // it takes 64 KiB for each packet, of a hundred bytes
 	c.GossipInterval = 100 * time.Millisecond
 	c.ProbeInterval = 500 * time.Millisecond
 	c.ProbeTimeout = 250 * time.Millisecond

@@ -84,14 +84,14 @@ func (o *outline) givesWay(op distrib.OpID, past vclock.Seen) bool {
 	return !o.hasRegister() && past.Contains(o.dot) && o.op != op && !slices.Contains(o.before[:], markOf(op))
 }
 
-// record is what the outline is of, with a blank value.
-func (o *outline) record() distrib.Record {
-	return distrib.Record{{Dot: o.dot, Op: o.op, Value: distrib.Value{Data: blank[:o.bytes]}}}
+// version is what the outline is of, with a blank value.
+func (o *outline) version() distrib.Sibling {
+	return distrib.Sibling{Dot: o.dot, Op: o.op, Value: distrib.Value{Data: blank[:o.bytes]}}
 }
 
 // draw is the register and the head that the outline of a register is of, with blank values.
 func (o *outline) draw() (state register.State, h distrib.Head) {
-	record := o.record()
+	record := distrib.Record{o.version()}
 	state = register.State{Promised: o.accepted.Next(), Accepted: o.accepted, Value: register.Value{Record: record}}
 	return state, distrib.Head{Minted: o.minted, Linearizable: true, Record: record}
 }

@@ -258,10 +258,11 @@ func (r *Replica) readHead(head []byte) (distrib.Head, error) {
 }
 
 // headUnder is readHead for a version that op writes, whose writer had seen past. gone: nothing will be left of the record, of which the value is blank
-// and the past not there.
-func (r *Replica) headUnder(key, head []byte, op distrib.OpID, past vclock.Seen) (h distrib.Head, gone bool, err error) {
+// and the past not there; it stands in room.
+func (r *Replica) headUnder(key, head []byte, op distrib.OpID, past vclock.Seen, room *[1]distrib.Sibling) (h distrib.Head, gone bool, err error) {
 	if o, ok := r.knownOf(key).outline(key); ok && o.givesWay(op, past) {
-		return distrib.Head{Minted: o.minted, Record: o.record()}, true, nil
+		room[0] = o.version()
+		return distrib.Head{Minted: o.minted, Record: room[:]}, true, nil
 	}
 	h, err = r.readHead(head)
 	return h, false, err
@@ -291,7 +292,7 @@ type Written struct {
 func (r *Replica) Put(key []byte, p Put) (Written, error) {
 	defer r.lock(key).Unlock()
 	head := r.headKey(key)
-	h, gone, err := r.headUnder(key, head, p.Op, p.Past)
+	h, gone, err := r.headUnder(key, head, p.Op, p.Past, new([1]distrib.Sibling))
 	if err != nil {
 		return Written{}, fmt.Errorf("put %q: %w", key, err)
 	}
@@ -375,7 +376,7 @@ func (r *Replica) Merge(key []byte, other distrib.Record, sync distrib.Sync) (ch
 	var h distrib.Head
 	gone := false
 	if len(other) == 1 {
-		h, gone, err = r.headUnder(key, head, other[0].Op, other[0].Past)
+		h, gone, err = r.headUnder(key, head, other[0].Op, other[0].Past, new([1]distrib.Sibling))
 	} else {
 		h, err = r.readHead(head)
 	}
