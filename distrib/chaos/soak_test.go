@@ -89,7 +89,8 @@ func TestSoak(t *testing.T) {
 	})
 	step("linear-3", "Linearizable operations, 3 nodes", 3, 40, linear(faults(Kinds, 15*time.Minute)))
 	step("linear-5", "Linearizable operations, 5 nodes", 5, 40, linear(faults(Kinds, 15*time.Minute)))
-	step("linear-wipe", "Linearizable operations, directories lost, and brought back old", 3, 40, linear(faults(Disks, 10*time.Minute)))
+	step("linear-wipe", "Linearizable operations, directories lost, and brought back old", 3, 40, linear(faults(Disks, 15*time.Minute)))
+	step("linear-per-second", "Linearizable operations, 3 nodes that sync others once a second", 3, 40, perSecond(linear(faults(Kinds, 15*time.Minute))))
 	step("linear-topology", "Linearizable operations, nodes join and leave", 3, 40, linear(func(t *testing.T, o Options) (*Report, error) {
 		return RunChanges(t.Context(), o, Changes(seed, 3, true))
 	}))
