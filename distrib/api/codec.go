@@ -4,6 +4,8 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
+
+	"github.com/cambiumdb/cambium/internal/buffers"
 )
 
 // codec encodes and decodes the messages of kv.proto by generated code, without reflection, and others as gRPC does.
@@ -24,13 +26,12 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	if !ok {
 		return c.CodecV2.Marshal(v)
 	}
-	pool := mem.DefaultBufferPool()
-	b := pool.Get(m.SizeVT())
+	b := buffers.Pool.Get(m.SizeVT())
 	if _, err := m.MarshalToSizedBufferVT(*b); err != nil {
-		pool.Put(b)
+		buffers.Pool.Put(b)
 		return nil, err
 	}
-	return mem.BufferSlice{mem.NewBuffer(b, pool)}, nil
+	return mem.BufferSlice{mem.NewBuffer(b, buffers.Pool)}, nil
 }
 
 // Unmarshal implements encoding.CodecV2.
@@ -39,7 +40,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return c.CodecV2.Unmarshal(data, v)
 	}
-	b := data.MaterializeToBuffer(mem.DefaultBufferPool())
+	b := data.MaterializeToBuffer(buffers.Pool)
 	defer b.Free()
 	return m.UnmarshalVT(b.ReadOnlyData())
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/internal/buffers"
 )
 
 // The fields of SessionRequest and SessionResponse (kv.proto). The messages of a session are put together and taken
@@ -88,7 +89,7 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 		m.data = data.Materialize()
 		return nil
 	}
-	m.owned = data.MaterializeToBuffer(mem.DefaultBufferPool())
+	m.owned = data.MaterializeToBuffer(buffers.Pool)
 	m.data = m.owned.ReadOnlyData()
 	return nil
 }
@@ -159,8 +160,7 @@ func message(frames []*frame) outgoing {
 	for _, f := range frames {
 		inner += 1 + protowire.SizeBytes(f.size())
 	}
-	pool := mem.DefaultBufferPool()
-	buf := pool.Get(1 + protowire.SizeBytes(inner))
+	buf := buffers.Pool.Get(1 + protowire.SizeBytes(inner))
 	b := (*buf)[:0]
 	if len(frames) == 1 {
 		b = append(frames[0].appendHead(b), frames[0].body...)
@@ -174,7 +174,7 @@ func message(frames []*frame) outgoing {
 		}
 	}
 	*buf = b
-	return outgoing{mem.NewBuffer(buf, pool)}
+	return outgoing{mem.NewBuffer(buf, buffers.Pool)}
 }
 
 var errGarbage = errors.New("its answer makes no sense")

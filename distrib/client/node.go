@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/internal/buffers"
 )
 
 // node is one that can be asked: its connection, its session, and what is thought of it.
@@ -106,6 +107,7 @@ func (n *node) dial(anew bool) (*grpc.ClientConn, error) {
 	b := backoff.DefaultConfig
 	b.BaseDelay, b.MaxDelay = pauseLeast, pauseMost
 	conn, err := grpc.NewClient("passthrough:///"+n.addr,
+		buffers.DialOption(),
 		grpc.WithTransportCredentials(n.client.opts.Credentials),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: b, MinConnectTimeout: connectMax}),

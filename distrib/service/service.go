@@ -29,6 +29,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/coordinator"
 	"github.com/cambiumdb/cambium/distrib/hlc"
 	"github.com/cambiumdb/cambium/distrib/observe"
+	"github.com/cambiumdb/cambium/internal/buffers"
 	"github.com/cambiumdb/cambium/internal/workers"
 )
 
@@ -123,7 +124,7 @@ func (s *Server) Register(to grpc.ServiceRegistrar) { api.RegisterKVServer(to, s
 
 // ServerOptions are what a gRPC server needs so that the longest requests and answers pass.
 func ServerOptions() []grpc.ServerOption {
-	return []grpc.ServerOption{grpc.MaxRecvMsgSize(api.MaxRequestBytes), grpc.MaxSendMsgSize(api.MaxAnswerBytes)}
+	return []grpc.ServerOption{grpc.MaxRecvMsgSize(api.MaxRequestBytes), grpc.MaxSendMsgSize(api.MaxAnswerBytes), buffers.ServerOption()}
 }
 
 // Close refuses new operations, waits for those under way to be answered, and ends all sessions.

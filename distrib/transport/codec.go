@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/cambiumdb/cambium/internal/buffers"
 )
 
 // codec writes and reads the Batch of peer.proto, byte for byte as protobuf does, without copying what it holds more
@@ -64,7 +66,8 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 // inBatch is a Batch received.
 type inBatch struct {
 	epoch  uint64
-	frames []byte // owned by nobody else
+	frames []byte
+	memory mem.Buffer // of frames: it is used again once all who have a reference have freed it
 }
 
 // Unmarshal implements encoding.CodecV2.
@@ -73,11 +76,12 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return fmt.Errorf("%s: cannot receive a %T", codecName, v)
 	}
-	return b.decode(data.Materialize())
+	b.memory = data.MaterializeToBuffer(buffers.Pool)
+	return b.decode(b.memory.ReadOnlyData())
 }
 
 func (b *inBatch) decode(raw []byte) error {
-	*b = inBatch{}
+	b.epoch, b.frames = 0, nil
 	for len(raw) > 0 {
 		field, typ, n := protowire.ConsumeTag(raw)
 		if n < 0 {
@@ -107,10 +111,10 @@ type buffer struct {
 	sent []byte // the part of b that is the message
 }
 
-var buffers = sync.Pool{New: func() any { return &buffer{b: make([]byte, headRoom, 4<<10)} }}
+var spareBuffers = sync.Pool{New: func() any { return &buffer{b: make([]byte, headRoom, 4<<10)} }}
 
 func newBuffer() *buffer {
-	b := buffers.Get().(*buffer)
+	b := spareBuffers.Get().(*buffer)
 	b.b = b.b[:headRoom]
 	return b
 }
@@ -138,6 +142,6 @@ func (*returned) Get(length int) *[]byte {
 // Put implements mem.BufferPool.
 func (r *returned) Put(*[]byte) {
 	if r.sent = nil; cap(r.b) <= 4*pieceBytes {
-		buffers.Put((*buffer)(r))
+		spareBuffers.Put((*buffer)(r))
 	}
 }

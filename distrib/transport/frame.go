@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -37,9 +38,18 @@ const (
 // frame is one message of one node to another.
 type frame struct {
 	kind kind
+	lent bool // body is a part of the message that has brought it
 	id   uint64
 	arg  uint64
 	body []byte
+}
+
+// owned is f with a body that may be kept.
+func (f frame) owned() frame {
+	if f.lent {
+		f.body, f.lent = bytes.Clone(f.body), false
+	}
+	return f
 }
 
 // beginFrame appends the start of a frame, whose body is to be appended, and then endFrame called with what was the
@@ -114,6 +124,7 @@ func eachFrame(b []byte, a *assembly, visit func(frame) error) error {
 		if err != nil {
 			return err
 		}
+		f.lent = true
 		if f.kind == kindPiece {
 			whole, err := a.add(f)
 			if err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/transport/peer"
+	"github.com/cambiumdb/cambium/internal/buffers"
 )
 
 // link is an open stream to another node, and the calls that wait for its answers.
@@ -62,7 +63,7 @@ func (c *Client) open(to uint64, name, addr string) (*link, error) {
 		return fmt.Errorf("node %s at %s: %w: %w", name, addr, distrib.ErrUnreachable, err)
 	}
 	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(c.opts.Credentials), grpc.WithDisableServiceConfig(),
-		grpc.WithStaticStreamWindowSize(WindowBytes), grpc.WithStaticConnWindowSize(WindowBytes))
+		grpc.WithStaticStreamWindowSize(WindowBytes), grpc.WithStaticConnWindowSize(WindowBytes), buffers.DialOption())
 	if err != nil {
 		return nil, refused(err)
 	}
@@ -153,13 +154,14 @@ func (l *link) receive() error {
 			case kindPong:
 			case kindAnswer, kindFailure:
 				if !deaf {
-					l.hand(f)
+					l.hand(f.owned())
 				}
 			default:
 				return fmt.Errorf("frame of kind %d, want an answer", f.kind)
 			}
 			return nil
 		})
+		in.memory.Free()
 		if err != nil {
 			return err
 		}
@@ -231,9 +233,9 @@ func (l *link) start(deadline time.Time, k kind, o outgoing, done func(frame, er
 		done(frame{}, &distrib.Overloaded{What: fmt.Sprintf("%d bytes of requests to node %s wait, the limit is %d", n, l.name, queuedMax), RetryAfter: 50 * time.Millisecond})
 		return 0
 	}
-	arg, now := uint64(0), time.Now()
+	arg, now := uint64(0), time.Since(l.client.began)
 	if !deadline.IsZero() {
-		arg = uint64(max(deadline.Sub(now).Microseconds(), 1))
+		arg = uint64(max((deadline.Sub(l.client.began) - now).Microseconds(), 1))
 	}
 	w := &waiter{done: done, deadline: deadline}
 	l.mu.Lock()
@@ -242,7 +244,7 @@ func (l *link) start(deadline time.Time, k kind, o outgoing, done func(frame, er
 		done(frame{}, fmt.Errorf("node %s: %w: %w", l.name, l.broken, distrib.ErrUnreachable))
 		return 0
 	}
-	l.last = max(l.last+1, uint64(now.Sub(l.client.began).Microseconds()))
+	l.last = max(l.last+1, uint64(now.Microseconds()))
 	id = l.last
 	l.waiting[id] = w
 	l.mu.Unlock()

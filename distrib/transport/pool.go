@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/mem"
+
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/internal/workers"
 )
@@ -34,9 +36,10 @@ func (l Limits) withDefaults() Limits {
 // task is a request that waits for a worker.
 type task struct {
 	frame
-	link  *serverLink
-	epoch uint64 // of the asker's topology
-	since time.Time
+	link   *serverLink
+	epoch  uint64 // of the asker's topology
+	since  time.Time
+	memory mem.Buffer // a reference to what the body is lent from
 }
 
 // pool is the workers of a node, who take on what its limits allow.

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -151,12 +152,14 @@ func (s *Server) receive(l *serverLink) error {
 			case f.kind == kindPing:
 				l.answer(kindPong, &f, noAnswer{}, 0)
 			case f.kind.request() && !deaf:
-				tasks = append(tasks, task{frame: f, link: l, epoch: in.epoch, since: now})
+				in.memory.Ref() // of a task that is refused it is left to the collector
+				tasks = append(tasks, task{frame: f, link: l, epoch: in.epoch, since: now, memory: in.memory})
 			case !f.kind.request():
 				return fmt.Errorf("frame of kind %d, want a request", f.kind)
 			}
 			return nil
 		})
+		in.memory.Free()
 		if err != nil {
 			return status.Error(codes.InvalidArgument, err.Error())
 		}
@@ -186,6 +189,7 @@ func (l *serverLink) answer(k kind, f *frame, o outgoing, arg uint64) {
 
 // carryOut is what a worker does with a request.
 func (s *Server) carryOut(t task) {
+	defer t.memory.Free()
 	if slow := s.opts.Faults.Slow(); slow > 0 {
 		if t.arg != 0 {
 			slow = min(slow, time.Until(t.deadline()))
@@ -221,7 +225,7 @@ func (s *Server) admit(t *task) (release func(), err error) {
 	switch {
 	case t.link.ctx.Err() != nil:
 		return nil, fmt.Errorf("the stream ended before it began: %w: %w", t.link.ctx.Err(), distrib.ErrRefused)
-	case t.arg != 0 && !time.Now().Before(t.deadline()):
+	case t.arg != 0 && time.Until(t.deadline()) <= 0:
 		return nil, fmt.Errorf("%s passed before it began: %w: %w", time.Since(t.since), context.DeadlineExceeded, distrib.ErrRefused)
 	case s.opts.Admit == nil:
 		return func() {}, nil
@@ -243,14 +247,14 @@ func (s *Server) tell(t *task, answer outgoing, err error) {
 // start has a request carried out. An error says that it cannot be read; then done is not called.
 func (s *Server) start(t *task, done func(outgoing, error)) error {
 	f := t.frame
-	t.body = nil // done needs it no more, and may wait for the device while others come
+	t.body, t.memory = nil, nil // done needs it no more, and may wait for the device while others come
 	switch f.kind {
 	case kindMerge:
 		r, err := decodeMerge(f.body)
 		if err != nil {
 			return err
 		}
-		from, sent, key := t.link.from.Node, t.link.sent(&f), r.Key
+		from, sent, key := t.link.from.Node, t.link.sent(&f), bytes.Clone(r.Key)
 		s.opts.Handler.StartMerge(r, func(err error) {
 			s.opts.Wrote(from, sent, key)
 			done(noAnswer{}, err)
@@ -262,7 +266,7 @@ func (s *Server) start(t *task, done func(outgoing, error)) error {
 		}
 		s.opts.Handler.StartStep(r.key, r.body, ofRegister(done))
 	case kindOperate:
-		r, err := decodeRegisterRequest(f.body)
+		r, err := decodeRegisterRequest(f.owned().body)
 		switch {
 		case err != nil:
 			return err
@@ -291,7 +295,7 @@ func (s *Server) handle(l *serverLink, f *frame) (outgoing, error) {
 			return nil, bad(err)
 		}
 		reply, err := s.opts.Handler.Put(ctx, r)
-		s.opts.Wrote(l.from.Node, l.sent(f), r.Key)
+		s.opts.Wrote(l.from.Node, l.sent(f), bytes.Clone(r.Key))
 		return &putAnswer{reply, r.Value.Data}, err
 	case kindRead:
 		r, err := decodeRead(f.body)

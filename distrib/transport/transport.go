@@ -38,9 +38,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// Handler carries out the requests that reach a node. The bytes of a request are its to keep. The context ends when the
-// asker has gone. One that is past its deadline does not get here; what has begun waits for no other node, so that the deadline
-// ends nothing.
+// Handler carries out the requests that reach a node. The bytes of a request are lent until the method returns, and for what it returns;
+// only StartOperate may keep them. The context ends when the asker has gone. A request that is past its deadline does not get here; what has
+// begun waits for no other node, so that the deadline ends nothing.
 type Handler interface {
 	Put(ctx context.Context, r *distrib.PutRequest) (*distrib.PutReply, error)
 	Read(ctx context.Context, r *distrib.ReadRequest) (*distrib.ReadReply, error)
@@ -68,7 +68,7 @@ type Identity struct {
 }
 
 // Protocol is the version of what two nodes say to each other. Nodes of different ones refuse each other.
-const Protocol = 8
+const Protocol = 9
 
 // WindowBytes is how much of a stream may be under way, and the flow control window that a server's options must name. It is fixed since
 // gRPC probes for one that fits with a ping and its answer for each round trip, which costs more than small requests.

@@ -3,6 +3,7 @@ package transport
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync/atomic"
@@ -16,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/vclock"
+	"github.com/cambiumdb/cambium/internal/buffers"
 )
 
 // echo answers with what it was asked, or with what do says.
@@ -113,7 +115,7 @@ func (p *pair) start() {
 	listener, err := net.Listen("tcp", p.addr)
 	require.NoError(p.t, err)
 	p.addr = listener.Addr().String()
-	p.server, p.grpc = NewServer(p.opts), grpc.NewServer()
+	p.server, p.grpc = NewServer(p.opts), grpc.NewServer(buffers.ServerOption())
 	p.server.Register(p.grpc)
 	go p.grpc.Serve(listener)
 }
@@ -122,6 +124,38 @@ func (p *pair) kill() { p.grpc.Stop(); p.server.Close() }
 
 func (p *pair) put(ctx context.Context, key, value string) (*distrib.PutReply, error) {
 	return p.client.Put(ctx, 2, &distrib.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte(value)}})
+}
+
+// The memory of messages is used again: not for what a handler still has, nor for what may be kept.
+func TestLentBytes(t *testing.T) {
+	key := bytes.Repeat([]byte("k"), 2000)
+	began, goOn := make(chan struct{}), make(chan struct{})
+	p := newPair(t, &echo{do: func(_ context.Context, got []byte) error {
+		if got[0] != 'k' {
+			return nil
+		}
+		began <- struct{}{}
+		if <-goOn; !bytes.Equal(key, got) {
+			return errors.New("the key has changed")
+		}
+		return nil
+	}}, nil)
+	ended, deadline := make(chan error), time.Now().Add(time.Minute)
+	p.client.StartOperate(deadline, 2, key, nil, func(_ []byte, err error) { ended <- err })
+	<-began
+	p.client.StartMerge(deadline, 2, &distrib.MergeRequest{Key: key}, func(err error) { ended <- err })
+	<-began
+	var answers [][]byte
+	for i := range byte(50) {
+		r, err := p.client.Read(t.Context(), 2, &distrib.ReadRequest{Key: bytes.Repeat([]byte{i}, len(key))})
+		require.NoError(t, err)
+		answers = append(answers, r.Record[0].Value.Data)
+	}
+	close(goOn)
+	require.NoError(t, errors.Join(<-ended, <-ended))
+	for i, got := range answers {
+		require.Equal(t, len(key), bytes.Count(got, []byte{byte(i)}), "answer %d", i)
+	}
 }
 
 func TestNodeWithoutAddress(t *testing.T) {
