@@ -271,24 +271,30 @@ func (h *history) violation(w *world, format string, args ...any) {
 	h.wrong = append(h.wrong, what)
 }
 
-// short names an operation: its client, and which of its writes it is.
-func short(op distrib.OpID) string {
+// short names an operation: its client, and which of its writes it is. Like shorts and describe it is formatted only where it is printed.
+type short distrib.OpID
+
+func (op short) String() string {
 	return fmt.Sprintf("%d#%d", op[7], uint16(op[14])<<8|uint16(op[15]))
 }
 
-func shorts(ops []distrib.OpID) string {
+type shorts []distrib.OpID
+
+func (ops shorts) String() string {
 	var list []string
 	for _, op := range ops {
-		list = append(list, short(op))
+		list = append(list, short(op).String())
 	}
 	return "[" + strings.Join(list, " ") + "]"
 }
 
 // describe names the versions of a record.
-func describe(r distrib.Record) string {
+type describe distrib.Record
+
+func (r describe) String() string {
 	var list []string
 	for _, v := range r {
-		list = append(list, short(v.Op)+"="+v.Dot.String())
+		list = append(list, short(v.Op).String()+"="+v.Dot.String())
 	}
 	return "{" + strings.Join(list, " ") + "}"
 }

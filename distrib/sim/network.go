@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -114,13 +115,7 @@ func open(calls []*call) []*call {
 	if len(calls) < 64 {
 		return calls
 	}
-	var left []*call
-	for _, c := range calls {
-		if !c.ended && !c.from.dead {
-			left = append(left, c)
-		}
-	}
-	return left
+	return slices.DeleteFunc(calls, func(c *call) bool { return c.ended || c.from.dead })
 }
 
 // transport is that of a coordinator.

@@ -102,7 +102,7 @@ type process struct {
 }
 
 // after has f called in d, if the process lives then, and once it goes on where it is paused.
-func (p *process) after(d time.Duration, f func()) { p.w.after(d, func() { p.do(f) }) }
+func (p *process) after(d time.Duration, f func()) { p.w.schedule(d, p, f) }
 
 func (p *process) do(f func()) {
 	switch {
@@ -266,9 +266,12 @@ func (n *node) leave() {
 
 // publish tells the metadata of a start, unless it knows.
 func (n *node) publish(run uint64) {
+	m := n.member()
+	m.Run = run
+	if _, changed := topology.Started(n.w.meta.topology, m); !changed {
+		return // as nearly always: the stored one need not be decoded
+	}
 	mustNot(n.w.change(func(t *distrib.Topology) *distrib.Topology {
-		m := n.member()
-		m.Run = run
 		if next, changed := topology.Started(t, m); changed {
 			return next
 		}

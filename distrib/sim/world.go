@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"container/heap"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -43,37 +42,62 @@ type world struct {
 type event struct {
 	at    time.Duration
 	order uint64
+	p     *process // that does it; nil: none
 	f     func()
 }
 
+func (e *event) before(o *event) bool { return e.at < o.at || e.at == o.at && e.order < o.order }
+
+// events are a heap. container/heap would allocate twice for each.
 type events []event
 
-func (e events) Len() int { return len(e) }
-func (e events) Less(i, j int) bool {
-	return e[i].at < e[j].at || e[i].at == e[j].at && e[i].order < e[j].order
+func (e *events) push(x event) {
+	*e = append(*e, x)
+	e.rise(len(*e)-1, x)
 }
-func (e events) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
-func (e *events) Push(x any)   { *e = append(*e, x.(event)) }
-func (e *events) Pop() any {
-	last := len(*e) - 1
-	x := (*e)[last]
-	(*e)[last] = event{}
-	*e = (*e)[:last]
-	return x
+
+func (e *events) pop() event {
+	h, last := *e, len(*e)-1
+	first, hole := h[0], 0
+	for child := 1; child < last; child = 2*hole + 1 {
+		if child+1 < last && h[child+1].before(&h[child]) {
+			child++
+		}
+		h[hole], hole = h[child], child
+	}
+	e.rise(hole, h[last])
+	h[last] = event{}
+	*e = h[:last]
+	return first
+}
+
+// rise puts x into a hole, or as far above it as it belongs.
+func (e *events) rise(hole int, x event) {
+	h := *e
+	for ; hole > 0 && x.before(&h[(hole-1)/2]); hole = (hole - 1) / 2 {
+		h[hole] = h[(hole-1)/2]
+	}
+	h[hole] = x
 }
 
 // after plans f.
-func (w *world) after(d time.Duration, f func()) {
+func (w *world) after(d time.Duration, f func()) { w.schedule(d, nil, f) }
+
+func (w *world) schedule(d time.Duration, p *process, f func()) {
 	w.count++
-	heap.Push(&w.events, event{w.now + max(d, 0), w.count, f})
+	w.events.push(event{w.now + max(d, 0), w.count, p, f})
 }
 
 // run lets happen what is planned until a time, or until nothing is.
 func (w *world) run(until time.Duration) {
 	for len(w.events) > 0 && w.events[0].at <= until {
-		e := heap.Pop(&w.events).(event)
+		e := w.events.pop()
 		w.now = e.at
-		e.f()
+		if e.p != nil {
+			e.p.do(e.f)
+		} else {
+			e.f()
+		}
 	}
 	w.now = until
 }
