@@ -3,7 +3,9 @@ package check
 import (
 	"encoding/binary"
 	"fmt"
+	"hash/maphash"
 	"io"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -101,8 +103,8 @@ func linearizable(steps []Step, patience time.Duration) (violations []Violation,
 // Draw writes an HTML page that shows the history of one key, and how far it can be ordered.
 func Draw(w io.Writer, steps []Step, key string) error {
 	r := newRegister(slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Key != key }))
-	_, info := porcupine.CheckOperationsVerbose(r.model(), r.operations(nil), patience)
-	return porcupine.Visualize(r.model(), info, w)
+	_, info := porcupine.CheckOperationsVerbose(r.model(r.step), r.operations(nil), patience)
+	return porcupine.Visualize(r.model(r.step), info, w)
 }
 
 // register is the history of one key. Writes are numbered, so that a state is a short string: the numbers of the siblings, ascending.
@@ -147,6 +149,7 @@ func newRegister(steps []Step) *register {
 		r.past = append(r.past, r.closure(w.Read))
 	}
 	r.tighten()
+	r.postpone()
 	return r
 }
 
@@ -189,6 +192,30 @@ func (r *register) tighten() {
 	}
 }
 
+// postpone has blind writes begin no earlier than a step that did not find them, where a later one did: what is gone does not
+// come back, so they had not happened. No order is lost by that, and they need not be tried everywhere before.
+func (r *register) postpone() {
+	first := map[distrib.OpID]int64{} // call of a step that found it
+	for _, s := range r.steps {
+		for _, op := range s.Found {
+			if at, ok := first[op]; !ok || s.Call < at {
+				first[op] = s.Call
+			}
+		}
+	}
+	for _, w := range r.writes {
+		at, ok := first[w.Op]
+		if !ok || w.Twice || !w.Blind {
+			continue
+		}
+		for _, s := range r.steps {
+			if !s.Blind && !s.Absent && s.Return < at && s.Call <= w.Return {
+				w.Call = max(w.Call, s.Call)
+			}
+		}
+	}
+}
+
 func (r *register) report(key string, op distrib.OpID, what string) {
 	if v := (Violation{key, op, what}); !slices.Contains(r.wrong, v) {
 		r.wrong = append(r.wrong, v)
@@ -215,11 +242,44 @@ func (r *register) closure(ops []distrib.OpID) (list []uint16) {
 // check judges the history, first without what need not have happened. What can be ordered so can be with it at the end.
 func (r *register) check(patience time.Duration) porcupine.CheckResult {
 	needless := r.needless()
-	result := porcupine.CheckOperationsTimeout(r.model(), r.operations(needless), patience)
+	// Each UNKNOWN write that nobody was shown doubles the search, and even a delete is seldom needed.
+	unlikely := maps.Clone(needless)
+	for _, s := range r.writes {
+		if s.Outcome == Unknown && s.Return == never {
+			unlikely[s] = true
+		}
+	}
+	if len(unlikely) > len(needless) && r.search(r.operations(unlikely), patience) == porcupine.Ok {
+		return porcupine.Ok
+	}
+	result := r.search(r.operations(needless), patience)
 	if result == porcupine.Ok || len(needless) == 0 {
 		return result
 	}
-	return porcupine.CheckOperationsTimeout(r.model(), r.operations(nil), patience)
+	return r.search(r.operations(nil), patience)
+}
+
+// search has porcupine look for an order. Time in which the process is stopped does not use patience up.
+func (r *register) search(list []porcupine.Operation, patience time.Duration) porcupine.CheckResult {
+	last, steps := time.Now(), 0
+	found := porcupine.CheckOperations(r.model(func(s state, o *Step) []any {
+		if steps++; steps%64 == 0 {
+			now := time.Now()
+			patience -= min(now.Sub(last), 20*time.Millisecond)
+			last = now
+		}
+		if patience < 0 {
+			return nil // so the search ends
+		}
+		return r.step(s, o)
+	}), list)
+	switch {
+	case found:
+		return porcupine.Ok
+	case patience < 0:
+		return porcupine.Unknown
+	}
+	return porcupine.Illegal
 }
 
 // needless are writes that may never have happened, and that nobody's answer shows: neither by itself, nor by
@@ -263,10 +323,12 @@ func (r *register) operations(without map[*Step]bool) (list []porcupine.Operatio
 }
 
 // model is what a key does. It has more than one next state where an eventual write may have gone more than one way.
-func (r *register) model() porcupine.Model {
+func (r *register) model(step func(state, *Step) []any) porcupine.Model {
+	seed := maphash.MakeSeed()
 	m := porcupine.NondeterministicModel{
 		Init:              func() []any { return []any{state("")} },
-		Step:              func(s, input, _ any) []any { return r.step(s.(state), input.(*Step)) },
+		Step:              func(s, input, _ any) []any { return step(s.(state), input.(*Step)) },
+		Hash:              func(s any) uint64 { return maphash.String(seed, string(s.(state))) },
 		DescribeOperation: func(input, _ any) string { return input.(*Step).String() },
 		DescribeState:     func(s any) string { return r.describe(s.(state)) },
 	}
