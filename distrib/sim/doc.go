@@ -41,4 +41,5 @@
 //
 // Linearizable keys are judged by check.Linearizable, together with the eventual writes beside: one that was acknowledged must
 // have come to light before a last read. A few histories with many such writes take longer than is waited for: Stats.Undecided.
+// make sim judges these again at its end, for 30 s. Time in which the process is stopped does not count.
 package sim

@@ -1,12 +1,15 @@
 package sim
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -20,7 +23,7 @@ import (
 var (
 	oneSeed   = flag.Uint64("seed", 0, "what TestSeed runs")
 	manySeeds = flag.Uint64("seeds", 0, "how many TestSeeds runs; 0 is 300, or 20 with -short")
-	judgeFor  = flag.Duration("patience", 0, "how long TestSeed judges a key; 0 is a second")
+	judgeFor  = flag.Duration("patience", 0, "how long TestSeed judges a key (0 is a second), and TestSeeds one that was undecided (0 is 30 s)")
 	fromSeed  = flag.Uint64("from", 1, "the first that TestSeeds runs")
 )
 
@@ -59,21 +62,27 @@ func TestSeeds(t *testing.T) {
 			*manySeeds = 20
 		}
 	}
-	defer debug.SetGCPercent(debug.SetGCPercent(1000)) // little lives long
-	var many tally
+	defer debug.SetGCPercent(debug.SetGCPercent(1000))        // little lives long
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(4 << 30)) // but what a long search has tried does
+	many := tally{undecided: map[uint64]Stats{}}
 	began := time.Now()
 	end := *fromSeed + *manySeeds
 	for first := *fromSeed; first < end; first += 1000 {
-		next := min(first+1000, end)
+		next, known := min(first+1000, end), len(many.undecided)
 		many.run(first, next)
-		if r := many.wrong; r != nil {
-			draw(t, r)
-			t.Fatalf("seed %d: %s\nto repeat it: go test ./distrib/sim -run 'TestSeed$' -seed %d -v -artifacts", many.seed, strings.Join(r.Violations, "\n"), many.seed)
-		}
+		many.mustBeRight(t)
 		t.Logf("%d seeds, the next is %d: %v; %v", next-*fromSeed, next, &many, time.Since(began).Round(time.Second))
+		if len(many.undecided) > known {
+			t.Logf("seeds to be judged again at the end: %v", many.open()[known:])
+		}
 	}
 	if len(many.undecided) > 0 {
-		t.Logf("seeds with a key that is undecided: %v\nto judge one for longer: go test ./distrib/sim -run 'TestSeed$' -seed N -patience 1m", many.undecided)
+		many.judgeAgain(cmp.Or(*judgeFor, 30*time.Second))
+		many.mustBeRight(t)
+		t.Logf("%d seeds, the undecided judged again: %v; %v", *manySeeds, &many, time.Since(began).Round(time.Second))
+	}
+	if len(many.undecided) > 0 {
+		t.Logf("seeds with a key that is undecided: %v\nto judge one for longer: go test ./distrib/sim -run 'TestSeed$' -seed N -patience 2m", many.open())
 	}
 	require.NotZero(t, many.sum.Acked)
 	require.NotZero(t, many.sum.LinearDone)
@@ -89,9 +98,9 @@ type tally struct {
 	events    uint64
 	traces    uint64 // their sum: the same seeds give the same
 	sum       Stats
-	undecided []uint64 // seeds with a key that the checker has not judged in time
-	seed      uint64   // the first that was wrong
-	wrong     *Result  // of that
+	undecided map[uint64]Stats // of seeds with a key that the checker has not judged in time
+	seed      uint64           // the first that was wrong
+	wrong     *Result          // of that
 }
 
 // run runs seeds, as many at a time as there are processors, until one is wrong.
@@ -105,6 +114,32 @@ func (a *tally) run(first, next uint64) {
 		})
 	}
 	_ = g.Wait() // none has an error
+}
+
+// open are the seeds with a key that is undecided.
+func (a *tally) open() []uint64 { return slices.Sorted(maps.Keys(a.undecided)) }
+
+// judgeAgain runs these once more, one at a time: a long search takes much memory.
+func (a *tally) judgeAgain(patience time.Duration) {
+	for _, seed := range a.open() {
+		was, r := a.undecided[seed], Run(Options{Seed: seed, Reaps: reaps(seed), Patience: patience})
+		if len(r.Violations) > 0 {
+			a.seed, a.wrong = seed, r
+			return
+		}
+		a.sum.Twice += r.Stats.Twice - was.Twice
+		a.sum.Undecided += r.Stats.Undecided - was.Undecided
+		if r.Stats.Undecided == 0 {
+			delete(a.undecided, seed)
+		}
+	}
+}
+
+func (a *tally) mustBeRight(t *testing.T) {
+	if r := a.wrong; r != nil {
+		draw(t, r)
+		t.Fatalf("seed %d: %s\nto repeat it: go test ./distrib/sim -run 'TestSeed$' -seed %d -patience 30s -v -artifacts", a.seed, strings.Join(r.Violations, "\n"), a.seed)
+	}
 }
 
 func (a *tally) right() bool {
@@ -122,7 +157,7 @@ func (a *tally) add(seed uint64, r *Result) {
 	a.events += r.Events
 	a.traces += r.Trace
 	if r.Stats.Undecided > 0 {
-		a.undecided = append(a.undecided, seed)
+		a.undecided[seed] = r.Stats
 	}
 	sum := &a.sum
 	sum.Got += r.Stats.Got
