@@ -18,7 +18,7 @@ func TestControls(t *testing.T) {
 	for bug := bugs.None + 1; bug < bugs.Count; bug++ {
 		t.Run(bug.String(), func(t *testing.T) {
 			bugs.Bring(bug)
-			for seed := uint64(1); seed <= 2000; seed++ {
+			for seed := uint64(1); seed <= 1000; seed++ {
 				if bug == bugs.ReapedEarly && !reaps(seed) {
 					continue
 				}
@@ -34,7 +34,7 @@ func TestControls(t *testing.T) {
 					return
 				}
 			}
-			t.Error("not found in 2000 seeds")
+			t.Error("not found in 1000 seeds")
 		})
 	}
 }

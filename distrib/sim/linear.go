@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"slices"
 	"strconv"
 	"time"
@@ -176,9 +177,27 @@ func (c *client) attempt(x *operating) {
 	}
 	x.op.Retried = x.uncertain
 	w.trace([...]string{"linear get", "linear put", "resolve"}[x.op.Kind], c.id, p.n.id, x.Key, short(x.op.ID), x.op.If, shorts(x.Read), x.op.Value.Deleted)
+	if w.strands && x.op.Kind == register.Put && x.op.If == register.Always && w.chance(200) {
+		c.strand(x, p)
+		return
+	}
 	request(w, p, w.between(200*time.Millisecond, 2500*time.Millisecond), func(tell func(*coordinator.Operated, error)) func(error) {
 		return p.coordinator.StartOperate(x.key, x.op, tell)
 	}, func(r *coordinator.Operated, err error) { c.attempted(x, r, err) })
+}
+
+// strand breaks the connection of a try that the node has yet to read. By then the client may have tried again or had it cancelled, and gone on.
+func (c *client) strand(x *operating, p *process) {
+	w, op := c.w, x.op
+	p.after(w.between(50*time.Millisecond, 2*time.Second), func() {
+		w.trace("late try", c.id, p.n.id, short(op.ID))
+		giveUp := p.coordinator.StartOperate(x.key, op, func(*coordinator.Operated, error) {})
+		p.after(2*time.Second, func() { giveUp(context.DeadlineExceeded) })
+	})
+	if w.chance(500) {
+		x.left = 0 // it asks what became of it
+	}
+	w.after(w.delay(), func() { c.attempted(x, nil, errBroken) })
 }
 
 // attempted takes what became of a try.
@@ -269,9 +288,9 @@ func (c *client) ended(x *operating, outcome check.Outcome, err error) {
 	w.history.step(x.Step)
 	if outcome == check.OK {
 		w.stats.LinearDone++
-		if x.op.Retried {
-			c.stays = 1 + slices.IndexFunc(w.keys, func(key []byte) bool { return string(key) == x.Key })
-		}
+	}
+	if x.op.Retried && (outcome == check.OK || outcome == check.Failed && w.strands) {
+		c.stays = 1 + slices.IndexFunc(w.keys, func(key []byte) bool { return string(key) == x.Key })
 	}
 	if x.op.Kind != register.Get {
 		x.then(nil)

@@ -75,6 +75,7 @@ type scene struct {
 	lag      time.Duration // until a node hears of a topology at most
 	changes  bool          // nodes come and go
 	reaps    bool
+	strands  bool // connections of clients break, and their tries come late
 	mayCrash time.Duration
 }
 
@@ -119,7 +120,7 @@ func newWorld(o Options) *world {
 		think:  time.Duration(pick(5, 20, 100)) * time.Millisecond, calm: time.Duration(pick(300, 1500, 4000)) * time.Millisecond,
 		lasts: time.Duration(pick(1000, 3000, 8000)) * time.Millisecond, load: time.Duration(pick(5, 10, 20)) * time.Second,
 		lag: time.Duration(pick(50, 2000, 2000, 8000)) * time.Millisecond, changes: r.IntN(3) == 0,
-		reaps: o.Reaps,
+		reaps: o.Reaps, strands: o.Seed%4 == 1,
 	}
 	if r.IntN(4) == 0 {
 		w.sync = distrib.SyncSoon
