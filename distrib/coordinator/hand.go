@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -84,6 +85,7 @@ func (o *operating) answered(to uint64, body []byte, err error) {
 		o.mu.Unlock() // the try of this node may still do it
 		return
 	case ordered:
+		r.Record = withData(&r, &o.op, o.op.Value.Data)
 		o.end(operated(r), nil)
 		return
 	case err == nil && r.Outcome == register.Failed:
@@ -111,19 +113,21 @@ func (c *Coordinator) StartServe(deadline time.Time, key, operation []byte, done
 		done(nil, fmt.Errorf("%w: %w", err, distrib.ErrRefused))
 		return
 	}
-	o.tell = func(out *Operated, err error) { done(served(out, err)) }
+	o.tell = func(out *Operated, err error) { done(served(&op, out, err)) }
 	o.mu.Lock()
 	o.timer = c.opts.Clock.AfterFunc(deadline.Sub(c.opts.Clock.Now()), func() { o.giveUp(context.DeadlineExceeded) })
 	o.mu.Unlock()
 	o.route()
 }
 
-// served is what the node is told that has handed an operation on.
-func served(out *Operated, err error) (result []byte, failed error) {
+// served is what the node is told that has handed an operation on. It has the bytes of its own value.
+func served(op *register.Operation, out *Operated, err error) (result []byte, failed error) {
 	var e *Error
 	switch {
 	case err == nil:
-		return register.AppendResult(nil, &out.Result), nil
+		r := out.Result
+		r.Record = withData(&r, op, nil)
+		return register.AppendResult(nil, &r), nil
 	case !errors.As(err, &e):
 	case errors.Is(err, ErrCancelled):
 		return register.AppendResult(nil, &register.Result{Op: e.OpID, Outcome: register.Failed, Verdict: register.NotDone}), nil
@@ -131,4 +135,15 @@ func served(out *Operated, err error) (result []byte, failed error) {
 		return register.AppendResult(nil, &register.Result{Op: e.OpID, Outcome: register.Unknown}), nil
 	}
 	return nil, fmt.Errorf("%w: %w", err, distrib.ErrRefused)
+}
+
+// withData is the record of op's result with data as the bytes of the version that this try has written, if any.
+func withData(r *register.Result, op *register.Operation, data []byte) distrib.Record {
+	i := slices.IndexFunc(r.Record, func(s distrib.Sibling) bool { return s.Op == op.ID })
+	if op.Kind != register.Put || r.Verdict != register.Done || i < 0 {
+		return r.Record
+	}
+	record := slices.Clone(r.Record) // the proposer keeps it
+	record[i].Value.Data = data
+	return record
 }

@@ -30,7 +30,7 @@ func TestLargeValueMovedOnce(t *testing.T) {
 		require.NoError(t, got.err, what)
 		s.run(100 * time.Millisecond) // all are told what was decided
 		require.InDelta(t, copies, float64(s.bytes)/size, 0.01, what)
-		require.True(t, op.Kind == register.Put || texts(got.Record) == value, "%s: another value is read", what)
+		require.True(t, texts(got.Record) == value, "%s: another value is read", what)
 		for _, n := range owners {
 			require.True(t, n.life == nil || texts(n.data["k"]) == value, "%s: n%d lacks the value", what, n.id)
 		}
@@ -39,7 +39,7 @@ func TestLargeValueMovedOnce(t *testing.T) {
 	moves(2, "the next put", first, put("b"))
 	moves(0, "a get at the proposer", first, get)
 	moves(1, "a get that is handed to it", second, get)
-	moves(3+1, "a put that is handed to it", second, put("c")) // the result brings the value back
+	moves(3, "a put that is handed to it", second, put("c"))
 
 	first.kill()
 	first.start()
