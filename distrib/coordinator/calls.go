@@ -160,9 +160,14 @@ func (c *Coordinator) down(seats []ring.Seat) (bits uint64) {
 
 func (e *proposing) seat(node uint64) int { return e.group.Seat(node) }
 
+// limit is how long the answer to a request is waited for at most.
+func (e *proposing) limit(s register.Send) time.Duration {
+	return e.c.limit(size(s.Request.Value.Record))
+}
+
 // resend is after what time a request is sent again that was not answered: it may be lost.
 func (e *proposing) resend(s register.Send) time.Duration {
-	limit := e.c.opts.Patience
+	limit := e.limit(s)
 	return max(limit/4, patience(e.c.latencies.of(s.Node).write99.get(), e.p.Size(), limit))
 }
 
@@ -175,7 +180,6 @@ func (e *proposing) asking() bool {
 func (e *proposing) send(list []register.Send) {
 	c := e.c
 	began := c.opts.Clock.Now()
-	deadline := began.Add(c.opts.Patience)
 	var body []byte
 	var encoded *register.Request
 	for _, s := range list {
@@ -184,7 +188,7 @@ func (e *proposing) send(list []register.Send) {
 		}
 		c.work.Add(1)
 		start := func() {
-			c.opts.Registers.StartStep(deadline, s.Node, e.key, body, func(reply []byte, err error) {
+			c.opts.Registers.StartStep(began.Add(e.limit(s)), s.Node, e.key, body, func(reply []byte, err error) {
 				defer c.work.Done()
 				e.came(s, began, reply, err)
 			})
@@ -284,7 +288,7 @@ func (e *proposing) failed(w *work, s register.Send, err error) {
 	default:
 		call.sent, call.refusals = true, 0
 	}
-	if now.Sub(call.began) >= e.c.opts.Patience || !e.p.Awaits(s.Node, s.Request) || call.refusals > 0 && !e.needed(call) {
+	if now.Sub(call.began) >= e.limit(s) || !e.p.Awaits(s.Node, s.Request) || call.refusals > 0 && !e.needed(call) {
 		e.lose(w, call)
 		return
 	}

@@ -56,8 +56,8 @@ type Options struct {
 	// Settle makes durable what this node has stored before it was called, and has done hear of that. Where it is set, a write that
 	// this node stores first goes to the others while it is made durable here. nil: it waits for that.
 	Settle func(done func(error))
-	// Patience is how long a node is waited for at most. The next one is asked in its place when it takes four
-	// times as long as it mostly does, at least 20 ms. 0 is 2 s.
+	// Patience is how long a node is waited for at most, and a quarter more for each whole MiB of a value that it is to store.
+	// The next one is asked in its place when it takes four times as long as it mostly does, at least 20 ms. 0 is 2 s.
 	Patience time.Duration
 	// After is how long requests go on though nobody waits for them: what is answered late still counts. 0 is 10 s.
 	After time.Duration

@@ -196,7 +196,7 @@ func (g *getting) advance(now time.Time, asks []Ask, mine bool) {
 		hedge = max(hedge, hedgeFactor*g.c.latencies.of(a.Node).read95.get())
 	}
 	for _, a := range asks {
-		g.begin(a.Try, a.Node, now, min(hedge, hedgeMax), patience(g.c.latencies.of(a.Node).read99.get(), 0, g.c.opts.Patience))
+		g.begin(a.Try, a.Node, now, min(hedge, hedgeMax), patience(g.c.latencies.of(a.Node).read99.get(), 0, g.c.opts.Patience), g.c.opts.Patience)
 	}
 	var doubted []uint64
 	if outcome := g.r.outcome(); !g.settled && outcome != Pending {

@@ -38,7 +38,7 @@ func (o *operating) hand(to uint64) {
 	}
 	c := o.c
 	o.handed, o.away = true, true
-	o.timer = c.opts.Clock.AfterFunc(c.opts.Patience/4, func() { o.impatient(to) })
+	o.timer = c.opts.Clock.AfterFunc(c.limit(o.bytes)/4, func() { o.impatient(to) })
 	body := register.AppendOperation(nil, &o.op)
 	o.mu.Unlock()
 	c.work.Add(1)

@@ -115,6 +115,11 @@ func patience(usual time.Duration, bytes int, limit time.Duration) time.Duration
 	return min(max(patienceMin, patienceFactor*usual), limit) + time.Duration(bytes)*perByte
 }
 
+// limit is how long a node is waited for at most that is sent so many bytes.
+func (c *Coordinator) limit(bytes int) time.Duration {
+	return c.opts.Patience + c.opts.Patience/4*time.Duration(bytes>>20)
+}
+
 // latencies are those of all nodes. What is known of one is reached without a lock.
 type latencies struct {
 	nodes sync.Map // of *latency, by node

@@ -57,14 +57,15 @@ const (
 )
 
 // begin notes a request. Patience with it ends after slow, and where hedge is not 0, there may be a hedge before, but not later.
-func (o *operation) begin(try int, node uint64, now time.Time, hedge, slow time.Duration) {
+// Nobody waits beyond limit, unless slow is later.
+func (o *operation) begin(try int, node uint64, now time.Time, hedge, slow, limit time.Duration) {
 	if o.calls == nil {
 		o.calls, o.replicas = o.room[:0], o.answers[:0]
 	}
 	for len(o.calls) <= try {
 		o.calls = append(o.calls, call{})
 	}
-	c := call{node: node, open: true, began: now, after: [expired]time.Duration{min(hedge, slow), slow, max(slow, o.c.opts.Patience)}}
+	c := call{node: node, open: true, began: now, after: [expired]time.Duration{min(hedge, slow), slow, max(slow, limit)}}
 	if hedge == 0 {
 		c.stage = usual
 	}

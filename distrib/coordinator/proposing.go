@@ -277,7 +277,7 @@ func (e *proposing) tick() {
 		case !e.p.Awaits(call.Node, call.Request):
 			call.open = false
 			e.missed(call.Send)
-		case now.Sub(call.began) >= e.c.opts.Patience:
+		case now.Sub(call.began) >= e.limit(call.Send):
 			lost = append(lost, call.Send)
 		default:
 			e.sawSilence(call, now)

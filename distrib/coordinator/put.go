@@ -185,7 +185,7 @@ func (p *putting) advance(now time.Time, sends []Send, mine bool) {
 	slow := time.Duration(0)
 	for _, s := range sends {
 		slow = patience(p.c.latencies.of(s.Node).write99.get(), p.bytes, p.c.opts.Patience)
-		p.begin(s.Try, s.Node, now, 0, slow)
+		p.begin(s.Try, s.Node, now, 0, slow, p.c.limit(p.bytes))
 	}
 	var doubted []uint64
 	if outcome := p.w.outcome(); !p.settled && outcome != Pending {

@@ -114,11 +114,8 @@ func (s engineStore) Close() error     { return s.db.Close() }
 func (s engineStore) DiskBytes() int64 { return s.db.Metrics().Space.Disk }
 
 // TestLargestValue: 10 MiB that do not compress go from the client to the engines of three nodes and back; a byte more does not.
-// It runs alone, since nodes wait two seconds for each other.
+// It runs alone, since a get waits two seconds for a node.
 func TestLargestValue(t *testing.T) {
-	if testing.Short() {
-		t.Skip("under the race detector 10 MiB may take longer than nodes wait; make unit runs it")
-	}
 	c := &testCluster{adjust: func(o *Options) { o.OpenStore = openEngine }}
 	c.begin(t, 3)
 	c.restored()
