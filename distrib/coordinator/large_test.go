@@ -11,7 +11,7 @@ import (
 )
 
 // TestLargeValueMovedOnce counts the bytes that linearizable operations send between nodes, in copies of a large value. A new value goes
-// once to each owner, and a get moves none between them. Where more moves than must, it is said.
+// once to each owner, and a get moves none between them. The old one goes only to a proposer that lacks it.
 func TestLargeValueMovedOnce(t *testing.T) {
 	const size = 1 << 20
 	s := newArena(t, 1, 3)
@@ -47,10 +47,13 @@ func TestLargeValueMovedOnce(t *testing.T) {
 	moves(2, "a put behind it", first, put("d"))
 	first.kill()
 	first.start()
-	moves(2+2, "a put by a proposer that has forgotten all", first, put("e")) // each promise brings the old value
+	moves(2, "a put by a proposer that has forgotten all", first, put("e"))
 
 	first.kill()
-	moves(1+1, "a takeover by a put", second, put("f")) // likewise
+	moves(1, "a takeover by a put", second, put("f"))
 	moves(1, "a put behind the takeover", second, put("g"))
 	moves(0, "a get by another owner", third, get)
+
+	first.start()
+	moves(2+1, "a put by a proposer that has missed the last value", first, put("h"))
 }

@@ -66,7 +66,7 @@ type Request struct {
 	Value  Value  // of Accept
 	// Have is a ballot whose value the proposer knows, so that it need not be sent.
 	Have Ballot
-	// Digest is of Ask: no value is to be sent at all.
+	// Digest is of Ask: no value is to be sent at all; and of Prepare: no large one.
 	Digest bool
 	// Decided is a ballot of which the proposer knows that its value is decided; zero: none.
 	Decided Ballot
@@ -152,7 +152,7 @@ func (t *Step) answer(r *Request, data distrib.Record) {
 			reply.Data = nil
 		}
 	}
-	if r.Kind == Accept || r.Kind == Ask && r.Digest || r.Have == s.Accepted {
+	if r.Kind == Accept || r.Digest && (r.Kind == Ask || s.Value.large()) || r.Have == s.Accepted {
 		reply.Omitted = s.Linearizable()
 		return
 	}

@@ -22,6 +22,9 @@
 // takes one round trip. It lasts until another proposer prepares, or the epoch changes, and for a minute at most: by a new ballot
 // acceptors see whether the proposer's clock has run away.
 //
+// A large value (LargeBytes) comes only with the promise of the proposer's own node, if that is an owner. Where that does not bring the base, an
+// owner that has it is asked again, as if its promise had been lost. Nothing is proposed before the base is there.
+//
 // Who carries out the steps may ask a majority first, and others where one of these does not answer. An owner that was not asked to take a
 // value gets its record with the decision (Decision.Record), for eventual reads: as an acceptor it is one whose request was lost.
 //

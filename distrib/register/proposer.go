@@ -55,6 +55,7 @@ func (p phase) awaits(kind RequestKind) bool {
 // answer is what became of a request to a seat.
 type answer struct {
 	state answerState
+	again bool   // it is awaited a second time, for the value
 	reply *Reply // where it agreed or denied
 }
 

@@ -59,12 +59,22 @@ func (p *Proposer) begin(to phase, e *Effects, request func(seat int) *Request) 
 	}
 }
 
-// prepare asks for a promise.
+// prepare asks for a promise. An owner mostly has the last value itself, so the others leave a large one out.
 func (p *Proposer) prepare(now distrib.Timestamp, e *Effects) {
 	p.ready = false
 	p.ballot = Ballot{p.group.Epoch, p.tick(now), p.node, p.run}
-	r := &Request{Kind: Prepare, Ballot: p.ballot, Have: p.known, Decided: p.decided}
-	p.begin(preparing, e, func(int) *Request { return r })
+	own := p.group.Seat(p.node)
+	others := p.preparation(own >= 0)
+	p.begin(preparing, e, func(i int) *Request {
+		if i == own {
+			return p.preparation(false)
+		}
+		return others
+	})
+}
+
+func (p *Proposer) preparation(digest bool) *Request {
+	return &Request{Kind: Prepare, Ballot: p.ballot, Have: p.known, Digest: digest, Decided: p.decided}
 }
 
 // ask asks what the last value is. One seat sends it where the proposer knows none, for the others their ballots will do.
@@ -117,7 +127,7 @@ func (p *Proposer) Answer(now distrib.Timestamp, node uint64, reply *Reply) (e E
 	if !reply.OK {
 		state = denied
 	}
-	p.hear(now, node, reply.Kind, reply.Ballot, answer{state, reply}, &e)
+	p.hear(now, node, reply.Kind, reply.Ballot, answer{state: state, reply: reply}, &e)
 	return e
 }
 
@@ -259,7 +269,7 @@ func (p *Proposer) asked(now distrib.Timestamp, e *Effects) {
 	case b.Zero():
 		p.known, p.base = Ballot{}, Value{}
 	case !p.learn(b):
-		p.fetch(b, e)
+		p.fetch(b, p.question(false), e)
 		return
 	default:
 		p.decided = b
@@ -275,12 +285,12 @@ func (p *Proposer) asked(now distrib.Timestamp, e *Effects) {
 	}
 }
 
-// fetch asks a holder of the last value for it.
-func (p *Proposer) fetch(b Ballot, e *Effects) {
+// fetch asks a holder of the last value for it, with r. What it had answered counts no more.
+func (p *Proposer) fetch(b Ballot, r *Request, e *Effects) {
 	for i, a := range p.heard {
 		if a.state == agreed && a.reply.Accepted == b {
-			p.heard[i] = answer{}
-			e.Sends = append(e.Sends, Send{p.group.Seats[i].Node, p.question(false)})
+			p.heard[i] = answer{again: true}
+			e.Sends = append(e.Sends, Send{p.group.Seats[i].Node, r})
 			return
 		}
 	}
@@ -294,8 +304,11 @@ func (p *Proposer) prepared(now distrib.Timestamp, e *Effects) {
 		data := p.data()
 		p.known, p.base = b, Promote(p.ballot, data...)
 		held = held && len(data) == 0
-	} else {
-		p.learn(b)
+	} else if !p.learn(b) {
+		if !p.valueAwaited() {
+			p.fetch(b, p.preparation(false), e)
+		}
+		return
 	}
 	open := p.judge(held, e)
 	next, results, changed := p.fold(p.ballot, now)
@@ -308,6 +321,16 @@ func (p *Proposer) prepared(now distrib.Timestamp, e *Effects) {
 		p.decided = b
 	}
 	p.settle(now, results, e)
+}
+
+// valueAwaited reports whether a promise is awaited that brings its value, however large.
+func (p *Proposer) valueAwaited() bool {
+	for i, a := range p.heard {
+		if a.state == awaited && (a.again || p.group.Seats[i].Node == p.node) {
+			return true
+		}
+	}
+	return false
 }
 
 // judge finds out what became of earlier proposals of the round's operations. Those of which base knows nothing cannot be decided any

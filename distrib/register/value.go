@@ -46,6 +46,13 @@ func (v *Value) Size() int {
 	return bytes
 }
 
+// LargeBytes is from how many bytes a version is not sent with every promise.
+const LargeBytes = 4 << 10
+
+func (v *Value) large() bool {
+	return slices.ContainsFunc(v.Record, func(s distrib.Sibling) bool { return len(s.Value.Data) >= LargeBytes })
+}
+
 // Change is an operation that is part of a value.
 type Change struct {
 	Op   distrib.OpID

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"strconv"
@@ -156,6 +157,9 @@ func (c *client) begin(key []byte, op register.Operation) {
 	op.ID, op.Kind, op.Since = c.newLinearOp(), register.Put, c.heard
 	if op.Value.Data == nil && !op.Value.Deleted {
 		op.Value.Data = op.ID[:]
+		if w.chance(300) { // promises leave it out
+			op.Value.Data = bytes.Repeat(op.ID[:], register.LargeBytes/len(op.ID))
+		}
 	}
 	x := &operating{key: key, op: op, left: 1 + w.rng.IntN(3), then: func(*seen) { c.next() }}
 	x.Step = check.Step{Key: string(key), Client: int(c.id), Call: int64(w.now), Op: op.ID, Value: string(op.Value.Data), Delete: op.Value.Deleted, If: check.Condition(op.If), Expect: string(op.Expect)}
