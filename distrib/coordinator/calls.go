@@ -187,6 +187,7 @@ func (e *proposing) send(list []register.Send) {
 			encoded, body = s.Request, register.AppendRequest(nil, s.Request)
 		}
 		c.work.Add(1)
+		body := body // start may run when the next request is encoded
 		start := func() {
 			c.opts.Registers.StartStep(began.Add(e.limit(s)), s.Node, e.key, body, func(reply []byte, err error) {
 				defer c.work.Done()
