@@ -105,19 +105,22 @@ var ErrSiblings = errors.New("there are concurrent values")
 
 // Seen returns the siblings as they are now: what has expired is deleted. Of what was read linearizable the key's register has said
 // that, and the clock here does not matter.
-func (i *Item) Seen() []distrib.Sibling {
+func (i *Item) Seen() []distrib.Sibling { return slices.Clone(i.seen()) }
+
+// seen is Seen, and may be Siblings itself.
+func (i *Item) seen() []distrib.Sibling {
 	now := int64(0)
 	if !i.decided {
 		now = time.Now().UnixMilli()
 	}
 	seen, _ := distrib.AsOf(i.Siblings, now)
-	return slices.Clone(seen) // the caller's
+	return seen
 }
 
 // Live returns the values that are there: neither deleted nor expired.
 func (i *Item) Live() []distrib.Value {
 	var live []distrib.Value
-	for _, s := range i.Seen() {
+	for _, s := range i.seen() {
 		if !s.Value.Deleted {
 			live = append(live, s.Value)
 		}

@@ -16,6 +16,9 @@ import (
 type GetOptions struct {
 	Level  Level
 	Repair bool // nodes that lack something must have it before the answer is given
+	// Buffer is where the bytes of the Item may be put, which then is valid until Buffer is used again: for who reads so much that garbage
+	// matters. Its capacity should be that of a value and 1 KiB; a longer answer gets new memory, as all do without it. Only Get uses it.
+	Buffer []byte
 
 	uncommitted bool // what is read may be uncommitted
 }
@@ -74,6 +77,7 @@ func (c *Client) Get(ctx context.Context, key []byte, o GetOptions) (*Item, erro
 		return nil, err
 	}
 	defer op.free()
+	op.tries[0].buffer = o.Buffer[:0] // another try may be answered at the same time
 	return op.item(op.finish(ctx, op.begin(ctx)))
 }
 

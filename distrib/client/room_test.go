@@ -53,7 +53,7 @@ func TestNodeTakesNoMore(t *testing.T) {
 	}
 	require.Equal(t, 2, next())
 	require.Zero(t, next())
-	s.deliver(1, responsePut, nil)
+	s.deliver(1, responsePut, nil, false)
 	list[2].withdraw(false)
 	require.Equal(t, 1, next(), "the one behind that which was withdrawn")
 	require.True(t, list[3].taken)
@@ -92,7 +92,7 @@ func TestLongRequestsWait(t *testing.T) {
 	require.True(t, second.waitsForRoom())
 	require.False(t, first.waitsForRoom())
 	last.withdraw(false)
-	s.deliver(first.id, responsePut, nil)
+	s.deliver(first.id, responsePut, nil, false)
 	require.Equal(t, []uint64{2}, next())
 	require.Equal(t, 2, s.under)
 	require.Equal(t, 201, s.bytes)
@@ -102,7 +102,7 @@ func TestLongRequestsWait(t *testing.T) {
 
 	large := submit(inFlightBytes + 1) // goes alone, so that it goes at all
 	require.Empty(t, next())
-	s.deliver(3, responsePut, nil)
+	s.deliver(3, responsePut, nil, false)
 	require.Equal(t, []uint64{large.id}, next())
 }
 

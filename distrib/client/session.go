@@ -1,7 +1,6 @@
 package client
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -27,6 +26,7 @@ type try struct {
 	begun   time.Duration // by Client.now
 	retried bool          // it says that an earlier one may have been carried out
 	answers chan answer   // has room for all that come; nil: nobody waits, it is a probe
+	buffer  []byte        // empty; the answer may be put there
 
 	// The session's mutex guards what follows.
 	taken    bool // by the writer: it may reach the node
@@ -242,13 +242,10 @@ func (s *session) read(stream grpc.ClientStream) error {
 		s.heard()
 		var bad error
 		err := eachAnswer(m.data, func(id uint64, field protowire.Number, body []byte) {
-			switch {
-			case field == responsePart:
+			if field == responsePart {
 				bad = errors.Join(bad, s.part(parts, id, body))
-			case m.owned != nil:
-				s.deliver(id, field, bytes.Clone(body))
-			default:
-				s.deliver(id, field, body)
+			} else {
+				s.deliver(id, field, body, m.owned != nil)
 			}
 		})
 		m.free()
@@ -276,7 +273,7 @@ func (s *session) part(parts assembly, id uint64, part []byte) error {
 	if err != nil || field == responseBatch || field == responsePart {
 		return errGarbage
 	}
-	s.deliver(id, field, body)
+	s.deliver(id, field, body, false)
 	return nil
 }
 
@@ -291,7 +288,8 @@ func (s *session) heard() {
 	}
 }
 
-func (s *session) deliver(id uint64, field protowire.Number, body []byte) {
+// deliver gives a try its answer, of which it makes a copy where that is lent.
+func (s *session) deliver(id uint64, field protowire.Number, body []byte, lent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t, ok := s.pending[id]
@@ -300,6 +298,9 @@ func (s *session) deliver(id uint64, field protowire.Number, body []byte) {
 	}
 	s.done(t)
 	s.useful, t.answered = true, true
+	if lent {
+		body = append(t.buffer, body...)
+	}
 	if t.answers == nil {
 		t.node.probeAnswered(t, field, body)
 		return

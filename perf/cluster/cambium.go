@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"strings"
+	"sync"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
@@ -79,7 +80,9 @@ func (c *cambium) Update(ctx context.Context, _ int, key []byte, change func(old
 }
 
 func (c *cambium) Get(ctx context.Context, key []byte, visit func(value []byte)) error {
-	item, err := c.client.Get(ctx, key, client.GetOptions{Level: c.level})
+	buffer := answers.Get().(*answerBuffer)
+	defer answers.Put(buffer)
+	item, err := c.client.Get(ctx, key, client.GetOptions{Level: c.level, Buffer: buffer[:]})
 	if err != nil {
 		return opError(err)
 	}
@@ -93,6 +96,11 @@ func (c *cambium) Close() error {
 	c.client.Close()
 	return nil
 }
+
+// answerBuffer takes the answer to a get: collections of the clients' garbage would count as latency of the servers.
+type answerBuffer [4 << 10]byte
+
+var answers = sync.Pool{New: func() any { return new(answerBuffer) }}
 
 func opError(err error) error {
 	var e *client.Error

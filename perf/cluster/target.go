@@ -10,7 +10,7 @@ type Target interface {
 	// Put stores a value. One caller at a time puts a key; index is the key's number, below the number
 	// of keys. It returns how many values the key has now. An error says by an *OpError what is known.
 	Put(ctx context.Context, index int64, key, value []byte) (siblings int, err error)
-	// Get calls visit for each value that the key has.
+	// Get calls visit for each value that the key has, which is valid until visit returns.
 	Get(ctx context.Context, key []byte, visit func(value []byte)) error
 	Close() error
 }
