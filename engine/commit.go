@@ -54,6 +54,9 @@ type group struct {
 	alone   [1]*commit // members, where there is one
 }
 
+// spareGroups are groups that their own leader has published: nobody else looks at them any more.
+var spareGroups = sync.Pool{New: func() any { return new(group) }}
+
 // fail gives every member err.
 func (g *group) fail(err error) {
 	for _, m := range g.members {
@@ -116,7 +119,8 @@ func (db *DB) lead(c *commit) *group {
 	q := &db.queue
 	q.stage.Lock()
 	err := db.makeRoom(c)
-	g := &group{alone: [1]*commit{c}, policy: wal.None, bytes: len(c.rep)}
+	g := spareGroups.Get().(*group)
+	*g = group{alone: [1]*commit{c}, policy: wal.None, bytes: len(c.rep)}
 	g.members = g.alone[:]
 	if !errors.Is(err, ErrStalled) { // the others have not waited that long
 		q.gather(g, nil)
@@ -296,9 +300,11 @@ func (db *DB) finish(g *group) {
 	q.turn.Broadcast()
 	q.publish.Unlock()
 	g.wake(1) // its leader is here
-	for g = g.next; g != nil; g = g.next {
-		g.wake(0)
+	for other := g.next; other != nil; other = other.next {
+		other.wake(0)
 	}
+	*g = group{}
+	spareGroups.Put(g)
 }
 
 // publish makes g visible, or failed. It is the next, and q.publish is held.

@@ -50,10 +50,10 @@ func (a *arena) addChunk(i uint32, n int) {
 	a.end = a.next + uint32(n/unit)
 }
 
-// alloc returns the offset of n zero bytes, n far less than chunkLen, aligned to 8. A chunk's
-// last unit stays free, so that the address after an entry, where its empty value lies, is
+// alloc returns the offset of n bytes, n far less than chunkLen, aligned to 8; so many of the first are zero.
+// A chunk's last unit stays free, so that the address after an entry, where its empty value lies, is
 // inside the chunk.
-func (a *arena) alloc(n uintptr) uint32 {
+func (a *arena) alloc(n, zero uintptr) uint32 {
 	units := uint32((n + unit - 1) / unit)
 	if a.end-a.next <= units {
 		a.addChunk((a.end-1)>>chunkShift+1, chunkLen)
@@ -62,7 +62,7 @@ func (a *arena) alloc(n uintptr) uint32 {
 	a.next += units
 	a.used.Add(int64(units) * unit)
 	if a.worn {
-		clear(unsafe.Slice((*uint64)(a.at(off)), units))
+		clear(unsafe.Slice((*byte)(a.at(off)), zero))
 	}
 	return off
 }

@@ -61,7 +61,7 @@ func New(opts Options) *Memtable {
 	m := &Memtable{}
 	m.arena.init(opts.SizeBytes)
 	m.index.init(opts.SizeBytes)
-	head := m.arena.alloc(headerLen + minInlineKey)
+	head := m.arena.alloc(headerLen+minInlineKey, headerLen+minInlineKey)
 	invariants.Check(head == 0, "list head at %d", head)
 	m.refs.Store(1)
 	return m

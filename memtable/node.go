@@ -91,10 +91,10 @@ func (m *Memtable) newNode(p *probe, value []byte) (off uint32, n *node) {
 	if !big {
 		size += uintptr(len(value))
 	}
-	off = m.arena.alloc(size)
+	off = m.arena.alloc(size, headerLen+room)
 	n = m.node(off)
 	n.keyLen, n.valueLen, n.trailer = uint32(len(p.user)), uint32(len(value)), p.trailer
-	// Fresh arena memory is zero, so the padding need not be written.
+	// The room of the key is zero, so the padding need not be written.
 	at := unsafe.Add(unsafe.Pointer(n), headerLen)
 	copy(unsafe.Slice((*byte)(at), room), p.user)
 	if !big {

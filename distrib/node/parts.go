@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"time"
@@ -176,6 +177,7 @@ func (n *Node) compares(from uint64, sent distrib.Moment, r *distrib.PartsReques
 // wrote takes that a write of another node is done.
 func (n *Node) wrote(from uint64, sent distrib.Moment, key []byte) {
 	if n.compared.Missed(from, sent, key) {
+		key := bytes.Clone(key)
 		n.noting.Go(func() { n.unfinished(n.parts.dirty, key) }) // others wait for who calls
 	}
 }

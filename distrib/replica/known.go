@@ -25,7 +25,7 @@ type known struct {
 	order list.List // of *knowing, the last used in front
 	bytes int
 
-	outlines map[keyHash]outline
+	outlines outlines
 }
 
 // knowing is what is known of a key. Nothing in it is changed in place.
@@ -40,8 +40,7 @@ type knowing struct {
 func (k *known) outline(key []byte) (o outline, ok bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	o, ok = k.outlines[hashOf(key)]
-	return o, ok
+	return k.outlines.get(hashOf(key))
 }
 
 // sketch notes the outline of what the store has of a key now.
@@ -49,21 +48,7 @@ func (k *known) sketch(key []byte, o outline) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.remove(key)
-	k.sketched(key, o)
-}
-
-// sketched is sketch with k.mu held, of a key of which nothing is known.
-func (k *known) sketched(key []byte, o outline) {
-	if k.outlines == nil {
-		k.outlines = map[keyHash]outline{}
-	}
-	k.outlines[hashOf(key)] = o
-	if len(k.outlines) > outlinesMax/shelves {
-		for other := range k.outlines { // any
-			delete(k.outlines, other)
-			break
-		}
-	}
+	k.outlines.set(hashOf(key), o)
 }
 
 // get returns what is known of a key; nil: nothing.
@@ -84,7 +69,7 @@ func (k *known) put(key []byte, state register.State, head distrib.Head) {
 	defer k.mu.Unlock()
 	k.remove(key)
 	if o, ok := outlineOf(&state, &head, state.Value.Record); ok {
-		k.sketched(key, o)
+		k.outlines.set(hashOf(key), o)
 	}
 	n := &knowing{key: string(key), state: state, head: head, bytes: len(key) + state.Value.Size()}
 	for i := range head.Record {
@@ -125,7 +110,7 @@ func (k *known) forgetAll(f *forgotten) {
 			k.drop(e)
 		}
 	}
-	clear(k.outlines) // they do not say of which keys they are
+	k.outlines.clear() // they do not say of which keys they are
 }
 
 // remove is forget with k.mu held, as drop.
@@ -133,7 +118,7 @@ func (k *known) remove(key []byte) {
 	if e := k.keys[string(key)]; e != nil {
 		k.drop(e)
 	}
-	delete(k.outlines, hashOf(key))
+	k.outlines.forget(hashOf(key))
 }
 
 func (k *known) drop(e *list.Element) {

@@ -9,18 +9,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/vclock"
 )
 
-// outlinesMax is of how many keys a replica has an outline, at about 200 bytes each.
-const outlinesMax = 64 << 10
-
 // outline is what is known of a record of one version, but for its bytes and most of its past: enough to put another version in its place
-// without reading it. Of a register it is one where nothing is under way. It has no pointers, so collections of garbage do not look at it:
-// nor may it be longer than 128 bytes, or maps would keep pointers to it.
+// without reading it. Of a register it is one where nothing is under way. It has no pointers, so collections of garbage do not look at it.
 type outline struct {
 	accepted    register.Ballot // by the register, which has promised the next one; the zero one: the key has no register
 	minted, dot vclock.Dot
 	op          distrib.OpID
 	before      [vclock.KeptOps]mark // without a register: the operations that its writer had seen
-	bytes       int
+	bytes       int                  // of its value, at least 1
 }
 
 // mark is the beginning of the name of an operation.
@@ -38,6 +34,69 @@ var seeds = [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
 
 func hashOf(key []byte) keyHash {
 	return keyHash{maphash.Bytes(seeds[0], key), maphash.Bytes(seeds[1], key)}
+}
+
+// outlines are those of the keys of a shelf, in a table with open addressing: a put waits for memory once to find one, and four times in a map.
+// A key keeps its place until the table is full, which then begins anew. The zero value is ready for use.
+type outlines struct {
+	places []outlinePlace // a power of two of them
+	taken  int            // three quarters at most
+}
+
+type outlinePlace struct {
+	key     keyHash // zero: it is free
+	outline outline // zero: it is forgotten
+}
+
+// placesMax lets a replica have outlines of up to 98,304 keys, in 18 MiB.
+const placesMax = 128 << 10 / shelves
+
+// find returns the place of a key, or the free one that it would take.
+func (t *outlines) find(key keyHash) *outlinePlace {
+	if t.places == nil {
+		t.places = make([]outlinePlace, 4)
+	}
+	for i := key[0]; ; i++ {
+		if p := &t.places[i&uint64(len(t.places)-1)]; p.key == key || p.key == (keyHash{}) {
+			return p
+		}
+	}
+}
+
+func (t *outlines) get(key keyHash) (o outline, ok bool) {
+	o = t.find(key).outline
+	return o, o.bytes > 0
+}
+
+func (t *outlines) forget(key keyHash) { t.find(key).outline = outline{} }
+
+func (t *outlines) set(key keyHash, o outline) {
+	p := t.find(key)
+	if p.key != key {
+		if t.taken == len(t.places)/4*3 {
+			t.makeRoom()
+			p = t.find(key)
+		}
+		t.taken++
+	}
+	*p = outlinePlace{key, o}
+}
+
+func (t *outlines) makeRoom() {
+	old := t.places
+	if len(old) == placesMax {
+		t.clear()
+		return
+	}
+	t.places = make([]outlinePlace, 2*len(old))
+	for _, p := range old {
+		*t.find(p.key) = p
+	}
+}
+
+func (t *outlines) clear() {
+	clear(t.places)
+	t.taken = 0
 }
 
 // outlineOf is that of a register and its head; ok is false where there is none. The head must hold just what was decided last, so that what is

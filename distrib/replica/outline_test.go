@@ -146,3 +146,27 @@ func TestOutlineOfWrites(t *testing.T) {
 	})
 	require.Positive(t, hits)
 }
+
+// The table tells the last outline of a key and no other. It loses none until it is full.
+func TestOutlinesTable(t *testing.T) {
+	for _, keys := range []int{placesMax / 4 * 3, 2 * placesMax} {
+		rng := rand.New(rand.NewPCG(1, 1))
+		var table outlines
+		want := map[keyHash]int{}
+		for i := 1; i < 50_000; i++ {
+			n := uint64(rng.IntN(keys))
+			key := keyHash{n / 3 * 7, n + 1} // three want each place
+			if o, ok := table.get(key); ok || keys < placesMax {
+				require.Equal(t, want[key], o.bytes)
+			}
+			if rng.IntN(4) == 0 {
+				table.forget(key)
+				delete(want, key)
+			} else {
+				table.set(key, outline{bytes: i})
+				want[key] = i
+			}
+		}
+		require.Len(t, table.places, placesMax)
+	}
+}

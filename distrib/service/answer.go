@@ -48,15 +48,24 @@ func clockEntries(c vclock.Clock) (list []*api.ClockEntry) {
 }
 
 func (s *Server) places(list []coordinator.Place) []*api.Place {
-	out, block := make([]*api.Place, len(list)), make([]api.Place, len(list))
+	out := make([]*api.Place, len(list))
 	for i, p := range list {
-		out[i] = &block[i]
-		out[i].Node = s.opts.Name(p.Node)
-		if p.For != 0 {
-			out[i].For = s.opts.Name(p.For)
-		}
+		out[i] = s.place(p)
 	}
 	return out
+}
+
+// place must not be changed: answers share that of an owner.
+func (s *Server) place(p coordinator.Place) *api.Place {
+	name := s.opts.Name(p.Node)
+	if p.For != 0 {
+		return &api.Place{Node: name, For: s.opts.Name(p.For)}
+	}
+	shared, ok := s.owners.Load(name)
+	if !ok {
+		shared, _ = s.owners.LoadOrStore(name, &api.Place{Node: name})
+	}
+	return shared.(*api.Place)
 }
 
 // fates are the coordinator's as clients know them.

@@ -1,7 +1,6 @@
 package transport
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +28,7 @@ type ServerOptions struct {
 	// an ErrRefused, is the answer. Default: all are let in.
 	Admit func(from, epoch uint64) (release func(), err error)
 	// Compares hears that a node asks for what this one holds to compare it, and Wrote that a put or a merge of a node is done, each with
-	// when it was sent. They must not wait. nil: nobody listens.
+	// when it was sent. They must not wait, nor keep the key. nil: nobody listens.
 	Compares func(from uint64, sent distrib.Moment, r *distrib.PartsRequest)
 	Wrote    func(from uint64, sent distrib.Moment, key []byte)
 	Faults   *Faults
@@ -201,18 +200,50 @@ func (s *Server) carryOut(t task) {
 	}
 	release, err := s.admit(&t)
 	if err != nil {
-		s.tell(&t, nil, err)
+		s.tell(t.link, &t.frame, nil, err)
 		return
 	}
 	s.operations.Add(1)
-	done := func(answer outgoing, err error) {
-		defer s.operations.Done()
-		release()
-		s.tell(&t, answer, err)
+	r := newRequest()
+	r.server, r.link, r.frame, r.release = s, t.link, frame{id: t.id}, release
+	if err := s.start(&t, r); err != nil {
+		r.done(nil, bad(err))
 	}
-	if err := s.start(&t, done); err != nil {
-		done(nil, bad(err))
+}
+
+// request is what is needed to answer one that has begun. It is used again then, so that no merge or step makes functions of its own.
+type request struct {
+	server  *Server
+	link    *serverLink
+	frame   frame // without its body: it may wait for the device while others come
+	release func()
+	key     []byte // of a merge
+
+	merged     func(error)         // is done, for a merge
+	ofRegister func([]byte, error) // is done, for the answer of a register
+}
+
+var spareRequests sync.Pool
+
+func newRequest() *request {
+	if r, ok := spareRequests.Get().(*request); ok {
+		return r
 	}
+	r := new(request)
+	r.merged = func(err error) {
+		r.server.opts.Wrote(r.link.from.Node, r.link.sent(&r.frame), r.key)
+		r.done(noAnswer{}, err)
+	}
+	r.ofRegister = func(answer []byte, err error) { r.done(registerAnswer(answer), err) }
+	return r
+}
+
+// done answers. It is the last use of r.
+func (r *request) done(answer outgoing, err error) {
+	defer r.server.operations.Done()
+	r.release()
+	r.server.tell(r.link, &r.frame, answer, err)
+	spareRequests.Put(r)
 }
 
 // deadline is that of a request, which has one.
@@ -234,37 +265,33 @@ func (s *Server) admit(t *task) (release func(), err error) {
 }
 
 // tell answers a request.
-func (s *Server) tell(t *task, answer outgoing, err error) {
+func (s *Server) tell(l *serverLink, f *frame, answer outgoing, err error) {
 	switch {
-	case s.opts.Faults.To(t.link.from.Name):
+	case s.opts.Faults.To(l.from.Name):
 	case err != nil:
-		t.link.answer(kindFailure, &t.frame, failure{err}, failure{err}.retry())
+		l.answer(kindFailure, f, failure{err}, failure{err}.retry())
 	default:
-		t.link.answer(kindAnswer, &t.frame, answer, 0)
+		l.answer(kindAnswer, f, answer, 0)
 	}
 }
 
-// start has a request carried out. An error says that it cannot be read; then done is not called.
-func (s *Server) start(t *task, done func(outgoing, error)) error {
+// start has a request carried out. An error says that it cannot be read; then begun is not done.
+func (s *Server) start(t *task, begun *request) error {
 	f := t.frame
-	t.body, t.memory = nil, nil // done needs it no more, and may wait for the device while others come
 	switch f.kind {
 	case kindMerge:
 		r, err := decodeMerge(f.body)
 		if err != nil {
 			return err
 		}
-		from, sent, key := t.link.from.Node, t.link.sent(&f), bytes.Clone(r.Key)
-		s.opts.Handler.StartMerge(r, func(err error) {
-			s.opts.Wrote(from, sent, key)
-			done(noAnswer{}, err)
-		})
+		begun.key = append(begun.key[:0], r.Key...)
+		s.opts.Handler.StartMerge(r, begun.merged)
 	case kindStep:
 		r, err := decodeRegisterRequest(f.body)
 		if err != nil {
 			return err
 		}
-		s.opts.Handler.StartStep(r.key, r.body, ofRegister(done))
+		s.opts.Handler.StartStep(r.key, r.body, begun.ofRegister)
 	case kindOperate:
 		r, err := decodeRegisterRequest(f.owned().body)
 		switch {
@@ -273,16 +300,11 @@ func (s *Server) start(t *task, done func(outgoing, error)) error {
 		case f.arg == 0:
 			return errors.New("an operation without a deadline")
 		}
-		s.opts.Handler.StartOperate(t.deadline(), r.key, r.body, ofRegister(done))
+		s.opts.Handler.StartOperate(t.deadline(), r.key, r.body, begun.ofRegister)
 	default:
-		done(s.handle(t.link, &f))
+		begun.done(s.handle(t.link, &f))
 	}
 	return nil
-}
-
-// ofRegister is done for the answer of a register.
-func ofRegister(done func(outgoing, error)) func([]byte, error) {
-	return func(answer []byte, err error) { done(registerAnswer(answer), err) }
 }
 
 // handle decodes a request that a worker may wait for, and has it carried out.
@@ -295,7 +317,7 @@ func (s *Server) handle(l *serverLink, f *frame) (outgoing, error) {
 			return nil, bad(err)
 		}
 		reply, err := s.opts.Handler.Put(ctx, r)
-		s.opts.Wrote(l.from.Node, l.sent(f), bytes.Clone(r.Key))
+		s.opts.Wrote(l.from.Node, l.sent(f), r.Key)
 		return &putAnswer{reply, r.Value.Data}, err
 	case kindRead:
 		r, err := decodeRead(f.body)
