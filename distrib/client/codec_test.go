@@ -33,7 +33,7 @@ func TestRequests(t *testing.T) {
 			wire = nil
 		}
 		repair, uncommitted := rapid.Bool().Draw(t, "repair"), rapid.Bool().Draw(t, "uncommitted")
-		same(&api.GetRequest{Key: key, Level: wire, Repair: repair, Uncommitted: uncommitted}, &api.GetRequest{}, appendGet(nil, key, GetOptions{level, repair, uncommitted}))
+		same(&api.GetRequest{Key: key, Level: wire, Repair: repair, Uncommitted: uncommitted}, &api.GetRequest{}, appendGet(nil, key, GetOptions{level, repair, nil, uncommitted}))
 		put := PutOptions{Level: level, Context: token, TTL: time.Duration(rapid.Int64Range(0, 1e12).Draw(t, "ttl")), Op: named([16]byte{})}
 		ttl := uint64(put.TTL / time.Millisecond)
 		if put.TTL%time.Millisecond > 0 {

@@ -16,7 +16,7 @@ import (
 type GetOptions struct {
 	Level  Level
 	Repair bool // nodes that lack something must have it before the answer is given
-	// Buffer is where the bytes of the Item may be put, which then is valid until Buffer is used again: for who reads so much that garbage
+	// Buffer is where values and Context of the Item may be put, which then are valid until Buffer is used again: for who reads so much that garbage
 	// matters. Its capacity should be that of a value and 1 KiB; a longer answer gets new memory, as all do without it. Only Get uses it.
 	Buffer []byte
 

@@ -225,3 +225,24 @@ func TestByRoom(t *testing.T) {
 	byRoom(alone)
 	require.Equal(t, uint64(2), alone[0].order, "as the ring has them")
 }
+
+// An answer is put into the caller's buffer where it fits, and no later one is.
+func TestGetIntoBuffer(t *testing.T) {
+	c := newFakeCluster(t, 3).open(t, Options{})
+	_, err := c.Put(ctx, []byte("k"), []byte("Ada"), PutOptions{})
+	require.NoError(t, err)
+	get := func(buffer []byte) {
+		item, err := c.Get(ctx, []byte("k"), GetOptions{Buffer: buffer})
+		require.NoError(t, err)
+		require.Equal(t, "Ada", string(item.Live()[0].Data))
+	}
+	buffer := make([]byte, 1<<10)
+	for range 10 { // a first try may find no connection, or be overtaken
+		get(buffer)
+	}
+	require.Contains(t, string(buffer), "Ada")
+	clear(buffer)
+	get(buffer[:4:4])
+	get(nil)
+	require.Equal(t, make([]byte, len(buffer)), buffer)
+}

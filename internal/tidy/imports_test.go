@@ -24,7 +24,7 @@ var allowed = map[string][]string{
 	"internal/zstd":       {},
 	"internal/process":    {},
 	"internal/gather":     {},
-	"internal/buffers":    {},
+	"internal/buffers":    {"internal/invariants"},
 	"internal/freeport":   {},
 	"internal/workers":    {},
 	"internal/bugs":       {},
