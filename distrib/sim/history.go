@@ -161,6 +161,9 @@ func (h *history) acknowledged(w *world, x *writing, r *coordinator.WriteResult)
 				a.by = append(a.by, p.Node)
 			}
 		}
+		if n > 1 && ring.DefaultReplicas-a.lacking == 1 && w.losesDisks() { // one at each end of a change: reads ask one end, whose only copy may go
+			a.lacking++
+		}
 		k.acked = append(k.acked, a)
 		for _, id := range a.by {
 			if n := w.nodes[id-1]; n.died > x.began { // the answer was on its way
