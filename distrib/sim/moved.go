@@ -108,6 +108,11 @@ func (w *world) stranded() {
 		held := n.replica()
 		for _, key := range w.keys {
 			record, all := w.history.unreaped(key, must(held.Read(key))), w.kept(key)
+			if n.gone { // reaping does not wait for it
+				for _, gone := range w.history.of(string(key)).reaped {
+					record = slices.DeleteFunc(record, func(v distrib.Sibling) bool { return gone.Past.Contains(v.Dot) })
+				}
+			}
 			if !slices.Equal(vclock.Dots(vclock.Merge(all, record)), vclock.Dots(all)) {
 				w.history.violation(w, "%s: %s, which does not own it, holds %s, the owners %s", key, n.name(), describe(record), describe(all))
 			}
