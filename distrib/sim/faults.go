@@ -103,10 +103,12 @@ func (w *world) bring(f fault, n *node) {
 	case wipe:
 		w.die(n, 0, lasts)
 		n.store, n.cached, n.copies = storetest.NewMem(), nil, nil
+		n.wiped = w.now
 	case restore:
 		w.die(n, 0, lasts)
 		old := n.copies[w.rng.IntN(len(n.copies)-1)]
 		n.store, n.cached = old.store.Crash(0), old.cached
+		n.wiped = w.now
 	case outage:
 		w.setAway(true)
 		w.after(lasts, func() { w.setAway(false) })

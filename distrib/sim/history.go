@@ -44,10 +44,17 @@ type keyHistory struct {
 type acked struct {
 	op      distrib.OpID
 	index   int
+	began   time.Duration
 	at      time.Duration
 	lacking int
 	epoch   uint64   // of the view under which it was written
+	single  bool     // one end of a change had one copy only
 	by      []uint64 // the owners that have it
+}
+
+// onlyCopyWiped reports whether one end of a change had one copy only, and a holder has lost its directory since: reads ask one end.
+func (a *acked) onlyCopyWiped(w *world) bool {
+	return a.single && slices.ContainsFunc(a.by, func(id uint64) bool { return w.nodes[id-1].wiped > a.began })
 }
 
 // gap is a write that an owner had acknowledged and lost in a crash, since it was not synced yet: acked[at] of key.
@@ -155,14 +162,12 @@ func (h *history) acknowledged(w *world, x *writing, r *coordinator.WriteResult)
 	k := h.of(x.Key)
 	n := owners(r.Places)
 	if w.durable(n) {
-		a := acked{x.Op, k.index[x.Op], w.now, lacking(x.view.Seats(ring.TokenOf(x.key)), r.Places), x.view.Epoch(), nil}
+		a := acked{x.Op, k.index[x.Op], x.began, w.now, lacking(x.view.Seats(ring.TokenOf(x.key)), r.Places), x.view.Epoch(), false, nil}
+		a.single = n > 1 && a.lacking == ring.DefaultReplicas-1
 		for _, p := range r.Places {
 			if p.For == 0 {
 				a.by = append(a.by, p.Node)
 			}
-		}
-		if n > 1 && ring.DefaultReplicas-a.lacking == 1 && w.losesDisks() { // one at each end of a change: reads ask one end, whose only copy may go
-			a.lacking++
 		}
 		k.acked = append(k.acked, a)
 		for _, id := range a.by {
@@ -246,7 +251,7 @@ func (h *history) read(n *node, key []byte, began time.Duration, v *ring.View, r
 		asked--
 	}
 	for _, a := range k.acked {
-		if a.at < began && asked > a.lacking && !shown.has(a.index) {
+		if a.at < began && asked > a.lacking && !shown.has(a.index) && !a.onlyCopyWiped(w) {
 			h.violation(w, "stale: a read of %s at %v of epoch %d gave %s, but write %s was acknowledged by all but %d owners before", key, r.Places, v.Epoch(), describe(r.Record), short(a.op), a.lacking)
 		}
 	}

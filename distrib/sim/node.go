@@ -35,6 +35,7 @@ type node struct {
 	starts  int               // attempts to start that were begun
 	gone    bool              // it has left the cluster, and was stopped
 	died    time.Duration     // when its last process ended
+	wiped   time.Duration     // when its directory was last lost, or brought back old
 	out     uint64            // the epoch that began to take it out as dead, when what only it holds was lost; 0: none
 	told    uint64            // the oldest epoch under which something goes on there, as others hear
 	ahead   time.Duration     // its clock, when the run begins

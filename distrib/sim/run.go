@@ -151,11 +151,7 @@ func newWorld(o Options) *world {
 
 // durable reports whether no fault of this scene makes so many disks lose what they have acknowledged.
 func (w *world) durable(disks int) bool {
-	return disks > 1 || w.sync == distrib.SyncNow && !w.changes && !w.losesDisks()
-}
-
-func (w *world) losesDisks() bool {
-	return slices.Contains(w.kinds, wipe) || slices.Contains(w.kinds, restore)
+	return disks > 1 || w.sync == distrib.SyncNow && !w.changes && !slices.Contains(w.kinds, wipe) && !slices.Contains(w.kinds, restore)
 }
 
 // settle lets nodes give each other what they owe, and linearizable keys be read once more, then has all be compared, as kvctl
