@@ -19,7 +19,7 @@ type arena struct {
 	chunks [maxChunks]unsafe.Pointer
 	maps   []chunk // what free gives back
 	next   uint32  // the next free unit
-	end    uint32  // the end of the current chunk
+	end    uint32  // the end of what is free of the current chunk
 	worn   bool    // the current chunk is not zero: another arena had it
 	used   atomic.Int64
 }
@@ -51,18 +51,33 @@ func (a *arena) addChunk(i uint32, n int) {
 }
 
 // alloc returns the offset of n bytes, n far less than chunkLen, aligned to 8; so many of the first are zero.
-// A chunk's last unit stays free, so that the address after an entry, where its empty value lies, is
-// inside the chunk.
 func (a *arena) alloc(n, zero uintptr) uint32 {
-	units := uint32((n + unit - 1) / unit)
+	units := a.reserve(n)
+	a.next += units
+	return a.zeroed(a.next-units, zero)
+}
+
+// allocBack is alloc of n zero bytes from the end of the chunk: they lie side by side, whatever alloc gives in between.
+func (a *arena) allocBack(n uintptr) uint32 {
+	units := a.reserve(n)
+	a.end -= units
+	return a.zeroed(a.end, n)
+}
+
+// reserve has the current chunk hold n bytes more. One unit stays free, so that the address after an entry, where
+// its empty value lies, is inside the chunk.
+func (a *arena) reserve(n uintptr) (units uint32) {
+	units = uint32((n + unit - 1) / unit)
 	if a.end-a.next <= units {
 		a.addChunk((a.end-1)>>chunkShift+1, chunkLen)
 	}
-	off := a.next
-	a.next += units
 	a.used.Add(int64(units) * unit)
+	return units
+}
+
+func (a *arena) zeroed(off uint32, n uintptr) uint32 {
 	if a.worn {
-		clear(unsafe.Slice((*byte)(a.at(off)), zero))
+		clear(unsafe.Slice((*byte)(a.at(off)), n))
 	}
 	return off
 }

@@ -151,7 +151,7 @@ func (m *Memtable) Cover(user []byte, at uint64) (seq uint64, ok bool) {
 }
 
 // Bytes returns the memory in use in bytes: entries, index, large values, range tombstones.
-// Up to 2 MiB more may be resident, the page in which the arena ends.
+// Up to 4 MiB more may be resident, the pages at both ends of what is free of the arena.
 func (m *Memtable) Bytes() int64 {
 	return m.arena.used.Load() + m.index.bytes.Load() + m.outside.bytes.Load() + m.ranges.bytes()
 }

@@ -12,14 +12,14 @@ import (
 )
 
 // node is the fixed part of an entry in the arena. The key follows it, padded with zeros to a
-// multiple of 8 bytes and at least 16, then the value:
+// multiple of 8 bytes and at least 16, then a short value:
 //
 //	 0 next, prev   the list in key order; 0 is its head
 //	 8 parent       the writer's: parent<<1 | red
 //	12 keyLen
 //	16 trailer
 //	24 valueLen
-//	28 outside      1 + the entry's number in Memtable.outside, 0 for an entry all in the arena
+//	28 apart        0: the value follows; else its offset, or of a large entry 1 + its number in Memtable.outside
 //	32 left, right  0 for none
 //	40 key, value
 //
@@ -34,7 +34,7 @@ type node struct {
 	keyLen      uint32
 	trailer     ikey.Trailer
 	valueLen    uint32
-	outside     uint32
+	apart       uint32
 	left, right atomic.Uint32
 }
 
@@ -46,7 +46,13 @@ const (
 	maxInlineKey = 64 << 10
 	// maxInlineValue is the length below which a value lies in the arena.
 	maxInlineValue = 64 << 10
+	// minApartValue is the length from which on it does not follow its node. Between such values each node
+	// would have a page almost to itself, and a descent would wait for the page table at every step.
+	minApartValue = 256
 )
+
+// large reports whether an entry of these lengths has parts in Memtable.outside.
+func large(keyLen, valueLen uint32) bool { return keyLen > maxInlineKey || valueLen >= maxInlineValue }
 
 // node returns the node at off.
 func (m *Memtable) node(off uint32) *node { return (*node)(m.arena.at(off)) }
@@ -59,17 +65,20 @@ func (n *node) word(i uintptr) uint64 {
 // user returns the node's user key.
 func (m *Memtable) user(n *node) []byte {
 	if n.keyLen > maxInlineKey {
-		return m.outside.get(n.outside).key
+		return m.outside.get(n.apart).key
 	}
 	return unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(n), headerLen)), n.keyLen)
 }
 
 // value returns the node's value.
 func (m *Memtable) value(n *node) []byte {
-	if n.outside != 0 {
-		return m.outside.get(n.outside).value
+	switch {
+	case n.apart == 0:
+		return unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(n), headerLen+inlineLen(n.keyLen))), n.valueLen)
+	case large(n.keyLen, n.valueLen):
+		return m.outside.get(n.apart).value
 	}
-	return unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(n), headerLen+inlineLen(n.keyLen))), n.valueLen)
+	return unsafe.Slice((*byte)(m.arena.at(n.apart)), n.valueLen)
 }
 
 // inlineLen is the room that a key of length n takes in a node.
@@ -87,25 +96,30 @@ func (m *Memtable) newNode(p *probe, value []byte) (off uint32, n *node) {
 	}
 	room := inlineLen(uint32(len(p.user)))
 	size := headerLen + room
-	big := len(p.user) > maxInlineKey || len(value) >= maxInlineValue
-	if !big {
-		size += uintptr(len(value))
+	big := large(uint32(len(p.user)), uint32(len(value)))
+	switch {
+	case big:
+		off = m.arena.alloc(size, size)
+	case len(value) < minApartValue:
+		off = m.arena.alloc(size+uintptr(len(value)), size)
+	default:
+		off = m.arena.allocBack(size)
+		m.node(off).apart = m.arena.alloc(uintptr(len(value)), 0)
 	}
-	off = m.arena.alloc(size, headerLen+room)
 	n = m.node(off)
 	n.keyLen, n.valueLen, n.trailer = uint32(len(p.user)), uint32(len(value)), p.trailer
 	// The room of the key is zero, so the padding need not be written.
 	at := unsafe.Add(unsafe.Pointer(n), headerLen)
 	copy(unsafe.Slice((*byte)(at), room), p.user)
 	if !big {
-		copy(unsafe.Slice((*byte)(unsafe.Add(at, room)), len(value)), value)
+		copy(m.value(n), value)
 		return off, n
 	}
 	e := outsider{value: m.outside.keep(value)}
 	if len(p.user) > maxInlineKey {
 		e.key = m.outside.keep(p.user)
 	}
-	n.outside = m.outside.add(e)
+	n.apart = m.outside.add(e)
 	return off, n
 }
 
