@@ -141,7 +141,8 @@ type Options struct {
 	MemoryBudget int64
 	// HugePages has the block cache lie in pages of 2 MiB where the system has such, as memtables do in
 	// any case. Fewer reads are late where the system watches which pages are in use (DAMON); without
-	// that, scans of what is in memory are up to a tenth slower.
+	// that, scans of what is in memory are up to a tenth slower. The cache then keeps memory that it has
+	// had, within the budget, also while that is empty.
 	HugePages bool
 	// MemtableSize, in bytes, is when a memtable is sealed. Default 64 MiB, at most a quarter of
 	// MemoryBudget. Up to 16 sealed ones, while they hold at most 128 MiB and the budget has

@@ -108,9 +108,7 @@ func newCache(capacity int64, onHeap bool) *Cache {
 
 // UseHugePages has slabs lie side by side from now on, in huge pages where the system has them, unless the cache is small.
 func (c *Cache) UseHugePages() {
-	c.arena.mu.Lock()
-	c.arena.tracts = c.capacity.Load() >= minForTract
-	c.arena.mu.Unlock()
+	c.arena.tracts.Store(c.capacity.Load() >= minForTract)
 }
 
 // shardCount returns a power of two: enough shards that procs goroutines seldom meet, few

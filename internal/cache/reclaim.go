@@ -34,8 +34,10 @@ func (c *Cache) allocFree(h *Handle, n int) bool {
 	if cl.take(a, h, n) {
 		return true
 	}
-	if !a.reserve(cl.slabBytes, c.capacity.Load()) {
-		return false
+	for !a.reserve(cl.slabBytes, c.capacity.Load()) {
+		if !a.dropSpare() {
+			return false
+		}
 	}
 	cl.add(a, h, n)
 	return true

@@ -41,9 +41,10 @@ type arena struct {
 	onHeap  bool         // slots are of the Go heap; slabs only keep the books
 	classes [classCount]class
 
-	mu     sync.Mutex // guards what follows
-	tracts bool       // slabs lie side by side in tracts
-	rest   []byte     // of the last tract: nobody has written to it, so that it has no memory
+	tracts atomic.Bool // slabs lie side by side in tracts
+
+	mu   sync.Mutex // guards rest
+	rest []byte     // of the last tract: nobody has written to it, so that it has no memory
 }
 
 func (a *arena) init(capacity int64, onHeap bool) {
@@ -121,7 +122,7 @@ func (a *arena) newSlab(n int64) region {
 func (a *arena) cut(n int64) []byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.tracts {
+	if !a.tracts.Load() {
 		return nil
 	}
 	if int64(len(a.rest)) < n {
@@ -143,7 +144,7 @@ func (a *arena) endTracts() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.unmapRest()
-	a.tracts = false
+	a.tracts.Store(false)
 }
 
 func (a *arena) unmapRest() {
@@ -250,7 +251,8 @@ func (cl *class) place(a *arena, s *slab, h *Handle, n int) {
 }
 
 // put takes the slot of h back. The first empty slab of a class stays for the next
-// allocation, further ones go to the operating system.
+// allocation, further ones go to the operating system. Those of tracts stay until their room is needed: a compaction
+// empties hundreds, which the next flushes fill again, and to give one back splits a huge page.
 func (cl *class) put(a *arena, h *Handle) {
 	buf := h.buf
 	if a.onHeap {
@@ -271,7 +273,7 @@ func (cl *class) vacate(a *arena, s *slab, slot int) (gone *slab) {
 		return nil
 	}
 	cl.free++
-	if s.live() == 0 && cl.bins[0] != nil {
+	if s.live() == 0 && cl.bins[0] != nil && !a.tracts.Load() {
 		cl.forget(s)
 		return s
 	}
