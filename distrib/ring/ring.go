@@ -166,7 +166,7 @@ func (r *Ring) index() {
 func (r *Ring) slot(t Token) int {
 	b := t.Hi >> r.shift
 	i, end := int(r.first[b]), int(r.first[b+1])
-	for i < end && r.tokens[i].Compare(t) < 0 {
+	for i < end && r.tokens[i].before(t) {
 		i++
 	}
 	if i == len(r.tokens) {

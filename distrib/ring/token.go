@@ -22,6 +22,8 @@ func (t Token) Compare(u Token) int {
 	return cmp.Or(cmp.Compare(t.Hi, u.Hi), cmp.Compare(t.Lo, u.Lo))
 }
 
+func (t Token) before(u Token) bool { return t.Hi < u.Hi || t.Hi == u.Hi && t.Lo < u.Lo }
+
 // Next is the token behind t, the first one behind the last.
 func (t Token) Next() Token {
 	if t.Lo++; t.Lo == 0 {
