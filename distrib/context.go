@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 
 	"github.com/zeebo/xxh3"
 
@@ -17,27 +18,27 @@ const MaxContextBytes = 64 << 10
 
 const contextVersion = 1
 
-// usualContext is about how long a context is: of three nodes, and as many operations as are remembered.
-const usualContext = 192
+// UsualContextBytes is about how long a context is: of three nodes, and as many operations as are remembered.
+const UsualContextBytes = 192
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// EncodeContext makes what a client carries from a read of a key to its next write, without looking into it:
+// AppendContext appends to dst what a client carries from a read of a key to its next write, without looking into it:
 //
 //	version:1 ‖ xxh3 of the key:8 ‖ seen ‖ crc32c of all before:4
 //
 // all integers big-endian. Who has seen nothing gets no bytes.
-func EncodeContext(key []byte, seen vclock.Seen) []byte {
+func AppendContext(dst, key []byte, seen vclock.Seen) []byte {
 	if seen.Empty() {
-		return nil
+		return dst
 	}
-	b := append(make([]byte, 0, usualContext), contextVersion)
+	b := append(slices.Grow(dst, UsualContextBytes), contextVersion)
 	b = binary.BigEndian.AppendUint64(b, xxh3.Hash(key))
 	b = seen.Append(b)
-	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
+	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b[len(dst):], castagnoli))
 }
 
-// DecodeContext reads what EncodeContext made for key. An error says what is wrong with it; no bytes are the
+// DecodeContext reads what AppendContext made for key. An error says what is wrong with it; no bytes are the
 // context of who has seen nothing.
 func DecodeContext(key, b []byte) (vclock.Seen, error) {
 	const header, trailer = 1 + 8, 4

@@ -15,7 +15,7 @@ import (
 func TestContextRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		seen := vclock.Context(drawRecord(t))
-		b := EncodeContext([]byte("k"), seen)
+		b := AppendContext(nil, []byte("k"), seen)
 		got, err := DecodeContext([]byte("k"), b)
 		require.NoError(t, err)
 		require.Equal(t, seen.Append(nil), got.Append(nil))
@@ -31,7 +31,7 @@ func TestContextRoundTrip(t *testing.T) {
 func TestContextRefuses(t *testing.T) {
 	key := []byte("k")
 	seen := vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 2}, Counter: 3}))
-	good := EncodeContext(key, seen)
+	good := AppendContext(nil, key, seen)
 	body := good[:len(good)-4]
 	sealed := func(b []byte) []byte {
 		return binary.BigEndian.AppendUint32(bytes.Clone(b), crc32.Checksum(b, castagnoli))
@@ -41,7 +41,7 @@ func TestContextRefuses(t *testing.T) {
 		"crc32c want":                                       []byte("hello, this is no context"),
 		"context of 65537 bytes, the limit is 65536":        make([]byte, MaxContextBytes+1),
 		"context of version 2, this program knows 1":        sealed(append([]byte{2}, body[1:]...)),
-		`context of another key than "k"`:                   EncodeContext([]byte("other"), seen),
+		`context of another key than "k"`:                   AppendContext(nil, []byte("other"), seen),
 		"context is damaged: bytes behind its end":          sealed(append(bytes.Clone(body), 0)),
 		"context is damaged: clock: bytes end early":        sealed(body[:len(body)-1]),
 		"context is damaged: clock: not in canonical form":  sealed(append(bytes.Clone(body[:9]), 1, 1, 1, 0, 0, 0)),
@@ -58,12 +58,12 @@ func TestContextRefuses(t *testing.T) {
 		}
 		many[i] = Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1<<60 + uint64(100+i), Birth: 1 << 60}, Counter: 1 << 40}, Op: OpID{1, byte(i)}, Past: vclock.SeenOf(past)}
 	}
-	_, err := DecodeContext(key, EncodeContext(key, vclock.Context(many)))
+	_, err := DecodeContext(key, AppendContext(nil, key, vclock.Context(many)))
 	require.NoError(t, err, "the limit leaves room for all siblings")
 }
 
 func FuzzDecodeContext(f *testing.F) {
-	f.Add(EncodeContext([]byte("k"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}))))
+	f.Add(AppendContext(nil, []byte("k"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}))))
 	f.Add([]byte("hello, this is no context"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		// The sum is put right, so that what it protects is reached.
@@ -71,11 +71,11 @@ func FuzzDecodeContext(f *testing.F) {
 			binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b[:len(b)-4], castagnoli))
 		}
 		if len(b) >= 9 {
-			copy(b[1:9], EncodeContext([]byte("k"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Counter: 1})))[1:9])
+			copy(b[1:9], AppendContext(nil, []byte("k"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Counter: 1})))[1:9])
 			binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b[:len(b)-4], castagnoli))
 		}
 		if seen, err := DecodeContext([]byte("k"), b); err == nil {
-			require.True(t, bytes.Equal(b, EncodeContext([]byte("k"), seen)), "one context has one encoding")
+			require.True(t, bytes.Equal(b, AppendContext(nil, []byte("k"), seen)), "one context has one encoding")
 		}
 	})
 }

@@ -160,7 +160,8 @@ func (k KeyDots) Bytes() int {
 	return n
 }
 
-// Transport carries requests to nodes, the own one included. Calls end with their context.
+// Transport carries requests to nodes, the own one included. Calls end with their context. A request that has succeeded, and its bytes, may be
+// used for something else from then on.
 type Transport interface {
 	Put(ctx context.Context, to uint64, r *PutRequest) (*PutReply, error)
 	Merge(ctx context.Context, to uint64, r *MergeRequest) error

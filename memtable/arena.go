@@ -82,7 +82,7 @@ func (a *arena) zeroed(off uint32, n uintptr) uint32 {
 	return off
 }
 
-// at returns the address of offset off. The offset came from alloc, so that neither index
+// at returns the address of offset off. The offset was allocated, so that neither index
 // needs a check.
 func (a *arena) at(off uint32) unsafe.Pointer {
 	base := *(*unsafe.Pointer)(unsafe.Add(unsafe.Pointer(&a.chunks), uintptr(off>>chunkShift)*unsafe.Sizeof(uintptr(0))))

@@ -15,7 +15,7 @@
 //
 // # How it works
 //
-// A node holds links, lengths, the trailer, the key and the value (node.go). Nodes lie on a
+// A node holds links, lengths, the trailer, the key and a short value (node.go). Nodes lie on a
 // circular doubly linked list in key order, which is the truth, and form a red-black tree over
 // it, which is the way to find places on the list quickly. Add links the node into the tree's
 // neighbours' list first: the one atomic store to the predecessor's next publishes it.

@@ -20,6 +20,9 @@ type message interface {
 	UnmarshalVT([]byte) error
 }
 
+// Encoded receives a message as it came. Free it.
+type Encoded struct{ mem.Buffer }
+
 // Marshal implements encoding.CodecV2.
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(message)
@@ -36,6 +39,10 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 
 // Unmarshal implements encoding.CodecV2.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+	if e, ok := v.(*Encoded); ok {
+		e.Buffer = data.MaterializeToBuffer(buffers.Pool)
+		return nil
+	}
 	m, ok := v.(message)
 	if !ok {
 		return c.CodecV2.Unmarshal(data, v)

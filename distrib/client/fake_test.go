@@ -374,14 +374,14 @@ func (f *fakeCluster) put(node string, key, token, op []byte, v distrib.Value) *
 		f.store[string(key)] = record
 	}
 	_, live := distrib.AsOf(record, time.Now().UnixMilli())
-	return &api.PutResponse{Context: distrib.EncodeContext(key, s.Seen()), Siblings: uint32(live), Acknowledged: []*api.Place{{Node: node}}, OpId: op}
+	return &api.PutResponse{Context: distrib.AppendContext(nil, key, s.Seen()), Siblings: uint32(live), Acknowledged: []*api.Place{{Node: node}}, OpId: op}
 }
 
 func (f *fakeCluster) get(key []byte, node string) *api.GetResponse {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	record := f.store[string(key)]
-	return &api.GetResponse{Siblings: siblingMessages(record), Context: distrib.EncodeContext(key, vclock.Context(record)), Answered: []*api.Place{{Node: node}}}
+	return &api.GetResponse{Siblings: siblingMessages(record), Context: distrib.AppendContext(nil, key, vclock.Context(record)), Answered: []*api.Place{{Node: node}}}
 }
 
 func siblingMessages(r distrib.Record) (ms []*api.Sibling) {

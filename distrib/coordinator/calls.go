@@ -180,30 +180,31 @@ func (e *proposing) asking() bool {
 func (e *proposing) send(list []register.Send) {
 	c := e.c
 	began := c.opts.Clock.Now()
-	var body []byte
-	var encoded *register.Request
-	for _, s := range list {
-		if s.Request != encoded {
-			encoded, body = s.Request, register.AppendRequest(nil, s.Request)
+	var last *encoding
+	for i, s := range list {
+		if i == 0 || s.Request != list[i-1].Request {
+			last = encode(register.AppendRequest, s.Request)
+			defer last.drop()
 		}
 		c.work.Add(1)
-		body := body // start may run when the next request is encoded
-		start := func() {
-			c.opts.Registers.StartStep(began.Add(e.limit(s)), s.Node, e.key, body, func(reply []byte, err error) {
-				defer c.work.Done()
-				e.came(s, began, reply, err)
-			})
-		}
-		switch {
+		switch body := last.hold(); {
 		case s.Node != c.opts.Self:
-			start()
+			e.start(s, began, body)
 		case e.within.CompareAndSwap(false, true):
-			start()
+			e.start(s, began, body)
 			e.within.Store(false)
 		default:
-			c.opts.Go(start)
+			c.opts.Go(func() { e.start(s, began, body) })
 		}
 	}
+}
+
+func (e *proposing) start(s register.Send, began time.Time, body *encoding) {
+	e.c.opts.Registers.StartStep(began.Add(e.limit(s)), s.Node, e.key, body.bytes, func(reply []byte, err error) {
+		defer e.c.work.Done()
+		defer body.drop()
+		e.came(s, began, reply, err)
+	})
 }
 
 // came takes the answer of a node.

@@ -15,9 +15,12 @@ type Timer interface {
 	Reset(d time.Duration) bool
 }
 
+// realClock reads the monotonic clock alone, which is half the work, and does not leap.
 type realClock struct{}
 
-func (realClock) Now() time.Time { return time.Now() }
+var started = time.Now()
+
+func (realClock) Now() time.Time { return started.Add(time.Since(started)) }
 
 func (realClock) AfterFunc(d time.Duration, f func()) Timer { return time.AfterFunc(d, f) }
 

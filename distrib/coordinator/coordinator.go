@@ -90,6 +90,7 @@ type Coordinator struct {
 	probes    probes
 	proposers proposers
 	vouchers  vouchers
+	sparePuts sparePuts
 	// selfSlow is that this node is slow to answer itself: then requests to it get goroutines, and callers do not
 	// hang with it.
 	selfSlow atomic.Bool
@@ -125,11 +126,14 @@ func New(opts Options) *Coordinator {
 	if opts.Keeps == nil {
 		opts.Keeps = func() error { return nil }
 	}
+	wall := time.Now
 	if opts.Clock == nil {
 		opts.Clock = realClock{}
+	} else {
+		wall = opts.Clock.Now
 	}
 	if opts.Hybrid == nil {
-		opts.Hybrid = hlc.New(opts.Clock.Now)
+		opts.Hybrid = hlc.New(wall)
 	}
 	if opts.Go == nil {
 		opts.Go = goroutine
@@ -163,18 +167,17 @@ func (c *Coordinator) handedIn() bool {
 	return !c.closed
 }
 
-// observe tells what became of a request. That a deadline has passed says nothing: silent tells of patience.
-func (c *Coordinator) observe(node uint64, err error) {
-	switch {
+// observe tells what became of a request, and returns the time. That a deadline has passed says nothing: silent tells of patience.
+func (c *Coordinator) observe(node uint64, err error) (now time.Time) {
+	switch now = c.opts.Clock.Now(); {
 	case node == c.opts.Self:
-		return
 	case answered(err):
-		err = nil
-		c.latencies.of(node).heard.Store(c.opts.Clock.Now().UnixNano())
-	case errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled):
-		return
+		c.latencies.of(node).heard.Store(now.UnixNano())
+		c.opts.Observe(node, nil)
+	case !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled):
+		c.opts.Observe(node, err)
 	}
-	c.opts.Observe(node, err)
+	return now
 }
 
 var errSilent = errors.New("it does not answer")

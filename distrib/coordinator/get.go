@@ -254,8 +254,7 @@ func (g *getting) local(a Ask, mine bool) {
 
 // came takes an answer.
 func (g *getting) came(a Ask, reply *distrib.ReadReply, err error, mine bool) {
-	g.c.observe(a.Node, err)
-	now := g.c.opts.Clock.Now()
+	now := g.c.observe(a.Node, err)
 	g.mu.Lock()
 	began := g.end(a.Try)
 	if err != nil {

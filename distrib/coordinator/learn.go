@@ -53,11 +53,8 @@ func (c *Coordinator) learnDue() {
 	}
 }
 
-// lessonBytes is about how many bytes of values are told at once.
-const lessonBytes = 1 << 20
-
-// usualLessons is for how many keys there is room at first: of a large cluster each node holds few of them.
-const usualLessons = 64
+// lessonBytes is about how many bytes of values are told at once. More would travel in pieces, and have other changes of the store wait.
+const lessonBytes = 32 << 10
 
 // lessons are what nodes are to be told.
 type lessons struct {
@@ -76,7 +73,7 @@ func (e *proposing) learn(list *lessons) {
 		for i, s := range e.group.Seats {
 			if list.of[s.Node] == nil {
 				list.nodes = append(list.nodes, s.Node)
-				list.of[s.Node] = make([]register.Decision, 0, min(list.keys, usualLessons))
+				list.of[s.Node] = make([]register.Decision, 0, list.keys*len(e.group.Seats)/max(len(e.group.Seats), len(list.nodes))) // of many nodes each holds few
 			}
 			decision := register.Decision{Key: e.key, Ballot: d}
 			if e.lacking&(1<<i) != 0 && e.lesson.Ballot == d {
@@ -93,7 +90,9 @@ func (e *proposing) learn(list *lessons) {
 func (c *Coordinator) teach(node uint64, list []register.Decision) {
 	c.work.Add(1)
 	began := c.opts.Clock.Now()
-	c.opts.Registers.StartLearn(began.Add(c.opts.Patience), node, register.AppendDecisions(nil, list), func(body []byte, err error) {
+	decisions := encode(register.AppendDecisions, list)
+	c.opts.Registers.StartLearn(began.Add(c.opts.Patience), node, decisions.bytes, func(body []byte, err error) {
+		defer decisions.drop()
 		defer c.work.Done()
 		c.noteAnswer(node, began, err)
 		var behind []int

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -128,11 +129,13 @@ func (l *link) Read(ctx context.Context, to uint64, r *distrib.ReadRequest) (*di
 
 // StartStep implements distrib.Registers.
 func (l *link) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
+	request = slices.Clone(request) // lent
 	l.start(deadline, to, func(n *node) ([]byte, error) { return n.step(key, request) }, done)
 }
 
 // StartLearn implements distrib.Registers.
 func (l *link) StartLearn(deadline time.Time, to uint64, decisions []byte, done func([]byte, error)) {
+	decisions = slices.Clone(decisions) // lent
 	l.start(deadline, to, func(n *node) ([]byte, error) { return n.learn(decisions) }, done)
 }
 

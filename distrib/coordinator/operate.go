@@ -63,7 +63,23 @@ func Await[T, E any](ctx context.Context, start func(done func(T, E)) (giveUp fu
 // StartOperate is Operate without a goroutine that waits: done and giveUp are as with StartPut. Where this node is not the
 // first owner of the key that is up, that one is asked to carry it out.
 func (c *Coordinator) StartOperate(key []byte, op register.Operation, done func(*Operated, error)) (giveUp func(why error)) {
-	return c.startOperate(key, op, fromClient, done)
+	return c.startOperate(key, op, fromClient, nil, done)
+}
+
+// StartOperateIn is StartOperate whose result may lie in room, which is the operation's until done is called. The result is valid until room is
+// reset or used again.
+func (c *Coordinator) StartOperateIn(room *ReadRoom, key []byte, op register.Operation, done func(*Operated, error)) (giveUp func(why error)) {
+	return c.startOperate(key, op, fromClient, room, done)
+}
+
+// ReadRoom is memory for the result of one Get after another. The zero value is ready for use.
+type ReadRoom struct{ out Operated }
+
+// Reset ends the use of a result, so that its values can be collected.
+func (r *ReadRoom) Reset() {
+	for i := range r.out.Record {
+		r.out.Record[i].Value.Data = nil
+	}
 }
 
 // origin is where an operation comes from.
@@ -75,13 +91,13 @@ const (
 	fromHere          // it is a part of one that was admitted
 )
 
-func (c *Coordinator) startOperate(key []byte, op register.Operation, from origin, done func(*Operated, error)) (giveUp func(why error)) {
+func (c *Coordinator) startOperate(key []byte, op register.Operation, from origin, room *ReadRoom, done func(*Operated, error)) (giveUp func(why error)) {
 	o, err := c.newOperating(key, op, from)
 	if err != nil {
 		done(nil, err)
 		return func(error) {}
 	}
-	o.tell = done
+	o.tell, o.room = done, room
 	o.route()
 	return o.giveUp
 }
@@ -100,6 +116,7 @@ type operating struct {
 	tell  func(*Operated, error)
 
 	mu     sync.Mutex // guards what follows
+	room   *ReadRoom  // nil: it has none
 	ended  bool
 	at     *proposing // which has it; nil: none
 	here   bool       // it is not handed on any more

@@ -256,6 +256,7 @@ func (n *arenaNode) ask(deadline time.Time, to uint64, size, copies int, carry f
 
 // StartStep implements distrib.Registers.
 func (n *arenaNode) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
+	request = slices.Clone(request) // lent
 	n.s.steps++
 	copies := 1
 	if n.s.rng.IntN(1000) < n.s.loss {
@@ -295,6 +296,7 @@ func (n *arenaNode) mark(r *register.Request) register.Mark {
 
 // StartLearn implements distrib.Registers.
 func (n *arenaNode) StartLearn(deadline time.Time, to uint64, decisions []byte, done func([]byte, error)) {
+	decisions = slices.Clone(decisions) // lent
 	n.ask(deadline, to, len(decisions), 1, func(m *arenaNode, answer func([]byte, error)) { answer(m.learn(decisions)) }, done)
 }
 

@@ -97,8 +97,8 @@ func (o *operation) ended(now time.Time, f func(try int, s stage)) {
 	}
 }
 
-// arm sets the timer to the next end of a stage, which calls the tick of what embeds o.
-func (o *operation) arm(now time.Time, of interface{ tick() }) {
+// arm sets the timer to the next end of a stage, which calls the tick of what embeds o. more: one more such call is to come than before.
+func (o *operation) arm(now time.Time, of interface{ tick() }) (more bool) {
 	var next time.Time
 	for i := range o.calls {
 		if c := &o.calls[i]; c.open && c.stage < expired && (next.IsZero() || c.due().Before(next)) {
@@ -107,12 +107,13 @@ func (o *operation) arm(now time.Time, of interface{ tick() }) {
 	}
 	switch {
 	case next.IsZero() || !o.wake.IsZero() && !next.Before(o.wake): // it wakes in time
+		return false
 	case o.timer == nil:
 		o.wake, o.timer = next, o.c.opts.Clock.AfterFunc(next.Sub(now), of.tick)
-	default:
-		o.wake = next
-		o.timer.Reset(next.Sub(now))
+		return true
 	}
+	o.wake = next
+	return !o.timer.Reset(next.Sub(now))
 }
 
 // settle fixes what the caller is told, by release.

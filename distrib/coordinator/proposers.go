@@ -71,7 +71,13 @@ func (s *proposers) known(key []byte) (k register.Known, ok bool) {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.p.Known, !e.ended && e.p.Rests()
+	if e.ended || !e.p.Rests() {
+		return k, false
+	}
+	if e.knows == nil {
+		e.knows = e.p.AppendRest(nil)
+	}
+	return register.Recall(e.knows), true
 }
 
 // pin keeps a proposer that is pinned already.

@@ -35,7 +35,7 @@ type proposing struct {
 	mu      sync.Mutex // guards what follows; it may be taken before that of an operating, and not behind it
 	ended   bool       // what comes now concerns nobody any more
 	p       *register.Proposer
-	knows   []byte // what it began with, while it knows nothing else; nil: it does
+	knows   []byte // of AppendRest, while it has heard nothing since; nil: it has
 	group   register.Group
 	ops     map[distrib.OpID]*operating // that p has
 	later   []*operating                // whose ids p has already

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -21,6 +22,7 @@ type WriteOptions struct {
 	Op      distrib.OpID // names the operation where it is tried more than once; zero: it is given a name
 	Retried bool         // an earlier try of Op may have stored it
 	Sync    distrib.Sync
+	Lender  Lender // of the value's bytes, which are used behind the answer too; nil: they never change
 }
 
 // WriteResult is a write that has succeeded.
@@ -51,14 +53,23 @@ func (c *Coordinator) StartPut(ctx context.Context, key []byte, value distrib.Va
 		done(nil, err)
 		return func(error) {}
 	}
+	caller := new(claim)
+	caller.put.Store(p)
+	p.holds.Store(2) // the caller's, and this one
+	defer p.drop()
+	if o.Lender != nil {
+		o.Lender.Hold()
+	}
 	p.tell = func() {
 		p.leave()
-		done(p.told())
+		if done(p.told()); p.outcome == OK {
+			caller.drop()
+		}
 	}
 	now := c.opts.Clock.Now()
 	p.mu.Lock()
 	p.advance(now, p.w.start(), true)
-	return p.giveUp
+	return caller.giveUp
 }
 
 // giveUp ends the put for its caller, at once or when its register has said what is known.
@@ -94,7 +105,8 @@ func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Valu
 		c.underWay.give(bytes)
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
 	}
-	nodes := c.writersOf(view, ring.TokenOf(key), o.Strict)
+	p := c.sparePuts.take()
+	nodes := c.writersOf(p.parts.owners[:0], view, ring.TokenOf(key), o.Strict)
 	need, err := quorums(o.W, nodes.count())
 	if err != nil {
 		release()
@@ -102,7 +114,10 @@ func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Valu
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
 	}
 	c.work.Add(1)
-	return &putting{operation: operation{c: c, ctx: ctx}, view: release, remove: value.Deleted, key: key, value: value, bytes: bytes, o: o, w: newWrite(nodes, need, o.Retried)}, nil
+	p.c, p.ctx, p.view, p.o = c, ctx, release, o
+	p.key, p.value, p.remove, p.bytes = key, value, value.Deleted, bytes
+	p.w = newWrite(nodes, need, o.Retried)
+	return p, nil
 }
 
 // verb is what a write is called in errors.
@@ -116,7 +131,7 @@ func verb(remove bool) string {
 // told is what the caller of a put that is settled is told.
 func (p *putting) told() (*WriteResult, error) {
 	if p.outcome == OK {
-		return &p.result, nil
+		return new(p.result), nil
 	}
 	e := &Error{Op: verb(p.remove), Key: p.key, OpID: p.o.Op, Outcome: p.outcome, Need: max(p.w.need[0], p.w.need[1]), Owners: p.w.nodes(), Replicas: append(p.replicas, passedOver(p.w.down())...),
 		Err: p.err, name: p.c.opts.Name}
@@ -137,6 +152,7 @@ func (p *putting) leave() {
 		p.going = behind
 	default:
 		p.going, p.value, p.record = alone, distrib.Value{}, nil
+		p.tell, p.o.Lender = nil, nil // they lead to the value too
 		p.c.unfinished(p.key)
 	}
 }
@@ -148,6 +164,8 @@ type putting struct {
 	key   []byte
 	bytes int // of key and value
 	o     WriteOptions
+	holds atomic.Int32
+	parts putRoom
 
 	// Guarded by mu.
 	w      write
@@ -185,6 +203,7 @@ func (p *putting) advance(now time.Time, sends []Send, mine bool) {
 	slow := time.Duration(0)
 	for _, s := range sends {
 		slow = patience(p.c.latencies.of(s.Node).write99.get(), p.bytes, p.c.opts.Patience)
+		p.hold()
 		p.begin(s.Try, s.Node, now, 0, slow, p.c.limit(p.bytes))
 	}
 	var doubted []uint64
@@ -202,15 +221,19 @@ func (p *putting) advance(now time.Time, sends []Send, mine bool) {
 	w := what{p.value, p.record}
 	switch {
 	case p.open > 0:
-		p.arm(now, p)
+		if p.arm(now, p) {
+			p.hold()
+		}
 	case p.w.probing == 0:
 		p.finish()
 	}
 	p.release()
 	if carry != nil {
+		p.hold()
 		p.carry(carry)
 	}
 	for _, node := range doubted {
+		p.hold()
 		p.c.probe(node, p.key, func(up bool) { p.probed(node, up) })
 	}
 	deadline := now.Add(p.c.opts.After)
@@ -239,13 +262,14 @@ func (p *putting) probed(node uint64, up bool) {
 
 // finish ends the put: no answer is to come. p.mu is held.
 func (p *putting) finish() {
-	if p.timer != nil {
-		p.timer.Stop()
+	if p.timer != nil && p.timer.Stop() {
+		p.drop() // who calls has a hold too
 	}
 	if p.going == behind {
 		p.c.behind.give(p.bytes)
 	}
 	if p.going != alone && !p.w.finished() {
+		p.hold()
 		p.c.behindIt(func() { // who sees that nothing goes on under the view sees what it has left undone
 			defer p.view()
 			p.c.opts.Unfinished(p.key)
@@ -264,11 +288,22 @@ func (p *putting) settlePut(o Outcome, err error) {
 }
 
 func (p *putting) request(s Send, w what) *distrib.PutRequest {
-	return &distrib.PutRequest{Key: p.key, Op: p.o.Op, Past: p.o.Context, Value: w.value, Sync: p.sync(s), For: s.For, Retried: s.Retried}
+	q := &p.parts.first
+	if s.Try > 0 || !p.inRoom() {
+		q = new(distrib.PutRequest)
+	}
+	*q = distrib.PutRequest{Key: p.key, Op: p.o.Op, Past: p.o.Context, Value: w.value, Sync: p.sync(s), For: s.For, Retried: s.Retried}
+	return q
 }
 
-func (p *putting) merge(s Send, w what) *distrib.MergeRequest {
-	return &distrib.MergeRequest{Key: p.key, Record: w.record, Sync: p.sync(s), For: s.For}
+func (p *putting) merge(s Send, w what) (q *distrib.MergeRequest) {
+	if s.Try < len(p.parts.merges) && p.inRoom() {
+		q = &p.parts.merges[s.Try]
+	} else {
+		q = new(distrib.MergeRequest)
+	}
+	*q = distrib.MergeRequest{Key: p.key, Record: w.record, Sync: p.sync(s), For: s.For}
+	return q
 }
 
 // sync is how durable a node makes the write before it says that it has it. Who stands in for an owner, and counts, has it on the device: a node
@@ -333,8 +368,7 @@ func (p *putting) storeEarly(ctx context.Context, s Send, w what, mine bool) {
 
 // came takes an answer.
 func (p *putting) came(s Send, reply *distrib.PutReply, err error, mine bool) {
-	p.c.observe(s.Node, err)
-	now := p.c.opts.Clock.Now()
+	now := p.c.observe(s.Node, err)
 	p.mu.Lock()
 	if began := p.end(s.Try); err == nil && p.bytes <= smallBytes {
 		p.c.latencies.of(s.Node).sawWrite(began, now)
@@ -359,6 +393,9 @@ func (p *putting) came(s Send, reply *distrib.PutReply, err error, mine bool) {
 		sends = p.w.answer(s.Try, lost)
 	}
 	p.advance(now, sends, mine)
+	if err == nil {
+		p.drop()
+	}
 }
 
 // learn takes the dot that a node has given the write, and returns what is to be sent: sends, and what mends that
@@ -367,7 +404,12 @@ func (p *putting) learn(s Send, reply *distrib.PutReply, sends []Send) []Send {
 	if p.w.linear {
 		return sends
 	}
-	one, before := distrib.Record{reply.Sibling}, p.record
+	var one distrib.Record
+	before := p.record
+	if before == nil && p.inRoom() {
+		one = p.parts.record[:0]
+	}
+	one = append(one, reply.Sibling)
 	p.record = vclock.Merge(before, one)
 	if before == nil {
 		if p.w.retried {

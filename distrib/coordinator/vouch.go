@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/register"
+	"github.com/cambiumdb/cambium/distrib/vclock"
 )
 
 // reading is a Get of a key whose proposer rested when it came. What that one knew is the last value as of then, if nobody else had changed the
@@ -108,11 +109,23 @@ func (r *reading) vouched(node uint64, reply, own register.Pledge) {
 // end answers the Get, unless something has expired: that must be decided.
 func (r *reading) end() {
 	o := r.o
-	if result, ok := r.known.Read(o.c.opts.Hybrid.Tick()); ok {
-		o.came(&ending{operating: o, result: result})
-	} else {
-		o.submit(r.group)
+	now := o.c.opts.Hybrid.Tick()
+	o.mu.Lock()
+	if o.ended { // its room is not its own any more
+		o.mu.Unlock()
+		return
 	}
+	if o.room == nil {
+		o.room = new(ReadRoom)
+	}
+	out, ok := &o.room.out, false
+	if out.Result, ok = r.known.Read(now, out.Record); !ok {
+		o.mu.Unlock()
+		o.submit(r.group)
+		return
+	}
+	out.Op, out.Context = o.id, vclock.ContextOver(out.Context, out.Record)
+	o.end(out, nil)
 }
 
 // vouch has the nodes asked that are to vouch for a reading.

@@ -191,7 +191,7 @@ func (n *fakeNode) write(key []byte, v distrib.Value, context []byte, op []byte,
 	if acknowledged < nodesOf(level, len(n.all.nodes)) {
 		return nil, refusal(codes.Unavailable, failure)
 	}
-	return &api.PutResponse{Context: distrib.EncodeContext(key, s.Seen()), Siblings: uint32(len(n.records[k])), OpId: op}, nil
+	return &api.PutResponse{Context: distrib.AppendContext(nil, key, s.Seen()), Siblings: uint32(len(n.records[k])), OpId: op}, nil
 }
 
 func refusal(code codes.Code, f *api.Failure) error {
@@ -234,7 +234,7 @@ func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapReques
 	n.all.mu.Unlock()
 	swap := r.GetExpectAbsent() && len(record) == 0 || len(record) == 1 && r.GetExpect() != nil && string(record[0].Value.Data) == string(r.GetExpectValue())
 	if swap {
-		if _, err := n.write(r.GetKey(), distrib.Value{Data: r.GetValue()}, distrib.EncodeContext(r.GetKey(), vclock.Context(record)), r.GetOpId(), &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
+		if _, err := n.write(r.GetKey(), distrib.Value{Data: r.GetValue()}, distrib.AppendContext(nil, r.GetKey(), vclock.Context(record)), r.GetOpId(), &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
 			return nil, err
 		}
 	}
@@ -275,7 +275,7 @@ func (n *fakeNode) read(key string) (siblings []*api.Sibling, context []byte) {
 		}
 		siblings = append(siblings, s)
 	}
-	return siblings, distrib.EncodeContext([]byte(key), vclock.Context(record))
+	return siblings, distrib.AppendContext(nil, []byte(key), vclock.Context(record))
 }
 
 func (n *fakeNode) Scan(_ *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) error {

@@ -100,7 +100,7 @@ func DecodeValue(b []byte) (Value, error) {
 // decoder reads the parts of a state.
 type decoder struct {
 	decode.Reader
-	brief bool // the changes of a value are passed over
+	brief bool // the changes of a value are passed over, and its record is left
 }
 
 func newDecoder(b []byte) decoder { return decoder{Reader: decode.Reader{Rest: b}} }
@@ -141,7 +141,7 @@ func (d *decoder) value() (v Value) {
 			v.Changes = append(v.Changes, c)
 		}
 	}
-	if d.Err != nil {
+	if d.Err != nil || d.brief {
 		return Value{}
 	}
 	var err error

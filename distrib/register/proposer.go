@@ -86,12 +86,12 @@ type waiting struct {
 	strays int
 }
 
-// Proposer carries out the operations of one node on one key. It steps from event to event as a value does: no
+// Proposer carries out the operations of one node on one key. It steps from event to event: no
 // clock, no goroutine, no I/O. now is of a Clock of the node, given once.
 type Proposer struct {
 	node, run uint64
 	last      distrib.Timestamp // the highest time used or met
-	Known
+	knowledge
 
 	phase    phase
 	queue    []waiting // for the next round
@@ -114,8 +114,8 @@ type Proposer struct {
 	shown distrib.OpID
 }
 
-// Known is what a proposer knows of a register.
-type Known struct {
+// knowledge is what a proposer knows of a register.
+type knowledge struct {
 	group Group
 	// ready: a quorum has promised promised, and base, of the ballot known, is the last value below it and decided.
 	ready    bool
@@ -130,7 +130,7 @@ type Known struct {
 // NewProposer returns the proposer of a node, in that run, for a key that is held by group. above is the time that an earlier
 // proposer for the key in this run had reached, or any later one.
 func NewProposer(node, run uint64, group Group, above distrib.Timestamp) *Proposer {
-	return &Proposer{node: node, run: run, last: above, Known: Known{group: group}}
+	return &Proposer{node: node, run: run, last: above, knowledge: knowledge{group: group}}
 }
 
 // Last is the highest time that the proposer used or met.
@@ -152,7 +152,7 @@ func (p *Proposer) Size() int { return p.base.Size() }
 func (p *Proposer) Submit(now distrib.Timestamp, ops ...Operation) (e Effects) {
 	for _, o := range ops {
 		if !o.takes() || !p.linesUp(now, &o) {
-			p.queue = append(slices.Clip(p.queue), waiting{Operation: o, late: p.phase == accepting})
+			p.queue = append(p.queue, waiting{Operation: o, late: p.phase == accepting})
 		}
 	}
 	p.start(now, &e)
@@ -188,7 +188,6 @@ func (p *Proposer) Move(now distrib.Timestamp, group Group) (e Effects) {
 // Expire answers an operation whose time is over.
 func (p *Proposer) Expire(op distrib.OpID) (e Effects) {
 	for _, list := range []*[]waiting{&p.round, &p.queue} {
-		*list = slices.Clone(*list)
 		for i := range *list {
 			if w := &(*list)[i]; w.ID == op && !w.gone {
 				p.giveUp(w, &e)
@@ -246,7 +245,7 @@ func (p *Proposer) Withdraw() (ops []Operation) {
 
 // putBack returns what is left of the round to the queue.
 func (p *Proposer) putBack() {
-	left := slices.DeleteFunc(slices.Clone(p.round), func(w waiting) bool { return w.gone })
+	left := slices.DeleteFunc(p.round, func(w waiting) bool { return w.gone })
 	p.queue, p.round, p.results, p.proposed = append(left, p.queue...), nil, nil, Value{}
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/ring"
 )
 
-// AppendRest appends what an idle proposer knows to dst and returns it: without pointers, so that many of them are nothing for a
+// AppendRest appends what a proposer knows that Rests to dst and returns it: without pointers, so that many of them are nothing for a
 // collection of garbage to look through. Wake makes a proposer of it, once: two would use one ballot for two values.
 //
 //	rest = ready:1 ‖ last:8 ‖ group ‖ promised ‖ known ‖ decided ‖ count ‖ mark.. ‖ strays ‖ value
@@ -43,15 +43,26 @@ func Wake(node, run uint64, rest []byte) (*Proposer, Group) {
 	return p, p.group
 }
 
-// Recall is what a proposer knew that has left rest, for reads beside it: the changes that led to the value are left out.
+// Recall is what reads need of a rest, which it aliases.
 func Recall(rest []byte) (k Known) {
 	d := newDecoder(rest)
+	ready, _ := d.Byte() != 0, d.time()
+	k.epoch, k.marks = d.Uvarint(), make([]nodeMark, d.Uvarint())
+	for i := range k.marks {
+		k.marks[i].node, _ = d.Uvarint(), d.Byte()
+	}
+	k.time, _, _ = d.ballot().Time, d.ballot(), d.ballot()
+	for i := range d.Uvarint() {
+		k.marks[i].Mark = Mark{d.Uvarint(), d.Uvarint()}
+	}
+	strays := d.bytes()
 	d.brief = true
-	k.decode(d)
+	d.value()
+	k.current, k.record = ready && len(strays) == 0, d.Rest
 	return k
 }
 
-func (k *Known) decode(d decoder) (last distrib.Timestamp) {
+func (k *knowledge) decode(d decoder) (last distrib.Timestamp) {
 	k.ready, last = d.Byte() != 0, d.time()
 	k.group = Group{Epoch: d.Uvarint(), Seats: make([]ring.Seat, d.Uvarint())}
 	for i := range k.group.Seats {

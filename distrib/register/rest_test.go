@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/ring"
 )
 
@@ -24,4 +25,10 @@ func TestRest(t *testing.T) {
 	p.base.remember(Change{Op: first.ID, Time: 4})
 	woken, _ = Wake(1, 7, p.AppendRest(nil))
 	require.Equal(t, p, woken)
+
+	require.False(t, recall(p).Current(3), "it has met strays")
+	p.strays = nil
+	require.Equal(t, &Known{true, 3, 5, []nodeMark{{node: 1}, {300, p.marks[1]}}, distrib.AppendRecord(nil, p.base.Record)}, recall(p))
 }
+
+func recall(p *Proposer) *Known { return new(Recall(p.AppendRest(nil))) }

@@ -19,7 +19,7 @@ func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 		return
 	}
 	n := min(len(p.queue), MaxFold)
-	p.round, p.queue = slices.Clone(p.queue[:n]), slices.Clone(p.queue[n:])
+	p.round, p.queue = p.queue[:n:n], slices.Clone(p.queue[n:])
 	p.met, p.absorbed = Ballot{}, 0
 	if p.ready {
 		if next, results, changed := p.fold(p.promised, now); changed {
@@ -96,8 +96,8 @@ func (p *Proposer) question(digest bool) *Request {
 
 // fold carries out the round on the last value, to be proposed at a ballot.
 func (p *Proposer) fold(at Ballot, now distrib.Timestamp) (next Value, results []Result, changed bool) {
-	p.round = slices.DeleteFunc(slices.Clone(p.round), func(w waiting) bool { return w.gone })
-	var ops []Operation
+	p.round = slices.DeleteFunc(p.round, func(w waiting) bool { return w.gone })
+	ops := make([]Operation, 0, 1) // mostly enough, and on the stack
 	for _, w := range p.round {
 		ops = append(ops, w.Operation)
 	}
@@ -150,7 +150,6 @@ func (p *Proposer) hear(now distrib.Timestamp, node uint64, kind RequestKind, ba
 	if i < 0 || !p.phase.awaits(kind) || ballot != p.ballot || p.heard[i].state != awaited {
 		return // of a round that is over
 	}
-	p.heard = slices.Clone(p.heard)
 	p.heard[i] = a
 	switch a.state {
 	case denied:
@@ -336,7 +335,6 @@ func (p *Proposer) valueAwaited() bool {
 // judge finds out what became of earlier proposals of the round's operations. Those of which base knows nothing cannot be decided any
 // more once a later value is: held says that base is. open says that there are others, which end with the decision of this round.
 func (p *Proposer) judge(held bool, e *Effects) (open bool) {
-	p.round = slices.Clone(p.round)
 	for i := range p.round {
 		switch w := &p.round[i]; {
 		case w.gone || w.sent.Zero() || p.base.has(w.ID):

@@ -53,9 +53,9 @@ func (w *world) transitions() (list []transition) {
 		}
 		if w.next[i] < len(w.s.scripts[i]) && (w.open[i] == 0 || w.s.folded) && (i == 0 || p.group.Epoch >= w.s.second) {
 			try(event{what: "submit", a: i, b: w.next[i]}, func(n *world) string { return n.submit(i) })
-			if w.s.vouches && w.s.scripts[i][w.next[i]].Kind == Get && p.Rests() && p.Current(p.group.Epoch) && w.reads[i] == nil {
+			if w.s.vouches && w.s.scripts[i][w.next[i]].Kind == Get && p.Rests() && w.reads[i] == nil && recall(p).Current(p.group.Epoch) {
 				try(event{what: "read", a: i, b: w.next[i]}, func(n *world) string {
-					n.reads[i] = &reading{op: n.invoke(i), known: p.Known, sum: n.sums.props[i], said: n.early[i]}
+					n.reads[i] = &reading{op: n.invoke(i), known: *recall(p), group: p.group, sum: n.sums.props[i], said: n.early[i]}
 					return ""
 				})
 				if w.s.control.oldAnswers && w.early[i][0] == nil {
@@ -155,12 +155,12 @@ func (w *world) vouching(i int, try func(event, func(*world) string)) {
 					return n.step(i, func(p *Proposer) Effects { return p.Submit(0, r.op) })
 				}
 				change(n, func(r *reading) { r.vouched[node] = true })
-				if !r.known.group.Quorum(func(seat int) bool { return n.reads[i].vouched[r.known.group.Seats[seat].Node-1] }) {
+				if !r.group.Quorum(func(seat int) bool { return n.reads[i].vouched[r.group.Seats[seat].Node-1] }) {
 					return ""
 				}
 				n.reads[i] = nil
 				return n.step(i, func(p *Proposer) Effects {
-					if result, ok := r.known.Read(0); ok {
+					if result, ok := r.known.Read(0, nil); ok {
 						result.Op = r.op.ID
 						return Effects{Results: []Result{result}}
 					}

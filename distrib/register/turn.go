@@ -29,7 +29,6 @@ func (p *Proposer) Turn(now distrib.Timestamp) (e Effects) {
 	if p.Queued() {
 		p.turn = min(2*p.turn, MaxFold)
 		p.tell(now, p.turn, &e)
-		p.queue = slices.Clone(p.queue)
 		for i := range p.queue {
 			p.queue[i].late = false
 		}
@@ -53,7 +52,7 @@ func (p *Proposer) tell(now distrib.Timestamp, most int, e *Effects) {
 	for _, l := range p.losers[:n] {
 		verdict := p.base.holds(&l.Operation, max(now, p.last))
 		if verdict == Done {
-			p.queue = append(p.queue[:len(p.queue):len(p.queue)], waiting{Operation: l.Operation, strays: l.result.Strays})
+			p.queue = append(p.queue, waiting{Operation: l.Operation, strays: l.result.Strays})
 			continue
 		}
 		l.result.Verdict, l.result.Record = verdict, p.base.Record

@@ -96,7 +96,6 @@ func (p *Proposer) awaitTold() {
 
 // dissolve makes those in the line operations like others.
 func (p *Proposer) dissolve() {
-	p.queue = slices.Clip(p.queue)
 	for _, o := range p.line {
 		p.queue = append(p.queue, waiting{Operation: o})
 	}

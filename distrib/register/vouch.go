@@ -64,11 +64,23 @@ func (p *Proposer) note(seat int, m Mark) {
 // Rests reports whether nothing is under way that could change what the proposer knows.
 func (p *Proposer) Rests() bool { return p.phase == idle && len(p.queue)+len(p.losers) == 0 }
 
+// Known is what a proposer that rested knew of a register, for reads beside it: see Recall.
+type Known struct {
+	current bool
+	epoch   uint64
+	time    distrib.Timestamp // of what is promised
+	marks   []nodeMark
+	record  []byte // encoded
+}
+
+type nodeMark struct {
+	node uint64
+	Mark
+}
+
 // Current reports whether the last value is known, as long as nobody else has changed it: then those of nodes may vouch for it that have
 // given marks, and owners as of epoch are asked.
-func (k *Known) Current(epoch uint64) bool {
-	return k.ready && len(k.strays) == 0 && k.group.Epoch == epoch
-}
+func (k *Known) Current(epoch uint64) bool { return k.current && k.epoch == epoch }
 
 // Marked reports whether a node can vouch for the register.
 func (k *Known) Marked(node uint64) bool { return k.mark(node) != Mark{} }
@@ -89,20 +101,23 @@ func (r *Reply) Pledge() Pledge {
 
 // Vouches reports whether a node vouches for the register with its answer to a Vouch.
 func (k *Known) Vouches(node uint64, p Pledge) bool {
-	return p.fence <= k.group.Epoch && p.mark != Mark{} && p.mark == k.mark(node)
+	return p.fence <= k.epoch && p.mark != Mark{} && p.mark == k.mark(node)
 }
 
 // mark is the last one of a node; zero: there is none.
 func (k *Known) mark(node uint64) Mark {
-	if i := k.group.Seat(node); i >= 0 && len(k.marks) > 0 {
-		return k.marks[i]
+	for _, m := range k.marks {
+		if m.node == node {
+			return m.Mark
+		}
 	}
 	return Mark{}
 }
 
 // Read answers a Get that came when this was known, and for which a quorum has vouched since. Where ok is false something has expired
-// at now, which is to be decided: the Get is to be submitted.
-func (k *Known) Read(now distrib.Timestamp) (r Result, ok bool) {
-	_, changed := expire(k.base, max(k.promised.Time, now))
-	return Result{Outcome: OK, Verdict: Done, Record: k.base.Record}, !changed
+// at now, which is to be decided: the Get is to be submitted. old is as of distrib.DecodeRecordOver.
+func (k *Known) Read(now distrib.Timestamp, old distrib.Record) (r Result, ok bool) {
+	record, err := distrib.DecodeRecordOver(old, k.record)
+	_, changed := expire(Value{Record: record}, max(k.time, now))
+	return Result{Outcome: OK, Verdict: Done, Record: record}, err == nil && !changed
 }

@@ -16,7 +16,7 @@ func TestLearnedIsNoStray(t *testing.T) {
 	first := put(1, "a")
 	p.base.write(&first, first.Context, 1)
 	p.ready, p.known, p.promised = true, Ballot{1, 1, 1, 1}, Ballot{1, 2, 1, 1}
-	require.True(t, p.Current(1))
+	require.True(t, recall(p).Current(1))
 
 	sends := p.Submit(3, get(2)).Sends
 	require.Len(t, sends, 3)
@@ -27,5 +27,5 @@ func TestLearnedIsNoStray(t *testing.T) {
 	require.Empty(t, p.Answer(4, 1, &holds).Results)
 	require.Len(t, p.Answer(4, 2, &holds).Results, 1)
 	require.True(t, p.Rests())
-	require.True(t, p.Current(1))
+	require.True(t, recall(p).Current(1))
 }

@@ -70,6 +70,7 @@ type acceptor struct {
 type reading struct {
 	op      Operation
 	known   Known     // when the read began
+	group   Group     // likewise
 	sum     uint64    // of the proposer then
 	said    [4]*Reply // what a node was asked, on its way to the proposer
 	vouched [4]bool   // it has vouched

@@ -147,11 +147,6 @@ func (r *Replica) learnSome(list []register.Decision, places []int) (behind, res
 	got, rest, locked := r.lockSome(list, places)
 	defer locked.unlock()
 	c := newChanges()
-	type sketch struct {
-		key []byte
-		outline
-	}
-	sketches := make([]sketch, 0, len(got))
 	for _, at := range got {
 		d := &list[at]
 		head := r.headKey(d.Key)
@@ -175,7 +170,7 @@ func (r *Replica) learnSome(list []register.Decision, places []int) (behind, res
 		}
 		r.replace(c, d.Key, head, h, next)
 		if o, ok := outlineOf(&state, &next, record); ok {
-			sketches = append(sketches, sketch{d.Key, o})
+			c.sketches = append(c.sketches, sketch{d.Key, o})
 		}
 	}
 	if len(c.ops) == 0 {
@@ -183,9 +178,6 @@ func (r *Replica) learnSome(list []register.Decision, places []int) (behind, res
 	}
 	if err := r.apply(c, distrib.SyncLater); err != nil {
 		return nil, nil, fmt.Errorf("learn of %d registers: %w", len(got), err)
-	}
-	for _, s := range sketches {
-		r.knownOf(s.key).sketch(s.key, s.outline)
 	}
 	return behind, rest, nil
 }

@@ -433,20 +433,24 @@ const keptEncoding = 8 * distrib.InlineBytes
 func (r *Replica) store(key, head []byte, old, next distrib.Head, when distrib.Sync) error {
 	c := newChanges()
 	r.replace(c, key, head, old, next)
-	if err := r.apply(c, when); err != nil {
-		return err
-	}
 	if o, ok := outlineOfWrite(&next); ok {
-		r.knownOf(key).sketch(key, o)
+		c.sketches = append(c.sketches, sketch{key, o})
 	}
-	return nil
+	return r.apply(c, when)
 }
 
 // changes are made together.
 type changes struct {
-	ops   []distrib.Op
-	grown int64
-	lent  []*[]byte // to ops, of encodings
+	ops      []distrib.Op
+	grown    int64
+	lent     []*[]byte // to ops, of encodings
+	sketches []sketch
+}
+
+// sketch is the outline of a key once changes are made.
+type sketch struct {
+	key []byte
+	outline
 }
 
 // spareChanges are changes that were made, whose room is used again where it is not more than keptOps.
@@ -467,6 +471,9 @@ func (r *Replica) apply(c *changes, when distrib.Sync) error {
 	err := r.opts.Store.Apply(c.ops, when)
 	if err == nil {
 		r.size.Add(c.grown)
+		for _, s := range c.sketches {
+			r.knownOf(s.key).sketch(s.key, s.outline)
+		}
 	}
 	for _, b := range c.lent {
 		if cap(*b) <= keptEncoding {
@@ -476,7 +483,8 @@ func (r *Replica) apply(c *changes, when distrib.Sync) error {
 	if cap(c.ops) <= keptOps {
 		clear(c.ops)
 		clear(c.lent)
-		*c = changes{ops: c.ops[:0], lent: c.lent[:0]}
+		clear(c.sketches)
+		*c = changes{ops: c.ops[:0], lent: c.lent[:0], sketches: c.sketches[:0]}
 		spareChanges.Put(c)
 	}
 	return err

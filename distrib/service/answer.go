@@ -12,25 +12,32 @@ import (
 // number is the name of a node whose name is not known.
 func number(id uint64) string { return "node " + strconv.FormatUint(id, 10) }
 
-// siblings are what a reader at now, in milliseconds since 1970, sees of a record: none where it is absent.
-func siblings(r distrib.Record, now int64) []*api.Sibling {
+// appendSiblings appends what a reader at now, in milliseconds since 1970, sees of a record: nothing where it is absent. The first lies in room.
+func appendSiblings(list []*api.Sibling, room *sibling, r distrib.Record, now int64) []*api.Sibling {
 	seen, live := distrib.AsOf(r, now)
 	if live == 0 {
-		return nil
+		return list
 	}
-	list := make([]*api.Sibling, len(seen))
 	for i := range seen {
-		list[i] = sibling(&seen[i], len(seen) > 1)
+		if i > 0 {
+			room = new(sibling)
+		}
+		list = append(list, room.of(&seen[i], len(seen) > 1))
 	}
 	return list
 }
 
-// sibling is one of them. What its writer had seen matters only beside others.
-func sibling(s *distrib.Sibling, past bool) *api.Sibling {
-	out := &api.Sibling{
-		Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time),
-		Dot: &api.Dot{Node: s.Dot.Node, Birth: s.Dot.Birth, Counter: s.Dot.Counter},
-	}
+// sibling is memory for one of them.
+type sibling struct {
+	whole api.Sibling
+	dot   api.Dot
+}
+
+// of fills it. What a writer had seen matters only beside others.
+func (room *sibling) of(s *distrib.Sibling, past bool) *api.Sibling {
+	out := &room.whole
+	room.dot = api.Dot{Node: s.Dot.Node, Birth: s.Dot.Birth, Counter: s.Dot.Counter}
+	*out = api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), Dot: &room.dot}
 	if s.Op != (distrib.OpID{}) {
 		out.OpId = s.Op[:]
 	}
@@ -47,10 +54,9 @@ func clockEntries(c vclock.Clock) (list []*api.ClockEntry) {
 	return list
 }
 
-func (s *Server) places(list []coordinator.Place) []*api.Place {
-	out := make([]*api.Place, len(list))
-	for i, p := range list {
-		out[i] = s.place(p)
+func (s *Server) appendPlaces(out []*api.Place, list []coordinator.Place) []*api.Place {
+	for _, p := range list {
+		out = append(out, s.place(p))
 	}
 	return out
 }
@@ -76,32 +82,7 @@ var fates = map[coordinator.Fate]api.ResolveResponse_Fate{
 	coordinator.NotHappened: api.ResolveResponse_NOT_HAPPENED,
 }
 
-// The results of a session's answer, each an answer or a failure.
-
-func setGet(r *api.SessionResponse, get *api.GetResponse, f *api.Failure) {
-	if r.Result = (&api.SessionResponse_Get{Get: get}); f != nil {
-		setFailure(r, f)
-	}
-}
-
-func setPut(r *api.SessionResponse, put *api.PutResponse, f *api.Failure) {
-	if r.Result = (&api.SessionResponse_Put{Put: put}); f != nil {
-		setFailure(r, f)
-	}
-}
-
-func setSwap(r *api.SessionResponse, swap *api.CompareAndSwapResponse, f *api.Failure) {
-	if r.Result = (&api.SessionResponse_CompareAndSwap{CompareAndSwap: swap}); f != nil {
-		setFailure(r, f)
-	}
-}
-
-func setResolve(r *api.SessionResponse, resolve *api.ResolveResponse, f *api.Failure) {
-	if r.Result = (&api.SessionResponse_Resolve{Resolve: resolve}); f != nil {
-		setFailure(r, f)
-	}
-}
-
-func setFailure(r *api.SessionResponse, f *api.Failure) {
-	r.Result = &api.SessionResponse_Failure{Failure: f}
+// failed is the answer of an operation that has not begun.
+func failed(id uint64, f *api.Failure) *api.SessionResponse {
+	return &api.SessionResponse{Id: id, Result: &api.SessionResponse_Failure{Failure: f}}
 }

@@ -20,18 +20,16 @@ const (
 
 func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest) (*api.BatchGetResponse, *api.Failure) {
 	var held atomic.Int64
-	one := awaited(s.get)
-	results, f := s.batch(ctx, "gets", len(q.GetGets()), func(i int, r *api.SessionResponse) {
+	results, f := s.batch(ctx, "gets", len(q.GetGets()), func(i int) *api.SessionResponse {
 		if n := held.Load(); n > batchAnswerBytes {
-			setFailure(r, tooLarge(n))
-			return
+			return failed(0, tooLarge(n))
 		}
-		get, f := one(ctx, q.GetGets()[i])
-		setGet(r, get, f)
+		r := awaited(ctx, s, (*call).get, q.GetGets()[i])
 		size := int64(messageBytes(r))
 		if n := held.Add(size); n > batchAnswerBytes && n > size { // one alone may be as large as it is
-			setFailure(r, tooLarge(n))
+			return failed(0, tooLarge(n))
 		}
+		return r
 	})
 	return &api.BatchGetResponse{Results: results}, f
 }
@@ -44,16 +42,14 @@ func tooLarge(n int64) *api.Failure {
 }
 
 func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest) (*api.BatchPutResponse, *api.Failure) {
-	one := awaited(s.put)
-	results, f := s.batch(ctx, "puts", len(q.GetPuts()), func(i int, r *api.SessionResponse) {
-		put, f := one(ctx, q.GetPuts()[i])
-		setPut(r, put, f)
+	results, f := s.batch(ctx, "puts", len(q.GetPuts()), func(i int) *api.SessionResponse {
+		return awaited(ctx, s, (*call).put, q.GetPuts()[i])
 	})
 	return &api.BatchPutResponse{Results: results}, f
 }
 
 // batch has do give n results, some at once.
-func (s *Server) batch(ctx context.Context, field string, n int, do func(i int, r *api.SessionResponse)) ([]*api.SessionResponse, *api.Failure) {
+func (s *Server) batch(ctx context.Context, field string, n int, do func(i int) *api.SessionResponse) ([]*api.SessionResponse, *api.Failure) {
 	if n > batchMax {
 		return nil, s.failure(ctx, attempt{op: "batch"}, invalid("%s: %d keys, the limit is %d", field, n, batchMax))
 	}
@@ -63,8 +59,8 @@ func (s *Server) batch(ctx context.Context, field string, n int, do func(i int, 
 	for range min(n, batchParallel) {
 		all.Go(func() {
 			for i := next.Add(1) - 1; i < int64(n); i = next.Add(1) - 1 {
-				results[i] = &api.SessionResponse{Id: uint64(i)}
-				do(int(i), results[i])
+				results[i] = do(int(i))
+				results[i].Id = uint64(i)
 			}
 		})
 	}

@@ -16,11 +16,11 @@ type deadline struct {
 	mu      sync.Mutex // guards what follows
 	users   int        // and one for as long as it is the session's latest
 	ended   bool
-	running map[*task]struct{} // to be given up when it ends
+	running map[*task]func(why error) // to be given up when it ends
 }
 
 func newDeadline(ctx context.Context, at time.Time) *deadline {
-	d := &deadline{at: at, users: 1, running: map[*task]struct{}{}}
+	d := &deadline{at: at, users: 1, running: map[*task]func(why error){}}
 	d.ctx, d.cancel = context.WithDeadline(ctx, at)
 	context.AfterFunc(d.ctx, d.end)
 	return d
@@ -65,15 +65,15 @@ func (d *deadline) drop() {
 }
 
 // watch has a task that was started given up when the deadline ends, unless it is done by then.
-func (d *deadline) watch(t *task) {
+func (d *deadline) watch(t *task, giveUp func(why error)) {
 	d.mu.Lock()
-	late := d.ended && !t.done
-	if !late && !t.done {
-		d.running[t] = struct{}{}
+	late := d.ended && !t.over
+	if !late && !t.over {
+		d.running[t] = giveUp
 	}
 	d.mu.Unlock()
 	if late {
-		t.giveUp(context.Cause(d.ctx))
+		giveUp(context.Cause(d.ctx))
 	}
 }
 
@@ -81,7 +81,7 @@ func (d *deadline) watch(t *task) {
 func (d *deadline) done(t *task) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	t.done = true
+	t.over = true
 	delete(d.running, t)
 }
 
@@ -91,7 +91,7 @@ func (d *deadline) end() {
 	late := d.running
 	d.running = nil
 	d.mu.Unlock()
-	for t := range late {
-		t.giveUp(context.Cause(d.ctx))
+	for _, giveUp := range late {
+		giveUp(context.Cause(d.ctx))
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 func TestLimits(t *testing.T) {
 	key, long := []byte("k"), make([]byte, distrib.MaxKeyBytes+1)
-	of := distrib.EncodeContext([]byte("other"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 1}, Counter: 1})))
+	of := distrib.AppendContext(nil, []byte("other"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 1}, Counter: 1})))
 	tests := []struct {
 		name, want string
 		request    *api.SessionRequest
@@ -161,7 +161,9 @@ func TestDeadlines(t *testing.T) {
 		ss := &session{server: c.server, budget: newBudget("", 1, 1), stream: stream{ctx: ctx}}
 		require.NoError(t, ss.budget.take(0))
 		require.NoError(t, c.server.budget.take(0))
-		c.server.carryOut(&task{session: ss, within: newDeadline(ctx, time.Now().Add(time.Hour)), request: put(&api.PutRequest{Key: key})})
+		late := newTask()
+		late.session, late.within, late.request = ss, newDeadline(ctx, time.Now().Add(time.Hour)), put(&api.PutRequest{Key: key})
+		c.server.carryOut(late)
 		f := ss.queue[0].response.GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 		require.Equal(t, uint32(codes.Canceled), f.Code)

@@ -283,7 +283,7 @@ func TestBadPast(t *testing.T) {
 		end := vclock.Of(func(yield func(vclock.Actor, vclock.Span) bool) {
 			yield(vclock.Actor{Node: dot.Node, Birth: dot.Birth}, vclock.Span{Last: math.MaxUint64})
 		})
-		context := distrib.EncodeContext(key, vclock.SeenOf(end))
+		context := distrib.AppendContext(nil, key, vclock.SeenOf(end))
 		for op, q := range map[string]*api.SessionRequest{
 			"put":              put(&api.PutRequest{Key: key, Level: linear, Context: context}),
 			"compare and swap": swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: context}}),

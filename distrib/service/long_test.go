@@ -4,11 +4,12 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"runtime"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
@@ -17,7 +18,7 @@ import (
 
 // script is a stream whose client sends and takes messages one by one, as a test tells it.
 type script struct {
-	grpc.ServerStream
+	api.KV_SessionServer
 	ctx      context.Context
 	cancel   context.CancelFunc
 	session  *session
@@ -40,21 +41,32 @@ func (s *script) Context() context.Context { return s.ctx }
 
 func (s *script) SendHeader(metadata.MD) error { return nil }
 
-func (s *script) Recv() (*api.SessionRequest, error) {
+func (s *script) RecvMsg(into any) error {
 	select {
 	case q, ok := <-s.requests:
 		if !ok {
-			return nil, io.EOF
+			return io.EOF
 		}
-		return q, nil
+		return arrive(q, into)
 	case <-s.ctx.Done():
-		return nil, s.ctx.Err()
+		return s.ctx.Err()
 	}
+}
+
+// arrive has a request come as gRPC would.
+func arrive(q *api.SessionRequest, into any) error {
+	codec := encoding.GetCodecV2("proto")
+	data, err := codec.Marshal(q)
+	if err != nil {
+		return err
+	}
+	defer data.Free()
+	return codec.Unmarshal(data, into)
 }
 
 func (s *script) Send(r *api.SessionResponse) error {
 	select {
-	case s.answers <- r:
+	case s.answers <- proto.CloneOf(r):
 		return nil
 	case <-s.ctx.Done():
 		return s.ctx.Err()
@@ -186,4 +198,24 @@ func TestPutOffAndGone(t *testing.T) {
 	require.Error(t, <-s.ended)
 	s.eventually(t, func(ss *session) bool { return ss.held == 0 && len(ss.later) == 0 })
 	c.none(t)
+}
+
+// TestPutOffReadsHoldNothing: what they had found is in no budget.
+func TestPutOffReadsHoldNothing(t *testing.T) {
+	const size, reads = 1 << 20, 64
+	live := func() int {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.GC() // for what pools had
+		runtime.ReadMemStats(&m)
+		return int(m.HeapAlloc)
+	}
+	c := newCluster(t, 3, Limits{SessionBytes: 2 * size, Timeout: time.Minute})
+	c.putLong(t, "long", size)
+	s, before := newScript(t, c), live()
+	for id := range uint64(reads) {
+		s.requests <- getOf(id, "long")
+	}
+	s.eventually(t, func(ss *session) bool { return len(ss.later) == reads-1 })
+	require.Eventually(t, func() bool { return live()-before < reads*size/2 }, 10*time.Second, 10*time.Millisecond)
 }

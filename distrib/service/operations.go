@@ -9,85 +9,93 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/coordinator"
+	"github.com/cambiumdb/cambium/distrib/register"
 )
 
-// The operations, each from its request to its answer, of which done hears once, maybe before they return. They wait for no
-// other node, and done must not either. The context ends at the operation's deadline: then giveUp is to be called with its cause.
-
-// awaited carries out what start starts while its caller waits.
-func awaited[Q, A any](start func(context.Context, Q, func(A, *api.Failure)) (giveUp func(why error))) func(context.Context, Q) (A, *api.Failure) {
-	return func(ctx context.Context, q Q) (A, *api.Failure) {
-		return coordinator.Await(ctx, func(done func(A, *api.Failure)) func(error) { return start(ctx, q, done) })
+// start starts what q asks for.
+func (c *call) start(q *api.SessionRequest) (giveUp func(why error)) {
+	switch op := q.GetOp().(type) {
+	case *api.SessionRequest_Get:
+		return c.get(op.Get)
+	case *api.SessionRequest_Put:
+		return c.put(op.Put)
+	case *api.SessionRequest_Delete:
+		return c.del(op.Delete)
+	case *api.SessionRequest_CompareAndSwap:
+		return c.compareAndSwap(op.CompareAndSwap)
 	}
-}
-
-// noGiveUp gives up what has ended.
-func noGiveUp(error) {}
-
-func (s *Server) get(ctx context.Context, q *api.GetRequest, done func(*api.GetResponse, *api.Failure)) (giveUp func(why error)) {
-	a, refused := s.attempt("get", q, q.GetLevel(), s.opts.Now())
-	o, err := readOptions(q)
-	if err = cmp.Or(refused, err); err != nil {
-		done(nil, s.failure(ctx, a, err))
-		return noGiveUp
-	}
-	if a.linearizable {
-		return s.getLinearizable(ctx, a, q.GetUncommitted(), done)
-	}
-	return s.opts.Coordinator.StartGet(ctx, a.key, o, func(r *coordinator.ReadResult, err error) {
-		if err != nil {
-			done(nil, s.failure(ctx, a, err))
+	c.server.resolving.Go(func() { // it ends with its context
+		r, f := c.server.resolve(c.ctx, q.GetResolve())
+		if f != nil {
+			c.failWith(f)
 			return
 		}
-		done(&api.GetResponse{
-			Siblings:     siblings(r.Record, s.opts.Now().UnixMilli()),
-			Context:      distrib.EncodeContext(a.key, r.Context),
-			Answered:     s.places(r.Places),
-			Repaired:     len(r.Stale) > 0,
-			Linearizable: r.Linearizable,
-		}, nil)
+		c.response.Result = &api.SessionResponse_Resolve{Resolve: r}
+		c.done()
 	})
+	return noGiveUp
 }
 
-func (s *Server) put(ctx context.Context, q *api.PutRequest, done func(*api.PutResponse, *api.Failure)) (giveUp func(why error)) {
-	now, at := s.opts.Now(), s.opts.Clock.Tick()
+func (c *call) get(q *api.GetRequest) (giveUp func(why error)) {
+	s := c.server
+	var refused error
+	c.attempt, refused = s.attempt("get", q, q.GetLevel(), s.opts.Now())
+	o, err := readOptions(q)
+	if err = cmp.Or(refused, err); err != nil {
+		c.fail(err)
+		return noGiveUp
+	}
+	if c.linearizable {
+		return c.operate(register.Operation{Kind: register.Get, Uncommitted: q.GetUncommitted()}, (*call).gotLinearizable)
+	}
+	return s.opts.Coordinator.StartGet(c.ctx, c.key, o, c.got)
+}
+
+func (c *call) got(r *coordinator.ReadResult, err error) {
+	if err != nil {
+		c.fail(err)
+		return
+	}
+	g := c.found(r.Record, r.Context, c.server.opts.Now().UnixMilli())
+	g.Answered, g.Repaired, g.Linearizable = c.server.appendPlaces(c.room.places[:0], r.Places), len(r.Stale) > 0, r.Linearizable
+	c.answerGet(g)
+}
+
+func (c *call) put(q *api.PutRequest) (giveUp func(why error)) {
+	now, at := c.server.opts.Now(), c.server.opts.Clock.Tick()
 	v, err := valueOf(q, now, at)
-	return s.write(ctx, q, v, "put", now, err, done)
+	return c.write(q, v, "put", now, err)
 }
 
-func (s *Server) del(ctx context.Context, q *api.DeleteRequest, done func(*api.PutResponse, *api.Failure)) (giveUp func(why error)) {
-	now, at := s.opts.Now(), s.opts.Clock.Tick()
-	return s.write(ctx, q, distrib.Value{Deleted: true, Time: at}, "delete", now, nil, done)
+func (c *call) del(q *api.DeleteRequest) (giveUp func(why error)) {
+	now, at := c.server.opts.Now(), c.server.opts.Clock.Tick()
+	return c.write(q, distrib.Value{Deleted: true, Time: at}, "delete", now, nil)
 }
 
 // write stores v, unless bad says what is wrong with it.
-func (s *Server) write(ctx context.Context, q writeRequest, v distrib.Value, op string, now time.Time, bad error, done func(*api.PutResponse, *api.Failure)) (giveUp func(why error)) {
-	a, refused := s.attempt(op, q, q.GetLevel(), now)
-	o, err := writeOptions(q, a.key, s.opts.Sync)
+func (c *call) write(q writeRequest, v distrib.Value, op string, now time.Time, bad error) (giveUp func(why error)) {
+	s := c.server
+	var refused error
+	c.attempt, refused = s.attempt(op, q, q.GetLevel(), now)
+	o, err := writeOptions(q, c.key, s.opts.Sync)
 	if err = cmp.Or(refused, err, bad); err != nil {
-		done(nil, s.failure(ctx, a, err))
+		c.fail(err)
 		return noGiveUp
 	}
-	o.Op = named(o.Op)
-	a.id = o.Op
-	if a.linearizable {
-		return s.writeLinearizable(ctx, a, q, v, o, done)
+	o.Op, o.Lender = named(o.Op), c.lender
+	c.id, c.past = o.Op, o.Context
+	if c.linearizable {
+		return c.writeLinearizable(q, v)
 	}
-	return s.opts.Coordinator.StartPut(ctx, a.key, v, o, func(r *coordinator.WriteResult, err error) {
-		if err != nil {
-			done(nil, s.failure(ctx, a, err))
-			return
-		}
-		s.warnOfSiblings(a, r.Siblings)
-		done(&api.PutResponse{
-			Context:      distrib.EncodeContext(a.key, r.Context),
-			Siblings:     uint32(r.Siblings),
-			Acknowledged: s.places(r.Places),
-			OpId:         a.id[:],
-			Linearizable: r.Linearizable,
-			Strays:       uint32(r.Strays),
-		}, nil)
-	})
+	return s.opts.Coordinator.StartPut(c.ctx, c.key, v, o, c.wrote)
+}
+
+func (c *call) wrote(r *coordinator.WriteResult, err error) {
+	if err != nil {
+		c.fail(err)
+		return
+	}
+	c.answerPut(r)
 }
 
 // named returns id, or where it is zero a new one: by it a client can ask what became of the operation.
@@ -117,5 +125,5 @@ func (s *Server) resolve(ctx context.Context, q *api.ResolveRequest) (*api.Resol
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}
-	return &api.ResolveResponse{Fate: fates[fate], Answered: s.places(places)}, nil
+	return &api.ResolveResponse{Fate: fates[fate], Answered: s.appendPlaces(nil, places)}, nil
 }

@@ -178,24 +178,32 @@ func unary[Q sized, A any](ctx context.Context, s *Server, q Q, do func(context.
 	return answer, nil
 }
 
+// unaryCall is unary of what start starts, whose answer result picks.
+func unaryCall[Q sized, A any](ctx context.Context, s *Server, q Q, start func(*call, Q) func(error), result func(*api.SessionResponse) A) (A, error) {
+	return unary(ctx, s, q, func(ctx context.Context, q Q) (A, *api.Failure) {
+		r := awaited(ctx, s, start, q)
+		return result(r), r.GetFailure()
+	})
+}
+
 // Get implements api.KVServer.
 func (s *Server) Get(ctx context.Context, q *api.GetRequest) (*api.GetResponse, error) {
-	return unary(ctx, s, q, awaited(s.get))
+	return unaryCall(ctx, s, q, (*call).get, (*api.SessionResponse).GetGet)
 }
 
 // Put implements api.KVServer.
 func (s *Server) Put(ctx context.Context, q *api.PutRequest) (*api.PutResponse, error) {
-	return unary(ctx, s, q, awaited(s.put))
+	return unaryCall(ctx, s, q, (*call).put, (*api.SessionResponse).GetPut)
 }
 
 // Delete implements api.KVServer.
 func (s *Server) Delete(ctx context.Context, q *api.DeleteRequest) (*api.PutResponse, error) {
-	return unary(ctx, s, q, awaited(s.del))
+	return unaryCall(ctx, s, q, (*call).del, (*api.SessionResponse).GetPut)
 }
 
 // CompareAndSwap implements api.KVServer.
 func (s *Server) CompareAndSwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
-	return unary(ctx, s, q, awaited(s.compareAndSwap))
+	return unaryCall(ctx, s, q, (*call).compareAndSwap, (*api.SessionResponse).GetCompareAndSwap)
 }
 
 // BatchGet implements api.KVServer.

@@ -48,26 +48,26 @@ func (c *cluster) unary(t *testing.T, ctx context.Context, q *api.SessionRequest
 	case *api.SessionRequest_Get:
 		var a *api.GetResponse
 		a, err = c.client.Get(ctx, op.Get)
-		setGet(r, a, nil)
+		r.Result = &api.SessionResponse_Get{Get: a}
 	case *api.SessionRequest_Put:
 		var a *api.PutResponse
 		a, err = c.client.Put(ctx, op.Put)
-		setPut(r, a, nil)
+		r.Result = &api.SessionResponse_Put{Put: a}
 	case *api.SessionRequest_Delete:
 		var a *api.PutResponse
 		a, err = c.client.Delete(ctx, op.Delete)
-		setPut(r, a, nil)
+		r.Result = &api.SessionResponse_Put{Put: a}
 	case *api.SessionRequest_Resolve:
 		var a *api.ResolveResponse
 		a, err = c.client.Resolve(ctx, op.Resolve)
-		setResolve(r, a, nil)
+		r.Result = &api.SessionResponse_Resolve{Resolve: a}
 	case *api.SessionRequest_CompareAndSwap:
 		var a *api.CompareAndSwapResponse
 		a, err = c.client.CompareAndSwap(ctx, op.CompareAndSwap)
-		setSwap(r, a, nil)
+		r.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: a}
 	}
 	if err != nil {
-		setFailure(r, failureOf(t, err))
+		return failed(0, failureOf(t, err))
 	}
 	return r
 }

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"context"
 	"errors"
 	"io"
 	"slices"
@@ -36,6 +35,7 @@ type session struct {
 	budget *budget
 
 	deadline *deadline // of the last operation; the reader's
+	received [64]*task // that have not begun; likewise
 
 	mu     sync.Mutex // guards what follows
 	wake   sync.Cond  // the writer
@@ -50,26 +50,14 @@ type session struct {
 	ended  error   // why nothing is sent any more
 }
 
-// task is an operation of a session.
-type task struct {
-	session *session
-	within  *deadline
-	request *api.SessionRequest
-	since   time.Time
-	bytes   int // of the request
-	answer  int // what it was put off for, and is held for its answer
-
-	giveUp func(why error)
-	done   bool // it has its answer; within guards it
-}
-
 // reply is an answer, and what the budgets have for it until it was sent.
 type reply struct {
 	response   *api.SessionResponse
-	operations int  // 1, or 0 for a refusal
-	request    int  // bytes
-	answer     int  // bytes
-	parts      bool // it may go in parts
+	task       *task // in which it lies; nil: of a refusal
+	operations int   // 1, or 0 for a refusal
+	request    int   // bytes
+	answer     int   // bytes
+	parts      bool  // it may go in parts
 }
 
 // Session implements api.KVServer.
@@ -111,8 +99,9 @@ func (ss *session) run() error {
 // read begins operations until no more come.
 func (ss *session) read() {
 	defer func() { ss.deadline.drop() }()
+	var message api.Encoded
 	for {
-		q, err := ss.stream.Recv()
+		err := ss.stream.RecvMsg(&message)
 		if err == io.EOF {
 			ss.mu.Lock()
 			ss.last = true
@@ -120,23 +109,43 @@ func (ss *session) read() {
 			ss.mu.Unlock()
 			return
 		}
+		if err == nil {
+			err = ss.receive(message.ReadOnlyData())
+			message.Free()
+		}
 		if err != nil {
 			ss.end(err)
 			return
 		}
-		requests, now := []*api.SessionRequest{q}, time.Now()
-		if batch := q.GetBatch(); batch != nil {
-			requests = batch.GetRequests()
-		}
-		for len(requests) > 0 {
-			n := min(len(requests), ss.awaitRoom())
-			if n == 0 {
-				return
-			}
-			ss.begin(requests[:n], now)
-			requests = requests[n:]
-		}
 	}
+}
+
+// receive begins the operations of a message, some at a time: a task is far larger than the shortest request.
+func (ss *session) receive(message []byte) error {
+	now, room := time.Now(), 0
+	tasks := ss.received[:0]
+	err := api.EachRequest(message, func(request []byte) (err error) {
+		if len(tasks) == 0 {
+			if room = min(ss.awaitRoom(), len(ss.received)); room == 0 {
+				return io.ErrClosedPipe // the session has its status
+			}
+		}
+		t := newTask()
+		if t.request, err = t.received.Decode(request); err != nil {
+			return err
+		}
+		if tasks = append(tasks, t); len(tasks) == room {
+			ss.begin(tasks, now)
+			tasks = tasks[:0]
+		}
+		return nil
+	})
+	if err != nil {
+		return status.Errorf(codes.Internal, "message of %d bytes is no SessionRequest: %v; the outcome of what has no answer is UNKNOWN", len(message), err)
+	}
+	ss.begin(tasks, now)
+	clear(ss.received[:])
+	return nil
 }
 
 // awaitRoom waits until the client has taken what it was sent, but for some, and returns how many more answers may wait
@@ -154,13 +163,8 @@ func (ss *session) awaitRoom() int {
 }
 
 // begin has operations carried out, or refuses them.
-func (ss *session) begin(list []*api.SessionRequest, now time.Time) {
-	tasks := make([]*task, 0, len(list))
-	for _, q := range list {
-		if t := ss.admit(q, now); t != nil {
-			tasks = append(tasks, t)
-		}
-	}
+func (ss *session) begin(tasks []*task, now time.Time) {
+	tasks = slices.DeleteFunc(tasks, func(t *task) bool { return !ss.admit(t, now) })
 	ss.mu.Lock()
 	ss.under += len(tasks)
 	ss.mu.Unlock()
@@ -168,13 +172,12 @@ func (ss *session) begin(list []*api.SessionRequest, now time.Time) {
 }
 
 // admit takes an operation on, or refuses it.
-func (ss *session) admit(q *api.SessionRequest, now time.Time) *task {
-	s := ss.server
-	refuse := func(f *api.Failure) *task {
-		r := &api.SessionResponse{Id: q.GetId()}
-		setFailure(r, f)
-		ss.answer(reply{response: r})
-		return nil
+func (ss *session) admit(t *task, now time.Time) bool {
+	s, q := ss.server, t.request
+	refuse := func(f *api.Failure) bool {
+		ss.answer(reply{response: failed(q.GetId(), f)})
+		t.Release()
+		return false
 	}
 	switch q.GetOp().(type) {
 	case nil:
@@ -190,65 +193,34 @@ func (ss *session) admit(q *api.SessionRequest, now time.Time) *task {
 	}
 	ss.deadline = ss.deadline.next(ss.stream.Context(), s.timeout(ss.stream.Context(), q.GetTimeoutMs()), now)
 	ss.deadline.use()
-	return &task{session: ss, within: ss.deadline, request: q, since: now, bytes: size}
+	t.session, t.within, t.since, t.bytes = ss, ss.deadline, now, size
+	return true
 }
 
 // carryOut is what a worker does with an operation: it waits for no other node.
 func (s *Server) carryOut(t *task) {
-	ctx, r := t.within.ctx, &api.SessionResponse{Id: t.request.GetId()}
-	if ctx.Err() != nil {
-		setFailure(r, s.failure(ctx, attempt{op: "session"}, errors.New("the deadline passed before it began")))
-		s.carriedOut(t, r)
+	t.Hold()
+	defer t.Release()
+	t.server, t.ctx, t.response.Id = s, t.within.ctx, t.request.GetId()
+	if t.ctx.Err() != nil {
+		t.op = "session"
+		t.fail(errors.New("the deadline passed before it began"))
 		return
 	}
-	t.giveUp = s.start(ctx, t.request, r, func() {
-		t.within.done(t)
-		s.carriedOut(t, r)
-	})
-	t.within.watch(t)
+	t.within.watch(t, t.start(t.request))
 }
 
 // carriedOut has an operation answered.
-func (s *Server) carriedOut(t *task, r *api.SessionResponse) {
+func (s *Server) carriedOut(t *task) {
+	t.within.done(t)
+	r := &t.response
 	size := messageBytes(r)
 	if !t.session.hold(t, size) {
 		return // it is put off
 	}
 	t.within.drop()
 	s.count(t.request, r.GetFailure(), t.since)
-	t.session.answer(reply{r, 1, t.bytes, size, t.request.GetParts()})
-}
-
-// start starts what q asks for. It sets the result of r and calls done.
-func (s *Server) start(ctx context.Context, q *api.SessionRequest, r *api.SessionResponse, done func()) (giveUp func(why error)) {
-	switch op := q.GetOp().(type) {
-	case *api.SessionRequest_Get:
-		return s.get(ctx, op.Get, func(get *api.GetResponse, f *api.Failure) {
-			setGet(r, get, f)
-			done()
-		})
-	case *api.SessionRequest_Put:
-		return s.put(ctx, op.Put, func(put *api.PutResponse, f *api.Failure) {
-			setPut(r, put, f)
-			done()
-		})
-	case *api.SessionRequest_Delete:
-		return s.del(ctx, op.Delete, func(put *api.PutResponse, f *api.Failure) {
-			setPut(r, put, f)
-			done()
-		})
-	case *api.SessionRequest_CompareAndSwap:
-		return s.compareAndSwap(ctx, op.CompareAndSwap, func(swap *api.CompareAndSwapResponse, f *api.Failure) {
-			setSwap(r, swap, f)
-			done()
-		})
-	}
-	s.resolving.Go(func() { // it ends with its context
-		resolve, f := s.resolve(ctx, q.GetResolve())
-		setResolve(r, resolve, f)
-		done()
-	})
-	return noGiveUp
+	t.session.answer(reply{r, t, 1, t.bytes, size, t.request.GetParts()})
 }
 
 // answer gives a reply to the writer.
@@ -320,6 +292,11 @@ func (ss *session) write() error {
 			n := together(rest)
 			ss.sent(ss.send(rest[:n]), rest[:n]...)
 			rest = rest[n:]
+		}
+		for _, r := range taken {
+			if r.task != nil {
+				r.task.Release()
+			}
 		}
 		clear(taken)
 		if long.operations > 0 {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -135,18 +134,18 @@ func TestOverload(t *testing.T) {
 
 // deaf is a stream whose client sends requests without an operation, and takes answers only once it hears.
 type deaf struct {
-	grpc.ServerStream
+	api.KV_SessionServer
 	requests, received, answered atomic.Int64
 	hears                        chan struct{}
 }
 
 func (d *deaf) Context() context.Context { return context.Background() }
 
-func (d *deaf) Recv() (*api.SessionRequest, error) {
+func (d *deaf) RecvMsg(into any) error {
 	if d.received.Load() == d.requests.Load() {
-		return nil, io.EOF
+		return io.EOF
 	}
-	return &api.SessionRequest{Id: uint64(d.received.Add(1))}, nil
+	return arrive(&api.SessionRequest{Id: uint64(d.received.Add(1))}, into)
 }
 
 func (d *deaf) SendHeader(metadata.MD) error { return nil }

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ var _ distrib.Registers = transport{}
 
 // StartStep implements distrib.Registers.
 func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte, done func(reply []byte, err error)) {
+	request = bytes.Clone(request) // it may arrive after done was called
 	t.p.askLater(deadline, to, "step", t.p.w.copies(), t.p.admitted(func(q *process, tell func(any, error)) { q.startStep(key, request, tell) }), func(reply any, err error) {
 		b, _ := reply.([]byte)
 		done(b, err)
@@ -26,6 +28,7 @@ func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte,
 
 // StartLearn implements distrib.Registers.
 func (t transport) StartLearn(deadline time.Time, to uint64, decisions []byte, done func(behind []byte, err error)) {
+	decisions = bytes.Clone(decisions)
 	t.p.ask(deadline, to, "learn", func(q *process) (any, error) { return q.learn(decisions) }, func(behind any, err error) {
 		b, _ := behind.([]byte)
 		done(b, err)

@@ -246,7 +246,7 @@ func (c *client) answered(x *operating, r *coordinator.Operated) {
 		c.follow(x, r.Record)
 		return
 	}
-	s := &seen{context: distrib.EncodeContext(x.key, r.Context)}
+	s := &seen{context: distrib.AppendContext(nil, x.key, r.Context)}
 	for _, v := range r.Record {
 		s.ops = append(s.ops, v.Op)
 		c.heard = max(c.heard, v.Value.Time)

@@ -125,6 +125,8 @@ var _ distrib.AsyncTransport = transport{}
 
 func (t transport) StartPut(deadline time.Time, to uint64, r *distrib.PutRequest, done func(*distrib.PutReply, error)) {
 	sent := t.p.sent()
+	r = new(*r) // a copy of it may arrive behind the answer
+	r.Value.Data = slices.Clone(r.Value.Data)
 	t.p.ask(deadline, to, "put", func(q *process) (any, error) {
 		defer q.wrote(t.p.n.id, sent, r.Key)
 		return q.put(r)
@@ -136,6 +138,11 @@ func (t transport) StartPut(deadline time.Time, to uint64, r *distrib.PutRequest
 
 func (t transport) StartMerge(deadline time.Time, to uint64, r *distrib.MergeRequest, done func(error)) {
 	sent := t.p.sent()
+	r = new(*r) // a copy of it may arrive behind the answer
+	r.Record = slices.Clone(r.Record)
+	for i := range r.Record {
+		r.Record[i].Value.Data = slices.Clone(r.Record[i].Value.Data)
+	}
 	t.p.askLater(deadline, to, "merge", t.p.w.copies(), t.p.admitted(func(q *process, tell func(any, error)) {
 		q.startMerge(r, func(err error) {
 			q.wrote(t.p.n.id, sent, r.Key)

@@ -83,7 +83,7 @@ func (c *Client) behind(done func(body []byte, err error), f func()) {
 // fault.
 func (c *Client) start(deadline time.Time, to uint64, k kind, o outgoing, done func(body []byte, err error)) {
 	if l := c.openLink(to); l != nil {
-		l.start(deadline, k, o, func(f frame, err error) { done(f.body, err) })
+		l.start(deadline, k, o, done)
 		return
 	}
 	c.behind(done, func() {

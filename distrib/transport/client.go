@@ -165,8 +165,7 @@ func (c *Client) ask(ctx context.Context, to uint64, k kind, o outgoing) ([]byte
 	if err != nil {
 		return nil, err
 	}
-	f, err := l.call(ctx, k, o)
-	return f.body, err
+	return l.call(ctx, k, o)
 }
 
 func (c *Client) local(to uint64) bool { return to == c.opts.Self().Node }

@@ -41,8 +41,8 @@ type link struct {
 
 // waiter waits for the answer to a request.
 type waiter struct {
-	done     func(frame, error) // called once, by who takes it out of waiting
-	deadline time.Time          // zero: who waits sees to that
+	done     func(body []byte, err error) // called once, by who takes it out of waiting
+	deadline time.Time                    // zero: who waits sees to that
 
 	// Guarded by the link's mutex. The link may break before the request's place in the queue is noted here: then
 	// start calls done.
@@ -116,7 +116,7 @@ func (l *link) end(err error) {
 		l.cancel()
 		_ = l.conn.Close() // the stream is gone already
 		for _, w := range lost {
-			w.done(frame{}, l.lost(w))
+			w.done(nil, l.lost(w))
 		}
 	})
 }
@@ -177,9 +177,9 @@ func (l *link) hand(f frame) {
 	switch {
 	case w == nil:
 	case f.kind == kindFailure:
-		w.done(frame{}, decodeFailure(f, l.name))
+		w.done(nil, decodeFailure(f, l.name))
 	default:
-		w.done(f, nil)
+		w.done(f.body, nil)
 	}
 }
 
@@ -204,7 +204,7 @@ func (l *link) expire(now time.Time) {
 	}
 	l.mu.Unlock()
 	for _, w := range late {
-		w.done(frame{}, fmt.Errorf("node %s: it may have been carried out: %w", l.name, context.DeadlineExceeded))
+		w.done(nil, fmt.Errorf("node %s: it may have been carried out: %w", l.name, context.DeadlineExceeded))
 	}
 }
 
@@ -228,9 +228,9 @@ func (l *link) ping() {
 }
 
 // start sends a request. done is called with the answer, not before the place in the queue is known.
-func (l *link) start(deadline time.Time, k kind, o outgoing, done func(frame, error)) (id uint64) {
+func (l *link) start(deadline time.Time, k kind, o outgoing, done func(body []byte, err error)) (id uint64) {
 	if n := l.sender.queued(); n > queuedMax {
-		done(frame{}, &distrib.Overloaded{What: fmt.Sprintf("%d bytes of requests to node %s wait, the limit is %d", n, l.name, queuedMax), RetryAfter: 50 * time.Millisecond})
+		done(nil, &distrib.Overloaded{What: fmt.Sprintf("%d bytes of requests to node %s wait, the limit is %d", n, l.name, queuedMax), RetryAfter: 50 * time.Millisecond})
 		return 0
 	}
 	arg, now := uint64(0), time.Since(l.client.began)
@@ -241,7 +241,7 @@ func (l *link) start(deadline time.Time, k kind, o outgoing, done func(frame, er
 	l.mu.Lock()
 	if l.broken != nil {
 		l.mu.Unlock()
-		done(frame{}, fmt.Errorf("node %s: %w: %w", l.name, l.broken, distrib.ErrUnreachable))
+		done(nil, fmt.Errorf("node %s: %w: %w", l.name, l.broken, distrib.ErrUnreachable))
 		return 0
 	}
 	l.last = max(l.last+1, uint64(now.Microseconds()))
@@ -259,27 +259,27 @@ func (l *link) start(deadline time.Time, k kind, o outgoing, done func(frame, er
 	l.mu.Unlock()
 	switch {
 	case err != nil:
-		done(frame{}, fmt.Errorf("node %s: %w: %w", l.name, err, distrib.ErrUnreachable))
+		done(nil, fmt.Errorf("node %s: %w: %w", l.name, err, distrib.ErrUnreachable))
 	case left:
-		done(frame{}, l.lost(w))
+		done(nil, l.lost(w))
 	}
 	return id
 }
 
 // call sends a request and waits for its answer.
-func (l *link) call(ctx context.Context, k kind, o outgoing) (frame, error) {
+func (l *link) call(ctx context.Context, k kind, o outgoing) ([]byte, error) {
 	type answer struct {
-		frame
-		err error
+		body []byte
+		err  error
 	}
 	came := make(chan answer, 1)
 	deadline, _ := ctx.Deadline()
-	id := l.start(deadline, k, o, func(f frame, err error) { came <- answer{f, err} })
+	id := l.start(deadline, k, o, func(body []byte, err error) { came <- answer{body, err} })
 	select {
 	case a := <-came:
-		return a.frame, a.err
+		return a.body, a.err
 	case <-ctx.Done():
 		l.take(id)
-		return frame{}, fmt.Errorf("node %s: it may have been carried out: %w", l.name, ctx.Err())
+		return nil, fmt.Errorf("node %s: it may have been carried out: %w", l.name, ctx.Err())
 	}
 }

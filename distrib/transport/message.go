@@ -157,10 +157,11 @@ func (r *mergeRequest) append(dst []byte) []byte {
 	return distrib.AppendRecord(appendBytes(dst, r.Key), r.Record)
 }
 
-func decodeMerge(b []byte) (*distrib.MergeRequest, error) {
+// decodeMerge reads a request into r, in the memory of the one that was there.
+func decodeMerge(r *distrib.MergeRequest, b []byte) error {
 	d := newDecoder(b)
-	r := &distrib.MergeRequest{Sync: distrib.Sync(d.Byte()), For: d.Uvarint(), Key: d.bytes(), Record: d.record()}
-	return r, d.end("merge")
+	*r = distrib.MergeRequest{Sync: distrib.Sync(d.Byte()), For: d.Uvarint(), Key: d.bytes(), Record: d.recordOver(r.Record)}
+	return d.end("merge")
 }
 
 func (noAnswer) size() int                { return 0 }
@@ -376,8 +377,10 @@ func (d *decoder) seen() vclock.Seen {
 }
 
 // record reads what is left.
-func (d *decoder) record() distrib.Record {
-	r, err := distrib.DecodeRecord(d.Rest)
+func (d *decoder) record() distrib.Record { return d.recordOver(nil) }
+
+func (d *decoder) recordOver(old distrib.Record) distrib.Record {
+	r, err := distrib.DecodeRecordOver(old, d.Rest)
 	if err != nil {
 		d.Fail(err.Error())
 	}

@@ -223,7 +223,10 @@ type request struct {
 	ofRegister func([]byte, error) // is done, for the answer of a register
 }
 
-var spareRequests sync.Pool
+var (
+	spareRequests sync.Pool
+	spareMerges   = sync.Pool{New: func() any { return new(distrib.MergeRequest) }}
+)
 
 func newRequest() *request {
 	if r, ok := spareRequests.Get().(*request); ok {
@@ -280,8 +283,11 @@ func (s *Server) start(t *task, begun *request) error {
 	f := t.frame
 	switch f.kind {
 	case kindMerge:
-		r, err := decodeMerge(f.body)
-		if err != nil {
+		r := spareMerges.Get().(*distrib.MergeRequest)
+		if len(f.body) <= pieceBytes { // it points to them
+			defer spareMerges.Put(r)
+		}
+		if err := decodeMerge(r, f.body); err != nil {
 			return err
 		}
 		begun.key = append(begun.key[:0], r.Key...)

@@ -38,7 +38,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// Handler carries out the requests that reach a node. The bytes of a request are lent until the method returns, and for what it returns;
+// Handler carries out the requests that reach a node. A request and its bytes are lent until the method returns, and for what it returns;
 // only StartOperate may keep them. The context ends when the asker has gone. A request that is past its deadline does not get here; what has
 // begun waits for no other node, so that the deadline ends nothing.
 type Handler interface {

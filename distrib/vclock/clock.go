@@ -35,7 +35,7 @@
 // node that was cut off. TestLateCopy shows it. That an operation was retried may be learned after the first copy was
 // read and overwritten: whatever is merged with what knows it, and remembers the operation, knows it too.
 //
-// All values are immutable and every function is pure. No input of Decode makes it panic or allocate more
+// All values are immutable and every function is pure, but for those that end in Over. No input of Decode makes it panic or allocate more
 // than in proportion to the input.
 package vclock
 
@@ -57,7 +57,10 @@ type Actor struct {
 
 // Compare orders actors by node, then by birth.
 func (a Actor) Compare(b Actor) int {
-	return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Birth, b.Birth))
+	if a.Node != b.Node {
+		return cmp.Compare(a.Node, b.Node)
+	}
+	return cmp.Compare(a.Birth, b.Birth)
 }
 
 // Dot names one write of a key. Counter begins at 1.
@@ -145,6 +148,11 @@ func (c Clock) search(a Actor) (i int, ok bool) {
 }
 
 func (c Clock) find(a Actor) (entry, bool) {
+	for i := range min(len(c.entries), usualActors) { // quicker than a search
+		if c.entries[i].Actor == a {
+			return c.entries[i], true
+		}
+	}
 	i, ok := c.search(a)
 	if !ok {
 		return entry{}, false
@@ -332,11 +340,13 @@ const usualActors = 8
 
 // Decode reads a clock from the start of b and returns the bytes behind it. Only what Append makes is
 // taken.
-func Decode(b []byte) (c Clock, rest []byte, err error) {
+func Decode(b []byte) (c Clock, rest []byte, err error) { return decodeOver(Clock{}, b) }
+
+func decodeOver(old Clock, b []byte) (c Clock, rest []byte, err error) {
 	d := decoder{rest: b}
 	n := d.count(4)
 	if n > 0 {
-		c.entries = make([]entry, 0, min(n, usualActors))
+		c.entries = slices.Grow(old.entries[:0], min(n, usualActors))
 	}
 	for range n {
 		e := entry{Actor: Actor{Node: d.uvarint(), Birth: d.uvarint()}, upTo: d.uvarint()}

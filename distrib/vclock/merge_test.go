@@ -69,3 +69,23 @@ func TestTryThatHasSeenTheFirst(t *testing.T) {
 		require.Equal(t, Dots(w.copies[1].set), Dots(w.copies[0].set))
 	}
 }
+
+// TestShortcuts: what saves memory gives what the long way does.
+func TestShortcuts(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		_, all := forgetful(t)
+		var context, decoded Seen
+		for _, v := range all {
+			one := Set[int]{v}
+			for _, w := range all {
+				require.Equal(t, Merge(one, Set[int]{w}, nil), Merge(one, Set[int]{w}))
+			}
+			context = ContextOver(context, one)
+			require.Equal(t, v.Seen(), context)
+			var err error
+			decoded, _, err = DecodeSeenOver(decoded, v.Past.Append(nil))
+			require.NoError(t, err)
+			require.Equal(t, v.Past.Append(nil), decoded.Append(nil))
+		}
+	})
+}

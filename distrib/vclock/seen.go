@@ -42,8 +42,9 @@ type knownOp struct {
 func SeenOf(c Clock) Seen { return Seen{Clock: c} }
 
 func (s Seen) find(op Op) int {
+	first := binary.LittleEndian.Uint64(op[:]) // stays in a register
 	for i := range s.ops {
-		if s.ops[i].Op == op {
+		if k := &s.ops[i].Op; binary.LittleEndian.Uint64(k[:]) == first && *k == op {
 			return i
 		}
 	}
@@ -84,9 +85,9 @@ func (s Seen) retry(op Op) Seen {
 	return s
 }
 
-// remember returns s with the operations own and, after them, as many of before as are kept.
+// remember returns s with the operations own and, after them, as many of before as are kept, in the memory of those that it had.
 func (s Seen) remember(own, before []knownOp) Seen {
-	s.ops = make([]knownOp, 0, min(len(own)+len(before), MaxOps))
+	s.ops = slices.Grow(s.ops[:0], min(len(own)+len(before), MaxOps))
 	s.add(own)
 	n := min(len(s.ops), ownOps)
 	s.ops = s.ops[:n]
@@ -156,8 +157,11 @@ func (s Seen) Append(dst []byte) []byte {
 func bitBytes(n int) int { return (n + 7) / 8 }
 
 // DecodeSeen reads a Seen from the start of b and returns the bytes behind it. Only what Append makes is taken.
-func DecodeSeen(b []byte) (s Seen, rest []byte, err error) {
-	if s.Clock, b, err = Decode(b); err != nil {
+func DecodeSeen(b []byte) (s Seen, rest []byte, err error) { return DecodeSeenOver(Seen{}, b) }
+
+// DecodeSeenOver is DecodeSeen in the memory of old, which it has made before and which nobody uses any more, nor what was made of it.
+func DecodeSeenOver(old Seen, b []byte) (s Seen, rest []byte, err error) {
+	if s.Clock, b, err = decodeOver(old.Clock, b); err != nil {
 		return Seen{}, nil, err
 	}
 	d := decoder{rest: b}
@@ -180,7 +184,7 @@ func DecodeSeen(b []byte) (s Seen, rest []byte, err error) {
 		return Seen{}, nil, errShort
 	}
 	if n > 0 {
-		s.ops = make([]knownOp, n)
+		s.ops = slices.Grow(old.ops[:0], n)[:n]
 	}
 	for i := range s.ops {
 		op := Op(d.rest)
@@ -188,7 +192,7 @@ func DecodeSeen(b []byte) (s Seen, rest []byte, err error) {
 		if op == (Op{}) || (Seen{ops: s.ops[:i]}).find(op) >= 0 {
 			return Seen{}, nil, errForm
 		}
-		s.ops[i].Op = op
+		s.ops[i] = knownOp{Op: op}
 	}
 	if retried && !s.setRetried(d.rest[:bits]) {
 		return Seen{}, nil, errForm

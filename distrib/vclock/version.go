@@ -17,8 +17,10 @@ type Version[T any] struct {
 }
 
 // Seen is what a reader of v has seen: its past and itself.
-func (v Version[T]) Seen() Seen {
-	return SeenOf(v.Past.With(v.Dot)).remember([]knownOp{{v.Op, v.Retried}}, v.Past.ops)
+func (v Version[T]) Seen() Seen { return v.seenOver(Seen{}) }
+
+func (v *Version[T]) seenOver(old Seen) Seen {
+	return Seen{v.Past.With(v.Dot), old.ops}.remember([]knownOp{{v.Op, v.Retried}}, v.Past.ops)
 }
 
 // Retry returns v, which knows that op was or may have been tried at more than one node, if it is v's own or v
@@ -68,9 +70,12 @@ func (v Version[T]) Compare(w Version[T]) Relation {
 type Set[T any] []Version[T]
 
 // Context is what a reader of set has seen. It is what a put must hold to overwrite all of set.
-func Context[T any](set Set[T]) Seen {
+func Context[T any](set Set[T]) Seen { return ContextOver(Seen{}, set) }
+
+// ContextOver is Context in the memory of old, which it has made before and which nobody uses any more.
+func ContextOver[T any](old Seen, set Set[T]) Seen {
 	if len(set) == 1 {
-		return set[0].Seen()
+		return set[0].seenOver(old)
 	}
 	var s Seen
 	var own, before []knownOp
@@ -98,7 +103,7 @@ func Context[T any](set Set[T]) Seen {
 // comes. And who merges with his set what came of it and others holds that. For both, what another try gives way to must
 // stand itself: a version that was overwritten hides nothing.
 //
-// What one of them knows to have been retried all know that remember the operation. Where only one set holds anything, it is returned itself.
+// What one of them knows to have been retried all know that remember the operation. Where only one set holds anything, or is all that is left, it may be returned itself.
 func Merge[T any](sets ...Set[T]) Set[T] {
 	most, only := 0, Set[T](nil)
 	for _, set := range sets {
@@ -107,6 +112,9 @@ func Merge[T any](sets ...Set[T]) Set[T] {
 		}
 	}
 	if most > 0 && most == len(only) { // there is no other
+		return slices.Clip(only)
+	}
+	if len(sets) == 2 && most == 2 && only[0].supersedes(&sets[0][0]) {
 		return slices.Clip(only)
 	}
 	out, tries := make(Set[T], 0, most), false
@@ -141,6 +149,12 @@ func Merge[T any](sets ...Set[T]) Set[T] {
 		out = withoutTries(out)
 	}
 	return out
+}
+
+// supersedes reports whether v overwrites w, and has nothing to learn of it.
+func (v *Version[T]) supersedes(w *Version[T]) bool {
+	return v.Past.Contains(w.Dot) && !w.Past.Contains(v.Dot) && v.Op != w.Op && !w.Retried &&
+		!slices.ContainsFunc(w.Past.ops, func(k knownOp) bool { return k.retried })
 }
 
 // hides reports whether w is another try of v's operation, and gives way to v, or of one that v's writer had seen.

@@ -241,3 +241,21 @@ func TestExceedsOnlyForPins(t *testing.T) {
 		checkBooks(t, c, nil)
 	})
 }
+
+// TestEmptySlabsStay: in huge pages, until blocks of another size or a smaller capacity need their room.
+func TestEmptySlabsStay(t *testing.T) {
+	c := newCache(minForTract, false)
+	defer c.Close()
+	c.UseHugePages()
+	for file, n := range []int{4096, 1024} {
+		offset := uint64(0)
+		for c.Offer(Key{uint64(file), offset}, make([]byte, n)) {
+			offset += uint64(n)
+		}
+		require.EqualValues(t, minForTract, offset)
+		c.EvictFile(uint64(file))
+		require.EqualValues(t, minForTract, c.Metrics().Bytes)
+	}
+	c.Resize(minForTract / 2)
+	require.LessOrEqual(t, c.Metrics().Bytes, int64(minForTract/2))
+}

@@ -79,7 +79,7 @@ var allowed = map[string][]string{
 	"distrib/replica":     {"distrib", "distrib/register", "distrib/ring", "distrib/vclock", "internal/bugs", "internal/gather"},
 	"distrib/hlc":         {"distrib"},
 	"distrib/recovery":    {"distrib", "distrib/replica", "distrib/vclock", "internal/bugs"},
-	"distrib/service":     {"distrib", "distrib/api", "distrib/observe", "distrib/vclock", "distrib/ring", "distrib/coordinator", "distrib/hlc", "distrib/register", "internal/buffers", "internal/gather", "internal/workers"},
+	"distrib/service":     {"distrib", "distrib/api", "distrib/observe", "distrib/vclock", "distrib/ring", "distrib/coordinator", "distrib/hlc", "distrib/register", "internal/buffers", "internal/gather", "internal/invariants", "internal/workers"},
 	"distrib/client":      {"distrib", "distrib/api", "distrib/ring", "distrib/vclock", "internal/buffers", "internal/gather"},
 	"distrib/antientropy": append([]string{"distrib/replica"}, distribValues...),
 	"distrib/topology":    append([]string{"distrib/antientropy", "distrib/replica", "internal/bugs"}, distribValues...),
