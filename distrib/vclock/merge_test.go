@@ -89,3 +89,10 @@ func TestShortcuts(t *testing.T) {
 		}
 	})
 }
+
+// TestOverwrittenTeaches: that its operation was retried, which may be learned after it was read.
+func TestOverwrittenTeaches(t *testing.T) {
+	old := Version[int]{Dot: Dot{Actor{1, 1}, 1}, Op: Op{1}}
+	next := Version[int]{Dot: Dot{Actor{1, 1}, 2}, Op: Op{2}, Past: old.Seen()}
+	require.Equal(t, Set[int]{next.Retry(old.Op)}, Merge(Set[int]{old.Retry(old.Op)}, Set[int]{next}))
+}
