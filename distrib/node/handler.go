@@ -113,7 +113,7 @@ func (h *handler) StartStep(key, request []byte, done func(reply []byte, err err
 		done(reply, err)
 		return
 	}
-	h.data.StartSettle(func(err error) {
+	h.data.StartSettleStep(func(err error) {
 		release()
 		if err != nil {
 			reply = nil

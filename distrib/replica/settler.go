@@ -11,30 +11,37 @@ import (
 type settler struct {
 	mu      sync.Mutex // guards what follows
 	waiting []func(error)
+	steps   int       // how many of these are steps of registers
 	running int       // goroutines of settleAll
-	began   time.Time // the last sync
-	served  int       // how many have waited for it
+	next    time.Time // no sync begins earlier
 }
 
 // settlers is how many syncs are waited for at once: while one tells those that have waited for it, the next is under way.
 const settlers = 2
 
-// settleApart is how long after a sync that has served so many the next one begins at the earliest. A device, or the host of a virtual
-// machine, has as much work with a sync for two as with one for ten; and the more one has served, the longer the node is busy with these.
-func settleApart(served int) time.Duration {
+// settleApart is how long after a sync that has served so many, steps of registers among them, the next one begins at the earliest. A device, or the
+// host of a virtual machine, has as much work with a sync for two as with one for ten. The more steps it has served, the longer the node is busy with
+// what follows from these; of an eventual write only the answer is left.
+func settleApart(served, steps int) time.Duration {
 	const least, each, most = time.Millisecond, time.Millisecond / 16, 3 * time.Millisecond
 	if served < 2 {
 		return 0
 	}
-	return min(max(least, time.Duration(served)*each), most)
+	return min(max(least, time.Duration(steps)*each), most)
 }
 
 // StartSettle is Settle without a goroutine that waits: done hears of its end. Others wait for done, so it must not wait.
-func (r *Replica) StartSettle(done func(error)) {
+func (r *Replica) StartSettle(done func(error)) { r.startSettle(0, done) }
+
+// StartSettleStep is StartSettle for a Step that is not durable yet.
+func (r *Replica) StartSettleStep(done func(error)) { r.startSettle(1, done) }
+
+func (r *Replica) startSettle(steps int, done func(error)) {
 	s := &r.settler
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.waiting = append(s.waiting, done)
+	s.steps += steps
 	if s.running < settlers && len(s.waiting) == 1 {
 		s.running++
 		go r.settleAll()
@@ -46,7 +53,7 @@ func (s *settler) early() time.Duration {
 	if len(s.waiting) == 0 {
 		return 0
 	}
-	return settleApart(s.served) - time.Since(s.began)
+	return time.Until(s.next)
 }
 
 // settleAll makes syncs until nobody waits for one.
@@ -67,7 +74,7 @@ func (r *Replica) settleAll() {
 			s.mu.Unlock()
 			return
 		}
-		s.began, s.served = time.Now(), len(list)
+		s.next, s.steps = time.Now().Add(settleApart(len(list), s.steps)), 0
 		s.mu.Unlock()
 		err := r.Settle()
 		for _, done := range list {

@@ -43,7 +43,7 @@ func TestManyWaitForOneSync(t *testing.T) {
 		r := New(Options{Store: s, Prefix: distrib.DataPrefix(), Node: 1})
 		var told atomic.Int64
 		for range 50 {
-			r.StartSettle(func(err error) {
+			r.StartSettleStep(func(err error) {
 				require.NoError(t, err)
 				told.Add(1)
 			})
@@ -59,18 +59,19 @@ func TestManyWaitForOneSync(t *testing.T) {
 		require.EqualValues(t, 50, told.Load())
 		require.Len(t, s.entered, settlers+1)
 
-		// That one has served many: the next waits for others.
-		began := time.Now()
-		for range 2 {
-			r.StartSettle(func(err error) { told.Add(1) })
+		// That one has served many steps, and the next ones as many eventual writes: each waits for others.
+		for i, apart := range []time.Duration{3 * time.Millisecond, time.Millisecond} {
+			for range 50 {
+				r.StartSettle(func(err error) { told.Add(1) })
+			}
+			time.Sleep(apart - time.Nanosecond)
 			synctest.Wait()
-			require.Len(t, s.entered, settlers+1)
+			require.Len(t, s.entered, settlers+1+i)
+			time.Sleep(time.Nanosecond)
+			synctest.Wait()
+			require.EqualValues(t, 100+50*i, told.Load())
+			require.Len(t, s.entered, settlers+2+i)
 		}
-		time.Sleep(settleApart(50 - settlers))
-		synctest.Wait()
-		require.EqualValues(t, 52, told.Load())
-		require.Len(t, s.entered, settlers+2)
-		require.Equal(t, settleApart(50-settlers), time.Since(began))
 	})
 }
 
@@ -93,6 +94,7 @@ func TestSettleFails(t *testing.T) {
 // TestSettleApart: who is alone waits for nobody, and nobody waits for long.
 func TestSettleApart(t *testing.T) {
 	for served, ms := range map[int]int64{0: 0, 1: 0, 2: 1, 16: 1, 32: 2, 48: 3, 10000: 3} {
-		require.Equal(t, ms, settleApart(served).Milliseconds(), "after a sync for %d", served)
+		require.Equal(t, ms, settleApart(served, served).Milliseconds(), "after a sync for %d steps", served)
+		require.Equal(t, min(ms, 1), settleApart(served, 0).Milliseconds(), "after a sync for %d eventual writes", served)
 	}
 }
