@@ -41,7 +41,7 @@ var (
 
 // Operate carries out a linearizable operation. One that ended otherwise is an *Error.
 func (c *Coordinator) Operate(ctx context.Context, key []byte, op register.Operation) (*Operated, error) {
-	return Await(ctx, func(done func(*Operated, error)) func(error) { return c.StartOperate(key, op, done) })
+	return Await(ctx, func(done func(*Operated, error)) func(error) { return c.StartOperate(key, op, nil, done) })
 }
 
 // Await waits for the end of what start starts, which is given up when ctx ends.
@@ -61,14 +61,9 @@ func Await[T, E any](ctx context.Context, start func(done func(T, E)) (giveUp fu
 }
 
 // StartOperate is Operate without a goroutine that waits: done and giveUp are as with StartPut. Where this node is not the
-// first owner of the key that is up, that one is asked to carry it out.
-func (c *Coordinator) StartOperate(key []byte, op register.Operation, done func(*Operated, error)) (giveUp func(why error)) {
-	return c.startOperate(key, op, fromClient, nil, done)
-}
-
-// StartOperateIn is StartOperate whose result may lie in room, which is the operation's until done is called. The result is valid until room is
-// reset or used again.
-func (c *Coordinator) StartOperateIn(room *ReadRoom, key []byte, op register.Operation, done func(*Operated, error)) (giveUp func(why error)) {
+// first owner of the key that is up, that one is asked to carry it out. Unless room is nil, it is the operation's until done is called,
+// and the result may lie in it: that is valid until room is reset or used again.
+func (c *Coordinator) StartOperate(key []byte, op register.Operation, room *ReadRoom, done func(*Operated, error)) (giveUp func(why error)) {
 	return c.startOperate(key, op, fromClient, room, done)
 }
 
