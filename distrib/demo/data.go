@@ -112,10 +112,16 @@ func (s *Shell) get(ctx context.Context, st *statement) error {
 }
 
 func (s *Shell) cas(ctx context.Context, st *statement) error {
-	r := &api.CompareAndSwapRequest{Key: []byte(st.args[0]), Value: []byte(st.args[1]), TtlMs: uint64(st.opts.ttl.Milliseconds()), OpId: newOp()}
-	if st.opts.absent {
+	r := &api.CompareAndSwapRequest{Key: []byte(st.args[0]), Delete: st.opts.remove, TtlMs: uint64(st.opts.ttl.Milliseconds()), OpId: newOp()}
+	if !r.Delete {
+		r.Value = []byte(st.args[1])
+	}
+	switch {
+	case st.opts.absent:
 		r.Expect = &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}
-	} else {
+	case st.opts.unchanged:
+		r.Expect = &api.CompareAndSwapRequest_ExpectContext{ExpectContext: s.memory[s.key(st)].context}
+	default:
 		r.Expect = &api.CompareAndSwapRequest_ExpectValue{ExpectValue: []byte(*st.opts.old)}
 	}
 	a, err := ask(s, ctx, st, api.KVClient.CompareAndSwap, r)

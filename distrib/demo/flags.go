@@ -55,6 +55,14 @@ var flags = []flag{
 		o.absent = true
 		return nil
 	}},
+	{"--unchanged", "", "swap if nobody has written since this client last saw the key", func(o *options, _ string) error {
+		o.unchanged = true
+		return nil
+	}},
+	{"--delete", "", "swap for no value", func(o *options, _ string) error {
+		o.remove = true
+		return nil
+	}},
 }
 
 func (o *options) need() *api.Level {

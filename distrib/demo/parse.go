@@ -26,6 +26,8 @@ type options struct {
 	noContext bool
 	old       *string
 	absent    bool
+	unchanged bool
+	remove    bool
 }
 
 // SyntaxError says what is wrong with a statement, and where.

@@ -30,14 +30,8 @@ func init() {
 			help: "read K: its value, or several where writers did not know of each other"},
 		{name: "del", args: []string{"K"}, flags: append([]string{"--no-context"}, write...), run: (*Shell).del,
 			help: "delete K"},
-		{name: "cas", args: []string{"K", "NEW"}, flags: []string{"--old", "--absent", "--ttl", "--at"}, run: (*Shell).cas,
-			check: func(st *statement) string {
-				if (st.opts.old != nil) == st.opts.absent {
-					return "one of --old and --absent is needed"
-				}
-				return ""
-			},
-			help: "store NEW only if the value is OLD, or if there is none: linearizable, as all with that consistency"},
+		{name: "cas", args: []string{"K", "[NEW]"}, flags: []string{"--old", "--absent", "--unchanged", "--delete", "--ttl", "--at"}, check: checkCas, run: (*Shell).cas,
+			help: "store NEW, or delete K, only if the condition holds: linearizable, as all with that consistency"},
 		{name: "scan", flags: read, run: (*Shell).scan,
 			help: "list all keys, in the order of their places on the ring"},
 		{name: "where", args: []string{"K"}, flags: []string{"--at"}, run: (*Shell).where,
@@ -77,6 +71,25 @@ func init() {
 	}
 }
 
+// casForm is what cas needs.
+const casForm = "cas K (NEW | --delete) (--old OLD | --absent | --unchanged)"
+
+func checkCas(st *statement) string {
+	conditions := 0
+	for _, given := range []bool{st.opts.old != nil, st.opts.absent, st.opts.unchanged} {
+		if given {
+			conditions++
+		}
+	}
+	switch {
+	case st.opts.remove == (len(st.args) == 2):
+		return "one of NEW and --delete is needed"
+	case conditions != 1:
+		return "one of --old, --absent and --unchanged is needed"
+	}
+	return ""
+}
+
 // waitForms are what \wait can wait for beside the default, converged.
 var waitForms = []string{`\wait down N`, `\wait up N`, `\wait hint N`}
 
@@ -99,7 +112,7 @@ func checkWait(st *statement) string {
 func (v *verb) usage() string {
 	switch v.name {
 	case "cas":
-		return "cas K NEW (--old OLD | --absent) [--ttl TIME] [--at N]"
+		return casForm + " [--ttl TIME] [--at N]"
 	case `\wait`:
 		return `\wait [converged], ` + strings.Join(waitForms, ", ")
 	}
@@ -124,7 +137,7 @@ func (s *Shell) help(context.Context, *statement) error {
 	for _, v := range verbs {
 		short := strings.Join(append([]string{v.name}, v.args...), " ")
 		if v.name == "cas" {
-			short += " (--old OLD | --absent)"
+			short = casForm
 		}
 		s.printf("  %s\n      %s\n", short, v.help)
 	}
