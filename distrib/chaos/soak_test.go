@@ -5,6 +5,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -50,8 +51,13 @@ func TestSoak(t *testing.T) {
 			r, err := run(t, o)
 			record(t, title, how, seed, r, err)
 			right(t, r, err)
+			available(t, r)
+			require.Empty(t, r.Undecided)
 			if r.Linear == 0 { // what registers hold grows meanwhile
 				moved(t, r, len(r.Changes))
+			}
+			if name == "topology" {
+				killedAtEachStage(t, r)
 			}
 		})
 	}
@@ -105,6 +111,29 @@ func TestSoak(t *testing.T) {
 			{Name: "stopped", Stop: e.pause, Start: e.goOn, Faults: Plan(seed, 3, []Kind{Kill, Restart}, 30*time.Second), Lasts: time.Minute},
 		})
 	})
+}
+
+// available wants no eventual operation to have failed but those in flight when a fault began, unless all nodes were dead. The short
+// forms do not ask for that: beside other tests a deadline may pass for want of a processor.
+func available(t *testing.T, r *Report) {
+	for _, w := range r.Windows {
+		allDead := slices.ContainsFunc(r.Windows, func(o Window) bool { return o.Kind == allKilled && o.From <= w.To && w.From <= o.To })
+		if !allDead {
+			require.Zero(t, w.Eventual.Begun, "eventual operations that began in %q, and failed", w.Name)
+		}
+	}
+}
+
+// killedAtEachStage wants each role to have been killed at each stage, in one change or another.
+func killedAtEachStage(t *testing.T, r *Report) {
+	kinds := map[string]bool{}
+	for _, c := range r.Changes {
+		for _, kill := range c.Kills {
+			_, roleInStage, _ := strings.Cut(kill, ", ")
+			kinds[roleInStage] = true
+		}
+	}
+	require.Len(t, kinds, 3*5, "source, target and owner, from write-both to clean-up")
 }
 
 // record writes what a step has shown to the file that SOAK_MARKDOWN names.
