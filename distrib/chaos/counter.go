@@ -34,6 +34,7 @@ type Counted struct {
 	Resolved      int           // of these
 	Unknown       int           // of which nobody knows
 	Lost          int           // tries that found another number
+	Longest       time.Duration // that one client has taken for one increment, with the tries that it lost
 	End           int64
 }
 
@@ -88,9 +89,10 @@ type counting struct {
 	*user
 	counts              []check.Count
 	knows               bool
-	number              int64 // that it knows
-	done, resolved, odd int   // odd: nobody knows
-	lost                int   // tries that found another number
+	number              int64         // that it knows
+	done, resolved, odd int           // odd: nobody knows
+	lost                int           // tries that found another number
+	longest             time.Duration // for one increment
 	hasty               bool
 	hurried             int // tries in haste
 }
@@ -112,12 +114,16 @@ func (r *run) counters(ctx context.Context, n int) (list []*counting, err error)
 
 // run increments so often, not counting what is not known to have happened.
 func (c *counting) run(ctx context.Context, each int) {
-	for c.done < each && ctx.Err() == nil {
+	for last := time.Now(); c.done < each && ctx.Err() == nil; {
+		before := c.done
 		switch {
 		case c.user.number%2 == 0 && !c.hasty:
 			c.update()
 		case c.knows || c.read():
 			c.increment()
+		}
+		if c.done > before {
+			c.longest, last = max(c.longest, time.Since(last)), time.Now()
 		}
 	}
 	c.ended = time.Since(c.began)
@@ -157,7 +163,9 @@ func (c *counting) update() {
 	s := check.Count{Call: int64(time.Since(c.began))}
 	tries := -1
 	put, err := c.client.Update(context.Background(), []byte(counterKey), func(siblings []distrib.Sibling) ([]byte, error) {
-		tries++
+		if tries++; tries > 0 { // a swap that is lost was answered, as in increment
+			c.note(time.Duration(s.Call), nil)
+		}
 		s.Found = c.numberOf(siblings)
 		return strconv.AppendInt(nil, s.Found+1, 10), nil
 	}, client.UpdateOptions{Level: linearizable})
@@ -230,6 +238,7 @@ func (r *run) judgeCounter(list []*counting) error {
 	got := r.report.Counter
 	for _, c := range list {
 		steps = append(steps, c.counts...)
+		got.Longest = max(got.Longest, c.longest)
 		got.Acknowledged, got.Resolved, got.Unknown, got.Lost = got.Acknowledged+c.done, got.Resolved+c.resolved, got.Unknown+c.odd, got.Lost+c.lost
 	}
 	last := &counting{user: list[0].user}

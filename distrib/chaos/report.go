@@ -206,8 +206,8 @@ func (r *Report) Summary() string {
 			r.Linear, r.Steps, r.Keys, len(r.Undecided), r.Twice, maxOff)
 	}
 	if c := r.Counter; c != nil {
-		fmt.Fprintf(&b, "%d clients have incremented one key %d times each in %.0f s: it is %d; %d were acknowledged, %d of them by Resolve, %d are unknown; %d tries found another number\n",
-			c.Clients, c.Each, c.Took.Seconds(), c.End, c.Acknowledged, c.Resolved, c.Unknown, c.Lost)
+		fmt.Fprintf(&b, "%d clients have incremented one key %d times each in %.0f s: it is %d; %d were acknowledged, %d of them by Resolve, %d are unknown; %d tries found another number; the slowest increment took %.1f s\n",
+			c.Clients, c.Each, c.Took.Seconds(), c.End, c.Acknowledged, c.Resolved, c.Unknown, c.Lost, c.Longest.Seconds())
 	}
 	fmt.Fprintln(&b)
 	kinds := map[string][]Window{}
