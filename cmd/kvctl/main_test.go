@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -28,6 +29,7 @@ func TestMain(m *testing.M) {
 // testscript's own there are the commands
 //
 //	code N kvctl ARGS..    run and want the exit code N
+//	keep VAR REGEXP        set $VAR to what the first group matches in the last stdout
 //	hold DIR               open the database for writing, until the script ends
 //	flip FILE OFFSET       flip a bit of a byte; a negative offset counts from the end
 //	cut FILE N             take N bytes off the end
@@ -60,6 +62,13 @@ func TestScripts(t *testing.T) {
 			},
 			"cluster": cluster,
 			"down":    down,
+			"keep": func(ts *testscript.TestScript, _ bool, args []string) {
+				match := regexp.MustCompile(args[1]).FindStringSubmatch(ts.ReadFile("stdout"))
+				if match == nil {
+					ts.Fatalf("no match for %s in stdout", args[1])
+				}
+				ts.Setenv(args[0], match[1])
+			},
 			"hold": func(ts *testscript.TestScript, _ bool, args []string) {
 				db, err := engine.Open(ts.MkAbs(args[0]), nil)
 				ts.Check(err)

@@ -108,6 +108,23 @@ func TestJoinAndLeave(t *testing.T) {
 	require.False(t, slices.ContainsFunc(c.nodes["n2"].view().topology.Members, func(m distrib.Member) bool { return m.Name == "n1" }))
 }
 
+// TestAbort: a join that waits for its newcomer is undone by another node than has begun it.
+func TestAbort(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	c.put("n1", "k", "v", nil)
+	c.start("n4")
+	c.eventually("three have the metadata", c.seated)
+	c.crash("n4")
+	p := c.change("n1", "n1", &api.Change{Kind: "join", Node: "n4"})
+	_, err := c.cluster("n2").Abort(t.Context(), &api.AbortRequest{Id: "other"})
+	require.ErrorContains(t, err, "the change under way is "+p.Id)
+	_, err = c.cluster("n2").Abort(t.Context(), &api.AbortRequest{Id: p.Id})
+	require.NoError(t, err)
+	require.Equal(t, []string{"n1", "n2", "n3"}, c.members("n1"))
+	require.Equal(t, []string{"v"}, c.values("n3", "k"))
+}
+
 // TestWrittenForOthers: a node compares also what it does not hold, where a write that it did for a client may not have
 // reached all who do.
 func TestWrittenForOthers(t *testing.T) {

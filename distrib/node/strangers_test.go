@@ -238,6 +238,9 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	batch := func(epoch byte, frames ...byte) []byte { // as peer.proto has it
 		return append([]byte{1 << 3, epoch, 2<<3 | 2, byte(len(frames))}, frames...)
 	}
+	fenced := *n.view().topology // as after a change
+	fenced.Epoch, fenced.Fence = fenced.Epoch+100, 1
+	require.NoError(t, n.mover.Load().Adopt(&fenced))
 	const put, piece = 1, 34 // kinds of frames
 	protocol := strconv.Itoa(transport.Protocol)
 	for _, test := range []struct {
@@ -260,7 +263,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		{name: "large piece", send: batch(1, 0, 0, 0, 11, piece, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1), want: "piece of a frame of 72057594037927935 bytes, the limit is ", code: codes.InvalidArgument},
 		{name: "a node that nobody knows", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of node 9, which epoch "},
 		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "put: "},
-		{name: "old epoch", send: batch(0, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of node 9, which epoch "},
+		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of epoch 0: this node has epoch "},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -216,6 +216,25 @@ func TestAbort(t *testing.T) {
 	})
 }
 
+// TestMovesAreThrottled: in virtual time, a newcomer is given no more than its rate.
+func TestMovesAreThrottled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const perSecond, seconds = 1000, 60
+		c := newCluster(t, 1, 4)
+		defer c.stop()
+		c.preload(100)
+		c.node(4).mover.pace.SetLimit(perSecond)
+		c.node(4).mover.pace.SetBurst(perSecond)
+		p := c.join("n4")
+		require.Greater(t, p.Bytes, uint64(2*perSecond*seconds))
+		time.Sleep(seconds * time.Second)
+		require.NotNil(t, c.topology().Change, "it is over")
+		require.Equal(t, distrib.StageStream, c.topology().Change.Stage)
+		c.settled()
+		c.requireEach(100)
+	})
+}
+
 // TestNothingIsLost: nodes join and leave under load, while the owner of the change, those who give and those who get
 // are killed at each stage. No write fails but those of a node that is killed, and of one that leaves and says so; every one that was acknowledged is there
 // afterwards, or one that has seen it; each key is where it belongs; and what moved is what was planned.
