@@ -99,7 +99,7 @@ bench: build peers ## measure beside the peers and write docs/benchmarks.md; STE
 
 .PHONY: microbench
 microbench: ## benchmarks of single packages
-	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/cache ./compaction
+	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/cache ./compaction ./distrib/ring
 
 .PHONY: memtable-bench
 memtable-bench: ## the memtable beside Pebble's arenaskl, on one and two cores

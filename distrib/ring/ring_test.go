@@ -252,25 +252,27 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// BenchmarkReplicas is a lookup in a ring of 1000 nodes, of a key that was hashed before, and with the hash.
+// BenchmarkReplicas is a lookup in rings of 10 to 1000 nodes, of a key that was hashed before, and with the hash.
 func BenchmarkReplicas(b *testing.B) {
-	r := newRing(b, Options{}, cluster(1000))
 	keys := make([][]byte, 1<<16)
 	tokens := make([]Token, len(keys))
 	for i := range keys {
 		keys[i] = key(i)
 		tokens[i] = TokenOf(keys[i])
 	}
-	b.Run("token", func(b *testing.B) {
-		for i := 0; b.Loop(); i++ {
-			r.Replicas(tokens[i%len(tokens)])
-		}
-	})
-	b.Run("key", func(b *testing.B) {
-		for i := 0; b.Loop(); i++ {
-			r.Replicas(TokenOf(keys[i%len(keys)]))
-		}
-	})
+	for _, n := range []int{10, 100, 1000} {
+		r := newRing(b, Options{}, cluster(n))
+		b.Run(fmt.Sprintf("nodes=%d/token", n), func(b *testing.B) {
+			for i := 0; b.Loop(); i++ {
+				r.Replicas(tokens[i%len(tokens)])
+			}
+		})
+		b.Run(fmt.Sprintf("nodes=%d/key", n), func(b *testing.B) {
+			for i := 0; b.Loop(); i++ {
+				r.Replicas(TokenOf(keys[i%len(keys)]))
+			}
+		})
+	}
 }
 
 func BenchmarkFallbacks(b *testing.B) {
