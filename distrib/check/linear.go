@@ -3,9 +3,7 @@ package check
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/maphash"
 	"io"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -103,18 +101,20 @@ func linearizable(steps []Step, patience time.Duration) (violations []Violation,
 // Draw writes an HTML page that shows the history of one key, and how far it can be ordered.
 func Draw(w io.Writer, steps []Step, key string) error {
 	r := newRegister(slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Key != key }))
-	_, info := porcupine.CheckOperationsVerbose(r.model(r.step), r.operations(nil), patience)
-	return porcupine.Visualize(r.model(r.step), info, w)
+	_, info := porcupine.CheckOperationsVerbose(r.model(r.advance), r.operations(nil), patience)
+	return porcupine.Visualize(r.model(r.advance), info, w)
 }
 
 // register is the history of one key. Writes are numbered, so that a state is a short string: the numbers of the siblings, ascending.
 type register struct {
-	steps  []*Step // without those that FAILED
+	steps  []*Step       // without those that FAILED
+	place  map[*Step]int // in steps
 	number map[distrib.OpID]uint16
 	writes []*Step         // by number
 	past   [][]uint16      // of writes, by number: what their writers had seen, at once or by way of others
 	found  map[*Step]state // what steps found, where that is known
 	shown  map[*Step]bool  // writes that answers show
+	ahead  []outlook       // of writes, by number
 	wrong  []Violation
 }
 
@@ -122,7 +122,7 @@ type register struct {
 type state string
 
 func newRegister(steps []Step) *register {
-	r := &register{number: map[distrib.OpID]uint16{}, found: map[*Step]state{}, shown: map[*Step]bool{}}
+	r := &register{place: map[*Step]int{}, number: map[distrib.OpID]uint16{}, found: map[*Step]state{}, shown: map[*Step]bool{}}
 	failed := map[distrib.OpID]bool{}
 	for _, s := range steps {
 		switch {
@@ -135,6 +135,7 @@ func newRegister(steps []Step) *register {
 		if s.Blind || s.Absent {
 			s.Found = nil
 		}
+		r.place[&s] = len(r.steps)
 		r.steps = append(r.steps, &s)
 		if s.writes() {
 			r.number[s.Op] = uint16(len(r.writes))
@@ -149,7 +150,7 @@ func newRegister(steps []Step) *register {
 		r.past = append(r.past, r.closure(w.Read))
 	}
 	r.tighten()
-	r.postpone()
+	r.ahead = r.lookAhead()
 	return r
 }
 
@@ -192,30 +193,6 @@ func (r *register) tighten() {
 	}
 }
 
-// postpone has blind writes begin no earlier than a step that did not find them, where a later one did: what is gone does not
-// come back, so they had not happened. No order is lost by that, and they need not be tried everywhere before.
-func (r *register) postpone() {
-	first := map[distrib.OpID]int64{} // call of a step that found it
-	for _, s := range r.steps {
-		for _, op := range s.Found {
-			if at, ok := first[op]; !ok || s.Call < at {
-				first[op] = s.Call
-			}
-		}
-	}
-	for _, w := range r.writes {
-		at, ok := first[w.Op]
-		if !ok || w.Twice || !w.Blind {
-			continue
-		}
-		for _, s := range r.steps {
-			if !s.Blind && !s.Absent && s.Return < at && s.Call <= w.Return {
-				w.Call = max(w.Call, s.Call)
-			}
-		}
-	}
-}
-
 func (r *register) report(key string, op distrib.OpID, what string) {
 	if v := (Violation{key, op, what}); !slices.Contains(r.wrong, v) {
 		r.wrong = append(r.wrong, v)
@@ -239,109 +216,13 @@ func (r *register) closure(ops []distrib.OpID) (list []uint16) {
 	return list
 }
 
-// check judges the history, first without what need not have happened. What can be ordered so can be with it at the end.
-func (r *register) check(patience time.Duration) porcupine.CheckResult {
-	needless := r.needless()
-	// Each UNKNOWN write that nobody was shown doubles the search, and even a delete is seldom needed.
-	unlikely := maps.Clone(needless)
-	for _, s := range r.writes {
-		if s.Outcome == Unknown && s.Return == never {
-			unlikely[s] = true
-		}
-	}
-	if len(unlikely) > len(needless) && r.search(r.operations(unlikely), patience) == porcupine.Ok {
-		return porcupine.Ok
-	}
-	result := r.search(r.operations(needless), patience)
-	if result == porcupine.Ok || len(needless) == 0 {
-		return result
-	}
-	return r.search(r.operations(nil), patience)
-}
-
-// search has porcupine look for an order. Time in which the process is stopped does not use patience up.
-func (r *register) search(list []porcupine.Operation, patience time.Duration) porcupine.CheckResult {
-	last, steps := time.Now(), 0
-	found := porcupine.CheckOperations(r.model(func(s state, o *Step) []any {
-		if steps++; steps%64 == 0 {
-			now := time.Now()
-			patience -= min(now.Sub(last), 20*time.Millisecond)
-			last = now
-		}
-		if patience < 0 {
-			return nil // so the search ends
-		}
-		return r.step(s, o)
-	}), list)
-	switch {
-	case found:
-		return porcupine.Ok
-	case patience < 0:
-		return porcupine.Unknown
-	}
-	return porcupine.Illegal
-}
-
-// needless are writes that may never have happened, and that nobody's answer shows: neither by itself, nor by
-// what can only be where it was. Likewise eventual writes that nobody was shown, where one that replaces all was begun later: they
-// can stand right before that one.
-func (r *register) needless() map[*Step]bool {
-	expected := map[string]bool{}              // values, and names of writes
-	replaced, lastReturn := int64(0), int64(0) // the last call, and return, of writes that replace all
-	for _, s := range r.steps {
-		if s.If == IfValue || s.If == IfWritten {
-			expected[s.Expect] = true
-		}
-		if s.writes() && s.If == Always && s.Outcome == OK {
-			replaced, lastReturn = max(replaced, s.Call), max(lastReturn, s.Return)
-		}
-	}
-	list := map[*Step]bool{}
-	for _, s := range r.steps {
-		maybe := s.Return == never && !s.Delete && !expected[s.Value] && !expected[string(s.Op[:])]
-		behind := s.If == Beside && s.Outcome == OK && !r.shown[s] && s.Call < replaced && s.Return >= lastReturn
-		if maybe || behind {
-			list[s] = true
-		}
-	}
-	return list
-}
-
-// operations is the history for porcupine, without some writes.
-func (r *register) operations(without map[*Step]bool) (list []porcupine.Operation) {
-	for _, s := range r.steps {
-		if !without[s] && (s.writes() || !s.Blind) { // a blind read says nothing
-			list = append(list, porcupine.Operation{ClientId: s.Client, Input: s, Call: s.Call, Return: max(s.Call, s.Return)})
-		}
-		if s.Twice {
-			again := *s
-			again.Outcome, again.Blind, again.Mismatch = Unknown, true, false
-			list = append(list, porcupine.Operation{ClientId: s.Client, Input: &again, Call: s.Call, Return: never})
-		}
-	}
-	return list
-}
-
-// model is what a key does. It has more than one next state where an eventual write may have gone more than one way.
-func (r *register) model(step func(state, *Step) []any) porcupine.Model {
-	seed := maphash.MakeSeed()
-	m := porcupine.NondeterministicModel{
-		Init:              func() []any { return []any{state("")} },
-		Step:              func(s, input, _ any) []any { return step(s.(state), input.(*Step)) },
-		Hash:              func(s any) uint64 { return maphash.String(seed, string(s.(state))) },
-		DescribeOperation: func(input, _ any) string { return input.(*Step).String() },
-		DescribeState:     func(s any) string { return r.describe(s.(state)) },
-	}
-	return m.ToModel()
-}
-
 // step returns the states in which a key may be behind a step. None: it cannot have been answered so.
-func (r *register) step(s state, o *Step) (next []any) {
+func (r *register) step(s state, o *Step) (next []state) {
 	if !o.writes() {
 		if !r.shows(o, s) {
 			return nil
 		}
-		return []any{s}
+		return []state{s}
 	}
 	n := r.number[o.Op]
 	holds, fails := r.holds(s, o, n)
@@ -432,13 +313,10 @@ func (r *register) written(s state, o *Step, n uint16) []state {
 }
 
 func (r *register) stateOf(ops []distrib.OpID) (s state) {
-	numbers := make([]uint16, len(ops))
-	for i, op := range ops {
-		numbers[i] = r.number[op]
-	}
-	slices.Sort(numbers)
-	for _, n := range numbers {
-		s = s.with(n)
+	for _, op := range ops {
+		if n, ok := r.number[op]; ok { // known reports the others
+			s = s.with(n)
+		}
 	}
 	return s
 }
@@ -450,6 +328,15 @@ func (s state) with(n uint16) state {
 		i += 2
 	}
 	return s[:i] + state(binary.BigEndian.AppendUint16(nil, n)) + s[i:]
+}
+
+func (s state) has(n uint16) bool {
+	for v := range s.numbers() {
+		if v == n {
+			return true
+		}
+	}
+	return false
 }
 
 func (s state) numbers() func(yield func(uint16) bool) {
