@@ -235,7 +235,9 @@ func (e *proposing) came(s register.Send, began time.Time, body []byte, err erro
 	if lacks && reply.Accepted.Compare(e.lesson.Ballot) >= 0 {
 		e.lacking &^= 1 << seat
 	}
-	if l := c.latencies.of(s.Node); s.Request.Kind == register.Ask {
+	l := c.latencies.of(s.Node)
+	l.sawBallot(s.Request.Ballot.Time)
+	if s.Request.Kind == register.Ask {
 		l.sawRead(began, c.opts.Clock.Now())
 	} else {
 		l.sawWrite(began, c.opts.Clock.Now())

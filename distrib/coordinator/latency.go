@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
 )
 
 const (
@@ -62,8 +64,16 @@ func (q *quantile) add(d time.Duration, p float64) {
 type latency struct {
 	reads                           atomic.Uint64
 	read95, read99, write99, scan99 quantile
-	late                            atomic.Int64 // when the last late answer came that counted, in ns since 1970
-	heard                           atomic.Int64 // when the last answer came
+	late                            atomic.Int64  // when the last late answer came that counted, in ns since 1970
+	heard                           atomic.Int64  // when the last answer came
+	ballot                          atomic.Uint64 // the latest time of a ballot that it has answered
+}
+
+// sawBallot takes that the node has answered a request with a ballot of that time. Of two at the same moment the later may go unnoticed.
+func (l *latency) sawBallot(t distrib.Timestamp) {
+	if l.ballot.Load() < uint64(t) {
+		l.ballot.Store(uint64(t))
+	}
 }
 
 // silent reports whether nothing has come from the node since a request was sent. Else that may have been lost when there was no way, and says
@@ -131,6 +141,11 @@ func (l *latencies) of(node uint64) *latency {
 	}
 	v, _ := l.nodes.LoadOrStore(node, new(latency))
 	return v.(*latency)
+}
+
+// witnessed is what register.Proposer's Witness asks for.
+func (l *latencies) witnessed(node uint64) distrib.Timestamp {
+	return distrib.Timestamp(l.of(node).ballot.Load())
 }
 
 // budget lets one in every hedgeEvery reads be hedged, and up to hedgeBurst in a row.

@@ -59,6 +59,19 @@ func TestOperate(t *testing.T) {
 	}
 }
 
+// TestPromisesLast: a new ballot for one key shows the owners the node's clock, and all its other keys need none.
+func TestPromisesLast(t *testing.T) {
+	s := newArena(t, 1, 3)
+	for _, ballots := range []int{50, len(s.nodes), len(s.nodes)} {
+		clear(s.kinds)
+		for key := range 50 {
+			require.NoError(t, s.node(1).operate(strconv.Itoa(key), aPut("red")).err)
+		}
+		s.run(time.Hour)
+		require.Equal(t, 3*ballots, s.kinds[register.Prepare])
+	}
+}
+
 // TestTurns: of many who swap one value at once those who lose hear of it by turns, also where nobody comes back. Those
 // who come back win soon.
 func TestTurns(t *testing.T) {

@@ -91,6 +91,7 @@ func (e *proposing) submit(o *operating, group *register.Group) {
 		e.later = append(e.later, o)
 	default:
 		e.ops[o.op.ID] = o
+		e.p.Witness(e.c.latencies.witnessed)
 		e.take(&w, now, e.step().Submit(now, o.op))
 	}
 	e.release(&w)

@@ -19,8 +19,8 @@
 //	                 when a majority has, v is decided: all operations are answered
 //
 // The accepts of one round are the promises of the next one by the same proposer (b' is right above b), which so
-// takes one round trip. It lasts until another proposer prepares, or the epoch changes, and for a minute at most: by a new ballot
-// acceptors see whether the proposer's clock has run away.
+// takes one round trip. It lasts until another proposer prepares, or the epoch changes. It is used while a majority has seen a ballot of
+// the node from the last minute, of any key (Witness): by that acceptors see whether its clock has run away.
 //
 // A large value (LargeBytes) comes only with the promise of the proposer's own node, if that is an owner. Where that does not bring the base, an
 // owner that has it is asked again, as if its promise had been lost. Nothing is proposed before the base is there.

@@ -80,8 +80,9 @@ type waiting struct {
 	Operation
 	// sent is the ballot of the first proposal that it has changed and that may be decided yet, by whoever finds it; zero: none.
 	sent Ballot
-	gone bool // it was answered: it must not be proposed again
-	late bool // it came while a change was under way
+	made distrib.Timestamp // the time of its change there, which may be long after the ballot's
+	gone bool              // it was answered: it must not be proposed again
+	late bool              // it came while a change was under way
 	// strays is how many have become siblings since it came, of a Get that has met more.
 	strays int
 }
@@ -91,6 +92,7 @@ type waiting struct {
 type Proposer struct {
 	node, run uint64
 	last      distrib.Timestamp // the highest time used or met
+	witnessed distrib.Timestamp // the latest of this node that a quorum has seen
 	knowledge
 
 	phase    phase

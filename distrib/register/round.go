@@ -9,9 +9,24 @@ import (
 	"github.com/cambiumdb/cambium/internal/bugs"
 )
 
-// promiseMillis is for how long a promise is used unasked. Acceptors judge a proposer's clock by its ballots, and those that follow
+// trustMillis is for how long a proposer's clock is trusted. Acceptors judge it by its ballots, and those that follow
 // from a promise do not show it: one whose clock has leapt since would have values expire by it.
-const promiseMillis = 60_000
+const trustMillis = 60_000
+
+// Witness takes the latest time of this node that each owner has found no fault with: that of a ballot that it has answered, of whatever key.
+// So one new ballot a minute keeps all promises of these owners in use.
+func (p *Proposer) Witness(seen func(node uint64) distrib.Timestamp) {
+	for _, s := range p.group.Seats {
+		if t := seen(s.Node); t > p.witnessed && p.group.Quorum(func(i int) bool { return seen(p.group.Seats[i].Node) >= t }) {
+			p.witnessed = t
+		}
+	}
+}
+
+// trusted reports whether a quorum has seen the clock lately.
+func (p *Proposer) trusted(now distrib.Timestamp) bool {
+	return now.Millis()-max(p.promised.Time, p.witnessed).Millis() <= trustMillis
+}
 
 // start begins a round if there is something to do.
 func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
@@ -23,11 +38,11 @@ func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 	p.met, p.absorbed = Ballot{}, 0
 	if p.ready {
 		if next, results, changed := p.fold(p.promised, now); changed {
-			if now.Millis()-p.promised.Time.Millis() > promiseMillis {
+			if !p.trusted(now) {
 				p.prepare(now, e)
 				return
 			}
-			p.propose(p.promised, next, results, e)
+			p.propose(p.promised, now, next, results, e)
 			return
 		}
 		if len(p.queue) == 0 && p.allLate() {
@@ -109,11 +124,11 @@ func (p *Proposer) fold(at Ballot, now distrib.Timestamp) (next Value, results [
 }
 
 // propose asks to take a value at a ballot that a quorum has promised.
-func (p *Proposer) propose(at Ballot, next Value, results []Result, e *Effects) {
+func (p *Proposer) propose(at Ballot, now distrib.Timestamp, next Value, results []Result, e *Effects) {
 	p.ballot, p.proposed, p.results, p.strays = at, next, results, nil
 	for i := range p.round {
 		if w := &p.round[i]; results[i].changed && w.sent.Zero() {
-			w.sent = at
+			w.sent, w.made = at, max(at.Time, now)
 		}
 	}
 	p.last = max(p.last, at.Next().Time)
@@ -277,8 +292,8 @@ func (p *Proposer) asked(now distrib.Timestamp, e *Effects) {
 	switch {
 	case !changed:
 		p.settle(now, results, e)
-	case p.ready:
-		p.propose(p.promised, next, results, e)
+	case p.ready && p.trusted(now):
+		p.propose(p.promised, now, next, results, e)
 	default:
 		p.prepare(now, e)
 	}
@@ -312,7 +327,7 @@ func (p *Proposer) prepared(now distrib.Timestamp, e *Effects) {
 	open := p.judge(held, e)
 	next, results, changed := p.fold(p.ballot, now)
 	if changed || open || !held && !bugs.On(bugs.NoIdentityRound) {
-		p.propose(p.ballot, next, results, e)
+		p.propose(p.ballot, now, next, results, e)
 		return
 	}
 	p.ready, p.promised = true, p.ballot
@@ -338,7 +353,7 @@ func (p *Proposer) judge(held bool, e *Effects) (open bool) {
 	for i := range p.round {
 		switch w := &p.round[i]; {
 		case w.gone || w.sent.Zero() || p.base.has(w.ID):
-		case p.base.Forgotten >= w.sent.Time, p.base.over(w.ID):
+		case p.base.Forgotten >= w.made, p.base.over(w.ID):
 			p.giveUp(w, e)
 		case held && p.known.Compare(w.sent) > 0:
 			w.sent = Ballot{}

@@ -56,7 +56,7 @@ func (v *Value) large() bool {
 // Change is an operation that is part of a value.
 type Change struct {
 	Op   distrib.OpID
-	Time distrib.Timestamp // when it was carried out
+	Time distrib.Timestamp // when it was carried out, and not before those of its sequence that it has replaced
 	// Cancelled: it had not happened when Resolve asked for it, and so must not any more.
 	Cancelled bool
 	// Retried: an earlier try may still come, which does not know of the one that made it.
@@ -105,7 +105,7 @@ func (v *Value) remember(c Change) {
 	list := make([]Change, 0, len(v.Changes)+1)
 	for _, old := range v.Changes {
 		if distrib.Follows(c.Op, old.Op) {
-			c.Late = max(c.Late, old.late())
+			c.Time, c.Late = max(c.Time, old.Time), max(c.Late, old.late())
 		} else {
 			list = append(list, old)
 		}
