@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -170,15 +171,17 @@ func TestWriteWhileIngestFlushes(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// clockHook calls a function the next time that somebody asks for the time.
+// clockHook calls a function the next time that a compare-and-swap asks for the time. Background work asks too, under the database's mutex.
 type clockHook struct {
 	*testClock
 	next atomic.Pointer[func()]
 }
 
 func (c *clockHook) Now() time.Time {
-	if f := c.next.Swap(nil); f != nil {
-		(*f)()
+	if bytes.Contains(debug.Stack(), []byte("(*DB).CompareAndSwap(")) {
+		if f := c.next.Swap(nil); f != nil {
+			(*f)()
+		}
 	}
 	return c.testClock.Now()
 }
