@@ -371,7 +371,7 @@ func (o *operation) free() {
 		<-o.answers
 	}
 	if o.settled && o.sequence != (distrib.Sequence{}) {
-		o.client.sequences.putBack(o.sequence)
+		o.client.sequences.putBack(o.key, o.sequence)
 	}
 	clear(o.causes)
 	body := o.body[:0]
