@@ -183,7 +183,7 @@ func (e *proposing) send(list []register.Send) {
 	var last *encoding
 	for i, s := range list {
 		if i == 0 || s.Request != list[i-1].Request {
-			last = encode(register.AppendRequest, s.Request)
+			last = encode(&spareRequests, register.AppendRequest, s.Request)
 			defer last.drop()
 		}
 		c.work.Add(1)

@@ -9,16 +9,21 @@ import (
 type encoding struct {
 	bytes []byte
 	holds atomic.Int32
+	pool  *sync.Pool
 }
 
-var spareEncodings = sync.Pool{New: func() any { return new(encoding) }}
+// Encodings that nobody holds. In one pool each of the many short requests would come to have the room of a lesson.
+var spareRequests, spareLessons sync.Pool
 
 // keptEncoding is the most bytes that are used again.
 const keptEncoding = 4 * lessonBytes
 
 // encode returns what add makes of v, held once.
-func encode[T any](add func([]byte, T) []byte, v T) *encoding {
-	e := spareEncodings.Get().(*encoding)
+func encode[T any](pool *sync.Pool, add func([]byte, T) []byte, v T) *encoding {
+	e, ok := pool.Get().(*encoding)
+	if !ok {
+		e = &encoding{pool: pool}
+	}
 	e.bytes = add(e.bytes[:0], v)
 	return e.hold()
 }
@@ -30,6 +35,6 @@ func (e *encoding) hold() *encoding {
 
 func (e *encoding) drop() {
 	if e.holds.Add(-1) == 0 && cap(e.bytes) <= keptEncoding {
-		spareEncodings.Put(e)
+		e.pool.Put(e)
 	}
 }

@@ -90,7 +90,7 @@ func (e *proposing) learn(list *lessons) {
 func (c *Coordinator) teach(node uint64, list []register.Decision) {
 	c.work.Add(1)
 	began := c.opts.Clock.Now()
-	decisions := encode(register.AppendDecisions, list)
+	decisions := encode(&spareLessons, register.AppendDecisions, list)
 	c.opts.Registers.StartLearn(began.Add(c.opts.Patience), node, decisions.bytes, func(body []byte, err error) {
 		defer decisions.drop()
 		defer c.work.Done()
