@@ -47,6 +47,16 @@ func TestLeapDuringRead(t *testing.T) {
 	require.Equal(t, Prepare, e.Sends[0].Request.Kind)
 }
 
+// Nor does one that leaps while promises are on their way.
+func TestLeapDuringPrepare(t *testing.T) {
+	old := withPromise()
+	p := NewProposer(2, 1, groups[1], old.Last())
+	e := answerAll(p, hour, p.Submit(0, put(2, "b")), Reply{OK: true, Accepted: old.known, Value: old.base})
+	require.Equal(t, Prepare, e.Sends[0].Request.Kind)
+	e = answerAll(p, hour, e, Reply{OK: true, Accepted: old.known, Value: old.base})
+	require.Equal(t, Accept, e.Sends[0].Request.Kind, "the owners have found no fault with the clock")
+}
+
 // A change that was proposed at an old ballot, and beaten, is in doubt only where changes as new as itself are forgotten.
 func TestForgottenSinceOldBallot(t *testing.T) {
 	for forgotten, want := range map[distrib.Timestamp][]Result{hour - 1: nil, hour: {{Op: opID(2), Outcome: Unknown}}} {

@@ -313,6 +313,10 @@ func (p *Proposer) fetch(b Ballot, r *Request, e *Effects) {
 // prepared goes on with a promised ballot: from the last value that was or may have been decided, or from what the replicas hold
 // where there is none.
 func (p *Proposer) prepared(now distrib.Timestamp, e *Effects) {
+	if now.Millis()-p.ballot.Time.Millis() > trustMillis { // the clock has leapt since the owners saw it
+		p.prepare(now, e)
+		return
+	}
 	b, held, _ := p.highest()
 	if b.Zero() {
 		data := p.data()
