@@ -19,11 +19,10 @@ type Pool[T any] struct {
 	do  func(T)
 
 	mu      sync.Mutex // guards what follows
-	wake    sync.Cond
-	tasks   []T // from first on
+	tasks   []T        // from first on
 	first   int
-	idle    int  // workers that wait and were not woken yet
-	woken   bool // one was woken or started, and does not run yet
+	idle    []*sync.Cond // of workers that wait and were not woken yet, the latest last
+	woken   bool         // one was woken or started, and does not run yet
 	workers int
 	closed  bool
 	done    sync.WaitGroup // workers
@@ -31,9 +30,7 @@ type Pool[T any] struct {
 
 // New returns a pool whose workers call do: at most max of them, who are started as they are needed.
 func New[T any](max int, do func(T)) *Pool[T] {
-	p := &Pool[T]{max: max, do: do}
-	p.wake.L = &p.mu
-	return p
+	return &Pool[T]{max: max, do: do}
 }
 
 // Submit takes tasks on, but for those that admit does not let in, where it is set. It is called with those that wait for a
@@ -65,9 +62,10 @@ func (p *Pool[T]) wakeOne() {
 	switch {
 	case p.woken:
 		return
-	case p.idle > 0:
-		p.idle-- // here, not when it runs: the next one who calls must not count on it
-		p.wake.Signal()
+	case len(p.idle) > 0: // the latest: the stacks of the others have left the processor's cache, and collections of garbage shrink them
+		last := len(p.idle) - 1
+		p.idle[last].Signal()
+		p.idle = p.idle[:last]
 	case p.workers < p.max:
 		p.workers++
 		p.done.Go(p.work)
@@ -78,17 +76,18 @@ func (p *Pool[T]) wakeOne() {
 }
 
 func (p *Pool[T]) work() {
+	wake := sync.NewCond(&p.mu)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.woken = false
 	for {
 		for p.first == len(p.tasks) {
-			if p.closed || p.idle >= idleMax {
+			if p.closed || len(p.idle) >= idleMax {
 				p.workers--
 				return
 			}
-			p.idle++
-			p.wake.Wait()
+			p.idle = append(p.idle, wake)
+			wake.Wait()
 			p.woken = false
 		}
 		t := p.tasks[p.first]
@@ -108,7 +107,10 @@ func (p *Pool[T]) work() {
 func (p *Pool[T]) Close() {
 	p.mu.Lock()
 	p.closed = true
-	p.wake.Broadcast()
+	for _, wake := range p.idle {
+		wake.Signal()
+	}
+	p.idle = nil
 	p.mu.Unlock()
 	p.done.Wait()
 }
