@@ -219,9 +219,11 @@ type Env struct {
 	ValueThreshold   int64
 	ValueCompression block.Compression
 	ValueFileBytes   int64 // 0 = 256 MiB
-	// Cache gives the memory for compressing large values, and keeps blocks that are written, as far as it has room that nothing
-	// else needs; nil = the Go heap does, and nobody.
+	// Cache gives the memory for compressing large values; nil = the Go heap does.
 	Cache *cache.Cache
+	// Offer is shown each data block that is written, uncompressed and valid until it returns. It may put it into Cache, where the blocks of
+	// outputs that are given up are evicted. nil = nobody is.
+	Offer func(cache.Key, []byte)
 	// Snapshots are the sequence numbers that readers hold, ascending, as of a moment when all
 	// entries of the inputs are visible: readers that come later see the newest of each key.
 	Snapshots []uint64

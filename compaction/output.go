@@ -130,8 +130,9 @@ func (o *outputs) begin() error {
 	if o.reuse != nil {
 		opts.Reuse = o.reuse.find
 	}
-	// A block that was just written is likely to be read, and files are past the kernel's page cache.
-	opts.Keep = func(offset uint64, raw []byte) { o.env.Cache.Offer(cache.Key{File: c.num, Offset: offset}, raw) }
+	if o.env.Offer != nil {
+		opts.Keep = func(offset uint64, raw []byte) { o.env.Offer(cache.Key{File: c.num, Offset: offset}, raw) }
+	}
 	c.w = sstable.NewWriter(sw, opts)
 	o.cur = c
 	return nil

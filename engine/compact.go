@@ -202,6 +202,7 @@ func (db *DB) env(version *manifest.Version) *compaction.Env {
 		ValueCompression: db.opts.Compression.valueCompression(),
 		ValueFileBytes:   valueFileBytes(version, db.budget.memtable),
 		Cache:            db.cache,
+		Offer:            db.offer,
 		Snapshots:        db.boundaries(),
 		NowMillis:        db.nowMillis(),
 		Version:          version,

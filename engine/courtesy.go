@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cache"
 )
 
 // A flush takes processors, and the device, from those that read and write. While somebody does, it works for a share of the
@@ -56,6 +58,18 @@ func (db *DB) compactionShare() float64 {
 		return workShare(writes, p.drainRate, behind)
 	}
 	return 1
+}
+
+// offer gives the cache a block that was just written: it is likely to be read, and files are past the kernel's page cache. With
+// Options.GentleCompaction not while others are at work of whom none reads a table: the first use of memory costs more than all else that a flush does.
+func (db *DB) offer(k cache.Key, block []byte) {
+	if db.opts.GentleCompaction {
+		db.lookAtLoad()
+		if _, _, busy := db.limiter.seen(); busy && !db.reads.probing.Load() {
+			return
+		}
+	}
+	db.cache.Offer(k, block)
 }
 
 // courtesy is a piece of background work that rests now and then.

@@ -74,6 +74,40 @@ func TestGentleCompaction(t *testing.T) {
 	}
 }
 
+// TestGentleFlushCaches: a gentle flush fills the cache where that is of use to somebody, or in nobody's way.
+func TestGentleFlushCaches(t *testing.T) {
+	for meanwhile, cached := range map[string]bool{"writes": false, "reads too": true, "nothing": true} {
+		synctest.Test(t, func(t *testing.T) {
+			db, err := Open("db", &Options{FS: vfs.NewMem(), GentleCompaction: true})
+			require.NoError(t, err)
+			defer db.Close()
+			blockReads := func(key string) int64 {
+				before := db.Metrics().Reads.BlockReads
+				_, err := db.Get([]byte(key))
+				require.NoError(t, err)
+				return db.Metrics().Reads.BlockReads - before
+			}
+			value := make([]byte, 3000) // two fill a block
+			require.NoError(t, db.Put([]byte("old"), value, nil))
+			require.NoError(t, db.Flush())
+			for _, key := range []string{"a", "b", "c", "d", "e"} {
+				require.NoError(t, db.Put([]byte(key), value, nil))
+			}
+			time.Sleep(lookEvery)
+			switch meanwhile {
+			case "reads too":
+				blockReads("old")
+			case "nothing":
+				db.lookAtLoad()
+				time.Sleep(lookEvery)
+			}
+			require.NoError(t, db.Flush())
+			blockReads("a") // index and filter
+			require.Equal(t, cached, blockReads("e") == 0, meanwhile)
+		})
+	}
+}
+
 // TestMemoryHoldsBackSpace: few deletions beside much that lives are no reason to write a table.
 func TestMemoryHoldsBackSpace(t *testing.T) {
 	db, err := Open("db", &Options{FS: vfs.NewMem(), MemoryBudget: MinMemoryBudget})

@@ -76,7 +76,8 @@ type DB struct {
 // readCounters count point reads.
 type readCounters struct {
 	gets, tablesProbed atomic.Int64
-	looked             atomic.Int64 // gets when the limiter last looked at the load
+	looked, probed     atomic.Int64 // these, when the limiter last looked at the load
+	probing            atomic.Bool  // tablesProbed had risen then
 }
 
 // background is the state of flushes and compactions.

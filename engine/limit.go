@@ -168,7 +168,8 @@ func (db *DB) lookAtLoad() {
 	if db.opts.Compaction == Leveled {
 		behind = max(behind, fraction(float64(v.debt()), 0, debtSlow*float64(db.budget.flushBytes())))
 	}
-	gets := db.reads.gets.Load()
+	gets, probed := db.reads.gets.Load(), db.reads.tablesProbed.Load()
+	db.reads.probing.Store(db.reads.probed.Swap(probed) != probed)
 	read := db.reads.looked.Swap(gets) != gets || db.openIterators.Load() > 0
 	user, compacted := db.ledger.costOfCompaction()
 	db.limiter.look(user, compacted, read, float64(db.opts.CompactionRate), behind, now)

@@ -174,6 +174,8 @@ type Options struct {
 	// GentleCompaction has compactions rest for up to three quarters of the time while others read and
 	// write, as flushes do, and for less, the further they are behind. Fewer reads and writes are late
 	// then where other work needs the processors too, and reads have more runs to look at for longer.
+	// Meanwhile new tables go into the block cache only if gets read tables, so the first gets behind a
+	// load of writes alone go to the device.
 	GentleCompaction bool
 	// MaxStall is how long a write waits at most while flushes and compaction do not keep up, as
 	// when the device hangs; it then fails with ErrStalled. Default one minute. Less tells callers
