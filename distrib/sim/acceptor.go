@@ -66,6 +66,10 @@ func (p *process) step(v *ring.View, key, request []byte) (reply []byte, durable
 	if err != nil {
 		return nil, false, err
 	}
+	if err := p.hybrid.Observe(q.Ballot.Time); err != nil {
+		p.w.stats.Ahead++
+		return nil, false, fmt.Errorf("%w: %w", err, distrib.ErrRefused)
+	}
 	if p.registers.Lost() {
 		return nil, false, replica.ErrRegister
 	}

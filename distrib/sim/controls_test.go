@@ -18,10 +18,11 @@ func TestControls(t *testing.T) {
 	for bug := bugs.None + 1; bug < bugs.Count; bug++ {
 		t.Run(bug.String(), func(t *testing.T) {
 			bugs.Bring(bug)
-			for seed := uint64(1); seed <= 1000; seed++ {
+			for seed, runs := uint64(1), 0; runs < 1000; seed++ {
 				if bug == bugs.ReapedEarly && !reaps(seed) {
 					continue
 				}
+				runs++
 				r := Run(Options{Seed: seed, Reaps: bug == bugs.ReapedEarly})
 				if len(r.Violations) > 0 {
 					t.Logf("found by seed %d: %s", seed, r.Violations[0])
@@ -34,7 +35,7 @@ func TestControls(t *testing.T) {
 					return
 				}
 			}
-			t.Error("not found in 1000 seeds")
+			t.Error("not found in 1000 runs")
 		})
 	}
 }

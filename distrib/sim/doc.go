@@ -25,7 +25,7 @@
 //
 // Modelled: the network, where requests and answers are late, lost, carried out twice (but operations handed on) and cut in single directions;
 // disks, which lose what was not synced when a node crashes; pauses, after which a node handles all that waited;
-// clocks that are up to 20 s ahead or behind, drift and jump; directories that are gone or come back as they were before the last start; each node's opinion of the others, which lags
+// clocks that are up to 20 s ahead or behind, drift and jump, and in each seventh seed leap by minutes, one after the other; directories that are gone or come back as they were before the last start; each node's opinion of the others, which lags
 // behind and may be wrong; the metadata, which is away at times, and of which nodes hear late: they start from the topology that they have
 // on disk, or that others tell. What distrib/node does with its parts is done here as it is there: how a node finds its cluster, when hints are handed
 // over, when what may differ is compared (background.go), and how registers are restored (acceptor.go). Such work waits for answers; it is a task
@@ -41,5 +41,5 @@
 //
 // Linearizable keys are judged by check.Linearizable, together with the eventual writes beside: one that was acknowledged must
 // have come to light before a last read. A few histories with many such writes take longer than is waited for: Stats.Undecided.
-// make sim judges these again at its end, for 30 s. Time in which the process is stopped does not count.
+// make sim judges these again at its end, for 30 s. Time in which the process is stopped does not count. No value has a time to live.
 package sim

@@ -45,6 +45,23 @@ func (w *world) trouble() {
 	})
 }
 
+// leap has all clocks leap by more than a minute, again and again until the load ends: promises grow old, and registers forget. One follows the
+// other within a second, and so long the ballots of the first are refused.
+func (w *world) leap() {
+	w.after(w.between(time.Second, 5*time.Second), func() {
+		if w.healing {
+			return
+		}
+		by := w.between(time.Minute, 3*time.Minute)
+		w.leapt += by
+		w.trace("leap", 0, 0, by)
+		for _, n := range w.nodes {
+			w.after(w.between(0, time.Second), func() { n.leapt += by })
+		}
+		w.leap()
+	})
+}
+
 // victim is a node that is to have trouble: while the topology changes often one to which something moves.
 func (w *world) victim() *node {
 	here := w.here()

@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/antientropy"
 	"github.com/cambiumdb/cambium/distrib/coordinator"
 	"github.com/cambiumdb/cambium/distrib/hint"
+	"github.com/cambiumdb/cambium/distrib/hlc"
 	"github.com/cambiumdb/cambium/distrib/recovery"
 	"github.com/cambiumdb/cambium/distrib/replica"
 	"github.com/cambiumdb/cambium/distrib/ring"
@@ -39,6 +40,7 @@ type node struct {
 	out     uint64            // the epoch that began to take it out as dead, when what only it holds was lost; 0: none
 	told    uint64            // the oldest epoch under which something goes on there, as others hear
 	ahead   time.Duration     // its clock, when the run begins
+	leapt   time.Duration     // by how much its clock has since, as all do
 	drift   int64             // of its clock, in millionths
 	// opinion is what it thinks of others.
 	opinion map[uint64]distrib.Liveness
@@ -52,7 +54,7 @@ type disk struct {
 
 // add makes a node, which does not run yet.
 func (w *world) add() *node {
-	n := &node{w: w, id: uint64(len(w.nodes)) + 1, store: storetest.NewMem(), opinion: map[uint64]distrib.Liveness{}}
+	n := &node{w: w, id: uint64(len(w.nodes)) + 1, leapt: w.leapt, store: storetest.NewMem(), opinion: map[uint64]distrib.Liveness{}}
 	w.nodes = append(w.nodes, n)
 	if slices.Contains(w.kinds, skew) {
 		n.ahead, n.drift = w.between(-maxAhead, maxAhead), int64(w.rng.IntN(1001)-500)
@@ -70,7 +72,7 @@ func (n *node) name() string { return fmt.Sprintf("n%d", n.id) }
 
 // clock is what the node's clock shows, since epoch. The other way about its timers are right: they are short.
 func (n *node) clock(now time.Duration) time.Duration {
-	return n.ahead + now + now/1_000_000*time.Duration(n.drift)
+	return n.ahead + n.leapt + now + now/1_000_000*time.Duration(n.drift)
 }
 
 // process is one life of a node.
@@ -91,6 +93,7 @@ type process struct {
 	joined      bool   // it is new there
 	store       *storetest.Mem
 	births      *replica.Births
+	hybrid      *hlc.Clock
 	data        *replica.Replica
 	hints       *hint.Hints
 	dirty       *antientropy.Dirty
@@ -215,6 +218,7 @@ func (n *node) wire(births *replica.Births, verdict recovery.Verdict, t *distrib
 		mustNot(n.store.DeleteRange([]byte{byte(distrib.SpaceRegister)}, []byte{byte(distrib.SpaceRegister) + 1}, distrib.SyncNow))
 	}
 	p := &process{w: w, n: n, births: births, refill: verdict.Refill, topology: t, joined: joined, store: n.store}
+	p.hybrid = hlc.New(p.now)
 	p.registers = must(recovery.OpenRegisters(n.store))
 	p.data = replica.New(replica.Options{Store: n.store, Prefix: distrib.DataPrefix(), Node: n.id, Births: births})
 	p.hints = must(hint.Open(hint.Options{Store: n.store, Node: n.id, Births: births}))
@@ -235,7 +239,7 @@ func (n *node) wire(births *replica.Births, verdict recovery.Verdict, t *distrib
 	p.coordinator = coordinator.New(coordinator.Options{
 		Self: n.id, View: p.mover.View, Serves: p.mover.Serves, Transport: transport{p}, Registers: transport{p}, Run: births.Run(), Liveness: func(id uint64) distrib.Liveness { return n.opinion[id] },
 		Patience: patience, After: goOn, Unfinished: p.unfinished,
-		Settle: p.settle, Keeps: p.mover.Keeps, Clock: clock{p}, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) }, Apart: w.chance(500),
+		Settle: p.settle, Keeps: p.mover.Keeps, Clock: clock{p}, Hybrid: p.hybrid, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) }, Apart: w.chance(500),
 	})
 	n.process = p
 	for _, o := range w.nodes {

@@ -38,6 +38,7 @@ type Stats struct {
 	LinearGets, LinearWrites, LinearDone int // linearizable operations; done are those that were answered
 	Uncommitted                          int // of these, were told what others were about to write
 	Carried                              int // eventual writes that a register has carried out
+	Ahead                                int // ballots that were refused for their time
 	Undecided                            int // keys of which the checker did not find out whether they were linearizable
 
 	Changes, Aborted, Dead, Left int // changes of the topology that were begun, of these aborted, of these for a dead node; nodes that have left
@@ -76,6 +77,7 @@ type scene struct {
 	changes  bool          // nodes come and go
 	reaps    bool
 	strands  bool // connections of clients break, and their tries come late
+	leaps    bool // clocks leap by minutes
 	mayCrash time.Duration
 }
 
@@ -91,6 +93,9 @@ func Run(o Options) *Result {
 		c.next()
 	}
 	w.trouble()
+	if w.leaps {
+		w.leap()
+	}
 	if w.changes {
 		w.operate()
 	}
@@ -120,7 +125,7 @@ func newWorld(o Options) *world {
 		think:  time.Duration(pick(5, 20, 100)) * time.Millisecond, calm: time.Duration(pick(300, 1500, 4000)) * time.Millisecond,
 		lasts: time.Duration(pick(1000, 3000, 8000)) * time.Millisecond, load: time.Duration(pick(5, 10, 20)) * time.Second,
 		lag: time.Duration(pick(50, 2000, 2000, 8000)) * time.Millisecond, changes: r.IntN(3) == 0,
-		reaps: o.Reaps, strands: o.Seed%4 == 1,
+		reaps: o.Reaps, strands: o.Seed%4 == 1, leaps: o.Seed%7 == 3,
 	}
 	if r.IntN(4) == 0 {
 		w.sync = distrib.SyncSoon

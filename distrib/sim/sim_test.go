@@ -88,6 +88,7 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.LinearDone)
 	require.NotZero(t, many.sum.Uncommitted)
 	require.NotZero(t, many.sum.Carried)
+	require.NotZero(t, many.sum.Ahead)
 	require.NotZero(t, many.sum.Changes)
 	require.NotZero(t, many.sum.Reaped)
 }
@@ -168,6 +169,7 @@ func (a *tally) add(seed uint64, r *Result) {
 	sum.LinearDone += r.Stats.LinearDone
 	sum.Uncommitted += r.Stats.Uncommitted
 	sum.Carried += r.Stats.Carried
+	sum.Ahead += r.Stats.Ahead
 	sum.Undecided += r.Stats.Undecided
 	sum.Changes += r.Stats.Changes
 	sum.Aborted += r.Stats.Aborted

@@ -21,6 +21,7 @@ type world struct {
 	scene
 	rng    *rand.Rand
 	now    time.Duration // since epoch
+	leapt  time.Duration // by how much all clocks have, or are about to
 	events events
 	count  uint64 // of events so far
 	hash   *xxh3.Hasher
