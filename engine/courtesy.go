@@ -61,7 +61,7 @@ func (db *DB) compactionShare() float64 {
 }
 
 // offer gives the cache a block that was just written: it is likely to be read, and files are past the kernel's page cache. With
-// Options.GentleCompaction not while others are at work of whom none reads a table: the first use of memory costs more than all else that a flush does.
+// Options.GentleCompaction not while others are at work of whom none reads a table: the first use of memory costs about as much as all else that a flush does.
 func (db *DB) offer(k cache.Key, block []byte) {
 	if db.opts.GentleCompaction {
 		db.lookAtLoad()
