@@ -5,6 +5,7 @@ package sim
 import (
 	"runtime/debug"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -18,13 +19,20 @@ func TestControls(t *testing.T) {
 	for bug := bugs.None + 1; bug < bugs.Count; bug++ {
 		t.Run(bug.String(), func(t *testing.T) {
 			bugs.Bring(bug)
-			for seed, runs := uint64(1), 0; runs < 1000; seed++ {
+			for seed := uint64(1); seed <= 1000; seed++ {
 				if bug == bugs.ReapedEarly && !reaps(seed) {
 					continue
 				}
-				runs++
-				r := Run(Options{Seed: seed, Reaps: bug == bugs.ReapedEarly})
+				o := Options{Seed: seed}
+				if bug == bugs.ReapedEarly {
+					o.adjust = muchReaping
+				}
+				r := Run(o)
 				if len(r.Violations) > 0 {
+					if o.adjust != nil {
+						bugs.Bring(bugs.None)
+						require.Empty(t, Run(o).Violations, "seed %d without the bug", seed)
+					}
 					t.Logf("found by seed %d: %s", seed, r.Violations[0])
 					return
 				}
@@ -35,7 +43,14 @@ func TestControls(t *testing.T) {
 					return
 				}
 			}
-			t.Error("not found in 1000 runs")
+			t.Error("not found in 1000 seeds")
 		})
 	}
+}
+
+// muchReaping makes a scene one of those in which rounds of reaping come to their end, and have something to reap. In most others none does.
+func muchReaping(s *scene) {
+	s.reaps, s.changes, s.load = true, false, 20*time.Second
+	s.slow, s.lag = min(s.slow, 5*time.Millisecond), min(s.lag, 2*time.Second)
+	clear(s.uses)
 }

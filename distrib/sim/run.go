@@ -25,6 +25,8 @@ type Options struct {
 	Log   io.Writer // hears all that happens; nil: nobody does
 	// Patience is how long the history of a key is judged, in real time, until it counts as undecided; 0 is a second.
 	Patience time.Duration
+
+	adjust func(*scene) // changes what the seed has made; nil: nothing does
 }
 
 // Stats count what a run did.
@@ -150,6 +152,9 @@ func newWorld(o Options) *world {
 	}
 	for id := range clients {
 		w.clients = append(w.clients, &client{w: w, id: id + 1, seen: map[string]*seen{}})
+	}
+	if o.adjust != nil {
+		o.adjust(&w.scene)
 	}
 	return w
 }
