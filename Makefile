@@ -8,7 +8,7 @@ FROM        ?= 1
 DATASET     ?= ../shared/data/real/debian-packages.jsonl.zst
 # Packages that take longest go first. lint has vetted them.
 TEST        := $(GO) test -vet=off -timeout 20m
-LONGEST     := ./distrib/chaos ./engine ./internal/tidy ./distrib/node
+LONGEST     := ./distrib/internal/testing/chaos ./engine ./internal/tidy ./distrib/node
 # One goroutine has no races, and the nodes of chaos are processes that are built without the detector.
 RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs ./compaction \
   $$($(GO) list ./distrib/... | grep -vE '/distrib/(api|chaos|check|register|ring|sim|vclock)$$')
@@ -86,12 +86,12 @@ soak: ## crash, model and race tests for a long time, real nodes that fail, and 
 
 .PHONY: sim
 sim: ## SEEDS simulated clusters from seed FROM on; it prints the next seed, and how to repeat one that fails
-	$(GO) test -count=1 -timeout 0 ./distrib/sim -run 'TestSeeds$$' -from $(FROM) -seeds $(SEEDS) -v
+	$(GO) test -count=1 -timeout 0 ./distrib/internal/testing/sim -run 'TestSeeds$$' -from $(FROM) -seeds $(SEEDS) -v
 
 .PHONY: controls
 controls: ## known bugs are brought back: the simulator and the explorations find each
-	$(GO) vet -tags bugs ./distrib/sim ./distrib/register ./internal/bugs
-	$(GO) test -count=1 -tags bugs ./distrib/sim ./distrib/register -run Controls -v
+	$(GO) vet -tags mutants ./distrib/internal/testing/sim ./distrib/internal/register ./distrib/internal/mutants
+	$(GO) test -count=1 -tags mutants ./distrib/internal/testing/sim ./distrib/internal/register -run Controls -v
 
 .PHONY: bench
 bench: build peers ## measure beside the peers and write docs/benchmarks.md; STEPS="deep ycsb" for some of it (takes an hour)
@@ -99,7 +99,7 @@ bench: build peers ## measure beside the peers and write docs/benchmarks.md; STE
 
 .PHONY: microbench
 microbench: ## benchmarks of single packages
-	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/cache ./compaction ./distrib/ring
+	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/cache ./compaction ./distrib/internal/ring
 
 .PHONY: memtable-bench
 memtable-bench: ## the memtable beside Pebble's arenaskl, on one and two cores

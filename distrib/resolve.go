@@ -11,24 +11,6 @@ import (
 // empty, and expired ones must be given as deleted: see AsOf.
 type Resolver func(siblings []Sibling) Value
 
-// AsOf returns r as a reader at now, in milliseconds since 1970, sees it: what has expired is deleted. live is how
-// many siblings are not deleted: with none the key is absent, though it has a context. seen is r itself where nothing has expired.
-func AsOf(r Record, now int64) (seen Record, live int) {
-	seen = r
-	for i := range r {
-		switch v := &r[i].Value; {
-		case v.Expired(now):
-			if &seen[0] == &r[0] {
-				seen = slices.Clone(r)
-			}
-			seen[i].Value = Value{Deleted: true, Time: v.Time}
-		case !v.Deleted:
-			live++
-		}
-	}
-	return seen, live
-}
-
 // LastWriteWins takes the sibling of the highest time, of several of one time that of the highest dot. A delete is a
 // write like others.
 func LastWriteWins(siblings []Sibling) Value {

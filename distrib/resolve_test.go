@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 func TestResolvers(t *testing.T) {
@@ -16,7 +16,6 @@ func TestResolvers(t *testing.T) {
 	last := sibling(2, Value{Data: []byte("a"), Time: 9})
 	same := sibling(3, Value{Data: []byte("b"), Time: 9})
 	gone := sibling(4, Value{Deleted: true, Time: 99})
-	short := sibling(5, Value{Data: []byte("zz"), Time: 50, Expires: 100})
 	cart := sibling(6, Value{Data: []byte("tea\nmilk\n"), Time: 3, Expires: 500})
 	other := sibling(7, Value{Data: []byte("bread\ntea"), Time: 2, Expires: 400})
 	ever := sibling(8, Value{Time: 1})
@@ -45,13 +44,4 @@ func TestResolvers(t *testing.T) {
 		}
 		require.Equal(t, c.want.Value, c.resolve(c.siblings), "%s, in another order", c.name)
 	}
-	record := Record{old, gone, short}
-	seen, live := AsOf(record, 99)
-	require.Equal(t, record, seen)
-	require.Equal(t, 2, live)
-	seen, live = AsOf(record, 100)
-	require.Equal(t, 1, live)
-	require.Equal(t, Value{Deleted: true, Time: 50}, seen[2].Value)
-	require.Equal(t, vclock.Context(record), vclock.Context(seen), "what has expired keeps its clock")
-	require.Equal(t, []byte("zz"), record[2].Value.Data, "the record is as it was")
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/engine/inspect"
+	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
 // onlineCluster connects to the cluster and hands what a node that answers can be asked with to do.

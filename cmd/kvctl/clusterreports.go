@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/engine/inspect"
+	"github.com/cambiumdb/cambium/internal/inspect"
 	"github.com/cambiumdb/cambium/perf"
 )
 

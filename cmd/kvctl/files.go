@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cambiumdb/cambium/engine/inspect"
+	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
 // fileCommand makes a command that reads one file, whose name the shell completes.

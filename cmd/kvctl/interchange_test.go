@@ -23,7 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/engine/inspect"
+	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
 // archives are databases that RocksDB 7.8 wrote, each with what a scan must print. They lie

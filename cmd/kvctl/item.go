@@ -8,7 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/engine/inspect"
+	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
 // place is a node that counted.

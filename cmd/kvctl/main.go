@@ -1,5 +1,5 @@
 // Command kvctl looks into databases and their files and changes them from a shell, and asks
-// clusters. The looking is package engine/inspect's, the storing package engine's, the asking
+// clusters. The looking is package internal/inspect's, the storing package engine's, the asking
 // package distrib/client's.
 //
 //	kvctl db load --db data packages.jsonl.zst

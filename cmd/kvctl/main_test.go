@@ -43,7 +43,7 @@ func TestScripts(t *testing.T) {
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("NO_COLOR", "1")
 			env.Setenv("LONG", strings.Repeat("k", 1100))
-			return os.CopyFS(filepath.Join(env.WorkDir, "tiny"), os.DirFS("../../engine/inspect/testdata/tiny"))
+			return os.CopyFS(filepath.Join(env.WorkDir, "tiny"), os.DirFS("../../internal/inspect/testdata/tiny"))
 		},
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
 			"code": func(ts *testscript.TestScript, neg bool, args []string) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/engine/inspect"
+	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
 // namespace is one of a cluster.

@@ -17,13 +17,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/coordinator"
-	"github.com/cambiumdb/cambium/distrib/register"
-	"github.com/cambiumdb/cambium/distrib/replica"
-	"github.com/cambiumdb/cambium/distrib/ring"
-	"github.com/cambiumdb/cambium/distrib/service"
-	"github.com/cambiumdb/cambium/distrib/storetest"
-	"github.com/cambiumdb/cambium/distrib/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // testCluster is three nodes in this process that keep records in memory and serve the API over loopback. They have
@@ -63,7 +64,7 @@ func cluster(ts *testscript.TestScript, _ bool, args []string) {
 		store := storetest.NewMem()
 		births, err := replica.NextRun(store, 0)
 		ts.Check(err)
-		n := &testNode{cluster: c, id: id, own: replica.New(replica.Options{Store: store, Prefix: distrib.DataPrefix(), Node: id, Births: births})}
+		n := &testNode{cluster: c, id: id, own: replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: id, Births: births})}
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		ts.Check(err)
 		n.addr = listener.Addr().String()
@@ -112,23 +113,23 @@ func (c *testCluster) reach(to uint64) (*replica.Replica, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.down[to] {
-		return nil, fmt.Errorf("not reachable: %w", distrib.ErrUnreachable)
+		return nil, fmt.Errorf("not reachable: %w", core.ErrUnreachable)
 	}
 	return c.nodes[to].own, nil
 }
 
-// Put implements distrib.Transport.
-func (c *testCluster) Put(_ context.Context, to uint64, r *distrib.PutRequest) (*distrib.PutReply, error) {
+// Put implements core.Transport.
+func (c *testCluster) Put(_ context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
 	own, err := c.reach(to)
 	if err != nil {
 		return nil, err
 	}
 	w, err := own.Put(r.Key, replica.Put{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync})
-	return &distrib.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, err
+	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, err
 }
 
-// Merge implements distrib.Transport.
-func (c *testCluster) Merge(_ context.Context, to uint64, r *distrib.MergeRequest) error {
+// Merge implements core.Transport.
+func (c *testCluster) Merge(_ context.Context, to uint64, r *core.MergeRequest) error {
 	own, err := c.reach(to)
 	if err == nil {
 		_, err = own.Merge(r.Key, r.Record, r.Sync)
@@ -136,21 +137,21 @@ func (c *testCluster) Merge(_ context.Context, to uint64, r *distrib.MergeReques
 	return err
 }
 
-// Read implements distrib.Transport.
-func (c *testCluster) Read(_ context.Context, to uint64, r *distrib.ReadRequest) (*distrib.ReadReply, error) {
+// Read implements core.Transport.
+func (c *testCluster) Read(_ context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
 	own, err := c.reach(to)
 	if err != nil {
 		return nil, err
 	}
 	held, err := own.Hold(r.Key)
-	reply := &distrib.ReadReply{Record: held.Record, Dots: vclock.Dots(held.Record), Linearizable: held.Linearizable}
+	reply := &core.ReadReply{Record: held.Record, Dots: vclock.Dots(held.Record), Linearizable: held.Linearizable}
 	if r.Digest {
 		reply.Record = nil
 	}
 	return reply, err
 }
 
-// StartStep implements distrib.Registers.
+// StartStep implements core.Registers.
 func (c *testCluster) StartStep(_ time.Time, to uint64, key, request []byte, done func(reply []byte, err error)) {
 	go func() {
 		own, err := c.reach(to)
@@ -171,7 +172,7 @@ func (c *testCluster) StartStep(_ time.Time, to uint64, key, request []byte, don
 	}()
 }
 
-// StartLearn implements distrib.Registers.
+// StartLearn implements core.Registers.
 func (c *testCluster) StartLearn(_ time.Time, to uint64, decisions []byte, done func(behind []byte, err error)) {
 	go func() {
 		own, err := c.reach(to)
@@ -190,7 +191,7 @@ func (c *testCluster) StartLearn(_ time.Time, to uint64, decisions []byte, done 
 	}()
 }
 
-// StartOperate implements distrib.Registers.
+// StartOperate implements core.Registers.
 func (c *testCluster) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func(result []byte, err error)) {
 	go func() {
 		if _, err := c.reach(to); err != nil {
@@ -201,8 +202,8 @@ func (c *testCluster) StartOperate(deadline time.Time, to uint64, key, operation
 	}()
 }
 
-// Keys implements distrib.Transport.
-func (c *testCluster) Keys(_ context.Context, to uint64, r *distrib.KeysRequest) ([]distrib.KeyDots, error) {
+// Keys implements core.Transport.
+func (c *testCluster) Keys(_ context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
 	own, err := c.reach(to)
 	if err != nil {
 		return nil, err
@@ -211,7 +212,7 @@ func (c *testCluster) Keys(_ context.Context, to uint64, r *distrib.KeysRequest)
 }
 
 // Parts is for exchanges, which no client asks for.
-func (c *testCluster) Parts(context.Context, uint64, *distrib.PartsRequest) ([]distrib.Part, error) {
+func (c *testCluster) Parts(context.Context, uint64, *core.PartsRequest) ([]core.Part, error) {
 	return nil, errors.New("not asked for")
 }
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cambiumdb/cambium/distrib/demo"
+	"github.com/cambiumdb/cambium/cmd/kvnode/internal/demo"
 )
 
 // demoError is a demo that has said what went wrong.

@@ -1,12 +1,12 @@
 // Command kvnode is a node of a Cambium cluster, and a whole one to play with. The work is package distrib/node's, the
-// play distrib/demo's.
+// play cmd/kvnode/internal/demo's.
 //
 //	kvnode demo
 //	kvnode start --name n1 --dir /var/lib/cambium --listen 10.0.0.1:7800
 //	kvnode start --name n2 --dir /var/lib/cambium --listen 10.0.0.2:7800 --join 10.0.0.1:7800
 //
 // Exit codes: 0 ok, of start after SIGTERM or an interrupt too; 2 usage; 3 the node could not start or stopped working;
-// 6 its directory is locked by another process. Those of demo are distrib/demo's.
+// 6 its directory is locked by another process. Those of demo are cmd/kvnode/internal/demo's.
 package main
 
 import (

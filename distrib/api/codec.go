@@ -5,7 +5,7 @@ import (
 	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
 
-	"github.com/cambiumdb/cambium/internal/buffers"
+	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 )
 
 // codec encodes and decodes the messages of kv.proto by generated code, without reflection, and others as gRPC does.

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 func TestBatch(t *testing.T) {
@@ -38,7 +39,7 @@ func TestBatch(t *testing.T) {
 		require.Equal(t, keys[i], r.Item.Key)
 		value, err := r.Item.Value()
 		if i == 7 {
-			require.ErrorIs(t, err, distrib.ErrNotFound)
+			require.ErrorIs(t, err, core.ErrNotFound)
 			continue
 		}
 		require.NoError(t, err)

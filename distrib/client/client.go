@@ -2,7 +2,7 @@
 //
 //	c, err := client.Open(ctx, client.Options{Endpoints: []string{"10.0.0.1:7400"}})
 //	item, err := c.Get(ctx, key, client.GetOptions{})
-//	value, err := item.Value() // one live value; distrib.ErrNotFound, ErrSiblings
+//	value, err := item.Value() // one live value; core.ErrNotFound, ErrSiblings
 //	put, err := c.Put(ctx, key, value, client.PutOptions{Context: item.Context})
 //	swap, err := c.CompareAndSwap(ctx, key, client.Expected{Value: old}, value, client.SwapOptions{})
 //	_, err = c.Update(ctx, key, func(siblings []distrib.Sibling) ([]byte, error) { ... }, client.UpdateOptions{})

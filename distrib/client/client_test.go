@@ -18,7 +18,8 @@ import (
 	"google.golang.org/grpc/connectivity"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -152,7 +153,7 @@ func TestGetPutDelete(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, item.Found())
 	_, err = item.Value()
-	require.ErrorIs(t, err, distrib.ErrNotFound)
+	require.ErrorIs(t, err, core.ErrNotFound)
 
 	put, err := c.Put(ctx, key, []byte("Ada"), PutOptions{TTL: time.Hour})
 	require.NoError(t, err)
@@ -311,7 +312,7 @@ func TestDecided(t *testing.T) {
 	require.True(t, (&Item{Siblings: expired, decided: true}).Found())
 	f := newFakeCluster(t, 1)
 	c := f.open(t, Options{})
-	f.store["k"] = distrib.Record{expired[0]}
+	f.store["k"] = core.Record{expired[0]}
 	for level, want := range map[Consistency]bool{Quorum: false, Linearizable: true} {
 		item, err := c.Get(ctx, []byte("k"), GetOptions{Level: Level{Consistency: level}})
 		require.NoError(t, err)

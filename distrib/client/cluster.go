@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // Ring returns the ring as the client knows it; nil where the nodes do not tell it.

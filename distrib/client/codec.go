@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/buffers"
+	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 )
 
 // The fields of SessionRequest and SessionResponse (kv.proto). The messages of a session are put together and taken

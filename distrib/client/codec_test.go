@@ -12,7 +12,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 func drawLevel(t *rapid.T) Level {
@@ -141,7 +142,7 @@ func TestResults(t *testing.T) {
 			p := Place{rapid.SampledFrom([]string{"n1", "n2", "elsewhere"}).Draw(t, "node"), rapid.SampledFrom([]string{"", "n1"}).Draw(t, "for")}
 			places, wantPlaces = append(places, &api.Place{Node: p.Node, For: p.For}), append(wantPlaces, p)
 		}
-		var record distrib.Record
+		var record core.Record
 		for range rapid.IntRange(0, 4).Draw(t, "siblings") {
 			s := distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: number.Draw(t, "node"), Birth: number.Draw(t, "birth")}, Counter: number.Draw(t, "counter")}}
 			s.Value = distrib.Value{Deleted: rapid.Bool().Draw(t, "deleted"), Expires: rapid.Int64().Draw(t, "expires"), Time: distrib.Timestamp(number.Draw(t, "time") << 16)}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // fields reads the fields of a message one by one.

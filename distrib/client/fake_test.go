@@ -21,8 +21,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/ring"
-	"github.com/cambiumdb/cambium/distrib/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // fakeCluster is nodes that serve the API over one map, and misbehave as they are told.
@@ -32,7 +33,7 @@ type fakeCluster struct {
 
 	mu    sync.Mutex        // guards what follows
 	ring  *api.RingResponse // nil: it is not served
-	store map[string]distrib.Record
+	store map[string]core.Record
 	count map[string]uint64 // dots given, by key
 	tries []bool            // of writes, whether they said that they were tried before
 }
@@ -56,7 +57,7 @@ type fakeNode struct {
 
 // newFakeCluster starts so many nodes, n1 and on.
 func newFakeCluster(t testing.TB, nodes int) *fakeCluster {
-	f := &fakeCluster{t: t, store: map[string]distrib.Record{}, count: map[string]uint64{}, ring: &api.RingResponse{ClusterId: "fake", Epoch: 1, Replicas: 3, Vnodes: 160}}
+	f := &fakeCluster{t: t, store: map[string]core.Record{}, count: map[string]uint64{}, ring: &api.RingResponse{ClusterId: "fake", Epoch: 1, Replicas: 3, Vnodes: 160}}
 	for i := range nodes {
 		f.add(fmt.Sprintf("n%d", i+1), "127.0.0.1:0")
 	}
@@ -361,7 +362,7 @@ func (f *fakeCluster) do(n *fakeNode, r *api.SessionRequest) *api.SessionRespons
 func (f *fakeCluster) put(node string, key, token, op []byte, v distrib.Value) *api.PutResponse {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	past, err := distrib.DecodeContext(key, token)
+	past, err := core.DecodeContext(key, token)
 	require.NoError(f.t, err)
 	record := f.store[string(key)]
 	s := distrib.Sibling{Past: past, Value: v}
@@ -370,21 +371,21 @@ func (f *fakeCluster) put(node string, key, token, op []byte, v distrib.Value) *
 		f.count[string(key)]++
 		s.Dot = vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 7}, Counter: f.count[string(key)]}
 		s.Value.Time = distrib.Timestamp(f.count[string(key)] << 16)
-		record = vclock.Merge(record, distrib.Record{s})
+		record = vclock.Merge(record, core.Record{s})
 		f.store[string(key)] = record
 	}
-	_, live := distrib.AsOf(record, time.Now().UnixMilli())
-	return &api.PutResponse{Context: distrib.AppendContext(nil, key, s.Seen()), Siblings: uint32(live), Acknowledged: []*api.Place{{Node: node}}, OpId: op}
+	_, live := core.AsOf(record, time.Now().UnixMilli())
+	return &api.PutResponse{Context: core.AppendContext(nil, key, s.Seen()), Siblings: uint32(live), Acknowledged: []*api.Place{{Node: node}}, OpId: op}
 }
 
 func (f *fakeCluster) get(key []byte, node string) *api.GetResponse {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	record := f.store[string(key)]
-	return &api.GetResponse{Siblings: siblingMessages(record), Context: distrib.AppendContext(nil, key, vclock.Context(record)), Answered: []*api.Place{{Node: node}}}
+	return &api.GetResponse{Siblings: siblingMessages(record), Context: core.AppendContext(nil, key, vclock.Context(record)), Answered: []*api.Place{{Node: node}}}
 }
 
-func siblingMessages(r distrib.Record) (ms []*api.Sibling) {
+func siblingMessages(r core.Record) (ms []*api.Sibling) {
 	for _, s := range r {
 		m := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), OpId: s.Op[:],
 			Dot: &api.Dot{Node: s.Dot.Node, Birth: s.Dot.Birth, Counter: s.Dot.Counter}}

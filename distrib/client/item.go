@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // Consistency is how many of a key's N nodes must do what is asked.
@@ -113,7 +114,7 @@ func (i *Item) seen() []distrib.Sibling {
 	if !i.decided {
 		now = time.Now().UnixMilli()
 	}
-	seen, _ := distrib.AsOf(i.Siblings, now)
+	seen, _ := core.AsOf(i.Siblings, now)
 	return seen
 }
 
@@ -136,14 +137,14 @@ func (i *Item) Found() bool {
 // Resolved reports whether Value and Found tell what the resolver of the namespace makes of several siblings.
 func (i *Item) Resolved() bool { return i.resolver != nil && len(i.Siblings) > 1 }
 
-// Value returns the value where there is one, or the resolver of the namespace makes one; else the error is a distrib.ErrNotFound or an ErrSiblings.
+// Value returns the value where there is one, or the resolver of the namespace makes one; else the error is a core.ErrNotFound or an ErrSiblings.
 func (i *Item) Value() ([]byte, error) {
 	if i.Resolved() {
 		return i.Resolve(i.resolver)
 	}
 	switch live := i.Live(); len(live) {
 	case 0:
-		return nil, fmt.Errorf("get %q: %w", i.Key, distrib.ErrNotFound)
+		return nil, fmt.Errorf("get %q: %w", i.Key, core.ErrNotFound)
 	case 1:
 		return live[0].Data, nil
 	default:
@@ -151,7 +152,7 @@ func (i *Item) Value() ([]byte, error) {
 	}
 }
 
-// Resolve makes one value of the siblings. The error is a distrib.ErrNotFound where it is none. Nothing is written: a
+// Resolve makes one value of the siblings. The error is a core.ErrNotFound where it is none. Nothing is written: a
 // put of the value with Context does that.
 func (i *Item) Resolve(r distrib.Resolver) ([]byte, error) {
 	if seen := i.Seen(); len(seen) > 0 {
@@ -159,5 +160,5 @@ func (i *Item) Resolve(r distrib.Resolver) ([]byte, error) {
 			return v.Data, nil
 		}
 	}
-	return nil, fmt.Errorf("get %q: %w", i.Key, distrib.ErrNotFound)
+	return nil, fmt.Errorf("get %q: %w", i.Key, core.ErrNotFound)
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // TestNamespaceRouting: the node that is asked first is the first owner of the key as it is stored.

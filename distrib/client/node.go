@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/buffers"
+	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 )
 
 // node is one that can be asked: its connection, its session, and what is thought of it.

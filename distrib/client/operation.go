@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // operation is one that is under way: the request, encoded once, and its tries. The goroutine of the caller carries
@@ -29,7 +30,7 @@ type operation struct {
 	read         bool // nothing happens, whatever becomes of it
 	linearizable bool
 	since        distrib.Timestamp // a time of the cluster before the first try, of one that is linearizable; 0: not known
-	sequence     distrib.Sequence  // that gave op; zero: none
+	sequence     core.Sequence     // that gave op; zero: none
 	settled      bool              // it is known what became of it
 
 	course     course
@@ -323,7 +324,7 @@ func (o *operation) failure(ended error) *Error {
 		}
 	}
 	e.Op, e.Key, e.OpID, e.Cause, e.Linearizable, e.Since = o.name, bytes.Clone(o.key), o.op, ended, o.linearizable, o.since
-	if o.settled = e.Outcome == Failed; o.settled && o.sequence != (distrib.Sequence{}) {
+	if o.settled = e.Outcome == Failed; o.settled && o.sequence != (core.Sequence{}) {
 		e.OpID = distrib.OpID{}
 	}
 	switch {
@@ -370,7 +371,7 @@ func (o *operation) free() {
 	for len(o.answers) > 0 {
 		<-o.answers
 	}
-	if o.settled && o.sequence != (distrib.Sequence{}) {
+	if o.settled && o.sequence != (core.Sequence{}) {
 		o.client.sequences.putBack(o.key, o.sequence)
 	}
 	clear(o.causes)

@@ -7,18 +7,19 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // TestKeyMeetsFewSequences: where 256 write keys of their own, a write of a key follows the one before, so that its register remembers one change.
 func TestKeyMeetsFewSequences(t *testing.T) {
 	var s sequences
 	key := func(i int) []byte { return fmt.Appendf(nil, "key%d", i) }
-	taken, last, follow := make([]distrib.Sequence, 256), make([]distrib.OpID, 256), 0
+	taken, last, follow := make([]core.Sequence, 256), make([]distrib.OpID, 256), 0
 	for range 2 {
 		for i := range taken {
 			taken[i] = s.take(key(i))
 			name := taken[i].Next()
-			if distrib.Follows(name, last[i]) {
+			if core.Follows(name, last[i]) {
 				follow++
 			}
 			last[i] = name

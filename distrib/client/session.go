@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/gather"
+	"github.com/cambiumdb/cambium/distrib/internal/gather"
 )
 
 // try is a request at one node.

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // view is the cluster as the client knows it. It never changes.

@@ -22,8 +22,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // Config are the settings of a node. What each means is in the table of setting.go.
@@ -34,7 +34,7 @@ type Config struct {
 	MetaClientPort, MetaPeerPort    int
 	Weight                          float64
 	Replicas                        int
-	Sync                            distrib.Sync
+	Sync                            core.Sync
 	Memory                          int64 // bytes; 0: as the engine says
 	HintBytes                       int64
 	ReapAfter                       time.Duration

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // setting is one that a node knows. set changes nothing where it returns an error, which says what is wanted.
@@ -222,7 +222,7 @@ func setOperations(c *Config, text string) error {
 	return nil
 }
 
-var syncs = map[distrib.Sync]string{distrib.SyncNow: "per-write", distrib.SyncSoon: "per-second"}
+var syncs = map[core.Sync]string{core.SyncNow: "per-write", core.SyncSoon: "per-second"}
 
 func setSync(c *Config, text string) error {
 	for sync, word := range syncs {

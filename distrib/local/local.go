@@ -1,4 +1,4 @@
-// Package local stands a distrib.Store on an engine.
+// Package local stands a core.Store on an engine.
 //
 //	db, err := engine.Open(dir, local.Options(nil))
 //	s := local.New(db)
@@ -11,7 +11,7 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/engine"
 )
 
@@ -22,18 +22,18 @@ func Options(opts *engine.Options) *engine.Options {
 		o = *opts
 	}
 	o.PlainWrites, o.GentleCompaction, o.HugePages = true, true, true // a node is short of processors before it is of the device's bandwidth
-	o.MaxKeyBytes = max(o.MaxKeyBytes, distrib.MaxStoreKeyBytes)
-	o.MaxValueBytes = max(o.MaxValueBytes, distrib.MaxStoreValueBytes)
+	o.MaxKeyBytes = max(o.MaxKeyBytes, core.MaxStoreKeyBytes)
+	o.MaxValueBytes = max(o.MaxValueBytes, core.MaxStoreValueBytes)
 	return &o
 }
 
-// Store is an engine as a distrib.Store.
+// Store is an engine as a core.Store.
 type Store struct {
 	db      *engine.DB
 	batches sync.Pool // of *engine.Batch
 }
 
-var _ distrib.Store = (*Store)(nil)
+var _ core.Store = (*Store)(nil)
 
 // New returns db as a store.
 func New(db *engine.DB) *Store { return &Store{db: db} }
@@ -41,23 +41,23 @@ func New(db *engine.DB) *Store { return &Store{db: db} }
 // keptBatch is the longest batch, in bytes, whose memory is used again.
 const keptBatch = 1 << 20
 
-var policies = map[distrib.Sync]*engine.WriteOptions{
-	distrib.SyncNow:   {Sync: engine.SyncPerWrite},
-	distrib.SyncSoon:  {Sync: engine.SyncPerSecond},
-	distrib.SyncLater: {Sync: engine.SyncNone},
+var policies = map[core.Sync]*engine.WriteOptions{
+	core.SyncNow:   {Sync: engine.SyncPerWrite},
+	core.SyncSoon:  {Sync: engine.SyncPerSecond},
+	core.SyncLater: {Sync: engine.SyncNone},
 }
 
-// Get implements distrib.Store.
+// Get implements core.Store.
 func (s *Store) Get(key []byte) ([]byte, error) {
 	v, err := s.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
-		return nil, distrib.ErrNotFound
+		return nil, core.ErrNotFound
 	}
 	return v, err
 }
 
-// Apply implements distrib.Store.
-func (s *Store) Apply(ops []distrib.Op, when distrib.Sync) error {
+// Apply implements core.Store.
+func (s *Store) Apply(ops []core.Op, when core.Sync) error {
 	b, _ := s.batches.Get().(*engine.Batch)
 	if b == nil {
 		b = s.db.NewBatch()
@@ -83,7 +83,7 @@ func (s *Store) Apply(ops []distrib.Op, when distrib.Sync) error {
 	return s.db.Apply(b, policies[when])
 }
 
-// Scan implements distrib.Store.
+// Scan implements core.Store.
 func (s *Store) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
 	it := s.db.NewIterator(&engine.IterOptions{Lower: lower, Upper: upper})
 	for ok := it.First(); ok; ok = it.Next() {
@@ -99,7 +99,7 @@ func (s *Store) Scan(lower, upper []byte, visit func(key, value []byte) error) e
 	return errors.Join(it.Err(), it.Close())
 }
 
-// DeleteRange implements distrib.Store.
-func (s *Store) DeleteRange(lower, upper []byte, when distrib.Sync) error {
+// DeleteRange implements core.Store.
+func (s *Store) DeleteRange(lower, upper []byte, when core.Sync) error {
 	return s.db.DeleteRange(lower, upper, policies[when])
 }

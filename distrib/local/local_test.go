@@ -6,25 +6,25 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/local"
-	"github.com/cambiumdb/cambium/distrib/storetest"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 func TestStore(t *testing.T) {
-	open := func(t *testing.T, fs vfs.FS) (*engine.DB, distrib.Store) {
+	open := func(t *testing.T, fs vfs.FS) (*engine.DB, core.Store) {
 		t.Helper()
 		db, err := engine.Open("db", local.Options(&engine.Options{FS: fs, MemoryBudget: engine.MinMemoryBudget}))
 		require.NoError(t, err)
 		return db, local.New(db)
 	}
-	storetest.Run(t, func(t *testing.T) (distrib.Store, func() distrib.Store) {
+	storetest.Run(t, func(t *testing.T) (core.Store, func() core.Store) {
 		mem := vfs.NewMem()
 		db, s := open(t, mem)
 		t.Cleanup(func() { require.NoError(t, db.Close()) })
-		return s, func() distrib.Store {
+		return s, func() core.Store {
 			after, s := open(t, mem.Crash(rand.New(rand.NewPCG(1, 1))))
 			t.Cleanup(func() { require.NoError(t, after.Close()) })
 			return s
@@ -39,5 +39,5 @@ func TestOptions(t *testing.T) {
 	require.True(t, o.PlainWrites)
 	require.True(t, o.GentleCompaction)
 	require.True(t, o.HugePages)
-	require.Equal(t, distrib.MaxStoreKeyBytes, local.Options(nil).MaxKeyBytes)
+	require.Equal(t, core.MaxStoreKeyBytes, local.Options(nil).MaxKeyBytes)
 }

@@ -6,13 +6,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/antientropy"
-	"github.com/cambiumdb/cambium/distrib/gossip"
-	"github.com/cambiumdb/cambium/distrib/meta"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/ring"
-	"github.com/cambiumdb/cambium/distrib/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/gossip"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
 const (
@@ -73,7 +73,7 @@ func (n *Node) log(what string, err error) {
 	}
 }
 
-func (n *Node) watched(t *distrib.Topology, revision int64) {
+func (n *Node) watched(t *core.Topology, revision int64) {
 	before := n.view()
 	n.log("topology", n.setView(t, revision))
 	if n.view() != before {
@@ -103,8 +103,8 @@ func (n *Node) meet(ctx context.Context) {
 			n.log("start of another node", recovery.Remember(*n.store.Load(), g.Node, g.State.Run))
 		}
 	}
-	strange := slices.ContainsFunc(v.others(n.self.Load().ID), func(m distrib.Member) bool {
-		return !slices.ContainsFunc(members, func(g gossip.Member) bool { return g.Node == m.ID && g.Liveness != distrib.Down && g.Addr != "" })
+	strange := slices.ContainsFunc(v.others(n.self.Load().ID), func(m core.Member) bool {
+		return !slices.ContainsFunc(members, func(g gossip.Member) bool { return g.Node == m.ID && g.Liveness != core.Down && g.Addr != "" })
 	})
 	behind := slices.ContainsFunc(members, func(g gossip.Member) bool { return g.State.Epoch > v.topology.Epoch })
 	if !strange && !behind {
@@ -147,13 +147,13 @@ func (n *Node) seat(ctx context.Context) {
 	}
 	var names []string
 	for _, m := range stay {
-		if slices.ContainsFunc(t.Members, func(is distrib.Member) bool { return is.ID == m.ID }) {
+		if slices.ContainsFunc(t.Members, func(is core.Member) bool { return is.ID == m.ID }) {
 			names = append(names, m.Name)
 		}
 	}
 	endpoints, err := n.seats.Seats(ctx, names, func(name string) bool { _, ok := n.view().named(name); return ok })
 	if err == nil && len(endpoints) > 0 && !slices.Equal(endpoints, t.Metadata) {
-		err = n.change(ctx, func(t *distrib.Topology) *distrib.Topology {
+		err = n.change(ctx, func(t *core.Topology) *core.Topology {
 			if slices.Equal(endpoints, t.Metadata) {
 				return nil
 			}
@@ -182,10 +182,10 @@ func (n *Node) handOver(ctx context.Context) {
 	for _, k := range p.hints.Kept() {
 		v := n.view()
 		_, member := v.members[k.Target]
-		if member && p.gossip.Liveness(k.Target) == distrib.Down {
+		if member && p.gossip.Liveness(k.Target) == core.Down {
 			continue
 		}
-		sent, err := p.hints.Drain(ctx, k.Target, func(key []byte, record distrib.Record) error {
+		sent, err := p.hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error {
 			return n.mover.Load().Deliver(ctx, k.Target, key, record)
 		})
 		if sent > 0 || err != nil {
@@ -275,7 +275,7 @@ func (n *Node) compareDirty(ctx context.Context) {
 func (n *Node) known() bool {
 	v := n.view()
 	members := n.parts.gossip.Members()
-	return !slices.ContainsFunc(v.others(n.self.Load().ID), func(m distrib.Member) bool {
+	return !slices.ContainsFunc(v.others(n.self.Load().ID), func(m core.Member) bool {
 		return !slices.ContainsFunc(members, func(g gossip.Member) bool { return g.Node == m.ID && g.State.Epoch >= v.topology.Epoch })
 	})
 }
@@ -325,7 +325,7 @@ func (n *Node) compare(ctx context.Context, s antientropy.Slots, mode recovery.R
 func (n *Node) compareStretches(ctx context.Context, s antientropy.Slots, list []ring.Stretch, partly bool) (all, some bool, err error) {
 	all, some = true, true
 	for _, stretch := range list {
-		nodes := slices.DeleteFunc(slices.Clone(stretch.Nodes), func(id uint64) bool { return n.parts.gossip.Liveness(id) == distrib.Down })
+		nodes := slices.DeleteFunc(slices.Clone(stretch.Nodes), func(id uint64) bool { return n.parts.gossip.Liveness(id) == core.Down })
 		if len(nodes) < len(stretch.Nodes) {
 			all, some = false, some && len(nodes) > 1
 			if !partly || len(nodes) < 2 {

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 )
 
 // TestRefillNeedsAnother: a node that crashed has compared nothing as long as all others are down. Its reads count once one
@@ -27,14 +27,14 @@ func TestRefillNeedsAnother(t *testing.T) {
 	c.crash("n3")
 	n1 := c.nodes["n1"]
 	c.eventually("both are down", func() bool {
-		return n1.parts.gossip.Liveness(2) == distrib.Down && n1.parts.gossip.Liveness(3) == distrib.Down
+		return n1.parts.gossip.Liveness(2) == core.Down && n1.parts.gossip.Liveness(3) == core.Down
 	})
 	require.NoError(t, n1.setRefill(recovery.RefillUp))
 	require.NoError(t, n1.parts.dirty.MarkAll())
 	n1.compareDirty(t.Context())
 	require.Equal(t, recovery.RefillUp, n1.refilled())
-	_, err := n1.parts.Read(t.Context(), &distrib.ReadRequest{Key: []byte("a")})
-	require.ErrorIs(t, err, distrib.ErrRefused)
+	_, err := n1.parts.Read(t.Context(), &core.ReadRequest{Key: []byte("a")})
+	require.ErrorIs(t, err, core.ErrRefused)
 	c.start("n2")
 	c.eventually("its reads count", func() bool { return n1.refilled() == recovery.RefillNot })
 	require.NotZero(t, n1.parts.dirty.Count())
@@ -47,7 +47,7 @@ func TestRepairWithoutAll(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.crash("n3")
 	n1, every := c.nodes["n1"], 1<<16
-	c.eventually("n3 is down", func() bool { return n1.parts.gossip.Liveness(3) == distrib.Down })
+	c.eventually("n3 is down", func() bool { return n1.parts.gossip.Liveness(3) == core.Down })
 	require.NoError(t, n1.parts.dirty.MarkAll())
 	repair := func(all bool) error {
 		stream, err := c.cluster("n1").Repair(t.Context(), &api.RepairRequest{All: all})
@@ -73,9 +73,9 @@ func TestGoneAreForgotten(t *testing.T) {
 	require.NoError(t, err)
 	_, err = n.conns.to(n.Addr(), n.opts)
 	require.NoError(t, err)
-	_, err = n.parts.hints.Read(&distrib.ReadRequest{Key: []byte("a"), For: 9})
+	_, err = n.parts.hints.Read(&core.ReadRequest{Key: []byte("a"), For: 9})
 	require.NoError(t, err)
-	n.parts.gossip.Observe(9, distrib.ErrRefused)
+	n.parts.gossip.Observe(9, core.ErrRefused)
 	c.eventually("they are forgotten", func() bool {
 		n.conns.mu.Lock()
 		defer n.conns.mu.Unlock()

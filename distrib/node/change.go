@@ -9,15 +9,15 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/meta"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
 // newMover makes the node's part in changes of owners.
-func (n *Node) newMover(p *parts, s distrib.Store) (*topology.Mover, error) {
+func (n *Node) newMover(p *parts, s core.Store) (*topology.Mover, error) {
 	m, err := topology.New(topology.Options{
 		Self: n.self.Load().ID, Store: s, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: n.meta, Transport: patient{p.client},
 		Liveness: p.gossip.Liveness, Ask: n.askStage, Raise: n.registers.Raise, Whole: func() bool { return n.refilled() == recovery.RefillNot && n.registers.Since() == 0 }, MayLeave: n.mayLeave,
@@ -45,7 +45,7 @@ func (n *Node) admit(from, epoch uint64) (release func(), err error) {
 }
 
 // askStage asks another node how far it is with a change of owners.
-func (n *Node) askStage(ctx context.Context, m distrib.Member, r *api.StageRequest) (*api.StageResponse, error) {
+func (n *Node) askStage(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error) {
 	if other, known := n.view().members[m.ID]; known {
 		m = other // where it is by now
 	}

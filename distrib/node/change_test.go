@@ -14,9 +14,10 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/meta"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 func (c *testCluster) cluster(name string) api.ClusterClient {
@@ -105,7 +106,7 @@ func TestJoinAndLeave(t *testing.T) {
 		c.eventually("all hold "+key, func() bool { return c.holds("n2", key, "v") && c.holds("n3", key, "v") && c.holds("n4", key, "v") })
 	}
 	require.Equal(t, []string{"w"}, c.values("n3", "meanwhile"))
-	require.False(t, slices.ContainsFunc(c.nodes["n2"].view().topology.Members, func(m distrib.Member) bool { return m.Name == "n1" }))
+	require.False(t, slices.ContainsFunc(c.nodes["n2"].view().topology.Members, func(m core.Member) bool { return m.Name == "n1" }))
 }
 
 // TestAbort: a join that waits for its newcomer is undone by another node than has begun it.
@@ -145,7 +146,7 @@ func TestWrittenForOthers(t *testing.T) {
 			names = nil
 		}
 	}
-	_, err := c.nodes[names[0]].parts.Put(t.Context(), &distrib.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte("v")}})
+	_, err := c.nodes[names[0]].parts.Put(t.Context(), &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte("v")}})
 	require.NoError(t, err)
 	require.NoError(t, n4.parts.dirty.Mark(ring.TokenOf([]byte(key)).Hi))
 	for _, name := range names {

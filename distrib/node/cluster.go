@@ -8,13 +8,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/antientropy"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/gossip"
-	"github.com/cambiumdb/cambium/distrib/hint"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/gossip"
+	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // cluster answers what clients and operators ask of the cluster.
@@ -29,7 +29,7 @@ func (s cluster) Ring(_ context.Context, r *api.RingRequest) (*api.RingResponse,
 }
 
 // ringToAPI leaves members and namespaces out where they are known already.
-func ringToAPI(t *distrib.Topology, known uint64) *api.RingResponse {
+func ringToAPI(t *core.Topology, known uint64) *api.RingResponse {
 	r := &api.RingResponse{ClusterId: t.ClusterID, Epoch: t.Epoch, Replicas: uint32(t.Replicas), Vnodes: uint32(t.VNodes)}
 	if t.Epoch == known {
 		return r
@@ -140,7 +140,7 @@ func (s cluster) kept() (list []*api.KeptHints) {
 		}
 		if i := slices.IndexFunc(kept, func(k hint.Kept) bool { return k.Target == c.Target }); i >= 0 {
 			h.Bytes, h.OldestMs, h.State = uint64(kept[i].Bytes), kept[i].Oldest.UnixMilli(), "draining"
-			if s.parts.gossip.Liveness(c.Target) == distrib.Down {
+			if s.parts.gossip.Liveness(c.Target) == core.Down {
 				h.State = "waiting"
 			}
 		}

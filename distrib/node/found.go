@@ -15,12 +15,12 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/hlc"
-	"github.com/cambiumdb/cambium/distrib/meta"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/replica"
-	"github.com/cambiumdb/cambium/distrib/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
 // findCluster finds the topology: in the metadata, where that does not answer in what other nodes say, or on
@@ -78,7 +78,7 @@ func (n *Node) findCluster(ctx context.Context) error {
 	case err != nil, n.meta.Stale() != nil: // the other nodes may know more than the file does
 		return n.setView(best, 0)
 	case best != nil && t != nil && t.Epoch < best.Epoch: // the only member was an old copy
-		return n.change(ctx, func(t *distrib.Topology) *distrib.Topology {
+		return n.change(ctx, func(t *core.Topology) *core.Topology {
 			if t.Epoch < best.Epoch {
 				return best
 			}
@@ -94,7 +94,7 @@ func (n *Node) findCluster(ctx context.Context) error {
 
 // seatAside puts a member of the metadata's etcd aside where the directory is an old copy: it has forgotten what it agreed to.
 // The only member is kept, since nobody else has what it holds.
-func (n *Node) seatAside(best *distrib.Topology, told []*heard) error {
+func (n *Node) seatAside(best *core.Topology, told []*heard) error {
 	if n.found.Self == nil || !n.isOld(told) || !meta.HasSeat(n.metaDir()) || len(best.Metadata) < 2 {
 		return nil
 	}
@@ -122,7 +122,7 @@ func (n *Node) isOld(told []*heard) bool {
 // mayServe reports whether enough is known for the node's member of the metadata's etcd, if it has one, to start: a majority of
 // the other nodes has answered and none of them knows a later start, or one does. They answer as soon as they listen, so
 // nodes that start all at once do not wait for each other.
-func (n *Node) mayServe(t *distrib.Topology, told []*heard) bool {
+func (n *Node) mayServe(t *core.Topology, told []*heard) bool {
 	if n.found.Self == nil || len(n.opts.Etcd) > 0 || !meta.HasSeat(n.metaDir()) || n.isOld(told) {
 		return true
 	}
@@ -145,7 +145,7 @@ func (n *Node) mayServe(t *distrib.Topology, told []*heard) bool {
 
 // unheard reports whether the node's member of the metadata's etcd, one of several, starts though nobody has said what he
 // knows of the node.
-func (n *Node) unheard(best *distrib.Topology, told []*heard) bool {
+func (n *Node) unheard(best *core.Topology, told []*heard) bool {
 	return len(best.Metadata) > 1 && !n.mayServe(best, told) && !slices.ContainsFunc(told, func(h *heard) bool { return h.KnownId != 0 })
 }
 
@@ -154,7 +154,7 @@ const unheardPatience = 500 * time.Millisecond
 
 // askForCluster asks others what they know. A node that knows nothing itself waits for one that does, and one that keeps a
 // part of the metadata for some seconds for those who know whether it is an old copy.
-func (n *Node) askForCluster(ctx context.Context, last *distrib.Topology, addrs []string) ([]*heard, error) {
+func (n *Node) askForCluster(ctx context.Context, last *core.Topology, addrs []string) ([]*heard, error) {
 	cluster := ""
 	if n.found.Self != nil {
 		cluster = n.found.Self.ClusterID
@@ -210,7 +210,7 @@ func (n *Node) foundCluster(ctx context.Context, endpoints []string) error {
 	}
 	t := topology.Founded(hex.EncodeToString(random[:16]), random[16:], n.opts.Replicas, endpoints, *n.self.Load())
 	revision, err := n.meta.Update(ctx, t, 0)
-	if errors.Is(err, distrib.ErrChanged) {
+	if errors.Is(err, core.ErrChanged) {
 		t, revision, err = n.meta.Load(ctx)
 	}
 	if err != nil {
@@ -238,7 +238,7 @@ func (n *Node) takePlace(ctx context.Context) error {
 			_, err := recovery.Judge(n.found, n.opts.Name, recovery.Known{Cluster: v.topology.ClusterID})
 			return err
 		}
-		if err := n.change(ctx, func(t *distrib.Topology) *distrib.Topology { return topology.Joined(t, *n.self.Load()) }); err != nil {
+		if err := n.change(ctx, func(t *core.Topology) *core.Topology { return topology.Joined(t, *n.self.Load()) }); err != nil {
 			return fmt.Errorf("join cluster %s: %w", v.topology.ClusterID, err)
 		}
 		n.joined = true
@@ -247,7 +247,7 @@ func (n *Node) takePlace(ctx context.Context) error {
 
 // change replaces the topology by what next makes of it, once. nil: there is nothing to change. Where another changes it at
 // the same time, next is asked again.
-func (n *Node) change(ctx context.Context, next func(t *distrib.Topology) *distrib.Topology) error {
+func (n *Node) change(ctx context.Context, next func(t *core.Topology) *core.Topology) error {
 	for {
 		t, revision, err := n.meta.Load(ctx)
 		if err == nil {
@@ -264,7 +264,7 @@ func (n *Node) change(ctx context.Context, next func(t *distrib.Topology) *distr
 		switch {
 		case err == nil:
 			return n.setView(to, revision)
-		case !errors.Is(err, distrib.ErrChanged):
+		case !errors.Is(err, core.ErrChanged):
 			return err
 		}
 	}
@@ -366,7 +366,7 @@ func (n *Node) tellRun(ctx context.Context) error {
 
 // tellMeta tells the metadata of this start, and where the node is, unless it knows.
 func (n *Node) tellMeta(ctx context.Context) error {
-	return n.change(ctx, func(t *distrib.Topology) *distrib.Topology {
+	return n.change(ctx, func(t *core.Topology) *core.Topology {
 		if next, changed := topology.Started(t, *n.self.Load()); changed {
 			return next
 		}
@@ -375,7 +375,7 @@ func (n *Node) tellMeta(ctx context.Context) error {
 }
 
 // setView takes a topology on, unless a newer one is known.
-func (n *Node) setView(t *distrib.Topology, revision int64) error {
+func (n *Node) setView(t *core.Topology, revision int64) error {
 	v, err := newView(t, revision)
 	if err != nil {
 		return err

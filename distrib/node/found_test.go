@@ -14,11 +14,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/meta"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
 // starting is a node that knows its cluster only when it was asked for the second time.
@@ -46,9 +46,9 @@ func TestAnswerOfOneThatStarts(t *testing.T) {
 	opts, err := Options{Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0", OpenStore: new(disks).open}.withDefaults()
 	require.NoError(t, err)
 	n := &Node{opts: opts}
-	n.self.Store(&distrib.Member{ID: 1, Name: "n1"})
-	top := topology.Founded("c", nil, 3, nil, distrib.Member{Name: "n1", Weight: 1})
-	require.NoError(t, n.setView(topology.Joined(top, distrib.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1}), 0))
+	n.self.Store(&core.Member{ID: 1, Name: "n1"})
+	top := topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1})
+	require.NoError(t, n.setView(topology.Joined(top, core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1}), 0))
 	run, floor, err := n.askForRun(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 7, run)
@@ -70,14 +70,14 @@ func TestOldCopyWaits(t *testing.T) {
 	opts, err := Options{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", OpenStore: new(disks).open, seatPatience: long}.withDefaults()
 	require.NoError(t, err)
 	n := &Node{opts: opts, found: recovery.Found{Self: &recovery.Self{ClusterID: "c", ID: 1, Name: "n1"}, Run: 6}}
-	n.self.Store(&distrib.Member{ID: 1, Name: "n1"})
-	last := topology.Joined(topology.Founded("c", nil, 3, nil, distrib.Member{Name: "n1", Weight: 1}), distrib.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
+	n.self.Store(&core.Member{ID: 1, Name: "n1"})
+	last := topology.Joined(topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1}), core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
 	told, err := n.askForCluster(t.Context(), last, n.addresses(last))
 	require.NoError(t, err)
 	require.True(t, n.isOld(told))
 
 	other := &Node{}
-	other.self.Store(&distrib.Member{ID: 2, Name: "n2"})
+	other.self.Store(&core.Member{ID: 2, Name: "n2"})
 	last.Reaping.Floor = 2
 	v, err := newView(last, 0)
 	require.NoError(t, err)
@@ -120,9 +120,9 @@ func TestMayServe(t *testing.T) {
 				require.NoError(t, os.MkdirAll(n.metaDir(), 0o700))
 				require.NoError(t, os.WriteFile(filepath.Join(n.metaDir(), "seat"), nil, 0o600))
 			}
-			top := &distrib.Topology{}
+			top := &core.Topology{}
 			for _, name := range strings.Fields(c.members) {
-				top.Members = append(top.Members, distrib.Member{Name: name})
+				top.Members = append(top.Members, core.Member{Name: name})
 			}
 			var told []*heard
 			for _, word := range strings.Fields(c.told) {
@@ -245,8 +245,8 @@ func TestStartIsSpread(t *testing.T) {
 	c := newTestCluster(t, 3)
 	n2, n3 := c.nodes["n2"], *c.nodes["n3"].self.Load()
 	n3.Run += 7
-	require.NoError(t, c.nodes["n1"].change(t.Context(), func(now *distrib.Topology) *distrib.Topology {
-		next, _ := topology.Started(now, distrib.Member{ID: n3.ID, Addr: "127.0.0.1:1", Run: n3.Run})
+	require.NoError(t, c.nodes["n1"].change(t.Context(), func(now *core.Topology) *core.Topology {
+		next, _ := topology.Started(now, core.Member{ID: n3.ID, Addr: "127.0.0.1:1", Run: n3.Run})
 		return next
 	}))
 	c.eventually("the metadata has its place again", func() bool {
@@ -254,7 +254,7 @@ func TestStartIsSpread(t *testing.T) {
 		return ok && m.Addr == n3.Addr
 	})
 	old := n2.births.Run()
-	require.NoError(t, (*c.nodes["n1"].store.Load()).DeleteRange([]byte{byte(distrib.SpaceMeta), 'r', 'u', 'n', '/'}, []byte{byte(distrib.SpaceMeta), 'r', 'u', 'n', '0'}, distrib.SyncNow))
+	require.NoError(t, (*c.nodes["n1"].store.Load()).DeleteRange([]byte{byte(core.SpaceMeta), 'r', 'u', 'n', '/'}, []byte{byte(core.SpaceMeta), 'r', 'u', 'n', '0'}, core.SyncNow))
 	c.eventually("n1 knows the start of n2 again", func() bool {
 		run, err := recovery.KnownRun(*c.nodes["n1"].store.Load(), n2.self.Load().ID)
 		return err == nil && run == old
@@ -264,12 +264,12 @@ func TestStartIsSpread(t *testing.T) {
 // TestMetadataDownOthersAhead: a node comes back when the metadata does not answer, and another node has a newer topology
 // than its file.
 func TestMetadataDownOthersAhead(t *testing.T) {
-	old := topology.Founded("c", make([]byte, 32), 3, nil, distrib.Member{Name: "n1", Weight: 1})
+	old := topology.Founded("c", make([]byte, 32), 3, nil, core.Member{Name: "n1", Weight: 1})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	newer := topology.Joined(old, distrib.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
+	newer := topology.Joined(old, core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
 	other := &Node{}
-	other.self.Store(&distrib.Member{ID: 2, Name: "n2"})
+	other.self.Store(&core.Member{ID: 2, Name: "n2"})
 	store, err := new(disks).open(t.TempDir())
 	require.NoError(t, err)
 	other.store.Store(&store)
@@ -291,7 +291,7 @@ func TestMetadataDownOthersAhead(t *testing.T) {
 	opts, err := Options{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", OpenStore: new(disks).open, Etcd: []string{"127.0.0.1:1"}, Join: []string{l.Addr().String()}}.withDefaults()
 	require.NoError(t, err)
 	n := &Node{opts: opts}
-	n.self.Store(&distrib.Member{Name: "n1", Addr: "127.0.0.1:2"})
+	n.self.Store(&core.Member{Name: "n1", Addr: "127.0.0.1:2"})
 	defer func() { require.NoError(t, n.close()) }()
 	require.NoError(t, n.findCluster(t.Context()))
 	require.Equal(t, newer.Epoch, n.view().topology.Epoch)
@@ -299,10 +299,10 @@ func TestMetadataDownOthersAhead(t *testing.T) {
 
 // TestStartWhileOwnersChange: a node that comes back at another address during a change is found there by all.
 func TestStartWhileOwnersChange(t *testing.T) {
-	top := topology.Founded("c", nil, 3, nil, distrib.Member{Name: "n1", Addr: "old:1", Weight: 1, Run: 1})
-	top = topology.Joined(top, distrib.Member{Name: "n2", Addr: "n2:1", Weight: 1})
-	top.Change = &distrib.Change{ID: "c1", Stage: distrib.StageDouble, Since: 2, Next: top.Members}
-	next, changed := topology.Started(top, distrib.Member{ID: 1, Name: "n1", Addr: "new:1", Run: 2})
+	top := topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Addr: "old:1", Weight: 1, Run: 1})
+	top = topology.Joined(top, core.Member{Name: "n2", Addr: "n2:1", Weight: 1})
+	top.Change = &core.Change{ID: "c1", Stage: core.StageDouble, Since: 2, Next: top.Members}
+	next, changed := topology.Started(top, core.Member{ID: 1, Name: "n1", Addr: "new:1", Run: 2})
 	require.True(t, changed)
 	require.Equal(t, top.Epoch+1, next.Epoch)
 	v, err := newView(next, 1)
@@ -310,7 +310,7 @@ func TestStartWhileOwnersChange(t *testing.T) {
 	require.Equal(t, "new:1", v.members[1].Addr)
 	require.EqualValues(t, 2, v.members[1].Run)
 	require.Equal(t, "old:1", top.Change.Next[0].Addr)
-	again, changed := topology.Started(next, distrib.Member{ID: 1, Name: "n1", Addr: "new:1", Run: 2})
+	again, changed := topology.Started(next, core.Member{ID: 1, Name: "n1", Addr: "new:1", Run: 2})
 	require.False(t, changed)
 	require.Equal(t, next.Epoch, again.Epoch)
 }

@@ -5,15 +5,15 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/hint"
-	"github.com/cambiumdb/cambium/distrib/hlc"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/register"
-	"github.com/cambiumdb/cambium/distrib/replica"
-	"github.com/cambiumdb/cambium/distrib/ring"
-	"github.com/cambiumdb/cambium/distrib/transport"
-	"github.com/cambiumdb/cambium/distrib/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/transport"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // handler carries out what coordinators ask of the node: for itself, or for a node that it keeps hints for.
@@ -36,7 +36,7 @@ type handler struct {
 var _ transport.Handler = (*handler)(nil)
 
 // Put implements transport.Handler.
-func (h *handler) Put(_ context.Context, r *distrib.PutRequest) (*distrib.PutReply, error) {
+func (h *handler) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, error) {
 	if r.For != 0 {
 		if err := h.keeps(); err != nil {
 			return nil, err
@@ -47,11 +47,11 @@ func (h *handler) Put(_ context.Context, r *distrib.PutRequest) (*distrib.PutRep
 	if err != nil {
 		return nil, err
 	}
-	return &distrib.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, nil
+	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, nil
 }
 
 // StartMerge implements transport.Handler.
-func (h *handler) StartMerge(r *distrib.MergeRequest, done func(error)) {
+func (h *handler) StartMerge(r *core.MergeRequest, done func(error)) {
 	if r.For != 0 {
 		err := h.keeps()
 		if err == nil {
@@ -61,8 +61,8 @@ func (h *handler) StartMerge(r *distrib.MergeRequest, done func(error)) {
 		return
 	}
 	sync := r.Sync
-	if sync == distrib.SyncNow {
-		sync = distrib.SyncLater
+	if sync == core.SyncNow {
+		sync = core.SyncLater
 	}
 	if _, err := h.data.Merge(r.Key, r.Record, sync); err != nil || sync == r.Sync {
 		done(err)
@@ -72,35 +72,35 @@ func (h *handler) StartMerge(r *distrib.MergeRequest, done func(error)) {
 }
 
 // Read implements transport.Handler.
-func (h *handler) Read(_ context.Context, r *distrib.ReadRequest) (*distrib.ReadReply, error) {
+func (h *handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply, error) {
 	if r.For != 0 {
 		record, err := h.hints.Read(r)
 		if r.Digest {
-			return &distrib.ReadReply{Dots: vclock.Dots(record)}, err
+			return &core.ReadReply{Dots: vclock.Dots(record)}, err
 		}
-		return &distrib.ReadReply{Record: record}, err
+		return &core.ReadReply{Record: record}, err
 	}
 	if err := h.complete(r.Partial); err != nil {
 		return nil, err
 	}
 	if r.Digest {
 		dots, linearizable, err := h.data.Digest(r.Key)
-		return &distrib.ReadReply{Dots: dots, Linearizable: linearizable}, err
+		return &core.ReadReply{Dots: dots, Linearizable: linearizable}, err
 	}
 	held, err := h.data.Hold(r.Key)
-	return &distrib.ReadReply{Record: held.Record, Linearizable: held.Linearizable}, err
+	return &core.ReadReply{Record: held.Record, Linearizable: held.Linearizable}, err
 }
 
 // complete refuses reads that would count as long as the node may lack something.
 func (h *handler) complete(partial bool) error {
 	if lost := h.lost(); lost != recovery.RefillNot && !partial {
-		return fmt.Errorf("node %s is being refilled from the others: what it holds does not count yet: %w", h.name, distrib.ErrRefused)
+		return fmt.Errorf("node %s is being refilled from the others: what it holds does not count yet: %w", h.name, core.ErrRefused)
 	}
 	return nil
 }
 
 // Parts implements transport.Handler.
-func (h *handler) Parts(_ context.Context, r *distrib.PartsRequest) ([]distrib.Part, error) {
+func (h *handler) Parts(_ context.Context, r *core.PartsRequest) ([]core.Part, error) {
 	return h.data.Parts(r)
 }
 
@@ -126,10 +126,10 @@ func (h *handler) StartStep(key, request []byte, done func(reply []byte, err err
 func (h *handler) step(v *ring.View, key, request []byte) (reply []byte, durable bool, err error) {
 	q, err := register.DecodeRequest(request)
 	if err != nil {
-		return nil, false, fmt.Errorf("%w: %w", err, distrib.ErrRefused)
+		return nil, false, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
 	if err := h.clock.Observe(q.Ballot.Time); err != nil { // what it decides would expire values by that clock
-		return nil, false, fmt.Errorf("ballot %v: %w: %w", q.Ballot, err, distrib.ErrRefused)
+		return nil, false, fmt.Errorf("ballot %v: %w: %w", q.Ballot, err, core.ErrRefused)
 	}
 	if h.registers.Lost() {
 		return nil, false, replica.ErrRegister
@@ -145,7 +145,7 @@ func (h *handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 func (h *handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 	list, err := register.DecodeDecisions(decisions)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", err, distrib.ErrRefused)
+		return nil, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
 	if h.registers.Lost() {
 		return nil, replica.ErrRegister
@@ -163,7 +163,7 @@ func (h *handler) StartOperate(deadline time.Time, key, operation []byte, done f
 }
 
 // Keys implements transport.Handler.
-func (h *handler) Keys(_ context.Context, r *distrib.KeysRequest) ([]distrib.KeyDots, error) {
+func (h *handler) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
 	if err := h.complete(!r.Records); err != nil { // who compares asks for no records, who scans does
 		return nil, err
 	}

@@ -5,15 +5,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // TestKeepsNothing: a node from which nobody would take them keeps no hints, so who asked it to looks for another.
 func TestKeepsNothing(t *testing.T) {
-	h := &handler{keeps: func() error { return distrib.ErrRefused }}
-	_, err := h.Put(t.Context(), &distrib.PutRequest{Key: []byte("k"), For: 2})
-	require.ErrorIs(t, err, distrib.ErrRefused)
+	h := &handler{keeps: func() error { return core.ErrRefused }}
+	_, err := h.Put(t.Context(), &core.PutRequest{Key: []byte("k"), For: 2})
+	require.ErrorIs(t, err, core.ErrRefused)
 	err = nil
-	h.StartMerge(&distrib.MergeRequest{Key: []byte("k"), For: 2}, func(e error) { err = e })
-	require.ErrorIs(t, err, distrib.ErrRefused)
+	h.StartMerge(&core.MergeRequest{Key: []byte("k"), For: 2}, func(e error) { err = e })
+	require.ErrorIs(t, err, core.ErrRefused)
 }

@@ -14,10 +14,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
 // membership is what a node tells others that start. It answers before the node itself is ready, and of their last starts
@@ -73,7 +73,7 @@ func (s membership) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRes
 // heard is what a node answered to a hello.
 type heard struct {
 	*api.HelloResponse
-	topology *distrib.Topology // nil: it knows of none yet
+	topology *core.Topology // nil: it knows of none yet
 }
 
 // hello says to the node at addr who this is. started: and that it has begun the run of self.
@@ -91,7 +91,7 @@ func (n *Node) hello(ctx context.Context, addr, cluster string, started bool) (*
 	}
 	h := &heard{HelloResponse: answer}
 	if len(answer.Topology) > 0 {
-		h.topology = &distrib.Topology{}
+		h.topology = &core.Topology{}
 		if err := json.Unmarshal(answer.Topology, h.topology); err != nil {
 			return nil, fmt.Errorf("%s: topology: %w", addr, err)
 		}
@@ -122,7 +122,7 @@ func (n *Node) helloAll(ctx context.Context, addrs []string, cluster string, sta
 }
 
 // newest is the topology of the highest epoch among those heard, and of have; nil: there is none.
-func newest(have *distrib.Topology, list []*heard) *distrib.Topology {
+func newest(have *core.Topology, list []*heard) *core.Topology {
 	for _, h := range list {
 		if t := h.topology; t != nil && (have == nil || t.Epoch > have.Epoch) {
 			have = t
@@ -132,7 +132,7 @@ func newest(have *distrib.Topology, list []*heard) *distrib.Topology {
 }
 
 // addresses are where to ask: the nodes of t and those that the operator names, this one left out.
-func (n *Node) addresses(t *distrib.Topology) (list []string) {
+func (n *Node) addresses(t *core.Topology) (list []string) {
 	own := n.self.Load().Addr
 	add := func(addr string) {
 		if addr != own && !slices.Contains(list, addr) {
@@ -165,6 +165,6 @@ func (n *Node) again(ctx context.Context, tries int, waiting string, why error) 
 	}
 }
 
-func memberToAPI(m *distrib.Member) *api.Member {
+func memberToAPI(m *core.Member) *api.Member {
 	return &api.Member{Id: m.ID, Name: m.Name, Addr: m.Addr, Http: m.HTTP, Zone: m.Zone, Weight: m.Weight, Run: m.Run}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // Other nodes are asked for spreadTimeout, each spreadEvery, whether they know of a new namespace.
@@ -24,7 +25,7 @@ func (s cluster) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Na
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	var refused error
-	err = s.change(ctx, func(t *distrib.Topology) *distrib.Topology {
+	err = s.change(ctx, func(t *core.Topology) *core.Topology {
 		next := *t
 		if next.Namespaces, refused = t.Namespaces.With(ns); len(next.Namespaces) == len(t.Namespaces) {
 			return nil

@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/distrib/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
 )
 
 // TestNamespaces: what is made at one node holds at all of them at once, for the Go client, and after a start without the metadata.

@@ -7,7 +7,7 @@
 // # How a node starts
 //
 // It opens its store, listens, finds its cluster (found.go, membership.go), takes its place there, and begins a run: a number
-// that no start of the node had before, which the metadata and the other nodes remember. distrib/recovery says from that whether
+// that no start of the node had before, which the metadata and the other nodes remember. distrib/internal/recovery says from that whether
 // the store is whose it should be and holds what it held: a node that comes back without its data, or with an old copy
 // of it, is refilled from the others before its reads count. Then all parts begin to work (parts.go), and what goes
 // on in the background (background.go).
@@ -40,24 +40,24 @@ import (
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/status"
 
-	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/antientropy"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/gossip"
-	"github.com/cambiumdb/cambium/distrib/hlc"
-	"github.com/cambiumdb/cambium/distrib/meta"
-	"github.com/cambiumdb/cambium/distrib/observe"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/replica"
-	"github.com/cambiumdb/cambium/distrib/service"
-	"github.com/cambiumdb/cambium/distrib/topology"
-	"github.com/cambiumdb/cambium/distrib/transport"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/gossip"
+	"github.com/cambiumdb/cambium/distrib/internal/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/transport"
 )
 
 // Node is a running node.
 type Node struct {
 	opts   Options
-	self   atomic.Pointer[distrib.Member]
+	self   atomic.Pointer[core.Member]
 	views  views
 	last   atomic.Pointer[view] // of the file when it starts; nil: there was none
 	store  atomic.Pointer[Store]
@@ -108,7 +108,7 @@ func Start(ctx context.Context, opts Options) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{opts: opts, since: time.Now(), kick: make(chan struct{}, 1), awake: make(chan struct{}, 1)}
-	n.self.Store(&distrib.Member{Name: opts.Name, Addr: opts.Advertise, Zone: opts.Zone, Weight: opts.Weight})
+	n.self.Store(&core.Member{Name: opts.Name, Addr: opts.Advertise, Zone: opts.Zone, Weight: opts.Weight})
 	for _, step := range []func(context.Context) error{n.open, n.observe, n.listen, n.findCluster, n.takePlace, n.begin, n.work} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", opts.Name, err), n.close())

@@ -20,11 +20,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/meta"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/storetest"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
 // TestMain lets several clusters run at a time, since they wait more than they compute, and waits for what others' libraries
@@ -59,7 +59,7 @@ type memStore struct {
 func (memStore) Close() error     { return nil }
 func (memStore) DiskBytes() int64 { return 1 }
 
-func (m memStore) Apply(ops []distrib.Op, sync distrib.Sync) error {
+func (m memStore) Apply(ops []core.Op, sync core.Sync) error {
 	if m.left != nil && m.left.Add(-1) < 0 {
 		return errors.New("the power is gone")
 	}
@@ -84,7 +84,7 @@ func (d *disks) open(dir string) (Store, error) {
 func copyOf(t *testing.T, s *storetest.Mem) *storetest.Mem {
 	saved := storetest.NewMem()
 	require.NoError(t, s.Scan(nil, nil, func(k, v []byte) error {
-		return saved.Apply([]distrib.Op{{Key: append([]byte{}, k...), Value: append([]byte{}, v...)}}, distrib.SyncNow)
+		return saved.Apply([]core.Op{{Key: append([]byte{}, k...), Value: append([]byte{}, v...)}}, core.SyncNow)
 	}))
 	return saved
 }
@@ -142,7 +142,7 @@ func (c *testCluster) begin(t *testing.T, n int) {
 
 func (c *testCluster) options(name string) Options {
 	o := Options{
-		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", OpenStore: c.disks.open, Etcd: c.etcd, Sync: distrib.SyncNow, AllowFaults: true,
+		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", OpenStore: c.disks.open, Etcd: c.etcd, Sync: core.SyncNow, AllowFaults: true,
 		seatPatience: c.seatPatience,
 	}
 	if testing.Verbose() {

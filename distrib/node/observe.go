@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/hint"
-	"github.com/cambiumdb/cambium/distrib/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/observe"
 )
 
 // observeTimeout bounds how long a node that stops waits for answers over HTTP.
@@ -74,11 +74,11 @@ func (n *Node) registerFigures(p *parts) {
 		},
 		Dirty: p.dirty.Count,
 		Epoch: n.epoch,
-		Members: func() map[distrib.Liveness]int {
-			counts := map[distrib.Liveness]int{}
+		Members: func() map[core.Liveness]int {
+			counts := map[core.Liveness]int{}
 			for id := range n.view().members {
 				if id == n.self.Load().ID {
-					counts[distrib.Up]++
+					counts[core.Up]++
 				} else {
 					counts[p.gossip.Liveness(id)]++
 				}

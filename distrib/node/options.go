@@ -11,14 +11,14 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
 )
 
 // Store is what a node keeps everything in. The node closes it.
 type Store interface {
-	distrib.Store
+	core.Store
 	io.Closer
 	// DiskBytes is what it takes on the device.
 	DiskBytes() int64
@@ -48,7 +48,7 @@ type Options struct {
 	Replicas int     // N of a cluster that is founded; 0 is 3
 
 	// Sync is when a write is durable at each node before it counts.
-	Sync distrib.Sync
+	Sync core.Sync
 	// HintBytes bounds what is kept for each node that does not answer; 0 is 1 GiB.
 	HintBytes int64
 	// HintRate is how many bytes a second of them are handed over at most; 0 is 64 MiB.

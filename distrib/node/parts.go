@@ -8,18 +8,18 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/antientropy"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/coordinator"
-	"github.com/cambiumdb/cambium/distrib/gossip"
-	"github.com/cambiumdb/cambium/distrib/hint"
-	"github.com/cambiumdb/cambium/distrib/recovery"
-	"github.com/cambiumdb/cambium/distrib/replica"
-	"github.com/cambiumdb/cambium/distrib/ring"
-	"github.com/cambiumdb/cambium/distrib/service"
-	"github.com/cambiumdb/cambium/distrib/transport"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/gossip"
+	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/transport"
 )
 
 // parts are what a node is made of once it knows who it is.
@@ -42,22 +42,22 @@ type gates struct {
 // late is the handler of the node's parts.
 type late struct{ *Node }
 
-func (l late) Put(ctx context.Context, r *distrib.PutRequest) (*distrib.PutReply, error) {
+func (l late) Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error) {
 	return l.parts.Put(ctx, r)
 }
-func (l late) Read(ctx context.Context, r *distrib.ReadRequest) (*distrib.ReadReply, error) {
+func (l late) Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, error) {
 	return l.parts.Read(ctx, r)
 }
-func (l late) Parts(ctx context.Context, r *distrib.PartsRequest) ([]distrib.Part, error) {
+func (l late) Parts(ctx context.Context, r *core.PartsRequest) ([]core.Part, error) {
 	return l.parts.Parts(ctx, r)
 }
-func (l late) Keys(ctx context.Context, r *distrib.KeysRequest) ([]distrib.KeyDots, error) {
+func (l late) Keys(ctx context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
 	return l.parts.Keys(ctx, r)
 }
 func (l late) Learn(ctx context.Context, decisions []byte) ([]byte, error) {
 	return l.parts.Learn(ctx, decisions)
 }
-func (l late) StartMerge(r *distrib.MergeRequest, done func(error)) { l.parts.StartMerge(r, done) }
+func (l late) StartMerge(r *core.MergeRequest, done func(error)) { l.parts.StartMerge(r, done) }
 func (l late) StartStep(key, request []byte, done func([]byte, error)) {
 	l.parts.StartStep(key, request, done)
 }
@@ -128,7 +128,7 @@ func (n *Node) work(ctx context.Context) error {
 	}
 	n.gossip.Store(p.gossip)
 	n.onClose(p.gossip.Close)
-	p.data = replica.New(replica.Options{Store: s, Prefix: distrib.DataPrefix(), Node: self.ID, Births: n.births})
+	p.data = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: self.ID, Births: n.births})
 	if p.hints, err = hint.Open(hint.Options{Store: s, Node: self.ID, Births: n.births, MaxBytes: n.opts.HintBytes, Pace: pace(n.opts.HintRate), Together: hintsTogether}); err != nil {
 		return err
 	}
@@ -170,12 +170,12 @@ func (n *Node) unfinished(dirty *antientropy.Dirty, key []byte) {
 }
 
 // compares takes that another node compares what this one holds.
-func (n *Node) compares(from uint64, sent distrib.Moment, r *distrib.PartsRequest) {
+func (n *Node) compares(from uint64, sent core.Moment, r *core.PartsRequest) {
 	n.compared.Begun(from, sent, r.First, r.Last)
 }
 
 // wrote takes that a write of another node is done.
-func (n *Node) wrote(from uint64, sent distrib.Moment, key []byte) {
+func (n *Node) wrote(from uint64, sent core.Moment, key []byte) {
 	if n.compared.Missed(from, sent, key) {
 		key := bytes.Clone(key)
 		n.noting.Go(func() { n.unfinished(n.parts.dirty, key) }) // others wait for who calls
@@ -190,11 +190,11 @@ func (n *Node) addrOf(id uint64) (string, bool) {
 func (n *Node) nameOf(id uint64) string { return n.view().name(id) }
 
 // startGossip begins to gossip with whom the other nodes name.
-func (n *Node) startGossip(ctx context.Context, v *view, self *distrib.Member) (*gossip.Gossip, error) {
+func (n *Node) startGossip(ctx context.Context, v *view, self *core.Member) (*gossip.Gossip, error) {
 	list, _ := n.helloAll(ctx, n.addresses(v.topology), v.topology.ClusterID, false) // the loop of background.go tries again
 	return gossip.Start(gossip.Options{
 		ClusterID: v.topology.ClusterID, Node: self.ID, Name: self.Name, Bind: n.opts.Gossip, Seeds: seedsOf(list), Key: v.topology.Secret,
-		Faults: &n.faults, Logger: n.opts.Logger, OnChange: func(uint64, distrib.Liveness) { n.wakeHints() },
+		Faults: &n.faults, Logger: n.opts.Logger, OnChange: func(uint64, core.Liveness) { n.wakeHints() },
 	})
 }
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // silent is a transport whose requests are all lost.
@@ -19,17 +19,17 @@ func lost(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func (silent) Put(ctx context.Context, _ uint64, _ *distrib.PutRequest) (*distrib.PutReply, error) {
+func (silent) Put(ctx context.Context, _ uint64, _ *core.PutRequest) (*core.PutReply, error) {
 	return nil, lost(ctx)
 }
-func (silent) Merge(ctx context.Context, _ uint64, _ *distrib.MergeRequest) error { return lost(ctx) }
-func (silent) Read(ctx context.Context, _ uint64, _ *distrib.ReadRequest) (*distrib.ReadReply, error) {
+func (silent) Merge(ctx context.Context, _ uint64, _ *core.MergeRequest) error { return lost(ctx) }
+func (silent) Read(ctx context.Context, _ uint64, _ *core.ReadRequest) (*core.ReadReply, error) {
 	return nil, lost(ctx)
 }
-func (silent) Parts(ctx context.Context, _ uint64, _ *distrib.PartsRequest) ([]distrib.Part, error) {
+func (silent) Parts(ctx context.Context, _ uint64, _ *core.PartsRequest) ([]core.Part, error) {
 	return nil, lost(ctx)
 }
-func (silent) Keys(ctx context.Context, _ uint64, _ *distrib.KeysRequest) ([]distrib.KeyDots, error) {
+func (silent) Keys(ctx context.Context, _ uint64, _ *core.KeysRequest) ([]core.KeyDots, error) {
 	return nil, lost(ctx)
 }
 

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // TestReaping: keys that were deleted or have expired while a node was down are removed at all nodes once it is back, and can be written again.
@@ -27,7 +27,7 @@ func TestReaping(t *testing.T) {
 	c.start("n3")
 	c.eventually("all hold one key", func() bool {
 		for _, n := range c.nodes {
-			if list, err := n.parts.data.Keys(&distrib.KeysRequest{Last: math.MaxUint64, Limit: 9}); err != nil || len(list) != 1 {
+			if list, err := n.parts.data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 9}); err != nil || len(list) != 1 {
 				return false
 			}
 		}

@@ -7,10 +7,10 @@ import (
 	"math"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/antientropy"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // restoreRegisters has a node that is new, or has lost its store, take part in the registers of its keys: package register says
@@ -58,7 +58,7 @@ func (n *Node) restore(ctx context.Context) error {
 // rejoin begins an epoch of which no proposer has heard from this node before. That in which it has joined is one.
 func (n *Node) rejoin(ctx context.Context) error {
 	if !n.joined {
-		err := n.change(ctx, func(t *distrib.Topology) *distrib.Topology {
+		err := n.change(ctx, func(t *core.Topology) *core.Topology {
 			next := *t
 			next.Epoch++
 			return &next

@@ -11,8 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/coordinator"
-	"github.com/cambiumdb/cambium/distrib/register"
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
 // operate carries out a linearizable operation at a node.
@@ -119,7 +120,7 @@ func TestOldestEpochIsTold(t *testing.T) {
 	n := c.nodes["n1"]
 	was := n.epoch()
 	_, release := n.mover.Load().View()
-	require.NoError(t, n.change(t.Context(), func(t *distrib.Topology) *distrib.Topology {
+	require.NoError(t, n.change(t.Context(), func(t *core.Topology) *core.Topology {
 		next := *t
 		next.Epoch++
 		return &next

@@ -18,9 +18,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/distrib/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/local"
-	"github.com/cambiumdb/cambium/distrib/register"
 	"github.com/cambiumdb/cambium/engine"
 )
 

@@ -22,9 +22,10 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/transport"
-	"github.com/cambiumdb/cambium/distrib/transport/peer"
-	"github.com/cambiumdb/cambium/distrib/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/transport"
+	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // TestStrangers: who does not belong here is told so.
@@ -87,7 +88,7 @@ func TestBadInput(t *testing.T) {
 	require.NoError(t, err)
 	defer conn.Close()
 	stored := func() (keys int) {
-		lower, upper := distrib.TokenBounds(distrib.DataPrefix(), 0, ^uint64(0))
+		lower, upper := core.TokenBounds(core.DataPrefix(), 0, ^uint64(0))
 		require.NoError(t, (*n.store.Load()).Scan(lower, upper, func(_, _ []byte) error { keys++; return nil }))
 		return keys
 	}
@@ -105,7 +106,7 @@ func TestBadInput(t *testing.T) {
 func badRequests(t *testing.T, conn *grpc.ClientConn) {
 	ctx, kv, cluster := t.Context(), api.NewKVClient(conn), api.NewClusterClient(conn)
 	key, long := []byte("k"), make([]byte, distrib.MaxKeyBytes+1)
-	foreign := distrib.AppendContext(nil, []byte("other"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 1}, Counter: 1})))
+	foreign := core.AppendContext(nil, []byte("other"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 1}, Counter: 1})))
 	damaged := bytes.Clone(foreign)
 	damaged[9]++
 	newer := bytes.Clone(foreign)
@@ -142,7 +143,7 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 		{"damaged context", "put: context is damaged: crc32c want ", put(&api.PutRequest{Key: key, Context: damaged})},
 		{"context of another key", `delete: context of another key than "k": it must be what a read of this key gave`, del(&api.DeleteRequest{Key: key, Context: foreign})},
 		{"context of a newer version", "put: context is damaged: crc32c want ", put(&api.PutRequest{Key: key, Context: newer})},
-		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, distrib.MaxContextBytes+1)})},
+		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
 		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15)})},
 		{"ttl", "put: ttl_ms is 18446744073709551615, the limit is 92233", put(&api.PutRequest{Key: key, TtlMs: math.MaxUint64})},
 		{"scan backwards", "scan: first is token 0000000000000002, behind last, 0000000000000001", scan(&api.ScanRequest{First: 2, Last: 1})},

@@ -6,21 +6,21 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/ring"
-	"github.com/cambiumdb/cambium/distrib/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
 // view is the cluster as a node sees it: one topology and what follows from it. It does not change.
 type view struct {
-	topology *distrib.Topology
+	topology *core.Topology
 	revision int64 // of the metadata store; 0: another node told it
 	keys     *ring.View
-	members  map[uint64]distrib.Member // joining ones too
+	members  map[uint64]core.Member // joining ones too
 }
 
-func newView(t *distrib.Topology, revision int64) (*view, error) {
-	v := &view{topology: t, revision: revision, members: map[uint64]distrib.Member{}}
+func newView(t *core.Topology, revision int64) (*view, error) {
+	v := &view{topology: t, revision: revision, members: map[uint64]core.Member{}}
 	for _, m := range slices.Concat(t.Members, t.Joining) {
 		v.members[m.ID] = m
 	}
@@ -59,13 +59,13 @@ func (v *view) gone(id uint64) bool {
 }
 
 // named is the node of a name.
-func (v *view) named(name string) (distrib.Member, bool) {
+func (v *view) named(name string) (core.Member, bool) {
 	for _, m := range v.members {
 		if m.Name == name {
 			return m, true
 		}
 	}
-	return distrib.Member{}, false
+	return core.Member{}, false
 }
 
 // name is a node's for people.
@@ -77,7 +77,7 @@ func (v *view) name(id uint64) string {
 }
 
 // others are all nodes but one.
-func (v *view) others(id uint64) (list []distrib.Member) {
+func (v *view) others(id uint64) (list []core.Member) {
 	for _, m := range slices.Concat(v.topology.Members, v.topology.Joining) {
 		if m.ID != id {
 			list = append(list, m)

@@ -14,26 +14,26 @@ import (
 // may import what stands in its line and nothing else. Groups are spelled out below.
 var allowed = map[string][]string{
 	// 0: depend on nothing
-	"internal/corrupt":    {},
-	"internal/invariants": {},
-	"internal/ikey":       {},
-	"internal/vfs":        {},
-	"internal/entity":     {},
-	"internal/tidy":       {},
-	"internal/grid":       {},
-	"internal/zstd":       {},
-	"internal/process":    {},
-	"internal/gather":     {},
-	"internal/buffers":    {"internal/invariants"},
-	"internal/freeport":   {},
-	"internal/workers":    {},
-	"internal/bugs":       {},
-	"internal/decode":     {},
-	"internal/hugepages":  {},
-	"internal/cache":      {"internal/hugepages", "internal/invariants"},
-	"internal/filename":   {"internal/corrupt", "internal/vfs"},
-	"internal/ledgerfile": {"internal/corrupt"},
-	"internal/batch":      {"internal/ikey"},
+	"internal/corrupt":         {},
+	"internal/invariants":      {},
+	"internal/ikey":            {},
+	"internal/vfs":             {},
+	"internal/entity":          {},
+	"internal/tidy":            {},
+	"internal/grid":            {},
+	"internal/zstd":            {},
+	"internal/proc":            {},
+	"distrib/internal/gather":  {},
+	"distrib/internal/buffers": {"internal/invariants"},
+	"internal/freeport":        {},
+	"distrib/internal/workers": {},
+	"distrib/internal/mutants": {},
+	"distrib/internal/decode":  {},
+	"internal/hugepages":       {},
+	"internal/cache":           {"internal/hugepages", "internal/invariants"},
+	"internal/filename":        {"internal/corrupt", "internal/vfs"},
+	"internal/ledgerfile":      {"internal/corrupt"},
+	"internal/batch":           {"internal/ikey"},
 
 	// 1: contracts and framings that several parts share
 	"internal/rangedel": {"internal/ikey", "internal/invariants"},
@@ -54,49 +54,49 @@ var allowed = map[string][]string{
 		"internal/manifest", "internal/rangedel", "internal/vfs", "sstable", "sstable/blob", "sstable/block"},
 
 	// 4
-	"engine":         belowEngine,
-	"engine/inspect": append([]string{"engine", "internal/grid"}, belowEngine...),
+	"engine":           belowEngine,
+	"internal/inspect": append([]string{"engine", "internal/grid"}, belowEngine...),
 
 	// distribution: knows the engine only through distrib.Store
-	"distrib/vclock":    {"internal/bugs"},
-	"distrib":           {"distrib/vclock", "internal/decode"},
-	"distrib/storetest": {"distrib"},
-	"distrib/api":       {"internal/buffers"},
-	"distrib/certs":     {},
-	"distrib/config":    {"distrib", "distrib/certs", "distrib/vclock"},
-	"distrib/observe":   {"distrib", "distrib/vclock"},
-	"distrib/ring":      {"distrib", "distrib/vclock"},
-	"distrib/gossip":    {"distrib", "distrib/vclock"},
-	"distrib/meta":      {"distrib", "distrib/vclock", "internal/freeport"},
-	"distrib/hint":      {"distrib", "distrib/replica", "distrib/ring", "distrib/vclock"},
-	"distrib/merkle":    {"distrib", "distrib/vclock"},
-	"distrib/transport": {"distrib", "distrib/api", "distrib/certs", "distrib/transport/peer", "distrib/vclock", "internal/buffers", "internal/decode", "internal/gather", "internal/workers"},
+	"distrib/internal/vclock":            {"distrib/internal/mutants"},
+	"distrib":                            {"distrib/internal/vclock", "distrib/internal/decode"},
+	"distrib/internal/testing/storetest": {"distrib"},
+	"distrib/api":                        {"distrib/internal/buffers"},
+	"distrib/certs":                      {},
+	"distrib/config":                     {"distrib", "distrib/certs", "distrib/internal/vclock"},
+	"distrib/internal/observe":           {"distrib", "distrib/internal/vclock"},
+	"distrib/internal/ring":              {"distrib", "distrib/internal/vclock"},
+	"distrib/internal/gossip":            {"distrib", "distrib/internal/vclock"},
+	"distrib/internal/meta":              {"distrib", "distrib/internal/vclock", "internal/freeport"},
+	"distrib/internal/hint":              {"distrib", "distrib/internal/replica", "distrib/internal/ring", "distrib/internal/vclock"},
+	"distrib/merkle":                     {"distrib", "distrib/internal/vclock"},
+	"distrib/internal/transport":         {"distrib", "distrib/api", "distrib/certs", "distrib/internal/transport/peer", "distrib/internal/vclock", "distrib/internal/buffers", "distrib/internal/decode", "distrib/internal/gather", "distrib/internal/workers"},
 
-	"distrib/transport/peer": {},
+	"distrib/internal/transport/peer": {},
 
-	"distrib/register":    {"distrib", "distrib/ring", "distrib/vclock", "internal/bugs", "internal/decode"},
-	"distrib/coordinator": append([]string{"distrib/hlc", "distrib/register", "internal/bugs"}, distribValues...),
-	"distrib/replica":     {"distrib", "distrib/register", "distrib/ring", "distrib/vclock", "internal/bugs", "internal/gather"},
-	"distrib/hlc":         {"distrib"},
-	"distrib/recovery":    {"distrib", "distrib/replica", "distrib/vclock", "internal/bugs"},
-	"distrib/service":     {"distrib", "distrib/api", "distrib/observe", "distrib/vclock", "distrib/ring", "distrib/coordinator", "distrib/hlc", "distrib/register", "internal/buffers", "internal/gather", "internal/invariants", "internal/workers"},
-	"distrib/client":      {"distrib", "distrib/api", "distrib/ring", "distrib/vclock", "internal/buffers", "internal/gather"},
-	"distrib/antientropy": append([]string{"distrib/replica"}, distribValues...),
-	"distrib/topology":    append([]string{"distrib/antientropy", "distrib/replica", "internal/bugs"}, distribValues...),
-	"distrib/node":        append([]string{"distrib/certs", "distrib/observe", "distrib/recovery", "distrib/service"}, distribParts...),
-	"distrib/demo":        {"distrib/api", "internal/freeport", "internal/process"},
-	"distrib/check":       {"distrib", "distrib/vclock"},
-	"distrib/chaos":       {"distrib", "distrib/api", "distrib/check", "distrib/client", "distrib/meta", "distrib/vclock", "internal/freeport", "internal/process", "internal/vfs"},
-	"distrib/sim":         append([]string{"distrib/check", "distrib/recovery", "distrib/storetest", "internal/bugs"}, distribParts...),
-	"distrib/local":       {"distrib", "distrib/vclock", "engine"},
+	"distrib/internal/register":      {"distrib", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/mutants", "distrib/internal/decode"},
+	"distrib/internal/coordinator":   append([]string{"distrib/internal/hlc", "distrib/internal/register", "distrib/internal/mutants"}, distribValues...),
+	"distrib/internal/replica":       {"distrib", "distrib/internal/register", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/mutants", "distrib/internal/gather"},
+	"distrib/internal/hlc":           {"distrib"},
+	"distrib/internal/recovery":      {"distrib", "distrib/internal/replica", "distrib/internal/vclock", "distrib/internal/mutants"},
+	"distrib/internal/service":       {"distrib", "distrib/api", "distrib/internal/observe", "distrib/internal/vclock", "distrib/internal/ring", "distrib/internal/coordinator", "distrib/internal/hlc", "distrib/internal/register", "distrib/internal/buffers", "distrib/internal/gather", "internal/invariants", "distrib/internal/workers"},
+	"distrib/client":                 {"distrib", "distrib/api", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/buffers", "distrib/internal/gather"},
+	"distrib/internal/antientropy":   append([]string{"distrib/internal/replica"}, distribValues...),
+	"distrib/internal/topology":      append([]string{"distrib/internal/antientropy", "distrib/internal/replica", "distrib/internal/mutants"}, distribValues...),
+	"distrib/node":                   append([]string{"distrib/certs", "distrib/internal/observe", "distrib/internal/recovery", "distrib/internal/service"}, distribParts...),
+	"cmd/kvnode/internal/demo":       {"distrib/api", "internal/freeport", "internal/proc"},
+	"distrib/internal/testing/check": {"distrib", "distrib/internal/vclock"},
+	"distrib/internal/testing/chaos": {"distrib", "distrib/api", "distrib/internal/testing/check", "distrib/client", "distrib/internal/meta", "distrib/internal/vclock", "internal/freeport", "internal/proc", "internal/vfs"},
+	"distrib/internal/testing/sim":   append([]string{"distrib/internal/testing/check", "distrib/internal/recovery", "distrib/internal/testing/storetest", "distrib/internal/mutants"}, distribParts...),
+	"distrib/local":                  {"distrib", "distrib/internal/vclock", "engine"},
 
 	// 5 and 6: wiring
 	"perf":         {"engine", "internal/grid"},
-	"perf/cluster": {"distrib", "distrib/api", "distrib/client", "internal/freeport", "internal/grid", "internal/hugepages", "internal/process", "perf"},
+	"perf/cluster": {"distrib", "distrib/api", "distrib/client", "internal/freeport", "internal/grid", "internal/hugepages", "internal/proc", "perf"},
 	"cmd/kvnode":   append([]string{"internal/hugepages"}, commands...), // the memory of a process is its own affair
 	"cmd/kvctl":    commands,
 	"cmd/kvbench":  commands,
-	"fuzz":         append([]string{"engine", "engine/inspect", "perf"}, belowEngine...),
+	"fuzz":         append([]string{"engine", "internal/inspect", "perf"}, belowEngine...),
 }
 
 var belowEngine = []string{
@@ -106,15 +106,15 @@ var belowEngine = []string{
 }
 
 var distribValues = []string{
-	"distrib", "distrib/api", "distrib/vclock", "distrib/ring", "distrib/gossip", "distrib/meta", "distrib/hint", "distrib/merkle", "distrib/transport",
+	"distrib", "distrib/api", "distrib/internal/vclock", "distrib/internal/ring", "distrib/internal/gossip", "distrib/internal/meta", "distrib/internal/hint", "distrib/merkle", "distrib/internal/transport",
 }
 
 var distribParts = append([]string{
-	"distrib/antientropy", "distrib/client", "distrib/coordinator", "distrib/hlc", "distrib/register", "distrib/replica", "distrib/topology",
+	"distrib/internal/antientropy", "distrib/client", "distrib/internal/coordinator", "distrib/internal/hlc", "distrib/internal/register", "distrib/internal/replica", "distrib/internal/topology",
 }, distribValues...)
 
 // Commands hold no logic and reach nothing below these.
-var commands = []string{"engine", "engine/inspect", "distrib", "distrib/api", "distrib/certs", "distrib/config", "distrib/node", "distrib/local", "distrib/client", "distrib/demo", "perf", "perf/cluster"}
+var commands = []string{"engine", "internal/inspect", "distrib", "distrib/api", "distrib/certs", "distrib/config", "distrib/node", "distrib/local", "distrib/client", "cmd/kvnode/internal/demo", "perf", "perf/cluster"}
 
 // upward are the imports of packages from above that the tests of a package may have.
 var upward = map[string][]string{
@@ -124,13 +124,13 @@ var upward = map[string][]string{
 // forbidden are imports of the standard library, subpackages included, that would make a pure
 // package impure or tie a decision to the network.
 var forbidden = map[string][]string{
-	"distrib/vclock":      {"time", "sync", "net"},
-	"distrib/ring":        {"time", "sync", "net"},
-	"distrib/merkle":      {"time", "sync", "net"},
-	"distrib/coordinator": {"net"},
-	"distrib/replica":     {"net"},
-	"engine":              {"net"},
-	"compaction":          {"net"},
+	"distrib/internal/vclock":      {"time", "sync", "net"},
+	"distrib/internal/ring":        {"time", "sync", "net"},
+	"distrib/merkle":               {"time", "sync", "net"},
+	"distrib/internal/coordinator": {"net"},
+	"distrib/internal/replica":     {"net"},
+	"engine":                       {"net"},
+	"compaction":                   {"net"},
 }
 
 // badImports returns what breaks the table. Tests are bound less tightly: they may import

@@ -11,7 +11,7 @@ import (
 )
 
 // cluster are the folders that are about the distributed store, and the commands, which know both.
-var cluster = []string{"distrib", "cmd", "perf/cluster", "perf/peers", "internal/process"}
+var cluster = []string{"distrib", "cmd", "perf/cluster", "perf/peers", "internal/proc"}
 
 // TestEngineAlone deletes the distributed store from a copy of the repository: what is left builds.
 func TestEngineAlone(t *testing.T) {

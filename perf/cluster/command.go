@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cambiumdb/cambium/internal/process"
+	"github.com/cambiumdb/cambium/internal/proc"
 	"github.com/cambiumdb/cambium/perf"
 )
 
@@ -60,7 +60,7 @@ func (c *Command) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, done()) }()
-	spawner := process.NewSpawner()
+	spawner := proc.NewSpawner()
 	defer spawner.Close()
 	b := &bench{cfg: c.Config, dir: dir, spawner: spawner, say: func(format string, args ...any) { fmt.Fprintf(c.Stderr, format, args...) }}
 	if c.Profile != "" {
@@ -120,7 +120,7 @@ func (r *Report) writeSection(path, title string) error {
 type bench struct {
 	cfg     Config
 	dir     string
-	spawner *process.Spawner
+	spawner *proc.Spawner
 	say     func(format string, args ...any)
 	profile string   // an absolute path
 	own     []string // the program of our clients, and what it is called by

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/hugepages"
-	"github.com/cambiumdb/cambium/internal/process"
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
 // ServeWord is the argument with which a program is told to put load on servers: it calls Serve.
@@ -95,7 +95,7 @@ type clients struct {
 }
 
 // startClients starts the process and returns when it is connected. It ends with ctx.
-func startClients(ctx context.Context, s *process.Spawner, program []string, job Job) (*clients, error) {
+func startClients(ctx context.Context, s *proc.Spawner, program []string, job Job) (*clients, error) {
 	job.Protocol = protocol
 	c := &clients{engine: job.Engine, stderr: &bytes.Buffer{}}
 	c.cmd = exec.CommandContext(ctx, program[0], ServeWord)

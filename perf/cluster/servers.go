@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/freeport"
-	"github.com/cambiumdb/cambium/internal/process"
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
 // startPatience is how long a server may take until it serves.
@@ -24,25 +24,25 @@ const startPatience = 30 * time.Second
 type server struct {
 	name    string
 	addr    string // host:port of clients
-	command process.Command
+	command proc.Command
 	serves  string // a line that holds it is said when it serves
 	http    string // host:port of its profiles, empty: none; is known once it serves
 
-	mu      sync.Mutex       // guards what follows, and http
-	process *process.Process // the last one; nil: it has not started
-	down    bool             // it was killed here
+	mu      sync.Mutex    // guards what follows, and http
+	process *proc.Process // the last one; nil: it has not started
+	down    bool          // it was killed here
 	stopped bool
 	used    time.Duration // CPU time of processes before
 }
 
 // servers are those of one engine.
 type servers struct {
-	spawner *process.Spawner
+	spawner *proc.Spawner
 	list    []*server
 }
 
 // startServers starts an engine in dir. On an error nothing runs.
-func startServers(ctx context.Context, spawner *process.Spawner, engine, dir string, cfg Config) (s *servers, err error) {
+func startServers(ctx context.Context, spawner *proc.Spawner, engine, dir string, cfg Config) (s *servers, err error) {
 	s = &servers{spawner: spawner}
 	if engine == Own && len(cfg.Endpoints) > 0 {
 		return s, nil
@@ -85,7 +85,7 @@ func nodes(dir string, cfg Config) (list []*server, inTurn bool, err error) {
 		if i > 0 {
 			args = append(args, "--join", addrs[0])
 		}
-		list = append(list, &server{name: name, addr: addrs[i], serves: "ready ", command: process.Command{Path: kvnode, Args: args, Log: filepath.Join(dir, name+".log")}})
+		list = append(list, &server{name: name, addr: addrs[i], serves: "ready ", command: proc.Command{Path: kvnode, Args: args, Log: filepath.Join(dir, name+".log")}})
 	}
 	return list, true, nil
 }
@@ -106,7 +106,7 @@ func members(dir string, cfg Config) (list []*server, inTurn bool, err error) {
 	}
 	for i, name := range cfg.servers() {
 		args := []string{"--name", name, "--dir", filepath.Join(dir, name), "--client", addrs[i], "--peer", addrs[cfg.Nodes+i], "--cluster", strings.Join(initial, ",")}
-		list = append(list, &server{name: name, addr: addrs[i], serves: "ready ", command: process.Command{Path: etcd, Args: args, Log: filepath.Join(dir, name+".log")}})
+		list = append(list, &server{name: name, addr: addrs[i], serves: "ready ", command: proc.Command{Path: etcd, Args: args, Log: filepath.Join(dir, name+".log")}})
 	}
 	return list, false, nil
 }
@@ -133,7 +133,7 @@ func replicas(dir string, cfg Config) (list []*server, inTurn bool, err error) {
 			primary, at, _ := net.SplitHostPort(addrs[0])
 			args = append(args, "--replicaof", primary+" "+at)
 		}
-		list = append(list, &server{name: name, addr: addrs[i], serves: "Ready to accept connections", command: process.Command{Path: redis, Args: args, Log: filepath.Join(dir, name+".log")}})
+		list = append(list, &server{name: name, addr: addrs[i], serves: "Ready to accept connections", command: proc.Command{Path: redis, Args: args, Log: filepath.Join(dir, name+".log")}})
 	}
 	return list, true, nil
 }
@@ -152,7 +152,7 @@ func beside(name, try string) (string, error) {
 }
 
 // start starts the process and returns when it serves.
-func (s *server) start(ctx context.Context, spawner *process.Spawner) error {
+func (s *server) start(ctx context.Context, spawner *proc.Spawner) error {
 	ready := make(chan struct{})
 	said := sync.OnceFunc(func() { close(ready) })
 	command := s.command
@@ -182,7 +182,7 @@ func (s *server) start(ctx context.Context, spawner *process.Spawner) error {
 		err = context.Cause(ctx)
 	}
 	p.Kill()
-	return fmt.Errorf("start %s: %w; the end of its log:\n%s", s.name, err, process.Tail(command.Log))
+	return fmt.Errorf("start %s: %w; the end of its log:\n%s", s.name, err, proc.Tail(command.Log))
 }
 
 // apply does what a moment of chaos is about.
@@ -195,7 +195,7 @@ func (s *servers) apply(ctx context.Context, m moment) error {
 	return fmt.Errorf("there is no server %s", m.node)
 }
 
-func (s *server) apply(ctx context.Context, spawner *process.Spawner, do string) error {
+func (s *server) apply(ctx context.Context, spawner *proc.Spawner, do string) error {
 	switch do {
 	case "kill":
 		s.kill()
@@ -247,7 +247,7 @@ func (s *servers) check() error {
 	for _, sv := range s.list {
 		sv.mu.Lock()
 		if !sv.down && !sv.process.Running() {
-			errs = append(errs, fmt.Errorf("%s ended: %s; the end of its log:\n%s", sv.name, sv.process.State(), process.Tail(sv.command.Log)))
+			errs = append(errs, fmt.Errorf("%s ended: %s; the end of its log:\n%s", sv.name, sv.process.State(), proc.Tail(sv.command.Log)))
 		}
 		sv.mu.Unlock()
 	}

@@ -1,0 +1,6 @@
+//go:build !mutants
+
+package mutants
+
+// On reports whether a bug is there.
+func On(Bug) bool { return false }

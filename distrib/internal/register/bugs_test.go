@@ -1,0 +1,26 @@
+//go:build mutants
+
+package register
+
+import (
+	"testing"
+
+	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+)
+
+// TestControlsOfSteps brings known mistakes in the steps back, each in a small world in which it shows.
+func TestControlsOfSteps(t *testing.T) {
+	defer mutants.Bring(mutants.None)
+	for bug, s := range map[mutants.Bug]scope{
+		mutants.NoIdentityRound:    {scripts: scripts(ops(put(0, "a")), ops(swap(1, "c", "b"), get(2)))},
+		mutants.FirstIsTaken:       {scripts: scripts(ops(put(0, "a")), ops(put(1, "b"))), retries: 1},
+		mutants.OneIsBelieved:      {scripts: scripts(ops(put(0, "a"), get(1)), ops(get(2), get(3)))},
+		mutants.LostIsFailed:       {scripts: scripts(ops(put(0, "a")), ops(get(1))), expires: 1},
+		mutants.UncommittedIsRead:  {scripts: scripts(ops(put(0, "a"), put(1, "b"), peek(2)), ops(get(3))), folded: true},
+		mutants.TakeoversUncounted: {scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), vouches: true},
+		mutants.RefusedIsUntaken:   {scripts: scripts(ops(put(0, "a")), ops(get(1))), cuts: 1, expires: 1},
+	} {
+		mutants.Bring(bug)
+		requireFound(t, bug.String(), s)
+	}
+}

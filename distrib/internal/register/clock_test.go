@@ -1,0 +1,79 @@
+package register
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+)
+
+const hour = distrib.Timestamp(3_600_000 << 16)
+
+// answerAll has the owners 1 and 2 give one reply to the requests of e.
+func answerAll(p *Proposer, now distrib.Timestamp, e Effects, reply Reply) Effects {
+	reply.Kind, reply.Ballot = e.Sends[0].Request.Kind, e.Sends[0].Request.Ballot
+	p.Answer(now, 1, &reply)
+	return p.Answer(now, 2, &reply)
+}
+
+// withPromise is a proposer that has decided a value at time 0, which expires after half an hour.
+func withPromise() *Proposer {
+	p, o := NewProposer(1, 1, groups[1], 0), put(1, "a")
+	o.Value.Expires = hour.Millis() / 2
+	e := answerAll(p, 0, p.Submit(0, o), Reply{OK: true})
+	answerAll(p, 0, e, Reply{OK: true, Accepted: p.ballot, Promised: p.ballot.Next()})
+	return p
+}
+
+// An old promise is used only where a majority has seen the clock lately.
+func TestWitness(t *testing.T) {
+	for seen, want := range map[[3]distrib.Timestamp]RequestKind{
+		{}:                         Prepare,
+		{hour}:                     Prepare,
+		{hour, hour / 2, hour / 2}: Prepare,
+		{hour, 0, hour - 1}:        Accept,
+	} {
+		p := withPromise()
+		p.Witness(func(node uint64) distrib.Timestamp { return seen[node-1] })
+		require.Equal(t, want, p.Submit(hour, put(2, "b")).Sends[0].Request.Kind, seen)
+	}
+}
+
+// A clock that leaps while a read is under way has no value expire unasked.
+func TestLeapDuringRead(t *testing.T) {
+	p := withPromise()
+	e := answerAll(p, hour, p.Submit(0, Operation{ID: opID(2)}), Reply{OK: true, Accepted: p.known, Omitted: true})
+	require.Equal(t, Prepare, e.Sends[0].Request.Kind)
+}
+
+// Nor does one that leaps while promises are on their way.
+func TestLeapDuringPrepare(t *testing.T) {
+	old := withPromise()
+	p := NewProposer(2, 1, groups[1], old.Last())
+	e := answerAll(p, hour, p.Submit(0, put(2, "b")), Reply{OK: true, Accepted: old.known, Value: old.base})
+	require.Equal(t, Prepare, e.Sends[0].Request.Kind)
+	e = answerAll(p, hour, e, Reply{OK: true, Accepted: old.known, Value: old.base})
+	require.Equal(t, Accept, e.Sends[0].Request.Kind, "the owners have found no fault with the clock")
+}
+
+// A change that was proposed at an old ballot, and beaten, is in doubt only where changes as new as itself are forgotten.
+func TestForgottenSinceOldBallot(t *testing.T) {
+	for forgotten, want := range map[distrib.Timestamp][]Result{hour - 1: nil, hour: {{Op: opID(2), Outcome: Unknown}}} {
+		p, o, other := withPromise(), put(2, "b"), Ballot{Epoch: 1, Time: hour, Node: 2, Run: 1}
+		p.Witness(func(uint64) distrib.Timestamp { return hour })
+		require.NotNil(t, answerAll(p, hour, p.Submit(hour, o), Reply{Promised: other}).Beaten)
+		e := answerAll(p, hour, p.Retry(hour), Reply{OK: true, Accepted: other, Value: Value{Forgotten: forgotten}})
+		require.Equal(t, want, e.Results)
+	}
+}
+
+// A change that takes the place of an earlier one of its writer is not older, whatever clock made it: Forgotten covers both.
+func TestFollowerIsNotOlder(t *testing.T) {
+	q := core.NewSequence(distrib.OpID{1})
+	v, _, _ := Apply(Value{}, hour, []Operation{{ID: q.Next(), Kind: Put}})
+	follower := q.Next()
+	v, _, _ = Apply(v, 1, []Operation{{ID: follower, Kind: Put}})
+	require.Equal(t, []Change{{Op: follower, Time: hour}}, v.Changes)
+}

@@ -1,0 +1,243 @@
+package register
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+func drawBallot(t *rapid.T) Ballot {
+	return Ballot{
+		Epoch: rapid.Uint64Range(1, 9).Draw(t, "epoch"), Time: distrib.Timestamp(rapid.Uint64().Draw(t, "time")),
+		Node: rapid.Uint64().Draw(t, "node"), Run: rapid.Uint64().Draw(t, "run"),
+	}
+}
+
+// drawState is what some operations left.
+func drawState(t *rapid.T) (s State) {
+	s.Promised = drawBallot(t)
+	if rapid.Bool().Draw(t, "only promised") {
+		return s
+	}
+	s.Accepted = s.Promised
+	s.Value = Promote(s.Accepted, eventual(rapid.SampledFrom([]string{"", "a", "ab"}).Draw(t, "before")))
+	for i := range rapid.IntRange(0, 12).Draw(t, "operations") {
+		o := put(i+1, rapid.StringN(0, 20, -1).Draw(t, "value"))
+		o.If = Condition(rapid.IntRange(0, int(Beside)).Draw(t, "condition"))
+		if o.If == Beside {
+			o.Context = vclock.Context(s.Value.Record[:len(s.Value.Record)/2])
+		}
+		if rapid.IntRange(0, 9).Draw(t, "kind") == 0 {
+			o.Kind = Resolve
+		}
+		s.Value, _, _ = Apply(s.Value, distrib.Timestamp(i)<<32, []Operation{o})
+	}
+	return s
+}
+
+func TestStateRoundTrip(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		s := drawState(t)
+		b := AppendState([]byte("x"), &s)[1:]
+		got, err := DecodeState(b)
+		require.NoError(t, err)
+		require.Equal(t, b, AppendState(nil, &got), "one state has one encoding")
+		require.Equal(t, s.Promised, got.Promised)
+		require.Equal(t, s.Accepted, got.Accepted)
+		require.Equal(t, s.Value.Changes, got.Value.Changes)
+		require.Equal(t, vclock.Dots(s.Value.Record), vclock.Dots(got.Value.Record))
+		for cut := range b {
+			_, err = DecodeState(b[:cut])
+			require.Error(t, err, "cut at %d of %d", cut, len(b))
+		}
+		_, err = DecodeState(append(b, 0))
+		require.Error(t, err)
+	})
+}
+
+func TestStateRefused(t *testing.T) {
+	low, high := Ballot{Epoch: 1, Node: 1, Run: 1}, Ballot{Epoch: 2, Node: 1, Run: 1}
+	good := AppendState(nil, &State{Promised: high, Accepted: low})
+	for _, c := range []struct {
+		b    []byte
+		want string
+	}{
+		{nil, "bytes end early"},
+		{append([]byte{9}, good[1:]...), "version 9, this program knows 2 and 3: another release has written it"},
+		{AppendState(nil, &State{Promised: low, Accepted: high}), "less is promised than accepted"},
+		{append(AppendState(nil, &State{Promised: high}), 0), "bytes behind the end"},
+		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{Changes: make([]Change, MaxChanges+1)}}), "129 changes, the limit is 128"},
+	} {
+		_, err := DecodeState(c.b)
+		require.ErrorContains(t, err, c.want)
+	}
+	_, err := DecodeState(good)
+	require.NoError(t, err)
+}
+
+// What decodes is what encodes to the same bytes.
+func FuzzState(f *testing.F) {
+	v, _, _ := Apply(Promote(Ballot{Epoch: 1, Time: 5}, eventual("a")), 7, []Operation{put(1, "b"), op(9, Resolve), put(2, "c")})
+	f.Add(AppendState(nil, &State{}))
+	f.Add(AppendState(nil, &State{Promised: Ballot{2, 3, 4, 5}, Accepted: Ballot{1, 2, 3, 4}, Value: v}))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		s, err := DecodeState(b)
+		if err == nil {
+			require.Equal(t, b, AppendState(nil, &s))
+		}
+		if v, err := DecodeValue(b); err == nil {
+			require.Equal(t, b, AppendValue(nil, &v))
+		}
+	})
+}
+
+// A value remembers its last changes, and up to when it forgot others.
+func TestChanges(t *testing.T) {
+	var v Value
+	for i := range MaxChanges + 10 {
+		v.remember(Change{Op: opID(i), Time: distrib.Timestamp(i + 1)})
+	}
+	require.Len(t, v.Changes, MaxChanges)
+	require.Equal(t, opID(10), v.Changes[0].Op)
+	require.Equal(t, distrib.Timestamp(10), v.Forgotten)
+	later := distrib.Timestamp(ChangesFor+2) << 16
+	v.remember(Change{Op: opID(200), Time: later})
+	require.Len(t, v.Changes, KeptChanges, "the others are too old")
+	require.Equal(t, opID(200), v.Changes[KeptChanges-1].Op)
+
+	verdict := func(o Operation) Verdict {
+		_, results, _ := Apply(v, later, []Operation{o})
+		return results[0].Verdict
+	}
+	o := op(77, Resolve)
+	require.Equal(t, Forgotten, verdict(o), "it may be one of those")
+	o.Since = v.Forgotten
+	require.Equal(t, Forgotten, verdict(o))
+	o.Since++
+	require.Equal(t, NotDone, verdict(o), "it was proposed later than these")
+	require.Equal(t, Repeated, verdict(op(200, Resolve)))
+}
+
+// carriedOut is what an operation is answered that changes v at the next moment.
+func carriedOut(v *Value, now *distrib.Timestamp, o Operation) Result {
+	*now++
+	next, results, _ := Apply(*v, *now, []Operation{o})
+	*v = next
+	return results[0]
+}
+
+// The first try of an operation, late, is not carried out where another was or has refused it, however long ago that is.
+func TestLateFirstTry(t *testing.T) {
+	v, now := Value{Birth: 1}, distrib.Timestamp(0)
+	carryOut := func(o Operation) Result { return carriedOut(&v, &now, o) }
+	others := func(n int, retried bool) {
+		for range n {
+			o := Operation{ID: distrib.OpID{1: byte(now), 2: byte(now >> 8), 3: 1}, Kind: Put, Retried: retried, Since: now}
+			require.Equal(t, Done, carryOut(o).Verdict)
+		}
+	}
+	others(1, false)
+	first := Operation{ID: opID(1), Kind: Put, If: IfAbsent, Since: now}
+	second := first
+	second.Retried = true
+	require.Equal(t, Mismatch, carryOut(second).Verdict)
+	others(2*MaxChanges, false)
+	require.Equal(t, NotDone, carryOut(first).Verdict, "refusals are remembered for longer")
+	others(MaxChanges, true)
+	s, err := DecodeState(AppendState(nil, &State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: v}))
+	require.NoError(t, err)
+	require.Equal(t, v.Changes, s.Value.Changes)
+	require.Equal(t, v.Closed, s.Value.Closed)
+	first.If = Always
+	r := carryOut(first)
+	require.Equal(t, Forgotten, r.Verdict)
+	require.Equal(t, Unknown, r.Outcome)
+	first.Since = v.Closed + 1
+	require.Equal(t, Done, carryOut(first).Verdict, "no other try can be as old")
+}
+
+// Of a sequence a register remembers the last change, and makes no late try of those before, also when it has forgotten that one too.
+func TestSequence(t *testing.T) {
+	v, now := Value{Birth: 1}, distrib.Timestamp(0)
+	carryOut := func(o Operation) Result { return carriedOut(&v, &now, o) }
+	q := core.NewSequence(distrib.OpID{1})
+	again := func(o Operation) Operation {
+		o.Retried = true
+		return o
+	}
+	next := func() Operation { return Operation{ID: q.Next(), Kind: Put, Since: now} }
+	first, second := next(), next()
+	require.Equal(t, Done, carryOut(first).Verdict)
+	require.Equal(t, Done, carryOut(again(second)).Verdict)
+	for range 2 * MaxChanges {
+		require.Equal(t, Done, carryOut(next()).Verdict)
+	}
+	require.Len(t, v.Changes, 1)
+	require.Equal(t, distrib.Timestamp(2), v.Changes[0].Late, "it was made by a further try")
+	s, err := DecodeState(AppendState(nil, &State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: v}))
+	require.NoError(t, err)
+	require.Equal(t, v.Changes, s.Value.Changes)
+	require.Zero(t, v.Forgotten)
+	require.Equal(t, Unknown, carryOut(again(first)).Outcome)
+	require.Equal(t, Forgotten, carryOut(Operation{ID: first.ID, Kind: Resolve, Since: first.Since}).Verdict)
+	for i := range 2 * MaxChanges {
+		other := core.NewSequence(distrib.OpID{2, byte(i), 3: byte(i >> 8)})
+		require.Equal(t, Done, carryOut(Operation{ID: other.Next(), Kind: Put, Since: now, Retried: true}).Verdict)
+	}
+	require.Equal(t, Unknown, carryOut(again(first)).Outcome)
+	require.Equal(t, Unknown, carryOut(second).Outcome, "its first try, which does not know of the other")
+}
+
+// A round whose own value may have been forgotten by the base cannot tell what became of it.
+func TestForgottenProposal(t *testing.T) {
+	p := NewProposer(1, 1, groups[1], 0)
+	p.Submit(0, put(1, "a"))
+	promise := Reply{Kind: Prepare, Ballot: p.ballot, OK: true}
+	p.Answer(0, 1, &promise)
+	p.Answer(0, 2, &promise)
+	other := Ballot{Epoch: 1, Time: 900, Node: 2, Run: 1}
+	refusal := Reply{Kind: Accept, Ballot: p.ballot, Promised: other}
+	p.Answer(0, 1, &refusal)
+	require.NotNil(t, p.Answer(0, 2, &refusal).Beaten)
+	p.Retry(0)
+	promise = Reply{Kind: Prepare, Ballot: p.ballot, OK: true, Accepted: other, Value: Value{Forgotten: 500}}
+	p.Answer(0, 1, &promise)
+	e := p.Answer(0, 2, &promise)
+	require.Equal(t, []Result{{Op: opID(1), Outcome: Unknown}}, e.Results)
+	require.Empty(t, e.Sends, "it is not proposed again, and the base is decided")
+}
+
+// Ballots are compared whole.
+func TestBallots(t *testing.T) {
+	ascending := []Ballot{{}, {0, 0, 0, 1}, {0, 0, 1, 0}, {0, 1, 0, 0}, {0, 1, 0, 1}, {0, 1, 2, 0}, {0, 2, 0, 0}, {1, 0, 0, 0}}
+	for i, a := range ascending {
+		for j, b := range ascending {
+			require.Equal(t, i < j, a.Compare(b) < 0, "%v %v", a, b)
+			require.Equal(t, i == j, a.Compare(b) == 0, "%v %v", a, b)
+		}
+	}
+}
+
+// TestDotsAreGivenOnce: an eventual write that has seen another try of an operation replaces what the register has of it, and does not
+// know that dot. It must not be given again.
+func TestDotsAreGivenOnce(t *testing.T) {
+	a, b, c := put(1, "a"), put(2, "b"), put(3, "c")
+	v := Value{Birth: 7}
+	require.True(t, v.write(&a, vclock.Seen{}, 1))
+	first := v.Record[0].Dot
+	tried := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, Birth: 1}, Counter: 1}, Op: a.ID, Value: a.Value}}
+	stray := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, Birth: 1}, Counter: 2}, Op: b.ID, Past: vclock.Context(tried), Value: b.Value}}
+	v = Absorb(v, 2, stray)
+	require.Equal(t, vclock.Dots(stray), vclock.Dots(v.Record), "it has replaced a")
+
+	s, err := DecodeState(AppendState(nil, &State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: v}))
+	require.NoError(t, err)
+	require.True(t, s.Value.write(&c, vclock.Context(s.Value.Record), 3))
+	require.Len(t, s.Value.Record, 1)
+	require.Greater(t, s.Value.Record[0].Dot.Counter, first.Counter)
+}

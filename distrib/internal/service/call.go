@@ -1,0 +1,86 @@
+package service
+
+import (
+	"context"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// call is an operation from its request to its answer. The methods that start one wait for no other node. ctx ends at the operation's
+// deadline: then the giveUp that they return is to be called with its cause.
+type call struct {
+	server *Server
+	ctx    context.Context
+	done   func()                // is called once, when response has its result, maybe before the start returns. It must not wait.
+	lender coordinator.Lender    // of the request; nil: it never changes
+	read   *coordinator.ReadRoom // nil: there is none
+
+	attempt
+	past     vclock.Seen // what a writer had seen
+	eventual bool        // it is a write that its namespace has sent to the register
+
+	response api.SessionResponse
+	room     answerRoom
+}
+
+// answerRoom is where the parts of a usual answer lie.
+type answerRoom struct {
+	isGet    api.SessionResponse_Get
+	isPut    api.SessionResponse_Put
+	get      api.GetResponse
+	put      api.PutResponse
+	sibling  sibling
+	siblings [1]*api.Sibling
+	places   [ring.DefaultReplicas]*api.Place
+	context  [core.UsualContextBytes]byte
+}
+
+// awaited carries out what start starts while its caller waits.
+func awaited[Q any](ctx context.Context, s *Server, start func(*call, Q) (giveUp func(why error)), q Q) *api.SessionResponse {
+	c := &call{server: s, ctx: ctx}
+	r, _ := coordinator.Await(ctx, func(done func(*api.SessionResponse, error)) func(error) {
+		c.done = func() { done(&c.response, nil) }
+		return start(c, q)
+	})
+	return r
+}
+
+// noGiveUp gives up what has ended.
+func noGiveUp(error) {}
+
+// fail ends the call with what err means.
+func (c *call) fail(err error) { c.failWith(c.server.failure(c.ctx, c.attempt, err)) }
+
+func (c *call) failWith(f *api.Failure) {
+	c.response.Result = &api.SessionResponse_Failure{Failure: f}
+	c.done()
+}
+
+// found is what a reader at now, in milliseconds since 1970, is told of a record.
+func (c *call) found(r core.Record, seen vclock.Seen, now int64) *api.GetResponse {
+	g := &c.room.get
+	g.Siblings = appendSiblings(c.room.siblings[:0], &c.room.sibling, r, now)
+	g.Context = core.AppendContext(c.room.context[:0], c.key, seen)
+	return g
+}
+
+// answerGet ends a get.
+func (c *call) answerGet(g *api.GetResponse) {
+	c.room.isGet.Get, c.response.Result = g, &c.room.isGet
+	c.done()
+}
+
+// answerPut ends a put or a delete.
+func (c *call) answerPut(r *coordinator.WriteResult) {
+	c.server.warnOfSiblings(c.attempt, r.Siblings)
+	p := &c.room.put
+	p.Context = core.AppendContext(c.room.context[:0], c.key, r.Context)
+	p.Acknowledged = c.server.appendPlaces(c.room.places[:0], r.Places)
+	p.Siblings, p.OpId, p.Linearizable, p.Strays = uint32(r.Siblings), c.id[:], r.Linearizable, uint32(r.Strays)
+	c.room.isPut.Put, c.response.Result = p, &c.room.isPut
+	c.done()
+}

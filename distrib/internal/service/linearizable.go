@@ -1,0 +1,146 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// unexpired is a time, in milliseconds since 1970, as of which nothing has expired: what has is decided by the register, whose
+// record then says that it is deleted, and not by the clock of who reads it.
+const unexpired = 0
+
+// operate carries out a linearizable operation. answer ends one that was ordered.
+func (c *call) operate(op register.Operation, answer func(*call, *coordinator.Operated)) (giveUp func(why error)) {
+	return c.server.opts.Coordinator.StartOperate(c.key, op, c.read, func(r *coordinator.Operated, err error) {
+		switch {
+		case err != nil && c.eventual:
+			err = fmt.Errorf("%w: %w", core.ErrLinearizable, err)
+		case err != nil:
+		case r.Verdict == register.TooMany:
+			err = core.ErrTooManySiblings
+		case r.Verdict == register.BadPast:
+			err = invalid("context: no version can follow what it says it has seen")
+		}
+		if err != nil {
+			c.fail(err)
+			return
+		}
+		answer(c, r)
+	})
+}
+
+func (c *call) gotLinearizable(r *coordinator.Operated) { c.answerGet(c.current(r)) }
+
+// current is what the key holds behind an operation.
+func (c *call) current(r *coordinator.Operated) *api.GetResponse {
+	g := c.found(r.Record, r.Context, unexpired)
+	g.Linearizable, g.Strays, g.Uncommitted = true, uint32(r.Strays), r.Verdict == register.Uncommitted
+	if g.Uncommitted {
+		for _, s := range g.Siblings {
+			s.Dot = nil // another version may be given it
+		}
+	}
+	return g
+}
+
+// writeLinearizable stores v in place of what is there. A context must have seen all of that, unless the write is an eventual
+// one that its namespace has sent here: that becomes a sibling of the rest.
+func (c *call) writeLinearizable(q writeRequest, v distrib.Value) (giveUp func(why error)) {
+	op := register.Operation{Kind: register.Put, ID: c.id, Value: v, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince())}
+	switch c.eventual = !linearizable(q.GetLevel()); {
+	case c.eventual:
+		op.If, op.Context = register.Beside, c.past
+	case !c.past.Empty():
+		op.If, op.Context = register.IfSeen, c.past
+	}
+	return c.operate(op, (*call).wroteLinearizable)
+}
+
+func (c *call) wroteLinearizable(r *coordinator.Operated) {
+	if r.Verdict == register.Mismatch {
+		c.failWith(c.mismatch(r))
+		return
+	}
+	_, n := core.AsOf(r.Record, unexpired)
+	if c.eventual {
+		n = len(r.Record) // deletes too, as of any eventual write
+	}
+	c.answerPut(&coordinator.WriteResult{Context: c.written(r), Siblings: n, Linearizable: true, Strays: r.Strays})
+}
+
+// written is what the writer of a put has seen now: its own write and what that replaced. Of one that an earlier try had done
+// and another writer has replaced since, it is what the writer had seen before.
+func (c *call) written(r *coordinator.Operated) vclock.Seen {
+	switch i := slices.IndexFunc(r.Record, func(s distrib.Sibling) bool { return s.Op == c.id }); {
+	case i < 0:
+		return c.past
+	case len(r.Record) > 1:
+		return r.Record[i].Seen()
+	}
+	return r.Context
+}
+
+// mismatch is what the writer of a put is told that has not seen what is there.
+func (c *call) mismatch(r *coordinator.Operated) *api.Failure {
+	return &api.Failure{
+		Code: uint32(codes.Aborted), Reason: reasonMismatch, Outcome: api.Failure_FAILED, OpId: c.id[:], Current: c.current(r),
+		Message: c.op + " " + keyWord(c.given()) + ": others have written since its context was read; outcome FAILED",
+		Try:     "kvctl get " + c.typed() + ", then again with the context that it gave",
+	}
+}
+
+func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (giveUp func(why error)) {
+	s := c.server
+	now, at := s.opts.Now(), s.opts.Clock.Tick()
+	var refused error
+	c.attempt, refused = s.attempt("compare and swap", q, byRegister, now)
+	op, err := swapOperation(q, c.key, now, at)
+	if err = cmp.Or(refused, err); err != nil {
+		c.fail(err)
+		return noGiveUp
+	}
+	op.ID = named(op.ID)
+	c.id = op.ID
+	return c.operate(op, (*call).compared)
+}
+
+func (c *call) compared(r *coordinator.Operated) {
+	why := mismatches[r.Verdict]
+	c.response.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: &api.CompareAndSwapResponse{
+		Swapped: why == api.CompareAndSwapResponse_NONE, Mismatch: why, Current: c.current(r), OpId: c.id[:],
+	}}
+	c.done()
+}
+
+// mismatches are why a swap was not made; of other verdicts it was.
+var mismatches = map[register.Verdict]api.CompareAndSwapResponse_Mismatch{
+	register.Mismatch:    api.CompareAndSwapResponse_MISMATCH,
+	register.Siblings:    api.CompareAndSwapResponse_SIBLINGS,
+	register.Uncommitted: api.CompareAndSwapResponse_MISMATCH,
+}
+
+// resolveLinearizable asks the register what became of an operation. Where nothing did, nothing will.
+func (s *Server) resolveLinearizable(ctx context.Context, a attempt, since distrib.Timestamp) (*api.ResolveResponse, *api.Failure) {
+	r, err := s.opts.Coordinator.Operate(ctx, a.key, register.Operation{Kind: register.Resolve, ID: a.id, Since: since})
+	if err != nil {
+		return nil, s.failure(ctx, a, err)
+	}
+	return &api.ResolveResponse{Fate: registerFates[r.Verdict]}, nil
+}
+
+var registerFates = map[register.Verdict]api.ResolveResponse_Fate{
+	register.Repeated:  api.ResolveResponse_HAPPENED,
+	register.NotDone:   api.ResolveResponse_NOT_HAPPENED,
+	register.Forgotten: api.ResolveResponse_OVERTAKEN,
+}

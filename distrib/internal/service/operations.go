@@ -1,0 +1,129 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+)
+
+// start starts what q asks for.
+func (c *call) start(q *api.SessionRequest) (giveUp func(why error)) {
+	switch op := q.GetOp().(type) {
+	case *api.SessionRequest_Get:
+		return c.get(op.Get)
+	case *api.SessionRequest_Put:
+		return c.put(op.Put)
+	case *api.SessionRequest_Delete:
+		return c.del(op.Delete)
+	case *api.SessionRequest_CompareAndSwap:
+		return c.compareAndSwap(op.CompareAndSwap)
+	}
+	c.server.resolving.Go(func() { // it ends with its context
+		r, f := c.server.resolve(c.ctx, q.GetResolve())
+		if f != nil {
+			c.failWith(f)
+			return
+		}
+		c.response.Result = &api.SessionResponse_Resolve{Resolve: r}
+		c.done()
+	})
+	return noGiveUp
+}
+
+func (c *call) get(q *api.GetRequest) (giveUp func(why error)) {
+	s := c.server
+	var refused error
+	c.attempt, refused = s.attempt("get", q, q.GetLevel(), s.opts.Now())
+	o, err := readOptions(q)
+	if err = cmp.Or(refused, err); err != nil {
+		c.fail(err)
+		return noGiveUp
+	}
+	if c.linearizable {
+		return c.operate(register.Operation{Kind: register.Get, Uncommitted: q.GetUncommitted()}, (*call).gotLinearizable)
+	}
+	return s.opts.Coordinator.StartGet(c.ctx, c.key, o, c.got)
+}
+
+func (c *call) got(r *coordinator.ReadResult, err error) {
+	if err != nil {
+		c.fail(err)
+		return
+	}
+	g := c.found(r.Record, r.Context, c.server.opts.Now().UnixMilli())
+	g.Answered, g.Repaired, g.Linearizable = c.server.appendPlaces(c.room.places[:0], r.Places), len(r.Stale) > 0, r.Linearizable
+	c.answerGet(g)
+}
+
+func (c *call) put(q *api.PutRequest) (giveUp func(why error)) {
+	now, at := c.server.opts.Now(), c.server.opts.Clock.Tick()
+	v, err := valueOf(q, now, at)
+	return c.write(q, v, "put", now, err)
+}
+
+func (c *call) del(q *api.DeleteRequest) (giveUp func(why error)) {
+	now, at := c.server.opts.Now(), c.server.opts.Clock.Tick()
+	return c.write(q, distrib.Value{Deleted: true, Time: at}, "delete", now, nil)
+}
+
+// write stores v, unless bad says what is wrong with it.
+func (c *call) write(q writeRequest, v distrib.Value, op string, now time.Time, bad error) (giveUp func(why error)) {
+	s := c.server
+	var refused error
+	c.attempt, refused = s.attempt(op, q, q.GetLevel(), now)
+	o, err := writeOptions(q, c.key, s.opts.Sync)
+	if err = cmp.Or(refused, err, bad); err != nil {
+		c.fail(err)
+		return noGiveUp
+	}
+	o.Op, o.Lender = named(o.Op), c.lender
+	c.id, c.past = o.Op, o.Context
+	if c.linearizable {
+		return c.writeLinearizable(q, v)
+	}
+	return s.opts.Coordinator.StartPut(c.ctx, c.key, v, o, c.wrote)
+}
+
+func (c *call) wrote(r *coordinator.WriteResult, err error) {
+	if err != nil {
+		c.fail(err)
+		return
+	}
+	c.answerPut(r)
+}
+
+// named returns id, or where it is zero a new one: by it a client can ask what became of the operation.
+func named(id distrib.OpID) distrib.OpID {
+	if id == (distrib.OpID{}) {
+		_, _ = rand.Read(id[:]) // it never fails
+	}
+	return id
+}
+
+// resolve finds out what became of an operation. It waits for that, as nothing else here does.
+func (s *Server) resolve(ctx context.Context, q *api.ResolveRequest) (*api.ResolveResponse, *api.Failure) {
+	var level *api.Level
+	if q.GetLinearizable() {
+		level = byRegister
+	}
+	a, refused := s.attempt("resolve", q, level, s.opts.Now())
+	id, err := opID(q.GetOpId())
+	if err = cmp.Or(refused, err); err != nil {
+		return nil, s.failure(ctx, a, err)
+	}
+	a.id = id
+	if a.linearizable {
+		return s.resolveLinearizable(ctx, a, distrib.Timestamp(q.GetSince()))
+	}
+	fate, places, err := s.opts.Coordinator.Resolve(ctx, a.key, id)
+	if err != nil {
+		return nil, s.failure(ctx, a, err)
+	}
+	return &api.ResolveResponse{Fate: fates[fate], Answered: s.appendPlaces(nil, places)}, nil
+}

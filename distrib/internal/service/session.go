@@ -1,0 +1,363 @@
+package service
+
+import (
+	"errors"
+	"io"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/gather"
+)
+
+const (
+	// gatherBytes is how much the answers of one message hold; a longer one goes alone.
+	gatherBytes = 64 << 10
+	// partBytes is how much of a long answer one message holds: so much is sent before a short one that comes.
+	partBytes = 128 << 10
+	// unsentMax is how many answers may wait for a client that does not take them, until no more of its requests
+	// are read. Operations are bounded already: this is for refusals.
+	unsentMax = 4096
+)
+
+// session is a stream of a client. One goroutine reads its requests, workers carry them out, and one writer sends
+// the answers that have gathered while it sent those before.
+type session struct {
+	server *Server
+	stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]
+	budget *budget
+
+	deadline *deadline // of the last operation; the reader's
+	received [64]*task // that have not begun; likewise
+
+	mu     sync.Mutex // guards what follows
+	wake   sync.Cond  // the writer
+	room   sync.Cond  // the reader
+	queue  []reply
+	long   []reply // those that go in parts
+	later  []*task // reads that were put off
+	held   int     // bytes of answers, and those that are reserved for them
+	unsent int     // replies of queue and long, and those that the writer has taken from them
+	under  int     // operations that have no answer yet
+	last   bool    // no request comes any more: the stream ends with the last answer
+	ended  error   // why nothing is sent any more
+}
+
+// reply is an answer, and what the budgets have for it until it was sent.
+type reply struct {
+	response   *api.SessionResponse
+	task       *task // in which it lies; nil: of a refusal
+	operations int   // 1, or 0 for a refusal
+	request    int   // bytes
+	answer     int   // bytes
+	parts      bool  // it may go in parts
+}
+
+// Session implements api.KVServer.
+func (s *Server) Session(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) error {
+	return s.newSession(stream).run()
+}
+
+func (s *Server) newSession(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) *session {
+	ss := &session{server: s, stream: stream, budget: newBudget("this session", s.opts.Limits.SessionOperations, s.opts.Limits.SessionBytes)}
+	ss.wake.L, ss.room.L = &ss.mu, &ss.mu
+	return ss
+}
+
+// run reads and writes until the session ends, and returns the stream's status.
+func (ss *session) run() error {
+	s := ss.server
+	if err := ss.stream.SendHeader(metadata.Pairs(api.TimeHeader, strconv.FormatInt(s.opts.Now().UnixMilli(), 10))); err != nil {
+		return err
+	}
+	written := make(chan error, 1)
+	s.mu.Lock()
+	if s.closed {
+		s.mu.Unlock()
+		return statusOf(s.refusal(errStopping))
+	}
+	s.running.Go(ss.read)
+	s.running.Go(func() { written <- ss.write() })
+	s.mu.Unlock()
+	select {
+	case err := <-written:
+		return err
+	case <-s.ending: // the writer may be waiting for a client that takes nothing: it ends with the stream
+		err := statusOf(s.refusal(errStopping))
+		ss.end(err)
+		return err
+	}
+}
+
+// read begins operations until no more come.
+func (ss *session) read() {
+	defer func() { ss.deadline.drop() }()
+	var message api.Encoded
+	for {
+		err := ss.stream.RecvMsg(&message)
+		if err == io.EOF {
+			ss.mu.Lock()
+			ss.last = true
+			ss.wake.Signal()
+			ss.mu.Unlock()
+			return
+		}
+		if err == nil {
+			err = ss.receive(message.ReadOnlyData())
+			message.Free()
+		}
+		if err != nil {
+			ss.end(err)
+			return
+		}
+	}
+}
+
+// receive begins the operations of a message, some at a time: a task is far larger than the shortest request.
+func (ss *session) receive(message []byte) error {
+	now, room := time.Now(), 0
+	tasks := ss.received[:0]
+	err := api.EachRequest(message, func(request []byte) (err error) {
+		if len(tasks) == 0 {
+			if room = min(ss.awaitRoom(), len(ss.received)); room == 0 {
+				return io.ErrClosedPipe // the session has its status
+			}
+		}
+		t := newTask()
+		if t.request, err = t.received.Decode(request); err != nil {
+			return err
+		}
+		if tasks = append(tasks, t); len(tasks) == room {
+			ss.begin(tasks, now)
+			tasks = tasks[:0]
+		}
+		return nil
+	})
+	if err != nil {
+		return status.Errorf(codes.Internal, "message of %d bytes is no SessionRequest: %v; the outcome of what has no answer is UNKNOWN", len(message), err)
+	}
+	ss.begin(tasks, now)
+	clear(ss.received[:])
+	return nil
+}
+
+// awaitRoom waits until the client has taken what it was sent, but for some, and returns how many more answers may wait
+// for it: none once the session has ended.
+func (ss *session) awaitRoom() int {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	for ss.unsent >= unsentMax && ss.ended == nil {
+		ss.room.Wait()
+	}
+	if ss.ended != nil {
+		return 0
+	}
+	return unsentMax - ss.unsent
+}
+
+// begin has operations carried out, or refuses them.
+func (ss *session) begin(tasks []*task, now time.Time) {
+	tasks = slices.DeleteFunc(tasks, func(t *task) bool { return !ss.admit(t, now) })
+	ss.mu.Lock()
+	ss.under += len(tasks)
+	ss.mu.Unlock()
+	ss.server.workers.Submit(tasks, nil)
+}
+
+// admit takes an operation on, or refuses it.
+func (ss *session) admit(t *task, now time.Time) bool {
+	s, q := ss.server, t.request
+	refuse := func(f *api.Failure) bool {
+		ss.answer(reply{response: failed(q.GetId(), f)})
+		t.Release()
+		return false
+	}
+	switch q.GetOp().(type) {
+	case nil:
+		return refuse(s.failure(ss.stream.Context(), attempt{op: "session"}, invalid("op is not set, or of a later version")))
+	case *api.SessionRequest_Batch:
+		return refuse(s.failure(ss.stream.Context(), attempt{op: "session"}, invalid("batch within a batch: the limit is 1 level")))
+	}
+	size := messageBytes(q)
+	if err := ss.take(size); err != nil {
+		f := s.refusal(err)
+		s.count(q, f, now)
+		return refuse(f)
+	}
+	ss.deadline = ss.deadline.next(ss.stream.Context(), s.timeout(ss.stream.Context(), q.GetTimeoutMs()), now)
+	ss.deadline.use()
+	t.session, t.within, t.since, t.bytes = ss, ss.deadline, now, size
+	return true
+}
+
+// carryOut is what a worker does with an operation: it waits for no other node.
+func (s *Server) carryOut(t *task) {
+	t.Hold()
+	defer t.Release()
+	t.server, t.ctx, t.response.Id = s, t.within.ctx, t.request.GetId()
+	if t.ctx.Err() != nil {
+		t.op = "session"
+		t.fail(errors.New("the deadline passed before it began"))
+		return
+	}
+	t.within.watch(t, t.start(t.request))
+}
+
+// carriedOut has an operation answered.
+func (s *Server) carriedOut(t *task) {
+	t.within.done(t)
+	r := &t.response
+	size := messageBytes(r)
+	if !t.session.hold(t, size) {
+		return // it is put off
+	}
+	t.within.drop()
+	s.count(t.request, r.GetFailure(), t.since)
+	t.session.answer(reply{r, t, 1, t.bytes, size, t.request.GetParts()})
+}
+
+// answer gives a reply to the writer.
+func (ss *session) answer(r reply) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	ss.under -= r.operations
+	if ss.ended != nil {
+		ss.give(r)
+		return
+	}
+	if r.parts && r.answer > partBytes {
+		ss.long = append(ss.long, r)
+	} else {
+		ss.queue = append(ss.queue, r)
+	}
+	ss.unsent++
+	ss.wake.Signal()
+}
+
+// take begins an operation that holds so many bytes.
+func (ss *session) take(bytes int) error {
+	if err := ss.budget.take(bytes); err != nil {
+		return err
+	}
+	err := ss.server.budget.take(bytes)
+	if err != nil {
+		ss.budget.give(1, bytes)
+	}
+	return err
+}
+
+// give ends operations whose answers were sent, or will not be. The caller holds mu.
+func (ss *session) give(list ...reply) {
+	operations, requests, answers := 0, 0, 0
+	for _, r := range list {
+		operations += r.operations
+		requests += r.request
+		answers += r.answer
+	}
+	ss.held -= answers
+	ss.budget.give(operations, requests)
+	ss.server.budget.give(operations, requests+answers)
+}
+
+// write sends answers until the session ends, and returns the stream's status. Of a long answer it sends a part, then
+// what has gathered of others.
+func (ss *session) write() error {
+	var taken []reply
+	var long parts
+	for {
+		ss.mu.Lock()
+		for len(ss.queue) == 0 && len(ss.long) == 0 && !long.left() && ss.ended == nil && !(ss.last && ss.under == 0) {
+			ss.wake.Wait()
+		}
+		if err := ss.ended; err != nil || len(ss.queue) == 0 && len(ss.long) == 0 && !long.left() {
+			ss.give(long.reply)
+			ss.mu.Unlock()
+			return err
+		}
+		gather.More(&ss.mu, func() int { return len(ss.queue) })
+		taken, ss.queue = ss.queue, taken[:0]
+		if !long.left() && len(ss.long) > 0 {
+			long.reply = ss.long[0]
+			ss.long = slices.Delete(ss.long, 0, 1)
+		}
+		ss.mu.Unlock()
+		for rest := taken; len(rest) > 0; {
+			n := together(rest)
+			ss.sent(ss.send(rest[:n]), rest[:n]...)
+			rest = rest[n:]
+		}
+		for _, r := range taken {
+			if r.task != nil {
+				r.task.Release()
+			}
+		}
+		clear(taken)
+		if long.operations > 0 {
+			if err := long.send(ss.stream); err != nil || !long.left() {
+				ss.sent(err, long.reply)
+				long = parts{}
+			}
+		}
+	}
+}
+
+// together is how many of the first replies go in one message.
+func together(list []reply) (n int) {
+	for bytes := 0; n < len(list) && (n == 0 || bytes+list[n].answer <= gatherBytes); n++ {
+		bytes += list[n].answer
+	}
+	return n
+}
+
+func (ss *session) send(list []reply) error {
+	if len(list) == 1 {
+		return ss.stream.Send(list[0].response)
+	}
+	responses := make([]*api.SessionResponse, len(list))
+	for i, r := range list {
+		responses[i] = r.response
+	}
+	return ss.stream.Send(&api.SessionResponse{Result: &api.SessionResponse_Batch{Batch: &api.SessionResponses{Responses: responses}}})
+}
+
+// sent ends what was sent, or with an error the session, and lets those go on that wait for room: the reader, and what
+// was put off.
+func (ss *session) sent(err error, list ...reply) {
+	if err != nil {
+		ss.end(err)
+	}
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	ss.unsent -= len(list)
+	ss.give(list...)
+	ss.room.Signal()
+	ss.resume()
+}
+
+// end ends the session with err, unless it has ended already.
+func (ss *session) end(err error) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	if ss.ended != nil {
+		return
+	}
+	if _, ok := status.FromError(err); !ok {
+		err = status.Error(codes.Unknown, err.Error())
+	}
+	ss.ended = err
+	ss.give(ss.queue...)
+	ss.give(ss.long...)
+	for _, t := range ss.later {
+		ss.drop(t)
+	}
+	ss.queue, ss.long, ss.later = nil, nil, nil
+	ss.wake.Signal()
+	ss.room.Signal()
+}

@@ -1,0 +1,253 @@
+package chaos
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
+)
+
+// counterKey is what all that count increment.
+const counterKey = "counter"
+
+// One client is hasty: it hangs up on its swaps until one in resolveEvery of its increments was settled by Resolve. Faults hardly bring
+// that about, since clients try again by themselves. It is one only: each write that is given up takes a place of those that a key
+// remembers, and many would push out what another is about to ask for.
+const (
+	resolveEvery = 10
+	// It hangs up after hasteLeast, twice that the next time, and begins again after hasteSteps: some fall within a round on any machine.
+	hasteLeast = 20 * time.Microsecond
+	hasteSteps = 8
+)
+
+// Counted is what a counter has shown.
+type Counted struct {
+	Clients, Each int
+	Took          time.Duration // until all were done, through faults
+	Acknowledged  int           // increments, as their answer said or Resolve
+	Resolved      int           // of these
+	Unknown       int           // of which nobody knows
+	Lost          int           // tries that found another number
+	Longest       time.Duration // that one client has taken for one increment, with the tries that it lost
+	End           int64
+}
+
+// RunCounter is Run with clients that increment one key by compare-and-swap, so often each, while the faults of a plan come and go. The
+// plan is left when all are done.
+func RunCounter(ctx context.Context, o Options, plan []Fault, clients, each int) (*Report, error) {
+	return o.run(ctx, func(ctx context.Context, r *run) error {
+		list, err := r.counters(ctx, clients)
+		if err != nil {
+			return err
+		}
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		var all sync.WaitGroup
+		ended := make(chan struct{})
+		for _, c := range list {
+			all.Go(func() { c.run(ctx, each) })
+		}
+		go func() {
+			all.Wait()
+			close(ended)
+		}()
+		began := time.Now()
+		err = r.until(ctx, ended, plan)
+		if err != nil {
+			cancel() // else they end by themselves
+		}
+		<-ended
+		r.report.Counter = &Counted{Clients: clients, Each: each, Took: time.Since(began)}
+		return errors.Join(err, r.judgeCounter(list))
+	})
+}
+
+// until brings about a plan, fault by fault, until something has ended, and lets nothing be wrong then.
+func (r *run) until(ctx context.Context, ended <-chan struct{}, plan []Fault) error {
+	for _, f := range plan {
+		select {
+		case <-ended:
+			return nil
+		default:
+		}
+		if err := r.fault(ctx, f, f.String()); err != nil {
+			return err
+		}
+		r.calm(ctx, f.Calm)
+	}
+	return nil
+}
+
+// counting is a client that increments.
+type counting struct {
+	*user
+	counts              []check.Count
+	knows               bool
+	number              int64         // that it knows
+	done, resolved, odd int           // odd: nobody knows
+	lost                int           // tries that found another number
+	longest             time.Duration // for one increment
+	hasty               bool
+	hurried             int // tries in haste
+}
+
+// counters are clients that increment.
+func (r *run) counters(ctx context.Context, n int) (list []*counting, err error) {
+	for i := range n {
+		c, err := client.Open(ctx, client.Options{Endpoints: r.cluster.addresses()})
+		if err != nil {
+			return nil, err
+		}
+		u := &user{load: r.load, Options: r.Options, number: len(r.load.users), client: c}
+		r.load.users = append(r.load.users, u) // which closes it
+		r.report.Linear++
+		list = append(list, &counting{user: u, hasty: i == 0})
+	}
+	return list, nil
+}
+
+// run increments so often, not counting what is not known to have happened.
+func (c *counting) run(ctx context.Context, each int) {
+	for last := time.Now(); c.done < each && ctx.Err() == nil; {
+		before := c.done
+		switch {
+		case c.user.number%2 == 0 && !c.hasty:
+			c.update()
+		case c.knows || c.read():
+			c.increment()
+		}
+		if c.done > before {
+			c.longest, last = max(c.longest, time.Since(last)), time.Now()
+		}
+	}
+	c.ended = time.Since(c.began)
+}
+
+// read asks for the number.
+func (c *counting) read() bool {
+	s := check.Count{Call: int64(time.Since(c.began))}
+	item, err := c.client.Get(context.Background(), []byte(counterKey), client.GetOptions{Level: linearizable})
+	if c.note(time.Duration(s.Call), err) {
+		c.found(s, item)
+	}
+	return c.knows
+}
+
+// found takes what a read found, or a swap in place of what it expected.
+func (c *counting) found(s check.Count, item *client.Item) {
+	s.Op, s.Found, s.Return, s.Outcome = distrib.OpID{}, c.numberOf(item.Siblings), int64(time.Since(c.began)), check.OK
+	c.counts = append(c.counts, s)
+	c.number, c.knows = s.Found, true
+}
+
+// numberOf is the number that the key holds; 0: it is absent.
+func (c *counting) numberOf(siblings []distrib.Sibling) (number int64) {
+	for _, v := range siblings {
+		n, err := strconv.ParseInt(string(v.Value.Data), 10, 64)
+		if err != nil || len(siblings) > 1 {
+			c.wrong = append(c.wrong, check.Violation{Key: counterKey, What: fmt.Sprintf("it is %q, which is no number, or one of several", v.Value.Data)})
+		}
+		number = n
+	}
+	return number
+}
+
+// update increments what is there, whatever that is.
+func (c *counting) update() {
+	s := check.Count{Call: int64(time.Since(c.began))}
+	tries := -1
+	put, err := c.client.Update(context.Background(), []byte(counterKey), func(siblings []distrib.Sibling) ([]byte, error) {
+		if tries++; tries > 0 { // a swap that is lost was answered, as in increment
+			c.note(time.Duration(s.Call), nil)
+		}
+		s.Found = c.numberOf(siblings)
+		return strconv.AppendInt(nil, s.Found+1, 10), nil
+	}, client.UpdateOptions{Level: linearizable})
+	c.lost += max(tries, 0)
+	if errors.Is(err, client.ErrMismatch) {
+		return
+	}
+	if err == nil {
+		s.Op = put.OpID
+	}
+	c.incremented(s, err)
+}
+
+// increment tries to add one to the number that it knows.
+func (c *counting) increment() {
+	s := check.Count{Found: c.number, Call: int64(time.Since(c.began))}
+	expected := client.Expected{Absent: c.number == 0}
+	if !expected.Absent {
+		expected.Value = strconv.AppendInt(nil, c.number, 10)
+	}
+	ctx, hangUp := context.WithCancel(context.Background()) // a deadline would travel, and the node give up too
+	defer hangUp()
+	if c.hasty && c.resolved*resolveEvery <= c.done {
+		defer time.AfterFunc(hasteLeast<<(c.hurried%hasteSteps), hangUp).Stop()
+		c.hurried++
+	}
+	swap, err := c.client.CompareAndSwap(ctx, []byte(counterKey), expected, strconv.AppendInt(nil, c.number+1, 10), client.SwapOptions{})
+	switch {
+	case err == nil && !swap.Swapped:
+		c.lost++
+		c.note(time.Duration(s.Call), nil)
+		c.found(s, swap.Current)
+		return
+	case err == nil:
+		s.Op = swap.OpID
+	}
+	c.incremented(s, err)
+}
+
+// incremented takes what became of an increment.
+func (c *counting) incremented(s check.Count, err error) {
+	if !errors.Is(err, context.Canceled) { // haste is no failure of the cluster
+		c.note(time.Duration(s.Call), err)
+	}
+	if failed := new(client.Error); errors.As(err, &failed) {
+		s.Op = failed.OpID
+	}
+	if s.Outcome = outcomeOf(err); s.Outcome == check.Unknown {
+		if s.Outcome = c.resolve(counterKey, s.Op, sinceOf(err)); s.Outcome == check.OK {
+			c.resolved++
+		}
+	}
+	s.Return = int64(time.Since(c.began))
+	if s.Outcome != check.Failed {
+		c.counts = append(c.counts, s)
+	}
+	c.knows = s.Outcome == check.OK && err == nil
+	switch s.Outcome {
+	case check.OK:
+		c.done++
+		c.number = s.Found + 1
+	case check.Unknown:
+		c.odd++
+	}
+}
+
+// judgeCounter reads the end, and holds it against what clients were told.
+func (r *run) judgeCounter(list []*counting) error {
+	var steps []check.Count
+	got := r.report.Counter
+	for _, c := range list {
+		steps = append(steps, c.counts...)
+		got.Longest = max(got.Longest, c.longest)
+		got.Acknowledged, got.Resolved, got.Unknown, got.Lost = got.Acknowledged+c.done, got.Resolved+c.resolved, got.Unknown+c.odd, got.Lost+c.lost
+	}
+	last := &counting{user: list[0].user}
+	for range lastTries {
+		if last.read() {
+			got.End = last.number
+			r.report.Violations = append(r.report.Violations, check.Counter(counterKey, append(steps, last.counts...), got.End)...)
+			return nil
+		}
+	}
+	return errors.New("the counter cannot be read though nothing is wrong any more")
+}

@@ -1,0 +1,186 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+)
+
+var _ core.Registers = transport{}
+
+// StartStep implements core.Registers.
+func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte, done func(reply []byte, err error)) {
+	request = bytes.Clone(request) // it may arrive after done was called
+	t.p.askLater(deadline, to, "step", t.p.w.copies(), t.p.admitted(func(q *process, tell func(any, error)) { q.startStep(key, request, tell) }), func(reply any, err error) {
+		b, _ := reply.([]byte)
+		done(b, err)
+	})
+}
+
+// StartLearn implements core.Registers.
+func (t transport) StartLearn(deadline time.Time, to uint64, decisions []byte, done func(behind []byte, err error)) {
+	decisions = bytes.Clone(decisions)
+	t.p.ask(deadline, to, "learn", func(q *process) (any, error) { return q.learn(decisions) }, func(behind any, err error) {
+		b, _ := behind.([]byte)
+		done(b, err)
+	})
+}
+
+// StartOperate implements core.Registers.
+func (t transport) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func(result []byte, err error)) {
+	left := deadline.Sub(t.p.now())
+	t.p.askLater(deadline, to, "operate", 1, t.p.admitted(func(q *process, tell func(any, error)) {
+		q.coordinator.StartServe(q.now().Add(left), key, operation, func(result []byte, err error) { tell(result, err) })
+	}), func(result any, err error) {
+		b, _ := result.([]byte)
+		done(b, err)
+	})
+}
+
+// startStep takes a step as an acceptor, as node's handler does.
+func (p *process) startStep(key, request []byte, done func(reply any, err error)) {
+	v, release := p.mover.View()
+	reply, durable, err := p.step(v, key, request)
+	if err != nil || durable {
+		release()
+		done(reply, err)
+		return
+	}
+	p.settle(func(err error) {
+		release()
+		done(reply, err)
+	})
+}
+
+func (p *process) step(v *ring.View, key, request []byte) (reply []byte, durable bool, err error) {
+	q, err := register.DecodeRequest(request)
+	if err != nil {
+		return nil, false, err
+	}
+	if err := p.hybrid.Observe(q.Ballot.Time); err != nil {
+		p.w.stats.Ahead++
+		return nil, false, fmt.Errorf("%w: %w", err, core.ErrRefused)
+	}
+	if p.registers.Lost() {
+		return nil, false, replica.ErrRegister
+	}
+	r, durable, err := p.data.Step(key, p.registers.Fence(v.Epoch()), p.registers.Since(), &q)
+	if err != nil {
+		return nil, false, err
+	}
+	return register.AppendReply(nil, &r), durable, nil
+}
+
+// learn learns as an acceptor what is decided, as node's handler does.
+func (p *process) learn(decisions []byte) ([]byte, error) {
+	list, err := register.DecodeDecisions(decisions)
+	if err != nil {
+		return nil, err
+	}
+	if p.registers.Lost() {
+		return nil, replica.ErrRegister
+	}
+	behind, err := p.data.Learn(list)
+	if err != nil {
+		return nil, err
+	}
+	return register.AppendBehind(nil, behind), nil
+}
+
+// restore has a process that has lost its store take part in registers, as node.restoreRegisters does.
+func (p *process) restore() {
+	if p.registers.Since() == 0 {
+		return
+	}
+	var err error
+	p.begin(func(ctx context.Context) { err = p.tryRestore(ctx) }, func() {
+		if err != nil {
+			p.w.trace("not restored", p.n.id, 0, err)
+			p.after(p.w.between(100*time.Millisecond, time.Second), p.restore)
+		}
+	})
+}
+
+// tryRestore is node.restore.
+func (p *process) tryRestore(ctx context.Context) error {
+	if p.registers.Lost() {
+		if err := p.rejoin(ctx); err != nil {
+			return err
+		}
+	}
+	own, _ := p.stretches(antientropy.Slots{Last: everywhere})
+	fenced := map[uint64]error{}
+	for _, s := range own {
+		if err := p.copyRegisters(ctx, s, fenced); err != nil {
+			return err
+		}
+	}
+	mustNot(p.data.Settle())
+	p.w.trace("restored", p.n.id, p.registers.Since())
+	mustNot(p.registers.Restored())
+	return nil
+}
+
+// rejoin begins an epoch, as node.rejoin does.
+func (p *process) rejoin(ctx context.Context) error {
+	if !p.joined {
+		err := p.change(ctx, func(t *core.Topology) *core.Topology {
+			next := *t
+			next.Epoch++
+			return &next
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return p.registers.Rejoin(p.topology.Epoch)
+}
+
+// copyRegisters is node.copyRegisters.
+func (p *process) copyRegisters(ctx context.Context, s ring.Stretch, fenced map[uint64]error) error {
+	var missing error
+	left := min(len(s.Nodes)-len(s.Nodes)/2, len(s.Nodes)-1)
+	for _, id := range s.Nodes {
+		if id == p.n.id {
+			continue
+		}
+		err, asked := fenced[id]
+		if !asked {
+			err = p.fencedOff(ctx, id)
+			fenced[id] = err
+		}
+		if err == nil {
+			err = antientropy.CopyRegisters(ctx, background{p}, id, s.First.Hi, s.Last.Hi, nil, func(key, state []byte) error {
+				_, err := p.data.Adopt(key, state)
+				return err
+			})
+		}
+		if err != nil {
+			missing = errors.Join(missing, err)
+			continue
+		}
+		left--
+	}
+	if left > 0 {
+		return missing
+	}
+	return nil
+}
+
+// fencedOff says why another node may still take requests of before this one came back, as node.fencedOff does.
+func (p *process) fencedOff(ctx context.Context, id uint64) error {
+	r, err := p.askStage(ctx, core.Member{ID: id}, &api.StageRequest{Epoch: p.topology.Epoch})
+	if err == nil && r.Oldest < p.registers.Since() {
+		err = fmt.Errorf("node %d has operations of epoch %d under way", id, r.Oldest)
+	}
+	return err
+}

@@ -1,0 +1,447 @@
+package transport
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+	"google.golang.org/grpc"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/buffers"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// echo answers with what it was asked, or with what do says.
+type echo struct {
+	do func(context.Context, []byte) error
+}
+
+func dot(n uint64) vclock.Dot { return vclock.Dot{Actor: vclock.Actor{Node: n, Birth: 1}, Counter: n} }
+
+func (e *echo) run(ctx context.Context, key []byte) error {
+	if e.do == nil {
+		return nil
+	}
+	return e.do(ctx, key)
+}
+
+func (e *echo) Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error) {
+	return &core.PutReply{Sibling: distrib.Sibling{Dot: dot(r.For + 1), Past: r.Past, Op: r.Op, Value: r.Value}, Siblings: 3}, e.run(ctx, r.Key)
+}
+
+func (e *echo) StartMerge(r *core.MergeRequest, done func(error)) {
+	done(e.run(context.Background(), r.Key))
+}
+
+func (e *echo) Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, error) {
+	if r.Digest {
+		return &core.ReadReply{Dots: []vclock.Dot{dot(1), dot(2)}}, nil
+	}
+	return &core.ReadReply{Record: core.Record{{Dot: dot(1), Value: distrib.Value{Data: r.Key}}}}, e.run(ctx, r.Key)
+}
+
+func (e *echo) Parts(_ context.Context, r *core.PartsRequest) ([]core.Part, error) {
+	return []core.Part{{First: r.First, Last: r.Last, Keys: r.Parts, Bytes: 1 << 40, Sum: 7}}, nil
+}
+
+func (e *echo) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
+	k := core.KeyDots{Key: []byte("k"), Dots: []vclock.Dot{dot(r.First)}}
+	if r.Records {
+		k.Record = core.Record{{Dot: dot(1), Value: distrib.Value{Data: make([]byte, r.Bytes)}}}
+	}
+	if r.Registers {
+		k.Register = []byte("state")
+	}
+	return []core.KeyDots{k, {Key: []byte("l"), Dots: []vclock.Dot{}}}, nil
+}
+
+func (e *echo) StartStep(key, request []byte, done func([]byte, error)) {
+	done(append(bytes.Clone(request), "/step"...), e.run(context.Background(), key))
+}
+
+func (e *echo) Learn(ctx context.Context, decisions []byte) ([]byte, error) {
+	return append(bytes.Clone(decisions), "/learn"...), e.run(ctx, nil)
+}
+
+func (e *echo) StartOperate(deadline time.Time, key, operation []byte, done func([]byte, error)) {
+	answer := append(bytes.Clone(operation), "/operate"...)
+	if e.do == nil {
+		done(answer, nil)
+		return
+	}
+	go func() {
+		ctx, cancel := context.WithDeadline(context.Background(), deadline)
+		defer cancel()
+		done(answer, e.do(ctx, key))
+	}()
+}
+
+// pair is node 1, which asks, and node 2, which answers.
+type pair struct {
+	t      *testing.T
+	addr   string
+	server *Server
+	grpc   *grpc.Server
+	opts   ServerOptions
+	client *Client
+	faults [2]Faults // of nodes 1 and 2
+}
+
+func newPair(t *testing.T, e *echo, change func(*ClientOptions, *ServerOptions)) *pair {
+	t.Cleanup(func() { goleak.VerifyNone(t) })
+	p := &pair{t: t, addr: "127.0.0.1:0"}
+	p.opts = ServerOptions{Self: func() Identity { return Identity{"c", 2, "n2", 1} }, Handler: e, Faults: &p.faults[1]}
+	co := ClientOptions{Self: func() Identity { return Identity{"c", 1, "n1", 1} }, Local: &echo{}, Faults: &p.faults[0],
+		Addr: func(n uint64) (string, bool) { return p.addr, n == 2 }, Name: func(n uint64) string { return fmt.Sprintf("n%d", n) }}
+	if change != nil {
+		change(&co, &p.opts)
+	}
+	p.start()
+	p.client = NewClient(co)
+	t.Cleanup(func() { p.client.Close(); p.kill() })
+	return p
+}
+
+func (p *pair) start() {
+	listener, err := net.Listen("tcp", p.addr)
+	require.NoError(p.t, err)
+	p.addr = listener.Addr().String()
+	p.server, p.grpc = NewServer(p.opts), grpc.NewServer(buffers.ServerOption())
+	p.server.Register(p.grpc)
+	go p.grpc.Serve(listener)
+}
+
+func (p *pair) kill() { p.grpc.Stop(); p.server.Close() }
+
+func (p *pair) put(ctx context.Context, key, value string) (*core.PutReply, error) {
+	return p.client.Put(ctx, 2, &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte(value)}})
+}
+
+// The memory of messages is used again: not for what a handler still has, nor for what may be kept.
+func TestLentBytes(t *testing.T) {
+	key := bytes.Repeat([]byte("k"), 2000)
+	began, goOn := make(chan struct{}), make(chan struct{})
+	p := newPair(t, &echo{do: func(_ context.Context, got []byte) error {
+		if got[0] != 'k' {
+			return nil
+		}
+		began <- struct{}{}
+		if <-goOn; !bytes.Equal(key, got) {
+			return errors.New("the key has changed")
+		}
+		return nil
+	}}, nil)
+	ended, deadline := make(chan error), time.Now().Add(time.Minute)
+	p.client.StartOperate(deadline, 2, key, nil, func(_ []byte, err error) { ended <- err })
+	<-began
+	p.client.StartMerge(deadline, 2, &core.MergeRequest{Key: key}, func(err error) { ended <- err })
+	<-began
+	var answers [][]byte
+	for i := range byte(50) {
+		r, err := p.client.Read(t.Context(), 2, &core.ReadRequest{Key: bytes.Repeat([]byte{i}, len(key))})
+		require.NoError(t, err)
+		answers = append(answers, r.Record[0].Value.Data)
+	}
+	close(goOn)
+	require.NoError(t, errors.Join(<-ended, <-ended))
+	for i, got := range answers {
+		require.Equal(t, len(key), bytes.Count(got, []byte{byte(i)}), "answer %d", i)
+	}
+}
+
+func TestNodeWithoutAddress(t *testing.T) {
+	_, err := newPair(t, &echo{}, nil).client.Read(t.Context(), 3, &core.ReadRequest{Key: []byte("k")})
+	require.ErrorIs(t, err, core.ErrRefused)
+	require.ErrorContains(t, err, "no address")
+}
+
+func TestKilledAndRestarted(t *testing.T) {
+	began := make(chan struct{})
+	e := &echo{}
+	e.do = func(ctx context.Context, key []byte) error {
+		if string(key) == "hang" {
+			close(began)
+			<-ctx.Done()
+		}
+		return nil
+	}
+	p := newPair(t, e, nil)
+	lost := make(chan error)
+	go func() {
+		_, err := p.put(t.Context(), "hang", "v")
+		lost <- err
+	}()
+	<-began
+	p.kill()
+	err := <-lost
+	require.Error(t, err)
+	require.NotErrorIs(t, err, core.ErrRefused)
+	_, err = p.put(t.Context(), "k", "v")
+	require.ErrorIs(t, err, core.ErrRefused) // without a deadline: a refused connection fails at once
+	p.start()
+	require.Eventually(t, func() bool { _, err := p.put(t.Context(), "k", "v"); return err == nil }, 5*time.Second, time.Millisecond)
+}
+
+// TestDeadlineTravels: a request that comes to its turn after its deadline is not carried out.
+func TestDeadlineTravels(t *testing.T) {
+	began, release := make(chan string, 3), make(chan struct{})
+	p := newPair(t, &echo{func(_ context.Context, key []byte) error { began <- string(key); <-release; return nil }},
+		func(_ *ClientOptions, s *ServerOptions) { s.Limits = Limits{Workers: 1} })
+	first := p.startPut(later(), "first")
+	require.Equal(t, "first", <-began)
+	const patience = 20 * time.Millisecond
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	_, err := p.put(ctx, "late", "v")
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	require.NotErrorIs(t, err, core.ErrRefused)
+	// It waits there, and its time counts from when it came.
+	require.Eventually(t, func() bool { return p.server.pool.bytes.Load() > 0 }, 5*time.Second, time.Millisecond)
+	time.Sleep(patience)
+	last := p.startPut(later(), "last")
+	close(release)
+	require.NoError(t, <-first)
+	require.NoError(t, <-last)
+	require.Equal(t, "last", <-began)
+}
+
+func TestHandshakeRefuses(t *testing.T) {
+	for want, self := range map[string]Identity{
+		`is of cluster "d"`:   {"d", 1, "n1", 1},
+		`has the number "0"`:  {"c", 0, "n1", 1},
+		`this is node 5 (n2)`: {"c", 1, "n1", 1},
+	} {
+		t.Run(want, func(t *testing.T) {
+			p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
+				c.Self = func() Identity { return self }
+				if self.ClusterID == "c" && self.Node == 1 {
+					s.Self = func() Identity { return Identity{"c", 5, "n2", 1} }
+				}
+			})
+			_, err := p.put(t.Context(), "k", "v")
+			require.ErrorIs(t, err, core.ErrRefused)
+			require.ErrorContains(t, err, want)
+		})
+	}
+	_, err := Identity{"c", 2, "n2", 1}.check(nil)
+	require.ErrorContains(t, err, "protocol")
+}
+
+func TestCutLinksAreSilent(t *testing.T) {
+	for name, cut := range map[string]func(*pair){
+		"requests, by who asks":    func(p *pair) { p.faults[0].Set([]string{"n2"}, nil, 0) },
+		"answers, by who asks":     func(p *pair) { p.faults[0].Set(nil, []string{"n2"}, 0) },
+		"answers, by who answers":  func(p *pair) { p.faults[1].Set([]string{"n1"}, nil, 0) },
+		"requests, by who answers": func(p *pair) { p.faults[1].Set(nil, []string{"n1"}, 0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newPair(t, &echo{}, nil)
+			cut(p)
+			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
+			defer cancel()
+			_, err := p.put(ctx, "k", "v")
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			for i := range p.faults {
+				_, err = (&FaultsService{Faults: &p.faults[i]}).Set(t.Context(), &api.FaultsRequest{})
+				require.NoError(t, err)
+			}
+			_, err = p.put(t.Context(), "k", "v")
+			require.NoError(t, err)
+		})
+	}
+}
+
+func TestFullQueueRefuses(t *testing.T) {
+	release, began := make(chan struct{}), make(chan struct{}, 2)
+	p := newPair(t, &echo{func(context.Context, []byte) error { began <- struct{}{}; <-release; return nil }},
+		func(_ *ClientOptions, s *ServerOptions) { s.Limits = Limits{Workers: 1, Queued: 1, Wait: time.Hour} })
+	errs := make(chan error, 3)
+	ask := func() { _, err := p.put(t.Context(), "k", "v"); errs <- err }
+	go ask()
+	<-began // one is under way; of the next two, one waits
+	go ask()
+	go ask()
+	require.ErrorIs(t, <-errs, core.ErrOverloaded)
+	require.Equal(t, uint64(1), p.server.Refused())
+	close(release)
+	require.NoError(t, <-errs)
+	require.NoError(t, <-errs)
+}
+
+func TestEpochsTravel(t *testing.T) {
+	seen := make(chan uint64, 2)
+	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
+		c.Epoch, s.Epoch = func() uint64 { return 3 }, func() uint64 { return 4 }
+		c.SawEpoch, s.SawEpoch = func(e uint64) { seen <- e }, func(e uint64) { seen <- e }
+	})
+	_, err := p.put(t.Context(), "k", "v")
+	require.NoError(t, err)
+	require.ElementsMatch(t, []uint64{3, 4}, []uint64{<-seen, <-seen})
+}
+
+func TestLocalGoesStraight(t *testing.T) {
+	p := newPair(t, &echo{}, nil)
+	data := []byte("v")
+	r, err := p.client.Put(t.Context(), 1, &core.PutRequest{Key: []byte("k"), Value: distrib.Value{Data: data}})
+	require.NoError(t, err)
+	require.Same(t, &data[0], &r.Sibling.Value.Data[0])
+}
+
+// FuzzFrames feeds what a broken node could send.
+func FuzzFrames(f *testing.F) {
+	f.Add(appendFrame(nil, kindPut, 1, 2, &putRequest{Key: []byte("k"), Value: distrib.Value{Data: []byte("v")}}))
+	f.Add(appendFrame(nil, kindKeys, 1, 0, &keysRequest{Limit: 3}))
+	f.Add(appendFrame(nil, kindAnswer, 1, 0, keysAnswer{{Key: []byte("k"), Dots: []vclock.Dot{dot(1)}}}))
+	f.Add(append(appendPieceHead(nil, 5, 5), 0, 0, 0, 1, 9))
+	s := NewServer(ServerOptions{Handler: &echo{}})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var in inBatch
+		_ = in.decode(b)
+		_ = eachFrame(b, &assembly{}, func(f frame) error {
+			_, _ = s.handle(&serverLink{ctx: t.Context()}, &f)
+			_, _ = decodePutAnswer(f.body, nil)
+			_, _ = decodeReadAnswer(f.body)
+			_, _ = decodePartsAnswer(f.body)
+			_, _ = decodeKeysAnswer(f.body)
+			_ = decodeFailure(f, "n")
+			return nil
+		})
+	})
+}
+
+// TestAdmit: a request is carried out only where it is let in, and is under way until it was.
+func TestAdmit(t *testing.T) {
+	var under, most atomic.Int64
+	var epoch atomic.Uint64
+	epoch.Store(5)
+	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
+		c.Epoch = epoch.Load
+		s.Admit = func(from, epoch uint64) (func(), error) {
+			if from != 1 || epoch > 5 {
+				return nil, fmt.Errorf("node %d in epoch %d: %w", from, epoch, core.ErrRefused)
+			}
+			most.Store(under.Add(1))
+			return func() { under.Add(-1) }, nil
+		}
+	})
+	_, err := p.put(t.Context(), "k", "v")
+	require.NoError(t, err)
+	require.Equal(t, int64(1), most.Load())
+	require.Eventually(t, func() bool { return under.Load() == 0 }, 10*time.Second, time.Millisecond)
+	epoch.Store(6)
+	_, err = p.put(t.Context(), "k", "v")
+	require.ErrorContains(t, err, "node 1 in epoch 6")
+	require.ErrorIs(t, err, core.ErrRefused)
+}
+
+// TestMoments: a node hears what is written and compared, and when that was sent.
+func TestMoments(t *testing.T) {
+	var heard []string
+	var last core.Moment
+	hear := func(from uint64, sent core.Moment, what string) {
+		require.Equal(t, [2]uint64{1, 7}, [2]uint64{from, sent.Run})
+		require.True(t, last.Before(sent))
+		last = sent
+		heard = append(heard, what)
+	}
+	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
+		c.Self = func() Identity { return Identity{"c", 1, "n1", 7} }
+		s.Compares = func(from uint64, sent core.Moment, r *core.PartsRequest) { hear(from, sent, fmt.Sprint(r.Last)) }
+		s.Wrote = func(from uint64, sent core.Moment, key []byte) { hear(from, sent, string(key)) }
+	})
+	_, err := p.put(t.Context(), "put", "v")
+	require.NoError(t, err)
+	_, err = p.client.Parts(t.Context(), 2, &core.PartsRequest{Last: 9, Parts: 1})
+	require.NoError(t, err)
+	require.NoError(t, p.client.Merge(t.Context(), 2, &core.MergeRequest{Key: []byte("merge")}))
+	_, err = p.client.Read(t.Context(), 2, &core.ReadRequest{Key: []byte("read")})
+	require.NoError(t, err)
+	require.Equal(t, []string{"put", "9", "merge"}, heard)
+}
+
+// TestRegisters: steps and operations reach another node and the own one, and errors keep what they are.
+func TestRegisters(t *testing.T) {
+	p := newPair(t, &echo{do: func(_ context.Context, key []byte) error {
+		if string(key) == "bad" {
+			return fmt.Errorf("it is not: %w", core.ErrLinearizable)
+		}
+		return nil
+	}}, nil)
+	type answer struct {
+		body string
+		err  error
+	}
+	ask := func(start func(time.Time, uint64, []byte, []byte, func([]byte, error)), to uint64, key string) answer {
+		got := make(chan answer, 1)
+		start(time.Now().Add(10*time.Second), to, []byte(key), []byte("body"), func(body []byte, err error) { got <- answer{string(body), err} })
+		return <-got
+	}
+	for to := uint64(1); to <= 2; to++ {
+		require.Equal(t, answer{"body/step", nil}, ask(p.client.StartStep, to, "key"))
+		require.Equal(t, answer{"body/operate", nil}, ask(p.client.StartOperate, to, "key"))
+		learn := func(deadline time.Time, to uint64, _, decisions []byte, done func([]byte, error)) {
+			p.client.StartLearn(deadline, to, decisions, done)
+		}
+		require.Equal(t, answer{"body/learn", nil}, ask(learn, to, ""))
+	}
+	a := ask(p.client.StartStep, 2, "bad")
+	require.ErrorIs(t, a.err, core.ErrLinearizable)
+	require.ErrorIs(t, a.err, core.ErrRefused)
+}
+
+// stepper ends an operation with the step that it needs.
+type stepper struct {
+	echo
+	ends chan func([]byte, error)
+}
+
+func (s *stepper) StartOperate(_ time.Time, _, _ []byte, done func([]byte, error)) { s.ends <- done }
+
+func (s *stepper) StartStep(_, _ []byte, done func([]byte, error)) {
+	end := <-s.ends
+	end([]byte("done"), nil)
+	done(nil, nil)
+}
+
+// TestOperationsTakeNoWorker: with all workers' worth of operations under way the steps that these wait for are carried out, and
+// admission lasts until an operation has ended.
+func TestOperationsTakeNoWorker(t *testing.T) {
+	const operations = 4
+	var admitted atomic.Int64
+	p := newPair(t, nil, func(_ *ClientOptions, s *ServerOptions) {
+		s.Handler, s.Limits = &stepper{ends: make(chan func([]byte, error), operations)}, Limits{Workers: 1}
+		s.Admit = func(uint64, uint64) (func(), error) {
+			admitted.Add(1)
+			return func() { admitted.Add(-1) }, nil
+		}
+	})
+	answers, stepped := make(chan error, operations), make(chan error, operations)
+	deadline := time.Now().Add(time.Minute)
+	for range operations {
+		p.client.StartOperate(deadline, 2, []byte("k"), []byte("o"), func(body []byte, err error) {
+			if err == nil && string(body) != "done" {
+				err = fmt.Errorf("answered %q", body)
+			}
+			answers <- err
+		})
+	}
+	require.Eventually(t, func() bool { return admitted.Load() == operations }, 10*time.Second, time.Millisecond)
+	for range operations {
+		p.client.StartStep(deadline, 2, []byte("k"), []byte("s"), func(_ []byte, err error) { stepped <- err })
+	}
+	for range operations {
+		require.NoError(t, <-stepped)
+		require.NoError(t, <-answers)
+	}
+	require.Eventually(t, func() bool { return admitted.Load() == 0 }, 10*time.Second, time.Millisecond)
+}
