@@ -117,7 +117,7 @@ const (
 	ReasonSnapshot   = "snapshot"   // a table holds what only closed snapshots saw
 	ReasonExpired    = "expired"    // a table holds values whose life has ended
 	ReasonMarked     = "marked"     // RocksDB marked the table
-	ReasonValues     = "values"     // blob files are mostly garbage, or may be
+	ReasonBlobGC     = "values"     // blob files are mostly garbage, or may be
 	ReasonFlush      = "flush"      // a memtable, not a plan
 )
 
@@ -133,8 +133,8 @@ type Plan struct {
 	// Align says that outputs end where grandparents begin, even at the price of being up to
 	// twice the target size, so that tables that lie over one another share their boundaries.
 	Align bool
-	// MoveValues are the blob files whose values go to new ones where the inputs refer to them.
-	MoveValues map[uint64]bool
+	// RelocateBlobs are the blob files whose values go to new ones where the inputs refer to them.
+	RelocateBlobs map[uint64]bool
 	// TrivialMove says that the inputs, all of one level, go to Output as they are.
 	TrivialMove bool
 	// Final says of a manual plan that the data is in its last place after it.
@@ -211,19 +211,19 @@ type Env struct {
 	// filled in by the caller.
 	WriterOptions   func(outputLevel int) sstable.WriterOptions
 	TargetFileBytes int64 // 0 = 32 MiB
-	// Parts is into how many ranges Run may divide a plan, to merge them at the same time: then
+	// Subcompactions is into how many ranges Run may divide a plan, to merge them at the same time: then
 	// every function here is called by several goroutines. Each takes the buffers of a run. 0 = 1.
-	Parts int
-	// ValueThreshold is the length in bytes from which a plain value goes to a blob file, in
+	Subcompactions int
+	// MinBlobSize is the length in bytes from which a plain value goes to a blob file, in
 	// ValueCompression where that helps; 0 = none does. A blob file ends at ValueFileBytes.
-	ValueThreshold   int64
-	ValueCompression block.Compression
-	ValueFileBytes   int64 // 0 = 256 MiB
+	MinBlobSize     int64
+	BlobCompression block.Compression
+	BlobFileBytes   int64 // 0 = 256 MiB
 	// Cache gives the memory for compressing large values; nil = the Go heap does.
 	Cache *cache.Cache
-	// Offer is shown each data block that is written, uncompressed and valid until it returns. It may put it into Cache, where the blocks of
+	// PrepopulateCache is shown each data block that is written, uncompressed and valid until it returns. It may put it into Cache, where the blocks of
 	// outputs that are given up are evicted. nil = nobody is.
-	Offer func(cache.Key, []byte)
+	PrepopulateCache func(cache.Key, []byte)
 	// Snapshots are the sequence numbers that readers hold, ascending, as of a moment when all
 	// entries of the inputs are visible: readers that come later see the newest of each key.
 	Snapshots []uint64
@@ -232,12 +232,12 @@ type Env struct {
 	Version *manifest.Version
 	// Wrote, when not nil, hears how many bytes went to the device, in several calls for each
 	// output and also for outputs that are then given up.
-	Wrote func(level int, reason string, bytes int64)
-	// WroteValues does the same for blob files, when not nil.
-	WroteValues func(reason string, bytes int64)
+	OnTableWrite func(level int, reason string, bytes int64)
+	// OnBlobWrite does the same for blob files, when not nil.
+	OnBlobWrite func(reason string, bytes int64)
 	// Read, when not nil, hears every now and then how many point entries were read since the last
 	// call: how far the work has got.
-	Read func(entries uint64)
+	OnProgress func(entries uint64)
 
 	Limiter Limiter // nil = no limit
 	Filter  Filter  // nil = none; not asked by Flush
@@ -271,8 +271,8 @@ type Result struct {
 	Dropped                 Dropped
 	BytesRead, BytesWritten int64 // sizes of the input and of the output tables
 	BlocksReused            int   // data blocks that were written as they had been read
-	ValuesMoved             int64 // bytes of values that went from one blob file to another
-	ValuesWritten           int64 // bytes of records in new blob files
+	BlobBytesRelocated      int64 // bytes of values that went from one blob file to another
+	BlobBytesWritten        int64 // bytes of records in new blob files
 	Tables                  []*manifest.Table
 	// Dead are the records that lost their last reference, by blob file: of each file that is
 	// WorthHoles, all that Edit counts as new garbage. They are dead once Edit is in effect.

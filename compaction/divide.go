@@ -16,8 +16,8 @@ const (
 	samplesPerPart = 32
 )
 
-// MaxParts is the number of ranges that it makes sense to divide the plan into.
-func (p *Plan) MaxParts(targetFileBytes int64) int {
+// MaxSubcompactions is the number of ranges that it makes sense to divide the plan into.
+func (p *Plan) MaxSubcompactions(targetFileBytes int64) int {
 	if p.TrivialMove {
 		return 1
 	}
@@ -27,7 +27,7 @@ func (p *Plan) MaxParts(targetFileBytes int64) int {
 // divide returns the ranges of user keys in which the plan's inputs are merged side by side: from
 // the lowest key to the highest, without a gap.
 func divide(in *inputs) ([]keyRange, error) {
-	n := min(in.env.Parts, in.plan.MaxParts(in.env.targetFileBytes()))
+	n := min(in.env.Subcompactions, in.plan.MaxSubcompactions(in.env.targetFileBytes()))
 	if n < 2 {
 		return []keyRange{{hiOpen: true}}, nil
 	}

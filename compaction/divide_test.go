@@ -95,7 +95,7 @@ func TestPartsMakeNoDifference(t *testing.T) {
 		require.NoError(t, err)
 		ranges, err := divide(in)
 		require.NoError(t, err)
-		require.Len(t, ranges, min(n, plan.MaxParts(2<<10)))
+		require.Len(t, ranges, min(n, plan.MaxSubcompactions(2<<10)))
 		got := tr.run(plan)
 		tr.check()
 		require.Equal(t, want.In, got.In)
@@ -111,10 +111,10 @@ func TestPartsMakeNoDifference(t *testing.T) {
 func TestPartsOfValues(t *testing.T) {
 	tr, want := buildValues(t)
 	env := valueEnv(tr)
-	env.Parts, env.TargetFileBytes = 3, 128
+	env.Subcompactions, env.TargetFileBytes = 3, 128
 	before := maps.Clone(tr.v.Blobs)
 	plan := movePlan(tr)
-	require.Greater(t, plan.MaxParts(128), 1)
+	require.Greater(t, plan.MaxSubcompactions(128), 1)
 	r, err := Run(context.Background(), env, plan)
 	require.NoError(t, err)
 	require.Greater(t, len(r.Tables), 1)

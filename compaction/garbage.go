@@ -35,23 +35,23 @@ const (
 	minSunken = 16
 )
 
-// GivenBack says what blob files have given back of their garbage. Those that are missing have given
+// Reclaimed says what blob files have given back of their garbage. Those that are missing have given
 // nothing back.
-type GivenBack map[uint64]Holes
+type Reclaimed map[uint64]Holes
 
 // Holes are bytes of one blob file that take no space any more, and those that soon will not.
-type Holes struct{ Given, Due uint64 }
+type Holes struct{ Punched, Pending uint64 }
 
 // space returns what the file takes, and how much of that is garbage. Where more is due than a
 // quarter of the file, giving back is slower than garbage comes, and the rest counts.
-func (g GivenBack) space(b *manifest.Blob) (total, garbage uint64) {
+func (g Reclaimed) space(b *manifest.Blob) (total, garbage uint64) {
 	h := g[b.Num]
-	back := min(h.Given+min(h.Due, b.Bytes/4), b.GarbageBytes)
+	back := min(h.Punched+min(h.Pending, b.Bytes/4), b.GarbageBytes)
 	return b.Bytes - back, b.GarbageBytes - back
 }
 
 // sum returns the same of all blob files of a version.
-func (g GivenBack) sum(v *manifest.Version) (total, garbage uint64) {
+func (g Reclaimed) sum(v *manifest.Version) (total, garbage uint64) {
 	for _, b := range v.Blobs {
 		t, n := g.space(b)
 		total += t
@@ -60,14 +60,14 @@ func (g GivenBack) sum(v *manifest.Version) (total, garbage uint64) {
 	return total, garbage
 }
 
-// WorthHoles reports whether dead values of a blob file leave whole pages to give back one by one: of
+// ShouldPunchHoles reports whether dead values of a blob file leave whole pages to give back one by one: of
 // a record of four pages, three or four come back, wherever it begins. Where records are smaller, more
 // of their space would stay, and the file system would note more for less.
-func WorthHoles(b *manifest.Blob) bool { return b != nil && b.Bytes >= 4*vfs.HoleUnit*b.Count }
+func ShouldPunchHoles(b *manifest.Blob) bool { return b != nil && b.Bytes >= 4*vfs.HoleUnit*b.Count }
 
 // valueUse is what the tables of a version say about its blob files.
 type valueUse struct {
-	back           GivenBack
+	back           Reclaimed
 	total, garbage uint64                       // that take space
 	fresh          uint64                       // referred to from L0: what they overwrote is not known yet
 	inL0           map[uint64]bool              // blob files that L0 refers to
@@ -76,7 +76,7 @@ type valueUse struct {
 	vague          []*manifest.Table            // those that do not say to which files
 }
 
-func newValueUse(v *manifest.Version, back GivenBack) *valueUse {
+func newValueUse(v *manifest.Version, back Reclaimed) *valueUse {
 	u := &valueUse{back: back, inL0: make(map[uint64]bool), anyFrom: ^uint64(0), users: make(map[uint64][]*manifest.Table)}
 	u.total, u.garbage = back.sum(v)
 	for level, tables := range v.Levels {
@@ -119,27 +119,27 @@ func (u *valueUse) of(num uint64) []*manifest.Table {
 // over reports whether n bytes are too much garbage in total.
 func over(n, total uint64, part float64) bool { return float64(n) > part*float64(total) }
 
-// ValuesUrgent reports whether so much of what the blob files take is garbage that emptying them
+// BlobGCUrgent reports whether so much of what the blob files take is garbage that emptying them
 // goes before everything else.
-func ValuesUrgent(v *manifest.Version, back GivenBack) bool {
+func BlobGCUrgent(v *manifest.Version, back Reclaimed) bool {
 	total, garbage := back.sum(v)
 	return over(garbage, total, urgentGarbage)
 }
 
-// ValueDebt estimates the bytes of values that PickValues' plans would still write.
-func ValueDebt(v *manifest.Version, back GivenBack) int64 {
+// BlobGCDebt estimates the bytes of values that PickValues' plans would still write.
+func BlobGCDebt(v *manifest.Version, back Reclaimed) int64 {
 	total, garbage := back.sum(v)
 	return int64(max(0, float64(garbage)-maxGarbage*float64(total)))
 }
 
-// PickValues returns a plan that brings the space of overwritten large values back, or nil where
+// PickBlobGC returns a plan that brings the space of overwritten large values back, or nil where
 // too little of what the blob files take is garbage. What is garbage is known once the entries meet in a
 // merge: so where the values of L0 may have overwritten enough, and L0 is small beside them, the
 // plan merges L0 down. Else it rewrites tables where they are, and moves the values out of the
 // blob files with the smallest live parts, as many as leave maxGarbage behind; the last table to
 // be rewritten leaves those files without a reference, and the manifest drops them. So picking
 // and running again comes to an end. It is pure, and knows references by the Stats of tables.
-func PickValues(v *manifest.Version, back GivenBack, busy *Reservations, o Options) *Plan {
+func PickBlobGC(v *manifest.Version, back Reclaimed, busy *Reservations, o Options) *Plan {
 	if len(v.Blobs) == 0 {
 		return nil
 	}
@@ -172,7 +172,7 @@ func mergeFresh(v *manifest.Version, u *valueUse, anyPrice bool) *Plan {
 	if u.fresh == 0 || len(l0) == 0 {
 		return nil
 	}
-	plan := reclaim(v, 0, len(l0)-1, ReasonValues)
+	plan := reclaim(v, 0, len(l0)-1, ReasonBlobGC)
 	if len(plan.Inputs) == 1 && len(plan.Inputs[0].Tables) == 1 && !anyPrice {
 		return nil // it has overwritten nothing
 	}
@@ -275,8 +275,8 @@ func rewrite(v *manifest.Version, busy *Reservations, level int, moves, users ma
 			j++
 		}
 		first, end := cleanCut(tables, i, j)
-		plan := newPlan(v, Input{level, tables[first:end]}, level, ReasonValues)
-		plan.MoveValues = moves
+		plan := newPlan(v, Input{level, tables[first:end]}, level, ReasonBlobGC)
+		plan.RelocateBlobs = moves
 		if busy.free(plan) {
 			return plan
 		}

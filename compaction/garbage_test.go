@@ -21,20 +21,20 @@ import (
 // much of the garbage is given back, and with a fourth that much due.
 func TestValuesScript(t *testing.T) {
 	var v *manifest.Version
-	var back GivenBack
+	var back Reclaimed
 	busy := &Reservations{}
 	datadriven.RunTest(t, "testdata/values", func(t *testing.T, d *datadriven.TestData) string {
 		switch d.Cmd {
 		case "define":
 			var tree []string
 			blobs := map[uint64]*manifest.Blob{}
-			back = GivenBack{}
+			back = Reclaimed{}
 			for _, line := range strings.Split(d.Input, "\n") {
 				var b manifest.Blob
 				var holes Holes
-				if n, _ := fmt.Sscanf(line, "B%d %d %d %d %d", &b.Num, &b.Count, &b.GarbageCount, &holes.Given, &holes.Due); n >= 3 {
+				if n, _ := fmt.Sscanf(line, "B%d %d %d %d %d", &b.Num, &b.Count, &b.GarbageCount, &holes.Punched, &holes.Pending); n >= 3 {
 					b.Bytes, b.GarbageBytes = b.Count<<20, b.GarbageCount<<20
-					blobs[b.Num], back[b.Num] = &b, Holes{holes.Given << 20, holes.Due << 20}
+					blobs[b.Num], back[b.Num] = &b, Holes{holes.Punched << 20, holes.Pending << 20}
 				} else {
 					tree = append(tree, line)
 				}
@@ -43,13 +43,13 @@ func TestValuesScript(t *testing.T) {
 			v.Blobs = blobs
 			return ""
 		case "pick":
-			plan := PickValues(v, back, busy, Options{})
+			plan := PickBlobGC(v, back, busy, Options{})
 			if plan == nil {
 				return draw(plan)
 			}
 			out := draw(plan)
-			if len(plan.MoveValues) > 0 {
-				out += fmt.Sprintf("moves the values of %d\n", slices.Sorted(maps.Keys(plan.MoveValues)))
+			if len(plan.RelocateBlobs) > 0 {
+				out += fmt.Sprintf("moves the values of %d\n", slices.Sorted(maps.Keys(plan.RelocateBlobs)))
 			}
 			if d.HasArg("hold") {
 				require.True(t, busy.Reserve(plan))
@@ -57,7 +57,7 @@ func TestValuesScript(t *testing.T) {
 			}
 			return out
 		case "debt":
-			return fmt.Sprintf("%d MiB, urgent %v\n", ValueDebt(v, back)>>20, ValuesUrgent(v, back))
+			return fmt.Sprintf("%d MiB, urgent %v\n", BlobGCDebt(v, back)>>20, BlobGCUrgent(v, back))
 		}
 		d.Fatalf(t, "unknown command %s", d.Cmd)
 		return ""
@@ -68,7 +68,7 @@ func TestValuesScript(t *testing.T) {
 // bytes are nothing said.
 func TestBlobRefsProperty(t *testing.T) {
 	read := func(s string, oldest uint64) ([]manifest.BlobRef, bool) {
-		return BlobRefs(sstable.Properties{User: map[string]string{PropertyBlobRefs: s}}, oldest)
+		return BlobRefs(sstable.Properties{User: map[string]string{propertyBlobRefs: s}}, oldest)
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		var refs []manifest.BlobRef
@@ -101,7 +101,7 @@ func TestBlobRefsProperty(t *testing.T) {
 // allowed may be left.
 func TestPickValuesEnds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		back := GivenBack{}
+		back := Reclaimed{}
 		nextFile := uint64(1000)
 		seq := uint64(0)
 		draw := func(name string, lo, hi int) int { return rapid.IntRange(lo, hi).Draw(t, name) }
@@ -136,7 +136,7 @@ func TestPickValuesEnds(t *testing.T) {
 			b.GarbageCount = uint64(draw("garbage", 0, 30) * (1 + 10*draw("much", 0, 1)))
 			b.Count += b.GarbageCount
 			b.Bytes, b.GarbageBytes = 100*b.Count, 100*b.GarbageCount
-			back[b.Num] = Holes{Given: uint64(draw("back", 0, int(b.GarbageBytes)+100) * draw("holes", 0, 1)), Due: uint64(draw("due", 0, 100))}
+			back[b.Num] = Holes{Punched: uint64(draw("back", 0, int(b.GarbageBytes)+100) * draw("holes", 0, 1)), Pending: uint64(draw("due", 0, 100))}
 		}
 		var live []*manifest.Blob
 		for _, b := range blobs {
@@ -155,7 +155,7 @@ func TestPickValuesEnds(t *testing.T) {
 		v := manifest.NewVersion(levels, live)
 		for steps := 0; ; steps++ {
 			require.Less(t, steps, 200, "%s", v)
-			plan := PickValues(v, back, nil, Options{})
+			plan := PickBlobGC(v, back, nil, Options{})
 			if plan == nil {
 				break
 			}
@@ -195,7 +195,7 @@ func applyValues(t *rapid.T, v *manifest.Version, plan *Plan, hidden map[uint64]
 				own = hidden[table.Num]
 			}
 			for _, r := range own {
-				if plan.MoveValues[r.Num] {
+				if plan.RelocateBlobs[r.Num] {
 					blobs[r.Num].GarbageCount += r.Count
 					blobs[r.Num].GarbageBytes += r.Bytes
 					moved.Count += r.Count

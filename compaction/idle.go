@@ -6,14 +6,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// Moment is what of the present matters to PickIdle.
-type Moment struct {
+// PickContext is what of the present matters to PickIdle.
+type PickContext struct {
 	NowMillis uint64
 	// OldestSnapshot is the lowest sequence number that a reader holds, ikey.MaxSeq for none.
 	OldestSnapshot uint64
 }
 
-// PickIdle returns a plan that gives space back where no level is too full: it is asked when
+// PickSpaceReclaim returns a plan that gives space back where no level is too full: it is asked when
 // Pick has nothing. It looks for tables that are mostly deletions, hold range tombstones or much that
 // only snapshots saw which are closed, are
 // marked for compaction, or whose every expiring value has expired, and whose merge costs no more than moving them down
@@ -22,7 +22,7 @@ type Moment struct {
 // a table is rewritten in place where nothing lies beneath it, and else merged into the first
 // level that overlaps; so PickIdle too comes to an end. It is pure, and knows tables by their
 // Stats only.
-func PickIdle(v *manifest.Version, busy *Reservations, at Moment, o Options) *Plan {
+func PickSpaceReclaim(v *manifest.Version, busy *Reservations, at PickContext, o Options) *Plan {
 	o = o.withDefaults()
 	for level := range v.Levels {
 		for i, t := range v.Levels[level] {
@@ -43,10 +43,10 @@ func PickIdle(v *manifest.Version, busy *Reservations, at Moment, o Options) *Pl
 	return nil
 }
 
-// PickDead returns a plan that drops tables in which no reader finds anything, and beneath which
+// PickDeleteOnly returns a plan that drops tables in which no reader finds anything, and beneath which
 // nothing older lies: all their entries are deletions or have expired. Running it reads and writes
 // no table, so it goes before everything else. It is pure, and knows tables by their Stats only.
-func PickDead(v *manifest.Version, busy *Reservations, nowMillis uint64) *Plan {
+func PickDeleteOnly(v *manifest.Version, busy *Reservations, nowMillis uint64) *Plan {
 	for level := bottom; level >= 0; level-- {
 		tables := v.Levels[level]
 		drops := func(i int) bool {
@@ -89,7 +89,7 @@ func undermost(v *manifest.Version, level, i int) bool {
 }
 
 // idleReason says why t is worth a rewrite, or "" when it is not.
-func idleReason(t *manifest.Table, at Moment) string {
+func idleReason(t *manifest.Table, at PickContext) string {
 	s := t.Stats
 	switch {
 	case s.Known && s.MaxExpiry != 0 && s.MaxExpiry <= at.NowMillis:

@@ -162,7 +162,7 @@ func (m *merge) countGarbage(key ikey.Key, value []byte) error {
 	}
 	g := m.lost[idx.File]
 	if g == nil {
-		if g = (&lost{BlobGarbage: manifest.BlobGarbage{Num: idx.File}}); WorthHoles(m.env.blobFile(idx.File)) {
+		if g = (&lost{BlobGarbage: manifest.BlobGarbage{Num: idx.File}}); ShouldPunchHoles(m.env.blobFile(idx.File)) {
 			g.dead = &blob.Dead{}
 		}
 		if m.lost == nil {

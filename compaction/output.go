@@ -130,8 +130,8 @@ func (o *outputs) begin() error {
 	if o.reuse != nil {
 		opts.Reuse = o.reuse.find
 	}
-	if o.env.Offer != nil {
-		opts.Keep = func(offset uint64, raw []byte) { o.env.Offer(cache.Key{File: c.num, Offset: offset}, raw) }
+	if o.env.PrepopulateCache != nil {
+		opts.Keep = func(offset uint64, raw []byte) { o.env.PrepopulateCache(cache.Key{File: c.num, Offset: offset}, raw) }
 	}
 	c.w = sstable.NewWriter(sw, opts)
 	o.cur = c
@@ -165,7 +165,7 @@ func (o *outputs) finish(ctx context.Context, tombstones rangedel.List) error {
 	oldestBlob := uint64(0)
 	if len(refs) > 0 {
 		oldestBlob = refs[0].Num
-		c.w.SetUserProperty(PropertyBlobRefs, encodeBlobRefs(refs))
+		c.w.SetUserProperty(propertyBlobRefs, encodeBlobRefs(refs))
 	}
 	info, err := c.w.Finish()
 	if err != nil {
@@ -203,8 +203,8 @@ func (o *outputs) report() int64 {
 		return 0
 	}
 	n := o.cur.device.Swap(0)
-	if n > 0 && o.env.Wrote != nil {
-		o.env.Wrote(o.level, o.reason, n)
+	if n > 0 && o.env.OnTableWrite != nil {
+		o.env.OnTableWrite(o.level, o.reason, n)
 	}
 	return n
 }

@@ -42,7 +42,7 @@ func testPickScript(t *testing.T, path string) {
 	var busy *Reservations
 	var held []*Plan
 	datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-		at := Moment{OldestSnapshot: ikey.MaxSeq}
+		at := PickContext{OldestSnapshot: ikey.MaxSeq}
 		var lo, hi []byte
 		level, hold := 0, false
 		if d.Cmd == "define" {
@@ -100,9 +100,9 @@ func testPickScript(t *testing.T, path string) {
 		case "pick":
 			return show(policy.Pick(v, busy))
 		case "idle":
-			return show(PickIdle(v, busy, at, o))
+			return show(PickSpaceReclaim(v, busy, at, o))
 		case "dead":
-			return show(PickDead(v, busy, at.NowMillis))
+			return show(PickDeleteOnly(v, busy, at.NowMillis))
 		case "manual":
 			return show(Manual(v, lo, hi, level))
 		case "ingest":

@@ -88,7 +88,7 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 		upper:   keys.hi,
 		cutter:  newCutter(plan, env.targetFileBytes()).within(keys),
 		outputs: outputs{env: env, level: plan.Output, reason: plan.Reason, ancestorTime: plan.ancestorTime(), reuse: newReuse(env.WriterOptions(plan.Output).Compression)},
-		values:  values{env: env, reason: plan.Reason, moves: plan.MoveValues},
+		values:  values{env: env, reason: plan.Reason, moves: plan.RelocateBlobs},
 	}
 }
 
@@ -117,7 +117,7 @@ func conclude(env *Env, merges []*merge, unread Dropped, verify func(read uint64
 		r.Out += m.outputs.entries
 		r.Dropped = r.Dropped.plus(m.survivors.dropped)
 		r.Tables = append(r.Tables, m.outputs.tables...)
-		r.ValuesMoved += m.moved
+		r.BlobBytesRelocated += m.moved
 		r.BlocksReused += m.outputs.reuse.used()
 		r.Edit.BlobsAdded = append(r.Edit.BlobsAdded, m.values.files...)
 		for num, g := range m.lost {
@@ -146,7 +146,7 @@ func conclude(env *Env, merges []*merge, unread Dropped, verify func(read uint64
 	}
 	slices.SortFunc(r.Edit.BlobsAdded, func(a, b manifest.Blob) int { return cmp.Compare(a.Num, b.Num) })
 	for _, b := range r.Edit.BlobsAdded {
-		r.ValuesWritten += int64(b.Bytes)
+		r.BlobBytesWritten += int64(b.Bytes)
 	}
 	for _, m := range merges {
 		for _, t := range m.outputs.tables {

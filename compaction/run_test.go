@@ -51,7 +51,7 @@ func TestErrorAtEveryCall(t *testing.T) {
 		"parts": func(tr *tree) (*Result, error) {
 			tr.parts, tr.options.TargetFileBytes = 3, 2<<10
 			plan := tr.policy.Pick(tr.v, nil)
-			require.GreaterOrEqual(t, plan.MaxParts(2<<10), 3)
+			require.GreaterOrEqual(t, plan.MaxSubcompactions(2<<10), 3)
 			return Run(context.Background(), tr.env(), plan)
 		},
 		"flush": func(tr *tree) (*Result, error) {

@@ -70,11 +70,11 @@ func (tr *tree) env() *Env {
 			return sstable.WriterOptions{BitsPerKey: 10, Compression: block.Snappy, BlockSize: 512}
 		},
 		TargetFileBytes: tr.options.withDefaults().TargetFileBytes,
-		Parts:           tr.parts,
+		Subcompactions:  tr.parts,
 		Snapshots:       slices.Clone(tr.snapshots),
 		NowMillis:       tr.now,
 		Version:         tr.v,
-		Wrote: func(level int, reason string, bytes int64) {
+		OnTableWrite: func(level int, reason string, bytes int64) {
 			if reason == ReasonFlush {
 				tr.flushed.Add(bytes)
 			} else {
@@ -175,7 +175,7 @@ func (tr *tree) settle() (plans int) {
 	for {
 		plan := tr.policy.Pick(tr.v, nil)
 		require.Equal(tr.t, plan == nil, tr.policy.Debt(tr.v) == 0, "debt %d, plan %v", tr.policy.Debt(tr.v), plan)
-		if dead := PickDead(tr.v, nil, tr.now); dead != nil {
+		if dead := PickDeleteOnly(tr.v, nil, tr.now); dead != nil {
 			plan = dead
 		}
 		if plan == nil {
@@ -183,7 +183,7 @@ func (tr *tree) settle() (plans int) {
 			if len(tr.snapshots) > 0 {
 				oldest = tr.snapshots[0]
 			}
-			plan = PickIdle(tr.v, nil, Moment{NowMillis: tr.now, OldestSnapshot: oldest}, tr.options)
+			plan = PickSpaceReclaim(tr.v, nil, PickContext{NowMillis: tr.now, OldestSnapshot: oldest}, tr.options)
 		}
 		if plan == nil {
 			return plans

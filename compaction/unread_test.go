@@ -98,7 +98,7 @@ func TestDeadTablesAreNotRead(t *testing.T) {
 	tr.put("b10", []byte("again"))
 	_, err = tr.flush()
 	require.NoError(t, err)
-	require.Nil(t, PickDead(tr.v, nil, tr.now))
+	require.Nil(t, PickDeleteOnly(tr.v, nil, tr.now))
 	tr.now += 10
 	opened := map[uint64]bool{}
 	env := tr.env()
@@ -127,7 +127,7 @@ func TestDeadTablesAreNotRead(t *testing.T) {
 	_, err = tr.flush()
 	require.NoError(t, err)
 	clear(opened)
-	r, err = Run(context.Background(), env, PickDead(tr.v, nil, tr.now))
+	r, err = Run(context.Background(), env, PickDeleteOnly(tr.v, nil, tr.now))
 	require.NoError(t, err)
 	require.Empty(t, opened)
 	require.Zero(t, r.BytesRead)

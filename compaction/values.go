@@ -50,7 +50,7 @@ const defaultValueFileBytes = 256 << 20
 
 // separates reports whether a plain value of n bytes leaves its entry.
 func (vs *values) separates(n int) bool {
-	return vs.env.ValueThreshold > 0 && int64(n) >= vs.env.ValueThreshold
+	return vs.env.MinBlobSize > 0 && int64(n) >= vs.env.MinBlobSize
 }
 
 // add writes a plain value and returns the encoded index that takes its place in the table,
@@ -58,7 +58,7 @@ func (vs *values) separates(n int) bool {
 // with blocks of a table, is stored as it is.
 func (vs *values) add(user, value []byte) ([]byte, error) {
 	c, stored := block.None, value
-	if want := vs.env.ValueCompression; want != block.None {
+	if want := vs.env.BlobCompression; want != block.None {
 		room := vs.scratch[:0]
 		large := len(value) >= cache.LargeBytes
 		if large {
@@ -103,7 +103,7 @@ func (vs *values) write(c block.Compression, add func(*blob.Writer) (blob.Index,
 	if err != nil {
 		return nil, fmt.Errorf("write %s: %w", f.path, err)
 	}
-	most := vs.env.ValueFileBytes
+	most := vs.env.BlobFileBytes
 	if most <= 0 {
 		most = defaultValueFileBytes
 	}
@@ -159,8 +159,8 @@ func (vs *values) finish() error {
 // report tells the ledger what has gone to the device since the last call.
 func (vs *values) report() int64 {
 	n := vs.device.Swap(0)
-	if n > 0 && vs.env.WroteValues != nil {
-		vs.env.WroteValues(vs.reason, n)
+	if n > 0 && vs.env.OnBlobWrite != nil {
+		vs.env.OnBlobWrite(vs.reason, n)
 	}
 	return n
 }
@@ -229,18 +229,18 @@ func (m *merge) place(ctx context.Context, key ikey.Key, value []byte) (ikey.Key
 
 // pace says how far the merge has got, and returns when it may go on.
 func (m *merge) pace(ctx context.Context) error {
-	if m.env.Read != nil {
-		m.env.Read(m.entries - m.told)
+	if m.env.OnProgress != nil {
+		m.env.OnProgress(m.entries - m.told)
 		m.told = m.entries
 	}
 	return m.env.wait(ctx, m.values.report()+m.outputs.report())
 }
 
-// PropertyBlobRefs is the name of the table property that holds, for every blob file that the
+// propertyBlobRefs is the name of the table property that holds, for every blob file that the
 // table refers to, in ascending order: the difference to the number before, the count and the
 // bytes of the values, each as a varint. RocksDB does not know it and drops it when it rewrites
 // the table.
-const PropertyBlobRefs = "cambium.blob.refs"
+const propertyBlobRefs = "cambium.blob.refs"
 
 func encodeBlobRefs(refs []manifest.BlobRef) string {
 	var b []byte
@@ -262,7 +262,7 @@ func BlobRefs(p sstable.Properties, oldestBlob uint64) (refs []manifest.BlobRef,
 		return nil, true
 	}
 	last := uint64(0)
-	for b := []byte(p.User[PropertyBlobRefs]); len(b) > 0; {
+	for b := []byte(p.User[propertyBlobRefs]); len(b) > 0; {
 		var v [3]uint64
 		for i := range v {
 			x, n := binary.Uvarint(b)

@@ -23,7 +23,7 @@ import (
 // valueEnv is the tree's with separation of values from 50 bytes on.
 func valueEnv(tr *tree) *Env {
 	env := tr.env()
-	env.ValueThreshold, env.ValueCompression, env.ValueFileBytes = 50, block.Snappy, 4<<10
+	env.MinBlobSize, env.BlobCompression, env.BlobFileBytes = 50, block.Snappy, 4<<10
 	env.OpenBlob = func(num uint64) (*blob.Reader, func(), error) {
 		f, err := tr.fs.Open(filename.Path(treeDir, filename.Blob, num), vfs.Direct)
 		if err != nil {
@@ -99,7 +99,7 @@ func buildValues(t *testing.T) (*tree, map[string]string) {
 	r, err := Run(context.Background(), valueEnv(tr), Manual(tr.v, nil, nil, 0))
 	require.NoError(t, err)
 	require.Empty(t, r.Edit.BlobsAdded, "merging keys copies no value")
-	require.Zero(t, r.ValuesMoved)
+	require.Zero(t, r.BlobBytesRelocated)
 	installValues(tr, r)
 	return tr, want
 }
@@ -125,11 +125,11 @@ func flushValues(tr *tree) (*Result, error) {
 }
 
 func movePlan(tr *tree) *Plan {
-	plan := newPlan(tr.v, Input{bottom, tr.v.Levels[bottom]}, bottom, ReasonValues)
-	plan.MoveValues = map[uint64]bool{}
+	plan := newPlan(tr.v, Input{bottom, tr.v.Levels[bottom]}, bottom, ReasonBlobGC)
+	plan.RelocateBlobs = map[uint64]bool{}
 	for num, b := range tr.v.Blobs {
 		if b.GarbageCount > 0 {
-			plan.MoveValues[num] = true
+			plan.RelocateBlobs[num] = true
 		}
 	}
 	return plan
@@ -142,17 +142,17 @@ func TestMoveValues(t *testing.T) {
 	require.Equal(t, want, valuesOf(t, tr, valueEnv(tr)))
 	before := maps.Clone(tr.v.Blobs)
 	plan := movePlan(tr)
-	require.NotEmpty(t, plan.MoveValues)
-	require.Less(t, len(plan.MoveValues), len(before))
+	require.NotEmpty(t, plan.RelocateBlobs)
+	require.Less(t, len(plan.RelocateBlobs), len(before))
 	env := valueEnv(tr)
 	var written int64
-	env.WroteValues = func(reason string, n int64) {
-		require.Equal(t, ReasonValues, reason)
+	env.OnBlobWrite = func(reason string, n int64) {
+		require.Equal(t, ReasonBlobGC, reason)
 		written += n
 	}
 	r, err := Run(context.Background(), env, plan)
 	require.NoError(t, err)
-	require.Positive(t, r.ValuesMoved)
+	require.Positive(t, r.BlobBytesRelocated)
 	require.Equal(t, r.In, r.Out)
 	installValues(tr, r)
 	require.Equal(t, want, valuesOf(t, tr, valueEnv(tr)))
@@ -162,7 +162,7 @@ func TestMoveValues(t *testing.T) {
 	}
 	require.GreaterOrEqual(t, written, int64(added))
 	for num, b := range before {
-		if plan.MoveValues[num] {
+		if plan.RelocateBlobs[num] {
 			require.NotContains(t, tr.v.Blobs, num)
 		} else {
 			require.Equal(t, b, tr.v.Blobs[num])
@@ -277,7 +277,7 @@ func TestDeadValues(t *testing.T) {
 	}
 	env := func() *Env {
 		e := valueEnv(tr)
-		e.ValueFileBytes, e.ValueCompression, e.Parts, e.TargetFileBytes = 400<<10, block.None, 3, 1<<10
+		e.BlobFileBytes, e.BlobCompression, e.Subcompactions, e.TargetFileBytes = 400<<10, block.None, 3, 1<<10
 		return e
 	}
 	for round := range 4 {
@@ -304,7 +304,7 @@ func TestDeadValues(t *testing.T) {
 	require.NotEmpty(t, dead)
 	holes := int64(0)
 	for num, b := range tr.v.Blobs {
-		if !WorthHoles(b) {
+		if !ShouldPunchHoles(b) {
 			require.NotContains(t, dead, num)
 			continue
 		}

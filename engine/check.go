@@ -128,7 +128,7 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 func holding(v *manifest.Version) map[uint64]bool {
 	nums := make(map[uint64]bool)
 	for num, b := range v.Blobs {
-		if b.GarbageCount > 0 && compaction.WorthHoles(b) {
+		if b.GarbageCount > 0 && compaction.ShouldPunchHoles(b) {
 			nums[num] = true
 		}
 	}

@@ -62,7 +62,7 @@ type job struct {
 // done sooner. db.mu is held.
 func (db *DB) claimWorkers(plan *compaction.Plan) int {
 	bg := &db.background
-	n := min(db.opts.CompactionThreads-bg.compacting, plan.MaxParts(targetFileBytes(db.budget.memtable))-1)
+	n := min(db.opts.CompactionThreads-bg.compacting, plan.MaxSubcompactions(targetFileBytes(db.budget.memtable))-1)
 	bg.compacting += max(0, n)
 	return max(0, n)
 }
@@ -128,8 +128,8 @@ func (db *DB) runPlan(j job) (err error) {
 	}
 	start := time.Now()
 	env := db.env(j.version)
-	env.Parts, env.Limiter = j.workers, db.newTurn(plan, pace)
-	env.Read = func(entries uint64) { db.paces.advance(pace, entries) }
+	env.Subcompactions, env.Limiter = j.workers, db.newTurn(plan, pace)
+	env.OnProgress = func(entries uint64) { db.paces.advance(pace, entries) }
 	res, err := compaction.Run(db.ctx, env, plan)
 	if err != nil {
 		return classify(err)
@@ -160,7 +160,7 @@ func (db *DB) runPlan(j job) (err error) {
 	db.inEffect(dead)
 	info := CompactionInfo{
 		Reason: plan.Reason, FromLevel: plan.Inputs[0].Level, ToLevel: plan.Output,
-		OutputTables: len(res.Tables), BytesRead: res.BytesRead + res.ValuesMoved, BytesWritten: res.BytesWritten + res.ValuesWritten,
+		OutputTables: len(res.Tables), BytesRead: res.BytesRead + res.BlobBytesRelocated, BytesWritten: res.BytesWritten + res.BlobBytesWritten,
 		BlocksReused: res.BlocksReused, Start: start, Duration: time.Since(start),
 	}
 	for _, in := range plan.Inputs {
@@ -198,16 +198,16 @@ func (db *DB) env(version *manifest.Version) *compaction.Env {
 			return o
 		},
 		TargetFileBytes:  targetFileBytes(db.budget.memtable),
-		ValueThreshold:   max(0, db.opts.ValueThreshold),
-		ValueCompression: db.opts.Compression.valueCompression(),
-		ValueFileBytes:   valueFileBytes(version, db.budget.memtable),
+		MinBlobSize:      max(0, db.opts.ValueThreshold),
+		BlobCompression:  db.opts.Compression.valueCompression(),
+		BlobFileBytes:    valueFileBytes(version, db.budget.memtable),
 		Cache:            db.cache,
-		Offer:            db.offer,
+		PrepopulateCache: db.offer,
 		Snapshots:        db.boundaries(),
 		NowMillis:        db.nowMillis(),
 		Version:          version,
-		Wrote:            db.tableBytesWritten,
-		WroteValues:      func(reason string, n int64) { db.ledger.add("blob", -1, reason, n) },
+		OnTableWrite:     db.tableBytesWritten,
+		OnBlobWrite:      func(reason string, n int64) { db.ledger.add("blob", -1, reason, n) },
 		Filter:           db.opts.Filter,
 		Logger:           db.log,
 	}
@@ -378,12 +378,12 @@ func (db *DB) workDue() bool {
 // pick returns a plan that costs nothing, the policy's plan or, where no level is too full, one that
 // gives space back.
 func (db *DB) pick(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
-	if plan := compaction.PickDead(version, busy, db.nowMillis()); plan != nil {
+	if plan := compaction.PickDeleteOnly(version, busy, db.nowMillis()); plan != nil {
 		return plan
 	}
 	back, learning := db.holes.givenBack(), db.holes.learning.Load()
-	if !learning && compaction.ValuesUrgent(version, back) {
-		if plan := compaction.PickValues(version, back, busy, db.compactionOptions()); plan != nil {
+	if !learning && compaction.BlobGCUrgent(version, back) {
+		if plan := compaction.PickBlobGC(version, back, busy, db.compactionOptions()); plan != nil {
 			return plan
 		}
 	}
@@ -391,7 +391,7 @@ func (db *DB) pick(version *manifest.Version, busy *compaction.Reservations) *co
 		return plan
 	}
 	if !learning {
-		if plan := compaction.PickValues(version, back, busy, db.compactionOptions()); plan != nil {
+		if plan := compaction.PickBlobGC(version, back, busy, db.compactionOptions()); plan != nil {
 			return plan
 		}
 	}
@@ -401,8 +401,8 @@ func (db *DB) pick(version *manifest.Version, busy *compaction.Reservations) *co
 		oldest = db.snaps.seqs[0]
 	}
 	db.snaps.mu.Unlock()
-	now := compaction.Moment{NowMillis: db.nowMillis(), OldestSnapshot: oldest}
-	return compaction.PickIdle(version, busy, now, db.compactionOptions())
+	now := compaction.PickContext{NowMillis: db.nowMillis(), OldestSnapshot: oldest}
+	return compaction.PickSpaceReclaim(version, busy, now, db.compactionOptions())
 }
 
 // compactionOptions shapes the tree to what a flush takes from memory. The first level below L0

@@ -223,7 +223,7 @@ func (db *DB) writeMemory(ctx context.Context, pace *task, ms ...*memory) (*comp
 	defer it.Close()
 	env := db.env(version)
 	if pace != nil {
-		env.Read = func(entries uint64) { db.paces.advance(pace, entries) }
+		env.OnProgress = func(entries uint64) { db.paces.advance(pace, entries) }
 		env.Limiter = &flushTurn{newCourtesy(db, pace)}
 	}
 	res, err := compaction.Flush(ctx, env, it, mergeRangeDels(lists))

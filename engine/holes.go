@@ -21,7 +21,7 @@ import (
 // is in effect and no older version is held, nobody can read the record, in this process or after
 // a crash, and its pages are given back by the goroutine that removes files.
 type holes struct {
-	back     atomic.Pointer[compaction.GivenBack] // replaced under mu, never changed
+	back     atomic.Pointer[compaction.Reclaimed] // replaced under mu, never changed
 	waiting  atomic.Bool                          // something is dying
 	learning atomic.Bool                          // what is unknown is being learnt
 
@@ -49,7 +49,7 @@ type dying struct {
 }
 
 // givenBack is for the picking of plans.
-func (h *holes) givenBack() compaction.GivenBack {
+func (h *holes) givenBack() compaction.Reclaimed {
 	if p := h.back.Load(); p != nil {
 		return *p
 	}
@@ -84,15 +84,15 @@ func (h *holes) count(num uint64) {
 	if f == nil {
 		return
 	}
-	f.back = compaction.Holes{Given: uint64(max(0, f.given))}
+	f.back = compaction.Holes{Punched: uint64(max(0, f.given))}
 	if !f.kept {
-		f.back.Due = uint64(h.allDead(num).HoleBytes(vfs.HoleUnit) - f.dead.HoleBytes(vfs.HoleUnit))
+		f.back.Pending = uint64(h.allDead(num).HoleBytes(vfs.HoleUnit) - f.dead.HoleBytes(vfs.HoleUnit))
 	}
 }
 
 // publish makes what was counted known to the picking of plans. h.mu is held.
 func (h *holes) publish() {
-	back := make(compaction.GivenBack, len(h.files))
+	back := make(compaction.Reclaimed, len(h.files))
 	for num, f := range h.files {
 		back[num] = f.back
 	}

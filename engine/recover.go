@@ -67,7 +67,7 @@ func (r *replay) log(num uint64) error {
 		return err
 	}
 	defer rd.Close()
-	rd.Mark = batch.Mark
+	rd.ParseSyncMark = batch.Mark
 	for {
 		rec, off, err := rd.Next()
 		if err == io.EOF {

@@ -82,7 +82,7 @@ func (v *view) unref() {
 // debt is the bytes that compaction still has to rewrite in this version.
 func (v *view) debt() int64 {
 	v.debtOnce.Do(func() {
-		v.debtBytes = v.db.policy.Debt(v.version) + compaction.ValueDebt(v.version, v.db.holes.givenBack())
+		v.debtBytes = v.db.policy.Debt(v.version) + compaction.BlobGCDebt(v.version, v.db.holes.givenBack())
 	})
 	return v.debtBytes
 }

@@ -102,7 +102,7 @@ func FuzzLog(f *testing.F) {
 		bounded(t, 8*mib+uint64(len(b))*8, func() {
 			r, err := wal.OpenReader(m, logName, 9)
 			must(t, err)
-			r.Mark = batch.Mark
+			r.ParseSyncMark = batch.Mark
 			for {
 				rec, off, err := r.Next()
 				if err != nil {

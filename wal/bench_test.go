@@ -138,7 +138,7 @@ func BenchmarkRead(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		r.Mark = batch.Mark
+		r.ParseSyncMark = batch.Mark
 		got := 0
 		for err == nil {
 			if _, _, err = r.Next(); err == nil {

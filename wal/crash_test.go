@@ -206,7 +206,7 @@ func readAllRecords(m vfs.FS, num uint64) (recs [][]byte, err error) {
 		return nil, err
 	}
 	defer r.Close()
-	r.Mark = batch.Mark
+	r.ParseSyncMark = batch.Mark
 	for {
 		rec, _, err := r.Next()
 		if err != nil {
@@ -439,7 +439,7 @@ func TestHoleAboveMarks(t *testing.T) {
 	require.NoError(t, f.Close())
 	r, err := OpenReader(m, segmentPath(7), 7)
 	require.NoError(t, err)
-	r.Mark = batch.Mark
+	r.ParseSyncMark = batch.Mark
 	n := 0
 	for err == nil {
 		if _, _, err = r.Next(); err == nil {

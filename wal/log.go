@@ -136,11 +136,11 @@ func Create(opts Options, num uint64, first []byte) (*Log, error) {
 
 // create is Create without the background goroutine.
 func create(opts Options, num uint64, first []byte) (*Log, error) {
-	if opts.FS == nil || opts.FileName == nil || opts.Filler == nil {
+	if opts.FS == nil || opts.FileName == nil || opts.Padding == nil {
 		return nil, errors.New("wal.Options: FS, FileName and Filler are required")
 	}
-	if opts.MinFiller < 0 || opts.MinFiller > minPage/2 {
-		return nil, fmt.Errorf("wal.Options: MinFiller %d, want 0 to %d", opts.MinFiller, minPage/2)
+	if opts.MinPadding < 0 || opts.MinPadding > minPage/2 {
+		return nil, fmt.Errorf("wal.Options: MinFiller %d, want 0 to %d", opts.MinPadding, minPage/2)
 	}
 	if opts.SegmentBytes <= 0 {
 		opts.SegmentBytes = defaultSegmentBytes

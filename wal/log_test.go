@@ -54,7 +54,7 @@ func newMem(t testing.TB) *vfs.Mem {
 func testOptions(fs vfs.FS) Options {
 	opts := Options{
 		FS: fs, Dir: testDir, FileName: fileName, SegmentBytes: 1 << 20, MaxRecycled: 2,
-		Filler: batch.Filler, MinFiller: batch.MinFiller,
+		Padding: batch.Filler, MinPadding: batch.MinFiller,
 	}
 	if compressed {
 		opts.Compress, opts.Merge = true, batch.Merge
@@ -135,7 +135,7 @@ func readSegment(t testing.TB, fs vfs.FS, num uint64) (recs [][]byte, err error)
 	if err != nil {
 		return nil, err
 	}
-	r.Mark = batch.Mark
+	r.ParseSyncMark = batch.Mark
 	defer func() { require.NoError(t, r.Close()) }()
 	for {
 		rec, _, err := r.Next()
@@ -271,9 +271,9 @@ func TestEveryGap(t *testing.T) {
 		}
 		rec := recordOf(uint64(gap+1), size)
 		want = append(want, rec)
-		before := l.Metrics().FillerBytes
+		before := l.Metrics().PaddingBytes
 		appendCommit(t, l, rec, PerWrite)
-		require.EqualValues(t, gap, (l.Metrics().FillerBytes-before)%4096)
+		require.EqualValues(t, gap, (l.Metrics().PaddingBytes-before)%4096)
 	}
 	requireRecords(t, m, 7, want)
 	requireRecords(t, m.CrashLoseUnsynced(), 7, want)
@@ -403,8 +403,8 @@ func TestOnWrite(t *testing.T) {
 	require.NoError(t, l.shut())
 	met := l.Metrics()
 	require.Equal(t, met.Bytes, ledger)
-	require.Greater(t, met.Bytes, met.RecordBytes+met.FillerBytes+met.ZeroBytes)
-	require.Less(t, met.Bytes, met.RecordBytes+met.FillerBytes+met.ZeroBytes+100*30+4096)
+	require.Greater(t, met.Bytes, met.RecordBytes+met.PaddingBytes+met.ZeroBytes)
+	require.Less(t, met.Bytes, met.RecordBytes+met.PaddingBytes+met.ZeroBytes+100*30+4096)
 }
 
 // TestOnlySyncedSegmentsAreRecycled: where nobody waits for syncs, a file kept for cheap ones is only space.
@@ -465,8 +465,8 @@ func TestOptionErrors(t *testing.T) {
 	for _, breakIt := range []func(*Options){
 		func(o *Options) { o.FS = nil },
 		func(o *Options) { o.FileName = nil },
-		func(o *Options) { o.Filler = nil },
-		func(o *Options) { o.MinFiller = 5000 },
+		func(o *Options) { o.Padding = nil },
+		func(o *Options) { o.MinPadding = 5000 },
 		func(o *Options) { o.Dir = "missing" },
 	} {
 		opts := testOptions(newMem(t))

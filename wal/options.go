@@ -67,11 +67,11 @@ type Options struct {
 	// Remove removes a file that is not needed any more, at once or later; nil is FS.Remove.
 	Remove func(path string) error
 
-	// Filler returns a record of exactly size bytes, at least MinFiller, that readers skip. last
+	// Padding returns a record of exactly size bytes, at least MinFiller, that readers skip. last
 	// holds the first 64 bytes of the last record appended, and syncedTo is the offset below
 	// which the segment is on the device. It is called with the log's lock held.
-	Filler    func(size int, last []byte, syncedTo int64) []byte
-	MinFiller int
+	Padding    func(size int, last []byte, syncedTo int64) []byte
+	MinPadding int
 
 	// Compress makes the records, of at most MaxRecord bytes, zstd frames, as RocksDB's wal_compression does. What is appended
 	// with PerWrite is framed, not compressed: a page is the least that is written, and somebody waits.
@@ -94,13 +94,13 @@ type Options struct {
 
 // Metrics counts since Create.
 type Metrics struct {
-	Records     uint64 // appended, fillers not included
-	RecordBytes uint64 // their lengths, without framing
-	Bytes       uint64 // given to the device: records, frames, padding, zeros written ahead
-	FillerBytes uint64 // of these, fillers with their frames
-	ZeroBytes   uint64 // of these, zeros written ahead of the log
-	Writes      uint64 // calls of WriteAt
-	Syncs       uint64 // calls of Sync
+	Records      uint64 // appended, fillers not included
+	RecordBytes  uint64 // their lengths, without framing
+	Bytes        uint64 // given to the device: records, frames, padding, zeros written ahead
+	PaddingBytes uint64 // of these, fillers with their frames
+	ZeroBytes    uint64 // of these, zeros written ahead of the log
+	Writes       uint64 // calls of WriteAt
+	Syncs        uint64 // calls of Sync
 
 	Groups         uint64 // syncs that at least one Commit waited for
 	GroupedCommits uint64 // these Commits

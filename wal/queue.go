@@ -176,13 +176,13 @@ func (l *Log) pad(s *segment) {
 		if l.opts.Compress {
 			around = zstd.StoredLen(0)
 		}
-		size := fillerPayload(at, gap, int(l.page), l.opts.MinFiller+around) - around
-		filler := l.encode(l.opts.Filler(size, l.last[:l.lastLen], s.synced), true)
+		size := fillerPayload(at, gap, int(l.page), l.opts.MinPadding+around) - around
+		filler := l.encode(l.opts.Padding(size, l.last[:l.lastLen], s.synced), true)
 		for first, more := true, true; more; first = false {
 			filler, more = l.fragment(s, first, true, filler)
 		}
 	}
-	l.metrics.FillerBytes += uint64(s.tail - before)
+	l.metrics.PaddingBytes += uint64(s.tail - before)
 }
 
 // fillerPayload returns how long a record must be, framed at offset at of a block, to end where

@@ -23,7 +23,7 @@ const readBytes = 1 << 20
 type Reader struct {
 	// Mark, when set, tells for a record whether it is a filler that says up to which offset
 	// the segment had been synced. Without it no damage counts as corruption.
-	Mark func(rec []byte) (syncedTo int64, ok bool)
+	ParseSyncMark func(rec []byte) (syncedTo int64, ok bool)
 
 	name   string
 	file   vfs.File
@@ -101,10 +101,10 @@ func (r *Reader) decode(rec []byte) ([]byte, error) {
 const MaxRecord = 1 << 30
 
 func (r *Reader) note(rec []byte) {
-	if r.Mark == nil {
+	if r.ParseSyncMark == nil {
 		return
 	}
-	if to, ok := r.Mark(rec); ok {
+	if to, ok := r.ParseSyncMark(rec); ok {
 		r.synced = max(r.synced, to)
 	}
 }

@@ -87,7 +87,7 @@ func DumpLog(path string, visit func(*LogRecord) error) (*Log, error) {
 		return nil, err
 	}
 	defer r.Close()
-	r.Mark = batch.Mark
+	r.ParseSyncMark = batch.Mark
 	var problem error
 	for {
 		rec, off, err := r.Next()
