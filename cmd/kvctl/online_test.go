@@ -62,15 +62,15 @@ func cluster(ts *testscript.TestScript, _ bool, args []string) {
 	for id := uint64(1); id <= 3; id++ {
 		members = append(members, ring.Node{ID: id, Name: name(id)})
 		store := storetest.NewMem()
-		births, err := replica.NextRun(store, 0)
+		births, err := replica.NextIncarnation(store, 0)
 		ts.Check(err)
-		n := &testNode{cluster: c, id: id, own: replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: id, Births: births})}
+		n := &testNode{cluster: c, id: id, own: replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: births})}
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		ts.Check(err)
 		n.addr = listener.Addr().String()
 		c.nodes[id] = n
 		endpoints = append(endpoints, n.addr)
-		n.asks = coordinator.New(coordinator.Options{Self: id, Run: births.Run(), View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} }, Transport: c, Registers: c, Name: name})
+		n.asks = coordinator.New(coordinator.Options{Self: id, Run: births.Incarnation(), View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} }, Transport: c, Registers: c, Name: name})
 		s := service.New(service.Options{Self: name(id), Coordinator: n.asks, Name: name, Namespaces: c.namespaces})
 		g := grpc.NewServer(append(options, service.ServerOptions()...)...)
 		s.Register(g)
@@ -124,7 +124,7 @@ func (c *testCluster) Put(_ context.Context, to uint64, r *core.PutRequest) (*co
 	if err != nil {
 		return nil, err
 	}
-	w, err := own.Put(r.Key, replica.Put{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync})
+	w, err := own.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync})
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, err
 }
 
@@ -143,7 +143,7 @@ func (c *testCluster) Read(_ context.Context, to uint64, r *core.ReadRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	held, err := own.Hold(r.Key)
+	held, err := own.Get(r.Key)
 	reply := &core.ReadReply{Record: held.Record, Dots: vclock.Dots(held.Record), Linearizable: held.Linearizable}
 	if r.Digest {
 		reply.Record = nil
@@ -160,7 +160,7 @@ func (c *testCluster) StartStep(_ time.Time, to uint64, key, request []byte, don
 			var r register.Request
 			if r, err = register.DecodeRequest(request); err == nil {
 				if reply, _, err = own.Step(key, 0, 0, &r); err == nil {
-					err = own.Settle()
+					err = own.Sync()
 				}
 			}
 		}
@@ -187,7 +187,7 @@ func (c *testCluster) StartLearn(_ time.Time, to uint64, decisions []byte, done 
 			done(nil, err)
 			return
 		}
-		done(register.AppendBehind(nil, behind), nil)
+		done(register.AppendLagging(nil, behind), nil)
 	}()
 }
 

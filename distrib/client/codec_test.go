@@ -144,16 +144,16 @@ func TestResults(t *testing.T) {
 		}
 		var record core.Record
 		for range rapid.IntRange(0, 4).Draw(t, "siblings") {
-			s := distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: number.Draw(t, "node"), Birth: number.Draw(t, "birth")}, Counter: number.Draw(t, "counter")}}
+			s := distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: number.Draw(t, "node"), ActorEpoch: number.Draw(t, "birth")}, Counter: number.Draw(t, "counter")}}
 			s.Value = distrib.Value{Deleted: rapid.Bool().Draw(t, "deleted"), Expires: rapid.Int64().Draw(t, "expires"), Time: distrib.Timestamp(number.Draw(t, "time") << 16)}
 			if v := some("value"); len(v) > 0 {
 				s.Value.Data = v
 			}
 			copy(s.Op[:], some("op"))
-			s.Past = vclock.SeenOf(vclock.Of(func(yield func(vclock.Actor, vclock.Span) bool) {
+			s.Past = vclock.ContextFromClock(vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
 				for range rapid.IntRange(0, 3).Draw(t, "actors") {
 					span := vclock.Span{Last: number.Draw(t, "last"), Beyond: rapid.SliceOfN(number, 0, 3).Draw(t, "beyond")}
-					if !yield(vclock.Actor{Node: number.Draw(t, "actor"), Birth: 1}, span) {
+					if !yield(vclock.Actor{Node: number.Draw(t, "actor"), ActorEpoch: 1}, span) {
 						return
 					}
 				}

@@ -258,7 +258,7 @@ func dot(b []byte) (d vclock.Dot, err error) {
 		case 1:
 			d.Node = f.n
 		case 2:
-			d.Birth = f.n
+			d.ActorEpoch = f.n
 		case 3:
 			d.Counter = f.n
 		}
@@ -267,8 +267,8 @@ func dot(b []byte) (d vclock.Dot, err error) {
 }
 
 // seen reads the past of a Sibling.
-func seen(sibling []byte) (s vclock.Seen, err error) {
-	clock := vclock.Of(func(yield func(vclock.Actor, vclock.Span) bool) {
+func seen(sibling []byte) (s vclock.CausalContext, err error) {
+	clock := vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
 		f := fields{rest: sibling}
 		for f.next() {
 			if f.num != 6 {
@@ -284,7 +284,7 @@ func seen(sibling []byte) (s vclock.Seen, err error) {
 			}
 		}
 	})
-	return vclock.SeenOf(clock), err
+	return vclock.ContextFromClock(clock), err
 }
 
 // clockEntry reads a ClockEntry.
@@ -295,7 +295,7 @@ func clockEntry(b []byte) (a vclock.Actor, s vclock.Span, err error) {
 		case 1:
 			a.Node = f.n
 		case 2:
-			a.Birth = f.n
+			a.ActorEpoch = f.n
 		case 3:
 			s.Last = f.n
 		case 4: // packed or not

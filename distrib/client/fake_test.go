@@ -367,15 +367,15 @@ func (f *fakeCluster) put(node string, key, token, op []byte, v distrib.Value) *
 	record := f.store[string(key)]
 	s := distrib.Sibling{Past: past, Value: v}
 	copy(s.Op[:], op)
-	if vclock.Tried(record, s.Op) < 0 {
+	if vclock.IndexOfOp(record, s.Op) < 0 {
 		f.count[string(key)]++
-		s.Dot = vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 7}, Counter: f.count[string(key)]}
+		s.Dot = vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 7}, Counter: f.count[string(key)]}
 		s.Value.Time = distrib.Timestamp(f.count[string(key)] << 16)
 		record = vclock.Merge(record, core.Record{s})
 		f.store[string(key)] = record
 	}
 	_, live := core.AsOf(record, time.Now().UnixMilli())
-	return &api.PutResponse{Context: core.AppendContext(nil, key, s.Seen()), Siblings: uint32(live), Acknowledged: []*api.Place{{Node: node}}, OpId: op}
+	return &api.PutResponse{Context: core.AppendContext(nil, key, s.Context()), Siblings: uint32(live), Acknowledged: []*api.Place{{Node: node}}, OpId: op}
 }
 
 func (f *fakeCluster) get(key []byte, node string) *api.GetResponse {
@@ -388,9 +388,9 @@ func (f *fakeCluster) get(key []byte, node string) *api.GetResponse {
 func siblingMessages(r core.Record) (ms []*api.Sibling) {
 	for _, s := range r {
 		m := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), OpId: s.Op[:],
-			Dot: &api.Dot{Node: s.Dot.Node, Birth: s.Dot.Birth, Counter: s.Dot.Counter}}
+			Dot: &api.Dot{Node: s.Dot.Node, Birth: s.Dot.ActorEpoch, Counter: s.Dot.Counter}}
 		for a, span := range s.Past.All() {
-			m.Past = append(m.Past, &api.ClockEntry{Node: a.Node, Birth: a.Birth, Last: span.Last, Beyond: span.Beyond})
+			m.Past = append(m.Past, &api.ClockEntry{Node: a.Node, Birth: a.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
 		}
 		ms = append(ms, m)
 	}

@@ -123,7 +123,7 @@ func (s *Swap) updated(item *Item, in *distrib.Namespace) *Put {
 	case len(now) == 1 && now[0].Op == s.OpID:
 		put.Context = s.Current.Context
 	case item.uncommitted: // an earlier try has done it, and others have written since: who has seen nothing of that does not replace it
-		put.Context = core.AppendContext(nil, in.Stored(item.Key), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Counter: 1})))
+		put.Context = core.AppendContext(nil, in.Stored(item.Key), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Counter: 1})))
 	}
 	return put
 }

@@ -31,7 +31,7 @@ func (n *Node) startBackground() {
 	n.loops.Go(func() { n.mover.Load().Run(ctx) })
 	n.loops.Go(func() { n.every(ctx, n.kick, n.meet) })
 	n.loops.Go(func() { n.every(ctx, nil, n.publish) })
-	n.loops.Go(func() { n.every(ctx, nil, func(context.Context) { n.log("clock", n.clock.Keep()) }) })
+	n.loops.Go(func() { n.every(ctx, nil, func(context.Context) { n.log("clock", n.clock.ExtendCeiling()) }) })
 	n.loops.Go(func() { n.every(ctx, n.awake, n.handOver) })
 	n.loops.Go(func() { n.keepComparing(ctx) })
 	n.loops.Go(func() { n.restoreRegisters(ctx) })
@@ -91,8 +91,8 @@ func (n *Node) publish(ctx context.Context) {
 // meet tells others the node's state, and looks for a newer topology and for nodes that it does not hear of.
 func (n *Node) meet(ctx context.Context) {
 	v, p := n.view(), n.parts
-	state := gossip.State{Epoch: n.mover.Load().Oldest(), Run: n.births.Run(), DataBytes: uint64((*n.store.Load()).DiskBytes())}
-	for _, k := range p.hints.Kept() {
+	state := gossip.State{Epoch: n.mover.Load().Oldest(), Run: n.births.Incarnation(), DataBytes: uint64((*n.store.Load()).DiskBytes())}
+	for _, k := range p.hints.Backlogs() {
 		state.HintBytes += uint64(k.Bytes)
 	}
 	p.gossip.SetState(state)
@@ -121,7 +121,7 @@ func (n *Node) meet(ctx context.Context) {
 
 // forgetGone drops what is kept of nodes that are no more in the cluster.
 func (n *Node) forgetGone(v *view) {
-	n.parts.hints.Forget(v.gone)
+	n.parts.hints.PruneTargets(v.gone)
 	n.parts.gossip.Forget(v.gone)
 	n.conns.keep(v)
 }
@@ -179,7 +179,7 @@ func (n *Node) wakeHints() {
 // who hold the key now do.
 func (n *Node) handOver(ctx context.Context) {
 	p := n.parts
-	for _, k := range p.hints.Kept() {
+	for _, k := range p.hints.Backlogs() {
 		v := n.view()
 		_, member := v.members[k.Target]
 		if member && p.gossip.Liveness(k.Target) == core.Down {
@@ -291,8 +291,8 @@ func (n *Node) markOwn(dirty *antientropy.Dirty) error {
 }
 
 // stretches are those of slots: what this node holds, and what others do.
-func (n *Node) stretches(s antientropy.Slots) (own, others []ring.Stretch) {
-	for _, stretch := range n.view().keys.Reads().Stretches() {
+func (n *Node) stretches(s antientropy.Slots) (own, others []ring.Segment) {
+	for _, stretch := range n.view().keys.ReadRing().Segments() {
 		switch first, last := max(s.First, stretch.First.Hi), min(s.Last, stretch.Last.Hi); {
 		case first > last:
 		case slices.Contains(stretch.Nodes, n.self.Load().ID):
@@ -322,7 +322,7 @@ func (n *Node) compare(ctx context.Context, s antientropy.Slots, mode recovery.R
 
 // compareStretches compares slots within stretches. Those of which a node is down are left out, unless partly asks for
 // the comparison of the others, if there is more than one. all: no node was down. some: more than one was not, of each.
-func (n *Node) compareStretches(ctx context.Context, s antientropy.Slots, list []ring.Stretch, partly bool) (all, some bool, err error) {
+func (n *Node) compareStretches(ctx context.Context, s antientropy.Slots, list []ring.Segment, partly bool) (all, some bool, err error) {
 	all, some = true, true
 	for _, stretch := range list {
 		nodes := slices.DeleteFunc(slices.Clone(stretch.Nodes), func(id uint64) bool { return n.parts.gossip.Liveness(id) == core.Down })

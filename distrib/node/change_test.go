@@ -138,7 +138,7 @@ func TestWrittenForOthers(t *testing.T) {
 	key, names := "", []string(nil)
 	for i := 0; names == nil; i++ {
 		key = fmt.Sprintf("k%d", i)
-		r := n4.view().keys.Reads()
+		r := n4.view().keys.ReadRing()
 		for _, j := range r.Replicas(ring.TokenOf([]byte(key))) {
 			names = append(names, r.Node(j).Name)
 		}

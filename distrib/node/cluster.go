@@ -58,8 +58,8 @@ func (s cluster) Status(ctx context.Context, _ *api.StatusRequest) (*api.StatusR
 	}
 	answer.Transition = s.mover.Load().Status(ctx)
 	shares := map[uint64]float64{}
-	for i, share := range v.keys.Reads().Load() {
-		shares[v.keys.Reads().Node(int32(i)).ID] = share
+	for i, share := range v.keys.ReadRing().Load() {
+		shares[v.keys.ReadRing().Node(int32(i)).ID] = share
 	}
 	heard := p.gossip.Members()
 	for _, m := range slices.Concat(v.topology.Members, v.topology.Joining) {
@@ -81,7 +81,7 @@ func (s cluster) ownState(state *api.MemberState) {
 	if s.refilled() != recovery.RefillNot {
 		state.Reason = "being refilled: its reads do not count yet"
 	}
-	for _, k := range s.parts.hints.Kept() {
+	for _, k := range s.parts.hints.Backlogs() {
 		state.HintBytes += uint64(k.Bytes)
 	}
 }
@@ -113,12 +113,12 @@ func (s cluster) Where(_ context.Context, r *api.WhereRequest) (*api.WhereRespon
 	}
 	v, token := s.view(), ring.TokenOf(ns.Stored(r.Key))
 	answer := &api.WhereResponse{Token: token.Hi}
-	for _, id := range owners(v.keys.Reads(), token) {
+	for _, id := range owners(v.keys.ReadRing(), token) {
 		m := v.members[id]
 		answer.Owners = append(answer.Owners, memberToAPI(&m))
 	}
-	for i := range v.keys.Reads().Fallbacks(token) {
-		if m := v.members[v.keys.Reads().Node(i).ID]; len(answer.Fallbacks) < v.topology.Replicas {
+	for i := range v.keys.ReadRing().Fallbacks(token) {
+		if m := v.members[v.keys.ReadRing().Node(i).ID]; len(answer.Fallbacks) < v.topology.Replicas {
 			answer.Fallbacks = append(answer.Fallbacks, memberToAPI(&m))
 		}
 	}
@@ -132,13 +132,13 @@ func (s cluster) Hints(context.Context, *api.HintsRequest) (*api.HintsResponse, 
 
 // kept is what the node keeps, or has kept since its start, for others.
 func (s cluster) kept() (list []*api.KeptHints) {
-	kept := s.parts.hints.Kept()
+	kept := s.parts.hints.Backlogs()
 	for _, c := range s.parts.hints.Counts() {
 		h := &api.KeptHints{
 			Node: s.opts.Name, Target: s.nameOf(c.Target), State: "drained",
-			Kept: uint64(c.Kept), HandedOver: uint64(c.HandedOver), Refused: uint64(c.Refused),
+			Kept: uint64(c.Stored), HandedOver: uint64(c.Delivered), Refused: uint64(c.Rejected),
 		}
-		if i := slices.IndexFunc(kept, func(k hint.Kept) bool { return k.Target == c.Target }); i >= 0 {
+		if i := slices.IndexFunc(kept, func(k hint.Backlog) bool { return k.Target == c.Target }); i >= 0 {
 			h.Bytes, h.OldestMs, h.State = uint64(kept[i].Bytes), kept[i].Oldest.UnixMilli(), "draining"
 			if s.parts.gossip.Liveness(c.Target) == core.Down {
 				h.State = "waiting"
@@ -200,7 +200,7 @@ type piece struct {
 
 // pieces divides all ranges, or the dirty ones.
 func (s cluster) pieces(all bool) (list []piece) {
-	for _, stretch := range s.view().keys.Reads().Stretches() {
+	for _, stretch := range s.view().keys.ReadRing().Segments() {
 		for first := stretch.First.Hi; ; {
 			slots := antientropy.Slots{First: first, Last: min(stretch.Last.Hi, first|(pieceTokens-1))}
 			if !all {

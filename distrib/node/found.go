@@ -301,10 +301,10 @@ func (n *Node) begin(ctx context.Context) error {
 	if n.clock, err = hlc.Open(s, n.opts.Now); err != nil {
 		return err
 	}
-	if n.births, err = replica.NextRun(s, k.Run); err != nil {
+	if n.births, err = replica.NextIncarnation(s, k.Run); err != nil {
 		return err
 	}
-	m.Run = n.births.Run()
+	m.Run = n.births.Incarnation()
 	n.self.Store(&m)
 	return n.tellRun(ctx)
 }

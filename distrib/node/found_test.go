@@ -253,7 +253,7 @@ func TestStartIsSpread(t *testing.T) {
 		m, ok := c.nodes["n1"].view().named("n3")
 		return ok && m.Addr == n3.Addr
 	})
-	old := n2.births.Run()
+	old := n2.births.Incarnation()
 	require.NoError(t, (*c.nodes["n1"].store.Load()).DeleteRange([]byte{byte(core.SpaceMeta), 'r', 'u', 'n', '/'}, []byte{byte(core.SpaceMeta), 'r', 'u', 'n', '0'}, core.SyncNow))
 	c.eventually("n1 knows the start of n2 again", func() bool {
 		run, err := recovery.KnownRun(*c.nodes["n1"].store.Load(), n2.self.Load().ID)

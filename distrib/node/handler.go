@@ -43,7 +43,7 @@ func (h *handler) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, er
 		}
 		return h.hints.Put(r)
 	}
-	w, err := h.data.Put(r.Key, replica.Put{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
+	w, err := h.data.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (h *handler) StartMerge(r *core.MergeRequest, done func(error)) {
 		done(err)
 		return
 	}
-	h.data.StartSettle(done)
+	h.data.SyncAsync(done)
 }
 
 // Read implements transport.Handler.
@@ -87,7 +87,7 @@ func (h *handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply,
 		dots, linearizable, err := h.data.Digest(r.Key)
 		return &core.ReadReply{Dots: dots, Linearizable: linearizable}, err
 	}
-	held, err := h.data.Hold(r.Key)
+	held, err := h.data.Get(r.Key)
 	return &core.ReadReply{Record: held.Record, Linearizable: held.Linearizable}, err
 }
 
@@ -101,7 +101,7 @@ func (h *handler) complete(partial bool) error {
 
 // Parts implements transport.Handler.
 func (h *handler) Parts(_ context.Context, r *core.PartsRequest) ([]core.Part, error) {
-	return h.data.Parts(r)
+	return h.data.RangeHashes(r)
 }
 
 // StartStep implements transport.Handler. It waits for no other node: an epoch is over where none of its requests is under way.
@@ -113,7 +113,7 @@ func (h *handler) StartStep(key, request []byte, done func(reply []byte, err err
 		done(reply, err)
 		return
 	}
-	h.data.StartSettleStep(func(err error) {
+	h.data.SyncStepAsync(func(err error) {
 		release()
 		if err != nil {
 			reply = nil
@@ -132,7 +132,7 @@ func (h *handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 		return nil, false, fmt.Errorf("ballot %v: %w: %w", q.Ballot, err, core.ErrRefused)
 	}
 	if h.registers.Lost() {
-		return nil, false, replica.ErrRegister
+		return nil, false, replica.ErrRegisterRebuilding
 	}
 	r, durable, err := h.data.Step(key, h.registers.Fence(v.Epoch()), h.registers.Since(), &q)
 	if err != nil {
@@ -148,13 +148,13 @@ func (h *handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 		return nil, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
 	if h.registers.Lost() {
-		return nil, replica.ErrRegister
+		return nil, replica.ErrRegisterRebuilding
 	}
 	behind, err := h.data.Learn(list)
 	if err != nil {
 		return nil, err
 	}
-	return register.AppendBehind(nil, behind), nil
+	return register.AppendLagging(nil, behind), nil
 }
 
 // StartOperate implements transport.Handler.

@@ -69,7 +69,7 @@ type Node struct {
 
 	found     recovery.Found
 	verdict   recovery.Verdict
-	births    *replica.Births
+	births    *replica.ActorEpochs
 	joined    bool // with this start
 	compared  antientropy.Comparisons
 	noting    sync.WaitGroup // of late writes
@@ -118,7 +118,7 @@ func Start(ctx context.Context, opts Options) (*Node, error) {
 	n.awaitRefill(ctx)
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_SERVING)
 	v := n.view()
-	opts.Logger.Info("node serves", "node", opts.Name, "cluster", v.topology.ClusterID, "epoch", v.topology.Epoch, "addr", n.Addr(), "run", n.births.Run(), "refill", n.verdict.Refill)
+	opts.Logger.Info("node serves", "node", opts.Name, "cluster", v.topology.ClusterID, "epoch", v.topology.Epoch, "addr", n.Addr(), "run", n.births.Incarnation(), "refill", n.verdict.Refill)
 	return n, nil
 }
 

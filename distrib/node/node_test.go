@@ -264,7 +264,7 @@ func TestCluster(t *testing.T) {
 	// For a node that has not answered for two seconds others keep a write as well: what came of those above must not count below.
 	for _, n := range c.nodes {
 		c.eventually("nothing is on its way", func() bool {
-			return n.parts.coordinator.Load().Behind == 0 && len(n.parts.hints.Kept()) == 0
+			return n.parts.coordinator.Load().Behind == 0 && len(n.parts.hints.Backlogs()) == 0
 		})
 	}
 	kept := c.kept("n1", "n2")
@@ -273,13 +273,13 @@ func TestCluster(t *testing.T) {
 		c.put("n1", fmt.Sprintf("k%d", i), "v", nil)
 	}
 	c.eventually("hints are kept", func() bool {
-		return len(c.nodes["n1"].parts.hints.Kept())+len(c.nodes["n2"].parts.hints.Kept()) > 0
+		return len(c.nodes["n1"].parts.hints.Backlogs())+len(c.nodes["n2"].parts.hints.Backlogs()) > 0
 	})
 	run := c.nodes["n1"].view().members[3].Run
 	n3 := c.start("n3")
-	require.Equal(t, run+1, n3.births.Run())
+	require.Equal(t, run+1, n3.births.Incarnation())
 	c.eventually("hints are handed over", func() bool {
-		return len(c.nodes["n1"].parts.hints.Kept())+len(c.nodes["n2"].parts.hints.Kept()) == 0
+		return len(c.nodes["n1"].parts.hints.Backlogs())+len(c.nodes["n2"].parts.hints.Backlogs()) == 0
 	})
 	for i := range 20 {
 		require.True(t, c.holds("n3", fmt.Sprintf("k%d", i), "v"))
@@ -321,7 +321,7 @@ func TestLostData(t *testing.T) {
 	c.disks.stores[2] = saved // the copy of before
 	n3 := c.start("n3")
 	require.Equal(t, recovery.Verdict{Aside: true, Refill: recovery.RefillAll, Dirty: true}, n3.verdict)
-	require.EqualValues(t, 3+1024, n3.births.Run(), "above the two that others know, and as many as nobody may have been told of")
+	require.EqualValues(t, 3+1024, n3.births.Incarnation(), "above the two that others know, and as many as nobody may have been told of")
 	c.eventually("it is refilled", func() bool { return n3.refilled() == recovery.RefillNot })
 	require.True(t, c.holds("n3", "a", "new"))
 	require.DirExists(t, filepath.Join(c.dir, "n3", "data.aside-1"))
@@ -329,7 +329,7 @@ func TestLostData(t *testing.T) {
 	c.stop("n3")
 	require.NoError(t, os.RemoveAll(filepath.Join(c.dir, "n3")))
 	n3 = c.start("n3")
-	require.EqualValues(t, 4+2*1024, n3.births.Run(), "others know of those before")
+	require.EqualValues(t, 4+2*1024, n3.births.Incarnation(), "others know of those before")
 	require.EqualValues(t, 3, n3.self.Load().ID)
 	c.eventually("it is refilled", func() bool { return n3.refilled() == recovery.RefillNot })
 	require.True(t, c.holds("n3", "a", "new"))

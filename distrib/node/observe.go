@@ -62,10 +62,10 @@ func (n *Node) HTTP() string { return n.self.Load().HTTP }
 func (n *Node) registerFigures(p *parts) {
 	s := observe.Sources{
 		Hints: func() (list []observe.Hints) {
-			kept := p.hints.Kept()
+			kept := p.hints.Backlogs()
 			for _, c := range p.hints.Counts() {
-				h := observe.Hints{Target: n.nameOf(c.Target), Kept: c.Kept, HandedOver: c.HandedOver, Refused: c.Refused}
-				if i := slices.IndexFunc(kept, func(k hint.Kept) bool { return k.Target == c.Target }); i >= 0 {
+				h := observe.Hints{Target: n.nameOf(c.Target), Kept: c.Stored, HandedOver: c.Delivered, Refused: c.Rejected}
+				if i := slices.IndexFunc(kept, func(k hint.Backlog) bool { return k.Target == c.Target }); i >= 0 {
 					h.Bytes, h.Oldest = kept[i].Bytes, time.Since(kept[i].Oldest)
 				}
 				list = append(list, h)

@@ -87,7 +87,7 @@ func (n *Node) nodesOnly() grpc.ServiceRegistrar {
 }
 
 func (n *Node) identity() transport.Identity {
-	return transport.Identity{ClusterID: n.ClusterID(), Node: n.self.Load().ID, Name: n.opts.Name, Run: n.births.Run()}
+	return transport.Identity{ClusterID: n.ClusterID(), Node: n.self.Load().ID, Name: n.opts.Name, Run: n.births.Incarnation()}
 }
 
 func (n *Node) epoch() uint64 { return n.view().topology.Epoch }
@@ -128,8 +128,8 @@ func (n *Node) work(ctx context.Context) error {
 	}
 	n.gossip.Store(p.gossip)
 	n.onClose(p.gossip.Close)
-	p.data = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: self.ID, Births: n.births})
-	if p.hints, err = hint.Open(hint.Options{Store: s, Node: self.ID, Births: n.births, MaxBytes: n.opts.HintBytes, Pace: pace(n.opts.HintRate), Together: hintsTogether}); err != nil {
+	p.data = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: self.ID, ActorEpochs: n.births})
+	if p.hints, err = hint.Open(hint.Options{Store: s, Node: self.ID, ActorEpochs: n.births, MaxBytes: n.opts.HintBytes, Pace: pace(n.opts.HintRate), Concurrency: hintsTogether}); err != nil {
 		return err
 	}
 	if p.dirty, err = antientropy.OpenDirty(s, nil); err != nil {
@@ -150,9 +150,9 @@ func (n *Node) work(ctx context.Context) error {
 	}
 	p.view, p.keeps = mover.View, mover.Keeps
 	p.coordinator = coordinator.New(coordinator.Options{
-		Self: self.ID, Run: n.births.Run(), Hybrid: n.clock, View: mover.View, Serves: mover.Serves, Transport: p.client, Registers: p.client, Name: n.nameOf,
+		Self: self.ID, Run: n.births.Incarnation(), Hybrid: n.clock, View: mover.View, Serves: mover.Serves, Transport: p.client, Registers: p.client, Name: n.nameOf,
 		Limits:   coordinator.Limits{Operations: n.opts.Operations, Bytes: n.opts.OperationBytes},
-		Liveness: p.gossip.Liveness, Observe: p.gossip.Observe, Settle: p.data.StartSettle, Keeps: mover.Keeps,
+		Liveness: p.gossip.Liveness, Observe: p.gossip.Observe, Settle: p.data.SyncAsync, Keeps: mover.Keeps,
 		Unfinished: func(key []byte) { n.unfinished(p.dirty, key) },
 	})
 	p.operate = p.coordinator.StartServe

@@ -49,7 +49,7 @@ func (n *Node) restore(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := n.parts.data.Settle(); err != nil {
+	if err := n.parts.data.Sync(); err != nil {
 		return err
 	}
 	return n.registers.Restored()
@@ -71,7 +71,7 @@ func (n *Node) rejoin(ctx context.Context) error {
 }
 
 // copyRegisters takes over what others have accepted of a stretch, from so many of its owners that nothing decided can be missing.
-func (n *Node) copyRegisters(ctx context.Context, s ring.Stretch, fenced map[uint64]error) error {
+func (n *Node) copyRegisters(ctx context.Context, s ring.Segment, fenced map[uint64]error) error {
 	var missing error
 	left := len(s.Nodes) - len(s.Nodes)/2
 	left = min(left, len(s.Nodes)-1)

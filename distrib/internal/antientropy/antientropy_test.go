@@ -27,9 +27,9 @@ func newNodes(t *testing.T, n int) nodes {
 	var ns nodes
 	for i := range n {
 		s := storetest.NewMem()
-		births, err := replica.NextRun(s, 0)
+		births, err := replica.NextIncarnation(s, 0)
 		require.NoError(t, err)
-		ns = append(ns, replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: uint64(i + 1), Births: births}))
+		ns = append(ns, replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: uint64(i + 1), ActorEpochs: births}))
 	}
 	return ns
 }
@@ -42,7 +42,7 @@ func (ns nodes) ids() (ids []uint64) {
 }
 
 func (ns nodes) Put(_ context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
-	w, err := ns[to-1].Put(r.Key, replica.Put{Past: r.Past, Value: r.Value})
+	w, err := ns[to-1].Put(r.Key, replica.Write{Past: r.Past, Value: r.Value})
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, err
 }
 
@@ -60,7 +60,7 @@ func (ns nodes) Read(_ context.Context, to uint64, r *core.ReadRequest) (*core.R
 }
 
 func (ns nodes) Parts(_ context.Context, to uint64, r *core.PartsRequest) ([]core.Part, error) {
-	return ns[to-1].Parts(r)
+	return ns[to-1].RangeHashes(r)
 }
 
 func (ns nodes) Keys(_ context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
@@ -92,7 +92,7 @@ func TestExchange(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	const keys, differ = 10_000, 30
 	for i := range keys {
-		w, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Put{Value: value(i)})
+		w, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: value(i)})
 		require.NoError(t, err)
 		for _, n := range ns[1:] {
 			_, err := n.Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
@@ -109,7 +109,7 @@ func TestExchange(t *testing.T) {
 
 	for i := range differ {
 		at, key := ns[rng.IntN(3)], fmt.Appendf(nil, "k%d", rng.IntN(keys+1000))
-		p := replica.Put{Value: value(keys + i)}
+		p := replica.Write{Value: value(keys + i)}
 		if i%2 == 0 {
 			record, err := at.Read(key)
 			require.NoError(t, err)
@@ -146,7 +146,7 @@ func TestExchangeManyApart(t *testing.T) {
 	const keys = 6 * leafKeys
 	for i := range keys {
 		key := fmt.Appendf(nil, "k%d", i)
-		w, err := l.nodes[0].Put(key, replica.Put{Value: value(i)})
+		w, err := l.nodes[0].Put(key, replica.Write{Value: value(i)})
 		require.NoError(t, err)
 		if i%4 != 0 {
 			_, err = l.nodes[1].Merge(key, core.Record{w.Sibling}, core.SyncLater)
@@ -165,7 +165,7 @@ func TestExchangeManyApart(t *testing.T) {
 func TestExchangeEmptyNode(t *testing.T) {
 	ns := newNodes(t, 2)
 	for i := range 3000 {
-		_, err := ns[0].Put(fmt.Appendf(nil, "k%d", i/2), replica.Put{Value: value(i)})
+		_, err := ns[0].Put(fmt.Appendf(nil, "k%d", i/2), replica.Write{Value: value(i)})
 		require.NoError(t, err)
 	}
 	const half = 1<<63 - 1
@@ -190,17 +190,17 @@ func TestExchangeEmptyNode(t *testing.T) {
 // TestExchangeForgotten: a write was tried at two nodes, and overwritten at a third so often that its name is forgotten there.
 // The old value may come back, but then all hold it.
 func TestExchangeForgotten(t *testing.T) {
-	ns, key, again := newNodes(t, 3), []byte("a"), replica.Put{Op: distrib.OpID{1}, Value: value(0)}
+	ns, key, again := newNodes(t, 3), []byte("a"), replica.Write{Op: distrib.OpID{1}, Value: value(0)}
 	first, err := ns[0].Put(key, again)
 	require.NoError(t, err)
 	_, err = ns[1].Put(key, again)
 	require.NoError(t, err)
 	_, err = ns[2].Merge(key, core.Record{first.Sibling}, core.SyncLater)
 	require.NoError(t, err)
-	for i := range byte(vclock.KeptOps + 1) {
+	for i := range byte(vclock.MaxRecentOps + 1) {
 		record, err := ns[2].Read(key)
 		require.NoError(t, err)
-		_, err = ns[2].Put(key, replica.Put{Op: distrib.OpID{2, i}, Past: vclock.Context(record), Value: value(1)})
+		_, err = ns[2].Put(key, replica.Write{Op: distrib.OpID{2, i}, Past: vclock.Context(record), Value: value(1)})
 		require.NoError(t, err)
 	}
 	_, err = Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{})
@@ -224,7 +224,7 @@ func (f *failing) Merge(ctx context.Context, to uint64, r *core.MergeRequest) er
 func TestExchangeFails(t *testing.T) {
 	ns := newNodes(t, 2)
 	for i := range 10 {
-		_, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Put{Value: value(i)})
+		_, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: value(i)})
 		require.NoError(t, err)
 	}
 	f := &failing{nodes: ns}
@@ -256,12 +256,12 @@ func (r *reads) Read(ctx context.Context, to uint64, q *core.ReadRequest) (*core
 func TestExchangeMeasured(t *testing.T) {
 	ns := newNodes(t, 3)
 	for i := range 500 {
-		w, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Put{Value: distrib.Value{Data: make([]byte, i*20)}})
+		w, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: distrib.Value{Data: make([]byte, i*20)}})
 		require.NoError(t, err)
 		_, err = ns[1].Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
 		require.NoError(t, err)
 	}
-	parts, err := ns[0].Parts(&core.PartsRequest{Last: whole, Parts: 1})
+	parts, err := ns[0].RangeHashes(&core.PartsRequest{Last: whole, Parts: 1})
 	require.NoError(t, err)
 	require.Greater(t, parts[0].Bytes, int64(500*499*10))
 	var paced, sent atomic.Int64
@@ -281,7 +281,7 @@ func TestExchangeMeasured(t *testing.T) {
 	require.Equal(t, [3]int32{500, 0, 0}, [3]int32{r.of[1].Load(), r.of[2].Load(), r.of[3].Load()})
 	requireSame(t, ns)
 
-	_, err = ns[0].Put([]byte("k1"), replica.Put{Value: value(1)})
+	_, err = ns[0].Put([]byte("k1"), replica.Write{Value: value(1)})
 	require.NoError(t, err)
 	stop := errors.New("not now")
 	_, err = Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{Pace: func(context.Context, int) error { return stop }})
@@ -291,7 +291,7 @@ func TestExchangeMeasured(t *testing.T) {
 func TestParts(t *testing.T) {
 	n := newNodes(t, 1)[0]
 	for _, c := range []core.PartsRequest{{First: 0, Last: whole, Parts: 64}, {First: 0, Last: whole, Parts: 1}, {First: 5, Last: 5, Parts: 10}, {First: 0, Last: 2, Parts: 64}, {First: whole - 3, Last: whole, Parts: 3}, {First: 100, Last: 1 << 40, Parts: 1000}} {
-		parts, err := n.Parts(&c)
+		parts, err := n.RangeHashes(&c)
 		require.NoError(t, err)
 		next := c.First
 		for _, p := range parts {
@@ -303,7 +303,7 @@ func TestParts(t *testing.T) {
 		require.LessOrEqual(t, len(parts), c.Parts)
 	}
 	for _, bad := range []core.PartsRequest{{First: 2, Last: 1, Parts: 1}, {First: 0, Last: 1, Parts: 0}, {First: 0, Last: 1, Parts: core.MaxParts + 1}} {
-		_, err := n.Parts(&bad)
+		_, err := n.RangeHashes(&bad)
 		require.Error(t, err)
 	}
 }

@@ -39,15 +39,15 @@ func (a *acceptors) step(key, request []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	mark := register.Mark{Run: 1} // only node 1 changes anything
-	if r.Kind == register.Vouch {
-		return register.AppendReply(nil, &register.Reply{Kind: r.Kind, Ballot: r.Ballot, OK: true, Mark: mark}), nil
+	mark := register.PreemptCount{Incarnation: 1} // only node 1 changes anything
+	if r.Kind == register.ConfirmRead {
+		return register.AppendReply(nil, &register.Reply{Kind: r.Kind, Ballot: r.Ballot, OK: true, PreemptCount: mark}), nil
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	s := a.states[string(key)].Step(0, &r, nil)
-	if s.Reply.Earns(&r) {
-		s.Reply.Mark = mark
+	if s.Reply.Confirmable(&r) {
+		s.Reply.PreemptCount = mark
 	}
 	if s.Save {
 		if a.states == nil {
@@ -69,7 +69,7 @@ func (i *instant) StartStep(_ time.Time, to uint64, key, request []byte, done fu
 }
 
 func (i *instant) StartLearn(_ time.Time, _ uint64, _ []byte, done func([]byte, error)) {
-	go done(register.AppendBehind(nil, nil), nil)
+	go done(register.AppendLagging(nil, nil), nil)
 }
 
 func (i *instant) StartOperate(time.Time, uint64, []byte, []byte, func([]byte, error)) {
@@ -112,7 +112,7 @@ func (p *peer) run() {
 }
 
 func newInstant(b *testing.B, nodes uint64) *instant {
-	i := &instant{peers: map[uint64]*peer{}, record: core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 1}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 1<<10)}}}}
+	i := &instant{peers: map[uint64]*peer{}, record: core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 1<<10)}}}}
 	for id := uint64(2); id <= nodes; id++ {
 		p := &peer{}
 		p.wake.L = &p.mu
@@ -129,7 +129,7 @@ func newInstant(b *testing.B, nodes uint64) *instant {
 }
 
 func (i *instant) put(node uint64, r *core.PutRequest) *core.PutReply {
-	dot := vclock.Dot{Actor: vclock.Actor{Node: node, Birth: 1}, Counter: i.counter.Add(1)}
+	dot := vclock.Dot{Actor: vclock.Actor{Node: node, ActorEpoch: 1}, Counter: i.counter.Add(1)}
 	return &core.PutReply{Sibling: distrib.Sibling{Dot: dot, Op: r.Op, Value: r.Value}, Siblings: 1}
 }
 
@@ -209,7 +209,7 @@ func BenchmarkOperate(b *testing.B) {
 	co := New(Options{Self: 1, Run: 1, View: func() (*ring.View, func()) { return ring.Steady(r), func() {} }, Transport: nodes, Registers: nodes})
 	var keys [][]byte
 	for n := uint64(0); len(keys) < 4096; n++ {
-		if key := binary.BigEndian.AppendUint64(nil, n); ring.Steady(r).Seats(ring.TokenOf(key))[0].Node == 1 {
+		if key := binary.BigEndian.AppendUint64(nil, n); ring.Steady(r).Replicas(ring.TokenOf(key))[0].Node == 1 {
 			keys = append(keys, key)
 		}
 	}

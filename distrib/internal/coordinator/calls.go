@@ -40,7 +40,7 @@ func (e *proposing) sends(w *work, list []register.Send) (missing []register.Sen
 	if len(list) == 0 {
 		return nil
 	}
-	all := len(list) == len(e.group.Seats)
+	all := len(list) == len(e.group.Replicas)
 	if all {
 		e.forgo()
 		e.calls = slices.Grow(e.calls[:0], len(list))[:len(list)]
@@ -52,13 +52,13 @@ func (e *proposing) sends(w *work, list []register.Send) (missing []register.Sen
 			}
 		}
 	}
-	down := e.c.down(e.group.Seats)
+	down := e.c.down(e.group.Replicas)
 	enough := down == 0 || e.group.Quorum(func(i int) bool { return down&(1<<i) == 0 })
 	var spare uint64
 	var hedge time.Duration
 	switch r := list[0].Request; {
 	case !all:
-	case r.Kind == register.Ask && e.told.Zero():
+	case r.Kind == register.Query && e.told.Zero():
 		spare, hedge = e.c.spare(&e.group, down, (*latency).read)
 	case r.Kind == register.Accept && !r.Decided.Zero() && r.Value.Size() <= smallBytes: // all know that the key is linearizable
 		spare, hedge = e.c.spare(&e.group, down, (*latency).write)
@@ -87,12 +87,12 @@ func (e *proposing) sends(w *work, list []register.Send) (missing []register.Sen
 // mostly take, as usual says.
 func (c *Coordinator) spare(group *register.Group, cannot uint64, usual func(*latency) time.Duration) (bits uint64, hedge time.Duration) {
 	hedge = hedgeMin
-	var room [2 * ring.MaxReplicas]ring.Seat
-	owners := append(room[:0], group.Seats...)
+	var room [2 * ring.MaxReplicas]ring.Replica
+	owners := append(room[:0], group.Replicas...)
 	c.sortForReads(owners)
 	var asked uint64
 	for _, s := range owners {
-		switch i := group.Seat(s.Node); {
+		switch i := group.Index(s.Node); {
 		case cannot&(1<<i) != 0:
 		case group.Quorum(func(i int) bool { return asked&(1<<i) != 0 }):
 			bits |= 1 << i
@@ -149,7 +149,7 @@ func (e *proposing) ask(w *work, call *stepCall) {
 }
 
 // down has a bit for each seat whose node is thought to be down.
-func (c *Coordinator) down(seats []ring.Seat) (bits uint64) {
+func (c *Coordinator) down(seats []ring.Replica) (bits uint64) {
 	for i, s := range seats {
 		if c.liveness(s.Node) == core.Down {
 			bits |= 1 << i
@@ -158,7 +158,7 @@ func (c *Coordinator) down(seats []ring.Seat) (bits uint64) {
 	return bits
 }
 
-func (e *proposing) seat(node uint64) int { return e.group.Seat(node) }
+func (e *proposing) seat(node uint64) int { return e.group.Index(node) }
 
 // limit is how long the answer to a request is waited for at most.
 func (e *proposing) limit(s register.Send) time.Duration {
@@ -237,7 +237,7 @@ func (e *proposing) came(s register.Send, began time.Time, body []byte, err erro
 	}
 	l := c.latencies.of(s.Node)
 	l.sawBallot(s.Request.Ballot.Time)
-	if s.Request.Kind == register.Ask {
+	if s.Request.Kind == register.Query {
 		l.sawRead(began, c.opts.Clock.Now())
 	} else {
 		l.sawWrite(began, c.opts.Clock.Now())
@@ -250,7 +250,7 @@ func (e *proposing) came(s register.Send, began time.Time, body []byte, err erro
 		}
 	}
 	now := c.opts.Hybrid.Tick(reply.Promised.Time, reply.Accepted.Time)
-	e.take(&w, now, e.step().Answer(now, s.Node, &reply))
+	e.take(&w, now, e.step().HandleReply(now, s.Node, &reply))
 	e.release(&w)
 }
 
@@ -327,5 +327,5 @@ func (e *proposing) lose(w *work, call *stepCall) {
 	call.open = false
 	e.missed(call.Send)
 	s, sent, now := call.Send, call.sent || call.trying > 0, e.c.opts.Hybrid.Tick()
-	e.take(w, now, e.step().Lost(now, s.Node, s.Request, sent))
+	e.take(w, now, e.step().HandleNoReply(now, s.Node, s.Request, sent))
 }

@@ -44,14 +44,14 @@ func (p *putting) wasCarried(r *Operated, err error) {
 			err = core.ErrLinearizable
 		}
 		p.settlePut(outcome, err)
-	case r.Verdict == register.TooMany:
+	case r.Verdict == register.TooManySiblings:
 		p.settlePut(Failed, core.ErrTooManySiblings)
-	case r.Verdict == register.BadPast:
+	case r.Verdict == register.BadContext:
 		p.settlePut(Failed, errBadPast)
 	default:
-		p.result = WriteResult{Linearizable: true, Strays: r.Strays, Siblings: len(r.Record), Context: p.o.Context}
-		if i := vclock.Tried(r.Record, p.o.Op); i >= 0 {
-			p.result.Dot, p.result.Context = r.Record[i].Dot, r.Record[i].Seen()
+		p.result = WriteResult{Linearizable: true, Strays: r.UnmergedWrites, Siblings: len(r.Record), Context: p.o.Context}
+		if i := vclock.IndexOfOp(r.Record, p.o.Op); i >= 0 {
+			p.result.Dot, p.result.Context = r.Record[i].Dot, r.Record[i].Context()
 		}
 		p.settlePut(OK, nil)
 	}

@@ -83,10 +83,10 @@ func newClusterOf(t *testing.T, seed, nodes uint64) *cluster {
 // start starts a node on what its store holds.
 func (c *cluster) start(id uint64) {
 	n := c.nodes[id]
-	births, err := replica.NextRun(n.store, 0)
+	births, err := replica.NextIncarnation(n.store, 0)
 	require.NoError(c.t, err)
-	n.own = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, Births: births})
-	n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, Births: births})
+	n.own = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: births})
+	n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, ActorEpochs: births})
 	require.NoError(c.t, err)
 }
 
@@ -166,7 +166,7 @@ func (c *cluster) settle(id uint64) error {
 	if err != nil {
 		return err
 	}
-	return c.nodes[id].own.Settle()
+	return c.nodes[id].own.Sync()
 }
 
 // heal ends all faults, hands over all hints and compares the nodes of each dirty key.
@@ -175,13 +175,13 @@ func (c *cluster) heal() {
 	c.down, c.cut, c.slow, c.lossy = map[uint64]bool{}, map[[2]uint64]bool{}, map[uint64]time.Duration{}, false
 	c.mu.Unlock()
 	for id, n := range c.nodes {
-		for _, kept := range n.hints.Kept() {
+		for _, kept := range n.hints.Backlogs() {
 			_, err := n.hints.Drain(c.t.Context(), kept.Target, func(key []byte, record core.Record) error {
 				return (&link{c, id}).Merge(c.t.Context(), kept.Target, &core.MergeRequest{Key: key, Record: record})
 			})
 			require.NoError(c.t, err)
 		}
-		require.Empty(c.t, n.hints.Kept())
+		require.Empty(c.t, n.hints.Backlogs())
 	}
 	for key := range c.dirty {
 		co := c.coordinator(1)
@@ -268,7 +268,7 @@ func TestOneNodeDown(t *testing.T) {
 		require.Empty(t, c.dirty, "every write has three places")
 		kept := int64(0)
 		for _, n := range c.nodes {
-			for _, k := range n.hints.Kept() {
+			for _, k := range n.hints.Backlogs() {
 				require.EqualValues(t, 3, k.Target)
 				kept += k.Bytes
 			}
@@ -324,7 +324,7 @@ func TestThreeNodesOneDown(t *testing.T) {
 		}
 		co.Wait()
 		require.Empty(t, c.dirty)
-		require.Len(t, c.nodes[1].hints.Kept(), 1)
+		require.Len(t, c.nodes[1].hints.Backlogs(), 1)
 		c.heal()
 		for i := range 50 {
 			require.Equal(t, "v", texts(c.held(fmt.Sprintf("k%d", i))))
@@ -349,7 +349,7 @@ func TestTooManySiblings(t *testing.T) {
 		require.ErrorIs(t, err, core.ErrTooManySiblings)
 		co.Wait()
 		for id := range c.nodes {
-			require.Empty(t, c.nodes[id].hints.Kept())
+			require.Empty(t, c.nodes[id].hints.Backlogs())
 		}
 		require.Len(t, c.held("k"), distrib.SiblingsMax)
 	})

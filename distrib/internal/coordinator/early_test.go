@@ -43,7 +43,7 @@ func TestOthersStoreWhileTheFirstSyncs(t *testing.T) {
 		require.NoError(t, err)
 		require.NotContains(t, w.Places, Place{Node: 1})
 		co.Wait()
-		require.True(t, slices.ContainsFunc(slices.Collect(maps.Values(c.nodes)), func(n *node) bool { return len(n.hints.Kept()) > 0 }))
+		require.True(t, slices.ContainsFunc(slices.Collect(maps.Values(c.nodes)), func(n *node) bool { return len(n.hints.Backlogs()) > 0 }))
 
 		// It loses power, and has forgotten the write. Its next one has another dot.
 		c.nodes[1].store = c.nodes[1].store.Crash(0)

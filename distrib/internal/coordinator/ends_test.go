@@ -68,7 +68,7 @@ func TestBothEnds(t *testing.T) {
 	require.Less(t, acknowledged, checked)
 }
 
-func checkEnds(t *testing.T, seats []ring.Seat, w int, failing uint, silent, spare bool, fallback uint64) bool {
+func checkEnds(t *testing.T, seats []ring.Replica, w int, failing uint, silent, spare bool, fallback uint64) bool {
 	k := keyNodes{owners: seats, reachable: len(seats)}
 	if spare {
 		k.spares.list = []uint64{fallback}
@@ -91,7 +91,7 @@ func checkEnds(t *testing.T, seats []ring.Seat, w int, failing uint, silent, spa
 	there, n := counts{}, k.count()
 	for _, s := range seats {
 		if failing&(1<<s.Node) == 0 {
-			there.add(s.Ends)
+			there.add(s.Configs)
 		}
 	}
 	if outcome != OK {
@@ -103,11 +103,11 @@ func checkEnds(t *testing.T, seats []ring.Seat, w int, failing uint, silent, spa
 		}
 		return false
 	}
-	for end, e := range []ring.Ends{ring.OldEnd, ring.NewEnd} {
+	for end, e := range []ring.ConfigSet{ring.Outgoing, ring.Incoming} {
 		without := 0 // owners of the end of whom neither they nor somebody in their place have it
 		for _, s := range seats {
 			has := slices.ContainsFunc(holds, func(p Place) bool { return p.For == s.Node || p.For == 0 && p.Node == s.Node })
-			if s.Ends&e != 0 && !has {
+			if s.Configs&e != 0 && !has {
 				without++
 			}
 		}

@@ -21,10 +21,10 @@ type ReadOptions struct {
 
 // ReadResult is what a get found.
 type ReadResult struct {
-	Record  core.Record // all siblings, deleted and expired ones included; empty: never written
-	Context vclock.Seen // what a put must hold to overwrite all of it
-	Places  []Place     // that answered
-	Stale   []Place     // of these, who did not hold all of it
+	Record  core.Record          // all siblings, deleted and expired ones included; empty: never written
+	Context vclock.CausalContext // what a put must hold to overwrite all of it
+	Places  []Place              // that answered
+	Stale   []Place              // of these, who did not hold all of it
 	// Linearizable: the key's register holds it, as a node that answered knows. What is shown may be behind that.
 	Linearizable bool
 }

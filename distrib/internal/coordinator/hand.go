@@ -25,7 +25,7 @@ func (o *operating) handOver(to uint64) {
 	o.at = nil
 	if o.why != nil && !o.ended { // it was not with the proposer when its caller went
 		group := o.c.groupOf(o.token)
-		o.end(nil, o.failure(o.without(), group.Seats, nil, o.why))
+		o.end(nil, o.failure(o.without(), group.Replicas, nil, o.why))
 		return
 	}
 	o.hand(to)
@@ -82,7 +82,7 @@ func (o *operating) answered(to uint64, body []byte, err error) {
 	r.Op = o.id
 	ordered := err == nil && r.Outcome == register.OK
 	switch {
-	case ordered && o.changes() && r.Verdict > register.Repeated && o.at != nil:
+	case ordered && o.changes() && r.Verdict > register.AlreadyApplied && o.at != nil:
 		o.mu.Unlock() // the try of this node may still do it
 		return
 	case ordered:
@@ -91,7 +91,7 @@ func (o *operating) answered(to uint64, body []byte, err error) {
 		return
 	case err == nil && r.Outcome == register.Failed:
 		group := o.c.groupOf(o.token)
-		o.end(nil, o.failure(Failed, group.Seats, nil, ErrCancelled))
+		o.end(nil, o.failure(Failed, group.Replicas, nil, ErrCancelled))
 		return
 	case !errors.Is(err, core.ErrRefused): // also one that is UNKNOWN
 		o.tried = true
@@ -131,7 +131,7 @@ func served(op *register.Operation, out *Operated, err error) (result []byte, fa
 		return register.AppendResult(nil, &r), nil
 	case !errors.As(err, &e):
 	case errors.Is(err, ErrCancelled):
-		return register.AppendResult(nil, &register.Result{Op: e.OpID, Outcome: register.Failed, Verdict: register.NotDone}), nil
+		return register.AppendResult(nil, &register.Result{Op: e.OpID, Outcome: register.Failed, Verdict: register.Aborted}), nil
 	case e.Outcome == Unknown:
 		return register.AppendResult(nil, &register.Result{Op: e.OpID, Outcome: register.Unknown}), nil
 	}

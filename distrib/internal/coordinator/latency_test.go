@@ -105,7 +105,7 @@ func TestPatienceIsANodesOwn(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
 		c.slow[1], c.slow[2], c.slow[3] = 200*time.Millisecond, time.Millisecond, time.Millisecond
-		var seen vclock.Seen
+		var seen vclock.CausalContext
 		put := func() []Place {
 			r, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 3, Context: seen})
 			require.NoError(t, err)
@@ -267,7 +267,7 @@ func TestSortForReads(t *testing.T) {
 	first := func() map[uint64]int { // beside this node
 		asked := map[uint64]int{}
 		for range 10 * backwardsEvery {
-			owners := []ring.Seat{{Node: 9}, {Node: 2}, {Node: 5}}
+			owners := []ring.Replica{{Node: 9}, {Node: 2}, {Node: 5}}
 			c.sortForReads(owners)
 			require.Equal(t, uint64(5), owners[0].Node)
 			asked[owners[1].Node]++

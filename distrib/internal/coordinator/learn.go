@@ -70,10 +70,10 @@ func (e *proposing) learn(list *lessons) {
 	e.learns = false
 	if d := e.decided; !d.Zero() {
 		e.decided = register.Ballot{}
-		for i, s := range e.group.Seats {
+		for i, s := range e.group.Replicas {
 			if list.of[s.Node] == nil {
 				list.nodes = append(list.nodes, s.Node)
-				list.of[s.Node] = make([]register.Decision, 0, list.keys*len(e.group.Seats)/max(len(e.group.Seats), len(list.nodes))) // of many nodes each holds few
+				list.of[s.Node] = make([]register.Decision, 0, list.keys*len(e.group.Replicas)/max(len(e.group.Replicas), len(list.nodes))) // of many nodes each holds few
 			}
 			decision := register.Decision{Key: e.key, Ballot: d}
 			if e.lacking&(1<<i) != 0 && e.lesson.Ballot == d {
@@ -97,7 +97,7 @@ func (c *Coordinator) teach(node uint64, list []register.Decision) {
 		c.noteAnswer(node, began, err)
 		var behind []int
 		if err == nil {
-			behind, err = register.DecodeBehind(body, len(list))
+			behind, err = register.DecodeLagging(body, len(list))
 		}
 		for _, i := range behind {
 			c.unfinished(list[i].Key)

@@ -85,7 +85,7 @@ func (l *link) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 	if s := n.states[string(r.Key)]; s.Linearizable() {
 		return nil, errors.Join(core.ErrLinearizable, answer)
 	}
-	w, err := n.own.Put(r.Key, replica.Put{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
+	w, err := n.own.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, errors.Join(err, answer)
 }
 
@@ -181,7 +181,7 @@ func (n *node) learn(decisions []byte) ([]byte, error) {
 			return nil, err
 		}
 	}
-	return register.AppendBehind(nil, behind), nil
+	return register.AppendLagging(nil, behind), nil
 }
 
 func (n *node) step(key, request []byte) ([]byte, error) {
@@ -223,7 +223,7 @@ func (l *link) Parts(ctx context.Context, to uint64, r *core.PartsRequest) ([]co
 	if err := errors.Join(request, answer); err != nil {
 		return nil, err
 	}
-	return n.own.Parts(r)
+	return n.own.RangeHashes(r)
 }
 
 func (l *link) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {

@@ -49,7 +49,7 @@ func nothingIsLost(t *testing.T, seed uint64, again bool) {
 	for client := range 4 {
 		rng := rand.New(rand.NewPCG(seed, uint64(10+client)))
 		clients.Go(func() {
-			context := map[string]vclock.Seen{}
+			context := map[string]vclock.CausalContext{}
 			seen := map[string]map[int]bool{}
 			for range steps {
 				co, key := c.coordinator(1+rng.Uint64N(5)), keys[rng.IntN(len(keys))]
@@ -71,7 +71,7 @@ func nothingIsLost(t *testing.T, seed uint64, again bool) {
 					mu.Lock()
 					since := len(writes[key]) - n // of which no more than vclock.KeptOps are remembered: then it is too late to try again
 					mu.Unlock()
-					if again && err != nil && since < vclock.KeptOps {
+					if again && err != nil && since < vclock.MaxRecentOps {
 						o.Retried = true
 						other := c.coordinator(1 + rng.Uint64N(5))
 						_, err = other.Put(t.Context(), []byte(key), value(fmt.Sprint(n)), o)

@@ -152,7 +152,7 @@ func TestEventualPutThatDidNotKnow(t *testing.T) {
 		require.False(t, put.Linearizable, "two have stored it, the first of which did not know")
 		c.wait()
 		r := c.inRegister("k")
-		require.Equal(t, 1, r.Strays)
+		require.Equal(t, 1, r.UnmergedWrites)
 		require.ElementsMatch(t, []string{"red", "blue"}, strings.Fields(texts(r.Record)))
 		again, err := c.coordinator(owners[0]).Put(t.Context(), []byte("k"), value("blue"), WriteOptions{Op: put.OpID, Retried: true})
 		require.NoError(t, err)
@@ -206,7 +206,7 @@ func TestEventualPutHalfKnown(t *testing.T) {
 			c.unasked[owners[0]], c.unasked[owners[2]] = false, true
 			got := c.inRegister("k")
 			require.Equal(t, "green", texts(got.Record))
-			require.Zero(t, got.Strays)
+			require.Zero(t, got.UnmergedWrites)
 			c.wait()
 		}
 	})

@@ -14,7 +14,7 @@ import (
 type keyNodes struct {
 	// owners are this node, those that are up, suspects, and those that are down, which are not asked: reachable is how
 	// many are not.
-	owners    []ring.Seat
+	owners    []ring.Replica
 	reachable int
 	spares    spares
 }
@@ -22,11 +22,11 @@ type keyNodes struct {
 // counts are numbers of owners at the old and at the new end of a key.
 type counts [2]int
 
-func (n *counts) add(e ring.Ends) {
-	if e&ring.OldEnd != 0 {
+func (n *counts) add(e ring.ConfigSet) {
+	if e&ring.Outgoing != 0 {
 		n[0]++
 	}
-	if e&ring.NewEnd != 0 {
+	if e&ring.Incoming != 0 {
 		n[1]++
 	}
 }
@@ -42,7 +42,7 @@ func (n counts) lacking(need counts) (old, next int) {
 // count is how many owners there are at each end.
 func (k keyNodes) count() (n counts) {
 	for _, s := range k.owners {
-		n.add(s.Ends)
+		n.add(s.Configs)
 	}
 	return n
 }
@@ -79,8 +79,8 @@ func (s *spares) take() (node uint64, ok bool) {
 }
 
 // writersOf finds the nodes that a write to a token goes to. Without strict others may stand in.
-func (c *Coordinator) writersOf(room []ring.Seat, v *ring.View, token ring.Token, strict bool) keyNodes {
-	k := keyNodes{owners: v.AppendSeats(room, token)}
+func (c *Coordinator) writersOf(room []ring.Replica, v *ring.View, token ring.Token, strict bool) keyNodes {
+	k := keyNodes{owners: v.AppendReplicas(room, token)}
 	k.reachable = c.byLiveness(k.owners)
 	if !strict {
 		k.spares = spares{c: c, view: v, token: token, most: maxSpares * len(k.owners)}
@@ -92,8 +92,8 @@ func (c *Coordinator) writersOf(room []ring.Seat, v *ring.View, token ring.Token
 // on around. Where clients spread over the nodes each is asked as often as any, and most requests of a node go to one other, so that they
 // travel together. Who is much slower than others comes last. One time in backwardsEvery the others come the other way round: what is known
 // of their speed must not be of old.
-func (c *Coordinator) sortForReads(owners []ring.Seat) {
-	slices.SortFunc(owners, func(a, b ring.Seat) int { return cmp.Compare(a.Node-c.opts.Self, b.Node-c.opts.Self) })
+func (c *Coordinator) sortForReads(owners []ring.Replica) {
+	slices.SortFunc(owners, func(a, b ring.Replica) int { return cmp.Compare(a.Node-c.opts.Self, b.Node-c.opts.Self) })
 	others := owners
 	if len(others) > 0 && others[0].Node == c.opts.Self {
 		others = others[1:]
@@ -119,11 +119,11 @@ func (c *Coordinator) sortForReads(owners []ring.Seat) {
 
 // readersOf finds the nodes that a read of a token asks: one end of it.
 func (c *Coordinator) readersOf(v *ring.View, token ring.Token, strict bool) keyNodes {
-	r := v.Reads()
+	r := v.ReadRing()
 	list := r.Replicas(token)
-	k := keyNodes{owners: make([]ring.Seat, 0, len(list))}
+	k := keyNodes{owners: make([]ring.Replica, 0, len(list))}
 	for _, i := range list {
-		k.owners = append(k.owners, ring.Seat{Node: r.Node(i).ID, Ends: ring.OldEnd})
+		k.owners = append(k.owners, ring.Replica{Node: r.Node(i).ID, Configs: ring.Outgoing})
 	}
 	c.sortForReads(k.owners)
 	k.reachable = c.byLiveness(k.owners)
@@ -143,7 +143,7 @@ func (c *Coordinator) liveness(id uint64) core.Liveness {
 
 // byLiveness puts this node first, then those that are up, suspects, and those that are down. It returns how many
 // are not.
-func (c *Coordinator) byLiveness(nodes []ring.Seat) (reachable int) {
+func (c *Coordinator) byLiveness(nodes []ring.Replica) (reachable int) {
 	var ranks [2 * ring.MaxReplicas]int // asked once: an opinion may change meanwhile
 	for i, s := range nodes {
 		rank, at := int(c.liveness(s.Node)), i

@@ -17,7 +17,7 @@ import (
 // Operated is a linearizable operation that was ordered: Verdict says what came of it. What Record holds must not be changed.
 type Operated struct {
 	register.Result
-	Context vclock.Seen // of Record; of what is register.Uncommitted there is none
+	Context vclock.CausalContext // of Record; of what is register.Uncommitted there is none
 }
 
 func operated(r register.Result) *Operated {
@@ -135,7 +135,7 @@ func (c *Coordinator) newOperating(key []byte, op register.Operation, from origi
 	case op.Kind == register.Get:
 		o.op.ID = c.proposers.name()
 	case op.ID != (distrib.OpID{}):
-	case op.Kind == register.Resolve:
+	case op.Kind == register.OpStatus:
 		return nil, fmt.Errorf("%s %q: the operation has no name", o.verb(), key)
 	default:
 		_, _ = rand.Read(o.op.ID[:]) // it never fails
@@ -172,9 +172,9 @@ func (o *operating) verb() string {
 	switch {
 	case o.op.Kind == register.Get:
 		return "linearizable get"
-	case o.op.Kind == register.Resolve:
+	case o.op.Kind == register.OpStatus:
 		return "resolve"
-	case o.op.If != register.Always && o.op.If != register.Beside:
+	case o.op.If != register.Always && o.op.If != register.CausalMerge:
 		return "compare and swap"
 	}
 	return "linearizable " + verb(o.op.Value.Deleted)
@@ -184,13 +184,13 @@ func (o *operating) verb() string {
 func (c *Coordinator) groupOf(token ring.Token) register.Group {
 	view, release := c.opts.View()
 	defer release()
-	return register.Group{Epoch: view.Epoch(), Seats: view.AppendSeats(make([]ring.Seat, 0, ring.DefaultReplicas), token)}
+	return register.Group{Epoch: view.Epoch(), Replicas: view.AppendReplicas(make([]ring.Replica, 0, ring.DefaultReplicas), token)}
 }
 
 // route gives the operation to the first owner that is up. Where too few are thought to be, they are asked first.
 func (o *operating) route() {
 	group := o.c.groupOf(o.token)
-	down := o.c.down(group.Seats)
+	down := o.c.down(group.Replicas)
 	if down != 0 && !group.Quorum(func(i int) bool { return down&(1<<i) == 0 }) {
 		o.doubt(&group, down)
 		return
@@ -202,7 +202,7 @@ func (o *operating) route() {
 func (o *operating) give(group *register.Group, down uint64) {
 	self := o.c.opts.Self
 	to := self
-	for i, s := range group.Seats {
+	for i, s := range group.Replicas {
 		if down&(1<<i) == 0 {
 			to = s.Node
 			break
@@ -221,7 +221,7 @@ func (o *operating) doubt(group *register.Group, down uint64) {
 	var mu sync.Mutex // guards down, open and over
 	open, over := 0, false
 	var list []uint64
-	for i, s := range group.Seats {
+	for i, s := range group.Replicas {
 		if down&(1<<i) != 0 {
 			list = append(list, s.Node)
 		}
@@ -231,7 +231,7 @@ func (o *operating) doubt(group *register.Group, down uint64) {
 		o.c.probe(node, o.key, func(up bool) {
 			mu.Lock()
 			open--
-			for i, s := range group.Seats {
+			for i, s := range group.Replicas {
 				if up && s.Node == node {
 					down &^= 1 << i
 				}
@@ -256,7 +256,7 @@ func (o *operating) doubt(group *register.Group, down uint64) {
 func (o *operating) refuse(group *register.Group, down uint64) {
 	var replicas []ReplicaState
 	up := "no owner"
-	for i, s := range group.Seats {
+	for i, s := range group.Replicas {
 		switch name := o.c.opts.Name(s.Node); {
 		case down&(1<<i) != 0:
 			replicas = append(replicas, passedOver([]uint64{s.Node})...)
@@ -270,7 +270,7 @@ func (o *operating) refuse(group *register.Group, down uint64) {
 	}
 	o.mu.Lock()
 	if !o.ended {
-		o.end(nil, o.failure(o.without(), group.Seats, replicas, fmt.Errorf("%s can be reached, which is no majority", up)))
+		o.end(nil, o.failure(o.without(), group.Replicas, replicas, fmt.Errorf("%s can be reached, which is no majority", up)))
 		return
 	}
 	o.mu.Unlock()
@@ -342,11 +342,11 @@ func (o *operating) came(end *ending) {
 	switch {
 	case r.Outcome == register.OK:
 		o.end(operated(*r), nil)
-	case r.Outcome == register.Failed && r.Verdict == register.NotDone:
+	case r.Outcome == register.Failed && r.Verdict == register.Aborted:
 		o.end(nil, o.failure(Failed, end.owners, nil, ErrCancelled))
 	case r.Outcome == register.Failed:
 		o.end(nil, o.failure(o.without(), end.owners, end.replicas, o.why))
-	case r.Verdict == register.Forgotten:
+	case r.Verdict == register.HistoryExpired:
 		o.end(nil, o.failure(Unknown, end.owners, end.replicas, ErrForgotten))
 	default:
 		o.end(nil, o.failure(Unknown, end.owners, end.replicas, o.why))
@@ -354,12 +354,12 @@ func (o *operating) came(end *ending) {
 }
 
 // failure is what the caller is told of an operation that is not known to have been ordered.
-func (o *operating) failure(outcome Outcome, owners []ring.Seat, replicas []ReplicaState, why error) *Error {
+func (o *operating) failure(outcome Outcome, owners []ring.Replica, replicas []ReplicaState, why error) *Error {
 	e := &Error{Op: o.verb(), Key: o.key, OpID: o.id, Outcome: outcome, Replicas: replicas, Err: why, name: o.c.opts.Name}
 	var n counts
 	for _, s := range owners {
 		e.Owners = append(e.Owners, s.Node)
-		n.add(s.Ends)
+		n.add(s.Configs)
 	}
 	e.Need = max(n[0], n[1])/2 + 1
 	return e
@@ -393,5 +393,5 @@ func (o *operating) giveUp(why error) {
 		return
 	}
 	group := o.c.groupOf(o.token)
-	o.end(nil, o.failure(o.without(), group.Seats, nil, why))
+	o.end(nil, o.failure(o.without(), group.Replicas, nil, why))
 }

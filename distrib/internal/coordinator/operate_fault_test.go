@@ -276,12 +276,12 @@ func (f *faulty) try(s check.Step, o register.Operation, tries int, then func(*t
 			o.Retried = true
 			f.try(s, o, tries-1, then)
 		case unknown && f.rng.IntN(2) == 0:
-			f.send(s.Key, register.Operation{ID: s.Op, Kind: register.Resolve}, func(fate *told) {
+			f.send(s.Key, register.Operation{ID: s.Op, Kind: register.OpStatus}, func(fate *told) {
 				f.resolved++
 				switch {
-				case fate.err != nil || fate.Verdict == register.Forgotten:
+				case fate.err != nil || fate.Verdict == register.HistoryExpired:
 					f.note(s, r)
-				case fate.Verdict == register.Repeated:
+				case fate.Verdict == register.AlreadyApplied:
 					s.Return, s.Blind = int64(f.now), true
 					f.steps = append(f.steps, s)
 				default:
@@ -309,7 +309,7 @@ func (f *faulty) note(s check.Step, r *told) {
 	case Unknown:
 		s.Outcome = check.Unknown
 	default:
-		s.Mismatch, s.Blind = r.Verdict == register.Mismatch, r.Verdict == register.Repeated
+		s.Mismatch, s.Blind = r.Verdict == register.Mismatch, r.Verdict == register.AlreadyApplied
 		for _, v := range r.Record {
 			if !s.Blind {
 				s.Found = append(s.Found, v.Op)

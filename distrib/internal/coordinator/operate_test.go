@@ -180,7 +180,7 @@ func TestAskQuorum(t *testing.T) {
 	asked := 0
 	for i := range 1000 { // it learns how long answers take
 		read("red")
-		asked += s.kinds[register.Ask]
+		asked += s.kinds[register.Query]
 		require.True(t, i > 100 || asked == 2*(i+1))
 	}
 	require.Less(t, asked, 2100, "it hedges one in twenty")
@@ -189,7 +189,7 @@ func TestAskQuorum(t *testing.T) {
 
 	owners[1].refuses = fmt.Errorf("for a test: %w", core.ErrRefused)
 	require.Less(t, read("red").took, 10*time.Millisecond)
-	require.Equal(t, 3, s.kinds[register.Ask])
+	require.Equal(t, 3, s.kinds[register.Query])
 	owners[1].refuses = nil
 
 	cut(true)
@@ -200,7 +200,7 @@ func TestAskQuorum(t *testing.T) {
 	cut(false)
 	s.run(time.Second) // the key is unfinished, and nobody compares it here
 	read("blue")
-	require.Equal(t, 3, s.kinds[register.Ask], "the second owner has an older value")
+	require.Equal(t, 3, s.kinds[register.Query], "the second owner has an older value")
 }
 
 // TestLateAccept: an owner that gets a value after it was told that this is decided holds it as decided, or the key is compared.
@@ -271,7 +271,7 @@ func TestFirstOwnerKilled(t *testing.T) {
 	owners[0].kill()
 	s.await(func() bool { return r.done })
 	require.NoError(t, r.err)
-	require.LessOrEqual(t, r.Verdict, register.Repeated)
+	require.LessOrEqual(t, r.Verdict, register.AlreadyApplied)
 	require.Less(t, r.took, 200*time.Millisecond)
 	got := owners[1].operate("k", register.Operation{})
 	require.NoError(t, got.err)
@@ -288,7 +288,7 @@ func TestFirstOwnerHangs(t *testing.T) {
 	}
 	r := owners[2].operate("k", aSwap("0", "1"))
 	require.NoError(t, r.err)
-	require.LessOrEqual(t, r.Verdict, register.Repeated)
+	require.LessOrEqual(t, r.Verdict, register.AlreadyApplied)
 	require.Less(t, r.took, time.Second)
 }
 

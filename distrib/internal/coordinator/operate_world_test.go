@@ -54,7 +54,7 @@ type arenaNode struct {
 	refuses error // what it answers to all requests
 	holds   bool  // it keeps the results of operations of other nodes
 	held    []func()
-	marks   register.Marks
+	marks   register.PreemptCounters
 }
 
 type arenaEvent struct {
@@ -128,7 +128,7 @@ func (s *arena) node(id uint64) *arenaNode { return s.nodes[id-1] }
 
 // owners are those of a key, the first in front.
 func (s *arena) owners(key string) (list []*arenaNode) {
-	for _, seat := range s.view.Seats(ring.TokenOf([]byte(key))) {
+	for _, seat := range s.view.Replicas(ring.TokenOf([]byte(key))) {
 		list = append(list, s.node(seat.Node))
 	}
 	return list
@@ -273,8 +273,8 @@ func (n *arenaNode) step(key string, request []byte) ([]byte, error) {
 	if n.refuses != nil {
 		return nil, n.refuses
 	}
-	if r.Kind == register.Vouch {
-		return register.AppendReply(nil, &register.Reply{Kind: r.Kind, OK: true, Fence: n.s.view.Epoch(), Mark: n.mark(&r)}), nil
+	if r.Kind == register.ConfirmRead {
+		return register.AppendReply(nil, &register.Reply{Kind: r.Kind, OK: true, Fence: n.s.view.Epoch(), PreemptCount: n.mark(&r)}), nil
 	}
 	if !slices.Contains(n.s.owners(key), n) {
 		return nil, fmt.Errorf("not an owner: %w", core.ErrRefused)
@@ -282,17 +282,17 @@ func (n *arenaNode) step(key string, request []byte) ([]byte, error) {
 	view, release := n.c.opts.View()
 	release()
 	out := n.states[key].Step(view.Epoch(), &r, n.data[key])
-	n.marks.Promise(n.states[key].Promised, out.State.Promised)
-	if n.s.marks && out.Reply.Earns(&r) {
-		out.Reply.Mark = n.mark(&r)
+	n.marks.RecordPromise(n.states[key].Promised, out.State.Promised)
+	if n.s.marks && out.Reply.Confirmable(&r) {
+		out.Reply.PreemptCount = n.mark(&r)
 	}
 	n.states[key] = out.State
 	n.data[key] = vclock.Merge(n.data[key], out.Learned)
 	return register.AppendReply(nil, &out.Reply), nil
 }
 
-func (n *arenaNode) mark(r *register.Request) register.Mark {
-	return register.Mark{Run: n.run, Count: n.marks.Of(r.Ballot.Node)}
+func (n *arenaNode) mark(r *register.Request) register.PreemptCount {
+	return register.PreemptCount{Incarnation: n.run, Count: n.marks.Count(r.Ballot.Node)}
 }
 
 // StartLearn implements core.Registers.
@@ -317,7 +317,7 @@ func (n *arenaNode) learn(decisions []byte) ([]byte, error) {
 			behind = append(behind, i)
 		}
 	}
-	return register.AppendBehind(nil, behind), nil
+	return register.AppendLagging(nil, behind), nil
 }
 
 // StartOperate implements core.Registers.

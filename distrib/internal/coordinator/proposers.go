@@ -46,10 +46,10 @@ func (c *Coordinator) proposerOf(key []byte, token ring.Token, group *register.G
 		e = &proposing{c: c, key: slices.Clone(key), token: token, ops: map[distrib.OpID]*operating{}}
 		if r, ok := s.rests[string(key)]; ok {
 			s.forget(string(key), r)
-			e.p, e.group = register.Wake(c.opts.Self, c.opts.Run, r.knows)
+			e.p, e.group = register.Restore(c.opts.Self, c.opts.Run, r.knows)
 			e.knows = r.knows
 		} else {
-			e.group = register.Group{Epoch: group.Epoch, Seats: slices.Clone(group.Seats)}
+			e.group = register.Group{Epoch: group.Epoch, Replicas: slices.Clone(group.Replicas)}
 			e.p = register.NewProposer(c.opts.Self, c.opts.Run, e.group, s.above)
 		}
 		s.keys[string(e.key)] = e
@@ -59,25 +59,25 @@ func (c *Coordinator) proposerOf(key []byte, token ring.Token, group *register.G
 }
 
 // known is what is known of a key, unless there is nothing, or its proposer is at work.
-func (s *proposers) known(key []byte) (k register.Known, ok bool) {
+func (s *proposers) known(key []byte) (k register.IdleState, ok bool) {
 	s.mu.Lock()
 	e, rest := s.keys[string(key)], s.rests[string(key)].knows
 	s.mu.Unlock()
 	switch {
 	case rest != nil:
-		return register.Recall(rest), true
+		return register.PeekIdleState(rest), true
 	case e == nil:
 		return k, false
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.ended || !e.p.Rests() {
+	if e.ended || !e.p.Idle() {
 		return k, false
 	}
 	if e.knows == nil {
-		e.knows = e.p.AppendRest(nil)
+		e.knows = e.p.AppendIdleState(nil)
 	}
-	return register.Recall(e.knows), true
+	return register.PeekIdleState(e.knows), true
 }
 
 // pin keeps a proposer that is pinned already.
@@ -93,7 +93,7 @@ func (s *proposers) unpin(e *proposing) {
 	defer s.mu.Unlock()
 	if e.pins == 1 && e.knows == nil {
 		s.mu.Unlock() // a value may be long
-		e.knows = e.p.AppendRest(nil)
+		e.knows = e.p.AppendIdleState(nil)
 		s.mu.Lock()
 	}
 	if e.pins--; e.pins > 0 {
@@ -102,7 +102,7 @@ func (s *proposers) unpin(e *proposing) {
 	e.ended = true
 	key := string(e.key)
 	delete(s.keys, key)
-	s.rests[key] = rest{e.p.Last(), e.knows}
+	s.rests[key] = rest{e.p.LastTime(), e.knows}
 	s.bytes += int64(len(key) + len(e.knows))
 	limits := &e.c.opts.Limits
 	for key, r := range s.rests { // any

@@ -75,7 +75,7 @@ type work struct {
 type ending struct {
 	*operating
 	result   register.Result
-	owners   []ring.Seat
+	owners   []ring.Replica
 	replicas []ReplicaState // where it is not OK
 }
 
@@ -87,12 +87,12 @@ func (e *proposing) submit(o *operating, group *register.Group) {
 	e.move(&w, now, group)
 	switch {
 	case o.givenUp():
-		w.ends = append(w.ends, ending{operating: o, result: register.Result{Outcome: register.Failed}, owners: e.group.Seats})
+		w.ends = append(w.ends, ending{operating: o, result: register.Result{Outcome: register.Failed}, owners: e.group.Replicas})
 	case e.ops[o.op.ID] != nil:
 		e.later = append(e.later, o)
 	default:
 		e.ops[o.op.ID] = o
-		e.p.Witness(e.c.latencies.witnessed)
+		e.p.ObserveAckedTime(e.c.latencies.witnessed)
 		e.take(&w, now, e.step().Submit(now, o.op))
 	}
 	e.release(&w)
@@ -105,8 +105,8 @@ func (e *proposing) move(w *work, now distrib.Timestamp, group *register.Group) 
 			e.c.unfinished(e.key)
 			e.lacking, e.lesson = 0, nil
 		}
-		e.group = register.Group{Epoch: group.Epoch, Seats: slices.Clone(group.Seats)}
-		e.take(w, now, e.step().Move(now, e.group))
+		e.group = register.Group{Epoch: group.Epoch, Replicas: slices.Clone(group.Replicas)}
+		e.take(w, now, e.step().SetGroup(now, e.group))
 	}
 }
 
@@ -116,7 +116,7 @@ func (e *proposing) expire(o *operating) {
 	e.mu.Lock()
 	if i := slices.Index(e.later, o); i >= 0 {
 		e.later = slices.Delete(e.later, i, i+1)
-		w.ends = append(w.ends, ending{operating: o, result: register.Result{Outcome: register.Failed}, owners: e.group.Seats})
+		w.ends = append(w.ends, ending{operating: o, result: register.Result{Outcome: register.Failed}, owners: e.group.Replicas})
 	} else if e.ops[o.op.ID] == o {
 		e.take(&w, e.c.opts.Hybrid.Tick(), e.step().Expire(o.op.ID))
 	}
@@ -133,21 +133,21 @@ func (e *proposing) take(w *work, now distrib.Timestamp, f register.Effects) {
 		if o == nil {
 			continue
 		}
-		end := ending{operating: o, result: r, owners: e.group.Seats}
+		end := ending{operating: o, result: r, owners: e.group.Replicas}
 		if r.Outcome != register.OK {
 			end.replicas = e.replicas()
 		}
 		w.ends = append(w.ends, end)
 	}
 	missing := e.sends(w, f.Sends)
-	if b := f.Beaten; b != nil {
+	if b := f.Preempted; b != nil {
 		e.by, e.retry = b.By, e.c.opts.Clock.Now().Add(e.backoff(b))
 	}
 	for _, r := range f.Results {
 		e.leave(w, now, r.Op)
 	}
 	for _, s := range missing {
-		e.take(w, now, e.step().Lost(now, s.Node, s.Request, false))
+		e.take(w, now, e.step().HandleNoReply(now, s.Node, s.Request, false))
 	}
 }
 
@@ -163,7 +163,7 @@ func (e *proposing) leave(w *work, now distrib.Timestamp, id distrib.OpID) {
 }
 
 // backoff is how long to wait for who has beaten the proposer: about a round trip at first.
-func (e *proposing) backoff(b *register.Beaten) time.Duration {
+func (e *proposing) backoff(b *register.Preempted) time.Duration {
 	by := b.By.Node
 	if b.Attempt <= 2 && by != 0 && (by == e.c.opts.Self || e.c.liveness(by) == core.Down) {
 		return 0 // nobody is at work there
@@ -187,12 +187,12 @@ func (e *proposing) replicas() (list []ReplicaState) {
 func (e *proposing) release(w *work) {
 	c := e.c
 	e.urge(w)
-	idle := e.p.Idle() && len(e.ops) == 0
+	idle := e.p.Empty() && len(e.ops) == 0
 	if idle {
 		e.retry = time.Time{}
 	}
 	switch {
-	case !e.p.Queued():
+	case !e.p.HasDeferred():
 		e.turn = time.Time{}
 	case e.turn.IsZero():
 		e.turn = c.opts.Clock.Now().Add(turnAfter)
@@ -300,7 +300,7 @@ func (e *proposing) tick() {
 	if !e.turn.IsZero() && !now.Before(e.turn) {
 		e.turn = time.Time{}
 		at := e.c.opts.Hybrid.Tick()
-		e.take(&w, at, e.step().Turn(at))
+		e.take(&w, at, e.step().ReleaseFailed(at))
 	}
 	e.release(&w)
 }
@@ -309,7 +309,7 @@ func (e *proposing) tick() {
 func (e *proposing) sawSilence(again *stepCall, now time.Time) {
 	for i := range e.calls {
 		call := &e.calls[i]
-		if call == again && !call.held && call.Request.Kind == register.Ask ||
+		if call == again && !call.held && call.Request.Kind == register.Query ||
 			again.held && again.Request.Kind == register.Accept && call.open && !call.held && call.Node != e.c.opts.Self {
 			e.c.latencies.of(call.Node).silentRead(now.Sub(call.began))
 		}

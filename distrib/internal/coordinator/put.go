@@ -17,11 +17,11 @@ import (
 
 // WriteOptions of a put or a delete.
 type WriteOptions struct {
-	W       int          // how many nodes must have stored it, 1 to N, or All; 0 is a majority of N
-	Strict  bool         // only the key's own nodes count and are asked
-	Context vclock.Seen  // what the writer has seen: it is overwritten
-	Op      distrib.OpID // names the operation where it is tried more than once; zero: it is given a name
-	Retried bool         // an earlier try of Op may have stored it
+	W       int                  // how many nodes must have stored it, 1 to N, or All; 0 is a majority of N
+	Strict  bool                 // only the key's own nodes count and are asked
+	Context vclock.CausalContext // what the writer has seen: it is overwritten
+	Op      distrib.OpID         // names the operation where it is tried more than once; zero: it is given a name
+	Retried bool                 // an earlier try of Op may have stored it
 	Sync    core.Sync
 	Lender  Lender // of the value's bytes, which are used behind the answer too; nil: they never change
 }
@@ -30,9 +30,9 @@ type WriteOptions struct {
 type WriteResult struct {
 	OpID     distrib.OpID
 	Dot      vclock.Dot
-	Context  vclock.Seen // what its writer has seen now: its own write and what it overwrote
-	Siblings int         // how many the first node to store it held then, the write included
-	Places   []Place     // that had stored it when the answer was given
+	Context  vclock.CausalContext // what its writer has seen now: its own write and what it overwrote
+	Siblings int                  // how many the first node to store it held then, the write included
+	Places   []Place              // that had stored it when the answer was given
 	// Linearizable: the key is, and its register has carried the write out: W does not count, a majority of the key's own
 	// nodes has it, and Places is empty. Strays are as in register.Result. Without a context the write has replaced what was there.
 	Linearizable bool
@@ -217,7 +217,7 @@ func (p *putting) advance(now time.Time, sends []Send, mine bool) {
 	if p.w.linear && !p.carried && !p.settled {
 		p.carried = true
 		p.open++ // its answer is awaited too
-		carry = &register.Operation{Kind: register.Put, If: register.Beside, ID: p.o.Op, Context: p.o.Context, Value: p.value, Retried: p.o.Retried || p.w.strays()}
+		carry = &register.Operation{Kind: register.Put, If: register.CausalMerge, ID: p.o.Op, Context: p.o.Context, Value: p.value, Retried: p.o.Retried || p.w.strays()}
 	}
 	w := what{p.value, p.record}
 	switch {
@@ -414,12 +414,12 @@ func (p *putting) learn(s Send, reply *core.PutReply, sends []Send) []Send {
 	p.record = vclock.Merge(before, one)
 	if before == nil {
 		if p.w.retried {
-			p.record = core.Record{reply.Sibling.Retry(p.o.Op)}
+			p.record = core.Record{reply.Sibling.MarkRetried(p.o.Op)}
 		}
-		p.result.Dot, p.result.Context, p.result.Siblings = reply.Sibling.Dot, p.record[0].Seen(), reply.Siblings
-		return append(sends, p.w.mend(s.Try, !vclock.Same(one, p.record), false)...)
+		p.result.Dot, p.result.Context, p.result.Siblings = reply.Sibling.Dot, p.record[0].Context(), reply.Siblings
+		return append(sends, p.w.mend(s.Try, !vclock.SameVersions(one, p.record), false)...)
 	}
-	return append(sends, p.w.mend(s.Try, !vclock.Same(one, p.record), !vclock.Same(before, p.record))...)
+	return append(sends, p.w.mend(s.Try, !vclock.SameVersions(one, p.record), !vclock.SameVersions(before, p.record))...)
 }
 
 // tick is what the timer does: patience with some node has ended.

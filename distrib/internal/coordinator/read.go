@@ -73,7 +73,7 @@ func (r *read) merged() core.Record {
 // says reports whether an answer is one. Who stands in for an owner and keeps nothing of a key knows nothing of it: that it is
 // not found must not rest on him.
 func says(at Place, reply *core.ReadReply) bool {
-	return at.For == 0 || mutants.On(mutants.StandInCounts) || len(reply.Dots) > 0 || len(reply.Record) > 0
+	return at.For == 0 || mutants.Enabled(mutants.CountEmptyFallback) || len(reply.Dots) > 0 || len(reply.Record) > 0
 }
 
 // slow takes that a request has not been answered for some time: another node is asked as well.
@@ -150,12 +150,12 @@ func (r *read) differing() (asks []Ask) {
 	for i, t := range r.tries {
 		same = same && (t.state != done || sameDots(r.holds[i].dots, r.record))
 	}
-	if same || mutants.On(mutants.DigestsIgnored) {
+	if same || mutants.Enabled(mutants.IgnoreDigestMismatch) {
 		return nil
 	}
 	for i := range r.tries {
 		t, h := &r.tries[i], &r.holds[i]
-		if t.state != done || h.full || !slices.ContainsFunc(h.dots, func(d vclock.Dot) bool { return !vclock.Sees(r.record, d) }) {
+		if t.state != done || h.full || !slices.ContainsFunc(h.dots, func(d vclock.Dot) bool { return !vclock.Covers(r.record, d) }) {
 			continue
 		}
 		t.state, h.full = asked, true

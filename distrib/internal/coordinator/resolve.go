@@ -31,9 +31,9 @@ func (f Fate) String() string {
 // fateOf reads from a record what became of op.
 func fateOf(r core.Record, op distrib.OpID) Fate {
 	switch {
-	case vclock.Tried(r, op) >= 0:
+	case vclock.IndexOfOp(r, op) >= 0:
 		return Happened
-	case slices.ContainsFunc(r, func(s distrib.Sibling) bool { return s.Past.MayForget() }):
+	case slices.ContainsFunc(r, func(s distrib.Sibling) bool { return s.Past.MayHaveEvicted() }):
 		return Overtaken
 	}
 	return NotSeen
@@ -77,14 +77,14 @@ func (c *Coordinator) Resolve(ctx context.Context, key []byte, op distrib.OpID) 
 // resolveLinear asks a key's register. seen is what the replicas' records say: an eventual write may have gone astray there.
 func (c *Coordinator) resolveLinear(ctx context.Context, key []byte, op distrib.OpID, seen Fate) (Fate, error) {
 	r, err := Await(ctx, func(done func(*Operated, error)) func(error) {
-		return c.startOperate(key, register.Operation{Kind: register.Resolve, ID: op}, fromHere, nil, done)
+		return c.startOperate(key, register.Operation{Kind: register.OpStatus, ID: op}, fromHere, nil, done)
 	})
 	switch {
 	case err != nil:
 		return NotSeen, err
-	case r.Verdict == register.NotDone:
+	case r.Verdict == register.Aborted:
 		return NotHappened, nil
-	case r.Verdict == register.Forgotten && seen != Happened:
+	case r.Verdict == register.HistoryExpired && seen != Happened:
 		return Overtaken, nil
 	}
 	return Happened, nil

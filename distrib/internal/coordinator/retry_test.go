@@ -176,7 +176,7 @@ func TestRetriedIsSpread(t *testing.T) {
 // write's name. What a read gives them for repair all hold afterwards.
 func TestReadForgotten(t *testing.T) {
 	first, again := distrib.Sibling{Dot: dotOf("a"), Op: distrib.OpID{1}}, distrib.Sibling{Dot: dotOf("b"), Op: distrib.OpID{1}}
-	later := distrib.Sibling{Dot: dotOf("c"), Op: distrib.OpID{2}, Past: vclock.SeenOf(vclock.Clock{}.With(first.Dot))}
+	later := distrib.Sibling{Dot: dotOf("c"), Op: distrib.OpID{2}, Past: vclock.ContextFromClock(vclock.Clock{}.With(first.Dot))}
 	held := map[uint64]core.Record{1: {first}, 2: {again}, 3: {later}}
 	r := newRead(keyNodes{owners: seatsOf([]uint64{1, 2, 3}, nil), reachable: 3}, 3)
 	for asks := r.start(); len(asks) > 0; asks = asks[1:] {

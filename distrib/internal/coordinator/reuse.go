@@ -22,7 +22,7 @@ type Lender interface {
 
 // putRoom is where the parts of a usual put lie.
 type putRoom struct {
-	owners [roomFor]ring.Seat
+	owners [roomFor]ring.Replica
 	first  core.PutRequest            // of the first try
 	merges [roomFor]core.MergeRequest // by try
 	record [1]distrib.Sibling

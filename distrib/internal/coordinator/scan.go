@@ -44,17 +44,17 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 	last := ring.Token{Hi: o.Last, Lo: math.MaxUint64}
 	slow := map[uint64]bool{}
 	var of *ring.Ring // that list is the stretches of
-	var list []ring.Stretch
+	var list []ring.Segment
 	for next, more := (ring.Token{Hi: o.First}), true; more; {
 		if err := c.opts.Serves(); err != nil {
 			return fmt.Errorf("scan: %w", err)
 		}
 		// A view for each page: the caller may take any time for what it is given.
 		view, release := c.opts.View()
-		if r := view.Reads(); r != of {
-			of, list = r, r.Stretches()
+		if r := view.ReadRing(); r != of {
+			of, list = r, r.Segments()
 		}
-		i, _ := slices.BinarySearchFunc(list, next, func(s ring.Stretch, t ring.Token) int { return s.Last.Compare(t) })
+		i, _ := slices.BinarySearchFunc(list, next, func(s ring.Segment, t ring.Token) int { return s.Last.Compare(t) })
 		nodes, end := list[i].Nodes, least(list[i].Last, last)
 		need, err := quorum(o.R, len(nodes), "R")
 		if err != nil {
@@ -106,12 +106,12 @@ func (e entry) compare(f entry) int {
 // that all their answers reach: covered. slow are nodes that kept an earlier page waiting; they are asked after
 // others.
 func (c *Coordinator) page(ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow map[uint64]bool) (page []entry, covered uint64, err error) {
-	nodes := make([]ring.Seat, len(ids))
+	nodes := make([]ring.Replica, len(ids))
 	for i, id := range ids {
 		nodes[i].Node = id
 	}
 	reachable := c.byLiveness(nodes)
-	slices.SortStableFunc(nodes[:reachable], func(a, b ring.Seat) int {
+	slices.SortStableFunc(nodes[:reachable], func(a, b ring.Replica) int {
 		switch {
 		case slow[a.Node] == slow[b.Node]:
 			return 0
@@ -152,7 +152,7 @@ func (c *Coordinator) page(ctx context.Context, ids []uint64, need int, q *core.
 
 // askKeys asks nodes, the first need of them at once and another for each that fails or is slow, until need have
 // answered. It adds to slow those that were.
-func (c *Coordinator) askKeys(ctx context.Context, nodes []ring.Seat, need int, q *core.KeysRequest, slow map[uint64]bool) (answers [][]core.KeyDots, err error) {
+func (c *Coordinator) askKeys(ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest, slow map[uint64]bool) (answers [][]core.KeyDots, err error) {
 	type answer struct {
 		node int
 		list []core.KeyDots

@@ -68,15 +68,15 @@ func idsOf(d *datadriven.TestData, arg string) (ids []uint64, err error) {
 }
 
 // seatsOf are the owners of a key with the ends old and next; without next nothing changes.
-func seatsOf(old, next []uint64) (seats []ring.Seat) {
+func seatsOf(old, next []uint64) (seats []ring.Replica) {
 	for _, id := range old {
-		seats = append(seats, ring.Seat{Node: id, Ends: ring.OldEnd})
+		seats = append(seats, ring.Replica{Node: id, Configs: ring.Outgoing})
 	}
 	for _, id := range next {
 		if i := slices.Index(old, id); i >= 0 {
-			seats[i].Ends = ring.BothEnds
+			seats[i].Configs = ring.BothConfigs
 		} else {
-			seats = append(seats, ring.Seat{Node: id, Ends: ring.NewEnd})
+			seats = append(seats, ring.Replica{Node: id, Configs: ring.Incoming})
 		}
 	}
 	return seats
@@ -156,7 +156,7 @@ func recordOf(names string) (r core.Record) {
 			past, name = past.With(dotOf(before)), after
 		}
 		if name != "-" {
-			r = vclock.Merge(r, core.Record{{Dot: dotOf(name), Past: vclock.SeenOf(past)}})
+			r = vclock.Merge(r, core.Record{{Dot: dotOf(name), Past: vclock.ContextFromClock(past)}})
 		}
 	}
 	return r

@@ -9,7 +9,7 @@ import (
 // seats are the places in the preference list of a key, one for each owner, and whom was asked to fill them: the owner
 // first, then others in his place. It is what a write and a read have in common.
 type seats struct {
-	owners    []ring.Seat
+	owners    []ring.Replica
 	need      counts // how many seats must be filled
 	reachable int    // owners from here on are thought to be down: they are not asked
 	revived   uint64 // a bit for each seat of those that have answered a probe: they are up
@@ -128,7 +128,7 @@ func (s *seats) doubt(o Outcome) (nodes []uint64) {
 // probed takes what came of the probe of a node.
 func (s *seats) probed(node uint64, up bool) (seat int) {
 	s.probing--
-	seat = slices.IndexFunc(s.owners, func(o ring.Seat) bool { return o.Node == node })
+	seat = slices.IndexFunc(s.owners, func(o ring.Replica) bool { return o.Node == node })
 	if up {
 		s.revived |= 1 << seat
 	}
@@ -159,7 +159,7 @@ func (s *seats) state(seat int) seatState {
 func (s *seats) count(state seatState) (n counts) {
 	for i, o := range s.owners {
 		if s.state(i) == state {
-			n.add(o.Ends)
+			n.add(o.Configs)
 		}
 	}
 	return n
@@ -171,10 +171,10 @@ func (s *seats) possible() bool {
 	both := 0 // of the empty seats those of both ends
 	for i, o := range s.owners {
 		if s.state(i) != vacant || s.has(i, slow) {
-			have.add(o.Ends)
+			have.add(o.Configs)
 			continue
 		}
-		if empty.add(o.Ends); o.Ends == ring.BothEnds {
+		if empty.add(o.Configs); o.Configs == ring.BothConfigs {
 			both++
 		}
 	}

@@ -15,10 +15,10 @@ import (
 type reading struct {
 	o     *operating
 	group *register.Group
-	known register.Known // as of then
-	self  bool           // this node is one of the quorum
-	able  uint64         // a bit for each other seat that may vouch
-	asked uint64         // likewise for each that was asked; vouchers.mu guards it
+	known register.IdleState // as of then
+	self  bool               // this node is one of the quorum
+	able  uint64             // a bit for each other seat that may vouch
+	asked uint64             // likewise for each that was asked; vouchers.mu guards it
 
 	besides atomic.Uint64 // likewise for each that was asked since another one was late
 	said    atomic.Uint64 // likewise for each that has vouched; and over
@@ -58,18 +58,18 @@ const (
 
 // read returns the reading that the operation can be. nil: its proposer is to carry it out.
 func (o *operating) read(group *register.Group) *reading {
-	if o.op.Kind != register.Get || o.op.Uncommitted {
+	if o.op.Kind != register.Get || o.op.AllowUncommitted {
 		return nil
 	}
 	c := o.c
 	known, ok := c.proposers.known(o.key)
-	if !ok || !known.Current(group.Epoch) {
+	if !ok || !known.UsableAt(group.Epoch) {
 		return nil
 	}
 	r := &reading{o: o, group: group, known: known}
-	cannot := c.down(group.Seats)
-	for i, s := range group.Seats {
-		if !r.known.Marked(s.Node) {
+	cannot := c.down(group.Replicas)
+	for i, s := range group.Replicas {
+		if !r.known.HasPreemptCount(s.Node) {
 			cannot |= 1 << i
 		}
 	}
@@ -78,7 +78,7 @@ func (o *operating) read(group *register.Group) *reading {
 	if !group.Quorum(vouches) {
 		return nil
 	}
-	for i, s := range group.Seats {
+	for i, s := range group.Replicas {
 		switch {
 		case cannot&(1<<i) != 0:
 		case s.Node == c.opts.Self:
@@ -92,16 +92,16 @@ func (o *operating) read(group *register.Group) *reading {
 }
 
 // vouched takes what a node says to a question that was asked for a reading, among others, and then this one; zero: nothing, or not in time.
-func (r *reading) vouched(node uint64, reply, own register.Pledge) {
-	self, seat := r.o.c.opts.Self, uint64(1)<<r.group.Seat(node)
-	if !r.known.Vouches(node, reply) || r.self && !r.known.Vouches(self, own) {
+func (r *reading) vouched(node uint64, reply, own register.ConfirmReply) {
+	self, seat := r.o.c.opts.Self, uint64(1)<<r.group.Index(node)
+	if !r.known.ConfirmedBy(node, reply) || r.self && !r.known.ConfirmedBy(self, own) {
 		if r.besides.Load()&seat == 0 && r.said.Or(over)&over == 0 {
 			r.o.submit(r.group)
 		}
 		return
 	}
 	said := r.said.Or(seat) | seat
-	if r.group.Quorum(func(i int) bool { return said&(1<<i) != 0 || r.self && r.group.Seats[i].Node == self }) && r.said.Or(over)&over == 0 {
+	if r.group.Quorum(func(i int) bool { return said&(1<<i) != 0 || r.self && r.group.Replicas[i].Node == self }) && r.said.Or(over)&over == 0 {
 		r.end()
 	}
 }
@@ -132,11 +132,11 @@ func (r *reading) end() {
 func (c *Coordinator) vouch(r *reading) {
 	asked := r.asked // others may be added as soon as the first knows of it
 	if self := c.opts.Self; asked == 0 {
-		c.behindIt(func() { c.askToVouch(self, func(own register.Pledge) { r.vouched(self, own, own) }) })
+		c.behindIt(func() { c.askToVouch(self, func(own register.ConfirmReply) { r.vouched(self, own, own) }) })
 		return
 	}
 	s := &c.vouchers
-	for i, seat := range r.group.Seats {
+	for i, seat := range r.group.Replicas {
 		if asked&(1<<i) == 0 {
 			continue
 		}
@@ -189,7 +189,7 @@ func (v *voucher) ask() {
 		v.watch()
 	}
 	v.c.vouchers.mu.Unlock()
-	v.c.askToVouch(v.node, func(reply register.Pledge) { v.answered(q, reply) })
+	v.c.askToVouch(v.node, func(reply register.ConfirmReply) { v.answered(q, reply) })
 }
 
 // watch sets the timer for when the node is late with the earliest question.
@@ -207,7 +207,7 @@ func (v *voucher) untilLate() time.Duration {
 }
 
 // answered takes the answer for all that a question was asked for; zero: there is none.
-func (v *voucher) answered(q *question, reply register.Pledge) {
+func (v *voucher) answered(q *question, reply register.ConfirmReply) {
 	s := &v.c.vouchers
 	s.mu.Lock()
 	list := q.asked
@@ -224,11 +224,11 @@ func (v *voucher) answered(q *question, reply register.Pledge) {
 	} else {
 		s.mu.Unlock()
 	}
-	if reply == (register.Pledge{}) || len(list) == 0 {
+	if reply == (register.ConfirmReply{}) || len(list) == 0 {
 		none(v.node, list...)
 		return
 	}
-	v.c.askToVouch(v.c.opts.Self, func(own register.Pledge) {
+	v.c.askToVouch(v.c.opts.Self, func(own register.ConfirmReply) {
 		for _, r := range list {
 			r.vouched(v.node, reply, own)
 		}
@@ -238,7 +238,7 @@ func (v *voucher) answered(q *question, reply register.Pledge) {
 // none is that a node vouches for none of a list.
 func none(node uint64, list ...*reading) {
 	for _, r := range list {
-		r.vouched(node, register.Pledge{}, register.Pledge{})
+		r.vouched(node, register.ConfirmReply{}, register.ConfirmReply{})
 	}
 }
 
@@ -290,7 +290,7 @@ func (v *voucher) tick() {
 
 // another is one more node that may vouch, and its seat; nil: there is none, or no need. vouchers.mu is held.
 func (r *reading) another() (v *voucher, seat int) {
-	for i, s := range r.group.Seats {
+	for i, s := range r.group.Replicas {
 		if (r.able&^r.asked)&(1<<i) == 0 || r.said.Load()&over != 0 {
 			continue
 		}
@@ -303,9 +303,9 @@ func (r *reading) another() (v *voucher, seat int) {
 }
 
 // askToVouch asks a node to vouch for what it has promised to this one.
-func (c *Coordinator) askToVouch(node uint64, done func(register.Pledge)) {
+func (c *Coordinator) askToVouch(node uint64, done func(register.ConfirmReply)) {
 	began := c.opts.Clock.Now()
-	question := register.Request{Kind: register.Vouch, Ballot: register.Ballot{Node: c.opts.Self, Run: c.opts.Run}}
+	question := register.Request{Kind: register.ConfirmRead, Ballot: register.Ballot{Node: c.opts.Self, Incarnation: c.opts.Run}}
 	c.work.Add(1)
 	c.opts.Registers.StartStep(began.Add(c.opts.Patience), node, nil, register.AppendRequest(nil, &question), func(body []byte, err error) {
 		defer c.work.Done()
@@ -315,10 +315,10 @@ func (c *Coordinator) askToVouch(node uint64, done func(register.Pledge)) {
 			reply, err = register.DecodeReply(body)
 		}
 		if err != nil {
-			done(register.Pledge{})
+			done(register.ConfirmReply{})
 			return
 		}
 		c.latencies.of(node).sawRead(began, c.opts.Clock.Now())
-		done(reply.Pledge())
+		done(reply.ConfirmReply())
 	})
 }

@@ -42,14 +42,14 @@ func TestVouch(t *testing.T) {
 	for _, r := range readAll(20 * time.Millisecond) {
 		require.Equal(t, "red", texts(r.Record))
 	}
-	require.Zero(t, s.kinds[register.Ask])
-	require.LessOrEqual(t, s.kinds[register.Vouch], len(keys)+4, "one for each from the node itself, and a few from others")
+	require.Zero(t, s.kinds[register.Query])
+	require.LessOrEqual(t, s.kinds[register.ConfirmRead], len(keys)+4, "one for each from the node itself, and a few from others")
 
 	second := s.owners(keys[0])[1]
 	second.opinion[first.id] = core.Down
 	require.NoError(t, second.operate(keys[0], aPut("blue")).err)
 	require.Equal(t, "blue", texts(readAll(50 * time.Millisecond)[0].Record))
-	require.NotZero(t, s.kinds[register.Ask]+s.kinds[register.Prepare])
+	require.NotZero(t, s.kinds[register.Query]+s.kinds[register.Prepare])
 
 	keys = keys[1:]
 	for _, n := range s.nodes[1:] { // an answer of one of the two is lost, or late
@@ -131,7 +131,7 @@ func TestVouchElsewhere(t *testing.T) {
 		s.run(3 * s.slow)
 		require.True(t, again.done)
 		require.Equal(t, "red", texts(again.Record))
-		require.Zero(t, s.kinds[register.Ask]+s.kinds[register.Prepare])
+		require.Zero(t, s.kinds[register.Query]+s.kinds[register.Prepare])
 		clear(s.cut)
 		s.run(time.Second)
 	}
@@ -155,6 +155,6 @@ func TestVouchForOthers(t *testing.T) {
 		s.run(time.Second)
 	}
 	require.Equal(t, "red", texts(record))
-	require.Zero(t, s.kinds[register.Ask])
-	require.NotZero(t, s.kinds[register.Vouch])
+	require.Zero(t, s.kinds[register.Query])
+	require.NotZero(t, s.kinds[register.ConfirmRead])
 }

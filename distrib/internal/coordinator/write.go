@@ -270,7 +270,7 @@ func (w *write) outcome() Outcome {
 
 // without is the outcome of a write that is not OK.
 func (w *write) without() Outcome {
-	if w.first || w.strays() && !mutants.On(mutants.StraysForgotten) {
+	if w.first || w.strays() && !mutants.Enabled(mutants.FailAmbiguousPut) {
 		return Unknown
 	}
 	return Failed

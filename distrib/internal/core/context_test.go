@@ -31,7 +31,7 @@ func TestContextRoundTrip(t *testing.T) {
 
 func TestContextRefuses(t *testing.T) {
 	key := []byte("k")
-	seen := vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 2}, Counter: 3}))
+	seen := vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 2}, Counter: 3}))
 	good := AppendContext(nil, key, seen)
 	body := good[:len(good)-4]
 	sealed := func(b []byte) []byte {
@@ -55,16 +55,16 @@ func TestContextRefuses(t *testing.T) {
 	for i := range many {
 		past := vclock.Clock{}
 		for n := range uint64(16) {
-			past = past.With(vclock.Dot{Actor: vclock.Actor{Node: 1<<60 + n, Birth: 1 << 60}, Counter: 1 << 40})
+			past = past.With(vclock.Dot{Actor: vclock.Actor{Node: 1<<60 + n, ActorEpoch: 1 << 60}, Counter: 1 << 40})
 		}
-		many[i] = distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1<<60 + uint64(100+i), Birth: 1 << 60}, Counter: 1 << 40}, Op: distrib.OpID{1, byte(i)}, Past: vclock.SeenOf(past)}
+		many[i] = distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1<<60 + uint64(100+i), ActorEpoch: 1 << 60}, Counter: 1 << 40}, Op: distrib.OpID{1, byte(i)}, Past: vclock.ContextFromClock(past)}
 	}
 	_, err := DecodeContext(key, AppendContext(nil, key, vclock.Context(many)))
 	require.NoError(t, err, "the limit leaves room for all siblings")
 }
 
 func FuzzDecodeContext(f *testing.F) {
-	f.Add(AppendContext(nil, []byte("k"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}))))
+	f.Add(AppendContext(nil, []byte("k"), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}))))
 	f.Add([]byte("hello, this is no context"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		// The sum is put right, so that what it protects is reached.
@@ -72,7 +72,7 @@ func FuzzDecodeContext(f *testing.F) {
 			binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b[:len(b)-4], castagnoli))
 		}
 		if len(b) >= 9 {
-			copy(b[1:9], AppendContext(nil, []byte("k"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Counter: 1})))[1:9])
+			copy(b[1:9], AppendContext(nil, []byte("k"), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Counter: 1})))[1:9])
 			binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b[:len(b)-4], castagnoli))
 		}
 		if seen, err := DecodeContext([]byte("k"), b); err == nil {

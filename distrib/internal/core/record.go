@@ -95,7 +95,7 @@ func appendSibling(dst []byte, s *distrib.Sibling, length int, apart bool) []byt
 
 func appendDot(dst []byte, d vclock.Dot) []byte {
 	dst = binary.AppendUvarint(dst, d.Node)
-	dst = binary.AppendUvarint(dst, d.Birth)
+	dst = binary.AppendUvarint(dst, d.ActorEpoch)
 	return binary.AppendUvarint(dst, d.Counter)
 }
 
@@ -163,7 +163,7 @@ type recordDecoder struct {
 
 	// Memory to be used for the first sibling.
 	room Record
-	past vclock.Seen
+	past vclock.CausalContext
 }
 
 // wrong says what is wrong with a record, nil: nothing.
@@ -175,7 +175,7 @@ func (d *recordDecoder) wrong() error {
 }
 
 func (d *recordDecoder) dot() vclock.Dot {
-	return vclock.Dot{Actor: vclock.Actor{Node: d.Uvarint(), Birth: d.Uvarint()}, Counter: d.Uvarint()}
+	return vclock.Dot{Actor: vclock.Actor{Node: d.Uvarint(), ActorEpoch: d.Uvarint()}, Counter: d.Uvarint()}
 }
 
 // record reads what is left, which must be a record of that version.
@@ -215,7 +215,7 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 		return s
 	}
 	past, rest, err := vclock.DecodeSeenOver(d.past, d.Rest)
-	d.past = vclock.Seen{}
+	d.past = vclock.CausalContext{}
 	if err != nil {
 		d.Fail(err.Error())
 		return s

@@ -28,11 +28,11 @@ func drawRecord(t *rapid.T) (r Record) {
 			size := rapid.SampledFrom([]int{0, 1, 100, InlineBytes, InlineBytes + 1, 20_000}).Draw(t, "size")
 			v.Data = bytes.Repeat([]byte{rapid.Byte().Draw(t, "byte")}, size)
 		}
-		var past vclock.Seen
+		var past vclock.CausalContext
 		if rapid.Bool().Draw(t, "seen") {
 			past = vclock.Context(r)
 		}
-		dot, err := vclock.Next(r, vclock.Actor{Node: rapid.Uint64Range(1, 3).Draw(t, "node"), Birth: rapid.Uint64().Draw(t, "birth")}, 0, past)
+		dot, err := vclock.NextDot(r, vclock.Actor{Node: rapid.Uint64Range(1, 3).Draw(t, "node"), ActorEpoch: rapid.Uint64().Draw(t, "birth")}, 0, past)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -50,13 +50,13 @@ func TestRecordRoundTrip(t *testing.T) {
 		got, err := DecodeRecord(whole)
 		require.NoError(t, err)
 		require.Equal(t, whole, AppendRecord(nil, got), "one record has one encoding")
-		require.True(t, vclock.Same(r, got))
+		require.True(t, vclock.SameVersions(r, got))
 
 		lengths := make([]int, len(r))
 		for i := range r {
 			lengths[i] = len(r[i].Value.Data)
 		}
-		minted := vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 5}, Counter: rapid.Uint64().Draw(t, "minted")}
+		minted := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 5}, Counter: rapid.Uint64().Draw(t, "minted")}
 		linearizable := rapid.Bool().Draw(t, "linearizable")
 		head := AppendHead(nil, &Head{Minted: minted, Linearizable: linearizable, Record: r}, lengths)
 		h, err := DecodeHead(head)
@@ -139,7 +139,7 @@ func TestStoreKeys(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, isHead)
 		require.Equal(t, []any{token, key}, []any{tok, k})
-		value := ValueKey(head, vclock.Dot{Actor: vclock.Actor{Node: rapid.Uint64().Draw(t, "node"), Birth: rapid.Uint64().Draw(t, "birth")}, Counter: rapid.Uint64().Draw(t, "counter")})
+		value := ValueKey(head, vclock.Dot{Actor: vclock.Actor{Node: rapid.Uint64().Draw(t, "node"), ActorEpoch: rapid.Uint64().Draw(t, "birth")}, Counter: rapid.Uint64().Draw(t, "counter")})
 		_, k, isHead, err = ParseKey(prefix, value)
 		require.NoError(t, err)
 		require.False(t, isHead)
@@ -159,7 +159,7 @@ func TestStoreKeys(t *testing.T) {
 			}
 		}
 	})
-	require.Len(t, ValueKey(HeadKey(HintPrefix(9), math.MaxUint64, make([]byte, distrib.MaxKeyBytes)), vclock.Dot{Actor: vclock.Actor{Node: math.MaxUint64, Birth: math.MaxUint64}, Counter: math.MaxUint64}), MaxStoreKeyBytes)
+	require.Len(t, ValueKey(HeadKey(HintPrefix(9), math.MaxUint64, make([]byte, distrib.MaxKeyBytes)), vclock.Dot{Actor: vclock.Actor{Node: math.MaxUint64, ActorEpoch: math.MaxUint64}, Counter: math.MaxUint64}), MaxStoreKeyBytes)
 	for _, bad := range [][]byte{nil, DataPrefix(), make([]byte, 13), HeadKey(DataPrefix(), 1, nil), append(HeadKey(DataPrefix(), 1, []byte("k")), 0), HeadKey(HintPrefix(1), 1, []byte("k"))} {
 		_, _, _, err := ParseKey(DataPrefix(), bad)
 		require.ErrorContains(t, err, "is none of a record")

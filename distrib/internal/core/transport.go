@@ -64,7 +64,7 @@ func (m Moment) Before(o Moment) bool {
 type PutRequest struct {
 	Key   []byte
 	Op    distrib.OpID
-	Past  vclock.Seen // what the writer had seen
+	Past  vclock.CausalContext // what the writer had seen
 	Value distrib.Value
 	Sync  Sync
 	// For is the node that the record is kept for, 0 for the node asked itself.

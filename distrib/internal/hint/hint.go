@@ -34,9 +34,9 @@ import (
 
 // Options of Hints. Store, Node and Births are required.
 type Options struct {
-	Store  core.Store
-	Node   uint64 // the node that keeps them
-	Births *replica.Births
+	Store       core.Store
+	Node        uint64 // the node that keeps them
+	ActorEpochs *replica.ActorEpochs
 	// MaxBytes bounds keys and values kept for one target; 0 is 1 GiB.
 	MaxBytes int64
 	// MaxAge is for how long hints are taken for a target that has not got the first of them. 0 is 7 days: a broken
@@ -46,8 +46,8 @@ type Options struct {
 	// Pace is called before so many bytes of keys and values are handed over, and may wait; its error ends the drain.
 	// nil: as fast as it goes.
 	Pace func(ctx context.Context, bytes int) error
-	// Together is how many records are handed over at once; 0 is one.
-	Together int
+	// Concurrency is how many records are handed over at once; 0 is one.
+	Concurrency int
 }
 
 // Hints are what a node keeps for others.
@@ -71,7 +71,7 @@ type target struct {
 	stats counters
 }
 
-func (t *target) bytes() int64 { return t.opened + t.Grown() }
+func (t *target) bytes() int64 { return t.opened + t.SizeDelta() }
 
 // counters count records since the start.
 type counters struct{ kept, handedOver, refused atomic.Int64 }
@@ -84,7 +84,7 @@ func Open(opts Options) (*Hints, error) {
 	if opts.MaxAge == 0 {
 		opts.MaxAge = 7 * 24 * time.Hour
 	}
-	opts.Together = max(opts.Together, 1)
+	opts.Concurrency = max(opts.Concurrency, 1)
 	if opts.Pace == nil {
 		opts.Pace = func(context.Context, int) error { return nil }
 	}
@@ -135,7 +135,7 @@ func (h *Hints) take(id uint64) *target {
 	defer h.mu.Unlock()
 	t := h.targets[id]
 	if t == nil {
-		t = &target{Replica: replica.New(replica.Options{Store: h.opts.Store, Prefix: core.HintPrefix(id), Node: h.opts.Node, Births: h.opts.Births})}
+		t = &target{Replica: replica.New(replica.Options{Store: h.opts.Store, Prefix: core.HintPrefix(id), Node: h.opts.Node, ActorEpochs: h.opts.ActorEpochs})}
 		h.targets[id] = t
 	}
 	t.users++
@@ -148,8 +148,8 @@ func (h *Hints) give(t *target) {
 	t.users--
 }
 
-// Forget drops the nodes that are gone and for which nothing is kept any more.
-func (h *Hints) Forget(gone func(node uint64) bool) {
+// PruneTargets drops the nodes that are gone and for which nothing is kept any more.
+func (h *Hints) PruneTargets(gone func(node uint64) bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, t := range h.targets {
@@ -197,7 +197,7 @@ func (h *Hints) Put(r *core.PutRequest) (*core.PutReply, error) {
 	if err := h.admit(t, r.For, len(r.Key)+len(r.Value.Data)); err != nil {
 		return nil, err
 	}
-	w, err := t.Put(r.Key, replica.Put{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
+	w, err := t.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
 	if err != nil {
 		return nil, err
 	}
@@ -237,33 +237,33 @@ func (h *Hints) Read(r *core.ReadRequest) (core.Record, error) {
 	return record, err
 }
 
-// Shown is how often, since the start, Read or Put has returned something that was kept: who got it may store it anywhere.
-func (h *Hints) Shown() int64 { return h.shown.Load() }
+// Served is how often, since the start, Read or Put has returned something that was kept: who got it may store it anywhere.
+func (h *Hints) Served() int64 { return h.shown.Load() }
 
-// Kept is what is kept for one node.
-type Kept struct {
+// Backlog is what is kept for one node.
+type Backlog struct {
 	Target uint64
 	Bytes  int64     // of keys and values
 	Oldest time.Time // when the oldest came, or after a restart was written
 }
 
-// Kept returns for whom something is kept, by target.
-func (h *Hints) Kept() (list []Kept) {
+// Backlogs returns for whom something is kept, by target.
+func (h *Hints) Backlogs() (list []Backlog) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, t := range h.targets {
 		if n := t.bytes(); n > 0 {
-			list = append(list, Kept{id, n, time.UnixMilli(t.since.Load())})
+			list = append(list, Backlog{id, n, time.UnixMilli(t.since.Load())})
 		}
 	}
-	slices.SortFunc(list, func(a, b Kept) int { return cmp.Compare(a.Target, b.Target) })
+	slices.SortFunc(list, func(a, b Backlog) int { return cmp.Compare(a.Target, b.Target) })
 	return list
 }
 
 // Counts are of records, since the start, for one node.
 type Counts struct {
-	Target                    uint64
-	Kept, HandedOver, Refused int64
+	Target                      uint64
+	Stored, Delivered, Rejected int64
 }
 
 // Counts returns what was done for each node, by target.
@@ -296,7 +296,7 @@ func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, reco
 			return 0, err
 		}
 		g, ctx := errgroup.WithContext(ctx)
-		g.SetLimit(h.opts.Together)
+		g.SetLimit(h.opts.Concurrency)
 		bytes := 0
 		for _, k := range list {
 			bytes += k.Bytes()

@@ -22,9 +22,9 @@ import (
 
 func open(t *testing.T, s core.Store, maxBytes int64) *Hints {
 	t.Helper()
-	births, err := replica.NextRun(s, 0)
+	births, err := replica.NextIncarnation(s, 0)
 	require.NoError(t, err)
-	h, err := Open(Options{Store: s, Node: 1, Births: births, MaxBytes: maxBytes})
+	h, err := Open(Options{Store: s, Node: 1, ActorEpochs: births, MaxBytes: maxBytes})
 	require.NoError(t, err)
 	return h
 }
@@ -58,13 +58,13 @@ func TestSurvivesRestart(t *testing.T) {
 	put(t, h, 3, "a", "1")
 	put(t, h, 3, "b", large)
 	put(t, h, 1<<64-1, "a", "2")
-	before := h.Kept()
+	before := h.Backlogs()
 	require.Len(t, before, 2)
 	require.Greater(t, before[0].Bytes, int64(len(large)))
 
 	h = open(t, s.Crash(0), 0)
-	require.Len(t, h.Kept(), len(before))
-	for i, k := range h.Kept() {
+	require.Len(t, h.Backlogs(), len(before))
+	for i, k := range h.Backlogs() {
 		require.Equal(t, before[i].Bytes, k.Bytes)
 		require.Equal(t, before[i].Target, k.Target)
 	}
@@ -72,11 +72,11 @@ func TestSurvivesRestart(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "1", string(r[0].Value.Data))
 	require.Equal(t, map[string]string{"a": "1", "b": large}, drain(t, h, 3))
-	require.Len(t, h.Kept(), 1)
-	require.Equal(t, before[1].Bytes, h.Kept()[0].Bytes)
+	require.Len(t, h.Backlogs(), 1)
+	require.Equal(t, before[1].Bytes, h.Backlogs()[0].Bytes)
 	require.Empty(t, drain(t, h, 3))
 	require.Equal(t, map[string]string{"a": "2"}, drain(t, h, 1<<64-1))
-	require.Empty(t, h.Kept())
+	require.Empty(t, h.Backlogs())
 }
 
 // TestBound: what does not fit is refused when it comes; what was taken is kept, and others have room of their
@@ -126,7 +126,7 @@ func TestDrainGoesOn(t *testing.T) {
 	cancel()
 	_, err = h.Drain(ctx, 3, func([]byte, core.Record) error { return nil })
 	require.ErrorIs(t, err, context.Canceled)
-	require.Len(t, h.Kept(), 1)
+	require.Len(t, h.Backlogs(), 1)
 }
 
 // TestDrainOfMany: more than is listed at a time, by number and by bytes.
@@ -140,14 +140,14 @@ func TestDrainOfMany(t *testing.T) {
 	}
 	require.Len(t, drain(t, h, 3), 3*drainKeys+5)
 	require.Len(t, drain(t, h, 4), 7)
-	require.Empty(t, h.Kept())
+	require.Empty(t, h.Backlogs())
 }
 
 // TestDrainTogether: so many wait for their target at once, and where one fails the others are handed over all the same.
 func TestDrainTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := open(t, storetest.NewMem(), 0)
-		h.opts.Together = 8
+		h.opts.Concurrency = 8
 		for i := range 40 {
 			put(t, h, 3, fmt.Sprintf("k%d", i), "v")
 		}
@@ -172,7 +172,7 @@ func TestDrainTogether(t *testing.T) {
 		rest, err := h.Drain(t.Context(), 3, send)
 		require.NoError(t, err)
 		require.Equal(t, 40, sent+rest)
-		require.Empty(t, h.Kept())
+		require.Empty(t, h.Backlogs())
 	})
 }
 
@@ -185,14 +185,14 @@ func TestAge(t *testing.T) {
 		timed := func(h *Hints, key string) error {
 			now := distrib.Timestamp(time.Now().UnixMilli()) << 16
 			return h.Merge(&core.MergeRequest{For: 3, Key: []byte(key), Record: core.Record{
-				{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, Birth: 1}, Counter: 1}, Value: distrib.Value{Time: now, Data: []byte("v")}}}})
+				{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Time: now, Data: []byte("v")}}}})
 		}
 		require.NoError(t, timed(h, "a"))
 		time.Sleep(time.Hour)
 		require.NoError(t, timed(h, "b"))
-		require.True(t, began.Equal(h.Kept()[0].Oldest))
+		require.True(t, began.Equal(h.Backlogs()[0].Oldest))
 		h = open(t, s, 0)
-		require.True(t, began.Equal(h.Kept()[0].Oldest), "after a restart")
+		require.True(t, began.Equal(h.Backlogs()[0].Oldest), "after a restart")
 
 		_, err := h.Drain(t.Context(), 3, func(key []byte, _ core.Record) error {
 			if string(key) == "b" {
@@ -201,7 +201,7 @@ func TestAge(t *testing.T) {
 			return nil
 		})
 		require.ErrorContains(t, err, "gone")
-		require.False(t, h.Kept()[0].Oldest.After(began.Add(time.Hour)), "b is left")
+		require.False(t, h.Backlogs()[0].Oldest.After(began.Add(time.Hour)), "b is left")
 		time.Sleep(7*24*time.Hour - time.Hour)
 		require.NoError(t, timed(h, "c"))
 		time.Sleep(2 * time.Hour)
@@ -209,10 +209,10 @@ func TestAge(t *testing.T) {
 		require.ErrorIs(t, err, core.ErrRefused)
 		require.ErrorContains(t, err, "have waited for 170h")
 		require.Len(t, drain(t, h, 3), 2)
-		require.Equal(t, []Counts{{Target: 3, Kept: 1, HandedOver: 3, Refused: 1}}, h.Counts())
-		require.Empty(t, h.Kept())
+		require.Equal(t, []Counts{{Target: 3, Stored: 1, Delivered: 3, Rejected: 1}}, h.Counts())
+		require.Empty(t, h.Backlogs())
 		require.NoError(t, timed(h, "d"))
-		require.True(t, time.Now().Equal(h.Kept()[0].Oldest))
+		require.True(t, time.Now().Equal(h.Backlogs()[0].Oldest))
 	})
 }
 
@@ -246,7 +246,7 @@ func TestForget(t *testing.T) {
 	gone := func(node uint64) bool { return node != 5 }
 	_, err := h.Read(&core.ReadRequest{Key: []byte("a"), For: 5})
 	require.NoError(t, err)
-	h.Forget(gone)
+	h.PruneTargets(gone)
 	targets := func() (list []uint64) {
 		for _, c := range h.Counts() {
 			list = append(list, c.Target)
@@ -255,12 +255,12 @@ func TestForget(t *testing.T) {
 	}
 	require.Equal(t, []uint64{3, 5}, targets(), "something is kept for 3, and 5 is there")
 	_, err = h.Drain(t.Context(), 3, func([]byte, core.Record) error {
-		h.Forget(gone)
+		h.PruneTargets(gone)
 		require.Equal(t, []uint64{3, 5}, targets(), "it is being drained")
 		return nil
 	})
 	require.NoError(t, err)
-	h.Forget(gone)
+	h.PruneTargets(gone)
 	require.Equal(t, []uint64{5}, targets())
 	put(t, h, 3, "b", "2")
 	require.Equal(t, map[string]string{"b": "2"}, drain(t, h, 3))

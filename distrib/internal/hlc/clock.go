@@ -103,9 +103,9 @@ func (c *Clock) observe(t distrib.Timestamp, now time.Time) error {
 	return nil
 }
 
-// Keep raises the ceiling, so that Tick does not wait for it, unless no time was given since it did so last. Times are given
+// ExtendCeiling raises the ceiling, so that Tick does not wait for it, unless no time was given since it did so last. Times are given
 // meanwhile.
-func (c *Clock) Keep() error {
+func (c *Clock) ExtendCeiling() error {
 	c.mu.Lock()
 	last, ceiling := c.last, c.ceiling
 	c.mu.Unlock()

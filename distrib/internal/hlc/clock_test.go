@@ -33,7 +33,7 @@ func TestClock(t *testing.T) {
 	require.Equal(t, distrib.Timestamp(12<<16+3), c.Tick(60_011<<16), "it is not carried away")
 	require.NoError(t, c.Observe(60_010<<16))
 	require.Equal(t, int64(60_010), c.Tick().Millis())
-	require.NoError(t, c.Keep(), "there is no ceiling")
+	require.NoError(t, c.ExtendCeiling(), "there is no ceiling")
 }
 
 // TestCeiling: a node whose clock was set back while it was down gives no time twice, whenever it lost its power.
@@ -51,7 +51,7 @@ func TestCeiling(t *testing.T) {
 			last = at
 			w.ms += int64(step*life) % 700
 			if step%3 == 0 {
-				require.NoError(t, c.Keep())
+				require.NoError(t, c.ExtendCeiling())
 			}
 			if life%7 == 0 {
 				require.NoError(t, c.Observe(last+1000<<16))
@@ -68,13 +68,13 @@ func TestKeepIsIdle(t *testing.T) {
 	require.NoError(t, err)
 	c.Tick()
 	for range 100 {
-		require.NoError(t, c.Keep())
+		require.NoError(t, c.ExtendCeiling())
 		w.ms += 1000
 	}
 	require.Equal(t, 1, s.changes)
 	w.ms = 1_002_000
 	c.Tick()
-	require.NoError(t, c.Keep())
+	require.NoError(t, c.ExtendCeiling())
 	w.ms += 500
 	c.Tick()
 	require.Equal(t, 2, s.changes, "kept ahead, so that no tick waits")
@@ -82,7 +82,7 @@ func TestKeepIsIdle(t *testing.T) {
 	s.wrong = errors.New("the disk is gone")
 	w.ms += 10_000
 	c.Tick()
-	require.ErrorContains(t, c.Keep(), "ceiling of the clock: the disk is gone")
+	require.ErrorContains(t, c.ExtendCeiling(), "ceiling of the clock: the disk is gone")
 	require.NoError(t, s.Mem.Apply([]core.Op{{Key: ceilingKey, Value: []byte("x")}}, core.SyncNow))
 	_, err = Open(s, w.now)
 	require.ErrorContains(t, err, "is 1 bytes, want 8")
@@ -100,7 +100,7 @@ func TestTickBesideKeep(t *testing.T) {
 
 	s.entered, s.hold = make(chan struct{}, 2), make(chan struct{})
 	kept, ticked := make(chan error, 1), make(chan distrib.Timestamp, 2)
-	go func() { kept <- c.Keep() }()
+	go func() { kept <- c.ExtendCeiling() }()
 	<-s.entered
 	at := c.Tick()
 	require.Less(t, at, ceiling, "given while the store is at work")

@@ -3,4 +3,4 @@
 package mutants
 
 // On reports whether a bug is there.
-func On(Bug) bool { return false }
+func Enabled(Mutant) bool { return false }

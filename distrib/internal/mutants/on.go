@@ -2,10 +2,10 @@
 
 package mutants
 
-var there Bug
+var there Mutant
 
-// On reports whether a bug is there.
-func On(b Bug) bool { return b == there }
+// Enabled reports whether a bug is there.
+func Enabled(b Mutant) bool { return b == there }
 
-// Bring brings a bug back, or none. Nothing may run meanwhile.
-func Bring(b Bug) { there = b }
+// Enable brings a bug back, or none. Nothing may run meanwhile.
+func Enable(b Mutant) { there = b }

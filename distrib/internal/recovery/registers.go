@@ -52,7 +52,7 @@ func (r *Registers) Lost() bool { return r.Since() == lost }
 
 // Since is the epoch in which the node came back, as long as it has not copied all registers; 0 else.
 func (r *Registers) Since() uint64 {
-	if mutants.On(mutants.LossIgnored) {
+	if mutants.Enabled(mutants.SkipRegisterRebuild) {
 		return 0
 	}
 	return r.since.Load()

@@ -49,7 +49,7 @@ func Look(s core.Store) (f Found, err error) {
 	if err != nil {
 		return f, fmt.Errorf("whose the store is: %w", err)
 	}
-	if f.Run, err = replica.LastRun(s); err != nil {
+	if f.Run, err = replica.LastIncarnation(s); err != nil {
 		return f, err
 	}
 	if f.Epoch, err = number(s, fenceKey); err != nil {

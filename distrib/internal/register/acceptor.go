@@ -19,10 +19,10 @@ type State struct {
 // Linearizable reports whether the key is: a value was taken, by eventual writes it must not be changed any more.
 func (s *State) Linearizable() bool { return !s.Accepted.Zero() }
 
-// Answers reports whether an acceptor may answer a request of that kind, of which the node takes part again since an epoch after
+// CanAnswer reports whether an acceptor may answer a request of that kind, of which the node takes part again since an epoch after
 // it has lost its store, and has not copied all registers: only who has accepted something since may tell what that was, and
 // promise. since 0: it has lost nothing.
-func (s *State) Answers(kind RequestKind, since uint64) bool {
+func (s *State) CanAnswer(kind RequestKind, since uint64) bool {
 	return kind == Accept || s.Accepted.Epoch >= since
 }
 
@@ -48,10 +48,10 @@ const (
 	Prepare RequestKind = iota
 	// Accept asks to take Value at Ballot and then to promise Next.
 	Accept
-	// Ask asks for what was accepted and changes nothing.
-	Ask
-	// Vouch asks an acceptor for its Mark, and for no register.
-	Vouch
+	// Query asks for what was accepted and changes nothing.
+	Query
+	// ConfirmRead asks an acceptor for its Mark, and for no register.
+	ConfirmRead
 )
 
 // String returns the kind's name.
@@ -88,12 +88,12 @@ type Reply struct {
 	Data core.Record
 	// Fence is the oldest epoch whose requests the acceptor takes.
 	Fence uint64
-	// Mark is of an acceptor that has promised the register to no other since, and holds nothing that its value does not have.
-	Mark Mark
+	// PreemptCount is of an acceptor that has promised the register to no other since, and holds nothing that its value does not have.
+	PreemptCount PreemptCount
 }
 
-// Step is what an acceptor does with a request.
-type Step struct {
+// StepResult is what an acceptor does with a request.
+type StepResult struct {
 	State State
 	// Save: State is to be stored before Reply is sent, in one batch with the merge of Learned.
 	Save bool
@@ -104,8 +104,8 @@ type Step struct {
 
 // Step takes a request. fence is the oldest epoch whose requests the node takes, data what it holds of the key for
 // eventual reads, of which the bytes of values are only needed where they are sent on: in Reply.Data.
-func (s State) Step(fence uint64, r *Request, data core.Record) Step {
-	out := Step{State: s, Reply: Reply{Kind: r.Kind, Ballot: r.Ballot, Fence: fence}}
+func (s State) Step(fence uint64, r *Request, data core.Record) StepResult {
+	out := StepResult{State: s, Reply: Reply{Kind: r.Kind, Ballot: r.Ballot, Fence: fence}}
 	out.Learned, _ = s.Learn(r.Decided, data)
 	if r.Ballot.Epoch >= fence {
 		out.take(r)
@@ -115,10 +115,10 @@ func (s State) Step(fence uint64, r *Request, data core.Record) Step {
 }
 
 // take does what the request asks if nothing stands against it.
-func (t *Step) take(r *Request) {
+func (t *StepResult) take(r *Request) {
 	s := &t.State
 	switch r.Kind {
-	case Ask:
+	case Query:
 		t.Reply.OK = true
 	case Prepare:
 		if t.Reply.OK = r.Ballot.Compare(s.Promised) >= 0; t.Reply.OK && r.Ballot != s.Promised {
@@ -128,7 +128,7 @@ func (t *Step) take(r *Request) {
 		switch {
 		case r.Ballot == s.Accepted && !s.Copied: // it came twice
 			t.Reply.OK = true
-		case r.Ballot.Compare(s.Promised) >= 0 || mutants.On(mutants.OlderAccepted):
+		case r.Ballot.Compare(s.Promised) >= 0 || mutants.Enabled(mutants.AcceptBelowPromise):
 			*s = State{Promised: r.Ballot, Accepted: r.Ballot, Value: r.Value}
 			if r.Next.Compare(r.Ballot) > 0 {
 				s.Promised = r.Next
@@ -139,7 +139,7 @@ func (t *Step) take(r *Request) {
 }
 
 // answer fills in what the acceptor tells of itself.
-func (t *Step) answer(r *Request, data core.Record) {
+func (t *StepResult) answer(r *Request, data core.Record) {
 	s, reply := &t.State, &t.Reply
 	reply.Promised, reply.Accepted, reply.Copied = s.Promised, s.Accepted, s.Copied
 	if !reply.OK {
@@ -147,12 +147,12 @@ func (t *Step) answer(r *Request, data core.Record) {
 	}
 	reply.Data = data
 	if s.Linearizable() {
-		reply.Data = Strays(&s.Value, vclock.Merge(data, t.Learned))
-		if mutants.On(mutants.StraysUntold) {
+		reply.Data = UnmergedWrites(&s.Value, vclock.Merge(data, t.Learned))
+		if mutants.Enabled(mutants.HideUnmergedWrites) {
 			reply.Data = nil
 		}
 	}
-	if r.Kind == Accept || r.Digest && (r.Kind == Ask || s.Value.large()) || r.Have == s.Accepted {
+	if r.Kind == Accept || r.Digest && (r.Kind == Query || s.Value.large()) || r.Have == s.Accepted {
 		reply.Omitted = s.Linearizable()
 		return
 	}

@@ -18,8 +18,8 @@ const (
 	Get Kind = iota
 	// Put stores Value, which may be a delete, where If holds.
 	Put
-	// Resolve tells what became of the change named ID. Where nothing did, it sees to it that nothing will.
-	Resolve
+	// OpStatus tells what became of the change named ID. Where nothing did, it sees to it that nothing will.
+	OpStatus
 )
 
 // Condition says of a Put when it is done.
@@ -34,10 +34,10 @@ const (
 	// IfValue: one value is there, and it is Expect.
 	IfValue
 	// IfSeen: Context has seen all that is there.
-	IfSeen
-	// Beside is how eventual writes are carried out: what Context has seen is replaced, beside the rest it becomes a sibling.
+	IfContextDescends
+	// CausalMerge is how eventual writes are carried out: what Context has seen is replaced, beside the rest it becomes a sibling.
 	// Who has seen nothing at all replaces everything.
-	Beside
+	CausalMerge
 	// IfWritten: one version is there, which the operation named Expect has written. It may be a delete.
 	IfWritten
 )
@@ -47,8 +47,8 @@ type Operation struct {
 	ID      distrib.OpID // of changes never zero
 	Kind    Kind
 	If      Condition
-	Expect  []byte      // of IfValue, and of IfWritten
-	Context vclock.Seen // of IfSeen and Beside
+	Expect  []byte               // of IfValue, and of IfWritten
+	Context vclock.CausalContext // of IfSeen and Beside
 	Value   distrib.Value
 	// Since is of changes, and of Resolve: no try of the change was proposed before, by the clock of who proposed it.
 	// Zero: that is not known.
@@ -56,11 +56,11 @@ type Operation struct {
 	// Retried: another try of the Put may have been made, or may still be. Where this one is not done, no other will be.
 	Retried bool
 	// Uncommitted: of a Get, and of a Put whose condition does not hold, the Verdict may be Uncommitted.
-	Uncommitted bool
+	AllowUncommitted bool
 }
 
 // reads reports whether who knows the last value may be able to answer it.
-func (o *Operation) reads() bool { return o.Kind == Get || o.Kind == Resolve }
+func (o *Operation) reads() bool { return o.Kind == Get || o.Kind == OpStatus }
 
 // Outcome is what is known of an operation that has ended.
 type Outcome uint8
@@ -80,14 +80,14 @@ type Verdict uint8
 
 // The verdicts.
 const (
-	Done      Verdict = iota // a read was answered, a change is made
-	Repeated                 // the change had been made by an earlier try
-	Mismatch                 // the condition does not hold: nothing was changed
-	Siblings                 // IfValue, and there are several values: nothing was changed
-	TooMany                  // it would make more than distrib.SiblingsMax: nothing was changed
-	BadPast                  // no version can follow what Context says it has seen: nothing was changed
-	NotDone                  // it did not happen and never will: Resolve or another try said or says so
-	Forgotten                // of Resolve, and of a Put that may have been tried before: it is too long ago to tell
+	Done            Verdict = iota // a read was answered, a change is made
+	AlreadyApplied                 // the change had been made by an earlier try
+	Mismatch                       // the condition does not hold: nothing was changed
+	HasSiblings                    // IfValue, and there are several values: nothing was changed
+	TooManySiblings                // it would make more than distrib.SiblingsMax: nothing was changed
+	BadContext                     // no version can follow what Context says it has seen: nothing was changed
+	Aborted                        // it did not happen and never will: Resolve or another try said or says so
+	HistoryExpired                 // of Resolve, and of a Put that may have been tried before: it is too long ago to tell
 	// Uncommitted: nothing was changed. Record is the one version that will be there, without its dot, if all that is under way is decided. A Put
 	// if it IfWritten finds out; none: if it IfAbsent.
 	Uncommitted
@@ -105,9 +105,9 @@ type Result struct {
 	Verdict Verdict
 	// Record is what the key holds behind the operation.
 	Record core.Record
-	// Strays is how many versions came to light with it that were stored by replicas that did not know the key to be
+	// UnmergedWrites is how many versions came to light with it that were stored by replicas that did not know the key to be
 	// linearizable. They are siblings in Record, or, but for a Get, will be for the next operation.
-	Strays int
+	UnmergedWrites int
 
 	changed bool // the operation is why the value is another
 }
@@ -123,9 +123,9 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 		r := Result{Op: ops[i].ID, Outcome: OK, Verdict: verdict, Record: next.Record, changed: did}
 		if ops[i].Kind == Put {
 			switch verdict {
-			case NotDone:
+			case Aborted:
 				r.Outcome = Failed
-			case Forgotten:
+			case HistoryExpired:
 				r.Outcome = Unknown
 			}
 		}
@@ -141,7 +141,7 @@ func expire(v Value, at distrib.Timestamp) (next Value, changed bool) {
 		if s.Value.Deleted || !s.Value.Expired(at.Millis()) {
 			continue
 		}
-		if next.write(&Operation{Value: distrib.Value{Deleted: true}}, s.Seen(), at) {
+		if next.write(&Operation{Value: distrib.Value{Deleted: true}}, s.Context(), at) {
 			changed = true
 		}
 	}
@@ -150,66 +150,66 @@ func expire(v Value, at distrib.Timestamp) (next Value, changed bool) {
 
 func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, changed bool) {
 	switch {
-	case o.Kind == Resolve:
+	case o.Kind == OpStatus:
 		return v.resolve(o, at)
 	case o.Kind != Put:
 		return Done, false
 	case v.cancelled(o.ID):
-		return NotDone, false
+		return Aborted, false
 	case v.has(o.ID):
-		return Repeated, false
+		return AlreadyApplied, false
 	case o.Retried && v.forgets(o), v.closed(o), v.over(o.ID):
-		return Forgotten, false
+		return HistoryExpired, false
 	}
 	if verdict := v.holds(o, at); verdict != Done {
 		return v.leave(o, verdict, at)
 	}
 	past := both(v.Record, o.Context)
-	if o.If == Beside && !o.Context.Empty() {
+	if o.If == CausalMerge && !o.Context.Empty() {
 		past, _ = v.under(o.Context)
 		if n := len(v.Record); n >= distrib.SiblingsMax && !covers(past, v.Record) {
-			return v.leave(o, TooMany, at)
+			return v.leave(o, TooManySiblings, at)
 		}
 	}
 	if !v.write(o, past, at) {
-		return v.leave(o, BadPast, at)
+		return v.leave(o, BadContext, at)
 	}
-	v.remember(Change{Op: o.ID, Time: at, Retried: o.Retried})
+	v.remember(HistoryEntry{Op: o.ID, Time: at, Retried: o.Retried})
 	return Done, true
 }
 
 // leave is that a Put is not done. Where there may be other tries of it, they must not be either.
 func (v *Value) leave(o *Operation, why Verdict, at distrib.Timestamp) (verdict Verdict, changed bool) {
 	if o.Retried {
-		v.remember(Change{Op: o.ID, Time: at, Cancelled: true})
+		v.remember(HistoryEntry{Op: o.ID, Time: at, Cancelled: true})
 	}
 	return why, o.Retried
 }
 
 // forgets reports whether o may have been one of the changes that v does not remember any more.
-func (v *Value) forgets(o *Operation) bool { return v.Forgotten != 0 && v.Forgotten >= o.Since }
+func (v *Value) forgets(o *Operation) bool { return v.EvictedUpTo != 0 && v.EvictedUpTo >= o.Since }
 
 // closed reports whether another try of o may have been made, or cancelled it, that v does not remember any more: o may be the first one,
 // and late.
-func (v *Value) closed(o *Operation) bool { return v.Closed != 0 && v.Closed >= o.Since }
+func (v *Value) closed(o *Operation) bool { return v.ClosedUpTo != 0 && v.ClosedUpTo >= o.Since }
 
 // write adds a version of the register's own. It fails only where past was made up, and counts to the end.
-func (v *Value) write(o *Operation, past vclock.Seen, at distrib.Timestamp) bool {
-	dot, err := vclock.Next(v.Record, v.actor(), v.Minted, past)
+func (v *Value) write(o *Operation, past vclock.CausalContext, at distrib.Timestamp) bool {
+	dot, err := vclock.NextDot(v.Record, v.actor(), v.LastCounter, past)
 	if err != nil {
 		return false
 	}
-	v.Minted = dot.Counter
+	v.LastCounter = dot.Counter
 	s := distrib.Sibling{Dot: dot, Op: o.ID, Past: past, Value: o.Value}
 	if s.Value.Time = at; o.Retried { // a replica may hold it as an eventual write
-		s = s.Retry(o.ID)
+		s = s.MarkRetried(o.ID)
 	}
 	v.Record = vclock.Merge(v.Record, core.Record{s})
 	return true
 }
 
 // both is what has been seen by a reader of r who had seen s before.
-func both(r core.Record, s vclock.Seen) vclock.Seen {
+func both(r core.Record, s vclock.CausalContext) vclock.CausalContext {
 	if s.Empty() {
 		return vclock.Context(r)
 	}
@@ -218,7 +218,7 @@ func both(r core.Record, s vclock.Seen) vclock.Seen {
 
 // under is what somebody has seen who knows v and had seen s: where he knows a version by another try of its operation alone, also what that has
 // replaced here. A try that a replica has stored knows nothing of it, and it would come back. more reports whether s had not seen all of that.
-func (v *Value) under(s vclock.Seen) (seen vclock.Seen, more bool) {
+func (v *Value) under(s vclock.CausalContext) (seen vclock.CausalContext, more bool) {
 	var tries core.Record
 	for _, w := range v.Record {
 		if !s.Contains(w.Dot) && s.HasOp(w.Op) {
@@ -233,7 +233,7 @@ func (v *Value) under(s vclock.Seen) (seen vclock.Seen, more bool) {
 }
 
 // covers reports whether s has seen all of r.
-func covers(s vclock.Seen, r core.Record) bool {
+func covers(s vclock.CausalContext, r core.Record) bool {
 	return !slices.ContainsFunc(r, func(v distrib.Sibling) bool { return !s.Contains(v.Dot) && !s.HasOp(v.Op) })
 }
 
@@ -244,11 +244,11 @@ func (v *Value) holds(o *Operation, at distrib.Timestamp) Verdict {
 	switch o.If {
 	case IfAbsent:
 		ok = live == 0
-	case IfSeen:
+	case IfContextDescends:
 		ok = covers(o.Context, v.Record)
 	case IfValue:
 		if live > 1 {
-			return Siblings
+			return HasSiblings
 		}
 		ok = slices.ContainsFunc(seen, func(s distrib.Sibling) bool { return !s.Value.Deleted && bytes.Equal(s.Value.Data, o.Expect) })
 	case IfWritten:
@@ -263,15 +263,15 @@ func (v *Value) holds(o *Operation, at distrib.Timestamp) Verdict {
 func (v *Value) resolve(o *Operation, at distrib.Timestamp) (verdict Verdict, changed bool) {
 	switch {
 	case v.cancelled(o.ID):
-		return NotDone, false
+		return Aborted, false
 	case v.has(o.ID):
-		return Repeated, false
+		return AlreadyApplied, false
 	case v.forgets(o), v.over(o.ID):
-		return Forgotten, false
+		return HistoryExpired, false
 	}
-	if mutants.On(mutants.NotCancelled) {
-		return NotDone, false
+	if mutants.Enabled(mutants.AbortWithoutCancel) {
+		return Aborted, false
 	}
-	v.remember(Change{Op: o.ID, Time: at, Cancelled: true})
-	return NotDone, true
+	v.remember(HistoryEntry{Op: o.ID, Time: at, Cancelled: true})
+	return Aborted, true
 }

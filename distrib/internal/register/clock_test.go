@@ -14,8 +14,8 @@ const hour = distrib.Timestamp(3_600_000 << 16)
 // answerAll has the owners 1 and 2 give one reply to the requests of e.
 func answerAll(p *Proposer, now distrib.Timestamp, e Effects, reply Reply) Effects {
 	reply.Kind, reply.Ballot = e.Sends[0].Request.Kind, e.Sends[0].Request.Ballot
-	p.Answer(now, 1, &reply)
-	return p.Answer(now, 2, &reply)
+	p.HandleReply(now, 1, &reply)
+	return p.HandleReply(now, 2, &reply)
 }
 
 // withPromise is a proposer that has decided a value at time 0, which expires after half an hour.
@@ -36,7 +36,7 @@ func TestWitness(t *testing.T) {
 		{hour, 0, hour - 1}:        Accept,
 	} {
 		p := withPromise()
-		p.Witness(func(node uint64) distrib.Timestamp { return seen[node-1] })
+		p.ObserveAckedTime(func(node uint64) distrib.Timestamp { return seen[node-1] })
 		require.Equal(t, want, p.Submit(hour, put(2, "b")).Sends[0].Request.Kind, seen)
 	}
 }
@@ -51,7 +51,7 @@ func TestLeapDuringRead(t *testing.T) {
 // Nor does one that leaps while promises are on their way.
 func TestLeapDuringPrepare(t *testing.T) {
 	old := withPromise()
-	p := NewProposer(2, 1, groups[1], old.Last())
+	p := NewProposer(2, 1, groups[1], old.LastTime())
 	e := answerAll(p, hour, p.Submit(0, put(2, "b")), Reply{OK: true, Accepted: old.known, Value: old.base})
 	require.Equal(t, Prepare, e.Sends[0].Request.Kind)
 	e = answerAll(p, hour, e, Reply{OK: true, Accepted: old.known, Value: old.base})
@@ -61,10 +61,10 @@ func TestLeapDuringPrepare(t *testing.T) {
 // A change that was proposed at an old ballot, and beaten, is in doubt only where changes as new as itself are forgotten.
 func TestForgottenSinceOldBallot(t *testing.T) {
 	for forgotten, want := range map[distrib.Timestamp][]Result{hour - 1: nil, hour: {{Op: opID(2), Outcome: Unknown}}} {
-		p, o, other := withPromise(), put(2, "b"), Ballot{Epoch: 1, Time: hour, Node: 2, Run: 1}
-		p.Witness(func(uint64) distrib.Timestamp { return hour })
-		require.NotNil(t, answerAll(p, hour, p.Submit(hour, o), Reply{Promised: other}).Beaten)
-		e := answerAll(p, hour, p.Retry(hour), Reply{OK: true, Accepted: other, Value: Value{Forgotten: forgotten}})
+		p, o, other := withPromise(), put(2, "b"), Ballot{Epoch: 1, Time: hour, Node: 2, Incarnation: 1}
+		p.ObserveAckedTime(func(uint64) distrib.Timestamp { return hour })
+		require.NotNil(t, answerAll(p, hour, p.Submit(hour, o), Reply{Promised: other}).Preempted)
+		e := answerAll(p, hour, p.Retry(hour), Reply{OK: true, Accepted: other, Value: Value{EvictedUpTo: forgotten}})
 		require.Equal(t, want, e.Results)
 	}
 }
@@ -75,5 +75,5 @@ func TestFollowerIsNotOlder(t *testing.T) {
 	v, _, _ := Apply(Value{}, hour, []Operation{{ID: q.Next(), Kind: Put}})
 	follower := q.Next()
 	v, _, _ = Apply(v, 1, []Operation{{ID: follower, Kind: Put}})
-	require.Equal(t, []Change{{Op: follower, Time: hour}}, v.Changes)
+	require.Equal(t, []HistoryEntry{{Op: follower, Time: hour}}, v.History)
 }

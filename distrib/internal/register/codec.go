@@ -70,7 +70,7 @@ func AppendRequest(dst []byte, r *Request) []byte {
 func DecodeRequest(b []byte) (r Request, err error) {
 	d := newDecoder(b)
 	d.version()
-	r.Kind = RequestKind(d.upTo(byte(Vouch), "kind"))
+	r.Kind = RequestKind(d.upTo(byte(ConfirmRead), "kind"))
 	r.Digest = d.flags(flagDigest)&flagDigest != 0
 	r.Ballot, r.Next, r.Have, r.Decided = d.ballot(), d.ballot(), d.ballot(), d.ballot()
 	if r.Kind == Accept {
@@ -89,13 +89,13 @@ func AppendReply(dst []byte, r *Reply) []byte {
 	if has {
 		room += r.Value.Size()
 	}
-	dst = append(slices.Grow(dst, room), travelVersion, byte(r.Kind), mark(r.OK, flagOK)|mark(r.Omitted, flagOmitted)|mark(has, flagValue)|mark(r.Copied, flagCopied)|mark(r.Mark != Mark{}, flagMark))
+	dst = append(slices.Grow(dst, room), travelVersion, byte(r.Kind), mark(r.OK, flagOK)|mark(r.Omitted, flagOmitted)|mark(has, flagValue)|mark(r.Copied, flagCopied)|mark(r.PreemptCount != PreemptCount{}, flagMark))
 	for _, b := range [...]Ballot{r.Ballot, r.Promised, r.Accepted} {
 		dst = AppendBallot(dst, b)
 	}
 	dst = binary.AppendUvarint(dst, r.Fence)
-	if r.Mark != (Mark{}) {
-		dst = binary.AppendUvarint(binary.AppendUvarint(dst, r.Mark.Run), r.Mark.Count)
+	if r.PreemptCount != (PreemptCount{}) {
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, r.PreemptCount.Incarnation), r.PreemptCount.Count)
 	}
 	if len(r.Data) == 0 {
 		dst = append(dst, 0)
@@ -112,12 +112,12 @@ func AppendReply(dst []byte, r *Reply) []byte {
 func DecodeReply(b []byte) (r Reply, err error) {
 	d := newDecoder(b)
 	d.version()
-	r.Kind = RequestKind(d.upTo(byte(Vouch), "kind"))
+	r.Kind = RequestKind(d.upTo(byte(ConfirmRead), "kind"))
 	flags := d.flags(flagOK | flagOmitted | flagValue | flagCopied | flagMark)
 	r.OK, r.Omitted, r.Copied = flags&flagOK != 0, flags&flagOmitted != 0, flags&flagCopied != 0
 	r.Ballot, r.Promised, r.Accepted, r.Fence = d.ballot(), d.ballot(), d.ballot(), d.Uvarint()
 	if flags&flagMark != 0 {
-		if r.Mark = (Mark{d.Uvarint(), d.Uvarint()}); r.Mark == (Mark{}) {
+		if r.PreemptCount = (PreemptCount{d.Uvarint(), d.Uvarint()}); r.PreemptCount == (PreemptCount{}) {
 			d.Fail("a mark that is none")
 		}
 	}
@@ -135,7 +135,7 @@ func DecodeReply(b []byte) (r Reply, err error) {
 
 // AppendOperation appends the encoding of o to dst and returns it.
 func AppendOperation(dst []byte, o *Operation) []byte {
-	dst = append(dst, travelVersion, byte(o.Kind), byte(o.If), mark(o.Value.Deleted, flagDeleted)|mark(o.Retried, flagRetried)|mark(o.Uncommitted, flagUncommitted))
+	dst = append(dst, travelVersion, byte(o.Kind), byte(o.If), mark(o.Value.Deleted, flagDeleted)|mark(o.Retried, flagRetried)|mark(o.AllowUncommitted, flagUncommitted))
 	dst = append(dst, o.ID[:]...)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Since))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Value.Time))
@@ -148,14 +148,14 @@ func AppendOperation(dst []byte, o *Operation) []byte {
 func DecodeOperation(b []byte) (o Operation, err error) {
 	d := newDecoder(b)
 	d.version()
-	o.Kind, o.If = Kind(d.upTo(byte(Resolve), "kind")), Condition(d.upTo(byte(IfWritten), "condition"))
+	o.Kind, o.If = Kind(d.upTo(byte(OpStatus), "kind")), Condition(d.upTo(byte(IfWritten), "condition"))
 	flags := d.flags(flagDeleted | flagRetried | flagUncommitted)
-	o.Value.Deleted, o.Retried, o.Uncommitted = flags&flagDeleted != 0, flags&flagRetried != 0, flags&flagUncommitted != 0
+	o.Value.Deleted, o.Retried, o.AllowUncommitted = flags&flagDeleted != 0, flags&flagRetried != 0, flags&flagUncommitted != 0
 	o.ID, o.Since = d.op(), d.time()
 	o.Value.Time, o.Value.Expires = d.time(), int64(d.Uint64())
 	if d.Err == nil {
 		var rest []byte
-		if o.Context, rest, err = vclock.DecodeSeen(d.Rest); err != nil {
+		if o.Context, rest, err = vclock.DecodeContext(d.Rest); err != nil {
 			d.Fail(err.Error())
 		}
 		d.Rest = rest
@@ -176,7 +176,7 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 // AppendResult appends the encoding of r to dst and returns it.
 func AppendResult(dst []byte, r *Result) []byte {
 	dst = append(append(dst, travelVersion, byte(r.Outcome), byte(r.Verdict)), r.Op[:]...)
-	return core.AppendRecord(binary.AppendUvarint(dst, uint64(r.Strays)), r.Record)
+	return core.AppendRecord(binary.AppendUvarint(dst, uint64(r.UnmergedWrites)), r.Record)
 }
 
 // DecodeResult reads what AppendResult made, which must be all of b. The bytes of values alias b.
@@ -184,8 +184,8 @@ func DecodeResult(b []byte) (r Result, err error) {
 	d := newDecoder(b)
 	d.version()
 	r.Outcome, r.Verdict = Outcome(d.upTo(byte(Unknown), "outcome")), Verdict(d.upTo(byte(Uncommitted), "verdict"))
-	r.Op, r.Strays = d.op(), int(d.Uvarint())
-	if r.Strays < 0 || r.Outcome == 0 {
+	r.Op, r.UnmergedWrites = d.op(), int(d.Uvarint())
+	if r.UnmergedWrites < 0 || r.Outcome == 0 {
 		d.Fail("a result that is none")
 	}
 	if d.Err == nil {

@@ -18,7 +18,7 @@ var again = map[string]func(b []byte) ([]byte, error){
 	"operation": func(b []byte) ([]byte, error) { o, err := DecodeOperation(b); return AppendOperation(nil, &o), err },
 	"result":    func(b []byte) ([]byte, error) { r, err := DecodeResult(b); return AppendResult(nil, &r), err },
 	"decisions": func(b []byte) ([]byte, error) { l, err := DecodeDecisions(b); return AppendDecisions(nil, l), err },
-	"behind":    func(b []byte) ([]byte, error) { l, err := DecodeBehind(b, 9); return AppendBehind(nil, l), err },
+	"behind":    func(b []byte) ([]byte, error) { l, err := DecodeLagging(b, 9); return AppendLagging(nil, l), err },
 }
 
 // TestTravel: what is decoded is what was encoded, and nothing else is taken.
@@ -26,7 +26,7 @@ func TestTravel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawState(t)
 		next, have := drawBallot(t), drawBallot(t)
-		request := Request{Kind: RequestKind(rapid.IntRange(0, int(Ask)).Draw(t, "kind")), Ballot: s.Promised, Next: next, Have: have, Decided: have, Digest: rapid.Bool().Draw(t, "digest")}
+		request := Request{Kind: RequestKind(rapid.IntRange(0, int(Query)).Draw(t, "kind")), Ballot: s.Promised, Next: next, Have: have, Decided: have, Digest: rapid.Bool().Draw(t, "digest")}
 		if request.Kind == Accept {
 			request.Value = s.Value
 		}
@@ -46,9 +46,9 @@ func TestTravel(t *testing.T) {
 
 		o := swap(7, rapid.String().Draw(t, "expect"), rapid.String().Draw(t, "value"))
 		o.Context, o.Since, o.Retried = vclock.Context(s.Value.Record), next.Time, rapid.Bool().Draw(t, "retried")
-		o.Uncommitted = rapid.Bool().Draw(t, "uncommitted")
+		o.AllowUncommitted = rapid.Bool().Draw(t, "uncommitted")
 		o.Value.Expires = rapid.Int64().Draw(t, "expires")
-		o.Kind = Kind(rapid.IntRange(0, int(Resolve)).Draw(t, "operation"))
+		o.Kind = Kind(rapid.IntRange(0, int(OpStatus)).Draw(t, "operation"))
 		if o.Value.Deleted = rapid.Bool().Draw(t, "deleted"); o.Value.Deleted {
 			o.Value.Data = nil
 		}
@@ -59,7 +59,7 @@ func TestTravel(t *testing.T) {
 		op.Expect, op.Value.Data, op.Context = o.Expect, o.Value.Data, o.Context
 		require.Equal(t, o, op)
 
-		result := Result{Op: distrib.OpID{3}, Outcome: Outcome(rapid.IntRange(1, int(Unknown)).Draw(t, "outcome")), Verdict: Verdict(rapid.IntRange(0, int(Uncommitted)).Draw(t, "verdict")), Strays: 4, Record: s.Value.Record}
+		result := Result{Op: distrib.OpID{3}, Outcome: Outcome(rapid.IntRange(1, int(Unknown)).Draw(t, "outcome")), Verdict: Verdict(rapid.IntRange(0, int(Uncommitted)).Draw(t, "verdict")), UnmergedWrites: 4, Record: s.Value.Record}
 		res, err := DecodeResult(AppendResult(nil, &result))
 		require.NoError(t, err)
 		require.Equal(t, vclock.Dots(result.Record), vclock.Dots(res.Record))
@@ -70,13 +70,13 @@ func TestTravel(t *testing.T) {
 		list, err := DecodeDecisions(AppendDecisions(nil, decisions))
 		require.NoError(t, err)
 		require.Equal(t, decisions, list)
-		behind, err := DecodeBehind(AppendBehind(nil, []int{1, 8}), 9)
+		behind, err := DecodeLagging(AppendLagging(nil, []int{1, 8}), 9)
 		require.NoError(t, err)
 		require.Equal(t, []int{1, 8}, behind)
-		_, err = DecodeBehind(AppendBehind(nil, []int{9}), 9)
+		_, err = DecodeLagging(AppendLagging(nil, []int{9}), 9)
 		require.Error(t, err)
 
-		for name, b := range map[string][]byte{"decisions": AppendDecisions(nil, decisions), "behind": AppendBehind(nil, behind), "request": AppendRequest(nil, &request), "reply": AppendReply(nil, &reply), "operation": AppendOperation(nil, &o), "result": AppendResult(nil, &result)} {
+		for name, b := range map[string][]byte{"decisions": AppendDecisions(nil, decisions), "behind": AppendLagging(nil, behind), "request": AppendRequest(nil, &request), "reply": AppendReply(nil, &reply), "operation": AppendOperation(nil, &o), "result": AppendResult(nil, &result)} {
 			for cut := range b {
 				_, err := again[name](b[:cut])
 				require.Error(t, err, "%s cut at %d of %d", name, cut, len(b))

@@ -43,20 +43,20 @@ func AppendBallot(dst []byte, b Ballot) []byte {
 	dst = binary.AppendUvarint(dst, b.Epoch)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(b.Time))
 	dst = binary.AppendUvarint(dst, b.Node)
-	return binary.AppendUvarint(dst, b.Run)
+	return binary.AppendUvarint(dst, b.Incarnation)
 }
 
 // AppendValue appends the encoding of v to dst and returns it.
 func AppendValue(dst []byte, v *Value) []byte {
-	dst = binary.AppendUvarint(binary.AppendUvarint(dst, v.Birth), v.Minted)
-	dst = binary.BigEndian.AppendUint64(dst, uint64(v.Forgotten))
-	dst = binary.BigEndian.AppendUint64(dst, uint64(v.Closed))
-	dst = binary.AppendUvarint(dst, uint64(len(v.Changes)))
-	for _, c := range v.Changes {
+	dst = binary.AppendUvarint(binary.AppendUvarint(dst, v.ActorEpoch), v.LastCounter)
+	dst = binary.BigEndian.AppendUint64(dst, uint64(v.EvictedUpTo))
+	dst = binary.BigEndian.AppendUint64(dst, uint64(v.ClosedUpTo))
+	dst = binary.AppendUvarint(dst, uint64(len(v.History)))
+	for _, c := range v.History {
 		dst = binary.BigEndian.AppendUint64(append(dst, c.Op[:]...), uint64(c.Time))
-		dst = append(dst, mark(c.Cancelled, changeCancelled)|mark(c.Retried, changeRetried)|mark(c.Late != 0, changeLate))
-		if c.Late != 0 {
-			dst = binary.BigEndian.AppendUint64(dst, uint64(c.Late))
+		dst = append(dst, mark(c.Cancelled, changeCancelled)|mark(c.Retried, changeRetried)|mark(c.ReplacedOpenTime != 0, changeLate))
+		if c.ReplacedOpenTime != 0 {
+			dst = binary.BigEndian.AppendUint64(dst, uint64(c.ReplacedOpenTime))
 		}
 	}
 	return core.AppendRecord(dst, v.Record)
@@ -119,19 +119,19 @@ func (d *decoder) time() distrib.Timestamp {
 }
 
 func (d *decoder) ballot() Ballot {
-	return Ballot{Epoch: d.Uvarint(), Time: d.time(), Node: d.Uvarint(), Run: d.Uvarint()}
+	return Ballot{Epoch: d.Uvarint(), Time: d.time(), Node: d.Uvarint(), Incarnation: d.Uvarint()}
 }
 
 // value reads what is left, which must be a value.
 func (d *decoder) value() (v Value) {
-	v.Birth, v.Minted, v.Forgotten, v.Closed = d.Uvarint(), d.Uvarint(), d.time(), d.time()
+	v.ActorEpoch, v.LastCounter, v.EvictedUpTo, v.ClosedUpTo = d.Uvarint(), d.Uvarint(), d.time(), d.time()
 	n := d.Uvarint()
-	if n > MaxChanges {
-		d.Fail(fmt.Sprintf("%d changes, the limit is %d", n, MaxChanges))
+	if n > MaxHistory {
+		d.Fail(fmt.Sprintf("%d changes, the limit is %d", n, MaxHistory))
 		return Value{}
 	}
 	if n > 0 && !d.brief {
-		v.Changes = make([]Change, 0, n)
+		v.History = make([]HistoryEntry, 0, n)
 	}
 	for range n {
 		c := d.change()
@@ -139,7 +139,7 @@ func (d *decoder) value() (v Value) {
 			return Value{}
 		}
 		if !d.brief {
-			v.Changes = append(v.Changes, c)
+			v.History = append(v.History, c)
 		}
 	}
 	if d.Err != nil || d.brief {
@@ -154,14 +154,14 @@ func (d *decoder) value() (v Value) {
 	return v
 }
 
-func (d *decoder) change() Change {
-	c := Change{Op: distrib.OpID(d.Take(len(distrib.OpID{}))), Time: d.time()}
+func (d *decoder) change() HistoryEntry {
+	c := HistoryEntry{Op: distrib.OpID(d.Take(len(distrib.OpID{}))), Time: d.time()}
 	marks := d.Byte()
 	if c.Cancelled, c.Retried = marks&changeCancelled != 0, marks&changeRetried != 0; marks > changeCancelled|changeRetried|changeLate {
 		d.Fail("a mark that is none")
 	}
 	if marks&changeLate != 0 {
-		if c.Late = d.time(); c.Late == 0 && d.Err == nil {
+		if c.ReplacedOpenTime = d.time(); c.ReplacedOpenTime == 0 && d.Err == nil {
 			d.Fail("a late change at no time")
 		}
 	}

@@ -14,7 +14,7 @@ import (
 func drawBallot(t *rapid.T) Ballot {
 	return Ballot{
 		Epoch: rapid.Uint64Range(1, 9).Draw(t, "epoch"), Time: distrib.Timestamp(rapid.Uint64().Draw(t, "time")),
-		Node: rapid.Uint64().Draw(t, "node"), Run: rapid.Uint64().Draw(t, "run"),
+		Node: rapid.Uint64().Draw(t, "node"), Incarnation: rapid.Uint64().Draw(t, "run"),
 	}
 }
 
@@ -28,12 +28,12 @@ func drawState(t *rapid.T) (s State) {
 	s.Value = Promote(s.Accepted, eventual(rapid.SampledFrom([]string{"", "a", "ab"}).Draw(t, "before")))
 	for i := range rapid.IntRange(0, 12).Draw(t, "operations") {
 		o := put(i+1, rapid.StringN(0, 20, -1).Draw(t, "value"))
-		o.If = Condition(rapid.IntRange(0, int(Beside)).Draw(t, "condition"))
-		if o.If == Beside {
+		o.If = Condition(rapid.IntRange(0, int(CausalMerge)).Draw(t, "condition"))
+		if o.If == CausalMerge {
 			o.Context = vclock.Context(s.Value.Record[:len(s.Value.Record)/2])
 		}
 		if rapid.IntRange(0, 9).Draw(t, "kind") == 0 {
-			o.Kind = Resolve
+			o.Kind = OpStatus
 		}
 		s.Value, _, _ = Apply(s.Value, distrib.Timestamp(i)<<32, []Operation{o})
 	}
@@ -49,7 +49,7 @@ func TestStateRoundTrip(t *testing.T) {
 		require.Equal(t, b, AppendState(nil, &got), "one state has one encoding")
 		require.Equal(t, s.Promised, got.Promised)
 		require.Equal(t, s.Accepted, got.Accepted)
-		require.Equal(t, s.Value.Changes, got.Value.Changes)
+		require.Equal(t, s.Value.History, got.Value.History)
 		require.Equal(t, vclock.Dots(s.Value.Record), vclock.Dots(got.Value.Record))
 		for cut := range b {
 			_, err = DecodeState(b[:cut])
@@ -61,7 +61,7 @@ func TestStateRoundTrip(t *testing.T) {
 }
 
 func TestStateRefused(t *testing.T) {
-	low, high := Ballot{Epoch: 1, Node: 1, Run: 1}, Ballot{Epoch: 2, Node: 1, Run: 1}
+	low, high := Ballot{Epoch: 1, Node: 1, Incarnation: 1}, Ballot{Epoch: 2, Node: 1, Incarnation: 1}
 	good := AppendState(nil, &State{Promised: high, Accepted: low})
 	for _, c := range []struct {
 		b    []byte
@@ -71,7 +71,7 @@ func TestStateRefused(t *testing.T) {
 		{append([]byte{9}, good[1:]...), "version 9, this program knows 2 and 3: another release has written it"},
 		{AppendState(nil, &State{Promised: low, Accepted: high}), "less is promised than accepted"},
 		{append(AppendState(nil, &State{Promised: high}), 0), "bytes behind the end"},
-		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{Changes: make([]Change, MaxChanges+1)}}), "129 changes, the limit is 128"},
+		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{History: make([]HistoryEntry, MaxHistory+1)}}), "129 changes, the limit is 128"},
 	} {
 		_, err := DecodeState(c.b)
 		require.ErrorContains(t, err, c.want)
@@ -82,7 +82,7 @@ func TestStateRefused(t *testing.T) {
 
 // What decodes is what encodes to the same bytes.
 func FuzzState(f *testing.F) {
-	v, _, _ := Apply(Promote(Ballot{Epoch: 1, Time: 5}, eventual("a")), 7, []Operation{put(1, "b"), op(9, Resolve), put(2, "c")})
+	v, _, _ := Apply(Promote(Ballot{Epoch: 1, Time: 5}, eventual("a")), 7, []Operation{put(1, "b"), op(9, OpStatus), put(2, "c")})
 	f.Add(AppendState(nil, &State{}))
 	f.Add(AppendState(nil, &State{Promised: Ballot{2, 3, 4, 5}, Accepted: Ballot{1, 2, 3, 4}, Value: v}))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -99,28 +99,28 @@ func FuzzState(f *testing.F) {
 // A value remembers its last changes, and up to when it forgot others.
 func TestChanges(t *testing.T) {
 	var v Value
-	for i := range MaxChanges + 10 {
-		v.remember(Change{Op: opID(i), Time: distrib.Timestamp(i + 1)})
+	for i := range MaxHistory + 10 {
+		v.remember(HistoryEntry{Op: opID(i), Time: distrib.Timestamp(i + 1)})
 	}
-	require.Len(t, v.Changes, MaxChanges)
-	require.Equal(t, opID(10), v.Changes[0].Op)
-	require.Equal(t, distrib.Timestamp(10), v.Forgotten)
-	later := distrib.Timestamp(ChangesFor+2) << 16
-	v.remember(Change{Op: opID(200), Time: later})
-	require.Len(t, v.Changes, KeptChanges, "the others are too old")
-	require.Equal(t, opID(200), v.Changes[KeptChanges-1].Op)
+	require.Len(t, v.History, MaxHistory)
+	require.Equal(t, opID(10), v.History[0].Op)
+	require.Equal(t, distrib.Timestamp(10), v.EvictedUpTo)
+	later := distrib.Timestamp(historyMillis+2) << 16
+	v.remember(HistoryEntry{Op: opID(200), Time: later})
+	require.Len(t, v.History, minHistory, "the others are too old")
+	require.Equal(t, opID(200), v.History[minHistory-1].Op)
 
 	verdict := func(o Operation) Verdict {
 		_, results, _ := Apply(v, later, []Operation{o})
 		return results[0].Verdict
 	}
-	o := op(77, Resolve)
-	require.Equal(t, Forgotten, verdict(o), "it may be one of those")
-	o.Since = v.Forgotten
-	require.Equal(t, Forgotten, verdict(o))
+	o := op(77, OpStatus)
+	require.Equal(t, HistoryExpired, verdict(o), "it may be one of those")
+	o.Since = v.EvictedUpTo
+	require.Equal(t, HistoryExpired, verdict(o))
 	o.Since++
-	require.Equal(t, NotDone, verdict(o), "it was proposed later than these")
-	require.Equal(t, Repeated, verdict(op(200, Resolve)))
+	require.Equal(t, Aborted, verdict(o), "it was proposed later than these")
+	require.Equal(t, AlreadyApplied, verdict(op(200, OpStatus)))
 }
 
 // carriedOut is what an operation is answered that changes v at the next moment.
@@ -133,7 +133,7 @@ func carriedOut(v *Value, now *distrib.Timestamp, o Operation) Result {
 
 // The first try of an operation, late, is not carried out where another was or has refused it, however long ago that is.
 func TestLateFirstTry(t *testing.T) {
-	v, now := Value{Birth: 1}, distrib.Timestamp(0)
+	v, now := Value{ActorEpoch: 1}, distrib.Timestamp(0)
 	carryOut := func(o Operation) Result { return carriedOut(&v, &now, o) }
 	others := func(n int, retried bool) {
 		for range n {
@@ -146,24 +146,24 @@ func TestLateFirstTry(t *testing.T) {
 	second := first
 	second.Retried = true
 	require.Equal(t, Mismatch, carryOut(second).Verdict)
-	others(2*MaxChanges, false)
-	require.Equal(t, NotDone, carryOut(first).Verdict, "refusals are remembered for longer")
-	others(MaxChanges, true)
+	others(2*MaxHistory, false)
+	require.Equal(t, Aborted, carryOut(first).Verdict, "refusals are remembered for longer")
+	others(MaxHistory, true)
 	s, err := DecodeState(AppendState(nil, &State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: v}))
 	require.NoError(t, err)
-	require.Equal(t, v.Changes, s.Value.Changes)
-	require.Equal(t, v.Closed, s.Value.Closed)
+	require.Equal(t, v.History, s.Value.History)
+	require.Equal(t, v.ClosedUpTo, s.Value.ClosedUpTo)
 	first.If = Always
 	r := carryOut(first)
-	require.Equal(t, Forgotten, r.Verdict)
+	require.Equal(t, HistoryExpired, r.Verdict)
 	require.Equal(t, Unknown, r.Outcome)
-	first.Since = v.Closed + 1
+	first.Since = v.ClosedUpTo + 1
 	require.Equal(t, Done, carryOut(first).Verdict, "no other try can be as old")
 }
 
 // Of a sequence a register remembers the last change, and makes no late try of those before, also when it has forgotten that one too.
 func TestSequence(t *testing.T) {
-	v, now := Value{Birth: 1}, distrib.Timestamp(0)
+	v, now := Value{ActorEpoch: 1}, distrib.Timestamp(0)
 	carryOut := func(o Operation) Result { return carriedOut(&v, &now, o) }
 	q := core.NewSequence(distrib.OpID{1})
 	again := func(o Operation) Operation {
@@ -174,18 +174,18 @@ func TestSequence(t *testing.T) {
 	first, second := next(), next()
 	require.Equal(t, Done, carryOut(first).Verdict)
 	require.Equal(t, Done, carryOut(again(second)).Verdict)
-	for range 2 * MaxChanges {
+	for range 2 * MaxHistory {
 		require.Equal(t, Done, carryOut(next()).Verdict)
 	}
-	require.Len(t, v.Changes, 1)
-	require.Equal(t, distrib.Timestamp(2), v.Changes[0].Late, "it was made by a further try")
+	require.Len(t, v.History, 1)
+	require.Equal(t, distrib.Timestamp(2), v.History[0].ReplacedOpenTime, "it was made by a further try")
 	s, err := DecodeState(AppendState(nil, &State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: v}))
 	require.NoError(t, err)
-	require.Equal(t, v.Changes, s.Value.Changes)
-	require.Zero(t, v.Forgotten)
+	require.Equal(t, v.History, s.Value.History)
+	require.Zero(t, v.EvictedUpTo)
 	require.Equal(t, Unknown, carryOut(again(first)).Outcome)
-	require.Equal(t, Forgotten, carryOut(Operation{ID: first.ID, Kind: Resolve, Since: first.Since}).Verdict)
-	for i := range 2 * MaxChanges {
+	require.Equal(t, HistoryExpired, carryOut(Operation{ID: first.ID, Kind: OpStatus, Since: first.Since}).Verdict)
+	for i := range 2 * MaxHistory {
 		other := core.NewSequence(distrib.OpID{2, byte(i), 3: byte(i >> 8)})
 		require.Equal(t, Done, carryOut(Operation{ID: other.Next(), Kind: Put, Since: now, Retried: true}).Verdict)
 	}
@@ -198,16 +198,16 @@ func TestForgottenProposal(t *testing.T) {
 	p := NewProposer(1, 1, groups[1], 0)
 	p.Submit(0, put(1, "a"))
 	promise := Reply{Kind: Prepare, Ballot: p.ballot, OK: true}
-	p.Answer(0, 1, &promise)
-	p.Answer(0, 2, &promise)
-	other := Ballot{Epoch: 1, Time: 900, Node: 2, Run: 1}
+	p.HandleReply(0, 1, &promise)
+	p.HandleReply(0, 2, &promise)
+	other := Ballot{Epoch: 1, Time: 900, Node: 2, Incarnation: 1}
 	refusal := Reply{Kind: Accept, Ballot: p.ballot, Promised: other}
-	p.Answer(0, 1, &refusal)
-	require.NotNil(t, p.Answer(0, 2, &refusal).Beaten)
+	p.HandleReply(0, 1, &refusal)
+	require.NotNil(t, p.HandleReply(0, 2, &refusal).Preempted)
 	p.Retry(0)
-	promise = Reply{Kind: Prepare, Ballot: p.ballot, OK: true, Accepted: other, Value: Value{Forgotten: 500}}
-	p.Answer(0, 1, &promise)
-	e := p.Answer(0, 2, &promise)
+	promise = Reply{Kind: Prepare, Ballot: p.ballot, OK: true, Accepted: other, Value: Value{EvictedUpTo: 500}}
+	p.HandleReply(0, 1, &promise)
+	e := p.HandleReply(0, 2, &promise)
 	require.Equal(t, []Result{{Op: opID(1), Outcome: Unknown}}, e.Results)
 	require.Empty(t, e.Sends, "it is not proposed again, and the base is decided")
 }
@@ -227,12 +227,12 @@ func TestBallots(t *testing.T) {
 // know that dot. It must not be given again.
 func TestDotsAreGivenOnce(t *testing.T) {
 	a, b, c := put(1, "a"), put(2, "b"), put(3, "c")
-	v := Value{Birth: 7}
-	require.True(t, v.write(&a, vclock.Seen{}, 1))
+	v := Value{ActorEpoch: 7}
+	require.True(t, v.write(&a, vclock.CausalContext{}, 1))
 	first := v.Record[0].Dot
-	tried := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, Birth: 1}, Counter: 1}, Op: a.ID, Value: a.Value}}
-	stray := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, Birth: 1}, Counter: 2}, Op: b.ID, Past: vclock.Context(tried), Value: b.Value}}
-	v = Absorb(v, 2, stray)
+	tried := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, ActorEpoch: 1}, Counter: 1}, Op: a.ID, Value: a.Value}}
+	stray := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, ActorEpoch: 1}, Counter: 2}, Op: b.ID, Past: vclock.Context(tried), Value: b.Value}}
+	v = absorb(v, 2, stray)
 	require.Equal(t, vclock.Dots(stray), vclock.Dots(v.Record), "it has replaced a")
 
 	s, err := DecodeState(AppendState(nil, &State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: v}))

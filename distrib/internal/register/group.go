@@ -8,22 +8,22 @@ import (
 
 // Group is who holds a key at one epoch: ring.View's Seats.
 type Group struct {
-	Epoch uint64
-	Seats []ring.Seat
+	Epoch    uint64
+	Replicas []ring.Replica
 }
 
-// Seat is the place of a node among the seats, -1 where it has none.
-func (g *Group) Seat(node uint64) int {
-	return slices.IndexFunc(g.Seats, func(s ring.Seat) bool { return s.Node == node })
+// Index is the place of a node among the seats, -1 where it has none.
+func (g *Group) Index(node uint64) int {
+	return slices.IndexFunc(g.Replicas, func(s ring.Replica) bool { return s.Node == node })
 }
 
 // Quorum reports whether the seats for which has is true are a majority of each end of the key that there is. While owners
 // change there are two, so a quorum meets every one of the epoch before and every one of the epoch behind.
 func (g *Group) Quorum(has func(seat int) bool) bool {
 	var all, got [2]int
-	for i, s := range g.Seats {
-		for end, bit := range [2]ring.Ends{ring.OldEnd, ring.NewEnd} {
-			if s.Ends&bit == 0 {
+	for i, s := range g.Replicas {
+		for end, bit := range [2]ring.ConfigSet{ring.Outgoing, ring.Incoming} {
+			if s.Configs&bit == 0 {
 				continue
 			}
 			all[end]++

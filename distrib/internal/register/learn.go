@@ -87,9 +87,9 @@ func DecodeDecisions(b []byte) (list []Decision, err error) {
 	return list, nil
 }
 
-// AppendBehind appends the encoding of the answer to decisions to dst and returns it: which of them, by their places, found an
+// AppendLagging appends the encoding of the answer to decisions to dst and returns it: which of them, by their places, found an
 // acceptor behind.
-func AppendBehind(dst []byte, places []int) []byte {
+func AppendLagging(dst []byte, places []int) []byte {
 	dst = binary.AppendUvarint(append(dst, travelVersion), uint64(len(places)))
 	for _, i := range places {
 		dst = binary.AppendUvarint(dst, uint64(i))
@@ -97,8 +97,8 @@ func AppendBehind(dst []byte, places []int) []byte {
 	return dst
 }
 
-// DecodeBehind reads what AppendBehind made, which must be all of b, of the answer to so many decisions.
-func DecodeBehind(b []byte, decisions int) (places []int, err error) {
+// DecodeLagging reads what AppendBehind made, which must be all of b, of the answer to so many decisions.
+func DecodeLagging(b []byte, decisions int) (places []int, err error) {
 	d := newDecoder(b)
 	d.version()
 	for range d.places() {

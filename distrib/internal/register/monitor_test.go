@@ -44,13 +44,13 @@ func newMonitor(s *scope) monitor {
 	start := config(0)
 	for i, data := range s.data[:2] {
 		if len(data) > 0 {
-			m.ops[dataOp+i] = Operation{Kind: Put, If: Beside, Value: data[0].Value}
+			m.ops[dataOp+i] = Operation{Kind: Put, If: CausalMerge, Value: data[0].Value}
 			start = start.with(dataOp+i, pending)
 		}
 	}
 	m.configs = []config{start}
 	if s.stray != nil {
-		m.ops[strayOp] = Operation{Kind: Put, If: Beside, Value: s.stray[0].Value}
+		m.ops[strayOp] = Operation{Kind: Put, If: CausalMerge, Value: s.stray[0].Value}
 	}
 	return m
 }
@@ -129,7 +129,7 @@ func (m *monitor) answerOf(op int, r Result) byte {
 	switch {
 	case o.Kind == Get:
 		return took + mask(r.Record)
-	case r.Verdict == Mismatch || r.Verdict == Siblings:
+	case r.Verdict == Mismatch || r.Verdict == HasSiblings:
 		return took + 1 + mask(r.Record)
 	}
 	return took
@@ -143,7 +143,7 @@ func (m *monitor) effect(op int, values byte) (next, state byte) {
 		return values, took + values
 	case o.Kind != Put:
 		return values, took
-	case o.If == Beside:
+	case o.If == CausalMerge:
 		return values | bit(o.Value.Data), took
 	case o.If == IfWritten && (values == 0 || values != bit(m.ops[o.Expect[0]].Value.Data)):
 		return values, took + 1 + values

@@ -8,8 +8,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 )
 
-// MaxFold is how many waiting operations one round carries out.
-const MaxFold = 256
+// maxOpsPerRound is how many waiting operations one round carries out.
+const maxOpsPerRound = 256
 
 // Send is a request to be made now, to the owner of that seat.
 type Send struct {
@@ -17,9 +17,9 @@ type Send struct {
 	Request *Request
 }
 
-// Beaten says that another proposer is at work on the key. The caller waits, the longer and the more by chance the
+// Preempted says that another proposer is at work on the key. The caller waits, the longer and the more by chance the
 // higher Attempt is, and calls Retry; or it takes the operations back with Withdraw and hands them to By.Node.
-type Beaten struct {
+type Preempted struct {
 	Attempt int
 	By      Ballot // the highest that was met
 }
@@ -30,11 +30,11 @@ type Effects struct {
 	Results []Result
 	// Decided is the ballot of a value that was decided now; zero: none. The next Accept tells the acceptors; where none
 	// follows soon, the caller tells them: Decision.
-	Decided Ballot
-	Beaten  *Beaten // nil: no
-	// Behind is an epoch above the proposer's that an acceptor has: the caller looks for the new topology and calls
+	Decided   Ballot
+	Preempted *Preempted // nil: no
+	// NewerEpoch is an epoch above the proposer's that an acceptor has: the caller looks for the new topology and calls
 	// Move, then Retry. Zero: no.
-	Behind uint64
+	NewerEpoch uint64
 }
 
 // phase is what a proposer is at.
@@ -50,7 +50,7 @@ const (
 
 // awaits reports whether answers to a request of that kind are waited for.
 func (p phase) awaits(kind RequestKind) bool {
-	return p == asking && kind == Ask || p == preparing && kind == Prepare || p == accepting && kind == Accept
+	return p == asking && kind == Query || p == preparing && kind == Prepare || p == accepting && kind == Accept
 }
 
 // answer is what became of a request to a seat.
@@ -63,7 +63,7 @@ type answer struct {
 // untaken reports whether the node has not taken the proposal of a ballot, and will not. Who has accepted a later one may have taken it before,
 // and denies it only since the request came again.
 func (a *answer) untaken(at Ballot) bool {
-	return a.state == missing || a.state == denied && (a.reply.Accepted.Compare(at) < 0 || mutants.On(mutants.RefusedIsUntaken))
+	return a.state == missing || a.state == denied && (a.reply.Accepted.Compare(at) < 0 || mutants.Enabled(mutants.TrustDuplicateRejection))
 }
 
 type answerState uint8
@@ -125,9 +125,9 @@ type knowledge struct {
 	promised Ballot
 	known    Ballot // of base; zero: base is of no ballot
 	base     Value
-	decided  Ballot      // the last that is known to be
-	strays   core.Record // met, and not part of base
-	marks    []Mark      // by seat; empty: there are none
+	decided  Ballot         // the last that is known to be
+	strays   core.Record    // met, and not part of base
+	marks    []PreemptCount // by seat; empty: there are none
 }
 
 // NewProposer returns the proposer of a node, in that run, for a key that is held by group. above is the time that an earlier
@@ -136,15 +136,17 @@ func NewProposer(node, run uint64, group Group, above distrib.Timestamp) *Propos
 	return &Proposer{node: node, run: run, last: above, knowledge: knowledge{group: group}}
 }
 
-// Last is the highest time that the proposer used or met.
-func (p *Proposer) Last() distrib.Timestamp { return p.last }
+// LastTime is the highest time that the proposer used or met.
+func (p *Proposer) LastTime() distrib.Timestamp { return p.last }
 
-// Idle reports whether nothing waits.
-func (p *Proposer) Idle() bool { return p.phase == idle && len(p.queue)+len(p.losers)+len(p.line) == 0 }
+// Empty reports whether nothing waits.
+func (p *Proposer) Empty() bool {
+	return p.phase == idle && len(p.queue)+len(p.losers)+len(p.line) == 0
+}
 
 // Awaits reports whether an answer of a node to a request is waited for.
 func (p *Proposer) Awaits(node uint64, r *Request) bool {
-	i := p.group.Seat(node)
+	i := p.group.Index(node)
 	return i >= 0 && p.phase.awaits(r.Kind) && r.Ballot == p.ballot && p.heard[i].state == awaited
 }
 
@@ -172,8 +174,8 @@ func (p *Proposer) Retry(now distrib.Timestamp) (e Effects) {
 	return e
 }
 
-// Move takes a newer view of the key. What is under way begins anew.
-func (p *Proposer) Move(now distrib.Timestamp, group Group) (e Effects) {
+// SetGroup takes a newer view of the key. What is under way begins anew.
+func (p *Proposer) SetGroup(now distrib.Timestamp, group Group) (e Effects) {
 	if group.Epoch <= p.group.Epoch {
 		return e
 	}
@@ -220,7 +222,7 @@ func (p *Proposer) rest() {
 // giveUp answers an operation that is not known to have been ordered.
 func (p *Proposer) giveUp(w *waiting, e *Effects) {
 	outcome := Failed
-	if !w.sent.Zero() && !mutants.On(mutants.LostIsFailed) {
+	if !w.sent.Zero() && !mutants.Enabled(mutants.FailAmbiguousProposal) {
 		outcome = Unknown
 	}
 	w.gone = true
@@ -264,7 +266,7 @@ func (p *Proposer) lose(e *Effects) {
 		return
 	}
 	p.attempts++
-	e.Beaten = &Beaten{p.attempts, p.met}
+	e.Preempted = &Preempted{p.attempts, p.met}
 }
 
 // clear takes that no acceptor has taken the proposal or will, if each has said so. Of earlier proposals that says nothing.
@@ -303,19 +305,19 @@ func (p *Proposer) settle(now distrib.Timestamp, results []Result, e *Effects) {
 		}
 		r := results[i]
 		w.strays += p.absorbed
-		late := len(Strays(&Value{Record: r.Record, Changes: p.base.Changes}, p.strays))
+		late := len(UnmergedWrites(&Value{Record: r.Record, History: p.base.History}, p.strays))
 		if late > 0 && w.Kind == Get { // they may have been acknowledged before it came
 			again = append(again, w)
 			continue
 		}
-		r.Strays = w.strays + late
+		r.UnmergedWrites = w.strays + late
 		if r.Verdict == Mismatch && w.contends() {
 			p.losers = append(slices.Clip(p.losers), loser{w.Operation, r})
 			continue
 		}
 		e.Results = append(e.Results, r)
 	}
-	p.strays = Strays(&p.base, p.strays) // a node tells also of what it has learned and not accepted
+	p.strays = UnmergedWrites(&p.base, p.strays) // a node tells also of what it has learned and not accepted
 	p.queue = append(again, p.queue...)
 	p.round, p.results, p.proposed, p.heard = nil, nil, Value{}, nil
 	p.phase, p.attempts = idle, 0

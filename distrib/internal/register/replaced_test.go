@@ -30,8 +30,8 @@ func TestReplacedNodeForgetsAcceptedValue(t *testing.T) {
 
 	s = replaced()
 	empty := s.states[3]
-	for _, kind := range []RequestKind{Ask, Prepare} {
-		require.False(t, empty.Answers(kind, 2), kind)
+	for _, kind := range []RequestKind{Query, Prepare} {
+		require.False(t, empty.CanAnswer(kind, 2), kind)
 	}
 	play(s, "copy 1 3", "copy 2 3")
 	require.Contains(t, play(s, append(read, "p2 to 2 3", "p2 to 2 3")...), "OK done {a}")

@@ -14,11 +14,11 @@ import (
 // from a promise do not show it: one whose clock has leapt since would have values expire by it.
 const trustMillis = 60_000
 
-// Witness takes the latest time of this node that each owner has found no fault with: that of a ballot that it has answered, of whatever key.
+// ObserveAckedTime takes the latest time of this node that each owner has found no fault with: that of a ballot that it has answered, of whatever key.
 // So one new ballot a minute keeps all promises of these owners in use.
-func (p *Proposer) Witness(seen func(node uint64) distrib.Timestamp) {
-	for _, s := range p.group.Seats {
-		if t := seen(s.Node); t > p.witnessed && p.group.Quorum(func(i int) bool { return seen(p.group.Seats[i].Node) >= t }) {
+func (p *Proposer) ObserveAckedTime(seen func(node uint64) distrib.Timestamp) {
+	for _, s := range p.group.Replicas {
+		if t := seen(s.Node); t > p.witnessed && p.group.Quorum(func(i int) bool { return seen(p.group.Replicas[i].Node) >= t }) {
 			p.witnessed = t
 		}
 	}
@@ -34,7 +34,7 @@ func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 	if p.phase != idle || len(p.queue) == 0 {
 		return
 	}
-	n := min(len(p.queue), MaxFold)
+	n := min(len(p.queue), maxOpsPerRound)
 	p.round, p.queue = p.queue[:n:n], slices.Clone(p.queue[n:])
 	p.met, p.absorbed = Ballot{}, 0
 	if p.ready {
@@ -68,9 +68,9 @@ func (p *Proposer) tick(now distrib.Timestamp) distrib.Timestamp {
 
 // begin asks all seats.
 func (p *Proposer) begin(to phase, e *Effects, request func(seat int) *Request) {
-	p.phase, p.heard = to, make([]answer, len(p.group.Seats))
-	e.Sends = slices.Grow(e.Sends, len(p.group.Seats))
-	for i, s := range p.group.Seats {
+	p.phase, p.heard = to, make([]answer, len(p.group.Replicas))
+	e.Sends = slices.Grow(e.Sends, len(p.group.Replicas))
+	for i, s := range p.group.Replicas {
 		e.Sends = append(e.Sends, Send{s.Node, request(i)})
 	}
 }
@@ -79,7 +79,7 @@ func (p *Proposer) begin(to phase, e *Effects, request func(seat int) *Request) 
 func (p *Proposer) prepare(now distrib.Timestamp, e *Effects) {
 	p.ready = false
 	p.ballot = Ballot{p.group.Epoch, p.tick(now), p.node, p.run}
-	own := p.group.Seat(p.node)
+	own := p.group.Index(p.node)
 	others := p.preparation(own >= 0)
 	p.begin(preparing, e, func(i int) *Request {
 		if i == own {
@@ -97,7 +97,7 @@ func (p *Proposer) preparation(digest bool) *Request {
 func (p *Proposer) ask(now distrib.Timestamp, e *Effects) {
 	p.ballot = Ballot{p.group.Epoch, p.tick(now), p.node, p.run}
 	digest := p.question(true)
-	sender := max(0, slices.IndexFunc(p.group.Seats, func(s ring.Seat) bool { return s.Node == p.node }))
+	sender := max(0, slices.IndexFunc(p.group.Replicas, func(s ring.Replica) bool { return s.Node == p.node }))
 	p.begin(asking, e, func(i int) *Request {
 		if i == sender && p.known.Zero() {
 			return p.question(false)
@@ -107,7 +107,7 @@ func (p *Proposer) ask(now distrib.Timestamp, e *Effects) {
 }
 
 func (p *Proposer) question(digest bool) *Request {
-	return &Request{Kind: Ask, Ballot: p.ballot, Have: p.known, Digest: digest, Decided: p.decided}
+	return &Request{Kind: Query, Ballot: p.ballot, Have: p.known, Digest: digest, Decided: p.decided}
 }
 
 // fold carries out the round on the last value, to be proposed at a ballot.
@@ -117,10 +117,10 @@ func (p *Proposer) fold(at Ballot, now distrib.Timestamp) (next Value, results [
 	for _, w := range p.round {
 		ops = append(ops, w.Operation)
 	}
-	strays := Strays(&p.base, p.strays)
+	strays := UnmergedWrites(&p.base, p.strays)
 	p.absorbed = len(strays)
 	time := max(at.Time, now)
-	next, results, changed = Apply(Absorb(p.base, time, strays), time, ops)
+	next, results, changed = Apply(absorb(p.base, time, strays), time, ops)
 	return next, results, changed || len(strays) > 0
 }
 
@@ -137,8 +137,8 @@ func (p *Proposer) propose(at Ballot, now distrib.Timestamp, next Value, results
 	p.begin(accepting, e, func(int) *Request { return r })
 }
 
-// Answer takes what a node said. It keeps reply, which must not change any more.
-func (p *Proposer) Answer(now distrib.Timestamp, node uint64, reply *Reply) (e Effects) {
+// HandleReply takes what a node said. It keeps reply, which must not change any more.
+func (p *Proposer) HandleReply(now distrib.Timestamp, node uint64, reply *Reply) (e Effects) {
 	state := agreed
 	if !reply.OK {
 		state = denied
@@ -147,9 +147,9 @@ func (p *Proposer) Answer(now distrib.Timestamp, node uint64, reply *Reply) (e E
 	return e
 }
 
-// Lost takes that the answer of a node to a request is not waited for any more. sent is false where the request cannot have
+// HandleNoReply takes that the answer of a node to a request is not waited for any more. sent is false where the request cannot have
 // reached it.
-func (p *Proposer) Lost(now distrib.Timestamp, node uint64, r *Request, sent bool) (e Effects) {
+func (p *Proposer) HandleNoReply(now distrib.Timestamp, node uint64, r *Request, sent bool) (e Effects) {
 	state := missing
 	if sent {
 		state = lost
@@ -159,9 +159,9 @@ func (p *Proposer) Lost(now distrib.Timestamp, node uint64, r *Request, sent boo
 }
 
 func (p *Proposer) hear(now distrib.Timestamp, node uint64, kind RequestKind, ballot Ballot, a answer, e *Effects) {
-	i := p.group.Seat(node)
+	i := p.group.Index(node)
 	if i >= 0 && (a.state == agreed || a.state == denied) {
-		p.note(i, a.reply.Mark) // also of a round that is over
+		p.note(i, a.reply.PreemptCount) // also of a round that is over
 	}
 	if i < 0 || !p.phase.awaits(kind) || ballot != p.ballot || p.heard[i].state != awaited {
 		return // of a round that is over
@@ -174,7 +174,7 @@ func (p *Proposer) hear(now distrib.Timestamp, node uint64, kind RequestKind, ba
 		}
 		p.last = max(p.last, p.met.Time)
 		if epoch := max(a.reply.Fence, a.reply.Promised.Epoch); epoch > p.group.Epoch {
-			e.Behind = epoch
+			e.NewerEpoch = epoch
 		}
 	case agreed:
 		p.last = max(p.last, a.reply.Accepted.Time)
@@ -193,7 +193,7 @@ func (p *Proposer) have(states ...answerState) bool {
 // advance ends the round if it can be.
 func (p *Proposer) advance(now distrib.Timestamp, e *Effects) {
 	switch {
-	case p.have(agreed) || p.phase == asking && mutants.On(mutants.OneIsBelieved):
+	case p.have(agreed) || p.phase == asking && mutants.Enabled(mutants.ReadFromOneReplica):
 		switch p.phase {
 		case asking:
 			p.asked(now, e)
@@ -230,7 +230,7 @@ func (p *Proposer) unheard() bool {
 func (p *Proposer) highest() (b Ballot, held, open bool) {
 	first := true
 	for _, a := range p.heard {
-		if a.state == agreed && (first || a.reply.Accepted.Compare(b) > 0 && !mutants.On(mutants.FirstIsTaken)) {
+		if a.state == agreed && (first || a.reply.Accepted.Compare(b) > 0 && !mutants.Enabled(mutants.UseFirstAccepted)) {
 			b, first = a.reply.Accepted, false
 		}
 	}
@@ -270,7 +270,7 @@ func (p *Proposer) data() (list []core.Record) {
 // asked ends the question for the last value: it is answered from, if a quorum holds it and nothing changes. Else a round begins.
 func (p *Proposer) asked(now distrib.Timestamp, e *Effects) {
 	b, held, open := p.highest()
-	held = held || mutants.On(mutants.OneIsBelieved)
+	held = held || mutants.Enabled(mutants.ReadFromOneReplica)
 	if !held && open {
 		return
 	}
@@ -305,7 +305,7 @@ func (p *Proposer) fetch(b Ballot, r *Request, e *Effects) {
 	for i, a := range p.heard {
 		if a.state == agreed && a.reply.Accepted == b {
 			p.heard[i] = answer{again: true}
-			e.Sends = append(e.Sends, Send{p.group.Seats[i].Node, r})
+			e.Sends = append(e.Sends, Send{p.group.Replicas[i].Node, r})
 			return
 		}
 	}
@@ -331,7 +331,7 @@ func (p *Proposer) prepared(now distrib.Timestamp, e *Effects) {
 	}
 	open := p.judge(held, e)
 	next, results, changed := p.fold(p.ballot, now)
-	if changed || open || !held && !mutants.On(mutants.NoIdentityRound) {
+	if changed || open || !held && !mutants.Enabled(mutants.ReadUndecidedValue) {
 		p.propose(p.ballot, now, next, results, e)
 		return
 	}
@@ -345,7 +345,7 @@ func (p *Proposer) prepared(now distrib.Timestamp, e *Effects) {
 // valueAwaited reports whether a promise is awaited that brings its value, however large.
 func (p *Proposer) valueAwaited() bool {
 	for i, a := range p.heard {
-		if a.state == awaited && (a.again || p.group.Seats[i].Node == p.node) {
+		if a.state == awaited && (a.again || p.group.Replicas[i].Node == p.node) {
 			return true
 		}
 	}
@@ -358,7 +358,7 @@ func (p *Proposer) judge(held bool, e *Effects) (open bool) {
 	for i := range p.round {
 		switch w := &p.round[i]; {
 		case w.gone || w.sent.Zero() || p.base.has(w.ID):
-		case p.base.Forgotten >= w.made, p.base.over(w.ID):
+		case p.base.EvictedUpTo >= w.made, p.base.over(w.ID):
 			p.giveUp(w, e)
 		case held && p.known.Compare(w.sent) > 0:
 			w.sent = Ballot{}

@@ -35,14 +35,14 @@ func swap(i int, expect, value string) Operation {
 // next puts value where the operation before has written what is there, and takes what is uncommitted.
 func next(i, before int, value string) Operation {
 	o, name := put(i, value), opID(before)
-	o.If, o.Expect, o.Uncommitted = IfWritten, name[:], true
+	o.If, o.Expect, o.AllowUncommitted = IfWritten, name[:], true
 	return o
 }
 
 // peek is a get that takes what is uncommitted.
 func peek(i int) Operation {
 	o := get(i)
-	o.Uncommitted = true
+	o.AllowUncommitted = true
 	return o
 }
 

@@ -43,13 +43,13 @@ type stage struct {
 	fence  uint64
 	now    distrib.Timestamp
 	ids    int
-	seen   map[string]vclock.Seen // what clients have read
+	seen   map[string]vclock.CausalContext // what clients have read
 }
 
 func newStage() *stage {
 	return &stage{
 		states: map[uint64]State{}, data: map[uint64]core.Record{}, props: map[string]*Proposer{}, asked: map[string]map[uint64]*Request{},
-		group: groups[1], fence: 1, seen: map[string]vclock.Seen{},
+		group: groups[1], fence: 1, seen: map[string]vclock.CausalContext{},
 	}
 }
 
@@ -101,8 +101,8 @@ func (s *stage) do(f []string) error {
 	}
 	p := s.proposer(f[0])
 	err := s.play(f[0], p, f[1], f[2:])
-	if p.Idle() && p.told == 0 {
-		s.props[f[0]], _ = Wake(p.node, p.run, p.AppendRest(nil))
+	if p.Empty() && p.told == 0 {
+		s.props[f[0]], _ = Restore(p.node, p.run, p.AppendIdleState(nil))
 	}
 	return err
 }
@@ -116,9 +116,9 @@ func (s *stage) play(name string, p *Proposer, what string, args []string) error
 		if err != nil {
 			return err
 		}
-		s.effects(name, p.Move(s.now, groups[epoch]))
+		s.effects(name, p.SetGroup(s.now, groups[epoch]))
 	case "turn":
-		s.effects(name, p.Turn(s.now))
+		s.effects(name, p.ReleaseFailed(s.now))
 	case "withdraw":
 		for _, o := range p.Withdraw() {
 			fmt.Fprintf(&s.out, "  back: %d\n", o.ID[0])
@@ -164,9 +164,9 @@ func (s *stage) deliver(name string, p *Proposer, what string, node uint64) {
 		if !out.Reply.OK {
 			fmt.Fprintf(&s.out, "  %d refuses: it has promised %v\n", node, out.Reply.Promised)
 		}
-		s.effects(name, p.Answer(s.now, node, &out.Reply))
+		s.effects(name, p.HandleReply(s.now, node, &out.Reply))
 	default:
-		s.effects(name, p.Lost(s.now, node, r, what == "lost"))
+		s.effects(name, p.HandleNoReply(s.now, node, r, what == "lost"))
 	}
 }
 
@@ -181,9 +181,9 @@ func (s *stage) operation(f []string) (o Operation, err error) {
 		o = put(s.ids, f[1])
 		switch last {
 		case "beside":
-			o.If, o.Context = Beside, s.seen["client"]
+			o.If, o.Context = CausalMerge, s.seen["client"]
 		case "seen":
-			o.If, o.Context = IfSeen, s.seen["client"]
+			o.If, o.Context = IfContextDescends, s.seen["client"]
 		}
 	case "swap":
 		o = swap(s.ids, f[1], f[2])
@@ -207,7 +207,7 @@ func (s *stage) operation(f []string) (o Operation, err error) {
 	case "resolve", "again", "swap-again":
 		var n int
 		n, err = strconv.Atoi(f[1])
-		o = op(n, Resolve)
+		o = op(n, OpStatus)
 		switch f[0] {
 		case "again":
 			o = put(n, last)
@@ -240,25 +240,25 @@ func (s *stage) effects(name string, e Effects) {
 			fmt.Fprintf(&s.out, " %s {%s}", r.Verdict, contents(r.Record))
 			s.seen["client"] = vclock.Context(r.Record)
 		}
-		if r.Strays > 0 {
-			fmt.Fprintf(&s.out, ", strays: %d", r.Strays)
+		if r.UnmergedWrites > 0 {
+			fmt.Fprintf(&s.out, ", strays: %d", r.UnmergedWrites)
 		}
 		s.out.WriteByte('\n')
 	}
-	if b := e.Beaten; b != nil {
+	if b := e.Preempted; b != nil {
 		fmt.Fprintf(&s.out, "  beaten by node %d, %d in a row\n", b.By.Node, b.Attempt)
 	}
-	if e.Behind != 0 {
-		fmt.Fprintf(&s.out, "  behind: there is an epoch %d\n", e.Behind)
+	if e.NewerEpoch != 0 {
+		fmt.Fprintf(&s.out, "  behind: there is an epoch %d\n", e.NewerEpoch)
 	}
 }
 
 func (s *stage) request(r *Request, nodes []string) {
 	fmt.Fprintf(&s.out, "  %s", r.Kind)
 	switch {
-	case r.Kind == Ask && r.Digest:
+	case r.Kind == Query && r.Digest:
 		s.out.WriteString(" for the ballot")
-	case r.Kind == Ask:
+	case r.Kind == Query:
 		s.out.WriteString(" for the value")
 	default:
 		fmt.Fprintf(&s.out, " %v", r.Ballot)
@@ -271,7 +271,7 @@ func (s *stage) request(r *Request, nodes []string) {
 
 func TestQuorum(t *testing.T) {
 	both := func(g Group, nodes ...uint64) bool {
-		return g.Quorum(func(i int) bool { return slices.Contains(nodes, g.Seats[i].Node) })
+		return g.Quorum(func(i int) bool { return slices.Contains(nodes, g.Replicas[i].Node) })
 	}
 	for _, c := range []struct {
 		epoch int
@@ -286,7 +286,7 @@ func TestQuorum(t *testing.T) {
 			t.Errorf("epoch %d, nodes %v: %v, want %v", c.epoch, c.nodes, got, c.want)
 		}
 	}
-	none := Group{Epoch: 1, Seats: []ring.Seat{}}
+	none := Group{Epoch: 1, Replicas: []ring.Replica{}}
 	if none.Quorum(func(int) bool { return true }) {
 		t.Error("nobody is a quorum")
 	}

@@ -37,12 +37,12 @@ func (w *world) transitions() (list []transition) {
 					try(event{"no way", m.prop, m.node, m}, func(n *world) string {
 						n.cut++
 						n.replace(m)
-						return n.step(m.prop, func(p *Proposer) Effects { return p.Lost(0, uint64(m.node+1), m.request, false) })
+						return n.step(m.prop, func(p *Proposer) Effects { return p.HandleNoReply(0, uint64(m.node+1), m.request, false) })
 					})
 				}
 			case m.reply != nil:
 				try(event{"deliver", m.node, m.prop, m}, func(n *world) string {
-					return n.step(m.prop, func(p *Proposer) Effects { return p.Answer(0, uint64(m.node+1), m.reply) })
+					return n.step(m.prop, func(p *Proposer) Effects { return p.HandleReply(0, uint64(m.node+1), m.reply) })
 				})
 			}
 		}
@@ -53,7 +53,7 @@ func (w *world) transitions() (list []transition) {
 		}
 		if w.next[i] < len(w.s.scripts[i]) && (w.open[i] == 0 || w.s.folded) && (i == 0 || p.group.Epoch >= w.s.second) {
 			try(event{what: "submit", a: i, b: w.next[i]}, func(n *world) string { return n.submit(i) })
-			if w.s.vouches && w.s.scripts[i][w.next[i]].Kind == Get && p.Rests() && w.reads[i] == nil && recall(p).Current(p.group.Epoch) {
+			if w.s.vouches && w.s.scripts[i][w.next[i]].Kind == Get && p.Idle() && w.reads[i] == nil && recall(p).UsableAt(p.group.Epoch) {
 				try(event{what: "read", a: i, b: w.next[i]}, func(n *world) string {
 					n.reads[i] = &reading{op: n.invoke(i), known: *recall(p), group: p.group, sum: n.sums.props[i], said: n.early[i]}
 					return ""
@@ -75,13 +75,13 @@ func (w *world) transitions() (list []transition) {
 				return n.step(i, func(p *Proposer) Effects { return p.Retry(0) })
 			})
 		}
-		if p.Queued() {
-			try(event{what: "turn", a: i}, func(n *world) string { return n.step(i, func(p *Proposer) Effects { return p.Turn(0) }) })
+		if p.HasDeferred() {
+			try(event{what: "turn", a: i}, func(n *world) string { return n.step(i, func(p *Proposer) Effects { return p.ReleaseFailed(0) }) })
 		}
 		w.failures(i, try)
 		if p.group.Epoch < w.epoch && (i == 1 || !w.s.stays) {
 			try(event{what: "move", a: i}, func(n *world) string {
-				return n.step(i, func(p *Proposer) Effects { return p.Move(0, w.s.group(p.group.Epoch+1)) })
+				return n.step(i, func(p *Proposer) Effects { return p.SetGroup(0, w.s.group(p.group.Epoch+1)) })
 			})
 		}
 	}
@@ -106,7 +106,7 @@ func (w *world) transitions() (list []transition) {
 					if j == i || w.s.everywhere {
 						data := vclock.Merge(a.data, w.s.stray)
 						next := &acceptor{state: a.state, durable: a.durable, data: data, durableData: data, fence: a.fence, marks: a.marks, run: a.run}
-						next.marks.Change()
+						next.marks.InvalidateAll()
 						n.setNode(j, next)
 					}
 				}
@@ -124,10 +124,12 @@ func (w *world) transitions() (list []transition) {
 // vouch is what a node answers to a proposer that asks it to vouch.
 func (w *world) vouch(prop, node int) *Reply {
 	a := w.nodes[node]
-	return &Reply{Kind: Vouch, OK: true, Fence: max(a.fence, a.since), Mark: a.mark(w.props[prop].node)}
+	return &Reply{Kind: ConfirmRead, OK: true, Fence: max(a.fence, a.since), PreemptCount: a.mark(w.props[prop].node)}
 }
 
-func (a *acceptor) mark(node uint64) Mark { return Mark{a.run + 1, a.marks.Of(node)} }
+func (a *acceptor) mark(node uint64) PreemptCount {
+	return PreemptCount{a.run + 1, a.marks.Count(node)}
+}
 
 // vouching is what may happen to a read for which nodes are to vouch: one is asked, its answer comes, or none does.
 func (w *world) vouching(i int, try func(event, func(*world) string)) {
@@ -150,12 +152,12 @@ func (w *world) vouching(i int, try func(event, func(*world) string)) {
 			})
 		default:
 			try(event{"vouched", i, node, nil}, func(n *world) string {
-				if !r.known.Vouches(uint64(node+1), r.said[node].Pledge()) {
+				if !r.known.ConfirmedBy(uint64(node+1), r.said[node].ConfirmReply()) {
 					n.reads[i] = nil
 					return n.step(i, func(p *Proposer) Effects { return p.Submit(0, r.op) })
 				}
 				change(n, func(r *reading) { r.vouched[node] = true })
-				if !r.group.Quorum(func(seat int) bool { return n.reads[i].vouched[r.group.Seats[seat].Node-1] }) {
+				if !r.group.Quorum(func(seat int) bool { return n.reads[i].vouched[r.group.Replicas[seat].Node-1] }) {
 					return ""
 				}
 				n.reads[i] = nil
@@ -179,12 +181,12 @@ func (w *world) vouching(i int, try func(event, func(*world) string)) {
 func (w *world) failures(i int, try func(event, func(*world) string)) {
 	p := w.props[i]
 	if w.lost < w.s.losses && len(p.heard) > 0 {
-		r := &Request{Kind: [...]RequestKind{asking: Ask, preparing: Prepare, accepting: Accept}[p.phase], Ballot: p.ballot}
+		r := &Request{Kind: [...]RequestKind{asking: Query, preparing: Prepare, accepting: Accept}[p.phase], Ballot: p.ballot}
 		for seat, a := range p.heard {
 			if a.state == awaited {
 				try(event{what: "lost", a: i, b: seat}, func(n *world) string {
 					n.lost++
-					return n.step(i, func(p *Proposer) Effects { return p.Lost(0, p.group.Seats[seat].Node, r, true) })
+					return n.step(i, func(p *Proposer) Effects { return p.HandleNoReply(0, p.group.Replicas[seat].Node, r, true) })
 				})
 			}
 		}
@@ -308,7 +310,7 @@ func (w *world) adopt(from, to int) string {
 	source, a := *w.nodes[from], *w.nodes[to]
 	a.state, _ = a.state.Adopt(source.read)
 	a.durable = a.state
-	a.marks.Change()
+	a.marks.InvalidateAll()
 	source.read, source.copied = nil, true
 	w.setNode(from, &source)
 	if w.whole() {
@@ -344,9 +346,9 @@ func (w *world) deliver(m *message, told bool) string {
 	if c.noFence {
 		fence = 0
 	}
-	if !state.Answers(m.request.Kind, a.since) {
+	if !state.CanAnswer(m.request.Kind, a.since) {
 		if w.s.prompt && told {
-			return w.step(m.prop, func(p *Proposer) Effects { return p.Lost(0, uint64(m.node+1), m.request, false) })
+			return w.step(m.prop, func(p *Proposer) Effects { return p.HandleNoReply(0, uint64(m.node+1), m.request, false) })
 		}
 		return ""
 	}
@@ -361,9 +363,9 @@ func (w *world) deliver(m *message, told bool) string {
 	}
 	if w.s.vouches {
 		a.marks.taken = maps.Clone(a.marks.taken)
-		a.marks.Promise(a.state.Promised, out.State.Promised)
-		if out.Reply.Earns(m.request) {
-			out.Reply.Mark = a.mark(m.request.Ballot.Node)
+		a.marks.RecordPromise(a.state.Promised, out.State.Promised)
+		if out.Reply.Confirmable(m.request) {
+			out.Reply.PreemptCount = a.mark(m.request.Ballot.Node)
 		}
 	}
 	if out.Save {
@@ -381,7 +383,7 @@ func (w *world) deliver(m *message, told bool) string {
 		out.Reply.Data = nil
 	}
 	if w.s.prompt {
-		return w.step(m.prop, func(p *Proposer) Effects { return p.Answer(0, uint64(m.node+1), &out.Reply) })
+		return w.step(m.prop, func(p *Proposer) Effects { return p.HandleReply(0, uint64(m.node+1), &out.Reply) })
 	}
 	return w.send(&message{node: m.node, prop: m.prop, reply: &out.Reply})
 }
@@ -424,7 +426,7 @@ func (w *world) answered(p *Proposer, r Result) (violation string) {
 	if w.mon = w.mon.answer(op, r); len(w.mon.configs) == 0 {
 		return fmt.Sprintf("not linearizable: operation %d is answered %s %s %s", op, r.Outcome, r.Verdict, contents(r.Record))
 	}
-	if r.Outcome != OK || w.mon.ops[op].Kind != Put || r.Verdict > Repeated {
+	if r.Outcome != OK || w.mon.ops[op].Kind != Put || r.Verdict > AlreadyApplied {
 		return ""
 	}
 	w.acked[op] = p.known

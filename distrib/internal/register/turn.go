@@ -15,19 +15,19 @@ type loser struct {
 // contends reports whether who has lost is likely to try again at once with what is there now: of those who do, all but one would
 // lose again.
 func (o *Operation) contends() bool {
-	return o.Kind == Put && (o.If == IfValue || o.If == IfSeen || o.If == IfWritten) && !o.Retried
+	return o.Kind == Put && (o.If == IfValue || o.If == IfContextDescends || o.If == IfWritten) && !o.Retried
 }
 
-// Queued reports whether some who have lost wait for their turn, or to hear that they have, and nothing is under way: then the caller
+// HasDeferred reports whether some who have lost wait for their turn, or to hear that they have, and nothing is under way: then the caller
 // calls Turn, a few milliseconds later.
-func (p *Proposer) Queued() bool {
+func (p *Proposer) HasDeferred() bool {
 	return p.phase == idle && len(p.losers)+len(p.queue)+len(p.line) > 0
 }
 
-// Turn tells the next who have lost, since those told before have not come back: twice as many each time.
-func (p *Proposer) Turn(now distrib.Timestamp) (e Effects) {
-	if p.Queued() {
-		p.turn = min(2*p.turn, MaxFold)
+// ReleaseFailed tells the next who have lost, since those told before have not come back: twice as many each time.
+func (p *Proposer) ReleaseFailed(now distrib.Timestamp) (e Effects) {
+	if p.HasDeferred() {
+		p.turn = min(2*p.turn, maxOpsPerRound)
 		p.tell(now, p.turn, &e)
 		for i := range p.queue {
 			p.queue[i].late = false
@@ -52,7 +52,7 @@ func (p *Proposer) tell(now distrib.Timestamp, most int, e *Effects) {
 	for _, l := range p.losers[:n] {
 		verdict := p.base.holds(&l.Operation, max(now, p.last))
 		if verdict == Done {
-			p.queue = append(p.queue, waiting{Operation: l.Operation, strays: l.result.Strays})
+			p.queue = append(p.queue, waiting{Operation: l.Operation, strays: l.result.UnmergedWrites})
 			continue
 		}
 		l.result.Verdict, l.result.Record = verdict, p.base.Record

@@ -10,7 +10,7 @@ import (
 
 // takes reports whether an operation can be answered Uncommitted.
 func (o *Operation) takes() bool {
-	return o.Uncommitted && (o.Kind == Get || o.Kind == Put && !o.Retried && o.If != Always && o.If != Beside)
+	return o.AllowUncommitted && (o.Kind == Get || o.Kind == Put && !o.Retried && o.If != Always && o.If != CausalMerge)
 }
 
 // ahead is what the key will hold behind all that is under way or waits; known is false where the last value is not known.
@@ -65,7 +65,7 @@ func (p *Proposer) show(now distrib.Timestamp, e *Effects) {
 	switch {
 	case known && v.tellable():
 		verdict := Uncommitted
-		if mutants.On(mutants.UncommittedIsRead) {
+		if mutants.Enabled(mutants.ReadUncommitted) {
 			verdict = map[Kind]Verdict{Get: Done, Put: Mismatch}[p.line[0].Kind]
 		}
 		e.Results = append(e.Results, Result{Op: p.line[0].ID, Outcome: OK, Verdict: verdict, Record: v.Record})

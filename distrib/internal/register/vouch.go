@@ -8,26 +8,26 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 )
 
-// Mark is a count that an acceptor keeps for a proposer, in one run of its node: it goes up, at the latest, with the first promise to
+// PreemptCount is a count that an acceptor keeps for a proposer, in one run of its node: it goes up, at the latest, with the first promise to
 // another that takes the place of one to the proposer, and when an eventual write comes to one of its registers.
 //
 // So who got a mark together with the promise for a register, and is told the same one later, knows that this promise still stands and that
 // there is nothing new, for all its registers with one question. A read rests on that as it does on a question of its own: a later value
 // needs the promises of a quorum, one of which would have raised the count of a node in each other quorum.
-type Mark struct {
-	Run   uint64 // of the acceptor's node; 0: there is no mark
-	Count uint64
+type PreemptCount struct {
+	Incarnation uint64 // of the acceptor's node; 0: there is no mark
+	Count       uint64
 }
 
-// Marks are what an acceptor counts for its Mark of each proposer's node.
-type Marks struct {
+// PreemptCounters are what an acceptor counts for its Mark of each proposer's node.
+type PreemptCounters struct {
 	taken map[uint64]uint64
 	all   uint64
 }
 
-// Promise counts that next is promised where old was. It is to be called before anybody may hear of that.
-func (m *Marks) Promise(old, next Ballot) {
-	if old.Zero() || old.Node == next.Node && old.Run == next.Run || mutants.On(mutants.TakeoversUncounted) {
+// RecordPromise counts that next is promised where old was. It is to be called before anybody may hear of that.
+func (m *PreemptCounters) RecordPromise(old, next Ballot) {
+	if old.Zero() || old.Node == next.Node && old.Incarnation == next.Incarnation || mutants.Enabled(mutants.SkipPreemptCount) {
 		return
 	}
 	if m.taken == nil {
@@ -36,24 +36,24 @@ func (m *Marks) Promise(old, next Ballot) {
 	m.taken[old.Node]++
 }
 
-// Change counts what may concern any proposer: an eventual write of a key that is linearizable, a state that was copied or is gone.
-func (m *Marks) Change() { m.all++ }
+// InvalidateAll counts what may concern any proposer: an eventual write of a key that is linearizable, a state that was copied or is gone.
+func (m *PreemptCounters) InvalidateAll() { m.all++ }
 
-// Of is the count for a node.
-func (m *Marks) Of(node uint64) uint64 { return m.taken[node] + m.all }
+// Count is the count for a node.
+func (m *PreemptCounters) Count(node uint64) uint64 { return m.taken[node] + m.all }
 
-// Earns reports whether the reply to q may have a mark: who asks has the promise, and there is nothing that the register does not have.
-func (r *Reply) Earns(q *Request) bool {
-	return r.OK && len(r.Data) == 0 && r.Promised.Node == q.Ballot.Node && r.Promised.Run == q.Ballot.Run
+// Confirmable reports whether the reply to q may have a mark: who asks has the promise, and there is nothing that the register does not have.
+func (r *Reply) Confirmable(q *Request) bool {
+	return r.OK && len(r.Data) == 0 && r.Promised.Node == q.Ballot.Node && r.Promised.Incarnation == q.Ballot.Incarnation
 }
 
 // note keeps the mark that came with an answer of a seat.
-func (p *Proposer) note(seat int, m Mark) {
+func (p *Proposer) note(seat int, m PreemptCount) {
 	switch {
-	case len(p.marks) == 0 && m == (Mark{}):
+	case len(p.marks) == 0 && m == (PreemptCount{}):
 		return
 	case len(p.marks) == 0:
-		p.marks = make([]Mark, len(p.group.Seats))
+		p.marks = make([]PreemptCount, len(p.group.Replicas))
 	case p.marks[seat] == m:
 		return
 	default:
@@ -62,11 +62,11 @@ func (p *Proposer) note(seat int, m Mark) {
 	p.marks[seat] = m
 }
 
-// Rests reports whether nothing is under way that could change what the proposer knows.
-func (p *Proposer) Rests() bool { return p.phase == idle && len(p.queue)+len(p.losers) == 0 }
+// Idle reports whether nothing is under way that could change what the proposer knows.
+func (p *Proposer) Idle() bool { return p.phase == idle && len(p.queue)+len(p.losers) == 0 }
 
-// Known is what a proposer that rested knew of a register, for reads beside it: see Recall.
-type Known struct {
+// IdleState is what a proposer that rested knew of a register, for reads beside it: see Recall.
+type IdleState struct {
 	current bool
 	epoch   uint64
 	time    distrib.Timestamp // of what is promised
@@ -76,48 +76,48 @@ type Known struct {
 
 type nodeMark struct {
 	node uint64
-	Mark
+	PreemptCount
 }
 
-// Current reports whether the last value is known, as long as nobody else has changed it: then those of nodes may vouch for it that have
+// UsableAt reports whether the last value is known, as long as nobody else has changed it: then those of nodes may vouch for it that have
 // given marks, and owners as of epoch are asked.
-func (k *Known) Current(epoch uint64) bool { return k.current && k.epoch == epoch }
+func (k *IdleState) UsableAt(epoch uint64) bool { return k.current && k.epoch == epoch }
 
-// Marked reports whether a node can vouch for the register.
-func (k *Known) Marked(node uint64) bool { return k.mark(node) != Mark{} }
+// HasPreemptCount reports whether a node can vouch for the register.
+func (k *IdleState) HasPreemptCount(node uint64) bool { return k.mark(node) != PreemptCount{} }
 
-// Pledge is what counts of the answer to a Vouch. The zero one vouches for nothing.
-type Pledge struct {
+// ConfirmReply is what counts of the answer to a Vouch. The zero one vouches for nothing.
+type ConfirmReply struct {
 	fence uint64
-	mark  Mark
+	mark  PreemptCount
 }
 
-// Pledge is that of a reply; zero: it answers no Vouch, or refuses one.
-func (r *Reply) Pledge() Pledge {
-	if r.Kind != Vouch || !r.OK {
-		return Pledge{}
+// ConfirmReply is that of a reply; zero: it answers no Vouch, or refuses one.
+func (r *Reply) ConfirmReply() ConfirmReply {
+	if r.Kind != ConfirmRead || !r.OK {
+		return ConfirmReply{}
 	}
-	return Pledge{r.Fence, r.Mark}
+	return ConfirmReply{r.Fence, r.PreemptCount}
 }
 
-// Vouches reports whether a node vouches for the register with its answer to a Vouch.
-func (k *Known) Vouches(node uint64, p Pledge) bool {
-	return p.fence <= k.epoch && p.mark != Mark{} && p.mark == k.mark(node)
+// ConfirmedBy reports whether a node vouches for the register with its answer to a Vouch.
+func (k *IdleState) ConfirmedBy(node uint64, p ConfirmReply) bool {
+	return p.fence <= k.epoch && p.mark != PreemptCount{} && p.mark == k.mark(node)
 }
 
 // mark is the last one of a node; zero: there is none.
-func (k *Known) mark(node uint64) Mark {
+func (k *IdleState) mark(node uint64) PreemptCount {
 	for _, m := range k.marks {
 		if m.node == node {
-			return m.Mark
+			return m.PreemptCount
 		}
 	}
-	return Mark{}
+	return PreemptCount{}
 }
 
 // Read answers a Get that came when this was known, and for which a quorum has vouched since. Where ok is false something has expired
 // at now, which is to be decided: the Get is to be submitted. old is as of core.DecodeRecordOver.
-func (k *Known) Read(now distrib.Timestamp, old core.Record) (r Result, ok bool) {
+func (k *IdleState) Read(now distrib.Timestamp, old core.Record) (r Result, ok bool) {
 	record, err := core.DecodeRecordOver(old, k.record)
 	_, changed := expire(Value{Record: record}, max(k.time, now))
 	return Result{Outcome: OK, Verdict: Done, Record: record}, err == nil && !changed

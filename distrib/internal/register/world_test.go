@@ -60,17 +60,17 @@ type acceptor struct {
 	state, durable    State
 	data, durableData core.Record
 	fence             uint64
-	since             uint64 // as of State.Answers
-	read              *State // what was told of the state, on its way to who copies it; nil: nothing
-	copied            bool   // it came there
-	marks             Marks  // replaced, and not changed
+	since             uint64          // as of State.Answers
+	read              *State          // what was told of the state, on its way to who copies it; nil: nothing
+	copied            bool            // it came there
+	marks             PreemptCounters // replaced, and not changed
 	run               uint64
 }
 
 // reading is a read for which nodes are to vouch.
 type reading struct {
 	op      Operation
-	known   Known     // when the read began
+	known   IdleState // when the read began
 	group   Group     // likewise
 	sum     uint64    // of the proposer then
 	said    [4]*Reply // what a node was asked, on its way to the proposer
@@ -159,17 +159,17 @@ func contents(r core.Record) string {
 
 // groups are the owners of the key at each epoch.
 var groups = [...]Group{
-	1: {1, []ring.Seat{{Node: 1, Ends: ring.OldEnd}, {Node: 2, Ends: ring.OldEnd}, {Node: 3, Ends: ring.OldEnd}}},
-	2: {2, []ring.Seat{{Node: 1, Ends: ring.BothEnds}, {Node: 2, Ends: ring.BothEnds}, {Node: 3, Ends: ring.OldEnd}, {Node: 4, Ends: ring.NewEnd}}},
-	3: {3, []ring.Seat{{Node: 1, Ends: ring.OldEnd}, {Node: 2, Ends: ring.OldEnd}, {Node: 4, Ends: ring.OldEnd}}},
+	1: {1, []ring.Replica{{Node: 1, Configs: ring.Outgoing}, {Node: 2, Configs: ring.Outgoing}, {Node: 3, Configs: ring.Outgoing}}},
+	2: {2, []ring.Replica{{Node: 1, Configs: ring.BothConfigs}, {Node: 2, Configs: ring.BothConfigs}, {Node: 3, Configs: ring.Outgoing}, {Node: 4, Configs: ring.Incoming}}},
+	3: {3, []ring.Replica{{Node: 1, Configs: ring.Outgoing}, {Node: 2, Configs: ring.Outgoing}, {Node: 4, Configs: ring.Outgoing}}},
 }
 
 func (s *scope) group(epoch uint64) Group {
 	if s.wiped {
-		return Group{epoch, groups[1].Seats}
+		return Group{epoch, groups[1].Replicas}
 	}
 	if epoch == 2 && s.control.oneEnd {
-		return Group{2, groups[3].Seats}
+		return Group{2, groups[3].Replicas}
 	}
 	return groups[epoch]
 }
@@ -246,7 +246,7 @@ func (w *world) sum() uint64 {
 		}
 	}
 	for _, b := range w.acked {
-		d = append(d, byte(b.Epoch), byte(b.Time), byte(b.Node), byte(b.Run))
+		d = append(d, byte(b.Epoch), byte(b.Time), byte(b.Node), byte(b.Incarnation))
 	}
 	d = binary.LittleEndian.AppendUint64(d, w.mon.hash())
 	return xxh3.Hash(d)
@@ -255,7 +255,7 @@ func (w *world) sum() uint64 {
 func appendSaid(d []byte, said *[4]*Reply) []byte {
 	for _, r := range said {
 		if d = append(d, bit1(r != nil)); r != nil {
-			d = append(d, byte(r.Fence), byte(r.Mark.Run), byte(r.Mark.Count))
+			d = append(d, byte(r.Fence), byte(r.PreemptCount.Incarnation), byte(r.PreemptCount.Count))
 		}
 	}
 	return d
@@ -278,7 +278,7 @@ func (w *world) setNode(i int, a *acceptor) {
 	}
 	d = append(d, byte(a.fence), byte(a.since), bit1(a.copied))
 	if w.s.vouches {
-		d = append(d, byte(a.marks.Of(1)), byte(a.marks.Of(2)), byte(a.run))
+		d = append(d, byte(a.marks.Count(1)), byte(a.marks.Count(2)), byte(a.run))
 	}
 	w.nodes[i], w.sums.nodes[i] = a, xxh3.Hash(d)
 }
@@ -313,7 +313,7 @@ func (w *world) hashProposer(i int) {
 		if a.state == agreed {
 			h = appendReply(h, a.reply)
 		}
-		w.sums.heard[i][p.group.Seats[seat].Node-1] = xxh3.Hash(h)
+		w.sums.heard[i][p.group.Replicas[seat].Node-1] = xxh3.Hash(h)
 	}
 	for _, b := range []Ballot{p.ballot, p.promised, p.known, p.decided} {
 		d = AppendBallot(d, b)
@@ -321,13 +321,13 @@ func (w *world) hashProposer(i int) {
 	d = AppendValue(d, &p.base)
 	d = AppendValue(d, &p.proposed)
 	for _, m := range p.marks {
-		d = append(d, byte(m.Run), byte(m.Count))
+		d = append(d, byte(m.Incarnation), byte(m.Count))
 	}
 	w.sums.props[i] = xxh3.Hash(core.AppendRecord(d, p.strays))
 }
 
 func appendReply(d []byte, r *Reply) []byte {
-	d = append(d, byte(r.Kind), bit1(r.OK), bit1(r.Omitted), byte(r.Fence), byte(r.Mark.Run), byte(r.Mark.Count))
+	d = append(d, byte(r.Kind), bit1(r.OK), bit1(r.Omitted), byte(r.Fence), byte(r.PreemptCount.Incarnation), byte(r.PreemptCount.Count))
 	d = AppendBallot(AppendBallot(AppendBallot(d, r.Ballot), r.Promised), r.Accepted)
 	d = AppendValue(d, &r.Value)
 	return core.AppendRecord(d, r.Data)
@@ -394,7 +394,7 @@ func (w *world) idle(m *message) bool {
 		return false
 	}
 	switch {
-	case r.Kind == Ask || r.Ballot.Epoch < a.fence && !w.s.control.noFence:
+	case r.Kind == Query || r.Ballot.Epoch < a.fence && !w.s.control.noFence:
 		return true
 	case r.Kind == Prepare:
 		return r.Ballot.Compare(a.durable.Promised) <= 0
@@ -403,7 +403,7 @@ func (w *world) idle(m *message) bool {
 }
 
 func (p *Proposer) seat(node int) int {
-	return slices.IndexFunc(p.group.Seats, func(s ring.Seat) bool { return s.Node == uint64(node+1) })
+	return slices.IndexFunc(p.group.Replicas, func(s ring.Replica) bool { return s.Node == uint64(node+1) })
 }
 
 // requests yields all proposals that are on their way.

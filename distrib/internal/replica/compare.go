@@ -13,8 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Parts sums up the records of a range of tokens, part by part.
-func (r *Replica) Parts(q *core.PartsRequest) ([]core.Part, error) {
+// RangeHashes sums up the records of a range of tokens, part by part.
+func (r *Replica) RangeHashes(q *core.PartsRequest) ([]core.Part, error) {
 	if q.Parts < 1 || q.Parts > core.MaxParts || q.First > q.Last {
 		return nil, fmt.Errorf("parts: %d of tokens %d to %d, want 1 to %d of an ascending range", q.Parts, q.First, q.Last, core.MaxParts)
 	}
@@ -38,7 +38,7 @@ func (r *Replica) Parts(q *core.PartsRequest) ([]core.Part, error) {
 func appendDots(buf []byte, r core.Record) []byte {
 	for _, s := range r {
 		buf = binary.AppendUvarint(buf, s.Dot.Node)
-		buf = binary.AppendUvarint(buf, s.Dot.Birth)
+		buf = binary.AppendUvarint(buf, s.Dot.ActorEpoch)
 		buf = binary.AppendUvarint(buf, s.Dot.Counter)
 	}
 	return buf

@@ -19,9 +19,9 @@ func (f *forgotten) has(key []byte) bool {
 	return f.first <= t && t <= f.last
 }
 
-// Forget removes all records and registers whose token's top half is first to last. Changes of their keys wait for it, and
+// DeleteRange removes all records and registers whose token's top half is first to last. Changes of their keys wait for it, and
 // others do not. After a crash there may be records left, whose registers are gone.
-func (r *Replica) Forget(first, last uint64) error {
+func (r *Replica) DeleteRange(first, last uint64) error {
 	r.forgets.Lock()
 	defer r.forgets.Unlock()
 	var bytes int64

@@ -54,17 +54,17 @@ func TestForgetHoldsItsRangeOnly(t *testing.T) {
 		}
 	}
 	large := distrib.Value{Data: make([]byte, 2*core.InlineBytes)}
-	_, err := r.Put(inside, Put{Value: large})
+	_, err := r.Put(inside, Write{Value: large})
 	require.NoError(t, err)
 	var behind sync.WaitGroup
 	s.meanwhile = func() {
 		behind.Go(func() {
-			_, err := r.Put(inside, Put{Value: data("new")})
+			_, err := r.Put(inside, Write{Value: data("new")})
 			require.NoError(t, err)
 		})
 		done := make(chan error, 1)
 		go func() {
-			_, err := r.Put(beside, Put{Value: large})
+			_, err := r.Put(beside, Write{Value: large})
 			done <- err
 		}()
 		select {
@@ -77,7 +77,7 @@ func TestForgetHoldsItsRangeOnly(t *testing.T) {
 			runtime.Gosched()
 		}
 	}
-	require.NoError(t, r.Forget(0, math.MaxUint64/2))
+	require.NoError(t, r.DeleteRange(0, math.MaxUint64/2))
 	behind.Wait()
 	require.EqualValues(t, 1, s.changed.Load())
 	require.Equal(t, []string{"new"}, texts(t, r, string(inside)))

@@ -43,7 +43,7 @@ func TestKnown(t *testing.T) {
 	key := []byte("k")
 	ask := func() *register.Reply {
 		t.Helper()
-		return take(t, r, "k", register.Request{Kind: register.Ask, Ballot: ballot(1, 100)})
+		return take(t, r, "k", register.Request{Kind: register.Query, Ballot: ballot(1, 100)})
 	}
 	text := func(reply *register.Reply) string { return string(reply.Value.Record[0].Value.Data) }
 
@@ -56,7 +56,7 @@ func TestKnown(t *testing.T) {
 	require.Zero(t, s.gets, "a register that was just used is not read again")
 
 	other := start(t, storetest.NewMem(), 2)
-	w, err := other.Put(key, Put{Op: distrib.OpID{3}, Value: data("stray")})
+	w, err := other.Put(key, Write{Op: distrib.OpID{3}, Value: data("stray")})
 	require.NoError(t, err)
 	_, err = r.Merge(key, core.Record{w.Sibling}, core.SyncNow)
 	require.NoError(t, err)
@@ -69,7 +69,7 @@ func TestKnown(t *testing.T) {
 	s.fails = nil
 	require.Equal(t, next.Ballot, ask().Accepted, "what the store has counts, and not what it had")
 
-	require.NoError(t, r.Forget(0, math.MaxUint64))
+	require.NoError(t, r.DeleteRange(0, math.MaxUint64))
 	require.Zero(t, ask().Accepted)
 
 	large := bytes.Repeat([]byte("l"), core.InlineBytes+1)
@@ -82,7 +82,7 @@ func TestKnown(t *testing.T) {
 		v, _, _ = register.Apply(v, at.Time, []register.Operation{{ID: distrib.OpID{byte(i + 1)}, Kind: register.Put, Value: distrib.Value{Data: data}}})
 		take(t, r, "k", register.Request{Kind: register.Accept, Ballot: at, Value: v})
 		learn(t, r, "k", at)
-		reply := take(t, r, "k", register.Request{Kind: register.Ask, Ballot: ballot(2, 100)})
+		reply := take(t, r, "k", register.Request{Kind: register.Query, Ballot: ballot(2, 100)})
 		require.True(t, bytes.Equal(data, reply.Value.Record[0].Value.Data))
 		require.True(t, slices.Equal([]string{string(data)}, texts(t, r, "k")))
 	}

@@ -16,8 +16,8 @@ type outline struct {
 	accepted    register.Ballot // by the register, which has promised the next one; the zero one: the key has no register
 	minted, dot vclock.Dot
 	op          distrib.OpID
-	before      [vclock.KeptOps]mark // without a register: the operations that its writer had seen
-	bytes       int                  // of its value, at least 1
+	before      [vclock.MaxRecentOps]mark // without a register: the operations that its writer had seen
+	bytes       int                       // of its value, at least 1
 }
 
 // mark is the beginning of the name of an operation.
@@ -103,7 +103,7 @@ func (t *outlines) clear() {
 // outlineOf is that of a register and its head; ok is false where there is none. The head must hold just what was decided last, so that what is
 // decided next knows all that it does.
 func outlineOf(state *register.State, head *core.Head, decided core.Record) (o outline, ok bool) {
-	if !head.Linearizable || state.Promised != state.Accepted.Next() || len(head.Record) != 1 || len(head.Missing) > 0 || state.Copied || !vclock.Same(head.Record, decided) {
+	if !head.Linearizable || state.Promised != state.Accepted.Next() || len(head.Record) != 1 || len(head.Missing) > 0 || state.Copied || !vclock.SameVersions(head.Record, decided) {
 		return o, false
 	}
 	if n := len(head.Record[0].Value.Data); n == 0 || n > core.InlineBytes { // drawn must know it
@@ -140,7 +140,7 @@ func (o *outline) hasRegister() bool { return o.accepted != register.Ballot{} }
 
 // givesWay reports whether nothing is left of what the outline is of, a record without a register, when op writes a version whose writer had seen past.
 // Whoever has seen a version has seen its past.
-func (o *outline) givesWay(op distrib.OpID, past vclock.Seen) bool {
+func (o *outline) givesWay(op distrib.OpID, past vclock.CausalContext) bool {
 	return !o.hasRegister() && past.Contains(o.dot) && o.op != op && !slices.Contains(o.before[:], markOf(op))
 }
 

@@ -19,9 +19,9 @@ import (
 )
 
 func begin(t *rapid.T, s core.Store, node uint64) *Replica {
-	births, err := NextRun(s, 0)
+	births, err := NextIncarnation(s, 0)
 	require.NoError(t, err)
-	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, Births: births})
+	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: births})
 }
 
 // TestOutlineHasNoPointers: a map keeps longer elements behind pointers.
@@ -62,7 +62,7 @@ func TestOutline(t *testing.T) {
 			}
 			switch rapid.SampledFrom([]string{"change", "change", "change", "change without it", "change without it", "ask", "stray", "other"}).Draw(t, "what") {
 			case "change", "change without it":
-				if value.Birth == 0 {
+				if value.ActorEpoch == 0 {
 					value = register.Promote(at)
 				}
 				before := value
@@ -79,11 +79,11 @@ func TestOutline(t *testing.T) {
 				}
 				both("learn", func(r *Replica) (any, error) { return r.Learn([]register.Decision{decision}) })
 			case "ask":
-				q := &register.Request{Kind: register.Ask, Ballot: at}
+				q := &register.Request{Kind: register.Query, Ballot: at}
 				both("ask", func(r *Replica) (any, error) { reply, _, err := r.Step(key, 1, 0, q); return reply, err })
 			case "stray":
 				runs++
-				w, err := begin(t, storetest.NewMem(), 1+runs).Put(key, Put{Op: distrib.OpID{9, byte(i)}, Value: write})
+				w, err := begin(t, storetest.NewMem(), 1+runs).Put(key, Write{Op: distrib.OpID{9, byte(i)}, Value: write})
 				require.NoError(t, err)
 				both("merge", func(r *Replica) (any, error) { return r.Merge(key, core.Record{w.Sibling}, core.SyncLater) })
 			case "other":
@@ -93,8 +93,8 @@ func TestOutline(t *testing.T) {
 				both("prepare", func(r *Replica) (any, error) { reply, _, err := r.Step(key, 1, 0, q); return reply, err })
 			}
 			both("digest", digest(key))
-			both("hold", func(r *Replica) (any, error) { h, err := r.Hold(key); return h, errors.Unwrap(err) })
-			require.Equal(t, reads.Grown(), sketches.Grown())
+			both("hold", func(r *Replica) (any, error) { h, err := r.Get(key); return h, errors.Unwrap(err) })
+			require.Equal(t, reads.SizeDelta(), sketches.SizeDelta())
 		}
 	})
 }
@@ -108,12 +108,12 @@ func TestOutlineOfWrites(t *testing.T) {
 		sketches, reads := begin(t, storetest.NewMem(), 1), begin(t, storetest.NewMem(), 1)
 		other := begin(t, storetest.NewMem(), 2)
 		both := func(what string, do func(*Replica) (any, error)) any { return alike(t, key, sketches, reads, what, do) }
-		contexts, sent := []vclock.Seen{{}}, []core.Record{}
-		var last Put
+		contexts, sent := []vclock.CausalContext{{}}, []core.Record{}
+		var last Write
 		for i := range rapid.IntRange(1, 40).Draw(t, "steps") {
 			data := bytes.Repeat([]byte{byte(i + 1)}, rapid.SampledFrom([]int{0, 1, 100, 100, 100, core.InlineBytes, core.InlineBytes + 1}).Draw(t, "bytes"))
 			at := len(contexts) - 1 - rapid.SampledFrom([]int{0, 0, 0, 0, 1, 2}).Draw(t, "seen")
-			p := Put{Op: distrib.OpID{byte(i + 1)}, Past: contexts[max(0, at)], Value: distrib.Value{Data: data}, Retried: rapid.IntRange(0, 9).Draw(t, "retried") == 0}
+			p := Write{Op: distrib.OpID{byte(i + 1)}, Past: contexts[max(0, at)], Value: distrib.Value{Data: data}, Retried: rapid.IntRange(0, 9).Draw(t, "retried") == 0}
 			put := func(r *Replica) (any, error) { w, err := r.Put(key, p); return w, errors.Unwrap(err) }
 			if o, ok := sketches.knownOf(key).outline(key); ok && o.givesWay(p.Op, p.Past) {
 				hits++
@@ -141,9 +141,9 @@ func TestOutlineOfWrites(t *testing.T) {
 				}
 			}
 			both("digest", digest(key))
-			held := both("hold", func(r *Replica) (any, error) { return r.Hold(key) }).(Held)
+			held := both("hold", func(r *Replica) (any, error) { return r.Get(key) }).(GetResult)
 			contexts = append(contexts, vclock.Context(held.Record))
-			require.Equal(t, reads.Grown(), sketches.Grown())
+			require.Equal(t, reads.SizeDelta(), sketches.SizeDelta())
 		}
 	})
 	require.Positive(t, hits)

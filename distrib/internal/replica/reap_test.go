@@ -17,7 +17,7 @@ func TestReap(t *testing.T) {
 	s := storetest.NewMem()
 	r := start(t, s, 1)
 	put := func(key string, v distrib.Value) vclock.Dot {
-		w, err := r.Put([]byte(key), Put{Value: v})
+		w, err := r.Put([]byte(key), Write{Value: v})
 		require.NoError(t, err)
 		return w.Sibling.Dot
 	}

@@ -11,16 +11,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// ErrRegister is a core.ErrRefused: the node may lack what it had promised or accepted of a register, since it has lost its
+// ErrRegisterRebuilding is a core.ErrRefused: the node may lack what it had promised or accepted of a register, since it has lost its
 // store, and does not answer for it yet.
-var ErrRegister = fmt.Errorf("what this node held of the register is being restored from the others: %w", core.ErrRefused)
+var ErrRegisterRebuilding = fmt.Errorf("what this node held of the register is being restored from the others: %w", core.ErrRefused)
 
 // Step takes a request of a proposer to the register of key. fence is the oldest epoch whose requests the node takes. since is
 // 0, or the epoch since which a node that has lost its store takes part again, and has not copied all registers yet: what it
 // held before is refused to be told, with ErrRegister. Unless durable is true, a crash may take back what the reply tells: the
 // proposer may have it when a Settle that began after it has ended. A register.Vouch has no key.
 func (r *Replica) Step(key []byte, fence, since uint64, q *register.Request) (reply register.Reply, durable bool, err error) {
-	if q.Kind == register.Vouch {
+	if q.Kind == register.ConfirmRead {
 		return r.vouch(max(fence, since), q), true, nil
 	}
 	defer r.lock(key).Unlock()
@@ -36,8 +36,8 @@ func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (re
 	if err != nil {
 		return register.Reply{}, err
 	}
-	if !state.Answers(q.Kind, since) {
-		return register.Reply{}, ErrRegister
+	if !state.CanAnswer(q.Kind, since) {
+		return register.Reply{}, ErrRegisterRebuilding
 	}
 	s := state.Step(max(fence, since), q, h.Record)
 	if drawn(h.Record) && (s.Learned != nil || len(s.Reply.Data) > 0) { // the outline is not enough
@@ -114,7 +114,7 @@ func (r *Replica) keep(key, head []byte, h, next core.Head, state *register.Stat
 		defer func() { r.stripeOf(key).needs = r.begun.Load() + 1 }()
 	}
 	switch {
-	case next.Linearizable != h.Linearizable || !vclock.Same(next.Record, h.Record):
+	case next.Linearizable != h.Linearizable || !vclock.SameVersions(next.Record, h.Record):
 		r.replace(c, key, head, h, next)
 	case state != nil:
 		r.knownOf(key).forget(key)

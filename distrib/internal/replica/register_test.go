@@ -21,7 +21,7 @@ import (
 )
 
 func ballot(epoch, time uint64) register.Ballot {
-	return register.Ballot{Epoch: epoch, Time: distrib.Timestamp(time), Node: 9, Run: 1}
+	return register.Ballot{Epoch: epoch, Time: distrib.Timestamp(time), Node: 9, Incarnation: 1}
 }
 
 // take is a step that must be carried out.
@@ -37,7 +37,7 @@ func take(t *testing.T, r *Replica, key string, q register.Request) *register.Re
 func step(r *Replica, key string, fence, since uint64, q register.Request) (*register.Reply, error) {
 	reply, durable, err := r.Step([]byte(key), fence, since, &q)
 	if err == nil && !durable {
-		err = r.Settle()
+		err = r.Sync()
 	}
 	return &reply, err
 }
@@ -79,7 +79,7 @@ func TestStepIsDurable(t *testing.T) {
 	require.Equal(t, []string{"v"}, texts(t, r, "k"))
 	crash()
 	require.Empty(t, texts(t, r, "k"), "what is learned need not be durable, since the register is")
-	reply = take(t, r, "k", register.Request{Kind: register.Ask, Ballot: ballot(1, 7), Decided: ballot(1, 6)})
+	reply = take(t, r, "k", register.Request{Kind: register.Query, Ballot: ballot(1, 7), Decided: ballot(1, 6)})
 	require.Equal(t, ballot(1, 6), reply.Accepted)
 	require.Equal(t, "v", string(reply.Value.Record[0].Value.Data))
 	require.Equal(t, []string{"v"}, texts(t, r, "k"), "learned with the question")
@@ -99,17 +99,17 @@ func TestStepIsDurable(t *testing.T) {
 func TestEventualWritesOfALinearizableKey(t *testing.T) {
 	r, other := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 	key, large := []byte("k"), bytes.Repeat([]byte("x"), core.InlineBytes+1)
-	before := Put{Op: distrib.OpID{1}, Value: distrib.Value{Data: large}}
+	before := Write{Op: distrib.OpID{1}, Value: distrib.Value{Data: large}}
 	_, err := r.Put(key, before)
 	require.NoError(t, err)
-	held, err := r.Hold(key)
+	held, err := r.Get(key)
 	require.NoError(t, err)
 	require.False(t, held.Linearizable)
 
 	reply := take(t, r, "k", register.Request{Kind: register.Prepare, Ballot: ballot(1, 1)})
 	require.Equal(t, large, reply.Data[0].Value.Data, "it is sent with its bytes")
 	decide(t, r, "k", ballot(1, 2), []byte("v"))
-	held, err = r.Hold(key)
+	held, err = r.Get(key)
 	require.NoError(t, err)
 	require.True(t, held.Linearizable)
 	require.Equal(t, []string{"v"}, texts(t, r, "k"), "without context a put of a register replaces all")
@@ -120,18 +120,18 @@ func TestEventualWritesOfALinearizableKey(t *testing.T) {
 	again, err := r.Put(key, before)
 	require.NoError(t, err)
 	require.True(t, again.Repeated)
-	_, err = r.Put(key, Put{Op: distrib.OpID{2}, Value: data("w")})
+	_, err = r.Put(key, Write{Op: distrib.OpID{2}, Value: data("w")})
 	require.ErrorIs(t, err, core.ErrLinearizable)
 
-	w, err := other.Put(key, Put{Op: distrib.OpID{3}, Value: distrib.Value{Data: large}})
+	w, err := other.Put(key, Write{Op: distrib.OpID{3}, Value: distrib.Value{Data: large}})
 	require.NoError(t, err)
 	_, err = r.Merge(key, core.Record{w.Sibling}, core.SyncNow)
 	require.NoError(t, err, "what another replica took is not refused")
-	reply = take(t, r, "k", register.Request{Kind: register.Ask, Ballot: ballot(1, 4), Digest: true})
+	reply = take(t, r, "k", register.Request{Kind: register.Query, Ballot: ballot(1, 4), Digest: true})
 	require.Len(t, reply.Data, 1)
 	require.Equal(t, w.Sibling.Dot, reply.Data[0].Dot)
 	require.Equal(t, large, reply.Data[0].Value.Data)
-	held, err = r.Hold(key)
+	held, err = r.Get(key)
 	require.NoError(t, err)
 	require.True(t, held.Linearizable, "a merge does not forget it")
 }
@@ -248,7 +248,7 @@ func TestLearnBeside(t *testing.T) {
 				if _, err := step(r, string(d.Key), 1, 0, register.Request{Kind: register.Accept, Ballot: d.Ballot, Value: register.Promote(d.Ballot)}); err != nil {
 					return err
 				}
-				if err := r.Forget(rng.Uint64(), math.MaxUint64); err != nil {
+				if err := r.DeleteRange(rng.Uint64(), math.MaxUint64); err != nil {
 					return err
 				}
 			}
@@ -273,16 +273,16 @@ func TestAdopt(t *testing.T) {
 		_, err := step(b, key, 1, since, q)
 		return err
 	}
-	require.ErrorIs(t, stepped("k0", register.Request{Kind: register.Prepare, Ballot: ballot(since, 1)}), ErrRegister)
-	require.ErrorIs(t, stepped("k0", register.Request{Kind: register.Ask, Ballot: ballot(since, 1)}), ErrRegister)
-	require.ErrorIs(t, ErrRegister, core.ErrRefused)
+	require.ErrorIs(t, stepped("k0", register.Request{Kind: register.Prepare, Ballot: ballot(since, 1)}), ErrRegisterRebuilding)
+	require.ErrorIs(t, stepped("k0", register.Request{Kind: register.Query, Ballot: ballot(since, 1)}), ErrRegisterRebuilding)
+	require.ErrorIs(t, ErrRegisterRebuilding, core.ErrRefused)
 	reply, err := step(b, "k0", 1, since, register.Request{Kind: register.Accept, Ballot: ballot(1, 9)})
 	require.NoError(t, err)
 	require.False(t, reply.OK, "a ballot of before the loss")
 	require.NoError(t, stepped("k1", register.Request{Kind: register.Accept, Ballot: ballot(since, 9), Value: register.Promote(ballot(since, 9), core.Record{{
 		Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Value: data("newer"),
 	}})}))
-	require.NoError(t, stepped("k1", register.Request{Kind: register.Ask, Ballot: ballot(since, 10)}), "it tells what it has taken since")
+	require.NoError(t, stepped("k1", register.Request{Kind: register.Query, Ballot: ballot(since, 10)}), "it tells what it has taken since")
 
 	q, pages := &core.KeysRequest{Last: 1<<64 - 1, Limit: 7, Bytes: 1 << 30, Registers: true}, 0
 	got := map[string]bool{}
@@ -307,7 +307,7 @@ func TestAdopt(t *testing.T) {
 	require.Equal(t, want, got)
 	require.Greater(t, pages, 5)
 	for key := range want {
-		reply := take(t, b, key, register.Request{Kind: register.Ask, Ballot: ballot(since, 11)})
+		reply := take(t, b, key, register.Request{Kind: register.Query, Ballot: ballot(since, 11)})
 		if key == "k1" {
 			require.Equal(t, ballot(since, 9), reply.Accepted)
 			continue
@@ -326,20 +326,20 @@ func TestForgetRegisters(t *testing.T) {
 	decide(t, r, "k", ballot(1, 5), []byte("v"))
 	require.Equal(t, 2, entries(t, s), "a record and a register")
 	token := ring.TokenOf([]byte("k")).Hi
-	require.NoError(t, r.Forget(token+1, 1<<64-1))
+	require.NoError(t, r.DeleteRange(token+1, 1<<64-1))
 	require.Equal(t, 2, entries(t, s))
-	require.NoError(t, r.Forget(token, token))
+	require.NoError(t, r.DeleteRange(token, token))
 	require.Zero(t, entries(t, s))
 }
 
 // TestMarks: a node vouches for a register as long as nobody else has the promise for it, and it holds nothing that the register lacks.
 func TestMarks(t *testing.T) {
 	r := start(t, storetest.NewMem(), 1)
-	vouch := func(node uint64) register.Mark {
-		return take(t, r, "", register.Request{Kind: register.Vouch, Ballot: register.Ballot{Node: node, Run: 1}}).Mark
+	vouch := func(node uint64) register.PreemptCount {
+		return take(t, r, "", register.Request{Kind: register.ConfirmRead, Ballot: register.Ballot{Node: node, Incarnation: 1}}).PreemptCount
 	}
-	ask := func(at register.Ballot) register.Mark {
-		return take(t, r, "k", register.Request{Kind: register.Ask, Ballot: at, Digest: true}).Mark
+	ask := func(at register.Ballot) register.PreemptCount {
+		return take(t, r, "k", register.Request{Kind: register.Query, Ballot: at, Digest: true}).PreemptCount
 	}
 	decide(t, r, "k", ballot(1, 5), []byte("v"))
 	mark := vouch(9)
@@ -357,7 +357,7 @@ func TestMarks(t *testing.T) {
 	require.NotEqual(t, mark, taken)
 
 	stray := start(t, storetest.NewMem(), 2)
-	w, err := stray.Put([]byte("k"), Put{Op: distrib.OpID{3}, Value: data("stray")})
+	w, err := stray.Put([]byte("k"), Write{Op: distrib.OpID{3}, Value: data("stray")})
 	require.NoError(t, err)
 	mark = vouch(8)
 	_, err = r.Merge([]byte("k"), core.Record{w.Sibling}, core.SyncNow)
@@ -365,6 +365,6 @@ func TestMarks(t *testing.T) {
 	require.NotEqual(t, mark, vouch(8), "an eventual write that the register does not know")
 	require.Zero(t, ask(other))
 	mark = vouch(8)
-	require.NoError(t, r.Forget(0, math.MaxUint64))
+	require.NoError(t, r.DeleteRange(0, math.MaxUint64))
 	require.NotEqual(t, mark, vouch(8))
 }

@@ -40,23 +40,23 @@ import (
 
 // Options of a Replica. All are required.
 type Options struct {
-	Store  core.Store
-	Prefix []byte  // core.DataPrefix or core.HintPrefix
-	Node   uint64  // the node's number in the ring
-	Births *Births // the node's, which all its replicas share
+	Store       core.Store
+	Prefix      []byte       // core.DataPrefix or core.HintPrefix
+	Node        uint64       // the node's number in the ring
+	ActorEpochs *ActorEpochs // the node's, which all its replicas share
 }
 
-// Births gives out the births of one run of a node. Two replicas of a node must share it: they would give one
+// ActorEpochs gives out the births of one run of a node. Two replicas of a node must share it: they would give one
 // birth to two copies of a key.
-type Births struct {
+type ActorEpochs struct {
 	run   uint64 // 1 to 2^32-1
 	given atomic.Uint32
 }
 
-// Run is the number of this start of the node.
-func (b *Births) Run() uint64 { return b.run }
+// Incarnation is the number of this start of the node.
+func (b *ActorEpochs) Incarnation() uint64 { return b.run }
 
-func (b *Births) next() uint64 { return b.run<<32 | uint64(b.given.Add(1)) }
+func (b *ActorEpochs) next() uint64 { return b.run<<32 | uint64(b.given.Add(1)) }
 
 // Replica is the records of a node behind one prefix of its store.
 type Replica struct {
@@ -88,8 +88,8 @@ const stripes = 4096
 // runKey is where NextRun counts.
 var runKey = []byte{byte(core.SpaceMeta), 'r', 'u', 'n'}
 
-// LastRun returns the number of the last start of the node that owns s as s has it, 0 where it has none.
-func LastRun(s core.Store) (uint64, error) {
+// LastIncarnation returns the number of the last start of the node that owns s as s has it, 0 where it has none.
+func LastIncarnation(s core.Store) (uint64, error) {
 	b, err := s.Get(runKey)
 	if errors.Is(err, core.ErrNotFound) {
 		return 0, nil
@@ -107,10 +107,10 @@ func LastRun(s core.Store) (uint64, error) {
 // untold is how many starts of a node may be known to itself alone, since the others and the metadata were down.
 const untold = 1 << 10
 
-// NextRun counts the starts of the node that owns s, durably, and returns the births of this one. known is the
+// NextIncarnation counts the starts of the node that owns s, durably, and returns the births of this one. known is the
 // last run that anybody else knows of: a node that comes back without its store goes on above it, and above those that nobody was told of.
-func NextRun(s core.Store, known uint64) (*Births, error) {
-	last, err := LastRun(s)
+func NextIncarnation(s core.Store, known uint64) (*ActorEpochs, error) {
+	last, err := LastIncarnation(s)
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +124,7 @@ func NextRun(s core.Store, known uint64) (*Births, error) {
 	if err := s.Apply([]core.Op{{Key: runKey, Value: strconv.AppendUint(nil, run, 10)}}, core.SyncNow); err != nil {
 		return nil, fmt.Errorf("number of this run: %w", err)
 	}
-	return &Births{run: run}, nil
+	return &ActorEpochs{run: run}, nil
 }
 
 // New returns the replica of a node.
@@ -190,8 +190,8 @@ func (r *Replica) headKey(key []byte) []byte {
 	return core.HeadKey(r.opts.Prefix, ring.TokenOf(key).Hi, key)
 }
 
-// Held is what a replica holds of a key.
-type Held struct {
+// GetResult is what a replica holds of a key.
+type GetResult struct {
 	Record core.Record // empty where it holds nothing
 	// Linearizable: it knows that the key's register holds it, so Record may be stale.
 	Linearizable bool
@@ -199,12 +199,12 @@ type Held struct {
 
 // Read returns the record of key; it is empty where the node holds none.
 func (r *Replica) Read(key []byte) (core.Record, error) {
-	h, err := r.Hold(key)
+	h, err := r.Get(key)
 	return h.Record, err
 }
 
-// Hold returns what the node holds of key.
-func (r *Replica) Hold(key []byte) (Held, error) {
+// Get returns what the node holds of key.
+func (r *Replica) Get(key []byte) (GetResult, error) {
 	h, err := r.read(key)
 	if errors.Is(err, core.ErrNotFound) {
 		// A change between the reads of the head and of a value apart. With the lock there is none.
@@ -212,19 +212,19 @@ func (r *Replica) Hold(key []byte) (Held, error) {
 		h, err = r.read(key)
 	}
 	if err != nil {
-		return Held{}, fmt.Errorf("read record of %q: %w", key, err)
+		return GetResult{}, fmt.Errorf("read record of %q: %w", key, err)
 	}
 	return h, nil
 }
 
-func (r *Replica) read(key []byte) (Held, error) {
+func (r *Replica) read(key []byte) (GetResult, error) {
 	head := r.headKey(key)
 	h, err := r.readHead(head)
 	if err != nil {
-		return Held{}, err
+		return GetResult{}, err
 	}
 	err = r.fill(head, &h, h.Record)
-	return Held{h.Record, h.Linearizable}, err
+	return GetResult{h.Record, h.Linearizable}, err
 }
 
 // fill reads the values that some versions of h have in entries of their own.
@@ -260,7 +260,7 @@ func (r *Replica) readHead(head []byte) (core.Head, error) {
 
 // headUnder is readHead for a version that op writes, whose writer had seen past. gone: nothing will be left of the record, of which the value is blank
 // and the past not there; it stands in room.
-func (r *Replica) headUnder(key, head []byte, op distrib.OpID, past vclock.Seen, room *[1]distrib.Sibling) (h core.Head, gone bool, err error) {
+func (r *Replica) headUnder(key, head []byte, op distrib.OpID, past vclock.CausalContext, room *[1]distrib.Sibling) (h core.Head, gone bool, err error) {
 	if o, ok := r.knownOf(key).outline(key); ok && o.givesWay(op, past) {
 		room[0] = o.version()
 		return core.Head{Minted: o.minted, Record: room[:]}, true, nil
@@ -269,18 +269,18 @@ func (r *Replica) headUnder(key, head []byte, op distrib.OpID, past vclock.Seen,
 	return h, false, err
 }
 
-// Put is a write.
-type Put struct {
+// Write is a write.
+type Write struct {
 	Op    distrib.OpID
-	Past  vclock.Seen // what its writer has seen of the key
+	Past  vclock.CausalContext // what its writer has seen of the key
 	Value distrib.Value
 	Sync  core.Sync
 	// Retried: another node may have been asked to store it first.
 	Retried bool
 }
 
-// Written is what became of a Put.
-type Written struct {
+// PutResult is what became of a Put.
+type PutResult struct {
 	Sibling  distrib.Sibling // what other replicas must merge
 	Siblings int             // how many there are now, this one included
 	// Repeated: the operation had been done before. Sibling is what it wrote, or a version that overwrote that.
@@ -290,55 +290,55 @@ type Written struct {
 // Put stores a write that no replica has yet, unless the record shows that its operation was done before. One that
 // would make more than distrib.SiblingsMax is refused with core.ErrTooManySiblings, and one of a key that is linearizable
 // with core.ErrLinearizable.
-func (r *Replica) Put(key []byte, p Put) (Written, error) {
+func (r *Replica) Put(key []byte, p Write) (PutResult, error) {
 	defer r.lock(key).Unlock()
 	head := r.headKey(key)
 	h, gone, err := r.headUnder(key, head, p.Op, p.Past, new([1]distrib.Sibling))
 	if err != nil {
-		return Written{}, fmt.Errorf("put %q: %w", key, err)
+		return PutResult{}, fmt.Errorf("put %q: %w", key, err)
 	}
-	if i := vclock.Tried(h.Record, p.Op); i >= 0 {
+	if i := vclock.IndexOfOp(h.Record, p.Op); i >= 0 {
 		w, err := r.again(key, head, h, i, p)
 		if err != nil {
-			return Written{}, fmt.Errorf("put %q again: %w", key, err)
+			return PutResult{}, fmt.Errorf("put %q again: %w", key, err)
 		}
 		return w, nil
 	}
 	if h.Linearizable {
-		return Written{}, fmt.Errorf("put %q: %w", key, core.ErrLinearizable)
+		return PutResult{}, fmt.Errorf("put %q: %w", key, core.ErrLinearizable)
 	}
 	actor := r.actor(h.Minted)
-	dot, err := vclock.Next(h.Record, actor, counterOf(h.Minted, actor), p.Past)
+	dot, err := vclock.NextDot(h.Record, actor, counterOf(h.Minted, actor), p.Past)
 	if err != nil {
-		return Written{}, fmt.Errorf("put %q: %w", key, err)
+		return PutResult{}, fmt.Errorf("put %q: %w", key, err)
 	}
 	s := distrib.Sibling{Dot: dot, Op: p.Op, Past: p.Past, Value: p.Value}
 	if p.Retried {
-		s = s.Retry(p.Op)
+		s = s.MarkRetried(p.Op)
 	}
 	record := core.Record{s}
 	if !gone {
 		record = vclock.Merge(h.Record, record)
 	}
 	if len(record) > distrib.SiblingsMax && len(record) > len(h.Record) {
-		return Written{}, fmt.Errorf("put %q: it has %d siblings, the limit: read it, and write with the context of what was read: %w", key, len(h.Record), core.ErrTooManySiblings)
+		return PutResult{}, fmt.Errorf("put %q: it has %d siblings, the limit: read it, and write with the context of what was read: %w", key, len(h.Record), core.ErrTooManySiblings)
 	}
 	if err := r.store(key, head, h, core.Head{Minted: dot, Record: record}, p.Sync); err != nil {
-		return Written{}, fmt.Errorf("put %q: %w", key, err)
+		return PutResult{}, fmt.Errorf("put %q: %w", key, err)
 	}
 	// As it is there: the record may have known more of what was retried.
 	i := slices.IndexFunc(record, func(s distrib.Sibling) bool { return s.Dot == dot })
-	return Written{Sibling: record[i], Siblings: len(record)}, nil
+	return PutResult{Sibling: record[i], Siblings: len(record)}, nil
 }
 
 // again answers a put whose operation was done before, as sibling i of h shows.
-func (r *Replica) again(key, head []byte, h core.Head, i int, p Put) (w Written, err error) {
+func (r *Replica) again(key, head []byte, h core.Head, i int, p Write) (w PutResult, err error) {
 	known := h.Record
 	if p.Retried {
 		known = slices.Clone(known)
-		known[i] = known[i].Retry(p.Op)
+		known[i] = known[i].MarkRetried(p.Op)
 	}
-	if vclock.Same(known, h.Record) {
+	if vclock.SameVersions(known, h.Record) {
 		err = r.settle(p.Sync)
 	} else {
 		err = r.store(key, head, h, core.Head{Minted: h.Minted, Linearizable: h.Linearizable, Record: known}, p.Sync)
@@ -351,15 +351,15 @@ func (r *Replica) again(key, head []byte, h core.Head, i int, p Put) (w Written,
 	if err != nil {
 		return w, err
 	}
-	return Written{Sibling: full.Record[i], Siblings: len(full.Record), Repeated: true}, nil
+	return PutResult{Sibling: full.Record[i], Siblings: len(full.Record), Repeated: true}, nil
 }
 
 // actor is who counts the next write of a key for which the node gave minted last.
 func (r *Replica) actor(minted vclock.Dot) vclock.Actor {
-	if minted.Counter > 0 && minted.Node == r.opts.Node && minted.Birth>>32 == r.opts.Births.run {
+	if minted.Counter > 0 && minted.Node == r.opts.Node && minted.ActorEpoch>>32 == r.opts.ActorEpochs.run {
 		return minted.Actor
 	}
-	return vclock.Actor{Node: r.opts.Node, Birth: r.opts.Births.next()}
+	return vclock.Actor{Node: r.opts.Node, ActorEpoch: r.opts.ActorEpochs.next()}
 }
 
 func counterOf(minted vclock.Dot, a vclock.Actor) uint64 {
@@ -388,7 +388,7 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (changed 
 	if !gone {
 		record = vclock.Merge(h.Record, other)
 	}
-	if vclock.Same(h.Record, record) {
+	if vclock.SameVersions(h.Record, record) {
 		return false, r.settle(sync)
 	}
 	if h.Linearizable { // its proposer does not know of it
@@ -400,8 +400,8 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (changed 
 	return true, nil
 }
 
-// Settle makes durable what was stored before it was called.
-func (r *Replica) Settle() error {
+// Sync makes durable what was stored before it was called.
+func (r *Replica) Sync() error {
 	n := r.begun.Add(1)
 	if err := r.settle(core.SyncNow); err != nil {
 		return err
@@ -528,8 +528,8 @@ func (r *Replica) replace(c *changes, key, head []byte, old, next core.Head) {
 	}
 }
 
-// Grown is by how many bytes, keys and values of all versions, the replica has grown since New.
-func (r *Replica) Grown() int64 { return r.size.Load() }
+// SizeDelta is by how many bytes, keys and values of all versions, the replica has grown since New.
+func (r *Replica) SizeDelta() int64 { return r.size.Load() }
 
 // Remove forgets a record if it still holds the versions of seen and no other.
 func (r *Replica) Remove(key []byte, seen []vclock.Dot, sync core.Sync) (removed bool, err error) {

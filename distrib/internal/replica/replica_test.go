@@ -20,9 +20,9 @@ import (
 
 func start(t testing.TB, s core.Store, node uint64) *Replica {
 	t.Helper()
-	births, err := NextRun(s, 0)
+	births, err := NextIncarnation(s, 0)
 	require.NoError(t, err)
-	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, Births: births})
+	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: births})
 }
 
 func data(s string) distrib.Value { return distrib.Value{Data: []byte(s)} }
@@ -49,7 +49,7 @@ func TestPutReadMerge(t *testing.T) {
 	a, b := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 	key := []byte("k")
 	require.Empty(t, texts(t, a, "k"))
-	red, err := a.Put(key, Put{Value: data("red")})
+	red, err := a.Put(key, Write{Value: data("red")})
 	require.NoError(t, err)
 	require.Equal(t, 1, red.Siblings)
 	changed, err := b.Merge(key, core.Record{red.Sibling}, core.SyncNow)
@@ -59,13 +59,13 @@ func TestPutReadMerge(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, changed, "again")
 
-	blue, err := b.Put(key, Put{Value: data("blue")})
+	blue, err := b.Put(key, Write{Value: data("blue")})
 	require.NoError(t, err)
 	require.Equal(t, 2, blue.Siblings, "written without context")
 	require.Equal(t, []string{"red", "blue"}, texts(t, b, "k"))
 	seen, err := b.Read(key)
 	require.NoError(t, err)
-	grey, err := a.Put(key, Put{Value: data("grey"), Past: vclock.Context(seen)})
+	grey, err := a.Put(key, Write{Value: data("grey"), Past: vclock.Context(seen)})
 	require.NoError(t, err)
 	require.Equal(t, 1, grey.Siblings)
 	_, err = a.Merge(key, core.Record{blue.Sibling}, core.SyncNow)
@@ -87,7 +87,7 @@ func TestLargeValues(t *testing.T) {
 	key := []byte("k")
 	large := bytes.Repeat([]byte("x"), core.InlineBytes+1)
 	for i := range 3 {
-		_, err := r.Put(key, Put{Value: distrib.Value{Data: append(large, byte(i))}})
+		_, err := r.Put(key, Write{Value: distrib.Value{Data: append(large, byte(i))}})
 		require.NoError(t, err)
 	}
 	require.Equal(t, 4, entries(t, s), "a head and three values")
@@ -97,7 +97,7 @@ func TestLargeValues(t *testing.T) {
 	for i, s := range record {
 		require.Equal(t, append(large, byte(i)), s.Value.Data)
 	}
-	_, err = r.Put(key, Put{Value: data("small"), Past: vclock.Context(record[:2])})
+	_, err = r.Put(key, Write{Value: data("small"), Past: vclock.Context(record[:2])})
 	require.NoError(t, err)
 	require.Equal(t, 2, entries(t, s))
 	record, err = r.Read(key)
@@ -120,10 +120,10 @@ func TestOpID(t *testing.T) {
 	for i, size := range []int{10, core.InlineBytes + 10} {
 		op := distrib.OpID{byte(i + 1)}
 		first := distrib.Value{Data: bytes.Repeat([]byte("a"), size)}
-		w, err := r.Put(key, Put{Op: op, Value: first})
+		w, err := r.Put(key, Write{Op: op, Value: first})
 		require.NoError(t, err)
 		require.False(t, w.Repeated)
-		again, err := r.Put(key, Put{Op: op, Value: data("other")})
+		again, err := r.Put(key, Write{Op: op, Value: data("other")})
 		require.NoError(t, err)
 		require.True(t, again.Repeated)
 		again.Repeated = false
@@ -132,9 +132,9 @@ func TestOpID(t *testing.T) {
 	require.Len(t, texts(t, r, "k"), 2)
 	seen, err := r.Read(key)
 	require.NoError(t, err)
-	_, err = r.Put(key, Put{Value: data("new"), Past: vclock.Context(seen)})
+	_, err = r.Put(key, Write{Value: data("new"), Past: vclock.Context(seen)})
 	require.NoError(t, err)
-	w, err := r.Put(key, Put{Op: distrib.OpID{1}, Value: data("late")})
+	w, err := r.Put(key, Write{Op: distrib.OpID{1}, Value: data("late")})
 	require.NoError(t, err)
 	require.True(t, w.Repeated)
 	require.Equal(t, "new", string(w.Sibling.Value.Data), "what overwrote it")
@@ -145,16 +145,16 @@ func TestOpID(t *testing.T) {
 // late, by any way, does not come back.
 func TestRetried(t *testing.T) {
 	key, large := []byte("k"), distrib.Value{Data: bytes.Repeat([]byte("a"), core.InlineBytes+10)}
-	for name, told := range map[string]func(r *Replica, w Written){
-		"with the first try": func(*Replica, Written) {},
-		"with another one": func(r *Replica, w Written) {
-			again, err := r.Put(key, Put{Op: w.Sibling.Op, Value: data("other"), Retried: true})
+	for name, told := range map[string]func(r *Replica, w PutResult){
+		"with the first try": func(*Replica, PutResult) {},
+		"with another one": func(r *Replica, w PutResult) {
+			again, err := r.Put(key, Write{Op: w.Sibling.Op, Value: data("other"), Retried: true})
 			require.NoError(t, err)
 			require.True(t, again.Repeated && again.Sibling.Retried)
 			require.Equal(t, large, again.Sibling.Value)
 		},
-		"by another node": func(r *Replica, w Written) {
-			told := core.Record{w.Sibling.Retry(w.Sibling.Op)}
+		"by another node": func(r *Replica, w PutResult) {
+			told := core.Record{w.Sibling.MarkRetried(w.Sibling.Op)}
 			changed, err := r.Merge(key, told, core.SyncNow)
 			require.NoError(t, err)
 			require.True(t, changed)
@@ -162,9 +162,9 @@ func TestRetried(t *testing.T) {
 			require.NoError(t, err)
 			require.False(t, changed)
 		},
-		"when it was overwritten": func(r *Replica, w Written) {
-			overwrite(t, r, key, vclock.KeptOps)
-			again, err := r.Put(key, Put{Op: w.Sibling.Op, Retried: true})
+		"when it was overwritten": func(r *Replica, w PutResult) {
+			overwrite(t, r, key, vclock.MaxRecentOps)
+			again, err := r.Put(key, Write{Op: w.Sibling.Op, Retried: true})
 			require.NoError(t, err)
 			require.True(t, again.Repeated)
 			require.NotEqual(t, w.Sibling.Op, again.Sibling.Op)
@@ -173,7 +173,7 @@ func TestRetried(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, b := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 			op := distrib.OpID{1}
-			w, err := a.Put(key, Put{Op: op, Value: large, Retried: name == "with the first try"})
+			w, err := a.Put(key, Write{Op: op, Value: large, Retried: name == "with the first try"})
 			require.NoError(t, err)
 			told(a, w)
 			full, err := a.Read(key)
@@ -181,11 +181,11 @@ func TestRetried(t *testing.T) {
 			require.Len(t, full, 1)
 			require.True(t, full[0].Retried || full[0].Op != op)
 			overwrite(t, a, key, 20)
-			late, err := b.Put(key, Put{Op: op, Value: large})
+			late, err := b.Put(key, Write{Op: op, Value: large})
 			require.NoError(t, err)
 			_, err = a.Merge(key, core.Record{late.Sibling}, core.SyncNow)
 			require.NoError(t, err)
-			again, err := a.Put(key, Put{Op: op, Value: large})
+			again, err := a.Put(key, Write{Op: op, Value: large})
 			require.NoError(t, err)
 			require.True(t, again.Repeated)
 			require.Equal(t, []string{"next"}, texts(t, a, "k"))
@@ -198,7 +198,7 @@ func overwrite(t *testing.T, r *Replica, key []byte, times int) {
 	for range times {
 		seen, err := r.Read(key)
 		require.NoError(t, err)
-		_, err = r.Put(key, Put{Op: distrib.OpID{2, byte(seen[0].Dot.Counter)}, Value: data("next"), Past: vclock.Context(seen)})
+		_, err = r.Put(key, Write{Op: distrib.OpID{2, byte(seen[0].Dot.Counter)}, Value: data("next"), Past: vclock.Context(seen)})
 		require.NoError(t, err)
 	}
 }
@@ -207,23 +207,23 @@ func TestTooManySiblings(t *testing.T) {
 	a, b := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 	key := []byte("k")
 	for i := range distrib.SiblingsMax {
-		w, err := a.Put(key, Put{Value: data(fmt.Sprint(i))})
+		w, err := a.Put(key, Write{Value: data(fmt.Sprint(i))})
 		require.NoError(t, err)
 		require.Equal(t, i+1, w.Siblings)
 	}
-	_, err := a.Put(key, Put{Value: data("one more")})
+	_, err := a.Put(key, Write{Value: data("one more")})
 	require.ErrorIs(t, err, core.ErrTooManySiblings)
 	require.ErrorContains(t, err, "it has 100 siblings")
 	require.Len(t, texts(t, a, "k"), distrib.SiblingsMax)
 
-	w, err := b.Put(key, Put{Value: data("elsewhere")})
+	w, err := b.Put(key, Write{Value: data("elsewhere")})
 	require.NoError(t, err)
 	_, err = a.Merge(key, core.Record{w.Sibling}, core.SyncNow)
 	require.NoError(t, err, "what another replica took is not refused")
 	require.Len(t, texts(t, a, "k"), distrib.SiblingsMax+1)
 	seen, err := a.Read(key)
 	require.NoError(t, err)
-	_, err = a.Put(key, Put{Value: data("all"), Past: vclock.Context(seen)})
+	_, err = a.Put(key, Write{Value: data("all"), Past: vclock.Context(seen)})
 	require.NoError(t, err)
 	require.Equal(t, []string{"all"}, texts(t, a, "k"))
 }
@@ -234,7 +234,7 @@ func TestKeys(t *testing.T) {
 	want := map[string]string{}
 	for i := range 50 {
 		key, v := fmt.Sprintf("k%d", i), strings.Repeat("x", 100*i)
-		_, err := r.Put([]byte(key), Put{Value: data(v)})
+		_, err := r.Put([]byte(key), Write{Value: data(v)})
 		require.NoError(t, err)
 		want[key] = v
 	}
@@ -266,31 +266,31 @@ func TestKeys(t *testing.T) {
 
 // TestUntoldRuns: a node that has lost its store may have started more often than anybody was told.
 func TestUntoldRuns(t *testing.T) {
-	births, err := NextRun(storetest.NewMem(), 1)
+	births, err := NextIncarnation(storetest.NewMem(), 1)
 	require.NoError(t, err)
-	require.EqualValues(t, 2+untold, births.Run())
+	require.EqualValues(t, 2+untold, births.Incarnation())
 }
 
 func TestNextRun(t *testing.T) {
 	s := storetest.NewMem()
 	for want := uint64(1); want < 4; want++ {
-		births, err := NextRun(s, 0)
+		births, err := NextIncarnation(s, 0)
 		require.NoError(t, err)
-		require.Equal(t, want, births.Run())
+		require.Equal(t, want, births.Incarnation())
 		require.Zero(t, s.Unsynced(), "durable before it is used")
 	}
-	births, err := NextRun(s, 9)
+	births, err := NextIncarnation(s, 9)
 	require.NoError(t, err)
-	require.Equal(t, uint64(10), births.Run(), "above what others know")
-	last, err := LastRun(s)
+	require.Equal(t, uint64(10), births.Incarnation(), "above what others know")
+	last, err := LastIncarnation(s)
 	require.NoError(t, err)
-	require.Equal(t, births.Run(), last)
+	require.Equal(t, births.Incarnation(), last)
 
 	require.NoError(t, s.Apply([]core.Op{{Key: runKey, Value: []byte("4294967295")}}, core.SyncNow))
-	_, err = NextRun(s, 0)
+	_, err = NextIncarnation(s, 0)
 	require.ErrorContains(t, err, "a node can start")
 	require.NoError(t, s.Apply([]core.Op{{Key: runKey, Value: []byte("x")}}, core.SyncNow))
-	_, err = NextRun(s, 0)
+	_, err = NextIncarnation(s, 0)
 	require.ErrorContains(t, err, `is "x", want digits`)
 }
 
@@ -305,7 +305,7 @@ func TestManyAtOnce(t *testing.T) {
 			for range 50 {
 				record, err := r.Read(key)
 				if err == nil {
-					_, err = r.Put(key, Put{Value: distrib.Value{Data: large}, Past: vclock.Context(record)})
+					_, err = r.Put(key, Write{Value: distrib.Value{Data: large}, Past: vclock.Context(record)})
 				}
 				if err != nil {
 					t.Error(err)
@@ -323,13 +323,13 @@ func TestManyAtOnce(t *testing.T) {
 // TestReplicasOfANodeShareBirths: what a node keeps for another is another copy of the key.
 func TestReplicasOfANodeShareBirths(t *testing.T) {
 	s := storetest.NewMem()
-	births, err := NextRun(s, 0)
+	births, err := NextIncarnation(s, 0)
 	require.NoError(t, err)
-	own := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1, Births: births})
-	kept := New(Options{Store: s, Prefix: core.HintPrefix(2), Node: 1, Births: births})
-	a, err := own.Put(key, Put{Value: data("a")})
+	own := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: births})
+	kept := New(Options{Store: s, Prefix: core.HintPrefix(2), Node: 1, ActorEpochs: births})
+	a, err := own.Put(key, Write{Value: data("a")})
 	require.NoError(t, err)
-	b, err := kept.Put(key, Put{Value: data("b")})
+	b, err := kept.Put(key, Write{Value: data("b")})
 	require.NoError(t, err)
 	require.NotEqual(t, a.Sibling.Dot, b.Sibling.Dot)
 	_, err = own.Merge(key, core.Record{b.Sibling}, core.SyncNow)
@@ -370,7 +370,7 @@ func (w *world) step() error {
 	switch what := w.rng.IntN(10); {
 	case what < 5:
 		h := history{seen: map[int]bool{}, synced: w.rng.IntN(2) == 0}
-		p := Put{Value: data(fmt.Sprint(len(w.writes))), Sync: core.SyncLater}
+		p := Write{Value: data(fmt.Sprint(len(w.writes))), Sync: core.SyncLater}
 		if h.synced {
 			p.Sync = core.SyncNow
 		}
@@ -407,14 +407,14 @@ func (w *world) step() error {
 		return err
 	default:
 		w.stores[at] = w.stores[at].Crash(w.rng.IntN(4))
-		births, err := NextRun(w.stores[at], 0)
+		births, err := NextIncarnation(w.stores[at], 0)
 		if err != nil {
 			return err
 		}
 		if w.oldRun {
-			births = &Births{run: 1}
+			births = &ActorEpochs{run: 1}
 		}
-		w.nodes[at] = New(Options{Store: w.stores[at], Prefix: core.DataPrefix(), Node: uint64(at + 1), Births: births})
+		w.nodes[at] = New(Options{Store: w.stores[at], Prefix: core.DataPrefix(), Node: uint64(at + 1), ActorEpochs: births})
 	}
 	return nil
 }
@@ -516,20 +516,20 @@ func TestOldRunIsCaught(t *testing.T) {
 // before with less.
 func TestNothingNewIsSynced(t *testing.T) {
 	store := storetest.NewMem()
-	births, err := NextRun(store, 0)
+	births, err := NextIncarnation(store, 0)
 	require.NoError(t, err)
-	r := New(Options{Store: store, Prefix: core.DataPrefix(), Node: 1, Births: births})
+	r := New(Options{Store: store, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: births})
 	again := func(key string, with func() error) {
 		require.NoError(t, with())
-		crashed := New(Options{Store: store.Crash(0), Prefix: core.DataPrefix(), Node: 1, Births: births})
+		crashed := New(Options{Store: store.Crash(0), Prefix: core.DataPrefix(), Node: 1, ActorEpochs: births})
 		record, err := crashed.Read([]byte(key))
 		require.NoError(t, err)
 		require.Len(t, record, 1, key)
 	}
-	w, err := r.Put([]byte("put"), Put{Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v")}, Sync: core.SyncLater})
+	w, err := r.Put([]byte("put"), Write{Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v")}, Sync: core.SyncLater})
 	require.NoError(t, err)
 	again("put", func() error {
-		_, err := r.Put([]byte("put"), Put{Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v")}})
+		_, err := r.Put([]byte("put"), Write{Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v")}})
 		return err
 	})
 	_, err = r.Merge([]byte("merge"), core.Record{w.Sibling}, core.SyncLater)

@@ -30,11 +30,11 @@ func settleApart(served, steps int) time.Duration {
 	return min(max(least, time.Duration(steps)*each), most)
 }
 
-// StartSettle is Settle without a goroutine that waits: done hears of its end. Others wait for done, so it must not wait.
-func (r *Replica) StartSettle(done func(error)) { r.startSettle(0, done) }
+// SyncAsync is Settle without a goroutine that waits: done hears of its end. Others wait for done, so it must not wait.
+func (r *Replica) SyncAsync(done func(error)) { r.startSettle(0, done) }
 
-// StartSettleStep is StartSettle for a Step that is not durable yet.
-func (r *Replica) StartSettleStep(done func(error)) { r.startSettle(1, done) }
+// SyncStepAsync is StartSettle for a Step that is not durable yet.
+func (r *Replica) SyncStepAsync(done func(error)) { r.startSettle(1, done) }
 
 func (r *Replica) startSettle(steps int, done func(error)) {
 	s := &r.settler
@@ -76,7 +76,7 @@ func (r *Replica) settleAll() {
 		}
 		s.next, s.steps = time.Now().Add(settleApart(len(list), s.steps)), 0
 		s.mu.Unlock()
-		err := r.Settle()
+		err := r.Sync()
 		for _, done := range list {
 			done(err)
 		}

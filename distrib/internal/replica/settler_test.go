@@ -25,12 +25,12 @@ func TestStepsAreTold(t *testing.T) {
 		return durable
 	}
 	accept := register.Request{Kind: register.Accept, Ballot: ballot(1, 1), Value: register.Promote(ballot(1, 1))}
-	ask := register.Request{Kind: register.Ask, Ballot: ballot(1, 9)}
+	ask := register.Request{Kind: register.Query, Ballot: ballot(1, 9)}
 	require.True(t, durable("k", ask))
 	require.False(t, durable("k", accept))
 	require.False(t, durable("k", ask))
 	require.True(t, durable("other", ask))
-	require.NoError(t, r.Settle())
+	require.NoError(t, r.Sync())
 	require.True(t, durable("k", ask))
 	accept.Ballot = ballot(1, 2)
 	require.False(t, durable("k", accept))
@@ -43,7 +43,7 @@ func TestManyWaitForOneSync(t *testing.T) {
 		r := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1})
 		var told atomic.Int64
 		for range 50 {
-			r.StartSettleStep(func(err error) {
+			r.SyncStepAsync(func(err error) {
 				require.NoError(t, err)
 				told.Add(1)
 			})
@@ -62,7 +62,7 @@ func TestManyWaitForOneSync(t *testing.T) {
 		// That one has served many steps, and the next ones as many eventual writes: each waits for others.
 		for i, apart := range []time.Duration{3 * time.Millisecond, time.Millisecond} {
 			for range 50 {
-				r.StartSettle(func(err error) { told.Add(1) })
+				r.SyncAsync(func(err error) { told.Add(1) })
 			}
 			time.Sleep(apart - time.Nanosecond)
 			synctest.Wait()
@@ -84,9 +84,9 @@ func TestSettleFails(t *testing.T) {
 	require.NoError(t, err)
 	s.fails = errors.New("input/output error")
 	told := make(chan error, 1)
-	r.StartSettle(func(err error) { told <- err })
+	r.SyncAsync(func(err error) { told <- err })
 	require.ErrorIs(t, <-told, s.fails)
-	_, durable, err := r.Step([]byte("k"), 1, 0, &register.Request{Kind: register.Ask, Ballot: ballot(1, 9)})
+	_, durable, err := r.Step([]byte("k"), 1, 0, &register.Request{Kind: register.Query, Ballot: ballot(1, 9)})
 	require.NoError(t, err)
 	require.False(t, durable)
 }

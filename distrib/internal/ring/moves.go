@@ -38,9 +38,9 @@ func (m Move) joins(n Move) bool {
 	return m.Range.Last == n.Range.After && slices.Equal(m.From, n.From) && slices.Equal(m.Gain, n.Gain) && slices.Equal(m.Lose, n.Lose)
 }
 
-// Moved is how much data moves copies for: the sum of the shares of the ranges, each for every node that gets
+// MovedFraction is how much data moves copies for: the sum of the shares of the ranges, each for every node that gets
 // it. One copy of everything is 1.
-func Moved(moves []Move) float64 {
+func MovedFraction(moves []Move) float64 {
 	total := 0.0
 	for _, m := range moves {
 		total += m.Range.Share() * float64(len(m.Gain))

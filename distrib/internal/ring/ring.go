@@ -258,8 +258,8 @@ func (r *Ring) Nodes() []Node { return r.nodes }
 // Node returns the node of an index, which is its place in Nodes.
 func (r *Ring) Node(i int32) Node { return r.nodes[i] }
 
-// Tokens is how many virtual nodes there are.
-func (r *Ring) Tokens() int { return len(r.tokens) }
+// NumTokens is how many virtual nodes there are.
+func (r *Ring) NumTokens() int { return len(r.tokens) }
 
 // Replicas returns the preference list of t, as indexes of nodes: as many as the options ask for, or all
 // nodes where there are fewer. The caller must not change it.

@@ -43,7 +43,7 @@ func TestPlacementIsForEver(t *testing.T) {
 	require.Equal(t, "900150983cd24fb0d6963f7d28e17f72", TokenOf([]byte("abc")).String(), "RFC 1321")
 	nodes := cluster(5)
 	r := newRing(t, Options{}, nodes)
-	require.Equal(t, 5*DefaultVNodes, r.Tokens())
+	require.Equal(t, 5*DefaultVNodes, r.NumTokens())
 	var got []string
 	for i := range 4 {
 		got = append(got, fmt.Sprint(names(r, r.Replicas(TokenOf(key(i))))))
@@ -202,8 +202,8 @@ func TestMoves(t *testing.T) {
 		require.Equal(t, []uint64{11}, m.Gain, "only the new node gets anything")
 		require.Len(t, m.Lose, 1)
 	}
-	require.InDelta(t, 3.0/11, Moved(moves), 0.03, "its share of three copies")
-	require.InDelta(t, Moved(moves), Moved(Moves(next, old)), 1e-12, "and as much on the way back")
+	require.InDelta(t, 3.0/11, MovedFraction(moves), 0.03, "its share of three copies")
+	require.InDelta(t, MovedFraction(moves), MovedFraction(Moves(next, old)), 1e-12, "and as much on the way back")
 
 	for i := range 2000 {
 		tok := TokenOf(key(i))
@@ -226,9 +226,9 @@ func TestJoin(t *testing.T) {
 			require.Equal(t, []uint64{uint64(n + 1)}, m.Gain)
 		}
 		ideal := 3 / float64(n+1)
-		t.Logf("%d nodes and one more: %.5f copies of everything move in %d ranges, %.3f of the ideal", n, Moved(moves), len(moves), Moved(moves)/ideal)
-		require.LessOrEqual(t, Moved(moves), 1.25*ideal)
-		require.GreaterOrEqual(t, Moved(moves), 0.75*ideal, "it bears its part")
+		t.Logf("%d nodes and one more: %.5f copies of everything move in %d ranges, %.3f of the ideal", n, MovedFraction(moves), len(moves), MovedFraction(moves)/ideal)
+		require.LessOrEqual(t, MovedFraction(moves), 1.25*ideal)
+		require.GreaterOrEqual(t, MovedFraction(moves), 0.75*ideal, "it bears its part")
 	}
 }
 
@@ -308,7 +308,7 @@ func TestStretches(t *testing.T) {
 		}
 		r, err := New(Options{Replicas: min(nodes, 3)}, members)
 		require.NoError(t, err)
-		list := r.Stretches()
+		list := r.Segments()
 		if nodes <= 3 {
 			require.Len(t, list, 1, "all nodes hold all")
 		}

@@ -20,27 +20,27 @@ type View struct {
 	readNext  bool
 }
 
-// Ends says to which ends of a key a node belongs.
-type Ends uint8
+// ConfigSet says to which ends of a key a node belongs.
+type ConfigSet uint8
 
 // The ends. Where nothing changes there is but the old one.
 const (
-	OldEnd Ends = 1 << iota
-	NewEnd
-	BothEnds = OldEnd | NewEnd
+	Outgoing ConfigSet = 1 << iota
+	Incoming
+	BothConfigs = Outgoing | Incoming
 )
 
-// Seat is an owner of a key and the ends that he belongs to.
-type Seat struct {
-	Node uint64
-	Ends Ends
+// Replica is an owner of a key and the ends that he belongs to.
+type Replica struct {
+	Node    uint64
+	Configs ConfigSet
 }
 
 // Steady is the view of a ring of which nothing changes.
 func Steady(r *Ring) *View { return &View{epoch: r.Epoch(), old: r, next: r} }
 
-// Changing is the view of a ring on its way from old to next. readNext says that reads ask the owners in next.
-func Changing(epoch uint64, old, next *Ring, readNext bool) *View {
+// Joint is the view of a ring on its way from old to next. readNext says that reads ask the owners in next.
+func Joint(epoch uint64, old, next *Ring, readNext bool) *View {
 	return &View{epoch: epoch, old: old, next: next, readNext: readNext}
 }
 
@@ -50,8 +50,8 @@ func (v *View) Epoch() uint64 { return v.epoch }
 // Steady reports whether nothing changes.
 func (v *View) Steady() bool { return v.old == v.next }
 
-// Reads is the ring of those that reads ask.
-func (v *View) Reads() *Ring {
+// ReadRing is the ring of those that reads ask.
+func (v *View) ReadRing() *Ring {
 	if v.readNext {
 		return v.next
 	}
@@ -66,16 +66,16 @@ func (v *View) other() *Ring {
 	return v.next
 }
 
-// AppendSeats appends the owners of t to seats and returns it: those that reads ask, in the order of their
+// AppendReplicas appends the owners of t to seats and returns it: those that reads ask, in the order of their
 // preference list, then the others.
-func (v *View) AppendSeats(seats []Seat, t Token) []Seat {
-	start, first, second := len(seats), OldEnd, NewEnd
+func (v *View) AppendReplicas(seats []Replica, t Token) []Replica {
+	start, first, second := len(seats), Outgoing, Incoming
 	if v.readNext {
-		first, second = NewEnd, OldEnd
+		first, second = Incoming, Outgoing
 	}
-	reads := v.Reads()
+	reads := v.ReadRing()
 	for _, i := range reads.Replicas(t) {
-		seats = append(seats, Seat{Node: reads.nodes[i].ID, Ends: first})
+		seats = append(seats, Replica{Node: reads.nodes[i].ID, Configs: first})
 	}
 	if v.Steady() {
 		return seats
@@ -83,22 +83,22 @@ func (v *View) AppendSeats(seats []Seat, t Token) []Seat {
 	other := v.other()
 	for _, i := range other.Replicas(t) {
 		id := other.nodes[i].ID
-		if k := slices.IndexFunc(seats[start:], func(s Seat) bool { return s.Node == id }); k >= 0 {
-			seats[start+k].Ends = BothEnds
+		if k := slices.IndexFunc(seats[start:], func(s Replica) bool { return s.Node == id }); k >= 0 {
+			seats[start+k].Configs = BothConfigs
 		} else {
-			seats = append(seats, Seat{Node: id, Ends: second})
+			seats = append(seats, Replica{Node: id, Configs: second})
 		}
 	}
 	return seats
 }
 
-// Seats returns the owners of t as AppendSeats does.
-func (v *View) Seats(t Token) []Seat { return v.AppendSeats(nil, t) }
+// Replicas returns the owners of t as AppendSeats does.
+func (v *View) Replicas(t Token) []Replica { return v.AppendReplicas(nil, t) }
 
 // Fallbacks yields who may stand in for an owner of t, nearest first: nodes that own it at neither end and are in
 // both rings. One that leaves would have to hand over what it keeps for others before it may.
 func (v *View) Fallbacks(t Token) iter.Seq[uint64] {
-	reads, other := v.Reads(), v.other()
+	reads, other := v.ReadRing(), v.other()
 	return func(yield func(uint64) bool) {
 		for i := range reads.Fallbacks(t) {
 			id := reads.nodes[i].ID

@@ -14,12 +14,12 @@ func TestSteadyView(t *testing.T) {
 	v := Steady(r)
 	require.Equal(t, uint64(4), v.Epoch())
 	require.True(t, v.Steady())
-	require.Same(t, r, v.Reads())
+	require.Same(t, r, v.ReadRing())
 	for i := range 50 {
 		token := TokenOf(key(i))
 		var owners, spares []uint64
-		for _, s := range v.Seats(token) {
-			require.Equal(t, OldEnd, s.Ends)
+		for _, s := range v.Replicas(token) {
+			require.Equal(t, Outgoing, s.Configs)
 			owners = append(owners, s.Node)
 		}
 		require.Equal(t, r.ids(token), owners)
@@ -47,28 +47,28 @@ func TestChangingView(t *testing.T) {
 		}
 		old, next := newRing(t, Options{}, pick("old")), newRing(t, Options{}, pick("next"))
 		readNext := rapid.Bool().Draw(rt, "read next")
-		v := Changing(9, old, next, readNext)
-		require.Equal(t, readNext, v.Reads() == next)
+		v := Joint(9, old, next, readNext)
+		require.Equal(t, readNext, v.ReadRing() == next)
 		for i := range 20 {
 			token := TokenOf(key(i))
-			seats := v.Seats(token)
-			of := func(e Ends) (ids []uint64) {
+			seats := v.Replicas(token)
+			of := func(e ConfigSet) (ids []uint64) {
 				for _, s := range seats {
-					if s.Ends&e != 0 {
+					if s.Configs&e != 0 {
 						ids = append(ids, s.Node)
 					}
 				}
 				return ids
 			}
-			require.ElementsMatch(t, old.ids(token), of(OldEnd))
-			require.ElementsMatch(t, next.ids(token), of(NewEnd))
-			reads := v.Reads().ids(token)
+			require.ElementsMatch(t, old.ids(token), of(Outgoing))
+			require.ElementsMatch(t, next.ids(token), of(Incoming))
+			reads := v.ReadRing().ids(token)
 			for k, id := range reads {
 				require.Equal(t, id, seats[k].Node)
 			}
 			for id := range v.Fallbacks(token) {
 				require.True(t, old.has(id) && next.has(id), "%d stays", id)
-				require.NotContains(t, of(BothEnds), id)
+				require.NotContains(t, of(BothConfigs), id)
 			}
 		}
 	})

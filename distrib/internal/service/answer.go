@@ -37,7 +37,7 @@ type sibling struct {
 // of fills it. What a writer had seen matters only beside others.
 func (room *sibling) of(s *distrib.Sibling, past bool) *api.Sibling {
 	out := &room.whole
-	room.dot = api.Dot{Node: s.Dot.Node, Birth: s.Dot.Birth, Counter: s.Dot.Counter}
+	room.dot = api.Dot{Node: s.Dot.Node, Birth: s.Dot.ActorEpoch, Counter: s.Dot.Counter}
 	*out = api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), Dot: &room.dot}
 	if s.Op != (distrib.OpID{}) {
 		out.OpId = s.Op[:]
@@ -50,7 +50,7 @@ func (room *sibling) of(s *distrib.Sibling, past bool) *api.Sibling {
 
 func clockEntries(c vclock.Clock) (list []*api.ClockEntry) {
 	for actor, span := range c.All() {
-		list = append(list, &api.ClockEntry{Node: actor.Node, Birth: actor.Birth, Last: span.Last, Beyond: span.Beyond})
+		list = append(list, &api.ClockEntry{Node: actor.Node, Birth: actor.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
 	}
 	return list
 }

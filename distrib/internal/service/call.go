@@ -20,8 +20,8 @@ type call struct {
 	read   *coordinator.ReadRoom // nil: there is none
 
 	attempt
-	past     vclock.Seen // what a writer had seen
-	eventual bool        // it is a write that its namespace has sent to the register
+	past     vclock.CausalContext // what a writer had seen
+	eventual bool                 // it is a write that its namespace has sent to the register
 
 	response api.SessionResponse
 	room     answerRoom
@@ -61,7 +61,7 @@ func (c *call) failWith(f *api.Failure) {
 }
 
 // found is what a reader at now, in milliseconds since 1970, is told of a record.
-func (c *call) found(r core.Record, seen vclock.Seen, now int64) *api.GetResponse {
+func (c *call) found(r core.Record, seen vclock.CausalContext, now int64) *api.GetResponse {
 	g := &c.room.get
 	g.Siblings = appendSiblings(c.room.siblings[:0], &c.room.sibling, r, now)
 	g.Context = core.AppendContext(c.room.context[:0], c.key, seen)

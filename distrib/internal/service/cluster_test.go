@@ -61,12 +61,12 @@ func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	for id := uint64(1); id <= nodes; id++ {
 		members = append(members, ring.Node{ID: id, Name: c.name(id)})
 		n := &node{store: storetest.NewMem()}
-		births, err := replica.NextRun(n.store, 0)
+		births, err := replica.NextIncarnation(n.store, 0)
 		require.NoError(t, err)
-		n.own = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, Births: births})
-		n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, Births: births})
+		n.own = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: births})
+		n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, ActorEpochs: births})
 		require.NoError(t, err)
-		n.coordinator = coordinator.New(coordinator.Options{Self: id, Run: births.Run(), View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} },
+		n.coordinator = coordinator.New(coordinator.Options{Self: id, Run: births.Incarnation(), View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} },
 			Transport: c, Registers: c, Liveness: c.liveness, Patience: time.Minute, Name: c.name})
 		t.Cleanup(n.coordinator.Wait)
 		c.nodes[id] = n
@@ -175,7 +175,7 @@ func (c *cluster) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core
 	if r.For != 0 {
 		return n.hints.Put(r)
 	}
-	w, err := n.own.Put(r.Key, replica.Put{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
+	w, err := n.own.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, err
 }
 
@@ -196,11 +196,11 @@ func (c *cluster) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*co
 	if err != nil {
 		return nil, err
 	}
-	var held replica.Held
+	var held replica.GetResult
 	if r.For != 0 {
 		held.Record, err = n.hints.Read(r)
 	} else {
-		held, err = n.own.Hold(r.Key)
+		held, err = n.own.Get(r.Key)
 	}
 	if r.Digest {
 		return &core.ReadReply{Dots: vclock.Dots(held.Record), Linearizable: held.Linearizable}, err
@@ -254,7 +254,7 @@ func (n *node) learn(decisions []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return register.AppendBehind(nil, behind), nil
+	return register.AppendLagging(nil, behind), nil
 }
 
 // step takes a step as an acceptor.
@@ -265,7 +265,7 @@ func (n *node) step(key, request []byte) ([]byte, error) {
 	}
 	reply, durable, err := n.own.Step(key, 0, 0, &r)
 	if err == nil && !durable {
-		err = n.own.Settle()
+		err = n.own.Sync()
 	}
 	if err != nil {
 		return nil, err

@@ -18,7 +18,7 @@ import (
 
 func TestLimits(t *testing.T) {
 	key, long := []byte("k"), make([]byte, distrib.MaxKeyBytes+1)
-	of := core.AppendContext(nil, []byte("other"), vclock.SeenOf(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, Birth: 1}, Counter: 1})))
+	of := core.AppendContext(nil, []byte("other"), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1})))
 	tests := []struct {
 		name, want string
 		request    *api.SessionRequest

@@ -27,9 +27,9 @@ func (c *call) operate(op register.Operation, answer func(*call, *coordinator.Op
 		case err != nil && c.eventual:
 			err = fmt.Errorf("%w: %w", core.ErrLinearizable, err)
 		case err != nil:
-		case r.Verdict == register.TooMany:
+		case r.Verdict == register.TooManySiblings:
 			err = core.ErrTooManySiblings
-		case r.Verdict == register.BadPast:
+		case r.Verdict == register.BadContext:
 			err = invalid("context: no version can follow what it says it has seen")
 		}
 		if err != nil {
@@ -45,7 +45,7 @@ func (c *call) gotLinearizable(r *coordinator.Operated) { c.answerGet(c.current(
 // current is what the key holds behind an operation.
 func (c *call) current(r *coordinator.Operated) *api.GetResponse {
 	g := c.found(r.Record, r.Context, unexpired)
-	g.Linearizable, g.Strays, g.Uncommitted = true, uint32(r.Strays), r.Verdict == register.Uncommitted
+	g.Linearizable, g.Strays, g.Uncommitted = true, uint32(r.UnmergedWrites), r.Verdict == register.Uncommitted
 	if g.Uncommitted {
 		for _, s := range g.Siblings {
 			s.Dot = nil // another version may be given it
@@ -60,9 +60,9 @@ func (c *call) writeLinearizable(q writeRequest, v distrib.Value) (giveUp func(w
 	op := register.Operation{Kind: register.Put, ID: c.id, Value: v, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince())}
 	switch c.eventual = !linearizable(q.GetLevel()); {
 	case c.eventual:
-		op.If, op.Context = register.Beside, c.past
+		op.If, op.Context = register.CausalMerge, c.past
 	case !c.past.Empty():
-		op.If, op.Context = register.IfSeen, c.past
+		op.If, op.Context = register.IfContextDescends, c.past
 	}
 	return c.operate(op, (*call).wroteLinearizable)
 }
@@ -76,17 +76,17 @@ func (c *call) wroteLinearizable(r *coordinator.Operated) {
 	if c.eventual {
 		n = len(r.Record) // deletes too, as of any eventual write
 	}
-	c.answerPut(&coordinator.WriteResult{Context: c.written(r), Siblings: n, Linearizable: true, Strays: r.Strays})
+	c.answerPut(&coordinator.WriteResult{Context: c.written(r), Siblings: n, Linearizable: true, Strays: r.UnmergedWrites})
 }
 
 // written is what the writer of a put has seen now: its own write and what that replaced. Of one that an earlier try had done
 // and another writer has replaced since, it is what the writer had seen before.
-func (c *call) written(r *coordinator.Operated) vclock.Seen {
+func (c *call) written(r *coordinator.Operated) vclock.CausalContext {
 	switch i := slices.IndexFunc(r.Record, func(s distrib.Sibling) bool { return s.Op == c.id }); {
 	case i < 0:
 		return c.past
 	case len(r.Record) > 1:
-		return r.Record[i].Seen()
+		return r.Record[i].Context()
 	}
 	return r.Context
 }
@@ -126,13 +126,13 @@ func (c *call) compared(r *coordinator.Operated) {
 // mismatches are why a swap was not made; of other verdicts it was.
 var mismatches = map[register.Verdict]api.CompareAndSwapResponse_Mismatch{
 	register.Mismatch:    api.CompareAndSwapResponse_MISMATCH,
-	register.Siblings:    api.CompareAndSwapResponse_SIBLINGS,
+	register.HasSiblings: api.CompareAndSwapResponse_SIBLINGS,
 	register.Uncommitted: api.CompareAndSwapResponse_MISMATCH,
 }
 
 // resolveLinearizable asks the register what became of an operation. Where nothing did, nothing will.
 func (s *Server) resolveLinearizable(ctx context.Context, a attempt, since distrib.Timestamp) (*api.ResolveResponse, *api.Failure) {
-	r, err := s.opts.Coordinator.Operate(ctx, a.key, register.Operation{Kind: register.Resolve, ID: a.id, Since: since})
+	r, err := s.opts.Coordinator.Operate(ctx, a.key, register.Operation{Kind: register.OpStatus, ID: a.id, Since: since})
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}
@@ -140,7 +140,7 @@ func (s *Server) resolveLinearizable(ctx context.Context, a attempt, since distr
 }
 
 var registerFates = map[register.Verdict]api.ResolveResponse_Fate{
-	register.Repeated:  api.ResolveResponse_HAPPENED,
-	register.NotDone:   api.ResolveResponse_NOT_HAPPENED,
-	register.Forgotten: api.ResolveResponse_OVERTAKEN,
+	register.AlreadyApplied: api.ResolveResponse_HAPPENED,
+	register.Aborted:        api.ResolveResponse_NOT_HAPPENED,
+	register.HistoryExpired: api.ResolveResponse_OVERTAKEN,
 }

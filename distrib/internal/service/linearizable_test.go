@@ -155,7 +155,7 @@ func TestStrays(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key := []byte("k")
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linear})).GetPut())
-		stray := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, Birth: 1}, Counter: 1}, Value: distrib.Value{Data: []byte("blue")}}}
+		stray := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: []byte("blue")}}}
 		for _, n := range c.nodes {
 			_, err := n.own.Merge(key, stray, core.SyncNow)
 			require.NoError(t, err)
@@ -243,7 +243,7 @@ func TestNotHappened(t *testing.T) {
 func TestOvertaken(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
-		for range register.MaxChanges + 1 {
+		for range register.MaxHistory + 1 {
 			require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linear})).GetPut())
 		}
 		f := do(put(&api.PutRequest{Key: key, Value: []byte("late"), OpId: id, Retried: true, Level: linear})).GetFailure()
@@ -281,10 +281,10 @@ func TestBadPast(t *testing.T) {
 		key := []byte("k")
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linear})).GetPut())
 		dot := do(get(&api.GetRequest{Key: key, Level: linear})).GetGet().GetSiblings()[0].GetDot()
-		end := vclock.Of(func(yield func(vclock.Actor, vclock.Span) bool) {
-			yield(vclock.Actor{Node: dot.Node, Birth: dot.Birth}, vclock.Span{Last: math.MaxUint64})
+		end := vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
+			yield(vclock.Actor{Node: dot.Node, ActorEpoch: dot.Birth}, vclock.Span{Last: math.MaxUint64})
 		})
-		context := core.AppendContext(nil, key, vclock.SeenOf(end))
+		context := core.AppendContext(nil, key, vclock.ContextFromClock(end))
 		for op, q := range map[string]*api.SessionRequest{
 			"put":              put(&api.PutRequest{Key: key, Level: linear, Context: context}),
 			"compare and swap": swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: context}}),

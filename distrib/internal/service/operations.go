@@ -46,7 +46,7 @@ func (c *call) get(q *api.GetRequest) (giveUp func(why error)) {
 		return noGiveUp
 	}
 	if c.linearizable {
-		return c.operate(register.Operation{Kind: register.Get, Uncommitted: q.GetUncommitted()}, (*call).gotLinearizable)
+		return c.operate(register.Operation{Kind: register.Get, AllowUncommitted: q.GetUncommitted()}, (*call).gotLinearizable)
 	}
 	return s.opts.Coordinator.StartGet(c.ctx, c.key, o, c.got)
 }

@@ -94,7 +94,7 @@ func writeOptions(q writeRequest, key []byte, sync core.Sync) (o coordinator.Wri
 
 // swapOperation is what a compare-and-swap asks for at that time.
 func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at distrib.Timestamp) (op register.Operation, err error) {
-	op = register.Operation{Kind: register.Put, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince()), Uncommitted: q.GetUncommitted()}
+	op = register.Operation{Kind: register.Put, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince()), AllowUncommitted: q.GetUncommitted()}
 	if len(q.GetOpId()) > 0 {
 		if op.ID, err = opID(q.GetOpId()); err != nil {
 			return op, err
@@ -113,7 +113,7 @@ func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at d
 	case *api.CompareAndSwapRequest_ExpectValue:
 		op.If, op.Expect = register.IfValue, e.ExpectValue
 	case *api.CompareAndSwapRequest_ExpectContext:
-		op.If = register.IfSeen
+		op.If = register.IfContextDescends
 		if op.Context, err = core.DecodeContext(key, e.ExpectContext); err != nil {
 			return op, invalid("%s", err)
 		}

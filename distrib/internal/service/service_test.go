@@ -220,7 +220,7 @@ func TestRetried(t *testing.T) {
 			for n, write := range writes {
 				id[1] = byte(n)
 				had = do(write(had)).GetPut().Context
-				for range 2 * vclock.KeptOps {
+				for range 2 * vclock.MaxRecentOps {
 					had = do(put(&api.PutRequest{Key: key, Context: had, Level: all})).GetPut().Context
 				}
 				want := map[bool]api.ResolveResponse_Fate{false: api.ResolveResponse_OVERTAKEN, true: api.ResolveResponse_HAPPENED}[retried]
@@ -365,7 +365,7 @@ func TestBatchTooLarge(t *testing.T) {
 func TestRepaired(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key := []byte("k")
-		_, err := c.nodes[1].own.Put(key, replica.Put{Value: distrib.Value{Data: []byte("v")}})
+		_, err := c.nodes[1].own.Put(key, replica.Write{Value: distrib.Value{Data: []byte("v")}})
 		require.NoError(t, err)
 		q := get(&api.GetRequest{Key: key, Level: level(api.Consistency_ALL), Repair: true})
 		require.True(t, do(q).GetGet().GetRepaired(), "two nodes lacked it")

@@ -34,7 +34,7 @@ func (c *cluster) requirePlaced(key []byte) (record core.Record) {
 	v := c.node(c.topology().Members[0].ID).mover.views.current.Load()
 	require.Nil(c.t, v.topology.Change)
 	var owners []uint64
-	for _, s := range v.view.Seats(ring.TokenOf(key)) {
+	for _, s := range v.view.Replicas(ring.TokenOf(key)) {
 		owners = append(owners, s.Node)
 	}
 	first := true
@@ -118,7 +118,7 @@ func TestLeaveDead(t *testing.T) {
 		require.Contains(t, p.Notes, "n2 is down: what only it has is lost")
 		c.settled()
 		for _, n := range c.nodes {
-			for _, k := range n.hints.Kept() {
+			for _, k := range n.hints.Backlogs() {
 				_, err := n.hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error { return n.mover.Deliver(t.Context(), k.Target, key, r) })
 				require.NoError(t, err)
 			}
@@ -277,7 +277,7 @@ func (l *load) key(rng *rand.Rand) []byte {
 
 func (l *load) client(seed, client uint64) {
 	rng := rand.New(rand.NewPCG(seed, 10+client))
-	contexts, seen := map[string]vclock.Seen{}, map[string]map[int]bool{}
+	contexts, seen := map[string]vclock.CausalContext{}, map[string]map[int]bool{}
 	for {
 		select {
 		case <-l.stop:
@@ -379,7 +379,7 @@ func nothingIsLost(t *testing.T, seed uint64) {
 	l.all.Wait()
 	time.Sleep(time.Minute) // what is kept for others is handed over
 	for _, n := range c.nodes {
-		require.Empty(t, n.hints.Kept(), "node %d", n.id)
+		require.Empty(t, n.hints.Backlogs(), "node %d", n.id)
 	}
 	for key := range c.dirty {
 		n := c.alive()

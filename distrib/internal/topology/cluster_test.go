@@ -134,10 +134,10 @@ func newCluster(t *testing.T, seed uint64, nodes int) *cluster {
 // start begins a run of a node with a store.
 func (c *cluster) start(id uint64, store *storetest.Mem) {
 	n := &node{cluster: c, id: id, store: store}
-	births, err := replica.NextRun(store, 0)
+	births, err := replica.NextIncarnation(store, 0)
 	require.NoError(c.t, err)
-	n.own = replica.New(replica.Options{Store: gated{store, c}, Prefix: core.DataPrefix(), Node: id, Births: births})
-	n.hints, err = hint.Open(hint.Options{Store: store, Node: id, Births: births})
+	n.own = replica.New(replica.Options{Store: gated{store, c}, Prefix: core.DataPrefix(), Node: id, ActorEpochs: births})
+	n.hints, err = hint.Open(hint.Options{Store: store, Node: id, ActorEpochs: births})
 	require.NoError(c.t, err)
 	n.differ, err = antientropy.OpenDirty(store, nil)
 	require.NoError(c.t, err)
@@ -174,7 +174,7 @@ func (n *node) compare(ctx context.Context) {
 	for s, ok := n.differ.Next(0); ok && ctx.Err() == nil && !n.quiet(); s, ok = n.differ.Next(s.Last + 1) {
 		n.differ.Begin(s)
 		same := true
-		for _, o := range n.mover.views.current.Load().view.Reads().Stretches() {
+		for _, o := range n.mover.views.current.Load().view.ReadRing().Segments() {
 			if first, last := max(s.First, o.First.Hi), min(s.Last, o.Last.Hi); first <= last {
 				_, err := antientropy.Exchange(ctx, n, o.Nodes, first, last, antientropy.Options{})
 				same = same && err == nil
@@ -189,7 +189,7 @@ func (n *node) compare(ctx context.Context) {
 // drain hands over what the node keeps for others, and compares what may differ.
 func (n *node) drain(ctx context.Context) {
 	for ctx.Err() == nil {
-		for _, k := range n.hints.Kept() {
+		for _, k := range n.hints.Backlogs() {
 			if n.liveness(k.Target) != core.Down && !n.quiet() {
 				_, _ = n.hints.Drain(ctx, k.Target, func(key []byte, r core.Record) error { return n.mover.Deliver(ctx, k.Target, key, r) })
 			}
@@ -269,7 +269,7 @@ func (c *cluster) some(d time.Duration) time.Duration {
 
 // strange is a dot that no node has given.
 func (c *cluster) strange() vclock.Dot {
-	return vclock.Dot{Actor: vclock.Actor{Node: 9, Birth: uint64(c.some(1<<60)) + 1}, Counter: 1}
+	return vclock.Dot{Actor: vclock.Actor{Node: 9, ActorEpoch: uint64(c.some(1<<60)) + 1}, Counter: 1}
 }
 
 func (c *cluster) liveness(id uint64) core.Liveness {
@@ -345,7 +345,7 @@ func (n *node) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 		reply, err := at.hints.Put(r)
 		return reply, answered(err)
 	}
-	w, err := at.own.Put(r.Key, replica.Put{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
+	w, err := at.own.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, answered(err)
 }
 
@@ -387,7 +387,7 @@ func (n *node) Parts(ctx context.Context, to uint64, r *core.PartsRequest) ([]co
 	if err != nil {
 		return nil, err
 	}
-	parts, err := at.own.Parts(r)
+	parts, err := at.own.RangeHashes(r)
 	return parts, answered(err)
 }
 

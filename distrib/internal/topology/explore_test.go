@@ -121,7 +121,7 @@ func newExplorer(t *testing.T, c Change, dead uint64) *explorer {
 	committed := plan.Commit(2)
 	view, err := ViewOf(committed)
 	require.NoError(t, err)
-	for i := 0; i == 0 || !slices.Contains(view.Seats(x.token), ring.Seat{Node: 1, Ends: ring.OldEnd}); i++ {
+	for i := 0; i == 0 || !slices.Contains(view.Replicas(x.token), ring.Replica{Node: 1, Configs: ring.Outgoing}); i++ {
 		require.Less(t, i, 1000, "n1 loses no key")
 		x.token = ring.TokenOf(keyOf(i))
 	}
@@ -135,16 +135,16 @@ func (x *explorer) addEra(t *core.Topology, before uint8) uint8 {
 	e := &era{Topology: t, before: before, part: partOf(t)}
 	view, err := ViewOf(t)
 	require.NoError(x.t, err)
-	for _, s := range view.Seats(x.token) {
-		if s.Ends&ring.OldEnd != 0 {
+	for _, s := range view.Replicas(x.token) {
+		if s.Configs&ring.Outgoing != 0 {
 			e.old |= 1 << s.Node
 		}
-		if s.Ends&ring.NewEnd != 0 || view.Steady() {
+		if s.Configs&ring.Incoming != 0 || view.Steady() {
 			e.next |= 1 << s.Node
 		}
 	}
-	for _, i := range view.Reads().Replicas(x.token) {
-		e.reads |= 1 << view.Reads().Node(i).ID
+	for _, i := range view.ReadRing().Replicas(x.token) {
+		e.reads |= 1 << view.ReadRing().Node(i).ID
 	}
 	id := uint8(len(x.eras))
 	require.NotZero(x.t, id, "too many topologies")

@@ -114,15 +114,15 @@ func TestDeliverWhileOwnersChange(t *testing.T) {
 		lost := uint64(0)
 		for i := 0; lost == 0; i++ {
 			key = keyOf(i)
-			for _, s := range view.Seats(ring.TokenOf(key)) {
-				if s.Ends == ring.OldEnd {
+			for _, s := range view.Replicas(ring.TokenOf(key)) {
+				if s.Configs == ring.Outgoing {
 					lost = s.Node
 				}
 			}
 		}
 		record := core.Record{{Dot: c.strange(), Value: distrib.Value{Data: []byte("kept")}}}
 		require.NoError(t, c.node(1).mover.Deliver(t.Context(), lost, key, record))
-		for _, s := range view.Seats(ring.TokenOf(key)) {
+		for _, s := range view.Replicas(ring.TokenOf(key)) {
 			held, err := c.node(s.Node).own.Read(key)
 			require.NoError(t, err)
 			require.Len(t, held, 1, "node %d", s.Node)
@@ -151,7 +151,7 @@ func TestHintsLeaveFirst(t *testing.T) {
 			_, err := c.node(1).co.Put(t.Context(), keyOf(i), distrib.Value{Data: []byte("v")}, coordinator.WriteOptions{})
 			require.NoError(t, err)
 		}
-		require.NotEmpty(t, c.node(1).hints.Kept())
+		require.NotEmpty(t, c.node(1).hints.Backlogs())
 		p, err := c.node(2).mover.Plan(t.Context(), &api.PlanRequest{Changes: []*api.Change{{Kind: "leave", Node: "n1"}}})
 		require.NoError(t, err)
 		require.Contains(t, p.Notes, "n3 is down: the change waits for it")
@@ -164,7 +164,7 @@ func TestHintsLeaveFirst(t *testing.T) {
 		require.Equal(t, []string{"n1: clean-up goes on: it keeps ring metadata"}, c.node(2).mover.Status(t.Context()).Waiting)
 		c.setSeat(0)
 		c.settled()
-		require.Empty(t, c.node(1).hints.Kept())
+		require.Empty(t, c.node(1).hints.Backlogs())
 		c.setIdle(false)
 		time.Sleep(time.Minute)
 		c.requireEach(200)
@@ -177,8 +177,8 @@ func (c *cluster) foreign(to uint64) (key []byte, slot uint64) {
 	defer release()
 	for i := 0; ; i++ {
 		key = fmt.Appendf(nil, "foreign %d", i)
-		seats := view.Seats(ring.TokenOf(key))
-		if slices.ContainsFunc(seats, func(s ring.Seat) bool { return s.Node == to }) {
+		seats := view.Replicas(ring.TokenOf(key))
+		if slices.ContainsFunc(seats, func(s ring.Replica) bool { return s.Node == to }) {
 			continue
 		}
 		_, err := c.node(seats[0].Node).own.Merge(key, core.Record{{Dot: c.strange()}}, core.SyncNow)
@@ -220,11 +220,11 @@ func TestOnlyAHint(t *testing.T) {
 		c.settled()
 		key, _ := c.foreign(1)
 		n := c.node(1)
-		owner := n.mover.views.current.Load().view.Seats(ring.TokenOf(key))[1].Node
+		owner := n.mover.views.current.Load().view.Replicas(ring.TokenOf(key))[1].Node
 		_, err := n.hints.Put(&core.PutRequest{Key: key, For: owner})
 		require.NoError(t, err)
 		time.Sleep(time.Minute)
-		require.Empty(t, n.hints.Kept())
+		require.Empty(t, n.hints.Backlogs())
 		require.Len(t, c.requirePlaced(key), 2, "and what one owner alone held")
 	})
 }
@@ -259,11 +259,11 @@ func TestStragglers(t *testing.T) {
 		}
 		view, release := c.node(1).mover.View()
 		release()
-		late := func(name string, e ring.Ends) (key []byte) {
+		late := func(name string, e ring.ConfigSet) (key []byte) {
 			for i := 0; ; i++ {
 				key = fmt.Appendf(nil, "%s %d", name, i)
-				seats := view.Seats(ring.TokenOf(key))
-				at := slices.IndexFunc(seats, func(s ring.Seat) bool { return s.Ends == e })
+				seats := view.Replicas(ring.TokenOf(key))
+				at := slices.IndexFunc(seats, func(s ring.Replica) bool { return s.Configs == e })
 				if len(seats) == 3 || at < 0 {
 					continue
 				}
@@ -272,12 +272,12 @@ func TestStragglers(t *testing.T) {
 				return key
 			}
 		}
-		stays := late("stays", ring.BothEnds)
+		stays := late("stays", ring.BothConfigs)
 		c.until(core.StageSwitch)
 		held, err := c.node(4).own.Read(stays)
 		require.NoError(t, err)
 		require.Len(t, held, 1, "before anybody reads it there")
-		goes := late("goes", ring.OldEnd)
+		goes := late("goes", ring.Outgoing)
 		c.settled()
 		require.Len(t, c.requirePlaced(stays), 1)
 		require.Len(t, c.requirePlaced(goes), 1)
@@ -294,7 +294,7 @@ func TestRemovedIsDurable(t *testing.T) {
 		view, release := c.node(1).mover.View()
 		release()
 		key := keyOf(0)
-		for i := 1; slices.ContainsFunc(view.Seats(ring.TokenOf(key)), func(s ring.Seat) bool { return s.Node == 1 }); i++ {
+		for i := 1; slices.ContainsFunc(view.Replicas(ring.TokenOf(key)), func(s ring.Replica) bool { return s.Node == 1 }); i++ {
 			key = keyOf(i)
 		}
 		n := c.node(1)
@@ -388,7 +388,7 @@ func TestLossAfterStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 4)
 		defer c.stop()
-		ballot := register.Ballot{Epoch: 1, Time: 1, Node: 1, Run: 1}
+		ballot := register.Ballot{Epoch: 1, Time: 1, Node: 1, Incarnation: 1}
 		state := register.State{Promised: ballot, Accepted: ballot}
 		registers := func(id uint64) int {
 			list, err := c.node(id).own.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Registers: true})

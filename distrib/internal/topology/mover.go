@@ -219,10 +219,10 @@ func (m *Mover) Deliver(ctx context.Context, target uint64, key []byte, record c
 	}
 	defer h.release()
 	token := ring.TokenOf(key)
-	seats := h.view.Seats(token)
+	seats := h.view.Replicas(token)
 	alone := false
 	if h.view.Steady() {
-		if i := slices.IndexFunc(seats, func(s ring.Seat) bool { return s.Node == target }); i >= 0 {
+		if i := slices.IndexFunc(seats, func(s ring.Replica) bool { return s.Node == target }); i >= 0 {
 			alone = m.opts.Dirty != nil && m.stoodIn(seats, record)
 			seats = seats[i : i+1]
 		}
@@ -246,8 +246,8 @@ func (m *Mover) Deliver(ctx context.Context, target uint64, key []byte, record c
 }
 
 // stoodIn reports whether this node, which is none of the owners, was the first to store something of a record.
-func (m *Mover) stoodIn(owners []ring.Seat, record core.Record) bool {
-	return !slices.ContainsFunc(owners, func(s ring.Seat) bool { return s.Node == m.opts.Self }) &&
+func (m *Mover) stoodIn(owners []ring.Replica, record core.Record) bool {
+	return !slices.ContainsFunc(owners, func(s ring.Replica) bool { return s.Node == m.opts.Self }) &&
 		slices.ContainsFunc(record, func(s distrib.Sibling) bool { return s.Dot.Node == m.opts.Self })
 }
 
@@ -257,7 +257,7 @@ func (m *Mover) giveAway(ctx context.Context, since uint64) error {
 	if oldest := m.views.oldest(); oldest < since {
 		return fmt.Errorf("operations of epoch %d go on", oldest)
 	}
-	for _, k := range m.opts.Hints.Kept() {
+	for _, k := range m.opts.Hints.Backlogs() {
 		_, err := m.opts.Hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error {
 			return m.Deliver(ctx, k.Target, key, record)
 		})

@@ -144,7 +144,7 @@ func (m *Mover) carryOut(ctx context.Context, t *core.Topology) error {
 	switch {
 	case done:
 		return nil
-	case mutants.On(mutants.RangesLeft) && t.Change.Stage != core.StageClean:
+	case mutants.Enabled(mutants.SkipRangeTransfer) && t.Change.Stage != core.StageClean:
 	case t.Change.Stage == core.StageStream:
 		err = m.each(ctx, m.stream)
 	case t.Change.Stage == core.StageVerify:
@@ -182,7 +182,7 @@ func (m *Mover) missDead(t *core.Topology) error {
 	h := m.views.enter()
 	defer h.release()
 	var own []antientropy.Slots
-	for _, s := range h.view.Reads().Stretches() {
+	for _, s := range h.view.ReadRing().Segments() {
 		if s.Nodes[0] == m.opts.Self {
 			own = append(own, antientropy.Slots{First: s.First.Hi, Last: s.Last.Hi})
 		}
@@ -279,7 +279,7 @@ func (m *Mover) sweep(ctx context.Context) error {
 	if !h.view.Steady() || !in(everybody(h.topology), m.opts.Self) {
 		return nil
 	}
-	for _, run := range unowned(h.view.Reads(), m.opts.Self) {
+	for _, run := range unowned(h.view.ReadRing(), m.opts.Self) {
 		first, last := run[0].First.Hi, run[len(run)-1].Last.Hi
 		if some, err := m.holds(first, last); err != nil || !some {
 			if err != nil {
@@ -301,7 +301,7 @@ func (m *Mover) sweep(ctx context.Context) error {
 			return err
 		}
 		if first <= last {
-			if err := m.opts.Replica.Forget(first, last); err != nil {
+			if err := m.opts.Replica.DeleteRange(first, last); err != nil {
 				return err
 			}
 		}
@@ -310,7 +310,7 @@ func (m *Mover) sweep(ctx context.Context) error {
 }
 
 // handOver gives the owners of stretches what this node holds of them, durably: it is about to be removed here.
-func (m *Mover) handOver(ctx context.Context, run []ring.Stretch) error {
+func (m *Mover) handOver(ctx context.Context, run []ring.Segment) error {
 	var owners []uint64 // that may have been given something
 	for _, s := range run {
 		some, err := m.holds(s.First.Hi, s.Last.Hi)
@@ -339,9 +339,9 @@ func (m *Mover) handOver(ctx context.Context, run []ring.Stretch) error {
 var settleKey = []byte("settle")
 
 // unowned are the stretches of a ring that a node does not own, those side by side together.
-func unowned(r *ring.Ring, self uint64) (runs [][]ring.Stretch) {
+func unowned(r *ring.Ring, self uint64) (runs [][]ring.Segment) {
 	apart := true
-	for _, s := range r.Stretches() {
+	for _, s := range r.Segments() {
 		own := false
 		for _, id := range s.Nodes {
 			own = own || id == self

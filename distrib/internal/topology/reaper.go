@@ -107,12 +107,12 @@ func (m *Mover) reap(ctx context.Context, t *core.Topology) (err error) {
 		p.void = "it has started anew"
 	case stage == reapShare:
 		err = m.share(ctx, t, &p)
-		p.shown = m.opts.Hints.Shown()
+		p.shown = m.opts.Hints.Served()
 	case stage == reapDrain:
-		if err = m.sweep(ctx); err == nil && len(m.opts.Hints.Kept()) > 0 {
+		if err = m.sweep(ctx); err == nil && len(m.opts.Hints.Backlogs()) > 0 {
 			err = errors.New("it keeps hints")
 		}
-	case stage == reapConfirm && m.opts.Hints.Shown() != p.shown:
+	case stage == reapConfirm && m.opts.Hints.Served() != p.shown:
 		p.void = "a hint was read meanwhile"
 	case stage == reapFence:
 		err = m.opts.Store.Apply(nil, core.SyncNow)
@@ -134,7 +134,7 @@ func (m *Mover) share(ctx context.Context, t *core.Topology, p *reaper) error {
 	if err != nil {
 		return err
 	}
-	for _, s := range r.Stretches()[p.shared:] {
+	for _, s := range r.Segments()[p.shared:] {
 		if s.Nodes[0] == m.opts.Self {
 			if _, _, err := m.exchange(ctx, s.First.Hi, s.Last.Hi, s.Nodes[1:]); err != nil {
 				return err

@@ -32,13 +32,13 @@ var tombstone = []byte("k")
 
 func newLone(t *testing.T) *lone {
 	s := storetest.NewMem()
-	births, err := replica.NextRun(s, 0)
+	births, err := replica.NextIncarnation(s, 0)
 	require.NoError(t, err)
 	o := Options{Self: 1, Store: s, Meta: meta.NewMemory(), Transport: sameEverywhere{}}
-	o.Replica = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: 1, Births: births})
-	o.Hints, err = hint.Open(hint.Options{Store: s, Node: 1, Births: births})
+	o.Replica = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: births})
+	o.Hints, err = hint.Open(hint.Options{Store: s, Node: 1, ActorEpochs: births})
 	require.NoError(t, err)
-	_, err = o.Replica.Put(tombstone, replica.Put{Value: distrib.Value{Deleted: true}})
+	_, err = o.Replica.Put(tombstone, replica.Write{Value: distrib.Value{Deleted: true}})
 	require.NoError(t, err)
 	first := beginReaping(Founded("c", nil, 1, nil, core.Member{Name: "n1"}), time.Now().UnixMilli())
 	_, err = o.Meta.Update(t.Context(), first, 0)

@@ -73,7 +73,7 @@ func stepReaping(t *core.Topology, reports map[uint64]Report) (next *core.Topolo
 	r := &next.Reaping
 	next.Fence, r.Since = t.Epoch, next.Epoch
 	r.Stage = reapStages[slices.Index(reapStages, t.Reaping.Stage)+1]
-	if mutants.On(mutants.ReapedEarly) && r.Stage == reapSettle {
+	if mutants.Enabled(mutants.ReapTombstonesEarly) && r.Stage == reapSettle {
 		r.Stage = reapRemove
 	}
 	if r.Stage == reapRemove {

@@ -87,7 +87,7 @@ func ViewOf(t *core.Topology) (*ring.View, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ring.Changing(t.Epoch, r, next, t.Change.Stage == core.StageSwitch), nil
+	return ring.Joint(t.Epoch, r, next, t.Change.Stage == core.StageSwitch), nil
 }
 
 // everybody are all nodes that t knows, each once.

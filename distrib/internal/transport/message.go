@@ -343,7 +343,7 @@ func appendDots(dst []byte, dots []vclock.Dot) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(dots)))
 	for _, dot := range dots {
 		dst = binary.AppendUvarint(dst, dot.Node)
-		dst = binary.AppendUvarint(dst, dot.Birth)
+		dst = binary.AppendUvarint(dst, dot.ActorEpoch)
 		dst = binary.AppendUvarint(dst, dot.Counter)
 	}
 	return dst
@@ -367,11 +367,11 @@ func (d *decoder) end(name string) error {
 
 func (d *decoder) bytes() []byte { return d.Take(d.Count(1)) }
 
-func (d *decoder) seen() vclock.Seen {
-	s, rest, err := vclock.DecodeSeen(d.Rest)
+func (d *decoder) seen() vclock.CausalContext {
+	s, rest, err := vclock.DecodeContext(d.Rest)
 	if err != nil {
 		d.Fail(err.Error())
-		return vclock.Seen{}
+		return vclock.CausalContext{}
 	}
 	d.Rest = rest
 	return s
@@ -392,7 +392,7 @@ func (d *decoder) recordOver(old core.Record) core.Record {
 func (d *decoder) dots() []vclock.Dot {
 	dots := make([]vclock.Dot, d.Count(3))
 	for i := range dots {
-		dots[i] = vclock.Dot{Actor: vclock.Actor{Node: d.Uvarint(), Birth: d.Uvarint()}, Counter: d.Uvarint()}
+		dots[i] = vclock.Dot{Actor: vclock.Actor{Node: d.Uvarint(), ActorEpoch: d.Uvarint()}, Counter: d.Uvarint()}
 	}
 	return dots
 }

@@ -26,7 +26,9 @@ type echo struct {
 	do func(context.Context, []byte) error
 }
 
-func dot(n uint64) vclock.Dot { return vclock.Dot{Actor: vclock.Actor{Node: n, Birth: 1}, Counter: n} }
+func dot(n uint64) vclock.Dot {
+	return vclock.Dot{Actor: vclock.Actor{Node: n, ActorEpoch: 1}, Counter: n}
+}
 
 func (e *echo) run(ctx context.Context, key []byte) error {
 	if e.do == nil {

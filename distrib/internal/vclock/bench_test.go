@@ -4,11 +4,11 @@ import "testing"
 
 // BenchmarkSeen encodes and decodes what the usual writer has seen: three nodes, and the last operations.
 func BenchmarkSeen(b *testing.B) {
-	var s Seen
+	var s CausalContext
 	for i := range 3 {
-		s.Clock = s.With(Dot{Actor{Node: uint64(i + 1), Birth: 7<<32 + 9000}, 1})
+		s.Clock = s.With(Dot{Actor{Node: uint64(i + 1), ActorEpoch: 7<<32 + 9000}, 1})
 	}
-	for i := range KeptOps {
+	for i := range MaxRecentOps {
 		s.ops = append(s.ops, knownOp{Op: Op{byte(i + 1), 7: 3}})
 	}
 	encoded := s.Append(nil)
@@ -21,7 +21,7 @@ func BenchmarkSeen(b *testing.B) {
 	b.Run("decode", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
-			if _, _, err := DecodeSeen(encoded); err != nil {
+			if _, _, err := DecodeContext(encoded); err != nil {
 				b.Fatal(err)
 			}
 		}

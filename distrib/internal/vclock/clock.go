@@ -51,8 +51,8 @@ import (
 
 // Actor is who counts: a node, by its number in the ring, since one birth of its copy of a key.
 type Actor struct {
-	Node  uint64
-	Birth uint64
+	Node       uint64
+	ActorEpoch uint64
 }
 
 // Compare orders actors by node, then by birth.
@@ -60,7 +60,7 @@ func (a Actor) Compare(b Actor) int {
 	if a.Node != b.Node {
 		return cmp.Compare(a.Node, b.Node)
 	}
-	return cmp.Compare(a.Birth, b.Birth)
+	return cmp.Compare(a.ActorEpoch, b.ActorEpoch)
 }
 
 // Dot names one write of a key. Counter begins at 1.
@@ -75,7 +75,7 @@ func (d Dot) Compare(e Dot) int {
 }
 
 // String formats as NODE.BIRTH:COUNTER.
-func (d Dot) String() string { return fmt.Sprintf("%d.%d:%d", d.Node, d.Birth, d.Counter) }
+func (d Dot) String() string { return fmt.Sprintf("%d.%d:%d", d.Node, d.ActorEpoch, d.Counter) }
 
 // Clock is a set of dots. The zero value is the empty one.
 type Clock struct{ entries []entry } // by actor, ascending; none is empty
@@ -202,8 +202,8 @@ type Span struct {
 	Beyond []uint64
 }
 
-// Of returns the clock of spans, which may come in any order and more than once of an actor.
-func Of(spans iter.Seq2[Actor, Span]) (c Clock) {
+// FromSpans returns the clock of spans, which may come in any order and more than once of an actor.
+func FromSpans(spans iter.Seq2[Actor, Span]) (c Clock) {
 	for a, s := range spans {
 		beyond := slices.DeleteFunc(slices.Clone(s.Beyond), func(n uint64) bool { return n == 0 })
 		e := entry{Actor: a, upTo: s.Last}.union(entry{Actor: a, extra: beyond})
@@ -303,7 +303,7 @@ func (c Clock) String() string {
 		if i > 0 {
 			b.WriteByte(' ')
 		}
-		fmt.Fprintf(&b, "%d.%d:%d", e.Node, e.Birth, e.upTo)
+		fmt.Fprintf(&b, "%d.%d:%d", e.Node, e.ActorEpoch, e.upTo)
 		for _, x := range e.extra {
 			fmt.Fprintf(&b, "+%d", x)
 		}
@@ -319,7 +319,7 @@ func (c Clock) Append(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(c.entries)))
 	for _, e := range c.entries {
 		dst = binary.AppendUvarint(dst, e.Node)
-		dst = binary.AppendUvarint(dst, e.Birth)
+		dst = binary.AppendUvarint(dst, e.ActorEpoch)
 		dst = binary.AppendUvarint(dst, e.upTo)
 		dst = binary.AppendUvarint(dst, uint64(len(e.extra)))
 		for before := e.upTo; len(e.extra) > 0; e.extra = e.extra[1:] {
@@ -349,7 +349,7 @@ func decodeOver(old Clock, b []byte) (c Clock, rest []byte, err error) {
 		c.entries = slices.Grow(old.entries[:0], min(n, usualActors))
 	}
 	for range n {
-		e := entry{Actor: Actor{Node: d.uvarint(), Birth: d.uvarint()}, upTo: d.uvarint()}
+		e := entry{Actor: Actor{Node: d.uvarint(), ActorEpoch: d.uvarint()}, upTo: d.uvarint()}
 		before := e.upTo
 		extras := d.count(1)
 		for i := range extras {

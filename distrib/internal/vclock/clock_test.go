@@ -86,13 +86,13 @@ func TestClockIsASetOfDots(t *testing.T) {
 func TestClockOfSpans(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := drawDots(t).clock(), drawDots(t).clock()
-		require.Equal(t, a, Of(a.All()))
-		require.Equal(t, a.Union(b), Of(func(yield func(Actor, Span) bool) {
+		require.Equal(t, a, FromSpans(a.All()))
+		require.Equal(t, a.Union(b), FromSpans(func(yield func(Actor, Span) bool) {
 			b.All()(yield)
 			a.All()(yield)
 		}))
 	})
-	c := Of(maps.All(map[Actor]Span{{1, 2}: {Last: 2, Beyond: []uint64{6, 4, 3, 0, 6}}, {7, 0}: {}}))
+	c := FromSpans(maps.All(map[Actor]Span{{1, 2}: {Last: 2, Beyond: []uint64{6, 4, 3, 0, 6}}, {7, 0}: {}}))
 	require.Equal(t, "{1.2:4+6}", c.String())
 }
 

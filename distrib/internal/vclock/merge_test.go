@@ -19,7 +19,7 @@ func forgetful(t *rapid.T) (w *world, all Set[int]) {
 				all = append(all, c.set...)
 			}
 		}
-		for range rapid.IntRange(0, 1).Draw(t, "forget") * (KeptOps + 1) {
+		for range rapid.IntRange(0, 1).Draw(t, "forget") * (MaxRecentOps + 1) {
 			at := rapid.IntRange(0, 2).Draw(t, "at")
 			w.put(at, w.copies[at].set, false)
 		}
@@ -34,7 +34,7 @@ func TestSeenVersionChangesNothing(t *testing.T) {
 		w, all := forgetful(t)
 		for _, c := range w.copies {
 			for _, v := range all {
-				if Sees(c.set, v.Dot) {
+				if Covers(c.set, v.Dot) {
 					require.Equal(t, Dots(c.set), Dots(Merge(c.set, Set[int]{v})), "%v gets %v", c.set, v)
 				}
 			}
@@ -74,14 +74,14 @@ func TestTryThatHasSeenTheFirst(t *testing.T) {
 func TestShortcuts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		_, all := forgetful(t)
-		var context, decoded Seen
+		var context, decoded CausalContext
 		for _, v := range all {
 			one := Set[int]{v}
 			for _, w := range all {
 				require.Equal(t, Merge(one, Set[int]{w}, nil), Merge(one, Set[int]{w}))
 			}
 			context = ContextOver(context, one)
-			require.Equal(t, v.Seen(), context)
+			require.Equal(t, v.Context(), context)
 			var err error
 			decoded, _, err = DecodeSeenOver(decoded, v.Past.Append(nil))
 			require.NoError(t, err)
@@ -93,6 +93,6 @@ func TestShortcuts(t *testing.T) {
 // TestOverwrittenTeaches: that its operation was retried, which may be learned after it was read.
 func TestOverwrittenTeaches(t *testing.T) {
 	old := Version[int]{Dot: Dot{Actor{1, 1}, 1}, Op: Op{1}}
-	next := Version[int]{Dot: Dot{Actor{1, 1}, 2}, Op: Op{2}, Past: old.Seen()}
-	require.Equal(t, Set[int]{next.Retry(old.Op)}, Merge(Set[int]{old.Retry(old.Op)}, Set[int]{next}))
+	next := Version[int]{Dot: Dot{Actor{1, 1}, 2}, Op: Op{2}, Past: old.Context()}
+	require.Equal(t, Set[int]{next.MarkRetried(old.Op)}, Merge(Set[int]{old.MarkRetried(old.Op)}, Set[int]{next}))
 }

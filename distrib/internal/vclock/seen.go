@@ -12,22 +12,22 @@ import (
 type Op [16]byte
 
 const (
-	// KeptOps is how many operations of versions overwritten before are remembered.
-	KeptOps = 8
-	// KeptRetried is how many of those are remembered besides that were tried at more than one node. A copy of such an
+	// MaxRecentOps is how many operations of versions overwritten before are remembered.
+	MaxRecentOps = 8
+	// MaxRetriedOps is how many of those are remembered besides that were tried at more than one node. A copy of such an
 	// operation may come after any number of others, as late as a node may be paused, or a hint be kept; but they are few.
 	// Each takes 16 bytes of the versions that follow.
-	KeptRetried = 32
+	MaxRetriedOps = 32
 	// ownOps is of how many versions that its holder read a Seen remembers the operations.
 	ownOps = 128
 	// MaxOps is how many a Seen remembers at most: ownOps, and what of KeptOps and KeptRetried is left.
-	MaxOps = ownOps + KeptRetried
+	MaxOps = ownOps + MaxRetriedOps
 )
 
-// Seen is what somebody has seen of a key: dots, and the last few operations that wrote them. The operations
+// CausalContext is what somebody has seen of a key: dots, and the last few operations that wrote them. The operations
 // are for writes that were tried twice, since nobody knew what became of the first try: each may have been
 // stored, under a dot of its own, and who has seen the one has seen the other.
-type Seen struct {
+type CausalContext struct {
 	Clock
 	ops []knownOp // the latest first
 }
@@ -38,10 +38,10 @@ type knownOp struct {
 	retried bool
 }
 
-// SeenOf is a Seen of the dots of c and no operation.
-func SeenOf(c Clock) Seen { return Seen{Clock: c} }
+// ContextFromClock is a Seen of the dots of c and no operation.
+func ContextFromClock(c Clock) CausalContext { return CausalContext{Clock: c} }
 
-func (s Seen) find(op Op) int {
+func (s CausalContext) find(op Op) int {
 	first := binary.LittleEndian.Uint64(op[:]) // stays in a register
 	for i := range s.ops {
 		if k := &s.ops[i].Op; binary.LittleEndian.Uint64(k[:]) == first && *k == op {
@@ -52,10 +52,10 @@ func (s Seen) find(op Op) int {
 }
 
 // HasOp reports whether op is one of the operations that s remembers.
-func (s Seen) HasOp(op Op) bool { return op != Op{} && s.find(op) >= 0 }
+func (s CausalContext) HasOp(op Op) bool { return op != Op{} && s.find(op) >= 0 }
 
 // Ops yields the operations that s remembers, the latest first, and whether each was or may have been tried at more than one node.
-func (s Seen) Ops() iter.Seq2[Op, bool] {
+func (s CausalContext) Ops() iter.Seq2[Op, bool] {
 	return func(yield func(Op, bool) bool) {
 		for _, k := range s.ops {
 			if !yield(k.Op, k.retried) {
@@ -65,19 +65,19 @@ func (s Seen) Ops() iter.Seq2[Op, bool] {
 	}
 }
 
-// MayForget reports whether there may have been operations that s does not remember.
-func (s Seen) MayForget() bool {
+// MayHaveEvicted reports whether there may have been operations that s does not remember.
+func (s CausalContext) MayHaveEvicted() bool {
 	retried := 0
 	for _, k := range s.ops {
 		if k.retried {
 			retried++
 		}
 	}
-	return retried >= KeptRetried || len(s.ops)-retried >= KeptOps
+	return retried >= MaxRetriedOps || len(s.ops)-retried >= MaxRecentOps
 }
 
 // retry returns s, which knows that op was retried, if it remembers it.
-func (s Seen) retry(op Op) Seen {
+func (s CausalContext) retry(op Op) CausalContext {
 	if i := s.find(op); i >= 0 && !s.ops[i].retried {
 		s.ops = slices.Clone(s.ops)
 		s.ops[i].retried = true
@@ -86,7 +86,7 @@ func (s Seen) retry(op Op) Seen {
 }
 
 // remember returns s with the operations own and, after them, as many of before as are kept, in the memory of those that it had.
-func (s Seen) remember(own, before []knownOp) Seen {
+func (s CausalContext) remember(own, before []knownOp) CausalContext {
 	s.ops = slices.Grow(s.ops[:0], min(len(own)+len(before), MaxOps))
 	s.add(own)
 	n := min(len(s.ops), ownOps)
@@ -94,11 +94,11 @@ func (s Seen) remember(own, before []knownOp) Seen {
 	s.add(before)
 	kept, retried, usual := s.ops[:0], 0, 0
 	for i, k := range s.ops {
-		count, limit := &usual, KeptOps
+		count, limit := &usual, MaxRecentOps
 		if k.retried {
-			count, limit = &retried, KeptRetried
+			count, limit = &retried, MaxRetriedOps
 		}
-		if i < n || *count < limit && !mutants.On(mutants.OperationsForgotten) {
+		if i < n || *count < limit && !mutants.Enabled(mutants.ForgetOverwrittenOps) {
 			kept = append(kept, k)
 			*count++
 		}
@@ -110,7 +110,7 @@ func (s Seen) remember(own, before []knownOp) Seen {
 }
 
 // add appends operations that are not there yet.
-func (s *Seen) add(ops []knownOp) {
+func (s *CausalContext) add(ops []knownOp) {
 	for _, k := range ops {
 		if i := s.find(k.Op); i >= 0 {
 			s.ops[i].retried = s.ops[i].retried || k.retried
@@ -126,7 +126,7 @@ const withRetried = 256
 // Append appends the encoding of s to dst and returns it: its clock, the number of operations as a uvarint, and
 // these. Where some were retried, the number is higher by 256, and a bit for each follows, the first one the lowest of
 // the first byte.
-func (s Seen) Append(dst []byte) []byte {
+func (s CausalContext) Append(dst []byte) []byte {
 	n, retried := uint64(len(s.ops)), false
 	for i := range s.ops {
 		retried = retried || s.ops[i].retried
@@ -156,13 +156,15 @@ func (s Seen) Append(dst []byte) []byte {
 
 func bitBytes(n int) int { return (n + 7) / 8 }
 
-// DecodeSeen reads a Seen from the start of b and returns the bytes behind it. Only what Append makes is taken.
-func DecodeSeen(b []byte) (s Seen, rest []byte, err error) { return DecodeSeenOver(Seen{}, b) }
+// DecodeContext reads a Seen from the start of b and returns the bytes behind it. Only what Append makes is taken.
+func DecodeContext(b []byte) (s CausalContext, rest []byte, err error) {
+	return DecodeSeenOver(CausalContext{}, b)
+}
 
 // DecodeSeenOver is DecodeSeen in the memory of old, which it has made before and which nobody uses any more, nor what was made of it.
-func DecodeSeenOver(old Seen, b []byte) (s Seen, rest []byte, err error) {
+func DecodeSeenOver(old CausalContext, b []byte) (s CausalContext, rest []byte, err error) {
 	if s.Clock, b, err = decodeOver(old.Clock, b); err != nil {
-		return Seen{}, nil, err
+		return CausalContext{}, nil, err
 	}
 	d := decoder{rest: b}
 	count := d.uvarint()
@@ -174,14 +176,14 @@ func DecodeSeenOver(old Seen, b []byte) (s Seen, rest []byte, err error) {
 		d.fail(errForm)
 	}
 	if d.err != nil {
-		return Seen{}, nil, d.err
+		return CausalContext{}, nil, d.err
 	}
 	n, bits := int(count), 0
 	if retried {
 		bits = bitBytes(n)
 	}
 	if len(d.rest) < n*len(Op{})+bits {
-		return Seen{}, nil, errShort
+		return CausalContext{}, nil, errShort
 	}
 	if n > 0 {
 		s.ops = slices.Grow(old.ops[:0], n)[:n]
@@ -189,19 +191,19 @@ func DecodeSeenOver(old Seen, b []byte) (s Seen, rest []byte, err error) {
 	for i := range s.ops {
 		op := Op(d.rest)
 		d.rest = d.rest[len(op):]
-		if op == (Op{}) || (Seen{ops: s.ops[:i]}).find(op) >= 0 {
-			return Seen{}, nil, errForm
+		if op == (Op{}) || (CausalContext{ops: s.ops[:i]}).find(op) >= 0 {
+			return CausalContext{}, nil, errForm
 		}
 		s.ops[i] = knownOp{Op: op}
 	}
 	if retried && !s.setRetried(d.rest[:bits]) {
-		return Seen{}, nil, errForm
+		return CausalContext{}, nil, errForm
 	}
 	return s, d.rest[bits:], nil
 }
 
 // setRetried sets what was retried by a bit for each operation. At least one must be, and no bit be left.
-func (s Seen) setRetried(bits []byte) (ok bool) {
+func (s CausalContext) setRetried(bits []byte) (ok bool) {
 	for i := range 8 * len(bits) {
 		set := bits[i/8]&(1<<(i%8)) != 0
 		if set && i >= len(s.ops) {

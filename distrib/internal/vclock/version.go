@@ -8,24 +8,24 @@ import (
 // Version is one write of a key.
 type Version[T any] struct {
 	Dot  Dot
-	Op   Op   // the operation that wrote it, zero where that has no name
-	Past Seen // what its writer had seen; Dot is not in it
+	Op   Op            // the operation that wrote it, zero where that has no name
+	Past CausalContext // what its writer had seen; Dot is not in it
 	// Retried: Op was or may have been tried at more than one node, so that there may be another dot of it. Whoever
 	// learns of that later says so: of the versions of one dot this may differ, and what their pasts say of it.
 	Retried bool
 	Value   T
 }
 
-// Seen is what a reader of v has seen: its past and itself.
-func (v Version[T]) Seen() Seen { return v.seenOver(Seen{}) }
+// Context is what a reader of v has seen: its past and itself.
+func (v Version[T]) Context() CausalContext { return v.seenOver(CausalContext{}) }
 
-func (v *Version[T]) seenOver(old Seen) Seen {
-	return Seen{v.Past.With(v.Dot), old.ops}.remember([]knownOp{{v.Op, v.Retried}}, v.Past.ops)
+func (v *Version[T]) seenOver(old CausalContext) CausalContext {
+	return CausalContext{v.Past.With(v.Dot), old.ops}.remember([]knownOp{{v.Op, v.Retried}}, v.Past.ops)
 }
 
-// Retry returns v, which knows that op was or may have been tried at more than one node, if it is v's own or v
+// MarkRetried returns v, which knows that op was or may have been tried at more than one node, if it is v's own or v
 // remembers it.
-func (v Version[T]) Retry(op Op) Version[T] {
+func (v Version[T]) MarkRetried(op Op) Version[T] {
 	if op == (Op{}) {
 		return v
 	}
@@ -38,11 +38,11 @@ func (v Version[T]) Retry(op Op) Version[T] {
 func (v Version[T]) learn(w Version[T]) Version[T] {
 	// Who has seen an operation, and not this dot of it, has seen another.
 	if w.Retried || w.Dot != v.Dot && (w.Op == v.Op || !v.Past.Contains(w.Dot) && v.Past.HasOp(w.Op)) {
-		v = v.Retry(w.Op)
+		v = v.MarkRetried(w.Op)
 	}
 	for _, k := range w.Past.ops {
 		if k.retried {
-			v = v.Retry(k.Op)
+			v = v.MarkRetried(k.Op)
 		}
 	}
 	return v
@@ -70,14 +70,14 @@ func (v Version[T]) Compare(w Version[T]) Relation {
 type Set[T any] []Version[T]
 
 // Context is what a reader of set has seen. It is what a put must hold to overwrite all of set.
-func Context[T any](set Set[T]) Seen { return ContextOver(Seen{}, set) }
+func Context[T any](set Set[T]) CausalContext { return ContextOver(CausalContext{}, set) }
 
 // ContextOver is Context in the memory of old, which it has made before and which nobody uses any more.
-func ContextOver[T any](old Seen, set Set[T]) Seen {
+func ContextOver[T any](old CausalContext, set Set[T]) CausalContext {
 	if len(set) == 1 {
 		return set[0].seenOver(old)
 	}
-	var s Seen
+	var s CausalContext
 	var own, before []knownOp
 	longest := 0
 	for _, v := range set {
@@ -179,13 +179,13 @@ func withoutTries[T any](set Set[T]) Set[T] {
 	return set
 }
 
-// Next returns the dot of the next write that actor gives one, whose writer had seen past. actor is the node that
+// NextDot returns the dot of the next write that actor gives one, whose writer had seen past. actor is the node that
 // holds set, in a birth that it may use for it (see the package comment); minted is the counter of the last dot
 // that it gave in this birth. It must remember that beside the set: a version of its own may have gone from there
 // without a trace, where another try of the same operation stands.
 //
 // An error says that no counter is left, which only a forged context brings about.
-func Next[T any](set Set[T], actor Actor, minted uint64, past Seen) (Dot, error) {
+func NextDot[T any](set Set[T], actor Actor, minted uint64, past CausalContext) (Dot, error) {
 	last := max(minted, past.Last(actor))
 	for _, v := range set {
 		if last = max(last, v.Past.Last(actor)); v.Dot.Actor == actor {
@@ -193,14 +193,14 @@ func Next[T any](set Set[T], actor Actor, minted uint64, past Seen) (Dot, error)
 		}
 	}
 	if last+1 == 0 {
-		return Dot{}, fmt.Errorf("context counts %d writes of actor %d.%d: no more can follow", last, actor.Node, actor.Birth)
+		return Dot{}, fmt.Errorf("context counts %d writes of actor %d.%d: no more can follow", last, actor.Node, actor.ActorEpoch)
 	}
 	return Dot{actor, last + 1}, nil
 }
 
-// Tried returns the index of the version that op wrote, or else of one whose writer had seen that; -1 where
+// IndexOfOp returns the index of the version that op wrote, or else of one whose writer had seen that; -1 where
 // set shows neither.
-func Tried[T any](set Set[T], op Op) int {
+func IndexOfOp[T any](set Set[T], op Op) int {
 	if op == (Op{}) {
 		return -1
 	}
@@ -211,13 +211,13 @@ func Tried[T any](set Set[T], op Op) int {
 	return i
 }
 
-// Sees reports whether d is a version of set, or its writer had seen it: whether Context(set) contains it.
-func Sees[T any](set Set[T], d Dot) bool {
+// Covers reports whether d is a version of set, or its writer had seen it: whether Context(set) contains it.
+func Covers[T any](set Set[T], d Dot) bool {
 	return slices.ContainsFunc(set, func(v Version[T]) bool { return v.Dot == d || v.Past.Contains(d) })
 }
 
-// Same reports whether a and b hold the same versions, and know the same of what was retried.
-func Same[T any](a, b Set[T]) bool {
+// SameVersions reports whether a and b hold the same versions, and know the same of what was retried.
+func SameVersions[T any](a, b Set[T]) bool {
 	return slices.EqualFunc(a, b, func(v, w Version[T]) bool {
 		return v.Dot == w.Dot && v.Retried == w.Retried && slices.Equal(v.Past.ops, w.Past.ops)
 	})

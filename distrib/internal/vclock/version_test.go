@@ -20,8 +20,8 @@ type copyOf[T any] struct {
 	minted uint64
 }
 
-func (c *copyOf[T]) put(past Seen, op Op, retried bool, value T) error {
-	dot, err := Next(c.set, c.actor, c.minted, past)
+func (c *copyOf[T]) put(past CausalContext, op Op, retried bool, value T) error {
+	dot, err := NextDot(c.set, c.actor, c.minted, past)
 	if err == nil {
 		c.minted = dot.Counter
 		c.set = Merge(c.set, Set[T]{{Dot: dot, Op: op, Past: past, Retried: retried, Value: value}})
@@ -30,14 +30,14 @@ func (c *copyOf[T]) put(past Seen, op Op, retried bool, value T) error {
 }
 
 // lose forgets everything and begins a new birth.
-func (c *copyOf[T]) lose() { *c = copyOf[T]{actor: Actor{c.actor.Node, c.actor.Birth + 1}} }
+func (c *copyOf[T]) lose() { *c = copyOf[T]{actor: Actor{c.actor.Node, c.actor.ActorEpoch + 1}} }
 
 // TestScripts plays writes and exchanges among replicas n1, n2, .. and clients; testdata/siblings is the
 // explanation of the package.
 func TestScripts(t *testing.T) {
 	datadriven.RunTest(t, "testdata/siblings", func(t *testing.T, d *datadriven.TestData) string {
 		var out strings.Builder
-		copies, read := map[string]*copyOf[string]{}, map[string]Seen{}
+		copies, read := map[string]*copyOf[string]{}, map[string]CausalContext{}
 		for n := range uint64(4) {
 			copies[fmt.Sprintf("n%d", n)] = &copyOf[string]{actor: Actor{Node: n}}
 		}
@@ -59,7 +59,7 @@ func TestScripts(t *testing.T) {
 				if f[0] == "try" {
 					copy(op[:], f[2])
 				}
-				var context Seen
+				var context CausalContext
 				if len(f) > 3 {
 					context = read[f[3]]
 				}
@@ -92,7 +92,7 @@ func TestScripts(t *testing.T) {
 // write is what the model knows of a version: which writes its writer had seen, by their numbers.
 type write struct {
 	n       int
-	past    Seen
+	past    CausalContext
 	seen    map[int]bool
 	retried bool // it may be tried more than once, and its tries say so
 }
@@ -143,7 +143,7 @@ func (w *world) step(t *rapid.T) {
 
 // mark draws whether a write says that it may be tried again.
 func (w *world) mark(t *rapid.T) bool {
-	if w.marked == 0 || w.marked > KeptRetried || !rapid.Bool().Draw(t, "mark") {
+	if w.marked == 0 || w.marked > MaxRetriedOps || !rapid.Bool().Draw(t, "mark") {
 		return false
 	}
 	w.marked++
@@ -162,7 +162,7 @@ func (w *world) lose(at int) {
 
 // tryAgain tries write n at another replica, with what its writer had seen the first time.
 func (w *world) tryAgain(at, n int) {
-	if wr := w.writes[n]; Tried(w.copies[at].set, wr.op()) < 0 {
+	if wr := w.writes[n]; IndexOfOp(w.copies[at].set, wr.op()) < 0 {
 		w.store(at, wr)
 	}
 }
@@ -233,7 +233,7 @@ func TestReplicasConverge(t *testing.T) {
 			w := newWorld(false)
 			w.again = again
 			// As many writes as their operations are remembered for.
-			for steps := rapid.IntRange(1, 40).Draw(t, "steps"); steps > 0 && (!again || len(w.writes) < KeptOps); steps-- {
+			for steps := rapid.IntRange(1, 40).Draw(t, "steps"); steps > 0 && (!again || len(w.writes) < MaxRecentOps); steps-- {
 				w.step(t)
 			}
 			require.NoError(t, w.check())
@@ -260,11 +260,11 @@ func TestLateCopy(t *testing.T) {
 	for name, know := range map[string]func(w *world, late Set[int]){
 		"the write says so":                func(w *world, _ Set[int]) { w.copies[0].set[0].Retried = true },
 		"both dots are merged":             func(w *world, late Set[int]) { w.merge(0, late) },
-		"who says so comes when it is old": func(w *world, late Set[int]) { w.puts(KeptOps - 1); w.merge(0, late) },
+		"who says so comes when it is old": func(w *world, late Set[int]) { w.puts(MaxRecentOps - 1); w.merge(0, late) },
 		"one that has seen it says so": func(w *world, late Set[int]) {
 			w.puts(1)
-			told := Set[int]{w.copies[0].set[0].Retry(late[0].Op)}
-			require.False(t, Same(told, w.copies[0].set))
+			told := Set[int]{w.copies[0].set[0].MarkRetried(late[0].Op)}
+			require.False(t, SameVersions(told, w.copies[0].set))
 			require.Equal(t, Dots(told), Dots(w.copies[0].set))
 			w.merge(0, told)
 		},
@@ -298,11 +298,11 @@ func (w *world) puts(n int) {
 // siblings share the room.
 func TestKeptOps(t *testing.T) {
 	w := newWorld(false)
-	for n := range 3 * (KeptRetried + 5) {
+	for n := range 3 * (MaxRetriedOps + 5) {
 		w.put(0, w.copies[0].set, n%3 == 0)
 	}
 	past := w.copies[0].set[0].Past
-	require.True(t, past.MayForget())
+	require.True(t, past.MayHaveEvicted())
 	has := func(n int) bool { return past.HasOp(w.writes[n].op()) }
 	var usual, retried []int
 	for n := range w.writes {
@@ -315,33 +315,33 @@ func TestKeptOps(t *testing.T) {
 	}
 	last := len(w.writes) - 1 // the version itself
 	require.Equal(t, []int{last - 12, last - 10, last - 9, last - 7, last - 6, last - 4, last - 3, last - 1}, usual)
-	require.Len(t, retried, KeptRetried)
-	require.Equal(t, last-2, retried[KeptRetried-1])
-	require.Equal(t, last-2-3*(KeptRetried-1), retried[0])
+	require.Len(t, retried, MaxRetriedOps)
+	require.Equal(t, last-2, retried[MaxRetriedOps-1])
+	require.Equal(t, last-2-3*(MaxRetriedOps-1), retried[0])
 
 	w = newWorld(false)
-	w.puts(KeptOps)
+	w.puts(MaxRecentOps)
 	w.copies[1].set = nil
 	w.put(1, nil, false)
-	for range KeptOps {
+	for range MaxRecentOps {
 		w.put(1, w.copies[1].set, false)
 	}
 	both := Context(Merge(w.copies[0].set, w.copies[1].set))
-	require.True(t, both.HasOp(w.writes[KeptOps-2].op()), "the one before the first sibling")
+	require.True(t, both.HasOp(w.writes[MaxRecentOps-2].op()), "the one before the first sibling")
 	require.True(t, both.HasOp(w.writes[len(w.writes)-2].op()), "the one before the other")
 }
 
 func TestSeenEncoding(t *testing.T) {
 	clock := Clock{}.With(Dot{Actor{1, 0}, 1})
-	usual := Seen{clock, []knownOp{{Op: Op{1}}, {Op: Op{2}}}}
+	usual := CausalContext{clock, []knownOp{{Op: Op{1}}, {Op: Op{2}}}}
 	plain := usual.Append(nil)
 	require.EqualValues(t, 2, plain[5], "as it was before operations were retried")
 	require.Len(t, plain, 5+1+2*16)
 	retried := usual.retry(Op{2}).Append(nil)
 	require.Len(t, retried, 5+2+2*16+1)
 	require.EqualValues(t, 2, retried[len(retried)-1])
-	for _, s := range []Seen{usual, usual.retry(Op{2})} {
-		got, rest, err := DecodeSeen(append(s.Append(nil), 7))
+	for _, s := range []CausalContext{usual, usual.retry(Op{2})} {
+		got, rest, err := DecodeContext(append(s.Append(nil), 7))
 		require.NoError(t, err)
 		require.Equal(t, s, got)
 		require.Equal(t, []byte{7}, rest)
@@ -351,11 +351,11 @@ func TestSeenEncoding(t *testing.T) {
 		b[at] = to
 		return b
 	}
-	most := Seen{Clock: clock}
+	most := CausalContext{Clock: clock}
 	for i := range MaxOps + 1 {
 		most.ops = append(most.ops, knownOp{Op: Op{1, byte(i)}, retried: i == 0})
 	}
-	_, _, err := DecodeSeen(Seen{clock, most.ops[:MaxOps]}.Append(nil))
+	_, _, err := DecodeContext(CausalContext{clock, most.ops[:MaxOps]}.Append(nil))
 	require.NoError(t, err)
 	for name, b := range map[string][]byte{
 		"an operation twice":          change(plain, 6+16, 1),
@@ -367,17 +367,17 @@ func TestSeenEncoding(t *testing.T) {
 		"too many":                    most.Append(nil),
 		"more than there can be room": binary.AppendUvarint(clock.Append(nil), math.MaxUint64),
 	} {
-		_, _, err := DecodeSeen(b)
+		_, _, err := DecodeContext(b)
 		require.Error(t, err, name)
 	}
 }
 
 func FuzzDecodeSeen(f *testing.F) {
-	s := Seen{Clock{}.With(Dot{Actor{1, 0}, 1}), []knownOp{{Op: Op{1}}, {Op: Op{2}}}}
+	s := CausalContext{Clock{}.With(Dot{Actor{1, 0}, 1}), []knownOp{{Op: Op{1}}, {Op: Op{2}}}}
 	f.Add(s.Append(nil))
 	f.Add(s.retry(Op{1}).Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if s, rest, err := DecodeSeen(b); err == nil {
+		if s, rest, err := DecodeContext(b); err == nil {
 			require.Equal(t, b[:len(b)-len(rest)], s.Append([]byte{}), "one Seen has one encoding")
 		}
 	})
@@ -389,7 +389,7 @@ func TestForgottenOps(t *testing.T) {
 	w := newWorld(false)
 	w.put(0, nil, false)
 	first := w.copies[0].set
-	for range KeptOps {
+	for range MaxRecentOps {
 		w.put(0, w.copies[0].set, false)
 	}
 	w.tryAgain(0, 0)
@@ -431,7 +431,7 @@ func TestMergeLaws(t *testing.T) {
 		require.Equal(t, fmt.Sprint(Merge(Merge(a, b), c)), fmt.Sprint(Merge(a, Merge(b, c))))
 		require.Equal(t, fmt.Sprint(Merge(a, a)), fmt.Sprint(a))
 		for _, v := range append(append(slices.Clone(a), b...), c...) {
-			require.Equal(t, Context(a).Contains(v.Dot), Sees(a, v.Dot))
+			require.Equal(t, Context(a).Contains(v.Dot), Covers(a, v.Dot))
 		}
 		for i, v := range a {
 			require.False(t, v.Past.Contains(v.Dot) || v.Past.HasOp(v.Op))
@@ -444,6 +444,6 @@ func TestMergeLaws(t *testing.T) {
 
 func TestNextRefusesForgedContext(t *testing.T) {
 	a := Actor{Node: 1}
-	_, err := Next(Set[string]{{Dot: Dot{a, 1}}}, a, 1, SeenOf(Clock{}.With(Dot{a, math.MaxUint64})))
+	_, err := NextDot(Set[string]{{Dot: Dot{a, 1}}}, a, 1, ContextFromClock(Clock{}.With(Dot{a, math.MaxUint64})))
 	require.ErrorContains(t, err, "no more can follow")
 }

@@ -156,7 +156,7 @@ func (n *fakeNode) write(key []byte, v distrib.Value, context []byte, op []byte,
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	k, actor := string(key), vclock.Actor{Node: n.id, Birth: n.birth}
+	k, actor := string(key), vclock.Actor{Node: n.id, ActorEpoch: n.birth}
 	if level.GetConsistency() == api.Consistency_LINEARIZABLE {
 		if err := n.decides(); err != nil {
 			return nil, err
@@ -167,9 +167,9 @@ func (n *fakeNode) write(key []byte, v distrib.Value, context []byte, op []byte,
 			siblings, now := n.read(k)
 			return nil, refusal(codes.Aborted, &api.Failure{Reason: "MISMATCH", Outcome: api.Failure_FAILED, Current: &api.GetResponse{Siblings: siblings, Context: now}})
 		}
-		n.all.linear[k], actor = true, vclock.Actor{Birth: 1}
+		n.all.linear[k], actor = true, vclock.Actor{ActorEpoch: 1}
 	}
-	dot, err := vclock.Next(n.records[k], actor, 0, past)
+	dot, err := vclock.NextDot(n.records[k], actor, 0, past)
 	if err != nil {
 		return nil, err
 	}
@@ -192,7 +192,7 @@ func (n *fakeNode) write(key []byte, v distrib.Value, context []byte, op []byte,
 	if acknowledged < nodesOf(level, len(n.all.nodes)) {
 		return nil, refusal(codes.Unavailable, failure)
 	}
-	return &api.PutResponse{Context: core.AppendContext(nil, key, s.Seen()), Siblings: uint32(len(n.records[k])), OpId: op}, nil
+	return &api.PutResponse{Context: core.AppendContext(nil, key, s.Context()), Siblings: uint32(len(n.records[k])), OpId: op}, nil
 }
 
 func refusal(code codes.Code, f *api.Failure) error {
@@ -267,12 +267,12 @@ func (n *fakeNode) Get(_ context.Context, r *api.GetRequest) (*api.GetResponse, 
 func (n *fakeNode) read(key string) (siblings []*api.Sibling, context []byte) {
 	record := n.records[key]
 	for _, v := range record {
-		s := &api.Sibling{Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Dot: &api.Dot{Node: v.Dot.Node, Birth: v.Dot.Birth, Counter: v.Dot.Counter}}
+		s := &api.Sibling{Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Dot: &api.Dot{Node: v.Dot.Node, Birth: v.Dot.ActorEpoch, Counter: v.Dot.Counter}}
 		for a, span := range v.Past.All() {
 			if len(record) == 1 {
 				break // as nodes do
 			}
-			s.Past = append(s.Past, &api.ClockEntry{Node: a.Node, Birth: a.Birth, Last: span.Last, Beyond: span.Beyond})
+			s.Past = append(s.Past, &api.ClockEntry{Node: a.Node, Birth: a.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
 		}
 		siblings = append(siblings, s)
 	}
@@ -301,7 +301,7 @@ func (n *fakeNode) Scan(_ *api.ScanRequest, stream grpc.ServerStreamingServer[ap
 func (n *fakeNode) Resolve(_ context.Context, r *api.ResolveRequest) (*api.ResolveResponse, error) {
 	n.all.mu.Lock()
 	defer n.all.mu.Unlock()
-	if vclock.Tried(n.records[string(r.GetKey())], distrib.OpID(r.GetOpId())) >= 0 {
+	if vclock.IndexOfOp(n.records[string(r.GetKey())], distrib.OpID(r.GetOpId())) >= 0 {
 		return &api.ResolveResponse{Fate: api.ResolveResponse_HAPPENED}, nil
 	}
 	if r.GetLinearizable() {

@@ -71,7 +71,7 @@ func (p *process) step(v *ring.View, key, request []byte) (reply []byte, durable
 		return nil, false, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
 	if p.registers.Lost() {
-		return nil, false, replica.ErrRegister
+		return nil, false, replica.ErrRegisterRebuilding
 	}
 	r, durable, err := p.data.Step(key, p.registers.Fence(v.Epoch()), p.registers.Since(), &q)
 	if err != nil {
@@ -87,13 +87,13 @@ func (p *process) learn(decisions []byte) ([]byte, error) {
 		return nil, err
 	}
 	if p.registers.Lost() {
-		return nil, replica.ErrRegister
+		return nil, replica.ErrRegisterRebuilding
 	}
 	behind, err := p.data.Learn(list)
 	if err != nil {
 		return nil, err
 	}
-	return register.AppendBehind(nil, behind), nil
+	return register.AppendLagging(nil, behind), nil
 }
 
 // restore has a process that has lost its store take part in registers, as node.restoreRegisters does.
@@ -124,7 +124,7 @@ func (p *process) tryRestore(ctx context.Context) error {
 			return err
 		}
 	}
-	mustNot(p.data.Settle())
+	mustNot(p.data.Sync())
 	p.w.trace("restored", p.n.id, p.registers.Since())
 	mustNot(p.registers.Restored())
 	return nil
@@ -146,7 +146,7 @@ func (p *process) rejoin(ctx context.Context) error {
 }
 
 // copyRegisters is node.copyRegisters.
-func (p *process) copyRegisters(ctx context.Context, s ring.Stretch, fenced map[uint64]error) error {
+func (p *process) copyRegisters(ctx context.Context, s ring.Segment, fenced map[uint64]error) error {
 	var missing error
 	left := min(len(s.Nodes)-len(s.Nodes)/2, len(s.Nodes)-1)
 	for _, id := range s.Nodes {

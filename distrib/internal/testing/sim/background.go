@@ -21,7 +21,7 @@ func (p *process) wakeHints() {
 
 // handOver gives nodes that are back what was kept for them, as node.handOver does.
 func (p *process) handOver(ctx context.Context) {
-	for _, k := range p.hints.Kept() {
+	for _, k := range p.hints.Backlogs() {
 		if p.n.opinion[k.Target] == core.Down && !p.gone(k.Target) {
 			continue
 		}
@@ -29,7 +29,7 @@ func (p *process) handOver(ctx context.Context) {
 			return p.mover.Deliver(ctx, k.Target, key, record)
 		}
 		_, _ = p.hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error { // it goes on another time
-			if mutants.On(mutants.HintForgotten) {
+			if mutants.Enabled(mutants.DropUndeliveredHint) {
 				p.begin(func(ctx context.Context) { _ = deliver(ctx, key, record) }, nil)
 				return nil
 			}
@@ -106,7 +106,7 @@ func (p *process) compare(ctx context.Context, s antientropy.Slots, mode recover
 }
 
 // stretches are those of slots: what the node holds, and what others do. Where no key lies, nothing differs.
-func (p *process) stretches(s antientropy.Slots) (own, others []ring.Stretch) {
+func (p *process) stretches(s antientropy.Slots) (own, others []ring.Segment) {
 	for _, stretch := range p.w.stretches(p.topology) {
 		switch {
 		case max(s.First, stretch.First.Hi) > min(s.Last, stretch.Last.Hi):
@@ -120,7 +120,7 @@ func (p *process) stretches(s antientropy.Slots) (own, others []ring.Stretch) {
 }
 
 // compareStretches compares slots within stretches, as node.compareStretches does.
-func (p *process) compareStretches(ctx context.Context, s antientropy.Slots, list []ring.Stretch, partly bool) (all, some bool, err error) {
+func (p *process) compareStretches(ctx context.Context, s antientropy.Slots, list []ring.Segment, partly bool) (all, some bool, err error) {
 	all, some = true, true
 	for _, stretch := range list {
 		nodes := slices.DeleteFunc(slices.Clone(stretch.Nodes), func(id uint64) bool { return p.n.opinion[id] == core.Down })

@@ -15,29 +15,29 @@ import (
 // TestControls brings known bugs back: each must be found.
 func TestControls(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(1000)) // little lives long
-	defer mutants.Bring(mutants.None)
-	for bug := mutants.None + 1; bug < mutants.Count; bug++ {
+	defer mutants.Enable(mutants.None)
+	for bug := mutants.None + 1; bug < mutants.NumSimulated; bug++ {
 		t.Run(bug.String(), func(t *testing.T) {
-			mutants.Bring(bug)
+			mutants.Enable(bug)
 			for seed := uint64(1); seed <= 1000; seed++ {
-				if bug == mutants.ReapedEarly && !reaps(seed) {
+				if bug == mutants.ReapTombstonesEarly && !reaps(seed) {
 					continue
 				}
 				o := Options{Seed: seed}
-				if bug == mutants.ReapedEarly {
+				if bug == mutants.ReapTombstonesEarly {
 					o.adjust = muchReaping
 				}
 				r := Run(o)
 				if len(r.Violations) > 0 {
 					if o.adjust != nil {
-						mutants.Bring(mutants.None)
+						mutants.Enable(mutants.None)
 						require.Empty(t, Run(o).Violations, "seed %d without the bug", seed)
 					}
 					t.Logf("found by seed %d: %s", seed, r.Violations[0])
 					return
 				}
-				if bug == mutants.OperationsForgotten && r.Stats.Twice > 0 {
-					mutants.Bring(mutants.None)
+				if bug == mutants.ForgetOverwrittenOps && r.Stats.Twice > 0 {
+					mutants.Enable(mutants.None)
 					require.Zero(t, Run(Options{Seed: seed}).Stats.Twice, "seed %d without the bug: what docs/cluster.md says of late copies", seed)
 					t.Logf("found by seed %d: %d late second copies came back", seed, r.Stats.Twice)
 					return

@@ -225,7 +225,7 @@ func (w *world) owed() string {
 		switch {
 		case load.Operations+load.Behind+load.Repairs > 0:
 			return n.name() + " has not ended all operations"
-		case len(p.hints.Kept()) > 0:
+		case len(p.hints.Backlogs()) > 0:
 			return n.name() + " keeps hints"
 		case p.dirty.Count() > 0:
 			return n.name() + " has dirty slots"

@@ -144,12 +144,12 @@ func owners(places []coordinator.Place) (n int) {
 }
 
 // lacking is how many of the owners of a key are not in places, at the end where there are more.
-func lacking(seats []ring.Seat, places []coordinator.Place) int {
+func lacking(seats []ring.Replica, places []coordinator.Place) int {
 	var old, next int
 	for _, s := range seats {
 		if !slices.Contains(places, coordinator.Place{Node: s.Node}) {
-			old += int(s.Ends & ring.OldEnd / ring.OldEnd)
-			next += int(s.Ends & ring.NewEnd / ring.NewEnd)
+			old += int(s.Configs & ring.Outgoing / ring.Outgoing)
+			next += int(s.Configs & ring.Incoming / ring.Incoming)
 		}
 	}
 	return max(old, next)
@@ -163,7 +163,7 @@ func (h *history) acknowledged(w *world, x *writing, r *coordinator.WriteResult)
 	k := h.of(x.Key)
 	n := owners(r.Places)
 	if w.durable(n) {
-		a := acked{x.Op, k.index[x.Op], x.began, w.now, lacking(x.view.Seats(ring.TokenOf(x.key)), r.Places), x.view.Epoch(), false, nil}
+		a := acked{x.Op, k.index[x.Op], x.began, w.now, lacking(x.view.Replicas(ring.TokenOf(x.key)), r.Places), x.view.Epoch(), false, nil}
 		a.single = n > 1 && a.lacking == ring.DefaultReplicas-1
 		for _, p := range r.Places {
 			if p.For == 0 {

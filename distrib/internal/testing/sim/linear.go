@@ -69,7 +69,7 @@ func (c *client) swap(key []byte, value, fresh bool) {
 		case value:
 			c.put(key, register.Operation{If: register.IfValue, Expect: s.values[0]}, c.w.chance(100))
 		default:
-			c.put(key, register.Operation{If: register.IfSeen, Context: must(core.DecodeContext(key, s.context))}, c.w.chance(100))
+			c.put(key, register.Operation{If: register.IfContextDescends, Context: must(core.DecodeContext(key, s.context))}, c.w.chance(100))
 		}
 	}
 	if s := c.seen[string(key)]; s != nil && !fresh {
@@ -105,13 +105,13 @@ func (c *client) count(key []byte) {
 // peek asks for what will be there when all writes under way have succeeded, and changes that.
 func (c *client) peek(key []byte) {
 	c.w.stats.LinearGets++
-	c.attempt(&operating{key: key, op: register.Operation{ID: c.newOp(), Uncommitted: true}, left: 1, then: func(*seen) { c.next() }, Step: check.Step{Key: string(key), Client: int(c.id), Call: int64(c.w.now)}})
+	c.attempt(&operating{key: key, op: register.Operation{ID: c.newOp(), AllowUncommitted: true}, left: 1, then: func(*seen) { c.next() }, Step: check.Step{Key: string(key), Client: int(c.id), Call: int64(c.w.now)}})
 }
 
 // follow changes what an operation was told that is uncommitted. The operation itself has done nothing, and what it was told may be wrong.
 func (c *client) follow(x *operating, told core.Record) {
 	next := func(*seen) {
-		op, number := register.Operation{If: register.IfAbsent, Uncommitted: c.w.chance(800)}, 0
+		op, number := register.Operation{If: register.IfAbsent, AllowUncommitted: c.w.chance(800)}, 0
 		if _, live := core.AsOf(told, 0); live > 0 {
 			op.If, op.Expect = register.IfWritten, told[0].Op[:]
 			number, _ = strconv.Atoi(string(told[0].Value.Data))
@@ -165,7 +165,7 @@ func (c *client) begin(key []byte, op register.Operation) {
 	}
 	x := &operating{key: key, op: op, left: 1 + w.rng.IntN(3), then: func(*seen) { c.next() }}
 	x.Step = check.Step{Key: string(key), Client: int(c.id), Call: int64(w.now), Op: op.ID, Value: string(op.Value.Data), Delete: op.Value.Deleted, If: check.Condition(op.If), Expect: string(op.Expect)}
-	if op.If == register.IfSeen {
+	if op.If == register.IfContextDescends {
 		x.Read = c.seen[string(key)].ops
 	}
 	w.history.value(x.Key, op.ID, op.Value)
@@ -252,7 +252,7 @@ func (c *client) attempted(x *operating, r *coordinator.Operated, err error) {
 
 // resolve asks what became of a write.
 func (c *client) resolve(x *operating) {
-	x.op = register.Operation{ID: x.op.ID, Kind: register.Resolve, Since: x.op.Since}
+	x.op = register.Operation{ID: x.op.ID, Kind: register.OpStatus, Since: x.op.Since}
 	x.left = 2
 	c.attempt(x)
 }
@@ -260,7 +260,7 @@ func (c *client) resolve(x *operating) {
 // answered takes the answer of a try.
 func (c *client) answered(x *operating, r *coordinator.Operated) {
 	w := c.w
-	w.trace("answered", c.id, uint64(r.Verdict), short(x.op.ID), describe(r.Record), r.Strays)
+	w.trace("answered", c.id, uint64(r.Verdict), short(x.op.ID), describe(r.Record), r.UnmergedWrites)
 	if r.Verdict == register.Uncommitted {
 		w.stats.Uncommitted++
 		c.follow(x, r.Record)
@@ -276,17 +276,17 @@ func (c *client) answered(x *operating, r *coordinator.Operated) {
 	}
 	w.history.names(w, x.Key, r.Record)
 	x.Found = s.ops
-	if x.op.Kind != register.Resolve {
+	if x.op.Kind != register.OpStatus {
 		c.seen[x.Key] = s
 	}
 	switch r.Verdict {
 	case register.Done:
-	case register.Repeated: // it had happened before what the answer shows
+	case register.AlreadyApplied: // it had happened before what the answer shows
 		x.Blind = true
-	case register.NotDone:
+	case register.Aborted:
 		c.ended(x, check.Failed, nil)
 		return
-	case register.Forgotten:
+	case register.HistoryExpired:
 		c.ended(x, check.Unknown, nil)
 		return
 	default:

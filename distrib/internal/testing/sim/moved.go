@@ -30,7 +30,7 @@ func (w *world) stage(t *core.Topology) {
 	}
 	switch m := &w.moving; t.Change.Stage {
 	case core.StageDouble:
-		*m = moving{before: ring.Steady(must(topology.ViewOf(t)).Reads()), decided: map[string]register.Ballot{}}
+		*m = moving{before: ring.Steady(must(topology.ViewOf(t)).ReadRing()), decided: map[string]register.Ballot{}}
 	case core.StageStream:
 		for _, key := range w.keys {
 			m.decided[string(key)] = w.decided(m.before, key)
@@ -45,7 +45,7 @@ func (w *world) stage(t *core.Topology) {
 // decided is the highest ballot of which a majority of the owners of a key has accepted the value, or that of a later one.
 func (w *world) decided(v *ring.View, key []byte) register.Ballot {
 	var list []register.Ballot
-	seats := v.Seats(ring.TokenOf(key))
+	seats := v.Replicas(ring.TokenOf(key))
 	for _, s := range seats {
 		list = append(list, w.nodes[s.Node-1].accepted(key))
 	}
@@ -79,9 +79,9 @@ func (n *node) accepted(key []byte) (b register.Ballot) {
 // moved checks that the new owners of a key know all that was decided, or acknowledged to a client, before the change.
 func (w *world) moved(key []byte) {
 	m, h := &w.moving, w.history.of(string(key))
-	before := m.before.Seats(ring.TokenOf(key))
+	before := m.before.Replicas(ring.TokenOf(key))
 	for _, n := range w.owners(key) {
-		if !n.whole() || slices.ContainsFunc(before, func(s ring.Seat) bool { return s.Node == n.id }) {
+		if !n.whole() || slices.ContainsFunc(before, func(s ring.Replica) bool { return s.Node == n.id }) {
 			continue
 		}
 		if has, want := n.accepted(key), m.decided[string(key)]; has.Compare(want) < 0 {

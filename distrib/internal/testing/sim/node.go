@@ -92,7 +92,7 @@ type process struct {
 	left        bool   // the node is not of the cluster any more
 	joined      bool   // it is new there
 	store       *storetest.Mem
-	births      *replica.Births
+	births      *replica.ActorEpochs
 	hybrid      *hlc.Clock
 	data        *replica.Replica
 	hints       *hint.Hints
@@ -191,37 +191,37 @@ func (n *node) begin() (ok bool) {
 	mustNot(recovery.MarkBegun(n.store, recovery.Self{ClusterID: "c", ID: n.id, Name: n.name()}, verdict.Refill, w.sync))
 	births := must(n.births(run))
 	if up {
-		n.publish(births.Run())
+		n.publish(births.Incarnation())
 		t = w.meta.topology
 		n.cached = t
 	}
 	for _, o := range told {
-		mustNot(recovery.Remember(o.store, n.id, births.Run()))
+		mustNot(recovery.Remember(o.store, n.id, births.Incarnation()))
 	}
-	w.trace("start", n.id, births.Run(), verdict, t.Epoch)
+	w.trace("start", n.id, births.Incarnation(), verdict, t.Epoch)
 	n.wire(births, verdict, t, joined)
 	return true
 }
 
-func (n *node) births(known uint64) (*replica.Births, error) {
-	if mutants.On(mutants.BirthsDropped) {
+func (n *node) births(known uint64) (*replica.ActorEpochs, error) {
+	if mutants.Enabled(mutants.ReuseActorEpochs) {
 		known = 0
 		mustNot(n.store.Apply([]core.Op{{Key: append([]byte{byte(core.SpaceMeta)}, "run"...), Delete: true}}, core.SyncNow))
 	}
-	return replica.NextRun(n.store, known)
+	return replica.NextIncarnation(n.store, known)
 }
 
 // wire makes the parts of a process as node.work does, and starts what goes on in the background.
-func (n *node) wire(births *replica.Births, verdict recovery.Verdict, t *core.Topology, joined bool) {
+func (n *node) wire(births *replica.ActorEpochs, verdict recovery.Verdict, t *core.Topology, joined bool) {
 	w := n.w
-	if mutants.On(mutants.StateForgotten) {
+	if mutants.Enabled(mutants.LoseAcceptorState) {
 		mustNot(n.store.DeleteRange([]byte{byte(core.SpaceRegister)}, []byte{byte(core.SpaceRegister) + 1}, core.SyncNow))
 	}
 	p := &process{w: w, n: n, births: births, refill: verdict.Refill, topology: t, joined: joined, store: n.store}
 	p.hybrid = hlc.New(p.now)
 	p.registers = must(recovery.OpenRegisters(n.store))
-	p.data = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: n.id, Births: births})
-	p.hints = must(hint.Open(hint.Options{Store: n.store, Node: n.id, Births: births}))
+	p.data = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: n.id, ActorEpochs: births})
+	p.hints = must(hint.Open(hint.Options{Store: n.store, Node: n.id, ActorEpochs: births}))
 	p.dirty = must(antientropy.OpenDirty(n.store, func() time.Time { return time.Unix(0, int64(w.now)) }))
 	if verdict.Dirty {
 		own, _ := p.stretches(antientropy.Slots{Last: math.MaxUint64})
@@ -237,7 +237,7 @@ func (n *node) wire(births *replica.Births, verdict recovery.Verdict, t *core.To
 	}))
 	mustNot(p.mover.Adopt(t))
 	p.coordinator = coordinator.New(coordinator.Options{
-		Self: n.id, View: p.mover.View, Serves: p.mover.Serves, Transport: transport{p}, Registers: transport{p}, Run: births.Run(), Liveness: func(id uint64) core.Liveness { return n.opinion[id] },
+		Self: n.id, View: p.mover.View, Serves: p.mover.Serves, Transport: transport{p}, Registers: transport{p}, Run: births.Incarnation(), Liveness: func(id uint64) core.Liveness { return n.opinion[id] },
 		Patience: patience, After: goOn, Unfinished: p.unfinished,
 		Settle: p.settle, Keeps: p.mover.Keeps, Clock: clock{p}, Hybrid: p.hybrid, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) }, Apart: w.chance(500),
 	})
@@ -290,11 +290,11 @@ func (p *process) spread() {
 	w := p.w
 	for _, o := range w.nodes {
 		if q := o.process; q != nil && q != p && !q.paused && !w.cut[o.id][p.n.id] {
-			mustNot(recovery.Remember(p.store, o.id, q.births.Run()))
+			mustNot(recovery.Remember(p.store, o.id, q.births.Incarnation()))
 		}
 	}
 	if !w.meta.away && !w.cut[p.n.id][store] {
-		p.n.publish(p.births.Run())
+		p.n.publish(p.births.Incarnation())
 	}
 }
 
@@ -359,7 +359,7 @@ func (n *node) think(of uint64, is core.Liveness) {
 }
 
 // sent is when this process sends what it sends now.
-func (p *process) sent() core.Moment { return core.Moment{Run: p.births.Run(), Since: p.w.now} }
+func (p *process) sent() core.Moment { return core.Moment{Run: p.births.Incarnation(), Since: p.w.now} }
 
 // unfinished notes that the nodes of a key may differ.
 func (p *process) unfinished(key []byte) { mustNot(p.dirty.Mark(ring.TokenOf(key).Hi)) }
@@ -376,7 +376,7 @@ func (p *process) wrote(from uint64, sent core.Moment, key []byte) {
 
 func (p *process) put(r *core.PutRequest) (*core.PutReply, error) {
 	sync := r.Sync
-	if mutants.On(mutants.Unsynced) {
+	if mutants.Enabled(mutants.AckWithoutSync) {
 		sync = core.SyncLater
 	}
 	if r.For != 0 {
@@ -391,7 +391,7 @@ func (p *process) put(r *core.PutRequest) (*core.PutReply, error) {
 		}
 		return reply, err
 	}
-	w, err := p.data.Put(r.Key, replica.Put{Op: r.Op, Past: r.Past, Value: r.Value, Sync: sync, Retried: r.Retried})
+	w, err := p.data.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: sync, Retried: r.Retried})
 	if err != nil {
 		return nil, err
 	}
@@ -415,7 +415,7 @@ func (p *process) startMerge(r *core.MergeRequest, done func(error)) {
 func (p *process) merge(r *core.MergeRequest, sync core.Sync) error {
 	p.w.history.zombies(p.n, r.Key, r.Record)
 	q := *r
-	if q.Sync = sync; mutants.On(mutants.Unsynced) {
+	if q.Sync = sync; mutants.Enabled(mutants.AckWithoutSync) {
 		q.Sync = core.SyncLater
 	}
 	if r.For != 0 {
@@ -434,10 +434,10 @@ func (p *process) read(r *core.ReadRequest) (*core.ReadReply, error) {
 	switch {
 	case r.For != 0:
 		record, err = p.hints.Read(r)
-	case p.refill != recovery.RefillNot && !r.Partial && !mutants.On(mutants.RefilledReads):
+	case p.refill != recovery.RefillNot && !r.Partial && !mutants.Enabled(mutants.ReadDuringRebuild):
 		return nil, fmt.Errorf("node %s is being refilled: %w", p.n.name(), core.ErrRefused)
 	default:
-		held, err := p.data.Hold(r.Key)
+		held, err := p.data.Get(r.Key)
 		if r.Digest {
 			return &core.ReadReply{Dots: vclock.Dots(held.Record), Linearizable: held.Linearizable}, err
 		}
@@ -458,17 +458,17 @@ func (p *process) settle(done func(error)) {
 			w.trace("crash", p.n.id, 0)
 			w.stats.Faults[crash]++
 			w.die(p.n, 0, w.between(50*time.Millisecond, w.lasts))
-		case mutants.On(mutants.Unsynced):
+		case mutants.Enabled(mutants.AckWithoutSync):
 			done(nil)
 		default:
-			done(p.data.Settle())
+			done(p.data.Sync())
 		}
 	})
 }
 
 // owners are the nodes of a key.
 func (w *world) owners(key []byte) (list []*node) {
-	for _, s := range w.meta.view.Seats(ring.TokenOf(key)) {
+	for _, s := range w.meta.view.Replicas(ring.TokenOf(key)) {
 		list = append(list, w.nodes[s.Node-1])
 	}
 	return list

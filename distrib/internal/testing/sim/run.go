@@ -116,7 +116,7 @@ func Run(o Options) *Result {
 }
 
 func newWorld(o Options) *world {
-	w := &world{rng: rand.New(rand.NewPCG(o.Seed, 0x5eed)), hash: xxh3.New(), log: o.Log, held: map[uint64][]ring.Stretch{}}
+	w := &world{rng: rand.New(rand.NewPCG(o.Seed, 0x5eed)), hash: xxh3.New(), log: o.Log, held: map[uint64][]ring.Segment{}}
 	w.meta.Memory = meta.NewMemory()
 	r := w.rng
 	pick := func(list ...int) int { return list[r.IntN(len(list))] }

@@ -144,7 +144,7 @@ func (b background) Parts(ctx context.Context, to uint64, r *core.PartsRequest) 
 	sent := b.p.sent()
 	return askAs(ctx, b.p, to, "parts", func(q *process) ([]core.Part, error) {
 		q.compared.Begun(b.p.n.id, sent, r.First, r.Last)
-		return q.data.Parts(r)
+		return q.data.RangeHashes(r)
 	})
 }
 

@@ -167,11 +167,11 @@ func (p *process) drive() {
 }
 
 // stretches are those of a topology in which a key lies.
-func (w *world) stretches(t *core.Topology) (list []ring.Stretch) {
+func (w *world) stretches(t *core.Topology) (list []ring.Segment) {
 	if list, ok := w.held[t.Epoch]; ok {
 		return list
 	}
-	for _, s := range must(topology.ViewOf(t)).Reads().Stretches() {
+	for _, s := range must(topology.ViewOf(t)).ReadRing().Segments() {
 		if slices.ContainsFunc(w.tokens, func(t ring.Token) bool { return s.First.Compare(t) <= 0 && t.Compare(s.Last) <= 0 }) {
 			list = append(list, s)
 		}

@@ -28,7 +28,7 @@ type world struct {
 	log    io.Writer
 	meta   metadata
 	moving moving
-	held   map[uint64][]ring.Stretch // of topologies, by epoch, those in which a key lies
+	held   map[uint64][]ring.Segment // of topologies, by epoch, those in which a key lies
 
 	nodes   []*node // by number, those that have left too
 	clients []*client
