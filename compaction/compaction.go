@@ -172,26 +172,6 @@ func (p *Plan) String() string {
 	return b.String()
 }
 
-// Decision is what a Filter says about a value.
-type Decision uint8
-
-// The decisions. Drop removes the key: where older versions lie beneath, by a tombstone.
-const (
-	Keep Decision = iota
-	Drop
-	Replace
-)
-
-// Filter is the one hook by which a layer above takes part in compaction. It is asked about the
-// newest version of a key in a merge, when every snapshot sees that version, and only about
-// values that this engine writes: plain ones, separated ones (which it sees whole) and ones
-// with a time to live (which keep it). newValue matters for Replace only. key and value are
-// valid during the call. Several compactions may call it concurrently. A newer version of the
-// key may exist above the merge.
-type Filter interface {
-	Filter(level int, key, value []byte) (decision Decision, newValue []byte)
-}
-
 // Limiter slows flushes and compactions down. Wait returns when the work may go on and n more bytes, 0 or more, may be
 // written, or with an error when ctx ends. It is called for every 64 KiB that are read, by several goroutines.
 type Limiter interface {
@@ -205,7 +185,7 @@ type Env struct {
 	NewFileNum func() uint64
 	// OpenTable returns a reader of t and a function that gives it back.
 	OpenTable func(t *manifest.Table) (*sstable.Reader, func(), error)
-	// OpenBlob does the same for a blob file. It is used for Filter and Plan.MoveValues.
+	// OpenBlob does the same for a blob file. It is used for Plan.MoveValues.
 	OpenBlob func(num uint64) (*blob.Reader, func(), error)
 	// WriterOptions returns the options for tables of a level. FileNumber and CreationTime are
 	// filled in by the caller.
@@ -240,7 +220,6 @@ type Env struct {
 	OnProgress func(entries uint64)
 
 	Limiter Limiter // nil = no limit
-	Filter  Filter  // nil = none; not asked by Flush
 	Logger  *slog.Logger
 }
 

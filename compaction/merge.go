@@ -185,17 +185,3 @@ func (env *Env) blobFile(num uint64) *manifest.Blob {
 	}
 	return env.Version.Blobs[num]
 }
-
-// loadBlob reads a separated value for the filter.
-func (env *Env) loadBlob(user, index []byte) ([]byte, error) {
-	idx, err := blob.DecodeIndex(index)
-	if err != nil {
-		return nil, err
-	}
-	r, release, err := env.OpenBlob(idx.File)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	return r.Get(user, idx)
-}

@@ -81,7 +81,7 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 		survivors: survivors{
 			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: in.tombstones,
 			bottommost: func(user []byte) bool { return !older.holdsKey(user) },
-			filter:     env.Filter, level: plan.Output, loadBlob: env.loadBlob,
+			level:      plan.Output,
 		},
 		spans:   spans,
 		lower:   keys.lo,

@@ -17,18 +17,17 @@ type Dropped struct {
 	Tombstone    uint64 // a deletion with nothing older beneath it
 	RangeDeleted uint64 // covered by a range tombstone that every reader of the entry sees
 	Expired      uint64 // its time to live is over and nothing older lies beneath it
-	Filtered     uint64 // the Filter dropped it and nothing older lies beneath it
 }
 
 // Total is the sum over all reasons.
 func (d Dropped) Total() uint64 {
-	return d.Shadowed + d.Tombstone + d.RangeDeleted + d.Expired + d.Filtered
+	return d.Shadowed + d.Tombstone + d.RangeDeleted + d.Expired
 }
 
 func (d Dropped) plus(o Dropped) Dropped {
 	return Dropped{
 		Shadowed: d.Shadowed + o.Shadowed, Tombstone: d.Tombstone + o.Tombstone, RangeDeleted: d.RangeDeleted + o.RangeDeleted,
-		Expired: d.Expired + o.Expired, Filtered: d.Filtered + o.Filtered,
+		Expired: d.Expired + o.Expired,
 	}
 }
 
@@ -49,20 +48,17 @@ func (d Dropped) plus(o Dropped) Dropped {
 //   - a value in the oldest stripe with nothing older beneath it gets the sequence number 0, unless a range tombstone
 //     stays over it: every reader sees it, all that is newer has a higher number, and zeros compress.
 type survivors struct {
-	snapshots  []uint64                                 // ascending
-	nowMillis  uint64                                   // what "expired" is measured against
-	tombstones rangedel.List                            // of all inputs
-	bottommost func(user []byte) bool                   // proof: nothing older lies beneath user
-	filter     Filter                                   // nil = none
-	level      int                                      // where the output goes
-	loadBlob   func(user, index []byte) ([]byte, error) // for filter: a separated value
+	snapshots  []uint64               // ascending
+	nowMillis  uint64                 // what "expired" is measured against
+	tombstones rangedel.List          // of all inputs
+	bottommost func(user []byte) bool // proof: nothing older lies beneath user
+	level      int                    // where the output goes
 
 	dropped Dropped
 
 	span     int      // first of tombstones whose end is above the current user key
 	covering []uint64 // its sequence numbers, newest first, where it holds the key
 	stripe   int      // of the previous version of this user key; -1 before the newest
-	scratch  []byte   // a re-encoded entity
 	expiry   int64    // of what the last call of next kept, where expires says that it has one
 	expires  bool
 }
@@ -80,8 +76,8 @@ func (s *survivors) startKey(user []byte) {
 }
 
 // next decides about one version. Where keep is true, out and outValue are what to write: key
-// and value themselves, or a tombstone or filtered value with the same user key and sequence
-// number, or with 0 for it. Both alias the arguments or memory that the next call reuses.
+// and value themselves, or a tombstone with the same user key and sequence number, or with 0 for
+// it. Both alias the arguments.
 func (s *survivors) next(key ikey.Key, value []byte) (out ikey.Key, outValue []byte, keep bool, err error) {
 	seq, kind := key.Seq(), key.Kind()
 	switch kind {
@@ -95,7 +91,6 @@ func (s *survivors) next(key ikey.Key, value []byte) (out ikey.Key, outValue []b
 	}
 
 	s.expires = false
-	newest := s.stripe < 0
 	stripe := stripeOf(s.snapshots, seq)
 	if stripe == s.stripe {
 		s.dropped.Shadowed++
@@ -108,42 +103,15 @@ func (s *survivors) next(key ikey.Key, value []byte) (out ikey.Key, outValue []b
 	}
 
 	reason := &s.dropped.Tombstone
-	switch kind {
-	case ikey.KindEntity:
+	if kind == ikey.KindEntity {
 		e, err := entity.Decode(value)
 		if err != nil {
 			return out, nil, false, fmt.Errorf("key %q at sequence %d: %w", key.User, seq, err)
 		}
 		if e.Expired(int64(s.nowMillis)) {
 			kind, reason = ikey.KindDelete, &s.dropped.Expired
-			break
-		}
-		s.expiry, s.expires = e.ExpiryMillis, e.HasExpiry
-		if s.consults(newest, stripe) && e.HasExpiry && entity.EncodedLen(len(e.Value)) == len(value) {
-			d, v := s.filter.Filter(s.level, key.User, e.Value)
-			switch d {
-			case Drop:
-				kind, reason, s.expires = ikey.KindDelete, &s.dropped.Filtered, false
-			case Replace:
-				s.scratch = entity.Encode(s.scratch[:0], v, e.ExpiryMillis)
-				value = s.scratch
-			}
-		}
-	case ikey.KindSet, ikey.KindBlobIndex:
-		if !s.consults(newest, stripe) {
-			break
-		}
-		plain := value
-		if kind == ikey.KindBlobIndex {
-			if plain, err = s.loadBlob(key.User, value); err != nil {
-				return out, nil, false, fmt.Errorf("filter: separated value of key %q at sequence %d: %w", key.User, seq, err)
-			}
-		}
-		switch d, v := s.filter.Filter(s.level, key.User, plain); d {
-		case Drop:
-			kind, reason = ikey.KindDelete, &s.dropped.Filtered
-		case Replace:
-			kind, value = ikey.KindSet, v
+		} else {
+			s.expiry, s.expires = e.ExpiryMillis, e.HasExpiry
 		}
 	}
 
@@ -158,12 +126,6 @@ func (s *survivors) next(key ikey.Key, value []byte) (out ikey.Key, outValue []b
 		seq = 0 // L0 is ordered by sequence numbers
 	}
 	return ikey.Key{User: key.User, Trailer: ikey.MakeTrailer(seq, kind)}, value, true, nil
-}
-
-// consults reports whether the filter is asked: only about the newest version in the merge, and
-// only when every snapshot sees it, so that no reader's view changes under it.
-func (s *survivors) consults(newest bool, stripe int) bool {
-	return s.filter != nil && newest && stripe == 0
 }
 
 // covered reports whether a range tombstone over the current key, newer than seq, lies in

@@ -2,7 +2,6 @@ package compaction
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -16,19 +15,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 )
-
-// scriptFilter drops values that begin with "drop" and replaces those that begin with "old".
-type scriptFilter struct{}
-
-func (scriptFilter) Filter(_ int, _, value []byte) (Decision, []byte) {
-	switch {
-	case bytes.HasPrefix(value, []byte("drop")):
-		return Drop, nil
-	case bytes.HasPrefix(value, []byte("old")):
-		return Replace, append([]byte("new"), value[3:]...)
-	}
-	return Keep, nil
-}
 
 var entryForm = regexp.MustCompile(`^(\w+)#(\d+)\.(\w+)(?:=([^@]*)(?:@(\d+))?)?$`)
 
@@ -91,9 +77,6 @@ func TestSurvivorsScript(t *testing.T) {
 				}
 			case "level":
 				s.level = int(mustUint(t, arg.Vals[0]))
-			case "filter":
-				s.filter = scriptFilter{}
-				s.loadBlob = func(_, index []byte) ([]byte, error) { return bytes.TrimPrefix(index, []byte("->")), nil }
 			default:
 				d.Fatalf(t, "unknown argument %s", arg.Key)
 			}
@@ -154,8 +137,6 @@ func difference(a, b Dropped) string {
 		return "range deleted"
 	case b.Expired > a.Expired:
 		return "expired"
-	case b.Filtered > a.Filtered:
-		return "filtered"
 	}
 	return "?"
 }
@@ -259,12 +240,6 @@ func TestSurvivorsRefuseBadValues(t *testing.T) {
 	_, _, _, err := s.next(ikey.Make([]byte("k"), 3, ikey.KindEntity), []byte{9, 9})
 	require.ErrorIs(t, err, entity.ErrMalformed)
 	require.ErrorContains(t, err, `"k"`)
-
-	broken := errors.New("broken")
-	s = survivors{filter: scriptFilter{}, loadBlob: func(_, _ []byte) ([]byte, error) { return nil, broken }}
-	s.startKey([]byte("k"))
-	_, _, _, err = s.next(ikey.Make([]byte("k"), 3, ikey.KindBlobIndex), []byte("->x"))
-	require.ErrorIs(t, err, broken)
 }
 
 func TestSurvivorsDoNotAllocate(t *testing.T) {

@@ -56,6 +56,18 @@ func installValues(tr *tree, r *Result) {
 	tr.v.Blobs = blobs
 }
 
+// readBlobValue returns the value that an encoded blob index refers to.
+func readBlobValue(t *testing.T, env *Env, user, index []byte) []byte {
+	idx, err := blob.DecodeIndex(index)
+	require.NoError(t, err)
+	r, release, err := env.OpenBlob(idx.File)
+	require.NoError(t, err)
+	defer release()
+	value, err := r.Get(user, idx)
+	require.NoError(t, err)
+	return value
+}
+
 // valuesOf reads every value of the bottom level as a plain one.
 func valuesOf(t *testing.T, tr *tree, env *Env) map[string]string {
 	got := map[string]string{}
@@ -66,8 +78,7 @@ func valuesOf(t *testing.T, tr *tree, env *Env) map[string]string {
 		for ok := it.First(); ok; ok = it.Next() {
 			v := bytes.Clone(it.Value())
 			if it.Key().Kind() == ikey.KindBlobIndex {
-				v, err = env.loadBlob(it.Key().User, v)
-				require.NoError(t, err)
+				v = readBlobValue(t, env, it.Key().User, v)
 			}
 			got[string(it.Key().User)] = string(v)
 		}

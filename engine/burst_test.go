@@ -50,7 +50,7 @@ func testBurst(t *testing.T, policy engine.Compaction, device time.Duration) {
 			break
 		}
 		if accepted[now] == 0 {
-			if rate := db.Metrics().Stalls.Rate; rate > 0 && (held == 0 || rate < held) {
+			if rate := db.Metrics().Stalls.RateLimit; rate > 0 && (held == 0 || rate < held) {
 				held = rate
 			}
 		}

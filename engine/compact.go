@@ -198,7 +198,7 @@ func (db *DB) env(version *manifest.Version) *compaction.Env {
 			return o
 		},
 		TargetFileBytes:  targetFileBytes(db.budget.memtable),
-		MinBlobSize:      max(0, db.opts.ValueThreshold),
+		MinBlobSize:      max(0, db.opts.MinBlobSize),
 		BlobCompression:  db.opts.Compression.valueCompression(),
 		BlobFileBytes:    valueFileBytes(version, db.budget.memtable),
 		Cache:            db.cache,
@@ -208,7 +208,6 @@ func (db *DB) env(version *manifest.Version) *compaction.Env {
 		Version:          version,
 		OnTableWrite:     db.tableBytesWritten,
 		OnBlobWrite:      func(reason string, n int64) { db.ledger.add("blob", -1, reason, n) },
-		Filter:           db.opts.Filter,
 		Logger:           db.log,
 	}
 }

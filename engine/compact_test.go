@@ -30,7 +30,7 @@ func dataFiles(t *testing.T, fs vfs.FS) (out []string) {
 func TestOutputsOfAFailedCompactionGo(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
-	db, err := Open("db", FlushOften(Options{FS: fault, MemoryBudget: MinMemoryBudget, MemtableSize: 64 << 10, ValueThreshold: 300}))
+	db, err := Open("db", FlushOften(Options{FS: fault, MemoryBudget: MinMemoryBudget, MemtableSize: 64 << 10, MinBlobSize: 300}))
 	require.NoError(t, err)
 	for round := range 3 {
 		for i := range 50 {

@@ -54,7 +54,7 @@ func (db *DB) compactionShare() float64 {
 	if p.flushLeft > 0 && p.memory >= max(0.5, p.runs, p.debt) {
 		return 0.5
 	}
-	if writes, behind, busy := db.limiter.seen(); busy && db.opts.GentleCompaction {
+	if writes, behind, busy := db.limiter.seen(); busy && db.opts.PaceCompactions {
 		return workShare(writes, p.drainRate, behind)
 	}
 	return 1
@@ -63,7 +63,7 @@ func (db *DB) compactionShare() float64 {
 // offer gives the cache a block that was just written: it is likely to be read, and files are past the kernel's page cache. With
 // Options.GentleCompaction not while others are at work of whom none reads a table: the first use of memory costs about as much as all else that a flush does.
 func (db *DB) offer(k cache.Key, block []byte) {
-	if db.opts.GentleCompaction {
+	if db.opts.AdaptiveCachePrepopulation {
 		db.lookAtLoad()
 		if _, _, busy := db.limiter.seen(); busy && !db.reads.probing.Load() {
 			return

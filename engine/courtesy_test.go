@@ -60,7 +60,7 @@ func TestRest(t *testing.T) {
 func TestGentleCompaction(t *testing.T) {
 	for gentle, share := range map[bool]float64{false: 1, true: leastShare} {
 		synctest.Test(t, func(t *testing.T) {
-			db, err := Open("db", &Options{FS: vfs.NewMem(), GentleCompaction: gentle})
+			db, err := Open("db", &Options{FS: vfs.NewMem(), PaceCompactions: gentle})
 			require.NoError(t, err)
 			defer db.Close()
 			require.NoError(t, db.Put([]byte("key"), nil, nil))
@@ -78,7 +78,7 @@ func TestGentleCompaction(t *testing.T) {
 func TestGentleFlushCaches(t *testing.T) {
 	for meanwhile, cached := range map[string]bool{"writes": false, "reads too": true, "nothing": true} {
 		synctest.Test(t, func(t *testing.T) {
-			db, err := Open("db", &Options{FS: vfs.NewMem(), GentleCompaction: true})
+			db, err := Open("db", &Options{FS: vfs.NewMem(), PaceCompactions: true, AdaptiveCachePrepopulation: true})
 			require.NoError(t, err)
 			defer db.Close()
 			blockReads := func(key string) int64 {

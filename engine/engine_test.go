@@ -24,7 +24,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // small returns options under which a few hundred keys already flush and compact, and values of
 // 300 bytes are large.
 func small(fs vfs.FS) *engine.Options {
-	return engine.FlushOften(engine.Options{FS: fs, MemoryBudget: engine.MinMemoryBudget, MemtableSize: 64 << 10, ValueThreshold: 300})
+	return engine.FlushOften(engine.Options{FS: fs, MemoryBudget: engine.MinMemoryBudget, MemtableSize: 64 << 10, MinBlobSize: 300})
 }
 
 func open(t testing.TB, dir string, opts *engine.Options) *engine.DB {
@@ -363,7 +363,7 @@ func TestExplain(t *testing.T) {
 	x, err := db.Explain(k)
 	require.NoError(t, err)
 	require.Equal(t, "found, 5 bytes", x.Answer)
-	require.True(t, x.Steps[0].Decides)
+	require.True(t, x.Steps[0].Decisive)
 	require.Equal(t, "#2 SET, 5 bytes", x.Steps[0].Entry)
 	require.Contains(t, x.String(), "#1 SET, 3 bytes")
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// The conditions a caller branches on, tested with errors.Is. docs/errors.md lists what each
+// The conditions a caller branches on, tested with errors.Is. docs/reference/errors.md lists what each
 // message says and what to try.
 var (
 	// ErrNotFound: the key has no value: never written, deleted or expired.

@@ -25,11 +25,11 @@ type Explanation struct {
 
 // ExplainStep is one place that may hold the key.
 type ExplainStep struct {
-	Source  string // "memtable", "sealed memtable 1", "L0 000012.sst"
-	Filter  string // "", "no" (the filter rules the key out), "maybe"
-	Entry   string // newest entry at Seq, "" for none
-	Covered uint64 // sequence number of the newest range tombstone over the key, 0 for none
-	Decides bool   // the answer comes from here; later steps are only for information
+	Source            string // "memtable", "sealed memtable 1", "L0 000012.sst"
+	Filter            string // "", "no" (the filter rules the key out), "maybe"
+	Entry             string // newest entry at Seq, "" for none
+	RangeTombstoneSeq uint64 // sequence number of the newest range tombstone over the key, 0 for none
+	Decisive          bool   // the answer comes from here; later steps are only for information
 }
 
 // Explain tells where key lies. It reads what a Get reads and the places below.
@@ -51,10 +51,10 @@ func (db *DB) Explain(key []byte) (*Explanation, error) {
 		}
 		seq, covered := dels.Cover(key, at)
 		if covered {
-			s.Covered = seq
+			s.RangeTombstoneSeq = seq
 		}
 		if !decided && (ok || covered) {
-			decided, s.Decides = true, true
+			decided, s.Decisive = true, true
 		}
 		x.Steps = append(x.Steps, s)
 	}
@@ -124,7 +124,7 @@ func (x *Explanation) String() string {
 	fmt.Fprintf(&b, "key %q at sequence number %d: %s\n", x.Key, x.Seq, x.Answer)
 	for _, s := range x.Steps {
 		mark := " "
-		if s.Decides {
+		if s.Decisive {
 			mark = ">"
 		}
 		fmt.Fprintf(&b, "%s %-24s", mark, s.Source)
@@ -137,8 +137,8 @@ func (x *Explanation) String() string {
 		default:
 			b.WriteString(" -")
 		}
-		if s.Covered != 0 {
-			fmt.Fprintf(&b, ", range tombstone #%d", s.Covered)
+		if s.RangeTombstoneSeq != 0 {
+			fmt.Fprintf(&b, ", range tombstone #%d", s.RangeTombstoneSeq)
 		}
 		b.WriteByte('\n')
 	}

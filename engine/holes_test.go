@@ -127,8 +127,8 @@ func TestHolesInsteadOfCopies(t *testing.T) {
 	m := db.Metrics()
 	live := int64(250 * 20_500)
 	require.Less(t, m.Space.Blobs, live*13/10)
-	for _, r := range m.Ledger.Rows {
-		require.False(t, r.Cause == "blob" && r.Reason == "values", "values were moved: %+v", m.Ledger.Rows)
+	for _, r := range m.WriteStats.Rows {
+		require.False(t, r.Cause == "blob" && r.Reason == "values", "values were moved: %+v", m.WriteStats.Rows)
 	}
 	require.NoError(t, db.Close())
 	requireClean(t, "db", o)

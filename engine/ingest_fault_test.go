@@ -159,7 +159,7 @@ func TestIngestBetweenLogs(t *testing.T) {
 	require.NoError(t, db.Put([]byte("b"), value, nil)) // the memtable is full
 	require.NoError(t, db.Ingest(makeTable(t, mem, "t.sst", "x=1")))
 	put(t, db, "c=1") // starts a log
-	require.Equal(t, 2, db.Metrics().Log.Segments)
+	require.Equal(t, 2, db.Metrics().WAL.Segments)
 	crashed := mem.CrashLoseUnsynced()
 	require.NoError(t, db.Close())
 	db = open(t, "db", small(crashed))

@@ -134,7 +134,7 @@ func TestIngestGoesDeep(t *testing.T) {
 	put(t, db, "m=1")
 	require.NoError(t, db.Ingest(makeTable(t, fs, "a.sst", "a=1 c=1"), makeTable(t, fs, "x.sst", "x=1 z=1")))
 	require.Equal(t, "L6[a..c] L6[x..z]", shape(db), "what memory holds lies between them and stays there")
-	require.Zero(t, db.Metrics().Ledger.Cause("ingest"))
+	require.Zero(t, db.Metrics().WriteStats.Cause("ingest"))
 	require.NoError(t, db.Ingest(makeTable(t, fs, "b.sst", "b=2")))
 	require.Equal(t, "L5[b..b] L6[a..c] L6[x..z]", shape(db))
 	compaction.release()
@@ -213,7 +213,7 @@ func TestIngestRewrites(t *testing.T) {
 	clock := &testClock{now: time.UnixMilli(1_700_000_000_000)}
 	opts := func() *engine.Options {
 		o := small(fs)
-		o.Clock, o.ValueThreshold = clock, -1
+		o.Clock, o.MinBlobSize = clock, -1
 		return o
 	}
 	other := open(t, "other", opts())
@@ -239,7 +239,7 @@ func TestIngestRewrites(t *testing.T) {
 	put(t, db, "b=0 c=0 x=0")
 	require.NoError(t, db.Ingest(paths...))
 	require.Equal(t, "a=1 c=2 d=2 e=short x=0", content(t, db, nil))
-	require.Positive(t, db.Metrics().Ledger.Cause("ingest"), "a rewritten table is counted")
+	require.Positive(t, db.Metrics().WriteStats.Cause("ingest"), "a rewritten table is counted")
 	clock.advance(time.Hour)
 	require.Equal(t, "a=1 c=2 d=2 x=0", content(t, db, nil))
 	require.NoError(t, db.Compact(nil, nil))
@@ -272,7 +272,7 @@ func TestIngestThroughLinks(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, info.Mode().IsRegular())
 		require.Equal(t, links, os.SameFile(given, info))
-		written := db.Metrics().Ledger.Cause("ingest")
+		written := db.Metrics().WriteStats.Cause("ingest")
 		require.Equal(t, links, written == 0, "%d bytes", written)
 		require.ErrorIs(t, db.Ingest(tables[0]), engine.ErrInvalidArgument, "its own file")
 		wayIn := filepath.Join(t.TempDir(), "way in")

@@ -39,7 +39,7 @@ const killMark = 10
 // killOptions are small, and such that half of the trail's values stand in blob files.
 func killOptions(n int) *engine.Options {
 	policy := []engine.Compaction{engine.Leveled, engine.Tiered, engine.LazyLeveled}[n%3]
-	return engine.FlushOften(engine.Options{MemtableSize: 64 << 10, ValueThreshold: 700, Compaction: policy})
+	return engine.FlushOften(engine.Options{MemtableSize: 64 << 10, MinBlobSize: 700, Compaction: policy})
 }
 
 const killWriters = 4

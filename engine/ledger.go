@@ -8,14 +8,14 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 )
 
-// Ledger counts every byte that the database handed to the device, by cause.
-type Ledger struct {
-	UserBytes int64       // accepted key + value bytes
-	Rows      []LedgerRow // by cause, level and reason
+// WriteStats counts every byte that the database handed to the device, by cause.
+type WriteStats struct {
+	UserBytes int64           // accepted key + value bytes
+	Rows      []WriteStatsRow // by cause, level and reason
 }
 
-// LedgerRow is one cause of writing.
-type LedgerRow struct {
+// WriteStatsRow is one cause of writing.
+type WriteStatsRow struct {
 	Cause  string // "wal", "flush", "ingest", "compaction", "blob", "manifest", "ledger"
 	Level  int    // the level written to; -1 where there is none
 	Reason string // for compactions: "l0files", "size", "manual", ..; for ingests "copy" or "rewrite"
@@ -23,7 +23,7 @@ type LedgerRow struct {
 }
 
 // Total is the sum over all rows.
-func (l Ledger) Total() int64 {
+func (l WriteStats) Total() int64 {
 	var n int64
 	for _, r := range l.Rows {
 		n += r.Bytes
@@ -32,7 +32,7 @@ func (l Ledger) Total() int64 {
 }
 
 // Cause is the sum over the rows of one cause.
-func (l Ledger) Cause(cause string) int64 {
+func (l WriteStats) Cause(cause string) int64 {
 	var n int64
 	for _, r := range l.Rows {
 		if r.Cause == cause {
@@ -43,7 +43,7 @@ func (l Ledger) Cause(cause string) int64 {
 }
 
 // WriteAmplification is Total / UserBytes; 0 before the first write.
-func (l Ledger) WriteAmplification() float64 {
+func (l WriteStats) WriteAmplification() float64 {
 	if l.UserBytes == 0 {
 		return 0
 	}
@@ -51,26 +51,26 @@ func (l Ledger) WriteAmplification() float64 {
 }
 
 // Add returns the sum of two ledgers.
-func (l Ledger) Add(other Ledger) Ledger {
+func (l WriteStats) Add(other WriteStats) WriteStats {
 	rows := rowBytes{}
 	rows.add(l.Rows, 1)
 	rows.add(other.Rows, 1)
-	return Ledger{UserBytes: l.UserBytes + other.UserBytes, Rows: rows.sorted()}
+	return WriteStats{UserBytes: l.UserBytes + other.UserBytes, Rows: rows.sorted()}
 }
 
 // Sub returns what was added since earlier, a former value of the same ledger.
-func (l Ledger) Sub(earlier Ledger) Ledger {
+func (l WriteStats) Sub(earlier WriteStats) WriteStats {
 	rows := rowBytes{}
 	rows.add(l.Rows, 1)
 	rows.add(earlier.Rows, -1)
-	return Ledger{UserBytes: l.UserBytes - earlier.UserBytes, Rows: rows.sorted()}
+	return WriteStats{UserBytes: l.UserBytes - earlier.UserBytes, Rows: rows.sorted()}
 }
 
 // rowBytes holds the bytes of rows, which are keys with Bytes = 0.
-type rowBytes map[LedgerRow]int64
+type rowBytes map[WriteStatsRow]int64
 
 // add adds the bytes of rows, times sign.
-func (b rowBytes) add(rows []LedgerRow, sign int64) {
+func (b rowBytes) add(rows []WriteStatsRow, sign int64) {
 	for _, r := range rows {
 		n := r.Bytes
 		r.Bytes = 0
@@ -79,14 +79,14 @@ func (b rowBytes) add(rows []LedgerRow, sign int64) {
 }
 
 // sorted returns the rows with any bytes, in the order of the causes.
-func (b rowBytes) sorted() []LedgerRow {
-	var rows []LedgerRow
+func (b rowBytes) sorted() []WriteStatsRow {
+	var rows []WriteStatsRow
 	for r, n := range b {
 		if r.Bytes = n; n != 0 {
 			rows = append(rows, r)
 		}
 	}
-	slices.SortFunc(rows, func(x, y LedgerRow) int {
+	slices.SortFunc(rows, func(x, y WriteStatsRow) int {
 		return cmp.Or(cmp.Compare(causeOrder(x.Cause), causeOrder(y.Cause)), cmp.Compare(x.Cause, y.Cause),
 			cmp.Compare(x.Level, y.Level), cmp.Compare(x.Reason, y.Reason))
 	})
@@ -113,7 +113,7 @@ func newLedger() *ledger { return &ledger{rows: rowBytes{}} }
 
 func (l *ledger) add(cause string, level int, reason string, n int64) {
 	l.mu.Lock()
-	l.rows[LedgerRow{Cause: cause, Level: level, Reason: reason}] += n
+	l.rows[WriteStatsRow{Cause: cause, Level: level, Reason: reason}] += n
 	l.mu.Unlock()
 }
 
@@ -135,8 +135,8 @@ func (l *ledger) costOfCompaction() (user, compacted int64) {
 	return l.user, compacted
 }
 
-func (l *ledger) snapshot() Ledger {
+func (l *ledger) snapshot() WriteStats {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return Ledger{UserBytes: l.user, Rows: l.rows.sorted()}
+	return WriteStats{UserBytes: l.user, Rows: l.rows.sorted()}
 }

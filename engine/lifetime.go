@@ -11,11 +11,11 @@ import (
 	"github.com/cambiumdb/cambium/internal/ledgerfile"
 )
 
-// Lifetime is the ledger over the life of the directory: all opens together. The file
+// CumulativeWriteStats is the ledger over the life of the directory: all opens together. The file
 // CAMBIUM-LEDGER keeps it. A writer saves it every ten seconds in which something was written, and
 // at Close; a reader shows what was saved.
-type Lifetime struct {
-	Ledger
+type CumulativeWriteStats struct {
+	WriteStats
 	Since time.Time // when the counting began; zero for a reader that found nothing to show
 	Saved time.Time // when it was last saved; zero before the first time
 	// Gaps is how many times bytes were written that are not counted, and nobody knows how many:
@@ -26,9 +26,9 @@ type Lifetime struct {
 
 // lifetime is what the ledger was before this open, and how far it has been saved since.
 type lifetime struct {
-	before  Lifetime // not changed after Open
-	existed bool     // the database was there before; Open alone uses it
-	begun   bool     // something was or will be written; likewise
+	before  CumulativeWriteStats // not changed after Open
+	existed bool                 // the database was there before; Open alone uses it
+	begun   bool                 // something was or will be written; likewise
 
 	mu     sync.Mutex // guards the rest; serialises saving, with its I/O
 	total  int64      // of this open's ledger when it was last saved
@@ -85,23 +85,23 @@ func (db *DB) readLedgerFile() (ledgerfile.Content, error) {
 	return c, err
 }
 
-func lifetimeOf(c ledgerfile.Content) Lifetime {
-	l := Lifetime{Ledger: Ledger{UserBytes: c.UserBytes}, Since: c.Since, Saved: c.Saved, Gaps: c.Gaps}
+func lifetimeOf(c ledgerfile.Content) CumulativeWriteStats {
+	l := CumulativeWriteStats{WriteStats: WriteStats{UserBytes: c.UserBytes}, Since: c.Since, Saved: c.Saved, Gaps: c.Gaps}
 	for _, r := range c.Rows {
-		l.Rows = append(l.Rows, LedgerRow(r))
+		l.Rows = append(l.Rows, WriteStatsRow(r))
 	}
 	return l
 }
 
 // resumeLifetime returns the ledger that goes on from c, or begins at now where err says that it
 // could not be read, and why something is missing from it, if so.
-func resumeLifetime(c ledgerfile.Content, err error, manifestNum uint64, now time.Time) (l Lifetime, gap string) {
+func resumeLifetime(c ledgerfile.Content, err error, manifestNum uint64, now time.Time) (l CumulativeWriteStats, gap string) {
 	l = lifetimeOf(c)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		l, gap = Lifetime{Since: now}, "the database is older than the ledger, which begins now"
+		l, gap = CumulativeWriteStats{Since: now}, "the database is older than the ledger, which begins now"
 	case err != nil:
-		l, gap = Lifetime{Since: now}, "the ledger begins anew: "+err.Error()
+		l, gap = CumulativeWriteStats{Since: now}, "the ledger begins anew: "+err.Error()
 	case c.Manifest != manifestNum:
 		gap = "a crash, or another program that wrote"
 	case !c.Closed:
@@ -137,14 +137,14 @@ func (db *DB) saveLifetime(closed bool) {
 
 // publishLedger saves what was counted before this open and now, and returns what that cost, which
 // it counts in what it saves.
-func (db *DB) publishLedger(now Ledger, closed bool) (size int64, err error) {
+func (db *DB) publishLedger(now WriteStats, closed bool) (size int64, err error) {
 	l := &db.lifetime
 	c := ledgerfile.Content{DBID: db.set.DBID(), Manifest: db.set.ManifestNum(), Closed: closed,
 		Since: l.before.Since, Saved: db.ledgerTime(), Gaps: l.before.Gaps}
 	var b []byte
 	for int64(len(b)) != size || size == 0 { // larger numbers may take another page
 		size = int64(len(b))
-		sum := l.before.Add(now).Add(Ledger{Rows: []LedgerRow{{Cause: "ledger", Level: -1, Bytes: size}}})
+		sum := l.before.Add(now).Add(WriteStats{Rows: []WriteStatsRow{{Cause: "ledger", Level: -1, Bytes: size}}})
 		c.UserBytes, c.Rows = sum.UserBytes, nil
 		for _, r := range sum.Rows {
 			c.Rows = append(c.Rows, ledgerfile.Row(r))
@@ -163,9 +163,9 @@ func (db *DB) publishLedger(now Ledger, closed bool) (size int64, err error) {
 }
 
 // now returns the life up to the ledger of this open.
-func (l *lifetime) now(open Ledger) Lifetime {
+func (l *lifetime) now(open WriteStats) CumulativeWriteStats {
 	out := l.before
-	out.Ledger = out.Add(open)
+	out.WriteStats = out.Add(open)
 	l.savedMu.Lock()
 	defer l.savedMu.Unlock()
 	if !l.saved.IsZero() {

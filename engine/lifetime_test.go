@@ -66,13 +66,13 @@ func ledgerLoad(t *testing.T, db *engine.DB, seed uint64, n int) {
 	require.NoError(t, db.Compact(nil, nil))
 }
 
-func lifetimeOf(t *testing.T, dir string, opts *engine.Options) engine.Lifetime {
+func lifetimeOf(t *testing.T, dir string, opts *engine.Options) engine.CumulativeWriteStats {
 	t.Helper()
 	db, err := engine.OpenReadOnly(dir, opts)
 	require.NoError(t, err)
 	defer db.Close()
-	require.Zero(t, db.Metrics().Ledger.Total())
-	return db.Metrics().Lifetime
+	require.Zero(t, db.Metrics().WriteStats.Total())
+	return db.Metrics().CumulativeWriteStats
 }
 
 // TestLifetimeCountsEveryByte compares the ledger over several opens with the writes that reached the
@@ -82,25 +82,25 @@ func TestLifetimeCountsEveryByte(t *testing.T) {
 	written := new(atomic.Int64)
 	opts := small(countingFS{vfs.NewMem(), written})
 	opts.Clock = clock
-	var sum engine.Ledger
+	var sum engine.WriteStats
 	for i := range 3 {
 		db := open(t, "db", opts)
-		require.Equal(t, int64(1_700_000_000_000), db.Metrics().Lifetime.Since.UnixMilli())
+		require.Equal(t, int64(1_700_000_000_000), db.Metrics().CumulativeWriteStats.Since.UnixMilli())
 		ledgerLoad(t, db, uint64(i), 1000)
 		db.SaveLedger()
 		ledgerLoad(t, db, uint64(i+10), 1000)
 		m := db.Metrics()
-		sum = sum.Add(m.Ledger)
-		require.Equal(t, sum.Rows, m.Lifetime.Rows)
-		require.Equal(t, sum.UserBytes, m.Lifetime.UserBytes)
-		require.Equal(t, clock.Now().UnixMilli(), m.Lifetime.Saved.UnixMilli())
+		sum = sum.Add(m.WriteStats)
+		require.Equal(t, sum.Rows, m.CumulativeWriteStats.Rows)
+		require.Equal(t, sum.UserBytes, m.CumulativeWriteStats.UserBytes)
+		require.Equal(t, clock.Now().UnixMilli(), m.CumulativeWriteStats.Saved.UnixMilli())
 		clock.advance(time.Hour)
 		require.NoError(t, db.Close())
 
 		l := lifetimeOf(t, "db", opts)
 		require.Equal(t, written.Load(), l.Total())
 		sum = sum.Add(l.Sub(sum)) // the rest of the log, and the file itself
-		require.Equal(t, sum, l.Ledger)
+		require.Equal(t, sum, l.WriteStats)
 		require.Zero(t, l.Gaps)
 		require.Equal(t, clock.Now().UnixMilli(), l.Saved.UnixMilli())
 	}
@@ -170,7 +170,7 @@ func TestLifetimeGaps(t *testing.T) {
 			opts := small(fault)
 			opts.Logger = slog.New(slog.NewTextHandler(log, nil))
 			db = open(t, "db", opts)
-			l := db.Metrics().Lifetime
+			l := db.Metrics().CumulativeWriteStats
 			require.Equal(t, script.gaps, l.Gaps)
 			require.Equal(t, script.goesOn, l.Total() > before.Total(), "%d before, %d after", before.Total(), l.Total())
 			require.False(t, l.Since.IsZero())
@@ -270,11 +270,11 @@ func TestLifetimeAfterPowerCuts(t *testing.T) {
 		require.LessOrEqual(t, l.Total(), img.written)
 		require.GreaterOrEqual(t, l.Total(), img.saved)
 		db := open(t, "db", small(img.fs))
-		if !img.closed && db.Metrics().Lifetime.Total() < img.written {
-			require.Positive(t, db.Metrics().Lifetime.Gaps)
+		if !img.closed && db.Metrics().CumulativeWriteStats.Total() < img.written {
+			require.Positive(t, db.Metrics().CumulativeWriteStats.Gaps)
 		}
 		if img.closed {
-			require.Zero(t, db.Metrics().Lifetime.Gaps)
+			require.Zero(t, db.Metrics().CumulativeWriteStats.Gaps)
 		}
 		require.NoError(t, db.Close())
 	}
@@ -299,13 +299,13 @@ func TestLedgerCannotBeSaved(t *testing.T) {
 			require.NoError(t, db.Put([]byte{byte('a' + i)}, []byte("v"), nil))
 			db.SaveLedger()
 		}
-		require.Zero(t, db.Metrics().Ledger.Cause("ledger"))
+		require.Zero(t, db.Metrics().WriteStats.Cause("ledger"))
 		require.NoError(t, db.Close())
 		require.Positive(t, injection.Hits())
 		require.Equal(t, 1, strings.Count(log.String(), "save the ledger"), "it is said once")
 
 		db = open(t, "db", small(mem))
-		require.Equal(t, 1, db.Metrics().Lifetime.Gaps)
+		require.Equal(t, 1, db.Metrics().CumulativeWriteStats.Gaps)
 		v, err := db.Get([]byte("c"))
 		require.NoError(t, err)
 		require.Equal(t, "v", string(v))
@@ -322,7 +322,7 @@ func TestReadersLeaveTheLedger(t *testing.T) {
 	require.NoError(t, db.Close())
 	_, err := mem.Stat("copy/" + ledgerName)
 	require.ErrorIs(t, err, fs.ErrNotExist)
-	require.Equal(t, engine.Lifetime{}, lifetimeOf(t, "copy", small(mem)))
+	require.Equal(t, engine.CumulativeWriteStats{}, lifetimeOf(t, "copy", small(mem)))
 	_, err = mem.Stat("copy/" + ledgerName)
 	require.ErrorIs(t, err, fs.ErrNotExist)
 
@@ -349,8 +349,8 @@ func TestRocksDBLeavesTheLedger(t *testing.T) {
 	require.Equal(t, was, is)
 	before := lifetimeOf(t, dir, nil)
 	db = open(t, dir, nil)
-	require.Equal(t, 1, db.Metrics().Lifetime.Gaps)
-	require.Greater(t, db.Metrics().Lifetime.Total(), before.Total())
+	require.Equal(t, 1, db.Metrics().CumulativeWriteStats.Gaps)
+	require.Greater(t, db.Metrics().CumulativeWriteStats.Total(), before.Total())
 	require.NoError(t, db.Close())
 	compareWithRocksDB(t, dir)
 	require.Equal(t, 1, lifetimeOf(t, dir, nil).Gaps)

@@ -5,19 +5,19 @@ import "time"
 // Metrics is a picture of the database at one moment; counters run since Open, but for Lifetime. Bytes are bytes
 // on the device unless said otherwise.
 type Metrics struct {
-	Levels     []LevelMetrics `json:"levels"`
-	Memtables  MemtableMetrics
-	Cache      CacheMetrics
-	Log        LogMetrics
-	Ledger     Ledger
-	Lifetime   Lifetime // the ledger over all opens of the directory
-	Stalls     StallMetrics
-	Reads      ReadMetrics
-	Space      SpaceMetrics
-	Compaction CompactionMetrics
-	VisibleSeq uint64 // the sequence number that new reads see
-	Snapshots  int    // open snapshots
-	Iterators  int    // open iterators
+	Levels               []LevelMetrics `json:"levels"`
+	Memtables            MemtableMetrics
+	Cache                CacheMetrics
+	WAL                  WALMetrics
+	WriteStats           WriteStats
+	CumulativeWriteStats CumulativeWriteStats // the ledger over all opens of the directory
+	Stalls               StallMetrics
+	Reads                ReadMetrics
+	Space                SpaceMetrics
+	Compaction           CompactionMetrics
+	VisibleSeq           uint64 // the sequence number that new reads see
+	Snapshots            int    // open snapshots
+	Iterators            int    // open iterators
 }
 
 // LevelMetrics describes one level of the tree.
@@ -44,8 +44,8 @@ type CacheMetrics struct {
 	Entries, Hits, Misses, Evictions int64
 }
 
-// LogMetrics describes the write-ahead log.
-type LogMetrics struct {
+// WALMetrics describes the write-ahead log.
+type WALMetrics struct {
 	Segments int
 	Bytes    int64 // handed to the device
 	Records  int64
@@ -63,9 +63,9 @@ type StallMetrics struct {
 	// LongestCause is what that write waited for.
 	LongestCause string
 	ByCause      map[string]time.Duration // "memtables", "l0files", "debt", "log", "ingest"
-	Now          string                   // the cause in force, "" for none
-	Rate         int64                    // bytes a second that writes are held to now, 0 for no limit
-	Bound        time.Duration            // a write that waits longer fails with ErrStalled
+	CurrentCause string                   // the cause in force, "" for none
+	RateLimit    int64                    // bytes a second that writes are held to now, 0 for no limit
+	MaxStall     time.Duration            // a write that waits longer fails with ErrStalled
 	Advice       string
 }
 

@@ -28,16 +28,16 @@ func (db *DB) Metrics() Metrics {
 	c := db.cache.Metrics()
 	m.Cache = CacheMetrics{Capacity: c.Capacity, Bytes: c.Bytes, PinnedBytes: c.PinnedBytes,
 		Entries: int64(c.Entries), Hits: int64(c.Hits), Misses: int64(c.Misses), Evictions: int64(c.Evictions)}
-	m.Ledger = db.ledger.snapshot()
-	m.Lifetime = db.lifetime.now(m.Ledger)
+	m.WriteStats = db.ledger.snapshot()
+	m.CumulativeWriteStats = db.lifetime.now(m.WriteStats)
 	m.Reads = db.readMetrics()
 	m.Space = db.space(v.version)
 	log := db.logState()
-	m.Log = log.metrics
+	m.WAL = log.metrics
 	m.Stalls = db.stall.metrics(log)
-	m.Stalls.Bound = db.opts.MaxStall
+	m.Stalls.MaxStall = db.opts.MaxStall
 	if limit, _ := db.pressure(v).rate(); !math.IsInf(limit, 1) {
-		m.Stalls.Rate = int64(limit)
+		m.Stalls.RateLimit = int64(limit)
 	}
 	m.Iterators = int(db.openIterators.Load())
 	db.snaps.mu.Lock()
@@ -84,7 +84,7 @@ func (db *DB) readMetrics() ReadMetrics {
 
 // logState is what Metrics says of the log, and how long writes waited for it.
 type logState struct {
-	metrics                 LogMetrics
+	metrics                 WALMetrics
 	stalls                  int64
 	stallTime, longestStall time.Duration
 }
@@ -95,7 +95,7 @@ func (db *DB) logState() (s logState) {
 		return s
 	}
 	w := log.Metrics()
-	s.metrics = LogMetrics{Segments: len(log.Segments()), Bytes: int64(w.Bytes), Records: int64(w.Records),
+	s.metrics = WALMetrics{Segments: len(log.Segments()), Bytes: int64(w.Bytes), Records: int64(w.Records),
 		Syncs: int64(w.Syncs), Groups: int64(w.Groups), Commits: int64(w.GroupedCommits), MaxGroup: int64(w.MaxGroup)}
 	s.stalls, s.stallTime, s.longestStall = int64(w.Stalls), w.StallTime, w.LongestStall
 	return s

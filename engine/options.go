@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable/block"
 	"github.com/cambiumdb/cambium/wal"
@@ -130,10 +129,10 @@ type Options struct {
 	// Compression of table blocks, blob files and, with DefaultCompression and Zstd, the log. Default
 	// DefaultCompression. NoCompression costs space and device bandwidth, Zstd on all levels costs CPU.
 	Compression Compression
-	// PlainWrites leaves the log and the tables of level 0 uncompressed whatever Compression says. Compactions compress what they merge,
+	// DisableWALAndL0Compression leaves the log and the tables of level 0 uncompressed whatever Compression says. Compactions compress what they merge,
 	// and move what overlaps nothing as it is. Writes take less CPU time so, one of 1 KiB that waits for no sync 1.5 µs for the log
 	// alone, and where values halve twice the bandwidth of the device.
-	PlainWrites bool
+	DisableWALAndL0Compression bool
 
 	// MemoryBudget, in bytes, is the one number that memtables, block cache, table indexes and
 	// filters, iterators and compaction buffers live under. Default: a quarter of what the
@@ -161,7 +160,7 @@ type Options struct {
 	// read for it in gets and scans, and for values below 16 KiB, or on a file system without
 	// holes, up to 1.5x its space while overwritten ones wait for their blob files to be emptied.
 	// It holds for what is written from now on.
-	ValueThreshold int64
+	MinBlobSize int64
 	// CompactionThreads is how many workers may compact at once, at plans of their own or at parts of
 	// a large one. Default half the CPUs, at
 	// least 1 and at most 4. More take CPU and device time from the foreground.
@@ -171,27 +170,28 @@ type Options struct {
 	// keeps debt falling. Less leaves the device to reads, and holds writes back once it is less
 	// than what they cost; more than the device can do is no bound.
 	CompactionRate int64
-	// GentleCompaction has compactions rest for up to three quarters of the time while others read and
+	// PaceCompactions has compactions rest for up to three quarters of the time while others read and
 	// write, as flushes do, and for less, the further they are behind. Fewer reads and writes are late
 	// then where other work needs the processors too, and reads have more runs to look at for longer.
 	// Meanwhile new tables go into the block cache only if gets read tables, so the first gets behind a
 	// load of writes alone go to the device.
-	GentleCompaction bool
+	PaceCompactions bool
+	// AdaptiveCachePrepopulation keeps new tables out of the block cache while the database is busy
+	// and no Get is reading tables.
+	AdaptiveCachePrepopulation bool
 	// MaxStall is how long a write waits at most while flushes and compaction do not keep up, as
 	// when the device hangs; it then fails with ErrStalled. Default one minute. Less tells callers
 	// sooner and fails writes that would have gone through; more suits a bulk load.
 	MaxStall time.Duration
 
 	// FS is where the files are. Default: the operating system's, with direct I/O.
-	FS vfs.FS
+	FS FS
 	// Logger receives what an operator wants to know. Default: nothing is logged.
 	Logger *slog.Logger
 	// Events receives callbacks about background work. Default: none.
 	Events *Events
 	// Clock decides when values expire. Default: the system's.
 	Clock Clock
-	// Filter may drop or shrink entries during compaction: the one hook for a layer above.
-	Filter compaction.Filter
 
 	tuning tuning
 }
@@ -212,9 +212,9 @@ const (
 	LimitKeyBytes        = 64 << 10
 	LimitValueBytes      = 64 << 20
 	DefaultMemtableSize  = 64 << 20
-	// DefaultValueThreshold is Options.ValueThreshold where that is 0.
-	DefaultValueThreshold = 4 << 10
-	MinMemoryBudget       = 8 << 20
+	// DefaultMinBlobSize is Options.ValueThreshold where that is 0.
+	DefaultMinBlobSize = 4 << 10
+	MinMemoryBudget    = 8 << 20
 	// DefaultMaxStall is Options.MaxStall where that is 0.
 	DefaultMaxStall  = time.Minute
 	maxDefaultBudget = 1 << 30
@@ -264,8 +264,8 @@ func (o *Options) withDefaults() (Options, error) {
 	if r.MaxValueBytes < 1 || r.MaxValueBytes > LimitValueBytes {
 		return r, badOption("MaxValueBytes", r.MaxValueBytes, fmt.Sprintf("1 to %d", LimitValueBytes))
 	}
-	if r.ValueThreshold == 0 {
-		r.ValueThreshold = DefaultValueThreshold
+	if r.MinBlobSize == 0 {
+		r.MinBlobSize = DefaultMinBlobSize
 	}
 	if r.CompactionThreads == 0 {
 		r.CompactionThreads = defaultCompactionThreads()
@@ -312,13 +312,13 @@ func (c Compression) valueCompression() block.Compression { return c.blockCompre
 
 // compressesLog reports whether the log is compressed: zstd is the one type that RocksDB reads there.
 func (o *Options) compressesLog() bool {
-	return !o.PlainWrites && (o.Compression == DefaultCompression || o.Compression == Zstd)
+	return !o.DisableWALAndL0Compression && (o.Compression == DefaultCompression || o.Compression == Zstd)
 }
 
 // blockCompression returns the compression for tables written to level, where lastLevel is
 // the deepest level that holds data.
 func (o *Options) blockCompression(level, lastLevel int) block.Compression {
-	if o.PlainWrites && level == 0 {
+	if o.DisableWALAndL0Compression && level == 0 {
 		return block.None
 	}
 	return o.Compression.blockCompression(level, lastLevel)

@@ -21,7 +21,7 @@ func TestManifestAheadOfLogs(t *testing.T) {
 	for i := range values {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "k%d", i), value, nil))
 	}
-	require.Greater(t, db.Metrics().Log.Segments, 2, "several logs have to be replayed")
+	require.Greater(t, db.Metrics().WAL.Segments, 2, "several logs have to be replayed")
 	crashed := fs.CrashLoseUnsynced()
 	require.NoError(t, db.Close())
 

@@ -71,7 +71,7 @@ func stalledBehindLog(t *testing.T, fault *vfs.Fault, logErr error) (db *engine.
 	value := make([]byte, 66_000)
 	begun := time.Now()
 	// The first waits are for a moment; the fuller memory is, the longer they last.
-	for i := 0; db.Metrics().Stalls.Now != "memtables"; i++ {
+	for i := 0; db.Metrics().Stalls.CurrentCause != "memtables"; i++ {
 		require.Less(t, time.Since(begun), time.Minute, "writes never stalled")
 		writers.Go(func() {
 			// It may fail with the log.

@@ -226,7 +226,7 @@ func (s *stallMeter) metrics(log logState) StallMetrics {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := StallMetrics{Count: s.count + log.stalls, Total: s.total + log.stallTime, Longest: s.longest, LongestCause: s.worst,
-		Now: s.now, ByCause: map[string]time.Duration{}}
+		CurrentCause: s.now, ByCause: map[string]time.Duration{}}
 	if log.longestStall > s.longest {
 		m.Longest, m.LongestCause = log.longestStall, stallLog
 	}

@@ -41,7 +41,7 @@ func TestMaxStall(t *testing.T) {
 			require.ErrorIs(t, err, engine.ErrStalled)
 			require.ErrorContains(t, err, "memtables")
 			require.GreaterOrEqual(t, time.Since(at), opts.MaxStall)
-			require.Equal(t, opts.MaxStall, db.Metrics().Stalls.Bound)
+			require.Equal(t, opts.MaxStall, db.Metrics().Stalls.MaxStall)
 			_, err = db.Get(key)
 			require.ErrorIs(t, err, engine.ErrNotFound)
 			device.release()

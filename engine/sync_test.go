@@ -38,7 +38,7 @@ func TestOneSyncForEachGroup(t *testing.T) {
 	}
 	require.Equal(t, 200, count.Calls(), "no write without a sync waits for one")
 
-	before := db.Metrics().Log
+	before := db.Metrics().WAL
 	var wg sync.WaitGroup
 	for w := range 16 {
 		wg.Go(func() {
@@ -48,7 +48,7 @@ func TestOneSyncForEachGroup(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	after := db.Metrics().Log
+	after := db.Metrics().WAL
 	syncs := int64(count.Calls() - 200)
 	require.Equal(t, after.Syncs-before.Syncs, syncs)
 	require.Equal(t, after.Groups-before.Groups, syncs, "one sync for each group")
@@ -74,7 +74,7 @@ func TestEmptyBatchSyncs(t *testing.T) {
 // TestPlainWrites: values that would get shorter are in the log and in level 0 as they are, or not.
 func TestPlainWrites(t *testing.T) {
 	written := func(plain bool) (log, tables int64) {
-		db := open(t, "db", &engine.Options{FS: vfs.NewMem(), PlainWrites: plain})
+		db := open(t, "db", &engine.Options{FS: vfs.NewMem(), DisableWALAndL0Compression: plain})
 		defer db.Close()
 		b := db.NewBatch()
 		for i := range 4000 {
@@ -82,7 +82,7 @@ func TestPlainWrites(t *testing.T) {
 		}
 		require.NoError(t, db.Apply(b, &engine.WriteOptions{Sync: engine.SyncPerSecond}))
 		require.NoError(t, db.Put([]byte("last"), nil, &engine.WriteOptions{Sync: engine.SyncPerWrite}))
-		log = db.Metrics().Log.Bytes
+		log = db.Metrics().WAL.Bytes
 		require.NoError(t, db.Flush())
 		return log, db.Metrics().Levels[0].Bytes
 	}

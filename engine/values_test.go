@@ -22,7 +22,7 @@ import (
 // separating returns options under which values of 100 bytes go to blob files.
 func separating(fs vfs.FS) *engine.Options {
 	o := small(fs)
-	o.ValueThreshold = 100
+	o.MinBlobSize = 100
 	return o
 }
 
@@ -100,10 +100,10 @@ func TestSeparation(t *testing.T) {
 	require.Less(t, total, uint64(14*3000), "half of the values compress")
 	m := db.Metrics()
 	require.Less(t, m.Space.Tables, int64(8000))
-	written := m.Ledger.Cause("blob")
+	written := m.WriteStats.Cause("blob")
 	require.GreaterOrEqual(t, written, int64(total))
 	require.NoError(t, db.Compact(nil, nil))
-	require.Equal(t, written, db.Metrics().Ledger.Cause("blob"))
+	require.Equal(t, written, db.Metrics().WriteStats.Cause("blob"))
 	checkValues(t, db)
 	for i := range 20 {
 		v, err := db.Get(fmt.Appendf(nil, "k%02d", i))
@@ -130,7 +130,7 @@ func TestSeparation(t *testing.T) {
 // TestThresholdNever: nothing is separated.
 func TestThresholdNever(t *testing.T) {
 	o := small(vfs.NewMem())
-	o.ValueThreshold = -1
+	o.MinBlobSize = -1
 	db := open(t, "db", o)
 	require.NoError(t, db.Put([]byte("k"), make([]byte, 1<<20), nil))
 	require.NoError(t, db.Flush())
@@ -162,7 +162,7 @@ func TestOverwrittenValuesGiveSpaceBack(t *testing.T) {
 	checkValues(t, db)
 	total, garbage, files := blobSpace(db)
 	space := float64(total) / float64(total-garbage)
-	m := db.Metrics().Ledger
+	m := db.Metrics().WriteStats
 	amp := float64(m.Total()) / float64(m.UserBytes)
 	t.Logf("%d blob files, space %.2f, write amplification %.2f: %+v", files, space, amp, m.Rows)
 	require.Less(t, space, 1.45)

@@ -32,7 +32,7 @@ func OpenCambium(dir string, cfg Config) (Engine, error) {
 // cambiumOptions says a Config in the engine's own words. What a Config leaves at 0 stays the
 // engine's default.
 func cambiumOptions(cfg Config) (engine.Options, error) {
-	o := engine.Options{MemoryBudget: EngineBudget(cfg.Memory), MemtableSize: int64(cfg.Memtable), ValueThreshold: int64(cfg.ValueThreshold),
+	o := engine.Options{MemoryBudget: EngineBudget(cfg.Memory), MemtableSize: int64(cfg.Memtable), MinBlobSize: int64(cfg.ValueThreshold),
 		CompactionRate: int64(cfg.CompactionRate), MaxStall: cfg.MaxStall}
 	var ok1, ok2, ok3 bool
 	o.Sync, ok1 = map[string]engine.Sync{
@@ -175,7 +175,7 @@ func (c *cambium) Stats() Stats {
 			CacheHits: m.Cache.Hits, CacheMisses: m.Cache.Misses,
 		},
 	}
-	for _, r := range m.Ledger.Rows {
+	for _, r := range m.WriteStats.Rows {
 		s.Writes = append(s.Writes, WriteRow(r))
 	}
 	for _, l := range m.Levels {

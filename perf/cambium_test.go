@@ -128,5 +128,5 @@ func TestCambiumOptions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, int64(3<<20), o.CompactionRate)
 	require.Equal(t, 7*time.Second, o.MaxStall)
-	require.Equal(t, int64(5000), o.ValueThreshold)
+	require.Equal(t, int64(5000), o.MinBlobSize)
 }

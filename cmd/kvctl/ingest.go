@@ -47,7 +47,7 @@ func (a *app) ingestCommand() *cobra.Command {
 				stop := context.AfterFunc(ctx, func() { _ = db.Close() }) // which ends the ingest
 				defer stop()
 				err := db.Ingest(args...)
-				result.Writes = inspect.WritesOf(db.Metrics().Ledger)
+				result.Writes = inspect.WritesOf(db.Metrics().WriteStats)
 				if errors.Is(err, engine.ErrCorruption) {
 					return &statusError{code: exitCorruption, err: err, try: "kvctl sst verify FILE says what is wrong with a table; nothing was taken in"}
 				}

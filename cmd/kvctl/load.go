@@ -122,7 +122,7 @@ func (a *app) load(ctx context.Context, db *engine.DB, src perf.PairSource, opts
 		return err
 	}
 	result.Elapsed = time.Since(start).Seconds()
-	result.Writes = inspect.WritesOf(db.Metrics().Ledger)
+	result.Writes = inspect.WritesOf(db.Metrics().WriteStats)
 	return nil
 }
 

@@ -249,7 +249,7 @@ func (a *app) compactCommand() *cobra.Command {
 				result.Before = stored(db)
 				err := db.Compact(bounds.Lower, bounds.Upper)
 				result.After, result.Elapsed = stored(db), time.Since(start).Seconds()
-				result.Writes = inspect.WritesOf(db.Metrics().Ledger)
+				result.Writes = inspect.WritesOf(db.Metrics().WriteStats)
 				return err
 			})
 			if err != nil {

@@ -21,7 +21,9 @@ func Options(opts *engine.Options) *engine.Options {
 	if opts != nil {
 		o = *opts
 	}
-	o.PlainWrites, o.GentleCompaction, o.HugePages = true, true, true // a node is short of processors before it is of the device's bandwidth
+	// A node runs out of CPU before it runs out of disk bandwidth.
+	o.DisableWALAndL0Compression, o.HugePages = true, true
+	o.PaceCompactions, o.AdaptiveCachePrepopulation = true, true
 	o.MaxKeyBytes = max(o.MaxKeyBytes, core.MaxStoreKeyBytes)
 	o.MaxValueBytes = max(o.MaxValueBytes, core.MaxStoreValueBytes)
 	return &o

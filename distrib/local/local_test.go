@@ -36,8 +36,9 @@ func TestOptions(t *testing.T) {
 	o := local.Options(&engine.Options{MaxKeyBytes: 60_000, ErrorIfExists: true})
 	require.Equal(t, 60_000, o.MaxKeyBytes)
 	require.True(t, o.ErrorIfExists)
-	require.True(t, o.PlainWrites)
-	require.True(t, o.GentleCompaction)
+	require.True(t, o.DisableWALAndL0Compression)
+	require.True(t, o.PaceCompactions)
+	require.True(t, o.AdaptiveCachePrepopulation)
 	require.True(t, o.HugePages)
 	require.Equal(t, core.MaxStoreKeyBytes, local.Options(nil).MaxKeyBytes)
 }

@@ -19,11 +19,11 @@ type Explanation struct {
 
 // Step is one place that may hold the key.
 type Step struct {
-	Source  string `json:"source"`
-	Filter  string `json:"filter,omitempty"`  // "no": it rules the key out; "maybe"
-	Entry   string `json:"entry,omitempty"`   // the newest version there
-	Covered uint64 `json:"covered,omitempty"` // sequence number of the newest range tombstone over the key
-	Decides bool   `json:"decides"`           // the answer comes from here
+	Source            string `json:"source"`
+	Filter            string `json:"filter,omitempty"`  // "no": it rules the key out; "maybe"
+	Entry             string `json:"entry,omitempty"`   // the newest version there
+	RangeTombstoneSeq uint64 `json:"covered,omitempty"` // sequence number of the newest range tombstone over the key
+	Decisive          bool   `json:"decides"`           // the answer comes from here
 }
 
 // ExplainKey asks db how it answers a read of key.
@@ -46,16 +46,16 @@ func (x *Explanation) WriteText(w io.Writer, s Style) {
 	g.Row("", "place", "filter", "newest entry")
 	for _, step := range x.Steps {
 		mark, entry := "", step.Entry
-		if step.Decides {
+		if step.Decisive {
 			mark = ">"
 		}
 		switch {
-		case entry == "" && step.Covered != 0:
-			entry = fmt.Sprintf("range tombstone #%d", step.Covered)
+		case entry == "" && step.RangeTombstoneSeq != 0:
+			entry = fmt.Sprintf("range tombstone #%d", step.RangeTombstoneSeq)
 		case entry == "":
 			entry = "-"
-		case step.Covered != 0:
-			entry += fmt.Sprintf(", under range tombstone #%d", step.Covered)
+		case step.RangeTombstoneSeq != 0:
+			entry += fmt.Sprintf(", under range tombstone #%d", step.RangeTombstoneSeq)
 		}
 		filter := step.Filter
 		if filter == "" {

@@ -74,7 +74,7 @@ func InfoOf(db *engine.DB, dir string) (*Info, error) {
 		Space: Space{Tables: m.Space.Tables, Blobs: m.Space.Blobs, Logs: m.Space.Logs, Total: m.Space.Disk},
 		Memory: Memory{Memtables: m.Memtables.ActiveBytes + m.Memtables.SealedBytes, MemtableLimit: m.Memtables.Limit,
 			Cache: m.Cache.Bytes, CachePinned: m.Cache.PinnedBytes, CacheCapacity: m.Cache.Capacity},
-		Lifetime: LifetimeOf(m.Lifetime),
+		Lifetime: LifetimeOf(m.CumulativeWriteStats),
 	}
 	for _, l := range m.Levels {
 		if out.Tables += l.Tables; l.Tables > 0 {

@@ -44,7 +44,7 @@ type TreeTable struct {
 // opens it for what its properties say.
 func TreeOf(db *engine.DB, dir string, tables bool) (*Tree, error) {
 	m := db.Metrics()
-	out := &Tree{Blobs: []BlobMeta{}, Writes: WritesOf(m.Ledger), Lifetime: LifetimeOf(m.Lifetime)}
+	out := &Tree{Blobs: []BlobMeta{}, Writes: WritesOf(m.WriteStats), Lifetime: LifetimeOf(m.CumulativeWriteStats)}
 	for _, l := range m.Levels {
 		out.Levels = append(out.Levels, Level{Level: l.Level, Tables: l.Tables, Bytes: l.Bytes, Runs: l.Runs, Score: l.Score})
 	}

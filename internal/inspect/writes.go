@@ -33,7 +33,7 @@ type Lifetime struct {
 }
 
 // WritesOf puts a ledger into a report; nil where nothing was written.
-func WritesOf(l engine.Ledger) *Writes {
+func WritesOf(l engine.WriteStats) *Writes {
 	if len(l.Rows) == 0 {
 		return nil
 	}
@@ -45,7 +45,7 @@ func WritesOf(l engine.Ledger) *Writes {
 }
 
 // LifetimeOf does so for all opens of the directory; nil where nobody kept it.
-func LifetimeOf(l engine.Lifetime) *Lifetime {
+func LifetimeOf(l engine.CumulativeWriteStats) *Lifetime {
 	if l.Since.IsZero() {
 		return nil
 	}
@@ -53,7 +53,7 @@ func LifetimeOf(l engine.Lifetime) *Lifetime {
 	if !l.Saved.IsZero() {
 		out.Saved = &l.Saved
 	}
-	if writes := WritesOf(l.Ledger); writes != nil {
+	if writes := WritesOf(l.WriteStats); writes != nil {
 		out.Writes = *writes
 	}
 	return out

@@ -27,7 +27,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
-// documented is a row of a table in docs/errors.md: the shapes of messages, in which … stands
+// documented is a row of a table in docs/reference/errors.md: the shapes of messages, in which … stands
 // for anything, and what errors.Is says.
 type documented struct {
 	shape    string
@@ -41,7 +41,7 @@ func (d *documented) begins() int { return strings.Index(d.shape+"…", "…") }
 
 // documentedErrors reads the rows whose first cell holds messages in backticks.
 func documentedErrors(t *testing.T) (rows []*documented) {
-	text, err := os.ReadFile(filepath.Join(root, "docs", "errors.md"))
+	text, err := os.ReadFile(filepath.Join(root, "docs", "reference", "errors.md"))
 	require.NoError(t, err)
 	quoted := regexp.MustCompile("`([^`]+)`")
 	for _, line := range strings.Split(string(text), "\n") {
@@ -71,7 +71,7 @@ var sentinels = map[string]error{
 	"ErrCorruption": engine.ErrCorruption, "fs.ErrPermission": fs.ErrPermission, "context.DeadlineExceeded": context.DeadlineExceeded,
 }
 
-// TestErrorsAreDocumented meets errors as a user would, and wants for each a row of docs/errors.md
+// TestErrorsAreDocumented meets errors as a user would, and wants for each a row of docs/reference/errors.md
 // with its message and its sentinel, and no row that was not met.
 func TestErrorsAreDocumented(t *testing.T) {
 	rows := documentedErrors(t)
@@ -84,7 +84,7 @@ func TestErrorsAreDocumented(t *testing.T) {
 				row = r
 			}
 		}
-		require.NotNil(t, row, "%s: docs/errors.md has no row for: %v", name, err)
+		require.NotNil(t, row, "%s: docs/reference/errors.md has no row for: %v", name, err)
 		row.met = true
 		for sentinel, value := range sentinels {
 			require.Equal(t, sentinel == row.sentinel, errors.Is(err, value), "%s: %v: row %q, errors.Is %s", name, err, row.shape, sentinel)
@@ -98,14 +98,14 @@ func TestErrorsAreDocumented(t *testing.T) {
 	failingDevices(t, check)
 	for _, r := range rows {
 		if !r.met {
-			t.Errorf("docs/errors.md: no scene of this test leads to: %s", r.shape)
+			t.Errorf("docs/reference/errors.md: no scene of this test leads to: %s", r.shape)
 		}
 	}
 }
 
 // TestSentinelsAreDocumented reads the names from the source, so that none is forgotten above.
 func TestSentinelsAreDocumented(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join(root, "docs", "errors.md"))
+	text, err := os.ReadFile(filepath.Join(root, "docs", "reference", "errors.md"))
 	require.NoError(t, err)
 	found := 0
 	for _, f := range repository(t) {
@@ -156,7 +156,7 @@ func filled(t *testing.T) (dir string) {
 // withLargeValue makes a database with a blob file and closes it.
 func withLargeValue(t *testing.T) (dir string) {
 	dir = filepath.Join(t.TempDir(), "data")
-	db := open(t, dir, &engine.Options{ValueThreshold: 500, Compression: engine.NoCompression})
+	db := open(t, dir, &engine.Options{MinBlobSize: 500, Compression: engine.NoCompression})
 	for i := range 3 {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "key%03d", i), bytes.Repeat([]byte("v"), 500), nil))
 	}
