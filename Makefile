@@ -39,7 +39,7 @@ load: build ## load a real data set, read it back, verify it, print the write-am
 .PHONY: test
 test: ## everything a change must not break
 	@.ci/tools test
-	$(MAKE) lint unit controls race nocgo fuzz-short peers-test
+	$(MAKE) lint unit mutants race nocgo fuzz-short peers-test
 
 .PHONY: lint
 lint: ## gofmt, go vet, staticcheck
@@ -88,10 +88,10 @@ soak: ## crash, model and race tests for a long time, real nodes that fail, and 
 sim: ## SEEDS simulated clusters from seed FROM on; it prints the next seed, and how to repeat one that fails
 	$(GO) test -count=1 -timeout 0 ./distrib/internal/testing/sim -run 'TestSeeds$$' -from $(FROM) -seeds $(SEEDS) -v
 
-.PHONY: controls
-controls: ## known bugs are brought back: the simulator and the explorations find each
+.PHONY: mutants
+mutants: ## enable each known bug in turn and check that the simulator or the model checker finds it
 	$(GO) vet -tags mutants ./distrib/internal/testing/sim ./distrib/internal/register ./distrib/internal/mutants
-	$(GO) test -count=1 -tags mutants ./distrib/internal/testing/sim ./distrib/internal/register -run Controls -v
+	$(GO) test -count=1 -tags mutants ./distrib/internal/testing/sim ./distrib/internal/register -run Mutants -v
 
 .PHONY: bench
 bench: build peers ## measure beside the peers and write docs/benchmarks.md; STEPS="deep ycsb" for some of it (takes an hour)

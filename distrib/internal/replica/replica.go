@@ -28,6 +28,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/zeebo/xxh3"
 
@@ -44,6 +45,11 @@ type Options struct {
 	Prefix      []byte       // core.DataPrefix or core.HintPrefix
 	Node        uint64       // the node's number in the ring
 	ActorEpochs *ActorEpochs // the node's, which all its replicas share
+
+	// SyncIntervalLimit is the upper bound on the spacing that SyncAsync and SyncStepAsync leave
+	// between fsyncs under load, so that more writers share each one. 0 means
+	// DefaultSyncIntervalLimit. A negative value turns the spacing off.
+	SyncIntervalLimit time.Duration
 }
 
 // ActorEpochs gives out the births of one run of a node. Two replicas of a node must share it: they would give one

@@ -18,7 +18,7 @@ type promise struct{ operation, consistency, fault, get, tests string }
 
 const (
 	simSeeds = "sim TestSeeds"
-	simBoth  = "sim TestSeeds, sim TestControls"
+	simBoth  = "sim TestSeeds, sim TestMutants"
 )
 
 var promises = []promise{
@@ -32,8 +32,8 @@ var promises = []promise{
 	{"get, put, delete", "linearizable", "none, crash, pause, cuts, clocks that are wrong", "one order of all, each between its begin and its end", simBoth + ", chaos TestChaos"},
 	{"any", "linearizable", "a minority", "FAILED at once, naming who is reachable", "coordinator TestOperateInMinority, chaos TestMinority"},
 	{"any", "linearizable", "the first owner is killed or hangs", "another node carries it out", "coordinator TestFirstOwnerKilled, coordinator TestFirstOwnerHangs"},
-	{"get", "linearizable", "a write ended UNKNOWN", "it is shown for good or not at all: finished first where it may have been decided", "sim TestControls, register TestScopes"},
-	{"compare and swap, failed", "linearizable", "any", "ordered like a get; shows nothing that is not decided", "sim TestControls, register TestScopes"},
+	{"get", "linearizable", "a write ended UNKNOWN", "it is shown for good or not at all: finished first where it may have been decided", "sim TestMutants, register TestScopes"},
+	{"compare and swap, failed", "linearizable", "any", "ordered like a get; shows nothing that is not decided", "sim TestMutants, register TestScopes"},
 	{"put, compare and swap, delete", "linearizable", "the answer is lost", "UNKNOWN; tried again with its operation id and [`since`](cluster.md#what-is-known-to-be-missing) it is done once", simBoth},
 	{"put, delete with a context", "linearizable", "others have written since", "FAILED as MISMATCH, with what is there; without a context it replaces whatever is there", "service TestLinearizable"},
 	{"compare and swap", "linearizable", "the key has siblings", "SIBLINGS by value; by context it replaces them all", "service TestCompareAndSwap"},
@@ -48,9 +48,9 @@ var promises = []promise{
 	{"put", "eventual, key linearizable", "a slow replica stores it late", "it is done once; where the register cannot be asked it is UNKNOWN", "coordinator TestEventualPutHalfKnown"},
 	{"get", "eventual, key linearizable", "any", "what was decided, and what was written by who did not know; it may be stale, and says so", "sim TestSeeds, coordinator TestEventualGetOfLinearizableKey"},
 	{"resolve", "eventual, key linearizable", "after UNKNOWN", "it happened; or it did not, and never will; or OVERTAKEN: so much was changed since that nobody knows", "coordinator TestResolveOfLinearizableKey, register TestScripts"},
-	{"any", "linearizable", "a node has lost its directory, or got an old one back", "it answers for registers once it has copied them", "register TestReplacedNodeForgetsAcceptedValue, sim TestControls, register TestControls, chaos TestDisks"},
+	{"any", "linearizable", "a node has lost its directory, or got an old one back", "it answers for registers once it has copied them", "register TestReplacedNodeForgetsAcceptedValue, sim TestMutants, register TestMutants, chaos TestDisks"},
 	{"put, get, delete", "any", "nodes join, leave and are replaced", "they go on; what was acknowledged before, the new owners have when reads begin to ask them", simBoth + ", chaos TestTopology"},
-	{"register", "linearizable", "its owners change", "carried over before the new owners count", simBoth + ", register TestScopes, register TestControls, chaos TestLinearTopology"},
+	{"register", "linearizable", "its owners change", "carried over before the new owners count", simBoth + ", register TestScopes, register TestMutants, chaos TestLinearTopology"},
 	{"any", "any", "a new owner loses its directory before it counts", "it is given all again, registers too", "sim TestSeeds, topology TestLossAfterStream"},
 	{"any", "any", "a node that is taken out as dead comes back meanwhile", "it serves nobody, also not at ONE", "topology TestDeadIsBack"},
 	{"any", "any", "the metadata does not answer", "operations go on, and nodes start from the topology that they have on disk; no change of it", "sim TestSeeds, chaos TestMetadataDown"},

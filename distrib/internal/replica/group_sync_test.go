@@ -91,10 +91,38 @@ func TestSettleFails(t *testing.T) {
 	require.False(t, durable)
 }
 
-// TestSettleApart: who is alone waits for nobody, and nobody waits for long.
-func TestSettleApart(t *testing.T) {
+// TestMinSyncInterval: who is alone waits for nobody, and nobody waits for long.
+func TestMinSyncInterval(t *testing.T) {
 	for served, ms := range map[int]int64{0: 0, 1: 0, 2: 1, 16: 1, 32: 2, 48: 3, 10000: 3} {
-		require.Equal(t, ms, settleApart(served, served).Milliseconds(), "after a sync for %d steps", served)
-		require.Equal(t, min(ms, 1), settleApart(served, 0).Milliseconds(), "after a sync for %d eventual writes", served)
+		require.Equal(t, ms, minSyncInterval(served, served, 0).Milliseconds(), "after a sync for %d steps", served)
+		require.Equal(t, min(ms, 1), minSyncInterval(served, 0, 0).Milliseconds(), "after a sync for %d eventual writes", served)
+	}
+}
+
+// TestSyncIntervalLimit checks that Options.SyncIntervalLimit caps or disables the spacing between
+// fsyncs.
+func TestSyncIntervalLimit(t *testing.T) {
+	for limit, want := range map[time.Duration]time.Duration{
+		0:                      DefaultSyncIntervalLimit,
+		-1:                     0,
+		200 * time.Microsecond: 200 * time.Microsecond,
+		5 * time.Millisecond:   5 * time.Millisecond,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &slow{storetest.NewMem(), make(chan struct{}, 100), make(chan struct{})}
+			r := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1, SyncIntervalLimit: limit})
+			// The first fsyncs block, so the remaining waiters share a single one.
+			for range 100 {
+				r.SyncStepAsync(func(error) {})
+				synctest.Wait()
+			}
+			close(s.leave)
+			synctest.Wait()
+
+			began, done := time.Now(), make(chan error, 1)
+			r.SyncAsync(func(err error) { done <- err })
+			require.NoError(t, <-done)
+			require.Equal(t, want, time.Since(began), "limit %s", limit)
+		})
 	}
 }

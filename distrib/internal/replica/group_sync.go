@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -19,15 +20,22 @@ type settler struct {
 // settlers is how many syncs are waited for at once: while one tells those that have waited for it, the next is under way.
 const settlers = 2
 
-// settleApart is how long after a sync that has served so many, steps of registers among them, the next one begins at the earliest. A device, or the
-// host of a virtual machine, has as much work with a sync for two as with one for ten. The more steps it has served, the longer the node is busy with
-// what follows from these; of an eventual write only the answer is left.
-func settleApart(served, steps int) time.Duration {
-	const least, each, most = time.Millisecond, time.Millisecond / 16, 3 * time.Millisecond
-	if served < 2 {
+// DefaultSyncIntervalLimit is the default for Options.SyncIntervalLimit.
+const DefaultSyncIntervalLimit = 3 * time.Millisecond
+
+// minSyncInterval returns the least time between the start of one fsync and the start of the next,
+// so that more writers share each. An fsync costs the disk about as much for two writers as for
+// ten.
+//
+// The interval is 0 if the last fsync had a single waiter. Otherwise it is 1 ms, and grows with the
+// number of Paxos requests among the waiters: each of those causes follow-up work that keeps the
+// node busy, whereas an eventual write only needs a reply. limit is Options.SyncIntervalLimit.
+func minSyncInterval(waiters, steps int, limit time.Duration) time.Duration {
+	const base, perStep = time.Millisecond, time.Millisecond / 16
+	if waiters < 2 || limit < 0 {
 		return 0
 	}
-	return min(max(least, time.Duration(steps)*each), most)
+	return min(max(base, time.Duration(steps)*perStep), cmp.Or(limit, DefaultSyncIntervalLimit))
 }
 
 // SyncAsync is Settle without a goroutine that waits: done hears of its end. Others wait for done, so it must not wait.
@@ -74,7 +82,7 @@ func (r *Replica) settleAll() {
 			s.mu.Unlock()
 			return
 		}
-		s.next, s.steps = time.Now().Add(settleApart(len(list), s.steps)), 0
+		s.next, s.steps = time.Now().Add(minSyncInterval(len(list), s.steps, r.opts.SyncIntervalLimit)), 0
 		s.mu.Unlock()
 		err := r.Sync()
 		for _, done := range list {

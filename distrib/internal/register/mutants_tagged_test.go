@@ -8,8 +8,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 )
 
-// TestControlsOfSteps brings known mistakes in the steps back, each in a small world in which it shows.
-func TestControlsOfSteps(t *testing.T) {
+// TestMutantsInProductionCode brings known mistakes in the steps back, each in a small world in which it shows.
+func TestMutantsInProductionCode(t *testing.T) {
 	defer mutants.Enable(mutants.None)
 	for bug, s := range map[mutants.Mutant]scope{
 		mutants.ReadUndecidedValue:      {scripts: scripts(ops(put(0, "a")), ops(swap(1, "c", "b"), get(2)))},

@@ -42,7 +42,7 @@ var controls = []struct {
 		scope{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), vouches: true, crashes: 1}},
 }
 
-func TestControls(t *testing.T) {
+func TestMutants(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes long under the race detector, and has one goroutine")
 	}
