@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -499,7 +500,7 @@ func TestReaderBesideAWriterThatGivesBack(t *testing.T) {
 // TestRocksDBReadsAroundHoles: RocksDB reads a directory with holes, and what it writes and
 // compacts between two of our opens makes us learn anew what is dead.
 func TestRocksDBReadsAroundHoles(t *testing.T) {
-	needTool(t, "ldb")
+	testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	o := separating(nil)
 	logger, learnt := learning()

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -42,7 +43,7 @@ func numberedPairs(format string, n int) (pairs []string) {
 // lets RocksDB open the directory: with what is in the log only, after a compaction, and to write
 // in it.
 func TestRocksDBReadsWhatWasIngested(t *testing.T) {
-	needTool(t, "ldb")
+	testenv.Tool(t, "ldb")
 	dir, from := t.TempDir(), t.TempDir()
 	db := open(t, dir, &engine.Options{MemtableSize: 64 << 10})
 	put(t, db, strings.Join(numberedPairs("k%04d=before%d", 500), " "))
@@ -75,7 +76,7 @@ func TestRocksDBReadsWhatWasIngested(t *testing.T) {
 // TestRocksDBIngestsOurTable has RocksDB take in a table of ours, in the middle of keys that it holds,
 // and opens what it made of that.
 func TestRocksDBIngestsOurTable(t *testing.T) {
-	needTool(t, "ldb")
+	testenv.Tool(t, "ldb")
 	dir, from := t.TempDir(), t.TempDir()
 	for _, p := range []string{"a=1", "b=1", "c=1", "d=1"} {
 		k, v, _ := strings.Cut(p, "=")

@@ -22,6 +22,7 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ledgerfile"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -334,7 +335,7 @@ func TestReadersLeaveTheLedger(t *testing.T) {
 // TestRocksDBLeavesTheLedger has ldb write, compact and check: the file stays as it is, and the gap is
 // known.
 func TestRocksDBLeavesTheLedger(t *testing.T) {
-	ldb := needTool(t, "ldb")
+	ldb := testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	db := open(t, dir, engine.FlushOften(engine.Options{MemtableSize: 64 << 10}))
 	ledgerLoad(t, db, 1, 1000)
@@ -410,10 +411,7 @@ func countingDir(t *testing.T) string {
 			return dir
 		}
 	}
-	if os.Getenv("CI") == "true" {
-		t.Fatal("no file system here counts writes")
-	}
-	t.Skip("no file system here counts writes")
+	testenv.Missing(t, "a file system for which the kernel counts written bytes")
 	return ""
 }
 

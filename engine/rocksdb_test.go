@@ -25,6 +25,7 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/perf"
 	"github.com/cambiumdb/cambium/wal"
@@ -104,7 +105,7 @@ func fillForRocksDB(db *engine.DB, most int) (origin string, err error) {
 }
 
 func TestRocksDBReadsUsAfterClose(t *testing.T) {
-	needTool(t, "ldb")
+	testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	db := open(t, dir, &engine.Options{MemtableSize: 8 << 20})
 	origin, err := fillForRocksDB(db, 1<<30)
@@ -150,7 +151,7 @@ func TestRocksDBReadsUsAfterKill(t *testing.T) {
 		fmt.Println("filled", err)
 		select {} // until killed: nothing was flushed
 	}
-	needTool(t, "ldb")
+	testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestRocksDBReadsUsAfterKill$")
 	cmd.Env = append(os.Environ(), rocksDir+"="+dir)

@@ -9,12 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestRocksDBOpensEveryStage loads and overwrites under the policies that stack runs, and has ldb open and
 // scan what is there at each stage, whatever compaction is at.
 func TestRocksDBOpensEveryStage(t *testing.T) {
-	needTool(t, "ldb")
+	testenv.Tool(t, "ldb")
 	for _, policy := range []engine.Compaction{engine.Tiered, engine.LazyLeveled} {
 		t.Run(policy.String(), func(t *testing.T) {
 			dir := t.TempDir()

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -95,7 +96,7 @@ func TestPlainWrites(t *testing.T) {
 // TestSystemCalls looks at the real binary under strace: the log, flushes, compactions and reads of
 // tables use O_DIRECT, a synced write is one write and one fdatasync, and new names are made durable.
 func TestSystemCalls(t *testing.T) {
-	strace := needTool(t, "strace")
+	strace := testenv.Tool(t, "strace")
 	bin := t.TempDir()
 	out, err := exec.Command("go", "build", "-o", bin, "../cmd/kvctl", "../cmd/kvbench").CombinedOutput()
 	require.NoError(t, err, "%s", out)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -216,7 +217,7 @@ func TestSnapshotsKeepMovedValues(t *testing.T) {
 // TestRocksDBAndBlobFiles: RocksDB reads what we separate and move, and what it writes and
 // compacts between two of our opens is counted right.
 func TestRocksDBAndBlobFiles(t *testing.T) {
-	needTool(t, "ldb")
+	testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	o := separating(nil)
 	rng := rand.New(rand.NewPCG(3, 4))
@@ -288,7 +289,7 @@ func TestCheckFindsWrongCounts(t *testing.T) {
 // TestForeignBlobFiles: blob files that RocksDB wrote are emptied like ours, and RocksDB collects
 // the garbage of ours.
 func TestForeignBlobFiles(t *testing.T) {
-	needTool(t, "ldb")
+	testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	var pairs bytes.Buffer
 	for k := range 300 {

@@ -15,5 +15,5 @@
 // writer and wants it back.
 //
 // Seeds come from our own writers, and from the files that RocksDB wrote in
-// ../shared/data/rocksdb-7.8 where that directory exists.
+// testdata/rocksdb.
 package fuzz

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path"
-	"path/filepath"
 	"runtime/metrics"
 	"slices"
 	"strings"
@@ -16,6 +15,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -147,13 +147,9 @@ func sortedKeys(b []byte) [][]byte {
 }
 
 // fixtures returns the files of RocksDB's databases whose names end in suffix and that have at
-// most limit bytes; none where the archives are not there.
+// most limit bytes.
 func fixtures(f *testing.F, suffix string, limit int64) (files [][]byte) {
-	archives, err := filepath.Glob(filepath.Join("..", "..", "shared", "data", "rocksdb-7.8", "*.tar.zst"))
-	must(f, err)
-	if len(archives) == 0 {
-		f.Log("skipped: seeds of ../shared/data/rocksdb-7.8, which is not here")
-	}
+	archives := testenv.RocksDBArchives(f, "*")
 	for _, name := range archives {
 		in, err := os.Open(name)
 		must(f, err)

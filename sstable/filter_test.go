@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
@@ -62,10 +63,7 @@ func TestFilterHashLong(t *testing.T) {
 // TestFilterLikeRocksDB lets RocksDB build a filter over keys of every length and expects ours
 // to be the same to the bit.
 func TestFilterLikeRocksDB(t *testing.T) {
-	ldb, err := exec.LookPath("ldb")
-	if err != nil {
-		missing(t, "ldb")
-	}
+	ldb := testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	var input bytes.Buffer
 	for _, k := range longKeys() {

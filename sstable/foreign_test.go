@@ -14,16 +14,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
 // TestForeignOptions lets RocksDB write tables under options that no fixture has and reads
 // them in every way.
 func TestForeignOptions(t *testing.T) {
-	ldb, err := exec.LookPath("ldb")
-	if err != nil {
-		missing(t, "ldb")
-	}
+	ldb := testenv.Tool(t, "ldb")
 	base := filepath.Join(t.TempDir(), "base")
 	out, err := exec.Command(ldb, "--db="+base, "--create_if_missing", "put", "a", "b").CombinedOutput()
 	require.NoError(t, err, "%s", out)

@@ -14,30 +14,14 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/iterator"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
-
-// fixtureDir is where the databases that RocksDB 7.8 wrote lie, outside the repository.
-const fixtureDir = "../../shared/data/rocksdb-7.8"
-
-// missing ends a test that needs what this machine has not, with a line that says so; in CI that
-// is a failure.
-func missing(t testing.TB, what string) {
-	t.Helper()
-	if os.Getenv("CI") == "true" {
-		t.Fatalf("CI needs %s", what)
-	}
-	t.Skipf("SKIPPED: no %s on this machine", what)
-}
 
 // fixtures returns the contents of every table in the fixture archives by "archive/file".
 func fixtures(t testing.TB) map[string][]byte {
 	t.Helper()
-	archives, err := filepath.Glob(filepath.Join(fixtureDir, "*.tar.zst"))
-	require.NoError(t, err)
-	if len(archives) == 0 {
-		missing(t, fixtureDir)
-	}
+	archives := testenv.RocksDBArchives(t, "*")
 	tables := map[string][]byte{}
 	for _, a := range archives {
 		packed, err := os.ReadFile(a)

@@ -21,6 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
@@ -272,10 +273,7 @@ func numbered(n, size int) content {
 
 // TestSstDump lets RocksDB's own tool read what the writer makes.
 func TestSstDump(t *testing.T) {
-	tool, err := exec.LookPath("sst_dump")
-	if err != nil {
-		missing(t, "sst_dump")
-	}
+	tool := testenv.Tool(t, "sst_dump")
 	c := numbered(1000, 200)
 	c.points[10].key = ikey.Make(c.points[10].key.User, 11, ikey.KindDelete)
 	c.points[10].val = ""

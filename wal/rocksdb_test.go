@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/record"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -22,14 +23,7 @@ import (
 // skipped, or, under CI=true, with a failure.
 func ldb(t *testing.T, args ...string) string {
 	t.Helper()
-	tool, err := exec.LookPath("ldb")
-	if err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("ldb is not on PATH (Debian: rocksdb-tools)")
-		}
-		fmt.Printf("SKIPPED %s: RocksDB's ldb is not on PATH (Debian: rocksdb-tools)\n", t.Name())
-		t.SkipNow()
-	}
+	tool := testenv.Tool(t, "ldb")
 	out, err := exec.Command(tool, args...).CombinedOutput()
 	require.NoError(t, err, "ldb %v: %s", args, out)
 	return string(out)

@@ -9,17 +9,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestBuildsReadEachOther: a database with zstd tables that one build wrote, with libzstd through cgo or
 // with zstd in Go, is read whole by the other, which writes on; and back.
 func TestBuildsReadEachOther(t *testing.T) {
-	if _, err := exec.LookPath("cc"); err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("no C compiler: apt-get install gcc")
-		}
-		t.Skip("skipped: no C compiler is here, so there is one build only")
-	}
+	testenv.Tool(t, "cc")
 	bin := t.TempDir()
 	for _, cgo := range []string{"0", "1"} {
 		cmd := exec.Command("go", "build", "-o", filepath.Join(bin, "kvctl"+cgo), ".")

@@ -24,20 +24,13 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/inspect"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
-
-// archives are databases that RocksDB 7.8 wrote, each with what a scan must print. They lie
-// beside the repository.
-const archives = "../../../shared/data/rocksdb-7.8"
 
 // eachFixture unpacks every archive and runs test on it.
 func eachFixture(t *testing.T, test func(t *testing.T, dir, expect string)) {
 	t.Helper()
-	files, err := filepath.Glob(archives + "/*.tar.zst")
-	require.NoError(t, err)
-	if len(files) == 0 {
-		t.Skipf("skipped: no databases of RocksDB in %s, so nothing of RocksDB's was read", archives)
-	}
+	files := testenv.RocksDBArchives(t, "*")
 	require.Len(t, files, 12)
 	for _, file := range files {
 		name := strings.TrimSuffix(filepath.Base(file), ".tar.zst")
@@ -245,13 +238,7 @@ func passable(t *testing.T, path string) {
 // TestWritesToRocksDB opens each database for writing, changes 1,000 keys, opens it again, and
 // compares our scan with RocksDB's own.
 func TestWritesToRocksDB(t *testing.T) {
-	ldb, err := exec.LookPath("ldb")
-	if err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("ldb is missing: apt-get install rocksdb-tools")
-		}
-		t.Skip("skipped: ldb is not installed, so RocksDB did not read what we wrote")
-	}
+	ldb := testenv.Tool(t, "ldb")
 	eachFixture(t, func(t *testing.T, dir, expect string) {
 		model := parseScan(t, expect)
 		change(t, dir, model)

@@ -11,18 +11,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // ldb runs RocksDB's tool. Where it is missing the test is skipped, but fails under CI.
 func ldb(t *testing.T, args ...string) string {
-	path, err := exec.LookPath("ldb")
-	if err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("ldb (Debian: rocksdb-tools) is needed")
-		}
-		t.Skip("skip: no ldb (Debian: rocksdb-tools)")
-	}
+	path := testenv.Tool(t, "ldb")
 	out, err := exec.Command(path, args...).CombinedOutput()
 	require.NoError(t, err, "ldb %s\n%s", strings.Join(args, " "), out)
 	return string(out)

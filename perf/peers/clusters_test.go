@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"net/url"
-	"os"
 	"os/exec"
 	"testing"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/server/v3/embed"
 
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/perf/cluster"
 )
 
@@ -63,12 +63,7 @@ func TestEtcdUnderLoad(t *testing.T) {
 }
 
 func TestRedisUnderLoad(t *testing.T) {
-	redis, err := exec.LookPath("redis-server")
-	if err != nil {
-		require.NotEqual(t, "true", os.Getenv("CI"), "make peers installs redis-server")
-		t.Log("redis-server is not here, so it is not tested")
-		return
-	}
+	redis := testenv.Tool(t, "redis-server")
 	primary, replica := address(t), address(t)
 	host, at, _ := net.SplitHostPort(primary)
 	_, port, _ := net.SplitHostPort(replica)

@@ -81,9 +81,6 @@ func fileBytes(t require.TestingT, m vfs.FS, name string) []byte {
 
 func TestReadsRocksDB(t *testing.T) {
 	fx := readFixture(t)
-	if fx == nil {
-		return
-	}
 	m := vfs.NewMem()
 	live, records := 0, 0
 	for name, data := range fx.blobs {

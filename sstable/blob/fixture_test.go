@@ -5,17 +5,16 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/hex"
-	"errors"
 	"io"
-	"io/fs"
 	"os"
 	"path"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // fixture is a database that RocksDB 7.8.3 wrote: its blob files by name and its live keys.
@@ -24,14 +23,9 @@ type fixture struct {
 	live  map[string]string
 }
 
-// readFixture unpacks the archive that lies beside the repository; nil when it is not there.
+// readFixture unpacks the database with blob files that RocksDB wrote.
 func readFixture(t *testing.T) *fixture {
-	archive := filepath.Join("..", "..", "..", "shared", "data", "rocksdb-7.8", "blob.tar.zst")
-	f, err := os.Open(archive)
-	if errors.Is(err, fs.ErrNotExist) {
-		t.Logf("skipped: %s is not here", archive)
-		return nil
-	}
+	f, err := os.Open(testenv.RocksDBArchives(t, "blob")[0])
 	require.NoError(t, err)
 	defer f.Close()
 	z, err := zstd.NewReader(f)

@@ -1,0 +1,79 @@
+// Package testenv assigns tests to tiers and finds the tools and fixtures that they need.
+//
+// There are three tiers, and each includes the one before it:
+//
+//	make test        go test -short                      needs only Go and a C compiler
+//	make test-all    go test                             adds tests that call Slow or Tool
+//	make acceptance  CAMBIUM_ACCEPTANCE=1 go test        adds tests that call Acceptance
+package testenv
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+// Slow skips the test in short mode, which keeps it out of make test.
+func Slow(t testing.TB) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("slow test: runs in make test-all")
+	}
+}
+
+// Acceptance skips the test unless make acceptance is running it.
+func Acceptance(t testing.TB) {
+	t.Helper()
+	if !IsAcceptance() {
+		t.Skip("acceptance test: runs in make acceptance")
+	}
+}
+
+// IsAcceptance reports whether make acceptance is running the test. Randomized tests use it to
+// choose their largest size.
+func IsAcceptance() bool { return os.Getenv("CAMBIUM_ACCEPTANCE") != "" }
+
+// Tool returns the path of an external program. It skips the test in short mode, and calls Missing
+// if the program is not installed.
+func Tool(t testing.TB, name string) string {
+	t.Helper()
+	if testing.Short() {
+		t.Skipf("needs %s: runs in make test-all", name)
+	}
+	path, err := exec.LookPath(name)
+	if err != nil {
+		Missing(t, name+" (make test-all names the package to install)")
+	}
+	return path
+}
+
+// Missing skips a test whose prerequisite is not available. With CI=true it fails the test instead.
+func Missing(t testing.TB, prerequisite string) {
+	t.Helper()
+	if os.Getenv("CI") == "true" {
+		t.Fatalf("missing prerequisite: %s", prerequisite)
+	}
+	t.Skipf("missing prerequisite: %s", prerequisite)
+}
+
+// RocksDBArchives returns the paths of the archives in testdata/rocksdb/7.8 whose names, without
+// the extension, match pattern. The README in testdata/rocksdb describes their contents.
+func RocksDBArchives(t testing.TB, pattern string) []string {
+	t.Helper()
+	dir, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		paths, err := filepath.Glob(filepath.Join(dir, "testdata", "rocksdb", "7.8", pattern+".tar.zst"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(paths) > 0 {
+			return paths
+		}
+	}
+	Missing(t, "testdata/rocksdb, which is only part of a clone of the repository")
+	return nil
+}
