@@ -12,19 +12,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// later matches the marks of work put off.
-var later = regexp.MustCompile(`\b(TO` + `DO|FIX` + `ME|XX` + `X|HA` + `CK)\b`)
+// todoMarker matches the usual markers of postponed work.
+var todoMarker = regexp.MustCompile(`\b(TO` + `DO|FIX` + `ME|XX` + `X|HA` + `CK)\b`)
 
-// badComments returns comments that put work off and comments that are code.
+// badComments describes the to-do notes and the commented-out code in a file.
 func badComments(f *source) (problems []string) {
 	lineHasCode := codeLines(f)
 	for _, group := range f.ast.Comments {
 		for _, c := range group.List {
-			if mark := later.FindString(c.Text); mark != "" {
+			if mark := todoMarker.FindString(c.Text); mark != "" {
 				problems = append(problems, fmt.Sprintf("%s: %s: do it or open an issue", f.at(c.Pos()), mark))
 			}
 			if lineHasCode[f.fset.Position(c.Pos()).Line] {
-				continue // a remark on the code beside it may well quote code
+				continue // a trailing comment may quote code
 			}
 			if line := commentedCode(c.Text); line != "" {
 				problems = append(problems, fmt.Sprintf("%s: commented-out code: %s", f.at(c.Pos()), line))
@@ -48,8 +48,8 @@ func codeLines(f *source) map[int]bool {
 	return lines
 }
 
-// commentedCode returns the first line of a comment that is code. Examples in documentation are
-// indented and directives have no space behind the slashes; neither counts.
+// commentedCode returns the first line of a comment that is Go code. It ignores indented examples
+// and compiler directives.
 func commentedCode(comment string) string {
 	block := strings.HasPrefix(comment, "/*")
 	text := strings.TrimSuffix(strings.TrimPrefix(comment, "/*"), "*/")
@@ -68,11 +68,11 @@ func commentedCode(comment string) string {
 	return ""
 }
 
-// looksLikeCode picks lines that a sentence would hardly form: an assignment with :=, an opened
-// or closed block, a call, a return of something, a declaration.
+// looksLikeCode matches lines that are unlikely to be sentences: short variable declarations,
+// starts and ends of blocks, calls, returns and declarations.
 var looksLikeCode = regexp.MustCompile(`:=|^(if|for|switch|select|func|go|defer)\b.*[{)]$|^[})]+[,;]?$|^[\w.]+\(.*\);?$|^return\b.+[\w)]$|^(var|const|type)\s+\w+\s|^import\s|^case\s.+:$`)
 
-// parses reports whether a line is part of a Go function, with blocks closed for it.
+// parses reports whether a line is valid Go once any block that it opens is closed.
 func parses(line string) bool {
 	switch {
 	case strings.Trim(line, "}),;") == "":
@@ -123,7 +123,7 @@ func TestCommentRules(t *testing.T) {
 		"//go:build linux":                                false,
 		"// Sync (see above)":                             false,
 		"// import cycles are bad":                        false,
-		"// nil = nobody":                                 false,
+		"// nil = no limit":                               false,
 		"/* x := 1 */":                                    true,
 		"// The caller holds mu.":                         false,
 		"// if it is gone, so is the file (and its name)": false,

@@ -1,13 +1,15 @@
-// Package tidy is a test that reads the repository and fails where it breaks a rule of the
-// house. It has no code of its own; `go test ./internal/tidy` is its whole use:
+// Package tidy checks the repository's conventions. It contains only tests, which verify that:
 //
-//   - imports go down, by the table in imports_test.go, which is the architecture
-//   - ARCHITECTURE.md names every package
+//   - imports follow the layers in imports_test.go
+//   - the engine's module stands alone and links only a short list of dependencies
+//   - the number of importable names stays within its bound
 //   - every package and every exported name has a comment
-//   - no comment holds a note to do something later, or code
-//   - no file is longer than 600 lines
-//   - ./engine depends on the standard library and a short list of modules
+//   - comments wrap at 100 columns, name their subjects, and hold no to-do notes or dead code
+//   - no Go file is longer than 600 lines
+//   - ARCHITECTURE.md names every package, and links and paths in the documents resolve
+//   - the code blocks of the README and the guides run and print the output shown
+//   - docs/reference/errors.md matches the engine's errors
 //
-// A package that is new, or that needs a new import, changes the table in the same commit, where
-// a reader of the history can see the architecture change.
+// A commit that adds a package or a dependency between packages also changes the table in
+// imports_test.go, so that changes to the architecture are visible in review.
 package tidy

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// undocumented returns the exported names without a comment. In a group one comment may do for
-// all. Methods of unexported types are their interface's business.
+// undocumented describes the exported names that have no comment. One comment may cover a group of
+// constants or variables. Methods of unexported types need none.
 func undocumented(f *source) (problems []string) {
 	if f.test {
 		return nil
@@ -99,7 +99,7 @@ func TestPackagesHaveComments(t *testing.T) {
 	}
 }
 
-// names reports whether a text names a package by its whole path.
+// names reports whether text contains the full path of pkg.
 func names(text []byte, pkg string) bool {
 	return regexp.MustCompile(`(^|[^\w/.-])` + regexp.QuoteMeta(pkg) + `($|[^\w/-])`).Match(text)
 }
@@ -119,7 +119,7 @@ func TestDocRules(t *testing.T) {
 
 func A() {}
 
-// B is told.
+// B is documented.
 func B() {}
 
 func c() {}
@@ -134,11 +134,11 @@ type h struct{}
 
 func (h) I() {}
 
-type J[T any] struct{} // J is told.
+type J[T any] struct{} // J is documented.
 
 func (*J[T]) K() {}
 
-// Told for all.
+// This comment covers the group.
 const (
 	L = 1
 	M = 2
@@ -146,14 +146,14 @@ const (
 
 var (
 	N int
-	O int // O is told.
+	O int // O is documented.
 	p int
 )
 
-// A group's comment does not do for its types.
+// A group's comment does not cover its types.
 type (
 	Q int
-	// R is told.
+	// R is documented.
 	R int
 )
 `

@@ -142,7 +142,7 @@ func badImports(files []*source) (problems []string) {
 			problems = append(problems, fmt.Sprintf("%s: package %q is not in the table of internal/tidy/imports_test.go", f.name, f.pkg))
 			continue
 		}
-		for _, imp := range f.ours() {
+		for _, imp := range f.localImports() {
 			switch {
 			case imp == f.pkg: // an external test of its own package
 			case f.test && slices.Contains(upward[f.pkg], imp):

@@ -13,11 +13,12 @@ import (
 
 var (
 	linked = regexp.MustCompile(`\]\(([^)#]+)[^)]*\)`)
-	// A file or folder of the repository in backticks: it has a slash, and no blank or wildcard.
-	quotedPath = regexp.MustCompile("`((?:cmd|compaction|docs|engine|fuzz|internal|memtable|perf|sstable|wal)/[\\w./-]+)`")
+	// quotedPath matches a path from the root of the repository in backticks.
+	quotedPath = regexp.MustCompile("`((?:cmd|compaction|distrib|docs|engine|fuzz|internal|memtable|perf|sstable|wal)/[\\w./-]+)`")
 )
 
-// deadPaths returns what a document in the folder dir points to and is not there.
+// deadPaths describes the links and quoted paths in a document that do not resolve. dir is the
+// document's directory.
 func deadPaths(dir, text string) (problems []string) {
 	gone := func(path string) bool {
 		_, err := os.Stat(path)
@@ -25,20 +26,20 @@ func deadPaths(dir, text string) (problems []string) {
 	}
 	for _, m := range linked.FindAllStringSubmatch(text, -1) {
 		if !strings.Contains(m[1], "://") && gone(filepath.Join(dir, m[1])) {
-			problems = append(problems, fmt.Sprintf("links to %s, which is not there", m[1]))
+			problems = append(problems, fmt.Sprintf("links to %s, which does not exist", m[1]))
 		}
 	}
 	for _, m := range quotedPath.FindAllStringSubmatch(text, -1) {
 		if gone(filepath.Join(root, m[1])) {
-			problems = append(problems, fmt.Sprintf("names %s, which is not there", m[1]))
+			problems = append(problems, fmt.Sprintf("names %s, which does not exist", m[1]))
 		}
 	}
 	return problems
 }
 
-func TestDocumentsNameWhatIsThere(t *testing.T) {
+func TestDocumentPathsExist(t *testing.T) {
 	var names []string
-	for _, pattern := range []string{"*.md", "docs/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
 		more, err := filepath.Glob(filepath.Join(root, pattern))
 		require.NoError(t, err)
 		names = append(names, more...)
@@ -48,7 +49,7 @@ func TestDocumentsNameWhatIsThere(t *testing.T) {
 		text, err := os.ReadFile(name)
 		require.NoError(t, err)
 		for _, p := range deadPaths(filepath.Dir(name), string(text)) {
-			t.Errorf("%s %s", filepath.Base(name), p)
+			t.Errorf("%s %s", name, p)
 		}
 	}
 }

@@ -25,7 +25,7 @@ const (
 // source is one parsed Go file.
 type source struct {
 	name  string // slash-separated path from the root
-	pkg   string // its directory; "" = the root
+	pkg   string // directory of the file, or "" for the root
 	test  bool
 	lines int
 	ast   *ast.File
@@ -36,8 +36,8 @@ func (s *source) at(p token.Pos) string {
 	return fmt.Sprintf("%s:%d", s.name, s.fset.Position(p).Line)
 }
 
-// ours returns the packages of this module that the file imports, as paths from the root.
-func (s *source) ours() (pkgs []string) {
+// localImports returns the Cambium packages that the file imports, as paths from the root.
+func (s *source) localImports() (pkgs []string) {
 	for _, imp := range s.imports() {
 		if rest, ok := strings.CutPrefix(imp, module); ok {
 			pkgs = append(pkgs, strings.TrimPrefix(rest, "/"))
@@ -66,8 +66,8 @@ func parse(name string, content []byte) (*source, error) {
 	return &source{name: name, pkg: pkg, test: strings.HasSuffix(name, "_test.go"), lines: bytes.Count(content, []byte("\n")), ast: file, fset: fset}, nil
 }
 
-// repository parses every Go file of the module. Directories with a module of their own,
-// hidden ones and testdata are not looked into.
+// repository parses the hand-written Go files of all modules. It skips hidden directories and
+// testdata.
 func repository(t *testing.T) (files []*source) {
 	err := filepath.WalkDir(root, func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -79,7 +79,7 @@ func repository(t *testing.T) (files []*source) {
 		}
 		rel = filepath.ToSlash(rel)
 		if d.IsDir() {
-			if rel != "." && skipped(name, d.Name()) {
+			if rel != "." && skipped(d.Name()) {
 				return filepath.SkipDir
 			}
 			return nil
@@ -103,12 +103,8 @@ func repository(t *testing.T) (files []*source) {
 	return files
 }
 
-func skipped(name, base string) bool {
-	if base == "testdata" || strings.HasPrefix(base, ".") || strings.HasPrefix(base, "_") {
-		return true
-	}
-	_, err := os.Stat(filepath.Join(name, "go.mod"))
-	return err == nil
+func skipped(dir string) bool {
+	return dir == "testdata" || strings.HasPrefix(dir, ".") || strings.HasPrefix(dir, "_")
 }
 
 func packages(files []*source) (pkgs []string) {
@@ -132,7 +128,7 @@ const maxLines = 600
 func TestFileLength(t *testing.T) {
 	for _, f := range repository(t) {
 		if f.lines > maxLines {
-			t.Errorf("%s has %d lines, more than %d: a file is one noun", f.name, f.lines, maxLines)
+			t.Errorf("%s has %d lines, more than %d: split it by type or topic", f.name, f.lines, maxLines)
 		}
 	}
 }
