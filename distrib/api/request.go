@@ -9,46 +9,9 @@ import (
 
 // Numbers of fields in kv.proto: the first and the last of a SessionRequest's op, and that of a SessionBatch.
 const (
-	fieldGet, fieldPut, fieldBatch protowire.Number = 3, 4, 8
-	fieldRequests                  protowire.Number = 1
+	fieldGet, fieldBatch protowire.Number = 3, 8
+	fieldRequests        protowire.Number = 1
 )
-
-// RequestRoom is memory for one SessionRequest after another: of a usual get or put only the key is allocated. The zero value is
-// ready for use.
-type RequestRoom struct {
-	request SessionRequest
-	isGet   SessionRequest_Get
-	isPut   SessionRequest_Put
-	get     GetRequest
-	put     PutRequest
-	level   Level
-}
-
-// Decode reads a SessionRequest, which is valid until Reset but for its key, which stays. A get or put without a level has an empty one.
-func (r *RequestRoom) Decode(b []byte) (*SessionRequest, error) {
-	switch op, _ := onlyOp(b); op { // UnmarshalVT fills what is there
-	case fieldGet:
-		r.request.Op, r.isGet.Get, r.get.Level = &r.isGet, &r.get, &r.level
-	case fieldPut:
-		r.request.Op, r.isPut.Put, r.put.Level = &r.isPut, &r.put, &r.level
-	}
-	return &r.request, r.request.UnmarshalVT(b)
-}
-
-// Reset makes room for the next request.
-func (r *RequestRoom) Reset() {
-	value, context, op := kept(r.put.Value), kept(r.put.Context), kept(r.put.OpId)
-	*r = RequestRoom{}
-	r.put.Value, r.put.Context, r.put.OpId = value, context, op
-}
-
-// kept is the memory of b, unless that is much.
-func kept(b []byte) []byte {
-	if cap(b) > 8<<10 {
-		return nil
-	}
-	return b[:0]
-}
 
 // EachRequest calls visit with each request of an encoded SessionRequest: those of its batch, or else itself. It ends at the
 // first error. The bytes are valid as long as message is.

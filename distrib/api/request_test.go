@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"slices"
 	"testing"
 
@@ -9,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// FuzzRequestRoom: a message that is read request by request, in memory that others had, says what it says to generated code.
-func FuzzRequestRoom(f *testing.F) {
+// FuzzEachRequest checks that decoding a message request by request agrees with the generated code.
+func FuzzEachRequest(f *testing.F) {
 	encode := func(q *SessionRequest) []byte {
 		b, err := q.MarshalVT()
 		require.NoError(f, err)
@@ -24,13 +23,11 @@ func FuzzRequestRoom(f *testing.F) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, message []byte) {
-		var room RequestRoom
 		var got []*SessionRequest
 		err := EachRequest(message, func(b []byte) error {
-			defer room.Reset()
-			q, err := room.Decode(b)
-			got = append(got, proto.CloneOf(q))
-			return err
+			q := new(SessionRequest)
+			got = append(got, q)
+			return q.UnmarshalVT(b)
 		})
 		whole := new(SessionRequest)
 		if whole.UnmarshalVT(message) != nil || proto.Unmarshal(message, new(SessionRequest)) != nil {
@@ -43,19 +40,9 @@ func FuzzRequestRoom(f *testing.F) {
 		}
 		require.Len(t, got, len(want))
 		for i := range want {
-			require.True(t, proto.Equal(withLevel(want[i]), withLevel(got[i])), "want %v, got %v", want[i], got[i])
+			require.True(t, proto.Equal(want[i], got[i]), "want %v, got %v", want[i], got[i])
 		}
 	})
-}
-
-func withLevel(q *SessionRequest) *SessionRequest {
-	if get := q.GetGet(); get != nil {
-		get.Level = cmp.Or(get.Level, new(Level))
-	}
-	if put := q.GetPut(); put != nil {
-		put.Level = cmp.Or(put.Level, new(Level))
-	}
-	return q
 }
 
 func TestDamagedRequests(t *testing.T) {

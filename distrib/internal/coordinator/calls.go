@@ -180,14 +180,13 @@ func (e *proposing) asking() bool {
 func (e *proposing) send(list []register.Send) {
 	c := e.c
 	began := c.opts.Clock.Now()
-	var last *encoding
+	var last []byte
 	for i, s := range list {
 		if i == 0 || s.Request != list[i-1].Request {
-			last = encode(&spareRequests, register.AppendRequest, s.Request)
-			defer last.drop()
+			last = register.AppendRequest(nil, s.Request)
 		}
 		c.work.Add(1)
-		switch body := last.hold(); {
+		switch body := last; {
 		case s.Node != c.opts.Self:
 			e.start(s, began, body)
 		case e.within.CompareAndSwap(false, true):
@@ -199,10 +198,9 @@ func (e *proposing) send(list []register.Send) {
 	}
 }
 
-func (e *proposing) start(s register.Send, began time.Time, body *encoding) {
-	e.c.opts.Registers.StartStep(began.Add(e.limit(s)), s.Node, e.key, body.bytes, func(reply []byte, err error) {
+func (e *proposing) start(s register.Send, began time.Time, body []byte) {
+	e.c.opts.Registers.StartStep(began.Add(e.limit(s)), s.Node, e.key, body, func(reply []byte, err error) {
 		defer e.c.work.Done()
-		defer body.drop()
 		e.came(s, began, reply, err)
 	})
 }

@@ -11,7 +11,7 @@ import (
 
 // carry has the key's register carry out a put of a linearizable key.
 func (p *putting) carry(op *register.Operation) {
-	abandon := p.c.startOperate(p.key, *op, fromHere, nil, p.wasCarried)
+	abandon := p.c.startOperate(p.key, *op, fromHere, p.wasCarried)
 	p.mu.Lock()
 	p.abandon = abandon
 	why := p.why

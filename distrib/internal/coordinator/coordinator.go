@@ -90,7 +90,6 @@ type Coordinator struct {
 	probes    probes
 	proposers proposers
 	vouchers  vouchers
-	sparePuts sparePuts
 	// selfSlow is that this node is slow to answer itself: then requests to it get goroutines, and callers do not
 	// hang with it.
 	selfSlow atomic.Bool

@@ -90,9 +90,8 @@ func (e *proposing) learn(list *lessons) {
 func (c *Coordinator) teach(node uint64, list []register.Decision) {
 	c.work.Add(1)
 	began := c.opts.Clock.Now()
-	decisions := encode(&spareLessons, register.AppendDecisions, list)
-	c.opts.Registers.StartLearn(began.Add(c.opts.Patience), node, decisions.bytes, func(body []byte, err error) {
-		defer decisions.drop()
+	decisions := register.AppendDecisions(nil, list)
+	c.opts.Registers.StartLearn(began.Add(c.opts.Patience), node, decisions, func(body []byte, err error) {
 		defer c.work.Done()
 		c.noteAnswer(node, began, err)
 		var behind []int

@@ -79,8 +79,8 @@ func (s *spares) take() (node uint64, ok bool) {
 }
 
 // writersOf finds the nodes that a write to a token goes to. Without strict others may stand in.
-func (c *Coordinator) writersOf(room []ring.Replica, v *ring.View, token ring.Token, strict bool) keyNodes {
-	k := keyNodes{owners: v.AppendReplicas(room, token)}
+func (c *Coordinator) writersOf(v *ring.View, token ring.Token, strict bool) keyNodes {
+	k := keyNodes{owners: v.Replicas(token)}
 	k.reachable = c.byLiveness(k.owners)
 	if !strict {
 		k.spares = spares{c: c, view: v, token: token, most: maxSpares * len(k.owners)}

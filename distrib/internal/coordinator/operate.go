@@ -41,7 +41,7 @@ var (
 
 // Operate carries out a linearizable operation. One that ended otherwise is an *Error.
 func (c *Coordinator) Operate(ctx context.Context, key []byte, op register.Operation) (*Operated, error) {
-	return Await(ctx, func(done func(*Operated, error)) func(error) { return c.StartOperate(key, op, nil, done) })
+	return Await(ctx, func(done func(*Operated, error)) func(error) { return c.StartOperate(key, op, done) })
 }
 
 // Await waits for the end of what start starts, which is given up when ctx ends.
@@ -61,20 +61,9 @@ func Await[T, E any](ctx context.Context, start func(done func(T, E)) (giveUp fu
 }
 
 // StartOperate is Operate without a goroutine that waits: done and giveUp are as with StartPut. Where this node is not the
-// first owner of the key that is up, that one is asked to carry it out. Unless room is nil, it is the operation's until done is called,
-// and the result may lie in it: that is valid until room is reset or used again.
-func (c *Coordinator) StartOperate(key []byte, op register.Operation, room *ReadRoom, done func(*Operated, error)) (giveUp func(why error)) {
-	return c.startOperate(key, op, fromClient, room, done)
-}
-
-// ReadRoom is memory for the result of one Get after another. The zero value is ready for use.
-type ReadRoom struct{ out Operated }
-
-// Reset ends the use of a result, so that its values can be collected.
-func (r *ReadRoom) Reset() {
-	for i := range r.out.Record {
-		r.out.Record[i].Value.Data = nil
-	}
+// first owner of the key that is up, that one is asked to carry it out.
+func (c *Coordinator) StartOperate(key []byte, op register.Operation, done func(*Operated, error)) (giveUp func(why error)) {
+	return c.startOperate(key, op, fromClient, done)
 }
 
 // origin is where an operation comes from.
@@ -86,13 +75,13 @@ const (
 	fromHere          // it is a part of one that was admitted
 )
 
-func (c *Coordinator) startOperate(key []byte, op register.Operation, from origin, room *ReadRoom, done func(*Operated, error)) (giveUp func(why error)) {
+func (c *Coordinator) startOperate(key []byte, op register.Operation, from origin, done func(*Operated, error)) (giveUp func(why error)) {
 	o, err := c.newOperating(key, op, from)
 	if err != nil {
 		done(nil, err)
 		return func(error) {}
 	}
-	o.tell, o.room = done, room
+	o.tell = done
 	o.route()
 	return o.giveUp
 }
@@ -111,7 +100,6 @@ type operating struct {
 	tell  func(*Operated, error)
 
 	mu     sync.Mutex // guards what follows
-	room   *ReadRoom  // nil: it has none
 	ended  bool
 	at     *proposing // which has it; nil: none
 	here   bool       // it is not handed on any more

@@ -339,7 +339,7 @@ func (f *faulty) send(key string, o register.Operation, then func(*told)) {
 		if n.life == nil {
 			return
 		}
-		giveUp := n.c.StartOperate([]byte(key), o, nil, func(out *Operated, err error) {
+		giveUp := n.c.StartOperate([]byte(key), o, func(out *Operated, err error) {
 			r := &told{Operated: out, err: err}
 			f.after(f.between(0, time.Millisecond), func() { end(r) })
 		})

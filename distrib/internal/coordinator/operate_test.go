@@ -109,7 +109,7 @@ func TestTurns(t *testing.T) {
 			n, err := strconv.Atoi(now)
 			require.NoError(t, err)
 			op := aSwap(now, strconv.Itoa(n+1))
-			first.c.StartOperate([]byte("k"), op, nil, func(out *Operated, err error) {
+			first.c.StartOperate([]byte("k"), op, func(out *Operated, err error) {
 				require.NoError(t, err)
 				if out.Verdict != register.Done {
 					losses++

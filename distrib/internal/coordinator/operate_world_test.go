@@ -377,7 +377,7 @@ func (r *told) outcome(t testing.TB) Outcome {
 func (n *arenaNode) begin(key string, op register.Operation) (r *told, giveUp func(error)) {
 	r = &told{}
 	began := n.s.now
-	giveUp = n.c.StartOperate([]byte(key), op, nil, func(out *Operated, err error) {
+	giveUp = n.c.StartOperate([]byte(key), op, func(out *Operated, err error) {
 		require.False(n.s.t, r.done, "told twice")
 		*r = told{out, err, true, n.s.now - began}
 	})

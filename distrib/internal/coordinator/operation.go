@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // operation is what a put and a get under way have in common: requests that wait for answers, and a timer that ends
@@ -17,22 +16,17 @@ type operation struct {
 	ctx  context.Context // of its caller, for requests to this node
 	tell func()          // called once, when it is settled what the caller is told
 
-	mu       sync.Mutex    // guards what follows, and the state of what embeds it, until it is settled
-	calls    []call        // by try
-	room     [roomFor]call // for most operations
-	open     int           // calls without an answer
+	mu       sync.Mutex // guards what follows, and the state of what embeds it, until it is settled
+	calls    []call     // by try
+	open     int        // calls without an answer
 	settled  bool
 	due      bool // tell is, when mu is released
 	outcome  Outcome
-	replicas []ReplicaState        // that answered until it was settled
-	answers  [roomFor]ReplicaState // room for most
-	err      error                 // why it was settled before its time
+	replicas []ReplicaState // that answered until it was settled
+	err      error          // why it was settled before its time
 	timer    Timer
 	wake     time.Time // when timer fires; zero: it does not
 }
-
-// roomFor is how many nodes most operations ask.
-const roomFor = ring.DefaultReplicas
 
 // call is a request without an answer.
 type call struct {
@@ -59,9 +53,6 @@ const (
 // begin notes a request. Patience with it ends after slow, and where hedge is not 0, there may be a hedge before, but not later.
 // Nobody waits beyond limit, unless slow is later.
 func (o *operation) begin(try int, node uint64, now time.Time, hedge, slow, limit time.Duration) {
-	if o.calls == nil {
-		o.calls, o.replicas = o.room[:0], o.answers[:0]
-	}
 	for len(o.calls) <= try {
 		o.calls = append(o.calls, call{})
 	}
@@ -97,8 +88,8 @@ func (o *operation) ended(now time.Time, f func(try int, s stage)) {
 	}
 }
 
-// arm sets the timer to the next end of a stage, which calls the tick of what embeds o. more: one more such call is to come than before.
-func (o *operation) arm(now time.Time, of interface{ tick() }) (more bool) {
+// arm sets the timer to the next end of a stage, which calls the tick of what embeds o.
+func (o *operation) arm(now time.Time, of interface{ tick() }) {
 	var next time.Time
 	for i := range o.calls {
 		if c := &o.calls[i]; c.open && c.stage < expired && (next.IsZero() || c.due().Before(next)) {
@@ -107,13 +98,12 @@ func (o *operation) arm(now time.Time, of interface{ tick() }) (more bool) {
 	}
 	switch {
 	case next.IsZero() || !o.wake.IsZero() && !next.Before(o.wake): // it wakes in time
-		return false
 	case o.timer == nil:
 		o.wake, o.timer = next, o.c.opts.Clock.AfterFunc(next.Sub(now), of.tick)
-		return true
+	default:
+		o.wake = next
+		o.timer.Reset(next.Sub(now))
 	}
-	o.wake = next
-	return !o.timer.Reset(next.Sub(now))
 }
 
 // settle fixes what the caller is told, by release.

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -23,7 +22,6 @@ type WriteOptions struct {
 	Op      distrib.OpID         // names the operation where it is tried more than once; zero: it is given a name
 	Retried bool                 // an earlier try of Op may have stored it
 	Sync    core.Sync
-	Lender  Lender // of the value's bytes, which are used behind the answer too; nil: they never change
 }
 
 // WriteResult is a write that has succeeded.
@@ -54,23 +52,14 @@ func (c *Coordinator) StartPut(ctx context.Context, key []byte, value distrib.Va
 		done(nil, err)
 		return func(error) {}
 	}
-	caller := new(claim)
-	caller.put.Store(p)
-	p.holds.Store(2) // the caller's, and this one
-	defer p.drop()
-	if o.Lender != nil {
-		o.Lender.Hold()
-	}
 	p.tell = func() {
 		p.leave()
-		if done(p.told()); p.outcome == OK {
-			caller.drop()
-		}
+		done(p.told())
 	}
 	now := c.opts.Clock.Now()
 	p.mu.Lock()
 	p.advance(now, p.w.start(), true)
-	return caller.giveUp
+	return p.giveUp
 }
 
 // giveUp ends the put for its caller, at once or when its register has said what is known.
@@ -106,8 +95,7 @@ func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Valu
 		c.underWay.give(bytes)
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
 	}
-	p := c.sparePuts.take()
-	nodes := c.writersOf(p.parts.owners[:0], view, ring.TokenOf(key), o.Strict)
+	nodes := c.writersOf(view, ring.TokenOf(key), o.Strict)
 	need, err := quorums(o.W, nodes.count())
 	if err != nil {
 		release()
@@ -115,10 +103,16 @@ func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Valu
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
 	}
 	c.work.Add(1)
-	p.c, p.ctx, p.view, p.o = c, ctx, release, o
-	p.key, p.value, p.remove, p.bytes = key, value, value.Deleted, bytes
-	p.w = newWrite(nodes, need, o.Retried)
-	return p, nil
+	return &putting{
+		operation: operation{c: c, ctx: ctx},
+		view:      release,
+		key:       key,
+		bytes:     bytes,
+		o:         o,
+		w:         newWrite(nodes, need, o.Retried),
+		value:     value,
+		remove:    value.Deleted,
+	}, nil
 }
 
 // verb is what a write is called in errors.
@@ -153,7 +147,7 @@ func (p *putting) leave() {
 		p.going = behind
 	default:
 		p.going, p.value, p.record = alone, distrib.Value{}, nil
-		p.tell, p.o.Lender = nil, nil // they lead to the value too
+		p.tell = nil // it leads to the value too
 		p.c.unfinished(p.key)
 	}
 }
@@ -165,8 +159,6 @@ type putting struct {
 	key   []byte
 	bytes int // of key and value
 	o     WriteOptions
-	holds atomic.Int32
-	parts putRoom
 
 	// Guarded by mu.
 	w      write
@@ -204,7 +196,6 @@ func (p *putting) advance(now time.Time, sends []Send, mine bool) {
 	slow := time.Duration(0)
 	for _, s := range sends {
 		slow = patience(p.c.latencies.of(s.Node).write99.get(), p.bytes, p.c.opts.Patience)
-		p.hold()
 		p.begin(s.Try, s.Node, now, 0, slow, p.c.limit(p.bytes))
 	}
 	var doubted []uint64
@@ -222,19 +213,15 @@ func (p *putting) advance(now time.Time, sends []Send, mine bool) {
 	w := what{p.value, p.record}
 	switch {
 	case p.open > 0:
-		if p.arm(now, p) {
-			p.hold()
-		}
+		p.arm(now, p)
 	case p.w.probing == 0:
 		p.finish()
 	}
 	p.release()
 	if carry != nil {
-		p.hold()
 		p.carry(carry)
 	}
 	for _, node := range doubted {
-		p.hold()
 		p.c.probe(node, p.key, func(up bool) { p.probed(node, up) })
 	}
 	deadline := now.Add(p.c.opts.After)
@@ -263,14 +250,13 @@ func (p *putting) probed(node uint64, up bool) {
 
 // finish ends the put: no answer is to come. p.mu is held.
 func (p *putting) finish() {
-	if p.timer != nil && p.timer.Stop() {
-		p.drop() // who calls has a hold too
+	if p.timer != nil {
+		p.timer.Stop()
 	}
 	if p.going == behind {
 		p.c.behind.give(p.bytes)
 	}
 	if p.going != alone && !p.w.finished() {
-		p.hold()
 		p.c.behindIt(func() { // who sees that nothing goes on under the view sees what it has left undone
 			defer p.view()
 			p.c.opts.Unfinished(p.key)
@@ -289,22 +275,11 @@ func (p *putting) settlePut(o Outcome, err error) {
 }
 
 func (p *putting) request(s Send, w what) *core.PutRequest {
-	q := &p.parts.first
-	if s.Try > 0 || !p.inRoom() {
-		q = new(core.PutRequest)
-	}
-	*q = core.PutRequest{Key: p.key, Op: p.o.Op, Past: p.o.Context, Value: w.value, Sync: p.sync(s), For: s.For, Retried: s.Retried}
-	return q
+	return &core.PutRequest{Key: p.key, Op: p.o.Op, Past: p.o.Context, Value: w.value, Sync: p.sync(s), For: s.For, Retried: s.Retried}
 }
 
-func (p *putting) merge(s Send, w what) (q *core.MergeRequest) {
-	if s.Try < len(p.parts.merges) && p.inRoom() {
-		q = &p.parts.merges[s.Try]
-	} else {
-		q = new(core.MergeRequest)
-	}
-	*q = core.MergeRequest{Key: p.key, Record: w.record, Sync: p.sync(s), For: s.For}
-	return q
+func (p *putting) merge(s Send, w what) *core.MergeRequest {
+	return &core.MergeRequest{Key: p.key, Record: w.record, Sync: p.sync(s), For: s.For}
 }
 
 // sync is how durable a node makes the write before it says that it has it. Who stands in for an owner, and counts, has it on the device: a node
@@ -394,9 +369,6 @@ func (p *putting) came(s Send, reply *core.PutReply, err error, mine bool) {
 		sends = p.w.answer(s.Try, lost)
 	}
 	p.advance(now, sends, mine)
-	if err == nil {
-		p.drop()
-	}
 }
 
 // learn takes the dot that a node has given the write, and returns what is to be sent: sends, and what mends that
@@ -405,12 +377,7 @@ func (p *putting) learn(s Send, reply *core.PutReply, sends []Send) []Send {
 	if p.w.linear {
 		return sends
 	}
-	var one core.Record
-	before := p.record
-	if before == nil && p.inRoom() {
-		one = p.parts.record[:0]
-	}
-	one = append(one, reply.Sibling)
+	before, one := p.record, core.Record{reply.Sibling}
 	p.record = vclock.Merge(before, one)
 	if before == nil {
 		if p.w.retried {

@@ -77,7 +77,7 @@ func (c *Coordinator) Resolve(ctx context.Context, key []byte, op distrib.OpID) 
 // resolveLinear asks a key's register. seen is what the replicas' records say: an eventual write may have gone astray there.
 func (c *Coordinator) resolveLinear(ctx context.Context, key []byte, op distrib.OpID, seen Fate) (Fate, error) {
 	r, err := Await(ctx, func(done func(*Operated, error)) func(error) {
-		return c.startOperate(key, register.Operation{Kind: register.OpStatus, ID: op}, fromHere, nil, done)
+		return c.startOperate(key, register.Operation{Kind: register.OpStatus, ID: op}, fromHere, done)
 	})
 	switch {
 	case err != nil:

@@ -102,7 +102,7 @@ func lateFirst(t *testing.T, firstIsTaken, cut bool) {
 
 // asked are the owners of a key in the order in which a write by co asks them.
 func (c *cluster) asked(co *Coordinator, key []byte) (ids []uint64) {
-	for _, s := range co.writersOf(nil, ring.Steady(c.ring), ring.TokenOf(key), true).owners {
+	for _, s := range co.writersOf(ring.Steady(c.ring), ring.TokenOf(key), true).owners {
 		ids = append(ids, s.Node)
 	}
 	return ids

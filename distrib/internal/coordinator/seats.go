@@ -17,7 +17,6 @@ type seats struct {
 	probing   int    // probes without an answer
 	spare     spares
 	tries     []try
-	room      [roomFor]try // for most operations
 }
 
 // try is a node that was asked.
@@ -77,9 +76,6 @@ func newSeats(k keyNodes, need counts) (s seats) {
 
 // ask notes that a node is asked.
 func (s *seats) ask(seat int, at Place, kind Kind) (index int) {
-	if s.tries == nil {
-		s.tries = s.room[:0]
-	}
 	s.tries = append(s.tries, try{seat: seat, at: at, kind: kind, state: asked})
 	return len(s.tries) - 1
 }

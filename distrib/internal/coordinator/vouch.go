@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/register"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // reading is a Get of a key whose proposer rested when it came. What that one knew is the last value as of then, if nobody else had changed the
@@ -111,21 +110,18 @@ func (r *reading) end() {
 	o := r.o
 	now := o.c.opts.Hybrid.Tick()
 	o.mu.Lock()
-	if o.ended { // its room is not its own any more
+	if o.ended {
 		o.mu.Unlock()
 		return
 	}
-	if o.room == nil {
-		o.room = new(ReadRoom)
-	}
-	out, ok := &o.room.out, false
-	if out.Result, ok = r.known.Read(now, out.Record); !ok {
+	result, ok := r.known.Read(now)
+	if !ok {
 		o.mu.Unlock()
 		o.submit(r.group)
 		return
 	}
-	out.Op, out.Context = o.id, vclock.ContextOver(out.Context, out.Record)
-	o.end(out, nil)
+	result.Op = o.id
+	o.end(operated(result), nil)
 }
 
 // vouch has the nodes asked that are to vouch for a reading.

@@ -147,7 +147,7 @@ func TestVouchForOthers(t *testing.T) {
 	for _, op := range []register.Operation{aPut("red"), {}} {
 		clear(s.kinds)
 		ended := false
-		s.nodes[i].c.startOperate([]byte("k"), op, fromNode, nil, func(o *Operated, err error) {
+		s.nodes[i].c.startOperate([]byte("k"), op, fromNode, func(o *Operated, err error) {
 			require.NoError(t, err)
 			record, ended = o.Record, true
 		})

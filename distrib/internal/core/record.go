@@ -100,14 +100,8 @@ func appendDot(dst []byte, d vclock.Dot) []byte {
 }
 
 // DecodeRecord reads what AppendRecord made, which must be all of b. The record's bytes alias b.
-func DecodeRecord(b []byte) (Record, error) { return DecodeRecordOver(nil, b) }
-
-// DecodeRecordOver is DecodeRecord in the memory of old, which it has made before and of which nobody uses anything any more.
-func DecodeRecordOver(old Record, b []byte) (Record, error) {
+func DecodeRecord(b []byte) (Record, error) {
 	d := recordDecoder{Reader: decode.Reader{Rest: b}}
-	if len(old) == 1 {
-		d.room, d.past = old[:0], old[0].Past
-	}
 	r, missing := d.record(d.Byte())
 	if d.Err == nil && len(missing) > 0 {
 		return nil, errors.New("record: the bytes of a value are not there")
@@ -160,10 +154,6 @@ func DecodeHead(b []byte) (h Head, err error) {
 type recordDecoder struct {
 	decode.Reader
 	apart int // the length of the last sibling's value where that is in an entry of its own, else -1
-
-	// Memory to be used for the first sibling.
-	room Record
-	past vclock.CausalContext
 }
 
 // wrong says what is wrong with a record, nil: nothing.
@@ -184,7 +174,6 @@ func (d *recordDecoder) record(version byte) (r Record, missing []Missing) {
 		d.Fail(fmt.Sprintf("version %d, this program knows %d: it was written by a newer one", version, recordVersion))
 	}
 	const least = 3 + 1 + 1 + 1 + 8 + 1 // bytes of a sibling
-	r = d.room
 	for n := d.Uvarint(); n > 0 && d.Err == nil; n-- {
 		if n > uint64(len(d.Rest)/least) {
 			d.Fail("bytes end early")
@@ -214,8 +203,7 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 	if d.Err != nil {
 		return s
 	}
-	past, rest, err := vclock.DecodeSeenOver(d.past, d.Rest)
-	d.past = vclock.CausalContext{}
+	past, rest, err := vclock.DecodeContext(d.Rest)
 	if err != nil {
 		d.Fail(err.Error())
 		return s

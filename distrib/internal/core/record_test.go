@@ -116,9 +116,6 @@ func FuzzDecodeRecord(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if r, err := DecodeRecord(b); err == nil {
 			require.Equal(t, b, AppendRecord(nil, r))
-			r, err = DecodeRecordOver(r[:min(1, len(r))], b)
-			require.NoError(t, err)
-			require.Equal(t, b, AppendRecord(nil, r), "in memory that was used")
 		}
 		_, _ = DecodeHead(b) // of a node's own records, and those that it keeps for others
 		for _, prefix := range [][]byte{nil, DataPrefix(), HintPrefix(7)} {

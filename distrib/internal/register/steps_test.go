@@ -162,7 +162,7 @@ func (w *world) vouching(i int, try func(event, func(*world) string)) {
 				}
 				n.reads[i] = nil
 				return n.step(i, func(p *Proposer) Effects {
-					if result, ok := r.known.Read(0, nil); ok {
+					if result, ok := r.known.Read(0); ok {
 						result.Op = r.op.ID
 						return Effects{Results: []Result{result}}
 					}

@@ -116,9 +116,9 @@ func (k *IdleState) mark(node uint64) PreemptCount {
 }
 
 // Read answers a Get that came when this was known, and for which a quorum has vouched since. Where ok is false something has expired
-// at now, which is to be decided: the Get is to be submitted. old is as of core.DecodeRecordOver.
-func (k *IdleState) Read(now distrib.Timestamp, old core.Record) (r Result, ok bool) {
-	record, err := core.DecodeRecordOver(old, k.record)
+// at now, which is to be decided: the Get is to be submitted.
+func (k *IdleState) Read(now distrib.Timestamp) (r Result, ok bool) {
+	record, err := core.DecodeRecord(k.record)
 	_, changed := expire(Value{Record: record}, max(k.time, now))
 	return Result{Outcome: OK, Verdict: Done, Record: record}, err == nil && !changed
 }

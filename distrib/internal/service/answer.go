@@ -13,32 +13,22 @@ import (
 // number is the name of a node whose name is not known.
 func number(id uint64) string { return "node " + strconv.FormatUint(id, 10) }
 
-// appendSiblings appends what a reader at now, in milliseconds since 1970, sees of a record: nothing where it is absent. The first lies in room.
-func appendSiblings(list []*api.Sibling, room *sibling, r core.Record, now int64) []*api.Sibling {
+// siblingsProto returns what a reader at now, in milliseconds since 1970, sees of a record: nothing where it is absent.
+func siblingsProto(r core.Record, now int64) (list []*api.Sibling) {
 	seen, live := core.AsOf(r, now)
 	if live == 0 {
-		return list
+		return nil
 	}
 	for i := range seen {
-		if i > 0 {
-			room = new(sibling)
-		}
-		list = append(list, room.of(&seen[i], len(seen) > 1))
+		list = append(list, siblingProto(&seen[i], len(seen) > 1))
 	}
 	return list
 }
 
-// sibling is memory for one of them.
-type sibling struct {
-	whole api.Sibling
-	dot   api.Dot
-}
-
-// of fills it. What a writer had seen matters only beside others.
-func (room *sibling) of(s *distrib.Sibling, past bool) *api.Sibling {
-	out := &room.whole
-	room.dot = api.Dot{Node: s.Dot.Node, Birth: s.Dot.ActorEpoch, Counter: s.Dot.Counter}
-	*out = api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), Dot: &room.dot}
+// siblingProto converts a sibling. What a writer had seen matters only beside others.
+func siblingProto(s *distrib.Sibling, past bool) *api.Sibling {
+	dot := &api.Dot{Node: s.Dot.Node, Birth: s.Dot.ActorEpoch, Counter: s.Dot.Counter}
+	out := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), Dot: dot}
 	if s.Op != (distrib.OpID{}) {
 		out.OpId = s.Op[:]
 	}
@@ -55,24 +45,15 @@ func clockEntries(c vclock.Clock) (list []*api.ClockEntry) {
 	return list
 }
 
-func (s *Server) appendPlaces(out []*api.Place, list []coordinator.Place) []*api.Place {
+func (s *Server) acksProto(list []coordinator.Place) (out []*api.Place) {
 	for _, p := range list {
-		out = append(out, s.place(p))
+		ack := &api.Place{Node: s.opts.Name(p.Node)}
+		if p.For != 0 {
+			ack.For = s.opts.Name(p.For)
+		}
+		out = append(out, ack)
 	}
 	return out
-}
-
-// place must not be changed: answers share that of an owner.
-func (s *Server) place(p coordinator.Place) *api.Place {
-	name := s.opts.Name(p.Node)
-	if p.For != 0 {
-		return &api.Place{Node: name, For: s.opts.Name(p.For)}
-	}
-	shared, ok := s.owners.Load(name)
-	if !ok {
-		shared, _ = s.owners.LoadOrStore(name, &api.Place{Node: name})
-	}
-	return shared.(*api.Place)
 }
 
 // fates are the coordinator's as clients know them.

@@ -6,7 +6,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -15,28 +14,13 @@ import (
 type call struct {
 	server *Server
 	ctx    context.Context
-	done   func()                // is called once, when response has its result, maybe before the start returns. It must not wait.
-	lender coordinator.Lender    // of the request; nil: it never changes
-	read   *coordinator.ReadRoom // nil: there is none
+	done   func() // is called once, when response has its result, maybe before the start returns. It must not wait.
 
 	attempt
 	past     vclock.CausalContext // what a writer had seen
 	eventual bool                 // it is a write that its namespace has sent to the register
 
 	response api.SessionResponse
-	room     answerRoom
-}
-
-// answerRoom is where the parts of a usual answer lie.
-type answerRoom struct {
-	isGet    api.SessionResponse_Get
-	isPut    api.SessionResponse_Put
-	get      api.GetResponse
-	put      api.PutResponse
-	sibling  sibling
-	siblings [1]*api.Sibling
-	places   [ring.DefaultReplicas]*api.Place
-	context  [core.UsualContextBytes]byte
 }
 
 // awaited carries out what start starts while its caller waits.
@@ -62,25 +46,25 @@ func (c *call) failWith(f *api.Failure) {
 
 // found is what a reader at now, in milliseconds since 1970, is told of a record.
 func (c *call) found(r core.Record, seen vclock.CausalContext, now int64) *api.GetResponse {
-	g := &c.room.get
-	g.Siblings = appendSiblings(c.room.siblings[:0], &c.room.sibling, r, now)
-	g.Context = core.AppendContext(c.room.context[:0], c.key, seen)
-	return g
+	return &api.GetResponse{Siblings: siblingsProto(r, now), Context: core.AppendContext(nil, c.key, seen)}
 }
 
 // answerGet ends a get.
 func (c *call) answerGet(g *api.GetResponse) {
-	c.room.isGet.Get, c.response.Result = g, &c.room.isGet
+	c.response.Result = &api.SessionResponse_Get{Get: g}
 	c.done()
 }
 
 // answerPut ends a put or a delete.
 func (c *call) answerPut(r *coordinator.WriteResult) {
 	c.server.warnOfSiblings(c.attempt, r.Siblings)
-	p := &c.room.put
-	p.Context = core.AppendContext(c.room.context[:0], c.key, r.Context)
-	p.Acknowledged = c.server.appendPlaces(c.room.places[:0], r.Places)
-	p.Siblings, p.OpId, p.Linearizable, p.Strays = uint32(r.Siblings), c.id[:], r.Linearizable, uint32(r.Strays)
-	c.room.isPut.Put, c.response.Result = p, &c.room.isPut
+	c.response.Result = &api.SessionResponse_Put{Put: &api.PutResponse{
+		Context:      core.AppendContext(nil, c.key, r.Context),
+		Acknowledged: c.server.acksProto(r.Places),
+		Siblings:     uint32(r.Siblings),
+		OpId:         c.id[:],
+		Linearizable: r.Linearizable,
+		Strays:       uint32(r.Strays),
+	}}
 	c.done()
 }

@@ -162,7 +162,7 @@ func TestDeadlines(t *testing.T) {
 		ss := &session{server: c.server, budget: newBudget("", 1, 1), stream: stream{ctx: ctx}}
 		require.NoError(t, ss.budget.take(0))
 		require.NoError(t, c.server.budget.take(0))
-		late := newTask()
+		late := new(task)
 		late.session, late.within, late.request = ss, newDeadline(ctx, time.Now().Add(time.Hour)), put(&api.PutRequest{Key: key})
 		c.server.carryOut(late)
 		f := ss.queue[0].response.GetFailure()

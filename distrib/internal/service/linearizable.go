@@ -22,7 +22,7 @@ const unexpired = 0
 
 // operate carries out a linearizable operation. answer ends one that was ordered.
 func (c *call) operate(op register.Operation, answer func(*call, *coordinator.Operated)) (giveUp func(why error)) {
-	return c.server.opts.Coordinator.StartOperate(c.key, op, c.read, func(r *coordinator.Operated, err error) {
+	return c.server.opts.Coordinator.StartOperate(c.key, op, func(r *coordinator.Operated, err error) {
 		switch {
 		case err != nil && c.eventual:
 			err = fmt.Errorf("%w: %w", core.ErrLinearizable, err)

@@ -24,7 +24,7 @@ func (p *parts) send(stream grpc.BidiStreamingServer[api.SessionRequest, api.Ses
 		if p.rest, err = proto.Marshal(r); err != nil {
 			return err
 		}
-		p.id, p.response, p.task = r.GetId(), nil, nil
+		p.id, p.response = r.GetId(), nil
 	}
 	n := min(len(p.rest), partBytes)
 	data := p.rest[:n]
@@ -40,9 +40,8 @@ func (ss *session) hold(t *task, bytes int) bool {
 	others := ss.held - t.answer
 	if bytes > max(partBytes, t.answer) && others > 0 && t.request.GetGet() != nil && ss.ended == nil && !ss.fits(others+bytes, bytes-t.answer) {
 		ss.reserve(-t.answer)
-		// Another task: the worker that has started this one may still be at it. The request is copied, since it lies beside what was found.
-		next := newTask()
-		next.session, next.within, next.request, next.since, next.bytes, next.answer = ss, t.within, proto.CloneOf(t.request), t.since, t.bytes, bytes
+		// Another task: the worker that has started this one may still be at it.
+		next := &task{session: ss, within: t.within, request: t.request, since: t.since, bytes: t.bytes, answer: bytes}
 		ss.later = append(ss.later, next)
 		ss.resume()
 		return false

@@ -57,7 +57,7 @@ func (c *call) got(r *coordinator.ReadResult, err error) {
 		return
 	}
 	g := c.found(r.Record, r.Context, c.server.opts.Now().UnixMilli())
-	g.Answered, g.Repaired, g.Linearizable = c.server.appendPlaces(c.room.places[:0], r.Places), len(r.Stale) > 0, r.Linearizable
+	g.Answered, g.Repaired, g.Linearizable = c.server.acksProto(r.Places), len(r.Stale) > 0, r.Linearizable
 	c.answerGet(g)
 }
 
@@ -82,7 +82,7 @@ func (c *call) write(q writeRequest, v distrib.Value, op string, now time.Time, 
 		c.fail(err)
 		return noGiveUp
 	}
-	o.Op, o.Lender = named(o.Op), c.lender
+	o.Op = named(o.Op)
 	c.id, c.past = o.Op, o.Context
 	if c.linearizable {
 		return c.writeLinearizable(q, v)
@@ -125,5 +125,5 @@ func (s *Server) resolve(ctx context.Context, q *api.ResolveRequest) (*api.Resol
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}
-	return &api.ResolveResponse{Fate: fates[fate], Answered: s.appendPlaces(nil, places)}, nil
+	return &api.ResolveResponse{Fate: fates[fate], Answered: s.acksProto(places)}, nil
 }

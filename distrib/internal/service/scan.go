@@ -71,7 +71,7 @@ func (p *page) add(stored []byte, r core.Record) error {
 	e := &api.ScanEntry{Key: key, Token: ring.TokenOf(stored).Hi}
 	p.bytes += len(key)
 	if !p.request.GetKeysOnly() {
-		e.Siblings, e.Context = appendSiblings(nil, new(sibling), r, p.now), core.AppendContext(nil, stored, vclock.Context(r))
+		e.Siblings, e.Context = siblingsProto(r, p.now), core.AppendContext(nil, stored, vclock.Context(r))
 		for _, s := range e.Siblings {
 			p.bytes += len(s.Value)
 		}

@@ -87,7 +87,6 @@ type Server struct {
 	budget   *budget // of all operations
 	workers  *workers.Pool[*task]
 	warnings *rate.Limiter // of siblings
-	owners   sync.Map      // of *api.Place, by name
 
 	mu      sync.Mutex // guards what follows
 	closed  bool

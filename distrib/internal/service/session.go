@@ -50,14 +50,25 @@ type session struct {
 	ended  error   // why nothing is sent any more
 }
 
+// task is a call that arrived on a session.
+type task struct {
+	call
+	session *session
+	within  *deadline
+	request *api.SessionRequest
+	since   time.Time
+	bytes   int  // of the request
+	answer  int  // what it was put off for, and is held for its answer
+	over    bool // it has its answer; within guards it
+}
+
 // reply is an answer, and what the budgets have for it until it was sent.
 type reply struct {
 	response   *api.SessionResponse
-	task       *task // in which it lies; nil: of a refusal
-	operations int   // 1, or 0 for a refusal
-	request    int   // bytes
-	answer     int   // bytes
-	parts      bool  // it may go in parts
+	operations int  // 1, or 0 for a refusal
+	request    int  // bytes
+	answer     int  // bytes
+	parts      bool // it may go in parts
 }
 
 // Session implements api.KVServer.
@@ -124,14 +135,15 @@ func (ss *session) read() {
 func (ss *session) receive(message []byte) error {
 	now, room := time.Now(), 0
 	tasks := ss.received[:0]
-	err := api.EachRequest(message, func(request []byte) (err error) {
+	err := api.EachRequest(message, func(request []byte) error {
 		if len(tasks) == 0 {
 			if room = min(ss.awaitRoom(), len(ss.received)); room == 0 {
 				return io.ErrClosedPipe // the session has its status
 			}
 		}
-		t := newTask()
-		if t.request, err = t.received.Decode(request); err != nil {
+		// UnmarshalVT copies, so the request outlives the pooled buffer that holds the message.
+		t := &task{request: new(api.SessionRequest)}
+		if err := t.request.UnmarshalVT(request); err != nil {
 			return err
 		}
 		if tasks = append(tasks, t); len(tasks) == room {
@@ -176,7 +188,6 @@ func (ss *session) admit(t *task, now time.Time) bool {
 	s, q := ss.server, t.request
 	refuse := func(f *api.Failure) bool {
 		ss.answer(reply{response: failed(q.GetId(), f)})
-		t.Release()
 		return false
 	}
 	switch q.GetOp().(type) {
@@ -199,9 +210,8 @@ func (ss *session) admit(t *task, now time.Time) bool {
 
 // carryOut is what a worker does with an operation: it waits for no other node.
 func (s *Server) carryOut(t *task) {
-	t.Hold()
-	defer t.Release()
 	t.server, t.ctx, t.response.Id = s, t.within.ctx, t.request.GetId()
+	t.done = func() { s.carriedOut(t) }
 	if t.ctx.Err() != nil {
 		t.op = "session"
 		t.fail(errors.New("the deadline passed before it began"))
@@ -220,7 +230,7 @@ func (s *Server) carriedOut(t *task) {
 	}
 	t.within.drop()
 	s.count(t.request, r.GetFailure(), t.since)
-	t.session.answer(reply{r, t, 1, t.bytes, size, t.request.GetParts()})
+	t.session.answer(reply{r, 1, t.bytes, size, t.request.GetParts()})
 }
 
 // answer gives a reply to the writer.
@@ -292,11 +302,6 @@ func (ss *session) write() error {
 			n := together(rest)
 			ss.sent(ss.send(rest[:n]), rest[:n]...)
 			rest = rest[n:]
-		}
-		for _, r := range taken {
-			if r.task != nil {
-				r.task.Release()
-			}
 		}
 		clear(taken)
 		if long.operations > 0 {

@@ -158,11 +158,10 @@ func (r *mergeRequest) append(dst []byte) []byte {
 	return core.AppendRecord(appendBytes(dst, r.Key), r.Record)
 }
 
-// decodeMerge reads a request into r, in the memory of the one that was there.
-func decodeMerge(r *core.MergeRequest, b []byte) error {
+func decodeMerge(b []byte) (*core.MergeRequest, error) {
 	d := newDecoder(b)
-	*r = core.MergeRequest{Sync: core.Sync(d.Byte()), For: d.Uvarint(), Key: d.bytes(), Record: d.recordOver(r.Record)}
-	return d.end("merge")
+	r := &core.MergeRequest{Sync: core.Sync(d.Byte()), For: d.Uvarint(), Key: d.bytes(), Record: d.record()}
+	return r, d.end("merge")
 }
 
 func (noAnswer) size() int                { return 0 }
@@ -378,10 +377,8 @@ func (d *decoder) seen() vclock.CausalContext {
 }
 
 // record reads what is left.
-func (d *decoder) record() core.Record { return d.recordOver(nil) }
-
-func (d *decoder) recordOver(old core.Record) core.Record {
-	r, err := core.DecodeRecordOver(old, d.Rest)
+func (d *decoder) record() core.Record {
+	r, err := core.DecodeRecord(d.Rest)
 	if err != nil {
 		d.Fail(err.Error())
 	}

@@ -223,10 +223,7 @@ type request struct {
 	ofRegister func([]byte, error) // is done, for the answer of a register
 }
 
-var (
-	spareRequests sync.Pool
-	spareMerges   = sync.Pool{New: func() any { return new(core.MergeRequest) }}
-)
+var spareRequests sync.Pool
 
 func newRequest() *request {
 	if r, ok := spareRequests.Get().(*request); ok {
@@ -283,11 +280,8 @@ func (s *Server) start(t *task, begun *request) error {
 	f := t.frame
 	switch f.kind {
 	case kindMerge:
-		r := spareMerges.Get().(*core.MergeRequest)
-		if len(f.body) <= pieceBytes { // it points to them
-			defer spareMerges.Put(r)
-		}
-		if err := decodeMerge(r, f.body); err != nil {
+		r, err := decodeMerge(f.body)
+		if err != nil {
 			return err
 		}
 		begun.key = append(begun.key[:0], r.Key...)

@@ -340,13 +340,11 @@ const usualActors = 8
 
 // Decode reads a clock from the start of b and returns the bytes behind it. Only what Append makes is
 // taken.
-func Decode(b []byte) (c Clock, rest []byte, err error) { return decodeOver(Clock{}, b) }
-
-func decodeOver(old Clock, b []byte) (c Clock, rest []byte, err error) {
+func Decode(b []byte) (c Clock, rest []byte, err error) {
 	d := decoder{rest: b}
 	n := d.count(4)
 	if n > 0 {
-		c.entries = slices.Grow(old.entries[:0], min(n, usualActors))
+		c.entries = make([]entry, 0, min(n, usualActors))
 	}
 	for range n {
 		e := entry{Actor: Actor{Node: d.uvarint(), ActorEpoch: d.uvarint()}, upTo: d.uvarint()}

@@ -74,16 +74,13 @@ func TestTryThatHasSeenTheFirst(t *testing.T) {
 func TestShortcuts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		_, all := forgetful(t)
-		var context, decoded CausalContext
 		for _, v := range all {
 			one := Set[int]{v}
 			for _, w := range all {
 				require.Equal(t, Merge(one, Set[int]{w}, nil), Merge(one, Set[int]{w}))
 			}
-			context = ContextOver(context, one)
-			require.Equal(t, v.Context(), context)
-			var err error
-			decoded, _, err = DecodeSeenOver(decoded, v.Past.Append(nil))
+			require.Equal(t, v.Context(), Context(one))
+			decoded, _, err := DecodeContext(v.Past.Append(nil))
 			require.NoError(t, err)
 			require.Equal(t, v.Past.Append(nil), decoded.Append(nil))
 		}

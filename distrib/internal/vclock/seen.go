@@ -85,9 +85,9 @@ func (s CausalContext) retry(op Op) CausalContext {
 	return s
 }
 
-// remember returns s with the operations own and, after them, as many of before as are kept, in the memory of those that it had.
+// remember returns s with the operations own and, after them, as many of before as are kept.
 func (s CausalContext) remember(own, before []knownOp) CausalContext {
-	s.ops = slices.Grow(s.ops[:0], min(len(own)+len(before), MaxOps))
+	s.ops = make([]knownOp, 0, min(len(own)+len(before), MaxOps))
 	s.add(own)
 	n := min(len(s.ops), ownOps)
 	s.ops = s.ops[:n]
@@ -158,12 +158,7 @@ func bitBytes(n int) int { return (n + 7) / 8 }
 
 // DecodeContext reads a Seen from the start of b and returns the bytes behind it. Only what Append makes is taken.
 func DecodeContext(b []byte) (s CausalContext, rest []byte, err error) {
-	return DecodeSeenOver(CausalContext{}, b)
-}
-
-// DecodeSeenOver is DecodeSeen in the memory of old, which it has made before and which nobody uses any more, nor what was made of it.
-func DecodeSeenOver(old CausalContext, b []byte) (s CausalContext, rest []byte, err error) {
-	if s.Clock, b, err = decodeOver(old.Clock, b); err != nil {
+	if s.Clock, b, err = Decode(b); err != nil {
 		return CausalContext{}, nil, err
 	}
 	d := decoder{rest: b}
@@ -186,7 +181,7 @@ func DecodeSeenOver(old CausalContext, b []byte) (s CausalContext, rest []byte, 
 		return CausalContext{}, nil, errShort
 	}
 	if n > 0 {
-		s.ops = slices.Grow(old.ops[:0], n)[:n]
+		s.ops = make([]knownOp, n)
 	}
 	for i := range s.ops {
 		op := Op(d.rest)

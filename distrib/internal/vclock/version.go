@@ -17,10 +17,8 @@ type Version[T any] struct {
 }
 
 // Context is what a reader of v has seen: its past and itself.
-func (v Version[T]) Context() CausalContext { return v.seenOver(CausalContext{}) }
-
-func (v *Version[T]) seenOver(old CausalContext) CausalContext {
-	return CausalContext{v.Past.With(v.Dot), old.ops}.remember([]knownOp{{v.Op, v.Retried}}, v.Past.ops)
+func (v Version[T]) Context() CausalContext {
+	return CausalContext{Clock: v.Past.With(v.Dot)}.remember([]knownOp{{v.Op, v.Retried}}, v.Past.ops)
 }
 
 // MarkRetried returns v, which knows that op was or may have been tried at more than one node, if it is v's own or v
@@ -70,12 +68,9 @@ func (v Version[T]) Compare(w Version[T]) Relation {
 type Set[T any] []Version[T]
 
 // Context is what a reader of set has seen. It is what a put must hold to overwrite all of set.
-func Context[T any](set Set[T]) CausalContext { return ContextOver(CausalContext{}, set) }
-
-// ContextOver is Context in the memory of old, which it has made before and which nobody uses any more.
-func ContextOver[T any](old CausalContext, set Set[T]) CausalContext {
+func Context[T any](set Set[T]) CausalContext {
 	if len(set) == 1 {
-		return set[0].seenOver(old)
+		return set[0].Context()
 	}
 	var s CausalContext
 	var own, before []knownOp

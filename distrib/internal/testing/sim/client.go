@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -206,18 +205,9 @@ func (c *client) try(x *writing) {
 	w.trace("write", c.id, p.n.id, x.Key, short(x.Op), shorts(x.Read), x.o.W, x.o.Strict, x.value.Deleted)
 	request(w, p, w.between(200*time.Millisecond, 2500*time.Millisecond), func(tell func(*coordinator.WriteResult, error)) func(error) {
 		x.view = p.view()
-		value, o := x.value, x.o
-		value.Data = bytes.Clone(value.Data)
-		o.Lender = lent(value.Data)
-		return p.coordinator.StartPut(context.Background(), x.key, value, o, tell)
+		return p.coordinator.StartPut(context.Background(), x.key, x.value, x.o, tell)
 	}, func(r *coordinator.WriteResult, err error) { c.tried(x, r, err) })
 }
-
-// lent are bytes that are spoilt as soon as the coordinator says that it needs them no more.
-type lent []byte
-
-func (lent) Hold()      {}
-func (b lent) Release() { clear(b) }
 
 // tried takes what became of a try.
 func (c *client) tried(x *writing, r *coordinator.WriteResult, err error) {

@@ -3,7 +3,6 @@ package sim
 import (
 	"bytes"
 	"context"
-	"errors"
 	"slices"
 	"strconv"
 	"time"
@@ -187,27 +186,9 @@ func (c *client) attempt(x *operating) {
 		c.strand(x, p)
 		return
 	}
-	room := p.takeRoom()
 	request(w, p, w.between(200*time.Millisecond, 2500*time.Millisecond), func(tell func(*coordinator.Operated, error)) func(error) {
-		return p.coordinator.StartOperate(x.key, x.op, room, tell)
-	}, func(r *coordinator.Operated, err error) {
-		c.attempted(x, r, err)
-		if !errors.Is(err, errSilent) { // or the operation has it still
-			room.Reset()
-			p.rooms = append(p.rooms, room)
-		}
-	})
-}
-
-// takeRoom is memory for a result. As in a node, it is that of the operation that has ended last.
-func (p *process) takeRoom() *coordinator.ReadRoom {
-	last := len(p.rooms) - 1
-	if last < 0 {
-		return new(coordinator.ReadRoom)
-	}
-	room := p.rooms[last]
-	p.rooms = p.rooms[:last]
-	return room
+		return p.coordinator.StartOperate(x.key, x.op, tell)
+	}, func(r *coordinator.Operated, err error) { c.attempted(x, r, err) })
 }
 
 // strand breaks the connection of a try that the node has yet to read. By then the client may have tried again or had it cancelled, and gone on.
@@ -215,7 +196,7 @@ func (c *client) strand(x *operating, p *process) {
 	w, op := c.w, x.op
 	p.after(w.between(50*time.Millisecond, 2*time.Second), func() {
 		w.trace("late try", c.id, p.n.id, short(op.ID))
-		giveUp := p.coordinator.StartOperate(x.key, op, nil, func(*coordinator.Operated, error) {})
+		giveUp := p.coordinator.StartOperate(x.key, op, func(*coordinator.Operated, error) {})
 		p.after(2*time.Second, func() { giveUp(context.DeadlineExceeded) })
 	})
 	if w.chance(500) {

@@ -99,7 +99,6 @@ type process struct {
 	dirty       *antientropy.Dirty
 	compared    antientropy.Comparisons
 	coordinator *coordinator.Coordinator
-	rooms       []*coordinator.ReadRoom // that no operation has
 	refill      recovery.Refill
 	registers   *recovery.Registers
 	mover       *topology.Mover
