@@ -11,10 +11,10 @@ const (
 	MaxKeyBytes   = 1 << 10
 	MaxValueBytes = 10 << 20
 
-	// SiblingsWarn is how many siblings are worth a warning: somebody writes without context.
-	SiblingsWarn = 25
-	// SiblingsMax is how many a record may have. A write that would add one more is refused.
-	SiblingsMax = 100
+	// SiblingWarningThreshold is how many siblings are worth a warning: somebody writes without context.
+	SiblingWarningThreshold = 25
+	// MaxSiblings is how many a record may have. A write that would add one more is refused.
+	MaxSiblings = 100
 )
 
 // CheckKey says what is wrong with a key of a user.

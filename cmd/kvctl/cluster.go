@@ -100,7 +100,7 @@ func changesOf(join, leave, replace, weight []string) (changes []*api.Change, er
 		if !ok || old == "" || by == "" {
 			return nil, usagef("--replace %q: want OLD=NEW, two nodes", pair)
 		}
-		changes = append(changes, &api.Change{Kind: "replace", Node: old, By: by})
+		changes = append(changes, &api.Change{Kind: "replace", Node: old, Replacement: by})
 	}
 	for _, pair := range weight {
 		node, number, _ := strings.Cut(pair, "=")
@@ -147,7 +147,7 @@ func (a *app) changeCommands() []*cobra.Command {
 			func(ctx context.Context, args []string) error { return a.planAndCommit(ctx, changeEach("leave", args)) }),
 		a.command("replace OLD NEW", "put a node that waits to join in the place of a dead one", long, 2,
 			func(ctx context.Context, args []string) error {
-				return a.planAndCommit(ctx, []*api.Change{{Kind: "replace", Node: args[0], By: args[1]}})
+				return a.planAndCommit(ctx, []*api.Change{{Kind: "replace", Node: args[0], Replacement: args[1]}})
 			}),
 	}
 }
@@ -258,12 +258,12 @@ func (a *app) repairNode(ctx context.Context, c api.ClusterClient, all bool, n *
 	for err == nil {
 		var m *api.RepairProgress
 		if m, err = stream.Recv(); err == nil {
-			n.Ranges, n.Of, n.Compared, n.Listed, n.Sent, n.Error = m.GetRanges(), m.GetOf(), m.GetCompared(), m.GetListed(), m.GetSent(), m.GetError()
+			n.Ranges, n.Of, n.Compared, n.Listed, n.Sent, n.Error = m.GetRanges(), m.GetTotalRanges(), m.GetCompared(), m.GetListed(), m.GetSent(), m.GetError()
 		}
 	}
 	if err == io.EOF {
 		return nil
 	}
-	n.Error = client.Plain(err).Error()
+	n.Error = client.SimplifyRPCError(err).Error()
 	return err
 }

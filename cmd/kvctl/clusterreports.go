@@ -29,7 +29,7 @@ func memberOf(m *api.Member) member {
 	if w == 0 {
 		w = 1
 	}
-	return member{m.GetId(), m.GetName(), m.GetAddr(), m.GetHttp(), m.GetZone(), w, m.GetRun()}
+	return member{m.GetId(), m.GetName(), m.GetAddr(), m.GetHttp(), m.GetZone(), w, m.GetIncarnation()}
 }
 
 func membersOf(of []*api.Member) []member {
@@ -166,8 +166,8 @@ type hint struct {
 	Refused    uint64 `json:"refused"`
 }
 
-func hintOf(h *api.KeptHints) hint {
-	return hint{h.GetNode(), h.GetTarget(), h.GetBytes(), timeOf(h.GetOldestMs()), h.GetState(), h.GetKept(), h.GetHandedOver(), h.GetRefused()}
+func hintOf(h *api.HintStats) hint {
+	return hint{h.GetNode(), h.GetTarget(), h.GetBytes(), timeOf(h.GetOldestMs()), h.GetState(), h.GetStored(), h.GetDelivered(), h.GetRejected()}
 }
 
 // timeOf is a time of an answer; nil: it has none.

@@ -99,7 +99,7 @@ key is not there.`, 1,
 					what += ", of which some lacked a version"
 				}
 				a.traced(trace, c, key, start, what)
-				a.strays(got.Strays)
+				a.strays(got.UnmergedWrites)
 				if got.Linearizable && !c.IsLinearizable(level) {
 					fmt.Fprintf(a.stderr, "%s is linearizable: what was written last may be missing here, --consistency linearizable shows it\n", args[0])
 				}
@@ -124,8 +124,8 @@ func (a *app) strays(n int) {
 
 // warnOfSiblings says that a write has left n siblings, where they are on their way to the limit.
 func (a *app) warnOfSiblings(key []byte, n int) {
-	if n >= distrib.SiblingsWarn {
-		fmt.Fprintf(a.stderr, "warning: %q has %d concurrent values, and beyond %d puts are refused: somebody writes without reading first\n", key, n, distrib.SiblingsMax)
+	if n >= distrib.SiblingWarningThreshold {
+		fmt.Fprintf(a.stderr, "warning: %q has %d concurrent values, and beyond %d puts are refused: somebody writes without reading first\n", key, n, distrib.MaxSiblings)
 	}
 }
 
@@ -192,7 +192,7 @@ func (a *app) putOptions(w *putFlags, key []byte) (o client.PutOptions, err erro
 		return o, usagef("--ttl %v: want a positive duration; without --ttl the value stays", w.ttl)
 	}
 	o.TTL = w.ttl
-	if o.Op, err = parseOp(w.op); err != nil {
+	if o.OpID, err = parseOp(w.op); err != nil {
 		return o, err
 	}
 	o.Retried = w.op != ""
@@ -239,7 +239,7 @@ is 1. Removing what is not there is no error.`, 1,
 				return err
 			}
 			return a.writeOnline(ctx, &w, "del", key, func(c *client.Client) (*client.Put, error) {
-				return c.Delete(ctx, key, client.DeleteOptions{Level: o.Level, Context: o.Context, Op: o.Op, Retried: o.Retried})
+				return c.Delete(ctx, key, client.DeleteOptions{Level: o.Level, Context: o.Context, OpID: o.OpID, Retried: o.Retried})
 			})
 		})
 	a.hexFlag(cmd.Flags())
@@ -257,7 +257,7 @@ func (a *app) writeOnline(ctx context.Context, w *putFlags, op string, key []byt
 		}
 		a.remember(&w.memory, key, p.Context)
 		a.traced(w.trace, c, key, start, fmt.Sprintf("stored by %s; op id %x", names(p.Acknowledged), p.OpID[:]))
-		a.strays(p.Strays)
+		a.strays(p.UnmergedWrites)
 		a.warnOfSiblings(key, p.Siblings)
 		if p.Siblings > 1 {
 			fmt.Fprintf(a.stderr, "%d concurrent values: kvctl get shows them, and a put after it replaces them all\n", p.Siblings)
@@ -305,7 +305,7 @@ func (a *app) onlineCasCommand() *cobra.Command {
 				return err
 			}
 			o := client.SwapOptions{TTL: w.ttl, Retried: w.op != ""}
-			if o.Op, err = parseOp(w.op); err != nil {
+			if o.OpID, err = parseOp(w.op); err != nil {
 				return err
 			}
 			do := func(c *client.Client) (*client.Swap, error) { return c.DeleteIf(ctx, key, expected, o) }
@@ -342,7 +342,7 @@ func (a *app) onlineCasCommand() *cobra.Command {
 
 // printSwap prints what came of a compare-and-swap; arg is the key as it was typed.
 func (a *app) printSwap(arg string, s *client.Swap) error {
-	a.strays(s.Current.Strays)
+	a.strays(s.Current.UnmergedWrites)
 	r := &swapped{written: written{"cas", inspect.NewKey(s.Current.Key), s.Swapped}, Current: itemOf(s.Current, true), OpID: fmt.Sprintf("%x", s.OpID[:])}
 	if !s.Swapped {
 		r.Mismatch = s.Mismatch.Error()
@@ -372,7 +372,7 @@ func present(i *client.Item) string {
 type fate struct {
 	inspect.Key
 	OpID     string  `json:"op_id"`
-	Fate     string  `json:"fate"` // HAPPENED, NOT_HAPPENED, NOT_SEEN, OVERTAKEN
+	Fate     string  `json:"fate"` // COMMITTED, ABORTED, NOT_SEEN, HISTORY_EXPIRED
 	Answered []place `json:"answered"`
 }
 
@@ -382,10 +382,10 @@ func (f *fate) WriteText(w io.Writer, _ inspect.Style) { fmt.Fprintln(w, f.Fate)
 func (a *app) resolveCommand() *cobra.Command {
 	var op, consistency string
 	cmd := a.command("resolve KEY --op ID", "find out what became of a write whose outcome was unknown",
-		`Prints HAPPENED: it is there, or a write that has seen it; NOT_HAPPENED: it is not there
+		`Prints COMMITTED: it is there, or a write that has seen it; ABORTED: it is not there
 and never will be (exit code 1); NOT_SEEN: no node that answered knows it, it may still
-come (exit code 1); or OVERTAKEN: too much has been written since to tell (exit code 4).
-NOT_HAPPENED is said of linearizable keys. Of a write that was linearizable say so, with
+come (exit code 1); or HISTORY_EXPIRED: too much has been written since to tell (exit code 4).
+ABORTED is said of linearizable keys. Of a write that was linearizable say so, with
 --consistency linearizable.`, 1,
 		func(ctx context.Context, args []string) error {
 			key, err := a.key(args[0])
@@ -401,15 +401,15 @@ NOT_HAPPENED is said of linearizable keys. Of a write that was linearizable say 
 				return usagef("--%w", err)
 			}
 			return a.online(ctx, func(c *client.Client) error {
-				f, answered, err := c.Resolve(ctx, key, id, client.ResolveOptions{Linearizable: level == client.Linearizable})
+				f, answered, err := c.OpStatus(ctx, key, id, client.OpStatusOptions{Linearizable: level == client.Linearizable})
 				if err != nil {
 					return err
 				}
 				err = a.printer(false).Report(&fate{inspect.NewKey(key), fmt.Sprintf("%x", id[:]), f.String(), placesOf(answered)})
 				switch {
-				case err != nil || f == client.Happened:
+				case err != nil || f == client.Committed:
 					return err
-				case f == client.NotHappened:
+				case f == client.Aborted:
 					return &statusError{code: exitNotFound, err: fmt.Errorf("resolve %q: it did not happen, and never will", key), try: "the write again, with a new --op or none"}
 				case f == client.NotSeen:
 					return &statusError{code: exitNotFound, err: fmt.Errorf("resolve %q: no node that answered knows it; it may still come", key),

@@ -17,10 +17,10 @@ type place struct {
 	For  string `json:"for,omitempty"` // the node that it stands in for
 }
 
-func placesOf(of []client.Place) []place {
+func placesOf(of []client.Ack) []place {
 	places := []place{}
 	for _, p := range of {
-		places = append(places, place{p.Node, p.For})
+		places = append(places, place{p.Node, p.FallbackFor})
 	}
 	return places
 }
@@ -81,7 +81,7 @@ type item struct {
 
 // itemOf is an item for people and programs. The clocks of a value that stands alone are left out unless all is set.
 func itemOf(i *client.Item, all bool) *item {
-	v := &item{Key: inspect.NewKey(i.Key), Found: i.Found(), Context: i.Context, Repaired: i.Repaired, Linearizable: i.Linearizable, Strays: i.Strays}
+	v := &item{Key: inspect.NewKey(i.Key), Found: i.Found(), Context: i.Context, Repaired: i.Repaired, Linearizable: i.Linearizable, Strays: i.UnmergedWrites}
 	if len(i.Answered) > 0 {
 		v.Answered = placesOf(i.Answered)
 	}
@@ -95,7 +95,7 @@ func itemOf(i *client.Item, all bool) *item {
 }
 
 func siblingsOf(i *client.Item) (list []*sibling) {
-	seen := i.Seen()
+	seen := i.CurrentSiblings()
 	for n, s := range i.Siblings {
 		list = append(list, siblingOf(s, seen[n]))
 	}
@@ -139,7 +139,7 @@ type acknowledged struct {
 
 func acknowledgedOf(op string, key []byte, p *client.Put) *acknowledged {
 	return &acknowledged{Op: op, Key: inspect.NewKey(key), OK: true, Siblings: p.Siblings, Context: p.Context,
-		Acknowledged: placesOf(p.Acknowledged), OpID: fmt.Sprintf("%x", p.OpID[:]), Linearizable: p.Linearizable, Strays: p.Strays}
+		Acknowledged: placesOf(p.Acknowledged), OpID: fmt.Sprintf("%x", p.OpID[:]), Linearizable: p.Linearizable, Strays: p.UnmergedWrites}
 }
 
 // WriteText writes nothing but an error.
@@ -158,7 +158,7 @@ type swapped struct {
 }
 
 // names joins places for people. Of a linearizable operation none is known.
-func names(places []client.Place) string {
+func names(places []client.Ack) string {
 	if len(places) == 0 {
 		return "a majority of the key's nodes"
 	}

@@ -140,7 +140,7 @@ func parseOp(s string) (op distrib.OpID, err error) {
 func (a *app) judgeOnline(err error) (code int, try string) {
 	var e *client.Error
 	if errors.As(err, &e) {
-		try = e.Try
+		try = e.Suggestion
 		switch {
 		case e.Outcome == client.Unknown:
 			code = exitUnknown
@@ -176,7 +176,7 @@ func called(what, node string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return &callError{fmt.Sprintf("%s: node %s: %s", what, node, client.Plain(err)), err}
+	return &callError{fmt.Sprintf("%s: node %s: %s", what, node, client.SimplifyRPCError(err)), err}
 }
 
 type callError struct {

@@ -211,8 +211,8 @@ func (c *testCluster) Keys(_ context.Context, to uint64, r *core.KeysRequest) ([
 	return own.Keys(r)
 }
 
-// Parts is for exchanges, which no client asks for.
-func (c *testCluster) Parts(context.Context, uint64, *core.PartsRequest) ([]core.Part, error) {
+// RangeHashes is for exchanges, which no client asks for.
+func (c *testCluster) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	return nil, errors.New("not asked for")
 }
 
@@ -224,7 +224,7 @@ func (c *testCluster) members() (members []*api.Member) {
 }
 
 func (n *testNode) member() *api.Member {
-	return &api.Member{Id: n.id, Name: name(n.id), Addr: n.addr, Run: 1}
+	return &api.Member{Id: n.id, Name: name(n.id), Addr: n.addr, Incarnation: 1}
 }
 
 // Ring implements api.ClusterServer.
@@ -265,7 +265,7 @@ func (n *testNode) Where(_ context.Context, r *api.WhereRequest) (*api.WhereResp
 func (n *testNode) Status(ctx context.Context, _ *api.StatusRequest) (*api.StatusResponse, error) {
 	m, err := n.Ring(ctx, nil)
 	s := &api.StatusResponse{Ring: m, Self: n.member(), Metadata: "reachable", DirtySlots: 7,
-		Hints:      []*api.KeptHints{{Node: "n1", Target: "n3", Bytes: 2048, OldestMs: 1_000, State: "waiting", Kept: 9, HandedOver: 4, Refused: 2}},
+		Hints:      []*api.HintStats{{Node: "n1", Target: "n3", Bytes: 2048, OldestMs: 1_000, State: "waiting", Stored: 9, Delivered: 4, Rejected: 2}},
 		Transition: &api.TransitionStatus{Id: "p1", Stage: "stream", Owner: "n2", Changes: []string{"join n4"}, BytesPlanned: 4096, BytesMoved: 1024, KeysMoved: 9, Waiting: []string{"n3"}}}
 	for i, member := range m.GetMembers() {
 		s.Members = append(s.Members, &api.MemberState{Member: member, State: []string{"up", "up", "down"}[i], SinceMs: []int64{60_000, 0, 60_000}[i], Reason: []string{"", "", "3 probes failed"}[i],
@@ -279,7 +279,7 @@ func (n *testNode) Hints(context.Context, *api.HintsRequest) (*api.HintsResponse
 	if n.id == 2 {
 		return nil, status.Error(codes.Unavailable, "it is starting")
 	}
-	return &api.HintsResponse{Hints: []*api.KeptHints{{Node: name(n.id), Target: "n2", Bytes: 1024 * n.id, OldestMs: 60_000, State: "draining"}}}, nil
+	return &api.HintsResponse{Hints: []*api.HintStats{{Node: name(n.id), Target: "n2", Bytes: 1024 * n.id, OldestMs: 60_000, State: "draining"}}}, nil
 }
 
 // Repair implements api.ClusterServer.
@@ -289,7 +289,7 @@ func (n *testNode) Repair(r *api.RepairRequest, stream grpc.ServerStreamingServe
 		of = 480
 	}
 	for at := uint64(1); at <= of; at++ {
-		if err := stream.Send(&api.RepairProgress{Ranges: at, Of: of, Compared: 16 * at, Listed: n.id, Sent: n.id}); err != nil {
+		if err := stream.Send(&api.RepairProgress{Ranges: at, TotalRanges: of, Compared: 16 * at, Listed: n.id, Sent: n.id}); err != nil {
 			return err
 		}
 	}
@@ -303,7 +303,7 @@ func (n *testNode) Plan(_ context.Context, r *api.PlanRequest) (*api.PlanRespons
 		if c.GetNode() == "n9" {
 			return nil, status.Error(codes.InvalidArgument, "there is no node n9")
 		}
-		m.Notes = append(m.Notes, strings.TrimSpace(fmt.Sprintf("%s %s %s %v", c.GetKind(), c.GetNode(), c.GetBy(), c.GetWeight())))
+		m.Notes = append(m.Notes, strings.TrimSpace(fmt.Sprintf("%s %s %s %v", c.GetKind(), c.GetNode(), c.GetReplacement(), c.GetWeight())))
 	}
 	return m, nil
 }

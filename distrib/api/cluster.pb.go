@@ -85,17 +85,17 @@ func (x *HelloRequest) GetStarted() bool {
 }
 
 type HelloResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Self          *Member                `protobuf:"bytes,1,opt,name=self,proto3" json:"self,omitempty"`                             // who answers
-	KnownId       uint64                 `protobuf:"varint,2,opt,name=known_id,json=knownId,proto3" json:"known_id,omitempty"`       // of the node of that name; 0: there is none
-	KnownRun      uint64                 `protobuf:"varint,3,opt,name=known_run,json=knownRun,proto3" json:"known_run,omitempty"`    // the last that is known of it
-	HoldsData     bool                   `protobuf:"varint,4,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"` // who answers stores something
-	Topology      []byte                 `protobuf:"bytes,5,opt,name=topology,proto3" json:"topology,omitempty"`                     // the ring metadata, as JSON
-	Etcd          []string               `protobuf:"bytes,6,rep,name=etcd,proto3" json:"etcd,omitempty"`                             // where the metadata can be had
-	Gossip        string                 `protobuf:"bytes,7,opt,name=gossip,proto3" json:"gossip,omitempty"`                         // host:port of who answers
-	Floor         uint64                 `protobuf:"varint,8,opt,name=floor,proto3" json:"floor,omitempty"`                          // a store that has never had this epoch is from before records were reaped
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Self             *Member                `protobuf:"bytes,1,opt,name=self,proto3" json:"self,omitempty"`                                                  // who answers
+	KnownId          uint64                 `protobuf:"varint,2,opt,name=known_id,json=knownId,proto3" json:"known_id,omitempty"`                            // of the node of that name; 0: there is none
+	KnownIncarnation uint64                 `protobuf:"varint,3,opt,name=known_incarnation,json=knownIncarnation,proto3" json:"known_incarnation,omitempty"` // the last that is known of it
+	HoldsData        bool                   `protobuf:"varint,4,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`                      // who answers stores something
+	Topology         []byte                 `protobuf:"bytes,5,opt,name=topology,proto3" json:"topology,omitempty"`                                          // the ring metadata, as JSON
+	Etcd             []string               `protobuf:"bytes,6,rep,name=etcd,proto3" json:"etcd,omitempty"`                                                  // where the metadata can be had
+	Gossip           string                 `protobuf:"bytes,7,opt,name=gossip,proto3" json:"gossip,omitempty"`                                              // host:port of who answers
+	ReapFloor        uint64                 `protobuf:"varint,8,opt,name=reap_floor,json=reapFloor,proto3" json:"reap_floor,omitempty"`                      // a store that has never had this epoch is from before records were reaped
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *HelloResponse) Reset() {
@@ -142,9 +142,9 @@ func (x *HelloResponse) GetKnownId() uint64 {
 	return 0
 }
 
-func (x *HelloResponse) GetKnownRun() uint64 {
+func (x *HelloResponse) GetKnownIncarnation() uint64 {
 	if x != nil {
-		return x.KnownRun
+		return x.KnownIncarnation
 	}
 	return 0
 }
@@ -177,9 +177,9 @@ func (x *HelloResponse) GetGossip() string {
 	return ""
 }
 
-func (x *HelloResponse) GetFloor() uint64 {
+func (x *HelloResponse) GetReapFloor() uint64 {
 	if x != nil {
-		return x.Floor
+		return x.ReapFloor
 	}
 	return 0
 }
@@ -237,18 +237,18 @@ func (x *StageRequest) GetEpoch() uint64 {
 }
 
 type StageResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Epoch  uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`   // of the node's topology
-	Oldest uint64                 `protobuf:"varint,2,opt,name=oldest,proto3" json:"oldest,omitempty"` // epoch of the views under which something goes on there
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Epoch       uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`                                // of the node's topology
+	OldestEpoch uint64                 `protobuf:"varint,2,opt,name=oldest_epoch,json=oldestEpoch,proto3" json:"oldest_epoch,omitempty"` // epoch of the views under which something goes on there
 	// What follows is of its part in a stage of a change; empty: it has none.
 	Change        string `protobuf:"bytes,3,opt,name=change,proto3" json:"change,omitempty"`
 	Stage         string `protobuf:"bytes,4,opt,name=stage,proto3" json:"stage,omitempty"`
 	Done          bool   `protobuf:"varint,5,opt,name=done,proto3" json:"done,omitempty"`
 	Ranges        uint64 `protobuf:"varint,6,opt,name=ranges,proto3" json:"ranges,omitempty"` // that are done
-	Of            uint64 `protobuf:"varint,7,opt,name=of,proto3" json:"of,omitempty"`
+	TotalRanges   uint64 `protobuf:"varint,7,opt,name=total_ranges,json=totalRanges,proto3" json:"total_ranges,omitempty"`
 	Keys          uint64 `protobuf:"varint,8,opt,name=keys,proto3" json:"keys,omitempty"`   // that it was given, in all stages
 	Bytes         uint64 `protobuf:"varint,9,opt,name=bytes,proto3" json:"bytes,omitempty"` // of these
-	Trouble       string `protobuf:"bytes,10,opt,name=trouble,proto3" json:"trouble,omitempty"`
+	Problem       string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -290,9 +290,9 @@ func (x *StageResponse) GetEpoch() uint64 {
 	return 0
 }
 
-func (x *StageResponse) GetOldest() uint64 {
+func (x *StageResponse) GetOldestEpoch() uint64 {
 	if x != nil {
-		return x.Oldest
+		return x.OldestEpoch
 	}
 	return 0
 }
@@ -325,9 +325,9 @@ func (x *StageResponse) GetRanges() uint64 {
 	return 0
 }
 
-func (x *StageResponse) GetOf() uint64 {
+func (x *StageResponse) GetTotalRanges() uint64 {
 	if x != nil {
-		return x.Of
+		return x.TotalRanges
 	}
 	return 0
 }
@@ -346,9 +346,9 @@ func (x *StageResponse) GetBytes() uint64 {
 	return 0
 }
 
-func (x *StageResponse) GetTrouble() string {
+func (x *StageResponse) GetProblem() string {
 	if x != nil {
-		return x.Trouble
+		return x.Problem
 	}
 	return ""
 }
@@ -361,7 +361,7 @@ type Member struct {
 	Http          string                 `protobuf:"bytes,4,opt,name=http,proto3" json:"http,omitempty"` // host:port, empty: none
 	Zone          string                 `protobuf:"bytes,5,opt,name=zone,proto3" json:"zone,omitempty"`
 	Weight        float64                `protobuf:"fixed64,6,opt,name=weight,proto3" json:"weight,omitempty"`
-	Run           uint64                 `protobuf:"varint,7,opt,name=run,proto3" json:"run,omitempty"` // the number of its last start
+	Incarnation   uint64                 `protobuf:"varint,7,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // the number of its last start
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -438,9 +438,9 @@ func (x *Member) GetWeight() float64 {
 	return 0
 }
 
-func (x *Member) GetRun() uint64 {
+func (x *Member) GetIncarnation() uint64 {
 	if x != nil {
-		return x.Run
+		return x.Incarnation
 	}
 	return 0
 }
@@ -694,7 +694,7 @@ type StatusResponse struct {
 	Members       []*MemberState         `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
 	Metadata      string                 `protobuf:"bytes,4,opt,name=metadata,proto3" json:"metadata,omitempty"`                        // "reachable", or why not
 	DirtySlots    uint64                 `protobuf:"varint,5,opt,name=dirty_slots,json=dirtySlots,proto3" json:"dirty_slots,omitempty"` // of 65,536
-	Hints         []*KeptHints           `protobuf:"bytes,6,rep,name=hints,proto3" json:"hints,omitempty"`
+	Hints         []*HintStats           `protobuf:"bytes,6,rep,name=hints,proto3" json:"hints,omitempty"`
 	Transition    *TransitionStatus      `protobuf:"bytes,7,opt,name=transition,proto3" json:"transition,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -765,7 +765,7 @@ func (x *StatusResponse) GetDirtySlots() uint64 {
 	return 0
 }
 
-func (x *StatusResponse) GetHints() []*KeptHints {
+func (x *StatusResponse) GetHints() []*HintStats {
 	if x != nil {
 		return x.Hints
 	}
@@ -1129,7 +1129,7 @@ func (*HintsRequest) Descriptor() ([]byte, []int) {
 
 type HintsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Hints         []*KeptHints           `protobuf:"bytes,1,rep,name=hints,proto3" json:"hints,omitempty"`
+	Hints         []*HintStats           `protobuf:"bytes,1,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1164,14 +1164,14 @@ func (*HintsResponse) Descriptor() ([]byte, []int) {
 	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *HintsResponse) GetHints() []*KeptHints {
+func (x *HintsResponse) GetHints() []*HintStats {
 	if x != nil {
 		return x.Hints
 	}
 	return nil
 }
 
-type KeptHints struct {
+type HintStats struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Node     string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"` // that keeps them
 	Target   string                 `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
@@ -1179,27 +1179,27 @@ type KeptHints struct {
 	OldestMs int64                  `protobuf:"varint,4,opt,name=oldest_ms,json=oldestMs,proto3" json:"oldest_ms,omitempty"`
 	State    string                 `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"` // waiting, draining, drained
 	// Of records, since the node started.
-	Kept          uint64 `protobuf:"varint,6,opt,name=kept,proto3" json:"kept,omitempty"`
-	HandedOver    uint64 `protobuf:"varint,7,opt,name=handed_over,json=handedOver,proto3" json:"handed_over,omitempty"`
-	Refused       uint64 `protobuf:"varint,8,opt,name=refused,proto3" json:"refused,omitempty"` // it was full, or had waited for too long
+	Stored        uint64 `protobuf:"varint,6,opt,name=stored,proto3" json:"stored,omitempty"`
+	Delivered     uint64 `protobuf:"varint,7,opt,name=delivered,proto3" json:"delivered,omitempty"`
+	Rejected      uint64 `protobuf:"varint,8,opt,name=rejected,proto3" json:"rejected,omitempty"` // it was full, or had waited for too long
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *KeptHints) Reset() {
-	*x = KeptHints{}
+func (x *HintStats) Reset() {
+	*x = HintStats{}
 	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *KeptHints) String() string {
+func (x *HintStats) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*KeptHints) ProtoMessage() {}
+func (*HintStats) ProtoMessage() {}
 
-func (x *KeptHints) ProtoReflect() protoreflect.Message {
+func (x *HintStats) ProtoReflect() protoreflect.Message {
 	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1211,63 +1211,63 @@ func (x *KeptHints) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use KeptHints.ProtoReflect.Descriptor instead.
-func (*KeptHints) Descriptor() ([]byte, []int) {
+// Deprecated: Use HintStats.ProtoReflect.Descriptor instead.
+func (*HintStats) Descriptor() ([]byte, []int) {
 	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
-func (x *KeptHints) GetNode() string {
+func (x *HintStats) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *KeptHints) GetTarget() string {
+func (x *HintStats) GetTarget() string {
 	if x != nil {
 		return x.Target
 	}
 	return ""
 }
 
-func (x *KeptHints) GetBytes() uint64 {
+func (x *HintStats) GetBytes() uint64 {
 	if x != nil {
 		return x.Bytes
 	}
 	return 0
 }
 
-func (x *KeptHints) GetOldestMs() int64 {
+func (x *HintStats) GetOldestMs() int64 {
 	if x != nil {
 		return x.OldestMs
 	}
 	return 0
 }
 
-func (x *KeptHints) GetState() string {
+func (x *HintStats) GetState() string {
 	if x != nil {
 		return x.State
 	}
 	return ""
 }
 
-func (x *KeptHints) GetKept() uint64 {
+func (x *HintStats) GetStored() uint64 {
 	if x != nil {
-		return x.Kept
+		return x.Stored
 	}
 	return 0
 }
 
-func (x *KeptHints) GetHandedOver() uint64 {
+func (x *HintStats) GetDelivered() uint64 {
 	if x != nil {
-		return x.HandedOver
+		return x.Delivered
 	}
 	return 0
 }
 
-func (x *KeptHints) GetRefused() uint64 {
+func (x *HintStats) GetRejected() uint64 {
 	if x != nil {
-		return x.Refused
+		return x.Rejected
 	}
 	return 0
 }
@@ -1319,7 +1319,7 @@ func (x *RepairRequest) GetAll() bool {
 type RepairProgress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ranges        uint64                 `protobuf:"varint,1,opt,name=ranges,proto3" json:"ranges,omitempty"`
-	Of            uint64                 `protobuf:"varint,2,opt,name=of,proto3" json:"of,omitempty"`
+	TotalRanges   uint64                 `protobuf:"varint,2,opt,name=total_ranges,json=totalRanges,proto3" json:"total_ranges,omitempty"`
 	Compared      uint64                 `protobuf:"varint,3,opt,name=compared,proto3" json:"compared,omitempty"`
 	Listed        uint64                 `protobuf:"varint,4,opt,name=listed,proto3" json:"listed,omitempty"`
 	Sent          uint64                 `protobuf:"varint,5,opt,name=sent,proto3" json:"sent,omitempty"`
@@ -1365,9 +1365,9 @@ func (x *RepairProgress) GetRanges() uint64 {
 	return 0
 }
 
-func (x *RepairProgress) GetOf() uint64 {
+func (x *RepairProgress) GetTotalRanges() uint64 {
 	if x != nil {
-		return x.Of
+		return x.TotalRanges
 	}
 	return 0
 }
@@ -1404,7 +1404,7 @@ type Change struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // join, leave, replace, weight
 	Node          string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	By            string                 `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"` // replace: the node that takes its place
+	Replacement   string                 `protobuf:"bytes,3,opt,name=replacement,proto3" json:"replacement,omitempty"` // replace: the node that takes its place
 	Weight        float64                `protobuf:"fixed64,4,opt,name=weight,proto3" json:"weight,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1454,9 +1454,9 @@ func (x *Change) GetNode() string {
 	return ""
 }
 
-func (x *Change) GetBy() string {
+func (x *Change) GetReplacement() string {
 	if x != nil {
-		return x.By
+		return x.Replacement
 	}
 	return ""
 }
@@ -1850,9 +1850,9 @@ func (x *AbortResponse) GetEpoch() uint64 {
 
 type FaultsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	CutTo         []string               `protobuf:"bytes,1,rep,name=cut_to,json=cutTo,proto3" json:"cut_to,omitempty"`       // nodes to which nothing goes
-	CutFrom       []string               `protobuf:"bytes,2,rep,name=cut_from,json=cutFrom,proto3" json:"cut_from,omitempty"` // nodes from which nothing is taken
-	SlowMs        uint32                 `protobuf:"varint,3,opt,name=slow_ms,json=slowMs,proto3" json:"slow_ms,omitempty"`   // added to every request of others
+	DropTo        []string               `protobuf:"bytes,1,rep,name=drop_to,json=dropTo,proto3" json:"drop_to,omitempty"`       // nodes to which nothing goes
+	DropFrom      []string               `protobuf:"bytes,2,rep,name=drop_from,json=dropFrom,proto3" json:"drop_from,omitempty"` // nodes from which nothing is taken
+	DelayMs       uint32                 `protobuf:"varint,3,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`   // added to every request of others
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1887,23 +1887,23 @@ func (*FaultsRequest) Descriptor() ([]byte, []int) {
 	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
-func (x *FaultsRequest) GetCutTo() []string {
+func (x *FaultsRequest) GetDropTo() []string {
 	if x != nil {
-		return x.CutTo
+		return x.DropTo
 	}
 	return nil
 }
 
-func (x *FaultsRequest) GetCutFrom() []string {
+func (x *FaultsRequest) GetDropFrom() []string {
 	if x != nil {
-		return x.CutFrom
+		return x.DropFrom
 	}
 	return nil
 }
 
-func (x *FaultsRequest) GetSlowMs() uint32 {
+func (x *FaultsRequest) GetDelayMs() uint32 {
 	if x != nil {
-		return x.SlowMs
+		return x.DelayMs
 	}
 	return 0
 }
@@ -1954,41 +1954,42 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12&\n" +
 	"\x04self\x18\x02 \x01(\v2\x12.cambium.v1.MemberR\x04self\x12\x18\n" +
-	"\astarted\x18\x03 \x01(\bR\astarted\"\xec\x01\n" +
+	"\astarted\x18\x03 \x01(\bR\astarted\"\x85\x02\n" +
 	"\rHelloResponse\x12&\n" +
 	"\x04self\x18\x01 \x01(\v2\x12.cambium.v1.MemberR\x04self\x12\x19\n" +
-	"\bknown_id\x18\x02 \x01(\x04R\aknownId\x12\x1b\n" +
-	"\tknown_run\x18\x03 \x01(\x04R\bknownRun\x12\x1d\n" +
+	"\bknown_id\x18\x02 \x01(\x04R\aknownId\x12+\n" +
+	"\x11known_incarnation\x18\x03 \x01(\x04R\x10knownIncarnation\x12\x1d\n" +
 	"\n" +
 	"holds_data\x18\x04 \x01(\bR\tholdsData\x12\x1a\n" +
 	"\btopology\x18\x05 \x01(\fR\btopology\x12\x12\n" +
 	"\x04etcd\x18\x06 \x03(\tR\x04etcd\x12\x16\n" +
-	"\x06gossip\x18\a \x01(\tR\x06gossip\x12\x14\n" +
-	"\x05floor\x18\b \x01(\x04R\x05floor\"C\n" +
+	"\x06gossip\x18\a \x01(\tR\x06gossip\x12\x1d\n" +
+	"\n" +
+	"reap_floor\x18\b \x01(\x04R\treapFloor\"C\n" +
 	"\fStageRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"\xeb\x01\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"\x89\x02\n" +
 	"\rStageResponse\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06oldest\x18\x02 \x01(\x04R\x06oldest\x12\x16\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
+	"\foldest_epoch\x18\x02 \x01(\x04R\voldestEpoch\x12\x16\n" +
 	"\x06change\x18\x03 \x01(\tR\x06change\x12\x14\n" +
 	"\x05stage\x18\x04 \x01(\tR\x05stage\x12\x12\n" +
 	"\x04done\x18\x05 \x01(\bR\x04done\x12\x16\n" +
-	"\x06ranges\x18\x06 \x01(\x04R\x06ranges\x12\x0e\n" +
-	"\x02of\x18\a \x01(\x04R\x02of\x12\x12\n" +
+	"\x06ranges\x18\x06 \x01(\x04R\x06ranges\x12!\n" +
+	"\ftotal_ranges\x18\a \x01(\x04R\vtotalRanges\x12\x12\n" +
 	"\x04keys\x18\b \x01(\x04R\x04keys\x12\x14\n" +
 	"\x05bytes\x18\t \x01(\x04R\x05bytes\x12\x18\n" +
-	"\atrouble\x18\n" +
-	" \x01(\tR\atrouble\"\x92\x01\n" +
+	"\aproblem\x18\n" +
+	" \x01(\tR\aproblem\"\xa2\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04addr\x18\x03 \x01(\tR\x04addr\x12\x12\n" +
 	"\x04http\x18\x04 \x01(\tR\x04http\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
-	"\x06weight\x18\x06 \x01(\x01R\x06weight\x12\x10\n" +
-	"\x03run\x18\a \x01(\x04R\x03run\".\n" +
+	"\x06weight\x18\x06 \x01(\x01R\x06weight\x12 \n" +
+	"\vincarnation\x18\a \x01(\x04R\vincarnation\".\n" +
 	"\vRingRequest\x12\x1f\n" +
 	"\vknown_epoch\x18\x01 \x01(\x04R\n" +
 	"knownEpoch\"\x9a\x02\n" +
@@ -2016,7 +2017,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\bmetadata\x18\x04 \x01(\tR\bmetadata\x12\x1f\n" +
 	"\vdirty_slots\x18\x05 \x01(\x04R\n" +
 	"dirtySlots\x12+\n" +
-	"\x05hints\x18\x06 \x03(\v2\x15.cambium.v1.KeptHintsR\x05hints\x12<\n" +
+	"\x05hints\x18\x06 \x03(\v2\x15.cambium.v1.HintStatsR\x05hints\x12<\n" +
 	"\n" +
 	"transition\x18\a \x01(\v2\x1c.cambium.v1.TransitionStatusR\n" +
 	"transition\"\xec\x01\n" +
@@ -2051,30 +2052,29 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\tfallbacks\x18\x03 \x03(\v2\x12.cambium.v1.MemberR\tfallbacks\"\x0e\n" +
 	"\fHintsRequest\"<\n" +
 	"\rHintsResponse\x12+\n" +
-	"\x05hints\x18\x01 \x03(\v2\x15.cambium.v1.KeptHintsR\x05hints\"\xcf\x01\n" +
-	"\tKeptHints\x12\x12\n" +
+	"\x05hints\x18\x01 \x03(\v2\x15.cambium.v1.HintStatsR\x05hints\"\xd2\x01\n" +
+	"\tHintStats\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1b\n" +
 	"\toldest_ms\x18\x04 \x01(\x03R\boldestMs\x12\x14\n" +
-	"\x05state\x18\x05 \x01(\tR\x05state\x12\x12\n" +
-	"\x04kept\x18\x06 \x01(\x04R\x04kept\x12\x1f\n" +
-	"\vhanded_over\x18\a \x01(\x04R\n" +
-	"handedOver\x12\x18\n" +
-	"\arefused\x18\b \x01(\x04R\arefused\"!\n" +
+	"\x05state\x18\x05 \x01(\tR\x05state\x12\x16\n" +
+	"\x06stored\x18\x06 \x01(\x04R\x06stored\x12\x1c\n" +
+	"\tdelivered\x18\a \x01(\x04R\tdelivered\x12\x1a\n" +
+	"\brejected\x18\b \x01(\x04R\brejected\"!\n" +
 	"\rRepairRequest\x12\x10\n" +
-	"\x03all\x18\x01 \x01(\bR\x03all\"\x96\x01\n" +
+	"\x03all\x18\x01 \x01(\bR\x03all\"\xa9\x01\n" +
 	"\x0eRepairProgress\x12\x16\n" +
-	"\x06ranges\x18\x01 \x01(\x04R\x06ranges\x12\x0e\n" +
-	"\x02of\x18\x02 \x01(\x04R\x02of\x12\x1a\n" +
+	"\x06ranges\x18\x01 \x01(\x04R\x06ranges\x12!\n" +
+	"\ftotal_ranges\x18\x02 \x01(\x04R\vtotalRanges\x12\x1a\n" +
 	"\bcompared\x18\x03 \x01(\x04R\bcompared\x12\x16\n" +
 	"\x06listed\x18\x04 \x01(\x04R\x06listed\x12\x12\n" +
 	"\x04sent\x18\x05 \x01(\x04R\x04sent\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"X\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"j\n" +
 	"\x06Change\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\x12\x16\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12 \n" +
+	"\vreplacement\x18\x03 \x01(\tR\vreplacement\x12\x16\n" +
 	"\x06weight\x18\x04 \x01(\x01R\x06weight\";\n" +
 	"\vPlanRequest\x12,\n" +
 	"\achanges\x18\x01 \x03(\v2\x12.cambium.v1.ChangeR\achanges\"\xc1\x01\n" +
@@ -2098,11 +2098,11 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\fAbortRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"%\n" +
 	"\rAbortResponse\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"Z\n" +
-	"\rFaultsRequest\x12\x15\n" +
-	"\x06cut_to\x18\x01 \x03(\tR\x05cutTo\x12\x19\n" +
-	"\bcut_from\x18\x02 \x03(\tR\acutFrom\x12\x17\n" +
-	"\aslow_ms\x18\x03 \x01(\rR\x06slowMs\"\x10\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"`\n" +
+	"\rFaultsRequest\x12\x17\n" +
+	"\adrop_to\x18\x01 \x03(\tR\x06dropTo\x12\x1b\n" +
+	"\tdrop_from\x18\x02 \x03(\tR\bdropFrom\x12\x19\n" +
+	"\bdelay_ms\x18\x03 \x01(\rR\adelayMs\"\x10\n" +
 	"\x0eFaultsResponse2\xbf\x04\n" +
 	"\aCluster\x129\n" +
 	"\x04Ring\x12\x17.cambium.v1.RingRequest\x1a\x18.cambium.v1.RingResponse\x12?\n" +
@@ -2151,7 +2151,7 @@ var file_cambium_v1_cluster_proto_goTypes = []any{
 	(*WhereResponse)(nil),    // 13: cambium.v1.WhereResponse
 	(*HintsRequest)(nil),     // 14: cambium.v1.HintsRequest
 	(*HintsResponse)(nil),    // 15: cambium.v1.HintsResponse
-	(*KeptHints)(nil),        // 16: cambium.v1.KeptHints
+	(*HintStats)(nil),        // 16: cambium.v1.HintStats
 	(*RepairRequest)(nil),    // 17: cambium.v1.RepairRequest
 	(*RepairProgress)(nil),   // 18: cambium.v1.RepairProgress
 	(*Change)(nil),           // 19: cambium.v1.Change
@@ -2174,12 +2174,12 @@ var file_cambium_v1_cluster_proto_depIdxs = []int32{
 	6,  // 5: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
 	4,  // 6: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
 	10, // 7: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
-	16, // 8: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.KeptHints
+	16, // 8: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
 	11, // 9: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
 	4,  // 10: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
 	4,  // 11: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
 	4,  // 12: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
-	16, // 13: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.KeptHints
+	16, // 13: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
 	19, // 14: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
 	22, // 15: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
 	5,  // 16: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest

@@ -129,58 +129,58 @@ func (CompareAndSwapResponse_Mismatch) EnumDescriptor() ([]byte, []int) {
 	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{11, 0}
 }
 
-type ResolveResponse_Fate int32
+type OpStatusResponse_Status int32
 
 const (
-	ResolveResponse_FATE_UNSPECIFIED ResolveResponse_Fate = 0
-	ResolveResponse_HAPPENED         ResolveResponse_Fate = 1 // it is there, or a write that has seen it is
-	ResolveResponse_NOT_SEEN         ResolveResponse_Fate = 2 // no node that answered knows it; it may still come
-	ResolveResponse_OVERTAKEN        ResolveResponse_Fate = 3 // too much has been written since to tell
-	ResolveResponse_NOT_HAPPENED     ResolveResponse_Fate = 4 // it is not there, and never will be: the key's register has seen to it
+	OpStatusResponse_STATUS_UNSPECIFIED OpStatusResponse_Status = 0
+	OpStatusResponse_COMMITTED          OpStatusResponse_Status = 1 // it is there, or a write that has seen it is
+	OpStatusResponse_NOT_SEEN           OpStatusResponse_Status = 2 // no node that answered knows it; it may still come
+	OpStatusResponse_HISTORY_EXPIRED    OpStatusResponse_Status = 3 // too much has been written since to tell
+	OpStatusResponse_ABORTED            OpStatusResponse_Status = 4 // it is not there, and never will be: the key's register has seen to it
 )
 
-// Enum value maps for ResolveResponse_Fate.
+// Enum value maps for OpStatusResponse_Status.
 var (
-	ResolveResponse_Fate_name = map[int32]string{
-		0: "FATE_UNSPECIFIED",
-		1: "HAPPENED",
+	OpStatusResponse_Status_name = map[int32]string{
+		0: "STATUS_UNSPECIFIED",
+		1: "COMMITTED",
 		2: "NOT_SEEN",
-		3: "OVERTAKEN",
-		4: "NOT_HAPPENED",
+		3: "HISTORY_EXPIRED",
+		4: "ABORTED",
 	}
-	ResolveResponse_Fate_value = map[string]int32{
-		"FATE_UNSPECIFIED": 0,
-		"HAPPENED":         1,
-		"NOT_SEEN":         2,
-		"OVERTAKEN":        3,
-		"NOT_HAPPENED":     4,
+	OpStatusResponse_Status_value = map[string]int32{
+		"STATUS_UNSPECIFIED": 0,
+		"COMMITTED":          1,
+		"NOT_SEEN":           2,
+		"HISTORY_EXPIRED":    3,
+		"ABORTED":            4,
 	}
 )
 
-func (x ResolveResponse_Fate) Enum() *ResolveResponse_Fate {
-	p := new(ResolveResponse_Fate)
+func (x OpStatusResponse_Status) Enum() *OpStatusResponse_Status {
+	p := new(OpStatusResponse_Status)
 	*p = x
 	return p
 }
 
-func (x ResolveResponse_Fate) String() string {
+func (x OpStatusResponse_Status) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (ResolveResponse_Fate) Descriptor() protoreflect.EnumDescriptor {
+func (OpStatusResponse_Status) Descriptor() protoreflect.EnumDescriptor {
 	return file_cambium_v1_kv_proto_enumTypes[2].Descriptor()
 }
 
-func (ResolveResponse_Fate) Type() protoreflect.EnumType {
+func (OpStatusResponse_Status) Type() protoreflect.EnumType {
 	return &file_cambium_v1_kv_proto_enumTypes[2]
 }
 
-func (x ResolveResponse_Fate) Number() protoreflect.EnumNumber {
+func (x OpStatusResponse_Status) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use ResolveResponse_Fate.Descriptor instead.
-func (ResolveResponse_Fate) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use OpStatusResponse_Status.Descriptor instead.
+func (OpStatusResponse_Status) EnumDescriptor() ([]byte, []int) {
 	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{20, 0}
 }
 
@@ -300,7 +300,7 @@ func (x *Level) GetStrict() bool {
 type Dot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	Birth         uint64                 `protobuf:"varint,2,opt,name=birth,proto3" json:"birth,omitempty"`
+	ActorEpoch    uint64                 `protobuf:"varint,2,opt,name=actor_epoch,json=actorEpoch,proto3" json:"actor_epoch,omitempty"`
 	Counter       uint64                 `protobuf:"varint,3,opt,name=counter,proto3" json:"counter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -343,9 +343,9 @@ func (x *Dot) GetNode() uint64 {
 	return 0
 }
 
-func (x *Dot) GetBirth() uint64 {
+func (x *Dot) GetActorEpoch() uint64 {
 	if x != nil {
-		return x.Birth
+		return x.ActorEpoch
 	}
 	return 0
 }
@@ -361,7 +361,7 @@ func (x *Dot) GetCounter() uint64 {
 type ClockEntry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	Birth         uint64                 `protobuf:"varint,2,opt,name=birth,proto3" json:"birth,omitempty"`
+	ActorEpoch    uint64                 `protobuf:"varint,2,opt,name=actor_epoch,json=actorEpoch,proto3" json:"actor_epoch,omitempty"`
 	Last          uint64                 `protobuf:"varint,3,opt,name=last,proto3" json:"last,omitempty"`
 	Beyond        []uint64               `protobuf:"varint,4,rep,packed,name=beyond,proto3" json:"beyond,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -405,9 +405,9 @@ func (x *ClockEntry) GetNode() uint64 {
 	return 0
 }
 
-func (x *ClockEntry) GetBirth() uint64 {
+func (x *ClockEntry) GetActorEpoch() uint64 {
 	if x != nil {
-		return x.Birth
+		return x.ActorEpoch
 	}
 	return 0
 }
@@ -522,28 +522,28 @@ func (x *Sibling) GetOpId() []byte {
 }
 
 // A node that counted.
-type Place struct {
+type Ack struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	For           string                 `protobuf:"bytes,2,opt,name=for,proto3" json:"for,omitempty"` // the node that it stands in for; empty: it holds the key itself
+	FallbackFor   string                 `protobuf:"bytes,2,opt,name=fallback_for,json=fallbackFor,proto3" json:"fallback_for,omitempty"` // the node that it stands in for; empty: it holds the key itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Place) Reset() {
-	*x = Place{}
+func (x *Ack) Reset() {
+	*x = Ack{}
 	mi := &file_cambium_v1_kv_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Place) String() string {
+func (x *Ack) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Place) ProtoMessage() {}
+func (*Ack) ProtoMessage() {}
 
-func (x *Place) ProtoReflect() protoreflect.Message {
+func (x *Ack) ProtoReflect() protoreflect.Message {
 	mi := &file_cambium_v1_kv_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -555,21 +555,21 @@ func (x *Place) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Place.ProtoReflect.Descriptor instead.
-func (*Place) Descriptor() ([]byte, []int) {
+// Deprecated: Use Ack.ProtoReflect.Descriptor instead.
+func (*Ack) Descriptor() ([]byte, []int) {
 	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *Place) GetNode() string {
+func (x *Ack) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *Place) GetFor() string {
+func (x *Ack) GetFallbackFor() string {
 	if x != nil {
-		return x.For
+		return x.FallbackFor
 	}
 	return ""
 }
@@ -654,14 +654,14 @@ type GetResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Siblings []*Sibling             `protobuf:"bytes,1,rep,name=siblings,proto3" json:"siblings,omitempty"` // none: absent
 	Context  []byte                 `protobuf:"bytes,2,opt,name=context,proto3" json:"context,omitempty"`   // what was read, for the next put of this key; opaque
-	Answered []*Place               `protobuf:"bytes,3,rep,name=answered,proto3" json:"answered,omitempty"`
+	Answered []*Ack                 `protobuf:"bytes,3,rep,name=answered,proto3" json:"answered,omitempty"`
 	Repaired bool                   `protobuf:"varint,4,opt,name=repaired,proto3" json:"repaired,omitempty"` // a node lacked something
 	// The key is linearizable. An answer to ONE, QUORUM or ALL may be older than what was decided. One to LINEARIZABLE holds: it has
 	// no answered and no repaired, and of its values none has expired, whatever the clock says.
 	Linearizable bool `protobuf:"varint,5,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
 	// How many versions came to light that nodes had stored which did not know the key to be linearizable. They are siblings
 	// now, or, but for a get, will be for the next operation.
-	Strays uint32 `protobuf:"varint,6,opt,name=strays,proto3" json:"strays,omitempty"`
+	UnmergedWrites uint32 `protobuf:"varint,6,opt,name=unmerged_writes,json=unmergedWrites,proto3" json:"unmerged_writes,omitempty"`
 	// This is what will be there, one value or none, when all writes that are under way have succeeded, which they may not. There is no context:
 	// who changes it expects what the sibling's op_id has written, or that the key is absent.
 	Uncommitted   bool `protobuf:"varint,7,opt,name=uncommitted,proto3" json:"uncommitted,omitempty"`
@@ -713,7 +713,7 @@ func (x *GetResponse) GetContext() []byte {
 	return nil
 }
 
-func (x *GetResponse) GetAnswered() []*Place {
+func (x *GetResponse) GetAnswered() []*Ack {
 	if x != nil {
 		return x.Answered
 	}
@@ -734,9 +734,9 @@ func (x *GetResponse) GetLinearizable() bool {
 	return false
 }
 
-func (x *GetResponse) GetStrays() uint32 {
+func (x *GetResponse) GetUnmergedWrites() uint32 {
 	if x != nil {
-		return x.Strays
+		return x.UnmergedWrites
 	}
 	return 0
 }
@@ -760,7 +760,7 @@ type PutRequest struct {
 	OpId    []byte `protobuf:"bytes,6,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`     // 16 bytes: another try with the same makes no second sibling; empty: the node makes one
 	Retried bool   `protobuf:"varint,7,opt,name=retried,proto3" json:"retried,omitempty"`          // an earlier try of op_id may have been stored, or may still be
 	// LINEARIZABLE: a time of the cluster from before the first try, the same with each, in the form of Sibling.time: the latest that a
-	// value had, and not below that of a session's header and what has passed since. Then less is OVERTAKEN. 0: none is known.
+	// value had, and not below that of a session's header and what has passed since. Then less is HISTORY_EXPIRED. 0: none is known.
 	Since         uint64 `protobuf:"varint,8,opt,name=since,proto3" json:"since,omitempty"`
 	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"` // as in GetRequest
 	unknownFields protoimpl.UnknownFields
@@ -861,15 +861,15 @@ func (x *PutRequest) GetNamespace() string {
 }
 
 type PutResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Context       []byte                 `protobuf:"bytes,1,opt,name=context,proto3" json:"context,omitempty"`           // what the key's nodes hold as far as the writer knows, for its next put
-	Siblings      uint32                 `protobuf:"varint,2,opt,name=siblings,proto3" json:"siblings,omitempty"`        // how many values the key has now; more than 1: concurrent to others
-	Acknowledged  []*Place               `protobuf:"bytes,3,rep,name=acknowledged,proto3" json:"acknowledged,omitempty"` // none: a majority of the key's own nodes, as the register decides
-	OpId          []byte                 `protobuf:"bytes,4,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
-	Linearizable  bool                   `protobuf:"varint,5,opt,name=linearizable,proto3" json:"linearizable,omitempty"` // the key is: its register has ordered the write
-	Strays        uint32                 `protobuf:"varint,6,opt,name=strays,proto3" json:"strays,omitempty"`             // as in GetResponse
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Context        []byte                 `protobuf:"bytes,1,opt,name=context,proto3" json:"context,omitempty"`           // what the key's nodes hold as far as the writer knows, for its next put
+	Siblings       uint32                 `protobuf:"varint,2,opt,name=siblings,proto3" json:"siblings,omitempty"`        // how many values the key has now; more than 1: concurrent to others
+	Acknowledged   []*Ack                 `protobuf:"bytes,3,rep,name=acknowledged,proto3" json:"acknowledged,omitempty"` // none: a majority of the key's own nodes, as the register decides
+	OpId           []byte                 `protobuf:"bytes,4,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
+	Linearizable   bool                   `protobuf:"varint,5,opt,name=linearizable,proto3" json:"linearizable,omitempty"`                           // the key is: its register has ordered the write
+	UnmergedWrites uint32                 `protobuf:"varint,6,opt,name=unmerged_writes,json=unmergedWrites,proto3" json:"unmerged_writes,omitempty"` // as in GetResponse
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PutResponse) Reset() {
@@ -916,7 +916,7 @@ func (x *PutResponse) GetSiblings() uint32 {
 	return 0
 }
 
-func (x *PutResponse) GetAcknowledged() []*Place {
+func (x *PutResponse) GetAcknowledged() []*Ack {
 	if x != nil {
 		return x.Acknowledged
 	}
@@ -937,9 +937,9 @@ func (x *PutResponse) GetLinearizable() bool {
 	return false
 }
 
-func (x *PutResponse) GetStrays() uint32 {
+func (x *PutResponse) GetUnmergedWrites() uint32 {
 	if x != nil {
-		return x.Strays
+		return x.UnmergedWrites
 	}
 	return 0
 }
@@ -1048,7 +1048,7 @@ type CompareAndSwapRequest struct {
 	//	*CompareAndSwapRequest_ExpectValue
 	//	*CompareAndSwapRequest_ExpectContext
 	//	*CompareAndSwapRequest_ExpectAbsent
-	//	*CompareAndSwapRequest_ExpectWritten
+	//	*CompareAndSwapRequest_ExpectWrittenBy
 	Expect        isCompareAndSwapRequest_Expect `protobuf_oneof:"expect"`
 	OpId          []byte                         `protobuf:"bytes,8,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`     // 16 bytes: another try with the same is done once. A UUID of version 8 ends what its last 6 bytes count: distrib.Sequence
 	Retried       bool                           `protobuf:"varint,9,opt,name=retried,proto3" json:"retried,omitempty"`          // as in PutRequest
@@ -1151,10 +1151,10 @@ func (x *CompareAndSwapRequest) GetExpectAbsent() bool {
 	return false
 }
 
-func (x *CompareAndSwapRequest) GetExpectWritten() []byte {
+func (x *CompareAndSwapRequest) GetExpectWrittenBy() []byte {
 	if x != nil {
-		if x, ok := x.Expect.(*CompareAndSwapRequest_ExpectWritten); ok {
-			return x.ExpectWritten
+		if x, ok := x.Expect.(*CompareAndSwapRequest_ExpectWrittenBy); ok {
+			return x.ExpectWrittenBy
 		}
 	}
 	return nil
@@ -1211,8 +1211,8 @@ type CompareAndSwapRequest_ExpectAbsent struct {
 	ExpectAbsent bool `protobuf:"varint,7,opt,name=expect_absent,json=expectAbsent,proto3,oneof"` // there is no value
 }
 
-type CompareAndSwapRequest_ExpectWritten struct {
-	ExpectWritten []byte `protobuf:"bytes,11,opt,name=expect_written,json=expectWritten,proto3,oneof"` // there is one value, and the operation of this op_id has written it
+type CompareAndSwapRequest_ExpectWrittenBy struct {
+	ExpectWrittenBy []byte `protobuf:"bytes,11,opt,name=expect_written_by,json=expectWrittenBy,proto3,oneof"` // there is one value, and the operation of this op_id has written it
 }
 
 func (*CompareAndSwapRequest_ExpectValue) isCompareAndSwapRequest_Expect() {}
@@ -1221,7 +1221,7 @@ func (*CompareAndSwapRequest_ExpectContext) isCompareAndSwapRequest_Expect() {}
 
 func (*CompareAndSwapRequest_ExpectAbsent) isCompareAndSwapRequest_Expect() {}
 
-func (*CompareAndSwapRequest_ExpectWritten) isCompareAndSwapRequest_Expect() {}
+func (*CompareAndSwapRequest_ExpectWrittenBy) isCompareAndSwapRequest_Expect() {}
 
 type CompareAndSwapResponse struct {
 	state         protoimpl.MessageState          `protogen:"open.v1"`
@@ -1671,7 +1671,7 @@ func (x *ScanEntry) GetContext() []byte {
 	return nil
 }
 
-type ResolveRequest struct {
+type OpStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	OpId  []byte                 `protobuf:"bytes,2,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
@@ -1683,20 +1683,20 @@ type ResolveRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ResolveRequest) Reset() {
-	*x = ResolveRequest{}
+func (x *OpStatusRequest) Reset() {
+	*x = OpStatusRequest{}
 	mi := &file_cambium_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ResolveRequest) String() string {
+func (x *OpStatusRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ResolveRequest) ProtoMessage() {}
+func (*OpStatusRequest) ProtoMessage() {}
 
-func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
+func (x *OpStatusRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_cambium_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1708,68 +1708,68 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
-func (*ResolveRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use OpStatusRequest.ProtoReflect.Descriptor instead.
+func (*OpStatusRequest) Descriptor() ([]byte, []int) {
 	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *ResolveRequest) GetKey() []byte {
+func (x *OpStatusRequest) GetKey() []byte {
 	if x != nil {
 		return x.Key
 	}
 	return nil
 }
 
-func (x *ResolveRequest) GetOpId() []byte {
+func (x *OpStatusRequest) GetOpId() []byte {
 	if x != nil {
 		return x.OpId
 	}
 	return nil
 }
 
-func (x *ResolveRequest) GetLinearizable() bool {
+func (x *OpStatusRequest) GetLinearizable() bool {
 	if x != nil {
 		return x.Linearizable
 	}
 	return false
 }
 
-func (x *ResolveRequest) GetSince() uint64 {
+func (x *OpStatusRequest) GetSince() uint64 {
 	if x != nil {
 		return x.Since
 	}
 	return 0
 }
 
-func (x *ResolveRequest) GetNamespace() string {
+func (x *OpStatusRequest) GetNamespace() string {
 	if x != nil {
 		return x.Namespace
 	}
 	return ""
 }
 
-type ResolveResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Fate          ResolveResponse_Fate   `protobuf:"varint,1,opt,name=fate,proto3,enum=cambium.v1.ResolveResponse_Fate" json:"fate,omitempty"`
-	Answered      []*Place               `protobuf:"bytes,2,rep,name=answered,proto3" json:"answered,omitempty"`
+type OpStatusResponse struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Status        OpStatusResponse_Status `protobuf:"varint,1,opt,name=status,proto3,enum=cambium.v1.OpStatusResponse_Status" json:"status,omitempty"`
+	Answered      []*Ack                  `protobuf:"bytes,2,rep,name=answered,proto3" json:"answered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ResolveResponse) Reset() {
-	*x = ResolveResponse{}
+func (x *OpStatusResponse) Reset() {
+	*x = OpStatusResponse{}
 	mi := &file_cambium_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ResolveResponse) String() string {
+func (x *OpStatusResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ResolveResponse) ProtoMessage() {}
+func (*OpStatusResponse) ProtoMessage() {}
 
-func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
+func (x *OpStatusResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_cambium_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1781,19 +1781,19 @@ func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ResolveResponse.ProtoReflect.Descriptor instead.
-func (*ResolveResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use OpStatusResponse.ProtoReflect.Descriptor instead.
+func (*OpStatusResponse) Descriptor() ([]byte, []int) {
 	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
-func (x *ResolveResponse) GetFate() ResolveResponse_Fate {
+func (x *OpStatusResponse) GetStatus() OpStatusResponse_Status {
 	if x != nil {
-		return x.Fate
+		return x.Status
 	}
-	return ResolveResponse_FATE_UNSPECIFIED
+	return OpStatusResponse_STATUS_UNSPECIFIED
 }
 
-func (x *ResolveResponse) GetAnswered() []*Place {
+func (x *OpStatusResponse) GetAnswered() []*Ack {
 	if x != nil {
 		return x.Answered
 	}
@@ -1810,10 +1810,10 @@ type SessionRequest struct {
 	//	*SessionRequest_Put
 	//	*SessionRequest_Delete
 	//	*SessionRequest_CompareAndSwap
-	//	*SessionRequest_Resolve
+	//	*SessionRequest_OpStatus
 	//	*SessionRequest_Batch
 	Op            isSessionRequest_Op `protobuf_oneof:"op"`
-	Parts         bool                `protobuf:"varint,9,opt,name=parts,proto3" json:"parts,omitempty"` // a long answer may come in parts
+	AcceptChunks  bool                `protobuf:"varint,9,opt,name=accept_chunks,json=acceptChunks,proto3" json:"accept_chunks,omitempty"` // a long answer may come in parts
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1905,10 +1905,10 @@ func (x *SessionRequest) GetCompareAndSwap() *CompareAndSwapRequest {
 	return nil
 }
 
-func (x *SessionRequest) GetResolve() *ResolveRequest {
+func (x *SessionRequest) GetOpStatus() *OpStatusRequest {
 	if x != nil {
-		if x, ok := x.Op.(*SessionRequest_Resolve); ok {
-			return x.Resolve
+		if x, ok := x.Op.(*SessionRequest_OpStatus); ok {
+			return x.OpStatus
 		}
 	}
 	return nil
@@ -1923,9 +1923,9 @@ func (x *SessionRequest) GetBatch() *SessionBatch {
 	return nil
 }
 
-func (x *SessionRequest) GetParts() bool {
+func (x *SessionRequest) GetAcceptChunks() bool {
 	if x != nil {
-		return x.Parts
+		return x.AcceptChunks
 	}
 	return false
 }
@@ -1950,8 +1950,8 @@ type SessionRequest_CompareAndSwap struct {
 	CompareAndSwap *CompareAndSwapRequest `protobuf:"bytes,6,opt,name=compare_and_swap,json=compareAndSwap,proto3,oneof"`
 }
 
-type SessionRequest_Resolve struct {
-	Resolve *ResolveRequest `protobuf:"bytes,7,opt,name=resolve,proto3,oneof"`
+type SessionRequest_OpStatus struct {
+	OpStatus *OpStatusRequest `protobuf:"bytes,7,opt,name=op_status,json=opStatus,proto3,oneof"`
 }
 
 type SessionRequest_Batch struct {
@@ -1966,7 +1966,7 @@ func (*SessionRequest_Delete) isSessionRequest_Op() {}
 
 func (*SessionRequest_CompareAndSwap) isSessionRequest_Op() {}
 
-func (*SessionRequest_Resolve) isSessionRequest_Op() {}
+func (*SessionRequest_OpStatus) isSessionRequest_Op() {}
 
 func (*SessionRequest_Batch) isSessionRequest_Op() {}
 
@@ -2022,10 +2022,10 @@ type SessionResponse struct {
 	//	*SessionResponse_Get
 	//	*SessionResponse_Put
 	//	*SessionResponse_CompareAndSwap
-	//	*SessionResponse_Resolve
+	//	*SessionResponse_OpStatus
 	//	*SessionResponse_Failure
 	//	*SessionResponse_Batch
-	//	*SessionResponse_Part
+	//	*SessionResponse_Chunk
 	Result        isSessionResponse_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2102,10 +2102,10 @@ func (x *SessionResponse) GetCompareAndSwap() *CompareAndSwapResponse {
 	return nil
 }
 
-func (x *SessionResponse) GetResolve() *ResolveResponse {
+func (x *SessionResponse) GetOpStatus() *OpStatusResponse {
 	if x != nil {
-		if x, ok := x.Result.(*SessionResponse_Resolve); ok {
-			return x.Resolve
+		if x, ok := x.Result.(*SessionResponse_OpStatus); ok {
+			return x.OpStatus
 		}
 	}
 	return nil
@@ -2129,10 +2129,10 @@ func (x *SessionResponse) GetBatch() *SessionResponses {
 	return nil
 }
 
-func (x *SessionResponse) GetPart() *Part {
+func (x *SessionResponse) GetChunk() *Chunk {
 	if x != nil {
-		if x, ok := x.Result.(*SessionResponse_Part); ok {
-			return x.Part
+		if x, ok := x.Result.(*SessionResponse_Chunk); ok {
+			return x.Chunk
 		}
 	}
 	return nil
@@ -2154,8 +2154,8 @@ type SessionResponse_CompareAndSwap struct {
 	CompareAndSwap *CompareAndSwapResponse `protobuf:"bytes,4,opt,name=compare_and_swap,json=compareAndSwap,proto3,oneof"`
 }
 
-type SessionResponse_Resolve struct {
-	Resolve *ResolveResponse `protobuf:"bytes,5,opt,name=resolve,proto3,oneof"`
+type SessionResponse_OpStatus struct {
+	OpStatus *OpStatusResponse `protobuf:"bytes,5,opt,name=op_status,json=opStatus,proto3,oneof"`
 }
 
 type SessionResponse_Failure struct {
@@ -2166,8 +2166,8 @@ type SessionResponse_Batch struct {
 	Batch *SessionResponses `protobuf:"bytes,7,opt,name=batch,proto3,oneof"` // several at once
 }
 
-type SessionResponse_Part struct {
-	Part *Part `protobuf:"bytes,8,opt,name=part,proto3,oneof"` // of a long answer, others pass between its parts
+type SessionResponse_Chunk struct {
+	Chunk *Chunk `protobuf:"bytes,8,opt,name=chunk,proto3,oneof"` // of a long answer, others pass between its parts
 }
 
 func (*SessionResponse_Get) isSessionResponse_Result() {}
@@ -2176,13 +2176,13 @@ func (*SessionResponse_Put) isSessionResponse_Result() {}
 
 func (*SessionResponse_CompareAndSwap) isSessionResponse_Result() {}
 
-func (*SessionResponse_Resolve) isSessionResponse_Result() {}
+func (*SessionResponse_OpStatus) isSessionResponse_Result() {}
 
 func (*SessionResponse_Failure) isSessionResponse_Result() {}
 
 func (*SessionResponse_Batch) isSessionResponse_Result() {}
 
-func (*SessionResponse_Part) isSessionResponse_Result() {}
+func (*SessionResponse_Chunk) isSessionResponse_Result() {}
 
 type SessionResponses struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2229,28 +2229,28 @@ func (x *SessionResponses) GetResponses() []*SessionResponse {
 }
 
 // A part of an answer. Those of one id, put together as they come, are an encoded SessionResponse.
-type Part struct {
+type Chunk struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	Rest          uint64                 `protobuf:"varint,2,opt,name=rest,proto3" json:"rest,omitempty"` // bytes that are still to come; 0: this is the last
+	Remaining     uint64                 `protobuf:"varint,2,opt,name=remaining,proto3" json:"remaining,omitempty"` // bytes that are still to come; 0: this is the last
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Part) Reset() {
-	*x = Part{}
+func (x *Chunk) Reset() {
+	*x = Chunk{}
 	mi := &file_cambium_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Part) String() string {
+func (x *Chunk) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Part) ProtoMessage() {}
+func (*Chunk) ProtoMessage() {}
 
-func (x *Part) ProtoReflect() protoreflect.Message {
+func (x *Chunk) ProtoReflect() protoreflect.Message {
 	mi := &file_cambium_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2262,21 +2262,21 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Part.ProtoReflect.Descriptor instead.
-func (*Part) Descriptor() ([]byte, []int) {
+// Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
+func (*Chunk) Descriptor() ([]byte, []int) {
 	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *Part) GetData() []byte {
+func (x *Chunk) GetData() []byte {
 	if x != nil {
 		return x.Data
 	}
 	return nil
 }
 
-func (x *Part) GetRest() uint64 {
+func (x *Chunk) GetRemaining() uint64 {
 	if x != nil {
-		return x.Rest
+		return x.Remaining
 	}
 	return 0
 }
@@ -2288,12 +2288,12 @@ type Failure struct {
 	Message string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	Outcome Failure_Outcome        `protobuf:"varint,3,opt,name=outcome,proto3,enum=cambium.v1.Failure_Outcome" json:"outcome,omitempty"`
 	// A word for programs: UNAVAILABLE, TIMEOUT, OVERLOADED, CANCELED, TOO_MANY_SIBLINGS, TOO_LARGE, INVALID_ARGUMENT.
-	// Of writes of linearizable keys: MISMATCH, the context has not seen all that is there; NOT_HAPPENED, as in ResolveResponse;
-	// OVERTAKEN, it was tried before, and too much has been written since to tell whether it happened; LINEARIZABLE_KEY, too few of the
+	// Of writes of linearizable keys: MISMATCH, the context has not seen all that is there; ABORTED, as in OpStatusResponse;
+	// HISTORY_EXPIRED, it was tried before, and too much has been written since to tell whether it happened; LINEARIZABLE_KEY, too few of the
 	// key's own nodes can be reached for an eventual write of a linearizable key.
 	Reason        string          `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	Replicas      []*ReplicaState `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	Try           string          `protobuf:"bytes,6,opt,name=try,proto3" json:"try,omitempty"` // what to try
+	Suggestion    string          `protobuf:"bytes,6,opt,name=suggestion,proto3" json:"suggestion,omitempty"` // what to try
 	OpId          []byte          `protobuf:"bytes,7,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
 	RetryAfterMs  uint32          `protobuf:"varint,8,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"` // where overloaded
 	Current       *GetResponse    `protobuf:"bytes,9,opt,name=current,proto3" json:"current,omitempty"`                                  // of a MISMATCH: what is there; not in a status of more than 4 KiB
@@ -2366,9 +2366,9 @@ func (x *Failure) GetReplicas() []*ReplicaState {
 	return nil
 }
 
-func (x *Failure) GetTry() string {
+func (x *Failure) GetSuggestion() string {
 	if x != nil {
-		return x.Try
+		return x.Suggestion
 	}
 	return ""
 }
@@ -2463,15 +2463,17 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x05Level\x129\n" +
 	"\vconsistency\x18\x01 \x01(\x0e2\x17.cambium.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05nodes\x18\x02 \x01(\rR\x05nodes\x12\x16\n" +
-	"\x06strict\x18\x03 \x01(\bR\x06strict\"I\n" +
+	"\x06strict\x18\x03 \x01(\bR\x06strict\"T\n" +
 	"\x03Dot\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
-	"\x05birth\x18\x02 \x01(\x04R\x05birth\x12\x18\n" +
-	"\acounter\x18\x03 \x01(\x04R\acounter\"b\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1f\n" +
+	"\vactor_epoch\x18\x02 \x01(\x04R\n" +
+	"actorEpoch\x12\x18\n" +
+	"\acounter\x18\x03 \x01(\x04R\acounter\"m\n" +
 	"\n" +
 	"ClockEntry\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
-	"\x05birth\x18\x02 \x01(\x04R\x05birth\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1f\n" +
+	"\vactor_epoch\x18\x02 \x01(\x04R\n" +
+	"actorEpoch\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x04R\x04last\x12\x16\n" +
 	"\x06beyond\x18\x04 \x03(\x04R\x06beyond\"\xd0\x01\n" +
 	"\aSibling\x12\x14\n" +
@@ -2482,24 +2484,24 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x04time\x18\x04 \x01(\x04R\x04time\x12!\n" +
 	"\x03dot\x18\x05 \x01(\v2\x0f.cambium.v1.DotR\x03dot\x12*\n" +
 	"\x04past\x18\x06 \x03(\v2\x16.cambium.v1.ClockEntryR\x04past\x12\x13\n" +
-	"\x05op_id\x18\a \x01(\fR\x04opId\"-\n" +
-	"\x05Place\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x10\n" +
-	"\x03for\x18\x02 \x01(\tR\x03for\"\x9f\x01\n" +
+	"\x05op_id\x18\a \x01(\fR\x04opId\"<\n" +
+	"\x03Ack\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12!\n" +
+	"\ffallback_for\x18\x02 \x01(\tR\vfallbackFor\"\x9f\x01\n" +
 	"\n" +
 	"GetRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
 	"\x05level\x18\x02 \x01(\v2\x11.cambium.v1.LevelR\x05level\x12\x16\n" +
 	"\x06repair\x18\x03 \x01(\bR\x06repair\x12 \n" +
 	"\vuncommitted\x18\x04 \x01(\bR\vuncommitted\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x81\x02\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x90\x02\n" +
 	"\vGetResponse\x12/\n" +
 	"\bsiblings\x18\x01 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
-	"\acontext\x18\x02 \x01(\fR\acontext\x12-\n" +
-	"\banswered\x18\x03 \x03(\v2\x11.cambium.v1.PlaceR\banswered\x12\x1a\n" +
+	"\acontext\x18\x02 \x01(\fR\acontext\x12+\n" +
+	"\banswered\x18\x03 \x03(\v2\x0f.cambium.v1.AckR\banswered\x12\x1a\n" +
 	"\brepaired\x18\x04 \x01(\bR\brepaired\x12\"\n" +
-	"\flinearizable\x18\x05 \x01(\bR\flinearizable\x12\x16\n" +
-	"\x06strays\x18\x06 \x01(\rR\x06strays\x12 \n" +
+	"\flinearizable\x18\x05 \x01(\bR\flinearizable\x12'\n" +
+	"\x0funmerged_writes\x18\x06 \x01(\rR\x0eunmergedWrites\x12 \n" +
 	"\vuncommitted\x18\a \x01(\bR\vuncommitted\"\xf1\x01\n" +
 	"\n" +
 	"PutRequest\x12\x10\n" +
@@ -2511,14 +2513,14 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x05op_id\x18\x06 \x01(\fR\x04opId\x12\x18\n" +
 	"\aretried\x18\a \x01(\bR\aretried\x12\x14\n" +
 	"\x05since\x18\b \x01(\x04R\x05since\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xcb\x01\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xda\x01\n" +
 	"\vPutResponse\x12\x18\n" +
 	"\acontext\x18\x01 \x01(\fR\acontext\x12\x1a\n" +
-	"\bsiblings\x18\x02 \x01(\rR\bsiblings\x125\n" +
-	"\facknowledged\x18\x03 \x03(\v2\x11.cambium.v1.PlaceR\facknowledged\x12\x13\n" +
+	"\bsiblings\x18\x02 \x01(\rR\bsiblings\x123\n" +
+	"\facknowledged\x18\x03 \x03(\v2\x0f.cambium.v1.AckR\facknowledged\x12\x13\n" +
 	"\x05op_id\x18\x04 \x01(\fR\x04opId\x12\"\n" +
-	"\flinearizable\x18\x05 \x01(\bR\flinearizable\x12\x16\n" +
-	"\x06strays\x18\x06 \x01(\rR\x06strays\"\xc7\x01\n" +
+	"\flinearizable\x18\x05 \x01(\bR\flinearizable\x12'\n" +
+	"\x0funmerged_writes\x18\x06 \x01(\rR\x0eunmergedWrites\"\xc7\x01\n" +
 	"\rDeleteRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
 	"\x05level\x18\x02 \x01(\v2\x11.cambium.v1.LevelR\x05level\x12\x18\n" +
@@ -2526,7 +2528,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x05op_id\x18\x04 \x01(\fR\x04opId\x12\x18\n" +
 	"\aretried\x18\x05 \x01(\bR\aretried\x12\x14\n" +
 	"\x05since\x18\x06 \x01(\x04R\x05since\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x9b\x03\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xa0\x03\n" +
 	"\x15CompareAndSwapRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -2534,8 +2536,8 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\x12#\n" +
 	"\fexpect_value\x18\x05 \x01(\fH\x00R\vexpectValue\x12'\n" +
 	"\x0eexpect_context\x18\x06 \x01(\fH\x00R\rexpectContext\x12%\n" +
-	"\rexpect_absent\x18\a \x01(\bH\x00R\fexpectAbsent\x12'\n" +
-	"\x0eexpect_written\x18\v \x01(\fH\x00R\rexpectWritten\x12\x13\n" +
+	"\rexpect_absent\x18\a \x01(\bH\x00R\fexpectAbsent\x12,\n" +
+	"\x11expect_written_by\x18\v \x01(\fH\x00R\x0fexpectWrittenBy\x12\x13\n" +
 	"\x05op_id\x18\b \x01(\fR\x04opId\x12\x18\n" +
 	"\aretried\x18\t \x01(\bR\aretried\x12\x14\n" +
 	"\x05since\x18\n" +
@@ -2574,22 +2576,22 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x06R\x05token\x12/\n" +
 	"\bsiblings\x18\x03 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
-	"\acontext\x18\x04 \x01(\fR\acontext\"\x8f\x01\n" +
-	"\x0eResolveRequest\x12\x10\n" +
+	"\acontext\x18\x04 \x01(\fR\acontext\"\x90\x01\n" +
+	"\x0fOpStatusRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x13\n" +
 	"\x05op_id\x18\x02 \x01(\fR\x04opId\x12\"\n" +
 	"\flinearizable\x18\x03 \x01(\bR\flinearizable\x12\x14\n" +
 	"\x05since\x18\x04 \x01(\x04R\x05since\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xd1\x01\n" +
-	"\x0fResolveResponse\x124\n" +
-	"\x04fate\x18\x01 \x01(\x0e2 .cambium.v1.ResolveResponse.FateR\x04fate\x12-\n" +
-	"\banswered\x18\x02 \x03(\v2\x11.cambium.v1.PlaceR\banswered\"Y\n" +
-	"\x04Fate\x12\x14\n" +
-	"\x10FATE_UNSPECIFIED\x10\x00\x12\f\n" +
-	"\bHAPPENED\x10\x01\x12\f\n" +
-	"\bNOT_SEEN\x10\x02\x12\r\n" +
-	"\tOVERTAKEN\x10\x03\x12\x10\n" +
-	"\fNOT_HAPPENED\x10\x04\"\xa1\x03\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xdd\x01\n" +
+	"\x10OpStatusResponse\x12;\n" +
+	"\x06status\x18\x01 \x01(\x0e2#.cambium.v1.OpStatusResponse.StatusR\x06status\x12+\n" +
+	"\banswered\x18\x02 \x03(\v2\x0f.cambium.v1.AckR\banswered\"_\n" +
+	"\x06Status\x12\x16\n" +
+	"\x12STATUS_UNSPECIFIED\x10\x00\x12\r\n" +
+	"\tCOMMITTED\x10\x01\x12\f\n" +
+	"\bNOT_SEEN\x10\x02\x12\x13\n" +
+	"\x0fHISTORY_EXPIRED\x10\x03\x12\v\n" +
+	"\aABORTED\x10\x04\"\xb4\x03\n" +
 	"\x0eSessionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -2597,35 +2599,37 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x03get\x18\x03 \x01(\v2\x16.cambium.v1.GetRequestH\x00R\x03get\x12*\n" +
 	"\x03put\x18\x04 \x01(\v2\x16.cambium.v1.PutRequestH\x00R\x03put\x123\n" +
 	"\x06delete\x18\x05 \x01(\v2\x19.cambium.v1.DeleteRequestH\x00R\x06delete\x12M\n" +
-	"\x10compare_and_swap\x18\x06 \x01(\v2!.cambium.v1.CompareAndSwapRequestH\x00R\x0ecompareAndSwap\x126\n" +
-	"\aresolve\x18\a \x01(\v2\x1a.cambium.v1.ResolveRequestH\x00R\aresolve\x120\n" +
-	"\x05batch\x18\b \x01(\v2\x18.cambium.v1.SessionBatchH\x00R\x05batch\x12\x14\n" +
-	"\x05parts\x18\t \x01(\bR\x05partsB\x04\n" +
+	"\x10compare_and_swap\x18\x06 \x01(\v2!.cambium.v1.CompareAndSwapRequestH\x00R\x0ecompareAndSwap\x12:\n" +
+	"\top_status\x18\a \x01(\v2\x1b.cambium.v1.OpStatusRequestH\x00R\bopStatus\x120\n" +
+	"\x05batch\x18\b \x01(\v2\x18.cambium.v1.SessionBatchH\x00R\x05batch\x12#\n" +
+	"\raccept_chunks\x18\t \x01(\bR\facceptChunksB\x04\n" +
 	"\x02op\"F\n" +
 	"\fSessionBatch\x126\n" +
-	"\brequests\x18\x01 \x03(\v2\x1a.cambium.v1.SessionRequestR\brequests\"\x9d\x03\n" +
+	"\brequests\x18\x01 \x03(\v2\x1a.cambium.v1.SessionRequestR\brequests\"\xa4\x03\n" +
 	"\x0fSessionResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12+\n" +
 	"\x03get\x18\x02 \x01(\v2\x17.cambium.v1.GetResponseH\x00R\x03get\x12+\n" +
 	"\x03put\x18\x03 \x01(\v2\x17.cambium.v1.PutResponseH\x00R\x03put\x12N\n" +
-	"\x10compare_and_swap\x18\x04 \x01(\v2\".cambium.v1.CompareAndSwapResponseH\x00R\x0ecompareAndSwap\x127\n" +
-	"\aresolve\x18\x05 \x01(\v2\x1b.cambium.v1.ResolveResponseH\x00R\aresolve\x12/\n" +
+	"\x10compare_and_swap\x18\x04 \x01(\v2\".cambium.v1.CompareAndSwapResponseH\x00R\x0ecompareAndSwap\x12;\n" +
+	"\top_status\x18\x05 \x01(\v2\x1c.cambium.v1.OpStatusResponseH\x00R\bopStatus\x12/\n" +
 	"\afailure\x18\x06 \x01(\v2\x13.cambium.v1.FailureH\x00R\afailure\x124\n" +
-	"\x05batch\x18\a \x01(\v2\x1c.cambium.v1.SessionResponsesH\x00R\x05batch\x12&\n" +
-	"\x04part\x18\b \x01(\v2\x10.cambium.v1.PartH\x00R\x04partB\b\n" +
+	"\x05batch\x18\a \x01(\v2\x1c.cambium.v1.SessionResponsesH\x00R\x05batch\x12)\n" +
+	"\x05chunk\x18\b \x01(\v2\x11.cambium.v1.ChunkH\x00R\x05chunkB\b\n" +
 	"\x06result\"M\n" +
 	"\x10SessionResponses\x129\n" +
-	"\tresponses\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\tresponses\".\n" +
-	"\x04Part\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
-	"\x04rest\x18\x02 \x01(\x04R\x04rest\"\xf9\x02\n" +
+	"\tresponses\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\tresponses\"9\n" +
+	"\x05Chunk\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1c\n" +
+	"\tremaining\x18\x02 \x01(\x04R\tremaining\"\x87\x03\n" +
 	"\aFailure\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x125\n" +
 	"\aoutcome\x18\x03 \x01(\x0e2\x1b.cambium.v1.Failure.OutcomeR\aoutcome\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x124\n" +
-	"\breplicas\x18\x05 \x03(\v2\x18.cambium.v1.ReplicaStateR\breplicas\x12\x10\n" +
-	"\x03try\x18\x06 \x01(\tR\x03try\x12\x13\n" +
+	"\breplicas\x18\x05 \x03(\v2\x18.cambium.v1.ReplicaStateR\breplicas\x12\x1e\n" +
+	"\n" +
+	"suggestion\x18\x06 \x01(\tR\n" +
+	"suggestion\x12\x13\n" +
 	"\x05op_id\x18\a \x01(\fR\x04opId\x12$\n" +
 	"\x0eretry_after_ms\x18\b \x01(\rR\fretryAfterMs\x121\n" +
 	"\acurrent\x18\t \x01(\v2\x17.cambium.v1.GetResponseR\acurrent\";\n" +
@@ -2644,7 +2648,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"\x06QUORUM\x10\x02\x12\a\n" +
 	"\x03ALL\x10\x03\x12\x10\n" +
-	"\fLINEARIZABLE\x10\x042\xe2\x04\n" +
+	"\fLINEARIZABLE\x10\x042\xe5\x04\n" +
 	"\x02KV\x126\n" +
 	"\x03Get\x12\x16.cambium.v1.GetRequest\x1a\x17.cambium.v1.GetResponse\x126\n" +
 	"\x03Put\x12\x16.cambium.v1.PutRequest\x1a\x17.cambium.v1.PutResponse\x12<\n" +
@@ -2652,8 +2656,8 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x0eCompareAndSwap\x12!.cambium.v1.CompareAndSwapRequest\x1a\".cambium.v1.CompareAndSwapResponse\x12E\n" +
 	"\bBatchGet\x12\x1b.cambium.v1.BatchGetRequest\x1a\x1c.cambium.v1.BatchGetResponse\x12E\n" +
 	"\bBatchPut\x12\x1b.cambium.v1.BatchPutRequest\x1a\x1c.cambium.v1.BatchPutResponse\x12;\n" +
-	"\x04Scan\x12\x17.cambium.v1.ScanRequest\x1a\x18.cambium.v1.ScanResponse0\x01\x12B\n" +
-	"\aResolve\x12\x1a.cambium.v1.ResolveRequest\x1a\x1b.cambium.v1.ResolveResponse\x12F\n" +
+	"\x04Scan\x12\x17.cambium.v1.ScanRequest\x1a\x18.cambium.v1.ScanResponse0\x01\x12E\n" +
+	"\bOpStatus\x12\x1b.cambium.v1.OpStatusRequest\x1a\x1c.cambium.v1.OpStatusResponse\x12F\n" +
 	"\aSession\x12\x1a.cambium.v1.SessionRequest\x1a\x1b.cambium.v1.SessionResponse(\x010\x01B*Z(github.com/cambiumdb/cambium/distrib/apib\x06proto3"
 
 var (
@@ -2673,13 +2677,13 @@ var file_cambium_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_cambium_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),                     // 0: cambium.v1.Consistency
 	(CompareAndSwapResponse_Mismatch)(0), // 1: cambium.v1.CompareAndSwapResponse.Mismatch
-	(ResolveResponse_Fate)(0),            // 2: cambium.v1.ResolveResponse.Fate
+	(OpStatusResponse_Status)(0),         // 2: cambium.v1.OpStatusResponse.Status
 	(Failure_Outcome)(0),                 // 3: cambium.v1.Failure.Outcome
 	(*Level)(nil),                        // 4: cambium.v1.Level
 	(*Dot)(nil),                          // 5: cambium.v1.Dot
 	(*ClockEntry)(nil),                   // 6: cambium.v1.ClockEntry
 	(*Sibling)(nil),                      // 7: cambium.v1.Sibling
-	(*Place)(nil),                        // 8: cambium.v1.Place
+	(*Ack)(nil),                          // 8: cambium.v1.Ack
 	(*GetRequest)(nil),                   // 9: cambium.v1.GetRequest
 	(*GetResponse)(nil),                  // 10: cambium.v1.GetResponse
 	(*PutRequest)(nil),                   // 11: cambium.v1.PutRequest
@@ -2694,13 +2698,13 @@ var file_cambium_v1_kv_proto_goTypes = []any{
 	(*ScanRequest)(nil),                  // 20: cambium.v1.ScanRequest
 	(*ScanResponse)(nil),                 // 21: cambium.v1.ScanResponse
 	(*ScanEntry)(nil),                    // 22: cambium.v1.ScanEntry
-	(*ResolveRequest)(nil),               // 23: cambium.v1.ResolveRequest
-	(*ResolveResponse)(nil),              // 24: cambium.v1.ResolveResponse
+	(*OpStatusRequest)(nil),              // 23: cambium.v1.OpStatusRequest
+	(*OpStatusResponse)(nil),             // 24: cambium.v1.OpStatusResponse
 	(*SessionRequest)(nil),               // 25: cambium.v1.SessionRequest
 	(*SessionBatch)(nil),                 // 26: cambium.v1.SessionBatch
 	(*SessionResponse)(nil),              // 27: cambium.v1.SessionResponse
 	(*SessionResponses)(nil),             // 28: cambium.v1.SessionResponses
-	(*Part)(nil),                         // 29: cambium.v1.Part
+	(*Chunk)(nil),                        // 29: cambium.v1.Chunk
 	(*Failure)(nil),                      // 30: cambium.v1.Failure
 	(*ReplicaState)(nil),                 // 31: cambium.v1.ReplicaState
 }
@@ -2710,9 +2714,9 @@ var file_cambium_v1_kv_proto_depIdxs = []int32{
 	6,  // 2: cambium.v1.Sibling.past:type_name -> cambium.v1.ClockEntry
 	4,  // 3: cambium.v1.GetRequest.level:type_name -> cambium.v1.Level
 	7,  // 4: cambium.v1.GetResponse.siblings:type_name -> cambium.v1.Sibling
-	8,  // 5: cambium.v1.GetResponse.answered:type_name -> cambium.v1.Place
+	8,  // 5: cambium.v1.GetResponse.answered:type_name -> cambium.v1.Ack
 	4,  // 6: cambium.v1.PutRequest.level:type_name -> cambium.v1.Level
-	8,  // 7: cambium.v1.PutResponse.acknowledged:type_name -> cambium.v1.Place
+	8,  // 7: cambium.v1.PutResponse.acknowledged:type_name -> cambium.v1.Ack
 	4,  // 8: cambium.v1.DeleteRequest.level:type_name -> cambium.v1.Level
 	10, // 9: cambium.v1.CompareAndSwapResponse.current:type_name -> cambium.v1.GetResponse
 	1,  // 10: cambium.v1.CompareAndSwapResponse.mismatch:type_name -> cambium.v1.CompareAndSwapResponse.Mismatch
@@ -2723,22 +2727,22 @@ var file_cambium_v1_kv_proto_depIdxs = []int32{
 	4,  // 15: cambium.v1.ScanRequest.level:type_name -> cambium.v1.Level
 	22, // 16: cambium.v1.ScanResponse.entries:type_name -> cambium.v1.ScanEntry
 	7,  // 17: cambium.v1.ScanEntry.siblings:type_name -> cambium.v1.Sibling
-	2,  // 18: cambium.v1.ResolveResponse.fate:type_name -> cambium.v1.ResolveResponse.Fate
-	8,  // 19: cambium.v1.ResolveResponse.answered:type_name -> cambium.v1.Place
+	2,  // 18: cambium.v1.OpStatusResponse.status:type_name -> cambium.v1.OpStatusResponse.Status
+	8,  // 19: cambium.v1.OpStatusResponse.answered:type_name -> cambium.v1.Ack
 	9,  // 20: cambium.v1.SessionRequest.get:type_name -> cambium.v1.GetRequest
 	11, // 21: cambium.v1.SessionRequest.put:type_name -> cambium.v1.PutRequest
 	13, // 22: cambium.v1.SessionRequest.delete:type_name -> cambium.v1.DeleteRequest
 	14, // 23: cambium.v1.SessionRequest.compare_and_swap:type_name -> cambium.v1.CompareAndSwapRequest
-	23, // 24: cambium.v1.SessionRequest.resolve:type_name -> cambium.v1.ResolveRequest
+	23, // 24: cambium.v1.SessionRequest.op_status:type_name -> cambium.v1.OpStatusRequest
 	26, // 25: cambium.v1.SessionRequest.batch:type_name -> cambium.v1.SessionBatch
 	25, // 26: cambium.v1.SessionBatch.requests:type_name -> cambium.v1.SessionRequest
 	10, // 27: cambium.v1.SessionResponse.get:type_name -> cambium.v1.GetResponse
 	12, // 28: cambium.v1.SessionResponse.put:type_name -> cambium.v1.PutResponse
 	15, // 29: cambium.v1.SessionResponse.compare_and_swap:type_name -> cambium.v1.CompareAndSwapResponse
-	24, // 30: cambium.v1.SessionResponse.resolve:type_name -> cambium.v1.ResolveResponse
+	24, // 30: cambium.v1.SessionResponse.op_status:type_name -> cambium.v1.OpStatusResponse
 	30, // 31: cambium.v1.SessionResponse.failure:type_name -> cambium.v1.Failure
 	28, // 32: cambium.v1.SessionResponse.batch:type_name -> cambium.v1.SessionResponses
-	29, // 33: cambium.v1.SessionResponse.part:type_name -> cambium.v1.Part
+	29, // 33: cambium.v1.SessionResponse.chunk:type_name -> cambium.v1.Chunk
 	27, // 34: cambium.v1.SessionResponses.responses:type_name -> cambium.v1.SessionResponse
 	3,  // 35: cambium.v1.Failure.outcome:type_name -> cambium.v1.Failure.Outcome
 	31, // 36: cambium.v1.Failure.replicas:type_name -> cambium.v1.ReplicaState
@@ -2750,7 +2754,7 @@ var file_cambium_v1_kv_proto_depIdxs = []int32{
 	16, // 42: cambium.v1.KV.BatchGet:input_type -> cambium.v1.BatchGetRequest
 	18, // 43: cambium.v1.KV.BatchPut:input_type -> cambium.v1.BatchPutRequest
 	20, // 44: cambium.v1.KV.Scan:input_type -> cambium.v1.ScanRequest
-	23, // 45: cambium.v1.KV.Resolve:input_type -> cambium.v1.ResolveRequest
+	23, // 45: cambium.v1.KV.OpStatus:input_type -> cambium.v1.OpStatusRequest
 	25, // 46: cambium.v1.KV.Session:input_type -> cambium.v1.SessionRequest
 	10, // 47: cambium.v1.KV.Get:output_type -> cambium.v1.GetResponse
 	12, // 48: cambium.v1.KV.Put:output_type -> cambium.v1.PutResponse
@@ -2759,7 +2763,7 @@ var file_cambium_v1_kv_proto_depIdxs = []int32{
 	17, // 51: cambium.v1.KV.BatchGet:output_type -> cambium.v1.BatchGetResponse
 	19, // 52: cambium.v1.KV.BatchPut:output_type -> cambium.v1.BatchPutResponse
 	21, // 53: cambium.v1.KV.Scan:output_type -> cambium.v1.ScanResponse
-	24, // 54: cambium.v1.KV.Resolve:output_type -> cambium.v1.ResolveResponse
+	24, // 54: cambium.v1.KV.OpStatus:output_type -> cambium.v1.OpStatusResponse
 	27, // 55: cambium.v1.KV.Session:output_type -> cambium.v1.SessionResponse
 	47, // [47:56] is the sub-list for method output_type
 	38, // [38:47] is the sub-list for method input_type
@@ -2777,24 +2781,24 @@ func file_cambium_v1_kv_proto_init() {
 		(*CompareAndSwapRequest_ExpectValue)(nil),
 		(*CompareAndSwapRequest_ExpectContext)(nil),
 		(*CompareAndSwapRequest_ExpectAbsent)(nil),
-		(*CompareAndSwapRequest_ExpectWritten)(nil),
+		(*CompareAndSwapRequest_ExpectWrittenBy)(nil),
 	}
 	file_cambium_v1_kv_proto_msgTypes[21].OneofWrappers = []any{
 		(*SessionRequest_Get)(nil),
 		(*SessionRequest_Put)(nil),
 		(*SessionRequest_Delete)(nil),
 		(*SessionRequest_CompareAndSwap)(nil),
-		(*SessionRequest_Resolve)(nil),
+		(*SessionRequest_OpStatus)(nil),
 		(*SessionRequest_Batch)(nil),
 	}
 	file_cambium_v1_kv_proto_msgTypes[23].OneofWrappers = []any{
 		(*SessionResponse_Get)(nil),
 		(*SessionResponse_Put)(nil),
 		(*SessionResponse_CompareAndSwap)(nil),
-		(*SessionResponse_Resolve)(nil),
+		(*SessionResponse_OpStatus)(nil),
 		(*SessionResponse_Failure)(nil),
 		(*SessionResponse_Batch)(nil),
-		(*SessionResponse_Part)(nil),
+		(*SessionResponse_Chunk)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -30,7 +30,7 @@ const (
 	KV_BatchGet_FullMethodName       = "/cambium.v1.KV/BatchGet"
 	KV_BatchPut_FullMethodName       = "/cambium.v1.KV/BatchPut"
 	KV_Scan_FullMethodName           = "/cambium.v1.KV/Scan"
-	KV_Resolve_FullMethodName        = "/cambium.v1.KV/Resolve"
+	KV_OpStatus_FullMethodName       = "/cambium.v1.KV/OpStatus"
 	KV_Session_FullMethodName        = "/cambium.v1.KV/Session"
 )
 
@@ -48,7 +48,7 @@ type KVClient interface {
 	// Every key once, in the order of tokens.
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ScanResponse], error)
 	// What became of an operation whose outcome was UNKNOWN.
-	Resolve(ctx context.Context, in *ResolveRequest, opts ...grpc.CallOption) (*ResolveResponse, error)
+	OpStatus(ctx context.Context, in *OpStatusRequest, opts ...grpc.CallOption) (*OpStatusResponse, error)
 	// All of the above but Scan over one stream, answered as each is done. Both sides may send several at once. The header has
 	// cambium-time, what the node's clock showed: milliseconds since 1970, decimal.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error)
@@ -141,10 +141,10 @@ func (c *kVClient) Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallO
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type KV_ScanClient = grpc.ServerStreamingClient[ScanResponse]
 
-func (c *kVClient) Resolve(ctx context.Context, in *ResolveRequest, opts ...grpc.CallOption) (*ResolveResponse, error) {
+func (c *kVClient) OpStatus(ctx context.Context, in *OpStatusRequest, opts ...grpc.CallOption) (*OpStatusResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ResolveResponse)
-	err := c.cc.Invoke(ctx, KV_Resolve_FullMethodName, in, out, cOpts...)
+	out := new(OpStatusResponse)
+	err := c.cc.Invoke(ctx, KV_OpStatus_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -178,7 +178,7 @@ type KVServer interface {
 	// Every key once, in the order of tokens.
 	Scan(*ScanRequest, grpc.ServerStreamingServer[ScanResponse]) error
 	// What became of an operation whose outcome was UNKNOWN.
-	Resolve(context.Context, *ResolveRequest) (*ResolveResponse, error)
+	OpStatus(context.Context, *OpStatusRequest) (*OpStatusResponse, error)
 	// All of the above but Scan over one stream, answered as each is done. Both sides may send several at once. The header has
 	// cambium-time, what the node's clock showed: milliseconds since 1970, decimal.
 	Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error
@@ -213,8 +213,8 @@ func (UnimplementedKVServer) BatchPut(context.Context, *BatchPutRequest) (*Batch
 func (UnimplementedKVServer) Scan(*ScanRequest, grpc.ServerStreamingServer[ScanResponse]) error {
 	return status.Error(codes.Unimplemented, "method Scan not implemented")
 }
-func (UnimplementedKVServer) Resolve(context.Context, *ResolveRequest) (*ResolveResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Resolve not implemented")
+func (UnimplementedKVServer) OpStatus(context.Context, *OpStatusRequest) (*OpStatusResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method OpStatus not implemented")
 }
 func (UnimplementedKVServer) Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error {
 	return status.Error(codes.Unimplemented, "method Session not implemented")
@@ -359,20 +359,20 @@ func _KV_Scan_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type KV_ScanServer = grpc.ServerStreamingServer[ScanResponse]
 
-func _KV_Resolve_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ResolveRequest)
+func _KV_OpStatus_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OpStatusRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(KVServer).Resolve(ctx, in)
+		return srv.(KVServer).OpStatus(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: KV_Resolve_FullMethodName,
+		FullMethod: KV_OpStatus_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(KVServer).Resolve(ctx, req.(*ResolveRequest))
+		return srv.(KVServer).OpStatus(ctx, req.(*OpStatusRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -416,8 +416,8 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _KV_BatchPut_Handler,
 		},
 		{
-			MethodName: "Resolve",
-			Handler:    _KV_Resolve_Handler,
+			MethodName: "OpStatus",
+			Handler:    _KV_OpStatus_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

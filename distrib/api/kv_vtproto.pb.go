@@ -107,8 +107,8 @@ func (m *Dot) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x18
 	}
-	if m.Birth != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Birth))
+	if m.ActorEpoch != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ActorEpoch))
 		i--
 		dAtA[i] = 0x10
 	}
@@ -175,8 +175,8 @@ func (m *ClockEntry) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x18
 	}
-	if m.Birth != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Birth))
+	if m.ActorEpoch != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ActorEpoch))
 		i--
 		dAtA[i] = 0x10
 	}
@@ -277,7 +277,7 @@ func (m *Sibling) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	return len(dAtA) - i, nil
 }
 
-func (m *Place) MarshalVT() (dAtA []byte, err error) {
+func (m *Ack) MarshalVT() (dAtA []byte, err error) {
 	if m == nil {
 		return nil, nil
 	}
@@ -290,12 +290,12 @@ func (m *Place) MarshalVT() (dAtA []byte, err error) {
 	return dAtA[:n], nil
 }
 
-func (m *Place) MarshalToVT(dAtA []byte) (int, error) {
+func (m *Ack) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *Place) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *Ack) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m == nil {
 		return 0, nil
 	}
@@ -307,10 +307,10 @@ func (m *Place) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if len(m.For) > 0 {
-		i -= len(m.For)
-		copy(dAtA[i:], m.For)
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.For)))
+	if len(m.FallbackFor) > 0 {
+		i -= len(m.FallbackFor)
+		copy(dAtA[i:], m.FallbackFor)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.FallbackFor)))
 		i--
 		dAtA[i] = 0x12
 	}
@@ -441,8 +441,8 @@ func (m *GetResponse) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x38
 	}
-	if m.Strays != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Strays))
+	if m.UnmergedWrites != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.UnmergedWrites))
 		i--
 		dAtA[i] = 0x30
 	}
@@ -628,8 +628,8 @@ func (m *PutResponse) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if m.Strays != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Strays))
+	if m.UnmergedWrites != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.UnmergedWrites))
 		i--
 		dAtA[i] = 0x30
 	}
@@ -918,16 +918,16 @@ func (m *CompareAndSwapRequest_ExpectAbsent) MarshalToSizedBufferVT(dAtA []byte)
 	dAtA[i] = 0x38
 	return len(dAtA) - i, nil
 }
-func (m *CompareAndSwapRequest_ExpectWritten) MarshalToVT(dAtA []byte) (int, error) {
+func (m *CompareAndSwapRequest_ExpectWrittenBy) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *CompareAndSwapRequest_ExpectWritten) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *CompareAndSwapRequest_ExpectWrittenBy) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	i := len(dAtA)
-	i -= len(m.ExpectWritten)
-	copy(dAtA[i:], m.ExpectWritten)
-	i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ExpectWritten)))
+	i -= len(m.ExpectWrittenBy)
+	copy(dAtA[i:], m.ExpectWrittenBy)
+	i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ExpectWrittenBy)))
 	i--
 	dAtA[i] = 0x5a
 	return len(dAtA) - i, nil
@@ -1371,7 +1371,7 @@ func (m *ScanEntry) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	return len(dAtA) - i, nil
 }
 
-func (m *ResolveRequest) MarshalVT() (dAtA []byte, err error) {
+func (m *OpStatusRequest) MarshalVT() (dAtA []byte, err error) {
 	if m == nil {
 		return nil, nil
 	}
@@ -1384,12 +1384,12 @@ func (m *ResolveRequest) MarshalVT() (dAtA []byte, err error) {
 	return dAtA[:n], nil
 }
 
-func (m *ResolveRequest) MarshalToVT(dAtA []byte) (int, error) {
+func (m *OpStatusRequest) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *ResolveRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *OpStatusRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m == nil {
 		return 0, nil
 	}
@@ -1440,7 +1440,7 @@ func (m *ResolveRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	return len(dAtA) - i, nil
 }
 
-func (m *ResolveResponse) MarshalVT() (dAtA []byte, err error) {
+func (m *OpStatusResponse) MarshalVT() (dAtA []byte, err error) {
 	if m == nil {
 		return nil, nil
 	}
@@ -1453,12 +1453,12 @@ func (m *ResolveResponse) MarshalVT() (dAtA []byte, err error) {
 	return dAtA[:n], nil
 }
 
-func (m *ResolveResponse) MarshalToVT(dAtA []byte) (int, error) {
+func (m *OpStatusResponse) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *ResolveResponse) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *OpStatusResponse) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m == nil {
 		return 0, nil
 	}
@@ -1482,8 +1482,8 @@ func (m *ResolveResponse) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 			dAtA[i] = 0x12
 		}
 	}
-	if m.Fate != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Fate))
+	if m.Status != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Status))
 		i--
 		dAtA[i] = 0x8
 	}
@@ -1529,9 +1529,9 @@ func (m *SessionRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		}
 		i -= size
 	}
-	if m.Parts {
+	if m.AcceptChunks {
 		i--
-		if m.Parts {
+		if m.AcceptChunks {
 			dAtA[i] = 1
 		} else {
 			dAtA[i] = 0
@@ -1628,15 +1628,15 @@ func (m *SessionRequest_CompareAndSwap) MarshalToSizedBufferVT(dAtA []byte) (int
 	}
 	return len(dAtA) - i, nil
 }
-func (m *SessionRequest_Resolve) MarshalToVT(dAtA []byte) (int, error) {
+func (m *SessionRequest_OpStatus) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *SessionRequest_Resolve) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *SessionRequest_OpStatus) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	i := len(dAtA)
-	if m.Resolve != nil {
-		size, err := m.Resolve.MarshalToSizedBufferVT(dAtA[:i])
+	if m.OpStatus != nil {
+		size, err := m.OpStatus.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
 			return 0, err
 		}
@@ -1815,15 +1815,15 @@ func (m *SessionResponse_CompareAndSwap) MarshalToSizedBufferVT(dAtA []byte) (in
 	}
 	return len(dAtA) - i, nil
 }
-func (m *SessionResponse_Resolve) MarshalToVT(dAtA []byte) (int, error) {
+func (m *SessionResponse_OpStatus) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *SessionResponse_Resolve) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *SessionResponse_OpStatus) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	i := len(dAtA)
-	if m.Resolve != nil {
-		size, err := m.Resolve.MarshalToSizedBufferVT(dAtA[:i])
+	if m.OpStatus != nil {
+		size, err := m.OpStatus.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
 			return 0, err
 		}
@@ -1872,15 +1872,15 @@ func (m *SessionResponse_Batch) MarshalToSizedBufferVT(dAtA []byte) (int, error)
 	}
 	return len(dAtA) - i, nil
 }
-func (m *SessionResponse_Part) MarshalToVT(dAtA []byte) (int, error) {
+func (m *SessionResponse_Chunk) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *SessionResponse_Part) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *SessionResponse_Chunk) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	i := len(dAtA)
-	if m.Part != nil {
-		size, err := m.Part.MarshalToSizedBufferVT(dAtA[:i])
+	if m.Chunk != nil {
+		size, err := m.Chunk.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
 			return 0, err
 		}
@@ -1936,7 +1936,7 @@ func (m *SessionResponses) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	return len(dAtA) - i, nil
 }
 
-func (m *Part) MarshalVT() (dAtA []byte, err error) {
+func (m *Chunk) MarshalVT() (dAtA []byte, err error) {
 	if m == nil {
 		return nil, nil
 	}
@@ -1949,12 +1949,12 @@ func (m *Part) MarshalVT() (dAtA []byte, err error) {
 	return dAtA[:n], nil
 }
 
-func (m *Part) MarshalToVT(dAtA []byte) (int, error) {
+func (m *Chunk) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *Part) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *Chunk) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m == nil {
 		return 0, nil
 	}
@@ -1966,8 +1966,8 @@ func (m *Part) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if m.Rest != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Rest))
+	if m.Remaining != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Remaining))
 		i--
 		dAtA[i] = 0x10
 	}
@@ -2033,10 +2033,10 @@ func (m *Failure) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x3a
 	}
-	if len(m.Try) > 0 {
-		i -= len(m.Try)
-		copy(dAtA[i:], m.Try)
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Try)))
+	if len(m.Suggestion) > 0 {
+		i -= len(m.Suggestion)
+		copy(dAtA[i:], m.Suggestion)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Suggestion)))
 		i--
 		dAtA[i] = 0x32
 	}
@@ -2161,8 +2161,8 @@ func (m *Dot) SizeVT() (n int) {
 	if m.Node != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Node))
 	}
-	if m.Birth != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.Birth))
+	if m.ActorEpoch != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.ActorEpoch))
 	}
 	if m.Counter != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Counter))
@@ -2180,8 +2180,8 @@ func (m *ClockEntry) SizeVT() (n int) {
 	if m.Node != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Node))
 	}
-	if m.Birth != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.Birth))
+	if m.ActorEpoch != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.ActorEpoch))
 	}
 	if m.Last != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Last))
@@ -2234,7 +2234,7 @@ func (m *Sibling) SizeVT() (n int) {
 	return n
 }
 
-func (m *Place) SizeVT() (n int) {
+func (m *Ack) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
@@ -2244,7 +2244,7 @@ func (m *Place) SizeVT() (n int) {
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
-	l = len(m.For)
+	l = len(m.FallbackFor)
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
@@ -2308,8 +2308,8 @@ func (m *GetResponse) SizeVT() (n int) {
 	if m.Linearizable {
 		n += 2
 	}
-	if m.Strays != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.Strays))
+	if m.UnmergedWrites != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.UnmergedWrites))
 	}
 	if m.Uncommitted {
 		n += 2
@@ -2387,8 +2387,8 @@ func (m *PutResponse) SizeVT() (n int) {
 	if m.Linearizable {
 		n += 2
 	}
-	if m.Strays != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.Strays))
+	if m.UnmergedWrites != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.UnmergedWrites))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -2503,13 +2503,13 @@ func (m *CompareAndSwapRequest_ExpectAbsent) SizeVT() (n int) {
 	n += 2
 	return n
 }
-func (m *CompareAndSwapRequest_ExpectWritten) SizeVT() (n int) {
+func (m *CompareAndSwapRequest_ExpectWrittenBy) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
 	var l int
 	_ = l
-	l = len(m.ExpectWritten)
+	l = len(m.ExpectWrittenBy)
 	n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	return n
 }
@@ -2678,7 +2678,7 @@ func (m *ScanEntry) SizeVT() (n int) {
 	return n
 }
 
-func (m *ResolveRequest) SizeVT() (n int) {
+func (m *OpStatusRequest) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
@@ -2706,14 +2706,14 @@ func (m *ResolveRequest) SizeVT() (n int) {
 	return n
 }
 
-func (m *ResolveResponse) SizeVT() (n int) {
+func (m *OpStatusResponse) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
 	var l int
 	_ = l
-	if m.Fate != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.Fate))
+	if m.Status != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Status))
 	}
 	if len(m.Answered) > 0 {
 		for _, e := range m.Answered {
@@ -2740,7 +2740,7 @@ func (m *SessionRequest) SizeVT() (n int) {
 	if vtmsg, ok := m.Op.(interface{ SizeVT() int }); ok {
 		n += vtmsg.SizeVT()
 	}
-	if m.Parts {
+	if m.AcceptChunks {
 		n += 2
 	}
 	n += len(m.unknownFields)
@@ -2795,14 +2795,14 @@ func (m *SessionRequest_CompareAndSwap) SizeVT() (n int) {
 	}
 	return n
 }
-func (m *SessionRequest_Resolve) SizeVT() (n int) {
+func (m *SessionRequest_OpStatus) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
 	var l int
 	_ = l
-	if m.Resolve != nil {
-		l = m.Resolve.SizeVT()
+	if m.OpStatus != nil {
+		l = m.OpStatus.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	return n
@@ -2887,14 +2887,14 @@ func (m *SessionResponse_CompareAndSwap) SizeVT() (n int) {
 	}
 	return n
 }
-func (m *SessionResponse_Resolve) SizeVT() (n int) {
+func (m *SessionResponse_OpStatus) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
 	var l int
 	_ = l
-	if m.Resolve != nil {
-		l = m.Resolve.SizeVT()
+	if m.OpStatus != nil {
+		l = m.OpStatus.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	return n
@@ -2923,14 +2923,14 @@ func (m *SessionResponse_Batch) SizeVT() (n int) {
 	}
 	return n
 }
-func (m *SessionResponse_Part) SizeVT() (n int) {
+func (m *SessionResponse_Chunk) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
 	var l int
 	_ = l
-	if m.Part != nil {
-		l = m.Part.SizeVT()
+	if m.Chunk != nil {
+		l = m.Chunk.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	return n
@@ -2951,7 +2951,7 @@ func (m *SessionResponses) SizeVT() (n int) {
 	return n
 }
 
-func (m *Part) SizeVT() (n int) {
+func (m *Chunk) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
@@ -2961,8 +2961,8 @@ func (m *Part) SizeVT() (n int) {
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
-	if m.Rest != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.Rest))
+	if m.Remaining != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Remaining))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -2994,7 +2994,7 @@ func (m *Failure) SizeVT() (n int) {
 			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
 	}
-	l = len(m.Try)
+	l = len(m.Suggestion)
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
@@ -3194,9 +3194,9 @@ func (m *Dot) UnmarshalVT(dAtA []byte) error {
 			}
 		case 2:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Birth", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field ActorEpoch", wireType)
 			}
-			m.Birth = 0
+			m.ActorEpoch = 0
 			for shift := uint(0); ; shift += 7 {
 				if shift >= 64 {
 					return protohelpers.ErrIntOverflow
@@ -3206,7 +3206,7 @@ func (m *Dot) UnmarshalVT(dAtA []byte) error {
 				}
 				b := dAtA[iNdEx]
 				iNdEx++
-				m.Birth |= uint64(b&0x7F) << shift
+				m.ActorEpoch |= uint64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -3302,9 +3302,9 @@ func (m *ClockEntry) UnmarshalVT(dAtA []byte) error {
 			}
 		case 2:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Birth", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field ActorEpoch", wireType)
 			}
-			m.Birth = 0
+			m.ActorEpoch = 0
 			for shift := uint(0); ; shift += 7 {
 				if shift >= 64 {
 					return protohelpers.ErrIntOverflow
@@ -3314,7 +3314,7 @@ func (m *ClockEntry) UnmarshalVT(dAtA []byte) error {
 				}
 				b := dAtA[iNdEx]
 				iNdEx++
-				m.Birth |= uint64(b&0x7F) << shift
+				m.ActorEpoch |= uint64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -3683,7 +3683,7 @@ func (m *Sibling) UnmarshalVT(dAtA []byte) error {
 	}
 	return nil
 }
-func (m *Place) UnmarshalVT(dAtA []byte) error {
+func (m *Ack) UnmarshalVT(dAtA []byte) error {
 	l := len(dAtA)
 	iNdEx := 0
 	for iNdEx < l {
@@ -3706,10 +3706,10 @@ func (m *Place) UnmarshalVT(dAtA []byte) error {
 		fieldNum := int32(wire >> 3)
 		wireType := int(wire & 0x7)
 		if wireType == 4 {
-			return fmt.Errorf("proto: Place: wiretype end group for non-group")
+			return fmt.Errorf("proto: Ack: wiretype end group for non-group")
 		}
 		if fieldNum <= 0 {
-			return fmt.Errorf("proto: Place: illegal tag %d (wire type %d)", fieldNum, wire)
+			return fmt.Errorf("proto: Ack: illegal tag %d (wire type %d)", fieldNum, wire)
 		}
 		switch fieldNum {
 		case 1:
@@ -3746,7 +3746,7 @@ func (m *Place) UnmarshalVT(dAtA []byte) error {
 			iNdEx = postIndex
 		case 2:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field For", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field FallbackFor", wireType)
 			}
 			var stringLen uint64
 			for shift := uint(0); ; shift += 7 {
@@ -3774,7 +3774,7 @@ func (m *Place) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			m.For = string(dAtA[iNdEx:postIndex])
+			m.FallbackFor = string(dAtA[iNdEx:postIndex])
 			iNdEx = postIndex
 		default:
 			iNdEx = preIndex
@@ -4117,7 +4117,7 @@ func (m *GetResponse) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			m.Answered = append(m.Answered, &Place{})
+			m.Answered = append(m.Answered, &Ack{})
 			if err := m.Answered[len(m.Answered)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 				return err
 			}
@@ -4164,9 +4164,9 @@ func (m *GetResponse) UnmarshalVT(dAtA []byte) error {
 			m.Linearizable = bool(v != 0)
 		case 6:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Strays", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field UnmergedWrites", wireType)
 			}
-			m.Strays = 0
+			m.UnmergedWrites = 0
 			for shift := uint(0); ; shift += 7 {
 				if shift >= 64 {
 					return protohelpers.ErrIntOverflow
@@ -4176,7 +4176,7 @@ func (m *GetResponse) UnmarshalVT(dAtA []byte) error {
 				}
 				b := dAtA[iNdEx]
 				iNdEx++
-				m.Strays |= uint32(b&0x7F) << shift
+				m.UnmergedWrites |= uint32(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -4647,7 +4647,7 @@ func (m *PutResponse) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			m.Acknowledged = append(m.Acknowledged, &Place{})
+			m.Acknowledged = append(m.Acknowledged, &Ack{})
 			if err := m.Acknowledged[len(m.Acknowledged)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 				return err
 			}
@@ -4708,9 +4708,9 @@ func (m *PutResponse) UnmarshalVT(dAtA []byte) error {
 			m.Linearizable = bool(v != 0)
 		case 6:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Strays", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field UnmergedWrites", wireType)
 			}
-			m.Strays = 0
+			m.UnmergedWrites = 0
 			for shift := uint(0); ; shift += 7 {
 				if shift >= 64 {
 					return protohelpers.ErrIntOverflow
@@ -4720,7 +4720,7 @@ func (m *PutResponse) UnmarshalVT(dAtA []byte) error {
 				}
 				b := dAtA[iNdEx]
 				iNdEx++
-				m.Strays |= uint32(b&0x7F) << shift
+				m.UnmergedWrites |= uint32(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -5305,7 +5305,7 @@ func (m *CompareAndSwapRequest) UnmarshalVT(dAtA []byte) error {
 			}
 		case 11:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field ExpectWritten", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field ExpectWrittenBy", wireType)
 			}
 			var byteLen int
 			for shift := uint(0); ; shift += 7 {
@@ -5334,7 +5334,7 @@ func (m *CompareAndSwapRequest) UnmarshalVT(dAtA []byte) error {
 			}
 			v := make([]byte, postIndex-iNdEx)
 			copy(v, dAtA[iNdEx:postIndex])
-			m.Expect = &CompareAndSwapRequest_ExpectWritten{ExpectWritten: v}
+			m.Expect = &CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: v}
 			iNdEx = postIndex
 		case 12:
 			if wireType != 0 {
@@ -6370,7 +6370,7 @@ func (m *ScanEntry) UnmarshalVT(dAtA []byte) error {
 	}
 	return nil
 }
-func (m *ResolveRequest) UnmarshalVT(dAtA []byte) error {
+func (m *OpStatusRequest) UnmarshalVT(dAtA []byte) error {
 	l := len(dAtA)
 	iNdEx := 0
 	for iNdEx < l {
@@ -6393,10 +6393,10 @@ func (m *ResolveRequest) UnmarshalVT(dAtA []byte) error {
 		fieldNum := int32(wire >> 3)
 		wireType := int(wire & 0x7)
 		if wireType == 4 {
-			return fmt.Errorf("proto: ResolveRequest: wiretype end group for non-group")
+			return fmt.Errorf("proto: OpStatusRequest: wiretype end group for non-group")
 		}
 		if fieldNum <= 0 {
-			return fmt.Errorf("proto: ResolveRequest: illegal tag %d (wire type %d)", fieldNum, wire)
+			return fmt.Errorf("proto: OpStatusRequest: illegal tag %d (wire type %d)", fieldNum, wire)
 		}
 		switch fieldNum {
 		case 1:
@@ -6560,7 +6560,7 @@ func (m *ResolveRequest) UnmarshalVT(dAtA []byte) error {
 	}
 	return nil
 }
-func (m *ResolveResponse) UnmarshalVT(dAtA []byte) error {
+func (m *OpStatusResponse) UnmarshalVT(dAtA []byte) error {
 	l := len(dAtA)
 	iNdEx := 0
 	for iNdEx < l {
@@ -6583,17 +6583,17 @@ func (m *ResolveResponse) UnmarshalVT(dAtA []byte) error {
 		fieldNum := int32(wire >> 3)
 		wireType := int(wire & 0x7)
 		if wireType == 4 {
-			return fmt.Errorf("proto: ResolveResponse: wiretype end group for non-group")
+			return fmt.Errorf("proto: OpStatusResponse: wiretype end group for non-group")
 		}
 		if fieldNum <= 0 {
-			return fmt.Errorf("proto: ResolveResponse: illegal tag %d (wire type %d)", fieldNum, wire)
+			return fmt.Errorf("proto: OpStatusResponse: illegal tag %d (wire type %d)", fieldNum, wire)
 		}
 		switch fieldNum {
 		case 1:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Fate", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field Status", wireType)
 			}
-			m.Fate = 0
+			m.Status = 0
 			for shift := uint(0); ; shift += 7 {
 				if shift >= 64 {
 					return protohelpers.ErrIntOverflow
@@ -6603,7 +6603,7 @@ func (m *ResolveResponse) UnmarshalVT(dAtA []byte) error {
 				}
 				b := dAtA[iNdEx]
 				iNdEx++
-				m.Fate |= ResolveResponse_Fate(b&0x7F) << shift
+				m.Status |= OpStatusResponse_Status(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -6637,7 +6637,7 @@ func (m *ResolveResponse) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			m.Answered = append(m.Answered, &Place{})
+			m.Answered = append(m.Answered, &Ack{})
 			if err := m.Answered[len(m.Answered)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 				return err
 			}
@@ -6897,7 +6897,7 @@ func (m *SessionRequest) UnmarshalVT(dAtA []byte) error {
 			iNdEx = postIndex
 		case 7:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Resolve", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field OpStatus", wireType)
 			}
 			var msglen int
 			for shift := uint(0); ; shift += 7 {
@@ -6924,16 +6924,16 @@ func (m *SessionRequest) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			if oneof, ok := m.Op.(*SessionRequest_Resolve); ok {
-				if err := oneof.Resolve.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+			if oneof, ok := m.Op.(*SessionRequest_OpStatus); ok {
+				if err := oneof.OpStatus.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 					return err
 				}
 			} else {
-				v := &ResolveRequest{}
+				v := &OpStatusRequest{}
 				if err := v.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 					return err
 				}
-				m.Op = &SessionRequest_Resolve{Resolve: v}
+				m.Op = &SessionRequest_OpStatus{OpStatus: v}
 			}
 			iNdEx = postIndex
 		case 8:
@@ -6979,7 +6979,7 @@ func (m *SessionRequest) UnmarshalVT(dAtA []byte) error {
 			iNdEx = postIndex
 		case 9:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Parts", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field AcceptChunks", wireType)
 			}
 			var v int
 			for shift := uint(0); ; shift += 7 {
@@ -6996,7 +6996,7 @@ func (m *SessionRequest) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
-			m.Parts = bool(v != 0)
+			m.AcceptChunks = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -7277,7 +7277,7 @@ func (m *SessionResponse) UnmarshalVT(dAtA []byte) error {
 			iNdEx = postIndex
 		case 5:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Resolve", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field OpStatus", wireType)
 			}
 			var msglen int
 			for shift := uint(0); ; shift += 7 {
@@ -7304,16 +7304,16 @@ func (m *SessionResponse) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			if oneof, ok := m.Result.(*SessionResponse_Resolve); ok {
-				if err := oneof.Resolve.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+			if oneof, ok := m.Result.(*SessionResponse_OpStatus); ok {
+				if err := oneof.OpStatus.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 					return err
 				}
 			} else {
-				v := &ResolveResponse{}
+				v := &OpStatusResponse{}
 				if err := v.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 					return err
 				}
-				m.Result = &SessionResponse_Resolve{Resolve: v}
+				m.Result = &SessionResponse_OpStatus{OpStatus: v}
 			}
 			iNdEx = postIndex
 		case 6:
@@ -7400,7 +7400,7 @@ func (m *SessionResponse) UnmarshalVT(dAtA []byte) error {
 			iNdEx = postIndex
 		case 8:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Part", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field Chunk", wireType)
 			}
 			var msglen int
 			for shift := uint(0); ; shift += 7 {
@@ -7427,16 +7427,16 @@ func (m *SessionResponse) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			if oneof, ok := m.Result.(*SessionResponse_Part); ok {
-				if err := oneof.Part.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+			if oneof, ok := m.Result.(*SessionResponse_Chunk); ok {
+				if err := oneof.Chunk.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 					return err
 				}
 			} else {
-				v := &Part{}
+				v := &Chunk{}
 				if err := v.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 					return err
 				}
-				m.Result = &SessionResponse_Part{Part: v}
+				m.Result = &SessionResponse_Chunk{Chunk: v}
 			}
 			iNdEx = postIndex
 		default:
@@ -7546,7 +7546,7 @@ func (m *SessionResponses) UnmarshalVT(dAtA []byte) error {
 	}
 	return nil
 }
-func (m *Part) UnmarshalVT(dAtA []byte) error {
+func (m *Chunk) UnmarshalVT(dAtA []byte) error {
 	l := len(dAtA)
 	iNdEx := 0
 	for iNdEx < l {
@@ -7569,10 +7569,10 @@ func (m *Part) UnmarshalVT(dAtA []byte) error {
 		fieldNum := int32(wire >> 3)
 		wireType := int(wire & 0x7)
 		if wireType == 4 {
-			return fmt.Errorf("proto: Part: wiretype end group for non-group")
+			return fmt.Errorf("proto: Chunk: wiretype end group for non-group")
 		}
 		if fieldNum <= 0 {
-			return fmt.Errorf("proto: Part: illegal tag %d (wire type %d)", fieldNum, wire)
+			return fmt.Errorf("proto: Chunk: illegal tag %d (wire type %d)", fieldNum, wire)
 		}
 		switch fieldNum {
 		case 1:
@@ -7611,9 +7611,9 @@ func (m *Part) UnmarshalVT(dAtA []byte) error {
 			iNdEx = postIndex
 		case 2:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Rest", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field Remaining", wireType)
 			}
-			m.Rest = 0
+			m.Remaining = 0
 			for shift := uint(0); ; shift += 7 {
 				if shift >= 64 {
 					return protohelpers.ErrIntOverflow
@@ -7623,7 +7623,7 @@ func (m *Part) UnmarshalVT(dAtA []byte) error {
 				}
 				b := dAtA[iNdEx]
 				iNdEx++
-				m.Rest |= uint64(b&0x7F) << shift
+				m.Remaining |= uint64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -7817,7 +7817,7 @@ func (m *Failure) UnmarshalVT(dAtA []byte) error {
 			iNdEx = postIndex
 		case 6:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Try", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field Suggestion", wireType)
 			}
 			var stringLen uint64
 			for shift := uint(0); ; shift += 7 {
@@ -7845,7 +7845,7 @@ func (m *Failure) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			m.Try = string(dAtA[iNdEx:postIndex])
+			m.Suggestion = string(dAtA[iNdEx:postIndex])
 			iNdEx = postIndex
 		case 7:
 			if wireType != 2 {

@@ -16,7 +16,7 @@ func FuzzEachRequest(f *testing.F) {
 		return b
 	}
 	some := []byte("some")
-	full := &SessionRequest{Id: 1, Parts: true, Op: &SessionRequest_Put{&PutRequest{Key: some, Value: some, Context: some, OpId: some, Retried: true, Level: &Level{Nodes: 2}}}}
+	full := &SessionRequest{Id: 1, AcceptChunks: true, Op: &SessionRequest_Put{&PutRequest{Key: some, Value: some, Context: some, OpId: some, Retried: true, Level: &Level{Nodes: 2}}}}
 	empty, get := &SessionRequest{Op: &SessionRequest_Put{&PutRequest{}}}, &SessionRequest{Op: &SessionRequest_Get{&GetRequest{Key: some}}}
 	batch := encode(&SessionRequest{Op: &SessionRequest_Batch{&SessionBatch{Requests: []*SessionRequest{full, empty, {}, full, get}}}})
 	for _, b := range [][]byte{nil, encode(full), batch, slices.Concat(batch, batch), slices.Concat(batch, encode(get)), slices.Concat(encode(full), batch), batch[:9]} {

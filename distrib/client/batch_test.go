@@ -135,7 +135,7 @@ func TestUpdate(t *testing.T) {
 	var writers sync.WaitGroup
 	for b := range byte(8) {
 		writers.Go(func() {
-			_, err := c.Update(ctx, []byte("set"), add(b), UpdateOptions{Tries: 1000})
+			_, err := c.Update(ctx, []byte("set"), add(b), UpdateOptions{MaxAttempts: 1000})
 			require.NoError(t, err)
 		})
 	}
@@ -154,7 +154,7 @@ func TestUpdate(t *testing.T) {
 		_, err := c.Put(ctx, []byte("set"), []byte{9}, PutOptions{})
 		return []byte{10}, err
 	}
-	put, err = c.Update(ctx, []byte("set"), meet, UpdateOptions{Tries: 3})
+	put, err = c.Update(ctx, []byte("set"), meet, UpdateOptions{MaxAttempts: 3})
 	require.ErrorIs(t, err, ErrSiblings)
 	require.Equal(t, 2, put.Siblings)
 	mine := errors.New("no")

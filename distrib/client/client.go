@@ -64,23 +64,23 @@ type Options struct {
 	Credentials credentials.TransportCredentials
 	// Timeout bounds an operation, also where its context would allow more. Default 5 s.
 	Timeout time.Duration
-	// InFlight bounds the requests at one node; where there are more the next node is asked, and where all have as many
+	// MaxInFlight bounds the requests at one node; where there are more the next node is asked, and where all have as many
 	// they wait here. Default 1000, at most 1024: what a node takes of one session.
-	InFlight int
+	MaxInFlight int
 }
 
 func (o Options) withDefaults() (Options, error) {
 	if len(o.Endpoints) == 0 {
 		return o, errors.New("client: no endpoints: want host:port of at least one node")
 	}
-	if o.Timeout < 0 || o.InFlight < 0 {
-		return o, fmt.Errorf("client: timeout %s, in flight %d: want 0, the default, or more", o.Timeout, o.InFlight)
+	if o.Timeout < 0 || o.MaxInFlight < 0 {
+		return o, fmt.Errorf("client: timeout %s, in flight %d: want 0, the default, or more", o.Timeout, o.MaxInFlight)
 	}
-	if o.InFlight > api.SessionOperations {
-		return o, fmt.Errorf("client: in flight %d: the limit is %d, what a node takes of one session: more wait in the client", o.InFlight, api.SessionOperations)
+	if o.MaxInFlight > api.MaxSessionOperations {
+		return o, fmt.Errorf("client: in flight %d: the limit is %d, what a node takes of one session: more wait in the client", o.MaxInFlight, api.MaxSessionOperations)
 	}
 	o.Timeout = cmp.Or(o.Timeout, 5*time.Second)
-	o.InFlight = cmp.Or(o.InFlight, 1000)
+	o.MaxInFlight = cmp.Or(o.MaxInFlight, 1000)
 	if o.Credentials == nil {
 		o.Credentials = insecure.NewCredentials()
 	}

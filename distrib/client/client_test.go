@@ -184,11 +184,11 @@ func TestGetPutDelete(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1, put.Siblings)
 
-	fate, places, err := c.Resolve(ctx, key, put.OpID, ResolveOptions{})
+	fate, places, err := c.OpStatus(ctx, key, put.OpID, OpStatusOptions{})
 	require.NoError(t, err)
-	require.Equal(t, Happened, fate)
+	require.Equal(t, Committed, fate)
 	require.Len(t, places, 1)
-	fate, _, err = c.Resolve(ctx, key, distrib.OpID{1}, ResolveOptions{})
+	fate, _, err = c.OpStatus(ctx, key, distrib.OpID{1}, OpStatusOptions{})
 	require.NoError(t, err)
 	require.Equal(t, NotSeen, fate)
 
@@ -217,7 +217,7 @@ func TestConditions(t *testing.T) {
 		{"broken, then a mismatch: the first is not done either", [3]string{"break", "mismatch", "ok"}, "FAILED MISMATCH", [3]int{1, 1, 0}},
 		{"silent, then a mismatch", [3]string{"hang", "mismatch", "ok"}, "FAILED MISMATCH", [3]int{1, 1, 0}},
 		{"a mismatch of the first, when others may have done it", [3]string{"600ms|mismatch", "hang", "hang"}, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}},
-		{"overtaken: no other knows", [3]string{"unknown", "overtaken", "ok"}, "UNKNOWN OVERTAKEN", [3]int{1, 1, 0}},
+		{"overtaken: no other knows", [3]string{"unknown", "overtaken", "ok"}, "UNKNOWN HISTORY_EXPIRED", [3]int{1, 1, 0}},
 		{"swapped", [3]string{"swapped", "lost", "lost"}, "swapped", [3]int{1, 0, 0}},
 		{"not swapped", [3]string{"lost", "swapped", "swapped"}, "what is there is not as expected", [3]int{1, 0, 0}},
 		{"broken, then not swapped", [3]string{"break", "lost", "swapped"}, "what is there is not as expected", [3]int{1, 1, 0}},
@@ -274,15 +274,15 @@ func TestCancelled(t *testing.T) {
 	asked := 0
 	for name, write := range map[string]func(op distrib.OpID) error{
 		"put": func(op distrib.OpID) error {
-			_, err := c.Put(ctx, key, []byte("v"), PutOptions{Level: linear, Op: op})
+			_, err := c.Put(ctx, key, []byte("v"), PutOptions{Level: linear, OpID: op})
 			return err
 		},
 		"delete": func(op distrib.OpID) error {
-			_, err := c.Delete(ctx, key, DeleteOptions{Level: linear, Op: op})
+			_, err := c.Delete(ctx, key, DeleteOptions{Level: linear, OpID: op})
 			return err
 		},
 		"swap": func(op distrib.OpID) error {
-			_, err := c.CompareAndSwap(ctx, key, Expected{Value: []byte("v")}, []byte("w"), SwapOptions{Op: op})
+			_, err := c.CompareAndSwap(ctx, key, Expected{Value: []byte("v")}, []byte("w"), SwapOptions{OpID: op})
 			return err
 		},
 	} {
@@ -297,7 +297,7 @@ func TestCancelled(t *testing.T) {
 				require.NoError(t, err, name)
 				asked += 3
 			} else {
-				require.ErrorIs(t, err, ErrNotHappened, name)
+				require.ErrorIs(t, err, ErrAborted, name)
 				asked += 2
 			}
 			require.Equal(t, asked, len(order[0].asked())+len(order[1].asked()), name)
@@ -342,7 +342,7 @@ func TestInvalid(t *testing.T) {
 		"a negative W":   func() error { _, err := c.Delete(ctx, []byte("k"), DeleteOptions{Level: Level{Nodes: -1}}); return err },
 		"a consistency":  func() error { _, err := c.Get(ctx, []byte("k"), GetOptions{Level: Level{Consistency: 9}}); return err },
 		"a negative TTL": func() error { _, err := c.Put(ctx, []byte("k"), nil, PutOptions{TTL: -1}); return err },
-		"no name":        func() error { _, _, err := c.Resolve(ctx, []byte("k"), distrib.OpID{}, ResolveOptions{}); return err },
+		"no name":        func() error { _, _, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{}, OpStatusOptions{}); return err },
 		"nodes beside linearizable": func() error {
 			_, err := c.Get(ctx, []byte("k"), GetOptions{Level: Level{Consistency: Linearizable, Nodes: 2}})
 			return err
@@ -542,7 +542,7 @@ func TestContextEnds(t *testing.T) {
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, Unknown, e.Outcome)
 	require.ErrorIs(t, err, context.Canceled)
-	require.Contains(t, e.Try, fmt.Sprintf("%x", e.OpID[:]))
+	require.Contains(t, e.Suggestion, fmt.Sprintf("%x", e.OpID[:]))
 
 	// So does Close.
 	ended := make(chan error)

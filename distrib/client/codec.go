@@ -259,7 +259,7 @@ func (a assembly) add(id uint64, part []byte) (whole []byte, err error) {
 			rest = f.n
 		}
 	}
-	if f.err != nil || len(data) == 0 || rest > api.MaxAnswerBytes {
+	if f.err != nil || len(data) == 0 || rest > api.MaxResponseBytes {
 		return nil, errGarbage
 	}
 	p := a[id]
@@ -269,7 +269,7 @@ func (a assembly) add(id uint64, part []byte) (whole []byte, err error) {
 		a[id] = p
 	}
 	p.got = append(p.got, data...)
-	if len(p.got)+int(rest) != p.total || p.total > api.MaxAnswerBytes {
+	if len(p.got)+int(rest) != p.total || p.total > api.MaxResponseBytes {
 		return nil, errGarbage
 	}
 	if rest > 0 {
@@ -299,7 +299,7 @@ func appendPut(b, key, value []byte, o PutOptions) []byte {
 	b = o.Level.append(b, 3)
 	b = appendBytes(b, 4, o.Context)
 	b = appendUint(b, 5, milliseconds(o.TTL))
-	return appendBytes(b, 6, o.Op[:])
+	return appendBytes(b, 6, o.OpID[:])
 }
 
 // milliseconds is d; what is left of one is one.
@@ -311,7 +311,7 @@ func appendDelete(b, key []byte, o DeleteOptions) []byte {
 	b = appendBytes(b, 1, key)
 	b = o.Level.append(b, 2)
 	b = appendBytes(b, 3, o.Context)
-	return appendBytes(b, 4, o.Op[:])
+	return appendBytes(b, 4, o.OpID[:])
 }
 
 // append appends the level as a field, which is left out where all is at its default.

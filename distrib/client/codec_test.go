@@ -35,15 +35,15 @@ func TestRequests(t *testing.T) {
 		}
 		repair, uncommitted := rapid.Bool().Draw(t, "repair"), rapid.Bool().Draw(t, "uncommitted")
 		same(&api.GetRequest{Key: key, Level: wire, Repair: repair, Uncommitted: uncommitted}, &api.GetRequest{}, appendGet(nil, key, GetOptions{level, repair, nil, uncommitted}))
-		put := PutOptions{Level: level, Context: token, TTL: time.Duration(rapid.Int64Range(0, 1e12).Draw(t, "ttl")), Op: named([16]byte{})}
+		put := PutOptions{Level: level, Context: token, TTL: time.Duration(rapid.Int64Range(0, 1e12).Draw(t, "ttl")), OpID: named([16]byte{})}
 		ttl := uint64(put.TTL / time.Millisecond)
 		if put.TTL%time.Millisecond > 0 {
 			ttl++
 		}
 		body := appendPut(nil, key, value, put)
-		wanted := &api.PutRequest{Key: key, Value: value, Level: wire, Context: token, TtlMs: ttl, OpId: put.Op[:]}
+		wanted := &api.PutRequest{Key: key, Value: value, Level: wire, Context: token, TtlMs: ttl, OpId: put.OpID[:]}
 		same(wanted, &api.PutRequest{}, body)
-		same(&api.DeleteRequest{Key: key, Level: wire, Context: token, OpId: put.Op[:]}, &api.DeleteRequest{}, appendDelete(nil, key, DeleteOptions{Level: level, Context: token, Op: put.Op}))
+		same(&api.DeleteRequest{Key: key, Level: wire, Context: token, OpId: put.OpID[:]}, &api.DeleteRequest{}, appendDelete(nil, key, DeleteOptions{Level: level, Context: token, OpID: put.OpID}))
 
 		var frames []*frame
 		var requests []*api.SessionRequest
@@ -136,11 +136,11 @@ func TestResults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		number := rapid.Uint64()
 		some := func(name string) []byte { return rapid.SliceOfN(rapid.Byte(), 0, 40).Draw(t, name) }
-		var places []*api.Place
-		var wantPlaces []Place
+		var places []*api.Ack
+		var wantPlaces []Ack
 		for range rapid.IntRange(0, 3).Draw(t, "places") {
-			p := Place{rapid.SampledFrom([]string{"n1", "n2", "elsewhere"}).Draw(t, "node"), rapid.SampledFrom([]string{"", "n1"}).Draw(t, "for")}
-			places, wantPlaces = append(places, &api.Place{Node: p.Node, For: p.For}), append(wantPlaces, p)
+			p := Ack{rapid.SampledFrom([]string{"n1", "n2", "elsewhere"}).Draw(t, "node"), rapid.SampledFrom([]string{"", "n1"}).Draw(t, "for")}
+			places, wantPlaces = append(places, &api.Ack{Node: p.Node, FallbackFor: p.FallbackFor}), append(wantPlaces, p)
 		}
 		var record core.Record
 		for range rapid.IntRange(0, 4).Draw(t, "siblings") {
@@ -169,14 +169,14 @@ func TestResults(t *testing.T) {
 		token, op := append(some("context"), 1), named([16]byte{})
 
 		m := &api.GetResponse{Siblings: siblingMessages(record), Context: token, Answered: places, Repaired: rapid.Bool().Draw(t, "repaired"),
-			Linearizable: rapid.Bool().Draw(t, "linearizable"), Strays: 3}
-		want := &Item{Key: []byte("k"), Siblings: record, Context: token, Answered: wantPlaces, Repaired: m.GetRepaired(), Linearizable: m.GetLinearizable(), Strays: 3}
+			Linearizable: rapid.Bool().Draw(t, "linearizable"), UnmergedWrites: 3}
+		want := &Item{Key: []byte("k"), Siblings: record, Context: token, Answered: wantPlaces, Repaired: m.GetRepaired(), Linearizable: m.GetLinearizable(), UnmergedWrites: 3}
 		item, err := d.item([]byte("k"), encode(m))
 		require.NoError(t, err)
 		require.Equal(t, want, item)
-		put, err := d.put(encode(&api.PutResponse{Context: token, Siblings: 7, Acknowledged: places, Linearizable: true, Strays: 2}), op)
+		put, err := d.put(encode(&api.PutResponse{Context: token, Siblings: 7, Acknowledged: places, Linearizable: true, UnmergedWrites: 2}), op)
 		require.NoError(t, err)
-		require.Equal(t, &Put{Context: token, Siblings: 7, Acknowledged: wantPlaces, OpID: op, Linearizable: true, Strays: 2}, put)
+		require.Equal(t, &Put{Context: token, Siblings: 7, Acknowledged: wantPlaces, OpID: op, Linearizable: true, UnmergedWrites: 2}, put)
 		want.decided = true
 		swap, err := d.swap([]byte("k"), encode(&api.CompareAndSwapResponse{Swapped: true, Current: m}), op)
 		require.NoError(t, err)
@@ -189,13 +189,13 @@ func TestResults(t *testing.T) {
 		failed := d.failure([]byte("k"), encode(&api.Failure{Outcome: api.Failure_FAILED, Reason: reasonMismatch, Current: m}))
 		require.Equal(t, &Error{Outcome: Failed, Reason: reasonMismatch, Current: want}, failed)
 		want.decided = false
-		fate, answered, err := d.fate(encode(&api.ResolveResponse{Fate: api.ResolveResponse_OVERTAKEN, Answered: places}))
+		fate, answered, err := d.fate(encode(&api.OpStatusResponse{Status: api.OpStatusResponse_HISTORY_EXPIRED, Answered: places}))
 		require.NoError(t, err)
-		require.Equal(t, Overtaken, fate)
+		require.Equal(t, HistoryExpired, fate)
 		require.Equal(t, wantPlaces, answered)
 
 		entry := &api.ScanEntry{Key: []byte("k"), Token: 9, Siblings: m.GetSiblings(), Context: token}
-		want.Answered, want.Repaired, want.Linearizable, want.Strays = nil, false, false, 0
+		want.Answered, want.Repaired, want.Linearizable, want.UnmergedWrites = nil, false, false, 0
 		var scanned []*Item
 		whole := encode(&api.ScanResponse{Entries: []*api.ScanEntry{entry, entry}})
 		require.NoError(t, d.entries(whole, func(i *Item) error { scanned = append(scanned, i); return nil }))

@@ -73,7 +73,7 @@ func (d decoder) put(b []byte, op distrib.OpID) (*Put, error) {
 		case 5:
 			p.Linearizable = f.n != 0
 		case 6:
-			p.Strays = int(f.n)
+			p.UnmergedWrites = int(f.n)
 		}
 	}
 	return p, f.err
@@ -96,7 +96,7 @@ func (d decoder) item(key, b []byte) (*Item, error) {
 		case 5:
 			i.Linearizable = f.n != 0
 		case 6:
-			i.Strays = int(f.n)
+			i.UnmergedWrites = int(f.n)
 		case 7:
 			i.uncommitted = f.n != 0
 		}
@@ -141,19 +141,19 @@ func swapped(b []byte) bool {
 	return false
 }
 
-var fates = map[api.ResolveResponse_Fate]Fate{
-	api.ResolveResponse_HAPPENED: Happened, api.ResolveResponse_NOT_SEEN: NotSeen, api.ResolveResponse_OVERTAKEN: Overtaken,
-	api.ResolveResponse_NOT_HAPPENED: NotHappened,
+var fates = map[api.OpStatusResponse_Status]OpStatus{
+	api.OpStatusResponse_COMMITTED: Committed, api.OpStatusResponse_NOT_SEEN: NotSeen, api.OpStatusResponse_HISTORY_EXPIRED: HistoryExpired,
+	api.OpStatusResponse_ABORTED: Aborted,
 }
 
 // fate reads a ResolveResponse.
-func (d decoder) fate(b []byte) (fate Fate, answered []Place, err error) {
+func (d decoder) fate(b []byte) (fate OpStatus, answered []Ack, err error) {
 	f := fields{rest: b}
-	var wire api.ResolveResponse_Fate
+	var wire api.OpStatusResponse_Status
 	for f.next() {
 		switch f.num {
 		case 1:
-			wire = api.ResolveResponse_Fate(f.n)
+			wire = api.OpStatusResponse_Status(f.n)
 		case 2:
 			answered = d.place(&f, answered)
 		}
@@ -195,18 +195,18 @@ func (d decoder) entries(b []byte, visit func(*Item) error) error {
 }
 
 // place appends the Place that is the field of f.
-func (d decoder) place(f *fields, to []Place) []Place {
+func (d decoder) place(f *fields, to []Ack) []Ack {
 	if to == nil {
-		to = make([]Place, 0, 3)
+		to = make([]Ack, 0, 3)
 	}
-	var p Place
+	var p Ack
 	m := fields{rest: f.body}
 	for m.next() {
 		switch m.num {
 		case 1:
 			p.Node = d.name(m.body)
 		case 2:
-			p.For = d.name(m.body)
+			p.FallbackFor = d.name(m.body)
 		}
 	}
 	f.err = m.err

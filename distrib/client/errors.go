@@ -27,9 +27,9 @@ var (
 	// ErrMismatch: what is there is not what was expected, or was written since it was read. Nothing was changed.
 	ErrMismatch = errors.New("what is there is not as expected")
 	// ErrNotHappened: the write did not happen and never will, since Resolve or another try of it has seen to that.
-	ErrNotHappened = errors.New("it will not happen any more")
+	ErrAborted = errors.New("it will not happen any more")
 	// ErrOvertaken: too much has been written since an earlier try to tell whether that happened.
-	ErrOvertaken = errors.New("too much has been written since")
+	ErrHistoryExpired = errors.New("too much has been written since")
 	// ErrLinearizableKey: an eventual write of a linearizable key, of whose own nodes too few can be reached.
 	ErrLinearizableKey = errors.New("the key is linearizable")
 )
@@ -43,15 +43,15 @@ const (
 	reasonInvalid         = "INVALID_ARGUMENT"
 	reasonUnimplemented   = "UNIMPLEMENTED"
 	reasonMismatch        = "MISMATCH"
-	reasonNotHappened     = "NOT_HAPPENED"
-	reasonOvertaken       = "OVERTAKEN"
+	reasonNotHappened     = "ABORTED"
+	reasonOvertaken       = "HISTORY_EXPIRED"
 	reasonLinearizableKey = "LINEARIZABLE_KEY"
 )
 
 var reasons = map[string]error{
 	reasonUnavailable: ErrUnavailable, reasonOverloaded: ErrOverloaded, reasonTimeout: ErrTimeout,
 	reasonTooManySiblings: ErrTooManySiblings, reasonTooLarge: ErrTooLarge, reasonInvalid: ErrInvalid, reasonUnimplemented: ErrUnimplemented,
-	reasonMismatch: ErrMismatch, reasonNotHappened: ErrNotHappened, reasonOvertaken: ErrOvertaken, reasonLinearizableKey: ErrLinearizableKey,
+	reasonMismatch: ErrMismatch, reasonNotHappened: ErrAborted, reasonOvertaken: ErrHistoryExpired, reasonLinearizableKey: ErrLinearizableKey,
 }
 
 // Outcome is what is known of an operation that has not succeeded.
@@ -86,7 +86,7 @@ type Error struct {
 	Reason     string // a word for programs, such as "UNAVAILABLE"
 	Message    string // all of it for people: what the coordinator says, or the client where it knows more
 	Replicas   []ReplicaState
-	Try        string        // what to try; may be empty
+	Suggestion string        // what to try; may be empty
 	RetryAfter time.Duration // where overloaded
 	Current    *Item         // of an ErrMismatch: what is there
 	Cause      error         // of the client, such as that a context ended; nil: none
@@ -128,7 +128,7 @@ func (d decoder) failure(key, body []byte) *Error {
 }
 
 func failureOf(m *api.Failure) *Error {
-	e := &Error{Outcome: Unknown, Reason: m.GetReason(), Message: m.GetMessage(), Try: m.GetTry(), RetryAfter: time.Duration(m.GetRetryAfterMs()) * time.Millisecond}
+	e := &Error{Outcome: Unknown, Reason: m.GetReason(), Message: m.GetMessage(), Suggestion: m.GetSuggestion(), RetryAfter: time.Duration(m.GetRetryAfterMs()) * time.Millisecond}
 	if m.GetOutcome() == api.Failure_FAILED {
 		e.Outcome = Failed
 	}

@@ -214,7 +214,7 @@ func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, a
 				case word == "parts", word == "broken part":
 					list := partsOf(n.cluster.t, m, 20)
 					if word == "broken part" {
-						list[len(list)-1].GetPart().Rest++
+						list[len(list)-1].GetChunk().Remaining++
 					}
 					batch = append(batch, list...)
 				case m != nil:
@@ -245,7 +245,7 @@ func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, a
 }
 
 var quickAnswer = &api.SessionResponse_Put{Put: &api.PutResponse{Context: make([]byte, 50), Siblings: 1, OpId: make([]byte, 16),
-	Acknowledged: []*api.Place{{Node: "n1"}, {Node: "n2"}}}}
+	Acknowledged: []*api.Ack{{Node: "n1"}, {Node: "n2"}}}}
 
 // next takes note of a request and returns how to behave to it.
 func (n *fakeNode) next(r *api.SessionRequest) string {
@@ -267,8 +267,8 @@ func (n *fakeNode) next(r *api.SessionRequest) string {
 		n.ops = append(n.ops, r.GetPut().GetOpId())
 	case r.GetDelete() != nil:
 		n.seen = append(n.seen, "delete "+string(r.GetDelete().GetKey()))
-	case r.GetResolve() != nil:
-		n.seen = append(n.seen, "resolve "+string(r.GetResolve().GetKey()))
+	case r.GetOpStatus() != nil:
+		n.seen = append(n.seen, "resolve "+string(r.GetOpStatus().GetKey()))
 	case r.GetCompareAndSwap() != nil:
 		n.seen = append(n.seen, "swap "+string(r.GetCompareAndSwap().GetKey()))
 		n.ops = append(n.ops, r.GetCompareAndSwap().GetOpId())
@@ -320,7 +320,7 @@ func (n *fakeNode) answer(r *api.SessionRequest, word string) *api.SessionRespon
 	case "overtaken":
 		return fail(codes.Unavailable, api.Failure_UNKNOWN, reasonOvertaken)
 	case "swapped", "lost":
-		m := &api.CompareAndSwapResponse{Swapped: word == "swapped", Current: &api.GetResponse{Linearizable: true, Answered: []*api.Place{{Node: n.name}}}}
+		m := &api.CompareAndSwapResponse{Swapped: word == "swapped", Current: &api.GetResponse{Linearizable: true, Answered: []*api.Ack{{Node: n.name}}}}
 		if word == "lost" {
 			m.Mismatch = api.CompareAndSwapResponse_MISMATCH
 		}
@@ -345,16 +345,16 @@ func (f *fakeCluster) do(n *fakeNode, r *api.SessionRequest) *api.SessionRespons
 		m.Result = &api.SessionResponse_Put{Put: f.put(n.name, op.Put.GetKey(), op.Put.GetContext(), op.Put.GetOpId(), v)}
 	case *api.SessionRequest_Delete:
 		m.Result = &api.SessionResponse_Put{Put: f.put(n.name, op.Delete.GetKey(), op.Delete.GetContext(), op.Delete.GetOpId(), distrib.Value{Deleted: true})}
-	case *api.SessionRequest_Resolve:
-		fate := api.ResolveResponse_NOT_SEEN
+	case *api.SessionRequest_OpStatus:
+		fate := api.OpStatusResponse_NOT_SEEN
 		f.mu.Lock()
-		for _, s := range f.store[string(op.Resolve.GetKey())] {
-			if bytes.Equal(s.Op[:], op.Resolve.GetOpId()) {
-				fate = api.ResolveResponse_HAPPENED
+		for _, s := range f.store[string(op.OpStatus.GetKey())] {
+			if bytes.Equal(s.Op[:], op.OpStatus.GetOpId()) {
+				fate = api.OpStatusResponse_COMMITTED
 			}
 		}
 		f.mu.Unlock()
-		m.Result = &api.SessionResponse_Resolve{Resolve: &api.ResolveResponse{Fate: fate, Answered: []*api.Place{{Node: n.name}}}}
+		m.Result = &api.SessionResponse_OpStatus{OpStatus: &api.OpStatusResponse{Status: fate, Answered: []*api.Ack{{Node: n.name}}}}
 	}
 	return m
 }
@@ -375,22 +375,22 @@ func (f *fakeCluster) put(node string, key, token, op []byte, v distrib.Value) *
 		f.store[string(key)] = record
 	}
 	_, live := core.AsOf(record, time.Now().UnixMilli())
-	return &api.PutResponse{Context: core.AppendContext(nil, key, s.Context()), Siblings: uint32(live), Acknowledged: []*api.Place{{Node: node}}, OpId: op}
+	return &api.PutResponse{Context: core.AppendContext(nil, key, s.Context()), Siblings: uint32(live), Acknowledged: []*api.Ack{{Node: node}}, OpId: op}
 }
 
 func (f *fakeCluster) get(key []byte, node string) *api.GetResponse {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	record := f.store[string(key)]
-	return &api.GetResponse{Siblings: siblingMessages(record), Context: core.AppendContext(nil, key, vclock.Context(record)), Answered: []*api.Place{{Node: node}}}
+	return &api.GetResponse{Siblings: siblingMessages(record), Context: core.AppendContext(nil, key, vclock.Context(record)), Answered: []*api.Ack{{Node: node}}}
 }
 
 func siblingMessages(r core.Record) (ms []*api.Sibling) {
 	for _, s := range r {
 		m := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), OpId: s.Op[:],
-			Dot: &api.Dot{Node: s.Dot.Node, Birth: s.Dot.ActorEpoch, Counter: s.Dot.Counter}}
+			Dot: &api.Dot{Node: s.Dot.Node, ActorEpoch: s.Dot.ActorEpoch, Counter: s.Dot.Counter}}
 		for a, span := range s.Past.All() {
-			m.Past = append(m.Past, &api.ClockEntry{Node: a.Node, Birth: a.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
+			m.Past = append(m.Past, &api.ClockEntry{Node: a.Node, ActorEpoch: a.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
 		}
 		ms = append(ms, m)
 	}

@@ -68,18 +68,18 @@ func (l Level) check() error {
 	return nil
 }
 
-// Place is a node that counted.
-type Place struct {
-	Node string
-	For  string // the node that it stands in for, empty: it holds the key itself
+// Ack is a node that counted.
+type Ack struct {
+	Node        string
+	FallbackFor string // the node that it stands in for, empty: it holds the key itself
 }
 
 // String is NODE, or NODE for NODE.
-func (p Place) String() string {
-	if p.For == "" {
+func (p Ack) String() string {
+	if p.FallbackFor == "" {
 		return p.Node
 	}
-	return p.Node + " for " + p.For
+	return p.Node + " for " + p.FallbackFor
 }
 
 // Item is what was read of a key.
@@ -89,12 +89,12 @@ type Item struct {
 	Siblings []distrib.Sibling
 	// Context is what a put must hold to overwrite them all. It is opaque.
 	Context  []byte
-	Answered []Place
+	Answered []Ack
 	Repaired bool // a node that answered lacked something
 	// Linearizable: the key is. Where it was not read so, what was decided last may be missing.
 	Linearizable bool
-	// Strays is how many versions came to light that nodes had stored which did not know the key to be linearizable.
-	Strays int
+	// UnmergedWrites is how many versions came to light that nodes had stored which did not know the key to be linearizable.
+	UnmergedWrites int
 
 	resolver    distrib.Resolver // of its namespace; nil: none
 	decided     bool             // as the key's register says: it has said what has expired too
@@ -104,9 +104,9 @@ type Item struct {
 // ErrSiblings is returned where one value is asked for and there are several, which were written concurrently.
 var ErrSiblings = errors.New("there are concurrent values")
 
-// Seen returns the siblings as they are now: what has expired is deleted. Of what was read linearizable the key's register has said
+// CurrentSiblings returns the siblings as they are now: what has expired is deleted. Of what was read linearizable the key's register has said
 // that, and the clock here does not matter.
-func (i *Item) Seen() []distrib.Sibling { return slices.Clone(i.seen()) }
+func (i *Item) CurrentSiblings() []distrib.Sibling { return slices.Clone(i.seen()) }
 
 // seen is Seen, and may be Siblings itself.
 func (i *Item) seen() []distrib.Sibling {
@@ -131,7 +131,7 @@ func (i *Item) Live() []distrib.Value {
 
 // Found reports whether the key has a value, and the resolver of its namespace does not prefer a delete.
 func (i *Item) Found() bool {
-	return len(i.Live()) > 0 && !(i.Resolved() && i.resolver(i.Seen()).Deleted)
+	return len(i.Live()) > 0 && !(i.Resolved() && i.resolver(i.CurrentSiblings()).Deleted)
 }
 
 // Resolved reports whether Value and Found tell what the resolver of the namespace makes of several siblings.
@@ -155,7 +155,7 @@ func (i *Item) Value() ([]byte, error) {
 // Resolve makes one value of the siblings. The error is a core.ErrNotFound where it is none. Nothing is written: a
 // put of the value with Context does that.
 func (i *Item) Resolve(r distrib.Resolver) ([]byte, error) {
-	if seen := i.Seen(); len(seen) > 0 {
+	if seen := i.CurrentSiblings(); len(seen) > 0 {
 		if v := r(seen); !v.Deleted {
 			return v.Data, nil
 		}

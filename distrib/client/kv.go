@@ -30,7 +30,7 @@ type PutOptions struct {
 	// have been read, else it fails with ErrMismatch; empty: the value replaces whatever is there.
 	Context []byte
 	TTL     time.Duration     // how long the value lives, 0: for ever; what is left of a millisecond counts as one
-	Op      distrib.OpID      // names the operation; zero: it is given a name
+	OpID    distrib.OpID      // names the operation; zero: it is given a name
 	Retried bool              // an earlier put of that name may have been stored
 	Since   distrib.Timestamp // of the Error of that one, where it was linearizable; 0: not known
 }
@@ -39,35 +39,35 @@ type PutOptions struct {
 type DeleteOptions struct {
 	Level   Level
 	Context []byte
-	Op      distrib.OpID
+	OpID    distrib.OpID
 	Retried bool
 	Since   distrib.Timestamp // as in PutOptions
 }
 
 // Put is a write that has succeeded.
 type Put struct {
-	Context      []byte  // for the writer's next put of the key
-	Siblings     int     // how many values the key has now; more than 1: concurrent to others
-	Acknowledged []Place // none: a majority of the key's own nodes, as its register decides
-	OpID         distrib.OpID
-	Linearizable bool // the key is: its register has ordered the write
-	Strays       int  // as of an Item
+	Context        []byte // for the writer's next put of the key
+	Siblings       int    // how many values the key has now; more than 1: concurrent to others
+	Acknowledged   []Ack  // none: a majority of the key's own nodes, as its register decides
+	OpID           distrib.OpID
+	Linearizable   bool // the key is: its register has ordered the write
+	UnmergedWrites int  // as of an Item
 }
 
-// Fate is what became of an operation.
-type Fate uint8
+// OpStatus is what became of an operation.
+type OpStatus uint8
 
 // The fates.
 const (
-	NotSeen     Fate = iota // no node that answered knows it; it may still come
-	Happened                // it is there, or a write that has seen it is
-	Overtaken               // too much has been written since to tell, or its writer, who was told, has written again
-	NotHappened             // it is not there, and never will be: the key's register has seen to it
+	NotSeen        OpStatus = iota // no node that answered knows it; it may still come
+	Committed                      // it is there, or a write that has seen it is
+	HistoryExpired                 // too much has been written since to tell, or its writer, who was told, has written again
+	Aborted                        // it is not there, and never will be: the key's register has seen to it
 )
 
 // String is the fate's name.
-func (f Fate) String() string {
-	return [...]string{"NOT_SEEN", "HAPPENED", "OVERTAKEN", "NOT_HAPPENED"}[f]
+func (f OpStatus) String() string {
+	return [...]string{"NOT_SEEN", "COMMITTED", "HISTORY_EXPIRED", "ABORTED"}[f]
 }
 
 // Get reads a key. That it is absent is no error: see Item.Found.
@@ -109,8 +109,8 @@ func (o *operation) decoder() decoder { return o.client.decoder() }
 
 // Put stores a value.
 func (c *Client) Put(ctx context.Context, key, value []byte, o PutOptions) (*Put, error) {
-	return twice(ctx, c, o.Op, func(ctx context.Context, name distrib.OpID) (*Put, error) {
-		o.Op = name
+	return twice(ctx, c, o.OpID, func(ctx context.Context, name distrib.OpID) (*Put, error) {
+		o.OpID = name
 		return c.put(ctx, key, value, o)
 	})
 }
@@ -120,7 +120,7 @@ func (c *Client) Put(ctx context.Context, key, value []byte, o PutOptions) (*Put
 func twice[T any](ctx context.Context, c *Client, name distrib.OpID, write func(ctx context.Context, name distrib.OpID) (T, error)) (T, error) {
 	began := c.now()
 	done, err := write(ctx, name)
-	if name != (distrib.OpID{}) || !errors.Is(err, ErrNotHappened) {
+	if name != (distrib.OpID{}) || !errors.Is(err, ErrAborted) {
 		return done, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout-(c.now()-began))
@@ -147,7 +147,7 @@ func (c *Client) putOperation(key, value []byte, o PutOptions) (*operation, erro
 	}
 	op := c.newOperation("put", key, requestPut, responsePut)
 	op.linearizable = c.IsLinearizable(o.Level)
-	o.Op = op.called(o.Op)
+	o.OpID = op.called(o.OpID)
 	op.mayBeRetried(putRetried, o.Retried)
 	op.begins(putSince, o.Since, o.Retried)
 	op.body = appendPut(op.body, key, value, o)
@@ -156,8 +156,8 @@ func (c *Client) putOperation(key, value []byte, o PutOptions) (*operation, erro
 
 // Delete removes a key: it writes that the key is deleted. Without context that becomes a sibling of what is there.
 func (c *Client) Delete(ctx context.Context, key []byte, o DeleteOptions) (*Put, error) {
-	return twice(ctx, c, o.Op, func(ctx context.Context, name distrib.OpID) (*Put, error) {
-		o.Op = name
+	return twice(ctx, c, o.OpID, func(ctx context.Context, name distrib.OpID) (*Put, error) {
+		o.OpID = name
 		return c.remove(ctx, key, o)
 	})
 }
@@ -169,7 +169,7 @@ func (c *Client) remove(ctx context.Context, key []byte, o DeleteOptions) (*Put,
 	op := c.newOperation("delete", key, requestDelete, responsePut)
 	defer op.free()
 	op.linearizable = c.IsLinearizable(o.Level)
-	o.Op = op.called(o.Op)
+	o.OpID = op.called(o.OpID)
 	op.mayBeRetried(deleteRetried, o.Retried)
 	op.begins(deleteSince, o.Since, o.Retried)
 	op.body = appendDelete(op.body, key, o)
@@ -187,14 +187,14 @@ func (o *operation) put(body []byte, err error) (*Put, error) {
 	return put, nil
 }
 
-// ResolveOptions of a Resolve.
-type ResolveOptions struct {
+// OpStatusOptions of a Resolve.
+type OpStatusOptions struct {
 	Linearizable bool              // the operation was: the key's register tells, and where it did not happen sees to it that it never will
 	Since        distrib.Timestamp // of the operation's Error; 0: not known, and more is Overtaken
 }
 
-// Resolve finds out what became of an operation whose outcome was unknown.
-func (c *Client) Resolve(ctx context.Context, key []byte, id distrib.OpID, o ResolveOptions) (Fate, []Place, error) {
+// OpStatus finds out what became of an operation whose outcome was unknown.
+func (c *Client) OpStatus(ctx context.Context, key []byte, id distrib.OpID, o OpStatusOptions) (OpStatus, []Ack, error) {
 	err := c.namespace.CheckKey(key)
 	if err == nil && id == (distrib.OpID{}) {
 		err = errors.New("the operation has no name")

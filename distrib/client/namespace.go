@@ -19,7 +19,7 @@ func namespaceOf(m *api.RingResponse, name string) (*distrib.Namespace, error) {
 	}
 	ns, err := all.Find(name)
 	if err != nil {
-		return nil, &Error{Op: "open", Outcome: Failed, Reason: reasonInvalid, Message: err.Error(), Try: "kvctl namespace list", Cause: err}
+		return nil, &Error{Op: "open", Outcome: Failed, Reason: reasonInvalid, Message: err.Error(), Suggestion: "kvctl namespace list", Cause: err}
 	}
 	return ns, nil
 }

@@ -73,8 +73,8 @@ func (n *node) String() string {
 	return n.addr
 }
 
-// Plain takes from an error of a call, such as of an api.ClusterClient, what is only of gRPC.
-func Plain(err error) error {
+// SimplifyRPCError takes from an error of a call, such as of an api.ClusterClient, what is only of gRPC.
+func SimplifyRPCError(err error) error {
 	s, ok := status.FromError(err)
 	if !ok || err == nil {
 		return err
@@ -112,7 +112,7 @@ func (n *node) dial(anew bool) (*grpc.ClientConn, error) {
 		grpc.WithDisableServiceConfig(),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: b, MinConnectTimeout: connectMax}),
 		grpc.WithStaticStreamWindowSize(1<<20), grpc.WithStaticConnWindowSize(4<<20),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxAnswerBytes)))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))
 	if err != nil {
 		return nil, err
 	}

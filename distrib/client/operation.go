@@ -318,7 +318,7 @@ func (o *operation) failure(ended error) *Error {
 		e.Outcome = Failed
 	}
 	if o.said != nil {
-		e.Reason, e.Replicas, e.Try, e.RetryAfter, e.Current = o.said.Reason, o.said.Replicas, o.said.Try, o.said.RetryAfter, o.said.Current
+		e.Reason, e.Replicas, e.Suggestion, e.RetryAfter, e.Current = o.said.Reason, o.said.Replicas, o.said.Suggestion, o.said.RetryAfter, o.said.Current
 		if e.Current != nil {
 			o.client.clock.saw(e.Current.Siblings)
 		}
@@ -335,8 +335,8 @@ func (o *operation) failure(ended error) *Error {
 		return e
 	}
 	e.Message = fmt.Sprintf("%s %q: %s; outcome %s", e.Op, e.Key, o.explain(ended), e.Outcome)
-	if e.Outcome == Unknown && e.Try == "" {
-		e.Try = fmt.Sprintf("resolve with op id %x, or write again with the same one", e.OpID[:])
+	if e.Outcome == Unknown && e.Suggestion == "" {
+		e.Suggestion = fmt.Sprintf("resolve with op id %x, or write again with the same one", e.OpID[:])
 	}
 	return e
 }

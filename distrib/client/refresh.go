@@ -52,7 +52,7 @@ func (c *Client) find(ctx context.Context) error {
 			a.err = err
 		}
 		served = served && status.Code(a.err) != codes.Unimplemented
-		failed = append(failed, a.by.addr+": "+Plain(a.err).Error())
+		failed = append(failed, a.by.addr+": "+SimplifyRPCError(a.err).Error())
 	}
 	if unknown != nil {
 		return unknown

@@ -18,7 +18,7 @@ func TestMoreThanNodesTake(t *testing.T) {
 	for _, n := range f.nodes {
 		n.behave("100ms")
 	}
-	c := f.open(t, Options{InFlight: 2})
+	c := f.open(t, Options{MaxInFlight: 2})
 	var all sync.WaitGroup
 	errs := make([]error, 40)
 	for i := range errs {
@@ -31,13 +31,13 @@ func TestMoreThanNodesTake(t *testing.T) {
 }
 
 func TestInFlightLimit(t *testing.T) {
-	_, err := Open(t.Context(), Options{Endpoints: []string{"127.0.0.1:1"}, InFlight: 4096})
+	_, err := Open(t.Context(), Options{Endpoints: []string{"127.0.0.1:1"}, MaxInFlight: 4096})
 	require.EqualError(t, err, "client: in flight 4096: the limit is 1024, what a node takes of one session: more wait in the client")
 }
 
 func TestNodeTakesNoMore(t *testing.T) {
 	f := newFakeCluster(t, 1)
-	c := f.open(t, Options{InFlight: 2})
+	c := f.open(t, Options{MaxInFlight: 2})
 	s := newSession(c.view.Load().nodes[0])
 	defer s.cancel()
 	var list []*try
@@ -112,7 +112,7 @@ func partsOf(t testing.TB, r *api.SessionResponse, size int) (list []*api.Sessio
 	require.NoError(t, err)
 	for len(b) > 0 {
 		n := min(size, len(b))
-		list = append(list, &api.SessionResponse{Id: r.Id, Result: &api.SessionResponse_Part{Part: &api.Part{Data: b[:n], Rest: uint64(len(b) - n)}}})
+		list = append(list, &api.SessionResponse{Id: r.Id, Result: &api.SessionResponse_Chunk{Chunk: &api.Chunk{Data: b[:n], Remaining: uint64(len(b) - n)}}})
 		b = b[n:]
 	}
 	return list
@@ -153,11 +153,11 @@ func TestAssembly(t *testing.T) {
 	require.Empty(t, a)
 	_, err := a.add(3, part("a", 7))
 	require.NoError(t, err)
-	for _, bad := range [][]byte{nil, part("", 7), part("a", api.MaxAnswerBytes), part("a", 1<<63), {0x0a}, part("ab", 1)} {
+	for _, bad := range [][]byte{nil, part("", 7), part("a", api.MaxResponseBytes), part("a", 1<<63), {0x0a}, part("ab", 1)} {
 		_, err := a.add(3, bad)
 		require.ErrorIs(t, err, errGarbage)
 	}
-	_, err = a.add(1, part("a", api.MaxAnswerBytes-1)) // room is made as bytes come
+	_, err = a.add(1, part("a", api.MaxResponseBytes-1)) // room is made as bytes come
 	require.NoError(t, err)
 	require.LessOrEqual(t, cap(a[1].got), assembledAhead)
 }
@@ -176,7 +176,7 @@ func TestPartsNobodyWaitsFor(t *testing.T) {
 	parts := assembly{}
 	list := partsOf(t, &api.SessionResponse{Id: a.id, Result: &api.SessionResponse_Get{Get: &api.GetResponse{Context: make([]byte, 20)}}}, 10)
 	encoded := func(i int) []byte {
-		b, err := proto.Marshal(list[i].GetPart())
+		b, err := proto.Marshal(list[i].GetChunk())
 		require.NoError(t, err)
 		return b
 	}

@@ -78,7 +78,7 @@ func newSession(n *node) *session {
 }
 
 // inFlightBytes is what the requests at a node hold, but for one alone: half of what it takes.
-const inFlightBytes = api.SessionBytes / 2
+const inFlightBytes = api.MaxSessionBytes / 2
 
 var errFull = errors.New("requests are under way at it, the limit")
 
@@ -92,7 +92,7 @@ func (s *session) submit(t *try, wait bool) error {
 		return s.broken
 	case !s.open && !wait:
 		return errConnecting
-	case !wait && len(s.pending) >= s.node.client.opts.InFlight:
+	case !wait && len(s.pending) >= s.node.client.opts.MaxInFlight:
 		return fmt.Errorf("%d %w", len(s.pending), errFull)
 	}
 	if len(s.pending) == 0 {
@@ -132,7 +132,7 @@ func (t *try) waitsForRoom() bool {
 
 // fits reports whether the node may be given t beside what it has. The caller holds the mutex.
 func (s *session) fits(t *try) bool {
-	return s.under == 0 || s.under < s.node.client.opts.InFlight && s.bytes+len(t.body) <= inFlightBytes
+	return s.under == 0 || s.under < s.node.client.opts.MaxInFlight && s.bytes+len(t.body) <= inFlightBytes
 }
 
 // done takes note that the node has t no more. The caller holds the mutex.
@@ -175,7 +175,7 @@ func (s *session) next(frames []*frame) []*frame {
 			continue // withdrawn
 		}
 		s.full = s.full || !s.fits(t)
-		if s.under >= s.node.client.opts.InFlight || len(frames) > 0 && (size+len(t.body) > batchBytes || len(t.body) > aloneBytes) {
+		if s.under >= s.node.client.opts.MaxInFlight || len(frames) > 0 && (size+len(t.body) > batchBytes || len(t.body) > aloneBytes) {
 			rest = append(rest, s.queue[i:]...)
 			break
 		}
@@ -321,7 +321,7 @@ func (s *session) end(err error) {
 	if s.broken != nil {
 		return
 	}
-	s.broken = Plain(err)
+	s.broken = SimplifyRPCError(err)
 	s.node.lost(s, s.broken, s.useful)
 	s.cancel()
 	s.wake.Signal()

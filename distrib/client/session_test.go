@@ -12,7 +12,7 @@ import (
 // A try that was taken back before the writer took it is not sent, also where it is another try by now.
 func TestWithdrawn(t *testing.T) {
 	f := newFakeCluster(t, 1)
-	c := f.open(t, Options{InFlight: 2})
+	c := f.open(t, Options{MaxInFlight: 2})
 	s := newSession(c.view.Load().nodes[0])
 	defer s.cancel()
 	request := func() *try {

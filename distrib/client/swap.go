@@ -16,16 +16,16 @@ import (
 // Expected is what a compare-and-swap wants to find: a value, or that there is none, or a certain write, or else that nobody has written since a
 // read.
 type Expected struct {
-	Value   []byte       // there is one value, and it is this; an empty one is one, nil is none
-	Absent  bool         // there is no value
-	Written distrib.OpID // there is one value, and the operation of this name wrote it; zero: this is not asked for
-	Context []byte       // what a read gave has seen all that is there; of a key that was never written it is empty
+	Value     []byte       // there is one value, and it is this; an empty one is one, nil is none
+	Absent    bool         // there is no value
+	WrittenBy distrib.OpID // there is one value, and the operation of this name wrote it; zero: this is not asked for
+	Context   []byte       // what a read gave has seen all that is there; of a key that was never written it is empty
 }
 
 // SwapOptions of a compare-and-swap.
 type SwapOptions struct {
 	TTL     time.Duration     // of the value, as in PutOptions
-	Op      distrib.OpID      // names the operation; zero: it is given a name
+	OpID    distrib.OpID      // names the operation; zero: it is given a name
 	Retried bool              // an earlier one of that name may have been carried out
 	Since   distrib.Timestamp // of the Error of that one; 0: not known
 
@@ -57,8 +57,8 @@ func (c *Client) DeleteIf(ctx context.Context, key []byte, expected Expected, o 
 }
 
 func (c *Client) swap(ctx context.Context, name string, r *api.CompareAndSwapRequest, expected Expected, o SwapOptions) (*Swap, error) {
-	return twice(ctx, c, o.Op, func(ctx context.Context, id distrib.OpID) (*Swap, error) {
-		o.Op = id
+	return twice(ctx, c, o.OpID, func(ctx context.Context, id distrib.OpID) (*Swap, error) {
+		o.OpID = id
 		return c.swapOnce(ctx, name, r, expected, o)
 	})
 }
@@ -81,16 +81,16 @@ func (c *Client) swapOnce(ctx context.Context, name string, r *api.CompareAndSwa
 		r.Expect = &api.CompareAndSwapRequest_ExpectValue{ExpectValue: expected.Value}
 	case expected.Absent:
 		r.Expect = &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}
-	case expected.Written != distrib.OpID{}:
-		r.Expect = &api.CompareAndSwapRequest_ExpectWritten{ExpectWritten: expected.Written[:]}
+	case expected.WrittenBy != distrib.OpID{}:
+		r.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: expected.WrittenBy[:]}
 	default:
 		r.Expect = &api.CompareAndSwapRequest_ExpectContext{ExpectContext: expected.Context}
 	}
 	op := c.newOperation(name, r.Key, requestSwap, responseSwap)
 	defer op.free()
 	op.linearizable = true
-	o.Op = op.called(o.Op)
-	r.OpId = o.Op[:]
+	o.OpID = op.called(o.OpID)
+	r.OpId = o.OpID[:]
 	op.mayBeRetried(swapRetried, o.Retried)
 	op.begins(swapSince, o.Since, o.Retried)
 	if op.body, err = (proto.MarshalOptions{}).MarshalAppend(op.body, r); err != nil {
@@ -100,7 +100,7 @@ func (c *Client) swapOnce(ctx context.Context, name string, r *api.CompareAndSwa
 	if err != nil {
 		return nil, err
 	}
-	swap, err := op.decoder().swap(bytes.Clone(r.Key), body, o.Op)
+	swap, err := op.decoder().swap(bytes.Clone(r.Key), body, o.OpID)
 	if err != nil {
 		return nil, op.garbage(err)
 	}

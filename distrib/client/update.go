@@ -13,9 +13,9 @@ import (
 
 // UpdateOptions of an update.
 type UpdateOptions struct {
-	Level Level         // of the reads and the writes
-	TTL   time.Duration // of what is written
-	Tries int           // how often it is read and written at most. Default 10
+	Level       Level         // of the reads and the writes
+	TTL         time.Duration // of what is written
+	MaxAttempts int           // how often it is read and written at most. Default 10
 }
 
 // Update reads a key, has change make a value of its siblings, and puts that with their context. Where the put met
@@ -33,8 +33,8 @@ type UpdateOptions struct {
 // The error is an ErrSiblings where the last of Tries still met another writer: then the value is stored, beside others. Linearizable it is
 // an ErrMismatch, and no value was stored.
 func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []distrib.Sibling) ([]byte, error), o UpdateOptions) (*Put, error) {
-	if o.Tries <= 0 {
-		o.Tries = 10
+	if o.MaxAttempts <= 0 {
+		o.MaxAttempts = 10
 	}
 	if err := o.Level.check(); err != nil {
 		return nil, invalid("update", key, err)
@@ -48,7 +48,7 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []
 		if err != nil {
 			return nil, fmt.Errorf("update: %w", err)
 		}
-		value, err := change(item.Seen())
+		value, err := change(item.CurrentSiblings())
 		if err != nil {
 			return nil, err
 		}
@@ -59,7 +59,7 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []
 		if put.Siblings <= 1 {
 			return put, nil
 		}
-		if try >= o.Tries {
+		if try >= o.MaxAttempts {
 			return put, fmt.Errorf("update %q: %w: %d of them after %d tries", key, ErrSiblings, put.Siblings, try)
 		}
 		if err := rest(ctx, try); err != nil {
@@ -84,7 +84,7 @@ func (c *Client) updateLinearizable(ctx context.Context, key []byte, change func
 		if err != nil {
 			return nil, fmt.Errorf("update: %w", err)
 		}
-		value, changeErr := change(item.Seen())
+		value, changeErr := change(item.CurrentSiblings())
 		if changeErr != nil {
 			if !item.uncommitted {
 				return nil, changeErr
@@ -98,7 +98,7 @@ func (c *Client) updateLinearizable(ctx context.Context, key []byte, change func
 			return nil, fmt.Errorf("update: %w", err)
 		case s.Swapped:
 			return s.updated(item, c.namespace), nil
-		case try >= o.Tries:
+		case try >= o.MaxAttempts:
 			return nil, fmt.Errorf("update %q: %w after %d tries", key, s.Mismatch, try)
 		}
 		item = s.Current
@@ -113,12 +113,12 @@ func (i *Item) expected() Expected {
 	case len(i.Siblings) == 0:
 		return Expected{Absent: true}
 	}
-	return Expected{Written: i.Siblings[0].Op}
+	return Expected{WrittenBy: i.Siblings[0].Op}
 }
 
 // updated is the put of an update that has replaced item.
 func (s *Swap) updated(item *Item, in *distrib.Namespace) *Put {
-	put := &Put{Context: item.Context, Siblings: len(s.Current.Live()), OpID: s.OpID, Linearizable: true, Strays: s.Current.Strays}
+	put := &Put{Context: item.Context, Siblings: len(s.Current.Live()), OpID: s.OpID, Linearizable: true, UnmergedWrites: s.Current.UnmergedWrites}
 	switch now := s.Current.Siblings; {
 	case len(now) == 1 && now[0].Op == s.OpID:
 		put.Context = s.Current.Context

@@ -35,7 +35,7 @@ func TestAdvertisedElsewhere(t *testing.T) {
 	ports := freePorts(t, c.host, 2)
 	c.adjust = func(o *Options) { o.Advertise, o.MetaClientPort, o.MetaPeerPort = outside+":1", ports[0], ports[1] }
 	n := c.start("n1")
-	require.Equal(t, []string{fmt.Sprintf("http://%s:%d", outside, ports[0])}, n.view().topology.Metadata)
+	require.Equal(t, []string{fmt.Sprintf("http://%s:%d", outside, ports[0])}, n.view().topology.MetadataEndpoints)
 	for _, port := range ports {
 		conn, err := net.Dial("tcp", net.JoinHostPort(c.host, fmt.Sprint(port)))
 		require.NoError(t, err)
@@ -56,7 +56,7 @@ func TestSeatAtTheSamePorts(t *testing.T) {
 	c.adjust = func(o *Options) { o.MetaClientPort, o.MetaPeerPort = ports[0], ports[1] }
 	dir := filepath.Join(c.dir, "n3", "meta")
 	seated := func() bool {
-		at := c.nodes["n1"].view().topology.Metadata
+		at := c.nodes["n1"].view().topology.MetadataEndpoints
 		return meta.HasSeat(dir) && len(at) == 3 && slices.Contains(at, fmt.Sprintf("http://%s:%d", c.host, ports[0]))
 	}
 	c.start("n3")

@@ -152,13 +152,13 @@ func (n *Node) seat(ctx context.Context) {
 		}
 	}
 	endpoints, err := n.seats.Seats(ctx, names, func(name string) bool { _, ok := n.view().named(name); return ok })
-	if err == nil && len(endpoints) > 0 && !slices.Equal(endpoints, t.Metadata) {
+	if err == nil && len(endpoints) > 0 && !slices.Equal(endpoints, t.MetadataEndpoints) {
 		err = n.change(ctx, func(t *core.Topology) *core.Topology {
-			if slices.Equal(endpoints, t.Metadata) {
+			if slices.Equal(endpoints, t.MetadataEndpoints) {
 				return nil
 			}
 			next := *t
-			next.Metadata = endpoints
+			next.MetadataEndpoints = endpoints
 			return &next
 		})
 	}

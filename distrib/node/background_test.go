@@ -73,7 +73,7 @@ func TestGoneAreForgotten(t *testing.T) {
 	require.NoError(t, err)
 	_, err = n.conns.to(n.Addr(), n.opts)
 	require.NoError(t, err)
-	_, err = n.parts.hints.Read(&core.ReadRequest{Key: []byte("a"), For: 9})
+	_, err = n.parts.hints.Read(&core.ReadRequest{Key: []byte("a"), HintFor: 9})
 	require.NoError(t, err)
 	n.parts.gossip.Observe(9, core.ErrRefused)
 	c.eventually("they are forgotten", func() bool {

@@ -54,7 +54,7 @@ func (s cluster) Status(ctx context.Context, _ *api.StatusRequest) (*api.StatusR
 	v, p := s.view(), s.parts
 	answer := &api.StatusResponse{
 		Ring: ringToAPI(v.topology, 0), Self: memberToAPI(s.self.Load()), Metadata: s.metadata(ctx),
-		DirtySlots: uint64(p.dirty.Count()), Hints: slices.DeleteFunc(s.kept(), func(h *api.KeptHints) bool { return h.Bytes == 0 }),
+		DirtySlots: uint64(p.dirty.Count()), Hints: slices.DeleteFunc(s.kept(), func(h *api.HintStats) bool { return h.Bytes == 0 }),
 	}
 	answer.Transition = s.mover.Load().Status(ctx)
 	shares := map[uint64]float64{}
@@ -131,12 +131,12 @@ func (s cluster) Hints(context.Context, *api.HintsRequest) (*api.HintsResponse, 
 }
 
 // kept is what the node keeps, or has kept since its start, for others.
-func (s cluster) kept() (list []*api.KeptHints) {
+func (s cluster) kept() (list []*api.HintStats) {
 	kept := s.parts.hints.Backlogs()
 	for _, c := range s.parts.hints.Counts() {
-		h := &api.KeptHints{
+		h := &api.HintStats{
 			Node: s.opts.Name, Target: s.nameOf(c.Target), State: "drained",
-			Kept: uint64(c.Stored), HandedOver: uint64(c.Delivered), Refused: uint64(c.Rejected),
+			Stored: uint64(c.Stored), Delivered: uint64(c.Delivered), Rejected: uint64(c.Rejected),
 		}
 		if i := slices.IndexFunc(kept, func(k hint.Backlog) bool { return k.Target == c.Target }); i >= 0 {
 			h.Bytes, h.OldestMs, h.State = uint64(kept[i].Bytes), kept[i].Oldest.UnixMilli(), "draining"
@@ -153,7 +153,7 @@ func (s cluster) kept() (list []*api.KeptHints) {
 func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) error {
 	began := time.Now()
 	pieces := s.pieces(r.All)
-	progress := &api.RepairProgress{Of: uint64(len(pieces))}
+	progress := &api.RepairProgress{TotalRanges: uint64(len(pieces))}
 	var left []antientropy.Slots // dirty ones; a slot may lie in two pieces, and is so until both were compared
 	if !r.All {
 		for _, piece := range pieces {
@@ -177,7 +177,7 @@ func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) e
 			if err := stream.Send(progress); err != nil {
 				return err
 			}
-			return status.Errorf(codes.Unavailable, "%d of %d ranges were compared; the rest is compared when all that hold it are up: %v", progress.Ranges, progress.Of, err)
+			return status.Errorf(codes.Unavailable, "%d of %d ranges were compared; the rest is compared when all that hold it are up: %v", progress.Ranges, progress.TotalRanges, err)
 		}
 		if !r.All {
 			s.log("ranges that were compared", s.parts.dirty.End(true, piece.slots))

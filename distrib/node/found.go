@@ -50,7 +50,7 @@ func (n *Node) findCluster(ctx context.Context) error {
 		return err
 	}
 	if best != nil {
-		if o.Seeds = best.Metadata; len(o.Seeds) == 0 && len(o.External) == 0 {
+		if o.Seeds = best.MetadataEndpoints; len(o.Seeds) == 0 && len(o.External) == 0 {
 			return fmt.Errorf("cluster %s keeps its ring metadata in an etcd of its operator's: say where (etcd)", best.ClusterID)
 		}
 	}
@@ -95,7 +95,7 @@ func (n *Node) findCluster(ctx context.Context) error {
 // seatAside puts a member of the metadata's etcd aside where the directory is an old copy: it has forgotten what it agreed to.
 // The only member is kept, since nobody else has what it holds.
 func (n *Node) seatAside(best *core.Topology, told []*heard) error {
-	if n.found.Self == nil || !n.isOld(told) || !meta.HasSeat(n.metaDir()) || len(best.Metadata) < 2 {
+	if n.found.Self == nil || !n.isOld(told) || !meta.HasSeat(n.metaDir()) || len(best.MetadataEndpoints) < 2 {
 		return nil
 	}
 	return os.Rename(n.metaDir(), aside(n.metaDir(), n.found.Run))
@@ -116,7 +116,7 @@ func (n *Node) metaDir() string { return filepath.Join(n.opts.Dir, "meta") }
 
 // isOld reports whether one of those heard knows of a later start of this node, or of a reaping without it: its directory is an old copy.
 func (n *Node) isOld(told []*heard) bool {
-	return slices.ContainsFunc(told, func(h *heard) bool { return n.found.Old(recovery.Known{Run: h.KnownRun, Floor: h.Floor}) })
+	return slices.ContainsFunc(told, func(h *heard) bool { return n.found.Old(recovery.Known{Run: h.KnownIncarnation, Floor: h.ReapFloor}) })
 }
 
 // mayServe reports whether enough is known for the node's member of the metadata's etcd, if it has one, to start: a majority of
@@ -146,7 +146,7 @@ func (n *Node) mayServe(t *core.Topology, told []*heard) bool {
 // unheard reports whether the node's member of the metadata's etcd, one of several, starts though nobody has said what he
 // knows of the node.
 func (n *Node) unheard(best *core.Topology, told []*heard) bool {
-	return len(best.Metadata) > 1 && !n.mayServe(best, told) && !slices.ContainsFunc(told, func(h *heard) bool { return h.KnownId != 0 })
+	return len(best.MetadataEndpoints) > 1 && !n.mayServe(best, told) && !slices.ContainsFunc(told, func(h *heard) bool { return h.KnownId != 0 })
 }
 
 // unheardPatience is how long such a member is waited for.
@@ -210,7 +210,7 @@ func (n *Node) foundCluster(ctx context.Context, endpoints []string) error {
 	}
 	t := topology.Founded(hex.EncodeToString(random[:16]), random[16:], n.opts.Replicas, endpoints, *n.self.Load())
 	revision, err := n.meta.Update(ctx, t, 0)
-	if errors.Is(err, core.ErrChanged) {
+	if errors.Is(err, core.ErrTopologyChanged) {
 		t, revision, err = n.meta.Load(ctx)
 	}
 	if err != nil {
@@ -264,7 +264,7 @@ func (n *Node) change(ctx context.Context, next func(t *core.Topology) *core.Top
 		switch {
 		case err == nil:
 			return n.setView(to, revision)
-		case !errors.Is(err, core.ErrChanged):
+		case !errors.Is(err, core.ErrTopologyChanged):
 			return err
 		}
 	}
@@ -277,7 +277,7 @@ func (n *Node) begin(ctx context.Context) error {
 		return err
 	}
 	v, m := n.view(), *n.self.Load()
-	k := recovery.Known{Cluster: v.topology.ClusterID, ID: m.ID, Run: max(run, m.Run), Others: len(v.others(m.ID)) > 0, Floor: max(floor, topology.Floor(v.topology))}
+	k := recovery.Known{Cluster: v.topology.ClusterID, ID: m.ID, Run: max(run, m.Incarnation), Others: len(v.others(m.ID)) > 0, Floor: max(floor, topology.Floor(v.topology))}
 	if n.verdict, err = recovery.Judge(n.found, n.opts.Name, k); err != nil {
 		return err
 	}
@@ -304,7 +304,7 @@ func (n *Node) begin(ctx context.Context) error {
 	if n.births, err = replica.NextIncarnation(s, k.Run); err != nil {
 		return err
 	}
-	m.Run = n.births.Incarnation()
+	m.Incarnation = n.births.Incarnation()
 	n.self.Store(&m)
 	return n.tellRun(ctx)
 }
@@ -332,7 +332,7 @@ func (n *Node) askForRun(ctx context.Context) (run, floor uint64, err error) {
 		addrs := n.addresses(v.topology)
 		list, failed := n.helloAll(ctx, addrs, v.topology.ClusterID, false)
 		for _, h := range list {
-			run, floor = max(run, h.KnownRun), max(floor, h.Floor)
+			run, floor = max(run, h.KnownIncarnation), max(floor, h.ReapFloor)
 		}
 		if len(v.others(n.self.Load().ID)) == 0 || n.knownTo(list) || v.revision > 0 && n.meta.Stale() == nil {
 			return run, floor, nil

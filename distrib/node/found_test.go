@@ -31,7 +31,7 @@ func (s *starting) Hello(context.Context, *api.HelloRequest) (*api.HelloResponse
 	if s.asked.Add(1) == 1 {
 		return &api.HelloResponse{}, nil
 	}
-	return &api.HelloResponse{KnownId: 1, KnownRun: 7, Floor: 9}, nil
+	return &api.HelloResponse{KnownId: 1, KnownIncarnation: 7, ReapFloor: 9}, nil
 }
 
 // TestAnswerOfOneThatStarts: all nodes start at once and the metadata does not answer. What a node says that does not
@@ -88,8 +88,8 @@ func TestOldCopyWaits(t *testing.T) {
 	other.store.Store(&store)
 	answer, err := membership{Node: other}.Hello(t.Context(), &api.HelloRequest{ClusterId: "c", Self: &api.Member{Name: "n1"}})
 	require.NoError(t, err)
-	require.EqualValues(t, 7, answer.KnownRun)
-	require.EqualValues(t, 2, answer.Floor)
+	require.EqualValues(t, 7, answer.KnownIncarnation)
+	require.EqualValues(t, 2, answer.ReapFloor)
 	require.Empty(t, answer.Topology)
 }
 
@@ -126,12 +126,12 @@ func TestMayServe(t *testing.T) {
 			}
 			var told []*heard
 			for _, word := range strings.Fields(c.told) {
-				h := &heard{HelloResponse: &api.HelloResponse{Self: &api.Member{Name: strings.TrimRight(word, "?+")}, KnownId: 1, KnownRun: 6}}
+				h := &heard{HelloResponse: &api.HelloResponse{Self: &api.Member{Name: strings.TrimRight(word, "?+")}, KnownId: 1, KnownIncarnation: 6}}
 				if strings.HasSuffix(word, "?") {
-					h.KnownId, h.KnownRun = 0, 0
+					h.KnownId, h.KnownIncarnation = 0, 0
 				}
 				if strings.HasSuffix(word, "+") {
-					h.KnownRun = 7
+					h.KnownIncarnation = 7
 				}
 				told = append(told, h)
 			}
@@ -200,7 +200,7 @@ func withOldCopy(t *testing.T, patience time.Duration) *testCluster {
 	return c
 }
 
-func (c *testCluster) seated() bool { return len(c.nodes["n2"].view().topology.Metadata) == 3 }
+func (c *testCluster) seated() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 }
 
 // requireAside: what n3 held of the ring metadata is put aside, and it was let in anew.
 func (c *testCluster) requireAside() {
@@ -228,14 +228,14 @@ func TestMetadataGone(t *testing.T) {
 	for _, name := range []string{"n1", "n2", "n3"} {
 		c.start(name)
 	}
-	c.eventually("three members", func() bool { return len(c.nodes["n2"].view().topology.Metadata) == 3 })
+	c.eventually("three members", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
 	c.stop("n1")
 	require.NoError(t, os.RemoveAll(data))
 	n = c.start("n1")
 	require.Equal(t, id, n.ClusterID())
 	c.eventually("it is let in anew", func() bool {
 		_, err := os.Stat(data)
-		return err == nil && len(n.view().topology.Metadata) == 3
+		return err == nil && len(n.view().topology.MetadataEndpoints) == 3
 	})
 }
 
@@ -244,9 +244,9 @@ func TestStartIsSpread(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	n2, n3 := c.nodes["n2"], *c.nodes["n3"].self.Load()
-	n3.Run += 7
+	n3.Incarnation += 7
 	require.NoError(t, c.nodes["n1"].change(t.Context(), func(now *core.Topology) *core.Topology {
-		next, _ := topology.Started(now, core.Member{ID: n3.ID, Addr: "127.0.0.1:1", Run: n3.Run})
+		next, _ := topology.Started(now, core.Member{ID: n3.ID, Addr: "127.0.0.1:1", Incarnation: n3.Incarnation})
 		return next
 	}))
 	c.eventually("the metadata has its place again", func() bool {
@@ -299,18 +299,18 @@ func TestMetadataDownOthersAhead(t *testing.T) {
 
 // TestStartWhileOwnersChange: a node that comes back at another address during a change is found there by all.
 func TestStartWhileOwnersChange(t *testing.T) {
-	top := topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Addr: "old:1", Weight: 1, Run: 1})
+	top := topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Addr: "old:1", Weight: 1, Incarnation: 1})
 	top = topology.Joined(top, core.Member{Name: "n2", Addr: "n2:1", Weight: 1})
-	top.Change = &core.Change{ID: "c1", Stage: core.StageDouble, Since: 2, Next: top.Members}
-	next, changed := topology.Started(top, core.Member{ID: 1, Name: "n1", Addr: "new:1", Run: 2})
+	top.Change = &core.Change{ID: "c1", Stage: core.StageWriteBoth, StageEpoch: 2, Next: top.Members}
+	next, changed := topology.Started(top, core.Member{ID: 1, Name: "n1", Addr: "new:1", Incarnation: 2})
 	require.True(t, changed)
 	require.Equal(t, top.Epoch+1, next.Epoch)
 	v, err := newView(next, 1)
 	require.NoError(t, err)
 	require.Equal(t, "new:1", v.members[1].Addr)
-	require.EqualValues(t, 2, v.members[1].Run)
+	require.EqualValues(t, 2, v.members[1].Incarnation)
 	require.Equal(t, "old:1", top.Change.Next[0].Addr)
-	again, changed := topology.Started(next, core.Member{ID: 1, Name: "n1", Addr: "new:1", Run: 2})
+	again, changed := topology.Started(next, core.Member{ID: 1, Name: "n1", Addr: "new:1", Incarnation: 2})
 	require.False(t, changed)
 	require.Equal(t, next.Epoch, again.Epoch)
 }

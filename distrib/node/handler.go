@@ -37,7 +37,7 @@ var _ transport.Handler = (*handler)(nil)
 
 // Put implements transport.Handler.
 func (h *handler) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, error) {
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		if err := h.keeps(); err != nil {
 			return nil, err
 		}
@@ -52,7 +52,7 @@ func (h *handler) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, er
 
 // StartMerge implements transport.Handler.
 func (h *handler) StartMerge(r *core.MergeRequest, done func(error)) {
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		err := h.keeps()
 		if err == nil {
 			err = h.hints.Merge(r)
@@ -73,14 +73,14 @@ func (h *handler) StartMerge(r *core.MergeRequest, done func(error)) {
 
 // Read implements transport.Handler.
 func (h *handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply, error) {
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		record, err := h.hints.Read(r)
 		if r.Digest {
 			return &core.ReadReply{Dots: vclock.Dots(record)}, err
 		}
 		return &core.ReadReply{Record: record}, err
 	}
-	if err := h.complete(r.Partial); err != nil {
+	if err := h.complete(r.AllowIncomplete); err != nil {
 		return nil, err
 	}
 	if r.Digest {
@@ -99,8 +99,8 @@ func (h *handler) complete(partial bool) error {
 	return nil
 }
 
-// Parts implements transport.Handler.
-func (h *handler) Parts(_ context.Context, r *core.PartsRequest) ([]core.Part, error) {
+// RangeHashes implements transport.Handler.
+func (h *handler) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	return h.data.RangeHashes(r)
 }
 

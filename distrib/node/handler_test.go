@@ -11,9 +11,9 @@ import (
 // TestKeepsNothing: a node from which nobody would take them keeps no hints, so who asked it to looks for another.
 func TestKeepsNothing(t *testing.T) {
 	h := &handler{keeps: func() error { return core.ErrRefused }}
-	_, err := h.Put(t.Context(), &core.PutRequest{Key: []byte("k"), For: 2})
+	_, err := h.Put(t.Context(), &core.PutRequest{Key: []byte("k"), HintFor: 2})
 	require.ErrorIs(t, err, core.ErrRefused)
 	err = nil
-	h.StartMerge(&core.MergeRequest{Key: []byte("k"), For: 2}, func(e error) { err = e })
+	h.StartMerge(&core.MergeRequest{Key: []byte("k"), HintFor: 2}, func(e error) { err = e })
 	require.ErrorIs(t, err, core.ErrRefused)
 }

@@ -41,7 +41,7 @@ func (s membership) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRes
 	if r.ClusterId != "" && r.ClusterId != t.ClusterID {
 		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, node %s is of cluster %s: look at its --join; a node moves to another cluster with an empty directory", t.ClusterID, r.Self.GetName(), r.ClusterId)
 	}
-	answer.Floor = topology.Floor(t)
+	answer.ReapFloor = topology.Floor(t)
 	var err error
 	if v != last {
 		if answer.Topology, err = json.Marshal(t); err != nil {
@@ -61,12 +61,12 @@ func (s membership) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRes
 	}
 	run, err := recovery.KnownRun(*store, m.ID)
 	if err == nil && r.Started {
-		err = recovery.Remember(*store, m.ID, r.Self.GetRun())
+		err = recovery.Remember(*store, m.ID, r.Self.GetIncarnation())
 	}
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "run of node %s: %v", m.Name, err)
 	}
-	answer.KnownId, answer.KnownRun = m.ID, max(run, m.Run)
+	answer.KnownId, answer.KnownIncarnation = m.ID, max(run, m.Incarnation)
 	return answer, nil
 }
 
@@ -166,5 +166,5 @@ func (n *Node) again(ctx context.Context, tries int, waiting string, why error) 
 }
 
 func memberToAPI(m *core.Member) *api.Member {
-	return &api.Member{Id: m.ID, Name: m.Name, Addr: m.Addr, Http: m.HTTP, Zone: m.Zone, Weight: m.Weight, Run: m.Run}
+	return &api.Member{Id: m.ID, Name: m.Name, Addr: m.Addr, Http: m.HTTP, Zone: m.Zone, Weight: m.Weight, Incarnation: m.Incarnation}
 }

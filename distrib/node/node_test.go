@@ -275,7 +275,7 @@ func TestCluster(t *testing.T) {
 	c.eventually("hints are kept", func() bool {
 		return len(c.nodes["n1"].parts.hints.Backlogs())+len(c.nodes["n2"].parts.hints.Backlogs()) > 0
 	})
-	run := c.nodes["n1"].view().members[3].Run
+	run := c.nodes["n1"].view().members[3].Incarnation
 	n3 := c.start("n3")
 	require.Equal(t, run+1, n3.births.Incarnation())
 	c.eventually("hints are handed over", func() bool {
@@ -296,8 +296,8 @@ func (c *testCluster) kept(keepers ...string) map[string]uint64 {
 		r, err := c.cluster(name).Hints(c.t.Context(), &api.HintsRequest{})
 		require.NoError(c.t, err)
 		for _, h := range r.Hints {
-			require.Equal(c.t, []any{name, "drained", h.HandedOver}, []any{h.Node, h.State, h.Kept})
-			n[h.Target] += h.Kept
+			require.Equal(c.t, []any{name, "drained", h.Delivered}, []any{h.Node, h.State, h.Stored})
+			n[h.Target] += h.Stored
 		}
 	}
 	return n
@@ -368,7 +368,7 @@ func TestCrashesAtStart(t *testing.T) {
 func TestSeats(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
-	c.eventually("three members", func() bool { return len(c.nodes["n2"].view().topology.Metadata) == 3 })
+	c.eventually("three members", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
 	c.crash("n1")
 	delete(c.addrs, "n1")
 	n4 := c.start("n4")

@@ -48,8 +48,8 @@ func (l late) Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, erro
 func (l late) Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, error) {
 	return l.parts.Read(ctx, r)
 }
-func (l late) Parts(ctx context.Context, r *core.PartsRequest) ([]core.Part, error) {
-	return l.parts.Parts(ctx, r)
+func (l late) RangeHashes(ctx context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	return l.parts.RangeHashes(ctx, r)
 }
 func (l late) Keys(ctx context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
 	return l.parts.Keys(ctx, r)
@@ -170,12 +170,12 @@ func (n *Node) unfinished(dirty *antientropy.Dirty, key []byte) {
 }
 
 // compares takes that another node compares what this one holds.
-func (n *Node) compares(from uint64, sent core.Moment, r *core.PartsRequest) {
+func (n *Node) compares(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
 	n.compared.Begun(from, sent, r.First, r.Last)
 }
 
 // wrote takes that a write of another node is done.
-func (n *Node) wrote(from uint64, sent core.Moment, key []byte) {
+func (n *Node) wrote(from uint64, sent core.NodeTime, key []byte) {
 	if n.compared.Missed(from, sent, key) {
 		key := bytes.Clone(key)
 		n.noting.Go(func() { n.unfinished(n.parts.dirty, key) }) // others wait for who calls

@@ -35,8 +35,8 @@ func (p patient) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*cor
 	return limited(ctx, func(ctx context.Context) (*core.ReadReply, error) { return p.Transport.Read(ctx, to, r) })
 }
 
-func (p patient) Parts(ctx context.Context, to uint64, r *core.PartsRequest) ([]core.Part, error) {
-	return limited(ctx, func(ctx context.Context) ([]core.Part, error) { return p.Transport.Parts(ctx, to, r) })
+func (p patient) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	return limited(ctx, func(ctx context.Context) ([]core.RangeHash, error) { return p.Transport.RangeHashes(ctx, to, r) })
 }
 
 func (p patient) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {

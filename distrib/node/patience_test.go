@@ -26,7 +26,7 @@ func (silent) Merge(ctx context.Context, _ uint64, _ *core.MergeRequest) error {
 func (silent) Read(ctx context.Context, _ uint64, _ *core.ReadRequest) (*core.ReadReply, error) {
 	return nil, lost(ctx)
 }
-func (silent) Parts(ctx context.Context, _ uint64, _ *core.PartsRequest) ([]core.Part, error) {
+func (silent) RangeHashes(ctx context.Context, _ uint64, _ *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	return nil, lost(ctx)
 }
 func (silent) Keys(ctx context.Context, _ uint64, _ *core.KeysRequest) ([]core.KeyDots, error) {
@@ -41,7 +41,7 @@ func TestLostRequestsEnd(t *testing.T) {
 			"put":   func() error { _, err := p.Put(ctx, 1, nil); return err },
 			"merge": func() error { return p.Merge(ctx, 1, nil) },
 			"read":  func() error { _, err := p.Read(ctx, 1, nil); return err },
-			"parts": func() error { _, err := p.Parts(ctx, 1, nil); return err },
+			"parts": func() error { _, err := p.RangeHashes(ctx, 1, nil); return err },
 			"keys":  func() error { _, err := p.Keys(ctx, 1, nil); return err },
 		} {
 			began := time.Now()

@@ -112,8 +112,8 @@ func (n *Node) fencedOff(ctx context.Context, id uint64) error {
 	switch since := n.registers.Since(); {
 	case err != nil:
 		return fmt.Errorf("%s does not say which epoch it has: %w", m.Name, err)
-	case r.Oldest < since:
-		return fmt.Errorf("%s has operations of epoch %d under way, this node came back in %d", m.Name, r.Oldest, since)
+	case r.OldestEpoch < since:
+		return fmt.Errorf("%s has operations of epoch %d under way, this node came back in %d", m.Name, r.OldestEpoch, since)
 	}
 	return nil
 }

@@ -88,7 +88,7 @@ func TestReplacedNodeForgetsNothing(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.restored()
-	c.eventually("three members keep the metadata", func() bool { return len(c.nodes["n2"].view().topology.Metadata) == 3 })
+	c.eventually("three members keep the metadata", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
 	c.nodes["n2"].faults.Set([]string{"n1", "n3"}, []string{"n1", "n3"}, 0)
 	require.Equal(t, []string{"a"}, c.linear("n1", "k", swap(1, "", "a")))
 	c.nodes["n1"].faults.Set([]string{"n2", "n3"}, []string{"n2", "n3"}, 0)

@@ -148,7 +148,7 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 		{"ttl", "put: ttl_ms is 18446744073709551615, the limit is 92233", put(&api.PutRequest{Key: key, TtlMs: math.MaxUint64})},
 		{"scan backwards", "scan: first is token 0000000000000002, behind last, 0000000000000001", scan(&api.ScanRequest{First: 2, Last: 1})},
 		{"scan after", "scan: after: key of 1025 bytes, the limit is 1024", scan(&api.ScanRequest{After: long})},
-		{"resolve", "resolve: op_id of 0 bytes, want 16", func() error { _, err := kv.Resolve(ctx, &api.ResolveRequest{Key: key}); return err }},
+		{"resolve", "resolve: op_id of 0 bytes, want 16", func() error { _, err := kv.OpStatus(ctx, &api.OpStatusRequest{Key: key}); return err }},
 		{"where", "key is empty: a key has at least one byte", func() error { _, err := cluster.Where(ctx, &api.WhereRequest{}); return err }},
 		{"batch", "batch: gets: 4097 keys, the limit is 4096", func() error {
 			_, err := kv.BatchGet(ctx, &api.BatchGetRequest{Gets: make([]*api.GetRequest, 4097)})

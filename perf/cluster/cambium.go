@@ -75,7 +75,7 @@ func (c *cambium) Update(ctx context.Context, _ int, key []byte, change func(old
 			old = siblings[0].Value.Data
 		}
 		return change(old), nil
-	}, client.UpdateOptions{Level: c.level, Tries: math.MaxInt})
+	}, client.UpdateOptions{Level: c.level, MaxAttempts: math.MaxInt})
 	return tries, opError(err)
 }
 

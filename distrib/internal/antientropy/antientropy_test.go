@@ -52,14 +52,14 @@ func (ns nodes) Merge(_ context.Context, to uint64, r *core.MergeRequest) error 
 }
 
 func (ns nodes) Read(_ context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
-	if !r.Partial { // as a node that is being refilled
+	if !r.AllowIncomplete { // as a node that is being refilled
 		return nil, core.ErrRefused
 	}
 	record, err := ns[to-1].Read(r.Key)
 	return &core.ReadReply{Record: record}, err
 }
 
-func (ns nodes) Parts(_ context.Context, to uint64, r *core.PartsRequest) ([]core.Part, error) {
+func (ns nodes) RangeHashes(_ context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	return ns[to-1].RangeHashes(r)
 }
 
@@ -261,7 +261,7 @@ func TestExchangeMeasured(t *testing.T) {
 		_, err = ns[1].Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
 		require.NoError(t, err)
 	}
-	parts, err := ns[0].RangeHashes(&core.PartsRequest{Last: whole, Parts: 1})
+	parts, err := ns[0].RangeHashes(&core.RangeHashesRequest{Last: whole, Count: 1})
 	require.NoError(t, err)
 	require.Greater(t, parts[0].Bytes, int64(500*499*10))
 	var paced, sent atomic.Int64
@@ -290,7 +290,7 @@ func TestExchangeMeasured(t *testing.T) {
 
 func TestParts(t *testing.T) {
 	n := newNodes(t, 1)[0]
-	for _, c := range []core.PartsRequest{{First: 0, Last: whole, Parts: 64}, {First: 0, Last: whole, Parts: 1}, {First: 5, Last: 5, Parts: 10}, {First: 0, Last: 2, Parts: 64}, {First: whole - 3, Last: whole, Parts: 3}, {First: 100, Last: 1 << 40, Parts: 1000}} {
+	for _, c := range []core.RangeHashesRequest{{First: 0, Last: whole, Count: 64}, {First: 0, Last: whole, Count: 1}, {First: 5, Last: 5, Count: 10}, {First: 0, Last: 2, Count: 64}, {First: whole - 3, Last: whole, Count: 3}, {First: 100, Last: 1 << 40, Count: 1000}} {
 		parts, err := n.RangeHashes(&c)
 		require.NoError(t, err)
 		next := c.First
@@ -300,9 +300,9 @@ func TestParts(t *testing.T) {
 			next = p.Last + 1
 		}
 		require.Equal(t, c.Last+1, next)
-		require.LessOrEqual(t, len(parts), c.Parts)
+		require.LessOrEqual(t, len(parts), c.Count)
 	}
-	for _, bad := range []core.PartsRequest{{First: 2, Last: 1, Parts: 1}, {First: 0, Last: 1, Parts: 0}, {First: 0, Last: 1, Parts: core.MaxParts + 1}} {
+	for _, bad := range []core.RangeHashesRequest{{First: 2, Last: 1, Count: 1}, {First: 0, Last: 1, Count: 0}, {First: 0, Last: 1, Count: core.MaxRangeHashes + 1}} {
 		_, err := n.RangeHashes(&bad)
 		require.Error(t, err)
 	}
@@ -410,7 +410,9 @@ func TestDirtyOnceMore(t *testing.T) {
 // TestMissed: a write is missed by who has compared long enough after it was sent, or has started again and compared since.
 func TestMissed(t *testing.T) {
 	var c Comparisons
-	at := func(run uint64, since time.Duration) core.Moment { return core.Moment{Run: run, Since: since} }
+	at := func(run uint64, since time.Duration) core.NodeTime {
+		return core.NodeTime{Incarnation: run, Uptime: since}
+	}
 	key := []byte("key")
 	token := ring.TokenOf(key).Hi
 	require.False(t, c.Missed(1, at(1, 0), key))

@@ -84,9 +84,9 @@ type exchange struct {
 
 // compare divides a range and goes on with the parts that differ.
 func (x *exchange) compare(ctx context.Context, first, last uint64) error {
-	all := make([][]core.Part, len(x.nodes))
+	all := make([][]core.RangeHash, len(x.nodes))
 	if err := x.each(ctx, func(ctx context.Context, i int, node uint64) (err error) {
-		all[i], err = x.t.Parts(ctx, node, &core.PartsRequest{First: first, Last: last, Parts: fanOut})
+		all[i], err = x.t.RangeHashes(ctx, node, &core.RangeHashesRequest{First: first, Last: last, Count: fanOut})
 		return err
 	}); err != nil {
 		return err
@@ -115,7 +115,7 @@ func (x *exchange) compare(ctx context.Context, first, last uint64) error {
 				return fmt.Errorf("node %d divides the range in another way than node %d", x.nodes[i], x.nodes[0])
 			}
 			keys = max(keys, parts[p].Keys)
-			same = same && parts[p].Keys == part.Keys && parts[p].Sum == part.Sum
+			same = same && parts[p].Keys == part.Keys && parts[p].Hash == part.Hash
 		}
 		if between += keys; same {
 			continue
@@ -234,7 +234,7 @@ func (x *exchange) merge(ctx context.Context, key []byte, dots [][]vclock.Dot) e
 		if len(dots[i]) == 0 || slices.ContainsFunc(dots[:i], func(d []vclock.Dot) bool { return slices.Equal(d, dots[i]) }) {
 			return nil
 		}
-		reply, err := x.t.Read(ctx, node, &core.ReadRequest{Key: key, Partial: true})
+		reply, err := x.t.Read(ctx, node, &core.ReadRequest{Key: key, AllowIncomplete: true})
 		if err == nil {
 			records[i] = reply.Record
 		}

@@ -22,8 +22,8 @@ type Comparisons struct {
 
 // compared is when a node has compared last: anything, and each piece of the ring.
 type compared struct {
-	any    core.Moment
-	pieces [1 << pieceBits]core.Moment
+	any    core.NodeTime
+	pieces [1 << pieceBits]core.NodeTime
 }
 
 // pieceBits is how finely is known what was compared. One slot must not have all writes noted that take long since a node is overloaded: to
@@ -33,7 +33,7 @@ const pieceBits = 8
 func pieceOf(token uint64) int { return int(token >> (64 - pieceBits)) }
 
 // Begun takes that a node asks what this one holds of a range of tokens, by their top halves, to compare it.
-func (c *Comparisons) Begun(by uint64, sent core.Moment, first, last uint64) {
+func (c *Comparisons) Begun(by uint64, sent core.NodeTime, first, last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.last == nil {
@@ -50,7 +50,7 @@ func (c *Comparisons) Begun(by uint64, sent core.Moment, first, last uint64) {
 	}
 }
 
-func later(a, b core.Moment) core.Moment {
+func later(a, b core.NodeTime) core.NodeTime {
 	if a.Before(b) {
 		return b
 	}
@@ -58,8 +58,8 @@ func later(a, b core.Moment) core.Moment {
 }
 
 // Missed reports whether a node may have compared a key without a write that it had sent and that is done now.
-func (c *Comparisons) Missed(by uint64, sent core.Moment, key []byte) bool {
-	sent.Since += settled
+func (c *Comparisons) Missed(by uint64, sent core.NodeTime, key []byte) bool {
+	sent.Uptime += settled
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	of := c.last[by]

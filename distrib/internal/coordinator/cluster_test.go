@@ -303,7 +303,7 @@ func TestStandInsAreDurable(t *testing.T) {
 			n := c.nodes[at.Node]
 			n.store = n.store.Crash(0)
 			c.start(at.Node)
-			record, err := n.hints.Read(&core.ReadRequest{Key: key, For: at.For})
+			record, err := n.hints.Read(&core.ReadRequest{Key: key, HintFor: at.For})
 			require.NoError(t, err)
 			require.Equal(t, "v", texts(record))
 		}
@@ -337,7 +337,7 @@ func TestTooManySiblings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co := c.coordinator(1)
-		for range distrib.SiblingsMax {
+		for range distrib.MaxSiblings {
 			_, err := co.Put(t.Context(), []byte("k"), value("v"), WriteOptions{W: 3})
 			require.NoError(t, err)
 			co.Wait()
@@ -351,7 +351,7 @@ func TestTooManySiblings(t *testing.T) {
 		for id := range c.nodes {
 			require.Empty(t, c.nodes[id].hints.Backlogs())
 		}
-		require.Len(t, c.held("k"), distrib.SiblingsMax)
+		require.Len(t, c.held("k"), distrib.MaxSiblings)
 	})
 }
 

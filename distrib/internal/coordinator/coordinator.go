@@ -43,7 +43,7 @@ type Options struct {
 	Keeps     func() error
 	Transport core.Transport
 	// Registers are asked for linearizable operations. nil: there are none.
-	Registers core.Registers
+	Registers core.RegisterTransport
 	// Run is the number of this start of the node: of the ballots of its proposers.
 	Run uint64
 	// Liveness is this node's opinion of others: suspects are asked last, who is down is passed over. nil: all are up.

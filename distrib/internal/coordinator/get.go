@@ -244,7 +244,7 @@ func (g *getting) probed(node uint64, up bool) {
 }
 
 func (g *getting) request(a Ask) *core.ReadRequest {
-	return &core.ReadRequest{Key: g.key, For: a.For, Digest: a.Digest}
+	return &core.ReadRequest{Key: g.key, HintFor: a.For, Digest: a.Digest}
 }
 
 // local asks this node.

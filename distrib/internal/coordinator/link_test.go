@@ -76,7 +76,7 @@ func (l *link) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 	if request != nil {
 		return nil, request
 	}
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		reply, err := n.hints.Put(r)
 		return reply, errors.Join(err, answer)
 	}
@@ -97,7 +97,7 @@ func (l *link) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error
 	if request != nil {
 		return request
 	}
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		return errors.Join(n.hints.Merge(r), answer)
 	}
 	_, err := n.own.Merge(r.Key, r.Record, r.Sync)
@@ -113,14 +113,14 @@ func (l *link) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.
 		return nil, err
 	}
 	read := n.own.Read
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		read = func([]byte) (core.Record, error) { return n.hints.Read(r) }
 	}
 	record, err := read(r.Key)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := n.states[string(r.Key)]
-	reply := &core.ReadReply{Linearizable: r.For == 0 && s.Linearizable()}
+	reply := &core.ReadReply{Linearizable: r.HintFor == 0 && s.Linearizable()}
 	if reply.Record = record; r.Digest {
 		reply.Record, reply.Dots = nil, vclock.Dots(record)
 	}
@@ -218,7 +218,7 @@ func (l *link) StartOperate(deadline time.Time, to uint64, key, operation []byte
 	}()
 }
 
-func (l *link) Parts(ctx context.Context, to uint64, r *core.PartsRequest) ([]core.Part, error) {
+func (l *link) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	n, request, answer := l.pass(ctx, to)
 	if err := errors.Join(request, answer); err != nil {
 		return nil, err

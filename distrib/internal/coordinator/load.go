@@ -72,8 +72,8 @@ func (c *Coordinator) admit(bytes int) error {
 	if c.underWay.take(bytes, limits.Operations, limits.Bytes) {
 		return nil
 	}
-	return &core.Overloaded{
-		What: fmt.Sprintf("%d operations of %d bytes under way, the limits are %d and %d", c.underWay.count.Load(), c.underWay.bytes.Load(),
+	return &core.OverloadedError{
+		Detail: fmt.Sprintf("%d operations of %d bytes under way, the limits are %d and %d", c.underWay.count.Load(), c.underWay.bytes.Load(),
 			limits.Operations, limits.Bytes),
 		RetryAfter: retryAfter,
 	}

@@ -28,7 +28,7 @@ func TestOverload(t *testing.T) {
 			}
 			synctest.Wait()
 			_, err := co.Put(t.Context(), []byte("k"), big, WriteOptions{})
-			var o *core.Overloaded
+			var o *core.OverloadedError
 			require.ErrorAs(t, err, &o, name)
 			require.Equal(t, retryAfter, o.RetryAfter)
 			if name == "operations" {

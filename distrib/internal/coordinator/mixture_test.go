@@ -232,7 +232,7 @@ func TestResolveOfLinearizableKey(t *testing.T) {
 		fate, _, err = co.Resolve(t.Context(), []byte("k"), late.ID)
 		require.NoError(t, err)
 		require.Equal(t, NotHappened, fate)
-		require.Equal(t, "NOT_HAPPENED", fate.String())
+		require.Equal(t, "ABORTED", fate.String())
 		_, err = co.Operate(t.Context(), []byte("k"), late)
 		var e *Error
 		require.ErrorAs(t, err, &e)

@@ -57,7 +57,7 @@ func (c *Coordinator) probe(node uint64, key []byte, done func(up bool)) {
 	p.timer = c.opts.Clock.AfterFunc(wait, func() { s.end(node, p, false, c.opts.Clock.Now()) })
 	s.mu.Unlock()
 	c.work.Add(1)
-	c.transport.StartRead(now.Add(wait), node, &core.ReadRequest{Key: key, Digest: true, Partial: true}, func(_ *core.ReadReply, err error) {
+	c.transport.StartRead(now.Add(wait), node, &core.ReadRequest{Key: key, Digest: true, AllowIncomplete: true}, func(_ *core.ReadReply, err error) {
 		defer c.work.Done()
 		c.observe(node, err)
 		s.end(node, p, answered(err), c.opts.Clock.Now())

@@ -275,11 +275,11 @@ func (p *putting) settlePut(o Outcome, err error) {
 }
 
 func (p *putting) request(s Send, w what) *core.PutRequest {
-	return &core.PutRequest{Key: p.key, Op: p.o.Op, Past: p.o.Context, Value: w.value, Sync: p.sync(s), For: s.For, Retried: s.Retried}
+	return &core.PutRequest{Key: p.key, Op: p.o.Op, Past: p.o.Context, Value: w.value, Sync: p.sync(s), HintFor: s.For, Retried: s.Retried}
 }
 
 func (p *putting) merge(s Send, w what) *core.MergeRequest {
-	return &core.MergeRequest{Key: p.key, Record: w.record, Sync: p.sync(s), For: s.For}
+	return &core.MergeRequest{Key: p.key, Record: w.record, Sync: p.sync(s), HintFor: s.For}
 }
 
 // sync is how durable a node makes the write before it says that it has it. Who stands in for an owner, and counts, has it on the device: a node

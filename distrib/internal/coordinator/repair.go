@@ -37,7 +37,7 @@ func (c *Coordinator) repair(key []byte, res *ReadResult, waited bool, release f
 	r := &repairing{c: c, release: release, then: then, open: len(res.Stale)}
 	deadline := c.opts.Clock.Now().Add(c.opts.After)
 	for _, p := range res.Stale {
-		q := &core.MergeRequest{Key: key, Record: res.Record, For: p.For}
+		q := &core.MergeRequest{Key: key, Record: res.Record, HintFor: p.For}
 		if p.Node != c.opts.Self {
 			c.transport.StartMerge(deadline, p.Node, q, func(err error) { r.came(p, err) })
 			continue

@@ -25,7 +25,7 @@ const (
 
 // String returns the fate's name.
 func (f Fate) String() string {
-	return [...]string{"NOT_SEEN", "HAPPENED", "OVERTAKEN", "NOT_HAPPENED"}[f]
+	return [...]string{"NOT_SEEN", "COMMITTED", "HISTORY_EXPIRED", "ABORTED"}[f]
 }
 
 // fateOf reads from a record what became of op.

@@ -43,7 +43,7 @@ func TestScan(t *testing.T) {
 				case 1:
 					v.Expires, keep = 5, false
 				case 2:
-					v.Data = make([]byte, core.InlineBytes+1)
+					v.Data = make([]byte, core.MaxInlineBytes+1)
 				}
 				co := c.coordinator(1 + rng.Uint64N(nodes))
 				_, err := co.Put(t.Context(), []byte(key), v, WriteOptions{})

@@ -35,7 +35,7 @@ func TestAloneKeepsNoLongValue(t *testing.T) {
 		nodes := unanswered{new(instant), make(chan func(error), 2)}
 		co := New(Options{Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: nodes, Limits: Limits{Behind: 1}})
 		put := func(key string) weak.Pointer[byte] {
-			data := make([]byte, 2*core.InlineBytes)
+			data := make([]byte, 2*core.MaxInlineBytes)
 			require.NoError(t, second(co.Put(t.Context(), []byte(key), distrib.Value{Data: data}, WriteOptions{})))
 			return weak.Make(&data[0])
 		}

@@ -18,8 +18,8 @@ const MaxContextBytes = 64 << 10
 
 const contextVersion = 1
 
-// UsualContextBytes is about how long a context is: of three nodes, and as many operations as are remembered.
-const UsualContextBytes = 192
+// TypicalContextBytes is about how long a context is: of three nodes, and as many operations as are remembered.
+const TypicalContextBytes = 192
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -32,7 +32,7 @@ func AppendContext(dst, key []byte, seen vclock.CausalContext) []byte {
 	if seen.Empty() {
 		return dst
 	}
-	b := append(slices.Grow(dst, UsualContextBytes), contextVersion)
+	b := append(slices.Grow(dst, TypicalContextBytes), contextVersion)
 	b = binary.BigEndian.AppendUint64(b, xxh3.Hash(key))
 	b = seen.Append(b)
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b[len(dst):], castagnoli))

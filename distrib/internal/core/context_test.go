@@ -51,7 +51,7 @@ func TestContextRefuses(t *testing.T) {
 		_, err := DecodeContext(key, b)
 		require.ErrorContains(t, err, want)
 	}
-	many := make(Record, distrib.SiblingsMax)
+	many := make(Record, distrib.MaxSiblings)
 	for i := range many {
 		past := vclock.Clock{}
 		for n := range uint64(16) {

@@ -9,13 +9,13 @@ import (
 
 // Member is a node of the cluster as the ring metadata has it.
 type Member struct {
-	ID     uint64  // never given to another node, nor to a node that comes back without its data
-	Name   string  // of the operator's choice, unique
-	Addr   string  // host:port of gRPC
-	HTTP   string  // host:port of metrics and health, empty: none
-	Zone   string  // where it fails together with others, empty: alone
-	Weight float64 // how much it holds beside others; 0 is 1
-	Run    uint64  // the number of its last start
+	ID          uint64  // never given to another node, nor to a node that comes back without its data
+	Name        string  // of the operator's choice, unique
+	Addr        string  // host:port of gRPC
+	HTTP        string  // host:port of metrics and health, empty: none
+	Zone        string  // where it fails together with others, empty: alone
+	Weight      float64 // how much it holds beside others; 0 is 1
+	Incarnation uint64  `json:"Run"` // the number of its last start
 }
 
 // Topology is the truth of who is in the cluster and holds what: the ring metadata. It changes as a whole, and
@@ -36,30 +36,30 @@ type Topology struct {
 	Reaping Reaping `json:",omitzero"`
 	// Fence is the oldest epoch whose requests are taken: what was begun under an older one must not happen any more.
 	Fence uint64
-	// Metadata are the client endpoints of the store of this topology, where nodes run it themselves.
-	Metadata []string
+	// MetadataEndpoints are the client endpoints of the store of this topology, where nodes run it themselves.
+	MetadataEndpoints []string `json:"Metadata"`
 	// Namespaces are only ever added to.
 	Namespaces distrib.Namespaces `json:",omitempty"`
 }
 
 // Change of the owners of ranges. Each stage is an epoch of the topology.
 type Change struct {
-	ID    string
-	Owner uint64 // the node that drives it; another takes over where that is gone
-	Stage Stage
-	Since uint64   // the epoch with which the stage began
-	Next  []Member // the members after it
+	ID         string
+	Driver     uint64 `json:"Owner"` // the node that drives it; another takes over where that is gone
+	Stage      Stage
+	StageEpoch uint64   `json:"Since"` // the epoch with which the stage began
+	Next       []Member // the members after it
 	// Dead are members that it takes out and of which nothing can be had: nobody waits for them or takes their requests.
-	Dead  []uint64
-	What  []string // the changes, for people
-	Bytes int64    // of keys and values that were planned to move
+	Dead         []uint64
+	Descriptions []string `json:"What"` // the changes, for people
+	Bytes        int64    // of keys and values that were planned to move
 }
 
 // Reaping is a round in which records are removed of which all is deleted or has expired. Each stage is an epoch of the topology.
 type Reaping struct {
-	Began int64  // milliseconds since 1970
-	Stage Stage  // empty: it is over
-	Since uint64 // the epoch of the stage: in any other the round is over too
+	StartMillis int64  `json:"Began"` // milliseconds since 1970
+	Stage       Stage  // empty: it is over
+	StageEpoch  uint64 `json:"Since"` // the epoch of the stage: in any other the round is over too
 	// Floor is an epoch that all nodes had when records were removed last. A store that has never had it is an old copy, and may hold
 	// what these had overwritten.
 	Floor uint64
@@ -70,15 +70,15 @@ type Stage string
 
 // The stages, in their order. A change may be aborted up to StageVerify.
 const (
-	StageDouble Stage = "write-both" // writes count where the old and the new owners have them; reads ask the old
-	StageStream Stage = "stream"     // new owners are given what they lack
-	StageVerify Stage = "verify"     // both ends are compared by hash
-	StageSwitch Stage = "switch"     // reads ask the new owners; writes still go to both
-	StageClean  Stage = "clean-up"   // owners no more remove what they held
+	StageWriteBoth Stage = "write-both" // writes count where the old and the new owners have them; reads ask the old
+	StageStream    Stage = "stream"     // new owners are given what they lack
+	StageVerify    Stage = "verify"     // both ends are compared by hash
+	StageSwitch    Stage = "switch"     // reads ask the new owners; writes still go to both
+	StageCleanUp   Stage = "clean-up"   // owners no more remove what they held
 )
 
-// ErrChanged is returned by MetaStore.Update where the topology was changed by another meanwhile.
-var ErrChanged = errors.New("the topology was changed meanwhile")
+// ErrTopologyChanged is returned by MetaStore.Update where the topology was changed by another meanwhile.
+var ErrTopologyChanged = errors.New("the topology was changed meanwhile")
 
 // MetaStore holds the topology. Data operations do not need it: every node keeps the last topology that it saw.
 type MetaStore interface {

@@ -14,8 +14,8 @@ import (
 // Record is what a replica holds of a key. The empty one is that of a key never written.
 type Record = vclock.Set[distrib.Value]
 
-// InlineBytes is the longest value that stands in a record's head.
-const InlineBytes = 4 << 10
+// MaxInlineBytes is the longest value that stands in a record's head.
+const MaxInlineBytes = 4 << 10
 
 const recordVersion = 1
 
@@ -34,14 +34,14 @@ const (
 // AppendHead appends the encoding of h, whose Missing is not looked at, to dst and returns it. Values of more than InlineBytes
 // are not in it, only their lengths: lengths has those of all, since the bytes of such a value need not be in h.
 func AppendHead(dst []byte, h *Head, lengths []int) []byte {
-	dst = appendDot(dst, h.Minted)
+	dst = appendDot(dst, h.LastDot)
 	version := len(dst)
 	dst = appendCount(dst, h.Record)
 	if h.Linearizable {
 		dst[version] |= markLinearizable
 	}
 	for i := range h.Record {
-		dst = appendSibling(dst, &h.Record[i], lengths[i], lengths[i] > InlineBytes)
+		dst = appendSibling(dst, &h.Record[i], lengths[i], lengths[i] > MaxInlineBytes)
 	}
 	return dst
 }
@@ -111,11 +111,11 @@ func DecodeRecord(b []byte) (Record, error) {
 
 // Head is what stands in the head of a record.
 type Head struct {
-	Minted vclock.Dot // the last dot that the node gave the key; of counter 0 where it gave none
+	LastDot vclock.Dot // the last dot that the node gave the key; of counter 0 where it gave none
 	// Linearizable: the node knows that the key's register holds it, so eventual writes go there.
 	Linearizable bool
 	Record       Record
-	Missing      []Missing // what of it stands in entries of their own
+	External     []ExternalValue // what of it stands in entries of their own
 }
 
 // Bytes is what the record of a key of so many bytes counts for where data is counted: each version's value, and the
@@ -124,15 +124,15 @@ func (h *Head) Bytes(key int) (n int64) {
 	for i := range h.Record {
 		n += int64(key + len(h.Record[i].Value.Data))
 	}
-	for _, m := range h.Missing {
+	for _, m := range h.External {
 		n += int64(m.Bytes)
 	}
 	return n
 }
 
-// Missing is a value whose bytes are in an entry of their own: Bytes of them, to become the Data of the
+// ExternalValue is a value whose bytes are in an entry of their own: Bytes of them, to become the Data of the
 // sibling of that index.
-type Missing struct {
+type ExternalValue struct {
 	Sibling int
 	Bytes   int
 }
@@ -140,10 +140,10 @@ type Missing struct {
 // DecodeHead reads what AppendHead made, which must be all of b. The record's bytes alias b.
 func DecodeHead(b []byte) (h Head, err error) {
 	d := recordDecoder{Reader: decode.Reader{Rest: b}}
-	h.Minted = d.dot()
+	h.LastDot = d.dot()
 	version := d.Byte()
 	h.Linearizable = version&markLinearizable != 0
-	h.Record, h.Missing = d.record(version &^ markLinearizable)
+	h.Record, h.External = d.record(version &^ markLinearizable)
 	if d.Err != nil {
 		return Head{}, d.wrong()
 	}
@@ -169,7 +169,7 @@ func (d *recordDecoder) dot() vclock.Dot {
 }
 
 // record reads what is left, which must be a record of that version.
-func (d *recordDecoder) record(version byte) (r Record, missing []Missing) {
+func (d *recordDecoder) record(version byte) (r Record, missing []ExternalValue) {
 	if d.Err == nil && version != recordVersion {
 		d.Fail(fmt.Sprintf("version %d, this program knows %d: it was written by a newer one", version, recordVersion))
 	}
@@ -184,7 +184,7 @@ func (d *recordDecoder) record(version byte) (r Record, missing []Missing) {
 			d.Fail("siblings out of order")
 		}
 		if d.apart >= 0 {
-			missing = append(missing, Missing{len(r), d.apart})
+			missing = append(missing, ExternalValue{len(r), d.apart})
 		}
 		r = append(r, s)
 	}
@@ -235,7 +235,7 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 	switch {
 	case n > 0 && v.Deleted:
 		d.Fail("a deleted value has bytes")
-	case flags&flagApart != 0 && (n <= InlineBytes || n > distrib.MaxValueBytes):
+	case flags&flagApart != 0 && (n <= MaxInlineBytes || n > distrib.MaxValueBytes):
 		d.Fail("a value apart of a length that is none")
 	case flags&flagApart != 0:
 		d.apart = int(n)

@@ -25,7 +25,7 @@ func drawRecord(t *rapid.T) (r Record) {
 			retried = rapid.Bool().Draw(t, "retried")
 		}
 		if !v.Deleted {
-			size := rapid.SampledFrom([]int{0, 1, 100, InlineBytes, InlineBytes + 1, 20_000}).Draw(t, "size")
+			size := rapid.SampledFrom([]int{0, 1, 100, MaxInlineBytes, MaxInlineBytes + 1, 20_000}).Draw(t, "size")
 			v.Data = bytes.Repeat([]byte{rapid.Byte().Draw(t, "byte")}, size)
 		}
 		var past vclock.CausalContext
@@ -58,20 +58,20 @@ func TestRecordRoundTrip(t *testing.T) {
 		}
 		minted := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 5}, Counter: rapid.Uint64().Draw(t, "minted")}
 		linearizable := rapid.Bool().Draw(t, "linearizable")
-		head := AppendHead(nil, &Head{Minted: minted, Linearizable: linearizable, Record: r}, lengths)
+		head := AppendHead(nil, &Head{LastDot: minted, Linearizable: linearizable, Record: r}, lengths)
 		h, err := DecodeHead(head)
 		require.NoError(t, err)
-		require.Equal(t, minted, h.Minted)
+		require.Equal(t, minted, h.LastDot)
 		require.Equal(t, linearizable, h.Linearizable)
 		got = h.Record
-		for _, m := range h.Missing {
+		for _, m := range h.External {
 			require.Len(t, r[m.Sibling].Value.Data, m.Bytes)
-			require.Greater(t, m.Bytes, InlineBytes)
+			require.Greater(t, m.Bytes, MaxInlineBytes)
 			require.Empty(t, got[m.Sibling].Value.Data)
 			got[m.Sibling].Value.Data = r[m.Sibling].Value.Data
 		}
 		require.Equal(t, whole, AppendRecord(nil, got))
-		if len(h.Missing) > 0 && !linearizable {
+		if len(h.External) > 0 && !linearizable {
 			_, err = DecodeRecord(bytes.TrimPrefix(head, appendDot(nil, minted)))
 			require.ErrorContains(t, err, "bytes of a value are not there")
 		}

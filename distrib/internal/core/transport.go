@@ -35,29 +35,29 @@ func (r refusal) Error() string { return string(r) }
 // Unwrap returns ErrRefused.
 func (refusal) Unwrap() error { return ErrRefused }
 
-// Overloaded is an ErrOverloaded that says what there is too much of, and when to come again.
-type Overloaded struct {
-	What       string // with the numbers: "4096 operations under way, the limit"
+// OverloadedError is an ErrOverloaded that says what there is too much of, and when to come again.
+type OverloadedError struct {
+	Detail     string // with the numbers: "4096 operations under way, the limit"
 	RetryAfter time.Duration
 }
 
 // Error says what there is too much of.
-func (e *Overloaded) Error() string {
-	return fmt.Sprintf("overloaded: %s: try again in %v", e.What, e.RetryAfter)
+func (e *OverloadedError) Error() string {
+	return fmt.Sprintf("overloaded: %s: try again in %v", e.Detail, e.RetryAfter)
 }
 
 // Unwrap returns ErrOverloaded.
-func (e *Overloaded) Unwrap() error { return ErrOverloaded }
+func (e *OverloadedError) Unwrap() error { return ErrOverloaded }
 
-// Moment is when a node sent something, by itself: how long after the begin of which of its runs.
-type Moment struct {
-	Run   uint64
-	Since time.Duration
+// NodeTime is when a node sent something, by itself: how long after the begin of which of its runs.
+type NodeTime struct {
+	Incarnation uint64
+	Uptime      time.Duration
 }
 
 // Before reports whether m is before o, of the same node.
-func (m Moment) Before(o Moment) bool {
-	return m.Run < o.Run || m.Run == o.Run && m.Since < o.Since
+func (m NodeTime) Before(o NodeTime) bool {
+	return m.Incarnation < o.Incarnation || m.Incarnation == o.Incarnation && m.Uptime < o.Uptime
 }
 
 // PutRequest asks a node to store a write that no node has yet, and so to give it its dot.
@@ -67,8 +67,8 @@ type PutRequest struct {
 	Past  vclock.CausalContext // what the writer had seen
 	Value distrib.Value
 	Sync  Sync
-	// For is the node that the record is kept for, 0 for the node asked itself.
-	For uint64
+	// HintFor is the node that the record is kept for, 0 for the node asked itself.
+	HintFor uint64
 	// Retried: another node may have been asked to store it first. What is stored says so.
 	Retried bool
 }
@@ -82,21 +82,21 @@ type PutReply struct {
 
 // MergeRequest asks a node to add versions to a record.
 type MergeRequest struct {
-	Key    []byte
-	Record Record
-	Sync   Sync
-	For    uint64 // as in PutRequest
+	Key     []byte
+	Record  Record
+	Sync    Sync
+	HintFor uint64 // as in PutRequest
 }
 
 // ReadRequest asks for a record.
 type ReadRequest struct {
-	Key []byte
-	For uint64 // as in PutRequest
+	Key     []byte
+	HintFor uint64 // as in PutRequest
 	// Digest asks for the dots only.
 	Digest bool
 	// Partial: what is there will do. A node that is being refilled refuses all other reads, since it may lack
 	// what counted as stored.
-	Partial bool
+	AllowIncomplete bool
 }
 
 // ReadReply is a record or, where a digest was asked for, its dots alone.
@@ -107,22 +107,22 @@ type ReadReply struct {
 	Linearizable bool
 }
 
-// PartsRequest asks how a node's records of a range of tokens look, from afar: the range is divided into Parts
+// RangeHashesRequest asks how a node's records of a range of tokens look, from afar: the range is divided into Parts
 // parts of equal width. First and Last are top halves of tokens, both included.
-type PartsRequest struct {
+type RangeHashesRequest struct {
 	First, Last uint64
-	Parts       int // 1 to MaxParts
+	Count       int // 1 to MaxParts
 }
 
-// MaxParts bounds PartsRequest.Parts.
-const MaxParts = 1024
+// MaxRangeHashes bounds PartsRequest.Parts.
+const MaxRangeHashes = 1024
 
-// Part sums up the records of a range. Two nodes whose sums are equal hold the same versions of the same keys.
-type Part struct {
+// RangeHash sums up the records of a range. Two nodes whose sums are equal hold the same versions of the same keys.
+type RangeHash struct {
 	First, Last uint64
 	Keys        int
 	Bytes       int64  // of keys and values of all versions
-	Sum         uint64 // of a hash of each key and its dots
+	Hash        uint64 // of a hash of each key and its dots
 }
 
 // KeysRequest asks what versions a node holds of the keys of a range, by token. The answer ends with the key that
@@ -167,7 +167,7 @@ type Transport interface {
 	Put(ctx context.Context, to uint64, r *PutRequest) (*PutReply, error)
 	Merge(ctx context.Context, to uint64, r *MergeRequest) error
 	Read(ctx context.Context, to uint64, r *ReadRequest) (*ReadReply, error)
-	Parts(ctx context.Context, to uint64, r *PartsRequest) ([]Part, error)
+	RangeHashes(ctx context.Context, to uint64, r *RangeHashesRequest) ([]RangeHash, error)
 	Keys(ctx context.Context, to uint64, r *KeysRequest) ([]KeyDots, error)
 }
 
@@ -182,10 +182,10 @@ type AsyncTransport interface {
 	StartRead(deadline time.Time, to uint64, r *ReadRequest, done func(*ReadReply, error))
 }
 
-// Registers carries what package register encodes, requests of a proposer and operations, to the registers of keys. As with
+// RegisterTransport carries what package register encodes, requests of a proposer and operations, to the registers of keys. As with
 // AsyncTransport, done is called once, at the latest a second or two after deadline, perhaps before the method returns,
 // and must not wait. The own node may be asked too. The bytes given must not change until done is called.
-type Registers interface {
+type RegisterTransport interface {
 	// StartStep asks a node, as an acceptor, to take a step. request is of register.AppendRequest, reply for
 	// register.DecodeReply.
 	StartStep(deadline time.Time, to uint64, key, request []byte, done func(reply []byte, err error))

@@ -198,7 +198,7 @@ func TestRequestsCount(t *testing.T) {
 	thinks(t, nodes[1], 2, core.Up) // the probes are believed again after some time
 	require.Equal(t, core.Up, nodes[1].told.of(2))
 	for range 9 {
-		nodes[1].Observe(2, &core.Overloaded{What: "too much"})
+		nodes[1].Observe(2, &core.OverloadedError{Detail: "too much"})
 	}
 	require.Equal(t, core.Up, nodes[1].Liveness(2), "it answered")
 }

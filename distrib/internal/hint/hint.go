@@ -192,9 +192,9 @@ func (h *Hints) admit(t *target, id uint64, bytes int) error {
 
 // Put stores a write first, for node r.For.
 func (h *Hints) Put(r *core.PutRequest) (*core.PutReply, error) {
-	t := h.take(r.For)
+	t := h.take(r.HintFor)
 	defer h.give(t)
-	if err := h.admit(t, r.For, len(r.Key)+len(r.Value.Data)); err != nil {
+	if err := h.admit(t, r.HintFor, len(r.Key)+len(r.Value.Data)); err != nil {
 		return nil, err
 	}
 	w, err := t.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
@@ -210,13 +210,13 @@ func (h *Hints) Put(r *core.PutRequest) (*core.PutReply, error) {
 
 // Merge adds versions to what is kept for node r.For.
 func (h *Hints) Merge(r *core.MergeRequest) error {
-	t := h.take(r.For)
+	t := h.take(r.HintFor)
 	defer h.give(t)
 	bytes := 0
 	for _, s := range r.Record {
 		bytes += len(r.Key) + len(s.Value.Data)
 	}
-	if err := h.admit(t, r.For, bytes); err != nil {
+	if err := h.admit(t, r.HintFor, bytes); err != nil {
 		return err
 	}
 	changed, err := t.Merge(r.Key, r.Record, r.Sync)
@@ -228,7 +228,7 @@ func (h *Hints) Merge(r *core.MergeRequest) error {
 
 // Read returns what is kept of a key for node r.For.
 func (h *Hints) Read(r *core.ReadRequest) (core.Record, error) {
-	t := h.take(r.For)
+	t := h.take(r.HintFor)
 	defer h.give(t)
 	record, err := t.Read(r.Key)
 	if len(record) > 0 {

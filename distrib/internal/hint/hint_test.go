@@ -31,7 +31,7 @@ func open(t *testing.T, s core.Store, maxBytes int64) *Hints {
 
 func put(t *testing.T, h *Hints, target uint64, key, value string) {
 	t.Helper()
-	_, err := h.Put(&core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte(value)}, For: target})
+	_, err := h.Put(&core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte(value)}, HintFor: target})
 	require.NoError(t, err)
 }
 
@@ -54,7 +54,7 @@ func drain(t *testing.T, h *Hints, target uint64) map[string]string {
 func TestSurvivesRestart(t *testing.T) {
 	s := storetest.NewMem()
 	h := open(t, s, 0)
-	large := string(bytes.Repeat([]byte("x"), 2*core.InlineBytes))
+	large := string(bytes.Repeat([]byte("x"), 2*core.MaxInlineBytes))
 	put(t, h, 3, "a", "1")
 	put(t, h, 3, "b", large)
 	put(t, h, 1<<64-1, "a", "2")
@@ -68,7 +68,7 @@ func TestSurvivesRestart(t *testing.T) {
 		require.Equal(t, before[i].Bytes, k.Bytes)
 		require.Equal(t, before[i].Target, k.Target)
 	}
-	r, err := h.Read(&core.ReadRequest{Key: []byte("a"), For: 3})
+	r, err := h.Read(&core.ReadRequest{Key: []byte("a"), HintFor: 3})
 	require.NoError(t, err)
 	require.Equal(t, "1", string(r[0].Value.Data))
 	require.Equal(t, map[string]string{"a": "1", "b": large}, drain(t, h, 3))
@@ -86,12 +86,12 @@ func TestBound(t *testing.T) {
 	n := 0
 	var err error
 	for ; err == nil; n++ {
-		_, err = h.Put(&core.PutRequest{Key: fmt.Appendf(nil, "k%02d", n), Value: distrib.Value{Data: make([]byte, 100)}, For: 3})
+		_, err = h.Put(&core.PutRequest{Key: fmt.Appendf(nil, "k%02d", n), Value: distrib.Value{Data: make([]byte, 100)}, HintFor: 3})
 	}
 	require.ErrorIs(t, err, core.ErrRefused)
 	require.ErrorContains(t, err, "hints for node 3 hold")
 	require.ErrorContains(t, err, "the limit of 1000")
-	require.ErrorIs(t, h.Merge(&core.MergeRequest{Key: []byte("k"), Record: core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 500)}}}, For: 3}), core.ErrRefused)
+	require.ErrorIs(t, h.Merge(&core.MergeRequest{Key: []byte("k"), Record: core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 500)}}}, HintFor: 3}), core.ErrRefused)
 	put(t, h, 4, "other", "v")
 	require.Len(t, drain(t, h, 3), n-1)
 	put(t, h, 3, "again", "v")
@@ -184,7 +184,7 @@ func TestAge(t *testing.T) {
 		h, began := open(t, s, 0), time.Now()
 		timed := func(h *Hints, key string) error {
 			now := distrib.Timestamp(time.Now().UnixMilli()) << 16
-			return h.Merge(&core.MergeRequest{For: 3, Key: []byte(key), Record: core.Record{
+			return h.Merge(&core.MergeRequest{HintFor: 3, Key: []byte(key), Record: core.Record{
 				{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Time: now, Data: []byte("v")}}}})
 		}
 		require.NoError(t, timed(h, "a"))
@@ -244,7 +244,7 @@ func TestForget(t *testing.T) {
 	put(t, h, 4, "a", "1")
 	drain(t, h, 4)
 	gone := func(node uint64) bool { return node != 5 }
-	_, err := h.Read(&core.ReadRequest{Key: []byte("a"), For: 5})
+	_, err := h.Read(&core.ReadRequest{Key: []byte("a"), HintFor: 5})
 	require.NoError(t, err)
 	h.PruneTargets(gone)
 	targets := func() (list []uint64) {

@@ -114,7 +114,7 @@ func (e *Etcd) Update(ctx context.Context, t *core.Topology, revision int64) (in
 	case err != nil:
 		return 0, fmt.Errorf("change the topology to epoch %d: %w", t.Epoch, e.explain(ctx, err))
 	case !r.Succeeded:
-		return 0, core.ErrChanged
+		return 0, core.ErrTopologyChanged
 	}
 	return r.Header.Revision, nil
 }
@@ -180,11 +180,11 @@ func (e *Etcd) Close() error {
 // accept takes what etcd holds, and the endpoints that it names.
 func (e *Etcd) accept(kv *mvccpb.KeyValue) (*core.Topology, error) {
 	t, err := decode(kv.Value)
-	if err == nil && e.options.Follow && len(t.Metadata) > 0 {
+	if err == nil && e.options.Follow && len(t.MetadataEndpoints) > 0 {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		if !slices.Equal(t.Metadata, e.client.Endpoints()) {
-			e.client.SetEndpoints(t.Metadata...)
+		if !slices.Equal(t.MetadataEndpoints, e.client.Endpoints()) {
+			e.client.SetEndpoints(t.MetadataEndpoints...)
 		}
 	}
 	return t, err

@@ -82,7 +82,7 @@ func (m *Memory) Update(ctx context.Context, t *core.Topology, revision int64) (
 	case m.down:
 		return 0, ErrDown
 	case revision != m.revision:
-		return 0, core.ErrChanged
+		return 0, core.ErrTopologyChanged
 	}
 	m.value = value
 	m.revision++

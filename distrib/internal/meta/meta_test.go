@@ -48,7 +48,7 @@ func conform(t *testing.T, s core.MetaStore) {
 		if errs[0] == nil {
 			errs[0], errs[1] = errs[1], errs[0]
 		}
-		require.ErrorIs(t, errs[0], core.ErrChanged)
+		require.ErrorIs(t, errs[0], core.ErrTopologyChanged)
 		require.NoError(t, errs[1])
 		_, revision, err = s.Load(ctx)
 		require.NoError(t, err)

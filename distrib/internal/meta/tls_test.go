@@ -22,19 +22,19 @@ func TestMembersAreForNodes(t *testing.T) {
 	}
 	founder := open(t, Options{Dir: t.TempDir(), Name: "a", TLS: node("a")})
 	first := topology(1)
-	first.Metadata = founder.Endpoints()
-	require.Regexp(t, "^https://", first.Metadata[0])
+	first.MetadataEndpoints = founder.Endpoints()
+	require.Regexp(t, "^https://", first.MetadataEndpoints[0])
 	_, err = founder.Update(t.Context(), first, 0)
 	require.NoError(t, err)
 
-	b := open(t, Options{Dir: t.TempDir(), Name: "b", TLS: node("b"), Seeds: first.Metadata})
+	b := open(t, Options{Dir: t.TempDir(), Name: "b", TLS: node("b"), Seeds: first.MetadataEndpoints})
 	got, _, err := b.Load(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, first, got)
 
 	p, err := certs.CreateClient(o, "app")
 	require.NoError(t, err)
-	app := open(t, Options{Dir: t.TempDir(), Name: "app", TLS: TLS{CA: ca.Cert, Cert: p.Cert, Key: p.Key}, Seeds: first.Metadata, Timeout: time.Second})
+	app := open(t, Options{Dir: t.TempDir(), Name: "app", TLS: TLS{CA: ca.Cert, Cert: p.Cert, Key: p.Key}, Seeds: first.MetadataEndpoints, Timeout: time.Second})
 	_, _, err = app.Load(t.Context())
 	require.ErrorIs(t, err, ErrDown)
 }

@@ -167,7 +167,7 @@ func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, chan
 	past := both(v.Record, o.Context)
 	if o.If == CausalMerge && !o.Context.Empty() {
 		past, _ = v.under(o.Context)
-		if n := len(v.Record); n >= distrib.SiblingsMax && !covers(past, v.Record) {
+		if n := len(v.Record); n >= distrib.MaxSiblings && !covers(past, v.Record) {
 			return v.leave(o, TooManySiblings, at)
 		}
 	}

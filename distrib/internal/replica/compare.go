@@ -14,11 +14,11 @@ import (
 )
 
 // RangeHashes sums up the records of a range of tokens, part by part.
-func (r *Replica) RangeHashes(q *core.PartsRequest) ([]core.Part, error) {
-	if q.Parts < 1 || q.Parts > core.MaxParts || q.First > q.Last {
-		return nil, fmt.Errorf("parts: %d of tokens %d to %d, want 1 to %d of an ascending range", q.Parts, q.First, q.Last, core.MaxParts)
+func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	if q.Count < 1 || q.Count > core.MaxRangeHashes || q.First > q.Last {
+		return nil, fmt.Errorf("parts: %d of tokens %d to %d, want 1 to %d of an ascending range", q.Count, q.First, q.Last, core.MaxRangeHashes)
 	}
-	parts := divide(q.First, q.Last, q.Parts)
+	parts := divide(q.First, q.Last, q.Count)
 	at := 0
 	var buf []byte
 	err := r.scan(q.First, q.Last, func(token uint64, key []byte, h core.Head) error {
@@ -29,7 +29,7 @@ func (r *Replica) RangeHashes(q *core.PartsRequest) ([]core.Part, error) {
 		buf = appendDots(append(buf, key...), h.Record)
 		parts[at].Keys++
 		parts[at].Bytes += h.Bytes(len(key))
-		parts[at].Sum += xxh3.Hash(buf)
+		parts[at].Hash += xxh3.Hash(buf)
 		return nil
 	})
 	return parts, err
@@ -45,7 +45,7 @@ func appendDots(buf []byte, r core.Record) []byte {
 }
 
 // divide makes n parts of first to last, or fewer where there are fewer tokens.
-func divide(first, last uint64, n int) (parts []core.Part) {
+func divide(first, last uint64, n int) (parts []core.RangeHash) {
 	width := last - first // less one, so that the whole ring has one
 	for i := range uint64(n) {
 		// The part ends where (i+1)/n of the width is reached.
@@ -61,7 +61,7 @@ func divide(first, last uint64, n int) (parts []core.Part) {
 		if k := len(parts); k > 0 {
 			begin = parts[k-1].Last + 1
 		}
-		parts = append(parts, core.Part{First: begin, Last: end})
+		parts = append(parts, core.RangeHash{First: begin, Last: end})
 	}
 	return parts
 }

@@ -53,7 +53,7 @@ func TestForgetHoldsItsRangeOnly(t *testing.T) {
 			beside = key
 		}
 	}
-	large := distrib.Value{Data: make([]byte, 2*core.InlineBytes)}
+	large := distrib.Value{Data: make([]byte, 2*core.MaxInlineBytes)}
 	_, err := r.Put(inside, Write{Value: large})
 	require.NoError(t, err)
 	var behind sync.WaitGroup

@@ -75,7 +75,7 @@ func (k *known) put(key []byte, state register.State, head core.Head) {
 	n := &knowing{key: string(key), state: state, head: head, bytes: len(key) + state.Value.Size()}
 	for i := range head.Record {
 		s := &head.Record[i]
-		if len(s.Value.Data) > core.InlineBytes { // its head says that it stands apart
+		if len(s.Value.Data) > core.MaxInlineBytes { // its head says that it stands apart
 			return
 		}
 		if !slices.ContainsFunc(state.Value.Record, func(o distrib.Sibling) bool { return o.Dot == s.Dot }) {
@@ -83,7 +83,7 @@ func (k *known) put(key []byte, state register.State, head core.Head) {
 		}
 	}
 	const most = knownBytes / shelves
-	if len(head.Missing) > 0 || n.bytes > most/4 {
+	if len(head.External) > 0 || n.bytes > most/4 {
 		return
 	}
 	if k.keys == nil {

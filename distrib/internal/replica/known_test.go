@@ -72,7 +72,7 @@ func TestKnown(t *testing.T) {
 	require.NoError(t, r.DeleteRange(0, math.MaxUint64))
 	require.Zero(t, ask().Accepted)
 
-	large := bytes.Repeat([]byte("l"), core.InlineBytes+1)
+	large := bytes.Repeat([]byte("l"), core.MaxInlineBytes+1)
 	var v register.Value
 	for i, data := range [][]byte{large, large, large, []byte("small")} {
 		at := ballot(2, uint64(10*i+1))

@@ -26,7 +26,7 @@ type mark [2]byte
 func markOf(op distrib.OpID) mark { return mark(op[:]) }
 
 // blank stands for the bytes of a value of which there is only an outline.
-var blank [core.InlineBytes]byte
+var blank [core.MaxInlineBytes]byte
 
 // keyHash is a key, but for one chance in 2^128: nobody outside can know the seeds.
 type keyHash [2]uint64
@@ -103,14 +103,14 @@ func (t *outlines) clear() {
 // outlineOf is that of a register and its head; ok is false where there is none. The head must hold just what was decided last, so that what is
 // decided next knows all that it does.
 func outlineOf(state *register.State, head *core.Head, decided core.Record) (o outline, ok bool) {
-	if !head.Linearizable || state.Promised != state.Accepted.Next() || len(head.Record) != 1 || len(head.Missing) > 0 || state.Copied || !vclock.SameVersions(head.Record, decided) {
+	if !head.Linearizable || state.Promised != state.Accepted.Next() || len(head.Record) != 1 || len(head.External) > 0 || state.Copied || !vclock.SameVersions(head.Record, decided) {
 		return o, false
 	}
-	if n := len(head.Record[0].Value.Data); n == 0 || n > core.InlineBytes { // drawn must know it
+	if n := len(head.Record[0].Value.Data); n == 0 || n > core.MaxInlineBytes { // drawn must know it
 		return o, false
 	}
 	s := &head.Record[0]
-	return outline{accepted: state.Accepted, minted: head.Minted, dot: s.Dot, op: s.Op, bytes: len(s.Value.Data)}, true
+	return outline{accepted: state.Accepted, minted: head.LastDot, dot: s.Dot, op: s.Op, bytes: len(s.Value.Data)}, true
 }
 
 // outlineOfWrite is that of the head of a record that has no register; ok is false where there is none. What it knows to have been retried others must learn
@@ -121,10 +121,10 @@ func outlineOfWrite(head *core.Head) (o outline, ok bool) {
 	}
 	s := &head.Record[0]
 	n := len(s.Value.Data) // 0 also where the value stands apart
-	if n == 0 || n > core.InlineBytes || s.Retried {
+	if n == 0 || n > core.MaxInlineBytes || s.Retried {
 		return o, false
 	}
-	o = outline{minted: head.Minted, dot: s.Dot, op: s.Op, bytes: n}
+	o = outline{minted: head.LastDot, dot: s.Dot, op: s.Op, bytes: n}
 	at := 0
 	for op, retried := range s.Past.Ops() {
 		if retried || at == len(o.before) {
@@ -153,7 +153,7 @@ func (o *outline) version() distrib.Sibling {
 func (o *outline) draw() (state register.State, h core.Head) {
 	record := core.Record{o.version()}
 	state = register.State{Promised: o.accepted.Next(), Accepted: o.accepted, Value: register.Value{Record: record}}
-	return state, core.Head{Minted: o.minted, Linearizable: true, Record: record}
+	return state, core.Head{LastDot: o.minted, Linearizable: true, Record: record}
 }
 
 // drawn reports whether a record has a value that is blank.

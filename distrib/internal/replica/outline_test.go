@@ -55,7 +55,7 @@ func TestOutline(t *testing.T) {
 		value, at := register.Value{}, ballot(1, 0)
 		for i := range rapid.IntRange(1, 30).Draw(t, "steps") {
 			at.Time++
-			data := bytes.Repeat([]byte{byte(i)}, rapid.SampledFrom([]int{0, 1, 100, core.InlineBytes, core.InlineBytes + 1}).Draw(t, "bytes"))
+			data := bytes.Repeat([]byte{byte(i)}, rapid.SampledFrom([]int{0, 1, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}).Draw(t, "bytes"))
 			write := distrib.Value{Data: data}
 			if rapid.IntRange(0, 9).Draw(t, "deletes") == 0 {
 				write = distrib.Value{Deleted: true}
@@ -111,7 +111,7 @@ func TestOutlineOfWrites(t *testing.T) {
 		contexts, sent := []vclock.CausalContext{{}}, []core.Record{}
 		var last Write
 		for i := range rapid.IntRange(1, 40).Draw(t, "steps") {
-			data := bytes.Repeat([]byte{byte(i + 1)}, rapid.SampledFrom([]int{0, 1, 100, 100, 100, core.InlineBytes, core.InlineBytes + 1}).Draw(t, "bytes"))
+			data := bytes.Repeat([]byte{byte(i + 1)}, rapid.SampledFrom([]int{0, 1, 100, 100, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}).Draw(t, "bytes"))
 			at := len(contexts) - 1 - rapid.SampledFrom([]int{0, 0, 0, 0, 1, 2}).Draw(t, "seen")
 			p := Write{Op: distrib.OpID{byte(i + 1)}, Past: contexts[max(0, at)], Value: distrib.Value{Data: data}, Retried: rapid.IntRange(0, 9).Draw(t, "retried") == 0}
 			put := func(r *Replica) (any, error) { w, err := r.Put(key, p); return w, errors.Unwrap(err) }

@@ -23,7 +23,7 @@ func TestReap(t *testing.T) {
 	}
 	deleted := distrib.Value{Deleted: true, Time: 100 << 16}
 	dot := put("deleted", deleted)
-	put("expired", distrib.Value{Data: make([]byte, 2*core.InlineBytes), Expires: 100})
+	put("expired", distrib.Value{Data: make([]byte, 2*core.MaxInlineBytes), Expires: 100})
 	gone := entries(t, s)
 	put("lives", data("v"))
 	put("expires later", distrib.Value{Data: []byte("v"), Expires: 101})

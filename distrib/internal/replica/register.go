@@ -49,7 +49,7 @@ func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (re
 	if err := r.fill(head, &h, s.Reply.Data); err != nil { // before what was learned replaces it
 		return register.Reply{}, err
 	}
-	next := core.Head{Minted: h.Minted, Linearizable: h.Linearizable, Record: h.Record}
+	next := core.Head{LastDot: h.LastDot, Linearizable: h.Linearizable, Record: h.Record}
 	if s.Learned != nil {
 		next.Record = vclock.Merge(h.Record, s.Learned)
 	}
@@ -65,7 +65,7 @@ func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (re
 	if err != nil {
 		return register.Reply{}, err
 	}
-	if changed && len(h.Missing) == 0 {
+	if changed && len(h.External) == 0 {
 		if s.Save && q.Kind == register.Accept {
 			s.State.Value.Record = owned(s.State.Value.Record)
 		}
@@ -161,7 +161,7 @@ func (r *Replica) learnSome(list []register.Decision, places []int) (behind, res
 		if record == nil {
 			continue
 		}
-		next := core.Head{Minted: h.Minted, Linearizable: true, Record: vclock.Merge(h.Record, record)}
+		next := core.Head{LastDot: h.LastDot, Linearizable: true, Record: vclock.Merge(h.Record, record)}
 		if drawn(next.Record) { // not all of it is replaced
 			if h, err = r.readHead(head); err != nil {
 				return nil, nil, fmt.Errorf("learn of the register of %q: %w", d.Key, err)
@@ -211,7 +211,7 @@ func (r *Replica) adopt(key []byte, other *register.State) (changed bool, err er
 	if err != nil {
 		return false, err
 	}
-	marked := core.Head{Minted: h.Minted, Linearizable: len(h.Record) > 0, Record: h.Record}
+	marked := core.Head{LastDot: h.LastDot, Linearizable: len(h.Record) > 0, Record: h.Record}
 	_, err = r.keep(key, head, h, marked, &next)
 	return true, err
 }

@@ -98,7 +98,7 @@ func TestStepIsDurable(t *testing.T) {
 // others come as strays.
 func TestEventualWritesOfALinearizableKey(t *testing.T) {
 	r, other := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
-	key, large := []byte("k"), bytes.Repeat([]byte("x"), core.InlineBytes+1)
+	key, large := []byte("k"), bytes.Repeat([]byte("x"), core.MaxInlineBytes+1)
 	before := Write{Op: distrib.OpID{1}, Value: distrib.Value{Data: large}}
 	_, err := r.Put(key, before)
 	require.NoError(t, err)

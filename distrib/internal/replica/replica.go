@@ -235,7 +235,7 @@ func (r *Replica) read(key []byte) (GetResult, error) {
 
 // fill reads the values that some versions of h have in entries of their own.
 func (r *Replica) fill(head []byte, h *core.Head, some core.Record) (err error) {
-	for _, m := range h.Missing {
+	for _, m := range h.External {
 		dot := h.Record[m.Sibling].Dot
 		i := slices.IndexFunc(some, func(s distrib.Sibling) bool { return s.Dot == dot })
 		if i < 0 {
@@ -269,7 +269,7 @@ func (r *Replica) readHead(head []byte) (core.Head, error) {
 func (r *Replica) headUnder(key, head []byte, op distrib.OpID, past vclock.CausalContext, room *[1]distrib.Sibling) (h core.Head, gone bool, err error) {
 	if o, ok := r.knownOf(key).outline(key); ok && o.givesWay(op, past) {
 		room[0] = o.version()
-		return core.Head{Minted: o.minted, Record: room[:]}, true, nil
+		return core.Head{LastDot: o.minted, Record: room[:]}, true, nil
 	}
 	h, err = r.readHead(head)
 	return h, false, err
@@ -313,8 +313,8 @@ func (r *Replica) Put(key []byte, p Write) (PutResult, error) {
 	if h.Linearizable {
 		return PutResult{}, fmt.Errorf("put %q: %w", key, core.ErrLinearizable)
 	}
-	actor := r.actor(h.Minted)
-	dot, err := vclock.NextDot(h.Record, actor, counterOf(h.Minted, actor), p.Past)
+	actor := r.actor(h.LastDot)
+	dot, err := vclock.NextDot(h.Record, actor, counterOf(h.LastDot, actor), p.Past)
 	if err != nil {
 		return PutResult{}, fmt.Errorf("put %q: %w", key, err)
 	}
@@ -326,10 +326,10 @@ func (r *Replica) Put(key []byte, p Write) (PutResult, error) {
 	if !gone {
 		record = vclock.Merge(h.Record, record)
 	}
-	if len(record) > distrib.SiblingsMax && len(record) > len(h.Record) {
+	if len(record) > distrib.MaxSiblings && len(record) > len(h.Record) {
 		return PutResult{}, fmt.Errorf("put %q: it has %d siblings, the limit: read it, and write with the context of what was read: %w", key, len(h.Record), core.ErrTooManySiblings)
 	}
-	if err := r.store(key, head, h, core.Head{Minted: dot, Record: record}, p.Sync); err != nil {
+	if err := r.store(key, head, h, core.Head{LastDot: dot, Record: record}, p.Sync); err != nil {
 		return PutResult{}, fmt.Errorf("put %q: %w", key, err)
 	}
 	// As it is there: the record may have known more of what was retried.
@@ -347,7 +347,7 @@ func (r *Replica) again(key, head []byte, h core.Head, i int, p Write) (w PutRes
 	if vclock.SameVersions(known, h.Record) {
 		err = r.settle(p.Sync)
 	} else {
-		err = r.store(key, head, h, core.Head{Minted: h.Minted, Linearizable: h.Linearizable, Record: known}, p.Sync)
+		err = r.store(key, head, h, core.Head{LastDot: h.LastDot, Linearizable: h.Linearizable, Record: known}, p.Sync)
 	}
 	if err != nil {
 		return w, err
@@ -400,7 +400,7 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (changed 
 	if h.Linearizable { // its proposer does not know of it
 		r.marks.change()
 	}
-	if err := r.store(key, head, h, core.Head{Minted: h.Minted, Linearizable: h.Linearizable, Record: record}, sync); err != nil {
+	if err := r.store(key, head, h, core.Head{LastDot: h.LastDot, Linearizable: h.Linearizable, Record: record}, sync); err != nil {
 		return false, fmt.Errorf("merge %q: %w", key, err)
 	}
 	return true, nil
@@ -434,7 +434,7 @@ func (r *Replica) settle(sync core.Sync) error {
 // encodings are buffers for values on their way to the store, which keeps none. keptEncoding is the largest that is used again.
 var encodings = sync.Pool{New: func() any { return new([]byte) }}
 
-const keptEncoding = 8 * core.InlineBytes
+const keptEncoding = 8 * core.MaxInlineBytes
 
 // store replaces old by what next says, whose Missing is not looked at. What is known of the key's register is forgotten.
 func (r *Replica) store(key, head []byte, old, next core.Head, when core.Sync) error {
@@ -502,7 +502,7 @@ func (r *Replica) replace(c *changes, key, head []byte, old, next core.Head) {
 	r.knownOf(key).forget(key)
 	record := next.Record
 	apart := map[vclock.Dot]int{} // where the bytes are in the store already
-	for _, m := range old.Missing {
+	for _, m := range old.External {
 		apart[old.Record[m.Sibling].Dot] = m.Bytes
 	}
 	c.grown -= old.Bytes(len(head))
@@ -515,7 +515,7 @@ func (r *Replica) replace(c *changes, key, head []byte, old, next core.Head) {
 			delete(apart, s.Dot)
 			continue
 		}
-		if lengths[i] = len(s.Value.Data); lengths[i] > core.InlineBytes {
+		if lengths[i] = len(s.Value.Data); lengths[i] > core.MaxInlineBytes {
 			c.ops = append(c.ops, core.Op{Key: core.ValueKey(head, s.Dot), Value: s.Value.Data})
 		}
 	}

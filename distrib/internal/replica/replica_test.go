@@ -85,7 +85,7 @@ func TestLargeValues(t *testing.T) {
 	s := storetest.NewMem()
 	r := start(t, s, 1)
 	key := []byte("k")
-	large := bytes.Repeat([]byte("x"), core.InlineBytes+1)
+	large := bytes.Repeat([]byte("x"), core.MaxInlineBytes+1)
 	for i := range 3 {
 		_, err := r.Put(key, Write{Value: distrib.Value{Data: append(large, byte(i))}})
 		require.NoError(t, err)
@@ -106,7 +106,7 @@ func TestLargeValues(t *testing.T) {
 	require.NoError(t, r.Scan(0, 1<<64-1, func(k []byte, h core.Head) error {
 		require.Equal(t, key, k)
 		require.Len(t, h.Record, 2)
-		require.Equal(t, []core.Missing{{Sibling: 0, Bytes: len(large) + 1}}, h.Missing)
+		require.Equal(t, []core.ExternalValue{{Sibling: 0, Bytes: len(large) + 1}}, h.External)
 		return nil
 	}))
 	require.NoError(t, s.DeleteRange([]byte{byte(core.SpaceData)}, nil, core.SyncNow))
@@ -117,7 +117,7 @@ func TestLargeValues(t *testing.T) {
 func TestOpID(t *testing.T) {
 	r := start(t, storetest.NewMem(), 1)
 	key := []byte("k")
-	for i, size := range []int{10, core.InlineBytes + 10} {
+	for i, size := range []int{10, core.MaxInlineBytes + 10} {
 		op := distrib.OpID{byte(i + 1)}
 		first := distrib.Value{Data: bytes.Repeat([]byte("a"), size)}
 		w, err := r.Put(key, Write{Op: op, Value: first})
@@ -144,7 +144,7 @@ func TestOpID(t *testing.T) {
 // TestRetried: that an operation was tried elsewhere too is stored with it, whenever that is said, and a copy that comes
 // late, by any way, does not come back.
 func TestRetried(t *testing.T) {
-	key, large := []byte("k"), distrib.Value{Data: bytes.Repeat([]byte("a"), core.InlineBytes+10)}
+	key, large := []byte("k"), distrib.Value{Data: bytes.Repeat([]byte("a"), core.MaxInlineBytes+10)}
 	for name, told := range map[string]func(r *Replica, w PutResult){
 		"with the first try": func(*Replica, PutResult) {},
 		"with another one": func(r *Replica, w PutResult) {
@@ -206,7 +206,7 @@ func overwrite(t *testing.T, r *Replica, key []byte, times int) {
 func TestTooManySiblings(t *testing.T) {
 	a, b := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 	key := []byte("k")
-	for i := range distrib.SiblingsMax {
+	for i := range distrib.MaxSiblings {
 		w, err := a.Put(key, Write{Value: data(fmt.Sprint(i))})
 		require.NoError(t, err)
 		require.Equal(t, i+1, w.Siblings)
@@ -214,13 +214,13 @@ func TestTooManySiblings(t *testing.T) {
 	_, err := a.Put(key, Write{Value: data("one more")})
 	require.ErrorIs(t, err, core.ErrTooManySiblings)
 	require.ErrorContains(t, err, "it has 100 siblings")
-	require.Len(t, texts(t, a, "k"), distrib.SiblingsMax)
+	require.Len(t, texts(t, a, "k"), distrib.MaxSiblings)
 
 	w, err := b.Put(key, Write{Value: data("elsewhere")})
 	require.NoError(t, err)
 	_, err = a.Merge(key, core.Record{w.Sibling}, core.SyncNow)
 	require.NoError(t, err, "what another replica took is not refused")
-	require.Len(t, texts(t, a, "k"), distrib.SiblingsMax+1)
+	require.Len(t, texts(t, a, "k"), distrib.MaxSiblings+1)
 	seen, err := a.Read(key)
 	require.NoError(t, err)
 	_, err = a.Put(key, Write{Value: data("all"), Past: vclock.Context(seen)})
@@ -298,7 +298,7 @@ func TestNextRun(t *testing.T) {
 func TestManyAtOnce(t *testing.T) {
 	r := start(t, storetest.NewMem(), 1)
 	key := []byte("k")
-	large := bytes.Repeat([]byte("x"), core.InlineBytes+1)
+	large := bytes.Repeat([]byte("x"), core.MaxInlineBytes+1)
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {

@@ -27,7 +27,7 @@ func siblingsProto(r core.Record, now int64) (list []*api.Sibling) {
 
 // siblingProto converts a sibling. What a writer had seen matters only beside others.
 func siblingProto(s *distrib.Sibling, past bool) *api.Sibling {
-	dot := &api.Dot{Node: s.Dot.Node, Birth: s.Dot.ActorEpoch, Counter: s.Dot.Counter}
+	dot := &api.Dot{Node: s.Dot.Node, ActorEpoch: s.Dot.ActorEpoch, Counter: s.Dot.Counter}
 	out := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), Dot: dot}
 	if s.Op != (distrib.OpID{}) {
 		out.OpId = s.Op[:]
@@ -40,16 +40,16 @@ func siblingProto(s *distrib.Sibling, past bool) *api.Sibling {
 
 func clockEntries(c vclock.Clock) (list []*api.ClockEntry) {
 	for actor, span := range c.All() {
-		list = append(list, &api.ClockEntry{Node: actor.Node, Birth: actor.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
+		list = append(list, &api.ClockEntry{Node: actor.Node, ActorEpoch: actor.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
 	}
 	return list
 }
 
-func (s *Server) acksProto(list []coordinator.Place) (out []*api.Place) {
+func (s *Server) acksProto(list []coordinator.Place) (out []*api.Ack) {
 	for _, p := range list {
-		ack := &api.Place{Node: s.opts.Name(p.Node)}
+		ack := &api.Ack{Node: s.opts.Name(p.Node)}
 		if p.For != 0 {
-			ack.For = s.opts.Name(p.For)
+			ack.FallbackFor = s.opts.Name(p.For)
 		}
 		out = append(out, ack)
 	}
@@ -57,11 +57,11 @@ func (s *Server) acksProto(list []coordinator.Place) (out []*api.Place) {
 }
 
 // fates are the coordinator's as clients know them.
-var fates = map[coordinator.Fate]api.ResolveResponse_Fate{
-	coordinator.Happened:    api.ResolveResponse_HAPPENED,
-	coordinator.NotSeen:     api.ResolveResponse_NOT_SEEN,
-	coordinator.Overtaken:   api.ResolveResponse_OVERTAKEN,
-	coordinator.NotHappened: api.ResolveResponse_NOT_HAPPENED,
+var fates = map[coordinator.Fate]api.OpStatusResponse_Status{
+	coordinator.Happened:    api.OpStatusResponse_COMMITTED,
+	coordinator.NotSeen:     api.OpStatusResponse_NOT_SEEN,
+	coordinator.Overtaken:   api.OpStatusResponse_HISTORY_EXPIRED,
+	coordinator.NotHappened: api.OpStatusResponse_ABORTED,
 }
 
 // failed is the answer of an operation that has not begun.

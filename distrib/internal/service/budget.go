@@ -45,7 +45,7 @@ func (b *budget) take(bytes int) error {
 		b.bytes += bytes
 		return nil
 	}
-	return &core.Overloaded{What: what, RetryAfter: retryAfter}
+	return &core.OverloadedError{Detail: what, RetryAfter: retryAfter}
 }
 
 // hold adds to what operations under way hold.

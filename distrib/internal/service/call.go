@@ -59,12 +59,12 @@ func (c *call) answerGet(g *api.GetResponse) {
 func (c *call) answerPut(r *coordinator.WriteResult) {
 	c.server.warnOfSiblings(c.attempt, r.Siblings)
 	c.response.Result = &api.SessionResponse_Put{Put: &api.PutResponse{
-		Context:      core.AppendContext(nil, c.key, r.Context),
-		Acknowledged: c.server.acksProto(r.Places),
-		Siblings:     uint32(r.Siblings),
-		OpId:         c.id[:],
-		Linearizable: r.Linearizable,
-		Strays:       uint32(r.Strays),
+		Context:        core.AppendContext(nil, c.key, r.Context),
+		Acknowledged:   c.server.acksProto(r.Places),
+		Siblings:       uint32(r.Siblings),
+		OpId:           c.id[:],
+		Linearizable:   r.Linearizable,
+		UnmergedWrites: uint32(r.Strays),
 	}}
 	c.done()
 }

@@ -69,9 +69,9 @@ func TestClient(t *testing.T) {
 	}, client.UpdateOptions{Level: all})
 	require.NoError(t, err)
 	require.Equal(t, 1, put.Siblings)
-	fate, places, err := kv.Resolve(ctx, key, put.OpID, client.ResolveOptions{})
+	fate, places, err := kv.OpStatus(ctx, key, put.OpID, client.OpStatusOptions{})
 	require.NoError(t, err)
-	require.Equal(t, client.Happened, fate)
+	require.Equal(t, client.Committed, fate)
 	require.Len(t, places, 3)
 	_, err = kv.Delete(ctx, key, client.DeleteOptions{Level: all, Context: put.Context})
 	require.NoError(t, err)
@@ -100,7 +100,7 @@ func TestClient(t *testing.T) {
 	require.Equal(t, client.Failed, failed.Outcome)
 	require.ErrorIs(t, err, client.ErrUnavailable)
 	require.Equal(t, "down", failed.Replicas[len(failed.Replicas)-1].State)
-	require.Equal(t, "--consistency one", failed.Try)
+	require.Equal(t, "--consistency one", failed.Suggestion)
 
 	held, end := context.WithCancelCause(ctx)
 	defer c.hold("held")()
@@ -161,23 +161,23 @@ func TestClientLinearizable(t *testing.T) {
 	require.True(t, swap.Swapped)
 	require.False(t, swap.Current.Found())
 
-	fate, _, err := kv.Resolve(ctx, key, swap.OpID, client.ResolveOptions{Linearizable: true})
+	fate, _, err := kv.OpStatus(ctx, key, swap.OpID, client.OpStatusOptions{Linearizable: true})
 	require.NoError(t, err)
-	require.Equal(t, client.Happened, fate)
-	fate, _, err = kv.Resolve(ctx, key, distrib.OpID{7}, client.ResolveOptions{Linearizable: true})
+	require.Equal(t, client.Committed, fate)
+	fate, _, err = kv.OpStatus(ctx, key, distrib.OpID{7}, client.OpStatusOptions{Linearizable: true})
 	require.NoError(t, err)
-	require.Equal(t, client.NotHappened, fate)
-	_, err = kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{Op: distrib.OpID{7}, Retried: true})
-	require.ErrorIs(t, err, client.ErrNotHappened)
+	require.Equal(t, client.Aborted, fate)
+	_, err = kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{OpID: distrib.OpID{7}, Retried: true})
+	require.ErrorIs(t, err, client.ErrAborted)
 
 	// What became of a write that may have been tried before those of 200 others is known where it is known to have begun behind them.
 	for i := range 200 {
-		_, err = kv.Put(ctx, key, []byte("grey"), client.PutOptions{Level: linear, Op: distrib.OpID{9, byte(i)}})
+		_, err = kv.Put(ctx, key, []byte("grey"), client.PutOptions{Level: linear, OpID: distrib.OpID{9, byte(i)}})
 		require.NoError(t, err)
 	}
-	again := client.PutOptions{Level: linear, Op: distrib.OpID{8}, Retried: true, Since: failed.Since}
+	again := client.PutOptions{Level: linear, OpID: distrib.OpID{8}, Retried: true, Since: failed.Since}
 	_, err = kv.Put(ctx, key, []byte("white"), again)
-	require.ErrorIs(t, err, client.ErrOvertaken)
+	require.ErrorIs(t, err, client.ErrHistoryExpired)
 	require.Eventually(t, func() bool {
 		_, err = kv.Put(ctx, key, nil, client.PutOptions{Level: linear, Context: red})
 		require.ErrorAs(t, err, &failed)
@@ -197,7 +197,7 @@ func TestClientLinearizable(t *testing.T) {
 						n, _ = strconv.Atoi(string(s.Value.Data))
 					}
 					return strconv.AppendInt(nil, int64(n+1), 10), nil
-				}, client.UpdateOptions{Level: linear, Tries: 1000})
+				}, client.UpdateOptions{Level: linear, MaxAttempts: 1000})
 				assert.NoError(t, err)
 			}
 		})
@@ -215,6 +215,6 @@ func TestClientLinearizable(t *testing.T) {
 	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) {
 		_, err := kv.Put(ctx, []byte("count"), []byte("0"), client.PutOptions{Level: linear})
 		return nil, err
-	}, client.UpdateOptions{Level: linear, Tries: 2})
+	}, client.UpdateOptions{Level: linear, MaxAttempts: 2})
 	require.ErrorIs(t, err, client.ErrMismatch)
 }

@@ -87,7 +87,7 @@ func (c *cluster) serve(t testing.TB) {
 	go g.Serve(listener)
 	conn, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return listener.Dial() }),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxAnswerBytes)))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))
 	require.NoError(t, err)
 	c.client = api.NewKVClient(conn)
 	t.Cleanup(func() {
@@ -156,7 +156,7 @@ func (c *cluster) reach(ctx context.Context, to uint64, key []byte) (*node, erro
 	case down:
 		return nil, fmt.Errorf("node %s: connection reset", c.name(to))
 	case busy:
-		return nil, &core.Overloaded{What: "7 requests wait, the limit", RetryAfter: 70 * time.Millisecond}
+		return nil, &core.OverloadedError{Detail: "7 requests wait, the limit", RetryAfter: 70 * time.Millisecond}
 	case held != nil:
 		select {
 		case <-held:
@@ -172,7 +172,7 @@ func (c *cluster) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core
 	if err != nil {
 		return nil, err
 	}
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		return n.hints.Put(r)
 	}
 	w, err := n.own.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
@@ -184,7 +184,7 @@ func (c *cluster) Merge(ctx context.Context, to uint64, r *core.MergeRequest) er
 	if err != nil {
 		return err
 	}
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		return n.hints.Merge(r)
 	}
 	_, err = n.own.Merge(r.Key, r.Record, r.Sync)
@@ -197,7 +197,7 @@ func (c *cluster) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*co
 		return nil, err
 	}
 	var held replica.GetResult
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		held.Record, err = n.hints.Read(r)
 	} else {
 		held, err = n.own.Get(r.Key)
@@ -287,7 +287,7 @@ func (c *cluster) StartOperate(deadline time.Time, to uint64, key, operation []b
 	}()
 }
 
-// Parts is for exchanges, which no client asks for.
-func (c *cluster) Parts(context.Context, uint64, *core.PartsRequest) ([]core.Part, error) {
+// RangeHashes is for exchanges, which no client asks for.
+func (c *cluster) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	return nil, errors.New("not asked for")
 }

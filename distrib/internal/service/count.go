@@ -30,8 +30,8 @@ func kindOf(q any) (observe.Kind, observe.Level) {
 			return kindOf(op.Delete)
 		case *api.SessionRequest_CompareAndSwap:
 			return kindOf(op.CompareAndSwap)
-		case *api.SessionRequest_Resolve:
-			return kindOf(op.Resolve)
+		case *api.SessionRequest_OpStatus:
+			return kindOf(op.OpStatus)
 		}
 	case *api.GetRequest:
 		return observe.Get, levelOf(q.GetLevel())
@@ -53,7 +53,7 @@ func kindOf(q any) (observe.Kind, observe.Level) {
 		return observe.BatchPut, observe.Quorum
 	case *api.ScanRequest:
 		return observe.Scan, levelOf(q.GetLevel())
-	case *api.ResolveRequest:
+	case *api.OpStatusRequest:
 		if q.GetLinearizable() {
 			return observe.Resolve, observe.Linearizable
 		}

@@ -28,8 +28,8 @@ const (
 	reasonTooLarge     = "TOO_LARGE"
 	reasonInvalid      = "INVALID_ARGUMENT"
 	reasonMismatch     = "MISMATCH"
-	reasonNotHappened  = "NOT_HAPPENED"
-	reasonOvertaken    = "OVERTAKEN"
+	reasonNotHappened  = "ABORTED"
+	reasonOvertaken    = "HISTORY_EXPIRED"
 	reasonLinearizable = "LINEARIZABLE_KEY"
 )
 
@@ -56,7 +56,7 @@ func (s *Server) failure(ctx context.Context, a attempt, err error) *api.Failure
 		if errors.As(err, &failing) {
 			s.describe(f, a, failing)
 		} else if f.Reason == reasonSiblings {
-			f.Try = trySiblings(a)
+			f.Suggestion = trySiblings(a)
 		}
 	}
 	return f
@@ -64,7 +64,7 @@ func (s *Server) failure(ctx context.Context, a attempt, err error) *api.Failure
 
 // classify says of an operation that the cluster did not carry out which kind of failure it is.
 func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
-	var overloaded *core.Overloaded
+	var overloaded *core.OverloadedError
 	code, reason := codes.Unavailable, reasonUnavailable
 	switch {
 	case errors.Is(err, core.ErrTooManySiblings):
@@ -124,7 +124,7 @@ func (s *Server) describe(f *api.Failure, a attempt, e *coordinator.Error) {
 		f.Message += ": " + e.Err.Error()
 	}
 	f.Message += "; outcome " + f.Outcome.String()
-	f.Try = try(f, a, e.Need)
+	f.Suggestion = try(f, a, e.Need)
 }
 
 // try is what may help, in the words of kvctl.
@@ -180,15 +180,15 @@ func (s *Server) refusal(err error) *api.Failure {
 		self = "this node"
 	}
 	f := &api.Failure{Outcome: api.Failure_FAILED, Message: self + ": " + err.Error(), Code: uint32(codes.ResourceExhausted), Reason: reasonOverloaded}
-	var overloaded *core.Overloaded
+	var overloaded *core.OverloadedError
 	if errors.As(err, &overloaded) {
-		f.Message = self + ": " + overloaded.What
+		f.Message = self + ": " + overloaded.Detail
 		f.RetryAfterMs = uint32(overloaded.RetryAfter.Milliseconds())
-		f.Try = fmt.Sprintf("again in %d ms, or another node", f.RetryAfterMs)
+		f.Suggestion = fmt.Sprintf("again in %d ms, or another node", f.RetryAfterMs)
 		return f
 	}
 	f.Message = self + " " + err.Error()
-	f.Code, f.Reason, f.Try = uint32(codes.Unavailable), reasonUnavailable, "another node"
+	f.Code, f.Reason, f.Suggestion = uint32(codes.Unavailable), reasonUnavailable, "another node"
 	return f
 }
 

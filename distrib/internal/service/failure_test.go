@@ -28,7 +28,7 @@ func TestLimits(t *testing.T) {
 		{"no key to delete", "delete: key is empty: a key has at least one byte", del(&api.DeleteRequest{})},
 		{"long key", "get: key of 1025 bytes, the limit is 1024", get(&api.GetRequest{Key: long})},
 		{"long key to put", "put: key of 1025 bytes, the limit is 1024", put(&api.PutRequest{Key: long})},
-		{"long key to resolve", "resolve: key of 1025 bytes, the limit is 1024", resolve(&api.ResolveRequest{Key: long})},
+		{"long key to resolve", "resolve: key of 1025 bytes, the limit is 1024", resolve(&api.OpStatusRequest{Key: long})},
 		{"large value", "put: value of 10485761 bytes, the limit is 10485760", put(&api.PutRequest{Key: key, Value: make([]byte, distrib.MaxValueBytes+1)})},
 		{"R", "get: level.nodes: R is 4, want 1 to 3", get(&api.GetRequest{Key: key, Level: &api.Level{Nodes: 4}})},
 		{"largest R", "get: level.nodes: R is 4294967295, want 1 to 3", get(&api.GetRequest{Key: key, Level: &api.Level{Nodes: math.MaxUint32}})},
@@ -40,7 +40,7 @@ func TestLimits(t *testing.T) {
 		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
 		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15)})},
 		{"op_id of zeros", "delete: op_id of 16 zeros names no operation", del(&api.DeleteRequest{Key: key, OpId: make([]byte, 16)})},
-		{"op_id to resolve", "resolve: op_id of 0 bytes, want 16", resolve(&api.ResolveRequest{Key: key})},
+		{"op_id to resolve", "resolve: op_id of 0 bytes, want 16", resolve(&api.OpStatusRequest{Key: key})},
 		{"nodes", "put: level.nodes is 2 beside LINEARIZABLE, which a majority of the key's own nodes decides: want 0",
 			put(&api.PutRequest{Key: key, Level: &api.Level{Consistency: api.Consistency_LINEARIZABLE, Nodes: 2}})},
 		{"no key to swap", "compare and swap: key is empty: a key has at least one byte", swap(&api.CompareAndSwapRequest{})},
@@ -50,7 +50,7 @@ func TestLimits(t *testing.T) {
 		{"context expected", "compare and swap: context of 3 bytes is none: it must be what a read gave, as it was given",
 			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: []byte("abc")}})},
 		{"operation expected", "compare and swap: expect_written: op_id of 3 bytes, want 16",
-			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectWritten{ExpectWritten: []byte("abc")}})},
+			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: []byte("abc")}})},
 		{"uncommitted", "get: uncommitted beside QUORUM: want LINEARIZABLE, others tell what a node has stored anyway",
 			get(&api.GetRequest{Key: key, Level: level(api.Consistency_QUORUM), Uncommitted: true})},
 		{"delete and a value", "compare and swap: delete beside a value of 1 bytes and ttl_ms 0: want one of them", swap(&api.CompareAndSwapRequest{Key: key, Value: key, Delete: true})},
@@ -81,26 +81,26 @@ func TestFailures(t *testing.T) {
 		require.Equal(t, reasonUnavailable, f.Reason)
 		require.Equal(t, uint32(codes.Unavailable), f.Code)
 		require.Regexp(t, `^put "user:1": needs 2 of replicas n1 n[23] n[23]; 1 acked in 0s \(n[23] no answer: connection reset, n[23] no answer: connection reset\); outcome UNKNOWN$`, f.Message)
-		require.Regexp(t, `^kvctl resolve user:1 --op [0-9a-f]{32}, or --consistency one, or without --strict$`, f.Try)
+		require.Regexp(t, `^kvctl resolve user:1 --op [0-9a-f]{32}, or --consistency one, or without --strict$`, f.Suggestion)
 		require.Len(t, f.Replicas, 3)
 		require.Equal(t, "n1", f.Replicas[0].Node)
 		require.Equal(t, "acknowledged", f.Replicas[0].State)
 		require.Equal(t, "connection reset", f.Replicas[1].Cause)
-		require.Equal(t, api.ResolveResponse_HAPPENED, do(resolve(&api.ResolveRequest{Key: key, OpId: f.OpId})).GetResolve().Fate)
+		require.Equal(t, api.OpStatusResponse_COMMITTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: f.OpId})).GetOpStatus().Status)
 
 		f = do(get(&api.GetRequest{Key: key})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
-		require.Equal(t, "--consistency one", f.Try)
+		require.Equal(t, "--consistency one", f.Suggestion)
 
 		c.set(c.gone, 2, 3)
 		f = do(put(&api.PutRequest{Key: key})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
-		require.Equal(t, "--consistency one", f.Try)
+		require.Equal(t, "--consistency one", f.Suggestion)
 		require.Regexp(t, `: needs 2 of replicas n1 n[23] n[23]; 0 acked in 0s \(n[23] down, n[23] down\); outcome FAILED$`, f.Message)
 		c.set(c.down, 1)
 		f = do(get(&api.GetRequest{Key: key, Level: level(api.Consistency_ONE)})).GetFailure()
 		require.Equal(t, reasonUnavailable, f.GetReason())
-		require.Equal(t, "kvctl cluster status", f.Try)
+		require.Equal(t, "kvctl cluster status", f.Suggestion)
 	})
 }
 
@@ -112,19 +112,19 @@ func TestNodesOverloaded(t *testing.T) {
 		require.Equal(t, reasonOverloaded, f.Reason)
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, uint32(70), f.RetryAfterMs)
-		require.Equal(t, "again in 70 ms", f.Try)
+		require.Equal(t, "again in 70 ms", f.Suggestion)
 	})
 }
 
 func TestTooManySiblings(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
-		for i := range distrib.SiblingsMax {
+		for i := range distrib.MaxSiblings {
 			require.Equal(t, uint32(i+1), do(put(&api.PutRequest{Key: []byte("a b"), Level: level(api.Consistency_ALL)})).GetPut().GetSiblings())
 		}
 		f := do(put(&api.PutRequest{Key: []byte("a b")})).GetFailure()
 		require.Equal(t, uint32(codes.FailedPrecondition), f.GetCode())
 		require.Equal(t, reasonSiblings, f.Reason)
-		require.Equal(t, `kvctl get "a b", then kvctl put "a b" VALUE with the context that it gave`, f.Try)
+		require.Equal(t, `kvctl get "a b", then kvctl put "a b" VALUE with the context that it gave`, f.Suggestion)
 	})
 }
 
@@ -135,7 +135,7 @@ func TestDeadlines(t *testing.T) {
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
 		require.Equal(t, uint32(code), f.Code)
 		require.Equal(t, reason, f.Reason)
-		require.Regexp(t, "^kvctl resolve k --op [0-9a-f]{32}", f.Try)
+		require.Regexp(t, "^kvctl resolve k --op [0-9a-f]{32}", f.Suggestion)
 		require.Len(t, f.OpId, 16)
 	}
 	t.Run("default", func(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 func FuzzRequests(f *testing.F) {
 	for _, q := range []*api.SessionRequest{
 		putOf(1, "k"), getOf(2, "k"), {Id: 3}, {TimeoutMs: 1, Op: putOf(4, "").Op},
-		del(&api.DeleteRequest{Key: []byte("k"), Context: []byte("c")}), swap(&api.CompareAndSwapRequest{Key: []byte("k")}), resolve(&api.ResolveRequest{Key: []byte("k"), OpId: make([]byte, 16)}),
+		del(&api.DeleteRequest{Key: []byte("k"), Context: []byte("c")}), swap(&api.CompareAndSwapRequest{Key: []byte("k")}), resolve(&api.OpStatusRequest{Key: []byte("k"), OpId: make([]byte, 16)}),
 		several(putOf(5, "a"), several(putOf(6, "b")), getOf(7, "a")),
 	} {
 		b, err := proto.Marshal(q)

@@ -45,7 +45,7 @@ func (c *call) gotLinearizable(r *coordinator.Operated) { c.answerGet(c.current(
 // current is what the key holds behind an operation.
 func (c *call) current(r *coordinator.Operated) *api.GetResponse {
 	g := c.found(r.Record, r.Context, unexpired)
-	g.Linearizable, g.Strays, g.Uncommitted = true, uint32(r.UnmergedWrites), r.Verdict == register.Uncommitted
+	g.Linearizable, g.UnmergedWrites, g.Uncommitted = true, uint32(r.UnmergedWrites), r.Verdict == register.Uncommitted
 	if g.Uncommitted {
 		for _, s := range g.Siblings {
 			s.Dot = nil // another version may be given it
@@ -95,8 +95,8 @@ func (c *call) written(r *coordinator.Operated) vclock.CausalContext {
 func (c *call) mismatch(r *coordinator.Operated) *api.Failure {
 	return &api.Failure{
 		Code: uint32(codes.Aborted), Reason: reasonMismatch, Outcome: api.Failure_FAILED, OpId: c.id[:], Current: c.current(r),
-		Message: c.op + " " + keyWord(c.given()) + ": others have written since its context was read; outcome FAILED",
-		Try:     "kvctl get " + c.typed() + ", then again with the context that it gave",
+		Message:    c.op + " " + keyWord(c.given()) + ": others have written since its context was read; outcome FAILED",
+		Suggestion: "kvctl get " + c.typed() + ", then again with the context that it gave",
 	}
 }
 
@@ -131,16 +131,16 @@ var mismatches = map[register.Verdict]api.CompareAndSwapResponse_Mismatch{
 }
 
 // resolveLinearizable asks the register what became of an operation. Where nothing did, nothing will.
-func (s *Server) resolveLinearizable(ctx context.Context, a attempt, since distrib.Timestamp) (*api.ResolveResponse, *api.Failure) {
+func (s *Server) resolveLinearizable(ctx context.Context, a attempt, since distrib.Timestamp) (*api.OpStatusResponse, *api.Failure) {
 	r, err := s.opts.Coordinator.Operate(ctx, a.key, register.Operation{Kind: register.OpStatus, ID: a.id, Since: since})
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}
-	return &api.ResolveResponse{Fate: registerFates[r.Verdict]}, nil
+	return &api.OpStatusResponse{Status: registerFates[r.Verdict]}, nil
 }
 
-var registerFates = map[register.Verdict]api.ResolveResponse_Fate{
-	register.AlreadyApplied: api.ResolveResponse_HAPPENED,
-	register.Aborted:        api.ResolveResponse_NOT_HAPPENED,
-	register.HistoryExpired: api.ResolveResponse_OVERTAKEN,
+var registerFates = map[register.Verdict]api.OpStatusResponse_Status{
+	register.AlreadyApplied: api.OpStatusResponse_COMMITTED,
+	register.Aborted:        api.OpStatusResponse_ABORTED,
+	register.HistoryExpired: api.OpStatusResponse_HISTORY_EXPIRED,
 }

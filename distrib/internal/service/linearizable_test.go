@@ -48,7 +48,7 @@ func TestLinearizable(t *testing.T) {
 			require.Equal(t, "blue", string(f.Current.Siblings[0].Value))
 			require.Equal(t, second.Context, f.Current.Context)
 			require.Contains(t, f.Message, "user:1: others have written since its context was read")
-			require.Equal(t, "kvctl get user:1, then again with the context that it gave", f.Try)
+			require.Equal(t, "kvctl get user:1, then again with the context that it gave", f.Suggestion)
 		}
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: linear})).GetPut(), "without a context it replaces whatever is there")
 		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linear}))))
@@ -162,11 +162,11 @@ func TestStrays(t *testing.T) {
 		}
 		r := do(get(&api.GetRequest{Key: key, Level: linear}))
 		require.ElementsMatch(t, []string{"red", "blue"}, values(r))
-		require.Equal(t, uint32(1), r.GetGet().Strays)
+		require.Equal(t, uint32(1), r.GetGet().UnmergedWrites)
 		require.True(t, do(get(&api.GetRequest{Key: key})).GetGet().GetLinearizable(), "an eventual read says that it may be older")
 		r = do(get(&api.GetRequest{Key: key, Level: linear}))
 		require.ElementsMatch(t, []string{"red", "blue"}, values(r))
-		require.Zero(t, r.GetGet().Strays)
+		require.Zero(t, r.GetGet().UnmergedWrites)
 	})
 }
 
@@ -194,9 +194,9 @@ func TestLinearizableInMinority(t *testing.T) {
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 		require.Equal(t, reasonUnavailable, f.Reason)
 		require.Regexp(t, `^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): only n1 can be reached, which is no majority; outcome FAILED$`, f.Message)
-		require.Equal(t, "kvctl cluster status", f.Try)
+		require.Equal(t, "kvctl cluster status", f.Suggestion)
 		f = do(get(&api.GetRequest{Key: []byte("k"), Level: linear})).GetFailure()
-		require.Equal(t, "--consistency one, which may give an older value", f.GetTry())
+		require.Equal(t, "--consistency one, which may give an older value", f.GetSuggestion())
 		f = do(swap(&api.CompareAndSwapRequest{Key: []byte("k"), Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}})).GetFailure()
 		require.Regexp(t, `^compare and swap "k": needs 2 .* only n1 can be reached`, f.GetMessage())
 	})
@@ -212,11 +212,11 @@ func TestLinearizableUnknown(t *testing.T) {
 		f := do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Level: linear})).GetFailure()
 		require.Equal(t, api.Failure_UNKNOWN, f.GetOutcome())
 		require.Equal(t, reasonTimeout, f.Reason)
-		require.Regexp(t, `^kvctl resolve k --op [0-9a-f]{32} --consistency linearizable$`, f.Try)
+		require.Regexp(t, `^kvctl resolve k --op [0-9a-f]{32} --consistency linearizable$`, f.Suggestion)
 		release()
 		c.server.opts.Limits.Timeout = time.Minute
-		fate := do(resolve(&api.ResolveRequest{Key: key, OpId: f.OpId, Linearizable: true})).GetResolve().GetFate()
-		want := map[api.ResolveResponse_Fate][]string{api.ResolveResponse_HAPPENED: {"blue"}, api.ResolveResponse_NOT_HAPPENED: {"red"}}
+		fate := do(resolve(&api.OpStatusRequest{Key: key, OpId: f.OpId, Linearizable: true})).GetOpStatus().GetStatus()
+		want := map[api.OpStatusResponse_Status][]string{api.OpStatusResponse_COMMITTED: {"blue"}, api.OpStatusResponse_ABORTED: {"red"}}
 		require.Equal(t, want[fate], values(do(get(&api.GetRequest{Key: key, Level: linear}))), "%s", fate)
 	})
 }
@@ -225,17 +225,17 @@ func TestLinearizableUnknown(t *testing.T) {
 func TestNotHappened(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
-		require.Equal(t, api.ResolveResponse_NOT_HAPPENED, do(resolve(&api.ResolveRequest{Key: key, OpId: id, Linearizable: true})).GetResolve().GetFate())
+		require.Equal(t, api.OpStatusResponse_ABORTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
 		f := do(put(&api.PutRequest{Key: key, OpId: id, Retried: true, Level: linear})).GetFailure()
 		require.Equal(t, reasonNotHappened, f.GetReason())
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
-		require.Equal(t, "kvctl get k", f.Try)
+		require.Equal(t, "kvctl get k", f.Suggestion)
 		require.Empty(t, values(do(get(&api.GetRequest{Key: key, Level: linear}))))
 
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linear})).GetPut())
 		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linear})).GetGet(), "and so the nodes know that the key is linearizable")
 		id[0]++
-		require.Equal(t, api.ResolveResponse_NOT_HAPPENED, do(resolve(&api.ResolveRequest{Key: key, OpId: id})).GetResolve().GetFate())
+		require.Equal(t, api.OpStatusResponse_ABORTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().GetStatus())
 	})
 }
 
@@ -249,8 +249,8 @@ func TestOvertaken(t *testing.T) {
 		f := do(put(&api.PutRequest{Key: key, Value: []byte("late"), OpId: id, Retried: true, Level: linear})).GetFailure()
 		require.Equal(t, reasonOvertaken, f.GetReason())
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
-		require.Equal(t, "kvctl get k", f.Try)
-		require.Equal(t, api.ResolveResponse_OVERTAKEN, do(resolve(&api.ResolveRequest{Key: key, OpId: id, Linearizable: true})).GetResolve().GetFate())
+		require.Equal(t, "kvctl get k", f.Suggestion)
+		require.Equal(t, api.OpStatusResponse_HISTORY_EXPIRED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
 		require.Equal(t, []string{""}, values(do(get(&api.GetRequest{Key: key, Level: linear}))))
 	})
 }
@@ -282,7 +282,7 @@ func TestBadPast(t *testing.T) {
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linear})).GetPut())
 		dot := do(get(&api.GetRequest{Key: key, Level: linear})).GetGet().GetSiblings()[0].GetDot()
 		end := vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
-			yield(vclock.Actor{Node: dot.Node, ActorEpoch: dot.Birth}, vclock.Span{Last: math.MaxUint64})
+			yield(vclock.Actor{Node: dot.Node, ActorEpoch: dot.ActorEpoch}, vclock.Span{Last: math.MaxUint64})
 		})
 		context := core.AppendContext(nil, key, vclock.ContextFromClock(end))
 		for op, q := range map[string]*api.SessionRequest{
@@ -317,6 +317,6 @@ func TestEventualWrite(t *testing.T) {
 		require.Equal(t, uint32(codes.Unavailable), f.Code)
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Contains(t, f.Message, "only n1 can be reached, which is no majority")
-		require.Equal(t, "kvctl cluster status", f.Try)
+		require.Equal(t, "kvctl cluster status", f.Suggestion)
 	})
 }

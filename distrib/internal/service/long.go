@@ -29,7 +29,7 @@ func (p *parts) send(stream grpc.BidiStreamingServer[api.SessionRequest, api.Ses
 	n := min(len(p.rest), partBytes)
 	data := p.rest[:n]
 	p.rest = p.rest[n:]
-	return stream.Send(&api.SessionResponse{Id: p.id, Result: &api.SessionResponse_Part{Part: &api.Part{Data: data, Rest: uint64(len(p.rest))}}})
+	return stream.Send(&api.SessionResponse{Id: p.id, Result: &api.SessionResponse_Chunk{Chunk: &api.Chunk{Data: data, Remaining: uint64(len(p.rest))}}})
 }
 
 // hold makes room for the answer of t. It is false where a read has to wait for that: what it found is forgotten, and

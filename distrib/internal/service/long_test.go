@@ -80,12 +80,12 @@ func (s *script) take(t *testing.T) (m, whole *api.SessionResponse) {
 	case <-time.After(time.Minute):
 		t.Fatal("no answer")
 	}
-	part := m.GetPart()
+	part := m.GetChunk()
 	if part == nil {
 		return m, m
 	}
 	got := append(s.parts[m.GetId()], part.GetData()...)
-	if s.parts[m.GetId()] = got; part.GetRest() > 0 {
+	if s.parts[m.GetId()] = got; part.GetRemaining() > 0 {
 		return m, nil
 	}
 	return m, s.got(t, m.GetId())
@@ -108,7 +108,7 @@ func (c *cluster) putLong(t *testing.T, key string, size int) []byte {
 
 func getOf(id uint64, key string) *api.SessionRequest {
 	q := get(&api.GetRequest{Key: []byte(key)})
-	q.Id, q.Parts = id, true
+	q.Id, q.AcceptChunks = id, true
 	return q
 }
 
@@ -127,11 +127,11 @@ func TestShortAnswersPassLongOnes(t *testing.T) {
 	s := newScript(t, c)
 	s.requests <- getOf(1, "long")
 	m, _ := s.take(t)
-	require.Len(t, m.GetPart().GetData(), partBytes)
+	require.Len(t, m.GetChunk().GetData(), partBytes)
 	for id := uint64(2); id < 6; id++ { // each goes before all parts but that which is under way
 		s.requests <- getOf(id, "short")
 		s.eventually(t, func(ss *session) bool { return ss.unsent == 2 })
-		if m, _ = s.take(t); m.GetPart() != nil {
+		if m, _ = s.take(t); m.GetChunk() != nil {
 			m, _ = s.take(t)
 		}
 		require.Equal(t, id, m.GetId())

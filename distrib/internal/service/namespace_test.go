@@ -32,7 +32,7 @@ func TestNamespaceRefusals(t *testing.T) {
 				put(&api.PutRequest{Namespace: ns, Key: key, Level: linear}),
 				del(&api.DeleteRequest{Namespace: ns, Key: key, Level: linear}),
 				swap(&api.CompareAndSwapRequest{Namespace: ns, Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}),
-				resolve(&api.ResolveRequest{Namespace: ns, Key: key, OpId: bytes.Repeat([]byte{7}, 16), Linearizable: true}),
+				resolve(&api.OpStatusRequest{Namespace: ns, Key: key, OpId: bytes.Repeat([]byte{7}, 16), Linearizable: true}),
 			} {
 				f := do(q).GetFailure()
 				require.Contains(t, f.GetMessage(), bad.want)
@@ -61,12 +61,12 @@ func TestNamespaceAlways(t *testing.T) {
 		write("c", first.Context, one)
 		require.ElementsMatch(t, []string{"b", "c"}, values(read()), "what its context has not seen stays")
 		require.Equal(t, reasonMismatch, write("d", first.Context, linear).GetFailure().GetReason())
-		for range distrib.SiblingsMax - 2 {
+		for range distrib.MaxSiblings - 2 {
 			require.NotNil(t, write("e", first.Context, one).GetPut())
 		}
 		f := write("f", first.Context, one).GetFailure()
 		require.Equal(t, reasonSiblings, f.GetReason())
-		require.Contains(t, f.Try, "kvctl get --namespace always k,")
+		require.Contains(t, f.Suggestion, "kvctl get --namespace always k,")
 		write("g", read().GetGet().GetContext(), one)
 		require.Equal(t, []string{"g"}, values(read()))
 
@@ -74,7 +74,7 @@ func TestNamespaceAlways(t *testing.T) {
 		require.Equal(t, reasonLinearizable, write("h", nil, one).GetFailure().GetReason())
 		f = read().GetFailure()
 		require.Contains(t, f.GetMessage(), `get "k": needs 2`)
-		require.NotContains(t, f.Try, "--consistency one")
+		require.NotContains(t, f.Suggestion, "--consistency one")
 	})
 }
 

@@ -25,12 +25,12 @@ func (c *call) start(q *api.SessionRequest) (giveUp func(why error)) {
 		return c.compareAndSwap(op.CompareAndSwap)
 	}
 	c.server.resolving.Go(func() { // it ends with its context
-		r, f := c.server.resolve(c.ctx, q.GetResolve())
+		r, f := c.server.resolve(c.ctx, q.GetOpStatus())
 		if f != nil {
 			c.failWith(f)
 			return
 		}
-		c.response.Result = &api.SessionResponse_Resolve{Resolve: r}
+		c.response.Result = &api.SessionResponse_OpStatus{OpStatus: r}
 		c.done()
 	})
 	return noGiveUp
@@ -107,7 +107,7 @@ func named(id distrib.OpID) distrib.OpID {
 }
 
 // resolve finds out what became of an operation. It waits for that, as nothing else here does.
-func (s *Server) resolve(ctx context.Context, q *api.ResolveRequest) (*api.ResolveResponse, *api.Failure) {
+func (s *Server) resolve(ctx context.Context, q *api.OpStatusRequest) (*api.OpStatusResponse, *api.Failure) {
 	var level *api.Level
 	if q.GetLinearizable() {
 		level = byRegister
@@ -125,5 +125,5 @@ func (s *Server) resolve(ctx context.Context, q *api.ResolveRequest) (*api.Resol
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}
-	return &api.ResolveResponse{Fate: fates[fate], Answered: s.acksProto(places)}, nil
+	return &api.OpStatusResponse{Status: fates[fate], Answered: s.acksProto(places)}, nil
 }

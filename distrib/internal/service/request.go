@@ -119,9 +119,9 @@ func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at d
 		}
 	case *api.CompareAndSwapRequest_ExpectAbsent:
 		op.If = register.IfAbsent
-	case *api.CompareAndSwapRequest_ExpectWritten:
-		op.If, op.Expect = register.IfWritten, e.ExpectWritten
-		if _, err := opID(e.ExpectWritten); err != nil {
+	case *api.CompareAndSwapRequest_ExpectWrittenBy:
+		op.If, op.Expect = register.IfWritten, e.ExpectWrittenBy
+		if _, err := opID(e.ExpectWrittenBy); err != nil {
 			return op, invalid("expect_written: %s", err)
 		}
 	}

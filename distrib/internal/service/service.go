@@ -64,7 +64,7 @@ type Limits struct {
 }
 
 func (l Limits) withDefaults() Limits {
-	for field, value := range map[*int]int{&l.Operations: 4096, &l.Bytes: 512 << 20, &l.SessionOperations: api.SessionOperations, &l.SessionBytes: api.SessionBytes} {
+	for field, value := range map[*int]int{&l.Operations: 4096, &l.Bytes: 512 << 20, &l.SessionOperations: api.MaxSessionOperations, &l.SessionBytes: api.MaxSessionBytes} {
 		if *field == 0 {
 			*field = value
 		}
@@ -125,7 +125,7 @@ func (s *Server) Register(to grpc.ServiceRegistrar) { api.RegisterKVServer(to, s
 
 // ServerOptions are what a gRPC server needs so that the longest requests and answers pass.
 func ServerOptions() []grpc.ServerOption {
-	return []grpc.ServerOption{grpc.MaxRecvMsgSize(api.MaxRequestBytes), grpc.MaxSendMsgSize(api.MaxAnswerBytes), buffers.ServerOption()}
+	return []grpc.ServerOption{grpc.MaxRecvMsgSize(api.MaxRequestBytes), grpc.MaxSendMsgSize(api.MaxResponseBytes), buffers.ServerOption()}
 }
 
 // Close refuses new operations, waits for those under way to be answered, and ends all sessions.
@@ -216,7 +216,7 @@ func (s *Server) BatchPut(ctx context.Context, q *api.BatchPutRequest) (*api.Bat
 	return unary(ctx, s, q, s.batchPut)
 }
 
-// Resolve implements api.KVServer.
-func (s *Server) Resolve(ctx context.Context, q *api.ResolveRequest) (*api.ResolveResponse, error) {
+// OpStatus implements api.KVServer.
+func (s *Server) OpStatus(ctx context.Context, q *api.OpStatusRequest) (*api.OpStatusResponse, error) {
 	return unary(ctx, s, q, s.resolve)
 }

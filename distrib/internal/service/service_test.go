@@ -57,10 +57,10 @@ func (c *cluster) unary(t *testing.T, ctx context.Context, q *api.SessionRequest
 		var a *api.PutResponse
 		a, err = c.client.Delete(ctx, op.Delete)
 		r.Result = &api.SessionResponse_Put{Put: a}
-	case *api.SessionRequest_Resolve:
-		var a *api.ResolveResponse
-		a, err = c.client.Resolve(ctx, op.Resolve)
-		r.Result = &api.SessionResponse_Resolve{Resolve: a}
+	case *api.SessionRequest_OpStatus:
+		var a *api.OpStatusResponse
+		a, err = c.client.OpStatus(ctx, op.OpStatus)
+		r.Result = &api.SessionResponse_OpStatus{OpStatus: a}
 	case *api.SessionRequest_CompareAndSwap:
 		var a *api.CompareAndSwapResponse
 		a, err = c.client.CompareAndSwap(ctx, op.CompareAndSwap)
@@ -125,8 +125,8 @@ func del(q *api.DeleteRequest) *api.SessionRequest {
 	return &api.SessionRequest{Op: &api.SessionRequest_Delete{Delete: q}}
 }
 
-func resolve(q *api.ResolveRequest) *api.SessionRequest {
-	return &api.SessionRequest{Op: &api.SessionRequest_Resolve{Resolve: q}}
+func resolve(q *api.OpStatusRequest) *api.SessionRequest {
+	return &api.SessionRequest{Op: &api.SessionRequest_OpStatus{OpStatus: q}}
 }
 
 func swap(q *api.CompareAndSwapRequest) *api.SessionRequest {
@@ -135,7 +135,7 @@ func swap(q *api.CompareAndSwapRequest) *api.SessionRequest {
 
 func level(c api.Consistency) *api.Level { return &api.Level{Consistency: c} }
 
-func nodes(places []*api.Place) (names []string) {
+func nodes(places []*api.Ack) (names []string) {
 	for _, p := range places {
 		names = append(names, p.Node)
 	}
@@ -179,10 +179,10 @@ func TestOperations(t *testing.T) {
 		third := do(put(&api.PutRequest{Key: key, Value: []byte("green"), Context: got.GetGet().Context, Level: all})).GetPut()
 		require.Equal(t, uint32(1), third.Siblings)
 		require.Equal(t, []string{"green"}, values(do(get(&api.GetRequest{Key: key, Level: level(api.Consistency_ONE)}))))
-		require.Equal(t, api.ResolveResponse_HAPPENED, do(resolve(&api.ResolveRequest{Key: key, OpId: id})).GetResolve().Fate)
+		require.Equal(t, api.OpStatusResponse_COMMITTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().Status)
 		id[0] = 8
-		answer := do(resolve(&api.ResolveRequest{Key: key, OpId: id})).GetResolve()
-		require.Equal(t, api.ResolveResponse_NOT_SEEN, answer.Fate)
+		answer := do(resolve(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus()
+		require.Equal(t, api.OpStatusResponse_NOT_SEEN, answer.Status)
 		require.Len(t, answer.Answered, 3)
 
 		do(put(&api.PutRequest{Key: key, Value: []byte("grey"), Level: all}))
@@ -223,8 +223,8 @@ func TestRetried(t *testing.T) {
 				for range 2 * vclock.MaxRecentOps {
 					had = do(put(&api.PutRequest{Key: key, Context: had, Level: all})).GetPut().Context
 				}
-				want := map[bool]api.ResolveResponse_Fate{false: api.ResolveResponse_OVERTAKEN, true: api.ResolveResponse_HAPPENED}[retried]
-				require.Equal(t, want, do(resolve(&api.ResolveRequest{Key: key, OpId: id})).GetResolve().Fate, "write %d", n)
+				want := map[bool]api.OpStatusResponse_Status{false: api.OpStatusResponse_HISTORY_EXPIRED, true: api.OpStatusResponse_COMMITTED}[retried]
+				require.Equal(t, want, do(resolve(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().Status, "write %d", n)
 			}
 		}
 	})
@@ -352,7 +352,7 @@ func TestBatchTooLarge(t *testing.T) {
 		}
 		require.Equal(t, reasonTooLarge, r.GetFailure().GetReason())
 		require.Equal(t, uint32(codes.ResourceExhausted), r.GetFailure().Code)
-		require.Equal(t, "fewer keys at once", r.GetFailure().Try)
+		require.Equal(t, "fewer keys at once", r.GetFailure().Suggestion)
 	}
 	require.Equal(t, 1, found)
 

@@ -230,7 +230,7 @@ func (s *Server) carriedOut(t *task) {
 	}
 	t.within.drop()
 	s.count(t.request, r.GetFailure(), t.since)
-	t.session.answer(reply{r, 1, t.bytes, size, t.request.GetParts()})
+	t.session.answer(reply{r, 1, t.bytes, size, t.request.GetAcceptChunks()})
 }
 
 // answer gives a reply to the writer.

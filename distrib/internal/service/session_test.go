@@ -110,7 +110,7 @@ func TestOverload(t *testing.T) {
 		require.Equal(t, reasonOverloaded, f.Reason)
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, uint32(50), f.RetryAfterMs)
-		require.Equal(t, "again in 50 ms, or another node", f.Try)
+		require.Equal(t, "again in 50 ms, or another node", f.Suggestion)
 	}
 	s, other := c.session(t), c.session(t)
 	large := putOf(2, "k")
@@ -226,7 +226,7 @@ func TestClose(t *testing.T) {
 	require.Equal(t, "n1 is stopping", f.Message)
 	require.Equal(t, uint32(codes.Unavailable), f.Code)
 	require.Equal(t, reasonUnavailable, f.Reason)
-	require.Equal(t, "another node", f.Try)
+	require.Equal(t, "another node", f.Suggestion)
 	require.NoError(t, s.Send(putOf(2, "other")))
 	r := s.next(t)
 	require.Equal(t, uint64(2), r.Id)

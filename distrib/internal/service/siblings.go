@@ -11,8 +11,8 @@ const warnEvery = time.Minute
 
 // warnOfSiblings logs a write that has left so many siblings, where they are on their way to the limit.
 func (s *Server) warnOfSiblings(a attempt, siblings int) {
-	if siblings >= distrib.SiblingsWarn && s.warnings.AllowN(a.began, 1) {
+	if siblings >= distrib.SiblingWarningThreshold && s.warnings.AllowN(a.began, 1) {
 		s.opts.Logger.Warn("a key has many siblings: somebody writes without the context of a read",
-			"key", keyWord(a.given()), "siblings", siblings, "limit", distrib.SiblingsMax, "try", trySiblings(a))
+			"key", keyWord(a.given()), "siblings", siblings, "limit", distrib.MaxSiblings, "try", trySiblings(a))
 	}
 }

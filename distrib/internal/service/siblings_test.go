@@ -23,7 +23,7 @@ func TestSiblingsWarning(t *testing.T) {
 				return r.Context
 			}
 			old := write(nil)
-			for range distrib.SiblingsWarn - 1 {
+			for range distrib.SiblingWarningThreshold - 1 {
 				write(old)
 			}
 			require.Empty(t, log.String())

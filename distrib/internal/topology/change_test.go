@@ -341,7 +341,7 @@ func (l *load) chaos(seed uint64) {
 		all := participants(t)
 		victim := all[rng.IntN(len(all))].ID
 		if rng.IntN(3) == 0 {
-			victim = t.Change.Owner
+			victim = t.Change.Driver
 		}
 		time.Sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
 		if rng.IntN(3) == 0 {

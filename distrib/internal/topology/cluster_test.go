@@ -338,7 +338,7 @@ func (n *node) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 	if err != nil {
 		return nil, err
 	}
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		if err := at.mover.Keeps(); err != nil {
 			return nil, answered(err)
 		}
@@ -354,7 +354,7 @@ func (n *node) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error
 	if err != nil {
 		return err
 	}
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		if err := at.mover.Keeps(); err != nil {
 			return answered(err)
 		}
@@ -370,7 +370,7 @@ func (n *node) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.
 		return nil, err
 	}
 	var record core.Record
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		record, err = at.hints.Read(r)
 	} else {
 		record, err = at.own.Read(r.Key)
@@ -382,7 +382,7 @@ func (n *node) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.
 	return reply, answered(err)
 }
 
-func (n *node) Parts(ctx context.Context, to uint64, r *core.PartsRequest) ([]core.Part, error) {
+func (n *node) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	at, answered, err := n.reach(ctx, to)
 	if err != nil {
 		return nil, err

@@ -44,7 +44,7 @@ func (m *Mover) drive(ctx context.Context) {
 // owns reports whether this node has to drive the change of t.
 func (m *Mover) owns(t *core.Topology) bool {
 	list := participants(t)
-	return in(list, m.opts.Self) && (t.Change.Owner == m.opts.Self || !in(list, t.Change.Owner) || m.liveness(t.Change.Owner) == core.Down)
+	return in(list, m.opts.Self) && (t.Change.Driver == m.opts.Self || !in(list, t.Change.Driver) || m.liveness(t.Change.Driver) == core.Down)
 }
 
 func (m *Mover) liveness(node uint64) core.Liveness {
@@ -70,15 +70,15 @@ func (m *Mover) Drive(ctx context.Context) error {
 		return m.learn(t)
 	}
 	var next *core.Topology
-	if t.Change.Owner != m.opts.Self {
-		m.opts.Logger.Info("takes over a change of owners", "change", t.Change.ID, "from", nameOf(t, t.Change.Owner))
+	if t.Change.Driver != m.opts.Self {
+		m.opts.Logger.Info("takes over a change of owners", "change", t.Change.ID, "from", nameOf(t, t.Change.Driver))
 		next = takenOver(t, m.opts.Self)
 	} else if next, _ = Step(t, m.reports(ctx, t)); next == nil {
 		return m.learn(t)
 	}
 	_, err = m.opts.Meta.Update(ctx, next, revision)
 	switch {
-	case errors.Is(err, core.ErrChanged):
+	case errors.Is(err, core.ErrTopologyChanged):
 		return nil
 	case err != nil:
 		return err
@@ -132,8 +132,8 @@ func (m *Mover) ask(ctx context.Context, t *core.Topology, p core.Member) Report
 		return Report{Trouble: fmt.Sprintf("it does not answer: %v", err)}
 	}
 	return Report{
-		Epoch: a.Epoch, Oldest: a.Oldest, Change: a.Change, Stage: core.Stage(a.Stage), Done: a.Done,
-		Ranges: int(a.Ranges), Of: int(a.Of), Keys: int(a.Keys), Bytes: int64(a.Bytes), Trouble: a.Trouble,
+		Epoch: a.Epoch, Oldest: a.OldestEpoch, Change: a.Change, Stage: core.Stage(a.Stage), Done: a.Done,
+		Ranges: int(a.Ranges), Of: int(a.TotalRanges), Keys: int(a.Keys), Bytes: int64(a.Bytes), Trouble: a.Problem,
 	}
 }
 
@@ -161,7 +161,7 @@ func (m *Mover) Report() Report {
 func (m *Mover) Stage(context.Context, *api.StageRequest) (*api.StageResponse, error) {
 	r := m.Report()
 	return &api.StageResponse{
-		Epoch: r.Epoch, Oldest: r.Oldest, Change: r.Change, Stage: string(r.Stage), Done: r.Done,
-		Ranges: uint64(r.Ranges), Of: uint64(r.Of), Keys: uint64(r.Keys), Bytes: uint64(r.Bytes), Trouble: r.Trouble,
+		Epoch: r.Epoch, OldestEpoch: r.Oldest, Change: r.Change, Stage: string(r.Stage), Done: r.Done,
+		Ranges: uint64(r.Ranges), TotalRanges: uint64(r.Of), Keys: uint64(r.Keys), Bytes: uint64(r.Bytes), Problem: r.Trouble,
 	}, nil
 }

@@ -155,7 +155,7 @@ func (x *explorer) addEra(t *core.Topology, before uint8) uint8 {
 	if next, err := Abort(t, t.Change.ID); err == nil {
 		e.aborted = x.addEra(next, id)
 	}
-	if t.Change.Owner == 2 {
+	if t.Change.Driver == 2 {
 		e.taken = x.addEra(takenOver(t, 3), id)
 	}
 	list, err := pieces(t, newcomer)
@@ -411,7 +411,7 @@ func (x *explorer) crash(w world, n uint8) {
 	case n == newcomer && w.copied != 0:
 		w.copied, w.unsynced = 0, false
 		x.reach(w, n, "crashes")
-	case e.taken != 0 && e.Change.Owner == uint64(n):
+	case e.taken != 0 && e.Change.Driver == uint64(n):
 		w.meta = e.taken
 		x.reach(w, 0, "takes over")
 	}

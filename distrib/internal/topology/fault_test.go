@@ -28,7 +28,7 @@ func (c *cluster) until(s core.Stage) {
 
 // TestPowerFails: a node that loses power behind a stage, and all that was not durable, has what it was given.
 func TestPowerFails(t *testing.T) {
-	for _, s := range []core.Stage{core.StageStream, core.StageVerify, core.StageSwitch, core.StageClean} {
+	for _, s := range []core.Stage{core.StageStream, core.StageVerify, core.StageSwitch, core.StageCleanUp} {
 		t.Run(string(s), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 1, 4)
@@ -56,12 +56,12 @@ func TestTakeOver(t *testing.T) {
 		c.preload(50)
 		c.join("n4")
 		c.until(core.StageStream)
-		owner := c.topology().Change.Owner
+		owner := c.topology().Change.Driver
 		c.kill(owner)
 		time.Sleep(5 * suspicion)
 		at := c.topology()
-		require.NotEqual(t, owner, at.Change.Owner)
-		status := c.node(at.Change.Owner).mover.Status(t.Context())
+		require.NotEqual(t, owner, at.Change.Driver)
+		status := c.node(at.Change.Driver).mover.Status(t.Context())
 		require.Contains(t, status.Waiting, nameOf(at, owner)+": it is down")
 		require.Equal(t, []string{"join n4"}, status.Changes)
 		c.restart(owner, 0)
@@ -82,7 +82,7 @@ func TestOldOperationHoldsStage(t *testing.T) {
 		require.True(t, view.Steady())
 		c.join("n4")
 		time.Sleep(time.Minute)
-		require.Equal(t, core.StageDouble, c.topology().Change.Stage)
+		require.Equal(t, core.StageWriteBoth, c.topology().Change.Stage)
 		require.Equal(t, []string{"n2: operations of epoch 1 go on, the stage began with 2"}, c.node(3).mover.Status(t.Context()).Waiting)
 		release()
 		c.settled()
@@ -93,7 +93,7 @@ func TestOldOperationHoldsStage(t *testing.T) {
 		require.NoError(t, err)
 		release()
 		time.Sleep(time.Minute)
-		require.Equal(t, core.StageDouble, c.topology().Change.Stage)
+		require.Equal(t, core.StageWriteBoth, c.topology().Change.Stage)
 		released()
 		c.settled()
 		require.True(t, view.Steady())
@@ -157,7 +157,7 @@ func TestHintsLeaveFirst(t *testing.T) {
 		require.Contains(t, p.Notes, "n3 is down: the change waits for it")
 		_, err = c.node(1).mover.Commit(t.Context(), &api.CommitRequest{Id: p.Id})
 		require.NoError(t, err)
-		require.Equal(t, "n2", nameOf(c.topology(), c.topology().Change.Owner), "the owner stays")
+		require.Equal(t, "n2", nameOf(c.topology(), c.topology().Change.Driver), "the owner stays")
 		c.setSeat(1)
 		c.restart(3, 1<<30)
 		time.Sleep(time.Minute)
@@ -204,7 +204,7 @@ func TestDirtySlotsLeaveFirst(t *testing.T) {
 		require.Equal(t, []string{"n1: clean-up goes on: what may differ between others is compared first"}, c.node(2).mover.Status(t.Context()).Waiting)
 		_, err := n.co.Put(t.Context(), key, distrib.Value{}, coordinator.WriteOptions{})
 		require.ErrorIs(t, err, core.ErrRefused)
-		require.ErrorIs(t, n.Merge(t.Context(), 1, &core.MergeRequest{Key: key, For: 2}), core.ErrRefused)
+		require.ErrorIs(t, n.Merge(t.Context(), 1, &core.MergeRequest{Key: key, HintFor: 2}), core.ErrRefused)
 		c.setIdle(false)
 		c.settled()
 		require.Len(t, c.requirePlaced(key), 1)
@@ -221,7 +221,7 @@ func TestOnlyAHint(t *testing.T) {
 		key, _ := c.foreign(1)
 		n := c.node(1)
 		owner := n.mover.views.current.Load().view.Replicas(ring.TokenOf(key))[1].Node
-		_, err := n.hints.Put(&core.PutRequest{Key: key, For: owner})
+		_, err := n.hints.Put(&core.PutRequest{Key: key, HintFor: owner})
 		require.NoError(t, err)
 		time.Sleep(time.Minute)
 		require.Empty(t, n.hints.Backlogs())
@@ -358,7 +358,7 @@ func TestRemovalHoldsStage(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.join("n4")
 		time.Sleep(time.Minute)
-		require.Equal(t, core.StageDouble, c.topology().Change.Stage)
+		require.Equal(t, core.StageWriteBoth, c.topology().Change.Stage)
 		require.Contains(t, c.node(1).mover.Status(t.Context()).Waiting[0], "n4: operations of epoch")
 		c.shut(nil)
 		close(gate)

@@ -22,7 +22,7 @@ func FuzzPlan(f *testing.F) {
 	add(p.ID)
 	add("3-leave:n1-00000000")
 	add("3-replace:n1:n3,weight:n2:4-00000000")
-	top.Change = &core.Change{ID: p.ID, Stage: core.StageStream, Since: 2, Next: top.Members, Dead: []uint64{1}}
+	top.Change = &core.Change{ID: p.ID, Stage: core.StageStream, StageEpoch: 2, Next: top.Members, Dead: []uint64{1}}
 	add("garbage")
 	f.Fuzz(func(t *testing.T, id string, b []byte) {
 		var top core.Topology

@@ -12,7 +12,7 @@ func Founded(cluster string, secret []byte, replicas int, metadata []string, m c
 	m.ID = 1
 	return &core.Topology{
 		ClusterID: cluster, Secret: secret, Epoch: 1, Replicas: replicas, VNodes: ring.DefaultVNodes, NextID: 2,
-		Members: []core.Member{m}, Metadata: metadata,
+		Members: []core.Member{m}, MetadataEndpoints: metadata,
 	}
 }
 
@@ -49,8 +49,8 @@ func Started(t *core.Topology, m core.Member) (next *core.Topology, changed bool
 				continue
 			}
 			moved = moved || is.Addr != m.Addr || is.HTTP != m.HTTP
-			changed = changed || moved || is.Run < m.Run
-			is.Addr, is.HTTP, is.Run = m.Addr, m.HTTP, max(is.Run, m.Run)
+			changed = changed || moved || is.Incarnation < m.Incarnation
+			is.Addr, is.HTTP, is.Incarnation = m.Addr, m.HTTP, max(is.Incarnation, m.Incarnation)
 		}
 	}
 	if moved {

@@ -174,7 +174,7 @@ func (m *Mover) Keeps() error {
 	if err := m.Serves(); err != nil {
 		return err
 	}
-	if t := m.topology(); t != nil && t.Change != nil && t.Change.Stage == core.StageClean && !in(t.Change.Next, m.opts.Self) && in(t.Members, m.opts.Self) {
+	if t := m.topology(); t != nil && t.Change != nil && t.Change.Stage == core.StageCleanUp && !in(t.Change.Next, m.opts.Self) && in(t.Members, m.opts.Self) {
 		return fmt.Errorf("this node leaves the cluster, another must do it: %w", core.ErrRefused)
 	}
 	return nil

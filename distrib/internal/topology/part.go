@@ -144,14 +144,14 @@ func (m *Mover) carryOut(ctx context.Context, t *core.Topology) error {
 	switch {
 	case done:
 		return nil
-	case mutants.Enabled(mutants.SkipRangeTransfer) && t.Change.Stage != core.StageClean:
+	case mutants.Enabled(mutants.SkipRangeTransfer) && t.Change.Stage != core.StageCleanUp:
 	case t.Change.Stage == core.StageStream:
 		err = m.each(ctx, m.stream)
 	case t.Change.Stage == core.StageVerify:
 		err = m.each(ctx, m.verify)
 	default:
 		if !in(t.Change.Next, m.opts.Self) {
-			err = errors.Join(m.opts.MayLeave(), m.giveAway(ctx, t.Change.Since))
+			err = errors.Join(m.opts.MayLeave(), m.giveAway(ctx, t.Change.StageEpoch))
 		}
 		if err == nil {
 			err = m.sweep(ctx)
@@ -167,7 +167,7 @@ func (m *Mover) carryOut(ctx context.Context, t *core.Topology) error {
 	defer m.mu.Unlock()
 	m.at.end()
 	m.trouble = ""
-	m.at.Dead = t.Change.Stage == core.StageClean && len(t.Change.Dead) > 0
+	m.at.Dead = t.Change.Stage == core.StageCleanUp && len(t.Change.Dead) > 0
 	return m.at.save(m.opts.Store, core.SyncNow) // and with it all that came
 }
 

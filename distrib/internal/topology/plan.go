@@ -202,9 +202,9 @@ func (p *Plan) Commit(owner uint64) *core.Topology {
 	if !in(p.next, owner) {
 		owner = p.next[0].ID
 	}
-	c := &core.Change{ID: p.ID, Owner: owner, Stage: stages[0], Since: next.Epoch, Next: p.next, Dead: p.dead, Bytes: p.bytes}
+	c := &core.Change{ID: p.ID, Driver: owner, Stage: stages[0], StageEpoch: next.Epoch, Next: p.next, Dead: p.dead, Bytes: p.bytes}
 	for _, change := range p.changes {
-		c.What = append(c.What, change.String())
+		c.Descriptions = append(c.Descriptions, change.String())
 	}
 	next.Change = c
 	return &next

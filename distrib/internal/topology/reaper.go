@@ -53,8 +53,8 @@ func (m *Mover) reaps(t *core.Topology) bool {
 		return false
 	}
 	last := m.started
-	if t.Reaping.Began != 0 {
-		last = time.UnixMilli(t.Reaping.Began)
+	if t.Reaping.StartMillis != 0 {
+		last = time.UnixMilli(t.Reaping.StartMillis)
 	}
 	return Reaps(t) || m.opts.Now().Sub(last).Abs() >= m.opts.ReapAfter // a clock that was ahead puts off nothing
 }

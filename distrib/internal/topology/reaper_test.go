@@ -24,7 +24,7 @@ type lone struct {
 // sameEverywhere are owners that hold the same.
 type sameEverywhere struct{ core.Transport }
 
-func (sameEverywhere) Parts(context.Context, uint64, *core.PartsRequest) ([]core.Part, error) {
+func (sameEverywhere) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	return nil, nil
 }
 
@@ -93,11 +93,11 @@ func TestReapingWaitsForHints(t *testing.T) {
 	for _, read := range []bool{false, true} {
 		l := newLone(t)
 		hints := l.opts.Hints
-		_, err := hints.Put(&core.PutRequest{Key: tombstone, For: 2})
+		_, err := hints.Put(&core.PutRequest{Key: tombstone, HintFor: 2})
 		require.NoError(t, err)
 		require.Equal(t, reapDrain, l.until(""))
 		if read {
-			_, err = hints.Read(&core.ReadRequest{Key: tombstone, For: 2})
+			_, err = hints.Read(&core.ReadRequest{Key: tombstone, HintFor: 2})
 			require.NoError(t, err)
 		}
 		_, err = hints.Drain(t.Context(), 2, func([]byte, core.Record) error { return nil })

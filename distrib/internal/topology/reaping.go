@@ -25,7 +25,7 @@ const (
 var reapStages = []core.Stage{reapMark, reapShare, reapSettle, reapDrain, reapConfirm, reapFence, reapRemove}
 
 // Reaps reports whether a round of reaping is under way. Any other new epoch ends it.
-func Reaps(t *core.Topology) bool { return t.Reaping.Stage != "" && t.Reaping.Since == t.Epoch }
+func Reaps(t *core.Topology) bool { return t.Reaping.Stage != "" && t.Reaping.StageEpoch == t.Epoch }
 
 // Floor is an epoch that a store must have had, or it may bring back what was deleted and is reaped. It is 0 where each key has one
 // copy: that is better old than gone.
@@ -43,7 +43,7 @@ func reapPart(epoch uint64) string { return fmt.Sprintf("reap %d", epoch) }
 func beginReaping(t *core.Topology, now int64) *core.Topology {
 	next := *t
 	next.Epoch++
-	next.Reaping.Began, next.Reaping.Stage, next.Reaping.Since = now, reapMark, next.Epoch
+	next.Reaping.StartMillis, next.Reaping.Stage, next.Reaping.StageEpoch = now, reapMark, next.Epoch
 	return &next
 }
 
@@ -71,7 +71,7 @@ func stepReaping(t *core.Topology, reports map[uint64]Report) (next *core.Topolo
 		return next, nil
 	}
 	r := &next.Reaping
-	next.Fence, r.Since = t.Epoch, next.Epoch
+	next.Fence, r.StageEpoch = t.Epoch, next.Epoch
 	r.Stage = reapStages[slices.Index(reapStages, t.Reaping.Stage)+1]
 	if mutants.Enabled(mutants.ReapTombstonesEarly) && r.Stage == reapSettle {
 		r.Stage = reapRemove

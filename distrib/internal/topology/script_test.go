@@ -174,7 +174,7 @@ func (s *scene) show() string {
 		fmt.Fprintf(&out, ", waiting %s", names(s.t.Joining))
 	}
 	if c := s.t.Change; c != nil {
-		fmt.Fprintf(&out, "\n%s since %d, then %s, driven by n%d", c.Stage, c.Since, names(c.Next), c.Owner)
+		fmt.Fprintf(&out, "\n%s since %d, then %s, driven by n%d", c.Stage, c.StageEpoch, names(c.Next), c.Driver)
 		for _, id := range c.Dead {
 			fmt.Fprintf(&out, ", without n%d", id)
 		}

@@ -23,7 +23,7 @@ func (m *Mover) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanResponse
 	}
 	var changes []Change
 	for _, c := range r.Changes {
-		changes = append(changes, Change{Kind: Kind(c.Kind), Node: c.Node, By: c.By, Weight: c.Weight})
+		changes = append(changes, Change{Kind: Kind(c.Kind), Node: c.Node, By: c.Replacement, Weight: c.Weight})
 	}
 	p, err := NewPlan(t, changes, m.down)
 	if err != nil {
@@ -59,7 +59,7 @@ func (m *Mover) load(ctx context.Context) (*core.Topology, int64, error) {
 // refusal is an error of the metadata store as clients see it.
 func refusal(err error) error {
 	switch {
-	case errors.Is(err, core.ErrChanged):
+	case errors.Is(err, core.ErrTopologyChanged):
 		return status.Error(codes.Aborted, "the topology was changed meanwhile: plan again")
 	case errors.Is(err, meta.ErrDown):
 		return status.Error(codes.Unavailable, err.Error())
@@ -87,8 +87,8 @@ func (m *Mover) sizeOf(ctx context.Context, g Gain) (bytes int64, err error) {
 	for _, node := range g.From {
 		bytes, err = 0, nil
 		for _, p := range Pieces(g.Range) {
-			var parts []core.Part
-			if parts, err = m.opts.Transport.Parts(ctx, node, &core.PartsRequest{First: p[0], Last: p[1], Parts: 1}); err != nil {
+			var parts []core.RangeHash
+			if parts, err = m.opts.Transport.RangeHashes(ctx, node, &core.RangeHashesRequest{First: p[0], Last: p[1], Count: 1}); err != nil {
 				break
 			}
 			for _, part := range parts {
@@ -166,7 +166,7 @@ func (m *Mover) Status(ctx context.Context) *api.TransitionStatus {
 		return nil
 	}
 	c := t.Change
-	s := &api.TransitionStatus{Id: c.ID, Stage: string(c.Stage), Owner: nameOf(t, c.Owner), Changes: slices.Clone(c.What), BytesPlanned: uint64(c.Bytes)}
+	s := &api.TransitionStatus{Id: c.ID, Stage: string(c.Stage), Owner: nameOf(t, c.Driver), Changes: slices.Clone(c.Descriptions), BytesPlanned: uint64(c.Bytes)}
 	reports := m.reports(ctx, t)
 	for _, r := range reports {
 		if r.Change == c.ID {

@@ -8,11 +8,11 @@ import (
 )
 
 // stages in their order.
-var stages = []core.Stage{core.StageDouble, core.StageStream, core.StageVerify, core.StageSwitch, core.StageClean}
+var stages = []core.Stage{core.StageWriteBoth, core.StageStream, core.StageVerify, core.StageSwitch, core.StageCleanUp}
 
 // works reports whether nodes have to do something in a stage, and not only to have it.
 func works(s core.Stage) bool {
-	return s == core.StageStream || s == core.StageVerify || s == core.StageClean
+	return s == core.StageStream || s == core.StageVerify || s == core.StageCleanUp
 }
 
 // Report is how far a node is.
@@ -68,10 +68,10 @@ func lacks(c *core.Change, r Report) string {
 	switch {
 	case r.Epoch == 0:
 		return r.Trouble
-	case r.Epoch < c.Since:
-		return trouble(fmt.Sprintf("has epoch %d, the stage began with %d", r.Epoch, c.Since))
-	case r.Oldest < c.Since:
-		return fmt.Sprintf("operations of epoch %d go on, the stage began with %d", r.Oldest, c.Since)
+	case r.Epoch < c.StageEpoch:
+		return trouble(fmt.Sprintf("has epoch %d, the stage began with %d", r.Epoch, c.StageEpoch))
+	case r.Oldest < c.StageEpoch:
+		return fmt.Sprintf("operations of epoch %d go on, the stage began with %d", r.Oldest, c.StageEpoch)
 	case !works(c.Stage):
 		return ""
 	case r.Change != c.ID || r.Stage != c.Stage:
@@ -88,10 +88,10 @@ func lacks(c *core.Change, r Report) string {
 func advance(t *core.Topology) *core.Topology {
 	next, change := *t, *t.Change
 	next.Epoch++
-	next.Fence = change.Since
+	next.Fence = change.StageEpoch
 	i := slices.Index(stages, change.Stage)
 	if i+1 < len(stages) {
-		change.Stage, change.Since = stages[i+1], next.Epoch
+		change.Stage, change.StageEpoch = stages[i+1], next.Epoch
 		next.Change = &change
 		return &next
 	}
@@ -99,7 +99,7 @@ func advance(t *core.Topology) *core.Topology {
 	all := everybody(t) // addresses may have changed since the plan
 	for _, m := range change.Next {
 		if i := slices.IndexFunc(all, func(o core.Member) bool { return o.ID == m.ID }); i >= 0 {
-			m.Addr, m.HTTP, m.Run = all[i].Addr, all[i].HTTP, all[i].Run
+			m.Addr, m.HTTP, m.Incarnation = all[i].Addr, all[i].HTTP, all[i].Incarnation
 		}
 		next.Members = append(next.Members, m)
 	}
@@ -133,7 +133,7 @@ func Abort(t *core.Topology, id string) (*core.Topology, error) {
 func takenOver(t *core.Topology, owner uint64) *core.Topology {
 	next, change := *t, *t.Change
 	next.Epoch++
-	change.Owner = owner
+	change.Driver = owner
 	next.Change = &change
 	return &next
 }

@@ -73,11 +73,11 @@ func ringOf(t *core.Topology, members []core.Member) (*ring.Ring, error) {
 // ViewOf is where keys lie by a topology.
 func ViewOf(t *core.Topology) (*ring.View, error) {
 	members := t.Members
-	if t.Change != nil && t.Change.Stage == core.StageClean {
+	if t.Change != nil && t.Change.Stage == core.StageCleanUp {
 		members = t.Change.Next
 	}
 	r, err := ringOf(t, members)
-	if err != nil || t.Change == nil || t.Change.Stage == core.StageClean {
+	if err != nil || t.Change == nil || t.Change.Stage == core.StageCleanUp {
 		if err != nil {
 			return nil, err
 		}

@@ -40,7 +40,7 @@ func TestViews(t *testing.T) {
 	a, b := v.enter(), v.enter()
 	require.True(t, a.view.Steady())
 	adopt(at(6, func(t *core.Topology) {
-		t.Change = &core.Change{Stage: core.StageStream, Since: 6, Next: members(1, 2, 4), Dead: []uint64{3}}
+		t.Change = &core.Change{Stage: core.StageStream, StageEpoch: 6, Next: members(1, 2, 4), Dead: []uint64{3}}
 		t.Fence = 5
 	}), true)
 	adopt(at(6, nil), false)
@@ -57,7 +57,7 @@ func TestViews(t *testing.T) {
 	require.Equal(t, uint64(8), v.oldest())
 
 	adopt(at(9, func(t *core.Topology) {
-		t.Change = &core.Change{ID: "9-leave:n3-0", Stage: core.StageVerify, Since: 9, Next: members(1, 2, 4), Dead: []uint64{3}}
+		t.Change = &core.Change{ID: "9-leave:n3-0", Stage: core.StageVerify, StageEpoch: 9, Next: members(1, 2, 4), Dead: []uint64{3}}
 		t.Fence = 8
 	}), true)
 	for _, c := range []struct {

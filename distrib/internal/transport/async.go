@@ -9,8 +9,8 @@ import (
 )
 
 var (
-	_ core.AsyncTransport = (*Client)(nil)
-	_ core.Registers      = (*Client)(nil)
+	_ core.AsyncTransport    = (*Client)(nil)
+	_ core.RegisterTransport = (*Client)(nil)
 )
 
 // StartPut implements core.AsyncTransport.

@@ -31,7 +31,7 @@ func later() time.Time { return time.Now().Add(time.Minute) }
 func TestStartedRequests(t *testing.T) {
 	p := newPair(t, &echo{func(_ context.Context, key []byte) error {
 		if string(key) == "bad" {
-			return &core.Overloaded{What: "full"}
+			return &core.OverloadedError{Detail: "full"}
 		}
 		return nil
 	}}, nil)

@@ -205,10 +205,10 @@ func (c *Client) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*cor
 	return decodeReadAnswer(body)
 }
 
-// Parts implements core.Transport.
-func (c *Client) Parts(ctx context.Context, to uint64, r *core.PartsRequest) ([]core.Part, error) {
+// RangeHashes implements core.Transport.
+func (c *Client) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	if c.local(to) {
-		return c.opts.Local.Parts(ctx, r)
+		return c.opts.Local.RangeHashes(ctx, r)
 	}
 	body, err := c.ask(ctx, to, kindParts, (*partsRequest)(r))
 	if err != nil {

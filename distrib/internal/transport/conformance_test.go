@@ -37,7 +37,7 @@ func TestConformance(t *testing.T) {
 func testAllRequests(t *testing.T, reach way) {
 	c, to := reach(t, &echo{})
 	ctx := t.Context()
-	reply, err := c.Put(ctx, to, &core.PutRequest{Key: []byte("k"), Op: distrib.OpID{1}, For: 4, Sync: core.SyncNow,
+	reply, err := c.Put(ctx, to, &core.PutRequest{Key: []byte("k"), Op: distrib.OpID{1}, HintFor: 4, Sync: core.SyncNow,
 		Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}})
 	require.NoError(t, err)
 	require.Equal(t, &core.PutReply{Siblings: 3, Sibling: distrib.Sibling{Dot: dot(5), Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}}}, reply)
@@ -48,9 +48,9 @@ func testAllRequests(t *testing.T, reach way) {
 	read, err = c.Read(ctx, to, &core.ReadRequest{Key: []byte("k"), Digest: true})
 	require.NoError(t, err)
 	require.Equal(t, []vclock.Dot{dot(1), dot(2)}, read.Dots)
-	parts, err := c.Parts(ctx, to, &core.PartsRequest{First: 1, Last: 9, Parts: 4})
+	parts, err := c.RangeHashes(ctx, to, &core.RangeHashesRequest{First: 1, Last: 9, Count: 4})
 	require.NoError(t, err)
-	require.Equal(t, []core.Part{{First: 1, Last: 9, Keys: 4, Bytes: 1 << 40, Sum: 7}}, parts)
+	require.Equal(t, []core.RangeHash{{First: 1, Last: 9, Keys: 4, Bytes: 1 << 40, Hash: 7}}, parts)
 	for _, records := range []bool{false, true} {
 		q := &core.KeysRequest{First: 3, Last: 9, Limit: 4, Records: records, Registers: !records, Bytes: 100_000}
 		want, err := (&echo{}).Keys(ctx, q)
@@ -87,7 +87,7 @@ func testErrorsKeepWhatTheyAre(t *testing.T, reach way) {
 		"plain":    errors.New("boom"),
 		"siblings": fmt.Errorf("put: %w", core.ErrTooManySiblings),
 		"refused":  fmt.Errorf("not mine: %w", core.ErrRefused),
-		"overload": &core.Overloaded{What: "4 of 4", RetryAfter: 70 * time.Millisecond},
+		"overload": &core.OverloadedError{Detail: "4 of 4", RetryAfter: 70 * time.Millisecond},
 	}
 	c, to := reach(t, &echo{func(_ context.Context, key []byte) error { return errs[string(key)] }})
 	for key, want := range errs {
@@ -99,7 +99,7 @@ func testErrorsKeepWhatTheyAre(t *testing.T, reach way) {
 				require.Equal(t, errors.Is(want, known), errors.Is(err, known), "%s is %v", key, known)
 			}
 			if key == "overload" {
-				var o *core.Overloaded
+				var o *core.OverloadedError
 				require.ErrorAs(t, err, &o)
 				require.Equal(t, 70*time.Millisecond, o.RetryAfter)
 			}

@@ -42,11 +42,11 @@ func (e *RemoteError) Is(target error) bool {
 
 // As makes an overload of another node look like one of this.
 func (e *RemoteError) As(target any) bool {
-	o, ok := target.(**core.Overloaded)
+	o, ok := target.(**core.OverloadedError)
 	if !ok || !e.Is(core.ErrOverloaded) {
 		return false
 	}
-	*o = &core.Overloaded{What: e.Error(), RetryAfter: e.RetryAfter}
+	*o = &core.OverloadedError{Detail: e.Error(), RetryAfter: e.RetryAfter}
 	return true
 }
 
@@ -74,7 +74,7 @@ func (f failure) append(dst []byte) []byte {
 
 // retry is the arg of the failure's frame.
 func (f failure) retry() uint64 {
-	if o := (*core.Overloaded)(nil); errors.As(f.error, &o) {
+	if o := (*core.OverloadedError)(nil); errors.As(f.error, &o) {
 		return uint64(max(o.RetryAfter, 0).Milliseconds())
 	}
 	return 0

@@ -66,6 +66,6 @@ type FaultsService struct {
 
 // Set implements api.FaultsServer.
 func (s *FaultsService) Set(_ context.Context, r *api.FaultsRequest) (*api.FaultsResponse, error) {
-	s.Faults.Set(r.GetCutTo(), r.GetCutFrom(), time.Duration(r.GetSlowMs())*time.Millisecond)
+	s.Faults.Set(r.GetDropTo(), r.GetDropFrom(), time.Duration(r.GetDelayMs())*time.Millisecond)
 	return &api.FaultsResponse{}, nil
 }

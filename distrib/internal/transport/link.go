@@ -230,7 +230,7 @@ func (l *link) ping() {
 // start sends a request. done is called with the answer, not before the place in the queue is known.
 func (l *link) start(deadline time.Time, k kind, o outgoing, done func(body []byte, err error)) (id uint64) {
 	if n := l.sender.queued(); n > queuedMax {
-		done(nil, &core.Overloaded{What: fmt.Sprintf("%d bytes of requests to node %s wait, the limit is %d", n, l.name, queuedMax), RetryAfter: 50 * time.Millisecond})
+		done(nil, &core.OverloadedError{Detail: fmt.Sprintf("%d bytes of requests to node %s wait, the limit is %d", n, l.name, queuedMax), RetryAfter: 50 * time.Millisecond})
 		return 0
 	}
 	arg, now := uint64(0), time.Since(l.client.began)

@@ -51,8 +51,8 @@ type (
 	mergeRequest core.MergeRequest
 	readRequest  core.ReadRequest
 	readAnswer   core.ReadReply
-	partsRequest core.PartsRequest
-	partsAnswer  []core.Part
+	partsRequest core.RangeHashesRequest
+	partsAnswer  []core.RangeHash
 	keysRequest  core.KeysRequest
 	keysAnswer   []core.KeyDots
 	noAnswer     struct{}
@@ -79,7 +79,7 @@ func (r *putRequest) append(dst []byte) []byte {
 		flags |= flagRetried
 	}
 	dst = append(dst, flags, byte(r.Sync))
-	dst = binary.AppendUvarint(dst, r.For)
+	dst = binary.AppendUvarint(dst, r.HintFor)
 	dst = appendBytes(dst, r.Key)
 	dst = r.Past.Append(dst)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(r.Value.Time))
@@ -93,7 +93,7 @@ func (r *putRequest) append(dst []byte) []byte {
 func decodePut(b []byte) (*core.PutRequest, error) {
 	d := newDecoder(b)
 	flags := d.Byte()
-	r := &core.PutRequest{Sync: core.Sync(d.Byte()), For: d.Uvarint(), Key: d.bytes(), Past: d.seen()}
+	r := &core.PutRequest{Sync: core.Sync(d.Byte()), HintFor: d.Uvarint(), Key: d.bytes(), Past: d.seen()}
 	r.Value.Time, r.Value.Expires = distrib.Timestamp(d.Uint64()), int64(d.Uint64())
 	if flags&flagOp != 0 {
 		copy(r.Op[:], d.Take(len(r.Op)))
@@ -154,13 +154,13 @@ func recordSize(r core.Record) int {
 func (r *mergeRequest) size() int { return bodyRoom + len(r.Key) + recordSize(r.Record) }
 
 func (r *mergeRequest) append(dst []byte) []byte {
-	dst = binary.AppendUvarint(append(dst, byte(r.Sync)), r.For)
+	dst = binary.AppendUvarint(append(dst, byte(r.Sync)), r.HintFor)
 	return core.AppendRecord(appendBytes(dst, r.Key), r.Record)
 }
 
 func decodeMerge(b []byte) (*core.MergeRequest, error) {
 	d := newDecoder(b)
-	r := &core.MergeRequest{Sync: core.Sync(d.Byte()), For: d.Uvarint(), Key: d.bytes(), Record: d.record()}
+	r := &core.MergeRequest{Sync: core.Sync(d.Byte()), HintFor: d.Uvarint(), Key: d.bytes(), Record: d.record()}
 	return r, d.end("merge")
 }
 
@@ -174,16 +174,16 @@ func (r *readRequest) append(dst []byte) []byte {
 	if r.Digest {
 		flags |= flagDigest
 	}
-	if r.Partial {
+	if r.AllowIncomplete {
 		flags |= flagPartial
 	}
-	return appendBytes(binary.AppendUvarint(append(dst, flags), r.For), r.Key)
+	return appendBytes(binary.AppendUvarint(append(dst, flags), r.HintFor), r.Key)
 }
 
 func decodeRead(b []byte) (*core.ReadRequest, error) {
 	d := newDecoder(b)
 	flags := d.Byte()
-	r := &core.ReadRequest{Digest: flags&flagDigest != 0, Partial: flags&flagPartial != 0, For: d.Uvarint(), Key: d.bytes()}
+	r := &core.ReadRequest{Digest: flags&flagDigest != 0, AllowIncomplete: flags&flagPartial != 0, HintFor: d.Uvarint(), Key: d.bytes()}
 	return r, d.end("read")
 }
 
@@ -231,14 +231,14 @@ func (r *partsRequest) size() int { return bodyRoom }
 func (r *partsRequest) append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, r.First)
 	dst = binary.BigEndian.AppendUint64(dst, r.Last)
-	return binary.AppendUvarint(dst, uint64(r.Parts))
+	return binary.AppendUvarint(dst, uint64(r.Count))
 }
 
-func decodeParts(b []byte) (*core.PartsRequest, error) {
+func decodeParts(b []byte) (*core.RangeHashesRequest, error) {
 	d := newDecoder(b)
-	r := &core.PartsRequest{First: d.Uint64(), Last: d.Uint64(), Parts: int(d.Uvarint())}
-	if r.Parts < 1 || r.Parts > core.MaxParts {
-		d.Fail(fmt.Sprintf("%d parts, want 1 to %d", r.Parts, core.MaxParts))
+	r := &core.RangeHashesRequest{First: d.Uint64(), Last: d.Uint64(), Count: int(d.Uvarint())}
+	if r.Count < 1 || r.Count > core.MaxRangeHashes {
+		d.Fail(fmt.Sprintf("%d parts, want 1 to %d", r.Count, core.MaxRangeHashes))
 	}
 	return r, d.end("parts")
 }
@@ -252,16 +252,16 @@ func (r partsAnswer) append(dst []byte) []byte {
 		dst = binary.BigEndian.AppendUint64(dst, p.Last)
 		dst = binary.AppendUvarint(dst, uint64(p.Keys))
 		dst = binary.AppendUvarint(dst, uint64(p.Bytes))
-		dst = binary.BigEndian.AppendUint64(dst, p.Sum)
+		dst = binary.BigEndian.AppendUint64(dst, p.Hash)
 	}
 	return dst
 }
 
-func decodePartsAnswer(b []byte) ([]core.Part, error) {
+func decodePartsAnswer(b []byte) ([]core.RangeHash, error) {
 	d := newDecoder(b)
-	parts := make([]core.Part, d.Count(8+8+1+1+8))
+	parts := make([]core.RangeHash, d.Count(8+8+1+1+8))
 	for i := range parts {
-		parts[i] = core.Part{First: d.Uint64(), Last: d.Uint64(), Keys: int(d.Uvarint()), Bytes: int64(d.Uvarint()), Sum: d.Uint64()}
+		parts[i] = core.RangeHash{First: d.Uint64(), Last: d.Uint64(), Keys: int(d.Uvarint()), Bytes: int64(d.Uvarint()), Hash: d.Uint64()}
 	}
 	return parts, d.end("answer to parts")
 }

@@ -74,7 +74,7 @@ func (p *pool) overload(t *task, waiting []task) error {
 	default:
 		return nil
 	}
-	return &core.Overloaded{What: what, RetryAfter: p.limits.Wait / 10}
+	return &core.OverloadedError{Detail: what, RetryAfter: p.limits.Wait / 10}
 }
 
 // submit takes tasks on, or calls refuse with each that it does not.

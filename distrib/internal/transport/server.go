@@ -29,8 +29,8 @@ type ServerOptions struct {
 	Admit func(from, epoch uint64) (release func(), err error)
 	// Compares hears that a node asks for what this one holds to compare it, and Wrote that a put or a merge of a node is done, each with
 	// when it was sent. They must not wait, nor keep the key. nil: nobody listens.
-	Compares func(from uint64, sent core.Moment, r *core.PartsRequest)
-	Wrote    func(from uint64, sent core.Moment, key []byte)
+	Compares func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest)
+	Wrote    func(from uint64, sent core.NodeTime, key []byte)
 	Faults   *Faults
 	Limits   Limits
 }
@@ -54,10 +54,10 @@ func NewServer(opts ServerOptions) *Server {
 		opts.Epoch = func() uint64 { return 0 }
 	}
 	if opts.Compares == nil {
-		opts.Compares = func(uint64, core.Moment, *core.PartsRequest) {}
+		opts.Compares = func(uint64, core.NodeTime, *core.RangeHashesRequest) {}
 	}
 	if opts.Wrote == nil {
-		opts.Wrote = func(uint64, core.Moment, []byte) {}
+		opts.Wrote = func(uint64, core.NodeTime, []byte) {}
 	}
 	opts.Limits = opts.Limits.withDefaults()
 	s := &Server{opts: opts, links: map[*serverLink]struct{}{}}
@@ -168,7 +168,7 @@ func (s *Server) receive(l *serverLink) error {
 		if n := l.sender.queued(); n > s.opts.Limits.QueuedBytes {
 			what := fmt.Sprintf("%d bytes of answers to node %s wait, the limit is %d", n, l.from.Name, s.opts.Limits.QueuedBytes)
 			for _, t := range tasks {
-				refuse(t, &core.Overloaded{What: what, RetryAfter: s.opts.Limits.Wait / 10})
+				refuse(t, &core.OverloadedError{Detail: what, RetryAfter: s.opts.Limits.Wait / 10})
 			}
 			continue
 		}
@@ -177,8 +177,8 @@ func (s *Server) receive(l *serverLink) error {
 }
 
 // sent is when a request was.
-func (l *serverLink) sent(f *frame) core.Moment {
-	return core.Moment{Run: l.from.Run, Since: time.Duration(f.id) * time.Microsecond}
+func (l *serverLink) sent(f *frame) core.NodeTime {
+	return core.NodeTime{Incarnation: l.from.Run, Uptime: time.Duration(f.id) * time.Microsecond}
 }
 
 // answer sends an answer to f. A stream that has ended takes none: the asker knows.
@@ -332,7 +332,7 @@ func (s *Server) handle(l *serverLink, f *frame) (outgoing, error) {
 			return nil, bad(err)
 		}
 		s.opts.Compares(l.from.Node, l.sent(f), r)
-		parts, err := s.opts.Handler.Parts(ctx, r)
+		parts, err := s.opts.Handler.RangeHashes(ctx, r)
 		return partsAnswer(parts), err
 	case kindKeys:
 		r, err := decodeKeys(f.body)

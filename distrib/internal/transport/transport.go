@@ -45,7 +45,7 @@ import (
 type Handler interface {
 	Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error)
 	Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, error)
-	Parts(ctx context.Context, r *core.PartsRequest) ([]core.Part, error)
+	RangeHashes(ctx context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error)
 	Keys(ctx context.Context, r *core.KeysRequest) ([]core.KeyDots, error)
 	// Learn is as StartLearn of core.Registers.
 	Learn(ctx context.Context, decisions []byte) (behind []byte, err error)
@@ -79,7 +79,7 @@ const (
 	// pieceBytes is the longest frame that is sent whole.
 	pieceBytes = 64 << 10
 	// maxFrameBytes bounds a frame: a record of as many siblings as may be, all as large as may be, and their clocks.
-	maxFrameBytes = distrib.SiblingsMax*distrib.MaxValueBytes + 64<<20
+	maxFrameBytes = distrib.MaxSiblings*distrib.MaxValueBytes + 64<<20
 
 	pingEvery = time.Second
 	// silenceMax is how long a node may send nothing, not even answers to pings, until the stream is given up. After

@@ -38,7 +38,7 @@ func (e *echo) run(ctx context.Context, key []byte) error {
 }
 
 func (e *echo) Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error) {
-	return &core.PutReply{Sibling: distrib.Sibling{Dot: dot(r.For + 1), Past: r.Past, Op: r.Op, Value: r.Value}, Siblings: 3}, e.run(ctx, r.Key)
+	return &core.PutReply{Sibling: distrib.Sibling{Dot: dot(r.HintFor + 1), Past: r.Past, Op: r.Op, Value: r.Value}, Siblings: 3}, e.run(ctx, r.Key)
 }
 
 func (e *echo) StartMerge(r *core.MergeRequest, done func(error)) {
@@ -52,8 +52,8 @@ func (e *echo) Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, 
 	return &core.ReadReply{Record: core.Record{{Dot: dot(1), Value: distrib.Value{Data: r.Key}}}}, e.run(ctx, r.Key)
 }
 
-func (e *echo) Parts(_ context.Context, r *core.PartsRequest) ([]core.Part, error) {
-	return []core.Part{{First: r.First, Last: r.Last, Keys: r.Parts, Bytes: 1 << 40, Sum: 7}}, nil
+func (e *echo) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	return []core.RangeHash{{First: r.First, Last: r.Last, Keys: r.Count, Bytes: 1 << 40, Hash: 7}}, nil
 }
 
 func (e *echo) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
@@ -349,21 +349,23 @@ func TestAdmit(t *testing.T) {
 // TestMoments: a node hears what is written and compared, and when that was sent.
 func TestMoments(t *testing.T) {
 	var heard []string
-	var last core.Moment
-	hear := func(from uint64, sent core.Moment, what string) {
-		require.Equal(t, [2]uint64{1, 7}, [2]uint64{from, sent.Run})
+	var last core.NodeTime
+	hear := func(from uint64, sent core.NodeTime, what string) {
+		require.Equal(t, [2]uint64{1, 7}, [2]uint64{from, sent.Incarnation})
 		require.True(t, last.Before(sent))
 		last = sent
 		heard = append(heard, what)
 	}
 	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
 		c.Self = func() Identity { return Identity{"c", 1, "n1", 7} }
-		s.Compares = func(from uint64, sent core.Moment, r *core.PartsRequest) { hear(from, sent, fmt.Sprint(r.Last)) }
-		s.Wrote = func(from uint64, sent core.Moment, key []byte) { hear(from, sent, string(key)) }
+		s.Compares = func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
+			hear(from, sent, fmt.Sprint(r.Last))
+		}
+		s.Wrote = func(from uint64, sent core.NodeTime, key []byte) { hear(from, sent, string(key)) }
 	})
 	_, err := p.put(t.Context(), "put", "v")
 	require.NoError(t, err)
-	_, err = p.client.Parts(t.Context(), 2, &core.PartsRequest{Last: 9, Parts: 1})
+	_, err = p.client.RangeHashes(t.Context(), 2, &core.RangeHashesRequest{Last: 9, Count: 1})
 	require.NoError(t, err)
 	require.NoError(t, p.client.Merge(t.Context(), 2, &core.MergeRequest{Key: []byte("merge")}))
 	_, err = p.client.Read(t.Context(), 2, &core.ReadRequest{Key: []byte("read")})

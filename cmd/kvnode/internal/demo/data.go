@@ -221,17 +221,17 @@ func (s *Shell) resolve(ctx context.Context, st *statement) error {
 	if op == nil {
 		return problemf(exitUsage, "no write of %s by this client has an unknown outcome: the name of an operation was expected, as in %s OP", quote(st.args[0]), st.text)
 	}
-	a, err := ask(s, ctx, st, api.KVClient.Resolve, &api.ResolveRequest{Key: []byte(st.args[0]), OpId: op, Linearizable: linear})
+	a, err := ask(s, ctx, st, api.KVClient.OpStatus, &api.OpStatusRequest{Key: []byte(st.args[0]), OpId: op, Linearizable: linear})
 	if err != nil {
 		return err
 	}
-	switch a.GetFate() {
-	case api.ResolveResponse_HAPPENED:
+	switch a.GetStatus() {
+	case api.OpStatusResponse_COMMITTED:
 		s.printf("it happened: the write is there, or one that replaced it\n")
 		return nil
-	case api.ResolveResponse_NOT_HAPPENED:
+	case api.OpStatusResponse_ABORTED:
 		return problemf(exitNotFound, "it did not happen, and never will")
-	case api.ResolveResponse_NOT_SEEN:
+	case api.OpStatusResponse_NOT_SEEN:
 		return problemf(exitUnknown, "still unknown: no node that answered has it; it may come yet")
 	}
 	return problemf(exitUnknown, "unknown for ever: too much has been written to %s since", quote(st.args[0]))

@@ -267,12 +267,12 @@ func (n *fakeNode) Get(_ context.Context, r *api.GetRequest) (*api.GetResponse, 
 func (n *fakeNode) read(key string) (siblings []*api.Sibling, context []byte) {
 	record := n.records[key]
 	for _, v := range record {
-		s := &api.Sibling{Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Dot: &api.Dot{Node: v.Dot.Node, Birth: v.Dot.ActorEpoch, Counter: v.Dot.Counter}}
+		s := &api.Sibling{Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Dot: &api.Dot{Node: v.Dot.Node, ActorEpoch: v.Dot.ActorEpoch, Counter: v.Dot.Counter}}
 		for a, span := range v.Past.All() {
 			if len(record) == 1 {
 				break // as nodes do
 			}
-			s.Past = append(s.Past, &api.ClockEntry{Node: a.Node, Birth: a.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
+			s.Past = append(s.Past, &api.ClockEntry{Node: a.Node, ActorEpoch: a.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
 		}
 		siblings = append(siblings, s)
 	}
@@ -298,16 +298,16 @@ func (n *fakeNode) Scan(_ *api.ScanRequest, stream grpc.ServerStreamingServer[ap
 	return nil
 }
 
-func (n *fakeNode) Resolve(_ context.Context, r *api.ResolveRequest) (*api.ResolveResponse, error) {
+func (n *fakeNode) OpStatus(_ context.Context, r *api.OpStatusRequest) (*api.OpStatusResponse, error) {
 	n.all.mu.Lock()
 	defer n.all.mu.Unlock()
 	if vclock.IndexOfOp(n.records[string(r.GetKey())], distrib.OpID(r.GetOpId())) >= 0 {
-		return &api.ResolveResponse{Fate: api.ResolveResponse_HAPPENED}, nil
+		return &api.OpStatusResponse{Status: api.OpStatusResponse_COMMITTED}, nil
 	}
 	if r.GetLinearizable() {
-		return &api.ResolveResponse{Fate: api.ResolveResponse_NOT_HAPPENED}, nil
+		return &api.OpStatusResponse{Status: api.OpStatusResponse_ABORTED}, nil
 	}
-	return &api.ResolveResponse{Fate: api.ResolveResponse_NOT_SEEN}, nil
+	return &api.OpStatusResponse{Status: api.OpStatusResponse_NOT_SEEN}, nil
 }
 
 func (n *fakeNode) members() (list []*api.Member) {
@@ -337,7 +337,7 @@ func (n *fakeNode) Hints(context.Context, *api.HintsRequest) (*api.HintsResponse
 	defer n.all.mu.Unlock()
 	r := &api.HintsResponse{}
 	for target := range n.hints {
-		r.Hints = append(r.Hints, &api.KeptHints{Node: n.Name, Target: n.all.nodes[target-1].Name, Bytes: 1})
+		r.Hints = append(r.Hints, &api.HintStats{Node: n.Name, Target: n.all.nodes[target-1].Name, Bytes: 1})
 	}
 	return r, nil
 }

@@ -37,7 +37,7 @@ func (s *Shell) format(key string, siblings []*api.Sibling) string {
 }
 
 func compareDots(a, b *api.Dot) int {
-	return cmp.Or(cmp.Compare(a.GetNode(), b.GetNode()), cmp.Compare(a.GetBirth(), b.GetBirth()), cmp.Compare(a.GetCounter(), b.GetCounter()))
+	return cmp.Or(cmp.Compare(a.GetNode(), b.GetNode()), cmp.Compare(a.GetActorEpoch(), b.GetActorEpoch()), cmp.Compare(a.GetCounter(), b.GetCounter()))
 }
 
 // formatValue shows a value, and what stands for its version. Nodes tell the whole clock only of values of which there
@@ -58,7 +58,7 @@ func (s *Shell) formatValue(key string, v *api.Sibling, version func(key string,
 // birth that was shown of the key; register:3 is the third that its register ordered.
 func (s *Shell) formatDot(key string, v *api.Sibling) string {
 	d := v.GetDot()
-	return fmt.Sprintf("%s%s:%d", s.names[d.GetNode()], s.birth(key, d.GetNode(), d.GetBirth()), d.GetCounter())
+	return fmt.Sprintf("%s%s:%d", s.names[d.GetNode()], s.birth(key, d.GetNode(), d.GetActorEpoch()), d.GetCounter())
 }
 
 // formatClock shows what the writer of v had seen once it was written: n1:2 n3:1 are writes 1 and 2 that n1 stored
@@ -70,13 +70,13 @@ func (s *Shell) formatClock(key string, v *api.Sibling) string {
 	}
 	var counts []count
 	for _, e := range v.GetPast() {
-		counts = append(counts, count{e.GetNode(), e.GetBirth(), e.GetLast(), slices.Clone(e.GetBeyond())})
+		counts = append(counts, count{e.GetNode(), e.GetActorEpoch(), e.GetLast(), slices.Clone(e.GetBeyond())})
 	}
 	d := v.GetDot()
-	i := slices.IndexFunc(counts, func(c count) bool { return c.node == d.GetNode() && c.birth == d.GetBirth() })
+	i := slices.IndexFunc(counts, func(c count) bool { return c.node == d.GetNode() && c.birth == d.GetActorEpoch() })
 	if i < 0 {
 		i = len(counts)
-		counts = append(counts, count{node: d.GetNode(), birth: d.GetBirth()})
+		counts = append(counts, count{node: d.GetNode(), birth: d.GetActorEpoch()})
 	}
 	counts[i].beyond = append(counts[i].beyond, d.GetCounter())
 	slices.SortFunc(counts, func(a, b count) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.birth, b.birth)) })

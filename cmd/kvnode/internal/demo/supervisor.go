@@ -356,13 +356,13 @@ func (p *Processes) setFaults(ctx context.Context, node int) error {
 // faultsOf is what the network of a node is to be like.
 func faultsOf(list []Node, node int) *api.FaultsRequest {
 	self := list[node-1]
-	r := &api.FaultsRequest{SlowMs: uint32(self.Slow.Milliseconds())}
+	r := &api.FaultsRequest{DelayMs: uint32(self.Slow.Milliseconds())}
 	for _, n := range list {
 		if n.Side != self.Side || slices.Contains(self.CutTo, n.Name) {
-			r.CutTo = append(r.CutTo, n.Name)
+			r.DropTo = append(r.DropTo, n.Name)
 		}
 		if n.Side != self.Side || slices.Contains(n.CutTo, self.Name) {
-			r.CutFrom = append(r.CutFrom, n.Name)
+			r.DropFrom = append(r.DropFrom, n.Name)
 		}
 	}
 	return r

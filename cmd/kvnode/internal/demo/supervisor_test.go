@@ -85,7 +85,7 @@ type faultsFile struct {
 }
 
 func (f *faultsFile) Set(_ context.Context, r *api.FaultsRequest) (*api.FaultsResponse, error) {
-	text := fmt.Sprintf("to %v from %v slow %d", r.GetCutTo(), r.GetCutFrom(), r.GetSlowMs())
+	text := fmt.Sprintf("to %v from %v slow %d", r.GetDropTo(), r.GetDropFrom(), r.GetDelayMs())
 	return &api.FaultsResponse{}, os.WriteFile(filepath.Join(f.dir, "faults"), []byte(text), 0o666)
 }
 

@@ -229,7 +229,7 @@ func (s *Shell) held(ctx context.Context, node int, key string) (string, error) 
 	a, err := api.NewKVClient(conn).Get(ctx, &api.GetRequest{Key: []byte(key), Level: &api.Level{Nodes: 1, Strict: true}})
 	dots := []string{string(a.GetContext())} // of all that was ever written, where all of it was deleted
 	for _, v := range a.GetSiblings() {
-		dots = append(dots, fmt.Sprint(v.GetDot().GetNode(), v.GetDot().GetBirth(), v.GetDot().GetCounter()))
+		dots = append(dots, fmt.Sprint(v.GetDot().GetNode(), v.GetDot().GetActorEpoch(), v.GetDot().GetCounter()))
 	}
 	slices.Sort(dots)
 	return strings.Join(dots, ";"), err

@@ -27,7 +27,7 @@ const (
 func (r Role) String() string { return [...]string{"source", "target", "owner"}[r] }
 
 // stages of a change, in their order.
-var stages = []core.Stage{core.StageDouble, core.StageStream, core.StageVerify, core.StageSwitch, core.StageClean}
+var stages = []core.Stage{core.StageWriteBoth, core.StageStream, core.StageVerify, core.StageSwitch, core.StageCleanUp}
 
 // Change is a change of the members, and who is killed at which of its stages.
 type Change struct {
@@ -244,7 +244,7 @@ func (t *transition) count(ctx context.Context, nodes []*node) {
 				continue
 			}
 			stage := core.Stage(status.Transition.Stage)
-			behind := stage == core.StageSwitch || stage == core.StageClean
+			behind := stage == core.StageSwitch || stage == core.StageCleanUp
 			if compared && !behind {
 				continue // it has not heard of it yet
 			}

@@ -41,9 +41,9 @@ func TestMissedStages(t *testing.T) {
 		last, now core.Stage
 		missed    []string
 	}{
-		{"", core.StageDouble, nil},
-		{core.StageDouble, core.StageStream, nil},
-		{core.StageDouble, core.StageVerify, []string{"stream"}},
+		{"", core.StageWriteBoth, nil},
+		{core.StageWriteBoth, core.StageStream, nil},
+		{core.StageWriteBoth, core.StageVerify, []string{"stream"}},
 		{core.StageSwitch, "", nil},
 		{"", "", []string{"stream", "switch"}},
 	} {

@@ -170,13 +170,13 @@ func (c *cluster) apply(ctx context.Context, f Fault) error {
 	case Pause:
 		return n.process.Signal(syscall.SIGSTOP)
 	case Partition:
-		return n.cut(ctx, &api.FaultsRequest{CutTo: others, CutFrom: others})
+		return n.cut(ctx, &api.FaultsRequest{DropTo: others, DropFrom: others})
 	case Deaf:
-		return n.cut(ctx, &api.FaultsRequest{CutFrom: others})
+		return n.cut(ctx, &api.FaultsRequest{DropFrom: others})
 	case Mute:
-		return n.cut(ctx, &api.FaultsRequest{CutTo: others})
+		return n.cut(ctx, &api.FaultsRequest{DropTo: others})
 	case Link:
-		return n.cut(ctx, &api.FaultsRequest{CutTo: []string{c.nodes[f.Peer].name}})
+		return n.cut(ctx, &api.FaultsRequest{DropTo: []string{c.nodes[f.Peer].name}})
 	case Restart:
 		return c.end(ctx, n)
 	case Restore: // what it writes from now on is what will be gone

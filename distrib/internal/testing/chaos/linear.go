@@ -184,7 +184,7 @@ func (c *linear) try(s *check.Step, w *change, retried bool) check.Outcome {
 	}
 	c.note(begun, err)
 	w.since = sinceOf(err)
-	if outcome := outcomeOf(err); outcome != check.Failed || !retried || errors.Is(err, client.ErrNotHappened) {
+	if outcome := outcomeOf(err); outcome != check.Failed || !retried || errors.Is(err, client.ErrAborted) {
 		return outcome
 	}
 	return check.Unknown // as the earlier try was
@@ -198,9 +198,9 @@ func (c *linear) put(s *check.Step, w *change, retried bool) (err error) {
 	}
 	s.Blind = true
 	if w.remove {
-		_, err = c.client.Delete(context.Background(), []byte(s.Key), client.DeleteOptions{Level: linearizable, Context: had, Op: s.Op, Retried: retried, Since: w.since})
+		_, err = c.client.Delete(context.Background(), []byte(s.Key), client.DeleteOptions{Level: linearizable, Context: had, OpID: s.Op, Retried: retried, Since: w.since})
 	} else {
-		_, err = c.client.Put(context.Background(), []byte(s.Key), c.value(s.Op), client.PutOptions{Level: linearizable, Context: had, Op: s.Op, Retried: retried, Since: w.since})
+		_, err = c.client.Put(context.Background(), []byte(s.Key), c.value(s.Op), client.PutOptions{Level: linearizable, Context: had, OpID: s.Op, Retried: retried, Since: w.since})
 	}
 	var failed *client.Error
 	if errors.Is(err, client.ErrMismatch) && errors.As(err, &failed) && failed.Outcome == client.Failed {
@@ -219,9 +219,9 @@ func (c *linear) compareAndSwap(s *check.Step, w *change, retried bool) error {
 	case check.IfSeen:
 		expected.Context = w.read.context
 	case check.IfWritten:
-		expected.Written = w.read.siblings[0]
+		expected.WrittenBy = w.read.siblings[0]
 	}
-	o := client.SwapOptions{Op: s.Op, Retried: retried, Since: w.since}
+	o := client.SwapOptions{OpID: s.Op, Retried: retried, Since: w.since}
 	var swap *client.Swap
 	var err error
 	if w.remove {
@@ -255,12 +255,12 @@ const resolveTries = 10
 func (u *user) resolve(key string, op distrib.OpID, since distrib.Timestamp) check.Outcome {
 	for range resolveTries {
 		begun := time.Since(u.began)
-		fate, _, err := u.client.Resolve(context.Background(), []byte(key), op, client.ResolveOptions{Linearizable: true, Since: since})
+		fate, _, err := u.client.OpStatus(context.Background(), []byte(key), op, client.OpStatusOptions{Linearizable: true, Since: since})
 		switch {
 		case !u.note(begun, err):
-		case fate == client.Happened:
+		case fate == client.Committed:
 			return check.OK
-		case fate == client.NotHappened:
+		case fate == client.Aborted:
 			return check.Failed
 		default:
 			return check.Unknown
@@ -289,10 +289,10 @@ func (c *linear) writeEventual(key string, read *seen, remove bool) {
 	var put *client.Put
 	var err error
 	if remove {
-		put, err = c.client.Delete(context.Background(), []byte(key), client.DeleteOptions{Context: had, Op: s.Op})
+		put, err = c.client.Delete(context.Background(), []byte(key), client.DeleteOptions{Context: had, OpID: s.Op})
 	} else {
 		s.Value = nameOf(s.Op)
-		put, err = c.client.Put(context.Background(), []byte(key), c.value(s.Op), client.PutOptions{Context: had, Op: s.Op})
+		put, err = c.client.Put(context.Background(), []byte(key), c.value(s.Op), client.PutOptions{Context: had, OpID: s.Op})
 	}
 	c.noteFailure(time.Duration(s.Call), err)
 	if s.Outcome = outcomeOf(err); s.Outcome == check.OK && put.Linearizable {

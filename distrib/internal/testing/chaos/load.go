@@ -230,9 +230,9 @@ func (w *worker) write(key string, read *seen, remove bool) {
 	begun := time.Since(w.began)
 	var err error
 	if remove {
-		_, err = w.client.Delete(context.Background(), []byte(key), client.DeleteOptions{Context: had, Op: record.Op})
+		_, err = w.client.Delete(context.Background(), []byte(key), client.DeleteOptions{Context: had, OpID: record.Op})
 	} else {
-		_, err = w.client.Put(context.Background(), []byte(key), w.value(record.Op), client.PutOptions{Context: had, Op: record.Op})
+		_, err = w.client.Put(context.Background(), []byte(key), w.value(record.Op), client.PutOptions{Context: had, OpID: record.Op})
 	}
 	w.note(begun, err)
 	record.Outcome = outcomeOf(err)

@@ -92,7 +92,7 @@ func (c *cluster) bearsLoss(ctx context.Context) []string {
 	}
 	for _, n := range c.nodes {
 		t := meta.Cached(filepath.Join(n.dir, "topology"))
-		if t == nil || len(t.Metadata) < min(len(c.nodes), 3) {
+		if t == nil || len(t.MetadataEndpoints) < min(len(c.nodes), 3) {
 			missing = append(missing, n.name+" does not know three nodes with metadata")
 		}
 	}
@@ -195,7 +195,7 @@ func (n *node) read(ctx context.Context, key string, level *api.Level) ([]*api.S
 func describe(siblings []*api.Sibling) string {
 	var dots []string
 	for _, s := range siblings {
-		dots = append(dots, fmt.Sprintf("%d.%d:%d", s.Dot.GetNode(), s.Dot.GetBirth(), s.Dot.GetCounter()))
+		dots = append(dots, fmt.Sprintf("%d.%d:%d", s.Dot.GetNode(), s.Dot.GetActorEpoch(), s.Dot.GetCounter()))
 	}
 	slices.Sort(dots)
 	return "{" + strings.Join(dots, " ") + "}"

@@ -26,7 +26,7 @@ func TestBothSidesOfAPartition(t *testing.T) {
 	require.Equal(t, uint32(1), red.Siblings)
 	blue, err := kv.Put(ctx, key, []byte("blue"), client.PutOptions{Level: client.Level{Consistency: client.One}})
 	require.NoError(t, err)
-	require.Equal(t, []client.Place{{Node: "n3"}}, blue.Acknowledged)
+	require.Equal(t, []client.Ack{{Node: "n3"}}, blue.Acknowledged)
 	require.Equal(t, 1, blue.Siblings)
 	require.NoError(t, c.mend(ctx, cut))
 

@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-var _ core.Registers = transport{}
+var _ core.RegisterTransport = transport{}
 
 // StartStep implements core.Registers.
 func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte, done func(reply []byte, err error)) {
@@ -179,8 +179,8 @@ func (p *process) copyRegisters(ctx context.Context, s ring.Segment, fenced map[
 // fencedOff says why another node may still take requests of before this one came back, as node.fencedOff does.
 func (p *process) fencedOff(ctx context.Context, id uint64) error {
 	r, err := p.askStage(ctx, core.Member{ID: id}, &api.StageRequest{Epoch: p.topology.Epoch})
-	if err == nil && r.Oldest < p.registers.Since() {
-		err = fmt.Errorf("node %d has operations of epoch %d under way", id, r.Oldest)
+	if err == nil && r.OldestEpoch < p.registers.Since() {
+		err = fmt.Errorf("node %d has operations of epoch %d under way", id, r.OldestEpoch)
 	}
 	return err
 }

@@ -56,8 +56,8 @@ func (w *world) update(t *core.Topology, revision int64) (int64, error) {
 	}
 	m.view = must(topology.ViewOf(t))
 	if w.trace("epoch", t.Epoch, 0); t.Change != nil {
-		w.trace("change", t.Epoch, t.Change.Owner, t.Change.What, t.Change.Stage)
-		if t.Change.Since == t.Epoch {
+		w.trace("change", t.Epoch, t.Change.Driver, t.Change.Descriptions, t.Change.Stage)
+		if t.Change.StageEpoch == t.Epoch {
 			w.stage(t)
 		}
 	}
@@ -188,7 +188,7 @@ func (p *process) change(ctx context.Context, next func(t *core.Topology) *core.
 			p.adopt(to)
 			return nil
 		}
-		if !errors.Is(err, core.ErrChanged) {
+		if !errors.Is(err, core.ErrTopologyChanged) {
 			return err
 		}
 	}

@@ -29,7 +29,7 @@ func (w *world) stage(t *core.Topology) {
 		})
 	}
 	switch m := &w.moving; t.Change.Stage {
-	case core.StageDouble:
+	case core.StageWriteBoth:
 		*m = moving{before: ring.Steady(must(topology.ViewOf(t)).ReadRing()), decided: map[string]register.Ballot{}}
 	case core.StageStream:
 		for _, key := range w.keys {

@@ -161,12 +161,12 @@ func (t transport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest,
 // The methods that wait are for the own node only: Go has them called by an event.
 
 func (t transport) Put(_ context.Context, _ uint64, r *core.PutRequest) (*core.PutReply, error) {
-	t.p.w.trace("own put", t.p.n.id, r.For)
+	t.p.w.trace("own put", t.p.n.id, r.HintFor)
 	return t.p.put(r)
 }
 
 func (t transport) Merge(_ context.Context, _ uint64, r *core.MergeRequest) error {
-	t.p.w.trace("own merge", t.p.n.id, r.For)
+	t.p.w.trace("own merge", t.p.n.id, r.HintFor)
 	return t.p.merge(r, r.Sync)
 }
 
@@ -176,7 +176,7 @@ func (t transport) Read(_ context.Context, _ uint64, r *core.ReadRequest) (*core
 
 var errNot = errors.New("the simulator does not scan")
 
-func (t transport) Parts(context.Context, uint64, *core.PartsRequest) ([]core.Part, error) {
+func (t transport) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	return nil, errNot
 }
 

@@ -178,7 +178,7 @@ func (n *node) begin() (ok bool) {
 		t, joined = w.meta.topology, true
 		i = len(t.Members) + len(t.Joining) - 1
 	}
-	run := slices.Concat(t.Members, t.Joining)[i].Run
+	run := slices.Concat(t.Members, t.Joining)[i].Incarnation
 	for _, o := range told {
 		run = max(run, must(recovery.KnownRun(o.store, n.id)))
 	}
@@ -272,7 +272,7 @@ func (n *node) leave() {
 // publish tells the metadata of a start, unless it knows.
 func (n *node) publish(run uint64) {
 	m := n.member()
-	m.Run = run
+	m.Incarnation = run
 	if _, changed := topology.Started(n.w.meta.topology, m); !changed {
 		return // as nearly always: the stored one need not be decoded
 	}
@@ -358,13 +358,15 @@ func (n *node) think(of uint64, is core.Liveness) {
 }
 
 // sent is when this process sends what it sends now.
-func (p *process) sent() core.Moment { return core.Moment{Run: p.births.Incarnation(), Since: p.w.now} }
+func (p *process) sent() core.NodeTime {
+	return core.NodeTime{Incarnation: p.births.Incarnation(), Uptime: p.w.now}
+}
 
 // unfinished notes that the nodes of a key may differ.
 func (p *process) unfinished(key []byte) { mustNot(p.dirty.Mark(ring.TokenOf(key).Hi)) }
 
 // wrote takes that a write of another node is done, as node.wrote does.
-func (p *process) wrote(from uint64, sent core.Moment, key []byte) {
+func (p *process) wrote(from uint64, sent core.NodeTime, key []byte) {
 	if p.compared.Missed(from, sent, key) {
 		p.w.trace("late", p.n.id, from)
 		p.unfinished(key)
@@ -378,7 +380,7 @@ func (p *process) put(r *core.PutRequest) (*core.PutReply, error) {
 	if mutants.Enabled(mutants.AckWithoutSync) {
 		sync = core.SyncLater
 	}
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		if err := p.mover.Keeps(); err != nil {
 			return nil, err
 		}
@@ -400,7 +402,7 @@ func (p *process) put(r *core.PutRequest) (*core.PutReply, error) {
 }
 
 func (p *process) startMerge(r *core.MergeRequest, done func(error)) {
-	if r.For != 0 || r.Sync != core.SyncNow {
+	if r.HintFor != 0 || r.Sync != core.SyncNow {
 		done(p.merge(r, r.Sync))
 		return
 	}
@@ -417,7 +419,7 @@ func (p *process) merge(r *core.MergeRequest, sync core.Sync) error {
 	if q.Sync = sync; mutants.Enabled(mutants.AckWithoutSync) {
 		q.Sync = core.SyncLater
 	}
-	if r.For != 0 {
+	if r.HintFor != 0 {
 		if err := p.mover.Keeps(); err != nil {
 			return err
 		}
@@ -431,9 +433,9 @@ func (p *process) read(r *core.ReadRequest) (*core.ReadReply, error) {
 	var record core.Record
 	var err error
 	switch {
-	case r.For != 0:
+	case r.HintFor != 0:
 		record, err = p.hints.Read(r)
-	case p.refill != recovery.RefillNot && !r.Partial && !mutants.Enabled(mutants.ReadDuringRebuild):
+	case p.refill != recovery.RefillNot && !r.AllowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild):
 		return nil, fmt.Errorf("node %s is being refilled: %w", p.n.name(), core.ErrRefused)
 	default:
 		held, err := p.data.Get(r.Key)

@@ -136,13 +136,13 @@ func (b background) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*
 	return askAs(ctx, b.p, to, "read", func(q *process) (*core.ReadReply, error) { return q.read(r) })
 }
 
-// Parts implements core.Transport. Where no key lies nobody is asked, as with Keys.
-func (b background) Parts(ctx context.Context, to uint64, r *core.PartsRequest) ([]core.Part, error) {
+// RangeHashes implements core.Transport. Where no key lies nobody is asked, as with Keys.
+func (b background) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	if b.p.w.empty(r.First, r.Last) {
 		return nil, nil
 	}
 	sent := b.p.sent()
-	return askAs(ctx, b.p, to, "parts", func(q *process) ([]core.Part, error) {
+	return askAs(ctx, b.p, to, "parts", func(q *process) ([]core.RangeHash, error) {
 		q.compared.Begun(b.p.n.id, sent, r.First, r.Last)
 		return q.data.RangeHashes(r)
 	})

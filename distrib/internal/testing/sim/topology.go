@@ -148,7 +148,7 @@ func (p *process) carryOut(part string) {
 
 // cleans reports whether a part is that of the last stage, in which the mover of a node that leaves hands over what that keeps for others:
 // hint.Drain lets one in at a time.
-func cleans(part string) bool { return strings.HasSuffix(part, string(core.StageClean)) }
+func cleans(part string) bool { return strings.HasSuffix(part, string(core.StageCleanUp)) }
 
 // drive has the mover bring changes from stage to stage, as its Run does.
 func (p *process) drive() {

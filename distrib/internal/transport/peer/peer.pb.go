@@ -85,7 +85,7 @@ const file_peer_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06frames\x18\x02 \x01(\fR\x06frames2F\n" +
 	"\x04Peer\x12>\n" +
-	"\bExchange\x12\x16.cambium.peer.v1.Batch\x1a\x16.cambium.peer.v1.Batch(\x010\x01B5Z3github.com/cambiumdb/cambium/distrib/transport/peerb\x06proto3"
+	"\bExchange\x12\x16.cambium.peer.v1.Batch\x1a\x16.cambium.peer.v1.Batch(\x010\x01B>Z<github.com/cambiumdb/cambium/distrib/internal/transport/peerb\x06proto3"
 
 var (
 	file_peer_proto_rawDescOnce sync.Once
