@@ -79,12 +79,12 @@ others are replicas; a put is SET and WAIT 1) in the same run: make peers.`,
 // clientsCommand is what kvbench runs itself as to put load on a cluster.
 func clientsCommand(parsed *bool) *cobra.Command {
 	return &cobra.Command{
-		Use:    cluster.ServeWord,
+		Use:    cluster.LoadCommand,
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			*parsed = true
-			return cluster.Serve(cmd.Context(), cluster.OwnTargets(), os.Stdin, os.Stdout)
+			return cluster.ServeLoad(cmd.Context(), os.Stdin, os.Stdout)
 		},
 	}
 }

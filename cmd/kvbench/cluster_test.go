@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/cambiumdb/cambium/perf/cluster"
 )
 
 // A short run of what a user calls: three nodes, one of which is killed and comes back. Nothing that was
@@ -33,19 +31,33 @@ func TestCluster(t *testing.T) {
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	require.NoError(t, cmd.Run(), "%s", &stderr)
 
-	var r cluster.Report
+	var r struct {
+		Runs []struct {
+			Steps []struct {
+				OK, Failed, Unknown int64
+				Wrong               *int64
+				NotStarted          int64          `json:"not_started"`
+				ServerCPU           *time.Duration `json:"server_cpu_ns"`
+				Puts, Gets          *struct{}
+				Recovery            *struct {
+					Lost      *int64
+					Converged time.Duration `json:"converged_ns"`
+				}
+			}
+		}
+	}
 	require.NoError(t, json.Unmarshal(stdout.Bytes(), &r))
 	require.Len(t, r.Runs, 1)
 	require.Len(t, r.Runs[0].Steps, 1)
 	s := r.Runs[0].Steps[0]
-	require.EqualValues(t, 800, s.OK+s.Failed+s.Unknown+s.Unbegun)
+	require.EqualValues(t, 800, s.OK+s.Failed+s.Unknown+s.NotStarted)
 	require.Greater(t, s.OK, int64(100))
 	require.NotNil(t, s.ServerCPU)
 	require.Positive(t, *s.ServerCPU)
 	require.NotNil(t, s.Puts, "%s", &stderr)
 	require.NotNil(t, s.Gets, "%s", &stderr)
-	require.Zero(t, s.Wrong)
-	require.Zero(t, s.Recovery.Lost)
+	require.Zero(t, *s.Wrong)
+	require.Zero(t, *s.Recovery.Lost)
 	require.Positive(t, s.Recovery.Converged)
 	for _, table := range []string{"Throughput", "Latency", "Outcomes", "Recovery  after kill:n3@300ms+500ms,stop:n3@1.5s"} {
 		require.Contains(t, stderr.String(), "\n"+table)

@@ -12,15 +12,15 @@ import (
 
 // Event is something that is done to a server while a step goes on.
 type Event struct {
-	Do   string        `json:"do"` // kill: SIGKILL, and a new start after For; stop: SIGSTOP, and SIGCONT after For
-	Node string        `json:"node"`
-	At   time.Duration `json:"at_ns"`            // since the step began
-	For  time.Duration `json:"for_ns,omitempty"` // 0: until the step has ended
+	Action string        `json:"do"` // kill: SIGKILL, and a new start after For; stop: SIGSTOP, and SIGCONT after For
+	Node   string        `json:"node"`
+	At     time.Duration `json:"at_ns"`            // since the step began
+	For    time.Duration `json:"for_ns,omitempty"` // 0: until the step has ended
 }
 
 // String is what ParseChaos reads.
 func (e Event) String() string {
-	s := fmt.Sprintf("%s:%s@%s", e.Do, e.Node, e.At)
+	s := fmt.Sprintf("%s:%s@%s", e.Action, e.Node, e.At)
 	if e.For > 0 {
 		s += "+" + e.For.String()
 	}
@@ -52,8 +52,8 @@ func ParseChaos(s string) (events []Event, err error) {
 
 func parseEvent(s string) (e Event, ok bool) {
 	var when string
-	e.Do, s, ok = strings.Cut(s, ":")
-	if !ok || e.Do != "kill" && e.Do != "stop" {
+	e.Action, s, ok = strings.Cut(s, ":")
+	if !ok || e.Action != "kill" && e.Action != "stop" {
 		return e, false
 	}
 	e.Node, when, ok = strings.Cut(s, "@")
@@ -72,25 +72,25 @@ func parseEvent(s string) (e Event, ok bool) {
 	return e, ok
 }
 
-// moment is when something is done to a server.
-type moment struct {
+// action is when something is done to a server.
+type action struct {
 	at   time.Duration
-	do   string // kill, start, stop, continue
+	verb string // kill, start, stop, continue
 	node string
 }
 
-// moments are what events come to, in order, within a step that takes so long.
-func moments(events []Event, length time.Duration) (all []moment) {
+// schedule are what events come to, in order, within a step that takes so long.
+func schedule(events []Event, length time.Duration) (all []action) {
 	undo := map[string]string{"kill": "start", "stop": "continue"}
 	for _, e := range events {
 		if e.At >= length {
 			continue
 		}
-		all = append(all, moment{e.At, e.Do, e.Node})
+		all = append(all, action{e.At, e.Action, e.Node})
 		if end := e.At + e.For; e.For > 0 && end < length {
-			all = append(all, moment{end, undo[e.Do], e.Node})
+			all = append(all, action{end, undo[e.Action], e.Node})
 		}
 	}
-	slices.SortStableFunc(all, func(a, b moment) int { return cmp.Compare(a.at, b.at) })
+	slices.SortStableFunc(all, func(a, b action) int { return cmp.Compare(a.at, b.at) })
 	return all
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/proc"
 	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
 // Command is one invocation of `kvbench cluster`, its flags already parsed.
@@ -36,12 +37,12 @@ const (
 	keySize     = 16
 	opTimeout   = 5 * time.Second
 	warmup      = 2 * time.Second // of each load before it is measured
-	prefixBytes = keySize - keyDigits
+	prefixBytes = keySize - loadgen.KeyDigits
 )
 
 // Run measures, prints and writes the reports, and leaves no process and nothing temporary.
 func (c *Command) Run(ctx context.Context) (err error) {
-	if err := c.Config.Validate(); err != nil {
+	if err := c.Config.validate(); err != nil {
 		return err
 	}
 	text, out := io.Writer(c.Stdout), io.Writer(c.Stdout)
@@ -62,45 +63,55 @@ func (c *Command) Run(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, done()) }()
 	spawner := proc.NewSpawner()
 	defer spawner.Close()
-	b := &bench{cfg: c.Config, dir: dir, spawner: spawner, say: func(format string, args ...any) { fmt.Fprintf(c.Stderr, format, args...) }}
+	b := &bench{cfg: c.Config, dir: dir, spawner: spawner, progressf: func(format string, args ...any) { fmt.Fprintf(c.Stderr, format, args...) }}
 	if c.Profile != "" {
-		if b.profile, err = filepath.Abs(c.Profile); err != nil {
+		if b.profileDir, err = filepath.Abs(c.Profile); err != nil {
 			return err
 		}
-		if err := os.MkdirAll(b.profile, 0o777); err != nil {
+		if err := os.MkdirAll(b.profileDir, 0o777); err != nil {
 			return fmt.Errorf("--profile: %w", err)
 		}
 	}
-	report := newReport(c.Config, c.Args, dir, time.Now())
-	if err := b.programs(ctx); err != nil {
+	rep := newReport(c.Config, c.Args, dir, time.Now())
+	if err := b.findPrograms(ctx); err != nil {
 		return err
 	}
-	if report.Fairness, err = fairness(c.Config); err != nil {
+	if rep.Fairness, err = fairness(c.Config); err != nil {
 		return err
 	}
-	perf.NewText(text).Fairness(report.Fairness, c.Config.engines())
-	if err := b.rounds(ctx, report); err != nil {
+	perf.NewText(text).Fairness(rep.Fairness, c.Config.engines())
+	if err := b.runRounds(ctx, rep); err != nil {
 		return err
 	}
-	report.judge()
-	report.Print(text)
-	return c.write(report, out)
+	rep.computeVerdicts()
+	rep.print(text)
+	return c.write(rep, out)
 }
 
-func (c *Command) write(report *Report, out io.Writer) error {
+// LoadCommand is the hidden subcommand with which Command.Run starts the current executable as a
+// load generator. The executable must respond to it by calling ServeLoad.
+const LoadCommand = loadgen.Subcommand
+
+// ServeLoad runs the load generator for Cambium. It reads requests from in and writes results to
+// out until in is closed.
+func ServeLoad(ctx context.Context, in io.Reader, out io.Writer) error {
+	return loadgen.Serve(ctx, loadgen.Targets{loadgen.Cambium: loadgen.OpenCambium}, in, out)
+}
+
+func (c *Command) write(rep *report, out io.Writer) error {
 	if c.JSON != "" {
-		if err := report.WriteJSON(out); err != nil {
+		if err := rep.writeJSON(out); err != nil {
 			return fmt.Errorf("--json: %w", err)
 		}
 	}
 	if c.Markdown != "" {
-		if err := report.writeSection(c.Markdown, cmp.Or(c.Title, perf.CommandLine(c.Args))); err != nil {
+		if err := rep.writeSection(c.Markdown, cmp.Or(c.Title, perf.CommandLine(c.Args))); err != nil {
 			return fmt.Errorf("--markdown: %w", err)
 		}
 	}
-	problems := report.problems()
+	problems := rep.problems()
 	if c.Strict {
-		problems = append(problems, report.missed()...)
+		problems = append(problems, rep.missedTargets()...)
 	}
 	if problems != nil {
 		return &perf.CheckError{Problems: problems}
@@ -108,9 +119,9 @@ func (c *Command) write(report *Report, out io.Writer) error {
 	return nil
 }
 
-func (r *Report) writeSection(path, title string) error {
+func (r *report) writeSection(path, title string) error {
 	var tables strings.Builder
-	r.Print(&tables)
+	r.print(&tables)
 	head := *r.head
 	head.Fairness = r.Fairness
 	return perf.WriteSection(path, title, head.Section(title, tables.String(), r.Config.engines()))
@@ -118,112 +129,112 @@ func (r *Report) writeSection(path, title string) error {
 
 // bench measures.
 type bench struct {
-	cfg     Config
-	dir     string
-	spawner *proc.Spawner
-	say     func(format string, args ...any)
-	profile string   // an absolute path
-	own     []string // the program of our clients, and what it is called by
-	peers   []string // that of others
+	cfg          Config
+	dir          string
+	spawner      *proc.Spawner
+	progressf    func(format string, args ...any)
+	profileDir   string   // an absolute path
+	ownProgram   []string // the program of our clients, and what it is called by
+	peersProgram []string // that of others
 }
 
-// programs finds what puts load on servers.
-func (b *bench) programs(ctx context.Context) error {
+// findPrograms finds what puts load on servers.
+func (b *bench) findPrograms(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	b.own = []string{self, os.Args[0]}
+	b.ownProgram = []string{self, os.Args[0]}
 	if len(b.cfg.Peers) == 0 {
 		return nil
 	}
-	peers, err := perf.FindPeers(ctx, b.say)
-	b.peers = []string{peers}
+	peers, err := perf.FindPeers(ctx, b.progressf)
+	b.peersProgram = []string{peers}
 	return err
 }
 
-// rounds measures all engines, each time in another order.
-func (b *bench) rounds(ctx context.Context, report *Report) error {
+// runRounds measures all engines, each time in another order.
+func (b *bench) runRounds(ctx context.Context, rep *report) error {
 	for round := range b.cfg.Rounds {
 		engines := b.cfg.engines()
 		first := round % len(engines)
 		engines = slices.Concat(engines[first:], engines[:first])
 		size := 1
-		if b.inTurns() {
+		if b.interleaved() {
 			size = len(engines)
 		}
 		for group := range slices.Chunk(engines, size) {
-			b.say("round %d of %d: %s\n", round+1, b.cfg.Rounds, strings.Join(group, ", "))
+			b.progressf("round %d of %d: %s\n", round+1, b.cfg.Rounds, strings.Join(group, ", "))
 			runs, err := b.measure(ctx, round, group)
 			if err != nil {
 				return err
 			}
-			report.Runs = append(report.Runs, runs...)
+			rep.Runs = append(rep.Runs, runs...)
 		}
 	}
 	return nil
 }
 
 // measure has new servers of some engines go through all steps.
-func (b *bench) measure(ctx context.Context, round int, engines []string) (runs []Run, err error) {
+func (b *bench) measure(ctx context.Context, round int, engines []string) (runs []engineRun, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var all []*measuring
+	var all []*engineBench
 	defer func() {
 		if err != nil {
 			cancel() // ends clients that do not end by themselves
 		}
 		for _, m := range all {
-			err = errors.Join(err, m.end())
+			err = errors.Join(err, m.tearDown())
 		}
 	}()
 	for _, engine := range engines {
-		m := &measuring{bench: b, run: Run{Round: round, Engine: engine}}
+		m := &engineBench{bench: b, result: engineRun{Round: round, Engine: engine}}
 		all = append(all, m)
-		if err := m.begin(ctx); err != nil {
+		if err := m.setUp(ctx); err != nil {
 			return nil, fmt.Errorf("%s: %w", engine, err)
 		}
 	}
-	if err := b.steps(ctx, all); err != nil {
+	if err := b.runSteps(ctx, all); err != nil {
 		return nil, err
 	}
 	for _, m := range all {
-		runs = append(runs, m.run)
+		runs = append(runs, m.result)
 	}
 	return runs, nil
 }
 
-// begin starts the servers and the clients. end is to be called whatever becomes of it.
-func (m *measuring) begin(ctx context.Context) (err error) {
-	engine := m.run.Engine
-	m.dir = filepath.Join(m.bench.dir, fmt.Sprintf("%s-%d", engine, m.run.Round+1))
+// setUp starts the servers and the clients. end is to be called whatever becomes of it.
+func (m *engineBench) setUp(ctx context.Context) (err error) {
+	engine := m.result.Engine
+	m.dir = filepath.Join(m.bench.dir, fmt.Sprintf("%s-%d", engine, m.result.Round+1))
 	if err := os.MkdirAll(m.dir, 0o777); err != nil {
 		return err
 	}
 	unix.Sync() // what the system has yet to write is not this engine's
-	m.run.Pauses = perf.MeasurePauses(time.Second)
+	m.result.Pauses = perf.MeasurePauses(time.Second)
 	s, err := startServers(ctx, m.spawner, engine, m.dir, m.cfg)
 	if err != nil {
 		return err
 	}
 	m.servers = s
-	if engine == Own && len(s.list) > 0 { // nodes that have just joined may not be whole yet
-		if err := awaitConvergence(ctx, s.endpoints(), &Recovery{}); err != nil {
+	if engine == loadgen.Cambium && len(s.list) > 0 { // nodes that have just joined may not be whole yet
+		if err := awaitConvergence(ctx, s.endpoints(), &recovery{}); err != nil {
 			return err
 		}
 	}
-	program := m.own
-	if engine != Own {
-		program = m.peers
+	program := m.ownProgram
+	if engine != loadgen.Cambium {
+		program = m.peersProgram
 	}
-	m.clients, err = startClients(ctx, m.spawner, program, m.job(engine, s))
+	m.generator, err = loadgen.Start(ctx, m.spawner, program, m.job(engine, s))
 	return err
 }
 
-// end ends all that runs and removes what it has left. It tells of servers that had ended by themselves.
-func (m *measuring) end() (err error) {
-	if m.clients != nil {
-		err = m.clients.close()
+// tearDown ends all that runs and removes what it has left. It tells of servers that had ended by themselves.
+func (m *engineBench) tearDown() (err error) {
+	if m.generator != nil {
+		err = m.generator.Close()
 	}
 	if m.servers != nil {
 		err = errors.Join(m.servers.check(), err)
@@ -232,12 +243,12 @@ func (m *measuring) end() (err error) {
 	return errors.Join(err, os.RemoveAll(m.dir))
 }
 
-func (b *bench) job(engine string, s *servers) Job {
+func (b *bench) job(engine string, s *servers) loadgen.Job {
 	endpoints := s.endpoints()
 	if len(endpoints) == 0 {
 		endpoints = b.cfg.Endpoints
 	}
-	return Job{
+	return loadgen.Job{
 		Engine: engine, Endpoints: endpoints, Consistency: b.cfg.Consistency, Clients: b.cfg.Clients, Keys: b.cfg.Keys, Prefix: b.prefix(),
 		ValueSize: int(b.cfg.ValueSize), Compressible: b.cfg.Compressible, Timeout: opTimeout, Seed: b.cfg.Seed,
 	}

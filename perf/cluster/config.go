@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
 // Config is what is measured. It is part of every report.
@@ -37,23 +38,14 @@ func DefaultConfig() Config {
 	}
 }
 
-// Own is the name of this project's engine; those of the others are what --peer takes.
-const Own = "cambium"
-
 // linearizable is the consistency of operations that have one order.
 const linearizable = "linearizable"
 
-// The peers.
-const (
-	Etcd  = "etcd"
-	Redis = "redis"
-)
-
 // engines are all that are measured.
-func (c Config) engines() []string { return append([]string{Own}, c.Peers...) }
+func (c Config) engines() []string { return append([]string{loadgen.Cambium}, c.Peers...) }
 
-// Validate returns a perf.UsageError that names the first field out of its bounds.
-func (c Config) Validate() error {
+// validate returns a perf.UsageError that names the first field out of its bounds.
+func (c Config) validate() error {
 	switch {
 	case len(c.Endpoints) > 0 && c.Nodes > 0:
 		return perf.Usagef("--endpoint and --start exclude each other: measure a cluster that runs, or one that is started here")
@@ -65,20 +57,20 @@ func (c Config) Validate() error {
 		return perf.Usagef("--clients %d: want 1 to 4096", c.Clients)
 	case c.Keys < int64(c.Clients) || c.Keys > 100_000_000:
 		return perf.Usagef("--keys %d: want %d, a key for each client, to 100,000,000", c.Keys, c.Clients)
-	case c.ValueSize < minValue || c.ValueSize > 1<<20:
-		return perf.Usagef("--value-size %s: want %d (key and version) to 1MiB", c.ValueSize, minValue)
+	case c.ValueSize < loadgen.MinValueSize || c.ValueSize > 1<<20:
+		return perf.Usagef("--value-size %s: want %d (key and version) to 1MiB", c.ValueSize, loadgen.MinValueSize)
 	case c.Duration <= 0:
 		return perf.Usagef("--duration %s: want a positive time such as 10s", c.Duration)
 	case c.Rounds < 1 || c.Rounds > 100:
 		return perf.Usagef("--runs %d: want 1 to 100", c.Rounds)
 	case len(c.Mixes) == 0:
 		return perf.Usagef("--phases is empty: want some of put, get, cas")
-	case slices.ContainsFunc(c.Mixes, func(m Mix) bool { return m.Swaps }) && (c.Consistency != linearizable || slices.Contains(c.Peers, Redis)):
-		return perf.Usagef("--phases cas: want --consistency %s, and no peer but %s", linearizable, Etcd)
+	case slices.ContainsFunc(c.Mixes, func(m Mix) bool { return m.CAS }) && (c.Consistency != linearizable || slices.Contains(c.Peers, loadgen.Redis)):
+		return perf.Usagef("--phases cas: want --consistency %s, and no peer but %s", linearizable, loadgen.Etcd)
 	}
 	for _, p := range c.Peers {
-		if p != Etcd && p != Redis {
-			return perf.Usagef("--peer %q is not known: it takes %s, %s", p, Etcd, Redis)
+		if p != loadgen.Etcd && p != loadgen.Redis {
+			return perf.Usagef("--peer %q is not known: it takes %s, %s", p, loadgen.Etcd, loadgen.Redis)
 		}
 	}
 	for _, f := range []struct {
@@ -93,28 +85,23 @@ func (c Config) Validate() error {
 		}
 	}
 	for _, e := range c.Chaos {
-		if n := len(c.servers()); !slices.Contains(c.servers(), e.Node) {
+		if n := len(c.serverNames()); !slices.Contains(c.serverNames(), e.Node) {
 			return perf.Usagef("--chaos %s: there is no %s: the servers are n1 to n%d", e, e.Node, n)
 		}
 	}
 	return nil
 }
 
-// servers are the names of the servers of an engine.
-func (c Config) servers() (names []string) {
+// serverNames are the names of the servers of an engine.
+func (c Config) serverNames() (names []string) {
 	for i := range c.Nodes {
 		names = append(names, fmt.Sprintf("n%d", i+1))
 	}
 	return names
 }
 
-// Mix is what the clients of a step do.
-type Mix struct {
-	Name string `json:"name"`
-	Puts int    `json:"puts"` // of 100 operations; the rest are gets
-	// Swaps: all clients increment one key by compare-and-swap, and an operation is an increment.
-	Swaps bool `json:"swaps,omitempty"`
-}
+// Mix is the operation mix of one phase.
+type Mix = loadgen.Mix
 
 // ParsePhases reads steps that do one thing: put,get,cas.
 func ParsePhases(s string) (all []Mix, err error) {
@@ -125,7 +112,7 @@ func ParsePhases(s string) (all []Mix, err error) {
 		case "get":
 			all = append(all, Mix{Name: "get", Puts: 0})
 		case "cas":
-			all = append(all, Mix{Name: "cas", Swaps: true})
+			all = append(all, Mix{Name: "cas", CAS: true})
 		default:
 			return nil, perf.Usagef("--phases %q: %q is not known: it takes put, get, cas", s, word)
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
 func TestMixesAndPhases(t *testing.T) {
@@ -19,7 +20,7 @@ func TestMixesAndPhases(t *testing.T) {
 	}
 	all, err := ParsePhases("get,put,cas")
 	require.NoError(t, err)
-	require.Equal(t, []Mix{{Name: "get"}, {Name: "put", Puts: 100}, {Name: "cas", Swaps: true}}, all)
+	require.Equal(t, []Mix{{Name: "get"}, {Name: "put", Puts: 100}, {Name: "cas", CAS: true}}, all)
 	_, err = ParsePhases("put,scan")
 	require.ErrorContains(t, err, `"scan" is not known`)
 }
@@ -38,42 +39,44 @@ func TestRates(t *testing.T) {
 	}
 }
 
-func TestConfigIsChecked(t *testing.T) {
+func TestConfigValidation(t *testing.T) {
 	good := DefaultConfig()
 	good.Nodes = 3
-	require.NoError(t, good.Validate())
+	require.NoError(t, good.validate())
 	for want, change := range map[string]func(*Config){
-		"exclude each other":  func(c *Config) { c.Endpoints = []string{"h:1"} },
-		"--start 0":           func(c *Config) { c.Nodes = 0 },
-		"use it with --start": func(c *Config) { c.Nodes, c.Endpoints, c.Chaos = 0, []string{"h:1"}, []Event{{Do: "kill", Node: "n1"}} },
-		"--clients 0":         func(c *Config) { c.Clients = 0 },
-		"a key for each":      func(c *Config) { c.Keys = 63 },
-		"--value-size 15":     func(c *Config) { c.ValueSize = 15 },
-		"--duration":          func(c *Config) { c.Duration = 0 },
-		"--runs":              func(c *Config) { c.Rounds = 0 },
-		"--phases is empty":   func(c *Config) { c.Mixes = nil },
-		`--peer "mysql"`:      func(c *Config) { c.Peers = []string{"mysql"} },
-		"--phases cas":        func(c *Config) { c.Mixes = []Mix{{Name: "cas", Swaps: true}} },
+		"exclude each other": func(c *Config) { c.Endpoints = []string{"h:1"} },
+		"--start 0":          func(c *Config) { c.Nodes = 0 },
+		"use it with --start": func(c *Config) {
+			c.Nodes, c.Endpoints, c.Chaos = 0, []string{"h:1"}, []Event{{Action: "kill", Node: "n1"}}
+		},
+		"--clients 0":       func(c *Config) { c.Clients = 0 },
+		"a key for each":    func(c *Config) { c.Keys = 63 },
+		"--value-size 15":   func(c *Config) { c.ValueSize = 15 },
+		"--duration":        func(c *Config) { c.Duration = 0 },
+		"--runs":            func(c *Config) { c.Rounds = 0 },
+		"--phases is empty": func(c *Config) { c.Mixes = nil },
+		`--peer "mysql"`:    func(c *Config) { c.Peers = []string{"mysql"} },
+		"--phases cas":      func(c *Config) { c.Mixes = []Mix{{Name: "cas", CAS: true}} },
 		"no peer but etcd": func(c *Config) {
-			c.Consistency, c.Peers, c.Mixes = linearizable, []string{Redis}, []Mix{{Name: "cas", Swaps: true}}
+			c.Consistency, c.Peers, c.Mixes = linearizable, []string{loadgen.Redis}, []Mix{{Name: "cas", CAS: true}}
 		},
 		"--consistency":  func(c *Config) { c.Consistency = "most" },
 		"--sync":         func(c *Config) { c.Sync = "none" },
-		"there is no n4": func(c *Config) { c.Chaos = []Event{{Do: "kill", Node: "n4", At: time.Second}} },
+		"there is no n4": func(c *Config) { c.Chaos = []Event{{Action: "kill", Node: "n4", At: time.Second}} },
 	} {
 		c := good
 		change(&c)
-		err := c.Validate()
+		err := c.validate()
 		require.ErrorContains(t, err, want)
 		require.ErrorAs(t, err, new(*perf.UsageError))
 	}
 }
 
-func TestChaos(t *testing.T) {
+func TestParseChaos(t *testing.T) {
 	events, err := ParseChaos("stop:n2@5s+3s, kill:n3@30s,kill:n1@1s+500ms")
 	require.NoError(t, err)
 	require.Equal(t, []Event{
-		{"kill", "n1", time.Second, 500 * time.Millisecond}, {"stop", "n2", 5 * time.Second, 3 * time.Second}, {Do: "kill", Node: "n3", At: 30 * time.Second},
+		{"kill", "n1", time.Second, 500 * time.Millisecond}, {"stop", "n2", 5 * time.Second, 3 * time.Second}, {Action: "kill", Node: "n3", At: 30 * time.Second},
 	}, events)
 	require.Equal(t, "stop:n2@5s+3s", events[1].String())
 	require.Equal(t, "kill:n3@30s", events[2].String())
@@ -87,10 +90,10 @@ func TestChaos(t *testing.T) {
 }
 
 // What would happen after the load is left to the recovery.
-func TestMoments(t *testing.T) {
+func TestSchedule(t *testing.T) {
 	events, err := ParseChaos("stop:n2@5s+3s,kill:n1@6s+9s,kill:n3@20s,kill:n4@7s")
 	require.NoError(t, err)
-	require.Equal(t, []moment{
+	require.Equal(t, []action{
 		{5 * time.Second, "stop", "n2"}, {6 * time.Second, "kill", "n1"}, {7 * time.Second, "kill", "n4"}, {8 * time.Second, "continue", "n2"},
-	}, moments(events, 10*time.Second))
+	}, schedule(events, 10*time.Second))
 }

@@ -7,45 +7,25 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"runtime/pprof"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 )
 
-// profileSelf writes a CPU profile of this process to a file until done is called. No path: it does nothing.
-func profileSelf(path string) (done func() error, err error) {
-	if path == "" {
-		return func() error { return nil }, nil
-	}
-	f, err := os.Create(path)
-	if err != nil {
-		return nil, err
-	}
-	if err := pprof.StartCPUProfile(f); err != nil {
-		_ = f.Close()
-		return nil, err
-	}
-	return func() error {
-		pprof.StopCPUProfile()
-		return f.Close()
-	}, nil
+func (m *engineBench) profileName(step, process string) string {
+	return filepath.Join(m.profileDir, fmt.Sprintf("%s-%s-%s.pprof", m.result.Engine, step, process))
 }
 
-func (m *measuring) profileName(step, process string) string {
-	return filepath.Join(m.profile, fmt.Sprintf("%s-%s-%s.pprof", m.run.Engine, step, process))
-}
-
-// profilePatience is how long after a step a server may take to give its profile. One that is stopped does not.
-const profilePatience = 2 * time.Second
+// profileTimeout is how long after a step a server may take to give its profile. One that is stopped does not.
+const profileTimeout = 2 * time.Second
 
 // profileServers asks the servers that tell profiles for one of a step. A server that is killed or stopped
 // meanwhile gives none.
-func (m *measuring) profileServers(ctx context.Context, g *errgroup.Group, step string, ended <-chan struct{}) {
+func (m *engineBench) profileServers(ctx context.Context, g *errgroup.Group, step string, ended <-chan struct{}) {
 	ctx, cancel := context.WithCancel(ctx)
 	g.Go(func() error {
 		<-ended
-		time.AfterFunc(profilePatience, cancel)
+		time.AfterFunc(profileTimeout, cancel)
 		return nil
 	})
 	for _, sv := range m.servers.list {
@@ -57,7 +37,7 @@ func (m *measuring) profileServers(ctx context.Context, g *errgroup.Group, step 
 		}
 		g.Go(func() error {
 			if err := fetchProfile(ctx, addr, max(1, int(m.cfg.Duration.Seconds())), m.profileName(step, sv.name)); err != nil {
-				m.say("  no profile of %s: %v\n", sv.name, err)
+				m.progressf("  no profile of %s: %v\n", sv.name, err)
 			}
 			return nil
 		})

@@ -9,15 +9,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
 // step is a measured step whose latencies follow from one number.
-func step(name string, rate, perSecond float64, p99 time.Duration) Measured {
+func step(name string, rate, perSecond float64, p99 time.Duration) stepResult {
 	ok := int64(perSecond * 10)
 	cpu := time.Duration(ok) * 80 * time.Microsecond
-	m := Measured{Name: name, ServerCPU: &cpu, Load: Load{
-		Step: Step{Do: doLoad, Mix: Mix{Name: name[:3]}, Rate: rate, Duration: 10 * time.Second}, Elapsed: 10 * time.Second, OK: ok, Throughput: perSecond,
-		Gap: 5 * p99, MedianGap: 3 * p99, ClientCPU: cpu / 4,
+	m := stepResult{Name: name, ServerCPU: &cpu, Result: loadgen.Result{
+		Step: loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: name[:3]}, Rate: rate, Duration: 10 * time.Second}, Elapsed: 10 * time.Second, OK: ok, Throughput: perSecond,
+		MaxGap: 5 * p99, MedianGap: 3 * p99, ClientCPU: cpu / 4,
 	}}
 	l := &perf.Latency{Op: m.Mix.Name, Count: ok, P50: p99 / 8, P90: p99 / 3, P99: p99, P999: 2 * p99, Max: 4 * p99}
 	if m.Mix.Name == "put" {
@@ -28,33 +29,33 @@ func step(name string, rate, perSecond float64, p99 time.Duration) Measured {
 	return m
 }
 
-func sample() *Report {
+func sample() *report {
 	cfg := DefaultConfig()
-	cfg.Nodes, cfg.Peers, cfg.Rounds = 3, []string{Etcd, Redis}, 2
+	cfg.Nodes, cfg.Peers, cfg.Rounds = 3, []string{loadgen.Etcd, loadgen.Redis}, 2
 	cfg.Chaos = []Event{{"kill", "n3", 2 * time.Second, time.Second}}
 	r := newReport(cfg, []string{"kvbench", "cluster"}, os.TempDir(), time.Unix(0, 0))
 	for round, faster := range []float64{1, 1.1} {
 		half := step("put-half", 4500*faster, 4500*faster, 15*time.Millisecond)
-		half.Unknown, half.Failed, half.Created, half.Siblings, half.Stale = 2, 1, 1, 3, 0
+		half.Unknown, half.Failed, half.SiblingsCreated, half.Siblings, half.Stale = 2, 1, 1, 3, 0
 		half.Errors, half.Example = map[string]int64{"timeout": 2, "unavailable": 1}, "put \"k\": needs 2"
-		half.Recovery = &Recovery{AllUp: 40 * time.Millisecond, Drained: 900 * time.Millisecond, Converged: 2 * time.Second, MostHints: 3 << 20}
+		half.Recovery = &recovery{AllUp: 40 * time.Millisecond, Drained: 900 * time.Millisecond, Converged: 2 * time.Second, PeakHintBytes: 3 << 20}
 		peer := step("put-half", 1000, 1000, 30*time.Millisecond)
-		peer.Recovery = &Recovery{}
+		peer.Recovery = &recovery{}
 		unknown := step("get", 0, 60_000, time.Millisecond)
 		unknown.ServerCPU = nil
 		r.Runs = append(r.Runs,
-			Run{Round: round, Engine: Redis, Pauses: perf.Pauses{Share: 0.02 * faster, Longest: 4 * time.Millisecond}, Steps: []Measured{step("put", 0, 9100, 4*time.Millisecond), step("put-half", 4550, 4550, time.Millisecond), unknown}},
-			Run{Round: round, Engine: Own, Steps: []Measured{step("put", 0, 9000*faster, 20*time.Millisecond), half, step("get", 0, 25_000*faster, 8*time.Millisecond), step("get-half", 12_500, 12_500, 11*time.Millisecond)}},
-			Run{Round: round, Engine: Etcd, Steps: []Measured{step("put", 0, 2000, 60*time.Millisecond), peer, step("get", 0, 5000, 30*time.Millisecond)}},
+			engineRun{Round: round, Engine: loadgen.Redis, Pauses: perf.Pauses{Share: 0.02 * faster, Longest: 4 * time.Millisecond}, Steps: []stepResult{step("put", 0, 9100, 4*time.Millisecond), step("put-half", 4550, 4550, time.Millisecond), unknown}},
+			engineRun{Round: round, Engine: loadgen.Cambium, Steps: []stepResult{step("put", 0, 9000*faster, 20*time.Millisecond), half, step("get", 0, 25_000*faster, 8*time.Millisecond), step("get-half", 12_500, 12_500, 11*time.Millisecond)}},
+			engineRun{Round: round, Engine: loadgen.Etcd, Steps: []stepResult{step("put", 0, 2000, 60*time.Millisecond), peer, step("get", 0, 5000, 30*time.Millisecond)}},
 		)
 	}
-	r.judge()
+	r.computeVerdicts()
 	return r
 }
 
 func TestText(t *testing.T) {
 	var b bytes.Buffer
-	sample().Print(&b)
+	sample().print(&b)
 	const golden = "testdata/report.txt"
 	if os.Getenv("UPDATE") != "" {
 		require.NoError(t, os.WriteFile(golden, b.Bytes(), 0o666))
@@ -67,18 +68,18 @@ func TestText(t *testing.T) {
 func TestVerdicts(t *testing.T) {
 	r := sample()
 	require.Equal(t, []string{"get: throughput / etcd is 5.5, want >= 6"}, func() []string {
-		r.Verdicts = []Verdict{{Step: "get", Figure: "throughput / etcd", Got: 5.5, Target: 6}, {Step: "get", Got: 1}, {Step: "put", Got: 7, Target: 6, Met: true}}
-		return r.missed()
+		r.Verdicts = []verdict{{Step: "get", Figure: "throughput / etcd", Got: 5.5, Target: 6}, {Step: "get", Got: 1}, {Step: "put", Got: 7, Target: 6, Met: true}}
+		return r.missedTargets()
 	}())
-	r.judge()
-	require.Equal(t, []string{"put: throughput / redis is 0.989, want >= 1", "get-half: p99 in seconds is 0.011, want < 0.01"}, r.missed())
+	r.computeVerdicts()
+	require.Equal(t, []string{"put: throughput / redis is 0.989, want >= 1", "get-half: p99 in seconds is 0.011, want < 0.01"}, r.missedTargets())
 
 	for sync, want := range map[string]float64{"per-second": 4, "per-write": 2} {
 		r.Config.Sync = sync
-		require.Equal(t, want, r.ratioTarget("put", Etcd))
+		require.Equal(t, want, r.ratioTarget("put", loadgen.Etcd))
 	}
 	r.Config.Consistency = "one"
-	r.judge()
+	r.computeVerdicts()
 	for _, v := range r.Verdicts {
 		require.Zero(t, v.Target, "targets are for QUORUM")
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/freeport"
 	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
 // startPatience is how long a server may take until it serves.
@@ -44,7 +45,7 @@ type servers struct {
 // startServers starts an engine in dir. On an error nothing runs.
 func startServers(ctx context.Context, spawner *proc.Spawner, engine, dir string, cfg Config) (s *servers, err error) {
 	s = &servers{spawner: spawner}
-	if engine == Own && len(cfg.Endpoints) > 0 {
+	if engine == loadgen.Cambium && len(cfg.Endpoints) > 0 {
 		return s, nil
 	}
 	defer func() {
@@ -52,7 +53,7 @@ func startServers(ctx context.Context, spawner *proc.Spawner, engine, dir string
 			s.close()
 		}
 	}()
-	layout := map[string]func(string, Config) (list []*server, inTurn bool, err error){Own: nodes, Etcd: members, Redis: replicas}[engine]
+	layout := map[string]func(string, Config) (list []*server, inTurn bool, err error){loadgen.Cambium: nodes, loadgen.Etcd: members, loadgen.Redis: replicas}[engine]
 	list, inTurn, err := layout(dir, cfg)
 	if err != nil {
 		return s, err
@@ -80,7 +81,7 @@ func nodes(dir string, cfg Config) (list []*server, inTurn bool, err error) {
 	if err != nil {
 		return nil, false, err
 	}
-	for i, name := range cfg.servers() {
+	for i, name := range cfg.serverNames() {
 		args := []string{"start", "--name", name, "--dir", filepath.Join(dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--sync", cfg.Sync}
 		if i > 0 {
 			args = append(args, "--join", addrs[0])
@@ -101,10 +102,10 @@ func members(dir string, cfg Config) (list []*server, inTurn bool, err error) {
 		return nil, false, err
 	}
 	var initial []string
-	for i, name := range cfg.servers() {
+	for i, name := range cfg.serverNames() {
 		initial = append(initial, name+"=http://"+addrs[cfg.Nodes+i])
 	}
-	for i, name := range cfg.servers() {
+	for i, name := range cfg.serverNames() {
 		args := []string{"--name", name, "--dir", filepath.Join(dir, name), "--client", addrs[i], "--peer", addrs[cfg.Nodes+i], "--cluster", strings.Join(initial, ",")}
 		list = append(list, &server{name: name, addr: addrs[i], serves: "ready ", command: proc.Command{Path: etcd, Args: args, Log: filepath.Join(dir, name+".log")}})
 	}
@@ -122,7 +123,7 @@ func replicas(dir string, cfg Config) (list []*server, inTurn bool, err error) {
 		return nil, false, err
 	}
 	fsync := map[string]string{"per-write": "always", "per-second": "everysec"}[cfg.Sync]
-	for i, name := range cfg.servers() {
+	for i, name := range cfg.serverNames() {
 		home := filepath.Join(dir, name)
 		if err := os.Mkdir(home, 0o777); err != nil {
 			return nil, false, err
@@ -186,10 +187,10 @@ func (s *server) start(ctx context.Context, spawner *proc.Spawner) error {
 }
 
 // apply does what a moment of chaos is about.
-func (s *servers) apply(ctx context.Context, m moment) error {
+func (s *servers) apply(ctx context.Context, m action) error {
 	for _, sv := range s.list {
 		if sv.name == m.node {
-			return sv.apply(ctx, s.spawner, m.do)
+			return sv.apply(ctx, s.spawner, m.verb)
 		}
 	}
 	return fmt.Errorf("there is no server %s", m.node)
@@ -217,7 +218,7 @@ func (s *server) kill() {
 	if s.process == nil || s.down {
 		return
 	}
-	if used, err := cpuTime(s.process.ID()); err == nil {
+	if used, err := proc.CPUTime(s.process.ID()); err == nil {
 		s.used += used
 	}
 	s.down, s.stopped = true, false
@@ -272,7 +273,7 @@ func (s *servers) cpuSoFar() (total time.Duration, known bool) {
 		sv.mu.Lock()
 		total += sv.used
 		if !sv.down {
-			used, err := cpuTime(sv.process.ID())
+			used, err := proc.CPUTime(sv.process.ID())
 			if err != nil {
 				sv.mu.Unlock()
 				return 0, false

@@ -9,10 +9,11 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/grid"
 	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// Print writes the tables for people.
-func (r *Report) Print(w io.Writer) {
+// print writes the tables for people.
+func (r *report) print(w io.Writer) {
 	fmt.Fprintf(w, "%s clients, %s keys of %d bytes, values of %s, consistency %s, sync %s, %s a step, %d round(s)\n",
 		perf.Count(int64(r.Config.Clients)), perf.Count(r.Config.Keys), keySize, perf.Bytes(int64(r.Config.ValueSize)),
 		r.Config.Consistency, r.Config.Sync, r.Config.Duration, r.Config.Rounds)
@@ -27,13 +28,13 @@ func (r *Report) Print(w io.Writer) {
 	}
 }
 
-// each calls row for every step and engine that was measured. name is empty where the row before had it.
-func (r *Report) each(row func(name, engine string, list []Measured)) {
+// forEachRow calls row for every step and engine that was measured. name is empty where the row before had it.
+func (r *report) forEachRow(row func(name, engine string, list []stepResult)) {
 	steps, engines := r.names()
 	for _, step := range steps {
 		name := step
 		for _, engine := range engines {
-			if list := r.all(step, engine); len(list) > 0 {
+			if list := r.stepResults(step, engine); len(list) > 0 {
 				row(name, engine, list)
 				name = ""
 			}
@@ -41,10 +42,10 @@ func (r *Report) each(row func(name, engine string, list []Measured)) {
 	}
 }
 
-func (r *Report) throughput(w io.Writer) {
+func (r *report) throughput(w io.Writer) {
 	g := grid.New(0, 1)
 	g.Row("step", "engine", "loop", "ops/s", "lowest", "highest", "servers' CPU/op", "clients' CPU/op")
-	r.each(func(name, engine string, list []Measured) {
+	r.forEachRow(func(name, engine string, list []stepResult) {
 		m, low, high := median(list)
 		loop := "closed"
 		if m.Rate > 0 {
@@ -52,9 +53,9 @@ func (r *Report) throughput(w io.Writer) {
 		}
 		servers := "-"
 		if m.ServerCPU != nil {
-			servers = perOp(*m.ServerCPU, m.ops())
+			servers = perOp(*m.ServerCPU, float64(max(1, m.OK)))
 		}
-		g.Row(name, engine, loop, perf.Count(int64(m.Throughput)), perf.Count(int64(low)), perf.Count(int64(high)), servers, perOp(m.ClientCPU, m.ops()))
+		g.Row(name, engine, loop, perf.Count(int64(m.Throughput)), perf.Count(int64(low)), perf.Count(int64(high)), servers, perOp(m.ClientCPU, float64(max(1, m.OK))))
 	})
 	fmt.Fprintf(w, "\nThroughput  each line is the round of median throughput; CPU time of all servers together\n\n")
 	g.Print(w)
@@ -64,10 +65,10 @@ func perOp(cpu time.Duration, ops float64) string {
 	return perf.Seconds(time.Duration(float64(cpu) / ops))
 }
 
-func (r *Report) latencies(w io.Writer) {
+func (r *report) latencies(w io.Writer) {
 	g := grid.New(0, 1, 2)
 	g.Row("step", "engine", "op", "p50", "p90", "p99", "p99.9", "max")
-	r.each(func(name, engine string, list []Measured) {
+	r.forEachRow(func(name, engine string, list []stepResult) {
 		m, _, _ := median(list)
 		for _, l := range []*perf.Latency{m.Puts, m.Gets} {
 			if l != nil {
@@ -81,7 +82,7 @@ func (r *Report) latencies(w io.Writer) {
 }
 
 // pauses says what the machine itself adds to latencies.
-func (r *Report) pauses(w io.Writer) {
+func (r *report) pauses(w io.Writer) {
 	fmt.Fprintf(w, "\nPauses  what busy threads did not get of the processors in the second before the servers started, in the worst round\n\n")
 	_, engines := r.names()
 	g := grid.New(0, 1)
@@ -97,26 +98,26 @@ func (r *Report) pauses(w io.Writer) {
 	g.Print(w)
 }
 
-func (r *Report) outcomes(w io.Writer) {
+func (r *report) outcomes(w io.Writer) {
 	g := grid.New(0, 1)
 	g.Row("step", "engine", "ok", "failed", "unknown", "not begun", "stale", "missing", "siblings got", "made", "swaps lost", "longest gap", "median")
-	r.each(func(name, engine string, list []Measured) {
-		var sum Load
+	r.forEachRow(func(name, engine string, list []stepResult) {
+		var sum loadgen.Result
 		for _, m := range list {
 			sum.OK += m.OK
 			sum.Failed += m.Failed
 			sum.Unknown += m.Unknown
-			sum.Unbegun += m.Unbegun
+			sum.NotStarted += m.NotStarted
 			sum.Stale += m.Stale
 			sum.Missing += m.Missing
 			sum.Retries += m.Retries
 			sum.Siblings += m.Siblings
-			sum.Created += m.Created
-			sum.Gap = max(sum.Gap, m.Gap)
+			sum.SiblingsCreated += m.SiblingsCreated
+			sum.MaxGap = max(sum.MaxGap, m.MaxGap)
 			sum.MedianGap = max(sum.MedianGap, m.MedianGap)
 		}
-		g.Row(name, engine, perf.Count(sum.OK), perf.Count(sum.Failed), perf.Count(sum.Unknown), perf.Count(sum.Unbegun), perf.Count(sum.Stale),
-			perf.Count(sum.Missing), perf.Count(sum.Siblings), perf.Count(sum.Created), perf.Count(sum.Retries), perf.Seconds(sum.Gap), perf.Seconds(sum.MedianGap))
+		g.Row(name, engine, perf.Count(sum.OK), perf.Count(sum.Failed), perf.Count(sum.Unknown), perf.Count(sum.NotStarted), perf.Count(sum.Stale),
+			perf.Count(sum.Missing), perf.Count(sum.Siblings), perf.Count(sum.SiblingsCreated), perf.Count(sum.Retries), perf.Seconds(sum.MaxGap), perf.Seconds(sum.MedianGap))
 	})
 	fmt.Fprintf(w, "\nOutcomes  of all rounds; gaps: the longest time without a success, of the worst client and of the client in the middle\n\n")
 	g.Print(w)
@@ -124,8 +125,8 @@ func (r *Report) outcomes(w io.Writer) {
 }
 
 // errors says why operations did not succeed.
-func (r *Report) errors(w io.Writer) {
-	r.each(func(_, engine string, list []Measured) {
+func (r *report) errors(w io.Writer) {
+	r.forEachRow(func(_, engine string, list []stepResult) {
 		reasons, example := map[string]int64{}, ""
 		for _, m := range list {
 			for reason, n := range m.Errors {
@@ -147,20 +148,20 @@ func (r *Report) errors(w io.Writer) {
 	})
 }
 
-func (r *Report) recoveries(w io.Writer) {
+func (r *report) recoveries(w io.Writer) {
 	if len(r.Config.Chaos) == 0 {
 		return
 	}
 	g := grid.New(0, 1)
 	g.Row("step", "engine", "nodes up", "hints drained", "converged", "hints seen", "keys lost", "keys with siblings")
-	r.each(func(name, engine string, list []Measured) {
+	r.forEachRow(func(name, engine string, list []stepResult) {
 		for _, m := range list {
 			rec := m.Recovery
 			switch {
 			case rec == nil:
 				continue
-			case engine == Own:
-				g.Row(name, engine, perf.Seconds(rec.AllUp), perf.Seconds(rec.Drained), perf.Seconds(rec.Converged), perf.Bytes(int64(rec.MostHints)), rec.Lost, rec.Siblings)
+			case engine == loadgen.Cambium:
+				g.Row(name, engine, perf.Seconds(rec.AllUp), perf.Seconds(rec.Drained), perf.Seconds(rec.Converged), perf.Bytes(int64(rec.PeakHintBytes)), rec.Lost, rec.Siblings)
 			default:
 				g.Row(name, engine, "-", "-", "-", "-", rec.Lost, rec.Siblings)
 			}
@@ -175,7 +176,7 @@ func (r *Report) recoveries(w io.Writer) {
 	g.Print(w)
 }
 
-func (r *Report) verdicts(w io.Writer) {
+func (r *report) verdicts(w io.Writer) {
 	if len(r.Verdicts) == 0 {
 		return
 	}

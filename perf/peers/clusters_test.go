@@ -14,7 +14,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/cambiumdb/cambium/internal/testenv"
-	"github.com/cambiumdb/cambium/perf/cluster"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
 // address is a port of the loopback interface that is free.
@@ -26,17 +26,17 @@ func address(t *testing.T) string {
 }
 
 // load fills an engine with keys, overwrites some, and reads all: what a kvbench asks of kvbench-peers.
-func load(t *testing.T, engine string, also []cluster.Step, endpoints ...string) {
+func load(t *testing.T, engine string, also []loadgen.Step, endpoints ...string) {
 	var in, out bytes.Buffer
 	orders := json.NewEncoder(&in)
-	require.NoError(t, orders.Encode(cluster.Job{
-		Protocol: 2, Engine: engine, Endpoints: endpoints, Clients: 4, Keys: 40, Prefix: "test:", ValueSize: 100, Compressible: 1, Timeout: 10 * time.Second,
+	require.NoError(t, orders.Encode(loadgen.Job{
+		Protocol: loadgen.Protocol, Engine: engine, Endpoints: endpoints, Clients: 4, Keys: 40, Prefix: "test:", ValueSize: 100, Compressible: 1, Timeout: 10 * time.Second,
 	}))
-	for _, s := range append([]cluster.Step{{Do: "fill"}, {Do: "load", Mix: cluster.Mix{Name: "mix", Puts: 50}, Duration: 200 * time.Millisecond}}, append(also, cluster.Step{Do: "verify"})...) {
+	for _, s := range append([]loadgen.Step{{Op: "fill"}, {Op: "load", Mix: loadgen.Mix{Name: "mix", Puts: 50}, Duration: 200 * time.Millisecond}}, append(also, loadgen.Step{Op: "verify"})...) {
 		require.NoError(t, orders.Encode(s))
 	}
-	require.NoError(t, cluster.Serve(t.Context(), Targets(), &in, &out))
-	var last struct{ Load *cluster.Load }
+	require.NoError(t, loadgen.Serve(t.Context(), Targets(), &in, &out))
+	var last struct{ Load *loadgen.Result }
 	for answers := json.NewDecoder(&out); ; {
 		err := answers.Decode(&last)
 		if err == io.EOF {
@@ -59,7 +59,7 @@ func TestEtcdUnderLoad(t *testing.T) {
 	e, err := embed.StartEtcd(cfg)
 	require.NoError(t, err)
 	defer e.Close()
-	load(t, cluster.Etcd, []cluster.Step{{Do: "load", Mix: cluster.Mix{Name: "cas", Swaps: true}, Duration: 200 * time.Millisecond}}, clients[0].Host)
+	load(t, loadgen.Etcd, []loadgen.Step{{Op: "load", Mix: loadgen.Mix{Name: "cas", CAS: true}, Duration: 200 * time.Millisecond}}, clients[0].Host)
 }
 
 func TestRedisUnderLoad(t *testing.T) {
@@ -75,5 +75,5 @@ func TestRedisUnderLoad(t *testing.T) {
 			_ = cmd.Wait() // it was killed
 		})
 	}
-	load(t, cluster.Redis, nil, primary, replica)
+	load(t, loadgen.Redis, nil, primary, replica)
 }

@@ -11,12 +11,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/cambiumdb/cambium/perf/cluster"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
 // Targets are the stores of others that kvbench cluster puts load on.
-func Targets() cluster.Targets {
-	return cluster.Targets{cluster.Etcd: openEtcd, cluster.Redis: openRedis}
+func Targets() loadgen.Targets {
+	return loadgen.Targets{loadgen.Etcd: openEtcd, loadgen.Redis: openRedis}
 }
 
 // connectPatience is how long servers may take until they are a cluster.
@@ -35,7 +35,7 @@ type seen struct {
 	revision int64 // of its last change; 0: it is not there
 }
 
-func openEtcd(ctx context.Context, job cluster.Job) (cluster.Target, error) {
+func openEtcd(ctx context.Context, job loadgen.Job) (loadgen.Target, error) {
 	c, err := clientv3.New(clientv3.Config{Endpoints: job.Endpoints, DialTimeout: connectPatience, Logger: zap.NewNop()})
 	if err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ func (e *etcd) Get(ctx context.Context, key []byte, visit func(value []byte)) er
 	return nil
 }
 
-// Update implements cluster.Swapper, with a transaction that reads where it may not write.
+// Update implements loadgen.Updater, with a transaction that reads where it may not write.
 func (e *etcd) Update(ctx context.Context, number int, key []byte, change func(old []byte) []byte) (tries int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, e.timeout)
 	defer cancel()
@@ -115,5 +115,5 @@ func etcdError(err error, put bool) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, rpctypes.ErrTimeout) {
 		reason = "timeout"
 	}
-	return &cluster.OpError{Unknown: put && !refused, Reason: reason, Err: err}
+	return &loadgen.OpError{Unknown: put && !refused, Reason: reason, Err: err}
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/cambiumdb/cambium/perf/cluster"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
 // redisStore is a primary whose replicas acknowledge writes. Each client has a connection.
@@ -19,7 +19,7 @@ type redisStore struct {
 	timeout time.Duration
 }
 
-func openRedis(ctx context.Context, job cluster.Job) (cluster.Target, error) {
+func openRedis(ctx context.Context, job loadgen.Job) (loadgen.Target, error) {
 	c := redis.NewClient(&redis.Options{
 		Addr: job.Endpoints[0], PoolSize: job.Clients, DialTimeout: job.Timeout, ReadTimeout: 2 * job.Timeout, WriteTimeout: job.Timeout,
 		MaxRetries: -1, DisableIdentity: true,
@@ -90,5 +90,5 @@ func redisError(err error, put bool) error {
 	case errors.Is(err, context.DeadlineExceeded):
 		reason = "timeout"
 	}
-	return &cluster.OpError{Unknown: unknown, Reason: reason, Err: err}
+	return &loadgen.OpError{Unknown: unknown, Reason: reason, Err: err}
 }

@@ -22,7 +22,7 @@ import (
 	"syscall"
 
 	"github.com/cambiumdb/cambium/perf"
-	"github.com/cambiumdb/cambium/perf/cluster"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 	"github.com/cambiumdb/cambium/perf/peers"
 )
 
@@ -39,8 +39,8 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer, stderr
 	switch {
 	case len(args) > 0 && args[0] == perf.ServeWord:
 		err = perf.Serve(ctx, peers.Engines(), stderr)
-	case len(args) > 0 && args[0] == cluster.ServeWord:
-		err = cluster.Serve(ctx, peers.Targets(), in, out)
+	case len(args) > 0 && args[0] == loadgen.Subcommand:
+		err = loadgen.Serve(ctx, peers.Targets(), in, out)
 	case len(args) > 0 && args[0] == perf.ConditionsWord:
 		err = conditions(in, out)
 	default:

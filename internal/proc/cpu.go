@@ -1,4 +1,4 @@
-package cluster
+package proc
 
 import (
 	"bytes"
@@ -11,8 +11,8 @@ import (
 // tick is the unit in which Linux tells CPU time to programs: USER_HZ, 100 a second wherever Go runs.
 const tick = 10 * time.Millisecond
 
-// cpuTime is what a process has used in user and system mode (proc_pid_stat(5)).
-func cpuTime(pid int) (time.Duration, error) {
+// CPUTime is what a process has used in user and system mode (proc_pid_stat(5)).
+func CPUTime(pid int) (time.Duration, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, err

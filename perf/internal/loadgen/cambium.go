@@ -1,4 +1,4 @@
-package cluster
+package loadgen
 
 import (
 	"context"
@@ -11,25 +11,22 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 )
 
-// OwnTargets are the engines of this module.
-func OwnTargets() Targets { return Targets{Own: openCambium} }
-
-// cambium puts as a program does that takes care: with the context of what it has read, or of its own last
+// cambiumTarget puts as a program does that takes care: with the context of what it has read, or of its own last
 // put. Where others wrote too, or it does not know what became of its put, it reads anew. A linearizable put replaces
 // what is there.
-type cambium struct {
+type cambiumTarget struct {
 	client *client.Client
 	level  client.Level
-	keys   []known
+	keys   []keyState
 }
 
-// known is what the writer of a key knows of it.
-type known struct {
+// keyState is what the writer of a key knows of it.
+type keyState struct {
 	context []byte
-	behind  bool // it must be read before the next put
+	stale   bool // it must be read before the next put
 }
 
-func openCambium(ctx context.Context, job Job) (Target, error) {
+func OpenCambium(ctx context.Context, job Job) (Target, error) {
 	consistency, err := client.ParseConsistency(job.Consistency)
 	if err != nil {
 		return nil, err
@@ -38,10 +35,10 @@ func openCambium(ctx context.Context, job Job) (Target, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &cambium{client: c, level: client.Level{Consistency: consistency}, keys: make([]known, job.Keys)}, nil
+	return &cambiumTarget{client: c, level: client.Level{Consistency: consistency}, keys: make([]keyState, job.Keys)}, nil
 }
 
-func (c *cambium) Put(ctx context.Context, index int64, key, value []byte) (int, error) {
+func (c *cambiumTarget) Put(ctx context.Context, index int64, key, value []byte) (int, error) {
 	if c.level.Consistency == client.Linearizable {
 		put, err := c.client.Put(ctx, key, value, client.PutOptions{Level: c.level})
 		if err != nil {
@@ -50,24 +47,24 @@ func (c *cambium) Put(ctx context.Context, index int64, key, value []byte) (int,
 		return put.Siblings, nil
 	}
 	k := &c.keys[index]
-	if k.behind {
+	if k.stale {
 		item, err := c.client.Get(ctx, key, client.GetOptions{Level: c.level})
 		if err != nil {
 			return 0, opError(err)
 		}
-		k.context, k.behind = item.Context, false
+		k.context, k.stale = item.Context, false
 	}
 	put, err := c.client.Put(ctx, key, value, client.PutOptions{Level: c.level, Context: k.context})
 	if err != nil {
-		k.behind = true
+		k.stale = true
 		return 0, opError(err)
 	}
-	k.context, k.behind = put.Context, put.Siblings > 1
+	k.context, k.stale = put.Context, put.Siblings > 1
 	return put.Siblings, nil
 }
 
 // Update implements Swapper.
-func (c *cambium) Update(ctx context.Context, _ int, key []byte, change func(old []byte) []byte) (tries int, err error) {
+func (c *cambiumTarget) Update(ctx context.Context, _ int, key []byte, change func(old []byte) []byte) (tries int, err error) {
 	_, err = c.client.Update(ctx, key, func(siblings []distrib.Sibling) ([]byte, error) {
 		tries++
 		var old []byte
@@ -79,9 +76,9 @@ func (c *cambium) Update(ctx context.Context, _ int, key []byte, change func(old
 	return tries, opError(err)
 }
 
-func (c *cambium) Get(ctx context.Context, key []byte, visit func(value []byte)) error {
-	buffer := answers.Get().(*answerBuffer)
-	defer answers.Put(buffer)
+func (c *cambiumTarget) Get(ctx context.Context, key []byte, visit func(value []byte)) error {
+	buffer := responseBuffers.Get().(*responseBuffer)
+	defer responseBuffers.Put(buffer)
 	item, err := c.client.Get(ctx, key, client.GetOptions{Level: c.level, Buffer: buffer[:]})
 	if err != nil {
 		return opError(err)
@@ -92,15 +89,15 @@ func (c *cambium) Get(ctx context.Context, key []byte, visit func(value []byte))
 	return nil
 }
 
-func (c *cambium) Close() error {
+func (c *cambiumTarget) Close() error {
 	c.client.Close()
 	return nil
 }
 
-// answerBuffer takes the answer to a get: collections of the clients' garbage would count as latency of the servers.
-type answerBuffer [4 << 10]byte
+// responseBuffer takes the answer to a get: collections of the clients' garbage would count as latency of the servers.
+type responseBuffer [4 << 10]byte
 
-var answers = sync.Pool{New: func() any { return new(answerBuffer) }}
+var responseBuffers = sync.Pool{New: func() any { return new(responseBuffer) }}
 
 func opError(err error) error {
 	var e *client.Error

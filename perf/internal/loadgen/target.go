@@ -1,8 +1,15 @@
-package cluster
+package loadgen
 
 import (
 	"context"
 	"errors"
+)
+
+// The names of the systems that can be measured.
+const (
+	Cambium = "cambium"
+	Etcd    = "etcd"
+	Redis   = "redis"
 )
 
 // Target is a store that load is put on.
@@ -15,8 +22,8 @@ type Target interface {
 	Close() error
 }
 
-// Swapper is a Target with compare-and-swap.
-type Swapper interface {
+// Updater is a Target with compare-and-swap.
+type Updater interface {
 	Target
 	// Update stores what change makes of a key's value, which is nil where there is none, if that is there still, and begins
 	// anew with what is there else. A client, by its number, knows what it has met last. tries is how often it had to be
@@ -24,11 +31,11 @@ type Swapper interface {
 	Update(ctx context.Context, client int, key []byte, change func(old []byte) []byte) (tries int, err error)
 }
 
-// Open connects to servers and returns when they can be used.
-type Open func(ctx context.Context, job Job) (Target, error)
+// OpenFunc connects to servers and returns when they can be used.
+type OpenFunc func(ctx context.Context, job Job) (Target, error)
 
 // Targets are the engines that a program can put load on.
-type Targets map[string]Open
+type Targets map[string]OpenFunc
 
 // OpError is an operation that is not known to have succeeded.
 type OpError struct {

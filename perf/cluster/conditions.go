@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
 // etcdVersion is that of perf/peers/go.mod.
@@ -19,7 +20,7 @@ func fairness(cfg Config) ([]perf.Condition, error) {
 		servers = "as they run at " + strings.Join(cfg.Endpoints, ",")
 	}
 	for _, p := range cfg.Peers {
-		if p != Redis {
+		if p != loadgen.Redis {
 			continue
 		}
 		out, err := exec.Command("redis-server", "--version").Output()
@@ -34,16 +35,16 @@ func fairness(cfg Config) ([]perf.Condition, error) {
 		put, sync = linearizable, "synced before it is acknowledged"
 	}
 	rows := []perf.Condition{
-		{Name: "version", Values: map[string]string{Etcd: etcdVersion, Redis: redis}},
-		{Name: "servers", Values: map[string]string{Own: servers + ", 3 copies of each key", Etcd: fmt.Sprintf("%d members", cfg.Nodes), Redis: fmt.Sprintf("a primary and %d replicas", cfg.Nodes-1)}},
-		{Name: "put", Values: map[string]string{Own: put, Etcd: "put", Redis: "SET and WAIT 1 in one message"}},
-		{Name: "get", Values: map[string]string{Own: cfg.Consistency, Etcd: "linearizable", Redis: "GET at the primary"}},
-		{Name: "a write at a server", Values: map[string]string{Own: sync, Etcd: "synced before it is acknowledged (its default)", Redis: durable + " by the primary; replicas acknowledge what they have received"}},
-		{Name: "clients", Values: map[string]string{Own: "distrib/client, a stream to each node", Etcd: "clientv3, a connection to each member", Redis: "go-redis, a connection for each client"}},
+		{Name: "version", Values: map[string]string{loadgen.Etcd: etcdVersion, loadgen.Redis: redis}},
+		{Name: "servers", Values: map[string]string{loadgen.Cambium: servers + ", 3 copies of each key", loadgen.Etcd: fmt.Sprintf("%d members", cfg.Nodes), loadgen.Redis: fmt.Sprintf("a primary and %d replicas", cfg.Nodes-1)}},
+		{Name: "put", Values: map[string]string{loadgen.Cambium: put, loadgen.Etcd: "put", loadgen.Redis: "SET and WAIT 1 in one message"}},
+		{Name: "get", Values: map[string]string{loadgen.Cambium: cfg.Consistency, loadgen.Etcd: "linearizable", loadgen.Redis: "GET at the primary"}},
+		{Name: "a write at a server", Values: map[string]string{loadgen.Cambium: sync, loadgen.Etcd: "synced before it is acknowledged (its default)", loadgen.Redis: durable + " by the primary; replicas acknowledge what they have received"}},
+		{Name: "clients", Values: map[string]string{loadgen.Cambium: "distrib/client, a stream to each node", loadgen.Etcd: "clientv3, a connection to each member", loadgen.Redis: "go-redis, a connection for each client"}},
 	}
-	if slices.ContainsFunc(cfg.Mixes, func(m Mix) bool { return m.Swaps }) {
+	if slices.ContainsFunc(cfg.Mixes, func(m Mix) bool { return m.CAS }) {
 		rows = append(rows, perf.Condition{Name: "cas", Values: map[string]string{
-			Own: "Update of the client: compare-and-swap of what the others are about to write", Etcd: "a transaction: put if the revision is as it was, else get",
+			loadgen.Cambium: "Update of the client: compare-and-swap of what the others are about to write", loadgen.Etcd: "a transaction: put if the revision is as it was, else get",
 		}})
 	}
 	engines := map[string]bool{}

@@ -1,0 +1,245 @@
+package loadgen
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+)
+
+const (
+	MinValueSize = 16 // key and version: see perf.Values
+	KeyDigits    = 10
+	fillAttempts = 5
+)
+
+// worker is a client: one operation after another.
+type worker struct {
+	gen         *generator
+	step        Step
+	id          int64
+	rng         *rand.Rand
+	key         []byte
+	value       []byte
+	stepStart   time.Time   // of the step
+	lastSuccess time.Time   // success
+	timer       *time.Timer // one for all waits: collections of the clients' garbage count as latency of the servers
+
+	latencies *latencies
+
+	ok, failed, unknown, notStarted, retries         int64
+	siblings, siblingsCreated, stale, missing, wrong int64
+
+	maxGap  time.Duration
+	errors  map[string]int64
+	example string
+}
+
+func newWorker(l *generator, s Step, id int, took *latencies) *worker {
+	return &worker{
+		gen: l, step: s, id: int64(id), latencies: took, timer: time.NewTimer(0),
+		rng: rand.New(rand.NewPCG(l.job.Seed+s.Number<<32, uint64(id))),
+		key: []byte(l.job.Prefix + "0000000000"), value: make([]byte, l.job.ValueSize), errors: map[string]int64{},
+	}
+}
+
+// start says when the step begins.
+func (w *worker) start(start time.Time) { w.stepStart, w.lastSuccess = start, start }
+
+// load performs operations, in an open loop at their moments, until the step is over.
+func (w *worker) load(ctx context.Context) error {
+	clients := int64(w.gen.job.Clients)
+	numKeys := (w.gen.job.Keys - w.id + clients - 1) / clients
+	interval := time.Duration(0)
+	if w.step.Rate > 0 {
+		interval = time.Duration(float64(time.Second) * float64(clients) / w.step.Rate)
+	}
+	offset := interval * time.Duration(w.id) / time.Duration(clients)
+	for i := time.Duration(0); ctx.Err() == nil; i++ {
+		from := time.Now()
+		if interval > 0 {
+			intended := offset + i*interval
+			if intended >= w.step.Duration {
+				return nil
+			}
+			if from.Sub(w.stepStart) > 2*w.step.Duration {
+				w.notStarted += int64((w.step.Duration-intended-1)/interval) + 1
+				return nil
+			}
+			if !w.sleepUntil(ctx, w.stepStart.Add(intended)) {
+				break
+			}
+			from = w.stepStart.Add(intended)
+		} else if from.Sub(w.stepStart) >= w.step.Duration {
+			return nil
+		}
+		switch {
+		case w.step.Mix.CAS:
+			w.doIncrement(ctx, from)
+		case w.rng.IntN(100) < w.step.Mix.Puts:
+			w.doPut(ctx, w.rng.Int64N(numKeys)*clients+w.id, from)
+		default:
+			w.doGet(ctx, w.rng.Int64N(w.gen.job.Keys), from, w.gen.values.Belongs)
+		}
+	}
+	return ctx.Err()
+}
+
+// sleepUntil returns at a moment; false: ctx has ended before.
+func (w *worker) sleepUntil(ctx context.Context, at time.Time) bool {
+	d := time.Until(at)
+	if d <= 0 {
+		return true
+	}
+	w.timer.Reset(d)
+	select {
+	case <-w.timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// fill puts each key of the client.
+func (w *worker) fill(ctx context.Context) error {
+	for index := w.id; index < w.gen.job.Keys; index += int64(w.gen.job.Clients) {
+		for try := 1; !w.doPut(ctx, index, time.Now()); try++ {
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			if try == fillAttempts {
+				return fmt.Errorf("fill: a put failed %d times: %s", fillAttempts, w.example)
+			}
+		}
+	}
+	return nil
+}
+
+// verify gets each key of the client, and compares every byte.
+func (w *worker) verify(ctx context.Context) error {
+	belongs := func(value []byte, index int64) bool { return w.gen.values.Check(value, index) == nil }
+	for index := w.id; index < w.gen.job.Keys; index += int64(w.gen.job.Clients) {
+		w.doGet(ctx, index, time.Now(), belongs)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// doPut writes the next version of a key. Its latency counts from a moment.
+func (w *worker) doPut(ctx context.Context, index int64, from time.Time) bool {
+	w.gen.issued[index]++
+	version := w.gen.issued[index]
+	w.gen.values.Fill(w.value, index, version)
+	siblings, err := w.gen.target.Put(ctx, index, w.keyFor(index), w.value)
+	if err != nil {
+		w.recordFailure(ctx, true, err)
+		return false
+	}
+	now := time.Now()
+	w.gen.acked[index].Store(version)
+	w.latencies.record(w.latencies.puts, now.Sub(from))
+	w.ok++
+	if siblings > 1 {
+		w.siblingsCreated++
+	}
+	w.recordSuccess(now)
+	return true
+}
+
+// doIncrement makes the hot key's version one higher.
+func (w *worker) doIncrement(ctx context.Context, from time.Time) {
+	target, ok := w.gen.target.(Updater)
+	if !ok {
+		w.recordFailure(ctx, false, fmt.Errorf("%s has no compare-and-swap", w.gen.job.Engine))
+		return
+	}
+	index := w.gen.counterIndex()
+	tries, err := target.Update(ctx, int(w.id), w.keyFor(index), func(old []byte) []byte {
+		version := uint64(0)
+		if old != nil {
+			version = w.gen.values.Version(old)
+			if len(old) != w.gen.job.ValueSize || !w.gen.values.Belongs(old, index) {
+				w.wrong++
+			}
+		}
+		w.gen.values.Fill(w.value, index, version+1)
+		return w.value
+	})
+	w.retries += int64(max(0, tries-1))
+	if err != nil {
+		w.recordFailure(ctx, true, err)
+		return
+	}
+	now := time.Now()
+	w.latencies.record(w.latencies.puts, now.Sub(from))
+	w.ok++
+	w.recordSuccess(now)
+}
+
+// doGet reads a key and judges what comes back.
+func (w *worker) doGet(ctx context.Context, index int64, from time.Time, belongs func(value []byte, index int64) bool) {
+	want := w.gen.acked[index].Load() // before the get begins
+	var found int
+	var newest uint64
+	wrong := false
+	err := w.gen.target.Get(ctx, w.keyFor(index), func(value []byte) {
+		found++
+		if len(value) != w.gen.job.ValueSize || !belongs(value, index) {
+			wrong = true
+			return
+		}
+		newest = max(newest, w.gen.values.Version(value))
+	})
+	if err != nil {
+		w.recordFailure(ctx, false, err)
+		return
+	}
+	now := time.Now()
+	w.latencies.record(w.latencies.gets, now.Sub(from))
+	w.ok++
+	w.recordSuccess(now)
+	switch {
+	case wrong:
+		w.wrong++
+	case found == 0 && want > 0:
+		w.missing++
+	case newest < want:
+		w.stale++
+	}
+	if found > 1 {
+		w.siblings++
+	}
+}
+
+// keyFor is the key of that number. It is valid until the next call.
+func (w *worker) keyFor(index int64) []byte {
+	for i := len(w.key) - 1; i >= len(w.key)-KeyDigits; i-- {
+		w.key[i] = byte('0' + index%10)
+		index /= 10
+	}
+	return w.key
+}
+
+func (w *worker) recordSuccess(now time.Time) {
+	w.maxGap = max(w.maxGap, now.Sub(w.lastSuccess))
+	w.lastSuccess = now
+}
+
+// recordFailure counts an error, unless the measurement itself was ended.
+func (w *worker) recordFailure(ctx context.Context, put bool, err error) {
+	if ctx.Err() != nil {
+		return
+	}
+	unknown, reason := classify(put, err)
+	if unknown {
+		w.unknown++
+	} else {
+		w.failed++
+	}
+	w.errors[reason]++
+	if w.example == "" {
+		w.example = err.Error()
+	}
+}
