@@ -1,73 +1,24 @@
 package engine
 
 import (
-	"bufio"
-	"os"
 	"runtime"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
-// availableMemory is the bytes that this process may use: the smallest of the machine's memory
-// and the limits of its cgroups. Where nothing can be read it assumes 2 GiB.
+// availableMemory returns the number of bytes that this process may use: the machine's memory or
+// the lowest cgroup limit, whichever is less. It assumes a 2 GiB machine if the size is unknown.
 func availableMemory() int64 {
-	limit := int64(2 << 30)
-	if n, ok := machineMemory(); ok {
-		limit = n
+	memory, _ := sysinfo.Memory()
+	if memory == 0 {
+		memory = 2 << 30
 	}
-	for _, path := range cgroupLimitFiles() {
-		b, err := os.ReadFile(path)
-		if err != nil {
-			continue
-		}
-		if n, err := strconv.ParseInt(strings.TrimSpace(string(b)), 10, 64); err == nil && n > 0 {
-			limit = min(limit, n)
-		}
+	if limit, _ := sysinfo.CgroupMemoryLimit(); limit > 0 {
+		memory = min(memory, limit)
 	}
-	return limit
-}
-
-func machineMemory() (int64, bool) {
-	f, err := os.Open("/proc/meminfo")
-	if err != nil {
-		return 0, false
-	}
-	defer f.Close()
-	sc := bufio.NewScanner(f)
-	for sc.Scan() {
-		fields := strings.Fields(sc.Text())
-		if len(fields) >= 2 && fields[0] == "MemTotal:" {
-			kb, err := strconv.ParseInt(fields[1], 10, 64)
-			return kb << 10, err == nil
-		}
-	}
-	return 0, false
-}
-
-// cgroupLimitFiles lists where the limits of this process's cgroups stand, of version 1 and
-// version 2: any ancestor may be the tight one.
-func cgroupLimitFiles() (files []string) {
-	b, err := os.ReadFile("/proc/self/cgroup")
-	if err != nil {
-		return nil
-	}
-	for _, line := range strings.Split(string(b), "\n") {
-		root, limit := "/sys/fs/cgroup", "/memory.max"
-		path, ok := strings.CutPrefix(line, "0::")
-		if !ok {
-			if _, path, ok = strings.Cut(line, ":memory:"); !ok {
-				continue
-			}
-			root, limit = "/sys/fs/cgroup/memory", "/memory.limit_in_bytes"
-		}
-		for path = strings.TrimSuffix(path, "/"); path != ""; path = path[:strings.LastIndexByte(path, '/')] {
-			files = append(files, root+path+limit)
-		}
-		files = append(files, root+limit)
-	}
-	return files
+	return memory
 }
 
 func defaultCompactionThreads() int { return max(1, min(4, runtime.GOMAXPROCS(0)/2)) }

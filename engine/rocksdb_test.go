@@ -24,10 +24,10 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/batch"
+	"github.com/cambiumdb/cambium/internal/dataset"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
-	"github.com/cambiumdb/cambium/perf"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -36,11 +36,11 @@ const rocksDir = "CAMBIUM_TEST_ROCKS_DIR"
 
 // realPairs calls fn with the real data set where it is present, else with a generated one.
 func realPairs(most int, fn func(key, value []byte) error) (origin string, err error) {
-	var src perf.PairSource
+	var src dataset.Source
 	origin = "the real data set"
-	if src, err = perf.OpenPairs("../../shared/data/real/debian-packages.jsonl.zst"); err != nil {
+	if src, err = dataset.Open("../../shared/data/real/debian-packages.jsonl.zst"); err != nil {
 		origin = "a generated data set (the real one is not here)"
-		src = perf.GeneratePairs(20000, 1)
+		src = dataset.Generate(20000, 1)
 	}
 	defer src.Close()
 	for i := 0; i < most; i++ {

@@ -1,6 +1,10 @@
 package perf
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+)
 
 // Amplification says how many bytes were written for the bytes that the engine accepted, by
 // the engine's own ledger and by the kernel's count.
@@ -76,7 +80,7 @@ func (a Amplification) Problem() string {
 		return ""
 	}
 	return fmt.Sprintf("the ledger says %s bytes were written, the kernel %s (%+.1f %%, at most %.0f %% is right): a cause is not counted, or counted twice",
-		Count(a.Total), Count(a.Kernel.Bytes), a.Kernel.Percent, kernelTolerance)
+		cli.Count(a.Total), cli.Count(a.Kernel.Bytes), a.Kernel.Percent, kernelTolerance)
 }
 
 // RestReason is the reason of rows that no ledger told: what the kernel counted beyond it. A

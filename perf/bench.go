@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // Bench runs sequences of workloads against one engine.
@@ -15,7 +18,7 @@ type Bench struct {
 	Open   Opener
 	Config Config
 	// Progress starts a bar for a step of that many operations (0: unknown); nil shows nothing.
-	Progress func(label, unit string, total int64) *Progress
+	Progress func(label, unit string, total int64) *cli.Progress
 	// Done is told each phase when it is over; may be nil.
 	Done func(Phase)
 }
@@ -37,10 +40,10 @@ func (b *Bench) Run(ctx context.Context, dir string, workloads []*Workload) (Run
 // insert stays for those that follow.
 func (b *Bench) YCSB(ctx context.Context, dir string, workloads []*Workload) (Run, error) {
 	if used := diskUsage(dir); used > 0 {
-		return Run{}, Usagef("%s holds %s already: ycsb wants a new directory", dir, Bytes(used))
+		return Run{}, cli.Usagef("%s holds %s already: ycsb wants a new directory", dir, cli.Bytes(used))
 	}
 	if b.Config.KeySize < hashedKeySize {
-		return Run{}, Usagef("--key-size %d: keys of YCSB records need at least %d bytes", b.Config.KeySize, hashedKeySize)
+		return Run{}, cli.Usagef("--key-size %d: keys of YCSB records need at least %d bytes", b.Config.KeySize, hashedKeySize)
 	}
 	s, err := b.begin(dir)
 	if err != nil {
@@ -72,7 +75,7 @@ func (b *Bench) begin(dir string) (*session, error) {
 		return nil, fmt.Errorf("make benchmark directory: %w", err)
 	}
 	s := &session{bench: b, dir: dir, start: markProcess()}
-	s.fs, _, _ = fileSystem(dir)
+	s.fs, _, _ = sysinfo.FileSystem(dir)
 	s.run = Run{Name: b.Config.name(), Config: b.Config}
 	var err error
 	if s.engine, err = b.Open(dir, b.Config); err != nil {
@@ -247,7 +250,7 @@ func (s *session) operate(ctx context.Context, label string, main, side *tickets
 	return g.Wait()
 }
 
-func (b *Bench) bar(label, unit string, total int64) *Progress {
+func (b *Bench) bar(label, unit string, total int64) *cli.Progress {
 	if b.Progress == nil {
 		return nil
 	}
@@ -255,7 +258,7 @@ func (b *Bench) bar(label, unit string, total int64) *Progress {
 }
 
 // follow feeds bar from the workers' own counters, so that the workers share nothing.
-func follow(bar *Progress, main *tickets, workers []*worker) (stop func()) {
+func follow(bar *cli.Progress, main *tickets, workers []*worker) (stop func()) {
 	if bar == nil {
 		return func() {}
 	}

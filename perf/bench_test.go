@@ -11,6 +11,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/dataset"
 )
 
 func smallConfig() Config {
@@ -207,14 +210,14 @@ func TestWriteAmpRows(t *testing.T) {
 	}
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "x"), make([]byte, 9000), 0o666))
 	_, err = b.WriteAmp(context.Background(), dir, "overwrite")
-	var usage *UsageError
+	var usage *cli.UsageError
 	require.ErrorAs(t, err, &usage)
 	require.Contains(t, err.Error(), "wants a new directory")
 }
 
 func TestLoadReadsBackAndVerifies(t *testing.T) {
-	source := func() (PairSource, error) {
-		return &repeated{GeneratePairs(300, 7), GeneratePairs(100, 8), GeneratePairs(300, 7)}, nil
+	source := func() (dataset.Source, error) {
+		return &repeated{dataset.Generate(300, 7), dataset.Generate(100, 8), dataset.Generate(300, 7)}, nil
 	}
 	for _, verify := range []bool{true, false} {
 		engine := newMemory()
@@ -263,9 +266,9 @@ func TestFillsIgnoreTheDuration(t *testing.T) {
 }
 
 // repeated is several sources, one after the other.
-type repeated []PairSource
+type repeated []dataset.Source
 
-func (r *repeated) Next() (Pair, error) {
+func (r *repeated) Next() (dataset.Pair, error) {
 	for {
 		p, err := (*r)[0].Next()
 		if err == nil || len(*r) == 1 {
@@ -282,8 +285,8 @@ func (r *repeated) Close() error { return nil }
 func TestLoadReportsABadLine(t *testing.T) {
 	engine := newMemory()
 	b := Bench{Open: engine.opener(), Config: smallConfig()}
-	_, err := b.Load(context.Background(), t.TempDir(), func() (PairSource, error) {
-		return OpenPairs(writeFile(t, "x.jsonl", fmt.Sprintf("%s\n{", `{"key":"a","value":"b"}`)))
+	_, err := b.Load(context.Background(), t.TempDir(), func() (dataset.Source, error) {
+		return dataset.Open(writeFile(t, "x.jsonl", fmt.Sprintf("%s\n{", `{"key":"a","value":"b"}`)))
 	}, true)
 	require.ErrorContains(t, err, "x.jsonl: line 2: ")
 	require.True(t, engine.closed)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // ownEngine is the name of this module's engine.
@@ -45,7 +46,7 @@ func cambiumOptions(cfg Config) (engine.Options, error) {
 		"default": engine.DefaultCompression, "none": engine.NoCompression, "snappy": engine.Snappy, "zstd": engine.Zstd,
 	}[cfg.Compression]
 	if !ok1 || !ok2 || !ok3 {
-		return o, Usagef("cambium has no sync %q, compaction %q or compression %q", cfg.Sync, cfg.Compaction, cfg.Compression)
+		return o, cli.Usagef("cambium has no sync %q, compaction %q or compression %q", cfg.Sync, cfg.Compaction, cfg.Compression)
 	}
 	return o, nil
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/dataset"
 )
 
 func TestCambiumRunsEveryWorkload(t *testing.T) {
@@ -85,7 +87,7 @@ func TestCambiumLoadAndWriteAmp(t *testing.T) {
 	c := smallConfig()
 	c.Memtable, c.Memory = 256<<10, MinMemory
 	b := Bench{Open: OpenCambium, Config: c}
-	run, err := b.Load(context.Background(), t.TempDir(), func() (PairSource, error) { return GeneratePairs(3000, 1), nil }, true)
+	run, err := b.Load(context.Background(), t.TempDir(), func() (dataset.Source, error) { return dataset.Generate(3000, 1), nil }, true)
 	require.NoError(t, err)
 	require.Empty(t, run.problems())
 	require.True(t, run.DataSet.Verified)

@@ -1,5 +1,7 @@
 package perf
 
+import "github.com/cambiumdb/cambium/internal/cli"
+
 // Isolation says how far a run was kept apart from others.
 type Isolation struct {
 	Process bool   `json:"process"`         // a process of its own
@@ -17,7 +19,7 @@ func (i Isolation) String() string {
 	case i.Cgroup == "":
 		return "a process of its own; no memory cgroup: " + i.Note
 	case i.Peak > 0:
-		return "a process of its own in a memory cgroup (" + i.Cgroup + ") of " + Bytes(i.Limit) + ", of which it used " + Bytes(i.Peak) + " at most, page cache included"
+		return "a process of its own in a memory cgroup (" + i.Cgroup + ") of " + cli.Bytes(i.Limit) + ", of which it used " + cli.Bytes(i.Peak) + " at most, page cache included"
 	}
-	return "a process of its own in a memory cgroup (" + i.Cgroup + ") of " + Bytes(i.Limit) + ", page cache included"
+	return "a process of its own in a memory cgroup (" + i.Cgroup + ") of " + cli.Bytes(i.Limit) + ", page cache included"
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // endsWithParent makes a child process die with this one.
@@ -30,12 +32,12 @@ func limitMemory(pid int, limit int64) *memoryGroup {
 	if limit == 0 {
 		return &memoryGroup{why: "no --memory given"}
 	}
-	own, err := os.ReadFile("/proc/self/cgroup")
+	own, err := sysinfo.MemoryCgroups()
 	if err != nil {
 		return &memoryGroup{why: err.Error()}
 	}
 	var failed error
-	for _, p := range groupPlaces("/sys/fs/cgroup", string(own)) {
+	for _, p := range groupPlaces(sysinfo.CgroupRoot, own) {
 		g := &memoryGroup{version: p.version, dir: filepath.Join(p.parent, fmt.Sprintf("kvbench-%d", pid)), limit: limit}
 		if err := g.set(pid); err != nil {
 			g.remove()
@@ -53,26 +55,21 @@ func limitMemory(pid int, limit int64) *memoryGroup {
 // groupPlace is a directory in which a cgroup may be made.
 type groupPlace struct{ version, parent string }
 
-// groupPlaces lists where to try, given /proc/self/cgroup: of version 1 below our own group, of
-// version 2 below and beside it.
-func groupPlaces(root, own string) []groupPlace {
+// groupPlaces lists the directories in which to try to create a cgroup, given the cgroups of this
+// process. With cgroup v1 it tries a child. With v2 it tries a child and then a sibling.
+func groupPlaces(root string, own []sysinfo.Cgroup) []groupPlace {
 	var places []groupPlace
-	for line := range strings.Lines(own) {
-		parts := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if len(parts) != 3 {
+	for _, g := range own {
+		if g.Version == 1 {
+			places = append(places, groupPlace{"v1", g.Dir(root)})
 			continue
 		}
-		switch path := parts[2]; {
-		case strings.Contains(","+parts[1]+",", ",memory,"):
-			places = append(places, groupPlace{"v1", filepath.Join(root, "memory", path)})
-		case parts[0] == "0":
-			if _, err := os.Stat(filepath.Join(root, "cgroup.controllers")); err != nil {
-				continue // mixed with version 1, which has the memory
-			}
-			places = append(places, groupPlace{"v2", filepath.Join(root, path)})
-			if path != "/" {
-				places = append(places, groupPlace{"v2", filepath.Join(root, filepath.Dir(path))})
-			}
+		if _, err := os.Stat(filepath.Join(root, "cgroup.controllers")); err != nil {
+			continue // a hybrid system, on which v1 controls memory
+		}
+		places = append(places, groupPlace{"v2", g.Dir(root)})
+		if parent, ok := g.Parent(); ok {
+			places = append(places, groupPlace{"v2", parent.Dir(root)})
 		}
 	}
 	return places
@@ -115,7 +112,7 @@ func (g *memoryGroup) killed() int64 {
 		return 0
 	}
 	b, _ := os.ReadFile(filepath.Join(g.dir, file))
-	n, _ := procField(b, "oom_kill ")
+	n, _ := sysinfo.Field(b, "oom_kill ")
 	return n
 }
 

@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // child is the process that performs one job.
@@ -38,7 +40,7 @@ func (c *child) run(ctx context.Context) (Run, error) {
 	cmd.SysProcAttr = endsWithParent()
 	tail := &tailBuffer{}
 	cmd.Stderr = io.MultiWriter(c.stderr, tail)
-	if IsTerminal(c.stderr) {
+	if cli.IsTerminal(c.stderr) {
 		cmd.Stderr = c.stderr // so that the child's progress bar knows it is one
 	}
 	start, err := cmd.StdinPipe()

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // Command is one invocation of kvbench, its flags already parsed. The zero values of Dir, JSON,
@@ -59,11 +61,11 @@ type measuring struct {
 // cleaning up.
 func (c *Command) within(ctx context.Context, kind string, measurements int, body func(m *measuring) error) error {
 	if c.Runs < 1 || c.Runs > 1000 {
-		return Usagef("--runs %d: want 1 to 1000", c.Runs)
+		return cli.Usagef("--runs %d: want 1 to 1000", c.Runs)
 	}
 	engines := splitList(c.Config.Engine)
 	if len(engines) == 0 {
-		return Usagef("--engine names no engine: try --engine cambium")
+		return cli.Usagef("--engine names no engine: try --engine cambium")
 	}
 	if err := c.Config.Validate(); err != nil {
 		return err
@@ -148,8 +150,8 @@ func (m *measuring) measure(ctx context.Context, dir string, cfg Config, task Ta
 		}
 		b := Bench{
 			Open: open, Config: cfg, Done: m.text.Phase,
-			Progress: func(label, unit string, total int64) *Progress {
-				return NewProgress(m.c.Stderr, label, unit, total)
+			Progress: func(label, unit string, total int64) *cli.Progress {
+				return cli.NewProgress(m.c.Stderr, label, unit, total)
 			},
 		}
 		run, err := b.Perform(ctx, dir, task)
@@ -260,9 +262,9 @@ func (c *Command) where(dir string, report *Report) string {
 func (c *Command) LoadData(ctx context.Context, path string, generate int64, verify bool) error {
 	switch {
 	case path != "" && generate != 0:
-		return Usagef("load %s and --generate %d: give one of them", path, generate)
+		return cli.Usagef("load %s and --generate %d: give one of them", path, generate)
 	case path == "" && generate < 1:
-		return Usagef("load wants a FILE.jsonl or FILE.jsonl.zst, or --generate N")
+		return cli.Usagef("load wants a FILE.jsonl or FILE.jsonl.zst, or --generate N")
 	}
 	task := Task{Kind: "load", Load: LoadTask{Path: path, Generate: generate, Verify: verify}}
 	name, open := task.Load.source(c.Config.Seed)

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // WriteAmpEngines are the engines that writeamp measures where nothing else is asked for.
@@ -17,11 +19,11 @@ const WriteAmpEngines = ownEngine + ",pebble,pebble-unstopped,pebble-same-memory
 func (c *Command) WriteAmp(ctx context.Context, distribution string) error {
 	over := distributions[distribution]
 	if over == nil {
-		return Usagef("--distribution %q is not available: it takes uniform, zipfian", distribution)
+		return cli.Usagef("--distribution %q is not available: it takes uniform, zipfian", distribution)
 	}
 	policies := splitList(c.Config.Compaction)
 	if len(policies) == 0 {
-		return Usagef("--compaction names no policy: try --compaction leveled")
+		return cli.Usagef("--compaction names no policy: try --compaction leveled")
 	}
 	for _, p := range policies {
 		if err := oneOf("--compaction", p, compactionNames); err != nil {

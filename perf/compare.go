@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/grid"
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // ReadReport reads a report that WriteJSON wrote.
@@ -55,7 +55,7 @@ func ParseLimits(text string) ([]Limit, error) {
 
 func parseLimit(text string) (Limit, error) {
 	bad := func(why string) (Limit, error) {
-		return Limit{}, Usagef("--fail-if %q: %s; write it like p99>+10%%, throughput<-5%%, wa>4.5 or max>100ms", text, why)
+		return Limit{}, cli.Usagef("--fail-if %q: %s; write it like p99>+10%%, throughput<-5%%, wa>4.5 or max>100ms", text, why)
 	}
 	at := strings.IndexAny(text, "<>")
 	if at < 0 {
@@ -80,7 +80,7 @@ func parseLimit(text string) (Limit, error) {
 	} else if l.Bound, err = strconv.ParseFloat(value, 64); err != nil {
 		if d, e := time.ParseDuration(value); e == nil {
 			l.Bound, err = float64(d), nil
-		} else if size, e := ParseSize(value); e == nil {
+		} else if size, e := cli.ParseSize(value); e == nil {
 			l.Bound, err = float64(size), nil
 		}
 	}
@@ -159,7 +159,7 @@ func Compare(base, now *Report, limits []Limit) (*Comparison, error) {
 	}
 	for _, l := range limits {
 		if !used[l.Text] {
-			return c, Usagef("--fail-if %q: the two reports have no such figure in common", l.Text)
+			return c, cli.Usagef("--fail-if %q: the two reports have no such figure in common", l.Text)
 		}
 	}
 	return c, nil
@@ -263,7 +263,7 @@ func (t *Text) Compare(c *Comparison) {
 	for _, n := range c.Notes {
 		t.printf("%s %s\n", t.paint(bold, "note:"), n)
 	}
-	g := grid.New(0)
+	g := cli.NewGrid(0)
 	g.Row("", "figure", "base", "new", "change", "")
 	last := ""
 	for _, change := range c.Changes {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 func writeReport(t *testing.T, r *Report) string {
@@ -60,7 +62,7 @@ func TestCompareFailsWhereALimitBreaks(t *testing.T) {
 		"wa>+1%":      "no such figure in common",
 		"p99>+1%,x>2": "there is no figure",
 	} {
-		var usage *UsageError
+		var usage *cli.UsageError
 		err := CompareFiles(&bytes.Buffer{}, a, b, limits)
 		require.ErrorAs(t, err, &usage, limits)
 		require.ErrorContains(t, err, why)

@@ -7,26 +7,28 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // Config is what one measurement runs with. It is part of every report, so that a figure can be
 // measured again.
 type Config struct {
-	Engine       string  `json:"engine"`
-	Keys         int64   `json:"keys"`
-	KeySize      int     `json:"key_size"`
-	ValueSize    Size    `json:"value_size"`
-	Compressible float64 `json:"compressible"` // 2.0: a good compressor halves the values
-	Sync         string  `json:"sync"`         // "per-write", "per-second", "none"
-	Compaction   string  `json:"compaction"`   // "leveled", "tiered", "lazy"
-	Compression  string  `json:"compression"`  // "default", "none", "snappy", "zstd"
-	Memory       Size    `json:"memory"`       // of the process; 0 leaves the engine's default
-	Memtable     Size    `json:"memtable"`     // 0 leaves the engine's default
+	Engine       string   `json:"engine"`
+	Keys         int64    `json:"keys"`
+	KeySize      int      `json:"key_size"`
+	ValueSize    cli.Size `json:"value_size"`
+	Compressible float64  `json:"compressible"` // 2.0: a good compressor halves the values
+	Sync         string   `json:"sync"`         // "per-write", "per-second", "none"
+	Compaction   string   `json:"compaction"`   // "leveled", "tiered", "lazy"
+	Compression  string   `json:"compression"`  // "default", "none", "snappy", "zstd"
+	Memory       cli.Size `json:"memory"`       // of the process; 0 leaves the engine's default
+	Memtable     cli.Size `json:"memtable"`     // 0 leaves the engine's default
 	// ValueThreshold is the length from which cambium keeps values apart, in blob files; 0 leaves
 	// the engine's default.
-	ValueThreshold Size `json:"value_threshold,omitempty"`
+	ValueThreshold cli.Size `json:"value_threshold,omitempty"`
 	// CompactionRate bounds what cambium's compactions write a second; 0 follows the load.
-	CompactionRate Size `json:"compaction_rate,omitempty"`
+	CompactionRate cli.Size `json:"compaction_rate,omitempty"`
 	// MaxStall is how long a write of cambium waits for background work before it fails; 0 leaves the
 	// engine's default.
 	MaxStall time.Duration `json:"max_stall_ns,omitempty"`
@@ -68,31 +70,31 @@ var (
 func (c Config) Validate() error {
 	switch {
 	case c.Keys < 1 || c.Keys > maxKeys:
-		return Usagef("--keys %d: want 1 to %d", c.Keys, int64(maxKeys))
+		return cli.Usagef("--keys %d: want 1 to %d", c.Keys, int64(maxKeys))
 	case c.KeySize < minKeySize(c.Keys) || c.KeySize > 1024:
-		return Usagef("--key-size %d: %d distinct keys need %d to 1024 bytes", c.KeySize, c.Keys, minKeySize(c.Keys))
+		return cli.Usagef("--key-size %d: %d distinct keys need %d to 1024 bytes", c.KeySize, c.Keys, minKeySize(c.Keys))
 	case c.ValueSize < 0 || c.ValueSize > 10<<20:
-		return Usagef("--value-size %s: want 0 to 10MiB", c.ValueSize)
+		return cli.Usagef("--value-size %s: want 0 to 10MiB", c.ValueSize)
 	case !(c.Compressible >= 1 && c.Compressible <= 100):
-		return Usagef("--compressible %g: want 1 (not at all) to 100", c.Compressible)
+		return cli.Usagef("--compressible %g: want 1 (not at all) to 100", c.Compressible)
 	case c.Threads < 1 || c.Threads > 4096:
-		return Usagef("--threads %d: want 1 to 4096", c.Threads)
+		return cli.Usagef("--threads %d: want 1 to 4096", c.Threads)
 	case c.Rate < 0 && c.Rate != AutoRate:
-		return Usagef("--rate %s: want operations per second, auto or max", c.Rate)
+		return cli.Usagef("--rate %s: want operations per second, auto or max", c.Rate)
 	case c.Duration < 0:
-		return Usagef("--duration %s: want a positive time such as 30s", c.Duration)
+		return cli.Usagef("--duration %s: want a positive time such as 30s", c.Duration)
 	case c.Ops < 0:
-		return Usagef("--ops %d: want a positive number", c.Ops)
+		return cli.Usagef("--ops %d: want a positive number", c.Ops)
 	case c.Memtable < 0 || c.Memtable > 0 && c.Memtable < 64<<10:
-		return Usagef("--memtable %s: want at least 64KiB", c.Memtable)
+		return cli.Usagef("--memtable %s: want at least 64KiB", c.Memtable)
 	case c.ValueThreshold < 0:
-		return Usagef("--value-threshold %s: want at least 1", c.ValueThreshold)
+		return cli.Usagef("--value-threshold %s: want at least 1", c.ValueThreshold)
 	case c.CompactionRate < 0:
-		return Usagef("--compaction-rate %s: want bytes a second such as 64MiB", c.CompactionRate)
+		return cli.Usagef("--compaction-rate %s: want bytes a second such as 64MiB", c.CompactionRate)
 	case c.MaxStall < 0:
-		return Usagef("--max-stall %s: want a positive time such as 10s", c.MaxStall)
+		return cli.Usagef("--max-stall %s: want a positive time such as 10s", c.MaxStall)
 	case c.Memory != 0 && c.Memory < MinMemory:
-		return Usagef("--memory %s: want at least %s", c.Memory, Size(MinMemory))
+		return cli.Usagef("--memory %s: want at least %s", c.Memory, cli.Size(MinMemory))
 	}
 	if err := oneOf("--sync", c.Sync, syncNames); err != nil {
 		return err
@@ -109,7 +111,7 @@ func oneOf(flag, got string, want []string) error {
 			return nil
 		}
 	}
-	return Usagef("%s %q is not available: it takes %s", flag, got, strings.Join(want, ", "))
+	return cli.Usagef("%s %q is not available: it takes %s", flag, got, strings.Join(want, ", "))
 }
 
 // MinMemory is the least that --memory takes.
@@ -119,7 +121,7 @@ const MinMemory = 96 << 20
 // eighth of it, and at least 64 MiB, is left to the program's text and stacks, the benchmark's
 // own histograms and values, and the garbage collector's headroom. 0 stays 0: the engine's own
 // default.
-func EngineBudget(memory Size) int64 {
+func EngineBudget(memory cli.Size) int64 {
 	if memory == 0 {
 		return 0
 	}
@@ -150,7 +152,7 @@ func (c Config) Lines() []string {
 	}
 	memory := "engine's default"
 	if c.Memory > 0 {
-		memory = fmt.Sprintf("%s, of which the engine %s", c.Memory, Bytes(EngineBudget(c.Memory)))
+		memory = fmt.Sprintf("%s, of which the engine %s", c.Memory, cli.Bytes(EngineBudget(c.Memory)))
 	}
 	memtable := "engine's default"
 	if c.Memtable > 0 {
@@ -167,7 +169,7 @@ func (c Config) Lines() []string {
 	}
 	return []string{
 		fmt.Sprintf("%s: %s keys of %d B, values of %s, compressible %.1f:1 (%s in all)",
-			c.Engine, Count(c.Keys), c.KeySize, Bytes(int64(c.ValueSize)), c.Compressible, Bytes(c.LiveBytes())),
+			c.Engine, cli.Count(c.Keys), c.KeySize, cli.Bytes(int64(c.ValueSize)), c.Compressible, cli.Bytes(c.LiveBytes())),
 		fmt.Sprintf("sync %s, compaction %s, compression %s, memory %s, memtable %s",
 			c.Sync, c.Compaction, c.Compression, memory, memtable),
 		fmt.Sprintf("%d thread(s) on %d CPUs, %s, seed %d", c.Threads, runtime.GOMAXPROCS(0), rate, c.Seed),
@@ -197,7 +199,7 @@ func (r *Rate) Set(text string) error {
 	}
 	f, err := strconv.ParseFloat(text, 64)
 	if err != nil || !(f > 0) || math.IsInf(f, 0) {
-		return Usagef("rate %q: want operations per second, auto or max", text)
+		return cli.Usagef("rate %q: want operations per second, auto or max", text)
 	}
 	*r = Rate(f)
 	return nil

@@ -10,6 +10,9 @@ import (
 	"runtime"
 	"strings"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // DoctorSchema names the JSON form of Diagnosis.
@@ -44,7 +47,7 @@ func Doctor(dir string) Diagnosis {
 	d.software()
 	d.clock()
 	d.limits()
-	d.fileSystem(existingParent(dir))
+	d.fileSystem(sysinfo.ExistingParent(dir))
 	d.tools()
 	return d
 }
@@ -94,7 +97,7 @@ func (d *Diagnosis) add(c Check) { d.Checks = append(d.Checks, c) }
 func (d *Diagnosis) processors() {
 	use, have := runtime.GOMAXPROCS(0), runtime.NumCPU()
 	c := Check{Name: "processors", Status: "ok", Number: float64(use), Value: fmt.Sprintf("%d usable of %d", use, have)}
-	if model := cpuModel(); model != "" {
+	if model := sysinfo.CPUModel(); model != "" {
 		c.Value += ", " + model
 	}
 	if use < 2 {
@@ -115,7 +118,7 @@ func (d *Diagnosis) pauses() {
 }
 
 func (d *Diagnosis) memory() {
-	total, available := machineMemory()
+	total, available := sysinfo.Memory()
 	c := Check{Name: "memory", Status: "ok", Number: float64(total), Value: "unknown"}
 	switch {
 	case total == 0:
@@ -125,13 +128,13 @@ func (d *Diagnosis) memory() {
 		c.Advice = "less than 1 GiB is available: choose --memory and --keys to fit"
 		fallthrough
 	default:
-		c.Value = fmt.Sprintf("%s, %s available", Bytes(total), Bytes(available))
+		c.Value = fmt.Sprintf("%s, %s available", cli.Bytes(total), cli.Bytes(available))
 	}
 	d.add(c)
-	limit, where := cgroupMemory()
+	limit, where := sysinfo.CgroupMemoryLimit()
 	c = Check{Name: "memory cgroup", Status: "info", Value: "no limit", Number: float64(limit)}
 	if limit > 0 {
-		c.Value = Bytes(limit) + " by " + where
+		c.Value = cli.Bytes(limit) + " by " + where
 	}
 	d.add(c)
 }
@@ -144,7 +147,7 @@ func (d *Diagnosis) software() {
 	}
 	d.add(c)
 	zstd := "zstd in C (cgo)"
-	if !cgoEnabled {
+	if !sysinfo.Cgo {
 		zstd = "zstd in Go (CGO_ENABLED=0)"
 	}
 	d.add(Check{Name: "program", Status: "info", Value: runtime.Version() + ", " + zstd})
@@ -170,7 +173,7 @@ func (d *Diagnosis) clock() {
 		c.Advice = "reading this clock enters the kernel and weighs on short operations: use tsc where the machine has a stable one"
 	}
 	cost := clockCost()
-	c.Value += fmt.Sprintf(", %s to read", Seconds(cost))
+	c.Value += fmt.Sprintf(", %s to read", cli.Seconds(cost))
 	c.Number = cost.Seconds()
 	d.add(c)
 }
@@ -180,7 +183,7 @@ func (d *Diagnosis) limits() {
 	if !ok {
 		return
 	}
-	c := Check{Name: "open files", Status: "ok", Number: float64(files), Value: Count(files) + " allowed"}
+	c := Check{Name: "open files", Status: "ok", Number: float64(files), Value: cli.Count(files) + " allowed"}
 	if files < 4096 {
 		c.Status = "warn"
 		c.Advice = "large databases keep a few thousand tables open: raise it with ulimit -n 65536"
@@ -189,12 +192,12 @@ func (d *Diagnosis) limits() {
 }
 
 func (d *Diagnosis) fileSystem(dir string) {
-	name, free, err := fileSystem(dir)
+	name, free, err := sysinfo.FileSystem(dir)
 	if err != nil {
 		d.add(Check{Name: "file system", Status: "fail", Value: err.Error(), Advice: "choose another --dir"})
 		return
 	}
-	c := Check{Name: "file system", Status: "ok", Number: float64(free), Value: fmt.Sprintf("%s at %s, %s free", name, dir, Bytes(free))}
+	c := Check{Name: "file system", Status: "ok", Number: float64(free), Value: fmt.Sprintf("%s at %s, %s free", name, dir, cli.Bytes(free))}
 	switch {
 	case name == "tmpfs" || name == "ramfs":
 		c.Status = "warn"

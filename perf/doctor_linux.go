@@ -1,74 +1,17 @@
 package perf
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
 	"sort"
-	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
-
-func cpuModel() string {
-	b, _ := os.ReadFile("/proc/cpuinfo")
-	for line := range bytes.Lines(b) {
-		name, value, _ := bytes.Cut(line, []byte(":"))
-		if string(bytes.TrimSpace(name)) == "model name" {
-			return string(bytes.TrimSpace(value))
-		}
-	}
-	return ""
-}
-
-func machineMemory() (total, available int64) {
-	b, _ := os.ReadFile("/proc/meminfo")
-	total, _ = procField(b, "MemTotal:")
-	available, _ = procField(b, "MemAvailable:")
-	return total << 10, available << 10
-}
-
-// cgroupMemory returns the tightest memory limit of the process's cgroups (version 2 and 1) and
-// the file that holds it; 0 without one.
-func cgroupMemory() (limit int64, where string) {
-	b, _ := os.ReadFile("/proc/self/cgroup")
-	var files []string
-	for line := range strings.Lines(string(b)) {
-		parts := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if len(parts) != 3 {
-			continue
-		}
-		root, name := "", ""
-		switch {
-		case parts[0] == "0":
-			root, name = "/sys/fs/cgroup", "memory.max"
-		case strings.Contains(","+parts[1]+",", ",memory,"):
-			root, name = "/sys/fs/cgroup/memory", "memory.limit_in_bytes"
-		default:
-			continue
-		}
-		for path := strings.TrimRight(parts[2], "/"); ; path = path[:strings.LastIndexByte(path, '/')] {
-			files = append(files, root+path+"/"+name)
-			if path == "" {
-				break
-			}
-		}
-	}
-	for _, f := range files {
-		b, err := os.ReadFile(f)
-		if err != nil {
-			continue
-		}
-		n, err := strconv.ParseInt(strings.TrimSpace(string(b)), 10, 64)
-		if err == nil && n > 0 && n < 1<<60 && (limit == 0 || n < limit) {
-			limit, where = n, f
-		}
-	}
-	return limit, where
-}
 
 func kernelRelease() string {
 	var u unix.Utsname
@@ -149,7 +92,7 @@ func probeDevice(path string) []Check {
 	sync := Check{
 		Name: "sync", Status: "ok", Number: median.Seconds(),
 		Value: fmt.Sprintf("write of 4 KiB with fdatasync: median %s, longest of %d %s: about %s durable writes/s from one thread",
-			Seconds(median), probeSyncs, Seconds(took[probeSyncs-1]), Count(int64(1/median.Seconds()))),
+			cli.Seconds(median), probeSyncs, cli.Seconds(took[probeSyncs-1]), cli.Count(int64(1/median.Seconds()))),
 	}
 	if median > 20*time.Millisecond {
 		sync.Status = "warn"

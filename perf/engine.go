@@ -2,10 +2,11 @@ package perf
 
 import (
 	"context"
-	"fmt"
 	"sort"
 	"strings"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // Engine is what a storage engine must offer to be measured. All methods may be called by many
@@ -86,7 +87,7 @@ func (e Engines) Find(name string) (Opener, error) {
 		names = append(names, n)
 	}
 	sort.Strings(names)
-	return nil, Usagef("--engine %q is not built into this kvbench: it has %s", name, strings.Join(names, ", "))
+	return nil, cli.Usagef("--engine %q is not built into this kvbench: it has %s", name, strings.Join(names, ", "))
 }
 
 // Stats are an engine's own counters since it was opened. Bytes are bytes on the device.
@@ -195,17 +196,6 @@ func subtractRows(now, earlier []WriteRow) []WriteRow {
 		}
 	}
 	return out
-}
-
-// UsageError is a mistake in flags or arguments; commands exit with 2.
-type UsageError struct{ msg string }
-
-// Error says which flag or argument and what it may be.
-func (e *UsageError) Error() string { return e.msg }
-
-// Usagef makes a UsageError.
-func Usagef(format string, args ...any) error {
-	return &UsageError{msg: fmt.Sprintf(format, args...)}
 }
 
 // CheckError is a measurement that ran but whose own checks failed: a wrong value, a missing

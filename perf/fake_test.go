@@ -4,8 +4,13 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"sort"
 	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // memory is an engine that keeps everything in a map, for tests of the harness itself.
@@ -129,4 +134,10 @@ func (m *memory) Close() error {
 	}
 	m.closed = true
 	return nil
+}
+func writeFile(t *testing.T, name, content string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), name)
+	require.NoError(t, os.WriteFile(path, []byte(content), 0o666))
+	return path
 }

@@ -1,6 +1,10 @@
 package perf
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+)
 
 // metric is a figure of a phase that reports compare. value's ok is false where it was not
 // measured. A latency has a figure for each kind of operation instead.
@@ -44,14 +48,14 @@ func (m *metric) title(op string) string {
 	return op + " " + m.name
 }
 
-func inSeconds(v float64) string { return Seconds(toDuration(v)) }
-func inBytes(v float64) string   { return Bytes(int64(v)) }
+func inSeconds(v float64) string { return cli.Seconds(toDuration(v)) }
+func inBytes(v float64) string   { return cli.Bytes(int64(v)) }
 func twoDigits(v float64) string { return fmt.Sprintf("%.2f", v) }
 
 // figures are all there are, in the order in which tables show them. Latencies are in
 // nanoseconds, of the operations that the workload is about.
 var figures = []metric{
-	{"throughput", "higher", func(p Phase) (float64, bool) { return p.Throughput, p.Ops > 0 }, nil, func(v float64) string { return Count(int64(v)) + "/s" }},
+	{"throughput", "higher", func(p Phase) (float64, bool) { return p.Throughput, p.Ops > 0 }, nil, func(v float64) string { return cli.Count(int64(v)) + "/s" }},
 	{"mean", "lower", nil, func(l Latency) float64 { return float64(l.Mean) }, inSeconds},
 	{"p50", "lower", nil, func(l Latency) float64 { return float64(l.P50) }, inSeconds},
 	{"p90", "lower", nil, func(l Latency) float64 { return float64(l.P90) }, inSeconds},

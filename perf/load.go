@@ -11,6 +11,9 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/dataset"
 )
 
 // Load puts every pair of a data set into an engine in dir in the order of the set (a later
@@ -18,7 +21,7 @@ import (
 // verify every byte that comes back is compared with the set, and a scan must meet each key
 // once, in order, and nothing else. open is called once for each pass. About 40 bytes of memory
 // a key are used to know which pair of a key is the last one.
-func (b *Bench) Load(ctx context.Context, dir string, open func() (PairSource, error), verify bool) (Run, error) {
+func (b *Bench) Load(ctx context.Context, dir string, open func() (dataset.Source, error), verify bool) (Run, error) {
 	s, err := b.begin(dir)
 	if err != nil {
 		return Run{}, err
@@ -36,7 +39,7 @@ type lastPair struct{ ordinal, bytes int64 }
 
 type loader struct {
 	*session
-	open   func() (PairSource, error)
+	open   func() (dataset.Source, error)
 	verify bool
 	fresh  bool // the directory was empty
 	seed   maphash.Seed
@@ -47,7 +50,7 @@ type loader struct {
 
 // job is a pair on its way to the worker that owns its key.
 type job struct {
-	Pair
+	dataset.Pair
 	ordinal int64
 }
 
@@ -157,7 +160,7 @@ func (l *loader) pass(ctx context.Context, name string, writes bool, choose func
 }
 
 // feed reads the set and deals its pairs to the queues of the workers that own their keys.
-func (l *loader) feed(ctx context.Context, source PairSource, bar *Progress, queues []chan []job, choose func(uint64, job) bool) error {
+func (l *loader) feed(ctx context.Context, source dataset.Source, bar *cli.Progress, queues []chan []job, choose func(uint64, job) bool) error {
 	pending := make([][]job, len(queues))
 	send := func(i int) error {
 		select {
@@ -216,7 +219,7 @@ func (l *loader) scanAll() error {
 		l.run.Problems = append(l.run.Problems, "scan of everything: keys are out of order or met twice")
 	}
 	if keys := len(l.last); l.fresh && n != keys {
-		l.run.Problems = append(l.run.Problems, fmt.Sprintf("scan of everything: met %s keys, %s were loaded", Count(int64(n)), Count(int64(keys))))
+		l.run.Problems = append(l.run.Problems, fmt.Sprintf("scan of everything: met %s keys, %s were loaded", cli.Count(int64(n)), cli.Count(int64(keys))))
 	}
 	l.run.DataSet.Verified = len(l.run.problems()) == 0
 	return nil

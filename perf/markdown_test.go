@@ -8,27 +8,20 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-)
 
-func TestSectionsAreReplaced(t *testing.T) {
-	text := "# Head\n"
-	for _, title := range []string{"one", "two", "three"} {
-		text = putSection(text, title, "## "+title+"\n\nold "+title+"\n")
-	}
-	require.Equal(t, "# Head\n\n## one\n\nold one\n\n## two\n\nold two\n\n## three\n\nold three\n", text)
-	text = putSection(text, "two", "## two\n\nnew\n")
-	require.Equal(t, "# Head\n\n## one\n\nold one\n\n## two\n\nnew\n\n## three\n\nold three\n", text)
-	text = putSection(text, "three", "## three\n\nnew\n")
-	require.Equal(t, "# Head\n\n## one\n\nold one\n\n## two\n\nnew\n\n## three\n\nnew\n", text)
-}
+	"github.com/cambiumdb/cambium/internal/results"
+)
 
 func TestMarkdown(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "benchmarks.md")
 	r := &Report{
-		Kind: "writeamp", Time: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
-		Command:  []string{"/some/where/bin/kvbench", "writeamp", "--keys", "10", "--markdown", "x.md", "--title=T", "--dir", "/d"},
-		Build:    Build{Go: "go1.26", Revision: "0123456789abcdef0123", Modified: true},
-		Machine:  Machine{OS: "linux", Arch: "amd64", CPUs: 2, CPU: "Fast 9000", FileSystem: "ext4"},
+		Kind: "writeamp",
+		Origin: results.Origin{
+			Time:    time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
+			Command: []string{"/some/where/bin/kvbench", "writeamp", "--keys", "10", "--markdown", "x.md", "--title=T", "--dir", "/d"},
+			Build:   results.Build{Go: "go1.26", Revision: "0123456789abcdef0123", Modified: true},
+			Machine: results.Machine{OS: "linux", Arch: "amd64", CPUs: 2, CPU: "Fast 9000", FileSystem: "ext4"},
+		},
 		Runs:     []Run{point("cambium/tiered", 1.5, 1.9, 3), point("pebble/leveled", 1.5, 1.9, 4)},
 		Fairness: []Condition{{"sync", map[string]string{"cambium": "none", "pebble": "none"}}},
 	}
@@ -43,7 +36,7 @@ func TestMarkdown(t *testing.T) {
 	require.Equal(t, 1, strings.Count(text, "## Deep tree"))
 	for _, want := range []string{
 		"\n    kvbench writeamp --keys 10\n",
-		"\n2026-01-02, commit 0123456789ab and changes, go1.26, linux/amd64, 2 CPUs (Fast 9000), ext4\n",
+		"\n2026-01-02, commit 0123456789ab (modified), go1.26, linux/amd64, 2 CPUs (Fast 9000), ext4\n",
 		"cambium/tiered  overwrite",
 		"0.75  yes",
 		"<details><summary>Conditions</summary>",

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // measurement is everything that is read at the start of a phase and again at its end.
@@ -109,7 +111,7 @@ func (m *measurement) answers(p *Phase) (user int64) {
 	}
 	p.Problems = append(p.Problems, inWords...)
 	if more := wrong - int64(len(inWords)); more > 0 {
-		p.Problems = append(p.Problems, fmt.Sprintf("and %s more wrong answers", Count(more)))
+		p.Problems = append(p.Problems, fmt.Sprintf("and %s more wrong answers", cli.Count(more)))
 	}
 	return user
 }

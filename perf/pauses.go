@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"sync"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // notAPause is the longest time between two looks at the clock that a busy thread may itself need.
@@ -19,7 +21,7 @@ type Pauses struct {
 
 // String is such as: 0.7 % of the time, at most 4.14 ms at once.
 func (p Pauses) String() string {
-	return fmt.Sprintf("%.1f %% of the time, at most %s at once", 100*p.Share, Seconds(p.Longest))
+	return fmt.Sprintf("%.1f %% of the time, at most %s at once", 100*p.Share, cli.Seconds(p.Longest))
 }
 
 // MeasurePauses keeps every processor busy for so long.

@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // peersName is the program that holds the other engines.
@@ -58,7 +60,7 @@ func FindPeers(ctx context.Context, say func(format string, args ...any)) (strin
 	if there {
 		return beside, nil
 	}
-	return "", Usagef("engines of others are in %s, which is not at %s, and its source is not around here: run make peers in cambium's source tree", peersName, beside)
+	return "", cli.Usagef("engines of others are in %s, which is not at %s, and its source is not around here: run make peers in cambium's source tree", peersName, beside)
 }
 
 // peersSource finds perf/peers in dir or a directory above it.

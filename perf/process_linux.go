@@ -1,15 +1,15 @@
 package perf
 
 import (
-	"bytes"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // readIO returns the kernel's counts for this process; ok is false where it does not count.
@@ -18,25 +18,10 @@ func readIO() (c ioCounts, ok bool) {
 	if err != nil {
 		return c, false
 	}
-	read, ok1 := procField(b, "read_bytes:")
-	write, ok2 := procField(b, "write_bytes:")
-	cancelled, ok3 := procField(b, "cancelled_write_bytes:")
+	read, ok1 := sysinfo.Field(b, "read_bytes:")
+	write, ok2 := sysinfo.Field(b, "write_bytes:")
+	cancelled, ok3 := sysinfo.Field(b, "cancelled_write_bytes:")
 	return ioCounts{read: read, write: write, cancelled: cancelled}, ok1 && ok2 && ok3
-}
-
-// procField returns the number behind name at the start of a line.
-func procField(b []byte, name string) (int64, bool) {
-	for line := range bytes.Lines(b) {
-		if rest, ok := bytes.CutPrefix(line, []byte(name)); ok {
-			fields := bytes.Fields(rest)
-			if len(fields) == 0 {
-				return 0, false
-			}
-			n, err := strconv.ParseInt(string(fields[0]), 10, 64)
-			return n, err == nil
-		}
-	}
-	return 0, false
 }
 
 // resetPeakRSS makes peakRSS start anew; where that is not allowed it keeps the process's peak.
@@ -50,7 +35,7 @@ func peakRSS() int64 {
 	if err != nil {
 		return 0
 	}
-	kib, _ := procField(b, "VmHWM:")
+	kib, _ := sysinfo.Field(b, "VmHWM:")
 	return kib << 10
 }
 
@@ -81,44 +66,9 @@ func diskUsage(dir string) int64 {
 	return total
 }
 
-// fileSystemNames maps the magic numbers of statfs(2) to names.
-var fileSystemNames = map[int64]string{
-	unix.EXT4_SUPER_MAGIC:      "ext4",
-	unix.XFS_SUPER_MAGIC:       "xfs",
-	unix.BTRFS_SUPER_MAGIC:     "btrfs",
-	unix.F2FS_SUPER_MAGIC:      "f2fs",
-	unix.TMPFS_MAGIC:           "tmpfs",
-	unix.RAMFS_MAGIC:           "ramfs",
-	unix.OVERLAYFS_SUPER_MAGIC: "overlay",
-	unix.NFS_SUPER_MAGIC:       "nfs",
-	unix.FUSE_SUPER_MAGIC:      "fuse",
-	unix.V9FS_MAGIC:            "9p",
-	0x2fc12fc1:                 "zfs",
-	0xca451a4e:                 "bcachefs",
-}
-
-// fileSystem names the file system that holds dir and says how many bytes are free there.
-func fileSystem(dir string) (name string, free int64, err error) {
-	var st unix.Statfs_t
-	if err := unix.Statfs(dir, &st); err != nil {
-		return "", 0, &os.PathError{Op: "statfs", Path: dir, Err: err}
-	}
-	name, ok := fileSystemNames[int64(st.Type)]
-	if !ok {
-		name = "0x" + strconv.FormatInt(int64(st.Type), 16)
-	}
-	return name, int64(st.Bavail) * int64(st.Bsize), nil
-}
-
 // Abandoned reports whether f is a pipe that nobody reads any more.
 func Abandoned(f *os.File) bool {
 	fds := []unix.PollFd{{Fd: int32(f.Fd())}}
 	n, err := unix.Poll(fds, 0)
 	return err == nil && n > 0 && fds[0].Revents&unix.POLLERR != 0
-}
-
-// IsTerminal reports whether f is a terminal.
-func IsTerminal(f *os.File) bool {
-	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
-	return err == nil
 }

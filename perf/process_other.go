@@ -31,15 +31,5 @@ func diskUsage(dir string) int64 {
 	return total
 }
 
-func fileSystem(dir string) (name string, free int64, err error) {
-	if _, err := os.Stat(dir); err != nil {
-		return "", 0, err
-	}
-	return "unknown", 1 << 62, nil
-}
-
-// IsTerminal reports whether f is a terminal; on this system it is never known to be one.
-func IsTerminal(*os.File) bool { return false }
-
 // Abandoned reports whether f is a pipe that nobody reads any more, as far as the system tells: it may be.
 func Abandoned(*os.File) bool { return true }

@@ -3,7 +3,7 @@ package perf
 import (
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/grid"
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // Ratio sets this module's engine beside the best of the others in one figure of one workload.
@@ -107,7 +107,7 @@ func (t *Text) Ratios(ratios []Ratio) {
 	}
 	first := ratios[0]
 	t.printf("\n%s  divided within a round, median of %d round(s)\n\n", t.paint(bold, first.Engine+" beside the best of the others"), first.Rounds)
-	g := grid.New(0)
+	g := cli.NewGrid(0)
 	g.Row("workload", "figure", first.Engine, "best peer", "", "ratio", "lowest", "highest", "")
 	last := ""
 	for _, r := range ratios {

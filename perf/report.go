@@ -3,12 +3,10 @@ package perf
 import (
 	"encoding/json"
 	"io"
-	"os"
-	"path/filepath"
-	"runtime"
-	"runtime/debug"
 	"sort"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/results"
 )
 
 // Schema names the JSON form of Report. Fields may be added under one number; a change of
@@ -17,35 +15,15 @@ const Schema = "cambium.kvbench/1"
 
 // Report is the result of one kvbench command.
 type Report struct {
-	Schema  string    `json:"schema"`
-	Kind    string    `json:"kind"` // "run", "ycsb", "load", "writeamp", "scenario"
-	Time    time.Time `json:"time"`
-	Command []string  `json:"command,omitempty"`
-	Build   Build     `json:"build"`
-	Machine Machine   `json:"machine"`
-	Config  Config    `json:"config"`
-	Runs    []Run     `json:"runs"`
+	Schema string `json:"schema"`
+	Kind   string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scenario"
+	results.Origin
+	Config Config `json:"config"`
+	Runs   []Run  `json:"runs"`
 
 	Fairness []Condition `json:"fairness,omitempty"` // where engines of others were measured
 	Ratios   []Ratio     `json:"ratios,omitempty"`   // to the best peer of the same round
 	Verdicts []Verdict   `json:"verdicts,omitempty"` // of writeamp, where engines of others were measured
-}
-
-// Build says which program measured.
-type Build struct {
-	Go       string `json:"go"`
-	Cgo      bool   `json:"cgo"`
-	Revision string `json:"revision,omitempty"`
-	Modified bool   `json:"modified,omitempty"` // the work tree had changes
-}
-
-// Machine says where it was measured.
-type Machine struct {
-	OS         string `json:"os"`
-	Arch       string `json:"arch"`
-	CPUs       int    `json:"cpus"` // that the program may use
-	CPU        string `json:"cpu,omitempty"`
-	FileSystem string `json:"file_system"`
 }
 
 // Run is one engine going through a sequence of phases in one directory.
@@ -155,36 +133,7 @@ type Job struct {
 
 // NewReport starts a report about dir with everything but the runs.
 func NewReport(kind string, command []string, dir string, cfg Config, now time.Time) *Report {
-	r := &Report{Schema: Schema, Kind: kind, Time: now.UTC().Truncate(time.Second), Command: command, Config: cfg}
-	r.Build.Go = runtime.Version()
-	r.Build.Cgo = cgoEnabled
-	if info, ok := debug.ReadBuildInfo(); ok {
-		for _, s := range info.Settings {
-			switch s.Key {
-			case "vcs.revision":
-				r.Build.Revision = s.Value
-			case "vcs.modified":
-				r.Build.Modified = s.Value == "true"
-			}
-		}
-	}
-	r.Machine = Machine{OS: runtime.GOOS, Arch: runtime.GOARCH, CPUs: runtime.GOMAXPROCS(0), CPU: cpuModel()}
-	r.Machine.FileSystem, _, _ = fileSystem(existingParent(dir))
-	return r
-}
-
-// existingParent is dir, or the nearest directory above it that exists.
-func existingParent(dir string) string {
-	for {
-		if _, err := os.Stat(dir); err == nil {
-			return dir
-		}
-		up := filepath.Dir(dir)
-		if up == dir {
-			return dir
-		}
-		dir = up
-	}
+	return &Report{Schema: Schema, Kind: kind, Origin: results.NewOrigin(command, dir, now), Config: cfg}
 }
 
 // WriteJSON writes the report, indented.

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // Finding is a figure that a scenario is about.
@@ -56,12 +58,12 @@ func FindScenarios(names ...string) ([]*Scenario, error) {
 				}
 			}
 			if !found {
-				return nil, Usagef("no scenario is called %q: there are%s", name, known)
+				return nil, cli.Usagef("no scenario is called %q: there are%s", name, known)
 			}
 		}
 	}
 	if out == nil {
-		return nil, Usagef("no scenario named: try queue,delete-all")
+		return nil, cli.Usagef("no scenario named: try queue,delete-all")
 	}
 	return out, nil
 }
@@ -125,7 +127,7 @@ func (s *session) ratio(name string, value, limit float64) {
 
 // lasting adds a finding that is a time.
 func (s *session) lasting(name string, took time.Duration) {
-	s.find(Finding{Name: name, Value: Seconds(took), Number: took.Seconds(), Met: true})
+	s.find(Finding{Name: name, Value: cli.Seconds(took), Number: took.Seconds(), Met: true})
 }
 
 // spaceBack adds the finding that little of the peak is left.
@@ -133,7 +135,7 @@ func (s *session) spaceBack(left, peak int64, after time.Duration) {
 	share := float64(left) / float64(max(1, peak))
 	s.find(Finding{
 		Name: "space left", Number: share, Target: "below 2 % of the peak", Met: share < 0.02,
-		Value: fmt.Sprintf("%s of %s at the peak: %.2f %%, %s after the last call", Bytes(left), Bytes(peak), 100*share, Seconds(after)),
+		Value: fmt.Sprintf("%s of %s at the peak: %.2f %%, %s after the last call", cli.Bytes(left), cli.Bytes(peak), 100*share, cli.Seconds(after)),
 	})
 }
 
@@ -248,7 +250,7 @@ func (s *session) waitForSpace(ctx context.Context, peak int64, idle time.Durati
 func (s *session) nothingLeft() error {
 	n, err := s.engine.Scan(nil, math.MaxInt, func(_, _ []byte) {})
 	if err == nil && n > 0 {
-		s.run.Problems = append(s.run.Problems, fmt.Sprintf("a scan of everything meets %s keys, all of which are gone", Count(int64(n))))
+		s.run.Problems = append(s.run.Problems, fmt.Sprintf("a scan of everything meets %s keys, all of which are gone", cli.Count(int64(n))))
 	}
 	return err
 }

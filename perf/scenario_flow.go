@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // queue keeps a tenth of the items in the queue: each operation inserts at the tail, looks for
@@ -12,7 +14,7 @@ func queue(ctx context.Context, s *session, _ Task) error {
 	c := s.bench.Config
 	backlog := max(1, c.Keys/10)
 	if need := minKeySize(c.Keys + backlog); c.KeySize < need {
-		return Usagef("--key-size %d: a queue of %d items needs %d bytes", c.KeySize, c.Keys, need)
+		return cli.Usagef("--key-size %d: a queue of %d items needs %d bytes", c.KeySize, c.Keys, need)
 	}
 	insert := func(w *worker, i int64) error {
 		w.key = AppendKey(w.key[:0], c.KeySize, i, false)
@@ -107,23 +109,23 @@ func burst(ctx context.Context, s *session, _ Task) error {
 		return err
 	}
 	rate := func(name string, v float64) {
-		s.find(Finding{Name: name, Value: Count(int64(v)) + " writes/s", Number: v, Met: true})
+		s.find(Finding{Name: name, Value: cli.Count(int64(v)) + " writes/s", Number: v, Met: true})
 	}
 	rate("sustained, with all its compaction", sustained)
 	rate("offered in the burst", 2*sustained)
 	rate("performed in the burst", p.Throughput)
 	s.find(Finding{
 		Name: "the device's own longest 4 KiB write + sync", Number: device.longest.Seconds(), Met: true,
-		Value: fmt.Sprintf("%s of %s by %s, before the run", Seconds(device.longest), Count(device.writes), device.by),
+		Value: fmt.Sprintf("%s of %s by %s, before the run", cli.Seconds(device.longest), cli.Count(device.writes), device.by),
 	})
 	limit := device.longest + 100*time.Millisecond
 	s.find(Finding{
-		Name: "longest wait of a write at once", Value: Seconds(p.Slowest), Number: p.Slowest.Seconds(),
-		Target: "at most 100 ms beyond the device: " + Seconds(limit), Met: p.Slowest <= limit, Timed: true,
+		Name: "longest wait of a write at once", Value: cli.Seconds(p.Slowest), Number: p.Slowest.Seconds(),
+		Target: "at most 100 ms beyond the device: " + cli.Seconds(limit), Met: p.Slowest <= limit, Timed: true,
 	})
 	s.lasting("stalls in all", p.Stalls.Total)
 	s.lasting("recovery until settled", p.Settle)
-	f := Finding{Name: "memory at the peak", Value: Bytes(p.Process.PeakRSS), Number: float64(p.Process.PeakRSS), Met: true}
+	f := Finding{Name: "memory at the peak", Value: cli.Bytes(p.Process.PeakRSS), Number: float64(p.Process.PeakRSS), Met: true}
 	if c.Memory > 0 {
 		f.Target, f.Met = "at most --memory "+c.Memory.String(), p.Process.PeakRSS <= int64(c.Memory)
 	}
@@ -143,24 +145,24 @@ func largeValues(ctx context.Context, s *session, _ Task) error {
 		return err
 	}
 	c := s.bench.Config
-	size := Bytes(int64(c.ValueSize))
+	size := cli.Bytes(int64(c.ValueSize))
 	s.ratio(size+": write amplification of the load", load.Settled.Factor, 2.1)
 	all := float64(load.Settled.Total+over.Settled.Total) / float64(load.Settled.UserBytes+over.Settled.UserBytes)
 	s.ratio(size+": with two overwrites", all, 2.7)
 	s.ratio(size+": space settled / live", float64(over.Space.End)/float64(over.Space.Live), 1.5)
 	s.ratio(size+": space at the peak / live", float64(over.Space.Peak)/float64(over.Space.Live), 0)
 	rss := max(load.Process.PeakRSS, over.Process.PeakRSS)
-	f := Finding{Name: size + ": memory at the peak", Value: Bytes(rss), Number: float64(rss), Met: true}
+	f := Finding{Name: size + ": memory at the peak", Value: cli.Bytes(rss), Number: float64(rss), Met: true}
 	if c.Memory > 0 {
 		limit := EngineBudget(c.Memory) + 64<<20
-		f.Target, f.Met = "at most the engine's budget and 64 MiB: "+Bytes(limit), rss <= limit
+		f.Target, f.Met = "at most the engine's budget and 64 MiB: "+cli.Bytes(limit), rss <= limit
 	}
 	s.find(f)
 	return nil
 }
 
 // largeSizes are the values of large-values.
-var largeSizes = []Size{64 << 10, 1 << 20, 10 << 20}
+var largeSizes = []cli.Size{64 << 10, 1 << 20, 10 << 20}
 
 // policyStages are the policies of policy-switch, each on the directory that the one before left.
 var policyStages = []string{"leveled", "tiered", "lazy", "leveled"}
@@ -207,7 +209,7 @@ func policyStage(ctx context.Context, s *session, _ Task) error {
 		return err
 	}
 	s.find(Finding{
-		Name: c.Compaction + ": keys whose every byte was compared", Number: float64(checked.Ops), Value: Count(checked.Ops),
+		Name: c.Compaction + ": keys whose every byte was compared", Number: float64(checked.Ops), Value: cli.Count(checked.Ops),
 		Target: "none wrong", Met: len(checked.Problems) == 0,
 	})
 	return nil

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync/atomic"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/splitmix"
 )
 
 // ttlSlack is how far from its exact moment an expiry may be seen: the resolution of a TTL and
@@ -18,8 +20,8 @@ func ttlChurn(ctx context.Context, s *session, task Task) error {
 		return errCannot{"has no time to live that kvbench can use"}
 	}
 	c := s.bench.Config
-	order := newPermutation(c.Keys, saltOf(c.Seed, "order"))
-	salt := saltOf(c.Seed, "ttl reads")
+	order := splitmix.NewPermutation(c.Keys, splitmix.Salt(c.Seed, "order"))
+	salt := splitmix.Salt(c.Seed, "ttl reads")
 	// When the put of key order.at(i) began and ended, since start; ended is 0 before it has.
 	began, ended := make([]int64, c.Keys), make([]atomic.Int64, c.Keys)
 	start := time.Now()
@@ -28,8 +30,8 @@ func ttlChurn(ctx context.Context, s *session, task Task) error {
 		if written == 0 {
 			return nil // another thread is at it
 		}
-		w.key = AppendKey(w.key[:0], c.KeySize, order.at(i), false)
-		w.index, w.bad = order.at(i), false
+		w.key = AppendKey(w.key[:0], c.KeySize, order.At(i), false)
+		w.index, w.bad = order.At(i), false
 		asked := time.Since(start)
 		var found bool
 		err := w.timed(ActionGet, func() (err error) {
@@ -49,8 +51,8 @@ func ttlChurn(ctx context.Context, s *session, task Task) error {
 		return nil
 	}
 	write := func(w *worker, i int64) error {
-		w.key = AppendKey(w.key[:0], c.KeySize, order.at(i), false)
-		w.values.Fill(w.value, order.at(i), 0)
+		w.key = AppendKey(w.key[:0], c.KeySize, order.At(i), false)
+		w.values.Fill(w.value, order.At(i), 0)
 		began[i] = int64(time.Since(start))
 		if err := w.timed(ActionPut, func() error { return expirer.PutTTL(w.key, w.value, task.TTL) }); err != nil {
 			return err
@@ -58,7 +60,7 @@ func ttlChurn(ctx context.Context, s *session, task Task) error {
 		ended[i].Store(max(1, int64(time.Since(start))))
 		w.accepted += int64(len(w.key) + len(w.value))
 		if i%4 == 3 {
-			return read(w, below(draw(salt, i), i+1))
+			return read(w, splitmix.Below(splitmix.At(salt, i), i+1))
 		}
 		return nil
 	}
@@ -84,7 +86,7 @@ func ttlChurn(ctx context.Context, s *session, task Task) error {
 	s.spaceBack(left, max(peak, p.Space.Peak), took)
 	sample := min(c.Keys, sampleGets)
 	if _, err := s.play(ctx, step{name: "ttl-check", ops: sample, do: func(w *worker, i int64) error {
-		return read(w, below(draw(salt, -i-1), c.Keys))
+		return read(w, splitmix.Below(splitmix.At(salt, -i-1), c.Keys))
 	}}); err != nil {
 		return err
 	}
@@ -98,11 +100,11 @@ func deleteAll(ctx context.Context, s *session, task Task) error {
 		return err
 	}
 	c := s.bench.Config
-	order := newPermutation(c.Keys, saltOf(c.Seed, "delete order"))
+	order := splitmix.NewPermutation(c.Keys, splitmix.Salt(c.Seed, "delete order"))
 	peak := p.Space.Peak
 	s.live = 0
 	p, err = s.play(ctx, step{name: "delete", ops: c.Keys, do: func(w *worker, i int64) error {
-		w.key = AppendKey(w.key[:0], c.KeySize, order.at(i), false)
+		w.key = AppendKey(w.key[:0], c.KeySize, order.At(i), false)
 		w.accepted += int64(len(w.key))
 		return w.timed(ActionDelete, func() error { return s.engine.Delete(w.key) })
 	}})
@@ -139,10 +141,10 @@ func snapshotPinned(ctx context.Context, s *session, task Task) error {
 		return err
 	}
 	c := s.bench.Config
-	salt := saltOf(c.Seed, "snapshot reads")
+	salt := splitmix.Salt(c.Seed, "snapshot reads")
 	sample := min(c.Keys, sampleGets)
 	if _, err := s.play(ctx, step{name: "snapshot-reads", ops: sample, do: func(w *worker, i int64) error {
-		index := below(draw(salt, i), c.Keys)
+		index := splitmix.Below(splitmix.At(salt, i), c.Keys)
 		w.key = AppendKey(w.key[:0], c.KeySize, index, false)
 		w.values.Fill(w.value, index, 0)
 		same := false

@@ -10,6 +10,7 @@ import (
 	"runtime/debug"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // The words that make a program serve another kvbench, its first argument: that is how every
@@ -48,7 +49,7 @@ type remoteError struct {
 
 func newRemoteError(err error) *remoteError {
 	r := &remoteError{Text: err.Error()}
-	var usage *UsageError
+	var usage *cli.UsageError
 	switch {
 	case errors.As(err, &usage):
 		r.Kind = "usage"
@@ -69,7 +70,7 @@ func (r *remoteError) Error() string { return r.Text }
 func (r *remoteError) Unwrap() error {
 	switch r.Kind {
 	case "usage":
-		return &UsageError{msg: r.Text}
+		return cli.Usagef("%s", r.Text)
 	case "corruption":
 		return engine.ErrCorruption
 	case "locked":
@@ -101,8 +102,8 @@ func serve(ctx context.Context, engines Engines, in io.Reader, out io.Writer, st
 		var lost error
 		b := Bench{
 			Open: open, Config: job.Config,
-			Progress: func(label, unit string, total int64) *Progress {
-				return NewProgress(stderr, job.Config.Engine+" "+label, unit, total)
+			Progress: func(label, unit string, total int64) *cli.Progress {
+				return cli.NewProgress(stderr, job.Config.Engine+" "+label, unit, total)
 			},
 			Done: func(p Phase) { lost = errors.Join(lost, lines.Encode(resultMessage{Phase: &p})) },
 		}
@@ -120,7 +121,7 @@ func serve(ctx context.Context, engines Engines, in io.Reader, out io.Writer, st
 func Serve(ctx context.Context, engines Engines, stderr *os.File) error {
 	out := os.NewFile(3, "results")
 	if out == nil {
-		return Usagef("%s is for kvbench itself: it wants a job on standard input and descriptor 3", ServeWord)
+		return cli.Usagef("%s is for kvbench itself: it wants a job on standard input and descriptor 3", ServeWord)
 	}
 	return errors.Join(serve(ctx, engines, os.Stdin, out, stderr), out.Close())
 }

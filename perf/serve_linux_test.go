@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // converse serves one job with a fake engine and returns its messages.
@@ -63,7 +65,7 @@ func TestServePerformsAJob(t *testing.T) {
 			require.ErrorIs(t, failed[0].Error, want)
 		}
 	}
-	var usage *UsageError
+	var usage *cli.UsageError
 	job.Task.Kind = "dance"
 	require.ErrorAs(t, converse(t, job, newMemory().opener())[0].Error, &usage)
 	job.Config.Engine = "other"
@@ -95,12 +97,12 @@ func TestAChildWithoutAResultIsExplained(t *testing.T) {
 
 func TestMemoryGroups(t *testing.T) {
 	root := t.TempDir()
-	v1 := "8:pids:/\n4:memory:/a/b\n0::/\n"
+	v1 := []sysinfo.Cgroup{{Version: 1, Path: "/a/b"}, {Version: 2, Path: "/"}}
 	require.Equal(t, []groupPlace{{"v1", root + "/memory/a/b"}}, groupPlaces(root, v1))
-	require.Empty(t, groupPlaces(root, "0::/a\n"), "version 2 has no memory here")
+	require.Empty(t, groupPlaces(root, []sysinfo.Cgroup{{Version: 2, Path: "/a"}}), "version 2 has no memory here")
 	require.NoError(t, os.WriteFile(filepath.Join(root, "cgroup.controllers"), []byte("memory"), 0o666))
-	require.Equal(t, []groupPlace{{"v2", root + "/a/b"}, {"v2", root + "/a"}}, groupPlaces(root, "0::/a/b\n"))
-	require.Equal(t, []groupPlace{{"v2", root}}, groupPlaces(root, "0::/\n"))
+	require.Equal(t, []groupPlace{{"v2", root + "/a/b"}, {"v2", root + "/a"}}, groupPlaces(root, []sysinfo.Cgroup{{Version: 2, Path: "/a/b"}}))
+	require.Equal(t, []groupPlace{{"v2", root}}, groupPlaces(root, []sysinfo.Cgroup{{Version: 2, Path: "/"}}))
 
 	none := limitMemory(os.Getpid(), 0)
 	require.Equal(t, &Isolation{Process: true, Note: "no --memory given"}, none.isolation())

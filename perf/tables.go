@@ -3,7 +3,7 @@ package perf
 import (
 	"fmt"
 
-	"github.com/cambiumdb/cambium/internal/grid"
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // Summary prints one line for each workload of a report: the run of median throughput, and the
@@ -12,7 +12,7 @@ func (t *Text) Summary(r *Report) {
 	if len(r.Runs) == 0 {
 		return
 	}
-	g := grid.New(0)
+	g := cli.NewGrid(0)
 	head := []any{"workload", "ops/s"}
 	if len(r.Runs) > 1 {
 		head = append(head, "lowest", "highest")
@@ -20,12 +20,12 @@ func (t *Text) Summary(r *Report) {
 	g.Row(append(head, "p50", "p99", "p99.9", "max", "write amp", "space amp", "device reads/op")...)
 	for i := range r.Runs[0].Phases {
 		p, low, high := r.Median(i)
-		row := []any{p.Workload, Count(int64(p.Throughput))}
+		row := []any{p.Workload, cli.Count(int64(p.Throughput))}
 		if len(r.Runs) > 1 {
-			row = append(row, Count(int64(low)), Count(int64(high)))
+			row = append(row, cli.Count(int64(low)), cli.Count(int64(high)))
 		}
 		l := p.mainLatency()
-		row = append(row, Seconds(l.P50), Seconds(l.P99), Seconds(l.P999), Seconds(l.Max))
+		row = append(row, cli.Seconds(l.P50), cli.Seconds(l.P99), cli.Seconds(l.P999), cli.Seconds(l.Max))
 		amp, space, reads := "", "", ""
 		if p.Settled != nil {
 			amp = fmt.Sprintf("%.2f", p.Settled.Factor)
@@ -73,7 +73,7 @@ func (t *Text) WriteAmp(runs []Run) {
 	}
 
 	t.printf("%s  bytes written for each byte accepted, by cause; all figures when settled\n\n", t.paint(bold, "Write amplification"))
-	g := grid.New(0)
+	g := cli.NewGrid(0)
 	head := []any{"", "step", "wal", "flush"}
 	for level, u := range used {
 		if u {
@@ -127,7 +127,7 @@ func (t *Text) WriteAmp(runs []Run) {
 
 func (t *Text) spaceTable(rows []AmpRow) {
 	t.printf("%s  on the device for each live byte, and what a get meets\n\n", t.paint(bold, "Space and reads"))
-	g := grid.New(0)
+	g := cli.NewGrid(0)
 	g.Row("", "step", "space settled", "tables", "formula", "average", "peak", "runs settled", "average", "peak", "tables/get", "device reads/get")
 	last := ""
 	for _, r := range rows {
@@ -158,7 +158,7 @@ func formulaSpace(f *Prediction) string {
 
 // DataSet prints what was loaded and whether it came back.
 func (t *Text) DataSet(d DataSet) {
-	t.printf("%s: %s pairs, %s distinct keys, %s\n", d.Name, Count(d.Pairs), Count(d.Keys), Bytes(d.Bytes))
+	t.printf("%s: %s pairs, %s distinct keys, %s\n", d.Name, cli.Count(d.Pairs), cli.Count(d.Keys), cli.Bytes(d.Bytes))
 	if d.Verified {
 		t.printf("%s: every key was read back, every value is the one that was loaded, a scan met each key once and in order\n", t.paint(green, "verified"))
 	}

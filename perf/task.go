@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/dataset"
 )
 
 // Task says what one measurement of one engine does. It travels to the process that performs it.
@@ -27,12 +30,12 @@ type LoadTask struct {
 }
 
 // source returns the name of the data set and what opens it.
-func (l LoadTask) source(seed uint64) (name string, open func() (PairSource, error)) {
+func (l LoadTask) source(seed uint64) (name string, open func() (dataset.Source, error)) {
 	if l.Path != "" {
-		return l.Path, func() (PairSource, error) { return OpenPairs(l.Path) }
+		return l.Path, func() (dataset.Source, error) { return dataset.Open(l.Path) }
 	}
-	name = fmt.Sprintf("%s generated records that look like a package index (seed %d)", Count(l.Generate), seed)
-	return name, func() (PairSource, error) { return GeneratePairs(l.Generate, seed), nil }
+	name = fmt.Sprintf("%s generated records that look like a package index (seed %d)", cli.Count(l.Generate), seed)
+	return name, func() (dataset.Source, error) { return dataset.Generate(l.Generate, seed), nil }
 }
 
 // Perform does what task says in dir.
@@ -62,5 +65,5 @@ func (b *Bench) Perform(ctx context.Context, dir string, task Task) (Run, error)
 	case "scenario":
 		return b.Scenario(ctx, dir, task)
 	}
-	return Run{}, Usagef("there is no task %q", task.Kind)
+	return Run{}, cli.Usagef("there is no task %q", task.Kind)
 }

@@ -6,7 +6,8 @@ import (
 	"os"
 	"sort"
 	"strings"
-	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // Text prints results for people. Colour is used on terminals unless NO_COLOR is set.
@@ -18,7 +19,7 @@ type Text struct {
 // NewText prints to w.
 func NewText(w io.Writer) *Text {
 	f, ok := w.(*os.File)
-	return &Text{w: w, color: ok && os.Getenv("NO_COLOR") == "" && IsTerminal(f)}
+	return &Text{w: w, color: ok && os.Getenv("NO_COLOR") == "" && cli.IsTerminal(f)}
 }
 
 const (
@@ -61,23 +62,23 @@ func (t *Text) Run(r Run) {
 func (t *Text) Phase(p Phase) {
 	loop := p.Loop + " loop"
 	if p.Rate > 0 {
-		loop += ", offered " + Count(int64(p.Rate)) + "/s"
+		loop += ", offered " + cli.Count(int64(p.Rate)) + "/s"
 	}
 	t.printf("%s  %s operations in %s, %s/s, %d thread(s), %s\n",
-		t.paint(bold, p.Workload), Count(p.Ops), Seconds(p.Elapsed), Count(int64(p.Throughput)), p.Threads, loop)
+		t.paint(bold, p.Workload), cli.Count(p.Ops), cli.Seconds(p.Elapsed), cli.Count(int64(p.Throughput)), p.Threads, loop)
 	if p.StreamHash != "" {
-		t.printf("  operations %s (hash of the first %s)\n", p.StreamHash, Count(hashedOps))
+		t.printf("  operations %s (hash of the first %s)\n", p.StreamHash, cli.Count(hashedOps))
 	}
 	for _, l := range p.Latency {
 		t.printf("  %-9s p50 %s  p90 %s  p99 %s  p99.9 %s  max %s  (%s)\n",
-			l.Op, Seconds(l.P50), Seconds(l.P90), Seconds(l.P99), Seconds(l.P999), Seconds(l.Max), Count(l.Count))
+			l.Op, cli.Seconds(l.P50), cli.Seconds(l.P90), cli.Seconds(l.P99), cli.Seconds(l.P999), cli.Seconds(l.Max), cli.Count(l.Count))
 	}
 	if p.AtEnd != nil || p.Stalls.Total > 0 {
 		t.printf("  %-9s %s\n", "stalls", stallText(p.Stalls))
 	}
 	if p.AtEnd != nil && p.Settled != nil {
 		t.printf("  %-9s after %s more; write amplification %.2f before, %.2f after\n",
-			"settled", Seconds(p.Settle), p.AtEnd.Factor, p.Settled.Factor)
+			"settled", cli.Seconds(p.Settle), p.AtEnd.Factor, p.Settled.Factor)
 		t.ledger(*p.Settled)
 	}
 	if len(p.Levels) > 0 && p.AtEnd != nil {
@@ -86,7 +87,7 @@ func (t *Text) Phase(p Phase) {
 	if p.Space.Live > 0 && p.Space.Peak > 0 {
 		live := float64(p.Space.Live)
 		t.printf("  %-9s %s at the end, %.2f of live data (tables %.2f), average %.2f, peak %.2f; sorted runs %d, average %.1f, peak %d\n",
-			"space", Bytes(p.Space.End), float64(p.Space.End)/live, float64(p.Space.Tables)/live, float64(p.Space.Average)/live, float64(p.Space.Peak)/live,
+			"space", cli.Bytes(p.Space.End), float64(p.Space.End)/live, float64(p.Space.Tables)/live, float64(p.Space.Average)/live, float64(p.Space.Peak)/live,
 			p.Runs.End, p.Runs.Average, p.Runs.Peak)
 	}
 	if text := readText(p.Reads); text != "" {
@@ -94,7 +95,7 @@ func (t *Text) Phase(p Phase) {
 	}
 	if p.Process.PeakRSS > 0 {
 		t.printf("  %-9s %s peak resident, %s of CPU, collector %.1f %% of it\n",
-			"process", Bytes(p.Process.PeakRSS), Seconds(p.Process.CPU), 100*p.Process.GCFraction)
+			"process", cli.Bytes(p.Process.PeakRSS), cli.Seconds(p.Process.CPU), 100*p.Process.GCFraction)
 	}
 	for _, problem := range p.Problems {
 		t.printf("  %s %s\n", t.paint(red, "WRONG    "), problem)
@@ -115,13 +116,13 @@ func stallText(s StallStats) string {
 		return a > b || a == b && causes[i] < causes[j]
 	})
 	for i, cause := range causes {
-		causes[i] = cause + " " + Seconds(s.ByCause[cause])
+		causes[i] = cause + " " + cli.Seconds(s.ByCause[cause])
 	}
-	longest := Seconds(s.Longest)
+	longest := cli.Seconds(s.Longest)
 	if s.Worst != "" {
 		longest += " for " + s.Worst
 	}
-	return fmt.Sprintf("%s in %s waits, longest %s: %s", Seconds(s.Total), Count(s.Count), longest, strings.Join(causes, ", "))
+	return fmt.Sprintf("%s in %s waits, longest %s: %s", cli.Seconds(s.Total), cli.Count(s.Count), longest, strings.Join(causes, ", "))
 }
 
 func readText(r ReadStats) string {
@@ -129,7 +130,7 @@ func readText(r ReadStats) string {
 	if r.Gets > 0 {
 		parts = append(parts, fmt.Sprintf("%.2f tables and %.3f device reads a get", perGet(r.TablesProbed, r.Gets), perGet(r.BlockReads, r.Gets)))
 	} else if r.BlockReads > 0 {
-		parts = append(parts, fmt.Sprintf("%s device reads", Count(r.BlockReads)))
+		parts = append(parts, fmt.Sprintf("%s device reads", cli.Count(r.BlockReads)))
 	}
 	if absent := r.FilterNegatives + r.FilterFalsePositives; absent > 0 {
 		parts = append(parts, fmt.Sprintf("filter false positives %.2f %%", 100*float64(r.FilterFalsePositives)/float64(absent)))
@@ -146,11 +147,11 @@ func (t *Text) ledger(a Amplification) {
 	for _, r := range a.Rows {
 		most = max(most, r.Bytes)
 	}
-	t.printf("  %-9s %s accepted\n", "written", Bytes(a.UserBytes))
+	t.printf("  %-9s %s accepted\n", "written", cli.Bytes(a.UserBytes))
 	for _, r := range a.Rows {
-		t.printf("    %-22s %10s  %5.2f  %s\n", rowName(r), Bytes(r.Bytes), a.Of(r.Bytes), t.paint(blue, Bar(r.Bytes, most)))
+		t.printf("    %-22s %10s  %5.2f  %s\n", rowName(r), cli.Bytes(r.Bytes), a.Of(r.Bytes), t.paint(blue, Bar(r.Bytes, most)))
 	}
-	t.printf("    %-22s %10s  %5.2f  %s\n", "total", Bytes(a.Total), a.Factor, t.kernel(a))
+	t.printf("    %-22s %10s  %5.2f  %s\n", "total", cli.Bytes(a.Total), a.Factor, t.kernel(a))
 }
 
 func rowName(r WriteRow) string {
@@ -168,9 +169,9 @@ func (t *Text) kernel(a Amplification) string {
 	if !a.Kernel.Comparable {
 		return "kernel's count not comparable: " + a.Kernel.Note
 	}
-	s := fmt.Sprintf("kernel %s, %.2f (%s)", Bytes(a.Kernel.Bytes), a.Kernel.Factor, a.Kernel.difference())
+	s := fmt.Sprintf("kernel %s, %.2f (%s)", cli.Bytes(a.Kernel.Bytes), a.Kernel.Factor, a.Kernel.difference())
 	if a.Kernel.Cancelled > 0 {
-		s += fmt.Sprintf(", %s cancelled", Bytes(a.Kernel.Cancelled))
+		s += fmt.Sprintf(", %s cancelled", cli.Bytes(a.Kernel.Cancelled))
 	}
 	return s
 }
@@ -186,7 +187,7 @@ func (t *Text) levels(levels []LevelStats) {
 		if l.Tables == 0 {
 			continue
 		}
-		t.printf("  %-9s L%d %5d tables %10s  %s\n", name, l.Level, l.Tables, Bytes(l.Bytes), t.paint(blue, Bar(l.Bytes, most)))
+		t.printf("  %-9s L%d %5d tables %10s  %s\n", name, l.Level, l.Tables, cli.Bytes(l.Bytes), t.paint(blue, Bar(l.Bytes, most)))
 		name = ""
 	}
 }
@@ -199,12 +200,12 @@ func (t *Text) Whole(r Run) {
 	case w.Problem() != "":
 		verdict = t.paint(red, "ledger and kernel DISAGREE: ")
 	case w.Kernel.Comparable && w.rest() > 0:
-		verdict = fmt.Sprintf("the engine told %s of it, the rest is the kernel's: ", Bytes(w.Total-w.rest()))
+		verdict = fmt.Sprintf("the engine told %s of it, the rest is the kernel's: ", cli.Bytes(w.Total-w.rest()))
 	case w.Kernel.Comparable:
 		verdict = t.paint(green, "ledger and kernel agree: ")
 	}
 	t.printf("%s  %s accepted, %s written, %.2f for one; %s%s; peak resident %s\n",
-		t.paint(bold, r.Name), Bytes(w.UserBytes), Bytes(w.Total), w.Factor, verdict, t.kernel(w), Bytes(r.Whole.PeakRSS))
+		t.paint(bold, r.Name), cli.Bytes(w.UserBytes), cli.Bytes(w.Total), w.Factor, verdict, t.kernel(w), cli.Bytes(r.Whole.PeakRSS))
 	if r.Isolation != nil && r.Isolation.Process {
 		t.printf("  %s\n", *r.Isolation)
 	}
@@ -226,22 +227,4 @@ func Bar(n, most int64) string {
 		bar += string([]rune("▏▎▍▌▋▊▉")[rest-1])
 	}
 	return bar
-}
-
-// Seconds prints a duration with three digits and the unit that fits: "84.3 µs".
-func Seconds(d time.Duration) string {
-	f := float64(d)
-	switch {
-	case d < 0:
-		return "-" + Seconds(-d)
-	case d < time.Microsecond:
-		return fmt.Sprintf("%d ns", int64(d))
-	case d < time.Millisecond:
-		return threeDigits(f/1e3) + " µs"
-	case d < time.Second:
-		return threeDigits(f/1e6) + " ms"
-	case d < 100*time.Second:
-		return threeDigits(f/1e9) + " s"
-	}
-	return d.Round(time.Second).String()
 }

@@ -11,6 +11,9 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/results"
 )
 
 // exampleRun is a run with every part filled in.
@@ -135,17 +138,12 @@ func TestColourOnlyWhereWanted(t *testing.T) {
 	require.NoError(t, err)
 	defer f.Close()
 	require.False(t, NewText(f).color, "a file is no terminal")
-	require.Nil(t, NewProgress(f, "x", "y", 1))
-	var none *Progress
-	none.Add(1)
-	none.At(1, 2)
-	none.Finish()
 }
 
 // TestReportJSON pins the schema: a change of this file means a new schema number, unless it
 // only adds fields.
 func TestReportJSON(t *testing.T) {
-	r := &Report{Schema: Schema, Kind: "run", Time: time.Unix(0, 0).UTC(), Config: DefaultConfig(), Runs: []Run{exampleRun()}}
+	r := &Report{Schema: Schema, Kind: "run", Origin: results.Origin{Time: time.Unix(0, 0).UTC()}, Config: DefaultConfig(), Runs: []Run{exampleRun()}}
 	r.Runs[0].Phases[0].Series = []Point{{At: time.Second, Ops: 5}}
 	r.Runs[0].DataSet = &DataSet{Name: "x"}
 	var b bytes.Buffer
@@ -192,23 +190,6 @@ func TestKernelCheck(t *testing.T) {
 	}
 	require.Equal(t, "oddfs does not count writes", at(100<<20, 0, "oddfs").Kernel.Note)
 	require.Contains(t, amplification(1, nil, processMark{}, processMark{}, "ext4").Kernel.Note, "does not show")
-}
-
-func TestProgressLine(t *testing.T) {
-	now := time.Unix(100, 0)
-	p := newProgress(&bytes.Buffer{}, "load", "pairs", 1000, func() time.Time { return now })
-	require.Equal(t, "load  [----------------------------]   0 %  0 pairs", p.line())
-	now = now.Add(2 * time.Second)
-	p.Add(250)
-	require.Equal(t, "load  [#######---------------------]  25 %  250 pairs  125/s  ETA 6s", p.line())
-	p.At(50, 100)
-	require.Equal(t, "load  [##############--------------]  50 %  250 pairs  125/s  ETA 2s", p.line())
-	q := newProgress(&bytes.Buffer{}, "settling", "", 0, func() time.Time { return now })
-	now = now.Add(3 * time.Second)
-	require.Equal(t, "settling  3s", q.line())
-	p.Finish()
-	p.Finish()
-	require.True(t, strings.HasPrefix(p.w.(*bytes.Buffer).String(), "\r\x1b[K"))
 }
 
 func TestQuantiles(t *testing.T) {
@@ -276,7 +257,7 @@ func TestOnlyOwnDirectoriesAreUsed(t *testing.T) {
 	foreign := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(foreign, "notes"), nil, 0o666))
 	_, _, err := WorkDir(foreign)
-	var usage *UsageError
+	var usage *cli.UsageError
 	require.ErrorAs(t, err, &usage)
 	require.ErrorContains(t, err, "holds notes and was not made by kvbench")
 	left, err := os.ReadDir(foreign)

@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
-func shape(keys int64, value, memtable Size) Config {
+func shape(keys int64, value, memtable cli.Size) Config {
 	c := DefaultConfig()
 	c.Keys, c.ValueSize, c.Memtable = keys, value, memtable
 	return c

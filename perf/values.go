@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+
+	"github.com/cambiumdb/cambium/internal/splitmix"
 )
 
 // Values makes the values of a benchmark and tells a wrong one from a right one. A value is a
@@ -20,14 +22,14 @@ const (
 
 // NewValues makes values that a good compressor shrinks to 1/compressible.
 func NewValues(seed uint64, compressible float64) Values {
-	return Values{salt: saltOf(seed, "values"), ratio: max(1, compressible)}
+	return Values{salt: splitmix.Salt(seed, "values"), ratio: max(1, compressible)}
 }
 
-func (v Values) tag(index int64) uint64 { return draw(v.salt, index) }
+func (v Values) tag(index int64) uint64 { return splitmix.At(v.salt, index) }
 
 // Fill overwrites dst with the value of that version of the key.
 func (v Values) Fill(dst []byte, index int64, version uint64) {
-	state := mix(v.tag(index) ^ mix(version+golden))
+	state := splitmix.Mix(v.tag(index) ^ splitmix.Mix(version+splitmix.Gamma))
 	header := 0
 	if len(dst) >= valueHeader {
 		header = valueHeader
@@ -39,8 +41,8 @@ func (v Values) Fill(dst []byte, index int64, version uint64) {
 		rest = rest[len(piece):]
 		fresh := max(1, header, int(float64(len(piece))/v.ratio))
 		for p := piece[header:fresh]; len(p) > 0; {
-			state += golden
-			x := mix(state)
+			state += splitmix.Gamma
+			x := splitmix.Mix(state)
 			if len(p) >= 8 {
 				binary.LittleEndian.PutUint64(p, x)
 				p = p[8:]

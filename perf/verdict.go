@@ -3,7 +3,7 @@ package perf
 import (
 	"math"
 
-	"github.com/cambiumdb/cambium/internal/grid"
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // wantedRatio is how much of a peer's write amplification one of this module's policies should
@@ -82,7 +82,7 @@ func (t *Text) Verdicts(verdicts []Verdict) {
 		return
 	}
 	t.printf("\n%s  the policy that writes least in no more space; it should write at most %.2f as much\n\n", t.paint(bold, "Beside each peer"), wantedRatio)
-	g := grid.New(0)
+	g := cli.NewGrid(0)
 	g.Row("", "step", "space at", "space", "write amp", "least of ours", "space", "write amp", "ratio", "met")
 	last, step := "", ""
 	for _, v := range verdicts {

@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // ownMark is the name of an empty file that tells kvbench's directories from those of others.
@@ -40,7 +43,7 @@ func ours(dir, mark string) error {
 		return fmt.Errorf("--dir: %w", err)
 	}
 	if _, err := os.Lstat(mark); err != nil && len(there) > 0 {
-		return Usagef("--dir %s holds %s and was not made by kvbench: give a new or an empty directory", dir, there[0].Name())
+		return cli.Usagef("--dir %s holds %s and was not made by kvbench: give a new or an empty directory", dir, there[0].Name())
 	}
 	return nil
 }
@@ -51,7 +54,7 @@ func tempParent() string {
 	if os.Getenv("TMPDIR") != "" {
 		return parent
 	}
-	if name, _, err := fileSystem(parent); err != nil || name == "tmpfs" || name == "ramfs" {
+	if name, _, err := sysinfo.FileSystem(parent); err != nil || name == "tmpfs" || name == "ramfs" {
 		return "."
 	}
 	return parent
@@ -60,14 +63,14 @@ func tempParent() string {
 // CheckSpace returns an error unless the device under dir has room for live bytes of keys and
 // values while they are being rewritten: two and a half times as much, and the logs.
 func CheckSpace(dir string, live int64) error {
-	name, free, err := fileSystem(dir)
+	name, free, err := sysinfo.FileSystem(dir)
 	if err != nil {
 		return err
 	}
 	need := live/2*5 + 256<<20
 	if have := free + diskUsage(dir); have < need {
-		return Usagef("%s (%s) has %s free, and %s of keys and values need about %s while they are rewritten: use fewer --keys, smaller values or another --dir",
-			dir, name, Bytes(free), Bytes(live), Bytes(need))
+		return cli.Usagef("%s (%s) has %s free, and %s of keys and values need about %s while they are rewritten: use fewer --keys, smaller values or another --dir",
+			dir, name, cli.Bytes(free), cli.Bytes(live), cli.Bytes(need))
 	}
 	return nil
 }

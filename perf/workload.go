@@ -4,6 +4,9 @@ import (
 	"encoding/binary"
 	"hash/fnv"
 	"strings"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/splitmix"
 )
 
 // ActionKind is what an operation of a workload does.
@@ -78,8 +81,8 @@ var overwrite = &Workload{
 	Name: "overwrite", Writes: true, share: 1,
 	About: "replace values of uniformly drawn keys (with replacement), as many as there are keys",
 	at: func(s *Stream, i int64) Action {
-		x := draw(s.salt, i)
-		return Action{Kind: ActionPut, Key: below(x, s.keys), Version: mix(x) | 1}
+		x := splitmix.At(s.salt, i)
+		return Action{Kind: ActionPut, Key: splitmix.Below(x, s.keys), Version: splitmix.Mix(x) | 1}
 	},
 }
 
@@ -87,8 +90,8 @@ var overwriteZipfian = &Workload{
 	Name: "overwrite-zipfian", Writes: true, zipfian: true, share: 1,
 	About: "overwrite with keys drawn by YCSB's scrambled zipfian, 0.99",
 	at: func(s *Stream, i int64) Action {
-		x := draw(s.salt, i)
-		return Action{Kind: ActionPut, Key: s.zipfKey(x, s.keys), Version: mix(x) | 1}
+		x := splitmix.At(s.salt, i)
+		return Action{Kind: ActionPut, Key: s.zipfKey(x, s.keys), Version: splitmix.Mix(x) | 1}
 	},
 }
 
@@ -96,7 +99,7 @@ var overwriteZipfian = &Workload{
 func Workloads() []*Workload {
 	randomGet := func(absent bool) func(s *Stream, i int64) Action {
 		return func(s *Stream, i int64) Action {
-			return Action{Kind: ActionGet, Key: below(draw(s.salt, i), s.keys), Absent: absent}
+			return Action{Kind: ActionGet, Key: splitmix.Below(splitmix.At(s.salt, i), s.keys), Absent: absent}
 		}
 	}
 	return []*Workload{
@@ -108,7 +111,7 @@ func Workloads() []*Workload {
 		{
 			Name: "fillrandom", Fill: true, Writes: true, share: 1,
 			About: "write every key once, in random order",
-			at:    func(s *Stream, i int64) Action { return Action{Kind: ActionPut, Key: s.order.at(i)} },
+			at:    func(s *Stream, i int64) Action { return Action{Kind: ActionPut, Key: s.order.At(i)} },
 		},
 		overwrite,
 		{
@@ -125,7 +128,7 @@ func Workloads() []*Workload {
 			Name: "seekrandom", share: 10,
 			About: "new iterator, seek to a uniformly drawn key, visit 50 entries",
 			at: func(s *Stream, i int64) Action {
-				return Action{Kind: ActionScan, Key: below(draw(s.salt, i), s.keys), Limit: ScanLength}
+				return Action{Kind: ActionScan, Key: splitmix.Below(splitmix.At(s.salt, i), s.keys), Limit: ScanLength}
 			},
 		},
 		{
@@ -158,11 +161,11 @@ func FindWorkloads(names ...string) ([]*Workload, error) {
 			for i, w := range known {
 				all[i] = w.Name
 			}
-			return nil, Usagef("no workload is called %q: there are %s", name, strings.Join(all, ", "))
+			return nil, cli.Usagef("no workload is called %q: there are %s", name, strings.Join(all, ", "))
 		}
 	}
 	if len(out) == 0 {
-		return nil, Usagef("no workload named: try fillrandom,readrandom")
+		return nil, cli.Usagef("no workload named: try fillrandom,readrandom")
 	}
 	return out, nil
 }
@@ -190,10 +193,10 @@ func (w *Workload) Stream(c Config, round int) *Stream {
 // streamOver is Stream where the phases before have left that many records.
 func (w *Workload) streamOver(c Config, round int, records int64) *Stream {
 	s := &Stream{
-		salt:     saltOf(c.Seed, w.Name) + uint64(round)*golden,
+		salt:     splitmix.Salt(c.Seed, w.Name) + uint64(round)*splitmix.Gamma,
 		keys:     records,
 		capacity: records,
-		order:    newPermutation(records, saltOf(c.Seed, "order")),
+		order:    splitmix.NewPermutation(records, splitmix.Salt(c.Seed, "order")),
 		at:       w.at,
 	}
 	if w.Hashed || w.zipfian {
@@ -211,7 +214,7 @@ type Stream struct {
 	salt     uint64
 	keys     int64 // at its beginning
 	capacity int64 // keys and those that inserts may add, for drawing
-	order    permutation
+	order    splitmix.Permutation
 	zipf     scrambled
 	at       func(s *Stream, i int64) Action
 }

@@ -1,6 +1,10 @@
 package perf
 
-import "context"
+import (
+	"context"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+)
 
 // sampleGets is how many reads measure the work of a get after each step of writeamp.
 const sampleGets = 20_000
@@ -31,7 +35,7 @@ func (b *Bench) WriteAmp(ctx context.Context, dir, over string) (Run, error) {
 		return Run{}, err
 	}
 	if used := diskUsage(dir); used > 0 {
-		return Run{}, Usagef("%s holds %s already: writeamp wants a new directory", dir, Bytes(used))
+		return Run{}, cli.Usagef("%s holds %s already: writeamp wants a new directory", dir, cli.Bytes(used))
 	}
 	steps, err := writeAmpSequence(one.Config, over)
 	if err != nil {

@@ -4,6 +4,9 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/splitmix"
 )
 
 // insertEvery: the workloads that insert do so once in every 20 operations, at a random place of
@@ -25,10 +28,10 @@ var ycsbLoad = &Workload{
 func YCSB() []*Workload {
 	mixed := func(read, other ActionKind, reads float64) func(s *Stream, i int64) Action {
 		return func(s *Stream, i int64) Action {
-			x := draw(s.salt, i)
+			x := splitmix.At(s.salt, i)
 			a := Action{Kind: read, Key: s.zipfKey(x, s.keys)}
-			if uniform(mix(x+golden)) >= reads {
-				a.Kind, a.Version = other, mix(x)|1
+			if uniform(splitmix.Mix(x+splitmix.Gamma)) >= reads {
+				a.Kind, a.Version = other, splitmix.Mix(x)|1
 			}
 			return a
 		}
@@ -53,7 +56,7 @@ func YCSB() []*Workload {
 			Name: "ycsb-d", Writes: true, Hashed: true, share: 1, inserts: true,
 			About: "95 % reads of the latest records, 5 % inserts",
 			at: func(s *Stream, i int64) Action {
-				x := draw(s.salt, i)
+				x := splitmix.At(s.salt, i)
 				n, insert := s.recordsBefore(i)
 				if insert {
 					return Action{Kind: ActionInsert, Key: n}
@@ -66,7 +69,7 @@ func YCSB() []*Workload {
 			Name: "ycsb-e", Writes: true, Hashed: true, share: 10, inserts: true,
 			About: "95 % scans of 1 to 100 records from a zipfian one, 5 % inserts",
 			at: func(s *Stream, i int64) Action {
-				x := draw(s.salt, i)
+				x := splitmix.At(s.salt, i)
 				n, insert := s.recordsBefore(i)
 				if insert {
 					return Action{Kind: ActionInsert, Key: n}
@@ -74,10 +77,10 @@ func YCSB() []*Workload {
 				// As YCSB: drawn from all records there will be, again while it is a later one.
 				key := s.zipfKey(x, s.capacity)
 				for y := x; key >= n; {
-					y = mix(y + golden)
+					y = splitmix.Mix(y + splitmix.Gamma)
 					key = s.zipfKey(y, s.capacity)
 				}
-				return Action{Kind: ActionScan, Key: key, Limit: 1 + int(below(mix(x^golden), maxScan))}
+				return Action{Kind: ActionScan, Key: key, Limit: 1 + int(splitmix.Below(splitmix.Mix(x^splitmix.Gamma), maxScan))}
 			},
 		},
 		{
@@ -99,11 +102,11 @@ func FindYCSB(names ...string) ([]*Workload, error) {
 			}
 		}
 		if !found {
-			return nil, Usagef("YCSB has no workload %q: there are A, B, C, D, E, F", name)
+			return nil, cli.Usagef("YCSB has no workload %q: there are A, B, C, D, E, F", name)
 		}
 	}
 	if out == nil {
-		return nil, Usagef("no workload named: try A,B,C,D,E,F")
+		return nil, cli.Usagef("no workload named: try A,B,C,D,E,F")
 	}
 	return out, nil
 }
@@ -115,7 +118,7 @@ func (s *Stream) zipfKey(x uint64, items int64) int64 { return s.zipf.item(x, it
 // all operations before it been performed, and whether operation i itself is an insert.
 func (s *Stream) recordsBefore(i int64) (n int64, insert bool) {
 	block, place := i/insertEvery, i%insertEvery
-	at := below(draw(s.salt^golden, block), insertEvery)
+	at := splitmix.Below(splitmix.At(s.salt^splitmix.Gamma, block), insertEvery)
 	n = s.keys + block
 	if place > at {
 		n++
@@ -142,7 +145,9 @@ func AppendHashedKey(dst []byte, size int, record int64) []byte {
 }
 
 // recordHash is a bijection.
-func recordHash(record int64) uint64 { return mix(uint64(record)*golden + golden) }
+func recordHash(record int64) uint64 {
+	return splitmix.Mix(uint64(record)*splitmix.Gamma + splitmix.Gamma)
+}
 
 // inserted knows which records of a stream that inserts are there: all below the frontier. An
 // operation may meet a record that another thread has not finished inserting; then it may find

@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/splitmix"
 )
 
 func TestZipfianIsYCSBs(t *testing.T) {
@@ -32,7 +35,7 @@ func TestZipfianIsYCSBs(t *testing.T) {
 	counts := make([]int, 1000)
 	const draws = 200_000
 	for i := range int64(draws) {
-		counts[z.rank(uniform(draw(1, i)))]++
+		counts[z.rank(uniform(splitmix.At(1, i)))]++
 	}
 	require.InDelta(t, 1/zetaSum(1000), float64(counts[0])/draws, 0.005, "the hottest of 1000 gets 13 %")
 	require.Greater(t, counts[0], counts[1])
@@ -142,6 +145,6 @@ func TestYCSBRuns(t *testing.T) {
 	c.KeySize = 8
 	b.Config = c
 	_, err = b.YCSB(context.Background(), t.TempDir(), w)
-	var usage *UsageError
+	var usage *cli.UsageError
 	require.ErrorAs(t, err, &usage)
 }

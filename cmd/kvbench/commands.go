@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf"
 )
 
@@ -34,6 +35,8 @@ progress bar to stderr.`,
 		},
 		Args: cobra.NoArgs,
 	}
+	root.Version = cli.Version()
+	root.Flags().Bool("version", false, "print the version and exit")
 	root.AddCommand(runCommand(parsed), ycsbCommand(parsed), loadCommand(parsed), writeampCommand(parsed), scenarioCommand(parsed), clusterCommand(parsed), compareCommand(parsed), doctorCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
 	return root
 }

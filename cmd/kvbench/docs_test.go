@@ -18,7 +18,7 @@ func TestDocsNameWhatIsThere(t *testing.T) {
 	require.NoError(t, err)
 	text := string(b)
 	parsed := false
-	flags := map[string]bool{"help": true, "verify": true, "generate": true}
+	flags := map[string]bool{"help": true, "version": true, "verify": true, "generate": true}
 	for _, cmd := range rootCommand(&parsed).Commands() {
 		if cmd.Hidden || cmd.Name() == "completion" || cmd.Name() == "help" {
 			continue

@@ -20,6 +20,7 @@ import (
 	"syscall"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf"
 )
 
@@ -64,7 +65,7 @@ func run(ctx context.Context, args []string) int {
 }
 
 func exitCode(err error) int {
-	var usage *perf.UsageError
+	var usage *cli.UsageError
 	switch {
 	case errors.As(err, &usage):
 		return 2

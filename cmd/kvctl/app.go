@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/inspect"
-	"github.com/cambiumdb/cambium/perf"
 )
 
 // app is one invocation.
@@ -71,6 +71,8 @@ Exit codes
 func (a *app) rootCommand() *cobra.Command {
 	root := a.group("kvctl", "look into databases and clusters and change them", longHelp)
 	root.SilenceErrors, root.SilenceUsage = true, true
+	root.Version = cli.Version()
+	root.Flags().Bool("version", false, "print the version and exit")
 	f := root.PersistentFlags()
 	f.StringVarP(&a.output, "output", "o", string(inspect.Text), "form of the data on stdout: table, json or jsonl")
 	f.BoolVar(&a.verbose, "verbose", false, "say on stderr what the engine logs")
@@ -178,7 +180,7 @@ func (a *app) hexFlag(f *pflag.FlagSet) {
 func (a *app) printer(full bool) *inspect.Printer {
 	return inspect.NewPrinter(a.stdout, a.format, inspect.Style{
 		Hex: a.hex, Full: full,
-		Color: os.Getenv("NO_COLOR") == "" && perf.IsTerminal(a.stdout),
+		Color: os.Getenv("NO_COLOR") == "" && cli.IsTerminal(a.stdout),
 	})
 }
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/inspect"
-	"github.com/cambiumdb/cambium/perf"
 )
 
 // member is a node of the ring.
@@ -132,7 +132,7 @@ func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "cluster %s, epoch %d, as %s sees it; metadata %s; %d of 65536 slots to compare\n", s.Ring.ClusterID, s.Ring.Epoch, s.By, s.Metadata, s.Dirty)
 	rows := [][]string{{"name", "state", "since", "share", "data", "hints", "epoch", "why"}}
 	for _, m := range s.Members {
-		rows = append(rows, []string{m.Name, m.State, timeText(m.Since), fmt.Sprintf("%.1f %%", 100*m.Share), perf.Bytes(int64(m.Data)), perf.Bytes(int64(m.Hints)),
+		rows = append(rows, []string{m.Name, m.State, timeText(m.Since), fmt.Sprintf("%.1f %%", 100*m.Share), cli.Bytes(int64(m.Data)), cli.Bytes(int64(m.Hints)),
 			fmt.Sprint(m.Epoch), dash(m.Reason)})
 	}
 	writeRows(w, rows)
@@ -142,7 +142,7 @@ func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 	}
 	if c := s.Change; c != nil {
 		fmt.Fprintf(w, "\nchange %s: %s; at %s, driven by %s; %s of %s moved, %d keys\n", c.ID, strings.Join(c.Changes, ", "), c.Stage, c.Owner,
-			perf.Bytes(int64(c.Moved)), perf.Bytes(int64(c.Planned)), c.Keys)
+			cli.Bytes(int64(c.Moved)), cli.Bytes(int64(c.Planned)), c.Keys)
 		if len(c.Waiting) > 0 {
 			fmt.Fprintf(w, "it waits for %s\n", strings.Join(c.Waiting, ", "))
 		}
@@ -201,7 +201,7 @@ func (r *hints) WriteText(w io.Writer, _ inspect.Style) {
 	}
 	rows := [][]string{{"kept by", "for", "bytes", "oldest", "state", "kept", "handed over", "refused"}}
 	for _, h := range r.Hints {
-		rows = append(rows, []string{h.Node, h.Target, perf.Bytes(int64(h.Bytes)), timeText(h.Oldest), h.State, fmt.Sprint(h.Kept), fmt.Sprint(h.HandedOver), fmt.Sprint(h.Refused)})
+		rows = append(rows, []string{h.Node, h.Target, cli.Bytes(int64(h.Bytes)), timeText(h.Oldest), h.State, fmt.Sprint(h.Kept), fmt.Sprint(h.HandedOver), fmt.Sprint(h.Refused)})
 	}
 	writeRows(w, rows)
 }
@@ -239,10 +239,10 @@ func (p *plan) WriteText(w io.Writer, _ inspect.Style) {
 		p.writeNotes(w)
 		return
 	}
-	fmt.Fprintf(w, "plan %s, for epoch %d: moves %s in %d ranges, in about %s\n", p.ID, p.Epoch, perf.Bytes(int64(p.Bytes)), p.Ranges, perf.Seconds(time.Duration(p.Seconds*float64(time.Second))))
+	fmt.Fprintf(w, "plan %s, for epoch %d: moves %s in %d ranges, in about %s\n", p.ID, p.Epoch, cli.Bytes(int64(p.Bytes)), p.Ranges, cli.Seconds(time.Duration(p.Seconds*float64(time.Second))))
 	rows := [][]string{{"from", "to", "ranges", "bytes"}}
 	for _, m := range p.Moves {
-		rows = append(rows, []string{m.From, m.To, fmt.Sprint(m.Ranges), perf.Bytes(int64(m.Bytes))})
+		rows = append(rows, []string{m.From, m.To, fmt.Sprint(m.Ranges), cli.Bytes(int64(m.Bytes))})
 	}
 	writeRows(w, rows)
 	p.writeNotes(w)

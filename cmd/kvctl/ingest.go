@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/inspect"
-	"github.com/cambiumdb/cambium/perf"
 )
 
 // ingested is the result of an ingest.
@@ -25,7 +25,7 @@ type ingested struct {
 
 // WriteText writes the result and the bytes written by cause.
 func (r *ingested) WriteText(w io.Writer, s inspect.Style) {
-	fmt.Fprintf(w, "ingested %d tables of %s\n", r.Tables, perf.Bytes(r.Bytes))
+	fmt.Fprintf(w, "ingested %d tables of %s\n", r.Tables, cli.Bytes(r.Bytes))
 	if r.Linked > 0 {
 		fmt.Fprintf(w, "%d of them share their bytes with the given files: remove or rename these, but do not write into them\n", r.Linked)
 	}

@@ -11,8 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/dataset"
 	"github.com/cambiumdb/cambium/internal/inspect"
-	"github.com/cambiumdb/cambium/perf"
 )
 
 // loaded is the result of a load.
@@ -27,7 +28,7 @@ type loaded struct {
 
 // WriteText writes the result and the bytes written by cause.
 func (l *loaded) WriteText(w io.Writer, s inspect.Style) {
-	fmt.Fprintf(w, "loaded %s pairs, %s, in %s\n", perf.Count(l.Pairs), perf.Bytes(l.Bytes), perf.Seconds(time.Duration(l.Elapsed*float64(time.Second))))
+	fmt.Fprintf(w, "loaded %s pairs, %s, in %s\n", cli.Count(l.Pairs), cli.Bytes(l.Bytes), cli.Seconds(time.Duration(l.Elapsed*float64(time.Second))))
 	if l.Writes != nil {
 		l.Writes.WriteText(w, s)
 	}
@@ -46,7 +47,7 @@ beginning of the file.`, 1,
 			if err != nil {
 				return err
 			}
-			src, err := perf.OpenPairs(args[0])
+			src, err := dataset.Open(args[0])
 			if err != nil && isDir(args[0]) {
 				return usagef("%w", err)
 			}
@@ -55,12 +56,12 @@ beginning of the file.`, 1,
 			}
 			defer src.Close()
 			result := &loaded{Op: "load", File: args[0]}
-			bar := perf.NewProgress(a.stderr, "load", "pairs", 0)
+			bar := cli.NewProgress(a.stderr, "load", "pairs", 0)
 			defer bar.Finish()
 			err = a.writing(true, func(db *engine.DB) error { return a.load(ctx, db, src, opts, bar, result) })
 			bar.Finish()
 			if err != nil {
-				fmt.Fprintf(a.stderr, "%s pairs were stored before this:\n", perf.Count(result.Pairs))
+				fmt.Fprintf(a.stderr, "%s pairs were stored before this:\n", cli.Count(result.Pairs))
 				return err
 			}
 			return a.printer(false).Report(result)
@@ -78,7 +79,7 @@ const (
 	loadBatchBytes = 1 << 20
 )
 
-func (a *app) load(ctx context.Context, db *engine.DB, src perf.PairSource, opts *engine.WriteOptions, bar *perf.Progress, result *loaded) error {
+func (a *app) load(ctx context.Context, db *engine.DB, src dataset.Source, opts *engine.WriteOptions, bar *cli.Progress, result *loaded) error {
 	start := time.Now()
 	b := db.NewBatch()
 	pairs, bytes := int64(0), int64(0) // in b

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/inspect"
-	"github.com/cambiumdb/cambium/perf"
 )
 
 func (a *app) getCommand() *cobra.Command {
@@ -54,7 +54,7 @@ func (a *app) printValue(key, value []byte, raw bool) error {
 	case a.hex:
 		_, err := fmt.Fprintf(a.stdout, "%x\n", value)
 		return err
-	case perf.IsTerminal(a.stdout) && !printable(value):
+	case cli.IsTerminal(a.stdout) && !printable(value):
 		_, err := io.WriteString(a.stdout, inspect.Escape(value)+"\n")
 		return err
 	}
@@ -211,7 +211,7 @@ func (a *app) checkCommand() *cobra.Command {
 	cmd := a.command("check", "read every byte and verify it",
 		"Verifies checksums, order, counts and filters of every table and blob file, the\nmanifest's rules, and that the logs can be replayed. Changes nothing.", 0,
 		func(ctx context.Context, _ []string) error {
-			bar := perf.NewProgress(a.stderr, "check", "files", 0)
+			bar := cli.NewProgress(a.stderr, "check", "files", 0)
 			report, err := inspect.CheckDir(ctx, a.db, a.options(), func(_ string, done, total int) {
 				bar.Add(1)
 				bar.At(int64(done), int64(total))

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/inspect"
-	"github.com/cambiumdb/cambium/perf"
 )
 
 // written is the result of a write, for programs: people get silence.
@@ -225,7 +225,7 @@ func (m *maintained) WriteText(w io.Writer, s inspect.Style) {
 		fmt.Fprintf(w, "checkpoint in %s\n", m.Dir)
 		return
 	}
-	fmt.Fprintf(w, "compacted: tables and blob files took %s, now %s\n", perf.Bytes(m.Before), perf.Bytes(m.After))
+	fmt.Fprintf(w, "compacted: tables and blob files took %s, now %s\n", cli.Bytes(m.Before), cli.Bytes(m.After))
 	if m.Writes != nil {
 		m.Writes.WriteText(w, s)
 	}

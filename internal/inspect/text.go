@@ -5,12 +5,12 @@ import (
 	"io"
 	"strconv"
 
-	"github.com/cambiumdb/cambium/internal/grid"
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // newGrid returns a grid whose first row is a heading in this style.
-func (s Style) newGrid(left ...int) *grid.Grid {
-	g := grid.New(left...)
+func (s Style) newGrid(left ...int) *cli.Grid {
+	g := cli.NewGrid(left...)
 	g.Heading = s.heading
 	return g
 }

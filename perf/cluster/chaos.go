@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // Event is something that is done to a server while a step goes on.
@@ -35,7 +35,7 @@ func ParseChaos(s string) (events []Event, err error) {
 	for text := range strings.SplitSeq(s, ",") {
 		e, ok := parseEvent(strings.TrimSpace(text))
 		if !ok {
-			return nil, perf.Usagef("--chaos %q is not an event: write it like kill:n3@30s, kill:n3@30s+5s (started again after 5s) or stop:n2@5s+3s", text)
+			return nil, cli.Usagef("--chaos %q is not an event: write it like kill:n3@30s, kill:n3@30s+5s (started again after 5s) or stop:n2@5s+3s", text)
 		}
 		events = append(events, e)
 	}
@@ -43,7 +43,7 @@ func ParseChaos(s string) (events []Event, err error) {
 	for i, e := range events {
 		for _, later := range events[i+1:] {
 			if later.Node == e.Node && (e.For == 0 || later.At < e.At+e.For) {
-				return nil, perf.Usagef("--chaos: %s is to happen while %s lasts", later, e)
+				return nil, cli.Usagef("--chaos: %s is to happen while %s lasts", later, e)
 			}
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
@@ -20,7 +20,7 @@ type Config struct {
 	Sync         string        `json:"sync"`            // of the nodes that are started: per-write, per-second
 	Clients      int           `json:"clients"`
 	Keys         int64         `json:"keys"`
-	ValueSize    perf.Size     `json:"value_size"`
+	ValueSize    cli.Size      `json:"value_size"`
 	Compressible float64       `json:"compressible"`
 	Mixes        []Mix         `json:"mixes"`
 	Rate         Rate          `json:"rate"`
@@ -44,33 +44,33 @@ const linearizable = "linearizable"
 // engines are all that are measured.
 func (c Config) engines() []string { return append([]string{loadgen.Cambium}, c.Peers...) }
 
-// validate returns a perf.UsageError that names the first field out of its bounds.
+// validate returns a cli.UsageError that names the first field out of its bounds.
 func (c Config) validate() error {
 	switch {
 	case len(c.Endpoints) > 0 && c.Nodes > 0:
-		return perf.Usagef("--endpoint and --start exclude each other: measure a cluster that runs, or one that is started here")
+		return cli.Usagef("--endpoint and --start exclude each other: measure a cluster that runs, or one that is started here")
 	case len(c.Endpoints) == 0 && (c.Nodes < 1 || c.Nodes > 9):
-		return perf.Usagef("--start %d: want 1 to 9 nodes, or --endpoint HOST:PORT of a cluster that runs", c.Nodes)
+		return cli.Usagef("--start %d: want 1 to 9 nodes, or --endpoint HOST:PORT of a cluster that runs", c.Nodes)
 	case len(c.Endpoints) > 0 && len(c.Chaos) > 0:
-		return perf.Usagef("--chaos signals processes that were started here: use it with --start")
+		return cli.Usagef("--chaos signals processes that were started here: use it with --start")
 	case c.Clients < 1 || c.Clients > 4096:
-		return perf.Usagef("--clients %d: want 1 to 4096", c.Clients)
+		return cli.Usagef("--clients %d: want 1 to 4096", c.Clients)
 	case c.Keys < int64(c.Clients) || c.Keys > 100_000_000:
-		return perf.Usagef("--keys %d: want %d, a key for each client, to 100,000,000", c.Keys, c.Clients)
+		return cli.Usagef("--keys %d: want %d, a key for each client, to 100,000,000", c.Keys, c.Clients)
 	case c.ValueSize < loadgen.MinValueSize || c.ValueSize > 1<<20:
-		return perf.Usagef("--value-size %s: want %d (key and version) to 1MiB", c.ValueSize, loadgen.MinValueSize)
+		return cli.Usagef("--value-size %s: want %d (key and version) to 1MiB", c.ValueSize, loadgen.MinValueSize)
 	case c.Duration <= 0:
-		return perf.Usagef("--duration %s: want a positive time such as 10s", c.Duration)
+		return cli.Usagef("--duration %s: want a positive time such as 10s", c.Duration)
 	case c.Rounds < 1 || c.Rounds > 100:
-		return perf.Usagef("--runs %d: want 1 to 100", c.Rounds)
+		return cli.Usagef("--runs %d: want 1 to 100", c.Rounds)
 	case len(c.Mixes) == 0:
-		return perf.Usagef("--phases is empty: want some of put, get, cas")
+		return cli.Usagef("--phases is empty: want some of put, get, cas")
 	case slices.ContainsFunc(c.Mixes, func(m Mix) bool { return m.CAS }) && (c.Consistency != linearizable || slices.Contains(c.Peers, loadgen.Redis)):
-		return perf.Usagef("--phases cas: want --consistency %s, and no peer but %s", linearizable, loadgen.Etcd)
+		return cli.Usagef("--phases cas: want --consistency %s, and no peer but %s", linearizable, loadgen.Etcd)
 	}
 	for _, p := range c.Peers {
 		if p != loadgen.Etcd && p != loadgen.Redis {
-			return perf.Usagef("--peer %q is not known: it takes %s, %s", p, loadgen.Etcd, loadgen.Redis)
+			return cli.Usagef("--peer %q is not known: it takes %s, %s", p, loadgen.Etcd, loadgen.Redis)
 		}
 	}
 	for _, f := range []struct {
@@ -81,12 +81,12 @@ func (c Config) validate() error {
 		{"--sync", c.Sync, []string{"per-write", "per-second"}},
 	} {
 		if !slices.Contains(f.want, f.got) {
-			return perf.Usagef("%s %q is not available: it takes %s", f.flag, f.got, strings.Join(f.want, ", "))
+			return cli.Usagef("%s %q is not available: it takes %s", f.flag, f.got, strings.Join(f.want, ", "))
 		}
 	}
 	for _, e := range c.Chaos {
 		if n := len(c.serverNames()); !slices.Contains(c.serverNames(), e.Node) {
-			return perf.Usagef("--chaos %s: there is no %s: the servers are n1 to n%d", e, e.Node, n)
+			return cli.Usagef("--chaos %s: there is no %s: the servers are n1 to n%d", e, e.Node, n)
 		}
 	}
 	return nil
@@ -114,7 +114,7 @@ func ParsePhases(s string) (all []Mix, err error) {
 		case "cas":
 			all = append(all, Mix{Name: "cas", CAS: true})
 		default:
-			return nil, perf.Usagef("--phases %q: %q is not known: it takes put, get, cas", s, word)
+			return nil, cli.Usagef("--phases %q: %q is not known: it takes put, get, cas", s, word)
 		}
 	}
 	return all, nil
@@ -128,12 +128,12 @@ func ParseMix(s string) (Mix, error) {
 		n, err := strconv.Atoi(value)
 		_, twice := shares[name]
 		if err != nil || n < 0 || twice || name != "put" && name != "get" {
-			return Mix{}, perf.Usagef("--mix %q: %q is not a share: write it like put=50,get=50", s, part)
+			return Mix{}, cli.Usagef("--mix %q: %q is not a share: write it like put=50,get=50", s, part)
 		}
 		shares[name] = n
 	}
 	if shares["put"]+shares["get"] != 100 {
-		return Mix{}, perf.Usagef("--mix %q: the shares make %d: want 100", s, shares["put"]+shares["get"])
+		return Mix{}, cli.Usagef("--mix %q: the shares make %d: want 100", s, shares["put"]+shares["get"])
 	}
 	return Mix{Name: "mix", Puts: shares["put"]}, nil
 }
@@ -159,7 +159,7 @@ func (r *Rate) Set(s string) error {
 	}
 	n, err := strconv.ParseFloat(s, 64)
 	if err != nil || !(n > 0 && n <= 1e9) {
-		return perf.Usagef("rate %q: want operations a second, max or half", s)
+		return cli.Usagef("rate %q: want operations a second, max or half", s)
 	}
 	*r = Rate(n)
 	return nil

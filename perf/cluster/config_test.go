@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
@@ -16,7 +16,7 @@ func TestMixesAndPhases(t *testing.T) {
 	require.Equal(t, Mix{Name: "mix", Puts: 20}, m)
 	for _, bad := range []string{"", "put", "put=50", "put=50,get=51", "put=50,put=50", "put=-1,get=101", "scan=100", "put=x,get=50"} {
 		_, err := ParseMix(bad)
-		require.ErrorAs(t, err, new(*perf.UsageError), bad)
+		require.ErrorAs(t, err, new(*cli.UsageError), bad)
 	}
 	all, err := ParsePhases("get,put,cas")
 	require.NoError(t, err)
@@ -68,7 +68,7 @@ func TestConfigValidation(t *testing.T) {
 		change(&c)
 		err := c.validate()
 		require.ErrorContains(t, err, want)
-		require.ErrorAs(t, err, new(*perf.UsageError))
+		require.ErrorAs(t, err, new(*cli.UsageError))
 	}
 }
 
@@ -82,7 +82,7 @@ func TestParseChaos(t *testing.T) {
 	require.Equal(t, "kill:n3@30s", events[2].String())
 	for _, bad := range []string{"kill", "kill:n3", "kill:@3s", "burn:n3@3s", "kill:n3@", "kill:n3@-1s", "kill:n3@3", "stop:n1@1s+", "stop:n1@1s+0s", "kill:n1@1s,", "kill:n1@1s,stop:n1@2s", "stop:n1@1s+2s,kill:n1@2s"} {
 		_, err := ParseChaos(bad)
-		require.ErrorAs(t, err, new(*perf.UsageError), bad)
+		require.ErrorAs(t, err, new(*cli.UsageError), bad)
 	}
 	none, err := ParseChaos("")
 	require.NoError(t, err)

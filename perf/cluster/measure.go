@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
@@ -154,7 +154,7 @@ func (m *engineBench) measureStep(ctx context.Context, mix Mix, rate float64, ch
 
 // record keeps what was measured.
 func (m *engineBench) record(got stepResult) {
-	m.progressf("  %-9s %-8s %s/s, p99 %s\n", got.Name, m.result.Engine, perf.Count(int64(got.Throughput)), perf.Seconds(got.mainLatency().P99))
+	m.progressf("  %-9s %-8s %s/s, p99 %s\n", got.Name, m.result.Engine, cli.Count(int64(got.Throughput)), cli.Seconds(got.mainLatency().P99))
 	m.result.Steps = append(m.result.Steps, got)
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/internal/results"
 	"github.com/cambiumdb/cambium/perf"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
@@ -21,8 +22,8 @@ type report struct {
 	Schema   string           `json:"schema"`
 	Time     time.Time        `json:"time"`
 	Command  []string         `json:"command,omitempty"`
-	Build    perf.Build       `json:"build"`
-	Machine  perf.Machine     `json:"machine"`
+	Build    results.Build    `json:"build"`
+	Machine  results.Machine  `json:"machine"`
 	Config   Config           `json:"config"`
 	Fairness []perf.Condition `json:"fairness,omitempty"`
 	Runs     []engineRun      `json:"runs"`

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/grid"
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
@@ -15,7 +15,7 @@ import (
 // print writes the tables for people.
 func (r *report) print(w io.Writer) {
 	fmt.Fprintf(w, "%s clients, %s keys of %d bytes, values of %s, consistency %s, sync %s, %s a step, %d round(s)\n",
-		perf.Count(int64(r.Config.Clients)), perf.Count(r.Config.Keys), keySize, perf.Bytes(int64(r.Config.ValueSize)),
+		cli.Count(int64(r.Config.Clients)), cli.Count(r.Config.Keys), keySize, cli.Bytes(int64(r.Config.ValueSize)),
 		r.Config.Consistency, r.Config.Sync, r.Config.Duration, r.Config.Rounds)
 	r.throughput(w)
 	r.latencies(w)
@@ -43,36 +43,36 @@ func (r *report) forEachRow(row func(name, engine string, list []stepResult)) {
 }
 
 func (r *report) throughput(w io.Writer) {
-	g := grid.New(0, 1)
+	g := cli.NewGrid(0, 1)
 	g.Row("step", "engine", "loop", "ops/s", "lowest", "highest", "servers' CPU/op", "clients' CPU/op")
 	r.forEachRow(func(name, engine string, list []stepResult) {
 		m, low, high := median(list)
 		loop := "closed"
 		if m.Rate > 0 {
-			loop = "open " + perf.Count(int64(m.Rate)) + "/s"
+			loop = "open " + cli.Count(int64(m.Rate)) + "/s"
 		}
 		servers := "-"
 		if m.ServerCPU != nil {
 			servers = perOp(*m.ServerCPU, float64(max(1, m.OK)))
 		}
-		g.Row(name, engine, loop, perf.Count(int64(m.Throughput)), perf.Count(int64(low)), perf.Count(int64(high)), servers, perOp(m.ClientCPU, float64(max(1, m.OK))))
+		g.Row(name, engine, loop, cli.Count(int64(m.Throughput)), cli.Count(int64(low)), cli.Count(int64(high)), servers, perOp(m.ClientCPU, float64(max(1, m.OK))))
 	})
 	fmt.Fprintf(w, "\nThroughput  each line is the round of median throughput; CPU time of all servers together\n\n")
 	g.Print(w)
 }
 
 func perOp(cpu time.Duration, ops float64) string {
-	return perf.Seconds(time.Duration(float64(cpu) / ops))
+	return cli.Seconds(time.Duration(float64(cpu) / ops))
 }
 
 func (r *report) latencies(w io.Writer) {
-	g := grid.New(0, 1, 2)
+	g := cli.NewGrid(0, 1, 2)
 	g.Row("step", "engine", "op", "p50", "p90", "p99", "p99.9", "max")
 	r.forEachRow(func(name, engine string, list []stepResult) {
 		m, _, _ := median(list)
 		for _, l := range []*perf.Latency{m.Puts, m.Gets} {
 			if l != nil {
-				g.Row(name, engine, l.Op, perf.Seconds(l.P50), perf.Seconds(l.P90), perf.Seconds(l.P99), perf.Seconds(l.P999), perf.Seconds(l.Max))
+				g.Row(name, engine, l.Op, cli.Seconds(l.P50), cli.Seconds(l.P90), cli.Seconds(l.P99), cli.Seconds(l.P999), cli.Seconds(l.Max))
 				name, engine = "", ""
 			}
 		}
@@ -85,7 +85,7 @@ func (r *report) latencies(w io.Writer) {
 func (r *report) pauses(w io.Writer) {
 	fmt.Fprintf(w, "\nPauses  what busy threads did not get of the processors in the second before the servers started, in the worst round\n\n")
 	_, engines := r.names()
-	g := grid.New(0, 1)
+	g := cli.NewGrid(0, 1)
 	for _, engine := range engines {
 		var worst perf.Pauses
 		for _, run := range r.Runs {
@@ -99,7 +99,7 @@ func (r *report) pauses(w io.Writer) {
 }
 
 func (r *report) outcomes(w io.Writer) {
-	g := grid.New(0, 1)
+	g := cli.NewGrid(0, 1)
 	g.Row("step", "engine", "ok", "failed", "unknown", "not begun", "stale", "missing", "siblings got", "made", "swaps lost", "longest gap", "median")
 	r.forEachRow(func(name, engine string, list []stepResult) {
 		var sum loadgen.Result
@@ -116,8 +116,8 @@ func (r *report) outcomes(w io.Writer) {
 			sum.MaxGap = max(sum.MaxGap, m.MaxGap)
 			sum.MedianGap = max(sum.MedianGap, m.MedianGap)
 		}
-		g.Row(name, engine, perf.Count(sum.OK), perf.Count(sum.Failed), perf.Count(sum.Unknown), perf.Count(sum.NotStarted), perf.Count(sum.Stale),
-			perf.Count(sum.Missing), perf.Count(sum.Siblings), perf.Count(sum.SiblingsCreated), perf.Count(sum.Retries), perf.Seconds(sum.MaxGap), perf.Seconds(sum.MedianGap))
+		g.Row(name, engine, cli.Count(sum.OK), cli.Count(sum.Failed), cli.Count(sum.Unknown), cli.Count(sum.NotStarted), cli.Count(sum.Stale),
+			cli.Count(sum.Missing), cli.Count(sum.Siblings), cli.Count(sum.SiblingsCreated), cli.Count(sum.Retries), cli.Seconds(sum.MaxGap), cli.Seconds(sum.MedianGap))
 	})
 	fmt.Fprintf(w, "\nOutcomes  of all rounds; gaps: the longest time without a success, of the worst client and of the client in the middle\n\n")
 	g.Print(w)
@@ -141,7 +141,7 @@ func (r *report) errors(w io.Writer) {
 		}
 		var words []string
 		for reason, n := range reasons {
-			words = append(words, fmt.Sprintf("%s %s", reason, perf.Count(n)))
+			words = append(words, fmt.Sprintf("%s %s", reason, cli.Count(n)))
 		}
 		slices.Sort(words)
 		fmt.Fprintf(w, "  %s %s: %s; such as: %s\n", engine, list[0].Name, strings.Join(words, ", "), example)
@@ -152,7 +152,7 @@ func (r *report) recoveries(w io.Writer) {
 	if len(r.Config.Chaos) == 0 {
 		return
 	}
-	g := grid.New(0, 1)
+	g := cli.NewGrid(0, 1)
 	g.Row("step", "engine", "nodes up", "hints drained", "converged", "hints seen", "keys lost", "keys with siblings")
 	r.forEachRow(func(name, engine string, list []stepResult) {
 		for _, m := range list {
@@ -161,7 +161,7 @@ func (r *report) recoveries(w io.Writer) {
 			case rec == nil:
 				continue
 			case engine == loadgen.Cambium:
-				g.Row(name, engine, perf.Seconds(rec.AllUp), perf.Seconds(rec.Drained), perf.Seconds(rec.Converged), perf.Bytes(int64(rec.PeakHintBytes)), rec.Lost, rec.Siblings)
+				g.Row(name, engine, cli.Seconds(rec.AllUp), cli.Seconds(rec.Drained), cli.Seconds(rec.Converged), cli.Bytes(int64(rec.PeakHintBytes)), rec.Lost, rec.Siblings)
 			default:
 				g.Row(name, engine, "-", "-", "-", "-", rec.Lost, rec.Siblings)
 			}
@@ -180,7 +180,7 @@ func (r *report) verdicts(w io.Writer) {
 	if len(r.Verdicts) == 0 {
 		return
 	}
-	g := grid.New(0, 1)
+	g := cli.NewGrid(0, 1)
 	g.Row("step", "figure", "median", "lowest", "highest", "target", "met")
 	for _, v := range r.Verdicts {
 		number := func(f float64) string {

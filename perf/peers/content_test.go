@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/internal/dataset"
 )
 
 // dataSet is where the real data set lies beside a checkout.
@@ -47,12 +47,12 @@ func (c content) absent(n int, rng *rand.Rand) [][]byte {
 }
 
 // realPairs returns the real data set where it is present, else a generated one, and its name.
-func realPairs(t *testing.T) (pairs []perf.Pair, origin string) {
+func realPairs(t *testing.T) (pairs []dataset.Pair, origin string) {
 	t.Helper()
-	src, err := perf.OpenPairs(dataSet)
+	src, err := dataset.Open(dataSet)
 	origin = "the real data set " + dataSet
 	if err != nil {
-		src = perf.GeneratePairs(60_000, 1)
+		src = dataset.Generate(60_000, 1)
 		origin = "a generated data set: the real one is not here"
 	}
 	for {
@@ -62,13 +62,13 @@ func realPairs(t *testing.T) (pairs []perf.Pair, origin string) {
 			return pairs, origin
 		}
 		require.NoError(t, err)
-		pairs = append(pairs, perf.Pair{Key: bytes.Clone(p.Key), Value: bytes.Clone(p.Value)})
+		pairs = append(pairs, dataset.Pair{Key: bytes.Clone(p.Key), Value: bytes.Clone(p.Value)})
 	}
 }
 
 // fillCambium loads pairs, then overwrites, deletes, deletes ranges and sets values with a time
 // to live, and returns what must be there.
-func fillCambium(t *testing.T, db *engine.DB, pairs []perf.Pair) content {
+func fillCambium(t *testing.T, db *engine.DB, pairs []dataset.Pair) content {
 	t.Helper()
 	none := &engine.WriteOptions{Sync: engine.SyncNone}
 	want := content{}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf"
 )
 
@@ -199,7 +200,7 @@ func TestShares(t *testing.T) {
 
 // What -same-memory gives a peer is what cambium takes.
 func TestSameMemory(t *testing.T) {
-	for _, c := range []struct{ memory, memtable perf.Size }{
+	for _, c := range []struct{ memory, memtable cli.Size }{
 		{1 << 30, 4 << 20}, {1 << 30, 0}, {512 << 20, 64 << 20}, {perf.MinMemory, 256 << 10}, {perf.MinMemory, 8 << 20},
 	} {
 		cfg := perf.DefaultConfig()

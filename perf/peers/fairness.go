@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf"
 )
 
@@ -57,15 +58,15 @@ func Fairness(cfg perf.Config, engines []string) []perf.Condition {
 
 // common are the conditions that a share makes equal.
 func common(s share) []Setting {
-	memtables := fmt.Sprintf("%d of %s", s.memtables, perf.Bytes(s.memtable))
+	memtables := fmt.Sprintf("%d of %s", s.memtables, cli.Bytes(s.memtable))
 	if s.together > 1 {
 		memtables += fmt.Sprintf(", %d of them make one table", s.together)
 	}
 	return []Setting{
-		{"budget", perf.Bytes(s.budget)},
+		{"budget", cli.Bytes(s.budget)},
 		{"memtables", memtables},
-		{"block cache", perf.Bytes(s.cache)},
-		{"first level", perf.Bytes(s.firstLevel)},
+		{"block cache", cli.Bytes(s.cache)},
+		{"first level", cli.Bytes(s.firstLevel)},
 	}
 }
 
@@ -82,7 +83,7 @@ func guarantee(sync, perSecond, none string) Setting {
 
 func cambiumSettings(cfg perf.Config) []Setting {
 	s := sameMemoryOf(cfg)
-	memory := perf.Bytes(s.budget)
+	memory := cli.Bytes(s.budget)
 	if cfg.Memory == 0 {
 		memory = "its default: a quarter of the memory, at most 1 GiB"
 	}
@@ -95,12 +96,12 @@ func cambiumSettings(cfg perf.Config) []Setting {
 		{"written in", "Go"},
 		guarantee(cfg.Sync, "synced every 500 ms; a write waits while 1 s is unsynced", "the log is written at latest after 1 MiB or 1 s"),
 		{"budget", memory},
-		{"memtables", fmt.Sprintf("%d of %s, %d of them make one table", s.memtables, perf.Bytes(s.memtable), s.together)},
+		{"memtables", fmt.Sprintf("%d of %s, %d of them make one table", s.memtables, cli.Bytes(s.memtable), s.together)},
 		{"block cache", "what memtables and buffers leave of the budget"},
 		{"filters and indexes", "in the cache, kept"},
 		{"filter", "Bloom, 10 bits a key, every level"},
 		{"compression", classOf(cfg, "snappy; zstd 3 in the last two levels")},
-		{"large values", "in blob files from " + perf.Bytes(cmp.Or(int64(cfg.ValueThreshold), 4<<10))},
+		{"large values", "in blob files from " + cli.Bytes(cmp.Or(int64(cfg.ValueThreshold), 4<<10))},
 		{"files", "direct I/O"},
 		{"log", log},
 		{"compaction", cfg.Compaction},
@@ -124,8 +125,8 @@ func (v pebbleVariant) settings(cfg perf.Config) []Setting {
 		Setting{"version", moduleVersion("github.com/cockroachdb/pebble/v2")},
 		Setting{"written in", "Go; memtables and cache in C memory"},
 		guarantee(cfg.Sync, "synced every 500 ms from outside; a write never waits", "the log is written as soon as the writer gets to it"),
-		Setting{"memtables", fmt.Sprintf("%d of %s", max(2, s.memtables/s.together), perf.Bytes(s.flushBytes()))},
-		Setting{"block cache", perf.Bytes(s.cacheWithMemtables()) + ", memtables taken out of it; the C allocator takes up to two thirds more"},
+		Setting{"memtables", fmt.Sprintf("%d of %s", max(2, s.memtables/s.together), cli.Bytes(s.flushBytes()))},
+		Setting{"block cache", cli.Bytes(s.cacheWithMemtables()) + ", memtables taken out of it; the C allocator takes up to two thirds more"},
 		Setting{"filters and indexes", "in the cache"},
 		Setting{"filter", "Bloom, 10 bits a key, every level; " + filter},
 		Setting{"compression", classOf(cfg, "snappy; zstd 3 in the last two levels")},
@@ -146,11 +147,11 @@ func badgerSettings(cfg perf.Config) []Setting {
 		Setting{"version", moduleVersion("github.com/dgraph-io/badger/v4")},
 		Setting{"written in", "Go"},
 		guarantee(cfg.Sync, "synced every 500 ms from outside; a write never waits", "the log is a mapped file: the kernel writes it"),
-		Setting{"block cache", perf.Bytes(s.cache) + ", in the Go heap, which " + perf.Bytes(heap) + " limit where the process is limited"},
+		Setting{"block cache", cli.Bytes(s.cache) + ", in the Go heap, which " + cli.Bytes(heap) + " limit where the process is limited"},
 		Setting{"filters and indexes", "all in memory, beside the budget"},
 		Setting{"filter", "Bloom, 1 % false positives, every level"},
 		Setting{"compression", classOf(cfg, "zstd 3 everywhere: it has one for all levels")},
-		Setting{"large values", "in value logs from " + perf.Bytes(min(1<<20, s.memtable*15/100))},
+		Setting{"large values", "in value logs from " + cli.Bytes(min(1<<20, s.memtable*15/100))},
 		Setting{"files", "mapped, the kernel's page cache beside its own"},
 		Setting{"log", "mapped files, one a memtable"},
 		Setting{"compaction", cfg.Compaction},

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/internal/results"
 )
 
 // soakHead begins the file that SOAK_MARKDOWN names.
@@ -46,8 +46,8 @@ func TestSoak(t *testing.T) {
 	step := func(name, title string, nodes, keys int, run func(t *testing.T, o Options) (*Report, error)) {
 		t.Run(name, func(t *testing.T) {
 			o := options(t, nodes, keys, seed)
-			how := perf.NewReport("soak", []string{"make", "soak", "STEPS=" + name}, o.Dir, perf.Config{}, time.Now())
-			how.Build.Revision, how.Build.Modified = git(t, "rev-parse", "HEAD"), git(t, "status", "--porcelain", ":/", ":!/docs/soak.md") != ""
+			how := results.NewOrigin([]string{"make", "soak", "STEPS=" + name}, o.Dir, time.Now())
+			how.Build.Revision, how.Build.Modified = git(t, "rev-parse", "HEAD"), git(t, "status", "--porcelain", ":/", ":!/docs/results/soak.md") != ""
 			r, err := run(t, o)
 			record(t, title, how, seed, r, err)
 			right(t, r, err)
@@ -137,7 +137,7 @@ func killedAtEachStage(t *testing.T, r *Report) {
 }
 
 // record writes what a step has shown to the file that SOAK_MARKDOWN names.
-func record(t *testing.T, title string, how *perf.Report, seed uint64, r *Report, err error) {
+func record(t *testing.T, title string, how results.Origin, seed uint64, r *Report, err error) {
 	file := os.Getenv("SOAK_MARKDOWN")
 	if file == "" {
 		return
@@ -148,10 +148,7 @@ func record(t *testing.T, title string, how *perf.Report, seed uint64, r *Report
 	} else {
 		text += r.Summary()
 	}
-	if _, missing := os.Stat(file); missing != nil {
-		require.NoError(t, os.WriteFile(file, []byte(soakHead), 0o666))
-	}
-	require.NoError(t, perf.WriteSection(file, title, how.Section(title, text, nil)))
+	require.NoError(t, results.WriteSection(file, soakHead, title, how.Section(title, text)))
 }
 
 // git is what git says; empty: this is no clone.

@@ -1,12 +1,4 @@
-// Package grid prints cells in columns, for people.
-//
-//	g := grid.New(0) // the first column to the left, the others to the right
-//	g.Row("level", "tables", "size")
-//	g.Row("L0", 4, "12.0 MiB")
-//	g.Print(os.Stdout)
-//
-// A Grid belongs to one goroutine.
-package grid
+package cli
 
 import (
 	"fmt"
@@ -16,21 +8,22 @@ import (
 	"unicode/utf8"
 )
 
-// Grid collects rows of cells.
+// Grid collects rows of cells and prints them as a table with aligned columns.
 type Grid struct {
-	// Indent stands before each row.
+	// Indent is printed at the start of each row.
 	Indent string
-	// Heading, if set, makes the first row stand out. It adds nothing that takes width.
+	// Heading, if set, styles the first row. It must not change the printed width.
 	Heading func(line string) string
 
 	left []int
 	rows [][]string
 }
 
-// New returns an empty grid. The columns in left are aligned to the left, the others to the right.
-func New(left ...int) *Grid { return &Grid{left: left} }
+// NewGrid returns an empty grid. The columns whose indexes are listed in left are left-aligned,
+// and the others are right-aligned.
+func NewGrid(left ...int) *Grid { return &Grid{left: left} }
 
-// Row adds a row of cells, as fmt.Sprint formats them. Rows may differ in length.
+// Row appends a row, formatting each cell with fmt.Sprint. Rows may differ in length.
 func (g *Grid) Row(cells ...any) {
 	row := make([]string, len(cells))
 	for i, c := range cells {
@@ -39,7 +32,7 @@ func (g *Grid) Row(cells ...any) {
 	g.rows = append(g.rows, row)
 }
 
-// Print writes the rows, columns two spaces apart. Errors of w are w's to keep.
+// Print writes the rows with two spaces between columns. It ignores write errors.
 func (g *Grid) Print(w io.Writer) {
 	var widths []int
 	for _, row := range g.rows {
@@ -68,4 +61,15 @@ func (g *Grid) Print(w io.Writer) {
 		}
 		fmt.Fprintf(w, "%s%s\n", g.Indent, line)
 	}
+}
+
+// PrintRows prints rows as a table in which every column is left-aligned.
+func PrintRows(w io.Writer, rows [][]string) {
+	g := Grid{rows: rows}
+	for _, row := range rows {
+		for len(g.left) < len(row) {
+			g.left = append(g.left, len(g.left))
+		}
+	}
+	g.Print(w)
 }

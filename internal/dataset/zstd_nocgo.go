@@ -1,6 +1,6 @@
 //go:build !cgo
 
-package perf
+package dataset
 
 import (
 	"io"
@@ -8,9 +8,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-const cgoEnabled = false
-
-// newZstdReader decompresses r in Go.
+// newZstdReader decompresses r with the pure Go decoder.
 func newZstdReader(r io.Reader) (io.ReadCloser, error) {
 	d, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(1<<30))
 	if err != nil {

@@ -1,4 +1,4 @@
-package grid
+package cli
 
 import (
 	"strings"
@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPrint(t *testing.T) {
-	g := New(0, 2)
+func TestGrid(t *testing.T) {
+	g := NewGrid(0, 2)
 	g.Row("level", "tables", "keys")
 	g.Row("L0", 12345678, "naïve", "more")
 	g.Row("", 1)
@@ -25,6 +25,12 @@ L0     12345678  naïve  more
 	require.Equal(t, "  LEVEL    TABLES  KEYS\n  L0", b.String()[:len("  LEVEL    TABLES  KEYS\n  L0")])
 
 	b.Reset()
-	New().Print(&b)
+	NewGrid().Print(&b)
 	require.Empty(t, b.String())
+}
+
+func TestPrintRows(t *testing.T) {
+	var b strings.Builder
+	PrintRows(&b, [][]string{{"node", "state", "data"}, {"n1", "up", "1 B"}, {"n23456"}})
+	require.Equal(t, "node    state  data\nn1      up     1 B\nn23456\n", b.String())
 }

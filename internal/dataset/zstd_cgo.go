@@ -1,14 +1,12 @@
 //go:build cgo
 
-package perf
+package dataset
 
 import (
 	"io"
 
 	"github.com/DataDog/zstd"
 )
-
-const cgoEnabled = true
 
 // newZstdReader decompresses r with the C library.
 func newZstdReader(r io.Reader) (io.ReadCloser, error) { return zstd.NewReader(r), nil }

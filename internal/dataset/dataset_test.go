@@ -1,4 +1,4 @@
-package perf
+package dataset
 
 import (
 	"bytes"
@@ -20,7 +20,7 @@ func writeFile(t *testing.T, name, content string) string {
 	return path
 }
 
-func readAll(s PairSource) (pairs []Pair, err error) {
+func readAll(s Source) (pairs []Pair, err error) {
 	for {
 		p, err := s.Next()
 		if errors.Is(err, io.EOF) {
@@ -38,7 +38,7 @@ const sample = `{"key": "a", "value": "one"}
 {"key64": "AP8=", "value64": ""}
 {"key": "ü�", "value": "\ud83d\ude00 \ufffd", "more": [1]}`
 
-func TestOpenPairs(t *testing.T) {
+func TestOpen(t *testing.T) {
 	var packed bytes.Buffer
 	z, err := zstd.NewWriter(&packed)
 	require.NoError(t, err)
@@ -46,7 +46,7 @@ func TestOpenPairs(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, z.Close())
 	for _, path := range []string{writeFile(t, "s.jsonl", sample), writeFile(t, "s.jsonl.zst", packed.String())} {
-		s, err := OpenPairs(path)
+		s, err := Open(path)
 		require.NoError(t, err)
 		pairs, err := readAll(s)
 		require.NoError(t, err)
@@ -61,7 +61,7 @@ func TestOpenPairs(t *testing.T) {
 	}
 }
 
-func TestOpenPairsErrorsNameFileAndLine(t *testing.T) {
+func TestOpenErrorsNameFileAndLine(t *testing.T) {
 	for _, c := range []struct{ line, want string }{
 		{`{"key": "a"}`, `has neither "value" nor "value64"`},
 		{`{"value": "a"}`, `has neither "key" nor "key64"`},
@@ -76,7 +76,7 @@ func TestOpenPairsErrorsNameFileAndLine(t *testing.T) {
 		{`{"key": "a", "value": "\ud83d"}`, "half of a surrogate pair"},
 		{`null`, "has neither"},
 	} {
-		s, err := OpenPairs(writeFile(t, "bad.jsonl", sample+"\n"+c.line+"\n"))
+		s, err := Open(writeFile(t, "bad.jsonl", sample+"\n"+c.line+"\n"))
 		require.NoError(t, err)
 		pairs, err := readAll(s)
 		require.Len(t, pairs, 3)
@@ -86,17 +86,17 @@ func TestOpenPairsErrorsNameFileAndLine(t *testing.T) {
 	}
 }
 
-func TestOpenPairsRefusesBadFiles(t *testing.T) {
-	_, err := OpenPairs(filepath.Join(t.TempDir(), "absent.jsonl"))
+func TestOpenRejectsBadFiles(t *testing.T) {
+	_, err := Open(filepath.Join(t.TempDir(), "absent.jsonl"))
 	require.ErrorIs(t, err, os.ErrNotExist)
-	_, err = OpenPairs(t.TempDir())
+	_, err = Open(t.TempDir())
 	require.ErrorContains(t, err, "is a directory")
 
 	var packed bytes.Buffer
 	z, err := zstd.NewWriter(&packed)
 	require.NoError(t, err)
-	// Lines that hardly repeat, so that half of the file is half of the blocks.
-	for g := GeneratePairs(2000, 1); ; {
+	// The lines compress poorly, so the middle of the file falls inside the compressed blocks.
+	for g := Generate(2000, 1); ; {
 		p, err := g.Next()
 		if err != nil {
 			break
@@ -110,7 +110,7 @@ func TestOpenPairsRefusesBadFiles(t *testing.T) {
 		"noise.zst": "this is not compressed",
 		"flip.zst":  packed.String()[:packed.Len()/2] + "\xff\xff\xff\xff" + packed.String()[packed.Len()/2+4:],
 	} {
-		s, err := OpenPairs(writeFile(t, name, content))
+		s, err := Open(writeFile(t, name, content))
 		require.NoError(t, err)
 		pairs, err := readAll(s)
 		require.ErrorContains(t, err, name+": ", "%d pairs", len(pairs))
@@ -118,10 +118,10 @@ func TestOpenPairsRefusesBadFiles(t *testing.T) {
 	}
 }
 
-func TestGeneratePairs(t *testing.T) {
-	a, err := readAll(GeneratePairs(3000, 5))
+func TestGenerate(t *testing.T) {
+	a, err := readAll(Generate(3000, 5))
 	require.NoError(t, err)
-	b, err := readAll(GeneratePairs(3000, 5))
+	b, err := readAll(Generate(3000, 5))
 	require.NoError(t, err)
 	require.Equal(t, a, b)
 	keys := map[string]bool{}
@@ -132,11 +132,11 @@ func TestGeneratePairs(t *testing.T) {
 		require.True(t, len(p.Value) >= 200 && len(p.Value) <= 2000, "%d bytes", len(p.Value))
 	}
 	require.Len(t, keys, 3000)
-	c, err := readAll(GeneratePairs(3000, 6))
+	c, err := readAll(Generate(3000, 6))
 	require.NoError(t, err)
 	require.NotEqual(t, a[0], c[0])
 	require.Contains(t, string(a[0].Value), "Package: ")
-	none, err := readAll(GeneratePairs(0, 5))
+	none, err := readAll(Generate(0, 5))
 	require.NoError(t, err)
 	require.Empty(t, none)
 }

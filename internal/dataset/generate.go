@@ -1,23 +1,25 @@
-package perf
+package dataset
 
 import (
 	"fmt"
 	"io"
 	"strings"
 	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/internal/splitmix"
 )
 
-// GeneratePairs makes a data set of n records that look like a distribution's package index:
-// keys such as "libamber-dev/2.4.1-3/amd64" in random order, values of 200 to 2,000 bytes of
-// structured text. It is for when no real data set is at hand. Equal seeds, equal records.
-func GeneratePairs(n int64, seed uint64) PairSource {
-	return &generated{n: n, salt: saltOf(seed, "pairs"), order: newPermutation(max(1, n), saltOf(seed, "pairs order"))}
+// Generate returns a synthetic data set of n pairs that resembles a Linux distribution's package
+// index. The keys are unique, arrive in random order and look like "mail-amber-dev/2.4.1-3/amd64".
+// The values are 200 to 2,000 bytes of structured text. The same seed yields the same pairs.
+func Generate(n int64, seed uint64) Source {
+	return &generated{n: n, salt: splitmix.Salt(seed, "pairs"), order: splitmix.NewPermutation(max(1, n), splitmix.Salt(seed, "pairs order"))}
 }
 
 type generated struct {
 	n     int64
 	salt  uint64
-	order permutation
+	order splitmix.Permutation
 	next  atomic.Int64
 }
 
@@ -27,7 +29,7 @@ func (g *generated) Next() (Pair, error) {
 		return Pair{}, io.EOF
 	}
 	g.next.Store(i + 1)
-	return g.pair(g.order.at(i)), nil
+	return g.pair(g.order.At(i)), nil
 }
 
 func (g *generated) Position() (done, total int64) { return g.next.Load(), g.n }
@@ -43,18 +45,18 @@ var (
 	genWords    = strings.Fields("a fast small and complete tool for reading writing checking large files over the network with support of plugins themes tables images its own language bindings headers examples manual pages shared library runtime static used by programs that need it")
 )
 
-// dice is a stream of small random numbers.
-type dice uint64
+// rng is a SplitMix64 generator.
+type rng uint64
 
-func (d *dice) roll(n int) int {
-	*d += golden
-	return int(below(mix(uint64(*d)), int64(n)))
+func (r *rng) intN(n int) int {
+	*r += splitmix.Gamma
+	return int(splitmix.Below(splitmix.Mix(uint64(*r)), int64(n)))
 }
 
 func (g *generated) pair(index int64) Pair {
-	d := dice(draw(g.salt, index))
-	// The index is in the name, base len(genStems), so that no two records share a key.
-	name := genPurposes[d.roll(len(genPurposes))]
+	r := rng(splitmix.At(g.salt, index))
+	// The name encodes the index in base len(genStems), which makes every key unique.
+	name := genPurposes[r.intN(len(genPurposes))]
 	for i := index; ; i /= int64(len(genStems)) {
 		name += "-" + genStems[i%int64(len(genStems))]
 		if i < int64(len(genStems)) {
@@ -62,28 +64,28 @@ func (g *generated) pair(index int64) Pair {
 		}
 	}
 	source := name
-	name += genSuffixes[d.roll(len(genSuffixes))]
-	version := fmt.Sprintf("%d.%d.%d-%d", d.roll(9), d.roll(20), d.roll(30), 1+d.roll(6))
-	arch := genArches[d.roll(len(genArches))]
+	name += genSuffixes[r.intN(len(genSuffixes))]
+	version := fmt.Sprintf("%d.%d.%d-%d", r.intN(9), r.intN(20), r.intN(30), 1+r.intN(6))
+	arch := genArches[r.intN(len(genArches))]
 
 	var b strings.Builder
 	fmt.Fprintf(&b, "Package: %s\nSource: %s\nVersion: %s\nInstalled-Size: %d\nArchitecture: %s\nDepends: ",
-		name, source, version, 20+d.roll(90000), arch)
-	for i, n := 0, 1+d.roll(12); i < n; i++ {
+		name, source, version, 20+r.intN(90000), arch)
+	for i, n := 0, 1+r.intN(12); i < n; i++ {
 		if i > 0 {
 			b.WriteString(", ")
 		}
-		fmt.Fprintf(&b, "lib%s-%s%d (>= %d.%d)", genStems[d.roll(len(genStems))],
-			genPurposes[d.roll(len(genPurposes))], d.roll(9), d.roll(5), d.roll(40))
+		fmt.Fprintf(&b, "lib%s-%s%d (>= %d.%d)", genStems[r.intN(len(genStems))],
+			genPurposes[r.intN(len(genPurposes))], r.intN(9), r.intN(5), r.intN(40))
 	}
 	b.WriteString("\nDescription:")
-	for i, n := 0, 5+d.roll(40); i < n; i++ {
-		b.WriteString(" " + genWords[d.roll(len(genWords))])
+	for i, n := 0, 5+r.intN(40); i < n; i++ {
+		b.WriteString(" " + genWords[r.intN(len(genWords))])
 	}
 	fmt.Fprintf(&b, "\nSection: %s\nPriority: optional\nFilename: pool/main/%s/%s_%s_%s.deb\nSize: %d\nSHA256: ",
-		genSections[d.roll(len(genSections))], source, name, version, arch, 1000+d.roll(90000000))
+		genSections[r.intN(len(genSections))], source, name, version, arch, 1000+r.intN(90000000))
 	for range 4 {
-		fmt.Fprintf(&b, "%016x", mix(uint64(d.roll(1<<30))+draw(g.salt, index)))
+		fmt.Fprintf(&b, "%016x", splitmix.Mix(uint64(r.intN(1<<30))+splitmix.At(g.salt, index)))
 	}
 	return Pair{Key: []byte(name + "/" + version + "/" + arch), Value: []byte(b.String())}
 }

@@ -1,4 +1,4 @@
-package perf
+package cli
 
 import (
 	"fmt"
@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Size is a number of bytes that reads and prints as people write it: 64MiB, 1.5GiB, 4096. It
-// is a flag value.
+// Size is a byte count that is written with an optional unit, such as 4096, 64MiB or 1.5GiB.
+// *Size implements flag.Value and pflag.Value.
 type Size int64
 
 var sizeUnits = []struct {
@@ -21,9 +21,10 @@ var sizeUnits = []struct {
 	{"B", 1},
 }
 
-// ParseSize reads a number of bytes with an optional unit: KiB, MiB, GiB, TiB (also K, M, G, T)
-// are powers of 1024; KB, MB, GB, TB powers of 1000; case does not matter. Less than one byte,
-// more than int64 holds and fractions of a byte are errors.
+// ParseSize parses a byte count with an optional, case-insensitive unit. KiB, MiB, GiB and TiB
+// (or K, M, G and T) are powers of 1024. KB, MB, GB and TB are powers of 1000. ParseSize returns a
+// *UsageError if the size is malformed, negative, too large for an int64 or not a whole number of
+// bytes.
 func ParseSize(s string) (Size, error) {
 	text := strings.TrimSpace(s)
 	factor := 1.0
@@ -36,11 +37,15 @@ func ParseSize(s string) (Size, error) {
 	bad := func(why string) (Size, error) {
 		return 0, Usagef("size %q %s: write it like 4096, 64MiB or 1.5GiB", s, why)
 	}
+	if n, err := strconv.ParseInt(text, 10, 64); err == nil && n >= 0 {
+		if n > math.MaxInt64/int64(factor) {
+			return bad("is too large")
+		}
+		return Size(n * int64(factor)), nil
+	}
+	// Reject the signs, exponents, hexadecimal digits and underscores that ParseFloat accepts.
 	if strings.ContainsAny(text, "eExXpP_+-") {
 		return bad("is not a number of bytes")
-	}
-	if n, err := strconv.ParseInt(text, 10, 64); err == nil && factor == 1 {
-		return Size(n), nil
 	}
 	f, err := strconv.ParseFloat(text, 64)
 	if err != nil || math.IsNaN(f) || math.IsInf(f, 0) {
@@ -56,7 +61,7 @@ func ParseSize(s string) (Size, error) {
 	return Size(f), nil
 }
 
-// Set is flag.Value's: it parses like ParseSize.
+// Set parses text with ParseSize and stores the result.
 func (s *Size) Set(text string) error {
 	n, err := ParseSize(text)
 	if err == nil {
@@ -65,10 +70,10 @@ func (s *Size) Set(text string) error {
 	return err
 }
 
-// Type names the kind of value in help texts.
+// Type returns the placeholder that pflag shows in help texts.
 func (s *Size) Type() string { return "size" }
 
-// String prints the size so that ParseSize reads the same number back.
+// String formats the size exactly, so that ParseSize returns the same value.
 func (s Size) String() string {
 	for _, u := range []struct {
 		name  string
@@ -79,44 +84,4 @@ func (s Size) String() string {
 		}
 	}
 	return strconv.FormatInt(int64(s), 10)
-}
-
-// Bytes prints a number of bytes for people, with three digits: "1.46 GiB".
-func Bytes(n int64) string {
-	if n < 0 {
-		return "-" + Bytes(-n)
-	}
-	f := float64(n)
-	for _, u := range []struct {
-		name  string
-		bytes float64
-	}{{"TiB", 1 << 40}, {"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}} {
-		if f >= u.bytes {
-			return threeDigits(f/u.bytes) + " " + u.name
-		}
-	}
-	return fmt.Sprintf("%d B", n)
-}
-
-func threeDigits(f float64) string {
-	switch {
-	case f >= 100:
-		return strconv.FormatFloat(f, 'f', 0, 64)
-	case f >= 10:
-		return strconv.FormatFloat(f, 'f', 1, 64)
-	}
-	return strconv.FormatFloat(f, 'f', 2, 64)
-}
-
-// Count prints a whole number with thousands separated by commas.
-func Count(n int64) string {
-	digits := strconv.FormatInt(n, 10)
-	sign := ""
-	if n < 0 {
-		sign, digits = "-", digits[1:]
-	}
-	for i := len(digits) - 3; i > 0; i -= 3 {
-		digits = digits[:i] + "," + digits[i:]
-	}
-	return sign + digits
 }

@@ -1,4 +1,4 @@
-package perf
+package cli
 
 import (
 	"fmt"
@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// Progress draws a bar with rate and time left on a terminal, and nothing elsewhere. A nil
-// *Progress is valid and does nothing. Add and At may be called by many goroutines.
+// Progress draws a progress bar with the rate and the estimated remaining time on a terminal. A nil
+// *Progress is valid and draws nothing. The methods are safe for concurrent use.
 //
-//	p := perf.NewProgress(os.Stderr, "load", "pairs", total)
+//	p := cli.NewProgress(os.Stderr, "load", "pairs", total)
 //	p.Add(1)
 //	p.Finish()
 type Progress struct {
@@ -23,8 +23,9 @@ type Progress struct {
 	start time.Time
 	now   func() time.Time
 
-	items    atomic.Int64
-	done, of atomic.Int64 // what the bar shows; of = 0: unknown
+	items atomic.Int64
+	done  atomic.Int64 // position passed to At, plus 1; 0 if At was never called
+	total atomic.Int64 // 0 if unknown
 
 	stop chan struct{}
 	once sync.Once
@@ -33,8 +34,8 @@ type Progress struct {
 
 const progressWidth = 28
 
-// NewProgress starts a bar on f for total items called unit; total 0 means that it is unknown
-// until At tells. It returns nil unless f is a terminal.
+// NewProgress starts a bar on f for total items. unit is the plural noun for an item, and a total
+// of 0 means unknown. NewProgress returns nil if f is not a terminal. The caller must call Finish.
 func NewProgress(f *os.File, label, unit string, total int64) *Progress {
 	if f == nil || !IsTerminal(f) {
 		return nil
@@ -57,23 +58,23 @@ func NewProgress(f *os.File, label, unit string, total int64) *Progress {
 
 func newProgress(w io.Writer, label, unit string, total int64, now func() time.Time) *Progress {
 	p := &Progress{w: w, label: label, unit: unit, start: now(), now: now, stop: make(chan struct{})}
-	p.of.Store(total)
+	p.total.Store(total)
 	return p
 }
 
-// Add counts n more items.
+// Add records that n more items are complete.
 func (p *Progress) Add(n int64) {
 	if p != nil {
 		p.items.Add(n)
 	}
 }
 
-// At makes the bar show done of total, in any unit, for work whose number of items is not known
-// in advance: the bytes read of an input file.
+// At sets the bar to done out of total, in any unit. Use it if the number of items is not known in
+// advance but another measure is, such as the bytes read from an input file.
 func (p *Progress) At(done, total int64) {
 	if p != nil {
-		p.done.Store(done + 1) // 0 means: At was never called
-		p.of.Store(total)
+		p.done.Store(done + 1)
+		p.total.Store(total)
 	}
 }
 
@@ -89,30 +90,30 @@ func (p *Progress) Finish() {
 	})
 }
 
-// line is the text of the bar at this moment.
+// line returns the current text of the bar.
 func (p *Progress) line() string {
 	items := p.items.Load()
-	done, of := p.done.Load()-1, p.of.Load()
+	done, total := p.done.Load()-1, p.total.Load()
 	if done < 0 {
 		done = items
 	}
 	elapsed := p.now().Sub(p.start)
 	var b strings.Builder
 	b.WriteString(p.label)
-	if of > 0 {
-		fraction := min(1, float64(done)/float64(of))
+	if total > 0 {
+		fraction := min(1, float64(done)/float64(total))
 		full := int(fraction * progressWidth)
 		fmt.Fprintf(&b, "  [%s%s] %3.0f %%", strings.Repeat("#", full), strings.Repeat("-", progressWidth-full), 100*fraction)
 	}
-	if of == 0 && items == 0 {
+	if total == 0 && items == 0 {
 		fmt.Fprintf(&b, "  %s", elapsed.Round(time.Second))
 		return b.String()
 	}
 	fmt.Fprintf(&b, "  %s %s", Count(items), p.unit)
 	if s := elapsed.Seconds(); s > 0 && items > 0 {
 		fmt.Fprintf(&b, "  %s/s", Count(int64(float64(items)/s)))
-		if of > 0 && done > 0 {
-			left := time.Duration(float64(elapsed) * float64(max(0, of-done)) / float64(done))
+		if total > 0 && done > 0 {
+			left := time.Duration(float64(elapsed) * float64(max(0, total-done)) / float64(done))
 			fmt.Fprintf(&b, "  ETA %s", left.Round(time.Second))
 		}
 	}

@@ -1,4 +1,18 @@
-package perf
+// Package dataset reads key-value data sets from JSON Lines files and generates synthetic ones.
+//
+//	src, err := dataset.Open("packages.jsonl.zst")
+//	if err != nil { ... }
+//	defer src.Close()
+//	for {
+//		pair, err := src.Next()
+//		if err == io.EOF {
+//			break
+//		}
+//		...
+//	}
+//
+// A Source is not safe for concurrent use, except that any goroutine may call Position.
+package dataset
 
 import (
 	"bufio"
@@ -11,27 +25,31 @@ import (
 	"strings"
 	"sync/atomic"
 	"unicode/utf8"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
-// Pair is a key and its value. The slices are the caller's.
+// Pair is a key and its value. The caller owns both slices.
 type Pair struct{ Key, Value []byte }
 
-// PairSource is a stream of pairs: a data set in a file or a generated one. Next returns io.EOF
-// after the last pair. Position says how much of the whole was read, in any unit, for a
-// progress bar; it may be called beside Next.
-type PairSource interface {
+// Source is a stream of pairs that are read from a file or generated.
+type Source interface {
+	// Next returns the next pair, or io.EOF after the last one.
 	Next() (Pair, error)
+	// Position reports progress in an unspecified unit. It may be called concurrently with Next.
 	Position() (done, total int64)
 	Close() error
 }
 
-// maxLine bounds a line of a data set: the largest value an engine takes, in base64, and its key.
+// maxLine is the maximum length of a line. It fits the largest value that the engine accepts, in
+// base64, together with its key.
 const maxLine = 128 << 20
 
-// OpenPairs opens a data set: one JSON object a line, {"key": "..", "value": ".."}, or key64
-// and value64 for bytes in base64; other fields are ignored, blank lines skipped. A name that
-// ends in .zst is decompressed on the way. Every error names the file and the line.
-func OpenPairs(path string) (PairSource, error) {
+// Open opens a data set file with one JSON object per line: {"key": "..", "value": ".."}. Binary
+// data goes into the base64 fields key64 and value64 instead. Other fields and blank lines are
+// ignored. A file whose name ends in .zst is decompressed as it is read. Errors from Next name the
+// file and the line.
+func Open(path string) (Source, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -98,7 +116,7 @@ func (p *pairFile) Next() (Pair, error) {
 	case err == nil:
 		return Pair{}, io.EOF
 	case errors.Is(err, bufio.ErrTooLong):
-		return Pair{}, fmt.Errorf("%s: line %d is longer than %s", p.path, p.line+1, Size(maxLine))
+		return Pair{}, fmt.Errorf("%s: line %d is longer than %s", p.path, p.line+1, cli.Size(maxLine))
 	}
 	return Pair{}, fmt.Errorf("%s: after line %d: %w", p.path, p.line, err)
 }
@@ -113,7 +131,7 @@ func (p *pairFile) Close() error {
 	return errors.Join(err, p.file.Close())
 }
 
-// parsePair reads one line of a data set.
+// parsePair parses one line of a data set.
 func parsePair(line []byte) (Pair, error) {
 	if !utf8.Valid(line) {
 		return Pair{}, errors.New("not UTF-8: give bytes as base64 in key64 and value64")
@@ -127,18 +145,20 @@ func parsePair(line []byte) (Pair, error) {
 	if err := json.Unmarshal(line, &fields); err != nil {
 		return Pair{}, fmt.Errorf("want {\"key\": .., \"value\": ..}: %w", err)
 	}
-	key, err := either("key", fields.Key, fields.Key64, line)
+	key, err := textOrBase64("key", fields.Key, fields.Key64, line)
 	if err != nil {
 		return Pair{}, err
 	}
 	if len(key) == 0 {
 		return Pair{}, errors.New("the key is empty")
 	}
-	value, err := either("value", fields.Value, fields.Value64, line)
+	value, err := textOrBase64("value", fields.Value, fields.Value64, line)
 	return Pair{Key: key, Value: value}, err
 }
 
-func either(name string, text *string, raw *[]byte, line []byte) ([]byte, error) {
+// textOrBase64 returns the content of the field name or of its base64 variant. Exactly one of the
+// two must be present.
+func textOrBase64(name string, text *string, raw *[]byte, line []byte) ([]byte, error) {
 	switch {
 	case text != nil && raw != nil:
 		return nil, fmt.Errorf("has both %q and %q", name, name+"64")
@@ -147,7 +167,7 @@ func either(name string, text *string, raw *[]byte, line []byte) ([]byte, error)
 	case text == nil:
 		return nil, fmt.Errorf("has neither %q nor %q", name, name+"64")
 	}
-	// The decoder turns half of a surrogate pair into U+FFFD. Loading that would lose bytes.
+	// encoding/json replaces an unpaired surrogate with U+FFFD, which would silently alter the data.
 	if strings.ContainsRune(*text, utf8.RuneError) && !bytes.ContainsRune(line, utf8.RuneError) &&
 		!bytes.Contains(bytes.ToLower(line), []byte(`\ufffd`)) {
 		return nil, fmt.Errorf("%q holds half of a surrogate pair: give bytes as base64 in %q", name, name+"64")
