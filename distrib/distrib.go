@@ -1,4 +1,16 @@
-// Package distrib defines the types that users of a cluster see.
+// Package distrib defines the data model of a Cambium cluster: values, siblings, conflict resolvers,
+// namespaces and size limits. Use package client to talk to a cluster, and package node to run a
+// node inside a Go program.
+//
+// A cluster stores each key on N replicas and, by default, accepts writes even while some of them
+// are unreachable. Writes that did not see each other are all kept, as siblings of the key. The
+// reader merges the siblings, for example with a Resolver, and writes the result back:
+//
+//	item, err := c.Get(ctx, key, client.GetOptions{})
+//	value, err := item.Resolve(distrib.LastWriteWins)
+//	_, err = c.Put(ctx, key, value, client.PutOptions{Context: item.Context})
+//
+// The types in this package are plain values, and its functions are safe for concurrent use.
 package distrib
 
 import (
@@ -6,18 +18,21 @@ import (
 	"fmt"
 )
 
-// Limits of what users give. The store beneath must take MaxStoreKeyBytes and MaxStoreValueBytes.
 const (
-	MaxKeyBytes   = 1 << 10
+	// MaxKeyBytes is the maximum length of a key. See Namespace for keys in a namespace.
+	MaxKeyBytes = 1 << 10
+	// MaxValueBytes is the maximum length of a value.
 	MaxValueBytes = 10 << 20
 
-	// SiblingWarningThreshold is how many siblings are worth a warning: somebody writes without context.
+	// SiblingWarningThreshold is the number of siblings at which nodes and kvctl warn about a key.
+	// So many siblings usually mean that a client writes without passing a context.
 	SiblingWarningThreshold = 25
-	// MaxSiblings is how many a record may have. A write that would add one more is refused.
+	// MaxSiblings is the maximum number of siblings of a key. A write that would exceed it is
+	// rejected.
 	MaxSiblings = 100
 )
 
-// CheckKey says what is wrong with a key of a user.
+// CheckKey returns an error if key is empty or longer than MaxKeyBytes.
 func CheckKey(key []byte) error {
 	switch {
 	case len(key) == 0:
@@ -28,7 +43,7 @@ func CheckKey(key []byte) error {
 	return nil
 }
 
-// CheckValue says what is wrong with a value of a user.
+// CheckValue returns an error if value is longer than MaxValueBytes. An empty value is valid.
 func CheckValue(value []byte) error {
 	if len(value) > MaxValueBytes {
 		return fmt.Errorf("value of %d bytes, the limit is %d", len(value), MaxValueBytes)

@@ -1,45 +1,50 @@
 package distrib
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 )
 
-// Namespace is a set of keys apart from all others, and how they are treated. It never changes, so who knows it knows it for good.
+// Namespace describes a named key space and its settings. The same key in two namespaces refers to
+// two unrelated values. A namespace cannot be changed or removed once it is created, so clients and
+// nodes may cache it indefinitely.
 //
-// Beneath the service it is a prefix, and nothing there knows of it. A key is placed and stored as
-//
-//	0xff ‖ "namespace/" ‖ name ‖ "/" ‖ key
-//
-// A nil *Namespace is that of requests which name none: its keys are stored as they are, and may not begin like those.
+// The namespace of a key counts towards MaxKeyBytes: it takes 12 bytes plus the length of Name.
 type Namespace struct {
-	Name     string
-	Resolver string // what clients make of siblings by default: none, last-write-wins, set-union, max
-	Promote  Promote
+	// Name has 1 to 64 characters from a-z, 0-9, '_', '-' and '.'.
+	Name string
+	// Resolver names the Resolver that clients apply to siblings by default: "none",
+	// "last-write-wins" (LastWriteWins), "set-union" (SetUnion) or "max" (MaxBytes).
+	Resolver string
+	// Promote determines when the keys of the namespace become linearizable.
+	Promote Promote
 }
 
-// Promote is when a key becomes linearizable.
+// Promote is the policy that determines when a key is promoted from eventually consistent to
+// linearizable. Promotion is permanent.
 type Promote string
 
-// The settings.
+// The promotion policies.
 const (
-	PromoteOnDemand Promote = "on-demand" // with its first linearizable operation
-	PromoteNever    Promote = "never"     // linearizable operations are refused
-	PromoteAlways   Promote = "always"    // eventual operations are carried out by its register too
+	// PromoteOnDemand promotes a key on its first linearizable operation. It is the default, and
+	// it applies to keys outside any namespace.
+	PromoteOnDemand Promote = "on-demand"
+	// PromoteNever rejects linearizable operations.
+	PromoteNever Promote = "never"
+	// PromoteAlways makes every operation except a scan linearizable, regardless of the
+	// consistency level in the request.
+	PromoteAlways Promote = "always"
 )
 
-const (
-	namespaceMark = "\xffnamespace/" // no text begins so, and no random key by chance
-	maxNameBytes  = 64
-	maxNamespaces = 1024 // all travel with each topology
-)
+const maxNameBytes = 64
 
 var resolvers = map[string]Resolver{"none": nil, "last-write-wins": LastWriteWins, "set-union": SetUnion, "max": MaxBytes}
 
-// NewNamespace checks what an operator asks for. An empty resolver is none, an empty promote on-demand.
+// NewNamespace validates the settings of a namespace and fills in the defaults. An empty resolver
+// means "none", and an empty promote means PromoteOnDemand. NewNamespace does not contact a cluster:
+// create the namespace with the CreateNamespace RPC or with "kvctl namespace create".
 func NewNamespace(name, resolver string, promote Promote) (Namespace, error) {
 	n := Namespace{Name: name, Resolver: cmp.Or(resolver, "none"), Promote: cmp.Or(promote, PromoteOnDemand)}
 	if name == "" || len(name) > maxNameBytes || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_-.") != "" {
@@ -54,91 +59,11 @@ func NewNamespace(name, resolver string, promote Promote) (Namespace, error) {
 	return n, nil
 }
 
-// CheckKey says what is wrong with a key of a user in n. The prefix counts towards MaxKeyBytes.
-func (n *Namespace) CheckKey(key []byte) error {
-	if n == nil {
-		if bytes.HasPrefix(key, []byte(namespaceMark)) {
-			return fmt.Errorf("key begins with %q, which is reserved: name the namespace in the request", namespaceMark)
-		}
-	} else if most := MaxKeyBytes - n.prefixBytes(); len(key) > most {
-		return fmt.Errorf("key of %d bytes, the limit in namespace %s is %d", len(key), n.Name, most)
-	}
-	return CheckKey(key)
-}
-
-func (n *Namespace) prefixBytes() int { return len(namespaceMark) + len(n.Name) + 1 }
-
-// Stored is a key of n as it is placed and stored: key itself where n is nil.
-func (n *Namespace) Stored(key []byte) []byte {
-	if n == nil {
-		return key
-	}
-	b := append(make([]byte, 0, n.prefixBytes()+len(key)), namespaceMark...)
-	return append(append(append(b, n.Name...), '/'), key...)
-}
-
-// Cut undoes Stored, and reports whether stored is of n. key aliases it.
-func (n *Namespace) Cut(stored []byte) (key []byte, ok bool) {
-	rest, marked := bytes.CutPrefix(stored, []byte(namespaceMark))
-	if n == nil {
-		return stored, !marked
-	}
-	name, key, _ := bytes.Cut(rest, []byte("/"))
-	return key, marked && string(name) == n.Name
-}
-
-// Promotes is when keys of n become linearizable.
-func (n *Namespace) Promotes() Promote {
-	if n == nil {
-		return PromoteOnDemand
-	}
-	return n.Promote
-}
-
-// DefaultResolver is the one that n names; nil: none.
+// DefaultResolver returns the function that n.Resolver names. It returns nil if n is nil, or if the
+// name is "none" or unknown.
 func (n *Namespace) DefaultResolver() Resolver {
 	if n == nil {
 		return nil
 	}
 	return resolvers[n.Resolver]
-}
-
-// Namespaces are those of a cluster, in the order of their names.
-type Namespaces []Namespace
-
-// Find returns the namespace of a name, nil for the empty one. The error says which there are.
-func (l Namespaces) Find(name string) (*Namespace, error) {
-	const shown = 16
-	if name == "" {
-		return nil, nil
-	}
-	if i, ok := l.search(name); ok {
-		return &l[i], nil
-	}
-	var names []string
-	for _, n := range l[:min(len(l), shown)] {
-		names = append(names, n.Name)
-	}
-	if len(l) > shown {
-		names = append(names, fmt.Sprintf("and %d more", len(l)-shown))
-	}
-	return nil, fmt.Errorf("namespace %.80q is unknown, there are: %s; kvctl namespace create makes one", name, cmp.Or(strings.Join(names, " "), "none"))
-}
-
-// With returns l and n; l itself where n is in it already. It is an error that another has its name.
-func (l Namespaces) With(n Namespace) (Namespaces, error) {
-	switch i, ok := l.search(n.Name); {
-	case ok && l[i] == n:
-		return l, nil
-	case ok:
-		return l, fmt.Errorf("namespace %s exists with resolver %s and promote %s, and cannot be changed: take another name", n.Name, l[i].Resolver, l[i].Promote)
-	case len(l) >= maxNamespaces:
-		return l, fmt.Errorf("there are %d namespaces, which is the limit", len(l))
-	default:
-		return slices.Insert(slices.Clone(l), i, n), nil
-	}
-}
-
-func (l Namespaces) search(name string) (int, bool) {
-	return slices.BinarySearchFunc(l, name, func(n Namespace, name string) int { return strings.Compare(n.Name, name) })
 }

@@ -6,30 +6,36 @@ import (
 	"slices"
 )
 
-// A Resolver makes one value of the siblings of a key, which its writer then puts with their context. It depends on
-// the siblings alone, not on their order. Clients choose one; no server applies any by itself. Siblings must not be
-// empty, and expired ones must be given as deleted: see AsOf.
+// A Resolver merges the siblings of a key into one value. The caller can then write that value with
+// the context of the read, which replaces the siblings. Resolvers run only in clients. A node never
+// applies one.
+//
+// The result must not depend on the order of siblings. The slice must not be empty, and expired
+// values must be marked as deleted, as they are in the result of client.Item.CurrentSiblings.
 type Resolver func(siblings []Sibling) Value
 
-// LastWriteWins takes the sibling of the highest time, of several of one time that of the highest dot. A delete is a
-// write like others.
+// LastWriteWins is a Resolver that picks the sibling with the latest timestamp, and breaks ties by
+// dot. A delete competes like any other write. The other writes are lost.
 func LastWriteWins(siblings []Sibling) Value {
 	return slices.MaxFunc(siblings, func(a, b Sibling) int {
 		return cmp.Or(cmp.Compare(a.Value.Time, b.Value.Time), a.Dot.Compare(b.Dot))
 	}).Value
 }
 
-// MaxBytes takes the value whose bytes are the highest, compared one by one; of equal ones as LastWriteWins. Deleted ones
-// count only where there are no others.
+// MaxBytes is a Resolver that picks the lexicographically greatest value, and breaks ties like
+// LastWriteWins. It picks a delete only if all siblings are deletes.
 func MaxBytes(siblings []Sibling) Value {
 	return slices.MaxFunc(siblings, func(a, b Sibling) int {
 		return cmp.Or(alive(a)-alive(b), bytes.Compare(a.Value.Data, b.Value.Data), cmp.Compare(a.Value.Time, b.Value.Time), a.Dot.Compare(b.Dot))
 	}).Value
 }
 
-// SetUnion takes values as sets of lines and returns the lines of all, each once, ascending: what writers have added side by side is
-// all there. What one has taken out comes back where another has left it in. It expires with the last of them. Where
-// all are deleted it is as LastWriteWins.
+// SetUnion is a Resolver that treats each value as a set of lines. It returns the union of the
+// sets, sorted, with a newline after each line. Concurrent additions all survive. A line that one
+// writer removed comes back if a concurrent writer kept it.
+//
+// The result expires when the last of the values does. Deletes are ignored, unless all siblings are
+// deletes, in which case SetUnion behaves like LastWriteWins.
 func SetUnion(siblings []Sibling) Value {
 	var members [][]byte
 	all := Value{Expires: -1}
@@ -58,6 +64,7 @@ func SetUnion(siblings []Sibling) Value {
 	return all
 }
 
+// alive returns 0 for a delete and 1 otherwise, for use as a sort key.
 func alive(s Sibling) int {
 	if s.Value.Deleted {
 		return 0

@@ -6,30 +6,51 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Timestamp is a hybrid logical clock's: milliseconds since 1970 in the upper 48 bits, a count below. It
-// orders siblings for those who want the last one; nothing rests on it.
+// Timestamp is a reading of a hybrid logical clock. The upper 48 bits are milliseconds since the
+// Unix epoch, and the lower 16 bits are a logical counter. LastWriteWins orders siblings by their
+// timestamps. Whether one write overwrites another is decided by version vectors, not by timestamps.
 type Timestamp uint64
 
-// TimestampOf is the first one of a millisecond.
+// TimestampOf returns the smallest Timestamp in the millisecond of t. Times before 1970 map to 0.
 func TimestampOf(t time.Time) Timestamp { return Timestamp(max(0, t.UnixMilli())) << 16 }
 
-// Millis is the wall clock's part of t, in milliseconds since 1970.
+// Millis returns the physical part of t, in milliseconds since the Unix epoch.
 func (t Timestamp) Millis() int64 { return int64(t >> 16) }
 
-// Value is what a write wrote.
+// Value is the payload of a put or a delete.
 type Value struct {
-	Data    []byte // nil where Deleted
+	// Data is the user's value. It is nil if Deleted is set, and may be nil if the value is empty.
+	Data []byte
+	// Deleted marks a tombstone.
 	Deleted bool
-	Expires int64 // milliseconds since 1970 from which on it is absent; 0: never
-	Time    Timestamp
+	// Expires is the time at which the value expires, in milliseconds since the Unix epoch. Zero
+	// means that it never expires.
+	Expires int64
+	// Time is the time of the write, by the clock of the node that coordinated it.
+	Time Timestamp
 }
 
-// Expired reports whether v is absent at now, in milliseconds since 1970, because of its time to live.
+// Expired reports whether v has expired at now, given in milliseconds since the Unix epoch.
 func (v *Value) Expired(now int64) bool { return v.Expires != 0 && v.Expires <= now }
 
-// OpID names an operation of a client, so that it can be tried again without being done twice. The zero value
-// names none.
+// OpID identifies a write, so that it can be retried without being applied twice. It is a [16]byte.
+// The zero value means that there is no ID.
+//
+// The client generates IDs itself. A caller that chooses its own must use a different one for every
+// write, for example a version 4 UUID. Version 8 UUIDs are reserved for the client's sequences of
+// linearizable writes.
 type OpID = vclock.Op
 
-// Sibling is a write and what its writer had seen.
+// Sibling is a version of a key that no other write has overwritten. A key has several siblings if
+// it was written concurrently. Sibling is a struct with these fields:
+//
+//	Value   Value // the data or tombstone, with its timestamp and expiry time
+//	Op      OpID  // the operation that wrote this version, or zero if it had no ID
+//	Dot           // the unique ID of this version within the key
+//	Past          // the version vector of the writes that the writer had seen
+//	Retried bool  // used by replicas to deduplicate retries; always false in a client
+//
+// Most programs need only Value. Dot is comparable, has the methods Compare and String, and has the
+// uint64 fields Node, ActorEpoch and Counter. Past is for diagnostics, and a node sends it only if
+// the key has several siblings.
 type Sibling = vclock.Version[Value]

@@ -35,7 +35,7 @@ type testCluster struct {
 
 	mu   sync.Mutex // guards what follows
 	down map[uint64]bool
-	made distrib.Namespaces
+	made core.Namespaces
 }
 
 // testNode is one of them. What it says of the cluster is made up.
@@ -236,7 +236,7 @@ func (n *testNode) Ring(context.Context, *api.RingRequest) (*api.RingResponse, e
 	return m, nil
 }
 
-func (c *testCluster) namespaces() distrib.Namespaces {
+func (c *testCluster) namespaces() core.Namespaces {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.made
@@ -247,7 +247,7 @@ func (n *testNode) CreateNamespace(_ context.Context, r *api.Namespace) (_ *api.
 	c := n.cluster
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.made, err = c.made.With(distrib.Namespace{Name: r.Name, Resolver: r.Resolver, Promote: distrib.Promote(r.Promote)})
+	c.made, err = c.made.With(core.Namespace{Name: r.Name, Resolver: r.Resolver, Promote: distrib.Promote(r.Promote)})
 	return r, err
 }
 

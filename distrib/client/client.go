@@ -50,8 +50,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // Options of a Client.
@@ -90,8 +90,8 @@ func (o Options) withDefaults() (Options, error) {
 // Client is a connection to a cluster.
 type Client struct {
 	opts      Options
-	namespace *distrib.Namespace // set by Open; nil: none
-	start     time.Time          // what times of nodes count from
+	namespace *core.Namespace // set by Open; nil: none
+	start     time.Time       // what times of nodes count from
 	budget    budget
 	view      atomic.Pointer[view]
 	suspects  atomic.Int32  // how many nodes are

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
@@ -12,10 +13,10 @@ import (
 const fieldNamespace protowire.Number = 15
 
 // namespaceOf finds a namespace among those that a node tells; nil for the empty name.
-func namespaceOf(m *api.RingResponse, name string) (*distrib.Namespace, error) {
-	var all distrib.Namespaces
+func namespaceOf(m *api.RingResponse, name string) (*core.Namespace, error) {
+	var all core.Namespaces
 	for _, n := range m.GetNamespaces() {
-		all = append(all, distrib.Namespace{Name: n.GetName(), Resolver: n.GetResolver(), Promote: distrib.Promote(n.GetPromote())})
+		all = append(all, core.Namespace{Name: n.GetName(), Resolver: n.GetResolver(), Promote: distrib.Promote(n.GetPromote())})
 	}
 	ns, err := all.Find(name)
 	if err != nil {

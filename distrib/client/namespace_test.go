@@ -6,14 +6,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // TestNamespaceRouting: the node that is asked first is the first owner of the key as it is stored.
 func TestNamespaceRouting(t *testing.T) {
-	c := &Client{namespace: &distrib.Namespace{Name: "a"}, nodes: map[string]*node{}}
+	c := &Client{namespace: &core.Namespace{Name: "a"}, nodes: map[string]*node{}}
 	m := &api.RingResponse{Epoch: 1, Replicas: 3}
 	for id := range uint64(7) {
 		m.Members = append(m.Members, &api.Member{Id: id + 1, Name: fmt.Sprint("n", id)})

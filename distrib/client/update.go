@@ -117,7 +117,7 @@ func (i *Item) expected() Expected {
 }
 
 // updated is the put of an update that has replaced item.
-func (s *Swap) updated(item *Item, in *distrib.Namespace) *Put {
+func (s *Swap) updated(item *Item, in *core.Namespace) *Put {
 	put := &Put{Context: item.Context, Siblings: len(s.Current.Live()), OpID: s.OpID, Linearizable: true, UnmergedWrites: s.Current.UnmergedWrites}
 	switch now := s.Current.Siblings; {
 	case len(now) == 1 && now[0].Op == s.OpID:

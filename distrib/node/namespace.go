@@ -16,7 +16,7 @@ import (
 // Other nodes are asked for spreadTimeout, each spreadEvery, whether they know of a new namespace.
 const spreadTimeout, spreadEvery = 2 * time.Second, 20 * time.Millisecond
 
-func (n *Node) namespaces() distrib.Namespaces { return n.view().topology.Namespaces }
+func (n *Node) namespaces() core.Namespaces { return n.view().topology.Namespaces }
 
 // CreateNamespace implements api.ClusterServer.
 func (s cluster) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Namespace, error) {
@@ -27,7 +27,7 @@ func (s cluster) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Na
 	var refused error
 	err = s.change(ctx, func(t *core.Topology) *core.Topology {
 		next := *t
-		if next.Namespaces, refused = t.Namespaces.With(ns); len(next.Namespaces) == len(t.Namespaces) {
+		if next.Namespaces, refused = t.Namespaces.With(core.Namespace(ns)); len(next.Namespaces) == len(t.Namespaces) {
 			return nil
 		}
 		next.Epoch++
@@ -40,7 +40,7 @@ func (s cluster) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Na
 		return nil, status.Error(codes.FailedPrecondition, refused.Error())
 	}
 	s.spread(ctx, s.view())
-	return namespaceToAPI(ns), nil
+	return namespaceToAPI(core.Namespace(ns)), nil
 }
 
 // spread waits until the nodes that answer have the topology of v: else the first request in a new namespace might be told that there is none.
@@ -62,6 +62,6 @@ func (n *Node) spread(ctx context.Context, v *view) {
 	all.Wait()
 }
 
-func namespaceToAPI(n distrib.Namespace) *api.Namespace {
+func namespaceToAPI(n core.Namespace) *api.Namespace {
 	return &api.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: string(n.Promote)}
 }

@@ -3,8 +3,6 @@ package core
 import (
 	"context"
 	"errors"
-
-	"github.com/cambiumdb/cambium/distrib"
 )
 
 // Member is a node of the cluster as the ring metadata has it.
@@ -39,7 +37,7 @@ type Topology struct {
 	// MetadataEndpoints are the client endpoints of the store of this topology, where nodes run it themselves.
 	MetadataEndpoints []string `json:"Metadata"`
 	// Namespaces are only ever added to.
-	Namespaces distrib.Namespaces `json:",omitempty"`
+	Namespaces Namespaces `json:",omitempty"`
 }
 
 // Change of the owners of ranges. Each stage is an epoch of the topology.

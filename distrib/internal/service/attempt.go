@@ -5,12 +5,13 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // attempt is an operation: where and how it is carried out, and what its failure says of it.
 type attempt struct {
 	op           string // "get", "put", "delete", "compare and swap", "resolve"
-	namespace    *distrib.Namespace
+	namespace    *core.Namespace
 	key          []byte       // as it is stored
 	id           distrib.OpID // of a write
 	strict       bool
@@ -47,7 +48,7 @@ func (s *Server) attempt(op string, q keyRequest, l *api.Level, began time.Time)
 }
 
 // namespace is the one that a request names, nil where it names none.
-func (s *Server) namespace(name string) (*distrib.Namespace, error) {
+func (s *Server) namespace(name string) (*core.Namespace, error) {
 	if name == "" {
 		return nil, nil
 	}

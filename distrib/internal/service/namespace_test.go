@@ -11,10 +11,11 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-func testNamespaces() distrib.Namespaces {
-	return distrib.Namespaces{{Name: "always", Promote: distrib.PromoteAlways}, {Name: "never", Promote: distrib.PromoteNever}, {Name: "plain", Promote: distrib.PromoteOnDemand}}
+func testNamespaces() core.Namespaces {
+	return core.Namespaces{{Name: "always", Promote: distrib.PromoteAlways}, {Name: "never", Promote: distrib.PromoteNever}, {Name: "plain", Promote: distrib.PromoteOnDemand}}
 }
 
 func TestNamespaceRefusals(t *testing.T) {

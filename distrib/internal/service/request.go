@@ -162,7 +162,7 @@ func valueOf(q valueRequest, now time.Time, at distrib.Timestamp) (v distrib.Val
 	return v, nil
 }
 
-func scanOptions(q *api.ScanRequest, ns *distrib.Namespace, now time.Time) (o coordinator.ScanOptions, err error) {
+func scanOptions(q *api.ScanRequest, ns *core.Namespace, now time.Time) (o coordinator.ScanOptions, err error) {
 	if q.GetLast() != 0 && q.GetFirst() > q.GetLast() {
 		return o, invalid("first is token %016x, behind last, %016x", q.GetFirst(), q.GetLast())
 	}

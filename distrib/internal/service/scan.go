@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -55,7 +54,7 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 type page struct {
 	send      func(*api.ScanResponse) error
 	request   *api.ScanRequest
-	namespace *distrib.Namespace
+	namespace *core.Namespace
 	now       int64
 	entries   []*api.ScanEntry
 	passed    int // keys of other namespaces

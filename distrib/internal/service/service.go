@@ -24,13 +24,13 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 	"github.com/cambiumdb/cambium/distrib/internal/workers"
 )
 
@@ -41,7 +41,7 @@ type Options struct {
 	Name        func(id uint64) string // of any node; nil: its number
 	Sync        core.Sync              // of all writes but linearizable ones, which are always on the device first
 	// Namespaces are those that there are now; nil: none.
-	Namespaces func() distrib.Namespaces
+	Namespaces func() core.Namespaces
 	Now        func() time.Time    // of expiry; nil: time.Now
 	Clock      *hlc.Clock          // gives the times of values; nil: one of its own, by Now
 	Operations *observe.Operations // counts and times operations; nil: nobody does
@@ -108,7 +108,7 @@ func New(opts Options) *Server {
 		opts.Name = number
 	}
 	if opts.Namespaces == nil {
-		opts.Namespaces = func() distrib.Namespaces { return nil }
+		opts.Namespaces = func() core.Namespaces { return nil }
 	}
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
@@ -125,7 +125,8 @@ func (s *Server) Register(to grpc.ServiceRegistrar) { api.RegisterKVServer(to, s
 
 // ServerOptions are what a gRPC server needs so that the longest requests and answers pass.
 func ServerOptions() []grpc.ServerOption {
-	return []grpc.ServerOption{grpc.MaxRecvMsgSize(api.MaxRequestBytes), grpc.MaxSendMsgSize(api.MaxResponseBytes), buffers.ServerOption()}
+	return []grpc.ServerOption{grpc.MaxRecvMsgSize(api.MaxRequestBytes), grpc.MaxSendMsgSize(api.MaxResponseBytes), buffers.ServerOption(),
+		grpc.ForceServerCodecV2(rpcutil.Codec{})}
 }
 
 // Close refuses new operations, waits for those under way to be answered, and ends all sessions.

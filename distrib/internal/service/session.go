@@ -15,6 +15,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/gather"
+	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 )
 
 const (
@@ -110,7 +111,7 @@ func (ss *session) run() error {
 // read begins operations until no more come.
 func (ss *session) read() {
 	defer func() { ss.deadline.drop() }()
-	var message api.Encoded
+	var message rpcutil.RawMessage
 	for {
 		err := ss.stream.RecvMsg(&message)
 		if err == io.EOF {
@@ -135,7 +136,7 @@ func (ss *session) read() {
 func (ss *session) receive(message []byte) error {
 	now, room := time.Now(), 0
 	tasks := ss.received[:0]
-	err := api.EachRequest(message, func(request []byte) error {
+	err := rpcutil.EachRequest(message, func(request []byte) error {
 		if len(tasks) == 0 {
 			if room = min(ss.awaitRoom(), len(ss.received)); room == 0 {
 				return io.ErrClosedPipe // the session has its status

@@ -1,24 +1,34 @@
-package api
+package rpcutil
 
 import (
 	"errors"
 	"iter"
 
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// Numbers of fields in kv.proto: the first and the last of a SessionRequest's op, and that of a SessionBatch.
+// Field numbers from kv.proto.
 const (
-	fieldGet, fieldBatch protowire.Number = 3, 8
-	fieldRequests        protowire.Number = 1
+	fieldGet      protowire.Number = 3 // the first member of the oneof SessionRequest.op
+	fieldBatch    protowire.Number = 8 // the last member of that oneof
+	fieldRequests protowire.Number = 1 // SessionBatch.requests
 )
 
-// EachRequest calls visit with each request of an encoded SessionRequest: those of its batch, or else itself. It ends at the
-// first error. The bytes are valid as long as message is.
+// EachRequest calls visit with each encoded request in message, which is an encoded
+// api.SessionRequest. If message is a batch, these are the requests of the batch. Otherwise visit is
+// called once, with message itself. EachRequest stops at the first error and returns it. The bytes
+// passed to visit may alias message.
+//
+// A decoded request can be a hundred times larger than its encoding. Decoding one request at a time
+// lets the server apply its limits before it has allocated memory for the whole batch.
 func EachRequest(message []byte, visit func(request []byte) error) error {
 	op, batch := onlyOp(message)
-	if op == 0 { // the last of several counts, and those of one kind are merged: that is left to generated code
-		var whole SessionRequest
+	if op == 0 {
+		// Protobuf allows several ops: the last one wins, and repeated ones are merged. Leave
+		// those rules to the generated code.
+		var whole api.SessionRequest
 		err := whole.UnmarshalVT(message)
 		if err == nil && whole.GetBatch() != nil {
 			op = fieldBatch
@@ -35,7 +45,7 @@ func EachRequest(message []byte, visit func(request []byte) error) error {
 		switch {
 		case err != nil || f.number != fieldRequests:
 		case f.body == nil:
-			err = errors.New("a request of a batch is no message")
+			err = errors.New("malformed batch: a request is not encoded as a message")
 		default:
 			err = visit(f.body)
 		}
@@ -46,7 +56,8 @@ func EachRequest(message []byte, visit func(request []byte) error) error {
 	return nil
 }
 
-// onlyOp finds the op of an encoded SessionRequest. 0: it has none, or several, or cannot be read.
+// onlyOp returns the field number and the bytes of the op of an encoded api.SessionRequest. It
+// returns 0 if the request has no op, has more than one, or is malformed.
 func onlyOp(request []byte) (op protowire.Number, body []byte) {
 	for f, err := range fields(request) {
 		switch {
@@ -60,13 +71,13 @@ func onlyOp(request []byte) (op protowire.Number, body []byte) {
 	return op, body
 }
 
-// field is one of a message.
+// field is one field of an encoded protobuf message.
 type field struct {
 	number protowire.Number
-	body   []byte // nil: it has no length
+	body   []byte // nil unless the field is length-delimited
 }
 
-// fields yields those of a message, up to the first error.
+// fields iterates over the fields of the encoded message b. It stops after the first error.
 func fields(b []byte) iter.Seq2[field, error] {
 	return func(yield func(field, error) bool) {
 		for len(b) > 0 {

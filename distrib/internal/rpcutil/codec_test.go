@@ -1,23 +1,23 @@
-package api
+package rpcutil
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// TestCodec: what one side encodes by generated code the other reads by protobuf's own, and the other way round.
+// TestCodec checks that Codec and the standard protobuf library can decode each other's output.
 func TestCodec(t *testing.T) {
-	c := encoding.GetCodecV2("proto")
-	require.IsType(t, codec{}, c)
+	var c Codec
 	for _, m := range []proto.Message{
-		&SessionRequest{Id: 7, TimeoutMs: 9, Op: &SessionRequest_Put{Put: &PutRequest{Key: []byte("k"), Value: []byte("v"), Level: &Level{Consistency: Consistency_ALL}}}},
-		&SessionResponse{Result: &SessionResponse_Get{Get: &GetResponse{Siblings: []*Sibling{{Value: []byte("a"), Dot: &Dot{Node: 1}}, {Deleted: true}}, Repaired: true}}},
-		&GetRequest{},
-		&HelloRequest{ClusterId: "of cluster.proto"},
+		&api.SessionRequest{Id: 7, TimeoutMs: 9, Op: &api.SessionRequest_Put{Put: &api.PutRequest{Key: []byte("k"), Value: []byte("v"), Level: &api.Level{Consistency: api.Consistency_ALL}}}},
+		&api.SessionResponse{Result: &api.SessionResponse_Get{Get: &api.GetResponse{Siblings: []*api.Sibling{{Value: []byte("a"), Dot: &api.Dot{Node: 1}}, {Deleted: true}}, Repaired: true}}},
+		&api.GetRequest{},
+		&api.HelloRequest{ClusterId: "no vtprotobuf methods"},
 	} {
 		b, err := c.Marshal(m)
 		require.NoError(t, err)
