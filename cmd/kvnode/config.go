@@ -4,12 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"os"
 
 	"github.com/spf13/cobra"
 
-	"github.com/cambiumdb/cambium/distrib/config"
+	"github.com/cambiumdb/cambium/distrib/node"
 )
 
 func configCommand() *cobra.Command {
@@ -25,7 +24,7 @@ func configInitCommand() *cobra.Command {
 		Args:  cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return config.WriteExample(os.Stdout)
+				return node.WriteConfigTemplate(os.Stdout)
 			}
 			f, err := os.OpenFile(args[0], os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 			if errors.Is(err, fs.ErrExist) {
@@ -34,7 +33,7 @@ func configInitCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return errors.Join(config.WriteExample(f), f.Close())
+			return errors.Join(node.WriteConfigTemplate(f), f.Close())
 		},
 	}
 }
@@ -46,19 +45,18 @@ func configValidateCommand() *cobra.Command {
 		Long:  "Checks the settings as start would take them: from the file, the environment and flags.",
 		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := loadConfig(c)
+			cfg, err := node.LoadConfig(c.Flags(), os.Environ())
 			if err != nil {
 				return err
 			}
-			logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
-			if _, err := s.Security(logger); err != nil {
-				return usageError{err}
+			if err := cfg.Validate(); err != nil {
+				return err
 			}
 			fmt.Println("ok")
 			return nil
 		},
 	}
-	config.Flags(c.Flags())
+	node.AddFlags(c.Flags())
 	return c
 }
 
@@ -69,22 +67,14 @@ func configShowCommand() *cobra.Command {
 		Short: "print the settings as a file that says the same",
 		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := loadConfig(c)
+			cfg, err := node.LoadConfig(c.Flags(), os.Environ())
 			if err != nil {
 				return err
 			}
-			return s.Write(os.Stdout, origins)
+			return cfg.WriteYAML(os.Stdout, origins)
 		},
 	}
-	config.Flags(c.Flags())
+	node.AddFlags(c.Flags())
 	c.Flags().BoolVar(&origins, "origin", false, "say behind each where it comes from")
 	return c
-}
-
-func loadConfig(c *cobra.Command) (*config.Config, error) {
-	s, err := config.Load(c.Flags(), os.Environ())
-	if err != nil {
-		return nil, usageError{err}
-	}
-	return s, nil
 }

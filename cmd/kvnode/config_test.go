@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // kvnode runs one command line in this process and returns what it printed.
@@ -31,6 +33,12 @@ func kvnode(t *testing.T, args ...string) (stdout, stderr string, code int) {
 		printed[i] = string(b)
 	}
 	return printed[0], printed[1], code
+}
+
+func TestVersion(t *testing.T) {
+	stdout, _, code := kvnode(t, "--version")
+	require.Zero(t, code)
+	require.Equal(t, "kvnode version "+cli.Version()+"\n", stdout)
 }
 
 func TestConfigCommands(t *testing.T) {
@@ -61,7 +69,7 @@ func TestConfigCommands(t *testing.T) {
 	for _, command := range [][]string{{"config", "validate"}, {"config", "show"}, {"start"}} {
 		_, stderr, code = kvnode(t, append(command, "--config", "bad.yaml")...)
 		require.Equal(t, exitUsage, code)
-		require.Equal(t, "kvnode: bad.yaml:3: wieght: there is no such setting: is weight meant?\nbad.yaml:4: sync is \"never\", want per-write or per-second\n", stderr)
+		require.Equal(t, "kvnode: bad.yaml:3: wieght: unknown setting; did you mean weight?\nbad.yaml:4: sync is \"never\": want per-write or per-second\n", stderr)
 	}
 	for _, command := range [][]string{{"config", "validate"}, {"start"}} {
 		_, stderr, code = kvnode(t, append(command, "--name", "n1", "--dir", "d", "--tls-ca=ca.crt", "--tls-cert=n1.crt", "--tls-key=n1.key")...)
@@ -70,6 +78,6 @@ func TestConfigCommands(t *testing.T) {
 	}
 	_, stderr, code = kvnode(t, "start", "--name", "n1", "--dir", "d", "--listen", "10.0.0.1:7800")
 	require.Equal(t, exitUsage, code)
-	require.Contains(t, stderr, "kvnode: listen is 10.0.0.1:7800, which other machines reach, and there is no TLS")
+	require.Contains(t, stderr, "kvnode: listen is 10.0.0.1:7800, which other machines can reach, but TLS is not configured")
 	require.NoDirExists(t, "d", "what was refused left nothing")
 }

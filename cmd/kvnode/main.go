@@ -19,7 +19,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/cambiumdb/cambium/distrib/node"
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 const (
@@ -29,9 +31,6 @@ const (
 )
 
 func main() {
-	if len(os.Args) > 1 && os.Args[1] == "start" {
-		allowLateTimers()
-	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	code := run(ctx, os.Args[1:])
 	stop()
@@ -47,7 +46,7 @@ func (e usageError) Unwrap() error { return e.error }
 func run(ctx context.Context, args []string) int {
 	begun := false
 	root := &cobra.Command{
-		Use: "kvnode", Short: "a node of a Cambium cluster", SilenceErrors: true, SilenceUsage: true,
+		Use: "kvnode", Short: "a node of a Cambium cluster", Version: cli.Version(), SilenceErrors: true, SilenceUsage: true,
 		PersistentPreRun: func(*cobra.Command, []string) { begun = true },
 	}
 	root.AddCommand(startCommand(), configCommand(), demoCommand())
@@ -65,7 +64,7 @@ func run(ctx context.Context, args []string) int {
 	case !begun:
 		fmt.Fprintln(os.Stderr, "  try: kvnode --help")
 		return exitUsage
-	case errors.As(err, new(usageError)):
+	case errors.As(err, new(usageError)), errors.Is(err, node.ErrInvalidConfig):
 		return exitUsage
 	case errors.Is(err, engine.ErrLocked):
 		return exitLocked

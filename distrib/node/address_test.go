@@ -33,7 +33,7 @@ func TestAdvertisedElsewhere(t *testing.T) {
 	t.Parallel()
 	c, outside := newTestCluster(t, 0), freshHost()
 	ports := freePorts(t, c.host, 2)
-	c.adjust = func(o *Options) { o.Advertise, o.MetaClientPort, o.MetaPeerPort = outside+":1", ports[0], ports[1] }
+	c.adjust = func(o *Config) { o.Advertise, o.MetaClientPort, o.MetaPeerPort = outside+":1", ports[0], ports[1] }
 	n := c.start("n1")
 	require.Equal(t, []string{fmt.Sprintf("http://%s:%d", outside, ports[0])}, n.view().topology.MetadataEndpoints)
 	for _, port := range ports {
@@ -53,7 +53,7 @@ func TestSeatAtTheSamePorts(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 2)
 	ports := freePorts(t, c.host, 2)
-	c.adjust = func(o *Options) { o.MetaClientPort, o.MetaPeerPort = ports[0], ports[1] }
+	c.adjust = func(o *Config) { o.MetaClientPort, o.MetaPeerPort = ports[0], ports[1] }
 	dir := filepath.Join(c.dir, "n3", "meta")
 	seated := func() bool {
 		at := c.nodes["n1"].view().topology.MetadataEndpoints

@@ -69,7 +69,7 @@ func (n *Node) every(ctx context.Context, woken <-chan struct{}, f func(ctx cont
 
 func (n *Node) log(what string, err error) {
 	if err != nil {
-		n.opts.Logger.Error(what, "error", err)
+		n.cfg.Logger.Error(what, "error", err)
 	}
 }
 
@@ -133,7 +133,7 @@ func (n *Node) hasLeft() bool {
 		return false
 	}
 	if !n.left.Swap(true) {
-		n.opts.Logger.Info("the node has left the cluster: it can be stopped", "node", n.opts.Name)
+		n.cfg.Logger.Info("the node has left the cluster: it can be stopped", "node", n.cfg.Name)
 	}
 	return true
 }
@@ -163,7 +163,7 @@ func (n *Node) seat(ctx context.Context) {
 		})
 	}
 	if err != nil && ctx.Err() == nil {
-		n.opts.Logger.Debug("seat of the ring metadata", "error", err)
+		n.cfg.Logger.Debug("seat of the ring metadata", "error", err)
 	}
 }
 
@@ -189,7 +189,7 @@ func (n *Node) handOver(ctx context.Context) {
 			return n.mover.Load().Deliver(ctx, k.Target, key, record)
 		})
 		if sent > 0 || err != nil {
-			n.opts.Logger.Info("hints handed over", "node", v.name(k.Target), "records", sent, "error", err)
+			n.cfg.Logger.Info("hints handed over", "node", v.name(k.Target), "records", sent, "error", err)
 		}
 	}
 }
@@ -257,7 +257,7 @@ func (n *Node) compareDirty(ctx context.Context) {
 		p.dirty.Begin(s)
 		all, own, err := n.compare(ctx, s, began)
 		if err != nil {
-			n.opts.Logger.Info("ranges that may differ could not be compared yet", "error", err)
+			n.cfg.Logger.Info("ranges that may differ could not be compared yet", "error", err)
 		}
 		n.log("ranges that were compared", p.dirty.End(all, s))
 		enough = enough && own
@@ -266,7 +266,7 @@ func (n *Node) compareDirty(ctx context.Context) {
 	}
 	if began != recovery.RefillNot && enough && ctx.Err() == nil {
 		n.log("refill", n.setRefill(recovery.RefillNot))
-		n.opts.Logger.Info("the node holds all that it should: its reads count")
+		n.cfg.Logger.Info("the node holds all that it should: its reads count")
 	}
 }
 

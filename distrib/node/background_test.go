@@ -69,9 +69,9 @@ func TestGoneAreForgotten(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	n := c.nodes["n1"]
-	_, err := n.conns.to("127.0.0.1:1", n.opts)
+	_, err := n.conns.to("127.0.0.1:1", n.cfg)
 	require.NoError(t, err)
-	_, err = n.conns.to(n.Addr(), n.opts)
+	_, err = n.conns.to(n.Addr(), n.cfg)
 	require.NoError(t, err)
 	_, err = n.parts.hints.Read(&core.ReadRequest{Key: []byte("a"), HintFor: 9})
 	require.NoError(t, err)
@@ -85,7 +85,7 @@ func TestGoneAreForgotten(t *testing.T) {
 
 // held is a store whose reads wait, if they are to, and which notes whether it was closed meanwhile.
 type held struct {
-	Store
+	store
 	holds  atomic.Bool
 	inside chan struct{}
 	closed chan struct{}
@@ -97,12 +97,12 @@ func (h *held) Get(key []byte) ([]byte, error) {
 		h.inside <- struct{}{}
 		<-h.free
 	}
-	return h.Store.Get(key)
+	return h.store.Get(key)
 }
 
 func (h *held) Close() error {
 	close(h.closed)
-	return h.Store.Close()
+	return h.store.Close()
 }
 
 // TestStoreOutlivesHandlers: a node that is closed, in whatever way, closes its store behind all that reads it.
@@ -121,8 +121,8 @@ func TestStoreOutlivesHandlers(t *testing.T) {
 			c := newTestCluster(t, 0)
 			o := c.options("n1")
 			h := &held{inside: make(chan struct{}), closed: make(chan struct{}), free: make(chan struct{})}
-			o.OpenStore = func(dir string) (s Store, err error) {
-				h.Store, err = c.disks.open(dir)
+			o.hooks.openStore = func(dir string) (s store, err error) {
+				h.store, err = c.disks.open(dir)
 				return h, err
 			}
 			n, err := c.try(o)

@@ -21,7 +21,7 @@ func (n *Node) newMover(p *parts, s core.Store) (*topology.Mover, error) {
 	m, err := topology.New(topology.Options{
 		Self: n.self.Load().ID, Store: s, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: n.meta, Transport: patient{p.client},
 		Liveness: p.gossip.Liveness, Ask: n.askStage, Raise: n.registers.Raise, Whole: func() bool { return n.refilled() == recovery.RefillNot && n.registers.Since() == 0 }, MayLeave: n.mayLeave,
-		ReapAfter: n.opts.ReapAfter, Now: n.opts.Now, Logger: n.opts.Logger,
+		ReapAfter: n.cfg.ReapAfter, Now: n.cfg.hooks.now, Logger: n.cfg.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -49,7 +49,7 @@ func (n *Node) askStage(ctx context.Context, m core.Member, r *api.StageRequest)
 	if other, known := n.view().members[m.ID]; known {
 		m = other // where it is by now
 	}
-	conn, err := n.conns.to(m.Addr, n.opts)
+	conn, err := n.conns.to(m.Addr, n.cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (s membership) Stage(ctx context.Context, r *api.StageRequest) (*api.StageR
 	m, v := s.mover.Load(), s.view()
 	switch {
 	case m == nil || v == nil:
-		return nil, status.Errorf(codes.Unavailable, "node %s is starting", s.opts.Name)
+		return nil, status.Errorf(codes.Unavailable, "node %s is starting", s.cfg.Name)
 	case r.ClusterId != v.topology.ClusterID:
 		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, who asks is of cluster %s: it was given an address of another cluster", v.topology.ClusterID, r.ClusterId)
 	}
@@ -90,7 +90,7 @@ type conns struct {
 	open map[string]*grpc.ClientConn
 }
 
-func (c *conns) to(addr string, o Options) (*grpc.ClientConn, error) {
+func (c *conns) to(addr string, o Config) (*grpc.ClientConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if conn := c.open[addr]; conn != nil {

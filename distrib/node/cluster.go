@@ -135,7 +135,7 @@ func (s cluster) kept() (list []*api.HintStats) {
 	kept := s.parts.hints.Backlogs()
 	for _, c := range s.parts.hints.Counts() {
 		h := &api.HintStats{
-			Node: s.opts.Name, Target: s.nameOf(c.Target), State: "drained",
+			Node: s.cfg.Name, Target: s.nameOf(c.Target), State: "drained",
 			Stored: uint64(c.Stored), Delivered: uint64(c.Delivered), Rejected: uint64(c.Rejected),
 		}
 		if i := slices.IndexFunc(kept, func(k hint.Backlog) bool { return k.Target == c.Target }); i >= 0 {
@@ -188,7 +188,7 @@ func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) e
 			return err
 		}
 	}
-	s.opts.Logger.Info("repair", "ranges", progress.Ranges, "sent", progress.Sent, "took", time.Since(began))
+	s.cfg.Logger.Info("repair", "ranges", progress.Ranges, "sent", progress.Sent, "took", time.Since(began))
 	return nil
 }
 

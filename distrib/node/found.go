@@ -26,7 +26,7 @@ import (
 // findCluster finds the topology: in the metadata, where that does not answer in what other nodes say, or on
 // disk. A node that is told of none, and has none, founds.
 func (n *Node) findCluster(ctx context.Context) error {
-	path := filepath.Join(n.opts.Dir, "topology")
+	path := filepath.Join(n.cfg.Dir, "topology")
 	last := meta.Cached(path)
 	if last != nil {
 		v, err := newView(last, 0)
@@ -41,11 +41,11 @@ func (n *Node) findCluster(ctx context.Context) error {
 		return err
 	}
 	best := newest(last, told)
-	if n.found.Self != nil && best == nil && len(n.opts.Etcd) == 0 && !meta.HasSeat(n.metaDir()) {
-		return fmt.Errorf("%s holds data of node %s of cluster %s, but no ring metadata: name some of its nodes (join)", n.opts.Dir, n.found.Self.Name, n.found.Self.ClusterID)
+	if n.found.Self != nil && best == nil && len(n.cfg.Etcd) == 0 && !meta.HasSeat(n.metaDir()) {
+		return fmt.Errorf("%s holds data of node %s of cluster %s, but no ring metadata: name some of its nodes (join)", n.cfg.Dir, n.found.Self.Name, n.found.Self.ClusterID)
 	}
-	o := meta.Options{Dir: n.metaDir(), Name: n.opts.Name, External: n.opts.Etcd, TLS: n.opts.metaTLS(), Logger: n.opts.Logger}
-	o.Address = meta.Address{ListenHost: n.listenHost, ClientPort: n.opts.MetaClientPort, PeerPort: n.opts.MetaPeerPort}
+	o := meta.Options{Dir: n.metaDir(), Name: n.cfg.Name, External: n.cfg.Etcd, TLS: n.cfg.metaTLS(), Logger: n.cfg.Logger}
+	o.Address = meta.Address{ListenHost: n.listenHost, ClientPort: n.cfg.MetaClientPort, PeerPort: n.cfg.MetaPeerPort}
 	if o.Address.Host, _, err = net.SplitHostPort(n.self.Load().Addr); err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func aside(dir string, run uint64) string {
 	}
 }
 
-func (n *Node) metaDir() string { return filepath.Join(n.opts.Dir, "meta") }
+func (n *Node) metaDir() string { return filepath.Join(n.cfg.Dir, "meta") }
 
 // isOld reports whether one of those heard knows of a later start of this node, or of a reaping without it: its directory is an old copy.
 func (n *Node) isOld(told []*heard) bool {
@@ -123,14 +123,14 @@ func (n *Node) isOld(told []*heard) bool {
 // the other nodes has answered and none of them knows a later start, or one does. They answer as soon as they listen, so
 // nodes that start all at once do not wait for each other.
 func (n *Node) mayServe(t *core.Topology, told []*heard) bool {
-	if n.found.Self == nil || len(n.opts.Etcd) > 0 || !meta.HasSeat(n.metaDir()) || n.isOld(told) {
+	if n.found.Self == nil || len(n.cfg.Etcd) > 0 || !meta.HasSeat(n.metaDir()) || n.isOld(told) {
 		return true
 	}
 	others, answered := map[string]bool{}, 0
 	for _, m := range slices.Concat(t.Members, t.Joining) {
-		others[m.Name] = m.Name != n.opts.Name
+		others[m.Name] = m.Name != n.cfg.Name
 	}
-	delete(others, n.opts.Name)
+	delete(others, n.cfg.Name)
 	for _, h := range told {
 		if name := h.Self.GetName(); others[name] && h.KnownId != 0 {
 			others[name] = false
@@ -138,7 +138,7 @@ func (n *Node) mayServe(t *core.Topology, told []*heard) bool {
 		}
 	}
 	if len(others) == 0 { // it may have been alone when the copy was made
-		return len(n.opts.Join) == 0 || len(told) > 0
+		return len(n.cfg.Join) == 0 || len(told) > 0
 	}
 	return answered > len(others)/2
 }
@@ -159,7 +159,7 @@ func (n *Node) askForCluster(ctx context.Context, last *core.Topology, addrs []s
 	if n.found.Self != nil {
 		cluster = n.found.Self.ClusterID
 	}
-	patience := time.Now().Add(n.opts.seatPatience)
+	patience := time.Now().Add(n.cfg.hooks.staleCheckTimeout)
 	for tries := 0; len(addrs) > 0; tries++ {
 		list, failed := n.helloAll(ctx, addrs, cluster, false)
 		if otherCluster(failed) {
@@ -171,7 +171,7 @@ func (n *Node) askForCluster(ctx context.Context, last *core.Topology, addrs []s
 				return list, nil
 			}
 			if time.Now().After(patience) {
-				n.opts.Logger.Warn("starting: too few nodes answer to say whether this directory is an old copy: its member of the ring metadata starts", "error", failed)
+				n.cfg.Logger.Warn("starting: too few nodes answer to say whether this directory is an old copy: its member of the ring metadata starts", "error", failed)
 				return list, nil
 			}
 			waiting = "it waits for others to say whether its directory is an old copy"
@@ -205,10 +205,10 @@ func otherCluster(err error) bool {
 func (n *Node) foundCluster(ctx context.Context, endpoints []string) error {
 	var random [16 + 32]byte
 	_, _ = rand.Read(random[:]) // it never fails
-	if len(n.opts.Etcd) > 0 {
+	if len(n.cfg.Etcd) > 0 {
 		endpoints = nil // each node is told by its operator
 	}
-	t := topology.Founded(hex.EncodeToString(random[:16]), random[16:], n.opts.Replicas, endpoints, *n.self.Load())
+	t := topology.Founded(hex.EncodeToString(random[:16]), random[16:], n.cfg.Replicas, endpoints, *n.self.Load())
 	revision, err := n.meta.Update(ctx, t, 0)
 	if errors.Is(err, core.ErrTopologyChanged) {
 		t, revision, err = n.meta.Load(ctx)
@@ -223,7 +223,7 @@ func (n *Node) foundCluster(ctx context.Context, endpoints []string) error {
 func (n *Node) takePlace(ctx context.Context) error {
 	for {
 		v := n.view()
-		if m, ok := v.named(n.opts.Name); ok {
+		if m, ok := v.named(n.cfg.Name); ok {
 			own := *n.self.Load()
 			if m.Addr != own.Addr {
 				if h, err := n.hello(ctx, m.Addr, v.topology.ClusterID, false); err == nil && h.Self.GetName() == m.Name {
@@ -235,7 +235,7 @@ func (n *Node) takePlace(ctx context.Context) error {
 			return nil
 		}
 		if n.found.Self != nil {
-			_, err := recovery.Judge(n.found, n.opts.Name, recovery.Known{Cluster: v.topology.ClusterID})
+			_, err := recovery.Judge(n.found, n.cfg.Name, recovery.Known{Cluster: v.topology.ClusterID})
 			return err
 		}
 		if err := n.change(ctx, func(t *core.Topology) *core.Topology { return topology.Joined(t, *n.self.Load()) }); err != nil {
@@ -278,7 +278,7 @@ func (n *Node) begin(ctx context.Context) error {
 	}
 	v, m := n.view(), *n.self.Load()
 	k := recovery.Known{Cluster: v.topology.ClusterID, ID: m.ID, Run: max(run, m.Incarnation), Others: len(v.others(m.ID)) > 0, Floor: max(floor, topology.Floor(v.topology))}
-	if n.verdict, err = recovery.Judge(n.found, n.opts.Name, k); err != nil {
+	if n.verdict, err = recovery.Judge(n.found, n.cfg.Name, k); err != nil {
 		return err
 	}
 	if n.verdict.Aside {
@@ -291,14 +291,14 @@ func (n *Node) begin(ctx context.Context) error {
 	}
 	s := *n.store.Load()
 	lost := n.verdict.Refill
-	if err := recovery.MarkBegun(s, recovery.Self{ClusterID: k.Cluster, ID: m.ID, Name: m.Name}, lost, n.opts.Sync); err != nil {
+	if err := recovery.MarkBegun(s, recovery.Self{ClusterID: k.Cluster, ID: m.ID, Name: m.Name}, lost, n.cfg.Sync.storeSync()); err != nil {
 		return err
 	}
 	n.lost.Store(&lost)
 	if n.registers, err = recovery.OpenRegisters(s); err != nil {
 		return err
 	}
-	if n.clock, err = hlc.Open(s, n.opts.Now); err != nil {
+	if n.clock, err = hlc.Open(s, n.cfg.hooks.now); err != nil {
 		return err
 	}
 	if n.births, err = replica.NextIncarnation(s, k.Run); err != nil {
@@ -316,7 +316,7 @@ func (n *Node) putAside() error {
 		return err
 	}
 	to := aside(n.dataDir(), n.found.Run)
-	n.opts.Logger.Warn("the store is older than the node's last start, or the last reaping: it is put aside, and the node is refilled from the others", "aside", to, "run", n.found.Run)
+	n.cfg.Logger.Warn("the store is older than the node's last start, or the last reaping: it is put aside, and the node is refilled from the others", "aside", to, "run", n.found.Run)
 	if err := os.Rename(n.dataDir(), to); err != nil {
 		return err
 	}

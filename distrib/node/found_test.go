@@ -43,9 +43,9 @@ func TestAnswerOfOneThatStarts(t *testing.T) {
 	api.RegisterMembershipServer(s, &starting{})
 	go func() { _ = s.Serve(l) }()
 	defer s.Stop()
-	opts, err := Options{Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0", OpenStore: new(disks).open}.withDefaults()
+	opts, err := Config{Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0"}.resolve()
 	require.NoError(t, err)
-	n := &Node{opts: opts}
+	n := &Node{cfg: opts}
 	n.self.Store(&core.Member{ID: 1, Name: "n1"})
 	top := topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1})
 	require.NoError(t, n.setView(topology.Joined(top, core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1}), 0))
@@ -67,9 +67,9 @@ func TestOldCopyWaits(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "meta"), 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "meta", "seat"), nil, 0o600))
-	opts, err := Options{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", OpenStore: new(disks).open, seatPatience: long}.withDefaults()
+	opts, err := Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", hooks: testHooks{staleCheckTimeout: long}}.resolve()
 	require.NoError(t, err)
-	n := &Node{opts: opts, found: recovery.Found{Self: &recovery.Self{ClusterID: "c", ID: 1, Name: "n1"}, Run: 6}}
+	n := &Node{cfg: opts, found: recovery.Found{Self: &recovery.Self{ClusterID: "c", ID: 1, Name: "n1"}, Run: 6}}
 	n.self.Store(&core.Member{ID: 1, Name: "n1"})
 	last := topology.Joined(topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1}), core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
 	told, err := n.askForCluster(t.Context(), last, n.addresses(last))
@@ -115,7 +115,7 @@ func TestMayServe(t *testing.T) {
 		{what: "one of them has answered", members: "n1", join: "n2:1", told: "n2?", want: true},
 	} {
 		t.Run(c.what, func(t *testing.T) {
-			n := &Node{opts: Options{Name: "n1", Dir: t.TempDir(), Join: strings.Fields(c.join)}, found: recovery.Found{Self: &recovery.Self{ClusterID: "c", ID: 1, Name: "n1"}, Run: 6}}
+			n := &Node{cfg: Config{Name: "n1", Dir: t.TempDir(), Join: strings.Fields(c.join)}, found: recovery.Found{Self: &recovery.Self{ClusterID: "c", ID: 1, Name: "n1"}, Run: 6}}
 			if !c.noSeat {
 				require.NoError(t, os.MkdirAll(n.metaDir(), 0o700))
 				require.NoError(t, os.WriteFile(filepath.Join(n.metaDir(), "seat"), nil, 0o600))
@@ -288,9 +288,9 @@ func TestMetadataDownOthersAhead(t *testing.T) {
 	_, _, err = cache.Load(t.Context())
 	require.NoError(t, err)
 
-	opts, err := Options{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", OpenStore: new(disks).open, Etcd: []string{"127.0.0.1:1"}, Join: []string{l.Addr().String()}}.withDefaults()
+	opts, err := Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", Etcd: []string{"127.0.0.1:1"}, Join: []string{l.Addr().String()}}.resolve()
 	require.NoError(t, err)
-	n := &Node{opts: opts}
+	n := &Node{cfg: opts}
 	n.self.Store(&core.Member{Name: "n1", Addr: "127.0.0.1:2"})
 	defer func() { require.NoError(t, n.close()) }()
 	require.NoError(t, n.findCluster(t.Context()))

@@ -57,7 +57,7 @@ func (s membership) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRes
 	}
 	store := s.store.Load()
 	if store == nil {
-		return nil, status.Errorf(codes.Unavailable, "node %s opens its store", s.opts.Name)
+		return nil, status.Errorf(codes.Unavailable, "node %s opens its store", s.cfg.Name)
 	}
 	run, err := recovery.KnownRun(*store, m.ID)
 	if err == nil && r.Started {
@@ -78,7 +78,7 @@ type heard struct {
 
 // hello says to the node at addr who this is. started: and that it has begun the run of self.
 func (n *Node) hello(ctx context.Context, addr, cluster string, started bool) (*heard, error) {
-	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(n.opts.credentials()))
+	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(n.cfg.credentials()))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", addr, err)
 	}
@@ -141,12 +141,12 @@ func (n *Node) addresses(t *core.Topology) (list []string) {
 	}
 	if t != nil {
 		for _, m := range slices.Concat(t.Members, t.Joining) {
-			if m.Name != n.opts.Name {
+			if m.Name != n.cfg.Name {
 				add(m.Addr)
 			}
 		}
 	}
-	for _, addr := range n.opts.Join {
+	for _, addr := range n.cfg.Join {
 		add(addr)
 	}
 	return list
@@ -155,7 +155,7 @@ func (n *Node) addresses(t *core.Topology) (list []string) {
 // again waits until it is time to ask again, and says what it waits for now and then.
 func (n *Node) again(ctx context.Context, tries int, waiting string, why error) error {
 	if tries%25 == 0 {
-		n.opts.Logger.Warn("starting: "+waiting, "error", why)
+		n.cfg.Logger.Warn("starting: "+waiting, "error", why)
 	}
 	select {
 	case <-time.After(againAfter):

@@ -56,11 +56,11 @@ import (
 
 // Node is a running node.
 type Node struct {
-	opts   Options
+	cfg    Config
 	self   atomic.Pointer[core.Member]
 	views  views
 	last   atomic.Pointer[view] // of the file when it starts; nil: there was none
-	store  atomic.Pointer[Store]
+	store  atomic.Pointer[store]
 	gossip atomic.Pointer[gossip.Gossip]
 	faults transport.Faults
 	since  time.Time // its start
@@ -102,23 +102,23 @@ type Node struct {
 }
 
 // Start returns when the node serves, or with an error where that fails or ctx ends before.
-func Start(ctx context.Context, opts Options) (*Node, error) {
-	opts, err := opts.withDefaults()
+func Start(ctx context.Context, cfg Config) (*Node, error) {
+	cfg, err := cfg.resolve()
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{opts: opts, since: time.Now(), kick: make(chan struct{}, 1), awake: make(chan struct{}, 1)}
-	n.self.Store(&core.Member{Name: opts.Name, Addr: opts.Advertise, Zone: opts.Zone, Weight: opts.Weight})
+	n := &Node{cfg: cfg, since: time.Now(), kick: make(chan struct{}, 1), awake: make(chan struct{}, 1)}
+	n.self.Store(&core.Member{Name: cfg.Name, Addr: cfg.Advertise, Zone: cfg.Zone, Weight: cfg.Weight})
 	for _, step := range []func(context.Context) error{n.open, n.observe, n.listen, n.findCluster, n.takePlace, n.begin, n.work} {
 		if err := step(ctx); err != nil {
-			return nil, errors.Join(fmt.Errorf("start node %s: %w", opts.Name, err), n.close())
+			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, err), n.close())
 		}
 	}
 	n.ready.Store(true)
 	n.awaitRefill(ctx)
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_SERVING)
 	v := n.view()
-	opts.Logger.Info("node serves", "node", opts.Name, "cluster", v.topology.ClusterID, "epoch", v.topology.Epoch, "addr", n.Addr(), "run", n.births.Incarnation(), "refill", n.verdict.Refill)
+	cfg.Logger.Info("node serves", "node", cfg.Name, "cluster", v.topology.ClusterID, "epoch", v.topology.Epoch, "addr", n.Addr(), "run", n.births.Incarnation(), "refill", n.verdict.Refill)
 	return n, nil
 }
 
@@ -149,11 +149,11 @@ func (n *Node) close() (err error) {
 	return err
 }
 
-func (n *Node) dataDir() string { return filepath.Join(n.opts.Dir, "data") }
+func (n *Node) dataDir() string { return filepath.Join(n.cfg.Dir, "data") }
 
 // open opens the store and reads what it says of its node.
 func (n *Node) open(context.Context) error {
-	if err := os.MkdirAll(n.opts.Dir, 0o700); err != nil {
+	if err := os.MkdirAll(n.cfg.Dir, 0o700); err != nil {
 		return err
 	}
 	if err := n.openStore(); err != nil {
@@ -171,7 +171,7 @@ func (n *Node) open(context.Context) error {
 }
 
 func (n *Node) openStore() error {
-	s, err := n.opts.OpenStore(n.dataDir())
+	s, err := n.cfg.hooks.openStore(n.dataDir())
 	if err != nil {
 		return err
 	}
@@ -181,12 +181,12 @@ func (n *Node) openStore() error {
 
 // listen serves what nodes that start need of each other; all else is refused until the node is ready.
 func (n *Node) listen(context.Context) error {
-	l, err := net.Listen("tcp", n.opts.Listen)
+	l, err := net.Listen("tcp", n.cfg.Listen)
 	if err != nil {
 		return err
 	}
 	n.listenHost, _, _ = net.SplitHostPort(l.Addr().String()) // a listener has both
-	if n.opts.Advertise == "" {
+	if n.cfg.Advertise == "" {
 		m := *n.self.Load()
 		m.Addr = l.Addr().String()
 		n.self.Store(&m)
@@ -197,7 +197,7 @@ func (n *Node) listen(context.Context) error {
 	healthpb.RegisterHealthServer(n.grpc, n.health)
 	api.RegisterMembershipServer(n.nodesOnly(), membership{Node: n})
 	n.registerParts()
-	if n.opts.AllowFaults {
+	if n.cfg.allowFaults {
 		api.RegisterFaultsServer(n.grpc, &transport.FaultsService{Faults: &n.faults})
 	}
 	reflection.Register(n.grpc)
@@ -229,8 +229,8 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 			return next(srv, stream)
 		}),
 	)
-	if n.opts.Security != nil {
-		options = append(options, grpc.Creds(n.opts.Security.Server()))
+	if n.cfg.security != nil {
+		options = append(options, grpc.Creds(n.cfg.security.Server()))
 	}
 	return options
 }
@@ -243,7 +243,7 @@ func (n *Node) serves(method string) error {
 	if n.ready.Load() || slices.ContainsFunc(early, func(p string) bool { return len(method) > len(p) && method[:len(p)] == p }) {
 		return nil
 	}
-	return status.Errorf(codes.Unavailable, "node %s is starting or being stopped: try another", n.opts.Name)
+	return status.Errorf(codes.Unavailable, "node %s is starting or being stopped: try another", n.cfg.Name)
 }
 
 // Close lets work under way end for as long as ctx allows, tells the others, and closes the store. Another call waits for the
@@ -256,6 +256,13 @@ func (n *Node) Close(ctx context.Context) error {
 	})
 	return n.closeErr
 }
+
+const (
+	// helloTimeout limits each Hello call.
+	helloTimeout = time.Second
+	// startRetryInterval is the delay before a starting node queries the other nodes again.
+	againAfter = 200 * time.Millisecond
+)
 
 // leaveTimeout bounds how long a node that stops tells so.
 const leaveTimeout = 500 * time.Millisecond

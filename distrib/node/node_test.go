@@ -66,7 +66,7 @@ func (m memStore) Apply(ops []core.Op, sync core.Sync) error {
 	return m.Mem.Apply(ops, sync)
 }
 
-func (d *disks) open(dir string) (Store, error) {
+func (d *disks) open(dir string) (store, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -99,7 +99,7 @@ type testCluster struct {
 	addrs        map[string]string
 	etcd         []string // of the operator's
 	seatPatience time.Duration
-	adjust       func(*Options) // of nodes that start from now on; nil: nothing
+	adjust       func(*Config) // of nodes that start from now on; nil: nothing
 }
 
 var clusters atomic.Int32
@@ -140,10 +140,10 @@ func (c *testCluster) begin(t *testing.T, n int) {
 	})
 }
 
-func (c *testCluster) options(name string) Options {
-	o := Options{
-		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", OpenStore: c.disks.open, Etcd: c.etcd, Sync: core.SyncNow, AllowFaults: true,
-		seatPatience: c.seatPatience,
+func (c *testCluster) options(name string) Config {
+	o := Config{
+		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", Etcd: c.etcd, Sync: SyncPerWrite, allowFaults: true,
+		hooks: testHooks{openStore: c.disks.open, staleCheckTimeout: c.seatPatience},
 	}
 	if testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("at", name)
@@ -185,7 +185,7 @@ func (c *testCluster) startAll() {
 	}
 }
 
-func (c *testCluster) try(o Options) (*Node, error) {
+func (c *testCluster) try(o Config) (*Node, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
 	return Start(ctx, o)

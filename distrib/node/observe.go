@@ -20,14 +20,14 @@ const observeTimeout = time.Second
 func (n *Node) observe(context.Context) error {
 	n.registry = observe.NewRegistry()
 	n.operations = observe.NewOperations(n.registry)
-	if n.opts.HTTP == "" {
+	if n.cfg.HTTP == "" {
 		return nil
 	}
 	var config *tls.Config
-	if n.opts.Security != nil {
-		config = n.opts.Security.ServerTLS()
+	if n.cfg.security != nil {
+		config = n.cfg.security.ServerTLS()
 	}
-	s, err := observe.Start(observe.Options{Listen: n.opts.HTTP, TLS: config, Registry: n.registry, Ready: n.Ready, Logger: n.opts.Logger})
+	s, err := observe.Start(observe.Options{Listen: n.cfg.HTTP, TLS: config, Registry: n.registry, Ready: n.Ready, Logger: n.cfg.Logger})
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func (n *Node) observe(context.Context) error {
 		return s.Close(ctx)
 	})
 	m := *n.self.Load()
-	m.HTTP = reachedAt(s.Addr(), cmp.Or(n.opts.Advertise, n.opts.Listen))
+	m.HTTP = reachedAt(s.Addr(), cmp.Or(n.cfg.Advertise, n.cfg.Listen))
 	n.self.Store(&m)
 	return nil
 }
@@ -55,8 +55,8 @@ func reachedAt(addr, advertised string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// HTTP is the host:port of health and metrics, as others are told; empty: there is none.
-func (n *Node) HTTP() string { return n.self.Load().HTTP }
+// HTTPAddr is the host:port of health and metrics, as others are told; empty: there is none.
+func (n *Node) HTTPAddr() string { return n.self.Load().HTTP }
 
 // registerFigures adds what the parts know to the metrics.
 func (n *Node) registerFigures(p *parts) {
@@ -89,8 +89,8 @@ func (n *Node) registerFigures(p *parts) {
 		Refused: n.gates.peer.Refused,
 		Load:    func() observe.Load { return observe.Load(p.coordinator.Load()) },
 	}
-	if n.opts.Security != nil {
-		s.Certificate = n.opts.Security.Expires
+	if n.cfg.security != nil {
+		s.Certificate = n.cfg.security.Expires
 	}
 	observe.Register(n.registry, s)
 }

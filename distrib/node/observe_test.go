@@ -31,7 +31,9 @@ func TestSecured(t *testing.T) {
 	for _, name := range []string{"n1", "n2"} {
 		o := c.options(name)
 		o.HTTP = c.host + ":0"
-		o.Security = load(certs.CreateNode(ca, name, []string{c.host}))
+		p, err := certs.CreateNode(ca, name, []string{c.host})
+		require.NoError(t, err)
+		o.TLS = certs.Files{CA: pair.Cert, Cert: p.Cert, Key: p.Key}
 		n, err := c.try(o)
 		require.NoError(t, err)
 		c.nodes[name], c.addrs[name] = n, n.Addr()
@@ -51,7 +53,7 @@ func TestSecured(t *testing.T) {
 	transport := &http.Transport{TLSClientConfig: app.ClientTLS()}
 	defer transport.CloseIdleConnections()
 	get := func(path string) (int, string) {
-		reply, err := (&http.Client{Transport: transport}).Get("https://" + n1.HTTP() + path)
+		reply, err := (&http.Client{Transport: transport}).Get("https://" + n1.HTTPAddr() + path)
 		require.NoError(t, err)
 		defer reply.Body.Close()
 		b, err := io.ReadAll(reply.Body)

@@ -80,14 +80,14 @@ func (n *Node) registerParts() {
 
 // nodesOnly registers services that no client may call.
 func (n *Node) nodesOnly() grpc.ServiceRegistrar {
-	if n.opts.Security == nil {
+	if n.cfg.security == nil {
 		return n.grpc
 	}
 	return certs.RequireNode(n.grpc)
 }
 
 func (n *Node) identity() transport.Identity {
-	return transport.Identity{ClusterID: n.ClusterID(), Node: n.self.Load().ID, Name: n.opts.Name, Run: n.births.Incarnation()}
+	return transport.Identity{ClusterID: n.ClusterID(), Node: n.self.Load().ID, Name: n.cfg.Name, Run: n.births.Incarnation()}
 }
 
 func (n *Node) epoch() uint64 { return n.view().topology.Epoch }
@@ -128,8 +128,8 @@ func (n *Node) work(ctx context.Context) error {
 	}
 	n.gossip.Store(p.gossip)
 	n.onClose(p.gossip.Close)
-	p.data = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: self.ID, ActorEpochs: n.births})
-	if p.hints, err = hint.Open(hint.Options{Store: s, Node: self.ID, ActorEpochs: n.births, MaxBytes: n.opts.HintBytes, Pace: pace(n.opts.HintRate), Concurrency: hintsTogether}); err != nil {
+	p.data = replica.New(n.replicaOptions(s))
+	if p.hints, err = hint.Open(hint.Options{Store: s, Node: self.ID, ActorEpochs: n.births, MaxBytes: n.cfg.HintBytes, Pace: pace(n.cfg.HintRate), Concurrency: hintsTogether}); err != nil {
 		return err
 	}
 	if p.dirty, err = antientropy.OpenDirty(s, nil); err != nil {
@@ -141,7 +141,7 @@ func (n *Node) work(ctx context.Context) error {
 		}
 	}
 	p.client = transport.NewClient(transport.ClientOptions{
-		Self: n.identity, Local: p.handler, Addr: n.addrOf, Name: n.nameOf, Epoch: n.told, SawEpoch: n.sawEpoch, Faults: &n.faults, Credentials: n.opts.credentials(),
+		Self: n.identity, Local: p.handler, Addr: n.addrOf, Name: n.nameOf, Epoch: n.told, SawEpoch: n.sawEpoch, Faults: &n.faults, Credentials: n.cfg.credentials(),
 	})
 	n.onClose(func() error { p.client.Close(); return nil })
 	mover, err := n.newMover(p, s)
@@ -151,17 +151,25 @@ func (n *Node) work(ctx context.Context) error {
 	p.view, p.keeps = mover.View, mover.Keeps
 	p.coordinator = coordinator.New(coordinator.Options{
 		Self: self.ID, Run: n.births.Incarnation(), Hybrid: n.clock, View: mover.View, Serves: mover.Serves, Transport: p.client, Registers: p.client, Name: n.nameOf,
-		Limits:   coordinator.Limits{Operations: n.opts.Operations, Bytes: n.opts.OperationBytes},
+		Limits:   coordinator.Limits{Operations: n.cfg.MaxOperations, Bytes: n.cfg.MaxOperationBytes},
 		Liveness: p.gossip.Liveness, Observe: p.gossip.Observe, Settle: p.data.SyncAsync, Keeps: mover.Keeps,
 		Unfinished: func(key []byte) { n.unfinished(p.dirty, key) },
 	})
 	p.operate = p.coordinator.StartServe
-	p.service = service.New(service.Options{Self: self.Name, Coordinator: p.coordinator, Name: n.nameOf, Sync: n.opts.Sync, Namespaces: n.namespaces, Now: n.opts.Now, Clock: n.clock, Operations: n.operations, Logger: n.opts.Logger})
+	p.service = service.New(service.Options{Self: self.Name, Coordinator: p.coordinator, Name: n.nameOf, Sync: n.cfg.Sync.storeSync(), Namespaces: n.namespaces, Now: n.cfg.hooks.now, Clock: n.clock, Operations: n.operations, Logger: n.cfg.Logger})
 	n.gates.kv.KVServer = p.service
 	n.parts = p
 	n.registerFigures(p)
 	n.startBackground()
 	return nil
+}
+
+// replicaOptions returns the options of the replica that holds the node's own data.
+func (n *Node) replicaOptions(s core.Store) replica.Options {
+	return replica.Options{
+		Store: s, Prefix: core.DataPrefix(), Node: n.self.Load().ID, ActorEpochs: n.births,
+		SyncIntervalLimit: n.cfg.SyncSpacing,
+	}
 }
 
 // unfinished notes that the nodes of a key may differ.
@@ -193,8 +201,8 @@ func (n *Node) nameOf(id uint64) string { return n.view().name(id) }
 func (n *Node) startGossip(ctx context.Context, v *view, self *core.Member) (*gossip.Gossip, error) {
 	list, _ := n.helloAll(ctx, n.addresses(v.topology), v.topology.ClusterID, false) // the loop of background.go tries again
 	return gossip.Start(gossip.Options{
-		ClusterID: v.topology.ClusterID, Node: self.ID, Name: self.Name, Bind: n.opts.Gossip, Seeds: seedsOf(list), Key: v.topology.Secret,
-		Faults: &n.faults, Logger: n.opts.Logger, OnChange: func(uint64, core.Liveness) { n.wakeHints() },
+		ClusterID: v.topology.ClusterID, Node: self.ID, Name: self.Name, Bind: n.cfg.Gossip, Seeds: seedsOf(list), Key: v.topology.Secret,
+		Faults: &n.faults, Logger: n.cfg.Logger, OnChange: func(uint64, core.Liveness) { n.wakeHints() },
 	})
 }
 

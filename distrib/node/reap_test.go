@@ -14,7 +14,7 @@ import (
 // TestReaping: keys that were deleted or have expired while a node was down are removed at all nodes once it is back, and can be written again.
 func TestReaping(t *testing.T) {
 	t.Parallel()
-	c := &testCluster{adjust: func(o *Options) { o.ReapAfter = 500 * time.Millisecond }}
+	c := &testCluster{adjust: func(o *Config) { o.hooks.reapAfter = 500 * time.Millisecond }}
 	c.begin(t, 3)
 	c.put("n1", "lives", "1", nil)
 	before := c.put("n1", "deleted", "1", nil)

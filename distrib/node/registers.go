@@ -21,11 +21,11 @@ func (n *Node) restoreRegisters(ctx context.Context) {
 		err := n.restore(ctx)
 		switch {
 		case err == nil:
-			n.opts.Logger.Info("the node takes part in all registers of its keys", "epoch", n.epoch())
+			n.cfg.Logger.Info("the node takes part in all registers of its keys", "epoch", n.epoch())
 			return
 		case ctx.Err() == nil && err.Error() != trouble: // said once
 			trouble = err.Error()
-			n.opts.Logger.Info("registers are not restored yet", "error", err)
+			n.cfg.Logger.Info("registers are not restored yet", "error", err)
 		}
 		select {
 		case <-time.After(wait):

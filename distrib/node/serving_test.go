@@ -20,8 +20,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
-	"github.com/cambiumdb/cambium/distrib/local"
-	"github.com/cambiumdb/cambium/engine"
 )
 
 func dial(t *testing.T, addr string) *grpc.ClientConn {
@@ -97,22 +95,6 @@ func TestReflection(t *testing.T) {
 	require.Subset(t, names, []string{"cambium.v1.KV", "cambium.v1.Cluster", "grpc.health.v1.Health"})
 }
 
-type engineStore struct {
-	*local.Store
-	db *engine.DB
-}
-
-func openEngine(dir string) (Store, error) {
-	db, err := engine.Open(dir, local.Options(&engine.Options{MemoryBudget: 256 << 20}))
-	if err != nil {
-		return nil, err
-	}
-	return engineStore{local.New(db), db}, nil
-}
-
-func (s engineStore) Close() error     { return s.db.Close() }
-func (s engineStore) DiskBytes() int64 { return s.db.Metrics().Space.Disk }
-
 // TestLargestValue: 10 MiB that do not compress go from the client to the engines of three nodes and back; a byte more does not.
 // It runs alone, since a get waits two seconds for a node.
 func TestLargestValue(t *testing.T) {
@@ -120,7 +102,7 @@ func TestLargestValue(t *testing.T) {
 	if testing.Short() { // under the race detector 10 MiB hold the one process up until its nodes take each other for dead
 		length = 256 << 10
 	}
-	c := &testCluster{adjust: func(o *Options) { o.OpenStore = openEngine }}
+	c := &testCluster{adjust: func(o *Config) { o.Memory, o.hooks.openStore = 256<<20, nil }}
 	c.begin(t, 3)
 	c.restored()
 	kv, random := c.client(), rand.NewChaCha8([32]byte{})
@@ -151,7 +133,7 @@ func TestClockBeyondTheBound(t *testing.T) {
 	const leap = 1000 * hlc.MaxAhead
 	var ahead atomic.Int64
 	c := newTestCluster(t, 2)
-	c.adjust = func(o *Options) { o.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) } }
+	c.adjust = func(o *Config) { o.hooks.now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) } }
 	c.start("n3")
 	c.eventually("n1 knows all", func() bool { return len(c.nodes["n1"].view().topology.Members) == 3 })
 	c.restored()

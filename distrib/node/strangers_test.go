@@ -47,29 +47,30 @@ func TestStrangers(t *testing.T) {
 
 // TestNoPlaintextBeyondTheMachine: whatever is reached from elsewhere has TLS, unless the operator says otherwise.
 func TestNoPlaintextBeyondTheMachine(t *testing.T) {
-	const refused = "beyond this machine, without TLS: give certificates, or say that it is to be insecure"
+	const refused = "which other machines can reach, but TLS is not configured"
 	for _, test := range []struct {
 		want string
-		set  func(*Options)
+		set  func(*Config)
 	}{
-		{"it listens at 0.0.0.0:0, all addresses of this machine: say by which one others reach it", func(o *Options) { o.Listen = "0.0.0.0:0" }},
-		{"it listens at 0.0.0.0:0, " + refused, func(o *Options) { o.Listen, o.Advertise = "0.0.0.0:0", "127.0.0.1:1" }},
-		{"it listens at 203.0.113.1:1, " + refused, func(o *Options) { o.Listen = "203.0.113.1:1" }},
-		{"it listens at db1:1, " + refused, func(o *Options) { o.Listen = "db1:1" }},
-		{"it listens at :7801, " + refused, func(o *Options) { o.HTTP = ":7801" }},
-		{"it listens at [::]:0, " + refused, func(o *Options) { o.HTTP = "[::]:0" }},
-		{"it listens at 203.0.113.1:2, " + refused, func(o *Options) { o.Gossip = "203.0.113.1:2" }},
+		{"listen is the wildcard address 0.0.0.0:0: set advertise", func(o *Config) { o.Listen = "0.0.0.0:0" }},
+		{"listen is 0.0.0.0:0, " + refused, func(o *Config) { o.Listen, o.Advertise = "0.0.0.0:0", "127.0.0.1:1" }},
+		{"listen is 203.0.113.1:1, " + refused, func(o *Config) { o.Listen = "203.0.113.1:1" }},
+		{"listen is db1:1, " + refused, func(o *Config) { o.Listen = "db1:1" }},
+		{"http is :7801, " + refused, func(o *Config) { o.HTTP = ":7801" }},
+		{"http is [::]:0, " + refused, func(o *Config) { o.HTTP = "[::]:0" }},
+		{"gossip is 203.0.113.1:2, " + refused, func(o *Config) { o.Gossip = "203.0.113.1:2" }},
 	} {
-		o := Options{Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0", OpenStore: new(disks).open}
+		o := Config{Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0"}
 		test.set(&o)
 		_, err := Start(t.Context(), o)
-		require.EqualError(t, err, "node n1: "+test.want)
+		require.ErrorIs(t, err, ErrInvalidConfig)
+		require.ErrorContains(t, err, test.want)
 		o.Insecure, o.Advertise, o.Gossip = true, "127.0.0.1:1", "127.0.0.1:0"
-		_, err = o.withDefaults()
+		_, err = o.resolve()
 		require.NoError(t, err)
 	}
 	for _, addr := range []string{"127.0.0.2:0", "localhost:1", "[::1]:0"} {
-		_, err := Options{Name: "n1", Dir: t.TempDir(), Listen: addr, HTTP: addr, OpenStore: new(disks).open}.withDefaults()
+		_, err := Config{Name: "n1", Dir: t.TempDir(), Listen: addr, HTTP: addr}.resolve()
 		require.NoError(t, err)
 	}
 }
@@ -298,7 +299,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 
 // badBytes are no gRPC, no HTTP and no gossip at all.
 func badBytes(t *testing.T, n *Node) {
-	for _, addr := range []string{n.Addr(), n.HTTP(), n.parts.gossip.Addr()} {
+	for _, addr := range []string{n.Addr(), n.HTTPAddr(), n.parts.gossip.Addr()} {
 		for _, garbage := range [][]byte{nil, {0}, bytes.Repeat([]byte{0xff}, 1000), []byte("GET / HTTP/1.1\r\n\r\n"), {0x16, 3, 1, 0, 5, 1, 0, 0, 1, 0}} {
 			conn, err := net.Dial("tcp", addr)
 			require.NoError(t, err)

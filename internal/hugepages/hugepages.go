@@ -1,24 +1,9 @@
-// Package hugepages asks the system for memory in pages of 2 MiB where it would give pages of 4 KiB. A processor finds its way in
-// them sooner, and whatever looks through all pages of a machine has less to do: the kernel's watch on which are in use
-// (DAMON) took a tenth of the time of three nodes on two processors.
+// Package hugepages asks the kernel to back a memory mapping with transparent huge pages, which
+// reduces TLB misses and the cost of page table scans.
 //
-// All of it is advice: where the system has none, everything works with small ones.
+//	b, err := unix.Mmap(-1, 0, n, prot, flags)
+//	hugepages.Prefer(b)
+//
+// The request is only advice. If huge pages are unavailable, the mapping works with ordinary pages.
+// Prefer is safe for concurrent use.
 package hugepages
-
-import "runtime"
-
-// PreferForHeap asks for huge pages for the next n bytes that the heap grows by. Go asks for them nowhere by itself.
-func PreferForHeap(n int) {
-	Prefer(Room(n))
-	runtime.GC() // what is allocated from now on takes the place of that
-}
-
-// Room is n bytes of the heap that take no memory until somebody writes to them.
-func Room(n int) []byte {
-	const alone = 64 << 10 // whatever is as large shares no page with anything
-	b := make([]byte, n)
-	if n >= alone {
-		release(b) // where something had been there before it was cleared, which is to write to it
-	}
-	return b
-}

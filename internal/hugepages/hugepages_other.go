@@ -2,10 +2,5 @@
 
 package hugepages
 
-// Prefer does nothing: other systems choose by themselves.
+// Prefer does nothing on this operating system.
 func Prefer([]byte) {}
-
-func release([]byte) {}
-
-// PreferForProgram does nothing, as Prefer.
-func PreferForProgram() error { return nil }

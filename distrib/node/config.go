@@ -1,0 +1,343 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
+)
+
+// Config configures a node. Name and Dir are required. The zero value of every other field selects
+// the same default that kvnode uses. docs/reference/config.md lists the matching flags, environment
+// variables and file keys, and the valid ranges.
+type Config struct {
+	// Name identifies the node. It must be unique in the cluster, and the same on every start with
+	// the same Dir.
+	Name string
+	// Dir is the directory for the node's data and cluster metadata. Start creates it if needed.
+	Dir string
+
+	// Listen is the host:port of the gRPC server for clients and other nodes. Port 0 picks a free
+	// port. The default is 127.0.0.1:7800.
+	Listen string
+	// Advertise is the host:port at which clients and other nodes reach the gRPC server. The default
+	// is the listen address. Advertise is required if Listen is a wildcard address.
+	Advertise string
+	// HTTP is the host:port that serves health checks, metrics and profiles. Port 0 picks a free
+	// port. If HTTP is empty, the node runs no HTTP server.
+	HTTP string
+	// Gossip is the IP:port for gossip, over both UDP and TCP. The default is a free port on the host
+	// of Listen.
+	Gossip string
+
+	// Join lists the gRPC addresses of some nodes of the cluster to join. If Join and Dir are both
+	// empty, the node creates a new cluster. A node that restarts finds its cluster through Dir.
+	Join []string
+	// Etcd lists the endpoints of an external etcd cluster that stores the cluster metadata. By
+	// default the nodes run an embedded etcd cluster.
+	Etcd []string
+	// MetaClientPort and MetaPeerPort are the client and peer ports of the node's embedded etcd
+	// member. The member listens on the host of Listen and advertises the host of Advertise. Port 0
+	// picks a free port. An existing member keeps the ports that it was created with.
+	MetaClientPort, MetaPeerPort int
+
+	// Zone is the node's failure domain, such as a rack. The replicas of a key are placed in
+	// different zones if possible. A node without a zone is its own failure domain.
+	Zone string
+	// Weight is the node's share of the data relative to other nodes. The default is 1.
+	Weight float64
+	// Replicas is the replication factor, N. It applies only if this node creates the cluster. The
+	// default is 3.
+	Replicas int
+
+	// Sync determines when replicas fsync the writes that this node coordinates. The default is
+	// SyncPerSecond. Linearizable writes are always fsynced before they are acknowledged.
+	Sync SyncPolicy
+	// SyncSpacing limits the pause that a busy node leaves between the start of one fsync and the
+	// next, so that more writes share each one. The pause starts at 1 ms and grows with the number of
+	// linearizable operations. The default limit is 3 ms. A negative value disables the pause.
+	SyncSpacing time.Duration
+
+	// Memory is the storage engine's memory budget in bytes. The default is a quarter of the memory
+	// of the machine or cgroup, at most 1 GiB.
+	Memory int64
+	// HugePages backs the engine's block cache with transparent huge pages. See
+	// [engine.Options.HugePages].
+	HugePages bool
+	// CompressWALAndL0 compresses the WAL and L0 tables, which saves disk bandwidth and costs CPU
+	// time. By default a node compresses data only when it is compacted.
+	CompressWALAndL0 bool
+	// DisableCompactionPacing lets compactions run at full speed. By default they pause for part of
+	// the time while the node serves requests, which lowers tail latency.
+	DisableCompactionPacing bool
+	// AlwaysPrepopulateCache adds newly written tables to the block cache under any load. By default
+	// a busy node does so only while reads use the tables. See
+	// [engine.Options.AdaptiveCachePrepopulation].
+	AlwaysPrepopulateCache bool
+
+	// HintBytes limits the hints that the node stores for each unreachable node. The default is
+	// 1 GiB.
+	HintBytes int64
+	// HintRate limits hinted handoff, in bytes per second. The default is 64 MiB.
+	HintRate int64
+	// ReapAfter is the minimum time for which a deleted or expired key is kept before it is reaped.
+	// It is also the interval between scans for such keys. The default is 6 hours.
+	ReapAfter time.Duration
+
+	// MaxOperations limits the number of in-flight client operations, and MaxOperationBytes the total
+	// size of their keys and values. The node rejects operations beyond either limit. The defaults
+	// are 4096 and 256 MiB.
+	MaxOperations     int
+	MaxOperationBytes int64
+
+	// TLS names the files for mutual TLS. Set CA, Cert and Key together, or none of them. The
+	// certificate must have been issued for Name. TLS.Logger defaults to Logger.
+	TLS certs.Files
+	// Insecure allows the node to listen on a non-loopback address without TLS. Any host that can
+	// connect can then read and write all data.
+	Insecure bool
+
+	// Logger receives the node's log. If it is nil, the log is discarded.
+	Logger *slog.Logger
+
+	// Only LoadConfig sets these fields.
+	logLevel    slog.Level
+	allowFaults bool              // serve the fault injection service
+	clockOffset time.Duration     // added to the wall clock
+	origins     map[string]string // source of each setting that was given, by key
+
+	// security holds the certificates that resolve loaded from TLS. It is nil without TLS.
+	security *certs.Security
+
+	hooks testHooks
+}
+
+// testHooks are the parts of a node that only tests replace. Config.resolve fills in the production
+// values.
+type testHooks struct {
+	// openStore opens or creates the store in a directory.
+	openStore func(dir string) (store, error)
+	// now is the wall clock.
+	now func() time.Time
+	// staleCheckTimeout is how long a node waits for other nodes to confirm that its directory is
+	// not a stale copy. After that it starts its etcd member anyway, because etcd may need that
+	// member for a quorum while so many nodes are down.
+	staleCheckTimeout time.Duration
+	// reapAfter overrides Config.ReapAfter and has no lower limit.
+	reapAfter time.Duration
+}
+
+// SyncPolicy determines when a replica fsyncs a write.
+type SyncPolicy int
+
+const (
+	// SyncPerSecond acknowledges a write before it is durable, and fsyncs it within a second.
+	SyncPerSecond SyncPolicy = iota
+	// SyncPerWrite fsyncs a write before acknowledging it.
+	SyncPerWrite
+)
+
+// String returns "per-second" or "per-write".
+func (p SyncPolicy) String() string {
+	switch p {
+	case SyncPerSecond:
+		return "per-second"
+	case SyncPerWrite:
+		return "per-write"
+	}
+	return fmt.Sprintf("SyncPolicy(%d)", int(p))
+}
+
+func (p SyncPolicy) storeSync() core.Sync {
+	if p == SyncPerWrite {
+		return core.SyncNow
+	}
+	return core.SyncSoon
+}
+
+// ErrInvalidConfig matches, with errors.Is, the errors that Start, LoadConfig and Config.Validate
+// return for an invalid setting or an unusable certificate.
+var ErrInvalidConfig = errors.New("invalid configuration")
+
+// configError matches ErrInvalidConfig without adding to the message of the error that it wraps.
+type configError struct{ error }
+
+func (e configError) Is(target error) bool { return target == ErrInvalidConfig }
+func (e configError) Unwrap() error        { return e.error }
+
+// Validate checks the settings and loads the certificates, as Start does, without starting a node.
+// The error lists every invalid setting.
+func (c Config) Validate() error {
+	_, err := c.validated()
+	return err
+}
+
+// withDefaults returns a copy of c in which every setting at its zero value has its default.
+func (c Config) withDefaults() Config {
+	var zero Config
+	for _, s := range settings {
+		if s.get(&c) == s.get(&zero) {
+			_ = s.set(&c, s.defaultValue) // defaults are valid
+		}
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	return c
+}
+
+// validated applies the defaults, checks the settings and loads the certificates.
+func (c Config) validated() (Config, error) {
+	c = c.withDefaults()
+	var problems []error
+	for _, s := range settings {
+		text := s.get(&c)
+		if err := s.set(new(Config), text); err != nil {
+			problems = append(problems, fmt.Errorf("%s is %q: %w", s.key, text, err))
+		}
+	}
+	if len(problems) == 0 {
+		problems = c.checkConsistency()
+	}
+	if len(problems) > 0 {
+		return c, configError{errors.Join(problems...)}
+	}
+	var err error
+	if c.security, err = c.loadCertificates(); err != nil {
+		return c, configError{err}
+	}
+	return c, nil
+}
+
+// resolve returns the validated configuration with everything filled in that a running node needs.
+func (c Config) resolve() (Config, error) {
+	c, err := c.validated()
+	if err != nil {
+		return c, err
+	}
+	if c.Gossip == "" {
+		if c.Gossip, err = defaultGossipAddr(c.Listen); err != nil {
+			return c, fmt.Errorf("node %s: %w", c.Name, err)
+		}
+	}
+	if c.hooks.openStore == nil {
+		opts := c.engineOptions()
+		c.hooks.openStore = func(dir string) (store, error) { return openEngineStore(dir, opts) }
+	}
+	if c.hooks.now == nil {
+		offset := c.clockOffset
+		c.hooks.now = func() time.Time { return time.Now().Add(offset) }
+	}
+	if c.hooks.staleCheckTimeout == 0 {
+		c.hooks.staleCheckTimeout = 3 * time.Second
+	}
+	if c.hooks.reapAfter != 0 {
+		c.ReapAfter = c.hooks.reapAfter
+	}
+	return c, nil
+}
+
+// checkConsistency reports required settings that are missing and settings that conflict.
+func (c *Config) checkConsistency() (problems []error) {
+	add := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
+	for _, required := range []struct{ key, value string }{{"name", c.Name}, {"dir", c.Dir}} {
+		if required.value == "" {
+			add("%[1]s is required: set --%[1]s, CAMBIUM_%[2]s, or %[1]s in the configuration", required.key, strings.ToUpper(required.key))
+		}
+	}
+	if host, _, _ := net.SplitHostPort(c.Listen); c.Advertise == "" && (host == "" || net.ParseIP(host).IsUnspecified()) {
+		add("listen is the wildcard address %s: set advertise to the address at which other nodes reach this one", c.Listen)
+	}
+	if c.MetaClientPort != 0 && c.MetaClientPort == c.MetaPeerPort {
+		add("meta.client-port and meta.peer-port are both %d: use two different ports", c.MetaPeerPort)
+	}
+	files := []string{c.TLS.CA, c.TLS.Cert, c.TLS.Key}
+	if n := len(slices.DeleteFunc(files, func(f string) bool { return f == "" })); n != 0 && n != 3 {
+		add("tls.ca is %q, tls.cert is %q and tls.key is %q: set all three or none", c.TLS.CA, c.TLS.Cert, c.TLS.Key)
+	}
+	if c.clockOffset != 0 && !c.allowFaults {
+		add("clock-offset is %v, but it is only for tests: also set allow-faults, or remove clock-offset", c.clockOffset)
+	}
+	if c.TLS.CA != "" && c.Insecure {
+		add("insecure is true and tls.ca is %s: remove one of the two settings", c.TLS.CA)
+	}
+	if err := c.checkPlaintext(); err != nil {
+		problems = append(problems, err)
+	}
+	return problems
+}
+
+// checkPlaintext returns an error if the node would listen on a non-loopback address without TLS,
+// unless Insecure allows that.
+func (c *Config) checkPlaintext() error {
+	if c.TLS.CA != "" || c.Insecure {
+		return nil
+	}
+	for _, l := range []struct{ key, addr string }{{"listen", c.Listen}, {"http", c.HTTP}, {"gossip", c.Gossip}} {
+		if l.addr != "" && !isLoopback(l.addr) {
+			return fmt.Errorf("%s is %s, which other machines can reach, but TLS is not configured: set tls.ca, tls.cert and tls.key (create them with kvctl cert), or set insecure to allow unauthenticated reads and writes", l.key, l.addr)
+		}
+	}
+	return nil
+}
+
+// isLoopback reports whether addr is reachable only from this machine. It does not resolve host
+// names, so "localhost" is the only name that qualifies.
+func isLoopback(addr string) bool {
+	host, _, err := net.SplitHostPort(addr)
+	return err == nil && (host == "localhost" || net.ParseIP(host).IsLoopback())
+}
+
+// loadCertificates loads the TLS files and checks that the certificate belongs to this node. It
+// returns nil if TLS is not configured.
+func (c *Config) loadCertificates() (*certs.Security, error) {
+	if c.TLS.CA == "" {
+		return nil, nil
+	}
+	files := c.TLS
+	if files.Logger == nil {
+		files.Logger = c.Logger
+	}
+	s, err := certs.Load(files)
+	if err != nil {
+		return nil, err
+	}
+	return s, s.CheckNode(c.Name)
+}
+
+// defaultGossipAddr returns an IP address of the host in listen, with port 0.
+func defaultGossipAddr(listen string) (string, error) {
+	host, _, _ := net.SplitHostPort(listen) // already validated
+	addr, err := net.ResolveIPAddr("ip", host)
+	if err != nil {
+		return "", fmt.Errorf("resolve the listen host for gossip: %w", err)
+	}
+	return net.JoinHostPort(addr.String(), "0"), nil
+}
+
+// credentials returns the gRPC credentials for connections to other nodes.
+func (c *Config) credentials() credentials.TransportCredentials {
+	if c.security == nil {
+		return insecure.NewCredentials()
+	}
+	return c.security.Client()
+}
+
+// metaTLS returns the TLS files for etcd.
+func (c *Config) metaTLS() meta.TLS {
+	if c.security == nil {
+		return meta.TLS{}
+	}
+	f := c.security.Files()
+	return meta.TLS{CA: f.CA, Cert: f.Cert, Key: f.Key, Host: certs.NodeHost}
+}

@@ -1,0 +1,329 @@
+package node
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/internal/cli"
+)
+
+// setting describes one configuration key and maps it to a field of Config.
+type setting struct {
+	key          string
+	kind         string // type shown in help: string, host:port, list, number, bytes, duration or bool
+	defaultValue string
+	help         string
+	// set parses text into c. If text is invalid, set leaves c unchanged and returns an error that
+	// describes the valid values.
+	set func(c *Config, text string) error
+	// get formats the value in c in the syntax that set accepts.
+	get func(c *Config) string
+}
+
+func (s setting) flagName() string { return strings.ReplaceAll(s.key, ".", "-") }
+
+func (s setting) envName() string {
+	return "CAMBIUM_" + strings.ToUpper(strings.NewReplacer(".", "_", "-", "_").Replace(s.key))
+}
+
+// Limits of the settings.
+const (
+	minWeight, maxWeight = 1.0 / 16, 16
+	maxReplicas          = 7
+	minMemory            = 64 << 20
+	minHintBytes         = 1 << 20
+	minHintRate          = 64 << 10
+	maxOperations        = 1 << 20
+	minOperationBytes    = 16 << 20 // larger than the maximum value size
+	maxBytes             = 1 << 50
+)
+
+// settings is the single source of the flags, the environment variables, the file format, the
+// defaults and docs/reference/config.md. Settings of the same group must be adjacent.
+var settings = []setting{
+	stringSetting("name", "", "node name; must be unique in the cluster and the same on every start (required)",
+		func(c *Config) *string { return &c.Name }, optional(certs.CheckName)),
+	stringSetting("dir", "", "directory for the node's data and cluster metadata (required)",
+		func(c *Config) *string { return &c.Dir }, nil),
+	addressSetting("listen", "127.0.0.1:7800", "gRPC address for clients and other nodes; port 0 picks a free port",
+		func(c *Config) *string { return &c.Listen }, checkListenAddr),
+	addressSetting("advertise", "", "gRPC address at which clients and other nodes reach this node (default: the listen address)",
+		func(c *Config) *string { return &c.Advertise }, optional(checkDialAddr)),
+	addressSetting("http", "", "HTTP address for health checks, metrics and profiles; port 0 picks a free port (default: disabled)",
+		func(c *Config) *string { return &c.HTTP }, optional(checkListenAddr)),
+	addressSetting("gossip", "", "IP address and port for gossip, UDP and TCP (default: a free port on the listen host)",
+		func(c *Config) *string { return &c.Gossip }, optional(checkIPAddr)),
+	listSetting("join", "gRPC addresses of some nodes of the cluster to join; without them, a node with an empty directory creates a new cluster",
+		func(c *Config) *[]string { return &c.Join }, checkDialAddr),
+	listSetting("etcd", "endpoints of an external etcd for the cluster metadata (default: the nodes run an embedded etcd)",
+		func(c *Config) *[]string { return &c.Etcd }, checkEtcdEndpoint),
+	stringSetting("zone", "", "failure domain of the node, such as a rack; the replicas of a key are placed in different zones",
+		func(c *Config) *string { return &c.Zone }, optional(certs.CheckName)),
+	{"weight", "number", "1", fmt.Sprintf("share of the data that the node stores relative to other nodes, %g to %d", minWeight, maxWeight),
+		setWeight, func(c *Config) string { return strconv.FormatFloat(c.Weight, 'g', -1, 64) }},
+	countSetting("replicas", "3", "replication factor, used only if this node creates the cluster",
+		func(c *Config) *int { return &c.Replicas }, maxReplicas),
+	{"sync", "string", "per-second", "when replicas fsync a write: per-write (before acknowledging it) or per-second",
+		setSync, func(c *Config) string { return c.Sync.String() }},
+	{"sync-spacing", "duration", replica.DefaultSyncIntervalLimit.String(), "longest pause that a busy node leaves between fsyncs so that more writes share each one, at most 1s; 0s disables the pause",
+		setSyncSpacing, getSyncSpacing},
+	sizeSetting("memory", "0", "memory budget of the storage engine, at least 64MiB; 0 means a quarter of the machine's memory, at most 1GiB",
+		func(c *Config) *int64 { return &c.Memory }, minMemory),
+	boolSetting("engine.huge-pages", false, "back the block cache with transparent huge pages (Linux only)",
+		func(c *Config) *bool { return &c.HugePages }),
+	boolSetting("engine.compress-wal-and-l0", false, "compress the WAL and L0 tables too; saves disk bandwidth and costs CPU time",
+		func(c *Config) *bool { return &c.CompressWALAndL0 }),
+	boolSetting("engine.pace-compactions", true, "pause compactions for part of the time while serving requests; lowers tail latency and raises read amplification",
+		func(c *Config) *bool { return &c.DisableCompactionPacing }),
+	boolSetting("engine.adaptive-cache-prepopulation", true, "while the node is busy, add new tables to the block cache only if reads use the tables",
+		func(c *Config) *bool { return &c.AlwaysPrepopulateCache }),
+	sizeSetting("hints.bytes", "1GiB", "maximum size of the hints stored for each unreachable node, at least 1MiB",
+		func(c *Config) *int64 { return &c.HintBytes }, minHintBytes),
+	sizeSetting("hints.rate", "64MiB", "rate limit of hinted handoff in bytes per second, at least 64KiB",
+		func(c *Config) *int64 { return &c.HintRate }, minHintRate),
+	{"reap-after", "duration", "6h0m0s", "how long a deleted or expired key is kept before it is reaped, and the interval between full scans for such keys; at least 1m",
+		setReapAfter, func(c *Config) string { return c.ReapAfter.String() }},
+	countSetting("operations.limit", "4096", "number of in-flight client operations above which the node rejects new ones",
+		func(c *Config) *int { return &c.MaxOperations }, maxOperations),
+	sizeSetting("operations.bytes", "256MiB", "maximum total size of the keys and values of in-flight client operations, at least 16MiB",
+		func(c *Config) *int64 { return &c.MaxOperationBytes }, minOperationBytes),
+	portSetting("meta.client-port", "client port of the embedded etcd member, on the listen host; 0 picks a free port",
+		func(c *Config) *int { return &c.MetaClientPort }),
+	portSetting("meta.peer-port", "peer (Raft) port of the embedded etcd member, on the listen host; 0 picks a free port",
+		func(c *Config) *int { return &c.MetaPeerPort }),
+	stringSetting("tls.ca", "", "PEM file with the trusted CA certificates",
+		func(c *Config) *string { return &c.TLS.CA }, nil),
+	stringSetting("tls.cert", "", "PEM file with the node's certificate",
+		func(c *Config) *string { return &c.TLS.Cert }, nil),
+	stringSetting("tls.key", "", "PEM file with the node's private key",
+		func(c *Config) *string { return &c.TLS.Key }, nil),
+	boolSetting("insecure", false, "allow listening on non-loopback addresses without TLS",
+		func(c *Config) *bool { return &c.Insecure }),
+	boolSetting("allow-faults", false, "let any client inject network faults into this node; for demos and tests only",
+		func(c *Config) *bool { return &c.allowFaults }),
+	{"clock-offset", "duration", "0s", "offset added to this node's clock; for tests only, and requires allow-faults",
+		setClockOffset, func(c *Config) string { return c.clockOffset.String() }},
+	{"log.level", "string", "info", "minimum log level: debug, info, warn or error",
+		setLogLevel, func(c *Config) string { return strings.ToLower(c.logLevel.String()) }},
+}
+
+// stringSetting returns a setting for a string field. check may be nil.
+func stringSetting(key, defaultValue, help string, field func(*Config) *string, check func(string) error) setting {
+	return setting{key, "string", defaultValue, help, func(c *Config, text string) error {
+		if check != nil {
+			if err := check(text); err != nil {
+				return err
+			}
+		}
+		*field(c) = text
+		return nil
+	}, func(c *Config) string { return *field(c) }}
+}
+
+func addressSetting(key, defaultValue, help string, field func(*Config) *string, check func(string) error) setting {
+	s := stringSetting(key, defaultValue, help, field, check)
+	s.kind = "host:port"
+	return s
+}
+
+func portSetting(key, help string, field func(*Config) *int) setting {
+	return setting{key, "number", "0", help, func(c *Config, text string) error {
+		n, err := strconv.ParseUint(text, 10, 16)
+		if err != nil {
+			return errors.New("want a port from 0 to 65535")
+		}
+		*field(c) = int(n)
+		return nil
+	}, func(c *Config) string { return strconv.Itoa(*field(c)) }}
+}
+
+// countSetting returns a setting for an integer from 1 to limit.
+func countSetting(key, defaultValue, help string, field func(*Config) *int, limit int) setting {
+	return setting{key, "number", defaultValue, fmt.Sprintf("%s, 1 to %d", help, limit), func(c *Config, text string) error {
+		n, err := strconv.Atoi(text)
+		if err != nil || n < 1 || n > limit {
+			return fmt.Errorf("want a number from 1 to %d", limit)
+		}
+		*field(c) = n
+		return nil
+	}, func(c *Config) string { return strconv.Itoa(*field(c)) }}
+}
+
+// listSetting returns a setting for a comma-separated list. check validates each item.
+func listSetting(key, help string, field func(*Config) *[]string, check func(string) error) setting {
+	return setting{key, "list", "", help, func(c *Config, text string) error {
+		var items []string
+		for item := range strings.SplitSeq(text, ",") {
+			if item = strings.TrimSpace(item); item == "" {
+				continue
+			}
+			if err := check(item); err != nil {
+				return err
+			}
+			items = append(items, item)
+		}
+		*field(c) = items
+		return nil
+	}, func(c *Config) string { return strings.Join(*field(c), ",") }}
+}
+
+// boolSetting returns a boolean setting. The field is true if the setting differs from its default,
+// so that the zero Config has the default. A setting that is on by default therefore maps to a field
+// with a negative name, such as DisableCompactionPacing.
+func boolSetting(key string, defaultValue bool, help string, field func(*Config) *bool) setting {
+	return setting{key, "bool", strconv.FormatBool(defaultValue), help, func(c *Config, text string) error {
+		if text != "true" && text != "false" {
+			return errors.New("want true or false")
+		}
+		*field(c) = (text == "true") != defaultValue
+		return nil
+	}, func(c *Config) string { return strconv.FormatBool(*field(c) != defaultValue) }}
+}
+
+// sizeSetting returns a setting for a size of at least minBytes. If the default is 0, then 0 is
+// also valid.
+func sizeSetting(key, defaultValue, help string, field func(*Config) *int64, minBytes int64) setting {
+	return setting{key, "bytes", defaultValue, help, func(c *Config, text string) error {
+		size, err := cli.ParseSize(text)
+		if err != nil {
+			return errors.New("want a whole number of bytes with an optional unit, such as 4096, 64MiB or 1.5GiB")
+		}
+		n := int64(size)
+		if n < minBytes && (n != 0 || defaultValue != "0") || n > maxBytes {
+			return fmt.Errorf("want %s to %s", cli.Size(minBytes), cli.Size(maxBytes))
+		}
+		*field(c) = n
+		return nil
+	}, func(c *Config) string { return cli.Size(*field(c)).String() }}
+}
+
+func setWeight(c *Config, text string) error {
+	w, err := strconv.ParseFloat(text, 64)
+	if err != nil || !(w >= minWeight && w <= maxWeight) {
+		return fmt.Errorf("want a number from %g to %d", minWeight, maxWeight)
+	}
+	c.Weight = w
+	return nil
+}
+
+func setReapAfter(c *Config, text string) error {
+	d, err := time.ParseDuration(text)
+	if err != nil || d < time.Minute {
+		return errors.New("want a duration of at least 1m, such as 6h; it must be longer than any client keeps retrying a write")
+	}
+	c.ReapAfter = d
+	return nil
+}
+
+func setClockOffset(c *Config, text string) error {
+	d, err := time.ParseDuration(text)
+	if err != nil {
+		return errors.New("want a duration such as -1500ms")
+	}
+	c.clockOffset = d
+	return nil
+}
+
+func setSync(c *Config, text string) error {
+	for _, p := range []SyncPolicy{SyncPerWrite, SyncPerSecond} {
+		if text == p.String() {
+			c.Sync = p
+			return nil
+		}
+	}
+	return errors.New("want per-write or per-second")
+}
+
+// setSyncSpacing stores "0s" as a negative duration, because a zero field selects the default.
+func setSyncSpacing(c *Config, text string) error {
+	d, err := time.ParseDuration(text)
+	if err != nil || d < 0 || d > time.Second {
+		return errors.New("want a duration from 0s to 1s, such as 3ms")
+	}
+	c.SyncSpacing = cmp.Or(d, -1)
+	return nil
+}
+
+func getSyncSpacing(c *Config) string {
+	return max(0, cmp.Or(c.SyncSpacing, replica.DefaultSyncIntervalLimit)).String()
+}
+
+func setLogLevel(c *Config, text string) error {
+	for _, l := range []slog.Level{slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError} {
+		if text == strings.ToLower(l.String()) {
+			c.logLevel = l
+			return nil
+		}
+	}
+	return errors.New("want debug, info, warn or error")
+}
+
+// optional extends check to accept the empty string.
+func optional(check func(string) error) func(string) error {
+	return func(text string) error {
+		if text == "" {
+			return nil
+		}
+		return check(text)
+	}
+}
+
+func parseHostPort(text string) (host string, port int, err error) {
+	host, p, err := net.SplitHostPort(text)
+	if err != nil {
+		return "", 0, errors.New("want host:port (put an IPv6 address in brackets)")
+	}
+	if port, err = strconv.Atoi(p); err != nil || port < 0 || port > 65535 {
+		return "", 0, fmt.Errorf("invalid port %q, want 0 to 65535", p)
+	}
+	return host, port, nil
+}
+
+// checkListenAddr accepts any host:port, including a wildcard host and port 0.
+func checkListenAddr(text string) error {
+	_, _, err := parseHostPort(text)
+	return err
+}
+
+// checkDialAddr accepts a host:port that another machine could connect to.
+func checkDialAddr(text string) error {
+	host, port, err := parseHostPort(text)
+	switch {
+	case err != nil:
+		return err
+	case host == "" || net.ParseIP(host).IsUnspecified():
+		return errors.New("want a specific host, not a wildcard address")
+	case port == 0:
+		return errors.New("invalid port 0, want 1 to 65535")
+	}
+	return nil
+}
+
+// checkIPAddr accepts a host:port whose host is an IP address.
+func checkIPAddr(text string) error {
+	host, _, err := parseHostPort(text)
+	if err == nil && net.ParseIP(host) == nil {
+		err = fmt.Errorf("invalid host %q, want an IP address", host)
+	}
+	return err
+}
+
+// checkEtcdEndpoint accepts host:port, optionally with an http or https scheme.
+func checkEtcdEndpoint(text string) error {
+	if u, err := url.Parse(text); err == nil && (u.Scheme == "http" || u.Scheme == "https") {
+		if u.Path != "" {
+			return errors.New("want host:port, http://host:port or https://host:port")
+		}
+		text = u.Host
+	}
+	return checkDialAddr(text)
+}
