@@ -6,22 +6,24 @@ import (
 	"unsafe"
 )
 
-// arena hands out memory that is addressed by 31-bit offsets in units of 8 bytes. It grows by
-// chunks and gives everything back at once. An address is a table look-up away:
+// arena allocates memory that is addressed by 31-bit offsets in units of 8 bytes. It grows one
+// chunk at a time and frees all chunks at once. Converting an offset to an address takes one table
+// lookup:
 //
 //	offset = chunk number << chunkShift | position within the chunk
 //
-// (One large reserved mapping would save that look-up. It is not measurable beside the cache
-// misses of a descent, and a reservation can fail.)
+// A single large reserved mapping would avoid the lookup. But the lookup is negligible compared
+// with the cache misses of a tree descent, and a large reservation can fail.
 //
-// One goroutine allocates; any number may use at with offsets that were published to them.
+// Only one goroutine may allocate. Any goroutine may call at with an offset that has been published
+// to it.
 type arena struct {
-	chunks [maxChunks]unsafe.Pointer
-	maps   []chunk // what free gives back
-	next   uint32  // the next free unit
-	end    uint32  // the end of what is free of the current chunk
-	worn   bool    // the current chunk is not zero: another arena had it
-	used   atomic.Int64
+	chunks   [maxChunks]unsafe.Pointer
+	mappings []chunk // every chunk, so that free can release it
+	next     uint32  // start of the free space in the current chunk
+	end      uint32  // end of the free space in the current chunk
+	dirty    bool    // the current chunk came from the pool and is not zeroed
+	used     atomic.Int64
 }
 
 const (
@@ -29,43 +31,46 @@ const (
 	chunkLen  = unit << chunkShift
 	maxChunks = 1 << (31 - chunkShift)
 	chunkMask = 1<<chunkShift - 1
-	// minChunkLen is what the first chunk of a small memtable has.
+	// minChunkLen is the size of a small memtable's first chunk, in bytes.
 	minChunkLen = 64 << 10
 )
 
-// init makes the first chunk, a short one if the arena is to stay small.
+// init allocates the first chunk. The chunk is shorter than chunkLen if sizeBytes is small.
 func (a *arena) init(sizeBytes int64) {
 	a.addChunk(0, int((max(1, min(sizeBytes, chunkLen))+minChunkLen-1)/minChunkLen*minChunkLen))
 }
 
 func (a *arena) addChunk(i uint32, n int) {
 	if i >= maxChunks {
-		panic(fmt.Sprintf("memtable: arena of %d bytes is full", uint64(maxChunks)*chunkLen))
+		panic(fmt.Sprintf("memtable: arena is full: it has reached its limit of %d bytes", uint64(maxChunks)*chunkLen))
 	}
-	c, worn := newChunk(n)
-	a.worn = worn
-	a.maps = append(a.maps, c)
+	c, dirty := newChunk(n)
+	a.dirty = dirty
+	a.mappings = append(a.mappings, c)
 	a.chunks[i] = c.base()
 	a.next = i << chunkShift
 	a.end = a.next + uint32(n/unit)
 }
 
-// alloc returns the offset of n bytes, n far less than chunkLen, aligned to 8; so many of the first are zero.
-func (a *arena) alloc(n, zero uintptr) uint32 {
+// alloc allocates n bytes, aligned to 8, and returns their offset. n must be much smaller than
+// chunkLen. Only the leading zeroPrefix bytes are guaranteed to be zero.
+func (a *arena) alloc(n, zeroPrefix uintptr) uint32 {
 	units := a.reserve(n)
 	a.next += units
-	return a.zeroed(a.next-units, zero)
+	return a.zeroed(a.next-units, zeroPrefix)
 }
 
-// allocBack is alloc of n zero bytes from the end of the chunk: they lie side by side, whatever alloc gives in between.
+// allocBack allocates n zeroed bytes from the end of the current chunk. Successive allocBack
+// allocations are adjacent, regardless of calls to alloc between them.
 func (a *arena) allocBack(n uintptr) uint32 {
 	units := a.reserve(n)
 	a.end -= units
 	return a.zeroed(a.end, n)
 }
 
-// reserve has the current chunk hold n bytes more. One unit stays free, so that the address after an entry, where
-// its empty value lies, is inside the chunk.
+// reserve ensures that the current chunk has n free bytes, adding a chunk if necessary, and returns
+// n in units. It always leaves one unit free. An empty value is addressed just past its entry, and
+// that address must be inside the chunk.
 func (a *arena) reserve(n uintptr) (units uint32) {
 	units = uint32((n + unit - 1) / unit)
 	if a.end-a.next <= units {
@@ -76,26 +81,26 @@ func (a *arena) reserve(n uintptr) (units uint32) {
 }
 
 func (a *arena) zeroed(off uint32, n uintptr) uint32 {
-	if a.worn {
+	if a.dirty {
 		clear(unsafe.Slice((*byte)(a.at(off)), n))
 	}
 	return off
 }
 
-// at returns the address of offset off. The offset was allocated, so that neither index
-// needs a check.
+// at returns the address of offset off. It skips bounds checks, so off must have been allocated
+// from this arena.
 func (a *arena) at(off uint32) unsafe.Pointer {
 	base := *(*unsafe.Pointer)(unsafe.Add(unsafe.Pointer(&a.chunks), uintptr(off>>chunkShift)*unsafe.Sizeof(uintptr(0))))
 	return unsafe.Add(base, uintptr(off&chunkMask)*unit)
 }
 
-// free gives all memory back. A use of an offset after it faults.
+// free releases all chunks. Using an offset afterwards causes a memory fault.
 func (a *arena) free() {
-	for i := range a.maps {
-		a.chunks[i] = freed()
+	for i := range a.mappings {
+		a.chunks[i] = freedBase()
 	}
-	for _, c := range a.maps {
+	for _, c := range a.mappings {
 		c.free()
 	}
-	a.maps, a.next, a.end = nil, 0, 0
+	a.mappings, a.next, a.end = nil, 0, 0
 }

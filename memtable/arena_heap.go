@@ -4,20 +4,20 @@ package memtable
 
 import "unsafe"
 
-// chunkShift makes chunks of 8 MiB.
+// chunkShift sets the chunk size to 8 MiB.
 const chunkShift = 20
 
-// chunk is memory of the Go heap without pointers. It stands in for a mapping where we have
-// none, and under the race detector, which does not see memory outside the heap: there it
-// would neither find a race nor take our atomics for the synchronisation that they are.
+// chunk is pointer-free memory on the Go heap. It replaces the mmap-based chunk on other platforms
+// and under the race detector. The race detector ignores memory outside the heap, so it would
+// neither find races in a mapping nor recognize atomic operations there as synchronization.
 type chunk []uint64
 
-func newChunk(n int) (c chunk, worn bool) { return make(chunk, n/unit), false }
+func newChunk(n int) (c chunk, dirty bool) { return make(chunk, n/unit), false }
 
 func (c chunk) base() unsafe.Pointer { return unsafe.Pointer(unsafe.SliceData(c)) }
 
-// free leaves the memory to the collector.
+// free does nothing, because the garbage collector reclaims the chunk.
 func (chunk) free() {}
 
-// freed returns where every freed chunk seems to lie.
-func freed() unsafe.Pointer { return nil }
+// freedBase returns the base address that replaces a freed chunk's, so that a later access faults.
+func freedBase() unsafe.Pointer { return nil }

@@ -12,66 +12,69 @@ import (
 	"github.com/cambiumdb/cambium/internal/hugepages"
 )
 
-// chunkShift makes chunks of 32 MiB of address space; pages are resident once they are used.
+// chunkShift sets the chunk size to 32 MiB of address space. A page becomes resident on first use.
 const chunkShift = 22
 
 // chunk is a private mapping outside the Go heap.
 type chunk []byte
 
-// spares are chunks of chunkLen that were freed. The next memtable takes them: a page that it has already need not be
-// found and cleared, which costs more than to fill it. The system may take the pages of a spare back whenever it is
-// short of memory, so that they count towards no budget.
-var spares struct {
+// chunkPool holds freed chunks of chunkLen bytes for later memtables. Reusing a resident page is
+// worthwhile because faulting in and zeroing a new page costs more than filling it. Pooled chunks
+// are marked MADV_FREE, so the kernel can reclaim their pages under memory pressure, and they count
+// toward no memory budget.
+var chunkPool struct {
 	sync.Mutex
 	chunks []chunk
 }
 
-// maxSpares is how many there are in a process: those of two memtables of the default size, which the engine writes as one table and frees
-// together while the next ones fill.
-const maxSpares = 4
+// maxPooledChunks limits the size of the process-wide pool. It is enough for two memtables of the
+// default size, which the engine flushes to one table and frees together while their successors
+// fill.
+const maxPooledChunks = 4
 
-// newChunk returns n bytes, zero unless worn. It panics when the system has no address space left, as the Go runtime
-// would for its own heap.
-func newChunk(n int) (c chunk, worn bool) {
+// newChunk returns a chunk of n bytes. The bytes are zero unless dirty is true. Like the Go
+// runtime, newChunk panics if the process runs out of address space.
+func newChunk(n int) (c chunk, dirty bool) {
 	if n == chunkLen {
-		if c := takeSpare(); c != nil {
+		if c := takePooledChunk(); c != nil {
 			return c, true
 		}
 	}
 	return mapChunk(n), false
 }
 
-func takeSpare() chunk {
-	spares.Lock()
-	defer spares.Unlock()
-	n := len(spares.chunks)
+func takePooledChunk() chunk {
+	chunkPool.Lock()
+	defer chunkPool.Unlock()
+	n := len(chunkPool.chunks)
 	if n == 0 {
 		return nil
 	}
-	c := spares.chunks[n-1]
-	spares.chunks = spares.chunks[:n-1]
+	c := chunkPool.chunks[n-1]
+	chunkPool.chunks = chunkPool.chunks[:n-1]
 	return c
 }
 
-// keepSpare keeps a chunk that is not needed, if there is room.
-func keepSpare(c chunk) bool {
+// poolChunk adds c to the pool and reports whether it did. It rejects c if the pool is full, if c
+// is not of the standard size, or if madvise fails.
+func poolChunk(c chunk) bool {
 	if len(c) != chunkLen || unix.Madvise(c, unix.MADV_FREE) != nil {
 		return false
 	}
-	spares.Lock()
-	defer spares.Unlock()
-	if len(spares.chunks) == maxSpares {
+	chunkPool.Lock()
+	defer chunkPool.Unlock()
+	if len(chunkPool.chunks) == maxPooledChunks {
 		return false
 	}
-	spares.chunks = append(spares.chunks, c)
+	chunkPool.chunks = append(chunkPool.chunks, c)
 	return true
 }
 
-// mapChunk maps n zero bytes.
+// mapChunk maps n zeroed bytes.
 func mapChunk(n int) chunk {
 	b, err := unix.Mmap(-1, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
 	if err != nil {
-		panic(fmt.Sprintf("memtable: map %d bytes: %v", n, err))
+		panic(fmt.Sprintf("memtable: mmap of %d bytes failed: %v", n, err))
 	}
 	hugepages.Prefer(b)
 	return b
@@ -80,19 +83,20 @@ func mapChunk(n int) chunk {
 func (c chunk) base() unsafe.Pointer { return unsafe.Pointer(unsafe.SliceData(c)) }
 
 func (c chunk) free() {
-	if keepSpare(c) {
+	if poolChunk(c) {
 		return
 	}
 	if err := unix.Munmap(c); err != nil {
-		panic(fmt.Sprintf("memtable: unmap %d bytes: %v", len(c), err))
+		panic(fmt.Sprintf("memtable: munmap of %d bytes failed: %v", len(c), err))
 	}
 }
 
-// freed returns where every freed chunk seems to lie: address space that nothing can access.
-var freed = sync.OnceValue(func() unsafe.Pointer {
+// freedBase returns the base address that replaces a freed chunk's. It points to an inaccessible
+// mapping, so that a later access faults.
+var freedBase = sync.OnceValue(func() unsafe.Pointer {
 	b, err := unix.Mmap(-1, 0, chunkLen, unix.PROT_NONE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
 	if err != nil {
-		return nil // faults as well, for the most part
+		return nil // most offsets from nil fault too
 	}
 	return unsafe.Pointer(unsafe.SliceData(b))
 })

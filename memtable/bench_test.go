@@ -31,7 +31,7 @@ func benchTable(keys [][]byte) *Memtable {
 	return m
 }
 
-// BenchmarkInsert adds a million entries each round; the figure is for one.
+// BenchmarkInsert fills memtables with a million entries each and reports the time per entry.
 func BenchmarkInsert(b *testing.B) {
 	keys := benchKeys(benchEntries)
 	b.ResetTimer()
@@ -43,7 +43,7 @@ func BenchmarkInsert(b *testing.B) {
 	}
 }
 
-// BenchmarkOverwrite adds versions of keys that are there.
+// BenchmarkOverwrite adds new versions of existing keys.
 func BenchmarkOverwrite(b *testing.B) {
 	const distinct = 20_000
 	keys := benchKeys(distinct)

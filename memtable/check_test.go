@@ -15,13 +15,16 @@ type failer interface {
 
 func (m *Memtable) key(off uint32) ikey.Key {
 	n := m.node(off)
-	return ikey.Key{User: m.user(n), Trailer: n.trailer}
+	return ikey.Key{User: m.userKey(n), Trailer: n.trailer}
 }
 
-// requireSound checks everything that must hold while nobody writes: the list is in order and
-// agrees with itself in both directions; the tree holds the same nodes in the same order, is
-// red-black and knows its parents; the index leads to the newest node of each user key.
-func requireSound(t failer, m *Memtable) {
+// requireInvariants checks the invariants that hold while no Add is in progress:
+//
+//   - The list is sorted, and its next and prev links agree.
+//   - The tree holds the same nodes in the same order, is a valid red-black tree, and has correct
+//     parent links.
+//   - The hash index points at the newest node of each user key.
+func requireInvariants(t failer, m *Memtable) {
 	t.Helper()
 	var list []uint32
 	for prev, off := uint32(0), m.node(0).next.Load(); ; prev, off = off, m.node(off).next.Load() {
@@ -48,20 +51,20 @@ func requireSound(t failer, m *Memtable) {
 		require.Equal(t, parent, n.parent>>1, "parent of %d", off)
 		isRed := n.parent&red != 0
 		if isRed {
-			require.NotZero(t, parent, "the root is black")
-			require.Zero(t, m.node(parent).parent&red, "red %d below red %d", off, parent)
+			require.NotZero(t, parent, "the root must be black")
+			require.Zero(t, m.node(parent).parent&red, "red node %d has red parent %d", off, parent)
 		}
 		left := walk(n.left.Load(), off, depth+1)
 		inOrder = append(inOrder, off)
 		right := walk(n.right.Load(), off, depth+1)
-		require.Equal(t, left, right, "black height below %d", off)
+		require.Equal(t, left, right, "the subtrees of node %d differ in black height", off)
 		if isRed {
 			return left
 		}
 		return left + 1
 	}
 	walk(m.root.Load(), 0, 0)
-	require.Equal(t, list, inOrder, "the tree and the list hold the same")
+	require.Equal(t, list, inOrder, "the tree and the list must hold the same nodes in the same order")
 	require.LessOrEqual(t, height, 2*bits.Len(uint(len(list)+1)))
 
 	users := 0
@@ -72,17 +75,17 @@ func requireSound(t failer, m *Memtable) {
 		}
 	}
 	slots := 0
-	for i := range m.index.parts {
+	for i := range m.index.shards {
 		used := 0
-		if tab := m.index.parts[i].table.Load(); tab != nil {
+		if tab := m.index.shards[i].table.Load(); tab != nil {
 			for j := range tab.slots {
 				if tab.slots[j].Load() != 0 {
 					used++
 				}
 			}
 		}
-		require.Equal(t, m.index.parts[i].n, used)
+		require.Equal(t, m.index.shards[i].n, used)
 		slots += used
 	}
-	require.Equal(t, users, slots, "one slot for each user key")
+	require.Equal(t, users, slots, "the index must have one slot per user key")
 }

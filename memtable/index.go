@@ -6,52 +6,57 @@ import (
 	"sync/atomic"
 )
 
-// index maps user keys to their newest nodes: open addressing over slots of 8 bytes,
+// index is a hash table that maps each user key to its newest node. It uses open addressing with
+// 8-byte slots:
 //
 //	tag (32 bits of the hash) << 32 | offset of the node
 //
-// in parts that grow one by one, so that no single Add pays for moving a large table. A slot's
-// home is given by the high bits of its tag, so growing reads no node. One goroutine puts; a
-// reader that still holds a table that was replaced meanwhile sees it as of that moment.
+// The index is split into shards that grow independently, so that no single Add has to rehash a
+// large table. The high bits of the tag select an entry's first probe position, so growing a shard
+// reads no nodes.
 //
-// Tables lie on the Go heap and hold no pointers: about 11 to 21 bytes for each user key.
+// Only one goroutine may call put. A reader that still holds a replaced table sees the index as it
+// was when the table was replaced.
+//
+// The tables are on the Go heap and contain no pointers. They use about 11 to 21 bytes per user
+// key.
 type index struct {
-	parts    [indexParts]indexPart
-	firstLog uint8 // log2 of the slots of a new part
-	bytes    atomic.Int64
+	shards      [indexShards]indexShard
+	initialLog2 uint8 // log2 of the number of slots in a new shard
+	bytes       atomic.Int64
 }
 
-const indexParts = 64
+const indexShards = 64
 
-type indexPart struct {
+type indexShard struct {
 	table atomic.Pointer[indexTable]
-	n     int // slots in use; the writer's
+	n     int // slots in use; used only by the writer
 }
 
 type indexTable struct {
 	slots []atomic.Uint64
-	shift uint8 // a slot's home is tag >> shift
+	shift uint8 // the first probe position is tag >> shift
 }
 
-// seed is new in each process, so that nobody can choose keys that collide.
+// seed is random for each process, so that an attacker cannot choose keys that collide.
 var seed = maphash.MakeSeed()
 
 func hashOf(user []byte) uint64 { return maphash.Bytes(seed, user) }
 
-// init sizes the parts for entries of a kibibyte; smaller ones make them grow.
+// init sizes the shards for entries of about 1 KiB. With smaller entries, the shards grow later.
 func (x *index) init(sizeBytes int64) {
-	x.firstLog = uint8(max(4, bits.Len64(uint64(max(0, sizeBytes))/1024/indexParts)))
+	x.initialLog2 = uint8(max(4, bits.Len64(uint64(max(0, sizeBytes))/1024/indexShards)))
 }
 
 func newIndexTable(log uint8) *indexTable {
 	return &indexTable{slots: make([]atomic.Uint64, 1<<log), shift: 32 - log}
 }
 
-// put makes the user key with this hash lead to off. older is the node that it led to so far,
-// 0 if there was none.
+// put points the user key with the given hash at the node off. older is the node that the key
+// pointed at before, or 0 if the key is new.
 func (x *index) put(hash uint64, off, older uint32) {
-	part := &x.parts[hash>>58]
-	t := part.table.Load()
+	shard := &x.shards[hash>>58]
+	t := shard.table.Load()
 	tag := hash & (1<<32 - 1)
 	if older != 0 {
 		i, old := tag>>t.shift, tag<<32|uint64(older)
@@ -62,16 +67,16 @@ func (x *index) put(hash uint64, off, older uint32) {
 		return
 	}
 	if t == nil {
-		t = newIndexTable(x.firstLog)
+		t = newIndexTable(x.initialLog2)
 		x.bytes.Add(int64(8 * len(t.slots)))
-		part.table.Store(t)
-	} else if part.n >= len(t.slots)/4*3 && t.shift > 0 {
+		shard.table.Store(t)
+	} else if shard.n >= len(t.slots)/4*3 && t.shift > 0 {
 		t = t.grown()
 		x.bytes.Add(int64(4 * len(t.slots)))
-		part.table.Store(t)
+		shard.table.Store(t)
 	}
 	t.insert(tag, tag<<32|uint64(off))
-	part.n++
+	shard.n++
 }
 
 func (t *indexTable) insert(tag, slot uint64) {
@@ -82,7 +87,7 @@ func (t *indexTable) insert(tag, slot uint64) {
 	t.slots[i].Store(slot)
 }
 
-// grown returns a table with the same contents and twice the room.
+// grown returns a copy of t with twice as many slots.
 func (t *indexTable) grown() *indexTable {
 	g := newIndexTable(32 - t.shift + 1)
 	for i := range t.slots {
@@ -93,12 +98,12 @@ func (t *indexTable) grown() *indexTable {
 	return g
 }
 
-// lookup returns the newest node of user, 0 if there is none.
+// lookup returns the newest node for user, or 0 if there is none.
 func (m *Memtable) lookup(user []byte) uint32 { return m.lookupHash(user, hashOf(user)) }
 
-// lookupHash is lookup of a user key whose hash is known.
+// lookupHash is like lookup, but takes the precomputed hash of user.
 func (m *Memtable) lookupHash(user []byte, hash uint64) uint32 {
-	t := m.index.parts[hash>>58].table.Load()
+	t := m.index.shards[hash>>58].table.Load()
 	if t == nil {
 		return 0
 	}
@@ -110,7 +115,7 @@ func (m *Memtable) lookupHash(user []byte, hash uint64) uint32 {
 			return 0
 		}
 		if uint32(s>>32) == tag {
-			if n := m.node(uint32(s)); string(m.user(n)) == string(user) {
+			if n := m.node(uint32(s)); string(m.userKey(n)) == string(user) {
 				return uint32(s)
 			}
 		}

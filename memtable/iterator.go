@@ -5,87 +5,91 @@ import (
 	"github.com/cambiumdb/cambium/internal/iterator"
 )
 
-// Iterator walks the entries of a memtable, beside its writer: each step takes into account
-// every Add that returned before it. It holds a reference to the memtable.
+// Iterator iterates over the point entries of a memtable. It may be used while the writer adds
+// entries, and each step sees every Add that returned before that step. An Iterator holds a
+// reference to the memtable until it is closed.
 type Iterator struct {
 	m     *Memtable
-	n     *node  // where it stands, nil if nowhere
-	off   uint32 // of n
+	n     *node  // current node, or nil if the iterator is not on an entry
+	off   uint32 // offset of n
 	state state
 }
 
 type state uint8
 
 const (
-	nowhere   state = iota
-	standing        // on n
-	pastLast        // an exhausted walk forwards
-	pastFirst       // an exhausted walk backwards
+	unpositioned state = iota
+	positioned         // on the node n
+	afterLast          // forward iteration is exhausted
+	beforeFirst        // backward iteration is exhausted
 )
 
 var _ iterator.Iterator = (*Iterator)(nil)
 
-// NewIterator returns an iterator over the entries; range tombstones are not among them.
+// NewIterator returns an unpositioned iterator over the point entries. It does not return range
+// tombstones. The caller must close it.
 func (m *Memtable) NewIterator() *Iterator {
 	m.Ref()
 	return &Iterator{m: m}
 }
 
-// stand goes to the node at off; 0 means that the walk ended in state end.
-func (it *Iterator) stand(off uint32, end state) bool {
+// moveTo positions the iterator on the node at off. If off is 0, the iterator is exhausted and
+// enters the state end.
+func (it *Iterator) moveTo(off uint32, end state) bool {
 	if off == 0 {
 		it.n, it.off, it.state = nil, 0, end
 		return false
 	}
-	it.n, it.off, it.state = it.m.node(off), off, standing
+	it.n, it.off, it.state = it.m.node(off), off, positioned
 	return true
 }
 
-// First goes to the first entry.
-func (it *Iterator) First() bool { return it.stand(it.m.node(0).next.Load(), pastLast) }
+// First moves to the first entry.
+func (it *Iterator) First() bool { return it.moveTo(it.m.node(0).next.Load(), afterLast) }
 
-// Last goes to the last entry.
-func (it *Iterator) Last() bool { return it.stand(it.m.before(0), pastFirst) }
+// Last moves to the last entry.
+func (it *Iterator) Last() bool { return it.moveTo(it.m.predecessor(0), beforeFirst) }
 
-// SeekGE goes to the first entry at or after target.
+// SeekGE moves to the first entry at or after target.
 func (it *Iterator) SeekGE(target ikey.Key) bool {
 	p := makeProbe(target)
 	_, after := it.m.seek(&p)
-	return it.stand(after, pastLast)
+	return it.moveTo(after, afterLast)
 }
 
-// SeekLT goes to the last entry before target.
+// SeekLT moves to the last entry before target.
 func (it *Iterator) SeekLT(target ikey.Key) bool {
 	p := makeProbe(target)
 	before, _ := it.m.seek(&p)
-	return it.stand(before, pastFirst)
+	return it.moveTo(before, beforeFirst)
 }
 
-// Next goes to the entry after the current one.
+// Next moves to the next entry.
 func (it *Iterator) Next() bool {
 	switch it.state {
-	case standing:
-		return it.stand(it.n.next.Load(), pastLast)
-	case pastFirst:
+	case positioned:
+		return it.moveTo(it.n.next.Load(), afterLast)
+	case beforeFirst:
 		return it.First()
 	}
 	return false
 }
 
-// Prev goes to the entry before the current one.
+// Prev moves to the previous entry.
 func (it *Iterator) Prev() bool {
 	switch it.state {
-	case standing:
-		return it.stand(it.m.before(it.off), pastFirst)
-	case pastLast:
+	case positioned:
+		return it.moveTo(it.m.predecessor(it.off), beforeFirst)
+	case afterLast:
 		return it.Last()
 	}
 	return false
 }
 
-// before returns the node before the one at off. The link back is set after the link forward
-// that publishes a node, so it may be one node behind; the way forward from there is exact.
-func (m *Memtable) before(off uint32) uint32 {
+// predecessor returns the node before the node at off. The writer publishes a node before it
+// updates the successor's prev link, so that link may be stale. Walking forward from it gives the
+// exact answer.
+func (m *Memtable) predecessor(off uint32) uint32 {
 	b := m.node(off).prev.Load()
 	for {
 		next := m.node(b).next.Load()
@@ -99,19 +103,19 @@ func (m *Memtable) before(off uint32) uint32 {
 // Valid reports whether the iterator is on an entry.
 func (it *Iterator) Valid() bool { return it.n != nil }
 
-// Key returns the current key. Unlike the contract demands, it stays valid for as long as the
-// memtable is referenced.
+// Key returns the current key. The key stays valid for as long as the memtable is referenced, which
+// is longer than the iterator.Iterator contract requires.
 func (it *Iterator) Key() ikey.Key {
-	return ikey.Key{User: it.m.user(it.n), Trailer: it.n.trailer}
+	return ikey.Key{User: it.m.userKey(it.n), Trailer: it.n.trailer}
 }
 
-// Value returns the current value, valid for as long as the memtable is referenced.
+// Value returns the current value. It stays valid for as long as the memtable is referenced.
 func (it *Iterator) Value() []byte { return it.m.value(it.n) }
 
-// Err returns nil: reading memory does not fail.
+// Err always returns nil, because reading from memory cannot fail.
 func (it *Iterator) Err() error { return nil }
 
-// Close gives the reference to the memtable back.
+// Close releases the iterator's reference to the memtable.
 func (it *Iterator) Close() error {
 	if it.m != nil {
 		it.m.Unref()

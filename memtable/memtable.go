@@ -1,30 +1,60 @@
-// Package memtable holds the newest writes in memory, in order: a threaded red-black tree in
-// an arena that the garbage collector never scans, with a hash index beside it.
+// Package memtable holds the most recent writes in memory, sorted by internal key. It stores them
+// in a threaded red-black tree with a hash index for point lookups. The nodes live in an arena that
+// the garbage collector never scans.
+//
+// The package is importable but carries no compatibility promise: its API may change in any
+// release. Applications should use package engine.
 //
 //	m := memtable.New(memtable.Options{SizeBytes: 64 << 20})
 //	m.Add(ikey.Make([]byte("k"), 7, ikey.KindSet), []byte("v"))
 //	t, v, ok := m.Get([]byte("k"), ikey.MaxSeq) // #7,SET "v" true
-//	it := m.NewIterator()                       // internal/iterator's contract
+//	it := m.NewIterator()                       // see package internal/iterator
 //	defer it.Close()
-//	m.Unref()                                   // the last one frees the arena
+//	m.Unref() // the last Unref frees the arena
 //
-// One goroutine at a time writes (Add, AddRangeDelete); any number read beside it without
-// locks. Whatever an Add that has returned put in, every later read and every later step of
-// an iterator takes into account; an Add still under way may show or not. Nothing is ever
-// moved or removed: a delete is an entry.
+// # Concurrency
 //
-// # How it works
+// Only one goroutine at a time may call Add or AddRangeDelete. Any number of goroutines may read
+// concurrently with that writer, and readers never block it. Once Add has returned, every later Get
+// and every later step of an open iterator sees the entry. A reader may or may not see an entry
+// whose Add is still in progress. Entries are never moved or removed. A deletion is itself an
+// entry.
 //
-// A node holds links, lengths, the trailer, the key and a short value (node.go). Nodes lie on a
-// circular doubly linked list in key order, which is the truth, and form a red-black tree over
-// it, which is the way to find places on the list quickly. Add links the node into the tree's
-// neighbours' list first: the one atomic store to the predecessor's next publishes it.
-// Rotations never touch the list, so iteration is exact whatever the tree goes through. A seek
-// descends the tree without a lock; if a rotation led it astray it still ends at some node
-// before its target, and walks the list from there. The end of the walk, a node before the
-// target whose successor is not, proves itself, so no sequence lock is needed.
+// # Lock-free reads
 //
-// The hash index maps a user key to its newest node; older versions follow it on the list.
+// Each entry is one node (node.go), and each node belongs to two structures. A circular doubly
+// linked list holds all nodes in key order and defines the contents of the memtable. A red-black
+// tree over the same nodes only speeds up the search for a position in the list. In addition, a
+// hash index maps each user key to its newest node. Older versions of the key follow that node in
+// the list.
+//
+// The writer adds an entry in five steps:
+//
+//  1. It allocates a node and fills in the key, trailer and value. No reader can reach the node
+//     yet.
+//  2. It finds the node's predecessor and successor in the list, and points the node at them.
+//  3. It stores the node's offset in the predecessor's next link. This single atomic store
+//     publishes the node. The successor's prev link is updated afterwards.
+//  4. It inserts the node into the tree and rebalances the tree.
+//  5. If the node is the newest version of its user key, it updates the hash index.
+//
+// A reader seeks in three steps:
+//
+//  1. It descends the tree and remembers the last node that sorts before the target. A concurrent
+//     rotation can misdirect the descent, but the remembered node still sorts before the target.
+//  2. It walks the list forward from that node until the next node is at or after the target.
+//  3. If the walk gets too long, it descends again and doubles the limit of the walk.
+//
+// The algorithm relies on these invariants:
+//
+//   - The key, trailer and value of a published node never change, and the node stays allocated
+//     until the last Unref.
+//   - The next links always form a sorted list of all published nodes. Rotations do not touch the
+//     list, so they do not affect iteration.
+//   - A prev link may be stale, but it always points to an earlier node. A reader corrects it by
+//     walking forward.
+//   - A seek ends on two adjacent nodes that enclose the target. That pair is the right answer
+//     however the reader found it, so readers need no sequence lock.
 package memtable
 
 import (
@@ -36,24 +66,24 @@ import (
 	"github.com/cambiumdb/cambium/internal/rangedel"
 )
 
-// Options of a new memtable.
+// Options configures a new memtable.
 type Options struct {
-	// SizeBytes is the size at which the owner means to seal the memtable. It only sets first
-	// allocations: a memtable grows as needed. 0 means small.
+	// SizeBytes is the size at which the caller expects to stop adding entries. It only sizes the
+	// initial allocations, and the memtable grows as needed. If it is 0, the memtable starts small.
 	SizeBytes int64
 }
 
 // Memtable is an ordered set of entries and range tombstones.
 type Memtable struct {
-	arena   arena
-	root    atomic.Uint32 // the tree's top node, 0 when empty
-	finger  uint32        // the node added last; the writer's
-	strays  int           // how many entries in a row were not beside it, of those that were looked for there; likewise
-	index   index
-	outside outside
-	ranges  ranges
-	count   atomic.Int64
-	refs    atomic.Int64
+	arena        arena
+	root         atomic.Uint32 // root of the tree, or 0 if the tree is empty
+	finger       uint32        // most recently added node; used only by the writer
+	fingerMisses int           // consecutive failed searches near finger; used only by the writer
+	index        index
+	overflow     overflowStore
+	ranges       rangeTombstones
+	count        atomic.Int64
+	refs         atomic.Int64
 }
 
 // New returns an empty memtable with one reference.
@@ -62,16 +92,17 @@ func New(opts Options) *Memtable {
 	m.arena.init(opts.SizeBytes)
 	m.index.init(opts.SizeBytes)
 	head := m.arena.alloc(headerLen+minInlineKey, headerLen+minInlineKey)
-	invariants.Check(head == 0, "list head at %d", head)
+	invariants.Check(head == 0, "memtable: list head allocated at offset %d, want 0", head)
 	m.refs.Store(1)
 	return m
 }
 
-// Add puts an entry in; it copies key and value. A key that is already there, trailer and
-// all, is kept too and comes after the new one: the owner's sequence numbers exclude it.
+// Add inserts an entry and copies key and value. If an entry with the same internal key exists, Add
+// keeps both and places the new one first. Callers that assign unique sequence numbers never cause
+// this.
 //
-// Entries that arrive in order, or nearly, and new versions of keys that are there, are added without a search of the
-// tree.
+// Add avoids a tree search if entries arrive in sorted or nearly sorted order, or if the entry is a
+// new version of an existing user key.
 func (m *Memtable) Add(key ikey.Key, value []byte) {
 	p := makeProbe(key)
 	off, n := m.newNode(&p, value)
@@ -83,31 +114,32 @@ func (m *Memtable) Add(key ikey.Key, value []byte) {
 	m.count.Add(1)
 }
 
-// indexNode makes the index find the node when it is the newest of its user key.
-func (m *Memtable) indexNode(off uint32, p *probe, pl place, hash uint64) {
-	if pl.pred != 0 && m.sameUser(m.node(pl.pred), p) {
-		return // not the newest
+// indexNode points the hash index at the new node if it is the newest version of its user key.
+func (m *Memtable) indexNode(off uint32, p *probe, pl insertPos, hash uint64) {
+	if pl.pred != 0 && m.sameUserKey(m.node(pl.pred), p) {
+		return // a newer version exists
 	}
 	older := uint32(0)
-	if pl.succ != 0 && m.sameUser(m.node(pl.succ), p) {
+	if pl.succ != 0 && m.sameUserKey(m.node(pl.succ), p) {
 		older = pl.succ
 	}
 	m.index.put(hash, off, older)
 }
 
-// AddRangeDelete puts a tombstone over [start, end) in; it copies the keys.
+// AddRangeDelete adds a range tombstone that covers [start, end). It copies both keys.
 func (m *Memtable) AddRangeDelete(start, end []byte, seq uint64) {
 	m.ranges.add(rangedel.Tombstone{Start: bytes.Clone(start), End: bytes.Clone(end), Seq: seq})
 }
 
-// maxOlder bounds the versions that Get walks over before it seeks.
-const maxOlder = 8
+// maxVersionSteps limits how many versions of one user key a list walk steps over before it falls
+// back to a tree search.
+const maxVersionSteps = 8
 
-// Get returns the newest point entry of user that a reader at seq sees. Range tombstones are
-// not considered. The value is valid while the caller holds a reference.
+// Get returns the newest point entry for user whose sequence number is at most seq. It ignores
+// range tombstones. The value is valid for as long as the caller holds a reference to the memtable.
 func (m *Memtable) Get(user []byte, seq uint64) (t ikey.Trailer, value []byte, ok bool) {
 	if invariants.Enabled {
-		invariants.Check(m.refs.Load() > 0, "get %q from a freed memtable", user)
+		invariants.Check(m.refs.Load() > 0, "memtable: Get(%q) called after the last Unref", user)
 	}
 	off := m.lookup(user)
 	if off == 0 {
@@ -118,63 +150,66 @@ func (m *Memtable) Get(user []byte, seq uint64) (t ikey.Trailer, value []byte, o
 		return n.trailer, m.value(n), true
 	}
 	p := makeProbe(ikey.Seek(user, seq))
-	for range maxOlder {
+	for range maxVersionSteps {
 		off = n.next.Load()
 		if off == 0 {
 			return 0, nil, false
 		}
 		n = m.node(off)
-		if n.trailer.Seq() <= seq || !m.sameUser(n, &p) {
+		if n.trailer.Seq() <= seq || !m.sameUserKey(n, &p) {
 			break
 		}
 	}
-	if n.trailer.Seq() > seq && m.sameUser(n, &p) {
+	if n.trailer.Seq() > seq && m.sameUserKey(n, &p) {
 		if _, off = m.seek(&p); off == 0 {
 			return 0, nil, false
 		}
 		n = m.node(off)
 	}
-	if !m.sameUser(n, &p) {
+	if !m.sameUserKey(n, &p) {
 		return 0, nil, false
 	}
 	return n.trailer, m.value(n), true
 }
 
-// RangeDels returns the range tombstones. The list does not change and outlives the memtable.
-// It is made anew only after tombstones were added.
+// RangeDels returns the range tombstones as a fragmented list. The list is immutable and remains
+// valid after the memtable is freed. RangeDels rebuilds the list only if tombstones were added
+// since it was last built.
 func (m *Memtable) RangeDels() rangedel.List { return m.ranges.list() }
 
-// Cover returns the greatest sequence number, not above at, of a range tombstone over user. It
-// is RangeDels().Cover without the cost of making the list when tombstones and reads alternate.
+// Cover returns the highest sequence number, no greater than at, of any range tombstone that covers
+// user. It is equivalent to RangeDels().Cover, but does not rebuild the list, which would be
+// expensive when range deletions and reads alternate.
 func (m *Memtable) Cover(user []byte, at uint64) (seq uint64, ok bool) {
 	return m.ranges.cover(user, at)
 }
 
-// Bytes returns the memory in use in bytes: entries, index, large values, range tombstones.
-// Up to 4 MiB more may be resident, the pages at both ends of what is free of the arena.
+// Bytes returns the memory used by the entries, the hash index, large values and range tombstones.
+// Up to 4 MiB more may be resident, because the pages at both ends of the arena's free space are
+// only partly used.
 func (m *Memtable) Bytes() int64 {
-	return m.arena.used.Load() + m.index.bytes.Load() + m.outside.bytes.Load() + m.ranges.bytes()
+	return m.arena.used.Load() + m.index.bytes.Load() + m.overflow.bytes.Load() + m.ranges.bytes()
 }
 
 // Count returns the number of entries and range tombstones.
 func (m *Memtable) Count() int { return int(m.count.Load()) + m.ranges.count() }
 
-// Empty reports whether there is neither an entry nor a range tombstone.
+// Empty reports whether the memtable has no entries and no range tombstones.
 func (m *Memtable) Empty() bool { return m.Count() == 0 }
 
-// Ref takes a reference. The caller must be sure of one that is held meanwhile.
+// Ref adds a reference. The caller must ensure that another reference is held during the call.
 func (m *Memtable) Ref() {
 	n := m.refs.Add(1)
-	invariants.Check(n > 1, "reference to a freed memtable: %d", n)
+	invariants.Check(n > 1, "memtable: Ref called after the last Unref (reference count is now %d)", n)
 }
 
-// Unref gives a reference back. The last one frees the memtable's memory: nothing that Get or
-// an iterator returned may be used any more.
+// Unref releases a reference. Releasing the last one frees the memtable's memory, which invalidates
+// every slice that Get or an iterator has returned.
 func (m *Memtable) Unref() {
 	n := m.refs.Add(-1)
-	invariants.Check(n >= 0, "memtable freed twice: %d", n)
+	invariants.Check(n >= 0, "memtable: Unref called more often than Ref (reference count is now %d)", n)
 	if n == 0 {
 		m.arena.free()
-		m.outside.free()
+		m.overflow.free()
 	}
 }

@@ -32,8 +32,8 @@ func Example() {
 	// true #9,DEL ""
 }
 
-// drawUser draws keys that collide in their first 8 and 16 bytes, differ in trailing zeros
-// only, and now and then are too long for the arena.
+// drawUser generates user keys that share their first 8 or 16 bytes or differ only in trailing
+// zeros. Occasionally a key is too long for the arena.
 func drawUser(t *rapid.T) []byte {
 	stem := rapid.SampledFrom([]string{"", "abcdefgh", "abcdefghijklmnop", "abcdefghijklmnopqrstuvwxyz"}).Draw(t, "stem")
 	user := append([]byte(stem), rapid.SliceOfN(rapid.SampledFrom([]byte("\x00\x01z")), 0, 3).Draw(t, "rest")...)
@@ -51,7 +51,7 @@ func drawValue(t *rapid.T) []byte {
 	return bytes.Repeat([]byte{byte(n)}, n)
 }
 
-// model is the sorted slice that a memtable is held against.
+// model is a sorted slice that serves as the reference implementation of a memtable.
 type model []iterator.Entry
 
 func (s model) search(k ikey.Key) int {
@@ -72,7 +72,8 @@ func requireEntry(t failer, want iterator.Entry, it *Iterator) {
 	require.True(t, bytes.Equal(want.Value, it.Value()))
 }
 
-// TestModel adds, gets at snapshots and moves an iterator that stays open, in random order.
+// TestModel compares a memtable with the model under a random mix of adds, snapshot reads and moves
+// of one long-lived iterator.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
@@ -93,13 +94,13 @@ func TestModel(t *testing.T) {
 			user := bytes.Clone(k.User)
 			m.Add(ikey.Key{User: user, Trailer: k.Trailer}, v)
 			s = slices.Insert(s, i, iterator.Entry{Key: k, Value: bytes.Clone(v)})
-			clear(user) // copied, not kept
+			clear(user) // Add must have copied the key and the value
 			clear(v)
 		}
 		it := m.NewIterator()
 		defer it.Close()
-		at := -1 // the model's position of it, -1 for none
-		land := func(t *rapid.T, ok bool, i int) {
+		at := -1 // the iterator's index in the model, or -1 if it is not on an entry
+		checkPosition := func(t *rapid.T, ok bool, i int) {
 			want := i >= 0 && i < len(s)
 			require.Equal(t, want, ok)
 			require.Equal(t, want, it.Valid())
@@ -129,28 +130,28 @@ func TestModel(t *testing.T) {
 				require.Equal(t, want.Key.Trailer, trailer)
 				require.True(t, bytes.Equal(want.Value, v))
 			},
-			"first": func(t *rapid.T) { land(t, it.First(), 0) },
-			"last":  func(t *rapid.T) { land(t, it.Last(), len(s)-1) },
+			"first": func(t *rapid.T) { checkPosition(t, it.First(), 0) },
+			"last":  func(t *rapid.T) { checkPosition(t, it.Last(), len(s)-1) },
 			"seekGE": func(t *rapid.T) {
 				k := ikey.Seek(drawUser(t), rapid.Uint64Range(0, seq).Draw(t, "snapshot"))
-				land(t, it.SeekGE(k), s.search(k))
+				checkPosition(t, it.SeekGE(k), s.search(k))
 			},
 			"seekLT": func(t *rapid.T) {
 				k := ikey.Seek(drawUser(t), rapid.Uint64Range(0, seq).Draw(t, "snapshot"))
-				land(t, it.SeekLT(k), s.search(k)-1)
+				checkPosition(t, it.SeekLT(k), s.search(k)-1)
 			},
 			"next": func(t *rapid.T) {
 				if at >= 0 {
-					land(t, it.Next(), at+1)
+					checkPosition(t, it.Next(), at+1)
 				}
 			},
 			"prev": func(t *rapid.T) {
 				if at >= 0 {
-					land(t, it.Prev(), at-1)
+					checkPosition(t, it.Prev(), at-1)
 				}
 			},
 			"": func(t *rapid.T) {
-				requireSound(t, m)
+				requireInvariants(t, m)
 				require.Equal(t, len(s), m.Count())
 				require.Equal(t, len(s) == 0, m.Empty())
 			},
@@ -158,7 +159,8 @@ func TestModel(t *testing.T) {
 	})
 }
 
-// TestIteratorContract compares all calls, turns at both ends included, with iterator.Slice.
+// TestIteratorContract compares every iterator method with iterator.Slice, including changes of
+// direction at both ends.
 func TestIteratorContract(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
@@ -190,7 +192,8 @@ func TestIteratorContract(t *testing.T) {
 	})
 }
 
-// TestInsertionOrders fills trees in the orders that shape them most, over several chunks.
+// TestInsertionOrders checks the invariants after insertion orders that produce extreme tree
+// shapes. The entries span several arena chunks.
 func TestInsertionOrders(t *testing.T) {
 	const n = 6000
 	rng := rand.New(rand.NewPCG(3, 4))
@@ -214,8 +217,8 @@ func TestInsertionOrders(t *testing.T) {
 				user := fmt.Appendf(nil, "user%09d", order(i))
 				m.Add(ikey.Make(user, uint64(i), ikey.KindSet), value)
 			}
-			require.Greater(t, len(m.arena.maps), 2, "several chunks")
-			requireSound(t, m)
+			require.Greater(t, len(m.arena.mappings), 2, "the entries must span several chunks")
+			requireInvariants(t, m)
 			require.Greater(t, m.Bytes(), int64(n*6000))
 			require.Less(t, m.Bytes(), int64(n*6200))
 		})
@@ -241,7 +244,8 @@ func TestGetOldVersions(t *testing.T) {
 	}
 }
 
-// TestEqualKeys keeps both entries of one key, the later one first.
+// TestEqualKeys checks that entries with the same internal key are all kept, with the most recently
+// added one first.
 func TestEqualKeys(t *testing.T) {
 	m := New(Options{})
 	defer m.Unref()
@@ -249,14 +253,14 @@ func TestEqualKeys(t *testing.T) {
 	for _, v := range []string{"1", "2", "3"} {
 		m.Add(k, []byte(v))
 	}
-	requireSound(t, m)
+	requireInvariants(t, m)
 	_, v, ok := m.Get(k.User, 5)
 	require.True(t, ok)
 	require.Equal(t, "3", string(v))
 }
 
-// TestSeekRepairsDescent leads descents astray, as rotations under way may, by hanging other
-// nodes in the root's place and by closing a cycle: seeks stay exact.
+// TestSeekRepairsDescent checks that seeks are exact even if the tree misdirects them, as
+// concurrent rotations can. It replaces the root with arbitrary nodes and creates cycles.
 func TestSeekRepairsDescent(t *testing.T) {
 	const n = 500
 	m := New(Options{})
@@ -312,16 +316,17 @@ func TestReferences(t *testing.T) {
 	m.Ref()
 	m.Unref()
 	m.Unref()
-	require.Equal(t, "v", string(it.Value()), "an open iterator keeps the memory")
+	require.Equal(t, "v", string(it.Value()), "an open iterator must keep the memtable alive")
 	require.NoError(t, it.Close())
-	require.Nil(t, m.arena.maps, "the last reference frees it")
-	require.NoError(t, it.Close(), "closing again does nothing")
+	require.Nil(t, m.arena.mappings, "releasing the last reference must free the arena")
+	require.NoError(t, it.Close(), "a second Close must be a no-op")
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	require.Panics(t, func() { m.Get([]byte("k"), 1) }, "use after free")
+	require.Panics(t, func() { m.Get([]byte("k"), 1) }, "use after free must panic")
 }
 
-// TestLargeStaysOutside checks the bound at which values leave the arena.
-func TestLargeStaysOutside(t *testing.T) {
+// TestLargeValuesOverflow checks the size at which values move from the arena to the overflow
+// store.
+func TestLargeValuesOverflow(t *testing.T) {
 	m := New(Options{})
 	defer m.Unref()
 	for i, n := range []int{maxInlineValue - 1, maxInlineValue, 10 << 20} {
@@ -332,13 +337,13 @@ func TestLargeStaysOutside(t *testing.T) {
 		require.True(t, ok)
 		require.True(t, bytes.Equal(v, got))
 	}
-	require.Equal(t, 2, m.outside.n)
+	require.Equal(t, 2, m.overflow.n)
 	require.Less(t, m.arena.used.Load(), int64(2*maxInlineValue))
 	require.Greater(t, m.Bytes(), int64(10<<20))
 }
 
-// TestIndexComparesKeys lets the index lead from one user key to the node of another, as it
-// does when hashes collide.
+// TestIndexComparesKeys simulates a hash collision by pointing the index entry of one user key at
+// the node of another.
 func TestIndexComparesKeys(t *testing.T) {
 	m := New(Options{})
 	defer m.Unref()
@@ -348,12 +353,12 @@ func TestIndexComparesKeys(t *testing.T) {
 	require.False(t, ok)
 	m.Add(ikey.Make([]byte("absent"), 2, ikey.KindSet), []byte("v"))
 	_, v, ok := m.Get([]byte("absent"), 2)
-	require.True(t, ok, "found behind the colliding one")
+	require.True(t, ok, "lookup must probe past the colliding slot")
 	require.Equal(t, "v", string(v))
 }
 
-// TestPrevWhileLinking stops an Add after the link forward and before the link back: a walk
-// backwards agrees with one forwards.
+// TestPrevWhileLinking simulates an Add that has set the predecessor's next link but not yet the
+// successor's prev link. Backward iteration must still return every entry.
 func TestPrevWhileLinking(t *testing.T) {
 	m := New(Options{})
 	defer m.Unref()
@@ -365,7 +370,7 @@ func TestPrevWhileLinking(t *testing.T) {
 	require.True(t, it.First())
 	a := it.off
 	require.True(t, it.Last())
-	for _, succ := range []uint32{it.off, 0} { // behind b, and behind c at the end of the list
+	for _, succ := range []uint32{it.off, 0} { // as if b, and then c, were being added
 		was := m.node(succ).prev.Load()
 		m.node(succ).prev.Store(a)
 		var back []string
@@ -377,8 +382,8 @@ func TestPrevWhileLinking(t *testing.T) {
 	}
 }
 
-// TestSpareChunks: what a memtable finds in a chunk that another one had is as good as nothing.
-func TestSpareChunks(t *testing.T) {
+// TestPooledChunks checks that stale bytes in a reused chunk do not affect a new memtable.
+func TestPooledChunks(t *testing.T) {
 	for round := range 3 {
 		m := New(Options{SizeBytes: chunkLen})
 		for i := range 1000 {

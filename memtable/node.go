@@ -11,61 +11,69 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// node is the fixed part of an entry in the arena. The key follows it, padded with zeros to a
-// multiple of 8 bytes and at least 16, then a short value:
+// node is the fixed-size header of an entry in the arena. The key follows the header, padded with
+// zeros to a multiple of 8 bytes and to at least 16 bytes. A short value follows the key.
 //
-//	 0 next, prev   the list in key order; 0 is its head
-//	 8 parent       the writer's: parent<<1 | red
-//	12 keyLen
-//	16 trailer
-//	24 valueLen
-//	28 apart        0: the value follows; else its offset, or of a large entry 1 + its number in Memtable.outside
-//	32 left, right  0 for none
-//	40 key, value
+//	offset  field
+//	     0  next, prev   links of the sorted list; offset 0 is the list head
+//	     8  parent       parent<<1 | red; used only by the writer
+//	    12  keyLen
+//	    16  trailer
+//	    24  valueLen
+//	    28  valueRef     0 if the value follows the key; for an overflow entry, its
+//	                     1-based index in Memtable.overflow; otherwise the value's offset
+//	    32  left, right  children in the tree; 0 if absent
+//	    40  key, value
 //
-// What a descent reads, children and first 16 key bytes, is adjacent; an entry with a 16-byte
-// key and up to 8 bytes of value fills one cache line.
+// A tree descent reads only the children and the first 16 key bytes, so these are adjacent. An
+// entry with a 16-byte key and a value of up to 8 bytes is the size of one cache line.
 //
-// next, prev, left and right change while others read and are atomic. Everything else but
-// parent, which readers never look at, is written before the node is published and stays.
+// The writer changes next, prev, left and right while readers load them, so they are atomic.
+// Readers never access parent. All other fields are written before the node is published and never
+// change.
 type node struct {
 	next, prev  atomic.Uint32
 	parent      uint32
 	keyLen      uint32
 	trailer     ikey.Trailer
 	valueLen    uint32
-	apart       uint32
+	valueRef    uint32
 	left, right atomic.Uint32
 }
 
 const (
 	headerLen    = 40
 	minInlineKey = 16
-	// maxInlineKey is the longest key that lies in the arena. Only a log of another program
-	// brings longer ones.
+	// maxInlineKey is the length of the longest key that is stored in the arena. Longer keys can
+	// only come from a WAL that another program wrote.
 	maxInlineKey = 64 << 10
-	// maxInlineValue is the length below which a value lies in the arena.
+	// maxInlineValue is the length at which a value is stored in the overflow store instead of the
+	// arena.
 	maxInlineValue = 64 << 10
-	// minApartValue is the length from which on it does not follow its node. Between such values each node
-	// would have a page almost to itself, and a descent would wait for the page table at every step.
-	minApartValue = 256
+	// minDetachedValue is the length at which a value is allocated separately from its node. If
+	// such values were stored between the nodes, each node would occupy a page almost alone, and
+	// every step of a tree descent would miss the TLB.
+	minDetachedValue = 256
 )
 
-// large reports whether an entry of these lengths has parts in Memtable.outside.
-func large(keyLen, valueLen uint32) bool { return keyLen > maxInlineKey || valueLen >= maxInlineValue }
+// overflows reports whether an entry with these lengths needs the overflow store.
+func overflows(keyLen, valueLen uint32) bool {
+	return keyLen > maxInlineKey || valueLen >= maxInlineValue
+}
 
 // node returns the node at off.
 func (m *Memtable) node(off uint32) *node { return (*node)(m.arena.at(off)) }
 
-// word returns 8 key bytes of the node as a number that orders like them. i is 0 or 1.
+// word returns the i-th 8 bytes of the padded key as a big-endian integer, which sorts like the
+// bytes. i must be 0 or 1.
 func (n *node) word(i uintptr) uint64 {
 	return binary.BigEndian.Uint64((*[8]byte)(unsafe.Add(unsafe.Pointer(n), headerLen+8*i))[:])
 }
 
-// user returns the node's user key.
-func (m *Memtable) user(n *node) []byte {
+// userKey returns the node's user key.
+func (m *Memtable) userKey(n *node) []byte {
 	if n.keyLen > maxInlineKey {
-		return m.outside.get(n.apart).key
+		return m.overflow.get(n.valueRef).key
 	}
 	return unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(n), headerLen)), n.keyLen)
 }
@@ -73,15 +81,15 @@ func (m *Memtable) user(n *node) []byte {
 // value returns the node's value.
 func (m *Memtable) value(n *node) []byte {
 	switch {
-	case n.apart == 0:
+	case n.valueRef == 0:
 		return unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(n), headerLen+inlineLen(n.keyLen))), n.valueLen)
-	case large(n.keyLen, n.valueLen):
-		return m.outside.get(n.apart).value
+	case overflows(n.keyLen, n.valueLen):
+		return m.overflow.get(n.valueRef).value
 	}
-	return unsafe.Slice((*byte)(m.arena.at(n.apart)), n.valueLen)
+	return unsafe.Slice((*byte)(m.arena.at(n.valueRef)), n.valueLen)
 }
 
-// inlineLen is the room that a key of length n takes in a node.
+// inlineLen returns the number of bytes that a key of length n occupies in a node.
 func inlineLen(n uint32) uintptr {
 	if n > maxInlineKey {
 		return minInlineKey
@@ -89,43 +97,45 @@ func inlineLen(n uint32) uintptr {
 	return max(minInlineKey, (uintptr(n)+7)&^7)
 }
 
-// newNode makes an unlinked node.
+// newNode allocates and fills a node, but does not link it.
 func (m *Memtable) newNode(p *probe, value []byte) (off uint32, n *node) {
-	if len(p.user) > math.MaxUint32 || len(value) > math.MaxUint32 { // here, or each call would put the numbers on the heap
-		invariants.Check(false, "entry of %d + %d bytes", len(p.user), len(value))
+	// An unconditional Check would heap-allocate its arguments on every call.
+	if len(p.user) > math.MaxUint32 || len(value) > math.MaxUint32 {
+		invariants.Check(false, "memtable: entry too large: key has %d bytes and value has %d, but each must be under 4 GiB", len(p.user), len(value))
 	}
-	room := inlineLen(uint32(len(p.user)))
-	size := headerLen + room
-	big := large(uint32(len(p.user)), uint32(len(value)))
+	keySpace := inlineLen(uint32(len(p.user)))
+	size := headerLen + keySpace
+	overflow := overflows(uint32(len(p.user)), uint32(len(value)))
 	switch {
-	case big:
+	case overflow:
 		off = m.arena.alloc(size, size)
-	case len(value) < minApartValue:
+	case len(value) < minDetachedValue:
 		off = m.arena.alloc(size+uintptr(len(value)), size)
 	default:
 		off = m.arena.allocBack(size)
-		m.node(off).apart = m.arena.alloc(uintptr(len(value)), 0)
+		m.node(off).valueRef = m.arena.alloc(uintptr(len(value)), 0)
 	}
 	n = m.node(off)
 	n.keyLen, n.valueLen, n.trailer = uint32(len(p.user)), uint32(len(value)), p.trailer
-	// The room of the key is zero, so the padding need not be written.
+	// The allocator zeroed the key area, so the padding is already in place.
 	at := unsafe.Add(unsafe.Pointer(n), headerLen)
-	copy(unsafe.Slice((*byte)(at), room), p.user)
-	if !big {
+	copy(unsafe.Slice((*byte)(at), keySpace), p.user)
+	if !overflow {
 		copy(m.value(n), value)
 		return off, n
 	}
-	e := outsider{value: m.outside.keep(value)}
+	e := overflowEntry{value: m.overflow.copyIn(value)}
 	if len(p.user) > maxInlineKey {
-		e.key = m.outside.keep(p.user)
+		e.key = m.overflow.copyIn(p.user)
 	}
-	n.apart = m.outside.add(e)
+	n.valueRef = m.overflow.add(e)
 	return off, n
 }
 
-// probe is a key prepared for comparisons with nodes: its first 16 bytes, padded with zeros,
-// as two numbers. Where padded words differ they order like the keys; where all are equal, one
-// key is the other with zeros appended, and the lengths decide.
+// probe is a search key prepared for fast comparison with nodes. w0 and w1 hold the first 16 bytes
+// of the user key, padded with zeros, as big-endian integers. If the words of two keys differ, they
+// sort like the keys. If the words are equal and either key has at most 16 bytes, the shorter key
+// is a prefix of the longer one and sorts first.
 type probe struct {
 	w0, w1  uint64
 	user    []byte
@@ -146,7 +156,7 @@ func makeProbe(k ikey.Key) probe {
 	return p
 }
 
-// less reports whether the node comes before the probe.
+// less reports whether the node sorts before the probe.
 func (m *Memtable) less(n *node, p *probe) bool {
 	if w := n.word(0); w != p.w0 {
 		return w < p.w0
@@ -157,10 +167,10 @@ func (m *Memtable) less(n *node, p *probe) bool {
 	return m.lessTail(n, p)
 }
 
-// lessTail is less for keys whose first 16 padded bytes are equal.
+// lessTail is like less, for keys whose first 16 padded bytes are equal.
 func (m *Memtable) lessTail(n *node, p *probe) bool {
 	if n.keyLen > 16 && len(p.user) > 16 {
-		if c := bytes.Compare(m.user(n)[16:], p.user[16:]); c != 0 {
+		if c := bytes.Compare(m.userKey(n)[16:], p.user[16:]); c != 0 {
 			return c < 0
 		}
 	} else if int(n.keyLen) != len(p.user) {
@@ -169,60 +179,60 @@ func (m *Memtable) lessTail(n *node, p *probe) bool {
 	return n.trailer > p.trailer
 }
 
-// sameUser reports whether the node has the probe's user key.
-func (m *Memtable) sameUser(n *node, p *probe) bool {
+// sameUserKey reports whether the node and the probe have the same user key.
+func (m *Memtable) sameUserKey(n *node, p *probe) bool {
 	return n.word(0) == p.w0 && n.word(1) == p.w1 && int(n.keyLen) == len(p.user) &&
-		(n.keyLen <= 16 || bytes.Equal(m.user(n)[16:], p.user[16:]))
+		(n.keyLen <= 16 || bytes.Equal(m.userKey(n)[16:], p.user[16:]))
 }
 
-// outsider is what of an entry does not lie in the arena: the value, and the key if it is too
-// long.
-type outsider struct{ key, value []byte }
+// overflowEntry holds the parts of an entry that are stored outside the arena: the value, and also
+// the key if it is longer than maxInlineKey.
+type overflowEntry struct{ key, value []byte }
 
-// outside is an append-only table of what is too large for the arena. The bytes lie in mappings
-// of their own: on the Go heap they would cost twice their size, since the collector lets the heap
-// double before it runs.
-type outside struct {
-	// table is replaced when it is full; its elements are written before the node that names
-	// them is published.
-	table atomic.Pointer[[]outsider]
-	n     int
-	bytes atomic.Int64
-	maps  []chunk
-	room  []byte // the free part of the last of maps
+// overflowStore is an append-only store for keys and values that are too large for the arena. It
+// keeps the bytes in separate chunks. On the Go heap they would cost twice their size, because the
+// garbage collector lets the heap double between cycles.
+type overflowStore struct {
+	// table is replaced by a larger copy when it is full. The writer fills an element before it
+	// publishes the node that refers to it.
+	table    atomic.Pointer[[]overflowEntry]
+	n        int
+	bytes    atomic.Int64
+	mappings []chunk
+	unused   []byte // unused part of the last chunk in mappings
 }
 
-// firstOutside is the size of the first mapping, in bytes. Each is twice the one before, so that
-// there are few; pages that are not used cost nothing.
-const firstOutside = 256 << 10
+// firstOverflowBytes is the size of the first overflow chunk. Each later chunk is twice as large,
+// up to chunkLen, which keeps the number of mappings small. Untouched pages use no memory.
+const firstOverflowBytes = 256 << 10
 
-// keep returns a copy of b that lives as long as the memtable.
-func (o *outside) keep(b []byte) []byte {
-	if len(b) > len(o.room) {
-		n := max(len(b), min(chunkLen, firstOutside<<min(len(o.maps), 16)))
+// copyIn returns a copy of b that is valid until the memtable is freed.
+func (o *overflowStore) copyIn(b []byte) []byte {
+	if len(b) > len(o.unused) {
+		n := max(len(b), min(chunkLen, firstOverflowBytes<<min(len(o.mappings), 16)))
 		c, _ := newChunk((n + unit - 1) / unit * unit)
-		o.maps = append(o.maps, c)
-		o.room = unsafe.Slice((*byte)(c.base()), n)
+		o.mappings = append(o.mappings, c)
+		o.unused = unsafe.Slice((*byte)(c.base()), n)
 	}
-	out := o.room[:len(b):len(b)]
-	o.room = o.room[len(b):]
+	out := o.unused[:len(b):len(b)]
+	o.unused = o.unused[len(b):]
 	copy(out, b)
 	return out
 }
 
-// free gives the bytes back.
-func (o *outside) free() {
-	for _, c := range o.maps {
+// free releases all chunks.
+func (o *overflowStore) free() {
+	for _, c := range o.mappings {
 		c.free()
 	}
-	o.maps, o.room = nil, nil
+	o.mappings, o.unused = nil, nil
 }
 
-// add stores e and returns its number, from 1.
-func (o *outside) add(e outsider) uint32 {
+// add stores e and returns its 1-based index.
+func (o *overflowStore) add(e overflowEntry) uint32 {
 	t := o.table.Load()
 	if t == nil || o.n == len(*t) {
-		bigger := make([]outsider, max(8, 2*o.n))
+		bigger := make([]overflowEntry, max(8, 2*o.n))
 		if t != nil {
 			copy(bigger, *t)
 		}
@@ -235,5 +245,5 @@ func (o *outside) add(e outsider) uint32 {
 	return uint32(o.n)
 }
 
-// get returns entry number i.
-func (o *outside) get(i uint32) outsider { return (*o.table.Load())[i-1] }
+// get returns the entry with the 1-based index i.
+func (o *overflowStore) get(i uint32) overflowEntry { return (*o.table.Load())[i-1] }

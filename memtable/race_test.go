@@ -14,18 +14,18 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// scene is a load whose outcome is known beforehand: entry number i in the order of arrival
-// has sequence number i+1.
-type scene struct {
-	keys    []ikey.Key // in the order of arrival
-	sorted  []ikey.Key // in key order; the arrival is the sequence number - 1
-	arrived atomic.Int64
+// workload is a precomputed sequence of inserts, so that readers can check their results while the
+// writer runs. The i-th entry added has sequence number i+1.
+type workload struct {
+	keys   []ikey.Key // in insertion order
+	sorted []ikey.Key // in key order
+	added  atomic.Int64
 }
 
-// newScene makes n entries over fewer user keys, in runs of sorted keys of random length.
-func newScene(n int, seed uint64) *scene {
+// newWorkload generates about n entries in sorted runs of random length. Some user keys repeat.
+func newWorkload(n int, seed uint64) *workload {
 	rng := rand.New(rand.NewPCG(seed, 1))
-	s := &scene{}
+	s := &workload{}
 	for len(s.keys) < n {
 		at := rng.IntN(n)
 		step := 1 + rng.IntN(3)
@@ -40,44 +40,45 @@ func newScene(n int, seed uint64) *scene {
 	return s
 }
 
-func (s *scene) search(k ikey.Key) int {
+func (s *workload) search(k ikey.Key) int {
 	return sort.Search(len(s.sorted), func(i int) bool { return ikey.Compare(s.sorted[i], k) >= 0 })
 }
 
-// requireNoneMissed fails if one of sorted[lo:hi], which a step passed over, had arrived by then.
-func (s *scene) requireNoneMissed(t *testing.T, what string, lo, hi int, arrived int64) {
+// requireNoneMissed fails the test if an iterator step skipped an entry that it should have seen.
+// sorted[lo:hi] are the skipped entries, and added is the number of entries added before the step.
+func (s *workload) requireNoneMissed(t *testing.T, op string, lo, hi int, added int64) {
 	for i := lo; i < hi; i++ {
-		if int64(s.sorted[i].Seq()) <= arrived {
-			t.Errorf("%s passed over %s though %d had arrived", what, s.sorted[i], arrived)
+		if int64(s.sorted[i].Seq()) <= added {
+			t.Errorf("%s skipped %s although %d entries had been added", op, s.sorted[i], added)
 			return
 		}
 	}
 }
 
-// read does random walks until the load is complete.
-func (s *scene) read(t *testing.T, m *Memtable, seed uint64) {
+// read performs random gets, seeks and steps until the writer has added every entry.
+func (s *workload) read(t *testing.T, m *Memtable, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 2))
 	it := m.NewIterator()
 	defer it.Close()
-	land := func(what string, ok bool, otherwise int) int {
+	checkPosition := func(op string, ok bool, otherwise int) int {
 		if !ok {
 			return otherwise
 		}
 		k := it.Key()
 		i := s.search(k)
 		if i == len(s.sorted) || ikey.Compare(s.sorted[i], k) != 0 || string(it.Value()) != k.String() {
-			t.Errorf("%s landed on %s with value %q", what, k, it.Value())
+			t.Errorf("%s returned unexpected entry %s with value %q", op, k, it.Value())
 		}
 		return i
 	}
 	for last := false; !last && !t.Failed(); {
-		arrived := s.arrived.Load()
-		last = arrived == int64(len(s.keys)) // one more round when all is there
+		added := s.added.Load()
+		last = added == int64(len(s.keys)) // run one final round on the complete memtable
 
 		target := s.keys[rng.IntN(len(s.keys))]
-		if arrived > 0 {
-			k := s.keys[rng.Int64N(arrived)]
-			at := k.Seq() + uint64(rng.Int64N(arrived-int64(k.Seq())+1))
+		if added > 0 {
+			k := s.keys[rng.Int64N(added)]
+			at := k.Seq() + uint64(rng.Int64N(added-int64(k.Seq())+1))
 			want := s.sorted[s.search(ikey.Seek(k.User, at))]
 			if trailer, v, ok := m.Get(k.User, at); !ok || trailer != want.Trailer || string(v) != want.String() {
 				t.Errorf("get %q at %d: %v, #%d, %q; want %s", k.User, at, ok, trailer.Seq(), v, want)
@@ -85,47 +86,47 @@ func (s *scene) read(t *testing.T, m *Memtable, seed uint64) {
 		}
 
 		from := s.search(target)
-		pos := land("SeekGE", it.SeekGE(target), len(s.sorted))
+		pos := checkPosition("SeekGE", it.SeekGE(target), len(s.sorted))
 		if pos < from {
 			t.Errorf("SeekGE %s went to %s", target, s.sorted[pos])
 		}
-		s.requireNoneMissed(t, "SeekGE", from, pos, arrived)
+		s.requireNoneMissed(t, "SeekGE", from, pos, added)
 		for range rng.IntN(30) {
-			arrived = s.arrived.Load()
-			next := land("Next", it.Next(), len(s.sorted))
+			added = s.added.Load()
+			next := checkPosition("Next", it.Next(), len(s.sorted))
 			if next <= pos && pos < len(s.sorted) {
 				t.Errorf("Next went from %d to %d", pos, next)
 			}
-			s.requireNoneMissed(t, "Next", pos+1, next, arrived)
+			s.requireNoneMissed(t, "Next", pos+1, next, added)
 			pos = next
 		}
 
-		arrived = s.arrived.Load()
-		pos = land("SeekLT", it.SeekLT(target), -1)
+		added = s.added.Load()
+		pos = checkPosition("SeekLT", it.SeekLT(target), -1)
 		if pos >= from {
 			t.Errorf("SeekLT %s went to %s", target, s.sorted[pos])
 		}
-		s.requireNoneMissed(t, "SeekLT", pos+1, from, arrived)
+		s.requireNoneMissed(t, "SeekLT", pos+1, from, added)
 		for range rng.IntN(30) {
-			arrived = s.arrived.Load()
-			prev := land("Prev", it.Prev(), -1)
+			added = s.added.Load()
+			prev := checkPosition("Prev", it.Prev(), -1)
 			if prev >= pos && pos >= 0 {
 				t.Errorf("Prev went from %d to %d", pos, prev)
 			}
-			s.requireNoneMissed(t, "Prev", prev+1, pos, arrived)
+			s.requireNoneMissed(t, "Prev", prev+1, pos, added)
 			pos = prev
 		}
 	}
 }
 
-// TestReadersBesideWriter holds every answer that eight readers get against what had arrived
-// when they asked.
-func TestReadersBesideWriter(t *testing.T) {
+// TestConcurrentReaders runs eight readers concurrently with the writer. Each result must reflect
+// every Add that returned before the read began.
+func TestConcurrentReaders(t *testing.T) {
 	n := 100000
 	if invariants.Enabled {
 		n = 15000 // the race detector slows everything down
 	}
-	s := newScene(n, 11)
+	s := newWorkload(n, 11)
 	m := New(Options{})
 	defer m.Unref()
 	var readers sync.WaitGroup
@@ -134,16 +135,16 @@ func TestReadersBesideWriter(t *testing.T) {
 	}
 	for i, k := range s.keys {
 		m.Add(k, []byte(k.String()))
-		s.arrived.Store(int64(i + 1))
+		s.added.Store(int64(i + 1))
 	}
 	readers.Wait()
 	require.False(t, t.Failed())
-	requireSound(t, m)
+	requireInvariants(t, m)
 }
 
-// TestOldVersionsBesideWriter reads old versions of the very keys that are being overwritten,
-// and steps over the very place where entries are being added.
-func TestOldVersionsBesideWriter(t *testing.T) {
+// TestConcurrentOverwrites reads old versions of the keys that the writer is overwriting, and
+// iterates across the position at which the writer is inserting.
+func TestConcurrentOverwrites(t *testing.T) {
 	n := 150000
 	if invariants.Enabled {
 		n = 8000
@@ -151,19 +152,19 @@ func TestOldVersionsBesideWriter(t *testing.T) {
 	users := [][]byte{[]byte("a"), []byte("b")}
 	m := New(Options{})
 	defer m.Unref()
-	var arrived atomic.Int64 // the sequence number of the last Add that returned
+	var added atomic.Int64 // the sequence number of the last Add that returned
 	var readers sync.WaitGroup
 	for r := range 4 {
 		readers.Go(func() {
 			it := m.NewIterator()
 			defer it.Close()
 			for i := r; !t.Failed(); i++ {
-				at := arrived.Load()
+				at := added.Load()
 				if at > 2 && !(it.First() && it.Next() && it.Next()) {
-					t.Errorf("the list ended within three steps though %d had arrived", at)
+					t.Errorf("forward iteration found fewer than three entries although %d had been added", at)
 				}
 				if at > 2 && !(it.Last() && it.Prev() && it.Prev()) {
-					t.Errorf("the list began within three steps though %d had arrived", at)
+					t.Errorf("backward iteration found fewer than three entries although %d had been added", at)
 				}
 				if at == int64(n) {
 					return
@@ -179,7 +180,7 @@ func TestOldVersionsBesideWriter(t *testing.T) {
 	}
 	for seq := 1; seq <= n; seq++ {
 		m.Add(ikey.Make(users[(seq+1)%2], uint64(seq), ikey.KindSet), nil)
-		arrived.Store(int64(seq))
+		added.Store(int64(seq))
 	}
 	readers.Wait()
 }

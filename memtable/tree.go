@@ -1,26 +1,27 @@
 package memtable
 
-// place is where a new node goes: between pred and succ on the list (0: the head), below
-// parent in the tree (0: at the root).
-type place struct {
+// insertPos is the position of a new node. In the list, the node goes between pred and succ, and 0
+// means the list head. In the tree, it becomes a child of parent, or the root if parent is 0.
+type insertPos struct {
 	pred, succ uint32
 	parent     uint32
-	right      bool // the side of parent
+	right      bool // the node is the right child of parent
 }
 
-// locate finds the place of a new entry, whose user key has this hash. Called by the writer.
-func (m *Memtable) locate(p *probe, hash uint64) place {
-	if m.strays < manyStrays || m.count.Load()%manyStrays == 0 {
-		if pl, ok := m.locateNear(p); ok {
-			m.strays = 0
+// locate returns the position for a new entry. hash is the hash of its user key. Only the writer
+// may call it.
+func (m *Memtable) locate(p *probe, hash uint64) insertPos {
+	if m.fingerMisses < maxFingerMisses || m.count.Load()%maxFingerMisses == 0 {
+		if pl, ok := m.locateNearFinger(p); ok {
+			m.fingerMisses = 0
 			return pl
 		}
-		m.strays++
+		m.fingerMisses++
 	}
-	if pl, ok := m.locateOlder(p, hash); ok {
+	if pl, ok := m.locateByIndex(p, hash); ok {
 		return pl
 	}
-	var pl place
+	var pl insertPos
 	for at := m.root.Load(); at != 0; {
 		n := m.node(at)
 		pl.parent = at
@@ -35,21 +36,23 @@ func (m *Memtable) locate(p *probe, hash uint64) place {
 	return pl
 }
 
-// manyStrays is after how many entries in a row that are not near the one before the next are not looked for there, but for each
-// manyStrays-th: where keys come in any order each look is a cache miss.
-const manyStrays = 16
+// maxFingerMisses is the number of consecutive failed searches near the finger after which locate
+// tries that search only once every maxFingerMisses entries. If keys arrive in random order, each
+// attempt only adds a cache miss.
+const maxFingerMisses = 16
 
-// locateNear tries the two sides of the entry that was added last, so that a sorted run needs
-// no descent, be it of new keys or of new versions of old ones.
-func (m *Memtable) locateNear(p *probe) (pl place, ok bool) {
+// locateNearFinger tries the positions on both sides of the most recently added node. Sorted input
+// therefore needs no tree descent, whether it consists of new keys or of new versions of existing
+// keys.
+func (m *Memtable) locateNearFinger(p *probe) (pl insertPos, ok bool) {
 	if m.finger == 0 {
-		return place{}, false
+		return insertPos{}, false
 	}
 	f := m.node(m.finger)
 	if m.less(f, p) {
 		pl.pred = m.finger
 		pl.succ = f.next.Load()
-		for range maxOlder {
+		for range maxVersionSteps {
 			if pl.succ == 0 {
 				break
 			}
@@ -58,42 +61,43 @@ func (m *Memtable) locateNear(p *probe) (pl place, ok bool) {
 				break
 			}
 			if s.word(0) != f.word(0) || s.word(1) != f.word(1) {
-				return place{}, false
+				return insertPos{}, false
 			}
-			// Most likely an older version of the finger's key: step over it.
+			// The node is probably an older version of the finger's key, so step over it.
 			pl.pred, pl.succ = pl.succ, s.next.Load()
 		}
 		if pl.succ != 0 && m.less(m.node(pl.succ), p) {
-			return place{}, false
+			return insertPos{}, false
 		}
 	} else {
 		pl.succ = m.finger
 		if pl.pred = f.prev.Load(); pl.pred != 0 && !m.less(m.node(pl.pred), p) {
-			return place{}, false
+			return insertPos{}, false
 		}
 	}
-	m.below(&pl)
+	m.chooseParent(&pl)
 	return pl, true
 }
 
-// locateOlder finds the place before the newest entry of the same user key, if there is one and it is older.
-func (m *Memtable) locateOlder(p *probe, hash uint64) (pl place, ok bool) {
+// locateByIndex uses the hash index to find the position just before the newest existing version of
+// the user key. It fails if the key is absent or that version is newer than p.
+func (m *Memtable) locateByIndex(p *probe, hash uint64) (pl insertPos, ok bool) {
 	newest := m.lookupHash(p.user, hash)
 	if newest == 0 {
-		return place{}, false
+		return insertPos{}, false
 	}
 	n := m.node(newest)
 	if n.trailer > p.trailer {
-		return place{}, false
+		return insertPos{}, false
 	}
-	pl.pred, pl.succ = n.prev.Load(), newest // pred is of another key
-	m.below(&pl)
+	pl.pred, pl.succ = n.prev.Load(), newest // pred has a different user key
+	m.chooseParent(&pl)
 	return pl, true
 }
 
-// below finds where a node between the neighbours of pl goes in the tree: either the left one has no right child, or
-// the right one has no left child.
-func (m *Memtable) below(pl *place) {
+// chooseParent sets the tree position for a node that goes between pl.pred and pl.succ. For two
+// adjacent nodes, either the first has no right child or the second has no left child.
+func (m *Memtable) chooseParent(pl *insertPos) {
 	if pl.pred != 0 && m.node(pl.pred).right.Load() == 0 {
 		pl.parent, pl.right = pl.pred, true
 	} else {
@@ -101,11 +105,11 @@ func (m *Memtable) below(pl *place) {
 	}
 }
 
-// link publishes the node on the list, then hangs it into the tree.
-func (m *Memtable) link(off uint32, n *node, pl place) {
+// link publishes the node in the list and then inserts it into the tree.
+func (m *Memtable) link(off uint32, n *node, pl insertPos) {
 	n.next.Store(pl.succ)
 	n.prev.Store(pl.pred)
-	m.node(pl.pred).next.Store(off) // published
+	m.node(pl.pred).next.Store(off) // this store publishes the node
 	m.node(pl.succ).prev.Store(off)
 
 	if pl.parent == 0 {
@@ -127,10 +131,11 @@ func (m *Memtable) link(off uint32, n *node, pl place) {
 
 const red = 1
 
-// rebalance restores the red-black rules after x, a red node, came below p, a red one.
+// rebalance restores the red-black invariants after the red node x became a child of the red node
+// p.
 func (m *Memtable) rebalance(xOff uint32, x *node, pOff uint32, p *node) {
 	for {
-		// p is red, so it is not the root: it has a parent, which is black.
+		// p is red, so it is not the root, and its parent is black.
 		gOff := p.parent >> 1
 		g := m.node(gOff)
 		pIsLeft := g.left.Load() == pOff
@@ -139,7 +144,7 @@ func (m *Memtable) rebalance(xOff uint32, x *node, pOff uint32, p *node) {
 			uncle = g.right.Load()
 		}
 		if uncle == 0 || m.node(uncle).parent&red == 0 {
-			m.rotateOut(xOff, x, pOff, p, gOff, g, pIsLeft)
+			m.finishRebalance(xOff, x, pOff, p, gOff, g, pIsLeft)
 			return
 		}
 		p.parent &^= red
@@ -156,8 +161,8 @@ func (m *Memtable) rebalance(xOff uint32, x *node, pOff uint32, p *node) {
 	}
 }
 
-// rotateOut ends a rebalancing with one rotation or two.
-func (m *Memtable) rotateOut(xOff uint32, x *node, pOff uint32, p *node, gOff uint32, g *node, pIsLeft bool) {
+// finishRebalance completes a rebalance with one or two rotations.
+func (m *Memtable) finishRebalance(xOff uint32, x *node, pOff uint32, p *node, gOff uint32, g *node, pIsLeft bool) {
 	if xIsLeft := p.left.Load() == xOff; xIsLeft != pIsLeft {
 		if xIsLeft {
 			m.rotateRight(pOff, p, xOff, x)
@@ -175,9 +180,9 @@ func (m *Memtable) rotateOut(xOff uint32, x *node, pOff uint32, p *node, gOff ui
 	g.parent |= red
 }
 
-// rotateLeft puts y, the right child of x, in the place of x and x to its left. The order of
-// the stores leaves every link to a node of the tree at all times; no reader meets a cycle
-// that lasts, and seek bounds its descent besides.
+// rotateLeft moves y, the right child of x, into the position of x and makes x its left child.
+// Every intermediate state has links only to valid nodes and contains no cycle. A reader that spans
+// several rotations may still revisit a node, so descend limits its number of steps.
 func (m *Memtable) rotateLeft(xOff uint32, x *node, yOff uint32, y *node) {
 	mid := y.left.Load()
 	x.right.Store(mid)
@@ -188,7 +193,7 @@ func (m *Memtable) rotateLeft(xOff uint32, x *node, yOff uint32, y *node) {
 	m.replaceChild(xOff, x, yOff, y)
 }
 
-// rotateRight puts y, the left child of x, in the place of x and x to its right.
+// rotateRight moves y, the left child of x, into the position of x and makes x its right child.
 func (m *Memtable) rotateRight(xOff uint32, x *node, yOff uint32, y *node) {
 	mid := y.right.Load()
 	x.left.Store(mid)
@@ -199,7 +204,8 @@ func (m *Memtable) rotateRight(xOff uint32, x *node, yOff uint32, y *node) {
 	m.replaceChild(xOff, x, yOff, y)
 }
 
-// replaceChild hangs y where x hung, and x below y. Colours stay with the nodes.
+// replaceChild attaches y to the former parent of x and makes y the parent of x. Both nodes keep
+// their colors.
 func (m *Memtable) replaceChild(xOff uint32, x *node, yOff uint32, y *node) {
 	pOff := x.parent >> 1
 	y.parent = pOff<<1 | y.parent&red
@@ -220,22 +226,22 @@ func (m *Memtable) setParent(off, parent uint32) {
 	n.parent = parent<<1 | n.parent&red
 }
 
-// maxHeight is above the height that a red-black tree of 2^28 nodes can have; a longer
-// descent was led astray.
+// maxHeight exceeds the maximum height of a red-black tree with 2^28 nodes. A descent can only take
+// more steps if concurrent rotations misdirected it.
 const maxHeight = 60
 
-// maxWalk bounds a repair before the descent is tried again. It doubles each time: in the end
-// the walk gets there.
+// maxWalk is the number of list steps after which seek descends the tree again. The limit doubles
+// with each attempt, so seek always terminates.
 const maxWalk = 32
 
-// seek returns the last node before the probe and the first one at or after it, 0 for none:
-// neighbours on the list at one moment during the call.
+// seek returns the last node before the probe and the first node at or after it. Either is 0 if
+// there is no such node. The two were adjacent in the list at some point during the call.
 func (m *Memtable) seek(p *probe) (before, after uint32) {
 	for walk := maxWalk; ; walk *= 2 {
 		if found := m.descend(p); found != 0 && (before == 0 || !m.precedes(found, before)) {
 			before = found
 		}
-		// The tree was in motion if this takes more than one look.
+		// This loop repeats only if the descent raced with the writer.
 		for range walk {
 			after = m.node(before).next.Load()
 			if after == 0 || !m.less(m.node(after), p) {
@@ -246,8 +252,8 @@ func (m *Memtable) seek(p *probe) (before, after uint32) {
 	}
 }
 
-// descend returns a node before the probe, or 0 if it met none: the last such node, unless
-// the tree changed meanwhile.
+// descend returns a node that sorts before the probe, or 0 if it found none. The result is the last
+// such node unless the writer changed the tree concurrently.
 func (m *Memtable) descend(p *probe) uint32 {
 	before := uint32(0)
 	at := m.root.Load()
@@ -267,7 +273,7 @@ func (m *Memtable) descend(p *probe) uint32 {
 	return before
 }
 
-// lessSecond is less for keys whose first 8 padded bytes are equal.
+// lessSecond is like less, for keys whose first 8 padded bytes are equal.
 func (m *Memtable) lessSecond(n *node, p *probe) bool {
 	if w := n.word(1); w != p.w1 {
 		return w < p.w1
@@ -275,8 +281,8 @@ func (m *Memtable) lessSecond(n *node, p *probe) bool {
 	return m.lessTail(n, p)
 }
 
-// precedes reports whether the node at a comes before the node at b.
+// precedes reports whether the node at a sorts before the node at b.
 func (m *Memtable) precedes(a, b uint32) bool {
 	n := m.node(b)
-	return m.less(m.node(a), &probe{w0: n.word(0), w1: n.word(1), user: m.user(n), trailer: n.trailer})
+	return m.less(m.node(a), &probe{w0: n.word(0), w1: n.word(1), user: m.userKey(n), trailer: n.trailer})
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// BenchmarkCommit appends batches of one 1000 byte value. Compare per-write with
-// BenchmarkDevice of the same run:
+// BenchmarkCommit appends and commits batches with one 1000-byte value. Compare the per-write
+// results with BenchmarkDevice from the same run:
 //
 //	go test -run '^$' -bench . ./wal
 func BenchmarkCommit(b *testing.B) {
@@ -43,7 +43,8 @@ func BenchmarkCommit(b *testing.B) {
 	}
 }
 
-// commitFrom shares b.N commits among writers, with segments of 64 MiB that are released.
+// commitFrom divides b.N commits among the given number of goroutines. It rotates the log every 64
+// MiB and releases old segments.
 func commitFrom(b *testing.B, l *Log, rec []byte, p Policy, writers int) {
 	var mu sync.Mutex
 	var seq uint64
@@ -79,8 +80,9 @@ func commitFrom(b *testing.B, l *Log, rec []byte, p Policy, writers int) {
 	wg.Wait()
 }
 
-// BenchmarkDevice is what a log of one page a commit could reach at best with one sync at a
-// time: 4 KiB written in place to blocks that were written before, and a sync.
+// BenchmarkDevice measures the upper bound for a log that writes one page per commit and runs one
+// sync at a time. Each iteration writes 4 KiB and syncs it, either to blocks that were written
+// before or to blocks that were only preallocated.
 func BenchmarkDevice(b *testing.B) {
 	for _, written := range []bool{true, false} {
 		b.Run(fmt.Sprintf("written=%v", written), func(b *testing.B) {
@@ -121,7 +123,7 @@ func BenchmarkDevice(b *testing.B) {
 func BenchmarkRead(b *testing.B) {
 	opts := testOptions(vfs.OS(nil))
 	opts.Dir = b.TempDir()
-	l := newQuiet(b, opts, 7)
+	l := newManualLog(b, opts, 7)
 	rec := recordOf(1, 1030)
 	n := 64 << 20 / 1044
 	for range n {
@@ -129,7 +131,7 @@ func BenchmarkRead(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	if err := l.shut(); err != nil {
+	if err := l.shutdown(); err != nil {
 		b.Fatal(err)
 	}
 	b.SetBytes(64 << 20)

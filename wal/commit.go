@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Commit returns when p's promise holds for everything up to pos, which Append returned. After
-// a failure it returns nil only for what was on the device before.
+// Commit blocks until the guarantee of policy p holds for all records up to pos, a position that
+// Append returned. After the log has failed, Commit returns nil only for positions that are
+// durable.
 func (l *Log) Commit(pos Position, p Policy) error {
 	l.mu.Lock()
 	if !pos.After(l.synced) {
@@ -15,7 +16,7 @@ func (l *Log) Commit(pos Position, p Policy) error {
 	}
 	if end := l.current().end(); pos.After(end) {
 		l.mu.Unlock()
-		return fmt.Errorf("commit of record %d of log %d: the last one is %d of log %d", pos.Records, pos.Segment, end.Records, end.Segment)
+		return fmt.Errorf("commit record %d of log %d: the position is past the last appended record, which is record %d of log %d", pos.Records, pos.Segment, end.Records, end.Segment)
 	}
 	switch p {
 	case PerWrite:
@@ -24,64 +25,67 @@ func (l *Log) Commit(pos Position, p Policy) error {
 		return l.commitPerSecond()
 	}
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return err
 	}
-	if l.noneSince.IsZero() {
-		l.noneSince = l.opts.Now()
+	if l.unwrittenSince.IsZero() {
+		l.unwrittenSince = l.opts.Now()
 		l.wake()
 	}
 	return nil
 }
 
-// syncTo returns when everything up to pos is on the device. It releases the lock, which the
-// caller holds.
+// syncTo blocks until all records up to pos are durable. The caller holds l.mu, and syncTo releases
+// it.
 func (l *Log) syncTo(pos Position) error {
 	if !pos.After(l.synced) {
 		l.mu.Unlock()
 		return nil
 	}
-	for _, g := range l.flight {
+	for _, g := range l.inflight {
 		if !pos.After(g.end) {
 			g.commits++
 			return l.wait(g)
 		}
 	}
-	return l.join(1)
+	return l.joinPending(1)
 }
 
-// join waits for the group that will sync all that is framed now, and leads it if there is
-// none yet. commits is 1 for a Commit, which makes more of its kind likely, 0 for the
-// background. It releases the lock, which the caller holds.
-func (l *Log) join(commits uint64) error {
-	if err := l.usable(); err != nil {
+// joinPending joins the pending group, which will sync all records appended so far, and waits for
+// its result. If there is no pending group, the caller creates one and leads it. The caller holds
+// l.mu, and joinPending releases it.
+//
+// commits is 1 for PerWrite commits and SyncAll, and 0 for syncs on behalf of PerSecond. A group
+// with commits predicts more small syncs, so the log prepares for them (see zeroAhead).
+func (l *Log) joinPending(commits uint64) error {
+	if err := l.checkUsable(); err != nil {
 		l.mu.Unlock()
 		return err
 	}
-	if g := l.next; g != nil {
+	if g := l.pending; g != nil {
 		g.commits += commits
 		return l.wait(g)
 	}
 	g := &group{pad: true, sync: true, commits: commits}
-	l.next = g
-	l.run(g)
+	l.pending = g
+	l.runGroup(g)
 	l.mu.Unlock()
 	return g.err
 }
 
-// commitPerSecond waits while the oldest commit that is not on the device is older than
-// syncLimit. It releases the lock, which the caller holds.
+// commitPerSecond blocks while the oldest unsynced PerSecond commit is at least syncLimit old. The
+// caller holds l.mu, and commitPerSecond releases it.
 func (l *Log) commitPerSecond() error {
 	for {
-		if err := l.usable(); err != nil {
+		if err := l.checkUsable(); err != nil {
 			l.mu.Unlock()
 			return err
 		}
 		now := l.opts.Now()
-		g, since := l.oldestDue()
+		g, since := l.oldestUnsynced()
 		if since.IsZero() || now.Sub(since) < syncLimit {
-			if l.dueSince.IsZero() {
-				l.dueSince = now
+			if l.unsyncedSince.IsZero() {
+				l.unsyncedSince = now
 				l.wake()
 			}
 			l.mu.Unlock()
@@ -91,7 +95,7 @@ func (l *Log) commitPerSecond() error {
 		if g != nil {
 			err = l.wait(g)
 		} else {
-			err = l.join(0)
+			err = l.joinPending(0)
 		}
 		if err != nil {
 			return err
@@ -100,18 +104,20 @@ func (l *Log) commitPerSecond() error {
 	}
 }
 
-// oldestDue returns since when the oldest PerSecond commit waits for the device, and the group
-// in flight that covers it, nil where none does yet.
-func (l *Log) oldestDue() (*group, time.Time) {
-	for _, g := range l.flight {
-		if !g.dueSince.IsZero() {
-			return g, g.dueSince
+// oldestUnsynced returns the in-flight group that covers the oldest unsynced PerSecond commit, and
+// the time of that commit. The group is nil if none covers the commit yet. The time is zero if
+// there is no such commit.
+func (l *Log) oldestUnsynced() (*group, time.Time) {
+	for _, g := range l.inflight {
+		if !g.unsyncedSince.IsZero() {
+			return g, g.unsyncedSince
 		}
 	}
-	return nil, l.dueSince
+	return nil, l.unsyncedSince
 }
 
-// background writes and syncs what no caller waits for, until quit is closed.
+// background writes and syncs the records that no caller is waiting for. It runs until l.quit is
+// closed.
 func (l *Log) background() {
 	defer close(l.bgDone)
 	timer := time.NewTimer(writeIdle)
@@ -131,22 +137,22 @@ func (l *Log) background() {
 	}
 }
 
-// tick does what is due now and returns after how long to look again, 0 for not before the
-// next kick.
+// tick performs the background write or sync that is due, if any. It returns the delay until the
+// next tick, or 0 if no tick is needed before the next call to wake.
 func (l *Log) tick() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.usable() != nil {
+	if l.checkUsable() != nil {
 		return 0
 	}
 	switch now := l.opts.Now(); {
-	case expired(now, l.dueSince, syncEvery):
-		_ = l.join(0) // it releases the lock; an error is sticky
+	case expired(now, l.unsyncedSince, syncEvery):
+		_ = l.joinPending(0) // releases l.mu; an error is kept in l.err
 		l.mu.Lock()
-	case expired(now, l.noneSince, writeIdle):
-		l.run(&group{pad: true})
+	case expired(now, l.unwrittenSince, writeIdle):
+		l.runGroup(&group{pad: true})
 	case l.unwritten >= writeTrigger || !l.sealingSince.IsZero():
-		l.run(&group{})
+		l.runGroup(&group{})
 	}
 	if l.err != nil {
 		return 0
@@ -156,7 +162,7 @@ func (l *Log) tick() time.Duration {
 	for _, due := range []struct {
 		since time.Time
 		after time.Duration
-	}{{l.dueSince, syncEvery}, {l.noneSince, writeIdle}} {
+	}{{l.unsyncedSince, syncEvery}, {l.unwrittenSince, writeIdle}} {
 		if due.since.IsZero() {
 			continue
 		}
@@ -167,7 +173,7 @@ func (l *Log) tick() time.Duration {
 	return next
 }
 
-// expired reports whether since is set and at least age before now.
+// expired reports whether since is nonzero and at least age before now.
 func expired(now, since time.Time, age time.Duration) bool {
 	return !since.IsZero() && now.Sub(since) >= age
 }

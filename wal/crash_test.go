@@ -19,24 +19,25 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// world is what a crash test knows about a log: which record went where, what was promised.
-type world struct {
+// crashModel drives a log in a crash test. It tracks which segment holds each record and which
+// records the log has guaranteed to be durable.
+type crashModel struct {
 	mu       sync.Mutex
-	seq      uint64            // last appended
+	seq      uint64            // sequence number of the last appended record
 	first    map[uint64]uint64 // segment -> sequence number of its first record
-	oldest   uint64            // the oldest segment that is not released
-	promised atomic.Uint64     // acked per write, or older than a second when another was acked
-	acks     []ack             // per second, not yet that old
-	policies []Policy          // to draw from
-	clock    *clock            //
-	rng      *rand.Rand        //
-	next     uint64            // number of the next segment
-	maxSize  int               //
-	log      *Log              //
-	errs     []error           // of checks, which run on any goroutine
-	checks   int               //
-	torn     int               // checks that met a torn tail
-	kept     map[[2]uint64]int // recovered and appended -> how often, to see that it varies
+	oldest   uint64            // oldest unreleased segment
+	promised atomic.Uint64     // highest sequence number that must survive a crash
+	acks     []ack             // PerSecond commits that are less than a second old
+	policies []Policy          // policies that step chooses from
+	clock    *clock
+	rng      *rand.Rand
+	next     uint64 // number of the next segment
+	maxSize  int
+	log      *Log
+	errs     []error // failures of checks, which may run on any goroutine
+	checks   int
+	torn     int               // number of torn tails that the checks found
+	outcomes map[[2]uint64]int // counts of (last recovered, last appended), to verify that crashes lose data
 }
 
 type ack struct {
@@ -44,15 +45,15 @@ type ack struct {
 	at  time.Time
 }
 
-func newWorld(seed uint64, policies ...Policy) *world {
-	return &world{
+func newCrashModel(seed uint64, policies ...Policy) *crashModel {
+	return &crashModel{
 		first: map[uint64]uint64{7: 1}, oldest: 7, next: 8, policies: policies, clock: newClock(),
-		rng: rand.New(rand.NewPCG(seed, 99)), maxSize: 6000, kept: map[[2]uint64]int{},
+		rng: rand.New(rand.NewPCG(seed, 99)), maxSize: 6000, outcomes: map[[2]uint64]int{},
 	}
 }
 
-// step does one thing to the log.
-func (w *world) step() error {
+// step performs one random operation on the log.
+func (w *crashModel) step() error {
 	switch w.rng.IntN(40) {
 	case 0:
 		return w.rotate()
@@ -86,7 +87,7 @@ func (w *world) step() error {
 	return w.commit(pos, seq, policy)
 }
 
-func (w *world) commit(pos Position, seq uint64, p Policy) error {
+func (w *crashModel) commit(pos Position, seq uint64, p Policy) error {
 	err := w.log.Commit(pos, p)
 	if err != nil {
 		return err
@@ -107,7 +108,7 @@ func (w *world) commit(pos Position, seq uint64, p Policy) error {
 	return nil
 }
 
-func (w *world) promise(seq uint64) {
+func (w *crashModel) promise(seq uint64) {
 	for {
 		old := w.promised.Load()
 		if seq <= old || w.promised.CompareAndSwap(old, seq) {
@@ -116,7 +117,7 @@ func (w *world) promise(seq uint64) {
 	}
 }
 
-func (w *world) rotate() error {
+func (w *crashModel) rotate() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err := w.log.Rotate(w.next, batch.AppendLogHeader(nil, w.seq+1, w.next-1, w.seq)); err != nil {
@@ -127,8 +128,8 @@ func (w *world) rotate() error {
 	return nil
 }
 
-// release gives up the oldest segment once all of it was promised.
-func (w *world) release() error {
+// release releases the oldest segment if all its records are guaranteed to be durable.
+func (w *crashModel) release() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	segs := w.log.Segments()
@@ -139,9 +140,10 @@ func (w *world) release() error {
 	return w.log.Release(segs[0])
 }
 
-// check crashes in a few ways and reads what is left. It may run while the log is in use.
-func (w *world) check(m *vfs.Mem, seed uint64) {
-	// What was promised before the crash must be there, what is appended after it cannot be.
+// check simulates three random crashes and verifies the log that each leaves. It may run while the
+// log is in use.
+func (w *crashModel) check(m *vfs.Mem, seed uint64) {
+	// Load the guarantee before the crash. A record that becomes durable later need not survive.
 	promised := w.promised.Load()
 	for i := range uint64(3) {
 		after := m.Crash(rand.New(rand.NewPCG(seed, i)))
@@ -153,8 +155,9 @@ func (w *world) check(m *vfs.Mem, seed uint64) {
 	}
 }
 
-// recover reads the segments as an engine would and checks that they hold a prefix.
-func (w *world) recover(m *vfs.Mem, promised uint64) error {
+// recover reads the segments as the engine would. It checks that they hold a prefix of the appended
+// records that reaches at least the sequence number promised.
+func (w *crashModel) recover(m *vfs.Mem, promised uint64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.checks++
@@ -170,12 +173,12 @@ func (w *world) recover(m *vfs.Mem, promised uint64) error {
 			return fmt.Errorf("segment %d: %w", num, err)
 		}
 		if len(recs) > 0 && !complete {
-			return fmt.Errorf("segment %d holds %d records, but the one before it ended at %d", num, len(recs), expect-1)
+			return fmt.Errorf("segment %d holds %d records, but the previous segment is incomplete and ends at record %d", num, len(recs), expect-1)
 		}
 		for _, rec := range recs {
 			if _, count, _ := batch.Header(rec); count == 0 {
 				if seqOf(rec) != w.first[num] {
-					return fmt.Errorf("segment %d begins with the header of %d", num, seqOf(rec))
+					return fmt.Errorf("segment %d has a header with the wrong sequence number %d", num, seqOf(rec))
 				}
 				continue
 			}
@@ -189,9 +192,9 @@ func (w *world) recover(m *vfs.Mem, promised uint64) error {
 		}
 	}
 	if expect <= promised {
-		return fmt.Errorf("recovered up to %d, but %d was promised", expect-1, promised)
+		return fmt.Errorf("recovered records up to %d, but records up to %d were guaranteed durable", expect-1, promised)
 	}
-	w.kept[[2]uint64{expect - 1, w.seq}]++
+	w.outcomes[[2]uint64{expect - 1, w.seq}]++
 	return nil
 }
 
@@ -225,26 +228,28 @@ var crashPolicies = map[string][]Policy{
 	"mixed":      {PerWrite, PerSecond, None, None},
 }
 
-// TestCrashAtEverySync cuts the power around every sync and between all steps.
+// TestCrashAtEverySync simulates a power failure before and after every sync, and at random points
+// between operations.
 func TestCrashAtEverySync(t *testing.T) {
 	for name, policies := range crashPolicies {
 		t.Run(name, func(t *testing.T) {
 			checks, torn, lossy := 0, 0, 0
 			seeds := rounds(12)
 			if name == "per-write" {
-				seeds = rounds(4) // it syncs, and so is checked, at each step
+				seeds = rounds(4) // this policy syncs, and is therefore checked, at every step
 			}
 			for seed := range seeds {
-				w := newWorld(seed, policies...)
+				w := newCrashModel(seed, policies...)
 				m := newMem(t)
 				opts := testOptions(m)
 				opts.SegmentBytes = 64 << 10
 				opts.Now = w.clock.Now
-				w.log = newQuiet(t, opts, 7)
+				w.log = newManualLog(t, opts, 7)
 				point := seed << 32
 				m.SetSyncHook(func(op, file string) {
 					point++
-					if w.mu.TryLock() { // else within Rotate or Release, which sync nothing
+					// If the lock is held, check would deadlock; Rotate and Release do not sync.
+					if w.mu.TryLock() {
 						w.mu.Unlock()
 						w.check(m, point)
 					}
@@ -256,18 +261,18 @@ func TestCrashAtEverySync(t *testing.T) {
 						w.check(m, point)
 					}
 				}
-				require.NoError(t, w.log.shut())
+				require.NoError(t, w.log.shutdown())
 				w.promise(w.seq)
 				w.check(m, point+1)
 				require.Empty(t, w.errs)
 				checks, torn = checks+w.checks, torn+w.torn
-				for k := range w.kept {
+				for k := range w.outcomes {
 					if k[0] < k[1] {
 						lossy++
 					}
 				}
 			}
-			// The test would be worth nothing if crashes never lost or tore anything.
+			// Make sure that the simulated crashes really lost and tore records.
 			require.Greater(t, checks, int(40*seeds))
 			if name != "per-write" {
 				require.NotZero(t, torn)
@@ -277,11 +282,11 @@ func TestCrashAtEverySync(t *testing.T) {
 	}
 }
 
-// TestCrashWithManyWriters does the same with commits of all policies at once, the background
-// goroutine and two syncs in flight.
+// TestCrashWithManyWriters simulates power failures while concurrent writers commit with mixed
+// policies, the background goroutine runs and two syncs are in flight.
 func TestCrashWithManyWriters(t *testing.T) {
 	for seed := range rounds(4) {
-		w := newWorld(seed, PerWrite)
+		w := newCrashModel(seed, PerWrite)
 		m := newMem(t)
 		opts := testOptions(m)
 		opts.SegmentBytes = 64 << 10
@@ -331,27 +336,27 @@ func TestCrashWithManyWriters(t *testing.T) {
 	}
 }
 
-// TestKill: what a killed process leaves behind, with everything that was written.
+// TestKill simulates a process crash, which preserves all written data, synced or not.
 func TestKill(t *testing.T) {
-	w := newWorld(5, PerWrite, None, None, None)
+	w := newCrashModel(5, PerWrite, None, None, None)
 	m := newMem(t)
 	opts := testOptions(m)
 	opts.Now = w.clock.Now
-	w.log = newQuiet(t, opts, 7)
+	w.log = newManualLog(t, opts, 7)
 	for range 2000 {
 		require.NoError(t, w.step())
 		if w.rng.IntN(50) == 0 {
 			require.NoError(t, w.recover(m.CrashKeepAll(), w.promised.Load()))
 		}
 	}
-	require.NoError(t, w.log.shut())
+	require.NoError(t, w.log.shutdown())
 }
 
-// TestPowerCutAfterRotate is the shortest way to a hole: unsynced bytes in one segment, synced
-// ones in the next.
+// TestPowerCutAfterRotate checks that a sync of a new segment also makes the previous segment
+// durable. Otherwise a power failure would leave a gap in the log.
 func TestPowerCutAfterRotate(t *testing.T) {
 	m := newMem(t)
-	l := newQuiet(t, testOptions(m), 7)
+	l := newManualLog(t, testOptions(m), 7)
 	appendCommit(t, l, recordOf(1, 5000), None)
 	require.NoError(t, l.Flush())
 	appendCommit(t, l, recordOf(2, 5000), None)
@@ -360,14 +365,15 @@ func TestPowerCutAfterRotate(t *testing.T) {
 	after := m.CrashLoseUnsynced()
 	requireRecords(t, after, 7, [][]byte{recordOf(1, 5000), recordOf(2, 5000)})
 	requireRecords(t, after, 8, [][]byte{batch.AppendLogHeader(nil, 3, 7, 2), recordOf(3, 500)})
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestMarksTurnDamageIntoCorruption flips a byte in each page of a log that synced each record.
-// Below the last mark that is corruption; in the last record nothing can tell it from a tear.
+// TestMarksTurnDamageIntoCorruption damages each page of a log that synced every record. Damage
+// below the last sync mark must be reported as corruption. Damage to the last record cannot be
+// distinguished from a torn write.
 func TestMarksTurnDamageIntoCorruption(t *testing.T) {
 	m := newMem(t)
-	l := newQuiet(t, testOptions(m), 7)
+	l := newManualLog(t, testOptions(m), 7)
 	var ends []int64
 	for i := range 20 {
 		appendCommit(t, l, recordOf(uint64(i+1), 3000), PerWrite)
@@ -377,7 +383,7 @@ func TestMarksTurnDamageIntoCorruption(t *testing.T) {
 		for j, damage := range []func([]byte){func(b []byte) { b[2000] ^= 1 }, func(b []byte) { clear(b) }} {
 			at := ends[i] - 4096
 			if i == 0 && j == 0 && compressed {
-				at += record.CompressionHeaderLen // which is sound
+				at += record.CompressionHeaderLen // the compression record is intact
 			}
 			bad := m.CrashLoseUnsynced()
 			f, err := bad.OpenReadWrite(segmentPath(7), vfs.Direct)
@@ -399,14 +405,14 @@ func TestMarksTurnDamageIntoCorruption(t *testing.T) {
 			}
 		}
 	}
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestHoleBehindTrailer: the synced part ends with the zeros that close a block, behind its last
-// record; a hole right after it is still above the mark.
-func TestHoleBehindTrailer(t *testing.T) {
+// TestHoleAfterTrailer covers a synced prefix that ends with a block's zero trailer. A zeroed page
+// directly after the trailer is not below the sync mark, so it is a torn tail.
+func TestHoleAfterTrailer(t *testing.T) {
 	m := newMem(t)
-	l := newQuiet(t, testOptions(m), 7)
+	l := newManualLog(t, testOptions(m), 7)
 	appendCommit(t, l, recordOf(1, record.BlockSize-5-framedLen(0, 0)), PerWrite)
 	for i := range 2 {
 		appendCommit(t, l, recordOf(uint64(i+2), 3000), None)
@@ -420,13 +426,14 @@ func TestHoleBehindTrailer(t *testing.T) {
 	recs, err := readSegment(t, m, 7)
 	require.Len(t, recs, 1)
 	require.True(t, isTorn(err), "%v", err)
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestHoleAboveMarks: unsynced pages that reached the device out of order are a torn tail.
+// TestHoleAboveMarks checks that unsynced pages that reached the disk out of order are reported as
+// a torn tail.
 func TestHoleAboveMarks(t *testing.T) {
 	m := newMem(t)
-	l := newQuiet(t, testOptions(m), 7)
+	l := newManualLog(t, testOptions(m), 7)
 	appendCommit(t, l, recordOf(1, 3000), PerWrite)
 	for i := range 5 {
 		appendCommit(t, l, recordOf(uint64(i+2), 3000), None)
@@ -446,12 +453,12 @@ func TestHoleAboveMarks(t *testing.T) {
 			n++
 		}
 	}
-	require.Equal(t, 4, n, "two records and their fillers")
+	require.Equal(t, 4, n, "want two records and two padding records")
 	var torn *TornError
 	require.ErrorAs(t, err, &torn)
 	require.EqualValues(t, 8192, torn.Offset)
 	require.EqualValues(t, 8192, r.End())
 	require.EqualValues(t, 4096, r.SyncedTo())
 	require.NoError(t, r.Close())
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }

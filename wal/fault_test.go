@@ -13,8 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// faultRun is a piece of work on a log over fs; it returns the last record that was promised
-// and the first error.
+// faultRun runs a fixed workload on a new log in fs. It returns the log, the last sequence number
+// that was committed with PerWrite, and the first error.
 func faultRun(fs vfs.FS) (l *Log, promised uint64, err error) {
 	opts := testOptions(fs)
 	opts.SegmentBytes = 64 << 10
@@ -55,15 +55,15 @@ func faultRun(fs vfs.FS) (l *Log, promised uint64, err error) {
 	return l, promised, nil
 }
 
-// TestErrorAtEveryOperation fails each operation that changes the device in turn. The error
-// must come out, stick, and leave everything promised before on the device; no sync is retried.
+// TestErrorAtEveryOperation fails each mutating file operation in turn. The log must report the
+// error and keep it sticky, preserve all records that it had made durable, and never retry a sync.
 func TestErrorAtEveryOperation(t *testing.T) {
 	counting := vfs.NewFault(newMem(t))
 	count := counting.Add(vfs.Rule{Ops: vfs.OpChange &^ vfs.OpMkdir})
 	l, _, err := faultRun(counting)
 	require.NoError(t, err)
 	before := count.Calls()
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 	require.Greater(t, before, 60)
 
 	for _, rule := range []vfs.Rule{{Err: vfs.ErrNoSpace}, {Short: true}, {Err: vfs.ErrInjected, Forever: true}} {
@@ -79,7 +79,7 @@ func TestErrorAtEveryOperation(t *testing.T) {
 				continue
 			}
 			if err == nil {
-				err = l.SyncAll() // a lazy write at the very end
+				err = l.SyncAll() // the fault hit a deferred write at the end of the workload
 			}
 			require.Error(t, err, "operation %d", n)
 			if rule.Err != nil {
@@ -94,9 +94,9 @@ func TestErrorAtEveryOperation(t *testing.T) {
 			require.Equal(t, err, l.Rotate(99, nil))
 			require.Equal(t, err, l.Flush())
 			require.Equal(t, err, l.SyncAll())
-			require.Equal(t, err, l.shut())
+			require.Equal(t, err, l.shutdown())
 			require.Zero(t, f.Resyncs(), "operation %d", n)
-			w := newWorld(0)
+			w := newCrashModel(0)
 			w.first = map[uint64]uint64{7: 1, 8: 16, 9: 31, 10: 46, 11: 61}
 			w.next = 12
 			require.NoError(t, w.recover(m.CrashLoseUnsynced(), promised), "operation %d", n)
@@ -104,8 +104,8 @@ func TestErrorAtEveryOperation(t *testing.T) {
 	}
 }
 
-// TestFailedGroup: all members of a group whose sync fails hear of it, and so does the group
-// that was in flight behind it, though its own sync went well.
+// TestFailedGroup checks that a failed write or sync fails every member of the group. It must also
+// fail the next in-flight group, even if that group's own sync succeeded.
 func TestFailedGroup(t *testing.T) {
 	for _, failing := range []string{"write", "sync"} {
 		t.Run(failing, func(t *testing.T) {
@@ -149,29 +149,30 @@ func TestFailedGroup(t *testing.T) {
 					failedAt = n
 				}
 				if failedAt > 0 {
-					require.ErrorIs(t, outcomes[n], vfs.ErrInjected, "record %d succeeded behind the failed %d", n, failedAt)
+					require.ErrorIs(t, outcomes[n], vfs.ErrInjected, "record %d succeeded after record %d failed", n, failedAt)
 				}
 			}
 			require.NotZero(t, failedAt)
 			require.ErrorIs(t, l.Close(), vfs.ErrInjected)
 			if failing == "write" {
 				require.Zero(t, f.Resyncs())
-			} // else the group behind may call its sync in the moment between the failure and its being told
+			} // after a failed sync, the next group may start its own before it sees the error
 		})
 	}
 }
 
-// TestNoSyncAfterFailed: a group that was being written when the sync of the one before it failed calls none of its own.
+// TestNoSyncAfterFailed checks that a group does not sync if the previous group's sync failed while
+// it was writing.
 func TestNoSyncAfterFailed(t *testing.T) {
 	f := vfs.NewFault(newMem(t))
 	l, err := Create(testOptions(f), 7, nil)
 	require.NoError(t, err)
 	const atSync, atWrite = 1, 2
 	syncing, writing := make(chan struct{}), make(chan struct{})
-	f.SetSleep(func(what time.Duration) {
-		if what == atSync {
+	f.SetSleep(func(point time.Duration) {
+		if point == atSync {
 			close(syncing)
-			<-writing // the next group's is under way
+			<-writing // wait until the next group is writing
 			return
 		}
 		close(writing)
@@ -199,8 +200,8 @@ func TestNoSyncAfterFailed(t *testing.T) {
 	require.Zero(t, f.Resyncs())
 }
 
-// gate lets a test hold syncs of files and see which are waiting.
-type gate struct {
+// syncGate is a file system that blocks file syncs until the test releases them.
+type syncGate struct {
 	vfs.FS
 	mu      sync.Mutex
 	waiting []chan error
@@ -208,20 +209,20 @@ type gate struct {
 	open    bool
 }
 
-func newGate(fs vfs.FS) *gate {
-	g := &gate{FS: fs}
+func newSyncGate(fs vfs.FS) *syncGate {
+	g := &syncGate{FS: fs}
 	g.changed = sync.NewCond(&g.mu)
 	return g
 }
 
-func (g *gate) Create(name string, mode vfs.Mode) (vfs.File, error) {
+func (g *syncGate) Create(name string, mode vfs.Mode) (vfs.File, error) {
 	f, err := g.FS.Create(name, mode)
 	return &gatedFile{f, g}, err
 }
 
 type gatedFile struct {
 	vfs.File
-	g *gate
+	g *syncGate
 }
 
 func (f *gatedFile) Sync() error {
@@ -240,8 +241,8 @@ func (f *gatedFile) Sync() error {
 	return f.File.Sync()
 }
 
-// await returns the n-th sync that came, when it has come.
-func (g *gate) await(n int) chan error {
+// await waits for the n-th sync, counted from 0, and returns the channel that releases it.
+func (g *syncGate) await(n int) chan error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for len(g.waiting) <= n {
@@ -250,17 +251,17 @@ func (g *gate) await(n int) chan error {
 	return g.waiting[n]
 }
 
-func (g *gate) openUp() {
+func (g *syncGate) stopBlocking() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.open = true
 }
 
-// TestSecondGroupFlies: while one group syncs the next is written and synced, but it is not
-// acknowledged before the first, and a third waits and gathers members.
-func TestSecondGroupFlies(t *testing.T) {
-	g := newGate(newMem(t))
-	l := newQuiet(t, testOptions(g), 7)
+// TestPipelinedGroups checks that a second group writes and syncs while the first is syncing, but
+// is not acknowledged before it. A third group must wait and collect members.
+func TestPipelinedGroups(t *testing.T) {
+	g := newSyncGate(newMem(t))
+	l := newManualLog(t, testOptions(g), 7)
 	results := make(chan string, 10)
 	commit := func(seq uint64) {
 		pos, err := l.Append(recordOf(seq, 100), PerWrite)
@@ -277,12 +278,12 @@ func TestSecondGroupFlies(t *testing.T) {
 	l.mu.Unlock()
 
 	second <- nil
-	// Group 2 has synced; records 3 to 5 gather behind, since group 2 holds its place until
-	// group 1 is done.
+	// Group 2 has synced, but keeps its sync slot until group 1 finishes. Records 3 to 5 therefore
+	// collect in the pending group.
 	for seq := uint64(3); seq <= 5; seq++ {
 		commit(seq)
 	}
-	await(l, func() bool { return l.next != nil && l.next.commits == 3 })
+	await(l, func() bool { return l.pending != nil && l.pending.commits == 3 })
 	require.Empty(t, results)
 	first <- nil
 	got := []string{<-results, <-results}
@@ -295,16 +296,16 @@ func TestSecondGroupFlies(t *testing.T) {
 	require.EqualValues(t, 5, met.GroupedCommits)
 	require.EqualValues(t, 3, met.MaxGroup)
 	require.EqualValues(t, 3, met.Syncs)
-	g.openUp()
-	require.NoError(t, l.shut())
+	g.stopBlocking()
+	require.NoError(t, l.shutdown())
 }
 
-// TestLaterSyncDoesNotHideFailure: group 2's sync succeeds, before or after group 1's fails:
-// both fail.
+// TestLaterSyncDoesNotHideFailure checks that both groups fail if the first group's sync fails,
+// whether the second group's sync succeeds earlier or later.
 func TestLaterSyncDoesNotHideFailure(t *testing.T) {
 	for _, secondFirst := range []bool{true, false} {
-		g := newGate(newMem(t))
-		l := newQuiet(t, testOptions(g), 7)
+		g := newSyncGate(newMem(t))
+		l := newManualLog(t, testOptions(g), 7)
 		boom := errors.New("boom")
 		results := make(chan error, 2)
 		for i := range 2 {
@@ -315,7 +316,7 @@ func TestLaterSyncDoesNotHideFailure(t *testing.T) {
 		}
 		if secondFirst {
 			g.await(1) <- nil
-			await(l, func() bool { return l.flight[0].done != nil }) // group 2 waits for group 1
+			await(l, func() bool { return l.inflight[0].done != nil }) // group 2 waits for group 1
 			g.await(0) <- boom
 		} else {
 			g.await(0) <- boom
@@ -324,11 +325,11 @@ func TestLaterSyncDoesNotHideFailure(t *testing.T) {
 		}
 		require.ErrorIs(t, <-results, boom)
 		require.ErrorIs(t, <-results, boom)
-		require.ErrorIs(t, l.shut(), boom)
+		require.ErrorIs(t, l.shutdown(), boom)
 	}
 }
 
-// await returns when cond holds under the log's lock.
+// await polls until cond, evaluated under the log's mutex, is true.
 func await(l *Log, cond func() bool) {
 	for {
 		l.mu.Lock()
@@ -341,11 +342,11 @@ func await(l *Log, cond func() bool) {
 	}
 }
 
-// TestFirstGroupSurvivesSecondsFailure: group 1's sync succeeds, group 2's fails: group 1's
-// promise holds, and Commit still says so afterwards.
+// TestFirstGroupSurvivesSecondsFailure lets the first group's sync succeed and the second's fail.
+// Commit must succeed for the first group, even after the log has failed.
 func TestFirstGroupSurvivesSecondsFailure(t *testing.T) {
-	g := newGate(newMem(t))
-	l := newQuiet(t, testOptions(g), 7)
+	g := newSyncGate(newMem(t))
+	l := newManualLog(t, testOptions(g), 7)
 	boom := errors.New("boom")
 	results := [2]chan error{make(chan error, 1), make(chan error, 1)}
 	var positions [2]Position
@@ -362,16 +363,16 @@ func TestFirstGroupSurvivesSecondsFailure(t *testing.T) {
 	require.ErrorIs(t, <-results[1], boom)
 	require.NoError(t, l.Commit(positions[0], PerWrite))
 	require.ErrorIs(t, l.Commit(positions[1], PerWrite), boom)
-	require.ErrorIs(t, l.shut(), boom)
+	require.ErrorIs(t, l.shutdown(), boom)
 }
 
-// TestBufferedSyncsAlone: without direct I/O there is one sync at a time.
-func TestBufferedSyncsAlone(t *testing.T) {
+// TestBufferedSyncsAreSerialized checks that only one sync runs at a time without direct I/O.
+func TestBufferedSyncsAreSerialized(t *testing.T) {
 	m := newMem(t)
 	m.SetDirect(0)
-	g := newGate(m)
-	l := newQuiet(t, testOptions(g), 7)
-	require.Equal(t, 1, l.depth)
+	g := newSyncGate(m)
+	l := newManualLog(t, testOptions(g), 7)
+	require.Equal(t, 1, l.maxSyncs)
 	done := make(chan error, 2)
 	for i := range 2 {
 		pos, err := l.Append(recordOf(uint64(i+1), 100), PerWrite)
@@ -389,16 +390,16 @@ func TestBufferedSyncsAlone(t *testing.T) {
 	g.await(1) <- nil
 	require.NoError(t, <-done)
 	require.NoError(t, <-done)
-	g.openUp()
-	require.NoError(t, l.shut())
+	g.stopBlocking()
+	require.NoError(t, l.shutdown())
 }
 
-// TestReleaseAfterFailure: a poisoned log's segments can be removed, once their records are
-// safe elsewhere.
+// TestReleaseAfterFailure checks that Release still removes segments after the log has failed. The
+// engine relies on this once it has flushed their records to tables.
 func TestReleaseAfterFailure(t *testing.T) {
 	m := newMem(t)
 	f := vfs.NewFault(m)
-	l := newQuiet(t, testOptions(f), 7)
+	l := newManualLog(t, testOptions(f), 7)
 	appendCommit(t, l, recordOf(1, 100), PerWrite)
 	require.NoError(t, l.Rotate(8, nil))
 	f.Add(vfs.Fail(vfs.OpTruncate, 0))
@@ -407,5 +408,5 @@ func TestReleaseAfterFailure(t *testing.T) {
 	require.Equal(t, []uint64{8}, l.Segments())
 	_, err := m.Stat(segmentPath(7))
 	require.Error(t, err)
-	require.ErrorIs(t, l.shut(), vfs.ErrInjected)
+	require.ErrorIs(t, l.shutdown(), vfs.ErrInjected)
 }

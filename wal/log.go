@@ -1,43 +1,67 @@
-// Package wal is the write-ahead log: opaque records in RocksDB's log format over numbered
-// segment files, written with direct I/O and committed in groups.
+// Package wal implements the write-ahead log. It stores opaque records in RocksDB's log format in
+// numbered segment files, writes them with direct I/O and commits them in groups.
 //
-//	l, err := wal.Create(wal.Options{FS: fs, Dir: dir, FileName: name, Filler: batch.Filler, MinFiller: batch.MinFiller}, 7, nil)
-//	pos, err := l.Append(rec, wal.PerWrite)  // in memory
-//	err = l.Commit(pos, wal.PerWrite)        // on the device
-//	err = l.Rotate(8, header)                // later records go to segment 8
-//	err = l.Release(7)                       // its records live in tables now: the file is used again
+// The package is importable but carries no compatibility promise: its API may change in any
+// release. Applications should use package engine.
+//
+//	opts := wal.Options{FS: fs, Dir: dir, FileName: name, Padding: pad, MinPadding: minPad}
+//	l, err := wal.Create(opts, 7, nil)
+//	pos, err := l.Append(rec, wal.PerWrite) // buffered in memory
+//	err = l.Commit(pos, wal.PerWrite)       // durable
+//	err = l.Rotate(8, header)               // later records go to segment 8
+//	err = l.Release(7)                      // segment 7 is flushed; its file may be recycled
 //	err = l.Close()
 //
 //	r, err := wal.OpenReader(fs, path, 7)
 //	for rec, _, err := r.Next(); err == nil; rec, _, err = r.Next() { ... }
 //
-// # Who may call what
+// # Concurrency
 //
-// Append and Rotate are serialised by the caller; their order is the order of the log. Commit,
-// Flush, SyncAll, Release, Trim, Segments, Err and Metrics may be called by many goroutines beside
-// them and beside each other. Close waits for nobody: it comes after all other calls have
-// returned. One background goroutine writes and syncs what no caller waits for; Close ends it.
+// The caller must serialize calls to Append and Rotate. Their order is the order of the log. Any
+// number of goroutines may call Commit, Flush, SyncAll, Release, Trim, Segments, End, Err and
+// Metrics, concurrently with each other and with Append or Rotate. Close does not wait for other
+// calls, so the caller must call it only after they have all returned. One background goroutine
+// writes and syncs the records that no caller is waiting for, until Close stops it. The comment at
+// the top of group.go describes group commit.
 //
 // # Format
 //
-// A segment is a sequence of records with recyclable headers (package record) whose log number
-// is the low 32 bits of the segment's. It is written in whole pages, of 4 KiB or of the device's
-// unit where that is larger, each of them once: where a write must end inside a page, a filler
-// record takes the rest. Readers of the payload skip fillers. A gap that is too small for a
-// filler's frame and payload spills it over the next page; fewer than 11 bytes before the end
-// of a 32 KiB block are zeros. A filler also says up to which offset the segment had been synced
-// when it was made, so that a reader can tell a torn tail from corruption: see Reader.
+// A segment is a sequence of 32 KiB blocks in RocksDB's recyclable log format (see package
+// internal/record). A record is stored as one or more fragments, and a fragment never crosses a
+// block boundary. Integers are little-endian.
 //
-// Before the first byte of a segment is written, the one before it has been written, cut to its
-// logical end, synced and closed, and the name of the new one is durable. So whatever a crash
-// leaves is a prefix of the log. Segments are preallocated. A released one is renamed to become
-// a later one; what its former life left behind carries another log number and ends the log.
+//	size  field
+//	   4  masked CRC-32C of the type, log number and payload
+//	   2  payload length
+//	   1  type: 5 whole record, 6 first, 7 middle, 8 last fragment
+//	   4  log number: the low 32 bits of the segment number
+//	   n  payload
 //
-// # Failure
+// If fewer than 11 bytes remain in a block, they are zeros. With Options.Compress, the segment
+// starts with RocksDB's compression record (type 9, a 7-byte header without a log number, and the
+// 4-byte payload 7 for zstd), and each later record is a sequence of zstd frames.
 //
-// The first failed write, sync or file operation is sticky: nothing more is written, and every
-// call that needs the device returns that error. A record whose Commit failed may or may not be
-// found by a reader later.
+// The log writes whole pages and writes records to each page only once, so a torn write cannot
+// damage records that were synced earlier. A page is 4 KiB, or the device's direct I/O alignment if
+// that is larger. If a write would end inside a page, a padding record fills the rest of the page.
+// If the gap is too small for a header and the shortest padding payload, the padding also fills the
+// next page. Options.Padding supplies the payload, and the code that interprets records must skip
+// it. The payload carries a sync mark, which is the offset up to which the segment was durable when
+// the padding was written. Reader uses sync marks to distinguish a torn tail from corruption.
+//
+// Before the log writes the first byte of a segment, it makes the segment's directory entry
+// durable, and it finishes the previous segment: it writes, truncates, syncs and closes that file.
+// A crash therefore always leaves a prefix of the log.
+//
+// Segment files are preallocated. A released file may be recycled by renaming it to a later
+// segment. Records left from its previous use carry a different log number, and a reader treats
+// them as the end of the log.
+//
+// # Errors
+//
+// The first failed write, sync or segment creation is sticky. The log writes nothing more, and
+// every later call that needs I/O returns the same error. If Commit fails, a later reader may or
+// may not find the record.
 package wal
 
 import (
@@ -52,79 +76,82 @@ import (
 )
 
 // ErrClosed is returned by calls after Close.
-var ErrClosed = errors.New("log is closed")
+var ErrClosed = errors.New("write-ahead log is closed")
 
 const (
 	defaultSegmentBytes = 64 << 20
 	minPage             = 4096
 
-	// None's promise: a killed process loses at most a mebibyte or a second. backlogBytes bounds
-	// the records, as they were appended, that are not whole in the file. backlogSealing takes its
-	// place for at most sealGrace while a full segment is being synced.
+	// The backlog is the uncompressed size of the appended records that are not yet completely
+	// written to the file. backlogBytes limits it under the policy None, which promises that a
+	// process crash loses at most 1 MiB or one second of records. While a sealed segment is being
+	// synced, backlogSealing applies instead, for at most sealGrace.
 	backlogBytes   = 1 << 20
 	backlogSealing = 4 << 20
 	sealGrace      = 900 * time.Millisecond
-	// backlogSynced takes the place of backlogBytes for records that are synced, of which the last second counts and no
-	// number of bytes: a device that does nothing for 0.1 s, as many do at times, holds up no writer of 50 MB a second.
+	// backlogSynced limits the backlog under PerWrite and PerSecond, whose guarantees do not depend
+	// on a number of bytes. It is large enough that a device pause of 100 ms, which is common, does
+	// not stall a writer that appends 50 MB/s.
 	backlogSynced = 8 << 20
-	// largeRecord is the length from which Append itself writes a record out.
+	// largeRecord is the length at which Append writes a record itself instead of queueing it.
 	largeRecord = 256 << 10
-	// writeTrigger is the backlog at which the background goroutine begins to write.
+	// writeTrigger is the backlog at which the background goroutine starts a write.
 	writeTrigger = 512 << 10
 
-	syncEvery = 450 * time.Millisecond // the background goroutine's aim for PerSecond
-	syncLimit = time.Second            // beyond which PerSecond waits
-	writeIdle = 500 * time.Millisecond // when None's last bytes are written
+	syncEvery = 450 * time.Millisecond // age at which PerSecond commits are synced
+	syncLimit = time.Second            // age at which a PerSecond commit blocks
+	writeIdle = 500 * time.Millisecond // age at which None commits are written
 
-	// headBytes is how much of the last record is kept for Filler.
-	headBytes = 64
+	// lastPrefixBytes is the number of leading bytes of the last record that the log keeps for
+	// Options.Padding.
+	lastPrefixBytes = 64
 )
 
-// Log is the write-ahead log. See the package comment for who may call what.
+// Log is a write-ahead log. The package comment states which methods may be called concurrently.
 type Log struct {
 	opts Options
-	page int64 // unit of writes
-	// depth is how many groups may be in their syncs at a time. Two on direct files: the second
-	// group's pages travel while the first waits for the device. One on buffered files, where
-	// the kernel reports a lost page to a single caller of fdatasync.
-	depth int
+	page int64 // size and alignment of writes, in bytes
+	// maxSyncs is the number of groups that may be syncing at once. It is 2 with direct I/O, so
+	// that one group can write while the previous one waits for its sync. It is 1 with buffered
+	// I/O, because the kernel reports a failed writeback to only one caller of fdatasync.
+	maxSyncs int
 
-	mu   sync.Mutex // guards everything below and in segment and group; no I/O under it
-	slot *sync.Cond // writing, syncing or err changed
+	mu        sync.Mutex // guards the fields below and those of segment and group
+	stageCond *sync.Cond // broadcast when writing, syncing or err changes
 
-	segs    []*segment // not released, or not yet finished; ascending; the last one is filling
-	free    []spare    // released files to use again
-	writing bool       // someone owns the write stage
-	syncing int        // groups in their syncs
+	segs     []*segment     // unreleased or unfinished segments, ascending; the last receives appends
+	recycled []recycledFile // files of released segments, available for reuse
+	writing  bool           // a goroutine owns the write stage
+	syncing  int            // number of groups that hold a sync slot
 
-	next   *group   // will take all that is framed; its leader waits for the stages
-	flight []*group // being written or synced, in order
-	synced Position // everything up to here is on the device
+	pending  *group   // group that new commits join; its leader is waiting for the write stage
+	inflight []*group // sync groups that are writing or syncing, oldest first
+	synced   Position // all records up to this position are durable
 
-	unwritten    int64     // bytes of records, as appended, that are not whole in the file
-	noneSince    time.Time // the oldest None commit that may still be unwritten; zero: there is none
-	dueSince     time.Time // the oldest PerSecond commit that no group in flight covers
-	sealingSince time.Time // since when a full segment is being written out and synced
+	unwritten      int64     // the backlog in bytes; see backlogBytes
+	unwrittenSince time.Time // time of the oldest None commit that may be unwritten, or zero
+	unsyncedSince  time.Time // time of the oldest PerSecond commit not in an in-flight group, or zero
+	sealingSince   time.Time // start of the period with a sealed but unfinished segment, or zero
 
-	// Owned by who owns the write stage.
-	last       [headBytes]byte // start of the last record framed
+	// Only the owner of the write stage may use the following fields.
+	last       [lastPrefixBytes]byte // prefix of the last record that was framed
 	lastLen    int
-	scratch    []byte // for compressed bytes
-	futile     futile
-	spareQueue []queued // the memory of a queue
+	scratch    []byte // buffer for compression output
+	backoff    compressionBackoff
+	spareQueue []queuedRecord // backing array of a drained queue, kept for reuse
 
-	err     error // sticky
+	err     error // first I/O error; never cleared
 	closed  bool
 	metrics Metrics
 
-	kick   chan struct{} // tells the background goroutine to look
+	kick   chan struct{} // wakes the background goroutine
 	quit   chan struct{}
 	bgDone chan struct{}
 }
 
-// Create makes segment num and the log that appends to it. The file exists and its name is
-// durable when it returns. first, when not nil, becomes the first record; like any other it is
-// durable after a Commit.
+// Create creates segment num and returns a log that appends to it. When Create returns, the file
+// exists and its directory entry is durable. If first is not nil, it becomes the first record. Like
+// any other record, it is durable only after a Commit.
 func Create(opts Options, num uint64, first []byte) (*Log, error) {
 	l, err := create(opts, num, first)
 	if err != nil {
@@ -134,13 +161,13 @@ func Create(opts Options, num uint64, first []byte) (*Log, error) {
 	return l, nil
 }
 
-// create is Create without the background goroutine.
+// create is like Create, but does not start the background goroutine.
 func create(opts Options, num uint64, first []byte) (*Log, error) {
 	if opts.FS == nil || opts.FileName == nil || opts.Padding == nil {
-		return nil, errors.New("wal.Options: FS, FileName and Filler are required")
+		return nil, errors.New("invalid wal.Options: FS, FileName and Padding are required")
 	}
 	if opts.MinPadding < 0 || opts.MinPadding > minPage/2 {
-		return nil, fmt.Errorf("wal.Options: MinFiller %d, want 0 to %d", opts.MinPadding, minPage/2)
+		return nil, fmt.Errorf("invalid wal.Options: MinPadding is %d, want 0 to %d", opts.MinPadding, minPage/2)
 	}
 	if opts.SegmentBytes <= 0 {
 		opts.SegmentBytes = defaultSegmentBytes
@@ -155,24 +182,24 @@ func create(opts Options, num uint64, first []byte) (*Log, error) {
 		opts.Now = time.Now
 	}
 	l := &Log{
-		opts:   opts,
-		page:   minPage,
-		depth:  1,
-		kick:   make(chan struct{}, 1),
-		quit:   make(chan struct{}),
-		bgDone: make(chan struct{}),
+		opts:     opts,
+		page:     minPage,
+		maxSyncs: 1,
+		kick:     make(chan struct{}, 1),
+		quit:     make(chan struct{}),
+		bgDone:   make(chan struct{}),
 	}
-	l.slot = sync.NewCond(&l.mu)
+	l.stageCond = sync.NewCond(&l.mu)
 	s := &segment{num: num, path: l.path(num)}
 	if err := l.makeFile(s, nil); err != nil {
 		return nil, err
 	}
 	if s.file.Direct() {
-		l.page, l.depth = max(minPage, int64(s.file.Alignment())), 2
+		l.page, l.maxSyncs = max(minPage, int64(s.file.Alignment())), 2
 	}
 	if l.page > record.BlockSize {
 		_ = s.file.Close() // nothing was written
-		return nil, fmt.Errorf("%s: direct I/O in units of %d bytes; at most %d are supported", s.path, l.page, record.BlockSize)
+		return nil, fmt.Errorf("%s: the device requires direct I/O in units of %d bytes, but the log supports at most %d", s.path, l.page, record.BlockSize)
 	}
 	l.segs = []*segment{s}
 	l.metrics.Segments = 1
@@ -187,13 +214,15 @@ func (l *Log) path(num uint64) string { return path.Join(l.opts.Dir, l.opts.File
 
 func (l *Log) current() *segment { return l.segs[len(l.segs)-1] }
 
-// Append takes rec as the next record and returns the position behind it. p is the strictest policy
-// that will be asked of it. It keeps no reference to rec. It waits for the device only while too much
-// is unwritten, 8 MiB, or of None 1 MiB in general, and to write a record of 256 KiB or more.
+// Append adds rec to the log and returns the position just after it. p is the strictest policy with
+// which the caller will commit the record. Append does not retain rec.
+//
+// Append normally only buffers the record. It blocks on I/O in two cases: if the record has 256 KiB
+// or more, and if the unwritten records exceed 8 MiB (normally 1 MiB if p is None).
 func (l *Log) Append(rec []byte, p Policy) (Position, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return Position{}, err
 	}
 	if len(rec) >= largeRecord {
@@ -215,20 +244,21 @@ func (l *Log) Append(rec []byte, p Policy) (Position, error) {
 	return pos, nil
 }
 
-// add counts and queues a record that is small enough for the backlog.
+// add queues a record that is shorter than largeRecord and updates the metrics.
 func (l *Log) add(rec []byte, p Policy) {
 	l.metrics.Records++
 	l.metrics.RecordBytes += uint64(len(rec))
 	l.enqueue(l.current(), rec, p)
 }
 
-// drain waits until the backlog is within its bound for p. The lock is held.
+// drain writes records until the backlog is within the limit for p. The caller holds l.mu, which
+// drain releases during I/O.
 func (l *Log) drain(p Policy) error {
 	l.metrics.Stalls++
 	start := l.opts.Now()
 	for l.unwritten > l.backlogBound(p) {
 		g := &group{}
-		if l.run(g); g.err != nil {
+		if l.runGroup(g); g.err != nil {
 			return g.err
 		}
 	}
@@ -238,7 +268,7 @@ func (l *Log) drain(p Policy) error {
 	return nil
 }
 
-// backlogBound is how much may be unwritten before Append of a record of p waits.
+// backlogBound returns the backlog above which an Append with policy p blocks.
 func (l *Log) backlogBound(p Policy) int64 {
 	if p != None {
 		return backlogSynced
@@ -249,13 +279,14 @@ func (l *Log) backlogBound(p Policy) int64 {
 	return backlogBytes
 }
 
-// appendLarge frames a record that may not fit the backlog and writes it out as it goes. It
-// owns the write stage meanwhile, so that nobody puts a filler into the record.
+// appendLarge frames and writes a large record incrementally, because the record may exceed the
+// backlog limit. It owns the write stage throughout, so that no other goroutine can insert padding
+// between the record's fragments.
 func (l *Log) appendLarge(rec []byte, p Policy) error {
-	if err := l.acquire(false); err != nil {
+	if err := l.acquireWriteStage(false); err != nil {
 		return err
 	}
-	defer l.release()
+	defer l.releaseWriteStage()
 	l.metrics.Records++
 	l.metrics.RecordBytes += uint64(len(rec))
 	s := l.current()
@@ -277,19 +308,20 @@ func (l *Log) appendLarge(rec []byte, p Policy) error {
 	return nil
 }
 
-// Rotate seals the current segment and starts segment num, which must be greater. first, when
-// not nil, becomes its first record. Rotate itself touches no file: the old segment is written
-// out and synced, and the new file made, by whoever writes next, or soon by the background
-// goroutine. An error there is sticky.
+// Rotate seals the current segment and starts segment num, which must be greater than the current
+// number. If first is not nil, it becomes the new segment's first record.
+//
+// Rotate performs no I/O. The next goroutine that writes, at the latest the background goroutine,
+// syncs the old segment and creates the new file. An error from that work is sticky.
 func (l *Log) Rotate(num uint64, first []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return err
 	}
 	cur := l.current()
 	if num <= cur.num {
-		return fmt.Errorf("rotate log %d to %d: numbers must ascend", cur.num, num)
+		return fmt.Errorf("rotate log %d to %d: the new segment number must be greater than the current one", cur.num, num)
 	}
 	cur.sealed = true
 	if l.sealingSince.IsZero() {
@@ -304,8 +336,8 @@ func (l *Log) Rotate(num uint64, first []byte) error {
 	return nil
 }
 
-// Segments returns the numbers of the segments that were not released, ascending; the last one
-// is being appended to.
+// Segments returns the numbers of the unreleased segments in ascending order. The last is the
+// current segment.
 func (l *Log) Segments() []uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -318,14 +350,14 @@ func (l *Log) Segments() []uint64 {
 	return nums
 }
 
-// Err returns the sticky error, nil while the log is healthy.
+// Err returns the sticky error, or nil if the log has not failed.
 func (l *Log) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.err
 }
 
-// Metrics returns the counters.
+// Metrics returns a snapshot of the log's counters.
 func (l *Log) Metrics() Metrics {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -334,40 +366,40 @@ func (l *Log) Metrics() Metrics {
 	return m
 }
 
-// Flush returns when everything appended before the call is written to the file, though not
-// synced: a reader of the file finds it.
+// Flush writes all records appended before the call to the file, so that a Reader can find them. It
+// does not sync them.
 func (l *Log) Flush() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return err
 	}
 	g := &group{pad: true}
-	l.run(g)
+	l.runGroup(g)
 	return g.err
 }
 
-// End returns the position behind what was appended last.
+// End returns the position just after the last appended record.
 func (l *Log) End() Position {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.current().end()
 }
 
-// SyncAll returns when everything appended before the call is on the device.
+// SyncAll makes all records appended before the call durable.
 func (l *Log) SyncAll() error {
 	l.mu.Lock()
 	pos := l.current().end()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		l.mu.Unlock()
 		return err
 	}
 	return l.syncTo(pos)
 }
 
-// Close writes and syncs everything, cuts each file to its logical end, ends the background
-// goroutine and removes the files kept for recycling. After a failure it writes nothing and
-// returns the sticky error.
+// Close writes and syncs all records, truncates each file to its logical end, stops the background
+// goroutine and removes the files kept for recycling. If the log has failed, Close writes nothing
+// and returns the sticky error.
 func (l *Log) Close() error {
 	l.mu.Lock()
 	if l.closed {
@@ -378,35 +410,36 @@ func (l *Log) Close() error {
 	l.mu.Unlock()
 	close(l.quit)
 	<-l.bgDone
-	return l.shut()
+	return l.shutdown()
 }
 
-// shut is Close after the background goroutine has ended.
-func (l *Log) shut() error {
+// shutdown is the part of Close that runs after the background goroutine has exited.
+func (l *Log) shutdown() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.closed = true
 	l.current().sealed = true
-	if err := l.acquire(false); err == nil {
-		l.release()
+	if err := l.acquireWriteStage(false); err == nil {
+		l.releaseWriteStage()
 	}
 	for l.writing || l.syncing > 0 {
-		l.slot.Wait()
+		l.stageCond.Wait()
 	}
 	for _, s := range l.segs {
-		s.drop()
+		s.close()
 	}
-	for _, f := range l.free {
+	for _, f := range l.recycled {
 		if err := l.opts.Remove(f.path); err != nil {
-			l.opts.Logger.Warn("remove recycled log", "file", f.path, "err", err)
+			l.opts.Logger.Warn("could not remove a WAL file that was kept for recycling", "file", f.path, "err", err)
 		}
 	}
-	l.free = nil
+	l.recycled = nil
 	return l.err
 }
 
-// usable returns why nothing can be appended or waited for, or nil.
-func (l *Log) usable() error {
+// checkUsable returns the sticky error if the log has failed, ErrClosed if it is closed, and nil
+// otherwise.
+func (l *Log) checkUsable() error {
 	if l.err != nil {
 		return l.err
 	}
@@ -416,7 +449,7 @@ func (l *Log) usable() error {
 	return nil
 }
 
-// fail makes err sticky unless an earlier one is, and returns the one that sticks.
+// fail records err as the sticky error unless one is already set. It returns the sticky error.
 func (l *Log) fail(err error) error {
 	if l.err == nil {
 		l.err = err
@@ -424,12 +457,12 @@ func (l *Log) fail(err error) error {
 		if l.opts.OnFail != nil {
 			go l.opts.OnFail()
 		}
-		l.slot.Broadcast()
+		l.stageCond.Broadcast()
 	}
 	return l.err
 }
 
-// wake makes the background goroutine look at the log soon.
+// wake signals the background goroutine to run tick. It does not block.
 func (l *Log) wake() {
 	select {
 	case l.kick <- struct{}{}:

@@ -23,7 +23,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
-// The tests run twice: with records as they are, and with records that are merged and compressed.
+// bothFormats runs all tests twice: once with plain records, and once with merged and compressed
+// records.
 type bothFormats struct{ m *testing.M }
 
 var compressed bool
@@ -62,7 +63,7 @@ func testOptions(fs vfs.FS) Options {
 	return opts
 }
 
-// clock is a settable time.
+// clock is a fake clock that tests advance manually.
 type clock struct {
 	mu  sync.Mutex
 	now time.Time
@@ -82,8 +83,8 @@ func (c *clock) advance(d time.Duration) {
 	c.now = c.now.Add(d)
 }
 
-// newQuiet makes a log without its background goroutine: the test calls tick.
-func newQuiet(t testing.TB, opts Options, num uint64) *Log {
+// newManualLog creates a log without the background goroutine. The test calls tick itself.
+func newManualLog(t testing.TB, opts Options, num uint64) *Log {
 	t.Helper()
 	l, err := create(opts, num, nil)
 	require.NoError(t, err)
@@ -91,7 +92,8 @@ func newQuiet(t testing.TB, opts Options, num uint64) *Log {
 	return l
 }
 
-// recordOf is a batch of exactly size bytes, at least 32, with sequence number seq and one op.
+// recordOf returns a batch with one operation and the sequence number seq. The batch has exactly
+// size bytes, and size must be at least 32.
 func recordOf(seq uint64, size int) []byte {
 	rep := make([]byte, batch.HeaderLen)
 	batch.SetHeader(rep, seq, 1)
@@ -104,14 +106,14 @@ func recordOf(seq uint64, size int) []byte {
 		if n >= 0 && batch.HeaderLen+batch.OpLen(ikey.KindSet, len(k), n) == size {
 			value := make([]byte, n)
 			rng := rand.New(rand.NewPCG(seq, uint64(size)))
-			mask := [3]byte{0xff, 0x03, 0}[seq%3] // from noise to nothing, for compression
+			mask := [3]byte{0xff, 0x03, 0}[seq%3] // vary the compressibility from random bytes to zeros
 			for i := range value {
 				value[i] = byte(rng.Uint32()) & mask
 			}
 			return batch.AppendOp(rep, ikey.KindSet, k, value)
 		}
 	}
-	panic(fmt.Sprintf("no record of %d bytes", size))
+	panic(fmt.Sprintf("cannot build a record of exactly %d bytes", size))
 }
 
 func seqOf(rec []byte) uint64 {
@@ -119,8 +121,8 @@ func seqOf(rec []byte) uint64 {
 	return seq
 }
 
-// rounds is how often a randomised test repeats: n, and less in builds that check invariants,
-// which are many times slower.
+// rounds returns the number of repetitions for a randomized test. It is n, or about a quarter of n
+// in builds that check invariants, which are much slower.
 func rounds(n uint64) uint64 {
 	if invariants.Enabled {
 		return (n + 3) / 4
@@ -128,7 +130,7 @@ func rounds(n uint64) uint64 {
 	return n
 }
 
-// readSegment returns the records of a segment that are no fillers, and the error at its end.
+// readSegment returns the records of a segment, except padding, and the error that ended the read.
 func readSegment(t testing.TB, fs vfs.FS, num uint64) (recs [][]byte, err error) {
 	t.Helper()
 	r, err := OpenReader(fs, segmentPath(num), num)
@@ -148,7 +150,7 @@ func readSegment(t testing.TB, fs vfs.FS, num uint64) (recs [][]byte, err error)
 	}
 }
 
-// split undoes batch.Merge for batches that had one op each.
+// split reverses batch.Merge for batches that had one operation each.
 func split(rec []byte) (recs [][]byte) {
 	seq, count, ok := batch.Header(rec)
 	if !ok || count < 2 {
@@ -209,14 +211,14 @@ func TestWriteAndRead(t *testing.T) {
 	require.Zero(t, met.Backlog)
 }
 
-// TestCloseCutsFile: a closed log ends where its last record ends.
-func TestCloseCutsFile(t *testing.T) {
+// TestCloseTruncatesFile checks that a closed segment ends exactly after its last record.
+func TestCloseTruncatesFile(t *testing.T) {
 	m := newMem(t)
-	l := newQuiet(t, testOptions(m), 7)
+	l := newManualLog(t, testOptions(m), 7)
 	pos, err := l.Append(recordOf(1, 100), PerWrite)
 	require.NoError(t, err)
 	s := l.current()
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 	info, err := m.Stat(segmentPath(7))
 	require.NoError(t, err)
 	require.Equal(t, s.tail, info.Size())
@@ -225,11 +227,11 @@ func TestCloseCutsFile(t *testing.T) {
 	require.ErrorIs(t, err, ErrClosed)
 	require.ErrorIs(t, l.Rotate(8, nil), ErrClosed)
 	require.ErrorIs(t, l.Flush(), ErrClosed)
-	require.NoError(t, l.Commit(pos, PerWrite), "it is on the device")
+	require.NoError(t, l.Commit(pos, PerWrite), "Close made the record durable")
 }
 
-// framedLen is how many bytes a record of size bytes takes at offset at of a file when it is not
-// compressed.
+// framedLen returns the number of file bytes that a record of the given size occupies at offset at,
+// if the log skips compression for it.
 func framedLen(at, size int) (n int) {
 	if compressed {
 		if size = zstd.StoredLen(size); at == 0 {
@@ -239,16 +241,16 @@ func framedLen(at, size int) (n int) {
 	return n + record.FramedLen((at+n)%record.BlockSize, true, size)
 }
 
-// TestFillerPayload checks the arithmetic for every place in a block: the filler's frame ends
-// at a page, and is never more than one page longer than the gap.
-func TestFillerPayload(t *testing.T) {
+// TestPaddingPayloadLen checks every offset in a block. The padding must end at a page boundary and
+// exceed the gap by at most one page.
+func TestPaddingPayloadLen(t *testing.T) {
 	for _, page := range []int{4096, 8192, 32768} {
 		for at := range record.BlockSize {
 			gap := (page - at%page) % page
 			if gap == 0 || record.TrailerLen(at, true) == gap {
 				continue
 			}
-			n := fillerPayload(at, gap, page, batch.MinFiller)
+			n := paddingPayloadLen(at, gap, page, batch.MinFiller)
 			framed := record.FramedLen(at, true, n)
 			if (at+framed)%page != 0 || framed > gap+page || n < batch.MinFiller {
 				t.Fatalf("page %d at %d gap %d: payload %d framed %d", page, at, gap, n, framed)
@@ -257,10 +259,11 @@ func TestFillerPayload(t *testing.T) {
 	}
 }
 
-// TestEveryGap syncs at every offset of a page, in each page of a block, and reads it all back.
+// TestEveryGap ends a sync at every possible offset within a page, across all pages of a block, and
+// reads the records back.
 func TestEveryGap(t *testing.T) {
 	m := newMem(t)
-	l := newQuiet(t, testOptions(m), 7)
+	l := newManualLog(t, testOptions(m), 7)
 	var want [][]byte
 	for gap := range 4096 {
 		at := int(l.current().tail)
@@ -277,16 +280,16 @@ func TestEveryGap(t *testing.T) {
 	}
 	requireRecords(t, m, 7, want)
 	requireRecords(t, m.CrashLoseUnsynced(), 7, want)
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 	requireRecords(t, m, 7, want)
 }
 
-// TestEveryBlockGap ends a sync at each of the last 60 and the first 40 offsets of a block,
-// where headers do not fit or fillers span blocks.
+// TestEveryBlockGap ends a sync at each of the last 60 and the first 40 offsets of a block. At
+// these offsets a header does not fit, or the padding spans two blocks.
 func TestEveryBlockGap(t *testing.T) {
 	for off := -60; off < 40; off++ {
 		m := newMem(t)
-		l := newQuiet(t, testOptions(m), 7)
+		l := newManualLog(t, testOptions(m), 7)
 		size := record.BlockSize + off - record.RecyclableHeaderLen
 		if size+record.RecyclableHeaderLen > record.BlockSize {
 			size -= record.RecyclableHeaderLen
@@ -296,15 +299,16 @@ func TestEveryBlockGap(t *testing.T) {
 		requireRecords(t, m.CrashLoseUnsynced(), 7, want[:1])
 		appendCommit(t, l, want[1], PerWrite)
 		requireRecords(t, m.CrashLoseUnsynced(), 7, want)
-		require.NoError(t, l.shut())
+		require.NoError(t, l.shutdown())
 	}
 }
 
-// TestOnePageOnce: no page is ever written twice, whatever the policies.
-func TestOnePageOnce(t *testing.T) {
+// TestPagesAreWrittenOnce checks that no page is written with records twice, under any mix of
+// policies.
+func TestPagesAreWrittenOnce(t *testing.T) {
 	m := newMem(t)
-	w := &watch{FS: m, pages: map[string]int{}}
-	l := newQuiet(t, testOptions(w), 7)
+	w := &pageTracker{FS: m, pages: map[string]int{}}
+	l := newManualLog(t, testOptions(w), 7)
 	rng := rand.New(rand.NewPCG(1, 2))
 	seq := uint64(0)
 	for n := uint64(7); n < 10; n++ {
@@ -320,34 +324,35 @@ func TestOnePageOnce(t *testing.T) {
 		}
 		require.NoError(t, l.Rotate(n+1, nil))
 	}
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 	require.Empty(t, w.twice)
 	require.NotEmpty(t, w.pages)
 }
 
-// watch notes pages with records that are written more than once.
-type watch struct {
+// pageTracker is a file system that records which pages are written with nonzero data more than
+// once.
+type pageTracker struct {
 	vfs.FS
 	mu    sync.Mutex
 	pages map[string]int
 	twice []string
 }
 
-func (w *watch) Create(name string, mode vfs.Mode) (vfs.File, error) {
+func (w *pageTracker) Create(name string, mode vfs.Mode) (vfs.File, error) {
 	f, err := w.FS.Create(name, mode)
-	return &watchFile{f, w}, err
+	return &trackedFile{f, w}, err
 }
 
-type watchFile struct {
+type trackedFile struct {
 	vfs.File
-	w *watch
+	w *pageTracker
 }
 
-func (f *watchFile) WriteAt(p []byte, off int64) (int, error) {
+func (f *trackedFile) WriteAt(p []byte, off int64) (int, error) {
 	f.w.mu.Lock()
 	for at := 0; at < len(p); at += 4096 {
 		if bytes.Count(p[at:at+4096], []byte{0}) == 4096 {
-			continue // zeros ahead
+			continue // zeros written ahead of the log
 		}
 		key := fmt.Sprintf("%s@%d", f.Name(), off+int64(at))
 		if f.w.pages[key]++; f.w.pages[key] > 1 {
@@ -358,13 +363,13 @@ func (f *watchFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// TestUncontendedCost: a commit is one write and one sync, but for the zeros written ahead
-// once for every 128 pages of new blocks, and none at all in a recycled file.
+// TestUncontendedCost checks that an uncontended commit costs one write and one sync. A new file
+// needs one extra write of zeros per 128 pages, and a recycled file needs none.
 func TestUncontendedCost(t *testing.T) {
 	f := vfs.NewFault(newMem(t))
 	opts := testOptions(f)
 	opts.SegmentBytes = 4 << 20
-	l := newQuiet(t, opts, 7)
+	l := newManualLog(t, opts, 7)
 	writes := f.Add(vfs.Rule{Ops: vfs.OpWrite})
 	syncs := f.Add(vfs.Rule{Ops: vfs.OpSync})
 	const n = 512
@@ -388,30 +393,31 @@ func TestUncontendedCost(t *testing.T) {
 	require.EqualValues(t, 1, met.Recycled)
 	require.EqualValues(t, writes.Calls(), met.Writes)
 	require.EqualValues(t, syncs.Calls(), met.Syncs)
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestOnWrite: the ledger hears of every byte that the device got.
+// TestOnWrite checks that Options.OnWrite reports every byte written.
 func TestOnWrite(t *testing.T) {
-	var ledger uint64
+	var reported uint64
 	opts := testOptions(newMem(t))
-	opts.OnWrite = func(n int64) { ledger += uint64(n) }
-	l := newQuiet(t, opts, 7)
+	opts.OnWrite = func(n int64) { reported += uint64(n) }
+	l := newManualLog(t, opts, 7)
 	for i := range 100 {
 		appendCommit(t, l, recordOf(uint64(i+1), 5000), Policy(i%3))
 	}
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 	met := l.Metrics()
-	require.Equal(t, met.Bytes, ledger)
+	require.Equal(t, met.Bytes, reported)
 	require.Greater(t, met.Bytes, met.RecordBytes+met.PaddingBytes+met.ZeroBytes)
 	require.Less(t, met.Bytes, met.RecordBytes+met.PaddingBytes+met.ZeroBytes+100*30+4096)
 }
 
-// TestOnlySyncedSegmentsAreRecycled: where nobody waits for syncs, a file kept for cheap ones is only space.
+// TestOnlySyncedSegmentsAreRecycled checks that the log keeps a released file only if a commit
+// waited for a sync of it.
 func TestOnlySyncedSegmentsAreRecycled(t *testing.T) {
 	for _, p := range []Policy{PerWrite, PerSecond, None} {
 		m := newMem(t)
-		l := newQuiet(t, testOptions(m), 7)
+		l := newManualLog(t, testOptions(m), 7)
 		appendCommit(t, l, recordOf(1, 100), p)
 		require.NoError(t, l.Rotate(8, nil))
 		appendCommit(t, l, recordOf(2, 100), p)
@@ -420,7 +426,7 @@ func TestOnlySyncedSegmentsAreRecycled(t *testing.T) {
 		names, err := m.List(testDir)
 		require.NoError(t, err)
 		require.Equal(t, p == PerWrite, len(names) == 2, "%s: %v", p, names)
-		require.NoError(t, l.shut())
+		require.NoError(t, l.shutdown())
 	}
 }
 
@@ -428,18 +434,19 @@ func TestSegmentsAndRelease(t *testing.T) {
 	m := newMem(t)
 	opts := testOptions(m)
 	opts.MaxRecycled = 1
-	l := newQuiet(t, opts, 7)
+	l := newManualLog(t, opts, 7)
 	appendCommit(t, l, recordOf(1, 100), None)
 	require.NoError(t, l.Rotate(8, nil))
 	appendCommit(t, l, recordOf(2, 100), None)
 	require.NoError(t, l.Rotate(9, nil))
-	l.segs[0].waited, l.segs[1].waited = true, true
+	l.segs[0].hadSyncWaiter, l.segs[1].hadSyncWaiter = true, true
 	require.Equal(t, []uint64{7, 8, 9}, l.Segments())
-	require.Error(t, l.Release(9), "it is being appended to")
+	require.Error(t, l.Release(9), "the current segment cannot be released")
 	require.Error(t, l.Release(5))
 	require.Error(t, l.Rotate(9, nil))
 
-	// 7 is not on the device yet: it is recycled when it is, and hidden at once.
+	// Segment 7 is not durable yet. It disappears from Segments immediately, but its file is
+	// recycled only after it is finished.
 	require.NoError(t, l.Release(7))
 	require.Error(t, l.Release(7))
 	require.Equal(t, []uint64{8, 9}, l.Segments())
@@ -447,15 +454,15 @@ func TestSegmentsAndRelease(t *testing.T) {
 	require.NoError(t, l.Release(8))
 	names, err := m.List(testDir)
 	require.NoError(t, err)
-	require.Equal(t, []string{"000008.log", "000009.log"}, names, "9 is 7's file")
+	require.Equal(t, []string{"000008.log", "000009.log"}, names, "segment 9 must reuse the file of segment 7")
 	require.NoError(t, l.Rotate(10, nil))
 	appendCommit(t, l, recordOf(4, 100), PerWrite)
 	require.NoError(t, l.Release(9))
 	require.NoError(t, l.Rotate(11, nil))
 	require.NoError(t, l.Rotate(12, nil))
 	require.NoError(t, l.SyncAll())
-	require.NoError(t, l.Release(11), "it never had a file")
-	require.NoError(t, l.shut())
+	require.NoError(t, l.Release(11), "segment 11 is empty and never had a file")
+	require.NoError(t, l.shutdown())
 	names, err = m.List(testDir)
 	require.NoError(t, err)
 	require.Equal(t, []string{"000010.log"}, names)
@@ -480,12 +487,12 @@ func TestOptionErrors(t *testing.T) {
 	require.ErrorContains(t, err, "units of 65536 bytes")
 }
 
-// TestAlignments runs on devices with other units, and on a file system without direct I/O.
+// TestAlignments runs the log with various direct I/O alignments, and without direct I/O.
 func TestAlignments(t *testing.T) {
 	for _, unit := range []int{0, 512, 4096, 16384, 32768} {
 		m := newMem(t)
 		m.SetDirect(unit)
-		l := newQuiet(t, testOptions(m), 7)
+		l := newManualLog(t, testOptions(m), 7)
 		var want [][]byte
 		for i := range 200 {
 			rec := recordOf(uint64(i+1), 32+i*97%9000)
@@ -494,22 +501,22 @@ func TestAlignments(t *testing.T) {
 		}
 		require.NoError(t, l.SyncAll())
 		requireRecords(t, m.CrashLoseUnsynced(), 7, want)
-		require.NoError(t, l.shut())
+		require.NoError(t, l.shutdown())
 		requireRecords(t, m, 7, want)
 	}
 }
 
 func TestCommitBeyondEnd(t *testing.T) {
-	l := newQuiet(t, testOptions(newMem(t)), 7)
-	require.ErrorContains(t, l.Commit(Position{7, 100}, PerWrite), "record 100 of log 7: the last one is 0")
+	l := newManualLog(t, testOptions(newMem(t)), 7)
+	require.ErrorContains(t, l.Commit(Position{7, 100}, PerWrite), "record 100 of log 7: the position is past the last appended record, which is record 0")
 	require.NoError(t, l.Commit(Position{7, 0}, PerWrite))
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
 func TestNoSpace(t *testing.T) {
 	m := newMem(t)
 	m.SetCapacity(3 << 20)
-	l := newQuiet(t, testOptions(m), 7)
+	l := newManualLog(t, testOptions(m), 7)
 	var err error
 	for i := 0; err == nil; i++ {
 		var pos Position
@@ -519,5 +526,5 @@ func TestNoSpace(t *testing.T) {
 	}
 	require.ErrorIs(t, err, vfs.ErrNoSpace)
 	require.ErrorIs(t, l.Err(), vfs.ErrNoSpace)
-	require.True(t, errors.Is(l.shut(), vfs.ErrNoSpace))
+	require.True(t, errors.Is(l.shutdown(), vfs.ErrNoSpace))
 }

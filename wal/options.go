@@ -8,18 +8,19 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Policy is what Commit promises.
+// Policy selects the durability guarantee of Commit.
 type Policy uint8
 
 const (
-	// PerWrite: when Commit returns nil the record is on the device.
+	// PerWrite guarantees that the record is durable when Commit returns nil.
 	PerWrite Policy = iota
-	// PerSecond: a crash of the process or the machine loses at most the last second of
-	// committed records. Commit waits only while the oldest of these is older than that.
+	// PerSecond guarantees that a process or machine crash loses at most the last second of
+	// committed records. Commit blocks only while the oldest unsynced commit is more than a second
+	// old.
 	PerSecond
-	// None: no Commit waits for the device. A crash of the process loses at most the last
-	// mebibyte or the last second, whichever is more, or the last 4 MiB where the sync of a sealed
-	// segment takes longer; a power cut what the device had not got.
+	// None never makes Commit wait for I/O. A process crash loses at most the last 1 MiB or the
+	// last second of records, whichever is more. The limit rises to 4 MiB while a sealed segment is
+	// being synced. A power failure can lose every record that is not durable.
 	None
 )
 
@@ -36,80 +37,84 @@ func (p Policy) String() string {
 	return fmt.Sprintf("Policy(%d)", uint8(p))
 }
 
-// Position is a place in the log: behind the first Records records of a segment. Positions order by
-// segment, then by records.
+// Position identifies the point in the log after the first Records records of a segment. Positions
+// are ordered by Segment and then by Records.
 type Position struct {
 	Segment uint64
 	Records int64
 }
 
-// After reports whether p is behind q.
+// After reports whether p is later in the log than q.
 func (p Position) After(q Position) bool {
 	return p.Segment > q.Segment || p.Segment == q.Segment && p.Records > q.Records
 }
 
-// Options configures a Log. FS, Dir, FileName and Filler are required.
+// Options configures a Log. FS, Dir, FileName and Padding are required.
 type Options struct {
 	FS  vfs.FS
 	Dir string
-	// FileName gives a segment's base name in Dir.
+	// FileName returns the base name of a segment's file in Dir.
 	FileName func(num uint64) string
 
-	// SegmentBytes is what a segment is expected to hold; 0 is 64 MiB. It is preallocated as it
-	// fills: first 1 MiB, then as much again as there is, at most 8 MiB at a time, and no more than
-	// this unless the segment grows beyond it.
+	// SegmentBytes is the expected size of a segment. The default is 64 MiB. The log preallocates a
+	// file as it fills: it starts with 1 MiB and doubles the size, adding at most 8 MiB at a time.
+	// It preallocates beyond SegmentBytes only if the segment outgrows that size.
 	SegmentBytes int64
-	// MaxRecycled is how many released segments are kept for new ones; 0 removes them at once.
-	// Each costs its size on disk and spares a new segment the extra device writes that make
-	// blocks ready for cheap syncs; so only segments that a Commit waited for a sync of are kept.
+	// MaxRecycled is the number of released segment files to keep for reuse. If it is 0, they are
+	// removed immediately. A kept file occupies disk space, but its blocks have been written
+	// before, so syncs are cheap without zeroing the file ahead of the log. Only synchronous
+	// commits benefit, so the log keeps a file only if a Commit waited for it to be synced.
 	MaxRecycled int
 
-	// Remove removes a file that is not needed any more, at once or later; nil is FS.Remove.
+	// Remove removes an obsolete file, either immediately or later. The default is FS.Remove.
 	Remove func(path string) error
 
-	// Padding returns a record of exactly size bytes, at least MinFiller, that readers skip. last
-	// holds the first 64 bytes of the last record appended, and syncedTo is the offset below
-	// which the segment is on the device. It is called with the log's lock held.
+	// Padding returns the payload of a padding record, which readers must recognize and skip. The
+	// payload must have exactly size bytes, and size is at least MinPadding. last holds up to the
+	// first 64 bytes of the preceding record. syncedTo is the offset below which the segment is
+	// durable. Padding is called with the log's mutex held.
 	Padding    func(size int, last []byte, syncedTo int64) []byte
 	MinPadding int
 
-	// Compress makes the records, of at most MaxRecord bytes, zstd frames, as RocksDB's wal_compression does. What is appended
-	// with PerWrite is framed, not compressed: a page is the least that is written, and somebody waits.
+	// Compress stores each record as zstd frames, like RocksDB's wal_compression. Records must not
+	// exceed MaxRecord bytes. Records appended with PerWrite are wrapped in zstd frames but not
+	// compressed, because a caller is waiting and the write takes at least a page anyway.
 	Compress bool
-	// Merge appends to dst, a record appended before, the one that came next, and returns it; ok is
-	// false where they cannot be one record. What it returns is at most as long as both. nil is never.
+	// Merge combines two consecutive records by appending rec to dst. It returns false if they
+	// cannot form one record. The result must not be longer than dst and rec together. If Merge is
+	// nil, records are never merged.
 	Merge func(dst, rec []byte) (merged []byte, ok bool)
 
-	// OnWrite hears of the bytes of each write given to the device, padding included. Calls
-	// come one at a time.
+	// OnWrite, if not nil, is called with the size of each write to a segment file, including
+	// padding. Calls are never concurrent.
 	OnWrite func(bytes int64)
-	// OnFail is called once, in a goroutine of its own, when the log has failed: nobody may be
-	// waiting for what the background goroutine writes.
+	// OnFail, if not nil, is called once, in a new goroutine, when the log fails. It lets the owner
+	// notice a failed background write, for which no caller is waiting.
 	OnFail func()
-	// Logger takes rare messages; nil is silence.
+	// Logger receives infrequent warnings and errors. If it is nil, they are discarded.
 	Logger *slog.Logger
-	// Now is the clock by which PerSecond and None measure ages; nil is time.Now.
+	// Now is the clock for the time limits of PerSecond and None. The default is time.Now.
 	Now func() time.Time
 }
 
-// Metrics counts since Create.
+// Metrics holds the log's counters. All but Backlog are cumulative since Create.
 type Metrics struct {
-	Records      uint64 // appended, fillers not included
-	RecordBytes  uint64 // their lengths, without framing
-	Bytes        uint64 // given to the device: records, frames, padding, zeros written ahead
-	PaddingBytes uint64 // of these, fillers with their frames
-	ZeroBytes    uint64 // of these, zeros written ahead of the log
-	Writes       uint64 // calls of WriteAt
-	Syncs        uint64 // calls of Sync
+	Records      uint64 // records appended, excluding padding
+	RecordBytes  uint64 // total length of those records, excluding framing
+	Bytes        uint64 // bytes written to files: records, headers, padding and zeros
+	PaddingBytes uint64 // part of Bytes that is padding records, including their headers
+	ZeroBytes    uint64 // part of Bytes that is zeros written ahead of the log
+	Writes       uint64 // calls to File.WriteAt
+	Syncs        uint64 // calls to File.Sync
 
 	Groups         uint64 // syncs that at least one Commit waited for
-	GroupedCommits uint64 // these Commits
-	MaxGroup       uint64 // the most that one sync served
+	GroupedCommits uint64 // Commit calls that waited for those syncs
+	MaxGroup       uint64 // most Commit calls served by one sync
 
-	Segments uint64 // files begun
-	Recycled uint64 // of these, in a former segment's file
-	Stalls   uint64 // Appends that waited since the backlog was full
-	// StallTime is how long they waited in all, LongestStall the longest of them.
+	Segments uint64 // segments started
+	Recycled uint64 // segments that reused the file of a released segment
+	Stalls   uint64 // Append calls that blocked because the backlog was full
+	// StallTime is the total duration of those stalls, and LongestStall is the longest one.
 	StallTime, LongestStall time.Duration
-	Backlog                 int64 // bytes of records that are not whole in the file, now
+	Backlog                 int64 // current size of the records that are not completely written, in bytes
 }

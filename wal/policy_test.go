@@ -17,7 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
-// TestPerSecond walks through the policy by a clock that the test sets.
+// TestPerSecond steps through the PerSecond policy with a fake clock.
 func TestPerSecond(t *testing.T) {
 	f := vfs.NewFault(newMem(t))
 	syncs := f.Add(vfs.Rule{Ops: vfs.OpSync})
@@ -25,19 +25,19 @@ func TestPerSecond(t *testing.T) {
 	c := newClock()
 	opts := testOptions(f)
 	opts.Now = c.Now
-	l := newQuiet(t, opts, 7)
+	l := newManualLog(t, opts, 7)
 
 	appendCommit(t, l, recordOf(1, 100), PerSecond)
-	require.Equal(t, syncEvery, l.tick(), "look again when it is due")
+	require.Equal(t, syncEvery, l.tick(), "the next tick must be scheduled for when the sync is due")
 	c.advance(syncEvery - 1)
 	l.tick()
 	require.Zero(t, writes.Calls())
 	c.advance(1)
-	require.Zero(t, l.tick(), "an idle log was synced and needs nothing more")
+	require.Zero(t, l.tick(), "after the sync, an idle log needs no further tick")
 	require.Equal(t, 1, writes.Calls())
 	require.Equal(t, 1, syncs.Calls())
 
-	// A background that never came: the commit beyond the limit waits, that is, syncs.
+	// If the background goroutine never runs, the first commit past the limit performs the sync.
 	appendCommit(t, l, recordOf(2, 100), PerSecond)
 	c.advance(syncLimit - 1)
 	appendCommit(t, l, recordOf(3, 100), PerSecond)
@@ -46,7 +46,7 @@ func TestPerSecond(t *testing.T) {
 	appendCommit(t, l, recordOf(4, 100), PerSecond)
 	require.Equal(t, 2, syncs.Calls())
 
-	// A sync for someone else serves too.
+	// A sync for a PerWrite commit also covers earlier PerSecond commits.
 	c.advance(syncEvery)
 	appendCommit(t, l, recordOf(5, 100), PerSecond)
 	appendCommit(t, l, recordOf(6, 100), PerWrite)
@@ -54,17 +54,17 @@ func TestPerSecond(t *testing.T) {
 	c.advance(time.Hour)
 	require.Zero(t, l.tick())
 	require.Equal(t, 3, syncs.Calls())
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestPerSecondWaitsForFlight: the oldest commit is covered by a sync in flight that takes
-// longer than a second.
-func TestPerSecondWaitsForFlight(t *testing.T) {
-	g := newGate(newMem(t))
+// TestPerSecondWaitsForInflightSync checks that a PerSecond commit blocks if the sync that covers
+// the oldest commit takes longer than a second.
+func TestPerSecondWaitsForInflightSync(t *testing.T) {
+	g := newSyncGate(newMem(t))
 	c := newClock()
 	opts := testOptions(g)
 	opts.Now = c.Now
-	l := newQuiet(t, opts, 7)
+	l := newManualLog(t, opts, 7)
 	appendCommit(t, l, recordOf(1, 100), PerSecond)
 	c.advance(syncEvery)
 	ticked := make(chan struct{})
@@ -78,15 +78,16 @@ func TestPerSecondWaitsForFlight(t *testing.T) {
 	go func() { done <- l.Commit(pos, PerSecond) }()
 	time.Sleep(5 * time.Millisecond)
 	require.Empty(t, done)
-	g.openUp() // record 2 is too old as well by now, and needs a sync of its own
+	g.stopBlocking() // record 2 is also overdue by now and needs a second sync
 	first <- nil
 	require.NoError(t, <-done)
 	<-ticked
-	require.False(t, Position{7, 2}.After(l.synced), "record 2 is on the device")
-	require.NoError(t, l.shut())
+	require.False(t, Position{7, 2}.After(l.synced), "record 2 must be durable")
+	require.NoError(t, l.shutdown())
 }
 
-// TestNone: nothing is synced; what is written comes by size or by age.
+// TestNone checks that the None policy never syncs, and that it writes once the backlog is large
+// enough or old enough.
 func TestNone(t *testing.T) {
 	m := newMem(t)
 	f := vfs.NewFault(m)
@@ -95,7 +96,7 @@ func TestNone(t *testing.T) {
 	c := newClock()
 	opts := testOptions(f)
 	opts.Now = c.Now
-	l := newQuiet(t, opts, 7)
+	l := newManualLog(t, opts, 7)
 	want := [][]byte{recordOf(1, 100)}
 	appendCommit(t, l, want[0], None)
 	require.Equal(t, writeIdle, l.tick())
@@ -109,28 +110,28 @@ func TestNone(t *testing.T) {
 		want = append(want, recordOf(seq, 10_000))
 		appendCommit(t, l, want[len(want)-1], None)
 	}
-	require.Equal(t, writeIdle, l.tick(), "whole pages are written, the last one waits for its time")
-	require.Less(t, l.Metrics().Backlog, int64(mergeBytes+mergeBytes/2), "a record that is cut, and one that may yet grow")
+	require.Equal(t, writeIdle, l.tick(), "full pages are written now, and the partial page after writeIdle")
+	require.Less(t, l.Metrics().Backlog, int64(mergeBytes+mergeBytes/2), "only a partly written record and a record that is open for merging may remain")
 	c.advance(writeIdle)
 	l.tick()
 	requireRecords(t, m.CrashKeepAll(), 7, want)
 	require.Zero(t, syncs.Calls())
 
-	// Rotation syncs what it seals, in the background.
+	// After a rotation, the background goroutine syncs the sealed segment.
 	require.NoError(t, l.Rotate(8, nil))
 	require.Zero(t, syncs.Calls())
 	l.tick()
 	require.Equal(t, 1, syncs.Calls())
 	requireRecords(t, m.CrashLoseUnsynced(), 7, want)
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestBacklogBound: without a background goroutine Append itself keeps the bound, of bytes as they were
-// appended, however short they become.
+// TestBacklogBound checks that Append enforces the backlog limit without the background goroutine.
+// The limit counts uncompressed bytes, however well the records compress.
 func TestBacklogBound(t *testing.T) {
 	for _, noise := range []int{1 << 30, 10_000, 40} {
 		m := newMem(t)
-		l := newQuiet(t, testOptions(m), 7)
+		l := newManualLog(t, testOptions(m), 7)
 		var want [][]byte
 		rng := rand.New(rand.NewPCG(3, 4))
 		for i := range 300 {
@@ -146,7 +147,7 @@ func TestBacklogBound(t *testing.T) {
 			if i%10 > 0 {
 				continue
 			}
-			// A killed process loses at most the backlog.
+			// A process crash loses at most the backlog.
 			lost := int64(0)
 			recs, _ := readSegment(t, m.CrashKeepAll(), 7)
 			for _, rec := range want[len(recs):] {
@@ -155,15 +156,16 @@ func TestBacklogBound(t *testing.T) {
 			require.LessOrEqual(t, lost, int64(1<<20), "noise %d, record %d", noise, i)
 		}
 		require.NotZero(t, l.Metrics().Stalls)
-		require.NoError(t, l.shut())
+		require.NoError(t, l.shutdown())
 		requireRecords(t, m, 7, want)
 	}
 }
 
-// TestBacklogBoundWhileWriting appends beside a write that does not end: what it writes is not in the file.
+// TestBacklogBoundWhileWriting appends while a write is blocked. The records in that write must
+// still count toward the backlog.
 func TestBacklogBoundWhileWriting(t *testing.T) {
 	fault := vfs.NewFault(newMem(t))
-	l := newQuiet(t, testOptions(fault), 7)
+	l := newManualLog(t, testOptions(fault), 7)
 	reached, open := make(chan struct{}, 1000), make(chan struct{})
 	fault.SetSleep(func(time.Duration) {
 		reached <- struct{}{}
@@ -197,16 +199,17 @@ func TestBacklogBoundWhileWriting(t *testing.T) {
 	require.LessOrEqual(t, acked.Load(), int64(1<<20))
 	close(open)
 	<-done
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestStoppedDevice: while the device does nothing, commits of PerSecond go on for a second, as far as memory allows.
+// TestStoppedDevice checks that PerSecond commits continue while the device is unresponsive, until
+// the backlog reaches backlogSynced.
 func TestStoppedDevice(t *testing.T) {
 	fault := vfs.NewFault(newMem(t))
 	c := newClock()
 	opts := testOptions(fault)
 	opts.Now = c.Now
-	l := newQuiet(t, opts, 7)
+	l := newManualLog(t, opts, 7)
 	reached, open := make(chan struct{}, 1000), make(chan struct{})
 	fault.SetSleep(func(time.Duration) {
 		reached <- struct{}{}
@@ -239,18 +242,18 @@ func TestStoppedDevice(t *testing.T) {
 	close(open)
 	<-appended
 	<-ticked
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 	requireRecords(t, fault, 7, want)
 }
 
-// TestSealingGrace: while a sealed segment is being synced more may be appended, but not for
-// longer than the grace.
+// TestSealingGrace checks that the backlog limit is higher while a sealed segment is being synced,
+// but only for sealGrace.
 func TestSealingGrace(t *testing.T) {
-	g := newGate(newMem(t))
+	g := newSyncGate(newMem(t))
 	c := newClock()
 	opts := testOptions(g)
 	opts.Now = c.Now
-	l := newQuiet(t, opts, 7)
+	l := newManualLog(t, opts, 7)
 	appendCommit(t, l, recordOf(1, 100), None)
 	require.NoError(t, l.Rotate(8, nil))
 	ticked := make(chan struct{})
@@ -264,14 +267,15 @@ func TestSealingGrace(t *testing.T) {
 	go func() { _, err := l.Append(recordOf(9999, 100), None); appended <- err }()
 	await(l, func() bool { return l.metrics.Stalls == 1 })
 	require.Empty(t, appended)
-	g.openUp()
+	g.stopBlocking()
 	seal <- nil
 	require.NoError(t, <-appended)
 	<-ticked
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestBackground lets the real goroutine do it; only that it happens is checked, not when.
+// TestBackground checks that the real background goroutine eventually writes or syncs a record. It
+// does not check the timing.
 func TestBackground(t *testing.T) {
 	for _, p := range []Policy{PerSecond, None} {
 		m := newMem(t)
@@ -291,8 +295,8 @@ func TestBackground(t *testing.T) {
 	}
 }
 
-// TestManyWriters appends and commits from 16 goroutines, rotates and releases meanwhile, and
-// reads everything back.
+// TestManyWriters appends and commits from 16 goroutines while the log rotates, and then reads all
+// records back.
 func TestManyWriters(t *testing.T) {
 	m := newMem(t)
 	opts := testOptions(m)
@@ -345,18 +349,19 @@ func TestManyWriters(t *testing.T) {
 	require.Greater(t, met.GroupedCommits, uint64(0))
 }
 
-// TestRecycledStaleRecords is the recycled log's trap: the old life's records lie in one piece
-// behind the new one's, some at offsets where the reader looks next. Each length of the new
-// life must end cleanly. The control reads the same file under the old number.
+// TestRecycledStaleRecords checks that a reader ignores stale records in a recycled file. They
+// remain intact after the new records, and some start exactly at the offset that the reader tries
+// next. The segment must end cleanly for any number of new records. To show that the test covers
+// this case, it also reads the stale data with the old log number.
 func TestRecycledStaleRecords(t *testing.T) {
 	stale, garbage := 0, 0
 	for n := range 40 {
 		m := newMem(t)
-		l := newQuiet(t, testOptions(m), 7)
+		l := newManualLog(t, testOptions(m), 7)
 		for i := range 60 {
 			appendCommit(t, l, recordOf(uint64(i+1), 3000), []Policy{PerWrite, None}[n/2%2])
 		}
-		l.current().waited = true // else it is not recycled
+		l.current().hadSyncWaiter = true // required for recycling
 		require.NoError(t, l.Rotate(8, nil))
 		appendCommit(t, l, recordOf(100, 100), PerWrite)
 		require.NoError(t, l.Release(7))
@@ -371,17 +376,18 @@ func TestRecycledStaleRecords(t *testing.T) {
 			require.EqualValues(t, 1, l.Metrics().Recycled)
 			after := m.CrashKeepAll()
 			requireRecords(t, after, 9, want)
-			state := endOf(t, after, 9)
+			state := classifyTail(t, after, 9)
 			stale, garbage = stale+state[0], garbage+state[1]
 		}
-		require.NoError(t, l.shut())
+		require.NoError(t, l.shutdown())
 	}
-	require.NotZero(t, stale, "no file ended at a record of its former life: the detection was not tested")
-	require.NotZero(t, garbage, "no file ended in the middle of such a record")
+	require.NotZero(t, stale, "no segment ended at the start of a stale record, so that case was not tested")
+	require.NotZero(t, garbage, "no segment ended in the middle of a stale record, so that case was not tested")
 }
 
-// endOf tells what lies behind the last record of a live, recycled segment.
-func endOf(t *testing.T, m vfs.FS, num uint64) (stale [2]int) {
+// classifyTail inspects the bytes after the last record of an unfinished, recycled segment. It
+// returns {1, 0} for an intact stale record, {0, 1} for other nonzero data and {0, 0} for zeros.
+func classifyTail(t *testing.T, m vfs.FS, num uint64) (stale [2]int) {
 	r, err := OpenReader(m, segmentPath(num), num)
 	require.NoError(t, err)
 	for err == nil {
@@ -408,11 +414,11 @@ func endOf(t *testing.T, m vfs.FS, num uint64) (stale [2]int) {
 	return [2]int{}
 }
 
-// TestRecycledTornRename: a crash at the moment of reuse leaves the old life under the new
-// name, or under the old one, and neither reader takes anything from it that is not its own.
+// TestRecycledTornRename crashes while a file is being recycled. The old records then survive under
+// either the old or the new name. A reader must return them only under the old name.
 func TestRecycledTornRename(t *testing.T) {
 	m := newMem(t)
-	l := newQuiet(t, testOptions(m), 7)
+	l := newManualLog(t, testOptions(m), 7)
 	appendCommit(t, l, recordOf(1, 3000), PerWrite)
 	require.NoError(t, l.Rotate(8, nil))
 	appendCommit(t, l, recordOf(2, 3000), PerWrite)
@@ -438,5 +444,5 @@ func TestRecycledTornRename(t *testing.T) {
 	})
 	appendCommit(t, l, recordOf(3, 3000), PerWrite)
 	require.True(t, sawNew && sawOld)
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }

@@ -6,33 +6,34 @@ import (
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
-// What is appended waits in its segment's queue until whoever owns the write stage frames it: so
-// small records are merged into one that is worth compressing, and nobody who appends waits for that.
+// Appended records wait in their segment's queue until the owner of the write stage frames them.
+// The queue lets the log merge small records into one that is worth compressing, and it keeps
+// compression out of Append.
 //
-//	Append -> queue -> [merge] -> frameQueue -> [compress] -> fragments in the chunks -> write
+//	Append -> queue -> [merge] -> frameQueue -> [compress] -> fragments in chunks -> write
 
 const (
-	// mergeBytes is how long the records are that Options.Merge makes, at most.
+	// mergeBytes is the maximum length of a record that Options.Merge produces.
 	mergeBytes = 64 << 10
-	// pieceBytes is how much of a record is compressed at a time.
+	// pieceBytes is the maximum number of bytes of a record that go into one zstd frame.
 	pieceBytes = 256 << 10
 )
 
-// queued is a record on its way into the file.
-type queued struct {
-	rec    []byte
-	stored bool // not to be compressed: somebody waits for it
+// queuedRecord is a record that has been appended but not yet framed.
+type queuedRecord struct {
+	rec          []byte
+	uncompressed bool // skip compression, because a caller will wait for the record
 }
 
-// enqueue adds a copy of rec to the queue of s, merged with the record before it where that goes.
+// enqueue adds a copy of rec to the queue of s. It merges rec into the previous record if possible.
 func (l *Log) enqueue(s *segment, rec []byte, p Policy) {
 	s.records++
-	stored := p == PerWrite
+	uncompressed := p == PerWrite
 	if n := len(s.queue); n > 0 && l.opts.Merge != nil && len(s.queue[n-1].rec)+len(rec) <= mergeBytes {
 		last := &s.queue[n-1]
 		if merged, ok := l.opts.Merge(last.rec, rec); ok {
 			l.unwritten += int64(len(merged) - len(last.rec))
-			last.rec, last.stored = merged, last.stored || stored
+			last.rec, last.uncompressed = merged, last.uncompressed || uncompressed
 			return
 		}
 	}
@@ -42,11 +43,12 @@ func (l *Log) enqueue(s *segment, rec []byte, p Policy) {
 		size = max(size, mergeBytes)
 	}
 	buf := vfs.GetBuffer(max(size, 1))
-	s.queue = append(s.queue, queued{append(buf[:0], rec...), stored})
+	s.queue = append(s.queue, queuedRecord{append(buf[:0], rec...), uncompressed})
 }
 
-// frameQueue frames what is queued in s; but the last record, where more may yet be merged into it,
-// only if all is set. The caller owns the write stage; the lock is released meanwhile.
+// frameQueue frames the queued records of s. Unless all is true, it leaves a short last record in
+// the queue, so that later records can be merged into it. The caller owns the write stage and holds
+// l.mu, which frameQueue releases while it works.
 func (l *Log) frameQueue(s *segment, all bool) {
 	n := len(s.queue)
 	if !all && n > 0 && len(s.queue[n-1].rec) < mergeBytes/2 {
@@ -59,8 +61,8 @@ func (l *Log) frameQueue(s *segment, all bool) {
 	s.queue = append(l.spareQueue[:0], s.queue[n:]...)
 	l.mu.Unlock()
 	for i := range taken {
-		_ = l.frame(s, taken[i].rec, taken[i].stored, nil) // only spilling fails
-		s.framed = append(s.framed, framed{end: s.tail, bytes: int64(len(taken[i].rec))})
+		_ = l.frame(s, taken[i].rec, taken[i].uncompressed, nil) // cannot fail if spill is nil
+		s.framed = append(s.framed, framedRecord{end: s.tail, bytes: int64(len(taken[i].rec))})
 		vfs.PutBuffer(taken[i].rec)
 	}
 	clear(taken)
@@ -68,10 +70,10 @@ func (l *Log) frameQueue(s *segment, all bool) {
 	l.spareQueue = taken
 }
 
-// frame appends a record to s: fragments of rec itself, or of zstd frames that hold it. spill, which
-// may be nil, is called after each fragment, and its first error ends the work. The caller owns the
-// write stage.
-func (l *Log) frame(s *segment, rec []byte, stored bool, spill func() error) error {
+// frame appends rec to the chunks of s as fragments, first encoding it as zstd frames if the log is
+// compressed. If spill is not nil, frame calls it after each fragment and returns its first error.
+// The caller owns the write stage.
+func (l *Log) frame(s *segment, rec []byte, uncompressed bool, spill func() error) error {
 	l.lastLen = copy(l.last[:], rec)
 	for first, more := true, true; more; {
 		piece := rec
@@ -80,7 +82,7 @@ func (l *Log) frame(s *segment, rec []byte, stored bool, spill func() error) err
 		}
 		rec = rec[len(piece):]
 		more = len(rec) > 0
-		for out, rest := l.encode(piece, stored), true; rest; first = false {
+		for out, rest := l.encode(piece, uncompressed), true; rest; first = false {
 			out, rest = l.fragment(s, first, !more, out)
 			if spill == nil {
 				continue
@@ -93,15 +95,15 @@ func (l *Log) frame(s *segment, rec []byte, stored bool, spill func() error) err
 	return nil
 }
 
-// encode returns what stands in the file for a piece of a record, valid until the next call.
-func (l *Log) encode(piece []byte, stored bool) []byte {
+// encode returns the stored form of one piece of a record. The result is valid until the next call.
+func (l *Log) encode(piece []byte, uncompressed bool) []byte {
 	if !l.opts.Compress {
 		return piece
 	}
-	if !stored && l.futile.try() {
+	if !uncompressed && l.backoff.shouldTry() {
 		out, err := zstd.Compress(l.scratch[:0], piece, zstdLevel, nil)
 		l.scratch = out[:0]
-		if l.futile.note(err == nil && len(out) < len(piece)-len(piece)/16) {
+		if l.backoff.observe(err == nil && len(out) < len(piece)-len(piece)/16) {
 			return out
 		}
 	}
@@ -109,58 +111,60 @@ func (l *Log) encode(piece []byte, stored bool) []byte {
 	return l.scratch
 }
 
-// futile spares the time of compressing what does not get shorter: after each piece in a row that did
-// not, twice as many are stored without a try, up to maxUntried.
-type futile struct{ rest, next int }
+// compressionBackoff avoids spending CPU on incompressible data. After a piece fails to shrink, the
+// following pieces are stored without an attempt. The number of skipped pieces doubles with each
+// consecutive failure, up to maxSkippedPieces.
+type compressionBackoff struct{ remaining, interval int }
 
-const maxUntried = 32
+const maxSkippedPieces = 32
 
-func (f *futile) try() bool {
-	f.rest--
-	return f.rest < 0
+func (f *compressionBackoff) shouldTry() bool {
+	f.remaining--
+	return f.remaining < 0
 }
 
-// note takes the outcome of a try and returns it.
-func (f *futile) note(worthIt bool) bool {
-	if worthIt {
-		*f = futile{}
+// observe records whether a compression attempt saved enough space, and returns its argument.
+func (f *compressionBackoff) observe(shrank bool) bool {
+	if shrank {
+		*f = compressionBackoff{}
 		return true
 	}
-	f.next = min(max(1, 2*f.next), maxUntried)
-	f.rest = f.next
+	f.interval = min(max(1, 2*f.interval), maxSkippedPieces)
+	f.remaining = f.interval
 	return false
 }
 
-// zstdLevel is the fastest of the ordinary levels: on values that halve it takes 0.5 ms for a
-// mebibyte with libzstd and 1 ms with the Go implementation, a tenth of what the flush takes for them.
+// zstdLevel is the fastest of zstd's standard levels. At this level, compressing the log costs a
+// small fraction of the CPU time that flushing the same data does.
 const zstdLevel = 1
 
-// fragment frames of rec, which is the end of its record if last is set, what the block at the tail
-// of s takes.
+// fragment appends one fragment to s, with as much of rec as fits in the current block, and returns
+// the remainder. first and last indicate whether rec is the start and the end of its record.
 func (l *Log) fragment(s *segment, first, last bool, rec []byte) (rest []byte, more bool) {
 	if s.tail == 0 && l.opts.Compress {
-		s.tail += int64(len(record.AppendCompression(s.room()[:0])))
+		s.tail += int64(len(record.AppendCompression(s.blockSpace()[:0])))
 	}
-	room := s.room()
-	if n := record.TrailerLen(record.BlockSize-len(room), true); n > 0 {
-		clear(room)
+	space := s.blockSpace()
+	if n := record.TrailerLen(record.BlockSize-len(space), true); n > 0 {
+		clear(space)
 		s.tail += int64(n)
-		room = s.room()
+		space = s.blockSpace()
 	}
-	n := min(len(rec), len(room)-record.RecyclableHeaderLen)
+	n := min(len(rec), len(space)-record.RecyclableHeaderLen)
 	last = last && n == len(rec)
-	if left := len(room) - record.RecyclableHeaderLen - n; !last && (left > 0 && left < record.RecyclableHeaderLen ||
-		l.opts.Compress && len(room) == record.BlockSize) {
-		// RocksDB would lose the record: see package record. What is left has room for another header.
-		n = min((n+1)/2, len(room)-2*record.RecyclableHeaderLen-1)
+	if left := len(space) - record.RecyclableHeaderLen - n; !last && (left > 0 && left < record.RecyclableHeaderLen ||
+		l.opts.Compress && len(space) == record.BlockSize) {
+		// RocksDB would lose a record with this fragment layout (see package record). Shorten the
+		// fragment so that the block has room for another header.
+		n = min((n+1)/2, len(space)-2*record.RecyclableHeaderLen-1)
 	}
-	out := record.AppendFragment(room[:0], uint32(s.num), true, first, last, rec[:n])
+	out := record.AppendFragment(space[:0], uint32(s.num), true, first, last, rec[:n])
 	s.tail += int64(len(out))
 	return rec[n:], n < len(rec)
 }
 
-// pad makes the tail of s a multiple of the page, with zeros where the block has no room for a
-// header and with a filler everywhere else. The caller owns the write stage and holds the lock.
+// pad advances the tail of s to a page boundary. It writes zeros if the block has no room for
+// another header, and a padding record otherwise. The caller owns the write stage and holds l.mu.
 func (l *Log) pad(s *segment) {
 	gap := int((l.page - s.tail%l.page) % l.page)
 	if gap == 0 {
@@ -169,32 +173,33 @@ func (l *Log) pad(s *segment) {
 	at := int(s.tail % record.BlockSize)
 	before := s.tail
 	if record.TrailerLen(at, true) == gap {
-		clear(s.room())
+		clear(s.blockSpace())
 		s.tail += int64(gap)
 	} else {
-		around := 0
+		overhead := 0
 		if l.opts.Compress {
-			around = zstd.StoredLen(0)
+			overhead = zstd.StoredLen(0)
 		}
-		size := fillerPayload(at, gap, int(l.page), l.opts.MinPadding+around) - around
-		filler := l.encode(l.opts.Padding(size, l.last[:l.lastLen], s.synced), true)
+		size := paddingPayloadLen(at, gap, int(l.page), l.opts.MinPadding+overhead) - overhead
+		padding := l.encode(l.opts.Padding(size, l.last[:l.lastLen], s.synced), true)
 		for first, more := true, true; more; first = false {
-			filler, more = l.fragment(s, first, true, filler)
+			padding, more = l.fragment(s, first, true, padding)
 		}
 	}
 	l.metrics.PaddingBytes += uint64(s.tail - before)
 }
 
-// fillerPayload returns how long a record must be, framed at offset at of a block, to end where
-// the page ends, gap bytes further on; or one page later where that would be less than least.
-func fillerPayload(at, gap, page, least int) int {
+// paddingPayloadLen returns the payload length of a record that starts at block offset at and ends
+// exactly at the page boundary gap bytes later. If that length is less than minLen, it returns the
+// length that ends one page later.
+func paddingPayloadLen(at, gap, page, minLen int) int {
 	for {
-		// A record of n bytes takes one header more for each block that it enters.
+		// The record needs one header, plus one for each additional block that it enters.
 		n := gap - record.RecyclableHeaderLen
 		if over := at + gap - record.BlockSize; over > 0 {
 			n -= record.RecyclableHeaderLen * ((over + record.BlockSize - 1) / record.BlockSize)
 		}
-		if n >= least {
+		if n >= minLen {
 			return n
 		}
 		gap += page

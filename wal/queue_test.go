@@ -10,14 +10,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/record"
 )
 
-// TestWhatIsCompressed: small records that nobody waits for are merged and compressed, those that
-// somebody waits for are stored.
-func TestWhatIsCompressed(t *testing.T) {
+// TestCompressionByPolicy checks that small records are merged under every policy, and that they
+// are compressed unless they were appended with PerWrite.
+func TestCompressionByPolicy(t *testing.T) {
 	for _, p := range []Policy{PerWrite, PerSecond, None} {
 		m := newMem(t)
 		opts := testOptions(m)
 		opts.Compress, opts.Merge = true, batch.Merge
-		l := newQuiet(t, opts, 7)
+		l := newManualLog(t, opts, 7)
 		total := 0
 		for seq := uint64(1); seq <= 1000; seq++ {
 			rec := recordOf(seq, 400)
@@ -39,21 +39,22 @@ func TestWhatIsCompressed(t *testing.T) {
 		}
 		require.Equal(t, io.EOF, err)
 		require.NoError(t, r.Close())
-		require.Equal(t, (total+mergeBytes-1)/mergeBytes+1, records, "merged, and a filler")
+		require.Equal(t, (total+mergeBytes-1)/mergeBytes+1, records, "want the merged records plus one padding record")
 		written := int(l.Metrics().Bytes)
 		if p == PerWrite {
 			require.Greater(t, written, total*9/10)
 		} else {
 			require.Less(t, written, total/2)
 		}
-		require.NoError(t, l.shut())
+		require.NoError(t, l.shutdown())
 	}
 }
 
-// TestNoZerosInARecord: wherever in a block a piece of a record begins, and however short it is, the block is
-// either filled or has room for another header behind it. No zstd frame is shorter than 13 bytes.
+// TestNoZerosInARecord checks that no zero trailer separates the fragments of a record. For any
+// offset and length of a piece, each fragment must either fill its block or leave room for another
+// header. The shortest zstd frame has 13 bytes.
 func TestNoZerosInARecord(t *testing.T) {
-	l := newQuiet(t, testOptions(newMem(t)), 7)
+	l := newManualLog(t, testOptions(newMem(t)), 7)
 	s := l.current()
 	for size := 13; size < 80; size++ {
 		for at := record.BlockSize - 120; at <= record.BlockSize-record.RecyclableHeaderLen; at++ {
@@ -62,28 +63,29 @@ func TestNoZerosInARecord(t *testing.T) {
 			for more := true; more; {
 				rest, more = l.fragment(s, false, false, rest)
 				if left := record.BlockSize - int(s.tail%record.BlockSize); left < record.RecyclableHeaderLen {
-					t.Fatalf("a piece of %d bytes at %d leaves %d bytes of the block", size, at, left)
+					t.Fatalf("a piece of %d bytes at offset %d leaves %d bytes in the block, too few for a header", size, at, left)
 				}
 			}
 		}
 	}
 	s.tail = 0
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestFutile: what does not get shorter is tried ever more rarely, and a success forgets that.
-func TestFutile(t *testing.T) {
-	var f futile
+// TestCompressionBackoff checks that attempts become exponentially rarer after failures, and that
+// one success resets the backoff.
+func TestCompressionBackoff(t *testing.T) {
+	var f compressionBackoff
 	var tries []int
 	for i := range 200 {
-		if f.try() {
+		if f.shouldTry() {
 			tries = append(tries, i)
-			f.note(false)
+			f.observe(false)
 		}
 	}
 	require.Equal(t, []int{0, 2, 5, 10, 19, 36, 69, 102, 135, 168}, tries)
-	for !f.try() {
+	for !f.shouldTry() {
 	}
-	require.True(t, f.note(true))
-	require.True(t, f.try())
+	require.True(t, f.observe(true))
+	require.True(t, f.shouldTry())
 }

@@ -11,27 +11,28 @@ import (
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
-// TornError says that the log ends in a record that is not whole, or has a hole, above
-// everything that is known to have been synced: what a crash may leave. All records before
-// Offset are good.
+// TornError reports that a segment ends in an incomplete record or has a gap, at an offset that is
+// not known to have been synced. A crash can leave a segment in this state. All records before
+// Offset are intact.
 type TornError = record.TornError
 
 const readBytes = 1 << 20
 
-// Reader reads the records of one segment, ours or RocksDB's own, fillers included. It belongs
-// to one goroutine.
+// Reader reads the records of one segment, written by this package or by RocksDB. It also returns
+// padding records. A Reader is not safe for concurrent use.
 type Reader struct {
-	// Mark, when set, tells for a record whether it is a filler that says up to which offset
-	// the segment had been synced. Without it no damage counts as corruption.
+	// ParseSyncMark, if not nil, reports whether rec is a padding record with a sync mark, and
+	// returns the offset up to which the segment had been synced. Without sync marks, Next never
+	// reports damaged fragments as corruption.
 	ParseSyncMark func(rec []byte) (syncedTo int64, ok bool)
 
 	name   string
 	file   vfs.File
-	src    *source
+	src    *alignedReader
 	rec    *record.Reader
-	plain  []byte // the last record where it was compressed
-	end    int64  // of the last record
-	synced int64  // the highest mark
+	plain  []byte // buffer for the last decompressed record
+	end    int64  // end offset of the last record returned
+	synced int64  // highest sync mark seen
 	err    error
 }
 
@@ -43,24 +44,24 @@ func OpenReader(fs vfs.FS, path string, num uint64) (*Reader, error) {
 	}
 	size, err := f.Size()
 	if err != nil {
-		_ = f.Close() // it was only read
+		_ = f.Close() // the file is read-only
 		return nil, err
 	}
-	src := &source{file: f, size: size, buf: vfs.GetBuffer(readBytes)}
+	src := &alignedReader{file: f, size: size, buf: vfs.GetBuffer(readBytes)}
 	return &Reader{name: path, file: f, src: src, rec: record.NewLogReader(src, path, num)}, nil
 }
 
-// Next returns the next record, which stays valid until the next call, and the offset at which
-// its frame starts. The error is sticky:
+// Next returns the next record and the file offset of its first fragment. The record is valid until
+// the next call. Once Next has returned an error, it keeps returning that error:
 //
-//   - io.EOF: the clean end, before the end of the file, zeros, or what a former life of the
-//     file left.
-//   - *TornError: damage, or zeros that records follow, above the highest mark in the file.
-//   - *corrupt.Error: the same below the highest mark: what is missing had been synced. Or a whole
-//     record that does not decompress.
-//   - *record.UnsupportedError, or an error of the file.
+//   - io.EOF means a clean end: the end of the file, zeros, or stale data in a recycled file.
+//   - *TornError means damage, or zeros followed by more records, at or above the highest sync mark
+//     in the file.
+//   - *corrupt.Error means the same below the highest sync mark, so durable data was lost. It is
+//     also returned for an intact record that fails to decompress.
+//   - Any other error is a *record.UnsupportedError or an I/O error.
 //
-// To judge damage the rest of the file is read.
+// To classify damage, Next scans the rest of the file for sync marks.
 func (r *Reader) Next() (rec []byte, offset int64, err error) {
 	if r.err != nil {
 		return nil, 0, r.err
@@ -70,18 +71,19 @@ func (r *Reader) Next() (rec []byte, offset int64, err error) {
 		rec, err = r.decode(rec)
 	}
 	if err != nil {
-		r.err = r.verdict(err)
+		r.err = r.classify(err)
 		return nil, 0, r.err
 	}
-	r.note(rec)
+	r.observeSyncMark(rec)
 	r.end = r.rec.End()
 	return rec, r.rec.Offset(), nil
 }
 
-// decode returns what the record that was just read holds.
+// decode decompresses the record that was just read, if it is compressed.
 func (r *Reader) decode(rec []byte) ([]byte, error) {
 	compressed := r.rec.Compressed()
-	// Behind a damaged start, where a log says that it is compressed, its records still look so.
+	// If the start of the file is damaged, the record that announces compression is lost. In that
+	// case, recognize compressed records by the zstd magic number.
 	if !compressed && (r.end > 0 || !zstd.Starts(rec)) {
 		return rec, nil
 	}
@@ -93,14 +95,14 @@ func (r *Reader) decode(rec []byte) ([]byte, error) {
 	if !compressed {
 		return rec, nil
 	}
-	return nil, corrupt.Errorf(r.name, r.rec.Offset(), "the checksum is right, but the record does not decompress: %v", err)
+	return nil, corrupt.Errorf(r.name, r.rec.Offset(), "record has a valid checksum but cannot be decompressed: %v", err)
 }
 
-// MaxRecord is the length in bytes of the longest compressed record that a Reader returns. Whoever
-// appends keeps to it.
+// MaxRecord is the maximum decompressed length of a record that a Reader accepts, in bytes. Callers
+// must not append longer records to a compressed log.
 const MaxRecord = 1 << 30
 
-func (r *Reader) note(rec []byte) {
+func (r *Reader) observeSyncMark(rec []byte) {
 	if r.ParseSyncMark == nil {
 		return
 	}
@@ -109,21 +111,23 @@ func (r *Reader) note(rec []byte) {
 	}
 }
 
-// verdict judges the first error of the walk by what the rest of the file holds.
-func (r *Reader) verdict(err error) error {
+// classify turns the first error from the record reader into the error that Next returns. It scans
+// the rest of the file for intact records and sync marks.
+func (r *Reader) classify(err error) error {
 	var torn *TornError
 	if err != io.EOF && !errors.As(err, &torn) {
 		return err
 	}
-	bad, reason, alien := r.end, "no record", r.rec.Alien()
+	bad, reason, stale := r.end, "missing record", r.rec.Alien()
 	bad += int64(record.TrailerLen(int(bad%record.BlockSize), r.rec.Recyclable()))
 	if torn != nil {
 		bad, reason = torn.Offset, torn.Reason
 	}
 	follows := int64(-1)
 	for {
-		// Records that follow a sync start at a page, and blocks start with a frame. Anywhere
-		// else what looks like a record may be part of a value.
+		// Resume only at page boundaries, where the records after a sync and the first fragment of
+		// each block start. At any other offset, bytes that look like a record could be part of a
+		// value.
 		found, err := r.rec.Resync(minPage)
 		if err != nil {
 			return err
@@ -134,13 +138,13 @@ func (r *Reader) verdict(err error) error {
 		for {
 			rec, err := r.rec.Next()
 			if err != nil {
-				break // Resync tells whether the file could not be read
+				break // if this was an I/O error, Resync reports it
 			}
 			if follows < 0 {
 				follows = r.rec.Offset()
 			}
 			if rec, err = r.decode(rec); err == nil {
-				r.note(rec)
+				r.observeSyncMark(rec)
 			}
 		}
 	}
@@ -148,41 +152,41 @@ func (r *Reader) verdict(err error) error {
 	case bad < r.synced:
 		return corrupt.Errorf(r.name, bad, "%s, but everything below %#x had been synced", reason, r.synced)
 	case follows >= 0:
-		return &TornError{File: r.name, Offset: bad, Reason: fmt.Sprintf("%s, but one follows at %#x", reason, follows)}
-	case torn == nil || alien && r.rec.Recyclable() && bad%minPage == 0:
+		return &TornError{File: r.name, Offset: bad, Reason: fmt.Sprintf("%s, but an intact record follows at offset %#x", reason, follows)}
+	case torn == nil || stale && r.rec.Recyclable() && bad%minPage == 0:
 		return io.EOF
 	}
 	return torn
 }
 
-// End returns where the last record that Next returned ends. After an error that record is the
-// last one before it.
+// End returns the end offset of the last record that Next returned successfully.
 func (r *Reader) End() int64 { return r.end }
 
-// SyncedTo returns the highest mark seen; after an error, the highest in the file.
+// SyncedTo returns the highest sync mark read so far. After Next has reached the end of the log or
+// found damage, it is the highest sync mark in the file.
 func (r *Reader) SyncedTo() int64 { return r.synced }
 
-// Close closes the file. The last record stays valid.
+// Close closes the file. The last record that Next returned remains valid.
 func (r *Reader) Close() error {
 	vfs.PutBuffer(r.src.buf)
-	r.src.buf, r.src.have = nil, nil
+	r.src.buf, r.src.unread = nil, nil
 	if r.err == nil {
 		r.err = ErrClosed
 	}
 	return r.file.Close()
 }
 
-// source reads a file from its start in large aligned pieces.
-type source struct {
-	file vfs.File
-	size int64
-	at   int64 // of the next piece
-	buf  []byte
-	have []byte // read and not yet handed out
+// alignedReader reads a file sequentially in large pieces that are aligned for direct I/O.
+type alignedReader struct {
+	file   vfs.File
+	size   int64
+	at     int64 // file offset of the next piece
+	buf    []byte
+	unread []byte // part of buf that Read has not returned yet
 }
 
-func (s *source) Read(p []byte) (int, error) {
-	if len(s.have) == 0 {
+func (s *alignedReader) Read(p []byte) (int, error) {
+	if len(s.unread) == 0 {
 		n := min(int64(len(s.buf)), s.size-s.at)
 		if n <= 0 {
 			return 0, io.EOF
@@ -191,9 +195,9 @@ func (s *source) Read(p []byte) (int, error) {
 			return 0, err
 		}
 		s.at += n
-		s.have = s.buf[:n]
+		s.unread = s.buf[:n]
 	}
-	n := copy(p, s.have)
-	s.have = s.have[n:]
+	n := copy(p, s.unread)
+	s.unread = s.unread[n:]
 	return n, nil
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// ldb runs RocksDB's tool. Where it is missing the test ends: with a line about what was
-// skipped, or, under CI=true, with a failure.
+// ldb runs RocksDB's ldb tool and returns its output. If the tool is not installed, ldb skips the
+// test with a printed notice, or fails it if CI=true.
 func ldb(t *testing.T, args ...string) string {
 	t.Helper()
 	tool := testenv.Tool(t, "ldb")
@@ -29,15 +29,15 @@ func ldb(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// rocksOptions is for a log in a real directory.
+// rocksOptions returns the options for a log in a real directory.
 func rocksOptions(dir string) Options {
 	opts := testOptions(vfs.OS(nil))
 	opts.Dir = dir
 	return opts
 }
 
-// dumpWAL returns the sequence numbers of the batches with ops that RocksDB finds in a file, in
-// order, and the rest of what it says.
+// dumpWAL runs ldb dump_wal on file. It returns the sequence numbers of the non-empty batches in
+// order, and any other output lines.
 func dumpWAL(t *testing.T, file string) (seqs []uint64, noise []string) {
 	t.Helper()
 	for _, line := range strings.Split(strings.TrimSpace(ldb(t, "dump_wal", "--walfile="+file, "--header")), "\n") {
@@ -63,11 +63,11 @@ func upTo(first, last uint64) (seqs []uint64) {
 	return seqs
 }
 
-// TestRocksDBReadsEveryGap: a filler of ours in every gap of a page, at all pages of a block and
-// at every offset around a block's end, is skipped by RocksDB, and nothing behind it is lost.
+// TestRocksDBReadsEveryGap checks that RocksDB skips padding records and reads every record after
+// them. It covers every gap size, every page of a block and every offset near the end of a block.
 func TestRocksDBReadsEveryGap(t *testing.T) {
 	dir := t.TempDir()
-	l := newQuiet(t, rocksOptions(dir), 7)
+	l := newManualLog(t, rocksOptions(dir), 7)
 	seq := uint64(0)
 	for gap := range 4096 {
 		at := int(l.current().tail)
@@ -99,26 +99,26 @@ func TestRocksDBReadsEveryGap(t *testing.T) {
 	file := filepath.Join(dir, fileName(7))
 	seqs, noise := dumpWAL(t, file)
 	require.Empty(t, noise)
-	require.Equal(t, upTo(1, seq), seqs, "the live file, preallocated")
-	require.NoError(t, l.shut())
+	require.Equal(t, upTo(1, seq), seqs, "while the file is open and preallocated")
+	require.NoError(t, l.shutdown())
 	seqs, noise = dumpWAL(t, file)
 	require.Empty(t, noise)
-	require.Equal(t, upTo(1, seq), seqs, "the closed file")
+	require.Equal(t, upTo(1, seq), seqs, "after the file is closed")
 }
 
-// TestRocksDBReadsLongRecords: records that take many blocks, of bytes that compress and of bytes
-// that do not, and small ones between them that may be merged.
+// TestRocksDBReadsLongRecords checks that RocksDB reads compressible and incompressible records
+// that span many blocks, with small mergeable records between them.
 func TestRocksDBReadsLongRecords(t *testing.T) {
 	dir := t.TempDir()
-	l := newQuiet(t, rocksOptions(dir), 7)
-	want := map[uint64]int{} // sequence number of the first op -> bytes
+	l := newManualLog(t, rocksOptions(dir), 7)
+	want := map[uint64]int{} // sequence number of the first operation -> record length
 	seq, last := uint64(0), uint64(0)
 	for i, size := range []int{200, 40_000, 300, 300, 65_600, 99_000, 131_000, 200_000, 33, 250_000, 262_144, 300_000, 900, 700_000, 10 << 20, 2_000_000, 50, 50} {
 		seq++
 		rec := recordOf(seq, size)
 		if i%2 == 0 {
 			for j := 60; j < len(rec); j++ {
-				rec[j] = byte(j>>4) & rec[j] // about 2:1
+				rec[j] = byte(j>>4) & rec[j] // compresses about 2:1
 			}
 		}
 		_, err := l.Append(rec, None)
@@ -144,16 +144,16 @@ func TestRocksDBReadsLongRecords(t *testing.T) {
 		}
 	}
 	require.Equal(t, want, got)
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 }
 
-// TestRocksDBReadsPieceEnds: what a long record is compressed in ends at each of the last 40 offsets of
-// a block.
+// TestRocksDBReadsPieceEnds checks that RocksDB reads a long record whose zstd frame ends at each
+// of the last 40 offsets of a block.
 func TestRocksDBReadsPieceEnds(t *testing.T) {
 	for shift := range 40 {
 		dir := t.TempDir()
-		l := newQuiet(t, rocksOptions(dir), 7)
-		// A piece of 256 KiB of noise, in frames and fragments, is 8 blocks and some 200 bytes.
+		l := newManualLog(t, rocksOptions(dir), 7)
+		// A 256 KiB piece of random data takes 8 blocks and about 200 bytes, including all headers.
 		for seq, size := range []int{record.BlockSize - 220 - shift, 2*pieceBytes + 1000, 100} {
 			_, err := l.Append(recordOf(uint64(seq+1), size), None)
 			require.NoError(t, err)
@@ -162,22 +162,23 @@ func TestRocksDBReadsPieceEnds(t *testing.T) {
 		seqs, noise := dumpWAL(t, filepath.Join(dir, fileName(7)))
 		require.Empty(t, noise, "shift %d", shift)
 		require.Equal(t, upTo(1, 3), seqs)
-		require.NoError(t, l.shut())
+		require.NoError(t, l.shutdown())
 	}
 }
 
-// TestRocksDBReadsRecycled: killed logs in recycled, preallocated files, of many lengths. Where
-// a live log has ended at a page of its former life RocksDB may say so, but reads all of it.
+// TestRocksDBReadsRecycled checks that RocksDB reads unfinished segments of various lengths in
+// recycled, preallocated files. RocksDB may report the stale data after the last record as
+// corruption, but it must return every record.
 func TestRocksDBReadsRecycled(t *testing.T) {
 	for n := 1; n <= 12; n++ {
 		dir := t.TempDir()
 		opts := rocksOptions(dir)
 		opts.SegmentBytes = 256 << 10
-		l := newQuiet(t, opts, 7)
+		l := newManualLog(t, opts, 7)
 		for i := range 60 {
 			appendCommit(t, l, recordOf(uint64(i+1), 3000), []Policy{PerWrite, None}[n%2])
 		}
-		l.current().waited = true // else it is not recycled
+		l.current().hadSyncWaiter = true // required for recycling
 		require.NoError(t, l.Rotate(8, nil))
 		appendCommit(t, l, recordOf(61, 100), PerWrite)
 		require.NoError(t, l.Release(7))
@@ -192,25 +193,25 @@ func TestRocksDBReadsRecycled(t *testing.T) {
 			require.Contains(t, line, "Corruption")
 		}
 		seqs, noise = dumpWAL(t, filepath.Join(dir, fileName(8)))
-		require.Empty(t, noise, "a sealed segment ends cleanly")
+		require.Empty(t, noise, "a sealed segment must end cleanly")
 		require.Equal(t, upTo(61, 61), seqs)
-		require.NoError(t, l.shut())
+		require.NoError(t, l.shutdown())
 	}
 }
 
-// TestRocksDBRecovers puts killed logs of ours into a database that ldb made and lets RocksDB
-// recover from them.
+// TestRocksDBRecovers writes log segments into a database that ldb created, and checks that RocksDB
+// recovers from them after a process crash and after a clean close.
 func TestRocksDBRecovers(t *testing.T) {
 	dir := t.TempDir()
 	ldb(t, "--db="+dir, "--create_if_missing", "put", "a", "b")
 	opts := rocksOptions(dir)
 	opts.SegmentBytes = 256 << 10
-	// Segment 100 gets the file of a log that RocksDB never hears of.
-	l := newQuiet(t, opts, 90)
+	// Segment 100 recycles the file of segment 90, which RocksDB never sees.
+	l := newManualLog(t, opts, 90)
 	for i := range 60 {
 		appendCommit(t, l, recordOf(uint64(i+1), 3000), None)
 	}
-	l.current().waited = true // else it is not recycled
+	l.current().hadSyncWaiter = true // required for recycling
 	require.NoError(t, l.Rotate(91, batch.AppendLogHeader(nil, 2, 0, 1)))
 	require.NoError(t, l.SyncAll())
 	require.NoError(t, l.Release(90))
@@ -238,10 +239,10 @@ func TestRocksDBRecovers(t *testing.T) {
 	for i := range 5 {
 		put(PerWrite, 100+i)
 	}
-	// Now the process is killed: a copy of the directory as it is.
+	// Simulate a process crash by copying the directory while the log is open.
 	killed := t.TempDir()
 	require.NoError(t, os.CopyFS(killed, os.DirFS(dir)))
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 	for name, db := range map[string]string{"killed": killed, "closed": dir} {
 		got := map[string]string{}
 		for _, line := range strings.Split(strings.TrimSpace(ldb(t, "--db="+db, "--hex", "scan")), "\n") {
@@ -259,7 +260,7 @@ func TestRocksDBRecovers(t *testing.T) {
 	}
 }
 
-// TestReadsRocksDBsLog reads a log that RocksDB wrote, in the legacy format.
+// TestReadsRocksDBsLog reads a log that RocksDB wrote in the legacy (non-recyclable) format.
 func TestReadsRocksDBsLog(t *testing.T) {
 	dir := t.TempDir()
 	ldb(t, "--db="+dir, "--create_if_missing", "put", "a", "b")

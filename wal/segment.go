@@ -11,60 +11,65 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// chunkBytes is the size of the buffers that records are framed in: whole blocks, so that no
-// fragment spans two.
+// chunkBytes is the size of the buffers that hold framed records. It is a multiple of the block
+// size, so no fragment spans two buffers.
 const chunkBytes = 8 * record.BlockSize
 
-// zeroAhead is how many bytes of zeros are written ahead of a log that syncs each write, into
-// blocks that were only reserved. A later sync then has no file system metadata to commit,
-// which is worth 1.4x in commits a second on ext4 (see BenchmarkDevice). Given that, RWF_DSYNC
-// was no faster there than a write and fdatasync, so the log makes do with vfs.File.
+// zeroAhead is the number of zero bytes that the log writes ahead of synchronous commits, into
+// blocks that are preallocated but have never been written. Later syncs of those blocks have no
+// file system metadata to commit, which makes them faster (see BenchmarkDevice). With zeroed
+// blocks, RWF_DSYNC is no faster on ext4 than a write and fdatasync, so the log does not use it.
 const zeroAhead = 512 << 10
 
 var zeros = vfs.AlignedBuffer(zeroAhead)
 
-// segment is one file of the log and what of it is still in memory.
+// segment is one file of the log, together with its records that are still in memory. Until the
+// segment is finished, synced and written are multiples of the page size.
 //
-//	0 ... synced ... written ... tail        offsets; the first two are multiples of the page
+//	0 ... synced ... written ... tail
 //	                 [chunks......]
 type segment struct {
 	num  uint64
 	path string
-	file vfs.File // nil before the first write and after the last
+	file vfs.File // nil until the file is opened and after it is closed
 
-	records int64    // appended so far, what is queued included
-	queue   []queued // not framed yet
+	records int64          // number of records appended, including queued ones
+	queue   []queuedRecord // records that are not framed yet
 
-	// The next five change only under the ownership of the write stage.
-	tail    int64    // end of the framed bytes
-	written int64    // end of the bytes in the file
-	synced  int64    // end of the bytes on the device
-	chunks  [][]byte // buffers for [written rounded down to chunkBytes, tail)
-	framed  []framed // what is not whole in the file; large records are not listed
+	// Only the owner of the write stage changes the next five fields, except that a group advances
+	// synced after its sync.
+	tail    int64          // end offset of the framed bytes
+	written int64          // end offset of the bytes written to the file
+	synced  int64          // end offset of the durable bytes
+	chunks  [][]byte       // buffers for [written rounded down to chunkBytes, tail)
+	framed  []framedRecord // framed records that are not completely written, except large ones
 
-	allocated int64 // length of the file
-	ready     int64 // blocks below were written at least once, not only reserved
+	allocated   int64 // length of the file
+	initialized int64 // blocks below this offset have been written, not just preallocated
 
-	waited   bool // a Commit waited for a sync of it
-	sealed   bool // nothing more is appended
-	finished bool // written, cut, synced, closed
-	released bool
+	hadSyncWaiter bool // a Commit has waited for a sync of this segment
+	sealed        bool // the segment accepts no more records
+	finished      bool // the file is written, truncated, synced and closed
+	released      bool
 }
 
-// framed is a record that is framed: bytes long as it was appended, it ends at end in the file.
-type framed struct{ end, bytes int64 }
+// framedRecord tracks a framed record for backlog accounting. end is its end offset in the file,
+// and bytes is its length before compression.
+type framedRecord struct{ end, bytes int64 }
 
-// spare is the file of a released segment. Behind its first page all is records with recyclable headers.
-type spare struct {
+// recycledFile is the file of a released segment that is kept for reuse. Every record after its
+// first page has a recyclable header.
+type recycledFile struct {
 	path string
 	size int64
 }
 
-// end is the position behind everything appended.
+// end returns the position just after the last record appended to s.
 func (s *segment) end() Position { return Position{Segment: s.num, Records: s.records} }
 
-// room returns the unused rest of the block at the tail, of which at least one byte remains.
-func (s *segment) room() []byte {
+// blockSpace returns the unused part of the block that contains the tail. The result is never
+// empty.
+func (s *segment) blockSpace() []byte {
 	i := int(s.tail/chunkBytes - s.written/chunkBytes)
 	if i == len(s.chunks) {
 		s.chunks = append(s.chunks, vfs.GetBuffer(chunkBytes))
@@ -74,7 +79,7 @@ func (s *segment) room() []byte {
 	return s.chunks[i][at:end:end]
 }
 
-// pieces returns the framed bytes [s.written, to) as they lie in the chunks.
+// pieces returns the framed bytes in [s.written, to), as one slice per chunk.
 func (s *segment) pieces(to int64) [][]byte {
 	var list [][]byte
 	base := s.written / chunkBytes
@@ -87,9 +92,9 @@ func (s *segment) pieces(to int64) [][]byte {
 	return list
 }
 
-// wrote moves written, gives up the chunks below it, and returns how many bytes of records are whole
-// in the file since.
-func (s *segment) wrote(to int64) (whole int64) {
+// advanceWritten sets s.written to the offset to and frees the chunks below it. It returns the
+// total uncompressed length of the records that have become completely written.
+func (s *segment) advanceWritten(to int64) (completed int64) {
 	n := min(to/chunkBytes-s.written/chunkBytes, int64(len(s.chunks)))
 	for _, c := range s.chunks[:n] {
 		vfs.PutBuffer(c)
@@ -98,15 +103,16 @@ func (s *segment) wrote(to int64) (whole int64) {
 	s.written = to
 	cut := 0
 	for cut < len(s.framed) && s.framed[cut].end <= to {
-		whole += s.framed[cut].bytes
+		completed += s.framed[cut].bytes
 		cut++
 	}
 	s.framed = append(s.framed[:0], s.framed[cut:]...)
-	return whole
+	return completed
 }
 
-// behind is how many bytes of framed records are not whole in the file once it is written up to to.
-func (s *segment) behind(to int64) (bytes int64) {
+// backlogAfter returns the total uncompressed length of the framed records that would remain
+// incomplete if the file were written up to the offset to.
+func (s *segment) backlogAfter(to int64) (bytes int64) {
 	for _, f := range s.framed {
 		if f.end > to {
 			bytes += f.bytes
@@ -115,8 +121,8 @@ func (s *segment) behind(to int64) (bytes int64) {
 	return bytes
 }
 
-// drop gives up the buffers and closes the file. Nobody uses either.
-func (s *segment) drop() {
+// close frees the buffers and closes the file. No other goroutine may be using them.
+func (s *segment) close() {
 	for _, c := range s.chunks {
 		vfs.PutBuffer(c)
 	}
@@ -125,13 +131,14 @@ func (s *segment) drop() {
 	}
 	s.chunks, s.queue = nil, nil
 	if s.file != nil {
-		_ = s.file.Close() // what counts was synced; what was not is lost by a failure before
+		_ = s.file.Close() // the data is already synced, or the log has already failed
 		s.file = nil
 	}
 }
 
-// makeFile creates s's file, or makes it from old, preallocates it and makes its name durable.
-func (l *Log) makeFile(s *segment, old *spare) (err error) {
+// makeFile creates the file for s, or renames old to it if old is not nil. It preallocates the file
+// and syncs the directory.
+func (l *Log) makeFile(s *segment, old *recycledFile) (err error) {
 	var f vfs.File
 	if old == nil {
 		f, err = l.opts.FS.Create(s.path, vfs.Direct)
@@ -142,17 +149,18 @@ func (l *Log) makeFile(s *segment, old *spare) (err error) {
 		return err
 	}
 	if old != nil {
-		s.allocated, s.ready = old.size, old.size-old.size%record.BlockSize
+		s.allocated, s.initialized = old.size, old.size-old.size%record.BlockSize
 	}
-	if least := l.opts.allocation(0, 0); s.allocated < least {
-		s.allocated = least
+	if minSize := l.opts.allocation(0, 0); s.allocated < minSize {
+		s.allocated = minSize
 		err = f.Preallocate(s.allocated)
 	}
 	if err == nil {
 		err = l.opts.FS.SyncDir(l.opts.Dir)
 	}
 	if err != nil {
-		// Nothing was written, but a part may be allocated, and the caller may try again and again.
+		// Remove the file. It holds no records, but it may hold preallocated space, which would
+		// accumulate if the caller kept retrying.
 		_ = f.Close()
 		_ = l.opts.FS.Remove(s.path)
 		return err
@@ -161,28 +169,29 @@ func (l *Log) makeFile(s *segment, old *spare) (err error) {
 	return nil
 }
 
-// Steps in which a segment is preallocated.
+// Limits on the size of one preallocation step, in bytes.
 const (
-	leastAllocated = 1 << 20
-	mostAllocated  = 8 << 20
+	minPreallocStep = 1 << 20
+	maxPreallocStep = 8 << 20
 )
 
-// allocation is how long to make a segment of have bytes that is to be written up to to.
+// allocation returns the size to preallocate for a file that has the size have and is about to be
+// written up to the offset to.
 func (o *Options) allocation(have, to int64) int64 {
-	n := max(have, to) + min(mostAllocated, max(leastAllocated, have))
+	n := max(have, to) + min(maxPreallocStep, max(minPreallocStep, have))
 	if to < o.SegmentBytes {
 		n = min(n, o.SegmentBytes)
 	}
 	return n
 }
 
-// openFile makes the file of the segment whose first bytes are to be written. The caller owns
-// the write stage; the lock is released meanwhile.
+// openFile creates or recycles the file for s before its first write. The caller owns the write
+// stage and holds l.mu, which openFile releases during I/O.
 func (l *Log) openFile(s *segment) error {
-	var old *spare
-	if n := len(l.free); n > 0 {
-		f := l.free[n-1]
-		l.free, old = l.free[:n-1], &f
+	var old *recycledFile
+	if n := len(l.recycled); n > 0 {
+		f := l.recycled[n-1]
+		l.recycled, old = l.recycled[:n-1], &f
 		l.metrics.Recycled++
 	}
 	l.mu.Unlock()
@@ -194,11 +203,12 @@ func (l *Log) openFile(s *segment) error {
 	return nil
 }
 
-// finish writes the rest of a sealed segment, cuts its file, syncs and closes it. The caller
-// owns the write stage; the lock is released meanwhile.
+// finish writes the remaining records of a sealed segment, and then truncates, syncs and closes its
+// file. The caller owns the write stage and holds l.mu, which finish releases while it waits or
+// performs I/O.
 func (l *Log) finish(s *segment) error {
 	for l.syncing > 0 {
-		l.slot.Wait() // for the groups that are syncing the file closed here
+		l.stageCond.Wait() // in-flight groups are still syncing the file
 	}
 	if l.err != nil {
 		return l.err
@@ -210,28 +220,29 @@ func (l *Log) finish(s *segment) error {
 		}
 	}
 	s.synced, s.finished = s.tail, true
-	s.drop()
+	s.close()
 	l.synced = s.end()
-	if !slices.ContainsFunc(l.segs, (*segment).unsettled) {
+	if !slices.ContainsFunc(l.segs, (*segment).needsFinish) {
 		l.sealingSince = time.Time{}
 	}
 	if s.released {
 		if err := l.retire(s); err != nil {
-			l.opts.Logger.Warn("log file stays behind", "file", s.path, "err", err)
+			l.opts.Logger.Warn("could not remove an obsolete WAL file", "file", s.path, "err", err)
 		}
 	}
 	return nil
 }
 
-// unsettled reports whether nothing more will be added to s but not all of it is on the device.
-func (s *segment) unsettled() bool { return s.sealed && !s.finished }
+// needsFinish reports whether s is sealed but not yet finished.
+func (s *segment) needsFinish() bool { return s.sealed && !s.finished }
 
-// writeOut brings a sealed segment to the device as it shall stay.
+// writeOut writes the last bytes of a sealed segment, truncates the file to its logical end and
+// syncs it.
 func (l *Log) writeOut(s *segment) error {
 	end := s.tail
 	padded := (end + l.page - 1) / l.page * l.page
 	if padded > end {
-		b := s.room()
+		b := s.blockSpace()
 		clear(b[:min(int64(len(b)), padded-end)])
 	}
 	if err := l.write(s, padded, false); err != nil {
@@ -246,15 +257,15 @@ func (l *Log) writeOut(s *segment) error {
 	l.mu.Lock()
 	l.metrics.Syncs++
 	if err != nil {
-		return fmt.Errorf("seal log %s: %w", s.path, err)
+		return fmt.Errorf("truncate and sync log %s: %w", s.path, err)
 	}
 	return nil
 }
 
-// Release says that no record of segment num is needed any more. Its file will become a new
-// segment's, or is removed where MaxRecycled files wait already or no Commit waited for a sync of it.
-// A segment that is still being written is released when that is done. The segment being appended to
-// cannot be released.
+// Release declares that the records of segment num are no longer needed. The log keeps the file for
+// reuse if a Commit waited for a sync of it and fewer than MaxRecycled files are kept already.
+// Otherwise it removes the file. If the segment is still being written, this happens when the
+// segment is finished. The current segment cannot be released.
 func (l *Log) Release(num uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -263,7 +274,7 @@ func (l *Log) Release(num uint64) error {
 		case s.num != num || s.released:
 			continue
 		case !s.sealed:
-			return fmt.Errorf("release log %d: it is being appended to", num)
+			return fmt.Errorf("release log %d: it is the current segment; call Rotate first", num)
 		}
 		s.released = true
 		if s.finished || l.err != nil {
@@ -274,19 +285,19 @@ func (l *Log) Release(num uint64) error {
 	return fmt.Errorf("release log %d: no such segment", num)
 }
 
-// retire keeps the file of a released segment for recycling, or removes it, and takes the
-// segment off the list. After a failure the list keeps it, since its file may be in use. The
-// lock is released while a file is removed.
+// retire removes a released segment from l.segs, and recycles or removes its file. A segment that
+// is unfinished because the log failed stays in l.segs, since its file may still be open. The
+// caller holds l.mu, which retire releases while it removes the file.
 func (l *Log) retire(s *segment) error {
 	if s.finished {
 		i := slices.Index(l.segs, s)
 		l.segs = slices.Delete(l.segs, i, i+1)
 		if s.tail == 0 {
-			return nil // there never was a file
+			return nil // the segment is empty and never had a file
 		}
-		// Where nobody waits for syncs, cheap ones are not worth the space.
-		if s.waited && l.err == nil && !l.closed && len(l.free) < l.opts.MaxRecycled {
-			l.free = append(l.free, spare{path: s.path, size: s.tail})
+		// Recycling only speeds up syncs, so it is worth the space only if commits wait for them.
+		if s.hadSyncWaiter && l.err == nil && !l.closed && len(l.recycled) < l.opts.MaxRecycled {
+			l.recycled = append(l.recycled, recycledFile{path: s.path, size: s.tail})
 			return nil
 		}
 	}
@@ -299,20 +310,21 @@ func (l *Log) retire(s *segment) error {
 	return fmt.Errorf("release log %d: %w", s.num, err)
 }
 
-// Trim gives back the space that is kept for what may come: the files for recycling, and what is
-// reserved behind the last byte written. Later writes reserve anew, so it is for a log to which
-// nobody writes. It gives up where it meets an error, which costs nothing else.
+// Trim frees the disk space that is held for future writes. It removes the files kept for recycling
+// and truncates the preallocated space of the current segment. Later writes preallocate again, so
+// Trim is meant for an idle log. If a removal or the truncation fails, Trim returns the error, and
+// the log remains usable.
 func (l *Log) Trim() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return err
 	}
-	if err := l.acquire(false); err != nil {
+	if err := l.acquireWriteStage(false); err != nil {
 		return err
 	}
-	defer l.release()
-	if err := l.removeSpares(); err != nil {
+	defer l.releaseWriteStage()
+	if err := l.removeRecycled(); err != nil {
 		return err
 	}
 	s := l.current()
@@ -323,17 +335,18 @@ func (l *Log) Trim() error {
 	err := s.file.Truncate(s.written)
 	l.mu.Lock()
 	if err != nil {
-		return fmt.Errorf("cut log %s: %w", s.path, err)
+		return fmt.Errorf("truncate log %s: %w", s.path, err)
 	}
-	s.allocated, s.ready = s.written, min(s.ready, s.written)
+	s.allocated, s.initialized = s.written, min(s.initialized, s.written)
 	return nil
 }
 
-// removeSpares removes the files kept for recycling. The lock is released meanwhile.
-func (l *Log) removeSpares() (err error) {
-	for len(l.free) > 0 && err == nil {
-		f := l.free[len(l.free)-1]
-		l.free = l.free[:len(l.free)-1]
+// removeRecycled removes the files kept for recycling. The caller holds l.mu, which removeRecycled
+// releases during I/O.
+func (l *Log) removeRecycled() (err error) {
+	for len(l.recycled) > 0 && err == nil {
+		f := l.recycled[len(l.recycled)-1]
+		l.recycled = l.recycled[:len(l.recycled)-1]
 		l.mu.Unlock()
 		err = l.opts.Remove(f.path)
 		l.mu.Lock()

@@ -8,11 +8,12 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// TestTrim gives back what is reserved, goes on, and trims again.
+// TestTrim checks that Trim frees recycled files and preallocated space, and that the log stays
+// usable after successful and failed calls.
 func TestTrim(t *testing.T) {
 	m := newMem(t)
 	fault := vfs.NewFault(m)
-	l := newQuiet(t, testOptions(fault), 7)
+	l := newManualLog(t, testOptions(fault), 7)
 	size := func(num uint64) int64 {
 		info, err := m.Stat(segmentPath(num))
 		require.NoError(t, err)
@@ -39,7 +40,7 @@ func TestTrim(t *testing.T) {
 	}
 	names, err := m.List(testDir)
 	require.NoError(t, err)
-	require.Equal(t, []string{"000009.log", "000010.log"}, names, "one is for recycling")
+	require.Equal(t, []string{"000009.log", "000010.log"}, names, "segment 9 must be kept for recycling")
 
 	remove := fault.Add(vfs.Fail(vfs.OpRemove, 0))
 	require.ErrorIs(t, l.Trim(), vfs.ErrInjected)
@@ -47,7 +48,7 @@ func TestTrim(t *testing.T) {
 	cut := fault.Add(vfs.Fail(vfs.OpTruncate, 0))
 	require.ErrorIs(t, l.Trim(), vfs.ErrInjected)
 	cut.Remove()
-	require.NoError(t, l.Err(), "nothing was lost by that")
+	require.NoError(t, l.Err(), "a failed Trim must not fail the log")
 
 	require.NoError(t, l.Trim())
 	require.Equal(t, l.current().written, size(10))
@@ -57,18 +58,18 @@ func TestTrim(t *testing.T) {
 		require.NoError(t, l.Trim())
 		require.Equal(t, l.current().written, size(10))
 	}
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 	requireRecords(t, m, 10, want)
 	require.ErrorIs(t, l.Trim(), ErrClosed)
 }
 
-// TestPreallocation: a segment's file grows in steps, and is cut in the end.
+// TestPreallocation checks that a segment file grows in steps and is truncated when the log closes.
 func TestPreallocation(t *testing.T) {
 	const mib = 1 << 20
 	m := newMem(t)
 	opts := testOptions(m)
 	opts.SegmentBytes = 20 * mib
-	l := newQuiet(t, opts, 7)
+	l := newManualLog(t, opts, 7)
 	size := func() int64 {
 		info, err := m.Stat(l.path(7))
 		require.NoError(t, err)
@@ -77,12 +78,13 @@ func TestPreallocation(t *testing.T) {
 	sizes := []int64{size()}
 	for range 24 {
 		appendCommit(t, l, recordOf(1, mib), PerWrite)
-		if n := size() / mib * mib; n != sizes[len(sizes)-1] { // it ends where the writes ended, not the mebibyte
+		// Round down, because a step starts at the end of a write.
+		if n := size() / mib * mib; n != sizes[len(sizes)-1] {
 			sizes = append(sizes, n)
 		}
 	}
 	require.Equal(t, []int64{mib, 2 * mib, 4 * mib, 8 * mib, 16 * mib, 20 * mib, 28 * mib}, sizes)
 	end := l.current().tail
-	require.NoError(t, l.shut())
+	require.NoError(t, l.shutdown())
 	require.Equal(t, end, size())
 }

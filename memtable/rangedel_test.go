@@ -24,7 +24,7 @@ func TestRangeDelsModel(t *testing.T) {
 			start, end, seq := key.Draw(t, "start"), key.Draw(t, "end"), rapid.Uint64Range(0, 9).Draw(t, "seq")
 			all = append(all, rangedel.Tombstone{Start: append([]byte{}, start...), End: append([]byte{}, end...), Seq: seq})
 			m.AddRangeDelete(start, end, seq)
-			clear(start) // copied, not kept
+			clear(start) // AddRangeDelete must have copied the keys
 			clear(end)
 			if i%10 == 0 {
 				user, at := key.Draw(t, "user"), rapid.Uint64Range(0, 10).Draw(t, "at")
@@ -42,7 +42,8 @@ func TestRangeDelsModel(t *testing.T) {
 	})
 }
 
-// TestRangeDelsUnchanged checks that the list is made once.
+// TestRangeDelsUnchanged checks that RangeDels caches its list, and that a later tombstone does not
+// modify a list that was already returned.
 func TestRangeDelsUnchanged(t *testing.T) {
 	m := New(Options{})
 	defer m.Unref()
@@ -56,18 +57,19 @@ func TestRangeDelsUnchanged(t *testing.T) {
 	require.Equal(t, "[a,b)#1 [c,d)#2", m.RangeDels().String())
 }
 
-// TestRangeDelsBesideWriter reads while tombstones arrive: what has arrived is seen.
-func TestRangeDelsBesideWriter(t *testing.T) {
+// TestConcurrentRangeDels checks that concurrent readers see every tombstone whose AddRangeDelete
+// has returned.
+func TestConcurrentRangeDels(t *testing.T) {
 	const n = 2000
 	m := New(Options{})
 	defer m.Unref()
-	var arrived atomic.Int64
+	var added atomic.Int64
 	var readers sync.WaitGroup
 	key := func(i int64) []byte { return fmt.Appendf(nil, "%06d", i) }
 	for r := range 4 {
 		readers.Go(func() {
 			for i := int64(r); ; i++ {
-				was := arrived.Load()
+				was := added.Load()
 				if was == n {
 					return
 				}
@@ -76,17 +78,17 @@ func TestRangeDelsBesideWriter(t *testing.T) {
 				}
 				user := key(i % was)
 				if _, ok := m.Cover(user, uint64(n)); !ok {
-					t.Errorf("%s is not covered after %d", user, was)
+					t.Errorf("Cover finds no tombstone for %s although %d had been added", user, was)
 				}
 				if _, ok := m.RangeDels().Cover(user, uint64(n)); !ok {
-					t.Errorf("%s is not in the list after %d", user, was)
+					t.Errorf("RangeDels has no tombstone for %s although %d had been added", user, was)
 				}
 			}
 		})
 	}
 	for i := range int64(n) {
 		m.AddRangeDelete(key(i), key(i+1), uint64(i))
-		arrived.Store(i + 1)
+		added.Store(i + 1)
 	}
 	readers.Wait()
 }
