@@ -19,6 +19,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -45,7 +47,7 @@ type testNode struct {
 	id      uint64
 	addr    string
 	own     *replica.Replica
-	asks    *coordinator.Coordinator
+	asks    *linear.Coordinator
 }
 
 // cluster is the command that starts one: $E is its endpoints. With a directory of certificates it serves TLS.
@@ -70,8 +72,9 @@ func cluster(ts *testscript.TestScript, _ bool, args []string) {
 		n.addr = listener.Addr().String()
 		c.nodes[id] = n
 		endpoints = append(endpoints, n.addr)
-		n.asks = coordinator.New(coordinator.Options{Self: id, Run: births.Incarnation(), View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} }, Transport: c, Registers: c, Name: name})
-		s := service.New(service.Options{Self: name(id), Coordinator: n.asks, Name: name, Namespaces: c.namespaces})
+		rt := coordinator.NewRuntime(coordinator.Options{Self: id, View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} }, Transport: c, NodeName: name})
+		n.asks = linear.New(rt, linear.Options{Registers: c, Incarnation: births.Incarnation()})
+		s := service.New(service.Options{Self: name(id), Quorum: quorum.New(rt, quorum.Options{Linear: n.asks}), Linear: n.asks, Name: name, Namespaces: c.namespaces})
 		g := grpc.NewServer(append(options, service.ServerOptions()...)...)
 		s.Register(g)
 		api.RegisterClusterServer(g, n)
@@ -198,7 +201,7 @@ func (c *testCluster) StartOperate(deadline time.Time, to uint64, key, operation
 			done(nil, err)
 			return
 		}
-		c.nodes[to].asks.StartServe(deadline, key, operation, done)
+		c.nodes[to].asks.StartForwarded(deadline, key, operation, done)
 	}()
 }
 

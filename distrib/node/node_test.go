@@ -264,7 +264,7 @@ func TestCluster(t *testing.T) {
 	// For a node that has not answered for two seconds others keep a write as well: what came of those above must not count below.
 	for _, n := range c.nodes {
 		c.eventually("nothing is on its way", func() bool {
-			return n.parts.coordinator.Load().Behind == 0 && len(n.parts.hints.Backlogs()) == 0
+			return n.parts.coordinator.Load().Background == 0 && len(n.parts.hints.Backlogs()) == 0
 		})
 	}
 	kept := c.kept("n1", "n2")

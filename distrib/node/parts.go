@@ -15,6 +15,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/gossip"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -28,7 +30,8 @@ type parts struct {
 	gossip      *gossip.Gossip
 	dirty       *antientropy.Dirty
 	client      *transport.Client
-	coordinator *coordinator.Coordinator
+	coordinator *quorum.Coordinator
+	linear      *linear.Coordinator
 	service     *service.Server
 }
 
@@ -149,14 +152,16 @@ func (n *Node) work(ctx context.Context) error {
 		return err
 	}
 	p.view, p.keeps = mover.View, mover.Keeps
-	p.coordinator = coordinator.New(coordinator.Options{
-		Self: self.ID, Run: n.births.Incarnation(), Hybrid: n.clock, View: mover.View, Serves: mover.Serves, Transport: p.client, Registers: p.client, Name: n.nameOf,
-		Limits:   coordinator.Limits{Operations: n.cfg.MaxOperations, Bytes: n.cfg.MaxOperationBytes},
-		Liveness: p.gossip.Liveness, Observe: p.gossip.Observe, Settle: p.data.SyncAsync, Keeps: mover.Keeps,
-		Unfinished: func(key []byte) { n.unfinished(p.dirty, key) },
+	rt := coordinator.NewRuntime(coordinator.Options{
+		Self: self.ID, View: mover.View, CanServe: mover.Serves, Transport: p.client, NodeName: n.nameOf,
+		MaxOperations: n.cfg.MaxOperations, MaxBytes: n.cfg.MaxOperationBytes,
+		Liveness: p.gossip.Liveness, Observe: p.gossip.Observe,
+		MarkDirty: func(key []byte) { n.unfinished(p.dirty, key) },
 	})
-	p.operate = p.coordinator.StartServe
-	p.service = service.New(service.Options{Self: self.Name, Coordinator: p.coordinator, Name: n.nameOf, Sync: n.cfg.Sync.storeSync(), Namespaces: n.namespaces, Now: n.cfg.hooks.now, Clock: n.clock, Operations: n.operations, Logger: n.cfg.Logger})
+	p.linear = linear.New(rt, linear.Options{Registers: p.client, Incarnation: n.births.Incarnation(), HLC: n.clock})
+	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.data.SyncAsync, CanAcceptWrites: mover.Keeps})
+	p.operate = p.linear.StartForwarded
+	p.service = service.New(service.Options{Self: self.Name, Quorum: p.coordinator, Linear: p.linear, Name: n.nameOf, Sync: n.cfg.Sync.storeSync(), Namespaces: n.namespaces, Now: n.cfg.hooks.now, Clock: n.clock, Operations: n.operations, Logger: n.cfg.Logger})
 	n.gates.kv.KVServer = p.service
 	n.parts = p
 	n.registerFigures(p)
@@ -223,7 +228,7 @@ func (n *Node) drain(ctx context.Context) error {
 		defer close(ended)
 		p.service.Close()
 		n.stopBackground()
-		p.coordinator.Close()
+		p.linear.Close()
 		_ = p.gossip.Leave(leaveTimeout) // the others find out by themselves
 		n.gates.peer.Close()
 		n.noting.Wait()

@@ -11,16 +11,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
 // operate carries out a linearizable operation at a node.
-func (c *testCluster) operate(name, key string, op register.Operation) (*coordinator.Operated, error) {
+func (c *testCluster) operate(name, key string, op register.Operation) (*linear.Result, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 	defer cancel()
-	return c.nodes[name].parts.coordinator.Operate(ctx, []byte(key), op)
+	return c.nodes[name].parts.linear.Operate(ctx, []byte(key), op)
 }
 
 // linear carries one out until it succeeds, and returns the values that are there then.

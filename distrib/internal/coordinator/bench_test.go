@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"context"
@@ -12,7 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -173,7 +176,7 @@ func BenchmarkOperations(b *testing.B) {
 		}
 		r, err := ring.New(ring.Options{}, members)
 		require.NoError(b, err)
-		co := New(Options{Self: 1, View: func() (*ring.View, func()) { return ring.Steady(r), func() {} }, Transport: newInstant(b, nodes)})
+		co := quorum.New(coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return ring.Steady(r), func() {} }, Transport: newInstant(b, nodes)}), quorum.Options{})
 		run := func(name string, operation func(key []byte) error) {
 			b.Run(fmt.Sprintf("%s/nodes=%d", name, nodes), func(b *testing.B) {
 				b.ReportAllocs()
@@ -195,8 +198,8 @@ func BenchmarkOperations(b *testing.B) {
 			})
 		}
 		v := distrib.Value{Data: make([]byte, 1<<10)}
-		run("put", func(key []byte) error { _, err := co.Put(b.Context(), key, v, WriteOptions{}); return err })
-		run("get", func(key []byte) error { _, err := co.Get(b.Context(), key, ReadOptions{}); return err })
+		run("put", func(key []byte) error { _, err := co.Put(b.Context(), key, v, quorum.WriteOptions{}); return err })
+		run("get", func(key []byte) error { _, err := co.Get(b.Context(), key, quorum.ReadOptions{}); return err })
 	}
 }
 
@@ -206,7 +209,7 @@ func BenchmarkOperate(b *testing.B) {
 	r, err := ring.New(ring.Options{}, []ring.Node{{ID: 1, Name: "n1"}, {ID: 2, Name: "n2"}, {ID: 3, Name: "n3"}})
 	require.NoError(b, err)
 	nodes := newInstant(b, 3)
-	co := New(Options{Self: 1, Run: 1, View: func() (*ring.View, func()) { return ring.Steady(r), func() {} }, Transport: nodes, Registers: nodes})
+	co := linear.New(coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return ring.Steady(r), func() {} }, Transport: nodes}), linear.Options{Registers: nodes, Incarnation: 1})
 	var keys [][]byte
 	for n := uint64(0); len(keys) < 4096; n++ {
 		if key := binary.BigEndian.AppendUint64(nil, n); ring.Steady(r).Replicas(ring.TokenOf(key))[0].Node == 1 {

@@ -23,15 +23,3 @@ var started = time.Now()
 func (realClock) Now() time.Time { return started.Add(time.Since(started)) }
 
 func (realClock) AfterFunc(d time.Duration, f func()) Timer { return time.AfterFunc(d, f) }
-
-// goroutine is what Options.Go is by itself.
-func goroutine(f func()) { go f() }
-
-// behindIt has f called by Options.Go. Wait waits for it.
-func (c *Coordinator) behindIt(f func()) {
-	c.work.Add(1)
-	c.opts.Go(func() {
-		defer c.work.Done()
-		f()
-	})
-}

@@ -1,14 +1,28 @@
 package coordinator
 
 import (
-	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
+
+// Outcome is what is known of an operation that has ended.
+type Outcome uint8
+
+// The outcomes.
+const (
+	Pending Outcome = iota // not one: it goes on
+	OK
+	Failed  // nothing happened
+	Unknown // it may have happened, or may still
+)
+
+// String returns the outcome's name.
+func (o Outcome) String() string {
+	return [...]string{"PENDING", "OK", "FAILED", "UNKNOWN"}[o]
+}
 
 // State is what became of the request to a node.
 type State uint8
@@ -29,9 +43,9 @@ func (s State) String() string {
 
 // ReplicaState is a node that an operation asked, or passed over, and what became of that.
 type ReplicaState struct {
-	Node, For uint64 // as in Place
-	State     State
-	Err       error // why it is not Acknowledged
+	Node, FallbackFor uint64 // as in Place
+	State             State
+	Err               error // why it is not Acknowledged
 }
 
 // Error is an operation that is not known to have succeeded.
@@ -46,7 +60,7 @@ type Error struct {
 	// Err is why it ended though nodes might have answered still: the caller's context.
 	Err error
 
-	name func(node uint64) string
+	NodeName func(node uint64) string
 }
 
 // Error says what is known and why.
@@ -61,10 +75,10 @@ func (e *Error) Error() string {
 	fmt.Fprintf(&b, "%s %q: %s: %d of %d nodes did it", e.Op, e.Key, e.Outcome, done, e.Need)
 	separator := ": "
 	for _, r := range e.Replicas {
-		name := e.name(r.Node)
+		name := e.NodeName(r.Node)
 		b.WriteString(separator + name)
-		if r.For != 0 {
-			b.WriteString(" for " + e.name(r.For))
+		if r.FallbackFor != 0 {
+			b.WriteString(" for " + e.NodeName(r.FallbackFor))
 		}
 		b.WriteString(" " + r.State.String())
 		if r.Err != nil && r.State != Down {
@@ -94,33 +108,13 @@ func (e *Error) Unwrap() (errs []error) {
 	return errs
 }
 
-// errDown is why a node was passed over.
-var errDown = fmt.Errorf("it is thought to be down: %w", core.ErrUnreachable)
+// ErrDown is why a node was passed over.
+var ErrDown = fmt.Errorf("it is thought to be down: %w", core.ErrUnreachable)
 
-// note adds what became of the request to a node, in place of what became of an earlier one.
-func note(list []ReplicaState, node, instead uint64, err error) []ReplicaState {
-	r := ReplicaState{Node: node, For: instead, Err: err}
-	switch {
-	case errors.Is(err, core.ErrRefused):
-		r.State = Refused
-	case err != nil:
-		r.State = NoAnswer
-	}
-	return noteState(list, r)
-}
-
-func noteState(list []ReplicaState, r ReplicaState) []ReplicaState {
-	if i := slices.IndexFunc(list, func(old ReplicaState) bool { return old.Node == r.Node }); i >= 0 {
-		list[i] = r
-		return list
-	}
-	return append(list, r)
-}
-
-// passedOver are owners of a key that are thought to be down.
-func passedOver(owners []uint64) (list []ReplicaState) {
+// DownReplicas are owners of a key that are thought to be down.
+func DownReplicas(owners []uint64) (list []ReplicaState) {
 	for _, node := range owners {
-		list = append(list, ReplicaState{Node: node, State: Down, Err: errDown})
+		list = append(list, ReplicaState{Node: node, State: Down, Err: ErrDown})
 	}
 	return list
 }

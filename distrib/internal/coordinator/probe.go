@@ -7,14 +7,15 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/peerstats"
 )
 
 const (
-	// probePatience is the least time that a node is given to answer a probe.
-	probePatience = 250 * time.Millisecond
-	// probeHolds is for how long a probe that failed answers for those that come after it: where too few nodes are up
+	// MinProbeTimeout is the least time that a node is given to answer a probe.
+	MinProbeTimeout = 250 * time.Millisecond
+	// FailedProbeTTL is for how long a probe that failed answers for those that come after it: where too few nodes are up
 	// indeed, operations fail at once, and cost a few requests a second.
-	probeHolds = 200 * time.Millisecond
+	FailedProbeTTL = 200 * time.Millisecond
 )
 
 // probes ask nodes that are thought to be down whether they are, where an operation cannot be without them. There is one
@@ -32,18 +33,18 @@ type probe struct {
 	timer   Timer
 }
 
-// probe asks a node what it holds of key, and calls done with whether it answered, perhaps before it returns. An answer is
+// Probe asks a node what it holds of key, and calls done with whether it answered, perhaps before it returns. An answer is
 // told to Options.Observe, which ends the belief that the node is down.
-func (c *Coordinator) probe(node uint64, key []byte, done func(up bool)) {
-	s := &c.probes
-	now := c.opts.Clock.Now()
+func (rt *Runtime) Probe(node uint64, key []byte, done func(up bool)) {
+	s := &rt.probes
+	now := rt.Clock.Now()
 	s.mu.Lock()
 	switch p := s.last[node]; {
 	case p != nil && !p.ended:
 		p.waiting = append(p.waiting, done)
 		s.mu.Unlock()
 		return
-	case p != nil && now.Sub(p.failed) < probeHolds:
+	case p != nil && now.Sub(p.failed) < FailedProbeTTL:
 		s.mu.Unlock()
 		done(false)
 		return
@@ -53,14 +54,14 @@ func (c *Coordinator) probe(node uint64, key []byte, done func(up bool)) {
 		s.last = map[uint64]*probe{}
 	}
 	s.last[node] = p
-	wait := max(probePatience, patience(c.latencies.of(node).read99.get(), 0, c.opts.Patience))
-	p.timer = c.opts.Clock.AfterFunc(wait, func() { s.end(node, p, false, c.opts.Clock.Now()) })
+	wait := max(MinProbeTimeout, peerstats.SlowThreshold(rt.Peers.Get(node).ReadP99(), 0, rt.ReplicaTimeout))
+	p.timer = rt.Clock.AfterFunc(wait, func() { s.end(node, p, false, rt.Clock.Now()) })
 	s.mu.Unlock()
-	c.work.Add(1)
-	c.transport.StartRead(now.Add(wait), node, &core.ReadRequest{Key: key, Digest: true, AllowIncomplete: true}, func(_ *core.ReadReply, err error) {
-		defer c.work.Done()
-		c.observe(node, err)
-		s.end(node, p, answered(err), c.opts.Clock.Now())
+	rt.Work.Add(1)
+	rt.Async.StartRead(now.Add(wait), node, &core.ReadRequest{Key: key, Digest: true, AllowIncomplete: true}, func(_ *core.ReadReply, err error) {
+		defer rt.Work.Done()
+		rt.ObserveReply(node, err)
+		s.end(node, p, answered(err), rt.Clock.Now())
 	})
 }
 

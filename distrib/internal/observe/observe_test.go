@@ -37,7 +37,7 @@ func all() (*prometheus.Registry, *Operations) {
 		Stored:  func() int64 { return 1 << 30 },
 		Refused: func() uint64 { return 6 },
 		Load: func() Load {
-			return Load{Operations: 3, Behind: 4, Repairs: 1, Bytes: 300, BehindBytes: 400, Hedged: 9}
+			return Load{Operations: 3, Background: 4, Repairs: 1, Bytes: 300, BackgroundBytes: 400, Hedged: 9}
 		},
 		Certificate: func() time.Time { return time.Unix(1_800_000_000, 0) },
 	})

@@ -32,9 +32,9 @@ type Hints struct {
 
 // Load is what a node does for its clients at the moment.
 type Load struct {
-	Operations, Behind, Repairs int64
-	Bytes, BehindBytes          int64
-	Hedged                      int64 // reads, since the start
+	Operations, Background, Repairs int64
+	Bytes, BackgroundBytes          int64
+	Hedged                          int64 // reads, since the start
 }
 
 // figures are what Sources say, as metrics.
@@ -121,8 +121,8 @@ func (f figures) Collect(to chan<- prometheus.Metric) {
 		l := s.Load()
 		gauge(operations, float64(l.Operations))
 		gauge(bytes, float64(l.Bytes))
-		gauge(behind, float64(l.Behind))
-		gauge(behindBytes, float64(l.BehindBytes))
+		gauge(behind, float64(l.Background))
+		gauge(behindBytes, float64(l.BackgroundBytes))
 		gauge(repairs, float64(l.Repairs))
 		count(hedged, l.Hedged)
 	}

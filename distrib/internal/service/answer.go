@@ -5,8 +5,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -45,11 +45,11 @@ func clockEntries(c vclock.Clock) (list []*api.ClockEntry) {
 	return list
 }
 
-func (s *Server) acksProto(list []coordinator.Place) (out []*api.Ack) {
+func (s *Server) acksProto(list []quorum.Ack) (out []*api.Ack) {
 	for _, p := range list {
 		ack := &api.Ack{Node: s.opts.Name(p.Node)}
-		if p.For != 0 {
-			ack.FallbackFor = s.opts.Name(p.For)
+		if p.FallbackFor != 0 {
+			ack.FallbackFor = s.opts.Name(p.FallbackFor)
 		}
 		out = append(out, ack)
 	}
@@ -57,11 +57,11 @@ func (s *Server) acksProto(list []coordinator.Place) (out []*api.Ack) {
 }
 
 // fates are the coordinator's as clients know them.
-var fates = map[coordinator.Fate]api.OpStatusResponse_Status{
-	coordinator.Happened:    api.OpStatusResponse_COMMITTED,
-	coordinator.NotSeen:     api.OpStatusResponse_NOT_SEEN,
-	coordinator.Overtaken:   api.OpStatusResponse_HISTORY_EXPIRED,
-	coordinator.NotHappened: api.OpStatusResponse_ABORTED,
+var fates = map[quorum.OpStatus]api.OpStatusResponse_Status{
+	quorum.Committed:      api.OpStatusResponse_COMMITTED,
+	quorum.NotSeen:        api.OpStatusResponse_NOT_SEEN,
+	quorum.HistoryExpired: api.OpStatusResponse_HISTORY_EXPIRED,
+	quorum.Aborted:        api.OpStatusResponse_ABORTED,
 }
 
 // failed is the answer of an operation that has not begun.

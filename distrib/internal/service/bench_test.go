@@ -14,6 +14,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -45,9 +47,9 @@ func benchClient(b *testing.B) api.KVClient {
 	dot := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}
 	nodes := &instant{dots: []vclock.Dot{dot}, record: core.Record{{Dot: dot, Op: distrib.OpID{1}, Value: distrib.Value{Data: make([]byte, 1<<10)}}}}
 	view := ring.Steady(r)
-	co := coordinator.New(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: nodes})
+	co := coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: nodes})
 	names := map[uint64]string{1: "n1", 2: "n2", 3: "n3"}
-	s := New(Options{Self: "n1", Coordinator: co, Name: func(id uint64) string { return names[id] }})
+	s := New(Options{Self: "n1", Quorum: quorum.New(co, quorum.Options{}), Linear: linear.New(co, linear.Options{}), Name: func(id uint64) string { return names[id] }})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(b, err)
 	g := grpc.NewServer(ServerOptions()...)

@@ -6,6 +6,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -56,15 +57,15 @@ func (c *call) answerGet(g *api.GetResponse) {
 }
 
 // answerPut ends a put or a delete.
-func (c *call) answerPut(r *coordinator.WriteResult) {
+func (c *call) answerPut(r *quorum.WriteResult) {
 	c.server.warnOfSiblings(c.attempt, r.Siblings)
 	c.response.Result = &api.SessionResponse_Put{Put: &api.PutResponse{
 		Context:        core.AppendContext(nil, c.key, r.Context),
-		Acknowledged:   c.server.acksProto(r.Places),
+		Acknowledged:   c.server.acksProto(r.Acks),
 		Siblings:       uint32(r.Siblings),
 		OpId:           c.id[:],
 		Linearizable:   r.Linearizable,
-		UnmergedWrites: uint32(r.Strays),
+		UnmergedWrites: uint32(r.UnmergedWrites),
 	}}
 	c.done()
 }

@@ -120,7 +120,7 @@ func TestClientLinearizable(t *testing.T) {
 	go g.Serve(listener)
 	defer g.Stop()
 	c.pass(time.Since(c.now())) // the coordinators go by the real time
-	ctx, linear := t.Context(), client.Level{Consistency: client.Linearizable}
+	ctx, linearLevel := t.Context(), client.Level{Consistency: client.Linearizable}
 	kv, err := client.Open(ctx, client.Options{Endpoints: []string{listener.Addr().String()}})
 	require.NoError(t, err)
 	defer kv.Close()
@@ -139,18 +139,18 @@ func TestClientLinearizable(t *testing.T) {
 	swap, err = kv.CompareAndSwap(ctx, key, client.Expected{Value: []byte("red")}, []byte("blue"), client.SwapOptions{})
 	require.NoError(t, err)
 	require.True(t, swap.Swapped)
-	item, err := kv.Get(ctx, key, client.GetOptions{Level: linear})
+	item, err := kv.Get(ctx, key, client.GetOptions{Level: linearLevel})
 	require.NoError(t, err)
 	require.True(t, item.Linearizable)
 	require.Equal(t, swap.OpID, item.Siblings[0].Op)
 
-	_, err = kv.Put(ctx, key, []byte("green"), client.PutOptions{Level: linear, Context: red})
+	_, err = kv.Put(ctx, key, []byte("green"), client.PutOptions{Level: linearLevel, Context: red})
 	require.ErrorIs(t, err, client.ErrMismatch)
 	var failed *client.Error
 	require.ErrorAs(t, err, &failed)
 	require.Equal(t, client.Failed, failed.Outcome)
 	require.Equal(t, item.Context, failed.Current.Context)
-	put, err := kv.Put(ctx, key, []byte("green"), client.PutOptions{Level: linear, Context: failed.Current.Context})
+	put, err := kv.Put(ctx, key, []byte("green"), client.PutOptions{Level: linearLevel, Context: failed.Current.Context})
 	require.NoError(t, err)
 	require.True(t, put.Linearizable)
 	swap, err = kv.DeleteIf(ctx, key, client.Expected{Context: red}, client.SwapOptions{})
@@ -172,14 +172,14 @@ func TestClientLinearizable(t *testing.T) {
 
 	// What became of a write that may have been tried before those of 200 others is known where it is known to have begun behind them.
 	for i := range 200 {
-		_, err = kv.Put(ctx, key, []byte("grey"), client.PutOptions{Level: linear, OpID: distrib.OpID{9, byte(i)}})
+		_, err = kv.Put(ctx, key, []byte("grey"), client.PutOptions{Level: linearLevel, OpID: distrib.OpID{9, byte(i)}})
 		require.NoError(t, err)
 	}
-	again := client.PutOptions{Level: linear, OpID: distrib.OpID{8}, Retried: true, Since: failed.Since}
+	again := client.PutOptions{Level: linearLevel, OpID: distrib.OpID{8}, Retried: true, Since: failed.Since}
 	_, err = kv.Put(ctx, key, []byte("white"), again)
 	require.ErrorIs(t, err, client.ErrHistoryExpired)
 	require.Eventually(t, func() bool {
-		_, err = kv.Put(ctx, key, nil, client.PutOptions{Level: linear, Context: red})
+		_, err = kv.Put(ctx, key, nil, client.PutOptions{Level: linearLevel, Context: red})
 		require.ErrorAs(t, err, &failed)
 		again.Since = failed.Since
 		_, err = kv.Put(ctx, key, []byte("white"), again)
@@ -197,24 +197,24 @@ func TestClientLinearizable(t *testing.T) {
 						n, _ = strconv.Atoi(string(s.Value.Data))
 					}
 					return strconv.AppendInt(nil, int64(n+1), 10), nil
-				}, client.UpdateOptions{Level: linear, MaxAttempts: 1000})
+				}, client.UpdateOptions{Level: linearLevel, MaxAttempts: 1000})
 				assert.NoError(t, err)
 			}
 		})
 	}
 	all.Wait()
-	item, err = kv.Get(ctx, []byte("count"), client.GetOptions{Level: linear})
+	item, err = kv.Get(ctx, []byte("count"), client.GetOptions{Level: linearLevel})
 	require.NoError(t, err)
 	value, err = item.Value()
 	require.NoError(t, err)
 	require.Equal(t, strconv.Itoa(writers*each), string(value))
 	enough, asked := errors.New("enough"), 0
-	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) { asked++; return nil, enough }, client.UpdateOptions{Level: linear})
+	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) { asked++; return nil, enough }, client.UpdateOptions{Level: linearLevel})
 	require.Equal(t, enough, err)
 	require.Equal(t, 2, asked, "it is made sure of")
 	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) {
-		_, err := kv.Put(ctx, []byte("count"), []byte("0"), client.PutOptions{Level: linear})
+		_, err := kv.Put(ctx, []byte("count"), []byte("0"), client.PutOptions{Level: linearLevel})
 		return nil, err
-	}, client.UpdateOptions{Level: linear, MaxAttempts: 2})
+	}, client.UpdateOptions{Level: linearLevel, MaxAttempts: 2})
 	require.ErrorIs(t, err, client.ErrMismatch)
 }

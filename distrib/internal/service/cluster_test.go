@@ -20,7 +20,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -30,10 +32,11 @@ import (
 
 // node is what a node of the cluster under test has.
 type node struct {
-	store       *storetest.Mem
-	own         *replica.Replica
-	hints       *hint.Hints
-	coordinator *coordinator.Coordinator
+	store  *storetest.Mem
+	own    *replica.Replica
+	hints  *hint.Hints
+	quorum *quorum.Coordinator
+	linear *linear.Coordinator
 }
 
 // cluster is some nodes in one process, and the service of node 1 with a client of it.
@@ -66,16 +69,18 @@ func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 		n.own = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: births})
 		n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, ActorEpochs: births})
 		require.NoError(t, err)
-		n.coordinator = coordinator.New(coordinator.Options{Self: id, Run: births.Incarnation(), View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} },
-			Transport: c, Registers: c, Liveness: c.liveness, Patience: time.Minute, Name: c.name})
-		t.Cleanup(n.coordinator.Wait)
+		rt := coordinator.NewRuntime(coordinator.Options{Self: id, View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} },
+			Transport: c, Liveness: c.liveness, ReplicaTimeout: time.Minute, NodeName: c.name})
+		n.linear = linear.New(rt, linear.Options{Registers: c, Incarnation: births.Incarnation()})
+		n.quorum = quorum.New(rt, quorum.Options{Linear: n.linear})
+		t.Cleanup(rt.Wait)
 		c.nodes[id] = n
 	}
 	var err error
 	c.ring, err = ring.New(ring.Options{}, members)
 	require.NoError(t, err)
 	c.counts = prometheus.NewRegistry()
-	c.server = New(Options{Self: "n1", Coordinator: c.nodes[1].coordinator, Name: c.name, Now: c.now, Namespaces: testNamespaces, Operations: observe.NewOperations(c.counts), Limits: limits})
+	c.server = New(Options{Self: "n1", Quorum: c.nodes[1].quorum, Linear: c.nodes[1].linear, Name: c.name, Now: c.now, Namespaces: testNamespaces, Operations: observe.NewOperations(c.counts), Limits: limits})
 	c.serve(t)
 	return c
 }
@@ -283,7 +288,7 @@ func (c *cluster) StartOperate(deadline time.Time, to uint64, key, operation []b
 			done(nil, err)
 			return
 		}
-		n.coordinator.StartServe(deadline, key, operation, done)
+		n.linear.StartForwarded(deadline, key, operation, done)
 	}()
 }
 

@@ -33,7 +33,7 @@ func TestCount(t *testing.T) {
 		do(get(&api.GetRequest{Key: key}))
 		do(get(&api.GetRequest{Key: key}))
 		do(get(&api.GetRequest{Level: &api.Level{Nodes: 2}}))
-		do(get(&api.GetRequest{Key: key, Level: linear}))
+		do(get(&api.GetRequest{Key: key, Level: linearLevel}))
 		do(swap(&api.CompareAndSwapRequest{Key: key}))
 		do(swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}))
 		do(resolve(&api.OpStatusRequest{Key: key, OpId: []byte("0123456789abcdef"), Linearizable: true}))

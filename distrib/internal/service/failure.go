@@ -16,6 +16,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 )
 
 // The words of Failure.reason.
@@ -41,15 +43,15 @@ func (s *Server) failure(ctx context.Context, a attempt, err error) *api.Failure
 	}
 	var (
 		bad     *invalidError
-		quorum  *coordinator.QuorumError
+		badSize *quorum.SizeError
 		failing *coordinator.Error
 	)
 	switch {
 	case errors.As(err, &bad):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), reasonInvalid
-	case errors.As(err, &quorum):
+	case errors.As(err, &badSize):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), reasonInvalid
-		f.Message = fmt.Sprintf("%s: level.nodes: %s", a.op, quorum)
+		f.Message = fmt.Sprintf("%s: level.nodes: %s", a.op, badSize)
 	default:
 		a.linearizable = a.linearizable || errors.Is(err, core.ErrLinearizable)
 		s.classify(ctx, f, err)
@@ -69,9 +71,9 @@ func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 	switch {
 	case errors.Is(err, core.ErrTooManySiblings):
 		code, reason = codes.FailedPrecondition, reasonSiblings
-	case errors.Is(err, coordinator.ErrCancelled):
+	case errors.Is(err, linear.ErrCancelled):
 		code, reason = codes.Aborted, reasonNotHappened
-	case errors.Is(err, coordinator.ErrForgotten):
+	case errors.Is(err, linear.ErrHistoryExpired):
 		reason = reasonOvertaken
 	case errors.Is(ctx.Err(), context.Canceled):
 		code, reason = codes.Canceled, reasonCanceled
@@ -102,8 +104,8 @@ func (s *Server) describe(f *api.Failure, a attempt, e *coordinator.Error) {
 		name := s.opts.Name(r.Node)
 		state := &api.ReplicaState{Node: name, State: r.State.String()}
 		f.Replicas = append(f.Replicas, state)
-		if r.For != 0 {
-			name += " for " + s.opts.Name(r.For)
+		if r.FallbackFor != 0 {
+			name += " for " + s.opts.Name(r.FallbackFor)
 		}
 		if r.State == coordinator.Acknowledged {
 			acknowledged++

@@ -10,8 +10,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -21,8 +22,8 @@ import (
 const unexpired = 0
 
 // operate carries out a linearizable operation. answer ends one that was ordered.
-func (c *call) operate(op register.Operation, answer func(*call, *coordinator.Operated)) (giveUp func(why error)) {
-	return c.server.opts.Coordinator.StartOperate(c.key, op, func(r *coordinator.Operated, err error) {
+func (c *call) operate(op register.Operation, answer func(*call, *linear.Result)) (giveUp func(why error)) {
+	return c.server.opts.Linear.StartOperate(c.key, op, func(r *linear.Result, err error) {
 		switch {
 		case err != nil && c.eventual:
 			err = fmt.Errorf("%w: %w", core.ErrLinearizable, err)
@@ -40,10 +41,10 @@ func (c *call) operate(op register.Operation, answer func(*call, *coordinator.Op
 	})
 }
 
-func (c *call) gotLinearizable(r *coordinator.Operated) { c.answerGet(c.current(r)) }
+func (c *call) gotLinearizable(r *linear.Result) { c.answerGet(c.current(r)) }
 
 // current is what the key holds behind an operation.
-func (c *call) current(r *coordinator.Operated) *api.GetResponse {
+func (c *call) current(r *linear.Result) *api.GetResponse {
 	g := c.found(r.Record, r.Context, unexpired)
 	g.Linearizable, g.UnmergedWrites, g.Uncommitted = true, uint32(r.UnmergedWrites), r.Verdict == register.Uncommitted
 	if g.Uncommitted {
@@ -67,7 +68,7 @@ func (c *call) writeLinearizable(q writeRequest, v distrib.Value) (giveUp func(w
 	return c.operate(op, (*call).wroteLinearizable)
 }
 
-func (c *call) wroteLinearizable(r *coordinator.Operated) {
+func (c *call) wroteLinearizable(r *linear.Result) {
 	if r.Verdict == register.Mismatch {
 		c.failWith(c.mismatch(r))
 		return
@@ -76,12 +77,12 @@ func (c *call) wroteLinearizable(r *coordinator.Operated) {
 	if c.eventual {
 		n = len(r.Record) // deletes too, as of any eventual write
 	}
-	c.answerPut(&coordinator.WriteResult{Context: c.written(r), Siblings: n, Linearizable: true, Strays: r.UnmergedWrites})
+	c.answerPut(&quorum.WriteResult{Context: c.written(r), Siblings: n, Linearizable: true, UnmergedWrites: r.UnmergedWrites})
 }
 
 // written is what the writer of a put has seen now: its own write and what that replaced. Of one that an earlier try had done
 // and another writer has replaced since, it is what the writer had seen before.
-func (c *call) written(r *coordinator.Operated) vclock.CausalContext {
+func (c *call) written(r *linear.Result) vclock.CausalContext {
 	switch i := slices.IndexFunc(r.Record, func(s distrib.Sibling) bool { return s.Op == c.id }); {
 	case i < 0:
 		return c.past
@@ -92,7 +93,7 @@ func (c *call) written(r *coordinator.Operated) vclock.CausalContext {
 }
 
 // mismatch is what the writer of a put is told that has not seen what is there.
-func (c *call) mismatch(r *coordinator.Operated) *api.Failure {
+func (c *call) mismatch(r *linear.Result) *api.Failure {
 	return &api.Failure{
 		Code: uint32(codes.Aborted), Reason: reasonMismatch, Outcome: api.Failure_FAILED, OpId: c.id[:], Current: c.current(r),
 		Message:    c.op + " " + keyWord(c.given()) + ": others have written since its context was read; outcome FAILED",
@@ -115,7 +116,7 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (giveUp func(why err
 	return c.operate(op, (*call).compared)
 }
 
-func (c *call) compared(r *coordinator.Operated) {
+func (c *call) compared(r *linear.Result) {
 	why := mismatches[r.Verdict]
 	c.response.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: &api.CompareAndSwapResponse{
 		Swapped: why == api.CompareAndSwapResponse_NONE, Mismatch: why, Current: c.current(r), OpId: c.id[:],
@@ -132,7 +133,7 @@ var mismatches = map[register.Verdict]api.CompareAndSwapResponse_Mismatch{
 
 // resolveLinearizable asks the register what became of an operation. Where nothing did, nothing will.
 func (s *Server) resolveLinearizable(ctx context.Context, a attempt, since distrib.Timestamp) (*api.OpStatusResponse, *api.Failure) {
-	r, err := s.opts.Coordinator.Operate(ctx, a.key, register.Operation{Kind: register.OpStatus, ID: a.id, Since: since})
+	r, err := s.opts.Linear.Operate(ctx, a.key, register.Operation{Kind: register.OpStatus, ID: a.id, Since: since})
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}

@@ -16,30 +16,30 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-var linear = level(api.Consistency_LINEARIZABLE)
+var linearLevel = level(api.Consistency_LINEARIZABLE)
 
 func TestLinearizable(t *testing.T) {
 	ways(t, 5, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key := []byte("user:1")
-		got := do(get(&api.GetRequest{Key: key, Level: linear})).GetGet()
+		got := do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet()
 		require.Empty(t, got.GetSiblings())
 		require.True(t, got.Linearizable)
 		require.Empty(t, got.Context, "reading what was never written writes nothing")
 
-		first := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linear})).GetPut()
+		first := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut()
 		require.Equal(t, uint32(1), first.GetSiblings())
 		require.True(t, first.Linearizable)
 		require.Len(t, first.OpId, 16)
-		got = do(get(&api.GetRequest{Key: key, Level: linear})).GetGet()
+		got = do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet()
 		require.Equal(t, "red", string(got.Siblings[0].Value))
 		require.Equal(t, first.OpId, got.Siblings[0].OpId)
 		require.Equal(t, first.Context, got.Context)
 
-		second := do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Context: got.Context, Level: linear})).GetPut()
+		second := do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Context: got.Context, Level: linearLevel})).GetPut()
 		require.Equal(t, uint32(1), second.GetSiblings(), "it replaces what was read")
 		for _, q := range []*api.SessionRequest{
-			put(&api.PutRequest{Key: key, Value: []byte("green"), Context: got.Context, Level: linear}),
-			del(&api.DeleteRequest{Key: key, Context: got.Context, Level: linear}),
+			put(&api.PutRequest{Key: key, Value: []byte("green"), Context: got.Context, Level: linearLevel}),
+			del(&api.DeleteRequest{Key: key, Context: got.Context, Level: linearLevel}),
 		} {
 			f := do(q).GetFailure()
 			require.Equal(t, reasonMismatch, f.GetReason())
@@ -50,11 +50,11 @@ func TestLinearizable(t *testing.T) {
 			require.Contains(t, f.Message, "user:1: others have written since its context was read")
 			require.Equal(t, "kvctl get user:1, then again with the context that it gave", f.Suggestion)
 		}
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: linear})).GetPut(), "without a context it replaces whatever is there")
-		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linear}))))
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: linearLevel})).GetPut(), "without a context it replaces whatever is there")
+		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 
-		require.Zero(t, do(del(&api.DeleteRequest{Key: key, Level: linear})).GetPut().GetSiblings())
-		got = do(get(&api.GetRequest{Key: key, Level: linear})).GetGet()
+		require.Zero(t, do(del(&api.DeleteRequest{Key: key, Level: linearLevel})).GetPut().GetSiblings())
+		got = do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet()
 		require.Empty(t, got.GetSiblings())
 		require.NotEmpty(t, got.Context)
 	})
@@ -64,13 +64,13 @@ func TestLinearizable(t *testing.T) {
 func TestLinearizableRetried(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, _ *cluster, do way) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
-		q := &api.PutRequest{Key: key, Value: []byte("red"), OpId: id, Level: linear}
+		q := &api.PutRequest{Key: key, Value: []byte("red"), OpId: id, Level: linearLevel}
 		first := do(put(q)).GetPut()
 		q.Retried = true
 		require.Equal(t, first.GetContext(), do(put(q)).GetPut().GetContext())
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Level: linear})).GetPut())
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Level: linearLevel})).GetPut())
 		require.Empty(t, do(put(q)).GetPut().GetContext())
-		require.Equal(t, []string{"blue"}, values(do(get(&api.GetRequest{Key: key, Level: linear}))))
+		require.Equal(t, []string{"blue"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 	})
 }
 
@@ -78,9 +78,9 @@ func TestLinearizableRetried(t *testing.T) {
 func TestMismatchTooLong(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, _ *cluster, do way) {
 		key := []byte("k")
-		had := do(put(&api.PutRequest{Key: key, Level: linear})).GetPut().GetContext()
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: make([]byte, statusBytes), Level: linear})).GetPut())
-		f := do(put(&api.PutRequest{Key: key, Context: had, Level: linear})).GetFailure()
+		had := do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut().GetContext()
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: make([]byte, statusBytes), Level: linearLevel})).GetPut())
+		f := do(put(&api.PutRequest{Key: key, Context: had, Level: linearLevel})).GetFailure()
 		require.Equal(t, reasonMismatch, f.GetReason())
 		require.Equal(t, t.Name() == "TestMismatchTooLong/session", f.Current != nil)
 	})
@@ -108,7 +108,7 @@ func TestCompareAndSwap(t *testing.T) {
 			return &api.CompareAndSwapRequest_ExpectValue{ExpectValue: []byte(v)}
 		}
 		context := func() *api.CompareAndSwapRequest_ExpectContext {
-			return &api.CompareAndSwapRequest_ExpectContext{ExpectContext: do(get(&api.GetRequest{Key: key, Level: linear})).GetGet().GetContext()}
+			return &api.CompareAndSwapRequest_ExpectContext{ExpectContext: do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet().GetContext()}
 		}
 		check := func(q *api.CompareAndSwapRequest, want api.CompareAndSwapResponse_Mismatch, after ...string) {
 			t.Helper()
@@ -154,17 +154,17 @@ func TestCompareAndSwap(t *testing.T) {
 func TestStrays(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key := []byte("k")
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linear})).GetPut())
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut())
 		stray := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: []byte("blue")}}}
 		for _, n := range c.nodes {
 			_, err := n.own.Merge(key, stray, core.SyncNow)
 			require.NoError(t, err)
 		}
-		r := do(get(&api.GetRequest{Key: key, Level: linear}))
+		r := do(get(&api.GetRequest{Key: key, Level: linearLevel}))
 		require.ElementsMatch(t, []string{"red", "blue"}, values(r))
 		require.Equal(t, uint32(1), r.GetGet().UnmergedWrites)
 		require.True(t, do(get(&api.GetRequest{Key: key})).GetGet().GetLinearizable(), "an eventual read says that it may be older")
-		r = do(get(&api.GetRequest{Key: key, Level: linear}))
+		r = do(get(&api.GetRequest{Key: key, Level: linearLevel}))
 		require.ElementsMatch(t, []string{"red", "blue"}, values(r))
 		require.Zero(t, r.GetGet().UnmergedWrites)
 	})
@@ -175,11 +175,11 @@ func TestStrays(t *testing.T) {
 func TestLinearizableTTL(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		ttl := uint64(time.Since(c.now()).Milliseconds())
-		require.NotNil(t, do(put(&api.PutRequest{Key: []byte("over"), Value: []byte("v"), TtlMs: ttl - 1, Level: linear})).GetPut())
-		require.NotNil(t, do(put(&api.PutRequest{Key: []byte("lives"), Value: []byte("v"), TtlMs: ttl + 3_600_000, Level: linear})).GetPut())
-		require.Empty(t, values(do(get(&api.GetRequest{Key: []byte("over"), Level: linear}))))
+		require.NotNil(t, do(put(&api.PutRequest{Key: []byte("over"), Value: []byte("v"), TtlMs: ttl - 1, Level: linearLevel})).GetPut())
+		require.NotNil(t, do(put(&api.PutRequest{Key: []byte("lives"), Value: []byte("v"), TtlMs: ttl + 3_600_000, Level: linearLevel})).GetPut())
+		require.Empty(t, values(do(get(&api.GetRequest{Key: []byte("over"), Level: linearLevel}))))
 		c.pass(time.Duration(ttl+7_200_000) * time.Millisecond)
-		require.Equal(t, []string{"v"}, values(do(get(&api.GetRequest{Key: []byte("lives"), Level: linear}))))
+		require.Equal(t, []string{"v"}, values(do(get(&api.GetRequest{Key: []byte("lives"), Level: linearLevel}))))
 		mismatch, after := swapped(t, do, &api.CompareAndSwapRequest{Key: []byte("over"), Value: []byte("w"), TtlMs: 1, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}})
 		require.Equal(t, api.CompareAndSwapResponse_NONE, mismatch)
 		require.Equal(t, []string{"w"}, after)
@@ -190,12 +190,12 @@ func TestLinearizableTTL(t *testing.T) {
 func TestLinearizableInMinority(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		c.set(c.gone, 2, 3)
-		f := do(put(&api.PutRequest{Key: []byte("k"), Level: linear})).GetFailure()
+		f := do(put(&api.PutRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 		require.Equal(t, reasonUnavailable, f.Reason)
 		require.Regexp(t, `^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): only n1 can be reached, which is no majority; outcome FAILED$`, f.Message)
 		require.Equal(t, "kvctl cluster status", f.Suggestion)
-		f = do(get(&api.GetRequest{Key: []byte("k"), Level: linear})).GetFailure()
+		f = do(get(&api.GetRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, "--consistency one, which may give an older value", f.GetSuggestion())
 		f = do(swap(&api.CompareAndSwapRequest{Key: []byte("k"), Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}})).GetFailure()
 		require.Regexp(t, `^compare and swap "k": needs 2 .* only n1 can be reached`, f.GetMessage())
@@ -206,10 +206,10 @@ func TestLinearizableInMinority(t *testing.T) {
 func TestLinearizableUnknown(t *testing.T) {
 	ways(t, 3, Limits{Timeout: 50 * time.Millisecond}, func(t *testing.T, c *cluster, do way) {
 		key := []byte("k")
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linear})).GetPut())
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut())
 		release := c.hold("k")
 		defer release()
-		f := do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Level: linear})).GetFailure()
+		f := do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Level: linearLevel})).GetFailure()
 		require.Equal(t, api.Failure_UNKNOWN, f.GetOutcome())
 		require.Equal(t, reasonTimeout, f.Reason)
 		require.Regexp(t, `^kvctl resolve k --op [0-9a-f]{32} --consistency linearizable$`, f.Suggestion)
@@ -217,7 +217,7 @@ func TestLinearizableUnknown(t *testing.T) {
 		c.server.opts.Limits.Timeout = time.Minute
 		fate := do(resolve(&api.OpStatusRequest{Key: key, OpId: f.OpId, Linearizable: true})).GetOpStatus().GetStatus()
 		want := map[api.OpStatusResponse_Status][]string{api.OpStatusResponse_COMMITTED: {"blue"}, api.OpStatusResponse_ABORTED: {"red"}}
-		require.Equal(t, want[fate], values(do(get(&api.GetRequest{Key: key, Level: linear}))), "%s", fate)
+		require.Equal(t, want[fate], values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "%s", fate)
 	})
 }
 
@@ -226,14 +226,14 @@ func TestNotHappened(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
 		require.Equal(t, api.OpStatusResponse_ABORTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
-		f := do(put(&api.PutRequest{Key: key, OpId: id, Retried: true, Level: linear})).GetFailure()
+		f := do(put(&api.PutRequest{Key: key, OpId: id, Retried: true, Level: linearLevel})).GetFailure()
 		require.Equal(t, reasonNotHappened, f.GetReason())
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, "kvctl get k", f.Suggestion)
-		require.Empty(t, values(do(get(&api.GetRequest{Key: key, Level: linear}))))
+		require.Empty(t, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linear})).GetPut())
-		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linear})).GetGet(), "and so the nodes know that the key is linearizable")
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
+		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "and so the nodes know that the key is linearizable")
 		id[0]++
 		require.Equal(t, api.OpStatusResponse_ABORTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().GetStatus())
 	})
@@ -244,14 +244,14 @@ func TestOvertaken(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
 		for range register.MaxHistory + 1 {
-			require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linear})).GetPut())
+			require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
 		}
-		f := do(put(&api.PutRequest{Key: key, Value: []byte("late"), OpId: id, Retried: true, Level: linear})).GetFailure()
+		f := do(put(&api.PutRequest{Key: key, Value: []byte("late"), OpId: id, Retried: true, Level: linearLevel})).GetFailure()
 		require.Equal(t, reasonOvertaken, f.GetReason())
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
 		require.Equal(t, "kvctl get k", f.Suggestion)
 		require.Equal(t, api.OpStatusResponse_HISTORY_EXPIRED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
-		require.Equal(t, []string{""}, values(do(get(&api.GetRequest{Key: key, Level: linear}))))
+		require.Equal(t, []string{""}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 	})
 }
 
@@ -260,18 +260,18 @@ func TestLinearizableBatch(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	var puts []*api.PutRequest
 	for range 100 {
-		puts = append(puts, &api.PutRequest{Key: []byte("k"), Value: []byte("v"), Level: linear})
+		puts = append(puts, &api.PutRequest{Key: []byte("k"), Value: []byte("v"), Level: linearLevel})
 	}
 	answer, err := c.client.BatchPut(t.Context(), &api.BatchPutRequest{Puts: puts})
 	require.NoError(t, err)
 	for _, r := range answer.Results {
 		require.Equal(t, uint32(1), r.GetPut().GetSiblings())
 	}
-	got, err := c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{{Key: []byte("k"), Level: linear}, {Key: []byte("k"), Level: level(api.Consistency_ALL)}}})
+	got, err := c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{{Key: []byte("k"), Level: linearLevel}, {Key: []byte("k"), Level: level(api.Consistency_ALL)}}})
 	require.NoError(t, err)
 	require.Equal(t, []string{"v"}, values(got.Results[0]))
 	require.Equal(t, []string{"v"}, values(got.Results[1]))
-	_, err = c.client.BatchPut(t.Context(), &api.BatchPutRequest{Puts: []*api.PutRequest{{Key: []byte("k"), Level: linear, Context: got.Results[1].GetGet().GetContext()}}})
+	_, err = c.client.BatchPut(t.Context(), &api.BatchPutRequest{Puts: []*api.PutRequest{{Key: []byte("k"), Level: linearLevel, Context: got.Results[1].GetGet().GetContext()}}})
 	require.NoError(t, err)
 }
 
@@ -279,14 +279,14 @@ func TestLinearizableBatch(t *testing.T) {
 func TestBadPast(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key := []byte("k")
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linear})).GetPut())
-		dot := do(get(&api.GetRequest{Key: key, Level: linear})).GetGet().GetSiblings()[0].GetDot()
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
+		dot := do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet().GetSiblings()[0].GetDot()
 		end := vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
 			yield(vclock.Actor{Node: dot.Node, ActorEpoch: dot.ActorEpoch}, vclock.Span{Last: math.MaxUint64})
 		})
 		context := core.AppendContext(nil, key, vclock.ContextFromClock(end))
 		for op, q := range map[string]*api.SessionRequest{
-			"put":              put(&api.PutRequest{Key: key, Level: linear, Context: context}),
+			"put":              put(&api.PutRequest{Key: key, Level: linearLevel, Context: context}),
 			"compare and swap": swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: context}}),
 		} {
 			f := do(q).GetFailure()
@@ -300,16 +300,16 @@ func TestBadPast(t *testing.T) {
 func TestEventualWrite(t *testing.T) {
 	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
 		key, one := []byte("k"), level(api.Consistency_ONE)
-		had := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linear})).GetPut().GetContext()
-		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linear})).GetGet(), "and so the nodes know that the key is linearizable")
+		had := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut().GetContext()
+		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "and so the nodes know that the key is linearizable")
 		for _, v := range []string{"blue", "green"} {
 			r := do(put(&api.PutRequest{Key: key, Value: []byte(v), Context: had, Level: one})).GetPut()
 			require.True(t, r.GetLinearizable())
 			require.Empty(t, r.Acknowledged)
 		}
-		require.ElementsMatch(t, []string{"blue", "green"}, values(do(get(&api.GetRequest{Key: key, Level: linear}))), "the second had not seen the first")
+		require.ElementsMatch(t, []string{"blue", "green"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "the second had not seen the first")
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: one})).GetPut())
-		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linear}))), "who has seen nothing replaces everything")
+		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "who has seen nothing replaces everything")
 
 		c.set(c.gone, 2, 3)
 		f := do(put(&api.PutRequest{Key: key, Level: one})).GetFailure()

@@ -29,9 +29,9 @@ func TestNamespaceRefusals(t *testing.T) {
 		} {
 			ns, key := bad.namespace, []byte(bad.key)
 			for _, q := range []*api.SessionRequest{
-				get(&api.GetRequest{Namespace: ns, Key: key, Level: linear}),
-				put(&api.PutRequest{Namespace: ns, Key: key, Level: linear}),
-				del(&api.DeleteRequest{Namespace: ns, Key: key, Level: linear}),
+				get(&api.GetRequest{Namespace: ns, Key: key, Level: linearLevel}),
+				put(&api.PutRequest{Namespace: ns, Key: key, Level: linearLevel}),
+				del(&api.DeleteRequest{Namespace: ns, Key: key, Level: linearLevel}),
 				swap(&api.CompareAndSwapRequest{Namespace: ns, Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}),
 				resolve(&api.OpStatusRequest{Namespace: ns, Key: key, OpId: bytes.Repeat([]byte{7}, 16), Linearizable: true}),
 			} {
@@ -61,7 +61,7 @@ func TestNamespaceAlways(t *testing.T) {
 		require.Equal(t, []string{"b"}, values(read()), "without a context it replaces")
 		write("c", first.Context, one)
 		require.ElementsMatch(t, []string{"b", "c"}, values(read()), "what its context has not seen stays")
-		require.Equal(t, reasonMismatch, write("d", first.Context, linear).GetFailure().GetReason())
+		require.Equal(t, reasonMismatch, write("d", first.Context, linearLevel).GetFailure().GetReason())
 		for range distrib.MaxSiblings - 2 {
 			require.NotNil(t, write("e", first.Context, one).GetPut())
 		}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
@@ -48,16 +48,16 @@ func (c *call) get(q *api.GetRequest) (giveUp func(why error)) {
 	if c.linearizable {
 		return c.operate(register.Operation{Kind: register.Get, AllowUncommitted: q.GetUncommitted()}, (*call).gotLinearizable)
 	}
-	return s.opts.Coordinator.StartGet(c.ctx, c.key, o, c.got)
+	return s.opts.Quorum.StartGet(c.ctx, c.key, o, c.got)
 }
 
-func (c *call) got(r *coordinator.ReadResult, err error) {
+func (c *call) got(r *quorum.ReadResult, err error) {
 	if err != nil {
 		c.fail(err)
 		return
 	}
 	g := c.found(r.Record, r.Context, c.server.opts.Now().UnixMilli())
-	g.Answered, g.Repaired, g.Linearizable = c.server.acksProto(r.Places), len(r.Stale) > 0, r.Linearizable
+	g.Answered, g.Repaired, g.Linearizable = c.server.acksProto(r.Acks), len(r.Stale) > 0, r.Linearizable
 	c.answerGet(g)
 }
 
@@ -87,10 +87,10 @@ func (c *call) write(q writeRequest, v distrib.Value, op string, now time.Time, 
 	if c.linearizable {
 		return c.writeLinearizable(q, v)
 	}
-	return s.opts.Coordinator.StartPut(c.ctx, c.key, v, o, c.wrote)
+	return s.opts.Quorum.StartPut(c.ctx, c.key, v, o, c.wrote)
 }
 
-func (c *call) wrote(r *coordinator.WriteResult, err error) {
+func (c *call) wrote(r *quorum.WriteResult, err error) {
 	if err != nil {
 		c.fail(err)
 		return
@@ -121,7 +121,7 @@ func (s *Server) resolve(ctx context.Context, q *api.OpStatusRequest) (*api.OpSt
 	if a.linearizable {
 		return s.resolveLinearizable(ctx, a, distrib.Timestamp(q.GetSince()))
 	}
-	fate, places, err := s.opts.Coordinator.Resolve(ctx, a.key, id)
+	fate, places, err := s.opts.Quorum.OpStatus(ctx, a.key, id)
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}

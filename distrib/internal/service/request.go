@@ -7,8 +7,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
@@ -43,7 +43,7 @@ func quorumOf(l *api.Level) (int, error) {
 	case api.Consistency_ONE:
 		need = 1
 	case api.Consistency_ALL:
-		need = coordinator.All
+		need = quorum.All
 	case api.Consistency_LINEARIZABLE:
 		if n := l.GetNodes(); n != 0 {
 			return 0, invalid("level.nodes is %d beside LINEARIZABLE, which a majority of the key's own nodes decides: want 0", n)
@@ -57,7 +57,7 @@ func quorumOf(l *api.Level) (int, error) {
 	return need, nil
 }
 
-func readOptions(q *api.GetRequest) (o coordinator.ReadOptions, err error) {
+func readOptions(q *api.GetRequest) (o quorum.ReadOptions, err error) {
 	o.R, err = quorumOf(q.GetLevel())
 	o.Strict, o.Repair = q.GetLevel().GetStrict(), q.GetRepair()
 	if err == nil && q.GetUncommitted() && !linearizable(q.GetLevel()) {
@@ -76,7 +76,7 @@ type writeRequest interface {
 	GetSince() uint64
 }
 
-func writeOptions(q writeRequest, key []byte, sync core.Sync) (o coordinator.WriteOptions, err error) {
+func writeOptions(q writeRequest, key []byte, sync core.Sync) (o quorum.WriteOptions, err error) {
 	if o.W, err = quorumOf(q.GetLevel()); err != nil {
 		return o, err
 	}
@@ -162,7 +162,7 @@ func valueOf(q valueRequest, now time.Time, at distrib.Timestamp) (v distrib.Val
 	return v, nil
 }
 
-func scanOptions(q *api.ScanRequest, ns *core.Namespace, now time.Time) (o coordinator.ScanOptions, err error) {
+func scanOptions(q *api.ScanRequest, ns *core.Namespace, now time.Time) (o quorum.ScanOptions, err error) {
 	if q.GetLast() != 0 && q.GetFirst() > q.GetLast() {
 		return o, invalid("first is token %016x, behind last, %016x", q.GetFirst(), q.GetLast())
 	}

@@ -40,7 +40,7 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 	o, err := scanOptions(q, ns, a.began)
 	if err = cmp.Or(refused, err); err == nil {
 		p := page{send: stream.Send, request: q, namespace: ns, now: o.Now}
-		if err = s.opts.Coordinator.Scan(stream.Context(), o, p.add); err == nil || errors.Is(err, errEnough) {
+		if err = s.opts.Quorum.Scan(stream.Context(), o, p.add); err == nil || errors.Is(err, errEnough) {
 			err = p.flush()
 		}
 	}

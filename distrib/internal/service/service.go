@@ -26,20 +26,22 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/buffers"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 	"github.com/cambiumdb/cambium/distrib/internal/workers"
 )
 
 // Options of a Server. Coordinator is required.
 type Options struct {
-	Coordinator *coordinator.Coordinator
-	Self        string                 // the name of this node
-	Name        func(id uint64) string // of any node; nil: its number
-	Sync        core.Sync              // of all writes but linearizable ones, which are always on the device first
+	Quorum *quorum.Coordinator
+	Linear *linear.Coordinator
+	Self   string                 // the name of this node
+	Name   func(id uint64) string // of any node; nil: its number
+	Sync   core.Sync              // of all writes but linearizable ones, which are always on the device first
 	// Namespaces are those that there are now; nil: none.
 	Namespaces func() core.Namespaces
 	Now        func() time.Time    // of expiry; nil: time.Now

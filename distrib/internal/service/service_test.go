@@ -302,7 +302,7 @@ func TestScan(t *testing.T) {
 	f := failureOf(t, err)
 	require.Equal(t, reasonInvalid, f.Reason)
 	require.Equal(t, "scan: level.nodes: R is 4, want 1 to 3", f.Message)
-	stream, err = c.client.Scan(t.Context(), &api.ScanRequest{Level: linear})
+	stream, err = c.client.Scan(t.Context(), &api.ScanRequest{Level: linearLevel})
 	require.NoError(t, err)
 	_, err = stream.Recv()
 	f = failureOf(t, err)

@@ -15,8 +15,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -24,7 +24,7 @@ import (
 // preload writes keys that nobody overwrites.
 func (c *cluster) preload(keys int) {
 	for i := range keys {
-		_, err := c.alive().co.Put(c.t.Context(), keyOf(i), distrib.Value{Data: make([]byte, 2000)}, coordinator.WriteOptions{W: 3})
+		_, err := c.alive().co.Put(c.t.Context(), keyOf(i), distrib.Value{Data: make([]byte, 2000)}, quorum.WriteOptions{W: 3})
 		require.NoError(c.t, err)
 	}
 }
@@ -87,7 +87,7 @@ func TestJoinAndLeave(t *testing.T) {
 		p = c.change(&api.Change{Kind: "join", Node: "n5"}, &api.Change{Kind: "leave", Node: "n1"})
 		c.settled()
 		require.Equal(t, "n2 n3 n4 n5", names(c.topology().Members))
-		_, err := c.node(1).co.Put(t.Context(), keyOf(0), distrib.Value{}, coordinator.WriteOptions{W: 1})
+		_, err := c.node(1).co.Put(t.Context(), keyOf(0), distrib.Value{}, quorum.WriteOptions{W: 1})
 		require.ErrorContains(t, err, "this node has left the cluster")
 		check()
 		c.requireMoved(p)
@@ -111,7 +111,7 @@ func TestLeaveDead(t *testing.T) {
 		c.kill(2)
 		time.Sleep(2 * suspicion)
 		for i := range keys { // what is kept for it goes to whom it belongs then
-			_, err := c.node(1).co.Put(t.Context(), keyOf(i), distrib.Value{Data: []byte("new")}, coordinator.WriteOptions{})
+			_, err := c.node(1).co.Put(t.Context(), keyOf(i), distrib.Value{Data: []byte("new")}, quorum.WriteOptions{})
 			require.NoError(t, err)
 		}
 		p := c.change(&api.Change{Kind: "leave", Node: "n2"})
@@ -146,18 +146,18 @@ func TestDeadIsBack(t *testing.T) {
 		c.restart(2, 0)
 		require.NotNil(t, c.topology().Change)
 		for i := range 10 {
-			_, err := c.node(2).co.Get(t.Context(), keyOf(i), coordinator.ReadOptions{R: 1})
+			_, err := c.node(2).co.Get(t.Context(), keyOf(i), quorum.ReadOptions{R: 1})
 			require.ErrorIs(t, err, core.ErrRefused)
 			require.ErrorContains(t, err, "takes node n2 out as dead")
-			_, err = c.node(2).co.Put(t.Context(), keyOf(i), distrib.Value{}, coordinator.WriteOptions{W: 1})
+			_, err = c.node(2).co.Put(t.Context(), keyOf(i), distrib.Value{}, quorum.WriteOptions{W: 1})
 			require.ErrorIs(t, err, core.ErrRefused)
 		}
-		require.ErrorIs(t, c.node(2).co.Scan(t.Context(), coordinator.ScanOptions{R: 1}, nil), core.ErrRefused)
+		require.ErrorIs(t, c.node(2).co.Scan(t.Context(), quorum.ScanOptions{R: 1}, nil), core.ErrRefused)
 		_, err := c.node(1).mover.Abort(t.Context(), &api.AbortRequest{Id: p.Id})
 		require.NoError(t, err)
 		c.settled()
 		for i := range 10 {
-			_, err := c.node(2).co.Get(t.Context(), keyOf(i), coordinator.ReadOptions{R: 1})
+			_, err := c.node(2).co.Get(t.Context(), keyOf(i), quorum.ReadOptions{R: 1})
 			require.NoError(t, err)
 		}
 	})
@@ -171,7 +171,7 @@ func TestJoinsLater(t *testing.T) {
 		defer c.stop()
 		c.preload(10)
 		get := func(at uint64) error {
-			_, err := c.node(at).co.Get(t.Context(), keyOf(0), coordinator.ReadOptions{})
+			_, err := c.node(at).co.Get(t.Context(), keyOf(0), quorum.ReadOptions{})
 			return err
 		}
 		require.NoError(t, get(5))
@@ -287,7 +287,7 @@ func (l *load) client(seed, client uint64) {
 		n, key := l.alive(), l.key(rng)
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		if rng.IntN(2) == 0 && key[0] == 'h' {
-			got, err := n.co.Get(ctx, key, coordinator.ReadOptions{})
+			got, err := n.co.Get(ctx, key, quorum.ReadOptions{})
 			if err == nil {
 				contexts[string(key)], seen[string(key)] = got.Context, map[int]bool{}
 				for _, s := range got.Record {
@@ -303,7 +303,7 @@ func (l *load) client(seed, client uint64) {
 		i := len(l.writes[string(key)])
 		l.writes[string(key)] = append(l.writes[string(key)], written{seen: seen[string(key)]})
 		l.mu.Unlock()
-		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)}, coordinator.WriteOptions{Context: contexts[string(key)]})
+		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)}, quorum.WriteOptions{Context: contexts[string(key)]})
 		cancel()
 		if err != nil && !n.dead() && !(errors.Is(err, core.ErrRefused) && n.mover.Keeps() != nil) {
 			l.t.Errorf("put %s at node %d in stage %v: %v", key, n.id, l.topology().Change, err)
@@ -383,7 +383,7 @@ func nothingIsLost(t *testing.T, seed uint64) {
 	}
 	for key := range c.dirty {
 		n := c.alive()
-		_, err := n.co.Get(t.Context(), []byte(key), coordinator.ReadOptions{R: 3, Strict: true, Repair: true})
+		_, err := n.co.Get(t.Context(), []byte(key), quorum.ReadOptions{R: 3, Strict: true, Repair: true})
 		require.NoError(t, err)
 		n.co.Wait()
 	}

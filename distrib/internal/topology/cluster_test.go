@@ -20,6 +20,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -101,7 +102,7 @@ type node struct {
 	hints   *hint.Hints
 	differ  *antientropy.Dirty
 	mover   *Mover
-	co      *coordinator.Coordinator
+	co      *quorum.Coordinator
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 	killed  bool // guarded by cluster.mu
@@ -146,14 +147,15 @@ func (c *cluster) start(id uint64, store *storetest.Mem) {
 	t, _, err := c.meta.Load(c.t.Context())
 	require.NoError(c.t, err)
 	require.NoError(c.t, n.mover.Adopt(t))
-	n.co = coordinator.New(coordinator.Options{
-		Self: id, View: n.mover.View, Serves: n.mover.Serves, Keeps: n.mover.Keeps, Transport: n, Liveness: c.liveness,
-		Unfinished: func(key []byte) {
+	rt := coordinator.NewRuntime(coordinator.Options{
+		Self: id, View: n.mover.View, CanServe: n.mover.Serves, Transport: n, Liveness: c.liveness,
+		MarkDirty: func(key []byte) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.dirty[string(key)] = true
 		},
 	})
+	n.co = quorum.New(rt, quorum.Options{CanAcceptWrites: n.mover.Keeps})
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
 	n.running.Go(func() { n.mover.Run(ctx) })

@@ -12,8 +12,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
@@ -148,7 +148,7 @@ func TestHintsLeaveFirst(t *testing.T) {
 		c.kill(3)
 		time.Sleep(2 * suspicion)
 		for i := range 200 {
-			_, err := c.node(1).co.Put(t.Context(), keyOf(i), distrib.Value{Data: []byte("v")}, coordinator.WriteOptions{})
+			_, err := c.node(1).co.Put(t.Context(), keyOf(i), distrib.Value{Data: []byte("v")}, quorum.WriteOptions{})
 			require.NoError(t, err)
 		}
 		require.NotEmpty(t, c.node(1).hints.Backlogs())
@@ -202,7 +202,7 @@ func TestDirtySlotsLeaveFirst(t *testing.T) {
 		c.change(&api.Change{Kind: "leave", Node: "n1"})
 		time.Sleep(time.Minute)
 		require.Equal(t, []string{"n1: clean-up goes on: what may differ between others is compared first"}, c.node(2).mover.Status(t.Context()).Waiting)
-		_, err := n.co.Put(t.Context(), key, distrib.Value{}, coordinator.WriteOptions{})
+		_, err := n.co.Put(t.Context(), key, distrib.Value{}, quorum.WriteOptions{})
 		require.ErrorIs(t, err, core.ErrRefused)
 		require.ErrorIs(t, n.Merge(t.Context(), 1, &core.MergeRequest{Key: key, HintFor: 2}), core.ErrRefused)
 		c.setIdle(false)

@@ -39,7 +39,7 @@ func (t transport) StartLearn(deadline time.Time, to uint64, decisions []byte, d
 func (t transport) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func(result []byte, err error)) {
 	left := deadline.Sub(t.p.now())
 	t.p.askLater(deadline, to, "operate", 1, t.p.admitted(func(q *process, tell func(any, error)) {
-		q.coordinator.StartServe(q.now().Add(left), key, operation, func(result []byte, err error) { tell(result, err) })
+		q.linear.StartForwarded(q.now().Add(left), key, operation, func(result []byte, err error) { tell(result, err) })
 	}), func(result any, err error) {
 		b, _ := result.([]byte)
 		done(b, err)

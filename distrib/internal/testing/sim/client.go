@@ -9,6 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -99,7 +100,7 @@ func (w *world) rests(key int) bool {
 }
 
 // level is how many nodes must answer: mostly a majority.
-func (w *world) level() int { return []int{0, 0, 0, 0, 1, coordinator.All}[w.rng.IntN(6)] }
+func (w *world) level() int { return []int{0, 0, 0, 0, 1, quorum.All}[w.rng.IntN(6)] }
 
 // anywhere is a process, if the node that is asked runs.
 func (w *world) anywhere() *process {
@@ -135,14 +136,14 @@ func (c *client) read(key []byte, then func(*seen)) {
 		w.after(w.delay(), func() { then(nil) })
 		return
 	}
-	o := coordinator.ReadOptions{R: w.level(), Strict: w.chance(300), Repair: w.chance(200)}
+	o := quorum.ReadOptions{R: w.level(), Strict: w.chance(300), Repair: w.chance(200)}
 	w.trace("get", c.id, p.n.id, string(key), o)
 	w.stats.Gets++
 	var view *ring.View
-	request(w, p, w.between(200*time.Millisecond, 2500*time.Millisecond), func(tell func(*coordinator.ReadResult, error)) func(error) {
+	request(w, p, w.between(200*time.Millisecond, 2500*time.Millisecond), func(tell func(*quorum.ReadResult, error)) func(error) {
 		view = p.view()
 		return p.coordinator.StartGet(context.Background(), key, o, tell)
-	}, func(r *coordinator.ReadResult, err error) {
+	}, func(r *quorum.ReadResult, err error) {
 		if err != nil {
 			w.trace("get failed", c.id, p.n.id, err)
 			then(nil)
@@ -155,7 +156,7 @@ func (c *client) read(key []byte, then func(*seen)) {
 				s.values = append(s.values, v.Value.Data)
 			}
 		}
-		w.trace("got", c.id, p.n.id, describe(r.Record), r.Places)
+		w.trace("got", c.id, p.n.id, describe(r.Record), r.Acks)
 		w.history.read(p.n, key, began, view, r, s.ops)
 		w.stats.Got++
 		c.seen[string(key)] = s
@@ -170,7 +171,7 @@ type writing struct {
 	view      *ring.View // of the last try
 	key       []byte
 	value     distrib.Value
-	o         coordinator.WriteOptions
+	o         quorum.WriteOptions
 	uncertain bool // a try may have been carried out
 	linear    bool // the register has carried it out
 	left      int  // tries
@@ -185,7 +186,7 @@ func (c *client) write(key []byte, s *seen, remove bool) {
 	if !remove {
 		x.value.Data = x.Op[:]
 	}
-	x.o = coordinator.WriteOptions{W: w.level(), Strict: w.chance(300), Op: x.Op, Sync: w.sync}
+	x.o = quorum.WriteOptions{W: w.level(), Strict: w.chance(300), Op: x.Op, Sync: w.sync}
 	if s != nil {
 		x.Read = s.ops
 		x.o.Context = must(core.DecodeContext(key, s.context))
@@ -203,14 +204,14 @@ func (c *client) try(x *writing) {
 		return
 	}
 	w.trace("write", c.id, p.n.id, x.Key, short(x.Op), shorts(x.Read), x.o.W, x.o.Strict, x.value.Deleted)
-	request(w, p, w.between(200*time.Millisecond, 2500*time.Millisecond), func(tell func(*coordinator.WriteResult, error)) func(error) {
+	request(w, p, w.between(200*time.Millisecond, 2500*time.Millisecond), func(tell func(*quorum.WriteResult, error)) func(error) {
 		x.view = p.view()
 		return p.coordinator.StartPut(context.Background(), x.key, x.value, x.o, tell)
-	}, func(r *coordinator.WriteResult, err error) { c.tried(x, r, err) })
+	}, func(r *quorum.WriteResult, err error) { c.tried(x, r, err) })
 }
 
 // tried takes what became of a try.
-func (c *client) tried(x *writing, r *coordinator.WriteResult, err error) {
+func (c *client) tried(x *writing, r *quorum.WriteResult, err error) {
 	w := c.w
 	x.uncertain = x.uncertain || err != nil && !nothingHappened(err)
 	switch {

@@ -140,7 +140,7 @@ func (w *world) die(n *node, keep int, lasts time.Duration) {
 // end ends a process in order, where nothing is under way; else it is killed, and all is synced.
 func (w *world) end(n *node, lasts time.Duration) {
 	load := n.process.coordinator.Load()
-	idle := load.Operations+load.Behind+load.Repairs == 0
+	idle := load.Operations+load.Background+load.Repairs == 0
 	w.die(n, n.store.Unsynced(), lasts)
 	if idle {
 		mustNot(recovery.MarkClean(n.store, "now"))
@@ -223,7 +223,7 @@ func (w *world) owed() string {
 		p := n.process
 		load := p.coordinator.Load()
 		switch {
-		case load.Operations+load.Behind+load.Repairs > 0:
+		case load.Operations+load.Background+load.Repairs > 0:
 			return n.name() + " has not ended all operations"
 		case len(p.hints.Backlogs()) > 0:
 			return n.name() + " keeps hints"

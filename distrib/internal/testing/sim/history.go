@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -134,9 +134,9 @@ func (h *history) begin(x *writing) {
 }
 
 // owners is how many of places are a key's own.
-func owners(places []coordinator.Place) (n int) {
+func owners(places []quorum.Ack) (n int) {
 	for _, p := range places {
-		if p.For == 0 {
+		if p.FallbackFor == 0 {
 			n++
 		}
 	}
@@ -144,10 +144,10 @@ func owners(places []coordinator.Place) (n int) {
 }
 
 // lacking is how many of the owners of a key are not in places, at the end where there are more.
-func lacking(seats []ring.Replica, places []coordinator.Place) int {
+func lacking(seats []ring.Replica, places []quorum.Ack) int {
 	var old, next int
 	for _, s := range seats {
-		if !slices.Contains(places, coordinator.Place{Node: s.Node}) {
+		if !slices.Contains(places, quorum.Ack{Node: s.Node}) {
 			old += int(s.Configs & ring.Outgoing / ring.Outgoing)
 			next += int(s.Configs & ring.Incoming / ring.Incoming)
 		}
@@ -155,18 +155,18 @@ func lacking(seats []ring.Replica, places []coordinator.Place) int {
 	return max(old, next)
 }
 
-func (h *history) acknowledged(w *world, x *writing, r *coordinator.WriteResult) {
+func (h *history) acknowledged(w *world, x *writing, r *quorum.WriteResult) {
 	if x.linear = r.Linearizable; x.linear {
 		h.dotted(x.Op, r.Dot)
 		return
 	}
 	k := h.of(x.Key)
-	n := owners(r.Places)
+	n := owners(r.Acks)
 	if w.durable(n) {
-		a := acked{x.Op, k.index[x.Op], x.began, w.now, lacking(x.view.Replicas(ring.TokenOf(x.key)), r.Places), x.view.Epoch(), false, nil}
+		a := acked{x.Op, k.index[x.Op], x.began, w.now, lacking(x.view.Replicas(ring.TokenOf(x.key)), r.Acks), x.view.Epoch(), false, nil}
 		a.single = n > 1 && a.lacking == ring.DefaultReplicas-1
-		for _, p := range r.Places {
-			if p.For == 0 {
+		for _, p := range r.Acks {
+			if p.FallbackFor == 0 {
 				a.by = append(a.by, p.Node)
 			}
 		}
@@ -177,7 +177,7 @@ func (h *history) acknowledged(w *world, x *writing, r *coordinator.WriteResult)
 			}
 		}
 	}
-	if len(r.Places) < 2 && !w.durable(1) && x.Outcome == check.OK {
+	if len(r.Acks) < 2 && !w.durable(1) && x.Outcome == check.OK {
 		x.Outcome = check.Unknown // one disk may lose it, as docs/cluster.md says
 	}
 }
@@ -236,7 +236,7 @@ func (h *history) end(w *world, x *writing) {
 
 // read takes what a read by a node gave that had begun at some time, under a view: what enough owners had acknowledged by then must be shown.
 // One that is cut off and taken out as dead does not know that others own its keys: what it holds itself does not count.
-func (h *history) read(n *node, key []byte, began time.Duration, v *ring.View, r *coordinator.ReadResult, ops []distrib.OpID) {
+func (h *history) read(n *node, key []byte, began time.Duration, v *ring.View, r *quorum.ReadResult, ops []distrib.OpID) {
 	w := n.w
 	h.names(w, string(key), r.Record)
 	if w.uses[string(key)] != eventual {
@@ -244,16 +244,16 @@ func (h *history) read(n *node, key []byte, began time.Duration, v *ring.View, r
 	}
 	h.Reads = append(h.Reads, check.Read{Key: string(key), Ops: ops})
 	k := h.of(string(key))
-	shown, asked := k.shown(ops), owners(r.Places)
+	shown, asked := k.shown(ops), owners(r.Acks)
 	if len(ops) == 0 { // who stands in and knows nothing does not count
-		asked = len(r.Places)
+		asked = len(r.Acks)
 	}
-	if v.Epoch() < n.out && slices.Contains(r.Places, coordinator.Place{Node: n.id}) {
+	if v.Epoch() < n.out && slices.Contains(r.Acks, quorum.Ack{Node: n.id}) {
 		asked--
 	}
 	for _, a := range k.acked {
 		if a.at < began && asked > a.lacking && !shown.has(a.index) && !a.onlyCopyWiped(w) {
-			h.violation(w, "stale: a read of %s at %v of epoch %d gave %s, but write %s was acknowledged by all but %d owners before", key, r.Places, v.Epoch(), describe(r.Record), short(a.op), a.lacking)
+			h.violation(w, "stale: a read of %s at %v of epoch %d gave %s, but write %s was acknowledged by all but %d owners before", key, r.Acks, v.Epoch(), describe(r.Record), short(a.op), a.lacking)
 		}
 	}
 }

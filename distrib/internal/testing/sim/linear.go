@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
@@ -18,10 +18,10 @@ import (
 type use uint8
 
 const (
-	eventual use = iota
-	linear       // all operations are linearizable
-	mixed        // some are
-	counting     // compare-and-swap increments, and reads
+	eventual   use = iota
+	linearOnly     // all operations are linearizable
+	mixed          // some are
+	counting       // compare-and-swap increments, and reads
 	uses
 )
 
@@ -186,9 +186,9 @@ func (c *client) attempt(x *operating) {
 		c.strand(x, p)
 		return
 	}
-	request(w, p, w.between(200*time.Millisecond, 2500*time.Millisecond), func(tell func(*coordinator.Operated, error)) func(error) {
-		return p.coordinator.StartOperate(x.key, x.op, tell)
-	}, func(r *coordinator.Operated, err error) { c.attempted(x, r, err) })
+	request(w, p, w.between(200*time.Millisecond, 2500*time.Millisecond), func(tell func(*linear.Result, error)) func(error) {
+		return p.linear.StartOperate(x.key, x.op, tell)
+	}, func(r *linear.Result, err error) { c.attempted(x, r, err) })
 }
 
 // strand breaks the connection of a try that the node has yet to read. By then the client may have tried again or had it cancelled, and gone on.
@@ -196,7 +196,7 @@ func (c *client) strand(x *operating, p *process) {
 	w, op := c.w, x.op
 	p.after(w.between(50*time.Millisecond, 2*time.Second), func() {
 		w.trace("late try", c.id, p.n.id, short(op.ID))
-		giveUp := p.coordinator.StartOperate(x.key, op, func(*coordinator.Operated, error) {})
+		giveUp := p.linear.StartOperate(x.key, op, func(*linear.Result, error) {})
 		p.after(2*time.Second, func() { giveUp(context.DeadlineExceeded) })
 	})
 	if w.chance(500) {
@@ -206,7 +206,7 @@ func (c *client) strand(x *operating, p *process) {
 }
 
 // attempted takes what became of a try.
-func (c *client) attempted(x *operating, r *coordinator.Operated, err error) {
+func (c *client) attempted(x *operating, r *linear.Result, err error) {
 	w := c.w
 	switch {
 	case err == nil:
@@ -239,7 +239,7 @@ func (c *client) resolve(x *operating) {
 }
 
 // answered takes the answer of a try.
-func (c *client) answered(x *operating, r *coordinator.Operated) {
+func (c *client) answered(x *operating, r *linear.Result) {
 	w := c.w
 	w.trace("answered", c.id, uint64(r.Verdict), short(x.op.ID), describe(r.Record), r.UnmergedWrites)
 	if r.Verdict == register.Uncommitted {

@@ -11,7 +11,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -98,7 +100,8 @@ type process struct {
 	hints       *hint.Hints
 	dirty       *antientropy.Dirty
 	compared    antientropy.Comparisons
-	coordinator *coordinator.Coordinator
+	coordinator *quorum.Coordinator
+	linear      *linear.Coordinator
 	refill      recovery.Refill
 	registers   *recovery.Registers
 	mover       *topology.Mover
@@ -235,11 +238,13 @@ func (n *node) wire(births *replica.ActorEpochs, verdict recovery.Verdict, t *co
 		ReapAfter: reapAfter, Now: p.now, Reaped: p.reaped,
 	}))
 	mustNot(p.mover.Adopt(t))
-	p.coordinator = coordinator.New(coordinator.Options{
-		Self: n.id, View: p.mover.View, Serves: p.mover.Serves, Transport: transport{p}, Registers: transport{p}, Run: births.Incarnation(), Liveness: func(id uint64) core.Liveness { return n.opinion[id] },
-		Patience: patience, After: goOn, Unfinished: p.unfinished,
-		Settle: p.settle, Keeps: p.mover.Keeps, Clock: clock{p}, Hybrid: p.hybrid, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) }, Apart: w.chance(500),
+	rt := coordinator.NewRuntime(coordinator.Options{
+		Self: n.id, View: p.mover.View, CanServe: p.mover.Serves, Transport: transport{p}, Liveness: func(id uint64) core.Liveness { return n.opinion[id] },
+		ReplicaTimeout: patience, BackgroundTimeout: goOn, MarkDirty: p.unfinished,
+		Clock: clock{p}, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) },
 	})
+	p.linear = linear.New(rt, linear.Options{Registers: transport{p}, Incarnation: births.Incarnation(), HLC: p.hybrid})
+	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.settle, CanAcceptWrites: p.mover.Keeps, AsyncLocalCalls: w.chance(500)})
 	n.process = p
 	for _, o := range w.nodes {
 		if o != n {

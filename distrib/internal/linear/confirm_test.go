@@ -1,0 +1,162 @@
+package linear
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/peerstats"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+)
+
+// TestVouch: with one question for many keys a node vouches for reads of what another one changes, and for none that was taken over.
+func TestVouch(t *testing.T) {
+	s := newArena(t, 1, 3)
+	s.marks = true
+	first := s.node(1)
+	var keys []string
+	for i := 0; len(keys) < 20; i++ {
+		if key := fmt.Sprint(i); s.owners(key)[0] == first {
+			keys = append(keys, key)
+			require.NoError(t, first.operate(key, aPut("red")).err)
+		}
+	}
+	s.run(time.Second)
+	readAll := func(within time.Duration) (list []*told) {
+		clear(s.kinds)
+		for _, key := range keys {
+			r, _ := first.begin(key, register.Operation{})
+			list = append(list, r)
+		}
+		s.run(within)
+		for _, r := range list {
+			require.True(t, r.done)
+			require.NoError(t, r.err)
+		}
+		return list
+	}
+	for _, r := range readAll(20 * time.Millisecond) {
+		require.Equal(t, "red", texts(r.Record))
+	}
+	require.Zero(t, s.kinds[register.Query])
+	require.LessOrEqual(t, s.kinds[register.ConfirmRead], len(keys)+4, "one for each from the node itself, and a few from others")
+
+	second := s.owners(keys[0])[1]
+	second.opinion[first.id] = core.Down
+	require.NoError(t, second.operate(keys[0], aPut("blue")).err)
+	require.Equal(t, "blue", texts(readAll(50 * time.Millisecond)[0].Record))
+	require.NotZero(t, s.kinds[register.Query]+s.kinds[register.Prepare])
+
+	keys = keys[1:]
+	for _, n := range s.nodes[1:] { // an answer of one of the two is lost, or late
+		s.cut[[2]uint64{n.id, first.id}] = true
+		for range 3 {
+			for _, r := range readAll(200 * time.Millisecond) {
+				require.NotEmpty(t, texts(r.Record))
+			}
+		}
+		clear(s.cut)
+		s.run(5 * time.Second)
+	}
+	beside, _ := first.begin(keys[1], register.Operation{})
+	put, _ := first.begin(keys[1], aPut("green"))
+	s.run(time.Second)
+	require.NoError(t, errors.Join(beside.err, put.err))
+	require.Contains(t, []string{"red", "green"}, texts(beside.Record))
+	require.Equal(t, "green", texts(first.operate(keys[1], register.Operation{}).Record))
+
+	r, giveUp := first.begin(keys[0], register.Operation{})
+	giveUp(errGivenUp)
+	s.run(time.Second)
+	require.ErrorIs(t, r.err, errGivenUp)
+	require.Equal(t, coordinator.Failed, r.outcome(t))
+	for _, n := range s.nodes {
+		n.c.Wait()
+		require.Zero(t, n.admitted())
+	}
+}
+
+// TestVouchBesideLost: who reads while a node owes an answer to others does not wait for that.
+func TestVouchBesideLost(t *testing.T) {
+	s := newArena(t, 1, 3)
+	s.marks = true
+	owners := s.owners("k")
+	first := owners[0]
+	keys := []string{"k"}
+	for i := 0; len(keys) < 2; i++ {
+		if key := fmt.Sprint(i); slices.Equal(s.owners(key), owners) {
+			keys = append(keys, key)
+		}
+	}
+	for _, key := range keys {
+		require.NoError(t, first.operate(key, aPut("red")).err)
+	}
+	s.run(time.Second)
+	for _, n := range owners[1:] {
+		s.cut[[2]uint64{n.id, first.id}] = true
+	}
+	lost, _ := first.begin(keys[0], register.Operation{})
+	s.run(2 * s.slow)
+	clear(s.cut)
+	next, _ := first.begin(keys[1], register.Operation{})
+	s.run(3 * s.slow)
+	require.True(t, next.done)
+	require.Equal(t, "red", texts(next.Record))
+	s.run(time.Second)
+	require.True(t, lost.done)
+	require.Equal(t, "red", texts(lost.Record))
+}
+
+// TestVouchElsewhere: where a node is late to vouch another one does, before the patience with the first is over.
+func TestVouchElsewhere(t *testing.T) {
+	s := newArena(t, 1, 3)
+	s.marks = true
+	owners := s.owners("k")
+	first := owners[0]
+	require.NoError(t, first.operate("k", aPut("red")).err)
+	s.run(time.Second)
+	for _, n := range owners[1:] {
+		clear(s.kinds)
+		s.cut[[2]uint64{n.id, first.id}] = true
+		r, _ := first.begin("k", register.Operation{})
+		s.run(peerstats.MaxHedgeDelay + 3*s.slow)
+		require.True(t, r.done)
+		require.Equal(t, "red", texts(r.Record))
+		s.run(peerstats.SlowThreshold(peerstats.InitialEstimate, 0, time.Second)) // nobody waits for it any more
+		again, _ := first.begin("k", register.Operation{})
+		s.run(3 * s.slow)
+		require.True(t, again.done)
+		require.Equal(t, "red", texts(again.Record))
+		require.Zero(t, s.kinds[register.Query]+s.kinds[register.Prepare])
+		clear(s.cut)
+		s.run(time.Second)
+	}
+}
+
+// TestVouchForOthers: a node that holds nothing of a key can read it so too, as when its owners have left it to that one.
+func TestVouchForOthers(t *testing.T) {
+	s := newArena(t, 1, 4)
+	s.marks = true
+	owners := s.owners("k")
+	i := slices.IndexFunc(s.nodes, func(n *arenaNode) bool { return !slices.Contains(owners, n) })
+	var record core.Record
+	for _, op := range []register.Operation{aPut("red"), {}} {
+		clear(s.kinds)
+		ended := false
+		s.nodes[i].c.startOperate([]byte("k"), op, fromNode, func(o *Result, err error) {
+			require.NoError(t, err)
+			record, ended = o.Record, true
+		})
+		s.await(func() bool { return ended })
+		s.run(time.Second)
+	}
+	require.Equal(t, "red", texts(record))
+	require.Zero(t, s.kinds[register.Query])
+	require.NotZero(t, s.kinds[register.ConfirmRead])
+}

@@ -1,0 +1,59 @@
+package linear
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+)
+
+// TestLargeValueMovedOnce counts the bytes that linearizable operations send between nodes, in copies of a large value. A new value goes
+// once to each owner, and a get moves none between them. The old one goes only to a proposer that lacks it.
+func TestLargeValueMovedOnce(t *testing.T) {
+	const size = 1 << 20
+	s := newArena(t, 1, 3)
+	owners := s.owners("k")
+	first, second, third := owners[0], owners[1], owners[2]
+	value := ""
+	put := func(letter string) register.Operation {
+		value = strings.Repeat(letter, size)
+		return aPut(value)
+	}
+	get := register.Operation{}
+	moves := func(copies int, what string, at *arenaNode, op register.Operation) {
+		t.Helper()
+		s.bytes = 0
+		got := at.operate("k", op)
+		require.NoError(t, got.err, what)
+		s.run(100 * time.Millisecond) // all are told what was decided
+		require.InDelta(t, copies, float64(s.bytes)/size, 0.01, what)
+		require.True(t, texts(got.Record) == value, "%s: another value is read", what)
+		for _, n := range owners {
+			require.True(t, n.life == nil || texts(n.data["k"]) == value, "%s: n%d lacks the value", what, n.id)
+		}
+	}
+	moves(2, "the first put: one for each other owner", first, put("a"))
+	moves(2, "the next put", first, put("b"))
+	moves(0, "a get at the proposer", first, get)
+	moves(1, "a get that is handed to it", second, get)
+	moves(3, "a put that is handed to it", second, put("c"))
+
+	first.kill()
+	first.start()
+	moves(0, "a get by a proposer that has forgotten all", first, get)
+	moves(2, "a put behind it", first, put("d"))
+	first.kill()
+	first.start()
+	moves(2, "a put by a proposer that has forgotten all", first, put("e"))
+
+	first.kill()
+	moves(1, "a takeover by a put", second, put("f"))
+	moves(1, "a put behind the takeover", second, put("g"))
+	moves(0, "a get by another owner", third, get)
+
+	first.start()
+	moves(2+1, "a put by a proposer that has missed the last value", first, put("h"))
+}

@@ -1,0 +1,78 @@
+package peerstats
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+)
+
+// TestQuantile: it follows what nodes need, also when that changes.
+func TestQuantile(t *testing.T) {
+	for _, p := range []float64{0.95, 0.99} {
+		rng := rand.New(rand.NewPCG(1, 1))
+		var q quantile
+		require.Equal(t, InitialEstimate, q.get())
+		for _, mean := range []time.Duration{time.Millisecond, 50 * time.Millisecond, 3 * time.Millisecond} {
+			var all []time.Duration
+			for range 20_000 {
+				d := time.Duration(rng.ExpFloat64() * float64(mean))
+				all = append(all, d)
+				q.add(d, p)
+			}
+			slices.Sort(all)
+			want := all[int(p*float64(len(all)))]
+			require.InEpsilon(t, want, q.get(), 0.35, "p%g of a mean of %s", 100*p, mean)
+		}
+	}
+}
+
+func TestPatience(t *testing.T) {
+	for want, of := range map[time.Duration]struct {
+		usual time.Duration
+		bytes int
+	}{
+		20 * time.Millisecond:  {time.Millisecond, 0},
+		40 * time.Millisecond:  {10 * time.Millisecond, 0},
+		140 * time.Millisecond: {10 * time.Millisecond, 5_000_000},
+		2 * time.Second:        {time.Second, 0},
+	} {
+		require.Equal(t, want, SlowThreshold(of.usual, of.bytes, 2*time.Second))
+	}
+}
+
+// TestSortForReads: others are asked from this node's number on, and who is much slower last, until it is not.
+func TestSortForReads(t *testing.T) {
+	var table Table
+	first := func() map[uint64]int { // beside this node
+		asked := map[uint64]int{}
+		for range 10 * reverseEvery {
+			owners := []ring.Replica{{Node: 9}, {Node: 2}, {Node: 5}}
+			table.SortForReads(5, owners)
+			require.Equal(t, uint64(5), owners[0].Node)
+			asked[owners[1].Node]++
+		}
+		return asked
+	}
+	answers := func(node uint64, took time.Duration) {
+		for range 2 * minReadSamples {
+			table.Get(node).RecordUnansweredRead(took)
+		}
+	}
+	const most = 10 * (reverseEvery - 1)
+	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "nothing is known")
+	answers(9, 9*time.Millisecond)
+	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "busy, not slow")
+	answers(9, 40*time.Millisecond)
+	require.Equal(t, map[uint64]int{2: most, 9: 10}, first(), "of the other nothing is known")
+	answers(2, 30*time.Millisecond)
+	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "all are slow")
+	answers(2, time.Millisecond)
+	require.Equal(t, map[uint64]int{2: most, 9: 10}, first())
+	answers(9, time.Millisecond)
+	require.Equal(t, map[uint64]int{9: most, 2: 10}, first())
+}

@@ -1,0 +1,228 @@
+package quorum
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/peerstats"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+func TestBudget(t *testing.T) {
+	var b hedgeThrottler
+	require.False(t, b.spend())
+	spent := 0
+	for range 10_000 {
+		b.earn()
+		if b.spend() {
+			spent++
+		}
+	}
+	require.Equal(t, 10_000/hedgeEvery, spent)
+	for range 10_000 {
+		b.earn()
+	}
+	for range hedgeBurst {
+		require.True(t, b.spend())
+	}
+	require.False(t, b.spend(), "it does not save for ever")
+	b.refund()
+	require.True(t, b.spend())
+}
+
+// settledIn checks how long f takes.
+func settledIn(t *testing.T, limit time.Duration, what string, f func() error) {
+	start := time.Now()
+	require.NoError(t, f(), what)
+	require.LessOrEqual(t, time.Since(start), limit, what)
+}
+
+// TestSlowNode: a node that is slow is replaced soon, first or not, and what it answers late still counts: nothing is
+// left to compare.
+func TestSlowNode(t *testing.T) {
+	for seed := range uint64(20) {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, seed)
+			co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
+			for id := range uint64(3) {
+				c.slow[id+1] = time.Duration(seed%3) * 200 * time.Millisecond
+				settledIn(t, time.Second, "put", func() error { return second(co.Put(t.Context(), key, value("v"), WriteOptions{})) })
+				settledIn(t, time.Second, "get", func() error { return second(co.Get(t.Context(), key, ReadOptions{})) })
+				co.Wait()
+				delete(c.slow, id+1)
+			}
+			require.Empty(t, c.dirty)
+			c.heal()
+			require.Len(t, c.held(string(key)), 3)
+		})
+	}
+}
+
+// TestPatienceIsANodesOwn: a node that always took its time is not replaced for that, one that never did is.
+func TestPatienceIsANodesOwn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
+		c.slow[1], c.slow[2], c.slow[3] = 200*time.Millisecond, time.Millisecond, time.Millisecond
+		var seen vclock.CausalContext
+		put := func() []Ack {
+			r, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 3, Context: seen})
+			require.NoError(t, err)
+			co.Wait()
+			seen = r.Context
+			return r.Acks
+		}
+		require.Contains(t, put(), Ack{Node: 5, FallbackFor: 1}, "nothing was known of it yet")
+		for range 100 {
+			put()
+		}
+		require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 2}, {Node: 3}}, put())
+		c.slow[1], c.slow[2] = time.Millisecond, 200*time.Millisecond
+		require.Contains(t, put(), Ack{Node: 5, FallbackFor: 2})
+	})
+}
+
+// TestPatienceAfterAStall: that a node answers a thousand requests late at once, as after a pause or a partition, or never, does not have
+// the next fault wait any longer.
+func TestPatienceAfterAStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		co := c.coordinator(4)
+		co.hedges.tokens.Store(-1 << 30) // the answers are waited for
+		all := func(n int) {
+			var begun sync.WaitGroup
+			for i := range n {
+				key := fmt.Appendf(nil, "key%d", i)
+				begun.Go(func() { _, _ = co.Put(t.Context(), key, value("v"), WriteOptions{}) })
+				begun.Go(func() { _, _ = co.Get(t.Context(), key, ReadOptions{}) })
+			}
+			begun.Wait()
+			co.Wait()
+		}
+		for id := range uint64(5) {
+			c.slow[id+1] = time.Millisecond
+		}
+		for range 20 {
+			all(200)
+		}
+		for _, stall := range []time.Duration{1500 * time.Millisecond, time.Minute} {
+			c.slow[1] = stall
+			all(1000)
+			c.slow[1] = time.Minute
+			key := c.ownedBy(1, 2, 3)
+			settledIn(t, 150*time.Millisecond, "put", func() error { return second(co.Put(t.Context(), key, value("v"), WriteOptions{W: All})) })
+			settledIn(t, 150*time.Millisecond, "get", func() error { return second(co.Get(t.Context(), key, ReadOptions{R: All})) })
+			c.slow[1] = time.Millisecond
+			co.Wait()
+		}
+	})
+}
+
+// TestSilence: who answers nothing is told of, and not who has answered since the request was sent, which may have been lost.
+func TestSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
+		putSlow := func(first time.Duration) {
+			c.mu.Lock()
+			c.slow[1] = first
+			c.mu.Unlock()
+			require.NoError(t, second(co.Put(t.Context(), key, value("v"), WriteOptions{})))
+		}
+		silent := func() bool {
+			time.Sleep(3 * time.Second)
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return slices.Contains(c.observed, observed{1, coordinator.ErrNoResponse})
+		}
+		putSlow(time.Minute)
+		time.Sleep(time.Second)
+		putSlow(time.Millisecond)
+		require.False(t, silent())
+		putSlow(time.Minute)
+		require.True(t, silent())
+		co.Wait()
+	})
+}
+
+// TestHedge: a read that takes longer than reads of a node mostly do is hedged, as long as few are.
+func TestHedge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
+		for id := range uint64(5) {
+			c.slow[id+1] = time.Millisecond
+		}
+		var first uint64
+		get := func() time.Duration {
+			start := time.Now()
+			got, err := co.Get(t.Context(), key, ReadOptions{R: 1})
+			require.NoError(t, err)
+			if first == 0 {
+				first = got.Acks[0].Node
+			}
+			return time.Since(start)
+		}
+		for range 2000 {
+			get()
+		}
+		co.Wait()
+		require.LessOrEqual(t, c.reads, 2000+2000/hedgeEvery)
+		c.slow[first] = 500 * time.Millisecond
+		c.reads = 0
+		for range hedgeBurst {
+			require.Less(t, get(), 10*time.Millisecond)
+		}
+		require.Equal(t, 2*hedgeBurst, c.reads)
+		require.GreaterOrEqual(t, get(), 10*time.Millisecond, "the budget is spent")
+		co.Wait()
+	})
+}
+
+// TestOwnNodeHangs: who waits for this node's own store waits for it, but those that come after do not.
+func TestOwnNodeHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
+		c.slow[1] = time.Minute
+		first := make(chan error)
+		go func() { first <- second(co.Put(t.Context(), key, value("v"), WriteOptions{})) }()
+		time.Sleep(time.Second)
+		settledIn(t, time.Second, "put", func() error { return second(co.Put(t.Context(), key, value("v"), WriteOptions{})) })
+		settledIn(t, time.Second, "get", func() error { return second(co.Get(t.Context(), key, ReadOptions{})) })
+		require.NoError(t, <-first)
+		c.mu.Lock()
+		delete(c.slow, 1)
+		c.mu.Unlock()
+		co.Wait()
+		require.NoError(t, second(co.Get(t.Context(), key, ReadOptions{R: 3})))
+		require.False(t, co.selfSlow.Load())
+		co.Wait()
+		c.heal()
+		require.Len(t, c.held(string(key)), 2)
+	})
+}
+
+// TestHedgeKeepsPatience: that one node takes long keeps no get from asking another in place of one that hangs.
+func TestHedgeKeepsPatience(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 2, 3)
+		co, key := c.coordinator(1), []byte("k")
+		others := slices.DeleteFunc(c.ownersOf("k"), func(id uint64) bool { return id == 1 })
+		for range 200 {
+			co.Peers.Get(1).RecordUnansweredRead(10 * time.Second)
+		}
+		c.slow[others[0]] = time.Minute // it is asked with node 1
+		co.hedges.tokens.Store(hedgeEvery)
+		settledIn(t, 2*peerstats.MaxHedgeDelay, "get", func() error { return second(co.Get(t.Context(), key, ReadOptions{Strict: true})) })
+		settledIn(t, 3*time.Second, "get without a hedge", func() error { return second(co.Get(t.Context(), key, ReadOptions{Strict: true})) })
+		co.Wait()
+	})
+}

@@ -1,0 +1,47 @@
+package quorum
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+)
+
+// TestNotedUnderItsView: who waits until nothing goes on under a view finds all noted that puts have left undone.
+func TestNotedUnderItsView(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		co := c.coordinator(4)
+		noted, released := false, false
+		view, _ := co.View()
+		co.View = func() (*ring.View, func()) { return view, func() { released = true } }
+		co.MarkDirty = func([]byte) {
+			time.Sleep(time.Second) // it is stored
+			require.False(t, released)
+			noted = true
+		}
+		for id := uint64(1); id <= 3; id++ {
+			c.cut[[2]uint64{4, id}] = true
+		}
+		require.Error(t, second(co.Put(t.Context(), c.ownedBy(1, 2, 3), value("v"), WriteOptions{Strict: true})))
+		co.Wait()
+		require.True(t, noted && released)
+	})
+}
+
+// TestLeaves: a node that leaves begins no put.
+func TestLeaves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		co := newCluster(t, 1).coordinator(1)
+		co.opts.CanAcceptWrites = func() error { return core.ErrRefused }
+		err := second(co.Put(t.Context(), []byte("k"), value("v"), WriteOptions{}))
+		require.ErrorIs(t, err, core.ErrRefused)
+		require.EqualError(t, err, `put "k": refused`)
+		require.Equal(t, Load{}, co.Load())
+		require.NoError(t, second(co.Get(t.Context(), []byte("k"), ReadOptions{})))
+	})
+}

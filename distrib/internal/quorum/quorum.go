@@ -1,0 +1,85 @@
+package quorum
+
+import (
+	"cmp"
+	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
+)
+
+// Options configures a Coordinator. The zero value is valid.
+type Options struct {
+	// Linear executes writes and status queries for keys that turn out to be linearizable. If it is
+	// nil, such operations fail.
+	Linear *linear.Coordinator
+	// CanAcceptWrites returns an error if this node must not coordinate new puts, for example
+	// because it is leaving and could not repair a partial write later. If nil, puts are allowed.
+	CanAcceptWrites func() error
+	// SyncAsync makes all earlier local writes durable and then calls done. If it is set, a write
+	// that the local replica stores first is sent to the other replicas during the local fsync.
+	// Otherwise it is sent after the fsync.
+	SyncAsync func(done func(error))
+	// AsyncLocalCalls runs every request to the local replica through Runtime.Go. By default the
+	// goroutine that starts an operation makes these calls itself while the local replica is fast.
+	AsyncLocalCalls bool
+
+	// MaxBackgroundWrites and MaxBackgroundBytes limit the puts that keep replicating after their
+	// callers have been answered, by number and by the size of their keys and values. Excess puts
+	// are shed and their keys marked dirty. The defaults are 16384 and 128 MiB.
+	MaxBackgroundWrites int
+	MaxBackgroundBytes  int64
+	// MaxRepairs limits concurrent background read repairs. Excess reads mark their keys dirty
+	// instead. The default is 256.
+	MaxRepairs int
+}
+
+// Coordinator executes quorum operations on behalf of one node.
+type Coordinator struct {
+	*coordinator.Runtime
+	opts Options
+
+	hedges     hedgeThrottler
+	hedged     atomic.Int64         // hedged reads so far
+	background coordinator.Inflight // puts that are still replicating after their result
+	repairs    coordinator.Inflight
+
+	// selfSlow is set while the local replica is slow. Local requests then run through Runtime.Go,
+	// so that callers do not block on a hanging disk.
+	selfSlow atomic.Bool
+}
+
+// New returns a coordinator that runs on rt.
+func New(rt *coordinator.Runtime, opts Options) *Coordinator {
+	if opts.Linear == nil {
+		opts.Linear = linear.New(rt, linear.Options{})
+	}
+	if opts.CanAcceptWrites == nil {
+		opts.CanAcceptWrites = func() error { return nil }
+	}
+	opts.MaxBackgroundWrites = cmp.Or(opts.MaxBackgroundWrites, 16384)
+	opts.MaxBackgroundBytes = cmp.Or(opts.MaxBackgroundBytes, 128<<20)
+	opts.MaxRepairs = cmp.Or(opts.MaxRepairs, 256)
+	return &Coordinator{Runtime: rt, opts: opts}
+}
+
+// quick reports whether who brings an operation carries out its requests to this node.
+func (c *Coordinator) quick() bool { return !c.opts.AsyncLocalCalls && !c.selfSlow.Load() }
+
+// Load is how much a coordinator has to do.
+type Load struct {
+	Operations, Background, Repairs int64
+	Bytes, BackgroundBytes          int64
+	Hedged                          int64 // reads, since the start
+}
+
+// Load returns how much there is to do now.
+func (c *Coordinator) Load() Load {
+	operations, bytes := c.Admitted()
+	background, backgroundBytes := c.background.Load()
+	repairs, _ := c.repairs.Load()
+	return Load{
+		Operations: operations, Bytes: bytes, Background: background, BackgroundBytes: backgroundBytes,
+		Repairs: repairs, Hedged: c.hedged.Load(),
+	}
+}
