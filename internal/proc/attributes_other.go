@@ -4,9 +4,6 @@ package proc
 
 import "syscall"
 
-// attributes have a process stay clear of the terminal's Ctrl-C. That it ends with the one that started it rests on
-// its standard input alone, which the kernel closes.
+// attributes gives a child its own process group, so Ctrl-C reaches only the parent. There is no
+// parent-death signal here: the child learns that its parent died from EOF on standard input.
 func attributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
-
-// withLateTimers calls start: only Linux has a slack for timers.
-func withLateTimers(start func() error) error { return start() }

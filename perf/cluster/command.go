@@ -61,9 +61,7 @@ func (c *Command) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, done()) }()
-	spawner := proc.NewSpawner()
-	defer spawner.Close()
-	b := &bench{cfg: c.Config, dir: dir, spawner: spawner, progressf: func(format string, args ...any) { fmt.Fprintf(c.Stderr, format, args...) }}
+	b := &bench{cfg: c.Config, dir: dir, progressf: func(format string, args ...any) { fmt.Fprintf(c.Stderr, format, args...) }}
 	if c.Profile != "" {
 		if b.profileDir, err = filepath.Abs(c.Profile); err != nil {
 			return err
@@ -131,7 +129,6 @@ func (r *report) writeSection(path, title string) error {
 type bench struct {
 	cfg          Config
 	dir          string
-	spawner      *proc.Spawner
 	progressf    func(format string, args ...any)
 	profileDir   string   // an absolute path
 	ownProgram   []string // the program of our clients, and what it is called by
@@ -213,8 +210,9 @@ func (m *engineBench) setUp(ctx context.Context) (err error) {
 	}
 	unix.Sync() // what the system has yet to write is not this engine's
 	m.result.Pauses = perf.MeasurePauses(time.Second)
-	s, err := startServers(ctx, m.spawner, engine, m.dir, m.cfg)
-	if err != nil {
+	s := &servers{supervisor: proc.NewSupervisor(), dir: m.dir}
+	if err := s.start(ctx, engine, m.cfg); err != nil {
+		s.supervisor.Close()
 		return err
 	}
 	m.servers = s
@@ -227,7 +225,7 @@ func (m *engineBench) setUp(ctx context.Context) (err error) {
 	if engine != loadgen.Cambium {
 		program = m.peersProgram
 	}
-	m.generator, err = loadgen.Start(ctx, m.spawner, program, m.job(engine, s))
+	m.generator, err = loadgen.Start(ctx, s.supervisor, program, m.job(engine, s))
 	return err
 }
 
@@ -238,7 +236,7 @@ func (m *engineBench) tearDown() (err error) {
 	}
 	if m.servers != nil {
 		err = errors.Join(m.servers.check(), err)
-		m.servers.close()
+		m.servers.supervisor.Close()
 	}
 	return errors.Join(err, os.RemoveAll(m.dir))
 }

@@ -8,6 +8,8 @@ import (
 
 	"github.com/cambiumdb/cambium/perf"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
 // etcdVersion is that of perf/peers/go.mod.
@@ -27,7 +29,7 @@ func fairness(cfg Config) ([]perf.Condition, error) {
 		if err != nil {
 			return nil, fmt.Errorf("redis-server: %w\n  try: make peers, or apt-get install redis-server", err)
 		}
-		redis = word(string(out), "v=")
+		redis = proc.Field(string(out), "v")
 	}
 	durable := map[string]string{"per-second": "synced once a second", "per-write": "synced before it is acknowledged"}[cfg.Sync]
 	put, sync := cfg.Consistency+", with the context of the writer's last", durable
@@ -59,14 +61,4 @@ func fairness(cfg Config) ([]perf.Condition, error) {
 		}
 	}
 	return rows, nil
-}
-
-// word is what stands behind a prefix, to the next space.
-func word(s, prefix string) string {
-	for _, w := range strings.Fields(s) {
-		if rest, ok := strings.CutPrefix(w, prefix); ok {
-			return rest
-		}
-	}
-	return ""
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
 func (m *engineBench) profileName(step, process string) string {
@@ -29,15 +31,13 @@ func (m *engineBench) profileServers(ctx context.Context, g *errgroup.Group, ste
 		return nil
 	})
 	for _, sv := range m.servers.list {
-		sv.mu.Lock()
-		addr := sv.http
-		sv.mu.Unlock()
+		addr := proc.Field(sv.ReadyLine(), "http")
 		if addr == "" {
 			continue
 		}
 		g.Go(func() error {
-			if err := fetchProfile(ctx, addr, max(1, int(m.cfg.Duration.Seconds())), m.profileName(step, sv.name)); err != nil {
-				m.progressf("  no profile of %s: %v\n", sv.name, err)
+			if err := fetchProfile(ctx, addr, max(1, int(m.cfg.Duration.Seconds())), m.profileName(step, sv.Name)); err != nil {
+				m.progressf("  no profile of %s: %v\n", sv.Name, err)
 			}
 			return nil
 		})

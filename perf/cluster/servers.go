@@ -8,9 +8,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
-	"sync"
-	"syscall"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/freeport"
@@ -18,115 +17,101 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// startPatience is how long a server may take until it serves.
-const startPatience = 30 * time.Second
-
-// server is a process of an engine, which may be killed and started again.
+// server is one server of a system under test.
 type server struct {
-	name    string
-	addr    string // host:port of clients
+	*proc.Server
+	addr    string // client address
 	command proc.Command
-	serves  string // a line that holds it is said when it serves
-	http    string // host:port of its profiles, empty: none; is known once it serves
-
-	mu      sync.Mutex    // guards what follows, and http
-	process *proc.Process // the last one; nil: it has not started
-	down    bool          // it was killed here
-	stopped bool
-	used    time.Duration // CPU time of processes before
 }
 
-// servers are those of one engine.
+// servers is the set of servers of one system. It is empty if the cluster is already running.
 type servers struct {
-	spawner *proc.Spawner
-	list    []*server
+	supervisor *proc.Supervisor
+	dir        string
+	list       []*server
+	killedCPU  time.Duration // CPU time of the processes that apply has killed
 }
 
-// startServers starts an engine in dir. On an error nothing runs.
-func startServers(ctx context.Context, spawner *proc.Spawner, engine, dir string, cfg Config) (s *servers, err error) {
-	s = &servers{spawner: spawner}
+func (s *servers) add(name, addr string, command proc.Command) {
+	s.list = append(s.list, &server{s.supervisor.Add(name, filepath.Join(s.dir, name+".log")), addr, command})
+}
+
+// start starts the servers of an engine and waits until they are ready.
+func (s *servers) start(ctx context.Context, engine string, cfg Config) error {
 	if engine == loadgen.Cambium && len(cfg.Endpoints) > 0 {
-		return s, nil
+		return nil
 	}
-	defer func() {
-		if err != nil {
-			s.close()
-		}
-	}()
-	layout := map[string]func(string, Config) (list []*server, inTurn bool, err error){loadgen.Cambium: nodes, loadgen.Etcd: members, loadgen.Redis: replicas}[engine]
-	list, inTurn, err := layout(dir, cfg)
-	if err != nil {
-		return s, err
+	add := map[string]func(Config) error{loadgen.Cambium: s.addCambium, loadgen.Etcd: s.addEtcd, loadgen.Redis: s.addRedis}[engine]
+	if err := add(cfg); err != nil {
+		return err
 	}
-	s.list = list
-	errs := make([]error, len(list))
-	var all sync.WaitGroup
-	for i, sv := range list {
-		all.Go(func() { errs[i] = sv.start(ctx, spawner) })
-		if inTurn {
-			all.Wait()
+	if engine == loadgen.Etcd { // a member is not ready until a quorum has started
+		return proc.Parallel(s.list, func(sv *server) error { return sv.Start(ctx, sv.command) })
+	}
+	for _, sv := range s.list {
+		if err := sv.Start(ctx, sv.command); err != nil {
+			return err
 		}
 	}
-	all.Wait()
-	return s, errors.Join(errs...)
+	return nil
 }
 
-// nodes are kvnodes: the first founds a cluster, which the others join.
-func nodes(dir string, cfg Config) (list []*server, inTurn bool, err error) {
-	kvnode, err := beside("kvnode", "make build")
+// addCambium adds kvnode servers. The first bootstraps the cluster and the others join it.
+func (s *servers) addCambium(cfg Config) error {
+	kvnode, err := findProgram("kvnode", "make build")
 	if err != nil {
-		return nil, false, err
+		return err
 	}
 	addrs, err := freeport.Find("127.0.0.1", cfg.Nodes)
 	if err != nil {
-		return nil, false, err
+		return err
 	}
 	for i, name := range cfg.serverNames() {
-		args := []string{"start", "--name", name, "--dir", filepath.Join(dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--sync", cfg.Sync}
+		args := []string{"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--sync", cfg.Sync}
 		if i > 0 {
 			args = append(args, "--join", addrs[0])
 		}
-		list = append(list, &server{name: name, addr: addrs[i], serves: "ready ", command: proc.Command{Path: kvnode, Args: args, Log: filepath.Join(dir, name+".log")}})
+		s.add(name, addrs[i], proc.Command{Path: kvnode, Args: args})
 	}
-	return list, true, nil
+	return nil
 }
 
-// members are those of etcd, which syncs each write.
-func members(dir string, cfg Config) (list []*server, inTurn bool, err error) {
-	etcd, err := beside("etcd-peer", "make peers")
+// addEtcd adds the members of an etcd cluster. etcd always syncs every write.
+func (s *servers) addEtcd(cfg Config) error {
+	etcd, err := findProgram("etcd-peer", "make peers")
 	if err != nil {
-		return nil, false, err
+		return err
 	}
 	addrs, err := freeport.Find("127.0.0.1", 2*cfg.Nodes)
 	if err != nil {
-		return nil, false, err
+		return err
 	}
 	var initial []string
 	for i, name := range cfg.serverNames() {
 		initial = append(initial, name+"=http://"+addrs[cfg.Nodes+i])
 	}
 	for i, name := range cfg.serverNames() {
-		args := []string{"--name", name, "--dir", filepath.Join(dir, name), "--client", addrs[i], "--peer", addrs[cfg.Nodes+i], "--cluster", strings.Join(initial, ",")}
-		list = append(list, &server{name: name, addr: addrs[i], serves: "ready ", command: proc.Command{Path: etcd, Args: args, Log: filepath.Join(dir, name+".log")}})
+		args := []string{"--name", name, "--dir", filepath.Join(s.dir, name), "--client", addrs[i], "--peer", addrs[cfg.Nodes+i], "--cluster", strings.Join(initial, ",")}
+		s.add(name, addrs[i], proc.Command{Path: etcd, Args: args})
 	}
-	return list, false, nil
+	return nil
 }
 
-// replicas are those of Redis: n1 is the primary.
-func replicas(dir string, cfg Config) (list []*server, inTurn bool, err error) {
+// addRedis adds a Redis primary, n1, and its replicas.
+func (s *servers) addRedis(cfg Config) error {
 	redis, err := exec.LookPath("redis-server")
 	if err != nil {
-		return nil, false, fmt.Errorf("redis-server: %w\n  try: make peers, or apt-get install redis-server", err)
+		return fmt.Errorf("redis-server: %w\n  try: make peers, or apt-get install redis-server", err)
 	}
 	addrs, err := freeport.Find("127.0.0.1", cfg.Nodes)
 	if err != nil {
-		return nil, false, err
+		return err
 	}
 	fsync := map[string]string{"per-write": "always", "per-second": "everysec"}[cfg.Sync]
 	for i, name := range cfg.serverNames() {
-		home := filepath.Join(dir, name)
+		home := filepath.Join(s.dir, name)
 		if err := os.Mkdir(home, 0o777); err != nil {
-			return nil, false, err
+			return err
 		}
 		host, port, _ := net.SplitHostPort(addrs[i])
 		args := []string{"--bind", host, "--port", port, "--dir", home, "--appendonly", "yes", "--appendfsync", fsync, "--save", "", "--daemonize", "no", "--repl-diskless-sync-delay", "0"}
@@ -134,13 +119,15 @@ func replicas(dir string, cfg Config) (list []*server, inTurn bool, err error) {
 			primary, at, _ := net.SplitHostPort(addrs[0])
 			args = append(args, "--replicaof", primary+" "+at)
 		}
-		list = append(list, &server{name: name, addr: addrs[i], serves: "Ready to accept connections", command: proc.Command{Path: redis, Args: args, Log: filepath.Join(dir, name+".log")}})
+		ready := func(line string) bool { return strings.Contains(line, "Ready to accept connections") }
+		s.add(name, addrs[i], proc.Command{Path: redis, Args: args, Ready: ready})
 	}
-	return list, true, nil
+	return nil
 }
 
-// beside is a program that lies where this one does.
-func beside(name, try string) (string, error) {
+// findProgram returns the path of a program in the directory of the current executable. If it is
+// missing, the error suggests the command try.
+func findProgram(name, try string) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return "", err
@@ -152,110 +139,52 @@ func beside(name, try string) (string, error) {
 	return path, nil
 }
 
-// start starts the process and returns when it serves.
-func (s *server) start(ctx context.Context, spawner *proc.Spawner) error {
-	ready := make(chan struct{})
-	said := sync.OnceFunc(func() { close(ready) })
-	command := s.command
-	command.Line = func(line string) {
-		if strings.Contains(line, s.serves) {
-			s.mu.Lock()
-			s.http = word(line, "http=")
-			s.mu.Unlock()
-			said()
-		}
+// apply performs a scheduled action on a server.
+func (s *servers) apply(ctx context.Context, a action) error {
+	i := slices.IndexFunc(s.list, func(sv *server) bool { return sv.Name == a.node })
+	if i < 0 {
+		return fmt.Errorf("unknown server %s", a.node)
 	}
-	p, err := spawner.Start(command)
-	if err != nil {
-		return fmt.Errorf("start %s: %w", s.name, err)
-	}
-	s.mu.Lock()
-	s.process, s.down = p, false
-	s.mu.Unlock()
-	ctx, cancel := context.WithTimeoutCause(ctx, startPatience, fmt.Errorf("it does not serve after %s", startPatience))
-	defer cancel()
-	select {
-	case <-ready:
-		return nil
-	case <-p.Exited():
-		err = fmt.Errorf("it ended: %s", p.State())
-	case <-ctx.Done():
-		err = context.Cause(ctx)
-	}
-	p.Kill()
-	return fmt.Errorf("start %s: %w; the end of its log:\n%s", s.name, err, proc.Tail(command.Log))
-}
-
-// apply does what a moment of chaos is about.
-func (s *servers) apply(ctx context.Context, m action) error {
-	for _, sv := range s.list {
-		if sv.name == m.node {
-			return sv.apply(ctx, s.spawner, m.verb)
-		}
-	}
-	return fmt.Errorf("there is no server %s", m.node)
-}
-
-func (s *server) apply(ctx context.Context, spawner *proc.Spawner, do string) error {
-	switch do {
+	switch sv := s.list[i]; a.verb {
 	case "kill":
-		s.kill()
+		if used, err := proc.CPUTime(sv.PID()); err == nil {
+			s.killedCPU += used
+		}
+		sv.Kill()
 		return nil
 	case "start":
-		return s.start(ctx, spawner)
-	case "stop", "continue":
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.stopped = do == "stop"
-		return s.process.Signal(map[bool]syscall.Signal{true: syscall.SIGSTOP, false: syscall.SIGCONT}[s.stopped])
+		return sv.Start(ctx, sv.command)
+	case "stop":
+		return sv.Pause()
+	case "continue":
+		return sv.Resume()
 	}
-	return fmt.Errorf("nothing is called %q", do)
+	return fmt.Errorf("unknown action %q", a.verb)
 }
 
-func (s *server) kill() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.process == nil || s.down {
-		return
-	}
-	if used, err := proc.CPUTime(s.process.ID()); err == nil {
-		s.used += used
-	}
-	s.down, s.stopped = true, false
-	s.process.Kill()
-}
-
-// recover has all that were killed or stopped serve again.
-func (s *servers) recover(ctx context.Context) error {
-	var errs []error
+// recover restarts the killed servers and resumes the paused ones.
+func (s *servers) recover(ctx context.Context) (err error) {
 	for _, sv := range s.list {
-		sv.mu.Lock()
-		down, stopped := sv.down, sv.stopped
-		sv.mu.Unlock()
-		switch {
-		case down:
-			errs = append(errs, sv.apply(ctx, s.spawner, "start"))
-		case stopped:
-			errs = append(errs, sv.apply(ctx, s.spawner, "continue"))
+		switch sv.State() {
+		case proc.Killed:
+			err = errors.Join(err, sv.Start(ctx, sv.command))
+		case proc.Paused:
+			err = errors.Join(err, sv.Resume())
 		}
 	}
-	return errors.Join(errs...)
+	return err
 }
 
-// check returns an error if a server has ended by itself.
-func (s *servers) check() error {
-	var errs []error
+// check returns an error if a server has exited unexpectedly.
+func (s *servers) check() (err error) {
 	for _, sv := range s.list {
-		sv.mu.Lock()
-		if !sv.down && !sv.process.Running() {
-			errs = append(errs, fmt.Errorf("%s ended: %s; the end of its log:\n%s", sv.name, sv.process.State(), proc.Tail(sv.command.Log)))
-		}
-		sv.mu.Unlock()
+		err = errors.Join(err, sv.Err())
 	}
-	return errors.Join(errs...)
+	return err
 }
 
-// cpu returns what tells how much CPU time all servers have used since; nil: it is not known.
+// cpu returns a function that reports the CPU time that all servers have used since the call to
+// cpu, or nil if that is unknown. Neither call may run concurrently with apply.
 func (s *servers) cpu() (since func() *time.Duration) {
 	before, known := s.cpuSoFar()
 	return func() *time.Duration {
@@ -270,32 +199,22 @@ func (s *servers) cpu() (since func() *time.Duration) {
 
 func (s *servers) cpuSoFar() (total time.Duration, known bool) {
 	for _, sv := range s.list {
-		sv.mu.Lock()
-		total += sv.used
-		if !sv.down {
-			used, err := proc.CPUTime(sv.process.ID())
-			if err != nil {
-				sv.mu.Unlock()
-				return 0, false
-			}
-			total += used
+		if sv.State() == proc.Killed {
+			continue
 		}
-		sv.mu.Unlock()
+		used, err := proc.CPUTime(sv.PID())
+		if err != nil {
+			return 0, false
+		}
+		total += used
 	}
-	return total, len(s.list) > 0
+	return s.killedCPU + total, len(s.list) > 0
 }
 
-// endpoints are where clients connect.
+// endpoints returns the client addresses of the servers.
 func (s *servers) endpoints() (addrs []string) {
 	for _, sv := range s.list {
 		addrs = append(addrs, sv.addr)
 	}
 	return addrs
-}
-
-// close ends all. Their directories are of no use afterwards.
-func (s *servers) close() {
-	for _, sv := range s.list {
-		sv.kill()
-	}
 }

@@ -27,7 +27,7 @@ type Process struct {
 }
 
 // Start starts the process and returns when it is connected. It ends with ctx.
-func Start(ctx context.Context, s *proc.Spawner, program []string, job Job) (*Process, error) {
+func Start(ctx context.Context, s *proc.Supervisor, program []string, job Job) (*Process, error) {
 	job.Protocol = Protocol
 	c := &Process{engine: job.Engine, stderr: &bytes.Buffer{}}
 	c.cmd = exec.CommandContext(ctx, program[0], Subcommand)

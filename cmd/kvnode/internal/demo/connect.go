@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// connecting says how other programs reach the nodes.
-func connecting(list []Node) string {
+// connectHelp says how other programs reach the nodes.
+func connectHelp(list []nodeInfo) string {
 	var b strings.Builder
 	var grpc, quoted []string
 	for _, n := range list {

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
 // node is the one that a statement names.
@@ -17,41 +19,41 @@ func (st *statement) node() int {
 	return n
 }
 
-func (s *Shell) kill(_ context.Context, st *statement) error {
-	return s.did(st, "killed", s.nodes.Kill(st.node()))
+func (s *shell) kill(_ context.Context, st *statement) error {
+	return s.reportState(st, "killed", s.nodes.Kill(st.node()))
 }
 
-func (s *Shell) stop(ctx context.Context, st *statement) error {
-	return s.did(st, "stopped", s.nodes.Stop(ctx, st.node()))
+func (s *shell) stop(ctx context.Context, st *statement) error {
+	return s.reportState(st, "stopped", s.nodes.Stop(ctx, st.node()))
 }
 
-func (s *Shell) start(ctx context.Context, st *statement) error {
-	return s.did(st, "running", s.nodes.Start(ctx, st.node()))
+func (s *shell) start(ctx context.Context, st *statement) error {
+	return s.reportState(st, "running", s.nodes.Start(ctx, st.node()))
 }
 
-func (s *Shell) pause(_ context.Context, st *statement) error {
-	return s.did(st, "paused", s.nodes.Pause(st.node()))
+func (s *shell) pause(_ context.Context, st *statement) error {
+	return s.reportState(st, "paused", s.nodes.Pause(st.node()))
 }
 
-func (s *Shell) resume(ctx context.Context, st *statement) error {
-	return s.did(st, "running", s.nodes.Resume(ctx, st.node()))
+func (s *shell) resume(ctx context.Context, st *statement) error {
+	return s.reportState(st, "running", s.nodes.Resume(ctx, st.node()))
 }
 
-func (s *Shell) did(st *statement, what string, err error) error {
+func (s *shell) reportState(st *statement, state string, err error) error {
 	if err == nil {
-		s.printf("%s is %s\n", s.name(st.node()), what)
+		s.printf("%s is %s\n", s.name(st.node()), state)
 	}
 	return err
 }
 
-func (s *Shell) partition(ctx context.Context, st *statement) error {
+func (s *shell) partition(ctx context.Context, st *statement) error {
 	sides, oneWay, err := parseSides(st.args[0])
 	if err != nil {
 		return err
 	}
 	var names []string
 	for _, side := range sides {
-		names = append(names, s.listed(side))
+		names = append(names, s.nodeNames(side))
 	}
 	if oneWay {
 		if err := s.nodes.Cut(ctx, sides[0], sides[1]); err != nil {
@@ -63,7 +65,7 @@ func (s *Shell) partition(ctx context.Context, st *statement) error {
 	named := slices.Sorted(slices.Values(slices.Concat(sides...)))
 	for i := range s.nodes.List() {
 		if i >= len(named) || named[i] != i+1 {
-			return problemf(exitUsage, "a partition has every node on one side, and once: 1 to %d were expected", len(s.nodes.List()))
+			return statementErrorf(exitUsage, "a partition has every node on one side, and once: 1 to %d were expected", len(s.nodes.List()))
 		}
 	}
 	if err := s.nodes.Partition(ctx, sides); err != nil {
@@ -73,8 +75,8 @@ func (s *Shell) partition(ctx context.Context, st *statement) error {
 	return nil
 }
 
-// listed are the names of nodes.
-func (s *Shell) listed(nodes []int) string {
+// nodeNames are the names of nodes.
+func (s *shell) nodeNames(nodes []int) string {
 	var names []string
 	for _, n := range slices.Sorted(slices.Values(nodes)) {
 		names = append(names, s.name(n))
@@ -82,12 +84,12 @@ func (s *Shell) listed(nodes []int) string {
 	return strings.Join(names, ", ")
 }
 
-func (s *Shell) heal(ctx context.Context, _ *statement) error {
+func (s *shell) heal(ctx context.Context, _ *statement) error {
 	if err := s.nodes.Partition(ctx, nil); err != nil {
 		return err
 	}
 	for i, n := range s.nodes.List() {
-		if n.Slow > 0 {
+		if n.Delay > 0 {
 			if err := s.nodes.Slow(ctx, i+1, 0); err != nil {
 				return err
 			}
@@ -97,7 +99,7 @@ func (s *Shell) heal(ctx context.Context, _ *statement) error {
 	return nil
 }
 
-func (s *Shell) slow(ctx context.Context, st *statement) error {
+func (s *shell) slow(ctx context.Context, st *statement) error {
 	by, err := time.ParseDuration(st.args[1])
 	if err != nil {
 		return err
@@ -109,14 +111,14 @@ func (s *Shell) slow(ctx context.Context, st *statement) error {
 	return nil
 }
 
-func (s *Shell) hints(ctx context.Context, _ *statement) error {
-	kept, err := s.kept(ctx)
+func (s *shell) hints(ctx context.Context, _ *statement) error {
+	hints, err := s.hintTargets(ctx)
 	if err != nil {
 		return err
 	}
 	none := true
 	for i, n := range s.nodes.List() {
-		for _, target := range kept[i+1] {
+		for _, target := range hints[i+1] {
 			s.printf("%s keeps writes for %s\n", n.Name, target)
 			none = false
 		}
@@ -127,9 +129,9 @@ func (s *Shell) hints(ctx context.Context, _ *statement) error {
 	return nil
 }
 
-func (s *Shell) status(ctx context.Context, _ *statement) error {
+func (s *shell) status(ctx context.Context, _ *statement) error {
 	list := s.nodes.List()
-	kept, err := s.kept(ctx)
+	hints, err := s.hintTargets(ctx)
 	if err != nil {
 		return err
 	}
@@ -147,24 +149,24 @@ func (s *Shell) status(ctx context.Context, _ *statement) error {
 			}
 		}
 		slices.Sort(seen)
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", n.Name, n.State, network(list, n), orDash(listed(seen)), orDash(listed(kept[i+1])))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", n.Name, n.State, network(list, n), orDash(joinNames(seen)), orDash(joinNames(hints[i+1])))
 	}
 	return w.Flush()
 }
 
 // network is what a node's network is like.
-func network(list []Node, n Node) string {
-	what := "whole"
-	if slices.ContainsFunc(list, func(m Node) bool { return m.Side != n.Side }) {
-		what = fmt.Sprintf("side %d", n.Side+1)
+func network(list []nodeInfo, n nodeInfo) string {
+	text := "whole"
+	if slices.ContainsFunc(list, func(m nodeInfo) bool { return m.Side != n.Side }) {
+		text = fmt.Sprintf("side %d", n.Side+1)
 	}
-	if len(n.CutTo) > 0 {
-		what = strings.TrimPrefix(what+", nothing to "+strings.Join(n.CutTo, ", "), "whole, ")
+	if len(n.DropTo) > 0 {
+		text = strings.TrimPrefix(text+", nothing to "+strings.Join(n.DropTo, ", "), "whole, ")
 	}
-	if n.Slow > 0 {
-		what += fmt.Sprintf(", %s slower", n.Slow)
+	if n.Delay > 0 {
+		text += fmt.Sprintf(", %s slower", n.Delay)
 	}
-	return what
+	return text
 }
 
 func orDash(text string) string {
@@ -174,17 +176,17 @@ func orDash(text string) string {
 	return text
 }
 
-func (s *Shell) connect(context.Context, *statement) error {
-	s.printf("%s", connecting(s.nodes.List()))
+func (s *shell) connect(context.Context, *statement) error {
+	s.printf("%s", connectHelp(s.nodes.List()))
 	return nil
 }
 
-// cluster calls f for every node that runs, and returns the first error.
-func (s *Shell) cluster(ctx context.Context, f func(ctx context.Context, node int, c api.ClusterClient) error) error {
-	ctx, cancel := context.WithTimeout(ctx, s.patience)
+// forEachRunning calls f for every node that runs, and returns the first error.
+func (s *shell) forEachRunning(ctx context.Context, f func(ctx context.Context, node int, c api.ClusterClient) error) error {
+	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout)
 	defer cancel()
 	for i, n := range s.nodes.List() {
-		if n.State != Running {
+		if n.State != proc.Running {
 			continue
 		}
 		conn, err := s.nodes.Conn(i + 1)
@@ -198,39 +200,39 @@ func (s *Shell) cluster(ctx context.Context, f func(ctx context.Context, node in
 	return nil
 }
 
-// kept are the names of the nodes for which each node keeps writes.
-func (s *Shell) kept(ctx context.Context) (map[int][]string, error) {
-	kept := map[int][]string{}
-	err := s.cluster(ctx, func(ctx context.Context, node int, c api.ClusterClient) error {
+// hintTargets are the names of the nodes for which each node keeps writes.
+func (s *shell) hintTargets(ctx context.Context) (map[int][]string, error) {
+	hints := map[int][]string{}
+	err := s.forEachRunning(ctx, func(ctx context.Context, node int, c api.ClusterClient) error {
 		a, err := c.Hints(ctx, &api.HintsRequest{})
 		for _, h := range a.GetHints() {
 			if h.GetNode() == s.name(node) && h.GetBytes() > 0 {
-				kept[node] = append(kept[node], h.GetTarget())
+				hints[node] = append(hints[node], h.GetTarget())
 			}
 		}
-		slices.Sort(kept[node])
-		kept[node] = slices.Compact(kept[node])
+		slices.Sort(hints[node])
+		hints[node] = slices.Compact(hints[node])
 		return err
 	})
-	return kept, err
+	return hints, err
 }
 
 // view is what a node knows of its cluster.
 type view struct {
-	states map[string]string // of the other nodes, by name: up, suspect or down
-	remark string            // of itself: why it does not answer reads yet
-	dirty  uint64            // ranges that may differ between nodes
+	states         map[string]string // of the other nodes, by name: up, suspect or down
+	notReadyReason string            // of itself: why it does not answer reads yet
+	dirty          uint64            // ranges that may differ between nodes
 }
 
 // views are those of the nodes that run.
-func (s *Shell) views(ctx context.Context) (map[int]view, error) {
+func (s *shell) views(ctx context.Context) (map[int]view, error) {
 	views := map[int]view{}
-	err := s.cluster(ctx, func(ctx context.Context, node int, c api.ClusterClient) error {
+	err := s.forEachRunning(ctx, func(ctx context.Context, node int, c api.ClusterClient) error {
 		a, err := c.Status(ctx, &api.StatusRequest{})
 		v := view{states: map[string]string{}, dirty: a.GetDirtySlots()}
 		for _, m := range a.GetMembers() {
 			if m.GetMember().GetName() == s.name(node) {
-				v.remark = m.GetReason()
+				v.notReadyReason = m.GetReason()
 			} else {
 				v.states[m.GetMember().GetName()] = m.GetState()
 			}

@@ -30,6 +30,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
 // The exit codes.
@@ -41,32 +43,20 @@ const (
 	exitUnknown     = 4
 )
 
-// State is what is known of a node's process.
-type State string
-
-// The states.
-const (
-	Running State = "running"
-	Killed  State = "killed"  // by SIGKILL
-	Stopped State = "stopped" // by SIGTERM, in order
-	Paused  State = "paused"  // by SIGSTOP
-	Exited  State = "exited"  // by itself
-)
-
-// Node is a node as its supervisor sees it.
-type Node struct {
-	Name string
-	State
+// nodeInfo is a node as its supervisor sees it.
+type nodeInfo struct {
+	Name       string
+	State      proc.State
 	GRPC, HTTP string        // host:port
 	Side       int           // of a partition; all are 0 where there is none
-	CutTo      []string      // nodes to which nothing goes from it, though they are on its side
-	Slow       time.Duration // added to each request of other nodes
+	DropTo     []string      // nodes to which nothing goes from it, though they are on its side
+	Delay      time.Duration // added to each request of other nodes
 }
 
-// Nodes is what the shell asks of the processes beneath. Nodes are numbered from 1.
-type Nodes interface {
+// cluster is what the shell asks of the processes beneath. Nodes are numbered from 1.
+type cluster interface {
 	// List returns all nodes: node N at N-1.
-	List() []Node
+	List() []nodeInfo
 	// Conn is a connection to a node, which the caller does not close.
 	Conn(node int) (grpc.ClientConnInterface, error)
 

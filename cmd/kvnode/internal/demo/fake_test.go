@@ -1,8 +1,9 @@
 package demo
 
 import (
-	"cmp"
+	"bytes"
 	"context"
+	"crypto/md5"
 	"errors"
 	"fmt"
 	"net"
@@ -18,20 +19,17 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// fakeNodes are nodes in this process that know of each other at once what real ones find out in time: who cannot be
+// fakeCluster are nodes in this process that know of each other at once what real ones find out in time: who cannot be
 // reached, and what they keep for whom. Every node holds every key.
-type fakeNodes struct {
+type fakeCluster struct {
 	mu    sync.Mutex
 	nodes []*fakeNode
 	conns []*grpc.ClientConn
-	ring  *ring.Ring
 	// linear are the keys that are linearizable. Their writes have dots of the register, which all nodes share.
 	linear map[string]bool
 }
@@ -39,20 +37,20 @@ type fakeNodes struct {
 type fakeNode struct {
 	api.UnimplementedKVServer
 	api.UnimplementedClusterServer
-	all *fakeNodes
-	Node
+	cluster *fakeCluster
+	nodeInfo
 	id      uint64
-	birth   uint64
-	records map[string]core.Record
-	hints   map[uint64]map[string]core.Record
+	epoch   uint64
+	records map[string]fakeRecord
+	hints   map[uint64]map[string]fakeRecord
 	dirty   uint64 // as it says
 }
 
-func newFake(t *testing.T, count int) *fakeNodes {
-	f := &fakeNodes{linear: map[string]bool{}}
+func newFake(t *testing.T, count int) *fakeCluster {
+	f := &fakeCluster{linear: map[string]bool{}}
 	for i := range count {
-		n := &fakeNode{all: f, id: uint64(i + 1), birth: 1 << 32, Node: Node{Name: fmt.Sprintf("n%d", i+1), State: Running, GRPC: fmt.Sprintf("127.0.0.1:%d", 7001+i), HTTP: fmt.Sprintf("127.0.0.1:%d", 8001+i)},
-			records: map[string]core.Record{}, hints: map[uint64]map[string]core.Record{}}
+		n := &fakeNode{cluster: f, id: uint64(i + 1), epoch: 1 << 32, nodeInfo: nodeInfo{Name: fmt.Sprintf("n%d", i+1), State: proc.Running, GRPC: fmt.Sprintf("127.0.0.1:%d", 7001+i), HTTP: fmt.Sprintf("127.0.0.1:%d", 8001+i)},
+			records: map[string]fakeRecord{}, hints: map[uint64]map[string]fakeRecord{}}
 		listener, server := bufconn.Listen(1<<20), grpc.NewServer()
 		api.RegisterKVServer(server, n)
 		api.RegisterClusterServer(server, n)
@@ -63,85 +61,84 @@ func newFake(t *testing.T, count int) *fakeNodes {
 		t.Cleanup(func() { _ = conn.Close(); server.Stop() })
 		f.nodes, f.conns = append(f.nodes, n), append(f.conns, conn)
 	}
-	var members []ring.Node
-	for _, n := range f.nodes {
-		members = append(members, ring.Node{ID: n.id, Name: n.Name})
-	}
-	var err error
-	f.ring, err = ring.New(ring.Options{}, members)
-	require.NoError(t, err)
 	return f
 }
 
-func (f *fakeNodes) List() (list []Node) {
+func (f *fakeCluster) List() (list []nodeInfo) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, n := range f.nodes {
-		list = append(list, n.Node)
+		list = append(list, n.nodeInfo)
 	}
 	return list
 }
 
-func (f *fakeNodes) Conn(node int) (grpc.ClientConnInterface, error) { return f.conns[node-1], nil }
+func (f *fakeCluster) Conn(node int) (grpc.ClientConnInterface, error) { return f.conns[node-1], nil }
 
 // set changes the state of a node from one of those to another.
-func (f *fakeNodes) set(node int, to State, from ...State) error {
+func (f *fakeCluster) set(node int, to proc.State, from ...proc.State) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.nodes[node-1]
 	if !slices.Contains(from, n.State) {
 		return fmt.Errorf("%s is %s", n.Name, n.State)
 	}
-	if n.State = to; to == Running && from[0] != Paused {
-		n.birth += 1 << 32
+	if n.State = to; to == proc.Running && from[0] != proc.Paused {
+		n.epoch += 1 << 32
 	}
-	f.exchange()
+	f.deliverHints()
 	return nil
 }
 
-func (f *fakeNodes) Kill(node int) error                    { return f.set(node, Killed, Running, Paused) }
-func (f *fakeNodes) Pause(node int) error                   { return f.set(node, Paused, Running) }
-func (f *fakeNodes) Stop(_ context.Context, node int) error { return f.set(node, Stopped, Running) }
-func (f *fakeNodes) Start(_ context.Context, node int) error {
-	return f.set(node, Running, Killed, Stopped)
+func (f *fakeCluster) Kill(node int) error {
+	return f.set(node, proc.Killed, proc.Running, proc.Paused)
 }
-func (f *fakeNodes) Resume(_ context.Context, node int) error { return f.set(node, Running, Paused) }
-func (f *fakeNodes) Slow(_ context.Context, node int, by time.Duration) error {
+func (f *fakeCluster) Pause(node int) error { return f.set(node, proc.Paused, proc.Running) }
+func (f *fakeCluster) Stop(_ context.Context, node int) error {
+	return f.set(node, proc.Stopped, proc.Running)
+}
+func (f *fakeCluster) Start(_ context.Context, node int) error {
+	return f.set(node, proc.Running, proc.Killed, proc.Stopped)
+}
+func (f *fakeCluster) Resume(_ context.Context, node int) error {
+	return f.set(node, proc.Running, proc.Paused)
+}
+func (f *fakeCluster) Slow(_ context.Context, node int, by time.Duration) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.nodes[node-1].Slow = by
+	f.nodes[node-1].Delay = by
 	return nil
 }
 
-func (f *fakeNodes) Partition(_ context.Context, sides [][]int) error {
+func (f *fakeCluster) Partition(_ context.Context, sides [][]int) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i, n := range f.nodes {
 		n.Side = max(0, slices.IndexFunc(sides, func(side []int) bool { return slices.Contains(side, i+1) }))
-		n.CutTo = nil
+		n.DropTo = nil
 	}
-	f.exchange()
+	f.deliverHints()
 	return nil
 }
 
-func (f *fakeNodes) Cut(_ context.Context, from, to []int) error {
+func (f *fakeCluster) Cut(_ context.Context, from, to []int) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, n := range from {
 		for _, other := range to {
-			f.nodes[n-1].CutTo = append(f.nodes[n-1].CutTo, f.nodes[other-1].Name)
+			f.nodes[n-1].DropTo = append(f.nodes[n-1].DropTo, f.nodes[other-1].Name)
 		}
 	}
 	return nil
 }
 
-// exchange hands over the hints for nodes that can be reached.
-func (f *fakeNodes) exchange() {
+// deliverHints hands over the hints for nodes that can be reached.
+func (f *fakeCluster) deliverHints() {
 	for _, n := range f.nodes {
 		for target, records := range n.hints {
-			if to := f.nodes[target-1]; connected(n.Node, to.Node) {
+			if to := f.nodes[target-1]; connected(n.nodeInfo, to.nodeInfo) {
 				for key, r := range records {
-					to.records[key] = vclock.Merge(to.records[key], r)
+					to.records[key] = to.records[key].merge(r...)
 				}
 				delete(n.hints, target)
 			}
@@ -149,99 +146,95 @@ func (f *fakeNodes) exchange() {
 	}
 }
 
-func (n *fakeNode) write(key []byte, v distrib.Value, context []byte, op []byte, level *api.Level) (*api.PutResponse, error) {
-	n.all.mu.Lock()
-	defer n.all.mu.Unlock()
-	past, err := core.DecodeContext(key, context)
-	if err != nil {
+func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op []byte, level *api.Level) (*api.PutResponse, error) {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	var err error
+	if v.past, err = decodeHistory(context); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	k, actor := string(key), vclock.Actor{Node: n.id, ActorEpoch: n.birth}
+	k, node, epoch := string(key), n.id, n.epoch
 	if level.GetConsistency() == api.Consistency_LINEARIZABLE {
-		if err := n.decides(); err != nil {
+		if err := n.checkMajority(); err != nil {
 			return nil, err
 		}
 		if len(context) == 0 {
-			past = vclock.Context(n.records[k])
-		} else if slices.ContainsFunc(n.records[k], func(s distrib.Sibling) bool { return !past.Contains(s.Dot) }) {
+			v.past = n.records[k].history()
+		} else if slices.ContainsFunc(n.records[k], func(s fakeVersion) bool { return !slices.Contains(v.past, s.dot) }) {
 			siblings, now := n.read(k)
-			return nil, refusal(codes.Aborted, &api.Failure{Reason: "MISMATCH", Outcome: api.Failure_FAILED, Current: &api.GetResponse{Siblings: siblings, Context: now}})
+			return nil, failureStatus(codes.Aborted, &api.Failure{Reason: "MISMATCH", Outcome: api.Failure_FAILED, Current: &api.GetResponse{Siblings: siblings, Context: now}})
 		}
-		n.all.linear[k], actor = true, vclock.Actor{ActorEpoch: 1}
+		n.cluster.linear[k], node, epoch = true, 0, 1
 	}
-	dot, err := vclock.NextDot(n.records[k], actor, 0, past)
-	if err != nil {
-		return nil, err
-	}
-	s := distrib.Sibling{Dot: dot, Op: distrib.OpID(op), Past: past, Value: v}
+	v.dot = fakeDot{node, epoch, n.records[k].nextCounter(node, epoch, v.past), [opBytes]byte(op)}
 	failure := &api.Failure{Reason: "UNAVAILABLE", Outcome: api.Failure_UNKNOWN}
 	acknowledged := 0
-	for _, m := range n.all.nodes {
+	for _, m := range n.cluster.nodes {
 		state := &api.ReplicaState{Node: m.Name, State: "acknowledged"}
-		if failure.Replicas = append(failure.Replicas, state); m == n || connected(n.Node, m.Node) {
+		if failure.Replicas = append(failure.Replicas, state); m == n || connected(n.nodeInfo, m.nodeInfo) {
 			acknowledged++
-			m.records[k] = vclock.Merge(m.records[k], core.Record{s})
+			m.records[k] = m.records[k].merge(v)
 			continue
 		}
 		state.State = "down"
 		if n.hints[m.id] == nil {
-			n.hints[m.id] = map[string]core.Record{}
+			n.hints[m.id] = map[string]fakeRecord{}
 		}
-		n.hints[m.id][k] = vclock.Merge(n.hints[m.id][k], core.Record{s})
+		n.hints[m.id][k] = n.hints[m.id][k].merge(v)
 	}
-	if acknowledged < nodesOf(level, len(n.all.nodes)) {
-		return nil, refusal(codes.Unavailable, failure)
+	if acknowledged < requiredAcks(level, len(n.cluster.nodes)) {
+		return nil, failureStatus(codes.Unavailable, failure)
 	}
-	return &api.PutResponse{Context: core.AppendContext(nil, key, s.Context()), Siblings: uint32(len(n.records[k])), OpId: op}, nil
+	return &api.PutResponse{Context: fakeRecord{v}.history().encode(), Siblings: uint32(len(n.records[k])), OpId: op}, nil
 }
 
-func refusal(code codes.Code, f *api.Failure) error {
+func failureStatus(code codes.Code, f *api.Failure) error {
 	refused, err := status.New(code, "too few").WithDetails(f)
 	return errors.Join(refused.Err(), err)
 }
 
-// decides reports whether the node reaches a majority.
-func (n *fakeNode) decides() error {
+// checkMajority reports whether the node reaches a majority.
+func (n *fakeNode) checkMajority() error {
 	f, reached := &api.Failure{Reason: "UNAVAILABLE", Outcome: api.Failure_FAILED}, 0
-	for _, m := range n.all.nodes {
+	for _, m := range n.cluster.nodes {
 		state := "down"
-		if m == n || connected(n.Node, m.Node) {
+		if m == n || connected(n.nodeInfo, m.nodeInfo) {
 			reached++
 			state = "reachable"
 		}
 		f.Replicas = append(f.Replicas, &api.ReplicaState{Node: m.Name, State: state})
 	}
-	if reached > len(n.all.nodes)/2 {
+	if reached > len(n.cluster.nodes)/2 {
 		return nil
 	}
-	return refusal(codes.Unavailable, f)
+	return failureStatus(codes.Unavailable, f)
 }
 
 func (n *fakeNode) Put(_ context.Context, r *api.PutRequest) (*api.PutResponse, error) {
-	v := distrib.Value{Data: r.GetValue()}
+	v := fakeVersion{value: r.GetValue()}
 	if r.GetTtlMs() > 0 {
-		v.Expires = time.Now().UnixMilli() + int64(r.GetTtlMs())
+		v.expiresMs = time.Now().UnixMilli() + int64(r.GetTtlMs())
 	}
 	return n.write(r.GetKey(), v, r.GetContext(), r.GetOpId(), r.GetLevel())
 }
 
 func (n *fakeNode) Delete(_ context.Context, r *api.DeleteRequest) (*api.PutResponse, error) {
-	return n.write(r.GetKey(), distrib.Value{Deleted: true}, r.GetContext(), r.GetOpId(), r.GetLevel())
+	return n.write(r.GetKey(), fakeVersion{deleted: true}, r.GetContext(), r.GetOpId(), r.GetLevel())
 }
 
 func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
-	n.all.mu.Lock()
+	n.cluster.mu.Lock()
 	record := n.records[string(r.GetKey())]
-	n.all.mu.Unlock()
-	swap := r.GetExpectAbsent() && len(record) == 0 || len(record) == 1 && r.GetExpect() != nil && string(record[0].Value.Data) == string(r.GetExpectValue())
+	n.cluster.mu.Unlock()
+	swap := r.GetExpectAbsent() && len(record) == 0 || len(record) == 1 && r.GetExpect() != nil && string(record[0].value) == string(r.GetExpectValue())
 	if swap {
-		if _, err := n.write(r.GetKey(), distrib.Value{Data: r.GetValue()}, core.AppendContext(nil, r.GetKey(), vclock.Context(record)), r.GetOpId(), &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
+		if _, err := n.write(r.GetKey(), fakeVersion{value: r.GetValue()}, record.history().encode(), r.GetOpId(), &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
 			return nil, err
 		}
 	}
-	n.all.mu.Lock()
-	defer n.all.mu.Unlock()
-	if err := n.decides(); err != nil {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	if err := n.checkMajority(); err != nil {
 		return nil, err
 	}
 	siblings, context := n.read(string(r.GetKey()))
@@ -249,45 +242,43 @@ func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapReques
 }
 
 func (n *fakeNode) Get(_ context.Context, r *api.GetRequest) (*api.GetResponse, error) {
-	n.all.mu.Lock()
-	defer n.all.mu.Unlock()
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
 	answered := 0
-	for _, m := range n.all.nodes {
-		if m == n || connected(n.Node, m.Node) {
+	for _, m := range n.cluster.nodes {
+		if m == n || connected(n.nodeInfo, m.nodeInfo) {
 			answered++
 		}
 	}
-	if answered < nodesOf(r.GetLevel(), len(n.all.nodes)) {
+	if answered < requiredAcks(r.GetLevel(), len(n.cluster.nodes)) {
 		return nil, status.Error(codes.Unavailable, "too few nodes answered")
 	}
 	siblings, context := n.read(string(r.GetKey()))
-	return &api.GetResponse{Siblings: siblings, Context: context, Linearizable: n.all.linear[string(r.GetKey())]}, nil
+	return &api.GetResponse{Siblings: siblings, Context: context, Linearizable: n.cluster.linear[string(r.GetKey())]}, nil
 }
 
 func (n *fakeNode) read(key string) (siblings []*api.Sibling, context []byte) {
 	record := n.records[key]
 	for _, v := range record {
-		s := &api.Sibling{Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Dot: &api.Dot{Node: v.Dot.Node, ActorEpoch: v.Dot.ActorEpoch, Counter: v.Dot.Counter}}
-		for a, span := range v.Past.All() {
-			if len(record) == 1 {
-				break // as nodes do
-			}
-			s.Past = append(s.Past, &api.ClockEntry{Node: a.Node, ActorEpoch: a.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
+		s := &api.Sibling{Value: v.value, Deleted: v.deleted, ExpiresMs: v.expiresMs, Dot: &api.Dot{Node: v.dot.Node, ActorEpoch: v.dot.Epoch, Counter: v.dot.Counter}}
+		if len(record) > 1 { // like a real node, omit the clock of a lone value
+			s.Past = v.past.clock()
 		}
 		siblings = append(siblings, s)
 	}
-	return siblings, core.AppendContext(nil, []byte(key), vclock.Context(record))
+	return siblings, record.history().encode()
 }
 
 func (n *fakeNode) Scan(_ *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) error {
-	n.all.mu.Lock()
-	defer n.all.mu.Unlock()
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
 	var keys []string
 	for key := range n.records {
 		keys = append(keys, key)
 	}
 	slices.SortFunc(keys, func(a, b string) int {
-		return cmp.Compare(ring.TokenOf([]byte(a)).Hi, ring.TokenOf([]byte(b)).Hi)
+		x, y := md5.Sum([]byte(a)), md5.Sum([]byte(b)) // ring order
+		return bytes.Compare(x[:], y[:])
 	})
 	for _, key := range keys {
 		siblings, context := n.read(key)
@@ -299,9 +290,9 @@ func (n *fakeNode) Scan(_ *api.ScanRequest, stream grpc.ServerStreamingServer[ap
 }
 
 func (n *fakeNode) OpStatus(_ context.Context, r *api.OpStatusRequest) (*api.OpStatusResponse, error) {
-	n.all.mu.Lock()
-	defer n.all.mu.Unlock()
-	if vclock.IndexOfOp(n.records[string(r.GetKey())], distrib.OpID(r.GetOpId())) >= 0 {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	if slices.ContainsFunc(n.records[string(r.GetKey())].history(), func(d fakeDot) bool { return bytes.Equal(d.Op[:], r.GetOpId()) }) {
 		return &api.OpStatusResponse{Status: api.OpStatusResponse_COMMITTED}, nil
 	}
 	if r.GetLinearizable() {
@@ -311,7 +302,7 @@ func (n *fakeNode) OpStatus(_ context.Context, r *api.OpStatusRequest) (*api.OpS
 }
 
 func (n *fakeNode) members() (list []*api.Member) {
-	for _, m := range n.all.nodes {
+	for _, m := range n.cluster.nodes {
 		list = append(list, &api.Member{Id: m.id, Name: m.Name})
 	}
 	return list
@@ -321,34 +312,31 @@ func (n *fakeNode) Ring(context.Context, *api.RingRequest) (*api.RingResponse, e
 	return &api.RingResponse{Replicas: 3, Members: n.members()}, nil
 }
 
-func (n *fakeNode) Where(_ context.Context, r *api.WhereRequest) (*api.WhereResponse, error) {
-	a, token := &api.WhereResponse{}, ring.TokenOf(r.GetKey())
-	for _, i := range n.all.ring.Replicas(token) {
-		a.Owners = append(a.Owners, n.members()[i])
-	}
-	for i := range n.all.ring.Fallbacks(token) {
-		a.Fallbacks = append(a.Fallbacks, n.members()[i])
-	}
-	return a, nil
+func (n *fakeNode) Where(_ context.Context, _ *api.WhereRequest) (*api.WhereResponse, error) {
+	// This is the order that a real three-node ring gives the key "color", which the tour shows.
+	members := n.members()
+	slices.Reverse(members)
+	owners := min(3, len(members))
+	return &api.WhereResponse{Owners: members[:owners], Fallbacks: members[owners:]}, nil
 }
 
 func (n *fakeNode) Hints(context.Context, *api.HintsRequest) (*api.HintsResponse, error) {
-	n.all.mu.Lock()
-	defer n.all.mu.Unlock()
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
 	r := &api.HintsResponse{}
 	for target := range n.hints {
-		r.Hints = append(r.Hints, &api.HintStats{Node: n.Name, Target: n.all.nodes[target-1].Name, Bytes: 1})
+		r.Hints = append(r.Hints, &api.HintStats{Node: n.Name, Target: n.cluster.nodes[target-1].Name, Bytes: 1})
 	}
 	return r, nil
 }
 
 func (n *fakeNode) Status(context.Context, *api.StatusRequest) (*api.StatusResponse, error) {
-	n.all.mu.Lock()
-	defer n.all.mu.Unlock()
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
 	r := &api.StatusResponse{DirtySlots: n.dirty}
-	for _, m := range n.all.nodes {
+	for _, m := range n.cluster.nodes {
 		state := "down"
-		if m == n || connected(n.Node, m.Node) {
+		if m == n || connected(n.nodeInfo, m.nodeInfo) {
 			state = "up"
 		}
 		r.Members = append(r.Members, &api.MemberState{Member: &api.Member{Id: m.id, Name: m.Name}, State: state})

@@ -24,13 +24,13 @@ var flags = []flag{
 		if !known || c == 0 {
 			return fmt.Errorf("%q is not a consistency: one, quorum, all or linearizable was expected", s)
 		}
-		o.need().Consistency = api.Consistency(c)
+		o.ensureLevel().Consistency = api.Consistency(c)
 		return nil
 	}},
 	{"-r", "R", "that many nodes must answer a read", setNodes},
 	{"-w", "W", "that many nodes must have stored a write", setNodes},
 	{"--strict", "", "no other node may stand in for one that the key lives on", func(o *options, _ string) error {
-		o.need().Strict = true
+		o.ensureLevel().Strict = true
 		return nil
 	}},
 	{"--at", "N", "ask node N, as another client that remembers what it has read", func(o *options, s string) (err error) {
@@ -65,7 +65,7 @@ var flags = []flag{
 	}},
 }
 
-func (o *options) need() *api.Level {
+func (o *options) ensureLevel() *api.Level {
 	if o.level == nil {
 		o.level = &api.Level{}
 	}
@@ -77,7 +77,7 @@ func setNodes(o *options, s string) error {
 	if err != nil || n == 0 {
 		return fmt.Errorf("%q is not a number of nodes: 1 or more was expected", s)
 	}
-	o.need().Nodes = uint32(n)
+	o.ensureLevel().Nodes = uint32(n)
 	return nil
 }
 
@@ -87,22 +87,22 @@ func (st *statement) flag(words []word, end int) (rest []word, err error) {
 	at := words[0].at
 	i := slices.IndexFunc(flags, func(f flag) bool { return f.name == name })
 	if i < 0 || !slices.Contains(st.verb.flags, name) {
-		return nil, faultf(at, "%s has no flag %s: %s was expected", st.verb.name, name, st.verb.usage())
+		return nil, errorAt(at, "%s has no flag %s: %s was expected", st.verb.name, name, st.verb.usage())
 	}
 	f, rest := flags[i], words[1:]
 	switch {
 	case f.value == "" && joined:
-		return nil, faultf(at, "%s takes no value", name)
+		return nil, errorAt(at, "%s takes no value", name)
 	case f.value != "" && !joined && len(rest) == 0:
-		return nil, faultf(end, "%s needs a value: %s %s was expected", name, name, f.value)
+		return nil, errorAt(end, "%s needs a value: %s %s was expected", name, name, f.value)
 	case f.value != "" && !joined:
 		value, at, rest = rest[0].text, rest[0].at, rest[1:]
 	}
 	if err := f.set(&st.opts, value); err != nil {
-		return nil, faultf(at, "%s: %s", name, err)
+		return nil, errorAt(at, "%s: %s", name, err)
 	}
 	if l := st.opts.level; l != nil && l.Nodes > 0 && l.Consistency > 0 {
-		return nil, faultf(at, "both --consistency and a number of nodes: one of them was expected")
+		return nil, errorAt(at, "both --consistency and a number of nodes: one of them was expected")
 	}
 	return rest, nil
 }

@@ -20,7 +20,7 @@ func absent(siblings []*api.Sibling) bool {
 }
 
 // format shows a key and its values, a line each, in an order that does not depend on who answered.
-func (s *Shell) format(key string, siblings []*api.Sibling) string {
+func (s *shell) format(key string, siblings []*api.Sibling) string {
 	if len(siblings) == 1 {
 		return fmt.Sprintf("%s = %s\n", quote(key), s.formatValue(key, siblings[0], s.formatDot))
 	}
@@ -42,7 +42,7 @@ func compareDots(a, b *api.Dot) int {
 
 // formatValue shows a value, and what stands for its version. Nodes tell the whole clock only of values of which there
 // are several.
-func (s *Shell) formatValue(key string, v *api.Sibling, version func(key string, v *api.Sibling) string) string {
+func (s *shell) formatValue(key string, v *api.Sibling, version func(key string, v *api.Sibling) string) string {
 	text := quote(string(v.GetValue()))
 	if v.GetDeleted() {
 		text = "(deleted)"
@@ -56,14 +56,14 @@ func (s *Shell) formatValue(key string, v *api.Sibling, version func(key string,
 
 // formatDot shows which write stored v: n1:2 is the second of those that n1 stored first. n1.2:1 is from n1's second
 // birth that was shown of the key; register:3 is the third that its register ordered.
-func (s *Shell) formatDot(key string, v *api.Sibling) string {
+func (s *shell) formatDot(key string, v *api.Sibling) string {
 	d := v.GetDot()
-	return fmt.Sprintf("%s%s:%d", s.names[d.GetNode()], s.birth(key, d.GetNode(), d.GetActorEpoch()), d.GetCounter())
+	return fmt.Sprintf("%s%s:%d", s.names[d.GetNode()], s.epochSuffix(key, d.GetNode(), d.GetActorEpoch()), d.GetCounter())
 }
 
 // formatClock shows what the writer of v had seen once it was written: n1:2 n3:1 are writes 1 and 2 that n1 stored
 // first and 1 that n3 did. n1:2+4 are 1, 2 and 4, n1:+4 is 4 alone.
-func (s *Shell) formatClock(key string, v *api.Sibling) string {
+func (s *shell) formatClock(key string, v *api.Sibling) string {
 	type count struct {
 		node, birth, last uint64
 		beyond            []uint64
@@ -86,7 +86,7 @@ func (s *Shell) formatClock(key string, v *api.Sibling) string {
 		for len(c.beyond) > 0 && c.beyond[0] <= c.last+1 {
 			c.last, c.beyond = max(c.last, c.beyond[0]), c.beyond[1:]
 		}
-		part := s.names[c.node] + s.birth(key, c.node, c.birth) + ":"
+		part := s.names[c.node] + s.epochSuffix(key, c.node, c.birth) + ":"
 		if c.last > 0 {
 			part += strconv.FormatUint(c.last, 10)
 		}
@@ -98,14 +98,14 @@ func (s *Shell) formatClock(key string, v *api.Sibling) string {
 	return strings.Join(parts, " ")
 }
 
-// birth numbers the births of a node's copies of a key as they are shown: the numbers that nodes give them are
+// epochSuffix numbers the births of a node's copies of a key as they are shown: the numbers that nodes give them are
 // long. The first has none.
-func (s *Shell) birth(key string, node, birth uint64) string {
-	k := birthKey{key, node}
-	i := slices.Index(s.births[k], birth)
+func (s *shell) epochSuffix(key string, node, epoch uint64) string {
+	k := actorKey{key, node}
+	i := slices.Index(s.actorEpochs[k], epoch)
 	if i < 0 {
-		i = len(s.births[k])
-		s.births[k] = append(s.births[k], birth)
+		i = len(s.actorEpochs[k])
+		s.actorEpochs[k] = append(s.actorEpochs[k], epoch)
 	}
 	if i == 0 {
 		return ""
@@ -131,12 +131,12 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// listed is n1, n2, n3.
-func listed(names []string) string { return strings.Join(names, ", ") }
+// joinNames is n1, n2, n3.
+func joinNames(names []string) string { return strings.Join(names, ", ") }
 
-// failed says why a request failed: what became of it, and what each node said. Which node was how slow stands in
+// explain says why a request failed: what became of it, and what each node said. Which node was how slow stands in
 // the message of the node that was asked, and is left out: it is never the same twice.
-func (s *Shell) failed(st *statement, err error) error {
+func (s *shell) explain(st *statement, err error) error {
 	answer, _ := status.FromError(err)
 	var f *api.Failure
 	for _, d := range answer.Details() {
@@ -145,20 +145,20 @@ func (s *Shell) failed(st *statement, err error) error {
 		}
 	}
 	if f == nil {
-		f = unexplained(st, answer)
+		f = inferFailure(st, answer)
 	}
-	var p problem
+	var p statementError
 	switch {
 	case f.GetReason() == "MISMATCH":
 		return s.mismatch(st, f)
 	case answer.Code() == codes.InvalidArgument:
-		p = problem{exitUsage, []string{"refused: " + answer.Message()}}
+		p = statementError{exitUsage, []string{"refused: " + answer.Message()}}
 	case f.GetOutcome() == api.Failure_UNKNOWN:
-		p = problem{exitUnknown, []string{"unknown: not enough nodes have confirmed it" + formatReason(f) + "; it may have happened, or may still"}}
+		p = statementError{exitUnknown, []string{"unknown: not enough nodes have confirmed it" + formatReason(f) + "; it may have happened, or may still"}}
 	case len(f.GetReplicas()) == 0:
-		p = problem{exitUnavailable, []string{"failed: " + answer.Message()}}
+		p = statementError{exitUnavailable, []string{"failed: " + answer.Message()}}
 	default:
-		p = problem{exitUnavailable, []string{"failed: not enough nodes answered" + formatReason(f)}}
+		p = statementError{exitUnavailable, []string{"failed: not enough nodes answered" + formatReason(f)}}
 	}
 	if states := formatReplicas(f.GetReplicas()); states != "" {
 		p.lines = append(p.lines, states)
@@ -170,15 +170,15 @@ func (s *Shell) failed(st *statement, err error) error {
 }
 
 // mismatch says that others have written since the client of a statement has read the key.
-func (s *Shell) mismatch(st *statement, f *api.Failure) *problem {
+func (s *shell) mismatch(st *statement, f *api.Failure) *statementError {
 	if f.GetCurrent() == nil { // it is too long for a status
-		return &problem{exitNotFound, []string{"lost: others have written " + quote(st.args[0]) + " since it was read"}}
+		return &statementError{exitNotFound, []string{"lost: others have written " + quote(st.args[0]) + " since it was read"}}
 	}
-	return s.lost(st, f.GetCurrent())
+	return s.conflict(st, f.GetCurrent())
 }
 
-// unexplained is what is known of a request that no node has judged: the way to it broke, or it took too long.
-func unexplained(st *statement, answer *status.Status) *api.Failure {
+// inferFailure is what is known of a request that no node has judged: the way to it broke, or it took too long.
+func inferFailure(st *statement, answer *status.Status) *api.Failure {
 	f := &api.Failure{Outcome: api.Failure_FAILED, Reason: strings.ToUpper(answer.Code().String())}
 	writes := slices.Contains([]string{"put", "del", "cas"}, st.verb.name)
 	if writes && slices.Contains([]codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Unknown, codes.Internal}, answer.Code()) {
@@ -215,7 +215,7 @@ func formatReplicas(list []*api.ReplicaState) string {
 	slices.Sort(states)
 	for i, state := range states {
 		slices.Sort(by[state])
-		states[i] = listed(by[state]) + " " + state
+		states[i] = joinNames(by[state]) + " " + state
 	}
 	return strings.Join(states, "; ")
 }

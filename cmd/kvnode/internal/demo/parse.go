@@ -30,8 +30,8 @@ type options struct {
 	remove    bool
 }
 
-// SyntaxError says what is wrong with a statement, and where.
-type SyntaxError struct {
+// syntaxError says what is wrong with a statement, and where.
+type syntaxError struct {
 	Statement string // as it was written
 	Line      int    // from 1
 	Column    int    // in bytes, from 1
@@ -39,7 +39,7 @@ type SyntaxError struct {
 }
 
 // Error says all of it.
-func (e *SyntaxError) Error() string {
+func (e *syntaxError) Error() string {
 	return fmt.Sprintf("line %d, column %d, in %q: %s", e.Line, e.Column, e.Statement, e.Problem)
 }
 
@@ -59,7 +59,7 @@ func parse(script string) (list []statement, err error) {
 		if err == nil && len(words) > 0 {
 			text = script[words[0].at:words[len(words)-1].end]
 			var st statement
-			st, err = understand(words, end)
+			st, err = parseStatement(words, end)
 			st.text = text
 			list = append(list, st)
 		}
@@ -71,22 +71,22 @@ func parse(script string) (list []statement, err error) {
 	return list, nil
 }
 
-// fault is a problem at an offset of the script.
-type fault struct {
+// offsetError is a problem at an offset of the script.
+type offsetError struct {
 	at   int
 	text string
 }
 
-func (f *fault) Error() string { return f.text }
+func (f *offsetError) Error() string { return f.text }
 
-func faultf(at int, format string, args ...any) error {
-	return &fault{at, fmt.Sprintf(format, args...)}
+func errorAt(at int, format string, args ...any) error {
+	return &offsetError{at, fmt.Sprintf(format, args...)}
 }
 
 func locate(script, text string, err error) error {
-	f := err.(*fault)
+	f := err.(*offsetError)
 	before := script[:f.at]
-	return &SyntaxError{Statement: text, Line: 1 + strings.Count(before, "\n"), Column: len(before) - strings.LastIndexByte(before, '\n'), Problem: f.text}
+	return &syntaxError{Statement: text, Line: 1 + strings.Count(before, "\n"), Column: len(before) - strings.LastIndexByte(before, '\n'), Problem: f.text}
 }
 
 // split returns the words of the statement at an offset, and the offset of what ends it. Where it fails, end is
@@ -125,13 +125,13 @@ func split(script string, at int) (words []word, end int, err error) {
 			w.quoted = true
 			n, err := unquote(&text, script[i:])
 			if err != nil {
-				return words, len(script), faultf(i, "this quote is not closed: a second %c was expected", c)
+				return words, len(script), errorAt(i, "this quote is not closed: a second %c was expected", c)
 			}
 			i += n - 1
 		case c == '\\' && !(w == nil && len(words) == 0): // there it begins a verb
 			open(i)
 			if i+1 == len(script) {
-				return words, len(script), faultf(i, "a backslash at the end: a character was expected behind it")
+				return words, len(script), errorAt(i, "a backslash at the end: a character was expected behind it")
 			}
 			i++
 			w.quoted = true
@@ -162,12 +162,12 @@ func unquote(dst *strings.Builder, s string) (n int, err error) {
 	return 0, strconv.ErrSyntax
 }
 
-// understand makes a statement of words, of which there is at least one. end is the offset behind them.
-func understand(words []word, end int) (st statement, err error) {
+// parseStatement makes a statement of words, of which there is at least one. end is the offset behind them.
+func parseStatement(words []word, end int) (st statement, err error) {
 	first := words[0]
 	i := slices.IndexFunc(verbs, func(v *verb) bool { return v.name == first.text })
 	if i < 0 {
-		return st, faultf(first.at, "%s is not a verb: one of %s was expected; \\help explains them", first.text, verbNames())
+		return st, errorAt(first.at, "%s is not a verb: one of %s was expected; \\help explains them", first.text, verbNames())
 	}
 	v := verbs[i]
 	st.verb = v
@@ -175,7 +175,7 @@ func understand(words []word, end int) (st statement, err error) {
 		w := rest[0]
 		if !w.isFlag() {
 			if len(st.args) == len(v.args) {
-				return st, faultf(w.at, "%q is one word too many: %s was expected", w.text, v.usage())
+				return st, errorAt(w.at, "%q is one word too many: %s was expected", w.text, v.usage())
 			}
 			if err := checkArg(v.args[len(st.args)], w); err != nil {
 				return st, err
@@ -189,11 +189,11 @@ func understand(words []word, end int) (st statement, err error) {
 		}
 	}
 	if len(st.args) < len(v.args) && !strings.HasPrefix(v.args[len(st.args)], "[") {
-		return st, faultf(end, "%s is missing: %s was expected", v.args[len(st.args)], v.usage())
+		return st, errorAt(end, "%s is missing: %s was expected", v.args[len(st.args)], v.usage())
 	}
 	if v.check != nil {
 		if problem := v.check(&st); problem != "" {
-			return st, faultf(first.at, "%s: %s was expected", problem, v.usage())
+			return st, errorAt(first.at, "%s: %s was expected", problem, v.usage())
 		}
 	}
 	return st, nil
@@ -218,7 +218,7 @@ func checkArg(name string, w word) (err error) {
 		}
 	}
 	if err != nil {
-		return faultf(w.at, "%s", err)
+		return errorAt(w.at, "%s", err)
 	}
 	return nil
 }
@@ -234,11 +234,11 @@ func parseNode(s string) (int, error) {
 
 // parseSides reads 1|2,3, or 1>2,3: what is cut goes one way.
 func parseSides(s string) (sides [][]int, oneWay bool, err error) {
-	between := "|"
+	sep := "|"
 	if oneWay = strings.Contains(s, ">"); oneWay {
-		between = ">"
+		sep = ">"
 	}
-	for side := range strings.SplitSeq(s, between) {
+	for side := range strings.SplitSeq(s, sep) {
 		var nodes []int
 		for node := range strings.SplitSeq(side, ",") {
 			n, err := parseNode(strings.TrimSpace(node))

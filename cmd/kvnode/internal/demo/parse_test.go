@@ -17,7 +17,7 @@ func FuzzParse(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, script string) {
 		list, err := parse(script)
-		var bad *SyntaxError
+		var bad *syntaxError
 		if errors.As(err, &bad) {
 			lines := strings.Split(script, "\n")
 			require.LessOrEqual(t, bad.Line, len(lines))

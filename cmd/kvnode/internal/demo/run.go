@@ -42,52 +42,52 @@ func Run(ctx context.Context, o Options) (code int) {
 	if tour && o.Count != 0 && o.Count != tourNodes {
 		return fail(exitUsage, fmt.Errorf("the tour is one of %d nodes, not of %d: leave --nodes away, or give statements with --exec", tourNodes, o.Count))
 	}
-	if o.Count < 0 || o.Count > MaxNodes {
-		return fail(exitUsage, fmt.Errorf("%d nodes: 1 to %d are possible", o.Count, MaxNodes))
+	if err := checkCount(o.Count); o.Count != 0 && err != nil {
+		return fail(exitUsage, err)
 	}
-	began := time.Now()
-	nodes, err := StartProcesses(ctx, o.ProcessOptions)
+	start := time.Now()
+	nodes, err := startCluster(ctx, o.ProcessOptions)
 	if err != nil {
-		return failed(ctx, fail, exitUnavailable, err)
+		return failOrInterrupted(ctx, fail, exitUnavailable, err)
 	}
 	defer func() {
 		if err := nodes.Close(); err != nil && code == exitOK {
 			code = fail(exitUnavailable, err)
 		}
 	}()
-	shell := NewShell(nodes, o.Stdout)
-	if err := shell.Settle(ctx); err != nil {
-		return failed(ctx, fail, exitUnavailable, err)
+	sh := newShell(nodes, o.Stdout)
+	if err := sh.waitConverged(ctx); err != nil {
+		return failOrInterrupted(ctx, fail, exitUnavailable, err)
 	}
 	if o.Exec != nil {
-		code, err = shell.Exec(ctx, *o.Exec, o.KeepGoing)
+		code, err = sh.exec(ctx, *o.Exec, o.KeepGoing)
 		if err != nil {
-			return failed(ctx, fail, code, err)
+			return failOrInterrupted(ctx, fail, code, err)
 		}
 		return code
 	}
-	shell.printf("%s, each a kvnode process of its own, started in %s.\n", plural(len(nodes.List()), "node"), time.Since(began).Round(100*time.Millisecond))
+	sh.printf("%s, each a kvnode process of its own, started in %s.\n", plural(len(nodes.List()), "node"), time.Since(start).Round(100*time.Millisecond))
 	if tour {
-		if code, err = shell.tour(ctx); err != nil {
-			return failed(ctx, fail, code, err)
+		if code, err = sh.tour(ctx); err != nil {
+			return failOrInterrupted(ctx, fail, code, err)
 		}
 	}
-	shell.printf("%s\n", connecting(nodes.List()))
+	sh.printf("%s\n", connectHelp(nodes.List()))
 	if code != exitOK || !terminal {
-		shell.printf("The demo ends here, and its nodes with it. Run in a terminal, it goes on with a shell.\n")
+		sh.printf("The demo ends here, and its nodes with it. Run in a terminal, it goes on with a shell.\n")
 		return code
 	}
-	shell.printf("Logs are in %s. \\help lists what you can type; Ctrl-D or \\quit ends the demo and its nodes.\n\n", nodes.opts.Dir)
-	if err := shell.interact(ctx, o.Stdin); err != nil {
-		return failed(ctx, fail, exitUnavailable, err)
+	sh.printf("Logs are in %s. \\help lists what you can type; Ctrl-D or \\quit ends the demo and its nodes.\n\n", nodes.opts.Dir)
+	if err := sh.interact(ctx, o.Stdin); err != nil {
+		return failOrInterrupted(ctx, fail, exitUnavailable, err)
 	}
 	return exitOK
 }
 
 const exitInterrupted = 130
 
-// failed tells what went wrong, unless it was somebody's wish to end.
-func failed(ctx context.Context, fail func(int, error) int, code int, err error) int {
+// failOrInterrupted tells what went wrong, unless it was somebody's wish to end.
+func failOrInterrupted(ctx context.Context, fail func(int, error) int, code int, err error) int {
 	if ctx.Err() != nil {
 		return fail(exitInterrupted, errors.New("interrupted"))
 	}

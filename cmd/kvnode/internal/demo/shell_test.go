@@ -17,8 +17,8 @@ func TestShell(t *testing.T) {
 	datadriven.Walk(t, "testdata/shell", func(t *testing.T, path string) {
 		var (
 			out   bytes.Buffer
-			nodes *fakeNodes
-			shell *Shell
+			nodes *fakeCluster
+			sh    *shell
 		)
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			out.Reset()
@@ -27,14 +27,14 @@ func TestShell(t *testing.T) {
 				count := 3
 				d.MaybeScanArgs(t, "nodes", &count)
 				nodes = newFake(t, count)
-				shell = NewShell(nodes, &out)
-				shell.settling = 100 * time.Millisecond
+				sh = newShell(nodes, &out)
+				sh.waitTimeout = 100 * time.Millisecond
 				return ""
 			case "dirty":
 				nodes.nodes[0].dirty = 2
 				return ""
 			case "run":
-				code, err := shell.Exec(context.Background(), d.Input, d.HasArg("keep-going"))
+				code, err := sh.exec(context.Background(), d.Input, d.HasArg("keep-going"))
 				if err != nil {
 					fmt.Fprintln(&out, err)
 				}
@@ -55,9 +55,9 @@ func TestInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	nodes := newFake(t, 3)
 	nodes.nodes[0].dirty = 1
-	shell := NewShell(nodes, &out)
+	sh := newShell(nodes, &out)
 	time.AfterFunc(100*time.Millisecond, cancel)
-	code, err := shell.Exec(ctx, `\wait; put a 1`, true)
+	code, err := sh.exec(ctx, `\wait; put a 1`, true)
 	require.ErrorIs(t, err, context.Canceled)
 	require.NotZero(t, code)
 	require.NotContains(t, out.String(), "put")
@@ -66,15 +66,15 @@ func TestInterrupted(t *testing.T) {
 // The tour of the nodes in this process goes as the real one, and one that shows something else ends it.
 func TestTour(t *testing.T) {
 	var out bytes.Buffer
-	shell := NewShell(newFake(t, tourNodes), &out)
-	shell.settling = 100 * time.Millisecond
-	code, err := shell.tour(context.Background())
+	sh := newShell(newFake(t, tourNodes), &out)
+	sh.waitTimeout = 100 * time.Millisecond
+	code, err := sh.tour(context.Background())
 	require.NoError(t, err, out.String())
 	require.Equal(t, exitOK, code)
 	require.Contains(t, out.String(), "> put color red\nok: at least 2 nodes have it\n")
 
 	// A second one meets what the first has written.
-	code, err = shell.tour(context.Background())
+	code, err = sh.tour(context.Background())
 	require.EqualError(t, err, "step 1 of the tour failed")
 	require.Equal(t, exitUnavailable, code)
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // interact reads statements from a terminal until it ends, by Ctrl-D or Ctrl-C, or ctx does.
-func (s *Shell) interact(ctx context.Context, in *os.File) error {
+func (s *shell) interact(ctx context.Context, in *os.File) error {
 	wake, waker, err := os.Pipe()
 	if err != nil {
 		return err
@@ -39,7 +39,7 @@ func (s *Shell) interact(ctx context.Context, in *os.File) error {
 			s.printf("%s\n", err)
 		}
 		for i := range list {
-			if _, quit := s.do(ctx, &list[i]); quit {
+			if _, quit := s.execStatement(ctx, &list[i]); quit {
 				return nil
 			}
 		}

@@ -47,14 +47,14 @@ func (s *screen) String() string {
 	return strings.ReplaceAll(s.text.String(), "\r", "")
 }
 
-// typed runs the shell on a terminal while somebody types keys, the next ones when there is a prompt, and returns what was to be
+// runTyped runs the shell on a terminal while somebody types keys, the next ones when there is a prompt, and returns what was to be
 // seen.
-func typed(t *testing.T, keys ...string) (seen string, err error) {
+func runTyped(t *testing.T, keys ...string) (seen string, err error) {
 	terminal, keyboard := openTerminal(t)
 	var out screen
-	var people sync.WaitGroup
-	people.Go(func() { _, _ = io.Copy(&out, keyboard) }) // it ends with an error when the terminal is closed
-	people.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() { _, _ = io.Copy(&out, keyboard) }) // it ends with an error when the terminal is closed
+	wg.Go(func() {
 		for i, k := range keys {
 			for range 1000 {
 				if strings.Count(out.String(), "> ") > i && strings.HasSuffix(out.String(), "> ") {
@@ -67,25 +67,25 @@ func typed(t *testing.T, keys ...string) (seen string, err error) {
 	})
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	err = NewShell(newFake(t, 3), terminal).interact(ctx, terminal)
+	err = newShell(newFake(t, 3), terminal).interact(ctx, terminal)
 	require.NoError(t, terminal.Close())
-	people.Wait()
+	wg.Wait()
 	return out.String(), err
 }
 
 func TestTypedStatements(t *testing.T) {
-	seen, err := typed(t, "put a 1; get a\r", "put b\r", "\\ki\t2\r", "\x1b[A\r", "\x04")
+	seen, err := runTyped(t, "put a 1; get a\r", "put b\r", "\\ki\t2\r", "\x1b[A\r", "\x04")
 	require.NoError(t, err)
 	require.Contains(t, seen, "ok: at least 2 nodes have it\na = 1  [n1:1]\n> ")
 	require.Contains(t, seen, "V is missing")
 	require.Contains(t, seen, "n2 is killed\n> ")
 	require.True(t, strings.HasSuffix(seen, "failed: n2 is killed\n> \n"), "the key up brings the statement back: %q", seen)
 
-	seen, err = typed(t, "\\quit\r")
+	seen, err = runTyped(t, "\\quit\r")
 	require.NoError(t, err)
 	require.True(t, strings.HasSuffix(seen, `\quit`+"\n"), "%q", seen)
 
-	_, err = typed(t, "get a\x03")
+	_, err = runTyped(t, "get a\x03")
 	require.NoError(t, err, "Ctrl-C ends it")
 }
 
@@ -94,12 +94,12 @@ func TestInterruptedTerminal(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	terminal, _ := openTerminal(t)
-	shell := NewShell(newFake(t, 3), terminal)
-	require.ErrorIs(t, shell.interact(ctx, terminal), context.Canceled)
+	sh := newShell(newFake(t, 3), terminal)
+	require.ErrorIs(t, sh.interact(ctx, terminal), context.Canceled)
 
 	ctx, cancel = context.WithCancel(context.Background())
 	done := make(chan error)
-	go func() { done <- shell.interact(ctx, terminal) }()
+	go func() { done <- sh.interact(ctx, terminal) }()
 	cancel()
 	require.ErrorIs(t, <-done, context.Canceled)
 }

@@ -9,10 +9,10 @@ import (
 
 const tourNodes = 3
 
-// step of the tour: what is shown and why it matters, the statements that show it, and what they print if it is so.
-type step struct{ says, script, want string }
+// tourStep of the tour: what is shown and why it matters, the statements that show it, and what they print if it is so.
+type tourStep struct{ text, script, want string }
 
-var tourSteps = []step{
+var tourSteps = []tourStep{
 	{`Every key lives on three of the nodes. They are equal: any of them takes any request. A write is good
 when two of the three have stored it, and a read when two have answered.`,
 		`where color; put color red; get color --at 2`,
@@ -105,9 +105,9 @@ fruit = apple  [n1:1]
 }
 
 // tour carries out its steps and compares what they print with what they promise.
-func (s *Shell) tour(ctx context.Context) (code int, err error) {
+func (s *shell) tour(ctx context.Context) (code int, err error) {
 	for i, step := range tourSteps {
-		s.printf("\n%d. %s\n\n", i+1, step.says)
+		s.printf("\n%d. %s\n\n", i+1, step.text)
 		list, err := parse(step.script)
 		if err != nil {
 			return exitUsage, err
@@ -115,7 +115,7 @@ func (s *Shell) tour(ctx context.Context) (code int, err error) {
 		printed := s.record(func() {
 			for i := range list {
 				fmt.Fprintf(s.out.(*recorder).to, "> %s\n", list[i].text)
-				s.do(ctx, &list[i])
+				s.execStatement(ctx, &list[i])
 			}
 		})
 		switch {
@@ -132,20 +132,20 @@ func (s *Shell) tour(ctx context.Context) (code int, err error) {
 
 // recorder keeps what goes through it.
 type recorder struct {
-	to   io.Writer
-	kept bytes.Buffer
+	to  io.Writer
+	buf bytes.Buffer
 }
 
 func (r *recorder) Write(b []byte) (int, error) {
-	r.kept.Write(b)
+	r.buf.Write(b)
 	return r.to.Write(b)
 }
 
 // record returns what f prints, which is printed all the same.
-func (s *Shell) record(f func()) string {
+func (s *shell) record(f func()) string {
 	r := &recorder{to: s.out}
 	s.out = r
 	defer func() { s.out = r.to }()
 	f()
-	return r.kept.String()
+	return r.buf.String()
 }

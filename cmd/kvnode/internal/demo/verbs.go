@@ -14,7 +14,7 @@ type verb struct {
 	flags []string
 	help  string
 	check func(st *statement) (problem string) // what the parts alone do not show
-	run   func(s *Shell, ctx context.Context, st *statement) error
+	run   func(s *shell, ctx context.Context, st *statement) error
 }
 
 // verbs are all of them, in the order of \help. It is filled by init, since \help reads it.
@@ -24,49 +24,49 @@ func init() {
 	read := []string{"--consistency", "-r", "--strict", "--at"}
 	write := []string{"--consistency", "-w", "--strict", "--at"}
 	verbs = []*verb{
-		{name: "put", args: []string{"K", "V"}, flags: append([]string{"--ttl", "--no-context"}, write...), run: (*Shell).put,
+		{name: "put", args: []string{"K", "V"}, flags: append([]string{"--ttl", "--no-context"}, write...), run: (*shell).put,
 			help: "store the value V under the key K"},
-		{name: "get", args: []string{"K"}, flags: read, run: (*Shell).get,
+		{name: "get", args: []string{"K"}, flags: read, run: (*shell).get,
 			help: "read K: its value, or several where writers did not know of each other"},
-		{name: "del", args: []string{"K"}, flags: append([]string{"--no-context"}, write...), run: (*Shell).del,
+		{name: "del", args: []string{"K"}, flags: append([]string{"--no-context"}, write...), run: (*shell).del,
 			help: "delete K"},
-		{name: "cas", args: []string{"K", "[NEW]"}, flags: []string{"--old", "--absent", "--unchanged", "--delete", "--ttl", "--at"}, check: checkCas, run: (*Shell).cas,
+		{name: "cas", args: []string{"K", "[NEW]"}, flags: []string{"--old", "--absent", "--unchanged", "--delete", "--ttl", "--at"}, check: checkCas, run: (*shell).cas,
 			help: "store NEW, or delete K, only if the condition holds: linearizable, as all with that consistency"},
-		{name: "scan", flags: read, run: (*Shell).scan,
+		{name: "scan", flags: read, run: (*shell).scan,
 			help: "list all keys, in the order of their places on the ring"},
-		{name: "where", args: []string{"K"}, flags: []string{"--at"}, run: (*Shell).where,
+		{name: "where", args: []string{"K"}, flags: []string{"--at"}, run: (*shell).where,
 			help: "which nodes K lives on, and which stand in for them"},
-		{name: "resolve", args: []string{"K", "[OP]"}, flags: []string{"--consistency", "--at"}, run: (*Shell).resolve,
+		{name: "resolve", args: []string{"K", "[OP]"}, flags: []string{"--consistency", "--at"}, run: (*shell).resolve,
 			help: "what became of a write whose outcome was unknown: the last one of K, or that of the name OP"},
 
-		{name: `\kill`, args: []string{"N"}, run: (*Shell).kill,
+		{name: `\kill`, args: []string{"N"}, run: (*shell).kill,
 			help: "end node N at once, as kill -9 does"},
-		{name: `\stop`, args: []string{"N"}, run: (*Shell).stop,
+		{name: `\stop`, args: []string{"N"}, run: (*shell).stop,
 			help: "end node N in order"},
-		{name: `\start`, args: []string{"N"}, run: (*Shell).start,
+		{name: `\start`, args: []string{"N"}, run: (*shell).start,
 			help: "start node N again, with what its directory holds"},
-		{name: `\pause`, args: []string{"N"}, run: (*Shell).pause,
+		{name: `\pause`, args: []string{"N"}, run: (*shell).pause,
 			help: "freeze node N: it neither answers nor ends"},
-		{name: `\resume`, args: []string{"N"}, run: (*Shell).resume,
+		{name: `\resume`, args: []string{"N"}, run: (*shell).resume,
 			help: "let node N go on"},
-		{name: `\partition`, args: []string{"SIDES"}, run: (*Shell).partition,
+		{name: `\partition`, args: []string{"SIDES"}, run: (*shell).partition,
 			help: `cut the network between sides: \partition 1|2,3; or, one way, what goes from 1 to 2 and 3: \partition 1>2,3`},
-		{name: `\heal`, run: (*Shell).heal,
+		{name: `\heal`, run: (*shell).heal,
 			help: "mend the network, and end all delays"},
-		{name: `\slow`, args: []string{"N", "DELAY"}, run: (*Shell).slow,
+		{name: `\slow`, args: []string{"N", "DELAY"}, run: (*shell).slow,
 			help: `have node N wait before each request of another node: \slow 3 200ms; 0s ends it`},
-		{name: `\wait`, args: []string{"[WHAT]", "[NODE]"}, check: checkWait, run: (*Shell).wait,
+		{name: `\wait`, args: []string{"[WHAT]", "[NODE]"}, check: checkWait, run: (*shell).wait,
 			help: "wait until the nodes hold the same and keep nothing for each other; or, as " + strings.Join(waitForms, ", ") +
 				", until node N and those that cannot, or can, reach it see each other so, or one keeps a write for it"},
-		{name: `\status`, run: (*Shell).status,
+		{name: `\status`, run: (*shell).status,
 			help: "what the nodes do, and how they see each other"},
-		{name: `\hints`, run: (*Shell).hints,
+		{name: `\hints`, run: (*shell).hints,
 			help: "which nodes keep writes for others"},
-		{name: `\connect`, run: (*Shell).connect,
+		{name: `\connect`, run: (*shell).connect,
 			help: "how to reach the nodes from other programs"},
-		{name: `\help`, run: (*Shell).help,
+		{name: `\help`, run: (*shell).help,
 			help: "this list"},
-		{name: `\quit`, run: func(*Shell, context.Context, *statement) error { return errQuit },
+		{name: `\quit`, run: func(*shell, context.Context, *statement) error { return errQuit },
 			help: "end the demo and its nodes"},
 	}
 }
@@ -132,7 +132,7 @@ func verbNames() string {
 	return strings.Join(names, " ")
 }
 
-func (s *Shell) help(context.Context, *statement) error {
+func (s *shell) help(context.Context, *statement) error {
 	s.printf("Statements, separated by ; or newlines. Words are quoted as in a shell; # begins a comment.\n\n")
 	for _, v := range verbs {
 		short := strings.Join(append([]string{v.name}, v.args...), " ")

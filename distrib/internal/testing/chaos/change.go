@@ -20,7 +20,7 @@ type Role uint8
 const (
 	Source Role = iota // it has what moves
 	Target             // it gets it
-	Owner              // it drives the change
+	Driver             // it drives the change
 )
 
 // String is the role's name.
@@ -31,9 +31,9 @@ var stages = []core.Stage{core.StageWriteBoth, core.StageStream, core.StageVerif
 
 // Change is a change of the members, and who is killed at which of its stages.
 type Change struct {
-	Leave int // the node, 1 is the first; 0: a new one joins
-	Kills map[core.Stage]Role
-	Lasts time.Duration // until who was killed is started again
+	Leave    int // the node, 1 is the first; 0: a new one joins
+	Kills    map[core.Stage]Role
+	Downtime time.Duration // until who was killed is started again
 }
 
 // Changes makes rounds of changes: two nodes join, and the one that has been there longest leaves. With all, somebody is killed
@@ -42,7 +42,7 @@ type Change struct {
 func Changes(seed uint64, rounds int, all bool) (list []Change) {
 	r := rand.New(rand.NewPCG(seed, uint64(rounds)))
 	for i := range 3 * rounds {
-		c := Change{Kills: map[core.Stage]Role{}, Lasts: time.Second + time.Duration(r.IntN(1000))*time.Millisecond}
+		c := Change{Kills: map[core.Stage]Role{}, Downtime: time.Second + time.Duration(r.IntN(1000))*time.Millisecond}
 		if i%3 == 2 {
 			c.Leave = i/3 + 1
 		}
@@ -58,11 +58,11 @@ func Changes(seed uint64, rounds int, all bool) (list []Change) {
 	return list
 }
 
-// Changed is what became of a change.
-type Changed struct {
+// ChangeResult is what became of a change.
+type ChangeResult struct {
 	Name           string
 	Planned, Moved uint64 // bytes
-	Took           time.Duration
+	Duration       time.Duration
 	Kills          []string // as it was done: "n2, source in stream"
 	Missed         []string // stages that were over before anybody could be killed
 }
@@ -75,7 +75,7 @@ func RunChanges(ctx context.Context, o Options, changes []Change) (*Report, erro
 			if err := r.change(ctx, c, random); err != nil {
 				return err
 			}
-			r.calm(ctx, time.Second)
+			r.quietPeriod(ctx, time.Second)
 		}
 		return nil
 	})
@@ -92,36 +92,36 @@ func (r *run) change(ctx context.Context, c Change, random *rand.Rand) error {
 		name, want.Kind = r.cluster.nodes[len(r.cluster.nodes)-1].name, "join"
 	}
 	want.Node, w.Kind, w.Name = name, want.Kind, want.Kind+" "+name
-	if err := r.patiently(ctx, r.cluster.recovered); err != nil {
+	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
 		return fmt.Errorf("before %s: %w", w.Name, err)
 	}
-	t := &transition{run: r, Change: c, name: name, random: random, changed: Changed{Name: w.Name}}
+	t := &transition{run: r, Change: c, name: name, random: random, result: ChangeResult{Name: w.Name}}
 	if err := t.begin(ctx, want); err != nil {
 		return fmt.Errorf("%s: %w", w.Name, err)
 	}
-	r.cluster.nodes[r.cluster.named(name)].leaves = c.Leave > 0
+	r.cluster.nodes[r.cluster.indexOf(name)].leaving = c.Leave > 0
 	began := time.Now()
 	if err := t.follow(ctx); err != nil {
 		return fmt.Errorf("%s: %w", w.Name, err)
 	}
-	t.changed.Took = time.Since(began)
+	t.result.Duration = time.Since(began)
 	if c.Leave > 0 {
-		if err := r.cluster.remove(ctx, r.cluster.named(name)); err != nil {
+		if err := r.cluster.remove(ctx, r.cluster.indexOf(name)); err != nil {
 			return fmt.Errorf("%s: %w", w.Name, err)
 		}
 	}
-	if err := r.patiently(ctx, r.cluster.recovered); err != nil {
+	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
 		return fmt.Errorf("after %s: %w", w.Name, err)
 	}
 	w.To = time.Since(r.load.began)
-	r.report.Windows, r.report.Changes = append(r.report.Windows, w), append(r.report.Changes, t.changed)
-	r.Logf("%s", t.changed)
+	r.report.Windows, r.report.Changes = append(r.report.Windows, w), append(r.report.Changes, t.result)
+	r.Logf("%s", t.result)
 	return nil
 }
 
 // String is all of it.
-func (c Changed) String() string {
-	return fmt.Sprintf("%s: moved %d of %d planned bytes in %.1f s; killed %s; missed [%s]", c.Name, c.Moved, c.Planned, c.Took.Seconds(),
+func (c ChangeResult) String() string {
+	return fmt.Sprintf("%s: moved %d of %d planned bytes in %.1f s; killed %s; missed [%s]", c.Name, c.Moved, c.Planned, c.Duration.Seconds(),
 		strings.Join(c.Kills, ", "), strings.Join(c.Missed, " "))
 }
 
@@ -129,16 +129,16 @@ func (c Changed) String() string {
 type transition struct {
 	*run
 	Change
-	name    string // of the node that joins or leaves
-	id      string // of the plan
-	epoch   uint64 // with which it began
-	random  *rand.Rand
-	changed Changed
+	name   string // of the node that joins or leaves
+	id     string // of the plan
+	epoch  uint64 // with which it began
+	random *rand.Rand
+	result ChangeResult
 }
 
 // begin plans and commits, again where the cluster changed in between.
 func (t *transition) begin(ctx context.Context, want *api.Change) error {
-	return t.patiently(ctx, func(ctx context.Context) []string {
+	return t.waitFor(ctx, func(ctx context.Context) []string {
 		cluster := api.NewClusterClient(t.cluster.nodes[t.random.IntN(len(t.cluster.nodes))].conn)
 		plan, err := cluster.Plan(ctx, &api.PlanRequest{Changes: []*api.Change{want}})
 		if err != nil {
@@ -148,18 +148,18 @@ func (t *transition) begin(ctx context.Context, want *api.Change) error {
 		if err != nil {
 			return []string{err.Error()}
 		}
-		t.id, t.epoch, t.changed.Planned = plan.Id, committed.Epoch, plan.Bytes
+		t.id, t.epoch, t.result.Planned = plan.Id, committed.Epoch, plan.Bytes
 		return nil
 	})
 }
 
 // follow kills at the stages, and returns when the change is done.
 func (t *transition) follow(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, t.Patience)
+	ctx, cancel := context.WithTimeout(ctx, t.WaitTimeout)
 	defer cancel()
 	counting, stop := context.WithCancel(ctx)
 	var counted sync.WaitGroup
-	counted.Go(func() { t.count(counting, slices.Clone(t.cluster.nodes)) })
+	counted.Go(func() { t.trackBytesMoved(counting, slices.Clone(t.cluster.nodes)) })
 	defer counted.Wait()
 	defer stop()
 	seen := core.Stage("")
@@ -169,10 +169,10 @@ func (t *transition) follow(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return fmt.Errorf("%w in stage %q of epoch %d", context.Cause(ctx), stage, epoch)
 		case stage == "" && epoch > t.epoch:
-			t.missed(seen, "")
+			t.recordMissed(seen, "")
 			return nil
 		case stage != "" && stage != seen:
-			t.missed(seen, stage)
+			t.recordMissed(seen, stage)
 			seen = stage
 			if role, kill := t.Kills[stage]; kill {
 				if err := t.kill(ctx, stage, role); err != nil {
@@ -184,15 +184,15 @@ func (t *transition) follow(ctx context.Context) error {
 	}
 }
 
-// missed notes the stages between two at which somebody was to be killed.
-func (t *transition) missed(last, now core.Stage) {
+// recordMissed notes the stages between two at which somebody was to be killed.
+func (t *transition) recordMissed(last, now core.Stage) {
 	end := len(stages)
 	if now != "" {
 		end = slices.Index(stages, now)
 	}
 	for _, stage := range stages[slices.Index(stages, last)+1 : max(end, slices.Index(stages, last)+1)] {
 		if _, kill := t.Kills[stage]; kill {
-			t.changed.Missed = append(t.changed.Missed, string(stage))
+			t.result.Missed = append(t.result.Missed, string(stage))
 		}
 	}
 }
@@ -201,9 +201,9 @@ func (t *transition) missed(last, now core.Stage) {
 func (t *transition) kill(ctx context.Context, stage core.Stage, role Role) error {
 	node := t.pick(ctx, role)
 	name := fmt.Sprintf("%s, %s in %s", t.cluster.nodes[node].name, role, stage)
-	t.changed.Kills = append(t.changed.Kills, name)
-	err := t.fault(ctx, Fault{Kind: Kill, Node: node, Lasts: t.Lasts}, "kill "+name)
-	if err != nil && t.cluster.nodes[node].leaves && t.cluster.left(ctx, t.name) {
+	t.result.Kills = append(t.result.Kills, name)
+	err := t.fault(ctx, Fault{Kind: Kill, Node: node, Duration: t.Downtime}, "kill "+name)
+	if err != nil && t.cluster.nodes[node].leaving && t.cluster.hasLeft(ctx, t.name) {
 		return nil // the change had ended just before, and a node that has left does not start again
 	}
 	return err
@@ -211,11 +211,11 @@ func (t *transition) kill(ctx context.Context, stage core.Stage, role Role) erro
 
 // pick is a node that has that role in the change.
 func (t *transition) pick(ctx context.Context, role Role) int {
-	own := t.cluster.named(t.name)
-	if role == Owner {
+	own := t.cluster.indexOf(t.name)
+	if role == Driver {
 		for _, n := range t.cluster.nodes {
 			if status, err := n.status(ctx); err == nil && status.Transition != nil {
-				if at := t.cluster.named(status.Transition.Owner); at >= 0 {
+				if at := t.cluster.indexOf(status.Transition.Owner); at >= 0 {
 					return at
 				}
 			}
@@ -233,10 +233,10 @@ func (t *transition) pick(ctx context.Context, role Role) int {
 	return others[t.random.IntN(len(others))]
 }
 
-// count notes what was said to have moved, until ctx ends: the most, since a node that is down does not say what came to it. What was
+// trackBytesMoved notes what was said to have moved, until ctx ends: the most, since a node that is down does not say what came to it. What was
 // said before all was compared does not count, once it was.
-func (t *transition) count(ctx context.Context, nodes []*node) {
-	compared := false
+func (t *transition) trackBytesMoved(ctx context.Context, nodes []*node) {
+	sawVerified := false
 	for ctx.Err() == nil {
 		for _, n := range nodes {
 			status, err := n.status(ctx)
@@ -244,14 +244,14 @@ func (t *transition) count(ctx context.Context, nodes []*node) {
 				continue
 			}
 			stage := core.Stage(status.Transition.Stage)
-			behind := stage == core.StageSwitch || stage == core.StageCleanUp
-			if compared && !behind {
+			verified := stage == core.StageSwitch || stage == core.StageCleanUp
+			if sawVerified && !verified {
 				continue // it has not heard of it yet
 			}
-			if behind && !compared {
-				t.changed.Moved, compared = 0, true
+			if verified && !sawVerified {
+				t.result.Moved, sawVerified = 0, true
 			}
-			t.changed.Moved = max(t.changed.Moved, status.Transition.BytesMoved)
+			t.result.Moved = max(t.result.Moved, status.Transition.BytesMoved)
 		}
 		sleep(ctx, 50*time.Millisecond)
 	}
@@ -267,8 +267,8 @@ func (c *cluster) stage(ctx context.Context) (stage core.Stage, epoch uint64) {
 	return stage, epoch
 }
 
-// left reports whether a node says that one is no member any more.
-func (c *cluster) left(ctx context.Context, name string) bool {
+// hasLeft reports whether a node says that one is no member any more.
+func (c *cluster) hasLeft(ctx context.Context, name string) bool {
 	for _, n := range c.nodes {
 		if ring, err := n.ring(ctx); err == nil && ring.Stage == "" {
 			return !slices.ContainsFunc(ring.Members, func(m *api.Member) bool { return m.Name == name })

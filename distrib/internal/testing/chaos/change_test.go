@@ -36,7 +36,7 @@ func requireEach(t *testing.T, list ...Change) {
 }
 
 func TestMissedStages(t *testing.T) {
-	c := &transition{Change: Change{Kills: map[core.Stage]Role{core.StageStream: Source, core.StageSwitch: Owner}}}
+	c := &transition{Change: Change{Kills: map[core.Stage]Role{core.StageStream: Source, core.StageSwitch: Driver}}}
 	for _, step := range []struct {
 		last, now core.Stage
 		missed    []string
@@ -47,8 +47,8 @@ func TestMissedStages(t *testing.T) {
 		{core.StageSwitch, "", nil},
 		{"", "", []string{"stream", "switch"}},
 	} {
-		c.changed.Missed = nil
-		c.missed(step.last, step.now)
-		require.Equal(t, step.missed, c.changed.Missed, "%v", step)
+		c.result.Missed = nil
+		c.recordMissed(step.last, step.now)
+		require.Equal(t, step.missed, c.result.Missed, "%v", step)
 	}
 }

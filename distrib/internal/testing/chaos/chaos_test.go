@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -43,16 +44,30 @@ var buildNode = sync.OnceValues(func() (path string, err error) {
 	if out, err := exec.Command("go", "build", "-o", path, "github.com/cambiumdb/cambium/cmd/kvnode").CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%w\n%s", err, out)
 	}
-	unix.Sync() // or the system writes what was built half a minute later, and all that clients write waits for it
+	if !testing.Short() {
+		// Flush the new binary now. Otherwise the kernel writes it back in the middle of a run, which
+		// stalls the nodes' fsyncs and distorts the measured gaps.
+		unix.Sync()
+	}
 	return path, nil
 })
+
+// TestKillAndRestart kills and restarts one of three nodes under eventual and linearizable load. It
+// is the only test with real processes that runs in short mode.
+func TestKillAndRestart(t *testing.T) {
+	o := quickOptions(t, 3, 40, 1)
+	o.Clients, o.Linear = 2, 2
+	r, err := Run(t.Context(), o, []Fault{{Kind: Kill, Node: 1, Duration: time.Second, Quiet: 500 * time.Millisecond}})
+	requireCorrect(t, r, err)
+	require.True(t, slices.ContainsFunc(r.Windows, func(w Window) bool { return w.Kind == Kill.String() }), "no node was killed")
+}
 
 // TestChaos is the short form of TestSoak's chaos-3 and linear-3: one fault of each kind, half of the clients linearizable.
 func TestChaos(t *testing.T) {
 	o := options(t, 3, 40, 1)
 	o.Clients, o.Linear = 3, 3
-	r, err := Run(t.Context(), o, Plan(1, 3, Kinds, 25*time.Second))
-	right(t, r, err)
+	r, err := Run(t.Context(), o, Plan(1, 3, BasicKinds, 25*time.Second))
+	requireCorrect(t, r, err)
 }
 
 // TestDisks is the short form of wipe and linear-wipe: a directory is lost, one comes back old.
@@ -60,16 +75,16 @@ func TestDisks(t *testing.T) {
 	o := options(t, 3, 500, 1)
 	o.Clients, o.Linear = 3, 3
 	r, err := Run(t.Context(), o, Plan(2, 3, []Kind{Wipe, Restore}, 4*time.Second))
-	right(t, r, err)
+	requireCorrect(t, r, err)
 }
 
 // TestTopology is the short form of topology: one kill in each of three changes.
 func TestTopology(t *testing.T) {
 	o, list := options(t, 3, 4000, 1), Changes(1, 1, false)
-	o.steady()
+	o.useStableDataSize()
 	r, err := RunChanges(t.Context(), o, list)
-	right(t, r, err)
-	moved(t, r, len(list))
+	requireCorrect(t, r, err)
+	requireMovedAsPlanned(t, r, len(list))
 }
 
 // TestLinearTopology is the short form of linear-topology: one kill in each of three changes.
@@ -78,7 +93,7 @@ func TestLinearTopology(t *testing.T) {
 	o.Clients, o.Linear = 2, 4
 	list := Changes(2, 1, false)
 	r, err := RunChanges(t.Context(), o, list)
-	right(t, r, err)
+	requireCorrect(t, r, err)
 	require.Len(t, r.Changes, len(list))
 }
 
@@ -87,7 +102,7 @@ func TestCounter(t *testing.T) {
 	o := options(t, 3, 40, 3)
 	o.Clients, o.Linear = 1, 1
 	r, err := RunCounter(t.Context(), o, Plan(3, 3, []Kind{Kill, Partition}, time.Minute), 16, 50)
-	right(t, r, err)
+	requireCorrect(t, r, err)
 	require.EqualValues(t, 16*50, r.Counter.Acknowledged)
 	require.NotZero(t, r.Counter.Resolved, "no increment was settled by Resolve")
 }
@@ -97,31 +112,36 @@ func TestMetadataDown(t *testing.T) {
 	o, e := options(t, 3, 500, 1), newEtcd(t)
 	o.Etcd = e.endpoints
 	r, err := RunOutages(t.Context(), o, []Outage{
-		{Name: "killed", Stop: e.kill, Start: e.start, Faults: Plan(1, 3, []Kind{Kill}, time.Second), AllAtOnce: true},
+		{Name: "killed", Stop: e.kill, Start: e.start, Faults: Plan(1, 3, []Kind{Kill}, time.Second), RestartAll: true},
 	})
-	right(t, r, err)
+	requireCorrect(t, r, err)
 }
 
-// steady makes a load under which the data hardly grows, by siblings and by what records remember of operations: so bytes that
+// useStableDataSize makes a load under which the data hardly grows, by siblings and by what records remember of operations: so bytes that
 // a plan estimates can be compared with those that are moved later.
-func (o *Options) steady() { o.ValueBytes, o.Pause = 2000, 10*time.Millisecond }
+func (o *Options) useStableDataSize() { o.ValueBytes, o.ThinkTime = 2000, 10*time.Millisecond }
 
 // options are those of a run, with a node that is built for it.
 func options(t *testing.T, nodes, keys int, seed uint64) Options {
 	if testing.Short() {
-		t.Skip("it takes a minute of real time")
+		t.Skip("skipped in short mode: takes up to a minute")
 	}
-	node, err := buildNode()
-	require.NoError(t, err)
-	return Options{Executable: node, Dir: t.ArtifactDir(), Nodes: nodes, Keys: keys, Seed: seed, Pause: 2 * time.Millisecond, Logf: t.Logf}
+	return quickOptions(t, nodes, keys, seed)
 }
 
-// right wants a run to have shown nothing wrong.
-func right(t *testing.T, r *Report, err error) {
+// quickOptions is like options but does not skip the test in short mode.
+func quickOptions(t *testing.T, nodes, keys int, seed uint64) Options {
+	node, err := buildNode()
+	require.NoError(t, err)
+	return Options{Executable: node, Dir: t.ArtifactDir(), Nodes: nodes, Keys: keys, Seed: seed, ThinkTime: 2 * time.Millisecond, Logf: t.Logf}
+}
+
+// requireCorrect wants a run to have shown nothing wrong.
+func requireCorrect(t *testing.T, r *Report, err error) {
 	require.NoError(t, err)
 	t.Logf("\n%s", r)
 	require.Empty(t, r.Violations)
-	require.Empty(t, r.Different)
+	require.Empty(t, r.Divergent)
 	require.NotZero(t, r.Writes)
 	if r.Linear > 0 {
 		require.NotZero(t, r.Steps)
@@ -129,8 +149,8 @@ func right(t *testing.T, r *Report, err error) {
 	}
 }
 
-// moved wants so many changes to have moved what their plans said.
-func moved(t *testing.T, r *Report, want int) {
+// requireMovedAsPlanned wants so many changes to have moved what their plans said.
+func requireMovedAsPlanned(t *testing.T, r *Report, want int) {
 	require.Len(t, r.Changes, want)
 	for _, c := range r.Changes {
 		require.InEpsilon(t, c.Planned, c.Moved, 0.1, c.Name)
@@ -150,13 +170,13 @@ func TestLongestGap(t *testing.T) {
 	} {
 		require.Equal(t, c.want*time.Millisecond, longestGap(success, c.begun*time.Millisecond, c.from*time.Millisecond, c.to*time.Millisecond, nil), "%v", c)
 	}
-	still := []span{{70 * time.Millisecond, 100 * time.Millisecond}, {190 * time.Millisecond, 250 * time.Millisecond}}
-	require.Equal(t, 100*time.Millisecond, longestGap(success, 0, 55*time.Millisecond, 61*time.Millisecond, still), "140 ms, of which the device stood still 40")
+	stalls := []span{{70 * time.Millisecond, 100 * time.Millisecond}, {190 * time.Millisecond, 250 * time.Millisecond}}
+	require.Equal(t, 100*time.Millisecond, longestGap(success, 0, 55*time.Millisecond, 61*time.Millisecond, stalls), "140 ms, of which the device stood still 40")
 }
 
 // TestGapEndsWithTheLoad: what a client does once the load has ended says nothing of a gap before.
-func TestGapEndsWithTheLoad(t *testing.T) {
-	u := &user{success: []time.Duration{1, 2, 3, 90}, ended: 5}
+func TestGapIgnoresOperationsAfterLoad(t *testing.T) {
+	u := &baseClient{success: []time.Duration{1, 2, 3, 90}, ended: 5}
 	w := Window{From: 1, To: 100}
-	require.Equal(t, time.Duration(2), w.measure([]*user{u}, nil).GapMax)
+	require.Equal(t, time.Duration(2), w.measure([]*baseClient{u}, nil).MaxGap)
 }

@@ -10,8 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
-	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -23,39 +21,41 @@ import (
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// startPatience is how long a node may take to start, and to end in order.
-const startPatience = 60 * time.Second
+// nodeTimeout limits how long a node may take to start, to shut down or to accept network faults.
+const nodeTimeout = 60 * time.Second
 
-// nodeMemory is what each node is given: up to five share a machine. Two seconds after a process has ended, a virtual machine may give its
-// memory back to the host, and nobody's writes end meanwhile: 20 to 40 ms with what nodes take by themselves, half of that so.
+// nodeMemory is the memory budget of each node. It is small because up to five nodes share one
+// machine. Also, a virtual machine can stall all writes while it returns the memory of a killed
+// process to its host, and the stall grows with that memory.
 const nodeMemory = "128MiB"
 
-// maxOff is how far a node's clock is off where clocks are: two are never a minute apart, beyond which a node takes no time of another.
-const maxOff = 29 * time.Second
+// maxClockOffset bounds the skew of a node's clock. Two clocks thus stay less than a minute apart,
+// the limit beyond which a node rejects a peer's timestamps.
+const maxClockOffset = 29 * time.Second
 
-// cluster is the nodes, each a process.
+// cluster is a set of kvnode processes.
 type cluster struct {
 	executable, dir string
-	etcd            []string // endpoints of the metadata; none: nodes run it
-	sync            string
-	clocks          bool   // are off
-	seed            uint64 // of how much
-	spawner         *proc.Spawner
+	etcd            []string // endpoints of an external etcd; if empty, the nodes embed one
+	sync            string   // kvnode's --sync
+	skewClocks      bool     // give each start of a node a random clock offset
+	seed            uint64   // seeds the clock offsets
+	supervisor      *proc.Supervisor
 	nodes           []*node
-	gone            []*node // that have left
+	gone            []*node // nodes that have left the cluster
 }
 
 type node struct {
-	name, dir, log, addr string
-	starts               uint64
-	leaves               bool // by a change under way: others need not know it any more
-	process              *proc.Process
-	conn                 *grpc.ClientConn
+	name, dir, addr string
+	starts          uint64
+	leaving         bool // the node is being removed, so its peers may have forgotten it
+	server          *proc.Server
+	conn            *grpc.ClientConn
 }
 
-// startCluster starts nodes in turn and returns when all serve.
+// startCluster starts the nodes one at a time and waits until all are ready.
 func startCluster(ctx context.Context, o *Options) (c *cluster, err error) {
-	c = &cluster{executable: o.Executable, dir: o.Dir, etcd: o.Etcd, sync: cmp.Or(o.Sync, "per-write"), clocks: o.Linear > 0, seed: o.Seed, spawner: proc.NewSpawner()}
+	c = &cluster{executable: o.Executable, dir: o.Dir, etcd: o.Etcd, sync: cmp.Or(o.Sync, "per-write"), skewClocks: o.Linear > 0, seed: o.Seed, supervisor: proc.NewSupervisor()}
 	for range o.Nodes {
 		if err := c.add(ctx); err != nil {
 			return nil, errors.Join(err, c.close())
@@ -64,16 +64,27 @@ func startCluster(ctx context.Context, o *Options) (c *cluster, err error) {
 	return c, nil
 }
 
-// add starts one more node.
+// add starts a new node. The node is appended to c.nodes even if it fails to start.
 func (c *cluster) add(ctx context.Context) error {
-	n := &node{name: fmt.Sprintf("n%d", len(c.nodes)+len(c.gone)+1)}
-	n.dir, n.log = filepath.Join(c.dir, n.name), filepath.Join(c.dir, n.name+".log")
+	name := fmt.Sprintf("n%d", len(c.nodes)+len(c.gone)+1)
+	n := &node{name: name, dir: filepath.Join(c.dir, name), server: c.supervisor.Add(name, filepath.Join(c.dir, name+".log"))}
 	c.nodes = append(c.nodes, n)
-	return c.start(ctx, len(c.nodes)-1)
+	addrs, err := freeport.Find("127.0.0.1", 1)
+	if err != nil {
+		return err
+	}
+	n.addr = addrs[0]
+	if err := c.start(ctx, n); err != nil {
+		return err
+	}
+	quick := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}
+	n.conn, err = grpc.NewClient("passthrough:///"+n.addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: quick, MinConnectTimeout: time.Second}))
+	return err
 }
 
-// named is the index of a node; -1: there is none.
-func (c *cluster) named(name string) int {
+// indexOf is the index of a node; -1: there is none.
+func (c *cluster) indexOf(name string) int {
 	return slices.IndexFunc(c.nodes, func(n *node) bool { return n.name == name })
 }
 
@@ -82,24 +93,15 @@ func (c *cluster) remove(ctx context.Context, i int) error {
 	n := c.nodes[i]
 	c.nodes = slices.Delete(c.nodes, i, i+1)
 	c.gone = append(c.gone, n)
-	if !n.process.Running() {
+	if !n.server.State().Alive() {
 		return nil
 	}
-	return c.end(ctx, n)
+	return n.stop(ctx)
 }
 
-// start starts a node that does not run, at its address, and returns when it serves.
-func (c *cluster) start(ctx context.Context, i int) error {
-	n := c.nodes[i]
-	listen := n.addr
-	if listen == "" {
-		addrs, err := freeport.Find("127.0.0.1", 1)
-		if err != nil {
-			return err
-		}
-		listen = addrs[0]
-	}
-	args := []string{"start", "--name", n.name, "--dir", n.dir, "--listen", listen, "--sync", c.sync, "--allow-faults", "--memory", nodeMemory}
+// start starts a node at its address and waits until it is ready.
+func (c *cluster) start(ctx context.Context, n *node) error {
+	args := []string{"start", "--name", n.name, "--dir", n.dir, "--listen", n.addr, "--sync", c.sync, "--allow-faults", "--memory", nodeMemory}
 	var join []string
 	for _, other := range c.nodes {
 		if other != n {
@@ -112,39 +114,12 @@ func (c *cluster) start(ctx context.Context, i int) error {
 	if len(c.etcd) > 0 {
 		args = append(args, "--etcd", strings.Join(c.etcd, ","))
 	}
-	if n.starts++; c.clocks {
-		args = append(args, fmt.Sprintf("--clock-offset=%dms", rand.New(rand.NewPCG(c.seed, uint64(i)<<32|n.starts)).IntN(int(2*maxOff.Milliseconds()))-int(maxOff.Milliseconds())))
+	if n.starts++; c.skewClocks {
+		random := rand.New(rand.NewPCG(c.seed, uint64(c.indexOf(n.name))<<32|n.starts))
+		limit := int(maxClockOffset.Milliseconds())
+		args = append(args, fmt.Sprintf("--clock-offset=%dms", random.IntN(2*limit)-limit))
 	}
-	serves := make(chan string, 1)
-	p, err := c.spawner.Start(proc.Command{Path: c.executable, Args: args, Log: n.log, Line: func(line string) {
-		for _, word := range strings.Fields(line) {
-			if addr, ok := strings.CutPrefix(word, "grpc="); ok && strings.HasPrefix(line, "ready ") {
-				serves <- addr
-			}
-		}
-	}})
-	if err != nil {
-		return fmt.Errorf("start %s: %w", n.name, err)
-	}
-	n.process = p
-	ctx, cancel := context.WithTimeout(ctx, startPatience)
-	defer cancel()
-	select {
-	case addr := <-serves:
-		if n.addr == "" {
-			n.addr = addr
-		}
-	case <-p.Exited():
-		return fmt.Errorf("start %s: it ended: %s; the end of its log:\n%s", n.name, p.State(), proc.Tail(n.log))
-	case <-ctx.Done():
-		return fmt.Errorf("start %s: %w; the end of its log:\n%s", n.name, context.Cause(ctx), proc.Tail(n.log))
-	}
-	if n.conn == nil {
-		quick := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}
-		n.conn, err = grpc.NewClient("passthrough:///"+n.addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithConnectParams(grpc.ConnectParams{Backoff: quick, MinConnectTimeout: time.Second}))
-	}
-	return err
+	return n.server.Start(ctx, proc.Command{Path: c.executable, Args: args, Timeout: nodeTimeout})
 }
 
 // addresses of all nodes.
@@ -166,68 +141,64 @@ func (c *cluster) apply(ctx context.Context, f Fault) error {
 	}
 	switch f.Kind {
 	case Kill, Wipe:
-		n.process.Kill()
+		n.server.Kill()
 	case Pause:
-		return n.process.Signal(syscall.SIGSTOP)
+		return n.server.Pause()
 	case Partition:
-		return n.cut(ctx, &api.FaultsRequest{DropTo: others, DropFrom: others})
-	case Deaf:
-		return n.cut(ctx, &api.FaultsRequest{DropFrom: others})
-	case Mute:
-		return n.cut(ctx, &api.FaultsRequest{DropTo: others})
-	case Link:
-		return n.cut(ctx, &api.FaultsRequest{DropTo: []string{c.nodes[f.Peer].name}})
+		return n.setFaults(ctx, &api.FaultsRequest{DropTo: others, DropFrom: others})
+	case DropInbound:
+		return n.setFaults(ctx, &api.FaultsRequest{DropFrom: others})
+	case DropOutbound:
+		return n.setFaults(ctx, &api.FaultsRequest{DropTo: others})
+	case DropLink:
+		return n.setFaults(ctx, &api.FaultsRequest{DropTo: []string{c.nodes[f.Peer].name}})
 	case Restart:
-		return c.end(ctx, n)
+		return n.stop(ctx)
 	case Restore: // what it writes from now on is what will be gone
-		n.process.Kill()
-		return errors.Join(os.RemoveAll(n.dir+".old"), os.CopyFS(n.dir+".old", os.DirFS(n.dir)), c.start(ctx, f.Node))
+		n.server.Kill()
+		return errors.Join(os.RemoveAll(n.dir+".old"), os.CopyFS(n.dir+".old", os.DirFS(n.dir)), c.start(ctx, n))
 	}
 	return nil
 }
 
-// mend ends a fault. It returns when the node serves.
-func (c *cluster) mend(ctx context.Context, f Fault) error {
+// heal ends a fault. It returns when the node serves.
+func (c *cluster) heal(ctx context.Context, f Fault) error {
 	n := c.nodes[f.Node]
 	switch f.Kind {
 	case Pause:
-		return n.process.Signal(syscall.SIGCONT)
-	case Partition, Deaf, Mute, Link:
-		return n.cut(ctx, &api.FaultsRequest{})
+		return n.server.Resume()
+	case Partition, DropInbound, DropOutbound, DropLink:
+		return n.setFaults(ctx, &api.FaultsRequest{})
 	case Wipe:
 		if err := os.RemoveAll(n.dir); err != nil {
 			return err
 		}
 	case Restore:
-		n.process.Kill()
+		n.server.Kill()
 		if err := errors.Join(os.RemoveAll(n.dir), os.Rename(n.dir+".old", n.dir)); err != nil {
 			return err
 		}
 	}
-	return c.start(ctx, f.Node)
+	return c.start(ctx, n)
 }
 
-// ended tells of nodes that have ended by themselves, and how.
-func (c *cluster) ended() (text string) {
+// crashes returns an error for each node that has exited unexpectedly.
+func (c *cluster) crashes() (err error) {
 	for _, n := range c.nodes {
-		if !n.process.Running() {
-			text += fmt.Sprintf("\n%s has ended: %s; the end of its log:\n%s", n.name, n.process.State(), proc.Tail(n.log))
-		}
+		err = errors.Join(err, n.server.Err())
 	}
-	return text
+	return err
 }
 
-func (c *cluster) end(ctx context.Context, n *node) error {
-	ctx, cancel := context.WithTimeout(ctx, startPatience)
+// stop shuts the node down gracefully.
+func (n *node) stop(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	if err := n.process.End(ctx); err != nil {
-		return fmt.Errorf("end %s: %w; the end of its log:\n%s", n.name, err, proc.Tail(n.log))
-	}
-	return nil
+	return n.server.Stop(ctx)
 }
 
-func (n *node) cut(ctx context.Context, r *api.FaultsRequest) error {
-	ctx, cancel := context.WithTimeout(ctx, startPatience)
+func (n *node) setFaults(ctx context.Context, r *api.FaultsRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	if _, err := api.NewFaultsClient(n.conn).Set(ctx, r, grpc.WaitForReady(true)); err != nil {
 		return fmt.Errorf("set the faults of %s: %w", n.name, err)
@@ -242,19 +213,13 @@ func (n *node) status(ctx context.Context) (*api.StatusResponse, error) {
 	return api.NewClusterClient(n.conn).Status(ctx, &api.StatusRequest{})
 }
 
-// close ends all nodes by force, and returns when they are gone.
-func (c *cluster) close() error {
-	var errs []error
-	var all sync.WaitGroup
+// close kills all nodes and closes the connections to them.
+func (c *cluster) close() (err error) {
+	c.supervisor.Close()
 	for _, n := range slices.Concat(c.nodes, c.gone) {
-		if n.process != nil {
-			all.Go(n.process.Kill)
-		}
 		if n.conn != nil {
-			errs = append(errs, n.conn.Close())
+			err = errors.Join(err, n.conn.Close())
 		}
 	}
-	all.Wait()
-	c.spawner.Close()
-	return errors.Join(errs...)
+	return err
 }

@@ -22,27 +22,27 @@ const counterKey = "counter"
 const (
 	resolveEvery = 10
 	// It hangs up after hasteLeast, twice that the next time, and begins again after hasteSteps: some fall within a round on any machine.
-	hasteLeast = 20 * time.Microsecond
-	hasteSteps = 8
+	minCancelDelay   = 20 * time.Microsecond
+	cancelDelaySteps = 8
 )
 
-// Counted is what a counter has shown.
-type Counted struct {
-	Clients, Each int
-	Took          time.Duration // until all were done, through faults
-	Acknowledged  int           // increments, as their answer said or Resolve
-	Resolved      int           // of these
-	Unknown       int           // of which nobody knows
-	Lost          int           // tries that found another number
-	Longest       time.Duration // that one client has taken for one increment, with the tries that it lost
-	End           int64
+// CounterResult is what a counter has shown.
+type CounterResult struct {
+	Clients, PerClient int
+	Duration           time.Duration // until all were done, through faults
+	Acknowledged       int           // increments, as their answer said or Resolve
+	Resolved           int           // of these
+	Unknown            int           // of which nobody knows
+	Conflicts          int           // tries that found another number
+	Longest            time.Duration // that one client has taken for one increment, with the tries that it lost
+	Final              int64
 }
 
 // RunCounter is Run with clients that increment one key by compare-and-swap, so often each, while the faults of a plan come and go. The
 // plan is left when all are done.
 func RunCounter(ctx context.Context, o Options, plan []Fault, clients, each int) (*Report, error) {
 	return o.run(ctx, func(ctx context.Context, r *run) error {
-		list, err := r.counters(ctx, clients)
+		list, err := r.newCounterClients(ctx, clients)
 		if err != nil {
 			return err
 		}
@@ -58,18 +58,18 @@ func RunCounter(ctx context.Context, o Options, plan []Fault, clients, each int)
 			close(ended)
 		}()
 		began := time.Now()
-		err = r.until(ctx, ended, plan)
+		err = r.injectUntil(ctx, ended, plan)
 		if err != nil {
 			cancel() // else they end by themselves
 		}
 		<-ended
-		r.report.Counter = &Counted{Clients: clients, Each: each, Took: time.Since(began)}
-		return errors.Join(err, r.judgeCounter(list))
+		r.report.Counter = &CounterResult{Clients: clients, PerClient: each, Duration: time.Since(began)}
+		return errors.Join(err, r.checkCounter(list))
 	})
 }
 
-// until brings about a plan, fault by fault, until something has ended, and lets nothing be wrong then.
-func (r *run) until(ctx context.Context, ended <-chan struct{}, plan []Fault) error {
+// injectUntil brings about a plan, fault by fault, until something has ended, and lets nothing be wrong then.
+func (r *run) injectUntil(ctx context.Context, ended <-chan struct{}, plan []Fault) error {
 	for _, f := range plan {
 		select {
 		case <-ended:
@@ -79,47 +79,47 @@ func (r *run) until(ctx context.Context, ended <-chan struct{}, plan []Fault) er
 		if err := r.fault(ctx, f, f.String()); err != nil {
 			return err
 		}
-		r.calm(ctx, f.Calm)
+		r.quietPeriod(ctx, f.Quiet)
 	}
 	return nil
 }
 
-// counting is a client that increments.
-type counting struct {
-	*user
-	counts              []check.Count
-	knows               bool
-	number              int64         // that it knows
-	done, resolved, odd int           // odd: nobody knows
-	lost                int           // tries that found another number
-	longest             time.Duration // for one increment
-	hasty               bool
-	hurried             int // tries in haste
+// counterClient is a client that increments.
+type counterClient struct {
+	*baseClient
+	counts                  []check.Count
+	haveValue               bool
+	value                   int64         // that it knows
+	done, resolved, unknown int           // odd: nobody knows
+	conflicts               int           // tries that found another number
+	longest                 time.Duration // for one increment
+	cancels                 bool
+	cancelAttempts          int // tries in haste
 }
 
-// counters are clients that increment.
-func (r *run) counters(ctx context.Context, n int) (list []*counting, err error) {
+// newCounterClients are clients that increment.
+func (r *run) newCounterClients(ctx context.Context, n int) (list []*counterClient, err error) {
 	for i := range n {
 		c, err := client.Open(ctx, client.Options{Endpoints: r.cluster.addresses()})
 		if err != nil {
 			return nil, err
 		}
-		u := &user{load: r.load, Options: r.Options, number: len(r.load.users), client: c}
-		r.load.users = append(r.load.users, u) // which closes it
+		u := &baseClient{load: r.load, Options: r.Options, number: len(r.load.clients), client: c}
+		r.load.clients = append(r.load.clients, u) // which closes it
 		r.report.Linear++
-		list = append(list, &counting{user: u, hasty: i == 0})
+		list = append(list, &counterClient{baseClient: u, cancels: i == 0})
 	}
 	return list, nil
 }
 
 // run increments so often, not counting what is not known to have happened.
-func (c *counting) run(ctx context.Context, each int) {
+func (c *counterClient) run(ctx context.Context, each int) {
 	for last := time.Now(); c.done < each && ctx.Err() == nil; {
 		before := c.done
 		switch {
-		case c.user.number%2 == 0 && !c.hasty:
+		case c.baseClient.number%2 == 0 && !c.cancels:
 			c.update()
-		case c.knows || c.read():
+		case c.haveValue || c.read():
 			c.increment()
 		}
 		if c.done > before {
@@ -130,28 +130,28 @@ func (c *counting) run(ctx context.Context, each int) {
 }
 
 // read asks for the number.
-func (c *counting) read() bool {
+func (c *counterClient) read() bool {
 	s := check.Count{Call: int64(time.Since(c.began))}
 	item, err := c.client.Get(context.Background(), []byte(counterKey), client.GetOptions{Level: linearizable})
-	if c.note(time.Duration(s.Call), err) {
-		c.found(s, item)
+	if c.record(time.Duration(s.Call), err) {
+		c.recordRead(s, item)
 	}
-	return c.knows
+	return c.haveValue
 }
 
-// found takes what a read found, or a swap in place of what it expected.
-func (c *counting) found(s check.Count, item *client.Item) {
-	s.Op, s.Found, s.Return, s.Outcome = distrib.OpID{}, c.numberOf(item.Siblings), int64(time.Since(c.began)), check.OK
+// recordRead takes what a read found, or a swap in place of what it expected.
+func (c *counterClient) recordRead(s check.Count, item *client.Item) {
+	s.Op, s.Found, s.Return, s.Outcome = distrib.OpID{}, c.parseValue(item.Siblings), int64(time.Since(c.began)), check.OK
 	c.counts = append(c.counts, s)
-	c.number, c.knows = s.Found, true
+	c.value, c.haveValue = s.Found, true
 }
 
-// numberOf is the number that the key holds; 0: it is absent.
-func (c *counting) numberOf(siblings []distrib.Sibling) (number int64) {
+// parseValue is the number that the key holds; 0: it is absent.
+func (c *counterClient) parseValue(siblings []distrib.Sibling) (number int64) {
 	for _, v := range siblings {
 		n, err := strconv.ParseInt(string(v.Value.Data), 10, 64)
 		if err != nil || len(siblings) > 1 {
-			c.wrong = append(c.wrong, check.Violation{Key: counterKey, What: fmt.Sprintf("it is %q, which is no number, or one of several", v.Value.Data)})
+			c.violations = append(c.violations, check.Violation{Key: counterKey, What: fmt.Sprintf("it is %q, which is no number, or one of several", v.Value.Data)})
 		}
 		number = n
 	}
@@ -159,62 +159,62 @@ func (c *counting) numberOf(siblings []distrib.Sibling) (number int64) {
 }
 
 // update increments what is there, whatever that is.
-func (c *counting) update() {
+func (c *counterClient) update() {
 	s := check.Count{Call: int64(time.Since(c.began))}
 	tries := -1
 	put, err := c.client.Update(context.Background(), []byte(counterKey), func(siblings []distrib.Sibling) ([]byte, error) {
 		if tries++; tries > 0 { // a swap that is lost was answered, as in increment
-			c.note(time.Duration(s.Call), nil)
+			c.record(time.Duration(s.Call), nil)
 		}
-		s.Found = c.numberOf(siblings)
+		s.Found = c.parseValue(siblings)
 		return strconv.AppendInt(nil, s.Found+1, 10), nil
 	}, client.UpdateOptions{Level: linearizable})
-	c.lost += max(tries, 0)
+	c.conflicts += max(tries, 0)
 	if errors.Is(err, client.ErrMismatch) {
 		return
 	}
 	if err == nil {
 		s.Op = put.OpID
 	}
-	c.incremented(s, err)
+	c.recordIncrement(s, err)
 }
 
 // increment tries to add one to the number that it knows.
-func (c *counting) increment() {
-	s := check.Count{Found: c.number, Call: int64(time.Since(c.began))}
-	expected := client.Expected{Absent: c.number == 0}
+func (c *counterClient) increment() {
+	s := check.Count{Found: c.value, Call: int64(time.Since(c.began))}
+	expected := client.Expected{Absent: c.value == 0}
 	if !expected.Absent {
-		expected.Value = strconv.AppendInt(nil, c.number, 10)
+		expected.Value = strconv.AppendInt(nil, c.value, 10)
 	}
-	ctx, hangUp := context.WithCancel(context.Background()) // a deadline would travel, and the node give up too
-	defer hangUp()
-	if c.hasty && c.resolved*resolveEvery <= c.done {
-		defer time.AfterFunc(hasteLeast<<(c.hurried%hasteSteps), hangUp).Stop()
-		c.hurried++
+	ctx, cancel := context.WithCancel(context.Background()) // a deadline would travel, and the node give up too
+	defer cancel()
+	if c.cancels && c.resolved*resolveEvery <= c.done {
+		defer time.AfterFunc(minCancelDelay<<(c.cancelAttempts%cancelDelaySteps), cancel).Stop()
+		c.cancelAttempts++
 	}
-	swap, err := c.client.CompareAndSwap(ctx, []byte(counterKey), expected, strconv.AppendInt(nil, c.number+1, 10), client.SwapOptions{})
+	swap, err := c.client.CompareAndSwap(ctx, []byte(counterKey), expected, strconv.AppendInt(nil, c.value+1, 10), client.SwapOptions{})
 	switch {
 	case err == nil && !swap.Swapped:
-		c.lost++
-		c.note(time.Duration(s.Call), nil)
-		c.found(s, swap.Current)
+		c.conflicts++
+		c.record(time.Duration(s.Call), nil)
+		c.recordRead(s, swap.Current)
 		return
 	case err == nil:
 		s.Op = swap.OpID
 	}
-	c.incremented(s, err)
+	c.recordIncrement(s, err)
 }
 
-// incremented takes what became of an increment.
-func (c *counting) incremented(s check.Count, err error) {
+// recordIncrement takes what became of an increment.
+func (c *counterClient) recordIncrement(s check.Count, err error) {
 	if !errors.Is(err, context.Canceled) { // haste is no failure of the cluster
-		c.note(time.Duration(s.Call), err)
+		c.record(time.Duration(s.Call), err)
 	}
 	if failed := new(client.Error); errors.As(err, &failed) {
 		s.Op = failed.OpID
 	}
 	if s.Outcome = outcomeOf(err); s.Outcome == check.Unknown {
-		if s.Outcome = c.resolve(counterKey, s.Op, sinceOf(err)); s.Outcome == check.OK {
+		if s.Outcome = c.opStatus(counterKey, s.Op, sinceOf(err)); s.Outcome == check.OK {
 			c.resolved++
 		}
 	}
@@ -222,30 +222,30 @@ func (c *counting) incremented(s check.Count, err error) {
 	if s.Outcome != check.Failed {
 		c.counts = append(c.counts, s)
 	}
-	c.knows = s.Outcome == check.OK && err == nil
+	c.haveValue = s.Outcome == check.OK && err == nil
 	switch s.Outcome {
 	case check.OK:
 		c.done++
-		c.number = s.Found + 1
+		c.value = s.Found + 1
 	case check.Unknown:
-		c.odd++
+		c.unknown++
 	}
 }
 
-// judgeCounter reads the end, and holds it against what clients were told.
-func (r *run) judgeCounter(list []*counting) error {
+// checkCounter reads the end, and holds it against what clients were told.
+func (r *run) checkCounter(list []*counterClient) error {
 	var steps []check.Count
 	got := r.report.Counter
 	for _, c := range list {
 		steps = append(steps, c.counts...)
 		got.Longest = max(got.Longest, c.longest)
-		got.Acknowledged, got.Resolved, got.Unknown, got.Lost = got.Acknowledged+c.done, got.Resolved+c.resolved, got.Unknown+c.odd, got.Lost+c.lost
+		got.Acknowledged, got.Resolved, got.Unknown, got.Conflicts = got.Acknowledged+c.done, got.Resolved+c.resolved, got.Unknown+c.unknown, got.Conflicts+c.conflicts
 	}
-	last := &counting{user: list[0].user}
-	for range lastTries {
+	last := &counterClient{baseClient: list[0].baseClient}
+	for range finalReadAttempts {
 		if last.read() {
-			got.End = last.number
-			r.report.Violations = append(r.report.Violations, check.Counter(counterKey, append(steps, last.counts...), got.End)...)
+			got.Final = last.value
+			r.report.Violations = append(r.report.Violations, check.Counter(counterKey, append(steps, last.counts...), got.Final)...)
 			return nil
 		}
 	}

@@ -12,26 +12,26 @@ import (
 const (
 	// Each deviceEvery a page is written and synced as nodes write their logs. Where that takes longer than standstill, the device, or the
 	// whole machine, did nothing for it meanwhile.
-	deviceEvery = 10 * time.Millisecond
-	standstill  = 30 * time.Millisecond
-	pageBytes   = 4096
+	probeInterval  = 10 * time.Millisecond
+	stallThreshold = 30 * time.Millisecond
+	pageBytes      = 4096
 )
 
 // span is a time since the load began.
 type span struct{ from, to time.Duration }
 
-// device watches the device that all nodes of a run share, since none can promise a write while that stands still.
-type device struct {
-	file  vfs.File
-	began time.Time
-	quit  chan struct{}
-	done  sync.WaitGroup
-	still []span // when it stood still; for others once it was closed
-	err   error  // likewise
+// diskProbe watches the device that all nodes of a run share, since none can promise a write while that stands still.
+type diskProbe struct {
+	file   vfs.File
+	began  time.Time
+	quit   chan struct{}
+	done   sync.WaitGroup
+	stalls []span // when it stood still; for others once it was closed
+	err    error  // likewise
 }
 
-// watchDevice watches the device of dir. Times count from began.
-func watchDevice(dir string, began time.Time) (*device, error) {
+// startDiskProbe watches the device of dir. Times count from began.
+func startDiskProbe(dir string, began time.Time) (*diskProbe, error) {
 	f, err := vfs.OS(nil).Create(filepath.Join(dir, "device"), vfs.Direct)
 	if err != nil {
 		return nil, err
@@ -39,14 +39,14 @@ func watchDevice(dir string, began time.Time) (*device, error) {
 	if err := f.Preallocate(pageBytes); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	d := &device{file: f, began: began, quit: make(chan struct{})}
+	d := &diskProbe{file: f, began: began, quit: make(chan struct{})}
 	d.done.Go(d.watch)
 	return d, nil
 }
 
-func (d *device) watch() {
+func (d *diskProbe) watch() {
 	page := vfs.AlignedBuffer(pageBytes)
-	tick := time.NewTicker(deviceEvery)
+	tick := time.NewTicker(probeInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -62,21 +62,21 @@ func (d *device) watch() {
 		if d.err = d.file.Sync(); d.err != nil {
 			return
 		}
-		if to := time.Since(d.began); to-from > standstill {
-			d.still = append(d.still, span{from, to})
+		if to := time.Since(d.began); to-from > stallThreshold {
+			d.stalls = append(d.stalls, span{from, to})
 		}
 	}
 }
 
 // close ends the watch and returns when the device stood still.
-func (d *device) close() ([]span, error) {
+func (d *diskProbe) close() ([]span, error) {
 	close(d.quit)
 	d.done.Wait()
-	return d.still, errors.Join(d.err, d.file.Close())
+	return d.stalls, errors.Join(d.err, d.file.Close())
 }
 
-// without is how much of s lies in none of spans, which are in order.
-func (s span) without(spans []span) time.Duration {
+// excluding is how much of s lies in none of spans, which are in order.
+func (s span) excluding(spans []span) time.Duration {
 	left := s.to - s.from
 	for _, o := range spans {
 		left -= max(0, min(s.to, o.to)-max(s.from, o.from))

@@ -1,80 +1,61 @@
 package chaos
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
+	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
+
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// etcdEnv has the test binary be an etcd in that directory, until its standard input ends.
+// etcdEnv names a data directory. If it is set, the test binary runs as an etcd server.
 const etcdEnv = "CHAOS_ETCD_DIR"
 
-// etcd is a process of this test binary that serves metadata.
+// etcd is an external metadata server, run as a second process of this test binary.
 type etcd struct {
+	*proc.Server
 	t         *testing.T
 	dir       string
 	endpoints []string
-	cmd       *exec.Cmd
-	stdin     io.Closer
 }
 
-// newEtcd starts an etcd that ends with the test.
+// newEtcd starts an etcd server that is killed when the test ends.
 func newEtcd(t *testing.T) *etcd {
-	e := &etcd{t: t, dir: t.TempDir()}
+	dir, log := t.TempDir(), filepath.Join(t.TempDir(), "etcd.log")
+	supervisor := proc.NewSupervisor()
+	t.Cleanup(supervisor.Close)
+	e := &etcd{Server: supervisor.Add("etcd", log), t: t, dir: dir}
 	require.NoError(t, e.start())
-	t.Cleanup(func() { _ = e.kill() })
+	e.endpoints = strings.Split(proc.Field(e.ReadyLine(), "endpoints"), ",")
 	return e
 }
 
-// start starts it at the address that it had.
+// start starts the server. A restarted server listens at its previous addresses.
 func (e *etcd) start() error {
-	e.cmd = exec.Command(os.Args[0])
-	e.cmd.Env = append(os.Environ(), etcdEnv+"="+e.dir)
-	stdin, err := e.cmd.StdinPipe()
-	if err != nil {
-		return err
-	}
-	out, err := e.cmd.StdoutPipe()
-	if err != nil {
-		return err
-	}
-	e.stdin = stdin
-	if err := e.cmd.Start(); err != nil {
-		return err
-	}
-	line, err := bufio.NewReader(out).ReadString('\n')
-	e.endpoints = strings.Fields(line)
-	return err
+	return e.Start(e.t.Context(), proc.Command{Path: os.Args[0], Env: []string{etcdEnv + "=" + e.dir}, Timeout: nodeTimeout})
 }
 
 func (e *etcd) kill() error {
-	_ = e.cmd.Process.Kill() // it fails where the process has ended
-	_ = e.cmd.Wait()         // its state is that it was killed
-	_ = e.stdin.Close()
+	e.Kill()
 	return nil
 }
 
-func (e *etcd) pause() error { return e.cmd.Process.Signal(syscall.SIGSTOP) }
-func (e *etcd) goOn() error  { return e.cmd.Process.Signal(syscall.SIGCONT) }
-
-// serveEtcd serves an etcd and prints its endpoints.
+// serveEtcd prints a ready line with the endpoints and serves until standard input is closed.
 func serveEtcd(dir string) error {
 	e, err := meta.StartEmbedded(context.Background(), meta.EmbeddedOptions{Dir: dir, Name: "etcd"})
 	if err != nil {
 		return err
 	}
-	fmt.Println(strings.Join(e.Endpoints(), " "))
+	fmt.Println("ready endpoints=" + strings.Join(e.Endpoints(), ","))
 	_, err = io.Copy(io.Discard, os.Stdin)
 	return errors.Join(err, e.Close())
 }

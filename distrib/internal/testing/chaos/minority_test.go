@@ -24,7 +24,7 @@ func TestMinority(t *testing.T) {
 		require.NoError(t, c.apply(ctx, f))
 	}
 	const deadline = 2 * time.Second
-	refusal := func(name string, operate func(ctx context.Context) error) *client.Error {
+	reject := func(name string, operate func(ctx context.Context) error) *client.Error {
 		ctx, cancel := context.WithTimeout(ctx, deadline)
 		defer cancel()
 		began := time.Now()
@@ -47,10 +47,10 @@ func TestMinority(t *testing.T) {
 	}
 	const why = "only n1 can be reached, which is no majority"
 	require.Eventually(t, func() bool { // n1 sees that the others are gone
-		return strings.Contains(refusal("get", get).Error(), why)
+		return strings.Contains(reject("get", get).Error(), why)
 	}, time.Minute, 100*time.Millisecond)
 	for name, operate := range map[string]func(ctx context.Context) error{"get": get, "put": put, "cas": swap} {
-		failed := refusal(name, operate)
+		failed := reject(name, operate)
 		require.Equal(t, client.Failed, failed.Outcome)
 		require.ErrorContains(t, failed, why)
 	}
@@ -58,7 +58,7 @@ func TestMinority(t *testing.T) {
 	require.NoError(t, err, "a key that is not linearizable is taken")
 
 	for _, f := range faults {
-		require.NoError(t, c.mend(ctx, f))
+		require.NoError(t, c.heal(ctx, f))
 	}
 	require.Eventually(t, func() bool {
 		item, err := kv.Get(ctx, key, client.GetOptions{Level: level})

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
-	"syscall"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -19,16 +17,16 @@ import (
 
 // Outage is a time without the metadata.
 type Outage struct {
-	Name      string // for people
-	Stop      func() error
-	Start     func() error
-	Faults    []Fault // while it lasts
-	Lasts     time.Duration
-	AllAtOnce bool // at its end all nodes are killed and started again: requests fail then
+	Name       string // for people
+	Stop       func() error
+	Start      func() error
+	Faults     []Fault // while it lasts
+	Duration   time.Duration
+	RestartAll bool // at its end all nodes are killed and started again: requests fail then
 }
 
-// refusalPatience is how long a change of the topology may take to be refused.
-const refusalPatience = 20 * time.Second
+// rejectTimeout is how long a change of the topology may take to be refused.
+const rejectTimeout = 20 * time.Second
 
 // RunOutages is Run with times without the metadata, which o.Etcd names.
 func RunOutages(ctx context.Context, o Options, outages []Outage) (*Report, error) {
@@ -37,7 +35,7 @@ func RunOutages(ctx context.Context, o Options, outages []Outage) (*Report, erro
 			if err := r.outage(ctx, outage); err != nil {
 				return fmt.Errorf("metadata %s: %w", outage.Name, err)
 			}
-			r.calm(ctx, time.Second)
+			r.quietPeriod(ctx, time.Second)
 		}
 		return nil
 	})
@@ -47,52 +45,52 @@ func RunOutages(ctx context.Context, o Options, outages []Outage) (*Report, erro
 func (r *run) outage(ctx context.Context, o Outage) error {
 	w := Window{Kind: "metadata " + o.Name, From: time.Since(r.load.began)}
 	w.Name = w.Kind
-	ends := time.Now().Add(o.Lasts)
+	ends := time.Now().Add(o.Duration)
 	if err := o.Stop(); err != nil {
 		return err
 	}
-	err := r.without(ctx, o, ends)
+	err := r.duringOutage(ctx, o, ends)
 	if err = errors.Join(err, o.Start()); err != nil {
 		return err
 	}
 	w.To = time.Since(r.load.began)
 	r.report.Windows = append(r.report.Windows, w)
 	began := time.Now()
-	if err := r.patiently(ctx, r.reachable); err != nil {
+	if err := r.waitFor(ctx, r.metadataReachable); err != nil {
 		return fmt.Errorf("afterwards: %w", err)
 	}
 	r.Logf("all nodes reach it %.1f s after the metadata is back", time.Since(began).Seconds())
 	return nil
 }
 
-// without is what happens while there is no metadata.
-func (r *run) without(ctx context.Context, o Outage, ends time.Time) error {
-	if err := r.refused(ctx, 0); err != nil {
+// duringOutage is what happens while there is no metadata.
+func (r *run) duringOutage(ctx context.Context, o Outage, ends time.Time) error {
+	if err := r.expectChangeRejected(ctx, 0); err != nil {
 		return err
 	}
-	if err := r.notLetIn(ctx); err != nil {
+	if err := r.expectJoinRejected(ctx); err != nil {
 		return err
 	}
 	for _, f := range o.Faults {
 		if err := r.fault(ctx, f, f.String()+", no metadata"); err != nil {
 			return err
 		}
-		r.calm(ctx, f.Calm)
+		r.quietPeriod(ctx, f.Quiet)
 	}
-	if o.AllAtOnce {
-		if err := r.allAtOnce(ctx); err != nil {
+	if o.RestartAll {
+		if err := r.restartAll(ctx); err != nil {
 			return err
 		}
 	}
-	if sleep(ctx, time.Until(ends)); o.Lasts == 0 {
+	if sleep(ctx, time.Until(ends)); o.Duration == 0 {
 		return nil
 	}
-	return r.refused(ctx, len(r.cluster.nodes)-1)
+	return r.expectChangeRejected(ctx, len(r.cluster.nodes)-1)
 }
 
-// refused wants a node to refuse a change, and notes what it says.
-func (r *run) refused(ctx context.Context, node int) error {
-	ctx, cancel := context.WithTimeout(ctx, refusalPatience)
+// expectChangeRejected wants a node to refuse a change, and notes what it says.
+func (r *run) expectChangeRejected(ctx context.Context, node int) error {
+	ctx, cancel := context.WithTimeout(ctx, rejectTimeout)
 	defer cancel()
 	n := r.cluster.nodes[node]
 	cluster := api.NewClusterClient(n.conn)
@@ -103,60 +101,45 @@ func (r *run) refused(ctx context.Context, node int) error {
 	if status.Code(err) != codes.Unavailable || ctx.Err() != nil {
 		return fmt.Errorf("%s does not refuse a change as it should: %v", n.name, err)
 	}
-	r.refusal(status.Convert(err).Message())
+	r.recordRejection(status.Convert(err).Message())
 	return nil
 }
 
-func (r *run) refusal(said string) {
-	if !slices.Contains(r.report.Refusals, said) {
-		r.report.Refusals = append(r.report.Refusals, said)
+func (r *run) recordRejection(message string) {
+	if !slices.Contains(r.report.Rejections, message) {
+		r.report.Rejections = append(r.report.Rejections, message)
 	}
 }
 
-// notLetIn wants a new node to end, and notes what it says.
-func (r *run) notLetIn(ctx context.Context) error {
+// expectJoinRejected wants a new node to end, and notes what it says.
+func (r *run) expectJoinRejected(ctx context.Context) error {
 	err := r.cluster.add(ctx)
 	last := len(r.cluster.nodes) - 1
 	n := r.cluster.nodes[last]
 	r.cluster.nodes = r.cluster.nodes[:last]
 	if err == nil {
-		n.process.Kill()
+		n.server.Kill()
 		return errors.Join(fmt.Errorf("%s was let in", n.name), n.conn.Close())
 	}
-	if n.process == nil {
+	if n.server.State() != proc.Exited {
 		return err
 	}
-	running := n.process.Running()
-	n.process.Kill()
-	if running {
-		return err
-	}
-	said := proc.Tail(n.log)
-	r.refusal(strings.TrimSpace(said[strings.LastIndexByte(said, '\n')+1:]))
+	message := n.server.LogTail()
+	r.recordRejection(strings.TrimSpace(message[strings.LastIndexByte(message, '\n')+1:]))
 	return nil
 }
 
-// allAtOnce kills all nodes and starts them again: each has nothing but the ring on its disk.
-func (r *run) allAtOnce(ctx context.Context) error {
+// restartAll kills all nodes and starts them again: each has nothing but the ring on its disk.
+func (r *run) restartAll(ctx context.Context) error {
 	w := Window{Kind: allKilled, Name: "all nodes killed, no metadata", From: time.Since(r.load.began)}
-	for _, n := range r.cluster.nodes {
-		if err := n.process.Signal(syscall.SIGKILL); err != nil {
-			return err
-		}
-	}
-	errs := make([]error, len(r.cluster.nodes))
-	var all sync.WaitGroup
-	for i, n := range r.cluster.nodes {
-		all.Go(func() {
-			<-n.process.Exited()
-			errs[i] = r.cluster.start(ctx, i)
-		})
-	}
-	all.Wait()
-	if err := errors.Join(errs...); err != nil {
+	if err := r.cluster.crashes(); err != nil {
 		return err
 	}
-	if err := r.patiently(ctx, r.cluster.recovered); err != nil {
+	r.cluster.supervisor.KillAll()
+	if err := proc.Parallel(r.cluster.nodes, func(n *node) error { return r.cluster.start(ctx, n) }); err != nil {
+		return err
+	}
+	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
 		return fmt.Errorf("recover from %s: %w", w.Name, err)
 	}
 	w.To = time.Since(r.load.began)
@@ -164,8 +147,8 @@ func (r *run) allAtOnce(ctx context.Context) error {
 	return nil
 }
 
-// reachable says who does not reach the metadata.
-func (r *run) reachable(ctx context.Context) (missing []string) {
+// metadataReachable says who does not reach the metadata.
+func (r *run) metadataReachable(ctx context.Context) (missing []string) {
 	for _, n := range r.cluster.nodes {
 		if status, err := n.status(ctx); err != nil || status.Metadata != "reachable" {
 			missing = append(missing, fmt.Sprintf("%s: %s %v", n.name, status.GetMetadata(), err))

@@ -11,15 +11,15 @@ type Kind uint8
 
 // The kinds of faults. All but Restore and Wipe leave the directory of the node alone.
 const (
-	Kill      Kind = iota // kill -9; it is started again
-	Pause                 // SIGSTOP; it goes on
-	Partition             // nothing goes from it to others, nor from them to it
-	Deaf                  // nothing comes to it from others
-	Mute                  // nothing goes from it to others
-	Link                  // nothing goes from it to one other
-	Restart               // it is told to end, and is started again
-	Wipe                  // kill -9; it is started again without its directory
-	Restore               // kill -9; it is started again with its directory as of before its last start
+	Kill         Kind = iota // kill -9; it is started again
+	Pause                    // SIGSTOP; it goes on
+	Partition                // nothing goes from it to others, nor from them to it
+	DropInbound              // nothing comes to it from others
+	DropOutbound             // nothing goes from it to others
+	DropLink                 // nothing goes from it to one other
+	Restart                  // it is told to end, and is started again
+	Wipe                     // kill -9; it is started again without its directory
+	Restore                  // kill -9; it is started again with its directory as of before its last start
 )
 
 var kindNames = [...]string{"kill", "pause", "partition", "deaf", "mute", "link", "restart", "wipe", "restore"}
@@ -27,25 +27,25 @@ var kindNames = [...]string{"kill", "pause", "partition", "deaf", "mute", "link"
 // String is the kind's name.
 func (k Kind) String() string { return kindNames[k] }
 
-// Kinds are those that leave directories alone.
-var Kinds = []Kind{Kill, Pause, Partition, Deaf, Mute, Link, Restart}
+// BasicKinds are those that leave directories alone.
+var BasicKinds = []Kind{Kill, Pause, Partition, DropInbound, DropOutbound, DropLink, Restart}
 
-// Disks are those that do not, and Kill beside them. One such fault comes when nobody owes writes to others: so no write that
+// DiskKinds are those that do not, and Kill beside them. One such fault comes when nobody owes writes to others: so no write that
 // counts at two nodes may be lost.
-var Disks = []Kind{Wipe, Restore, Kill}
+var DiskKinds = []Kind{Wipe, Restore, Kill}
 
 // Fault is a node's trouble.
 type Fault struct {
-	Kind  Kind
-	Node  int           // 0 is the first
-	Peer  int           // of a Link
-	Lasts time.Duration // until it is mended
-	Calm  time.Duration // from when the cluster has recovered until the next one
+	Kind     Kind
+	Node     int           // 0 is the first
+	Peer     int           // of a Link
+	Duration time.Duration // until it is mended
+	Quiet    time.Duration // from when the cluster has recovered until the next one
 }
 
 // String is such as "kill n1".
 func (f Fault) String() string {
-	if f.Kind == Link {
+	if f.Kind == DropLink {
 		return fmt.Sprintf("%s n%d to n%d", f.Kind, f.Node+1, f.Peer+1)
 	}
 	return fmt.Sprintf("%s n%d", f.Kind, f.Node+1)
@@ -63,11 +63,11 @@ func Plan(seed uint64, nodes int, kinds []Kind, duration time.Duration) (faults 
 		if len(order) == 0 {
 			order = r.Perm(len(kinds))
 		}
-		f := Fault{Kind: kinds[order[0]], Node: r.IntN(nodes), Lasts: between(time.Second, 3*time.Second), Calm: between(500*time.Millisecond, 1500*time.Millisecond)}
+		f := Fault{Kind: kinds[order[0]], Node: r.IntN(nodes), Duration: between(time.Second, 3*time.Second), Quiet: between(500*time.Millisecond, 1500*time.Millisecond)}
 		f.Peer = (f.Node + 1 + r.IntN(nodes-1)) % nodes
 		order = order[1:]
 		faults = append(faults, f)
-		used += f.Lasts + f.Calm
+		used += f.Duration + f.Quiet
 	}
 	return faults
 }

@@ -17,20 +17,20 @@ import (
 type Report struct {
 	Nodes           int
 	Clients, Linear int           // with eventual operations, and with linearizable ones
-	Lasted          time.Duration // of the load
-	Healed          time.Duration // from its end until nodes owed each other nothing
+	Duration        time.Duration // of the load
+	Converged       time.Duration // from its end until nodes owed each other nothing
 	Gets, Writes    int           // Gets that have succeeded, and all writes
 	Failed, Unknown int           // operations, gets too
 	Windows         []Window
-	Still           []span // when the device of all nodes stood still
-	Changes         []Changed
-	Refusals        []string // what was said without metadata, each once
-	Steps, Keys     int      // linearizable operations that were judged, and eventual ones on their keys
-	Twice           int      // keys of these on which a write that nodes have stored as two came to light twice
-	Undecided       []string // of these
-	Counter         *Counted // nil: there was none
+	DiskStalls      []span // when the device of all nodes stood still
+	Changes         []ChangeResult
+	Rejections      []string       // what was said without metadata, each once
+	Steps, Keys     int            // linearizable operations that were judged, and eventual ones on their keys
+	Duplicated      int            // keys of these on which a write that nodes have stored as two came to light twice
+	Undecided       []string       // of these
+	Counter         *CounterResult // nil: there was none
 	Violations      []check.Violation
-	Different       []string       // keys of which nodes do not hold the same in the end
+	Divergent       []string       // keys of which nodes do not hold the same in the end
 	Causes          map[string]int // of what failed or is unknown, without keys and times
 }
 
@@ -42,35 +42,35 @@ type Window struct {
 	// Detected is Down, or how long the fault lasted where none did meanwhile, or 0 where all that it parts had called each other down before.
 	Detected  time.Duration
 	Recovered time.Duration // from when it was mended, the node's start included where it had ended
-	Eventual  Felt
-	Linear    Felt
+	Eventual  Impact
+	Linear    Impact
 }
 
-// Felt is what clients have felt of a fault.
-type Felt struct {
-	GapMax, GapHalf time.Duration // a client's longest time without a success: of the worst client, and the median
-	Moving          time.Duration // the longest one, of which does not count what the device stood still
-	Late            time.Duration // by how much GapMax is longer than the fault went undetected
-	Failed, Unknown int
-	Begun           int // of these, the operations that began after the fault did
+// Impact is what clients have felt of a fault.
+type Impact struct {
+	MaxGap, MedianGap time.Duration // a client's longest time without a success: of the worst client, and the median
+	MaxGapExStalls    time.Duration // the longest one, of which does not count what the device stood still
+	PastDetection     time.Duration // by how much GapMax is longer than the fault went undetected
+	Failed, Unknown   int
+	StartedDuring     int // of these, the operations that began after the fault did
 }
 
-// judge holds what clients were told against the end, and measures it.
-func (r *Report) judge(l *load, final check.Final) {
+// checkEventual holds what clients were told against the end, and measures it.
+func (r *Report) checkEventual(l *load, final check.Final) {
 	var h check.History
 	r.Causes = map[string]int{}
-	for _, w := range l.workers {
+	for _, w := range l.eventual {
 		h.Writes = append(h.Writes, w.history.Writes...)
 		h.Reads = append(h.Reads, w.history.Reads...)
 	}
-	var eventual, linear []*user
-	for _, u := range l.users {
+	var eventual, linear []*baseClient
+	for _, u := range l.clients {
 		if u.number < r.Clients {
 			eventual = append(eventual, u)
 		} else {
 			linear = append(linear, u)
 		}
-		r.Violations = append(r.Violations, u.wrong...)
+		r.Violations = append(r.Violations, u.violations...)
 		for _, f := range u.failures {
 			r.Causes[f.outcome.String()+" "+r.cause(&f)]++
 			if f.outcome == check.Failed {
@@ -84,7 +84,7 @@ func (r *Report) judge(l *load, final check.Final) {
 	r.Violations = append(r.Violations, check.Eventual(h, final)...)
 	for i := range r.Windows {
 		w := &r.Windows[i]
-		w.Eventual, w.Linear = w.measure(eventual, r.Still), w.measure(linear, r.Still)
+		w.Eventual, w.Linear = w.measure(eventual, r.DiskStalls), w.measure(linear, r.DiskStalls)
 	}
 }
 
@@ -95,50 +95,50 @@ func (r *Report) cause(f *failure) string {
 			return "while " + w.Name
 		}
 	}
-	return particular.ReplaceAllString(f.cause, "*")
+	return variableParts.ReplaceAllString(f.cause, "*")
 }
 
-var particular = regexp.MustCompile(`"((key|linear)[\d.]+|counter)"|\bn\d+\b|127\.0\.0\.1:\d+|\b[0-9.]+[µm]?s\b|\b[0-9a-f]{32}\b`)
+var variableParts = regexp.MustCompile(`"((key|linear)[\d.]+|counter)"|\bn\d+\b|127\.0\.0\.1:\d+|\b[0-9.]+[µm]?s\b|\b[0-9a-f]{32}\b`)
 
 // measure is what users have felt, while the device stood still at times.
-func (w *Window) measure(users []*user, still []span) (felt Felt) {
+func (w *Window) measure(clients []*baseClient, stalls []span) (impact Impact) {
 	var gaps []time.Duration
 	begun := time.Duration(0)
-	if w.Kind == calmKind { // what a fault brought about is not its
+	if w.Kind == quietKind { // what a fault brought about is not its
 		begun = w.From
 	}
-	for _, u := range users {
+	for _, u := range clients {
 		if to := min(w.To, u.ended); to > w.From {
 			during, _ := slices.BinarySearch(u.success, u.ended+1)
 			gaps = append(gaps, longestGap(u.success[:during], begun, w.From, to, nil))
-			felt.Moving = max(felt.Moving, longestGap(u.success[:during], begun, w.From, to, still))
+			impact.MaxGapExStalls = max(impact.MaxGapExStalls, longestGap(u.success[:during], begun, w.From, to, stalls))
 		}
 		for _, f := range u.failures {
 			if f.ended < w.From || f.ended >= w.To {
 				continue
 			}
 			if f.outcome == check.Failed {
-				felt.Failed++
+				impact.Failed++
 			} else {
-				felt.Unknown++
+				impact.Unknown++
 			}
 			if f.begun > w.From {
-				felt.Begun++
+				impact.StartedDuring++
 			}
 		}
 	}
 	if slices.Sort(gaps); len(gaps) > 0 {
-		felt.GapMax, felt.GapHalf = gaps[len(gaps)-1], gaps[len(gaps)/2]
+		impact.MaxGap, impact.MedianGap = gaps[len(gaps)-1], gaps[len(gaps)/2]
 	}
-	if w.Kind != calmKind {
-		felt.Late = max(0, felt.GapMax-w.Detected)
+	if w.Kind != quietKind {
+		impact.PastDetection = max(0, impact.MaxGap-w.Detected)
 	}
-	return felt
+	return impact
 }
 
 // longestGap is the longest time between two successes, of those that lies at least in part between from and to. None
 // counts from before begun; what is behind the last success counts up to to. What lies in still does not count.
-func longestGap(success []time.Duration, begun, from, to time.Duration, still []span) (longest time.Duration) {
+func longestGap(success []time.Duration, begun, from, to time.Duration, stalls []span) (longest time.Duration) {
 	next, _ := slices.BinarySearch(success, from+1)
 	before := begun
 	if next > 0 {
@@ -148,28 +148,30 @@ func longestGap(success []time.Duration, begun, from, to time.Duration, still []
 		if before >= to {
 			return longest
 		}
-		longest, before = max(longest, span{before, s}.without(still)), s
+		longest, before = max(longest, span{before, s}.excluding(stalls)), s
 	}
-	return max(longest, span{before, to}.without(still))
+	return max(longest, span{before, to}.excluding(stalls))
 }
 
 // String is all: each fault, the kinds of faults, and what was wrong.
 func (r *Report) String() string {
 	var b strings.Builder
 	t := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "at s\tfault\tsuspect ms\tdown ms\trecovered ms\t"+r.feltHead("gap max ms", "gap median ms"))
+	fmt.Fprintln(t, "at s\tfault\tsuspect ms\tdown ms\trecovered ms\t"+r.impactHeader("gap max ms", "gap median ms"))
 	for _, w := range r.Windows {
-		if w.Kind != calmKind {
+		if w.Kind != quietKind {
 			fmt.Fprintf(t, "%.1f\t%s\t%s\t%s\t%s\t%s\n", w.From.Seconds(), w.Name, orNone(w.Suspect), orNone(w.Down), orNone(w.Recovered),
-				r.felt(&w, func(f Felt) string { return fmt.Sprintf("%d\t%d", f.GapMax.Milliseconds(), f.GapHalf.Milliseconds()) }))
+				r.impactColumns(&w, func(f Impact) string {
+					return fmt.Sprintf("%d\t%d", f.MaxGap.Milliseconds(), f.MedianGap.Milliseconds())
+				}))
 		}
 	}
 	_ = t.Flush() // a strings.Builder takes all
 	return b.String() + "\n" + r.Summary()
 }
 
-// feltHead are the heads of columns for what clients felt.
-func (r *Report) feltHead(gaps ...string) (head string) {
+// impactHeader are the heads of columns for what clients felt.
+func (r *Report) impactHeader(gaps ...string) (head string) {
 	of := func(whose string) {
 		for _, name := range append(gaps, "failed", "unknown", "begun in it") {
 			head += whose + name + "\t"
@@ -184,9 +186,11 @@ func (r *Report) feltHead(gaps ...string) (head string) {
 	return head
 }
 
-// felt are the columns themselves. gaps makes those of gaps.
-func (r *Report) felt(w *Window, gaps func(Felt) string) (columns string) {
-	of := func(f Felt) { columns += fmt.Sprintf("%s\t%d\t%d\t%d\t", gaps(f), f.Failed, f.Unknown, f.Begun) }
+// impactColumns are the columns themselves. gaps makes those of gaps.
+func (r *Report) impactColumns(w *Window, gaps func(Impact) string) (columns string) {
+	of := func(f Impact) {
+		columns += fmt.Sprintf("%s\t%d\t%d\t%d\t", gaps(f), f.Failed, f.Unknown, f.StartedDuring)
+	}
 	if r.Clients > 0 {
 		of(w.Eventual)
 	}
@@ -200,14 +204,14 @@ func (r *Report) felt(w *Window, gaps func(Felt) string) (columns string) {
 func (r *Report) Summary() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d nodes, %d clients, %.0f s: %d gets, %d writes, %d failed, %d unknown; %d violations, %d keys differ; all agreed %.1f s after the end\n",
-		r.Nodes, r.Clients+r.Linear, r.Lasted.Seconds(), r.Gets, r.Writes, r.Failed, r.Unknown, len(r.Violations), len(r.Different), r.Healed.Seconds())
+		r.Nodes, r.Clients+r.Linear, r.Duration.Seconds(), r.Gets, r.Writes, r.Failed, r.Unknown, len(r.Violations), len(r.Divergent), r.Converged.Seconds())
 	if r.Steps > 0 {
 		fmt.Fprintf(&b, "%d clients of them linearizable: %d operations on %d keys were judged, %d keys undecided, %d right but for a write that came twice; clocks up to %s off\n",
-			r.Linear, r.Steps, r.Keys, len(r.Undecided), r.Twice, maxOff)
+			r.Linear, r.Steps, r.Keys, len(r.Undecided), r.Duplicated, maxClockOffset)
 	}
 	if c := r.Counter; c != nil {
 		fmt.Fprintf(&b, "%d clients have incremented one key %d times each in %.0f s: it is %d; %d were acknowledged, %d of them by Resolve, %d are unknown; %d tries found another number; the slowest increment took %.1f s\n",
-			c.Clients, c.Each, c.Took.Seconds(), c.End, c.Acknowledged, c.Resolved, c.Unknown, c.Lost, c.Longest.Seconds())
+			c.Clients, c.PerClient, c.Duration.Seconds(), c.Final, c.Acknowledged, c.Resolved, c.Unknown, c.Conflicts, c.Longest.Seconds())
 	}
 	fmt.Fprintln(&b)
 	kinds := map[string][]Window{}
@@ -215,7 +219,7 @@ func (r *Report) Summary() string {
 		kinds[w.Kind] = append(kinds[w.Kind], w)
 	}
 	t := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "fault\ttimes\tsuspect ms\tdown ms\trecovered ms\t"+r.feltHead("gap ms", "longest gap ms", "less standstill ms", "past detection ms"))
+	fmt.Fprintln(t, "fault\ttimes\tsuspect ms\tdown ms\trecovered ms\t"+r.impactHeader("gap ms", "longest gap ms", "less standstill ms", "past detection ms"))
 	for _, kind := range slices.SortedFunc(maps.Keys(kinds), func(a, b string) int {
 		return cmp.Or(cmp.Compare(kinds[a][0].From, kinds[b][0].From), cmp.Compare(a, b))
 	}) {
@@ -224,39 +228,39 @@ func (r *Report) Summary() string {
 			suspect, down, recovered = append(suspect, w.Suspect), append(down, w.Down), append(recovered, w.Recovered)
 		}
 		sum := Window{
-			Eventual: sumOf(kinds[kind], func(w Window) Felt { return w.Eventual }),
-			Linear:   sumOf(kinds[kind], func(w Window) Felt { return w.Linear }),
+			Eventual: aggregate(kinds[kind], func(w Window) Impact { return w.Eventual }),
+			Linear:   aggregate(kinds[kind], func(w Window) Impact { return w.Linear }),
 		}
 		fmt.Fprintf(t, "%s\t%d\t%s\t%s\t%s\t%s\n", kind, len(kinds[kind]), orNone(median(suspect)), orNone(median(down)), orNone(median(recovered)),
-			r.felt(&sum, func(f Felt) string {
-				return fmt.Sprintf("%s\t%d\t%d\t%s", orNone(f.GapHalf), f.GapMax.Milliseconds(), f.Moving.Milliseconds(), orNone(f.Late))
+			r.impactColumns(&sum, func(f Impact) string {
+				return fmt.Sprintf("%s\t%d\t%d\t%s", orNone(f.MedianGap), f.MaxGap.Milliseconds(), f.MaxGapExStalls.Milliseconds(), orNone(f.PastDetection))
 			}))
 	}
 	_ = t.Flush()
-	r.rest(&b)
+	r.writeDetails(&b)
 	return b.String()
 }
 
-// sumOf is what clients have felt of faults of one kind: the longest gap, and the median of the median clients'.
-func sumOf(windows []Window, of func(Window) Felt) (sum Felt) {
+// aggregate is what clients have felt of faults of one kind: the longest gap, and the median of the median clients'.
+func aggregate(windows []Window, of func(Window) Impact) (sum Impact) {
 	var gaps []time.Duration
 	for _, w := range windows {
 		f := of(w)
-		gaps = append(gaps, f.GapHalf)
-		sum.GapMax, sum.Moving, sum.Late = max(sum.GapMax, f.GapMax), max(sum.Moving, f.Moving), max(sum.Late, f.Late)
-		sum.Failed, sum.Unknown, sum.Begun = sum.Failed+f.Failed, sum.Unknown+f.Unknown, sum.Begun+f.Begun
+		gaps = append(gaps, f.MedianGap)
+		sum.MaxGap, sum.MaxGapExStalls, sum.PastDetection = max(sum.MaxGap, f.MaxGap), max(sum.MaxGapExStalls, f.MaxGapExStalls), max(sum.PastDetection, f.PastDetection)
+		sum.Failed, sum.Unknown, sum.StartedDuring = sum.Failed+f.Failed, sum.Unknown+f.Unknown, sum.StartedDuring+f.StartedDuring
 	}
-	sum.GapHalf = median(gaps)
+	sum.MedianGap = median(gaps)
 	return sum
 }
 
-// rest is what a table has no place for.
-func (r *Report) rest(b *strings.Builder) {
+// writeDetails is what a table has no place for.
+func (r *Report) writeDetails(b *strings.Builder) {
 	for _, c := range r.Changes {
 		fmt.Fprintf(b, "%s\n", c)
 	}
-	for _, said := range r.Refusals {
-		fmt.Fprintf(b, "refused: %s\n", said)
+	for _, message := range r.Rejections {
+		fmt.Fprintf(b, "refused: %s\n", message)
 	}
 	for _, cause := range slices.Sorted(maps.Keys(r.Causes)) {
 		fmt.Fprintf(b, "%d times %s\n", r.Causes[cause], cause)
@@ -267,7 +271,7 @@ func (r *Report) rest(b *strings.Builder) {
 	for _, key := range r.Undecided {
 		fmt.Fprintf(b, "undecided: %s\n", key)
 	}
-	for _, d := range r.Different {
+	for _, d := range r.Divergent {
 		fmt.Fprintf(b, "DIFFERENT %s\n", d)
 	}
 }

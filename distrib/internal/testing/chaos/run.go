@@ -10,26 +10,26 @@ import (
 
 // The kinds of windows that are not those of faults.
 const (
-	calmKind  = "no fault"
+	quietKind = "no fault"
 	allKilled = "all killed"
 )
 
 // Options of a run. Executable, Dir and Nodes are required.
 type Options struct {
-	Executable string // a kvnode
-	Dir        string // an empty one, for data and logs
-	Nodes      int
-	Etcd       []string      // endpoints of the metadata; none: nodes run it
-	Sync       string        // kvnode's --sync; empty is per-write
-	Seed       uint64        // of what clients do
-	Clients    int           // of eventual operations, each does one after the other; 0 is 6
-	Linear     int           // clients of linearizable operations beside them; with them the nodes' clocks are off
-	Keys       int           // of eventual operations; 0 is 40
-	ValueBytes int           // the least of a value, which has up to 255 more; 0 is 100
-	Pause      time.Duration // of a client between operations
-	Lasts      time.Duration // Run leaves the rest of a plan out when the load has lasted so long; 0: it does not
-	Patience   time.Duration // of each wait for nodes to recover, and of the last until they agree; 0 is 2 min
-	Logf       func(format string, args ...any)
+	Executable  string // a kvnode
+	Dir         string // an empty one, for data and logs
+	Nodes       int
+	Etcd        []string      // endpoints of the metadata; none: nodes run it
+	Sync        string        // kvnode's --sync; empty is per-write
+	Seed        uint64        // of what clients do
+	Clients     int           // of eventual operations, each does one after the other; 0 is 6
+	Linear      int           // clients of linearizable operations beside them; with them the nodes' clocks are off
+	Keys        int           // of eventual operations; 0 is 40
+	ValueBytes  int           // the least of a value, which has up to 255 more; 0 is 100
+	ThinkTime   time.Duration // of a client between operations
+	MaxDuration time.Duration // Run leaves the rest of a plan out when the load has lasted so long; 0: it does not
+	WaitTimeout time.Duration // of each wait for nodes to recover, and of the last until they agree; 0 is 2 min
+	Logf        func(format string, args ...any)
 }
 
 // run is a cluster under load.
@@ -45,20 +45,20 @@ type run struct {
 func Run(ctx context.Context, o Options, plan []Fault) (*Report, error) {
 	return o.run(ctx, func(ctx context.Context, r *run) error {
 		for _, f := range plan {
-			if o.Lasts > 0 && time.Since(r.load.began) >= o.Lasts {
+			if o.MaxDuration > 0 && time.Since(r.load.began) >= o.MaxDuration {
 				break
 			}
 			if err := r.fault(ctx, f, f.String()); err != nil {
 				return err
 			}
-			r.calm(ctx, f.Calm)
+			r.quietPeriod(ctx, f.Quiet)
 		}
 		return nil
 	})
 }
 
 // run has clients use nodes while trouble does something to these.
-func (o Options) run(ctx context.Context, trouble func(context.Context, *run) error) (report *Report, err error) {
+func (o Options) run(ctx context.Context, scenario func(context.Context, *run) error) (report *Report, err error) {
 	if o.Clients == 0 {
 		o.Clients = 6
 	}
@@ -68,8 +68,8 @@ func (o Options) run(ctx context.Context, trouble func(context.Context, *run) er
 	if o.ValueBytes == 0 {
 		o.ValueBytes = 100
 	}
-	if o.Patience == 0 {
-		o.Patience = 2 * time.Minute
+	if o.WaitTimeout == 0 {
+		o.WaitTimeout = 2 * time.Minute
 	}
 	if o.Logf == nil {
 		o.Logf = func(string, ...any) {}
@@ -80,42 +80,42 @@ func (o Options) run(ctx context.Context, trouble func(context.Context, *run) er
 	}
 	defer func() { err = errors.Join(err, c.close()) }()
 	r := &run{Options: o, cluster: c, report: &Report{Nodes: o.Nodes, Clients: o.Clients, Linear: o.Linear}}
-	if err := r.patiently(ctx, c.recovered); err != nil {
+	if err := r.waitFor(ctx, c.recovered); err != nil {
 		return nil, fmt.Errorf("the cluster has not begun to work: %w", err)
 	}
 	if r.load, err = startLoad(ctx, o, c.addresses()); err != nil {
 		return nil, err
 	}
-	d, err := watchDevice(o.Dir, r.load.began)
+	d, err := startDiskProbe(o.Dir, r.load.began)
 	if err == nil {
-		r.calm(ctx, 2*time.Second) // to compare with
-		err = trouble(ctx, r)
+		r.quietPeriod(ctx, 2*time.Second) // to compare with
+		err = scenario(ctx, r)
 		var broken error
-		r.report.Still, broken = d.close()
+		r.report.DiskStalls, broken = d.close()
 		err = errors.Join(err, broken)
 	}
 	r.load.end()
 	defer r.load.close()
-	r.report.Lasted = time.Since(r.load.began)
+	r.report.Duration = time.Since(r.load.began)
 	if err = errors.Join(err, ctx.Err()); err != nil {
 		return nil, err
 	}
-	if err := r.judge(ctx); err != nil {
+	if err := r.verify(ctx); err != nil {
 		return nil, err
 	}
 	return r.report, nil
 }
 
-// judge waits until nodes agree, and holds what they have against what clients were told.
-func (r *run) judge(ctx context.Context) error {
+// verify waits until nodes agree, and holds what they have against what clients were told.
+func (r *run) verify(ctx context.Context) error {
 	began := time.Now()
-	if err := r.patiently(ctx, r.cluster.healed); err != nil {
+	if err := r.waitFor(ctx, r.cluster.converged); err != nil {
 		return fmt.Errorf("the nodes have not healed: %w", err)
 	}
-	r.report.Healed = time.Since(began)
-	r.load.last()
-	keys := r.load.lastLinear()
-	if err := r.patiently(ctx, r.cluster.healed); err != nil {
+	r.report.Converged = time.Since(began)
+	r.load.overwriteDeleted()
+	keys := r.load.finalLinearReads()
+	if err := r.waitFor(ctx, r.cluster.converged); err != nil {
 		return fmt.Errorf("the nodes have not healed after the last operations: %w", err)
 	}
 	if len(keys) > 0 { // what a register has decided may reach a replica's record late
@@ -123,43 +123,43 @@ func (r *run) judge(ctx context.Context) error {
 			return err
 		}
 	}
-	_, different, err := r.cluster.final(ctx, keys)
+	_, divergent, err := r.cluster.readFinal(ctx, keys)
 	if err != nil {
 		return err
 	}
-	final, more, err := r.cluster.final(ctx, r.load.keys)
+	final, more, err := r.cluster.readFinal(ctx, r.load.keys)
 	if err != nil {
 		return err
 	}
-	r.report.Different = append(different, more...)
-	r.report.judge(r.load, final)
-	return r.report.judgeLinear(r.load, len(keys), r.Dir)
+	r.report.Divergent = append(divergent, more...)
+	r.report.checkEventual(r.load, final)
+	return r.report.checkLinear(r.load, len(keys), r.Dir)
 }
 
-func (r *run) patiently(ctx context.Context, missing func(context.Context) []string) error {
-	ctx, cancel := context.WithTimeout(ctx, r.Patience)
+func (r *run) waitFor(ctx context.Context, missing func(context.Context) []string) error {
+	ctx, cancel := context.WithTimeout(ctx, r.WaitTimeout)
 	defer cancel()
-	return until(ctx, missing)
+	return poll(ctx, missing)
 }
 
-// calm lets the load go on for a time.
-func (r *run) calm(ctx context.Context, d time.Duration) {
+// quietPeriod lets the load go on for a time.
+func (r *run) quietPeriod(ctx context.Context, d time.Duration) {
 	from := time.Since(r.load.began)
 	sleep(ctx, d)
-	r.report.Windows = append(r.report.Windows, Window{Kind: calmKind, From: from, To: time.Since(r.load.began)})
+	r.report.Windows = append(r.report.Windows, Window{Kind: quietKind, From: from, To: time.Since(r.load.began)})
 }
 
 // fault brings a fault about, mends it, and waits until the cluster can bear the next one. One that loses a
 // directory waits until it can be borne.
 func (r *run) fault(ctx context.Context, f Fault, name string) error {
 	if f.Kind == Wipe || f.Kind == Restore {
-		if err := r.patiently(ctx, r.cluster.bearsLoss); err != nil {
+		if err := r.waitFor(ctx, r.cluster.canLoseDisk); err != nil {
 			return fmt.Errorf("before %s: %w", name, err)
 		}
 	}
-	before := r.cluster.opinions(ctx, f.Node, -1)
-	known := calledDown(before)
-	news := !r.cluster.knew(f, before)
+	before := r.cluster.peerStates(ctx, f.Node, -1)
+	known := describeDown(before)
+	undetected := !r.cluster.alreadyDown(f, before)
 	if len(known) > 0 {
 		name += ", after " + strings.Join(known, ", ")
 	}
@@ -168,19 +168,19 @@ func (r *run) fault(ctx context.Context, f Fault, name string) error {
 	if err := r.cluster.apply(ctx, f); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	watching, stop := context.WithTimeout(ctx, f.Lasts)
-	w.Suspect, w.Down = r.cluster.watch(watching, f, began, before)
+	watching, stop := context.WithTimeout(ctx, f.Duration)
+	w.Suspect, w.Down = r.cluster.timeDetection(watching, f, began, before)
 	<-watching.Done()
 	stop()
-	if w.Detected = w.Down; w.Down == 0 && news {
+	if w.Detected = w.Down; w.Down == 0 && undetected {
 		w.Detected = time.Since(began)
 	}
-	if err := r.cluster.mend(ctx, f); err != nil {
+	if err := r.cluster.heal(ctx, f); err != nil {
 		return fmt.Errorf("mend %s: %w", name, err)
 	}
 	mended := time.Now()
-	if err := r.patiently(ctx, r.cluster.recovered); err != nil {
-		return fmt.Errorf("recover from %s: %w%s", name, err, r.cluster.ended())
+	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
+		return errors.Join(fmt.Errorf("recover from %s: %w", name, err), r.cluster.crashes())
 	}
 	w.Recovered, w.To = time.Since(mended), time.Since(r.load.began)
 	r.report.Windows = append(r.report.Windows, w)

@@ -20,16 +20,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
 
-// until asks what is missing again and again, until nothing is. The error of ctx says what still was.
-func until(ctx context.Context, missing func(context.Context) []string) error {
+// poll asks what is missing again and again, until nothing is. The error of ctx says what still was.
+func poll(ctx context.Context, missing func(context.Context) []string) error {
 	for {
-		what := missing(ctx)
-		if len(what) == 0 {
+		pending := missing(ctx)
+		if len(pending) == 0 {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %s", context.Cause(ctx), strings.Join(what, "; "))
+			return fmt.Errorf("%w: %s", context.Cause(ctx), strings.Join(pending, "; "))
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
@@ -58,15 +58,15 @@ func (c *cluster) recovered(ctx context.Context) (missing []string) {
 // staying are the nodes without those that leave.
 func (c *cluster) staying() (list []*node) {
 	for _, n := range c.nodes {
-		if !n.leaves {
+		if !n.leaving {
 			list = append(list, n)
 		}
 	}
 	return list
 }
 
-// healed says what nodes still owe each other.
-func (c *cluster) healed(ctx context.Context) []string {
+// converged says what nodes still owe each other.
+func (c *cluster) converged(ctx context.Context) []string {
 	missing := c.recovered(ctx)
 	for _, n := range c.nodes {
 		status, err := n.status(ctx)
@@ -83,10 +83,10 @@ func (c *cluster) healed(ctx context.Context) []string {
 	return missing
 }
 
-// bearsLoss says what keeps the cluster from bearing the loss of a directory: nobody may owe anything to others, and the
+// canLoseDisk says what keeps the cluster from bearing the loss of a directory: nobody may owe anything to others, and the
 // metadata must be on as many nodes as it is to be.
-func (c *cluster) bearsLoss(ctx context.Context) []string {
-	missing := c.healed(ctx)
+func (c *cluster) canLoseDisk(ctx context.Context) []string {
+	missing := c.converged(ctx)
 	if len(c.etcd) > 0 {
 		return missing
 	}
@@ -117,41 +117,41 @@ func (c *cluster) repair(ctx context.Context) error {
 	return nil
 }
 
-// final reads each key from each of its nodes alone, and then from all together. It returns what they have, and where
+// readFinal reads each key from each of its nodes alone, and then from all together. It returns what they have, and where
 // they do not have the same.
-func (c *cluster) final(ctx context.Context, keys []string) (final check.Final, different []string, err error) {
+func (c *cluster) readFinal(ctx context.Context, keys []string) (final check.Final, divergent []string, err error) {
 	final = check.Final{}
 	var mu sync.Mutex // guards final and different
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(8)
 	for _, key := range keys {
 		g.Go(func() error {
-			siblings, differ, err := c.finalOf(ctx, key)
+			siblings, differ, err := c.readFinalKey(ctx, key)
 			mu.Lock()
 			defer mu.Unlock()
 			for _, s := range siblings {
 				final[key] = append(final[key], distrib.OpID(s.OpId))
 			}
 			if differ != "" {
-				different = append(different, key+": "+differ)
+				divergent = append(divergent, key+": "+differ)
 			}
 			return err
 		})
 	}
 	err = g.Wait()
-	slices.Sort(different)
-	return final, different, err
+	slices.Sort(divergent)
+	return final, divergent, err
 }
 
-// finalOf is final for one key. differ is what each of its nodes has, if that is not the same.
-func (c *cluster) finalOf(ctx context.Context, key string) (siblings []*api.Sibling, differ string, err error) {
+// readFinalKey is final for one key. differ is what each of its nodes has, if that is not the same.
+func (c *cluster) readFinalKey(ctx context.Context, key string) (siblings []*api.Sibling, differ string, err error) {
 	where, err := api.NewClusterClient(c.nodes[0].conn).Where(ctx, &api.WhereRequest{Key: []byte(key)})
 	if err != nil {
 		return nil, "", err
 	}
 	var held []string
 	for _, owner := range where.Owners {
-		at := c.named(owner.Name)
+		at := c.indexOf(owner.Name)
 		if at < 0 {
 			return nil, "", fmt.Errorf("%s is on %s, which has left", key, owner.Name)
 		}
@@ -165,13 +165,13 @@ func (c *cluster) finalOf(ctx context.Context, key string) (siblings []*api.Sibl
 		return nil, "", err
 	}
 	held = append(held, "all "+describe(siblings))
-	if slices.ContainsFunc(held, func(s string) bool { return after(s) != after(held[0]) }) {
+	if slices.ContainsFunc(held, func(s string) bool { return withoutLabel(s) != withoutLabel(held[0]) }) {
 		differ = strings.Join(held, ", ")
 	}
 	return siblings, differ, nil
 }
 
-func after(s string) string {
+func withoutLabel(s string) string {
 	_, rest, _ := strings.Cut(s, " ")
 	return rest
 }
@@ -201,8 +201,8 @@ func describe(siblings []*api.Sibling) string {
 	return "{" + strings.Join(dots, " ") + "}"
 }
 
-// opinions are the states that nodes tell of a node, and it of others: by who tells it and of whom. skip is a node that is not asked.
-func (c *cluster) opinions(ctx context.Context, of, skip int) map[[2]string]string {
+// peerStates are the states that nodes tell of a node, and it of others: by who tells it and of whom. skip is a node that is not asked.
+func (c *cluster) peerStates(ctx context.Context, of, skip int) map[[2]string]string {
 	all := map[[2]string]string{}
 	for i, n := range c.nodes {
 		if i == skip {
@@ -221,8 +221,8 @@ func (c *cluster) opinions(ctx context.Context, of, skip int) map[[2]string]stri
 	return all
 }
 
-// calledDown says of which opinions the state is down: "n2 called n1 down".
-func calledDown(opinions map[[2]string]string) (list []string) {
+// describeDown says of which opinions the state is down: "n2 called n1 down".
+func describeDown(opinions map[[2]string]string) (list []string) {
 	for pair, state := range opinions {
 		if state == "down" {
 			list = append(list, pair[0]+" called "+pair[1]+" down")
@@ -232,11 +232,11 @@ func calledDown(opinions map[[2]string]string) (list []string) {
 	return list
 }
 
-// knew reports whether all whom f parts had called each other down before.
-func (c *cluster) knew(f Fault, before map[[2]string]string) bool {
+// alreadyDown reports whether all whom f parts had called each other down before.
+func (c *cluster) alreadyDown(f Fault, before map[[2]string]string) bool {
 	parted := 0
 	for pair, state := range before {
-		if f.Kind == Link && !slices.Contains(pair[:], c.nodes[f.Peer].name) {
+		if f.Kind == DropLink && !slices.Contains(pair[:], c.nodes[f.Peer].name) {
 			continue
 		}
 		if parted++; state != "down" {
@@ -246,15 +246,15 @@ func (c *cluster) knew(f Fault, before map[[2]string]string) bool {
 	return parted > 0
 }
 
-// watch notes when a node first says that another is suspect, and that one is down, until ctx ends: of a fault, and not of what was said
+// timeDetection notes when a node first says that another is suspect, and that one is down, until ctx ends: of a fault, and not of what was said
 // before it.
-func (c *cluster) watch(ctx context.Context, f Fault, began time.Time, before map[[2]string]string) (suspect, down time.Duration) {
+func (c *cluster) timeDetection(ctx context.Context, f Fault, began time.Time, before map[[2]string]string) (suspect, down time.Duration) {
 	skip := f.Node // it does not answer
-	if f.Kind == Partition || f.Kind == Deaf || f.Kind == Mute || f.Kind == Link {
+	if f.Kind == Partition || f.Kind == DropInbound || f.Kind == DropOutbound || f.Kind == DropLink {
 		skip = -1
 	}
 	for ctx.Err() == nil && down == 0 {
-		for pair, state := range c.opinions(ctx, f.Node, skip) {
+		for pair, state := range c.peerStates(ctx, f.Node, skip) {
 			if state == before[pair] {
 				continue
 			}

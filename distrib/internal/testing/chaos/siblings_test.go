@@ -16,7 +16,7 @@ import (
 // their clocks; a put with what was read replaces both, and one without says that it stands beside another.
 func TestBothSidesOfAPartition(t *testing.T) {
 	ctx, c, kv := threeNodes(t)
-	key := firstAt(t, kv, "n3")
+	key := keyWithFirstOwner(t, kv, "n3")
 	all := client.GetOptions{Level: client.Level{Consistency: client.All}}
 
 	cut := Fault{Kind: Partition, Node: 2}
@@ -28,7 +28,7 @@ func TestBothSidesOfAPartition(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []client.Ack{{Node: "n3"}}, blue.Acknowledged)
 	require.Equal(t, 1, blue.Siblings)
-	require.NoError(t, c.mend(ctx, cut))
+	require.NoError(t, c.heal(ctx, cut))
 
 	var both *client.Item
 	require.Eventually(t, func() bool {
@@ -54,9 +54,9 @@ func TestBothSidesOfAPartition(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "violet", string(value))
 
-	beside, err := kv.Put(ctx, key, []byte("green"), client.PutOptions{Level: all.Level})
+	blind, err := kv.Put(ctx, key, []byte("green"), client.PutOptions{Level: all.Level})
 	require.NoError(t, err)
-	require.Equal(t, 2, beside.Siblings, "it says that it made a sibling")
+	require.Equal(t, 2, blind.Siblings, "it says that it made a sibling")
 }
 
 // threeNodes are a cluster and a client of it, for as long as the test lasts.
@@ -73,8 +73,8 @@ func threeNodes(t *testing.T) (context.Context, *cluster, *client.Client) {
 	return ctx, c, kv
 }
 
-// firstAt is a key of which clients ask that node first.
-func firstAt(t *testing.T, kv *client.Client, node string) []byte {
+// keyWithFirstOwner is a key of which clients ask that node first.
+func keyWithFirstOwner(t *testing.T, kv *client.Client, node string) []byte {
 	for i := range 1000 {
 		key := fmt.Appendf(nil, "color:%d", i)
 		if owners, _ := kv.Where(key); owners[0] == node {

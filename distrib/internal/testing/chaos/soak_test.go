@@ -50,20 +50,20 @@ func TestSoak(t *testing.T) {
 			how.Build.Revision, how.Build.Modified = git(t, "rev-parse", "HEAD"), git(t, "status", "--porcelain", ":/", ":!/docs/results/soak.md") != ""
 			r, err := run(t, o)
 			record(t, title, how, seed, r, err)
-			right(t, r, err)
-			available(t, r)
+			requireCorrect(t, r, err)
+			requireAvailable(t, r)
 			require.Empty(t, r.Undecided)
 			if r.Linear == 0 { // what registers hold grows meanwhile
-				moved(t, r, len(r.Changes))
+				requireMovedAsPlanned(t, r, len(r.Changes))
 			}
 			if name == "topology" {
-				killedAtEachStage(t, r)
+				requireKilledAtEachStage(t, r)
 			}
 		})
 	}
 	faults := func(kinds []Kind, d time.Duration) func(t *testing.T, o Options) (*Report, error) {
 		return func(t *testing.T, o Options) (*Report, error) {
-			o.Lasts = d
+			o.MaxDuration = d
 			return Run(t.Context(), o, Plan(o.Seed, o.Nodes, kinds, d))
 		}
 	}
@@ -79,24 +79,24 @@ func TestSoak(t *testing.T) {
 			return run(t, o)
 		}
 	}
-	step("chaos-3", "Faults, 3 nodes", 3, 40, faults(Kinds, 10*time.Minute))
-	step("chaos-5", "Faults, 5 nodes", 5, 40, faults(Kinds, 10*time.Minute))
-	step("chaos-3-per-second", "Faults, 3 nodes that sync once a second", 3, 40, perSecond(faults(Kinds, 10*time.Minute)))
-	step("chaos-5-per-second", "Faults, 5 nodes that sync once a second", 5, 40, perSecond(faults(Kinds, 10*time.Minute)))
+	step("chaos-3", "Faults, 3 nodes", 3, 40, faults(BasicKinds, 10*time.Minute))
+	step("chaos-5", "Faults, 5 nodes", 5, 40, faults(BasicKinds, 10*time.Minute))
+	step("chaos-3-per-second", "Faults, 3 nodes that sync once a second", 3, 40, perSecond(faults(BasicKinds, 10*time.Minute)))
+	step("chaos-5-per-second", "Faults, 5 nodes that sync once a second", 5, 40, perSecond(faults(BasicKinds, 10*time.Minute)))
 	step("kill-5", "Kills, 5 nodes", 5, 40, faults([]Kind{Kill}, 4*time.Minute))
-	step("wipe", "Directories lost, and brought back old", 3, 40, faults(Disks, 5*time.Minute))
+	step("wipe", "Directories lost, and brought back old", 3, 40, faults(DiskKinds, 5*time.Minute))
 	step("topology", "Nodes join and leave", 3, 6000, func(t *testing.T, o Options) (*Report, error) {
-		o.steady()
+		o.useStableDataSize()
 		changes := Changes(seed, 4, true)
 		for _, c := range changes[9:] { // this stage is often over by the time that who was killed in the one before is back
 			maps.DeleteFunc(c.Kills, func(s core.Stage, _ Role) bool { return s != core.StageSwitch })
 		}
 		return RunChanges(t.Context(), o, changes)
 	})
-	step("linear-3", "Linearizable operations, 3 nodes", 3, 40, linear(faults(Kinds, 15*time.Minute)))
-	step("linear-5", "Linearizable operations, 5 nodes", 5, 40, linear(faults(Kinds, 15*time.Minute)))
-	step("linear-wipe", "Linearizable operations, directories lost, and brought back old", 3, 40, linear(faults(Disks, 15*time.Minute)))
-	step("linear-per-second", "Linearizable operations, 3 nodes that sync others once a second", 3, 40, perSecond(linear(faults(Kinds, 15*time.Minute))))
+	step("linear-3", "Linearizable operations, 3 nodes", 3, 40, linear(faults(BasicKinds, 15*time.Minute)))
+	step("linear-5", "Linearizable operations, 5 nodes", 5, 40, linear(faults(BasicKinds, 15*time.Minute)))
+	step("linear-wipe", "Linearizable operations, directories lost, and brought back old", 3, 40, linear(faults(DiskKinds, 15*time.Minute)))
+	step("linear-per-second", "Linearizable operations, 3 nodes that sync others once a second", 3, 40, perSecond(linear(faults(BasicKinds, 15*time.Minute))))
 	step("linear-topology", "Linearizable operations, nodes join and leave", 3, 40, linear(func(t *testing.T, o Options) (*Report, error) {
 		return RunChanges(t.Context(), o, Changes(seed, 3, true))
 	}))
@@ -107,25 +107,25 @@ func TestSoak(t *testing.T) {
 		e := newEtcd(t)
 		o.Etcd = e.endpoints
 		return RunOutages(t.Context(), o, []Outage{
-			{Name: "killed", Stop: e.kill, Start: e.start, Faults: Plan(seed, 3, []Kind{Kill, Pause, Restart}, 90*time.Second), Lasts: 5 * time.Minute, AllAtOnce: true},
-			{Name: "stopped", Stop: e.pause, Start: e.goOn, Faults: Plan(seed, 3, []Kind{Kill, Restart}, 30*time.Second), Lasts: time.Minute},
+			{Name: "killed", Stop: e.kill, Start: e.start, Faults: Plan(seed, 3, []Kind{Kill, Pause, Restart}, 90*time.Second), Duration: 5 * time.Minute, RestartAll: true},
+			{Name: "stopped", Stop: e.Pause, Start: e.Resume, Faults: Plan(seed, 3, []Kind{Kill, Restart}, 30*time.Second), Duration: time.Minute},
 		})
 	})
 }
 
-// available wants no eventual operation to have failed but those in flight when a fault began, unless all nodes were dead. The short
+// requireAvailable wants no eventual operation to have failed but those in flight when a fault began, unless all nodes were dead. The short
 // forms do not ask for that: beside other tests a deadline may pass for want of a processor.
-func available(t *testing.T, r *Report) {
+func requireAvailable(t *testing.T, r *Report) {
 	for _, w := range r.Windows {
 		allDead := slices.ContainsFunc(r.Windows, func(o Window) bool { return o.Kind == allKilled && o.From <= w.To && w.From <= o.To })
 		if !allDead {
-			require.Zero(t, w.Eventual.Begun, "eventual operations that began in %q, and failed", w.Name)
+			require.Zero(t, w.Eventual.StartedDuring, "eventual operations that began in %q, and failed", w.Name)
 		}
 	}
 }
 
-// killedAtEachStage wants each role to have been killed at each stage, in one change or another.
-func killedAtEachStage(t *testing.T, r *Report) {
+// requireKilledAtEachStage wants each role to have been killed at each stage, in one change or another.
+func requireKilledAtEachStage(t *testing.T, r *Report) {
 	kinds := map[string]bool{}
 	for _, c := range r.Changes {
 		for _, kill := range c.Kills {

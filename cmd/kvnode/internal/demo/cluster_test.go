@@ -23,25 +23,27 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// asEnv has the test's own binary play another program.
-const asEnv = "CAMBIUM_DEMO_TEST_AS"
+// roleEnv has the test's own binary play another program.
+const roleEnv = "CAMBIUM_DEMO_TEST_AS"
 
 func TestMain(m *testing.M) {
-	switch os.Getenv(asEnv) {
+	switch os.Getenv(roleEnv) {
 	case "node":
-		playNode()
+		runFakeNode()
 	case "demo":
-		playDemo()
+		runFakeDemo()
 	default:
 		goleak.VerifyTestMain(m)
 	}
 }
 
-// playNode does of kvnode start what a supervisor sees. In its directory it leaves its arguments, the faults that it was told, and whether it ended in order; a file
+// runFakeNode does of kvnode start what a supervisor sees. In its directory it leaves its arguments, the faults that it was told, and whether it ended in order; a file
 // "broken" there keeps it from starting.
-func playNode() {
+func runFakeNode() {
 	args := goflag.NewFlagSet("start", goflag.ExitOnError)
 	name, dir, listen, http := args.String("name", "", ""), args.String("dir", "", ""), args.String("listen", "", ""), args.String("http", "", "")
 	args.String("join", "", "")
@@ -89,10 +91,10 @@ func (f *faultsFile) Set(_ context.Context, r *api.FaultsRequest) (*api.FaultsRe
 	return &api.FaultsResponse{}, os.WriteFile(filepath.Join(f.dir, "faults"), []byte(text), 0o666)
 }
 
-// playDemo starts nodes, pauses one, says their process numbers, and waits to be killed.
-func playDemo() {
-	_ = os.Setenv(asEnv, "node")
-	p, err := StartProcesses(context.Background(), ProcessOptions{Executable: os.Args[0], Dir: os.Args[1], Count: 2})
+// runFakeDemo starts nodes, pauses one, says their process numbers, and waits to be killed.
+func runFakeDemo() {
+	_ = os.Setenv(roleEnv, "node")
+	p, err := startCluster(context.Background(), ProcessOptions{Executable: os.Args[0], Dir: os.Args[1], Count: 2})
 	if err == nil {
 		err = p.Pause(2)
 	}
@@ -100,15 +102,15 @@ func playDemo() {
 		fmt.Println(err)
 		os.Exit(1)
 	}
-	fmt.Println(p.nodes[0].process.ID(), p.nodes[1].process.ID())
+	fmt.Println(p.nodes[0].server.PID(), p.nodes[1].server.PID())
 	select {}
 }
 
-func startFakes(t *testing.T, o ProcessOptions) (*Processes, error) {
+func startFakes(t *testing.T, o ProcessOptions) (*localCluster, error) {
 	t.Helper()
-	t.Setenv(asEnv, "node")
+	t.Setenv(roleEnv, "node")
 	o.Executable = os.Args[0]
-	return StartProcesses(context.Background(), o)
+	return startCluster(context.Background(), o)
 }
 
 func content(t *testing.T, path ...string) string {
@@ -118,22 +120,22 @@ func content(t *testing.T, path ...string) string {
 	return string(b)
 }
 
-func states(p *Processes) (s []State) {
+func states(p *localCluster) (s []proc.State) {
 	for _, n := range p.List() {
 		s = append(s, n.State)
 	}
 	return s
 }
 
-// gone waits until there is no process of that number. A zombie is gone: whom it was left to may be slow.
-func gone(t *testing.T, pid int) {
+// requireGone waits until there is no process of that number. A zombie is gone: whom it was left to may be slow.
+func requireGone(t *testing.T, pid int) {
 	require.Eventually(t, func() bool {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		return err != nil || strings.Contains(string(b), ") Z ")
 	}, 10*time.Second, 10*time.Millisecond, "process %d still runs", pid)
 }
 
-func TestProcesses(t *testing.T) {
+func TestLocalCluster(t *testing.T) {
 	dir, ctx := t.TempDir(), context.Background()
 	p, err := startFakes(t, ProcessOptions{Dir: dir, Count: 3})
 	require.NoError(t, err)
@@ -147,7 +149,7 @@ func TestProcesses(t *testing.T) {
 	require.ErrorContains(t, p.Kill(3), "n3 is killed")
 	require.ErrorContains(t, p.Start(ctx, 1), "n1 is running")
 	require.NoError(t, p.Pause(2))
-	require.Equal(t, []State{Running, Paused, Killed}, states(p))
+	require.Equal(t, []proc.State{proc.Running, proc.Paused, proc.Killed}, states(p))
 	require.NoError(t, p.Partition(ctx, [][]int{{1}, {2, 3}}))
 	require.NoError(t, p.Slow(ctx, 3, 200*time.Millisecond))
 	require.Equal(t, "to [n2 n3] from [n2 n3] slow 0", content(t, dir, "n1", "faults"))
@@ -168,20 +170,20 @@ func TestProcesses(t *testing.T) {
 	require.Contains(t, content(t, dir, "n1", "args"), "--join "+first[1].GRPC+","+first[2].GRPC)
 
 	// What ends by itself is seen.
-	require.NoError(t, p.nodes[1].process.Signal(syscall.SIGKILL))
-	<-p.nodes[1].process.Exited()
-	require.Equal(t, []State{Running, Exited, Running}, states(p))
+	require.NoError(t, syscall.Kill(p.nodes[1].server.PID(), syscall.SIGKILL))
+	require.Eventually(t, func() bool { return !states(p)[1].Alive() }, 10*time.Second, time.Millisecond)
+	require.Equal(t, []proc.State{proc.Running, proc.Exited, proc.Running}, states(p))
 	require.NoError(t, p.Start(ctx, 2))
 	require.NoError(t, p.Pause(1))
 	require.NoError(t, p.Close())
 	for i, m := range p.nodes {
-		gone(t, m.process.ID())
+		requireGone(t, m.server.PID())
 		require.FileExists(t, filepath.Join(dir, fmt.Sprintf("n%d", i+1), "ended"))
 	}
 
 	// Another demo takes the directory up.
 	_, err = startFakes(t, ProcessOptions{Dir: dir, Count: 2})
-	require.ErrorContains(t, err, "holds a demo of 3 nodes, not of 2")
+	require.ErrorContains(t, err, "holds a demo with 3 nodes, not 2")
 	p, err = startFakes(t, ProcessOptions{Dir: dir})
 	require.NoError(t, err)
 	require.Len(t, p.List(), 3)
@@ -189,7 +191,7 @@ func TestProcesses(t *testing.T) {
 	require.NoError(t, p.Close())
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "demo.json"), []byte("[]"), 0o666))
 	_, err = startFakes(t, ProcessOptions{Dir: dir})
-	require.ErrorContains(t, err, "demo.json: it names no node")
+	require.ErrorContains(t, err, "demo.json: the file lists no nodes")
 }
 
 func TestTemporaryDirectory(t *testing.T) {
@@ -201,7 +203,7 @@ func TestTemporaryDirectory(t *testing.T) {
 	require.Len(t, left, 1)
 	require.NoError(t, p.Close())
 	for _, m := range p.nodes {
-		gone(t, m.process.ID())
+		requireGone(t, m.server.PID())
 	}
 	left, err = os.ReadDir(os.Getenv("TMPDIR"))
 	require.NoError(t, err)
@@ -214,28 +216,28 @@ func TestFailedStart(t *testing.T) {
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "n2"), 0o777))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "n2", "broken"), nil, 0o666))
 	p, err := startFakes(t, ProcessOptions{Dir: dir, Count: 3})
-	require.ErrorContains(t, err, "start n2: it ended: exit status 3; the end of "+filepath.Join(dir, "n2.log"))
+	require.ErrorContains(t, err, "start n2: exited before it was ready: exit status 3; last lines of "+filepath.Join(dir, "n2.log"))
 	require.ErrorContains(t, err, "  it is broken")
-	gone(t, p.nodes[0].process.ID())
+	requireGone(t, p.nodes[0].server.PID())
 
 	_, err = startFakes(t, ProcessOptions{Dir: t.TempDir(), Count: 10})
-	require.ErrorContains(t, err, "10 nodes: 1 to 9 are possible")
-	t.Setenv(asEnv, "node")
-	_, err = StartProcesses(context.Background(), ProcessOptions{Executable: filepath.Join(dir, "missing"), Count: 1})
+	require.ErrorContains(t, err, "cannot run 10 nodes: --nodes must be between 1 and 9")
+	t.Setenv(roleEnv, "node")
+	_, err = startCluster(context.Background(), ProcessOptions{Executable: filepath.Join(dir, "missing"), Count: 1})
 	require.ErrorContains(t, err, "start n1: ")
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	_, err = StartProcesses(ctx, ProcessOptions{Executable: os.Args[0], Count: 1})
+	_, err = startCluster(ctx, ProcessOptions{Executable: os.Args[0], Count: 1})
 	require.ErrorIs(t, err, context.Canceled)
 }
 
 // Nodes end with the demo, also when it is killed and when they are paused.
-func TestNodesEndWithTheirDemo(t *testing.T) {
+func TestNodesDieWithDemo(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		t.Skip("skipped: there is no /proc to find processes in")
 	}
 	cmd := exec.Command(os.Args[0], t.TempDir())
-	cmd.Env = append(os.Environ(), asEnv+"=demo")
+	cmd.Env = append(os.Environ(), roleEnv+"=demo")
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
@@ -246,35 +248,19 @@ func TestNodesEndWithTheirDemo(t *testing.T) {
 	for _, word := range strings.Fields(line) {
 		pid, err := strconv.Atoi(word)
 		require.NoError(t, err, line)
-		gone(t, pid)
+		requireGone(t, pid)
 	}
 }
 
-func TestParseReady(t *testing.T) {
-	for line, want := range map[string]bool{
-		"ready name=n1 grpc=127.0.0.1:1 http=127.0.0.1:2 cluster=x\n": true,
-		"ready name=n1 http=127.0.0.1:2 grpc=127.0.0.1:1":             true,
-		"ready name=n1 http=127.0.0.1:2":                              false,
-		"is ready name=n1 grpc=127.0.0.1:1 http=127.0.0.1:2":          false,
-		"": false,
-	} {
-		r, ok := parseReady(line)
-		require.Equal(t, want, ok, line)
-		if ok {
-			require.Equal(t, ready{"n1", "127.0.0.1:1", "127.0.0.1:2"}, r)
-		}
-	}
-}
-
-func TestFaultsOf(t *testing.T) {
-	list := []Node{{Name: "n1", Side: 1}, {Name: "n2"}, {Name: "n3", Side: 1, Slow: time.Second}, {Name: "n4", Side: 2}}
-	b, err := json.Marshal(faultsOf(list, 3))
+func TestFaultsFor(t *testing.T) {
+	list := []nodeInfo{{Name: "n1", Side: 1}, {Name: "n2"}, {Name: "n3", Side: 1, Delay: time.Second}, {Name: "n4", Side: 2}}
+	b, err := json.Marshal(faultsFor(list, list[2]))
 	require.NoError(t, err)
-	require.JSONEq(t, `{"cut_to":["n2","n4"],"cut_from":["n2","n4"],"slow_ms":1000}`, string(b))
+	require.JSONEq(t, `{"drop_to":["n2","n4"],"drop_from":["n2","n4"],"delay_ms":1000}`, string(b))
 
-	list = []Node{{Name: "n1", CutTo: []string{"n2"}}, {Name: "n2"}, {Name: "n3"}}
-	for i, want := range []string{`{"cut_to":["n2"]}`, `{"cut_from":["n1"]}`, `{}`} {
-		b, err := json.Marshal(faultsOf(list, i+1))
+	list = []nodeInfo{{Name: "n1", DropTo: []string{"n2"}}, {Name: "n2"}, {Name: "n3"}}
+	for i, want := range []string{`{"drop_to":["n2"]}`, `{"drop_from":["n1"]}`, `{}`} {
+		b, err := json.Marshal(faultsFor(list, list[i]))
 		require.NoError(t, err)
 		require.JSONEq(t, want, string(b))
 	}
