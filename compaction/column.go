@@ -6,15 +6,15 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// column is a table with all that it stands over: what must come along when it goes down to a
-// level, in each level from its own to the bottom.
+// column is a vertical slice of the tree. It holds one table and, for each deeper level, the tables
+// that a compaction of that table down to that level must include.
 type column struct {
 	top    int
 	tables [manifest.NumLevels][]*manifest.Table
 	bytes  [manifest.NumLevels]int64
 }
 
-// columnOf returns the column of table i of level, which is not L0.
+// columnOf returns the column that starts at table i of level, which must not be L0.
 func columnOf(v *manifest.Version, level, i int) *column {
 	c := &column{top: level}
 	i, j := cleanCut(v.Levels[level], i, i+1)
@@ -32,23 +32,24 @@ func columnOf(v *manifest.Version, level, i int) *column {
 	}
 }
 
-// above is the number of bytes in the levels above level.
-func (c *column) above(level int) (n int64) {
+// bytesAbove returns the total size of the column's tables in the levels above level.
+func (c *column) bytesAbove(level int) (n int64) {
 	for k := c.top; k < level; k++ {
 		n += c.bytes[k]
 	}
 	return n
 }
 
-// cheapest is the level to merge to at which a level that becomes free costs the fewest bytes.
-// What reaches the last level is not counted there: it has to be written to it once anyway.
-func (c *column) cheapest() int {
+// cheapestOutput returns the output level that minimizes the bytes rewritten per level freed. For a
+// merge into the last level, only the bytes already in that level count, because all other data has
+// to be written there once anyway.
+func (c *column) cheapestOutput() int {
 	to, least := bottom, math.Inf(1)
 	for level := c.top + 1; level <= bottom; level++ {
 		if level < bottom && c.bytes[level+1] == 0 {
-			continue // further down costs nothing more
+			continue // going one level deeper is free
 		}
-		cost := float64(c.above(level + 1))
+		cost := float64(c.bytesAbove(level + 1))
 		if level == bottom {
 			cost = float64(c.bytes[bottom])
 		}
@@ -59,7 +60,7 @@ func (c *column) cheapest() int {
 	return to
 }
 
-// plan merges the column down to output.
+// plan returns a plan that merges the column from its top level down to output.
 func (c *column) plan(v *manifest.Version, output int, reason string) *Plan {
 	plan := &Plan{Output: output, Reason: reason, Align: output < bottom}
 	keys := rangeOfAll(c.tables[c.top])
@@ -69,13 +70,13 @@ func (c *column) plan(v *manifest.Version, output int, reason string) *Plan {
 			keys = keys.union(rangeOfAll(c.tables[level]))
 		}
 	}
-	plan.Grandparents = skyline(v, output+1, keys)
+	plan.Grandparents = topmostTables(v, output+1, keys)
 	return plan
 }
 
-// skyline is what one sees who looks down on the levels from level on: the topmost tables over
-// keys, ascending and disjoint.
-func skyline(v *manifest.Version, level int, keys keyRange) []*manifest.Table {
+// topmostTables returns the tables that overlap keys in level and deeper levels, omitting each
+// table that overlaps one selected from a higher level. The result is disjoint and in key order.
+func topmostTables(v *manifest.Version, level int, keys keyRange) []*manifest.Table {
 	var seen []*manifest.Table
 	for ; level <= bottom; level++ {
 		i, j := overlapping(v.Levels[level], keys)

@@ -1,6 +1,9 @@
-// Package compaction chooses which tables to rewrite and rewrites them. Choosing is pure: a
-// Policy makes a Plan from a Version. Doing has effects: Run reads and writes tables and gives
-// back the edit that its caller installs; Flush does the same for a memtable.
+// Package compaction decides which tables to rewrite, and rewrites them. Deciding is pure: a Policy
+// derives a Plan from a Version. Run executes a plan by reading and writing tables, and returns a
+// manifest edit for the caller to install. Flush does the same for a memtable.
+//
+// The package is importable but carries no compatibility promise: its API may change in any
+// release. Applications should use package engine.
 //
 //	policy := compaction.NewLeveled(compaction.Options{})
 //	if plan := policy.Pick(version, busy); plan != nil && busy.Reserve(plan) {
@@ -13,14 +16,21 @@
 //		busy.Release(plan)
 //	}
 //
-// After an error of Run or Flush the inputs are untouched, and the outputs are removed where
-// that is possible; what a crash or a failed removal leaves behind are tables that no manifest
-// mentions.
+// There are three policies: NewLeveled, NewTiered and NewLazyLeveled. PickDeleteOnly,
+// PickSpaceReclaim, PickBlobGC and Manual make plans that are independent of the policy. The
+// scripts in testdata show examples of each.
 //
-// A Policy is immutable. Plans and Versions are values that nobody changes once made; whoever
-// runs a plan keeps a reference to the Version that it was picked from until the edit is
-// installed or given up. Any number of Runs and Flushes may go on at the same time, each with
-// an Env of its own, as long as their plans are reserved in the same Reservations.
+// # Errors
+//
+// If Run or Flush fails, the inputs are unchanged, and the outputs are removed if possible. A crash
+// or a failed removal can leave only files that no manifest refers to.
+//
+// # Concurrency
+//
+// A Policy is immutable. Plans and Versions must not be modified after they are created. The caller
+// that runs a plan must hold a reference to the Version from which it was picked until the edit is
+// installed or abandoned. Any number of calls to Run and Flush may proceed concurrently, if each
+// has its own Env and all plans are reserved in the same Reservations.
 package compaction
 
 import (
@@ -38,51 +48,55 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// Policy decides what to compact next. All methods are pure and may be called concurrently.
+// Policy chooses the next compaction. All methods are pure and safe for concurrent use.
 type Policy interface {
-	// Pick returns the most urgent plan that does not conflict with busy, or nil when there is
-	// none. Picking and running again and again, with no writes between, comes to an end. A
-	// nil busy holds nothing.
+	// Pick returns the most urgent plan that does not conflict with the reservations in busy, or
+	// nil if there is none. busy may be nil. Without new writes, repeatedly picking and running
+	// plans eventually makes Pick return nil.
 	Pick(v *manifest.Version, busy *Reservations) *Plan
-	// Debt estimates the bytes that Pick's plans would still rewrite until it returns nil; it
-	// is 0 exactly when nothing is left to do.
+	// Debt estimates how many bytes compactions must rewrite before Pick returns nil. It is 0 if
+	// and only if there is no work left.
 	Debt(v *manifest.Version) int64
-	// Scores explains Pick: one entry for each level.
+	// Scores returns one entry per level that shows how close the level is to being compacted.
 	Scores(v *manifest.Version) []LevelScore
 }
 
-// LevelScore says how full a level is against what the policy wants. A level with Score >= 1
-// has work.
+// LevelScore compares the size of a level with the policy's target. A level with Score >= 1 needs
+// compaction.
 type LevelScore struct {
 	Level int
 	Files int
 	Bytes int64
-	// Target is in bytes: 0 for L0, which is counted in files, and for a level that must
-	// empty; math.MaxInt64 for the last level.
+	// Target is the target size in bytes. It is 0 for L0, which is scored by its number of files,
+	// and for a level that should be empty. It is math.MaxInt64 for a level without a size limit,
+	// such as the last level.
 	Target int64
 	Score  float64
 }
 
-// Options adjusts a policy. The zero value works.
+// Options configures a policy. A zero field selects the default.
 type Options struct {
-	// L0Trigger is the number of tables in L0 from which they are merged into the next level.
-	// Raising it saves writes and costs every read of a key one more table. Default 4.
+	// L0Trigger is the number of L0 tables that triggers a compaction of L0. A higher value reduces
+	// write amplification, but point reads must check more tables. The default is 4.
 	L0Trigger int
-	// BaseBytes is the size up to which the first level below L0 may grow; what a table of L0
-	// holds, or a little more, is best. Default 64 MiB.
+	// BaseBytes is the target size of the base level, into which the leveled policy compacts L0. It
+	// works best at the size of one L0 table or slightly more. The default is 64 MiB.
 	BaseBytes int64
-	// Ratio is the largest factor between the sizes of two adjacent levels. Raising it saves
-	// levels and space, and costs rewrites where a level is that much larger. Default 16.
+	// Ratio is the maximum size ratio between adjacent levels. A higher value gives fewer levels
+	// and uses less space, but each compaction rewrites more of its output level. The default is
+	// 16.
 	Ratio int
-	// TargetFileBytes is the size of an output table. Smaller ones make finer plans and more
-	// files. Default 32 MiB.
+	// TargetFileBytes is the target size of an output table. Smaller tables allow smaller
+	// compactions, but there are more files. The default is 32 MiB.
 	TargetFileBytes int64
-	// MaxRuns is the number of sorted runs, the tables of L0 among them, up to which Tiered and
-	// LazyLeveled let them pile up; while merges go on there may be some more. Raising it saves
-	// rewrites and costs every read of a key that many tables. The defaults are theirs.
+	// MaxRuns is the number of sorted runs that the tiered and lazy leveled policies allow,
+	// counting each L0 table as a run. The tree can exceed it while compactions are running. A
+	// higher value reduces write amplification, but point reads must check more tables. See
+	// NewTiered and NewLazyLeveled for the defaults.
 	MaxRuns int
-	// MaxSpace is how large, as a multiple of the last level, Tiered and LazyLeveled let the
-	// whole tree become. Raising it saves rewrites and costs that space. The defaults are theirs.
+	// MaxSpace is the maximum size of the whole tree under the tiered and lazy leveled policies, as
+	// a multiple of the size of the last level. A higher value trades disk space for lower write
+	// amplification. See NewTiered and NewLazyLeveled for the defaults.
 	MaxSpace float64
 }
 
@@ -102,52 +116,56 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// maxGrandparentOverlap limits, in multiples of the target file size, how much of the level
-// below its own one output table may overlap, since that is what compacting it next will cost.
+// maxGrandparentOverlap limits how many bytes of the next level one output table may overlap, as a
+// multiple of the target file size. That overlap determines the cost of compacting the table later.
 const maxGrandparentOverlap = 10
 
-// Reasons that plans carry.
+// Values of Plan.Reason. The engine stores these strings with its write statistics, so they must
+// not change.
 const (
-	ReasonL0         = "l0files"    // L0 holds too many tables
-	ReasonSize       = "size"       // a level is above its target
-	ReasonRuns       = "runs"       // too many sorted runs lie over one another
-	ReasonSpace      = "space"      // what lies above the last level may hide too much of it
-	ReasonManual     = "manual"     // somebody asked
-	ReasonTombstones = "tombstones" // a table is mostly deletions
-	ReasonSnapshot   = "snapshot"   // a table holds what only closed snapshots saw
-	ReasonExpired    = "expired"    // a table holds values whose life has ended
-	ReasonMarked     = "marked"     // RocksDB marked the table
-	ReasonBlobGC     = "values"     // blob files are mostly garbage, or may be
-	ReasonFlush      = "flush"      // a memtable, not a plan
+	ReasonL0         = "l0files"    // L0 has too many tables
+	ReasonSize       = "size"       // a level exceeds its target size
+	ReasonRuns       = "runs"       // too many sorted runs overlap
+	ReasonSpace      = "space"      // the tree is too large relative to its last level
+	ReasonManual     = "manual"     // the user requested the compaction
+	ReasonTombstones = "tombstones" // a table is mostly deletions, or has range tombstones
+	ReasonSnapshot   = "snapshot"   // a table holds versions that only closed snapshots needed
+	ReasonExpired    = "expired"    // a table holds expired values, or has no live entries
+	ReasonMarked     = "marked"     // RocksDB marked the table for compaction
+	ReasonBlobGC     = "values"     // blob files hold, or may hold, too much garbage
+	ReasonFlush      = "flush"      // a memtable flush; never set in a Plan
 )
 
-// Plan is one compaction: merge the tables of Inputs into Output. Inputs are in ascending order
-// of level; the tables of L0 are newest first, those of other levels ascend by key.
+// Plan describes one compaction, which merges the tables of Inputs into the level Output. Inputs is
+// in ascending order of level. L0 tables are listed newest first, and the tables of other levels
+// are in key order.
 type Plan struct {
 	Inputs []Input
 	Output int
 	Reason string
-	// Grandparents are the tables one level below Output that the plan overlaps; outputs are
-	// cut so that none overlaps too many of them.
+	// Grandparents are the tables below Output that the plan overlaps, in key order. The compaction
+	// splits its output so that no table overlaps too many of them.
 	Grandparents []*manifest.Table
-	// Align says that outputs end where grandparents begin, even at the price of being up to
-	// twice the target size, so that tables that lie over one another share their boundaries.
+	// Align makes output tables end where grandparents begin, even if they grow to twice the target
+	// size. Overlapping tables in different levels then share their boundaries.
 	Align bool
-	// RelocateBlobs are the blob files whose values go to new ones where the inputs refer to them.
+	// RelocateBlobs is the set of blob files being garbage collected. The compaction copies every
+	// value that its output references in these files to a new blob file.
 	RelocateBlobs map[uint64]bool
-	// TrivialMove says that the inputs, all of one level, go to Output as they are.
+	// TrivialMove is true if the inputs, which are all in one level, move to Output without being
+	// rewritten.
 	TrivialMove bool
-	// Final says of a manual plan that the data is in its last place after it.
+	// Final is true for the last step of a manual compaction. No deeper level holds data.
 	Final bool
 }
 
-// Input is the part of a plan that comes from one level.
+// Input is the set of tables that a plan takes from one level.
 type Input struct {
 	Level  int
 	Tables []*manifest.Table
 }
 
-// Bytes is the total size of the inputs.
+// Bytes returns the total size of the input tables.
 func (p *Plan) Bytes() int64 {
 	var n int64
 	for _, in := range p.Inputs {
@@ -156,7 +174,7 @@ func (p *Plan) Bytes() int64 {
 	return n
 }
 
-// String draws the plan: L0[a..c] + L1[b..d] -> L1.
+// String formats the plan like "L0[a..c] + L1[b..d] -> L1".
 func (p *Plan) String() string {
 	var b strings.Builder
 	for i, in := range p.Inputs {
@@ -172,59 +190,69 @@ func (p *Plan) String() string {
 	return b.String()
 }
 
-// Limiter slows flushes and compactions down. Wait returns when the work may go on and n more bytes, 0 or more, may be
-// written, or with an error when ctx ends. It is called for every 64 KiB that are read, by several goroutines.
+// Limiter limits the rate of flushes and compactions. Wait is called with the number of bytes
+// written since the previous call, which may be 0. It blocks until the work may continue, or
+// returns an error if ctx is done. Each merge calls Wait about once per 64 KiB of input, and
+// several goroutines may call it concurrently.
 type Limiter interface {
 	Wait(ctx context.Context, n int) error
 }
 
-// Env is what Run and Flush need of the database around them. It is read only.
+// Env provides the files, settings and callbacks that Run and Flush need from the database. They do
+// not modify it.
 type Env struct {
 	FS         vfs.FS
 	Dir        string
-	NewFileNum func() uint64
-	// OpenTable returns a reader of t and a function that gives it back.
+	NewFileNum func() uint64 // allocates the number of an output file
+	// OpenTable returns a reader for t and a function that releases the reader.
 	OpenTable func(t *manifest.Table) (*sstable.Reader, func(), error)
-	// OpenBlob does the same for a blob file. It is used for Plan.MoveValues.
+	// OpenBlob is like OpenTable, for a blob file. It is needed only for Plan.RelocateBlobs.
 	OpenBlob func(num uint64) (*blob.Reader, func(), error)
-	// WriterOptions returns the options for tables of a level. FileNumber and CreationTime are
-	// filled in by the caller.
+	// WriterOptions returns the options for output tables in a level. Run and Flush set FileNumber
+	// and CreationTime themselves.
 	WriterOptions   func(outputLevel int) sstable.WriterOptions
-	TargetFileBytes int64 // 0 = 32 MiB
-	// Subcompactions is into how many ranges Run may divide a plan, to merge them at the same time: then
-	// every function here is called by several goroutines. Each takes the buffers of a run. 0 = 1.
+	TargetFileBytes int64 // target size of an output table; the default is 32 MiB
+	// Subcompactions is the maximum number of key ranges that Run merges concurrently for one plan.
+	// Each range needs as many buffers as a whole compaction. If it is greater than 1, every
+	// function in Env must be safe for concurrent use. The default is 1.
 	Subcompactions int
-	// MinBlobSize is the length in bytes from which a plain value goes to a blob file, in
-	// ValueCompression where that helps; 0 = none does. A blob file ends at ValueFileBytes.
+	// MinBlobSize is the length in bytes at which a value without a TTL is written to a blob file.
+	// If it is 0, no values are separated. A value is compressed with BlobCompression if that saves
+	// enough space. A blob file is closed when it reaches BlobFileBytes.
 	MinBlobSize     int64
 	BlobCompression block.Compression
-	BlobFileBytes   int64 // 0 = 256 MiB
-	// Cache gives the memory for compressing large values; nil = the Go heap does.
+	BlobFileBytes   int64 // the default is 256 MiB
+	// Cache supplies the buffers for compressing large values. If it is nil, they come from the Go
+	// heap.
 	Cache *cache.Cache
-	// PrepopulateCache is shown each data block that is written, uncompressed and valid until it returns. It may put it into Cache, where the blocks of
-	// outputs that are given up are evicted. nil = nobody is.
+	// PrepopulateCache, if not nil, is called with the uncompressed contents of each data block
+	// that is written, and may insert the block into Cache. The slice is valid only during the
+	// call. If an output is discarded, its blocks are evicted from Cache.
 	PrepopulateCache func(cache.Key, []byte)
-	// Snapshots are the sequence numbers that readers hold, ascending, as of a moment when all
-	// entries of the inputs are visible: readers that come later see the newest of each key.
+	// Snapshots holds the sequence numbers of the open snapshots in ascending order. The caller
+	// must collect them after all input entries have become visible, so that any later snapshot
+	// needs only the newest version of each key.
 	Snapshots []uint64
-	NowMillis uint64 // Unix time that decides what has expired
-	// Version is the one that the plan was picked from, and which its caller holds.
+	NowMillis uint64 // current Unix time in milliseconds, for TTL expiry
+	// Version is the version from which the plan was picked. The caller holds a reference to it.
 	Version *manifest.Version
-	// Wrote, when not nil, hears how many bytes went to the device, in several calls for each
-	// output and also for outputs that are then given up.
+	// OnTableWrite, if not nil, is called with the number of bytes written to table files. It may
+	// be called several times per output, and also for outputs that are later discarded.
 	OnTableWrite func(level int, reason string, bytes int64)
-	// OnBlobWrite does the same for blob files, when not nil.
+	// OnBlobWrite is like OnTableWrite, for blob files.
 	OnBlobWrite func(reason string, bytes int64)
-	// Read, when not nil, hears every now and then how many point entries were read since the last
-	// call: how far the work has got.
+	// OnProgress, if not nil, is called periodically with the number of point entries read since
+	// the previous call.
 	OnProgress func(entries uint64)
 
-	Limiter Limiter // nil = no limit
+	// Limiter and Logger are optional.
+	Limiter Limiter
 	Logger  *slog.Logger
 }
 
-// wait returns when n bytes more may be written. It notices cancellation, and lets those run that wait for the processor:
-// else they would wait until the scheduler takes it away, 10 ms.
+// wait reports n written bytes to the limiter and blocks until the work may continue. It returns an
+// error if ctx is done. It also yields the processor, because runnable goroutines would otherwise
+// wait up to 10 ms for the scheduler to preempt the compaction.
 func (env *Env) wait(ctx context.Context, n int64) error {
 	runtime.Gosched()
 	if env.Limiter != nil {
@@ -242,18 +270,19 @@ func (env *Env) targetFileBytes() int64 {
 	return Options{}.withDefaults().TargetFileBytes
 }
 
-// Result is what Run or Flush did. In always equals Out + Dropped.Total(); both count point
-// entries, not range tombstones.
+// Result describes a completed compaction or flush. In always equals Out + Dropped.Total(). These
+// counts include point entries only, not range tombstones.
 type Result struct {
 	Edit                    *manifest.Edit
 	In, Out                 uint64
 	Dropped                 Dropped
-	BytesRead, BytesWritten int64 // sizes of the input and of the output tables
-	BlocksReused            int   // data blocks that were written as they had been read
-	BlobBytesRelocated      int64 // bytes of values that went from one blob file to another
+	BytesRead, BytesWritten int64 // total sizes of the tables read and written
+	BlocksReused            int   // data blocks written without being recompressed
+	BlobBytesRelocated      int64 // bytes of values copied from one blob file to another
 	BlobBytesWritten        int64 // bytes of records in new blob files
 	Tables                  []*manifest.Table
-	// Dead are the records that lost their last reference, by blob file: of each file that is
-	// WorthHoles, all that Edit counts as new garbage. They are dead once Edit is in effect.
+	// Dead maps a blob file number to the records that lost their last reference. It covers all new
+	// garbage in Edit for the files that satisfy ShouldPunchHoles, and omits other files. The
+	// records are dead only once Edit is installed.
 	Dead map[uint64]*blob.Dead
 }

@@ -6,14 +6,18 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// ReasonIngest is that of the plans of PlaceIngested.
+// ReasonIngest is the Reason of the plans that PlaceIngested returns.
 const ReasonIngest = "ingest"
 
-// PlaceIngested says where tables from outside go, each as a plan that has its place as Output
-// and, from L1 on, must be reserved. A table is newer than everything in v and than the tables
-// before it. It goes as deep as it can: above whatever it overlaps, and to no place that busy
-// holds. busy is what was held before v became current, so that what has been given back since
-// is in v.
+// PlaceIngested chooses a level for each ingested table. It returns one plan per table, with the
+// chosen level as Output. The caller must reserve each plan whose Output is not L0.
+//
+// Each table counts as newer than all of v and than the tables before it in the slice. It is placed
+// in the deepest level that is above all overlapping data and in which busy does not reserve its
+// key range.
+//
+// The caller must clone busy before it loads v. A compaction that finishes in between then appears
+// in at least one of the two.
 func PlaceIngested(v *manifest.Version, busy *Reservations, tables []*manifest.Table) []*Plan {
 	plans := make([]*Plan, 0, len(tables))
 	for _, t := range tables {
@@ -22,7 +26,7 @@ func PlaceIngested(v *manifest.Version, busy *Reservations, tables []*manifest.T
 			if overlapsLevel(v, plans, level, rangeOf(t)) {
 				break
 			}
-			if level > 0 && !busy.busy(level, t) {
+			if level > 0 && !busy.isReserved(level, t) {
 				output = level
 			}
 		}
@@ -31,7 +35,8 @@ func PlaceIngested(v *manifest.Version, busy *Reservations, tables []*manifest.T
 	return plans
 }
 
-// overlapsLevel reports whether a table of the level, or one that placed puts there, meets keys.
+// overlapsLevel reports whether keys overlaps a table in level, including the ingested tables that
+// placed has already assigned to that level.
 func overlapsLevel(v *manifest.Version, placed []*Plan, level int, keys keyRange) bool {
 	meets := func(t *manifest.Table) bool { return rangeOf(t).overlaps(keys) }
 	if slices.ContainsFunc(placed, func(p *Plan) bool { return p.Output == level && meets(p.Inputs[0].Tables[0]) }) {
@@ -44,7 +49,7 @@ func overlapsLevel(v *manifest.Version, placed []*Plan, level int, keys keyRange
 	return i < j
 }
 
-// Clone returns a copy that holds what r holds now.
+// Clone returns a snapshot of the current reservations.
 func (r *Reservations) Clone() *Reservations {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -11,21 +11,20 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// inputs is what a plan reads, and how many entries its tables claim to hold. Several readings
-// may share it.
+// inputs holds the state that all subcompactions of a plan share about its input tables.
 type inputs struct {
 	env        *Env
 	plan       *Plan
-	tombstones rangedel.List // of all tables, each within the bounds of its table
-	unread     unread
+	tombstones rangedel.List // range tombstones of all tables, truncated to each table's bounds
+	skipped    droppedInputs
 
-	mu      sync.Mutex        // guards the fields below
-	claimed map[uint64]uint64 // by table that was opened: point entries, by its properties
-	unknown bool              // some table does not say
+	mu       sync.Mutex        // guards the fields below
+	expected map[uint64]uint64 // table number -> point entries according to the table's properties
+	unknown  bool              // some opened table has no usable entry count
 }
 
-func newInputs(env *Env, plan *Plan, older *beneath) (*inputs, error) {
-	in := &inputs{env: env, plan: plan, claimed: make(map[uint64]uint64)}
+func newInputs(env *Env, plan *Plan, elision *tombstoneElision) (*inputs, error) {
+	in := &inputs{env: env, plan: plan, expected: make(map[uint64]uint64)}
 	var lists []rangedel.List
 	for _, input := range plan.Inputs {
 		for _, t := range input.Tables {
@@ -37,14 +36,14 @@ func newInputs(env *Env, plan *Plan, older *beneath) (*inputs, error) {
 		}
 	}
 	in.tombstones = rangedel.Merge(lists...)
-	in.unread = findUnread(env, plan, older, in.tombstones)
+	in.skipped = findDroppedInputs(env, plan, elision, in.tombstones)
 	return in, nil
 }
 
-// rangeDels opens t only where it may have range tombstones.
+// rangeDels returns the range tombstones of t. It opens t only if the table may have any.
 func (in *inputs) rangeDels(t *manifest.Table) (rangedel.List, error) {
 	if t.Stats.Known && t.Stats.RangeDeletes == 0 {
-		return nil, nil // openTable checks it
+		return nil, nil // recordExpected checks this if the table is opened
 	}
 	r, release, err := in.env.OpenTable(t)
 	if err != nil {
@@ -54,48 +53,49 @@ func (in *inputs) rangeDels(t *manifest.Table) (rangedel.List, error) {
 	return r.RangeDels().TruncateToBounds(t.Smallest, t.Largest), nil
 }
 
-// claim notes what an open table says that it holds.
-func (in *inputs) claim(t *manifest.Table, r *sstable.Reader) error {
+// recordExpected records the number of point entries that the properties of an opened table
+// declare. It also checks that the table's statistics do not omit range tombstones.
+func (in *inputs) recordExpected(t *manifest.Table, r *sstable.Reader) error {
 	p := r.Properties()
 	if t.Stats.Known && t.Stats.RangeDeletes == 0 && len(r.RangeDels()) > 0 {
-		return fmt.Errorf("table %06d has range tombstones that its statistics do not count", t.Num)
+		return fmt.Errorf("table %06d has range tombstones, but its statistics report none", t.Num)
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if p.NumEntries == 0 || p.NumRangeDeletions > p.NumEntries {
 		in.unknown = true
 	} else {
-		in.claimed[t.Num] = p.NumEntries - p.NumRangeDeletions
+		in.expected[t.Num] = p.NumEntries - p.NumRangeDeletions
 	}
 	return nil
 }
 
-// verify compares what was read with what the tables claim to hold.
+// verify checks that the number of entries read matches the counts in the tables' properties.
 func (in *inputs) verify(read uint64) error {
-	var claimed uint64
-	for _, n := range in.claimed {
-		claimed += n
+	var expected uint64
+	for _, n := range in.expected {
+		expected += n
 	}
-	if !in.unknown && read != claimed {
-		return fmt.Errorf("%d entries read, but the input tables hold %d", read, claimed)
+	if !in.unknown && read != expected {
+		return fmt.Errorf("read %d entries, but the properties of the input tables declare %d", read, expected)
 	}
 	return nil
 }
 
-// reading reads the inputs' entries in a range of user keys: the tables of L0 side by side, those
-// of a deeper level one after the other.
-type reading struct {
+// inputReader reads the input entries of one subcompaction. It opens all L0 tables at once, and the
+// tables of each deeper level one at a time.
+type inputReader struct {
 	in    *inputs
 	keys  keyRange
-	reuse *reuse // nil: none
+	reuse *blockReuser // nil if blocks are not reused
 
 	merged   iterator.Iterator
-	releases []func() // readers that are open until close
+	releases []func() // functions that release the open table readers
 }
 
-// open returns the merge of all entries. It stands before the range and goes on behind it. On an
-// error close is still to be called.
-func (r *reading) open() (iterator.Iterator, error) {
+// open returns an unpositioned iterator that merges all inputs. The iterator may return keys
+// outside r.keys. The caller must call close even if open fails.
+func (r *inputReader) open() (iterator.Iterator, error) {
 	var its []iterator.Iterator
 	for _, input := range r.in.plan.Inputs {
 		tables := r.tables(input)
@@ -121,23 +121,24 @@ func (r *reading) open() (iterator.Iterator, error) {
 	return r.merged, nil
 }
 
-// tables are those of an input that are read here.
-func (r *reading) tables(input Input) (out []*manifest.Table) {
+// tables returns the tables of input that this reader has to read.
+func (r *inputReader) tables(input Input) (out []*manifest.Table) {
 	for _, t := range input.Tables {
-		if !r.in.unread.tables[t.Num] && rangeOf(t).overlaps(r.keys) {
+		if !r.in.skipped.tables[t.Num] && rangeOf(t).overlaps(r.keys) {
 			out = append(out, t)
 		}
 	}
 	return out
 }
 
-// openLevel walks the tables of a sorted level with one of them open at a time.
-func (r *reading) openLevel(tables []*manifest.Table, reusable bool) iterator.Iterator {
+// openLevel returns an iterator over the tables of a sorted level that keeps one table open at a
+// time.
+func (r *inputReader) openLevel(tables []*manifest.Table, reusable bool) iterator.Iterator {
 	at := len(r.releases)
 	r.releases = append(r.releases, func() {})
 	bounds := func(i int) (smallest, largest ikey.Key) { return tables[i].Smallest, tables[i].Largest }
 	return iterator.NewConcat(len(tables), bounds, func(i int) (iterator.Iterator, error) {
-		// The part before has been closed, so its reader can go.
+		// The previous table's iterator is closed, so release its reader.
 		r.releases[at]()
 		r.releases[at] = func() {}
 		it, release, err := r.openTable(tables[i], reusable)
@@ -148,25 +149,26 @@ func (r *reading) openLevel(tables []*manifest.Table, reusable bool) iterator.It
 	})
 }
 
-// openTable opens t. Where it is of the output level, blocks of it may be used again.
-func (r *reading) openTable(t *manifest.Table, reusable bool) (iterator.Iterator, func(), error) {
+// openTable returns an iterator over t and a function that releases its reader. reusable is true
+// for tables in the output level, whose compressed blocks the output may reuse.
+func (r *inputReader) openTable(t *manifest.Table, reusable bool) (iterator.Iterator, func(), error) {
 	table, release, err := r.in.env.OpenTable(t)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := r.in.claim(t, table); err != nil {
+	if err := r.in.recordExpected(t, table); err != nil {
 		release()
 		return nil, nil, err
 	}
 	o := sstable.IterOptions{Compaction: true, Upper: r.keys.hi}
 	if r.reuse != nil && reusable {
-		o.OnBlock = r.reuse.note
+		o.OnBlock = r.reuse.observe
 	}
 	return table.NewIterator(o), release, nil
 }
 
-// close closes the iterators, then gives the readers back.
-func (r *reading) close() error {
+// close closes the iterators and then releases the table readers. It is idempotent.
+func (r *inputReader) close() error {
 	var err error
 	if r.merged != nil {
 		err = r.merged.Close()

@@ -9,22 +9,22 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// keyRange is a range of user keys: [lo, hi], or [lo, hi) where the bound is the exclusive end
-// of a range tombstone. nil lo and unbounded hi are open ends.
+// keyRange is a range of user keys. It is [lo, hi], or [lo, hi) if hi is the exclusive end of a
+// range tombstone or of a subcompaction. A nil lo means that there is no lower bound.
 type keyRange struct {
 	lo, hi      []byte
 	hiExclusive bool
-	hiOpen      bool // no upper end; hi is unused
+	hiOpen      bool // there is no upper bound, and hi is unused
 }
 
 func rangeOf(t *manifest.Table) keyRange {
 	return keyRange{lo: t.Smallest.User, hi: t.Largest.User, hiExclusive: t.Largest.IsExclusiveBound()}
 }
 
-// userRange makes the range of a caller's bounds: both inclusive, nil = open.
+// userRange returns the inclusive range [lo, hi]. A nil bound means that the side is unbounded.
 func userRange(lo, hi []byte) keyRange { return keyRange{lo: lo, hi: hi, hiOpen: hi == nil} }
 
-// rangeOfAll is the smallest range that holds all tables; there must be one.
+// rangeOfAll returns the smallest range that contains all tables. tables must not be empty.
 func rangeOfAll(tables []*manifest.Table) keyRange {
 	r := rangeOf(tables[0])
 	for _, t := range tables[1:] {
@@ -33,7 +33,7 @@ func rangeOfAll(tables []*manifest.Table) keyRange {
 	return r
 }
 
-// endsBefore reports whether all of r lies below user.
+// endsBefore reports whether every key in r is less than user.
 func (r keyRange) endsBefore(user []byte) bool {
 	if r.hiOpen {
 		return false
@@ -61,7 +61,7 @@ func (r keyRange) union(o keyRange) keyRange {
 	return r
 }
 
-// String draws the range: [a..c], [a..c) or [a..).
+// String formats the range like "[a..c]", "[a..c)" or "[a..)".
 func (r keyRange) String() string {
 	switch {
 	case r.hiOpen:
@@ -72,8 +72,8 @@ func (r keyRange) String() string {
 	return fmt.Sprintf("[%s..%s]", r.lo, r.hi)
 }
 
-// overlapping returns the tables of a sorted, disjoint level that overlap r, as indexes
-// [i, j), widened to a clean cut.
+// overlapping returns the index range [i, j) of the tables in a sorted level that overlap r,
+// expanded by cleanCut.
 func overlapping(level []*manifest.Table, r keyRange) (i, j int) {
 	i = sort.Search(len(level), func(i int) bool { return !rangeOf(level[i]).endsBefore(r.lo) })
 	j = i
@@ -83,8 +83,9 @@ func overlapping(level []*manifest.Table, r keyRange) (i, j int) {
 	return cleanCut(level, i, j)
 }
 
-// cleanCut widens [i, j) until no user key lies both inside and outside of it. Our own tables
-// never share a user key; RocksDB's may, where a key has several versions.
+// cleanCut expands [i, j) until no user key appears in tables both inside and outside it. Cambium
+// never splits a user key across the tables of a level, but RocksDB may split the versions of a
+// key.
 func cleanCut(level []*manifest.Table, i, j int) (int, int) {
 	if i == j {
 		return i, j
@@ -98,8 +99,7 @@ func cleanCut(level []*manifest.Table, i, j int) (int, int) {
 	return i, j
 }
 
-// overlappingL0 returns the tables of L0 that overlap r, directly or through one another, in
-// L0's order (newest first). It widens r to what they hold.
+// overlappingL0 returns the L0 tables that overlap r, directly or transitively, newest first.
 func overlappingL0(l0 []*manifest.Table, r keyRange) []*manifest.Table {
 	in := make([]bool, len(l0))
 	for grown := true; grown; {
@@ -120,7 +120,7 @@ func overlappingL0(l0 []*manifest.Table, r keyRange) []*manifest.Table {
 	return out
 }
 
-// disjoint reports whether no two of the tables overlap, in whatever order they come.
+// disjoint reports whether no two tables overlap. The tables may be in any order.
 func disjoint(tables []*manifest.Table) bool {
 	byKey := slices.Clone(tables)
 	slices.SortFunc(byKey, func(a, b *manifest.Table) int { return bytes.Compare(a.Smallest.User, b.Smallest.User) })

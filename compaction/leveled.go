@@ -10,32 +10,33 @@ import (
 
 const (
 	bottom = manifest.NumLevels - 1
-	// minStep is the least factor between the sizes of two levels.
-	minStep = 3
-	// maxInputBytes limits, in multiples of the target file size, how far a plan is widened
-	// beyond what it must hold.
-	maxInputBytes = 25
-	// urgentL0 is the L0 score from which L0 goes first, however full the levels below are.
+	// minLevelRatio is the minimum ratio between the target sizes of adjacent levels.
+	minLevelRatio = 3
+	// maxInputFiles limits the input size up to which a plan is expanded with optional tables, as a
+	// multiple of the target file size.
+	maxInputFiles = 25
+	// urgentL0 is the L0 score at which L0 is compacted first, regardless of the other levels.
 	urgentL0 = 3
 )
 
-// leveled keeps one sorted run in each level below L0. The last level is always the bottom one,
-// and the levels above are sized backwards from what it holds (the idea is RocksDB's
-// level_compaction_dynamic_level_bytes): the base level, to which L0 goes, is the deepest one
-// that keeps every step within Ratio. So nearly all data is in one level whatever the size of
-// the database, and a level that this leaves above the base empties downwards.
+// leveled is the policy that keeps one sorted run in each level below L0. As with RocksDB's
+// level_compaction_dynamic_level_bytes, the tree fills from the bottom level up, and the targets of
+// the upper levels are derived from the size of the largest level. L0 is compacted into the base
+// level, which is the deepest level that keeps the ratio between adjacent levels within
+// Options.Ratio. Most data is therefore in one level, at any database size. A non-empty level above
+// the base level is compacted down until it is empty.
 type leveled struct{ o Options }
 
 // NewLeveled returns the leveled policy.
 func NewLeveled(o Options) Policy { return &leveled{o.withDefaults()} }
 
-// shape is what the levels should look like, derived from what they hold.
+// shape holds the current and target sizes of the levels.
 type shape struct {
-	base  int // where L0 goes: the first level that is or may be filled
+	base  int // output level for L0: the first level that is non-empty or has a target
 	files [manifest.NumLevels]int
 	bytes [manifest.NumLevels]int64
-	// target is the size above which a level has work; 0 for one that must empty, and the
-	// largest number for the bottom.
+	// target is the size above which a level needs compaction. It is 0 for a level that should be
+	// empty, and math.MaxInt64 for the bottom level.
 	target [manifest.NumLevels]int64
 }
 
@@ -46,14 +47,14 @@ func (l *leveled) shapeOf(v *manifest.Version) shape {
 	}
 	largest := slices.Max(s.bytes[1:])
 
-	// The number of steps from the base to the bottom: as few as Ratio allows, and one less
-	// where that leaves levels too close in size to be worth a rewrite.
+	// Use the fewest levels between the base and the bottom that Ratio allows. Use one fewer if
+	// adjacent levels would be too similar in size to justify the extra rewrite.
 	growth := float64(largest) / float64(l.o.BaseBytes)
 	steps := 0
 	for steps < bottom-1 && growth > math.Pow(float64(l.o.Ratio), float64(steps)) {
 		steps++
 	}
-	if steps > 0 && math.Pow(growth, 1/float64(steps)) < minStep {
+	if steps > 0 && math.Pow(growth, 1/float64(steps)) < minLevelRatio {
 		steps--
 	}
 	want := bottom - steps
@@ -76,8 +77,8 @@ func (l *leveled) shapeOf(v *manifest.Version) shape {
 	return s
 }
 
-// next is the level below level to which its tables go: the first that is filled, or that is
-// part of the wanted shape.
+// next returns the output level for a compaction of level. It is the first deeper level that is
+// non-empty or has a target size.
 func (s *shape) next(level int) int {
 	for below := level + 1; below < bottom; below++ {
 		if s.files[below] > 0 || s.target[below] > 0 {
@@ -111,8 +112,8 @@ func (l *leveled) Scores(v *manifest.Version) []LevelScore {
 	return out
 }
 
-// Debt implements Policy: what each level holds too much travels down, and each step rewrites
-// it together with its share of the next level.
+// Debt implements Policy. It assumes that the excess bytes of each level move down, and that each
+// move rewrites them together with a proportional share of the next level.
 func (l *leveled) Debt(v *manifest.Version) int64 {
 	s := l.shapeOf(v)
 	var debt int64
@@ -145,7 +146,8 @@ func (l *leveled) Pick(v *manifest.Version, busy *Reservations) *Plan {
 		if score < 1 {
 			continue
 		}
-		// Filling a level that is itself too full would rewrite what must move on anyway.
+		// Lower the priority if the output level is itself over its target. A compaction into it
+		// would rewrite data that has to move down anyway.
 		priority := score / max(1, l.score(&s, l.outputOf(&s, level)))
 		if level == 0 && score >= urgentL0 {
 			priority = math.Inf(1)
@@ -168,7 +170,7 @@ func (l *leveled) Pick(v *manifest.Version, busy *Reservations) *Plan {
 		} else {
 			plan = l.pickSize(v, &s, c.level, busy)
 		}
-		if plan != nil && busy.free(plan) {
+		if plan != nil && busy.canReserve(plan) {
 			return plan
 		}
 	}
@@ -182,46 +184,49 @@ func (l *leveled) outputOf(s *shape, level int) int {
 	return s.next(level)
 }
 
-// pickL0 takes all of L0: a part of it would leave tables that overlap what it wrote.
+// pickL0 returns a plan that compacts all of L0. Compacting only a part would leave L0 tables that
+// overlap the new output.
 func (l *leveled) pickL0(v *manifest.Version, s *shape) *Plan {
-	if plan := moveOf(v, Input{0, v.Levels[0]}, s.base, ReasonL0, l.o.TargetFileBytes); plan != nil {
+	if plan := planTrivialMove(v, Input{0, v.Levels[0]}, s.base, ReasonL0, l.o.TargetFileBytes); plan != nil {
 		return plan
 	}
 	return newPlan(v, Input{0, v.Levels[0]}, s.base, ReasonL0)
 }
 
-// pickSize takes the table of level whose rewrite moves the most bytes for its cost.
+// pickSize returns a plan for the unreserved table in level that overlaps the fewest bytes in the
+// output level, relative to its own size.
 func (l *leveled) pickSize(v *manifest.Version, s *shape, level int, busy *Reservations) *Plan {
 	tables, below := v.Levels[level], v.Levels[s.next(level)]
 	type candidate struct {
 		at   int
-		cost float64 // bytes rewritten in the next level for each byte moved
+		cost float64 // bytes rewritten in the output level per byte moved down
 	}
 	order := make([]candidate, 0, len(tables))
 	for i, t := range tables {
-		if busy.busy(level, t) {
+		if busy.isReserved(level, t) {
 			continue
 		}
 		first, end := overlapping(below, rangeOf(t))
-		order = append(order, candidate{i, float64(totalBytes(below[first:end])) / weight(t)})
+		order = append(order, candidate{i, float64(totalBytes(below[first:end])) / compensatedSize(t)})
 	}
 	sort.SliceStable(order, func(i, j int) bool { return order[i].cost < order[j].cost })
 	for _, c := range order {
 		i, j := cleanCut(tables, c.at, c.at+1)
-		plan := moveOf(v, Input{level, tables[i:j]}, s.next(level), ReasonSize, l.o.TargetFileBytes)
+		plan := planTrivialMove(v, Input{level, tables[i:j]}, s.next(level), ReasonSize, l.o.TargetFileBytes)
 		if plan == nil {
 			plan = newPlan(v, Input{level, tables[i:j]}, s.next(level), ReasonSize)
-			widen(v, plan, level, i, j, maxInputBytes*l.o.TargetFileBytes)
+			expandInputs(v, plan, level, i, j, maxInputFiles*l.o.TargetFileBytes)
 		}
-		if busy.free(plan) {
+		if busy.canReserve(plan) {
 			return plan
 		}
 	}
 	return nil
 }
 
-// weight is a table's size in bytes, raised by the deletions it holds: they free space below.
-func weight(t *manifest.Table) float64 {
+// compensatedSize returns the size of t in bytes, increased by its share of deletions, because
+// compacting deletions frees space in deeper levels.
+func compensatedSize(t *manifest.Table) float64 {
 	w := float64(max(t.Size, 1))
 	if t.Stats.Known && t.Stats.Entries > 0 {
 		w *= 1 + float64(t.Stats.Deletes)/float64(t.Stats.Entries)

@@ -13,85 +13,87 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// merge is the loop that Run and Flush share: it writes what survives of a range of user keys.
+// merge is the main loop of Run and Flush. It reads one range of user keys and writes the entries
+// that must be kept.
 type merge struct {
-	env       *Env
-	survivors survivors
-	spans     rangedel.List // tombstones to write
-	cutter    *cutter       // nil: one output
-	outputs   outputs
-	values    values
+	env      *Env
+	iter     compactionIter
+	spans    rangedel.List   // range tombstones to write
+	splitter *outputSplitter // nil if there is only one output
+	outputs  outputWriter
+	blobs    valueSeparator
 
-	entries uint64 // point entries read
-	lower   []byte // where the key range of the current output begins; nil: open
-	upper   []byte // where the range of the merge ends, exclusively; nil: open
-	last    []byte // the user key before, in memory that is used again
-	started bool   // last is set
-	unpaced int    // bytes and entries since the last pace
-	told    uint64 // of entries, those that Env.Read has heard of
-	moved   int64  // bytes of values that went from one blob file to another
-	lost    map[uint64]*lost
+	entries        uint64 // point entries read
+	lower          []byte // start of the current output's key range; nil if unbounded
+	upper          []byte // exclusive end of the merge's key range; nil if unbounded
+	last           []byte // previous user key, in a reused buffer
+	started        bool   // last is valid
+	unpaced        int    // work since the last call to pace, in bytes
+	reported       uint64 // entries already reported to Env.OnProgress
+	relocatedBytes int64  // bytes of values copied from one blob file to another
+	garbage        map[uint64]*blobGarbage
 }
 
-// lost is what a blob file has lost in a merge.
-type lost struct {
+// blobGarbage accumulates the garbage that a merge creates in one blob file.
+type blobGarbage struct {
 	manifest.BlobGarbage
-	dead *blob.Dead // nil: the file is not worth holes
+	dead *blob.Dead // nil unless ShouldPunchHoles is true for the file
 }
 
-// paceBytes is how much a run reads between two looks at its context and its limiter; an entry
-// counts entryCost besides its bytes, so that many small ones do not put it off.
+// A merge checks its context and its limiter after every paceBytes of input. Each entry counts as
+// entryCost bytes in addition to its size, so that many tiny entries do not delay the check.
 const (
 	paceBytes = 64 << 10
 	entryCost = 32
 )
 
-// run merges what it holds. The outputs are durable when it returns, but not their names. After an
-// error, of this merge or of one beside it, discard is to be called.
+// run merges the entries that the iterator returns. On success, the contents of the outputs are
+// durable, but their directory entries are not. If this merge or another subcompaction of the same
+// plan fails, the caller must call discard.
 func (m *merge) run(ctx context.Context, it iterator.Iterator) error {
 	if err := context.Cause(ctx); err != nil {
 		return err
 	}
-	for ok := m.begin(it); ok; ok = it.Next() {
+	for ok := m.seekStart(it); ok; ok = it.Next() {
 		key := it.Key()
 		if m.upper != nil && bytes.Compare(key.User, m.upper) >= 0 {
 			break
 		}
-		if err := m.entry(ctx, key, it.Value()); err != nil {
+		if err := m.processEntry(ctx, key, it.Value()); err != nil {
 			return err
 		}
 	}
 	if err := it.Err(); err != nil {
 		return err
 	}
-	if err := m.cutBefore(ctx, nil, true); err != nil {
+	if err := m.splitBefore(ctx, nil, true); err != nil {
 		return err
 	}
 	if err := m.outputs.finish(ctx, m.spans.Truncate(m.lower, m.upper)); err != nil {
 		return err
 	}
-	if err := m.values.finish(); err != nil {
+	if err := m.blobs.finish(); err != nil {
 		return err
 	}
 	return m.pace(ctx)
 }
 
-// begin puts it on the first entry of the range.
-func (m *merge) begin(it iterator.Iterator) bool {
+// seekStart positions the iterator on the first entry of the merge's key range.
+func (m *merge) seekStart(it iterator.Iterator) bool {
 	if m.lower == nil {
 		return it.First()
 	}
 	return it.SeekGE(ikey.Seek(m.lower, ikey.MaxSeq))
 }
 
-// discard removes every file that was made.
+// discard removes every file that the merge created.
 func (m *merge) discard() {
 	m.outputs.discard()
-	m.values.discard(m.outputs.complain)
+	m.blobs.discard(m.outputs.logCleanupError)
 }
 
-// entry takes one entry of the merge to its end: dropped or written.
-func (m *merge) entry(ctx context.Context, key ikey.Key, value []byte) error {
+// processEntry drops one input entry or writes it to the output.
+func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) error {
 	m.entries++
 	if m.unpaced += entryCost + len(key.User) + len(value); m.unpaced >= paceBytes {
 		m.unpaced = 0
@@ -101,12 +103,12 @@ func (m *merge) entry(ctx context.Context, key ikey.Key, value []byte) error {
 	}
 	if !m.started || !bytes.Equal(key.User, m.last) {
 		m.last, m.started = append(m.last[:0], key.User...), true
-		if err := m.cutBefore(ctx, key.User, false); err != nil {
+		if err := m.splitBefore(ctx, key.User, false); err != nil {
 			return err
 		}
-		m.survivors.startKey(key.User)
+		m.iter.startKey(key.User)
 	}
-	out, outValue, keep, err := m.survivors.next(key, value)
+	out, outValue, keep, err := m.iter.next(key, value)
 	if err != nil {
 		return err
 	}
@@ -118,57 +120,58 @@ func (m *merge) entry(ctx context.Context, key ikey.Key, value []byte) error {
 	if !keep {
 		return nil
 	}
-	if out, outValue, err = m.place(ctx, out, outValue); err != nil {
+	if out, outValue, err = m.placeValue(ctx, out, outValue); err != nil {
 		return err
 	}
 	if err := m.outputs.add(out, outValue); err != nil {
 		return err
 	}
-	if m.survivors.expires {
-		m.outputs.noteExpiry(m.survivors.expiry)
+	if m.iter.expires {
+		m.outputs.noteExpiry(m.iter.expiry)
 	}
 	return nil
 }
 
-// cutBefore ends outputs as often as the cutter says so before user.
-func (m *merge) cutBefore(ctx context.Context, user []byte, end bool) error {
-	if m.cutter == nil {
+// splitBefore finishes the current output at each split key that the splitter returns for user.
+func (m *merge) splitBefore(ctx context.Context, user []byte, end bool) error {
+	if m.splitter == nil {
 		return nil
 	}
 	for {
-		cut, ok := m.cutter.next(user, end, m.outputs.size())
+		cut, ok := m.splitter.next(user, end, m.outputs.size())
 		if !ok {
 			return nil
 		}
-		// The cut aliases the iterator's key, and the next output needs it to its end.
+		// The split key may alias the iterator's key, and it must remain valid as the lower bound
+		// of the next output.
 		cut = bytes.Clone(cut)
 		if err := m.outputs.finish(ctx, m.spans.Truncate(m.lower, cut)); err != nil {
 			return err
 		}
 		if invariants.Enabled && len(m.outputs.tables) > 0 {
 			t := m.outputs.tables[len(m.outputs.tables)-1]
-			invariants.Check(rangeOf(t).endsBefore(cut), "output %s reaches past its end at %q", t, cut)
+			invariants.Check(rangeOf(t).endsBefore(cut), "compaction output %s extends past its split key %q", t, cut)
 		}
 		m.lower = cut
 	}
 }
 
-// countGarbage notes that a blob file has lost a reference. Bytes are counted as the file's
-// total is: header, key and value.
+// countGarbage records that the blob referenced by an entry has become garbage. Like a blob file's
+// total size, the count includes the record's header, key and value.
 func (m *merge) countGarbage(key ikey.Key, value []byte) error {
 	idx, err := blob.DecodeIndex(value)
 	if err != nil {
 		return fmt.Errorf("key %q at sequence %d: %w", key.User, key.Seq(), err)
 	}
-	g := m.lost[idx.File]
+	g := m.garbage[idx.File]
 	if g == nil {
-		if g = (&lost{BlobGarbage: manifest.BlobGarbage{Num: idx.File}}); ShouldPunchHoles(m.env.blobFile(idx.File)) {
+		if g = (&blobGarbage{BlobGarbage: manifest.BlobGarbage{Num: idx.File}}); ShouldPunchHoles(m.env.blobFile(idx.File)) {
 			g.dead = &blob.Dead{}
 		}
-		if m.lost == nil {
-			m.lost = make(map[uint64]*lost)
+		if m.garbage == nil {
+			m.garbage = make(map[uint64]*blobGarbage)
 		}
-		m.lost[idx.File] = g
+		m.garbage[idx.File] = g
 	}
 	g.Count++
 	g.Bytes += recordBytes(key, idx)
@@ -178,7 +181,7 @@ func (m *merge) countGarbage(key ikey.Key, value []byte) error {
 	return nil
 }
 
-// blobFile is what is known of a blob file, nil where the plan's version has none of that number.
+// blobFile returns the metadata of blob file num, or nil if env.Version does not contain it.
 func (env *Env) blobFile(num uint64) *manifest.Blob {
 	if env.Version == nil {
 		return nil

@@ -18,45 +18,44 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// output is one table being written.
+// output is one table that is being written.
 type output struct {
-	num       uint64
-	path      string
-	w         *sstable.Writer
-	device    atomic.Int64 // bytes written that nobody has been told about; added to by the writer's goroutine
-	raw       int64        // key and value bytes added
-	entries   uint64       // point entries added
-	deletes   uint64
-	rangeDels uint64
-	expiring  uint64
-	minExpiry int64
-	maxExpiry int64
-	blobRefs  map[uint64]*manifest.BlobRef
+	num        uint64
+	path       string
+	w          *sstable.Writer
+	unreported atomic.Int64 // bytes written but not yet reported; the file writer's goroutine adds to it
+	entries    uint64       // point entries added
+	deletes    uint64
+	rangeDels  uint64
+	expiring   uint64
+	minExpiry  int64
+	maxExpiry  int64
+	blobRefs   map[uint64]*manifest.BlobRef
 }
 
-// outputs writes the tables of one run and knows how to take them back.
-type outputs struct {
+// outputWriter writes the tables of one merge, and removes them if the merge fails.
+type outputWriter struct {
 	env          *Env
 	level        int
 	reason       string
-	ancestorTime uint64 // Unix seconds, for every table
-	reuse        *reuse // nil: none
+	ancestorTime uint64       // OldestAncestorTime of every output, in Unix seconds
+	reuse        *blockReuser // nil if blocks are not reused
 
 	cur     *output
-	paths   []string // of every file made, whether finished or not
+	paths   []string // all files created, including unfinished ones
 	tables  []*manifest.Table
-	entries uint64 // point entries in the finished tables, as their properties count them
+	entries uint64 // point entries in the finished tables, according to their properties
 }
 
-// add writes an entry to the current table, which it begins where there is none.
-func (o *outputs) add(key ikey.Key, value []byte) error {
+// add writes an entry to the current table. It starts a new table if none is open.
+func (o *outputWriter) add(key ikey.Key, value []byte) error {
 	if o.cur == nil {
 		if err := o.begin(); err != nil {
 			return err
 		}
 	}
 	c := o.cur
-	if o.reuse.begins(key) {
+	if o.reuse.startsBlock(key) {
 		if err := c.w.EndBlock(); err != nil {
 			return err
 		}
@@ -69,15 +68,14 @@ func (o *outputs) add(key ikey.Key, value []byte) error {
 		if err != nil {
 			return fmt.Errorf("key %q at sequence %d: %w", key.User, key.Seq(), err)
 		}
-		c.refer(key, idx)
+		c.addBlobRef(key, idx)
 	}
 	c.entries++
-	c.raw += int64(key.Len() + len(value))
 	return c.w.Add(key, value)
 }
 
-// refer counts a reference to a blob file.
-func (c *output) refer(key ikey.Key, idx blob.Index) {
+// addBlobRef counts one reference from the table to a blob file.
+func (c *output) addBlobRef(key ikey.Key, idx blob.Index) {
 	if c.blobRefs == nil {
 		c.blobRefs = make(map[uint64]*manifest.BlobRef)
 	}
@@ -90,13 +88,13 @@ func (c *output) refer(key ikey.Key, idx blob.Index) {
 	r.Bytes += recordBytes(key, idx)
 }
 
-// recordBytes is what a value takes of its blob file, as the manifest counts it.
+// recordBytes returns the size of a value's record in its blob file, as the manifest counts it.
 func recordBytes(key ikey.Key, idx blob.Index) uint64 {
 	return blob.RecordHeaderLen + uint64(len(key.User)) + idx.Size
 }
 
-// noteExpiry records the expiry of the entry that was added last.
-func (o *outputs) noteExpiry(millis int64) {
+// noteExpiry records the expiry time of the most recently added entry.
+func (o *outputWriter) noteExpiry(millis int64) {
 	c := o.cur
 	if c.expiring == 0 || millis < c.minExpiry {
 		c.minExpiry = millis
@@ -108,15 +106,15 @@ func (o *outputs) noteExpiry(millis int64) {
 	c.w.NoteExpiry(uint64(millis))
 }
 
-// size is what the current table has come to so far, 0 when it holds nothing.
-func (o *outputs) size() int64 {
+// size returns the estimated size of the current table, or 0 if no table is open.
+func (o *outputWriter) size() int64 {
 	if o.cur == nil {
 		return 0
 	}
 	return max(1, int64(o.cur.w.EstimatedSize()))
 }
 
-func (o *outputs) begin() error {
+func (o *outputWriter) begin() error {
 	c := &output{num: o.env.NewFileNum()}
 	c.path = filename.Path(o.env.Dir, filename.Table, c.num)
 	f, err := o.env.FS.Create(c.path, vfs.Direct)
@@ -124,7 +122,7 @@ func (o *outputs) begin() error {
 		return fmt.Errorf("create table: %w", err)
 	}
 	o.paths = append(o.paths, c.path)
-	sw := vfs.NewSequentialWriter(f, vfs.WriterOptions{OnWrite: func(n int) { c.device.Add(int64(n)) }})
+	sw := vfs.NewSequentialWriter(f, vfs.WriterOptions{OnWrite: func(n int) { c.unreported.Add(int64(n)) }})
 	opts := o.env.WriterOptions(o.level)
 	opts.FileNumber, opts.CreationTime = c.num, o.env.NowMillis/1000
 	if o.reuse != nil {
@@ -138,9 +136,9 @@ func (o *outputs) begin() error {
 	return nil
 }
 
-// finish completes the current table with tombstones, which may make a table of their own. With
-// neither entries nor tombstones there is no table.
-func (o *outputs) finish(ctx context.Context, tombstones rangedel.List) error {
+// finish adds the range tombstones to the current table and completes it. If no table is open, it
+// writes a table with only the tombstones, or does nothing if there are none.
+func (o *outputWriter) finish(ctx context.Context, tombstones rangedel.List) error {
 	if o.cur == nil && len(tombstones) > 0 {
 		if err := o.begin(); err != nil {
 			return err
@@ -176,7 +174,7 @@ func (o *outputs) finish(ctx context.Context, tombstones rangedel.List) error {
 	}
 	p := info.Properties
 	if p.NumEntries != c.entries+c.rangeDels || p.NumRangeDeletions != c.rangeDels {
-		return fmt.Errorf("write %s: %d entries and %d range tombstones went in, its properties count %d and %d",
+		return fmt.Errorf("write %s: added %d entries and %d range tombstones, but the table's properties report %d and %d",
 			c.path, c.entries, c.rangeDels, p.NumEntries-p.NumRangeDeletions, p.NumRangeDeletions)
 	}
 	o.entries += p.NumEntries - p.NumRangeDeletions
@@ -197,30 +195,31 @@ func (o *outputs) finish(ctx context.Context, tombstones rangedel.List) error {
 	return nil
 }
 
-// report tells the ledger what has gone to the device since the last call, and returns it.
-func (o *outputs) report() int64 {
+// report passes the number of bytes written since the previous call to Env.OnTableWrite, and
+// returns that number.
+func (o *outputWriter) report() int64 {
 	if o.cur == nil {
 		return 0
 	}
-	n := o.cur.device.Swap(0)
+	n := o.cur.unreported.Swap(0)
 	if n > 0 && o.env.OnTableWrite != nil {
 		o.env.OnTableWrite(o.level, o.reason, n)
 	}
 	return n
 }
 
-// discard removes every file that was made. It is called after an error and has none of its
-// own: what cannot be removed is garbage that no manifest mentions.
-func (o *outputs) discard() {
+// discard removes every file that was created. It runs after another error, so it only logs its own
+// failures. A file that it cannot remove is harmless, because no manifest refers to it.
+func (o *outputWriter) discard() {
 	if o.cur != nil {
 		if err := o.cur.w.Abort(); err != nil {
-			o.complain("close", o.cur.path, err)
+			o.logCleanupError("close", o.cur.path, err)
 		}
 		o.report()
 	}
 	for _, path := range o.paths {
 		if err := o.env.FS.Remove(path); err != nil {
-			o.complain("remove", path, err)
+			o.logCleanupError("remove", path, err)
 		}
 		if _, num, ok := filename.Parse(filepath.Base(path)); ok {
 			o.env.Cache.EvictFile(num)
@@ -229,8 +228,8 @@ func (o *outputs) discard() {
 	o.cur, o.paths, o.tables = nil, nil, nil
 }
 
-func (o *outputs) complain(what, path string, err error) {
+func (o *outputWriter) logCleanupError(op, path string, err error) {
 	if o.env.Logger != nil {
-		o.env.Logger.Warn("unfinished table", "op", what, "path", path, "err", err)
+		o.env.Logger.Warn("could not clean up the output of a failed flush or compaction", "op", op, "path", path, "err", err)
 	}
 }

@@ -14,29 +14,30 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// makers are the policies by name.
-var makers = map[string]func(Options) Policy{"leveled": NewLeveled, "tiered": NewTiered, "lazy": NewLazyLeveled}
+// policies maps a policy name to its constructor.
+var policies = map[string]func(Options) Policy{"leveled": NewLeveled, "tiered": NewTiered, "lazy": NewLazyLeveled}
 
-// TestPickScript draws trees and shows what is compacted. The commands:
+// TestPickScript checks the plans that are picked for the trees in the scripts. The commands are:
 //
-//	define                 the tree, and nothing held
-//	pick [hold]            the policy's plan; hold reserves it
-//	idle now= oldest=      PickIdle
-//	dead now=              PickDead
-//	manual lo= hi= level=
-//	ingest                 PlaceIngested for the tables of the input
-//	scores, debt, release
+//	define                    set the tree and clear all reservations
+//	pick [hold]               Policy.Pick; hold also reserves the plan
+//	reclaim now= oldest=      PickSpaceReclaim
+//	delete-only now=          PickDeleteOnly
+//	manual lo= hi= level=     Manual
+//	ingest                    PlaceIngested for the tables in the input
+//	scores, debt              Policy.Scores and Policy.Debt
+//	release                   release all reservations
 //
-// Options in MiB: base= target=; and trigger= ratio= runs= space=, and policy=, which is leveled
-// where it is not given. They stay until the next define.
+// The options are base= and target= (both in MiB), trigger=, ratio=, runs=, space= and policy=. The
+// default policy is leveled. Options apply until the next define.
 func TestPickScript(t *testing.T) {
-	for _, path := range []string{"testdata/pick", "testdata/stack", "testdata/ingest"} {
+	for _, path := range []string{"testdata/pick", "testdata/tiered", "testdata/ingest"} {
 		t.Run(path, func(t *testing.T) { testPickScript(t, path) })
 	}
 }
 
 func testPickScript(t *testing.T, path string) {
-	maker := NewLeveled
+	newPolicy := NewLeveled
 	var v *manifest.Version
 	var o Options
 	var busy *Reservations
@@ -46,7 +47,7 @@ func testPickScript(t *testing.T, path string) {
 		var lo, hi []byte
 		level, hold := 0, false
 		if d.Cmd == "define" {
-			o, maker = Options{}, NewLeveled
+			o, newPolicy = Options{}, NewLeveled
 		}
 		for _, arg := range d.CmdArgs {
 			switch arg.Key {
@@ -65,8 +66,8 @@ func testPickScript(t *testing.T, path string) {
 				require.NoError(t, err)
 				o.MaxSpace = f
 			case "policy":
-				maker = makers[arg.Vals[0]]
-				require.NotNil(t, maker)
+				newPolicy = policies[arg.Vals[0]]
+				require.NotNil(t, newPolicy)
 			case "now":
 				at.NowMillis = mustUint(t, arg.Vals[0])
 			case "oldest":
@@ -83,36 +84,36 @@ func testPickScript(t *testing.T, path string) {
 				d.Fatalf(t, "unknown argument %s", arg.Key)
 			}
 		}
-		policy := maker(o)
+		policy := newPolicy(o)
 		show := func(plan *Plan) string {
 			if plan == nil || !hold {
-				return draw(plan)
+				return formatPlan(plan)
 			}
 			require.True(t, busy.Reserve(plan))
 			require.NoError(t, busy.Verify(plan, v))
 			held = append(held, plan)
-			return draw(plan)
+			return formatPlan(plan)
 		}
 		switch d.Cmd {
 		case "define":
-			v, busy, held = drawnVersion(t, d.Input), &Reservations{}, nil
+			v, busy, held = parseVersion(t, d.Input), &Reservations{}, nil
 			return ""
 		case "pick":
 			return show(policy.Pick(v, busy))
-		case "idle":
+		case "reclaim":
 			return show(PickSpaceReclaim(v, busy, at, o))
-		case "dead":
+		case "delete-only":
 			return show(PickDeleteOnly(v, busy, at.NowMillis))
 		case "manual":
 			return show(Manual(v, lo, hi, level))
 		case "ingest":
 			var tables []*manifest.Table
 			for i, word := range strings.Fields(d.Input) {
-				tables = append(tables, drawnTable(t, 100+uint64(i), word))
+				tables = append(tables, parseTable(t, 100+uint64(i), word))
 			}
 			var out strings.Builder
 			for _, plan := range PlaceIngested(v, busy.Clone(), tables) {
-				out.WriteString(draw(plan))
+				out.WriteString(formatPlan(plan))
 			}
 			return out.String()
 		case "debt":
@@ -143,18 +144,18 @@ func testPickScript(t *testing.T, path string) {
 	})
 }
 
-// TestCutterScript shows where outputs end. The input names the grandparents (over) and the keys
-// of the merge; each key adds its size to the output.
-func TestCutterScript(t *testing.T) {
-	datadriven.RunTest(t, "testdata/cutter", func(t *testing.T, d *datadriven.TestData) string {
+// TestOutputSplitterScript checks where output tables end. The input lists the grandparents after
+// "over", and then the keys of the merge with the size that each adds to the output.
+func TestOutputSplitterScript(t *testing.T) {
+	datadriven.RunTest(t, "testdata/splitter", func(t *testing.T, d *datadriven.TestData) string {
 		var target uint64
 		d.ScanArgs(t, "target", &target)
 		over, keys, _ := strings.Cut(d.Input, "\n")
 		var tables []*manifest.Table
 		for i, word := range strings.Fields(strings.TrimPrefix(over, "over")) {
-			tables = append(tables, drawnTable(t, uint64(i), word))
+			tables = append(tables, parseTable(t, uint64(i), word))
 		}
-		c := newCutter(&Plan{Grandparents: tables, Align: d.HasArg("align")}, int64(target)<<20)
+		c := newOutputSplitter(&Plan{Grandparents: tables, Align: d.HasArg("align")}, int64(target)<<20)
 		var out strings.Builder
 		size := int64(0)
 		cutAll := func(user string, end bool) {
@@ -182,7 +183,7 @@ func TestCutterScript(t *testing.T) {
 }
 
 func TestReservationsVerify(t *testing.T) {
-	v := drawnVersion(t, `
+	v := parseVersion(t, `
 L0 a#20..c#19
 L5 b#9..d#8 e#7..g#6
 L6 a#3..z#2`)
@@ -190,19 +191,19 @@ L6 a#3..z#2`)
 	plan := newPlan(v, Input{0, v.Levels[0]}, 5, ReasonL0)
 	require.ErrorContains(t, busy.Verify(plan, v), "no reservation")
 	require.True(t, busy.Reserve(plan))
-	require.False(t, busy.Reserve(plan), "a plan conflicts with itself")
+	require.False(t, busy.Reserve(plan), "a plan must conflict with its own reservation")
 	require.NoError(t, busy.Verify(plan, v))
 	require.Equal(t, 1, busy.Len())
 
 	below := newPlan(v, Input{5, v.Levels[5][1:]}, 6, ReasonSize)
-	require.True(t, busy.Reserve(below), "disjoint in L5, and the first does not touch L6")
+	require.True(t, busy.Reserve(below), "the plans are disjoint in L5, and the first does not reserve L6")
 	above := newPlan(v, Input{5, v.Levels[5][:1]}, 6, ReasonSize)
-	require.False(t, busy.free(above))
+	require.False(t, busy.canReserve(above))
 
-	gone := drawnVersion(t, "L5 b#9..d#8\nL6 a#3..z#2")
+	gone := parseVersion(t, "L5 b#9..d#8\nL6 a#3..z#2")
 	require.ErrorContains(t, busy.Verify(plan, gone), "no longer in L0")
 	intruder := manifest.NewVersion([manifest.NumLevels][]*manifest.Table{
-		0: v.Levels[0], 2: {drawnTable(t, 99, "b#15..c#14")}, 5: v.Levels[5], 6: v.Levels[6]}, nil)
+		0: v.Levels[0], 2: {parseTable(t, 99, "b#15..c#14")}, 5: v.Levels[5], 6: v.Levels[6]}, nil)
 	require.ErrorContains(t, busy.Verify(plan, intruder), "000099 [b..c] in L2")
 
 	busy.Release(plan)
@@ -225,42 +226,42 @@ func TestKeyRange(t *testing.T) {
 	require.Equal(t, "[a..)", r("a", "d", true).union(userRange([]byte("b"), nil)).String())
 }
 
-// TestCleanCut draws levels in which RocksDB spread user keys over several tables.
+// TestCleanCut uses a level in which user keys span several tables, as RocksDB can produce.
 func TestCleanCut(t *testing.T) {
-	level := drawnVersion(t, "L3 a#9..c#8 c#7..e#6 e#5..f#4 f#3..h)#2 h#9..k#9").Levels[3]
+	level := parseVersion(t, "L3 a#9..c#8 c#7..e#6 e#5..f#4 f#3..h)#2 h#9..k#9").Levels[3]
 	for name, want := range map[string][2]int{
 		"a#1..b#1": {0, 4}, "d#1..d#1": {0, 4}, "g#1..g#1": {0, 4}, "h#1..h#1": {4, 5}, "i#1..z#1": {4, 5}, "l#1..z#1": {5, 5},
 	} {
-		i, j := overlapping(level, rangeOf(drawnTable(t, 99, name)))
+		i, j := overlapping(level, rangeOf(parseTable(t, 99, name)))
 		require.Equal(t, want, [2]int{i, j}, name)
 	}
 }
 
-// TestBeneath asks what may lie beneath the inputs of a plan.
-func TestBeneath(t *testing.T) {
-	v := drawnVersion(t, `
+// TestTombstoneElision checks which keys may have older versions outside the inputs of a plan.
+func TestTombstoneElision(t *testing.T) {
+	v := parseVersion(t, `
 L0 a#90..b#89 c#80..d#79 x#70..x#69
 L1 a#60..c#59 c#58..e#57
 L2 f#50..f#49 h#48..h#47 j#46..m)#45 q#44..q#43`)
 	keys := func(plan *Plan) (held string) {
-		b := newBeneath(v, plan)
+		b := newTombstoneElision(v, plan)
 		for c := byte('a'); c <= 'z'; c++ {
-			if b.holdsKey([]byte{c}) {
-				require.True(t, b.holdsRange([]byte{c}, []byte{c, 0}), "%c", c)
+			if b.mayHaveOlderKey([]byte{c}) {
+				require.True(t, b.mayHaveOlderRange([]byte{c}, []byte{c, 0}), "%c", c)
 				held += string(c)
 			} else {
-				require.False(t, b.holdsRange([]byte{c}, []byte{c, 0}), "%c", c)
+				require.False(t, b.mayHaveOlderRange([]byte{c}, []byte{c, 0}), "%c", c)
 			}
 		}
 		return held
 	}
 	plan := func(output int, inputs ...Input) *Plan { return &Plan{Inputs: inputs, Output: output} }
 	l := v.Levels
-	require.Equal(t, "abcdefhjklqx", keys(plan(1, Input{0, l[0][:2]})), "an older table in L0 counts, a newer one does not")
+	require.Equal(t, "abcdefhjklqx", keys(plan(1, Input{0, l[0][:2]})), "L0 tables count only if they are older than an input")
 	require.Equal(t, "abcdefhjklq", keys(plan(1, Input{0, l[0]})))
 	require.Equal(t, "fhjklq", keys(plan(1, Input{0, l[0]}, Input{1, l[1]})))
-	require.Equal(t, "fhjklq", keys(plan(6, Input{0, l[0]}, Input{1, l[1]})), "a level that the plan skips counts")
+	require.Equal(t, "fhjklq", keys(plan(6, Input{0, l[0]}, Input{1, l[1]})), "levels that the plan skips must count")
 	require.Equal(t, "", keys(plan(2, Input{1, l[1]}, Input{2, l[2]})))
-	require.Equal(t, "cdefhjklq", keys(plan(1, Input{1, l[1][:1]})), "a neighbour that shares a key counts")
-	require.Equal(t, "", keys(plan(2, Input{2, l[2][1:2]})), "other neighbours do not")
+	require.Equal(t, "cdefhjklq", keys(plan(1, Input{1, l[1][:1]})), "a neighbor that shares a user key with an input must count")
+	require.Equal(t, "", keys(plan(2, Input{2, l[2][1:2]})), "neighbors that share no user key with an input must not count")
 }

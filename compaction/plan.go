@@ -4,8 +4,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// newPlan completes a plan from its first input: the tables of the output level that overlap,
-// and the grandparents. Levels between must hold nothing in that range.
+// newPlan builds a plan from its first input by adding the overlapping tables of the output level
+// and the grandparents. The levels in between must have no tables in that key range.
 func newPlan(v *manifest.Version, first Input, output int, reason string) *Plan {
 	plan := &Plan{Inputs: []Input{first}, Output: output, Reason: reason}
 	keys := rangeOfAll(first.Tables)
@@ -22,9 +22,10 @@ func newPlan(v *manifest.Version, first Input, output int, reason string) *Plan 
 	return plan
 }
 
-// widen adds tables of the first level beside [i, j) where that makes no table of the output
-// level an input that was none, so that they move at no further cost.
-func widen(v *manifest.Version, plan *Plan, level, i, j int, maxBytes int64) {
+// expandInputs adds neighbors of the tables [i, j) in level to the plan, if that adds no table from
+// the output level and the plan stays within maxBytes. The added tables then move down without
+// extra rewriting in the output level.
+func expandInputs(v *manifest.Version, plan *Plan, level, i, j int, maxBytes int64) {
 	if len(plan.Inputs) < 2 {
 		return
 	}
@@ -41,10 +42,11 @@ func widen(v *manifest.Version, plan *Plan, level, i, j int, maxBytes int64) {
 	}
 }
 
-// moveOf returns a plan by which the tables of in go down as they are, or nil where they may
-// not: they overlap one another, or a table of the output level, or one of them so much of the
-// level after it that compacting it from there would be dear.
-func moveOf(v *manifest.Version, in Input, output int, reason string, targetFileBytes int64) *Plan {
+// planTrivialMove returns a plan that moves the tables of in to output without rewriting them. It
+// returns nil if the tables overlap each other or a table in the output level. It also returns nil
+// if one of them overlaps so much of the level below output that compacting it later would be
+// expensive.
+func planTrivialMove(v *manifest.Version, in Input, output int, reason string, targetFileBytes int64) *Plan {
 	if in.Level == 0 && !disjoint(in.Tables) {
 		return nil
 	}
@@ -62,18 +64,18 @@ func moveOf(v *manifest.Version, in Input, output int, reason string, targetFile
 	return &Plan{Inputs: []Input{in}, Output: output, Reason: reason, TrivialMove: true}
 }
 
-// Manual returns the plan that compacts the tables of level that overlap the user keys
-// [lo, hi], both inclusive and nil for open, or nil when there are none. They go to the next
-// level that holds anything; in the last such level they are rewritten in place, so that
-// deletions with nothing beneath them go. A whole compaction is:
+// Manual returns a plan that compacts the tables of level that overlap the user keys [lo, hi], or
+// nil if there are none. Both bounds are inclusive, and nil means unbounded. The tables are merged
+// into the next non-empty level. In the last non-empty level they are rewritten in place, which
+// drops obsolete tombstones. A complete manual compaction is:
 //
 //	for level := 0; level < manifest.NumLevels; level++ {
 //		plan := compaction.Manual(current, lo, hi, level)
-//		... run it and install its edit; plan.Final: nothing is left to do
+//		// Run the plan, if any, and install its edit. Stop if plan.Final is set.
 //	}
 //
-// A plan that merges into the last level takes all tables of that level between lo and hi, so
-// that one is final too.
+// A plan that merges into the last non-empty level includes all tables of that level between lo and
+// hi, so it is also final.
 func Manual(v *manifest.Version, lo, hi []byte, level int) *Plan {
 	keys := userRange(lo, hi)
 	tables := overlappingIn(v, level, keys)

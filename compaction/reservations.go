@@ -8,12 +8,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// Reservations keeps compactions that run at the same time apart: a plan holds the range of its
-// inputs in the first level, and in every level from there to its output the range of all its
-// inputs. No second plan may hold an overlapping range of the same level. The zero value holds
-// nothing. All methods may be called concurrently.
+// Reservations prevents concurrent compactions from conflicting. In its first input level, a plan
+// reserves the key range of its inputs from that level. In each deeper level, down to its output
+// level, it reserves the key range of all its inputs. Two plans cannot reserve overlapping ranges
+// in the same level.
+//
+// The zero value has no reservations. All methods are safe for concurrent use.
 type Reservations struct {
-	mu   sync.Mutex // guards held; taken after whatever mutex the caller holds, never around another
+	mu   sync.Mutex // guards held; no other mutex is acquired while it is held
 	held []reservation
 }
 
@@ -21,8 +23,8 @@ type reservation struct {
 	plan    *Plan
 	from    int      // first level
 	through int      // last level
-	first   keyRange // in the first level
-	keys    keyRange // in the levels after it
+	first   keyRange // range reserved in level from
+	keys    keyRange // range reserved in the deeper levels
 }
 
 func reservationOf(p *Plan) reservation {
@@ -41,7 +43,7 @@ func reservationOf(p *Plan) reservation {
 	return r
 }
 
-// in returns what r holds of a level between from and through.
+// in returns the key range that r reserves in level, which must be between r.from and r.through.
 func (r reservation) in(level int) keyRange {
 	if level == r.from {
 		return r.first
@@ -58,8 +60,9 @@ func (r reservation) conflicts(o reservation) bool {
 	return false
 }
 
-// Reserve takes what plan needs and reports true, or takes nothing and reports false when a
-// plan that is already held conflicts. Whoever reserved must Release the same plan.
+// Reserve reserves the key ranges of plan and returns true. If they conflict with an existing
+// reservation, it reserves nothing and returns false. After a successful call, the caller must pass
+// the same plan to Release.
 func (r *Reservations) Reserve(plan *Plan) bool {
 	want := reservationOf(plan)
 	r.mu.Lock()
@@ -73,7 +76,7 @@ func (r *Reservations) Reserve(plan *Plan) bool {
 	return true
 }
 
-// Release gives back what Reserve took for plan. A plan that is not held is ignored.
+// Release removes the reservation of plan. It does nothing if plan is not reserved.
 func (r *Reservations) Release(plan *Plan) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -85,17 +88,17 @@ func (r *Reservations) Release(plan *Plan) {
 	}
 }
 
-// Len is the number of plans that are held.
+// Len returns the number of reserved plans.
 func (r *Reservations) Len() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.held)
 }
 
-// Verify is the second check, made against the version on which plan's edit is about to be
-// installed: plan is still held, its inputs still are where it found them, and nothing else in
-// the output level overlaps what it writes. An error means a bug of ours; the edit must not be
-// applied.
+// Verify checks plan against v, the version to which its edit is about to be applied. The plan must
+// still be reserved, its inputs must still be in their levels, and no other table may overlap its
+// data in the levels that the data moves into or through. An error indicates a bug in Cambium, and
+// the caller must not apply the edit.
 func (r *Reservations) Verify(plan *Plan, v *manifest.Version) error {
 	want := reservationOf(plan)
 	r.mu.Lock()
@@ -105,7 +108,7 @@ func (r *Reservations) Verify(plan *Plan, v *manifest.Version) error {
 			held = true
 		} else if h.conflicts(want) {
 			r.mu.Unlock()
-			return fmt.Errorf("compaction %s overlaps %s, which runs at the same time", plan, h.plan)
+			return fmt.Errorf("compaction %s overlaps the concurrent compaction %s", plan, h.plan)
 		}
 	}
 	r.mu.Unlock()
@@ -126,19 +129,19 @@ func (r *Reservations) Verify(plan *Plan, v *manifest.Version) error {
 		}
 	}
 	for level := want.from + 1; level <= plan.Output; level++ {
-		passing := plan.passing(level)
+		passing := plan.rangesThrough(level)
 		for _, t := range v.Levels[level] {
 			if !inputs[t.Num] && slices.ContainsFunc(passing, rangeOf(t).overlaps) {
-				return fmt.Errorf("compaction %s: table %06d %s in L%d is no input but overlaps", plan, t.Num, rangeOf(t), level)
+				return fmt.Errorf("compaction %s: table %06d %s in L%d overlaps the compaction but is not one of its inputs", plan, t.Num, rangeOf(t), level)
 			}
 		}
 	}
 	return nil
 }
 
-// passing is what of the plan comes down to level or through it: the inputs of the levels
-// above, and in the output level everything that is written there.
-func (p *Plan) passing(level int) []keyRange {
+// rangesThrough returns the key ranges that the plan moves into or through level. These are the
+// ranges of the inputs from higher levels or, for the output level, of all inputs.
+func (p *Plan) rangesThrough(level int) []keyRange {
 	var out []keyRange
 	for _, in := range p.Inputs {
 		switch {
@@ -157,8 +160,8 @@ func (p *Plan) passing(level int) []keyRange {
 	return out
 }
 
-// free reports whether plan could be reserved now. A nil r holds nothing.
-func (r *Reservations) free(plan *Plan) bool {
+// canReserve reports whether Reserve would currently succeed for plan. r may be nil.
+func (r *Reservations) canReserve(plan *Plan) bool {
 	if r == nil {
 		return true
 	}
@@ -173,8 +176,8 @@ func (r *Reservations) free(plan *Plan) bool {
 	return true
 }
 
-// busy reports whether a held plan covers t in level.
-func (r *Reservations) busy(level int, t *manifest.Table) bool {
+// isReserved reports whether a reservation in level overlaps t. r may be nil.
+func (r *Reservations) isReserved(level int, t *manifest.Table) bool {
 	if r == nil {
 		return false
 	}

@@ -15,14 +15,16 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// Run carries out plan and returns the edit that puts its outputs in the place of its inputs.
-// The outputs and their names are durable when it returns; nothing else has changed. A large plan
-// is divided into up to env.Parts ranges of user keys that are merged at the same time. It stops
-// early when ctx ends. Any read error, and any difference between the entries that the inputs
-// claim, those that were read, and those that were written or dropped, is an error.
+// Run executes plan and returns the manifest edit that replaces its inputs with its outputs. When
+// Run returns, the outputs and their directory entries are durable, and nothing else has changed.
+// Run splits a large plan into up to env.Subcompactions key ranges and merges them concurrently. It
+// stops early if ctx is done.
+//
+// Run fails on any I/O error. It also fails unless these three counts agree: the entries that the
+// input tables declare, the entries read, and the entries written or dropped.
 func Run(ctx context.Context, env *Env, plan *Plan) (*Result, error) {
 	if plan.TrivialMove {
-		return move(plan), nil
+		return trivialMove(plan), nil
 	}
 	result, err := run(ctx, env, plan)
 	if err != nil {
@@ -32,13 +34,13 @@ func Run(ctx context.Context, env *Env, plan *Plan) (*Result, error) {
 }
 
 func run(ctx context.Context, env *Env, plan *Plan) (_ *Result, err error) {
-	older := newBeneath(env.Version, plan)
-	in, err := newInputs(env, plan, older)
+	elision := newTombstoneElision(env.Version, plan)
+	in, err := newInputs(env, plan, elision)
 	if err != nil {
 		return nil, err
 	}
-	spans := survivingSpans(in.tombstones, env.Snapshots, func(start, end []byte) bool { return !older.holdsRange(start, end) })
-	ranges, err := divide(in)
+	spans := compactRangeDels(in.tombstones, env.Snapshots, func(start, end []byte) bool { return !elision.mayHaveOlderRange(start, end) })
+	ranges, err := subcompactionRanges(in)
 	if err != nil {
 		return nil, err
 	}
@@ -59,11 +61,11 @@ func run(ctx context.Context, env *Env, plan *Plan) (_ *Result, err error) {
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	result, err := conclude(env, merges, in.unread.dropped, in.verify)
+	result, err := buildResult(env, merges, in.skipped.dropped, in.verify)
 	if err != nil {
 		return nil, err
 	}
-	result.BytesRead = plan.Bytes() - in.unread.bytes
+	result.BytesRead = plan.Bytes() - in.skipped.bytes
 	for _, input := range plan.Inputs {
 		for _, t := range input.Tables {
 			result.Edit.Deleted = append(result.Edit.Deleted, manifest.DeletedTable{Level: input.Level, Num: t.Num})
@@ -72,30 +74,31 @@ func run(ctx context.Context, env *Env, plan *Plan) (_ *Result, err error) {
 	return result, nil
 }
 
-// newMerge returns the merge of one range of in's keys. spans are the tombstones that survive.
+// newMerge returns the merge for the subcompaction that covers keys. spans holds the range
+// tombstones to keep.
 func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 	env, plan := in.env, in.plan
-	older := newBeneath(env.Version, plan) // its own: it walks along
+	elision := newTombstoneElision(env.Version, plan) // has a cursor, so it cannot be shared
 	return &merge{
 		env: env,
-		survivors: survivors{
+		iter: compactionIter{
 			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: in.tombstones,
-			bottommost: func(user []byte) bool { return !older.holdsKey(user) },
+			bottommost: func(user []byte) bool { return !elision.mayHaveOlderKey(user) },
 			level:      plan.Output,
 		},
-		spans:   spans,
-		lower:   keys.lo,
-		upper:   keys.hi,
-		cutter:  newCutter(plan, env.targetFileBytes()).within(keys),
-		outputs: outputs{env: env, level: plan.Output, reason: plan.Reason, ancestorTime: plan.ancestorTime(), reuse: newReuse(env.WriterOptions(plan.Output).Compression)},
-		values:  values{env: env, reason: plan.Reason, moves: plan.RelocateBlobs},
+		spans:    spans,
+		lower:    keys.lo,
+		upper:    keys.hi,
+		splitter: newOutputSplitter(plan, env.targetFileBytes()).restrictTo(keys),
+		outputs:  outputWriter{env: env, level: plan.Output, reason: plan.Reason, ancestorTime: plan.ancestorTime(), reuse: newBlockReuser(env.WriterOptions(plan.Output).Compression)},
+		blobs:    valueSeparator{env: env, reason: plan.Reason, relocateFrom: plan.RelocateBlobs},
 	}
 }
 
-// read merges the entries of in in keys.
+// read opens the inputs that overlap keys and runs the merge over them.
 func (m *merge) read(ctx context.Context, in *inputs, keys keyRange) error {
-	r := &reading{in: in, keys: keys, reuse: m.outputs.reuse}
-	defer r.close() // a second time where all went well
+	r := &inputReader{in: in, keys: keys, reuse: m.outputs.reuse}
+	defer r.close() // for error paths; close is idempotent
 	it, err := r.open()
 	if err != nil {
 		return err
@@ -106,21 +109,22 @@ func (m *merge) read(ctx context.Context, in *inputs, keys keyRange) error {
 	return r.close()
 }
 
-// conclude makes one result of merges of ranges that follow one another, and of what was dropped
-// unread, with the proof that nothing is missing. verify is told the number of entries that were
-// read, before the outputs count as good.
-func conclude(env *Env, merges []*merge, unread Dropped, verify func(read uint64) error) (*Result, error) {
-	r := &Result{Edit: &manifest.Edit{}, In: unread.Total(), Dropped: unread}
-	all := make(map[uint64]*lost)
+// buildResult combines the merges of consecutive key ranges into one Result and syncs the
+// directory. skipped counts the entries of the tables that were dropped without being read.
+// buildResult first calls verify with the number of entries read, and checks that every entry was
+// either written or dropped.
+func buildResult(env *Env, merges []*merge, skipped Dropped, verify func(read uint64) error) (*Result, error) {
+	r := &Result{Edit: &manifest.Edit{}, In: skipped.Total(), Dropped: skipped}
+	all := make(map[uint64]*blobGarbage)
 	for _, m := range merges {
 		r.In += m.entries
 		r.Out += m.outputs.entries
-		r.Dropped = r.Dropped.plus(m.survivors.dropped)
+		r.Dropped = r.Dropped.plus(m.iter.dropped)
 		r.Tables = append(r.Tables, m.outputs.tables...)
-		r.BlobBytesRelocated += m.moved
+		r.BlobBytesRelocated += m.relocatedBytes
 		r.BlocksReused += m.outputs.reuse.used()
-		r.Edit.BlobsAdded = append(r.Edit.BlobsAdded, m.values.files...)
-		for num, g := range m.lost {
+		r.Edit.BlobsAdded = append(r.Edit.BlobsAdded, m.blobs.files...)
+		for num, g := range m.garbage {
 			was := all[num]
 			if was == nil {
 				all[num] = g
@@ -133,11 +137,11 @@ func conclude(env *Env, merges []*merge, unread Dropped, verify func(read uint64
 			}
 		}
 	}
-	if err := verify(r.In - unread.Total()); err != nil {
+	if err := verify(r.In - skipped.Total()); err != nil {
 		return nil, err
 	}
 	if r.In != r.Out+r.Dropped.Total() {
-		return nil, fmt.Errorf("%d entries read, but %d written and %d dropped (%+v)", r.In, r.Out, r.Dropped.Total(), r.Dropped)
+		return nil, fmt.Errorf("entry counts do not add up: read %d, but wrote %d and dropped %d (%+v)", r.In, r.Out, r.Dropped.Total(), r.Dropped)
 	}
 	if len(r.Tables) > 0 {
 		if err := env.FS.SyncDir(env.Dir); err != nil {
@@ -169,24 +173,25 @@ func conclude(env *Env, merges []*merge, unread Dropped, verify func(read uint64
 	return r, nil
 }
 
-// Flush writes one table of L0 from it, a memtable or a merge of several, and from their range
-// tombstones rd, and beside it blob files for the values from Env.ValueThreshold on. What no reader can see any more is left out. The result is nil when nothing is
-// left. As for Run, the table is durable when it returns. It does not close it.
-func Flush(ctx context.Context, env *Env, it iterator.Iterator, rd rangedel.List) (*Result, error) {
+// Flush writes one L0 table from the point entries of iter and the range tombstones rd. iter reads
+// one memtable or a merge of several, and Flush does not close it. Values of at least
+// env.MinBlobSize bytes go to blob files. Entries that no reader can see are dropped, and the
+// result is nil if nothing remains. As with Run, the outputs are durable when Flush returns.
+func Flush(ctx context.Context, env *Env, iter iterator.Iterator, rd rangedel.List) (*Result, error) {
 	m := &merge{
 		env: env,
-		survivors: survivors{
+		iter: compactionIter{
 			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: rd,
 			bottommost: func([]byte) bool { return false },
 		},
-		spans:   survivingSpans(rd, env.Snapshots, func(_, _ []byte) bool { return false }),
-		outputs: outputs{env: env, reason: ReasonFlush, ancestorTime: env.NowMillis / 1000},
-		values:  values{env: env, reason: ReasonFlush},
+		spans:   compactRangeDels(rd, env.Snapshots, func(_, _ []byte) bool { return false }),
+		outputs: outputWriter{env: env, reason: ReasonFlush, ancestorTime: env.NowMillis / 1000},
+		blobs:   valueSeparator{env: env, reason: ReasonFlush},
 	}
-	err := m.run(ctx, it)
+	err := m.run(ctx, iter)
 	var result *Result
 	if err == nil {
-		result, err = conclude(env, []*merge{m}, Dropped{}, func(uint64) error { return nil })
+		result, err = buildResult(env, []*merge{m}, Dropped{}, func(uint64) error { return nil })
 	}
 	if err != nil {
 		m.discard()
@@ -198,8 +203,8 @@ func Flush(ctx context.Context, env *Env, it iterator.Iterator, rd rangedel.List
 	return result, nil
 }
 
-// move is a compaction that only edits the manifest.
-func move(plan *Plan) *Result {
+// trivialMove returns the result of a plan that only moves tables between levels in the manifest.
+func trivialMove(plan *Plan) *Result {
 	edit := &manifest.Edit{}
 	for _, in := range plan.Inputs {
 		for _, t := range in.Tables {
@@ -210,7 +215,8 @@ func move(plan *Plan) *Result {
 	return &Result{Edit: edit}
 }
 
-// ancestorTime is the oldest of the inputs' known times, in Unix seconds; 0 = unknown.
+// ancestorTime returns the oldest known OldestAncestorTime of the inputs in Unix seconds, or 0 if
+// none is known.
 func (p *Plan) ancestorTime() uint64 {
 	var oldest uint64
 	for _, in := range p.Inputs {

@@ -22,9 +22,8 @@ import (
 
 var small = Options{BaseBytes: 24 << 10, TargetFileBytes: 8 << 10}
 
-// TestErrorAtEveryCall fails each file operation of a compaction in turn, and then of a flush.
-// Whatever fails, Run says so, the inputs stay as they were, and no output is left behind
-// except where removing it is what failed.
+// TestErrorAtEveryCall fails each file operation of a compaction and of a flush in turn. The error
+// must be returned, the inputs must be unchanged, and no output file may remain.
 func TestErrorAtEveryCall(t *testing.T) {
 	build := func(t *testing.T) (*tree, *vfs.Fault) {
 		rng := rand.New(rand.NewSource(7))
@@ -34,7 +33,7 @@ func TestErrorAtEveryCall(t *testing.T) {
 			_, err := tr.flush()
 			require.NoError(t, err)
 		}
-		tr.settle()
+		tr.compactUntilIdle()
 		for range 4 {
 			tr.workload(rng, 60, 100, 200)
 			_, err := tr.flush()
@@ -48,8 +47,8 @@ func TestErrorAtEveryCall(t *testing.T) {
 		"run": func(tr *tree) (*Result, error) {
 			return Run(context.Background(), tr.env(), tr.policy.Pick(tr.v, nil))
 		},
-		"parts": func(tr *tree) (*Result, error) {
-			tr.parts, tr.options.TargetFileBytes = 3, 2<<10
+		"subcompactions": func(tr *tree) (*Result, error) {
+			tr.subcompactions, tr.options.TargetFileBytes = 3, 2<<10
 			plan := tr.policy.Pick(tr.v, nil)
 			require.GreaterOrEqual(t, plan.MaxSubcompactions(2<<10), 3)
 			return Run(context.Background(), tr.env(), plan)
@@ -79,7 +78,7 @@ func TestErrorAtEveryCall(t *testing.T) {
 					require.Equal(t, 1, hit.Hits())
 					fault.Clear()
 					if err == nil {
-						// A read-only file whose Close fails has been read all the same.
+						// A failure to close a file that was only read is not an error.
 						require.NotNil(t, r)
 						continue
 					}
@@ -96,8 +95,9 @@ func TestErrorAtEveryCall(t *testing.T) {
 	}
 }
 
-// TestErrorThatSticks fails every call from some point on, so that even removing fails.
-func TestErrorThatSticks(t *testing.T) {
+// TestPersistentError makes every mutating operation except file creation fail, so that removing
+// the outputs fails too.
+func TestPersistentError(t *testing.T) {
 	tr := newTree(t, small)
 	tr.workload(rand.New(rand.NewSource(1)), 100, 100, 100)
 	_, err := tr.flush()
@@ -111,17 +111,17 @@ func TestErrorThatSticks(t *testing.T) {
 	tr.check()
 }
 
-// TestMissingEntriesAreFound gives Run a table that claims more than it holds, by lying about
-// what was read: the proof must fire.
+// TestMissingEntriesAreFound checks that a compaction fails if it reads fewer entries than the
+// input tables declare.
 func TestMissingEntriesAreFound(t *testing.T) {
 	tr := newTree(t, small)
 	tr.workload(rand.New(rand.NewSource(1)), 100, 100, 100)
 	_, err := tr.flush()
 	require.NoError(t, err)
 	plan := Manual(tr.v, nil, nil, 0)
-	in, err := newInputs(tr.env(), plan, newBeneath(tr.v, plan))
+	in, err := newInputs(tr.env(), plan, newTombstoneElision(tr.v, plan))
 	require.NoError(t, err)
-	all := &reading{in: in, keys: keyRange{hiOpen: true}}
+	all := &inputReader{in: in, keys: keyRange{hiOpen: true}}
 	it, err := all.open()
 	require.NoError(t, err)
 	n := uint64(0)
@@ -129,16 +129,16 @@ func TestMissingEntriesAreFound(t *testing.T) {
 		n++
 	}
 	require.NoError(t, in.verify(n))
-	require.ErrorContains(t, in.verify(n-1), "the input tables hold")
+	require.ErrorContains(t, in.verify(n-1), "the input tables declare")
 	require.NoError(t, all.close())
 
-	// A table whose statistics hide its range tombstones would bring deleted keys back.
+	// If a table's statistics omitted its range tombstones, deleted keys would reappear.
 	tr.deleteRange("a", "z")
 	_, err = tr.flush()
 	require.NoError(t, err)
 	tr.v.Levels[0][0].Stats.RangeDeletes = 0
 	_, err = Run(context.Background(), tr.env(), Manual(tr.v, nil, nil, 0))
-	require.ErrorContains(t, err, "range tombstones that its statistics do not count")
+	require.ErrorContains(t, err, "has range tombstones, but its statistics report none")
 }
 
 func TestCancellation(t *testing.T) {
@@ -173,7 +173,7 @@ type limiterFunc func(ctx context.Context, n int) error
 
 func (f limiterFunc) Wait(ctx context.Context, n int) error { return f(ctx, n) }
 
-// TestCrashKeepsOutputs loses everything that was not synced right after Run.
+// TestCrashKeepsOutputs checks that the outputs survive a power failure immediately after Run.
 func TestCrashKeepsOutputs(t *testing.T) {
 	tr := newTree(t, small)
 	require.NoError(t, tr.mem.SyncDir("."))
@@ -189,9 +189,9 @@ func TestCrashKeepsOutputs(t *testing.T) {
 	tr.check()
 }
 
-// TestLedgerAndLimiter count the same bytes, which are those of the files up to the padding of
-// the last page.
-func TestLedgerAndLimiter(t *testing.T) {
+// TestWrittenBytesAreReported checks that Env.OnTableWrite and the Limiter receive the same byte
+// count. It must match the file sizes, apart from the padding of each file's last page.
+func TestWrittenBytesAreReported(t *testing.T) {
 	tr := newTree(t, small)
 	rng := rand.New(rand.NewSource(1))
 	for i := range 1000 {
@@ -216,7 +216,7 @@ func TestFlush(t *testing.T) {
 	tr := newTree(t, small)
 	r, err := tr.flush()
 	require.NoError(t, err)
-	require.Nil(t, r, "nothing to write")
+	require.Nil(t, r, "an empty flush must return no result")
 
 	tr.put("a", []byte("1"))
 	tr.snapshots = []uint64{tr.seq}
@@ -246,11 +246,11 @@ func TestFlush(t *testing.T) {
 	tr.check()
 	tr.snapshots = nil
 	tr.compactAll()
-	require.Zero(t, tr.bytes(), "everything is deleted")
+	require.Zero(t, tr.bytes(), "no table may remain after all keys are deleted")
 }
 
-// TestWideData takes the longest keys and values that any limit allows.
-func TestWideData(t *testing.T) {
+// TestLargeKeysAndValues uses the longest keys and values that the engine allows.
+func TestLargeKeysAndValues(t *testing.T) {
 	tr := newTree(t, Options{})
 	key := func(c string) string { return strings.Repeat(c, 64<<10) }
 	big := make([]byte, 64<<20)
@@ -263,14 +263,15 @@ func TestWideData(t *testing.T) {
 	_, err := tr.flush()
 	require.NoError(t, err)
 	tr.put(key("b"), nil)
-	tr.put("", []byte("the empty key of a foreign directory"))
+	tr.put("", []byte("RocksDB allows the empty key"))
 	_, err = tr.flush()
 	require.NoError(t, err)
 	tr.compactAll()
 	tr.check()
 }
 
-// TestBlobReferences keeps foreign references as they are and accounts for those that go.
+// TestBlobReferences checks that a compaction copies existing blob references unchanged, and counts
+// the dropped ones as garbage.
 func TestBlobReferences(t *testing.T) {
 	tr := newTree(t, small)
 	ref := func(file, size uint64) []byte {
@@ -305,7 +306,7 @@ func TestMergeOperandsAreRefusedByName(t *testing.T) {
 	require.ErrorContains(t, err, "merge operators are not supported")
 }
 
-// benchmarkInputs makes four tables of L0 that interleave, each with entries entries.
+// benchmarkInputs builds four L0 tables with interleaved keys and the given number of entries each.
 func benchmarkInputs(b *testing.B, entries int) *tree {
 	tr := newTree(b, Options{})
 	for run := range 4 {

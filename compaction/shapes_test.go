@@ -1,4 +1,4 @@
-// One goroutine and many steps: the race detector has nothing to find.
+// These tests are long and single-threaded, so they are excluded from race builds.
 
 //go:build !race
 
@@ -13,34 +13,37 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// deepOptions are those of an engine with memtables of 4 MiB, of which it flushes so many
-// together, divided by scale.
+// deepOptions returns the options of an engine that flushes merged memtables of 4 MiB each into one
+// table. All sizes are divided by scale.
 func deepOptions(scale, merged int64) Options {
 	return Options{BaseBytes: 5 << 20 * merged / scale, TargetFileBytes: 2 << 20 / scale}
 }
 
-// deepShape is kvbench writeamp --keys 2000000 --value-size 500 --memtable 4MiB --compression
-// none, divided by scale. A table takes the entries of merged memtables.
-func deepShape(scale, merged int) shapeUnderTest {
-	return shapeUnderTest{
+// deepShape returns the workload of "kvbench writeamp --keys 2000000 --value-size 500 --memtable
+// 4MiB --compression none", divided by scale. Each flush writes merged memtables.
+func deepShape(scale, merged int) workloadShape {
+	return workloadShape{
 		keys: 2_000_000 / scale, user: 516, entry: 530, memtable: 7400 * merged / scale,
 		lead: 4, threads: 1, stopRuns: 16, wal: 1.05,
 	}
 }
 
-// predicted is the write amplification of overwriting uniformly for ever, log and flush
-// included. Since what is swept in turn is at twice its average when its turn comes:
+// predicted returns the theoretical steady-state write amplification of uniformly random
+// overwrites, including the WAL and flushes. Key ranges are compacted in rotation, so a range holds
+// twice the average amount of new data when it is compacted.
 //
-//   - a stack of n runs in h levels writes each entry w times among them where C(h+w, h) covers
-//     n, and each byte that reaches the last level, when it holds x times its size above it,
-//     rewrites 1/x bytes there; x is twice what MaxSpace allows on average;
-//   - a level T times as large as the one above it rewrites T/2 bytes for each, and 1 for
-//     itself unless it is the last; and L0, which covers all keys at once, all of its base.
-func predicted(p Policy, s shapeUnderTest) float64 {
+//   - Tiered: with n runs in h levels, each entry is written w times above the last level, where w
+//     is the smallest number with C(h+w, h) >= n. If a column holds x times the size of its last
+//     level above that level, each byte that moves there rewrites 1/x bytes. x is twice the average
+//     that MaxSpace allows.
+//   - Leveled: a level that is T times as large as the previous one rewrites T/2 bytes per incoming
+//     byte, plus 1 for the byte itself unless it is the last level. L0 spans all keys, so
+//     compacting it rewrites the whole base level.
+func predicted(p Policy, s workloadShape) float64 {
 	live, table := float64(s.keys)*float64(s.entry), float64(s.memtable)*float64(s.entry)
 	amp := s.wal + 1
 	switch p := p.(type) {
-	case *stack:
+	case *tiered:
 		x := 2 * (p.o.MaxSpace - 1)
 		const levels = 5
 		run := float64(max(p.o.L0Trigger, p.o.MaxRuns-levels-1)) * table
@@ -64,8 +67,9 @@ func predicted(p Policy, s shapeUnderTest) float64 {
 	panic("unknown policy")
 }
 
-// TestShapes holds the policies to what they promise, at a tenth of the deep shape: a tree as
-// deep, with smaller tables.
+// TestShapes checks each policy's write amplification, space and number of runs against fixed
+// bounds. It runs deepShape at a tenth of its size, which gives a tree of the same depth with
+// smaller tables.
 func TestShapes(t *testing.T) {
 	for _, c := range []struct {
 		name                    string
@@ -90,7 +94,7 @@ func TestShapes(t *testing.T) {
 			if c.name == "leveled" {
 				s.stopRuns = 36
 			}
-			w := newWorld(makers[c.name](deepOptions(scale, int64(c.merged))), s)
+			w := newCostModel(policies[c.name](deepOptions(scale, int64(c.merged))), s)
 			load, overwrite := w.loadAndOverwrite(rand.New(rand.NewSource(1)))
 			t.Logf("predicted %.2f\n%s\n%s", predicted(w.policy, s), load, overwrite)
 			require.Less(t, load.amp, c.load)
@@ -104,15 +108,16 @@ func TestShapes(t *testing.T) {
 	}
 }
 
-// TestShapesBehind writes faster than compaction gets on, as a benchmark does: what a stack merges
-// once the writes are over is what space asks for, and not levels that no run needs.
-func TestShapesBehind(t *testing.T) {
+// TestShapesWithBacklog writes faster than compaction can keep up, as a benchmark does. After the
+// writes stop, the tiered policies must compact only to satisfy MaxSpace, and must not free levels
+// that no new run needs.
+func TestShapesWithBacklog(t *testing.T) {
 	for name, overwrite := range map[string]float64{"tiered": 3.9, "lazy": 4.45} {
 		t.Run(name, func(t *testing.T) {
 			const scale = 4
 			s := deepShape(scale, 16)
 			s.lead = 1.2
-			w := newWorld(makers[name](deepOptions(scale, 16)), s)
+			w := newCostModel(policies[name](deepOptions(scale, 16)), s)
 			_, over := w.loadAndOverwrite(rand.New(rand.NewSource(1)))
 			t.Log(over)
 			require.Less(t, over.amp, overwrite)
@@ -120,7 +125,9 @@ func TestShapesBehind(t *testing.T) {
 	}
 }
 
-// BenchmarkShapes is the full deep shape: go test -run - -bench Shapes -benchtime 1x -v.
+// BenchmarkShapes simulates deepShape at full size:
+//
+//	go test -run - -bench Shapes -benchtime 1x -v
 func BenchmarkShapes(b *testing.B) {
 	for _, name := range []string{"leveled", "tiered", "lazy"} {
 		for _, merged := range []int{1, 4, 16} {
@@ -130,7 +137,7 @@ func BenchmarkShapes(b *testing.B) {
 					if name == "leveled" {
 						s.stopRuns = 36
 					}
-					w := newWorld(makers[name](deepOptions(1, int64(merged))), s)
+					w := newCostModel(policies[name](deepOptions(1, int64(merged))), s)
 					load, overwrite := w.loadAndOverwrite(rand.New(rand.NewSource(1)))
 					b.Logf("%s\n%s", load, overwrite)
 					b.ReportMetric(load.amp, "load-amp")

@@ -13,15 +13,15 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// TestSimulation writes, flushes, compacts, takes and drops snapshots and lets time pass at
-// random, and compares every view with the model after every step that rewrites something.
+// TestSimulation randomly writes, flushes, compacts, opens and closes snapshots and advances time.
+// After every flush or compaction, it compares the data at each snapshot with the model.
 func TestSimulation(t *testing.T) {
 	for seed := range int64(10) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewSource(seed))
 			o := Options{BaseBytes: 2 << 10 << rng.Intn(4), TargetFileBytes: 1 << 10 << rng.Intn(3), Ratio: 3 + rng.Intn(8)}
 			tr := newTree(t, o)
-			tr.parts = 1 + rng.Intn(4)
+			tr.subcompactions = 1 + rng.Intn(4)
 			for range 30 {
 				tr.workload(rng, 20+rng.Intn(120), 400, 150)
 				if rng.Intn(3) == 0 {
@@ -44,16 +44,16 @@ func TestSimulation(t *testing.T) {
 					tr.check()
 				}
 				if rng.Intn(8) == 0 {
-					tr.settle()
+					tr.compactUntilIdle()
 					tr.check()
 				}
 			}
-			tr.settle()
+			tr.compactUntilIdle()
 			tr.check()
 			tr.compactAll()
 			tr.check()
 
-			// Without readers, nothing is left but the newest values.
+			// Without snapshots, only the newest live values may remain.
 			tr.snapshots = nil
 			tr.compactAll()
 			tr.check()
@@ -71,18 +71,18 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// TestParallel lets four workers compact one tree at the same time.
+// TestParallel compacts one tree with four concurrent workers.
 func TestParallel(t *testing.T) {
-	for name := range makers {
-		t.Run(name, func(t *testing.T) { testParallel(t, makers[name]) })
+	for name := range policies {
+		t.Run(name, func(t *testing.T) { testParallel(t, policies[name]) })
 	}
 }
 
-func testParallel(t *testing.T, maker func(Options) Policy) {
+func testParallel(t *testing.T, newPolicy func(Options) Policy) {
 	rng := rand.New(rand.NewSource(5))
 	o := Options{BaseBytes: 4 << 10, TargetFileBytes: 2 << 10, MaxSpace: 1.2, MaxRuns: 9}
 	tr := newTree(t, o)
-	tr.policy = maker(o)
+	tr.policy = newPolicy(o)
 	for range 40 {
 		for range 100 {
 			tr.put(fmt.Sprintf("key%05d", rng.Intn(3000)), make([]byte, 50))
@@ -112,7 +112,7 @@ func testParallel(t *testing.T, maker func(Options) Policy) {
 			}
 			if !busy.Reserve(plan) {
 				mu.Unlock()
-				return fmt.Errorf("picked a plan that conflicts: %s", plan)
+				return fmt.Errorf("Pick returned a plan that conflicts with a reservation: %s", plan)
 			}
 			env := tr.env()
 			running++
@@ -144,13 +144,13 @@ func testParallel(t *testing.T, maker func(Options) Policy) {
 	for range 4 {
 		require.NoError(t, <-errs)
 	}
-	t.Logf("up to %d at a time", most)
+	t.Logf("up to %d concurrent compactions", most)
 	tr.check()
 }
 
-// TestSettledTreeIsCheap bounds what overwriting uniformly costs: a sanity check of the policy,
-// not a benchmark.
-func TestSettledTreeIsCheap(t *testing.T) {
+// TestAmplificationIsBounded bounds the write and space amplification of uniformly random
+// overwrites. It is a sanity check of the leveled policy, not a benchmark.
+func TestAmplificationIsBounded(t *testing.T) {
 	rng := rand.New(rand.NewSource(1))
 	tr := newTree(t, Options{BaseBytes: 64 << 10, TargetFileBytes: 16 << 10})
 	for range 80 {
@@ -161,7 +161,7 @@ func TestSettledTreeIsCheap(t *testing.T) {
 		}
 		_, err := tr.flush()
 		require.NoError(t, err)
-		tr.settle()
+		tr.compactUntilIdle()
 	}
 	tr.check()
 	amp := float64(tr.flushed.Load()+tr.rewritten.Load()) / float64(tr.flushed.Load())
@@ -175,7 +175,7 @@ func TestSettledTreeIsCheap(t *testing.T) {
 	require.Less(t, space, 1.6)
 }
 
-// TestSequentialLoadMoves writes keys in order: nothing is ever read again.
+// TestSequentialLoadMoves checks that a load in key order needs only trivial moves.
 func TestSequentialLoadMoves(t *testing.T) {
 	tr := newTree(t, small)
 	for i := range 40 {
@@ -184,16 +184,16 @@ func TestSequentialLoadMoves(t *testing.T) {
 		}
 		_, err := tr.flush()
 		require.NoError(t, err)
-		tr.settle()
+		tr.compactUntilIdle()
 	}
 	tr.check()
 	require.Zero(t, tr.rewritten.Load())
 	require.Less(t, len(tr.v.Levels[0]), 4)
 }
 
-// TestTombstonesAreCutAtOutputs spreads one tombstone over many outputs: each table's bounds
-// stay its own, and none overlaps too much of the level below.
-func TestTombstonesAreCutAtOutputs(t *testing.T) {
+// TestTombstonesAreSplitAtOutputs spreads one range tombstone over many output tables. Each table
+// must hold only the part within its bounds, and none may overlap too much of the next level.
+func TestTombstonesAreSplitAtOutputs(t *testing.T) {
 	tr := newTree(t, Options{BaseBytes: 8 << 10, TargetFileBytes: 2 << 10, L0Trigger: 1})
 	value := func(i int) []byte {
 		b := make([]byte, 100)
@@ -207,7 +207,7 @@ func TestTombstonesAreCutAtOutputs(t *testing.T) {
 	require.NoError(t, err)
 	tr.compactAll()
 	require.Greater(t, len(tr.v.Levels[6]), 50)
-	tr.snapshots = []uint64{tr.seq} // keeps what is deleted
+	tr.snapshots = []uint64{tr.seq} // keeps the deleted entries
 	tr.deleteRange("key00010", "key01990")
 	tr.put("key00000", value(0))
 	_, err = tr.flush()
@@ -224,7 +224,7 @@ func TestTombstonesAreCutAtOutputs(t *testing.T) {
 		require.LessOrEqual(t, totalBytes(tr.v.Levels[6][i:j]), int64(12*2<<10), table.String())
 	}
 	tr.snapshots = nil
-	tr.settle()
+	tr.compactUntilIdle()
 	tr.check()
-	require.Less(t, tr.bytes(), int64(8<<10), "the space of what is deleted comes back by itself")
+	require.Less(t, tr.bytes(), int64(8<<10), "automatic compactions must reclaim the space of the deleted range")
 }

@@ -1,4 +1,4 @@
-// One goroutine and many steps: the race detector has nothing to find.
+// These tests are long and single-threaded, so they are excluded from race builds.
 
 //go:build !race
 
@@ -15,9 +15,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// TestSwitching lets the policies take turns over one tree, whatever shape the one before, or
-// plans that no policy would make, have left it in. At every turn the tree settles, and every
-// view of the data stays the same.
+// TestSwitching alternates the policies on one tree and mixes in random plans. Each policy must
+// finish compacting whatever tree it inherits, and reads at every snapshot must not change.
 func TestSwitching(t *testing.T) {
 	names := []string{"leveled", "tiered", "lazy"}
 	for seed := range int64(12) {
@@ -27,7 +26,7 @@ func TestSwitching(t *testing.T) {
 				L0Trigger: 2 + rng.Intn(3), MaxRuns: 3 + rng.Intn(10), MaxSpace: 1.1 + rng.Float64()}
 			tr := newTree(t, o)
 			for turn := range 18 {
-				tr.policy = makers[names[(int(seed)+turn*(1+int(seed)%2))%len(names)]](o)
+				tr.policy = policies[names[(int(seed)+turn*(1+int(seed)%2))%len(names)]](o)
 				for range 1 + rng.Intn(6) {
 					tr.workload(rng, 20+rng.Intn(120), 400, 150)
 					_, err := tr.flush()
@@ -51,10 +50,10 @@ func TestSwitching(t *testing.T) {
 					}
 				}
 				tr.check()
-				tr.settle()
+				tr.compactUntilIdle()
 				tr.check()
 				for _, s := range tr.policy.Scores(tr.v) {
-					require.Less(t, s.Score, 1.0, "settled, but L%d has work", s.Level)
+					require.Less(t, s.Score, 1.0, "Pick has no work, but the score of L%d is at least 1", s.Level)
 				}
 			}
 			tr.snapshots = nil
@@ -71,8 +70,9 @@ func TestSwitching(t *testing.T) {
 	}
 }
 
-// TestSettledStacks bounds what a settled stack may look like, whatever was written.
-func TestSettledStacks(t *testing.T) {
+// TestTieredLimits checks that a fully compacted tree respects MaxRuns and MaxSpace under both
+// tiered policies.
+func TestTieredLimits(t *testing.T) {
 	for name, make := range map[string]func(Options) Policy{"tiered": NewTiered, "lazy": NewLazyLeveled} {
 		t.Run(name, func(t *testing.T) {
 			rng := rand.New(rand.NewSource(3))
@@ -83,7 +83,7 @@ func TestSettledStacks(t *testing.T) {
 				tr.workload(rng, 150, 2000, 1)
 				_, err := tr.flush()
 				require.NoError(t, err)
-				tr.settle()
+				tr.compactUntilIdle()
 				require.LessOrEqual(t, runsOf(tr.v), 10)
 				require.Empty(t, tr.v.Levels[1])
 				base := tr.v.LevelBytes(bottom)

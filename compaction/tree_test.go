@@ -25,33 +25,33 @@ import (
 
 const treeDir = "db"
 
-// tree is the least database around this package: a memtable that is a slice, versions in
-// memory, files in vfs.Mem, and beside it all a flat log of every write as the model.
+// tree is a minimal database for testing this package. Its memtable is a slice, its versions are in
+// memory and its files are in a vfs.Mem. A flat log of all writes serves as the reference model.
 type tree struct {
-	t       testing.TB
-	fs      vfs.FS
-	mem     *vfs.Mem
-	v       *manifest.Version
-	policy  Policy
-	options Options
-	nextNum atomic.Uint64
-	parts   int // into which plans are divided
-	seq     uint64
-	now     uint64
+	t              testing.TB
+	fs             vfs.FS
+	mem            *vfs.Mem
+	v              *manifest.Version
+	policy         Policy
+	options        Options
+	nextNum        atomic.Uint64
+	subcompactions int // value of Env.Subcompactions
+	seq            uint64
+	now            uint64
 
 	snapshots []uint64
-	pending   []iterator.Entry // not flushed
+	pending   []iterator.Entry // entries that are not flushed yet
 	pendingRD []rangedel.Tombstone
 	model     []write
 
-	flushed, rewritten atomic.Int64 // bytes
+	flushed, rewritten atomic.Int64 // bytes written by flushes and by compactions
 }
 
-// write is a line of the model's log.
+// write is one entry in the model's log.
 type write struct {
 	key      ikey.Key
-	value    []byte // of a range tombstone its end
-	expiryMs uint64 // 0 = none
+	value    []byte // for a range tombstone, the end key
+	expiryMs uint64 // 0 if the value does not expire
 }
 
 func newTree(t testing.TB, o Options) *tree {
@@ -70,7 +70,7 @@ func (tr *tree) env() *Env {
 			return sstable.WriterOptions{BitsPerKey: 10, Compression: block.Snappy, BlockSize: 512}
 		},
 		TargetFileBytes: tr.options.withDefaults().TargetFileBytes,
-		Subcompactions:  tr.parts,
+		Subcompactions:  tr.subcompactions,
 		Snapshots:       slices.Clone(tr.snapshots),
 		NowMillis:       tr.now,
 		Version:         tr.v,
@@ -93,7 +93,7 @@ func (tr *tree) openTable(t *manifest.Table) (*sstable.Reader, func(), error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	return r, func() { _ = r.Close() }, nil // injected faults reach Close too
+	return r, func() { _ = r.Close() }, nil // Close may return an injected fault
 }
 
 func (tr *tree) put(user string, value []byte) { tr.write(user, ikey.KindSet, value, 0) }
@@ -115,7 +115,7 @@ func (tr *tree) deleteRange(start, end string) {
 	tr.model = append(tr.model, write{ikey.Make([]byte(start), tr.seq, ikey.KindRangeDelete), []byte(end), 0})
 }
 
-// flush writes what is pending to L0.
+// flush writes the pending entries to L0.
 func (tr *tree) flush() (*Result, error) {
 	sort.SliceStable(tr.pending, func(i, j int) bool { return ikey.Compare(tr.pending[i].Key, tr.pending[j].Key) < 0 })
 	r, err := Flush(context.Background(), tr.env(), iterator.NewSlice(tr.pending), rangedel.Fragment(tr.pendingRD))
@@ -131,7 +131,7 @@ func (tr *tree) flush() (*Result, error) {
 	return r, nil
 }
 
-// install applies an edit as a manifest would and removes the files that it takes away.
+// install applies an edit as the manifest would, and removes the files that it deletes.
 func (tr *tree) install(r *Result) {
 	require.Equal(tr.t, r.In, r.Out+r.Dropped.Total())
 	levels := tr.v.Levels
@@ -164,14 +164,15 @@ func (tr *tree) run(plan *Plan) *Result {
 	require.NoError(tr.t, busy.Verify(plan, tr.v))
 	for i, t := range r.Tables {
 		require.False(tr.t, i > 0 && string(r.Tables[i-1].Largest.User) == string(t.Smallest.User) && !r.Tables[i-1].Largest.IsExclusiveBound(),
-			"a user key in two outputs of %s", plan)
+			"a user key is split across two outputs of %s", plan)
 	}
 	tr.install(r)
 	return r
 }
 
-// settle compacts until the policy has nothing more, idle plans included.
-func (tr *tree) settle() (plans int) {
+// compactUntilIdle runs plans until neither the policy, PickDeleteOnly nor PickSpaceReclaim has
+// any.
+func (tr *tree) compactUntilIdle() (plans int) {
 	for {
 		plan := tr.policy.Pick(tr.v, nil)
 		require.Equal(tr.t, plan == nil, tr.policy.Debt(tr.v) == 0, "debt %d, plan %v", tr.policy.Debt(tr.v), plan)
@@ -189,12 +190,12 @@ func (tr *tree) settle() (plans int) {
 			return plans
 		}
 		plans++
-		require.Less(tr.t, plans, 10_000, "does not settle: %s", plan)
+		require.Less(tr.t, plans, 10_000, "compaction does not terminate; latest plan: %s", plan)
 		tr.run(plan)
 	}
 }
 
-// compactAll is what an engine's Compact(nil, nil) does.
+// compactAll runs a full manual compaction, like the engine's Compact(nil, nil).
 func (tr *tree) compactAll() {
 	for level := range manifest.NumLevels {
 		plan := Manual(tr.v, nil, nil, level)
@@ -208,8 +209,9 @@ func (tr *tree) compactAll() {
 	}
 }
 
-// randomPlan is a legal plan that no policy would make: some tables of some level, in place or
-// to any level down to the first that overlaps them.
+// randomPlan returns a valid plan that need not match any policy, or nil. It takes a few tables
+// from a random level. The output is that level or any deeper one, down to the first that overlaps
+// them.
 func (tr *tree) randomPlan(rng *rand.Rand) *Plan {
 	level := rng.Intn(manifest.NumLevels)
 	if len(tr.v.Levels[level]) == 0 {
@@ -240,8 +242,8 @@ func (tr *tree) bytes() (n int64) {
 	return n
 }
 
-// check compares every key at every snapshot and at the end with the model, verifies every
-// table, and sees that versions get older from level to level.
+// check compares every key with the model, at each snapshot and at the last flushed sequence
+// number. It also verifies every table and checks that deeper levels hold older versions.
 func (tr *tree) check() {
 	tr.t.Helper()
 	type stored struct {
@@ -262,12 +264,12 @@ func (tr *tree) check() {
 		_, err = r.Verify(context.Background())
 		require.NoError(tr.t, err, "table %s", t)
 		tombstones = append(tombstones, r.RangeDels().TruncateToBounds(t.Smallest, t.Largest))
-		require.Equal(tr.t, tombstones[len(tombstones)-1].String(), r.RangeDels().String(), "our own tombstones lie within the bounds")
+		require.Equal(tr.t, tombstones[len(tombstones)-1].String(), r.RangeDels().String(), "range tombstones must lie within their table's bounds")
 		it := r.NewIterator(sstable.IterOptions{})
 		for ok := it.First(); ok; ok = it.Next() {
 			user, seq := string(it.Key().User), it.Key().Seq()
 			if above, seen := oldestSeen[user]; seen {
-				require.Less(tr.t, seq, above, "%s lies above something older", it.Key())
+				require.Less(tr.t, seq, above, "%s is stored below an older version of the same key", it.Key())
 			}
 			oldestSeen[user] = seq
 			entries[user] = append(entries[user], stored{seq, it.Key().Kind(), bytes.Clone(it.Value())})
@@ -313,7 +315,7 @@ func (tr *tree) check() {
 	}
 }
 
-// modelAt replays the log up to sequence number at.
+// modelAt returns the live keys and values at sequence number at, by replaying the model's log.
 func (tr *tree) modelAt(at uint64) map[string]string {
 	state := map[string]string{}
 	for _, w := range tr.model {
@@ -343,7 +345,7 @@ func (tr *tree) modelAt(at uint64) map[string]string {
 	return state
 }
 
-// workload makes n random writes over keys keys.
+// workload performs n random writes on a key space of the given size.
 func (tr *tree) workload(rng *rand.Rand, n, keys, maxValue int) {
 	key := func() string { return fmt.Sprintf("key%05d", rng.Intn(keys)) }
 	value := func() []byte {

@@ -12,16 +12,17 @@ import (
 	"github.com/cambiumdb/cambium/internal/rangedel"
 )
 
-// The scripts draw a tree as text, one level on a line:
+// The test scripts describe a tree with one line per level:
 //
-//	L1  b#3..d#2   e#1..g)#1{size=20,dels=5/9,rangedels=1,hidden=2/9,expiry=10..20/3,marked,refs=7:30+8:1}
+//	L1 b#3..d#2 e#1..g)#1{size=20,dels=5/9,rangedels=1,hidden=2/9,expiry=10..20/3,marked}
 //
-// is a table from b to d and one from e to, exclusively, g. Sizes are in MiB and 10 where not
-// given. Tables are numbered in the order in which they are drawn.
+// This level has one table from b to d and one from e to g, exclusive. Sizes are in MiB and default
+// to 10. The attribute refs=7:30+8:1 references 30 MiB in blob file 7 and 1 MiB in blob file 8.
+// Tables are numbered in the order in which they appear.
 
 var tableForm = regexp.MustCompile(`^(\w+)#(\d+)\.\.(\w+)(\)?)#(\d+)(?:\{(.*)\})?$`)
 
-func drawnVersion(t *testing.T, text string) *manifest.Version {
+func parseVersion(t *testing.T, text string) *manifest.Version {
 	t.Helper()
 	var levels [manifest.NumLevels][]*manifest.Table
 	num := uint64(0)
@@ -37,17 +38,17 @@ func drawnVersion(t *testing.T, text string) *manifest.Version {
 		}
 		for _, word := range words[1:] {
 			num++
-			levels[level] = append(levels[level], drawnTable(t, num, word))
+			levels[level] = append(levels[level], parseTable(t, num, word))
 		}
 	}
 	v := manifest.NewVersion(levels, nil)
 	if err := v.Check(); err != nil {
-		t.Fatalf("drawn tree: %v", err)
+		t.Fatalf("the script describes an invalid tree: %v", err)
 	}
 	return v
 }
 
-func drawnTable(t *testing.T, num uint64, word string) *manifest.Table {
+func parseTable(t *testing.T, num uint64, word string) *manifest.Table {
 	t.Helper()
 	m := tableForm.FindStringSubmatch(word)
 	if m == nil {
@@ -89,13 +90,13 @@ func drawnTable(t *testing.T, num uint64, word string) *manifest.Table {
 			}
 			lo, hi, _ := strings.Cut(value, "..")
 			table.Stats.MinExpiry, table.Stats.MaxExpiry = mustUint(t, lo), mustUint(t, hi)
-		case "refs": // blob file:MiB+blob file:MiB, ascending
+		case "refs": // file:MiB+file:MiB, in ascending order of blob file number
 			for _, ref := range strings.Split(value, "+") {
 				num, mib, _ := strings.Cut(ref, ":")
 				table.Stats.BlobRefs = append(table.Stats.BlobRefs, manifest.BlobRef{Num: mustUint(t, num), Count: mustUint(t, mib), Bytes: mustUint(t, mib) << 20})
 			}
 			table.OldestBlob, table.Stats.BlobRefsKnown = table.Stats.BlobRefs[0].Num, true
-		case "oldestblob": // and does not say what else
+		case "oldestblob": // the table's exact references are unknown
 			table.OldestBlob = mustUint(t, value)
 		default:
 			t.Fatalf("table %q: unknown attribute %q", word, name)
@@ -107,8 +108,8 @@ func drawnTable(t *testing.T, num uint64, word string) *manifest.Table {
 
 var spanForm = regexp.MustCompile(`^\[(\w+),(\w+)\)#([\d,]+)$`)
 
-// drawnTombstones reads [a,c)#9,7 [c,f)#9.
-func drawnTombstones(t *testing.T, text string) rangedel.List {
+// parseTombstones parses range tombstones such as "[a,c)#9,7 [c,f)#9".
+func parseTombstones(t *testing.T, text string) rangedel.List {
 	t.Helper()
 	var ts []rangedel.Tombstone
 	for _, word := range strings.Fields(text) {
@@ -132,8 +133,8 @@ func mustUint(t *testing.T, s string) uint64 {
 	return n
 }
 
-// draw is the plan with what its String leaves out.
-func draw(plan *Plan) string {
+// formatPlan formats a plan, including the details that Plan.String omits.
+func formatPlan(plan *Plan) string {
 	if plan == nil {
 		return "nothing to do\n"
 	}
@@ -148,7 +149,7 @@ func draw(plan *Plan) string {
 	b.WriteString(")\n")
 	if len(plan.Grandparents) > 0 {
 		if plan.Align {
-			b.WriteString("cut as ")
+			b.WriteString("aligned with ")
 		} else {
 			fmt.Fprintf(&b, "over L%d", plan.Output+1)
 		}

@@ -14,10 +14,10 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// TestBuriedScript draws a table and the range tombstones over it, and shows whether it may be
-// dropped without being read.
-func TestBuriedScript(t *testing.T) {
-	datadriven.RunTest(t, "testdata/buried", func(t *testing.T, d *datadriven.TestData) string {
+// TestCoveredTableScript takes a table and a set of range tombstones, and prints whether the table
+// can be dropped without being read.
+func TestCoveredTableScript(t *testing.T) {
+	datadriven.RunTest(t, "testdata/covered_table", func(t *testing.T, d *datadriven.TestData) string {
 		var snapshots []uint64
 		for _, arg := range d.CmdArgs {
 			for _, v := range arg.Vals {
@@ -25,15 +25,15 @@ func TestBuriedScript(t *testing.T) {
 			}
 		}
 		word, spans, _ := strings.Cut(d.Input, "\n")
-		if buried(drawnTable(t, 1, word), drawnTombstones(t, spans), snapshots) {
-			return "dropped unread\n"
+		if coveredByRangeDels(parseTable(t, 1, word), parseTombstones(t, spans), snapshots) {
+			return "dropped without reading\n"
 		}
 		return "read\n"
 	})
 }
 
-// TestDeletedTablesAreNotRead deletes everything but the ends: of many tables two are read, and
-// with a snapshot that sees the data all are.
+// TestDeletedTablesAreNotRead deletes all keys except the first and the last. The compaction must
+// read only the two tables at the ends, unless a snapshot still sees the deleted keys.
 func TestDeletedTablesAreNotRead(t *testing.T) {
 	for _, held := range []bool{false, true} {
 		t.Run(fmt.Sprintf("snapshot=%t", held), func(t *testing.T) {
@@ -65,7 +65,7 @@ func TestDeletedTablesAreNotRead(t *testing.T) {
 			if held {
 				require.Len(t, opened, tables+1)
 			} else {
-				require.Len(t, opened, 3, "the tombstone and the two ends")
+				require.Len(t, opened, 3, "want only the table with the tombstone and the two tables at the ends")
 				require.Equal(t, uint64(1998), r.Dropped.RangeDeleted)
 				require.Equal(t, uint64(2), r.Out)
 				require.Less(t, r.BytesRead, plan.Bytes()/2)
@@ -76,8 +76,8 @@ func TestDeletedTablesAreNotRead(t *testing.T) {
 	}
 }
 
-// TestDeadTablesAreNotRead drops tables in which everything has expired or is deleted, whatever the
-// snapshots are, and reads those that still hide something.
+// TestDeadTablesAreNotRead checks that a table whose entries are all expired or deleted is dropped
+// without being read, regardless of snapshots. Such a table must be read if it hides older data.
 func TestDeadTablesAreNotRead(t *testing.T) {
 	tr := newTree(t, Options{})
 	tr.put("m", []byte("hidden until the end"))
@@ -112,17 +112,17 @@ func TestDeadTablesAreNotRead(t *testing.T) {
 	}
 	last := tr.v.Levels[bottom][0].Num
 
-	// The deletion of m is dead too, but what it hides is not: in one merge both are read, and
-	// the table between, over which nothing older lies, is not.
+	// The table that deletes m has no live entries either, but it hides a live value, so both
+	// tables are read. The table with the expired values overlaps no older data and is not read.
 	r, err := Run(context.Background(), env, Manual(tr.v, nil, nil, 0))
 	require.NoError(t, err)
 	require.Equal(t, map[uint64]bool{nums[0]: true, nums[1]: true, last: true}, opened)
 	require.Equal(t, Dropped{Expired: 200, Tombstone: 1}, r.Dropped)
-	require.Equal(t, uint64(3), r.Out, "the snapshot sees m")
+	require.Equal(t, uint64(3), r.Out, "the snapshot still needs m")
 	tr.install(r)
 	tr.check()
 
-	// By itself such a table goes with an edit alone.
+	// PickDeleteOnly drops such a table with only a manifest edit.
 	tr.putTTL("z", []byte("short"), tr.now)
 	_, err = tr.flush()
 	require.NoError(t, err)

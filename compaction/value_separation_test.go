@@ -20,8 +20,8 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// valueEnv is the tree's with separation of values from 50 bytes on.
-func valueEnv(tr *tree) *Env {
+// blobEnv returns the tree's Env with value separation for values of 50 bytes or more.
+func blobEnv(tr *tree) *Env {
 	env := tr.env()
 	env.MinBlobSize, env.BlobCompression, env.BlobFileBytes = 50, block.Snappy, 4<<10
 	env.OpenBlob = func(num uint64) (*blob.Reader, func(), error) {
@@ -38,8 +38,9 @@ func valueEnv(tr *tree) *Env {
 	return env
 }
 
-// installValues is tree.install with blob files, which stay on disk.
-func installValues(tr *tree, r *Result) {
+// installWithBlobs is like tree.install, but also tracks blob files. It does not remove them from
+// disk.
+func installWithBlobs(tr *tree, r *Result) {
 	blobs := maps.Clone(tr.v.Blobs)
 	for i := range r.Edit.BlobsAdded {
 		blobs[r.Edit.BlobsAdded[i].Num] = &r.Edit.BlobsAdded[i]
@@ -68,7 +69,7 @@ func readBlobValue(t *testing.T, env *Env, user, index []byte) []byte {
 	return value
 }
 
-// valuesOf reads every value of the bottom level as a plain one.
+// valuesOf returns all values in the bottom level, resolving blob references.
 func valuesOf(t *testing.T, tr *tree, env *Env) map[string]string {
 	got := map[string]string{}
 	for _, table := range tr.v.Levels[bottom] {
@@ -88,9 +89,9 @@ func valuesOf(t *testing.T, tr *tree, env *Env) map[string]string {
 	return got
 }
 
-// buildValues makes a tree whose bottom level refers to several blob files, some of them mostly
-// garbage, and returns what it holds.
-func buildValues(t *testing.T) (*tree, map[string]string) {
+// buildBlobTree builds a tree whose bottom level references several blob files, some of which are
+// mostly garbage. It also returns the expected contents.
+func buildBlobTree(t *testing.T) (*tree, map[string]string) {
 	tr := newTree(t, small)
 	want := map[string]string{}
 	for round := range 3 {
@@ -102,16 +103,16 @@ func buildValues(t *testing.T) (*tree, map[string]string) {
 			tr.put(k, []byte(v))
 			want[k] = v
 		}
-		r, err := flushValues(tr)
+		r, err := flushWithBlobs(tr)
 		require.NoError(t, err)
-		require.Greater(t, len(r.Edit.BlobsAdded), 1, "values that compress lie apart, and files end at 4 KiB")
-		installValues(tr, r)
+		require.Greater(t, len(r.Edit.BlobsAdded), 1, "want several blob files: one per compression type, each limited to 4 KiB")
+		installWithBlobs(tr, r)
 	}
-	r, err := Run(context.Background(), valueEnv(tr), Manual(tr.v, nil, nil, 0))
+	r, err := Run(context.Background(), blobEnv(tr), Manual(tr.v, nil, nil, 0))
 	require.NoError(t, err)
-	require.Empty(t, r.Edit.BlobsAdded, "merging keys copies no value")
+	require.Empty(t, r.Edit.BlobsAdded, "a regular compaction must not copy blob values")
 	require.Zero(t, r.BlobBytesRelocated)
-	installValues(tr, r)
+	installWithBlobs(tr, r)
 	return tr, want
 }
 
@@ -126,16 +127,16 @@ func noise(i, round, n int) []byte {
 	return out
 }
 
-func flushValues(tr *tree) (*Result, error) {
+func flushWithBlobs(tr *tree) (*Result, error) {
 	slices.SortFunc(tr.pending, func(a, b iterator.Entry) int { return ikey.Compare(a.Key, b.Key) })
-	r, err := Flush(context.Background(), valueEnv(tr), iterator.NewSlice(tr.pending), nil)
+	r, err := Flush(context.Background(), blobEnv(tr), iterator.NewSlice(tr.pending), nil)
 	if err == nil {
 		tr.pending = nil
 	}
 	return r, err
 }
 
-func movePlan(tr *tree) *Plan {
+func relocationPlan(tr *tree) *Plan {
 	plan := newPlan(tr.v, Input{bottom, tr.v.Levels[bottom]}, bottom, ReasonBlobGC)
 	plan.RelocateBlobs = map[uint64]bool{}
 	for num, b := range tr.v.Blobs {
@@ -146,16 +147,16 @@ func movePlan(tr *tree) *Plan {
 	return plan
 }
 
-// TestMoveValues: values move as they are stored, the files that they leave lose every reference
-// and no other file loses any, and everything is still there.
-func TestMoveValues(t *testing.T) {
-	tr, want := buildValues(t)
-	require.Equal(t, want, valuesOf(t, tr, valueEnv(tr)))
+// TestRelocateBlobs checks that relocation preserves every value, removes all references to the
+// selected blob files and leaves the other blob files unchanged.
+func TestRelocateBlobs(t *testing.T) {
+	tr, want := buildBlobTree(t)
+	require.Equal(t, want, valuesOf(t, tr, blobEnv(tr)))
 	before := maps.Clone(tr.v.Blobs)
-	plan := movePlan(tr)
+	plan := relocationPlan(tr)
 	require.NotEmpty(t, plan.RelocateBlobs)
 	require.Less(t, len(plan.RelocateBlobs), len(before))
-	env := valueEnv(tr)
+	env := blobEnv(tr)
 	var written int64
 	env.OnBlobWrite = func(reason string, n int64) {
 		require.Equal(t, ReasonBlobGC, reason)
@@ -165,8 +166,8 @@ func TestMoveValues(t *testing.T) {
 	require.NoError(t, err)
 	require.Positive(t, r.BlobBytesRelocated)
 	require.Equal(t, r.In, r.Out)
-	installValues(tr, r)
-	require.Equal(t, want, valuesOf(t, tr, valueEnv(tr)))
+	installWithBlobs(tr, r)
+	require.Equal(t, want, valuesOf(t, tr, blobEnv(tr)))
 	var added uint64
 	for _, b := range r.Edit.BlobsAdded {
 		added += b.Bytes
@@ -192,21 +193,21 @@ func TestMoveValues(t *testing.T) {
 	}
 }
 
-// TestErrorAtEveryCallOfValues fails each file operation of a flush and of a move in turn: no
-// table and no blob file is left behind.
-func TestErrorAtEveryCallOfValues(t *testing.T) {
+// TestBlobErrorAtEveryCall fails each file operation of a flush and of a blob relocation in turn.
+// No new table or blob file may remain.
+func TestBlobErrorAtEveryCall(t *testing.T) {
 	jobs := map[string]func(tr *tree) (*Result, error){
-		"move": func(tr *tree) (*Result, error) { return Run(context.Background(), valueEnv(tr), movePlan(tr)) },
+		"relocate": func(tr *tree) (*Result, error) { return Run(context.Background(), blobEnv(tr), relocationPlan(tr)) },
 		"flush": func(tr *tree) (*Result, error) {
 			for i := range 80 {
 				tr.put(fmt.Sprintf("k%02d", i), noise(i, 9, 100))
 			}
-			return flushValues(tr)
+			return flushWithBlobs(tr)
 		},
 	}
 	for name, job := range jobs {
 		t.Run(name, func(t *testing.T) {
-			tr, want := buildValues(t)
+			tr, want := buildBlobTree(t)
 			names, err := tr.mem.List(treeDir)
 			require.NoError(t, err)
 			seq := tr.seq
@@ -222,7 +223,7 @@ func TestErrorAtEveryCallOfValues(t *testing.T) {
 					if hit.Hits() == 0 {
 						break
 					}
-					for _, a := range r.Edit.Added { // a Close of what was only read may fail
+					for _, a := range r.Edit.Added { // closing a read-only file failed, which is harmless
 						require.NoError(t, tr.mem.Remove(filename.Path(treeDir, filename.Table, a.Table.Num)))
 					}
 					for _, b := range r.Edit.BlobsAdded {
@@ -237,13 +238,13 @@ func TestErrorAtEveryCallOfValues(t *testing.T) {
 				require.Equal(t, names, left, "call %d", n)
 			}
 			require.Greater(t, failed, 10)
-			require.Equal(t, want, valuesOf(t, tr, valueEnv(tr)))
+			require.Equal(t, want, valuesOf(t, tr, blobEnv(tr)))
 		})
 	}
 }
 
-// restOf returns what is dead in a blob file by the references that the tables hold.
-func restOf(t *testing.T, tr *tree, env *Env, num uint64) *blob.Dead {
+// unreferencedRecords returns the records of a blob file that no table references.
+func unreferencedRecords(t *testing.T, tr *tree, env *Env, num uint64) *blob.Dead {
 	var live blob.Live
 	for _, tables := range tr.v.Levels {
 		for _, table := range tables {
@@ -270,8 +271,8 @@ func restOf(t *testing.T, tr *tree, env *Env, num uint64) *blob.Dead {
 	return live.Rest(r.End())
 }
 
-// TestDeadValues: what runs hand out as dead is what the tables that are left do not refer to, of
-// every blob file of large values and of no other.
+// TestDeadValues checks that Result.Dead reports exactly the records that no remaining table
+// references. It must do so for every blob file with large values, and for no other file.
 func TestDeadValues(t *testing.T) {
 	tr := newTree(t, small)
 	dead := map[uint64]*blob.Dead{}
@@ -284,10 +285,10 @@ func TestDeadValues(t *testing.T) {
 			}
 			dead[num].Union(d)
 		}
-		installValues(tr, r)
+		installWithBlobs(tr, r)
 	}
 	env := func() *Env {
-		e := valueEnv(tr)
+		e := blobEnv(tr)
 		e.BlobFileBytes, e.BlobCompression, e.Subcompactions, e.TargetFileBytes = 400<<10, block.None, 3, 1<<10
 		return e
 	}
@@ -295,7 +296,7 @@ func TestDeadValues(t *testing.T) {
 		for i := 0; i < 90; i += round + 1 {
 			n := 16_400 + i*37
 			if round == 3 {
-				n = 60 // a file of small values
+				n = 60 // produces a blob file with small values
 			}
 			tr.put(fmt.Sprintf("k%02d", i), noise(i, round, n))
 		}
@@ -322,7 +323,7 @@ func TestDeadValues(t *testing.T) {
 		if dead[num] == nil {
 			dead[num] = &blob.Dead{}
 		}
-		require.Equal(t, restOf(t, tr, env(), num).Encode(nil), dead[num].Encode(nil), "%s", b)
+		require.Equal(t, unreferencedRecords(t, tr, env(), num).Encode(nil), dead[num].Encode(nil), "%s", b)
 		holes += dead[num].HoleBytes(vfs.HoleUnit)
 	}
 	require.Greater(t, holes, int64(300<<10))

@@ -10,17 +10,17 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// world simulates a database whose tables are sets of numbers, so that what a policy costs is
-// known in seconds and without I/O: the plans, the cuts of their outputs and the effects of
-// duplicates are those of the engine, since the same code decides them.
+// costModel simulates a database whose tables are sets of integers, so that a policy's cost can be
+// measured in seconds and without I/O. It uses the production code to pick plans and split outputs,
+// and it removes duplicate keys as a real merge does.
 //
-// Time is measured in bytes. While the writer fills one memtable, compactions write lead times
-// as many bytes; the writer waits while its policy says that there are too many runs.
-type world struct {
+// Simulated time is measured in bytes. For each flushed byte, compactions may write shape.lead
+// bytes. The writer stalls while the tree has shape.stopRuns sorted runs or more.
+type costModel struct {
 	policy  Policy
-	shape   shapeUnderTest
+	shape   workloadShape
 	v       *manifest.Version
-	keys    map[uint64][]uint32 // of each table, ascending
+	keys    map[uint64][]uint32 // table number -> its keys in ascending order
 	nextNum uint64
 	seq     uint64
 	busy    Reservations
@@ -34,20 +34,20 @@ type world struct {
 	runsPeak      int
 	runsSum       float64
 	samples       int
-	stalled       int64 // bytes that compactions wrote while the writer waited
+	stalled       int64 // bytes that compactions wrote while the writer was stalled
 	longestStall  int64
 	largestPlan   int64
 }
 
-// shapeUnderTest is a workload's dimensions.
-type shapeUnderTest struct {
-	keys     int     // numbers below keys are written
-	user     int64   // bytes of a key with its value
-	entry    int64   // bytes of an entry in a table
-	memtable int     // entries of a full memtable
-	lead     float64 // bytes that compaction can write for each byte that is flushed
+// workloadShape holds the dimensions of a simulated workload.
+type workloadShape struct {
+	keys     int     // size of the key space
+	user     int64   // user bytes per entry: key and value
+	entry    int64   // bytes per entry in a table
+	memtable int     // entries per flush
+	lead     float64 // bytes that compactions can write per flushed byte
 	threads  int
-	stopRuns int // the writer waits from so many runs on
+	stopRuns int // number of sorted runs at which the writer stalls
 	wal      float64
 }
 
@@ -58,27 +58,27 @@ type job struct {
 	bytes   int64
 }
 
-func newWorld(p Policy, s shapeUnderTest) *world {
-	return &world{policy: p, shape: s, keys: map[uint64][]uint32{}, byReason: map[string]int64{},
+func newCostModel(p Policy, s workloadShape) *costModel {
+	return &costModel{policy: p, shape: s, keys: map[uint64][]uint32{}, byReason: map[string]int64{},
 		v: manifest.NewVersion([manifest.NumLevels][]*manifest.Table{}, nil)}
 }
 
-func worldKey(k uint32) []byte { return binary.BigEndian.AppendUint32(nil, k) }
+func modelKey(k uint32) []byte { return binary.BigEndian.AppendUint32(nil, k) }
 
-func (w *world) table(keys []uint32, lo, hi uint64) *manifest.Table {
+func (w *costModel) table(keys []uint32, lo, hi uint64) *manifest.Table {
 	w.nextNum++
 	w.keys[w.nextNum] = keys
 	return &manifest.Table{
 		Num: w.nextNum, Size: uint64(int64(len(keys))*w.shape.entry + 1024),
-		Smallest:    ikey.Make(worldKey(keys[0]), hi, ikey.KindSet),
-		Largest:     ikey.Make(worldKey(keys[len(keys)-1]), lo, ikey.KindSet),
+		Smallest:    ikey.Make(modelKey(keys[0]), hi, ikey.KindSet),
+		Largest:     ikey.Make(modelKey(keys[len(keys)-1]), lo, ikey.KindSet),
 		SmallestSeq: lo, LargestSeq: hi,
 		Stats: manifest.TableStats{Entries: uint64(len(keys)), Known: true},
 	}
 }
 
-// write writes every number that next gives, n of them.
-func (w *world) write(n int, next func() uint32) {
+// write writes n keys, which it obtains from next.
+func (w *costModel) write(n int, next func() uint32) {
 	for n > 0 {
 		batch := make([]uint32, min(n, w.shape.memtable))
 		n -= len(batch)
@@ -98,13 +98,13 @@ func (w *world) write(n int, next func() uint32) {
 	}
 }
 
-// stall lets compactions work until the writer may go on.
-func (w *world) stall() {
+// stall runs compactions until the writer may continue.
+func (w *costModel) stall() {
 	before := w.stalled
 	for runsOf(w.v) >= w.shape.stopRuns {
 		w.schedule()
 		if len(w.jobs) == 0 {
-			break // the policy is content with more
+			break // the policy allows more runs than stopRuns
 		}
 		n := w.jobs[0].left
 		for _, j := range w.jobs {
@@ -116,7 +116,7 @@ func (w *world) stall() {
 	w.longestStall = max(w.longestStall, w.stalled-before)
 }
 
-func (w *world) schedule() {
+func (w *costModel) schedule() {
 	for len(w.jobs) < w.shape.threads {
 		plan := w.policy.Pick(w.v, &w.busy)
 		if plan == nil {
@@ -129,8 +129,8 @@ func (w *world) schedule() {
 	}
 }
 
-// work spends a budget of bytes on compactions.
-func (w *world) work(budget int64) {
+// work runs compactions until they have written budget bytes or there is no more work.
+func (w *costModel) work(budget int64) {
 	for budget > 0 {
 		w.schedule()
 		if len(w.jobs) == 0 {
@@ -146,7 +146,7 @@ func (w *world) work(budget int64) {
 	}
 }
 
-func (w *world) settle() {
+func (w *costModel) compactUntilIdle() {
 	for {
 		w.schedule()
 		if len(w.jobs) == 0 {
@@ -156,7 +156,7 @@ func (w *world) settle() {
 	}
 }
 
-func (w *world) advance(n int64) {
+func (w *costModel) advance(n int64) {
 	running := w.jobs
 	w.jobs = nil
 	for _, j := range running {
@@ -168,7 +168,7 @@ func (w *world) advance(n int64) {
 	}
 }
 
-func (w *world) start(plan *Plan) {
+func (w *costModel) start(plan *Plan) {
 	if plan.TrivialMove {
 		w.finish(&job{plan: plan})
 		w.moved++
@@ -196,7 +196,7 @@ func (w *world) start(plan *Plan) {
 		}
 	}
 	w.largestPlan = max(w.largestPlan, held)
-	c := newCutter(plan, w.target())
+	c := newOutputSplitter(plan, w.target())
 	begin := 0
 	buf := make([]byte, 4)
 	for i, k := range keys {
@@ -241,17 +241,17 @@ func unionOf(a, b []uint32) []uint32 {
 	return append(append(out, a...), b...)
 }
 
-func (w *world) target() int64 {
+func (w *costModel) target() int64 {
 	switch p := w.policy.(type) {
 	case *leveled:
 		return p.o.TargetFileBytes
-	case *stack:
+	case *tiered:
 		return p.o.TargetFileBytes
 	}
 	panic("unknown policy")
 }
 
-func (w *world) finish(j *job) {
+func (w *costModel) finish(j *job) {
 	if err := w.busy.Verify(j.plan, w.v); err != nil {
 		panic(err)
 	}
@@ -263,7 +263,7 @@ func (w *world) finish(j *job) {
 	for _, t := range outputs {
 		added = append(added, manifest.AddedTable{Level: j.plan.Output, Table: t})
 	}
-	// Until the edit is installed, inputs and outputs of all jobs take space.
+	// Until an edit is installed, both the inputs and the outputs of each job use disk space.
 	now := versionBytes(w.v) + j.bytes
 	for _, other := range w.jobs {
 		now += other.bytes - max(other.left, 0)
@@ -280,7 +280,7 @@ func versionBytes(v *manifest.Version) (n int64) {
 	return n
 }
 
-func (w *world) install(gone []Input, added []manifest.AddedTable) {
+func (w *costModel) install(gone []Input, added []manifest.AddedTable) {
 	levels := w.v.Levels
 	for _, in := range gone {
 		out := make(map[uint64]bool, len(in.Tables))
@@ -321,7 +321,7 @@ func (w *world) install(gone []Input, added []manifest.AddedTable) {
 	}
 }
 
-// runsOf counts sorted runs: each table of L0 and each level that is filled.
+// runsOf returns the number of sorted runs: one per L0 table and one per other non-empty level.
 func runsOf(v *manifest.Version) int {
 	n := len(v.Levels[0])
 	for _, tables := range v.Levels[1:] {
@@ -332,15 +332,15 @@ func runsOf(v *manifest.Version) int {
 	return n
 }
 
-// phase is what one step of a simulation cost.
+// phase holds the measurements from one phase of a simulation.
 type phase struct {
 	name                    string
-	amp                     float64 // with log and flush
+	amp                     float64 // write amplification, including the WAL and flushes
 	spacePeak, spaceSettled float64
 	runs                    float64
 	runsPeak                int
 	byReason, byLevel       string
-	longestStall            float64 // in memtables
+	longestStall            float64 // in units of one flush
 	stalled                 float64
 	largestPlan             float64
 	moved                   int
@@ -351,13 +351,13 @@ func (p phase) String() string {
 		p.name, p.amp, p.spacePeak, p.spaceSettled, p.runs, p.runsPeak, p.stalled, p.longestStall, p.largestPlan, p.moved, p.byReason, p.byLevel)
 }
 
-// measure runs a step, settles and says what it cost.
-func (w *world) measure(name string, step func()) phase {
+// measure runs step, compacts until no work is left, and returns the measurements.
+func (w *costModel) measure(name string, step func()) phase {
 	w.user, w.flushed, w.byLevel, w.peakBytes, w.moved = 0, 0, [manifest.NumLevels]int64{}, 0, 0
 	w.byReason = map[string]int64{}
 	w.runsPeak, w.runsSum, w.samples, w.stalled, w.longestStall, w.largestPlan = 0, 0, 0, 0, 0, 0
 	step()
-	w.settle()
+	w.compactUntilIdle()
 	var written int64
 	p := phase{name: name, runs: w.runsSum / float64(w.samples), runsPeak: w.runsPeak, moved: w.moved}
 	for level, n := range w.byLevel {
@@ -380,8 +380,8 @@ func (w *world) measure(name string, step func()) phase {
 	return p
 }
 
-// loadAndOverwrite is kvbench's writeamp.
-func (w *world) loadAndOverwrite(rng *rand.Rand) (load, overwrite phase) {
+// loadAndOverwrite simulates the two phases of "kvbench writeamp".
+func (w *costModel) loadAndOverwrite(rng *rand.Rand) (load, overwrite phase) {
 	order := rng.Perm(w.shape.keys)
 	i := 0
 	load = w.measure("load", func() {

@@ -21,31 +21,31 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// TestDivideScript shows where a plan is cut into parts. The stretches are drawn as key:bytes, the
-// grandparents as tables.
-func TestDivideScript(t *testing.T) {
-	datadriven.RunTest(t, "testdata/divide", func(t *testing.T, d *datadriven.TestData) string {
+// TestSubcompactionScript checks the keys at which a plan is split into subcompactions. The input
+// lists size samples as key:bytes, followed by "over" and the grandparent tables.
+func TestSubcompactionScript(t *testing.T) {
+	datadriven.RunTest(t, "testdata/subcompaction", func(t *testing.T, d *datadriven.TestData) string {
 		n := 0
-		d.ScanArgs(t, "parts", &n)
+		d.ScanArgs(t, "subcompactions", &n)
 		above, below, _ := strings.Cut(d.Input, "over")
-		var stretches []stretch
+		var samples []sizeSample
 		for _, word := range strings.Fields(above) {
 			key, size, ok := strings.Cut(word, ":")
 			require.True(t, ok, word)
-			stretches = append(stretches, stretch{[]byte(key), int64(mustUint(t, size))})
+			samples = append(samples, sizeSample{[]byte(key), int64(mustUint(t, size))})
 		}
-		grandparents := drawnVersion(t, "L6 "+below).Levels[6]
-		cuts := chooseCuts(stretches, n, grandparents, d.HasArg("align"))
+		grandparents := parseVersion(t, "L6 "+below).Levels[6]
+		cuts := chooseSplitKeys(samples, n, grandparents, d.HasArg("align"))
 		if len(cuts) == 0 {
-			return "in one\n"
+			return "no split\n"
 		}
 		return fmt.Sprintf("%s\n", cuts)
 	})
 }
 
-// partsTree builds the same tree for every call: tombstones of both kinds, times to live, snapshots,
-// and a bottom level of many tables.
-func partsTree(t *testing.T) *tree {
+// subcompactionTree builds the same tree on every call. It has point and range tombstones, TTLs, a
+// snapshot and many tables in the bottom level.
+func subcompactionTree(t *testing.T) *tree {
 	rng := rand.New(rand.NewSource(11))
 	tr := newTree(t, Options{TargetFileBytes: 2 << 10})
 	for round := range 4 {
@@ -63,7 +63,7 @@ func partsTree(t *testing.T) *tree {
 	return tr
 }
 
-// entriesOf lists all entries and tombstones of a level.
+// entriesOf returns all point entries and range tombstones of a level.
 func entriesOf(t *testing.T, tr *tree, level int) (points []string, spans rangedel.List) {
 	var lists []rangedel.List
 	for _, table := range tr.v.Levels[level] {
@@ -81,19 +81,20 @@ func entriesOf(t *testing.T, tr *tree, level int) (points []string, spans ranged
 	return points, rangedel.Merge(lists...)
 }
 
-// TestPartsMakeNoDifference compares what a plan leaves in one and in several parts.
-func TestPartsMakeNoDifference(t *testing.T) {
-	one := partsTree(t)
+// TestSubcompactionsGiveSameOutput checks that a plan produces the same entries for any number of
+// subcompactions.
+func TestSubcompactionsGiveSameOutput(t *testing.T) {
+	one := subcompactionTree(t)
 	want := one.run(Manual(one.v, nil, nil, 0))
 	wantPoints, wantSpans := entriesOf(t, one, bottom)
 	require.NotEmpty(t, wantSpans)
 	for _, n := range []int{2, 3, 7, 100} {
-		tr := partsTree(t)
-		tr.parts = n
+		tr := subcompactionTree(t)
+		tr.subcompactions = n
 		plan := Manual(tr.v, nil, nil, 0)
-		in, err := newInputs(tr.env(), plan, newBeneath(tr.v, plan))
+		in, err := newInputs(tr.env(), plan, newTombstoneElision(tr.v, plan))
 		require.NoError(t, err)
-		ranges, err := divide(in)
+		ranges, err := subcompactionRanges(in)
 		require.NoError(t, err)
 		require.Len(t, ranges, min(n, plan.MaxSubcompactions(2<<10)))
 		got := tr.run(plan)
@@ -107,13 +108,14 @@ func TestPartsMakeNoDifference(t *testing.T) {
 	}
 }
 
-// TestPartsOfValues: garbage and blob files of all parts come together.
-func TestPartsOfValues(t *testing.T) {
-	tr, want := buildValues(t)
-	env := valueEnv(tr)
+// TestSubcompactionsWithBlobs checks that the result combines the blob garbage and the new blob
+// files of all subcompactions.
+func TestSubcompactionsWithBlobs(t *testing.T) {
+	tr, want := buildBlobTree(t)
+	env := blobEnv(tr)
 	env.Subcompactions, env.TargetFileBytes = 3, 128
 	before := maps.Clone(tr.v.Blobs)
-	plan := movePlan(tr)
+	plan := relocationPlan(tr)
 	require.Greater(t, plan.MaxSubcompactions(128), 1)
 	r, err := Run(context.Background(), env, plan)
 	require.NoError(t, err)
@@ -123,14 +125,15 @@ func TestPartsOfValues(t *testing.T) {
 		b := before[g.Num]
 		require.Equal(t, manifest.BlobGarbage{Num: g.Num, Count: b.Count - b.GarbageCount, Bytes: b.Bytes - b.GarbageBytes}, g)
 	}
-	installValues(tr, r)
-	require.Equal(t, want, valuesOf(t, tr, valueEnv(tr)))
+	installWithBlobs(tr, r)
+	require.Equal(t, want, valuesOf(t, tr, blobEnv(tr)))
 }
 
-// TestPartThatFails ends the other parts, which wait for ever otherwise, and leaves nothing behind.
-func TestPartThatFails(t *testing.T) {
-	tr := partsTree(t)
-	tr.parts = 4
+// TestSubcompactionFailure checks that one failed subcompaction cancels the others, which would
+// otherwise block forever, and that no output files remain.
+func TestSubcompactionFailure(t *testing.T) {
+	tr := subcompactionTree(t)
+	tr.subcompactions = 4
 	plan := Manual(tr.v, nil, nil, 0)
 	names, err := tr.mem.List(treeDir)
 	require.NoError(t, err)
@@ -138,13 +141,13 @@ func TestPartThatFails(t *testing.T) {
 	var asked atomic.Int32
 	env.Limiter = limiterFunc(func(ctx context.Context, _ int) error {
 		if asked.Add(1) == 3 {
-			return errors.New("the third fails")
+			return errors.New("injected limiter failure")
 		}
 		<-ctx.Done()
 		return context.Cause(ctx)
 	})
 	_, err = Run(context.Background(), env, plan)
-	require.ErrorContains(t, err, "the third fails")
+	require.ErrorContains(t, err, "injected limiter failure")
 	left, err := tr.mem.List(treeDir)
 	require.NoError(t, err)
 	require.Equal(t, names, left)

@@ -18,7 +18,7 @@ import (
 
 var entryForm = regexp.MustCompile(`^(\w+)#(\d+)\.(\w+)(?:=([^@]*)(?:@(\d+))?)?$`)
 
-func drawnEntry(t *testing.T, word string) (ikey.Key, []byte) {
+func parseEntry(t *testing.T, word string) (ikey.Key, []byte) {
 	t.Helper()
 	m := entryForm.FindStringSubmatch(word)
 	if m == nil {
@@ -39,7 +39,7 @@ func drawnEntry(t *testing.T, word string) (ikey.Key, []byte) {
 	return ikey.Make([]byte(m[1]), mustUint(t, m[2]), kind), value
 }
 
-func drawEntry(key ikey.Key, value []byte) string {
+func formatEntry(key ikey.Key, value []byte) string {
 	s := fmt.Sprintf("%s#%d.%s", key.User, key.Seq(), key.Kind())
 	if key.Kind() == ikey.KindDelete {
 		return s
@@ -50,11 +50,11 @@ func drawEntry(key ikey.Key, value []byte) string {
 	return s + "=" + string(value)
 }
 
-// TestSurvivorsScript runs the entries of a script, newest version first for each key, through
-// the decision and shows the fate of each.
-func TestSurvivorsScript(t *testing.T) {
-	datadriven.RunTest(t, "testdata/survivors", func(t *testing.T, d *datadriven.TestData) string {
-		s := survivors{bottommost: func([]byte) bool { return true }}
+// TestCompactionIterScript passes the entries of a script to compactionIter, with the newest
+// version of each key first, and prints the outcome for each.
+func TestCompactionIterScript(t *testing.T) {
+	datadriven.RunTest(t, "testdata/iter", func(t *testing.T, d *datadriven.TestData) string {
+		s := compactionIter{bottommost: func([]byte) bool { return true }}
 		oldest := func(_, _ []byte) bool { return true }
 		for _, arg := range d.CmdArgs {
 			switch arg.Key {
@@ -64,11 +64,11 @@ func TestSurvivorsScript(t *testing.T) {
 				}
 			case "now":
 				s.nowMillis = mustUint(t, arg.Vals[0])
-			case "beneath": // keys that have something older beneath them
-				beneath := strings.Join(arg.Vals, "")
-				s.bottommost = func(user []byte) bool { return !strings.Contains(beneath, string(user)) }
+			case "older": // keys that have older versions outside the merge
+				older := strings.Join(arg.Vals, "")
+				s.bottommost = func(user []byte) bool { return !strings.Contains(older, string(user)) }
 				oldest = func(start, end []byte) bool {
-					for _, c := range beneath {
+					for _, c := range older {
 						if string(c) >= string(start) && string(c) < string(end) {
 							return false
 						}
@@ -90,13 +90,13 @@ func TestSurvivorsScript(t *testing.T) {
 				entries = append(entries, strings.Fields(line)...)
 			}
 		}
-		s.tombstones = drawnTombstones(t, tombstones.String())
+		s.tombstones = parseTombstones(t, tombstones.String())
 
 		var out strings.Builder
 		var last []byte
 		in, kept := uint64(0), uint64(0)
 		for _, word := range entries {
-			key, value := drawnEntry(t, word)
+			key, value := parseEntry(t, word)
 			if in == 0 || !bytes.Equal(key.User, last) {
 				s.startKey(key.User)
 				last = key.User
@@ -107,27 +107,27 @@ func TestSurvivorsScript(t *testing.T) {
 			if err != nil {
 				return fmt.Sprintf("%serror: %v\n", out.String(), err)
 			}
-			fate := "stays"
+			outcome := "kept"
 			switch {
-			case keep && drawEntry(got, gotValue) != word:
-				fate = "becomes " + drawEntry(got, gotValue)
+			case keep && formatEntry(got, gotValue) != word:
+				outcome = "becomes " + formatEntry(got, gotValue)
 			case !keep:
-				fate = "goes: " + difference(before, s.dropped)
+				outcome = "dropped: " + dropReason(before, s.dropped)
 			}
 			if keep {
 				kept++
 			}
-			fmt.Fprintf(&out, "%-20s %s\n", word, fate)
+			fmt.Fprintf(&out, "%-20s %s\n", word, outcome)
 		}
 		require.Equal(t, in, kept+s.dropped.Total())
 		if len(s.tombstones) > 0 {
-			fmt.Fprintf(&out, "tombstones: %s\n", survivingSpans(s.tombstones, s.snapshots, oldest))
+			fmt.Fprintf(&out, "tombstones: %s\n", compactRangeDels(s.tombstones, s.snapshots, oldest))
 		}
 		return out.String()
 	})
 }
 
-func difference(a, b Dropped) string {
+func dropReason(a, b Dropped) string {
 	switch {
 	case b.Shadowed > a.Shadowed:
 		return "shadowed"
@@ -141,10 +141,10 @@ func difference(a, b Dropped) string {
 	return "?"
 }
 
-// TestSurvivorsKeepEveryView merges random histories of one key and compares what a reader at
-// each snapshot, and at the newest position, finds before and after; older entries beneath the
-// merge included. The model reads a history by walking it.
-func TestSurvivorsKeepEveryView(t *testing.T) {
+// TestCompactionIterPreservesReads compacts random histories of one key. A read at each snapshot,
+// and at the newest sequence number, must return the same result before and after. The history may
+// include an older entry outside the merge.
+func TestCompactionIterPreservesReads(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		const user, now = "k", 100
 		type version struct {
@@ -169,9 +169,9 @@ func TestSurvivorsKeepEveryView(t *testing.T) {
 				all = append(all, version{ikey.Make([]byte(user), seq, ikey.KindSet), fmt.Appendf(nil, "v%d", seq)})
 			}
 		}
-		var beneath []version
-		if rapid.Bool().Draw(rt, "beneath") {
-			beneath = append(beneath, version{ikey.Make([]byte(user), 1, ikey.KindSet), []byte("old")})
+		var older []version
+		if rapid.Bool().Draw(rt, "older") {
+			older = append(older, version{ikey.Make([]byte(user), 1, ikey.KindSet), []byte("old")})
 		}
 		var snapshots []uint64
 		for s := uint64(0); s < 42; s++ {
@@ -180,8 +180,8 @@ func TestSurvivorsKeepEveryView(t *testing.T) {
 			}
 		}
 
-		s := survivors{snapshots: snapshots, nowMillis: now, tombstones: rangedel.Fragment(tombs),
-			bottommost: func([]byte) bool { return len(beneath) == 0 }, level: 6 * rapid.IntRange(0, 1).Draw(rt, "level/6")}
+		s := compactionIter{snapshots: snapshots, nowMillis: now, tombstones: rangedel.Fragment(tombs),
+			bottommost: func([]byte) bool { return len(older) == 0 }, level: 6 * rapid.IntRange(0, 1).Draw(rt, "level/6")}
 		s.startKey([]byte(user))
 		var kept []version
 		for _, v := range all {
@@ -195,11 +195,11 @@ func TestSurvivorsKeepEveryView(t *testing.T) {
 			}
 		}
 		require.Equal(rt, len(all), len(kept)+int(s.dropped.Total()))
-		spans := survivingSpans(s.tombstones, snapshots, func(_, _ []byte) bool { return len(beneath) == 0 })
+		spans := compactRangeDels(s.tombstones, snapshots, func(_, _ []byte) bool { return len(older) == 0 })
 
 		read := func(history []version, spans rangedel.List, at uint64) string {
 			cover, covered := spans.Cover([]byte(user), at)
-			for _, v := range append(history[:len(history):len(history)], beneath...) {
+			for _, v := range append(history[:len(history):len(history)], older...) {
 				if v.key.Seq() > at {
 					continue
 				}
@@ -224,7 +224,7 @@ func TestSurvivorsKeepEveryView(t *testing.T) {
 		for _, at := range append(snapshots, ikey.MaxSeq) {
 			require.Equal(rt, read(all, s.tombstones, at), read(kept, spans, at), "at %d", at)
 		}
-		if len(snapshots) == 0 && len(beneath) == 0 {
+		if len(snapshots) == 0 && len(older) == 0 {
 			require.Empty(rt, spans)
 			require.LessOrEqual(rt, len(kept), 1)
 			for _, v := range kept {
@@ -234,16 +234,16 @@ func TestSurvivorsKeepEveryView(t *testing.T) {
 	})
 }
 
-func TestSurvivorsRefuseBadValues(t *testing.T) {
-	s := survivors{bottommost: func([]byte) bool { return false }}
+func TestCompactionIterRejectsBadValues(t *testing.T) {
+	s := compactionIter{bottommost: func([]byte) bool { return false }}
 	s.startKey([]byte("k"))
 	_, _, _, err := s.next(ikey.Make([]byte("k"), 3, ikey.KindEntity), []byte{9, 9})
 	require.ErrorIs(t, err, entity.ErrMalformed)
 	require.ErrorContains(t, err, `"k"`)
 }
 
-func TestSurvivorsDoNotAllocate(t *testing.T) {
-	s := survivors{snapshots: []uint64{5, 9}, nowMillis: 100, bottommost: func([]byte) bool { return true },
+func TestCompactionIterDoesNotAllocate(t *testing.T) {
+	s := compactionIter{snapshots: []uint64{5, 9}, nowMillis: 100, bottommost: func([]byte) bool { return true },
 		tombstones: rangedel.Fragment([]rangedel.Tombstone{{Start: []byte("a"), End: []byte("z"), Seq: 7}})}
 	user, value := []byte("k"), entity.Encode(nil, []byte("v"), 200)
 	allocs := testing.AllocsPerRun(100, func() {

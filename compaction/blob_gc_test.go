@@ -16,40 +16,40 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// TestValuesScript shows when blob files are emptied. Beside the tree the scripts draw blob
-// files: B7 100 40 is number 7 with 100 MiB of which 40 are garbage, and with a third number that
-// much of the garbage is given back, and with a fourth that much due.
-func TestValuesScript(t *testing.T) {
+// TestBlobGCScript checks the plans of PickBlobGC. In addition to tables, the script defines blob
+// files. "B7 100 40" is blob file 7 with 100 MiB, of which 40 are garbage. Two optional further
+// numbers give the MiB of punched and of pending holes.
+func TestBlobGCScript(t *testing.T) {
 	var v *manifest.Version
-	var back Reclaimed
+	var reclaimed Reclaimed
 	busy := &Reservations{}
-	datadriven.RunTest(t, "testdata/values", func(t *testing.T, d *datadriven.TestData) string {
+	datadriven.RunTest(t, "testdata/blob_gc", func(t *testing.T, d *datadriven.TestData) string {
 		switch d.Cmd {
 		case "define":
 			var tree []string
 			blobs := map[uint64]*manifest.Blob{}
-			back = Reclaimed{}
+			reclaimed = Reclaimed{}
 			for _, line := range strings.Split(d.Input, "\n") {
 				var b manifest.Blob
 				var holes Holes
 				if n, _ := fmt.Sscanf(line, "B%d %d %d %d %d", &b.Num, &b.Count, &b.GarbageCount, &holes.Punched, &holes.Pending); n >= 3 {
 					b.Bytes, b.GarbageBytes = b.Count<<20, b.GarbageCount<<20
-					blobs[b.Num], back[b.Num] = &b, Holes{holes.Punched << 20, holes.Pending << 20}
+					blobs[b.Num], reclaimed[b.Num] = &b, Holes{holes.Punched << 20, holes.Pending << 20}
 				} else {
 					tree = append(tree, line)
 				}
 			}
-			v, busy = drawnVersion(t, strings.Join(tree, "\n")), &Reservations{}
+			v, busy = parseVersion(t, strings.Join(tree, "\n")), &Reservations{}
 			v.Blobs = blobs
 			return ""
 		case "pick":
-			plan := PickBlobGC(v, back, busy, Options{})
+			plan := PickBlobGC(v, reclaimed, busy, Options{})
 			if plan == nil {
-				return draw(plan)
+				return formatPlan(plan)
 			}
-			out := draw(plan)
+			out := formatPlan(plan)
 			if len(plan.RelocateBlobs) > 0 {
-				out += fmt.Sprintf("moves the values of %d\n", slices.Sorted(maps.Keys(plan.RelocateBlobs)))
+				out += fmt.Sprintf("relocates blob files %d\n", slices.Sorted(maps.Keys(plan.RelocateBlobs)))
 			}
 			if d.HasArg("hold") {
 				require.True(t, busy.Reserve(plan))
@@ -57,15 +57,15 @@ func TestValuesScript(t *testing.T) {
 			}
 			return out
 		case "debt":
-			return fmt.Sprintf("%d MiB, urgent %v\n", BlobGCDebt(v, back)>>20, BlobGCUrgent(v, back))
+			return fmt.Sprintf("%d MiB, urgent %v\n", BlobGCDebt(v, reclaimed)>>20, BlobGCUrgent(v, reclaimed))
 		}
 		d.Fatalf(t, "unknown command %s", d.Cmd)
 		return ""
 	})
 }
 
-// TestBlobRefsProperty: what a table says of its references is read as it was written, and bad
-// bytes are nothing said.
+// TestBlobRefsProperty checks that blob references survive encoding and decoding, and that a
+// malformed property is reported as unknown.
 func TestBlobRefsProperty(t *testing.T) {
 	read := func(s string, oldest uint64) ([]manifest.BlobRef, bool) {
 		return BlobRefs(sstable.Properties{User: map[string]string{propertyBlobRefs: s}}, oldest)
@@ -85,23 +85,22 @@ func TestBlobRefsProperty(t *testing.T) {
 		require.False(t, known)
 		cut := rapid.IntRange(0, len(s)-1).Draw(t, "cut")
 		if got, known = read(s[:cut], refs[0].Num); known {
-			require.Equal(t, refs[:len(got)], got) // cut between two files
+			require.Equal(t, refs[:len(got)], got) // truncated exactly between two files
 		}
 	})
 	_, known := BlobRefs(sstable.Properties{}, 0)
-	require.True(t, known, "no references")
+	require.True(t, known, "a table with OldestBlob 0 is known to have no references")
 	_, known = BlobRefs(sstable.Properties{}, 3)
 	require.False(t, known)
 	_, known = read("\x03\x01\x01\x00\x01\x01", 3)
-	require.False(t, known, "numbers ascend")
+	require.False(t, known, "file numbers must be strictly ascending")
 }
 
-// TestPickValuesEnds runs PickValues over random states of tables and blob files until it has
-// nothing more, with the effect of a run on them: it must come to an end, and no more garbage than
-// allowed may be left.
-func TestPickValuesEnds(t *testing.T) {
+// TestPickBlobGCTerminates repeatedly applies the plans of PickBlobGC to random tables and blob
+// files. The process must terminate with no more garbage than maxGarbageRatio allows.
+func TestPickBlobGCTerminates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		back := Reclaimed{}
+		reclaimed := Reclaimed{}
 		nextFile := uint64(1000)
 		seq := uint64(0)
 		draw := func(name string, lo, hi int) int { return rapid.IntRange(lo, hi).Draw(t, name) }
@@ -131,12 +130,12 @@ func TestPickValuesEnds(t *testing.T) {
 				levels[level] = append(levels[level], table)
 			}
 		}
-		hidden := map[uint64][]manifest.BlobRef{} // of tables that do not say
+		hidden := map[uint64][]manifest.BlobRef{} // actual references of the tables that do not list them
 		for _, b := range blobs {
 			b.GarbageCount = uint64(draw("garbage", 0, 30) * (1 + 10*draw("much", 0, 1)))
 			b.Count += b.GarbageCount
 			b.Bytes, b.GarbageBytes = 100*b.Count, 100*b.GarbageCount
-			back[b.Num] = Holes{Punched: uint64(draw("back", 0, int(b.GarbageBytes)+100) * draw("holes", 0, 1)), Pending: uint64(draw("due", 0, 100))}
+			reclaimed[b.Num] = Holes{Punched: uint64(draw("punched", 0, int(b.GarbageBytes)+100) * draw("holes", 0, 1)), Pending: uint64(draw("pending", 0, 100))}
 		}
 		var live []*manifest.Blob
 		for _, b := range blobs {
@@ -155,19 +154,20 @@ func TestPickValuesEnds(t *testing.T) {
 		v := manifest.NewVersion(levels, live)
 		for steps := 0; ; steps++ {
 			require.Less(t, steps, 200, "%s", v)
-			plan := PickBlobGC(v, back, nil, Options{})
+			plan := PickBlobGC(v, reclaimed, nil, Options{})
 			if plan == nil {
 				break
 			}
-			v = applyValues(t, v, plan, hidden, &nextFile)
+			v = applyBlobGCPlan(t, v, plan, hidden, &nextFile)
 		}
-		total, garbage := back.sum(v)
-		require.LessOrEqual(t, float64(garbage), maxGarbage*float64(total), "%s", v)
+		total, garbage := reclaimed.sum(v)
+		require.LessOrEqual(t, float64(garbage), maxGarbageRatio*float64(total), "%s", v)
 	})
 }
 
-// applyValues returns v after plan: nothing was overwritten, and one table is the output.
-func applyValues(t *rapid.T, v *manifest.Version, plan *Plan, hidden map[uint64][]manifest.BlobRef, nextFile *uint64) *manifest.Version {
+// applyBlobGCPlan returns the version that results from running plan on v. It assumes that no entry
+// is dropped and that there is one output table.
+func applyBlobGCPlan(t *rapid.T, v *manifest.Version, plan *Plan, hidden map[uint64][]manifest.BlobRef, nextFile *uint64) *manifest.Version {
 	out := &manifest.Table{Stats: manifest.TableStats{Known: true, BlobRefsKnown: true}}
 	*nextFile += 2
 	out.Num = *nextFile

@@ -12,20 +12,20 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// TestReuse merges a little into much: what comes out is what the model says, by and large in the
-// blocks that went in, and in none of them where these are compressed otherwise.
-func TestReuse(t *testing.T) {
+// TestBlockReuse merges a few changes into a large level. The output must match the model and reuse
+// a minimum share of the input blocks. It must reuse none if the compression has changed.
+func TestBlockReuse(t *testing.T) {
 	for name, c := range map[string]struct {
 		change     func(tr *tree, i int)
-		least      float64 // share of the blocks that are used again
+		least      float64 // minimum share of output blocks that are reused
 		compressed block.Compression
 	}{
-		"updates":              {func(tr *tree, i int) { tr.put(reuseKey(i), reuseValue("new", i)) }, 0.65, block.Snappy},
-		"inserts":              {func(tr *tree, i int) { tr.put(reuseKey(i)+"+", reuseValue("new", i)) }, 0.25, block.Snappy},
-		"deletions":            {func(tr *tree, i int) { tr.delete(reuseKey(i)) }, 0.25, block.Snappy},
-		"ranges deleted":       {func(tr *tree, i int) { tr.deleteRange(reuseKey(i), reuseKey(i+3)) }, 0.25, block.Snappy},
-		"another compression":  {func(tr *tree, i int) { tr.put(reuseKey(i), reuseValue("new", i)) }, 0, block.Zstd},
-		"none at all any more": {func(tr *tree, i int) { tr.put(reuseKey(i), reuseValue("new", i)) }, 0, block.None},
+		"updates":               {func(tr *tree, i int) { tr.put(reuseKey(i), reuseValue("new", i)) }, 0.65, block.Snappy},
+		"inserts":               {func(tr *tree, i int) { tr.put(reuseKey(i)+"+", reuseValue("new", i)) }, 0.25, block.Snappy},
+		"deletions":             {func(tr *tree, i int) { tr.delete(reuseKey(i)) }, 0.25, block.Snappy},
+		"range deletions":       {func(tr *tree, i int) { tr.deleteRange(reuseKey(i), reuseKey(i+3)) }, 0.25, block.Snappy},
+		"different compression": {func(tr *tree, i int) { tr.put(reuseKey(i), reuseValue("new", i)) }, 0, block.Zstd},
+		"no compression":        {func(tr *tree, i int) { tr.put(reuseKey(i), reuseValue("new", i)) }, 0, block.None},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tr := newTree(t, Options{TargetFileBytes: 64 << 10})
@@ -38,7 +38,7 @@ func TestReuse(t *testing.T) {
 			for i := 0; i < 4000; i += 73 {
 				c.change(tr, i)
 			}
-			tr.snapshots = append(tr.snapshots, tr.seq-20) // holds the old versions of some
+			tr.snapshots = append(tr.snapshots, tr.seq-20) // keeps the old versions of some keys
 			_, err = tr.flush()
 			require.NoError(t, err)
 
@@ -68,6 +68,6 @@ func TestReuse(t *testing.T) {
 
 func reuseKey(i int) string { return fmt.Sprintf("key%06d", i) }
 
-func reuseValue(what string, i int) []byte {
-	return bytes.Repeat(fmt.Appendf(nil, "%s%05d", what, i), 12)
+func reuseValue(prefix string, i int) []byte {
+	return bytes.Repeat(fmt.Appendf(nil, "%s%05d", prefix, i), 12)
 }

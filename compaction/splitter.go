@@ -1,0 +1,83 @@
+package compaction
+
+import (
+	"bytes"
+	"math"
+
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
+// outputSplitter decides at which user keys a merge starts a new output table. It receives the user
+// keys in order and never splits the versions of one key. An output ends:
+//
+//   - at the target size, or at twice the target size if the plan sets Align;
+//   - at the start of a grandparent, if the output has reached three quarters of the target size,
+//     because shared boundaries make later compactions cheaper; or
+//   - at the start of a grandparent, if including it would make the output overlap more than
+//     maxOverlap bytes of grandparents. Such a split can fall between two keys of the merge, so
+//     that a wide range tombstone does not produce one table that spans the whole next level.
+type outputSplitter struct {
+	grandparents []*manifest.Table
+	targetBytes  int64
+	maxBytes     int64 // size at which an output ends even without a grandparent boundary
+	maxOverlap   int64
+
+	at      int   // first grandparent that starts after the last key
+	overlap int64 // bytes of grandparents that the current output overlaps
+}
+
+// newOutputSplitter returns the splitter for the outputs of plan.
+func newOutputSplitter(plan *Plan, targetBytes int64) *outputSplitter {
+	c := &outputSplitter{grandparents: plan.Grandparents, targetBytes: targetBytes, maxBytes: targetBytes, maxOverlap: maxGrandparentOverlap * targetBytes}
+	if plan.Align {
+		c.maxBytes, c.maxOverlap = 2*targetBytes, math.MaxInt64
+	}
+	return c
+}
+
+// restrictTo makes c ignore the grandparents that do not overlap keys, and returns c.
+func (c *outputSplitter) restrictTo(keys keyRange) *outputSplitter {
+	var in []*manifest.Table
+	for _, g := range c.grandparents {
+		if rangeOf(g).overlaps(keys) {
+			in = append(in, g)
+		}
+	}
+	c.grandparents = in
+	return c
+}
+
+// next reports whether the current output should end before user, the next key of the merge. If so,
+// it returns the split key, which is at or before user. The caller must then call next again with
+// the same key and the size of the new output.
+//
+// outputBytes is the size of the current output, or 0 if it is empty. If the merge has no more
+// keys, end is true and user is ignored.
+func (c *outputSplitter) next(user []byte, end bool, outputBytes int64) (cut []byte, ok bool) {
+	aligned := false
+	for c.at < len(c.grandparents) {
+		g := c.grandparents[c.at]
+		start := g.Smallest.User
+		if !end && bytes.Compare(start, user) > 0 {
+			break
+		}
+		aligned = true
+		if c.overlap > 0 && c.overlap+int64(g.Size) > c.maxOverlap {
+			c.overlap = 0
+			return start, true
+		}
+		c.at++
+		c.overlap += int64(g.Size)
+	}
+	if end || outputBytes == 0 {
+		return nil, false
+	}
+	if outputBytes >= c.maxBytes || aligned && outputBytes >= c.targetBytes*3/4 {
+		c.overlap = 0
+		if c.at > 0 && !rangeOf(c.grandparents[c.at-1]).endsBefore(user) {
+			c.overlap = int64(c.grandparents[c.at-1].Size)
+		}
+		return user, true
+	}
+	return nil, false
+}

@@ -1,0 +1,123 @@
+package compaction
+
+import (
+	"bytes"
+	"slices"
+	"sort"
+
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
+const (
+	// minSubcompactionFiles is the minimum input size of a subcompaction, as a multiple of the
+	// target file size. Smaller subcompactions would produce small tables.
+	minSubcompactionFiles = 2
+	// samplesPerSubcompaction is the approximate number of size samples per subcompaction.
+	samplesPerSubcompaction = 32
+)
+
+// MaxSubcompactions returns the largest number of subcompactions that is useful for the plan, given
+// the size of its inputs. It is at least 1.
+func (p *Plan) MaxSubcompactions(targetFileBytes int64) int {
+	if p.TrivialMove {
+		return 1
+	}
+	return int(max(1, p.Bytes()/(minSubcompactionFiles*targetFileBytes)))
+}
+
+// subcompactionRanges splits the key space into ranges that can be merged concurrently. The ranges
+// are in order and cover all user keys without gaps.
+func subcompactionRanges(in *inputs) ([]keyRange, error) {
+	n := min(in.env.Subcompactions, in.plan.MaxSubcompactions(in.env.targetFileBytes()))
+	if n < 2 {
+		return []keyRange{{hiOpen: true}}, nil
+	}
+	samples, err := in.sampleSizes(in.plan.Bytes() / int64(n*samplesPerSubcompaction))
+	if err != nil {
+		return nil, err
+	}
+	cuts := chooseSplitKeys(samples, n, in.plan.Grandparents, in.plan.Align)
+	ranges := make([]keyRange, 0, len(cuts)+1)
+	var lo []byte
+	for _, cut := range cuts {
+		ranges = append(ranges, keyRange{lo: lo, hi: cut, hiExclusive: true})
+		lo = cut
+	}
+	return append(ranges, keyRange{lo: lo, hiOpen: true}), nil
+}
+
+// sizeSample is a piece of an input table. It has the given size in bytes and ends approximately at
+// the user key end.
+type sizeSample struct {
+	end   []byte
+	bytes int64
+}
+
+// sampleSizes divides the input tables into samples of about every bytes each, using only their
+// index blocks. It skips the tables that are dropped without being read.
+func (in *inputs) sampleSizes(every int64) ([]sizeSample, error) {
+	var out []sizeSample
+	for _, input := range in.plan.Inputs {
+		for _, t := range input.Tables {
+			if in.skipped.tables[t.Num] {
+				continue
+			}
+			r, release, err := in.env.OpenTable(t)
+			if err != nil {
+				return nil, err
+			}
+			err = r.Divide(every, func(end []byte, n int64) { out = append(out, sizeSample{bytes.Clone(end), n}) })
+			release()
+			if err != nil {
+				return nil, err
+			}
+		}
+	}
+	return out, nil
+}
+
+// chooseSplitKeys returns up to n-1 ascending user keys that divide the samples into n ranges of
+// similar size. It prefers the start of a nearby grandparent, because an output table would end
+// there anyway. If alignedOnly is true and there are grandparents, it returns no other keys.
+func chooseSplitKeys(samples []sizeSample, n int, grandparents []*manifest.Table, alignedOnly bool) [][]byte {
+	if len(samples) == 0 {
+		return nil
+	}
+	slices.SortFunc(samples, func(a, b sizeSample) int { return bytes.Compare(a.end, b.end) })
+	before := make([]int64, len(samples)+1) // total size of the samples before each index
+	for i, s := range samples {
+		before[i+1] = before[i] + s.bytes
+	}
+	at := func(user []byte) int64 {
+		return before[sort.Search(len(samples), func(i int) bool { return bytes.Compare(samples[i].end, user) > 0 })]
+	}
+	part := before[len(samples)] / int64(n)
+	near := part / 4
+	if alignedOnly {
+		near = part / 2
+	}
+	var cuts [][]byte
+	add := func(cut []byte) {
+		pos := at(cut)
+		fresh := len(cuts) == 0 || bytes.Compare(cuts[len(cuts)-1], cut) < 0
+		if fresh && pos > 0 && pos < before[len(samples)] {
+			cuts = append(cuts, cut)
+		}
+	}
+	for i := 1; i < n; i++ {
+		want := part * int64(i)
+		best, distance := []byte(nil), near+1
+		for _, g := range grandparents {
+			if d := max(at(g.Smallest.User)-want, want-at(g.Smallest.User)); d < distance {
+				best, distance = g.Smallest.User, d
+			}
+		}
+		switch {
+		case best != nil:
+			add(best)
+		case !alignedOnly || len(grandparents) == 0:
+			add(samples[sort.Search(len(samples)-1, func(i int) bool { return before[i+1] >= want })].end)
+		}
+	}
+	return cuts
+}
