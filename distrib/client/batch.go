@@ -1,30 +1,35 @@
 package client
 
-import "context"
+import (
+	"context"
 
-// GetResult is what became of a key of a BatchGet.
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// GetResult is the result for one key of a BatchGet. Exactly one field is set.
 type GetResult struct {
 	Item *Item
 	Err  error
 }
 
-// Write is a put of a BatchPut.
+// Write is one put of a BatchPut.
 type Write struct {
 	Key, Value []byte
 	Options    PutOptions
 }
 
-// PutResult is what became of it.
+// PutResult is the result for one Write of a BatchPut. Exactly one field is set.
 type PutResult struct {
 	Put *Put
 	Err error
 }
 
-// batchWindow is how many operations of a batch are under way at once.
+// batchWindow is the number of operations of one batch that are in flight at a time.
 const batchWindow = 256
 
-// BatchGet reads keys, each as Get does, and returns a result for each, in their order. What goes to one node goes
-// in few messages. Nothing is promised across keys.
+// BatchGet reads several keys concurrently and returns one result per key, in the order of keys.
+// Each read behaves like Get and succeeds or fails on its own. The results are not a snapshot.
+// Options.Timeout applies to each read, not to the whole batch.
 func (c *Client) BatchGet(ctx context.Context, keys [][]byte, o GetOptions) []GetResult {
 	results := make([]GetResult, len(keys))
 	pipeline(ctx, len(keys),
@@ -32,14 +37,16 @@ func (c *Client) BatchGet(ctx context.Context, keys [][]byte, o GetOptions) []Ge
 			op, results[i].Err = c.getOperation(keys[i], o)
 			return op
 		},
-		func(i int, op *operation, body []byte, err error) {
-			results[i].Item, results[i].Err = op.item(body, err)
+		func(i int, op *operation, response *api.SessionResponse, err error) {
+			results[i].Item, results[i].Err = op.getResult(response, err)
 		})
 	return results
 }
 
-// BatchPut stores values, each as Put does, and returns a result for each, in their order. Nothing is promised across
-// keys, nor of the order of several writes to one key.
+// BatchPut performs several puts concurrently and returns one result per write, in the order of
+// writes. The batch is not atomic: each write succeeds or fails on its own. Several writes to the
+// same key may be applied in any order. Options.Timeout applies to each write, not to the whole
+// batch.
 func (c *Client) BatchPut(ctx context.Context, writes []Write) []PutResult {
 	results := make([]PutResult, len(writes))
 	pipeline(ctx, len(writes),
@@ -47,33 +54,34 @@ func (c *Client) BatchPut(ctx context.Context, writes []Write) []PutResult {
 			op, results[i].Err = c.putOperation(writes[i].Key, writes[i].Value, writes[i].Options)
 			return op
 		},
-		func(i int, op *operation, body []byte, err error) { results[i].Put, results[i].Err = op.put(body, err) })
+		func(i int, op *operation, response *api.SessionResponse, err error) {
+			results[i].Put, results[i].Err = op.putResult(response, err)
+		})
 	return results
 }
 
-// pipeline carries out n operations in the goroutine of the caller: it begins as many as may be under way before it
-// waits for the first. Those that begin returns nil for are left out.
-func pipeline(ctx context.Context, n int, begin func(i int) *operation, end func(i int, op *operation, body []byte, err error)) {
-	type begun struct {
+// pipeline runs n operations in the caller's goroutine, with up to batchWindow of them in flight.
+// create returns operation i, or nil to skip it. done receives the results in order.
+func pipeline(ctx context.Context, n int, create func(i int) *operation, done func(i int, op *operation, response *api.SessionResponse, err error)) {
+	type started struct {
 		op   *operation
 		step step
 	}
-	window := make([]begun, min(n, batchWindow))
+	window := make([]started, min(n, batchWindow))
 	for i := range n + len(window) {
-		if first := i - len(window); first >= 0 {
-			if b := window[first%len(window)]; b.op != nil {
-				body, err := b.op.finish(ctx, b.step)
-				end(first, b.op, body, err)
-				b.op.free()
+		if oldest := i - len(window); oldest >= 0 {
+			if s := window[oldest%len(window)]; s.op != nil {
+				response, err := s.op.finish(ctx, s.step)
+				done(oldest, s.op, response, err)
+				s.op.free()
 			}
 		}
 		if i < n {
-			op := begin(i)
-			b := begun{op: op}
-			if op != nil {
-				b.step = op.begin(ctx)
+			s := started{op: create(i)}
+			if s.op != nil {
+				s.step = s.op.start(ctx)
 			}
-			window[i%len(window)] = b
+			window[i%len(window)] = s
 		}
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 func TestBatch(t *testing.T) {
@@ -25,7 +24,7 @@ func TestBatch(t *testing.T) {
 		keys = append(keys, writes[i].Key)
 	}
 	writes[7].Key = nil
-	f.nodes[0].behave("failed", "hang", "ok")
+	f.nodes[0].setScript("failed", "hang", "ok")
 	for i, r := range c.BatchPut(ctx, writes) {
 		if i == 7 {
 			require.ErrorIs(t, r.Err, ErrInvalid)
@@ -39,7 +38,7 @@ func TestBatch(t *testing.T) {
 		require.Equal(t, keys[i], r.Item.Key)
 		value, err := r.Item.Value()
 		if i == 7 {
-			require.ErrorIs(t, err, core.ErrNotFound)
+			require.ErrorIs(t, err, ErrNotFound)
 			continue
 		}
 		require.NoError(t, err)
@@ -47,7 +46,7 @@ func TestBatch(t *testing.T) {
 	}
 	require.Empty(t, c.BatchGet(ctx, nil, GetOptions{}))
 	for _, n := range f.nodes {
-		n.behave("failed")
+		n.setScript("failed")
 	}
 	for _, r := range c.BatchGet(ctx, keys[:3], GetOptions{}) {
 		require.ErrorIs(t, r.Err, ErrUnavailable)
@@ -84,41 +83,41 @@ func TestScan(t *testing.T) {
 	scan(ScanOptions{After: []byte(all[6])})
 	require.Equal(t, all[7:], order)
 
-	// Nodes break off and hang in the middle: still each key once.
+	// Each key is visited once even if nodes fail or hang in the middle of the scan.
 	for _, n := range f.nodes {
-		n.behave("ok", "ok", "break", "ok", "ok", "ok", "hang", "ok")
+		n.setScript("ok", "ok", "break", "ok", "ok", "ok", "hang", "ok")
 	}
 	scan(ScanOptions{})
 	require.Equal(t, all, order)
 	for _, n := range f.nodes {
-		n.behave("ok", "ok", "break", "ok")
+		n.setScript("ok", "ok", "break", "ok")
 	}
 	scan(ScanOptions{Limit: 20})
 	require.Equal(t, all[:20], order)
 
-	// What ends it.
-	mine := errors.New("enough")
-	require.Equal(t, mine, c.Scan(ctx, ScanOptions{}, func(*Item) error { return mine }))
+	// Errors that end a scan.
+	callbackErr := errors.New("enough")
+	require.Equal(t, callbackErr, c.Scan(ctx, ScanOptions{}, func(*Item) error { return callbackErr }))
 	for _, n := range f.nodes {
-		n.behave("ok", "hang")
+		n.setScript("ok", "hang")
 	}
 	cancelled, cancel := context.WithCancel(ctx)
 	err := c.Scan(cancelled, ScanOptions{}, func(*Item) error { cancel(); return nil })
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, c.Scan(ctx, ScanOptions{Limit: -1}, nil), ErrInvalid)
 	for _, n := range f.nodes {
-		n.behave("invalid")
+		n.setScript("invalid")
 	}
 	require.ErrorIs(t, c.Scan(ctx, ScanOptions{}, nil), ErrInvalid)
 	for _, n := range f.nodes {
-		n.behave("break")
+		n.setScript("break")
 	}
 	err = c.Scan(ctx, ScanOptions{}, nil)
 	require.ErrorIs(t, err, ErrUnavailable)
 	require.ErrorContains(t, err, "n1: broken")
 }
 
-// Writers that each add to a set meet, and none loses what another has added.
+// Concurrent updates that each add to a set lose none of the additions.
 func TestUpdate(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
@@ -149,22 +148,38 @@ func TestUpdate(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []byte{0, 1, 2, 3, 4, 5, 6, 7, 8}, value)
 
-	// It gives up, and says so, where each of its puts meets another.
-	meet := func(siblings []distrib.Sibling) ([]byte, error) {
+	// Update gives up with ErrSiblings if every attempt conflicts with another write.
+	conflict := func(siblings []distrib.Sibling) ([]byte, error) {
 		_, err := c.Put(ctx, []byte("set"), []byte{9}, PutOptions{})
 		return []byte{10}, err
 	}
-	put, err = c.Update(ctx, []byte("set"), meet, UpdateOptions{MaxAttempts: 3})
+	put, err = c.Update(ctx, []byte("set"), conflict, UpdateOptions{MaxAttempts: 3})
 	require.ErrorIs(t, err, ErrSiblings)
 	require.Equal(t, 2, put.Siblings)
-	mine := errors.New("no")
-	_, err = c.Update(ctx, []byte("set"), func([]distrib.Sibling) ([]byte, error) { return nil, mine }, UpdateOptions{})
-	require.Equal(t, mine, err)
+	callbackErr := errors.New("no")
+	_, err = c.Update(ctx, []byte("set"), func([]distrib.Sibling) ([]byte, error) { return nil, callbackErr }, UpdateOptions{})
+	require.Equal(t, callbackErr, err)
 	for _, n := range f.nodes {
-		n.behave("failed")
+		n.setScript("failed")
 	}
-	_, err = c.Update(ctx, []byte("set"), meet, UpdateOptions{})
+	_, err = c.Update(ctx, []byte("set"), conflict, UpdateOptions{})
 	require.ErrorIs(t, err, ErrUnavailable)
+}
+
+// A linearizable Update passes uncommitted values to its function only if the caller allows it. That
+// holds both for the first read and for the value that a lost swap returns.
+func TestUpdateShowsUncommittedValuesOnlyIfAllowed(t *testing.T) {
+	for allow, want := range map[bool]string{false: "committed", true: "uncommitted"} {
+		f := newFakeCluster(t, 1)
+		f.nodes[0].setScript("contended", "contended", "swapped")
+		var seen []string
+		_, err := f.open(t, Options{}).Update(ctx, []byte("k"), func(siblings []distrib.Sibling) ([]byte, error) {
+			seen = append(seen, string(siblings[0].Value.Data))
+			return []byte("new"), nil
+		}, UpdateOptions{Level: Level{Consistency: Linearizable}, AllowUncommitted: allow})
+		require.NoError(t, err)
+		require.Equal(t, []string{want, want}, seen)
+	}
 }
 
 func TestWhere(t *testing.T) {
@@ -173,7 +188,7 @@ func TestWhere(t *testing.T) {
 	owners, fallbacks := c.Where([]byte("k"))
 	require.Len(t, owners, 3)
 	require.Len(t, fallbacks, 2)
-	require.Equal(t, uint64(1), c.Ring().Epoch())
+	require.Equal(t, uint64(1), c.view.Load().ring.Epoch())
 	require.Len(t, c.Members(), 5)
 	put, err := c.Put(ctx, []byte("k"), nil, PutOptions{})
 	require.NoError(t, err)

@@ -8,11 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// BenchmarkPut is puts of 1 KB by 64 callers through three fake nodes, whose cost is in it.
+// BenchmarkPut measures 1 KB puts from 32 goroutines per CPU to three fake nodes. The result includes
+// the cost of the nodes.
 func BenchmarkPut(b *testing.B) {
 	f := newFakeCluster(b, 3)
 	for _, n := range f.nodes {
-		n.quick = true
+		n.stub = true
 	}
 	c := f.open(b, Options{})
 	value := make([]byte, 1000)

@@ -1,41 +1,3 @@
-// Package client is how programs in Go use a Cambium cluster.
-//
-//	c, err := client.Open(ctx, client.Options{Endpoints: []string{"10.0.0.1:7400"}})
-//	item, err := c.Get(ctx, key, client.GetOptions{})
-//	value, err := item.Value() // one live value; core.ErrNotFound, ErrSiblings
-//	put, err := c.Put(ctx, key, value, client.PutOptions{Context: item.Context})
-//	swap, err := c.CompareAndSwap(ctx, key, client.Expected{Value: old}, value, client.SwapOptions{})
-//	_, err = c.Update(ctx, key, func(siblings []distrib.Sibling) ([]byte, error) { ... }, client.UpdateOptions{})
-//
-// A Client may be used by any number of goroutines at once. Keys, values and contexts that it is given are read until
-// the call returns and not kept; what it returns is the caller's.
-//
-// # How a request travels
-//
-// The client holds the ring and asks a node that holds the key, over one stream to each node. What waits for a
-// stream's writer goes as one message; answers come in any order, and the goroutine that asked takes its own.
-//
-// A client that has several requests under way prefers one of the nodes that hold a key, the same for all keys, by chance: so they travel
-// together, and clients spread over the nodes. Where 32 are under way there it asks another. Who does one thing at a time asks
-// the key's first node, as all do for linearizable operations, since that has the register.
-//
-// Of what is longer than 128 KiB a node sends parts, and other answers between them. What it does not take yet, for
-// it has as many requests of this client as it may, or as many bytes, waits here.
-//
-// A request that could not be sent goes to the next node at once. One that was sent and is not answered within the
-// patience with its node (four times what 99 of 100 answers take, 20 ms to 1 s) is sent to the next one as well, and
-// the first good answer wins; so is one whose node says nothing at all to anybody, for four times as long as it is
-// ever silent. Such tries, and those after an overload, are bounded to a tenth of all operations. All tries of a
-// write have one op id, so they never make a second sibling. A node that let a request wait is suspect: it is
-// asked after all others, and with one read in 100 ms, for which nobody waits, until it answers one.
-//
-// # What an error says
-//
-// An error of an operation is an *Error. FAILED says that nothing happened: no try was sent, or each that was said so
-// itself. UNKNOWN says that it may have happened, or may still; Resolve tells later. A read that fails is FAILED.
-//
-// A linearizable write of which a try was not done, since what is there was not as expected, is FAILED, or not swapped, once no
-// other try can be done any more: each try after the first says so, and where it is not done none is.
 package client
 
 import (
@@ -54,30 +16,35 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Options of a Client.
+// Options configures a Client. Only Endpoints is required.
 type Options struct {
-	// Endpoints are nodes of the cluster, host:port. One that answers is enough: it names the others.
+	// Endpoints lists nodes of the cluster as host:port. One reachable node is enough, because
+	// the client learns about the others from it.
 	Endpoints []string
-	// Namespace is that of all keys of this client; empty: none. Where the cluster has no such, the error of Open is an ErrInvalid.
+	// Namespace is the namespace of all keys that this client reads and writes. If it is empty,
+	// the client uses the keys outside any namespace. If the namespace does not exist, Open
+	// returns an error that matches ErrInvalid.
 	Namespace string
-	// Credentials of TLS. nil: in the clear.
+	// Credentials enables TLS; see package certs. If it is nil, connections are not encrypted.
 	Credentials credentials.TransportCredentials
-	// Timeout bounds an operation, also where its context would allow more. Default 5 s.
+	// Timeout limits each operation, including its retries. An earlier deadline of the
+	// operation's context takes precedence. The default is 5 seconds.
 	Timeout time.Duration
-	// MaxInFlight bounds the requests at one node; where there are more the next node is asked, and where all have as many
-	// they wait here. Default 1000, at most 1024: what a node takes of one session.
+	// MaxInFlight limits the number of requests in flight to one node. Further requests go to
+	// another node, or wait in the client if all nodes are at the limit. The default is 1000, and
+	// the maximum is api.MaxSessionOperations.
 	MaxInFlight int
 }
 
 func (o Options) withDefaults() (Options, error) {
 	if len(o.Endpoints) == 0 {
-		return o, errors.New("client: no endpoints: want host:port of at least one node")
+		return o, errors.New("client: no endpoints: set Options.Endpoints to the host:port of at least one node")
 	}
 	if o.Timeout < 0 || o.MaxInFlight < 0 {
-		return o, fmt.Errorf("client: timeout %s, in flight %d: want 0, the default, or more", o.Timeout, o.MaxInFlight)
+		return o, fmt.Errorf("client: Timeout is %s and MaxInFlight is %d: neither may be negative; use 0 for the default", o.Timeout, o.MaxInFlight)
 	}
 	if o.MaxInFlight > api.MaxSessionOperations {
-		return o, fmt.Errorf("client: in flight %d: the limit is %d, what a node takes of one session: more wait in the client", o.MaxInFlight, api.MaxSessionOperations)
+		return o, fmt.Errorf("client: MaxInFlight is %d, but a node accepts at most %d concurrent requests per client; lower it, and the client queues the excess", o.MaxInFlight, api.MaxSessionOperations)
 	}
 	o.Timeout = cmp.Or(o.Timeout, 5*time.Second)
 	o.MaxInFlight = cmp.Or(o.MaxInFlight, 1000)
@@ -87,48 +54,51 @@ func (o Options) withDefaults() (Options, error) {
 	return o, nil
 }
 
-// Client is a connection to a cluster.
+// Client is a connection to a cluster. It is safe for concurrent use.
 type Client struct {
-	opts      Options
-	namespace *core.Namespace // set by Open; nil: none
-	start     time.Time       // what times of nodes count from
-	budget    budget
-	view      atomic.Pointer[view]
-	suspects  atomic.Int32  // how many nodes are
-	turn      atomic.Uint32 // of the nodes, where there is no ring
-	kick      chan struct{} // asks for a refresh at once
-	clock     clock
-	sequences sequences
+	opts       Options
+	namespace  *core.Namespace // set by Open; nil if Options.Namespace is empty
+	start      time.Time       // the origin of now
+	throttler  retryThrottler
+	view       atomic.Pointer[view]
+	suspects   atomic.Int32  // number of suspect nodes
+	roundRobin atomic.Uint32 // picks the node for scans, and for all requests if there is no ring
+	refreshNow chan struct{} // see refreshSoon
+	clock      clusterClock
+	sequences  sequencePool
 
-	ctx    context.Context // ends with Close
-	cancel context.CancelFunc
-	work   sync.WaitGroup // goroutines
+	ctx        context.Context // cancelled by Close
+	cancel     context.CancelFunc
+	goroutines sync.WaitGroup
 
-	mu    sync.Mutex // guards what follows
-	nodes map[string]*node
+	mu    sync.Mutex       // guards nodes
+	nodes map[string]*node // by address; nil after Close
 }
 
 var errClosed = errors.New("the client is closed")
 
-// Open finds the cluster. It returns when one of the endpoints has told the ring. Where none does, the error says of
-// each why.
+// Open connects to a cluster. It returns as soon as one of the endpoints has sent the ring. If none
+// does within Options.Timeout, the error gives the cause for each endpoint. ctx applies only to this
+// call. The caller must Close the client.
 func Open(ctx context.Context, o Options) (*Client, error) {
 	o, err := o.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{opts: o, start: time.Now(), kick: make(chan struct{}, 1), nodes: map[string]*node{}}
-	c.budget.millis.Store(budgetMost)
+	c := &Client{opts: o, start: time.Now(), refreshNow: make(chan struct{}, 1), nodes: map[string]*node{}}
+	c.throttler.milliTokens.Store(maxMilliTokens)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	if err := c.find(ctx); err != nil {
+	if err := c.discover(ctx); err != nil {
 		c.Close()
 		return nil, err
 	}
-	c.work.Go(c.refresh)
+	c.goroutines.Go(c.refreshLoop)
 	return c, nil
 }
 
-// Close ends all operations and connections. It returns when nothing of the client is left.
+// Close closes all connections and waits for the client's goroutines to exit. Operations in flight
+// fail, and writes that were already sent have the outcome Unknown. Close may be called more than
+// once.
 func (c *Client) Close() {
 	c.cancel()
 	c.mu.Lock()
@@ -138,8 +108,8 @@ func (c *Client) Close() {
 	for _, n := range nodes {
 		n.close()
 	}
-	c.work.Wait()
+	c.goroutines.Wait()
 }
 
-// now is the time since the client began, by the monotonic clock.
+// now returns the monotonic time since Open. All times inside the client use this scale.
 func (c *Client) now() time.Duration { return time.Since(c.start) }

@@ -26,41 +26,42 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var ctx = context.Background()
 
-// TestOutcomes: how the nodes behave that are asked first, second and third, and what comes of a put.
+// TestOutcomes scripts the first, second and third node that the client tries, and checks the
+// outcome of a put or get and the number of requests that each node receives.
 func TestOutcomes(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		nodes  [3]string // words of a script each
+		nodes  [3]string // one script per node
 		get    bool
-		want   string // ok by NODE, or OUTCOME REASON
-		asked  [3]int // times
+		want   string // "ok by NODE" or "OUTCOME REASON"
+		asked  [3]int // requests per node
 		reason error
 	}{
-		{"all is well", [3]string{"ok", "ok", "ok"}, false, "ok by first", [3]int{1, 0, 0}, nil},
-		{"a node that is down costs nothing", [3]string{"down", "ok", "ok"}, false, "ok by second", [3]int{0, 1, 0}, nil},
-		{"nor do two", [3]string{"down", "down", "ok"}, false, "ok by third", [3]int{0, 0, 1}, nil},
-		{"all are down", [3]string{"down", "down", "down"}, false, "FAILED UNAVAILABLE", [3]int{}, ErrUnavailable},
-		{"a broken stream: the next one", [3]string{"break", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
-		{"silence: the next one", [3]string{"hang", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
-		{"two are silent", [3]string{"hang", "hang", "ok"}, false, "ok by third", [3]int{1, 1, 1}, nil},
-		{"all are silent", [3]string{"hang", "hang", "hang"}, false, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}, ErrTimeout},
-		{"all are silent to a get", [3]string{"hang", "hang", "hang"}, true, "FAILED TIMEOUT", [3]int{1, 1, 1}, ErrTimeout},
-		{"late, but the others are silent", [3]string{"600ms", "hang", "hang"}, false, "ok by first", [3]int{1, 1, 1}, nil},
-		{"FAILED: the next one", [3]string{"failed", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
-		{"all say FAILED, twice", [3]string{"failed", "failed", "failed"}, false, "FAILED UNAVAILABLE", [3]int{2, 2, 2}, ErrUnavailable},
-		{"one said UNKNOWN", [3]string{"unknown", "failed", "failed"}, false, "UNKNOWN TIMEOUT", [3]int{2, 2, 2}, ErrTimeout},
-		{"UNKNOWN, then another has it", [3]string{"unknown", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
-		{"broken, then all say FAILED", [3]string{"break failed", "failed", "failed"}, false, "UNKNOWN UNAVAILABLE", [3]int{2, 2, 2}, ErrUnavailable},
-		{"silent, then the others say FAILED", [3]string{"hang", "failed", "failed"}, false, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}, ErrTimeout},
-		{"invalid: no other is asked", [3]string{"invalid", "ok", "ok"}, false, "FAILED INVALID_ARGUMENT", [3]int{1, 0, 0}, ErrInvalid},
-		{"not served: no other is asked", [3]string{"unimplemented", "ok", "ok"}, false, "FAILED UNIMPLEMENTED", [3]int{1, 0, 0}, ErrUnimplemented},
-		{"too many siblings: no other is asked", [3]string{"siblings", "ok", "ok"}, false, "FAILED TOO_MANY_SIBLINGS", [3]int{1, 0, 0}, ErrTooManySiblings},
-		{"broken, then too many siblings", [3]string{"break", "siblings", "ok"}, false, "UNKNOWN TOO_MANY_SIBLINGS", [3]int{1, 1, 0}, ErrTooManySiblings},
-		{"overloaded: the next one, later", [3]string{"overloaded:1ms", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
-		{"all are overloaded for a while", [3]string{"overloaded:1ms ok", "overloaded:1ms", "overloaded:1ms"}, false, "ok by first", [3]int{2, 1, 1}, nil},
-		{"all are overloaded", [3]string{"overloaded:1ms", "overloaded:1ms", "overloaded:1ms"}, false, "FAILED OVERLOADED", [3]int{4, 4, 4}, ErrOverloaded},
-		{"an answer that is none", [3]string{"garbage", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
-		{"nothing but such answers", [3]string{"garbage", "garbage", "garbage"}, false, "UNKNOWN UNAVAILABLE", [3]int{2, 2, 2}, ErrUnavailable},
+		{"healthy", [3]string{"ok", "ok", "ok"}, false, "ok by first", [3]int{1, 0, 0}, nil},
+		{"first node down", [3]string{"down", "ok", "ok"}, false, "ok by second", [3]int{0, 1, 0}, nil},
+		{"two nodes down", [3]string{"down", "down", "ok"}, false, "ok by third", [3]int{0, 0, 1}, nil},
+		{"all nodes down", [3]string{"down", "down", "down"}, false, "FAILED UNAVAILABLE", [3]int{}, ErrUnavailable},
+		{"broken stream fails over", [3]string{"break", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
+		{"hung node is hedged", [3]string{"hang", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
+		{"two nodes hang", [3]string{"hang", "hang", "ok"}, false, "ok by third", [3]int{1, 1, 1}, nil},
+		{"all nodes hang", [3]string{"hang", "hang", "hang"}, false, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}, ErrTimeout},
+		{"all nodes hang on a get", [3]string{"hang", "hang", "hang"}, true, "FAILED TIMEOUT", [3]int{1, 1, 1}, ErrTimeout},
+		{"first node slow, others hang", [3]string{"600ms", "hang", "hang"}, false, "ok by first", [3]int{1, 1, 1}, nil},
+		{"FAILED fails over", [3]string{"failed", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
+		{"all nodes return FAILED in both rounds", [3]string{"failed", "failed", "failed"}, false, "FAILED UNAVAILABLE", [3]int{2, 2, 2}, ErrUnavailable},
+		{"one node returns UNKNOWN", [3]string{"unknown", "failed", "failed"}, false, "UNKNOWN TIMEOUT", [3]int{2, 2, 2}, ErrTimeout},
+		{"UNKNOWN, then success", [3]string{"unknown", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
+		{"broken stream, then all FAILED", [3]string{"break failed", "failed", "failed"}, false, "UNKNOWN UNAVAILABLE", [3]int{2, 2, 2}, ErrUnavailable},
+		{"first node hangs, others FAILED", [3]string{"hang", "failed", "failed"}, false, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}, ErrTimeout},
+		{"invalid is not retried", [3]string{"invalid", "ok", "ok"}, false, "FAILED INVALID_ARGUMENT", [3]int{1, 0, 0}, ErrInvalid},
+		{"unimplemented is not retried", [3]string{"unimplemented", "ok", "ok"}, false, "FAILED UNIMPLEMENTED", [3]int{1, 0, 0}, ErrUnimplemented},
+		{"too many siblings is not retried", [3]string{"siblings", "ok", "ok"}, false, "FAILED TOO_MANY_SIBLINGS", [3]int{1, 0, 0}, ErrTooManySiblings},
+		{"broken stream, then too many siblings", [3]string{"break", "siblings", "ok"}, false, "UNKNOWN TOO_MANY_SIBLINGS", [3]int{1, 1, 0}, ErrTooManySiblings},
+		{"overloaded fails over after a pause", [3]string{"overloaded:1ms", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
+		{"all nodes overloaded briefly", [3]string{"overloaded:1ms ok", "overloaded:1ms", "overloaded:1ms"}, false, "ok by first", [3]int{2, 1, 1}, nil},
+		{"all nodes stay overloaded", [3]string{"overloaded:1ms", "overloaded:1ms", "overloaded:1ms"}, false, "FAILED OVERLOADED", [3]int{4, 4, 4}, ErrOverloaded},
+		{"empty response fails over", [3]string{"empty", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
+		{"only empty responses", [3]string{"empty", "empty", "empty"}, false, "UNKNOWN UNAVAILABLE", [3]int{2, 2, 2}, ErrUnavailable},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -69,12 +70,12 @@ func TestOutcomes(t *testing.T) {
 			key := []byte("k")
 			order := f.order(cl, key)
 			for i, words := range c.nodes {
-				if order[i].behave(strings.Fields(words)...); words == "down" {
+				if order[i].setScript(strings.Fields(words)...); words == "down" {
 					order[i].kill()
-					order[i].behave("ok")
-					conn, err := cl.node(order[i].addr, "").dialed()
+					order[i].setScript("ok")
+					conn, err := cl.node(order[i].addr, "").connection()
 					require.NoError(t, err)
-					require.Eventually(t, func() bool { return conn.GetState() != connectivity.Ready }, 10*time.Second, time.Millisecond) // it has noticed
+					require.Eventually(t, func() bool { return conn.GetState() != connectivity.Ready }, 10*time.Second, time.Millisecond) // the client has noticed
 				}
 			}
 			got := ""
@@ -99,22 +100,23 @@ func TestOutcomes(t *testing.T) {
 			require.Equal(t, c.want, got, "%v", err)
 			var ops [][]byte
 			for i, n := range order {
-				require.Len(t, n.asked(), c.asked[i], "node %d: %v", i, err)
+				require.Len(t, n.requests(), c.asked[i], "node %d: %v", i, err)
 				ops = append(ops, n.ops...)
 			}
 			for _, op := range ops {
-				require.Equal(t, ops[0], op, "all tries have one op id")
+				require.Equal(t, ops[0], op, "all attempts carry the same operation ID")
 			}
 		})
 	}
 }
 
-// TestRetried: a further try says that it is one where an earlier one may have been stored.
+// TestRetried checks that an attempt has the retried flag exactly if an earlier attempt may have
+// been applied, or if the caller set Retried.
 func TestRetried(t *testing.T) {
 	for _, c := range []struct {
 		nodes  [3]string
 		always bool
-		tries  []bool
+		want   []bool
 	}{
 		{[3]string{"ok", "ok", "ok"}, false, []bool{false}},
 		{[3]string{"ok", "ok", "ok"}, true, []bool{true}},
@@ -124,23 +126,23 @@ func TestRetried(t *testing.T) {
 		{[3]string{"break", "failed", "ok"}, false, []bool{false, true, true}},
 		{[3]string{"failed", "hang", "ok"}, false, []bool{false, false, true}},
 	} {
-		for _, size := range []int{10, 2 * aloneBytes} {
+		for _, size := range []int{10, 2 * maxBatchedRequestBytes} {
 			f := newFakeCluster(t, 3)
 			cl := f.open(t, Options{})
 			for i, n := range f.order(cl, []byte("k")) {
-				n.behave(c.nodes[i])
+				n.setScript(c.nodes[i])
 			}
 			put, err := cl.Put(ctx, []byte("k"), make([]byte, size), PutOptions{Retried: c.always})
 			require.NoError(t, err)
-			require.Equal(t, c.tries, f.tries, "%v", c.nodes)
+			require.Equal(t, c.want, f.retried, "%v", c.nodes)
 			f.mu.Lock()
 			require.Len(t, f.store["k"], 1)
 			require.Len(t, f.store["k"][0].Value.Data, size)
-			f.tries = nil
+			f.retried = nil
 			f.mu.Unlock()
 			_, err = cl.Delete(ctx, []byte("k"), DeleteOptions{Context: put.Context, Retried: c.always})
 			require.NoError(t, err)
-			require.Equal(t, c.always, f.tries[0], "%v", c.nodes)
+			require.Equal(t, c.always, f.retried[0], "%v", c.nodes)
 		}
 	}
 }
@@ -153,7 +155,7 @@ func TestGetPutDelete(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, item.Found())
 	_, err = item.Value()
-	require.ErrorIs(t, err, core.ErrNotFound)
+	require.ErrorIs(t, err, ErrNotFound)
 
 	put, err := c.Put(ctx, key, []byte("Ada"), PutOptions{TTL: time.Hour})
 	require.NoError(t, err)
@@ -169,7 +171,7 @@ func TestGetPutDelete(t *testing.T) {
 	require.Positive(t, item.Siblings[0].Value.Expires)
 	require.Len(t, item.Answered, 1)
 
-	// Without context: a sibling. With that of both: an update.
+	// A put without a context adds a sibling. A put with the context of both replaces them.
 	other, err := c.Put(ctx, key, []byte("Grace"), PutOptions{})
 	require.NoError(t, err)
 	require.Equal(t, 2, other.Siblings)
@@ -184,17 +186,17 @@ func TestGetPutDelete(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1, put.Siblings)
 
-	fate, places, err := c.OpStatus(ctx, key, put.OpID, OpStatusOptions{})
+	status, answered, err := c.OpStatus(ctx, key, put.OpID, OpStatusOptions{})
 	require.NoError(t, err)
-	require.Equal(t, Committed, fate)
-	require.Len(t, places, 1)
-	fate, _, err = c.OpStatus(ctx, key, distrib.OpID{1}, OpStatusOptions{})
+	require.Equal(t, Committed, status)
+	require.Len(t, answered, 1)
+	status, _, err = c.OpStatus(ctx, key, distrib.OpID{1}, OpStatusOptions{})
 	require.NoError(t, err)
-	require.Equal(t, NotSeen, fate)
+	require.Equal(t, NotSeen, status)
 
 	item, err = c.Get(ctx, key, GetOptions{})
 	require.NoError(t, err)
-	require.Equal(t, "{1.7:2}", item.Siblings[0].Past.Clock.String(), "it has seen both")
+	require.Equal(t, "{1.7:2}", item.Siblings[0].Past.Clock.String(), "the write supersedes both siblings")
 	deleted, err := c.Delete(ctx, key, DeleteOptions{Context: item.Context})
 	require.NoError(t, err)
 	require.Zero(t, deleted.Siblings)
@@ -204,26 +206,26 @@ func TestGetPutDelete(t *testing.T) {
 	require.NotEmpty(t, item.Context)
 }
 
-// TestConditions: how the nodes behave that are asked first, second and third, and what comes of a linearizable write that is done
-// where what is there is as expected. A try that says that it is not the first speaks for those before it.
+// TestConditions is like TestOutcomes, for conditional linearizable writes. A mismatch is final only
+// if no other attempt can be applied, or if it was reported for an attempt marked as a retry.
 func TestConditions(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		nodes [3]string
-		want  string // of a put or, where nodes swap, of a swap
+		want  string // the result of a swap if a script mentions one, otherwise of a put
 		asked [3]int
 	}{
-		{"a mismatch: no other is asked", [3]string{"mismatch", "ok", "ok"}, "FAILED MISMATCH", [3]int{1, 0, 0}},
-		{"broken, then a mismatch: the first is not done either", [3]string{"break", "mismatch", "ok"}, "FAILED MISMATCH", [3]int{1, 1, 0}},
-		{"silent, then a mismatch", [3]string{"hang", "mismatch", "ok"}, "FAILED MISMATCH", [3]int{1, 1, 0}},
-		{"a mismatch of the first, when others may have done it", [3]string{"600ms|mismatch", "hang", "hang"}, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}},
-		{"overtaken: no other knows", [3]string{"unknown", "overtaken", "ok"}, "UNKNOWN HISTORY_EXPIRED", [3]int{1, 1, 0}},
-		{"swapped", [3]string{"swapped", "lost", "lost"}, "swapped", [3]int{1, 0, 0}},
-		{"not swapped", [3]string{"lost", "swapped", "swapped"}, "what is there is not as expected", [3]int{1, 0, 0}},
-		{"broken, then not swapped", [3]string{"break", "lost", "swapped"}, "what is there is not as expected", [3]int{1, 1, 0}},
-		{"broken, then swapped", [3]string{"break", "swapped", "lost"}, "swapped", [3]int{1, 1, 0}},
-		{"not swapped by the first, when others may have", [3]string{"600ms|lost", "hang", "hang"}, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}},
-		{"and another says", [3]string{"300ms|lost", "hang", "600ms|swapped"}, "swapped", [3]int{1, 1, 1}},
+		{"mismatch is not retried", [3]string{"mismatch", "ok", "ok"}, "FAILED MISMATCH", [3]int{1, 0, 0}},
+		{"broken stream, then a mismatch aborts both attempts", [3]string{"break", "mismatch", "ok"}, "FAILED MISMATCH", [3]int{1, 1, 0}},
+		{"hang, then a mismatch", [3]string{"hang", "mismatch", "ok"}, "FAILED MISMATCH", [3]int{1, 1, 0}},
+		{"late mismatch while hedged attempts are pending", [3]string{"600ms|mismatch", "hang", "hang"}, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}},
+		{"expired history is not retried", [3]string{"unknown", "expired", "ok"}, "UNKNOWN HISTORY_EXPIRED", [3]int{1, 1, 0}},
+		{"swapped", [3]string{"swapped", "unswapped", "unswapped"}, "swapped", [3]int{1, 0, 0}},
+		{"not swapped", [3]string{"unswapped", "swapped", "swapped"}, ErrMismatch.Error(), [3]int{1, 0, 0}},
+		{"broken stream, then not swapped", [3]string{"break", "unswapped", "swapped"}, ErrMismatch.Error(), [3]int{1, 1, 0}},
+		{"broken stream, then swapped", [3]string{"break", "swapped", "unswapped"}, "swapped", [3]int{1, 1, 0}},
+		{"not swapped while hedged attempts are pending", [3]string{"600ms|unswapped", "hang", "hang"}, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}},
+		{"not swapped, but a hedged attempt swaps", [3]string{"300ms|unswapped", "hang", "600ms|swapped"}, "swapped", [3]int{1, 1, 1}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -233,8 +235,8 @@ func TestConditions(t *testing.T) {
 			order := f.order(cl, key)
 			swaps := false
 			for i, words := range c.nodes {
-				order[i].behave(words)
-				swaps = swaps || strings.Contains(words, "swapped") || strings.Contains(words, "lost")
+				order[i].setScript(words)
+				swaps = swaps || strings.Contains(words, "swapped") || strings.Contains(words, "unswapped")
 			}
 			got := "ok"
 			var err error
@@ -251,22 +253,23 @@ func TestConditions(t *testing.T) {
 			}
 			if e := (*Error)(nil); errors.As(err, &e) {
 				got = e.Outcome.String() + " " + e.Reason
-				require.Equal(t, e.Outcome == Failed, e.OpID == distrib.OpID{}, "a write that failed is not to be asked for")
+				require.Equal(t, e.Outcome == Failed, e.OpID == distrib.OpID{}, "the OpID is cleared exactly if the write failed")
 				require.True(t, e.Linearizable)
 			}
 			require.Equal(t, c.want, got, "%v", err)
 			for i, n := range order {
-				require.Len(t, n.asked(), c.asked[i], "node %d: %v", i, err)
+				require.Len(t, n.requests(), c.asked[i], "node %d: %v", i, err)
 			}
-			for i, retried := range f.tries {
-				require.Equal(t, i > 0, retried, "try %d", i)
+			for i, retried := range f.retried {
+				require.Equal(t, i > 0, retried, "attempt %d", i)
 			}
 		})
 	}
 }
 
-// TestCancelled: a write of which one try was refused, and the others cancelled, is begun anew. One that the caller has named is not: the caller is told.
-func TestCancelled(t *testing.T) {
+// TestAbortedWriteIsReissued checks that the client reissues an aborted write under a new ID. If the
+// caller chose the ID, the client returns ErrAborted instead.
+func TestAbortedWriteIsReissued(t *testing.T) {
 	f := newFakeCluster(t, 2)
 	c := f.open(t, Options{})
 	key, linear := []byte("k"), Level{Consistency: Linearizable}
@@ -291,8 +294,8 @@ func TestCancelled(t *testing.T) {
 			good = "swapped"
 		}
 		for _, op := range []distrib.OpID{{}, {1}} {
-			order[0].behave("unknown", good)
-			order[1].behave("cancelled", good)
+			order[0].setScript("unknown", good)
+			order[1].setScript("aborted", good)
 			if err := write(op); op == (distrib.OpID{}) {
 				require.NoError(t, err, name)
 				asked += 3
@@ -300,16 +303,16 @@ func TestCancelled(t *testing.T) {
 				require.ErrorIs(t, err, ErrAborted, name)
 				asked += 2
 			}
-			require.Equal(t, asked, len(order[0].asked())+len(order[1].asked()), name)
+			require.Equal(t, asked, len(order[0].requests())+len(order[1].requests()), name)
 		}
 	}
 }
 
-// TestDecided: what the register has said of expiry holds, not the clock here.
+// TestDecided checks that the register, not the local clock, decides expiry for linearizable reads.
 func TestDecided(t *testing.T) {
 	expired := []distrib.Sibling{{Value: distrib.Value{Data: []byte("v"), Expires: 1}}}
 	require.False(t, (&Item{Siblings: expired}).Found())
-	require.True(t, (&Item{Siblings: expired, decided: true}).Found())
+	require.True(t, (&Item{Siblings: expired, expiryDecided: true}).Found())
 	f := newFakeCluster(t, 1)
 	c := f.open(t, Options{})
 	f.store["k"] = core.Record{expired[0]}
@@ -320,10 +323,10 @@ func TestDecided(t *testing.T) {
 	}
 }
 
-// What a node does not serve says so.
+// TestCompareAndSwap checks the error from a node that does not implement the operation.
 func TestCompareAndSwap(t *testing.T) {
 	f := newFakeCluster(t, 1)
-	f.nodes[0].behave("unimplemented")
+	f.nodes[0].setScript("unimplemented")
 	_, err := f.open(t, Options{}).CompareAndSwap(ctx, []byte("k"), Expected{Value: []byte{}}, []byte("v"), SwapOptions{})
 	require.ErrorIs(t, err, ErrUnimplemented)
 }
@@ -339,23 +342,23 @@ func TestInvalid(t *testing.T) {
 			_, err := c.Put(ctx, []byte("k"), make([]byte, distrib.MaxValueBytes+1), PutOptions{})
 			return err
 		},
-		"a negative W":   func() error { _, err := c.Delete(ctx, []byte("k"), DeleteOptions{Level: Level{Nodes: -1}}); return err },
-		"a consistency":  func() error { _, err := c.Get(ctx, []byte("k"), GetOptions{Level: Level{Consistency: 9}}); return err },
-		"a negative TTL": func() error { _, err := c.Put(ctx, []byte("k"), nil, PutOptions{TTL: -1}); return err },
-		"no name":        func() error { _, _, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{}, OpStatusOptions{}); return err },
-		"nodes beside linearizable": func() error {
+		"a negative W":           func() error { _, err := c.Delete(ctx, []byte("k"), DeleteOptions{Level: Level{Nodes: -1}}); return err },
+		"an unknown consistency": func() error { _, err := c.Get(ctx, []byte("k"), GetOptions{Level: Level{Consistency: 9}}); return err },
+		"a negative TTL":         func() error { _, err := c.Put(ctx, []byte("k"), nil, PutOptions{TTL: -1}); return err },
+		"a zero operation ID":    func() error { _, _, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{}, OpStatusOptions{}); return err },
+		"a node count with linearizable": func() error {
 			_, err := c.Get(ctx, []byte("k"), GetOptions{Level: Level{Consistency: Linearizable, Nodes: 2}})
 			return err
 		},
-		"a TTL of a delete": func() error {
+		"a delete with a TTL": func() error {
 			_, err := c.DeleteIf(ctx, []byte("k"), Expected{Absent: true}, SwapOptions{TTL: time.Second})
 			return err
 		},
-		"a negative TTL of a swap": func() error {
+		"a swap with a negative TTL": func() error {
 			_, err := c.PutIfAbsent(ctx, []byte("k"), nil, SwapOptions{TTL: -1})
 			return err
 		},
-		"a swap of nothing": func() error {
+		"a swap of an empty key": func() error {
 			_, err := c.CompareAndSwap(ctx, nil, Expected{Absent: true}, nil, SwapOptions{})
 			return err
 		},
@@ -366,14 +369,14 @@ func TestInvalid(t *testing.T) {
 		require.ErrorAs(t, err, &e)
 		require.Equal(t, Failed, e.Outcome, name)
 	}
-	require.Empty(t, f.nodes[0].asked())
+	require.Empty(t, f.nodes[0].requests())
 }
 
 func TestOpen(t *testing.T) {
 	_, err := Open(ctx, Options{})
 	require.ErrorContains(t, err, "no endpoints")
 	_, err = Open(ctx, Options{Endpoints: []string{"x:1"}, Timeout: -1})
-	require.ErrorContains(t, err, "timeout -1ns")
+	require.ErrorContains(t, err, "Timeout is -1ns")
 
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -386,7 +389,7 @@ func TestOpen(t *testing.T) {
 	require.ErrorContains(t, err, "connection refused")
 	require.ErrorContains(t, err, silent.Addr().String()+": ")
 
-	// One that answers is enough.
+	// One reachable endpoint is enough.
 	f := newFakeCluster(t, 3)
 	c, err := Open(ctx, Options{Endpoints: []string{closed.Addr().String(), f.nodes[1].addr}})
 	require.NoError(t, err)
@@ -396,11 +399,11 @@ func TestOpen(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for _, n := range f.nodes {
-		require.NotEmpty(t, n.asked(), "%s: keys are spread", n.name)
+		require.NotEmpty(t, n.requests(), "%s received no requests", n.name)
 	}
 }
 
-// Where nodes do not tell the ring, all endpoints are asked in turn.
+// If the nodes do not serve the ring, requests go to the endpoints round-robin.
 func TestNoRing(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	f.ring = nil
@@ -410,11 +413,11 @@ func TestNoRing(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for _, n := range f.nodes {
-		require.Len(t, n.asked(), 3)
+		require.Len(t, n.requests(), 3)
 	}
 }
 
-// A client learns of a new member, and of one that has gone.
+// The client notices when a node joins or leaves the ring.
 func TestRingChanges(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
@@ -427,7 +430,7 @@ func TestRingChanges(t *testing.T) {
 			_, err := c.Put(ctx, fmt.Appendf(nil, "k%d", i), nil, PutOptions{})
 			require.NoError(t, err)
 		}
-		return len(joined.asked()) > 0
+		return len(joined.requests()) > 0
 	}, 10*time.Second, 50*time.Millisecond)
 
 	gone := f.nodes[0]
@@ -436,15 +439,15 @@ func TestRingChanges(t *testing.T) {
 	f.ring.Members = f.ring.Members[1:]
 	f.mu.Unlock()
 	require.Eventually(t, func() bool { return c.view.Load().epoch == 3 }, 10*time.Second, 10*time.Millisecond)
-	before := len(gone.asked())
+	before := len(gone.requests())
 	for i := range 20 {
 		_, err := c.Put(ctx, fmt.Appendf(nil, "k%d", i), nil, PutOptions{})
 		require.NoError(t, err)
 	}
-	require.Len(t, gone.asked(), before)
+	require.Len(t, gone.requests(), before)
 }
 
-// Writers go on while a node dies, comes back, is silent and wakes up: none of their operations fails.
+// No write fails while a node dies, restarts, hangs and recovers.
 func TestNodesComeAndGo(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
@@ -463,20 +466,22 @@ func TestNodesComeAndGo(t *testing.T) {
 			}
 		})
 	}
-	more := func() { // so many operations are done
+	more := func() { // waits for 500 more operations
 		from := done.Load()
 		require.Eventually(t, func() bool { return done.Load() > from+500 || len(failures) > 0 }, 20*time.Second, time.Millisecond)
 	}
-	n := slices.MinFunc(f.nodes, func(a, b *fakeNode) int { return cmp.Compare(c.node(a.addr, "").order, c.node(b.addr, "").order) }) // it is preferred
+	n := slices.MinFunc(f.nodes, func(a, b *fakeNode) int {
+		return cmp.Compare(c.node(a.addr, "").preference, c.node(b.addr, "").preference)
+	}) // the preferred node
 	more()
 	n.kill()
 	more()
 	n.start(n.addr)
-	require.Eventually(t, func() bool { before := len(n.asked()); more(); return len(n.asked()) > before+50 }, 20*time.Second, time.Millisecond)
-	n.behave("hang")
+	require.Eventually(t, func() bool { before := len(n.requests()); more(); return len(n.requests()) > before+50 }, 20*time.Second, time.Millisecond)
+	n.setScript("hang")
 	more()
-	n.behave("ok")
-	require.Eventually(t, func() bool { before := len(n.asked()); more(); return len(n.asked()) > before+50 }, 20*time.Second, time.Millisecond)
+	n.setScript("ok")
+	require.Eventually(t, func() bool { before := len(n.requests()); more(); return len(n.requests()) > before+50 }, 20*time.Second, time.Millisecond)
 	n.breakStreams()
 	more()
 	stop.Store(true)
@@ -487,27 +492,27 @@ func TestNodesComeAndGo(t *testing.T) {
 	}
 }
 
-// A node that hangs is asked by one operation, then by probes only, until it answers one.
+// A hung node receives one operation. After that it receives only probes, until it answers one.
 func TestSuspect(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
 	key := []byte("k")
 	order := f.order(c, key)
-	order[0].behave("hang")
+	order[0].setScript("hang")
 	for range 100 {
 		_, err := c.Put(ctx, key, nil, PutOptions{})
 		require.NoError(t, err)
 	}
 	puts := 0
-	for _, what := range order[0].asked() {
+	for _, what := range order[0].requests() {
 		if strings.HasPrefix(what, "put") {
 			puts++
 		}
 	}
 	require.Equal(t, 1, puts)
 	require.Equal(t, int32(1), c.suspects.Load())
-	order[0].breakStreams() // the probe that it did not answer is gone
-	order[0].behave("ok")
+	order[0].breakStreams() // discards the unanswered probe
+	order[0].setScript("ok")
 	require.Eventually(t, func() bool {
 		put, err := c.Put(ctx, key, nil, PutOptions{})
 		require.NoError(t, err)
@@ -516,7 +521,7 @@ func TestSuspect(t *testing.T) {
 	require.Zero(t, c.suspects.Load())
 }
 
-// A context that ends ends the operation; what is known depends on whether it was sent.
+// Cancelling the context ends the operation. The outcome depends on whether the request was sent.
 func TestContextEnds(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
@@ -529,11 +534,11 @@ func TestContextEnds(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 
 	for _, n := range f.nodes {
-		n.behave("hang")
+		n.setScript("hang")
 	}
 	cancelled, cancel = context.WithCancel(ctx)
 	go func() {
-		for len(f.order(c, []byte("k"))[0].asked()) == 0 {
+		for len(f.order(c, []byte("k"))[0].requests()) == 0 {
 			time.Sleep(time.Millisecond)
 		}
 		cancel()
@@ -544,13 +549,13 @@ func TestContextEnds(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 	require.Contains(t, e.Suggestion, fmt.Sprintf("%x", e.OpID[:]))
 
-	// So does Close.
+	// Close also ends pending operations.
 	ended := make(chan error)
 	go func() {
 		_, err := c.Put(ctx, []byte("k"), nil, PutOptions{})
 		ended <- err
 	}()
-	for len(f.order(c, []byte("k"))[0].asked()) < 2 && len(f.order(c, []byte("k"))[1].asked()) < 1 {
+	for len(f.order(c, []byte("k"))[0].requests()) < 2 && len(f.order(c, []byte("k"))[1].requests()) < 1 {
 		time.Sleep(time.Millisecond)
 	}
 	c.Close()
@@ -558,7 +563,7 @@ func TestContextEnds(t *testing.T) {
 	require.Equal(t, Unknown, e.Outcome)
 }
 
-// Values as large as may be go through.
+// Values up to the maximum size can be written and read back.
 func TestLargeValues(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{Timeout: time.Minute})
@@ -566,7 +571,7 @@ func TestLargeValues(t *testing.T) {
 	for i := range value {
 		value[i] = byte(i * 7)
 	}
-	for _, size := range []int{0, 1, aloneBytes - 100, aloneBytes, aloneBytes + 1, len(value)} {
+	for _, size := range []int{0, 1, maxBatchedRequestBytes - 100, maxBatchedRequestBytes, maxBatchedRequestBytes + 1, len(value)} {
 		key := fmt.Appendf(nil, "k%d", size)
 		_, err := c.Put(ctx, key, value[:size], PutOptions{})
 		require.NoError(t, err)
@@ -578,24 +583,24 @@ func TestLargeValues(t *testing.T) {
 	}
 }
 
-// A node that says nothing at all is given up long before the patience with slow answers ends: at the cost of the budget,
-// which a node whose patience has ended does not take from.
-func TestSilence(t *testing.T) {
+// If a node goes completely silent, the client hedges long before the hedge delay has passed. The
+// early hedge costs a retry token, whereas a hedge after the full delay would have been free.
+func TestSilentNodeIsHedgedEarly(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
 	key := []byte("k")
 	order := f.order(c, key)
 	_, err := c.Put(ctx, key, nil, PutOptions{})
 	require.NoError(t, err)
-	n := c.view.Load().nodes[c.Ring().Replicas(ring.TokenOf(key))[0]]
-	for range 2 * patienceWindow {
-		n.patience.record(time.Second)
-		n.quiet.record(time.Millisecond)
+	n := c.view.Load().nodes[c.view.Load().ring.Replicas(ring.TokenOf(key))[0]]
+	for range 2 * hedgeWindow {
+		n.hedge.record(time.Second)
+		n.silence.record(time.Millisecond)
 	}
-	order[0].behave("hang")
+	order[0].setScript("hang")
 	put, err := c.Put(ctx, key, nil, PutOptions{})
 	require.NoError(t, err)
 	require.Equal(t, order[1].name, put.Acknowledged[0].Node)
-	require.Equal(t, int64(budgetMost-1000), c.budget.millis.Load())
+	require.Equal(t, int64(maxMilliTokens-1000), c.throttler.milliTokens.Load())
 	require.True(t, n.suspect.Load())
 }

@@ -7,61 +7,73 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// apart is how far the clocks of a cluster may be apart: nodes refuse times that are more ahead (package hlc).
-const apart = time.Minute
+// maxClockSkew is the largest tolerated difference between clocks in a cluster. Nodes reject
+// timestamps that are further ahead (see package hlc).
+const maxClockSkew = time.Minute
 
-// clock is what the clocks of the cluster show. The hybrid clocks of nodes, which give values their times, may be ahead of all wall clocks: after
-// a crash, or since one was wrong. What has passed since is added to what wall clocks have shown only. Else the nodes, which never fall behind what a client
-// tells them, would stay as far ahead for ever, and go further with each crash, until they refuse each other's times.
-type clock struct {
-	mu    sync.Mutex           // guards what follows
-	nodes map[string]time.Time // what the wall clocks of nodes showed when Client.now was 0
-	least time.Time            // of nodes
-	most  time.Time            // of those that are not too far ahead of least
-	seen  distrib.Timestamp    // the latest of a value
+// clusterClock estimates the cluster's current time, which the client sends as the Since timestamp
+// of a linearizable write.
+//
+// It uses two sources: the wall clock that each node reports when a session opens, and the
+// timestamps of values that the client has read. The second source matters because a node's hybrid
+// clock can be ahead of every wall clock, after a crash or after a clock was set wrongly.
+//
+// Elapsed time is added only to the wall clock readings. A node advances its hybrid clock to any
+// timestamp that a client sends. If the client also advanced the timestamps of values, the nodes
+// would stay ahead forever and would drift further with each crash, until they rejected each
+// other's timestamps.
+type clusterClock struct {
+	mu       sync.Mutex           // guards the fields below
+	nodes    map[string]time.Time // each node's wall clock at the moment when Client.now was 0
+	earliest time.Time            // the minimum of nodes
+	latest   time.Time            // the maximum of nodes, ignoring those over maxClockSkew past earliest
+	maxSeen  distrib.Timestamp    // the greatest timestamp of any value read
 }
 
-// now is a time that no node has given yet, as far as can be told; 0: not known.
-func (c *clock) now(now time.Duration) distrib.Timestamp {
+// now returns a timestamp that, as far as the client knows, no node has assigned yet. The argument
+// is the result of Client.now. It returns 0 if no node has reported its clock.
+func (c *clusterClock) now(now time.Duration) distrib.Timestamp {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.nodes) == 0 {
 		return 0
 	}
-	at := distrib.TimestampOf(c.most.Add(now))
-	if c.seen >= at && c.seen <= distrib.TimestampOf(c.least.Add(now+apart)) { // else a clock was wrong, and others would refuse it
-		return c.seen + 1
+	at := distrib.TimestampOf(c.latest.Add(now))
+	// Ignore maxSeen if it is too far ahead. It then comes from a faulty clock, and nodes would
+	// reject it.
+	if c.maxSeen >= at && c.maxSeen <= distrib.TimestampOf(c.earliest.Add(now+maxClockSkew)) {
+		return c.maxSeen + 1
 	}
 	return at
 }
 
-// heard takes what the wall clock of a node shows.
-func (c *clock) heard(node string, at time.Time, now time.Duration) {
+// observeNodeTime records that the wall clock of node read at when Client.now was now.
+func (c *clusterClock) observeNodeTime(node string, at time.Time, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.nodes == nil {
 		c.nodes = map[string]time.Time{}
 	}
 	c.nodes[node] = at.Add(-now)
-	c.least = c.nodes[node]
+	c.earliest = c.nodes[node]
 	for _, at := range c.nodes {
-		if at.Before(c.least) {
-			c.least = at
+		if at.Before(c.earliest) {
+			c.earliest = at
 		}
 	}
-	c.most = c.least
+	c.latest = c.earliest
 	for _, at := range c.nodes {
-		if at.After(c.most) && at.Sub(c.least) <= apart {
-			c.most = at
+		if at.After(c.latest) && at.Sub(c.earliest) <= maxClockSkew {
+			c.latest = at
 		}
 	}
 }
 
-// saw takes the times of values.
-func (c *clock) saw(values []distrib.Sibling) {
+// observeSiblings records the timestamps of values that the client has read.
+func (c *clusterClock) observeSiblings(values []distrib.Sibling) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := range values {
-		c.seen = max(c.seen, values[i].Value.Time)
+		c.maxSeen = max(c.maxSeen, values[i].Value.Time)
 	}
 }

@@ -7,17 +7,15 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// Ring returns the ring as the client knows it; nil where the nodes do not tell it.
-func (c *Client) Ring() *ring.Ring { return c.view.Load().ring }
-
-// Members returns the members of the cluster as the client knows them. The caller must not change them.
+// Members returns the members of the cluster according to the client's cached ring. The caller must
+// not modify the result.
 func (c *Client) Members() []*api.Member { return c.view.Load().members }
 
-// Where returns the nodes that hold a key, in the ring's order, and those that stand in for them, nearest first: by
-// name, or by address where the nodes do not tell the ring.
+// Where returns the names of the replicas of key, and of the nodes that would act as their fallbacks,
+// both in ring order. It uses the cached ring and sends no request. If the servers do not provide a
+// ring, it returns the addresses of all endpoints as owners.
 func (c *Client) Where(key []byte) (owners, fallbacks []string) {
 	v := c.view.Load()
 	if v.ring == nil {
@@ -36,15 +34,17 @@ func (c *Client) Where(key []byte) (owners, fallbacks []string) {
 	return owners, fallbacks
 }
 
-// Cluster returns a client for the calls about the cluster, to a node that has just answered, and the name of that.
+// Cluster returns a client for the administrative API, and the name of the node that it is connected
+// to. It picks a node that has just responded. The result shares that node's connection with c, so
+// it stops working after Close or a reconnect. Do not keep it for long.
 func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name string, err error) {
 	v := c.view.Load()
 	nodes := slices.Clone(v.nodes)
 	slices.SortStableFunc(nodes, func(a, b *node) int { return int(a.state.Load()/stateDown) - int(b.state.Load()/stateDown) })
 	var causes []string
 	for _, n := range nodes {
-		ask, cancel := context.WithTimeout(ctx, askMax)
-		_, err := n.askRing(ask, v.epoch)
+		ringCtx, cancel := context.WithTimeout(ctx, ringTimeout)
+		_, err := n.fetchRing(ringCtx, v.epoch)
 		cancel()
 		if err == nil {
 			cluster, err = n.clusterClient()
@@ -57,7 +57,8 @@ func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name s
 	return nil, "", &Error{Op: "cluster", Outcome: Failed, Reason: reasonUnavailable, Message: fmt.Sprintf("no node of the cluster answers: %s", strings.Join(causes, "; "))}
 }
 
-// ClusterAt returns a client for the calls about the cluster, to the node of that name.
+// ClusterAt is like Cluster, but connects to the node with the given name and does not check that it
+// responds.
 func (c *Client) ClusterAt(name string) (api.ClusterClient, error) {
 	for _, n := range c.view.Load().nodes {
 		if n.String() == name {

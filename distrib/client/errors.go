@@ -1,7 +1,6 @@
 package client
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,31 +8,47 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// What errors.Is says of an Error, by its reason.
+// These errors correspond to the values of Error.Reason. Test for them with errors.Is. The reason
+// alone does not show whether a write was applied, so check Error.Outcome as well.
 var (
-	ErrUnavailable     = errors.New("unavailable")
-	ErrOverloaded      = errors.New("overloaded")
-	ErrTimeout         = errors.New("timeout")
+	// ErrUnavailable means that too few nodes could be reached. It also matches if the context
+	// was cancelled or the client was closed.
+	ErrUnavailable = errors.New("unavailable")
+	// ErrOverloaded means that the nodes are shedding load. Retry after Error.RetryAfter.
+	ErrOverloaded = errors.New("overloaded")
+	// ErrTimeout means that Options.Timeout or the context's deadline has passed.
+	ErrTimeout = errors.New("timeout")
+	// ErrTooManySiblings means that the write would exceed distrib.MaxSiblings. Read the key and
+	// write it with the context of that read.
 	ErrTooManySiblings = errors.New("too many siblings")
-	ErrTooLarge        = errors.New("too large")
-	ErrInvalid         = errors.New("invalid argument")
-	ErrUnimplemented   = errors.New("unimplemented")
-	// ErrMismatch: what is there is not what was expected, or was written since it was read. Nothing was changed.
-	ErrMismatch = errors.New("what is there is not as expected")
-	// ErrNotHappened: the write did not happen and never will, since Resolve or another try of it has seen to that.
-	ErrAborted = errors.New("it will not happen any more")
-	// ErrOvertaken: too much has been written since an earlier try to tell whether that happened.
-	ErrHistoryExpired = errors.New("too much has been written since")
-	// ErrLinearizableKey: an eventual write of a linearizable key, of whose own nodes too few can be reached.
-	ErrLinearizableKey = errors.New("the key is linearizable")
+	// ErrTooLarge means that the request or its response exceeds a size limit.
+	ErrTooLarge = errors.New("too large")
+	// ErrInvalid means that the request is malformed, for example because its key is empty.
+	// Retrying does not help.
+	ErrInvalid = errors.New("invalid argument")
+	// ErrUnimplemented means that the node does not support the request.
+	ErrUnimplemented = errors.New("unimplemented")
+	// ErrMismatch means that the condition of a linearizable write did not hold, or that the key
+	// was written after its context was read. The write was not applied.
+	ErrMismatch = errors.New("the key is not in the expected state")
+	// ErrAborted means that the write was not applied and that its operation ID can no longer be
+	// used, because OpStatus or another attempt aborted it. Issue the write again with a new ID.
+	ErrAborted = errors.New("the operation was aborted and will not be applied")
+	// ErrHistoryExpired means that a retried write cannot be deduplicated, because the key has
+	// had too many writes since the first attempt. Read the key to see its current state.
+	ErrHistoryExpired = errors.New("the key has had too many later writes to tell whether the operation was applied")
+	// ErrLinearizableKey means that an eventually consistent write failed because the key is
+	// linearizable and a majority of its replicas could not be reached. Fallback nodes cannot
+	// accept writes to such a key.
+	ErrLinearizableKey = errors.New("the key is linearizable and a majority of its replicas is unreachable")
 )
 
+// Values of Error.Reason and api.Failure.Reason.
 const (
 	reasonUnavailable     = "UNAVAILABLE"
 	reasonOverloaded      = "OVERLOADED"
@@ -43,27 +58,29 @@ const (
 	reasonInvalid         = "INVALID_ARGUMENT"
 	reasonUnimplemented   = "UNIMPLEMENTED"
 	reasonMismatch        = "MISMATCH"
-	reasonNotHappened     = "ABORTED"
-	reasonOvertaken       = "HISTORY_EXPIRED"
+	reasonAborted         = "ABORTED"
+	reasonHistoryExpired  = "HISTORY_EXPIRED"
 	reasonLinearizableKey = "LINEARIZABLE_KEY"
 )
 
 var reasons = map[string]error{
 	reasonUnavailable: ErrUnavailable, reasonOverloaded: ErrOverloaded, reasonTimeout: ErrTimeout,
 	reasonTooManySiblings: ErrTooManySiblings, reasonTooLarge: ErrTooLarge, reasonInvalid: ErrInvalid, reasonUnimplemented: ErrUnimplemented,
-	reasonMismatch: ErrMismatch, reasonNotHappened: ErrAborted, reasonOvertaken: ErrHistoryExpired, reasonLinearizableKey: ErrLinearizableKey,
+	reasonMismatch: ErrMismatch, reasonAborted: ErrAborted, reasonHistoryExpired: ErrHistoryExpired, reasonLinearizableKey: ErrLinearizableKey,
 }
 
-// Outcome is what is known of an operation that has not succeeded.
+// Outcome states whether an operation that returned an error may have been applied.
 type Outcome uint8
 
-// The outcomes.
 const (
-	Failed  Outcome = iota + 1 // nothing happened
-	Unknown                    // it may have happened, or may still
+	// Failed means that the operation was not applied and never will be.
+	Failed Outcome = iota + 1
+	// Unknown means that the write may have been applied, or may still be applied later. Retry
+	// it with the same operation ID, or call Client.OpStatus.
+	Unknown
 )
 
-// String is FAILED or UNKNOWN.
+// String returns "FAILED" or "UNKNOWN".
 func (o Outcome) String() string {
 	if o == Failed {
 		return "FAILED"
@@ -71,85 +88,70 @@ func (o Outcome) String() string {
 	return "UNKNOWN"
 }
 
-// ReplicaState is what became of an operation at a node.
+// ReplicaState describes how one node responded to the coordinator of a failed operation.
 type ReplicaState struct {
-	Node  string
-	State string // acknowledged, refused, no answer, down; reachable: not asked, since too few others are
+	// Node is the name of the node.
+	Node string
+	// State is "acknowledged", "refused", "no answer", "down" or "reachable". A reachable node was
+	// not contacted, because too few other nodes were reachable to form a quorum.
+	State string
+	// Cause is the node's error message, if any.
 	Cause string
 }
 
-// Error is an operation that is not known to have succeeded.
+// Error describes an operation that is not known to have succeeded. Obtain it with errors.As.
 type Error struct {
-	Op         string // such as "put"
-	Key        []byte
-	Outcome    Outcome
-	Reason     string // a word for programs, such as "UNAVAILABLE"
-	Message    string // all of it for people: what the coordinator says, or the client where it knows more
-	Replicas   []ReplicaState
-	Suggestion string        // what to try; may be empty
-	RetryAfter time.Duration // where overloaded
-	Current    *Item         // of an ErrMismatch: what is there
-	Cause      error         // of the client, such as that a context ended; nil: none
-	// OpID is to ask what became of a write, or to try it again. It may be zero where nobody need, since it has FAILED.
+	// Op is the name of the operation, such as "put".
+	Op string
+	// Key is the key of the operation, if it has one.
+	Key []byte
+	// Outcome states whether the operation may have been applied.
+	Outcome Outcome
+	// Reason is a machine-readable code, such as "UNAVAILABLE". See Failure.reason in kv.proto.
+	Reason string
+	// Message is the complete description for humans. Its wording may change.
+	Message string
+	// Replicas lists the responses of the key's replicas, if the coordinator reported them.
+	Replicas []ReplicaState
+	// Suggestion is a next step for humans, often a kvctl command. It may be empty.
+	Suggestion string
+	// RetryAfter is how long to wait before retrying after ErrOverloaded.
+	RetryAfter time.Duration
+	// Current is the state of the key after ErrMismatch, and otherwise nil.
+	Current *Item
+	// Cause is the underlying error in the client, such as context.Canceled. It may be nil.
+	Cause error
+	// OpID is the ID of the write, for a retry or for Client.OpStatus. It may be zero if the
+	// outcome is Failed.
 	OpID distrib.OpID
-	// Linearizable: the operation was. Where it is UNKNOWN Resolve is to be told.
+	// Linearizable reports whether the operation was linearizable. Pass it to Client.OpStatus.
 	Linearizable bool
-	// Since is a time of the cluster from before a linearizable write began, for another try or Resolve; 0: not known.
+	// Since is a cluster timestamp from before a linearizable write started, or zero if the client
+	// had none. Pass it to a retry or to Client.OpStatus.
 	Since distrib.Timestamp
 }
 
-// Error says what is known and why.
+// Error returns e.Message.
 func (e *Error) Error() string { return e.Message }
 
-// Is reports whether target is the variable for the error's reason.
+// Is reports whether target is the sentinel error for e.Reason.
 func (e *Error) Is(target error) bool { return target != nil && reasons[e.Reason] == target }
 
-// Unwrap returns the cause.
+// Unwrap returns e.Cause.
 func (e *Error) Unwrap() error { return e.Cause }
 
-// failure reads what a node says of an operation on key. nil: it makes no sense.
-func (d decoder) failure(key, body []byte) *Error {
-	var m api.Failure
-	if proto.Unmarshal(body, &m) != nil {
-		return nil
-	}
-	e := failureOf(&m)
-	for f := (fields{rest: body}); m.Current != nil && f.next(); {
-		if f.num != 9 {
-			continue
-		}
-		item, err := d.item(bytes.Clone(key), f.body)
-		if err != nil {
-			return nil
-		}
-		e.Current, item.decided = item, true
-	}
-	return e
-}
-
-func failureOf(m *api.Failure) *Error {
-	e := &Error{Outcome: Unknown, Reason: m.GetReason(), Message: m.GetMessage(), Suggestion: m.GetSuggestion(), RetryAfter: time.Duration(m.GetRetryAfterMs()) * time.Millisecond}
-	if m.GetOutcome() == api.Failure_FAILED {
-		e.Outcome = Failed
-	}
-	copy(e.OpID[:], m.GetOpId())
-	for _, r := range m.GetReplicas() {
-		e.Replicas = append(e.Replicas, ReplicaState{Node: r.GetNode(), State: r.GetState(), Cause: r.GetCause()})
-	}
-	return e
-}
-
-// callFailed makes an error of what a call outside of a session returned: the node's Failure where it has sent one.
-func callFailed(op string, key []byte, err error) *Error {
+// errorFromStatus converts the gRPC error of a call outside a session. It uses the node's Failure if
+// the status carries one.
+func (c *Client) errorFromStatus(op string, err error) *Error {
 	s := status.Convert(err)
 	for _, d := range s.Details() {
 		if m, ok := d.(*api.Failure); ok {
-			e := failureOf(m)
-			e.Op, e.Key = op, key
+			e := c.errorFromProto(nil, m)
+			e.Op = op
 			return e
 		}
 	}
-	e := &Error{Op: op, Key: key, Outcome: Unknown, Reason: reasonUnavailable, Message: op + ": " + s.Message(), Cause: err}
+	e := &Error{Op: op, Outcome: Unknown, Reason: reasonUnavailable, Message: op + ": " + s.Message(), Cause: err}
 	switch s.Code() {
 	case codes.InvalidArgument:
 		e.Reason = reasonInvalid
@@ -163,7 +165,7 @@ func callFailed(op string, key []byte, err error) *Error {
 	return e
 }
 
-// invalid is the error of a request that the client does not send.
+// invalid returns the error for a request that the client rejects without sending it.
 func invalid(op string, key []byte, err error) *Error {
 	const shown = 64
 	name := fmt.Sprintf("%q", key[:min(len(key), shown)])
@@ -173,8 +175,9 @@ func invalid(op string, key []byte, err error) *Error {
 	return &Error{Op: op, Key: key, Outcome: Failed, Reason: reasonInvalid, Message: fmt.Sprintf("%s %s: %s", op, name, err), Cause: err}
 }
 
-// reasonOf is the reason of an operation that was ended by its context, or its time.
-func reasonOf(err error) string {
+// interruptionReason returns the reason for an operation that was ended by its context, by its
+// timeout or by Close.
+func interruptionReason(err error) string {
 	if errors.Is(err, context.Canceled) || errors.Is(err, errClosed) {
 		return reasonUnavailable
 	}

@@ -26,19 +26,20 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// fakeCluster is nodes that serve the API over one map, and misbehave as they are told.
+// fakeCluster is a set of gRPC servers that share one in-memory map. Each node follows a script
+// that can inject failures.
 type fakeCluster struct {
 	t     testing.TB
 	nodes []*fakeNode
 
-	mu    sync.Mutex        // guards what follows
-	ring  *api.RingResponse // nil: it is not served
-	store map[string]core.Record
-	count map[string]uint64 // dots given, by key
-	tries []bool            // of writes, whether they said that they were tried before
+	mu      sync.Mutex        // guards the fields below
+	ring    *api.RingResponse // nil makes the Ring RPC unimplemented
+	store   map[string]core.Record
+	count   map[string]uint64 // the last dot counter of each key
+	retried []bool            // the retried flag of each write request, in order
 }
 
-// fakeNode is one of them.
+// fakeNode is one node of a fakeCluster.
 type fakeNode struct {
 	api.UnimplementedKVServer
 	api.UnimplementedClusterServer
@@ -46,16 +47,16 @@ type fakeNode struct {
 	name    string
 	addr    string
 	server  *grpc.Server
-	quick   bool // puts are answered without being carried out
+	stub    bool // answer every request with stubResponse, for benchmarks
 
-	mu     sync.Mutex // guards what follows
-	script []string   // how it behaves to the next requests; the last word stays
-	seen   []string   // requests, as OP KEY
-	ops    [][]byte   // op ids of puts
+	mu     sync.Mutex // guards the fields below
+	script []string   // see setScript
+	seen   []string   // the requests received, as "OP KEY"
+	ops    [][]byte   // the operation IDs of puts and swaps
 	ends   map[chan struct{}]bool
 }
 
-// newFakeCluster starts so many nodes, n1 and on.
+// newFakeCluster starts the given number of nodes, named n1, n2 and so on.
 func newFakeCluster(t testing.TB, nodes int) *fakeCluster {
 	f := &fakeCluster{t: t, store: map[string]core.Record{}, count: map[string]uint64{}, ring: &api.RingResponse{ClusterId: "fake", Epoch: 1, Replicas: 3, Vnodes: 160}}
 	for i := range nodes {
@@ -89,18 +90,20 @@ func (n *fakeNode) start(addr string) {
 	go func() { _ = n.server.Serve(listener) }()
 }
 
-// kill ends the node and its connections at once.
+// kill stops the node and drops its connections.
 func (n *fakeNode) kill() { n.server.Stop() }
 
-// behave sets how the node answers its next requests; the last word stays.
-func (n *fakeNode) behave(words ...string) {
+// setScript sets how the node responds to its next requests, one word per request. The last word
+// repeats. See respond for the words. A duration such as "600ms" or "600ms|mismatch" delays the
+// response.
+func (n *fakeNode) setScript(words ...string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.script = words
 }
 
-// asked returns the requests so far.
-func (n *fakeNode) asked() []string {
+// requests returns the requests received so far.
+func (n *fakeNode) requests() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Clone(n.seen)
@@ -126,17 +129,17 @@ func (f *fakeCluster) open(t testing.TB, o Options) *Client {
 	return c
 }
 
-// order returns the nodes in the order in which they are asked for a key, where nothing else is under way.
+// order returns the nodes in the order in which an idle client tries them for key.
 func (f *fakeCluster) order(c *Client, key []byte) (nodes []*fakeNode) {
 	var all [maxCandidates]*node
 	v := c.view.Load()
-	for _, n := range all[:v.preferred(ring.TokenOf(key), true, &all)] {
-		nodes = append(nodes, f.named(n.String()))
+	for _, n := range all[:v.preferenceList(ring.TokenOf(key), true, &all)] {
+		nodes = append(nodes, f.nodeNamed(n.String()))
 	}
 	return nodes
 }
 
-func (f *fakeCluster) named(name string) *fakeNode {
+func (f *fakeCluster) nodeNamed(name string) *fakeNode {
 	i := slices.IndexFunc(f.nodes, func(n *fakeNode) bool { return n.name == name })
 	return f.nodes[i]
 }
@@ -191,29 +194,29 @@ func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, a
 			for _, r := range all {
 				word := n.next(r)
 				before, word, _ := strings.Cut(word, "|")
-				late, err := time.ParseDuration(before)
+				delay, err := time.ParseDuration(before)
 				if err != nil {
 					word = before
 				} else {
 					running.Go(func() {
 						select {
-						case <-time.After(late):
+						case <-time.After(delay):
 						case <-stream.Context().Done():
 							return
 						}
-						m := n.answer(r, cmp.Or(word, "ok"))
+						m := n.respond(r, cmp.Or(word, "ok"))
 						sending.Lock()
 						defer sending.Unlock()
-						_ = stream.Send(m) // who asked may have gone
+						_ = stream.Send(m) // the client may have disconnected
 					})
 					continue
 				}
-				switch m := n.answer(r, word); {
+				switch m := n.respond(r, word); {
 				case word == "break":
 					return status.Error(codes.Unavailable, "broken")
-				case word == "parts", word == "broken part":
-					list := partsOf(n.cluster.t, m, 20)
-					if word == "broken part" {
+				case word == "chunks", word == "bad chunk":
+					list := chunksOf(n.cluster.t, m, 20)
+					if word == "bad chunk" {
 						list[len(list)-1].GetChunk().Remaining++
 					}
 					batch = append(batch, list...)
@@ -244,17 +247,17 @@ func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, a
 	}
 }
 
-var quickAnswer = &api.SessionResponse_Put{Put: &api.PutResponse{Context: make([]byte, 50), Siblings: 1, OpId: make([]byte, 16),
+var stubResponse = &api.SessionResponse_Put{Put: &api.PutResponse{Context: make([]byte, 50), Siblings: 1, OpId: make([]byte, 16),
 	Acknowledged: []*api.Ack{{Node: "n1"}, {Node: "n2"}}}}
 
-// next takes note of a request and returns how to behave to it.
+// next records a request and returns the script word for it.
 func (n *fakeNode) next(r *api.SessionRequest) string {
-	if n.quick {
+	if n.stub {
 		return "ok"
 	}
 	n.cluster.mu.Lock()
 	if r.GetPut() != nil || r.GetDelete() != nil || r.GetCompareAndSwap() != nil {
-		n.cluster.tries = append(n.cluster.tries, r.GetPut().GetRetried() || r.GetDelete().GetRetried() || r.GetCompareAndSwap().GetRetried())
+		n.cluster.retried = append(n.cluster.retried, r.GetPut().GetRetried() || r.GetDelete().GetRetried() || r.GetCompareAndSwap().GetRetried())
 	}
 	n.cluster.mu.Unlock()
 	n.mu.Lock()
@@ -268,7 +271,7 @@ func (n *fakeNode) next(r *api.SessionRequest) string {
 	case r.GetDelete() != nil:
 		n.seen = append(n.seen, "delete "+string(r.GetDelete().GetKey()))
 	case r.GetOpStatus() != nil:
-		n.seen = append(n.seen, "resolve "+string(r.GetOpStatus().GetKey()))
+		n.seen = append(n.seen, "status "+string(r.GetOpStatus().GetKey()))
 	case r.GetCompareAndSwap() != nil:
 		n.seen = append(n.seen, "swap "+string(r.GetCompareAndSwap().GetKey()))
 		n.ops = append(n.ops, r.GetCompareAndSwap().GetOpId())
@@ -280,10 +283,10 @@ func (n *fakeNode) next(r *api.SessionRequest) string {
 	return word
 }
 
-// answer makes the answer that a word of a script asks for; nil: none.
-func (n *fakeNode) answer(r *api.SessionRequest, word string) *api.SessionResponse {
-	if n.quick {
-		return &api.SessionResponse{Id: r.GetId(), Result: quickAnswer}
+// respond returns the response that a script word calls for, or nil if the node sends none.
+func (n *fakeNode) respond(r *api.SessionRequest, word string) *api.SessionResponse {
+	if n.stub {
+		return &api.SessionResponse{Id: r.GetId(), Result: stubResponse}
 	}
 	word, arg, _ := strings.Cut(word, ":")
 	fail := func(code codes.Code, outcome api.Failure_Outcome, reason string) *api.SessionResponse {
@@ -297,8 +300,8 @@ func (n *fakeNode) answer(r *api.SessionRequest, word string) *api.SessionRespon
 		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Failure{Failure: f}}
 	}
 	switch word {
-	case "ok", "parts", "broken part":
-		return n.cluster.do(n, r)
+	case "ok", "chunks", "bad chunk":
+		return n.cluster.apply(n, r)
 	case "hang", "break":
 		return nil
 	case "failed":
@@ -315,24 +318,35 @@ func (n *fakeNode) answer(r *api.SessionRequest, word string) *api.SessionRespon
 		return fail(codes.Unimplemented, api.Failure_FAILED, reasonUnimplemented)
 	case "mismatch":
 		return fail(codes.Aborted, api.Failure_FAILED, reasonMismatch)
-	case "cancelled":
-		return fail(codes.Aborted, api.Failure_FAILED, reasonNotHappened)
-	case "overtaken":
-		return fail(codes.Unavailable, api.Failure_UNKNOWN, reasonOvertaken)
-	case "swapped", "lost":
+	case "aborted":
+		return fail(codes.Aborted, api.Failure_FAILED, reasonAborted)
+	case "expired":
+		return fail(codes.Unavailable, api.Failure_UNKNOWN, reasonHistoryExpired)
+	case "swapped", "unswapped":
 		m := &api.CompareAndSwapResponse{Swapped: word == "swapped", Current: &api.GetResponse{Linearizable: true, Answered: []*api.Ack{{Node: n.name}}}}
-		if word == "lost" {
+		if word == "unswapped" {
 			m.Mismatch = api.CompareAndSwapResponse_MISMATCH
 		}
 		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_CompareAndSwap{CompareAndSwap: m}}
-	case "garbage":
+	case "contended":
+		// Another client's write is in flight. A swap always loses to it.
+		current := &api.GetResponse{Linearizable: true, Context: []byte("c"), Siblings: []*api.Sibling{{Value: []byte("committed")}}}
+		if r.GetGet().GetUncommitted() || r.GetCompareAndSwap().GetUncommitted() {
+			current = &api.GetResponse{Linearizable: true, Uncommitted: true, Siblings: []*api.Sibling{{Value: []byte("uncommitted"), OpId: []byte{1}}}}
+		}
+		if r.GetGet() != nil {
+			return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Get{Get: current}}
+		}
+		m := &api.CompareAndSwapResponse{Mismatch: api.CompareAndSwapResponse_MISMATCH, Current: current}
+		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_CompareAndSwap{CompareAndSwap: m}}
+	case "empty":
 		return &api.SessionResponse{Id: r.GetId()}
 	}
-	panic("no such word: " + word)
+	panic("unknown script word: " + word)
 }
 
-// do carries a request out.
-func (f *fakeCluster) do(n *fakeNode, r *api.SessionRequest) *api.SessionResponse {
+// apply executes a request against the shared map.
+func (f *fakeCluster) apply(n *fakeNode, r *api.SessionRequest) *api.SessionResponse {
 	m := &api.SessionResponse{Id: r.GetId()}
 	switch op := r.GetOp().(type) {
 	case *api.SessionRequest_Get:
@@ -346,15 +360,15 @@ func (f *fakeCluster) do(n *fakeNode, r *api.SessionRequest) *api.SessionRespons
 	case *api.SessionRequest_Delete:
 		m.Result = &api.SessionResponse_Put{Put: f.put(n.name, op.Delete.GetKey(), op.Delete.GetContext(), op.Delete.GetOpId(), distrib.Value{Deleted: true})}
 	case *api.SessionRequest_OpStatus:
-		fate := api.OpStatusResponse_NOT_SEEN
+		opStatus := api.OpStatusResponse_NOT_SEEN
 		f.mu.Lock()
 		for _, s := range f.store[string(op.OpStatus.GetKey())] {
 			if bytes.Equal(s.Op[:], op.OpStatus.GetOpId()) {
-				fate = api.OpStatusResponse_COMMITTED
+				opStatus = api.OpStatusResponse_COMMITTED
 			}
 		}
 		f.mu.Unlock()
-		m.Result = &api.SessionResponse_OpStatus{OpStatus: &api.OpStatusResponse{Status: fate, Answered: []*api.Ack{{Node: n.name}}}}
+		m.Result = &api.SessionResponse_OpStatus{OpStatus: &api.OpStatusResponse{Status: opStatus, Answered: []*api.Ack{{Node: n.name}}}}
 	}
 	return m
 }
@@ -404,18 +418,18 @@ func (n *fakeNode) scan(r *api.ScanRequest, stream grpc.ServerStreamingServer[ap
 		keys = append(keys, key)
 	}
 	n.cluster.mu.Unlock()
-	place := func(k string) string { sum := md5.Sum([]byte(k)); return string(sum[:8]) + k }
-	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(place(a), place(b)) })
+	position := func(k string) string { sum := md5.Sum([]byte(k)); return string(sum[:8]) + k }
+	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(position(a), position(b)) })
 	sent := uint32(0)
 	for _, key := range keys {
 		token := ring.TokenOf([]byte(key)).Hi
-		if token < r.GetFirst() || r.GetLast() > 0 && token > r.GetLast() || len(r.GetAfter()) > 0 && place(key) <= place(string(r.GetAfter())) || r.GetLimit() > 0 && sent == r.GetLimit() {
+		if token < r.GetFirst() || r.GetLast() > 0 && token > r.GetLast() || len(r.GetAfter()) > 0 && position(key) <= position(string(r.GetAfter())) || r.GetLimit() > 0 && sent == r.GetLimit() {
 			continue
 		}
 		if word := n.next(&api.SessionRequest{}); word == "break" {
 			return status.Error(codes.Unavailable, "broken")
 		} else if word == "invalid" {
-			return status.Error(codes.InvalidArgument, "first: no")
+			return status.Error(codes.InvalidArgument, "first: rejected by the script")
 		} else if word == "hang" {
 			<-stream.Context().Done()
 			return nil

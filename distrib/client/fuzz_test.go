@@ -3,15 +3,14 @@ package client
 import (
 	"testing"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// FuzzAnswers: whatever a node sends, reading it ends without harm, and takes no more siblings than the bytes have.
-func FuzzAnswers(f *testing.F) {
+// FuzzResponses checks that no message from a node makes the client panic.
+func FuzzResponses(f *testing.F) {
 	get := &api.GetResponse{Siblings: []*api.Sibling{{Value: []byte("v"), Dot: &api.Dot{Node: 1, ActorEpoch: 2, Counter: 3},
 		Past: []*api.ClockEntry{{Node: 1, ActorEpoch: 2, Last: 2, Beyond: []uint64{5}}}}}, Context: []byte("c"), Answered: []*api.Ack{{Node: "n1", FallbackFor: "n2"}}}
 	for _, m := range []proto.Message{
@@ -28,23 +27,27 @@ func FuzzAnswers(f *testing.F) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		var d decoder
-		read := func(body []byte) {
-			if item, err := d.item(nil, body); err == nil && len(item.Siblings) > len(body) {
-				t.Errorf("%d siblings in %d bytes", len(item.Siblings), len(body))
+		var c Client
+		var scan api.ScanResponse
+		if scan.UnmarshalVT(b) == nil {
+			for _, entry := range scan.GetEntries() {
+				c.scanEntryFromProto(entry)
 			}
-			_, _ = d.put(body, distrib.OpID{})
-			_, _ = d.swap(nil, body, distrib.OpID{})
-			_, _, _ = d.fate(body)
-			_ = d.entries(body, func(*Item) error { return nil })
-			_ = (decoder{}).failure(nil, body)
 		}
-		read(b)
-		parts := assembly{}
-		_ = eachAnswer(b, func(id uint64, field protowire.Number, body []byte) {
-			if read(body); field == responsePart {
-				_, _ = parts.add(id, body)
+		var m api.SessionResponse
+		if m.UnmarshalVT(b) != nil {
+			return
+		}
+		chunks := chunkAssembler{}
+		_ = eachResponse(&m, func(r *api.SessionResponse) error {
+			if item := c.itemFromProto(nil, r.GetGet()); len(item.Siblings) > len(b) {
+				t.Errorf("decoded %d siblings from only %d bytes", len(item.Siblings), len(b))
 			}
+			putFromProto(r.GetPut(), distrib.OpID{})
+			c.swapFromProto(nil, r.GetCompareAndSwap(), distrib.OpID{})
+			_ = c.errorFromProto(nil, r.GetFailure())
+			_, _ = chunks.add(r.GetId(), r.GetChunk())
+			return nil
 		})
 	})
 }

@@ -4,124 +4,86 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Consistency is how many of a key's N nodes must do what is asked.
-type Consistency uint8
-
-// The consistencies. Linearizable operations on a key have one order, which all clients see; the first of them makes the key
-// linearizable for good. In a namespace that never promotes they fail with ErrInvalid.
-const (
-	Quorum Consistency = iota
-	One
-	All
-	Linearizable
+var (
+	// ErrNotFound is wrapped by the errors of Item.Value and Item.Resolve if the key has no value.
+	ErrNotFound = errors.New("not found")
+	// ErrSiblings means that one value was needed, but the key has several that were written
+	// concurrently. Merge them with Item.Resolve or Client.Update.
+	ErrSiblings = errors.New("there are concurrent values")
 )
 
-var consistencies = []struct {
-	name string
-	wire api.Consistency
-}{{"quorum", api.Consistency_QUORUM}, {"one", api.Consistency_ONE}, {"all", api.Consistency_ALL}, {"linearizable", api.Consistency_LINEARIZABLE}}
-
-// String is the name that ParseConsistency takes.
-func (c Consistency) String() string { return consistencies[c].name }
-
-func (c Consistency) wire() api.Consistency { return consistencies[c].wire }
-
-// ParseConsistency reads one, quorum, all or linearizable.
-func ParseConsistency(s string) (Consistency, error) {
-	for i, c := range consistencies {
-		if strings.EqualFold(s, c.name) {
-			return Consistency(i), nil
-		}
-	}
-	return 0, fmt.Errorf("consistency %q: want one, quorum, all or linearizable", s)
-}
-
-// Level is how many nodes must answer, and which count. The zero value is a sloppy quorum.
-type Level struct {
-	Consistency Consistency
-	Nodes       int  // R or W, 1 to N, in place of Consistency; 0: as Consistency says
-	Strict      bool // only the key's own nodes count; else the next healthy ones stand in
-}
-
-func (l Level) message() *api.Level {
-	return &api.Level{Consistency: l.Consistency.wire(), Nodes: uint32(l.Nodes), Strict: l.Strict}
-}
-
-func (l Level) check() error {
-	if l.Nodes > 0 && l.Consistency == Linearizable {
-		return fmt.Errorf("level: %d nodes beside linearizable, which a majority of the key's own nodes decides: want 0", l.Nodes)
-	}
-	if l.Nodes < 0 {
-		return fmt.Errorf("level: %d nodes, want 1 to N, or 0 for what the consistency says", l.Nodes)
-	}
-	if int(l.Consistency) >= len(consistencies) {
-		return fmt.Errorf("level: consistency %d, want one, quorum, all or linearizable", l.Consistency)
-	}
-	return nil
-}
-
-// Ack is a node that counted.
+// Ack identifies a node whose response counted towards a quorum.
 type Ack struct {
-	Node        string
-	FallbackFor string // the node that it stands in for, empty: it holds the key itself
+	// Node is the name of the node.
+	Node string
+	// FallbackFor is the name of the unreachable replica that Node substituted for. It is empty if
+	// Node is a replica of the key.
+	FallbackFor string
 }
 
-// String is NODE, or NODE for NODE.
-func (p Ack) String() string {
-	if p.FallbackFor == "" {
-		return p.Node
+// String returns "NODE", or "NODE for REPLICA" for a fallback node.
+func (a Ack) String() string {
+	if a.FallbackFor == "" {
+		return a.Node
 	}
-	return p.Node + " for " + p.FallbackFor
+	return a.Node + " for " + a.FallbackFor
 }
 
-// Item is what was read of a key.
+// Item is the result of reading a key. Most callers need only the Value method and the Context
+// field. The byte slices that its methods return alias Siblings.
 type Item struct {
+	// Key is the key, without any namespace prefix.
 	Key []byte
-	// Siblings are the writes that no other has seen, deletes included. None: the key was never written.
+	// Siblings are the versions that no other write has overwritten, including tombstones. It is
+	// empty if the key was never written or its tombstone has been reaped.
 	Siblings []distrib.Sibling
-	// Context is what a put must hold to overwrite them all. It is opaque.
-	Context  []byte
+	// Context is an opaque token that covers all of Siblings. Pass it to a write of the same key
+	// to replace them. It may be stored or sent to another process.
+	Context []byte
+	// Answered lists the nodes that counted towards the read quorum. It is empty for linearizable
+	// reads and for scans.
 	Answered []Ack
-	Repaired bool // a node that answered lacked something
-	// Linearizable: the key is. Where it was not read so, what was decided last may be missing.
+	// Repaired reports whether one of the nodes that answered was stale, which triggers read
+	// repair.
+	Repaired bool
+	// Linearizable reports whether the key is linearizable. If the read itself was not, the Item
+	// may lack the latest committed writes.
 	Linearizable bool
-	// UnmergedWrites is how many versions came to light that nodes had stored which did not know the key to be linearizable.
+	// UnmergedWrites is the number of eventually consistent writes that this operation found on
+	// replicas that did not yet know that the key was linearizable. After a get they are siblings.
+	// After any other operation they become siblings with the next operation on the key.
 	UnmergedWrites int
 
-	resolver    distrib.Resolver // of its namespace; nil: none
-	decided     bool             // as the key's register says: it has said what has expired too
-	uncommitted bool             // it will be so if all writes that are under way succeed
+	resolver      distrib.Resolver // the namespace's default resolver, or nil
+	expiryDecided bool             // the register has already turned expired values into tombstones
+	uncommitted   bool             // the value is from writes that are still in flight and may fail
 }
 
-// ErrSiblings is returned where one value is asked for and there are several, which were written concurrently.
-var ErrSiblings = errors.New("there are concurrent values")
+// CurrentSiblings returns a copy of Siblings in which values that have expired by the local clock
+// are replaced with tombstones. After a linearizable read the local clock is ignored, because the
+// key's register decides when a value has expired.
+func (i *Item) CurrentSiblings() []distrib.Sibling { return slices.Clone(i.currentSiblings()) }
 
-// CurrentSiblings returns the siblings as they are now: what has expired is deleted. Of what was read linearizable the key's register has said
-// that, and the clock here does not matter.
-func (i *Item) CurrentSiblings() []distrib.Sibling { return slices.Clone(i.seen()) }
-
-// seen is Seen, and may be Siblings itself.
-func (i *Item) seen() []distrib.Sibling {
+// currentSiblings is like CurrentSiblings, but the result may alias i.Siblings.
+func (i *Item) currentSiblings() []distrib.Sibling {
 	now := int64(0)
-	if !i.decided {
+	if !i.expiryDecided {
 		now = time.Now().UnixMilli()
 	}
-	seen, _ := core.AsOf(i.Siblings, now)
-	return seen
+	siblings, _ := core.AsOf(i.Siblings, now)
+	return siblings
 }
 
-// Live returns the values that are there: neither deleted nor expired.
+// Live returns the values that are neither deleted nor expired.
 func (i *Item) Live() []distrib.Value {
 	var live []distrib.Value
-	for _, s := range i.seen() {
+	for _, s := range i.currentSiblings() {
 		if !s.Value.Deleted {
 			live = append(live, s.Value)
 		}
@@ -129,22 +91,26 @@ func (i *Item) Live() []distrib.Value {
 	return live
 }
 
-// Found reports whether the key has a value, and the resolver of its namespace does not prefer a delete.
+// Found reports whether the key has a live value. If the namespace has a resolver and it picks a
+// tombstone over the live values, Found returns false.
 func (i *Item) Found() bool {
 	return len(i.Live()) > 0 && !(i.Resolved() && i.resolver(i.CurrentSiblings()).Deleted)
 }
 
-// Resolved reports whether Value and Found tell what the resolver of the namespace makes of several siblings.
+// Resolved reports whether Value and Found apply the namespace's resolver. They do so if the
+// namespace has one and the key has several siblings.
 func (i *Item) Resolved() bool { return i.resolver != nil && len(i.Siblings) > 1 }
 
-// Value returns the value where there is one, or the resolver of the namespace makes one; else the error is a core.ErrNotFound or an ErrSiblings.
+// Value returns the key's value. If the key has several siblings and its namespace has a resolver,
+// Value returns the resolver's result. The error wraps ErrNotFound if there is no value, and
+// ErrSiblings if there are several live values and no resolver.
 func (i *Item) Value() ([]byte, error) {
 	if i.Resolved() {
 		return i.Resolve(i.resolver)
 	}
 	switch live := i.Live(); len(live) {
 	case 0:
-		return nil, fmt.Errorf("get %q: %w", i.Key, core.ErrNotFound)
+		return nil, fmt.Errorf("get %q: %w", i.Key, ErrNotFound)
 	case 1:
 		return live[0].Data, nil
 	default:
@@ -152,13 +118,14 @@ func (i *Item) Value() ([]byte, error) {
 	}
 }
 
-// Resolve makes one value of the siblings. The error is a core.ErrNotFound where it is none. Nothing is written: a
-// put of the value with Context does that.
+// Resolve merges the siblings with r and returns the result. The error wraps ErrNotFound if there
+// are no siblings or if r returns a tombstone. Resolve does not change the cluster: to store the
+// result, put it with i.Context.
 func (i *Item) Resolve(r distrib.Resolver) ([]byte, error) {
-	if seen := i.CurrentSiblings(); len(seen) > 0 {
-		if v := r(seen); !v.Deleted {
+	if siblings := i.CurrentSiblings(); len(siblings) > 0 {
+		if v := r(siblings); !v.Deleted {
 			return v.Data, nil
 		}
 	}
-	return nil, fmt.Errorf("get %q: %w", i.Key, core.ErrNotFound)
+	return nil, fmt.Errorf("get %q: %w", i.Key, ErrNotFound)
 }

@@ -1,19 +1,14 @@
 package client
 
 import (
-	"google.golang.org/protobuf/encoding/protowire"
-
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// fieldNamespace is the same in all requests.
-const fieldNamespace protowire.Number = 15
-
-// namespaceOf finds a namespace among those that a node tells; nil for the empty name.
-func namespaceOf(m *api.RingResponse, name string) (*core.Namespace, error) {
+// findNamespace looks up a namespace in a ring response. It returns nil if name is empty.
+func findNamespace(m *api.RingResponse, name string) (*core.Namespace, error) {
 	var all core.Namespaces
 	for _, n := range m.GetNamespaces() {
 		all = append(all, core.Namespace{Name: n.GetName(), Resolver: n.GetResolver(), Promote: distrib.Promote(n.GetPromote())})
@@ -25,10 +20,11 @@ func namespaceOf(m *api.RingResponse, name string) (*core.Namespace, error) {
 	return ns, nil
 }
 
-// IsLinearizable reports whether operations on a key at that level are: since it says so, or the client's namespace does.
+// IsLinearizable reports whether operations at level l are linearizable. They are if l asks for it,
+// or if the client's namespace has distrib.PromoteAlways.
 func (c *Client) IsLinearizable(l Level) bool {
 	return l.Consistency == Linearizable || c.namespace.Promotes() == distrib.PromoteAlways
 }
 
-// token is where a key of the client's namespace lies.
+// token returns the ring position of a key in the client's namespace.
 func (c *Client) token(key []byte) ring.Token { return ring.TokenOf(c.namespace.Stored(key)) }

@@ -11,14 +11,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// TestNamespaceRouting: the node that is asked first is the first owner of the key as it is stored.
+// TestNamespaceRouting checks that the client routes by the stored key, with its namespace prefix.
 func TestNamespaceRouting(t *testing.T) {
 	c := &Client{namespace: &core.Namespace{Name: "a"}, nodes: map[string]*node{}}
 	m := &api.RingResponse{Epoch: 1, Replicas: 3}
 	for id := range uint64(7) {
 		m.Members = append(m.Members, &api.Member{Id: id + 1, Name: fmt.Sprint("n", id)})
 	}
-	v, err := c.viewOf(m)
+	v, err := c.newView(m)
 	require.NoError(t, err)
 	for i := range 20 {
 		var asked [maxCandidates]*node

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"errors"
 	"strings"
 	"sync"
@@ -10,62 +11,63 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 )
 
-// node is one that can be asked: its connection, its session, and what is thought of it.
+// node holds the client's connection, session and health state for one node of the cluster.
 //
-// A node that let a request wait longer than the patience with it is suspect, and so is one that has said nothing for
-// longer than it ever does while it owes answers: under load that shows within milliseconds. Whatever the cause, one
-// good answer ends the suspicion; so that nobody has to wait for that, it is asked by probes.
+// A node becomes suspect if a request outlasts the node's hedge delay, or if the node sends nothing
+// for unusually long while requests are pending. Under load, the second condition detects a failure
+// within milliseconds. One successful response clears the suspicion. The client sends probes to
+// obtain that response, so that no caller has to wait for a suspect node.
 type node struct {
-	client   *Client
-	addr     string
-	order    uint64                 // the client prefers lower ones: by chance, so that clients spread over the nodes
-	under    atomic.Int64           // requests that it has not answered
-	name     atomic.Pointer[string] // in the ring; nil: it is none of it
-	patience patience               // with an answer
-	quiet    patience               // with its saying nothing at all while it owes answers
-	heard    atomic.Int64           // when something last came, by Client.now
-	state    atomic.Uint32
-	suspect  atomic.Bool
-	probing  atomic.Int64 // when the last probe was sent that is not answered, 0: none
-	probed   atomic.Int64 // when the last one was
+	client      *Client
+	addr        string
+	preference  uint64                 // random, to spread clients over nodes; lower is preferred
+	inFlight    atomic.Int64           // requests that are queued or awaiting a response
+	name        atomic.Pointer[string] // name in the ring, or nil if unknown
+	hedge       hedgeDelay             // tracks response latencies
+	silence     hedgeDelay             // tracks gaps between messages while requests are pending
+	lastHeard   atomic.Int64           // Client.now of the last message received
+	state       atomic.Uint32
+	suspect     atomic.Bool
+	probeSentAt atomic.Int64 // Client.now of the unanswered probe, or 0 if there is none
+	lastProbe   atomic.Int64 // Client.now of the last probe
 
-	mu      sync.Mutex // guards what follows; a session's comes before it
+	mu      sync.Mutex // guards the fields below; acquired after session.mu
 	conn    *grpc.ClientConn
-	session *session // nil: none, and none is being opened
-	failed  error    // why the last one ended
-	again   time.Duration
-	pause   time.Duration
+	session *session // nil unless a session is open or opening
+	lastErr error    // why the last session ended
+	retryAt time.Duration
+	backoff time.Duration
 	closed  bool
 }
 
-// The states of a node.
+// Values of node.state.
 const (
-	stateFresh uint32 = iota // nothing is known: requests wait for the first connection
+	stateNew uint32 = iota // no session has opened or failed yet; requests wait for the first one
 	stateUp
-	stateDown // the last session ended; requests do not wait for another
+	stateDown // the last session ended; requests do not wait for the next one
 )
 
 const (
-	pauseLeast, pauseMost = 50 * time.Millisecond, time.Second
+	minBackoff, maxBackoff = 50 * time.Millisecond, time.Second
 
-	connectMax = 2 * time.Second
-	// silenceMax is how long a suspect node may be silent until it gets another connection. After a cut TCP waits as
-	// long as that lasted before it tries again; a new connection does not.
-	silenceMax = 4 * time.Second
+	connectTimeout = 2 * time.Second
+	// maxSilence is how long a suspect node may stay silent before the client reconnects. After a
+	// network partition heals, TCP's exponential backoff can stall the old connection for as long
+	// as the partition lasted. A new connection works immediately.
+	maxSilence = 4 * time.Second
 
-	probeEvery = 100 * time.Millisecond
-	probeMax   = 5 * time.Second // after which a probe that was not answered is given up
+	probeInterval = 100 * time.Millisecond
+	probeTimeout  = 5 * time.Second // an unanswered probe blocks further probes for this long
 )
 
-var errConnecting = errors.New("connecting")
+var errConnecting = errors.New("not connected yet")
 
-// String names the node.
+// String returns the node's name, or its address if the name is unknown.
 func (n *node) String() string {
 	if name := n.name.Load(); name != nil {
 		return *name
@@ -73,7 +75,9 @@ func (n *node) String() string {
 	return n.addr
 }
 
-// SimplifyRPCError takes from an error of a call, such as of an api.ClusterClient, what is only of gRPC.
+// SimplifyRPCError strips gRPC's decoration, such as "rpc error: code = ... desc =", from err, so
+// that it can be shown to a user. The result no longer carries the status code. An error that is
+// not a gRPC status is returned unchanged. Use it for errors from an api.ClusterClient.
 func SimplifyRPCError(err error) error {
 	s, ok := status.FromError(err)
 	if !ok || err == nil {
@@ -86,31 +90,33 @@ func SimplifyRPCError(err error) error {
 	return errors.New(text)
 }
 
-// dialed returns a connection, which may have been closed meanwhile.
-func (n *node) dialed() (*grpc.ClientConn, error) {
+// connection returns the node's connection, and creates it if necessary. Another goroutine may
+// close the connection at any time.
+func (n *node) connection() (*grpc.ClientConn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.dial(false)
 }
 
-// dial returns the connection, or with anew another one. The caller holds the mutex.
-func (n *node) dial(anew bool) (*grpc.ClientConn, error) {
+// dial returns the node's connection, and creates it if necessary. If redial is set, it replaces an
+// existing connection. n.mu must be held.
+func (n *node) dial(redial bool) (*grpc.ClientConn, error) {
 	if n.closed {
 		return nil, errClosed
 	}
-	if n.conn != nil && !anew {
+	if n.conn != nil && !redial {
 		return n.conn, nil
 	}
 	if n.conn != nil {
-		_ = n.conn.Close() // what is under way on it fails
+		_ = n.conn.Close() // fails the calls that are in flight on it
 	}
 	b := backoff.DefaultConfig
-	b.BaseDelay, b.MaxDelay = pauseLeast, pauseMost
+	b.BaseDelay, b.MaxDelay = minBackoff, maxBackoff
 	conn, err := grpc.NewClient("passthrough:///"+n.addr,
 		buffers.DialOption(),
 		grpc.WithTransportCredentials(n.client.opts.Credentials),
 		grpc.WithDisableServiceConfig(),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: b, MinConnectTimeout: connectMax}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: b, MinConnectTimeout: connectTimeout}),
 		grpc.WithStaticStreamWindowSize(1<<20), grpc.WithStaticConnWindowSize(4<<20),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))
 	if err != nil {
@@ -120,62 +126,65 @@ func (n *node) dial(anew bool) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// current returns the session. Where there is none it begins to open one, unless that has failed just now.
-func (n *node) current() (*session, error) {
+// currentSession returns the node's session. If there is none, it starts opening one. During the
+// backoff after a failure, it returns that failure instead.
+func (n *node) currentSession() (*session, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.session != nil {
 		return n.session, nil
 	}
-	if !n.closed && n.failed != nil && n.client.now() < n.again {
-		return nil, n.failed
+	if !n.closed && n.lastErr != nil && n.client.now() < n.retryAt {
+		return nil, n.lastErr
 	}
-	conn, err := n.dial(n.failed != nil)
+	conn, err := n.dial(n.lastErr != nil)
 	if err != nil {
 		return nil, err
 	}
 	s := newSession(n)
 	n.session = s
-	n.client.work.Go(func() { s.run(conn) })
+	n.client.goroutines.Go(func() { s.run(conn) })
 	return s, nil
 }
 
-// submit gives t to the node. An error means that it does not reach the node. wait lets it wait for a connection.
-func (n *node) submit(t *try, wait bool) error {
-	s, err := n.current()
+// submit queues t on the node's session. After an error, the node is certain not to receive t. If
+// wait is set, t may wait in the queue for a connection or for a free slot.
+func (n *node) submit(t *attempt, wait bool) error {
+	s, err := n.currentSession()
 	if err != nil {
 		return err
 	}
-	t.node, t.begun = n, n.client.now()
-	return s.submit(t, wait || n.state.Load() == stateFresh)
+	t.node, t.sentAt = n, n.client.now()
+	return s.submit(t, wait || n.state.Load() == stateNew)
 }
 
-// opened is called by a session that has a connection.
-func (n *node) opened() {
+// onSessionOpened is called when the stream of the node's session is open.
+func (n *node) onSessionOpened() {
 	n.state.Store(stateUp)
-	n.hear()
+	n.markHeard()
 }
 
-// lost is called by a session that has ended.
-func (n *node) lost(s *session, err error, useful bool) {
+// onSessionEnded is called when the session s has ended. responded reports whether s delivered any
+// response, which resets the backoff.
+func (n *node) onSessionEnded(s *session, err error, responded bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.session != s {
 		return
 	}
-	n.session, n.failed = nil, err
+	n.session, n.lastErr = nil, err
 	n.state.Store(stateDown)
-	n.probing.Store(0)
-	if useful {
-		n.pause = 0
+	n.probeSentAt.Store(0)
+	if responded {
+		n.backoff = 0
 	} else {
-		n.pause = min(max(2*n.pause, pauseLeast), pauseMost)
+		n.backoff = min(max(2*n.backoff, minBackoff), maxBackoff)
 	}
-	n.again = n.client.now() + n.pause
+	n.retryAt = n.client.now() + n.backoff
 	n.client.refreshSoon()
 }
 
-// close ends the session and the connection.
+// close closes the node's session and connection permanently.
 func (n *node) close() {
 	n.mu.Lock()
 	n.closed = true
@@ -186,35 +195,33 @@ func (n *node) close() {
 		s.end(errClosed)
 	}
 	if conn != nil {
-		_ = conn.Close() // nothing is under way on it
+		_ = conn.Close() // the session has already failed its requests
 	}
-	n.trust()
+	n.clearSuspect()
 }
 
-func (n *node) hear() { n.heard.Store(int64(n.client.now())) }
+func (n *node) markHeard() { n.lastHeard.Store(int64(n.client.now())) }
 
-// silent reports whether nothing has come since then.
-func (n *node) silent(since time.Duration) bool { return n.heard.Load() < int64(since) }
+// silentSince reports whether no message has arrived since the given value of Client.now.
+func (n *node) silentSince(since time.Duration) bool { return n.lastHeard.Load() < int64(since) }
 
-// doubt makes the node suspect.
-func (n *node) doubt() {
+func (n *node) markSuspect() {
 	if n.suspect.CompareAndSwap(false, true) {
 		n.client.suspects.Add(1)
 	}
 }
 
-// trust ends the suspicion.
-func (n *node) trust() {
+func (n *node) clearSuspect() {
 	if n.suspect.CompareAndSwap(true, false) {
 		n.client.suspects.Add(-1)
 	}
 }
 
-// rank says how soon the node is asked, beside others: 0 before 1 before 2. Of a node that is suspect or down it is
-// the occasion to find out whether it still is.
+// rank returns 0 for a healthy node, 1 for a suspect one and 2 for one that is down. As a side
+// effect, it probes a suspect node with key and reconnects to a node that is down.
 func (n *node) rank(key []byte) int {
 	if n.state.Load() == stateDown {
-		_, _ = n.current() // it opens a session, which says so when it is open
+		_, _ = n.currentSession() // the new session marks the node as up once it is open
 		return 2
 	}
 	if n.suspect.Load() {
@@ -224,42 +231,41 @@ func (n *node) rank(key []byte) int {
 	return 0
 }
 
-// probe reads key at the node, for nobody, unless another probe is under way or was just now.
+// probe sends the node a get of key, only to test whether it responds. It does nothing if another
+// probe is pending or was sent less than probeInterval ago.
 func (n *node) probe(key []byte) {
 	now := n.client.now()
-	last, open := time.Duration(n.probed.Load()), time.Duration(n.probing.Load())
-	if now-last < probeEvery || open != 0 && now-open < probeMax || !n.probed.CompareAndSwap(int64(last), int64(now)) {
+	last, open := time.Duration(n.lastProbe.Load()), time.Duration(n.probeSentAt.Load())
+	if now-last < probeInterval || open != 0 && now-open < probeTimeout || !n.lastProbe.CompareAndSwap(int64(last), int64(now)) {
 		return
 	}
-	if n.silent(now - silenceMax) {
+	if n.silentSince(now - maxSilence) {
 		n.mu.Lock()
 		s := n.session
 		n.mu.Unlock()
-		if s != nil { // as soon as there is another one, something was heard
-			s.end(errors.New("nothing came for " + silenceMax.String()))
+		if s != nil { // opening the next session counts as hearing from the node
+			s.end(errors.New("no response for " + maxSilence.String()))
 		}
 	}
-	t := &try{frame: frame{field: requestGet, body: appendGet(nil, key, GetOptions{}), timeout: uint64(time.Second.Milliseconds())}}
+	t := &attempt{request: &api.SessionRequest{TimeoutMs: 1000, AcceptChunks: true, Op: &api.SessionRequest_Get{Get: &api.GetRequest{Key: bytes.Clone(key)}}}}
 	if n.submit(t, true) == nil {
-		n.probing.Store(int64(now))
+		n.probeSentAt.Store(int64(now))
 	}
 }
 
-// probeAnswered is called by the session that has the answer to a probe. It must not take long.
-func (n *node) probeAnswered(t *try, field protowire.Number, body []byte) {
-	n.probing.Store(0)
-	n.patience.record(n.client.now() - t.begun)
-	if field == responseFailure {
-		if e := (decoder{}).failure(nil, body); e == nil || e.Reason == reasonUnavailable || e.Reason == reasonTimeout {
-			return
-		}
+// onProbeResponse handles the response to a probe. It runs with session.mu held and must not block.
+func (n *node) onProbeResponse(t *attempt, response *api.SessionResponse) {
+	n.probeSentAt.Store(0)
+	n.hedge.record(n.client.now() - t.sentAt)
+	if f := response.GetFailure(); f.GetReason() == reasonUnavailable || f.GetReason() == reasonTimeout {
+		return
 	}
-	n.trust()
+	n.clearSuspect()
 }
 
-// clusterClient asks the node about the cluster.
+// clusterClient returns a Cluster service client on the node's connection.
 func (n *node) clusterClient() (api.ClusterClient, error) {
-	conn, err := n.dialed()
+	conn, err := n.connection()
 	if err != nil {
 		return nil, err
 	}

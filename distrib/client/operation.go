@@ -10,179 +10,189 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/encoding/protowire"
-
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// operation is one that is under way: the request, encoded once, and its tries. The goroutine of the caller carries
-// it out; what it uses is used again by others.
+// operation is one call of the client, with all of its attempts. The caller's goroutine drives it:
+//
+//  1. newOperation takes it from a pool, and the caller sets newRequest.
+//  2. start picks the candidate nodes and submits the first attempt to a session.
+//  3. finish waits for responses and timers, passes these events to the retryState, and carries
+//     out the steps that it returns.
+//  4. free withdraws the unfinished attempts and returns the operation to the pool.
 type operation struct {
-	client       *Client
-	name         string
-	key          []byte
-	field        protowire.Number // of the request
-	want         protowire.Number // of the answer
-	body         []byte
-	retry        int // how many bytes of body, its first ones, say that an earlier try may have been stored
-	op           distrib.OpID
-	read         bool // nothing happens, whatever becomes of it
-	linearizable bool
-	since        distrib.Timestamp // a time of the cluster before the first try, of one that is linearizable; 0: not known
-	sequence     core.Sequence     // that gave op; zero: none
-	settled      bool              // it is known what became of it
+	client *Client
+	name   string // for error messages
+	key    []byte // a copy of the caller's key
+	// newRequest returns the request for one attempt. retried is set if an earlier attempt may
+	// have been applied.
+	newRequest    func(retried bool) *api.SessionRequest
+	id            distrib.OpID
+	read          bool // the operation writes no value, so its outcome is never Unknown
+	linearizable  bool
+	callerRetried bool              // an earlier call with the same ID may have been applied
+	since         distrib.Timestamp // for a linearizable write, the cluster time before it started
+	sequence      core.Sequence     // the source of id, or zero if id is not from a sequence
+	outcomeKnown  bool              // the operation succeeded or definitely failed
 
-	course     course
-	candidates [maxCandidates]*node
-	tries      [maxTries]try
-	used       int
-	answers    chan answer
-	timer      *time.Timer
-	deadline   time.Duration // by Client.now
-	patience   time.Duration // when the last try has waited long enough; 0: never
-	look       time.Duration // when to look whether its node is silent, patience at the latest
-	causes     []cause       // what went wrong, for the error: the last of each node
-	said       *Error        // what a node said: the last, or the last that was UNKNOWN
+	retry       retryState
+	candidates  [maxCandidates]*node
+	attempts    [maxAttempts]attempt
+	numAttempts int
+	results     chan attemptResult
+	timer       *time.Timer
+
+	// These times are on the scale of Client.now.
+	deadline time.Duration
+	hedgeAt  time.Duration // when the latest attempt outlasts its hedge delay; 0 disables hedging
+	checkAt  time.Duration // when to call onHedgeTimer next, which may be before hedgeAt
+
+	causes   []cause // the last error from each node
+	reported *Error  // the last failure that a node reported, preferring the outcome Unknown
 }
 
-// cause is why an operation had no good answer of a node.
+// cause is the reason why an operation did not succeed at one node.
 type cause struct {
 	node *node
 	err  error
 }
 
 const (
+	// maxCandidates limits the number of nodes that one operation tries.
 	maxCandidates = 8
-	// keptBody is the largest body whose room is used again. Larger ones are sent without being copied.
-	keptBody = aloneBytes
-	// headStart is how much earlier than the client a node gives up, a tenth at most: so what it knows arrives in time.
-	headStart = 20 * time.Millisecond
+	// deadlineMargin is how much earlier than the client a node times out, so that the node's
+	// more informative error arrives in time. It is capped at a tenth of the remaining time.
+	deadlineMargin = 20 * time.Millisecond
+	// timerSlack is how late the hedge timer may fire and still be trusted. A longer delay means
+	// that this process was not running, so responses may have arrived but not been read yet.
+	timerSlack = 5 * time.Millisecond
 )
 
 var operations = sync.Pool{New: func() any {
 	t := time.NewTimer(time.Hour)
 	t.Stop()
-	return &operation{answers: make(chan answer, maxTries), timer: t}
+	return &operation{results: make(chan attemptResult, maxAttempts), timer: t}
 }}
 
-// newOperation returns an operation with no body yet. free it when it is done.
-func (c *Client) newOperation(name string, key []byte, field, want protowire.Number) *operation {
+// newOperation returns an operation on a copy of key. The caller must call free.
+func (c *Client) newOperation(name string, key []byte) *operation {
 	o := operations.Get().(*operation)
-	o.client, o.name, o.key, o.field, o.want = c, name, key, field, want
+	o.client, o.name, o.key = c, name, bytes.Clone(key)
 	return o
 }
 
-// begin ends the body with the namespace, and makes the first try.
-func (o *operation) begin(ctx context.Context) step {
+// initWrite sets up the operation as a write, from the options that the caller passed. It returns a
+// copy of the operation ID for use in requests. If id is zero, a linearizable write gets the next ID
+// of a sequence, and any other write gets a random ID.
+func (o *operation) initWrite(linearizable bool, id distrib.OpID, retried bool, since distrib.Timestamp) []byte {
 	c := o.client
-	o.body = appendBytes(o.body, fieldNamespace, []byte(c.opts.Namespace))
-	c.budget.operation()
+	switch {
+	case id != distrib.OpID{}:
+	case linearizable:
+		o.sequence = c.sequences.get(o.key)
+		id = o.sequence.Next()
+	default:
+		id = randomOpID()
+	}
+	o.id, o.linearizable, o.callerRetried = id, linearizable, retried
+	if linearizable {
+		if o.since = since; !retried {
+			o.since = c.clock.now(c.now())
+		}
+	}
+	return id[:]
+}
+
+// run carries out the operation and returns the successful response.
+func (o *operation) run(ctx context.Context) (*api.SessionResponse, error) {
+	return o.finish(ctx, o.start(ctx))
+}
+
+// start submits the first attempt without blocking. The caller passes the result to finish.
+func (o *operation) start(ctx context.Context) step {
+	c := o.client
+	c.throttler.deposit()
 	now := c.now()
 	o.deadline = now + c.opts.Timeout
 	if d, ok := ctx.Deadline(); ok {
 		o.deadline = min(o.deadline, now+time.Until(d))
 	}
 	n := c.view.Load().candidates(c, o.key, o.linearizable, &o.candidates)
-	o.course = course{candidates: n, left: maxTries, extra: c.budget.take}
+	o.retry = retryState{candidates: n, attemptsLeft: maxAttempts, takeToken: c.throttler.take}
 	if err := ctx.Err(); err != nil {
-		o.course.left = 0
+		o.retry.attemptsLeft = 0
 	}
-	return o.sending(o.course.start())
+	return o.send(o.retry.start())
 }
 
-// mayBeRetried begins the body with the field that says that an earlier try may have been stored. It is sent where that
-// is so, or always.
-func (o *operation) mayBeRetried(field protowire.Number, always bool) {
-	if o.body = appendUint(o.body, field, 1); !always {
-		o.retry = len(o.body)
-	}
-}
-
-// begins appends the field that says since when there may be tries of a linearizable write: since now, unless there was one before.
-func (o *operation) begins(field protowire.Number, since distrib.Timestamp, retried bool) {
-	if !o.linearizable {
-		return
-	}
-	if o.since = since; !retried {
-		o.since = o.client.clock.now(o.client.now())
-	}
-	o.body = appendUint(o.body, field, uint64(o.since))
-}
-
-// request is the body as it is sent now, and whether it says that an earlier try may have been stored.
-func (o *operation) request() (body []byte, retried bool) {
-	if o.course.outcome() == Unknown || o.retry == 0 {
-		return o.body, true
-	}
-	return o.body[o.retry:], false
-}
-
-// sending carries out steps that send, up to one that does something else.
-func (o *operation) sending(s step) step {
-	for s.do == send {
-		n := o.candidates[s.to]
-		t := &o.tries[o.used]
-		o.used++
-		left := o.deadline - o.client.now()
-		left -= min(left/10, headStart)
-		t.frame = frame{field: o.field, timeout: uint64(max(left.Milliseconds(), 1))}
-		t.body, t.retried = o.request()
-		t.answers = o.answers
-		if err := n.submit(t, o.course.second); err != nil {
+// send carries out s and the following steps for as long as they are sends. It returns the first
+// step that is not.
+func (o *operation) send(s step) step {
+	for s.action == actionSend {
+		n := o.candidates[s.candidate]
+		t := &o.attempts[o.numAttempts]
+		o.numAttempts++
+		timeout := o.deadline - o.client.now()
+		timeout -= min(timeout/10, deadlineMargin)
+		t.retried = o.callerRetried || o.retry.outcome() == Unknown
+		t.request = o.newRequest(t.retried)
+		t.request.TimeoutMs = uint32(max(timeout.Milliseconds(), 1))
+		t.size, t.results = t.request.SizeVT(), o.results
+		if err := n.submit(t, o.retry.secondRound); err != nil {
 			t.session = nil
-			o.note(n, err)
-			s = o.course.unsent(errors.Is(err, errFull))
+			o.recordCause(n, err)
+			s = o.retry.onSendFailed(errors.Is(err, errFull))
 			continue
 		}
-		s = o.course.sent()
-		o.patience = t.begun + n.patience.wait(len(o.body))
-		o.look = min(o.patience, t.begun+n.quiet.wait(len(o.body)))
+		s = o.retry.onSent()
+		o.hedgeAt = t.sentAt + n.hedge.forSize(t.size)
+		o.checkAt = min(o.hedgeAt, t.sentAt+n.silence.forSize(t.size))
 	}
 	return s
 }
 
-// finish makes the further tries until one has a good answer, of which it returns the body, or nothing is left to do.
-func (o *operation) finish(ctx context.Context, s step) ([]byte, error) {
+// finish continues from step s until an attempt succeeds, the attempts are exhausted, or time runs
+// out. It returns the successful response or an *Error.
+func (o *operation) finish(ctx context.Context, s step) (*api.SessionResponse, error) {
 	c := o.client
-	rest := time.Duration(0) // when a pause ends
-	if s.do == pause {
-		rest = c.now() + s.after
+	pauseEnd := time.Duration(0)
+	if s.action == actionPause {
+		pauseEnd = c.now() + s.delay
 	}
 	for {
-		switch s.do {
-		case over:
+		if s.action == actionGiveUp {
 			return nil, o.failure(ctx.Err())
-		case pause, wait:
 		}
 		until := o.deadline
-		if s.do == pause {
-			until = min(until, rest)
-		} else if o.patience != 0 {
-			until = min(until, o.look)
+		if s.action == actionPause {
+			until = min(until, pauseEnd)
+		} else if o.hedgeAt != 0 {
+			until = min(until, o.checkAt)
 		}
 		o.timer.Reset(until - c.now())
 		select {
-		case a := <-o.answers:
+		case r := <-o.results:
 			o.timer.Stop()
-			next := o.heard(a)
-			if next.do == won {
-				o.settled = true
-				return a.body, nil
+			next := o.onResult(r)
+			if next.action == actionSucceed {
+				o.outcomeKnown = true
+				return r.response, nil
 			}
-			if s.do == pause && next.do == wait {
-				continue // the pause goes on
+			if s.action == actionPause && next.action == actionWait {
+				continue // keep pausing
 			}
-			s = o.sending(next)
+			s = o.send(next)
 		case <-o.timer.C:
 			switch now := c.now(); {
-			case len(o.answers) > 0: // it came first, and was not looked at for other work
+			case len(o.results) > 0: // a result is waiting, and takes priority over the timer
 			case now >= o.deadline:
 				return nil, o.failure(context.DeadlineExceeded)
-			case s.do == pause && now >= rest:
-				s = o.sending(o.course.rested())
-			case s.do == wait && o.patience != 0 && now >= o.look:
-				s = o.sending(o.impatient(now))
+			case s.action == actionPause && now >= pauseEnd:
+				s = o.send(o.retry.onPauseEnd())
+			case s.action == actionWait && o.hedgeAt != 0 && now >= o.checkAt:
+				s = o.send(o.onHedgeTimer(now))
 			}
 		case <-ctx.Done():
 			o.timer.Stop()
@@ -191,116 +201,133 @@ func (o *operation) finish(ctx context.Context, s step) ([]byte, error) {
 			o.timer.Stop()
 			return nil, o.failure(errClosed)
 		}
-		if s.do == pause {
-			rest = c.now() + s.after + rand.N(s.after/2+1)
+		if s.action == actionPause {
+			pauseEnd = c.now() + s.delay + rand.N(s.delay/2+1)
 		}
 	}
 }
 
-// heard takes an answer.
-func (o *operation) heard(a answer) step {
-	n := a.try.node
-	if a.err != nil {
-		o.note(n, a.err)
-		if a.taken {
-			return o.course.lost()
+var errInconclusiveMismatch = errors.New("the condition did not hold for this attempt, but another attempt may have been applied")
+
+// onResult handles the result of one attempt and returns the next step.
+func (o *operation) onResult(r attemptResult) step {
+	t, n := r.attempt, r.attempt.node
+	if r.err != nil {
+		o.recordCause(n, r.err)
+		if r.taken {
+			return o.retry.onStreamLost()
 		}
-		return o.course.withdrawn()
+		return o.retry.onWithdrawn()
 	}
-	n.patience.record(a.at - a.try.begun - time.Duration(len(o.body)+len(a.body))*perByte)
-	switch a.field {
-	case o.want:
-		n.trust()
-		if o.want == responseSwap && !swapped(a.body) && !o.decides(a.try) {
-			o.note(n, errNotThere)
-			return o.course.answered(failed, 0)
-		}
-		return o.course.answered(good, 0)
-	case responseFailure:
-		if e := o.decoder().failure(o.key, a.body); e != nil {
-			v := o.judge(e, a.try)
-			if o.said == nil || o.said.Outcome == Failed || e.Outcome == Unknown || v == settled {
-				o.said = e
-			}
-			o.note(n, errors.New(e.Message))
-			return o.course.answered(v, max(e.RetryAfter, 10*time.Millisecond))
-		}
-	}
-	o.note(n, errGarbage)
-	return o.course.answered(unknown, 0)
-}
-
-// errNotThere is why a swap that a try has not made is not known to be lost.
-var errNotThere = errors.New("what is there was not as expected, but another try may have found it so")
-
-// decides reports whether a try that has found something else than it expected speaks for all others: those that it knows of
-// are not done any more.
-func (o *operation) decides(t *try) bool { return t.retried || !o.course.others() }
-
-// judge says what a failure of a try means for the operation.
-func (o *operation) judge(e *Error, t *try) verdict {
+	n.hedge.record(r.at - t.sentAt - time.Duration(t.size+r.response.SizeVT())*delayPerByte)
 	switch {
-	case e.Reason == reasonNotHappened, e.Reason == reasonMismatch && o.decides(t):
-		return settled
-	case e.Reason == reasonOvertaken:
-		return forgotten
+	case isSuccess(t.request, r.response):
+		n.clearSuspect()
+		if swap := r.response.GetCompareAndSwap(); swap != nil && !swap.GetSwapped() && !o.mismatchIsFinal(t) {
+			o.recordCause(n, errInconclusiveMismatch)
+			return o.retry.onResponse(verdictFailed, 0)
+		}
+		return o.retry.onResponse(verdictOK, 0)
+	case r.response.GetFailure() != nil:
+		e := o.client.errorFromProto(o.key, r.response.GetFailure())
+		v := o.classify(e, t)
+		if o.reported == nil || o.reported.Outcome == Failed || e.Outcome == Unknown || v == verdictAborted {
+			o.reported = e
+		}
+		o.recordCause(n, errors.New(e.Message))
+		return o.retry.onResponse(v, max(e.RetryAfter, 10*time.Millisecond))
+	}
+	o.recordCause(n, errMalformedResponse)
+	return o.retry.onResponse(verdictUnknown, 0)
+}
+
+// isSuccess reports whether response holds the kind of result that request asks for.
+func isSuccess(request *api.SessionRequest, response *api.SessionResponse) bool {
+	switch request.GetOp().(type) {
+	case *api.SessionRequest_Get:
+		return response.GetGet() != nil
+	case *api.SessionRequest_Put, *api.SessionRequest_Delete:
+		return response.GetPut() != nil
+	case *api.SessionRequest_CompareAndSwap:
+		return response.GetCompareAndSwap() != nil
+	case *api.SessionRequest_OpStatus:
+		return response.GetOpStatus() != nil
+	}
+	return false
+}
+
+// mismatchIsFinal reports whether a mismatch found by t proves that no attempt of the operation will
+// be applied. That is true if no other attempt can be applied anyway. It is also true if t was marked
+// as a retry, because the register then aborts the operation ID.
+func (o *operation) mismatchIsFinal(t *attempt) bool {
+	return t.retried || !o.retry.otherAttemptMayApply()
+}
+
+// classify returns the verdict for the failure e of attempt t.
+func (o *operation) classify(e *Error, t *attempt) verdict {
+	switch {
+	case e.Reason == reasonAborted, e.Reason == reasonMismatch && o.mismatchIsFinal(t):
+		return verdictAborted
+	case e.Reason == reasonHistoryExpired:
+		return verdictHistoryExpired
 	case e.Outcome == Unknown && !o.read:
-		return unknown
+		return verdictUnknown
 	}
 	switch e.Reason {
 	case reasonInvalid, reasonTooLarge, reasonTooManySiblings, reasonUnimplemented:
-		return refused
+		return verdictRejected
 	case reasonOverloaded:
-		return overloaded
+		return verdictOverloaded
 	}
-	return failed
+	return verdictFailed
 }
 
-// late is how late a timer may fire. Beyond, this process did not run, and answers may be there that were not read.
-const late = 5 * time.Millisecond
-
-// impatient is called when the last try has waited long enough, or its node may have been silent for too long.
-func (o *operation) impatient(now time.Duration) step {
-	t := &o.tries[o.used-1]
-	if t.session == nil || t.answeredOrBroken() {
-		o.patience = 0
-		return step{do: wait}
+// onHedgeTimer is called at checkAt. If the latest attempt has outlasted its hedge delay, or if its
+// node has been silent for unusually long, it marks the node as suspect and tries to hedge. Otherwise
+// it schedules the next check.
+func (o *operation) onHedgeTimer(now time.Duration) step {
+	t := &o.attempts[o.numAttempts-1]
+	if t.session == nil || t.finished() {
+		o.hedgeAt = 0
+		return step{action: actionWait}
 	}
-	if now > o.look+late {
-		o.look = now + late
-		return step{do: wait}
+	if now > o.checkAt+timerSlack {
+		o.checkAt = now + timerSlack
+		return step{action: actionWait}
 	}
 	n := t.node
-	silentAt := max(time.Duration(n.heard.Load()), t.begun) + n.quiet.wait(len(o.body))
-	if now < o.patience && now < silentAt {
-		o.look = min(o.patience, silentAt)
-		return step{do: wait}
+	silentAt := max(time.Duration(n.lastHeard.Load()), t.sentAt) + n.silence.forSize(t.size)
+	if now < o.hedgeAt && now < silentAt {
+		o.checkAt = min(o.hedgeAt, silentAt)
+		return step{action: actionWait}
 	}
-	if t.waitsForRoom() && (now < silentAt || !o.course.goesOn()) {
-		o.patience = now + n.patience.wait(len(o.body))
-		o.look = min(o.patience, silentAt)
-		return step{do: wait}
+	// Time spent queued behind the client's own in-flight limit does not count against the node.
+	if t.blockedByLimit() && (now < silentAt || !o.retry.hasNextCandidate()) {
+		o.hedgeAt = now + n.hedge.forSize(t.size)
+		o.checkAt = min(o.hedgeAt, silentAt)
+		return step{action: actionWait}
 	}
-	free := now >= o.patience && n.silent(t.begun) && !o.client.manySuspects()
-	n.doubt()
+	free := now >= o.hedgeAt && n.silentSince(t.sentAt) && !o.client.mostNodesSuspect()
+	n.markSuspect()
 	if !t.withdraw(true) {
-		o.patience = 0
-		o.note(n, errConnecting)
-		return o.course.withdrawn()
+		o.hedgeAt = 0
+		o.recordCause(n, errConnecting)
+		return o.retry.onWithdrawn()
 	}
-	next := o.course.impatient(free)
-	if next.do == wait && now < o.patience { // the budget is used up: again when it is free
-		o.look = o.patience
+	next := o.retry.onHedgeTimer(free)
+	if next.action == actionWait && now < o.hedgeAt {
+		// There was no token. Check again at hedgeAt, when the hedged attempt may be free.
+		o.checkAt = o.hedgeAt
 		return next
 	}
-	if next.do == wait {
-		o.patience = 0
+	if next.action == actionWait {
+		o.hedgeAt = 0
 	}
 	return next
 }
 
-// note remembers what went wrong at a node.
-func (o *operation) note(n *node, err error) {
+// recordCause remembers err as the last error from n.
+func (o *operation) recordCause(n *node, err error) {
 	for i := range o.causes {
 		if o.causes[i].node == n {
 			o.causes[i].err = err
@@ -310,75 +337,71 @@ func (o *operation) note(n *node, err error) {
 	o.causes = append(o.causes, cause{n, err})
 }
 
-// failure makes the error of an operation that has ended without a good answer; ended is why, nil: since there is
-// nothing more to try.
-func (o *operation) failure(ended error) *Error {
-	e := &Error{Reason: reasonUnavailable, Outcome: o.course.outcome()}
+// failure builds the error of an operation that has not succeeded. interrupted is the timeout or
+// cancellation that ended it, or nil if it ran out of attempts.
+func (o *operation) failure(interrupted error) *Error {
+	e := &Error{Reason: reasonUnavailable, Outcome: o.retry.outcome()}
 	if o.read {
 		e.Outcome = Failed
 	}
-	if o.said != nil {
-		e.Reason, e.Replicas, e.Suggestion, e.RetryAfter, e.Current = o.said.Reason, o.said.Replicas, o.said.Suggestion, o.said.RetryAfter, o.said.Current
+	if r := o.reported; r != nil {
+		e.Reason, e.Replicas, e.Suggestion, e.RetryAfter, e.Current = r.Reason, r.Replicas, r.Suggestion, r.RetryAfter, r.Current
 		if e.Current != nil {
-			o.client.clock.saw(e.Current.Siblings)
+			o.client.clock.observeSiblings(e.Current.Siblings)
 		}
 	}
-	e.Op, e.Key, e.OpID, e.Cause, e.Linearizable, e.Since = o.name, bytes.Clone(o.key), o.op, ended, o.linearizable, o.since
-	if o.settled = e.Outcome == Failed; o.settled && o.sequence != (core.Sequence{}) {
-		e.OpID = distrib.OpID{}
+	e.Op, e.Key, e.OpID, e.Cause, e.Linearizable, e.Since = o.name, bytes.Clone(o.key), o.id, interrupted, o.linearizable, o.since
+	if o.outcomeKnown = e.Outcome == Failed; o.outcomeKnown && o.sequence != (core.Sequence{}) {
+		e.OpID = distrib.OpID{} // the sequence will move on, so the caller must not reuse this ID
 	}
 	switch {
-	case ended != nil:
-		e.Reason = reasonOf(ended)
-	case o.said != nil && (o.said.Outcome == e.Outcome || o.read): // it has said all
-		e.Message = o.said.Message
+	case interrupted != nil:
+		e.Reason = interruptionReason(interrupted)
+	case o.reported != nil && (o.reported.Outcome == e.Outcome || o.read):
+		e.Message = o.reported.Message // the client has nothing to add
 		return e
 	}
-	e.Message = fmt.Sprintf("%s %q: %s; outcome %s", e.Op, e.Key, o.explain(ended), e.Outcome)
+	e.Message = fmt.Sprintf("%s %q: %s; outcome %s", e.Op, e.Key, o.describeAttempts(interrupted), e.Outcome)
 	if e.Outcome == Unknown && e.Suggestion == "" {
-		e.Suggestion = fmt.Sprintf("resolve with op id %x, or write again with the same one", e.OpID[:])
+		e.Suggestion = fmt.Sprintf("check the status of operation %x, or retry the write with the same operation ID", e.OpID[:])
 	}
 	return e
 }
 
-// explain says what became of all tries.
-func (o *operation) explain(ended error) string {
-	for i := range o.tries[:o.used] {
-		if t := &o.tries[i]; t.session != nil && !t.answeredOrBroken() {
-			o.note(t.node, fmt.Errorf("no answer for %s", (o.client.now()-t.begun).Round(time.Millisecond)))
+// describeAttempts lists the last error from each node that was tried.
+func (o *operation) describeAttempts(interrupted error) string {
+	for i := range o.attempts[:o.numAttempts] {
+		if t := &o.attempts[i]; t.session != nil && !t.finished() {
+			o.recordCause(t.node, fmt.Errorf("no answer for %s", (o.client.now()-t.sentAt).Round(time.Millisecond)))
 		}
 	}
-	var all []string
-	if ended != nil {
-		all = append(all, ended.Error())
+	var parts []string
+	if interrupted != nil {
+		parts = append(parts, interrupted.Error())
 	}
 	for _, c := range o.causes {
-		all = append(all, c.node.String()+": "+c.err.Error())
+		parts = append(parts, c.node.String()+": "+c.err.Error())
 	}
-	if len(all) == 0 {
-		return "there is no node to ask"
+	if len(parts) == 0 {
+		return "no node is available"
 	}
-	return strings.Join(all, "; ")
+	return strings.Join(parts, "; ")
 }
 
-// free takes all tries back and lets others use the operation.
+// free withdraws all unfinished attempts and returns the operation to the pool.
 func (o *operation) free() {
-	for i := range o.tries[:o.used] {
-		if t := &o.tries[i]; t.session != nil && !t.answeredOrBroken() {
+	for i := range o.attempts[:o.numAttempts] {
+		if t := &o.attempts[i]; t.session != nil && !t.finished() {
 			t.withdraw(false)
 		}
 	}
-	for len(o.answers) > 0 {
-		<-o.answers
+	for len(o.results) > 0 {
+		<-o.results
 	}
-	if o.settled && o.sequence != (core.Sequence{}) {
-		o.client.sequences.putBack(o.key, o.sequence)
+	if o.outcomeKnown && o.sequence != (core.Sequence{}) {
+		o.client.sequences.put(o.key, o.sequence)
 	}
 	clear(o.causes)
-	body := o.body[:0]
-	if cap(body) > keptBody {
-		body = nil
-	}
-	*o = operation{answers: o.answers, timer: o.timer, causes: o.causes[:0], body: body}
+	*o = operation{results: o.results, timer: o.timer, causes: o.causes[:0]}
 	operations.Put(o)
 }

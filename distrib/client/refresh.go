@@ -13,58 +13,59 @@ import (
 )
 
 const (
-	refreshEvery = time.Second
-	refreshLeast = 100 * time.Millisecond // between two of them
-	askMax       = time.Second            // for the ring of one node
+	refreshInterval = time.Second
+	refreshDelay    = 100 * time.Millisecond // wait after refreshSoon, which limits the refresh rate
+	ringTimeout     = time.Second            // timeout of one Ring RPC
 )
 
-// find asks all endpoints for the ring and takes the first that is told with the client's namespace.
-func (c *Client) find(ctx context.Context) error {
-	type told struct {
+// discover asks all endpoints for the ring concurrently. It installs the first ring that contains
+// the client's namespace.
+func (c *Client) discover(ctx context.Context) error {
+	type ringResult struct {
 		by   *node
 		ring *api.RingResponse
 		err  error
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
 	defer cancel()
-	answers := make(chan told, len(c.opts.Endpoints))
+	results := make(chan ringResult, len(c.opts.Endpoints))
 	for _, addr := range c.opts.Endpoints {
 		n := c.node(addr, "")
-		c.work.Go(func() {
-			m, err := n.askRing(ctx, 0)
-			answers <- told{n, m, err}
+		c.goroutines.Go(func() {
+			m, err := n.fetchRing(ctx, 0)
+			results <- ringResult{n, m, err}
 		})
 	}
 	var failed []string
-	var unknown error
-	served := true
+	var namespaceErr error
+	ringServed := true
 	for range c.opts.Endpoints {
-		a := <-answers
+		a := <-results
 		if a.err == nil {
-			if c.namespace, unknown = namespaceOf(a.ring, c.opts.Namespace); unknown != nil {
-				continue // another may have heard of it
+			if c.namespace, namespaceErr = findNamespace(a.ring, c.opts.Namespace); namespaceErr != nil {
+				continue // another endpoint may already know the namespace
 			}
-			v, err := c.viewOf(a.ring)
+			v, err := c.newView(a.ring)
 			if err == nil {
-				c.show(v)
+				c.setView(v)
 				return nil
 			}
 			a.err = err
 		}
-		served = served && status.Code(a.err) != codes.Unimplemented
+		ringServed = ringServed && status.Code(a.err) != codes.Unimplemented
 		failed = append(failed, a.by.addr+": "+SimplifyRPCError(a.err).Error())
 	}
-	if unknown != nil {
-		return unknown
+	if namespaceErr != nil {
+		return namespaceErr
 	}
-	if !served && c.opts.Namespace == "" {
+	if !ringServed && c.opts.Namespace == "" {
 		c.view.Store(c.endpointsOnly())
 		return nil
 	}
-	return fmt.Errorf("client: no endpoint tells the ring: %s", strings.Join(failed, "; "))
+	return fmt.Errorf("client: cannot fetch the ring from any endpoint: %s", strings.Join(failed, "; "))
 }
 
-// endpointsOnly is the view where nodes do not serve the ring.
+// endpointsOnly returns a view without a ring, for servers that do not implement the Ring RPC.
 func (c *Client) endpointsOnly() *view {
 	v := &view{}
 	for _, addr := range c.opts.Endpoints {
@@ -73,7 +74,7 @@ func (c *Client) endpointsOnly() *view {
 	return v
 }
 
-func (n *node) askRing(ctx context.Context, known uint64) (*api.RingResponse, error) {
+func (n *node) fetchRing(ctx context.Context, known uint64) (*api.RingResponse, error) {
 	client, err := n.clusterClient()
 	if err != nil {
 		return nil, err
@@ -81,24 +82,24 @@ func (n *node) askRing(ctx context.Context, known uint64) (*api.RingResponse, er
 	return client.Ring(ctx, &api.RingRequest{KnownEpoch: known})
 }
 
-// refreshSoon has the ring asked for without waiting for its turn.
+// refreshSoon asks refreshLoop to refresh the view ahead of schedule. It does not block.
 func (c *Client) refreshSoon() {
 	select {
-	case c.kick <- struct{}{}:
+	case c.refreshNow <- struct{}{}:
 	default:
 	}
 }
 
-// refresh keeps the view up to date until the client is closed.
-func (c *Client) refresh() {
-	tick := time.NewTicker(refreshEvery)
+// refreshLoop keeps the view up to date until the client is closed.
+func (c *Client) refreshLoop() {
+	tick := time.NewTicker(refreshInterval)
 	defer tick.Stop()
 	for turn := 0; ; turn++ {
 		select {
 		case <-tick.C:
-		case <-c.kick:
+		case <-c.refreshNow:
 			select {
-			case <-time.After(refreshLeast):
+			case <-time.After(refreshDelay):
 			case <-c.ctx.Done():
 				return
 			}
@@ -109,7 +110,8 @@ func (c *Client) refresh() {
 	}
 }
 
-// refreshOnce asks the nodes in turn, those that seem to answer first, until one tells a ring that is not older.
+// refreshOnce asks one node after another for the ring, healthy nodes first, until one returns a
+// ring that is at least as new as the current one. turn selects the first node.
 func (c *Client) refreshOnce(turn int) {
 	v := c.view.Load()
 	for _, healthy := range []bool{true, false} {
@@ -128,23 +130,25 @@ func (c *Client) refreshOnce(turn int) {
 	}
 }
 
-// refreshFrom reports whether n told a ring that is not older than v.
+// refreshFrom fetches the ring from n and installs it if it is newer than v. It reports whether the
+// ring was at least as new as v.
 func (c *Client) refreshFrom(n *node, v *view) bool {
-	ctx, cancel := context.WithTimeout(c.ctx, askMax)
+	ctx, cancel := context.WithTimeout(c.ctx, ringTimeout)
 	defer cancel()
-	m, err := n.askRing(ctx, v.epoch)
+	m, err := n.fetchRing(ctx, v.epoch)
 	switch {
 	case err != nil:
 		return status.Code(err) == codes.Unimplemented && v.ring == nil
-	case v.cluster != "" && m.GetClusterId() != v.cluster, m.GetEpoch() < v.epoch:
-		return false // another cluster at an old address, or a node that has not heard of the last change
+	case v.clusterID != "" && m.GetClusterId() != v.clusterID, m.GetEpoch() < v.epoch:
+		// The address now belongs to another cluster, or the node has not seen the latest change.
+		return false
 	case m.GetEpoch() == v.epoch && v.ring != nil:
 		return true
 	}
-	next, err := c.viewOf(m)
+	next, err := c.newView(m)
 	if err != nil {
 		return false
 	}
-	c.show(next)
+	c.setView(next)
 	return true
 }

@@ -11,51 +11,61 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/mem"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 )
 
-// ScanOptions of a scan. The zero value is all of the ring.
+// ScanOptions configures Scan. The zero value scans all keys.
 type ScanOptions struct {
-	First, Last uint64 // top halves of tokens, both included; a Last of 0 is the end of the ring
-	After       []byte // go on behind this key, in the order of tokens; empty: begin at First
-	Level       Level
-	Limit       int  // keys; 0: all
-	KeysOnly    bool // items have no siblings
+	// First and Last select an inclusive range of tokens. A key's token is its position on the
+	// ring, and these fields hold its upper 64 bits. A Last of 0 means the end of the ring.
+	// Disjoint ranges can be scanned in parallel.
+	First, Last uint64
+	// After resumes an earlier scan after this key. If it is empty, the scan starts at First.
+	After []byte
+	// Level is the consistency level of the reads. It cannot be Linearizable.
+	Level Level
+	// Limit is the maximum number of keys to visit. Zero means no limit.
+	Limit int
+	// KeysOnly leaves Item.Siblings empty.
+	KeysOnly bool
 }
 
-// Scan calls visit for every key of the client's namespace in a range of tokens, each once, in the order of tokens; the item is visit's. Where the
-// node that it asks breaks off, or sends nothing for Options.Timeout, it goes on at another one. It ends at the first
-// error of visit and returns it. Options.Timeout does not bound the whole.
+// Scan calls visit once for each key of the client's namespace in a range of tokens. Keys arrive in
+// token order, which is a hash order and not the order of the keys. A scan is not a snapshot. visit
+// runs in the caller's goroutine and may keep the Item. If visit returns an error, Scan stops and
+// returns that error.
+//
+// If the coordinating node fails, or sends nothing for Options.Timeout, Scan resumes on another
+// node. Only ctx limits the duration of the whole scan.
 func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) error) error {
 	if err := o.Level.check(); err != nil {
 		return invalid("scan", nil, err)
 	}
 	if o.Limit < 0 {
-		return invalid("scan", nil, fmt.Errorf("limit %d, want 0, all, or more", o.Limit))
+		return invalid("scan", nil, fmt.Errorf("limit %d is negative; use 0 for no limit", o.Limit))
 	}
-	var causes []string
+	var causes []string // the failures since the scan last made progress
 	for {
 		v := c.view.Load()
-		n := v.turnOf(c, len(causes))
-		got, err := c.scanFrom(ctx, n, &o, visit)
+		n := v.nextScanNode(c, len(causes))
+		visited, err := c.scanNode(ctx, n, &o, visit)
 		if err == nil {
 			return nil
 		}
-		var stop *stopped
+		var stop *visitError
 		if errors.As(err, &stop) {
 			return stop.error
 		}
 		if ended := cmp.Or(ctx.Err(), c.ctx.Err()); ended != nil {
-			return &Error{Op: "scan", Outcome: Failed, Reason: reasonOf(ended), Message: "scan: FAILED: " + ended.Error(), Cause: ended}
+			return &Error{Op: "scan", Outcome: Failed, Reason: interruptionReason(ended), Message: "scan: FAILED: " + ended.Error(), Cause: ended}
 		}
-		e := callFailed("scan", nil, err)
+		e := c.errorFromStatus("scan", err)
 		if e.Outcome = Failed; e.Reason == reasonInvalid || e.Reason == reasonUnimplemented {
 			return e
 		}
-		if got > 0 {
+		if visited > 0 {
 			causes = nil
 		}
 		if causes = append(causes, n.String()+": "+SimplifyRPCError(err).Error()); len(causes) == 2*len(v.nodes) {
@@ -63,18 +73,19 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 			return e
 		}
 		select {
-		case <-time.After(min(time.Duration(len(causes))*pauseLeast, refreshEvery)):
+		case <-time.After(min(time.Duration(len(causes))*minBackoff, refreshInterval)):
 		case <-ctx.Done():
 		}
 	}
 }
 
-// stopped is an error that ends a scan: of visit.
-type stopped struct{ error }
+// visitError wraps an error from the visit function, so that Scan does not retry after it.
+type visitError struct{ error }
 
-// scanFrom scans at one node, and moves o on behind what it has visited. It returns how many keys that were.
-func (c *Client) scanFrom(ctx context.Context, n *node, o *ScanOptions, visit func(*Item) error) (got int, err error) {
-	conn, err := n.dialed()
+// scanNode runs the scan on n and returns the number of keys visited. It updates o.After and o.Limit
+// as it goes, so that the scan can resume on another node.
+func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, visit func(*Item) error) (visited int, err error) {
+	conn, err := n.connection()
 	if err != nil {
 		return 0, err
 	}
@@ -82,61 +93,49 @@ func (c *Client) scanFrom(ctx context.Context, n *node, o *ScanOptions, visit fu
 	defer cancel(nil)
 	stop := context.AfterFunc(c.ctx, func() { cancel(errClosed) })
 	defer stop()
-	silence := time.AfterFunc(c.opts.Timeout, func() { cancel(fmt.Errorf("nothing came for %s", c.opts.Timeout)) })
-	defer silence.Stop()
-	stream, err := conn.NewStream(ctx, &scanDesc, api.KV_Scan_FullMethodName, grpc.ForceCodecV2(codec{}))
-	if err == nil {
-		err = ask(stream, c.opts.Namespace, o)
-	}
-	d := c.decoder()
-	for err == nil {
-		var m incoming
-		if err = stream.RecvMsg(&m); err != nil {
-			break
-		}
-		silence.Stop()
-		err = d.entries(m.keep(), func(i *Item) error {
-			got++
-			o.After = bytes.Clone(i.Key)
-			if err := visit(i); err != nil {
-				return &stopped{err}
+	idle := time.AfterFunc(c.opts.Timeout, func() { cancel(fmt.Errorf("no response for %s", c.opts.Timeout)) })
+	defer idle.Stop()
+	visitAll := func(entries []*api.ScanEntry) error {
+		for _, entry := range entries {
+			visited++
+			o.After = bytes.Clone(entry.GetKey())
+			if err := visit(c.scanEntryFromProto(entry)); err != nil {
+				return &visitError{err}
 			}
-			if o.Limit--; o.Limit == 0 {
+			if o.Limit--; o.Limit == 0 { // an unlimited scan counts down from 0
 				return io.EOF
 			}
-			return nil
-		})
-		silence.Reset(c.opts.Timeout)
+		}
+		return nil
+	}
+	stream, err := api.NewKVClient(conn).Scan(ctx, &api.ScanRequest{
+		Namespace: c.opts.Namespace, First: o.First, Last: o.Last, After: o.After, Level: o.Level.toProto(),
+		Limit: uint32(max(o.Limit, 0)), KeysOnly: o.KeysOnly,
+	}, grpc.ForceCodecV2(rpcutil.Codec{}))
+	for err == nil {
+		var m *api.ScanResponse
+		if m, err = stream.Recv(); err != nil {
+			break
+		}
+		idle.Stop() // time spent in visit does not count against the node
+		err = visitAll(m.GetEntries())
+		idle.Reset(c.opts.Timeout)
 	}
 	if err == io.EOF {
-		return got, nil
+		return visited, nil
 	}
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}
-	return got, err
+	return visited, err
 }
 
-var scanDesc = grpc.StreamDesc{StreamName: "Scan", ServerStreams: true}
-
-// ask sends the one request of a scan.
-func ask(stream grpc.ClientStream, namespace string, o *ScanOptions) error {
-	b, err := proto.Marshal(&api.ScanRequest{First: o.First, Last: o.Last, After: o.After, Level: o.Level.message(),
-		Limit: uint32(max(o.Limit, 0)), KeysOnly: o.KeysOnly, Namespace: namespace})
-	if err != nil {
-		return err
-	}
-	if err := stream.SendMsg(outgoing{mem.SliceBuffer(b)}); err != nil && err != io.EOF {
-		return err
-	} // of an io.EOF receiving tells the cause
-	return stream.CloseSend()
-}
-
-// turnOf returns the node whose turn it is, after so many have failed: those that seem to answer come first.
-func (v *view) turnOf(c *Client, failed int) *node {
-	first := int(c.turn.Add(1))
+// nextScanNode picks a node for a scan, round-robin. It skips unhealthy nodes, unless the scan has
+// already had as many consecutive failures as there are nodes.
+func (v *view) nextScanNode(c *Client, failures int) *node {
+	first := int(c.roundRobin.Add(1))
 	for i := range v.nodes {
-		if n := v.nodes[(first+i)%len(v.nodes)]; n.state.Load() != stateDown && !n.suspect.Load() && failed < len(v.nodes) {
+		if n := v.nodes[(first+i)%len(v.nodes)]; n.state.Load() != stateDown && !n.suspect.Load() && failures < len(v.nodes) {
 			return n
 		}
 	}

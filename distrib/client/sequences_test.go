@@ -10,22 +10,23 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// TestKeyMeetsFewSequences: where 256 write keys of their own, a write of a key follows the one before, so that its register remembers one change.
-func TestKeyMeetsFewSequences(t *testing.T) {
-	var s sequences
+// TestKeyReusesItsSequence simulates 256 writers, each with its own key. Successive writes of a key
+// should come from one sequence, so that the key's register keeps one history entry.
+func TestKeyReusesItsSequence(t *testing.T) {
+	var s sequencePool
 	key := func(i int) []byte { return fmt.Appendf(nil, "key%d", i) }
 	taken, last, follow := make([]core.Sequence, 256), make([]distrib.OpID, 256), 0
 	for range 2 {
 		for i := range taken {
-			taken[i] = s.take(key(i))
-			name := taken[i].Next()
-			if core.Follows(name, last[i]) {
+			taken[i] = s.get(key(i))
+			id := taken[i].Next()
+			if core.Follows(id, last[i]) {
 				follow++
 			}
-			last[i] = name
+			last[i] = id
 		}
 		for i, q := range taken {
-			s.putBack(key(i), q)
+			s.put(key(i), q)
 		}
 	}
 	require.Greater(t, follow, len(taken)/2, "some keys share a stripe")

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,79 +11,93 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/gather"
+	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 )
 
-// try is a request at one node.
-type try struct {
-	frame
+const (
+	// maxBatchedRequestBytes is the size above which a request gets a message of its own.
+	maxBatchedRequestBytes = 64 << 10
+	// maxBatchBytes limits the total size of the requests in one message.
+	maxBatchBytes = 256 << 10
+	// maxInFlightBytes limits the total size of the requests in flight to one node. A single
+	// request may exceed it. It is half of the node's own limit for a session.
+	maxInFlightBytes = api.MaxSessionBytes / 2
+)
+
+var (
+	errFull              = errors.New("requests are in flight to this node, which is the limit (MaxInFlight)")
+	errMalformedResponse = errors.New("the node sent a malformed response")
+)
+
+// attempt is one request of an operation, sent to one node.
+type attempt struct {
+	// request is immutable after submit. The writer may still be encoding it after the operation
+	// has returned, so it must not refer to the caller's memory or to the pooled operation.
+	request *api.SessionRequest
+	size    int // encoded size of request
 	node    *node
 	session *session
-	begun   time.Duration // by Client.now
-	retried bool          // it says that an earlier one may have been carried out
-	answers chan answer   // has room for all that come; nil: nobody waits, it is a probe
-	buffer  []byte        // empty; the answer may be put there
+	sentAt  time.Duration      // Client.now when the attempt was submitted
+	retried bool               // the request tells the node that an earlier attempt may be applied
+	results chan attemptResult // buffered, so that sends never block; nil for a probe
 
-	// The session's mutex guards what follows.
-	taken    bool // by the writer: it may reach the node
-	answered bool
+	// The fields below are guarded by session.mu.
+	id    uint64
+	taken bool // the writer has dequeued the attempt, so the node may receive it
+	done  bool // a response has arrived, or the session has ended
 }
 
-// queued is a try under the id that it was given: one that was withdrawn may be another by now.
+// queued is an entry of session.queue. It has its own copy of the ID because attempts are pooled: a
+// withdrawn attempt may be in use by another operation by the time its entry is dequeued.
 type queued struct {
-	*try
+	*attempt
 	id uint64
 }
 
-// answer is what came of a try: a result, or the loss of the stream.
-type answer struct {
-	try   *try
-	field protowire.Number
-	body  []byte
-	at    time.Duration // when it came, by Client.now
-	err   error
-	taken bool // of an err: the node may have got the request
+// attemptResult is either the response to an attempt or the error that ended its session.
+type attemptResult struct {
+	attempt  *attempt
+	response *api.SessionResponse
+	at       time.Duration // Client.now when the response arrived
+	err      error
+	taken    bool // with err: the node may have received the request
 }
 
-// session is a stream to a node. Its goroutines end when it breaks; then all that it held has failed, and it is not
-// used again.
+// session is one KV.Session stream to a node. A writer goroutine (run) sends the queued attempts in
+// batches, and a reader goroutine (read) delivers the responses, which arrive in any order. When the
+// stream breaks, all pending attempts fail and both goroutines exit. A session is never reopened.
 type session struct {
 	node   *node
 	ctx    context.Context
 	cancel context.CancelFunc
 
-	mu      sync.Mutex // guards what follows
-	wake    sync.Cond  // of the writer
-	open    bool       // there is a connection
-	useful  bool       // it has answered something
-	queue   []queued   // not taken by the writer yet; those withdrawn are not in pending
-	pending map[uint64]*try
-	under   int           // how many of them the writer has taken
-	bytes   int           // of their bodies
-	full    bool          // there was no room for some of the queue
-	owing   time.Duration // since when pending is not empty, by Client.now
-	last    uint64        // id
-	broken  error
+	mu            sync.Mutex          // guards the fields below
+	wake          sync.Cond           // wakes the writer
+	open          bool                // the stream is established
+	responded     bool                // at least one response was delivered
+	queue         []queued            // waiting for the writer; may include withdrawn attempts
+	pending       map[uint64]*attempt // attempts that are queued or in flight, by ID
+	inFlight      int                 // pending attempts that the writer has taken
+	inFlightBytes int                 // their total size
+	full          bool                // an in-flight limit is holding back a queued attempt
+	pendingSince  time.Duration       // Client.now when pending last became non-empty
+	lastID        uint64
+	broken        error // why the session ended
 }
 
 func newSession(n *node) *session {
-	s := &session{node: n, pending: map[uint64]*try{}}
+	s := &session{node: n, pending: map[uint64]*attempt{}}
 	s.wake.L = &s.mu
 	s.ctx, s.cancel = context.WithCancel(n.client.ctx)
 	return s
 }
 
-// inFlightBytes is what the requests at a node hold, but for one alone: half of what it takes.
-const inFlightBytes = api.MaxSessionBytes / 2
-
-var errFull = errors.New("requests are under way at it, the limit")
-
-// submit gives t to the writer. With an error nothing happens any more. A session that is not open yet, or has no
-// room, takes nothing unless wait is set.
-func (s *session) submit(t *try, wait bool) error {
+// submit queues t for the writer. After an error, t is certain not to be sent. Unless wait is set,
+// submit fails if the stream is not open yet or if MaxInFlight attempts are pending.
+func (s *session) submit(t *attempt, wait bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -96,86 +109,101 @@ func (s *session) submit(t *try, wait bool) error {
 		return fmt.Errorf("%d %w", len(s.pending), errFull)
 	}
 	if len(s.pending) == 0 {
-		s.owing = t.begun
+		s.pendingSince = t.sentAt
 	}
-	s.last++
-	t.session, t.id, t.taken, t.answered = s, s.last, false, false
+	s.lastID++
+	t.session, t.id, t.taken, t.done = s, s.lastID, false, false
+	t.request.Id = t.id
 	s.pending[t.id] = t
-	s.counted()
+	s.publishLoad()
 	s.queue = append(s.queue, queued{t, t.id})
 	s.wake.Signal()
 	return nil
 }
 
-// counted tells the node how many requests it has not answered. The caller holds the mutex.
-func (s *session) counted() { s.node.under.Store(int64(len(s.pending))) }
+// publishLoad copies the number of pending attempts to the node. s.mu must be held.
+func (s *session) publishLoad() { s.node.inFlight.Store(int64(len(s.pending))) }
 
-// withdraw takes t back: no answer comes any more. Where only waiting is set it does so only if the writer has not
-// taken it. It reports whether the node may have got it.
-func (t *try) withdraw(onlyWaiting bool) (taken bool) {
+// withdraw removes t from its session, so that no result is delivered for it. If onlyQueued is set,
+// it leaves t alone once the writer has taken it. It reports whether the node may have received t.
+func (t *attempt) withdraw(onlyQueued bool) (taken bool) {
 	s := t.session
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if (!t.taken || !onlyWaiting) && s.pending[t.id] == t {
-		s.done(t)
+	if (!t.taken || !onlyQueued) && s.pending[t.id] == t {
+		s.remove(t)
 	}
 	return t.taken
 }
 
-// waitsForRoom reports whether t was not sent yet since the node had as much as it may have.
-func (t *try) waitsForRoom() bool {
+// blockedByLimit reports whether t is still queued because of an in-flight limit.
+func (t *attempt) blockedByLimit() bool {
 	s := t.session
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return !t.taken && s.open && s.full
 }
 
-// fits reports whether the node may be given t beside what it has. The caller holds the mutex.
-func (s *session) fits(t *try) bool {
-	return s.under == 0 || s.under < s.node.client.opts.MaxInFlight && s.bytes+len(t.body) <= inFlightBytes
+// finished reports whether t has received a response or has lost its session.
+func (t *attempt) finished() bool {
+	t.session.mu.Lock()
+	defer t.session.mu.Unlock()
+	return t.done
 }
 
-// done takes note that the node has t no more. The caller holds the mutex.
-func (s *session) done(t *try) {
+// fits reports whether the in-flight limits allow sending t now. s.mu must be held.
+func (s *session) fits(t *attempt) bool {
+	return s.inFlight == 0 || s.inFlight < s.node.client.opts.MaxInFlight && s.inFlightBytes+t.size <= maxInFlightBytes
+}
+
+// remove removes t from the pending attempts and frees its slot. s.mu must be held.
+func (s *session) remove(t *attempt) {
 	delete(s.pending, t.id)
-	s.counted()
+	s.publishLoad()
 	if t.taken {
-		s.under--
-		s.bytes -= len(t.body)
+		s.inFlight--
+		s.inFlightBytes -= t.size
 	}
 	s.wake.Signal()
 }
 
-// take waits for requests and returns a message of as many as fit into one. false: the session has ended.
-func (s *session) take(frames []*frame) (outgoing, bool) {
+// nextMessage waits until there are requests to send and returns a message with as many of them as
+// fit. It returns nil once the session has ended.
+func (s *session) nextMessage() *api.SessionRequest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for {
-		if len(s.pending) > 1 { // who asks for one thing at a time, and computes besides, would gain nothing and might wait
+		// Yield only if there are concurrent callers. A single caller gains nothing from
+		// batching, and its request could be delayed by a goroutine that is busy computing.
+		if len(s.pending) > 1 {
 			gather.More(&s.mu, func() int { return len(s.queue) })
 		}
 		if s.broken != nil {
-			return nil, false
+			return nil
 		}
-		if frames = s.next(frames); len(frames) > 0 {
-			return message(frames), true // under the mutex: who withdraws a request uses its bytes again
+		switch batch := s.dequeue(); len(batch) {
+		case 0:
+			s.wake.Wait()
+		case 1:
+			return batch[0]
+		default:
+			return &api.SessionRequest{Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: batch}}}
 		}
-		s.wake.Wait()
 	}
 }
 
-// next takes from the queue what goes in the next message. Where the node has as many bytes as it may have, shorter
-// requests pass longer ones. The caller holds the mutex.
-func (s *session) next(frames []*frame) []*frame {
+// dequeue takes the requests for the next message from the queue. If the byte limit holds back a
+// large request, smaller ones may overtake it. s.mu must be held.
+func (s *session) dequeue() (batch []*api.SessionRequest) {
 	size, rest := 0, s.queue[:0]
 	s.full = false
 	for i, q := range s.queue {
-		t := q.try
+		t := q.attempt
 		if s.pending[q.id] != t {
 			continue // withdrawn
 		}
 		s.full = s.full || !s.fits(t)
-		if s.under >= s.node.client.opts.MaxInFlight || len(frames) > 0 && (size+len(t.body) > batchBytes || len(t.body) > aloneBytes) {
+		if s.inFlight >= s.node.client.opts.MaxInFlight || len(batch) > 0 && (size+t.size > maxBatchBytes || t.size > maxBatchedRequestBytes) {
 			rest = append(rest, s.queue[i:]...)
 			break
 		}
@@ -184,131 +212,139 @@ func (s *session) next(frames []*frame) []*frame {
 			continue
 		}
 		t.taken = true
-		s.under++
-		s.bytes += len(t.body)
-		frames = append(frames, &t.frame)
-		if size += len(t.body); size > aloneBytes && len(frames) == 1 {
+		s.inFlight++
+		s.inFlightBytes += t.size
+		batch = append(batch, t.request)
+		if size += t.size; size > maxBatchedRequestBytes && len(batch) == 1 {
 			rest = append(rest, s.queue[i+1:]...)
 			break
 		}
 	}
 	clear(s.queue[len(rest):])
 	s.queue = rest
-	return frames
+	return batch
 }
 
-var sessionDesc = grpc.StreamDesc{StreamName: "Session", ServerStreams: true, ClientStreams: true}
-
-// run opens the stream and writes what is submitted. Another goroutine reads.
+// run opens the stream, starts the reader, and sends requests until the session ends.
 func (s *session) run(conn *grpc.ClientConn) {
 	defer s.cancel()
-	stream, err := conn.NewStream(s.ctx, &sessionDesc, api.KV_Session_FullMethodName, grpc.ForceCodecV2(codec{}))
+	stream, err := api.NewKVClient(conn).Session(s.ctx, grpc.ForceCodecV2(rpcutil.Codec{}))
 	if err != nil {
 		s.end(err)
 		return
 	}
-	s.node.client.work.Go(func() { s.end(s.read(stream)) })
+	s.node.client.goroutines.Go(func() { s.end(s.read(stream)) })
 	s.mu.Lock()
 	if s.open = s.broken == nil; s.open {
-		s.node.opened()
+		s.node.onSessionOpened()
 	}
 	s.mu.Unlock()
-	var room [64]*frame
-	frames := room[:0]
-	for {
-		m, ok := s.take(frames[:0])
-		if !ok {
-			return
-		}
-		if err := stream.SendMsg(m); err != nil && !errors.Is(err, io.EOF) {
+	for m := s.nextMessage(); m != nil; m = s.nextMessage() {
+		// After io.EOF, the reader receives the real cause and ends the session.
+		if err := stream.Send(m); err != nil && !errors.Is(err, io.EOF) {
 			s.end(err)
 			return
-		} // of an io.EOF the reader gets the cause
+		}
 	}
 }
 
-func (s *session) read(stream grpc.ClientStream) error {
+// read delivers responses until the stream fails, and returns the error.
+func (s *session) read(stream api.KV_SessionClient) error {
 	if header, err := stream.Header(); err == nil {
 		if at, err := strconv.ParseInt(strings.Join(header.Get(api.TimeHeader), ""), 10, 64); err == nil {
-			s.node.client.clock.heard(s.node.addr, time.UnixMilli(at), s.node.client.now())
+			s.node.client.clock.observeNodeTime(s.node.addr, time.UnixMilli(at), s.node.client.now())
 		}
 	}
-	parts := assembly{}
+	chunks := chunkAssembler{}
 	for {
-		var m incoming
-		if err := stream.RecvMsg(&m); err != nil {
+		m, err := stream.Recv()
+		if err != nil {
 			return err
 		}
-		s.heard()
-		var bad error
-		err := eachAnswer(m.data, func(id uint64, field protowire.Number, body []byte) {
-			if field == responsePart {
-				bad = errors.Join(bad, s.part(parts, id, body))
-			} else {
-				s.deliver(id, field, body, m.owned != nil)
+		s.recordMessage()
+		err = eachResponse(m, func(r *api.SessionResponse) error {
+			if chunk := r.GetChunk(); chunk != nil {
+				return s.addChunk(chunks, r.GetId(), chunk)
 			}
+			s.deliver(r.GetId(), r)
+			return nil
 		})
-		m.free()
-		if err = cmp.Or(err, bad); err != nil {
+		if err != nil {
 			return err
 		}
 	}
 }
 
-// part takes a part of an answer, and delivers that with its last one.
-func (s *session) part(parts assembly, id uint64, part []byte) error {
+// eachResponse calls visit for each response in m, which is a batch or a single response. It stops
+// at the first error. A batch inside a batch is malformed.
+func eachResponse(m *api.SessionResponse, visit func(*api.SessionResponse) error) error {
+	if m.GetBatch() == nil {
+		return visit(m)
+	}
+	for _, r := range m.GetBatch().GetResponses() {
+		if r.GetBatch() != nil {
+			return errMalformedResponse
+		}
+		if err := visit(r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addChunk handles one chunk of the response to request id, and delivers the response once it is
+// complete. It discards the chunks of a withdrawn attempt.
+func (s *session) addChunk(chunks chunkAssembler, id uint64, chunk *api.Chunk) error {
 	s.mu.Lock()
 	t := s.pending[id]
 	wanted := t != nil && t.taken
 	s.mu.Unlock()
 	if !wanted {
-		delete(parts, id)
+		delete(chunks, id)
 		return nil
 	}
-	whole, err := parts.add(id, part)
-	if err != nil || whole == nil {
+	complete, err := chunks.add(id, chunk)
+	if err != nil || complete == nil {
 		return err
 	}
-	_, field, body, err := parseAnswer(whole)
-	if err != nil || field == responseBatch || field == responsePart {
-		return errGarbage
+	r := new(api.SessionResponse)
+	if r.UnmarshalVT(complete) != nil || r.GetBatch() != nil || r.GetChunk() != nil {
+		return errMalformedResponse
 	}
-	s.deliver(id, field, body, false)
+	s.deliver(id, r)
 	return nil
 }
 
-// heard takes note of a message, and of how long there was none while the node owed answers.
-func (s *session) heard() {
+// recordMessage notes that a message has arrived. If requests were pending, it records how long the
+// node had been silent.
+func (s *session) recordMessage() {
 	s.mu.Lock()
-	owing, since := len(s.pending) > 0, s.owing
+	waiting, since := len(s.pending) > 0, s.pendingSince
 	s.mu.Unlock()
-	before := time.Duration(s.node.heard.Load())
-	if s.node.hear(); owing {
-		s.node.quiet.record(time.Duration(s.node.heard.Load()) - max(before, since))
+	previous := time.Duration(s.node.lastHeard.Load())
+	if s.node.markHeard(); waiting {
+		s.node.silence.record(time.Duration(s.node.lastHeard.Load()) - max(previous, since))
 	}
 }
 
-// deliver gives a try its answer, of which it makes a copy where that is lent.
-func (s *session) deliver(id uint64, field protowire.Number, body []byte, lent bool) {
+// deliver passes response to the attempt with the given ID, unless that attempt was withdrawn.
+func (s *session) deliver(id uint64, response *api.SessionResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t, ok := s.pending[id]
 	if !ok || !t.taken {
-		return // withdrawn
-	}
-	s.done(t)
-	s.useful, t.answered = true, true
-	if lent {
-		body = append(t.buffer, body...)
-	}
-	if t.answers == nil {
-		t.node.probeAnswered(t, field, body)
 		return
 	}
-	t.answers <- answer{try: t, field: field, body: body, at: time.Duration(t.node.heard.Load())}
+	s.remove(t)
+	s.responded, t.done = true, true
+	if t.results == nil {
+		t.node.onProbeResponse(t, response)
+		return
+	}
+	t.results <- attemptResult{attempt: t, response: response, at: time.Duration(t.node.lastHeard.Load())}
 }
 
-// end breaks the session and tells all that wait.
+// end ends the session and fails all pending attempts with err. Only the first call has an effect.
 func (s *session) end(err error) {
 	if errors.Is(err, io.EOF) {
 		err = errors.New("the node ended the session")
@@ -322,22 +358,15 @@ func (s *session) end(err error) {
 		return
 	}
 	s.broken = SimplifyRPCError(err)
-	s.node.lost(s, s.broken, s.useful)
+	s.node.onSessionEnded(s, s.broken, s.responded)
 	s.cancel()
 	s.wake.Signal()
 	for _, t := range s.pending {
-		if t.answered = true; t.answers != nil {
-			t.answers <- answer{try: t, err: s.broken, taken: t.taken}
+		if t.done = true; t.results != nil {
+			t.results <- attemptResult{attempt: t, err: s.broken, taken: t.taken}
 		}
 	}
 	clear(s.pending)
-	s.counted()
+	s.publishLoad()
 	s.queue = nil
-}
-
-// answeredOrBroken reports whether the try has its answer, or lost its stream.
-func (t *try) answeredOrBroken() bool {
-	t.session.mu.Lock()
-	defer t.session.mu.Unlock()
-	return t.answered
 }

@@ -7,103 +7,116 @@ import (
 	"fmt"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// Expected is what a compare-and-swap wants to find: a value, or that there is none, or a certain write, or else that nobody has written since a
-// read.
+// Expected is the condition of a compare-and-swap. Set one field. If several are set, the first one
+// applies. The zero value is an empty Context, so it expects that the key has never been written.
 type Expected struct {
-	Value     []byte       // there is one value, and it is this; an empty one is one, nil is none
-	Absent    bool         // there is no value
-	WrittenBy distrib.OpID // there is one value, and the operation of this name wrote it; zero: this is not asked for
-	Context   []byte       // what a read gave has seen all that is there; of a key that was never written it is empty
+	// Value, if not nil, expects that the key has exactly one value, and that it equals Value. An
+	// empty non-nil slice expects an empty value.
+	Value []byte
+	// Absent expects that the key has no value: it was never written, was deleted or has expired.
+	Absent bool
+	// WrittenBy, if not zero, expects that the key has exactly one value, and that the operation
+	// with this ID wrote it.
+	WrittenBy distrib.OpID
+	// Context expects that the key has not been written since the read that returned this
+	// context. It is the only condition that can replace several siblings.
+	Context []byte
 }
 
-// SwapOptions of a compare-and-swap.
+// SwapOptions configures CompareAndSwap, PutIfAbsent and DeleteIf. Its fields have the same meaning
+// as those of PutOptions.
 type SwapOptions struct {
-	TTL     time.Duration     // of the value, as in PutOptions
-	OpID    distrib.OpID      // names the operation; zero: it is given a name
-	Retried bool              // an earlier one of that name may have been carried out
-	Since   distrib.Timestamp // of the Error of that one; 0: not known
+	TTL     time.Duration
+	OpID    distrib.OpID
+	Retried bool
+	Since   distrib.Timestamp
 
-	uncommitted bool // Current may be of what is uncommitted
+	uncommitted bool // after a mismatch, Swap.Current may be uncommitted
 }
 
-// Swap is a compare-and-swap that was carried out, or found something else than it expected.
+// Swap is the result of a compare-and-swap whose outcome is known.
 type Swap struct {
-	Swapped  bool
-	Mismatch error // why not: ErrMismatch, or ErrSiblings where a value was expected and there are several
-	Current  *Item // what is there now
-	OpID     distrib.OpID
+	// Swapped reports whether the condition held, so that the write was applied.
+	Swapped bool
+	// Mismatch is nil if Swapped is set. Otherwise it is ErrSiblings if one value was expected and
+	// the key has several, and ErrMismatch in all other cases.
+	Mismatch error
+	// Current is the state of the key after the operation, and is never nil. If an earlier
+	// attempt had already applied the write, Current may show later writes by other clients.
+	Current *Item
+	// OpID is the ID of the write.
+	OpID distrib.OpID
 }
 
-// CompareAndSwap changes a key to value if it is as expected. It is linearizable. That it is not as expected is no error: see
-// Swap. One that ended UNKNOWN can be tried again with its Op, Since and Retried, and is done once; or Resolve tells.
+// CompareAndSwap atomically sets key to value if the key is in the expected state. It is always
+// linearizable. A condition that does not hold is not an error: check Swap.Swapped.
+//
+// If the error has the outcome Unknown, the swap may have been applied. Retry it with the error's
+// OpID and Since and with Retried set, or call OpStatus.
 func (c *Client) CompareAndSwap(ctx context.Context, key []byte, expected Expected, value []byte, o SwapOptions) (*Swap, error) {
-	return c.swap(ctx, "compare-and-swap", &api.CompareAndSwapRequest{Key: key, Value: value}, expected, o)
+	return c.swap(ctx, "compare-and-swap", key, expected, distrib.Value{Data: value}, o)
 }
 
-// PutIfAbsent stores value if the key has none. Otherwise it is as CompareAndSwap.
+// PutIfAbsent sets key to value if the key has no value. It is CompareAndSwap with Expected.Absent.
 func (c *Client) PutIfAbsent(ctx context.Context, key, value []byte, o SwapOptions) (*Swap, error) {
-	return c.swap(ctx, "put-if-absent", &api.CompareAndSwapRequest{Key: key, Value: value}, Expected{Absent: true}, o)
+	return c.swap(ctx, "put-if-absent", key, Expected{Absent: true}, distrib.Value{Data: value}, o)
 }
 
-// DeleteIf removes a key if it is as expected. Otherwise it is as CompareAndSwap; a TTL it cannot have.
+// DeleteIf deletes key if it is in the expected state. It behaves like CompareAndSwap, except that
+// SwapOptions.TTL must be zero.
 func (c *Client) DeleteIf(ctx context.Context, key []byte, expected Expected, o SwapOptions) (*Swap, error) {
-	return c.swap(ctx, "delete-if", &api.CompareAndSwapRequest{Key: key, Delete: true}, expected, o)
+	return c.swap(ctx, "delete-if", key, expected, distrib.Value{Deleted: true}, o)
 }
 
-func (c *Client) swap(ctx context.Context, name string, r *api.CompareAndSwapRequest, expected Expected, o SwapOptions) (*Swap, error) {
-	return twice(ctx, c, o.OpID, func(ctx context.Context, id distrib.OpID) (*Swap, error) {
-		o.OpID = id
-		return c.swapOnce(ctx, name, r, expected, o)
+func (c *Client) swap(ctx context.Context, name string, key []byte, expected Expected, v distrib.Value, o SwapOptions) (*Swap, error) {
+	err := errors.Join(c.namespace.CheckKey(key), distrib.CheckValue(v.Data))
+	if err == nil {
+		err = checkTTL(o.TTL)
+	}
+	if err == nil && o.TTL > 0 && v.Deleted {
+		err = fmt.Errorf("TTL is %s, but a delete cannot have a TTL", o.TTL)
+	}
+	if err != nil {
+		return nil, invalid(name, key, err)
+	}
+	value := bytes.Clone(v.Data)
+	expected.Value, expected.Context = bytes.Clone(expected.Value), bytes.Clone(expected.Context)
+	return reissueIfAborted(ctx, c, o.OpID, func(ctx context.Context) (*Swap, error) {
+		op := c.newOperation(name, key)
+		defer op.free()
+		id := op.initWrite(true, o.OpID, o.Retried, o.Since)
+		op.newRequest = func(retried bool) *api.SessionRequest {
+			r := &api.CompareAndSwapRequest{
+				Namespace: c.opts.Namespace, Key: op.key, Value: value, Delete: v.Deleted, TtlMs: ceilMillis(o.TTL),
+				OpId: id, Retried: retried, Since: uint64(op.since), Uncommitted: o.uncommitted,
+			}
+			expected.setOn(r)
+			return &api.SessionRequest{AcceptChunks: true, Op: &api.SessionRequest_CompareAndSwap{CompareAndSwap: r}}
+		}
+		response, err := op.run(ctx)
+		if err != nil {
+			return nil, err
+		}
+		swap := c.swapFromProto(key, response.GetCompareAndSwap(), op.id)
+		c.clock.observeSiblings(swap.Current.Siblings)
+		return swap, nil
 	})
 }
 
-func (c *Client) swapOnce(ctx context.Context, name string, r *api.CompareAndSwapRequest, expected Expected, o SwapOptions) (*Swap, error) {
-	err := errors.Join(c.namespace.CheckKey(r.Key), distrib.CheckValue(r.Value))
+// setOn sets the condition of r.
+func (e Expected) setOn(r *api.CompareAndSwapRequest) {
 	switch {
-	case err != nil:
-	case o.TTL < 0:
-		err = fmt.Errorf("ttl %s: want 0, for ever, or more", o.TTL)
-	case o.TTL > 0 && r.Delete:
-		err = fmt.Errorf("ttl %s of a delete: want 0", o.TTL)
-	}
-	if err != nil {
-		return nil, invalid(name, r.Key, err)
-	}
-	r.TtlMs, r.Uncommitted = milliseconds(o.TTL), o.uncommitted
-	switch {
-	case expected.Value != nil:
-		r.Expect = &api.CompareAndSwapRequest_ExpectValue{ExpectValue: expected.Value}
-	case expected.Absent:
+	case e.Value != nil:
+		r.Expect = &api.CompareAndSwapRequest_ExpectValue{ExpectValue: e.Value}
+	case e.Absent:
 		r.Expect = &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}
-	case expected.WrittenBy != distrib.OpID{}:
-		r.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: expected.WrittenBy[:]}
+	case e.WrittenBy != distrib.OpID{}:
+		r.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: e.WrittenBy[:]}
 	default:
-		r.Expect = &api.CompareAndSwapRequest_ExpectContext{ExpectContext: expected.Context}
+		r.Expect = &api.CompareAndSwapRequest_ExpectContext{ExpectContext: e.Context}
 	}
-	op := c.newOperation(name, r.Key, requestSwap, responseSwap)
-	defer op.free()
-	op.linearizable = true
-	o.OpID = op.called(o.OpID)
-	r.OpId = o.OpID[:]
-	op.mayBeRetried(swapRetried, o.Retried)
-	op.begins(swapSince, o.Since, o.Retried)
-	if op.body, err = (proto.MarshalOptions{}).MarshalAppend(op.body, r); err != nil {
-		return nil, invalid(name, r.Key, err)
-	}
-	body, err := op.finish(ctx, op.begin(ctx))
-	if err != nil {
-		return nil, err
-	}
-	swap, err := op.decoder().swap(bytes.Clone(r.Key), body, o.OpID)
-	if err != nil {
-		return nil, op.garbage(err)
-	}
-	c.clock.saw(swap.Current.Siblings)
-	return swap, nil
 }

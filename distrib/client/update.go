@@ -11,27 +11,42 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// UpdateOptions of an update.
+// UpdateOptions configures Update.
 type UpdateOptions struct {
-	Level       Level         // of the reads and the writes
-	TTL         time.Duration // of what is written
-	MaxAttempts int           // how often it is read and written at most. Default 10
+	// Level is the consistency level of the reads and writes.
+	Level Level
+	// TTL is the lifetime of the new value, as in PutOptions.
+	TTL time.Duration
+	// MaxAttempts limits the number of read-modify-write cycles. The default is 10.
+	MaxAttempts int
+	// AllowUncommitted lets a linearizable update call its function with a value that another
+	// client is still writing and that may never commit. Updates of a contended key can then be
+	// pipelined, which raises throughput. The update is still atomic: if that other write fails,
+	// so does this attempt, and the function is called again. If the function returns an error for
+	// a value that may be uncommitted, Update reads the committed value and calls it again.
+	//
+	// Set AllowUncommitted only if the function has no side effects. The siblings that it receives
+	// may have a zero Dot. The option has no effect on eventually consistent updates.
+	AllowUncommitted bool
 }
 
-// Update reads a key, has change make a value of its siblings, and puts that with their context. Where the put met
-// another writer, so that there are several siblings again, it begins anew, with siblings that hold its own last
-// value.
+// Update performs a read-modify-write cycle on key. It reads the key, calls change with the result of
+// Item.CurrentSiblings, and writes the returned value in place of those siblings. If another writer
+// interferes, it starts over, so change may be called several times. The siblings include tombstones,
+// and the slice is empty for a new key. If change returns an error, Update returns that error.
 //
-// Where o.Level is Linearizable, or the namespace promotes always, the put is a compare-and-swap: what change has seen is what is replaced, and nothing comes between. It
-// begins anew where another writer did. So that many can update one key, change may be called with what others are about to write; if that does
-// not succeed, neither does the put, and change is called again. Of an error of change it is made sure that it is about what is there.
+// If o.Level is Linearizable, or the namespace has distrib.PromoteAlways, the update is atomic. The
+// write is a compare-and-swap, and change sees only committed values unless o.AllowUncommitted is
+// set. If all attempts lose to other writers, nothing is written and the error wraps ErrMismatch.
 //
-// Else it is eventual and not atomic: two updates at once may both be seen before they are merged, so change must make
-// a value that stands for all siblings, its own earlier ones included, as a union does and a counter does not. The
-// siblings are as of now: what has expired is deleted. An error of change ends the update, and is returned.
+// At any other level the update is not atomic. Every attempt stores its value, and Update starts over
+// if the key has several siblings afterwards. change then sees its own earlier result among the
+// siblings, so it must be an idempotent merge: a set union is correct, but incrementing a counter is
+// not. If siblings remain after the last attempt, Update returns both the Put and an error that wraps
+// ErrSiblings.
 //
-// The error is an ErrSiblings where the last of Tries still met another writer: then the value is stored, beside others. Linearizable it is
-// an ErrMismatch, and no value was stored.
+// If the error wraps an *Error with the outcome Unknown, the last write may have been applied. Call
+// OpStatus before repeating an update that is not idempotent.
 func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []distrib.Sibling) ([]byte, error), o UpdateOptions) (*Put, error) {
 	if o.MaxAttempts <= 0 {
 		o.MaxAttempts = 10
@@ -43,7 +58,7 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []
 		o.Level = Level{Consistency: Linearizable}
 		return c.updateLinearizable(ctx, key, change, o)
 	}
-	for try := 1; ; try++ {
+	for attempts := 1; ; attempts++ {
 		item, err := c.Get(ctx, key, GetOptions{Level: o.Level})
 		if err != nil {
 			return nil, fmt.Errorf("update: %w", err)
@@ -59,19 +74,20 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []
 		if put.Siblings <= 1 {
 			return put, nil
 		}
-		if try >= o.MaxAttempts {
-			return put, fmt.Errorf("update %q: %w: %d of them after %d tries", key, ErrSiblings, put.Siblings, try)
+		if attempts >= o.MaxAttempts {
+			return put, fmt.Errorf("update %q: %w: %d remain after %d attempts", key, ErrSiblings, put.Siblings, attempts)
 		}
-		if err := rest(ctx, try); err != nil {
-			return put, fmt.Errorf("update %q: %w: %d of them: %w", key, ErrSiblings, put.Siblings, err)
+		if err := sleepWithJitter(ctx, attempts); err != nil {
+			return put, fmt.Errorf("update %q: %w: %d remain: %w", key, ErrSiblings, put.Siblings, err)
 		}
 	}
 }
 
-// rest waits after a try that met another writer: two that met would go on meeting.
-func rest(ctx context.Context, try int) error {
+// sleepWithJitter sleeps for a random time that grows with the number of attempts, so that two
+// conflicting writers do not keep colliding.
+func sleepWithJitter(ctx context.Context, attempts int) error {
 	select {
-	case <-time.After(rand.N(time.Duration(try) * 2 * time.Millisecond)):
+	case <-time.After(rand.N(time.Duration(attempts) * 2 * time.Millisecond)):
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -79,8 +95,8 @@ func rest(ctx context.Context, try int) error {
 }
 
 func (c *Client) updateLinearizable(ctx context.Context, key []byte, change func(siblings []distrib.Sibling) ([]byte, error), o UpdateOptions) (*Put, error) {
-	item, err := c.Get(ctx, key, GetOptions{Level: o.Level, uncommitted: true})
-	for try := 1; ; try++ {
+	item, err := c.Get(ctx, key, GetOptions{Level: o.Level, uncommitted: o.AllowUncommitted})
+	for attempts := 1; ; attempts++ {
 		if err != nil {
 			return nil, fmt.Errorf("update: %w", err)
 		}
@@ -89,24 +105,26 @@ func (c *Client) updateLinearizable(ctx context.Context, key []byte, change func
 			if !item.uncommitted {
 				return nil, changeErr
 			}
-			item, err = c.Get(ctx, key, GetOptions{Level: o.Level}) // is it so?
+			// The error may be about a value that never commits. Try the committed one.
+			item, err = c.Get(ctx, key, GetOptions{Level: o.Level})
 			continue
 		}
-		s, err := c.CompareAndSwap(ctx, key, item.expected(), value, SwapOptions{TTL: o.TTL, uncommitted: true})
+		s, err := c.CompareAndSwap(ctx, key, item.expectUnchanged(), value, SwapOptions{TTL: o.TTL, uncommitted: o.AllowUncommitted})
 		switch {
 		case err != nil:
 			return nil, fmt.Errorf("update: %w", err)
 		case s.Swapped:
-			return s.updated(item, c.namespace), nil
-		case try >= o.MaxAttempts:
-			return nil, fmt.Errorf("update %q: %w after %d tries", key, s.Mismatch, try)
+			return s.toPut(item, c.namespace), nil
+		case attempts >= o.MaxAttempts:
+			return nil, fmt.Errorf("update %q: %w after %d attempts", key, s.Mismatch, attempts)
 		}
 		item = s.Current
 	}
 }
 
-// expected is that i is what is there.
-func (i *Item) expected() Expected {
+// expectUnchanged returns the condition that the key is still in the state that i shows. An
+// uncommitted Item has no context and at most one sibling.
+func (i *Item) expectUnchanged() Expected {
 	switch {
 	case !i.uncommitted:
 		return Expected{Context: i.Context}
@@ -116,14 +134,19 @@ func (i *Item) expected() Expected {
 	return Expected{WrittenBy: i.Siblings[0].Op}
 }
 
-// updated is the put of an update that has replaced item.
-func (s *Swap) updated(item *Item, in *core.Namespace) *Put {
-	put := &Put{Context: item.Context, Siblings: len(s.Current.Live()), OpID: s.OpID, Linearizable: true, UnmergedWrites: s.Current.UnmergedWrites}
-	switch now := s.Current.Siblings; {
-	case len(now) == 1 && now[0].Op == s.OpID:
+// toPut converts the successful swap that replaced old into the result of Update.
+//
+// If other clients have written since the swap, the returned context must not cover their writes.
+// The context of old has that property.
+func (s *Swap) toPut(old *Item, ns *core.Namespace) *Put {
+	put := &Put{Context: old.Context, Siblings: len(s.Current.Live()), OpID: s.OpID, Linearizable: true, UnmergedWrites: s.Current.UnmergedWrites}
+	switch current := s.Current.Siblings; {
+	case len(current) == 1 && current[0].Op == s.OpID:
 		put.Context = s.Current.Context
-	case item.uncommitted: // an earlier try has done it, and others have written since: who has seen nothing of that does not replace it
-		put.Context = core.AppendContext(nil, in.Stored(item.Key), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Counter: 1})))
+	case old.uncommitted:
+		// old has no context, and an empty context would overwrite unconditionally. Build one
+		// that is not empty but covers no real write.
+		put.Context = core.AppendContext(nil, ns.Stored(old.Key), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Counter: 1})))
 	}
 	return put
 }

@@ -8,32 +8,36 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// view is the cluster as the client knows it. It never changes.
+// view is an immutable snapshot of the cluster's topology.
 type view struct {
-	cluster string
-	epoch   uint64
-	members []*api.Member
-	ring    *ring.Ring // nil: no node tells it, and all are asked in turn
-	nodes   []*node    // as the ring's, or the endpoints
-	names   map[string]string
+	clusterID string
+	epoch     uint64
+	members   []*api.Member
+	ring      *ring.Ring // nil if the nodes do not serve the ring; requests then go round-robin
+	nodes     []*node    // indexed like the ring's nodes, or the endpoints if ring is nil
 }
 
-// together is how many requests this client has under way at the owner that it prefers before it asks another. Messages cost more than what stands in
-// them, so fewer and longer ones save a tenth of the CPU time of puts and gets. Without a bound one node would have all the work of a busy client.
-const together = 32
+// preferredNodeLimit is the number of in-flight requests at which the client stops favoring a
+// replica and moves on to the next one. Sending requests to one node lets them share gRPC messages,
+// which cost more CPU than the requests in them. The limit keeps a busy client from putting all of
+// its load on that node.
+const preferredNodeLimit = 32
 
-// candidates fills dst with the nodes to ask for key, in this order: those that hold it, then those that stand in for
-// them, each as the ring has them; but first all that seem to answer. Where other requests are under way, and the key's first node need not have its
-// register, those that hold it come as this client prefers them. It returns how many there are.
+// candidates fills dst with the nodes to try for key, and returns their number. The key's replicas
+// come first, then the fallback nodes, each in ring order. There are two exceptions:
+//
+//   - Unless the operation is linearizable, the replicas are ordered by sortByPreference. A
+//     linearizable operation goes to the first replica, which runs the key's proposer.
+//   - Suspect nodes come after all healthy nodes, and nodes that are down come last.
 func (v *view) candidates(c *Client, key []byte, linearizable bool, dst *[maxCandidates]*node) int {
 	var all [maxCandidates]*node
 	n := 0
 	if v.ring == nil {
-		for first := int(c.turn.Add(1)); n < min(len(v.nodes), maxCandidates); n++ {
+		for first := int(c.roundRobin.Add(1)); n < min(len(v.nodes), maxCandidates); n++ {
 			all[n] = v.nodes[(first+n)%len(v.nodes)]
 		}
 	} else {
-		n = v.preferred(c.token(key), linearizable, &all)
+		n = v.preferenceList(c.token(key), linearizable, &all)
 	}
 	var ranks [maxCandidates]int
 	worst := 0
@@ -57,7 +61,9 @@ func (v *view) candidates(c *Client, key []byte, linearizable bool, dst *[maxCan
 	return n
 }
 
-func (v *view) preferred(t ring.Token, linearizable bool, dst *[maxCandidates]*node) (n int) {
+// preferenceList fills dst with the replicas and then the fallback nodes of t, regardless of their
+// health, and returns their number.
+func (v *view) preferenceList(t ring.Token, linearizable bool, dst *[maxCandidates]*node) (n int) {
 	for _, i := range v.ring.Replicas(t) {
 		if n < len(dst) {
 			dst[n] = v.nodes[i]
@@ -65,7 +71,7 @@ func (v *view) preferred(t ring.Token, linearizable bool, dst *[maxCandidates]*n
 		}
 	}
 	if !linearizable {
-		byRoom(dst[:n])
+		sortByPreference(dst[:n])
 	}
 	if n == len(v.nodes) {
 		return n
@@ -80,30 +86,32 @@ func (v *view) preferred(t ring.Token, linearizable bool, dst *[maxCandidates]*n
 	return n
 }
 
-// byRoom puts nodes into this client's order of preference, which is the same for all keys. Who has as many requests of it as travel well together comes behind
-// the others, and of several such first who has fewest. Where none has any, nothing could travel with the next one, and the order stays.
-func byRoom(nodes []*node) {
-	var over [maxCandidates]int64
-	under := int64(0)
+// sortByPreference sorts nodes into this client's order of preference, which is the same for all
+// keys. Nodes that have reached preferredNodeLimit come last, the least loaded one first. If no
+// requests are in flight there is nothing to batch with, so the order is left unchanged.
+func sortByPreference(nodes []*node) {
+	var load [maxCandidates]int64
+	total := int64(0)
 	for i, n := range nodes {
-		if over[i] = n.under.Load(); !n.suspect.Load() { // that may have a probe, for which nobody waits
-			under += over[i]
+		// A suspect node is left out of the total, because its request may be only a probe.
+		if load[i] = n.inFlight.Load(); !n.suspect.Load() {
+			total += load[i]
 		}
 	}
-	if under == 0 {
+	if total == 0 {
 		return
 	}
 	for i, n := range nodes {
-		more, at := max(0, over[i]+1-together), i
-		for ; at > 0 && (over[at-1] > more || over[at-1] == more && nodes[at-1].order > n.order); at-- {
-			nodes[at], over[at] = nodes[at-1], over[at-1]
+		excess, at := max(0, load[i]+1-preferredNodeLimit), i
+		for ; at > 0 && (load[at-1] > excess || load[at-1] == excess && nodes[at-1].preference > n.preference); at-- {
+			nodes[at], load[at] = nodes[at-1], load[at-1]
 		}
-		nodes[at], over[at] = n, more
+		nodes[at], load[at] = n, excess
 	}
 }
 
-// viewOf makes a view of what a node tells.
-func (c *Client) viewOf(m *api.RingResponse) (*view, error) {
+// newView builds a view from a node's response to the Ring RPC.
+func (c *Client) newView(m *api.RingResponse) (*view, error) {
 	nodes := make([]ring.Node, len(m.GetMembers()))
 	addrs := map[string]string{}
 	for i, member := range m.GetMembers() {
@@ -114,21 +122,21 @@ func (c *Client) viewOf(m *api.RingResponse) (*view, error) {
 	if err != nil {
 		return nil, err
 	}
-	v := &view{cluster: m.GetClusterId(), epoch: m.GetEpoch(), members: m.GetMembers(), ring: r, names: map[string]string{}}
+	v := &view{clusterID: m.GetClusterId(), epoch: m.GetEpoch(), members: m.GetMembers(), ring: r}
 	for _, n := range r.Nodes() {
-		v.names[n.Name] = n.Name
 		v.nodes = append(v.nodes, c.node(cmp.Or(addrs[n.Name], n.Name), n.Name))
 	}
 	return v, nil
 }
 
-// node returns the node at an address. name is that of the ring; empty: not known.
+// node returns the node at addr, and creates it if necessary. name is the node's name in the ring,
+// or empty if that is unknown.
 func (c *Client) node(addr, name string) *node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := c.nodes[addr]
 	if n == nil {
-		n = &node{client: c, addr: addr, order: rand.Uint64(), closed: c.nodes == nil}
+		n = &node{client: c, addr: addr, preference: rand.Uint64(), closed: c.nodes == nil}
 		if c.nodes != nil {
 			c.nodes[addr] = n
 		}
@@ -139,8 +147,8 @@ func (c *Client) node(addr, name string) *node {
 	return n
 }
 
-// show replaces the view, and lets nodes go that are neither in it nor endpoints.
-func (c *Client) show(v *view) {
+// setView installs v and closes the nodes that are neither in v nor in Options.Endpoints.
+func (c *Client) setView(v *view) {
 	keep := map[*node]bool{}
 	for _, n := range v.nodes {
 		keep[n] = true
@@ -159,11 +167,12 @@ func (c *Client) show(v *view) {
 	}
 	c.mu.Unlock()
 	for _, n := range gone {
-		n.close() // its requests go on at another
+		n.close() // its pending operations retry on other nodes
 	}
 }
 
-// manySuspects reports whether most nodes are: then it is rather the client, or all of the cluster, that is slow.
-func (c *Client) manySuspects() bool {
+// mostNodesSuspect reports whether more than half of the nodes are suspect. In that case the client
+// itself or the whole cluster is probably slow, rather than one node.
+func (c *Client) mostNodesSuspect() bool {
 	return 2*int(c.suspects.Load()) > len(c.view.Load().nodes)
 }

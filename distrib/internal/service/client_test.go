@@ -188,7 +188,7 @@ func TestClientLinearizable(t *testing.T) {
 
 	const writers, each = 8, 10
 	var all sync.WaitGroup
-	for range writers {
+	for w := range writers {
 		all.Go(func() {
 			for range each {
 				_, err := kv.Update(ctx, []byte("count"), func(siblings []distrib.Sibling) ([]byte, error) {
@@ -197,7 +197,7 @@ func TestClientLinearizable(t *testing.T) {
 						n, _ = strconv.Atoi(string(s.Value.Data))
 					}
 					return strconv.AppendInt(nil, int64(n+1), 10), nil
-				}, client.UpdateOptions{Level: linearLevel, MaxAttempts: 1000})
+				}, client.UpdateOptions{Level: linearLevel, MaxAttempts: 1000, AllowUncommitted: w%2 == 0})
 				assert.NoError(t, err)
 			}
 		})
@@ -211,7 +211,11 @@ func TestClientLinearizable(t *testing.T) {
 	enough, asked := errors.New("enough"), 0
 	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) { asked++; return nil, enough }, client.UpdateOptions{Level: linearLevel})
 	require.Equal(t, enough, err)
-	require.Equal(t, 2, asked, "it is made sure of")
+	require.Equal(t, 1, asked, "the value was committed, so the error is final")
+	asked = 0
+	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) { asked++; return nil, enough }, client.UpdateOptions{Level: linearLevel, AllowUncommitted: true})
+	require.Equal(t, enough, err)
+	require.Equal(t, 2, asked, "the error is confirmed against the committed value")
 	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) {
 		_, err := kv.Put(ctx, []byte("count"), []byte("0"), client.PutOptions{Level: linearLevel})
 		return nil, err

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math"
 	"strings"
-	"sync"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
@@ -72,14 +71,12 @@ func (c *cambiumTarget) Update(ctx context.Context, _ int, key []byte, change fu
 			old = siblings[0].Value.Data
 		}
 		return change(old), nil
-	}, client.UpdateOptions{Level: c.level, MaxAttempts: math.MaxInt})
+	}, client.UpdateOptions{Level: c.level, MaxAttempts: math.MaxInt, AllowUncommitted: true})
 	return tries, opError(err)
 }
 
 func (c *cambiumTarget) Get(ctx context.Context, key []byte, visit func(value []byte)) error {
-	buffer := responseBuffers.Get().(*responseBuffer)
-	defer responseBuffers.Put(buffer)
-	item, err := c.client.Get(ctx, key, client.GetOptions{Level: c.level, Buffer: buffer[:]})
+	item, err := c.client.Get(ctx, key, client.GetOptions{Level: c.level})
 	if err != nil {
 		return opError(err)
 	}
@@ -93,11 +90,6 @@ func (c *cambiumTarget) Close() error {
 	c.client.Close()
 	return nil
 }
-
-// responseBuffer takes the answer to a get: collections of the clients' garbage would count as latency of the servers.
-type responseBuffer [4 << 10]byte
-
-var responseBuffers = sync.Pool{New: func() any { return new(responseBuffer) }}
 
 func opError(err error) error {
 	var e *client.Error

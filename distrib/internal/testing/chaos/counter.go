@@ -168,7 +168,7 @@ func (c *counterClient) update() {
 		}
 		s.Found = c.parseValue(siblings)
 		return strconv.AppendInt(nil, s.Found+1, 10), nil
-	}, client.UpdateOptions{Level: linearizable})
+	}, client.UpdateOptions{AllowUncommitted: true, Level: linearizable})
 	c.conflicts += max(tries, 0)
 	if errors.Is(err, client.ErrMismatch) {
 		return

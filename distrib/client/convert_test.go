@@ -1,0 +1,102 @@
+package client
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
+	"pgregory.net/rapid"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// TestRequests checks that the options of each call reach the request, and that the request does not
+// alias the caller's slices.
+func TestRequests(t *testing.T) {
+	c := &Client{opts: Options{Namespace: "ns"}}
+	level := Level{Consistency: All, Nodes: 2, Strict: true}
+	wireLevel := &api.Level{Consistency: api.Consistency_ALL, Nodes: 2, Strict: true}
+	requireEqual := func(want, got proto.Message) {
+		require.True(t, proto.Equal(want, got), "want %v\ngot  %v", want, got)
+	}
+
+	key, value, causal, id := []byte("k"), []byte("v"), []byte("c"), distrib.OpID{7}
+	get, err := c.getOperation(key, GetOptions{Level: level, Repair: true, uncommitted: true})
+	require.NoError(t, err)
+	defer get.free()
+	put, err := c.putOperation(key, value, PutOptions{Level: level, Context: causal, TTL: 1500 * time.Microsecond, OpID: id})
+	require.NoError(t, err)
+	defer put.free()
+	key[0], value[0], causal[0] = 0, 0, 0
+
+	requireEqual(&api.GetRequest{Namespace: "ns", Key: []byte("k"), Level: wireLevel, Repair: true, Uncommitted: true}, get.newRequest(false).GetGet())
+	for _, retried := range []bool{false, true} {
+		requireEqual(&api.PutRequest{
+			Namespace: "ns", Key: []byte("k"), Value: []byte("v"), Level: wireLevel, Context: []byte("c"), TtlMs: 2, OpId: id[:], Retried: retried,
+		}, put.newRequest(retried).GetPut())
+	}
+}
+
+// TestResults checks that responses are converted to the types of this package without loss.
+func TestResults(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		number := rapid.Uint64()
+		some := func(name string) []byte { return rapid.SliceOfN(rapid.Byte(), 0, 40).Draw(t, name) }
+		var acks []*api.Ack
+		var wantAcks []Ack
+		for range rapid.IntRange(0, 3).Draw(t, "acks") {
+			p := Ack{rapid.SampledFrom([]string{"n1", "n2", "elsewhere"}).Draw(t, "node"), rapid.SampledFrom([]string{"", "n1"}).Draw(t, "for")}
+			acks, wantAcks = append(acks, &api.Ack{Node: p.Node, FallbackFor: p.FallbackFor}), append(wantAcks, p)
+		}
+		var record core.Record
+		for range rapid.IntRange(0, 4).Draw(t, "siblings") {
+			s := distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: number.Draw(t, "node"), ActorEpoch: number.Draw(t, "actor epoch")}, Counter: number.Draw(t, "counter")}}
+			s.Value = distrib.Value{Deleted: rapid.Bool().Draw(t, "deleted"), Expires: rapid.Int64().Draw(t, "expires"), Time: distrib.Timestamp(number.Draw(t, "time") << 16)}
+			if v := some("value"); len(v) > 0 {
+				s.Value.Data = v
+			}
+			copy(s.Op[:], some("op"))
+			s.Past = vclock.ContextFromClock(vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
+				for range rapid.IntRange(0, 3).Draw(t, "actors") {
+					span := vclock.Span{Last: number.Draw(t, "last"), Beyond: rapid.SliceOfN(number, 0, 3).Draw(t, "beyond")}
+					if !yield(vclock.Actor{Node: number.Draw(t, "actor"), ActorEpoch: 1}, span) {
+						return
+					}
+				}
+			}))
+			record = append(record, s)
+		}
+		var c Client
+		key, token, op := []byte("k"), append(some("context"), 1), randomOpID()
+
+		m := &api.GetResponse{Siblings: siblingMessages(record), Context: token, Answered: acks, Repaired: rapid.Bool().Draw(t, "repaired"),
+			Linearizable: rapid.Bool().Draw(t, "linearizable"), UnmergedWrites: 3}
+		want := &Item{Key: key, Siblings: record, Context: token, Answered: wantAcks, Repaired: m.GetRepaired(), Linearizable: m.GetLinearizable(), UnmergedWrites: 3}
+		require.Equal(t, want, c.itemFromProto(key, m))
+		require.Equal(t, &Put{Context: token, Siblings: 7, Acknowledged: wantAcks, OpID: op, Linearizable: true, UnmergedWrites: 2},
+			putFromProto(&api.PutResponse{Context: token, Siblings: 7, Acknowledged: acks, Linearizable: true, UnmergedWrites: 2}, op))
+
+		want.expiryDecided = true
+		require.Equal(t, &Swap{Swapped: true, Current: want, OpID: op}, c.swapFromProto(key, &api.CompareAndSwapResponse{Swapped: true, Current: m}, op))
+		for mismatch, err := range map[api.CompareAndSwapResponse_Mismatch]error{api.CompareAndSwapResponse_MISMATCH: ErrMismatch, api.CompareAndSwapResponse_SIBLINGS: ErrSiblings} {
+			require.Equal(t, &Swap{Mismatch: err, Current: want, OpID: op}, c.swapFromProto(key, &api.CompareAndSwapResponse{Mismatch: mismatch, Current: m}, op))
+		}
+		require.Equal(t, &Error{Outcome: Failed, Reason: reasonMismatch, Current: want},
+			c.errorFromProto(key, &api.Failure{Outcome: api.Failure_FAILED, Reason: reasonMismatch, Current: m}))
+
+		require.Equal(t, &Item{Key: key, Siblings: record, Context: token},
+			c.scanEntryFromProto(&api.ScanEntry{Key: key, Token: 9, Siblings: m.GetSiblings(), Context: token}))
+	})
+}
+
+// TestOpStatusNames checks that each status on the wire maps to the OpStatus of the same name.
+func TestOpStatusNames(t *testing.T) {
+	require.Len(t, opStatuses, len(api.OpStatusResponse_Status_name)-1, "every status but STATUS_UNSPECIFIED is mapped")
+	for wire, status := range opStatuses {
+		require.Equal(t, wire.String(), status.String())
+	}
+}

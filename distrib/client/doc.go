@@ -1,0 +1,66 @@
+// Package client is the Go client for a Cambium cluster.
+//
+//	c, err := client.Open(ctx, client.Options{Endpoints: []string{"10.0.0.1:7800"}})
+//	if err != nil { ... }
+//	defer c.Close()
+//
+//	item, err := c.Get(ctx, key, client.GetOptions{})
+//	value, err := item.Value() // ErrNotFound if absent, ErrSiblings after concurrent writes
+//	_, err = c.Put(ctx, key, newValue, client.PutOptions{Context: item.Context})
+//
+// A Client is safe for concurrent use, and one Client per process is usually enough. It does not
+// retain the keys, values and contexts that are passed to it. The caller owns all results, unless a
+// method says otherwise.
+//
+// # Consistency
+//
+// Each key is stored on N replicas. The [Level] of a request selects one of two modes.
+//
+// By default, operations are eventually consistent and use sloppy quorums, as in Dynamo. A write
+// replaces only the versions that its writer has read. The writer proves what it has read by passing
+// the Context of an [Item] or of its previous [Put]. Writes that did not see each other are all kept,
+// as siblings, until a later write merges them. In particular, a put without a context does not
+// overwrite anything: it adds a sibling.
+//
+// With [Linearizable], a majority of the key's replicas orders the operations on the key, using one
+// Paxos register per key. [Client.CompareAndSwap] always works this way. The first linearizable
+// operation on a key promotes it permanently: its register then orders all writes, whatever their
+// Level. Reads at other levels remain possible, but may be stale.
+//
+// There are no transactions across keys.
+//
+// # Errors
+//
+// A failed operation returns an error that is or wraps an [*Error]. Use errors.Is with
+// [ErrUnavailable], [ErrTimeout] and the other sentinels to find the reason, and check
+// Error.Outcome to find out whether a write may have been applied:
+//
+//   - [Failed]: the write was not applied and never will be. It is safe to issue it again as a new
+//     operation. Reads always fail with this outcome.
+//   - [Unknown]: the write may have been applied, or may still be applied later. Timeouts and
+//     cancelled contexts typically end this way.
+//
+// After Unknown, do not repeat the write as a new operation, because it could be applied twice.
+// Either retry it with OpID and Since copied from the Error and with Retried set, in which case it
+// is applied at most once, or call [Client.OpStatus] to find out what happened.
+//
+// # Routing and retries
+//
+// The client caches the ring, refreshes it every second, and sends each request to a replica of its
+// key, which coordinates the operation. It keeps one gRPC stream per node and batches the requests
+// that are waiting for that stream. Requests beyond [Options].MaxInFlight go to another node or
+// wait in the client.
+//
+// Linearizable operations, and all operations of an otherwise idle client, go to the key's first
+// replica. A busy client favors the same randomly chosen replicas for all keys, so that more
+// requests share a message.
+//
+// If a request cannot be sent, the client moves on to the next node immediately. If a node does not
+// respond within its hedge delay, the client also sends the request to the next node and uses the
+// first successful response. The hedge delay is four times the node's recent 99th percentile
+// latency, between 20 ms and 1 s. The slow node is then tried last until it answers a background
+// probe. Retries that add load to the cluster are limited to about a tenth of all operations.
+//
+// All attempts of a write carry the same operation ID, so retries do not create siblings. A
+// conditional write reports a mismatch only once none of its attempts can be applied any more.
+package client

@@ -1,0 +1,35 @@
+package client
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestHedgeDelay(t *testing.T) {
+	var p hedgeDelay
+	require.Equal(t, initialHedgeDelay, p.forSize(0))
+	for range hedgeWindow {
+		p.record(100 * time.Microsecond)
+	}
+	require.Equal(t, minHedgeDelay, p.forSize(0))
+	require.Equal(t, minHedgeDelay+time.Second, p.forSize(10_000_000))
+	for range hedgeWindow {
+		p.record(30 * time.Millisecond)
+	}
+	require.InDelta(t, 120*time.Millisecond, p.forSize(0), float64(30*time.Millisecond))
+	for range hedgeWindow {
+		p.record(time.Hour)
+	}
+	require.Equal(t, maxHedgeDelay, p.forSize(0))
+	for range 12 * hedgeWindow {
+		p.record(0)
+	}
+	require.Equal(t, minHedgeDelay, p.forSize(0), "old samples fade")
+	for _, d := range []time.Duration{0, time.Microsecond, 7 * time.Microsecond, time.Millisecond, time.Second, 30 * time.Second} {
+		end := bucketEnd(bucket(d))
+		require.Greater(t, end, d)
+		require.LessOrEqual(t, end, d*5/4+10*time.Microsecond)
+	}
+}
