@@ -83,7 +83,7 @@ func (n *Node) watched(t *core.Topology, revision int64) {
 
 // publish tells the metadata of the start of this node, and where it is, if that did not answer then.
 func (n *Node) publish(ctx context.Context) {
-	if _, changed := topology.Started(n.view().topology, *n.self.Load()); changed && n.meta.Stale() == nil {
+	if _, changed := topology.RecordStart(n.view().topology, *n.self.Load()); changed && n.meta.Stale() == nil {
 		_ = n.tellMeta(ctx) // it is tried again
 	}
 }
@@ -91,7 +91,7 @@ func (n *Node) publish(ctx context.Context) {
 // meet tells others the node's state, and looks for a newer topology and for nodes that it does not hear of.
 func (n *Node) meet(ctx context.Context) {
 	v, p := n.view(), n.parts
-	state := gossip.State{Epoch: n.mover.Load().Oldest(), Run: n.births.Incarnation(), DataBytes: uint64((*n.store.Load()).DiskBytes())}
+	state := gossip.State{Epoch: n.mover.Load().OldestEpoch(), Run: n.births.Incarnation(), DataBytes: uint64((*n.store.Load()).DiskBytes())}
 	for _, k := range p.hints.Backlogs() {
 		state.HintBytes += uint64(k.Bytes)
 	}
@@ -186,7 +186,7 @@ func (n *Node) handOver(ctx context.Context) {
 			continue
 		}
 		sent, err := p.hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error {
-			return n.mover.Load().Deliver(ctx, k.Target, key, record)
+			return n.mover.Load().DeliverHint(ctx, k.Target, key, record)
 		})
 		if sent > 0 || err != nil {
 			n.cfg.Logger.Info("hints handed over", "node", v.name(k.Target), "records", sent, "error", err)
@@ -254,12 +254,12 @@ func (n *Node) compareDirty(ctx context.Context) {
 			break
 		}
 		s.Last = min(s.Last, s.First|(pieceTokens-1))
-		p.dirty.Begin(s)
+		p.dirty.BeginRepair(s)
 		all, own, err := n.compare(ctx, s, began)
 		if err != nil {
 			n.cfg.Logger.Info("ranges that may differ could not be compared yet", "error", err)
 		}
-		n.log("ranges that were compared", p.dirty.End(all, s))
+		n.log("ranges that were compared", p.dirty.EndRepair(all, s))
 		enough = enough && own
 		next = s.Last + 1
 		more = next != 0 && ctx.Err() == nil
@@ -281,17 +281,17 @@ func (n *Node) known() bool {
 }
 
 // markOwn marks all that the node holds: it may differ from what others hold.
-func (n *Node) markOwn(dirty *antientropy.Dirty) error {
-	own, _ := n.stretches(antientropy.Slots{Last: math.MaxUint64})
-	list := make([]antientropy.Slots, len(own))
+func (n *Node) markOwn(dirty *antientropy.DirtySet) error {
+	own, _ := n.stretches(antientropy.TokenRange{Last: math.MaxUint64})
+	list := make([]antientropy.TokenRange, len(own))
 	for i, s := range own {
-		list[i] = antientropy.Slots{First: s.First.Hi, Last: s.Last.Hi}
+		list[i] = antientropy.TokenRange{First: s.First.Hi, Last: s.Last.Hi}
 	}
 	return dirty.MarkRange(list...)
 }
 
 // stretches are those of slots: what this node holds, and what others do.
-func (n *Node) stretches(s antientropy.Slots) (own, others []ring.Segment) {
+func (n *Node) stretches(s antientropy.TokenRange) (own, others []ring.Segment) {
 	for _, stretch := range n.view().keys.ReadRing().Segments() {
 		switch first, last := max(s.First, stretch.First.Hi), min(s.Last, stretch.Last.Hi); {
 		case first > last:
@@ -307,7 +307,7 @@ func (n *Node) stretches(s antientropy.Slots) (own, others []ring.Segment) {
 // compare makes those who hold tokens hold the same: first of what this node holds, and then of what it does not, since it may have
 // written there for a client. all: nobody was left out since he is down. own: so it is of what the node holds, or with RefillUp it
 // was compared with another at least.
-func (n *Node) compare(ctx context.Context, s antientropy.Slots, mode recovery.Refill) (all, own bool, err error) {
+func (n *Node) compare(ctx context.Context, s antientropy.TokenRange, mode recovery.Refill) (all, own bool, err error) {
 	_, release := n.mover.Load().View() // records are carried
 	defer release()
 	mine, others := n.stretches(s)
@@ -322,7 +322,7 @@ func (n *Node) compare(ctx context.Context, s antientropy.Slots, mode recovery.R
 
 // compareStretches compares slots within stretches. Those of which a node is down are left out, unless partly asks for
 // the comparison of the others, if there is more than one. all: no node was down. some: more than one was not, of each.
-func (n *Node) compareStretches(ctx context.Context, s antientropy.Slots, list []ring.Segment, partly bool) (all, some bool, err error) {
+func (n *Node) compareStretches(ctx context.Context, s antientropy.TokenRange, list []ring.Segment, partly bool) (all, some bool, err error) {
 	all, some = true, true
 	for _, stretch := range list {
 		nodes := slices.DeleteFunc(slices.Clone(stretch.Nodes), func(id uint64) bool { return n.parts.gossip.Liveness(id) == core.Down })

@@ -17,10 +17,10 @@ import (
 )
 
 // newMover makes the node's part in changes of owners.
-func (n *Node) newMover(p *parts, s core.Store) (*topology.Mover, error) {
+func (n *Node) newMover(p *parts, s core.Store) (*topology.Rebalancer, error) {
 	m, err := topology.New(topology.Options{
 		Self: n.self.Load().ID, Store: s, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: n.meta, Transport: patient{p.client},
-		Liveness: p.gossip.Liveness, Ask: n.askStage, Raise: n.registers.Raise, Whole: func() bool { return n.refilled() == recovery.RefillNot && n.registers.Since() == 0 }, MayLeave: n.mayLeave,
+		Liveness: p.gossip.Liveness, QueryStage: n.askStage, PersistEpoch: n.registers.Raise, Rebuilt: func() bool { return n.refilled() == recovery.RefillNot && n.registers.Since() == 0 }, CanLeave: n.mayLeave,
 		ReapAfter: n.cfg.ReapAfter, Now: n.cfg.hooks.now, Logger: n.cfg.Logger,
 	})
 	if err != nil {

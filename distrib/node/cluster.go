@@ -154,14 +154,14 @@ func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) e
 	began := time.Now()
 	pieces := s.pieces(r.All)
 	progress := &api.RepairProgress{TotalRanges: uint64(len(pieces))}
-	var left []antientropy.Slots // dirty ones; a slot may lie in two pieces, and is so until both were compared
+	var left []antientropy.TokenRange // dirty ones; a slot may lie in two pieces, and is so until both were compared
 	if !r.All {
 		for _, piece := range pieces {
-			s.parts.dirty.Begin(piece.slots)
+			s.parts.dirty.BeginRepair(piece.slots)
 			left = append(left, piece.slots)
 		}
 	}
-	defer func() { s.log("ranges that were not compared", s.parts.dirty.End(false, left...)) }()
+	defer func() { s.log("ranges that were not compared", s.parts.dirty.EndRepair(false, left...)) }()
 	for _, piece := range pieces {
 		_, release := s.mover.Load().View() // records are carried
 		report, err := antientropy.Exchange(stream.Context(), patient{s.parts.client}, piece.nodes, piece.slots.First, piece.slots.Last, antientropy.Options{})
@@ -180,7 +180,7 @@ func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) e
 			return status.Errorf(codes.Unavailable, "%d of %d ranges were compared; the rest is compared when all that hold it are up: %v", progress.Ranges, progress.TotalRanges, err)
 		}
 		if !r.All {
-			s.log("ranges that were compared", s.parts.dirty.End(true, piece.slots))
+			s.log("ranges that were compared", s.parts.dirty.EndRepair(true, piece.slots))
 			left = left[1:]
 		}
 		progress.Ranges++
@@ -194,7 +194,7 @@ func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) e
 
 // piece is a range and who holds it.
 type piece struct {
-	slots antientropy.Slots
+	slots antientropy.TokenRange
 	nodes []uint64
 }
 
@@ -202,13 +202,13 @@ type piece struct {
 func (s cluster) pieces(all bool) (list []piece) {
 	for _, stretch := range s.view().keys.ReadRing().Segments() {
 		for first := stretch.First.Hi; ; {
-			slots := antientropy.Slots{First: first, Last: min(stretch.Last.Hi, first|(pieceTokens-1))}
+			slots := antientropy.TokenRange{First: first, Last: min(stretch.Last.Hi, first|(pieceTokens-1))}
 			if !all {
 				dirty, ok := s.parts.dirty.Next(first)
 				if !ok || dirty.First > stretch.Last.Hi {
 					break
 				}
-				slots = antientropy.Slots{First: max(first, dirty.First), Last: min(stretch.Last.Hi, dirty.Last)}
+				slots = antientropy.TokenRange{First: max(first, dirty.First), Last: min(stretch.Last.Hi, dirty.Last)}
 			}
 			list = append(list, piece{slots, stretch.Nodes})
 			if first = slots.Last + 1; slots.Last >= stretch.Last.Hi {

@@ -208,7 +208,7 @@ func (n *Node) foundCluster(ctx context.Context, endpoints []string) error {
 	if len(n.cfg.Etcd) > 0 {
 		endpoints = nil // each node is told by its operator
 	}
-	t := topology.Founded(hex.EncodeToString(random[:16]), random[16:], n.cfg.Replicas, endpoints, *n.self.Load())
+	t := topology.Bootstrap(hex.EncodeToString(random[:16]), random[16:], n.cfg.Replicas, endpoints, *n.self.Load())
 	revision, err := n.meta.Update(ctx, t, 0)
 	if errors.Is(err, core.ErrTopologyChanged) {
 		t, revision, err = n.meta.Load(ctx)
@@ -238,7 +238,7 @@ func (n *Node) takePlace(ctx context.Context) error {
 			_, err := recovery.Judge(n.found, n.cfg.Name, recovery.Known{Cluster: v.topology.ClusterID})
 			return err
 		}
-		if err := n.change(ctx, func(t *core.Topology) *core.Topology { return topology.Joined(t, *n.self.Load()) }); err != nil {
+		if err := n.change(ctx, func(t *core.Topology) *core.Topology { return topology.AddNode(t, *n.self.Load()) }); err != nil {
 			return fmt.Errorf("join cluster %s: %w", v.topology.ClusterID, err)
 		}
 		n.joined = true
@@ -277,7 +277,7 @@ func (n *Node) begin(ctx context.Context) error {
 		return err
 	}
 	v, m := n.view(), *n.self.Load()
-	k := recovery.Known{Cluster: v.topology.ClusterID, ID: m.ID, Run: max(run, m.Incarnation), Others: len(v.others(m.ID)) > 0, Floor: max(floor, topology.Floor(v.topology))}
+	k := recovery.Known{Cluster: v.topology.ClusterID, ID: m.ID, Run: max(run, m.Incarnation), Others: len(v.others(m.ID)) > 0, Floor: max(floor, topology.ReapFloor(v.topology))}
 	if n.verdict, err = recovery.Judge(n.found, n.cfg.Name, k); err != nil {
 		return err
 	}
@@ -367,7 +367,7 @@ func (n *Node) tellRun(ctx context.Context) error {
 // tellMeta tells the metadata of this start, and where the node is, unless it knows.
 func (n *Node) tellMeta(ctx context.Context) error {
 	return n.change(ctx, func(t *core.Topology) *core.Topology {
-		if next, changed := topology.Started(t, *n.self.Load()); changed {
+		if next, changed := topology.RecordStart(t, *n.self.Load()); changed {
 			return next
 		}
 		return nil

@@ -47,8 +47,8 @@ func TestAnswerOfOneThatStarts(t *testing.T) {
 	require.NoError(t, err)
 	n := &Node{cfg: opts}
 	n.self.Store(&core.Member{ID: 1, Name: "n1"})
-	top := topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1})
-	require.NoError(t, n.setView(topology.Joined(top, core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1}), 0))
+	top := topology.Bootstrap("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1})
+	require.NoError(t, n.setView(topology.AddNode(top, core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1}), 0))
 	run, floor, err := n.askForRun(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 7, run)
@@ -71,7 +71,7 @@ func TestOldCopyWaits(t *testing.T) {
 	require.NoError(t, err)
 	n := &Node{cfg: opts, found: recovery.Found{Self: &recovery.Self{ClusterID: "c", ID: 1, Name: "n1"}, Run: 6}}
 	n.self.Store(&core.Member{ID: 1, Name: "n1"})
-	last := topology.Joined(topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1}), core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
+	last := topology.AddNode(topology.Bootstrap("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1}), core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
 	told, err := n.askForCluster(t.Context(), last, n.addresses(last))
 	require.NoError(t, err)
 	require.True(t, n.isOld(told))
@@ -246,7 +246,7 @@ func TestStartIsSpread(t *testing.T) {
 	n2, n3 := c.nodes["n2"], *c.nodes["n3"].self.Load()
 	n3.Incarnation += 7
 	require.NoError(t, c.nodes["n1"].change(t.Context(), func(now *core.Topology) *core.Topology {
-		next, _ := topology.Started(now, core.Member{ID: n3.ID, Addr: "127.0.0.1:1", Incarnation: n3.Incarnation})
+		next, _ := topology.RecordStart(now, core.Member{ID: n3.ID, Addr: "127.0.0.1:1", Incarnation: n3.Incarnation})
 		return next
 	}))
 	c.eventually("the metadata has its place again", func() bool {
@@ -264,10 +264,10 @@ func TestStartIsSpread(t *testing.T) {
 // TestMetadataDownOthersAhead: a node comes back when the metadata does not answer, and another node has a newer topology
 // than its file.
 func TestMetadataDownOthersAhead(t *testing.T) {
-	old := topology.Founded("c", make([]byte, 32), 3, nil, core.Member{Name: "n1", Weight: 1})
+	old := topology.Bootstrap("c", make([]byte, 32), 3, nil, core.Member{Name: "n1", Weight: 1})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	newer := topology.Joined(old, core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
+	newer := topology.AddNode(old, core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
 	other := &Node{}
 	other.self.Store(&core.Member{ID: 2, Name: "n2"})
 	store, err := new(disks).open(t.TempDir())
@@ -299,10 +299,10 @@ func TestMetadataDownOthersAhead(t *testing.T) {
 
 // TestStartWhileOwnersChange: a node that comes back at another address during a change is found there by all.
 func TestStartWhileOwnersChange(t *testing.T) {
-	top := topology.Founded("c", nil, 3, nil, core.Member{Name: "n1", Addr: "old:1", Weight: 1, Incarnation: 1})
-	top = topology.Joined(top, core.Member{Name: "n2", Addr: "n2:1", Weight: 1})
+	top := topology.Bootstrap("c", nil, 3, nil, core.Member{Name: "n1", Addr: "old:1", Weight: 1, Incarnation: 1})
+	top = topology.AddNode(top, core.Member{Name: "n2", Addr: "n2:1", Weight: 1})
 	top.Change = &core.Change{ID: "c1", Stage: core.StageWriteBoth, StageEpoch: 2, Next: top.Members}
-	next, changed := topology.Started(top, core.Member{ID: 1, Name: "n1", Addr: "new:1", Incarnation: 2})
+	next, changed := topology.RecordStart(top, core.Member{ID: 1, Name: "n1", Addr: "new:1", Incarnation: 2})
 	require.True(t, changed)
 	require.Equal(t, top.Epoch+1, next.Epoch)
 	v, err := newView(next, 1)
@@ -310,7 +310,7 @@ func TestStartWhileOwnersChange(t *testing.T) {
 	require.Equal(t, "new:1", v.members[1].Addr)
 	require.EqualValues(t, 2, v.members[1].Incarnation)
 	require.Equal(t, "old:1", top.Change.Next[0].Addr)
-	again, changed := topology.Started(next, core.Member{ID: 1, Name: "n1", Addr: "new:1", Incarnation: 2})
+	again, changed := topology.RecordStart(next, core.Member{ID: 1, Name: "n1", Addr: "new:1", Incarnation: 2})
 	require.False(t, changed)
 	require.Equal(t, next.Epoch, again.Epoch)
 }

@@ -41,7 +41,7 @@ func (s membership) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRes
 	if r.ClusterId != "" && r.ClusterId != t.ClusterID {
 		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, node %s is of cluster %s: look at its --join; a node moves to another cluster with an empty directory", t.ClusterID, r.Self.GetName(), r.ClusterId)
 	}
-	answer.ReapFloor = topology.Floor(t)
+	answer.ReapFloor = topology.ReapFloor(t)
 	var err error
 	if v != last {
 		if answer.Topology, err = json.Marshal(t); err != nil {

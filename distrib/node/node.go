@@ -71,7 +71,7 @@ type Node struct {
 	verdict   recovery.Verdict
 	births    *replica.ActorEpochs
 	joined    bool // with this start
-	compared  antientropy.Comparisons
+	compared  antientropy.RepairTracker
 	noting    sync.WaitGroup // of late writes
 	registers *recovery.Registers
 	clock     *hlc.Clock
@@ -85,7 +85,7 @@ type Node struct {
 	health *health.Server
 	gates  gates
 	parts  *parts // nil until it begins to serve
-	mover  atomic.Pointer[topology.Mover]
+	mover  atomic.Pointer[topology.Rebalancer]
 	conns  conns
 	ready  atomic.Bool
 	left   atomic.Bool // the cluster

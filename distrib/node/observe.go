@@ -86,7 +86,7 @@ func (n *Node) registerFigures(p *parts) {
 			return counts
 		},
 		Stored:  func() int64 { return (*n.store.Load()).DiskBytes() },
-		Refused: n.gates.peer.Refused,
+		Refused: n.gates.peer.Rejected,
 		Load:    func() observe.Load { return observe.Load(p.coordinator.Load()) },
 	}
 	if n.cfg.security != nil {

@@ -28,7 +28,7 @@ import (
 type parts struct {
 	*handler
 	gossip      *gossip.Gossip
-	dirty       *antientropy.Dirty
+	dirty       *antientropy.DirtySet
 	client      *transport.Client
 	coordinator *quorum.Coordinator
 	linear      *linear.Coordinator
@@ -74,7 +74,7 @@ const hintsTogether = 64
 
 func (n *Node) registerParts() {
 	n.gates.peer = transport.NewServer(transport.ServerOptions{
-		Self: n.identity, Handler: late{n}, Epoch: n.told, SawEpoch: n.sawEpoch, Admit: n.admit, Compares: n.compares, Wrote: n.wrote, Faults: &n.faults,
+		Self: n.identity, Handler: late{n}, Epoch: n.told, OnPeerEpoch: n.sawEpoch, Admit: n.admit, OnRangeHashes: n.compares, OnWrite: n.wrote, Faults: &n.faults,
 	})
 	n.gates.peer.Register(n.nodesOnly())
 	api.RegisterKVServer(n.grpc, &n.gates.kv)
@@ -90,7 +90,7 @@ func (n *Node) nodesOnly() grpc.ServiceRegistrar {
 }
 
 func (n *Node) identity() transport.Identity {
-	return transport.Identity{ClusterID: n.ClusterID(), Node: n.self.Load().ID, Name: n.cfg.Name, Run: n.births.Incarnation()}
+	return transport.Identity{ClusterID: n.ClusterID(), Node: n.self.Load().ID, Name: n.cfg.Name, Incarnation: n.births.Incarnation()}
 }
 
 func (n *Node) epoch() uint64 { return n.view().topology.Epoch }
@@ -99,7 +99,7 @@ func (n *Node) epoch() uint64 { return n.view().topology.Epoch }
 // that slept through a change which does not wait for it would else, once it has heard of it, finish a write among the owners of before.
 func (n *Node) told() uint64 {
 	if m := n.mover.Load(); m != nil {
-		if oldest := m.Oldest(); oldest != 0 {
+		if oldest := m.OldestEpoch(); oldest != 0 {
 			return oldest
 		}
 	}
@@ -144,22 +144,22 @@ func (n *Node) work(ctx context.Context) error {
 		}
 	}
 	p.client = transport.NewClient(transport.ClientOptions{
-		Self: n.identity, Local: p.handler, Addr: n.addrOf, Name: n.nameOf, Epoch: n.told, SawEpoch: n.sawEpoch, Faults: &n.faults, Credentials: n.cfg.credentials(),
+		Self: n.identity, Local: p.handler, Addr: n.addrOf, Name: n.nameOf, Epoch: n.told, OnPeerEpoch: n.sawEpoch, Faults: &n.faults, Credentials: n.cfg.credentials(),
 	})
 	n.onClose(func() error { p.client.Close(); return nil })
 	mover, err := n.newMover(p, s)
 	if err != nil {
 		return err
 	}
-	p.view, p.keeps = mover.View, mover.Keeps
+	p.view, p.keeps = mover.View, mover.CanAcceptWrites
 	rt := coordinator.NewRuntime(coordinator.Options{
-		Self: self.ID, View: mover.View, CanServe: mover.Serves, Transport: p.client, NodeName: n.nameOf,
+		Self: self.ID, View: mover.View, CanServe: mover.CanServe, Transport: p.client, NodeName: n.nameOf,
 		MaxOperations: n.cfg.MaxOperations, MaxBytes: n.cfg.MaxOperationBytes,
 		Liveness: p.gossip.Liveness, Observe: p.gossip.Observe,
 		MarkDirty: func(key []byte) { n.unfinished(p.dirty, key) },
 	})
 	p.linear = linear.New(rt, linear.Options{Registers: p.client, Incarnation: n.births.Incarnation(), HLC: n.clock})
-	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.data.SyncAsync, CanAcceptWrites: mover.Keeps})
+	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.data.SyncAsync, CanAcceptWrites: mover.CanAcceptWrites})
 	p.operate = p.linear.StartForwarded
 	p.service = service.New(service.Options{Self: self.Name, Quorum: p.coordinator, Linear: p.linear, Name: n.nameOf, Sync: n.cfg.Sync.storeSync(), Namespaces: n.namespaces, Now: n.cfg.hooks.now, Clock: n.clock, Operations: n.operations, Logger: n.cfg.Logger})
 	n.gates.kv.KVServer = p.service
@@ -178,18 +178,18 @@ func (n *Node) replicaOptions(s core.Store) replica.Options {
 }
 
 // unfinished notes that the nodes of a key may differ.
-func (n *Node) unfinished(dirty *antientropy.Dirty, key []byte) {
+func (n *Node) unfinished(dirty *antientropy.DirtySet, key []byte) {
 	n.log("a key whose nodes may differ was not noted", dirty.Mark(ring.TokenOf(key).Hi))
 }
 
 // compares takes that another node compares what this one holds.
 func (n *Node) compares(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
-	n.compared.Begun(from, sent, r.First, r.Last)
+	n.compared.RecordRepair(from, sent, r.First, r.Last)
 }
 
 // wrote takes that a write of another node is done.
 func (n *Node) wrote(from uint64, sent core.NodeTime, key []byte) {
-	if n.compared.Missed(from, sent, key) {
+	if n.compared.MayHaveMissed(from, sent, key) {
 		key := bytes.Clone(key)
 		n.noting.Go(func() { n.unfinished(n.parts.dirty, key) }) // others wait for who calls
 	}

@@ -42,7 +42,7 @@ func (n *Node) restore(ctx context.Context) error {
 			return err
 		}
 	}
-	own, _ := n.stretches(antientropy.Slots{Last: math.MaxUint64})
+	own, _ := n.stretches(antientropy.TokenRange{Last: math.MaxUint64})
 	fenced := map[uint64]error{} // why a node cannot be copied from, by those asked
 	for _, s := range own {
 		if err := n.copyRegisters(ctx, s, fenced); err != nil {

@@ -105,7 +105,7 @@ func TestExchange(t *testing.T) {
 	for i := range keys {
 		held += int64(len(fmt.Appendf(nil, "k%d", i)) + len(value(i).Data))
 	}
-	require.Equal(t, Report{HeldKeys: keys, HeldBytes: held, Compared: fanOut}, report, "nothing differs")
+	require.Equal(t, Report{InitialKeys: keys, InitialBytes: held, Compared: fanOut}, report, "nothing differs")
 
 	for i := range differ {
 		at, key := ns[rng.IntN(3)], fmt.Appendf(nil, "k%d", rng.IntN(keys+1000))
@@ -267,8 +267,8 @@ func TestExchangeMeasured(t *testing.T) {
 	var paced, sent atomic.Int64
 	r := &reads{nodes: ns}
 	report, err := Exchange(t.Context(), r, []uint64{3, 1, 2}, 0, whole, Options{
-		Pace: func(_ context.Context, bytes int) error { paced.Add(int64(bytes)); return nil },
-		Sent: func(node uint64, bytes int) {
+		Throttle: func(_ context.Context, bytes int) error { paced.Add(int64(bytes)); return nil },
+		OnSend: func(node uint64, bytes int) {
 			require.Equal(t, uint64(3), node)
 			sent.Add(int64(bytes))
 		},
@@ -284,7 +284,7 @@ func TestExchangeMeasured(t *testing.T) {
 	_, err = ns[0].Put([]byte("k1"), replica.Write{Value: value(1)})
 	require.NoError(t, err)
 	stop := errors.New("not now")
-	_, err = Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{Pace: func(context.Context, int) error { return stop }})
+	_, err = Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{Throttle: func(context.Context, int) error { return stop }})
 	require.ErrorIs(t, err, stop)
 }
 
@@ -322,22 +322,22 @@ func TestDirty(t *testing.T) {
 	require.NoError(t, err)
 	slot, ok := d.Next(0)
 	require.True(t, ok)
-	require.Equal(t, Slots{0, 1<<48 - 1}, slot)
-	d.Begin(slot)
-	require.NoError(t, d.End(true, slot))
+	require.Equal(t, TokenRange{0, 1<<48 - 1}, slot)
+	d.BeginRepair(slot)
+	require.NoError(t, d.EndRepair(true, slot))
 	slot, ok = d.Next(slot.Last + 1)
 	require.True(t, ok)
-	require.Equal(t, Slots{1 << 63, 1<<63 | 1<<48 - 1}, slot)
+	require.Equal(t, TokenRange{1 << 63, 1<<63 | 1<<48 - 1}, slot)
 	slot, ok = d.Next(slot.Last + 1)
 	require.True(t, ok)
 	require.Equal(t, whole, slot.Last)
-	require.NoError(t, d.MarkRange(Slots{3 << 48, 5 << 48}))
+	require.NoError(t, d.MarkRange(TokenRange{3 << 48, 5 << 48}))
 	slot, ok = d.Next(0)
 	require.True(t, ok)
-	require.Equal(t, Slots{3 << 48, SlotAt(5 << 48).Last}, slot, "three side by side")
-	d.Begin(SlotAt(4 << 48))
+	require.Equal(t, TokenRange{3 << 48, slotRange(5 << 48).Last}, slot, "three side by side")
+	d.BeginRepair(slotRange(4 << 48))
 	slot, _ = d.Next(0)
-	require.Equal(t, SlotAt(3<<48), slot)
+	require.Equal(t, slotRange(3<<48), slot)
 	require.NoError(t, d.MarkAll())
 	d, err = OpenDirty(s, nil)
 	require.NoError(t, err)
@@ -353,7 +353,7 @@ func TestDirtyWhileCompared(t *testing.T) {
 	s := storetest.NewMem()
 	d, err := OpenDirty(s, nil)
 	require.NoError(t, err)
-	two := Slots{1 << 48, SlotAt(2 << 48).Last}
+	two := TokenRange{1 << 48, slotRange(2 << 48).Last}
 	require.NoError(t, d.MarkRange(two))
 	requireCount := func(n int) {
 		t.Helper()
@@ -361,26 +361,26 @@ func TestDirtyWhileCompared(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, [2]int{n, n}, [2]int{d.Count(), stored.Count()})
 	}
-	requireNext := func(want Slots, any bool) {
+	requireNext := func(want TokenRange, any bool) {
 		t.Helper()
 		next, ok := d.Next(0)
 		require.Equal(t, any, ok)
 		require.Equal(t, want, next)
 	}
-	d.Begin(two)
-	requireNext(Slots{}, false)
+	d.BeginRepair(two)
+	requireNext(TokenRange{}, false)
 	require.NoError(t, d.Mark(9<<48))
 	requireCount(3)
-	require.NoError(t, d.End(false, two))
+	require.NoError(t, d.EndRepair(false, two))
 	requireNext(two, true)
 
-	d.Begin(two)
-	d.Begin(SlotAt(2 << 48)) // by another
+	d.BeginRepair(two)
+	d.BeginRepair(slotRange(2 << 48)) // by another
 	require.NoError(t, d.Mark(1<<48))
-	require.NoError(t, d.End(true, two))
-	requireNext(SlotAt(1<<48), true)
+	require.NoError(t, d.EndRepair(true, two))
+	requireNext(slotRange(1<<48), true)
 	requireCount(3)
-	require.NoError(t, d.End(true, SlotAt(2<<48)))
+	require.NoError(t, d.EndRepair(true, slotRange(2<<48)))
 	requireCount(2)
 }
 
@@ -393,8 +393,8 @@ func TestDirtyOnceMore(t *testing.T) {
 	compare := func() {
 		s, ok := d.Next(0)
 		require.True(t, ok)
-		d.Begin(s)
-		require.NoError(t, d.End(true, s))
+		d.BeginRepair(s)
+		require.NoError(t, d.EndRepair(true, s))
 	}
 	now = now.Add(settled / 2)
 	require.NoError(t, d.Mark(0))
@@ -409,22 +409,22 @@ func TestDirtyOnceMore(t *testing.T) {
 
 // TestMissed: a write is missed by who has compared long enough after it was sent, or has started again and compared since.
 func TestMissed(t *testing.T) {
-	var c Comparisons
+	var c RepairTracker
 	at := func(run uint64, since time.Duration) core.NodeTime {
 		return core.NodeTime{Incarnation: run, Uptime: since}
 	}
 	key := []byte("key")
 	token := ring.TokenOf(key).Hi
-	require.False(t, c.Missed(1, at(1, 0), key))
-	c.Begun(1, at(2, 5*settled), token, token)
-	c.Begun(1, at(2, 4*settled), 0, whole) // they may overtake each other
-	require.True(t, c.Missed(1, at(2, 4*settled), key))
-	require.False(t, c.Missed(1, at(2, 4*settled+1), key), "it is waited for")
-	require.True(t, c.Missed(1, at(1, 9*settled), key))
-	require.False(t, c.Missed(1, at(3, 0), key))
-	require.False(t, c.Missed(2, at(1, 0), key), "another node")
-	c.Begun(1, at(2, 9*settled), token+1<<(64-pieceBits), token+1<<(64-pieceBits))
-	require.False(t, c.Missed(1, at(2, 5*settled), key), "another range")
+	require.False(t, c.MayHaveMissed(1, at(1, 0), key))
+	c.RecordRepair(1, at(2, 5*settled), token, token)
+	c.RecordRepair(1, at(2, 4*settled), 0, whole) // they may overtake each other
+	require.True(t, c.MayHaveMissed(1, at(2, 4*settled), key))
+	require.False(t, c.MayHaveMissed(1, at(2, 4*settled+1), key), "it is waited for")
+	require.True(t, c.MayHaveMissed(1, at(1, 9*settled), key))
+	require.False(t, c.MayHaveMissed(1, at(3, 0), key))
+	require.False(t, c.MayHaveMissed(2, at(1, 0), key), "another node")
+	c.RecordRepair(1, at(2, 9*settled), token+1<<(64-pieceBits), token+1<<(64-pieceBits))
+	require.False(t, c.MayHaveMissed(1, at(2, 5*settled), key), "another range")
 }
 
 // held is a store whose changes wait until they may go on, or fail.
@@ -492,9 +492,9 @@ func TestNext(t *testing.T) {
 			first := uint32(rng.IntN(1 << slotBits))
 			last := min(first+uint32(rng.IntN(1<<rng.IntN(17))), 1<<slotBits-1)
 			remove := rng.IntN(3) == 0
-			s := Slots{uint64(first) << (64 - slotBits), SlotAt(uint64(last) << (64 - slotBits)).Last}
+			s := TokenRange{uint64(first) << (64 - slotBits), slotRange(uint64(last) << (64 - slotBits)).Last}
 			if remove {
-				d.Begin(s)
+				d.BeginRepair(s)
 			} else {
 				require.NoError(t, d.MarkRange(s))
 			}

@@ -19,13 +19,13 @@ const slotBits = 16
 // dirtyKey is where the slots are kept.
 var dirtyKey = []byte{byte(core.SpaceMeta), 'd', 'i', 'r', 't', 'y'}
 
-// Dirty is the slots of tokens in which replicas may differ, since a write did not reach all of them, a hint was
+// DirtySet is the slots of tokens in which replicas may differ, since a write did not reach all of them, a hint was
 // refused, or a node came back from a crash. It is kept in a node's store. All methods may be called by many
 // goroutines at once.
 //
 // The slot of a key that was marked is dirty until a comparison of it that was begun some time after that: what was on its way to a node
 // may come behind one that begins at once.
-type Dirty struct {
+type DirtySet struct {
 	store core.Store
 	now   func() time.Time
 
@@ -35,17 +35,17 @@ type Dirty struct {
 	slots    *roaring.Bitmap
 	young    [2]*roaring.Bitmap // marked since aged, and before that; a comparison leaves them
 	aged     time.Time
-	compared []Slots // that are being compared now; each is as dirty as if it were in slots
-	changes  int     // how often slots were changed
-	saved    int     // how many of the changes are stored
+	compared []TokenRange // that are being compared now; each is as dirty as if it were in slots
+	changes  int          // how often slots were changed
+	saved    int          // how many of the changes are stored
 }
 
 // OpenDirty reads what the store of a node says may differ. now is a clock; nil: the real one.
-func OpenDirty(store core.Store, now func() time.Time) (*Dirty, error) {
+func OpenDirty(store core.Store, now func() time.Time) (*DirtySet, error) {
 	if now == nil {
 		now = time.Now
 	}
-	d := &Dirty{store: store, now: now, slots: roaring.New(), young: [2]*roaring.Bitmap{roaring.New(), roaring.New()}, aged: now()}
+	d := &DirtySet{store: store, now: now, slots: roaring.New(), young: [2]*roaring.Bitmap{roaring.New(), roaring.New()}, aged: now()}
 	b, err := store.Get(dirtyKey)
 	if errors.Is(err, core.ErrNotFound) {
 		return d, nil
@@ -63,7 +63,7 @@ func OpenDirty(store core.Store, now func() time.Time) (*Dirty, error) {
 }
 
 // Mark notes that the replicas of a token, its top half, may differ. It is durable within a second.
-func (d *Dirty) Mark(token uint64) error {
+func (d *DirtySet) Mark(token uint64) error {
 	return d.change(func() bool {
 		d.age()
 		return d.young[0].CheckedAdd(slotOf(token))
@@ -71,10 +71,10 @@ func (d *Dirty) Mark(token uint64) error {
 }
 
 // MarkAll notes that anything may differ: the node came back from a crash.
-func (d *Dirty) MarkAll() error { return d.MarkRange(Slots{0, 1<<64 - 1}) }
+func (d *DirtySet) MarkAll() error { return d.MarkRange(TokenRange{0, 1<<64 - 1}) }
 
 // age has the next comparison of what was marked long enough ago be the last one. d.mu is held.
-func (d *Dirty) age() {
+func (d *DirtySet) age() {
 	if now := d.now(); now.Sub(d.aged) >= settled {
 		d.slots.Or(d.young[1])
 		d.young = [2]*roaring.Bitmap{roaring.New(), d.young[0]}
@@ -83,7 +83,7 @@ func (d *Dirty) age() {
 }
 
 // MarkRange notes that replicas may differ anywhere in slots. Nothing is on its way to a node there that this one has sent.
-func (d *Dirty) MarkRange(list ...Slots) error {
+func (d *DirtySet) MarkRange(list ...TokenRange) error {
 	return d.change(func() bool {
 		for _, s := range list {
 			add(d.slots, s)
@@ -92,9 +92,9 @@ func (d *Dirty) MarkRange(list ...Slots) error {
 	})
 }
 
-// Begin says that slots are about to be compared: Next leaves them out, but for those of keys that were marked lately, or are from now on. They
+// BeginRepair says that slots are about to be compared: Next leaves them out, but for those of keys that were marked lately, or are from now on. They
 // stay dirty until End, and so they are after a crash.
-func (d *Dirty) Begin(s Slots) {
+func (d *DirtySet) BeginRepair(s TokenRange) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.age()
@@ -102,9 +102,9 @@ func (d *Dirty) Begin(s Slots) {
 	d.compared = append(d.compared, s)
 }
 
-// End says that comparisons that were begun have ended, and whether all nodes that hold these slots hold the same now. Else they
+// EndRepair says that comparisons that were begun have ended, and whether all nodes that hold these slots hold the same now. Else they
 // may differ still.
-func (d *Dirty) End(same bool, list ...Slots) error {
+func (d *DirtySet) EndRepair(same bool, list ...TokenRange) error {
 	return d.change(func() bool {
 		for _, s := range list {
 			i := slices.Index(d.compared, s)
@@ -118,7 +118,7 @@ func (d *Dirty) End(same bool, list ...Slots) error {
 }
 
 // all are the dirty slots, with those that are being compared. d.mu is held.
-func (d *Dirty) all() *roaring.Bitmap {
+func (d *DirtySet) all() *roaring.Bitmap {
 	all := d.due()
 	if len(d.compared) == 0 {
 		return all
@@ -131,17 +131,19 @@ func (d *Dirty) all() *roaring.Bitmap {
 }
 
 // due are those that are to be compared. d.mu is held.
-func (d *Dirty) due() *roaring.Bitmap {
+func (d *DirtySet) due() *roaring.Bitmap {
 	if d.young[0].IsEmpty() && d.young[1].IsEmpty() {
 		return d.slots
 	}
 	return roaring.FastOr(d.slots, d.young[0], d.young[1])
 }
 
-func add(b *roaring.Bitmap, s Slots) { b.AddRange(uint64(slotOf(s.First)), uint64(slotOf(s.Last))+1) }
+func add(b *roaring.Bitmap, s TokenRange) {
+	b.AddRange(uint64(slotOf(s.First)), uint64(slotOf(s.Last))+1)
+}
 
 // change makes a change of the slots, which do reports, and returns when it is stored: with all that came before it is.
-func (d *Dirty) change(do func() bool) error {
+func (d *DirtySet) change(do func() bool) error {
 	d.mu.Lock()
 	if do() {
 		d.changes++
@@ -157,7 +159,7 @@ func (d *Dirty) change(do func() bool) error {
 }
 
 // save writes the slots unless the first changes of them are stored. d.saves is held.
-func (d *Dirty) save(first int) error {
+func (d *DirtySet) save(first int) error {
 	d.mu.Lock()
 	if d.saved >= first { // with those of another, who waited less
 		d.mu.Unlock()
@@ -180,25 +182,25 @@ func (d *Dirty) save(first int) error {
 	return nil
 }
 
-// Slots are the tokens, by their top halves, from First to Last, both included, of one slot or several.
-type Slots struct{ First, Last uint64 }
+// TokenRange are the tokens, by their top halves, from First to Last, both included, of one slot or several.
+type TokenRange struct{ First, Last uint64 }
 
-// SlotAt is the slot that token lies in.
-func SlotAt(token uint64) Slots {
+// slotRange is the slot that token lies in.
+func slotRange(token uint64) TokenRange {
 	first := token &^ (1<<(64-slotBits) - 1)
-	return Slots{first, first | (1<<(64-slotBits) - 1)}
+	return TokenRange{first, first | (1<<(64-slotBits) - 1)}
 }
 
 // Next returns the first dirty slots at or behind token that lie side by side and are to be compared; ok is false where
 // there are none.
-func (d *Dirty) Next(token uint64) (s Slots, ok bool) {
+func (d *DirtySet) Next(token uint64) (s TokenRange, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	due := d.due()
 	it := due.Iterator()
 	it.AdvanceIfNeeded(slotOf(token))
 	if !it.HasNext() {
-		return Slots{}, false
+		return TokenRange{}, false
 	}
 	first := it.Next()
 	before := due.Rank(first)
@@ -206,11 +208,11 @@ func (d *Dirty) Next(token uint64) (s Slots, ok bool) {
 		return due.Rank(first+uint32(n))-before < uint64(n)
 	})
 	last := first + uint32(gap) - 1
-	return Slots{uint64(first) << (64 - slotBits), SlotAt(uint64(last) << (64 - slotBits)).Last}, true
+	return TokenRange{uint64(first) << (64 - slotBits), slotRange(uint64(last) << (64 - slotBits)).Last}, true
 }
 
 // Count is how many slots are dirty, of 65,536.
-func (d *Dirty) Count() int {
+func (d *DirtySet) Count() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return int(d.all().GetCardinality())

@@ -35,35 +35,35 @@ const (
 // Options of an exchange. The zero value knows no limits, and what nodes get is durable before the next is sent.
 type Options struct {
 	Sync core.Sync // of what nodes get
-	// Pace is called before so many bytes of keys and values are sent to a node, and may wait; its error ends the
+	// Throttle is called before so many bytes of keys and values are sent to a node, and may wait; its error ends the
 	// exchange. It may be called by several goroutines at once, as Sent. nil: nothing waits.
-	Pace func(ctx context.Context, bytes int) error
-	// Sent hears what a node got. nil: nobody listens.
-	Sent func(node uint64, bytes int)
+	Throttle func(ctx context.Context, bytes int) error
+	// OnSend hears what a node got. nil: nobody listens.
+	OnSend func(node uint64, bytes int)
 	// Written: clients write to all of these nodes meanwhile. Few keys are listed at a time then, so that few are sent that have come by themselves.
-	Written bool
+	ConcurrentWrites bool
 	// Serial has one request made at a time, always in the same order: for simulations.
 	Serial bool
 }
 
 // Report is what an exchange did.
 type Report struct {
-	HeldKeys  int   // by the first node when it began
-	HeldBytes int64 // of these, keys and values
-	Compared  int   // parts
-	Listed    int   // keys
-	Sent      int   // records, each to a node that lacked something of it
-	Bytes     int64 // of these, keys and values
+	InitialKeys  int   // by the first node when it began
+	InitialBytes int64 // of these, keys and values
+	Compared     int   // parts
+	Listed       int   // keys
+	Sent         int   // records, each to a node that lacked something of it
+	Bytes        int64 // of these, keys and values
 }
 
 // Exchange makes nodes, which hold a range of tokens, hold the same of it. first and last are top halves of
 // tokens, both included. All nodes must answer; else it ends with an error, and what was sent stands.
 func Exchange(ctx context.Context, t core.Transport, nodes []uint64, first, last uint64, o Options) (Report, error) {
-	if o.Pace == nil {
-		o.Pace = func(context.Context, int) error { return nil }
+	if o.Throttle == nil {
+		o.Throttle = func(context.Context, int) error { return nil }
 	}
-	if o.Sent == nil {
-		o.Sent = func(uint64, int) {}
+	if o.OnSend == nil {
+		o.OnSend = func(uint64, int) {}
 	}
 	x := &exchange{t: t, nodes: nodes, opts: o}
 	err := x.compare(ctx, first, last)
@@ -93,8 +93,8 @@ func (x *exchange) compare(ctx context.Context, first, last uint64) error {
 	}
 	if x.report.Compared == 0 {
 		for _, part := range all[0] {
-			x.report.HeldKeys += part.Keys
-			x.report.HeldBytes += part.Bytes
+			x.report.InitialKeys += part.Keys
+			x.report.InitialBytes += part.Bytes
 		}
 	}
 	var differ []differing
@@ -106,7 +106,7 @@ func (x *exchange) compare(ctx context.Context, first, last uint64) error {
 		}
 		total = max(total, held)
 	}
-	together := total <= leafKeys || !x.opts.Written
+	together := total <= leafKeys || !x.opts.ConcurrentWrites
 	for p, part := range all[0] {
 		x.report.Compared++
 		keys, same := 0, true
@@ -248,14 +248,14 @@ func (x *exchange) merge(ctx context.Context, key []byte, dots [][]vclock.Dot) e
 		if slices.Equal(dots[i], vclock.Dots(all)) {
 			return nil
 		}
-		err := x.opts.Pace(ctx, bytes)
+		err := x.opts.Throttle(ctx, bytes)
 		if err == nil {
 			err = x.t.Merge(ctx, node, &core.MergeRequest{Key: key, Record: all, Sync: x.opts.Sync})
 		}
 		if err != nil {
 			return err
 		}
-		x.opts.Sent(node, bytes)
+		x.opts.OnSend(node, bytes)
 		x.mu.Lock()
 		defer x.mu.Unlock()
 		x.report.Sent++

@@ -12,10 +12,10 @@ import (
 // comes later is noted by whom it comes to.
 const settled = time.Second
 
-// Comparisons are the last ones that each node has made of what this one holds. A node that has not heard what became of a write notes that
+// RepairTracker are the last ones that each node has made of what this one holds. A node that has not heard what became of a write notes that
 // replicas may differ, and compares them: it does not see what is carried out here only after that. Then this node has to note it,
 // since nobody else will. The zero value is ready for use, by many goroutines at once.
-type Comparisons struct {
+type RepairTracker struct {
 	mu   sync.Mutex // guards last
 	last map[uint64]*compared
 }
@@ -32,8 +32,8 @@ const pieceBits = 8
 
 func pieceOf(token uint64) int { return int(token >> (64 - pieceBits)) }
 
-// Begun takes that a node asks what this one holds of a range of tokens, by their top halves, to compare it.
-func (c *Comparisons) Begun(by uint64, sent core.NodeTime, first, last uint64) {
+// RecordRepair takes that a node asks what this one holds of a range of tokens, by their top halves, to compare it.
+func (c *RepairTracker) RecordRepair(by uint64, sent core.NodeTime, first, last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.last == nil {
@@ -57,8 +57,8 @@ func later(a, b core.NodeTime) core.NodeTime {
 	return a
 }
 
-// Missed reports whether a node may have compared a key without a write that it had sent and that is done now.
-func (c *Comparisons) Missed(by uint64, sent core.NodeTime, key []byte) bool {
+// MayHaveMissed reports whether a node may have compared a key without a write that it had sent and that is done now.
+func (c *RepairTracker) MayHaveMissed(by uint64, sent core.NodeTime, key []byte) bool {
 	sent.Uptime += settled
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -40,7 +40,7 @@ func (c *cutter) receive() {
 	for {
 		select {
 		case p := <-c.NetTransport.PacketCh():
-			if c.faults.From(c.nameOf(p.From.String(), "")) {
+			if c.faults.DropsFrom(c.nameOf(p.From.String(), "")) {
 				continue
 			}
 			select {
@@ -76,7 +76,7 @@ func (c *cutter) nameOf(addr, name string) string {
 }
 
 func (c *cutter) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
-	if c.faults.To(c.nameOf(to.Addr, to.Name)) {
+	if c.faults.DropsTo(c.nameOf(to.Addr, to.Name)) {
 		return time.Now(), nil // lost on its way
 	}
 	return c.NetTransport.WriteToAddress(b, to)
@@ -87,7 +87,7 @@ func (c *cutter) WriteTo(b []byte, addr string) (time.Time, error) {
 }
 
 func (c *cutter) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if name := c.nameOf(to.Addr, to.Name); c.faults.To(name) || c.faults.From(name) {
+	if name := c.nameOf(to.Addr, to.Name); c.faults.DropsTo(name) || c.faults.DropsFrom(name) {
 		return nil, errors.New("the link is cut")
 	}
 	return c.NetTransport.DialAddressTimeout(to, timeout)

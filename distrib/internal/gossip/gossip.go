@@ -37,8 +37,8 @@ import (
 // Faults says which links are cut, for tests: To those to which nothing goes, From those from which nothing is
 // taken.
 type Faults interface {
-	To(name string) bool
-	From(name string) bool
+	DropsTo(name string) bool
+	DropsFrom(name string) bool
 }
 
 // Options of a node's gossip. ClusterID, Node, Name and Bind are required.

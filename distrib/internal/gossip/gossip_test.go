@@ -34,13 +34,13 @@ type cuts struct {
 	to, from map[string]bool
 }
 
-func (c *cuts) To(name string) bool {
+func (c *cuts) DropsTo(name string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.to[name]
 }
 
-func (c *cuts) From(name string) bool {
+func (c *cuts) DropsFrom(name string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.from[name]

@@ -283,7 +283,7 @@ func (f *faulty) try(s check.Step, o register.Operation, tries int, then func(*t
 				case fate.err != nil || fate.Verdict == register.HistoryExpired:
 					f.note(s, r)
 				case fate.Verdict == register.AlreadyApplied:
-					s.Return, s.Blind = int64(f.now), true
+					s.Return, s.FoundUnknown = int64(f.now), true
 					f.steps = append(f.steps, s)
 				default:
 					s.Return, s.Outcome = int64(f.now), check.Failed
@@ -310,9 +310,9 @@ func (f *faulty) note(s check.Step, r *told) {
 	case coordinator.Unknown:
 		s.Outcome = check.Unknown
 	default:
-		s.Mismatch, s.Blind = r.Verdict == register.Mismatch, r.Verdict == register.AlreadyApplied
+		s.Mismatch, s.FoundUnknown = r.Verdict == register.Mismatch, r.Verdict == register.AlreadyApplied
 		for _, v := range r.Record {
-			if !s.Blind {
+			if !s.FoundUnknown {
 				s.Found = append(s.Found, v.Op)
 			}
 		}

@@ -25,17 +25,17 @@ const (
 
 // Change is what an operator asks for.
 type Change struct {
-	Kind   Kind
-	Node   string
-	By     string
-	Weight float64
+	Kind        Kind
+	Node        string
+	Replacement string
+	Weight      float64
 }
 
 // String is the change in words.
 func (c Change) String() string {
 	switch c.Kind {
 	case Replace:
-		return fmt.Sprintf("replace %s by %s", c.Node, c.By)
+		return fmt.Sprintf("replace %s by %s", c.Node, c.Replacement)
 	case Weight:
 		return fmt.Sprintf("weight of %s %g", c.Node, c.Weight)
 	}
@@ -47,7 +47,7 @@ func (c Change) encode() string {
 	fields := []string{string(c.Kind), url.QueryEscape(c.Node)}
 	switch c.Kind {
 	case Replace:
-		fields = append(fields, url.QueryEscape(c.By))
+		fields = append(fields, url.QueryEscape(c.Replacement))
 	case Weight:
 		fields = append(fields, strconv.FormatFloat(c.Weight, 'g', -1, 64))
 	}
@@ -68,7 +68,7 @@ func decodeChange(s string) (c Change, err error) {
 	case len(fields) == 2 && (c.Kind == Join || c.Kind == Leave):
 		return c, nil
 	case len(fields) == 3 && c.Kind == Replace:
-		if c.By, err = url.QueryUnescape(fields[2]); err == nil {
+		if c.Replacement, err = url.QueryUnescape(fields[2]); err == nil {
 			return c, nil
 		}
 	case len(fields) == 3 && c.Kind == Weight:
@@ -99,7 +99,7 @@ func membersAfter(t *core.Topology, changes []Change, down func(node uint64) boo
 			}
 			next = slices.Delete(next, i, i+1)
 			if c.Kind == Replace {
-				next, err = join(t, next, c.By)
+				next, err = join(t, next, c.Replacement)
 			}
 		case Weight:
 			switch {

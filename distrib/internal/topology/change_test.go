@@ -119,7 +119,7 @@ func TestLeaveDead(t *testing.T) {
 		c.settled()
 		for _, n := range c.nodes {
 			for _, k := range n.hints.Backlogs() {
-				_, err := n.hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error { return n.mover.Deliver(t.Context(), k.Target, key, r) })
+				_, err := n.hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error { return n.mover.DeliverHint(t.Context(), k.Target, key, r) })
 				require.NoError(t, err)
 			}
 		}
@@ -305,7 +305,7 @@ func (l *load) client(seed, client uint64) {
 		l.mu.Unlock()
 		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)}, quorum.WriteOptions{Context: contexts[string(key)]})
 		cancel()
-		if err != nil && !n.dead() && !(errors.Is(err, core.ErrRefused) && n.mover.Keeps() != nil) {
+		if err != nil && !n.dead() && !(errors.Is(err, core.ErrRefused) && n.mover.CanAcceptWrites() != nil) {
 			l.t.Errorf("put %s at node %d in stage %v: %v", key, n.id, l.topology().Change, err)
 		}
 		l.mu.Lock()

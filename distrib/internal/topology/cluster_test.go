@@ -100,8 +100,8 @@ type node struct {
 	store   *storetest.Mem
 	own     *replica.Replica
 	hints   *hint.Hints
-	differ  *antientropy.Dirty
-	mover   *Mover
+	differ  *antientropy.DirtySet
+	mover   *Rebalancer
 	co      *quorum.Coordinator
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -142,20 +142,20 @@ func (c *cluster) start(id uint64, store *storetest.Mem) {
 	require.NoError(c.t, err)
 	n.differ, err = antientropy.OpenDirty(store, nil)
 	require.NoError(c.t, err)
-	n.mover, err = New(Options{Self: id, Store: store, Replica: n.own, Hints: n.hints, Dirty: n.differ, Meta: c.meta, Transport: n, Liveness: c.liveness, Ask: n.ask, Raise: n.raise, Whole: n.whole, MayLeave: n.mayLeave})
+	n.mover, err = New(Options{Self: id, Store: store, Replica: n.own, Hints: n.hints, Dirty: n.differ, Meta: c.meta, Transport: n, Liveness: c.liveness, QueryStage: n.ask, PersistEpoch: n.raise, Rebuilt: n.whole, CanLeave: n.mayLeave})
 	require.NoError(c.t, err)
 	t, _, err := c.meta.Load(c.t.Context())
 	require.NoError(c.t, err)
 	require.NoError(c.t, n.mover.Adopt(t))
 	rt := coordinator.NewRuntime(coordinator.Options{
-		Self: id, View: n.mover.View, CanServe: n.mover.Serves, Transport: n, Liveness: c.liveness,
+		Self: id, View: n.mover.View, CanServe: n.mover.CanServe, Transport: n, Liveness: c.liveness,
 		MarkDirty: func(key []byte) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.dirty[string(key)] = true
 		},
 	})
-	n.co = quorum.New(rt, quorum.Options{CanAcceptWrites: n.mover.Keeps})
+	n.co = quorum.New(rt, quorum.Options{CanAcceptWrites: n.mover.CanAcceptWrites})
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
 	n.running.Go(func() { n.mover.Run(ctx) })
@@ -174,7 +174,7 @@ func (c *cluster) start(id uint64, store *storetest.Mem) {
 // compare has those who own what may differ hold the same.
 func (n *node) compare(ctx context.Context) {
 	for s, ok := n.differ.Next(0); ok && ctx.Err() == nil && !n.quiet(); s, ok = n.differ.Next(s.Last + 1) {
-		n.differ.Begin(s)
+		n.differ.BeginRepair(s)
 		same := true
 		for _, o := range n.mover.views.current.Load().view.ReadRing().Segments() {
 			if first, last := max(s.First, o.First.Hi), min(s.Last, o.Last.Hi); first <= last {
@@ -182,7 +182,7 @@ func (n *node) compare(ctx context.Context) {
 				same = same && err == nil
 			}
 		}
-		if err := n.differ.End(same, s); err != nil || s.Last == math.MaxUint64 {
+		if err := n.differ.EndRepair(same, s); err != nil || s.Last == math.MaxUint64 {
 			return
 		}
 	}
@@ -193,7 +193,7 @@ func (n *node) drain(ctx context.Context) {
 	for ctx.Err() == nil {
 		for _, k := range n.hints.Backlogs() {
 			if n.liveness(k.Target) != core.Down && !n.quiet() {
-				_, _ = n.hints.Drain(ctx, k.Target, func(key []byte, r core.Record) error { return n.mover.Deliver(ctx, k.Target, key, r) })
+				_, _ = n.hints.Drain(ctx, k.Target, func(key []byte, r core.Record) error { return n.mover.DeliverHint(ctx, k.Target, key, r) })
 			}
 		}
 		n.compare(ctx)
@@ -341,7 +341,7 @@ func (n *node) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 		return nil, err
 	}
 	if r.HintFor != 0 {
-		if err := at.mover.Keeps(); err != nil {
+		if err := at.mover.CanAcceptWrites(); err != nil {
 			return nil, answered(err)
 		}
 		reply, err := at.hints.Put(r)
@@ -357,7 +357,7 @@ func (n *node) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error
 		return err
 	}
 	if r.HintFor != 0 {
-		if err := at.mover.Keeps(); err != nil {
+		if err := at.mover.CanAcceptWrites(); err != nil {
 			return answered(err)
 		}
 		return answered(at.hints.Merge(r))

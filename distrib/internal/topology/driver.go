@@ -15,7 +15,7 @@ import (
 const askTimeout = 2 * time.Second
 
 // drive brings changes that this node owns, or whose owner is gone, from stage to stage, until ctx ends.
-func (m *Mover) drive(ctx context.Context) {
+func (m *Rebalancer) drive(ctx context.Context) {
 	trouble := "" // said once
 	for ctx.Err() == nil {
 		t := m.topology()
@@ -26,7 +26,7 @@ func (m *Mover) drive(ctx context.Context) {
 			}
 			continue
 		}
-		err := m.Drive(ctx)
+		err := m.DriveChange(ctx)
 		switch {
 		case err == nil:
 			trouble = ""
@@ -42,23 +42,23 @@ func (m *Mover) drive(ctx context.Context) {
 }
 
 // owns reports whether this node has to drive the change of t.
-func (m *Mover) owns(t *core.Topology) bool {
+func (m *Rebalancer) owns(t *core.Topology) bool {
 	list := participants(t)
 	return in(list, m.opts.Self) && (t.Change.Driver == m.opts.Self || !in(list, t.Change.Driver) || m.liveness(t.Change.Driver) == core.Down)
 }
 
-func (m *Mover) liveness(node uint64) core.Liveness {
+func (m *Rebalancer) liveness(node uint64) core.Liveness {
 	if node == m.opts.Self {
 		return core.Up
 	}
 	return m.opts.Liveness(node)
 }
 
-func (m *Mover) down(node uint64) bool { return m.liveness(node) == core.Down }
+func (m *Rebalancer) down(node uint64) bool { return m.liveness(node) == core.Down }
 
-// Drive takes the change under way one step on, if it may go on and this node has to drive it. Run does so again and again. Of several
+// DriveChange takes the change under way one step on, if it may go on and this node has to drive it. Run does so again and again. Of several
 // that try the compare-and-set lets one.
-func (m *Mover) Drive(ctx context.Context) error {
+func (m *Rebalancer) DriveChange(ctx context.Context) error {
 	if t := m.topology(); t == nil || t.Change == nil || !m.owns(t) {
 		return nil
 	}
@@ -73,7 +73,7 @@ func (m *Mover) Drive(ctx context.Context) error {
 	if t.Change.Driver != m.opts.Self {
 		m.opts.Logger.Info("takes over a change of owners", "change", t.Change.ID, "from", nameOf(t, t.Change.Driver))
 		next = takenOver(t, m.opts.Self)
-	} else if next, _ = Step(t, m.reports(ctx, t)); next == nil {
+	} else if next, _ = stepChange(t, m.reports(ctx, t)); next == nil {
 		return m.learn(t)
 	}
 	_, err = m.opts.Meta.Update(ctx, next, revision)
@@ -92,7 +92,7 @@ func (m *Mover) Drive(ctx context.Context) error {
 }
 
 // learn adopts what the metadata store has.
-func (m *Mover) learn(t *core.Topology) error {
+func (m *Rebalancer) learn(t *core.Topology) error {
 	if t == nil {
 		return nil
 	}
@@ -100,11 +100,11 @@ func (m *Mover) learn(t *core.Topology) error {
 }
 
 // reports asks all participants how far they are.
-func (m *Mover) reports(ctx context.Context, t *core.Topology) map[uint64]Report {
+func (m *Rebalancer) reports(ctx context.Context, t *core.Topology) map[uint64]nodeReport {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var mu sync.Mutex // guards reports
-	reports := map[uint64]Report{}
+	reports := map[uint64]nodeReport{}
 	g, ctx := m.group(ctx, -1)
 	for _, p := range participants(t) {
 		g.Go(func() error {
@@ -120,48 +120,48 @@ func (m *Mover) reports(ctx context.Context, t *core.Topology) map[uint64]Report
 }
 
 // ask returns how far a node is, or why it does not say.
-func (m *Mover) ask(ctx context.Context, t *core.Topology, p core.Member) Report {
+func (m *Rebalancer) ask(ctx context.Context, t *core.Topology, p core.Member) nodeReport {
 	if p.ID == m.opts.Self {
-		return m.Report()
+		return m.report()
 	}
-	a, err := m.opts.Ask(ctx, p, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch})
+	a, err := m.opts.QueryStage(ctx, p, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch})
 	if err != nil && m.down(p.ID) {
-		return Report{Trouble: "it is down"}
+		return nodeReport{Problem: "it is down"}
 	}
 	if err != nil {
-		return Report{Trouble: fmt.Sprintf("it does not answer: %v", err)}
+		return nodeReport{Problem: fmt.Sprintf("it does not answer: %v", err)}
 	}
-	return Report{
-		Epoch: a.Epoch, Oldest: a.OldestEpoch, Change: a.Change, Stage: core.Stage(a.Stage), Done: a.Done,
-		Ranges: int(a.Ranges), Of: int(a.TotalRanges), Keys: int(a.Keys), Bytes: int64(a.Bytes), Trouble: a.Problem,
+	return nodeReport{
+		Epoch: a.Epoch, OldestEpoch: a.OldestEpoch, Change: a.Change, Stage: core.Stage(a.Stage), Done: a.Done,
+		Ranges: int(a.Ranges), TotalRanges: int(a.TotalRanges), Keys: int(a.Keys), Bytes: int64(a.Bytes), Problem: a.Problem,
 	}
 }
 
-// Report says how far this node is.
-func (m *Mover) Report() Report {
+// report says how far this node is.
+func (m *Rebalancer) report() nodeReport {
 	t := m.topology()
 	if t == nil {
-		return Report{Trouble: "it knows no topology yet"}
+		return nodeReport{Problem: "it knows no topology yet"}
 	}
 	m.mu.Lock()
-	r := Report{Epoch: t.Epoch, Trouble: m.trouble}
+	r := nodeReport{Epoch: t.Epoch, Problem: m.trouble}
 	if t.Change != nil && t.Change.ID == m.at.Change {
 		r.Change, r.Stage, r.Done, r.Keys, r.Bytes = m.at.Change, m.at.Stage, m.at.Done, m.at.Moved.Keys, m.at.Moved.Bytes
-		r.Ranges, r.Of = m.at.count(len(m.part)), len(m.part)
+		r.Ranges, r.TotalRanges = m.at.count(len(m.part)), len(m.part)
 	}
-	if Reaps(t) {
+	if IsReaping(t) {
 		m.reaper.report(&r, t.Reaping.Stage)
 	}
 	m.mu.Unlock()
-	r.Oldest = m.views.oldest()
+	r.OldestEpoch = m.views.oldest()
 	return r
 }
 
 // Stage answers another node's question, as api.MembershipServer says.
-func (m *Mover) Stage(context.Context, *api.StageRequest) (*api.StageResponse, error) {
-	r := m.Report()
+func (m *Rebalancer) Stage(context.Context, *api.StageRequest) (*api.StageResponse, error) {
+	r := m.report()
 	return &api.StageResponse{
-		Epoch: r.Epoch, OldestEpoch: r.Oldest, Change: r.Change, Stage: string(r.Stage), Done: r.Done,
-		Ranges: uint64(r.Ranges), TotalRanges: uint64(r.Of), Keys: uint64(r.Keys), Bytes: uint64(r.Bytes), Problem: r.Trouble,
+		Epoch: r.Epoch, OldestEpoch: r.OldestEpoch, Change: r.Change, Stage: string(r.Stage), Done: r.Done,
+		Ranges: uint64(r.Ranges), TotalRanges: uint64(r.TotalRanges), Keys: uint64(r.Keys), Bytes: uint64(r.Bytes), Problem: r.Problem,
 	}, nil
 }

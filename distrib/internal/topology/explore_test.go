@@ -32,7 +32,7 @@ func TestExploreStages(t *testing.T) {
 		dead   uint64 // is taken for dead, and goes on all the same
 	}{
 		{"join", Change{Kind: Join, Node: "n4"}, 0},
-		{"replace the dead", Change{Kind: Replace, Node: "n1", By: "n4"}, 1},
+		{"replace the dead", Change{Kind: Replace, Node: "n1", Replacement: "n4"}, 1},
 	} {
 		t.Run(scope.name, func(t *testing.T) {
 			x := newExplorer(t, scope.change, scope.dead)
@@ -276,17 +276,17 @@ func (x *explorer) step(w world) uint8 {
 	if next, known := x.stepped[w]; known {
 		return next
 	}
-	reports := map[uint64]Report{}
+	reports := map[uint64]nodeReport{}
 	for n := uint8(1); n <= newcomer; n++ {
 		e := x.eras[w.heard[n]]
-		r := Report{Epoch: e.Epoch, Oldest: x.viewsOf(w, n).oldest()}
+		r := nodeReport{Epoch: e.Epoch, OldestEpoch: x.viewsOf(w, n).oldest()}
 		if e.Change != nil {
 			r.Change, r.Stage, r.Done = e.Change.ID, e.Change.Stage, w.done.has(n) || !e.gives(n) && !e.drops(n)
 		}
 		reports[uint64(n)] = r
 	}
 	x.stepped[w] = 0
-	if next, _ := Step(x.eras[w.meta].Topology, reports); next != nil {
+	if next, _ := stepChange(x.eras[w.meta].Topology, reports); next != nil {
 		if x.after[w.meta] == 0 {
 			x.after[w.meta] = x.addEra(next, w.meta)
 		}

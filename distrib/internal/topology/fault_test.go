@@ -121,7 +121,7 @@ func TestDeliverWhileOwnersChange(t *testing.T) {
 			}
 		}
 		record := core.Record{{Dot: c.strange(), Value: distrib.Value{Data: []byte("kept")}}}
-		require.NoError(t, c.node(1).mover.Deliver(t.Context(), lost, key, record))
+		require.NoError(t, c.node(1).mover.DeliverHint(t.Context(), lost, key, record))
 		for _, s := range view.Replicas(ring.TokenOf(key)) {
 			held, err := c.node(s.Node).own.Read(key)
 			require.NoError(t, err)
@@ -132,7 +132,7 @@ func TestDeliverWhileOwnersChange(t *testing.T) {
 		c.settled()
 		require.Len(t, c.requirePlaced(key), 1)
 		record = core.Record{{Dot: c.strange(), Value: distrib.Value{Data: []byte("kept for long")}}}
-		require.NoError(t, c.node(1).mover.Deliver(t.Context(), lost, key, record))
+		require.NoError(t, c.node(1).mover.DeliverHint(t.Context(), lost, key, record))
 		require.Len(t, c.requirePlaced(key), 2)
 	})
 }
@@ -254,7 +254,7 @@ func TestStragglers(t *testing.T) {
 		c.preload(50)
 		c.join("n4")
 		c.until(core.StageStream)
-		for !c.node(4).mover.Report().Done {
+		for !c.node(4).mover.report().Done {
 			time.Sleep(time.Millisecond)
 		}
 		view, release := c.node(1).mover.View()
@@ -320,7 +320,7 @@ func TestDeliveredIsDurable(t *testing.T) {
 		c := newCluster(t, 1, 3)
 		defer c.stop()
 		record := core.Record{{Dot: c.strange(), Value: distrib.Value{Data: []byte("kept")}}}
-		require.NoError(t, c.node(1).mover.Deliver(t.Context(), 2, keyOf(0), record))
+		require.NoError(t, c.node(1).mover.DeliverHint(t.Context(), 2, keyOf(0), record))
 		c.kill(2)
 		c.restart(2, 0)
 		held, err := c.node(2).own.Read(keyOf(0))

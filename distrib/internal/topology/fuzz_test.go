@@ -30,7 +30,7 @@ func FuzzPlan(f *testing.F) {
 			return
 		}
 		_, _ = ViewOf(&top)
-		p, err := Recall(&top, id, func(node uint64) bool { return node == 7 })
+		p, err := planFromID(&top, id, func(node uint64) bool { return node == 7 })
 		if err != nil {
 			return
 		}

@@ -7,8 +7,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// Founded is the topology of a new cluster of one node.
-func Founded(cluster string, secret []byte, replicas int, metadata []string, m core.Member) *core.Topology {
+// Bootstrap is the topology of a new cluster of one node.
+func Bootstrap(cluster string, secret []byte, replicas int, metadata []string, m core.Member) *core.Topology {
 	m.ID = 1
 	return &core.Topology{
 		ClusterID: cluster, Secret: secret, Epoch: 1, Replicas: replicas, VNodes: ring.DefaultVNodes, NextID: 2,
@@ -16,9 +16,9 @@ func Founded(cluster string, secret []byte, replicas int, metadata []string, m c
 	}
 }
 
-// Joined is t with a new node. As long as there are fewer than N members it becomes one at once: it holds what all
+// AddNode is t with a new node. As long as there are fewer than N members it becomes one at once: it holds what all
 // others hold, and no key moves. Else it waits for a plan.
-func Joined(t *core.Topology, m core.Member) *core.Topology {
+func AddNode(t *core.Topology, m core.Member) *core.Topology {
 	next := *t
 	m.ID = t.NextID
 	next.NextID++
@@ -31,8 +31,8 @@ func Joined(t *core.Topology, m core.Member) *core.Topology {
 	return &next
 }
 
-// Started is t with what a node that is in it says of itself at its start. Its number, weight and zone stay.
-func Started(t *core.Topology, m core.Member) (next *core.Topology, changed bool) {
+// RecordStart is t with what a node that is in it says of itself at its start. Its number, weight and zone stay.
+func RecordStart(t *core.Topology, m core.Member) (next *core.Topology, changed bool) {
 	n := *t
 	n.Members, n.Joining = slices.Clone(t.Members), slices.Clone(t.Joining)
 	lists := [][]core.Member{n.Members, n.Joining}

@@ -32,21 +32,21 @@ type Options struct {
 	Hints   *hint.Hints      // of Store
 	// Dirty, of Store, is what may differ: it is compared before the node leaves. When a change has taken out a dead one all is marked, and
 	// when a hint is handed over that other owners may lack, its token. nil: nobody compares.
-	Dirty     *antientropy.Dirty
+	Dirty     *antientropy.DirtySet
 	Meta      core.MetaStore
 	Transport core.Transport
 	// Liveness is this node's opinion of others.
 	Liveness func(node uint64) core.Liveness
-	// Ask asks another node's Stage.
-	Ask func(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error)
-	// Raise notes an epoch, durably, before the node tells anybody that it has it: behind a restart it must take no requests of
+	// QueryStage asks another node's Stage.
+	QueryStage func(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error)
+	// PersistEpoch notes an epoch, durably, before the node tells anybody that it has it: behind a restart it must take no requests of
 	// older ones to its registers. nil: there are none.
-	Raise func(epoch uint64) error
-	// Whole says whether this node's reads count: else they must not be asked for by a switch. nil: they do.
-	Whole func() bool
-	// MayLeave says why this node cannot leave yet, such as that it still keeps ring metadata; it is asked again and again.
+	PersistEpoch func(epoch uint64) error
+	// Rebuilt says whether this node's reads count: else they must not be asked for by a switch. nil: they do.
+	Rebuilt func() bool
+	// CanLeave says why this node cannot leave yet, such as that it still keeps ring metadata; it is asked again and again.
 	// nil: it can, once it has handed over its data.
-	MayLeave func() error
+	CanLeave func() error
 	// Rate is how many bytes of keys and values a second the node is given at most; 0 is DefaultRate.
 	Rate int64
 	// Interval is how often the owner of a change asks how far it is; 0 is 250 ms.
@@ -54,15 +54,15 @@ type Options struct {
 	// ReapAfter is how long a record has been dead, by Now, before this node reaps it, and how far apart it begins rounds; 0 is DefaultReapAfter.
 	ReapAfter time.Duration
 	Now       func() time.Time // nil: time.Now
-	// Reaped hears of each record that is reaped, as replica.Reap says. nil: nobody listens.
-	Reaped func(key []byte, record core.Record)
+	// OnReap hears of each record that is reaped, as replica.Reap says. nil: nobody listens.
+	OnReap func(key []byte, record core.Record)
 	// Serial has one request made at a time, always in the same order: for simulations.
 	Serial bool
 	Logger *slog.Logger // nil: none
 }
 
-// Mover is a node's part in changes of owners, and in reaping. All methods may be called by many goroutines at once.
-type Mover struct {
+// Rebalancer is a node's part in changes of owners, and in reaping. All methods may be called by many goroutines at once.
+type Rebalancer struct {
 	opts  Options
 	views views
 	pace  *rate.Limiter
@@ -81,7 +81,7 @@ type Mover struct {
 }
 
 // New returns the mover of a node.
-func New(opts Options) (*Mover, error) {
+func New(opts Options) (*Rebalancer, error) {
 	if opts.Rate == 0 {
 		opts.Rate = DefaultRate
 	}
@@ -94,22 +94,22 @@ func New(opts Options) (*Mover, error) {
 	if opts.Now == nil {
 		opts.Now = time.Now
 	}
-	if opts.Reaped == nil {
-		opts.Reaped = func([]byte, core.Record) {}
+	if opts.OnReap == nil {
+		opts.OnReap = func([]byte, core.Record) {}
 	}
-	if opts.Raise == nil {
-		opts.Raise = func(uint64) error { return nil }
+	if opts.PersistEpoch == nil {
+		opts.PersistEpoch = func(uint64) error { return nil }
 	}
-	if opts.Whole == nil {
-		opts.Whole = func() bool { return true }
+	if opts.Rebuilt == nil {
+		opts.Rebuilt = func() bool { return true }
 	}
-	if opts.MayLeave == nil {
-		opts.MayLeave = func() error { return nil }
+	if opts.CanLeave == nil {
+		opts.CanLeave = func() error { return nil }
 	}
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
-	m := &Mover{opts: opts, wake: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
+	m := &Rebalancer{opts: opts, wake: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
 	m.started, m.stuck.Interval = opts.Now(), 10*time.Minute
 	m.pace = rate.NewLimiter(rate.Limit(opts.Rate), int(max(opts.Rate/8, 1)))
 	var err error
@@ -119,8 +119,8 @@ func New(opts Options) (*Mover, error) {
 
 // Adopt makes t, unless a newer one is known, the topology of what begins from now on, and goes on with this node's
 // part in its change.
-func (m *Mover) Adopt(t *core.Topology) error {
-	if err := m.opts.Raise(t.Epoch); err != nil {
+func (m *Rebalancer) Adopt(t *core.Topology) error {
+	if err := m.opts.PersistEpoch(t.Epoch); err != nil {
 		return err
 	}
 	newer, err := m.views.adopt(t)
@@ -138,19 +138,19 @@ func (m *Mover) Adopt(t *core.Topology) error {
 
 // View returns where keys lie for an operation that begins now; release tells that it has ended. A topology must have
 // been adopted.
-func (m *Mover) View() (v *ring.View, release func()) {
+func (m *Rebalancer) View() (v *ring.View, release func()) {
 	h := m.views.enter()
 	return h.view, h.release
 }
 
 // Admit lets a request of another node in, as transport.ServerOptions says.
-func (m *Mover) Admit(from, epoch uint64) (release func(), err error) {
+func (m *Rebalancer) Admit(from, epoch uint64) (release func(), err error) {
 	return m.views.admit(from, epoch)
 }
 
-// Serves says why this node must carry out no operations: no change waits for it, as for one that has left, is taken out as dead, or is to join
+// CanServe says why this node must carry out no operations: no change waits for it, as for one that has left, is taken out as dead, or is to join
 // later. So what it holds may be old, or where it thinks that keys lie; and what a write has left undone nobody may hear from it.
-func (m *Mover) Serves() error {
+func (m *Rebalancer) CanServe() error {
 	h := m.views.current.Load()
 	if h == nil || h.serve[m.opts.Self] {
 		return nil
@@ -165,13 +165,13 @@ func (m *Mover) Serves() error {
 	return fmt.Errorf("change %s goes on without node %s, which is to join later: %w", t.Change.ID, nameOf(t, m.opts.Self), core.ErrRefused)
 }
 
-// Oldest is the epoch of the oldest view under which something goes on, or may begin.
-func (m *Mover) Oldest() uint64 { return m.views.oldest() }
+// OldestEpoch is the epoch of the oldest view under which something goes on, or may begin.
+func (m *Rebalancer) OldestEpoch() uint64 { return m.views.oldest() }
 
-// Keeps says why this node must begin no put, and keep nothing for others: it has handed over all that, or does so, or nobody would take
+// CanAcceptWrites says why this node must begin no put, and keep nothing for others: it has handed over all that, or does so, or nobody would take
 // it from it.
-func (m *Mover) Keeps() error {
-	if err := m.Serves(); err != nil {
+func (m *Rebalancer) CanAcceptWrites() error {
+	if err := m.CanServe(); err != nil {
 		return err
 	}
 	if t := m.topology(); t != nil && t.Change != nil && t.Change.Stage == core.StageCleanUp && !in(t.Change.Next, m.opts.Self) && in(t.Members, m.opts.Self) {
@@ -181,7 +181,7 @@ func (m *Mover) Keeps() error {
 }
 
 // topology is the one adopted last; nil: there is none.
-func (m *Mover) topology() *core.Topology {
+func (m *Rebalancer) topology() *core.Topology {
 	if h := m.views.current.Load(); h != nil {
 		return h.topology
 	}
@@ -189,7 +189,7 @@ func (m *Mover) topology() *core.Topology {
 }
 
 // group is for what goes on side by side, so many at most; -1 is no limit.
-func (m *Mover) group(ctx context.Context, limit int) (*errgroup.Group, context.Context) {
+func (m *Rebalancer) group(ctx context.Context, limit int) (*errgroup.Group, context.Context) {
 	g, ctx := errgroup.WithContext(ctx)
 	if m.opts.Serial {
 		limit = 1
@@ -199,7 +199,7 @@ func (m *Mover) group(ctx context.Context, limit int) (*errgroup.Group, context.
 }
 
 // Run carries out the node's part in changes, and drives those that it owns, until ctx ends.
-func (m *Mover) Run(ctx context.Context) {
+func (m *Rebalancer) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	all.Go(func() { m.work(ctx) })
 	all.Go(func() { m.drive(ctx) })
@@ -207,12 +207,12 @@ func (m *Mover) Run(ctx context.Context) {
 	all.Wait()
 }
 
-// Deliver gives what this node keeps of a key for target to whom it belongs by now: target, or, where owners change or
+// DeliverHint gives what this node keeps of a key for target to whom it belongs by now: target, or, where owners change or
 // target is none of them, all owners. They have it on their devices then, since this node forgets it. An error says that not all do.
 //
 // Where this node was the first to store a write and its answer was lost, no other node has it, and what the coordinator noted may have been
 // compared before target had it. So that the owners may differ is noted here, once it has.
-func (m *Mover) Deliver(ctx context.Context, target uint64, key []byte, record core.Record) error {
+func (m *Rebalancer) DeliverHint(ctx context.Context, target uint64, key []byte, record core.Record) error {
 	h := m.views.enter()
 	if h == nil {
 		return errors.New("no topology is known yet")
@@ -246,20 +246,20 @@ func (m *Mover) Deliver(ctx context.Context, target uint64, key []byte, record c
 }
 
 // stoodIn reports whether this node, which is none of the owners, was the first to store something of a record.
-func (m *Mover) stoodIn(owners []ring.Replica, record core.Record) bool {
+func (m *Rebalancer) stoodIn(owners []ring.Replica, record core.Record) bool {
 	return !slices.ContainsFunc(owners, func(s ring.Replica) bool { return s.Node == m.opts.Self }) &&
 		slices.ContainsFunc(record, func(s distrib.Sibling) bool { return s.Dot.Node == m.opts.Self })
 }
 
 // giveAway hands over all that this node keeps for others, and waits until what it knows to differ was compared: once nothing goes on
 // here that may add to either.
-func (m *Mover) giveAway(ctx context.Context, since uint64) error {
+func (m *Rebalancer) giveAway(ctx context.Context, since uint64) error {
 	if oldest := m.views.oldest(); oldest < since {
 		return fmt.Errorf("operations of epoch %d go on", oldest)
 	}
 	for _, k := range m.opts.Hints.Backlogs() {
 		_, err := m.opts.Hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error {
-			return m.Deliver(ctx, k.Target, key, record)
+			return m.DeliverHint(ctx, k.Target, key, record)
 		})
 		if err != nil {
 			return err
@@ -272,7 +272,7 @@ func (m *Mover) giveAway(ctx context.Context, since uint64) error {
 }
 
 // wait gives so many bytes their turn.
-func (m *Mover) wait(ctx context.Context, bytes int) error {
+func (m *Rebalancer) wait(ctx context.Context, bytes int) error {
 	for bytes > 0 {
 		n := min(bytes, m.pace.Burst())
 		if err := m.pace.WaitN(ctx, n); err != nil {

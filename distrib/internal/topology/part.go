@@ -39,7 +39,7 @@ func pieces(t *core.Topology, self uint64) (list []piece, err error) {
 	}
 	for _, g := range all {
 		if g.To == self {
-			for _, p := range Pieces(g.Range) {
+			for _, p := range splitAtWrap(g.Range) {
 				list = append(list, piece{p[0], p[1], g.From})
 			}
 		}
@@ -56,7 +56,7 @@ func partOf(t *core.Topology) string {
 }
 
 // work carries out the node's part in one stage after the other, until ctx ends.
-func (m *Mover) work(ctx context.Context) {
+func (m *Rebalancer) work(ctx context.Context) {
 	last, stop := "", func() {}
 	defer func() { stop() }()
 	for {
@@ -74,21 +74,21 @@ func (m *Mover) work(ctx context.Context) {
 	}
 }
 
-// Part names what this node has to do now.
-func (m *Mover) Part() string { return partOf(m.topology()) }
+// TaskID names what this node has to do now.
+func (m *Rebalancer) TaskID() string { return partOf(m.topology()) }
 
-// CarryOut does that, going on where it was. It is to be called again after an error, and ended and called again when Part has
+// RunTask does that, going on where it was. It is to be called again after an error, and ended and called again when Part has
 // changed: Run does so.
-func (m *Mover) CarryOut(ctx context.Context) error { return m.try(ctx, m.topology()) }
+func (m *Rebalancer) RunTask(ctx context.Context) error { return m.try(ctx, m.topology()) }
 
-func (m *Mover) setTrouble(what string) {
+func (m *Rebalancer) setTrouble(what string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.trouble = what
 }
 
 // start begins the part in a stage. The function that it returns ends it, and waits for that.
-func (m *Mover) start(ctx context.Context, t *core.Topology) (stop func()) {
+func (m *Rebalancer) start(ctx context.Context, t *core.Topology) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
 	go func() {
@@ -107,10 +107,10 @@ func (m *Mover) start(ctx context.Context, t *core.Topology) (stop func()) {
 }
 
 // try does the part in a stage, and notes why it does not go on.
-func (m *Mover) try(ctx context.Context, t *core.Topology) error {
+func (m *Rebalancer) try(ctx context.Context, t *core.Topology) error {
 	err := m.carryOut(ctx, t)
 	if err != nil && ctx.Err() == nil {
-		if !Reaps(t) { // who drives that says for what it waits
+		if !IsReaping(t) { // who drives that says for what it waits
 			m.opts.Logger.Warn("change of owners waits", "part", partOf(t), "error", err)
 		}
 		m.setTrouble(err.Error())
@@ -119,12 +119,12 @@ func (m *Mover) try(ctx context.Context, t *core.Topology) error {
 }
 
 // carryOut does the part in a stage, going on where it was.
-func (m *Mover) carryOut(ctx context.Context, t *core.Topology) error {
+func (m *Rebalancer) carryOut(ctx context.Context, t *core.Topology) error {
 	if err := m.missDead(t); err != nil {
 		return err
 	}
 	if t.Change == nil {
-		if err := m.sweep(ctx); err != nil || !Reaps(t) {
+		if err := m.sweep(ctx); err != nil || !IsReaping(t) {
 			return err
 		}
 		return m.reap(ctx, t)
@@ -151,13 +151,13 @@ func (m *Mover) carryOut(ctx context.Context, t *core.Topology) error {
 		err = m.each(ctx, m.verify)
 	default:
 		if !in(t.Change.Next, m.opts.Self) {
-			err = errors.Join(m.opts.MayLeave(), m.giveAway(ctx, t.Change.StageEpoch))
+			err = errors.Join(m.opts.CanLeave(), m.giveAway(ctx, t.Change.StageEpoch))
 		}
 		if err == nil {
 			err = m.sweep(ctx)
 		}
 	}
-	if err == nil && t.Change.Stage == core.StageVerify && !m.opts.Whole() {
+	if err == nil && t.Change.Stage == core.StageVerify && !m.opts.Rebuilt() {
 		err = errors.New("its reads do not count yet, since it is being refilled")
 	}
 	if err != nil {
@@ -173,7 +173,7 @@ func (m *Mover) carryOut(ctx context.Context, t *core.Topology) error {
 
 // missDead notes that all may differ when a change is over that took out dead nodes: what others lack one of them may have known alone,
 // by a hint or a dirty slot. Until then a write might still have counted on it. Each range is noted by its first owner.
-func (m *Mover) missDead(t *core.Topology) error {
+func (m *Rebalancer) missDead(t *core.Topology) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.at.Dead || m.opts.Dirty == nil || t.Change != nil && t.Change.ID == m.at.Change {
@@ -181,10 +181,10 @@ func (m *Mover) missDead(t *core.Topology) error {
 	}
 	h := m.views.enter()
 	defer h.release()
-	var own []antientropy.Slots
+	var own []antientropy.TokenRange
 	for _, s := range h.view.ReadRing().Segments() {
 		if s.Nodes[0] == m.opts.Self {
-			own = append(own, antientropy.Slots{First: s.First.Hi, Last: s.Last.Hi})
+			own = append(own, antientropy.TokenRange{First: s.First.Hi, Last: s.Last.Hi})
 		}
 	}
 	if err := m.opts.Dirty.MarkRange(own...); err != nil {
@@ -195,7 +195,7 @@ func (m *Mover) missDead(t *core.Topology) error {
 }
 
 // each does what is to be done with each piece that is not done yet.
-func (m *Mover) each(ctx context.Context, do func(context.Context, piece) (has amount, err error)) error {
+func (m *Rebalancer) each(ctx context.Context, do func(context.Context, piece) (has amount, err error)) error {
 	g, ctx := m.group(ctx, abreast)
 	for i, p := range m.part {
 		m.mu.Lock()
@@ -220,7 +220,7 @@ func (m *Mover) each(ctx context.Context, do func(context.Context, piece) (has a
 }
 
 // stream gives this node all of a piece, and its registers, and returns what it has of it then.
-func (m *Mover) stream(ctx context.Context, p piece) (has amount, err error) {
+func (m *Rebalancer) stream(ctx context.Context, p piece) (has amount, err error) {
 	has, _, err = m.exchange(ctx, p.first, p.last, p.from)
 	for _, from := range p.from {
 		if err == nil {
@@ -231,13 +231,13 @@ func (m *Mover) stream(ctx context.Context, p piece) (has amount, err error) {
 }
 
 // adopt takes over what an owner has accepted in a register. When it is asked no request of before the change is taken any more.
-func (m *Mover) adopt(key, state []byte) error {
+func (m *Rebalancer) adopt(key, state []byte) error {
 	_, err := m.opts.Replica.Adopt(key, state)
 	return err
 }
 
 // verify compares a piece until nothing differs, but for what is being written, and returns what this node has of it then.
-func (m *Mover) verify(ctx context.Context, p piece) (has amount, err error) {
+func (m *Rebalancer) verify(ctx context.Context, p piece) (has amount, err error) {
 	m.mu.Lock()
 	given := m.at.Given
 	m.mu.Unlock()
@@ -257,23 +257,23 @@ func (m *Mover) verify(ctx context.Context, p piece) (has amount, err error) {
 
 // exchange makes this node and others hold the same, and returns what this one has then: what came for a key that it had is counted
 // beside that.
-func (m *Mover) exchange(ctx context.Context, first, last uint64, others []uint64) (has amount, differed bool, err error) {
+func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others []uint64) (has amount, differed bool, err error) {
 	var keys, bytes atomic.Int64
 	r, err := antientropy.Exchange(ctx, m.opts.Transport, append([]uint64{m.opts.Self}, others...), first, last, antientropy.Options{
-		Sync: core.SyncLater, Pace: m.wait, Serial: m.opts.Serial, Written: true,
-		Sent: func(node uint64, n int) {
+		Sync: core.SyncLater, Throttle: m.wait, Serial: m.opts.Serial, ConcurrentWrites: true,
+		OnSend: func(node uint64, n int) {
 			if node == m.opts.Self {
 				keys.Add(1)
 				bytes.Add(int64(n))
 			}
 		},
 	})
-	return amount{r.HeldKeys + int(keys.Load()), r.HeldBytes + bytes.Load()}, r.Sent > 0, err
+	return amount{r.InitialKeys + int(keys.Load()), r.InitialBytes + bytes.Load()}, r.Sent > 0, err
 }
 
 // sweep removes what this node holds and does not own, once its owners have it. It holds the view, so that no change
 // goes on that gives the node what is being removed.
-func (m *Mover) sweep(ctx context.Context) error {
+func (m *Rebalancer) sweep(ctx context.Context) error {
 	h := m.views.enter()
 	defer h.release()
 	if !h.view.Steady() || !in(everybody(h.topology), m.opts.Self) {
@@ -310,7 +310,7 @@ func (m *Mover) sweep(ctx context.Context) error {
 }
 
 // handOver gives the owners of stretches what this node holds of them, durably: it is about to be removed here.
-func (m *Mover) handOver(ctx context.Context, run []ring.Segment) error {
+func (m *Rebalancer) handOver(ctx context.Context, run []ring.Segment) error {
 	var owners []uint64 // that may have been given something
 	for _, s := range run {
 		some, err := m.holds(s.First.Hi, s.Last.Hi)
@@ -360,7 +360,7 @@ func unowned(r *ring.Ring, self uint64) (runs [][]ring.Segment) {
 }
 
 // holds reports whether this node has something of a range.
-func (m *Mover) holds(first, last uint64) (bool, error) {
+func (m *Rebalancer) holds(first, last uint64) (bool, error) {
 	found := errors.New("found")
 	lower, upper := core.TokenBounds(core.DataPrefix(), first, last)
 	err := m.opts.Store.Scan(lower, upper, func(_, _ []byte) error { return found })

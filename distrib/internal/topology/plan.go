@@ -16,8 +16,8 @@ import (
 // Plan is what changes make move. It can be committed as long as the topology is the one that it was made for.
 type Plan struct {
 	ID    string
-	Epoch uint64 // that it is made for
-	Gains []Gain // what new owners get
+	Epoch uint64      // that it is made for
+	gains []rangeGain // what new owners get
 	Notes []string
 
 	topology *core.Topology
@@ -27,15 +27,15 @@ type Plan struct {
 	bytes    int64
 }
 
-// Gain is a range that a node gets, and who has it, the dead left out.
-type Gain struct {
+// rangeGain is a range that a node gets, and who has it, the dead left out.
+type rangeGain struct {
 	To    uint64
 	From  []uint64
 	Range ring.Range
 }
 
-// Move is what goes from one node to another: a range that several hold is counted for the first of them.
-type Move struct {
+// plannedMove is what goes from one node to another: a range that several hold is counted for the first of them.
+type plannedMove struct {
 	From, To string
 	Ranges   int
 	Bytes    int64
@@ -74,7 +74,7 @@ func NewPlan(t *core.Topology, changes []Change, down func(node uint64) bool) (*
 	if len(next) < t.Replicas {
 		p.Notes = append(p.Notes, fmt.Sprintf("%d members are left: keys have %d replicas, not %d", len(next), len(next), t.Replicas))
 	}
-	if p.Gains, err = gains(t, next, p.dead); err != nil {
+	if p.gains, err = gains(t, next, p.dead); err != nil {
 		return nil, fmt.Errorf("plan: %w", err)
 	}
 	p.ID, err = p.id()
@@ -82,7 +82,7 @@ func NewPlan(t *core.Topology, changes []Change, down func(node uint64) bool) (*
 }
 
 // gains are what the owners in next get that they have not in t.
-func gains(t *core.Topology, next []core.Member, dead []uint64) (list []Gain, err error) {
+func gains(t *core.Topology, next []core.Member, dead []uint64) (list []rangeGain, err error) {
 	from, err := ringOf(t, t.Members)
 	if err != nil {
 		return nil, err
@@ -102,7 +102,7 @@ func gains(t *core.Topology, next []core.Member, dead []uint64) (list []Gain, er
 			if len(alive) == 0 {
 				return nil, fmt.Errorf("all nodes that have %s are down: nothing is left to give to %s", m.Range, nameOf(t, id))
 			}
-			list = append(list, Gain{To: id, From: alive, Range: m.Range})
+			list = append(list, rangeGain{To: id, From: alive, Range: m.Range})
 		}
 	}
 	return list, nil
@@ -124,8 +124,8 @@ func (p *Plan) id() (string, error) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Recall makes the plan of an id again.
-func Recall(t *core.Topology, id string, down func(node uint64) bool) (*Plan, error) {
+// planFromID makes the plan of an id again.
+func planFromID(t *core.Topology, id string, down func(node uint64) bool) (*Plan, error) {
 	bad := func(why string) error { return fmt.Errorf("commit: %q is the id of no plan: %s", id, why) }
 	epoch, rest, ok := strings.Cut(id, "-")
 	e, err := strconv.ParseUint(epoch, 10, 64)
@@ -154,8 +154,8 @@ func Recall(t *core.Topology, id string, down func(node uint64) bool) (*Plan, er
 	return p, nil
 }
 
-// Pieces are the range by the top halves of its tokens, both ends included; where it wraps around there are two.
-func Pieces(r ring.Range) [][2]uint64 {
+// splitAtWrap are the range by the top halves of its tokens, both ends included; where it wraps around there are two.
+func splitAtWrap(r ring.Range) [][2]uint64 {
 	first := r.After.Next().Hi
 	if r.After == r.Last {
 		return [][2]uint64{{0, math.MaxUint64}}
@@ -166,23 +166,23 @@ func Pieces(r ring.Range) [][2]uint64 {
 	return [][2]uint64{{0, r.Last.Hi}, {first, math.MaxUint64}}
 }
 
-// Measure tells the plan how many bytes of keys and values each of Gains has. seconds is how long the moves take where
+// measure tells the plan how many bytes of keys and values each of Gains has. seconds is how long the moves take where
 // each node gets rate bytes a second.
-func (p *Plan) Measure(bytes []int64, rate int64) (moves []Move, total int64, seconds float64) {
+func (p *Plan) measure(bytes []int64, rate int64) (moves []plannedMove, total int64, seconds float64) {
 	each := map[uint64]int64{}
-	for i, g := range p.Gains {
+	for i, g := range p.gains {
 		from, to := nameOf(p.topology, g.From[0]), nameOf(p.topology, g.To)
-		k := slices.IndexFunc(moves, func(m Move) bool { return m.From == from && m.To == to })
+		k := slices.IndexFunc(moves, func(m plannedMove) bool { return m.From == from && m.To == to })
 		if k < 0 {
 			k = len(moves)
-			moves = append(moves, Move{From: from, To: to})
+			moves = append(moves, plannedMove{From: from, To: to})
 		}
 		moves[k].Ranges++
 		moves[k].Bytes += bytes[i]
 		total += bytes[i]
 		each[g.To] += bytes[i]
 	}
-	slices.SortFunc(moves, func(a, b Move) int {
+	slices.SortFunc(moves, func(a, b plannedMove) int {
 		if c := strings.Compare(a.To, b.To); c != 0 {
 			return c
 		}

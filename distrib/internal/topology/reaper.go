@@ -23,21 +23,21 @@ type reaper struct {
 }
 
 // report adds that to a report of a round's epoch.
-func (p *reaper) report(r *Report, stage core.Stage) {
+func (p *reaper) report(r *nodeReport, stage core.Stage) {
 	r.Change, r.Stage, r.Done, r.Keys = reapPart(r.Epoch), stage, p.done == r.Epoch, p.records
 	if r.Done && p.void != "" {
-		r.Stage, r.Trouble = reapVoid, p.void
+		r.Stage, r.Problem = reapVoid, p.void
 	}
 }
 
 // keepReaping begins rounds and brings them from stage to stage, until ctx ends.
-func (m *Mover) keepReaping(ctx context.Context) {
+func (m *Rebalancer) keepReaping(ctx context.Context) {
 	for ctx.Err() == nil {
-		if err := m.Reap(ctx); err != nil {
+		if err := m.DriveReaping(ctx); err != nil {
 			m.opts.Logger.Debug("reaping is not driven on", "error", err)
 		}
 		wait := min(m.opts.ReapAfter, time.Minute)
-		if t := m.topology(); t != nil && Reaps(t) {
+		if t := m.topology(); t != nil && IsReaping(t) {
 			wait = min(wait, time.Second) // it may wait for days, for a node that is down
 		}
 		select {
@@ -48,7 +48,7 @@ func (m *Mover) keepReaping(ctx context.Context) {
 }
 
 // reaps reports whether this node has to drive a round of t, or to begin one. The first member does: without it none would end.
-func (m *Mover) reaps(t *core.Topology) bool {
+func (m *Rebalancer) reaps(t *core.Topology) bool {
 	if t == nil || t.Change != nil || t.Members[0].ID != m.opts.Self {
 		return false
 	}
@@ -56,11 +56,11 @@ func (m *Mover) reaps(t *core.Topology) bool {
 	if t.Reaping.StartMillis != 0 {
 		last = time.UnixMilli(t.Reaping.StartMillis)
 	}
-	return Reaps(t) || m.opts.Now().Sub(last).Abs() >= m.opts.ReapAfter // a clock that was ahead puts off nothing
+	return IsReaping(t) || m.opts.Now().Sub(last).Abs() >= m.opts.ReapAfter // a clock that was ahead puts off nothing
 }
 
-// Reap begins a round of reaping where one is due, or takes it one step on, if this node has to. Run does so again and again.
-func (m *Mover) Reap(ctx context.Context) error {
+// DriveReaping begins a round of reaping where one is due, or takes it one step on, if this node has to. Run does so again and again.
+func (m *Rebalancer) DriveReaping(ctx context.Context) error {
 	if !m.reaps(m.topology()) {
 		return nil
 	}
@@ -69,10 +69,10 @@ func (m *Mover) Reap(ctx context.Context) error {
 		return err
 	}
 	var next *core.Topology
-	var why []Waiting
+	var why []blocker
 	switch {
 	case !m.reaps(t):
-	case Reaps(t):
+	case IsReaping(t):
 		next, why = stepReaping(t, m.reports(ctx, t))
 	default:
 		next = beginReaping(t, m.opts.Now().UnixMilli())
@@ -91,7 +91,7 @@ func (m *Mover) Reap(ctx context.Context) error {
 }
 
 // reap does the node's part in a stage of the round of t.
-func (m *Mover) reap(ctx context.Context, t *core.Topology) (err error) {
+func (m *Rebalancer) reap(ctx context.Context, t *core.Topology) (err error) {
 	if oldest := m.views.oldest(); oldest < t.Epoch {
 		return fmt.Errorf("operations of epoch %d go on", oldest)
 	}
@@ -129,7 +129,7 @@ func (m *Mover) reap(ctx context.Context, t *core.Topology) (err error) {
 }
 
 // share has the owners of each stretch of which this node is the first hold the same, going on where it was.
-func (m *Mover) share(ctx context.Context, t *core.Topology, p *reaper) error {
+func (m *Rebalancer) share(ctx context.Context, t *core.Topology, p *reaper) error {
 	r, err := ringOf(t, t.Members)
 	if err != nil {
 		return err
@@ -146,11 +146,11 @@ func (m *Mover) share(ctx context.Context, t *core.Topology, p *reaper) error {
 }
 
 // remove removes what was marked.
-func (m *Mover) remove(ctx context.Context) error {
+func (m *Rebalancer) remove(ctx context.Context) error {
 	records := 0
 	defer func() { m.opts.Logger.Info("dead records are reaped", "records", records) }()
 	return m.opts.Replica.Reap(ctx, func(key []byte, record core.Record) {
 		records++
-		m.opts.Reaped(key, record)
+		m.opts.OnReap(key, record)
 	})
 }

@@ -18,7 +18,7 @@ import (
 // lone is a cluster of one node with a tombstone, in a round of reaping that the test takes from stage to stage.
 type lone struct {
 	t *testing.T
-	*Mover
+	*Rebalancer
 }
 
 // sameEverywhere are owners that hold the same.
@@ -40,7 +40,7 @@ func newLone(t *testing.T) *lone {
 	require.NoError(t, err)
 	_, err = o.Replica.Put(tombstone, replica.Write{Value: distrib.Value{Deleted: true}})
 	require.NoError(t, err)
-	first := beginReaping(Founded("c", nil, 1, nil, core.Member{Name: "n1"}), time.Now().UnixMilli())
+	first := beginReaping(Bootstrap("c", nil, 1, nil, core.Member{Name: "n1"}), time.Now().UnixMilli())
 	_, err = o.Meta.Update(t.Context(), first, 0)
 	require.NoError(t, err)
 	l := &lone{t: t}
@@ -50,7 +50,7 @@ func newLone(t *testing.T) *lone {
 
 func (l *lone) boot(o Options, t *core.Topology) {
 	var err error
-	l.Mover, err = New(o)
+	l.Rebalancer, err = New(o)
 	require.NoError(l.t, err)
 	require.NoError(l.t, l.Adopt(t))
 }
@@ -59,8 +59,8 @@ func (l *lone) boot(o Options, t *core.Topology) {
 func (l *lone) until(stage core.Stage) core.Stage {
 	for range reapStages {
 		if l.topology().Reaping.Stage != stage {
-			_ = l.CarryOut(l.t.Context()) // then it waits
-			require.NoError(l.t, l.Reap(l.t.Context()))
+			_ = l.RunTask(l.t.Context()) // then it waits
+			require.NoError(l.t, l.DriveReaping(l.t.Context()))
 		}
 	}
 	return l.topology().Reaping.Stage
@@ -77,7 +77,7 @@ func (l *lone) reaped() bool {
 func TestReapingWaitsForOperations(t *testing.T) {
 	l := newLone(t)
 	l.until(reapShare)
-	old := l.Oldest()
+	old := l.OldestEpoch()
 	_, release := l.View()
 	require.Equal(t, reapSettle, l.until(""))
 	release()
@@ -86,7 +86,7 @@ func TestReapingWaitsForOperations(t *testing.T) {
 	require.ErrorIs(t, err, core.ErrRefused)
 	require.True(t, l.reaped())
 	require.Greater(t, l.topology().Reaping.Floor, old)
-	require.Zero(t, Floor(l.topology()), "the only copy is never put aside")
+	require.Zero(t, ReapFloor(l.topology()), "the only copy is never put aside")
 }
 
 func TestReapingWaitsForHints(t *testing.T) {
@@ -117,7 +117,7 @@ func TestReapingIsGivenUpBehindAStart(t *testing.T) {
 
 // TestAbandonedJoinerLeaves: reaping would wait for it for ever.
 func TestAbandonedJoinerLeaves(t *testing.T) {
-	top := Joined(Founded("c", nil, 1, nil, core.Member{Name: "n1"}), core.Member{Name: "n2"})
+	top := AddNode(Bootstrap("c", nil, 1, nil, core.Member{Name: "n1"}), core.Member{Name: "n2"})
 	p, err := NewPlan(top, []Change{{Kind: Leave, Node: "n2"}}, func(node uint64) bool { return node == 2 })
 	require.NoError(t, err)
 	for top = p.Commit(1); top.Change != nil; top = advance(top) {

@@ -24,12 +24,14 @@ const (
 
 var reapStages = []core.Stage{reapMark, reapShare, reapSettle, reapDrain, reapConfirm, reapFence, reapRemove}
 
-// Reaps reports whether a round of reaping is under way. Any other new epoch ends it.
-func Reaps(t *core.Topology) bool { return t.Reaping.Stage != "" && t.Reaping.StageEpoch == t.Epoch }
+// IsReaping reports whether a round of reaping is under way. Any other new epoch ends it.
+func IsReaping(t *core.Topology) bool {
+	return t.Reaping.Stage != "" && t.Reaping.StageEpoch == t.Epoch
+}
 
-// Floor is an epoch that a store must have had, or it may bring back what was deleted and is reaped. It is 0 where each key has one
+// ReapFloor is an epoch that a store must have had, or it may bring back what was deleted and is reaped. It is 0 where each key has one
 // copy: that is better old than gone.
-func Floor(t *core.Topology) uint64 {
+func ReapFloor(t *core.Topology) uint64 {
 	if min(t.Replicas, len(t.Members)) < 2 {
 		return 0
 	}
@@ -49,7 +51,7 @@ func beginReaping(t *core.Topology, now int64) *core.Topology {
 
 // stepReaping returns the topology of the next stage of the round of t, or without the round; nil: it waits. why names the nodes for
 // which it waits, or is given up.
-func stepReaping(t *core.Topology, reports map[uint64]Report) (next *core.Topology, why []Waiting) {
+func stepReaping(t *core.Topology, reports map[uint64]nodeReport) (next *core.Topology, why []blocker) {
 	over := *t
 	over.Epoch++
 	over.Reaping.Stage = ""
@@ -58,9 +60,9 @@ func stepReaping(t *core.Topology, reports map[uint64]Report) (next *core.Topolo
 		r := reports[m.ID]
 		switch current := r.Change == reapPart(t.Epoch); {
 		case current && r.Stage == reapVoid:
-			return &over, []Waiting{{m.Name, r.Trouble}}
+			return &over, []blocker{{m.Name, r.Problem}}
 		case !current || !r.Done:
-			why = append(why, Waiting{m.Name, r.Trouble})
+			why = append(why, blocker{m.Name, r.Problem})
 		}
 		records += r.Keys
 	}

@@ -79,7 +79,7 @@ func (s *scene) play(t *testing.T, d *datadriven.TestData) (string, error) {
 			f := append(strings.Fields(line), "", "")
 			c := Change{Kind: Kind(f[0]), Node: f[1]}
 			if c.Kind == Replace {
-				c.By = f[3]
+				c.Replacement = f[3]
 			}
 			if c.Kind == Weight {
 				if c.Weight, err = strconv.ParseFloat(f[2], 64); err != nil {
@@ -93,7 +93,7 @@ func (s *scene) play(t *testing.T, d *datadriven.TestData) (string, error) {
 		}
 		return show(s.plan), nil
 	case "commit":
-		p, err := Recall(s.t, s.plan.ID, down)
+		p, err := planFromID(s.t, s.plan.ID, down)
 		if err != nil {
 			return "", err
 		}
@@ -101,12 +101,12 @@ func (s *scene) play(t *testing.T, d *datadriven.TestData) (string, error) {
 		d.MaybeScanArgs(t, "owner", &owner)
 		s.t = p.Commit(idOf(owner))
 	case "step":
-		reports := map[uint64]Report{}
+		reports := map[uint64]nodeReport{}
 		for line := range strings.Lines(d.Input) {
 			id, r := s.report(line)
 			reports[id] = r
 		}
-		next, waiting := Step(s.t, reports)
+		next, waiting := stepChange(s.t, reports)
 		if next == nil {
 			var out strings.Builder
 			for _, w := range waiting {
@@ -130,24 +130,24 @@ func (s *scene) play(t *testing.T, d *datadriven.TestData) (string, error) {
 }
 
 // report reads what a node says; of its part in the stage unless it says "nothing".
-func (s *scene) report(line string) (uint64, Report) {
+func (s *scene) report(line string) (uint64, nodeReport) {
 	f := append(strings.Fields(line), "")
-	r := Report{Change: s.t.Change.ID, Stage: s.t.Change.Stage}
+	r := nodeReport{Change: s.t.Change.ID, Stage: s.t.Change.Stage}
 	for i := 1; i < len(f); i++ {
 		switch f[i] {
 		case "epoch":
 			_, _ = fmt.Sscan(f[i+1], &r.Epoch)
-			r.Oldest = r.Epoch
+			r.OldestEpoch = r.Epoch
 		case "oldest":
-			_, _ = fmt.Sscan(f[i+1], &r.Oldest)
+			_, _ = fmt.Sscan(f[i+1], &r.OldestEpoch)
 		case "done":
 			r.Done = true
 		case "before":
 			r.Stage = "before"
 		case "ranges":
-			_, _ = fmt.Sscanf(f[i+1], "%d/%d", &r.Ranges, &r.Of)
+			_, _ = fmt.Sscanf(f[i+1], "%d/%d", &r.Ranges, &r.TotalRanges)
 		case "trouble":
-			r.Trouble = strings.TrimSpace(strings.Join(f[i+1:], " "))
+			r.Problem = strings.TrimSpace(strings.Join(f[i+1:], " "))
 			i = len(f)
 		}
 	}
@@ -156,11 +156,11 @@ func (s *scene) report(line string) (uint64, Report) {
 
 func show(p *Plan) string {
 	var out strings.Builder
-	moves, total, seconds := p.Measure(slices.Repeat([]int64{100}, len(p.Gains)), 10_000)
+	moves, total, seconds := p.measure(slices.Repeat([]int64{100}, len(p.gains)), 10_000)
 	for _, m := range moves {
 		fmt.Fprintf(&out, "%s -> %s  %d ranges, %d bytes\n", m.From, m.To, m.Ranges, m.Bytes)
 	}
-	fmt.Fprintf(&out, "%d ranges, %d bytes, %.1f s\n", len(p.Gains), total, seconds)
+	fmt.Fprintf(&out, "%d ranges, %d bytes, %.1f s\n", len(p.gains), total, seconds)
 	for _, n := range p.Notes {
 		fmt.Fprintf(&out, "note: %s\n", n)
 	}

@@ -16,14 +16,14 @@ import (
 )
 
 // Plan implements api.ClusterServer: it says what changes would move, and changes nothing.
-func (m *Mover) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanResponse, error) {
+func (m *Rebalancer) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanResponse, error) {
 	t, _, err := m.load(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var changes []Change
 	for _, c := range r.Changes {
-		changes = append(changes, Change{Kind: Kind(c.Kind), Node: c.Node, By: c.Replacement, Weight: c.Weight})
+		changes = append(changes, Change{Kind: Kind(c.Kind), Node: c.Node, Replacement: c.Replacement, Weight: c.Weight})
 	}
 	p, err := NewPlan(t, changes, m.down)
 	if err != nil {
@@ -33,11 +33,11 @@ func (m *Mover) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanResponse
 	if err != nil {
 		return nil, status.Errorf(codes.Unavailable, "plan: %v", err)
 	}
-	moves, bytes, seconds := p.Measure(sizes, m.opts.Rate)
+	moves, bytes, seconds := p.measure(sizes, m.opts.Rate)
 	m.mu.Lock()
 	m.plans.keep(p, bytes)
 	m.mu.Unlock()
-	answer := &api.PlanResponse{Id: p.ID, Epoch: p.Epoch, Bytes: uint64(bytes), Ranges: uint64(len(p.Gains)), Seconds: seconds, Notes: p.Notes}
+	answer := &api.PlanResponse{Id: p.ID, Epoch: p.Epoch, Bytes: uint64(bytes), Ranges: uint64(len(p.gains)), Seconds: seconds, Notes: p.Notes}
 	for _, v := range moves {
 		answer.Moves = append(answer.Moves, &api.PlannedMove{From: v.From, To: v.To, Ranges: uint64(v.Ranges), Bytes: uint64(v.Bytes)})
 	}
@@ -45,7 +45,7 @@ func (m *Mover) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanResponse
 }
 
 // load returns the topology that a change is to be made of.
-func (m *Mover) load(ctx context.Context) (*core.Topology, int64, error) {
+func (m *Rebalancer) load(ctx context.Context) (*core.Topology, int64, error) {
 	t, revision, err := m.opts.Meta.Load(ctx)
 	if err == nil && t == nil {
 		err = errors.New("there is no topology yet")
@@ -68,11 +68,11 @@ func refusal(err error) error {
 }
 
 // sizes asks how many bytes the gains of a plan have.
-func (m *Mover) sizes(ctx context.Context, p *Plan) ([]int64, error) {
-	sizes := make([]int64, len(p.Gains))
+func (m *Rebalancer) sizes(ctx context.Context, p *Plan) ([]int64, error) {
+	sizes := make([]int64, len(p.gains))
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(2 * abreast)
-	for i, gain := range p.Gains {
+	for i, gain := range p.gains {
 		g.Go(func() (err error) {
 			sizes[i], err = m.sizeOf(ctx, gain)
 			return err
@@ -82,11 +82,11 @@ func (m *Mover) sizes(ctx context.Context, p *Plan) ([]int64, error) {
 }
 
 // sizeOf asks the first that answers of those who have it.
-func (m *Mover) sizeOf(ctx context.Context, g Gain) (bytes int64, err error) {
+func (m *Rebalancer) sizeOf(ctx context.Context, g rangeGain) (bytes int64, err error) {
 	var errs []error
 	for _, node := range g.From {
 		bytes, err = 0, nil
-		for _, p := range Pieces(g.Range) {
+		for _, p := range splitAtWrap(g.Range) {
 			var parts []core.RangeHash
 			if parts, err = m.opts.Transport.RangeHashes(ctx, node, &core.RangeHashesRequest{First: p[0], Last: p[1], Count: 1}); err != nil {
 				break
@@ -104,7 +104,7 @@ func (m *Mover) sizeOf(ctx context.Context, g Gain) (bytes int64, err error) {
 }
 
 // Commit implements api.ClusterServer: it begins the change of a plan.
-func (m *Mover) Commit(ctx context.Context, r *api.CommitRequest) (*api.CommitResponse, error) {
+func (m *Rebalancer) Commit(ctx context.Context, r *api.CommitRequest) (*api.CommitResponse, error) {
 	t, revision, err := m.load(ctx)
 	if err != nil {
 		return nil, err
@@ -112,7 +112,7 @@ func (m *Mover) Commit(ctx context.Context, r *api.CommitRequest) (*api.CommitRe
 	if t.Change != nil && t.Change.ID == r.Id { // tried again
 		return &api.CommitResponse{Epoch: t.Epoch}, nil
 	}
-	p, err := Recall(t, r.Id, m.down)
+	p, err := planFromID(t, r.Id, m.down)
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
@@ -126,13 +126,13 @@ func (m *Mover) Commit(ctx context.Context, r *api.CommitRequest) (*api.CommitRe
 		if err != nil {
 			return nil, status.Errorf(codes.Unavailable, "commit: %v", err)
 		}
-		p.Measure(sizes, m.opts.Rate)
+		p.measure(sizes, m.opts.Rate)
 	}
 	return m.replace(ctx, p.Commit(m.opts.Self), revision)
 }
 
 // replace puts t in the place of the topology of revision.
-func (m *Mover) replace(ctx context.Context, t *core.Topology, revision int64) (*api.CommitResponse, error) {
+func (m *Rebalancer) replace(ctx context.Context, t *core.Topology, revision int64) (*api.CommitResponse, error) {
 	if _, err := m.opts.Meta.Update(ctx, t, revision); err != nil {
 		return nil, refusal(err)
 	}
@@ -143,7 +143,7 @@ func (m *Mover) replace(ctx context.Context, t *core.Topology, revision int64) (
 }
 
 // Abort implements api.ClusterServer: it ends a change, and all is as before.
-func (m *Mover) Abort(ctx context.Context, r *api.AbortRequest) (*api.AbortResponse, error) {
+func (m *Rebalancer) Abort(ctx context.Context, r *api.AbortRequest) (*api.AbortResponse, error) {
 	t, revision, err := m.load(ctx)
 	if err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func (m *Mover) Abort(ctx context.Context, r *api.AbortRequest) (*api.AbortRespo
 }
 
 // Status is how far the change under way is; nil: there is none.
-func (m *Mover) Status(ctx context.Context) *api.TransitionStatus {
+func (m *Rebalancer) Status(ctx context.Context) *api.TransitionStatus {
 	t := m.topology()
 	if t == nil || t.Change == nil {
 		return nil
@@ -174,7 +174,7 @@ func (m *Mover) Status(ctx context.Context) *api.TransitionStatus {
 			s.KeysMoved += uint64(r.Keys)
 		}
 	}
-	_, waiting := Step(t, reports)
+	_, waiting := stepChange(t, reports)
 	for _, w := range waiting {
 		s.Waiting = append(s.Waiting, w.String())
 	}

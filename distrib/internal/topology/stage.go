@@ -15,40 +15,40 @@ func works(s core.Stage) bool {
 	return s == core.StageStream || s == core.StageVerify || s == core.StageCleanUp
 }
 
-// Report is how far a node is.
-type Report struct {
-	Epoch  uint64 // of its topology
-	Oldest uint64 // epoch of the views under which something goes on there
+// nodeReport is how far a node is.
+type nodeReport struct {
+	Epoch       uint64 // of its topology
+	OldestEpoch uint64 // epoch of the views under which something goes on there
 	// What follows is of its part in a stage of a change.
-	Change     string
-	Stage      core.Stage
-	Done       bool
-	Ranges, Of int   // that are done, of how many
-	Keys       int   // that came to it
-	Bytes      int64 // of these
-	// Trouble is why the part does not go on, or why there is no report.
-	Trouble string
+	Change              string
+	Stage               core.Stage
+	Done                bool
+	Ranges, TotalRanges int   // that are done, of how many
+	Keys                int   // that came to it
+	Bytes               int64 // of these
+	// Problem is why the part does not go on, or why there is no report.
+	Problem string
 }
 
-// Waiting is what a change waits for.
-type Waiting struct {
-	Node string
-	For  string
+// blocker is what a change waits for.
+type blocker struct {
+	Node   string
+	Reason string
 }
 
 // String is both.
-func (w Waiting) String() string { return w.Node + ": " + w.For }
+func (w blocker) String() string { return w.Node + ": " + w.Reason }
 
-// Step returns the topology of the next stage of the change of t, or, where next is nil, what it waits for. reports are
+// stepChange returns the topology of the next stage of the change of t, or, where next is nil, what it waits for. reports are
 // by node.
-func Step(t *core.Topology, reports map[uint64]Report) (next *core.Topology, waiting []Waiting) {
+func stepChange(t *core.Topology, reports map[uint64]nodeReport) (next *core.Topology, waiting []blocker) {
 	for _, m := range participants(t) {
 		r, ok := reports[m.ID]
 		if !ok {
-			r.Trouble = "has not answered yet"
+			r.Problem = "has not answered yet"
 		}
 		if what := lacks(t.Change, r); what != "" {
-			waiting = append(waiting, Waiting{m.Name, what})
+			waiting = append(waiting, blocker{m.Name, what})
 		}
 	}
 	if len(waiting) > 0 {
@@ -58,28 +58,28 @@ func Step(t *core.Topology, reports map[uint64]Report) (next *core.Topology, wai
 }
 
 // lacks is what a node has still to do in the stage of c; empty: nothing.
-func lacks(c *core.Change, r Report) string {
+func lacks(c *core.Change, r nodeReport) string {
 	trouble := func(what string) string {
-		if r.Trouble != "" {
-			return what + ": " + r.Trouble
+		if r.Problem != "" {
+			return what + ": " + r.Problem
 		}
 		return what
 	}
 	switch {
 	case r.Epoch == 0:
-		return r.Trouble
+		return r.Problem
 	case r.Epoch < c.StageEpoch:
 		return trouble(fmt.Sprintf("has epoch %d, the stage began with %d", r.Epoch, c.StageEpoch))
-	case r.Oldest < c.StageEpoch:
-		return fmt.Sprintf("operations of epoch %d go on, the stage began with %d", r.Oldest, c.StageEpoch)
+	case r.OldestEpoch < c.StageEpoch:
+		return fmt.Sprintf("operations of epoch %d go on, the stage began with %d", r.OldestEpoch, c.StageEpoch)
 	case !works(c.Stage):
 		return ""
 	case r.Change != c.ID || r.Stage != c.Stage:
 		return trouble("has not begun")
-	case !r.Done && r.Of == 0:
+	case !r.Done && r.TotalRanges == 0:
 		return trouble(string(c.Stage) + " goes on")
 	case !r.Done:
-		return trouble(fmt.Sprintf("%d of %d ranges", r.Ranges, r.Of))
+		return trouble(fmt.Sprintf("%d of %d ranges", r.Ranges, r.TotalRanges))
 	}
 	return ""
 }

@@ -97,7 +97,7 @@ func (c *Client) start(deadline time.Time, to uint64, k kind, o outgoing, done f
 func (c *Client) openLink(to uint64) *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r := c.routes[to]; r != nil && r.link != nil && r.link.alive() && !c.opts.Faults.To(r.link.name) {
+	if r := c.routes[to]; r != nil && r.link != nil && r.link.alive() && !c.opts.Faults.DropsTo(r.link.name) {
 		return r.link
 	}
 	return nil

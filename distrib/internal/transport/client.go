@@ -16,13 +16,13 @@ import (
 
 // ClientOptions of a Client. Self, Local and Addr are required.
 type ClientOptions struct {
-	Self     func() Identity
-	Local    Handler                          // of the node itself
-	Addr     func(node uint64) (string, bool) // host:port
-	Name     func(node uint64) string         // for errors and faults; default: the number
-	Epoch    func() uint64                    // as in ServerOptions
-	SawEpoch func(uint64)
-	Faults   *Faults
+	Self        func() Identity
+	Local       Handler                          // of the node itself
+	Addr        func(node uint64) (string, bool) // host:port
+	Name        func(node uint64) string         // for errors and faults; default: the number
+	Epoch       func() uint64                    // as in ServerOptions
+	OnPeerEpoch func(uint64)
+	Faults      *Faults
 	// Credentials of the connections. Default: none, in the clear.
 	Credentials credentials.TransportCredentials
 }
@@ -152,7 +152,7 @@ func (c *Client) ask(ctx context.Context, to uint64, k kind, o outgoing) ([]byte
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("node %s: not asked: %w: %w", c.opts.Name(to), err, core.ErrRefused)
 	}
-	if name := c.opts.Name(to); c.opts.Faults.To(name) {
+	if name := c.opts.Name(to); c.opts.Faults.DropsTo(name) {
 		err := errClosed
 		select {
 		case <-ctx.Done():

@@ -17,8 +17,8 @@ var known = []error{
 	context.DeadlineExceeded, context.Canceled, core.ErrLinearizable,
 }
 
-// RemoteError is an error that another node answered with.
-type RemoteError struct {
+// remoteError is an error that another node answered with.
+type remoteError struct {
 	Node    string
 	Message string
 	// RetryAfter is when to try again, where the node is overloaded.
@@ -28,10 +28,10 @@ type RemoteError struct {
 }
 
 // Error implements error.
-func (e *RemoteError) Error() string { return fmt.Sprintf("node %s: %s", e.Node, e.Message) }
+func (e *remoteError) Error() string { return fmt.Sprintf("node %s: %s", e.Node, e.Message) }
 
 // Is reports whether the error was one of the table when the node answered.
-func (e *RemoteError) Is(target error) bool {
+func (e *remoteError) Is(target error) bool {
 	for i, err := range known {
 		if err == target {
 			return e.known>>i&1 != 0
@@ -41,7 +41,7 @@ func (e *RemoteError) Is(target error) bool {
 }
 
 // As makes an overload of another node look like one of this.
-func (e *RemoteError) As(target any) bool {
+func (e *remoteError) As(target any) bool {
 	o, ok := target.(**core.OverloadedError)
 	if !ok || !e.Is(core.ErrOverloaded) {
 		return false
@@ -83,7 +83,7 @@ func (f failure) retry() uint64 {
 // decodeFailure reads the failure that the node of that name answered with.
 func decodeFailure(f frame, node string) error {
 	d := newDecoder(f.body)
-	e := &RemoteError{Node: node, known: d.Uvarint(), RetryAfter: time.Duration(min(f.arg, 1<<31)) * time.Millisecond}
+	e := &remoteError{Node: node, known: d.Uvarint(), RetryAfter: time.Duration(min(f.arg, 1<<31)) * time.Millisecond}
 	e.Message = string(d.Take(len(d.Rest)))
 	if err := d.end("failure"); err != nil {
 		return err

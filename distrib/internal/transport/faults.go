@@ -29,8 +29,8 @@ func (f *Faults) Set(cutTo, cutFrom []string, slow time.Duration) {
 	f.now.Store(&faults{slices.Clone(cutTo), slices.Clone(cutFrom), slow})
 }
 
-// To reports whether what goes to the node of that name is lost.
-func (f *Faults) To(name string) bool {
+// DropsTo reports whether what goes to the node of that name is lost.
+func (f *Faults) DropsTo(name string) bool {
 	if f == nil {
 		return false
 	}
@@ -38,8 +38,8 @@ func (f *Faults) To(name string) bool {
 	return now != nil && slices.Contains(now.cutTo, name)
 }
 
-// From reports whether what comes from the node of that name is lost.
-func (f *Faults) From(name string) bool {
+// DropsFrom reports whether what comes from the node of that name is lost.
+func (f *Faults) DropsFrom(name string) bool {
 	if f == nil {
 		return false
 	}
@@ -47,8 +47,8 @@ func (f *Faults) From(name string) bool {
 	return now != nil && slices.Contains(now.cutFrom, name)
 }
 
-// Slow is how long each request of another node waits.
-func (f *Faults) Slow() time.Duration {
+// Delay is how long each request of another node waits.
+func (f *Faults) Delay() time.Duration {
 	if f == nil {
 		return 0
 	}

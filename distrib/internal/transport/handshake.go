@@ -20,7 +20,7 @@ const (
 func (i Identity) metadata(to uint64) metadata.MD {
 	return metadata.Pairs(
 		keyProtocol, strconv.Itoa(Protocol), keyCluster, i.ClusterID,
-		keyNode, strconv.FormatUint(i.Node, 10), keyName, i.Name, keyRun, strconv.FormatUint(i.Run, 10), keyTo, strconv.FormatUint(to, 10),
+		keyNode, strconv.FormatUint(i.Node, 10), keyName, i.Name, keyRun, strconv.FormatUint(i.Incarnation, 10), keyTo, strconv.FormatUint(to, 10),
 	)
 }
 
@@ -45,7 +45,7 @@ func (i Identity) check(md metadata.MD) (from Identity, err error) {
 	if from.Node, err = strconv.ParseUint(get(keyNode), 10, 64); err != nil || from.Node == 0 {
 		return from, fmt.Errorf("node %q has the number %q, want one above 0", from.Name, get(keyNode))
 	}
-	if from.Run, err = strconv.ParseUint(get(keyRun), 10, 64); err != nil {
+	if from.Incarnation, err = strconv.ParseUint(get(keyRun), 10, 64); err != nil {
 		return from, fmt.Errorf("node %q has started %q times, want a number", from.Name, get(keyRun))
 	}
 	return from, nil

@@ -141,14 +141,14 @@ func (l *link) alive() bool {
 // receive hands answers to those that wait, until the stream ends.
 func (l *link) receive() error {
 	var pieces assembly
-	epochs := epochWatch{saw: l.client.opts.SawEpoch}
+	epochs := epochWatch{saw: l.client.opts.OnPeerEpoch}
 	for {
 		var in inBatch
 		if err := l.stream.RecvMsg(&in); err != nil {
 			return err
 		}
 		l.heard.Store(time.Since(l.opened).Milliseconds())
-		deaf := l.client.opts.Faults.From(l.name)
+		deaf := l.client.opts.Faults.DropsFrom(l.name)
 		err := eachFrame(in.frames, &pieces, func(f frame) error {
 			switch f.kind {
 			case kindPong:

@@ -15,20 +15,20 @@ import (
 type Limits struct {
 	// Workers is how many requests are carried out at once. Default 256.
 	Workers int
-	// Queued is how many may wait for a worker, and QueuedBytes their bytes. Defaults 4096 and 128 MiB.
-	Queued, QueuedBytes int
-	// Wait is how long they may wait. While the first waits longer, others are refused. Default 500 ms.
-	Wait time.Duration
+	// MaxQueued is how many may wait for a worker, and QueuedBytes their bytes. Defaults 4096 and 128 MiB.
+	MaxQueued, MaxQueuedBytes int
+	// MaxQueueWait is how long they may wait. While the first waits longer, others are refused. Default 500 ms.
+	MaxQueueWait time.Duration
 }
 
 func (l Limits) withDefaults() Limits {
-	for field, value := range map[*int]int{&l.Workers: 256, &l.Queued: 4096, &l.QueuedBytes: 128 << 20} {
+	for field, value := range map[*int]int{&l.Workers: 256, &l.MaxQueued: 4096, &l.MaxQueuedBytes: 128 << 20} {
 		if *field == 0 {
 			*field = value
 		}
 	}
-	if l.Wait == 0 {
-		l.Wait = 500 * time.Millisecond
+	if l.MaxQueueWait == 0 {
+		l.MaxQueueWait = 500 * time.Millisecond
 	}
 	return l
 }
@@ -65,16 +65,16 @@ func (p *pool) overload(t *task, waiting []task) error {
 	n, bytes := len(waiting), p.bytes.Load()
 	what := ""
 	switch {
-	case n >= p.limits.Queued:
+	case n >= p.limits.MaxQueued:
 		what = fmt.Sprintf("%d requests wait, the limit", n)
-	case n > 0 && bytes+int64(len(t.body)) > int64(p.limits.QueuedBytes):
-		what = fmt.Sprintf("%d bytes of requests wait, the limit is %d", bytes, p.limits.QueuedBytes)
-	case n > 0 && t.since.Sub(waiting[0].since) > p.limits.Wait:
-		what = fmt.Sprintf("a request has waited for %s, the limit is %s", t.since.Sub(waiting[0].since), p.limits.Wait)
+	case n > 0 && bytes+int64(len(t.body)) > int64(p.limits.MaxQueuedBytes):
+		what = fmt.Sprintf("%d bytes of requests wait, the limit is %d", bytes, p.limits.MaxQueuedBytes)
+	case n > 0 && t.since.Sub(waiting[0].since) > p.limits.MaxQueueWait:
+		what = fmt.Sprintf("a request has waited for %s, the limit is %s", t.since.Sub(waiting[0].since), p.limits.MaxQueueWait)
 	default:
 		return nil
 	}
-	return &core.OverloadedError{Detail: what, RetryAfter: p.limits.Wait / 10}
+	return &core.OverloadedError{Detail: what, RetryAfter: p.limits.MaxQueueWait / 10}
 }
 
 // submit takes tasks on, or calls refuse with each that it does not.

@@ -20,19 +20,19 @@ import (
 
 // ServerOptions of a Server. Self and Handler are required.
 type ServerOptions struct {
-	Self     func() Identity
-	Handler  Handler
-	Epoch    func() uint64 // the oldest under which something goes on at this node; told with every message
-	SawEpoch func(uint64)  // called with the epochs of others when they change
+	Self        func() Identity
+	Handler     Handler
+	Epoch       func() uint64 // the oldest under which something goes on at this node; told with every message
+	OnPeerEpoch func(uint64)  // called with the epochs of others when they change
 	// Admit lets a request of a node in, whose topology has epoch; release is called when it was carried out. Its error,
 	// an ErrRefused, is the answer. Default: all are let in.
 	Admit func(from, epoch uint64) (release func(), err error)
-	// Compares hears that a node asks for what this one holds to compare it, and Wrote that a put or a merge of a node is done, each with
+	// OnRangeHashes hears that a node asks for what this one holds to compare it, and Wrote that a put or a merge of a node is done, each with
 	// when it was sent. They must not wait, nor keep the key. nil: nobody listens.
-	Compares func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest)
-	Wrote    func(from uint64, sent core.NodeTime, key []byte)
-	Faults   *Faults
-	Limits   Limits
+	OnRangeHashes func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest)
+	OnWrite       func(from uint64, sent core.NodeTime, key []byte)
+	Faults        *Faults
+	Limits        Limits
 }
 
 // Server answers the requests of other nodes.
@@ -53,11 +53,11 @@ func NewServer(opts ServerOptions) *Server {
 	if opts.Epoch == nil {
 		opts.Epoch = func() uint64 { return 0 }
 	}
-	if opts.Compares == nil {
-		opts.Compares = func(uint64, core.NodeTime, *core.RangeHashesRequest) {}
+	if opts.OnRangeHashes == nil {
+		opts.OnRangeHashes = func(uint64, core.NodeTime, *core.RangeHashesRequest) {}
 	}
-	if opts.Wrote == nil {
-		opts.Wrote = func(uint64, core.NodeTime, []byte) {}
+	if opts.OnWrite == nil {
+		opts.OnWrite = func(uint64, core.NodeTime, []byte) {}
 	}
 	opts.Limits = opts.Limits.withDefaults()
 	s := &Server{opts: opts, links: map[*serverLink]struct{}{}}
@@ -68,8 +68,8 @@ func NewServer(opts ServerOptions) *Server {
 // Register adds the service to a gRPC server.
 func (s *Server) Register(to grpc.ServiceRegistrar) { peer.RegisterPeerServer(to, s) }
 
-// Refused returns how many requests of other nodes were refused since too many waited.
-func (s *Server) Refused() uint64 { return s.pool.refused.Load() }
+// Rejected returns how many requests of other nodes were refused since too many waited.
+func (s *Server) Rejected() uint64 { return s.pool.refused.Load() }
 
 // Close refuses new requests, waits for those under way to be answered, and ends all streams.
 func (s *Server) Close() {
@@ -104,7 +104,7 @@ func (s *Server) Exchange(stream peer.Peer_ExchangeServer) error {
 	if role, name := certs.PeerOf(stream.Context()); role != certs.Anonymous && name != from.Name {
 		return status.Errorf(codes.PermissionDenied, "who calls says to be node %q and has the certificate of %s %q", from.Name, role, name)
 	}
-	l := &serverLink{ctx: stream.Context(), from: from, stream: stream, epochs: epochWatch{saw: s.opts.SawEpoch}}
+	l := &serverLink{ctx: stream.Context(), from: from, stream: stream, epochs: epochWatch{saw: s.opts.OnPeerEpoch}}
 	l.sender = newSender(func(b *outBatch) error { return stream.SendMsg(b) }, s.opts.Epoch)
 	s.mu.Lock()
 	if s.closed {
@@ -144,7 +144,7 @@ func (s *Server) receive(l *serverLink) error {
 		if err := l.stream.RecvMsg(&in); err != nil {
 			return err
 		}
-		deaf, now := s.opts.Faults.From(l.from.Name), time.Now()
+		deaf, now := s.opts.Faults.DropsFrom(l.from.Name), time.Now()
 		tasks = tasks[:0]
 		err := eachFrame(in.frames, &pieces, func(f frame) error {
 			switch {
@@ -165,10 +165,10 @@ func (s *Server) receive(l *serverLink) error {
 		if !deaf {
 			l.epochs.see(in.epoch)
 		}
-		if n := l.sender.queued(); n > s.opts.Limits.QueuedBytes {
-			what := fmt.Sprintf("%d bytes of answers to node %s wait, the limit is %d", n, l.from.Name, s.opts.Limits.QueuedBytes)
+		if n := l.sender.queued(); n > s.opts.Limits.MaxQueuedBytes {
+			what := fmt.Sprintf("%d bytes of answers to node %s wait, the limit is %d", n, l.from.Name, s.opts.Limits.MaxQueuedBytes)
 			for _, t := range tasks {
-				refuse(t, &core.OverloadedError{Detail: what, RetryAfter: s.opts.Limits.Wait / 10})
+				refuse(t, &core.OverloadedError{Detail: what, RetryAfter: s.opts.Limits.MaxQueueWait / 10})
 			}
 			continue
 		}
@@ -178,7 +178,7 @@ func (s *Server) receive(l *serverLink) error {
 
 // sent is when a request was.
 func (l *serverLink) sent(f *frame) core.NodeTime {
-	return core.NodeTime{Incarnation: l.from.Run, Uptime: time.Duration(f.id) * time.Microsecond}
+	return core.NodeTime{Incarnation: l.from.Incarnation, Uptime: time.Duration(f.id) * time.Microsecond}
 }
 
 // answer sends an answer to f. A stream that has ended takes none: the asker knows.
@@ -189,7 +189,7 @@ func (l *serverLink) answer(k kind, f *frame, o outgoing, arg uint64) {
 // carryOut is what a worker does with a request.
 func (s *Server) carryOut(t task) {
 	defer t.memory.Free()
-	if slow := s.opts.Faults.Slow(); slow > 0 {
+	if slow := s.opts.Faults.Delay(); slow > 0 {
 		if t.arg != 0 {
 			slow = min(slow, time.Until(t.deadline()))
 		}
@@ -231,7 +231,7 @@ func newRequest() *request {
 	}
 	r := new(request)
 	r.merged = func(err error) {
-		r.server.opts.Wrote(r.link.from.Node, r.link.sent(&r.frame), r.key)
+		r.server.opts.OnWrite(r.link.from.Node, r.link.sent(&r.frame), r.key)
 		r.done(noAnswer{}, err)
 	}
 	r.ofRegister = func(answer []byte, err error) { r.done(registerAnswer(answer), err) }
@@ -267,7 +267,7 @@ func (s *Server) admit(t *task) (release func(), err error) {
 // tell answers a request.
 func (s *Server) tell(l *serverLink, f *frame, answer outgoing, err error) {
 	switch {
-	case s.opts.Faults.To(l.from.Name):
+	case s.opts.Faults.DropsTo(l.from.Name):
 	case err != nil:
 		l.answer(kindFailure, f, failure{err}, failure{err}.retry())
 	default:
@@ -317,7 +317,7 @@ func (s *Server) handle(l *serverLink, f *frame) (outgoing, error) {
 			return nil, bad(err)
 		}
 		reply, err := s.opts.Handler.Put(ctx, r)
-		s.opts.Wrote(l.from.Node, l.sent(f), r.Key)
+		s.opts.OnWrite(l.from.Node, l.sent(f), r.Key)
 		return &putAnswer{reply, r.Value.Data}, err
 	case kindRead:
 		r, err := decodeRead(f.body)
@@ -331,7 +331,7 @@ func (s *Server) handle(l *serverLink, f *frame) (outgoing, error) {
 		if err != nil {
 			return nil, bad(err)
 		}
-		s.opts.Compares(l.from.Node, l.sent(f), r)
+		s.opts.OnRangeHashes(l.from.Node, l.sent(f), r)
 		parts, err := s.opts.Handler.RangeHashes(ctx, r)
 		return partsAnswer(parts), err
 	case kindKeys:

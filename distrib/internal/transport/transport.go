@@ -62,10 +62,10 @@ type Handler interface {
 
 // Identity is who a node is.
 type Identity struct {
-	ClusterID string
-	Node      uint64
-	Name      string
-	Run       uint64 // the number of this start of the node
+	ClusterID   string
+	Node        uint64
+	Name        string
+	Incarnation uint64 // the number of this start of the node
 }
 
 // Protocol is the version of what two nodes say to each other. Nodes of different ones refuse each other.

@@ -266,7 +266,9 @@ func TestCutLinksAreSilent(t *testing.T) {
 func TestFullQueueRefuses(t *testing.T) {
 	release, began := make(chan struct{}), make(chan struct{}, 2)
 	p := newPair(t, &echo{func(context.Context, []byte) error { began <- struct{}{}; <-release; return nil }},
-		func(_ *ClientOptions, s *ServerOptions) { s.Limits = Limits{Workers: 1, Queued: 1, Wait: time.Hour} })
+		func(_ *ClientOptions, s *ServerOptions) {
+			s.Limits = Limits{Workers: 1, MaxQueued: 1, MaxQueueWait: time.Hour}
+		})
 	errs := make(chan error, 3)
 	ask := func() { _, err := p.put(t.Context(), "k", "v"); errs <- err }
 	go ask()
@@ -274,7 +276,7 @@ func TestFullQueueRefuses(t *testing.T) {
 	go ask()
 	go ask()
 	require.ErrorIs(t, <-errs, core.ErrOverloaded)
-	require.Equal(t, uint64(1), p.server.Refused())
+	require.Equal(t, uint64(1), p.server.Rejected())
 	close(release)
 	require.NoError(t, <-errs)
 	require.NoError(t, <-errs)
@@ -284,7 +286,7 @@ func TestEpochsTravel(t *testing.T) {
 	seen := make(chan uint64, 2)
 	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
 		c.Epoch, s.Epoch = func() uint64 { return 3 }, func() uint64 { return 4 }
-		c.SawEpoch, s.SawEpoch = func(e uint64) { seen <- e }, func(e uint64) { seen <- e }
+		c.OnPeerEpoch, s.OnPeerEpoch = func(e uint64) { seen <- e }, func(e uint64) { seen <- e }
 	})
 	_, err := p.put(t.Context(), "k", "v")
 	require.NoError(t, err)
@@ -358,10 +360,10 @@ func TestMoments(t *testing.T) {
 	}
 	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
 		c.Self = func() Identity { return Identity{"c", 1, "n1", 7} }
-		s.Compares = func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
+		s.OnRangeHashes = func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
 			hear(from, sent, fmt.Sprint(r.Last))
 		}
-		s.Wrote = func(from uint64, sent core.NodeTime, key []byte) { hear(from, sent, string(key)) }
+		s.OnWrite = func(from uint64, sent core.NodeTime, key []byte) { hear(from, sent, string(key)) }
 	})
 	_, err := p.put(t.Context(), "put", "v")
 	require.NoError(t, err)

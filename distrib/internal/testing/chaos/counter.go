@@ -87,7 +87,7 @@ func (r *run) injectUntil(ctx context.Context, ended <-chan struct{}, plan []Fau
 // counterClient is a client that increments.
 type counterClient struct {
 	*baseClient
-	counts                  []check.Count
+	counts                  []check.CounterStep
 	haveValue               bool
 	value                   int64         // that it knows
 	done, resolved, unknown int           // odd: nobody knows
@@ -131,7 +131,7 @@ func (c *counterClient) run(ctx context.Context, each int) {
 
 // read asks for the number.
 func (c *counterClient) read() bool {
-	s := check.Count{Call: int64(time.Since(c.began))}
+	s := check.CounterStep{Call: int64(time.Since(c.began))}
 	item, err := c.client.Get(context.Background(), []byte(counterKey), client.GetOptions{Level: linearizable})
 	if c.record(time.Duration(s.Call), err) {
 		c.recordRead(s, item)
@@ -140,7 +140,7 @@ func (c *counterClient) read() bool {
 }
 
 // recordRead takes what a read found, or a swap in place of what it expected.
-func (c *counterClient) recordRead(s check.Count, item *client.Item) {
+func (c *counterClient) recordRead(s check.CounterStep, item *client.Item) {
 	s.Op, s.Found, s.Return, s.Outcome = distrib.OpID{}, c.parseValue(item.Siblings), int64(time.Since(c.began)), check.OK
 	c.counts = append(c.counts, s)
 	c.value, c.haveValue = s.Found, true
@@ -151,7 +151,7 @@ func (c *counterClient) parseValue(siblings []distrib.Sibling) (number int64) {
 	for _, v := range siblings {
 		n, err := strconv.ParseInt(string(v.Value.Data), 10, 64)
 		if err != nil || len(siblings) > 1 {
-			c.violations = append(c.violations, check.Violation{Key: counterKey, What: fmt.Sprintf("it is %q, which is no number, or one of several", v.Value.Data)})
+			c.violations = append(c.violations, check.Violation{Key: counterKey, Message: fmt.Sprintf("it is %q, which is no number, or one of several", v.Value.Data)})
 		}
 		number = n
 	}
@@ -160,7 +160,7 @@ func (c *counterClient) parseValue(siblings []distrib.Sibling) (number int64) {
 
 // update increments what is there, whatever that is.
 func (c *counterClient) update() {
-	s := check.Count{Call: int64(time.Since(c.began))}
+	s := check.CounterStep{Call: int64(time.Since(c.began))}
 	tries := -1
 	put, err := c.client.Update(context.Background(), []byte(counterKey), func(siblings []distrib.Sibling) ([]byte, error) {
 		if tries++; tries > 0 { // a swap that is lost was answered, as in increment
@@ -181,7 +181,7 @@ func (c *counterClient) update() {
 
 // increment tries to add one to the number that it knows.
 func (c *counterClient) increment() {
-	s := check.Count{Found: c.value, Call: int64(time.Since(c.began))}
+	s := check.CounterStep{Found: c.value, Call: int64(time.Since(c.began))}
 	expected := client.Expected{Absent: c.value == 0}
 	if !expected.Absent {
 		expected.Value = strconv.AppendInt(nil, c.value, 10)
@@ -206,7 +206,7 @@ func (c *counterClient) increment() {
 }
 
 // recordIncrement takes what became of an increment.
-func (c *counterClient) recordIncrement(s check.Count, err error) {
+func (c *counterClient) recordIncrement(s check.CounterStep, err error) {
 	if !errors.Is(err, context.Canceled) { // haste is no failure of the cluster
 		c.record(time.Duration(s.Call), err)
 	}
@@ -234,7 +234,7 @@ func (c *counterClient) recordIncrement(s check.Count, err error) {
 
 // checkCounter reads the end, and holds it against what clients were told.
 func (r *run) checkCounter(list []*counterClient) error {
-	var steps []check.Count
+	var steps []check.CounterStep
 	got := r.report.Counter
 	for _, c := range list {
 		steps = append(steps, c.counts...)

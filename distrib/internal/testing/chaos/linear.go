@@ -81,7 +81,7 @@ func (c *linearClient) swap(key string, value bool) {
 			return
 		}
 	}
-	w := linearWrite{condition: check.IfSeen, read: read, remove: c.random.IntN(10) == 0}
+	w := linearWrite{condition: check.IfContextDescends, read: read, remove: c.random.IntN(10) == 0}
 	if value {
 		if w.condition = check.IfValue; len(read.values) == 0 {
 			w = linearWrite{condition: check.IfAbsent}
@@ -108,7 +108,7 @@ func (c *linearClient) recordItem(key string, item *client.Item) *readResult {
 	for _, s := range item.Siblings {
 		d := keyDot{key, s.Dot}
 		if op, ok := c.opByDot[d]; ok && op != s.Op {
-			c.violations = append(c.violations, check.Violation{Key: key, Op: s.Op, What: fmt.Sprintf("it has the dot of write %x", op)})
+			c.violations = append(c.violations, check.Violation{Key: key, Op: s.Op, Message: fmt.Sprintf("it has the dot of write %x", op)})
 		}
 		c.opByDot[d] = s.Op
 	}
@@ -118,7 +118,7 @@ func (c *linearClient) recordItem(key string, item *client.Item) *readResult {
 
 // recordFound is saw for a step. No item: it is not known what was found.
 func (c *linearClient) recordFound(s *check.Step, item *client.Item) *readResult {
-	if s.Blind = item == nil; s.Blind {
+	if s.FoundUnknown = item == nil; s.FoundUnknown {
 		return nil
 	}
 	read := c.recordItem(s.Key, item)
@@ -153,7 +153,7 @@ func (c *linearClient) write(key string, w linearWrite) {
 		s.Value = valueName(s.Op)
 	}
 	switch w.condition {
-	case check.IfSeen:
+	case check.IfContextDescends:
 		s.Read = w.read.ops()
 	case check.IfValue:
 		s.Expect = valueName(w.read.values[0])
@@ -165,7 +165,7 @@ func (c *linearClient) write(key string, w linearWrite) {
 		s.Outcome = c.attempt(&s, &w, true)
 	}
 	if s.Outcome == check.Unknown && c.random.IntN(4) > 0 {
-		s.Outcome, s.Blind, s.Mismatch = c.opStatus(key, s.Op, w.since), true, false
+		s.Outcome, s.FoundUnknown, s.Mismatch = c.opStatus(key, s.Op, w.since), true, false
 	}
 	c.end(s)
 }
@@ -177,7 +177,7 @@ func valueName(op distrib.OpID) string { return fmt.Sprintf("%x", op) }
 func (c *linearClient) attempt(s *check.Step, w *linearWrite, retried bool) check.Outcome {
 	begun := time.Since(c.began)
 	var err error
-	if w.condition == check.Always || w.condition == check.IfSeen && len(w.read.context) > 0 && s.Op[15]%2 == 0 {
+	if w.condition == check.Always || w.condition == check.IfContextDescends && len(w.read.context) > 0 && s.Op[15]%2 == 0 {
 		err = c.put(s, w, retried)
 	} else {
 		err = c.compareAndSwap(s, w, retried)
@@ -196,7 +196,7 @@ func (c *linearClient) put(s *check.Step, w *linearWrite, retried bool) (err err
 	if w.read != nil {
 		causal = w.read.context
 	}
-	s.Blind = true
+	s.FoundUnknown = true
 	if w.remove {
 		_, err = c.client.Delete(context.Background(), []byte(s.Key), client.DeleteOptions{Level: linearizable, Context: causal, OpID: s.Op, Retried: retried, Since: w.since})
 	} else {
@@ -216,7 +216,7 @@ func (c *linearClient) compareAndSwap(s *check.Step, w *linearWrite, retried boo
 	switch w.condition {
 	case check.IfValue:
 		expected.Value = c.value(w.read.values[0])
-	case check.IfSeen:
+	case check.IfContextDescends:
 		expected.Context = w.read.context
 	case check.IfWritten:
 		expected.WrittenBy = w.read.siblings[0]
@@ -235,7 +235,7 @@ func (c *linearClient) compareAndSwap(s *check.Step, w *linearWrite, retried boo
 	read := c.recordFound(s, swap.Current)
 	s.Mismatch = !swap.Swapped
 	own := len(read.siblings) == 1 && read.siblings[0] == s.Op || w.remove && s.Absent
-	s.Blind = swap.Swapped && !own // an earlier try had done it, and others have written since
+	s.FoundUnknown = swap.Swapped && !own // an earlier try had done it, and others have written since
 	return nil
 }
 
@@ -281,7 +281,7 @@ func (c *linearClient) getEventual(key string) *readResult {
 // writeEventual is ordered by the key's register where a node knows it, else it comes to light at some time.
 func (c *linearClient) writeEventual(key string, read *readResult, remove bool) {
 	s := c.begin(key)
-	s.Op, s.Delete, s.If, s.Blind, s.Return = c.newOp(key, remove), remove, check.Beside, true, check.Late
+	s.Op, s.Delete, s.If, s.FoundUnknown, s.Return = c.newOp(key, remove), remove, check.CausalMerge, true, check.LateReturn
 	var causal []byte
 	if read != nil {
 		causal, s.Read = read.context, read.ops()
@@ -319,7 +319,7 @@ func (l *load) finalLinearReads() (keys []string) {
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		keys = append(keys, key)
 		if !c.finalRead(key) {
-			c.violations = append(c.violations, check.Violation{Key: key, What: "it cannot be read though nothing is wrong any more"})
+			c.violations = append(c.violations, check.Violation{Key: key, Message: "it cannot be read though nothing is wrong any more"})
 		}
 	}
 	return keys
@@ -330,7 +330,7 @@ func (c *linearClient) finalRead(key string) bool {
 	for range finalReadAttempts {
 		if c.get(key) != nil {
 			last := &c.steps[len(c.steps)-1]
-			last.Call, last.Return = check.Late+1, check.Late+2
+			last.Call, last.Return = check.LateReturn+1, check.LateReturn+2
 			return true
 		}
 	}
@@ -348,7 +348,7 @@ func (r *Report) checkLinear(l *load, keys int, dir string) error {
 		steps = append(steps, c.steps...)
 		for d, op := range c.opByDot {
 			if other, ok := names[d]; ok && other != op {
-				r.Violations = append(r.Violations, check.Violation{Key: d.key, Op: op, What: fmt.Sprintf("it has the dot of write %x", other)})
+				r.Violations = append(r.Violations, check.Violation{Key: d.key, Op: op, Message: fmt.Sprintf("it has the dot of write %x", other)})
 			}
 			if dot, ok := dots[op]; ok && dot != d.dot {
 				twice[op] = true
@@ -356,18 +356,18 @@ func (r *Report) checkLinear(l *load, keys int, dir string) error {
 			names[d], dots[op] = op, d.dot
 		}
 	}
-	m := check.Judge(steps, twice, checkTimeout)
-	r.Steps, r.Keys, r.Duplicated, r.Undecided = len(steps), keys, len(m.Twice), m.Undecided
+	m := check.Mixed(steps, twice, checkTimeout)
+	r.Steps, r.Keys, r.Duplicated, r.Undecided = len(steps), keys, len(m.Duplicated), m.Undecided
 	for _, v := range m.Violations {
 		page := filepath.Join(dir, v.Key+".html")
 		f, err := os.Create(page)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(check.Draw(f, steps, v.Key), f.Close()); err != nil {
+		if err := errors.Join(check.Visualize(f, steps, v.Key), f.Close()); err != nil {
 			return fmt.Errorf("draw %s: %w", page, err)
 		}
-		v.What += ": see " + page
+		v.Message += ": see " + page
 		r.Violations = append(r.Violations, v)
 	}
 	return nil

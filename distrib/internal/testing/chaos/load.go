@@ -182,7 +182,7 @@ func (u *baseClient) decodeRead(key string, item *client.Item) *readResult {
 		}
 		read.values = append(read.values, s.Op)
 		if string(s.Value.Data) != string(u.value(s.Op)) {
-			u.violations = append(u.violations, check.Violation{Key: key, Op: s.Op, What: fmt.Sprintf("a read gave %d bytes that are not its value", len(s.Value.Data))})
+			u.violations = append(u.violations, check.Violation{Key: key, Op: s.Op, Message: fmt.Sprintf("a read gave %d bytes that are not its value", len(s.Value.Data))})
 		}
 	}
 	if len(item.Siblings) == 0 {
@@ -195,7 +195,7 @@ func (u *baseClient) decodeRead(key string, item *client.Item) *readResult {
 func (u *baseClient) hiddenDeletes(key string, context []byte) (list []distrib.OpID) {
 	causal, err := core.DecodeContext([]byte(key), context)
 	if err != nil {
-		u.violations = append(u.violations, check.Violation{Key: key, What: "a read gave a context that is none: " + err.Error()})
+		u.violations = append(u.violations, check.Violation{Key: key, Message: "a read gave a context that is none: " + err.Error()})
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -54,13 +54,13 @@ type Final map[string][]distrib.OpID
 
 // Violation is a promise that was broken.
 type Violation struct {
-	Key  string
-	Op   distrib.OpID // of the write that it is about
-	What string
+	Key     string
+	Op      distrib.OpID // of the write that it is about
+	Message string
 }
 
 // String says what is wrong.
-func (v Violation) String() string { return fmt.Sprintf("%s: write %x: %s", v.Key, v.Op, v.What) }
+func (v Violation) String() string { return fmt.Sprintf("%s: write %x: %s", v.Key, v.Op, v.Message) }
 
 // Eventual returns what a history and its end show to be wrong, by key:
 //
@@ -95,7 +95,7 @@ func Eventual(h History, final Final) (violations []Violation) {
 		violations = append(violations, k.check(key)...)
 	}
 	slices.SortFunc(violations, func(a, b Violation) int {
-		return cmp.Or(cmp.Compare(a.Key, b.Key), slices.Compare(a.Op[:], b.Op[:]), cmp.Compare(a.What, b.What))
+		return cmp.Or(cmp.Compare(a.Key, b.Key), slices.Compare(a.Op[:], b.Op[:]), cmp.Compare(a.Message, b.Message))
 	})
 	return slices.Compact(violations)
 }

@@ -35,7 +35,7 @@ func TestEventual(t *testing.T) {
 		}
 		var b strings.Builder
 		for _, v := range Eventual(h, final) {
-			fmt.Fprintf(&b, "%s %s\n", strings.TrimRight(string(v.Op[:]), "\x00"), v.What)
+			fmt.Fprintf(&b, "%s %s\n", strings.TrimRight(string(v.Op[:]), "\x00"), v.Message)
 		}
 		if b.Len() == 0 {
 			return "right\n"

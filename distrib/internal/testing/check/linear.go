@@ -19,13 +19,13 @@ type Condition uint8
 
 // The conditions, as in package register.
 const (
-	Always   Condition = iota // it replaces all
-	IfAbsent                  // nothing is there, or only deletes
-	IfValue                   // one value is there, and it is Expect
-	IfSeen                    // all that is there was read
-	// Beside is of an eventual write. Carried out by the register, it replaces what was read, or all where nothing was;
+	Always            Condition = iota // it replaces all
+	IfAbsent                           // nothing is there, or only deletes
+	IfValue                            // one value is there, and it is Expect
+	IfContextDescends                  // all that is there was read
+	// CausalMerge is of an eventual write. Carried out by the register, it replaces what was read, or all where nothing was;
 	// acknowledged by replicas that did not know better, it becomes a sibling when it comes to light.
-	Beside
+	CausalMerge
 	IfWritten // one value is there, which the write named Expect has made
 )
 
@@ -48,13 +48,13 @@ type Step struct {
 	Expect string         // of IfValue, and of IfWritten
 	Read   []distrib.OpID // the siblings that its context is of
 
-	Mismatch bool           // the condition did not hold
-	Found    []distrib.OpID // what the key held behind it, deletes included
-	Absent   bool           // Found is not known but for one thing: it holds no value, only deletes or nothing
-	Blind    bool           // Found is not known
+	Mismatch     bool           // the condition did not hold
+	Found        []distrib.OpID // what the key held behind it, deletes included
+	Absent       bool           // Found is not known but for one thing: it holds no value, only deletes or nothing
+	FoundUnknown bool           // Found is not known
 
-	// Twice is of a write Beside others that replicas have stored as two: the second may come to light again at any time.
-	Twice bool
+	// duplicated is of a write Beside others that replicas have stored as two: the second may come to light again at any time.
+	duplicated bool
 }
 
 // patience is how long a key's history is judged at most. One with a mistake may take for ever.
@@ -63,8 +63,8 @@ const patience = 20 * time.Second
 // never is a time behind all: when what is UNKNOWN returns.
 const never = math.MaxInt64
 
-// Late is when a write Beside others returns that no register has ordered: by then it has come to light. The last read of its key begins later.
-const Late = int64(1) << 60
+// LateReturn is when a write Beside others returns that no register has ordered: by then it has come to light. The last read of its key begins later.
+const LateReturn = int64(1) << 60
 
 // Linearizable returns which keys' histories show that they were not linearizable: of each key there must be an order of its steps in which
 // each step lies between its call and its return, and is answered what the steps before left.
@@ -90,7 +90,7 @@ func linearizable(steps []Step, patience time.Duration) (violations []Violation,
 		}
 		switch r.check(patience) {
 		case porcupine.Illegal:
-			violations = append(violations, Violation{Key: key, What: "not linearizable"})
+			violations = append(violations, Violation{Key: key, Message: "not linearizable"})
 		case porcupine.Unknown:
 			undecided = append(undecided, key)
 		}
@@ -98,8 +98,8 @@ func linearizable(steps []Step, patience time.Duration) (violations []Violation,
 	return violations, undecided
 }
 
-// Draw writes an HTML page that shows the history of one key, and how far it can be ordered.
-func Draw(w io.Writer, steps []Step, key string) error {
+// Visualize writes an HTML page that shows the history of one key, and how far it can be ordered.
+func Visualize(w io.Writer, steps []Step, key string) error {
 	r := newRegister(slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Key != key }))
 	_, info := porcupine.CheckOperationsVerbose(r.model(r.advance), r.operations(nil), patience)
 	return porcupine.Visualize(r.model(r.advance), info, w)
@@ -130,9 +130,9 @@ func newRegister(steps []Step) *register {
 			failed[s.Op] = true
 			continue
 		case s.Outcome == Unknown:
-			s.Return, s.Blind, s.Mismatch = never, true, false
+			s.Return, s.FoundUnknown, s.Mismatch = never, true, false
 		}
-		if s.Blind || s.Absent {
+		if s.FoundUnknown || s.Absent {
 			s.Found = nil
 		}
 		r.place[&s] = len(r.steps)
@@ -176,7 +176,7 @@ func (r *register) tighten() {
 		}
 		w := r.writes[n]
 		r.shown[w] = r.shown[w] || w.writes() && !anywhere
-		if anywhere && w.If == Beside {
+		if anywhere && w.If == CausalMerge {
 			return // a replica that did not know better may have shown it, before it came to light
 		}
 		if w.Return = min(w.Return, at); w.Return < w.Call {
@@ -245,8 +245,8 @@ func (r *register) step(s state, o *Step) (next []state) {
 
 // shows reports whether a step may have been answered that the key holds s behind it.
 func (r *register) shows(o *Step, s state) bool {
-	if !o.Absent || o.Blind {
-		return o.Blind || s == r.found[o]
+	if !o.Absent || o.FoundUnknown {
+		return o.FoundUnknown || s == r.found[o]
 	}
 	for v := range s.numbers() {
 		if !r.writes[v].Delete {
@@ -269,7 +269,7 @@ func (r *register) holds(s state, o *Step, n uint16) (holds, fails bool) {
 			same = same || w.Value == o.Expect
 		}
 		if _, seen := slices.BinarySearch(r.past[n], v); !seen {
-			unseen, again = unseen || !w.Twice, again || w.Twice
+			unseen, again = unseen || !w.duplicated, again || w.duplicated
 		}
 	}
 	switch o.If {
@@ -279,7 +279,7 @@ func (r *register) holds(s state, o *Step, n uint16) (holds, fails bool) {
 		holds = live == 1 && same
 	case IfWritten:
 		holds = all == 1 && written
-	case IfSeen:
+	case IfContextDescends:
 		return !unseen, unseen || again
 	default:
 		holds = true
@@ -290,7 +290,7 @@ func (r *register) holds(s state, o *Step, n uint16) (holds, fails bool) {
 // written are the states that a write may leave. Of those that came twice it may have seen any.
 func (r *register) written(s state, o *Step, n uint16) []state {
 	alone := state("").with(n)
-	if o.If != Beside {
+	if o.If != CausalMerge {
 		return []state{alone}
 	}
 	beside, fewer := state(""), state("")
@@ -300,7 +300,7 @@ func (r *register) written(s state, o *Step, n uint16) []state {
 		}
 		if _, seen := slices.BinarySearch(r.past[n], v); !seen {
 			beside = beside.with(v)
-			if !r.writes[v].Twice {
+			if !r.writes[v].duplicated {
 				fewer = fewer.with(v)
 			}
 		}
@@ -384,7 +384,7 @@ func (s *Step) String() string {
 		b.WriteString(" -> ok")
 	}
 	switch {
-	case s.Blind:
+	case s.FoundUnknown:
 	case s.Absent:
 		b.WriteString(" absent")
 	default:

@@ -32,7 +32,7 @@ func TestLinearizable(t *testing.T) {
 		violations, undecided := Linearizable(steps)
 		require.Empty(t, undecided)
 		for _, v := range violations {
-			fmt.Fprintf(&b, "%s %s\n", strings.TrimRight(string(v.Op[:]), "\x00"), v.What)
+			fmt.Fprintf(&b, "%s %s\n", strings.TrimRight(string(v.Op[:]), "\x00"), v.Message)
 		}
 		if b.Len() == 0 {
 			return "right\n"
@@ -44,7 +44,7 @@ func TestLinearizable(t *testing.T) {
 func parseStep(t *testing.T, line string) Step {
 	asked, answer, answered := strings.Cut(line, "->")
 	words := strings.Fields(asked)
-	s := Step{Key: "k", Blind: !answered}
+	s := Step{Key: "k", FoundUnknown: !answered}
 	from, to, _ := strings.Cut(words[0], "-")
 	var err error
 	s.Call, err = strconv.ParseInt(from, 10, 64)
@@ -71,7 +71,7 @@ func parseStep(t *testing.T, line string) Step {
 	if words[1] == "get" {
 		return s
 	}
-	kinds := map[string]Condition{"put": Always, "delete": Always, "absent": IfAbsent, "value": IfValue, "seen": IfSeen, "beside": Beside}
+	kinds := map[string]Condition{"put": Always, "delete": Always, "absent": IfAbsent, "value": IfValue, "seen": IfContextDescends, "beside": CausalMerge}
 	require.Contains(t, kinds, words[1])
 	s.If, s.Delete = kinds[words[1]], words[1] == "delete"
 	s.Op, s.Value = named(words[2:3])[0], strings.TrimRight(words[2], "0123456789")
@@ -95,11 +95,11 @@ func TestBlind(t *testing.T) {
 	for _, line := range []string{"1-20 put a -> b", "3-4 get -> a", "5-6 put b -> b", "7-8 get -> a"} {
 		steps = append(steps, parseStep(t, line))
 	}
-	steps[0].Blind, steps[3].Blind = true, true
+	steps[0].FoundUnknown, steps[3].FoundUnknown = true, true
 	violations, undecided := Linearizable(steps)
 	require.Empty(t, violations)
 	require.Empty(t, undecided)
-	steps[3].Blind = false
+	steps[3].FoundUnknown = false
 	violations, _ = Linearizable(steps)
 	require.Len(t, violations, 1)
 }
@@ -110,7 +110,7 @@ func TestDraw(t *testing.T) {
 	violations, _ := Linearizable(steps)
 	require.Len(t, violations, 1)
 	var page bytes.Buffer
-	require.NoError(t, Draw(&page, steps, "k"))
+	require.NoError(t, Visualize(&page, steps, "k"))
 	require.Contains(t, page.String(), "<html")
 	require.Contains(t, page.String(), "read -\\u003e ok {}")
 }
@@ -147,8 +147,8 @@ func TestJudge(t *testing.T) {
 	for _, line := range []string{"1-20 beside b", "3-4 get -> b", "5-6 put a -> a", "7-8 get -> a b"} {
 		steps = append(steps, parseStep(t, line))
 	}
-	require.Equal(t, Mixture{Twice: []string{"k"}}, Judge(steps, map[distrib.OpID]bool{steps[0].Op: true}, time.Second))
-	require.Equal(t, Mixture{Violations: []Violation{{Key: "k", What: "not linearizable"}}}, Judge(steps, map[distrib.OpID]bool{steps[2].Op: true}, time.Second))
+	require.Equal(t, MixedResult{Duplicated: []string{"k"}}, Mixed(steps, map[distrib.OpID]bool{steps[0].Op: true}, time.Second))
+	require.Equal(t, MixedResult{Violations: []Violation{{Key: "k", Message: "not linearizable"}}}, Mixed(steps, map[distrib.OpID]bool{steps[2].Op: true}, time.Second))
 
 	// Who has read what replaced the first of the two has seen the second.
 	for _, last := range []string{"9-10 seen c read=a -> c", "9-10 seen c read=a -> mismatch b", "9-10 beside c read=a -> c", "9-10 beside c read=a -> b c"} {
@@ -156,7 +156,7 @@ func TestJudge(t *testing.T) {
 		for _, line := range []string{"1-8 beside b", "2-3 get -> b", "4-5 put a -> a", "6-9 get -> b", last} {
 			steps = append(steps, parseStep(t, line))
 		}
-		require.Equal(t, Mixture{Twice: []string{"k"}}, Judge(steps, map[distrib.OpID]bool{steps[0].Op: true}, time.Second), last)
-		require.Len(t, Judge(steps, nil, time.Second).Violations, 1, last)
+		require.Equal(t, MixedResult{Duplicated: []string{"k"}}, Mixed(steps, map[distrib.OpID]bool{steps[0].Op: true}, time.Second), last)
+		require.Len(t, Mixed(steps, nil, time.Second).Violations, 1, last)
 	}
 }

@@ -6,21 +6,21 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// Mixture is what the histories of keys show whose operations are linearizable, or eventual writes beside such.
-type Mixture struct {
+// MixedResult is what the histories of keys show whose operations are linearizable, or eventual writes beside such.
+type MixedResult struct {
 	Violations []Violation
-	// Twice are keys that are right but that a write which replicas have stored as two came to light twice. docs/cluster.md says when it may.
-	Twice     []string
-	Undecided []string
+	// Duplicated are keys that are right but that a write which replicas have stored as two came to light twice. docs/cluster.md says when it may.
+	Duplicated []string
+	Undecided  []string
 }
 
-// Judge is Linearizable, but for writes that replicas have stored as two, which twice names. A key is judged for so long as patience
+// Mixed is Linearizable, but for writes that replicas have stored as two, which twice names. A key is judged for so long as patience
 // says, and before it is called wrong 60 times as long.
-func Judge(steps []Step, twice map[distrib.OpID]bool, patience time.Duration) (m Mixture) {
+func Mixed(steps []Step, twice map[distrib.OpID]bool, patience time.Duration) (m MixedResult) {
 	violations, undecided := linearizable(steps, patience)
 	for _, key := range undecided {
 		if right, _ := cameTwice(steps, key, twice, patience); right {
-			m.Twice = append(m.Twice, key)
+			m.Duplicated = append(m.Duplicated, key)
 		} else {
 			m.Undecided = append(m.Undecided, key)
 		}
@@ -28,7 +28,7 @@ func Judge(steps []Step, twice map[distrib.OpID]bool, patience time.Duration) (m
 	for _, v := range violations {
 		switch right, decided := cameTwice(steps, v.Key, twice, 60*patience); {
 		case right:
-			m.Twice = append(m.Twice, v.Key)
+			m.Duplicated = append(m.Duplicated, v.Key)
 		case !decided:
 			m.Undecided = append(m.Undecided, v.Key)
 		default:
@@ -44,8 +44,8 @@ func cameTwice(steps []Step, key string, twice map[distrib.OpID]bool, patience t
 	again := false
 	for _, s := range steps {
 		if s.Key == key {
-			s.Twice = s.If == Beside && twice[s.Op]
-			again = again || s.Twice
+			s.duplicated = s.If == CausalMerge && twice[s.Op]
+			again = again || s.duplicated
 			of = append(of, s)
 		}
 	}

@@ -69,7 +69,7 @@ func (r *register) needless() map[*Step]bool {
 	list := map[*Step]bool{}
 	for _, s := range r.steps {
 		maybe := s.Return == never && !s.Delete && !expected[s.Value] && !expected[string(s.Op[:])]
-		behind := s.If == Beside && s.Outcome == OK && s.Blind && !r.shown[s] && s.Call < replaced && s.Return >= lastReturn
+		behind := s.If == CausalMerge && s.Outcome == OK && s.FoundUnknown && !r.shown[s] && s.Call < replaced && s.Return >= lastReturn
 		if maybe || behind {
 			list[s] = true
 		}
@@ -80,12 +80,12 @@ func (r *register) needless() map[*Step]bool {
 // operations is the history for porcupine, without some writes.
 func (r *register) operations(without map[*Step]bool) (list []porcupine.Operation) {
 	for _, s := range r.steps {
-		if !without[s] && (s.writes() || !s.Blind) { // a blind read says nothing
+		if !without[s] && (s.writes() || !s.FoundUnknown) { // a blind read says nothing
 			list = append(list, porcupine.Operation{ClientId: s.Client, Input: s, Call: s.Call, Return: max(s.Call, s.Return)})
 		}
-		if s.Twice {
+		if s.duplicated {
 			again := *s
-			again.Outcome, again.Blind, again.Mismatch = Unknown, true, false
+			again.Outcome, again.FoundUnknown, again.Mismatch = Unknown, true, false
 			list = append(list, porcupine.Operation{ClientId: s.Client, Input: &again, Call: s.Call, Return: never})
 		}
 	}
@@ -118,17 +118,17 @@ func (r *register) lookAhead() []outlook {
 	list := make([]outlook, len(r.writes))
 	for i, s := range r.steps {
 		for n := range r.found[s].numbers() {
-			if !r.writes[n].Twice {
+			if !r.writes[n].duplicated {
 				list[n].finders = append(list[n].finders, i)
 			}
 		}
 	}
 	for n, w := range r.writes {
-		list[n].leaves = list[n].leaves || w.Twice
+		list[n].leaves = list[n].leaves || w.duplicated
 		for _, seen := range r.past[n] {
-			list[seen].leaves = list[seen].leaves || w.If == Beside
+			list[seen].leaves = list[seen].leaves || w.If == CausalMerge
 		}
-		if o := &list[n]; w.Blind && len(o.finders) > 0 {
+		if o := &list[n]; w.FoundUnknown && len(o.finders) > 0 {
 			o.earlier = r.earlier(w, o.finders)
 		}
 	}
@@ -141,13 +141,13 @@ func (r *register) earlier(w *Step, finders []int) (list []int) {
 	for _, i := range finders {
 		last = max(last, r.steps[i].Call)
 		for n := range r.found[r.steps[i]].numbers() {
-			if other := r.writes[n]; other != w && other.If != Beside {
+			if other := r.writes[n]; other != w && other.If != CausalMerge {
 				list = append(list, r.place[other])
 			}
 		}
 	}
 	for i, s := range slices.Backward(r.steps) {
-		if !s.Blind && !s.Absent && w.Call <= s.Return && s.Return < last && !slices.Contains(s.Found, w.Op) {
+		if !s.FoundUnknown && !s.Absent && w.Call <= s.Return && s.Return < last && !slices.Contains(s.Found, w.Op) {
 			list = append(list, i)
 		}
 	}

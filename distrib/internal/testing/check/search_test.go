@@ -43,9 +43,9 @@ func randomHistory(rng *rand.Rand) (steps []Step) {
 			s.Found = old
 		}
 		if rng.IntN(3) > 0 {
-			s.Op, s.Delete, s.Blind = distrib.OpID{byte(i + 1)}, rng.IntN(3) == 0, rng.IntN(3) > 0
-			s.If = []Condition{Always, IfAbsent, IfSeen, Beside, Beside, Beside}[rng.IntN(6)]
-			s.Twice, s.Mismatch = s.If == Beside && rng.IntN(8) == 0, (s.If == IfAbsent || s.If == IfSeen) && rng.IntN(2) == 0
+			s.Op, s.Delete, s.FoundUnknown = distrib.OpID{byte(i + 1)}, rng.IntN(3) == 0, rng.IntN(3) > 0
+			s.If = []Condition{Always, IfAbsent, IfContextDescends, CausalMerge, CausalMerge, CausalMerge}[rng.IntN(6)]
+			s.duplicated, s.Mismatch = s.If == CausalMerge && rng.IntN(8) == 0, (s.If == IfAbsent || s.If == IfContextDescends) && rng.IntN(2) == 0
 			if rng.IntN(3) == 0 {
 				s.Read = old
 			}
@@ -54,7 +54,7 @@ func randomHistory(rng *rand.Rand) (steps []Step) {
 			}
 		}
 		if s.writes() && !s.Mismatch {
-			replaced := func(op distrib.OpID) bool { return s.If != Beside || slices.Contains(s.Read, op) }
+			replaced := func(op distrib.OpID) bool { return s.If != CausalMerge || slices.Contains(s.Read, op) }
 			s.Found = append(slices.DeleteFunc(slices.Clone(s.Found), replaced), s.Op)
 		}
 		steps, held = append(steps, s), append(held, s.Found)

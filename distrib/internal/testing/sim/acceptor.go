@@ -117,7 +117,7 @@ func (p *process) tryRestore(ctx context.Context) error {
 			return err
 		}
 	}
-	own, _ := p.stretches(antientropy.Slots{Last: everywhere})
+	own, _ := p.stretches(antientropy.TokenRange{Last: everywhere})
 	fenced := map[uint64]error{}
 	for _, s := range own {
 		if err := p.copyRegisters(ctx, s, fenced); err != nil {

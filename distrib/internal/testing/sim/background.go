@@ -26,7 +26,7 @@ func (p *process) handOver(ctx context.Context) {
 			continue
 		}
 		deliver := func(ctx context.Context, key []byte, record core.Record) error {
-			return p.mover.Deliver(ctx, k.Target, key, record)
+			return p.mover.DeliverHint(ctx, k.Target, key, record)
 		}
 		_, _ = p.hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error { // it goes on another time
 			if mutants.Enabled(mutants.DropUndeliveredHint) {
@@ -64,9 +64,9 @@ func (p *process) compareDirty(ctx context.Context) {
 			break
 		}
 		s.Last = min(s.Last, s.First|(pieceTokens-1))
-		p.dirty.Begin(s)
+		p.dirty.BeginRepair(s)
 		all, own := p.compare(ctx, s, began)
-		mustNot(p.dirty.End(all, s))
+		mustNot(p.dirty.EndRepair(all, s))
 		enough = enough && own
 		next = s.Last + 1
 		more = next != 0 && ctx.Err() == nil
@@ -92,7 +92,7 @@ func (p *process) known() bool {
 }
 
 // compare compares slots, as node.compare does.
-func (p *process) compare(ctx context.Context, s antientropy.Slots, mode recovery.Refill) (all, own bool) {
+func (p *process) compare(ctx context.Context, s antientropy.TokenRange, mode recovery.Refill) (all, own bool) {
 	_, release := p.mover.View()
 	defer release()
 	mine, others := p.stretches(s)
@@ -106,7 +106,7 @@ func (p *process) compare(ctx context.Context, s antientropy.Slots, mode recover
 }
 
 // stretches are those of slots: what the node holds, and what others do. Where no key lies, nothing differs.
-func (p *process) stretches(s antientropy.Slots) (own, others []ring.Segment) {
+func (p *process) stretches(s antientropy.TokenRange) (own, others []ring.Segment) {
 	for _, stretch := range p.w.stretches(p.topology) {
 		switch {
 		case max(s.First, stretch.First.Hi) > min(s.Last, stretch.Last.Hi):
@@ -120,7 +120,7 @@ func (p *process) stretches(s antientropy.Slots) (own, others []ring.Segment) {
 }
 
 // compareStretches compares slots within stretches, as node.compareStretches does.
-func (p *process) compareStretches(ctx context.Context, s antientropy.Slots, list []ring.Segment, partly bool) (all, some bool, err error) {
+func (p *process) compareStretches(ctx context.Context, s antientropy.TokenRange, list []ring.Segment, partly bool) (all, some bool, err error) {
 	all, some = true, true
 	for _, stretch := range list {
 		nodes := slices.DeleteFunc(slices.Clone(stretch.Nodes), func(id uint64) bool { return p.n.opinion[id] == core.Down })

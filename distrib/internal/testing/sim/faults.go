@@ -212,7 +212,7 @@ func (w *world) owed() string {
 			return "a client waits"
 		}
 	}
-	if t := w.meta.topology; t.Change != nil || topology.Reaps(t) {
+	if t := w.meta.topology; t.Change != nil || topology.IsReaping(t) {
 		return "the topology changes"
 	}
 	here := w.here()

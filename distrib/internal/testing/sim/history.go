@@ -227,7 +227,7 @@ func (h *history) end(w *world, x *writing) {
 		h.Writes = append(h.Writes, x.Write)
 		return
 	}
-	s := check.Step{Key: x.Key, Client: int(x.Op[7]), Call: int64(x.began), Return: check.Late, Outcome: x.Outcome, Op: x.Op, Value: string(x.value.Data), Delete: x.value.Deleted, If: check.Beside, Read: x.Read, Blind: true}
+	s := check.Step{Key: x.Key, Client: int(x.Op[7]), Call: int64(x.began), Return: check.LateReturn, Outcome: x.Outcome, Op: x.Op, Value: string(x.value.Data), Delete: x.value.Deleted, If: check.CausalMerge, Read: x.Read, FoundUnknown: true}
 	if x.linear { // ordered like all others
 		s.Return = int64(w.now)
 	}
@@ -320,14 +320,14 @@ func (h *history) step(s check.Step) { h.steps = append(h.steps, s) }
 // last takes that the last step was the read of a key at the end: it is later than all.
 func (h *history) last() {
 	x := &h.steps[len(h.steps)-1]
-	x.Call, x.Return = check.Late+1, check.Late+2
+	x.Call, x.Return = check.LateReturn+1, check.LateReturn+2
 }
 
 // linearizable judges the histories of keys that are for linearizable operations.
 func (h *history) linearizable(w *world) {
 	h.excuse()
-	m := check.Judge(h.steps, h.twice, w.patience)
-	w.stats.Twice += len(m.Twice)
+	m := check.Mixed(h.steps, h.twice, w.patience)
+	w.stats.Twice += len(m.Duplicated)
 	w.stats.Undecided += len(m.Undecided)
 	for _, v := range m.Violations {
 		h.violation(w, "%s", v)
@@ -335,7 +335,7 @@ func (h *history) linearizable(w *world) {
 		if h.pages == nil {
 			h.pages = map[string][]byte{}
 		}
-		if err := check.Draw(&page, h.steps, v.Key); err == nil {
+		if err := check.Visualize(&page, h.steps, v.Key); err == nil {
 			h.pages[v.Key] = page.Bytes()
 		}
 	}

@@ -263,7 +263,7 @@ func (c *client) answered(x *operating, r *linear.Result) {
 	switch r.Verdict {
 	case register.Done:
 	case register.AlreadyApplied: // it had happened before what the answer shows
-		x.Blind = true
+		x.FoundUnknown = true
 	case register.Aborted:
 		c.ended(x, check.Failed, nil)
 		return

@@ -60,7 +60,7 @@ func (w *world) copies() int {
 
 // admitted has a request let in by whom it comes to, as transport.Server does.
 func (p *process) admitted(handle func(q *process, tell func(any, error))) func(q *process, tell func(any, error)) {
-	epoch := p.mover.Oldest()
+	epoch := p.mover.OldestEpoch()
 	return func(q *process, tell func(any, error)) {
 		if q == p {
 			handle(q, tell)
@@ -101,7 +101,7 @@ func (p *process) askLater(deadline time.Time, to uint64, what string, copies in
 				handle(q, func(reply any, err error) {
 					w.trace("did "+what, to, p.n.id, err)
 					if !w.lost(to, p.n.id) {
-						p.saw(n, q.mover.Oldest())
+						p.saw(n, q.mover.OldestEpoch())
 						c.end(w.delay(), reply, err)
 					}
 				})

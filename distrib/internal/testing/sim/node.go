@@ -98,13 +98,13 @@ type process struct {
 	hybrid      *hlc.Clock
 	data        *replica.Replica
 	hints       *hint.Hints
-	dirty       *antientropy.Dirty
-	compared    antientropy.Comparisons
+	dirty       *antientropy.DirtySet
+	compared    antientropy.RepairTracker
 	coordinator *quorum.Coordinator
 	linear      *linear.Coordinator
 	refill      recovery.Refill
 	registers   *recovery.Registers
-	mover       *topology.Mover
+	mover       *topology.Rebalancer
 	topology    *core.Topology
 }
 
@@ -177,7 +177,7 @@ func (n *node) begin() (ok bool) {
 	case i < 0 && !up:
 		return false
 	case i < 0:
-		mustNot(w.change(func(t *core.Topology) *core.Topology { return topology.Joined(t, n.member()) }))
+		mustNot(w.change(func(t *core.Topology) *core.Topology { return topology.AddNode(t, n.member()) }))
 		t, joined = w.meta.topology, true
 		i = len(t.Members) + len(t.Joining) - 1
 	}
@@ -185,7 +185,7 @@ func (n *node) begin() (ok bool) {
 	for _, o := range told {
 		run = max(run, must(recovery.KnownRun(o.store, n.id)))
 	}
-	verdict := must(recovery.Judge(found, n.name(), recovery.Known{Cluster: "c", ID: n.id, Run: run, Others: true, Floor: topology.Floor(t)}))
+	verdict := must(recovery.Judge(found, n.name(), recovery.Known{Cluster: "c", ID: n.id, Run: run, Others: true, Floor: topology.ReapFloor(t)}))
 	n.copies = append(n.copies, disk{n.store.Crash(n.store.Unsynced()), n.cached})
 	if verdict.Aside {
 		n.store = storetest.NewMem()
@@ -226,25 +226,25 @@ func (n *node) wire(births *replica.ActorEpochs, verdict recovery.Verdict, t *co
 	p.hints = must(hint.Open(hint.Options{Store: n.store, Node: n.id, ActorEpochs: births}))
 	p.dirty = must(antientropy.OpenDirty(n.store, func() time.Time { return time.Unix(0, int64(w.now)) }))
 	if verdict.Dirty {
-		own, _ := p.stretches(antientropy.Slots{Last: math.MaxUint64})
+		own, _ := p.stretches(antientropy.TokenRange{Last: math.MaxUint64})
 		for _, s := range own {
-			mustNot(p.dirty.MarkRange(antientropy.Slots{First: s.First.Hi, Last: s.Last.Hi}))
+			mustNot(p.dirty.MarkRange(antientropy.TokenRange{First: s.First.Hi, Last: s.Last.Hi}))
 		}
 	}
 	p.mover = must(topology.New(topology.Options{
 		Self: n.id, Store: n.store, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: fromMeta{p}, Transport: background{p},
-		Liveness: func(id uint64) core.Liveness { return n.opinion[id] }, Ask: p.askStage, Raise: p.registers.Raise,
-		Whole: func() bool { return p.refill == recovery.RefillNot && p.registers.Since() == 0 }, Rate: math.MaxInt64, Serial: true,
-		ReapAfter: reapAfter, Now: p.now, Reaped: p.reaped,
+		Liveness: func(id uint64) core.Liveness { return n.opinion[id] }, QueryStage: p.askStage, PersistEpoch: p.registers.Raise,
+		Rebuilt: func() bool { return p.refill == recovery.RefillNot && p.registers.Since() == 0 }, Rate: math.MaxInt64, Serial: true,
+		ReapAfter: reapAfter, Now: p.now, OnReap: p.reaped,
 	}))
 	mustNot(p.mover.Adopt(t))
 	rt := coordinator.NewRuntime(coordinator.Options{
-		Self: n.id, View: p.mover.View, CanServe: p.mover.Serves, Transport: transport{p}, Liveness: func(id uint64) core.Liveness { return n.opinion[id] },
+		Self: n.id, View: p.mover.View, CanServe: p.mover.CanServe, Transport: transport{p}, Liveness: func(id uint64) core.Liveness { return n.opinion[id] },
 		ReplicaTimeout: patience, BackgroundTimeout: goOn, MarkDirty: p.unfinished,
 		Clock: clock{p}, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) },
 	})
 	p.linear = linear.New(rt, linear.Options{Registers: transport{p}, Incarnation: births.Incarnation(), HLC: p.hybrid})
-	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.settle, CanAcceptWrites: p.mover.Keeps, AsyncLocalCalls: w.chance(500)})
+	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.settle, CanAcceptWrites: p.mover.CanAcceptWrites, AsyncLocalCalls: w.chance(500)})
 	n.process = p
 	for _, o := range w.nodes {
 		if o != n {
@@ -255,7 +255,7 @@ func (n *node) wire(births *replica.ActorEpochs, verdict recovery.Verdict, t *co
 	}
 	n.hear()
 	p.every(time.Second, p.wakeHints)
-	p.every(time.Second, func() { n.told = p.mover.Oldest() })
+	p.every(time.Second, func() { n.told = p.mover.OldestEpoch() })
 	p.every(time.Second, p.spread)
 	p.after(w.between(0, 100*time.Millisecond), p.restore)
 	p.after(w.between(time.Millisecond, 100*time.Millisecond), p.keepComparing)
@@ -278,11 +278,11 @@ func (n *node) leave() {
 func (n *node) publish(run uint64) {
 	m := n.member()
 	m.Incarnation = run
-	if _, changed := topology.Started(n.w.meta.topology, m); !changed {
+	if _, changed := topology.RecordStart(n.w.meta.topology, m); !changed {
 		return // as nearly always: the stored one need not be decoded
 	}
 	mustNot(n.w.change(func(t *core.Topology) *core.Topology {
-		if next, changed := topology.Started(t, m); changed {
+		if next, changed := topology.RecordStart(t, m); changed {
 			return next
 		}
 		return nil
@@ -372,7 +372,7 @@ func (p *process) unfinished(key []byte) { mustNot(p.dirty.Mark(ring.TokenOf(key
 
 // wrote takes that a write of another node is done, as node.wrote does.
 func (p *process) wrote(from uint64, sent core.NodeTime, key []byte) {
-	if p.compared.Missed(from, sent, key) {
+	if p.compared.MayHaveMissed(from, sent, key) {
 		p.w.trace("late", p.n.id, from)
 		p.unfinished(key)
 	}
@@ -386,7 +386,7 @@ func (p *process) put(r *core.PutRequest) (*core.PutReply, error) {
 		sync = core.SyncLater
 	}
 	if r.HintFor != 0 {
-		if err := p.mover.Keeps(); err != nil {
+		if err := p.mover.CanAcceptWrites(); err != nil {
 			return nil, err
 		}
 		q := *r
@@ -425,7 +425,7 @@ func (p *process) merge(r *core.MergeRequest, sync core.Sync) error {
 		q.Sync = core.SyncLater
 	}
 	if r.HintFor != 0 {
-		if err := p.mover.Keeps(); err != nil {
+		if err := p.mover.CanAcceptWrites(); err != nil {
 			return err
 		}
 		return p.hints.Merge(&q)

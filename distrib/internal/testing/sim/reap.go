@@ -17,11 +17,11 @@ const reapAfter = 100 * time.Millisecond
 // reap has the mover begin rounds of reaping and drive them, as its Run does, until the load ends.
 func (p *process) reap() {
 	again := func() { p.after(p.w.between(10*time.Millisecond, 200*time.Millisecond), p.reap) }
-	if p.w.healing && !topology.Reaps(p.w.meta.topology) {
+	if p.w.healing && !topology.IsReaping(p.w.meta.topology) {
 		p.after(time.Second, p.reap)
 		return
 	}
-	p.begin(func(ctx context.Context) { _ = p.mover.Reap(ctx) }, func() { // it is tried again
+	p.begin(func(ctx context.Context) { _ = p.mover.DriveReaping(ctx) }, func() { // it is tried again
 		p.work()
 		again()
 	})

@@ -23,8 +23,8 @@ type Options struct {
 	Seed  uint64
 	Reaps bool      // keys stay deleted for a while, and are reaped
 	Log   io.Writer // hears all that happens; nil: nobody does
-	// Patience is how long the history of a key is judged, in real time, until it counts as undecided; 0 is a second.
-	Patience time.Duration
+	// CheckTimeout is how long the history of a key is judged, in real time, until it counts as undecided; 0 is a second.
+	CheckTimeout time.Duration
 
 	adjust func(*scene) // changes what the seed has made; nil: nothing does
 }
@@ -86,7 +86,7 @@ type scene struct {
 // Run runs one seed.
 func Run(o Options) *Result {
 	w := newWorld(o)
-	w.patience = cmp.Or(o.Patience, time.Second)
+	w.patience = cmp.Or(o.CheckTimeout, time.Second)
 	for _, n := range w.nodes {
 		n.start()
 	}
@@ -271,11 +271,11 @@ func (w *world) judge() []string {
 		}
 	}
 	for _, v := range check.Eventual(h.History, final) {
-		if h.twice[v.Op] && strings.HasPrefix(v.What, "resurrected") {
+		if h.twice[v.Op] && strings.HasPrefix(v.Message, "resurrected") {
 			w.stats.Twice++
 			continue
 		}
-		h.violation(w, "%s: write %s: %s", v.Key, short(v.Op), v.What)
+		h.violation(w, "%s: write %s: %s", v.Key, short(v.Op), v.Message)
 	}
 	return h.wrong
 }

@@ -37,7 +37,7 @@ func TestSeed(t *testing.T) {
 	if *oneSeed == 0 {
 		t.Skip("-seed is not set")
 	}
-	r := Run(Options{Seed: *oneSeed, Reaps: reaps(*oneSeed), Log: os.Stdout, Patience: *judgeFor})
+	r := Run(Options{Seed: *oneSeed, Reaps: reaps(*oneSeed), Log: os.Stdout, CheckTimeout: *judgeFor})
 	draw(t, r)
 	r.Pages = nil
 	t.Logf("%+v", *r)
@@ -123,7 +123,7 @@ func (a *tally) open() []uint64 { return slices.Sorted(maps.Keys(a.undecided)) }
 // judgeAgain runs these once more, one at a time: a long search takes much memory.
 func (a *tally) judgeAgain(patience time.Duration) {
 	for _, seed := range a.open() {
-		was, r := a.undecided[seed], Run(Options{Seed: seed, Reaps: reaps(seed), Patience: patience})
+		was, r := a.undecided[seed], Run(Options{Seed: seed, Reaps: reaps(seed), CheckTimeout: patience})
 		if len(r.Violations) > 0 {
 			a.seed, a.wrong = seed, r
 			return

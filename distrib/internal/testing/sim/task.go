@@ -143,7 +143,7 @@ func (b background) RangeHashes(ctx context.Context, to uint64, r *core.RangeHas
 	}
 	sent := b.p.sent()
 	return askAs(ctx, b.p, to, "parts", func(q *process) ([]core.RangeHash, error) {
-		q.compared.Begun(b.p.n.id, sent, r.First, r.Last)
+		q.compared.RecordRepair(b.p.n.id, sent, r.First, r.Last)
 		return q.data.RangeHashes(r)
 	})
 }

@@ -16,9 +16,9 @@ const weight = ring.MinWeight
 
 // found makes the topology with which a run begins: of so many members.
 func (w *world) found(members int) {
-	t := topology.Founded("c", nil, ring.DefaultReplicas, nil, w.add().member())
+	t := topology.Bootstrap("c", nil, ring.DefaultReplicas, nil, w.add().member())
 	for range members - 1 {
-		t = topology.Joined(t, w.add().member())
+		t = topology.AddNode(t, w.add().member())
 	}
 	t.Members, t.Joining = append(t.Members, t.Joining...), nil
 	must(w.update(t, 0))
@@ -107,7 +107,7 @@ func (w *world) wishes(t *core.Topology) (list []topology.Change) {
 			list = append(list, topology.Change{Kind: topology.Join, Node: one(&joining)})
 			stay++
 		case len(joining) > 0 && n < 6:
-			list = append(list, topology.Change{Kind: topology.Replace, Node: one(&members), By: one(&joining)})
+			list = append(list, topology.Change{Kind: topology.Replace, Node: one(&members), Replacement: one(&joining)})
 		case stay > ring.DefaultReplicas && n < 8:
 			list = append(list, topology.Change{Kind: topology.Leave, Node: one(&members)})
 			stay--
@@ -120,7 +120,7 @@ func (w *world) wishes(t *core.Topology) (list []topology.Change) {
 
 // work has the mover do the node's part in a change, as its Run does.
 func (p *process) work() {
-	part := p.mover.Part()
+	part := p.mover.TaskID()
 	if part == p.part {
 		return
 	}
@@ -131,14 +131,14 @@ func (p *process) work() {
 
 // carryOut does a part until that is done, or there is another.
 func (p *process) carryOut(part string) {
-	if part != p.part || part != p.mover.Part() {
+	if part != p.part || part != p.mover.TaskID() {
 		return
 	}
 	if cleans(part) {
 		p.handing.stop()
 	}
 	var err error
-	p.working = p.begin(func(ctx context.Context) { err = p.mover.CarryOut(ctx) }, func() {
+	p.working = p.begin(func(ctx context.Context) { err = p.mover.RunTask(ctx) }, func() {
 		if p.idle = err == nil; !p.idle {
 			p.w.trace("waits", p.n.id, 0, part, err)
 			p.after(p.w.between(100*time.Millisecond, time.Second), func() { p.carryOut(part) })
@@ -157,7 +157,7 @@ func (p *process) drive() {
 		return
 	}
 	p.begin(func(ctx context.Context) {
-		if err := p.mover.Drive(ctx); err != nil {
+		if err := p.mover.DriveChange(ctx); err != nil {
 			p.w.trace("not driven", p.n.id, 0, err)
 		}
 	}, func() {
