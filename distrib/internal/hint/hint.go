@@ -1,16 +1,19 @@
-// Package hint keeps records for nodes that cannot be reached, until they can: hinted handoff (DeCandia et al.,
-// "Dynamo", SOSP 2007, section 4.6).
+// Package hint implements hinted handoff (DeCandia et al., "Dynamo", SOSP 2007, section 4.6). A
+// fallback node stores writes for an unreachable target node, and delivers them when the target is
+// back.
 //
-//	h, err := hint.Open(hint.Options{Store: store, Node: 1, Births: births, MaxBytes: 1 << 30})
-//	reply, err := h.Put(&core.PutRequest{For: 3, ...})      // as node 3 would, were it there
+//	h, err := hint.Open(hint.Options{Store: store, Node: 1, ActorEpochs: epochs})
+//	reply, err := h.Put(&core.PutRequest{HintFor: 3, ...}) // on behalf of node 3
 //	sent, err := h.Drain(ctx, 3, func(key []byte, record core.Record) error { ... })
 //
-// Hints are records like any other, each target's behind a prefix of its own, so what is kept of one key for
-// one target is one record, whatever happens to it meanwhile, and to hand it over is to merge it. They survive
-// restarts. They are bounded when they come, by bytes and age: what does not fit is refused, and the coordinator asks
-// the next node; what was taken is kept until its target has it.
+// Hints are ordinary records, stored under a separate prefix per target. All writes to one key for
+// one target therefore collapse into one record, and delivering a hint is a merge. Hints survive
+// restarts.
 //
-// All methods may be called by many goroutines at once.
+// The size and age limits apply when a hint arrives. A hint over the limit is rejected, and the
+// coordinator tries the next fallback. An accepted hint is kept until its target has it.
+//
+// All methods are safe for concurrent use.
 package hint
 
 import (
@@ -32,51 +35,52 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// Options of Hints. Store, Node and Births are required.
+// Options configures Hints. Store, Node and ActorEpochs are required.
 type Options struct {
 	Store       core.Store
-	Node        uint64 // the node that keeps them
+	Node        uint64 // the ID of the node that stores the hints
 	ActorEpochs *replica.ActorEpochs
-	// MaxBytes bounds keys and values kept for one target; 0 is 1 GiB.
+	// MaxBytes limits the bytes of keys and values stored per target. 0 means 1 GiB.
 	MaxBytes int64
-	// MaxAge is for how long hints are taken for a target that has not got the first of them. 0 is 7 days: a broken
-	// machine is repaired or replaced by then, and comparing its ranges, which what is refused leads to, costs less than
-	// handing over all that was written since.
+	// MaxAge limits the age of a target's oldest undelivered hint. Beyond it, new hints for that
+	// target are rejected, and repair has to catch the target up. 0 means 7 days. A failed machine
+	// is normally fixed or replaced by then, and repair is cheaper than delivering every write
+	// since.
 	MaxAge time.Duration
-	// Pace is called before so many bytes of keys and values are handed over, and may wait; its error ends the drain.
-	// nil: as fast as it goes.
+	// Pace is called with the size of each record before it is delivered. It may block, and its
+	// error stops the drain. If Pace is nil, delivery is not rate-limited.
 	Pace func(ctx context.Context, bytes int) error
-	// Concurrency is how many records are handed over at once; 0 is one.
+	// Concurrency is the number of records that a drain delivers in parallel. 0 means 1.
 	Concurrency int
 }
 
-// Hints are what a node keeps for others.
+// Hints stores the writes that a node holds on behalf of other nodes.
 type Hints struct {
-	opts  Options
-	shown atomic.Int64
+	opts   Options
+	served atomic.Int64
 
-	mu      sync.Mutex // guards targets, not what is in them
+	mu      sync.Mutex // guards the targets map, but not the data of a target
 	targets map[uint64]*target
 }
 
-// target is what is kept for one node.
+// target holds the hints for one node.
 type target struct {
 	*replica.Replica
-	opened int64 // bytes that were there when it was opened
-	users  int   // guarded by Hints.mu: who uses it holds it
-	drain  sync.Mutex
-	// since is when the oldest of what is kept came, or earlier, in milliseconds since 1970. It says something where
-	// something is kept.
-	since atomic.Int64
-	stats counters
+	initialBytes int64 // bytes stored at the time of Open
+	refs         int   // reference count; guarded by Hints.mu
+	drain        sync.Mutex
+	// oldest is a lower bound on the arrival time of the oldest hint, in Unix milliseconds. It is
+	// meaningful only while the target has hints.
+	oldest atomic.Int64
+	stats  counters
 }
 
-func (t *target) bytes() int64 { return t.opened + t.SizeDelta() }
+func (t *target) bytes() int64 { return t.initialBytes + t.SizeDelta() }
 
-// counters count records since the start.
-type counters struct{ kept, handedOver, refused atomic.Int64 }
+// counters count records since Open.
+type counters struct{ stored, delivered, rejected atomic.Int64 }
 
-// Open finds what a node keeps.
+// Open scans the store for existing hints and returns a Hints that manages them.
 func Open(opts Options) (*Hints, error) {
 	if opts.MaxBytes == 0 {
 		opts.MaxBytes = 1 << 30
@@ -95,16 +99,16 @@ func Open(opts Options) (*Hints, error) {
 		if err != nil || id == 0 {
 			return h, err
 		}
-		t := h.take(id)
-		defer h.give(t)
+		t := h.ref(id)
+		defer h.unref(t)
 		if err := t.Scan(0, 1<<64-1, func(key []byte, head core.Head) error {
-			t.opened += t.SizeOf(key, head)
-			if ms := writtenAt(head.Record); t.since.Load() == 0 || ms < t.since.Load() {
-				t.since.Store(ms)
+			t.initialBytes += t.SizeOf(key, head)
+			if ms := writtenAt(head.Record); t.oldest.Load() == 0 || ms < t.oldest.Load() {
+				t.oldest.Store(ms)
 			}
 			return nil
 		}); err != nil {
-			return nil, fmt.Errorf("hints for node %d: %w", id, err)
+			return nil, fmt.Errorf("load hints for node %d: %w", id, err)
 		}
 		if from = nil; id+1 != 0 {
 			from = core.HintPrefix(id + 1)
@@ -113,12 +117,13 @@ func Open(opts Options) (*Hints, error) {
 	return h, nil
 }
 
-// firstTarget is the lowest node for which there is a hint at or behind from; 0 if there is none.
+// firstTarget returns the lowest target ID with a hint at or after the store key from, or 0 if
+// there is none.
 func firstTarget(s core.Store, from, end []byte) (id uint64, err error) {
 	found := errors.New("found")
 	err = s.Scan(from, end, func(key, _ []byte) error {
 		if len(key) < 9 {
-			return fmt.Errorf("store key %x is none of a hint", key)
+			return fmt.Errorf("malformed hint key %x in the store: shorter than 9 bytes", key)
 		}
 		id = binary.BigEndian.Uint64(key[1:])
 		return found
@@ -129,8 +134,9 @@ func firstTarget(s core.Store, from, end []byte) (id uint64, err error) {
 	return id, err
 }
 
-// take is what is kept for a node. It is not forgotten until give.
-func (h *Hints) take(id uint64) *target {
+// ref returns the target for a node, creating it if necessary. The target is not pruned until the
+// caller calls unref.
+func (h *Hints) ref(id uint64) *target {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	t := h.targets[id]
@@ -138,29 +144,31 @@ func (h *Hints) take(id uint64) *target {
 		t = &target{Replica: replica.New(replica.Options{Store: h.opts.Store, Prefix: core.HintPrefix(id), Node: h.opts.Node, ActorEpochs: h.opts.ActorEpochs})}
 		h.targets[id] = t
 	}
-	t.users++
+	t.refs++
 	return t
 }
 
-func (h *Hints) give(t *target) {
+func (h *Hints) unref(t *target) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	t.users--
+	t.refs--
 }
 
-// PruneTargets drops the nodes that are gone and for which nothing is kept any more.
+// PruneTargets drops the in-memory state of targets that have no hints, are not in use, and have
+// left the cluster according to gone.
 func (h *Hints) PruneTargets(gone func(node uint64) bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, t := range h.targets {
-		if t.users == 0 && t.bytes() <= 0 && gone(id) {
+		if t.refs == 0 && t.bytes() <= 0 && gone(id) {
 			delete(h.targets, id)
 		}
 	}
 }
 
-// writtenAt is when the first version of a record was written, by the clock of its coordinator: when it came is not
-// kept. Where no version says it is now.
+// writtenAt returns the earliest write time in r, by the coordinator's clock, in Unix milliseconds.
+// It approximates the arrival time, which is not stored. If no version has a time, it returns the
+// current time.
 func writtenAt(r core.Record) int64 {
 	first := time.Now().UnixMilli()
 	for i := range r {
@@ -171,29 +179,30 @@ func writtenAt(r core.Record) int64 {
 	return first
 }
 
-// admit refuses bytes that do not fit beside what is kept for a target, and all where that has waited for too long.
+// admit returns an error if a hint of the given size would exceed MaxBytes, or if the target's
+// oldest hint is older than MaxAge.
 func (h *Hints) admit(t *target, id uint64, bytes int) error {
 	now, have := time.Now(), t.bytes()
 	if have <= 0 {
-		t.since.Store(now.UnixMilli())
+		t.oldest.Store(now.UnixMilli())
 	}
 	var err error
-	switch age := now.Sub(time.UnixMilli(t.since.Load())); {
+	switch age := now.Sub(time.UnixMilli(t.oldest.Load())); {
 	case have+int64(bytes) > h.opts.MaxBytes:
-		err = fmt.Errorf("hints for node %d hold %d bytes, %d more exceed the limit of %d: %w", id, have, bytes, h.opts.MaxBytes, core.ErrRefused)
+		err = fmt.Errorf("hints for node %d use %d bytes; adding %d would exceed the limit of %d: %w", id, have, bytes, h.opts.MaxBytes, core.ErrRefused)
 	case age > h.opts.MaxAge:
-		err = fmt.Errorf("hints for node %d have waited for %s, the limit is %s: replace it, or compare its ranges when it is back: %w", id, age.Round(time.Minute), h.opts.MaxAge, core.ErrRefused)
+		err = fmt.Errorf("hints for node %d have been undelivered for %s, the limit is %s; replace the node, or run a repair when it is back: %w", id, age.Round(time.Minute), h.opts.MaxAge, core.ErrRefused)
 	default:
 		return nil
 	}
-	t.stats.refused.Add(1)
+	t.stats.rejected.Add(1)
 	return err
 }
 
-// Put stores a write first, for node r.For.
+// Put assigns a dot to a new write and stores it as a hint for node r.HintFor.
 func (h *Hints) Put(r *core.PutRequest) (*core.PutReply, error) {
-	t := h.take(r.HintFor)
-	defer h.give(t)
+	t := h.ref(r.HintFor)
+	defer h.unref(t)
 	if err := h.admit(t, r.HintFor, len(r.Key)+len(r.Value.Data)); err != nil {
 		return nil, err
 	}
@@ -202,16 +211,16 @@ func (h *Hints) Put(r *core.PutRequest) (*core.PutReply, error) {
 		return nil, err
 	}
 	if w.Repeated {
-		h.shown.Add(1)
+		h.served.Add(1)
 	}
-	t.stats.kept.Add(1)
+	t.stats.stored.Add(1)
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, nil
 }
 
-// Merge adds versions to what is kept for node r.For.
+// Merge merges versions into the hint for node r.HintFor.
 func (h *Hints) Merge(r *core.MergeRequest) error {
-	t := h.take(r.HintFor)
-	defer h.give(t)
+	t := h.ref(r.HintFor)
+	defer h.unref(t)
 	bytes := 0
 	for _, s := range r.Record {
 		bytes += len(r.Key) + len(s.Value.Data)
@@ -221,76 +230,81 @@ func (h *Hints) Merge(r *core.MergeRequest) error {
 	}
 	changed, err := t.Merge(r.Key, r.Record, r.Sync)
 	if changed {
-		t.stats.kept.Add(1)
+		t.stats.stored.Add(1)
 	}
 	return err
 }
 
-// Read returns what is kept of a key for node r.For.
+// Read returns the hinted record of a key for node r.HintFor.
 func (h *Hints) Read(r *core.ReadRequest) (core.Record, error) {
-	t := h.take(r.HintFor)
-	defer h.give(t)
+	t := h.ref(r.HintFor)
+	defer h.unref(t)
 	record, err := t.Read(r.Key)
 	if len(record) > 0 {
-		h.shown.Add(1)
+		h.served.Add(1)
 	}
 	return record, err
 }
 
-// Served is how often, since the start, Read or Put has returned something that was kept: who got it may store it anywhere.
-func (h *Hints) Served() int64 { return h.shown.Load() }
+// Served returns the number of times since Open that Read or Put has returned a previously stored
+// hint. The recipient may have copied that data to any node.
+func (h *Hints) Served() int64 { return h.served.Load() }
 
-// Backlog is what is kept for one node.
+// Backlog describes the undelivered hints for one node.
 type Backlog struct {
 	Target uint64
 	Bytes  int64     // of keys and values
-	Oldest time.Time // when the oldest came, or after a restart was written
+	Oldest time.Time // arrival time of the oldest hint, or its write time after a restart
 }
 
-// Backlogs returns for whom something is kept, by target.
+// Backlogs returns the targets that have undelivered hints, sorted by ID.
 func (h *Hints) Backlogs() (list []Backlog) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, t := range h.targets {
 		if n := t.bytes(); n > 0 {
-			list = append(list, Backlog{id, n, time.UnixMilli(t.since.Load())})
+			list = append(list, Backlog{id, n, time.UnixMilli(t.oldest.Load())})
 		}
 	}
 	slices.SortFunc(list, func(a, b Backlog) int { return cmp.Compare(a.Target, b.Target) })
 	return list
 }
 
-// Counts are of records, since the start, for one node.
+// Counts holds the numbers of records handled for one target since Open.
 type Counts struct {
 	Target                      uint64
 	Stored, Delivered, Rejected int64
 }
 
-// Counts returns what was done for each node, by target.
+// Counts returns the counters of all targets, sorted by ID.
 func (h *Hints) Counts() (list []Counts) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, t := range h.targets {
-		list = append(list, Counts{id, t.stats.kept.Load(), t.stats.handedOver.Load(), t.stats.refused.Load()})
+		list = append(list, Counts{id, t.stats.stored.Load(), t.stats.delivered.Load(), t.stats.rejected.Load()})
 	}
 	slices.SortFunc(list, func(a, b Counts) int { return cmp.Compare(a.Target, b.Target) })
 	return list
 }
 
-// Drain hands what is kept for a node to send, by token, and forgets each record once send has returned nil, unless
-// it has changed meanwhile: so send must not return before the record is durable elsewhere. Where Options.Together allows it,
-// several calls of send go on at once. It ends at the first error, or with ctx; another call goes on from there, since
-// what was handed over is gone. One drain of a target runs at a time.
+// Drain passes the hints for node id to send, in token order, and returns the number delivered. It
+// deletes each record after send returns nil, unless the record has changed meanwhile. send must
+// therefore not return nil until the record is durable elsewhere. Up to Options.Concurrency calls
+// of send run in parallel.
+//
+// Drain stops at the first error or when ctx is done. A later call continues with the remaining
+// hints. Only one drain per target runs at a time.
 func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, record core.Record) error) (sent int, err error) {
-	t := h.take(id)
-	defer h.give(t)
+	t := h.ref(id)
+	defer h.unref(t)
 	t.drain.Lock()
 	defer t.drain.Unlock()
-	began := time.Now().UnixMilli() // what is left at the end has come since
-	before := t.stats.handedOver.Load()
-	defer func() { sent = int(t.stats.handedOver.Load() - before) }()
+	began := time.Now().UnixMilli() // any hint left at the end arrived after this
+	before := t.stats.delivered.Load()
+	defer func() { sent = int(t.stats.delivered.Load() - before) }()
 	for q := (core.KeysRequest{Last: math.MaxUint64, Limit: drainKeys, Records: true, Bytes: drainBytes}); ; {
-		// A few at a time: a scan that waits for the target would hold what the store has overwritten since.
+		// List one page at a time. A scan that stayed open during delivery would keep the store
+		// from reclaiming overwritten data.
 		list, err := t.Keys(&q)
 		if err != nil {
 			return 0, err
@@ -300,7 +314,7 @@ func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, reco
 		bytes := 0
 		for _, k := range list {
 			bytes += k.Bytes()
-			g.Go(func() error { return h.hand(ctx, t, id, k, send) })
+			g.Go(func() error { return h.deliver(ctx, t, id, k, send) })
 		}
 		if err := g.Wait(); err != nil {
 			return 0, err
@@ -312,18 +326,18 @@ func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, reco
 			break
 		}
 	}
-	t.since.Store(max(began, t.since.Load()))
+	t.oldest.Store(max(began, t.oldest.Load()))
 	return 0, nil
 }
 
-// What a drain lists at a time: keys, and bytes of keys and values.
+// The limits on one page of a drain: the number of keys, and the bytes of keys and values.
 const (
 	drainKeys  = 256
 	drainBytes = 1 << 20
 )
 
-// hand hands one record over and forgets it.
-func (h *Hints) hand(ctx context.Context, t *target, id uint64, k core.KeyDots, send func(key []byte, record core.Record) error) error {
+// deliver sends one record and then deletes it.
+func (h *Hints) deliver(ctx context.Context, t *target, id uint64, k core.KeyDots, send func(key []byte, record core.Record) error) error {
 	err := ctx.Err()
 	if err == nil {
 		err = h.opts.Pace(ctx, k.Bytes())
@@ -332,9 +346,9 @@ func (h *Hints) hand(ctx context.Context, t *target, id uint64, k core.KeyDots, 
 		return err
 	}
 	if err := send(k.Key, k.Record); err != nil {
-		return fmt.Errorf("hint of %q for node %d: %w", k.Key, id, err)
+		return fmt.Errorf("deliver hint %q to node %d: %w", k.Key, id, err)
 	}
-	t.stats.handedOver.Add(1)
+	t.stats.delivered.Add(1)
 	_, err = t.Remove(k.Key, k.Dots, core.SyncLater)
 	return err
 }

@@ -22,9 +22,9 @@ import (
 
 func open(t *testing.T, s core.Store, maxBytes int64) *Hints {
 	t.Helper()
-	births, err := replica.NextIncarnation(s, 0)
+	epochs, err := replica.NextIncarnation(s, 0)
 	require.NoError(t, err)
-	h, err := Open(Options{Store: s, Node: 1, ActorEpochs: births, MaxBytes: maxBytes})
+	h, err := Open(Options{Store: s, Node: 1, ActorEpochs: epochs, MaxBytes: maxBytes})
 	require.NoError(t, err)
 	return h
 }
@@ -35,7 +35,7 @@ func put(t *testing.T, h *Hints, target uint64, key, value string) {
 	require.NoError(t, err)
 }
 
-// drain hands over what is kept for a target and returns it.
+// drain delivers all hints for a target and returns them.
 func drain(t *testing.T, h *Hints, target uint64) map[string]string {
 	t.Helper()
 	got := map[string]string{}
@@ -50,7 +50,7 @@ func drain(t *testing.T, h *Hints, target uint64) map[string]string {
 	return got
 }
 
-// TestSurvivesRestart: hints are there after a crash, with their sizes, and are gone once they were handed over.
+// Hints and their sizes survive a crash, and hints are deleted after delivery.
 func TestSurvivesRestart(t *testing.T) {
 	s := storetest.NewMem()
 	h := open(t, s, 0)
@@ -79,9 +79,9 @@ func TestSurvivesRestart(t *testing.T) {
 	require.Empty(t, h.Backlogs())
 }
 
-// TestBound: what does not fit is refused when it comes; what was taken is kept, and others have room of their
-// own.
-func TestBound(t *testing.T) {
+// Hints over the size limit are rejected on arrival. Accepted hints are kept, and each target has
+// its own limit.
+func TestSizeLimit(t *testing.T) {
 	h := open(t, storetest.NewMem(), 1000)
 	n := 0
 	var err error
@@ -89,7 +89,7 @@ func TestBound(t *testing.T) {
 		_, err = h.Put(&core.PutRequest{Key: fmt.Appendf(nil, "k%02d", n), Value: distrib.Value{Data: make([]byte, 100)}, HintFor: 3})
 	}
 	require.ErrorIs(t, err, core.ErrRefused)
-	require.ErrorContains(t, err, "hints for node 3 hold")
+	require.ErrorContains(t, err, "hints for node 3 use")
 	require.ErrorContains(t, err, "the limit of 1000")
 	require.ErrorIs(t, h.Merge(&core.MergeRequest{Key: []byte("k"), Record: core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 500)}}}, HintFor: 3}), core.ErrRefused)
 	put(t, h, 4, "other", "v")
@@ -97,8 +97,9 @@ func TestBound(t *testing.T) {
 	put(t, h, 3, "again", "v")
 }
 
-// TestDrainGoesOn: an error ends it, what was handed over is not sent again, and what changed meanwhile is.
-func TestDrainGoesOn(t *testing.T) {
+// An error stops a drain. The next drain skips delivered hints, but resends a hint that changed
+// during delivery.
+func TestDrainResumes(t *testing.T) {
 	h := open(t, storetest.NewMem(), 0)
 	for i := range 10 {
 		put(t, h, 3, fmt.Sprintf("k%d", i), "v")
@@ -118,7 +119,7 @@ func TestDrainGoesOn(t *testing.T) {
 	require.ErrorIs(t, err, stop)
 	require.Equal(t, 4, n)
 	rest := drain(t, h, 3)
-	require.Len(t, rest, 7, "six that were not sent, and the one that changed")
+	require.Len(t, rest, 7, "six unsent hints and the one that changed")
 	require.Equal(t, "vnew", rest[sent[2]])
 
 	put(t, h, 3, "k", "v")
@@ -129,8 +130,8 @@ func TestDrainGoesOn(t *testing.T) {
 	require.Len(t, h.Backlogs(), 1)
 }
 
-// TestDrainOfMany: more than is listed at a time, by number and by bytes.
-func TestDrainOfMany(t *testing.T) {
+// A drain handles more hints than fit on one page, by count and by size.
+func TestDrainPages(t *testing.T) {
 	h := open(t, storetest.NewMem(), 0)
 	for i := range 3*drainKeys + 5 {
 		put(t, h, 3, fmt.Sprintf("k%d", i), "v")
@@ -143,8 +144,8 @@ func TestDrainOfMany(t *testing.T) {
 	require.Empty(t, h.Backlogs())
 }
 
-// TestDrainTogether: so many wait for their target at once, and where one fails the others are handed over all the same.
-func TestDrainTogether(t *testing.T) {
+// A drain runs Concurrency deliveries in parallel, and one failure does not undo the others.
+func TestDrainConcurrency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := open(t, storetest.NewMem(), 0)
 		h.opts.Concurrency = 8
@@ -152,12 +153,12 @@ func TestDrainTogether(t *testing.T) {
 			put(t, h, 3, fmt.Sprintf("k%d", i), "v")
 		}
 		began := time.Now()
-		var under, most atomic.Int64
+		var inFlight, most atomic.Int64
 		send := func(key []byte, _ core.Record) error {
-			under.Add(1)
-			defer under.Add(-1)
+			inFlight.Add(1)
+			defer inFlight.Add(-1)
 			time.Sleep(time.Second / 2)
-			most.Store(max(most.Load(), under.Load()))
+			most.Store(max(most.Load(), inFlight.Load()))
 			time.Sleep(time.Second / 2)
 			if string(key) == "k7" && time.Since(began) < time.Minute {
 				return errors.New("no room")
@@ -165,7 +166,7 @@ func TestDrainTogether(t *testing.T) {
 			return nil
 		}
 		sent, err := h.Drain(t.Context(), 3, send)
-		require.ErrorContains(t, err, `hint of "k7" for node 3: no room`)
+		require.ErrorContains(t, err, `deliver hint "k7" to node 3: no room`)
 		require.EqualValues(t, 8, most.Load())
 		require.GreaterOrEqual(t, sent, 7)
 		time.Sleep(time.Minute)
@@ -176,8 +177,8 @@ func TestDrainTogether(t *testing.T) {
 	})
 }
 
-// TestAge: how long something is kept is known, also after a restart, and nothing more is taken for a node that is gone
-// for too long until it has got what was kept.
+// The age of the oldest hint survives a restart. Once it exceeds MaxAge, new hints are rejected
+// until the backlog is delivered.
 func TestAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := storetest.NewMem()
@@ -201,13 +202,13 @@ func TestAge(t *testing.T) {
 			return nil
 		})
 		require.ErrorContains(t, err, "gone")
-		require.False(t, h.Backlogs()[0].Oldest.After(began.Add(time.Hour)), "b is left")
+		require.False(t, h.Backlogs()[0].Oldest.After(began.Add(time.Hour)), "the hint for b is still undelivered")
 		time.Sleep(7*24*time.Hour - time.Hour)
 		require.NoError(t, timed(h, "c"))
 		time.Sleep(2 * time.Hour)
 		err = timed(h, "d")
 		require.ErrorIs(t, err, core.ErrRefused)
-		require.ErrorContains(t, err, "have waited for 170h")
+		require.ErrorContains(t, err, "have been undelivered for 170h")
 		require.Len(t, drain(t, h, 3), 2)
 		require.Equal(t, []Counts{{Target: 3, Stored: 1, Delivered: 3, Rejected: 1}}, h.Counts())
 		require.Empty(t, h.Backlogs())
@@ -216,7 +217,7 @@ func TestAge(t *testing.T) {
 	})
 }
 
-// TestDrainIsThrottled: each record waits for its turn, and nothing is handed over once waiting has failed.
+// Pace is called before each record, and nothing is delivered after it fails.
 func TestDrainIsThrottled(t *testing.T) {
 	h := open(t, storetest.NewMem(), 0)
 	for i := range 10 {
@@ -224,7 +225,7 @@ func TestDrainIsThrottled(t *testing.T) {
 	}
 	sum, sent := 0, 0
 	h.opts.Pace = func(_ context.Context, bytes int) error {
-		require.Equal(t, sum, 5*sent, "it waits before each")
+		require.Equal(t, sum, 5*sent, "Pace must be called before each delivery")
 		if sum += bytes; sum > 20 {
 			return errors.New("no more")
 		}
@@ -237,8 +238,8 @@ func TestDrainIsThrottled(t *testing.T) {
 	require.Len(t, drain(t, h, 3), 6)
 }
 
-// TestForget: nodes that are gone are forgotten once nothing is kept for them and nobody writes it.
-func TestForget(t *testing.T) {
+// A target that has left the cluster is pruned once it has no hints and is not in use.
+func TestPruneTargets(t *testing.T) {
 	h := open(t, storetest.NewMem(), 0)
 	put(t, h, 3, "a", "1")
 	put(t, h, 4, "a", "1")
@@ -253,10 +254,10 @@ func TestForget(t *testing.T) {
 		}
 		return list
 	}
-	require.Equal(t, []uint64{3, 5}, targets(), "something is kept for 3, and 5 is there")
+	require.Equal(t, []uint64{3, 5}, targets(), "node 3 has hints, and node 5 is still a member")
 	_, err = h.Drain(t.Context(), 3, func([]byte, core.Record) error {
 		h.PruneTargets(gone)
-		require.Equal(t, []uint64{3, 5}, targets(), "it is being drained")
+		require.Equal(t, []uint64{3, 5}, targets(), "node 3 is being drained")
 		return nil
 	})
 	require.NoError(t, err)

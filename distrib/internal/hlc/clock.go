@@ -1,13 +1,17 @@
-// Package hlc is the hybrid logical clock of a node: never behind the wall clock, never behind a time that it was told, and never
-// behind itself, also after a restart (Kulkarni, Demirbas, Madappa, Avva, Leone, "Logical physical clocks", OPODIS 2014).
+// Package hlc implements a node's hybrid logical clock (Kulkarni, Demirbas, Madappa, Avva, Leone,
+// "Logical physical clocks", OPODIS 2014). Its timestamps are never lower than the wall clock or
+// than a timestamp observed from another node. They increase strictly, even across restarts,
+// because the clock persists an upper bound on them: the ceiling.
 //
-//	c, err := hlc.Open(store, time.Now)   // once, when the node starts
+//	c, err := hlc.Open(store, time.Now) // once, at node start
 //	at := c.Tick()
-//	err = c.Observe(told)                 // by another node
-//	err = c.Keep()                        // each second
+//	err = c.Observe(remote)  // a timestamp from another node
+//	err = c.ExtendCeiling()  // once per second
 //
-// No safety property rests on wall clocks. One that is wrong makes ballots win or lose too often, and values expire too
-// early or too late by as much.
+// A Clock is safe for concurrent use.
+//
+// No safety property depends on wall clocks. A wrong clock makes the node's ballots win or lose too
+// often, and makes values expire early or late by the size of the error.
 package hlc
 
 import (
@@ -21,31 +25,32 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// MaxAhead is how far the clock of another node may be ahead.
+// MaxAhead is how far a remote timestamp may be ahead of the local wall clock.
 const MaxAhead = time.Minute
 
-// window is how far ahead of the times that it gave the clock has its ceiling at most. After a crash it goes on from there.
-const window = 3 * time.Second
+// ceilingWindow is how far the ceiling is set ahead of the last timestamp. After a restart the
+// clock resumes from the ceiling.
+const ceilingWindow = 3 * time.Second
 
-// Clock is a node's. All methods may be called by many goroutines at once.
+// Clock is a hybrid logical clock. It is safe for concurrent use.
 type Clock struct {
 	wall  func() time.Time
-	store core.Store // of the ceiling; nil: there is none
+	store core.Store // persists the ceiling; nil for an in-memory clock
 
-	raises sync.Mutex // held by who raises the ceiling; before mu
+	raiseMu sync.Mutex // serializes raise; acquired before mu
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	last    distrib.Timestamp
-	ceiling distrib.Timestamp // no time above it was given
+	ceiling distrib.Timestamp // durable upper bound on all timestamps returned
 }
 
-// New returns a clock that begins anew with the process.
+// New returns a clock that is not persisted across restarts.
 func New(wall func() time.Time) *Clock { return &Clock{wall: wall} }
 
-// ceilingKey is where the ceiling is kept, 8 bytes big-endian.
+// ceilingKey is the store key of the ceiling, which is encoded as 8 big-endian bytes.
 var ceilingKey = []byte{byte(core.SpaceMeta), 'c', 'e', 'i', 'l', 'i', 'n', 'g'}
 
-// Open returns the clock of a node that owns s: it goes on where the last one ended.
+// Open returns a clock that persists its ceiling in s and resumes above the stored ceiling.
 func Open(s core.Store, wall func() time.Time) (*Clock, error) {
 	c := &Clock{wall: wall, store: s}
 	b, err := s.Get(ceilingKey)
@@ -53,41 +58,43 @@ func Open(s core.Store, wall func() time.Time) (*Clock, error) {
 	case errors.Is(err, core.ErrNotFound):
 		return c, nil
 	case err != nil:
-		return nil, fmt.Errorf("ceiling of the clock: %w", err)
+		return nil, fmt.Errorf("read clock ceiling: %w", err)
 	case len(b) != 8:
-		return nil, fmt.Errorf("ceiling of the clock is %d bytes, want 8", len(b))
+		return nil, fmt.Errorf("stored clock ceiling is %d bytes, want 8", len(b))
 	}
 	c.ceiling = distrib.Timestamp(binary.BigEndian.Uint64(b))
 	c.last = c.ceiling
 	return c, nil
 }
 
-// Wall is the wall clock.
+// Wall returns the current wall-clock time.
 func (c *Clock) Wall() time.Time { return c.wall() }
 
-// Tick returns a time above all before, and above those seen elsewhere unless one is more than MaxAhead ahead: that must not
-// carry this clock away.
+// Tick returns a timestamp above all earlier ones and above those in seen. It ignores timestamps in
+// seen that are more than MaxAhead ahead of the wall clock, so that one bad clock cannot drag this
+// one forward.
 func (c *Clock) Tick(seen ...distrib.Timestamp) distrib.Timestamp {
 	at, ceiling := c.next(seen)
 	if c.store != nil && at > ceiling {
-		_ = c.raise(at) // a store that takes no changes any more takes none with this time either
+		_ = c.raise(at) // if the store fails this write, it also fails writes that use this timestamp
 	}
 	return at
 }
 
-// next returns the time that is given next, and the ceiling.
+// next advances the clock and returns the new timestamp and the current ceiling.
 func (c *Clock) next(seen []distrib.Timestamp) (at, ceiling distrib.Timestamp) {
 	now := c.wall()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, t := range seen {
-		_ = c.observe(t, now) // as Tick says
+		_ = c.observe(t, now) // Tick ignores timestamps that are too far ahead
 	}
 	c.last = max(c.last+1, distrib.TimestampOf(now))
 	return c.last, c.ceiling
 }
 
-// Observe takes a time of another node. One that is more than MaxAhead ahead is refused with an error and changes nothing.
+// Observe advances the clock to a timestamp from another node. If the timestamp is more than
+// MaxAhead ahead of the wall clock, Observe returns an error and leaves the clock unchanged.
 func (c *Clock) Observe(t distrib.Timestamp) error {
 	now := c.wall()
 	c.mu.Lock()
@@ -97,37 +104,39 @@ func (c *Clock) Observe(t distrib.Timestamp) error {
 
 func (c *Clock) observe(t distrib.Timestamp, now time.Time) error {
 	if ahead := t.Millis() - now.UnixMilli(); ahead > MaxAhead.Milliseconds() {
-		return fmt.Errorf("a time %d ms ahead of this node's clock, the limit is %d ms: one of the clocks is wrong", ahead, MaxAhead.Milliseconds())
+		return fmt.Errorf("remote timestamp is %d ms ahead of this node's clock, the limit is %d ms; check time synchronization on both nodes", ahead, MaxAhead.Milliseconds())
 	}
 	c.last = max(c.last, t)
 	return nil
 }
 
-// ExtendCeiling raises the ceiling, so that Tick does not wait for it, unless no time was given since it did so last. Times are given
-// meanwhile.
+// ExtendCeiling raises the ceiling if the clock has come close to it, so that Tick rarely has to
+// wait for an fsync. It writes nothing while the clock is unused. Concurrent calls of Tick proceed
+// as long as they stay below the old ceiling.
 func (c *Clock) ExtendCeiling() error {
 	c.mu.Lock()
 	last, ceiling := c.last, c.ceiling
 	c.mu.Unlock()
-	if c.store == nil || ceiling.Millis()-last.Millis() > window.Milliseconds()/2 {
+	if c.store == nil || ceiling.Millis()-last.Millis() > ceilingWindow.Milliseconds()/2 {
 		return nil
 	}
 	return c.raise(ceiling + 1)
 }
 
-// raise notes a ceiling durably that is not below a time, which the clock has given or would.
+// raise persists a new ceiling, ceilingWindow ahead of the last timestamp, unless the ceiling has
+// already reached at.
 func (c *Clock) raise(at distrib.Timestamp) error {
-	c.raises.Lock()
-	defer c.raises.Unlock()
+	c.raiseMu.Lock()
+	defer c.raiseMu.Unlock()
 	c.mu.Lock()
 	last, ceiling := c.last, c.ceiling
 	c.mu.Unlock()
-	if ceiling >= at { // raised by another meanwhile
+	if ceiling >= at { // another goroutine has raised it
 		return nil
 	}
-	next := last + distrib.Timestamp(window.Milliseconds())<<16
+	next := last + distrib.Timestamp(ceilingWindow.Milliseconds())<<16
 	if err := c.store.Apply([]core.Op{{Key: ceilingKey, Value: binary.BigEndian.AppendUint64(nil, uint64(next))}}, core.SyncNow); err != nil {
-		return fmt.Errorf("ceiling of the clock: %w", err)
+		return fmt.Errorf("persist clock ceiling: %w", err)
 	}
 	c.mu.Lock()
 	c.ceiling = next

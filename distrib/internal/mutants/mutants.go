@@ -1,59 +1,104 @@
-// Package mutants brings known bugs back, to show that a test finds them: in builds with the tag "bugs". In all others On is false, and
-// the compiler leaves out what hangs on it.
+// Package mutants switches known bugs on for mutation testing, to prove that the tests detect them.
+// It is active only in builds with the tag "mutants". In other builds Enabled returns false, and
+// the compiler removes the code that depends on it.
 //
-//	if mutants.On(mutants.StandInCounts) || ... // in the code that would be wrong
-//	mutants.Bring(mutants.StandInCounts)        // in a test with the tag
+//	if mutants.Enabled(mutants.CountEmptyFallback) || ... // in the code under test
+//	mutants.Enable(mutants.CountEmptyFallback)            // in a test with the tag
+//
+// The enabled mutant is global state. Enable must not run concurrently with the code under test.
 package mutants
 
-// Mutant is one that there was, or might be.
+// Mutant identifies a bug that has occurred or plausibly could.
 type Mutant uint8
 
-// The bugs of the eventual path, which distrib/internal/testing/sim finds.
+// Mutants of the eventually consistent path. The simulator detects them.
 const (
 	None                 Mutant = iota
-	ReuseActorEpochs            // a node takes the same births after every start
-	DropUndeliveredHint         // a hint is forgotten before its node has it
-	ReadDuringRebuild           // the reads of a node count before it is refilled
-	AckWithoutSync              // a write is acknowledged as synced, and is not
-	CountEmptyFallback          // "not found" rests on a node that stands in and knows nothing
-	IgnoreDigestMismatch        // what other nodes hold beside the record that came is not asked for
-	ForgetOverwrittenOps        // operations that were overwritten are not remembered
-	FailAmbiguousPut            // a write is said to have failed though a node that did not answer may have stored it
+	ReuseActorEpochs            // a node reuses the same actor epochs after every restart
+	DropUndeliveredHint         // a hint is deleted before its target has it
+	ReadDuringRebuild           // a node serves reads before it has rebuilt its data
+	AckWithoutSync              // a write is acknowledged as durable without an fsync
+	CountEmptyFallback          // an empty fallback node counts towards "not found"
+	IgnoreDigestMismatch        // a read skips versions that only the digests show
+	ForgetOverwrittenOps        // contexts drop the IDs of overwritten operations
+	FailAmbiguousPut            // a put reports FAILED though a silent node may have stored it
 )
 
-// The bugs of the register, which distrib/internal/testing/sim finds, and the first four the explorations of distrib/internal/register too.
+// Mutants of the linearizable path. The simulator detects all of them, and the model checker in
+// package register also detects several.
 const (
-	ReadUndecidedValue    Mutant = FailAmbiguousPut + 1 + iota // answers come from a value that may not be decided (CASSANDRA-12126, scylla#6299)
-	UseFirstAccepted                                           // the first accepted value is gone on from, not the highest
-	ReadFromOneReplica                                         // one replica is believed about the last value
-	FailAmbiguousProposal                                      // FAILED is said where an answer was lost (Aerospike 3.99, Jepsen 2018)
-	LoseAcceptorState                                          // a node that starts has forgotten what it promised and accepted
-	AcceptBelowPromise                                         // an acceptor takes what is below its promise
-	SkipHistory                                                // a value does not remember the changes that it is made of
-	HideUnmergedWrites                                         // owners do not tell of eventual writes that the register does not know
-	AbortWithoutCancel                                         // Resolve says that a change will not happen, and does not see to it
-	SkipRegisterRebuild                                        // a node that has lost its store answers for registers at once
-	ApplySupersededOp                                          // a late try of a write is made though its client has gone on
-	SkipPreemptCount                                           // a node vouches for registers that others have taken over
-	ReadUncommitted                                            // what is uncommitted is told as if it were decided
+	// ReadUndecidedValue answers from a value that may not be decided (CASSANDRA-12126,
+	// scylla#6299).
+	ReadUndecidedValue Mutant = FailAmbiguousPut + 1 + iota
+	// The base is the first reported value, not the highest.
+	UseFirstAccepted
+	// A read trusts one replica instead of a quorum.
+	ReadFromOneReplica
+	// A lost reply gives FAILED (Aerospike 3.99, Jepsen 2018).
+	FailAmbiguousProposal
+	// A restart erases promises and accepted values.
+	LoseAcceptorState
+	// An acceptor accepts a ballot below its promise.
+	AcceptBelowPromise
+	// A value does not record the IDs of its writes.
+	SkipHistory
+	// Acceptors do not report unmerged eventual writes.
+	HideUnmergedWrites
+	// OpStatus reports Aborted without cancelling the write
+	AbortWithoutCancel
+	// A node that lost its store acts as an acceptor at once.
+	SkipRegisterRebuild
+	// A delayed write is applied after its client has moved on.
+	ApplySupersededOp
+	// A node confirms reads for a proposer that was preempted.
+	SkipPreemptCount
+	// An uncommitted value is returned as if it were decided.
+	ReadUncommitted
 )
 
-// The bugs of changes of owners and of reaping, which distrib/internal/testing/sim finds.
+// Mutants of rebalancing and tombstone reaping. The simulator detects them.
 const (
-	SkipRangeTransfer   Mutant = ReadUncommitted + 1 + iota // reads ask new owners before these were given what the old ones hold
-	ReapTombstonesEarly                                     // tombstones go when all owners have them, whatever is in hints or on its way (riak_kv#311)
-	NumSimulated                                            // how many distrib/internal/testing/sim finds, None included
+	// SkipRangeTransfer sends reads to new owners before they have received the data.
+	SkipRangeTransfer Mutant = ReadUncommitted + 1 + iota
+	// ReapTombstonesEarly removes a tombstone once all owners have it, regardless of hints and
+	// writes in flight (riak_kv#311).
+	ReapTombstonesEarly
+	// NumSimulated is the number of mutants that the simulator detects, plus one for None.
+	NumSimulated
 )
 
-// TrustDuplicateRejection is one that distrib/internal/testing/sim meets once in tens of thousands of seeds, and the explorations of distrib/internal/register at once: a
-// proposal counts as never taken when it is refused, though that was the second time that it came.
+// TrustDuplicateRejection treats a rejected Accept as never accepted, even if the rejection was for
+// a duplicate of the request. The simulator hits this only once in tens of thousands of seeds, but
+// the model checker in package register finds it immediately.
 const TrustDuplicateRejection = NumSimulated
 
-// String says what is wrong.
-func (b Mutant) String() string {
-	return [...]string{"none", "births dropped", "hint forgotten", "reads count before the refill", "unsynced writes acknowledged",
-		"not found from who stands in", "digests ignored", "operations forgotten", "strays forgotten",
-		"answers without a round", "first value taken", "one replica believed", "lost answer called a failure",
-		"acceptors forget", "older ballots accepted", "changes forgotten", "strays untold", "resolved, not cancelled",
-		"a lost store ignored", "late tries made", "takeovers not counted", "uncommitted reads", "ranges left behind", "reaped too early", "refused, so never taken"}[b]
+// String returns the name of the mutant's constant.
+func (m Mutant) String() string {
+	return [...]string{
+		None:                    "None",
+		ReuseActorEpochs:        "ReuseActorEpochs",
+		DropUndeliveredHint:     "DropUndeliveredHint",
+		ReadDuringRebuild:       "ReadDuringRebuild",
+		AckWithoutSync:          "AckWithoutSync",
+		CountEmptyFallback:      "CountEmptyFallback",
+		IgnoreDigestMismatch:    "IgnoreDigestMismatch",
+		ForgetOverwrittenOps:    "ForgetOverwrittenOps",
+		FailAmbiguousPut:        "FailAmbiguousPut",
+		ReadUndecidedValue:      "ReadUndecidedValue",
+		UseFirstAccepted:        "UseFirstAccepted",
+		ReadFromOneReplica:      "ReadFromOneReplica",
+		FailAmbiguousProposal:   "FailAmbiguousProposal",
+		LoseAcceptorState:       "LoseAcceptorState",
+		AcceptBelowPromise:      "AcceptBelowPromise",
+		SkipHistory:             "SkipHistory",
+		HideUnmergedWrites:      "HideUnmergedWrites",
+		AbortWithoutCancel:      "AbortWithoutCancel",
+		SkipRegisterRebuild:     "SkipRegisterRebuild",
+		ApplySupersededOp:       "ApplySupersededOp",
+		SkipPreemptCount:        "SkipPreemptCount",
+		ReadUncommitted:         "ReadUncommitted",
+		SkipRangeTransfer:       "SkipRangeTransfer",
+		ReapTombstonesEarly:     "ReapTombstonesEarly",
+		TrustDuplicateRejection: "TrustDuplicateRejection",
+	}[m]
 }

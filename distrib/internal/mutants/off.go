@@ -2,5 +2,5 @@
 
 package mutants
 
-// On reports whether a bug is there.
+// Enabled always returns false in builds without the tag "mutants".
 func Enabled(Mutant) bool { return false }

@@ -4,8 +4,9 @@ package mutants
 
 var there Mutant
 
-// Enabled reports whether a bug is there.
-func Enabled(b Mutant) bool { return b == there }
+// Enabled reports whether m is the enabled mutant.
+func Enabled(m Mutant) bool { return m == there }
 
-// Enable brings a bug back, or none. Nothing may run meanwhile.
-func Enable(b Mutant) { there = b }
+// Enable makes m the only enabled mutant. None disables all mutants. Enable must not run
+// concurrently with the code under test.
+func Enable(m Mutant) { there = m }

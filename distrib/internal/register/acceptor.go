@@ -6,28 +6,33 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// State is what an acceptor must not forget of a key. The zero value is that of a key that it was never asked for.
+// State is an acceptor's durable state for one key. The zero value is the state of a key for which
+// the acceptor has received no request.
 type State struct {
-	Promised Ballot // nothing below it is taken any more
-	Accepted Ballot // of the last value that it took
+	Promised Ballot // the acceptor rejects all lower ballots
+	Accepted Ballot // the ballot of Value
 	Value    Value
-	// Copied: it has not taken Value, but copied it from one who has. So it tells of it, and does not count as one of those who have
-	// accepted it: it may have promised another proposer to take nothing like it.
+	// Copied means that the acceptor copied Value from another acceptor and did not accept it from
+	// a proposer. The acceptor reports the value, but does not count towards a quorum that has
+	// accepted it, because it may already have promised a higher ballot.
 	Copied bool
 }
 
-// Linearizable reports whether the key is: a value was taken, by eventual writes it must not be changed any more.
+// Linearizable reports whether the register holds a value. From then on, eventual writes must not
+// modify the key directly.
 func (s *State) Linearizable() bool { return !s.Accepted.Zero() }
 
-// CanAnswer reports whether an acceptor may answer a request of that kind, of which the node takes part again since an epoch after
-// it has lost its store, and has not copied all registers: only who has accepted something since may tell what that was, and
-// promise. since 0: it has lost nothing.
+// CanAnswer reports whether an acceptor that is recovering from a lost store may answer a request
+// of the given kind. since is the epoch in which the node rejoined, or 0 if it is not recovering.
+// Until the node has copied all registers, it may answer Prepare and Query only if it has accepted
+// a value from that epoch or a later one. It may always answer Accept.
 func (s *State) CanAnswer(kind RequestKind, since uint64) bool {
 	return kind == Accept || s.Accepted.Epoch >= since
 }
 
-// Adopt is s with what another acceptor holds, where that is later, as a copy. For who has lost its store, or becomes an owner, see
-// the package comment.
+// Adopt returns s with the other acceptor's value, marked as copied, if that value has a higher
+// ballot. Otherwise it returns s and false. New owners and nodes that have lost their store use it;
+// see claims 7 to 9 in the package comment.
 func (s State) Adopt(other *State) (next State, later bool) {
 	if other.Accepted.Compare(s.Accepted) <= 0 {
 		return s, false
@@ -39,83 +44,94 @@ func (s State) Adopt(other *State) (next State, later bool) {
 	return s, true
 }
 
-// RequestKind is what a proposer asks.
+// RequestKind is the type of a request from a proposer to an acceptor.
 type RequestKind uint8
 
-// The kinds of requests.
+// The request kinds.
 const (
-	// Prepare asks to promise Ballot, and for what was accepted.
+	// Prepare asks the acceptor to promise Ballot and to report its accepted value.
 	Prepare RequestKind = iota
-	// Accept asks to take Value at Ballot and then to promise Next.
+	// Accept asks the acceptor to accept Value at Ballot and then to promise Next.
 	Accept
-	// Query asks for what was accepted and changes nothing.
+	// Query asks the acceptor to report its accepted value, without a promise.
 	Query
-	// ConfirmRead asks an acceptor for its Mark, and for no register.
+	// ConfirmRead asks for the acceptor's PreemptCount. It does not refer to a key.
 	ConfirmRead
 )
 
 // String returns the kind's name.
-func (k RequestKind) String() string { return [...]string{"prepare", "accept", "ask", "vouch"}[k] }
+func (k RequestKind) String() string {
+	return [...]string{"prepare", "accept", "query", "confirm-read"}[k]
+}
 
-// Request is what a proposer asks an acceptor.
+// Request is a message from a proposer to an acceptor.
 type Request struct {
 	Kind RequestKind
-	// Ballot is the proposal's. Of Ask it only names the question and its epoch, of Vouch the proposer.
+	// Ballot is the ballot of the proposal. In a Query it only identifies the request and carries
+	// the epoch. In a ConfirmRead it only identifies the proposer.
 	Ballot Ballot
-	Next   Ballot // of Accept; zero: none
-	Value  Value  // of Accept
-	// Have is a ballot whose value the proposer knows, so that it need not be sent.
+	Next   Ballot // Accept only: the ballot to promise next, if not zero
+	Value  Value  // Accept only
+	// Have is a ballot whose value the proposer already has. The reply omits that value.
 	Have Ballot
-	// Digest is of Ask: no value is to be sent at all; and of Prepare: no large one.
+	// Digest asks the acceptor to omit the value: always for a Query, and if the value is large for
+	// a Prepare.
 	Digest bool
-	// Decided is a ballot of which the proposer knows that its value is decided; zero: none.
+	// Decided, if not zero, is a ballot whose value the proposer knows to be decided.
 	Decided Ballot
 }
 
-// Reply is what an acceptor answers. It must not be sent before all that it tells is durable.
+// Reply is an acceptor's response to a Request. It must not be sent until the state that it reports
+// is durable.
 type Reply struct {
-	Kind   RequestKind // Kind and Ballot of the request
+	Kind   RequestKind // Kind and Ballot echo the request
 	Ballot Ballot
-	// OK: it has promised, accepted, told. Else nothing was changed.
+	// OK means that the acceptor carried out the request. If it is false, the acceptor's state is
+	// unchanged.
 	OK       bool
-	Promised Ballot // after the request
-	Accepted Ballot // after the request
-	Copied   bool   // as in State
-	// Value of Accepted, unless the proposer had it or did not want it: then Omitted.
+	Promised Ballot // after handling the request
+	Accepted Ballot // after handling the request
+	Copied   bool   // see State.Copied
+	// Value is the value accepted at Accepted. If the proposer already has it or did not ask for
+	// it, Value is empty and Omitted is set.
 	Value   Value
 	Omitted bool
-	// Data is the replica's record where nothing was accepted, else its strays.
+	// Data is the replica's whole record if the register has no value yet. Otherwise it holds the
+	// replica's unmerged writes.
 	Data core.Record
-	// Fence is the oldest epoch whose requests the acceptor takes.
+	// Fence is the oldest epoch from which the acceptor still handles requests.
 	Fence uint64
-	// PreemptCount is of an acceptor that has promised the register to no other since, and holds nothing that its value does not have.
+	// PreemptCount is set in the reply to a ConfirmRead. It is also set in other replies if the
+	// requester holds the acceptor's promise and the replica has no unmerged writes.
 	PreemptCount PreemptCount
 }
 
-// StepResult is what an acceptor does with a request.
+// StepResult is the result of handling one request on an acceptor.
 type StepResult struct {
 	State State
-	// Save: State is to be stored before Reply is sent, in one batch with the merge of Learned.
+	// Save means that State must be stored before Reply is sent, in the same batch as the merge of
+	// Learned.
 	Save bool
-	// Learned is a decided record that the data record must come to hold; nil: none.
+	// Learned, if not nil, is a decided record to merge into the replica's record.
 	Learned core.Record
 	Reply   Reply
 }
 
-// Step takes a request. fence is the oldest epoch whose requests the node takes, data what it holds of the key for
-// eventual reads, of which the bytes of values are only needed where they are sent on: in Reply.Data.
+// Step handles a request. fence is the oldest epoch from which the node handles requests. data is
+// the replica's record, which serves eventual reads. Step does not read the value bytes in data;
+// the caller needs to load them only for the versions that end up in Reply.Data.
 func (s State) Step(fence uint64, r *Request, data core.Record) StepResult {
 	out := StepResult{State: s, Reply: Reply{Kind: r.Kind, Ballot: r.Ballot, Fence: fence}}
 	out.Learned, _ = s.Learn(r.Decided, data)
 	if r.Ballot.Epoch >= fence {
-		out.take(r)
+		out.applyRequest(r)
 	}
-	out.answer(r, data)
+	out.fillReply(r, data)
 	return out
 }
 
-// take does what the request asks if nothing stands against it.
-func (t *StepResult) take(r *Request) {
+// applyRequest carries out the request unless the acceptor has promised a higher ballot.
+func (t *StepResult) applyRequest(r *Request) {
 	s := &t.State
 	switch r.Kind {
 	case Query:
@@ -126,7 +142,7 @@ func (t *StepResult) take(r *Request) {
 		}
 	case Accept:
 		switch {
-		case r.Ballot == s.Accepted && !s.Copied: // it came twice
+		case r.Ballot == s.Accepted && !s.Copied: // a duplicate
 			t.Reply.OK = true
 		case r.Ballot.Compare(s.Promised) >= 0 || mutants.Enabled(mutants.AcceptBelowPromise):
 			*s = State{Promised: r.Ballot, Accepted: r.Ballot, Value: r.Value}
@@ -138,8 +154,8 @@ func (t *StepResult) take(r *Request) {
 	}
 }
 
-// answer fills in what the acceptor tells of itself.
-func (t *StepResult) answer(r *Request, data core.Record) {
+// fillReply copies the acceptor's state into the reply.
+func (t *StepResult) fillReply(r *Request, data core.Record) {
 	s, reply := &t.State, &t.Reply
 	reply.Promised, reply.Accepted, reply.Copied = s.Promised, s.Accepted, s.Copied
 	if !reply.OK {
@@ -147,12 +163,12 @@ func (t *StepResult) answer(r *Request, data core.Record) {
 	}
 	reply.Data = data
 	if s.Linearizable() {
-		reply.Data = UnmergedWrites(&s.Value, vclock.Merge(data, t.Learned))
+		reply.Data = unmergedWrites(&s.Value, vclock.Merge(data, t.Learned))
 		if mutants.Enabled(mutants.HideUnmergedWrites) {
 			reply.Data = nil
 		}
 	}
-	if r.Kind == Accept || r.Digest && (r.Kind == Query || s.Value.large()) || r.Have == s.Accepted {
+	if r.Kind == Accept || r.Digest && (r.Kind == Query || s.Value.isLarge()) || r.Have == s.Accepted {
 		reply.Omitted = s.Linearizable()
 		return
 	}

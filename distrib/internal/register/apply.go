@@ -10,111 +10,121 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Kind is what an operation does.
+// Kind is the type of an Operation.
 type Kind uint8
 
-// The kinds.
+// The operation kinds.
 const (
 	Get Kind = iota
-	// Put stores Value, which may be a delete, where If holds.
+	// Put stores Value, which may be a tombstone, if the condition If holds.
 	Put
-	// OpStatus tells what became of the change named ID. Where nothing did, it sees to it that nothing will.
+	// OpStatus reports whether the write with the given ID was applied. If it was not, OpStatus
+	// cancels it so that it never will be.
 	OpStatus
 )
 
-// Condition says of a Put when it is done.
+// Condition is the precondition of a Put.
 type Condition uint8
 
 // The conditions.
 const (
-	// Always: whatever is there is replaced.
+	// Always replaces all versions unconditionally.
 	Always Condition = iota
-	// IfAbsent: nothing is there, or only what is deleted or expired.
+	// IfAbsent requires that the key has no versions, or only deleted and expired ones.
 	IfAbsent
-	// IfValue: one value is there, and it is Expect.
+	// IfValue requires that the key has exactly one live value, equal to Expect.
 	IfValue
-	// IfSeen: Context has seen all that is there.
+	// IfContextDescends requires that Context covers all versions of the key.
 	IfContextDescends
-	// CausalMerge is how eventual writes are carried out: what Context has seen is replaced, beside the rest it becomes a sibling.
-	// Who has seen nothing at all replaces everything.
+	// CausalMerge has the semantics of an eventual write. It replaces the versions that Context
+	// covers and becomes a sibling of the others. With an empty Context it replaces all versions.
 	CausalMerge
-	// IfWritten: one version is there, which the operation named Expect has written. It may be a delete.
+	// IfWritten requires that the key has exactly one version, written by the operation whose ID is
+	// in Expect. The version may be a tombstone.
 	IfWritten
 )
 
-// Operation is one operation of a client on a key.
+// Operation is one client operation on a key.
 type Operation struct {
-	ID      distrib.OpID // of changes never zero
+	ID      distrib.OpID // must not be zero for a Put
 	Kind    Kind
 	If      Condition
-	Expect  []byte               // of IfValue, and of IfWritten
-	Context vclock.CausalContext // of IfSeen and Beside
+	Expect  []byte               // for IfValue and IfWritten
+	Context vclock.CausalContext // for IfContextDescends and CausalMerge
 	Value   distrib.Value
-	// Since is of changes, and of Resolve: no try of the change was proposed before, by the clock of who proposed it.
-	// Zero: that is not known.
+	// Since applies to Put and OpStatus. It is a lower bound on the time at which any attempt of
+	// the write was proposed, by the proposer's clock. Zero means unknown.
 	Since distrib.Timestamp
-	// Retried: another try of the Put may have been made, or may still be. Where this one is not done, no other will be.
+	// Retried means that another attempt of this Put may have been made, or may still arrive. If
+	// the register rejects this attempt, it cancels all the others too.
 	Retried bool
-	// Uncommitted: of a Get, and of a Put whose condition does not hold, the Verdict may be Uncommitted.
+	// AllowUncommitted permits the verdict Uncommitted for a Get, and for a Put whose condition
+	// fails.
 	AllowUncommitted bool
 }
 
-// reads reports whether who knows the last value may be able to answer it.
-func (o *Operation) reads() bool { return o.Kind == Get || o.Kind == OpStatus }
+// isRead reports whether a proposer that knows the latest value may be able to answer o without a
+// proposal.
+func (o *Operation) isRead() bool { return o.Kind == Get || o.Kind == OpStatus }
 
-// Outcome is what is known of an operation that has ended.
+// Outcome describes whether a finished operation took effect.
 type Outcome uint8
 
 // The outcomes.
 const (
-	OK      Outcome = iota + 1 // it was ordered; Verdict says what came of it
-	Failed                     // nothing happened, and nothing will
-	Unknown                    // it may have happened, or may still: Resolve tells
+	OK      Outcome = iota + 1 // the operation was ordered; see its Verdict
+	Failed                     // the operation had no effect and never will
+	Unknown                    // it may have taken effect, or may later; use OpStatus
 )
 
 // String returns the outcome's name.
 func (o Outcome) String() string { return [...]string{"PENDING", "OK", "FAILED", "UNKNOWN"}[o] }
 
-// Verdict is what came of an operation that is OK.
+// Verdict is the result of applying an operation to a value.
 type Verdict uint8
 
 // The verdicts.
 const (
-	Done            Verdict = iota // a read was answered, a change is made
-	AlreadyApplied                 // the change had been made by an earlier try
-	Mismatch                       // the condition does not hold: nothing was changed
-	HasSiblings                    // IfValue, and there are several values: nothing was changed
-	TooManySiblings                // it would make more than distrib.SiblingsMax: nothing was changed
-	BadContext                     // no version can follow what Context says it has seen: nothing was changed
-	Aborted                        // it did not happen and never will: Resolve or another try said or says so
-	HistoryExpired                 // of Resolve, and of a Put that may have been tried before: it is too long ago to tell
-	// Uncommitted: nothing was changed. Record is the one version that will be there, without its dot, if all that is under way is decided. A Put
-	// if it IfWritten finds out; none: if it IfAbsent.
+	Done            Verdict = iota // the read was served or the write was applied
+	AlreadyApplied                 // an earlier attempt applied the write
+	Mismatch                       // the condition failed; nothing was written
+	HasSiblings                    // IfValue found several live values; nothing was written
+	TooManySiblings                // the key is at distrib.MaxSiblings; nothing was written
+	BadContext                     // Context leaves no counter for a new dot; nothing was written
+	Aborted                        // OpStatus or another attempt cancelled the write for good
+	HistoryExpired                 // the history is too short to tell if the write was applied
+	// Uncommitted means that nothing was written, and that Record holds the single version that the
+	// key will have if all pending writes are decided. The version's dot is not valid. A client
+	// builds on it with an IfWritten Put, or with an IfAbsent Put if Record is empty.
 	Uncommitted
 )
 
 // String returns the verdict's name.
 func (v Verdict) String() string {
-	return [...]string{"done", "repeated", "mismatch", "siblings", "too-many", "bad-past", "not-done", "forgotten", "uncommitted"}[v]
+	return [...]string{
+		"done", "already-applied", "mismatch", "siblings", "too-many-siblings", "bad-context",
+		"aborted", "history-expired", "uncommitted",
+	}[v]
 }
 
-// Result is what an operation is answered.
+// Result is the answer to an Operation.
 type Result struct {
 	Op      distrib.OpID
 	Outcome Outcome
 	Verdict Verdict
-	// Record is what the key holds behind the operation.
+	// Record is the key's record after the operation.
 	Record core.Record
-	// UnmergedWrites is how many versions came to light with it that were stored by replicas that did not know the key to be
-	// linearizable. They are siblings in Record, or, but for a Get, will be for the next operation.
+	// UnmergedWrites is the number of eventual writes that this operation found on replicas that
+	// did not yet know the key was linearizable. After a Get they are siblings in Record. After any
+	// other operation they may only become siblings with the next operation.
 	UnmergedWrites int
 
-	changed bool // the operation is why the value is another
+	changed bool // the operation modified the value
 }
 
-// Apply carries out operations one after another on a value, each on what the one before left, and says what came of
-// each. at is the time of the ballot by which next is to be proposed: it tells what
-// has expired. changed reports whether next is not v: then nobody may be answered before next is decided.
+// Apply applies ops to v in order and returns the new value and one result per operation. at is the
+// time of the proposal, and determines which versions have expired. If changed is true, next
+// differs from v, and the caller must not return any result until next is decided.
 func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results []Result, changed bool) {
 	next, changed = expire(v, at)
 	for i := range ops {
@@ -134,7 +144,8 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 	return next, results, changed
 }
 
-// expire replaces what has expired at a time by deletes. So it is decided, and no reader whose clock is behind sees it again.
+// expire replaces the versions that have expired at the given time with tombstones. Expiry thus
+// goes through consensus, and a reader with a slower clock cannot see the value again.
 func expire(v Value, at distrib.Timestamp) (next Value, changed bool) {
 	next = v
 	for _, s := range v.Record {
@@ -151,49 +162,53 @@ func expire(v Value, at distrib.Timestamp) (next Value, changed bool) {
 func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, changed bool) {
 	switch {
 	case o.Kind == OpStatus:
-		return v.resolve(o, at)
+		return v.opStatus(o, at)
 	case o.Kind != Put:
 		return Done, false
 	case v.cancelled(o.ID):
 		return Aborted, false
-	case v.has(o.ID):
+	case v.knowsOp(o.ID):
 		return AlreadyApplied, false
-	case o.Retried && v.forgets(o), v.closed(o), v.over(o.ID):
+	case o.Retried && v.mayHaveEvicted(o), v.tooOldToApply(o), v.superseded(o.ID):
 		return HistoryExpired, false
 	}
-	if verdict := v.holds(o, at); verdict != Done {
-		return v.leave(o, verdict, at)
+	if verdict := v.checkCondition(o, at); verdict != Done {
+		return v.reject(o, verdict, at)
 	}
-	past := both(v.Record, o.Context)
+	past := unionContext(v.Record, o.Context)
 	if o.If == CausalMerge && !o.Context.Empty() {
-		past, _ = v.under(o.Context)
+		past, _ = v.extendContext(o.Context)
 		if n := len(v.Record); n >= distrib.MaxSiblings && !covers(past, v.Record) {
-			return v.leave(o, TooManySiblings, at)
+			return v.reject(o, TooManySiblings, at)
 		}
 	}
 	if !v.write(o, past, at) {
-		return v.leave(o, BadContext, at)
+		return v.reject(o, BadContext, at)
 	}
-	v.remember(HistoryEntry{Op: o.ID, Time: at, Retried: o.Retried})
+	v.appendHistory(HistoryEntry{Op: o.ID, Time: at, Retried: o.Retried})
 	return Done, true
 }
 
-// leave is that a Put is not done. Where there may be other tries of it, they must not be either.
-func (v *Value) leave(o *Operation, why Verdict, at distrib.Timestamp) (verdict Verdict, changed bool) {
+// reject ends a Put without applying it. If other attempts of the Put may exist, it cancels them.
+func (v *Value) reject(o *Operation, why Verdict, at distrib.Timestamp) (verdict Verdict, changed bool) {
 	if o.Retried {
-		v.remember(HistoryEntry{Op: o.ID, Time: at, Cancelled: true})
+		v.appendHistory(HistoryEntry{Op: o.ID, Time: at, Cancelled: true})
 	}
 	return why, o.Retried
 }
 
-// forgets reports whether o may have been one of the changes that v does not remember any more.
-func (v *Value) forgets(o *Operation) bool { return v.EvictedUpTo != 0 && v.EvictedUpTo >= o.Since }
+// mayHaveEvicted reports whether o may be among the writes evicted from v's history.
+func (v *Value) mayHaveEvicted(o *Operation) bool {
+	return v.EvictedUpTo != 0 && v.EvictedUpTo >= o.Since
+}
 
-// closed reports whether another try of o may have been made, or cancelled it, that v does not remember any more: o may be the first one,
-// and late.
-func (v *Value) closed(o *Operation) bool { return v.ClosedUpTo != 0 && v.ClosedUpTo >= o.Since }
+// tooOldToApply reports whether v may have evicted a history entry in which another attempt applied
+// or cancelled o. That matters even if o is not marked as retried, because o may be a delayed first
+// attempt.
+func (v *Value) tooOldToApply(o *Operation) bool { return v.ClosedUpTo != 0 && v.ClosedUpTo >= o.Since }
 
-// write adds a version of the register's own. It fails only where past was made up, and counts to the end.
+// write adds a version with a dot from the register's actor. It fails only if past is forged and
+// exhausts the actor's counter.
 func (v *Value) write(o *Operation, past vclock.CausalContext, at distrib.Timestamp) bool {
 	dot, err := vclock.NextDot(v.Record, v.actor(), v.LastCounter, past)
 	if err != nil {
@@ -208,37 +223,40 @@ func (v *Value) write(o *Operation, past vclock.CausalContext, at distrib.Timest
 	return true
 }
 
-// both is what has been seen by a reader of r who had seen s before.
-func both(r core.Record, s vclock.CausalContext) vclock.CausalContext {
+// unionContext returns the union of s and the context of r.
+func unionContext(r core.Record, s vclock.CausalContext) vclock.CausalContext {
 	if s.Empty() {
 		return vclock.Context(r)
 	}
 	return vclock.Context(append(slices.Clip(r), distrib.Sibling{Past: s}))
 }
 
-// under is what somebody has seen who knows v and had seen s: where he knows a version by another try of its operation alone, also what that has
-// replaced here. A try that a replica has stored knows nothing of it, and it would come back. more reports whether s had not seen all of that.
-func (v *Value) under(s vclock.CausalContext) (seen vclock.CausalContext, more bool) {
-	var tries core.Record
+// extendContext returns s extended by the versions of v that s knows only through another attempt
+// of the same operation, and by their causal past. An attempt that a replica stored as an eventual
+// write does not record the versions that the register's attempt replaced. Without the extension,
+// those versions would reappear. more reports whether their past has dots that s lacks.
+func (v *Value) extendContext(s vclock.CausalContext) (seen vclock.CausalContext, more bool) {
+	var attempts core.Record
 	for _, w := range v.Record {
 		if !s.Contains(w.Dot) && s.HasOp(w.Op) {
-			tries = append(tries, w)
+			attempts = append(attempts, w)
 			more = more || s.Union(w.Past.Clock).Compare(s.Clock) != vclock.Equal
 		}
 	}
-	if len(tries) == 0 {
+	if len(attempts) == 0 {
 		return s, false
 	}
-	return both(tries, s), more
+	return unionContext(attempts, s), more
 }
 
-// covers reports whether s has seen all of r.
+// covers reports whether s includes every version of r, by dot or by operation ID.
 func covers(s vclock.CausalContext, r core.Record) bool {
 	return !slices.ContainsFunc(r, func(v distrib.Sibling) bool { return !s.Contains(v.Dot) && !s.HasOp(v.Op) })
 }
 
-// holds says whether the condition of a Put does: Done, or why not.
-func (v *Value) holds(o *Operation, at distrib.Timestamp) Verdict {
+// checkCondition returns Done if the condition of a Put holds, and otherwise the verdict for the
+// failure.
+func (v *Value) checkCondition(o *Operation, at distrib.Timestamp) Verdict {
 	seen, live := core.AsOf(v.Record, at.Millis())
 	ok := true
 	switch o.If {
@@ -260,18 +278,18 @@ func (v *Value) holds(o *Operation, at distrib.Timestamp) Verdict {
 	return Done
 }
 
-func (v *Value) resolve(o *Operation, at distrib.Timestamp) (verdict Verdict, changed bool) {
+func (v *Value) opStatus(o *Operation, at distrib.Timestamp) (verdict Verdict, changed bool) {
 	switch {
 	case v.cancelled(o.ID):
 		return Aborted, false
-	case v.has(o.ID):
+	case v.knowsOp(o.ID):
 		return AlreadyApplied, false
-	case v.forgets(o), v.over(o.ID):
+	case v.mayHaveEvicted(o), v.superseded(o.ID):
 		return HistoryExpired, false
 	}
 	if mutants.Enabled(mutants.AbortWithoutCancel) {
 		return Aborted, false
 	}
-	v.remember(HistoryEntry{Op: o.ID, Time: at, Cancelled: true})
+	v.appendHistory(HistoryEntry{Op: o.ID, Time: at, Cancelled: true})
 	return Aborted, true
 }

@@ -11,14 +11,15 @@ import (
 
 const hour = distrib.Timestamp(3_600_000 << 16)
 
-// answerAll has the owners 1 and 2 give one reply to the requests of e.
+// answerAll delivers the same reply from owners 1 and 2 to the requests in e.
 func answerAll(p *Proposer, now distrib.Timestamp, e Effects, reply Reply) Effects {
 	reply.Kind, reply.Ballot = e.Sends[0].Request.Kind, e.Sends[0].Request.Ballot
 	p.HandleReply(now, 1, &reply)
 	return p.HandleReply(now, 2, &reply)
 }
 
-// withPromise is a proposer that has decided a value at time 0, which expires after half an hour.
+// withPromise returns a proposer that decided a value at time 0. The value expires after half an
+// hour.
 func withPromise() *Proposer {
 	p, o := NewProposer(1, 1, groups[1], 0), put(1, "a")
 	o.Value.Expires = hour.Millis() / 2
@@ -27,8 +28,8 @@ func withPromise() *Proposer {
 	return p
 }
 
-// An old promise is used only where a majority has seen the clock lately.
-func TestWitness(t *testing.T) {
+// A proposer uses an old promise only if a majority has checked its clock recently.
+func TestObserveAckedTime(t *testing.T) {
 	for seen, want := range map[[3]distrib.Timestamp]RequestKind{
 		{}:                         Prepare,
 		{hour}:                     Prepare,
@@ -41,25 +42,26 @@ func TestWitness(t *testing.T) {
 	}
 }
 
-// A clock that leaps while a read is under way has no value expire unasked.
-func TestLeapDuringRead(t *testing.T) {
+// If the clock jumps during a read, the proposer must prepare before it expires a value.
+func TestClockJumpDuringRead(t *testing.T) {
 	p := withPromise()
-	e := answerAll(p, hour, p.Submit(0, Operation{ID: opID(2)}), Reply{OK: true, Accepted: p.known, Omitted: true})
+	e := answerAll(p, hour, p.Submit(0, Operation{ID: opID(2)}), Reply{OK: true, Accepted: p.baseBallot, Omitted: true})
 	require.Equal(t, Prepare, e.Sends[0].Request.Kind)
 }
 
-// Nor does one that leaps while promises are on their way.
-func TestLeapDuringPrepare(t *testing.T) {
+// If the clock jumps during the prepare phase, the proposer must prepare again.
+func TestClockJumpDuringPrepare(t *testing.T) {
 	old := withPromise()
 	p := NewProposer(2, 1, groups[1], old.LastTime())
-	e := answerAll(p, hour, p.Submit(0, put(2, "b")), Reply{OK: true, Accepted: old.known, Value: old.base})
+	e := answerAll(p, hour, p.Submit(0, put(2, "b")), Reply{OK: true, Accepted: old.baseBallot, Value: old.base})
 	require.Equal(t, Prepare, e.Sends[0].Request.Kind)
-	e = answerAll(p, hour, e, Reply{OK: true, Accepted: old.known, Value: old.base})
-	require.Equal(t, Accept, e.Sends[0].Request.Kind, "the owners have found no fault with the clock")
+	e = answerAll(p, hour, e, Reply{OK: true, Accepted: old.baseBallot, Value: old.base})
+	require.Equal(t, Accept, e.Sends[0].Request.Kind, "the owners have checked the new time")
 }
 
-// A change that was proposed at an old ballot, and beaten, is in doubt only where changes as new as itself are forgotten.
-func TestForgottenSinceOldBallot(t *testing.T) {
+// A write that was proposed at an old ballot and preempted has an unknown outcome only if the
+// history has evicted entries as recent as the write itself.
+func TestEvictionSinceOldBallot(t *testing.T) {
 	for forgotten, want := range map[distrib.Timestamp][]Result{hour - 1: nil, hour: {{Op: opID(2), Outcome: Unknown}}} {
 		p, o, other := withPromise(), put(2, "b"), Ballot{Epoch: 1, Time: hour, Node: 2, Incarnation: 1}
 		p.ObserveAckedTime(func(uint64) distrib.Timestamp { return hour })
@@ -69,8 +71,9 @@ func TestForgottenSinceOldBallot(t *testing.T) {
 	}
 }
 
-// A change that takes the place of an earlier one of its writer is not older, whatever clock made it: Forgotten covers both.
-func TestFollowerIsNotOlder(t *testing.T) {
+// A history entry that replaces an earlier one of its sequence never has an older time, even with a
+// slow clock, so that EvictedUpTo covers both.
+func TestSequenceEntryTimeIsMonotonic(t *testing.T) {
 	q := core.NewSequence(distrib.OpID{1})
 	v, _, _ := Apply(Value{}, hour, []Operation{{ID: q.Next(), Kind: Put}})
 	follower := q.Next()

@@ -10,40 +10,46 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// What travels between nodes. A ballot, a value and a record are as in a State; bytes are a length and the bytes.
+// wireVersion is the version of the messages between nodes. Ballots, values and records are encoded
+// as described at AppendState. A byte string is a length followed by the bytes.
 //
-//	request   = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ next ‖ have ‖ decided ‖ [value]            a value in an Accept
-//	reply     = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ promised ‖ accepted ‖ fence ‖ [run ‖ count] ‖ data ‖ [value]      run and count are a mark
-//	operation = version:1 ‖ kind:1 ‖ if:1 ‖ flags:1 ‖ id:16 ‖ since:8 ‖ time:8 ‖ expires:8 ‖ seen ‖ expect ‖ data
-//	result    = version:1 ‖ outcome:1 ‖ verdict:1 ‖ op:16 ‖ strays ‖ record
-//	decisions = version:1 ‖ count ‖ (key ‖ ballot ‖ data)..      data: the bytes of a record, or none
-//	behind    = version:1 ‖ count ‖ place..
+//	request   = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ next ‖ have ‖ decided ‖ [value]
+//	reply     = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ promised ‖ accepted ‖ fence ‖
+//	            [incarnation ‖ count] ‖ data ‖ [value]
+//	operation = version:1 ‖ kind:1 ‖ if:1 ‖ flags:1 ‖ id:16 ‖ since:8 ‖ time:8 ‖ expires:8 ‖
+//	            context ‖ expect ‖ data
+//	result    = version:1 ‖ outcome:1 ‖ verdict:1 ‖ op:16 ‖ unmerged ‖ record
+//	decisions = version:1 ‖ count ‖ (key ‖ ballot ‖ data)..
+//	lagging   = version:1 ‖ count ‖ index..
 //
-// data of a reply is the bytes of a record; a reply has a value unless it is Omitted or of nothing.
-const travelVersion = 1
+// A request has a value only if it is an Accept. A reply has one only if it is OK, the register
+// holds a value, and Omitted is not set. incarnation and count form the reply's PreemptCount. In a
+// reply and in a decision, data is a byte string that is empty or holds an encoded record.
+const wireVersion = 1
 
-// ballotsBytes is room for all that is sent, and stored, beside a value.
-const ballotsBytes = 96
+// headerBytes is the buffer space to reserve for the fields of a message or state other than the
+// value.
+const headerBytes = 96
 
 const (
-	flagDigest  = 1 << iota // of a request
-	flagOK                  // of a reply
-	flagOmitted             // of a reply
-	flagValue               // of a reply
-	flagDeleted             // of an operation
-	flagRetried             // of an operation
-	flagCopied              // of a reply
-	flagMark                // of a reply
+	flagDigest       = 1 << iota // request
+	flagOK                       // reply
+	flagOmitted                  // reply
+	flagValue                    // reply
+	flagDeleted                  // operation
+	flagRetried                  // operation
+	flagCopied                   // reply
+	flagPreemptCount             // reply
 
-	flagUncommitted = flagDigest // of an operation
+	flagUncommitted = flagDigest // operation
 )
 
 func appendBytes(dst, b []byte) []byte {
 	return append(binary.AppendUvarint(dst, uint64(len(b))), b...)
 }
 
-// mark is bit where it is set.
-func mark(set bool, bit byte) byte {
+// flagIf returns bit if set is true, and 0 otherwise.
+func flagIf(set bool, bit byte) byte {
 	if set {
 		return bit
 	}
@@ -52,21 +58,21 @@ func mark(set bool, bit byte) byte {
 
 // AppendRequest appends the encoding of r to dst and returns it.
 func AppendRequest(dst []byte, r *Request) []byte {
-	room := ballotsBytes
+	size := headerBytes
 	if r.Kind == Accept {
-		room += r.Value.Size()
+		size += r.Value.Size()
 	}
-	dst = append(slices.Grow(dst, room), travelVersion, byte(r.Kind), mark(r.Digest, flagDigest))
+	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind), flagIf(r.Digest, flagDigest))
 	for _, b := range [...]Ballot{r.Ballot, r.Next, r.Have, r.Decided} {
-		dst = AppendBallot(dst, b)
+		dst = appendBallot(dst, b)
 	}
 	if r.Kind == Accept {
-		dst = AppendValue(dst, &r.Value)
+		dst = appendValue(dst, &r.Value)
 	}
 	return dst
 }
 
-// DecodeRequest reads what AppendRequest made, which must be all of b. The bytes of values alias b.
+// DecodeRequest decodes the output of AppendRequest, which must fill b. The result aliases b.
 func DecodeRequest(b []byte) (r Request, err error) {
 	d := newDecoder(b)
 	d.version()
@@ -85,13 +91,13 @@ func DecodeRequest(b []byte) (r Request, err error) {
 // AppendReply appends the encoding of r to dst and returns it.
 func AppendReply(dst []byte, r *Reply) []byte {
 	has := !r.Omitted && !r.Accepted.Zero() && r.OK
-	room := ballotsBytes
+	size := headerBytes
 	if has {
-		room += r.Value.Size()
+		size += r.Value.Size()
 	}
-	dst = append(slices.Grow(dst, room), travelVersion, byte(r.Kind), mark(r.OK, flagOK)|mark(r.Omitted, flagOmitted)|mark(has, flagValue)|mark(r.Copied, flagCopied)|mark(r.PreemptCount != PreemptCount{}, flagMark))
+	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind), flagIf(r.OK, flagOK)|flagIf(r.Omitted, flagOmitted)|flagIf(has, flagValue)|flagIf(r.Copied, flagCopied)|flagIf(r.PreemptCount != PreemptCount{}, flagPreemptCount))
 	for _, b := range [...]Ballot{r.Ballot, r.Promised, r.Accepted} {
-		dst = AppendBallot(dst, b)
+		dst = appendBallot(dst, b)
 	}
 	dst = binary.AppendUvarint(dst, r.Fence)
 	if r.PreemptCount != (PreemptCount{}) {
@@ -103,22 +109,22 @@ func AppendReply(dst []byte, r *Reply) []byte {
 		dst = appendBytes(dst, core.AppendRecord(nil, r.Data))
 	}
 	if has {
-		dst = AppendValue(dst, &r.Value)
+		dst = appendValue(dst, &r.Value)
 	}
 	return dst
 }
 
-// DecodeReply reads what AppendReply made, which must be all of b. The bytes of values alias b.
+// DecodeReply decodes the output of AppendReply, which must fill b. The result aliases b.
 func DecodeReply(b []byte) (r Reply, err error) {
 	d := newDecoder(b)
 	d.version()
 	r.Kind = RequestKind(d.upTo(byte(ConfirmRead), "kind"))
-	flags := d.flags(flagOK | flagOmitted | flagValue | flagCopied | flagMark)
+	flags := d.flags(flagOK | flagOmitted | flagValue | flagCopied | flagPreemptCount)
 	r.OK, r.Omitted, r.Copied = flags&flagOK != 0, flags&flagOmitted != 0, flags&flagCopied != 0
 	r.Ballot, r.Promised, r.Accepted, r.Fence = d.ballot(), d.ballot(), d.ballot(), d.Uvarint()
-	if flags&flagMark != 0 {
+	if flags&flagPreemptCount != 0 {
 		if r.PreemptCount = (PreemptCount{d.Uvarint(), d.Uvarint()}); r.PreemptCount == (PreemptCount{}) {
-			d.Fail("a mark that is none")
+			d.Fail("reply is flagged as having a preempt count, but the count is zero")
 		}
 	}
 	if data := d.bytes(); len(data) > 0 {
@@ -135,7 +141,7 @@ func DecodeReply(b []byte) (r Reply, err error) {
 
 // AppendOperation appends the encoding of o to dst and returns it.
 func AppendOperation(dst []byte, o *Operation) []byte {
-	dst = append(dst, travelVersion, byte(o.Kind), byte(o.If), mark(o.Value.Deleted, flagDeleted)|mark(o.Retried, flagRetried)|mark(o.AllowUncommitted, flagUncommitted))
+	dst = append(dst, wireVersion, byte(o.Kind), byte(o.If), flagIf(o.Value.Deleted, flagDeleted)|flagIf(o.Retried, flagRetried)|flagIf(o.AllowUncommitted, flagUncommitted))
 	dst = append(dst, o.ID[:]...)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Since))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Value.Time))
@@ -144,7 +150,7 @@ func AppendOperation(dst []byte, o *Operation) []byte {
 	return appendBytes(appendBytes(dst, o.Expect), o.Value.Data)
 }
 
-// DecodeOperation reads what AppendOperation made, which must be all of b. Its bytes alias b.
+// DecodeOperation decodes the output of AppendOperation, which must fill b. The result aliases b.
 func DecodeOperation(b []byte) (o Operation, err error) {
 	d := newDecoder(b)
 	d.version()
@@ -162,7 +168,7 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 	}
 	o.Expect, o.Value.Data = d.bytes(), d.bytes()
 	if o.Value.Deleted && len(o.Value.Data) > 0 {
-		d.Fail("a deleted value has bytes")
+		d.Fail("delete operation has a non-empty value")
 	}
 	if o.Value.Deleted {
 		o.Value.Data = nil
@@ -175,18 +181,18 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 
 // AppendResult appends the encoding of r to dst and returns it.
 func AppendResult(dst []byte, r *Result) []byte {
-	dst = append(append(dst, travelVersion, byte(r.Outcome), byte(r.Verdict)), r.Op[:]...)
+	dst = append(append(dst, wireVersion, byte(r.Outcome), byte(r.Verdict)), r.Op[:]...)
 	return core.AppendRecord(binary.AppendUvarint(dst, uint64(r.UnmergedWrites)), r.Record)
 }
 
-// DecodeResult reads what AppendResult made, which must be all of b. The bytes of values alias b.
+// DecodeResult decodes the output of AppendResult, which must fill b. The result aliases b.
 func DecodeResult(b []byte) (r Result, err error) {
 	d := newDecoder(b)
 	d.version()
 	r.Outcome, r.Verdict = Outcome(d.upTo(byte(Unknown), "outcome")), Verdict(d.upTo(byte(Uncommitted), "verdict"))
 	r.Op, r.UnmergedWrites = d.op(), int(d.Uvarint())
 	if r.UnmergedWrites < 0 || r.Outcome == 0 {
-		d.Fail("a result that is none")
+		d.Fail("result has no outcome or an invalid count of unmerged writes")
 	}
 	if d.Err == nil {
 		r.Record = d.record(d.Rest)
@@ -199,16 +205,16 @@ func DecodeResult(b []byte) (r Result, err error) {
 }
 
 func (d *decoder) version() {
-	if v := d.Byte(); d.Err == nil && v != travelVersion {
-		d.Fail(fmt.Sprintf("version %d, this program knows %d", v, travelVersion))
+	if v := d.Byte(); d.Err == nil && v != wireVersion {
+		d.Fail(fmt.Sprintf("unsupported message version %d: this release supports version %d", v, wireVersion))
 	}
 }
 
-// upTo reads a byte of at most limit.
-func (d *decoder) upTo(limit byte, what string) byte {
+// upTo reads one byte and fails if it exceeds limit. field names the byte in the error.
+func (d *decoder) upTo(limit byte, field string) byte {
 	b := d.Byte()
 	if b > limit {
-		d.Fail(fmt.Sprintf("unknown %s %d", what, b))
+		d.Fail(fmt.Sprintf("unknown %s %d", field, b))
 	}
 	return b
 }
@@ -216,7 +222,7 @@ func (d *decoder) upTo(limit byte, what string) byte {
 func (d *decoder) flags(known byte) byte {
 	b := d.Byte()
 	if b&^known != 0 {
-		d.Fail("unknown flags")
+		d.Fail(fmt.Sprintf("unknown flag bits %#x", b&^known))
 	}
 	return b
 }
@@ -239,10 +245,10 @@ func (d *decoder) record(b []byte) core.Record {
 	return r
 }
 
-// end returns what was wrong with what must have been read whole.
+// end returns the first decoding error, or an error if any input remains.
 func (d *decoder) end() error {
 	if d.Err == nil && len(d.Rest) > 0 {
-		d.Fail(fmt.Sprintf("%d bytes behind the end", len(d.Rest)))
+		d.Fail(fmt.Sprintf("%d trailing bytes after the message", len(d.Rest)))
 	}
-	return d.wrong()
+	return d.wrapErr()
 }

@@ -11,18 +11,19 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// again decodes what was encoded, and returns the encoding of that.
-var again = map[string]func(b []byte) ([]byte, error){
+// reencode has a function per message type that decodes a message and encodes it again.
+var reencode = map[string]func(b []byte) ([]byte, error){
 	"request":   func(b []byte) ([]byte, error) { r, err := DecodeRequest(b); return AppendRequest(nil, &r), err },
 	"reply":     func(b []byte) ([]byte, error) { r, err := DecodeReply(b); return AppendReply(nil, &r), err },
 	"operation": func(b []byte) ([]byte, error) { o, err := DecodeOperation(b); return AppendOperation(nil, &o), err },
 	"result":    func(b []byte) ([]byte, error) { r, err := DecodeResult(b); return AppendResult(nil, &r), err },
 	"decisions": func(b []byte) ([]byte, error) { l, err := DecodeDecisions(b); return AppendDecisions(nil, l), err },
-	"behind":    func(b []byte) ([]byte, error) { l, err := DecodeLagging(b, 9); return AppendLagging(nil, l), err },
+	"lagging":   func(b []byte) ([]byte, error) { l, err := DecodeLagging(b, 9); return AppendLagging(nil, l), err },
 }
 
-// TestTravel: what is decoded is what was encoded, and nothing else is taken.
-func TestTravel(t *testing.T) {
+// TestCodecRoundTrip checks that messages round-trip, and that truncated or extended input is
+// rejected.
+func TestCodecRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawState(t)
 		next, have := drawBallot(t), drawBallot(t)
@@ -32,14 +33,14 @@ func TestTravel(t *testing.T) {
 		}
 		got, err := DecodeRequest(AppendRequest(nil, &request))
 		require.NoError(t, err)
-		require.Equal(t, AppendValue(nil, &request.Value), AppendValue(nil, &got.Value))
+		require.Equal(t, appendValue(nil, &request.Value), appendValue(nil, &got.Value))
 		got.Value = request.Value
 		require.Equal(t, request, got)
 
 		reply := s.Step(1, &request, eventual("a")).Reply
 		back, err := DecodeReply(AppendReply(nil, &reply))
 		require.NoError(t, err)
-		require.Equal(t, AppendValue(nil, &reply.Value), AppendValue(nil, &back.Value))
+		require.Equal(t, appendValue(nil, &reply.Value), appendValue(nil, &back.Value))
 		require.Equal(t, vclock.Dots(reply.Data), vclock.Dots(back.Data))
 		back.Value, back.Data = reply.Value, reply.Data
 		require.Equal(t, reply, back)
@@ -70,30 +71,30 @@ func TestTravel(t *testing.T) {
 		list, err := DecodeDecisions(AppendDecisions(nil, decisions))
 		require.NoError(t, err)
 		require.Equal(t, decisions, list)
-		behind, err := DecodeLagging(AppendLagging(nil, []int{1, 8}), 9)
+		lagging, err := DecodeLagging(AppendLagging(nil, []int{1, 8}), 9)
 		require.NoError(t, err)
-		require.Equal(t, []int{1, 8}, behind)
+		require.Equal(t, []int{1, 8}, lagging)
 		_, err = DecodeLagging(AppendLagging(nil, []int{9}), 9)
 		require.Error(t, err)
 
-		for name, b := range map[string][]byte{"decisions": AppendDecisions(nil, decisions), "behind": AppendLagging(nil, behind), "request": AppendRequest(nil, &request), "reply": AppendReply(nil, &reply), "operation": AppendOperation(nil, &o), "result": AppendResult(nil, &result)} {
+		for name, b := range map[string][]byte{"decisions": AppendDecisions(nil, decisions), "lagging": AppendLagging(nil, lagging), "request": AppendRequest(nil, &request), "reply": AppendReply(nil, &reply), "operation": AppendOperation(nil, &o), "result": AppendResult(nil, &result)} {
 			for cut := range b {
-				_, err := again[name](b[:cut])
-				require.Error(t, err, "%s cut at %d of %d", name, cut, len(b))
+				_, err := reencode[name](b[:cut])
+				require.Error(t, err, "%s truncated to %d of %d bytes", name, cut, len(b))
 			}
-			_, err := again[name](append(b, 0))
+			_, err := reencode[name](append(b, 0))
 			require.Error(t, err, name)
 		}
 	})
 }
 
-// FuzzDecode: no bytes make a decoder panic, and what is taken can be encoded and is then the same.
+// FuzzDecode checks that no input makes a decoder panic, and that accepted input re-encodes stably.
 func FuzzDecode(f *testing.F) {
 	f.Add([]byte{1, 0, 0})
 	f.Add(AppendRequest(nil, &Request{Kind: Accept, Ballot: Ballot{1, 2, 3, 4}}))
 	f.Add(AppendResult(nil, &Result{Outcome: OK}))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		for name, decode := range again {
+		for name, decode := range reencode {
 			first, err := decode(b)
 			if err != nil {
 				continue

@@ -1,101 +1,215 @@
-// Package register is the linearizable path: one register for each key, whose value is the key's whole record. It is CASPaxos
-// (Rystsov, "CASPaxos: Replicated State Machines without logs", 2018): Paxos (Lamport, "Paxos Made Simple", 2001) for
-// each key alone, whose proposals are changes f(value) and not values, with no log and no leader.
+// Package register implements linearizable operations. Each key has one register, whose value is
+// the key's whole record. The protocol is CASPaxos (Rystsov, "CASPaxos: Replicated State Machines
+// without logs", 2018): an independent instance of Paxos (Lamport, "Paxos Made Simple", 2001) per
+// key, in which a proposer applies a function to the current value and proposes the result. There
+// is no log and no leader. The acceptors of a key are its owners, the nodes in its preference list.
 //
-//	p := register.NewProposer(node, run, register.Group{Epoch: epoch, Seats: view.Seats(token)}, 0)
-//	e := p.Submit(clock.Tick(wall), operation)    // what is to be sent, and what was answered
-//	step := state.Step(fence, request, record)    // at each owner: store step.State, then send step.Reply
-//	e = p.Answer(clock.Tick(wall), from, &reply)
+//	p := register.NewProposer(node, incarnation, register.Group{Epoch: e, Replicas: owners}, 0)
+//	effects := p.Submit(clock.Tick(), op)      // requests to send and results to return
+//	step := state.Step(fence, request, record) // on each owner: persist, then send step.Reply
+//	effects = p.HandleReply(clock.Tick(), from, &step.Reply)
 //
-// A Proposer, a State and a Value step from event to event: no clock, no goroutine, no I/O. A Proposer is for one goroutine
-// at a time. It is the only one of its node for its key.
+// Proposer, State and Value are pure state machines. They read no clock, start no goroutine and do
+// no I/O. A Proposer is not safe for concurrent use, and a node must have at most one per key.
 //
-// # A round
+// # Overview
 //
-//	prepare b     -> an owner promises to take nothing below b, and tells what it accepted last
-//	                 of a majority's answers the value of the highest ballot is the base; where there is none, Promote
-//	apply         -> the operations that wait, one after another, each on what the one before left
-//	accept b v b' -> an owner that has promised nothing higher stores v as of b, and promises b'
-//	                 when a majority has, v is decided: all operations are answered
+//		client          proposer                    owner 1    owner 2    owner 3
+//		  |                |                           |          |          |
+//		  |---operation--->|                           |          |          |
+//		  |             1. |---Prepare(b)------------->|--------->|--------->|
+//		  |                |                           | fsync    | fsync    |
+//		  |                |<--promise, last accepted--|<---------|          |
+//		  |             2. | choose the base value     |          |          |
+//		  |             3. | v = apply(base, ops)      |          |          |
+//		  |             4. |---Accept(b, v, b')------->|--------->|--------->|
+//		  |                |                           | fsync    | fsync    |
+//		  |                |<--accepted b, promise b'--|<---------|          |
+//		  |<----result-----| 5. v is decided           |          |          |
+//		  |             6. |---Decision(b)------------>|--------->|--------->|
+//		  |                |                           |          |          |
+//		  |---operation--->| the next round starts at step 3, with ballot b' |
 //
-// The accepts of one round are the promises of the next one by the same proposer (b' is right above b), which so
-// takes one round trip. It lasts until another proposer prepares, or the epoch changes. It is used while a majority has seen a ballot of
-// the node from the last minute, of any key (Witness): by that acceptors see whether its clock has run away.
+//	 1. The proposer picks a new ballot b and sends Prepare. An owner that has promised no higher
+//	    ballot promises to reject everything below b, and reports the ballot and value that it
+//	    accepted last.
+//	 2. When a quorum has promised, the proposer takes the value with the highest accepted ballot as
+//	    its base. If no reply has an accepted value, Promote builds the base from the records that
+//	    eventual writes left on those owners.
+//	 3. The proposer applies the queued operations to the base in order (Apply). The result is v.
+//	 4. The proposer sends Accept. An owner that has promised no higher ballot stores v at ballot b.
+//	    It also promises b', the proposer's ballot immediately above b.
+//	 5. When a quorum has accepted, v is decided and the proposer answers all operations of the
+//	    round.
+//	 6. The owners learn of the decision from the proposer's next request, or from a Decision
+//	    message. They merge v into the record that serves eventual reads.
 //
-// A large value (LargeBytes) comes only with the promise of the proposer's own node, if that is an owner. Where that does not bring the base, an
-// owner that has it is asked again, as if its promise had been lost. Nothing is proposed before the base is there.
+// The promises of step 4 replace step 1 of the same proposer's next round, which therefore takes
+// one round trip. They hold until another proposer prepares or the topology epoch changes. The
+// proposer uses them only if a quorum has answered one of this node's ballots from the last minute,
+// for any key (Proposer.ObserveAckedTime). Owners check the time in a ballot against their own
+// clocks, and so detect a proposer whose clock has jumped ahead.
 //
-// Who carries out the steps may ask a majority first, and others where one of these does not answer. An owner that was not asked to take a
-// value gets its record with the decision (Decision.Record), for eventual reads: as an acceptor it is one whose request was lost.
+// If the proposer's own node is an owner, the other owners omit a large value (LargeBytes) from
+// their promises. If the local owner does not supply the base, the proposer repeats the Prepare to
+// an owner that has it, as if that owner's promise had been lost. The proposer proposes nothing
+// until it has the base.
 //
-// A read, and a change whose condition does not hold, change nothing, and are ordered like all else: they are answered from a
-// value only if a majority answers, after they came, that it has accepted the value's ballot and nothing higher. Else the value may
-// not be decided, and is proposed again first. A key of which a majority holds nothing at all is absent; reading it writes nothing.
+// The caller may send each request to a quorum only, and contact the remaining owners if one does
+// not answer. An owner that was not sent the Accept receives the record with the decision
+// (Decision.Record) and uses it for eventual reads. As an acceptor, it behaves as if the Accept had
+// been lost.
 //
-// A proposer that has the promise of a majority for its next ballot knows the last value, unless another proposer has taken the register
-// over since. Nodes count such takeovers for each proposer (Mark), so one question to a node (Vouch) serves all reads that wait at the proposer's.
+// # Reads
+//
+// A read changes nothing, and neither does a write whose condition fails, but both must be
+// linearizable. The proposer answers them from a value only if a quorum reports, after the
+// operation arrived, that the value's ballot is the highest that it has accepted (Query). Otherwise
+// the value may be undecided, and the proposer first proposes it again. A key for which a quorum
+// holds nothing at all is absent, and reading it writes nothing.
+//
+// A proposer that holds a quorum's promises for its next ballot already knows the latest value,
+// unless another proposer has preempted it since. Each node counts these preemptions per proposer
+// node, over all keys (PreemptCount). A single ConfirmRead request per owner therefore confirms all
+// reads that wait on the proposer's node, much like ReadIndex in Raft.
 //
 // # Contention
 //
-// Of many who swap what they have read on one key, a round lets one win. If all who have lost were told at once, all would come back
-// with what it left, and all but one lose again. So they are told by turns, one with each round (Turn: more, where nobody comes back), and
-// always of what is there then; one whose condition holds by then is carried out. And who came while the change was under way to which he has lost
-// is told with the next one, which confirms it, and not by a question of its own.
+// When many clients compare-and-swap one key, only one of them succeeds per round. If the proposer
+// reported all failures at once, all clients would retry against the same new value, and all but
+// one would fail again. The proposer therefore holds the failures back and releases one per round,
+// or more if the released clients do not retry (Proposer.ReleaseFailed). A released failure carries
+// the value that is current at its release. If the condition holds again by then, the proposer
+// executes the operation instead.
 //
-// Who only wants to change what is there, whatever that is, need not wait for a decision to begin: it may be told what the key will hold when
-// all that is under way is decided (Operation.Uncommitted), and swaps that for the next value. One after another is told, each as soon as the
-// one before has come back, so that none loses, and one round makes as many changes as come during the one before. Each names the change that it
-// follows (IfWritten): if that is not decided after all, neither is it.
+// An operation may arrive while the write that defeats it is in flight. The proposer answers it
+// together with the next write, whose round confirms the value, and saves a separate Query.
 //
-// # Outcomes
+// A read-modify-write client that can work from any value need not wait for a decision
+// (Operation.AllowUncommitted). The proposer returns the value that the key will have once all
+// pending writes are decided, and the client computes its update from that. The proposer serves
+// these clients one at a time, each as soon as the previous one has submitted its write. Their
+// writes therefore do not conflict, and one round commits all writes that arrived during the
+// previous round. Each write names its predecessor (IfWritten), so it cannot take effect unless the
+// predecessor does.
 //
-// OK is said of what is decided. FAILED is said of an operation that is part of no proposal, or of one that every owner has
-// refused or never got. All else is UNKNOWN. A round that another proposer has beaten is tried again by itself: once a majority
-// has promised a higher ballot, what was proposed below it is either part of the base, or will never be decided; a value
-// remembers its last changes by their ids, so none is made twice. Resolve asks for one, and where it was not made it is cancelled: it will not be made
-// by a try that is late. Of a change that was made or refused by a further try, the first may come at any time, and does not know of the
-// others: such changes are remembered longer, and no first try is carried out that is as old as one of them that was forgotten.
+// # Outcomes and retries
 //
-// # Versions
+// The outcome is OK if the operation was ordered against a decided value. It is FAILED if the
+// operation was never part of a proposal, or only of proposals that every owner rejected or never
+// received. In every other case it is UNKNOWN.
 //
-// The versions that a register writes have dots of an actor of its own, of node 0: its values are a chain, each made from the one
-// before, so a counter is enough, which the value remembers. Its birth is the time of the ballot that promoted the key. A value that was never decided may have given
-// a dot that is given again; nobody but acceptors ever sees it.
+// The proposer can safely retry a preempted round. Once a quorum has promised a higher ballot, a
+// proposal below that ballot is either contained in the new base, or can never be decided after the
+// new round is. A value records the IDs of its recent writes (Value.History), so the retry applies
+// no write twice.
 //
-// What is decided is merged into the replica's record for eventual reads, with the next accept or by a Decision. Eventual writes of
-// replicas that do not know of the register are versions of which the value knows nothing (Strays). Owners tell them with every
-// answer, and the next round makes them siblings. A Get that meets them does so before it is answered.
-// A value remembers them as changes, so an eventual write that is tried again here is done once; and one that was cancelled is no
-// stray, as long as that is remembered.
+// OpStatus looks a write up in that history. If the write has not been applied, OpStatus cancels
+// it, so that a delayed attempt cannot apply it later.
+//
+// When a retry applies or rejects a write, the first attempt may still arrive at any time, and it
+// does not know that a retry exists. The history keeps such entries longer. After it evicts one,
+// the register applies no first attempt that is as old as the evicted entry (Value.ClosedUpTo).
+//
+// # Versions and eventual writes
+//
+// The versions that a register writes take their dots from an actor of the register's own, with
+// node ID 0. The register's values form a chain in which each is computed from the previous one, so
+// one counter in the value is enough. The actor epoch is the time of the ballot that promoted the
+// key. A dot in a value that was never decided may be issued again. That is harmless, because only
+// acceptors ever see it.
+//
+// A replica that does not yet know that a key is linearizable may still store an eventual write to
+// it. The register's value does not contain such an "unmerged write". Owners report unmerged writes
+// in every successful reply, and the next round adds them to the value as siblings. A Get that
+// discovers one runs that round before it returns. The value records them in its history, so an
+// eventual write that is retried through the register is applied once. A cancelled write does not
+// count as unmerged for as long as the history remembers the cancellation.
 //
 // # Why it is safe
 //
-//  1. A ballot has one value. It has the number of its node and of that node's start, which are never used twice, and a
-//     proposer uses each time for one value.
-//  2. If v is decided at b, every proposal above b comes from v. Take the first that does not, at c: a majority promised c, and
-//     one of these had accepted b, before it promised c, or it would have refused b. So the base was of b or of a ballot
-//     between b and c, which comes from v.
-//  3. The promise b' that comes with an accept is as good as one that was asked for: whoever gives it tells at the same moment that
-//     the last it accepted is b. Of a majority of these none accepts anything between b and b' any more.
-//  4. A read at the value of b is right: had a later value been decided before the read came, one of the majority would
-//     have told of a higher ballot. One for which a majority vouches is too: one of them would have promised the later value's ballot
-//     after it gave its mark, and counted that; or before, and then the promise that came with the mark is of a round that knew
-//     the later value. A node that starts anew has another run, and no mark of before counts.
-//  5. Expiry is decided too: a value whose time is over is replaced by a delete in the register before anybody is told that it is absent.
-//  6. An owner stores before it answers, refusals too: they tell of a promise. So a crash forgets nothing that anybody was told.
-//  7. While owners change, a quorum is a majority of the old and of the new ones (Group), so it meets those of the epoch before and
-//     of the one behind. Between these two a new owner copies what the old ones have accepted (Adopt): a majority of them, each asked
-//     when all refuse requests of older epochs (fence). So for every value that is decided by then it holds that one or a later
-//     one, and so does every majority of the new owners that it is part of; one that it is not part of meets every majority
-//     of the old ones.
-//  8. An owner that has lost its store comes back in an epoch that began after the loss, and takes no request of an older one. When
-//     the others do not either, it copies as a new owner does, from so many that every majority of which it was part
-//     had one of them: of N, N - N/2. Until then it takes values, and tells what it has taken since; of all else it says
-//     nothing (Answers).
-//  9. A copy does not count as accepted, only as known (State.Copied). Before it had the copy, its holder may have promised a higher ballot,
-//     and told its proposer of what it held then: what that one proposes may win over the copied value. So one that a majority
-//     holds only with copies is proposed again before anybody is answered from it.
+// The argument makes these assumptions:
+//   - Messages may be lost, delayed, duplicated and reordered, but are not corrupted.
+//   - Nodes may crash and restart. A node keeps the data that it has fsynced, or detects that it
+//     has lost its store (claim 8).
+//   - Node IDs are never reused, and neither are the incarnation numbers of a node.
+//   - A node has one proposer per key at a time. Within an incarnation, a new proposer starts above
+//     every time that its predecessor used (NewProposer).
+//   - Clocks need not be accurate. A ballot's time only serves to order ballots.
 //
-// The tests explore all histories of small worlds, with messages that are late, come twice or never, crashes, and changes of
-// owners; and bring known mistakes back, each of which they find.
+// A value is decided at ballot b when a quorum has accepted it at b. A value w descends from v if w
+// is v, or was computed from v in one or more rounds. Claims 1 to 6 assume a fixed set of owners,
+// where a quorum is a majority. Claims 7 to 9 extend them to owner changes and lost stores.
+//
+// Claim 1: at most one value is proposed at each ballot. A ballot contains the ID and the
+// incarnation of the proposer's node, and neither is ever reused. Within an incarnation, the
+// proposer uses each time for at most one value.
+//
+// Claim 2: if v is decided at b, every value proposed above b descends from v. Suppose otherwise,
+// and let c be the lowest ballot above b whose value does not. A quorum promised c and a quorum
+// accepted b, so some owner did both. That owner accepted b before it promised c, because
+// afterwards it would have rejected b. Its promise therefore reported b or a higher ballot, and the
+// base of c was accepted at b or at a ballot between b and c. In the first case the base is v, by
+// claim 1. In the second it descends from v, because c is the lowest counterexample. Either way the
+// value at c descends from v, which is a contradiction.
+//
+// Claim 3: the promise of b' in the reply to an Accept at b is as good as a promise obtained by
+// Prepare. The owner accepts b and promises b' in one atomic step, so the reply also reports b as
+// its last accepted ballot. From then on, no owner in that quorum accepts a ballot between b and
+// b'. These are the two properties of a promise that claim 2 uses.
+//
+// Claim 4: a read that returns the value of ballot b misses no value that was decided before the
+// read arrived. Suppose that a later value w was decided by then. The read was confirmed in one of
+// two ways:
+//   - By Query. A quorum replied, after the read arrived, with b as its highest accepted ballot.
+//     One owner in that quorum had accepted w, and would have reported a higher ballot.
+//   - By ConfirmRead. A quorum replied, after the read arrived, each owner with the same
+//     PreemptCount that it had earlier returned together with its promise to this proposer. One
+//     owner in that quorum promised the ballot of w. If it did so after it returned the count, it
+//     incremented the count, and the two would differ. If it did so before, the promise that came
+//     with the count belongs to a later round, which by claim 2 knew w.
+//
+// The counts are not durable. However, they include the owner's incarnation, so a count from before
+// a restart never matches one from after it.
+//
+// Claim 5: a value that has been reported as expired never reappears. Expiry goes through consensus
+// like any write: the proposer replaces the expired version with a tombstone, and no client sees
+// the key as absent until that value is decided.
+//
+// Claim 6: a crash erases no state that a proposer has been told about. An owner makes its state
+// durable before it replies. That includes rejections, because a rejection reports a promise.
+//
+// Claim 7: an owner change loses no decided value. A change passes through three configurations:
+// the old owners, a joint configuration, and the new owners. A joint quorum is a majority of the
+// old owners and a majority of the new owners (Group.Quorum), so it intersects every quorum of the
+// configuration before it and of the one after it. It remains to show that the new owners find a
+// value that only the old owners decided. During the joint configuration, each joining owner copies
+// the accepted state from a majority of the old owners (State.Adopt). It reads from them only after
+// all owners reject requests from older epochs (the fence), so the old configuration can decide
+// nothing further. For every value decided by then, the joining owner thus holds that value or a
+// later one. Now take any majority of the new owners:
+//   - If it includes a joining owner, that owner reports the value or a later one.
+//   - If it does not, it consists of old owners, and it intersects every majority of the old
+//     owners. (This case needs the number of owners to drop by at most one per change.)
+//
+// Claim 8: an owner that has lost its store cannot contradict the promises and accepts that it has
+// forgotten. It rejoins in an epoch that began after the loss, and rejects all requests from older
+// epochs. That covers every ballot that it may have promised. Once the other owners reject those
+// epochs too, it copies their state as a joining owner does. With N owners it copies from N - N/2
+// of the others (rounding N/2 down). Every majority that it belonged to had at least N/2 other
+// members, so that set includes one of them. Until the copy is complete, the owner handles Accept
+// requests, but answers Prepare and Query only for registers in which it has accepted a value from
+// the rejoin epoch or later (State.CanAnswer).
+//
+// Claim 9: a copied value can serve as a base, but must not count as accepted (State.Copied).
+// Before it received the copy, the owner may have promised a higher ballot and reported its earlier
+// state to that ballot's proposer. That proposer's value may still win over the copied one. So if a
+// quorum holds a value only when copies are counted, the proposer proposes the value again before
+// it answers any operation from it.
+//
+// # Tests
+//
+// A model checker explores every history of small configurations, with delayed, duplicated and lost
+// messages, crashes and owner changes. The tests also enable known bugs (mutants) and require the
+// checker to find each one. The scripts in testdata show the protocol message by message.
 package register

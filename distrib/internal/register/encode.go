@@ -10,51 +10,54 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/decode"
 )
 
-// The versions of a state: that of one whose value was copied is of its own.
+// The version bytes of an encoded State. A state with Copied set uses copiedVersion.
 const stateVersion, copiedVersion = 2, 3
 
-// The marks of a change.
-const changeCancelled, changeRetried, changeLate = 1, 2, 4
+// The flags of an encoded HistoryEntry.
+const entryCancelled, entryRetried, entryReplacedOpen = 1, 2, 4
 
 // AppendState appends the encoding of s to dst and returns it:
 //
-//	state  = version:1 ‖ promised ‖ accepted ‖ [value]      version: 2, or 3 of a copy; no value where accepted is zero
-//	ballot = epoch ‖ time:8 ‖ node ‖ run
-//	value  = birth ‖ minted ‖ forgotten:8 ‖ closed:8 ‖ count ‖ (op:16 ‖ time:8 ‖ mark:1 ‖ [late:8]).. ‖ record      mark: 1 cancelled, 2 retried, 4 late follows
+//	state  = version:1 ‖ promised ‖ accepted ‖ [value]
+//	ballot = epoch ‖ time:8 ‖ node ‖ incarnation
+//	value  = actorEpoch ‖ lastCounter ‖ evictedUpTo:8 ‖ closedUpTo:8 ‖ count ‖ entry.. ‖ record
+//	entry  = op:16 ‖ time:8 ‖ flags:1 ‖ [replacedOpenTime:8]
 //
-// record is as package distrib encodes it. Integers with a width are big-endian, others uvarints. Equal states have
-// equal encodings.
+// version is 2, or 3 if the value is a copy. value is absent if accepted is zero. The entry flags
+// are 1 for cancelled, 2 for retried, and 4 if replacedOpenTime follows. record is encoded by
+// core.AppendRecord. Integers with a width are big-endian, and the others are uvarints. Equal
+// states have equal encodings.
 func AppendState(dst []byte, s *State) []byte {
-	dst = slices.Grow(dst, ballotsBytes+s.Value.Size())
+	dst = slices.Grow(dst, headerBytes+s.Value.Size())
 	version := byte(stateVersion)
 	if s.Copied {
 		version = copiedVersion
 	}
-	dst = AppendBallot(append(dst, version), s.Promised)
-	dst = AppendBallot(dst, s.Accepted)
+	dst = appendBallot(append(dst, version), s.Promised)
+	dst = appendBallot(dst, s.Accepted)
 	if s.Accepted.Zero() {
 		return dst
 	}
-	return AppendValue(dst, &s.Value)
+	return appendValue(dst, &s.Value)
 }
 
-// AppendBallot appends the encoding of b to dst and returns it.
-func AppendBallot(dst []byte, b Ballot) []byte {
+// appendBallot appends the encoding of b to dst and returns it.
+func appendBallot(dst []byte, b Ballot) []byte {
 	dst = binary.AppendUvarint(dst, b.Epoch)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(b.Time))
 	dst = binary.AppendUvarint(dst, b.Node)
 	return binary.AppendUvarint(dst, b.Incarnation)
 }
 
-// AppendValue appends the encoding of v to dst and returns it.
-func AppendValue(dst []byte, v *Value) []byte {
+// appendValue appends the encoding of v to dst and returns it.
+func appendValue(dst []byte, v *Value) []byte {
 	dst = binary.AppendUvarint(binary.AppendUvarint(dst, v.ActorEpoch), v.LastCounter)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(v.EvictedUpTo))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(v.ClosedUpTo))
 	dst = binary.AppendUvarint(dst, uint64(len(v.History)))
 	for _, c := range v.History {
 		dst = binary.BigEndian.AppendUint64(append(dst, c.Op[:]...), uint64(c.Time))
-		dst = append(dst, mark(c.Cancelled, changeCancelled)|mark(c.Retried, changeRetried)|mark(c.ReplacedOpenTime != 0, changeLate))
+		dst = append(dst, flagIf(c.Cancelled, entryCancelled)|flagIf(c.Retried, entryRetried)|flagIf(c.ReplacedOpenTime != 0, entryReplacedOpen))
 		if c.ReplacedOpenTime != 0 {
 			dst = binary.BigEndian.AppendUint64(dst, uint64(c.ReplacedOpenTime))
 		}
@@ -62,52 +65,45 @@ func AppendValue(dst []byte, v *Value) []byte {
 	return core.AppendRecord(dst, v.Record)
 }
 
-// DecodeState reads what AppendState made, which must be all of b. The bytes of values alias b.
+// DecodeState decodes the output of AppendState, which must fill b. The result aliases b.
 func DecodeState(b []byte) (s State, err error) {
 	d := newDecoder(b)
 	v := d.Byte()
 	if s.Copied = v == copiedVersion; d.Err == nil && v != stateVersion && !s.Copied {
-		d.Fail(fmt.Sprintf("version %d, this program knows %d and %d: another release has written it", v, stateVersion, copiedVersion))
+		d.Fail(fmt.Sprintf("unsupported state version %d: this release reads versions %d and %d; a different release wrote this data", v, stateVersion, copiedVersion))
 	}
 	s.Promised, s.Accepted = d.ballot(), d.ballot()
 	switch {
 	case s.Promised.Compare(s.Accepted) < 0:
-		d.Fail("less is promised than accepted")
+		d.Fail("invalid state: promised ballot is lower than accepted ballot")
 	case s.Accepted.Zero() && (s.Copied || len(d.Rest) > 0):
-		d.Fail("bytes behind the end, or a copy of nothing")
+		d.Fail("invalid state: no accepted ballot, but trailing bytes or the copied flag")
 	case !s.Accepted.Zero():
 		s.Value = d.value()
 	}
 	if d.Err != nil {
-		return State{}, d.wrong()
+		return State{}, d.wrapErr()
 	}
 	return s, nil
 }
 
-// DecodeBallot reads a ballot from the start of b and returns the bytes behind it.
-func DecodeBallot(b []byte) (ballot Ballot, rest []byte, err error) {
-	d := newDecoder(b)
-	ballot = d.ballot()
-	return ballot, d.Rest, d.wrong()
-}
-
-// DecodeValue reads what AppendValue made, which must be all of b. The bytes of values alias b.
-func DecodeValue(b []byte) (Value, error) {
+// decodeValue decodes the output of appendValue, which must fill b. The result aliases b.
+func decodeValue(b []byte) (Value, error) {
 	d := newDecoder(b)
 	v := d.value()
-	return v, d.wrong()
+	return v, d.wrapErr()
 }
 
-// decoder reads the parts of a state.
+// decoder reads the fields of states and messages.
 type decoder struct {
 	decode.Reader
-	brief bool // the changes of a value are passed over, and its record is left
+	headerOnly bool // value skips the history and leaves the record in Rest
 }
 
 func newDecoder(b []byte) decoder { return decoder{Reader: decode.Reader{Rest: b}} }
 
-// wrong says what is wrong with a state, nil: nothing.
-func (d *decoder) wrong() error {
+// wrapErr returns the first decoding error with the package prefix, or nil.
+func (d *decoder) wrapErr() error {
 	if d.Err == nil {
 		return nil
 	}
@@ -122,27 +118,27 @@ func (d *decoder) ballot() Ballot {
 	return Ballot{Epoch: d.Uvarint(), Time: d.time(), Node: d.Uvarint(), Incarnation: d.Uvarint()}
 }
 
-// value reads what is left, which must be a value.
+// value decodes the rest of the input as a Value.
 func (d *decoder) value() (v Value) {
 	v.ActorEpoch, v.LastCounter, v.EvictedUpTo, v.ClosedUpTo = d.Uvarint(), d.Uvarint(), d.time(), d.time()
 	n := d.Uvarint()
 	if n > MaxHistory {
-		d.Fail(fmt.Sprintf("%d changes, the limit is %d", n, MaxHistory))
+		d.Fail(fmt.Sprintf("value has %d history entries, the limit is %d", n, MaxHistory))
 		return Value{}
 	}
-	if n > 0 && !d.brief {
+	if n > 0 && !d.headerOnly {
 		v.History = make([]HistoryEntry, 0, n)
 	}
 	for range n {
-		c := d.change()
+		c := d.historyEntry()
 		if d.Err != nil {
 			return Value{}
 		}
-		if !d.brief {
+		if !d.headerOnly {
 			v.History = append(v.History, c)
 		}
 	}
-	if d.Err != nil || d.brief {
+	if d.Err != nil || d.headerOnly {
 		return Value{}
 	}
 	var err error
@@ -154,15 +150,15 @@ func (d *decoder) value() (v Value) {
 	return v
 }
 
-func (d *decoder) change() HistoryEntry {
+func (d *decoder) historyEntry() HistoryEntry {
 	c := HistoryEntry{Op: distrib.OpID(d.Take(len(distrib.OpID{}))), Time: d.time()}
-	marks := d.Byte()
-	if c.Cancelled, c.Retried = marks&changeCancelled != 0, marks&changeRetried != 0; marks > changeCancelled|changeRetried|changeLate {
-		d.Fail("a mark that is none")
+	flags := d.Byte()
+	if c.Cancelled, c.Retried = flags&entryCancelled != 0, flags&entryRetried != 0; flags > entryCancelled|entryRetried|entryReplacedOpen {
+		d.Fail("history entry has unknown flags")
 	}
-	if marks&changeLate != 0 {
+	if flags&entryReplacedOpen != 0 {
 		if c.ReplacedOpenTime = d.time(); c.ReplacedOpenTime == 0 && d.Err == nil {
-			d.Fail("a late change at no time")
+			d.Fail("history entry is flagged as having a replaced time, but the time is zero")
 		}
 	}
 	return c

@@ -14,11 +14,11 @@ import (
 func drawBallot(t *rapid.T) Ballot {
 	return Ballot{
 		Epoch: rapid.Uint64Range(1, 9).Draw(t, "epoch"), Time: distrib.Timestamp(rapid.Uint64().Draw(t, "time")),
-		Node: rapid.Uint64().Draw(t, "node"), Incarnation: rapid.Uint64().Draw(t, "run"),
+		Node: rapid.Uint64().Draw(t, "node"), Incarnation: rapid.Uint64().Draw(t, "incarnation"),
 	}
 }
 
-// drawState is what some operations left.
+// drawState returns the state after a random series of operations.
 func drawState(t *rapid.T) (s State) {
 	s.Promised = drawBallot(t)
 	if rapid.Bool().Draw(t, "only promised") {
@@ -46,21 +46,21 @@ func TestStateRoundTrip(t *testing.T) {
 		b := AppendState([]byte("x"), &s)[1:]
 		got, err := DecodeState(b)
 		require.NoError(t, err)
-		require.Equal(t, b, AppendState(nil, &got), "one state has one encoding")
+		require.Equal(t, b, AppendState(nil, &got), "the encoding must be canonical")
 		require.Equal(t, s.Promised, got.Promised)
 		require.Equal(t, s.Accepted, got.Accepted)
 		require.Equal(t, s.Value.History, got.Value.History)
 		require.Equal(t, vclock.Dots(s.Value.Record), vclock.Dots(got.Value.Record))
 		for cut := range b {
 			_, err = DecodeState(b[:cut])
-			require.Error(t, err, "cut at %d of %d", cut, len(b))
+			require.Error(t, err, "truncated to %d of %d bytes", cut, len(b))
 		}
 		_, err = DecodeState(append(b, 0))
 		require.Error(t, err)
 	})
 }
 
-func TestStateRefused(t *testing.T) {
+func TestDecodeStateErrors(t *testing.T) {
 	low, high := Ballot{Epoch: 1, Node: 1, Incarnation: 1}, Ballot{Epoch: 2, Node: 1, Incarnation: 1}
 	good := AppendState(nil, &State{Promised: high, Accepted: low})
 	for _, c := range []struct {
@@ -68,10 +68,10 @@ func TestStateRefused(t *testing.T) {
 		want string
 	}{
 		{nil, "bytes end early"},
-		{append([]byte{9}, good[1:]...), "version 9, this program knows 2 and 3: another release has written it"},
-		{AppendState(nil, &State{Promised: low, Accepted: high}), "less is promised than accepted"},
-		{append(AppendState(nil, &State{Promised: high}), 0), "bytes behind the end"},
-		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{History: make([]HistoryEntry, MaxHistory+1)}}), "129 changes, the limit is 128"},
+		{append([]byte{9}, good[1:]...), "unsupported state version 9: this release reads versions 2 and 3; a different release wrote this data"},
+		{AppendState(nil, &State{Promised: low, Accepted: high}), "promised ballot is lower than accepted ballot"},
+		{append(AppendState(nil, &State{Promised: high}), 0), "trailing bytes"},
+		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{History: make([]HistoryEntry, MaxHistory+1)}}), "129 history entries, the limit is 128"},
 	} {
 		_, err := DecodeState(c.b)
 		require.ErrorContains(t, err, c.want)
@@ -80,7 +80,7 @@ func TestStateRefused(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// What decodes is what encodes to the same bytes.
+// Any input that decodes must encode to the same bytes.
 func FuzzState(f *testing.F) {
 	v, _, _ := Apply(Promote(Ballot{Epoch: 1, Time: 5}, eventual("a")), 7, []Operation{put(1, "b"), op(9, OpStatus), put(2, "c")})
 	f.Add(AppendState(nil, &State{}))
@@ -90,24 +90,24 @@ func FuzzState(f *testing.F) {
 		if err == nil {
 			require.Equal(t, b, AppendState(nil, &s))
 		}
-		if v, err := DecodeValue(b); err == nil {
-			require.Equal(t, b, AppendValue(nil, &v))
+		if v, err := decodeValue(b); err == nil {
+			require.Equal(t, b, appendValue(nil, &v))
 		}
 	})
 }
 
-// A value remembers its last changes, and up to when it forgot others.
-func TestChanges(t *testing.T) {
+// A value keeps its most recent writes and the time up to which it has evicted older ones.
+func TestHistory(t *testing.T) {
 	var v Value
 	for i := range MaxHistory + 10 {
-		v.remember(HistoryEntry{Op: opID(i), Time: distrib.Timestamp(i + 1)})
+		v.appendHistory(HistoryEntry{Op: opID(i), Time: distrib.Timestamp(i + 1)})
 	}
 	require.Len(t, v.History, MaxHistory)
 	require.Equal(t, opID(10), v.History[0].Op)
 	require.Equal(t, distrib.Timestamp(10), v.EvictedUpTo)
 	later := distrib.Timestamp(historyMillis+2) << 16
-	v.remember(HistoryEntry{Op: opID(200), Time: later})
-	require.Len(t, v.History, minHistory, "the others are too old")
+	v.appendHistory(HistoryEntry{Op: opID(200), Time: later})
+	require.Len(t, v.History, minHistory, "older entries must be evicted by age")
 	require.Equal(t, opID(200), v.History[minHistory-1].Op)
 
 	verdict := func(o Operation) Verdict {
@@ -115,56 +115,58 @@ func TestChanges(t *testing.T) {
 		return results[0].Verdict
 	}
 	o := op(77, OpStatus)
-	require.Equal(t, HistoryExpired, verdict(o), "it may be one of those")
+	require.Equal(t, HistoryExpired, verdict(o), "the write may have been evicted")
 	o.Since = v.EvictedUpTo
 	require.Equal(t, HistoryExpired, verdict(o))
 	o.Since++
-	require.Equal(t, Aborted, verdict(o), "it was proposed later than these")
+	require.Equal(t, Aborted, verdict(o), "the write is newer than all evicted entries")
 	require.Equal(t, AlreadyApplied, verdict(op(200, OpStatus)))
 }
 
-// carriedOut is what an operation is answered that changes v at the next moment.
-func carriedOut(v *Value, now *distrib.Timestamp, o Operation) Result {
+// applyNext advances the time by one tick, applies o to v and returns the result.
+func applyNext(v *Value, now *distrib.Timestamp, o Operation) Result {
 	*now++
 	next, results, _ := Apply(*v, *now, []Operation{o})
 	*v = next
 	return results[0]
 }
 
-// The first try of an operation, late, is not carried out where another was or has refused it, however long ago that is.
-func TestLateFirstTry(t *testing.T) {
+// A delayed first attempt is never applied after a retry was applied or rejected, no matter how
+// long ago.
+func TestLateFirstAttempt(t *testing.T) {
 	v, now := Value{ActorEpoch: 1}, distrib.Timestamp(0)
-	carryOut := func(o Operation) Result { return carriedOut(&v, &now, o) }
+	apply := func(o Operation) Result { return applyNext(&v, &now, o) }
 	others := func(n int, retried bool) {
 		for range n {
 			o := Operation{ID: distrib.OpID{1: byte(now), 2: byte(now >> 8), 3: 1}, Kind: Put, Retried: retried, Since: now}
-			require.Equal(t, Done, carryOut(o).Verdict)
+			require.Equal(t, Done, apply(o).Verdict)
 		}
 	}
 	others(1, false)
 	first := Operation{ID: opID(1), Kind: Put, If: IfAbsent, Since: now}
 	second := first
 	second.Retried = true
-	require.Equal(t, Mismatch, carryOut(second).Verdict)
+	require.Equal(t, Mismatch, apply(second).Verdict)
 	others(2*MaxHistory, false)
-	require.Equal(t, Aborted, carryOut(first).Verdict, "refusals are remembered for longer")
+	require.Equal(t, Aborted, apply(first).Verdict, "cancellations must outlive ordinary entries")
 	others(MaxHistory, true)
 	s, err := DecodeState(AppendState(nil, &State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: v}))
 	require.NoError(t, err)
 	require.Equal(t, v.History, s.Value.History)
 	require.Equal(t, v.ClosedUpTo, s.Value.ClosedUpTo)
 	first.If = Always
-	r := carryOut(first)
+	r := apply(first)
 	require.Equal(t, HistoryExpired, r.Verdict)
 	require.Equal(t, Unknown, r.Outcome)
 	first.Since = v.ClosedUpTo + 1
-	require.Equal(t, Done, carryOut(first).Verdict, "no other try can be as old")
+	require.Equal(t, Done, apply(first).Verdict, "the write is newer than all evicted open entries")
 }
 
-// Of a sequence a register remembers the last change, and makes no late try of those before, also when it has forgotten that one too.
+// The history keeps only the last write of a sequence. Delayed attempts of earlier writes are not
+// applied, even after that entry is evicted.
 func TestSequence(t *testing.T) {
 	v, now := Value{ActorEpoch: 1}, distrib.Timestamp(0)
-	carryOut := func(o Operation) Result { return carriedOut(&v, &now, o) }
+	apply := func(o Operation) Result { return applyNext(&v, &now, o) }
 	q := core.NewSequence(distrib.OpID{1})
 	again := func(o Operation) Operation {
 		o.Retried = true
@@ -172,29 +174,30 @@ func TestSequence(t *testing.T) {
 	}
 	next := func() Operation { return Operation{ID: q.Next(), Kind: Put, Since: now} }
 	first, second := next(), next()
-	require.Equal(t, Done, carryOut(first).Verdict)
-	require.Equal(t, Done, carryOut(again(second)).Verdict)
+	require.Equal(t, Done, apply(first).Verdict)
+	require.Equal(t, Done, apply(again(second)).Verdict)
 	for range 2 * MaxHistory {
-		require.Equal(t, Done, carryOut(next()).Verdict)
+		require.Equal(t, Done, apply(next()).Verdict)
 	}
 	require.Len(t, v.History, 1)
-	require.Equal(t, distrib.Timestamp(2), v.History[0].ReplacedOpenTime, "it was made by a further try")
+	require.Equal(t, distrib.Timestamp(2), v.History[0].ReplacedOpenTime, "a retry applied the second write")
 	s, err := DecodeState(AppendState(nil, &State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: v}))
 	require.NoError(t, err)
 	require.Equal(t, v.History, s.Value.History)
 	require.Zero(t, v.EvictedUpTo)
-	require.Equal(t, Unknown, carryOut(again(first)).Outcome)
-	require.Equal(t, HistoryExpired, carryOut(Operation{ID: first.ID, Kind: OpStatus, Since: first.Since}).Verdict)
+	require.Equal(t, Unknown, apply(again(first)).Outcome)
+	require.Equal(t, HistoryExpired, apply(Operation{ID: first.ID, Kind: OpStatus, Since: first.Since}).Verdict)
 	for i := range 2 * MaxHistory {
 		other := core.NewSequence(distrib.OpID{2, byte(i), 3: byte(i >> 8)})
-		require.Equal(t, Done, carryOut(Operation{ID: other.Next(), Kind: Put, Since: now, Retried: true}).Verdict)
+		require.Equal(t, Done, apply(Operation{ID: other.Next(), Kind: Put, Since: now, Retried: true}).Verdict)
 	}
-	require.Equal(t, Unknown, carryOut(again(first)).Outcome)
-	require.Equal(t, Unknown, carryOut(second).Outcome, "its first try, which does not know of the other")
+	require.Equal(t, Unknown, apply(again(first)).Outcome)
+	require.Equal(t, Unknown, apply(second).Outcome, "the first attempt, which is unaware of the retry")
 }
 
-// A round whose own value may have been forgotten by the base cannot tell what became of it.
-func TestForgottenProposal(t *testing.T) {
+// The outcome of a preempted proposal is unknown if the new base may have evicted it from its
+// history.
+func TestEvictedProposal(t *testing.T) {
 	p := NewProposer(1, 1, groups[1], 0)
 	p.Submit(0, put(1, "a"))
 	promise := Reply{Kind: Prepare, Ballot: p.ballot, OK: true}
@@ -209,10 +212,10 @@ func TestForgottenProposal(t *testing.T) {
 	p.HandleReply(0, 1, &promise)
 	e := p.HandleReply(0, 2, &promise)
 	require.Equal(t, []Result{{Op: opID(1), Outcome: Unknown}}, e.Results)
-	require.Empty(t, e.Sends, "it is not proposed again, and the base is decided")
+	require.Empty(t, e.Sends, "the write must not be proposed again, and the base is already decided")
 }
 
-// Ballots are compared whole.
+// All fields take part in the comparison of ballots.
 func TestBallots(t *testing.T) {
 	ascending := []Ballot{{}, {0, 0, 0, 1}, {0, 0, 1, 0}, {0, 1, 0, 0}, {0, 1, 0, 1}, {0, 1, 2, 0}, {0, 2, 0, 0}, {1, 0, 0, 0}}
 	for i, a := range ascending {
@@ -223,17 +226,17 @@ func TestBallots(t *testing.T) {
 	}
 }
 
-// TestDotsAreGivenOnce: an eventual write that has seen another try of an operation replaces what the register has of it, and does not
-// know that dot. It must not be given again.
-func TestDotsAreGivenOnce(t *testing.T) {
+// An eventual write that has seen another attempt of an operation replaces the register's version
+// without recording its dot. The register must not issue that dot again.
+func TestDotsAreNotReissued(t *testing.T) {
 	a, b, c := put(1, "a"), put(2, "b"), put(3, "c")
 	v := Value{ActorEpoch: 7}
 	require.True(t, v.write(&a, vclock.CausalContext{}, 1))
 	first := v.Record[0].Dot
 	tried := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, ActorEpoch: 1}, Counter: 1}, Op: a.ID, Value: a.Value}}
-	stray := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, ActorEpoch: 1}, Counter: 2}, Op: b.ID, Past: vclock.Context(tried), Value: b.Value}}
-	v = absorb(v, 2, stray)
-	require.Equal(t, vclock.Dots(stray), vclock.Dots(v.Record), "it has replaced a")
+	unmerged := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, ActorEpoch: 1}, Counter: 2}, Op: b.ID, Past: vclock.Context(tried), Value: b.Value}}
+	v = absorb(v, 2, unmerged)
+	require.Equal(t, vclock.Dots(unmerged), vclock.Dots(v.Record), "the eventual write must replace a")
 
 	s, err := DecodeState(AppendState(nil, &State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: v}))
 	require.NoError(t, err)

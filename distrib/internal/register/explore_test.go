@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// explorer goes through all states that can be reached.
+// explorer is a model checker that visits all reachable states depth-first.
 type explorer struct {
 	seen      map[uint64]struct{}
 	limit     int
@@ -15,7 +15,7 @@ type explorer struct {
 	deepest   int
 }
 
-// explore returns how many states there are, and how one of them breaks a promise.
+// explore visits the states of s until it finds a violation or has seen limit states.
 func explore(s *scope, limit int) *explorer {
 	x := &explorer{seen: map[uint64]struct{}{}, limit: limit}
 	x.visit(newWorld(s))
@@ -41,9 +41,9 @@ func (x *explorer) visit(w *world) bool {
 	return true
 }
 
-// wander goes random ways through the states until one breaks a promise, and returns in how many steps. For what is rare it takes
-// fewer than going through all of them.
-func wander(s *scope, limit int) (x *explorer, steps int) {
+// randomWalk follows random paths until it finds a violation or has taken limit steps. It finds
+// rare violations in fewer steps than an exhaustive search.
+func randomWalk(s *scope, limit int) (x *explorer, steps int) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for steps < limit {
 		x = &explorer{}
@@ -57,7 +57,7 @@ func wander(s *scope, limit int) (x *explorer, steps int) {
 			t := list[random.IntN(len(list))]
 			next, violation := w.after(t)
 			if x.violation = violation; violation == "" && next.sum() == w.sum() {
-				continue // as a message that came again
+				continue // no effect, for example a duplicate message
 			}
 			w, x.path = next, append(x.path, t.event)
 		}
@@ -68,7 +68,7 @@ func wander(s *scope, limit int) (x *explorer, steps int) {
 	return x, steps
 }
 
-// trace is how the violation came about.
+// trace formats the events that led to the violation.
 func (x *explorer) trace() string {
 	var b strings.Builder
 	for _, e := range x.path {

@@ -6,34 +6,35 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// Group is who holds a key at one epoch: ring.View's Seats.
+// Group is the set of owners of a key in one topology epoch, as returned by ring.View.Replicas.
 type Group struct {
 	Epoch    uint64
 	Replicas []ring.Replica
 }
 
-// Index is the place of a node among the seats, -1 where it has none.
+// Index returns the index of node in Replicas, or -1 if the node is not an owner.
 func (g *Group) Index(node uint64) int {
 	return slices.IndexFunc(g.Replicas, func(s ring.Replica) bool { return s.Node == node })
 }
 
-// Quorum reports whether the seats for which has is true are a majority of each end of the key that there is. While owners
-// change there are two, so a quorum meets every one of the epoch before and every one of the epoch behind.
-func (g *Group) Quorum(has func(seat int) bool) bool {
+// Quorum reports whether the replicas whose index satisfies has form a majority in each of the
+// key's configurations. During an owner change there are two, so a quorum intersects every quorum
+// from before the change and every quorum from after it.
+func (g *Group) Quorum(has func(index int) bool) bool {
 	var all, got [2]int
 	for i, s := range g.Replicas {
-		for end, bit := range [2]ring.ConfigSet{ring.Outgoing, ring.Incoming} {
+		for config, bit := range [2]ring.ConfigSet{ring.Outgoing, ring.Incoming} {
 			if s.Configs&bit == 0 {
 				continue
 			}
-			all[end]++
+			all[config]++
 			if has(i) {
-				got[end]++
+				got[config]++
 			}
 		}
 	}
-	for end := range all {
-		if all[end] > 0 && got[end] <= all[end]/2 {
+	for config := range all {
+		if all[config] > 0 && got[config] <= all[config]/2 {
 			return false
 		}
 	}

@@ -8,31 +8,32 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Decision says that the value of a ballot is decided.
+// Decision tells an acceptor that the value proposed for Key at Ballot is decided.
 type Decision struct {
 	Key    []byte
 	Ballot Ballot
-	// Record is the value's, for an acceptor that was not asked to take it; empty: it was asked.
+	// Record is the decided record. It is set only for an acceptor that was not sent the Accept.
 	Record core.Record
 }
 
-// MaxDecisions is how many are told at once.
+// MaxDecisions is the maximum number of decisions in one message.
 const MaxDecisions = 1024
 
-// Learn takes that the value of a ballot is decided. learned is what the data record must come to hold then; nil: nothing. behind
-// says that the acceptor has taken neither this value nor a later one.
-func (s *State) Learn(decided Ballot, data core.Record) (learned core.Record, behind bool) {
+// Learn handles the news that the value of a ballot is decided. learned, if not nil, is a record to
+// merge into the replica's record, data. lagging reports that the acceptor has accepted neither
+// this value nor a later one.
+func (s *State) Learn(decided Ballot, data core.Record) (learned core.Record, lagging bool) {
 	if decided == s.Accepted && s.Linearizable() && lacks(data, s.Value.Record) {
 		learned = s.Value.Record
 	}
 	return learned, s.Accepted.Compare(decided) < 0
 }
 
-// Learn is that of an acceptor's state, where it has taken the value. Where it need not have, it learns what comes with the decision: for
-// eventual reads, and not as an acceptor.
-func (d *Decision) Learn(s *State, data core.Record) (learned core.Record, behind bool) {
-	if learned, behind = s.Learn(d.Ballot, data); !behind || len(d.Record) == 0 {
-		return learned, behind
+// Learn is like State.Learn, but falls back on d.Record if the acceptor has not accepted the value.
+// That record only serves eventual reads and does not change the acceptor's state.
+func (d *Decision) Learn(s *State, data core.Record) (learned core.Record, lagging bool) {
+	if learned, lagging = s.Learn(d.Ballot, data); !lagging || len(d.Record) == 0 {
+		return learned, lagging
 	}
 	if lacks(data, d.Record) {
 		learned = d.Record
@@ -40,37 +41,38 @@ func (d *Decision) Learn(s *State, data core.Record) (learned core.Record, behin
 	return learned, false
 }
 
-// lacks reports whether a version was decided of which a data record knows nothing.
+// lacks reports whether decided has a version that data does not know.
 func lacks(data, decided core.Record) bool {
 	held := Value{Record: data}
-	return slices.ContainsFunc(decided, held.stray)
+	return slices.ContainsFunc(decided, held.isUnmerged)
 }
 
-// AppendDecisions appends the encoding of list, of at most MaxDecisions, to dst and returns it.
+// AppendDecisions appends the encoding of list to dst and returns it. The list must have at most
+// MaxDecisions elements.
 func AppendDecisions(dst []byte, list []Decision) []byte {
-	room := 0
+	size := 0
 	for i := range list {
-		room += ballotsBytes + len(list[i].Key)
+		size += headerBytes + len(list[i].Key)
 		for j := range list[i].Record {
-			room += VersionBytes + len(list[i].Record[j].Value.Data)
+			size += VersionBytes + len(list[i].Record[j].Value.Data)
 		}
 	}
-	dst = binary.AppendUvarint(append(slices.Grow(dst, room), travelVersion), uint64(len(list)))
+	dst = binary.AppendUvarint(append(slices.Grow(dst, size), wireVersion), uint64(len(list)))
 	var record []byte
 	for _, d := range list {
 		if record = record[:0]; len(d.Record) > 0 {
 			record = core.AppendRecord(record, d.Record)
 		}
-		dst = appendBytes(AppendBallot(appendBytes(dst, d.Key), d.Ballot), record)
+		dst = appendBytes(appendBallot(appendBytes(dst, d.Key), d.Ballot), record)
 	}
 	return dst
 }
 
-// DecodeDecisions reads what AppendDecisions made, which must be all of b. Its bytes alias b.
+// DecodeDecisions decodes the output of AppendDecisions, which must fill b. The result aliases b.
 func DecodeDecisions(b []byte) (list []Decision, err error) {
 	d := newDecoder(b)
 	d.version()
-	n := d.places()
+	n := d.listLen()
 	list = slices.Grow(list, n)
 	for range n {
 		list = append(list, Decision{Key: d.bytes(), Ballot: d.ballot()})
@@ -87,41 +89,42 @@ func DecodeDecisions(b []byte) (list []Decision, err error) {
 	return list, nil
 }
 
-// AppendLagging appends the encoding of the answer to decisions to dst and returns it: which of them, by their places, found an
-// acceptor behind.
-func AppendLagging(dst []byte, places []int) []byte {
-	dst = binary.AppendUvarint(append(dst, travelVersion), uint64(len(places)))
-	for _, i := range places {
+// AppendLagging appends the reply to a list of decisions to dst and returns it. The reply holds the
+// indexes of the decisions whose values the acceptor does not have.
+func AppendLagging(dst []byte, indexes []int) []byte {
+	dst = binary.AppendUvarint(append(dst, wireVersion), uint64(len(indexes)))
+	for _, i := range indexes {
 		dst = binary.AppendUvarint(dst, uint64(i))
 	}
 	return dst
 }
 
-// DecodeLagging reads what AppendBehind made, which must be all of b, of the answer to so many decisions.
-func DecodeLagging(b []byte, decisions int) (places []int, err error) {
+// DecodeLagging decodes the output of AppendLagging, which must fill b. decisions is the length of
+// the list that the reply refers to.
+func DecodeLagging(b []byte, decisions int) (indexes []int, err error) {
 	d := newDecoder(b)
 	d.version()
-	for range d.places() {
+	for range d.listLen() {
 		i := d.Uvarint()
 		if d.Err == nil && i >= uint64(decisions) {
-			d.Fail(fmt.Sprintf("place %d of %d", i, decisions))
+			d.Fail(fmt.Sprintf("decision index %d is out of range for %d decisions", i, decisions))
 		}
 		if d.Err != nil {
 			break
 		}
-		places = append(places, int(i))
+		indexes = append(indexes, int(i))
 	}
 	if err := d.end(); err != nil {
 		return nil, err
 	}
-	return places, nil
+	return indexes, nil
 }
 
-// places reads how many decisions or places follow.
-func (d *decoder) places() int {
+// listLen reads the length of a list of decisions or indexes.
+func (d *decoder) listLen() int {
 	n := d.Uvarint()
 	if d.Err == nil && n > MaxDecisions {
-		d.Fail(fmt.Sprintf("%d decisions, the limit is %d", n, MaxDecisions))
+		d.Fail(fmt.Sprintf("message has %d decisions, the limit is %d", n, MaxDecisions))
 	}
 	if d.Err != nil {
 		return 0

@@ -9,28 +9,32 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// monitor checks while a history goes on whether it is linearizable: it holds every pair of a value that the key may have now and of
-// what each operation that is not answered yet may have done (Wing and Gong, "Testing and verifying concurrent objects", 1993, one
-// event at a time). A history is not linearizable where none is left.
+// monitor is an online linearizability checker. It tracks every possible combination of the key's
+// current value and the effects of the unanswered operations (Wing and Gong, "Testing and verifying
+// concurrent objects", 1993, applied one event at a time). The history is not linearizable if no
+// combination remains.
 type monitor struct {
 	ops     *[8]Operation
-	configs []config // ascending
+	configs []config // sorted
 }
 
-// config is, in its lowest byte, the values that the key holds, one bit each, and in byte i+1 where operation i stands.
+// config is one such combination. Its lowest byte has one bit per value that the key holds. Byte
+// i+1 is the state of operation i.
 type config uint64
 
 const (
-	unborn  = 0
-	pending = 1    // it may take effect at any moment, or never
-	over    = 0xff // answered
-	took    = 2    // and above: it has taken effect, with an answer
+	notStarted = 0
+	pending    = 1    // may take effect at any moment, or never
+	answered   = 0xff // has been answered
+	tookEffect = 2    // has taken effect; this and higher values encode the result
 )
 
-// strayOp is the operation of an eventual write that nobody was told of: it may come to light at any moment.
-const strayOp = 6
+// unmergedOp is the operation index of an unmerged eventual write. It may become visible at any
+// moment.
+const unmergedOp = 6
 
-// dataOp is the first of two operations that are what the first two nodes held before.
+// dataOp is the first of two operation indexes that represent the initial records of the first two
+// nodes.
 const dataOp = 4
 
 func newMonitor(s *scope) monitor {
@@ -40,7 +44,8 @@ func newMonitor(s *scope) monitor {
 			m.ops[o.ID[0]] = o
 		}
 	}
-	// What eventual writes left may come to light with any operation: at the promotion where the quorum knows of it, else as a stray.
+	// An initial record may become visible with any operation: at promotion if the quorum has it,
+	// and otherwise later as an unmerged write.
 	start := config(0)
 	for i, data := range s.data[:2] {
 		if len(data) > 0 {
@@ -49,13 +54,13 @@ func newMonitor(s *scope) monitor {
 		}
 	}
 	m.configs = []config{start}
-	if s.stray != nil {
-		m.ops[strayOp] = Operation{Kind: Put, If: CausalMerge, Value: s.stray[0].Value}
+	if s.unmerged != nil {
+		m.ops[unmergedOp] = Operation{Kind: Put, If: CausalMerge, Value: s.unmerged[0].Value}
 	}
 	return m
 }
 
-// mask has a bit for each value of a record: a is 1, b is 2, ..
+// mask returns one bit for each live value in r: 1 for a, 2 for b, and so on.
 func mask(r core.Record) (bits byte) {
 	for _, s := range r {
 		if !s.Value.Deleted {
@@ -87,7 +92,7 @@ func (c config) with(op int, state byte) config {
 	return c&^(0xff<<shift) | config(state)<<shift
 }
 
-// invoke takes that an operation begins.
+// invoke records the start of an operation.
 func (m monitor) invoke(op int) monitor {
 	out := make([]config, len(m.configs))
 	for i, c := range m.configs {
@@ -98,23 +103,23 @@ func (m monitor) invoke(op int) monitor {
 	return m
 }
 
-// answer takes what an operation is answered.
+// answer records the result of an operation.
 func (m monitor) answer(op int, r Result) monitor {
 	var out []config
 	switch {
 	case r.Outcome == Unknown:
 		return m
-	case r.Outcome == Failed, r.Verdict == Uncommitted: // nothing happened, and what was told may be wrong
+	case r.Outcome == Failed, r.Verdict == Uncommitted: // no effect, and the returned value may be wrong
 		for _, c := range m.configs {
 			if c.state(op) == pending {
-				out = append(out, c.with(op, over))
+				out = append(out, c.with(op, answered))
 			}
 		}
 	default:
 		want := m.answerOf(op, r)
 		for _, c := range m.closure() {
 			if c.state(op) == want {
-				out = append(out, c.with(op, over))
+				out = append(out, c.with(op, answered))
 			}
 		}
 	}
@@ -123,37 +128,39 @@ func (m monitor) answer(op int, r Result) monitor {
 	return m
 }
 
-// answerOf is the state of an operation that has taken effect with such a result.
+// answerOf returns the state of an operation that took effect with result r.
 func (m *monitor) answerOf(op int, r Result) byte {
 	o := &m.ops[op]
 	switch {
 	case o.Kind == Get:
-		return took + mask(r.Record)
+		return tookEffect + mask(r.Record)
 	case r.Verdict == Mismatch || r.Verdict == HasSiblings:
-		return took + 1 + mask(r.Record)
+		return tookEffect + 1 + mask(r.Record)
 	}
-	return took
+	return tookEffect
 }
 
-// effect is what an operation does to the values of a key, and the state in which it is then.
+// effect applies an operation to the key's values, and returns the new values and the operation's
+// state.
 func (m *monitor) effect(op int, values byte) (next, state byte) {
 	o := &m.ops[op]
 	switch {
 	case o.Kind == Get:
-		return values, took + values
+		return values, tookEffect + values
 	case o.Kind != Put:
-		return values, took
+		return values, tookEffect
 	case o.If == CausalMerge:
-		return values | bit(o.Value.Data), took
+		return values | bit(o.Value.Data), tookEffect
 	case o.If == IfWritten && (values == 0 || values != bit(m.ops[o.Expect[0]].Value.Data)):
-		return values, took + 1 + values
+		return values, tookEffect + 1 + values
 	case o.If == IfAbsent && values != 0, o.If == IfValue && (values != bit(o.Expect) || values == 0):
-		return values, took + 1 + values
+		return values, tookEffect + 1 + values
 	}
-	return bit(o.Value.Data), took
+	return bit(o.Value.Data), tookEffect
 }
 
-// closure is what may be when any operations that wait take effect, in any order.
+// closure returns all configs reachable by applying any subset of the pending operations in any
+// order.
 func (m *monitor) closure() []config {
 	all := slices.Clone(m.configs)
 	seen := map[config]bool{}

@@ -7,60 +7,61 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// controls are known mistakes in what surrounds the steps, and the small world in which each shows: an exploration that misses
-// one proves nothing. Those in the steps themselves are brought back in builds with the tag "bugs".
-var controls = []struct {
+// modelMutants are known bugs in the code around the state machines, which the model simulates.
+// Each comes with a small scope that exposes it. A model checker that misses one proves nothing.
+// Bugs inside the state machines need the build tag "mutants".
+var modelMutants = []struct {
 	name string
-	control
+	modelMutant
 	scope
 }{
-	{"promises are forgotten by a crash", control{unsyncedPromises: true},
+	{"a crash loses promises", modelMutant{unsyncedPromises: true},
 		scope{scripts: scripts(ops(put(0, "a")), ops(put(1, "b"))), crashes: 1}},
-	{"accepted values are forgotten by a crash", control{unsyncedAccepts: true},
+	{"a crash loses accepted values", modelMutant{unsyncedAccepts: true},
 		scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), crashes: 1}},
-	{"an older ballot is accepted", control{acceptOlder: true},
+	{"a ballot below the promise is accepted", modelMutant{acceptOlder: true},
 		scope{scripts: scripts(ops(put(0, "a")), ops(put(1, "b")))}},
-	{"a ballot is used again after a restart", control{sameRun: true},
-		scope{scripts: scripts(ops(put(0, "a"), put(1, "b")), nil), starts: 1}},
-	{"two nodes have one number", control{sameNode: true},
+	{"a ballot is reused after a restart", modelMutant{sameIncarnation: true},
+		scope{scripts: scripts(ops(put(0, "a"), put(1, "b")), nil), restarts: 1}},
+	{"two nodes have the same ID", modelMutant{sameNode: true},
 		scope{scripts: scripts(ops(put(0, "a")), ops(put(1, "b")))}},
-	{"a quorum of one end while owners change", control{oneEnd: true},
-		scope{scripts: scripts(ops(put(0, "a")), ops(get(1), get(2))), moves: true}},
-	{"registers stay behind when owners change", control{noCopy: true},
-		scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), moves: true, dead: true}},
-	{"nothing fences off the older epoch", control{noFence: true},
-		scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), moves: true, stays: true, late: true, second: 3}},
-	{"registers are copied before the older epoch is fenced off", control{earlyCopy: true},
-		scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), moves: true, stays: true, late: true, second: 3}},
-	{"who has lost its store answers before it has copied", control{forgetful: true},
+	{"an owner change does not use joint quorums", modelMutant{noJointQuorum: true},
+		scope{scripts: scripts(ops(put(0, "a")), ops(get(1), get(2))), ownerChange: true}},
+	{"registers are not copied to a new owner", modelMutant{noCopy: true},
+		scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), ownerChange: true, dead: true}},
+	{"the older epoch is not fenced", modelMutant{noFence: true},
+		scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), ownerChange: true, staleProposer: true, acceptInFlight: true, secondEpoch: 3}},
+	{"registers are copied before the older epoch is fenced", modelMutant{earlyCopy: true},
+		scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), ownerChange: true, staleProposer: true, acceptInFlight: true, secondEpoch: 3}},
+	{"a wiped node answers before it has copied the registers", modelMutant{answerBeforeCopy: true},
 		scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), wiped: true}},
-	{"eventual writes gone astray are not told", control{dropStrays: true},
-		scope{scripts: scripts(ops(put(0, "a"), get(1)), nil), stray: eventual("d"), everywhere: true}},
-	{"a node vouches before the read has begun", control{oldAnswers: true},
-		scope{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), vouches: true}},
-	{"a node that has crashed vouches as before", control{sameMarks: true},
-		scope{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), vouches: true, crashes: 1}},
+	{"unmerged writes are not reported", modelMutant{hideUnmerged: true},
+		scope{scripts: scripts(ops(put(0, "a"), get(1)), nil), unmerged: eventual("d"), everywhere: true}},
+	{"a read is confirmed by replies that predate it", modelMutant{staleConfirms: true},
+		scope{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), confirmReads: true}},
+	{"a restarted node confirms reads with its old count", modelMutant{sameCounts: true},
+		scope{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), confirmReads: true, crashes: 1}},
 }
 
 func TestMutants(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it takes long under the race detector, and has one goroutine")
+		t.Skip("slow under the race detector, and single-threaded")
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(1000))
-	for _, c := range controls {
+	for _, c := range modelMutants {
 		s := c.scope
-		s.control = c.control
+		s.mutant = c.modelMutant
 		requireFound(t, c.name, s)
 	}
 }
 
-// requireFound wants a mistake to show in a small world.
+// requireFound fails the test unless the model checker finds a violation in s.
 func requireFound(t *testing.T, name string, s scope) {
-	s.prompt = true
+	s.syncReplies = true
 	var x *explorer
 	var steps int
-	if (s.moves || s.wiped) && s.second == 0 {
-		x, steps = wander(&s, 400_000)
+	if (s.ownerChange || s.wiped) && s.secondEpoch == 0 {
+		x, steps = randomWalk(&s, 400_000)
 	} else {
 		x = explore(&s, 100_000)
 		steps = len(x.seen)

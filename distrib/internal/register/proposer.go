@@ -8,322 +8,336 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 )
 
-// maxOpsPerRound is how many waiting operations one round carries out.
+// maxOpsPerRound is the maximum number of queued operations that one round applies.
 const maxOpsPerRound = 256
 
-// Send is a request to be made now, to the owner of that seat.
+// Send is a request that the caller must send to Node now.
 type Send struct {
 	Node    uint64
 	Request *Request
 }
 
-// Preempted says that another proposer is at work on the key. The caller waits, the longer and the more by chance the
-// higher Attempt is, and calls Retry; or it takes the operations back with Withdraw and hands them to By.Node.
+// Preempted reports that another proposer is active on the key. The caller should back off for a
+// random time that grows with Attempt, and then call Retry. Alternatively it can take the
+// operations back with Withdraw and forward them to By.Node.
 type Preempted struct {
 	Attempt int
-	By      Ballot // the highest that was met
+	By      Ballot // the highest promised ballot in the rejections
 }
 
-// Effects are what a step asks of the caller.
+// Effects are the actions that the caller must perform after a call to a Proposer.
 type Effects struct {
 	Sends   []Send
 	Results []Result
-	// Decided is the ballot of a value that was decided now; zero: none. The next Accept tells the acceptors; where none
-	// follows soon, the caller tells them: Decision.
+	// Decided, if not zero, is the ballot of a value that has just been decided. The next request
+	// passes it on to the acceptors. If none follows soon, the caller should send a Decision.
 	Decided   Ballot
-	Preempted *Preempted // nil: no
-	// NewerEpoch is an epoch above the proposer's that an acceptor has: the caller looks for the new topology and calls
-	// Move, then Retry. Zero: no.
+	Preempted *Preempted // nil unless the round was preempted
+	// NewerEpoch, if not zero, is an acceptor's topology epoch that is newer than the proposer's.
+	// The caller should fetch the new topology and call SetGroup, then Retry.
 	NewerEpoch uint64
 }
 
-// phase is what a proposer is at.
+// phase is the stage of the proposer's current round.
 type phase uint8
 
 const (
 	idle      phase = iota
-	asking          // what is the last value, and is it decided?
-	preparing       // a ballot is to be promised
-	accepting       // a value is to be taken
-	beaten          // Retry is awaited
+	querying        // waiting for replies to Query
+	preparing       // waiting for replies to Prepare
+	accepting       // waiting for replies to Accept
+	preempted       // waiting for the caller to call Retry
 )
 
-// awaits reports whether answers to a request of that kind are waited for.
+// awaits reports whether the phase waits for replies to requests of the given kind.
 func (p phase) awaits(kind RequestKind) bool {
-	return p == asking && kind == Query || p == preparing && kind == Prepare || p == accepting && kind == Accept
+	return p == querying && kind == Query || p == preparing && kind == Prepare || p == accepting && kind == Accept
 }
 
-// answer is what became of a request to a seat.
-type answer struct {
-	state answerState
-	again bool   // it is awaited a second time, for the value
-	reply *Reply // where it agreed or denied
+// response is the status of the current request to one replica.
+type response struct {
+	state   responseState
+	refetch bool   // the request was repeated to fetch the value
+	reply   *Reply // set for respOK and respRejected
 }
 
-// untaken reports whether the node has not taken the proposal of a ballot, and will not. Who has accepted a later one may have taken it before,
-// and denies it only since the request came again.
-func (a *answer) untaken(at Ballot) bool {
-	return a.state == missing || a.state == denied && (a.reply.Accepted.Compare(at) < 0 || mutants.Enabled(mutants.TrustDuplicateRejection))
+// neverAccepted reports whether the replica has not accepted the proposal at the given ballot and
+// never will. A rejection alone does not prove that. A replica that reports a later accepted ballot
+// may have accepted this proposal earlier, and be rejecting a duplicate of the request.
+func (a *response) neverAccepted(at Ballot) bool {
+	return a.state == respNotSent || a.state == respRejected && (a.reply.Accepted.Compare(at) < 0 || mutants.Enabled(mutants.TrustDuplicateRejection))
 }
 
-type answerState uint8
+type responseState uint8
 
 const (
-	awaited answerState = iota
-	agreed
-	denied  // it answered, and did nothing
-	lost    // no answer: it may have done it, or may still
-	missing // there was no way to it: it did nothing
+	respPending responseState = iota
+	respOK
+	respRejected // the replica rejected the request
+	respLost     // no reply; the replica may have acted on it, or may later
+	respNotSent  // the request cannot have reached the replica
 )
 
-// waiting is an operation that was not answered yet.
-type waiting struct {
+// pendingOp is an operation in the queue or in the current round.
+type pendingOp struct {
 	Operation
-	// sent is the ballot of the first proposal that it has changed and that may be decided yet, by whoever finds it; zero: none.
-	sent Ballot
-	made distrib.Timestamp // the time of its change there, which may be long after the ballot's
-	gone bool              // it was answered: it must not be proposed again
-	late bool              // it came while a change was under way
-	// strays is how many have become siblings since it came, of a Get that has met more.
-	strays int
+	// proposedAt is the ballot of the earliest proposal that contains this operation's write and
+	// that any proposer may still find and decide. It is zero if there is none.
+	proposedAt   Ballot
+	appliedAt    distrib.Timestamp // the write's time in that proposal; can be far later than the ballot's
+	answered     bool              // already answered; must not be proposed again
+	duringAccept bool              // arrived while an Accept was in flight
+	// unmerged counts the unmerged writes that became siblings while the operation was pending. It
+	// accumulates when a Get needs several rounds.
+	unmerged int
 }
 
-// Proposer carries out the operations of one node on one key. It steps from event to event: no
-// clock, no goroutine, no I/O. now is of a Clock of the node, given once.
+// Proposer executes the operations of one node on one key. It is a pure state machine that reads no
+// clock, starts no goroutine and does no I/O. Each now argument must be a fresh tick of the node's
+// hybrid logical clock.
 type Proposer struct {
-	node, run uint64
-	last      distrib.Timestamp // the highest time used or met
-	witnessed distrib.Timestamp // the latest of this node that a quorum has seen
-	knowledge
+	node, incarnation uint64
+	last              distrib.Timestamp // the highest time used or observed
+	ackedTime         distrib.Timestamp // this node's latest ballot time that a quorum answered
+	cachedState
 
-	phase    phase
-	queue    []waiting // for the next round
-	round    []waiting // in this one
-	heard    []answer  // in this round, by seat
-	ballot   Ballot    // of this round
-	attempts int       // rounds lost in a row
-	met      Ballot    // the highest ballot that refused this round
+	phase      phase
+	queue      []pendingOp // operations for the next round
+	round      []pendingOp // operations in the current round
+	responses  []response  // of the current round, indexed like group.Replicas
+	ballot     Ballot      // of the current round
+	attempts   int         // consecutive preempted rounds
+	rejectedBy Ballot      // the highest promised ballot in this round's rejections
 
-	proposed Value    // while accepting
-	results  []Result // of round, once proposed is decided
-	absorbed int      // how many strays are part of proposed
+	proposed Value    // valid in the accepting phase
+	results  []Result // for round, to return once proposed is decided
+	absorbed int      // number of unmerged writes added to proposed
 
-	losers []loser // in the order in which they lost
-	turn   int     // how many of them were told at once the last time
+	failed       []failedCAS // failures not yet reported, oldest first
+	releaseBatch int         // number of failures in the last release
 
-	line []Operation // who waits to be told what the key will hold, in the order in which they came
-	told int         // 0: nobody who was told is awaited; else one more than the rounds that have ended since
-	// shown is the operation that will have written what the last one was told; zero: none.
-	shown distrib.OpID
+	pipeline []Operation // operations waiting for an uncommitted value, oldest first
+	// pipelineWait is 0 unless the proposer is waiting for the write of the client that was last
+	// given an uncommitted value. Then it is 1 plus the number of rounds completed since.
+	pipelineWait int
+	// pipelineTip is the operation that wrote the uncommitted value returned last, or zero if the
+	// record was empty.
+	pipelineTip distrib.OpID
 }
 
-// knowledge is what a proposer knows of a register.
-type knowledge struct {
+// cachedState is the proposer's knowledge of the register, which carries over between rounds.
+type cachedState struct {
 	group Group
-	// ready: a quorum has promised promised, and base, of the ballot known, is the last value below it and decided.
-	ready    bool
-	promised Ballot
-	known    Ballot // of base; zero: base is of no ballot
-	base     Value
-	decided  Ballot         // the last that is known to be
-	strays   core.Record    // met, and not part of base
-	marks    []PreemptCount // by seat; empty: there are none
+	// ready means that a quorum has promised the ballot in promised, and that base is decided and
+	// is the latest value below that ballot.
+	ready         bool
+	promised      Ballot
+	baseBallot    Ballot // the ballot of base; zero if base was never accepted
+	base          Value
+	decided       Ballot         // the latest ballot known to be decided
+	unmerged      core.Record    // reported by replicas and not yet part of base
+	preemptCounts []PreemptCount // empty, or indexed like group.Replicas
 }
 
-// NewProposer returns the proposer of a node, in that run, for a key that is held by group. above is the time that an earlier
-// proposer for the key in this run had reached, or any later one.
-func NewProposer(node, run uint64, group Group, above distrib.Timestamp) *Proposer {
-	return &Proposer{node: node, run: run, last: above, knowledge: knowledge{group: group}}
+// NewProposer returns a proposer on the given node and incarnation for a key owned by group. above
+// must be at least the LastTime of any earlier proposer for the key in this incarnation.
+func NewProposer(node, incarnation uint64, group Group, above distrib.Timestamp) *Proposer {
+	return &Proposer{node: node, incarnation: incarnation, last: above, cachedState: cachedState{group: group}}
 }
 
-// LastTime is the highest time that the proposer used or met.
+// LastTime returns the highest ballot time that the proposer has used or observed.
 func (p *Proposer) LastTime() distrib.Timestamp { return p.last }
 
-// Empty reports whether nothing waits.
+// Empty reports whether the proposer has no round in progress and no unanswered operations.
 func (p *Proposer) Empty() bool {
-	return p.phase == idle && len(p.queue)+len(p.losers)+len(p.line) == 0
+	return p.phase == idle && len(p.queue)+len(p.failed)+len(p.pipeline) == 0
 }
 
-// Awaits reports whether an answer of a node to a request is waited for.
+// Awaits reports whether the proposer is still waiting for node's reply to r.
 func (p *Proposer) Awaits(node uint64, r *Request) bool {
 	i := p.group.Index(node)
-	return i >= 0 && p.phase.awaits(r.Kind) && r.Ballot == p.ballot && p.heard[i].state == awaited
+	return i >= 0 && p.phase.awaits(r.Kind) && r.Ballot == p.ballot && p.responses[i].state == respPending
 }
 
-// Size is about how many bytes the proposer keeps when it is idle.
+// Size returns the approximate memory use of an idle proposer in bytes.
 func (p *Proposer) Size() int { return p.base.Size() }
 
-// Submit takes operations.
+// Submit queues operations, and starts a round if none is in progress.
 func (p *Proposer) Submit(now distrib.Timestamp, ops ...Operation) (e Effects) {
 	for _, o := range ops {
-		if !o.takes() || !p.linesUp(now, &o) {
-			p.queue = append(p.queue, waiting{Operation: o, late: p.phase == accepting})
+		if !o.canPipeline() || !p.enqueuePipelined(now, &o) {
+			p.queue = append(p.queue, pendingOp{Operation: o, duringAccept: p.phase == accepting})
 		}
 	}
 	p.start(now, &e)
-	p.show(now, &e)
+	p.advancePipeline(now, &e)
 	return e
 }
 
-// Retry goes on after Beaten.
+// Retry resumes after Effects.Preempted.
 func (p *Proposer) Retry(now distrib.Timestamp) (e Effects) {
-	if p.phase == beaten {
+	if p.phase == preempted {
 		p.phase = idle
 		p.start(now, &e)
 	}
 	return e
 }
 
-// SetGroup takes a newer view of the key. What is under way begins anew.
+// SetGroup switches to the owners of a newer epoch and restarts any round in progress. It ignores a
+// group that is not newer.
 func (p *Proposer) SetGroup(now distrib.Timestamp, group Group) (e Effects) {
 	if group.Epoch <= p.group.Epoch {
 		return e
 	}
-	p.group, p.ready, p.marks = group, false, nil
-	p.tellAll(&e)
-	p.dissolve()
-	if p.phase != beaten {
-		p.putBack()
+	p.group, p.ready, p.preemptCounts = group, false, nil
+	p.releaseAll(&e)
+	p.flushPipeline()
+	if p.phase != preempted {
+		p.requeue()
 		p.phase = idle
 		p.start(now, &e)
 	}
 	return e
 }
 
-// Expire answers an operation whose time is over.
+// Expire answers an operation whose deadline has passed.
 func (p *Proposer) Expire(op distrib.OpID) (e Effects) {
-	for _, list := range []*[]waiting{&p.round, &p.queue} {
+	for _, list := range []*[]pendingOp{&p.round, &p.queue} {
 		for i := range *list {
-			if w := &(*list)[i]; w.ID == op && !w.gone {
+			if w := &(*list)[i]; w.ID == op && !w.answered {
 				p.giveUp(w, &e)
 			}
 		}
 	}
-	p.queue = slices.DeleteFunc(p.queue, func(w waiting) bool { return w.gone })
-	if i := slices.IndexFunc(p.losers, func(l loser) bool { return l.ID == op }); i >= 0 {
-		e.Results = append(e.Results, p.losers[i].result)
-		p.losers = slices.Delete(slices.Clone(p.losers), i, i+1)
+	p.queue = slices.DeleteFunc(p.queue, func(w pendingOp) bool { return w.answered })
+	if i := slices.IndexFunc(p.failed, func(l failedCAS) bool { return l.ID == op }); i >= 0 {
+		e.Results = append(e.Results, p.failed[i].result)
+		p.failed = slices.Delete(slices.Clone(p.failed), i, i+1)
 	}
-	if i := slices.IndexFunc(p.line, func(o Operation) bool { return o.ID == op }); i >= 0 {
+	if i := slices.IndexFunc(p.pipeline, func(o Operation) bool { return o.ID == op }); i >= 0 {
 		e.Results = append(e.Results, Result{Op: op, Outcome: Failed})
-		p.line = slices.Delete(slices.Clone(p.line), i, i+1)
+		p.pipeline = slices.Delete(slices.Clone(p.pipeline), i, i+1)
 	}
-	p.rest()
+	p.idleIfEmpty()
 	return e
 }
 
-// rest takes that Retry is not to be waited for where nothing is left to be tried.
-func (p *Proposer) rest() {
-	if p.phase == beaten && len(p.queue) == 0 {
+// idleIfEmpty leaves the preempted phase if no operation is left to retry.
+func (p *Proposer) idleIfEmpty() {
+	if p.phase == preempted && len(p.queue) == 0 {
 		p.phase = idle
 	}
 }
 
-// giveUp answers an operation that is not known to have been ordered.
-func (p *Proposer) giveUp(w *waiting, e *Effects) {
+// giveUp answers an operation that is not known to have been ordered. The outcome is Unknown if a
+// proposal with its write may still be decided, and Failed otherwise.
+func (p *Proposer) giveUp(w *pendingOp, e *Effects) {
 	outcome := Failed
-	if !w.sent.Zero() && !mutants.Enabled(mutants.FailAmbiguousProposal) {
+	if !w.proposedAt.Zero() && !mutants.Enabled(mutants.FailAmbiguousProposal) {
 		outcome = Unknown
 	}
-	w.gone = true
+	w.answered = true
 	e.Results = append(e.Results, Result{Op: w.ID, Outcome: outcome})
 }
 
-// Withdraw takes back the operations that no acceptor can have heard of, to hand them to another node. Those are not
-// answered.
+// Withdraw removes and returns the operations that no acceptor can have accepted, so that the
+// caller can forward them to another node. The proposer will not answer them. Withdraw returns nil
+// unless the proposer is preempted.
 func (p *Proposer) Withdraw() (ops []Operation) {
-	if p.phase != beaten {
+	if p.phase != preempted {
 		return nil
 	}
-	var stay []waiting
+	var stay []pendingOp
 	for _, w := range p.queue {
-		if w.sent.Zero() {
+		if w.proposedAt.Zero() {
 			ops = append(ops, w.Operation)
 		} else {
 			stay = append(stay, w)
 		}
 	}
 	p.queue = stay
-	p.rest()
+	p.idleIfEmpty()
 	return ops
 }
 
-// putBack returns what is left of the round to the queue.
-func (p *Proposer) putBack() {
-	left := slices.DeleteFunc(p.round, func(w waiting) bool { return w.gone })
+// requeue moves the round's unanswered operations to the front of the queue.
+func (p *Proposer) requeue() {
+	left := slices.DeleteFunc(p.round, func(w pendingOp) bool { return w.answered })
 	p.queue, p.round, p.results, p.proposed = append(left, p.queue...), nil, nil, Value{}
 }
 
-// lose ends a round that another proposer has beaten.
-func (p *Proposer) lose(e *Effects) {
-	p.clear()
-	p.putBack()
-	p.dissolve()
-	p.tellAll(e)
-	p.phase, p.ready = beaten, false
-	if len(p.queue) == 0 { // all of it was answered meanwhile
+// onPreempted ends a round that a higher ballot or a newer epoch has preempted.
+func (p *Proposer) onPreempted(e *Effects) {
+	p.clearUnaccepted()
+	p.requeue()
+	p.flushPipeline()
+	p.releaseAll(e)
+	p.phase, p.ready = preempted, false
+	if len(p.queue) == 0 { // every operation has been answered already
 		p.phase = idle
 		return
 	}
 	p.attempts++
-	e.Preempted = &Preempted{p.attempts, p.met}
+	e.Preempted = &Preempted{p.attempts, p.rejectedBy}
 }
 
-// clear takes that no acceptor has taken the proposal or will, if each has said so. Of earlier proposals that says nothing.
-func (p *Proposer) clear() {
-	if p.phase != accepting || slices.ContainsFunc(p.heard, func(a answer) bool { return !a.untaken(p.ballot) }) {
+// clearUnaccepted marks the round's operations as not proposed if every acceptor is known never to
+// accept the current proposal. Operations that were part of an earlier proposal stay in doubt.
+func (p *Proposer) clearUnaccepted() {
+	if p.phase != accepting || slices.ContainsFunc(p.responses, func(a response) bool { return !a.neverAccepted(p.ballot) }) {
 		return
 	}
 	for i := range p.round {
-		if p.round[i].sent == p.ballot {
-			p.round[i].sent = Ballot{}
+		if p.round[i].proposedAt == p.ballot {
+			p.round[i].proposedAt = Ballot{}
 		}
 	}
 }
 
-// fail ends a round for which too few nodes can be reached.
-func (p *Proposer) fail(now distrib.Timestamp, e *Effects) {
-	p.clear()
+// onNoQuorum ends a round that cannot reach a quorum.
+func (p *Proposer) onNoQuorum(now distrib.Timestamp, e *Effects) {
+	p.clearUnaccepted()
 	for i := range p.round {
-		if w := &p.round[i]; !w.gone {
+		if w := &p.round[i]; !w.answered {
 			p.giveUp(w, e)
 		}
 	}
-	p.tellAll(e)
-	p.dissolve()
+	p.releaseAll(e)
+	p.flushPipeline()
 	p.round, p.results, p.proposed = nil, nil, Value{}
 	p.phase, p.ready = idle, false
 	p.start(now, e)
 }
 
-// settle ends a round with its results.
-func (p *Proposer) settle(now distrib.Timestamp, results []Result, e *Effects) {
-	var again []waiting
+// finishRound ends a successful round, returns its results and starts the next round.
+func (p *Proposer) finishRound(now distrib.Timestamp, results []Result, e *Effects) {
+	var again []pendingOp
 	for i, w := range p.round {
-		if w.gone {
+		if w.answered {
 			continue
 		}
 		r := results[i]
-		w.strays += p.absorbed
-		late := len(UnmergedWrites(&Value{Record: r.Record, History: p.base.History}, p.strays))
-		if late > 0 && w.Kind == Get { // they may have been acknowledged before it came
+		w.unmerged += p.absorbed
+		discovered := len(unmergedWrites(&Value{Record: r.Record, History: p.base.History}, p.unmerged))
+		if discovered > 0 && w.Kind == Get { // they may have been acknowledged before the Get arrived
 			again = append(again, w)
 			continue
 		}
-		r.UnmergedWrites = w.strays + late
-		if r.Verdict == Mismatch && w.contends() {
-			p.losers = append(slices.Clip(p.losers), loser{w.Operation, r})
+		r.UnmergedWrites = w.unmerged + discovered
+		if r.Verdict == Mismatch && w.likelyToRetry() {
+			p.failed = append(slices.Clip(p.failed), failedCAS{w.Operation, r})
 			continue
 		}
 		e.Results = append(e.Results, r)
 	}
-	p.strays = UnmergedWrites(&p.base, p.strays) // a node tells also of what it has learned and not accepted
+	// Replicas also report values that they learned but did not accept.
+	p.unmerged = unmergedWrites(&p.base, p.unmerged)
 	p.queue = append(again, p.queue...)
-	p.round, p.results, p.proposed, p.heard = nil, nil, Value{}, nil
+	p.round, p.results, p.proposed, p.responses = nil, nil, Value{}, nil
 	p.phase, p.attempts = idle, 0
-	p.turn = 1
-	p.tell(now, p.turn, e)
+	p.releaseBatch = 1
+	p.releaseSome(now, p.releaseBatch, e)
 	p.start(now, e)
-	p.awaitTold()
-	p.show(now, e)
+	p.agePipelineWait()
+	p.advancePipeline(now, e)
 }

@@ -7,18 +7,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestReplacedNodeForgetsAcceptedValue: nodes 1 and 3 have accepted a value, and node 3 is replaced by one that has forgotten it. A
-// majority of 2 and 3 would then know nothing of it. So node 3 says nothing of the register until it has copied it.
+// Nodes 1 and 3 accept a value, and then node 3 is replaced by an empty node. The majority of nodes
+// 2 and 3 would not know the value, so node 3 must not answer for the register until it has copied
+// it.
 func TestReplacedNodeForgetsAcceptedValue(t *testing.T) {
-	play := func(s *stage, lines ...string) string {
+	play := func(s *scriptEnv, lines ...string) string {
 		s.out.Reset()
 		for _, line := range lines {
 			require.NoError(t, s.do(strings.Fields(line)))
 		}
 		return s.out.String()
 	}
-	replaced := func() *stage {
-		s := newStage()
+	replaced := func() *scriptEnv {
+		s := newScriptEnv()
 		require.Contains(t, play(s, "p1 put a", "p1 to 1 3", "p1 to 1 3"), "OK done {a}")
 		s.states[3] = State{}
 		return s
@@ -26,7 +27,7 @@ func TestReplacedNodeForgetsAcceptedValue(t *testing.T) {
 	read := []string{"p2 get", "p2 to 2 3", "p2 lost 1"}
 
 	s := replaced()
-	require.Contains(t, play(s, read...), "OK done {}", "what would be answered if it counted")
+	require.Contains(t, play(s, read...), "OK done {}", "the wrong answer that results if the empty node counts")
 
 	s = replaced()
 	empty := s.states[3]

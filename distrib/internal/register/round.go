@@ -10,327 +10,342 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// trustMillis is for how long a proposer's clock is trusted. Acceptors judge it by its ballots, and those that follow
-// from a promise do not show it: one whose clock has leapt since would have values expire by it.
-const trustMillis = 60_000
+// clockTrustMillis is how long a proposer trusts its clock after a quorum has checked it. Acceptors
+// check the clock through the time in a ballot, but a ballot derived from a standing promise does
+// not show the current time. Without this limit, a proposer whose clock has jumped ahead would
+// expire values early.
+const clockTrustMillis = 60_000
 
-// ObserveAckedTime takes the latest time of this node that each owner has found no fault with: that of a ballot that it has answered, of whatever key.
-// So one new ballot a minute keeps all promises of these owners in use.
-func (p *Proposer) ObserveAckedTime(seen func(node uint64) distrib.Timestamp) {
+// ObserveAckedTime tells the proposer how recently the owners have checked this node's clock. acked
+// returns the time of this node's latest ballot, for any key, that the given owner has answered.
+// One new ballot per minute thus keeps all promises from these owners usable.
+func (p *Proposer) ObserveAckedTime(acked func(node uint64) distrib.Timestamp) {
 	for _, s := range p.group.Replicas {
-		if t := seen(s.Node); t > p.witnessed && p.group.Quorum(func(i int) bool { return seen(p.group.Replicas[i].Node) >= t }) {
-			p.witnessed = t
+		if t := acked(s.Node); t > p.ackedTime && p.group.Quorum(func(i int) bool { return acked(p.group.Replicas[i].Node) >= t }) {
+			p.ackedTime = t
 		}
 	}
 }
 
-// trusted reports whether a quorum has seen the clock lately.
-func (p *Proposer) trusted(now distrib.Timestamp) bool {
-	return now.Millis()-max(p.promised.Time, p.witnessed).Millis() <= trustMillis
+// clockTrusted reports whether a quorum has checked this node's clock recently.
+func (p *Proposer) clockTrusted(now distrib.Timestamp) bool {
+	return now.Millis()-max(p.promised.Time, p.ackedTime).Millis() <= clockTrustMillis
 }
 
-// start begins a round if there is something to do.
+// start begins a round if the proposer is idle and operations are queued.
 func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 	if p.phase != idle || len(p.queue) == 0 {
 		return
 	}
 	n := min(len(p.queue), maxOpsPerRound)
 	p.round, p.queue = p.queue[:n:n], slices.Clone(p.queue[n:])
-	p.met, p.absorbed = Ballot{}, 0
+	p.rejectedBy, p.absorbed = Ballot{}, 0
 	if p.ready {
-		if next, results, changed := p.fold(p.promised, now); changed {
-			if !p.trusted(now) {
+		if next, results, changed := p.applyRound(p.promised, now); changed {
+			if !p.clockTrusted(now) {
 				p.prepare(now, e)
 				return
 			}
 			p.propose(p.promised, now, next, results, e)
 			return
 		}
-		if len(p.queue) == 0 && p.allLate() {
-			p.putBack()
+		if len(p.queue) == 0 && p.allArrivedDuringAccept() {
+			p.requeue()
 			return
 		}
-		p.ask(now, e) // is it the last value still?
+		p.query(now, e) // check that base is still the latest value
 		return
 	}
-	if slices.ContainsFunc(p.round, func(w waiting) bool { return !w.reads() }) {
+	if slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.isRead() }) {
 		p.prepare(now, e)
 		return
 	}
-	p.ask(now, e)
+	p.query(now, e)
 }
 
-// tick is a time above all that this proposer used or met.
+// tick returns a time above all times that the proposer has used or observed.
 func (p *Proposer) tick(now distrib.Timestamp) distrib.Timestamp {
 	p.last = max(p.last+1, now)
 	return p.last
 }
 
-// begin asks all seats.
-func (p *Proposer) begin(to phase, e *Effects, request func(seat int) *Request) {
-	p.phase, p.heard = to, make([]answer, len(p.group.Replicas))
+// broadcast enters a phase and sends a request to every replica.
+func (p *Proposer) broadcast(to phase, e *Effects, request func(index int) *Request) {
+	p.phase, p.responses = to, make([]response, len(p.group.Replicas))
 	e.Sends = slices.Grow(e.Sends, len(p.group.Replicas))
 	for i, s := range p.group.Replicas {
 		e.Sends = append(e.Sends, Send{s.Node, request(i)})
 	}
 }
 
-// prepare asks for a promise. An owner mostly has the last value itself, so the others leave a large one out.
+// prepare starts the prepare phase with a new ballot. If this node is an owner, it usually has the
+// latest value itself, so the other owners are asked to omit a large one.
 func (p *Proposer) prepare(now distrib.Timestamp, e *Effects) {
 	p.ready = false
-	p.ballot = Ballot{p.group.Epoch, p.tick(now), p.node, p.run}
+	p.ballot = Ballot{p.group.Epoch, p.tick(now), p.node, p.incarnation}
 	own := p.group.Index(p.node)
-	others := p.preparation(own >= 0)
-	p.begin(preparing, e, func(i int) *Request {
+	others := p.prepareRequest(own >= 0)
+	p.broadcast(preparing, e, func(i int) *Request {
 		if i == own {
-			return p.preparation(false)
+			return p.prepareRequest(false)
 		}
 		return others
 	})
 }
 
-func (p *Proposer) preparation(digest bool) *Request {
-	return &Request{Kind: Prepare, Ballot: p.ballot, Have: p.known, Digest: digest, Decided: p.decided}
+func (p *Proposer) prepareRequest(digest bool) *Request {
+	return &Request{Kind: Prepare, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Decided: p.decided}
 }
 
-// ask asks what the last value is. One seat sends it where the proposer knows none, for the others their ballots will do.
-func (p *Proposer) ask(now distrib.Timestamp, e *Effects) {
-	p.ballot = Ballot{p.group.Epoch, p.tick(now), p.node, p.run}
-	digest := p.question(true)
+// query asks the replicas for their accepted ballots. If the proposer has no value cached, it also
+// asks one replica, preferably the local one, for the value.
+func (p *Proposer) query(now distrib.Timestamp, e *Effects) {
+	p.ballot = Ballot{p.group.Epoch, p.tick(now), p.node, p.incarnation}
+	digest := p.queryRequest(true)
 	sender := max(0, slices.IndexFunc(p.group.Replicas, func(s ring.Replica) bool { return s.Node == p.node }))
-	p.begin(asking, e, func(i int) *Request {
-		if i == sender && p.known.Zero() {
-			return p.question(false)
+	p.broadcast(querying, e, func(i int) *Request {
+		if i == sender && p.baseBallot.Zero() {
+			return p.queryRequest(false)
 		}
 		return digest
 	})
 }
 
-func (p *Proposer) question(digest bool) *Request {
-	return &Request{Kind: Query, Ballot: p.ballot, Have: p.known, Digest: digest, Decided: p.decided}
+func (p *Proposer) queryRequest(digest bool) *Request {
+	return &Request{Kind: Query, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Decided: p.decided}
 }
 
-// fold carries out the round on the last value, to be proposed at a ballot.
-func (p *Proposer) fold(at Ballot, now distrib.Timestamp) (next Value, results []Result, changed bool) {
-	p.round = slices.DeleteFunc(p.round, func(w waiting) bool { return w.gone })
-	ops := make([]Operation, 0, 1) // mostly enough, and on the stack
+// applyRound applies the unmerged writes and the round's operations to base. at is the ballot at
+// which the result would be proposed.
+func (p *Proposer) applyRound(at Ballot, now distrib.Timestamp) (next Value, results []Result, changed bool) {
+	p.round = slices.DeleteFunc(p.round, func(w pendingOp) bool { return w.answered })
+	ops := make([]Operation, 0, 1) // usually large enough, and stays on the stack
 	for _, w := range p.round {
 		ops = append(ops, w.Operation)
 	}
-	strays := UnmergedWrites(&p.base, p.strays)
-	p.absorbed = len(strays)
+	unmerged := unmergedWrites(&p.base, p.unmerged)
+	p.absorbed = len(unmerged)
 	time := max(at.Time, now)
-	next, results, changed = Apply(absorb(p.base, time, strays), time, ops)
-	return next, results, changed || len(strays) > 0
+	next, results, changed = Apply(absorb(p.base, time, unmerged), time, ops)
+	return next, results, changed || len(unmerged) > 0
 }
 
-// propose asks to take a value at a ballot that a quorum has promised.
+// propose starts the accept phase for next, at a ballot that a quorum has promised.
 func (p *Proposer) propose(at Ballot, now distrib.Timestamp, next Value, results []Result, e *Effects) {
-	p.ballot, p.proposed, p.results, p.strays = at, next, results, nil
+	p.ballot, p.proposed, p.results, p.unmerged = at, next, results, nil
 	for i := range p.round {
-		if w := &p.round[i]; results[i].changed && w.sent.Zero() {
-			w.sent, w.made = at, max(at.Time, now)
+		if w := &p.round[i]; results[i].changed && w.proposedAt.Zero() {
+			w.proposedAt, w.appliedAt = at, max(at.Time, now)
 		}
 	}
 	p.last = max(p.last, at.Next().Time)
 	r := &Request{Kind: Accept, Ballot: at, Next: at.Next(), Value: next, Decided: p.decided}
-	p.begin(accepting, e, func(int) *Request { return r })
+	p.broadcast(accepting, e, func(int) *Request { return r })
 }
 
-// HandleReply takes what a node said. It keeps reply, which must not change any more.
+// HandleReply processes a node's reply. The proposer retains reply, so the caller must not modify
+// it afterwards.
 func (p *Proposer) HandleReply(now distrib.Timestamp, node uint64, reply *Reply) (e Effects) {
-	state := agreed
+	state := respOK
 	if !reply.OK {
-		state = denied
+		state = respRejected
 	}
-	p.hear(now, node, reply.Kind, reply.Ballot, answer{state: state, reply: reply}, &e)
+	p.handleResponse(now, node, reply.Kind, reply.Ballot, response{state: state, reply: reply}, &e)
 	return e
 }
 
-// HandleNoReply takes that the answer of a node to a request is not waited for any more. sent is false where the request cannot have
-// reached it.
+// HandleNoReply reports that the caller has stopped waiting for node's reply to r. sent must be
+// true unless the request cannot have reached the node.
 func (p *Proposer) HandleNoReply(now distrib.Timestamp, node uint64, r *Request, sent bool) (e Effects) {
-	state := missing
+	state := respNotSent
 	if sent {
-		state = lost
+		state = respLost
 	}
-	p.hear(now, node, r.Kind, r.Ballot, answer{state: state}, &e)
+	p.handleResponse(now, node, r.Kind, r.Ballot, response{state: state}, &e)
 	return e
 }
 
-func (p *Proposer) hear(now distrib.Timestamp, node uint64, kind RequestKind, ballot Ballot, a answer, e *Effects) {
+func (p *Proposer) handleResponse(now distrib.Timestamp, node uint64, kind RequestKind, ballot Ballot, a response, e *Effects) {
 	i := p.group.Index(node)
-	if i >= 0 && (a.state == agreed || a.state == denied) {
-		p.note(i, a.reply.PreemptCount) // also of a round that is over
+	if i >= 0 && (a.state == respOK || a.state == respRejected) {
+		p.recordPreemptCount(i, a.reply.PreemptCount) // even if the reply's round has ended
 	}
-	if i < 0 || !p.phase.awaits(kind) || ballot != p.ballot || p.heard[i].state != awaited {
-		return // of a round that is over
+	if i < 0 || !p.phase.awaits(kind) || ballot != p.ballot || p.responses[i].state != respPending {
+		return // the reply is stale or a duplicate
 	}
-	p.heard[i] = a
+	p.responses[i] = a
 	switch a.state {
-	case denied:
-		if p.met.Compare(a.reply.Promised) < 0 {
-			p.met = a.reply.Promised
+	case respRejected:
+		if p.rejectedBy.Compare(a.reply.Promised) < 0 {
+			p.rejectedBy = a.reply.Promised
 		}
-		p.last = max(p.last, p.met.Time)
+		p.last = max(p.last, p.rejectedBy.Time)
 		if epoch := max(a.reply.Fence, a.reply.Promised.Epoch); epoch > p.group.Epoch {
 			e.NewerEpoch = epoch
 		}
-	case agreed:
+	case respOK:
 		p.last = max(p.last, a.reply.Accepted.Time)
 		if !a.reply.Accepted.Zero() && len(a.reply.Data) > 0 {
-			p.strays = vclock.Merge(p.strays, a.reply.Data)
+			p.unmerged = vclock.Merge(p.unmerged, a.reply.Data)
 		}
 	}
 	p.advance(now, e)
 }
 
-// have reports whether the seats in any of some states are a quorum.
-func (p *Proposer) have(states ...answerState) bool {
-	return p.group.Quorum(func(i int) bool { return slices.Contains(states, p.heard[i].state) })
+// hasQuorum reports whether the replicas whose response is in one of the states form a quorum.
+func (p *Proposer) hasQuorum(states ...responseState) bool {
+	return p.group.Quorum(func(i int) bool { return slices.Contains(states, p.responses[i].state) })
 }
 
-// advance ends the round if it can be.
+// advance ends the current phase if the responses so far determine its result.
 func (p *Proposer) advance(now distrib.Timestamp, e *Effects) {
 	switch {
-	case p.have(agreed) || p.phase == asking && mutants.Enabled(mutants.ReadFromOneReplica):
+	case p.hasQuorum(respOK) || p.phase == querying && mutants.Enabled(mutants.ReadFromOneReplica):
 		switch p.phase {
-		case asking:
-			p.asked(now, e)
+		case querying:
+			p.onQueryQuorum(now, e)
 		case preparing:
-			p.prepared(now, e)
+			p.onPrepareQuorum(now, e)
 		case accepting:
-			p.accepted(now, e)
+			p.onAcceptQuorum(now, e)
 		}
-	case p.have(agreed, awaited):
-	case p.have(agreed, denied):
-		p.lose(e)
-	case p.have(agreed, denied, awaited):
-	case p.phase == accepting && p.unheard():
+	case p.hasQuorum(respOK, respPending):
+	case p.hasQuorum(respOK, respRejected):
+		p.onPreempted(e)
+	case p.hasQuorum(respOK, respRejected, respPending):
+	case p.phase == accepting && p.mayProveUnaccepted():
 	default:
-		p.fail(now, e)
+		p.onNoQuorum(now, e)
 	}
 }
 
-// unheard reports whether no owner is known to have taken the proposal, or lost, and one may still say so: if all do, nothing happened.
-func (p *Proposer) unheard() bool {
+// mayProveUnaccepted reports whether responses are still pending and all those received show that
+// the proposal was never accepted. Waiting for the rest may then give the outcome Failed instead of
+// Unknown.
+func (p *Proposer) mayProveUnaccepted() bool {
 	waits := false
-	for i := range p.heard {
-		a := &p.heard[i]
-		if a.state != awaited && !a.untaken(p.ballot) {
+	for i := range p.responses {
+		a := &p.responses[i]
+		if a.state != respPending && !a.neverAccepted(p.ballot) {
 			return false
 		}
-		waits = waits || a.state == awaited
+		waits = waits || a.state == respPending
 	}
 	return waits
 }
 
-// highest is the highest ballot of those who agreed, and whether the value is known to be decided: accepted by a quorum of
-// them. open says that this may show yet.
-func (p *Proposer) highest() (b Ballot, held, open bool) {
+// highestAccepted returns the highest accepted ballot in the successful replies. held reports
+// whether a quorum has accepted that ballot, not counting copies, which proves that its value is
+// decided. open reports whether the pending replies could still complete such a quorum.
+func (p *Proposer) highestAccepted() (b Ballot, held, open bool) {
 	first := true
-	for _, a := range p.heard {
-		if a.state == agreed && (first || a.reply.Accepted.Compare(b) > 0 && !mutants.Enabled(mutants.UseFirstAccepted)) {
+	for _, a := range p.responses {
+		if a.state == respOK && (first || a.reply.Accepted.Compare(b) > 0 && !mutants.Enabled(mutants.UseFirstAccepted)) {
 			b, first = a.reply.Accepted, false
 		}
 	}
 	holds := func(i int) bool {
-		a := &p.heard[i]
-		return a.state == agreed && a.reply.Accepted == b && !a.reply.Copied
+		a := &p.responses[i]
+		return a.state == respOK && a.reply.Accepted == b && !a.reply.Copied
 	}
 	held = p.group.Quorum(holds)
-	open = p.group.Quorum(func(i int) bool { return holds(i) || p.heard[i].state == awaited })
+	open = p.group.Quorum(func(i int) bool { return holds(i) || p.responses[i].state == respPending })
 	return b, held, open
 }
 
-// learn takes the value of the ballot b as the base if it is known or came with an answer.
-func (p *Proposer) learn(b Ballot) bool {
-	if b == p.known && !b.Zero() {
+// setBase makes the value of ballot b the base. It returns false if that value is neither cached
+// nor included in a reply.
+func (p *Proposer) setBase(b Ballot) bool {
+	if b == p.baseBallot && !b.Zero() {
 		return true
 	}
-	for _, a := range p.heard {
-		if a.state == agreed && a.reply.Accepted == b && !a.reply.Omitted {
-			p.known, p.base = b, a.reply.Value
+	for _, a := range p.responses {
+		if a.state == respOK && a.reply.Accepted == b && !a.reply.Omitted {
+			p.baseBallot, p.base = b, a.reply.Value
 			return true
 		}
 	}
 	return false
 }
 
-// data is what those who agreed hold of a key of which nothing was accepted.
-func (p *Proposer) data() (list []core.Record) {
-	for _, a := range p.heard {
-		if a.state == agreed && a.reply.Accepted.Zero() && len(a.reply.Data) > 0 {
+// eventualRecords returns the records in the successful replies of replicas that have not accepted
+// any value.
+func (p *Proposer) eventualRecords() (list []core.Record) {
+	for _, a := range p.responses {
+		if a.state == respOK && a.reply.Accepted.Zero() && len(a.reply.Data) > 0 {
 			list = append(list, a.reply.Data)
 		}
 	}
 	return list
 }
 
-// asked ends the question for the last value: it is answered from, if a quorum holds it and nothing changes. Else a round begins.
-func (p *Proposer) asked(now distrib.Timestamp, e *Effects) {
-	b, held, open := p.highest()
+// onQueryQuorum handles a quorum of Query replies. If a quorum has accepted the latest value and
+// the operations do not change it, the proposer answers them. Otherwise it goes on to prepare or
+// propose.
+func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
+	b, held, open := p.highestAccepted()
 	held = held || mutants.Enabled(mutants.ReadFromOneReplica)
 	if !held && open {
 		return
 	}
-	p.ready = p.ready && b == p.known
-	if !held || b.Zero() && len(p.data()) > 0 {
+	p.ready = p.ready && b == p.baseBallot
+	if !held || b.Zero() && len(p.eventualRecords()) > 0 {
 		p.prepare(now, e)
 		return
 	}
 	switch {
-	case b.Zero() && p.ready: // base has its birth
+	case b.Zero() && p.ready: // keep base, which already has its actor epoch
 	case b.Zero():
-		p.known, p.base = Ballot{}, Value{}
-	case !p.learn(b):
-		p.fetch(b, p.question(false), e)
+		p.baseBallot, p.base = Ballot{}, Value{}
+	case !p.setBase(b):
+		p.fetchValue(b, p.queryRequest(false), e)
 		return
 	default:
 		p.decided = b
 	}
-	next, results, changed := p.fold(p.promised, now)
+	next, results, changed := p.applyRound(p.promised, now)
 	switch {
 	case !changed:
-		p.settle(now, results, e)
-	case p.ready && p.trusted(now):
+		p.finishRound(now, results, e)
+	case p.ready && p.clockTrusted(now):
 		p.propose(p.promised, now, next, results, e)
 	default:
 		p.prepare(now, e)
 	}
 }
 
-// fetch asks a holder of the last value for it, with r. What it had answered counts no more.
-func (p *Proposer) fetch(b Ballot, r *Request, e *Effects) {
-	for i, a := range p.heard {
-		if a.state == agreed && a.reply.Accepted == b {
-			p.heard[i] = answer{again: true}
+// fetchValue sends r to a replica that has accepted b, to obtain the value. It discards that
+// replica's earlier response.
+func (p *Proposer) fetchValue(b Ballot, r *Request, e *Effects) {
+	for i, a := range p.responses {
+		if a.state == respOK && a.reply.Accepted == b {
+			p.responses[i] = response{refetch: true}
 			e.Sends = append(e.Sends, Send{p.group.Replicas[i].Node, r})
 			return
 		}
 	}
 }
 
-// prepared goes on with a promised ballot: from the last value that was or may have been decided, or from what the replicas hold
-// where there is none.
-func (p *Proposer) prepared(now distrib.Timestamp, e *Effects) {
-	if now.Millis()-p.ballot.Time.Millis() > trustMillis { // the clock has leapt since the owners saw it
+// onPrepareQuorum handles a quorum of promises. The base is the latest value that may have been
+// decided. If there is none, the base is promoted from the replicas' records.
+func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
+	if now.Millis()-p.ballot.Time.Millis() > clockTrustMillis { // the clock has jumped since the owners checked it
 		p.prepare(now, e)
 		return
 	}
-	b, held, _ := p.highest()
+	b, held, _ := p.highestAccepted()
 	if b.Zero() {
-		data := p.data()
-		p.known, p.base = b, Promote(p.ballot, data...)
+		data := p.eventualRecords()
+		p.baseBallot, p.base = b, Promote(p.ballot, data...)
 		held = held && len(data) == 0
-	} else if !p.learn(b) {
-		if !p.valueAwaited() {
-			p.fetch(b, p.preparation(false), e)
+	} else if !p.setBase(b) {
+		if !p.valuePending() {
+			p.fetchValue(b, p.prepareRequest(false), e)
 		}
 		return
 	}
-	open := p.judge(held, e)
-	next, results, changed := p.fold(p.ballot, now)
+	open := p.checkEarlierProposals(held, e)
+	next, results, changed := p.applyRound(p.ballot, now)
 	if changed || open || !held && !mutants.Enabled(mutants.ReadUndecidedValue) {
 		p.propose(p.ballot, now, next, results, e)
 		return
@@ -339,29 +354,31 @@ func (p *Proposer) prepared(now distrib.Timestamp, e *Effects) {
 	if !b.Zero() {
 		p.decided = b
 	}
-	p.settle(now, results, e)
+	p.finishRound(now, results, e)
 }
 
-// valueAwaited reports whether a promise is awaited that brings its value, however large.
-func (p *Proposer) valueAwaited() bool {
-	for i, a := range p.heard {
-		if a.state == awaited && (a.again || p.group.Replicas[i].Node == p.node) {
+// valuePending reports whether a pending promise will include the value regardless of its size.
+func (p *Proposer) valuePending() bool {
+	for i, a := range p.responses {
+		if a.state == respPending && (a.refetch || p.group.Replicas[i].Node == p.node) {
 			return true
 		}
 	}
 	return false
 }
 
-// judge finds out what became of earlier proposals of the round's operations. Those of which base knows nothing cannot be decided any
-// more once a later value is: held says that base is. open says that there are others, which end with the decision of this round.
-func (p *Proposer) judge(held bool, e *Effects) (open bool) {
+// checkEarlierProposals works out the fate of earlier proposals of the round's operations. A
+// proposal that base does not contain can no longer be decided once a value with a higher ballot
+// is. held reports whether base is known to be decided. The result is true if some proposal is
+// still in doubt, in which case this round must decide a value to rule it out.
+func (p *Proposer) checkEarlierProposals(held bool, e *Effects) (open bool) {
 	for i := range p.round {
 		switch w := &p.round[i]; {
-		case w.gone || w.sent.Zero() || p.base.has(w.ID):
-		case p.base.EvictedUpTo >= w.made, p.base.over(w.ID):
+		case w.answered || w.proposedAt.Zero() || p.base.knowsOp(w.ID):
+		case p.base.EvictedUpTo >= w.appliedAt, p.base.superseded(w.ID):
 			p.giveUp(w, e)
-		case held && p.known.Compare(w.sent) > 0:
-			w.sent = Ballot{}
+		case held && p.baseBallot.Compare(w.proposedAt) > 0:
+			w.proposedAt = Ballot{}
 		default:
 			open = true
 		}
@@ -369,13 +386,13 @@ func (p *Proposer) judge(held bool, e *Effects) (open bool) {
 	return open
 }
 
-// accepted takes that the proposed value is decided.
-func (p *Proposer) accepted(now distrib.Timestamp, e *Effects) {
-	p.known, p.base, p.decided = p.ballot, p.proposed, p.ballot
+// onAcceptQuorum records that the proposed value is decided and finishes the round.
+func (p *Proposer) onAcceptQuorum(now distrib.Timestamp, e *Effects) {
+	p.baseBallot, p.base, p.decided = p.ballot, p.proposed, p.ballot
 	p.promised = p.ballot.Next()
 	p.ready = p.group.Quorum(func(i int) bool {
-		return p.heard[i].state == agreed && p.heard[i].reply.Promised == p.promised
+		return p.responses[i].state == respOK && p.responses[i].reply.Promised == p.promised
 	})
 	e.Decided = p.ballot
-	p.settle(now, p.results, e)
+	p.finishRound(now, p.results, e)
 }

@@ -15,12 +15,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// TestScripts plays proposers p1, p2, .. of the nodes 1, 2, .. and the owners 1, 2 and 3 of a key: testdata is the explanation
-// of the package.
+// TestScripts runs the scripts in testdata, which also document the protocol. Proposers p1, p2, ...
+// run on nodes 1, 2, ..., and nodes 1, 2 and 3 own the key.
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-			s := newStage()
+			s := newScriptEnv()
 			for line := range strings.Lines(d.Input) {
 				fmt.Fprintf(&s.out, "> %s\n", strings.TrimSpace(line))
 				if err := s.do(strings.Fields(line)); err != nil {
@@ -32,43 +32,43 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// stage is where a script plays.
-type stage struct {
-	out    strings.Builder
-	states map[uint64]State
-	data   map[uint64]core.Record
-	props  map[string]*Proposer
-	asked  map[string]map[uint64]*Request // the last request of a proposer to a node
-	group  Group
-	fence  uint64
-	now    distrib.Timestamp
-	ids    int
-	seen   map[string]vclock.CausalContext // what clients have read
+// scriptEnv is the state of one script.
+type scriptEnv struct {
+	out         strings.Builder
+	states      map[uint64]State
+	data        map[uint64]core.Record
+	props       map[string]*Proposer
+	lastRequest map[string]map[uint64]*Request // each proposer's last request to each node
+	group       Group
+	fence       uint64
+	now         distrib.Timestamp
+	ids         int
+	seen        map[string]vclock.CausalContext // the context of the client's last result
 }
 
-func newStage() *stage {
-	return &stage{
-		states: map[uint64]State{}, data: map[uint64]core.Record{}, props: map[string]*Proposer{}, asked: map[string]map[uint64]*Request{},
+func newScriptEnv() *scriptEnv {
+	return &scriptEnv{
+		states: map[uint64]State{}, data: map[uint64]core.Record{}, props: map[string]*Proposer{}, lastRequest: map[string]map[uint64]*Request{},
 		group: groups[1], fence: 1, seen: map[string]vclock.CausalContext{},
 	}
 }
 
-func (s *stage) proposer(name string) *Proposer {
+func (s *scriptEnv) proposer(name string) *Proposer {
 	if s.props[name] == nil {
 		node, _ := strconv.ParseUint(name[1:], 10, 64)
-		s.props[name], s.asked[name] = NewProposer(node, 1, s.group, 0), map[uint64]*Request{}
+		s.props[name], s.lastRequest[name] = NewProposer(node, 1, s.group, 0), map[uint64]*Request{}
 	}
 	return s.props[name]
 }
 
-// do plays one line.
-func (s *stage) do(f []string) error {
+// do runs one line of a script.
+func (s *scriptEnv) do(f []string) error {
 	switch f[0] {
-	case "at": // at MILLIS: the time from now on
+	case "at": // at MILLIS: set the time
 		ms, err := strconv.ParseInt(f[1], 10, 64)
 		s.now = distrib.Timestamp(ms << 16)
 		return err
-	case "write": // write NODE VALUE [ID]: an eventual write that the node alone has stored, of that operation
+	case "write": // write NODE VALUE [ID]: store an eventual write on that node only
 		node, err := strconv.ParseUint(f[1], 10, 64)
 		r := eventual(f[2])
 		if len(f) > 3 {
@@ -78,11 +78,11 @@ func (s *stage) do(f []string) error {
 		}
 		s.data[node] = vclock.Merge(s.data[node], r)
 		return err
-	case "fence": // fence EPOCH: older requests are refused from now on
+	case "fence": // fence EPOCH: reject requests from older epochs
 		epoch, err := strconv.ParseUint(f[1], 10, 64)
 		s.fence = epoch
 		return err
-	case "copy": // copy FROM TO: the node TO adopts what FROM has accepted
+	case "copy": // copy FROM TO: node TO adopts the state of node FROM
 		from, err := strconv.ParseUint(f[1], 10, 64)
 		if err != nil {
 			return err
@@ -91,7 +91,7 @@ func (s *stage) do(f []string) error {
 		other := s.states[from]
 		s.states[to], _ = s.states[to].Adopt(&other)
 		return err
-	case "show": // what all nodes hold
+	case "show": // show: print the state of all nodes
 		for n := range uint64(4) {
 			if st, ok := s.states[n+1]; ok {
 				fmt.Fprintf(&s.out, "  %d: promised %v, accepted %v %s, data {%s}\n", n+1, st.Promised, st.Accepted, describe(&st.Value), contents(s.data[n+1]))
@@ -101,27 +101,27 @@ func (s *stage) do(f []string) error {
 	}
 	p := s.proposer(f[0])
 	err := s.play(f[0], p, f[1], f[2:])
-	if p.Empty() && p.told == 0 {
-		s.props[f[0]], _ = Restore(p.node, p.run, p.AppendIdleState(nil))
+	if p.Empty() && p.pipelineWait == 0 {
+		s.props[f[0]], _ = Restore(p.node, p.incarnation, p.AppendIdleState(nil))
 	}
 	return err
 }
 
-func (s *stage) play(name string, p *Proposer, what string, args []string) error {
-	switch what {
+func (s *scriptEnv) play(name string, p *Proposer, verb string, args []string) error {
+	switch verb {
 	case "retry":
 		s.effects(name, p.Retry(s.now))
-	case "move": // move EPOCH
+	case "move": // move EPOCH: switch to the owners of that epoch
 		epoch, err := strconv.Atoi(args[0])
 		if err != nil {
 			return err
 		}
 		s.effects(name, p.SetGroup(s.now, groups[epoch]))
-	case "turn":
+	case "release":
 		s.effects(name, p.ReleaseFailed(s.now))
 	case "withdraw":
 		for _, o := range p.Withdraw() {
-			fmt.Fprintf(&s.out, "  back: %d\n", o.ID[0])
+			fmt.Fprintf(&s.out, "  withdrawn: %d\n", o.ID[0])
 		}
 	case "expire":
 		n, err := strconv.Atoi(args[0])
@@ -129,17 +129,20 @@ func (s *stage) play(name string, p *Proposer, what string, args []string) error
 			return err
 		}
 		s.effects(name, p.Expire(opID(n)))
-	case "to", "lost", "missing", "unheard": // NODE..: the last request reaches it, and its answer comes back; or one of both does not, and unheard: is awaited still
+	// Each takes a list of nodes and applies to the last request to them. "to" delivers the request
+	// and the reply. "lost" gives up on the reply. "unsent" reports that the request was never
+	// sent. "no-reply" delivers the request and leaves the reply pending.
+	case "to", "lost", "unsent", "no-reply":
 		for _, arg := range args {
 			node, err := strconv.ParseUint(arg, 10, 64)
 			if err != nil {
 				return err
 			}
-			s.deliver(name, p, what, node)
+			s.deliver(name, p, verb, node)
 		}
 	default:
 		var list []Operation
-		for _, text := range strings.Split(strings.Join(append([]string{what}, args...), " "), ", ") {
+		for _, text := range strings.Split(strings.Join(append([]string{verb}, args...), " "), ", ") {
 			o, err := s.operation(strings.Fields(text))
 			if err != nil {
 				return err
@@ -151,28 +154,29 @@ func (s *stage) play(name string, p *Proposer, what string, args []string) error
 	return nil
 }
 
-func (s *stage) deliver(name string, p *Proposer, what string, node uint64) {
-	r := s.asked[name][node]
-	switch what {
-	case "to", "unheard":
+func (s *scriptEnv) deliver(name string, p *Proposer, verb string, node uint64) {
+	r := s.lastRequest[name][node]
+	switch verb {
+	case "to", "no-reply":
 		out := s.states[node].Step(s.fence, r, s.data[node])
 		s.states[node] = out.State
 		s.data[node] = vclock.Merge(s.data[node], out.Learned)
-		if what == "unheard" {
+		if verb == "no-reply" {
 			return
 		}
 		if !out.Reply.OK {
-			fmt.Fprintf(&s.out, "  %d refuses: it has promised %v\n", node, out.Reply.Promised)
+			fmt.Fprintf(&s.out, "  %d rejects: it has promised %v\n", node, out.Reply.Promised)
 		}
 		s.effects(name, p.HandleReply(s.now, node, &out.Reply))
 	default:
-		s.effects(name, p.HandleNoReply(s.now, node, r, what == "lost"))
+		s.effects(name, p.HandleNoReply(s.now, node, r, verb == "lost"))
 	}
 }
 
-// operation is one of put V, put V beside, put V seen, swap OLD NEW, put-if-absent V, delete, delete-if OLD, expiring V MILLIS,
-// next ID V, peek, get, resolve ID, again ID V, swap-again ID OLD NEW.
-func (s *stage) operation(f []string) (o Operation, err error) {
+// operation parses one of: put V, put V causal, put V if-context, swap OLD NEW, put-if-absent V,
+// delete, delete-if OLD, expiring V MILLIS, next ID V, peek, get, status ID, again ID V, swap-again
+// ID OLD NEW.
+func (s *scriptEnv) operation(f []string) (o Operation, err error) {
 	s.ids++
 	o = op(s.ids, Put)
 	last := f[len(f)-1]
@@ -180,9 +184,9 @@ func (s *stage) operation(f []string) (o Operation, err error) {
 	case "put":
 		o = put(s.ids, f[1])
 		switch last {
-		case "beside":
+		case "causal":
 			o.If, o.Context = CausalMerge, s.seen["client"]
-		case "seen":
+		case "if-context":
 			o.If, o.Context = IfContextDescends, s.seen["client"]
 		}
 	case "swap":
@@ -198,13 +202,13 @@ func (s *stage) operation(f []string) (o Operation, err error) {
 		o.Value.Expires, err = strconv.ParseInt(last, 10, 64)
 	case "get":
 		o.Kind = Get
-	case "next": // next ID V: put V where the operation ID has written what is there
+	case "next": // next ID V: put V if operation ID wrote the current version
 		var n int
 		n, err = strconv.Atoi(f[1])
 		o = next(s.ids, n, f[2])
 	case "peek":
 		o = peek(s.ids)
-	case "resolve", "again", "swap-again":
+	case "status", "again", "swap-again":
 		var n int
 		n, err = strconv.Atoi(f[1])
 		o = op(n, OpStatus)
@@ -221,10 +225,10 @@ func (s *stage) operation(f []string) (o Operation, err error) {
 	return o, err
 }
 
-func (s *stage) effects(name string, e Effects) {
+func (s *scriptEnv) effects(name string, e Effects) {
 	var nodes []string
 	for i, send := range e.Sends {
-		s.asked[name][send.Node] = send.Request
+		s.lastRequest[name][send.Node] = send.Request
 		nodes = append(nodes, strconv.FormatUint(send.Node, 10))
 		if i+1 == len(e.Sends) || e.Sends[i+1].Request.Digest != send.Request.Digest {
 			s.request(send.Request, nodes)
@@ -241,19 +245,19 @@ func (s *stage) effects(name string, e Effects) {
 			s.seen["client"] = vclock.Context(r.Record)
 		}
 		if r.UnmergedWrites > 0 {
-			fmt.Fprintf(&s.out, ", strays: %d", r.UnmergedWrites)
+			fmt.Fprintf(&s.out, ", unmerged writes: %d", r.UnmergedWrites)
 		}
 		s.out.WriteByte('\n')
 	}
 	if b := e.Preempted; b != nil {
-		fmt.Fprintf(&s.out, "  beaten by node %d, %d in a row\n", b.By.Node, b.Attempt)
+		fmt.Fprintf(&s.out, "  preempted by node %d, %d in a row\n", b.By.Node, b.Attempt)
 	}
 	if e.NewerEpoch != 0 {
-		fmt.Fprintf(&s.out, "  behind: there is an epoch %d\n", e.NewerEpoch)
+		fmt.Fprintf(&s.out, "  newer epoch: %d\n", e.NewerEpoch)
 	}
 }
 
-func (s *stage) request(r *Request, nodes []string) {
+func (s *scriptEnv) request(r *Request, nodes []string) {
 	fmt.Fprintf(&s.out, "  %s", r.Kind)
 	switch {
 	case r.Kind == Query && r.Digest:
@@ -288,6 +292,6 @@ func TestQuorum(t *testing.T) {
 	}
 	none := Group{Epoch: 1, Replicas: []ring.Replica{}}
 	if none.Quorum(func(int) bool { return true }) {
-		t.Error("nobody is a quorum")
+		t.Error("an empty group must not have a quorum")
 	}
 }

@@ -10,34 +10,38 @@ import (
 )
 
 const (
-	// MaxHistory is how many changes a value remembers at most.
+	// MaxHistory is the maximum number of entries in Value.History.
 	MaxHistory = 128
-	// historyMillis is for how many milliseconds it remembers them.
+	// historyMillis is the age at which an entry is evicted from the history.
 	historyMillis = 60_000
-	// minHistory is how many it remembers for longer.
+	// minHistory is the number of recent entries that are kept regardless of age.
 	minHistory = 8
 )
 
-// Value is what a register holds: the record of a key with all its siblings, and the changes that led to it.
-// Values are never changed in place.
+// Value is the content of a register: the key's record with all siblings, and a history of recent
+// writes. The slices of a Value are never modified in place.
 type Value struct {
-	// ActorEpoch is the birth of the register as an actor of the record's clocks: see the package comment.
+	// ActorEpoch identifies the register as an actor in the record's clocks. See the package
+	// comment.
 	ActorEpoch uint64
-	// LastCounter is the counter of the last dot that it gave. The record may not tell: an eventual write that has seen another try of the
-	// same operation replaces a version without naming its dot.
+	// LastCounter is the counter of the last dot that the register issued. It cannot be derived
+	// from Record: an eventual write that has seen another attempt of an operation replaces that
+	// operation's version without recording its dot.
 	LastCounter uint64
 	Record      core.Record
-	// History are the last ones, in their order, one of each core.Sequence. Others that are forgotten were made at Forgotten or before.
+	// History lists the recent writes in order, at most one per core.Sequence. Every entry that has
+	// been evicted had a time at or before EvictedUpTo.
 	History     []HistoryEntry
 	EvictedUpTo distrib.Timestamp
-	// ClosedUpTo is likewise of those of which an earlier try may still come: no first try that began by then is carried out.
+	// ClosedUpTo is like EvictedUpTo, but covers only writes whose first attempt may still arrive.
+	// The register applies no attempt whose Since is at or before this time.
 	ClosedUpTo distrib.Timestamp
 }
 
-// VersionBytes is about what a version takes in memory beside its bytes.
+// VersionBytes is the approximate memory overhead of a version, excluding its value bytes.
 const VersionBytes = 256
 
-// Size is about how many bytes v takes in memory.
+// Size returns the approximate memory use of v in bytes.
 func (v *Value) Size() int {
 	const change = 32
 	bytes := VersionBytes + change*len(v.History)
@@ -47,66 +51,74 @@ func (v *Value) Size() int {
 	return bytes
 }
 
-// LargeBytes is from how many bytes a version is not sent with every promise.
+// LargeBytes is the size from which a version makes a value too large to send with every promise.
 const LargeBytes = 4 << 10
 
-func (v *Value) large() bool {
+func (v *Value) isLarge() bool {
 	return slices.ContainsFunc(v.Record, func(s distrib.Sibling) bool { return len(s.Value.Data) >= LargeBytes })
 }
 
-// HistoryEntry is an operation that is part of a value.
+// HistoryEntry records that a write was applied to a value or was cancelled.
 type HistoryEntry struct {
-	Op   distrib.OpID
-	Time distrib.Timestamp // when it was carried out, and not before those of its sequence that it has replaced
-	// Cancelled: it had not happened when Resolve asked for it, and so must not any more.
+	Op distrib.OpID
+	// Time is when the entry was made. It is never before the time of an entry of the same sequence
+	// that this one replaced.
+	Time distrib.Timestamp
+	// Cancelled means that the write was not applied and must never be.
 	Cancelled bool
-	// Retried: an earlier try may still come, which does not know of the one that made it.
+	// Retried means that a retry applied the write. The first attempt may still arrive, unaware of
+	// the retry.
 	Retried bool
-	// ReplacedOpenTime is when the last such change of its sequence was made that this one has replaced; zero: none was.
+	// ReplacedOpenTime is the time of the latest cancelled or retried entry of the same sequence
+	// that this one replaced, or zero if there was none.
 	ReplacedOpenTime distrib.Timestamp
 }
 
-// open reports whether another try of the change may come that does not know of others.
+// open reports whether an attempt of this write may still arrive that is unaware of the others.
 func (c HistoryEntry) open() bool { return c.Cancelled || c.Retried }
 
-// late is up to when such changes are known by c alone; zero: none is.
-func (c HistoryEntry) late() distrib.Timestamp {
+// lastOpenTime returns the time of the latest open entry that c represents, which may be c itself,
+// or zero if there is none.
+func (c HistoryEntry) lastOpenTime() distrib.Timestamp {
 	if c.open() {
 		return c.Time
 	}
 	return c.ReplacedOpenTime
 }
 
-// has reports whether v knows of the change op: that it is part of v or must never be.
-func (v *Value) has(op distrib.OpID) bool {
-	return v.remembers(op) || vclock.IndexOfOp(v.Record, op) >= 0
+// knowsOp reports whether v shows that the write op was applied or cancelled.
+func (v *Value) knowsOp(op distrib.OpID) bool {
+	return v.inHistory(op) || vclock.IndexOfOp(v.Record, op) >= 0
 }
 
-// remembers reports whether op is one of the last changes.
-func (v *Value) remembers(op distrib.OpID) bool {
+// inHistory reports whether the history has an entry for op.
+func (v *Value) inHistory(op distrib.OpID) bool {
 	return op != distrib.OpID{} && slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return c.Op == op })
 }
 
-// cancelled reports whether op must never be part of v.
+// cancelled reports whether op must never be applied to v.
 func (v *Value) cancelled(op distrib.OpID) bool {
 	return slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return c.Op == op && c.Cancelled })
 }
 
-// over reports whether v knows of a later change of op's sequence: nobody asks for op any more, and no late try of it must be made.
-func (v *Value) over(op distrib.OpID) bool {
+// superseded reports whether the history has a later write of op's sequence. The client has then
+// moved on and will not ask about op, and a delayed attempt of op must not be applied.
+func (v *Value) superseded(op distrib.OpID) bool {
 	return !mutants.Enabled(mutants.ApplySupersededOp) && slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return core.Follows(c.Op, op) })
 }
 
-// remember adds a change in place of what it follows, and forgets the oldest: first those of which each further try says that it is one,
-// while there are as many.
-func (v *Value) remember(c HistoryEntry) {
+// appendHistory adds c to the history, replacing earlier entries of its sequence, and evicts old
+// entries. If the history is full, it evicts the oldest entry that is not open, because any later
+// attempt of such a write is marked as a retry. If more than half of the entries are open, it
+// evicts the oldest entry of any kind.
+func (v *Value) appendHistory(c HistoryEntry) {
 	if mutants.Enabled(mutants.SkipHistory) {
 		return
 	}
 	list := make([]HistoryEntry, 0, len(v.History)+1)
 	for _, old := range v.History {
 		if core.Follows(c.Op, old.Op) {
-			c.Time, c.ReplacedOpenTime = max(c.Time, old.Time), max(c.ReplacedOpenTime, old.late())
+			c.Time, c.ReplacedOpenTime = max(c.Time, old.Time), max(c.ReplacedOpenTime, old.lastOpenTime())
 		} else {
 			list = append(list, old)
 		}
@@ -114,7 +126,7 @@ func (v *Value) remember(c HistoryEntry) {
 	list = append(list, c)
 	forget := func(i int) {
 		v.EvictedUpTo = max(v.EvictedUpTo, list[i].Time)
-		v.ClosedUpTo = max(v.ClosedUpTo, list[i].late())
+		v.ClosedUpTo = max(v.ClosedUpTo, list[i].lastOpenTime())
 		list = slices.Delete(list, i, i+1)
 	}
 	if len(list) > MaxHistory {
@@ -137,49 +149,56 @@ func (v *Value) remember(c HistoryEntry) {
 	v.History = list
 }
 
-// actor is who gives the register's versions their dots: no node has the number 0.
+// actor returns the actor that issues the register's dots. Its node ID is 0, which no node has.
 func (v *Value) actor() vclock.Actor { return vclock.Actor{ActorEpoch: v.ActorEpoch} }
 
-// Promote makes the first value of a register, of what a quorum of replicas hold of the key as eventual writes left it: all
-// siblings of all of them. at is the ballot by which it is proposed.
+// Promote builds a register's first value from the records that eventual writes left on a quorum of
+// replicas. The value contains the siblings of all records. at is the ballot at which it will be
+// proposed.
 func Promote(at Ballot, records ...core.Record) Value {
 	return absorb(Value{ActorEpoch: uint64(at.Time)}, at.Time, records...)
 }
 
-// UnmergedWrites are the versions of a replica's record of which a value knows nothing: eventual writes that replicas
-// acknowledged who did not know that the key is linearizable. Those of changes that the value remembers are not among them: they
-// are part of it, or were cancelled.
-func UnmergedWrites(v *Value, data core.Record) (strays core.Record) {
+// unmergedWrites returns the versions in a replica's record that v does not know. They are eventual
+// writes acknowledged by replicas that did not know that the key is linearizable. Writes in v's
+// history are excluded, because they were either applied or cancelled.
+func unmergedWrites(v *Value, data core.Record) (unmerged core.Record) {
 	if slices.EqualFunc(v.Record, data, func(a, b distrib.Sibling) bool { return a.Dot == b.Dot }) {
 		return nil
 	}
 	for _, s := range data {
-		if v.stray(s) {
-			strays = append(strays, s)
+		if v.isUnmerged(s) {
+			unmerged = append(unmerged, s)
 		}
 	}
-	return strays
+	return unmerged
 }
 
-// stray reports whether v knows nothing of a version.
-func (v *Value) stray(s distrib.Sibling) bool { return !vclock.Covers(v.Record, s.Dot) && !v.has(s.Op) }
+// isUnmerged reports whether v knows neither the dot nor the operation of s.
+func (v *Value) isUnmerged(s distrib.Sibling) bool {
+	return !vclock.Covers(v.Record, s.Dot) && !v.knowsOp(s.Op)
+}
 
-// absorb makes strays part of a value at a time, as siblings of what is there. It remembers them: another try of one may come. A stray whose
-// writer knew a version of v by another try alone is written anew, with the time that it has, over what that had replaced too.
-func absorb(v Value, at distrib.Timestamp, strays ...core.Record) Value {
+// absorb merges unmerged writes into v as siblings. It adds them to the history with time at,
+// because other attempts of them may still arrive.
+//
+// The writer of such a version may have seen a version of v only through another attempt of the
+// same operation. absorb then rewrites the version with a new dot and its original timestamp, so
+// that it also supersedes the versions that v's attempt had replaced.
+func absorb(v Value, at distrib.Timestamp, unmerged ...core.Record) Value {
 	known := v
-	for _, r := range strays {
+	for _, r := range unmerged {
 		if len(r) > 0 {
 			v.Record = vclock.Merge(v.Record, r)
 		}
 	}
-	for _, s := range slices.Concat(strays...) {
-		if past, more := known.under(s.Past); more && slices.ContainsFunc(v.Record, func(w distrib.Sibling) bool { return w.Dot == s.Dot }) {
+	for _, s := range slices.Concat(unmerged...) {
+		if past, more := known.extendContext(s.Past); more && slices.ContainsFunc(v.Record, func(w distrib.Sibling) bool { return w.Dot == s.Dot }) {
 			s.Past = past
 			v.write(&Operation{ID: s.Op, Value: s.Value, Retried: true}, s.Context(), s.Value.Time)
 		}
-		if s.Op != (distrib.OpID{}) && !v.remembers(s.Op) {
-			v.remember(HistoryEntry{Op: s.Op, Time: at, Retried: true})
+		if s.Op != (distrib.OpID{}) && !v.inHistory(s.Op) {
+			v.appendHistory(HistoryEntry{Op: s.Op, Time: at, Retried: true})
 		}
 	}
 	return v

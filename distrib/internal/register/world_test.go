@@ -13,124 +13,124 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// scope is a small world of which all histories are explored: every order in which messages come, any of them late, twice or never,
-// with so many faults.
+// scope is a small configuration for the model checker. The checker explores every order of message
+// delivery, including delayed, duplicated and lost messages, within the given numbers of faults.
 type scope struct {
-	scripts    [2][]Operation // of each proposer; the next is submitted when the one before is answered
-	folded     bool           // they may be submitted while others wait
-	prompt     bool           // an answer comes at once or never, which leaves fewer orders
-	retries    int            // of each proposer, after it was beaten
-	losses     int            // how often a proposer stops waiting for an answer
-	cuts       int            // how often there is no way to a node for a request that has not come there before
-	expires    int            // how often an operation's time is over
-	crashes    int            // of acceptors
-	starts     int            // of proposers anew
-	moves      bool           // node 3 is replaced by node 4, in three epochs
-	wiped      bool           // node 3 loses its store, and comes back in a second epoch
-	dead       bool           // node 3 is gone from the second epoch on
-	stays      bool           // the first proposer does not hear of the change
-	second     uint64         // the epoch in which the second proposer begins
-	late       bool           // the first one's first proposal is on its way when all begins
-	data       [4]core.Record
-	stray      core.Record // an eventual write that comes to a replica at any moment; nil: none
-	everywhere bool        // it comes to all replicas at once: a read begun later must tell of it
-	vouches    bool        // a read is answered without a round where a quorum vouches for the register
-	control    control
+	scripts        [2][]Operation // per proposer; each operation waits for the previous result
+	concurrent     bool           // operations do not wait for the previous result
+	syncReplies    bool           // replies arrive immediately or never, which gives fewer states
+	retries        int            // retries per proposer after preemption
+	losses         int            // times that a proposer stops waiting for a reply
+	cuts           int            // times that an undelivered request fails as not sent
+	expires        int            // operation timeouts
+	crashes        int            // acceptor crashes
+	restarts       int            // proposer restarts
+	ownerChange    bool           // node 4 replaces node 3, over three epochs
+	wiped          bool           // node 3 loses its store and rejoins in epoch 2
+	dead           bool           // node 3 is down from epoch 2 on
+	staleProposer  bool           // the first proposer never learns of the new epoch
+	secondEpoch    uint64         // the epoch in which the second proposer starts
+	acceptInFlight bool           // the first proposer's first Accept is in flight initially
+	data           [4]core.Record
+	unmerged       core.Record // if not nil, an eventual write that reaches a replica at any time
+	everywhere     bool        // it reaches all replicas at once, so later reads must return it
+	confirmReads   bool        // reads may use ConfirmRead instead of a round
+	mutant         modelMutant
 }
 
-// control is a known mistake in what surrounds the steps.
-type control struct {
-	unsyncedPromises bool // promises are not synced before they are told
-	unsyncedAccepts  bool // accepted values are not
-	acceptOlder      bool // promises are not looked at
-	sameRun          bool // a node that starts anew uses its old run number
-	sameNode         bool // two nodes have one number
-	noFence          bool // requests of older epochs are taken
-	oneEnd           bool // a quorum of a key that moves is one of the new end
-	noCopy           bool // registers do not move
-	earlyCopy        bool // they are copied before the older epoch is fenced off
-	forgetful        bool // who has lost its store answers before it has copied
-	dropStrays       bool // what replicas stored without knowing is not told
-	oldAnswers       bool // a node vouches with an answer of before the read began
-	sameMarks        bool // a node that starts anew vouches as before
+// modelMutant selects known bugs in the code around the state machines.
+type modelMutant struct {
+	unsyncedPromises bool // promises are not synced before the reply
+	unsyncedAccepts  bool // accepted values are not synced before the reply
+	acceptOlder      bool // acceptors ignore their promises
+	sameIncarnation  bool // a restarted proposer reuses its incarnation
+	sameNode         bool // two nodes have the same ID
+	noFence          bool // acceptors handle requests from older epochs
+	noJointQuorum    bool // a quorum during an owner change counts only new owners
+	noCopy           bool // registers are not copied to the new owner
+	earlyCopy        bool // registers are copied before the older epoch is fenced
+	answerBeforeCopy bool // a wiped node answers before it has copied
+	hideUnmerged     bool // acceptors do not report unmerged writes
+	staleConfirms    bool // a read is confirmed by replies that predate it
+	sameCounts       bool // a restarted acceptor reuses its incarnation
 }
 
-// acceptor is a node: what it holds, and what of it a crash would leave.
+// acceptor models a node: its current state, and the part that survives a crash.
 type acceptor struct {
 	state, durable    State
 	data, durableData core.Record
 	fence             uint64
-	since             uint64          // as of State.Answers
-	read              *State          // what was told of the state, on its way to who copies it; nil: nothing
-	copied            bool            // it came there
-	marks             PreemptCounters // replaced, and not changed
-	run               uint64
+	since             uint64          // see State.CanAnswer
+	read              *State          // a snapshot in flight to the copying node, or nil
+	copied            bool            // the snapshot has arrived
+	counters          PreemptCounters // copy-on-write
+	incarnation       uint64
 }
 
-// reading is a read for which nodes are to vouch.
-type reading struct {
-	op      Operation
-	known   IdleState // when the read began
-	group   Group     // likewise
-	sum     uint64    // of the proposer then
-	said    [4]*Reply // what a node was asked, on its way to the proposer
-	vouched [4]bool   // it has vouched
+// pendingRead is a read that awaits confirmation.
+type pendingRead struct {
+	op        Operation
+	snapshot  IdleState // as of the start of the read
+	group     Group     // as of the start of the read
+	sum       uint64    // the proposer's hash at the start of the read
+	replies   [4]*Reply // each node's reply, in flight to the proposer
+	confirmed [4]bool   // the nodes that have confirmed
 }
 
-// message is on its way, for ever: it may be delivered again at any moment, or never.
+// message stays in the network indefinitely. It may be delivered any number of times, or never.
 type message struct {
-	node    int // the acceptor
-	prop    int // the proposer
-	request *Request
-	reply   *Reply // nil of a request
-	hash    uint64 // not of node
-	came    bool   // it was delivered, if that matters: there are cuts
+	node      int // the acceptor
+	prop      int // the proposer
+	request   *Request
+	reply     *Reply // nil in a request
+	hash      uint64 // excludes node
+	delivered bool   // delivered at least once; tracked only if the scope has cuts
 }
 
-// sum is the hash of a message and of whether it came.
+// sum returns the hash of the message and its delivered flag.
 func (m *message) sum() uint64 {
-	if m.came {
+	if m.delivered {
 		return ^m.hash
 	}
 	return m.hash
 }
 
-// world is one state of the exploration. Its parts are replaced and never changed.
+// world is one state of the model. Its parts are copy-on-write.
 type world struct {
 	s     *scope
 	nodes [4]*acceptor
 	props [2]*Proposer
-	net   [4][]*message // from and to each node
+	net   [4][]*message // messages from and to each node
 	sums  struct {
 		nodes, net [4]uint64
 		props      [2]uint64
-		heard      [2][4]uint64 // what a proposer has heard from a node
+		heard      [2][4]uint64 // each proposer's response from each node
 	}
-	next                   [2]int // of the scripts
-	open                   [2]int // operations that wait
+	next                   [2]int // position in each script
+	open                   [2]int // number of unanswered operations
 	retried                [2]int
-	starts                 int
+	restarts               int
 	lost, expired, crashed int
 	cut                    int
-	strayed                bool
-	epoch                  uint64 // of the topology
+	unmergedSent           bool
+	epoch                  uint64 // the topology epoch
 	lostStore              bool
-	reads                  [2]*reading  // replaced, and not changed
-	early                  [2][4]*Reply // what nodes vouched for before a read began
-	tells                  [8]bool      // which operations must tell of the stray
-	acked                  [8]Ballot    // of each operation that was acknowledged: a ballot whose value has it
+	reads                  [2]*pendingRead // copy-on-write
+	early                  [2][4]*Reply    // confirmations obtained before a read started
+	mustSeeUnmerged        [8]bool         // operations whose result must include the unmerged write
+	acked                  [8]Ballot       // for each acknowledged write, a ballot whose value contains it
 	mon                    monitor
 }
 
-// event is a step of the exploration, for the trace.
+// event describes a transition in a trace.
 type event struct {
-	what string
+	name string
 	a, b int
 	m    *message
 }
 
 func (e event) String() string {
-	s := fmt.Sprintf("%s %d %d", e.what, e.a+1, e.b+1)
+	s := fmt.Sprintf("%s %d %d", e.name, e.a+1, e.b+1)
 	if e.m == nil {
 		return s
 	}
@@ -141,7 +141,7 @@ func (e event) String() string {
 	return fmt.Sprintf("%s reply to %s %v ok=%v promised %v accepted %v %s", s, r.Kind, r.Ballot, r.OK, r.Promised, r.Accepted, describe(&r.Value))
 }
 
-// describe is what a value holds: its siblings' bytes.
+// describe formats the values of the siblings in v.
 func describe(v *Value) string { return "{" + contents(v.Record) + "}" }
 
 func contents(r core.Record) string {
@@ -168,7 +168,7 @@ func (s *scope) group(epoch uint64) Group {
 	if s.wiped {
 		return Group{epoch, groups[1].Replicas}
 	}
-	if epoch == 2 && s.control.oneEnd {
+	if epoch == 2 && s.mutant.noJointQuorum {
 		return Group{2, groups[3].Replicas}
 	}
 	return groups[epoch]
@@ -183,7 +183,7 @@ func newWorld(s *scope) *world {
 		w.props[i] = w.proposer(i, 1)
 		w.hashProposer(i)
 	}
-	if s.late {
+	if s.acceptInFlight {
 		w.submit(0)
 		for i := range 3 {
 			w.deliver(w.net[i][0], true)
@@ -192,25 +192,26 @@ func newWorld(s *scope) *world {
 	return w
 }
 
-func (w *world) proposer(i int, run uint64) *Proposer {
+func (w *world) proposer(i int, incarnation uint64) *Proposer {
 	node := uint64(i + 1)
-	if w.s.control.sameNode {
+	if w.s.mutant.sameNode {
 		node = 1
 	}
-	if w.s.control.sameRun {
-		run = 1
+	if w.s.mutant.sameIncarnation {
+		incarnation = 1
 	}
-	above := distrib.Timestamp(4 * i) // the second one's clock is ahead: it takes over
-	if w.s.control.sameNode {
+	above := distrib.Timestamp(4 * i) // the second proposer's clock is ahead, so it preempts the first
+	if w.s.mutant.sameNode {
 		above = 0
 	}
-	return NewProposer(node, run, w.s.group(1), above)
+	return NewProposer(node, incarnation, w.s.group(1), above)
 }
 
-// sum is the hash of the whole world. Nodes that do the same are not told apart.
+// sum returns the hash of the whole world. Worlds that differ only by a permutation of symmetric
+// nodes have the same hash.
 func (w *world) sum() uint64 {
-	var room [512]byte
-	d := room[:0]
+	var buf [512]byte
+	d := buf[:0]
 	var nodes [4]uint64
 	for i := range nodes {
 		d = binary.LittleEndian.AppendUint64(d[:0], w.sums.nodes[i])
@@ -220,7 +221,7 @@ func (w *world) sum() uint64 {
 		nodes[i] = xxh3.Hash(d)
 	}
 	alike := 3
-	if w.s.moves || w.s.wiped {
+	if w.s.ownerChange || w.s.wiped {
 		alike = 2
 	}
 	slices.Sort(nodes[:alike])
@@ -232,16 +233,16 @@ func (w *world) sum() uint64 {
 		d = binary.LittleEndian.AppendUint64(d, h)
 		d = append(d, byte(w.next[i]), byte(w.open[i]), byte(w.retried[i]))
 	}
-	d = append(d, byte(w.starts), byte(w.lost), byte(w.expired), byte(w.crashed), byte(w.cut), bit1(w.strayed), byte(w.epoch), bit1(w.lostStore))
-	for _, tells := range w.tells {
+	d = append(d, byte(w.restarts), byte(w.lost), byte(w.expired), byte(w.crashed), byte(w.cut), bit1(w.unmergedSent), byte(w.epoch), bit1(w.lostStore))
+	for _, tells := range w.mustSeeUnmerged {
 		d = append(d, bit1(tells))
 	}
 	for i, r := range w.reads {
-		d = appendSaid(append(d, bit1(r != nil)), &w.early[i])
+		d = appendConfirms(append(d, bit1(r != nil)), &w.early[i])
 		if r != nil {
-			d = appendSaid(append(binary.LittleEndian.AppendUint64(d, r.sum), r.op.ID[0]), &r.said)
-			for _, vouched := range r.vouched {
-				d = append(d, bit1(vouched))
+			d = appendConfirms(append(binary.LittleEndian.AppendUint64(d, r.sum), r.op.ID[0]), &r.replies)
+			for _, confirmed := range r.confirmed {
+				d = append(d, bit1(confirmed))
 			}
 		}
 	}
@@ -252,8 +253,8 @@ func (w *world) sum() uint64 {
 	return xxh3.Hash(d)
 }
 
-func appendSaid(d []byte, said *[4]*Reply) []byte {
-	for _, r := range said {
+func appendConfirms(d []byte, replies *[4]*Reply) []byte {
+	for _, r := range replies {
 		if d = append(d, bit1(r != nil)); r != nil {
 			d = append(d, byte(r.Fence), byte(r.PreemptCount.Incarnation), byte(r.PreemptCount.Count))
 		}
@@ -277,69 +278,70 @@ func (w *world) setNode(i int, a *acceptor) {
 		d = AppendState(d, a.read)
 	}
 	d = append(d, byte(a.fence), byte(a.since), bit1(a.copied))
-	if w.s.vouches {
-		d = append(d, byte(a.marks.Count(1)), byte(a.marks.Count(2)), byte(a.run))
+	if w.s.confirmReads {
+		d = append(d, byte(a.counters.Count(1)), byte(a.counters.Count(2)), byte(a.incarnation))
 	}
 	w.nodes[i], w.sums.nodes[i] = a, xxh3.Hash(d)
 }
 
 func (w *world) hashProposer(i int) {
 	p := w.props[i]
-	if p.phase == idle || p.phase == beaten {
-		p.heard = nil
+	if p.phase == idle || p.phase == preempted {
+		p.responses = nil
 	}
-	p.attempts, p.met, p.absorbed = 0, Ballot{}, min(p.absorbed, 1)
-	d := []byte{byte(p.phase), byte(p.last), bit1(p.ready), byte(p.absorbed), byte(p.group.Epoch), byte(p.run)}
-	for _, list := range [][]waiting{p.queue, p.round} {
+	p.attempts, p.rejectedBy, p.absorbed = 0, Ballot{}, min(p.absorbed, 1)
+	d := []byte{byte(p.phase), byte(p.last), bit1(p.ready), byte(p.absorbed), byte(p.group.Epoch), byte(p.incarnation)}
+	for _, list := range [][]pendingOp{p.queue, p.round} {
 		d = append(d, byte(len(list)))
 		for _, w := range list {
-			d = AppendBallot(append(d, w.ID[0], bit1(w.gone), bit1(w.late)), w.sent)
+			d = appendBallot(append(d, w.ID[0], bit1(w.answered), bit1(w.duringAccept)), w.proposedAt)
 		}
 	}
-	p.turn = min(p.turn, 1)
-	for _, l := range p.losers {
+	p.releaseBatch = min(p.releaseBatch, 1)
+	for _, l := range p.failed {
 		d = append(AppendResult(d, &l.result), l.ID[0])
 	}
-	if p.told == 0 {
-		p.shown = distrib.OpID{}
+	if p.pipelineWait == 0 {
+		p.pipelineTip = distrib.OpID{}
 	}
-	d = append(d, byte(min(p.told, 1)), p.shown[0], byte(len(p.line)))
-	for _, o := range p.line {
+	d = append(d, byte(min(p.pipelineWait, 1)), p.pipelineTip[0], byte(len(p.pipeline)))
+	for _, o := range p.pipeline {
 		d = append(d, o.ID[0])
 	}
 	w.sums.heard[i] = [4]uint64{}
-	for seat, a := range p.heard {
+	for index, a := range p.responses {
 		h := []byte{byte(a.state)}
-		if a.state == agreed {
+		if a.state == respOK {
 			h = appendReply(h, a.reply)
 		}
-		w.sums.heard[i][p.group.Replicas[seat].Node-1] = xxh3.Hash(h)
+		w.sums.heard[i][p.group.Replicas[index].Node-1] = xxh3.Hash(h)
 	}
-	for _, b := range []Ballot{p.ballot, p.promised, p.known, p.decided} {
-		d = AppendBallot(d, b)
+	for _, b := range []Ballot{p.ballot, p.promised, p.baseBallot, p.decided} {
+		d = appendBallot(d, b)
 	}
-	d = AppendValue(d, &p.base)
-	d = AppendValue(d, &p.proposed)
-	for _, m := range p.marks {
+	d = appendValue(d, &p.base)
+	d = appendValue(d, &p.proposed)
+	for _, m := range p.preemptCounts {
 		d = append(d, byte(m.Incarnation), byte(m.Count))
 	}
-	w.sums.props[i] = xxh3.Hash(core.AppendRecord(d, p.strays))
+	w.sums.props[i] = xxh3.Hash(core.AppendRecord(d, p.unmerged))
 }
 
 func appendReply(d []byte, r *Reply) []byte {
 	d = append(d, byte(r.Kind), bit1(r.OK), bit1(r.Omitted), byte(r.Fence), byte(r.PreemptCount.Incarnation), byte(r.PreemptCount.Count))
-	d = AppendBallot(AppendBallot(AppendBallot(d, r.Ballot), r.Promised), r.Accepted)
-	d = AppendValue(d, &r.Value)
+	d = appendBallot(appendBallot(appendBallot(d, r.Ballot), r.Promised), r.Accepted)
+	d = appendValue(d, &r.Value)
 	return core.AppendRecord(d, r.Data)
 }
 
-// send adds a message, unless it is on its way already. It reports what no message may be.
+// send adds a message to the network unless an identical one is there. It returns a violation if
+// the message breaks an invariant.
 func (w *world) send(m *message) (violation string) {
 	d := []byte{byte(m.prop)}
 	if r := m.request; r != nil {
 		d = append(d, 1, byte(r.Kind), bit1(r.Digest))
-		d = AppendBallot(AppendBallot(AppendBallot(AppendBallot(d, r.Ballot), r.Next), r.Have), r.Decided)
-		d = AppendValue(d, &r.Value)
+		d = appendBallot(appendBallot(appendBallot(appendBallot(d, r.Ballot), r.Next), r.Have), r.Decided)
+		d = appendValue(d, &r.Value)
 	} else {
 		d = appendReply(append(d, 2), m.reply)
 	}
@@ -350,14 +352,14 @@ func (w *world) send(m *message) (violation string) {
 		}
 	}
 	if m.request != nil && m.request.Kind == Accept {
-		violation = w.proposed(m.request)
+		violation = w.checkProposal(m.request)
 	}
 	w.net[m.node] = append(slices.Clip(w.net[m.node]), m)
 	w.sums.net[m.node] += m.sum()
 	return violation
 }
 
-// replace puts another message in the place of one, or none.
+// replace replaces m in the network with the given messages, if any.
 func (w *world) replace(m *message, with ...*message) {
 	i := slices.Index(w.net[m.node], m)
 	w.net[m.node] = slices.Replace(slices.Clone(w.net[m.node]), i, i+1, with...)
@@ -367,14 +369,14 @@ func (w *world) replace(m *message, with ...*message) {
 	}
 }
 
-// clean drops messages that can do nothing any more, so that worlds which differ in nothing else are one.
+// clean drops obsolete messages, so that worlds that differ only in those have the same hash.
 func (w *world) clean() {
-	if c := &w.s.control; c.acceptOlder || c.sameRun || c.sameNode {
+	if c := &w.s.mutant; c.acceptOlder || c.sameIncarnation || c.sameNode {
 		return
 	}
 	for i := range w.net {
-		if slices.ContainsFunc(w.net[i], w.idle) {
-			w.net[i] = slices.DeleteFunc(slices.Clone(w.net[i]), w.idle)
+		if slices.ContainsFunc(w.net[i], w.obsolete) {
+			w.net[i] = slices.DeleteFunc(slices.Clone(w.net[i]), w.obsolete)
 			w.sums.net[i] = 0
 			for _, m := range w.net[i] {
 				w.sums.net[i] += m.sum()
@@ -383,18 +385,19 @@ func (w *world) clean() {
 	}
 }
 
-// idle reports whether a message can do nothing any more: nobody waits for the answer, and what it asks was done or is refused.
-func (w *world) idle(m *message) bool {
+// obsolete reports whether a message can no longer have any effect. The proposer does not await its
+// reply, and the request has been applied or would be rejected.
+func (w *world) obsolete(m *message) bool {
 	p, a := w.props[m.prop], w.nodes[m.node]
 	if m.reply != nil {
 		return !p.phase.awaits(m.reply.Kind) || p.ballot != m.reply.Ballot
 	}
 	r := m.request
-	if p.phase.awaits(r.Kind) && p.ballot == r.Ballot && p.heard[p.seat(m.node)].state == awaited {
+	if p.phase.awaits(r.Kind) && p.ballot == r.Ballot && p.responses[p.replicaIndex(m.node)].state == respPending {
 		return false
 	}
 	switch {
-	case r.Kind == Query || r.Ballot.Epoch < a.fence && !w.s.control.noFence:
+	case r.Kind == Query || r.Ballot.Epoch < a.fence && !w.s.mutant.noFence:
 		return true
 	case r.Kind == Prepare:
 		return r.Ballot.Compare(a.durable.Promised) <= 0
@@ -402,11 +405,11 @@ func (w *world) idle(m *message) bool {
 	return r.Ballot == a.durable.Accepted || r.Ballot.Compare(a.durable.Promised) < 0
 }
 
-func (p *Proposer) seat(node int) int {
+func (p *Proposer) replicaIndex(node int) int {
 	return slices.IndexFunc(p.group.Replicas, func(s ring.Replica) bool { return s.Node == uint64(node+1) })
 }
 
-// requests yields all proposals that are on their way.
+// proposals yields all Accept requests in the network.
 func (w *world) proposals(yield func(*Request) bool) {
 	for i := range w.net {
 		for _, m := range w.net[i] {
@@ -417,21 +420,22 @@ func (w *world) proposals(yield func(*Request) bool) {
 	}
 }
 
-// proposed checks a proposal beside all others: one value for a ballot, and no acknowledged change is missing.
-func (w *world) proposed(r *Request) string {
+// checkProposal checks that no other value was proposed at r's ballot, and that r contains all
+// acknowledged writes.
+func (w *world) checkProposal(r *Request) string {
 	for o := range w.proposals {
-		if o.Ballot == r.Ballot && !slices.Equal(AppendValue(nil, &o.Value), AppendValue(nil, &r.Value)) {
-			return fmt.Sprintf("two values of the ballot %v: %s and %s", r.Ballot, describe(&o.Value), describe(&r.Value))
+		if o.Ballot == r.Ballot && !slices.Equal(appendValue(nil, &o.Value), appendValue(nil, &r.Value)) {
+			return fmt.Sprintf("two values proposed at ballot %v: %s and %s", r.Ballot, describe(&o.Value), describe(&r.Value))
 		}
 	}
-	return w.keeps(r)
+	return w.checkAckedWrites(r)
 }
 
-// keeps checks that a proposal has all changes that were acknowledged at lower ballots.
-func (w *world) keeps(r *Request) string {
+// checkAckedWrites checks that a proposal contains all writes acknowledged at lower ballots.
+func (w *world) checkAckedWrites(r *Request) string {
 	for i, b := range w.acked {
-		if !b.Zero() && b.Compare(r.Ballot) < 0 && !r.Value.has(opID(i)) && !r.Value.over(opID(i)) {
-			return fmt.Sprintf("operation %d was acknowledged at %v, and %v is proposed without it", i, b, r.Ballot)
+		if !b.Zero() && b.Compare(r.Ballot) < 0 && !r.Value.knowsOp(opID(i)) && !r.Value.superseded(opID(i)) {
+			return fmt.Sprintf("operation %d was acknowledged at %v, but the proposal at %v lacks it", i, b, r.Ballot)
 		}
 	}
 	return ""

@@ -8,17 +8,19 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/gather"
 )
 
-// settler has many wait for one sync. The zero value is ready for use.
-type settler struct {
-	mu      sync.Mutex // guards what follows
+// groupSyncer implements group commit: many waiters share one fsync. The zero value is ready to
+// use.
+type groupSyncer struct {
+	mu      sync.Mutex // guards the fields below
 	waiting []func(error)
-	steps   int       // how many of these are steps of registers
-	running int       // goroutines of settleAll
-	next    time.Time // no sync begins earlier
+	steps   int       // how many of the waiters are Paxos requests
+	running int       // number of goroutines in syncLoop
+	next    time.Time // the earliest start of the next fsync
 }
 
-// settlers is how many syncs are waited for at once: while one tells those that have waited for it, the next is under way.
-const settlers = 2
+// maxSyncers is the number of syncs in progress at once. With two, the next fsync can run while the
+// previous one calls its waiters.
+const maxSyncers = 2
 
 // DefaultSyncIntervalLimit is the default for Options.SyncIntervalLimit.
 const DefaultSyncIntervalLimit = 3 * time.Millisecond
@@ -38,43 +40,45 @@ func minSyncInterval(waiters, steps int, limit time.Duration) time.Duration {
 	return min(max(base, time.Duration(steps)*perStep), cmp.Or(limit, DefaultSyncIntervalLimit))
 }
 
-// SyncAsync is Settle without a goroutine that waits: done hears of its end. Others wait for done, so it must not wait.
-func (r *Replica) SyncAsync(done func(error)) { r.startSettle(0, done) }
+// SyncAsync is like Sync, but returns immediately and calls done with the result. Concurrent
+// callers share an fsync. done must not block, because that would delay the other waiters.
+func (r *Replica) SyncAsync(done func(error)) { r.enqueueSync(0, done) }
 
-// SyncStepAsync is StartSettle for a Step that is not durable yet.
-func (r *Replica) SyncStepAsync(done func(error)) { r.startSettle(1, done) }
+// SyncStepAsync is like SyncAsync, for the reply of a Step that is not yet durable.
+func (r *Replica) SyncStepAsync(done func(error)) { r.enqueueSync(1, done) }
 
-func (r *Replica) startSettle(steps int, done func(error)) {
-	s := &r.settler
+func (r *Replica) enqueueSync(steps int, done func(error)) {
+	s := &r.syncer
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.waiting = append(s.waiting, done)
 	s.steps += steps
-	if s.running < settlers && len(s.waiting) == 1 {
+	if s.running < maxSyncers && len(s.waiting) == 1 {
 		s.running++
-		go r.settleAll()
+		go r.syncLoop()
 	}
 }
 
-// early is how long the next sync waits yet. s.mu is held.
-func (s *settler) early() time.Duration {
+// delay returns the time until the next fsync may start. s.mu must be held.
+func (s *groupSyncer) delay() time.Duration {
 	if len(s.waiting) == 0 {
 		return 0
 	}
 	return time.Until(s.next)
 }
 
-// settleAll makes syncs until nobody waits for one.
-func (r *Replica) settleAll() {
-	s := &r.settler
+// syncLoop syncs until no waiters remain.
+func (r *Replica) syncLoop() {
+	s := &r.syncer
 	for {
 		s.mu.Lock()
-		for early := s.early(); early > 0; early = s.early() {
+		for delay := s.delay(); delay > 0; delay = s.delay() {
 			s.mu.Unlock()
-			time.Sleep(early)
+			time.Sleep(delay)
 			s.mu.Lock()
 		}
-		gather.More(&s.mu, func() int { return len(s.waiting) }) // the rest of the message whose first request has woken this
+		// Let the other requests from the same network message join this sync.
+		gather.More(&s.mu, func() int { return len(s.waiting) })
 		list := s.waiting
 		s.waiting = nil
 		if len(list) == 0 {

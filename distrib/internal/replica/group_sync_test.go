@@ -14,9 +14,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
-// TestStepsAreTold: what a step has changed may be told once a sync that began after it has ended, and so may what a later step
-// has seen of it. Others need not wait.
-func TestStepsAreTold(t *testing.T) {
+// A reply that reports changed state, from the same Step or an earlier one, is durable only after a
+// later Sync. Replies for other keys need not wait.
+func TestStepReportsDurability(t *testing.T) {
 	r := start(t, storetest.NewMem(), 1)
 	durable := func(key string, q register.Request) bool {
 		t.Helper()
@@ -25,73 +25,74 @@ func TestStepsAreTold(t *testing.T) {
 		return durable
 	}
 	accept := register.Request{Kind: register.Accept, Ballot: ballot(1, 1), Value: register.Promote(ballot(1, 1))}
-	ask := register.Request{Kind: register.Query, Ballot: ballot(1, 9)}
-	require.True(t, durable("k", ask))
+	query := register.Request{Kind: register.Query, Ballot: ballot(1, 9)}
+	require.True(t, durable("k", query))
 	require.False(t, durable("k", accept))
-	require.False(t, durable("k", ask))
-	require.True(t, durable("other", ask))
+	require.False(t, durable("k", query))
+	require.True(t, durable("other", query))
 	require.NoError(t, r.Sync())
-	require.True(t, durable("k", ask))
+	require.True(t, durable("k", query))
 	accept.Ballot = ballot(1, 2)
 	require.False(t, durable("k", accept))
 }
 
-// TestManyWaitForOneSync: what is to be settled while a sync is under way waits for the next one, or the one after that, together.
-func TestManyWaitForOneSync(t *testing.T) {
+// Waiters that arrive during an fsync share the next one, or the one after that.
+func TestGroupSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &slow{storetest.NewMem(), make(chan struct{}, 100), make(chan struct{})}
+		s := &blockingStore{storetest.NewMem(), make(chan struct{}, 100), make(chan struct{})}
 		r := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1})
-		var told atomic.Int64
+		var notified atomic.Int64
 		for range 50 {
 			r.SyncStepAsync(func(err error) {
 				require.NoError(t, err)
-				told.Add(1)
+				notified.Add(1)
 			})
 			synctest.Wait()
 		}
-		require.Zero(t, told.Load())
-		require.Len(t, s.entered, settlers)
+		require.Zero(t, notified.Load())
+		require.Len(t, s.entered, maxSyncers)
 		s.leave <- struct{}{}
 		synctest.Wait()
-		require.EqualValues(t, 1, told.Load(), "who came when the first sync had begun is not told of it")
+		require.EqualValues(t, 1, notified.Load(), "an fsync must not complete waiters that arrived after it started")
 		close(s.leave)
 		synctest.Wait()
-		require.EqualValues(t, 50, told.Load())
-		require.Len(t, s.entered, settlers+1)
+		require.EqualValues(t, 50, notified.Load())
+		require.Len(t, s.entered, maxSyncers+1)
 
-		// That one has served many steps, and the next ones as many eventual writes: each waits for others.
+		// The last fsync served many Paxos requests, and the next serves as many eventual writes.
+		// Each delays the fsync that follows it.
 		for i, apart := range []time.Duration{3 * time.Millisecond, time.Millisecond} {
 			for range 50 {
-				r.SyncAsync(func(err error) { told.Add(1) })
+				r.SyncAsync(func(err error) { notified.Add(1) })
 			}
 			time.Sleep(apart - time.Nanosecond)
 			synctest.Wait()
-			require.Len(t, s.entered, settlers+1+i)
+			require.Len(t, s.entered, maxSyncers+1+i)
 			time.Sleep(time.Nanosecond)
 			synctest.Wait()
-			require.EqualValues(t, 100+50*i, told.Load())
-			require.Len(t, s.entered, settlers+2+i)
+			require.EqualValues(t, 100+50*i, notified.Load())
+			require.Len(t, s.entered, maxSyncers+2+i)
 		}
 	})
 }
 
-// TestSettleFails: a device that fails is told of, and nothing counts as durable.
-func TestSettleFails(t *testing.T) {
-	s := &watched{Store: storetest.NewMem()}
+// A failed fsync is reported to the waiters and makes nothing durable.
+func TestSyncFails(t *testing.T) {
+	s := &spyStore{Store: storetest.NewMem()}
 	r := start(t, s, 1)
 	accept := register.Request{Kind: register.Accept, Ballot: ballot(1, 1), Value: register.Promote(ballot(1, 1))}
 	_, _, err := r.Step([]byte("k"), 1, 0, &accept)
 	require.NoError(t, err)
 	s.fails = errors.New("input/output error")
-	told := make(chan error, 1)
-	r.SyncAsync(func(err error) { told <- err })
-	require.ErrorIs(t, <-told, s.fails)
+	notified := make(chan error, 1)
+	r.SyncAsync(func(err error) { notified <- err })
+	require.ErrorIs(t, <-notified, s.fails)
 	_, durable, err := r.Step([]byte("k"), 1, 0, &register.Request{Kind: register.Query, Ballot: ballot(1, 9)})
 	require.NoError(t, err)
 	require.False(t, durable)
 }
 
-// TestMinSyncInterval: who is alone waits for nobody, and nobody waits for long.
+// A single waiter causes no delay, and the delay is bounded.
 func TestMinSyncInterval(t *testing.T) {
 	for served, ms := range map[int]int64{0: 0, 1: 0, 2: 1, 16: 1, 32: 2, 48: 3, 10000: 3} {
 		require.Equal(t, ms, minSyncInterval(served, served, 0).Milliseconds(), "after a sync for %d steps", served)
@@ -109,7 +110,7 @@ func TestSyncIntervalLimit(t *testing.T) {
 		5 * time.Millisecond:   5 * time.Millisecond,
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := &slow{storetest.NewMem(), make(chan struct{}, 100), make(chan struct{})}
+			s := &blockingStore{storetest.NewMem(), make(chan struct{}, 100), make(chan struct{})}
 			r := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1, SyncIntervalLimit: limit})
 			// The first fsyncs block, so the remaining waiters share a single one.
 			for range 100 {

@@ -10,13 +10,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// The bounds of the marks of dead records. A mark has the key of the record's head behind firstDead, and its dots.
+// firstDead and endDead bound the store keys of dead-record markers. A marker's key is the record's
+// head key with the prefix firstDead, and its value is the record's dots.
 var firstDead, endDead = []byte{byte(core.SpaceDead)}, []byte{byte(core.SpaceDead) + 1}
 
-// markParts is in how many scans all is read: each holds what the store overwrites meanwhile.
-const markParts = 64
+// markScans is the number of scans into which MarkDead splits its work. An open scan keeps the
+// store from reclaiming data that is overwritten meanwhile.
+const markScans = 64
 
-// dead reports whether all of a record was deleted or has expired by a time, in milliseconds since 1970.
+// dead reports whether every version of r was deleted or had expired at the given time, in Unix
+// milliseconds.
 func dead(r core.Record, by int64) bool {
 	for i := range r {
 		if v := &r[i].Value; !v.Expired(by) && (!v.Deleted || v.Time.Millis() > by) {
@@ -26,11 +29,12 @@ func dead(r core.Record, by int64) bool {
 	return true
 }
 
-// MarkDead notes the records of which all was deleted or has expired by a time, in milliseconds since 1970, in place of those that were
-// noted before, and returns how many they are. pace hears of the bytes of each record, and may wait; its error ends it.
+// MarkDead marks the records in which every version was deleted or had expired at the given time,
+// in Unix milliseconds. It discards the previous markers and returns the number of new ones. It
+// calls pace with the size of each record scanned. pace may block, and its error stops the scan.
 func (r *Replica) MarkDead(by int64, pace func(bytes int) error) (marked int, err error) {
 	err = r.opts.Store.DeleteRange(firstDead, endDead, core.SyncLater)
-	for _, part := range divide(0, math.MaxUint64, markParts) {
+	for _, part := range splitRange(0, math.MaxUint64, markScans) {
 		if err != nil {
 			break
 		}
@@ -48,9 +52,10 @@ func (r *Replica) MarkDead(by int64, pace func(bytes int) error) (marked int, er
 	return marked, nil
 }
 
-// Reap removes the records that MarkDead has noted and that are as they were then, but for those of keys with a register. The caller
-// must know that nothing which they have overwritten is left anywhere: it would come back. reaped hears of each, without
-// values that stood apart; key is valid until it returns.
+// Reap deletes the records that MarkDead marked, unless they have changed since or have a register.
+// The caller must ensure that no version that they overwrote remains anywhere in the cluster,
+// because it would reappear. Reap calls reaped for each deleted record, without the separately
+// stored values. key is valid only until reaped returns.
 func (r *Replica) Reap(ctx context.Context, reaped func(key []byte, record core.Record)) error {
 	err := r.opts.Store.Scan(firstDead, endDead, func(k, dots []byte) error {
 		_, key, _, err := core.ParseKey(firstDead, k)
@@ -72,12 +77,14 @@ func (r *Replica) Reap(ctx context.Context, reaped func(key []byte, record core.
 	return r.opts.Store.DeleteRange(firstDead, endDead, core.SyncLater)
 }
 
-// reap removes a record that has these dots, and returns it; nil: it stays.
+// reap deletes and returns the record of key if it still has the given dots. It returns nil if it
+// keeps the record.
 func (r *Replica) reap(key, dots []byte) (core.Record, error) {
 	defer r.lock(key).Unlock()
 	head := r.headKey(key)
-	state, h, err := r.knows(key, head, false)
-	// Who got a promise may have been told what the tombstone has overwritten, and may have that decided.
+	state, h, err := r.loadRegister(key, head, false)
+	// A proposer that holds a promise may have been sent the version that the tombstone overwrote,
+	// and may still get it decided.
 	if err != nil || h.Linearizable || state.Promised != (register.Ballot{}) || !bytes.Equal(appendDots(nil, h.Record), dots) {
 		return nil, err
 	}

@@ -12,7 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// TestReap: what goes was all dead at the time, is as it was, and has no register. Nothing of it is left, nor is its dot given again.
+// Reap deletes only records that were entirely dead at the cutoff, are unchanged and have no
+// register. It leaves no store entries behind, and their dots are not reissued.
 func TestReap(t *testing.T) {
 	s := storetest.NewMem()
 	r := start(t, s, 1)
@@ -24,7 +25,7 @@ func TestReap(t *testing.T) {
 	deleted := distrib.Value{Deleted: true, Time: 100 << 16}
 	dot := put("deleted", deleted)
 	put("expired", distrib.Value{Data: make([]byte, 2*core.MaxInlineBytes), Expires: 100})
-	gone := entries(t, s)
+	deadEntries := entries(t, s)
 	put("lives", data("v"))
 	put("expires later", distrib.Value{Data: []byte("v"), Expires: 101})
 	put("deleted later", distrib.Value{Deleted: true, Time: 101 << 16})
@@ -32,7 +33,7 @@ func TestReap(t *testing.T) {
 	for _, key := range []string{"has a sibling", "written again", "promised"} {
 		put(key, deleted)
 	}
-	take(t, r, "promised", register.Request{Kind: register.Prepare, Ballot: ballot(1, 1)})
+	mustStep(t, r, "promised", register.Request{Kind: register.Prepare, Ballot: ballot(1, 1)})
 	all := entries(t, s)
 
 	marked, err := r.MarkDead(100, func(int) error { return nil })
@@ -42,6 +43,6 @@ func TestReap(t *testing.T) {
 	var reaped []string
 	require.NoError(t, r.Reap(t.Context(), func(key []byte, _ core.Record) { reaped = append(reaped, string(key)) }))
 	require.ElementsMatch(t, []string{"deleted", "expired"}, reaped)
-	require.Equal(t, all-gone, entries(t, s))
+	require.Equal(t, all-deadEntries, entries(t, s))
 	require.NotEqual(t, dot.Actor, put("deleted", data("v")).Actor)
 }

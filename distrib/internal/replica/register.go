@@ -11,28 +11,33 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// ErrRegisterRebuilding is a core.ErrRefused: the node may lack what it had promised or accepted of a register, since it has lost its
-// store, and does not answer for it yet.
-var ErrRegisterRebuilding = fmt.Errorf("what this node held of the register is being restored from the others: %w", core.ErrRefused)
+// ErrRegisterRebuilding means that the node lost its store, may have forgotten promises and
+// accepted values, and cannot answer for the register yet. It wraps core.ErrRefused.
+var ErrRegisterRebuilding = fmt.Errorf("this node is still rebuilding the key's Paxos state from other replicas: %w", core.ErrRefused)
 
-// Step takes a request of a proposer to the register of key. fence is the oldest epoch whose requests the node takes. since is
-// 0, or the epoch since which a node that has lost its store takes part again, and has not copied all registers yet: what it
-// held before is refused to be told, with ErrRegister. Unless durable is true, a crash may take back what the reply tells: the
-// proposer may have it when a Settle that began after it has ended. A register.Vouch has no key.
+// Step handles a proposer's request for the register of key. A register.ConfirmRead request has no
+// key. fence is the oldest epoch from which the node handles requests.
+//
+// since is 0 unless the node has lost its store and has not yet copied all registers. Then it is
+// the epoch in which the node rejoined, and Step returns ErrRegisterRebuilding for requests that
+// depend on earlier state.
+//
+// If durable is false, a crash could undo the state in the reply. The caller must then hold the
+// reply until a Sync that started after Step has completed.
 func (r *Replica) Step(key []byte, fence, since uint64, q *register.Request) (reply register.Reply, durable bool, err error) {
 	if q.Kind == register.ConfirmRead {
-		return r.vouch(max(fence, since), q), true, nil
+		return r.confirmRead(max(fence, since), q), true, nil
 	}
 	defer r.lock(key).Unlock()
 	if reply, err = r.step(key, fence, since, q); err != nil {
-		return register.Reply{}, false, fmt.Errorf("%s of the register of %q: %w", q.Kind, key, err)
+		return register.Reply{}, false, fmt.Errorf("%s request for register %q: %w", q.Kind, key, err)
 	}
-	return reply, r.stripeOf(key).needs <= r.settled.Load(), nil
+	return reply, r.stripeOf(key).needsSync <= r.syncsDone.Load(), nil
 }
 
 func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (register.Reply, error) {
 	head := r.headKey(key)
-	state, h, err := r.knows(key, head, q.Kind == register.Accept)
+	state, h, err := r.loadRegister(key, head, q.Kind == register.Accept)
 	if err != nil {
 		return register.Reply{}, err
 	}
@@ -40,13 +45,13 @@ func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (re
 		return register.Reply{}, ErrRegisterRebuilding
 	}
 	s := state.Step(max(fence, since), q, h.Record)
-	if drawn(h.Record) && (s.Learned != nil || len(s.Reply.Data) > 0) { // the outline is not enough
-		if state, h, err = r.knows(key, head, false); err != nil {
+	if hasPlaceholder(h.Record) && (s.Learned != nil || len(s.Reply.Data) > 0) { // the cached metadata is not enough
+		if state, h, err = r.loadRegister(key, head, false); err != nil {
 			return register.Reply{}, err
 		}
 		s = state.Step(max(fence, since), q, h.Record)
 	}
-	if err := r.fill(head, &h, s.Reply.Data); err != nil { // before what was learned replaces it
+	if err := r.loadValues(head, &h, s.Reply.Data); err != nil { // before the learned record replaces the values
 		return register.Reply{}, err
 	}
 	next := core.Head{LastDot: h.LastDot, Linearizable: h.Linearizable, Record: h.Record}
@@ -60,73 +65,75 @@ func (r *Replica) step(key []byte, fence, since uint64, q *register.Request) (re
 	if s.Save {
 		save = &s.State
 	}
-	r.marks.promise(state.Promised, s.State.Promised)
-	changed, err := r.keep(key, head, h, next, save)
+	r.preempts.recordPromise(state.Promised, s.State.Promised)
+	changed, err := r.storeRegister(key, head, h, next, save)
 	if err != nil {
 		return register.Reply{}, err
 	}
 	if changed && len(h.External) == 0 {
 		if s.Save && q.Kind == register.Accept {
-			s.State.Value.Record = owned(s.State.Value.Record)
+			s.State.Value.Record = cloneRecord(s.State.Value.Record)
 		}
-		r.knownOf(key).put(key, s.State, next)
+		r.cacheOf(key).put(key, s.State, next)
 	}
-	return r.marked(q, s.Reply, next.Linearizable), nil
+	return r.withPreemptCount(q, s.Reply, next.Linearizable), nil
 }
 
-// knows returns the register of a key and the head of its record. Where an outline will do, the head's value may be blank, and what it has replaced in the
-// register too.
-func (r *Replica) knows(key, head []byte, outline bool) (state register.State, h core.Head, err error) {
-	known := r.knownOf(key)
-	if n := known.get(key); n != nil {
-		if h = n.head; !outline && drawn(h.Record) {
+// loadRegister returns the register state of key and the head of its record. If allowMeta is true,
+// both may be rebuilt from a recordMeta, with placeholder values and without a causal context.
+func (r *Replica) loadRegister(key, head []byte, allowMeta bool) (state register.State, h core.Head, err error) {
+	cache := r.cacheOf(key)
+	if n := cache.get(key); n != nil {
+		if h = n.head; !allowMeta && hasPlaceholder(h.Record) {
 			h, err = r.readHead(head)
 		}
 		return n.state, h, err
 	}
-	if outline {
-		if o, ok := known.outline(key); ok && o.accepted != (register.Ballot{}) {
-			state, h = o.draw()
+	if allowMeta {
+		if o, ok := cache.getMeta(key); ok && o.accepted != (register.Ballot{}) {
+			state, h = o.expand()
 			return state, h, nil
 		}
 	}
-	if state, err = r.state(registerKey(key)); err != nil {
+	if state, err = r.readState(registerKey(key)); err != nil {
 		return state, h, err
 	}
 	if h, err = r.readHead(head); err != nil {
 		return state, h, err
 	}
 	if state.Linearizable() {
-		known.put(key, state, h)
+		cache.put(key, state, h)
 	}
 	return state, h, nil
 }
 
-// keep makes next of the record h, and stores the register's state unless that is nil, as one change, and reports whether there was
-// any. It is durable with the next Settle.
-func (r *Replica) keep(key, head []byte, h, next core.Head, state *register.State) (changed bool, err error) {
-	c := newChanges()
+// storeRegister atomically replaces the head h with next and stores state, unless state is nil. It
+// reports whether it wrote anything. The write becomes durable with the next Sync.
+func (r *Replica) storeRegister(key, head []byte, h, next core.Head, state *register.State) (changed bool, err error) {
+	c := newBatch()
 	if state != nil {
-		b := encodings.Get().(*[]byte)
+		b := bufPool.Get().(*[]byte)
 		*b = register.AppendState((*b)[:0], state)
 		c.put(registerKey(key), b)
-		// What is only learned need not be durable before it is told: the register has it.
-		defer func() { r.stripeOf(key).needs = r.begun.Load() + 1 }()
+		// Only a change of the register state delays replies until the next sync. A learned record
+		// can be recovered from the registers.
+		defer func() { r.stripeOf(key).needsSync = r.syncsStarted.Load() + 1 }()
 	}
 	switch {
 	case next.Linearizable != h.Linearizable || !vclock.SameVersions(next.Record, h.Record):
 		r.replace(c, key, head, h, next)
 	case state != nil:
-		r.knownOf(key).forget(key)
+		r.cacheOf(key).invalidate(key)
 	default:
 		return false, nil
 	}
 	return true, r.apply(c, core.SyncLater)
 }
 
-// Learn takes that values of registers are decided, which need not be durable: the registers have them. behind are the places in
-// the list of those that this node has not accepted.
-func (r *Replica) Learn(list []register.Decision) (behind []int, err error) {
+// Learn merges decided values into the records that serve eventual reads. It does not sync, because
+// the registers hold the values durably. It returns the indexes in list of the values that this
+// node does not have.
+func (r *Replica) Learn(list []register.Decision) (lagging []int, err error) {
 	rest := make([]int, len(list))
 	for i := range list {
 		rest[i] = i
@@ -136,54 +143,55 @@ func (r *Replica) Learn(list []register.Decision) (behind []int, err error) {
 		if late, rest, err = r.learnSome(list, rest); err != nil {
 			return nil, err
 		}
-		behind = append(behind, late...)
+		lagging = append(lagging, late...)
 	}
-	slices.Sort(behind)
-	return behind, nil
+	slices.Sort(lagging)
+	return lagging, nil
 }
 
-// learnSome learns what is at places of a list, but for rest, whose keys others change.
-func (r *Replica) learnSome(list []register.Decision, places []int) (behind, rest []int, err error) {
-	got, rest, locked := r.lockSome(list, places)
+// learnSome handles the decisions at the given indexes whose keys it can lock, and returns the
+// other indexes in rest.
+func (r *Replica) learnSome(list []register.Decision, indexes []int) (lagging, rest []int, err error) {
+	got, rest, locked := r.lockSome(list, indexes)
 	defer locked.unlock()
-	c := newChanges()
+	c := newBatch()
 	for _, at := range got {
 		d := &list[at]
 		head := r.headKey(d.Key)
-		state, h, err := r.knows(d.Key, head, true)
+		state, h, err := r.loadRegister(d.Key, head, true)
 		if err != nil {
-			return nil, nil, fmt.Errorf("learn of the register of %q: %w", d.Key, err)
+			return nil, nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
 		}
-		record, late := d.Learn(&state, h.Record)
-		if late {
-			behind = append(behind, at)
+		record, isLagging := d.Learn(&state, h.Record)
+		if isLagging {
+			lagging = append(lagging, at)
 		}
 		if record == nil {
 			continue
 		}
 		next := core.Head{LastDot: h.LastDot, Linearizable: true, Record: vclock.Merge(h.Record, record)}
-		if drawn(next.Record) { // not all of it is replaced
+		if hasPlaceholder(next.Record) { // the cached version survives, so its real value is needed
 			if h, err = r.readHead(head); err != nil {
-				return nil, nil, fmt.Errorf("learn of the register of %q: %w", d.Key, err)
+				return nil, nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
 			}
 			next.Record = vclock.Merge(h.Record, record)
 		}
 		r.replace(c, d.Key, head, h, next)
-		if o, ok := outlineOf(&state, &next, record); ok {
-			c.sketches = append(c.sketches, sketch{d.Key, o})
+		if o, ok := metaOfRegister(&state, &next, record); ok {
+			c.metas = append(c.metas, metaUpdate{d.Key, o})
 		}
 	}
 	if len(c.ops) == 0 {
-		return behind, rest, nil
+		return lagging, rest, nil
 	}
 	if err := r.apply(c, core.SyncLater); err != nil {
-		return nil, nil, fmt.Errorf("learn of %d registers: %w", len(got), err)
+		return nil, nil, fmt.Errorf("store %d decided values: %w", len(got), err)
 	}
-	return behind, rest, nil
+	return lagging, rest, nil
 }
 
-// Adopt takes over what another node had accepted in the register of key, where that is later, and reports whether it was. It
-// is durable with the next Settle.
+// Adopt copies another node's encoded register state for key if that state has a higher accepted
+// ballot, and reports whether it did. The copy becomes durable with the next Sync.
 func (r *Replica) Adopt(key, state []byte) (changed bool, err error) {
 	other, err := register.DecodeState(state)
 	if err == nil {
@@ -191,13 +199,13 @@ func (r *Replica) Adopt(key, state []byte) (changed bool, err error) {
 		changed, err = r.adopt(key, &other)
 	}
 	if err != nil {
-		return false, fmt.Errorf("take over the register of %q: %w", key, err)
+		return false, fmt.Errorf("copy register state of %q: %w", key, err)
 	}
 	return changed, nil
 }
 
 func (r *Replica) adopt(key []byte, other *register.State) (changed bool, err error) {
-	own, err := r.state(registerKey(key))
+	own, err := r.readState(registerKey(key))
 	if err != nil {
 		return false, err
 	}
@@ -205,14 +213,14 @@ func (r *Replica) adopt(key []byte, other *register.State) (changed bool, err er
 	if !changed {
 		return false, nil
 	}
-	r.marks.change()
+	r.preempts.invalidateAll()
 	head := r.headKey(key)
 	h, err := r.readHead(head)
 	if err != nil {
 		return false, err
 	}
 	marked := core.Head{LastDot: h.LastDot, Linearizable: len(h.Record) > 0, Record: h.Record}
-	_, err = r.keep(key, head, h, marked, &next)
+	_, err = r.storeRegister(key, head, h, marked, &next)
 	return true, err
 }
 
@@ -220,8 +228,8 @@ func registerKey(key []byte) []byte {
 	return core.HeadKey(core.RegisterPrefix(), ring.TokenOf(key).Hi, key)
 }
 
-// state is that of the register behind a key of the store.
-func (r *Replica) state(at []byte) (s register.State, err error) {
+// readState reads the register state at a store key. A missing entry is the zero state.
+func (r *Replica) readState(at []byte) (s register.State, err error) {
 	b, err := r.opts.Store.Get(at)
 	if errors.Is(err, core.ErrNotFound) {
 		return s, nil
@@ -232,7 +240,7 @@ func (r *Replica) state(at []byte) (s register.State, err error) {
 	return register.DecodeState(b)
 }
 
-// scanRegisters calls visit for every register of a range of tokens in which a value was accepted, as Scan does.
+// scanRegisters is like Scan, but visits the registers that have an accepted value.
 func (r *Replica) scanRegisters(first, last uint64, visit func(token uint64, key, state []byte) error) error {
 	prefix := core.RegisterPrefix()
 	lower, upper := core.TokenBounds(prefix, first, last)
@@ -244,7 +252,7 @@ func (r *Replica) scanRegisters(first, last uint64, visit func(token uint64, key
 		s, err := register.DecodeState(v)
 		switch {
 		case err != nil:
-			return fmt.Errorf("register of %q: %w", key, err)
+			return fmt.Errorf("decode register state of %q: %w", key, err)
 		case !s.Linearizable():
 			return nil
 		}

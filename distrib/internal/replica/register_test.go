@@ -24,8 +24,8 @@ func ballot(epoch, time uint64) register.Ballot {
 	return register.Ballot{Epoch: epoch, Time: distrib.Timestamp(time), Node: 9, Incarnation: 1}
 }
 
-// take is a step that must be carried out.
-func take(t *testing.T, r *Replica, key string, q register.Request) *register.Reply {
+// mustStep runs a request and requires it to succeed.
+func mustStep(t *testing.T, r *Replica, key string, q register.Request) *register.Reply {
 	t.Helper()
 	reply, err := step(r, key, 1, 0, q)
 	require.NoError(t, err)
@@ -33,7 +33,7 @@ func take(t *testing.T, r *Replica, key string, q register.Request) *register.Re
 	return reply
 }
 
-// step is a step whose proposer is told.
+// step runs a request and syncs if the reply requires it.
 func step(r *Replica, key string, fence, since uint64, q register.Request) (*register.Reply, error) {
 	reply, durable, err := r.Step([]byte(key), fence, since, &q)
 	if err == nil && !durable {
@@ -42,25 +42,25 @@ func step(r *Replica, key string, fence, since uint64, q register.Request) (*reg
 	return &reply, err
 }
 
-// learn has a register learn that the value of a ballot is decided.
+// learn tells the replica that the value of a ballot is decided.
 func learn(t *testing.T, r *Replica, key string, at register.Ballot) {
 	t.Helper()
-	behind, err := r.Learn([]register.Decision{{Key: []byte(key), Ballot: at}})
+	lagging, err := r.Learn([]register.Decision{{Key: []byte(key), Ballot: at}})
 	require.NoError(t, err)
-	require.Empty(t, behind)
+	require.Empty(t, lagging)
 }
 
-// decide has a register take a value of some bytes at a ballot, and learn that it is decided.
+// decide runs prepare, accept and learn for a value at the given ballot.
 func decide(t *testing.T, r *Replica, key string, at register.Ballot, value []byte) {
 	t.Helper()
-	v, _, _ := register.Apply(register.Promote(at, take(t, r, key, register.Request{Kind: register.Prepare, Ballot: at}).Data), at.Time, []register.Operation{
+	v, _, _ := register.Apply(register.Promote(at, mustStep(t, r, key, register.Request{Kind: register.Prepare, Ballot: at}).Data), at.Time, []register.Operation{
 		{ID: distrib.OpID{7}, Kind: register.Put, Value: distrib.Value{Data: value}},
 	})
-	take(t, r, key, register.Request{Kind: register.Accept, Ballot: at, Next: at.Next(), Value: v})
+	mustStep(t, r, key, register.Request{Kind: register.Accept, Ballot: at, Next: at.Next(), Value: v})
 	learn(t, r, key, at)
 }
 
-// TestStepIsDurable: what a step tells is there behind a crash, and refuses what is older.
+// The state in a reply survives a crash, and the acceptor still rejects lower ballots afterwards.
 func TestStepIsDurable(t *testing.T) {
 	s := storetest.NewMem()
 	r := start(t, s, 1)
@@ -68,7 +68,7 @@ func TestStepIsDurable(t *testing.T) {
 		s = s.Crash(0)
 		r = start(t, s, 1)
 	}
-	take(t, r, "k", register.Request{Kind: register.Prepare, Ballot: ballot(1, 5)})
+	mustStep(t, r, "k", register.Request{Kind: register.Prepare, Ballot: ballot(1, 5)})
 	crash()
 	reply, err := step(r, "k", 1, 0, register.Request{Kind: register.Prepare, Ballot: ballot(1, 4)})
 	require.NoError(t, err)
@@ -78,24 +78,24 @@ func TestStepIsDurable(t *testing.T) {
 	decide(t, r, "k", ballot(1, 6), []byte("v"))
 	require.Equal(t, []string{"v"}, texts(t, r, "k"))
 	crash()
-	require.Empty(t, texts(t, r, "k"), "what is learned need not be durable, since the register is")
-	reply = take(t, r, "k", register.Request{Kind: register.Query, Ballot: ballot(1, 7), Decided: ballot(1, 6)})
+	require.Empty(t, texts(t, r, "k"), "a learned record need not be durable, because the register is")
+	reply = mustStep(t, r, "k", register.Request{Kind: register.Query, Ballot: ballot(1, 7), Decided: ballot(1, 6)})
 	require.Equal(t, ballot(1, 6), reply.Accepted)
 	require.Equal(t, "v", string(reply.Value.Record[0].Value.Data))
-	require.Equal(t, []string{"v"}, texts(t, r, "k"), "learned with the question")
+	require.Equal(t, []string{"v"}, texts(t, r, "k"), "learned from the Query")
 	crash()
-	take(t, r, "k", register.Request{Kind: register.Prepare, Ballot: ballot(1, 8), Decided: ballot(1, 6)})
+	mustStep(t, r, "k", register.Request{Kind: register.Prepare, Ballot: ballot(1, 8), Decided: ballot(1, 6)})
 	crash()
 	require.Equal(t, []string{"v"}, texts(t, r, "k"), "learned together with a promise, which is durable")
 
 	reply, err = step(r, "k", 2, 0, register.Request{Kind: register.Prepare, Ballot: ballot(1, 9)})
 	require.NoError(t, err)
-	require.False(t, reply.OK, "of an epoch behind the fence")
+	require.False(t, reply.OK, "the request's epoch is below the fence")
 	require.EqualValues(t, 2, reply.Fence)
 }
 
-// TestEventualWritesOfALinearizableKey are refused by who knows that it is, unless they were stored before; those of
-// others come as strays.
+// A replica that knows a key is linearizable rejects eventual puts, except duplicates of stored
+// ones. It merges eventual writes from other replicas and reports them as unmerged.
 func TestEventualWritesOfALinearizableKey(t *testing.T) {
 	r, other := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 	key, large := []byte("k"), bytes.Repeat([]byte("x"), core.MaxInlineBytes+1)
@@ -106,13 +106,13 @@ func TestEventualWritesOfALinearizableKey(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, held.Linearizable)
 
-	reply := take(t, r, "k", register.Request{Kind: register.Prepare, Ballot: ballot(1, 1)})
-	require.Equal(t, large, reply.Data[0].Value.Data, "it is sent with its bytes")
+	reply := mustStep(t, r, "k", register.Request{Kind: register.Prepare, Ballot: ballot(1, 1)})
+	require.Equal(t, large, reply.Data[0].Value.Data, "the reply must include the value bytes")
 	decide(t, r, "k", ballot(1, 2), []byte("v"))
 	held, err = r.Get(key)
 	require.NoError(t, err)
 	require.True(t, held.Linearizable)
-	require.Equal(t, []string{"v"}, texts(t, r, "k"), "without context a put of a register replaces all")
+	require.Equal(t, []string{"v"}, texts(t, r, "k"), "an unconditional register put replaces all versions")
 	_, linearizable, err := r.Digest(key)
 	require.NoError(t, err)
 	require.True(t, linearizable)
@@ -126,20 +126,21 @@ func TestEventualWritesOfALinearizableKey(t *testing.T) {
 	w, err := other.Put(key, Write{Op: distrib.OpID{3}, Value: distrib.Value{Data: large}})
 	require.NoError(t, err)
 	_, err = r.Merge(key, core.Record{w.Sibling}, core.SyncNow)
-	require.NoError(t, err, "what another replica took is not refused")
-	reply = take(t, r, "k", register.Request{Kind: register.Query, Ballot: ballot(1, 4), Digest: true})
+	require.NoError(t, err, "a merge from another replica must not be rejected")
+	reply = mustStep(t, r, "k", register.Request{Kind: register.Query, Ballot: ballot(1, 4), Digest: true})
 	require.Len(t, reply.Data, 1)
 	require.Equal(t, w.Sibling.Dot, reply.Data[0].Dot)
 	require.Equal(t, large, reply.Data[0].Value.Data)
 	held, err = r.Get(key)
 	require.NoError(t, err)
-	require.True(t, held.Linearizable, "a merge does not forget it")
+	require.True(t, held.Linearizable, "a merge must keep the linearizable flag")
 }
 
-// TestLearn: what is decided of many keys is stored at once, and it is said which of them were not accepted here.
+// Learn stores the decisions of many keys in one batch, and reports those that this replica has not
+// accepted.
 func TestLearn(t *testing.T) {
 	mem := storetest.NewMem()
-	s := &watched{Store: mem}
+	s := &spyStore{Store: mem}
 	r := start(t, mem, 1)
 	r.opts.Store = s
 	var list []register.Decision
@@ -148,41 +149,41 @@ func TestLearn(t *testing.T) {
 		key, at := fmt.Appendf(nil, "k%d", i), ballot(1, uint64(i+1))
 		v, _, _ := register.Apply(register.Promote(at), at.Time, []register.Operation{{ID: distrib.OpID{7}, Kind: register.Put, Value: data("v")}})
 		if i == 5 {
-			at = ballot(1, 1000) // of another value
+			at = ballot(1, 1000) // a ballot that this replica has not accepted
 		}
 		if i == 7 {
 			k7, _, _ = register.Apply(v, at.Time, []register.Operation{{ID: distrib.OpID{8}, Kind: register.Put, Value: data("w")}})
 		}
-		take(t, r, string(key), register.Request{Kind: register.Accept, Ballot: ballot(1, uint64(i+1)), Value: v})
+		mustStep(t, r, string(key), register.Request{Kind: register.Accept, Ballot: ballot(1, uint64(i+1)), Value: v})
 		list = append(list, register.Decision{Key: key, Ballot: at})
 	}
 	list = append(list, register.Decision{Key: []byte("unheard"), Ballot: ballot(1, 1)})
 	for again := range 2 { // the second time there is nothing to do
 		s.applies = 0
-		behind, err := r.Learn(list)
+		lagging, err := r.Learn(list)
 		require.NoError(t, err)
-		require.Equal(t, []int{5, 600}, behind)
+		require.Equal(t, []int{5, 600}, lagging)
 		require.Equal(t, 1-again, s.applies)
 		for i, d := range list {
 			want := []string{"v"}
-			if slices.Contains(behind, i) {
+			if slices.Contains(lagging, i) {
 				want = nil
 			}
 			require.Equal(t, want, texts(t, r, string(d.Key)))
 		}
 	}
 	s.gets = 0
-	take(t, r, "k7", register.Request{Kind: register.Accept, Ballot: ballot(1, 2000), Value: k7})
-	require.Zero(t, s.gets, "enough is known still")
+	mustStep(t, r, "k7", register.Request{Kind: register.Accept, Ballot: ballot(1, 2000), Value: k7})
+	require.Zero(t, s.gets, "the cached metadata must be enough for the next Accept")
 }
 
-// slow is a store whose synced changes wait.
-type slow struct {
+// blockingStore is a store whose synced writes block until they are released.
+type blockingStore struct {
 	core.Store
 	entered, leave chan struct{}
 }
 
-func (s *slow) Apply(ops []core.Op, sync core.Sync) error {
+func (s *blockingStore) Apply(ops []core.Op, sync core.Sync) error {
 	if sync == core.SyncNow {
 		s.entered <- struct{}{}
 		<-s.leave
@@ -190,24 +191,24 @@ func (s *slow) Apply(ops []core.Op, sync core.Sync) error {
 	return s.Store.Apply(ops, sync)
 }
 
-// TestLearnWaitsWithNothingInHand: a key whose change takes long holds up no other of those that are decided with it, nor who
-// changes them.
-func TestLearnWaitsWithNothingInHand(t *testing.T) {
+// A slow write to one key blocks neither the other keys in the same Learn call nor writes to those
+// keys.
+func TestLearnHoldsNoLockWhileWaiting(t *testing.T) {
 	mem := storetest.NewMem()
 	r := start(t, mem, 1)
 	var list []register.Decision
 	has := map[uint64]bool{}
-	for i := 0; len(list) < 3; i++ { // of three locks
+	for i := 0; len(list) < 3; i++ { // three keys in different stripes
 		key := fmt.Sprint("k", i)
 		if stripe := r.hash([]byte(key)) % stripes; !has[stripe] {
 			has[stripe] = true
 			at := ballot(1, 1)
 			v, _, _ := register.Apply(register.Promote(at), at.Time, []register.Operation{{ID: distrib.OpID{7}, Kind: register.Put, Value: data("v")}})
-			take(t, r, key, register.Request{Kind: register.Accept, Ballot: at, Value: v})
+			mustStep(t, r, key, register.Request{Kind: register.Accept, Ballot: at, Value: v})
 			list = append(list, register.Decision{Key: []byte(key), Ballot: at})
 		}
 	}
-	s := &slow{mem, make(chan struct{}, 2), make(chan struct{})}
+	s := &blockingStore{mem, make(chan struct{}, 2), make(chan struct{})}
 	r.opts.Store = s
 	var all errgroup.Group
 	all.Go(func() error {
@@ -219,7 +220,7 @@ func TestLearnWaitsWithNothingInHand(t *testing.T) {
 	for _, d := range []register.Decision{list[0], list[2]} {
 		require.Eventually(t, func() bool { return slices.Equal([]string{"v"}, texts(t, r, string(d.Key))) }, 10*time.Second, time.Millisecond)
 		_, err := r.Merge(d.Key, core.Record{}, core.SyncLater)
-		require.NoError(t, err, "its lock is free")
+		require.NoError(t, err, "the key's lock must be free")
 	}
 	require.Empty(t, texts(t, r, string(list[1].Key)))
 	close(s.leave)
@@ -227,8 +228,8 @@ func TestLearnWaitsWithNothingInHand(t *testing.T) {
 	require.Equal(t, []string{"v"}, texts(t, r, string(list[1].Key)))
 }
 
-// TestLearnBeside: decisions of many keys, steps of these keys and a range that is forgotten do not wait for each other for ever.
-func TestLearnBeside(t *testing.T) {
+// Concurrent calls of Learn, Step and DeleteRange do not deadlock.
+func TestLearnDoesNotDeadlock(t *testing.T) {
 	r := start(t, storetest.NewMem(), 1)
 	var list []register.Decision
 	for i := range 300 {
@@ -258,7 +259,8 @@ func TestLearnBeside(t *testing.T) {
 	require.NoError(t, all.Wait())
 }
 
-// TestAdopt: a node that has lost its store tells nothing of a register before it has copied it, and holds it then as the other does.
+// A node that has lost its store does not answer for a register until it has copied it. Afterwards
+// it has the same state as the source.
 func TestAdopt(t *testing.T) {
 	a, b := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 	want := map[string]bool{}
@@ -267,7 +269,7 @@ func TestAdopt(t *testing.T) {
 		decide(t, a, key, ballot(1, 5), []byte(key))
 		want[key] = true
 	}
-	take(t, a, "promised", register.Request{Kind: register.Prepare, Ballot: ballot(1, 5)})
+	mustStep(t, a, "promised", register.Request{Kind: register.Prepare, Ballot: ballot(1, 5)})
 	const since = 3
 	stepped := func(key string, q register.Request) error {
 		_, err := step(b, key, 1, since, q)
@@ -278,11 +280,11 @@ func TestAdopt(t *testing.T) {
 	require.ErrorIs(t, ErrRegisterRebuilding, core.ErrRefused)
 	reply, err := step(b, "k0", 1, since, register.Request{Kind: register.Accept, Ballot: ballot(1, 9)})
 	require.NoError(t, err)
-	require.False(t, reply.OK, "a ballot of before the loss")
+	require.False(t, reply.OK, "the ballot predates the loss")
 	require.NoError(t, stepped("k1", register.Request{Kind: register.Accept, Ballot: ballot(since, 9), Value: register.Promote(ballot(since, 9), core.Record{{
 		Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Value: data("newer"),
 	}})}))
-	require.NoError(t, stepped("k1", register.Request{Kind: register.Query, Ballot: ballot(since, 10)}), "it tells what it has taken since")
+	require.NoError(t, stepped("k1", register.Request{Kind: register.Query, Ballot: ballot(since, 10)}), "the node may report a value that it accepted after the loss")
 
 	q, pages := &core.KeysRequest{Last: 1<<64 - 1, Limit: 7, Bytes: 1 << 30, Registers: true}, 0
 	got := map[string]bool{}
@@ -307,7 +309,7 @@ func TestAdopt(t *testing.T) {
 	require.Equal(t, want, got)
 	require.Greater(t, pages, 5)
 	for key := range want {
-		reply := take(t, b, key, register.Request{Kind: register.Query, Ballot: ballot(since, 11)})
+		reply := mustStep(t, b, key, register.Request{Kind: register.Query, Ballot: ballot(since, 11)})
 		if key == "k1" {
 			require.Equal(t, ballot(since, 9), reply.Accepted)
 			continue
@@ -316,11 +318,11 @@ func TestAdopt(t *testing.T) {
 		require.Equal(t, key, string(reply.Value.Record[0].Value.Data))
 	}
 	_, err = b.Adopt([]byte("k"), []byte{9})
-	require.ErrorContains(t, err, `take over the register of "k"`)
+	require.ErrorContains(t, err, `copy register state of "k"`)
 }
 
-// TestForgetRegisters: they go with the records of their range.
-func TestForgetRegisters(t *testing.T) {
+// DeleteRange deletes the registers in the range together with the records.
+func TestDeleteRangeDeletesRegisters(t *testing.T) {
 	s := storetest.NewMem()
 	r := start(t, s, 1)
 	decide(t, r, "k", ballot(1, 5), []byte("v"))
@@ -332,39 +334,40 @@ func TestForgetRegisters(t *testing.T) {
 	require.Zero(t, entries(t, s))
 }
 
-// TestMarks: a node vouches for a register as long as nobody else has the promise for it, and it holds nothing that the register lacks.
-func TestMarks(t *testing.T) {
+// A proposer's count stays the same until another proposer gets the promise or the replica gets
+// data that the register lacks.
+func TestPreemptCounts(t *testing.T) {
 	r := start(t, storetest.NewMem(), 1)
-	vouch := func(node uint64) register.PreemptCount {
-		return take(t, r, "", register.Request{Kind: register.ConfirmRead, Ballot: register.Ballot{Node: node, Incarnation: 1}}).PreemptCount
+	confirm := func(node uint64) register.PreemptCount {
+		return mustStep(t, r, "", register.Request{Kind: register.ConfirmRead, Ballot: register.Ballot{Node: node, Incarnation: 1}}).PreemptCount
 	}
-	ask := func(at register.Ballot) register.PreemptCount {
-		return take(t, r, "k", register.Request{Kind: register.Query, Ballot: at, Digest: true}).PreemptCount
+	query := func(at register.Ballot) register.PreemptCount {
+		return mustStep(t, r, "k", register.Request{Kind: register.Query, Ballot: at, Digest: true}).PreemptCount
 	}
 	decide(t, r, "k", ballot(1, 5), []byte("v"))
-	mark := vouch(9)
-	require.NotZero(t, mark)
-	require.Equal(t, mark, ask(ballot(1, 6)))
+	count := confirm(9)
+	require.NotZero(t, count)
+	require.Equal(t, count, query(ballot(1, 6)))
 	decide(t, r, "k", ballot(1, 8), []byte("w"))
-	require.Equal(t, mark, vouch(9), "its own changes do not count")
+	require.Equal(t, count, confirm(9), "the proposer's own writes must not change its count")
 
 	other := ballot(1, 20)
 	other.Node = 8
-	require.Zero(t, ask(other), "who has no promise gets no mark")
-	take(t, r, "k", register.Request{Kind: register.Prepare, Ballot: other})
-	require.Zero(t, ask(ballot(1, 21)))
-	taken := vouch(9)
-	require.NotEqual(t, mark, taken)
+	require.Zero(t, query(other), "a proposer without the promise must not get a count")
+	mustStep(t, r, "k", register.Request{Kind: register.Prepare, Ballot: other})
+	require.Zero(t, query(ballot(1, 21)))
+	taken := confirm(9)
+	require.NotEqual(t, count, taken)
 
-	stray := start(t, storetest.NewMem(), 2)
-	w, err := stray.Put([]byte("k"), Write{Op: distrib.OpID{3}, Value: data("stray")})
+	peer := start(t, storetest.NewMem(), 2)
+	w, err := peer.Put([]byte("k"), Write{Op: distrib.OpID{3}, Value: data("unmerged")})
 	require.NoError(t, err)
-	mark = vouch(8)
+	count = confirm(8)
 	_, err = r.Merge([]byte("k"), core.Record{w.Sibling}, core.SyncNow)
 	require.NoError(t, err)
-	require.NotEqual(t, mark, vouch(8), "an eventual write that the register does not know")
-	require.Zero(t, ask(other))
-	mark = vouch(8)
+	require.NotEqual(t, count, confirm(8), "an unmerged write must change the count")
+	require.Zero(t, query(other))
+	count = confirm(8)
 	require.NoError(t, r.DeleteRange(0, math.MaxUint64))
-	require.NotEqual(t, mark, vouch(8))
+	require.NotEqual(t, count, confirm(8))
 }

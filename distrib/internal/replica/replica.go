@@ -1,24 +1,28 @@
-// Package replica keeps the records of one node in its Store: it stores writes, merges what other nodes have,
-// and answers what it holds.
+// Package replica stores one node's records and Paxos acceptor state in a core.Store. It applies
+// writes, merges versions from other nodes and serves reads.
 //
-//	run, err := replica.NextRun(store, known)   // once, when the node starts
-//	r := replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: 1, Run: run, ...})
-//	w, err := r.Put(key, replica.Put{Op: op, Past: context, Value: value}) // this node stores the write first
-//	_, err = other.Merge(key, core.Record{w.Sibling}, sync)        // the others get it from there
+//	epochs, err := replica.NextIncarnation(store, known) // once, at node start
+//	r := replica.New(replica.Options{
+//		Store: store, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs,
+//	})
+//	w, err := r.Put(key, replica.Write{Op: op, Past: context, Value: value}) // first replica
+//	_, err = other.Merge(key, core.Record{w.Sibling}, sync)                  // the others
 //	record, err := r.Read(key)
 //
-// All methods may be called by many goroutines at once. Changes of one key take their turn.
+// All methods are safe for concurrent use. Writes to the same key are serialized.
 //
-// # Who counts
+// # Dots and actor epochs
 //
-// The node that stores a write first gives it its dot. It counts on from the last dot that it gave the key, if
-// that was in this run of the node, and begins a new birth else: the copy may have been gone, or, after a
-// crash, be older than what others got from it. A birth is the run's number and a counter, so none comes twice as
-// long as run numbers are never used again.
+// The first node to store a write assigns its dot. If the node issued the key's previous dot in its
+// current incarnation, it increments that dot's counter. Otherwise it starts a new actor epoch,
+// because its copy of the key may have been deleted, or after a crash may be older than versions
+// that it has already sent to other nodes. An actor epoch consists of the incarnation and a
+// counter, so it is unique as long as incarnations are never reused.
 //
-// So a dot may leave the node before its write is durable there, and others may merge it: a node that crashes then
-// has forgotten the dot, and never gives it to another write, since it never counts on from an older run. What of the
-// write is durable elsewhere comes back by repair.
+// A node may therefore send a version to other nodes before the write is durable locally. If the
+// node then crashes, it forgets the dot but never issues it again, because it never continues a
+// counter from an earlier incarnation. If the write is durable on another node, repair brings it
+// back.
 package replica
 
 import (
@@ -39,12 +43,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Options of a Replica. All are required.
+// Options configures a Replica. All fields except SyncIntervalLimit are required.
 type Options struct {
 	Store       core.Store
 	Prefix      []byte       // core.DataPrefix or core.HintPrefix
-	Node        uint64       // the node's number in the ring
-	ActorEpochs *ActorEpochs // the node's, which all its replicas share
+	Node        uint64       // the node's ID in the ring
+	ActorEpochs *ActorEpochs // shared by all of the node's Replicas
 
 	// SyncIntervalLimit is the upper bound on the spacing that SyncAsync and SyncStepAsync leave
 	// between fsyncs under load, so that more writers share each one. 0 means
@@ -52,98 +56,102 @@ type Options struct {
 	SyncIntervalLimit time.Duration
 }
 
-// ActorEpochs gives out the births of one run of a node. Two replicas of a node must share it: they would give one
-// birth to two copies of a key.
+// ActorEpochs allocates the actor epochs of one incarnation of a node. All Replicas of the node
+// must share it. Otherwise two copies of a key could get the same actor epoch.
 type ActorEpochs struct {
-	run   uint64 // 1 to 2^32-1
-	given atomic.Uint32
+	incarnation uint64 // 1 to 2^32-1
+	issued      atomic.Uint32
 }
 
-// Incarnation is the number of this start of the node.
-func (b *ActorEpochs) Incarnation() uint64 { return b.run }
+// Incarnation returns the number that identifies this start of the node.
+func (b *ActorEpochs) Incarnation() uint64 { return b.incarnation }
 
-func (b *ActorEpochs) next() uint64 { return b.run<<32 | uint64(b.given.Add(1)) }
+func (b *ActorEpochs) next() uint64 { return b.incarnation<<32 | uint64(b.issued.Add(1)) }
 
-// Replica is the records of a node behind one prefix of its store.
+// Replica holds the records that a node keeps under one prefix of its store.
 type Replica struct {
 	opts Options
 	size atomic.Int64
 
-	locks [stripes]stripe // by hash of the key
-	known [shelves]known  // by hash of the key, too
+	locks [stripes]stripe       // indexed by key hash
+	cache [shards]registerCache // indexed by key hash
 
-	forgets    sync.Mutex // held by Forget
-	forgetting atomic.Pointer[forgotten]
+	deleteMu sync.Mutex // serializes DeleteRange
+	deleting atomic.Pointer[rangeDeletion]
 
-	marks marks // of proposers
+	preempts preemptCounters
 
-	// Syncs of Settle, numbered in the order in which they begin.
-	begun, settled atomic.Uint64 // the last one, and the last of those that are done
-	settler        settler
+	// Calls of Sync are numbered in the order in which they start.
+	syncsStarted, syncsDone atomic.Uint64 // the highest number started, and the highest completed
+	syncer                  groupSyncer
 }
 
-// stripe is a group of keys whose changes take their turn.
+// stripe is the lock for a group of keys.
 type stripe struct {
-	sync.Mutex        // held by who changes one of its keys
-	needs      uint64 // the sync that makes the last state of its registers durable
+	sync.Mutex        // held while one of the keys is written
+	needsSync  uint64 // the number of the Sync that makes the stripe's registers durable
 }
 
-// stripes is how many there are. A change may take as long as a sync.
+// stripes is the number of lock stripes. It is large because a write may hold its lock for the
+// duration of an fsync.
 const stripes = 4096
 
-// runKey is where NextRun counts.
-var runKey = []byte{byte(core.SpaceMeta), 'r', 'u', 'n'}
+// incarnationKey is the store key of the node's incarnation. "run" is its stored name.
+var incarnationKey = []byte{byte(core.SpaceMeta), 'r', 'u', 'n'}
 
-// LastIncarnation returns the number of the last start of the node that owns s as s has it, 0 where it has none.
+// LastIncarnation returns the incarnation recorded in s, or 0 if there is none.
 func LastIncarnation(s core.Store) (uint64, error) {
-	b, err := s.Get(runKey)
+	b, err := s.Get(incarnationKey)
 	if errors.Is(err, core.ErrNotFound) {
 		return 0, nil
 	}
 	if err != nil {
-		return 0, fmt.Errorf("number of the last run: %w", err)
+		return 0, fmt.Errorf("read stored incarnation: %w", err)
 	}
-	run, err := strconv.ParseUint(string(b), 10, 64)
+	incarnation, err := strconv.ParseUint(string(b), 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("number of the last run is %q, want digits", b)
+		return 0, fmt.Errorf("stored incarnation is %q, want a decimal number", b)
 	}
-	return run, nil
+	return incarnation, nil
 }
 
-// untold is how many starts of a node may be known to itself alone, since the others and the metadata were down.
-const untold = 1 << 10
+// maxUnreportedStarts is the assumed maximum number of consecutive starts that only the node itself
+// knows about, because its peers and the metadata service were down.
+const maxUnreportedStarts = 1 << 10
 
-// NextIncarnation counts the starts of the node that owns s, durably, and returns the births of this one. known is the
-// last run that anybody else knows of: a node that comes back without its store goes on above it, and above those that nobody was told of.
+// NextIncarnation durably increments the incarnation in s and returns the allocator for the new
+// incarnation. known is the node's highest incarnation that the rest of the cluster knows. The new
+// incarnation is above it. If the node has lost its store, the new incarnation also skips a margin
+// for starts that were never reported.
 func NextIncarnation(s core.Store, known uint64) (*ActorEpochs, error) {
 	last, err := LastIncarnation(s)
 	if err != nil {
 		return nil, err
 	}
-	run := max(last, known) + 1
+	incarnation := max(last, known) + 1
 	if last == 0 && known > 0 {
-		run += untold
+		incarnation += maxUnreportedStarts
 	}
-	if run >= 1<<32 {
-		return nil, fmt.Errorf("run %d: a node can start %d times", run, uint64(1)<<32-1)
+	if incarnation >= 1<<32 {
+		return nil, fmt.Errorf("incarnation %d is out of range: a node can start at most %d times", incarnation, uint64(1)<<32-1)
 	}
-	if err := s.Apply([]core.Op{{Key: runKey, Value: strconv.AppendUint(nil, run, 10)}}, core.SyncNow); err != nil {
-		return nil, fmt.Errorf("number of this run: %w", err)
+	if err := s.Apply([]core.Op{{Key: incarnationKey, Value: strconv.AppendUint(nil, incarnation, 10)}}, core.SyncNow); err != nil {
+		return nil, fmt.Errorf("store new incarnation: %w", err)
 	}
-	return &ActorEpochs{run: run}, nil
+	return &ActorEpochs{incarnation: incarnation}, nil
 }
 
-// New returns the replica of a node.
+// New returns a Replica over opts.Store.
 func New(opts Options) *Replica {
 	return &Replica{opts: opts}
 }
 
-// lock makes changes of key wait for each other until what it returns is unlocked.
+// lock locks and returns the stripe of key. It first waits for any DeleteRange that covers the key.
 func (r *Replica) lock(key []byte) *stripe {
 	s := r.stripeOf(key)
 	for {
 		s.Lock()
-		f := r.forgetting.Load()
+		f := r.deleting.Load()
 		if f == nil || !f.has(key) {
 			return s
 		}
@@ -152,22 +160,23 @@ func (r *Replica) lock(key []byte) *stripe {
 	}
 }
 
-// lockSome is lock for the keys at places of a list, for those whose lock is free: got; and for the first, for which it waits. With
-// locks in hand it waits for none: those whose change takes long would hold up all others.
-func (r *Replica) lockSome(list []register.Decision, places []int) (got, rest []int, locked stripeList) {
-	first := list[places[0]].Key
+// lockSome locks the keys at the given indexes of list. It waits for the first key and only tries
+// the others. It returns the locked indexes in got and the others in rest. It never waits while it
+// holds a lock, because one slow write would then block all the keys locked so far.
+func (r *Replica) lockSome(list []register.Decision, indexes []int) (got, rest []int, locked stripeList) {
+	first := list[indexes[0]].Key
 	has := [stripes]bool{}
 	has[r.hash(first)%stripes] = true
-	got, locked = make([]int, 1, len(places)), make(stripeList, 1, len(places))
-	got[0], locked[0] = places[0], r.lock(first)
-	for _, at := range places[1:] {
+	got, locked = make([]int, 1, len(indexes)), make(stripeList, 1, len(indexes))
+	got[0], locked[0] = indexes[0], r.lock(first)
+	for _, at := range indexes[1:] {
 		key := list[at].Key
 		stripe := r.hash(key) % stripes
 		if s := &r.locks[stripe]; !has[stripe] && s.TryLock() {
 			has[stripe] = true
 			locked = append(locked, s)
 		}
-		f := r.forgetting.Load() // behind the lock, as in lock
+		f := r.deleting.Load() // after locking, as in lock
 		if has[stripe] && (f == nil || !f.has(key)) {
 			got = append(got, at)
 		} else {
@@ -185,35 +194,37 @@ func (l stripeList) unlock() {
 	}
 }
 
-// hash is the same in each process: which keys share a stripe decides who waits for a sync, and a simulation must do the same twice.
+// hash is deterministic across processes. Stripe assignment determines which writes wait for an
+// fsync, and simulator runs must be reproducible.
 func (r *Replica) hash(key []byte) uint64 { return xxh3.HashSeed(key, r.opts.Node) }
 
 func (r *Replica) stripeOf(key []byte) *stripe { return &r.locks[r.hash(key)%stripes] }
 
-func (r *Replica) knownOf(key []byte) *known { return &r.known[r.hash(key)%shelves] }
+func (r *Replica) cacheOf(key []byte) *registerCache { return &r.cache[r.hash(key)%shards] }
 
 func (r *Replica) headKey(key []byte) []byte {
 	return core.HeadKey(r.opts.Prefix, ring.TokenOf(key).Hi, key)
 }
 
-// GetResult is what a replica holds of a key.
+// GetResult is a replica's data for one key.
 type GetResult struct {
-	Record core.Record // empty where it holds nothing
-	// Linearizable: it knows that the key's register holds it, so Record may be stale.
+	Record core.Record // empty if the replica has no record
+	// Linearizable means that the replica knows that the key has a register, so Record may be
+	// stale.
 	Linearizable bool
 }
 
-// Read returns the record of key; it is empty where the node holds none.
+// Read returns the record of key, which is empty if the node has none.
 func (r *Replica) Read(key []byte) (core.Record, error) {
 	h, err := r.Get(key)
 	return h.Record, err
 }
 
-// Get returns what the node holds of key.
+// Get is like Read, but also reports whether the key is linearizable.
 func (r *Replica) Get(key []byte) (GetResult, error) {
 	h, err := r.read(key)
 	if errors.Is(err, core.ErrNotFound) {
-		// A change between the reads of the head and of a value apart. With the lock there is none.
+		// A write removed a separately stored value after the head was read. Retry under the lock.
 		defer r.lock(key).Unlock()
 		h, err = r.read(key)
 	}
@@ -229,12 +240,12 @@ func (r *Replica) read(key []byte) (GetResult, error) {
 	if err != nil {
 		return GetResult{}, err
 	}
-	err = r.fill(head, &h, h.Record)
+	err = r.loadValues(head, &h, h.Record)
 	return GetResult{h.Record, h.Linearizable}, err
 }
 
-// fill reads the values that some versions of h have in entries of their own.
-func (r *Replica) fill(head []byte, h *core.Head, some core.Record) (err error) {
+// loadValues reads the separately stored values of h into the matching versions of some.
+func (r *Replica) loadValues(head []byte, h *core.Head, some core.Record) (err error) {
 	for _, m := range h.External {
 		dot := h.Record[m.Sibling].Dot
 		i := slices.IndexFunc(some, func(s distrib.Sibling) bool { return s.Dot == dot })
@@ -243,16 +254,16 @@ func (r *Replica) fill(head []byte, h *core.Head, some core.Record) (err error) 
 		}
 		v := &some[i].Value
 		if v.Data, err = r.opts.Store.Get(core.ValueKey(head, dot)); err != nil {
-			return fmt.Errorf("value of version %s: %w", dot, err)
+			return fmt.Errorf("read value of version %s: %w", dot, err)
 		}
 		if len(v.Data) != m.Bytes {
-			return fmt.Errorf("value of version %s: %d bytes, its head says %d", dot, len(v.Data), m.Bytes)
+			return fmt.Errorf("stored value of version %s has %d bytes, but the record's head expects %d", dot, len(v.Data), m.Bytes)
 		}
 	}
 	return nil
 }
 
-// readHead reads a record without the values that stand apart.
+// readHead reads a record without its separately stored values.
 func (r *Replica) readHead(head []byte) (core.Head, error) {
 	b, err := r.opts.Store.Get(head)
 	if errors.Is(err, core.ErrNotFound) {
@@ -264,49 +275,51 @@ func (r *Replica) readHead(head []byte) (core.Head, error) {
 	return core.DecodeHead(b)
 }
 
-// headUnder is readHead for a version that op writes, whose writer had seen past. gone: nothing will be left of the record, of which the value is blank
-// and the past not there; it stands in room.
-func (r *Replica) headUnder(key, head []byte, op distrib.OpID, past vclock.CausalContext, room *[1]distrib.Sibling) (h core.Head, gone bool, err error) {
-	if o, ok := r.knownOf(key).outline(key); ok && o.givesWay(op, past) {
-		room[0] = o.version()
-		return core.Head{LastDot: o.minted, Record: room[:]}, true, nil
+// headForWrite is like readHead, for a write by op with the context past. If the cached metadata
+// shows that the write replaces the whole record, it skips the store and sets superseded. The
+// returned record then has a placeholder value and no causal context.
+func (r *Replica) headForWrite(key, head []byte, op distrib.OpID, past vclock.CausalContext, scratch *[1]distrib.Sibling) (h core.Head, superseded bool, err error) {
+	if o, ok := r.cacheOf(key).getMeta(key); ok && o.supersededBy(op, past) {
+		scratch[0] = o.version()
+		return core.Head{LastDot: o.lastDot, Record: scratch[:]}, true, nil
 	}
 	h, err = r.readHead(head)
 	return h, false, err
 }
 
-// Write is a write.
+// Write is the argument of Put.
 type Write struct {
 	Op    distrib.OpID
-	Past  vclock.CausalContext // what its writer has seen of the key
+	Past  vclock.CausalContext // the versions that the writer has seen
 	Value distrib.Value
 	Sync  core.Sync
-	// Retried: another node may have been asked to store it first.
+	// Retried means that another node may already have been asked to store this write.
 	Retried bool
 }
 
-// PutResult is what became of a Put.
+// PutResult is the result of Put.
 type PutResult struct {
-	Sibling  distrib.Sibling // what other replicas must merge
-	Siblings int             // how many there are now, this one included
-	// Repeated: the operation had been done before. Sibling is what it wrote, or a version that overwrote that.
+	Sibling  distrib.Sibling // the version that the other replicas must merge
+	Siblings int             // the number of versions now stored, including this one
+	// Repeated means that the operation had already been applied. Sibling is then the version that
+	// it wrote, or a version that overwrote that one.
 	Repeated bool
 }
 
-// Put stores a write that no replica has yet, unless the record shows that its operation was done before. One that
-// would make more than distrib.SiblingsMax is refused with core.ErrTooManySiblings, and one of a key that is linearizable
-// with core.ErrLinearizable.
+// Put assigns a dot to a new write and stores it, unless the record shows that the operation has
+// already been applied. It returns core.ErrTooManySiblings if the write would exceed
+// distrib.MaxSiblings, and core.ErrLinearizable if the key has a register.
 func (r *Replica) Put(key []byte, p Write) (PutResult, error) {
 	defer r.lock(key).Unlock()
 	head := r.headKey(key)
-	h, gone, err := r.headUnder(key, head, p.Op, p.Past, new([1]distrib.Sibling))
+	h, superseded, err := r.headForWrite(key, head, p.Op, p.Past, new([1]distrib.Sibling))
 	if err != nil {
 		return PutResult{}, fmt.Errorf("put %q: %w", key, err)
 	}
 	if i := vclock.IndexOfOp(h.Record, p.Op); i >= 0 {
-		w, err := r.again(key, head, h, i, p)
+		w, err := r.putDuplicate(key, head, h, i, p)
 		if err != nil {
-			return PutResult{}, fmt.Errorf("put %q again: %w", key, err)
+			return PutResult{}, fmt.Errorf("retried put %q: %w", key, err)
 		}
 		return w, nil
 	}
@@ -323,36 +336,37 @@ func (r *Replica) Put(key []byte, p Write) (PutResult, error) {
 		s = s.MarkRetried(p.Op)
 	}
 	record := core.Record{s}
-	if !gone {
+	if !superseded {
 		record = vclock.Merge(h.Record, record)
 	}
 	if len(record) > distrib.MaxSiblings && len(record) > len(h.Record) {
-		return PutResult{}, fmt.Errorf("put %q: it has %d siblings, the limit: read it, and write with the context of what was read: %w", key, len(h.Record), core.ErrTooManySiblings)
+		return PutResult{}, fmt.Errorf("put %q: key has %d siblings and is at the limit; read it and write with the returned context: %w", key, len(h.Record), core.ErrTooManySiblings)
 	}
 	if err := r.store(key, head, h, core.Head{LastDot: dot, Record: record}, p.Sync); err != nil {
 		return PutResult{}, fmt.Errorf("put %q: %w", key, err)
 	}
-	// As it is there: the record may have known more of what was retried.
+	// Return the stored version, because the merge may have marked more operations as retried.
 	i := slices.IndexFunc(record, func(s distrib.Sibling) bool { return s.Dot == dot })
 	return PutResult{Sibling: record[i], Siblings: len(record)}, nil
 }
 
-// again answers a put whose operation was done before, as sibling i of h shows.
-func (r *Replica) again(key, head []byte, h core.Head, i int, p Write) (w PutResult, err error) {
-	known := h.Record
+// putDuplicate handles a Put that has already been applied, as version i of h shows.
+func (r *Replica) putDuplicate(key, head []byte, h core.Head, i int, p Write) (w PutResult, err error) {
+	record := h.Record
 	if p.Retried {
-		known = slices.Clone(known)
-		known[i] = known[i].MarkRetried(p.Op)
+		record = slices.Clone(record)
+		record[i] = record[i].MarkRetried(p.Op)
 	}
-	if vclock.SameVersions(known, h.Record) {
-		err = r.settle(p.Sync)
+	if vclock.SameVersions(record, h.Record) {
+		err = r.syncStore(p.Sync)
 	} else {
-		err = r.store(key, head, h, core.Head{LastDot: h.LastDot, Linearizable: h.Linearizable, Record: known}, p.Sync)
+		err = r.store(key, head, h, core.Head{LastDot: h.LastDot, Linearizable: h.Linearizable, Record: record}, p.Sync)
 	}
 	if err != nil {
 		return w, err
 	}
-	// The bytes that were stored, whatever this try says: others have them under this dot.
+	// Return the stored bytes and not those of this attempt, because other nodes hold the stored
+	// bytes under this dot.
 	full, err := r.read(key)
 	if err != nil {
 		return w, err
@@ -360,30 +374,31 @@ func (r *Replica) again(key, head []byte, h core.Head, i int, p Write) (w PutRes
 	return PutResult{Sibling: full.Record[i], Siblings: len(full.Record), Repeated: true}, nil
 }
 
-// actor is who counts the next write of a key for which the node gave minted last.
-func (r *Replica) actor(minted vclock.Dot) vclock.Actor {
-	if minted.Counter > 0 && minted.Node == r.opts.Node && minted.ActorEpoch>>32 == r.opts.ActorEpochs.run {
-		return minted.Actor
+// actor returns the actor for the next write of a key. lastDot is the last dot that the node issued
+// for the key.
+func (r *Replica) actor(lastDot vclock.Dot) vclock.Actor {
+	if lastDot.Counter > 0 && lastDot.Node == r.opts.Node && lastDot.ActorEpoch>>32 == r.opts.ActorEpochs.incarnation {
+		return lastDot.Actor
 	}
 	return vclock.Actor{Node: r.opts.Node, ActorEpoch: r.opts.ActorEpochs.next()}
 }
 
-func counterOf(minted vclock.Dot, a vclock.Actor) uint64 {
-	if minted.Actor == a {
-		return minted.Counter
+func counterOf(lastDot vclock.Dot, a vclock.Actor) uint64 {
+	if lastDot.Actor == a {
+		return lastDot.Counter
 	}
 	return 0
 }
 
-// Merge adds what another node holds of key. changed reports whether anything was new: a version, or that an operation
-// was retried.
+// Merge merges another node's versions of key into the local record. changed reports whether the
+// record gained a version or learned that an operation was retried.
 func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (changed bool, err error) {
 	defer r.lock(key).Unlock()
 	head := r.headKey(key)
 	var h core.Head
-	gone := false
+	superseded := false
 	if len(other) == 1 {
-		h, gone, err = r.headUnder(key, head, other[0].Op, other[0].Past, new([1]distrib.Sibling))
+		h, superseded, err = r.headForWrite(key, head, other[0].Op, other[0].Past, new([1]distrib.Sibling))
 	} else {
 		h, err = r.readHead(head)
 	}
@@ -391,14 +406,14 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (changed 
 		return false, fmt.Errorf("merge %q: %w", key, err)
 	}
 	record := other
-	if !gone {
+	if !superseded {
 		record = vclock.Merge(h.Record, other)
 	}
 	if vclock.SameVersions(h.Record, record) {
-		return false, r.settle(sync)
+		return false, r.syncStore(sync)
 	}
-	if h.Linearizable { // its proposer does not know of it
-		r.marks.change()
+	if h.Linearizable { // the key's proposer does not know this write
+		r.preempts.invalidateAll()
 	}
 	if err := r.store(key, head, h, core.Head{LastDot: h.LastDot, Linearizable: h.Linearizable, Record: record}, sync); err != nil {
 		return false, fmt.Errorf("merge %q: %w", key, err)
@@ -406,138 +421,144 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (changed 
 	return true, nil
 }
 
-// Sync makes durable what was stored before it was called.
+// Sync makes all writes that completed before the call durable.
 func (r *Replica) Sync() error {
-	n := r.begun.Add(1)
-	if err := r.settle(core.SyncNow); err != nil {
+	n := r.syncsStarted.Add(1)
+	if err := r.syncStore(core.SyncNow); err != nil {
 		return err
 	}
 	for {
-		last := r.settled.Load()
-		if last >= n || r.settled.CompareAndSwap(last, n) {
+		last := r.syncsDone.Load()
+		if last >= n || r.syncsDone.CompareAndSwap(last, n) {
 			return nil
 		}
 	}
 }
 
-// settle makes what was applied before as durable as sync asks: what is there already may have come with less.
-func (r *Replica) settle(sync core.Sync) error {
+// syncStore brings earlier writes to the given durability level. A duplicate write needs this,
+// because the original may have been stored at a weaker level.
+func (r *Replica) syncStore(sync core.Sync) error {
 	if sync == core.SyncLater {
 		return nil
 	}
 	if err := r.opts.Store.Apply(nil, sync); err != nil {
-		return fmt.Errorf("sync what is there already: %w", err)
+		return fmt.Errorf("sync earlier writes: %w", err)
 	}
 	return nil
 }
 
-// encodings are buffers for values on their way to the store, which keeps none. keptEncoding is the largest that is used again.
-var encodings = sync.Pool{New: func() any { return new([]byte) }}
+// bufPool holds buffers for encoding store values. The store does not retain them. Buffers larger
+// than maxPooledBuf are not reused.
+var bufPool = sync.Pool{New: func() any { return new([]byte) }}
 
-const keptEncoding = 8 * core.MaxInlineBytes
+const maxPooledBuf = 8 * core.MaxInlineBytes
 
-// store replaces old by what next says, whose Missing is not looked at. What is known of the key's register is forgotten.
+// store replaces the record old with next, ignoring next.External. It invalidates the key's cache
+// entry.
 func (r *Replica) store(key, head []byte, old, next core.Head, when core.Sync) error {
-	c := newChanges()
+	c := newBatch()
 	r.replace(c, key, head, old, next)
-	if o, ok := outlineOfWrite(&next); ok {
-		c.sketches = append(c.sketches, sketch{key, o})
+	if o, ok := metaOfWrite(&next); ok {
+		c.metas = append(c.metas, metaUpdate{key, o})
 	}
 	return r.apply(c, when)
 }
 
-// changes are made together.
-type changes struct {
-	ops      []core.Op
-	grown    int64
-	lent     []*[]byte // to ops, of encodings
-	sketches []sketch
+// batch is a set of store operations that are applied atomically.
+type batch struct {
+	ops       []core.Op
+	sizeDelta int64
+	bufs      []*[]byte // buffers from bufPool that ops refer to
+	metas     []metaUpdate
 }
 
-// sketch is the outline of a key once changes are made.
-type sketch struct {
+// metaUpdate is metadata to cache for a key once the batch has been applied.
+type metaUpdate struct {
 	key []byte
-	outline
+	recordMeta
 }
 
-// spareChanges are changes that were made, whose room is used again where it is not more than keptOps.
-var spareChanges = sync.Pool{New: func() any { return new(changes) }}
+// batchPool holds batches for reuse. Batches with room for more than maxPooledOps operations are
+// not reused.
+var batchPool = sync.Pool{New: func() any { return new(batch) }}
 
-const keptOps = register.MaxDecisions
+const maxPooledOps = register.MaxDecisions
 
-func newChanges() *changes { return spareChanges.Get().(*changes) }
+func newBatch() *batch { return batchPool.Get().(*batch) }
 
-// put adds a value in a buffer of encodings, which is c's from now on.
-func (c *changes) put(key []byte, value *[]byte) {
-	c.lent = append(c.lent, value)
+// put adds a write of value, a buffer from bufPool. The batch takes ownership of the buffer.
+func (c *batch) put(key []byte, value *[]byte) {
+	c.bufs = append(c.bufs, value)
 	c.ops = append(c.ops, core.Op{Key: key, Value: *value})
 }
 
-// apply makes changes, whatever becomes of them the last use of c.
-func (r *Replica) apply(c *changes, when core.Sync) error {
+// apply writes the batch to the store and releases it. The caller must not use c again, even after
+// an error.
+func (r *Replica) apply(c *batch, when core.Sync) error {
 	err := r.opts.Store.Apply(c.ops, when)
 	if err == nil {
-		r.size.Add(c.grown)
-		for _, s := range c.sketches {
-			r.knownOf(s.key).sketch(s.key, s.outline)
+		r.size.Add(c.sizeDelta)
+		for _, s := range c.metas {
+			r.cacheOf(s.key).putMeta(s.key, s.recordMeta)
 		}
 	}
-	for _, b := range c.lent {
-		if cap(*b) <= keptEncoding {
-			encodings.Put(b)
+	for _, b := range c.bufs {
+		if cap(*b) <= maxPooledBuf {
+			bufPool.Put(b)
 		}
 	}
-	if cap(c.ops) <= keptOps {
+	if cap(c.ops) <= maxPooledOps {
 		clear(c.ops)
-		clear(c.lent)
-		clear(c.sketches)
-		*c = changes{ops: c.ops[:0], lent: c.lent[:0], sketches: c.sketches[:0]}
-		spareChanges.Put(c)
+		clear(c.bufs)
+		clear(c.metas)
+		*c = batch{ops: c.ops[:0], bufs: c.bufs[:0], metas: c.metas[:0]}
+		batchPool.Put(c)
 	}
 	return err
 }
 
-// replace adds to c what store does.
-func (r *Replica) replace(c *changes, key, head []byte, old, next core.Head) {
-	r.knownOf(key).forget(key)
+// replace adds the operations that replace the record old with next to c, and invalidates the key's
+// cache entry.
+func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) {
+	r.cacheOf(key).invalidate(key)
 	record := next.Record
-	apart := map[vclock.Dot]int{} // where the bytes are in the store already
+	separate := map[vclock.Dot]int{} // sizes of the values already stored separately
 	for _, m := range old.External {
-		apart[old.Record[m.Sibling].Dot] = m.Bytes
+		separate[old.Record[m.Sibling].Dot] = m.Bytes
 	}
-	c.grown -= old.Bytes(len(head))
+	c.sizeDelta -= old.Bytes(len(head))
 	lengths := make([]int, len(record))
 	for i := range record {
 		s := &record[i]
-		n, there := apart[s.Dot]
+		n, there := separate[s.Dot]
 		if there {
 			lengths[i] = n
-			delete(apart, s.Dot)
+			delete(separate, s.Dot)
 			continue
 		}
 		if lengths[i] = len(s.Value.Data); lengths[i] > core.MaxInlineBytes {
 			c.ops = append(c.ops, core.Op{Key: core.ValueKey(head, s.Dot), Value: s.Value.Data})
 		}
 	}
-	for dot := range apart {
+	for dot := range separate {
 		c.ops = append(c.ops, core.Op{Key: core.ValueKey(head, dot), Delete: true})
 	}
 	if len(record) > 0 {
-		b := encodings.Get().(*[]byte)
+		b := bufPool.Get().(*[]byte)
 		*b = core.AppendHead((*b)[:0], &next, lengths)
 		c.put(head, b)
 	} else {
 		c.ops = append(c.ops, core.Op{Key: head, Delete: true})
 	}
 	for _, n := range lengths {
-		c.grown += int64(len(head) + n)
+		c.sizeDelta += int64(len(head) + n)
 	}
 }
 
-// SizeDelta is by how many bytes, keys and values of all versions, the replica has grown since New.
+// SizeDelta returns the net change since New in the bytes of keys and values, over all versions.
 func (r *Replica) SizeDelta() int64 { return r.size.Load() }
 
-// Remove forgets a record if it still holds the versions of seen and no other.
+// Remove deletes the record of key if its dots are exactly those in seen.
 func (r *Replica) Remove(key []byte, seen []vclock.Dot, sync core.Sync) (removed bool, err error) {
 	defer r.lock(key).Unlock()
 	head := r.headKey(key)
@@ -551,10 +572,10 @@ func (r *Replica) Remove(key []byte, seen []vclock.Dot, sync core.Sync) (removed
 	return removed, nil
 }
 
-// Digest returns the dots that the node holds of key, and whether it knows that the key is linearizable. Of most keys that were written
-// lately it reads nothing, of others no values that stand apart.
+// Digest returns the dots of key's record, and whether the key is known to be linearizable. It
+// serves most recently written keys from memory, and never reads separately stored values.
 func (r *Replica) Digest(key []byte) (dots []vclock.Dot, linearizable bool, err error) {
-	if o, ok := r.knownOf(key).outline(key); ok {
+	if o, ok := r.cacheOf(key).getMeta(key); ok {
 		return []vclock.Dot{o.dot}, o.hasRegister(), nil
 	}
 	h, err := r.readHead(r.headKey(key))
@@ -564,11 +585,12 @@ func (r *Replica) Digest(key []byte) (dots []vclock.Dot, linearizable bool, err 
 	return vclock.Dots(h.Record), h.Linearizable, nil
 }
 
-// SizeOf is what a record of key counts for in Grown.
+// SizeOf returns the size of a record of key as SizeDelta counts it.
 func (r *Replica) SizeOf(key []byte, h core.Head) int64 { return h.Bytes(len(r.headKey(key))) }
 
-// Scan calls visit with the key and the head of every record whose token's top half is first to last, by token.
-// Both are valid until visit returns. It ends at the first error of visit and returns it.
+// Scan calls visit in token order for every record whose token has its high 64 bits between first
+// and last, inclusive. key and h are valid only until visit returns. Scan stops at the first error
+// from visit and returns it.
 func (r *Replica) Scan(first, last uint64, visit func(key []byte, h core.Head) error) error {
 	return r.scan(first, last, func(_ uint64, key []byte, h core.Head) error { return visit(key, h) })
 }
@@ -582,7 +604,7 @@ func (r *Replica) scan(first, last uint64, visit func(token uint64, key []byte, 
 		}
 		h, err := core.DecodeHead(v)
 		if err != nil {
-			return fmt.Errorf("record of %q: %w", key, err)
+			return fmt.Errorf("decode record of %q: %w", key, err)
 		}
 		return visit(token, key, h)
 	})

@@ -20,14 +20,14 @@ import (
 
 func start(t testing.TB, s core.Store, node uint64) *Replica {
 	t.Helper()
-	births, err := NextIncarnation(s, 0)
+	epochs, err := NextIncarnation(s, 0)
 	require.NoError(t, err)
-	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: births})
+	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: epochs})
 }
 
 func data(s string) distrib.Value { return distrib.Value{Data: []byte(s)} }
 
-// texts are the values of a record.
+// texts returns the values in the record of key.
 func texts(t *testing.T, r *Replica, key string) (out []string) {
 	t.Helper()
 	record, err := r.Read([]byte(key))
@@ -38,7 +38,7 @@ func texts(t *testing.T, r *Replica, key string) (out []string) {
 	return out
 }
 
-// entries is how many keys a store holds beside what the node keeps of itself.
+// entries returns the number of store entries, excluding node metadata.
 func entries(t *testing.T, s core.Store) (n int) {
 	t.Helper()
 	require.NoError(t, s.Scan([]byte{byte(core.SpaceMeta) + 1}, nil, func(_, _ []byte) error { n++; return nil }))
@@ -70,7 +70,7 @@ func TestPutReadMerge(t *testing.T) {
 	require.Equal(t, 1, grey.Siblings)
 	_, err = a.Merge(key, core.Record{blue.Sibling}, core.SyncNow)
 	require.NoError(t, err)
-	require.Equal(t, []string{"grey"}, texts(t, a, "k"), "blue comes late")
+	require.Equal(t, []string{"grey"}, texts(t, a, "k"), "blue was overwritten before it arrived")
 	_, err = b.Merge(key, core.Record{grey.Sibling}, core.SyncNow)
 	require.NoError(t, err)
 	da, _, err := a.Digest(key)
@@ -80,7 +80,7 @@ func TestPutReadMerge(t *testing.T) {
 	require.Equal(t, da, db)
 }
 
-// TestLargeValues: they stand in entries of their own, which come and go with their version.
+// Large values have their own store entries, which are created and deleted with their versions.
 func TestLargeValues(t *testing.T) {
 	s := storetest.NewMem()
 	r := start(t, s, 1)
@@ -113,7 +113,7 @@ func TestLargeValues(t *testing.T) {
 	require.Empty(t, texts(t, r, "k"))
 }
 
-// TestOpID: a write that is tried again is one write, with the bytes of the first try.
+// A retried write is applied once and keeps the bytes of the first attempt.
 func TestOpID(t *testing.T) {
 	r := start(t, storetest.NewMem(), 1)
 	key := []byte("k")
@@ -137,32 +137,32 @@ func TestOpID(t *testing.T) {
 	w, err := r.Put(key, Write{Op: distrib.OpID{1}, Value: data("late")})
 	require.NoError(t, err)
 	require.True(t, w.Repeated)
-	require.Equal(t, "new", string(w.Sibling.Value.Data), "what overwrote it")
+	require.Equal(t, "new", string(w.Sibling.Value.Data), "the version that overwrote the write")
 	require.Equal(t, []string{"new"}, texts(t, r, "k"))
 }
 
-// TestRetried: that an operation was tried elsewhere too is stored with it, whenever that is said, and a copy that comes
-// late, by any way, does not come back.
+// The replica stores the retried mark whenever it learns of it. A late duplicate then does not
+// reappear, whether it arrives by Merge or by Put.
 func TestRetried(t *testing.T) {
 	key, large := []byte("k"), distrib.Value{Data: bytes.Repeat([]byte("a"), core.MaxInlineBytes+10)}
-	for name, told := range map[string]func(r *Replica, w PutResult){
-		"with the first try": func(*Replica, PutResult) {},
-		"with another one": func(r *Replica, w PutResult) {
+	for name, mark := range map[string]func(r *Replica, w PutResult){
+		"marked by the first attempt": func(*Replica, PutResult) {},
+		"marked by a retry": func(r *Replica, w PutResult) {
 			again, err := r.Put(key, Write{Op: w.Sibling.Op, Value: data("other"), Retried: true})
 			require.NoError(t, err)
 			require.True(t, again.Repeated && again.Sibling.Retried)
 			require.Equal(t, large, again.Sibling.Value)
 		},
-		"by another node": func(r *Replica, w PutResult) {
-			told := core.Record{w.Sibling.MarkRetried(w.Sibling.Op)}
-			changed, err := r.Merge(key, told, core.SyncNow)
+		"marked by another node": func(r *Replica, w PutResult) {
+			mark := core.Record{w.Sibling.MarkRetried(w.Sibling.Op)}
+			changed, err := r.Merge(key, mark, core.SyncNow)
 			require.NoError(t, err)
 			require.True(t, changed)
-			changed, err = r.Merge(key, told, core.SyncNow)
+			changed, err = r.Merge(key, mark, core.SyncNow)
 			require.NoError(t, err)
 			require.False(t, changed)
 		},
-		"when it was overwritten": func(r *Replica, w PutResult) {
+		"marked after it was overwritten": func(r *Replica, w PutResult) {
 			overwrite(t, r, key, vclock.MaxRecentOps)
 			again, err := r.Put(key, Write{Op: w.Sibling.Op, Retried: true})
 			require.NoError(t, err)
@@ -173,9 +173,9 @@ func TestRetried(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, b := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 			op := distrib.OpID{1}
-			w, err := a.Put(key, Write{Op: op, Value: large, Retried: name == "with the first try"})
+			w, err := a.Put(key, Write{Op: op, Value: large, Retried: name == "marked by the first attempt"})
 			require.NoError(t, err)
-			told(a, w)
+			mark(a, w)
 			full, err := a.Read(key)
 			require.NoError(t, err)
 			require.Len(t, full, 1)
@@ -193,7 +193,7 @@ func TestRetried(t *testing.T) {
 	}
 }
 
-// overwrite replaces what r holds of key so many times.
+// overwrite overwrites the record of key the given number of times.
 func overwrite(t *testing.T, r *Replica, key []byte, times int) {
 	for range times {
 		seen, err := r.Read(key)
@@ -213,13 +213,13 @@ func TestTooManySiblings(t *testing.T) {
 	}
 	_, err := a.Put(key, Write{Value: data("one more")})
 	require.ErrorIs(t, err, core.ErrTooManySiblings)
-	require.ErrorContains(t, err, "it has 100 siblings")
+	require.ErrorContains(t, err, "key has 100 siblings")
 	require.Len(t, texts(t, a, "k"), distrib.MaxSiblings)
 
 	w, err := b.Put(key, Write{Value: data("elsewhere")})
 	require.NoError(t, err)
 	_, err = a.Merge(key, core.Record{w.Sibling}, core.SyncNow)
-	require.NoError(t, err, "what another replica took is not refused")
+	require.NoError(t, err, "a merge from another replica must not be rejected")
 	require.Len(t, texts(t, a, "k"), distrib.MaxSiblings+1)
 	seen, err := a.Read(key)
 	require.NoError(t, err)
@@ -228,7 +228,7 @@ func TestTooManySiblings(t *testing.T) {
 	require.Equal(t, []string{"all"}, texts(t, a, "k"))
 }
 
-// TestKeys lists page by page, with and without what the keys hold.
+// TestKeys lists keys page by page, with and without their records.
 func TestKeys(t *testing.T) {
 	r := start(t, storetest.NewMem(), 1)
 	want := map[string]string{}
@@ -245,7 +245,7 @@ func TestKeys(t *testing.T) {
 			require.NoError(t, err)
 			size := 0
 			for i, k := range list {
-				require.False(t, q.Full(i, size), "it ends where it is full")
+				require.False(t, q.Full(i, size), "a page must end as soon as it is full")
 				size += k.Bytes()
 				got[string(k.Key)] = want[string(k.Key)]
 				if q.Records {
@@ -264,38 +264,39 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-// TestUntoldRuns: a node that has lost its store may have started more often than anybody was told.
-func TestUntoldRuns(t *testing.T) {
-	births, err := NextIncarnation(storetest.NewMem(), 1)
+// A node that has lost its store skips incarnations, because it may have had starts that it never
+// reported.
+func TestUnreportedStarts(t *testing.T) {
+	epochs, err := NextIncarnation(storetest.NewMem(), 1)
 	require.NoError(t, err)
-	require.EqualValues(t, 2+untold, births.Incarnation())
+	require.EqualValues(t, 2+maxUnreportedStarts, epochs.Incarnation())
 }
 
-func TestNextRun(t *testing.T) {
+func TestNextIncarnation(t *testing.T) {
 	s := storetest.NewMem()
 	for want := uint64(1); want < 4; want++ {
-		births, err := NextIncarnation(s, 0)
+		epochs, err := NextIncarnation(s, 0)
 		require.NoError(t, err)
-		require.Equal(t, want, births.Incarnation())
-		require.Zero(t, s.Unsynced(), "durable before it is used")
+		require.Equal(t, want, epochs.Incarnation())
+		require.Zero(t, s.Unsynced(), "the incarnation must be durable before it is used")
 	}
-	births, err := NextIncarnation(s, 9)
+	epochs, err := NextIncarnation(s, 9)
 	require.NoError(t, err)
-	require.Equal(t, uint64(10), births.Incarnation(), "above what others know")
+	require.Equal(t, uint64(10), epochs.Incarnation(), "must exceed the incarnation that the cluster knows")
 	last, err := LastIncarnation(s)
 	require.NoError(t, err)
-	require.Equal(t, births.Incarnation(), last)
+	require.Equal(t, epochs.Incarnation(), last)
 
-	require.NoError(t, s.Apply([]core.Op{{Key: runKey, Value: []byte("4294967295")}}, core.SyncNow))
+	require.NoError(t, s.Apply([]core.Op{{Key: incarnationKey, Value: []byte("4294967295")}}, core.SyncNow))
 	_, err = NextIncarnation(s, 0)
 	require.ErrorContains(t, err, "a node can start")
-	require.NoError(t, s.Apply([]core.Op{{Key: runKey, Value: []byte("x")}}, core.SyncNow))
+	require.NoError(t, s.Apply([]core.Op{{Key: incarnationKey, Value: []byte("x")}}, core.SyncNow))
 	_, err = NextIncarnation(s, 0)
-	require.ErrorContains(t, err, `is "x", want digits`)
+	require.ErrorContains(t, err, `is "x", want a decimal number`)
 }
 
-// TestManyAtOnce: writers of one key at one replica make a sibling each, or replace what they read.
-func TestManyAtOnce(t *testing.T) {
+// Concurrent writers of one key each add a sibling or replace the versions that they read.
+func TestConcurrentWriters(t *testing.T) {
 	r := start(t, storetest.NewMem(), 1)
 	key := []byte("k")
 	large := bytes.Repeat([]byte("x"), core.MaxInlineBytes+1)
@@ -317,16 +318,17 @@ func TestManyAtOnce(t *testing.T) {
 	wg.Wait()
 	record, err := r.Read(key)
 	require.NoError(t, err)
-	require.Equal(t, uint64(400), record[len(record)-1].Dot.Counter, "each write has a dot of its own")
+	require.Equal(t, uint64(400), record[len(record)-1].Dot.Counter, "each write must get its own dot")
 }
 
-// TestReplicasOfANodeShareBirths: what a node keeps for another is another copy of the key.
-func TestReplicasOfANodeShareBirths(t *testing.T) {
+// A hint is a separate copy of the key, so it must not use the same actor epoch as the node's own
+// copy.
+func TestReplicasShareActorEpochs(t *testing.T) {
 	s := storetest.NewMem()
-	births, err := NextIncarnation(s, 0)
+	epochs, err := NextIncarnation(s, 0)
 	require.NoError(t, err)
-	own := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: births})
-	kept := New(Options{Store: s, Prefix: core.HintPrefix(2), Node: 1, ActorEpochs: births})
+	own := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
+	kept := New(Options{Store: s, Prefix: core.HintPrefix(2), Node: 1, ActorEpochs: epochs})
 	a, err := own.Put(key, Write{Value: data("a")})
 	require.NoError(t, err)
 	b, err := kept.Put(key, Write{Value: data("b")})
@@ -337,25 +339,25 @@ func TestReplicasOfANodeShareBirths(t *testing.T) {
 	require.Equal(t, []string{"a", "b"}, texts(t, own, "key"))
 }
 
-// history is a write as its client knows it.
+// history is the client's view of one write.
 type history struct {
 	seen   map[int]bool
 	synced bool
 }
 
-// world is three nodes that lose power.
+// world models three nodes that can lose power.
 type world struct {
-	rng    *rand.Rand
-	stores []*storetest.Mem
-	nodes  []*Replica
-	writes []history
-	oldRun bool // the bug: a node takes the number of the run before
+	rng              *rand.Rand
+	stores           []*storetest.Mem
+	nodes            []*Replica
+	writes           []history
+	reuseIncarnation bool // the bug: a restarted node reuses its incarnation
 }
 
 var key = []byte("key")
 
-func newWorld(t *testing.T, seed uint64, oldRun bool) *world {
-	w := &world{rng: rand.New(rand.NewPCG(seed, 0)), oldRun: oldRun}
+func newWorld(t *testing.T, seed uint64, reuseIncarnation bool) *world {
+	w := &world{rng: rand.New(rand.NewPCG(seed, 0)), reuseIncarnation: reuseIncarnation}
 	for i := range 3 {
 		w.stores = append(w.stores, storetest.NewMem())
 		w.nodes = append(w.nodes, start(t, w.stores[i], uint64(i+1)))
@@ -399,7 +401,7 @@ func (w *world) step() error {
 		}
 		sync := core.Sync(2 * w.rng.IntN(2))
 		_, err = w.nodes[at].Merge(key, record, sync)
-		if sync == core.SyncNow { // durable here, though perhaps not where it was stored first
+		if sync == core.SyncNow { // durable here, though perhaps not on the first replica
 			for n := range numbers(record) {
 				w.writes[n].synced = true
 			}
@@ -407,19 +409,19 @@ func (w *world) step() error {
 		return err
 	default:
 		w.stores[at] = w.stores[at].Crash(w.rng.IntN(4))
-		births, err := NextIncarnation(w.stores[at], 0)
+		epochs, err := NextIncarnation(w.stores[at], 0)
 		if err != nil {
 			return err
 		}
-		if w.oldRun {
-			births = &ActorEpochs{run: 1}
+		if w.reuseIncarnation {
+			epochs = &ActorEpochs{incarnation: 1}
 		}
-		w.nodes[at] = New(Options{Store: w.stores[at], Prefix: core.DataPrefix(), Node: uint64(at + 1), ActorEpochs: births})
+		w.nodes[at] = New(Options{Store: w.stores[at], Prefix: core.DataPrefix(), Node: uint64(at + 1), ActorEpochs: epochs})
 	}
 	return nil
 }
 
-// numbers are those of the writes in a record.
+// numbers returns the set of write numbers in a record.
 func numbers(record core.Record) map[int]bool {
 	out := map[int]bool{}
 	for _, s := range record {
@@ -432,8 +434,8 @@ func numbers(record core.Record) map[int]bool {
 	return out
 }
 
-// check lets all nodes exchange everything. Then they hold the same; no synced write is gone that none has
-// overwritten; and nothing stands that a write which is there has overwritten.
+// check merges all records into all nodes. It then verifies that the nodes agree, that every synced
+// write is present or overwritten, and that no overwritten write is present.
 func (w *world) check() error {
 	for range 2 {
 		for _, a := range w.nodes {
@@ -455,36 +457,36 @@ func (w *world) check() error {
 			return err
 		}
 		if i > 0 && fmt.Sprint(numbers(record)) != fmt.Sprint(held) {
-			return fmt.Errorf("node %d holds %v, the one before %v", i+1, numbers(record), held)
+			return fmt.Errorf("node %d holds %v, but the previous node holds %v", i+1, numbers(record), held)
 		}
 		held = numbers(record)
 	}
 	overwritten := map[int]bool{}
-	var mark func(n int)
-	mark = func(n int) {
+	var visit func(n int)
+	visit = func(n int) {
 		for m := range w.writes[n].seen {
 			if !overwritten[m] {
 				overwritten[m] = true
-				mark(m)
+				visit(m)
 			}
 		}
 	}
 	for n := range held {
-		mark(n)
+		visit(n)
 	}
 	for n, h := range w.writes {
 		if held[n] && overwritten[n] {
-			return fmt.Errorf("write %d stands, though one that has seen it is there", n)
+			return fmt.Errorf("write %d is present although a later write overwrote it", n)
 		}
 		if h.synced && !held[n] && !overwritten[n] {
-			return fmt.Errorf("write %d is gone", n)
+			return fmt.Errorf("synced write %d was lost", n)
 		}
 	}
 	return nil
 }
 
-func play(t *testing.T, seed uint64, oldRun bool) error {
-	w := newWorld(t, seed, oldRun)
+func play(t *testing.T, seed uint64, reuseIncarnation bool) error {
+	w := newWorld(t, seed, reuseIncarnation)
 	for range 30 {
 		if err := w.step(); err != nil && !errors.Is(err, core.ErrTooManySiblings) {
 			return err
@@ -493,16 +495,16 @@ func play(t *testing.T, seed uint64, oldRun bool) error {
 	return w.check()
 }
 
-// TestCrashes: nodes that lose power at any moment, and with it what was not synced, lose no write that was.
+// Nodes lose power at random moments, and with it their unsynced data. No synced write may be lost.
 func TestCrashes(t *testing.T) {
 	for seed := range uint64(2000) {
 		require.NoError(t, play(t, seed, false), "seed %d", seed)
 	}
 }
 
-// TestOldRunIsCaught: a node that begins no new births after a crash gives dots away twice, and writes are
-// lost; the test above would find it.
-func TestOldRunIsCaught(t *testing.T) {
+// A node that reuses its actor epochs after a crash issues dots twice and loses writes. This test
+// shows that TestCrashes would detect that.
+func TestReusedIncarnationIsDetected(t *testing.T) {
 	for seed := range uint64(2000) {
 		if err := play(t, seed, true); err != nil {
 			t.Logf("seed %d: %v", seed, err)
@@ -512,16 +514,16 @@ func TestOldRunIsCaught(t *testing.T) {
 	t.Fatal("the bug was not found")
 }
 
-// TestNothingNewIsSynced: who asks for a durable write is told that it is there only once it is durable, also where it came
-// before with less.
-func TestNothingNewIsSynced(t *testing.T) {
+// A duplicate write that asks for durability is synced, even if the original was stored without a
+// sync.
+func TestDuplicateWriteIsSynced(t *testing.T) {
 	store := storetest.NewMem()
-	births, err := NextIncarnation(store, 0)
+	epochs, err := NextIncarnation(store, 0)
 	require.NoError(t, err)
-	r := New(Options{Store: store, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: births})
+	r := New(Options{Store: store, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
 	again := func(key string, with func() error) {
 		require.NoError(t, with())
-		crashed := New(Options{Store: store.Crash(0), Prefix: core.DataPrefix(), Node: 1, ActorEpochs: births})
+		crashed := New(Options{Store: store.Crash(0), Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
 		record, err := crashed.Read([]byte(key))
 		require.NoError(t, err)
 		require.Len(t, record, 1, key)
@@ -540,8 +542,9 @@ func TestNothingNewIsSynced(t *testing.T) {
 	})
 }
 
-// TestStripesAreTheSame: the simulator starts a node's replica anew for each run of a seed.
-func TestStripesAreTheSame(t *testing.T) {
+// Stripe assignment must be deterministic, because the simulator creates new replicas for each run
+// of a seed.
+func TestStripesAreDeterministic(t *testing.T) {
 	key := []byte("k")
 	require.Equal(t, New(Options{Node: 1}).hash(key), New(Options{Node: 1}).hash(key))
 }

@@ -2,15 +2,16 @@ package ring
 
 import "slices"
 
-// Move is a range that gets other replicas.
+// Move is a token range whose replicas change.
 type Move struct {
 	Range Range
-	From  []uint64 // ids of those that hold it before
-	Gain  []uint64 // ids of those that hold it only after: what each of them must get is the range
-	Lose  []uint64 // ids of those that hold it only before
+	From  []uint64 // IDs of the replicas before the change
+	Gain  []uint64 // IDs of the nodes that become replicas and must receive the range
+	Lose  []uint64 // IDs of the nodes that stop being replicas
 }
 
-// Moves returns what differs in the placement of old and next, clockwise, ranges as long as may be.
+// Moves returns the ranges whose replicas differ between old and next, in clockwise order. Adjacent
+// ranges with the same change are coalesced.
 func Moves(old, next *Ring) []Move {
 	bounds := slices.Concat(old.tokens, next.tokens)
 	slices.SortFunc(bounds, Token.Compare)
@@ -33,13 +34,13 @@ func Moves(old, next *Ring) []Move {
 	return moves
 }
 
-// joins reports whether n, which may follow m at once, moves between the same nodes.
+// joins reports whether n directly follows m and involves the same nodes.
 func (m Move) joins(n Move) bool {
 	return m.Range.Last == n.Range.After && slices.Equal(m.From, n.From) && slices.Equal(m.Gain, n.Gain) && slices.Equal(m.Lose, n.Lose)
 }
 
-// MovedFraction is how much data moves copies for: the sum of the shares of the ranges, each for every node that gets
-// it. One copy of everything is 1.
+// MovedFraction returns the amount of data that moves transfer, where 1 is one full copy of the
+// data set. Each range counts once per node that receives it.
 func MovedFraction(moves []Move) float64 {
 	total := 0.0
 	for _, m := range moves {
@@ -48,7 +49,7 @@ func MovedFraction(moves []Move) float64 {
 	return total
 }
 
-// ids are the nodes of the preference list of t, in its order.
+// ids returns the preference list of t as node IDs.
 func (r *Ring) ids(t Token) []uint64 {
 	list := r.Replicas(t)
 	ids := make([]uint64, len(list))
@@ -58,7 +59,7 @@ func (r *Ring) ids(t Token) []uint64 {
 	return ids
 }
 
-// without returns what of a is not in b.
+// without returns the elements of a that are not in b.
 func without(a, b []uint64) (rest []uint64) {
 	for _, id := range a {
 		if !slices.Contains(b, id) {

@@ -1,21 +1,21 @@
-// Package ring places keys on nodes: a consistent-hash ring of 128 bits with virtual nodes (Karger et al.,
-// STOC 1997; DeCandia et al., "Dynamo", SOSP 2007, section 4.2).
+// Package ring maps keys to nodes with a 128-bit consistent-hash ring and virtual nodes (Karger et
+// al., STOC 1997; DeCandia et al., "Dynamo", SOSP 2007, section 4.2).
 //
 //	r, err := ring.New(ring.Options{Epoch: 7, Replicas: 3}, nodes)
 //	t := ring.TokenOf(key)
 //	for _, i := range r.Replicas(t) { send(r.Node(i), key) } // the preference list
-//	for i := range r.Fallbacks(t) { ... }                    // who stands in, nearest first
-//	moves := ring.Moves(r, next)                             // what a change of nodes makes move
+//	for i := range r.Fallbacks(t) { ... }                    // fallback nodes, nearest first
+//	moves := ring.Moves(r, next)                             // ranges that change replicas
 //
 // # Placement
 //
-// A node has some 160 tokens, scaled by its weight: the MD5s of "NAME#0", "NAME#1" and so on. The token of
-// a key belongs to the node whose token comes next clockwise. The preference list of a key is the first
-// distinct nodes from there on, each in a zone of its own as long as there are zones left; a node without a zone is
-// a zone of its own. So a ring is a function of the names, zones and weights of its nodes, and two rings
-// of the same nodes are the same.
+// By default a node has 160 tokens, scaled by its weight. They are the MD5 hashes of "NAME#0",
+// "NAME#1" and so on. A key belongs to the node with the next token clockwise from the key's token.
+// The key's preference list consists of the first distinct nodes from there on, each from a
+// different zone until all zones are used. A node without a zone counts as its own zone. Placement
+// thus depends only on the options and on the names, zones and weights of the nodes.
 //
-// A Ring never changes and may be used by any number of goroutines.
+// A Ring is immutable and safe for concurrent use.
 package ring
 
 import (
@@ -28,7 +28,7 @@ import (
 	"strconv"
 )
 
-// Limits of what New takes.
+// Defaults and limits for the arguments of New.
 const (
 	DefaultReplicas = 3
 	MaxReplicas     = 16
@@ -42,10 +42,10 @@ const (
 
 // Node is a member of the ring.
 type Node struct {
-	ID     uint64  // never given to another node
-	Name   string  // not empty, unique
-	Zone   string  // where it fails together with others; empty: alone
-	Weight float64 // how much it holds beside others, MinWeight to MaxWeight; 0 is 1
+	ID     uint64  // never reused for another node
+	Name   string  // unique and not empty
+	Zone   string  // failure domain; if empty, the node is its own zone
+	Weight float64 // relative share of the data, MinWeight to MaxWeight; 0 means 1
 }
 
 func (n Node) weight() float64 {
@@ -55,30 +55,31 @@ func (n Node) weight() float64 {
 	return n.Weight
 }
 
-// Options of a ring. The zero value is a ring of epoch 0 with three replicas.
+// Options configures a ring. The zero value means epoch 0 and three replicas.
 type Options struct {
-	Epoch    uint64 // grows with each change of the ring
-	Replicas int    // length of preference lists, 1 to MaxReplicas; 0 is DefaultReplicas
-	VNodes   int    // virtual nodes of a node of weight 1, MinVNodes to MaxVNodes; 0 is DefaultVNodes
+	Epoch    uint64 // increases with every change of the ring
+	Replicas int    // preference list length, 1 to MaxReplicas; 0 means DefaultReplicas
+	VNodes   int    // tokens at weight 1, MinVNodes to MaxVNodes; 0 means DefaultVNodes
 }
 
-// Ring is an immutable ring.
+// Ring is an immutable assignment of tokens to nodes.
 type Ring struct {
 	opts  Options
-	nodes []Node // by name
+	nodes []Node // sorted by name
 
-	tokens []Token // ascending
-	owner  []int32 // of each token, an index of nodes
-	// lists holds the preference list of each token, depth indexes each.
+	tokens []Token // sorted
+	owner  []int32 // for each token, an index into nodes
+	// lists holds the preference lists of all tokens back to back. Each has depth indexes into
+	// nodes.
 	lists []int32
 	depth int
 	zones int
-	// first[b] is the first token of which the top bits are b or more.
+	// first[b] is the index of the first token whose top bits (Hi >> shift) are at least b.
 	first []int32
 	shift uint
 }
 
-// New makes a ring of nodes. Errors name the node, the field and the limit.
+// New builds a ring from nodes. It returns an error if an option or a node is invalid.
 func New(opts Options, nodes []Node) (*Ring, error) {
 	opts.Replicas, opts.VNodes = cmp.Or(opts.Replicas, DefaultReplicas), cmp.Or(opts.VNodes, DefaultVNodes)
 	switch {
@@ -121,10 +122,10 @@ func checkNodes(nodes []Node) error {
 	return nil
 }
 
-// vnodes is how many tokens n has.
+// vnodes returns the number of tokens of n.
 func (r *Ring) vnodes(n Node) int { return max(1, int(math.Round(float64(r.opts.VNodes)*n.weight()))) }
 
-// place gives each node its tokens.
+// place computes and sorts the tokens of all nodes.
 func (r *Ring) place() error {
 	type vnode struct {
 		token Token
@@ -141,14 +142,15 @@ func (r *Ring) place() error {
 	r.tokens, r.owner = make([]Token, len(all)), make([]int32, len(all))
 	for i, v := range all {
 		if i > 0 && v.token == all[i-1].token {
-			return fmt.Errorf("ring: nodes %q and %q have the token %s both: rename one", r.nodes[all[i-1].owner].Name, r.nodes[v.owner].Name, v.token)
+			return fmt.Errorf("ring: nodes %q and %q both hash to token %s; rename one of them", r.nodes[all[i-1].owner].Name, r.nodes[v.owner].Name, v.token)
 		}
 		r.tokens[i], r.owner[i] = v.token, v.owner
 	}
 	return nil
 }
 
-// index divides the tokens by their top bits, so finely that few share them: tokens are evenly spread.
+// index buckets the tokens by their top bits. Tokens are uniformly distributed, so each bucket
+// holds only a few.
 func (r *Ring) index() {
 	width := bits.Len(uint(len(r.tokens)))
 	r.shift = uint(64 - width)
@@ -162,7 +164,7 @@ func (r *Ring) index() {
 	}
 }
 
-// slot is the index of the first token at or clockwise behind t.
+// slot returns the index of the first token at or clockwise after t.
 func (r *Ring) slot(t Token) int {
 	b := t.Hi >> r.shift
 	i, end := int(r.first[b]), int(r.first[b+1])
@@ -209,13 +211,13 @@ func (r *Ring) makeLists() {
 	}
 }
 
-// sharesZone reports whether node i is in the zone of one of list.
+// sharesZone reports whether node i is in the same zone as a node in list.
 func (r *Ring) sharesZone(list []int32, i int32) bool {
 	zone := r.nodes[i].Zone
 	return zone != "" && slices.ContainsFunc(list, func(j int32) bool { return r.nodes[j].Zone == zone })
 }
 
-// walk yields the distinct nodes clockwise from a token on.
+// walk yields the distinct nodes in clockwise order, starting at the token with index slot.
 func (r *Ring) walk(slot int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		var few [32]int32 // most walks end after a few nodes
@@ -249,27 +251,27 @@ func (r *Ring) walk(slot int) iter.Seq[int] {
 	}
 }
 
-// Epoch is that of the options.
+// Epoch returns Options.Epoch.
 func (r *Ring) Epoch() uint64 { return r.opts.Epoch }
 
-// Nodes returns all nodes, by name. The caller must not change them.
+// Nodes returns all nodes, sorted by name. The caller must not modify the slice.
 func (r *Ring) Nodes() []Node { return r.nodes }
 
-// Node returns the node of an index, which is its place in Nodes.
+// Node returns the node at index i of Nodes.
 func (r *Ring) Node(i int32) Node { return r.nodes[i] }
 
-// NumTokens is how many virtual nodes there are.
+// NumTokens returns the total number of virtual nodes.
 func (r *Ring) NumTokens() int { return len(r.tokens) }
 
-// Replicas returns the preference list of t, as indexes of nodes: as many as the options ask for, or all
-// nodes where there are fewer. The caller must not change it.
+// Replicas returns the preference list of t as indexes into Nodes. It has Options.Replicas entries,
+// or all nodes if there are fewer. The caller must not modify the slice.
 func (r *Ring) Replicas(t Token) []int32 {
 	at := r.slot(t) * r.depth
 	return r.lists[at : at+r.depth : at+r.depth]
 }
 
-// Fallbacks yields the nodes that are not in the preference list of t, in the order in which they stand in
-// for one that is: clockwise.
+// Fallbacks yields the nodes outside the preference list of t in clockwise order, which is the
+// order in which they substitute for unavailable replicas.
 func (r *Ring) Fallbacks(t Token) iter.Seq[int32] {
 	return func(yield func(int32) bool) {
 		slot := r.slot(t)
@@ -282,8 +284,8 @@ func (r *Ring) Fallbacks(t Token) iter.Seq[int32] {
 	}
 }
 
-// Ranges yields the ranges into which the tokens divide the ring, clockwise, each with the preference list
-// of its keys.
+// Ranges yields the ranges between consecutive tokens in clockwise order, each with its preference
+// list.
 func (r *Ring) Ranges() iter.Seq2[Range, []int32] {
 	return func(yield func(Range, []int32) bool) {
 		after := r.tokens[len(r.tokens)-1]
@@ -296,7 +298,7 @@ func (r *Ring) Ranges() iter.Seq2[Range, []int32] {
 	}
 }
 
-// Load returns for each node the share of all replicas that it holds, of 1.
+// Load returns each node's fraction of all stored data, indexed like Nodes. The fractions sum to 1.
 func (r *Ring) Load() []float64 {
 	load := make([]float64, len(r.nodes))
 	for rng, list := range r.Ranges() {

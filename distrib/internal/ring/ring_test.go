@@ -37,8 +37,9 @@ func names(r *Ring, list []int32) (out []string) {
 
 func key(i int) []byte { return fmt.Appendf(nil, "key %d", i) }
 
-// TestPlacementIsForEver pins tokens and lists: another result would look for all data in the wrong place.
-func TestPlacementIsForEver(t *testing.T) {
+// TestPlacementIsStable pins tokens and preference lists. Any change would make existing clusters
+// look for their data on the wrong nodes.
+func TestPlacementIsStable(t *testing.T) {
 	require.Equal(t, "d41d8cd98f00b204e9800998ecf8427e", TokenOf(nil).String(), "RFC 1321")
 	require.Equal(t, "900150983cd24fb0d6963f7d28e17f72", TokenOf([]byte("abc")).String(), "RFC 1321")
 	nodes := cluster(5)
@@ -51,14 +52,14 @@ func TestPlacementIsForEver(t *testing.T) {
 	require.Equal(t, placed, got)
 	slices.Reverse(nodes)
 	again := newRing(t, Options{}, nodes)
-	require.Equal(t, r, again, "the order in which nodes are named does not matter")
+	require.Equal(t, r, again, "the order of the nodes must not matter")
 }
 
-// placed is where the first four keys lie on a ring of n1 to n5.
+// placed holds the preference lists of the first four keys on a ring of n1 to n5.
 var placed = []string{"[n1 n3 n2]", "[n1 n2 n3]", "[n3 n4 n1]", "[n4 n1 n5]"}
 
-// byHand is the definition of a preference list, and of who stands in, step by step.
-func byHand(r *Ring, t Token) (list, fallbacks []int32) {
+// referenceLists computes the preference list and the fallbacks directly from their definitions.
+func referenceLists(r *Ring, t Token) (list, fallbacks []int32) {
 	at := 0
 	for at < len(r.tokens) && r.tokens[at].Compare(t) < 0 {
 		at++
@@ -87,7 +88,7 @@ func byHand(r *Ring, t Token) (list, fallbacks []int32) {
 	return list, fallbacks
 }
 
-func TestReplicasByHand(t *testing.T) {
+func TestReplicasMatchReference(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		nodes := cluster(rapid.IntRange(1, 40).Draw(rt, "nodes"))
 		zones := rapid.IntRange(0, 4).Draw(rt, "zones")
@@ -105,7 +106,7 @@ func TestReplicasByHand(t *testing.T) {
 			probes = append(probes, u, Token{u.Hi, u.Lo + 1}, Token{u.Hi, u.Lo - 1})
 		}
 		for _, p := range probes {
-			list, fallbacks := byHand(r, p)
+			list, fallbacks := referenceLists(r, p)
 			require.Equal(t, list, r.Replicas(p), "%s", p)
 			require.Equal(t, fallbacks, slices.Collect(r.Fallbacks(p)), "%s", p)
 		}
@@ -121,7 +122,7 @@ func TestRanges(t *testing.T) {
 		require.False(t, rng.Contains(rng.After))
 		require.Equal(t, list, r.Replicas(rng.Last))
 		next := Token{rng.After.Hi, rng.After.Lo + 1}
-		require.Equal(t, list, r.Replicas(next), "the first token behind the one before")
+		require.Equal(t, list, r.Replicas(next), "the first token of the range")
 	}
 	require.InDelta(t, 1, total, 1e-9)
 	whole := Range{Token{5, 5}, Token{5, 5}}
@@ -132,14 +133,14 @@ func TestRanges(t *testing.T) {
 	require.InDelta(t, 2.0/math.Exp2(64), over.Share(), 1e-30)
 }
 
-// TestLoad: what nodes of equal weight hold, as a factor of the mean. Tokens are random, so with v of them
-// a node's share of the ring varies by 1/sqrt(v) of itself, and replicas even that out somewhat.
+// TestLoad checks the load of equally weighted nodes relative to the mean. Tokens are random, so a
+// node with v tokens has a relative deviation of 1/sqrt(v). Replication reduces that somewhat.
 func TestLoad(t *testing.T) {
 	for _, c := range []struct {
 		nodes              int
 		least, most, sigma float64
 	}{
-		{3, 1, 1, 1e-9}, // everything is everywhere
+		{3, 1, 1, 1e-9}, // every node holds all data
 		{10, 0.90, 1.08, 0.06},
 		{100, 0.90, 1.15, 0.05},
 		{1000, 0.82, 1.18, 0.05},
@@ -173,7 +174,7 @@ func TestWeight(t *testing.T) {
 	require.InDelta(t, 0.5, of("n10"), 0.2)
 }
 
-// TestZones: no two replicas share a zone while there are zones left.
+// Replicas share a zone only if there are fewer zones than replicas.
 func TestZones(t *testing.T) {
 	r := newRing(t, Options{}, cluster(30, "a", "b", "c"))
 	for rng := range r.Ranges() {
@@ -191,19 +192,18 @@ func TestZones(t *testing.T) {
 	}
 }
 
-// TestMoves: a change moves what it must and nothing else, and after the moves every range is where the new
-// ring says.
+// Moves lists only the necessary transfers, and applying them yields the placement of the new ring.
 func TestMoves(t *testing.T) {
 	old := newRing(t, Options{}, cluster(10))
 	next := newRing(t, Options{}, cluster(11))
 	require.Empty(t, Moves(old, old))
 	moves := Moves(old, next)
 	for _, m := range moves {
-		require.Equal(t, []uint64{11}, m.Gain, "only the new node gets anything")
+		require.Equal(t, []uint64{11}, m.Gain, "only the new node may receive data")
 		require.Len(t, m.Lose, 1)
 	}
-	require.InDelta(t, 3.0/11, MovedFraction(moves), 0.03, "its share of three copies")
-	require.InDelta(t, MovedFraction(moves), MovedFraction(Moves(next, old)), 1e-12, "and as much on the way back")
+	require.InDelta(t, 3.0/11, MovedFraction(moves), 0.03, "the new node's share of three copies")
+	require.InDelta(t, MovedFraction(moves), MovedFraction(Moves(next, old)), 1e-12, "the reverse change must move the same amount")
 
 	for i := range 2000 {
 		tok := TokenOf(key(i))
@@ -218,7 +218,7 @@ func TestMoves(t *testing.T) {
 	}
 }
 
-// TestJoin: a node that joins gets its share of the copies, and only it gets any.
+// A joining node receives its share of the data, and no other node receives any.
 func TestJoin(t *testing.T) {
 	for _, n := range []int{10, 100, 1000} {
 		moves := Moves(newRing(t, Options{}, cluster(n)), newRing(t, Options{}, cluster(n+1)))
@@ -226,13 +226,13 @@ func TestJoin(t *testing.T) {
 			require.Equal(t, []uint64{uint64(n + 1)}, m.Gain)
 		}
 		ideal := 3 / float64(n+1)
-		t.Logf("%d nodes and one more: %.5f copies of everything move in %d ranges, %.3f of the ideal", n, MovedFraction(moves), len(moves), MovedFraction(moves)/ideal)
+		t.Logf("adding one node to %d moves %.5f full copies in %d ranges, %.3f of the ideal", n, MovedFraction(moves), len(moves), MovedFraction(moves)/ideal)
 		require.LessOrEqual(t, MovedFraction(moves), 1.25*ideal)
-		require.GreaterOrEqual(t, MovedFraction(moves), 0.75*ideal, "it bears its part")
+		require.GreaterOrEqual(t, MovedFraction(moves), 0.75*ideal, "the new node must take its share")
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestNewErrors(t *testing.T) {
 	two := cluster(2)
 	for want, c := range map[string]struct {
 		opts  Options
@@ -252,7 +252,8 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// BenchmarkReplicas is a lookup in rings of 10 to 1000 nodes, of a key that was hashed before, and with the hash.
+// BenchmarkReplicas measures lookups in rings of 10 to 1000 nodes, with and without hashing the
+// key.
 func BenchmarkReplicas(b *testing.B) {
 	keys := make([][]byte, 1<<16)
 	tokens := make([]Token, len(keys))
@@ -299,8 +300,8 @@ func BenchmarkNew(b *testing.B) {
 	}
 }
 
-// TestStretches: they are the whole ring, each token in one, and its nodes are those of its keys.
-func TestStretches(t *testing.T) {
+// The segments partition the ring, and each lists the replicas of its tokens.
+func TestSegments(t *testing.T) {
 	for nodes := 1; nodes <= 6; nodes++ {
 		var members []Node
 		for i := range nodes {
@@ -310,7 +311,7 @@ func TestStretches(t *testing.T) {
 		require.NoError(t, err)
 		list := r.Segments()
 		if nodes <= 3 {
-			require.Len(t, list, 1, "all nodes hold all")
+			require.Len(t, list, 1, "every node holds all data")
 		}
 		next := Token{}
 		for _, s := range list {
@@ -325,6 +326,6 @@ func TestStretches(t *testing.T) {
 			}
 			next = s.Last.Next()
 		}
-		require.Equal(t, Token{}, next, "the end of the ring")
+		require.Equal(t, Token{}, next, "the segments must reach the end of the ring")
 	}
 }

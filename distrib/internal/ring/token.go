@@ -8,10 +8,10 @@ import (
 	"math/bits"
 )
 
-// Token is a place on the ring, a number of 128 bits.
+// Token is a 128-bit position on the ring.
 type Token struct{ Hi, Lo uint64 }
 
-// TokenOf is where key lies: the MD5 of it, its first byte the most significant.
+// TokenOf returns the token of key: its MD5 hash, read as a big-endian number.
 func TokenOf(key []byte) Token {
 	sum := md5.Sum(key)
 	return Token{binary.BigEndian.Uint64(sum[:8]), binary.BigEndian.Uint64(sum[8:])}
@@ -24,7 +24,7 @@ func (t Token) Compare(u Token) int {
 
 func (t Token) before(u Token) bool { return t.Hi < u.Hi || t.Hi == u.Hi && t.Lo < u.Lo }
 
-// Next is the token behind t, the first one behind the last.
+// Next returns the token after t, wrapping around at the end of the ring.
 func (t Token) Next() Token {
 	if t.Lo++; t.Lo == 0 {
 		t.Hi++
@@ -32,11 +32,10 @@ func (t Token) Next() Token {
 	return t
 }
 
-// String is 32 hexadecimal digits.
+// String formats t as 32 hexadecimal digits.
 func (t Token) String() string { return fmt.Sprintf("%016x%016x", t.Hi, t.Lo) }
 
-// Range is the tokens clockwise behind After up to and with Last. Where both are equal it is the whole
-// ring.
+// Range is the clockwise interval of tokens (After, Last]. If both are equal, it is the whole ring.
 type Range struct{ After, Last Token }
 
 // Contains reports whether t is in r.
@@ -50,7 +49,7 @@ func (r Range) Contains(t Token) bool {
 	return t.Compare(r.After) > 0 || t.Compare(r.Last) <= 0
 }
 
-// Share is how much of the ring r is, above 0 up to 1.
+// Share returns the fraction of the ring that r covers, in (0, 1].
 func (r Range) Share() float64 {
 	lo, borrow := bits.Sub64(r.Last.Lo, r.After.Lo, 0)
 	hi, _ := bits.Sub64(r.Last.Hi, r.After.Hi, borrow)
@@ -60,5 +59,5 @@ func (r Range) Share() float64 {
 	return (float64(hi) + float64(lo)/(1<<64)) / (1 << 64)
 }
 
-// String is both ends.
+// String formats r as (AFTER, LAST].
 func (r Range) String() string { return fmt.Sprintf("(%s, %s]", r.After, r.Last) }

@@ -5,52 +5,54 @@ import (
 	"slices"
 )
 
-// View is where keys lie at one epoch, also while their owners change. Then a key has two ends, its owners before
-// and after: reads ask one of them, and a write counts where W of each have it, so whichever end is asked by R of
-// its owners knows of it.
+// View is the placement of keys in one topology epoch. During a membership change it is a joint
+// configuration, in which each key has outgoing and incoming owners. Reads go to one of the two
+// sets. A write needs W acknowledgements from each set, so a read quorum of either set sees it.
 //
-//	v := ring.Steady(r)                                // nothing changes
-//	v := ring.Changing(epoch, old, next, false)        // writes go to both ends, reads to the old one
-//	list := v.Seats(token)
+//	v := ring.Steady(r)                      // no change in progress
+//	v := ring.Joint(epoch, old, next, false) // writes go to both rings, reads to the old one
+//	owners := v.Replicas(token)
 //
-// A View never changes and may be used by any number of goroutines.
+// A View is immutable and safe for concurrent use.
 type View struct {
 	epoch     uint64
-	old, next *Ring // the same where nothing changes
+	old, next *Ring // identical in a steady view
 	readNext  bool
 }
 
-// ConfigSet says to which ends of a key a node belongs.
+// ConfigSet is a bit set of the configurations in which a node owns a key.
 type ConfigSet uint8
 
-// The ends. Where nothing changes there is but the old one.
+// Outgoing is the configuration before a membership change, and Incoming the one after it. A steady
+// view has only Outgoing.
 const (
 	Outgoing ConfigSet = 1 << iota
 	Incoming
 	BothConfigs = Outgoing | Incoming
 )
 
-// Replica is an owner of a key and the ends that he belongs to.
+// Replica is an owner of a key, with the configurations in which it owns the key.
 type Replica struct {
 	Node    uint64
 	Configs ConfigSet
 }
 
-// Steady is the view of a ring of which nothing changes.
+// Steady returns the view of a ring with no change in progress.
 func Steady(r *Ring) *View { return &View{epoch: r.Epoch(), old: r, next: r} }
 
-// Joint is the view of a ring on its way from old to next. readNext says that reads ask the owners in next.
+// Joint returns the view of a change from old to next. If readNext is true, reads go to the owners
+// in next.
 func Joint(epoch uint64, old, next *Ring, readNext bool) *View {
 	return &View{epoch: epoch, old: old, next: next, readNext: readNext}
 }
 
-// Epoch is that of the topology of which it is the view.
+// Epoch returns the view's topology epoch.
 func (v *View) Epoch() uint64 { return v.epoch }
 
-// Steady reports whether nothing changes.
+// Steady reports whether no change is in progress.
 func (v *View) Steady() bool { return v.old == v.next }
 
-// ReadRing is the ring of those that reads ask.
+// ReadRing returns the ring that serves reads.
 func (v *View) ReadRing() *Ring {
 	if v.readNext {
 		return v.next
@@ -58,7 +60,7 @@ func (v *View) ReadRing() *Ring {
 	return v.old
 }
 
-// other is the ring that reads do not ask.
+// other returns the ring that does not serve reads.
 func (v *View) other() *Ring {
 	if v.readNext {
 		return v.old
@@ -66,37 +68,38 @@ func (v *View) other() *Ring {
 	return v.next
 }
 
-// AppendReplicas appends the owners of t to seats and returns it: those that reads ask, in the order of their
-// preference list, then the others.
-func (v *View) AppendReplicas(seats []Replica, t Token) []Replica {
-	start, first, second := len(seats), Outgoing, Incoming
+// AppendReplicas appends the owners of t to replicas and returns it. The owners in ReadRing come
+// first, in preference list order.
+func (v *View) AppendReplicas(replicas []Replica, t Token) []Replica {
+	start, first, second := len(replicas), Outgoing, Incoming
 	if v.readNext {
 		first, second = Incoming, Outgoing
 	}
 	reads := v.ReadRing()
 	for _, i := range reads.Replicas(t) {
-		seats = append(seats, Replica{Node: reads.nodes[i].ID, Configs: first})
+		replicas = append(replicas, Replica{Node: reads.nodes[i].ID, Configs: first})
 	}
 	if v.Steady() {
-		return seats
+		return replicas
 	}
 	other := v.other()
 	for _, i := range other.Replicas(t) {
 		id := other.nodes[i].ID
-		if k := slices.IndexFunc(seats[start:], func(s Replica) bool { return s.Node == id }); k >= 0 {
-			seats[start+k].Configs = BothConfigs
+		if k := slices.IndexFunc(replicas[start:], func(s Replica) bool { return s.Node == id }); k >= 0 {
+			replicas[start+k].Configs = BothConfigs
 		} else {
-			seats = append(seats, Replica{Node: id, Configs: second})
+			replicas = append(replicas, Replica{Node: id, Configs: second})
 		}
 	}
-	return seats
+	return replicas
 }
 
-// Replicas returns the owners of t as AppendSeats does.
+// Replicas returns the owners of t in the order of AppendReplicas.
 func (v *View) Replicas(t Token) []Replica { return v.AppendReplicas(nil, t) }
 
-// Fallbacks yields who may stand in for an owner of t, nearest first: nodes that own it at neither end and are in
-// both rings. One that leaves would have to hand over what it keeps for others before it may.
+// Fallbacks yields the nodes that may substitute for an owner of t, nearest first. They are members
+// of both rings and own t in neither. A leaving node is excluded because it would have to deliver
+// its hints before it could leave.
 func (v *View) Fallbacks(t Token) iter.Seq[uint64] {
 	reads, other := v.ReadRing(), v.other()
 	return func(yield func(uint64) bool) {
@@ -112,7 +115,7 @@ func (v *View) Fallbacks(t Token) iter.Seq[uint64] {
 	}
 }
 
-// has reports whether the node of that id is in the ring.
+// has reports whether the ring contains the node with the given ID.
 func (r *Ring) has(id uint64) bool {
 	return slices.ContainsFunc(r.nodes, func(n Node) bool { return n.ID == id })
 }

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestSteadyView: the view of a ring of which nothing changes is that ring.
+// A steady view has the same placement as its ring.
 func TestSteadyView(t *testing.T) {
 	r := newRing(t, Options{Epoch: 4}, cluster(5))
 	v := Steady(r)
@@ -17,22 +17,22 @@ func TestSteadyView(t *testing.T) {
 	require.Same(t, r, v.ReadRing())
 	for i := range 50 {
 		token := TokenOf(key(i))
-		var owners, spares []uint64
+		var owners, fallbacks []uint64
 		for _, s := range v.Replicas(token) {
 			require.Equal(t, Outgoing, s.Configs)
 			owners = append(owners, s.Node)
 		}
 		require.Equal(t, r.ids(token), owners)
 		for n := range r.Fallbacks(token) {
-			spares = append(spares, r.Node(n).ID)
+			fallbacks = append(fallbacks, r.Node(n).ID)
 		}
-		require.Equal(t, spares, slices.Collect(v.Fallbacks(token)))
+		require.Equal(t, fallbacks, slices.Collect(v.Fallbacks(token)))
 	}
 }
 
-// TestChangingView: each end of a key has exactly its owners, those that reads ask come first, and nobody stands in
-// who owns the key or leaves.
-func TestChangingView(t *testing.T) {
+// In a joint view, each configuration has exactly the owners of its ring, and the owners that serve
+// reads come first. Fallbacks are neither owners nor leaving nodes.
+func TestJointView(t *testing.T) {
 	all := cluster(8)
 	rapid.Check(t, func(rt *rapid.T) {
 		pick := func(label string) (list []Node) {
@@ -51,9 +51,9 @@ func TestChangingView(t *testing.T) {
 		require.Equal(t, readNext, v.ReadRing() == next)
 		for i := range 20 {
 			token := TokenOf(key(i))
-			seats := v.Replicas(token)
+			replicas := v.Replicas(token)
 			of := func(e ConfigSet) (ids []uint64) {
-				for _, s := range seats {
+				for _, s := range replicas {
 					if s.Configs&e != 0 {
 						ids = append(ids, s.Node)
 					}
@@ -64,10 +64,10 @@ func TestChangingView(t *testing.T) {
 			require.ElementsMatch(t, next.ids(token), of(Incoming))
 			reads := v.ReadRing().ids(token)
 			for k, id := range reads {
-				require.Equal(t, id, seats[k].Node)
+				require.Equal(t, id, replicas[k].Node)
 			}
 			for id := range v.Fallbacks(token) {
-				require.True(t, old.has(id) && next.has(id), "%d stays", id)
+				require.True(t, old.has(id) && next.has(id), "fallback %d must be in both rings", id)
 				require.NotContains(t, of(BothConfigs), id)
 			}
 		}

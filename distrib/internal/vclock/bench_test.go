@@ -2,8 +2,9 @@ package vclock
 
 import "testing"
 
-// BenchmarkSeen encodes and decodes what the usual writer has seen: three nodes, and the last operations.
-func BenchmarkSeen(b *testing.B) {
+// BenchmarkContextCodec encodes and decodes a typical context, with three actors and a full list of
+// recent operations.
+func BenchmarkContextCodec(b *testing.B) {
 	var s CausalContext
 	for i := range 3 {
 		s.Clock = s.With(Dot{Actor{Node: uint64(i + 1), ActorEpoch: 7<<32 + 9000}, 1})

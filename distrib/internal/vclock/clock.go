@@ -1,42 +1,52 @@
-// Package vclock says which versions of a key have seen which others: dotted version vectors with
-// births (Preguiça, Baquero, Almeida, Fonte, Gonçalves, "Brief announcement: efficient causality
-// tracking in distributed storage systems with dotted version vectors", PODC 2012).
+// Package vclock tracks causality between the versions of a key. It implements dotted version
+// vectors (Preguiça, Baquero, Almeida, Fonte, Gonçalves, "Brief announcement: efficient causality
+// tracking in distributed storage systems with dotted version vectors", PODC 2012) with per-key
+// actor epochs, as in Riak.
 //
-//	a := vclock.Actor{Node: 1, Birth: 7}
-//	dot, err := vclock.Next(set, a, minted, context) // node 1 stores a write
+//	a := vclock.Actor{Node: 1, ActorEpoch: 7}
+//	dot, err := vclock.NextDot(set, a, lastCounter, context) // node 1 stores a write
 //	set = vclock.Merge(set, vclock.Set[T]{{Dot: dot, Op: op, Past: context, Value: value}})
-//	set = vclock.Merge(set, other)                   // what another replica holds
-//	context = vclock.Context(set)                    // what a reader of it has seen
-//	x.Clock.Compare(y.Clock)                         // Equal, Ancestor, Descends or Concurrent
+//	set = vclock.Merge(set, other) // merge another replica's versions
+//	context = vclock.Context(set)  // the causal context to return with a read
+//	x.Clock.Compare(y.Clock)       // Equal, Ancestor, Descends or Concurrent
 //
 // # Model
 //
-// Each write of a key has a dot: who stored it first (an actor), and which of that actor's writes of this
-// key it was. A Clock is a set of dots: what somebody has seen. A Version is a write's dot, the clock that
-// the writer had seen, and the value. It is overwritten by every version whose past holds its dot, and by no
-// other. What is left in a Set are the siblings: they have not seen each other.
+// Each write of a key is identified by a dot: the actor that first stored it, and that actor's
+// counter for the key. A Clock is a set of dots. A Version consists of a write's dot, the context
+// that its writer had seen (its past), and the value. A version is overwritten by exactly those
+// versions whose past contains its dot. The versions that remain in a Set are concurrent, and are
+// called siblings.
 //
-// Plain version vectors say of each actor only up to where it was seen. But a replica may miss a write and
-// get the next one, and a reader of it has seen the second and not the first. A clock therefore keeps, beside
-// the vector, the dots above a gap one by one; the gap closes when the missing dot comes.
+// A plain version vector stores only the highest counter per actor. But a replica may miss one
+// write and receive the next, and a reader of that replica has then seen only the second. A Clock
+// therefore also lists the individual dots above a gap. The gap closes when the missing dot
+// arrives.
 //
-// # Births
+// # Actor epochs
 //
-// An actor is a node and a birth. A node counts on from the highest dot of its own that its copy of the key
-// knows. Where the copy is gone (lost, handed off, reaped), or may be older than what others got from it (a
-// crash), it must take a birth that it never had: else it would give a dot away twice, and whoever has seen
-// the first would throw the second away. TestOldBirthLosesWrites shows it.
+// An actor is a node ID and an actor epoch. A node normally continues from its highest counter in
+// its own copy of the key. That copy may be gone (lost, handed off or reaped), or after a crash may
+// be older than versions that the node has sent to others. The node must then use an actor epoch
+// that it has never used before. Otherwise it would issue a dot twice, and a replica that has seen
+// the first write would discard the second. See TestReusedActorEpochLosesWrites.
 //
-// # Operations that are tried again
+// # Retried operations
 //
-// A write whose answer is lost is tried at another node, and may then have two dots. Who has seen the one has seen the
-// other: versions remember the last few operations of their past, and for much longer those of which it is known that
-// they were or may have been tried at more than one node (Version.Retried). Of these a copy may come very late, from a
-// node that was cut off. TestLateCopy shows it. That an operation was retried may be learned after the first copy was
-// read and overwritten: whatever is merged with what knows it, and remembers the operation, knows it too.
+// If the reply to a write is lost, the write is retried on another node and may end up with two
+// dots. Seeing one attempt must count as seeing both. Versions therefore remember the last few
+// operation IDs in their past. They remember an ID much longer if the operation may have been
+// attempted on more than one node (Version.Retried), because its duplicate can arrive very late
+// from a partitioned node. See TestLateDuplicate.
 //
-// All values are immutable and every function is pure, but for those that end in Over. No input of Decode makes it panic or allocate more
-// than in proportion to the input.
+// A replica may learn that an operation was retried only after the first attempt has been read and
+// overwritten. Merge passes the retried mark on to every version that remembers the operation.
+//
+// # Concurrency and decoding
+//
+// Values are immutable and safe for concurrent use, and functions do not modify their arguments
+// unless documented. No input makes a decoder panic or allocate more than in proportion to its
+// length.
 package vclock
 
 import (
@@ -49,13 +59,13 @@ import (
 	"strings"
 )
 
-// Actor is who counts: a node, by its number in the ring, since one birth of its copy of a key.
+// Actor is an issuer of dots: a node, identified by its ring ID, in one epoch of its copy of a key.
 type Actor struct {
 	Node       uint64
 	ActorEpoch uint64
 }
 
-// Compare orders actors by node, then by birth.
+// Compare orders actors by node, then by actor epoch.
 func (a Actor) Compare(b Actor) int {
 	if a.Node != b.Node {
 		return cmp.Compare(a.Node, b.Node)
@@ -63,7 +73,7 @@ func (a Actor) Compare(b Actor) int {
 	return cmp.Compare(a.ActorEpoch, b.ActorEpoch)
 }
 
-// Dot names one write of a key. Counter begins at 1.
+// Dot identifies one write of a key. Counter starts at 1.
 type Dot struct {
 	Actor
 	Counter uint64
@@ -74,20 +84,21 @@ func (d Dot) Compare(e Dot) int {
 	return cmp.Or(d.Actor.Compare(e.Actor), cmp.Compare(d.Counter, e.Counter))
 }
 
-// String formats as NODE.BIRTH:COUNTER.
+// String formats d as NODE.ACTOREPOCH:COUNTER.
 func (d Dot) String() string { return fmt.Sprintf("%d.%d:%d", d.Node, d.ActorEpoch, d.Counter) }
 
-// Clock is a set of dots. The zero value is the empty one.
-type Clock struct{ entries []entry } // by actor, ascending; none is empty
+// Clock is a set of dots. The zero value is the empty set.
+type Clock struct{ entries []entry } // sorted by actor; no entry is empty
 
-// entry holds the dots of one actor: 1 to upTo, and extra, ascending, all above upTo+1.
+// entry holds the dots of one actor: the counters 1 to upTo, and those in extra. extra is sorted
+// and starts above upTo+1.
 type entry struct {
 	Actor
 	upTo  uint64
 	extra []uint64
 }
 
-// last is the highest counter of e.
+// last returns the highest counter in e.
 func (e entry) last() uint64 {
 	if n := len(e.extra); n > 0 {
 		return e.extra[n-1]
@@ -103,10 +114,10 @@ func (e entry) contains(counter uint64) bool {
 	return ok
 }
 
-// within reports whether every dot of e is one of f.
+// within reports whether e is a subset of f.
 func (e entry) within(f entry) bool {
 	if e.upTo > f.upTo {
-		return false // f has a gap right above its upTo
+		return false // f does not contain f.upTo+1
 	}
 	for _, c := range e.extra {
 		if !f.contains(c) {
@@ -116,7 +127,7 @@ func (e entry) within(f entry) bool {
 	return true
 }
 
-// union returns the dots of both, which are of one actor.
+// union returns the union of two entries of the same actor.
 func (e entry) union(f entry) entry {
 	out := entry{Actor: e.Actor, upTo: max(e.upTo, f.upTo)}
 	all := slices.Concat(e.extra, f.extra)
@@ -133,7 +144,7 @@ func (e entry) union(f entry) entry {
 	return out
 }
 
-// with returns e and a counter that it does not contain.
+// with returns e plus a counter that e does not yet contain.
 func (e entry) with(counter uint64) entry {
 	if counter == e.upTo+1 && len(e.extra) == 0 {
 		e.upTo = counter
@@ -142,13 +153,13 @@ func (e entry) with(counter uint64) entry {
 	return e.union(entry{extra: []uint64{counter}})
 }
 
-// search returns where a's entry is, or would be.
+// search returns the index of a's entry, or the index at which to insert it.
 func (c Clock) search(a Actor) (i int, ok bool) {
 	return slices.BinarySearchFunc(c.entries, a, func(e entry, a Actor) int { return e.Actor.Compare(a) })
 }
 
 func (c Clock) find(a Actor) (entry, bool) {
-	for i := range min(len(c.entries), usualActors) { // quicker than a search
+	for i := range min(len(c.entries), typicalActors) { // faster than a binary search for small clocks
 		if c.entries[i].Actor == a {
 			return c.entries[i], true
 		}
@@ -169,13 +180,13 @@ func (c Clock) Contains(d Dot) bool {
 	return ok && e.contains(d.Counter)
 }
 
-// Last is the highest counter of a in c, 0 where there is none.
+// Last returns the highest counter of a in c, or 0 if there is none.
 func (c Clock) Last(a Actor) uint64 {
 	e, _ := c.find(a)
 	return e.last()
 }
 
-// Actors returns the actors that have a dot in c, ascending.
+// Actors returns the actors that have a dot in c, in ascending order.
 func (c Clock) Actors() []Actor {
 	list := make([]Actor, len(c.entries))
 	for i, e := range c.entries {
@@ -184,8 +195,8 @@ func (c Clock) Actors() []Actor {
 	return list
 }
 
-// All yields what c holds of each actor, by actor: all dots up to last, and those of beyond, ascending, which the
-// caller must not change.
+// All yields the dots of each actor in c, in ascending order of actor. The caller must not modify
+// Span.Beyond.
 func (c Clock) All() iter.Seq2[Actor, Span] {
 	return func(yield func(Actor, Span) bool) {
 		for _, e := range c.entries {
@@ -196,13 +207,14 @@ func (c Clock) All() iter.Seq2[Actor, Span] {
 	}
 }
 
-// Span is dots of one actor: 1 to Last, and those of Beyond, which all lie above Last+1.
+// Span is a set of counters of one actor: 1 to Last, and those in Beyond, which are sorted and
+// greater than Last+1.
 type Span struct {
 	Last   uint64
 	Beyond []uint64
 }
 
-// FromSpans returns the clock of spans, which may come in any order and more than once of an actor.
+// FromSpans builds a clock from spans. They may come in any order, and an actor may have several.
 func FromSpans(spans iter.Seq2[Actor, Span]) (c Clock) {
 	for a, s := range spans {
 		beyond := slices.DeleteFunc(slices.Clone(s.Beyond), func(n uint64) bool { return n == 0 })
@@ -214,7 +226,7 @@ func FromSpans(spans iter.Seq2[Actor, Span]) (c Clock) {
 	return c
 }
 
-// With returns c and d. A dot whose counter is 0 names no write and changes nothing.
+// With returns c plus d. It ignores a dot with counter 0, which identifies no write.
 func (c Clock) With(d Dot) Clock {
 	i, known := c.search(d.Actor)
 	switch {
@@ -228,7 +240,7 @@ func (c Clock) With(d Dot) Clock {
 	return Clock{entries}
 }
 
-// Union returns the dots of both.
+// Union returns the union of c and d.
 func (c Clock) Union(d Clock) Clock {
 	switch {
 	case c.Empty():
@@ -251,7 +263,7 @@ func (c Clock) Union(d Clock) Clock {
 	return Clock{append(append(out, a...), b...)}
 }
 
-// within reports whether every dot of c is one of d.
+// within reports whether c is a subset of d.
 func (c Clock) within(d Clock) bool {
 	for _, e := range c.entries {
 		if f, ok := d.find(e.Actor); !ok || !e.within(f) {
@@ -261,15 +273,15 @@ func (c Clock) within(d Clock) bool {
 	return true
 }
 
-// Relation is how two clocks, or two versions, stand to each other.
+// Relation is the causal order between two clocks or two versions.
 type Relation uint8
 
 // The relations of a to b.
 const (
-	Equal      Relation = iota // both have seen the same
-	Ancestor                   // b has seen all that a has, and more
-	Descends                   // a has seen all that b has, and more
-	Concurrent                 // each has seen something that the other has not
+	Equal      Relation = iota // a and b have the same dots
+	Ancestor                   // a is a strict subset of b
+	Descends                   // a is a strict superset of b
+	Concurrent                 // each has a dot that the other lacks
 )
 
 // String returns the relation's name in lower case.
@@ -292,10 +304,10 @@ func relation(before, after bool) Relation {
 	return Concurrent
 }
 
-// Compare returns how c stands to d.
+// Compare returns the relation of c to d.
 func (c Clock) Compare(d Clock) Relation { return relation(c.within(d), d.within(c)) }
 
-// String formats as {NODE.BIRTH:UPTO+EXTRA+EXTRA NODE.BIRTH:...}.
+// String formats c as {NODE.ACTOREPOCH:UPTO+EXTRA+EXTRA NODE.ACTOREPOCH:...}.
 func (c Clock) String() string {
 	var b strings.Builder
 	b.WriteByte('{')
@@ -312,9 +324,10 @@ func (c Clock) String() string {
 	return b.String()
 }
 
-// Append appends the encoding of c to dst and returns it: the number of actors; then for each its node,
-// birth, upTo, and the number of extra counters with each one's distance from the one before, or from
-// upTo; all as uvarints. Equal clocks have equal encodings.
+// Append appends the encoding of c to dst and returns it. The encoding is a series of uvarints. It
+// starts with the number of actors. Each actor then has its node, actor epoch, upTo, the number of
+// extra counters, and each extra counter as a delta from the previous one or from upTo. Equal
+// clocks have equal encodings.
 func (c Clock) Append(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(c.entries)))
 	for _, e := range c.entries {
@@ -331,20 +344,21 @@ func (c Clock) Append(dst []byte) []byte {
 }
 
 var (
-	errShort = errors.New("clock: bytes end early")
-	errForm  = errors.New("clock: not in canonical form")
+	errShort        = errors.New("decode clock: input is truncated")
+	errNotCanonical = errors.New("decode clock: encoding is not canonical")
 )
 
-// usualActors is how many Decode makes room for at first: a key's nodes, and some that were.
-const usualActors = 8
+// typicalActors is the initial capacity of a decoded clock. It covers a key's current replicas and
+// a few former ones.
+const typicalActors = 8
 
-// Decode reads a clock from the start of b and returns the bytes behind it. Only what Append makes is
-// taken.
+// Decode decodes a clock from the start of b and returns the remaining bytes. It accepts only the
+// canonical encoding that Append produces.
 func Decode(b []byte) (c Clock, rest []byte, err error) {
 	d := decoder{rest: b}
 	n := d.count(4)
 	if n > 0 {
-		c.entries = make([]entry, 0, min(n, usualActors))
+		c.entries = make([]entry, 0, min(n, typicalActors))
 	}
 	for range n {
 		e := entry{Actor: Actor{Node: d.uvarint(), ActorEpoch: d.uvarint()}, upTo: d.uvarint()}
@@ -353,14 +367,14 @@ func Decode(b []byte) (c Clock, rest []byte, err error) {
 		for i := range extras {
 			step := d.uvarint()
 			if step == 0 || i == 0 && step < 2 || before+step < before {
-				d.fail(errForm)
+				d.fail(errNotCanonical)
 				break
 			}
 			before += step
 			e.extra = append(e.extra, before)
 		}
 		if k := len(c.entries); e.last() == 0 || k > 0 && c.entries[k-1].Actor.Compare(e.Actor) >= 0 {
-			d.fail(errForm)
+			d.fail(errNotCanonical)
 		}
 		if d.err != nil {
 			return Clock{}, nil, d.err
@@ -370,7 +384,7 @@ func Decode(b []byte) (c Clock, rest []byte, err error) {
 	return c, d.rest, d.err
 }
 
-// decoder reads uvarints; its first error sticks.
+// decoder reads uvarints and retains the first error.
 type decoder struct {
 	rest []byte
 	err  error
@@ -391,14 +405,15 @@ func (d *decoder) uvarint() uint64 {
 		d.fail(errShort)
 		return 0
 	case n < 0 || n > 1 && d.rest[n-1] == 0:
-		d.fail(errForm)
+		d.fail(errNotCanonical)
 		return 0
 	}
 	d.rest = d.rest[n:]
 	return v
 }
 
-// count reads the number of things of at least size bytes each that follow.
+// count reads the length of a list whose elements take at least size bytes each. It fails if the
+// remaining input is too short for that many.
 func (d *decoder) count(size int) int {
 	n := d.uvarint()
 	if n > uint64(len(d.rest)/size) {

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// dots is the model of a clock.
+// dots is the reference model of a Clock.
 type dots map[Dot]bool
 
 func (d dots) clock() (c Clock) {
@@ -29,7 +29,7 @@ func (d dots) within(e dots) bool {
 }
 
 func drawDot(t *rapid.T) Dot {
-	return Dot{Actor{rapid.Uint64Range(1, 3).Draw(t, "node"), rapid.Uint64Range(0, 1).Draw(t, "birth")}, rapid.Uint64Range(1, 6).Draw(t, "counter")}
+	return Dot{Actor{rapid.Uint64Range(1, 3).Draw(t, "node"), rapid.Uint64Range(0, 1).Draw(t, "actor epoch")}, rapid.Uint64Range(1, 6).Draw(t, "counter")}
 }
 
 func drawDots(t *rapid.T) dots {
@@ -40,7 +40,7 @@ func drawDots(t *rapid.T) dots {
 	return d
 }
 
-// TestClockIsASetOfDots: whatever is done with clocks, sets of dots do the same.
+// Every Clock operation must agree with the reference model.
 func TestClockIsASetOfDots(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x, y := drawDots(t), drawDots(t)
@@ -65,7 +65,7 @@ func TestClockIsASetOfDots(t *testing.T) {
 		require.Equal(t, both.clock(), a.Union(b))
 		require.Equal(t, a.Union(b), b.Union(a))
 		require.Equal(t, a, a.Union(a))
-		require.Equal(t, x.clock(), a, "operands do not change")
+		require.Equal(t, x.clock(), a, "operands must not be modified")
 
 		last := uint64(0)
 		for d := range x {
@@ -76,9 +76,9 @@ func TestClockIsASetOfDots(t *testing.T) {
 		require.Equal(t, last, a.Last(probe.Actor))
 
 		bytes := a.Append([]byte("before"))
-		got, rest, err := Decode(append(bytes[6:], "behind"...))
+		got, rest, err := Decode(append(bytes[6:], "after"...))
 		require.NoError(t, err)
-		require.Equal(t, "behind", string(rest))
+		require.Equal(t, "after", string(rest))
 		require.Equal(t, a.String(), got.String())
 	})
 }
@@ -102,24 +102,24 @@ func TestClockText(t *testing.T) {
 	require.Equal(t, "{1.0:2 2.9:0+3+5}", c.String())
 	require.Equal(t, "2.9:5", Dot{two, 5}.String())
 	require.Equal(t, "{1.0:2 2.9:3+5}", c.With(Dot{two, 1}).With(Dot{two, 2}).String(), "the gap closes")
-	require.Equal(t, c, c.With(Dot{one, 0}), "no write has the counter 0")
+	require.Equal(t, c, c.With(Dot{one, 0}), "a dot with counter 0 must be ignored")
 	require.False(t, c.Contains(Dot{one, 0}))
 	require.Equal(t, []Actor{one, two}, c.Actors())
 	require.Equal(t, "concurrent", Concurrent.String())
 }
 
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeErrors(t *testing.T) {
 	for name, b := range map[string][]byte{
-		"nothing":              {},
-		"cut":                  {1, 1, 0},
-		"more than there is":   {200, 1, 1, 0, 1, 0},
-		"an actor without dot": {1, 1, 0, 0, 0},
-		"actors out of order":  {2, 2, 0, 1, 0, 1, 0, 1, 0},
-		"an actor twice":       {2, 1, 0, 1, 0, 1, 0, 1, 0},
-		"no gap":               {1, 1, 0, 1, 1, 1},
-		"a dot twice":          {1, 1, 0, 1, 2, 2, 0},
-		"a long varint":        {1, 0x81, 0, 0, 1, 0},
-		"counters that wrap":   {1, 1, 0, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1, 1, 2},
+		"nothing":                     {},
+		"cut":                         {1, 1, 0},
+		"count exceeds the input":     {200, 1, 1, 0, 1, 0},
+		"actor without dots":          {1, 1, 0, 0, 0},
+		"actors out of order":         {2, 2, 0, 1, 0, 1, 0, 1, 0},
+		"duplicate actor":             {2, 1, 0, 1, 0, 1, 0, 1, 0},
+		"extra counter without a gap": {1, 1, 0, 1, 1, 1},
+		"duplicate dot":               {1, 1, 0, 1, 2, 2, 0},
+		"overlong varint":             {1, 0x81, 0, 0, 1, 0},
+		"counter overflow":            {1, 1, 0, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1, 1, 2},
 	} {
 		_, _, err := Decode(b)
 		require.Error(t, err, name)
@@ -136,7 +136,7 @@ func FuzzDecode(f *testing.F) {
 		if err != nil {
 			return
 		}
-		require.Equal(t, b[:len(b)-len(rest)], c.Append([]byte{}), "one clock has one encoding")
+		require.Equal(t, b[:len(b)-len(rest)], c.Append([]byte{}), "the encoding must be canonical")
 		require.Equal(t, Equal, c.Union(c).Compare(c))
 	})
 }

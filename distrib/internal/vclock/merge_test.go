@@ -7,11 +7,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// forgetful is a world after more writes than their operations are remembered for, of which any may be tried again. all are
-// versions as they were when replicas held them.
-func forgetful(t *rapid.T) (w *world, all Set[int]) {
+// drawLongHistory returns a world with so many writes that operation IDs have been evicted. Any
+// write may be retried. all lists every version that a replica held at any point.
+func drawLongHistory(t *rapid.T) (w *world, all Set[int]) {
 	w = newWorld(false)
-	w.again = true
+	w.retries = true
 	for range rapid.IntRange(1, 6).Draw(t, "rounds") {
 		for range rapid.IntRange(1, 10).Draw(t, "steps") {
 			w.step(t)
@@ -27,38 +27,38 @@ func forgetful(t *rapid.T) (w *world, all Set[int]) {
 	return w, all
 }
 
-// TestSeenVersionChangesNothing: a version that was overwritten changes nothing where that is known, however late it comes, also
-// where another try of its operation stands.
+// Merging a version that a set already covers changes nothing, however late it arrives, even if
+// another attempt of its operation is in the set.
 func TestSeenVersionChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w, all := forgetful(t)
+		w, all := drawLongHistory(t)
 		for _, c := range w.copies {
 			for _, v := range all {
 				if Covers(c.set, v.Dot) {
-					require.Equal(t, Dots(c.set), Dots(Merge(c.set, Set[int]{v})), "%v gets %v", c.set, v)
+					require.Equal(t, Dots(c.set), Dots(Merge(c.set, Set[int]{v})), "merging into %v: %v", c.set, v)
 				}
 			}
 		}
 	})
 }
 
-// TestMergedAgain: replicas that get what a merge of theirs gave hold that.
-func TestMergedAgain(t *testing.T) {
+// Merging the result of a merge into one of its inputs yields that result.
+func TestMergeAbsorbsInputs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w, _ := forgetful(t)
+		w, _ := drawLongHistory(t)
 		a, b, c := w.copies[0].set, w.copies[1].set, w.copies[2].set
 		for _, sets := range [][]Set[int]{{a, b}, {a, b, c}} {
 			merged := Merge(sets...)
 			for _, set := range sets {
-				require.Equal(t, Dots(merged), Dots(Merge(set, merged)), "%v gets what comes of %v", set, sets)
+				require.Equal(t, Dots(merged), Dots(Merge(set, merged)), "merging into %v the merge of %v", set, sets)
 			}
 		}
 	})
 }
 
-// TestTryThatHasSeenTheFirst: a client reads its own write, of which it had no answer, and tries it again with that context
-// where it is not known. It is there once.
-func TestTryThatHasSeenTheFirst(t *testing.T) {
+// A client reads its own unacknowledged write, and retries it with that context on a replica that
+// does not have it. The write must appear once.
+func TestRetryThatHasSeenFirstAttempt(t *testing.T) {
 	w := newWorld(false)
 	w.put(0, nil, false)
 	again := w.writes[0]
@@ -70,10 +70,10 @@ func TestTryThatHasSeenTheFirst(t *testing.T) {
 	}
 }
 
-// TestShortcuts: what saves memory gives what the long way does.
-func TestShortcuts(t *testing.T) {
+// The paths that avoid allocations must give the same results as the general ones.
+func TestFastPaths(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		_, all := forgetful(t)
+		_, all := drawLongHistory(t)
 		for _, v := range all {
 			one := Set[int]{v}
 			for _, w := range all {
@@ -87,8 +87,8 @@ func TestShortcuts(t *testing.T) {
 	})
 }
 
-// TestOverwrittenTeaches: that its operation was retried, which may be learned after it was read.
-func TestOverwrittenTeaches(t *testing.T) {
+// An overwritten version still passes on its retried mark, which may be set after it was read.
+func TestOverwrittenVersionPassesRetriedMark(t *testing.T) {
 	old := Version[int]{Dot: Dot{Actor{1, 1}, 1}, Op: Op{1}}
 	next := Version[int]{Dot: Dot{Actor{1, 1}, 2}, Op: Op{2}, Past: old.Context()}
 	require.Equal(t, Set[int]{next.MarkRetried(old.Op)}, Merge(Set[int]{old.MarkRetried(old.Op)}, Set[int]{next}))

@@ -13,37 +13,37 @@ import (
 	"pgregory.net/rapid"
 )
 
-// copyOf is a node's copy of a key.
-type copyOf[T any] struct {
-	set    Set[T]
-	actor  Actor
-	minted uint64
+// keyCopy is one node's copy of a key.
+type keyCopy[T any] struct {
+	set         Set[T]
+	actor       Actor
+	lastCounter uint64
 }
 
-func (c *copyOf[T]) put(past CausalContext, op Op, retried bool, value T) error {
-	dot, err := NextDot(c.set, c.actor, c.minted, past)
+func (c *keyCopy[T]) put(past CausalContext, op Op, retried bool, value T) error {
+	dot, err := NextDot(c.set, c.actor, c.lastCounter, past)
 	if err == nil {
-		c.minted = dot.Counter
+		c.lastCounter = dot.Counter
 		c.set = Merge(c.set, Set[T]{{Dot: dot, Op: op, Past: past, Retried: retried, Value: value}})
 	}
 	return err
 }
 
-// lose forgets everything and begins a new birth.
-func (c *copyOf[T]) lose() { *c = copyOf[T]{actor: Actor{c.actor.Node, c.actor.ActorEpoch + 1}} }
+// lose discards the copy and starts a new actor epoch.
+func (c *keyCopy[T]) lose() { *c = keyCopy[T]{actor: Actor{c.actor.Node, c.actor.ActorEpoch + 1}} }
 
-// TestScripts plays writes and exchanges among replicas n1, n2, .. and clients; testdata/siblings is the
-// explanation of the package.
+// TestScripts runs writes and merges among clients and the replicas n1, n2, ... The script
+// testdata/siblings also documents the package.
 func TestScripts(t *testing.T) {
 	datadriven.RunTest(t, "testdata/siblings", func(t *testing.T, d *datadriven.TestData) string {
 		var out strings.Builder
-		copies, read := map[string]*copyOf[string]{}, map[string]CausalContext{}
+		copies, read := map[string]*keyCopy[string]{}, map[string]CausalContext{}
 		for n := range uint64(4) {
-			copies[fmt.Sprintf("n%d", n)] = &copyOf[string]{actor: Actor{Node: n}}
+			copies[fmt.Sprintf("n%d", n)] = &keyCopy[string]{actor: Actor{Node: n}}
 		}
-		show := func(who string) {
-			fmt.Fprintf(&out, "%s:", who)
-			for _, v := range copies[who].set {
+		show := func(node string) {
+			fmt.Fprintf(&out, "%s:", node)
+			for _, v := range copies[node].set {
 				fmt.Fprintf(&out, " %s@%s past %s", v.Value, v.Dot, v.Past.Clock)
 			}
 			out.WriteByte('\n')
@@ -54,7 +54,7 @@ func TestScripts(t *testing.T) {
 			case "get": // get CLIENT NODE
 				read[f[1]] = Context(copies[f[2]].set)
 				fmt.Fprintf(&out, "%s has seen %s\n", f[1], read[f[1]].Clock)
-			case "put", "try": // put NODE VALUE [CLIENT]; try has the value name the operation
+			case "put", "try": // put NODE VALUE [CLIENT]; try also uses VALUE as the operation ID
 				var op Op
 				if f[0] == "try" {
 					copy(op[:], f[2])
@@ -68,17 +68,17 @@ func TestScripts(t *testing.T) {
 			case "send": // send FROM TO
 				copies[f[2]].set = Merge(copies[f[2]].set, copies[f[1]].set)
 				show(f[2])
-			case "deliver": // deliver FROM TO VALUE: that version alone
+			case "deliver": // deliver FROM TO VALUE: send only that version
 				for i, v := range copies[f[1]].set {
 					if v.Value == f[3] {
 						copies[f[2]].set = Merge(copies[f[2]].set, copies[f[1]].set[i:i+1])
 					}
 				}
 				show(f[2])
-			case "lose": // lose NODE, which begins anew
+			case "lose": // lose NODE: discard its copy and start a new actor epoch
 				copies[f[1]].lose()
-			case "forget": // forget NODE, which goes on as if nothing had happened
-				*copies[f[1]] = copyOf[string]{actor: copies[f[1]].actor}
+			case "forget": // forget NODE: discard its copy but keep the actor epoch
+				*copies[f[1]] = keyCopy[string]{actor: copies[f[1]].actor}
 			case "compare": // compare NODE NODE
 				fmt.Fprintln(&out, Context(copies[f[1]].set).Compare(Context(copies[f[2]].set).Clock))
 			default:
@@ -89,61 +89,62 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// write is what the model knows of a version: which writes its writer had seen, by their numbers.
+// write is the reference model of a version. seen holds the numbers of the writes that its writer
+// had seen.
 type write struct {
 	n       int
 	past    CausalContext
 	seen    map[int]bool
-	retried bool // it may be tried more than once, and its tries say so
+	retried bool // may be attempted more than once, and every attempt is marked
 }
 
 func (w write) op() Op { return Op{0: 1, 14: byte(w.n >> 8), 15: byte(w.n)} }
 
-// world is replicas that get writes of one key and exchange what they hold, wholly or version by version.
+// world models replicas that receive writes of one key and exchange whole sets or single versions.
 type world struct {
-	writes []write
-	copies []copyOf[int] // of numbers of writes
-	again  bool          // writes are tried more than once
-	marked int           // how many writes say that they may be
-	// oldBirths is the bug: a node that lost its copy goes on in its old birth.
-	oldBirths bool
+	writes  []write
+	copies  []keyCopy[int] // the values are write numbers
+	retries bool           // writes may be retried
+	marked  int            // if not 0, one more than the number of writes marked as retried
+	// reuseEpochs enables the bug: a node that loses its copy keeps its actor epoch.
+	reuseEpochs bool
 }
 
 func (w *world) step(t *rapid.T) {
 	at := rapid.IntRange(0, len(w.copies)-1).Draw(t, "at")
 	last := 9
-	if w.again {
+	if w.retries {
 		last = 12
 	}
-	switch rapid.IntRange(0, last).Draw(t, "what") {
-	case 10, 11, 12: // a write is tried again here
+	switch rapid.IntRange(0, last).Draw(t, "action") {
+	case 10, 11, 12: // a write is retried on this replica
 		if n := len(w.writes); n > 0 {
 			if n = rapid.IntRange(0, n-1).Draw(t, "write"); w.writes[n].retried || w.marked == 0 {
 				w.tryAgain(at, n)
 			}
 		}
-	case 0, 1, 2: // a client reads anywhere and writes here
+	case 0, 1, 2: // a client reads any replica and writes to this one
 		from := rapid.IntRange(0, len(w.copies)-1).Draw(t, "from")
 		w.put(at, w.copies[from].set, w.mark(t))
-	case 3, 4: // a client that has read nothing writes here
+	case 3, 4: // a client writes to this replica without a context
 		w.put(at, nil, w.mark(t))
-	case 5, 6: // all that another one has arrives
+	case 5, 6: // another replica's whole set arrives
 		w.merge(at, w.copies[rapid.IntRange(0, len(w.copies)-1).Draw(t, "from")].set)
-	case 7, 8: // one version arrives, perhaps late
+	case 7, 8: // a single version arrives, possibly late
 		if from := w.copies[rapid.IntRange(0, len(w.copies)-1).Draw(t, "from")].set; len(from) > 0 {
 			i := rapid.IntRange(0, len(from)-1).Draw(t, "version")
 			w.merge(at, from[i:i+1])
 		}
-	case 9: // a copy is lost after it had been handed to the next
+	case 9: // the replica hands its copy to the next one and loses it
 		next := (at + 1) % len(w.copies)
 		w.merge(next, w.copies[at].set)
 		w.lose(at)
 	}
 }
 
-// mark draws whether a write says that it may be tried again.
+// mark draws whether a write is marked as retried.
 func (w *world) mark(t *rapid.T) bool {
-	if w.marked == 0 || w.marked > MaxRetriedOps || !rapid.Bool().Draw(t, "mark") {
+	if w.marked == 0 || w.marked > maxRetriedOps || !rapid.Bool().Draw(t, "mark") {
 		return false
 	}
 	w.marked++
@@ -153,14 +154,14 @@ func (w *world) mark(t *rapid.T) bool {
 func (w *world) merge(at int, set Set[int]) { w.copies[at].set = Merge(w.copies[at].set, set) }
 
 func (w *world) lose(at int) {
-	if w.oldBirths {
-		w.copies[at] = copyOf[int]{actor: w.copies[at].actor}
+	if w.reuseEpochs {
+		w.copies[at] = keyCopy[int]{actor: w.copies[at].actor}
 	} else {
 		w.copies[at].lose()
 	}
 }
 
-// tryAgain tries write n at another replica, with what its writer had seen the first time.
+// tryAgain retries write n on a replica, with its original context.
 func (w *world) tryAgain(at, n int) {
 	if wr := w.writes[n]; IndexOfOp(w.copies[at].set, wr.op()) < 0 {
 		w.store(at, wr)
@@ -187,8 +188,8 @@ func (w *world) put(at int, read Set[int], retried bool) {
 	w.writes = append(w.writes, wr)
 }
 
-// check lets all replicas exchange everything and compares with what the histories say: there is exactly
-// what no write has seen.
+// check merges all sets into all replicas. Each must then hold exactly the writes that no other
+// write has seen.
 func (w *world) check() error {
 	for range 2 {
 		for i := range w.copies {
@@ -217,22 +218,22 @@ func (w *world) check() error {
 	return nil
 }
 
-func newWorld(oldBirths bool) *world {
-	w := &world{copies: make([]copyOf[int], 3), oldBirths: oldBirths}
+func newWorld(reuseEpochs bool) *world {
+	w := &world{copies: make([]keyCopy[int], 3), reuseEpochs: reuseEpochs}
 	for i := range w.copies {
 		w.copies[i].actor.Node = uint64(i)
 	}
 	return w
 }
 
-// TestReplicasConverge: after any writes, exchanges and losses, replicas that exchange everything hold
+// After any series of writes, merges and lost copies, a full exchange leaves every replica with
 // exactly the writes that no other write has seen.
 func TestReplicasConverge(t *testing.T) {
 	for _, again := range []bool{false, true} {
 		rapid.Check(t, func(t *rapid.T) {
 			w := newWorld(false)
-			w.again = again
-			// As many writes as their operations are remembered for.
+			w.retries = again
+			// With retries, stop before any operation ID is evicted.
 			for steps := rapid.IntRange(1, 40).Draw(t, "steps"); steps > 0 && (!again || len(w.writes) < MaxRecentOps); steps-- {
 				w.step(t)
 			}
@@ -241,12 +242,12 @@ func TestReplicasConverge(t *testing.T) {
 	}
 }
 
-// TestReplicasConvergeAfterRetries: so do they where writes that say so are tried again, however many others there are
-// in between.
+// Replicas also converge with any number of writes between the attempts, provided that retried
+// writes are marked.
 func TestReplicasConvergeAfterRetries(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(false)
-		w.again, w.marked = true, 1
+		w.retries, w.marked = true, 1
 		for range rapid.IntRange(1, 120).Draw(t, "steps") {
 			w.step(t)
 		}
@@ -254,14 +255,15 @@ func TestReplicasConvergeAfterRetries(t *testing.T) {
 	})
 }
 
-// TestLateCopy: a write has two dots, at nodes 0 and 1. One of them is overwritten 20 times before the other comes, be it
-// to be merged or to be stored. Somebody knew in time that there may be two.
-func TestLateCopy(t *testing.T) {
+// A write has two dots, on nodes 0 and 1. One attempt is overwritten 20 times before the other
+// arrives by merge or by put. In each case, the retried mark is set before the operation ID would
+// be evicted.
+func TestLateDuplicate(t *testing.T) {
 	for name, know := range map[string]func(w *world, late Set[int]){
-		"the write says so":                func(w *world, _ Set[int]) { w.copies[0].set[0].Retried = true },
-		"both dots are merged":             func(w *world, late Set[int]) { w.merge(0, late) },
-		"who says so comes when it is old": func(w *world, late Set[int]) { w.puts(MaxRecentOps - 1); w.merge(0, late) },
-		"one that has seen it says so": func(w *world, late Set[int]) {
+		"the write is marked from the start":           func(w *world, _ Set[int]) { w.copies[0].set[0].Retried = true },
+		"both dots are merged":                         func(w *world, late Set[int]) { w.merge(0, late) },
+		"the duplicate is merged just before eviction": func(w *world, late Set[int]) { w.puts(MaxRecentOps - 1); w.merge(0, late) },
+		"an overwriting version carries the mark": func(w *world, late Set[int]) {
 			w.puts(1)
 			told := Set[int]{w.copies[0].set[0].MarkRetried(late[0].Op)}
 			require.False(t, SameVersions(told, w.copies[0].set))
@@ -276,7 +278,7 @@ func TestLateCopy(t *testing.T) {
 			late := w.copies[1].set
 			know(w, late)
 			w.puts(20)
-			require.False(t, Context(w.copies[0].set).Contains(late[0].Dot), "the operation is known, not the dot")
+			require.False(t, Context(w.copies[0].set).Contains(late[0].Dot), "the context must know the operation but not the dot")
 			w.copies[2].set = w.copies[0].set
 			w.merge(0, late)
 			require.NoError(t, w.check())
@@ -287,18 +289,18 @@ func TestLateCopy(t *testing.T) {
 	}
 }
 
-// puts overwrites so many times what node 0 has.
+// puts overwrites the set of node 0 n times.
 func (w *world) puts(n int) {
 	for range n {
 		w.put(0, w.copies[0].set, false)
 	}
 }
 
-// TestKeptOps: of what was overwritten the last operations are remembered, and beside them the last that were retried;
-// siblings share the room.
-func TestKeptOps(t *testing.T) {
+// A context keeps the most recent overwritten operations and, separately, the most recent retried
+// ones. Siblings share these limits.
+func TestOpLimits(t *testing.T) {
 	w := newWorld(false)
-	for n := range 3 * (MaxRetriedOps + 5) {
+	for n := range 3 * (maxRetriedOps + 5) {
 		w.put(0, w.copies[0].set, n%3 == 0)
 	}
 	past := w.copies[0].set[0].Past
@@ -315,9 +317,9 @@ func TestKeptOps(t *testing.T) {
 	}
 	last := len(w.writes) - 1 // the version itself
 	require.Equal(t, []int{last - 12, last - 10, last - 9, last - 7, last - 6, last - 4, last - 3, last - 1}, usual)
-	require.Len(t, retried, MaxRetriedOps)
-	require.Equal(t, last-2, retried[MaxRetriedOps-1])
-	require.Equal(t, last-2-3*(MaxRetriedOps-1), retried[0])
+	require.Len(t, retried, maxRetriedOps)
+	require.Equal(t, last-2, retried[maxRetriedOps-1])
+	require.Equal(t, last-2-3*(maxRetriedOps-1), retried[0])
 
 	w = newWorld(false)
 	w.puts(MaxRecentOps)
@@ -327,20 +329,20 @@ func TestKeptOps(t *testing.T) {
 		w.put(1, w.copies[1].set, false)
 	}
 	both := Context(Merge(w.copies[0].set, w.copies[1].set))
-	require.True(t, both.HasOp(w.writes[MaxRecentOps-2].op()), "the one before the first sibling")
-	require.True(t, both.HasOp(w.writes[len(w.writes)-2].op()), "the one before the other")
+	require.True(t, both.HasOp(w.writes[MaxRecentOps-2].op()), "the predecessor of the first sibling")
+	require.True(t, both.HasOp(w.writes[len(w.writes)-2].op()), "the predecessor of the second sibling")
 }
 
-func TestSeenEncoding(t *testing.T) {
+func TestContextEncoding(t *testing.T) {
 	clock := Clock{}.With(Dot{Actor{1, 0}, 1})
 	usual := CausalContext{clock, []knownOp{{Op: Op{1}}, {Op: Op{2}}}}
 	plain := usual.Append(nil)
-	require.EqualValues(t, 2, plain[5], "as it was before operations were retried")
+	require.EqualValues(t, 2, plain[5], "without retried marks the count must have no flag")
 	require.Len(t, plain, 5+1+2*16)
-	retried := usual.retry(Op{2}).Append(nil)
+	retried := usual.markRetried(Op{2}).Append(nil)
 	require.Len(t, retried, 5+2+2*16+1)
 	require.EqualValues(t, 2, retried[len(retried)-1])
-	for _, s := range []CausalContext{usual, usual.retry(Op{2})} {
+	for _, s := range []CausalContext{usual, usual.markRetried(Op{2})} {
 		got, rest, err := DecodeContext(append(s.Append(nil), 7))
 		require.NoError(t, err)
 		require.Equal(t, s, got)
@@ -352,40 +354,40 @@ func TestSeenEncoding(t *testing.T) {
 		return b
 	}
 	most := CausalContext{Clock: clock}
-	for i := range MaxOps + 1 {
+	for i := range maxOps + 1 {
 		most.ops = append(most.ops, knownOp{Op: Op{1, byte(i)}, retried: i == 0})
 	}
-	_, _, err := DecodeContext(CausalContext{clock, most.ops[:MaxOps]}.Append(nil))
+	_, _, err := DecodeContext(CausalContext{clock, most.ops[:maxOps]}.Append(nil))
 	require.NoError(t, err)
 	for name, b := range map[string][]byte{
-		"an operation twice":          change(plain, 6+16, 1),
-		"no operation":                change(plain, 6, 0),
-		"cut":                         plain[:len(plain)-1],
-		"bits that are cut":           retried[:len(retried)-1],
-		"none is retried":             change(retried, len(retried)-1, 0),
-		"a bit too many":              change(retried, len(retried)-1, 6),
-		"too many":                    most.Append(nil),
-		"more than there can be room": binary.AppendUvarint(clock.Append(nil), math.MaxUint64),
+		"duplicate operation":           change(plain, 6+16, 1),
+		"zero operation ID":             change(plain, 6, 0),
+		"cut":                           plain[:len(plain)-1],
+		"truncated bitmap":              retried[:len(retried)-1],
+		"empty bitmap":                  change(retried, len(retried)-1, 0),
+		"bit beyond the last operation": change(retried, len(retried)-1, 6),
+		"too many operations":           most.Append(nil),
+		"huge operation count":          binary.AppendUvarint(clock.Append(nil), math.MaxUint64),
 	} {
 		_, _, err := DecodeContext(b)
 		require.Error(t, err, name)
 	}
 }
 
-func FuzzDecodeSeen(f *testing.F) {
+func FuzzDecodeContext(f *testing.F) {
 	s := CausalContext{Clock{}.With(Dot{Actor{1, 0}, 1}), []knownOp{{Op: Op{1}}, {Op: Op{2}}}}
 	f.Add(s.Append(nil))
-	f.Add(s.retry(Op{1}).Append(nil))
+	f.Add(s.markRetried(Op{1}).Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if s, rest, err := DecodeContext(b); err == nil {
-			require.Equal(t, b[:len(b)-len(rest)], s.Append([]byte{}), "one Seen has one encoding")
+			require.Equal(t, b[:len(b)-len(rest)], s.Append([]byte{}), "the encoding must be canonical")
 		}
 	})
 }
 
-// TestForgottenOps: a write that is tried again after it was overwritten many times comes back as a sibling. It
-// is not lost, and nothing else is. The first copy, which was overwritten, changes nothing when it comes late.
-func TestForgottenOps(t *testing.T) {
+// A write that is retried after its ID has been evicted reappears as a sibling, and no write is
+// lost. A late copy of the overwritten first attempt changes nothing.
+func TestEvictedOps(t *testing.T) {
 	w := newWorld(false)
 	w.put(0, nil, false)
 	first := w.copies[0].set
@@ -393,7 +395,7 @@ func TestForgottenOps(t *testing.T) {
 		w.put(0, w.copies[0].set, false)
 	}
 	w.tryAgain(0, 0)
-	require.Len(t, w.copies[0].set, 1, "it is remembered")
+	require.Len(t, w.copies[0].set, 1, "the operation is still remembered")
 	w.put(0, w.copies[0].set, false)
 	w.tryAgain(0, 0)
 	require.Len(t, w.copies[0].set, 2)
@@ -401,17 +403,17 @@ func TestForgottenOps(t *testing.T) {
 	require.Len(t, w.copies[0].set, 2)
 }
 
-// TestOldBirthLosesWrites: the smallest case in which a node that counts on after it lost its copy makes a
-// write disappear; with a new birth both writes stand.
-func TestOldBirthLosesWrites(t *testing.T) {
-	for _, oldBirths := range []bool{true, false} {
-		w := newWorld(oldBirths)
+// This is the smallest case in which a node that keeps its actor epoch after losing its copy loses
+// a write. With a new actor epoch, both writes survive.
+func TestReusedActorEpochLosesWrites(t *testing.T) {
+	for _, reuseEpochs := range []bool{true, false} {
+		w := newWorld(reuseEpochs)
 		w.put(0, nil, false)
 		w.merge(1, w.copies[0].set) // node 1 has write 0
 		w.lose(0)
-		w.put(0, nil, false) // write 1, from a client that has read nothing
+		w.put(0, nil, false) // write 1, without a context
 		err := w.check()
-		if oldBirths {
+		if reuseEpochs {
 			require.ErrorContains(t, err, "held: false, overwritten: false")
 		} else {
 			require.NoError(t, err)
@@ -422,7 +424,7 @@ func TestOldBirthLosesWrites(t *testing.T) {
 func TestMergeLaws(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(false)
-		w.again = true
+		w.retries = true
 		for range rapid.IntRange(1, 7).Draw(t, "steps") {
 			w.step(t)
 		}
@@ -442,8 +444,8 @@ func TestMergeLaws(t *testing.T) {
 	})
 }
 
-func TestNextRefusesForgedContext(t *testing.T) {
+func TestNextDotRejectsForgedContext(t *testing.T) {
 	a := Actor{Node: 1}
 	_, err := NextDot(Set[string]{{Dot: Dot{a, 1}}}, a, 1, ContextFromClock(Clock{}.With(Dot{a, math.MaxUint64})))
-	require.ErrorContains(t, err, "no more can follow")
+	require.ErrorContains(t, err, "cannot be incremented")
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// TestReplacedByAnotherTry: a register has replaced a by b, of which a replica holds another try that knows nothing of a. Who has seen that one
-// replaces b by c: a is overwritten still. Seed 74334 of the simulator had it come back.
-func TestReplacedByAnotherTry(t *testing.T) {
+// The register has replaced a with b. A replica holds another attempt of b that does not know a. A
+// client reads that attempt and replaces b with c. Version a must stay overwritten.
+func TestOverwriteViaOtherAttempt(t *testing.T) {
 	a, b, c := distrib.OpID{1}, distrib.OpID{2}, distrib.OpID{3}
 	put := func(v Value, o Operation) Value {
 		o.Kind, o.If, o.Value = Put, CausalMerge, distrib.Value{Data: o.ID[:]}
@@ -30,30 +30,32 @@ func TestReplacedByAnotherTry(t *testing.T) {
 	require.Len(t, vclock.Merge(first.Record, v.Record), 1)
 }
 
-// TestStrayOverAnotherTry: as above, but who has seen that try writes c eventually, and the register learns of it as a stray.
-func TestStrayOverAnotherTry(t *testing.T) {
+// Like TestOverwriteViaOtherAttempt, but the client writes c as an eventual write, which the
+// register later absorbs.
+func TestUnmergedWriteOverOtherAttempt(t *testing.T) {
 	a, b, c := distrib.OpID{1}, distrib.OpID{2}, distrib.OpID{3}
 	node := vclock.Actor{Node: 4, ActorEpoch: 1}
 	first, _, _ := Apply(Value{ActorEpoch: 7}, 1, []Operation{{Kind: Put, ID: a}})
 	v, _, _ := Apply(first, 2, []Operation{{Kind: Put, ID: b, Retried: true}})
 	other := distrib.Sibling{Dot: vclock.Dot{Actor: node, Counter: 1}, Op: b}
-	stray := core.Record{{Dot: vclock.Dot{Actor: node, Counter: 2}, Op: c, Past: other.Context(), Value: distrib.Value{Data: []byte("c")}}}
-	v = absorb(v, 3, stray)
+	unmerged := core.Record{{Dot: vclock.Dot{Actor: node, Counter: 2}, Op: c, Past: other.Context(), Value: distrib.Value{Data: []byte("c")}}}
+	v = absorb(v, 3, unmerged)
 	require.Len(t, v.Record, 1)
 	require.Equal(t, "c", string(v.Record[0].Value.Data))
-	require.Empty(t, UnmergedWrites(&v, stray))
+	require.Empty(t, unmergedWrites(&v, unmerged))
 	require.True(t, vclock.Covers(v.Record, first.Record[0].Dot))
-	require.Len(t, vclock.Merge(first.Record, stray, v.Record), 1)
+	require.Len(t, vclock.Merge(first.Record, unmerged, v.Record), 1)
 }
 
-// tries are b as a register has written it over what first holds, and another try of it that a replica has stored.
-func tries(first Value) (v Value, other distrib.Sibling) {
+// twoAttempts returns the value after the register has written b over first, and another attempt of
+// b that a replica has stored.
+func twoAttempts(first Value) (v Value, other distrib.Sibling) {
 	b := distrib.OpID{2}
 	v, _, _ = Apply(first, 2, []Operation{{Kind: Put, ID: b, Retried: true}})
 	return v, distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, ActorEpoch: 1}, Counter: 1}, Op: b}
 }
 
-// overwritten is what the replica that has stored s stores over it.
+// overwritten returns the version with which the replica that stored s overwrites it.
 func overwritten(s distrib.Sibling) distrib.Sibling {
 	s.Past = s.Context()
 	s.Dot.Counter++
@@ -61,21 +63,23 @@ func overwritten(s distrib.Sibling) distrib.Sibling {
 	return s
 }
 
-// TestStrayKeepsItsTime: one that is written anew is no later for that, or it would win over later ones where the last write does.
-func TestStrayKeepsItsTime(t *testing.T) {
+// A rewritten unmerged write keeps its timestamp. Otherwise it would beat later writes under
+// last-write-wins.
+func TestUnmergedWriteKeepsTimestamp(t *testing.T) {
 	first, _, _ := Apply(Value{ActorEpoch: 7}, 1, []Operation{{Kind: Put, ID: distrib.OpID{1}}})
-	v, other := tries(first)
-	stray := overwritten(other)
-	stray.Value.Time = 10
-	v = absorb(v, 30, core.Record{stray})
-	require.NotEqual(t, stray.Dot, v.Record[0].Dot)
-	require.Equal(t, stray.Value, v.Record[0].Value)
+	v, other := twoAttempts(first)
+	unmerged := overwritten(other)
+	unmerged.Value.Time = 10
+	v = absorb(v, 30, core.Record{unmerged})
+	require.NotEqual(t, unmerged.Dot, v.Record[0].Dot)
+	require.Equal(t, unmerged.Value, v.Record[0].Value)
 }
 
-// TestPromoteBringsNothingBack: what one replica holds, and another has overwritten long ago, is gone whichever answers first.
-func TestPromoteBringsNothingBack(t *testing.T) {
+// Promote must not resurrect a version that one replica holds and another overwrote long ago,
+// regardless of the order of the replies.
+func TestPromoteDoesNotResurrect(t *testing.T) {
 	first, _, _ := Apply(Value{ActorEpoch: 7}, 1, []Operation{{Kind: Put, ID: distrib.OpID{1}}})
-	v, other := tries(first)
+	v, other := twoAttempts(first)
 	old := overwritten(other)
 	last := old
 	for range vclock.MaxRecentOps + 1 {
@@ -85,9 +89,10 @@ func TestPromoteBringsNothingBack(t *testing.T) {
 	require.Equal(t, []vclock.Dot{last.Dot}, vclock.Dots(v.Record))
 }
 
-// TestBothTriesAreSeen: who replaces one try has seen the dot of the other too, which outlasts the memory of their operation.
-func TestBothTriesAreSeen(t *testing.T) {
-	v, other := tries(Value{ActorEpoch: 7})
+// A write that replaces one attempt also covers the other attempt's dot, which outlives the
+// remembered operation ID.
+func TestOverwriteCoversBothAttempts(t *testing.T) {
+	v, other := twoAttempts(Value{ActorEpoch: 7})
 	next, _, _ := Apply(v, 3, []Operation{{Kind: Put, If: CausalMerge, ID: distrib.OpID{3}, Context: other.Context()}})
 	require.True(t, vclock.Covers(next.Record, v.Record[0].Dot))
 }

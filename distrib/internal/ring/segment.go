@@ -5,15 +5,17 @@ import (
 	"slices"
 )
 
-// Segment is the tokens from First to Last, both included, that the same nodes hold. It does not wrap around.
+// Segment is a range of tokens with the same set of replicas. First and Last are inclusive, and a
+// segment never wraps around the end of the ring.
 type Segment struct {
 	First, Last Token
-	Nodes       []uint64 // ids, ascending
+	Nodes       []uint64 // sorted node IDs
 }
 
-// Segments divides the whole ring, ascending. Neighbours that the same nodes hold are one.
+// Segments partitions the whole ring in ascending order. Adjacent ranges with the same set of
+// replicas are coalesced.
 func (r *Ring) Segments() (list []Segment) {
-	var first *Segment // what wraps around: its second half is the end of the ring
+	var first *Segment // the part of the wrapping range that lies at the end of the ring
 	add := func(s Segment) {
 		if k := len(list); k > 0 && slices.Equal(list[k-1].Nodes, s.Nodes) {
 			list[k-1].Last = s.Last
@@ -35,7 +37,7 @@ func (r *Ring) Segments() (list []Segment) {
 		}
 		add(Segment{First: rg.After.Next(), Last: rg.Last, Nodes: ids})
 	}
-	if first.First != (Token{}) { // else a token stands at the very end, and nothing wraps around
+	if first.First != (Token{}) { // otherwise a node has the highest token, and no range wraps
 		add(*first)
 	}
 	return list

@@ -18,24 +18,25 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-func begin(t *rapid.T, s core.Store, node uint64) *Replica {
-	births, err := NextIncarnation(s, 0)
+func startRapid(t *rapid.T, s core.Store, node uint64) *Replica {
+	epochs, err := NextIncarnation(s, 0)
 	require.NoError(t, err)
-	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: births})
+	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: epochs})
 }
 
-// TestOutlineHasNoPointers: a map keeps longer elements behind pointers.
-func TestOutlineHasNoPointers(t *testing.T) {
-	require.LessOrEqual(t, unsafe.Sizeof(outline{}), uintptr(128))
+// recordMeta must stay small enough for a Go map to store it inline.
+func TestRecordMetaSize(t *testing.T) {
+	require.LessOrEqual(t, unsafe.Sizeof(recordMeta{}), uintptr(128))
 }
 
-// alike has both replicas do something, of which reads has forgotten what it knew of the key, and returns what came of it.
-func alike(t *rapid.T, key []byte, sketches, reads *Replica, what string, do func(*Replica) (any, error)) any {
-	reads.knownOf(key).forget(key)
-	got, err := do(sketches)
-	want, wantErr := do(reads)
-	require.Equal(t, fmt.Sprint(wantErr), fmt.Sprint(err), what)
-	require.Equal(t, want, got, what)
+// requireSame runs do on both replicas, after clearing the key from the cache of uncached. It
+// requires equal results and returns them.
+func requireSame(t *rapid.T, key []byte, cached, uncached *Replica, label string, do func(*Replica) (any, error)) any {
+	uncached.cacheOf(key).invalidate(key)
+	got, err := do(cached)
+	want, wantErr := do(uncached)
+	require.Equal(t, fmt.Sprint(wantErr), fmt.Sprint(err), label)
+	require.Equal(t, want, got, label)
 	return got
 }
 
@@ -46,12 +47,15 @@ func digest(key []byte) func(*Replica) (any, error) {
 	}
 }
 
-// TestOutline: whatever comes to a register, a replica that knows outlines holds and answers the same as one that reads all from its store.
-func TestOutline(t *testing.T) {
+// For any series of register requests, a replica that uses recordMeta stores and returns the same
+// data as one that always reads its store.
+func TestRecordMetaOfRegisters(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key, runs := []byte("k"), uint64(0)
-		sketches, reads := begin(t, storetest.NewMem(), 1), begin(t, storetest.NewMem(), 1)
-		both := func(what string, do func(*Replica) (any, error)) any { return alike(t, key, sketches, reads, what, do) }
+		cached, uncached := startRapid(t, storetest.NewMem(), 1), startRapid(t, storetest.NewMem(), 1)
+		both := func(what string, do func(*Replica) (any, error)) any {
+			return requireSame(t, key, cached, uncached, what, do)
+		}
 		value, at := register.Value{}, ballot(1, 0)
 		for i := range rapid.IntRange(1, 30).Draw(t, "steps") {
 			at.Time++
@@ -60,8 +64,8 @@ func TestOutline(t *testing.T) {
 			if rapid.IntRange(0, 9).Draw(t, "deletes") == 0 {
 				write = distrib.Value{Deleted: true}
 			}
-			switch rapid.SampledFrom([]string{"change", "change", "change", "change without it", "change without it", "ask", "stray", "other"}).Draw(t, "what") {
-			case "change", "change without it":
+			switch rapid.SampledFrom([]string{"change", "change", "change", "change", "change", "query", "unmerged", "other"}).Draw(t, "action") {
+			case "change":
 				if value.ActorEpoch == 0 {
 					value = register.Promote(at)
 				}
@@ -78,12 +82,12 @@ func TestOutline(t *testing.T) {
 					continue
 				}
 				both("learn", func(r *Replica) (any, error) { return r.Learn([]register.Decision{decision}) })
-			case "ask":
+			case "query":
 				q := &register.Request{Kind: register.Query, Ballot: at}
-				both("ask", func(r *Replica) (any, error) { reply, _, err := r.Step(key, 1, 0, q); return reply, err })
-			case "stray":
+				both("query", func(r *Replica) (any, error) { reply, _, err := r.Step(key, 1, 0, q); return reply, err })
+			case "unmerged":
 				runs++
-				w, err := begin(t, storetest.NewMem(), 1+runs).Put(key, Write{Op: distrib.OpID{9, byte(i)}, Value: write})
+				w, err := startRapid(t, storetest.NewMem(), 1+runs).Put(key, Write{Op: distrib.OpID{9, byte(i)}, Value: write})
 				require.NoError(t, err)
 				both("merge", func(r *Replica) (any, error) { return r.Merge(key, core.Record{w.Sibling}, core.SyncLater) })
 			case "other":
@@ -93,21 +97,23 @@ func TestOutline(t *testing.T) {
 				both("prepare", func(r *Replica) (any, error) { reply, _, err := r.Step(key, 1, 0, q); return reply, err })
 			}
 			both("digest", digest(key))
-			both("hold", func(r *Replica) (any, error) { h, err := r.Get(key); return h, errors.Unwrap(err) })
-			require.Equal(t, reads.SizeDelta(), sketches.SizeDelta())
+			both("get", func(r *Replica) (any, error) { h, err := r.Get(key); return h, errors.Unwrap(err) })
+			require.Equal(t, uncached.SizeDelta(), cached.SizeDelta())
 		}
 	})
 }
 
-// TestOutlineOfWrites: whatever is written without a register, with whatever context and however often, a replica that knows outlines holds and
-// answers the same as one that reads all from its store.
-func TestOutlineOfWrites(t *testing.T) {
+// For any series of eventual writes, with any contexts and retries, a replica that uses recordMeta
+// stores and returns the same data as one that always reads its store.
+func TestRecordMetaOfWrites(t *testing.T) {
 	hits := 0
 	rapid.Check(t, func(t *rapid.T) {
 		key := []byte("k")
-		sketches, reads := begin(t, storetest.NewMem(), 1), begin(t, storetest.NewMem(), 1)
-		other := begin(t, storetest.NewMem(), 2)
-		both := func(what string, do func(*Replica) (any, error)) any { return alike(t, key, sketches, reads, what, do) }
+		cached, uncached := startRapid(t, storetest.NewMem(), 1), startRapid(t, storetest.NewMem(), 1)
+		other := startRapid(t, storetest.NewMem(), 2)
+		both := func(what string, do func(*Replica) (any, error)) any {
+			return requireSame(t, key, cached, uncached, what, do)
+		}
 		contexts, sent := []vclock.CausalContext{{}}, []core.Record{}
 		var last Write
 		for i := range rapid.IntRange(1, 40).Draw(t, "steps") {
@@ -115,10 +121,10 @@ func TestOutlineOfWrites(t *testing.T) {
 			at := len(contexts) - 1 - rapid.SampledFrom([]int{0, 0, 0, 0, 1, 2}).Draw(t, "seen")
 			p := Write{Op: distrib.OpID{byte(i + 1)}, Past: contexts[max(0, at)], Value: distrib.Value{Data: data}, Retried: rapid.IntRange(0, 9).Draw(t, "retried") == 0}
 			put := func(r *Replica) (any, error) { w, err := r.Put(key, p); return w, errors.Unwrap(err) }
-			if o, ok := sketches.knownOf(key).outline(key); ok && o.givesWay(p.Op, p.Past) {
+			if o, ok := cached.cacheOf(key).getMeta(key); ok && o.supersededBy(p.Op, p.Past) {
 				hits++
 			}
-			switch rapid.SampledFrom([]string{"put", "put", "put", "elsewhere", "elsewhere", "late", "again", "again, having read"}).Draw(t, "what") {
+			switch rapid.SampledFrom([]string{"put", "put", "put", "elsewhere", "elsewhere", "late", "again", "again, having read"}).Draw(t, "action") {
 			case "put":
 				both("put", put)
 				last = p
@@ -141,34 +147,34 @@ func TestOutlineOfWrites(t *testing.T) {
 				}
 			}
 			both("digest", digest(key))
-			held := both("hold", func(r *Replica) (any, error) { return r.Get(key) }).(GetResult)
+			held := both("get", func(r *Replica) (any, error) { return r.Get(key) }).(GetResult)
 			contexts = append(contexts, vclock.Context(held.Record))
-			require.Equal(t, reads.SizeDelta(), sketches.SizeDelta())
+			require.Equal(t, uncached.SizeDelta(), cached.SizeDelta())
 		}
 	})
 	require.Positive(t, hits)
 }
 
-// The table tells the last outline of a key and no other. It loses none until it is full.
-func TestOutlinesTable(t *testing.T) {
-	for _, keys := range []int{placesMax / 4 * 3, 2 * placesMax} {
+// The table returns only a key's latest metadata, and loses no entry until it is full.
+func TestMetaTable(t *testing.T) {
+	for _, keys := range []int{maxMetaSlots / 4 * 3, 2 * maxMetaSlots} {
 		rng := rand.New(rand.NewPCG(1, 1))
-		var table outlines
+		var table metaTable
 		want := map[keyHash]int{}
 		for i := 1; i < 50_000; i++ {
 			n := uint64(rng.IntN(keys))
-			key := keyHash{n / 3 * 7, n + 1} // three want each place
-			if o, ok := table.get(key); ok || keys < placesMax {
+			key := keyHash{n / 3 * 7, n + 1} // three keys collide on each slot
+			if o, ok := table.get(key); ok || keys < maxMetaSlots {
 				require.Equal(t, want[key], o.bytes)
 			}
 			if rng.IntN(4) == 0 {
-				table.forget(key)
+				table.invalidate(key)
 				delete(want, key)
 			} else {
-				table.set(key, outline{bytes: i})
+				table.set(key, recordMeta{bytes: i})
 				want[key] = i
 			}
 		}
-		require.Len(t, table.places, placesMax)
+		require.Len(t, table.slots, maxMetaSlots)
 	}
 }

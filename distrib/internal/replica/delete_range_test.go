@@ -17,12 +17,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
-// slowRemoval is a store that does something else while it removes a range of records.
+// slowRemoval is a store that runs a callback in the middle of deleting a range of records.
 type slowRemoval struct {
 	*storetest.Mem
 	meanwhile func()
 	removing  atomic.Bool
-	changed   atomic.Int64 // changes while it removes
+	changed   atomic.Int64 // writes applied during the deletion
 }
 
 func (s *slowRemoval) DeleteRange(lower, upper []byte, sync core.Sync) error {
@@ -41,45 +41,46 @@ func (s *slowRemoval) Apply(ops []core.Op, sync core.Sync) error {
 	return s.Mem.Apply(ops, sync)
 }
 
-// TestForgetHoldsItsRangeOnly: while a range is removed keys beside it are written, and those in it are behind it.
-func TestForgetHoldsItsRangeOnly(t *testing.T) {
+// During DeleteRange, writes outside the range proceed, and writes inside it wait until the
+// deletion ends.
+func TestDeleteRangeBlocksOnlyItsRange(t *testing.T) {
 	s := &slowRemoval{Mem: storetest.NewMem()}
 	r := start(t, s, 1)
-	var inside, beside []byte
-	for i := 0; inside == nil || beside == nil; i++ {
+	var inside, outside []byte
+	for i := 0; inside == nil || outside == nil; i++ {
 		if key := fmt.Appendf(nil, "%d", i); ring.TokenOf(key).Hi <= math.MaxUint64/2 {
 			inside = key
 		} else {
-			beside = key
+			outside = key
 		}
 	}
 	large := distrib.Value{Data: make([]byte, 2*core.MaxInlineBytes)}
 	_, err := r.Put(inside, Write{Value: large})
 	require.NoError(t, err)
-	var behind sync.WaitGroup
+	var writers sync.WaitGroup
 	s.meanwhile = func() {
-		behind.Go(func() {
+		writers.Go(func() {
 			_, err := r.Put(inside, Write{Value: data("new")})
 			require.NoError(t, err)
 		})
 		done := make(chan error, 1)
 		go func() {
-			_, err := r.Put(beside, Write{Value: large})
+			_, err := r.Put(outside, Write{Value: large})
 			done <- err
 		}()
 		select {
 		case err := <-done:
 			require.NoError(t, err)
 		case <-time.After(20 * time.Second):
-			t.Error("a key beside the range waits")
+			t.Error("a write outside the range was blocked")
 		}
 		for range 1000 {
 			runtime.Gosched()
 		}
 	}
 	require.NoError(t, r.DeleteRange(0, math.MaxUint64/2))
-	behind.Wait()
+	writers.Wait()
 	require.EqualValues(t, 1, s.changed.Load())
 	require.Equal(t, []string{"new"}, texts(t, r, string(inside)))
-	require.Equal(t, []string{string(large.Data)}, texts(t, r, string(beside)))
+	require.Equal(t, []string{string(large.Data)}, texts(t, r, string(outside)))
 }

@@ -13,12 +13,13 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// RangeHashes sums up the records of a range of tokens, part by part.
+// RangeHashes splits a token range into subranges and returns the key count, size and hash of the
+// records in each. Repair compares these between replicas.
 func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	if q.Count < 1 || q.Count > core.MaxRangeHashes || q.First > q.Last {
-		return nil, fmt.Errorf("parts: %d of tokens %d to %d, want 1 to %d of an ascending range", q.Count, q.First, q.Last, core.MaxRangeHashes)
+		return nil, fmt.Errorf("range hashes: invalid request for %d subranges of tokens %d to %d: want 1 to %d subranges of an ascending range", q.Count, q.First, q.Last, core.MaxRangeHashes)
 	}
-	parts := divide(q.First, q.Last, q.Count)
+	parts := splitRange(q.First, q.Last, q.Count)
 	at := 0
 	var buf []byte
 	err := r.scan(q.First, q.Last, func(token uint64, key []byte, h core.Head) error {
@@ -44,11 +45,11 @@ func appendDots(buf []byte, r core.Record) []byte {
 	return buf
 }
 
-// divide makes n parts of first to last, or fewer where there are fewer tokens.
-func divide(first, last uint64, n int) (parts []core.RangeHash) {
-	width := last - first // less one, so that the whole ring has one
+// splitRange splits the tokens first to last into n subranges, or fewer if there are fewer tokens.
+func splitRange(first, last uint64, n int) (parts []core.RangeHash) {
+	width := last - first // one less than the token count, so that the whole ring fits
 	for i := range uint64(n) {
-		// The part ends where (i+1)/n of the width is reached.
+		// Subrange i ends at (i+1)/n of the width.
 		hi, lo := bits.Mul64(width, i+1)
 		end, _ := bits.Div64(hi, lo, uint64(n))
 		if end += first; i+1 == uint64(n) {
@@ -66,7 +67,8 @@ func divide(first, last uint64, n int) (parts []core.RangeHash) {
 	return parts
 }
 
-// Keys lists the keys of a range of tokens and what the node holds of each: versions, or with q.Registers the register.
+// Keys returns one page of the keys in a token range. Each key comes with its dots, and with its
+// record if q.Records is set. If q.Registers is set, Keys lists register states instead.
 func (r *Replica) Keys(q *core.KeysRequest) (list []core.KeyDots, err error) {
 	full, last, size := errors.New("full"), uint64(0), 0
 	add := func(token uint64, key []byte, of func() (core.KeyDots, error)) error {

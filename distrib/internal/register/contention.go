@@ -1,0 +1,74 @@
+package register
+
+import (
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib"
+)
+
+// failedCAS is a conditional write whose condition failed and whose result is being held back. See
+// "Contention" in the package comment.
+type failedCAS struct {
+	Operation
+	result Result // as of the round in which it failed
+}
+
+// likelyToRetry reports whether the client is likely to retry immediately against the current value
+// if o fails. If many clients did so at once, all but one would fail again.
+func (o *Operation) likelyToRetry() bool {
+	return o.Kind == Put && (o.If == IfValue || o.If == IfContextDescends || o.If == IfWritten) && !o.Retried
+}
+
+// HasDeferred reports whether the proposer has no round in progress but is holding operations back.
+// If so, the caller must call ReleaseFailed a few milliseconds later.
+func (p *Proposer) HasDeferred() bool {
+	return p.phase == idle && len(p.failed)+len(p.queue)+len(p.pipeline) > 0
+}
+
+// ReleaseFailed resumes the operations that are being held back, because the clients answered
+// earlier have not retried. Each consecutive call releases twice as many failed writes.
+func (p *Proposer) ReleaseFailed(now distrib.Timestamp) (e Effects) {
+	if p.HasDeferred() {
+		p.releaseBatch = min(2*p.releaseBatch, maxOpsPerRound)
+		p.releaseSome(now, p.releaseBatch, &e)
+		for i := range p.queue {
+			p.queue[i].duringAccept = false
+		}
+		p.pipelineWait = 0
+		p.start(now, &e)
+		p.advancePipeline(now, &e)
+	}
+	return e
+}
+
+// allArrivedDuringAccept reports whether the round, which changes nothing, consists only of
+// conditional writes that arrived during the previous write and lost to it. The winner is likely to
+// write again soon. That write's round can answer them, which saves a Query.
+func (p *Proposer) allArrivedDuringAccept() bool {
+	return !slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.duringAccept || !w.likelyToRetry() })
+}
+
+// releaseSome answers up to limit of the oldest failed writes with the current base. That is
+// linearizable, because base is decided and was the latest value at some point after they arrived.
+// A write whose condition now holds is queued again instead.
+func (p *Proposer) releaseSome(now distrib.Timestamp, limit int, e *Effects) {
+	n := min(limit, len(p.failed))
+	for _, l := range p.failed[:n] {
+		verdict := p.base.checkCondition(&l.Operation, max(now, p.last))
+		if verdict == Done {
+			p.queue = append(p.queue, pendingOp{Operation: l.Operation, unmerged: l.result.UnmergedWrites})
+			continue
+		}
+		l.result.Verdict, l.result.Record = verdict, p.base.Record
+		e.Results = append(e.Results, l.result)
+	}
+	p.failed = p.failed[n:]
+}
+
+// releaseAll answers all failed writes with the results from the rounds in which they failed.
+func (p *Proposer) releaseAll(e *Effects) {
+	for _, l := range p.failed {
+		e.Results = append(e.Results, l.result)
+	}
+	p.failed = nil
+}

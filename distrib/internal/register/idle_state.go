@@ -1,0 +1,89 @@
+package register
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+)
+
+// AppendIdleState appends the state of an Idle proposer to dst and returns it. The encoding has no
+// pointers, so caching many of them adds no work for the garbage collector. It may be passed to
+// Restore only once, because two restored proposers could use one ballot for two values.
+//
+//	state = ready:1 ‖ last:8 ‖ group ‖ promised ‖ baseBallot ‖ decided ‖
+//	        n ‖ (incarnation ‖ count).. ‖ unmerged ‖ value
+//	group = epoch ‖ n ‖ (node ‖ configs:1)..
+//
+// unmerged is a byte string that is empty or holds an encoded record.
+func (p *Proposer) AppendIdleState(dst []byte) []byte {
+	dst = slices.Grow(dst, headerBytes+p.Size())
+	dst = binary.BigEndian.AppendUint64(append(dst, flagIf(p.ready, 1)), uint64(p.last))
+	dst = binary.AppendUvarint(binary.AppendUvarint(dst, p.group.Epoch), uint64(len(p.group.Replicas)))
+	for _, s := range p.group.Replicas {
+		dst = append(binary.AppendUvarint(dst, s.Node), byte(s.Configs))
+	}
+	for _, b := range [...]Ballot{p.promised, p.baseBallot, p.decided} {
+		dst = appendBallot(dst, b)
+	}
+	dst = binary.AppendUvarint(dst, uint64(len(p.preemptCounts)))
+	for _, m := range p.preemptCounts {
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, m.Incarnation), m.Count)
+	}
+	if len(p.unmerged) == 0 {
+		dst = append(dst, 0)
+	} else {
+		dst = appendBytes(dst, core.AppendRecord(nil, p.unmerged))
+	}
+	return appendValue(dst, &p.base)
+}
+
+// Restore rebuilds a proposer from the output of AppendIdleState, and returns it with its group.
+// The proposer aliases encoded.
+func Restore(node, incarnation uint64, encoded []byte) (*Proposer, Group) {
+	p := &Proposer{node: node, incarnation: incarnation}
+	p.last = p.decode(newDecoder(encoded))
+	return p, p.group
+}
+
+// PeekIdleState decodes the part of AppendIdleState's output that reads need. The result aliases
+// encoded.
+func PeekIdleState(encoded []byte) (k IdleState) {
+	d := newDecoder(encoded)
+	ready, _ := d.Byte() != 0, d.time()
+	k.epoch, k.counts = d.Uvarint(), make([]nodeCount, d.Uvarint())
+	for i := range k.counts {
+		k.counts[i].node, _ = d.Uvarint(), d.Byte()
+	}
+	k.time, _, _ = d.ballot().Time, d.ballot(), d.ballot()
+	for i := range d.Uvarint() {
+		k.counts[i].PreemptCount = PreemptCount{d.Uvarint(), d.Uvarint()}
+	}
+	unmerged := d.bytes()
+	d.headerOnly = true
+	d.value()
+	k.usable, k.record = ready && len(unmerged) == 0, d.Rest
+	return k
+}
+
+func (k *cachedState) decode(d decoder) (last distrib.Timestamp) {
+	k.ready, last = d.Byte() != 0, d.time()
+	k.group = Group{Epoch: d.Uvarint(), Replicas: make([]ring.Replica, d.Uvarint())}
+	for i := range k.group.Replicas {
+		k.group.Replicas[i] = ring.Replica{Node: d.Uvarint(), Configs: ring.ConfigSet(d.Byte())}
+	}
+	k.promised, k.baseBallot, k.decided = d.ballot(), d.ballot(), d.ballot()
+	if n := d.Uvarint(); n > 0 {
+		k.preemptCounts = make([]PreemptCount, n)
+	}
+	for i := range k.preemptCounts {
+		k.preemptCounts[i] = PreemptCount{d.Uvarint(), d.Uvarint()}
+	}
+	if unmerged := d.bytes(); len(unmerged) > 0 {
+		k.unmerged = d.record(unmerged)
+	}
+	k.base = d.value()
+	return last
+}

@@ -1,0 +1,65 @@
+package replica
+
+import (
+	"fmt"
+	"sync"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+)
+
+// rangeDeletion is a DeleteRange in progress. first and last are inclusive bounds on the high 64
+// bits of a token.
+type rangeDeletion struct {
+	first, last uint64
+	done        chan struct{} // closed when the deletion ends
+}
+
+func (f *rangeDeletion) has(key []byte) bool {
+	t := ring.TokenOf(key).Hi
+	return f.first <= t && t <= f.last
+}
+
+// DeleteRange deletes all records and registers whose token has its high 64 bits between first and
+// last, inclusive. It blocks writes to keys in the range, but not to other keys. A crash can leave
+// records whose registers have been deleted.
+func (r *Replica) DeleteRange(first, last uint64) error {
+	r.deleteMu.Lock()
+	defer r.deleteMu.Unlock()
+	var bytes int64
+	if err := r.Scan(first, last, func(key []byte, h core.Head) error {
+		bytes += r.SizeOf(key, h)
+		return nil
+	}); err != nil {
+		return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
+	}
+	f := &rangeDeletion{first, last, make(chan struct{})}
+	r.deleting.Store(f)
+	defer func() {
+		r.deleting.Store(nil)
+		close(f.done)
+	}()
+	// Wait for writes in flight. One that overlapped the deletion could keep a record's head and
+	// lose its separately stored values.
+	for i := range r.locks {
+		await(&r.locks[i].Mutex)
+	}
+	for i := range r.cache {
+		r.cache[i].invalidateRange(f)
+	}
+	r.preempts.invalidateAll()
+	for _, prefix := range [][]byte{core.RegisterPrefix(), r.opts.Prefix} {
+		lower, upper := core.TokenBounds(prefix, first, last)
+		if err := r.opts.Store.DeleteRange(lower, upper, core.SyncLater); err != nil {
+			return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
+		}
+	}
+	r.size.Add(-bytes)
+	return nil
+}
+
+// await waits until the current holder of mu, if any, releases it.
+func await(mu *sync.Mutex) {
+	mu.Lock()
+	defer mu.Unlock()
+}

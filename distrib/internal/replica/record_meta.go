@@ -1,0 +1,175 @@
+package replica
+
+import (
+	"hash/maphash"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// recordMeta is cached metadata for a record with a single version. It omits the value bytes and
+// most of the causal context, but is enough to overwrite the version without reading it from the
+// store. For a linearizable key it exists only while no round is in progress. It has no pointers,
+// so the garbage collector does not scan it.
+type recordMeta struct {
+	accepted     register.Ballot // zero if the key has no register; otherwise Next() is promised
+	lastDot, dot vclock.Dot
+	op           distrib.OpID
+	pastOps      [vclock.MaxRecentOps]opPrefix // without a register: the operations in the version's context
+	bytes        int                           // length of the value, at least 1
+}
+
+// opPrefix is the first two bytes of an operation ID.
+type opPrefix [2]byte
+
+func prefixOf(op distrib.OpID) opPrefix { return opPrefix(op[:]) }
+
+// placeholder supplies the value bytes of versions that are rebuilt from a recordMeta.
+var placeholder [core.MaxInlineBytes]byte
+
+// keyHash identifies a key. Two keys collide with probability 2^-128, and clients cannot craft
+// collisions because the seeds are secret.
+type keyHash [2]uint64
+
+var seeds = [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
+
+func hashOf(key []byte) keyHash {
+	return keyHash{maphash.Bytes(seeds[0], key), maphash.Bytes(seeds[1], key)}
+}
+
+// metaTable is an open-addressing hash table of recordMeta for one shard. A lookup costs one cache
+// miss, where a Go map costs about four. A key keeps its slot until the table is full, and then the
+// whole table is cleared. The zero value is ready to use.
+type metaTable struct {
+	slots []metaSlot // the length is a power of two
+	used  int        // at most three quarters of the slots
+}
+
+type metaSlot struct {
+	key  keyHash    // zero if the slot is free
+	meta recordMeta // zero if invalidated
+}
+
+// maxMetaSlots limits a replica to the metadata of 98,304 keys, which takes 18 MiB.
+const maxMetaSlots = 128 << 10 / shards
+
+// find returns the slot of key, or the free slot that key would use.
+func (t *metaTable) find(key keyHash) *metaSlot {
+	if t.slots == nil {
+		t.slots = make([]metaSlot, 4)
+	}
+	for i := key[0]; ; i++ {
+		if p := &t.slots[i&uint64(len(t.slots)-1)]; p.key == key || p.key == (keyHash{}) {
+			return p
+		}
+	}
+}
+
+func (t *metaTable) get(key keyHash) (o recordMeta, ok bool) {
+	o = t.find(key).meta
+	return o, o.bytes > 0
+}
+
+func (t *metaTable) invalidate(key keyHash) { t.find(key).meta = recordMeta{} }
+
+func (t *metaTable) set(key keyHash, o recordMeta) {
+	p := t.find(key)
+	if p.key != key {
+		if t.used == len(t.slots)/4*3 {
+			t.growOrClear()
+			p = t.find(key)
+		}
+		t.used++
+	}
+	*p = metaSlot{key, o}
+}
+
+func (t *metaTable) growOrClear() {
+	old := t.slots
+	if len(old) == maxMetaSlots {
+		t.clear()
+		return
+	}
+	t.slots = make([]metaSlot, 2*len(old))
+	for _, p := range old {
+		*t.find(p.key) = p
+	}
+}
+
+func (t *metaTable) clear() {
+	clear(t.slots)
+	t.used = 0
+}
+
+// metaOfRegister returns the recordMeta of a linearizable key, or false if the key does not
+// qualify. The head must hold exactly the last decided record, so that the next decided record
+// supersedes all of it.
+func metaOfRegister(state *register.State, head *core.Head, decided core.Record) (o recordMeta, ok bool) {
+	if !head.Linearizable || state.Promised != state.Accepted.Next() || len(head.Record) != 1 || len(head.External) > 0 || state.Copied || !vclock.SameVersions(head.Record, decided) {
+		return o, false
+	}
+	// hasPlaceholder must be able to recognize the value
+	if n := len(head.Record[0].Value.Data); n == 0 || n > core.MaxInlineBytes {
+		return o, false
+	}
+	s := &head.Record[0]
+	return recordMeta{accepted: state.Accepted, lastDot: head.LastDot, dot: s.Dot, op: s.Op, bytes: len(s.Value.Data)}, true
+}
+
+// metaOfWrite returns the recordMeta of a record without a register, or false if the record does
+// not qualify. A record that marks any operation as retried does not qualify, because a merge must
+// pass that mark on.
+func metaOfWrite(head *core.Head) (o recordMeta, ok bool) {
+	if head.Linearizable || len(head.Record) != 1 {
+		return o, false
+	}
+	s := &head.Record[0]
+	n := len(s.Value.Data) // also 0 if the value is stored separately
+	if n == 0 || n > core.MaxInlineBytes || s.Retried {
+		return o, false
+	}
+	o = recordMeta{lastDot: head.LastDot, dot: s.Dot, op: s.Op, bytes: n}
+	at := 0
+	for op, retried := range s.Past.Ops() {
+		if retried || at == len(o.pastOps) {
+			return o, false
+		}
+		o.pastOps[at] = prefixOf(op)
+		at++
+	}
+	return o, true
+}
+
+func (o *recordMeta) hasRegister() bool { return o.accepted != register.Ballot{} }
+
+// supersededBy reports whether the record has no register and is replaced entirely when op writes a
+// version with the context past. A context that contains a version also contains that version's
+// past.
+func (o *recordMeta) supersededBy(op distrib.OpID, past vclock.CausalContext) bool {
+	return !o.hasRegister() && past.Contains(o.dot) && o.op != op && !slices.Contains(o.pastOps[:], prefixOf(op))
+}
+
+// version returns the described version, with a placeholder value.
+func (o *recordMeta) version() distrib.Sibling {
+	return distrib.Sibling{Dot: o.dot, Op: o.op, Value: distrib.Value{Data: placeholder[:o.bytes]}}
+}
+
+// expand rebuilds the register state and head of a linearizable key, with placeholder values.
+func (o *recordMeta) expand() (state register.State, h core.Head) {
+	record := core.Record{o.version()}
+	state = register.State{Promised: o.accepted.Next(), Accepted: o.accepted, Value: register.Value{Record: record}}
+	return state, core.Head{LastDot: o.lastDot, Linearizable: true, Record: record}
+}
+
+// hasPlaceholder reports whether a version of r has a placeholder value.
+func hasPlaceholder(r core.Record) bool {
+	for i := range r {
+		if data := r[i].Value.Data; len(data) > 0 && &data[0] == &placeholder[0] {
+			return true
+		}
+	}
+	return false
+}
