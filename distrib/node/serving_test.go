@@ -152,7 +152,7 @@ func TestClockBeyondTheBound(t *testing.T) {
 			_, err = c.operate("n3", key, swap(2+try, "", "stolen")) // by its clock the key is absent
 			return err == nil || strings.Contains(err.Error(), "clock")
 		})
-		require.ErrorContains(t, err, "one of the clocks is wrong")
+		require.ErrorContains(t, err, "check time synchronization")
 	}
 	for _, name := range []string{"n1", "n2"} {
 		require.Less(t, c.nodes[name].clock.Tick(), distrib.TimestampOf(time.Now().Add(leap/2)), name)

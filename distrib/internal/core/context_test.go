@@ -38,15 +38,15 @@ func TestContextRefuses(t *testing.T) {
 		return binary.BigEndian.AppendUint32(bytes.Clone(b), crc32.Checksum(b, castagnoli))
 	}
 	for want, b := range map[string][]byte{
-		"context of 5 bytes is none":                        []byte("hello"),
-		"crc32c want":                                       []byte("hello, this is no context"),
-		"context of 65537 bytes, the limit is 65536":        make([]byte, MaxContextBytes+1),
-		"context of version 2, this program knows 1":        sealed(append([]byte{2}, body[1:]...)),
-		`context of another key than "k"`:                   AppendContext(nil, []byte("other"), seen),
-		"context is damaged: bytes behind its end":          sealed(append(bytes.Clone(body), 0)),
-		"context is damaged: clock: bytes end early":        sealed(body[:len(body)-1]),
-		"context is damaged: clock: not in canonical form":  sealed(append(bytes.Clone(body[:9]), 1, 1, 1, 0, 0, 0)),
-		"context is damaged: bytes behind its end, or noth": sealed(append(bytes.Clone(body[:9]), 0, 0)),
+		"context of 5 bytes is none":                                  []byte("hello"),
+		"crc32c want":                                                 []byte("hello, this is no context"),
+		"context of 65537 bytes, the limit is 65536":                  make([]byte, MaxContextBytes+1),
+		"context of version 2, this program knows 1":                  sealed(append([]byte{2}, body[1:]...)),
+		`context of another key than "k"`:                             AppendContext(nil, []byte("other"), seen),
+		"context is damaged: bytes behind its end":                    sealed(append(bytes.Clone(body), 0)),
+		"context is damaged: decode clock: input is truncated":        sealed(body[:len(body)-1]),
+		"context is damaged: decode clock: encoding is not canonical": sealed(append(bytes.Clone(body[:9]), 1, 1, 1, 0, 0, 0)),
+		"context is damaged: bytes behind its end, or noth":           sealed(append(bytes.Clone(body[:9]), 0, 0)),
 	} {
 		_, err := DecodeContext(key, b)
 		require.ErrorContains(t, err, want)

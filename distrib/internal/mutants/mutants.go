@@ -44,7 +44,7 @@ const (
 	SkipHistory
 	// Acceptors do not report unmerged eventual writes.
 	HideUnmergedWrites
-	// OpStatus reports Aborted without cancelling the write
+	// OpStatus reports Aborted without cancelling the write.
 	AbortWithoutCancel
 	// A node that lost its store acts as an acceptor at once.
 	SkipRegisterRebuild

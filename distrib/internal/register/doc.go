@@ -14,35 +14,37 @@
 //
 // # Overview
 //
-//		client          proposer                    owner 1    owner 2    owner 3
-//		  |                |                           |          |          |
-//		  |---operation--->|                           |          |          |
-//		  |             1. |---Prepare(b)------------->|--------->|--------->|
-//		  |                |                           | fsync    | fsync    |
-//		  |                |<--promise, last accepted--|<---------|          |
-//		  |             2. | choose the base value     |          |          |
-//		  |             3. | v = apply(base, ops)      |          |          |
-//		  |             4. |---Accept(b, v, b')------->|--------->|--------->|
-//		  |                |                           | fsync    | fsync    |
-//		  |                |<--accepted b, promise b'--|<---------|          |
-//		  |<----result-----| 5. v is decided           |          |          |
-//		  |             6. |---Decision(b)------------>|--------->|--------->|
-//		  |                |                           |          |          |
-//		  |---operation--->| the next round starts at step 3, with ballot b' |
+//	client          proposer                    owner 1    owner 2    owner 3
+//	  |                |                           |          |          |
+//	  |---operation--->|                           |          |          |
+//	  |             1. |---Prepare(b)------------->|--------->|--------->|
+//	  |                |                           | fsync    | fsync    |
+//	  |                |<--promise, last accepted--|<---------|          |
+//	  |             2. | choose the base value     |          |          |
+//	  |             3. | v = apply(base, ops)      |          |          |
+//	  |             4. |---Accept(b, v, b')------->|--------->|--------->|
+//	  |                |                           | fsync    | fsync    |
+//	  |                |<--accepted b, promise b'--|<---------|          |
+//	  |<----result-----| 5. v is decided           |          |          |
+//	  |             6. |---Decision(b)------------>|--------->|--------->|
+//	  |                |                           |          |          |
+//	  |---operation--->| the next round starts at step 3, with ballot b' |
 //
-//	 1. The proposer picks a new ballot b and sends Prepare. An owner that has promised no higher
-//	    ballot promises to reject everything below b, and reports the ballot and value that it
-//	    accepted last.
-//	 2. When a quorum has promised, the proposer takes the value with the highest accepted ballot as
-//	    its base. If no reply has an accepted value, Promote builds the base from the records that
-//	    eventual writes left on those owners.
-//	 3. The proposer applies the queued operations to the base in order (Apply). The result is v.
-//	 4. The proposer sends Accept. An owner that has promised no higher ballot stores v at ballot b.
-//	    It also promises b', the proposer's ballot immediately above b.
-//	 5. When a quorum has accepted, v is decided and the proposer answers all operations of the
-//	    round.
-//	 6. The owners learn of the decision from the proposer's next request, or from a Decision
-//	    message. They merge v into the record that serves eventual reads.
+// A round has these steps:
+//
+//  1. The proposer picks a new ballot b and sends Prepare. An owner that has promised no higher
+//     ballot promises to reject everything below b, and reports the ballot and value that it
+//     accepted last.
+//  2. When a quorum has promised, the proposer takes the value with the highest accepted ballot as
+//     its base. If no reply has an accepted value, Promote builds the base from the records that
+//     eventual writes left on those owners.
+//  3. The proposer applies the queued operations to the base in order (Apply). The result is v.
+//  4. The proposer sends Accept. An owner that has promised no higher ballot stores v at ballot b.
+//     It also promises b', the proposer's ballot immediately above b.
+//  5. When a quorum has accepted, v is decided and the proposer answers all operations of the
+//     round.
+//  6. The owners learn of the decision from the proposer's next request, or from a Decision
+//     message. They merge v into the record that serves eventual reads.
 //
 // The promises of step 4 replace step 1 of the same proposer's next round, which therefore takes
 // one round trip. They hold until another proposer prepares or the topology epoch changes. The
@@ -100,9 +102,9 @@
 // received. In every other case it is UNKNOWN.
 //
 // The proposer can safely retry a preempted round. Once a quorum has promised a higher ballot, a
-// proposal below that ballot is either contained in the new base, or can never be decided after the
-// new round is. A value records the IDs of its recent writes (Value.History), so the retry applies
-// no write twice.
+// proposal below that ballot is either contained in the new base, or is ruled out for good when the
+// new round is decided. A value records the IDs of its recent writes (Value.History), so the retry
+// applies no write twice.
 //
 // OpStatus looks a write up in that history. If the write has not been applied, OpStatus cancels
 // it, so that a delayed attempt cannot apply it later.

@@ -44,9 +44,8 @@
 //
 // # Concurrency and decoding
 //
-// Values are immutable and safe for concurrent use, and functions do not modify their arguments
-// unless documented. No input makes a decoder panic or allocate more than in proportion to its
-// length.
+// Values are immutable and safe for concurrent use, and functions do not modify their arguments.
+// No input makes a decoder panic or allocate more than in proportion to its length.
 package vclock
 
 import (
