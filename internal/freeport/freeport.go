@@ -1,9 +1,12 @@
-// Package freeport finds ports for servers that come back to them after a restart.
+// Package freeport finds free TCP ports for servers that must keep their port across a restart.
 //
 //	addrs, err := freeport.Find("127.0.0.1", 3)
 //
-// What the system gives to who listens at port 0 it also gives to connections: while the server is down one of these may get it, or another
-// server that asks for any. So these ports lie below those that the system gives: from 32768 on with Linux, higher elsewhere.
+// Listening on port 0 is not safe for such a server. It yields an ephemeral port, which the kernel
+// may assign to an outgoing connection or another listener while the server is down. This package
+// picks ports below the ephemeral range, which starts at 32768 on Linux and higher elsewhere.
+//
+// Find is safe for concurrent use, but it does not reserve the ports that it returns.
 package freeport
 
 import (
@@ -15,10 +18,10 @@ import (
 	"syscall"
 )
 
-// first to end, without end, are the ports that are looked at, in no order. Below are those of known services.
+// Find picks random ports in [first, end). Lower ports belong to well-known services.
 const first, end = 16384, 32768
 
-// Find returns n different addresses of host at which nobody listens now.
+// Find returns n distinct addresses on host that have no listener at the time of the call.
 func Find(host string, n int) (addrs []string, err error) {
 	for range 1024 {
 		if len(addrs) == n {
@@ -29,10 +32,10 @@ func Find(host string, n int) (addrs []string, err error) {
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("find a free port of %s: %w", host, err)
+			return nil, fmt.Errorf("find a free port on %s: %w", host, err)
 		}
-		defer l.Close() // when all are found: none twice
+		defer l.Close() // hold the port until Find returns, so that it is not picked twice
 		addrs = append(addrs, l.Addr().String())
 	}
-	return nil, fmt.Errorf("find %d free ports of %s: almost all from %d to %d are in use", n, host, first, end-1)
+	return nil, fmt.Errorf("find %d free ports on %s: almost all ports from %d to %d are in use", n, host, first, end-1)
 }

@@ -17,7 +17,7 @@ func TestFind(t *testing.T) {
 		a, err := net.ResolveTCPAddr("tcp", addr)
 		require.NoError(t, err)
 		require.Less(t, a.Port, 32768)
-		require.False(t, seen[addr], "%s twice", addr)
+		require.False(t, seen[addr], "%s was returned twice", addr)
 		seen[addr] = true
 		l, err := net.Listen("tcp", addr)
 		require.NoError(t, err)

@@ -27,7 +27,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// roleEnv has the test's own binary play another program.
+// roleEnv makes the test binary act as a fake node or as a demo.
 const roleEnv = "CAMBIUM_DEMO_TEST_AS"
 
 func TestMain(m *testing.M) {
@@ -41,8 +41,9 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// runFakeNode does of kvnode start what a supervisor sees. In its directory it leaves its arguments, the faults that it was told, and whether it ended in order; a file
-// "broken" there keeps it from starting.
+// runFakeNode imitates the parts of `kvnode start` that the demo observes. It writes its arguments,
+// its network faults and a marker of graceful shutdown to files in its directory. It fails to start
+// if that directory contains a file named "broken".
 func runFakeNode() {
 	args := goflag.NewFlagSet("start", goflag.ExitOnError)
 	name, dir, listen, http := args.String("name", "", ""), args.String("dir", "", ""), args.String("listen", "", ""), args.String("http", "", "")
@@ -91,7 +92,7 @@ func (f *faultsFile) Set(_ context.Context, r *api.FaultsRequest) (*api.FaultsRe
 	return &api.FaultsResponse{}, os.WriteFile(filepath.Join(f.dir, "faults"), []byte(text), 0o666)
 }
 
-// runFakeDemo starts nodes, pauses one, says their process numbers, and waits to be killed.
+// runFakeDemo starts two nodes, pauses one, prints their process IDs and waits to be killed.
 func runFakeDemo() {
 	_ = os.Setenv(roleEnv, "node")
 	p, err := startCluster(context.Background(), ProcessOptions{Executable: os.Args[0], Dir: os.Args[1], Count: 2})
@@ -127,12 +128,13 @@ func states(p *localCluster) (s []proc.State) {
 	return s
 }
 
-// requireGone waits until there is no process of that number. A zombie is gone: whom it was left to may be slow.
+// requireGone waits until the process has exited. A zombie counts as exited, because its new parent
+// may be slow to reap it.
 func requireGone(t *testing.T, pid int) {
 	require.Eventually(t, func() bool {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		return err != nil || strings.Contains(string(b), ") Z ")
-	}, 10*time.Second, 10*time.Millisecond, "process %d still runs", pid)
+	}, 10*time.Second, 10*time.Millisecond, "process %d is still running", pid)
 }
 
 func TestLocalCluster(t *testing.T) {
@@ -144,7 +146,7 @@ func TestLocalCluster(t *testing.T) {
 	require.Contains(t, content(t, dir, "n3", "args"), "--join "+first[0].GRPC+","+first[1].GRPC)
 	require.Contains(t, content(t, dir, "n2.log"), "starting\nready name=n2")
 
-	// The other side hears of the cut at once, who does not run when it runs again.
+	// Running nodes receive faults immediately. The others receive them when they start or resume.
 	require.NoError(t, p.Kill(3))
 	require.ErrorContains(t, p.Kill(3), "n3 is killed")
 	require.ErrorContains(t, p.Start(ctx, 1), "n1 is running")
@@ -161,7 +163,7 @@ func TestLocalCluster(t *testing.T) {
 	require.NoError(t, p.Partition(ctx, nil))
 	require.Equal(t, "to [] from [] slow 200", content(t, dir, "n3", "faults"))
 
-	// A node comes back where the others look for it.
+	// A restarted node listens at its previous addresses.
 	require.Equal(t, first[2].GRPC, p.List()[2].GRPC)
 	require.Contains(t, content(t, dir, "n3", "args"), "--listen "+first[2].GRPC+" --http "+first[2].HTTP)
 	require.NoError(t, p.Stop(ctx, 1))
@@ -169,7 +171,7 @@ func TestLocalCluster(t *testing.T) {
 	require.NoError(t, p.Start(ctx, 1))
 	require.Contains(t, content(t, dir, "n1", "args"), "--join "+first[1].GRPC+","+first[2].GRPC)
 
-	// What ends by itself is seen.
+	// The cluster notices a node that exits unexpectedly.
 	require.NoError(t, syscall.Kill(p.nodes[1].server.PID(), syscall.SIGKILL))
 	require.Eventually(t, func() bool { return !states(p)[1].Alive() }, 10*time.Second, time.Millisecond)
 	require.Equal(t, []proc.State{proc.Running, proc.Exited, proc.Running}, states(p))
@@ -181,7 +183,7 @@ func TestLocalCluster(t *testing.T) {
 		require.FileExists(t, filepath.Join(dir, fmt.Sprintf("n%d", i+1), "ended"))
 	}
 
-	// Another demo takes the directory up.
+	// A second demo reuses the directory.
 	_, err = startFakes(t, ProcessOptions{Dir: dir, Count: 2})
 	require.ErrorContains(t, err, "holds a demo with 3 nodes, not 2")
 	p, err = startFakes(t, ProcessOptions{Dir: dir})
@@ -210,7 +212,7 @@ func TestTemporaryDirectory(t *testing.T) {
 	require.Empty(t, left)
 }
 
-// A start that fails says what the node said, and leaves no process.
+// A failed start reports the end of the node's log and leaves no process.
 func TestFailedStart(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "n2"), 0o777))
@@ -231,10 +233,10 @@ func TestFailedStart(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// Nodes end with the demo, also when it is killed and when they are paused.
+// Running and paused nodes die when the demo is killed.
 func TestNodesDieWithDemo(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
-		t.Skip("skipped: there is no /proc to find processes in")
+		t.Skip("skipped: this test needs /proc")
 	}
 	cmd := exec.Command(os.Args[0], t.TempDir())
 	cmd.Env = append(os.Environ(), roleEnv+"=demo")

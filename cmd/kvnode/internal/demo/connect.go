@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// connectHelp says how other programs reach the nodes.
+// connectHelp returns the nodes' addresses and examples of how to connect to them.
 func connectHelp(list []nodeInfo) string {
 	var b strings.Builder
 	var grpc, quoted []string
@@ -13,7 +13,7 @@ func connectHelp(list []nodeInfo) string {
 		fmt.Fprintf(&b, "  %s  grpc %s  http %s\n", n.Name, n.GRPC, n.HTTP)
 		grpc, quoted = append(grpc, n.GRPC), append(quoted, fmt.Sprintf("%q", n.GRPC))
 	}
-	fmt.Fprintf(&b, "\nfrom another terminal:\n  kvctl --endpoint %s get color\n", strings.Join(grpc, ","))
-	fmt.Fprintf(&b, "from Go:\n  c, err := client.Open(ctx, client.Options{Endpoints: []string{%s}})\n  v, err := c.Get(ctx, []byte(\"color\"), client.GetOptions{})\n", strings.Join(quoted, ", "))
+	fmt.Fprintf(&b, "\nFrom another terminal:\n  kvctl --endpoint %s get color\n", strings.Join(grpc, ","))
+	fmt.Fprintf(&b, "From Go:\n  c, err := client.Open(ctx, client.Options{Endpoints: []string{%s}})\n  v, err := c.Get(ctx, []byte(\"color\"), client.GetOptions{})\n", strings.Join(quoted, ", "))
 	return b.String()
 }

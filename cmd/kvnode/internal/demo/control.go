@@ -13,9 +13,9 @@ import (
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// node is the one that a statement names.
+// node returns the node number in the statement's first argument.
 func (st *statement) node() int {
-	n, _ := parseNode(st.args[0]) // the parser has checked it
+	n, _ := parseNode(st.args[0]) // validated by the parser
 	return n
 }
 
@@ -59,23 +59,23 @@ func (s *shell) partition(ctx context.Context, st *statement) error {
 		if err := s.nodes.Cut(ctx, sides[0], sides[1]); err != nil {
 			return err
 		}
-		s.printf("nothing goes from %s to %s\n", names[0], names[1])
+		s.printf("messages from %s to %s are now dropped\n", names[0], names[1])
 		return nil
 	}
 	named := slices.Sorted(slices.Values(slices.Concat(sides...)))
 	for i := range s.nodes.List() {
 		if i >= len(named) || named[i] != i+1 {
-			return statementErrorf(exitUsage, "a partition has every node on one side, and once: 1 to %d were expected", len(s.nodes.List()))
+			return statementErrorf(exitUsage, "a partition must list each of the nodes 1 to %d exactly once", len(s.nodes.List()))
 		}
 	}
 	if err := s.nodes.Partition(ctx, sides); err != nil {
 		return err
 	}
-	s.printf("%s cannot reach each other\n", strings.Join(names, " | "))
+	s.printf("network partitioned: %s\n", strings.Join(names, " | "))
 	return nil
 }
 
-// nodeNames are the names of nodes.
+// nodeNames returns the names of the nodes, sorted and separated by commas.
 func (s *shell) nodeNames(nodes []int) string {
 	var names []string
 	for _, n := range slices.Sorted(slices.Values(nodes)) {
@@ -95,7 +95,7 @@ func (s *shell) heal(ctx context.Context, _ *statement) error {
 			}
 		}
 	}
-	s.printf("all nodes can reach each other\n")
+	s.printf("network healed: all nodes can reach each other\n")
 	return nil
 }
 
@@ -107,7 +107,7 @@ func (s *shell) slow(ctx context.Context, st *statement) error {
 	if err := s.nodes.Slow(ctx, st.node(), by); err != nil {
 		return err
 	}
-	s.printf("requests of other nodes wait %s at %s\n", by, s.name(st.node()))
+	s.printf("%s now delays requests from other nodes by %s\n", s.name(st.node()), by)
 	return nil
 }
 
@@ -119,12 +119,12 @@ func (s *shell) hints(ctx context.Context, _ *statement) error {
 	none := true
 	for i, n := range s.nodes.List() {
 		for _, target := range hints[i+1] {
-			s.printf("%s keeps writes for %s\n", n.Name, target)
+			s.printf("%s holds hints for %s\n", n.Name, target)
 			none = false
 		}
 	}
 	if none {
-		s.printf("no node keeps writes for another\n")
+		s.printf("no node holds any hints\n")
 	}
 	return nil
 }
@@ -140,7 +140,7 @@ func (s *shell) status(ctx context.Context, _ *statement) error {
 		return err
 	}
 	w := tabwriter.NewWriter(s.out, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(w, "node\tprocess\tnetwork\tothers see it\tkeeps writes for\n")
+	fmt.Fprintf(w, "node\tprocess\tnetwork\tseen by peers as\tholds hints for\n")
 	for i, n := range list {
 		var seen []string
 		for _, view := range views {
@@ -154,17 +154,17 @@ func (s *shell) status(ctx context.Context, _ *statement) error {
 	return w.Flush()
 }
 
-// network is what a node's network is like.
+// network describes the network faults of node n for \status.
 func network(list []nodeInfo, n nodeInfo) string {
-	text := "whole"
+	text := "ok"
 	if slices.ContainsFunc(list, func(m nodeInfo) bool { return m.Side != n.Side }) {
 		text = fmt.Sprintf("side %d", n.Side+1)
 	}
 	if len(n.DropTo) > 0 {
-		text = strings.TrimPrefix(text+", nothing to "+strings.Join(n.DropTo, ", "), "whole, ")
+		text = strings.TrimPrefix(text+", cannot send to "+strings.Join(n.DropTo, ", "), "ok, ")
 	}
 	if n.Delay > 0 {
-		text += fmt.Sprintf(", %s slower", n.Delay)
+		text += fmt.Sprintf(", delayed %s", n.Delay)
 	}
 	return text
 }
@@ -181,7 +181,7 @@ func (s *shell) connect(context.Context, *statement) error {
 	return nil
 }
 
-// forEachRunning calls f for every node that runs, and returns the first error.
+// forEachRunning calls f for every running node and stops at the first error.
 func (s *shell) forEachRunning(ctx context.Context, f func(ctx context.Context, node int, c api.ClusterClient) error) error {
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout)
 	defer cancel()
@@ -194,13 +194,13 @@ func (s *shell) forEachRunning(ctx context.Context, f func(ctx context.Context, 
 			return err
 		}
 		if err := f(ctx, i+1, api.NewClusterClient(conn)); err != nil {
-			return fmt.Errorf("%s does not answer: %w", n.Name, err)
+			return fmt.Errorf("request to %s failed: %w", n.Name, err)
 		}
 	}
 	return nil
 }
 
-// hintTargets are the names of the nodes for which each node keeps writes.
+// hintTargets returns, for each running node, the names of the nodes for which it holds hints.
 func (s *shell) hintTargets(ctx context.Context) (map[int][]string, error) {
 	hints := map[int][]string{}
 	err := s.forEachRunning(ctx, func(ctx context.Context, node int, c api.ClusterClient) error {
@@ -217,14 +217,14 @@ func (s *shell) hintTargets(ctx context.Context) (map[int][]string, error) {
 	return hints, err
 }
 
-// view is what a node knows of its cluster.
+// view is one node's view of the cluster.
 type view struct {
-	states         map[string]string // of the other nodes, by name: up, suspect or down
-	notReadyReason string            // of itself: why it does not answer reads yet
-	dirty          uint64            // ranges that may differ between nodes
+	states         map[string]string // "up", "suspect" or "down", by peer name
+	notReadyReason string            // why this node cannot serve reads yet, if it cannot
+	dirty          uint64            // number of token ranges awaiting repair
 }
 
-// views are those of the nodes that run.
+// views returns the views of the running nodes, by node number.
 func (s *shell) views(ctx context.Context) (map[int]view, error) {
 	views := map[int]view{}
 	err := s.forEachRunning(ctx, func(ctx context.Context, node int, c api.ClusterClient) error {

@@ -22,7 +22,7 @@ func (s *shell) put(ctx context.Context, st *statement) error {
 	return s.finishWrite(st, r.GetOpId(), a, err)
 }
 
-// linearizable reports whether a statement is linearizable.
+// linearizable reports whether the statement requests a linearizable operation.
 func (st *statement) linearizable() bool {
 	return st.verb.name == "cas" || st.opts.level.GetConsistency() == api.Consistency_LINEARIZABLE
 }
@@ -36,7 +36,8 @@ func (s *shell) del(ctx context.Context, st *statement) error {
 	return s.finishWrite(st, r.GetOpId(), a, err)
 }
 
-// finishWrite remembers and prints what became of a put or a delete.
+// finishWrite records the outcome of a write in the client's session. It prints the result if the
+// write succeeded and returns err otherwise.
 func (s *shell) finishWrite(st *statement, op []byte, a *api.PutResponse, err error) error {
 	key := s.sessionKey(st)
 	s.trackKey(key.key)
@@ -54,21 +55,21 @@ func (s *shell) finishWrite(st *statement, op []byte, a *api.PutResponse, err er
 	}
 	s.printf("ok: %s", describeAcks(st.opts.level, s.replicas))
 	if n := a.GetSiblings(); n > 1 {
-		s.printf("; %s has %d values now, since this writer had not read what was there", st.args[0], n)
+		s.printf("; %s now has %d conflicting values (siblings) because this write had not seen the others", st.args[0], n)
 	}
 	s.printf("\n")
 	return nil
 }
 
-// trackKey has \wait compare a key.
+// trackKey adds a key to the set whose replicas \wait compares.
 func (s *shell) trackKey(key string) {
 	if !slices.Contains(s.keys, key) {
 		s.keys = append(s.keys, key)
 	}
 }
 
-// describeAcks says how many of all nodes of a key have a write that succeeded. More may have it: who answers first is a
-// race.
+// describeAcks reports the minimum number of replicas that have a successful write. It omits the
+// actual number, which depends on timing.
 func describeAcks(l *api.Level, replicas int) string {
 	switch n := requiredAcks(l, replicas); {
 	case replicas == 1:
@@ -82,7 +83,7 @@ func describeAcks(l *api.Level, replicas int) string {
 	}
 }
 
-// requiredAcks is how many of n nodes must answer.
+// requiredAcks returns how many of n replicas must respond at level l.
 func requiredAcks(l *api.Level, n int) int {
 	switch {
 	case l.GetNodes() > 0:
@@ -102,11 +103,11 @@ func (s *shell) get(ctx context.Context, st *statement) error {
 	}
 	s.saveContext(s.sessionKey(st), a.GetContext())
 	if absent(a.GetSiblings()) {
-		return statementErrorf(exitNotFound, "%s is not there", quote(st.args[0]))
+		return statementErrorf(exitNotFound, "%s not found", quote(st.args[0]))
 	}
 	s.printf("%s", s.format(st.args[0], a.GetSiblings()))
 	if a.GetLinearizable() && !st.linearizable() {
-		s.printf("  %s is linearizable: what was written last may be missing here\n", quote(st.args[0]))
+		s.printf("  note: %s is a linearizable key; only --consistency linearizable is sure to read its latest value\n", quote(st.args[0]))
 	}
 	return nil
 }
@@ -137,14 +138,15 @@ func (s *shell) cas(ctx context.Context, st *statement) error {
 	return nil
 }
 
-// conflict says that what is there is not what a statement expected.
+// conflict returns the error for a conditional write whose condition failed. The error shows the
+// current value, which the client now counts as read.
 func (s *shell) conflict(st *statement, current *api.GetResponse) *statementError {
 	s.saveContext(s.sessionKey(st), current.GetContext())
-	text := quote(st.args[0]) + " is not there"
+	text := quote(st.args[0]) + " not found"
 	if !absent(current.GetSiblings()) {
 		text = strings.TrimSuffix(s.format(st.args[0], current.GetSiblings()), "\n")
 	}
-	return &statementError{exitNotFound, []string{"lost: " + text}}
+	return &statementError{exitNotFound, []string{"conflict: " + text}}
 }
 
 func (s *shell) scan(ctx context.Context, st *statement) error {
@@ -181,15 +183,15 @@ func (s *shell) where(ctx context.Context, st *statement) error {
 	if err != nil {
 		return err
 	}
-	s.printf("%s lives on %s", quote(st.args[0]), joinNames(owners))
+	s.printf("%s is stored on %s", quote(st.args[0]), joinNames(owners))
 	if len(fallbacks) > 0 {
-		s.printf("; where one is down, %s stand in, in this order", joinNames(fallbacks))
+		s.printf("; fallbacks if one is down, in order: %s", joinNames(fallbacks))
 	}
 	s.printf("\n")
 	return nil
 }
 
-// preferenceList are the names of the nodes of a key, in the order in which they are asked.
+// preferenceList returns the names of a key's replicas and of their fallbacks, in preference order.
 func (s *shell) preferenceList(ctx context.Context, st *statement, key string) (owners, fallbacks []string, err error) {
 	conn, err := s.connection(st)
 	if err != nil {
@@ -215,11 +217,11 @@ func (s *shell) resolve(ctx context.Context, st *statement) error {
 	if len(st.args) == 2 {
 		var err error
 		if op, err = hex.DecodeString(st.args[1]); err != nil || len(op) != opBytes {
-			return statementErrorf(exitUsage, "%q is not the name of an operation: %d hexadecimal digits were expected", st.args[1], 2*opBytes)
+			return statementErrorf(exitUsage, "invalid operation ID %q: want %d hexadecimal digits", st.args[1], 2*opBytes)
 		}
 	}
 	if op == nil {
-		return statementErrorf(exitUsage, "no write of %s by this client has an unknown outcome: the name of an operation was expected, as in %s OP", quote(st.args[0]), st.text)
+		return statementErrorf(exitUsage, "this client has no write of %s with an unknown outcome; to look up another write, give its ID: %s OP", quote(st.args[0]), st.text)
 	}
 	a, err := call(s, ctx, st, api.KVClient.OpStatus, &api.OpStatusRequest{Key: []byte(st.args[0]), OpId: op, Linearizable: linear})
 	if err != nil {
@@ -227,17 +229,17 @@ func (s *shell) resolve(ctx context.Context, st *statement) error {
 	}
 	switch a.GetStatus() {
 	case api.OpStatusResponse_COMMITTED:
-		s.printf("it happened: the write is there, or one that replaced it\n")
+		s.printf("committed: the write was applied (a later write may have replaced it)\n")
 		return nil
 	case api.OpStatusResponse_ABORTED:
-		return statementErrorf(exitNotFound, "it did not happen, and never will")
+		return statementErrorf(exitNotFound, "aborted: the write was not applied and never will be")
 	case api.OpStatusResponse_NOT_SEEN:
-		return statementErrorf(exitUnknown, "still unknown: no node that answered has it; it may come yet")
+		return statementErrorf(exitUnknown, "still unknown: no responding node has the write, but it may yet arrive")
 	}
-	return statementErrorf(exitUnknown, "unknown for ever: too much has been written to %s since", quote(st.args[0]))
+	return statementErrorf(exitUnknown, "permanently unknown: %s has been written too often since then to tell", quote(st.args[0]))
 }
 
-// sessionKey is what the client of a statement remembers its key by.
+// sessionKey identifies the session of the statement's client and key.
 func (s *shell) sessionKey(st *statement) sessionKey { return sessionKey{st.opts.at, st.args[0]} }
 
 func (s *shell) saveContext(key sessionKey, context []byte) {
@@ -250,6 +252,6 @@ const opBytes = 16
 
 func newOp() []byte {
 	op := make([]byte, opBytes)
-	_, _ = rand.Read(op) // it never fails
+	_, _ = rand.Read(op) // never fails
 	return op
 }

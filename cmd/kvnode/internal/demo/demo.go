@@ -1,28 +1,31 @@
-// Package demo is a cluster to play with: real kvnode processes on free ports of the loopback interface, a shell
-// that writes and reads, kills and partitions, and a guided tour made of the shell's own statements.
+// Package demo implements `kvnode demo`. It runs a cluster of real kvnode processes on free
+// loopback ports and offers a shell that reads and writes keys, kills nodes and partitions the
+// network. A guided tour runs a fixed script in that shell.
 //
-//	nodes, err := demo.StartProcesses(ctx, demo.ProcessOptions{Executable: kvnode, Count: 3})
-//	defer nodes.Close()
-//	shell := demo.NewShell(nodes, os.Stdout)
-//	code := shell.Exec(ctx, `put a 1; \kill 3; put a 2; \start 3; \wait; get a`, false)
+//	script := `put a 1; \kill 3; put a 2; \start 3; \wait; get a`
+//	opts := demo.Options{Exec: &script, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
+//	opts.Executable = kvnode
+//	os.Exit(demo.Run(ctx, opts))
+//
+// Run executes one statement at a time. Concurrent calls must use different directories.
 //
 // # The shell
 //
-// Statements are separated by semicolons or newlines; what stands behind a # that begins a word is a comment. Words
-// are quoted as in a POSIX shell. The verbs of data are plain words (put, get), those of nodes begin with a backslash
-// (\kill); \help lists them all.
+// Semicolons or newlines separate statements. A # at the start of a word begins a comment. Words
+// are quoted as in a POSIX shell. Data commands are plain words (put, get), and cluster commands
+// start with a backslash (\kill). \help lists them all.
 //
-// What a statement prints does not depend on timing: where several nodes race to answer, only what is certain is
-// printed. Tests compare transcripts whole.
+// The output of a statement does not depend on timing, so tests can compare whole transcripts. If
+// replicas race to respond, the shell prints only the facts that hold for every ordering.
 //
-// A statement without --at goes to the first node that runs, on the side of a partition that has the most running
-// nodes. --at N goes to node N and is another client, with a memory of its own of what it has read: so one script is
-// two clients on both sides of a partition.
+// By default a statement goes to the first running node on the side of the partition that has the
+// most running nodes. With --at N it goes to node N and acts as a separate client with its own
+// causal contexts. One script can thus play clients on both sides of a partition.
 //
 // # Exit codes
 //
-// They are kvctl's: 0 ok; 1 the key is not there or the compare-and-swap lost; 2 usage; 3 unavailable; 4 the outcome
-// is unknown.
+// The exit codes are those of kvctl: 0 success, 1 key not found or condition failed, 2 usage error,
+// 3 cluster unavailable, 4 outcome unknown.
 package demo
 
 import (
@@ -34,7 +37,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// The exit codes.
+// Exit codes, as listed in the package comment.
 const (
 	exitOK          = 0
 	exitNotFound    = 1
@@ -43,34 +46,35 @@ const (
 	exitUnknown     = 4
 )
 
-// nodeInfo is a node as its supervisor sees it.
+// nodeInfo describes a node's process and its simulated network faults.
 type nodeInfo struct {
 	Name       string
 	State      proc.State
 	GRPC, HTTP string        // host:port
-	Side       int           // of a partition; all are 0 where there is none
-	DropTo     []string      // nodes to which nothing goes from it, though they are on its side
-	Delay      time.Duration // added to each request of other nodes
+	Side       int           // side of the partition; 0 for all nodes if there is none
+	DropTo     []string      // nodes to which this node's messages are dropped, even on the same side
+	Delay      time.Duration // added to each request from another node
 }
 
-// cluster is what the shell asks of the processes beneath. Nodes are numbered from 1.
+// cluster lets the shell control the nodes. Nodes are numbered from 1. Network faults set on a node
+// that is not running take effect when it starts or resumes.
 type cluster interface {
-	// List returns all nodes: node N at N-1.
+	// List returns all nodes. Node N is at index N-1.
 	List() []nodeInfo
-	// Conn is a connection to a node, which the caller does not close.
+	// Conn returns a connection to a node. The caller must not close it.
 	Conn(node int) (grpc.ClientConnInterface, error)
 
 	Kill(node int) error
 	Pause(node int) error
-	// Stop returns when the node has finished what it had begun.
+	// Stop shuts a node down gracefully and waits for it to exit.
 	Stop(ctx context.Context, node int) error
-	// Start returns when the node serves, at the ports that it had.
+	// Start restarts a node on its previous ports and waits until it is ready.
 	Start(ctx context.Context, node int) error
 	Resume(ctx context.Context, node int) error
-	// Partition cuts all traffic between sides, which hold every node once, and ends all that was cut before. No sides: all
-	// is connected.
+	// Partition drops all traffic between the sides, which must list every node once. It replaces
+	// all earlier partitions and cuts. With no sides, it reconnects all nodes.
 	Partition(ctx context.Context, sides [][]int) error
-	// Cut cuts what goes from some nodes to others, beside what was cut before.
+	// Cut drops messages from the nodes in from to the nodes in to, in addition to earlier faults.
 	Cut(ctx context.Context, from, to []int) error
 	Slow(ctx context.Context, node int, by time.Duration) error
 }

@@ -24,13 +24,13 @@ import (
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// fakeCluster are nodes in this process that know of each other at once what real ones find out in time: who cannot be
-// reached, and what they keep for whom. Every node holds every key.
+// fakeCluster is an in-process cluster. Its nodes detect failures and deliver hints instantly, and
+// every node stores every key.
 type fakeCluster struct {
 	mu    sync.Mutex
 	nodes []*fakeNode
 	conns []*grpc.ClientConn
-	// linear are the keys that are linearizable. Their writes have dots of the register, which all nodes share.
+	// linear is the set of linearizable keys. Their writes have dots with node ID 0.
 	linear map[string]bool
 }
 
@@ -43,7 +43,7 @@ type fakeNode struct {
 	epoch   uint64
 	records map[string]fakeRecord
 	hints   map[uint64]map[string]fakeRecord
-	dirty   uint64 // as it says
+	dirty   uint64 // number of dirty ranges to report
 }
 
 func newFake(t *testing.T, count int) *fakeCluster {
@@ -75,7 +75,7 @@ func (f *fakeCluster) List() (list []nodeInfo) {
 
 func (f *fakeCluster) Conn(node int) (grpc.ClientConnInterface, error) { return f.conns[node-1], nil }
 
-// set changes the state of a node from one of those to another.
+// set moves a node to state to. It fails unless the node is in one of the states from.
 func (f *fakeCluster) set(node int, to proc.State, from ...proc.State) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -132,7 +132,7 @@ func (f *fakeCluster) Cut(_ context.Context, from, to []int) error {
 	return nil
 }
 
-// deliverHints hands over the hints for nodes that can be reached.
+// deliverHints delivers the hints whose targets are reachable.
 func (f *fakeCluster) deliverHints() {
 	for _, n := range f.nodes {
 		for target, records := range n.hints {
@@ -193,7 +193,7 @@ func failureStatus(code codes.Code, f *api.Failure) error {
 	return errors.Join(refused.Err(), err)
 }
 
-// checkMajority reports whether the node reaches a majority.
+// checkMajority returns an error if the node cannot reach a majority.
 func (n *fakeNode) checkMajority() error {
 	f, reached := &api.Failure{Reason: "UNAVAILABLE", Outcome: api.Failure_FAILED}, 0
 	for _, m := range n.cluster.nodes {

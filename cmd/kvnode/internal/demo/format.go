@@ -14,12 +14,13 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// absent reports whether a key has no value: all of it was deleted.
+// absent reports whether a key has no siblings other than tombstones.
 func absent(siblings []*api.Sibling) bool {
 	return !slices.ContainsFunc(siblings, func(v *api.Sibling) bool { return !v.GetDeleted() })
 }
 
-// format shows a key and its values, a line each, in an order that does not depend on who answered.
+// format returns a key and its values, one per line. It sorts the siblings, so the output does not
+// depend on which replica responded.
 func (s *shell) format(key string, siblings []*api.Sibling) string {
 	if len(siblings) == 1 {
 		return fmt.Sprintf("%s = %s\n", quote(key), s.formatValue(key, siblings[0], s.formatDot))
@@ -29,7 +30,7 @@ func (s *shell) format(key string, siblings []*api.Sibling) string {
 		return cmp.Or(strings.Compare(string(a.GetValue()), string(b.GetValue())), compareDots(a.GetDot(), b.GetDot()))
 	})
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s has %d values, of which none replaces another:\n", quote(key), len(siblings))
+	fmt.Fprintf(&b, "%s has %d conflicting values (siblings):\n", quote(key), len(siblings))
 	for _, v := range siblings {
 		fmt.Fprintf(&b, "  %s\n", s.formatValue(key, v, s.formatClock))
 	}
@@ -40,8 +41,8 @@ func compareDots(a, b *api.Dot) int {
 	return cmp.Or(cmp.Compare(a.GetNode(), b.GetNode()), cmp.Compare(a.GetActorEpoch(), b.GetActorEpoch()), cmp.Compare(a.GetCounter(), b.GetCounter()))
 }
 
-// formatValue shows a value, and what stands for its version. Nodes tell the whole clock only of values of which there
-// are several.
+// formatValue returns a value followed by its version, as formatted by version. Nodes send a
+// value's full clock only if the value has siblings.
 func (s *shell) formatValue(key string, v *api.Sibling, version func(key string, v *api.Sibling) string) string {
 	text := quote(string(v.GetValue()))
 	if v.GetDeleted() {
@@ -54,15 +55,16 @@ func (s *shell) formatValue(key string, v *api.Sibling, version func(key string,
 	return text
 }
 
-// formatDot shows which write stored v: n1:2 is the second of those that n1 stored first. n1.2:1 is from n1's second
-// birth that was shown of the key; register:3 is the third that its register ordered.
+// formatDot returns the dot that identifies the write of v. n1:2 is the second write of the key
+// that n1 coordinated. n1.2:1 is the first write in the second actor epoch of n1 that the shell has
+// displayed. register:3 is the third linearizable write.
 func (s *shell) formatDot(key string, v *api.Sibling) string {
 	d := v.GetDot()
 	return fmt.Sprintf("%s%s:%d", s.names[d.GetNode()], s.epochSuffix(key, d.GetNode(), d.GetActorEpoch()), d.GetCounter())
 }
 
-// formatClock shows what the writer of v had seen once it was written: n1:2 n3:1 are writes 1 and 2 that n1 stored
-// first and 1 that n3 did. n1:2+4 are 1, 2 and 4, n1:+4 is 4 alone.
+// formatClock returns the causal history of v, including v itself. "n1:2 n3:1" means writes 1 and 2
+// of n1 and write 1 of n3. "n1:2+4" means writes 1, 2 and 4, and "n1:+4" means write 4 alone.
 func (s *shell) formatClock(key string, v *api.Sibling) string {
 	type count struct {
 		node, birth, last uint64
@@ -98,8 +100,8 @@ func (s *shell) formatClock(key string, v *api.Sibling) string {
 	return strings.Join(parts, " ")
 }
 
-// epochSuffix numbers the births of a node's copies of a key as they are shown: the numbers that nodes give them are
-// long. The first has none.
+// epochSuffix returns a short label for an actor epoch, whose real number is long. It numbers a
+// node's epochs for a key in the order in which they are first displayed. The first has no label.
 func (s *shell) epochSuffix(key string, node, epoch uint64) string {
 	k := actorKey{key, node}
 	i := slices.Index(s.actorEpochs[k], epoch)
@@ -113,7 +115,7 @@ func (s *shell) epochSuffix(key string, node, epoch uint64) string {
 	return fmt.Sprintf(".%d", i+1)
 }
 
-// quote shows a text as it is where that is a word, else quoted.
+// quote returns text unchanged if it is a single printable word, and quoted otherwise.
 func quote(text string) string {
 	plain := func(r rune) bool {
 		return unicode.IsGraphic(r) && !unicode.IsSpace(r) && r != '"' && r != unicode.ReplacementChar
@@ -131,11 +133,12 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// joinNames is n1, n2, n3.
+// joinNames formats a list as "n1, n2, n3".
 func joinNames(names []string) string { return strings.Join(names, ", ") }
 
-// explain says why a request failed: what became of it, and what each node said. Which node was how slow stands in
-// the message of the node that was asked, and is left out: it is never the same twice.
+// explain converts the error of a request into a statementError that shows the outcome and the
+// state of each replica. If the replica states are known, it omits the coordinator's own message,
+// which contains timings and so differs between runs.
 func (s *shell) explain(st *statement, err error) error {
 	answer, _ := status.FromError(err)
 	var f *api.Failure
@@ -152,9 +155,9 @@ func (s *shell) explain(st *statement, err error) error {
 	case f.GetReason() == "MISMATCH":
 		return s.mismatch(st, f)
 	case answer.Code() == codes.InvalidArgument:
-		p = statementError{exitUsage, []string{"refused: " + answer.Message()}}
+		p = statementError{exitUsage, []string{"rejected: " + answer.Message()}}
 	case f.GetOutcome() == api.Failure_UNKNOWN:
-		p = statementError{exitUnknown, []string{"unknown: not enough nodes have confirmed it" + formatReason(f) + "; it may have happened, or may still"}}
+		p = statementError{exitUnknown, []string{"unknown: too few nodes confirmed the write" + formatReason(f) + "; it may or may not take effect"}}
 	case len(f.GetReplicas()) == 0:
 		p = statementError{exitUnavailable, []string{"failed: " + answer.Message()}}
 	default:
@@ -169,15 +172,17 @@ func (s *shell) explain(st *statement, err error) error {
 	return &p
 }
 
-// mismatch says that others have written since the client of a statement has read the key.
+// mismatch returns the error for a linearizable write whose key has changed since the client read
+// it.
 func (s *shell) mismatch(st *statement, f *api.Failure) *statementError {
-	if f.GetCurrent() == nil { // it is too long for a status
-		return &statementError{exitNotFound, []string{"lost: others have written " + quote(st.args[0]) + " since it was read"}}
+	if f.GetCurrent() == nil { // the value was too large for a gRPC status
+		return &statementError{exitNotFound, []string{"conflict: " + quote(st.args[0]) + " has changed since this client read it"}}
 	}
 	return s.conflict(st, f.GetCurrent())
 }
 
-// inferFailure is what is known of a request that no node has judged: the way to it broke, or it took too long.
+// inferFailure derives the outcome of a request whose error has no Failure detail, as after a
+// broken connection or a timeout.
 func inferFailure(st *statement, answer *status.Status) *api.Failure {
 	f := &api.Failure{Outcome: api.Failure_FAILED, Reason: strings.ToUpper(answer.Code().String())}
 	writes := slices.Contains([]string{"put", "del", "cas"}, st.verb.name)
@@ -187,7 +192,8 @@ func inferFailure(st *statement, answer *status.Status) *api.Failure {
 	return f
 }
 
-// formatReason is why, unless it is that nodes did not answer.
+// formatReason returns the failure's reason in parentheses. It returns "" if the reason is only
+// that nodes did not respond.
 func formatReason(f *api.Failure) string {
 	switch r := f.GetReason(); r {
 	case "", "UNAVAILABLE", "TIMEOUT":
@@ -197,8 +203,9 @@ func formatReason(f *api.Failure) string {
 	}
 }
 
-// formatReplicas is n1 acknowledged; n2, n3 did not answer. Whether a node was asked in vain, or not at all since it was
-// known to be down, is a race.
+// formatReplicas groups replicas by state, as in "n1 acknowledged; n2, n3 did not answer". It does
+// not distinguish a replica that timed out from one that was skipped as down, because that depends
+// on timing.
 func formatReplicas(list []*api.ReplicaState) string {
 	by := map[string][]string{}
 	var states []string

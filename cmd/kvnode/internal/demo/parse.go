@@ -10,18 +10,18 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// statement is one thing to do.
+// statement is a parsed shell command.
 type statement struct {
-	text string // as it was written
+	text string // source text
 	verb *verb
-	args []string // as many as the verb has, or fewer where the last ones may be left out
+	args []string // positional arguments; optional ones may be missing from the end
 	opts options
 }
 
-// options are the flags of a statement.
+// options holds the flags of a statement.
 type options struct {
 	level     *api.Level
-	at        int // node; 0: any
+	at        int // node number, or 0 for the default node
 	ttl       time.Duration
 	noContext bool
 	old       *string
@@ -30,28 +30,28 @@ type options struct {
 	remove    bool
 }
 
-// syntaxError says what is wrong with a statement, and where.
+// syntaxError describes an invalid statement and its position in the script.
 type syntaxError struct {
-	Statement string // as it was written
-	Line      int    // from 1
-	Column    int    // in bytes, from 1
+	Statement string // source text
+	Line      int    // starts at 1
+	Column    int    // in bytes, starting at 1
 	Problem   string
 }
 
-// Error says all of it.
+// Error implements error.
 func (e *syntaxError) Error() string {
 	return fmt.Sprintf("line %d, column %d, in %q: %s", e.Line, e.Column, e.Statement, e.Problem)
 }
 
-// word is a part of a statement.
+// word is a token of a statement.
 type word struct {
 	text   string
-	at     int  // its offset in the script
-	end    int  // and that behind it
-	quoted bool // some of it was quoted: it is no flag
+	at     int  // offset of the first byte in the script
+	end    int  // offset just after the last byte
+	quoted bool // at least partly quoted or escaped, and therefore not a flag
 }
 
-// parse reads a script. Nothing of a script with an error is to be carried out.
+// parse parses a script. If any statement is invalid, it returns a *syntaxError and no statements.
 func parse(script string) (list []statement, err error) {
 	for at := 0; at < len(script); {
 		words, end, err := split(script, at)
@@ -71,7 +71,7 @@ func parse(script string) (list []statement, err error) {
 	return list, nil
 }
 
-// offsetError is a problem at an offset of the script.
+// offsetError is a syntax error at a byte offset of the script.
 type offsetError struct {
 	at   int
 	text string
@@ -89,8 +89,8 @@ func locate(script, text string, err error) error {
 	return &syntaxError{Statement: text, Line: 1 + strings.Count(before, "\n"), Column: len(before) - strings.LastIndexByte(before, '\n'), Problem: f.text}
 }
 
-// split returns the words of the statement at an offset, and the offset of what ends it. Where it fails, end is
-// that of the script.
+// split returns the words of the statement that starts at offset at, and the offset of its
+// terminator. On an error, end is the length of the script.
 func split(script string, at int) (words []word, end int, err error) {
 	var (
 		w    *word
@@ -125,13 +125,13 @@ func split(script string, at int) (words []word, end int, err error) {
 			w.quoted = true
 			n, err := unquote(&text, script[i:])
 			if err != nil {
-				return words, len(script), errorAt(i, "this quote is not closed: a second %c was expected", c)
+				return words, len(script), errorAt(i, "unterminated quote: missing closing %c", c)
 			}
 			i += n - 1
-		case c == '\\' && !(w == nil && len(words) == 0): // there it begins a verb
+		case c == '\\' && !(w == nil && len(words) == 0): // a leading backslash starts a verb
 			open(i)
 			if i+1 == len(script) {
-				return words, len(script), errorAt(i, "a backslash at the end: a character was expected behind it")
+				return words, len(script), errorAt(i, "the script ends with a backslash that escapes nothing")
 			}
 			i++
 			w.quoted = true
@@ -145,7 +145,8 @@ func split(script string, at int) (words []word, end int, err error) {
 	return words, len(script), nil
 }
 
-// unquote adds what stands between the quotes at the start of s to dst, and returns how long that is with them.
+// unquote appends the content of the quoted string at the start of s to dst. It returns the number
+// of bytes consumed, including the quotes.
 func unquote(dst *strings.Builder, s string) (n int, err error) {
 	quote := s[0]
 	for i := 1; i < len(s); i++ {
@@ -162,12 +163,12 @@ func unquote(dst *strings.Builder, s string) (n int, err error) {
 	return 0, strconv.ErrSyntax
 }
 
-// parseStatement makes a statement of words, of which there is at least one. end is the offset behind them.
+// parseStatement parses a non-empty list of words. end is the offset of the end of the statement.
 func parseStatement(words []word, end int) (st statement, err error) {
 	first := words[0]
 	i := slices.IndexFunc(verbs, func(v *verb) bool { return v.name == first.text })
 	if i < 0 {
-		return st, errorAt(first.at, "%s is not a verb: one of %s was expected; \\help explains them", first.text, verbNames())
+		return st, errorAt(first.at, "unknown command %s; the commands are %s (see \\help)", first.text, verbNames())
 	}
 	v := verbs[i]
 	st.verb = v
@@ -175,7 +176,7 @@ func parseStatement(words []word, end int) (st statement, err error) {
 		w := rest[0]
 		if !w.isFlag() {
 			if len(st.args) == len(v.args) {
-				return st, errorAt(w.at, "%q is one word too many: %s was expected", w.text, v.usage())
+				return st, errorAt(w.at, "unexpected argument %q; usage: %s", w.text, v.usage())
 			}
 			if err := checkArg(v.args[len(st.args)], w); err != nil {
 				return st, err
@@ -189,22 +190,23 @@ func parseStatement(words []word, end int) (st statement, err error) {
 		}
 	}
 	if len(st.args) < len(v.args) && !strings.HasPrefix(v.args[len(st.args)], "[") {
-		return st, errorAt(end, "%s is missing: %s was expected", v.args[len(st.args)], v.usage())
+		return st, errorAt(end, "missing argument %s; usage: %s", v.args[len(st.args)], v.usage())
 	}
 	if v.check != nil {
 		if problem := v.check(&st); problem != "" {
-			return st, errorAt(first.at, "%s: %s was expected", problem, v.usage())
+			return st, errorAt(first.at, "%s; usage: %s", problem, v.usage())
 		}
 	}
 	return st, nil
 }
 
-// isFlag tells -r and --strict from -1 and "--strict".
+// isFlag reports whether w is a flag, such as -r or --strict. Negative numbers and quoted words are
+// not flags.
 func (w word) isFlag() bool {
 	return !w.quoted && len(w.text) > 1 && w.text[0] == '-' && !('0' <= w.text[1] && w.text[1] <= '9')
 }
 
-// checkArg says what is wrong with an argument whose name stands for what it must be.
+// checkArg validates an argument. Its placeholder name, such as N or DELAY, determines its type.
 func checkArg(name string, w word) (err error) {
 	switch name {
 	case "N":
@@ -214,7 +216,7 @@ func checkArg(name string, w word) (err error) {
 	case "DELAY":
 		var d time.Duration
 		if d, err = time.ParseDuration(w.text); err != nil || d < 0 || d > time.Minute {
-			err = fmt.Errorf("%q is not a delay: 0 to 1m was expected, as in 200ms", w.text)
+			err = fmt.Errorf("invalid delay %q: want a duration from 0s to 1m, such as 200ms", w.text)
 		}
 	}
 	if err != nil {
@@ -223,16 +225,16 @@ func checkArg(name string, w word) (err error) {
 	return nil
 }
 
-// parseNode reads the number of a node: 3 or n3.
+// parseNode parses a node number, written as 3 or n3.
 func parseNode(s string) (int, error) {
 	n, err := strconv.Atoi(strings.TrimPrefix(s, "n"))
 	if err != nil || n < 1 {
-		return 0, fmt.Errorf("%q is not a node: its number was expected, as in 3", s)
+		return 0, fmt.Errorf("invalid node %q: want a node number, such as 3", s)
 	}
 	return n, nil
 }
 
-// parseSides reads 1|2,3, or 1>2,3: what is cut goes one way.
+// parseSides parses a partition such as 1|2,3, or a one-way cut such as 1>2,3.
 func parseSides(s string) (sides [][]int, oneWay bool, err error) {
 	sep := "|"
 	if oneWay = strings.Contains(s, ">"); oneWay {
@@ -243,7 +245,7 @@ func parseSides(s string) (sides [][]int, oneWay bool, err error) {
 		for node := range strings.SplitSeq(side, ",") {
 			n, err := parseNode(strings.TrimSpace(node))
 			if err != nil {
-				return nil, false, fmt.Errorf("%q are not the sides of a partition: the numbers of nodes were expected, as in 1|2,3 or 1>2,3", s)
+				return nil, false, fmt.Errorf("invalid partition %q: want node numbers, such as 1|2,3 or 1>2,3", s)
 			}
 			nodes = append(nodes, n)
 		}
@@ -251,11 +253,11 @@ func parseSides(s string) (sides [][]int, oneWay bool, err error) {
 	}
 	switch {
 	case len(sides) < 2:
-		return nil, false, fmt.Errorf("%q has one side: at least two were expected, as in 1|2,3", s)
+		return nil, false, fmt.Errorf("partition %q has only one side: want at least two, such as 1|2,3", s)
 	case oneWay && len(sides) > 2:
-		return nil, false, fmt.Errorf("%q has %d sides: two were expected, as in 1>2,3", s, len(sides))
+		return nil, false, fmt.Errorf("one-way partition %q has %d sides: want exactly two, such as 1>2,3", s, len(sides))
 	case oneWay && slices.ContainsFunc(sides[0], func(n int) bool { return slices.Contains(sides[1], n) }):
-		return nil, false, fmt.Errorf("%q has a node on both sides: what goes from one node to others was expected, as in 1>2,3", s)
+		return nil, false, fmt.Errorf("one-way partition %q has a node on both sides: want different senders and receivers, such as 1>2,3", s)
 	}
 	return sides, oneWay, nil
 }

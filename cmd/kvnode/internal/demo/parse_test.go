@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// FuzzParse: a script is taken or refused with a place in it, and each statement means alone what it meant in the script.
+// FuzzParse checks that a syntax error has a position inside the script, and that each statement of
+// a valid script parses the same on its own.
 func FuzzParse(f *testing.F) {
 	for _, script := range []string{
 		"put a 1; get a", `put "a;b" 'c # "d"' # e`, `put a\ b c\;d --ttl 5s -w 2`, "cas a b --old=c\n\n;get a -r 1 --at n2", `\partition 1|2,3; \slow 2 1s; \wait down 3`, "put 'a",

@@ -11,19 +11,19 @@ import (
 	"golang.org/x/term"
 )
 
-// Options of a demo.
+// Options configures a demo.
 type Options struct {
 	ProcessOptions
-	Exec      *string // statements to carry out; nil: none are given
-	KeepGoing bool    // also after one that fails
-	Tour      bool    // the guided tour, which is also what happens without Exec where Stdin is no terminal
+	Exec      *string // script to run, or nil
+	KeepGoing bool    // continue the script after a statement fails
+	Tour      bool    // run the guided tour; implied if Exec is nil and Stdin is not a terminal
 
 	Stdin          *os.File
 	Stdout, Stderr io.Writer
 }
 
-// Run starts nodes, carries out statements, those of a tour or those that somebody types, and ends the nodes. It
-// returns the exit code.
+// Run starts the nodes, runs the script, the tour or the interactive shell, and stops the nodes. It
+// returns the exit code for the process.
 func Run(ctx context.Context, o Options) (code int) {
 	fail := func(code int, err error) int {
 		fmt.Fprintln(o.Stderr, "kvnode demo:", err)
@@ -33,14 +33,14 @@ func Run(ctx context.Context, o Options) (code int) {
 	tour := o.Tour || o.Exec == nil && !terminal
 	if o.Exec != nil {
 		if o.Tour {
-			return fail(exitUsage, errors.New("both --tour and --exec: one of them was expected"))
+			return fail(exitUsage, errors.New("--tour and --exec cannot be combined"))
 		}
 		if _, err := parse(*o.Exec); err != nil {
 			return fail(exitUsage, err)
 		}
 	}
 	if tour && o.Count != 0 && o.Count != tourNodes {
-		return fail(exitUsage, fmt.Errorf("the tour is one of %d nodes, not of %d: leave --nodes away, or give statements with --exec", tourNodes, o.Count))
+		return fail(exitUsage, fmt.Errorf("the tour needs %d nodes, not %d: omit --nodes, or run your own statements with --exec", tourNodes, o.Count))
 	}
 	if err := checkCount(o.Count); o.Count != 0 && err != nil {
 		return fail(exitUsage, err)
@@ -66,7 +66,7 @@ func Run(ctx context.Context, o Options) (code int) {
 		}
 		return code
 	}
-	sh.printf("%s, each a kvnode process of its own, started in %s.\n", plural(len(nodes.List()), "node"), time.Since(start).Round(100*time.Millisecond))
+	sh.printf("Started a cluster of %s in %s. Each node is a separate kvnode process.\n", plural(len(nodes.List()), "node"), time.Since(start).Round(100*time.Millisecond))
 	if tour {
 		if code, err = sh.tour(ctx); err != nil {
 			return failOrInterrupted(ctx, fail, code, err)
@@ -74,10 +74,10 @@ func Run(ctx context.Context, o Options) (code int) {
 	}
 	sh.printf("%s\n", connectHelp(nodes.List()))
 	if code != exitOK || !terminal {
-		sh.printf("The demo ends here, and its nodes with it. Run in a terminal, it goes on with a shell.\n")
+		sh.printf("That is the end of the demo; its nodes are shutting down. Run it in a terminal to get a shell.\n")
 		return code
 	}
-	sh.printf("Logs are in %s. \\help lists what you can type; Ctrl-D or \\quit ends the demo and its nodes.\n\n", nodes.opts.Dir)
+	sh.printf("Try `put color red` and `get color`. \\help lists all commands; \\quit or Ctrl-D stops the cluster.\nThe nodes' logs are in %s.\n\n", nodes.opts.Dir)
 	if err := sh.interact(ctx, o.Stdin); err != nil {
 		return failOrInterrupted(ctx, fail, exitUnavailable, err)
 	}
@@ -86,7 +86,7 @@ func Run(ctx context.Context, o Options) (code int) {
 
 const exitInterrupted = 130
 
-// failOrInterrupted tells what went wrong, unless it was somebody's wish to end.
+// failOrInterrupted reports err, or reports an interruption instead if ctx was cancelled.
 func failOrInterrupted(ctx context.Context, fail func(int, error) int, code int, err error) int {
 	if ctx.Err() != nil {
 		return fail(exitInterrupted, errors.New("interrupted"))

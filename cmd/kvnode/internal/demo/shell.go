@@ -16,31 +16,32 @@ import (
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// shell carries out statements. It is not for use by several goroutines.
+// shell executes statements. It is not safe for concurrent use.
 type shell struct {
 	nodes cluster
 	out   io.Writer
-	// requestTimeout bounds each request, and settling each \wait.
+	// requestTimeout limits each request, and waitTimeout limits each \wait.
 	requestTimeout, waitTimeout time.Duration
 
 	sessions    map[sessionKey]session
-	actorEpochs map[actorKey][]uint64 // of a node's copies of a key, in the order in which they were shown
-	names       map[uint64]string     // of nodes, by the numbers that the ring gives them
-	replicas    int                   // how many nodes a key lives on
-	keys        []string              // that were written: \wait compares them
+	actorEpochs map[actorKey][]uint64 // in the order in which they were first displayed
+	names       map[uint64]string     // node names by ring ID; ID 0 stands for linearizable writes
+	replicas    int                   // replicas per key; 0 until loadRing has run
+	keys        []string              // keys written so far, whose replicas \wait compares
 }
 
-// sessionKey is a key of a client; client is the node that --at named, 0 without.
+// sessionKey identifies one client's state for one key. client is the node given with --at, or 0
+// for the default client.
 type sessionKey struct {
 	client int
 	key    string
 }
 
-// session is what a client remembers of a key.
+// session is one client's state for one key.
 type session struct {
-	context   []byte // of what it last read
-	unknownOp []byte // the name of its last write whose outcome is unknown
-	linear    bool   // that write was linearizable
+	context   []byte // causal context from the latest read or write
+	unknownOp []byte // ID of the latest write whose outcome is unknown
+	linear    bool   // whether that write was linearizable
 }
 
 type actorKey struct {
@@ -48,7 +49,7 @@ type actorKey struct {
 	node uint64
 }
 
-// newShell returns a shell over nodes that prints to out.
+// newShell returns a shell that controls nodes and prints to out.
 func newShell(nodes cluster, out io.Writer) *shell {
 	return &shell{
 		nodes: nodes, out: out, requestTimeout: 10 * time.Second, waitTimeout: 30 * time.Second,
@@ -56,13 +57,13 @@ func newShell(nodes cluster, out io.Writer) *shell {
 	}
 }
 
-// errQuit ends a shell in order.
+// errQuit is returned by \quit to end the shell without an error.
 var errQuit = errors.New("quit")
 
-// statementError is a statement that did not do what it was to do.
+// statementError is the failure of a statement, with its exit code.
 type statementError struct {
 	code  int
-	lines []string // the first says what, the others why and what to try
+	lines []string // a summary, then details and suggestions
 }
 
 func (p *statementError) Error() string { return strings.Join(p.lines, "\n") }
@@ -71,8 +72,9 @@ func statementErrorf(code int, format string, args ...any) error {
 	return &statementError{code, []string{fmt.Sprintf(format, args...)}}
 }
 
-// exec carries out a script and prints each statement before what it says. It returns the exit code of the first
-// that fails; the others are left out, unless keepGoing. A script with a syntax error does nothing.
+// exec runs a script, echoing each statement before its output. It returns the exit code of the
+// first statement that fails, and stops there unless keepGoing is set. If the script has a syntax
+// error, none of it runs.
 func (s *shell) exec(ctx context.Context, script string, keepGoing bool) (code int, err error) {
 	list, err := parse(script)
 	if err != nil {
@@ -91,7 +93,7 @@ func (s *shell) exec(ctx context.Context, script string, keepGoing bool) (code i
 	return code, context.Cause(ctx)
 }
 
-// execStatement carries out a statement and prints what it says.
+// execStatement runs one statement and prints its output or its error.
 func (s *shell) execStatement(ctx context.Context, st *statement) (code int, quit bool) {
 	err := s.checkNodes(st)
 	if err == nil {
@@ -112,7 +114,7 @@ func (s *shell) execStatement(ctx context.Context, st *statement) (code int, qui
 	return stmtErr.code, false
 }
 
-// checkNodes says which node of a statement there is not.
+// checkNodes returns an error if the statement names a node that does not exist.
 func (s *shell) checkNodes(st *statement) error {
 	named := []int{st.opts.at}
 	for i, a := range st.args {
@@ -128,7 +130,7 @@ func (s *shell) checkNodes(st *statement) error {
 	count := len(s.nodes.List())
 	for _, n := range named {
 		if n > count {
-			return statementErrorf(exitUsage, "there is no node %d: %d nodes run in this demo", n, count)
+			return statementErrorf(exitUsage, "there is no node %d: this demo has %d nodes", n, count)
 		}
 	}
 	return nil
@@ -138,25 +140,25 @@ func (s *shell) printf(format string, args ...any) { fmt.Fprintf(s.out, format, 
 
 func (s *shell) name(node int) string { return s.nodes.List()[node-1].Name }
 
-// targetNode is the node that a statement is for.
+// targetNode returns the node that should receive the statement's request.
 func (s *shell) targetNode(st *statement) (int, error) {
 	list := s.nodes.List()
 	if n := st.opts.at; n > 0 {
 		if list[n-1].State != proc.Running {
-			return 0, &statementError{exitUnavailable, []string{fmt.Sprintf("%s does not run: it is %s", list[n-1].Name, list[n-1].State), `try: \start ` + fmt.Sprint(n)}}
+			return 0, &statementError{exitUnavailable, []string{fmt.Sprintf("%s is not running (%s)", list[n-1].Name, list[n-1].State), `try: \start ` + fmt.Sprint(n)}}
 		}
 		return n, nil
 	}
 	if n := defaultNode(list); n > 0 {
 		return n, nil
 	}
-	return 0, &statementError{exitUnavailable, []string{"no node runs", `try: \start 1`}}
+	return 0, &statementError{exitUnavailable, []string{"no node is running", `try: \start 1`}}
 }
 
-// defaultNode is the node that a client without a wish asks: the first that runs on the side with the most running nodes. 0:
-// none runs.
+// defaultNode returns the first running node on the side of the partition that has the most running
+// nodes. It returns 0 if no node is running.
 func defaultNode(list []nodeInfo) (node int) {
-	running := map[int]int{} // by side
+	running := map[int]int{} // count by side
 	for _, n := range list {
 		if n.State == proc.Running {
 			running[n.Side]++
@@ -170,7 +172,7 @@ func defaultNode(list []nodeInfo) (node int) {
 	return node
 }
 
-// connection is the one to the node that a statement is for.
+// connection returns the connection to the statement's target node.
 func (s *shell) connection(st *statement) (grpc.ClientConnInterface, error) {
 	n, err := s.targetNode(st)
 	if err != nil {
@@ -179,8 +181,8 @@ func (s *shell) connection(st *statement) (grpc.ClientConnInterface, error) {
 	return s.nodes.Conn(n)
 }
 
-// call carries out a request to the node that a statement is for.
-func call[Q, A any](s *shell, ctx context.Context, st *statement, call func(api.KVClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (answer A, err error) {
+// call sends a request to the statement's target node and converts any error with explain.
+func call[Q, A any](s *shell, ctx context.Context, st *statement, method func(api.KVClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (answer A, err error) {
 	conn, err := s.connection(st)
 	if err != nil {
 		return answer, err
@@ -190,14 +192,14 @@ func call[Q, A any](s *shell, ctx context.Context, st *statement, call func(api.
 	if err := s.loadRing(ctx, conn); err != nil {
 		return answer, s.explain(st, err)
 	}
-	answer, err = call(api.NewKVClient(conn), ctx, request)
+	answer, err = method(api.NewKVClient(conn), ctx, request)
 	if err != nil {
 		return answer, s.explain(st, err)
 	}
 	return answer, nil
 }
 
-// loadRing asks a node once who is in the ring.
+// loadRing fetches the node names and the replication factor, unless they are already known.
 func (s *shell) loadRing(ctx context.Context, conn grpc.ClientConnInterface) error {
 	if s.replicas > 0 {
 		return nil

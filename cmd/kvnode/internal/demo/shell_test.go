@@ -11,8 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestShell runs the scripts of testdata/shell. A cluster of three nodes begins with "new"; "run" carries out
-// statements as --exec does, with keep-going where it says so.
+// TestShell runs the scripts in testdata/shell. They have three commands:
+//
+//   - "new [nodes=N]" creates a fake cluster, of three nodes by default.
+//   - "dirty" makes n1 report ranges that await repair.
+//   - "run [keep-going]" executes its input as --exec does.
 func TestShell(t *testing.T) {
 	datadriven.Walk(t, "testdata/shell", func(t *testing.T, path string) {
 		var (
@@ -49,7 +52,7 @@ func TestShell(t *testing.T) {
 	})
 }
 
-// A script that is interrupted ends with the cause, and nothing more of it is done.
+// An interrupted script returns the context's error and runs no further statements.
 func TestInterrupted(t *testing.T) {
 	var out bytes.Buffer
 	ctx, cancel := context.WithCancel(context.Background())
@@ -63,7 +66,7 @@ func TestInterrupted(t *testing.T) {
 	require.NotContains(t, out.String(), "put")
 }
 
-// The tour of the nodes in this process goes as the real one, and one that shows something else ends it.
+// The tour passes against the fake cluster, and fails if a step prints unexpected output.
 func TestTour(t *testing.T) {
 	var out bytes.Buffer
 	sh := newShell(newFake(t, tourNodes), &out)
@@ -73,7 +76,7 @@ func TestTour(t *testing.T) {
 	require.Equal(t, exitOK, code)
 	require.Contains(t, out.String(), "> put color red\nok: at least 2 nodes have it\n")
 
-	// A second one meets what the first has written.
+	// A second tour finds the values of the first, so its output differs.
 	code, err = sh.tour(context.Background())
 	require.EqualError(t, err, "step 1 of the tour failed")
 	require.Equal(t, exitUnavailable, code)

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/term"
 )
 
-// interact reads statements from a terminal until it ends, by Ctrl-D or Ctrl-C, or ctx does.
+// interact reads and runs statements from a terminal until \quit, Ctrl-D, Ctrl-C or the end of ctx.
 func (s *shell) interact(ctx context.Context, in *os.File) error {
 	wake, waker, err := os.Pipe()
 	if err != nil {
@@ -47,22 +47,22 @@ func (s *shell) interact(ctx context.Context, in *os.File) error {
 	return context.Cause(ctx)
 }
 
-// readLine has the terminal hand over each key only while a line is edited: what a statement prints, and Ctrl-C
-// meanwhile, are as ever.
+// readLine reads one line with editing. The terminal is in raw mode only during the call, so output
+// and Ctrl-C work normally while a statement runs.
 func readLine(lines *term.Terminal, in *os.File) (string, error) {
 	fd := int(in.Fd())
 	before, err := term.MakeRaw(fd)
 	if err != nil {
-		return "", fmt.Errorf("prepare the terminal: %w", err)
+		return "", fmt.Errorf("put the terminal in raw mode: %w", err)
 	}
 	defer term.Restore(fd, before)
 	if width, height, err := term.GetSize(fd); err == nil && width > 0 {
-		_ = lines.SetSize(width, height) // it draws the line anew, or not
+		_ = lines.SetSize(width, height) // an error only means that the line was not redrawn
 	}
 	return lines.ReadLine()
 }
 
-// complete finishes the verb at the start of a statement when Tab is pressed.
+// complete completes the verb at the start of a statement when the user presses Tab.
 func complete(line string, pos int, key rune) (string, int, bool) {
 	if key != '\t' {
 		return line, pos, false
@@ -88,8 +88,8 @@ func complete(line string, pos int, key rune) (string, int, bool) {
 	return line[:start] + found + line[pos:], start + len(found), true
 }
 
-// interruptible reads a file until another one can be read, or has ended: a read of a terminal alone would outlive
-// the demo.
+// interruptible reads from file, and returns io.EOF once wake is readable or closed. A plain read
+// from a terminal cannot be cancelled and would outlive the demo.
 type interruptible struct{ file, wake *os.File }
 
 func (r *interruptible) Read(b []byte) (int, error) {

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openTerminal returns a terminal, and the end of it where somebody types.
+// openTerminal returns both ends of a new pseudo-terminal.
 func openTerminal(t *testing.T) (terminal, keyboard *os.File) {
 	keyboard, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	require.NoError(t, err)
@@ -29,7 +29,7 @@ func openTerminal(t *testing.T) (terminal, keyboard *os.File) {
 	return terminal, keyboard
 }
 
-// screen is what was to be seen on a terminal.
+// screen collects the output of a terminal.
 type screen struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -47,13 +47,13 @@ func (s *screen) String() string {
 	return strings.ReplaceAll(s.text.String(), "\r", "")
 }
 
-// runTyped runs the shell on a terminal while somebody types keys, the next ones when there is a prompt, and returns what was to be
-// seen.
+// runTyped runs the shell on a terminal and types each element of keys at the next prompt. It
+// returns the terminal's output.
 func runTyped(t *testing.T, keys ...string) (seen string, err error) {
 	terminal, keyboard := openTerminal(t)
 	var out screen
 	var wg sync.WaitGroup
-	wg.Go(func() { _, _ = io.Copy(&out, keyboard) }) // it ends with an error when the terminal is closed
+	wg.Go(func() { _, _ = io.Copy(&out, keyboard) }) // fails when the terminal is closed
 	wg.Go(func() {
 		for i, k := range keys {
 			for range 1000 {
@@ -62,7 +62,7 @@ func runTyped(t *testing.T, keys ...string) (seen string, err error) {
 				}
 				time.Sleep(5 * time.Millisecond)
 			}
-			_, _ = keyboard.WriteString(k) // what is seen shows whether it did
+			_, _ = keyboard.WriteString(k) // a failed write shows up in the output
 		}
 	})
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
@@ -77,19 +77,19 @@ func TestTypedStatements(t *testing.T) {
 	seen, err := runTyped(t, "put a 1; get a\r", "put b\r", "\\ki\t2\r", "\x1b[A\r", "\x04")
 	require.NoError(t, err)
 	require.Contains(t, seen, "ok: at least 2 nodes have it\na = 1  [n1:1]\n> ")
-	require.Contains(t, seen, "V is missing")
+	require.Contains(t, seen, "missing argument V")
 	require.Contains(t, seen, "n2 is killed\n> ")
-	require.True(t, strings.HasSuffix(seen, "failed: n2 is killed\n> \n"), "the key up brings the statement back: %q", seen)
+	require.True(t, strings.HasSuffix(seen, "failed: n2 is killed\n> \n"), "the up arrow should recall the last statement: %q", seen)
 
 	seen, err = runTyped(t, "\\quit\r")
 	require.NoError(t, err)
 	require.True(t, strings.HasSuffix(seen, `\quit`+"\n"), "%q", seen)
 
 	_, err = runTyped(t, "get a\x03")
-	require.NoError(t, err, "Ctrl-C ends it")
+	require.NoError(t, err, "Ctrl-C should end the shell")
 }
 
-// Somebody who types nothing does not keep an interrupted demo.
+// Cancelling the context ends a shell that is waiting for input.
 func TestInterruptedTerminal(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()

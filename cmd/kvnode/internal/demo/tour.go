@@ -9,105 +9,123 @@ import (
 
 const tourNodes = 3
 
-// tourStep of the tour: what is shown and why it matters, the statements that show it, and what they print if it is so.
+// tourStep is one step of the tour: an explanation, the statements that demonstrate it, and their
+// expected output.
 type tourStep struct{ text, script, want string }
 
+const tourIntro = `
+Welcome to Cambium, a replicated key-value store. This short tour stores a few values, then splits
+the network and crashes a node to show how the cluster copes. Everything below is happening live.
+Lines that start with > are commands that you can also type in the demo's shell.
+`
+
 var tourSteps = []tourStep{
-	{`Every key lives on three of the nodes. They are equal: any of them takes any request. A write is good
-when two of the three have stored it, and a read when two have answered.`,
+	{`Write and read. Each key is copied to three nodes, called its replicas. There is no leader,
+    so any node can take any request. By default a write or a read succeeds once two of the three
+    replicas have responded. Here we write through node n1 and read through n2 (--at 2).`,
 		`where color; put color red; get color --at 2`,
-		`color lives on n3, n2, n1
+		`color is stored on n3, n2, n1
 ok: at least 2 nodes have it
 color = red  [n1:1]
 `},
-	{`A client sends what it last read of a key with its next write. So the cluster knows that blue replaces
-red. [n1:2] says which write it is: the second of those that n1 was the first to store.`,
+	{`Overwrite. With each write, the client tells the cluster which version it last saw. That is
+    how the cluster knows that blue replaces red. The label [n1:2] is the new version: the second
+    write of this key that went through n1.`,
 		`put color blue; get color`,
 		`ok: at least 2 nodes have it
 color = blue  [n1:2]
 `},
-	{`Where one of two writers must win, compare-and-swap stores a value only if the key is as it expects. Such
-operations are linearizable: they have one order, which a majority of the key's nodes decides.`,
-		`cas seat Ada --absent; cas seat Bob --absent; get seat --at 2 --consistency linearizable; \wait`,
+	{`Pick one winner. Ada and Bob both want the last ticket. Compare-and-swap (cas) writes only if
+    a condition holds, here that the key does not exist yet. It is linearizable: a majority of the
+    replicas agree on a single order of operations, so only one of the two can succeed.`,
+		`cas ticket Ada --absent; cas ticket Bob --absent; get ticket --at 2 --consistency linearizable; \wait`,
 		`ok: swapped
-lost: seat = Ada  [register:1]
-seat = Ada  [register:1]
-the nodes hold the same, and keep nothing for each other
+conflict: ticket = Ada  [register:1]
+ticket = Ada  [register:1]
+the nodes are in sync
 `},
-	{`Now the network breaks: n1 on one side, n2 and n3 on the other. A client on each side has read blue.`,
+	{`Split the network. Now n1 is cut off from n2 and n3. One client on each side reads the color.
+    The client on n1 can reach only one replica, so it asks for just one (--consistency one).`,
 		`\partition 1|2,3; \wait down 1; get color --at 1 --consistency one; get color --at 2`,
-		`n1 | n2, n3 cannot reach each other
-n1 and the nodes that cannot reach it see each other as down
+		`network partitioned: n1 | n2, n3
+n1 and the other side see each other as down
 color = blue  [n1:2]
 color = blue  [n1:2]
 `},
-	{`Both write, and both succeed: the store stays writable on both sides. The client of the smaller side says
-that one node is enough for it.`,
+	{`Write on both sides. The store stays available: each client replaces blue with a new color,
+    and both writes succeed. Neither side knows about the other's write yet.`,
 		`put color green --at 1 --consistency one; put color yellow --at 2`,
 		`ok: at least 1 node has it
 ok: at least 2 nodes have it
 `},
-	{`Only one side can hold a majority. The smaller one refuses what is linearizable, at once, and what it reads may be
-out of date.`,
-		`cas seat Eve --old Ada --at 1; cas seat Grace --old Ada --at 2; get seat --at 1 --consistency one`,
+	{`Compare-and-swap is stricter, because it needs a majority. Ada's ticket cannot go to Eve on
+    isolated n1, but it can go to Grace on the larger side. n1 still answers ordinary reads, with
+    a value that is now out of date.`,
+		`cas ticket Eve --old Ada --at 1; cas ticket Grace --old Ada --at 2; get ticket --at 1 --consistency one`,
 		`failed: not enough nodes answered
   n2, n3 did not answer; n1 reachable
 ok: swapped
-seat = Ada  [register:1]
-  seat is linearizable: what was written last may be missing here
+ticket = Ada  [register:1]
+  note: ticket is a linearizable key; only --consistency linearizable is sure to read its latest value
 `},
-	{`The network is mended, and the nodes exchange what they missed. Neither writer had seen the other's value,
-so none may be thrown away: both come back, with their clocks.`,
-		`\heal; \wait; get color; get seat --at 1 --consistency linearizable`,
-		`all nodes can reach each other
-the nodes hold the same, and keep nothing for each other
-color has 2 values, of which none replaces another:
+	{`Heal the network. The nodes exchange the writes they missed. Green and yellow conflict, since
+    neither client had seen the other's write. Cambium does not silently drop one: it keeps both,
+    as "siblings". The ticket has just one owner, on every node.`,
+		`\heal; \wait; get color; get ticket --at 1 --consistency linearizable`,
+		`network healed: all nodes can reach each other
+the nodes are in sync
+color has 2 conflicting values (siblings):
   green  [n1:3]
   yellow  [n1:2 n2:1]
-seat = Grace  [register:2]
+ticket = Grace  [register:2]
 `},
-	{`Whoever has read both decides. This write says that it has seen them, so it replaces them.`,
+	{`Resolve the conflict. Your application decides how to combine siblings. Our client has just
+    read both values, so its next write replaces both.`,
 		`put color purple; get color`,
 		`ok: at least 2 nodes have it
 color = purple  [n1:4]
 `},
-	{`A node is killed with kill -9. Writes and reads go on, since two of three are enough.`,
+	{`Crash a node. We kill n3 with kill -9. Reads and writes keep working, because two of the
+    three replicas are enough.`,
 		`\kill 3; put fruit apple; put color orange; get fruit`,
 		`n3 is killed
 ok: at least 2 nodes have it
 ok: at least 2 nodes have it
 fruit = apple  [n1:1]
 `},
-	{`What n3 misses is kept for it by a node that has it. This is called a hint.`,
+	{`Save the missed writes. While n3 is down, n1 sets aside the writes that were meant for it.
+    These saved writes are called hints.`,
 		`\wait hint 3; \hints`,
-		`a node keeps writes for n3
-n1 keeps writes for n3
+		`a node holds hints for n3
+n1 holds hints for n3
 `},
-	{`The node comes back with its old data, and is handed what it missed. Asked alone, it has the new values.`,
+	{`Restart the node. n3 comes back with the data on its disk, and n1 delivers the hints. When we
+    ask n3 alone, it has the values that were written while it was down.`,
 		`\start 3; \wait; \hints; get fruit --at 3 --consistency one; get color --at 3 --consistency one`,
 		`n3 is running
-the nodes hold the same, and keep nothing for each other
-no node keeps writes for another
+the nodes are in sync
+no node holds any hints
 fruit = apple  [n1:1]
 color = orange  [n1:5]
 `},
-	{`At the end everything is whole, and every node sees every other.`,
+	{`Back to normal. All three nodes are up, and every key has its latest value.`,
 		`\status; scan`,
-		`node  process  network  others see it  keeps writes for
-n1    running  whole    up             -
-n2    running  whole    up             -
-n3    running  whole    up             -
-seat = Grace  [register:2]
+		`node  process  network  seen by peers as  holds hints for
+n1    running  ok       up                -
+n2    running  ok       up                -
+n3    running  ok       up                -
 color = orange  [n1:5]
+ticket = Grace  [register:2]
 fruit = apple  [n1:1]
 3 keys
 `},
 }
 
-// tour carries out its steps and compares what they print with what they promise.
+// tour runs the guided tour. It fails at the first step whose output is not the expected one.
 func (s *shell) tour(ctx context.Context) (code int, err error) {
+	s.printf("%s", tourIntro)
 	for i, step := range tourSteps {
-		s.printf("\n%d. %s\n\n", i+1, step.text)
+		s.printf("\n%2d. %s\n\n", i+1, step.text)
 		list, err := parse(step.script)
 		if err != nil {
 			return exitUsage, err
@@ -122,7 +140,7 @@ func (s *shell) tour(ctx context.Context) (code int, err error) {
 		case ctx.Err() != nil:
 			return exitUnavailable, context.Cause(ctx)
 		case printed != step.want:
-			s.printf("\nThis step did not show what it says. It was to print:\n\n%s\n", step.want)
+			s.printf("\nThis step printed something unexpected. The expected output was:\n\n%s\n", step.want)
 			return exitUnavailable, fmt.Errorf("step %d of the tour failed", i+1)
 		}
 	}
@@ -130,7 +148,7 @@ func (s *shell) tour(ctx context.Context) (code int, err error) {
 	return exitOK, nil
 }
 
-// recorder keeps what goes through it.
+// recorder is a writer that keeps a copy of its output.
 type recorder struct {
 	to  io.Writer
 	buf bytes.Buffer
@@ -141,7 +159,7 @@ func (r *recorder) Write(b []byte) (int, error) {
 	return r.to.Write(b)
 }
 
-// record returns what f prints, which is printed all the same.
+// record calls f and returns a copy of the output that the shell printed during the call.
 func (s *shell) record(f func()) string {
 	r := &recorder{to: s.out}
 	s.out = r

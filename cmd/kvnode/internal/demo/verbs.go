@@ -7,17 +7,18 @@ import (
 	"strings"
 )
 
-// verb is what a statement can do.
+// verb describes a shell command.
 type verb struct {
 	name  string
-	args  []string // the last ones may be left out where they stand in brackets
+	args  []string // placeholder names; those in brackets are optional and come last
 	flags []string
 	help  string
-	check func(st *statement) (problem string) // what the parts alone do not show
+	check func(st *statement) (problem string) // validates the statement as a whole
 	run   func(s *shell, ctx context.Context, st *statement) error
 }
 
-// verbs are all of them, in the order of \help. It is filled by init, since \help reads it.
+// verbs lists all commands in the order of \help. It is set in init to avoid an initialization
+// cycle through help.
 var verbs []*verb
 
 func init() {
@@ -25,53 +26,53 @@ func init() {
 	write := []string{"--consistency", "-w", "--strict", "--at"}
 	verbs = []*verb{
 		{name: "put", args: []string{"K", "V"}, flags: append([]string{"--ttl", "--no-context"}, write...), run: (*shell).put,
-			help: "store the value V under the key K"},
+			help: "store value V under key K"},
 		{name: "get", args: []string{"K"}, flags: read, run: (*shell).get,
-			help: "read K: its value, or several where writers did not know of each other"},
+			help: "read key K; conflicting writes show up as several values (siblings)"},
 		{name: "del", args: []string{"K"}, flags: append([]string{"--no-context"}, write...), run: (*shell).del,
-			help: "delete K"},
+			help: "delete key K"},
 		{name: "cas", args: []string{"K", "[NEW]"}, flags: []string{"--old", "--absent", "--unchanged", "--delete", "--ttl", "--at"}, check: checkCas, run: (*shell).cas,
-			help: "store NEW, or delete K, only if the condition holds: linearizable, as all with that consistency"},
+			help: "compare-and-swap: store NEW or delete K only if the condition holds (linearizable)"},
 		{name: "scan", flags: read, run: (*shell).scan,
-			help: "list all keys, in the order of their places on the ring"},
+			help: "list all keys, in the order of their hashes"},
 		{name: "where", args: []string{"K"}, flags: []string{"--at"}, run: (*shell).where,
-			help: "which nodes K lives on, and which stand in for them"},
+			help: "show which nodes store K, and which fallbacks take its writes if one is down"},
 		{name: "resolve", args: []string{"K", "[OP]"}, flags: []string{"--consistency", "--at"}, run: (*shell).resolve,
-			help: "what became of a write whose outcome was unknown: the last one of K, or that of the name OP"},
+			help: "check whether a write with an unknown outcome was applied (default: the last one of K)"},
 
 		{name: `\kill`, args: []string{"N"}, run: (*shell).kill,
-			help: "end node N at once, as kill -9 does"},
+			help: "crash node N with kill -9"},
 		{name: `\stop`, args: []string{"N"}, run: (*shell).stop,
-			help: "end node N in order"},
+			help: "shut node N down gracefully"},
 		{name: `\start`, args: []string{"N"}, run: (*shell).start,
-			help: "start node N again, with what its directory holds"},
+			help: "restart node N with the data on its disk"},
 		{name: `\pause`, args: []string{"N"}, run: (*shell).pause,
-			help: "freeze node N: it neither answers nor ends"},
+			help: "freeze node N, so that it stays alive but does not respond"},
 		{name: `\resume`, args: []string{"N"}, run: (*shell).resume,
-			help: "let node N go on"},
+			help: "unfreeze node N"},
 		{name: `\partition`, args: []string{"SIDES"}, run: (*shell).partition,
-			help: `cut the network between sides: \partition 1|2,3; or, one way, what goes from 1 to 2 and 3: \partition 1>2,3`},
+			help: `split the network: \partition 1|2,3; or drop messages in one direction: \partition 1>2,3`},
 		{name: `\heal`, run: (*shell).heal,
-			help: "mend the network, and end all delays"},
+			help: "remove all partitions and delays"},
 		{name: `\slow`, args: []string{"N", "DELAY"}, run: (*shell).slow,
-			help: `have node N wait before each request of another node: \slow 3 200ms; 0s ends it`},
+			help: `make node N delay requests from other nodes: \slow 3 200ms; 0s removes the delay`},
 		{name: `\wait`, args: []string{"[WHAT]", "[NODE]"}, check: checkWait, run: (*shell).wait,
-			help: "wait until the nodes hold the same and keep nothing for each other; or, as " + strings.Join(waitForms, ", ") +
-				", until node N and those that cannot, or can, reach it see each other so, or one keeps a write for it"},
+			help: "wait until the nodes are in sync. \\wait down N and \\wait up N wait until the other nodes\n" +
+				"      see node N as down or up. \\wait hint N waits until a node holds a hint for node N."},
 		{name: `\status`, run: (*shell).status,
-			help: "what the nodes do, and how they see each other"},
+			help: "show each node's process, its network and how its peers see it"},
 		{name: `\hints`, run: (*shell).hints,
-			help: "which nodes keep writes for others"},
+			help: "show which nodes hold hints (writes saved for a node that could not be reached)"},
 		{name: `\connect`, run: (*shell).connect,
-			help: "how to reach the nodes from other programs"},
+			help: "show how to connect to the cluster from kvctl or Go"},
 		{name: `\help`, run: (*shell).help,
-			help: "this list"},
+			help: "show this help"},
 		{name: `\quit`, run: func(*shell, context.Context, *statement) error { return errQuit },
-			help: "end the demo and its nodes"},
+			help: "stop the cluster and exit"},
 	}
 }
 
-// casForm is what cas needs.
+// casForm is the usage of cas without its optional flags.
 const casForm = "cas K (NEW | --delete) (--old OLD | --absent | --unchanged)"
 
 func checkCas(st *statement) string {
@@ -83,14 +84,14 @@ func checkCas(st *statement) string {
 	}
 	switch {
 	case st.opts.remove == (len(st.args) == 2):
-		return "one of NEW and --delete is needed"
+		return "give exactly one of NEW and --delete"
 	case conditions != 1:
-		return "one of --old, --absent and --unchanged is needed"
+		return "give exactly one of --old, --absent and --unchanged"
 	}
 	return ""
 }
 
-// waitForms are what \wait can wait for beside the default, converged.
+// waitForms lists the forms of \wait other than the default, converged.
 var waitForms = []string{`\wait down N`, `\wait up N`, `\wait hint N`}
 
 func checkWait(st *statement) string {
@@ -98,9 +99,9 @@ func checkWait(st *statement) string {
 	case len(st.args) == 0 || len(st.args) == 1 && st.args[0] == "converged":
 		return ""
 	case !slices.Contains([]string{"down", "up", "hint"}, st.args[0]):
-		return fmt.Sprintf("%q is nothing to wait for", st.args[0])
+		return fmt.Sprintf("unknown condition %q", st.args[0])
 	case len(st.args) == 1:
-		return "a node is missing"
+		return "missing node number"
 	}
 	if _, err := parseNode(st.args[1]); err != nil {
 		return err.Error()
@@ -108,7 +109,7 @@ func checkWait(st *statement) string {
 	return ""
 }
 
-// usage is the form of a statement with the verb.
+// usage returns the verb's syntax, including its flags.
 func (v *verb) usage() string {
 	switch v.name {
 	case "cas":
@@ -133,7 +134,7 @@ func verbNames() string {
 }
 
 func (s *shell) help(context.Context, *statement) error {
-	s.printf("Statements, separated by ; or newlines. Words are quoted as in a shell; # begins a comment.\n\n")
+	s.printf("Separate statements with ; or newlines. Quote words as in a Unix shell. # starts a comment.\n\n")
 	for _, v := range verbs {
 		short := strings.Join(append([]string{v.name}, v.args...), " ")
 		if v.name == "cas" {
@@ -141,7 +142,7 @@ func (s *shell) help(context.Context, *statement) error {
 		}
 		s.printf("  %s\n      %s\n", short, v.help)
 	}
-	s.printf("\nFlags of put, get, del, cas, scan, where, resolve:\n\n")
+	s.printf("\nFlags for put, get, del, cas, scan, where and resolve:\n\n")
 	for _, f := range flags {
 		s.printf("  %-20s %s\n", strings.TrimSpace(f.name+" "+f.value), f.help)
 	}
@@ -149,9 +150,16 @@ func (s *shell) help(context.Context, *statement) error {
 	return nil
 }
 
-const clockHelp = `Behind a value stands which write of its key it is: [n1:2] is the second of those that n1 stored first.
-Where there are several values, it is the clock of each, the writes that its writer had seen and itself:
-[n1:2 n3:1] are two of n1 and one of n3, n1:+4 is the fourth of n1 alone. A value whose clock holds the
-write of another replaces it; else both are kept. n3.2:1 is the first of n3 since it began to count anew, as
-a node does where its copy may have been lost. register:2 is the second that was linearizable.
+const clockHelp = `The label after a value identifies the write that stored it:
+
+  [n1:2]        the second write of this key that node n1 coordinated
+  [n3.2:1]      the first such write since n3 restarted its count, for example after a crash
+  [register:2]  the second linearizable write of this key
+
+If a key has conflicting values, each label also lists the writes that its client had seen:
+
+  [n1:2 n3:1]   writes 1 and 2 of n1, and write 1 of n3
+  [n1:+4]       write 4 of n1, but not writes 1 to 3
+
+A write replaces every value that its client had seen. All other values are kept as siblings.
 `

@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// wait returns when what a statement waits for is so, or the time is up.
+// wait implements \wait. It blocks until the statement's condition holds or waitTimeout expires.
 func (s *shell) wait(ctx context.Context, st *statement) error {
 	missing, done, err := s.condition(st)
 	if err != nil {
@@ -29,14 +29,16 @@ func (s *shell) wait(ctx context.Context, st *statement) error {
 	return nil
 }
 
-// waitConverged returns when the nodes have found each other and serve all that they hold, or the time is up.
+// waitConverged blocks until the nodes see each other, serve reads and are in sync, or until
+// waitTimeout expires.
 func (s *shell) waitConverged(ctx context.Context) error { return s.poll(ctx, s.unconverged) }
 
-// poll asks again and again, until nothing is missing.
+// poll calls missing until it returns no unmet conditions and no error, or until waitTimeout
+// expires.
 func (s *shell) poll(ctx context.Context, missing func(context.Context) ([]string, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, s.waitTimeout)
 	defer cancel()
-	var pending []string // that was missing before the time was up
+	var pending []string // the latest unmet conditions, for the timeout error
 	for {
 		now, err := missing(ctx)
 		switch {
@@ -44,7 +46,8 @@ func (s *shell) poll(ctx context.Context, missing func(context.Context) ([]strin
 			return nil
 		case err == nil:
 			pending = now
-		case ctx.Err() == nil && (pending == nil || status.Code(err) != codes.DeadlineExceeded): // the others say it a little before ctx does
+		// gRPC may report the deadline just before ctx does
+		case ctx.Err() == nil && (pending == nil || status.Code(err) != codes.DeadlineExceeded):
 			pending = []string{err.Error()}
 		}
 		select {
@@ -53,17 +56,18 @@ func (s *shell) poll(ctx context.Context, missing func(context.Context) ([]strin
 			if !errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
 				return context.Cause(ctx)
 			}
-			return &statementError{exitUnavailable, append([]string{fmt.Sprintf("not within %s", s.waitTimeout)}, pending...)}
+			return &statementError{exitUnavailable, append([]string{fmt.Sprintf("timed out after %s", s.waitTimeout)}, pending...)}
 		}
 	}
 }
 
-// condition is what a \wait waits for: missing says what is not yet so, done what is printed when nothing is.
+// condition interprets a \wait statement. It returns a function that lists the unmet conditions,
+// and the message to print once there are none.
 func (s *shell) condition(st *statement) (missing func(context.Context) ([]string, error), done string, err error) {
 	if len(st.args) < 2 {
-		return s.unconverged, "the nodes hold the same, and keep nothing for each other", nil
+		return s.unconverged, "the nodes are in sync", nil
 	}
-	node, _ := parseNode(st.args[1]) // the parser has checked it
+	node, _ := parseNode(st.args[1]) // validated by the parser
 	target := s.nodes.List()[node-1]
 	switch st.args[0] {
 	case "hint":
@@ -74,22 +78,22 @@ func (s *shell) condition(st *statement) (missing func(context.Context) ([]strin
 					return nil, err
 				}
 			}
-			return []string{"no node keeps writes for " + target.Name}, err
-		}, "a node keeps writes for " + target.Name, nil
+			return []string{"no node holds hints for " + target.Name}, err
+		}, "a node holds hints for " + target.Name, nil
 	case "down":
 		if !slices.ContainsFunc(s.nodes.List(), func(n nodeInfo) bool { return n.State == proc.Running && separated(n, target) }) {
-			return nil, "", statementErrorf(exitUsage, "%s is %s, and not cut off from the others both ways: \\kill, \\pause or \\partition first", target.Name, target.State)
+			return nil, "", statementErrorf(exitUsage, "%s is %s and not fully cut off, so it will not be seen as down: use \\kill, \\pause or \\partition first", target.Name, target.State)
 		}
 		done := "all nodes see " + target.Name + " as down"
 		if target.State == proc.Running {
-			done = target.Name + " and the nodes that cannot reach it see each other as down"
+			done = target.Name + " and the other side see each other as down"
 		}
 		return s.seenAs(node, "down"), done, nil
 	}
 	if target.State != proc.Running {
-		return nil, "", statementErrorf(exitUsage, "%s is %s: \\start %d or \\resume %d first", target.Name, target.State, node, node)
+		return nil, "", statementErrorf(exitUsage, "%s is %s: use \\start %d or \\resume %d first", target.Name, target.State, node, node)
 	}
-	return s.seenAs(node, "up"), target.Name + " and the nodes that reach it see each other as up", nil
+	return s.seenAs(node, "up"), target.Name + " and its reachable peers see each other as up", nil
 }
 
 // connected reports whether two nodes can reach each other.
@@ -97,13 +101,15 @@ func connected(a, b nodeInfo) bool {
 	return !separated(a, b) && !slices.Contains(a.DropTo, b.Name) && !slices.Contains(b.DropTo, a.Name)
 }
 
-// separated reports whether nothing goes between two nodes, either way. What is cut one way they may find out or not.
+// separated reports whether no messages pass between two nodes in either direction. A one-way cut
+// does not count, because the failure detector may or may not notice it.
 func separated(a, b nodeInfo) bool {
 	return a.State != proc.Running || b.State != proc.Running || a.Side != b.Side
 }
 
-// seenAs waits until a node and those that it can reach see each other as up, or it and those that it cannot reach see
-// each other as down. Nodes that do not run see nothing.
+// seenAs returns a condition for poll. If want is "up", node and the peers connected to it must see
+// each other as up. If want is "down", node and the peers separated from it must see each other as
+// down. Only the views of running nodes count.
 func (s *shell) seenAs(node int, want string) func(context.Context) ([]string, error) {
 	return func(ctx context.Context) (missing []string, err error) {
 		list := s.nodes.List()
@@ -136,9 +142,12 @@ func notSeen(views map[int]view, observer int, target nodeInfo, want string) []s
 	return nil
 }
 
-// unconverged says how the nodes that run have not converged: each must answer reads; those that can reach each other must
-// know it, keep no writes for each other, and hold the same of every key that this shell wrote; where all can, no range
-// may be left to compare.
+// unconverged lists the reasons why the running nodes are not yet in sync. They are in sync when:
+//
+//   - every node serves reads;
+//   - connected nodes see each other as up and hold no hints for each other;
+//   - if all nodes are connected, no token range awaits repair;
+//   - replicas on the same side hold the same versions of every key that this shell wrote.
 func (s *shell) unconverged(ctx context.Context) (missing []string, err error) {
 	list := s.nodes.List()
 	views, err := s.views(ctx)
@@ -159,17 +168,17 @@ func (s *shell) unconverged(ctx context.Context) (missing []string, err error) {
 			default:
 				missing = append(missing, notSeen(views, i+1, m, "up")...)
 				if slices.Contains(hints[i+1], m.Name) {
-					missing = append(missing, fmt.Sprintf("%s keeps writes for %s", n.Name, m.Name))
+					missing = append(missing, fmt.Sprintf("%s holds hints for %s", n.Name, m.Name))
 				}
 			}
 		}
 	}
 	for i, n := range list {
 		if v := views[i+1]; v.notReadyReason != "" {
-			missing = append(missing, n.Name+" is "+v.notReadyReason)
+			missing = append(missing, n.Name+" is not ready: "+v.notReadyReason)
 		}
 		if d := views[i+1].dirty; allConnected && d > 0 {
-			missing = append(missing, fmt.Sprintf("%s has %s to compare with other nodes", n.Name, plural(int(d), "range")))
+			missing = append(missing, fmt.Sprintf("%s has %s left to repair", n.Name, plural(int(d), "range")))
 		}
 	}
 	if len(missing) > 0 {
@@ -178,7 +187,8 @@ func (s *shell) unconverged(ctx context.Context) (missing []string, err error) {
 	return s.divergentKeys(ctx)
 }
 
-// divergentKeys are the keys of this shell of which two nodes on one side hold different versions.
+// divergentKeys returns a message for each replica that disagrees with another on the same side of
+// the partition about a key that this shell wrote.
 func (s *shell) divergentKeys(ctx context.Context) (missing []string, err error) {
 	list := s.nodes.List()
 	for _, key := range s.keys {
@@ -186,7 +196,7 @@ func (s *shell) divergentKeys(ctx context.Context) (missing []string, err error)
 		if err != nil {
 			return nil, err
 		}
-		first := map[int]string{} // by side: what the first of its nodes holds
+		first := map[int]string{} // versions held by the first replica of each side
 		for _, node := range owners {
 			versions, err := s.localVersions(ctx, node, key)
 			if err != nil {
@@ -194,7 +204,7 @@ func (s *shell) divergentKeys(ctx context.Context) (missing []string, err error)
 			}
 			side := list[node-1].Side
 			if have, there := first[side]; there && have != versions {
-				missing = append(missing, fmt.Sprintf("%s holds another version of %s than others", list[node-1].Name, quote(key)))
+				missing = append(missing, fmt.Sprintf("%s disagrees with other replicas about %s", list[node-1].Name, quote(key)))
 			} else {
 				first[side] = versions
 			}
@@ -203,7 +213,7 @@ func (s *shell) divergentKeys(ctx context.Context) (missing []string, err error)
 	return missing, nil
 }
 
-// owners are the nodes that a key lives on, of those that run.
+// owners returns the running replicas of a key.
 func (s *shell) owners(ctx context.Context, key string) (nodes []int, err error) {
 	list := s.nodes.List()
 	node := defaultNode(list)
@@ -224,14 +234,15 @@ func (s *shell) owners(ctx context.Context, key string) (nodes []int, err error)
 	return nodes, err
 }
 
-// localVersions is which versions of a key a node that it lives on has: the node answers alone, and from its own copy.
+// localVersions returns a fingerprint of the versions of a key that one replica holds. A strict
+// read with R=1 makes the replica answer from its own copy.
 func (s *shell) localVersions(ctx context.Context, node int, key string) (string, error) {
 	conn, err := s.nodes.Conn(node)
 	if err != nil {
 		return "", err
 	}
 	a, err := api.NewKVClient(conn).Get(ctx, &api.GetRequest{Key: []byte(key), Level: &api.Level{Nodes: 1, Strict: true}})
-	dots := []string{string(a.GetContext())} // of all that was ever written, where all of it was deleted
+	dots := []string{string(a.GetContext())} // covers deleted keys, which return no siblings
 	for _, v := range a.GetSiblings() {
 		dots = append(dots, fmt.Sprint(v.GetDot().GetNode(), v.GetDot().GetActorEpoch(), v.GetDot().GetCounter()))
 	}
