@@ -13,32 +13,32 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Role is the part that a node has in a change of the members.
+// Role is a node's role in a membership change.
 type Role uint8
 
 // The roles.
 const (
-	Source Role = iota // it has what moves
-	Target             // it gets it
-	Driver             // it drives the change
+	Source Role = iota // sends the data that moves
+	Target             // receives the data that moves
+	Driver             // advances the change from stage to stage
 )
 
-// String is the role's name.
-func (r Role) String() string { return [...]string{"source", "target", "owner"}[r] }
+// String returns the role's name.
+func (r Role) String() string { return [...]string{"source", "target", "driver"}[r] }
 
-// stages of a change, in their order.
+// stages lists the stages of a membership change in order.
 var stages = []core.Stage{core.StageWriteBoth, core.StageStream, core.StageVerify, core.StageSwitch, core.StageCleanUp}
 
-// Change is a change of the members, and who is killed at which of its stages.
+// Change is a membership change, with the role of the node to kill at each stage.
 type Change struct {
-	Leave    int // the node, 1 is the first; 0: a new one joins
+	Leave    int // number of the node that leaves, from 1; if 0, a new node joins
 	Kills    map[core.Stage]Role
-	Downtime time.Duration // until who was killed is started again
+	Downtime time.Duration // how long a killed node stays down
 }
 
-// Changes makes rounds of changes: two nodes join, and the one that has been there longest leaves. With all, somebody is killed
-// at each stage: in three changes that follow each other each role once at each. Else there is one kill a change. Equal
-// arguments make equal changes.
+// Changes returns three changes per round: two nodes join, then the oldest node leaves. If all is
+// set, a node is killed at every stage, and each round kills every role once at every stage.
+// Otherwise each change has one kill. The result is a deterministic function of the arguments.
 func Changes(seed uint64, rounds int, all bool) (list []Change) {
 	r := rand.New(rand.NewPCG(seed, uint64(rounds)))
 	for i := range 3 * rounds {
@@ -58,16 +58,16 @@ func Changes(seed uint64, rounds int, all bool) (list []Change) {
 	return list
 }
 
-// ChangeResult is what became of a change.
+// ChangeResult records the outcome of a membership change.
 type ChangeResult struct {
 	Name           string
 	Planned, Moved uint64 // bytes
 	Duration       time.Duration
-	Kills          []string // as it was done: "n2, source in stream"
-	Missed         []string // stages that were over before anybody could be killed
+	Kills          []string // kills performed, such as "n2, source in stream"
+	Missed         []string // stages that ended before their planned kill
 }
 
-// RunChanges is Run with changes of the members instead of faults.
+// RunChanges is like Run, but performs membership changes instead of injecting faults.
 func RunChanges(ctx context.Context, o Options, changes []Change) (*Report, error) {
 	return o.run(ctx, func(ctx context.Context, r *run) error {
 		random := rand.New(rand.NewPCG(r.Seed, uint64(len(changes))))
@@ -81,9 +81,9 @@ func RunChanges(ctx context.Context, o Options, changes []Change) (*Report, erro
 	})
 }
 
-// change carries out a change, and returns when it is done and all have recovered.
+// change performs a membership change and waits until the cluster has recovered from it.
 func (r *run) change(ctx context.Context, c Change, random *rand.Rand) error {
-	w := Window{Kind: "join", From: time.Since(r.load.began)}
+	w := Window{Kind: "join", From: time.Since(r.load.start)}
 	name, want := fmt.Sprintf("n%d", c.Leave), &api.Change{Kind: "leave"}
 	if c.Leave == 0 {
 		if err := r.cluster.add(ctx); err != nil {
@@ -100,11 +100,11 @@ func (r *run) change(ctx context.Context, c Change, random *rand.Rand) error {
 		return fmt.Errorf("%s: %w", w.Name, err)
 	}
 	r.cluster.nodes[r.cluster.indexOf(name)].leaving = c.Leave > 0
-	began := time.Now()
+	start := time.Now()
 	if err := t.follow(ctx); err != nil {
 		return fmt.Errorf("%s: %w", w.Name, err)
 	}
-	t.result.Duration = time.Since(began)
+	t.result.Duration = time.Since(start)
 	if c.Leave > 0 {
 		if err := r.cluster.remove(ctx, r.cluster.indexOf(name)); err != nil {
 			return fmt.Errorf("%s: %w", w.Name, err)
@@ -113,30 +113,31 @@ func (r *run) change(ctx context.Context, c Change, random *rand.Rand) error {
 	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
 		return fmt.Errorf("after %s: %w", w.Name, err)
 	}
-	w.To = time.Since(r.load.began)
+	w.To = time.Since(r.load.start)
 	r.report.Windows, r.report.Changes = append(r.report.Windows, w), append(r.report.Changes, t.result)
 	r.Logf("%s", t.result)
 	return nil
 }
 
-// String is all of it.
+// String returns a one-line summary.
 func (c ChangeResult) String() string {
 	return fmt.Sprintf("%s: moved %d of %d planned bytes in %.1f s; killed %s; missed [%s]", c.Name, c.Moved, c.Planned, c.Duration.Seconds(),
 		strings.Join(c.Kills, ", "), strings.Join(c.Missed, " "))
 }
 
-// transition is a change under way.
+// transition is a membership change in progress.
 type transition struct {
 	*run
 	Change
-	name   string // of the node that joins or leaves
-	id     string // of the plan
-	epoch  uint64 // with which it began
+	name   string // the node that joins or leaves
+	id     string // ID of the committed plan
+	epoch  uint64 // topology epoch at which the change started
 	random *rand.Rand
 	result ChangeResult
 }
 
-// begin plans and commits, again where the cluster changed in between.
+// begin plans and commits the change. It retries on any error, for example if the topology changed
+// between the two calls.
 func (t *transition) begin(ctx context.Context, want *api.Change) error {
 	return t.waitFor(ctx, func(ctx context.Context) []string {
 		cluster := api.NewClusterClient(t.cluster.nodes[t.random.IntN(len(t.cluster.nodes))].conn)
@@ -153,7 +154,8 @@ func (t *transition) begin(ctx context.Context, want *api.Change) error {
 	})
 }
 
-// follow kills at the stages, and returns when the change is done.
+// follow polls the change's stage, performs the planned kills and returns when the change is
+// complete.
 func (t *transition) follow(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, t.WaitTimeout)
 	defer cancel()
@@ -184,7 +186,8 @@ func (t *transition) follow(ctx context.Context) error {
 	}
 }
 
-// recordMissed notes the stages between two at which somebody was to be killed.
+// recordMissed records the stages strictly between last and now that had a kill planned. An empty
+// now means that the change is complete.
 func (t *transition) recordMissed(last, now core.Stage) {
 	end := len(stages)
 	if now != "" {
@@ -197,19 +200,19 @@ func (t *transition) recordMissed(last, now core.Stage) {
 	}
 }
 
-// kill kills a node of that role and starts it again.
+// kill kills and restarts a node that has the given role.
 func (t *transition) kill(ctx context.Context, stage core.Stage, role Role) error {
 	node := t.pick(ctx, role)
 	name := fmt.Sprintf("%s, %s in %s", t.cluster.nodes[node].name, role, stage)
 	t.result.Kills = append(t.result.Kills, name)
 	err := t.fault(ctx, Fault{Kind: Kill, Node: node, Duration: t.Downtime}, "kill "+name)
 	if err != nil && t.cluster.nodes[node].leaving && t.cluster.hasLeft(ctx, t.name) {
-		return nil // the change had ended just before, and a node that has left does not start again
+		return nil // the change completed just before the kill, and a removed node refuses to restart
 	}
 	return err
 }
 
-// pick is a node that has that role in the change.
+// pick returns the index of a node that has the given role in the change.
 func (t *transition) pick(ctx context.Context, role Role) int {
 	own := t.cluster.indexOf(t.name)
 	if role == Driver {
@@ -233,8 +236,9 @@ func (t *transition) pick(ctx context.Context, role Role) int {
 	return others[t.random.IntN(len(others))]
 }
 
-// trackBytesMoved notes what was said to have moved, until ctx ends: the most, since a node that is down does not say what came to it. What was
-// said before all was compared does not count, once it was.
+// trackBytesMoved polls the number of bytes moved until ctx ends. It keeps the maximum, because a
+// report omits the bytes received by a node that is down. Once a node is past the verify stage,
+// only reports from past that stage count.
 func (t *transition) trackBytesMoved(ctx context.Context, nodes []*node) {
 	sawVerified := false
 	for ctx.Err() == nil {
@@ -246,7 +250,7 @@ func (t *transition) trackBytesMoved(ctx context.Context, nodes []*node) {
 			stage := core.Stage(status.Transition.Stage)
 			verified := stage == core.StageSwitch || stage == core.StageCleanUp
 			if sawVerified && !verified {
-				continue // it has not heard of it yet
+				continue // this node is still at an earlier stage
 			}
 			if verified && !sawVerified {
 				t.result.Moved, sawVerified = 0, true
@@ -257,7 +261,7 @@ func (t *transition) trackBytesMoved(ctx context.Context, nodes []*node) {
 	}
 }
 
-// stage is that of the change, and the epoch, as the node that knows most has it.
+// stage returns the stage and epoch reported by the node with the newest topology.
 func (c *cluster) stage(ctx context.Context) (stage core.Stage, epoch uint64) {
 	for _, n := range c.nodes {
 		if ring, err := n.ring(ctx); err == nil && ring.Epoch > epoch {
@@ -267,7 +271,8 @@ func (c *cluster) stage(ctx context.Context) (stage core.Stage, epoch uint64) {
 	return stage, epoch
 }
 
-// hasLeft reports whether a node says that one is no member any more.
+// hasLeft reports whether the named node has been removed, according to the first node that
+// responds and has no change in progress.
 func (c *cluster) hasLeft(ctx context.Context, name string) bool {
 	for _, n := range c.nodes {
 		if ring, err := n.ring(ctx); err == nil && ring.Stage == "" {
@@ -277,7 +282,7 @@ func (c *cluster) hasLeft(ctx context.Context, name string) bool {
 	return false
 }
 
-// ring asks a node for the ring that it knows.
+// ring returns the node's view of the ring.
 func (n *node) ring(ctx context.Context) (*api.RingResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

@@ -15,14 +15,14 @@ func TestChanges(t *testing.T) {
 	for i := 0; i+3 <= len(list); i += 3 {
 		require.Equal(t, []int{0, 0, i/3 + 1}, []int{list[i].Leave, list[i+1].Leave, list[i+2].Leave}, "two join, then the oldest leaves")
 		requireEach(t, list[i], list[i+1], list[i+2])
-		requireEach(t, list[i/3], list[i/3+3], list[i/3+6]) // also of one kind in all rounds
+		requireEach(t, list[i/3], list[i/3+3], list[i/3+6]) // the same holds for the nth change of all rounds
 	}
 	for _, c := range Changes(1, 2, false) {
 		require.Len(t, c.Kills, 1)
 	}
 }
 
-// requireEach wants each role to be killed once at each stage.
+// requireEach checks that the changes kill every role at every stage.
 func requireEach(t *testing.T, list ...Change) {
 	for _, stage := range stages {
 		roles := map[Role]bool{}

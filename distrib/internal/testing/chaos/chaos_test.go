@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// nodeDir holds the node that buildNode has built.
+// nodeDir holds the binary that buildNode builds.
 var nodeDir string
 
 // buildNode builds kvnode, once for all tests, and returns its path.
@@ -62,7 +62,8 @@ func TestKillAndRestart(t *testing.T) {
 	require.True(t, slices.ContainsFunc(r.Windows, func(w Window) bool { return w.Kind == Kill.String() }), "no node was killed")
 }
 
-// TestChaos is the short form of TestSoak's chaos-3 and linear-3: one fault of each kind, half of the clients linearizable.
+// TestChaos is a brief version of the soak steps chaos-3 and linear-3. It injects one fault of each
+// kind, and half of its clients are linearizable.
 func TestChaos(t *testing.T) {
 	o := options(t, 3, 40, 1)
 	o.Clients, o.Linear = 3, 3
@@ -70,7 +71,8 @@ func TestChaos(t *testing.T) {
 	requireCorrect(t, r, err)
 }
 
-// TestDisks is the short form of wipe and linear-wipe: a directory is lost, one comes back old.
+// TestDisks is a brief version of the soak steps wipe and linear-wipe. It erases one directory and
+// restores one from an outdated backup.
 func TestDisks(t *testing.T) {
 	o := options(t, 3, 500, 1)
 	o.Clients, o.Linear = 3, 3
@@ -78,7 +80,8 @@ func TestDisks(t *testing.T) {
 	requireCorrect(t, r, err)
 }
 
-// TestTopology is the short form of topology: one kill in each of three changes.
+// TestTopology is a brief version of the soak step topology, with one kill in each of three
+// changes.
 func TestTopology(t *testing.T) {
 	o, list := options(t, 3, 4000, 1), Changes(1, 1, false)
 	o.useStableDataSize()
@@ -87,7 +90,8 @@ func TestTopology(t *testing.T) {
 	requireMovedAsPlanned(t, r, len(list))
 }
 
-// TestLinearTopology is the short form of linear-topology: one kill in each of three changes.
+// TestLinearTopology is a brief version of the soak step linear-topology, with one kill in each of
+// three changes.
 func TestLinearTopology(t *testing.T) {
 	o := options(t, 3, 40, 2)
 	o.Clients, o.Linear = 2, 4
@@ -97,17 +101,17 @@ func TestLinearTopology(t *testing.T) {
 	require.Len(t, r.Changes, len(list))
 }
 
-// TestCounter is the short form of counter.
+// TestCounter is a brief version of the soak step counter.
 func TestCounter(t *testing.T) {
 	o := options(t, 3, 40, 3)
 	o.Clients, o.Linear = 1, 1
 	r, err := RunCounter(t.Context(), o, Plan(3, 3, []Kind{Kill, Partition}, time.Minute), 16, 50)
 	requireCorrect(t, r, err)
 	require.EqualValues(t, 16*50, r.Counter.Acknowledged)
-	require.NotZero(t, r.Counter.Resolved, "no increment was settled by Resolve")
+	require.NotZero(t, r.Counter.Resolved, "no increment was confirmed through OpStatus")
 }
 
-// TestMetadataDown is the short form of metadata.
+// TestMetadataDown is a brief version of the soak step metadata.
 func TestMetadataDown(t *testing.T) {
 	o, e := options(t, 3, 500, 1), newEtcd(t)
 	o.Etcd = e.endpoints
@@ -117,11 +121,12 @@ func TestMetadataDown(t *testing.T) {
 	requireCorrect(t, r, err)
 }
 
-// useStableDataSize makes a load under which the data hardly grows, by siblings and by what records remember of operations: so bytes that
-// a plan estimates can be compared with those that are moved later.
+// useStableDataSize configures large values and few writes, so that siblings and operation
+// histories barely grow the data. A plan's size estimate is then comparable to the bytes moved
+// later.
 func (o *Options) useStableDataSize() { o.ValueBytes, o.ThinkTime = 2000, 10*time.Millisecond }
 
-// options are those of a run, with a node that is built for it.
+// options builds kvnode and returns the options for a run. It skips the test in short mode.
 func options(t *testing.T, nodes, keys int, seed uint64) Options {
 	if testing.Short() {
 		t.Skip("skipped in short mode: takes up to a minute")
@@ -136,7 +141,7 @@ func quickOptions(t *testing.T, nodes, keys int, seed uint64) Options {
 	return Options{Executable: node, Dir: t.ArtifactDir(), Nodes: nodes, Keys: keys, Seed: seed, ThinkTime: 2 * time.Millisecond, Logf: t.Logf}
 }
 
-// requireCorrect wants a run to have shown nothing wrong.
+// requireCorrect checks that a run completed, did some work and found no violations.
 func requireCorrect(t *testing.T, r *Report, err error) {
 	require.NoError(t, err)
 	t.Logf("\n%s", r)
@@ -145,11 +150,12 @@ func requireCorrect(t *testing.T, r *Report, err error) {
 	require.NotZero(t, r.Writes)
 	if r.Linear > 0 {
 		require.NotZero(t, r.Steps)
-		require.Less(t, len(r.Undecided), r.Keys, "no key's history was judged")
+		require.Less(t, len(r.Undecided), r.Keys, "the check was undecided for every key")
 	}
 }
 
-// requireMovedAsPlanned wants so many changes to have moved what their plans said.
+// requireMovedAsPlanned checks the number of changes, and that each moved within 10% of the bytes
+// that its plan estimated.
 func requireMovedAsPlanned(t *testing.T, r *Report, want int) {
 	require.Len(t, r.Changes, want)
 	for _, c := range r.Changes {
@@ -171,10 +177,10 @@ func TestLongestGap(t *testing.T) {
 		require.Equal(t, c.want*time.Millisecond, longestGap(success, c.begun*time.Millisecond, c.from*time.Millisecond, c.to*time.Millisecond, nil), "%v", c)
 	}
 	stalls := []span{{70 * time.Millisecond, 100 * time.Millisecond}, {190 * time.Millisecond, 250 * time.Millisecond}}
-	require.Equal(t, 100*time.Millisecond, longestGap(success, 0, 55*time.Millisecond, 61*time.Millisecond, stalls), "140 ms, of which the device stood still 40")
+	require.Equal(t, 100*time.Millisecond, longestGap(success, 0, 55*time.Millisecond, 61*time.Millisecond, stalls), "a 140 ms gap that includes 40 ms of stalls")
 }
 
-// TestGapEndsWithTheLoad: what a client does once the load has ended says nothing of a gap before.
+// An operation that succeeds after the load has ended does not extend a gap.
 func TestGapIgnoresOperationsAfterLoad(t *testing.T) {
 	u := &baseClient{success: []time.Duration{1, 2, 3, 90}, ended: 5}
 	w := Window{From: 1, To: 100}

@@ -83,12 +83,12 @@ func (c *cluster) add(ctx context.Context) error {
 	return err
 }
 
-// indexOf is the index of a node; -1: there is none.
+// indexOf returns the index of the named node in c.nodes, or -1.
 func (c *cluster) indexOf(name string) int {
 	return slices.IndexFunc(c.nodes, func(n *node) bool { return n.name == name })
 }
 
-// remove ends a node that has left.
+// remove shuts down a node that has left the cluster and moves it to c.gone.
 func (c *cluster) remove(ctx context.Context, i int) error {
 	n := c.nodes[i]
 	c.nodes = slices.Delete(c.nodes, i, i+1)
@@ -122,7 +122,7 @@ func (c *cluster) start(ctx context.Context, n *node) error {
 	return n.server.Start(ctx, proc.Command{Path: c.executable, Args: args, Timeout: nodeTimeout})
 }
 
-// addresses of all nodes.
+// addresses returns the gRPC addresses of all nodes.
 func (c *cluster) addresses() (list []string) {
 	for _, n := range c.nodes {
 		list = append(list, n.addr)
@@ -130,7 +130,7 @@ func (c *cluster) addresses() (list []string) {
 	return list
 }
 
-// apply brings a fault about.
+// apply injects a fault.
 func (c *cluster) apply(ctx context.Context, f Fault) error {
 	n := c.nodes[f.Node]
 	var others []string
@@ -154,14 +154,14 @@ func (c *cluster) apply(ctx context.Context, f Fault) error {
 		return n.setFaults(ctx, &api.FaultsRequest{DropTo: []string{c.nodes[f.Peer].name}})
 	case Restart:
 		return n.stop(ctx)
-	case Restore: // what it writes from now on is what will be gone
+	case Restore: // back up the directory; heal discards all later writes by restoring the backup
 		n.server.Kill()
 		return errors.Join(os.RemoveAll(n.dir+".old"), os.CopyFS(n.dir+".old", os.DirFS(n.dir)), c.start(ctx, n))
 	}
 	return nil
 }
 
-// heal ends a fault. It returns when the node serves.
+// heal ends a fault. If it restarts the node, it waits until the node is ready.
 func (c *cluster) heal(ctx context.Context, f Fault) error {
 	n := c.nodes[f.Node]
 	switch f.Kind {
@@ -201,14 +201,15 @@ func (n *node) setFaults(ctx context.Context, r *api.FaultsRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	if _, err := api.NewFaultsClient(n.conn).Set(ctx, r, grpc.WaitForReady(true)); err != nil {
-		return fmt.Errorf("set the faults of %s: %w", n.name, err)
+		return fmt.Errorf("set network faults on %s: %w", n.name, err)
 	}
 	return nil
 }
 
 // status asks a node for its view of the cluster.
 func (n *node) status(ctx context.Context) (*api.StatusResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second) // it asks the metadata, which may be down
+	// Status queries the metadata store, which may be down
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	return api.NewClusterClient(n.conn).Status(ctx, &api.StatusRequest{})
 }

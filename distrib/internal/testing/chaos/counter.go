@@ -13,34 +13,37 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
 
-// counterKey is what all that count increment.
+// counterKey is the key that all counter clients increment.
 const counterKey = "counter"
 
-// One client is hasty: it hangs up on its swaps until one in resolveEvery of its increments was settled by Resolve. Faults hardly bring
-// that about, since clients try again by themselves. It is one only: each write that is given up takes a place of those that a key
-// remembers, and many would push out what another is about to ask for.
+// Faults rarely leave the outcome of an increment unknown, because the client library retries. To
+// exercise OpStatus, one client cancels its compare-and-swap calls until OpStatus has confirmed one
+// in resolveEvery of its increments. Only one client does this: each abandoned write takes a slot
+// in the key's limited operation history, and many would evict an entry that another client needs.
 const (
 	resolveEvery = 10
-	// It hangs up after hasteLeast, twice that the next time, and begins again after hasteSteps: some fall within a round on any machine.
+	// The client cancels after minCancelDelay, doubles the delay each time and starts over after
+	// cancelDelaySteps attempts. On any machine, some of these delays end during a Paxos round.
 	minCancelDelay   = 20 * time.Microsecond
 	cancelDelaySteps = 8
 )
 
-// CounterResult is what a counter has shown.
+// CounterResult summarizes a RunCounter workload.
 type CounterResult struct {
 	Clients, PerClient int
-	Duration           time.Duration // until all were done, through faults
-	Acknowledged       int           // increments, as their answer said or Resolve
-	Resolved           int           // of these
-	Unknown            int           // of which nobody knows
-	Conflicts          int           // tries that found another number
-	Longest            time.Duration // that one client has taken for one increment, with the tries that it lost
+	Duration           time.Duration // until all clients finished, including faults
+	Acknowledged       int           // increments confirmed by their response or by OpStatus
+	Resolved           int           // the subset of Acknowledged that OpStatus confirmed
+	Unknown            int           // increments whose outcome stayed unknown
+	Conflicts          int           // attempts that found a different value
+	Longest            time.Duration // duration of the slowest increment, including its retries
 	Final              int64
 }
 
-// RunCounter is Run with clients that increment one key by compare-and-swap, so often each, while the faults of a plan come and go. The
-// plan is left when all are done.
-func RunCounter(ctx context.Context, o Options, plan []Fault, clients, each int) (*Report, error) {
+// RunCounter is like Run, but adds the given number of clients, which each increment one shared key
+// by compare-and-swap until they have each confirmed increments. It skips the rest of the plan once
+// all of them have finished.
+func RunCounter(ctx context.Context, o Options, plan []Fault, clients, perClient int) (*Report, error) {
 	return o.run(ctx, func(ctx context.Context, r *run) error {
 		list, err := r.newCounterClients(ctx, clients)
 		if err != nil {
@@ -51,24 +54,25 @@ func RunCounter(ctx context.Context, o Options, plan []Fault, clients, each int)
 		var all sync.WaitGroup
 		ended := make(chan struct{})
 		for _, c := range list {
-			all.Go(func() { c.run(ctx, each) })
+			all.Go(func() { c.run(ctx, perClient) })
 		}
 		go func() {
 			all.Wait()
 			close(ended)
 		}()
-		began := time.Now()
+		start := time.Now()
 		err = r.injectUntil(ctx, ended, plan)
 		if err != nil {
-			cancel() // else they end by themselves
+			cancel() // without an error, let the clients finish
 		}
 		<-ended
-		r.report.Counter = &CounterResult{Clients: clients, PerClient: each, Duration: time.Since(began)}
+		r.report.Counter = &CounterResult{Clients: clients, PerClient: perClient, Duration: time.Since(start)}
 		return errors.Join(err, r.checkCounter(list))
 	})
 }
 
-// injectUntil brings about a plan, fault by fault, until something has ended, and lets nothing be wrong then.
+// injectUntil injects the faults of plan in order until ended is closed. It always heals the
+// current fault before it returns successfully.
 func (r *run) injectUntil(ctx context.Context, ended <-chan struct{}, plan []Fault) error {
 	for _, f := range plan {
 		select {
@@ -84,20 +88,20 @@ func (r *run) injectUntil(ctx context.Context, ended <-chan struct{}, plan []Fau
 	return nil
 }
 
-// counterClient is a client that increments.
+// counterClient is a client that increments the counter.
 type counterClient struct {
 	*baseClient
 	counts                  []check.CounterStep
 	haveValue               bool
-	value                   int64         // that it knows
-	done, resolved, unknown int           // odd: nobody knows
-	conflicts               int           // tries that found another number
-	longest                 time.Duration // for one increment
+	value                   int64         // last known value of the counter; valid if haveValue is set
+	done, resolved, unknown int           // increments confirmed, confirmed by OpStatus, and left unknown
+	conflicts               int           // attempts that found a different value
+	longest                 time.Duration // duration of the slowest increment
 	cancels                 bool
-	cancelAttempts          int // tries in haste
+	cancelAttempts          int // calls that were started with a cancellation timer
 }
 
-// newCounterClients are clients that increment.
+// newCounterClients opens n counter clients. The first is the one that cancels its calls.
 func (r *run) newCounterClients(ctx context.Context, n int) (list []*counterClient, err error) {
 	for i := range n {
 		c, err := client.Open(ctx, client.Options{Endpoints: r.cluster.addresses()})
@@ -105,16 +109,16 @@ func (r *run) newCounterClients(ctx context.Context, n int) (list []*counterClie
 			return nil, err
 		}
 		u := &baseClient{load: r.load, Options: r.Options, number: len(r.load.clients), client: c}
-		r.load.clients = append(r.load.clients, u) // which closes it
+		r.load.clients = append(r.load.clients, u) // the load closes the client
 		r.report.Linear++
 		list = append(list, &counterClient{baseClient: u, cancels: i == 0})
 	}
 	return list, nil
 }
 
-// run increments so often, not counting what is not known to have happened.
-func (c *counterClient) run(ctx context.Context, each int) {
-	for last := time.Now(); c.done < each && ctx.Err() == nil; {
+// run increments the counter until the number of confirmed increments reaches each.
+func (c *counterClient) run(ctx context.Context, perClient int) {
+	for last := time.Now(); c.done < perClient && ctx.Err() == nil; {
 		before := c.done
 		switch {
 		case c.baseClient.number%2 == 0 && !c.cancels:
@@ -126,12 +130,12 @@ func (c *counterClient) run(ctx context.Context, each int) {
 			c.longest, last = max(c.longest, time.Since(last)), time.Now()
 		}
 	}
-	c.ended = time.Since(c.began)
+	c.ended = time.Since(c.start)
 }
 
-// read asks for the number.
+// read reads the counter and reports whether the client now knows its value.
 func (c *counterClient) read() bool {
-	s := check.CounterStep{Call: int64(time.Since(c.began))}
+	s := check.CounterStep{Call: int64(time.Since(c.start))}
 	item, err := c.client.Get(context.Background(), []byte(counterKey), client.GetOptions{Level: linearizable})
 	if c.record(time.Duration(s.Call), err) {
 		c.recordRead(s, item)
@@ -139,31 +143,31 @@ func (c *counterClient) read() bool {
 	return c.haveValue
 }
 
-// recordRead takes what a read found, or a swap in place of what it expected.
+// recordRead records the value returned by a read or by a failed compare-and-swap.
 func (c *counterClient) recordRead(s check.CounterStep, item *client.Item) {
-	s.Op, s.Found, s.Return, s.Outcome = distrib.OpID{}, c.parseValue(item.Siblings), int64(time.Since(c.began)), check.OK
+	s.Op, s.Found, s.Return, s.Outcome = distrib.OpID{}, c.parseValue(item.Siblings), int64(time.Since(c.start)), check.OK
 	c.counts = append(c.counts, s)
 	c.value, c.haveValue = s.Found, true
 }
 
-// parseValue is the number that the key holds; 0: it is absent.
+// parseValue returns the counter's value, or 0 if the key is absent.
 func (c *counterClient) parseValue(siblings []distrib.Sibling) (number int64) {
 	for _, v := range siblings {
 		n, err := strconv.ParseInt(string(v.Value.Data), 10, 64)
 		if err != nil || len(siblings) > 1 {
-			c.violations = append(c.violations, check.Violation{Key: counterKey, Message: fmt.Sprintf("it is %q, which is no number, or one of several", v.Value.Data)})
+			c.violations = append(c.violations, check.Violation{Key: counterKey, Message: fmt.Sprintf("counter value %q is not a number or has siblings", v.Value.Data)})
 		}
 		number = n
 	}
 	return number
 }
 
-// update increments what is there, whatever that is.
+// update increments the counter with Client.Update, which reads and retries on its own.
 func (c *counterClient) update() {
-	s := check.CounterStep{Call: int64(time.Since(c.began))}
+	s := check.CounterStep{Call: int64(time.Since(c.start))}
 	tries := -1
 	put, err := c.client.Update(context.Background(), []byte(counterKey), func(siblings []distrib.Sibling) ([]byte, error) {
-		if tries++; tries > 0 { // a swap that is lost was answered, as in increment
+		if tries++; tries > 0 { // as in increment, a conflict counts as a successful response
 			c.record(time.Duration(s.Call), nil)
 		}
 		s.Found = c.parseValue(siblings)
@@ -179,14 +183,15 @@ func (c *counterClient) update() {
 	c.recordIncrement(s, err)
 }
 
-// increment tries to add one to the number that it knows.
+// increment makes one attempt to swap the last known value for its successor.
 func (c *counterClient) increment() {
-	s := check.CounterStep{Found: c.value, Call: int64(time.Since(c.began))}
+	s := check.CounterStep{Found: c.value, Call: int64(time.Since(c.start))}
 	expected := client.Expected{Absent: c.value == 0}
 	if !expected.Absent {
 		expected.Value = strconv.AppendInt(nil, c.value, 10)
 	}
-	ctx, cancel := context.WithCancel(context.Background()) // a deadline would travel, and the node give up too
+	// A deadline would propagate and make the node give up too.
+	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	if c.cancels && c.resolved*resolveEvery <= c.done {
 		defer time.AfterFunc(minCancelDelay<<(c.cancelAttempts%cancelDelaySteps), cancel).Stop()
@@ -205,9 +210,9 @@ func (c *counterClient) increment() {
 	c.recordIncrement(s, err)
 }
 
-// recordIncrement takes what became of an increment.
+// recordIncrement records the outcome of an increment. It calls OpStatus if the outcome is unknown.
 func (c *counterClient) recordIncrement(s check.CounterStep, err error) {
-	if !errors.Is(err, context.Canceled) { // haste is no failure of the cluster
+	if !errors.Is(err, context.Canceled) { // a deliberate cancellation is not a failure of the cluster
 		c.record(time.Duration(s.Call), err)
 	}
 	if failed := new(client.Error); errors.As(err, &failed) {
@@ -218,7 +223,7 @@ func (c *counterClient) recordIncrement(s check.CounterStep, err error) {
 			c.resolved++
 		}
 	}
-	s.Return = int64(time.Since(c.began))
+	s.Return = int64(time.Since(c.start))
 	if s.Outcome != check.Failed {
 		c.counts = append(c.counts, s)
 	}
@@ -232,7 +237,7 @@ func (c *counterClient) recordIncrement(s check.CounterStep, err error) {
 	}
 }
 
-// checkCounter reads the end, and holds it against what clients were told.
+// checkCounter reads the final value and checks it against the clients' histories.
 func (r *run) checkCounter(list []*counterClient) error {
 	var steps []check.CounterStep
 	got := r.report.Counter
@@ -249,5 +254,5 @@ func (r *run) checkCounter(list []*counterClient) error {
 			return nil
 		}
 	}
-	return errors.New("the counter cannot be read though nothing is wrong any more")
+	return errors.New("cannot read the counter after all faults were healed")
 }

@@ -1,12 +1,16 @@
-// Package chaos has real nodes fail under load, and checks that nothing that they acknowledged is lost and nothing
-// that was overwritten comes back.
+// Package chaos injects faults into a cluster of real kvnode processes under load. It checks that
+// no acknowledged write is lost, that no overwritten value reappears, and that linearizable
+// operations have a linearizable history.
 //
-//	report, err := chaos.Run(ctx, chaos.Options{Executable: kvnode, Dir: dir, Nodes: 3}, chaos.Plan(1, 3, chaos.Kinds, 25*time.Second))
-//	fmt.Print(report)
-//	report.Violations // none
+//	opts := chaos.Options{Executable: kvnode, Dir: dir, Nodes: 3}
+//	report, err := chaos.Run(ctx, opts, chaos.Plan(1, 3, chaos.BasicKinds, 25*time.Second))
+//	fmt.Print(report) // report.Violations and report.Divergent must be empty
 //
-// RunChanges has nodes join and leave meanwhile, with kills at each stage; RunOutages takes the metadata away.
+// RunChanges adds and removes nodes, and kills a node at chosen stages of each change. RunOutages
+// stops the metadata store. RunCounter has many clients contend for one key.
 //
-// Nodes run with per-write sync. With per-second sync a write that two nodes hold is lost where both are killed
-// within a second, which is no error of theirs.
+// By default the nodes sync every write. With per-second sync, a write that only two nodes hold may
+// legitimately be lost if both are killed within a second.
+//
+// Runs share no state and may execute concurrently in different directories.
 package chaos

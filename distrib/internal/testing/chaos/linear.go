@@ -16,23 +16,25 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// generation is how long linear clients use the same keys. So histories are short enough to be judged, and keys become linearizable all the time.
+// generation is how long the linearizable clients use one set of keys. Switching keys keeps each
+// history short enough to check, and keeps exercising the first linearizable operation on a key.
 const generation = 20 * time.Second
 
-// linearKeys are how many keys a generation has, of which every third is mixed.
+// linearKeys is the number of keys per generation. Every third key is mixed: it receives both
+// eventual and linearizable operations.
 const linearKeys = 12
 
 var linearizable = client.Level{Consistency: client.Linearizable}
 
-// linearClient is a user whose operations are linearizable. Of some keys others are eventual: these are mixed.
+// linearClient issues linearizable operations, and also eventual operations on mixed keys.
 type linearClient struct {
 	*baseClient
-	lastRead map[string]*readResult // its last read of each key
+	lastRead map[string]*readResult // latest read of each key
 	steps    []check.Step
-	opByDot  map[keyDot]distrib.OpID // of what was read
+	opByDot  map[keyDot]distrib.OpID // the write behind each version that was read
 }
 
-// keyDot names a version.
+// keyDot identifies a version of a key.
 type keyDot struct {
 	key string
 	dot vclock.Dot
@@ -45,13 +47,13 @@ func newLinearClient(u *baseClient) *linearClient {
 func (c *linearClient) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		n := c.random.IntN(linearKeys)
-		key := fmt.Sprintf("linear%d.%d", time.Since(c.began)/generation, n)
+		key := fmt.Sprintf("linear%d.%d", time.Since(c.start)/generation, n)
 		c.operate(key, n%3 == 0)
 		time.Sleep(c.ThinkTime)
 	}
 }
 
-// operate does something with a key.
+// operate performs a random operation on key.
 func (c *linearClient) operate(key string, mixed bool) {
 	switch n := c.random.IntN(20); {
 	case mixed && n < 4:
@@ -73,7 +75,8 @@ func (c *linearClient) operate(key string, mixed bool) {
 	}
 }
 
-// swap changes what was read, now or some time ago, if that is there still: by its value or by its context.
+// swap performs a conditional write based on a fresh or an earlier read. The condition is the value
+// read if value is set, and otherwise the context or the ID of the write that was read.
 func (c *linearClient) swap(key string, value bool) {
 	read := c.lastRead[key]
 	if read == nil || c.random.IntN(2) == 0 {
@@ -92,23 +95,23 @@ func (c *linearClient) swap(key string, value bool) {
 	c.write(key, w)
 }
 
-// begin begins a step.
+// begin returns a history step that starts now.
 func (c *linearClient) begin(key string) check.Step {
-	return check.Step{Key: key, Client: c.number, Call: int64(time.Since(c.began))}
+	return check.Step{Key: key, Client: c.number, Call: int64(time.Since(c.start))}
 }
 
-// end takes down a step.
+// end adds a finished step to the history.
 func (c *linearClient) end(s check.Step) {
-	s.Return = max(s.Return, int64(time.Since(c.began)))
+	s.Return = max(s.Return, int64(time.Since(c.start)))
 	c.steps = append(c.steps, s)
 }
 
-// recordItem takes what an operation found.
+// recordItem records an item that an operation returned, and checks that no two writes share a dot.
 func (c *linearClient) recordItem(key string, item *client.Item) *readResult {
 	for _, s := range item.Siblings {
 		d := keyDot{key, s.Dot}
 		if op, ok := c.opByDot[d]; ok && op != s.Op {
-			c.violations = append(c.violations, check.Violation{Key: key, Op: s.Op, Message: fmt.Sprintf("it has the dot of write %x", op)})
+			c.violations = append(c.violations, check.Violation{Key: key, Op: s.Op, Message: fmt.Sprintf("this write has the same dot as write %x", op)})
 		}
 		c.opByDot[d] = s.Op
 	}
@@ -116,7 +119,8 @@ func (c *linearClient) recordItem(key string, item *client.Item) *readResult {
 	return c.lastRead[key]
 }
 
-// recordFound is saw for a step. No item: it is not known what was found.
+// recordFound calls recordItem and stores the result in s. If item is nil, it marks s as having
+// observed nothing.
 func (c *linearClient) recordFound(s *check.Step, item *client.Item) *readResult {
 	if s.FoundUnknown = item == nil; s.FoundUnknown {
 		return nil
@@ -137,15 +141,16 @@ func (c *linearClient) get(key string) *readResult {
 	return read
 }
 
-// linearWrite is a linearizable write.
+// linearWrite describes a linearizable put, delete or compare-and-swap.
 type linearWrite struct {
 	condition check.Condition
-	read      *readResult // of IfValue, IfSeen and IfWritten
+	read      *readResult // the read that the condition refers to, if any
 	remove    bool
-	since     distrib.Timestamp // of the error of an earlier try
+	since     distrib.Timestamp // from the error of the previous attempt
 }
 
-// write carries out a change. What is UNKNOWN is left so, tried again, or resolved.
+// write performs w. If the outcome is unknown, it randomly retries, calls OpStatus, does both or
+// does neither.
 func (c *linearClient) write(key string, w linearWrite) {
 	s := c.begin(key)
 	s.Op, s.Delete, s.If = c.newOp(key, w.remove), w.remove, w.condition
@@ -170,12 +175,12 @@ func (c *linearClient) write(key string, w linearWrite) {
 	c.end(s)
 }
 
-// valueName is what a history holds for the value of a write.
+// valueName returns the string that represents a write's value in the history.
 func valueName(op distrib.OpID) string { return fmt.Sprintf("%x", op) }
 
-// attempt sends a change once, and notes what was found.
+// attempt sends w once and records the value that the cluster reported.
 func (c *linearClient) attempt(s *check.Step, w *linearWrite, retried bool) check.Outcome {
-	begun := time.Since(c.began)
+	begun := time.Since(c.start)
 	var err error
 	if w.condition == check.Always || w.condition == check.IfContextDescends && len(w.read.context) > 0 && s.Op[15]%2 == 0 {
 		err = c.put(s, w, retried)
@@ -187,10 +192,10 @@ func (c *linearClient) attempt(s *check.Step, w *linearWrite, retried bool) chec
 	if outcome := outcomeOf(err); outcome != check.Failed || !retried || errors.Is(err, client.ErrAborted) {
 		return outcome
 	}
-	return check.Unknown // as the earlier try was
+	return check.Unknown // the retry failed, but the earlier attempt may have committed
 }
 
-// put has a context as its condition, or none.
+// put sends w as a Put or Delete, which is conditional on the context if w has one.
 func (c *linearClient) put(s *check.Step, w *linearWrite, retried bool) (err error) {
 	var causal []byte
 	if w.read != nil {
@@ -235,11 +240,11 @@ func (c *linearClient) compareAndSwap(s *check.Step, w *linearWrite, retried boo
 	read := c.recordFound(s, swap.Current)
 	s.Mismatch = !swap.Swapped
 	own := len(read.siblings) == 1 && read.siblings[0] == s.Op || w.remove && s.Absent
-	s.FoundUnknown = swap.Swapped && !own // an earlier try had done it, and others have written since
+	s.FoundUnknown = swap.Swapped && !own // an earlier attempt committed, and the key has been written since
 	return nil
 }
 
-// sinceOf is since when there may be tries of a write that has failed.
+// sinceOf returns the earliest time at which an attempt of a failed write may have started.
 func sinceOf(err error) distrib.Timestamp {
 	var failed *client.Error
 	if !errors.As(err, &failed) {
@@ -248,13 +253,13 @@ func sinceOf(err error) distrib.Timestamp {
 	return failed.Since
 }
 
-// statusAttempts is how often an operation is asked for while nobody answers.
+// statusAttempts limits the calls to OpStatus while they keep failing.
 const statusAttempts = 10
 
-// opStatus asks what became of a write.
+// opStatus asks the cluster for the outcome of a linearizable write.
 func (u *baseClient) opStatus(key string, op distrib.OpID, since distrib.Timestamp) check.Outcome {
 	for range statusAttempts {
-		begun := time.Since(u.began)
+		begun := time.Since(u.start)
 		fate, _, err := u.client.OpStatus(context.Background(), []byte(key), op, client.OpStatusOptions{Linearizable: true, Since: since})
 		switch {
 		case !u.record(begun, err):
@@ -270,7 +275,7 @@ func (u *baseClient) opStatus(key string, op distrib.OpID, since distrib.Timesta
 }
 
 func (c *linearClient) getEventual(key string) *readResult {
-	begun := time.Since(c.began)
+	begun := time.Since(c.start)
 	item, err := c.client.Get(context.Background(), []byte(key), client.GetOptions{})
 	if !c.recordFailure(begun, err) {
 		return nil
@@ -278,7 +283,9 @@ func (c *linearClient) getEventual(key string) *readResult {
 	return c.recordItem(key, item)
 }
 
-// writeEventual is ordered by the key's register where a node knows it, else it comes to light at some time.
+// writeEventual performs an eventual write on a mixed key. If a replica knows that the key is
+// linearizable, the key's register orders the write before it returns. Otherwise the write may
+// become visible at any later time.
 func (c *linearClient) writeEventual(key string, read *readResult, remove bool) {
 	s := c.begin(key)
 	s.Op, s.Delete, s.If, s.FoundUnknown, s.Return = c.newOp(key, remove), remove, check.CausalMerge, true, check.LateReturn
@@ -296,15 +303,16 @@ func (c *linearClient) writeEventual(key string, read *readResult, remove bool) 
 	}
 	c.recordFailure(time.Duration(s.Call), err)
 	if s.Outcome = outcomeOf(err); s.Outcome == check.OK && put.Linearizable {
-		s.Return = 0 // that is now
+		s.Return = 0 // end replaces 0 with the current time
 	}
 	c.end(s)
 }
 
-// finalReadAttempts is how often a key is read at the end until it answers.
+// finalReadAttempts limits the attempts to read a key at the end of a run.
 const finalReadAttempts = 10
 
-// finalLinearReads reads each linearizable key once more, when nothing is wrong any more. It returns the keys.
+// finalLinearReads reads every key of the linearizable clients after all faults are healed, and
+// returns those keys.
 func (l *load) finalLinearReads() (keys []string) {
 	if len(l.linear) == 0 {
 		return nil
@@ -319,13 +327,13 @@ func (l *load) finalLinearReads() (keys []string) {
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		keys = append(keys, key)
 		if !c.finalRead(key) {
-			c.violations = append(c.violations, check.Violation{Key: key, Message: "it cannot be read though nothing is wrong any more"})
+			c.violations = append(c.violations, check.Violation{Key: key, Message: "cannot read the key after all faults were healed"})
 		}
 	}
 	return keys
 }
 
-// finalRead is a read behind all else.
+// finalRead reads key and orders that read after every other step of the history.
 func (c *linearClient) finalRead(key string) bool {
 	for range finalReadAttempts {
 		if c.get(key) != nil {
@@ -337,10 +345,11 @@ func (c *linearClient) finalRead(key string) bool {
 	return false
 }
 
-// checkTimeout is how long a key's history is judged.
+// checkTimeout is the time budget for checking one key's history.
 const checkTimeout = 5 * time.Second
 
-// checkLinear holds what linear clients were told against each other. Pages that show what is wrong go to dir.
+// checkLinear checks the histories of the linearizable clients. For each history that is not
+// linearizable, it writes an HTML visualization to dir.
 func (r *Report) checkLinear(l *load, keys int, dir string) error {
 	var steps []check.Step
 	names, dots, twice := map[keyDot]distrib.OpID{}, map[distrib.OpID]vclock.Dot{}, map[distrib.OpID]bool{}
@@ -348,7 +357,7 @@ func (r *Report) checkLinear(l *load, keys int, dir string) error {
 		steps = append(steps, c.steps...)
 		for d, op := range c.opByDot {
 			if other, ok := names[d]; ok && other != op {
-				r.Violations = append(r.Violations, check.Violation{Key: d.key, Op: op, Message: fmt.Sprintf("it has the dot of write %x", other)})
+				r.Violations = append(r.Violations, check.Violation{Key: d.key, Op: op, Message: fmt.Sprintf("this write has the same dot as write %x", other)})
 			}
 			if dot, ok := dots[op]; ok && dot != d.dot {
 				twice[op] = true

@@ -17,21 +17,22 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
 
-// load is clients that use some keys, each one operation after the other.
+// load is the set of clients of a run. Each client issues one operation at a time.
 type load struct {
-	began    time.Time
-	clients  []*baseClient // all of them
+	start    time.Time
+	clients  []*baseClient // clients of all kinds
 	eventual []*eventualClient
-	keys     []string // of workers
+	keys     []string // keys of the eventual clients
 	linear   []*linearClient
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
 
 	mu      sync.Mutex                // guards deletes
-	deletes map[string][]distrib.OpID // that were begun, by key
+	deletes map[string][]distrib.OpID // all deletes that were issued, by key
 }
 
-// baseClient is one client. What it has done may be read once it has ended.
+// baseClient holds the state common to all kinds of client. Other goroutines may read it only after
+// the client has stopped.
 type baseClient struct {
 	*load
 	Options
@@ -39,29 +40,29 @@ type baseClient struct {
 	client     *client.Client
 	random     *rand.Rand
 	operations uint64
-	success    []time.Duration // when operations have succeeded, since load.began
-	ended      time.Duration   // when it had done all that it was to do, or the load ended; 0: it goes on
+	success    []time.Duration // completion times of successful operations, from load.began
+	ended      time.Duration   // when the client finished or the load ended; 0 while it runs
 	failures   []failure
 	violations []check.Violation
 }
 
-// eventualClient is a user that reads and writes at QUORUM.
+// eventualClient reads and writes at QUORUM.
 type eventualClient struct {
 	*baseClient
 	history check.History
 }
 
-// failure is an operation that did not succeed.
+// failure records an operation that did not succeed.
 type failure struct {
-	begun, ended time.Duration
-	outcome      check.Outcome
-	cause        string
+	started, ended time.Duration
+	outcome        check.Outcome
+	cause          string
 }
 
-// startLoad starts clients.
+// startLoad opens the clients, writes every key once and starts the workload.
 func startLoad(ctx context.Context, o Options, endpoints []string) (*load, error) {
 	ctx, stop := context.WithCancel(ctx)
-	l := &load{began: time.Now(), stop: stop, deletes: map[string][]distrib.OpID{}}
+	l := &load{start: time.Now(), stop: stop, deletes: map[string][]distrib.OpID{}}
 	for i := range o.Keys {
 		l.keys = append(l.keys, fmt.Sprintf("key%d", i))
 	}
@@ -90,7 +91,7 @@ func startLoad(ctx context.Context, o Options, endpoints []string) (*load, error
 	return l, nil
 }
 
-// fill writes each key once, before the time of the load begins.
+// fill writes every key once and then resets the load's start time.
 func (l *load) fill() {
 	for _, w := range l.eventual {
 		l.wg.Go(func() {
@@ -101,29 +102,30 @@ func (l *load) fill() {
 		})
 	}
 	l.wg.Wait()
-	l.began = time.Now()
+	l.start = time.Now()
 }
 
-// end returns when no client works any more; no operation is broken off.
+// end stops the clients and waits for their in-flight operations to complete.
 func (l *load) end() {
 	l.stop()
 	l.wg.Wait()
 	for _, u := range l.clients {
-		if u.ended == 0 { // what it does from now on is not part of the load
-			u.ended = time.Since(l.began)
+		if u.ended == 0 { // later operations are not part of the measured load
+			u.ended = time.Since(l.start)
 		}
 	}
 }
 
-// close closes the clients, after end.
+// close closes the clients. The caller must call end first.
 func (l *load) close() {
 	for _, u := range l.clients {
 		u.client.Close()
 	}
 }
 
-// overwriteDeleted writes to keys that are deleted, once nodes agree: deletes alone are not shown to readers, so that an end with
-// nothing else would not say which writes were seen.
+// overwriteDeleted writes a value to every deleted key, once the nodes have converged. A read does
+// not return tombstones if a key has nothing else, so the final state of such a key would not show
+// which writes it covers.
 func (l *load) overwriteDeleted() {
 	w := l.eventual[0]
 	for _, key := range l.keys {
@@ -133,15 +135,15 @@ func (l *load) overwriteDeleted() {
 	}
 }
 
-// readResult is what a client has read of a key.
+// readResult is the result of reading a key.
 type readResult struct {
 	context  []byte
 	siblings []distrib.OpID
-	values   []distrib.OpID // of these, those that are no deletes
-	deletes  []distrib.OpID // that are not shown, since nothing else is there
+	values   []distrib.OpID // the siblings that are not tombstones
+	deletes  []distrib.OpID // tombstones that the read omitted because the key has no value
 }
 
-// ops are all writes that were seen.
+// ops returns all writes that the read observed.
 func (s *readResult) ops() []distrib.OpID { return slices.Concat(s.siblings, s.deletes) }
 
 func (w *eventualClient) run(ctx context.Context) {
@@ -152,7 +154,7 @@ func (w *eventualClient) run(ctx context.Context) {
 			w.get(key)
 		case n < 8:
 			w.write(key, nil, false)
-		default: // what it reads it overwrites, now and then with a delete
+		default: // read, then overwrite or occasionally delete
 			if read := w.get(key); read != nil {
 				w.write(key, read, n == 8)
 			}
@@ -162,7 +164,7 @@ func (w *eventualClient) run(ctx context.Context) {
 }
 
 func (w *eventualClient) get(key string) *readResult {
-	begun := time.Since(w.began)
+	begun := time.Since(w.start)
 	item, err := w.client.Get(context.Background(), []byte(key), client.GetOptions{})
 	if !w.record(begun, err) {
 		return nil
@@ -172,7 +174,7 @@ func (w *eventualClient) get(key string) *readResult {
 	return read
 }
 
-// decodeRead takes what a read gave.
+// decodeRead converts an item to a readResult and checks the bytes of its values.
 func (u *baseClient) decodeRead(key string, item *client.Item) *readResult {
 	read := &readResult{context: item.Context}
 	for _, s := range item.Siblings {
@@ -182,7 +184,7 @@ func (u *baseClient) decodeRead(key string, item *client.Item) *readResult {
 		}
 		read.values = append(read.values, s.Op)
 		if string(s.Value.Data) != string(u.value(s.Op)) {
-			u.violations = append(u.violations, check.Violation{Key: key, Op: s.Op, Message: fmt.Sprintf("a read gave %d bytes that are not its value", len(s.Value.Data))})
+			u.violations = append(u.violations, check.Violation{Key: key, Op: s.Op, Message: fmt.Sprintf("a read returned %d bytes that differ from the value written", len(s.Value.Data))})
 		}
 	}
 	if len(item.Siblings) == 0 {
@@ -191,11 +193,11 @@ func (u *baseClient) decodeRead(key string, item *client.Item) *readResult {
 	return read
 }
 
-// hiddenDeletes are the deletes that a context has seen.
+// hiddenDeletes returns the deletes of key that a causal context covers.
 func (u *baseClient) hiddenDeletes(key string, context []byte) (list []distrib.OpID) {
 	causal, err := core.DecodeContext([]byte(key), context)
 	if err != nil {
-		u.violations = append(u.violations, check.Violation{Key: key, Message: "a read gave a context that is none: " + err.Error()})
+		u.violations = append(u.violations, check.Violation{Key: key, Message: "a read returned an invalid context: " + err.Error()})
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -207,7 +209,7 @@ func (u *baseClient) hiddenDeletes(key string, context []byte) (list []distrib.O
 	return list
 }
 
-// newOp names the next operation on a key, which may be a delete.
+// newOp returns a new operation ID. If remove is set, it records the ID as a delete of key.
 func (u *baseClient) newOp(key string, remove bool) (op distrib.OpID) {
 	u.operations++
 	binary.BigEndian.PutUint64(op[:], uint64(u.number)+1)
@@ -220,14 +222,14 @@ func (u *baseClient) newOp(key string, remove bool) (op distrib.OpID) {
 	return op
 }
 
-// write overwrites what was read, or adds a sibling where that is nil.
+// write replaces the values in read. If read is nil, it adds a sibling.
 func (w *eventualClient) write(key string, read *readResult, remove bool) {
 	record := check.Write{Key: key, Op: w.newOp(key, remove)}
 	var causal []byte
 	if read != nil {
 		causal, record.Read = read.context, read.ops()
 	}
-	begun := time.Since(w.began)
+	begun := time.Since(w.start)
 	var err error
 	if remove {
 		_, err = w.client.Delete(context.Background(), []byte(key), client.DeleteOptions{Context: causal, OpID: record.Op})
@@ -239,18 +241,18 @@ func (w *eventualClient) write(key string, read *readResult, remove bool) {
 	w.history.Writes = append(w.history.Writes, record)
 }
 
-// record takes down what became of an operation, and reports whether it has succeeded.
+// record records the outcome of an operation and reports whether it succeeded.
 func (u *baseClient) record(begun time.Duration, err error) bool {
 	if err == nil {
-		u.success = append(u.success, time.Since(u.began))
+		u.success = append(u.success, time.Since(u.start))
 	}
 	return u.recordFailure(begun, err)
 }
 
-// recordFailure is note without successes.
+// recordFailure is like record, but does not count a success toward the client's availability.
 func (u *baseClient) recordFailure(begun time.Duration, err error) bool {
 	if err != nil {
-		u.failures = append(u.failures, failure{begun, time.Since(u.began), outcomeOf(err), err.Error()})
+		u.failures = append(u.failures, failure{begun, time.Since(u.start), outcomeOf(err), err.Error()})
 	}
 	return err == nil
 }
@@ -266,7 +268,7 @@ func outcomeOf(err error) check.Outcome {
 	return check.Unknown
 }
 
-// value is what a put stores: it follows from its operation.
+// value returns the value that the put op stores. It depends only on op, so readers can verify it.
 func (u *baseClient) value(op distrib.OpID) []byte {
 	sum := sha256.Sum256(op[:])
 	size := u.ValueBytes + int(sum[0])

@@ -11,8 +11,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 )
 
-// TestMinority: with two of three nodes killed, the third refuses linearizable operations within their deadline, naming who can be reached;
-// and takes eventual ones. What it refused has not happened.
+// TestMinority kills two of three nodes. The third must reject linearizable operations within their
+// deadline, name the reachable nodes, and still accept eventual writes. A rejected write must never
+// take effect.
 func TestMinority(t *testing.T) {
 	ctx, c, kv := threeNodes(t)
 	key, level := []byte("color"), client.Level{Consistency: client.Linearizable}
@@ -27,10 +28,10 @@ func TestMinority(t *testing.T) {
 	reject := func(name string, operate func(ctx context.Context) error) *client.Error {
 		ctx, cancel := context.WithTimeout(ctx, deadline)
 		defer cancel()
-		began := time.Now()
+		start := time.Now()
 		var failed *client.Error
 		require.ErrorAs(t, operate(ctx), &failed)
-		t.Logf("%s is refused after %d ms: %v", name, time.Since(began).Milliseconds(), failed)
+		t.Logf("%s was rejected after %d ms: %v", name, time.Since(start).Milliseconds(), failed)
 		return failed
 	}
 	get := func(ctx context.Context) error {
@@ -46,7 +47,7 @@ func TestMinority(t *testing.T) {
 		return err
 	}
 	const why = "only n1 can be reached, which is no majority"
-	require.Eventually(t, func() bool { // n1 sees that the others are gone
+	require.Eventually(t, func() bool { // wait until n1 sees the others as down
 		return strings.Contains(reject("get", get).Error(), why)
 	}, time.Minute, 100*time.Millisecond)
 	for name, operate := range map[string]func(ctx context.Context) error{"get": get, "put": put, "cas": swap} {
@@ -55,7 +56,7 @@ func TestMinority(t *testing.T) {
 		require.ErrorContains(t, failed, why)
 	}
 	_, err = kv.Put(ctx, []byte("other"), []byte("red"), client.PutOptions{Level: client.Level{Consistency: client.One}})
-	require.NoError(t, err, "a key that is not linearizable is taken")
+	require.NoError(t, err, "an eventual write to another key should succeed")
 
 	for _, f := range faults {
 		require.NoError(t, c.heal(ctx, f))
@@ -67,7 +68,7 @@ func TestMinority(t *testing.T) {
 		}
 		value, err := item.Value()
 		require.NoError(t, err)
-		require.Equal(t, "red", string(value), "what was refused has not happened")
+		require.Equal(t, "red", string(value), "a rejected write took effect")
 		return true
 	}, time.Minute, 100*time.Millisecond)
 }

@@ -15,20 +15,20 @@ import (
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// Outage is a time without the metadata.
+// Outage is a period during which the metadata store is unavailable.
 type Outage struct {
-	Name       string // for people
+	Name       string // used in the report
 	Stop       func() error
 	Start      func() error
-	Faults     []Fault // while it lasts
+	Faults     []Fault // injected during the outage
 	Duration   time.Duration
-	RestartAll bool // at its end all nodes are killed and started again: requests fail then
+	RestartAll bool // after the faults, kill and restart all nodes at once; requests will fail
 }
 
-// rejectTimeout is how long a change of the topology may take to be refused.
+// rejectTimeout limits how long a node may take to reject a topology change.
 const rejectTimeout = 20 * time.Second
 
-// RunOutages is Run with times without the metadata, which o.Etcd names.
+// RunOutages is like Run, but stops and restarts the external metadata store at o.Etcd.
 func RunOutages(ctx context.Context, o Options, outages []Outage) (*Report, error) {
 	return o.run(ctx, func(ctx context.Context, r *run) error {
 		for _, outage := range outages {
@@ -41,9 +41,9 @@ func RunOutages(ctx context.Context, o Options, outages []Outage) (*Report, erro
 	})
 }
 
-// outage stops the metadata, has nodes fail, and starts it again.
+// outage stops the metadata store, injects faults, and starts the store again.
 func (r *run) outage(ctx context.Context, o Outage) error {
-	w := Window{Kind: "metadata " + o.Name, From: time.Since(r.load.began)}
+	w := Window{Kind: "metadata " + o.Name, From: time.Since(r.load.start)}
 	w.Name = w.Kind
 	ends := time.Now().Add(o.Duration)
 	if err := o.Stop(); err != nil {
@@ -53,17 +53,17 @@ func (r *run) outage(ctx context.Context, o Outage) error {
 	if err = errors.Join(err, o.Start()); err != nil {
 		return err
 	}
-	w.To = time.Since(r.load.began)
+	w.To = time.Since(r.load.start)
 	r.report.Windows = append(r.report.Windows, w)
-	began := time.Now()
+	start := time.Now()
 	if err := r.waitFor(ctx, r.metadataReachable); err != nil {
-		return fmt.Errorf("afterwards: %w", err)
+		return fmt.Errorf("reconnect after the outage: %w", err)
 	}
-	r.Logf("all nodes reach it %.1f s after the metadata is back", time.Since(began).Seconds())
+	r.Logf("all nodes reconnected %.1f s after the metadata store came back", time.Since(start).Seconds())
 	return nil
 }
 
-// duringOutage is what happens while there is no metadata.
+// duringOutage runs the checks and faults of an outage while the metadata store is down.
 func (r *run) duringOutage(ctx context.Context, o Outage, ends time.Time) error {
 	if err := r.expectChangeRejected(ctx, 0); err != nil {
 		return err
@@ -88,18 +88,18 @@ func (r *run) duringOutage(ctx context.Context, o Outage, ends time.Time) error 
 	return r.expectChangeRejected(ctx, len(r.cluster.nodes)-1)
 }
 
-// expectChangeRejected wants a node to refuse a change, and notes what it says.
+// expectChangeRejected checks that a node rejects a topology change, and records its message.
 func (r *run) expectChangeRejected(ctx context.Context, node int) error {
 	ctx, cancel := context.WithTimeout(ctx, rejectTimeout)
 	defer cancel()
 	n := r.cluster.nodes[node]
 	cluster := api.NewClusterClient(n.conn)
 	plan, err := cluster.Plan(ctx, &api.PlanRequest{Changes: []*api.Change{{Kind: "weight", Node: "n1", Weight: 2}}})
-	if err == nil { // from what the node remembers
+	if err == nil { // the node can plan from its cached topology
 		_, err = cluster.Commit(ctx, &api.CommitRequest{Id: plan.Id})
 	}
 	if status.Code(err) != codes.Unavailable || ctx.Err() != nil {
-		return fmt.Errorf("%s does not refuse a change as it should: %v", n.name, err)
+		return fmt.Errorf("%s should reject a topology change with UNAVAILABLE, but returned: %v", n.name, err)
 	}
 	r.recordRejection(status.Convert(err).Message())
 	return nil
@@ -111,7 +111,8 @@ func (r *run) recordRejection(message string) {
 	}
 }
 
-// expectJoinRejected wants a new node to end, and notes what it says.
+// expectJoinRejected checks that a new node exits instead of joining, and records its last log
+// line.
 func (r *run) expectJoinRejected(ctx context.Context) error {
 	err := r.cluster.add(ctx)
 	last := len(r.cluster.nodes) - 1
@@ -119,7 +120,7 @@ func (r *run) expectJoinRejected(ctx context.Context) error {
 	r.cluster.nodes = r.cluster.nodes[:last]
 	if err == nil {
 		n.server.Kill()
-		return errors.Join(fmt.Errorf("%s was let in", n.name), n.conn.Close())
+		return errors.Join(fmt.Errorf("%s joined the cluster while the metadata store was down", n.name), n.conn.Close())
 	}
 	if n.server.State() != proc.Exited {
 		return err
@@ -129,9 +130,9 @@ func (r *run) expectJoinRejected(ctx context.Context) error {
 	return nil
 }
 
-// restartAll kills all nodes and starts them again: each has nothing but the ring on its disk.
+// restartAll kills and restarts all nodes at once. Each must recover from its cached topology.
 func (r *run) restartAll(ctx context.Context) error {
-	w := Window{Kind: allKilled, Name: "all nodes killed, no metadata", From: time.Since(r.load.began)}
+	w := Window{Kind: allKilled, Name: "all nodes killed, no metadata", From: time.Since(r.load.start)}
 	if err := r.cluster.crashes(); err != nil {
 		return err
 	}
@@ -142,12 +143,12 @@ func (r *run) restartAll(ctx context.Context) error {
 	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
 		return fmt.Errorf("recover from %s: %w", w.Name, err)
 	}
-	w.To = time.Since(r.load.began)
+	w.To = time.Since(r.load.start)
 	r.report.Windows = append(r.report.Windows, w)
 	return nil
 }
 
-// metadataReachable says who does not reach the metadata.
+// metadataReachable returns a message for each node that cannot reach the metadata store.
 func (r *run) metadataReachable(ctx context.Context) (missing []string) {
 	for _, n := range r.cluster.nodes {
 		if status, err := n.status(ctx); err != nil || status.Metadata != "reachable" {

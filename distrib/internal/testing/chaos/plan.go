@@ -6,44 +6,44 @@ import (
 	"time"
 )
 
-// Kind is what is done to a node.
+// Kind is a type of fault.
 type Kind uint8
 
-// The kinds of faults. All but Restore and Wipe leave the directory of the node alone.
+// The kinds of fault. Only Wipe and Restore change the node's directory.
 const (
-	Kill         Kind = iota // kill -9; it is started again
-	Pause                    // SIGSTOP; it goes on
-	Partition                // nothing goes from it to others, nor from them to it
-	DropInbound              // nothing comes to it from others
-	DropOutbound             // nothing goes from it to others
-	DropLink                 // nothing goes from it to one other
-	Restart                  // it is told to end, and is started again
-	Wipe                     // kill -9; it is started again without its directory
-	Restore                  // kill -9; it is started again with its directory as of before its last start
+	Kill         Kind = iota // kill -9, then restart
+	Pause                    // SIGSTOP, then SIGCONT
+	Partition                // drop all messages to and from other nodes
+	DropInbound              // drop messages from other nodes
+	DropOutbound             // drop messages to other nodes
+	DropLink                 // drop messages to one other node
+	Restart                  // shut down gracefully, then restart
+	Wipe                     // kill -9, then restart with an empty directory
+	Restore                  // kill -9, then restart from an outdated backup of the directory
 )
 
-var kindNames = [...]string{"kill", "pause", "partition", "deaf", "mute", "link", "restart", "wipe", "restore"}
+var kindNames = [...]string{"kill", "pause", "partition", "drop-inbound", "drop-outbound", "drop-link", "restart", "wipe", "restore"}
 
-// String is the kind's name.
+// String returns the kind's name.
 func (k Kind) String() string { return kindNames[k] }
 
-// BasicKinds are those that leave directories alone.
+// BasicKinds lists the faults that leave the node's directory intact.
 var BasicKinds = []Kind{Kill, Pause, Partition, DropInbound, DropOutbound, DropLink, Restart}
 
-// DiskKinds are those that do not, and Kill beside them. One such fault comes when nobody owes writes to others: so no write that
-// counts at two nodes may be lost.
+// DiskKinds lists the faults that lose data on one node, plus Kill. A run injects Wipe and Restore
+// only after the cluster has converged, so no write that two nodes acknowledged may be lost.
 var DiskKinds = []Kind{Wipe, Restore, Kill}
 
-// Fault is a node's trouble.
+// Fault is a temporary failure of one node.
 type Fault struct {
 	Kind     Kind
-	Node     int           // 0 is the first
-	Peer     int           // of a Link
-	Duration time.Duration // until it is mended
-	Quiet    time.Duration // from when the cluster has recovered until the next one
+	Node     int           // index of the node, from 0
+	Peer     int           // index of the other node, for DropLink
+	Duration time.Duration // time until the fault is healed
+	Quiet    time.Duration // fault-free time after the cluster has recovered
 }
 
-// String is such as "kill n1".
+// String returns a description such as "kill n1".
 func (f Fault) String() string {
 	if f.Kind == DropLink {
 		return fmt.Sprintf("%s n%d to n%d", f.Kind, f.Node+1, f.Peer+1)
@@ -51,8 +51,9 @@ func (f Fault) String() string {
 	return fmt.Sprintf("%s n%d", f.Kind, f.Node+1)
 }
 
-// Plan makes a plan of faults that takes about so long. One follows the other, so that never more than one node is in
-// trouble; of each kind there is one before there are two. Equal arguments make equal plans.
+// Plan returns a sequence of faults that lasts about as long as duration. The faults do not
+// overlap, so at most one node is faulty at a time. Every kind occurs once before any kind repeats.
+// The result is a deterministic function of the arguments.
 func Plan(seed uint64, nodes int, kinds []Kind, duration time.Duration) (faults []Fault) {
 	r := rand.New(rand.NewPCG(seed, uint64(nodes)))
 	between := func(low, high time.Duration) time.Duration {

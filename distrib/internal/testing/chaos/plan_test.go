@@ -20,7 +20,7 @@ func TestPlan(t *testing.T) {
 		require.Less(t, max(f.Node, f.Peer), 3)
 		times[f.Kind]++
 		if i == len(BasicKinds)-1 {
-			require.Len(t, times, len(BasicKinds), "each kind once")
+			require.Len(t, times, len(BasicKinds), "every kind should occur before any repeats")
 		}
 	}
 	require.GreaterOrEqual(t, sum, 25*time.Second)

@@ -13,49 +13,58 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
 
-// Report is what a run has shown.
+// Report holds the results of a run.
 type Report struct {
 	Nodes           int
-	Clients, Linear int           // with eventual operations, and with linearizable ones
-	Duration        time.Duration // of the load
-	Converged       time.Duration // from its end until nodes owed each other nothing
-	Gets, Writes    int           // Gets that have succeeded, and all writes
-	Failed, Unknown int           // operations, gets too
+	Clients, Linear int           // numbers of eventual and of linearizable clients
+	Duration        time.Duration // duration of the load
+	Converged       time.Duration // time from the end of the load until the nodes converged
+	Gets, Writes    int           // successful gets, and all writes, of the eventual clients
+	Failed, Unknown int           // unsuccessful operations of all clients, including gets
 	Windows         []Window
-	DiskStalls      []span // when the device of all nodes stood still
+	DiskStalls      []span // periods in which the shared disk stalled
 	Changes         []ChangeResult
-	Rejections      []string       // what was said without metadata, each once
-	Steps, Keys     int            // linearizable operations that were judged, and eventual ones on their keys
-	Duplicated      int            // keys of these on which a write that nodes have stored as two came to light twice
-	Undecided       []string       // of these
-	Counter         *CounterResult // nil: there was none
-	Violations      []check.Violation
-	Divergent       []string       // keys of which nodes do not hold the same in the end
-	Causes          map[string]int // of what failed or is unknown, without keys and times
+	Rejections      []string // distinct messages with which nodes rejected changes during outages
+	Steps, Keys     int      // operations and keys in the linearizable clients' histories
+	// Keys that are correct except that a write stored under two dots appeared twice.
+	Duplicated int
+	Undecided  []string       // keys whose history could not be checked in time
+	Counter    *CounterResult // set only by RunCounter
+	Violations []check.Violation
+	Divergent  []string       // keys whose replicas differ at the end
+	Causes     map[string]int // failed and unknown operations, by normalized error message
 }
 
-// Window is the time of a fault, until the cluster had recovered, or one without any: since the load began.
+// Window is a period of a run: either a fault and the recovery from it, or a fault-free period.
+// From and To are measured from the start of the load.
 type Window struct {
-	Kind, Name    string
-	From, To      time.Duration
-	Suspect, Down time.Duration // from the fault until a node said so of another; 0: none did
-	// Detected is Down, or how long the fault lasted where none did meanwhile, or 0 where all that it parts had called each other down before.
-	Detected  time.Duration
-	Recovered time.Duration // from when it was mended, the node's start included where it had ended
+	Kind, Name string
+	From, To   time.Duration
+	// Suspect and Down are the times from the fault until a node first reported a peer as suspect
+	// or down. They are 0 if no node did.
+	Suspect, Down time.Duration
+	// Detected is how long the fault went undetected. It equals Down, or the fault's duration if no
+	// node reported it. It is 0 if the affected nodes already saw each other as down.
+	Detected time.Duration
+	// Recovered is the time from healing the fault, including any restart, until the cluster had
+	// recovered.
+	Recovered time.Duration
 	Eventual  Impact
 	Linear    Impact
 }
 
-// Impact is what clients have felt of a fault.
+// Impact describes how a window affected the clients. A client's gap is its longest time without a
+// successful operation.
 type Impact struct {
-	MaxGap, MedianGap time.Duration // a client's longest time without a success: of the worst client, and the median
-	MaxGapExStalls    time.Duration // the longest one, of which does not count what the device stood still
-	PastDetection     time.Duration // by how much GapMax is longer than the fault went undetected
+	MaxGap, MedianGap time.Duration // gaps of the worst and of the median client
+	MaxGapExStalls    time.Duration // the longest gap with disk stalls excluded
+	PastDetection     time.Duration // how far MaxGap exceeds Window.Detected
 	Failed, Unknown   int
-	StartedDuring     int // of these, the operations that began after the fault did
+	StartedDuring     int // failed or unknown operations that started inside the window
 }
 
-// checkEventual holds what clients were told against the end, and measures it.
+// checkEventual checks the eventual clients' histories against the final state. It also collects
+// the violations and failures of all clients and computes the impact of each window.
 func (r *Report) checkEventual(l *load, final check.Final) {
 	var h check.History
 	r.Causes = map[string]int{}
@@ -88,10 +97,11 @@ func (r *Report) checkEventual(l *load, final check.Final) {
 	}
 }
 
-// cause is why an operation has failed, without what tells it from others of the same cause: keys, nodes and times.
+// cause returns the error message of a failure with its keys, nodes and times masked, so that
+// similar failures can be counted together.
 func (r *Report) cause(f *failure) string {
 	for _, w := range r.Windows {
-		if w.Kind == allKilled && w.From <= f.ended && f.begun <= w.To {
+		if w.Kind == allKilled && w.From <= f.ended && f.started <= w.To {
 			return "while " + w.Name
 		}
 	}
@@ -100,11 +110,11 @@ func (r *Report) cause(f *failure) string {
 
 var variableParts = regexp.MustCompile(`"((key|linear)[\d.]+|counter)"|\bn\d+\b|127\.0\.0\.1:\d+|\b[0-9.]+[µm]?s\b|\b[0-9a-f]{32}\b`)
 
-// measure is what users have felt, while the device stood still at times.
+// measure computes the window's impact on the given clients.
 func (w *Window) measure(clients []*baseClient, stalls []span) (impact Impact) {
 	var gaps []time.Duration
 	begun := time.Duration(0)
-	if w.Kind == quietKind { // what a fault brought about is not its
+	if w.Kind == quietKind { // do not charge a quiet window for a gap that began in an earlier fault
 		begun = w.From
 	}
 	for _, u := range clients {
@@ -122,7 +132,7 @@ func (w *Window) measure(clients []*baseClient, stalls []span) (impact Impact) {
 			} else {
 				impact.Unknown++
 			}
-			if f.begun > w.From {
+			if f.started > w.From {
 				impact.StartedDuring++
 			}
 		}
@@ -136,8 +146,9 @@ func (w *Window) measure(clients []*baseClient, stalls []span) (impact Impact) {
 	return impact
 }
 
-// longestGap is the longest time between two successes, of those that lies at least in part between from and to. None
-// counts from before begun; what is behind the last success counts up to to. What lies in still does not count.
+// longestGap returns the longest interval between consecutive successes that overlaps [from, to].
+// No interval starts before begun, and the interval after the last success ends at to. Time spent
+// in stalls is excluded.
 func longestGap(success []time.Duration, begun, from, to time.Duration, stalls []span) (longest time.Duration) {
 	next, _ := slices.BinarySearch(success, from+1)
 	before := begun
@@ -153,7 +164,7 @@ func longestGap(success []time.Duration, begun, from, to time.Duration, stalls [
 	return max(longest, span{before, to}.excluding(stalls))
 }
 
-// String is all: each fault, the kinds of faults, and what was wrong.
+// String returns a table with one row per fault, followed by Summary.
 func (r *Report) String() string {
 	var b strings.Builder
 	t := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
@@ -166,15 +177,15 @@ func (r *Report) String() string {
 				}))
 		}
 	}
-	_ = t.Flush() // a strings.Builder takes all
+	_ = t.Flush() // writing to a strings.Builder cannot fail
 	return b.String() + "\n" + r.Summary()
 }
 
-// impactHeader are the heads of columns for what clients felt.
+// impactHeader returns the column headings for impactColumns.
 func (r *Report) impactHeader(gaps ...string) (head string) {
-	of := func(whose string) {
-		for _, name := range append(gaps, "failed", "unknown", "begun in it") {
-			head += whose + name + "\t"
+	of := func(prefix string) {
+		for _, name := range append(gaps, "failed", "unknown", "started during") {
+			head += prefix + name + "\t"
 		}
 	}
 	if r.Clients > 0 {
@@ -186,7 +197,7 @@ func (r *Report) impactHeader(gaps ...string) (head string) {
 	return head
 }
 
-// impactColumns are the columns themselves. gaps makes those of gaps.
+// impactColumns formats a window's impact on each kind of client. gaps formats the gap columns.
 func (r *Report) impactColumns(w *Window, gaps func(Impact) string) (columns string) {
 	of := func(f Impact) {
 		columns += fmt.Sprintf("%s\t%d\t%d\t%d\t", gaps(f), f.Failed, f.Unknown, f.StartedDuring)
@@ -200,17 +211,18 @@ func (r *Report) impactColumns(w *Window, gaps func(Impact) string) (columns str
 	return columns
 }
 
-// Summary is a line for each kind of fault, and what was wrong.
+// Summary returns the totals, a table with one row per kind of fault, and all errors and
+// violations.
 func (r *Report) Summary() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d nodes, %d clients, %.0f s: %d gets, %d writes, %d failed, %d unknown; %d violations, %d keys differ; all agreed %.1f s after the end\n",
+	fmt.Fprintf(&b, "%d nodes, %d clients, %.0f s: %d gets, %d writes, %d failed, %d unknown; %d violations, %d divergent keys; converged %.1f s after the load ended\n",
 		r.Nodes, r.Clients+r.Linear, r.Duration.Seconds(), r.Gets, r.Writes, r.Failed, r.Unknown, len(r.Violations), len(r.Divergent), r.Converged.Seconds())
 	if r.Steps > 0 {
-		fmt.Fprintf(&b, "%d clients of them linearizable: %d operations on %d keys were judged, %d keys undecided, %d right but for a write that came twice; clocks up to %s off\n",
+		fmt.Fprintf(&b, "%d linearizable clients: checked %d operations on %d keys; %d keys undecided, %d keys correct except for a duplicated write; clock skew up to %s\n",
 			r.Linear, r.Steps, r.Keys, len(r.Undecided), r.Duplicated, maxClockOffset)
 	}
 	if c := r.Counter; c != nil {
-		fmt.Fprintf(&b, "%d clients have incremented one key %d times each in %.0f s: it is %d; %d were acknowledged, %d of them by Resolve, %d are unknown; %d tries found another number; the slowest increment took %.1f s\n",
+		fmt.Fprintf(&b, "%d clients incremented one key %d times each in %.0f s: final value %d; %d acknowledged (%d through OpStatus), %d unknown, %d conflicts; the slowest increment took %.1f s\n",
 			c.Clients, c.PerClient, c.Duration.Seconds(), c.Final, c.Acknowledged, c.Resolved, c.Unknown, c.Conflicts, c.Longest.Seconds())
 	}
 	fmt.Fprintln(&b)
@@ -219,7 +231,7 @@ func (r *Report) Summary() string {
 		kinds[w.Kind] = append(kinds[w.Kind], w)
 	}
 	t := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "fault\ttimes\tsuspect ms\tdown ms\trecovered ms\t"+r.impactHeader("gap ms", "longest gap ms", "less standstill ms", "past detection ms"))
+	fmt.Fprintln(t, "fault\ttimes\tsuspect ms\tdown ms\trecovered ms\t"+r.impactHeader("gap ms", "longest gap ms", "excluding stalls ms", "past detection ms"))
 	for _, kind := range slices.SortedFunc(maps.Keys(kinds), func(a, b string) int {
 		return cmp.Or(cmp.Compare(kinds[a][0].From, kinds[b][0].From), cmp.Compare(a, b))
 	}) {
@@ -241,7 +253,8 @@ func (r *Report) Summary() string {
 	return b.String()
 }
 
-// aggregate is what clients have felt of faults of one kind: the longest gap, and the median of the median clients'.
+// aggregate combines the impact of several windows. It takes the maximum of the longest gaps, the
+// median of the median gaps and the sum of the counts.
 func aggregate(windows []Window, of func(Window) Impact) (sum Impact) {
 	var gaps []time.Duration
 	for _, w := range windows {
@@ -254,13 +267,13 @@ func aggregate(windows []Window, of func(Window) Impact) (sum Impact) {
 	return sum
 }
 
-// writeDetails is what a table has no place for.
+// writeDetails writes the parts of the report that do not fit the tables.
 func (r *Report) writeDetails(b *strings.Builder) {
 	for _, c := range r.Changes {
 		fmt.Fprintf(b, "%s\n", c)
 	}
 	for _, message := range r.Rejections {
-		fmt.Fprintf(b, "refused: %s\n", message)
+		fmt.Fprintf(b, "rejected: %s\n", message)
 	}
 	for _, cause := range slices.Sorted(maps.Keys(r.Causes)) {
 		fmt.Fprintf(b, "%d times %s\n", r.Causes[cause], cause)
@@ -272,11 +285,11 @@ func (r *Report) writeDetails(b *strings.Builder) {
 		fmt.Fprintf(b, "undecided: %s\n", key)
 	}
 	for _, d := range r.Divergent {
-		fmt.Fprintf(b, "DIFFERENT %s\n", d)
+		fmt.Fprintf(b, "DIVERGENT %s\n", d)
 	}
 }
 
-// median is that of those that are not 0; 0: all are.
+// median returns the median of the nonzero durations, or 0 if there are none.
 func median(list []time.Duration) time.Duration {
 	list = slices.DeleteFunc(slices.Sorted(slices.Values(list)), func(d time.Duration) bool { return d == 0 })
 	if len(list) == 0 {

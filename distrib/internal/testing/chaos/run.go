@@ -8,31 +8,31 @@ import (
 	"time"
 )
 
-// The kinds of windows that are not those of faults.
+// Window kinds that are not the name of a Kind.
 const (
 	quietKind = "no fault"
 	allKilled = "all killed"
 )
 
-// Options of a run. Executable, Dir and Nodes are required.
+// Options configures a run. Executable, Dir and Nodes are required.
 type Options struct {
-	Executable  string // a kvnode
-	Dir         string // an empty one, for data and logs
+	Executable  string // path of the kvnode binary
+	Dir         string // empty directory for data and logs
 	Nodes       int
-	Etcd        []string      // endpoints of the metadata; none: nodes run it
-	Sync        string        // kvnode's --sync; empty is per-write
-	Seed        uint64        // of what clients do
-	Clients     int           // of eventual operations, each does one after the other; 0 is 6
-	Linear      int           // clients of linearizable operations beside them; with them the nodes' clocks are off
-	Keys        int           // of eventual operations; 0 is 40
-	ValueBytes  int           // the least of a value, which has up to 255 more; 0 is 100
-	ThinkTime   time.Duration // of a client between operations
-	MaxDuration time.Duration // Run leaves the rest of a plan out when the load has lasted so long; 0: it does not
-	WaitTimeout time.Duration // of each wait for nodes to recover, and of the last until they agree; 0 is 2 min
+	Etcd        []string      // endpoints of an external etcd; if empty, the nodes embed one
+	Sync        string        // kvnode's --sync; the default is per-write
+	Seed        uint64        // seeds the clients' operations and the clock offsets
+	Clients     int           // number of eventual clients; the default is 6
+	Linear      int           // number of linearizable clients; if positive, node clocks are skewed
+	Keys        int           // number of keys of the eventual clients; the default is 40
+	ValueBytes  int           // minimum value size, to which up to 255 is added; the default is 100
+	ThinkTime   time.Duration // pause between a client's operations
+	MaxDuration time.Duration // if positive, Run starts no new fault after this much load
+	WaitTimeout time.Duration // limits each wait for recovery or convergence; the default is 2m
 	Logf        func(format string, args ...any)
 }
 
-// run is a cluster under load.
+// run holds the state of a cluster under load.
 type run struct {
 	Options
 	cluster *cluster
@@ -40,12 +40,13 @@ type run struct {
 	report  *Report
 }
 
-// Run starts nodes, has clients use them while the faults of a plan come and go, and ends all. The error is of the run itself:
-// what nodes did wrong is in the report.
+// Run starts a cluster, injects the faults of plan while clients use it, checks the results and
+// kills the nodes. An error means that the run could not be completed. Consistency violations are
+// returned in the report.
 func Run(ctx context.Context, o Options, plan []Fault) (*Report, error) {
 	return o.run(ctx, func(ctx context.Context, r *run) error {
 		for _, f := range plan {
-			if o.MaxDuration > 0 && time.Since(r.load.began) >= o.MaxDuration {
+			if o.MaxDuration > 0 && time.Since(r.load.start) >= o.MaxDuration {
 				break
 			}
 			if err := r.fault(ctx, f, f.String()); err != nil {
@@ -57,7 +58,7 @@ func Run(ctx context.Context, o Options, plan []Fault) (*Report, error) {
 	})
 }
 
-// run has clients use nodes while trouble does something to these.
+// run starts the cluster and the load, calls scenario, and checks the results.
 func (o Options) run(ctx context.Context, scenario func(context.Context, *run) error) (report *Report, err error) {
 	if o.Clients == 0 {
 		o.Clients = 6
@@ -81,22 +82,22 @@ func (o Options) run(ctx context.Context, scenario func(context.Context, *run) e
 	defer func() { err = errors.Join(err, c.close()) }()
 	r := &run{Options: o, cluster: c, report: &Report{Nodes: o.Nodes, Clients: o.Clients, Linear: o.Linear}}
 	if err := r.waitFor(ctx, c.recovered); err != nil {
-		return nil, fmt.Errorf("the cluster has not begun to work: %w", err)
+		return nil, fmt.Errorf("wait for the cluster to start: %w", err)
 	}
 	if r.load, err = startLoad(ctx, o, c.addresses()); err != nil {
 		return nil, err
 	}
-	d, err := startDiskProbe(o.Dir, r.load.began)
+	d, err := startDiskProbe(o.Dir, r.load.start)
 	if err == nil {
-		r.quietPeriod(ctx, 2*time.Second) // to compare with
+		r.quietPeriod(ctx, 2*time.Second) // a fault-free baseline
 		err = scenario(ctx, r)
-		var broken error
-		r.report.DiskStalls, broken = d.close()
-		err = errors.Join(err, broken)
+		var probeErr error
+		r.report.DiskStalls, probeErr = d.close()
+		err = errors.Join(err, probeErr)
 	}
 	r.load.end()
 	defer r.load.close()
-	r.report.Duration = time.Since(r.load.began)
+	r.report.Duration = time.Since(r.load.start)
 	if err = errors.Join(err, ctx.Err()); err != nil {
 		return nil, err
 	}
@@ -106,19 +107,19 @@ func (o Options) run(ctx context.Context, scenario func(context.Context, *run) e
 	return r.report, nil
 }
 
-// verify waits until nodes agree, and holds what they have against what clients were told.
+// verify waits for the nodes to converge and checks their data against the clients' histories.
 func (r *run) verify(ctx context.Context) error {
-	began := time.Now()
+	start := time.Now()
 	if err := r.waitFor(ctx, r.cluster.converged); err != nil {
-		return fmt.Errorf("the nodes have not healed: %w", err)
+		return fmt.Errorf("wait for convergence after the load: %w", err)
 	}
-	r.report.Converged = time.Since(began)
+	r.report.Converged = time.Since(start)
 	r.load.overwriteDeleted()
 	keys := r.load.finalLinearReads()
 	if err := r.waitFor(ctx, r.cluster.converged); err != nil {
-		return fmt.Errorf("the nodes have not healed after the last operations: %w", err)
+		return fmt.Errorf("wait for convergence after the final operations: %w", err)
 	}
-	if len(keys) > 0 { // what a register has decided may reach a replica's record late
+	if len(keys) > 0 { // a decided value may reach a replica's record late
 		if err := r.cluster.repair(ctx); err != nil {
 			return err
 		}
@@ -142,15 +143,15 @@ func (r *run) waitFor(ctx context.Context, missing func(context.Context) []strin
 	return poll(ctx, missing)
 }
 
-// quietPeriod lets the load go on for a time.
+// quietPeriod lets the load run without faults for d and records the window.
 func (r *run) quietPeriod(ctx context.Context, d time.Duration) {
-	from := time.Since(r.load.began)
+	from := time.Since(r.load.start)
 	sleep(ctx, d)
-	r.report.Windows = append(r.report.Windows, Window{Kind: quietKind, From: from, To: time.Since(r.load.began)})
+	r.report.Windows = append(r.report.Windows, Window{Kind: quietKind, From: from, To: time.Since(r.load.start)})
 }
 
-// fault brings a fault about, mends it, and waits until the cluster can bear the next one. One that loses a
-// directory waits until it can be borne.
+// fault injects a fault, heals it, and waits until the cluster can tolerate the next one. Before a
+// fault that loses data, it also waits until the cluster can tolerate that loss.
 func (r *run) fault(ctx context.Context, f Fault, name string) error {
 	if f.Kind == Wipe || f.Kind == Restore {
 		if err := r.waitFor(ctx, r.cluster.canLoseDisk); err != nil {
@@ -163,28 +164,28 @@ func (r *run) fault(ctx context.Context, f Fault, name string) error {
 	if len(known) > 0 {
 		name += ", after " + strings.Join(known, ", ")
 	}
-	began := time.Now()
-	w := Window{Kind: f.Kind.String(), Name: name, From: time.Since(r.load.began)}
+	start := time.Now()
+	w := Window{Kind: f.Kind.String(), Name: name, From: time.Since(r.load.start)}
 	if err := r.cluster.apply(ctx, f); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	watching, stop := context.WithTimeout(ctx, f.Duration)
-	w.Suspect, w.Down = r.cluster.timeDetection(watching, f, began, before)
+	w.Suspect, w.Down = r.cluster.timeDetection(watching, f, start, before)
 	<-watching.Done()
 	stop()
 	if w.Detected = w.Down; w.Down == 0 && undetected {
-		w.Detected = time.Since(began)
+		w.Detected = time.Since(start)
 	}
 	if err := r.cluster.heal(ctx, f); err != nil {
-		return fmt.Errorf("mend %s: %w", name, err)
+		return fmt.Errorf("heal %s: %w", name, err)
 	}
 	mended := time.Now()
 	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
 		return errors.Join(fmt.Errorf("recover from %s: %w", name, err), r.cluster.crashes())
 	}
-	w.Recovered, w.To = time.Since(mended), time.Since(r.load.began)
+	w.Recovered, w.To = time.Since(mended), time.Since(r.load.start)
 	r.report.Windows = append(r.report.Windows, w)
-	r.Logf("%.1f s: %s: mended, recovered in %s", w.From.Seconds(), name, w.Recovered.Round(time.Millisecond))
+	r.Logf("%.1f s: %s: healed, recovered in %s", w.From.Seconds(), name, w.Recovered.Round(time.Millisecond))
 	return nil
 }
 

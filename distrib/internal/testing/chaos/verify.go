@@ -20,7 +20,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
 
-// poll asks what is missing again and again, until nothing is. The error of ctx says what still was.
+// poll calls missing until it returns no unmet conditions. If ctx ends first, the error lists the
+// conditions that were still unmet.
 func poll(ctx context.Context, missing func(context.Context) []string) error {
 	for {
 		pending := missing(ctx)
@@ -35,7 +36,8 @@ func poll(ctx context.Context, missing func(context.Context) []string) error {
 	}
 }
 
-// recovered says what keeps the cluster from bearing the next fault: all must see each other, and all reads count.
+// recovered lists the reasons why the cluster cannot yet tolerate another fault. All nodes must see
+// each other as up, and none may be rebuilding.
 func (c *cluster) recovered(ctx context.Context) (missing []string) {
 	for _, n := range c.staying() {
 		status, err := n.status(ctx)
@@ -48,14 +50,14 @@ func (c *cluster) recovered(ctx context.Context) (missing []string) {
 			if i < 0 {
 				missing = append(missing, fmt.Sprintf("%s does not know %s", n.name, other.name))
 			} else if m := status.Members[i]; m.State != "up" || other == n && m.Reason != "" {
-				missing = append(missing, fmt.Sprintf("%s says that %s is %s: %s", n.name, other.name, m.State, m.Reason))
+				missing = append(missing, fmt.Sprintf("%s reports %s as %s: %s", n.name, other.name, m.State, m.Reason))
 			}
 		}
 	}
 	return missing
 }
 
-// staying are the nodes without those that leave.
+// staying returns the nodes that are not leaving the cluster.
 func (c *cluster) staying() (list []*node) {
 	for _, n := range c.nodes {
 		if !n.leaving {
@@ -65,7 +67,7 @@ func (c *cluster) staying() (list []*node) {
 	return list
 }
 
-// converged says what nodes still owe each other.
+// converged extends recovered: it also lists pending hints and ranges that await repair.
 func (c *cluster) converged(ctx context.Context) []string {
 	missing := c.recovered(ctx)
 	for _, n := range c.nodes {
@@ -77,14 +79,14 @@ func (c *cluster) converged(ctx context.Context) []string {
 			missing = append(missing, fmt.Sprintf("%s has %d dirty slots", n.name, status.DirtySlots))
 		}
 		for _, k := range status.Hints {
-			missing = append(missing, fmt.Sprintf("%s keeps %d bytes for %s, %s", k.Node, k.Bytes, k.Target, k.State))
+			missing = append(missing, fmt.Sprintf("%s holds %d bytes of hints for %s (%s)", k.Node, k.Bytes, k.Target, k.State))
 		}
 	}
 	return missing
 }
 
-// canLoseDisk says what keeps the cluster from bearing the loss of a directory: nobody may owe anything to others, and the
-// metadata must be on as many nodes as it is to be.
+// canLoseDisk lists the reasons why the cluster cannot yet tolerate the loss of a node's directory.
+// The cluster must have converged, and an embedded etcd must have all its members.
 func (c *cluster) canLoseDisk(ctx context.Context) []string {
 	missing := c.converged(ctx)
 	if len(c.etcd) > 0 {
@@ -93,13 +95,13 @@ func (c *cluster) canLoseDisk(ctx context.Context) []string {
 	for _, n := range c.nodes {
 		t := meta.Cached(filepath.Join(n.dir, "topology"))
 		if t == nil || len(t.MetadataEndpoints) < min(len(c.nodes), 3) {
-			missing = append(missing, n.name+" does not know three nodes with metadata")
+			missing = append(missing, n.name+": the cached topology lists too few metadata members")
 		}
 	}
 	return missing
 }
 
-// repair has all be compared.
+// repair runs a full anti-entropy repair on every node.
 func (c *cluster) repair(ctx context.Context) error {
 	for _, n := range c.nodes {
 		stream, err := api.NewClusterClient(n.conn).Repair(ctx, &api.RepairRequest{All: true})
@@ -117,11 +119,11 @@ func (c *cluster) repair(ctx context.Context) error {
 	return nil
 }
 
-// readFinal reads each key from each of its nodes alone, and then from all together. It returns what they have, and where
-// they do not have the same.
+// readFinal reads every key from each of its replicas separately and then from all together. It
+// returns the final state and a description of each key whose replicas differ.
 func (c *cluster) readFinal(ctx context.Context, keys []string) (final check.Final, divergent []string, err error) {
 	final = check.Final{}
-	var mu sync.Mutex // guards final and different
+	var mu sync.Mutex // guards final and divergent
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(8)
 	for _, key := range keys {
@@ -143,7 +145,8 @@ func (c *cluster) readFinal(ctx context.Context, keys []string) (final check.Fin
 	return final, divergent, err
 }
 
-// readFinalKey is final for one key. differ is what each of its nodes has, if that is not the same.
+// readFinalKey implements readFinal for one key. If the replicas disagree, differ describes the
+// versions that each holds.
 func (c *cluster) readFinalKey(ctx context.Context, key string) (siblings []*api.Sibling, differ string, err error) {
 	where, err := api.NewClusterClient(c.nodes[0].conn).Where(ctx, &api.WhereRequest{Key: []byte(key)})
 	if err != nil {
@@ -153,13 +156,13 @@ func (c *cluster) readFinalKey(ctx context.Context, key string) (siblings []*api
 	for _, owner := range where.Owners {
 		at := c.indexOf(owner.Name)
 		if at < 0 {
-			return nil, "", fmt.Errorf("%s is on %s, which has left", key, owner.Name)
+			return nil, "", fmt.Errorf("%s is still assigned to %s, which has left the cluster", key, owner.Name)
 		}
-		alone, err := c.nodes[at].read(ctx, key, &api.Level{Nodes: 1, Strict: true})
+		own, err := c.nodes[at].read(ctx, key, &api.Level{Nodes: 1, Strict: true})
 		if err != nil {
 			return nil, "", err
 		}
-		held = append(held, owner.Name+" "+describe(alone))
+		held = append(held, owner.Name+" "+describe(own))
 	}
 	if siblings, err = c.nodes[0].read(ctx, key, &api.Level{Consistency: api.Consistency_ALL, Strict: true}); err != nil {
 		return nil, "", err
@@ -185,13 +188,13 @@ func (n *node) read(ctx context.Context, key string, level *api.Level) ([]*api.S
 	}
 	for _, s := range r.Siblings {
 		if len(s.OpId) != len(distrib.OpID{}) {
-			return nil, errors.Join(err, fmt.Errorf("read %s at %s: a sibling names no operation", key, n.name))
+			return nil, errors.Join(err, fmt.Errorf("read %s at %s: a sibling has no operation ID", key, n.name))
 		}
 	}
 	return r.Siblings, nil
 }
 
-// describe names versions by their dots.
+// describe returns the sorted dots of the siblings.
 func describe(siblings []*api.Sibling) string {
 	var dots []string
 	for _, s := range siblings {
@@ -201,8 +204,9 @@ func describe(siblings []*api.Sibling) string {
 	return "{" + strings.Join(dots, " ") + "}"
 }
 
-// peerStates are the states that nodes tell of a node, and it of others: by who tells it and of whom. skip is a node that is not asked.
-func (c *cluster) peerStates(ctx context.Context, of, skip int) map[[2]string]string {
+// peerStates returns how the other nodes see the node at index of, and how it sees them. The map's
+// keys are pairs of observer and observed node. The node at index skip is not asked.
+func (c *cluster) peerStates(ctx context.Context, subject, skip int) map[[2]string]string {
 	all := map[[2]string]string{}
 	for i, n := range c.nodes {
 		if i == skip {
@@ -213,7 +217,7 @@ func (c *cluster) peerStates(ctx context.Context, of, skip int) map[[2]string]st
 			continue
 		}
 		for _, m := range status.Members {
-			if m.Member.Name != n.name && (i == of || m.Member.Name == c.nodes[of].name) {
+			if m.Member.Name != n.name && (i == subject || m.Member.Name == c.nodes[subject].name) {
 				all[[2]string{n.name, m.Member.Name}] = m.State
 			}
 		}
@@ -221,35 +225,36 @@ func (c *cluster) peerStates(ctx context.Context, of, skip int) map[[2]string]st
 	return all
 }
 
-// describeDown says of which opinions the state is down: "n2 called n1 down".
-func describeDown(opinions map[[2]string]string) (list []string) {
-	for pair, state := range opinions {
+// describeDown returns a message such as "n2 saw n1 as down" for each state that is down.
+func describeDown(states map[[2]string]string) (list []string) {
+	for pair, state := range states {
 		if state == "down" {
-			list = append(list, pair[0]+" called "+pair[1]+" down")
+			list = append(list, pair[0]+" saw "+pair[1]+" as down")
 		}
 	}
 	slices.Sort(list)
 	return list
 }
 
-// alreadyDown reports whether all whom f parts had called each other down before.
+// alreadyDown reports whether all nodes that f separates already saw each other as down.
 func (c *cluster) alreadyDown(f Fault, before map[[2]string]string) bool {
-	parted := 0
+	separated := 0
 	for pair, state := range before {
 		if f.Kind == DropLink && !slices.Contains(pair[:], c.nodes[f.Peer].name) {
 			continue
 		}
-		if parted++; state != "down" {
+		if separated++; state != "down" {
 			return false
 		}
 	}
-	return parted > 0
+	return separated > 0
 }
 
-// timeDetection notes when a node first says that another is suspect, and that one is down, until ctx ends: of a fault, and not of what was said
-// before it.
-func (c *cluster) timeDetection(ctx context.Context, f Fault, began time.Time, before map[[2]string]string) (suspect, down time.Duration) {
-	skip := f.Node // it does not answer
+// timeDetection polls until a node reports a peer as down or ctx ends. It returns the times from
+// began until the first reports of suspect and of down. It ignores states that have not changed
+// since before the fault.
+func (c *cluster) timeDetection(ctx context.Context, f Fault, start time.Time, before map[[2]string]string) (suspect, down time.Duration) {
+	skip := f.Node // a killed or paused node cannot respond
 	if f.Kind == Partition || f.Kind == DropInbound || f.Kind == DropOutbound || f.Kind == DropLink {
 		skip = -1
 	}
@@ -260,10 +265,10 @@ func (c *cluster) timeDetection(ctx context.Context, f Fault, began time.Time, b
 			}
 			delete(before, pair)
 			if state != "up" && suspect == 0 {
-				suspect = time.Since(began)
+				suspect = time.Since(start)
 			}
 			if state == "down" && down == 0 {
-				down = time.Since(began)
+				down = time.Since(start)
 			}
 		}
 		time.Sleep(20 * time.Millisecond)

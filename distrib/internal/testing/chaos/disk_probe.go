@@ -10,28 +10,29 @@ import (
 )
 
 const (
-	// Each deviceEvery a page is written and synced as nodes write their logs. Where that takes longer than standstill, the device, or the
-	// whole machine, did nothing for it meanwhile.
+	// The probe writes and syncs one page every probeInterval, the way a node writes its WAL. If
+	// that takes longer than stallThreshold, the disk or the whole machine has stalled.
 	probeInterval  = 10 * time.Millisecond
 	stallThreshold = 30 * time.Millisecond
 	pageBytes      = 4096
 )
 
-// span is a time since the load began.
+// span is a time interval, measured from the start of the load.
 type span struct{ from, to time.Duration }
 
-// diskProbe watches the device that all nodes of a run share, since none can promise a write while that stands still.
+// diskProbe detects stalls of the disk that all nodes share. No node can make a write durable
+// during a stall, so the report also shows the clients' gaps with stalls excluded.
 type diskProbe struct {
 	file   vfs.File
-	began  time.Time
+	start  time.Time
 	quit   chan struct{}
 	done   sync.WaitGroup
-	stalls []span // when it stood still; for others once it was closed
-	err    error  // likewise
+	stalls []span // owned by the watch goroutine until close returns
+	err    error  // owned by the watch goroutine until close returns
 }
 
-// startDiskProbe watches the device of dir. Times count from began.
-func startDiskProbe(dir string, began time.Time) (*diskProbe, error) {
+// startDiskProbe starts probing the disk that holds dir. It measures times from began.
+func startDiskProbe(dir string, start time.Time) (*diskProbe, error) {
 	f, err := vfs.OS(nil).Create(filepath.Join(dir, "device"), vfs.Direct)
 	if err != nil {
 		return nil, err
@@ -39,7 +40,7 @@ func startDiskProbe(dir string, began time.Time) (*diskProbe, error) {
 	if err := f.Preallocate(pageBytes); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	d := &diskProbe{file: f, began: began, quit: make(chan struct{})}
+	d := &diskProbe{file: f, start: start, quit: make(chan struct{})}
 	d.done.Go(d.watch)
 	return d, nil
 }
@@ -54,7 +55,7 @@ func (d *diskProbe) watch() {
 			return
 		case <-tick.C:
 		}
-		from := time.Since(d.began)
+		from := time.Since(d.start)
 		if _, err := d.file.WriteAt(page, 0); err != nil {
 			d.err = err
 			return
@@ -62,20 +63,20 @@ func (d *diskProbe) watch() {
 		if d.err = d.file.Sync(); d.err != nil {
 			return
 		}
-		if to := time.Since(d.began); to-from > stallThreshold {
+		if to := time.Since(d.start); to-from > stallThreshold {
 			d.stalls = append(d.stalls, span{from, to})
 		}
 	}
 }
 
-// close ends the watch and returns when the device stood still.
+// close stops the probe and returns the stalls that it detected.
 func (d *diskProbe) close() ([]span, error) {
 	close(d.quit)
 	d.done.Wait()
 	return d.stalls, errors.Join(d.err, d.file.Close())
 }
 
-// excluding is how much of s lies in none of spans, which are in order.
+// excluding returns the length of s minus its overlap with spans, which must be disjoint.
 func (s span) excluding(spans []span) time.Duration {
 	left := s.to - s.from
 	for _, o := range spans {

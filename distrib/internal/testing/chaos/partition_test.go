@@ -12,8 +12,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 )
 
-// TestBothSidesOfAPartition: two clients write one key on both sides of a partition. After it both values come back with
-// their clocks; a put with what was read replaces both, and one without says that it stands beside another.
+// TestBothSidesOfAPartition writes one key on both sides of a partition. After the partition heals,
+// a read returns both values with concurrent clocks. A put with that read's context replaces both,
+// and a put without a context reports that it created a sibling.
 func TestBothSidesOfAPartition(t *testing.T) {
 	ctx, c, kv := threeNodes(t)
 	key := keyWithFirstOwner(t, kv, "n3")
@@ -21,7 +22,8 @@ func TestBothSidesOfAPartition(t *testing.T) {
 
 	cut := Fault{Kind: Partition, Node: 2}
 	require.NoError(t, c.apply(ctx, cut))
-	red, err := api.NewKVClient(c.nodes[0].conn).Put(ctx, &api.PutRequest{Key: key, Value: []byte("red"), Level: &api.Level{Strict: true}}) // by n1 and n2
+	// Stored by n1 and n2.
+	red, err := api.NewKVClient(c.nodes[0].conn).Put(ctx, &api.PutRequest{Key: key, Value: []byte("red"), Level: &api.Level{Strict: true}})
 	require.NoError(t, err)
 	require.Equal(t, uint32(1), red.Siblings)
 	blue, err := kv.Put(ctx, key, []byte("blue"), client.PutOptions{Level: client.Level{Consistency: client.One}})
@@ -39,7 +41,7 @@ func TestBothSidesOfAPartition(t *testing.T) {
 	for i, s := range both.Siblings {
 		values = append(values, string(s.Value.Data))
 		require.NotZero(t, s.Dot.Node)
-		require.False(t, s.Past.Clock.Contains(both.Siblings[1-i].Dot), "neither writer had seen the other")
+		require.False(t, s.Past.Clock.Contains(both.Siblings[1-i].Dot), "the two writes should be concurrent")
 	}
 	require.ElementsMatch(t, []string{"red", "blue"}, values)
 	_, err = both.Value()
@@ -56,10 +58,10 @@ func TestBothSidesOfAPartition(t *testing.T) {
 
 	blind, err := kv.Put(ctx, key, []byte("green"), client.PutOptions{Level: all.Level})
 	require.NoError(t, err)
-	require.Equal(t, 2, blind.Siblings, "it says that it made a sibling")
+	require.Equal(t, 2, blind.Siblings, "a put without a context should report a sibling")
 }
 
-// threeNodes are a cluster and a client of it, for as long as the test lasts.
+// threeNodes starts a cluster and a client, which are closed when the test ends.
 func threeNodes(t *testing.T) (context.Context, *cluster, *client.Client) {
 	o := options(t, 3, 1, 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
@@ -73,7 +75,7 @@ func threeNodes(t *testing.T) (context.Context, *cluster, *client.Client) {
 	return ctx, c, kv
 }
 
-// keyWithFirstOwner is a key of which clients ask that node first.
+// keyWithFirstOwner returns a key whose preference list starts with node.
 func keyWithFirstOwner(t *testing.T, kv *client.Client, node string) []byte {
 	for i := range 1000 {
 		key := fmt.Appendf(nil, "color:%d", i)
@@ -81,6 +83,6 @@ func keyWithFirstOwner(t *testing.T, kv *client.Client, node string) []byte {
 			return key
 		}
 	}
-	t.Fatalf("no key has %s first", node)
+	t.Fatalf("found no key whose first owner is %s", node)
 	return nil
 }
