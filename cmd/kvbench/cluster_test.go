@@ -84,10 +84,10 @@ func TestCluster(t *testing.T) {
 // What cannot be measured says what to try.
 func TestClusterRefuses(t *testing.T) {
 	for want, args := range map[string][]string{
-		"want 1 to 9 nodes":   {},
-		"is not an event":     {"--start", "3", "--chaos", "kill"},
-		`"scan" is not known`: {"--start", "3", "--phases", "scan"},
-		"want 100":            {"--start", "3", "--mix", "put=1"},
+		"want 1 to 9 nodes":    {},
+		"is not an event":      {"--start", "3", "--chaos", "kill"},
+		`unknown phase "scan"`: {"--start", "3", "--phases", "scan"},
+		"want 100":             {"--start", "3", "--mix", "put=1"},
 	} {
 		parsed := false
 		root := rootCommand(&parsed)

@@ -10,15 +10,15 @@ import (
 	"github.com/cambiumdb/cambium/internal/cli"
 )
 
-// Event is something that is done to a server while a step goes on.
+// Event is a fault to inject into one server during a step.
 type Event struct {
-	Action string        `json:"do"` // kill: SIGKILL, and a new start after For; stop: SIGSTOP, and SIGCONT after For
+	Action string        `json:"do"` // "kill" (SIGKILL, then restart) or "stop" (SIGSTOP, then SIGCONT)
 	Node   string        `json:"node"`
-	At     time.Duration `json:"at_ns"`            // since the step began
-	For    time.Duration `json:"for_ns,omitempty"` // 0: until the step has ended
+	At     time.Duration `json:"at_ns"`            // offset from the start of the step
+	For    time.Duration `json:"for_ns,omitempty"` // duration; if 0, the fault lasts until the step ends
 }
 
-// String is what ParseChaos reads.
+// String formats the event in the syntax of ParseChaos.
 func (e Event) String() string {
 	s := fmt.Sprintf("%s:%s@%s", e.Action, e.Node, e.At)
 	if e.For > 0 {
@@ -27,7 +27,8 @@ func (e Event) String() string {
 	return s
 }
 
-// ParseChaos reads events: kill:n3@30s,stop:n2@5s+3s.
+// ParseChaos parses a list of events such as "kill:n3@30s,stop:n2@5s+3s" and sorts it by time.
+// Events for the same server must not overlap.
 func ParseChaos(s string) (events []Event, err error) {
 	if s == "" {
 		return nil, nil
@@ -35,7 +36,7 @@ func ParseChaos(s string) (events []Event, err error) {
 	for text := range strings.SplitSeq(s, ",") {
 		e, ok := parseEvent(strings.TrimSpace(text))
 		if !ok {
-			return nil, cli.Usagef("--chaos %q is not an event: write it like kill:n3@30s, kill:n3@30s+5s (started again after 5s) or stop:n2@5s+3s", text)
+			return nil, cli.Usagef("--chaos %q is not an event: write it like kill:n3@30s, kill:n3@30s+5s (restart after 5s) or stop:n2@5s+3s", text)
 		}
 		events = append(events, e)
 	}
@@ -43,7 +44,7 @@ func ParseChaos(s string) (events []Event, err error) {
 	for i, e := range events {
 		for _, later := range events[i+1:] {
 			if later.Node == e.Node && (e.For == 0 || later.At < e.At+e.For) {
-				return nil, cli.Usagef("--chaos: %s is to happen while %s lasts", later, e)
+				return nil, cli.Usagef("--chaos: %s overlaps %s on the same server", later, e)
 			}
 		}
 	}
@@ -72,14 +73,15 @@ func parseEvent(s string) (e Event, ok bool) {
 	return e, ok
 }
 
-// action is when something is done to a server.
+// action is the start or the end of an Event.
 type action struct {
 	at   time.Duration
 	verb string // kill, start, stop, continue
 	node string
 }
 
-// schedule are what events come to, in order, within a step that takes so long.
+// schedule returns the actions of events in time order. It omits actions that fall after the end of
+// a step of the given length.
 func schedule(events []Event, length time.Duration) (all []action) {
 	undo := map[string]string{"kill": "start", "stop": "continue"}
 	for _, e := range events {

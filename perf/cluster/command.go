@@ -19,28 +19,28 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// Command is one invocation of `kvbench cluster`, its flags already parsed.
+// Command is one invocation of `kvbench cluster`, with its flags already parsed.
 type Command struct {
 	Config   Config
-	Dir      string // kept when given
-	JSON     string // file for the report; "-" is Stdout, and the text then goes to Stderr
-	Markdown string // file of sections that gets one, called Title, or has it replaced
+	Dir      string // working directory; if empty, a temporary one is used and removed
+	JSON     string // file for the JSON report; "-" writes it to Stdout and the text to Stderr
+	Markdown string // file in which to add or replace the section named Title
 	Title    string
-	Profile  string // directory for CPU profiles of clients and nodes
-	Strict   bool   // a missed target is an error
+	Profile  string // directory for CPU profiles of the load generator and the nodes
+	Strict   bool   // return an error if a performance target is missed
 	Args     []string
-	Stdout   *os.File // the report
-	Stderr   *os.File // progress
+	Stdout   *os.File // receives the report
+	Stderr   *os.File // receives progress messages
 }
 
 const (
 	keySize     = 16
 	opTimeout   = 5 * time.Second
-	warmup      = 2 * time.Second // of each load before it is measured
+	warmup      = 2 * time.Second // unmeasured load before each step
 	prefixBytes = keySize - loadgen.KeyDigits
 )
 
-// Run measures, prints and writes the reports, and leaves no process and nothing temporary.
+// Run runs the benchmark and writes the reports. It leaves no processes or temporary files behind.
 func (c *Command) Run(ctx context.Context) (err error) {
 	if err := c.Config.validate(); err != nil {
 		return err
@@ -49,7 +49,7 @@ func (c *Command) Run(ctx context.Context) (err error) {
 	if c.JSON == "-" {
 		text = c.Stderr
 	} else if c.JSON != "" {
-		f, err := os.Create(c.JSON) // before it costs a measurement
+		f, err := os.Create(c.JSON) // fail early if the path is not writable
 		if err != nil {
 			return fmt.Errorf("--json: %w", err)
 		}
@@ -125,17 +125,17 @@ func (r *report) writeSection(path, title string) error {
 	return perf.WriteSection(path, title, head.Section(title, tables.String(), r.Config.engines()))
 }
 
-// bench measures.
+// bench holds the state shared by all rounds of a benchmark.
 type bench struct {
 	cfg          Config
 	dir          string
 	progressf    func(format string, args ...any)
-	profileDir   string   // an absolute path
-	ownProgram   []string // the program of our clients, and what it is called by
-	peersProgram []string // that of others
+	profileDir   string   // absolute path, or empty for no profiling
+	ownProgram   []string // path and argv[0] of the load generator for Cambium
+	peersProgram []string // path of the load generator for etcd and Redis
 }
 
-// findPrograms finds what puts load on servers.
+// findPrograms locates the load generator executables.
 func (b *bench) findPrograms(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -150,7 +150,7 @@ func (b *bench) findPrograms(ctx context.Context) error {
 	return err
 }
 
-// runRounds measures all engines, each time in another order.
+// runRounds measures every engine in every round, and rotates their order between rounds.
 func (b *bench) runRounds(ctx context.Context, rep *report) error {
 	for round := range b.cfg.Rounds {
 		engines := b.cfg.engines()
@@ -172,14 +172,14 @@ func (b *bench) runRounds(ctx context.Context, rep *report) error {
 	return nil
 }
 
-// measure has new servers of some engines go through all steps.
+// measure starts fresh servers for the given engines and runs all steps against them.
 func (b *bench) measure(ctx context.Context, round int, engines []string) (runs []engineRun, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var all []*engineBench
 	defer func() {
 		if err != nil {
-			cancel() // ends clients that do not end by themselves
+			cancel() // kills load generators that would not exit on their own
 		}
 		for _, m := range all {
 			err = errors.Join(err, m.tearDown())
@@ -201,14 +201,15 @@ func (b *bench) measure(ctx context.Context, round int, engines []string) (runs 
 	return runs, nil
 }
 
-// setUp starts the servers and the clients. end is to be called whatever becomes of it.
+// setUp starts the servers and the load generator. The caller must call tearDown even if setUp
+// fails.
 func (m *engineBench) setUp(ctx context.Context) (err error) {
 	engine := m.result.Engine
 	m.dir = filepath.Join(m.bench.dir, fmt.Sprintf("%s-%d", engine, m.result.Round+1))
 	if err := os.MkdirAll(m.dir, 0o777); err != nil {
 		return err
 	}
-	unix.Sync() // what the system has yet to write is not this engine's
+	unix.Sync() // do not charge this engine for earlier writes that are still in the page cache
 	m.result.Pauses = perf.MeasurePauses(time.Second)
 	s := &servers{supervisor: proc.NewSupervisor(), dir: m.dir}
 	if err := s.start(ctx, engine, m.cfg); err != nil {
@@ -216,7 +217,7 @@ func (m *engineBench) setUp(ctx context.Context) (err error) {
 		return err
 	}
 	m.servers = s
-	if engine == loadgen.Cambium && len(s.list) > 0 { // nodes that have just joined may not be whole yet
+	if engine == loadgen.Cambium && len(s.list) > 0 { // new nodes may still be rebuilding
 		if err := awaitConvergence(ctx, s.endpoints(), &recovery{}); err != nil {
 			return err
 		}
@@ -229,7 +230,8 @@ func (m *engineBench) setUp(ctx context.Context) (err error) {
 	return err
 }
 
-// tearDown ends all that runs and removes what it has left. It tells of servers that had ended by themselves.
+// tearDown stops all processes and removes their data. It returns an error if a server exited
+// unexpectedly.
 func (m *engineBench) tearDown() (err error) {
 	if m.generator != nil {
 		err = m.generator.Close()
@@ -252,7 +254,8 @@ func (b *bench) job(engine string, s *servers) loadgen.Job {
 	}
 }
 
-// prefix keeps keys apart from those that an earlier run has left in a cluster.
+// prefix returns the key prefix. For an existing cluster it depends on the time, so that the keys
+// differ from those of earlier runs.
 func (b *bench) prefix() string {
 	if len(b.cfg.Endpoints) == 0 {
 		return "bench:"

@@ -11,26 +11,28 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// Config is what is measured. It is part of every report.
+// Config describes a benchmark. Every report includes it.
 type Config struct {
-	Endpoints    []string      `json:"endpoints,omitempty"` // nodes of a cluster that runs; none: Nodes are started
-	Nodes        int           `json:"nodes"`
-	Peers        []string      `json:"peers,omitempty"` // of etcd, redis
-	Consistency  string        `json:"consistency"`     // one, quorum, all, linearizable
-	Sync         string        `json:"sync"`            // of the nodes that are started: per-write, per-second
+	// An existing cluster to measure instead of starting Nodes.
+	Endpoints   []string `json:"endpoints,omitempty"`
+	Nodes       int      `json:"nodes"`
+	Peers       []string `json:"peers,omitempty"` // other systems to measure: etcd, redis
+	Consistency string   `json:"consistency"`     // one, quorum, all or linearizable
+	// Sync mode of the started servers: per-write or per-second.
+	Sync         string        `json:"sync"`
 	Clients      int           `json:"clients"`
 	Keys         int64         `json:"keys"`
 	ValueSize    cli.Size      `json:"value_size"`
 	Compressible float64       `json:"compressible"`
 	Mixes        []Mix         `json:"mixes"`
 	Rate         Rate          `json:"rate"`
-	Duration     time.Duration `json:"duration_ns"` // of each step
+	Duration     time.Duration `json:"duration_ns"` // length of each step
 	Rounds       int           `json:"rounds"`
 	Chaos        []Event       `json:"chaos,omitempty"`
 	Seed         uint64        `json:"seed"`
 }
 
-// DefaultConfig is what is measured without flags, but for where.
+// DefaultConfig returns the default settings. The caller must also set Nodes or Endpoints.
 func DefaultConfig() Config {
 	return Config{
 		Consistency: "quorum", Sync: "per-second", Clients: 64, Keys: 20_000, ValueSize: 1024, Compressible: 2,
@@ -38,39 +40,39 @@ func DefaultConfig() Config {
 	}
 }
 
-// linearizable is the consistency of operations that have one order.
+// linearizable is the value of Config.Consistency that selects linearizable operations.
 const linearizable = "linearizable"
 
-// engines are all that are measured.
+// engines returns the names of all systems to measure, starting with Cambium.
 func (c Config) engines() []string { return append([]string{loadgen.Cambium}, c.Peers...) }
 
-// validate returns a cli.UsageError that names the first field out of its bounds.
+// validate returns a usage error for the first invalid field.
 func (c Config) validate() error {
 	switch {
 	case len(c.Endpoints) > 0 && c.Nodes > 0:
-		return cli.Usagef("--endpoint and --start exclude each other: measure a cluster that runs, or one that is started here")
+		return cli.Usagef("--endpoint and --start cannot be combined: measure either an existing cluster or a new local one")
 	case len(c.Endpoints) == 0 && (c.Nodes < 1 || c.Nodes > 9):
-		return cli.Usagef("--start %d: want 1 to 9 nodes, or --endpoint HOST:PORT of a cluster that runs", c.Nodes)
+		return cli.Usagef("--start %d: want 1 to 9 nodes, or --endpoint HOST:PORT for an existing cluster", c.Nodes)
 	case len(c.Endpoints) > 0 && len(c.Chaos) > 0:
-		return cli.Usagef("--chaos signals processes that were started here: use it with --start")
+		return cli.Usagef("--chaos can only signal processes that kvbench started: use it with --start")
 	case c.Clients < 1 || c.Clients > 4096:
 		return cli.Usagef("--clients %d: want 1 to 4096", c.Clients)
 	case c.Keys < int64(c.Clients) || c.Keys > 100_000_000:
-		return cli.Usagef("--keys %d: want %d, a key for each client, to 100,000,000", c.Keys, c.Clients)
+		return cli.Usagef("--keys %d: want between %d (one key per client) and 100,000,000", c.Keys, c.Clients)
 	case c.ValueSize < loadgen.MinValueSize || c.ValueSize > 1<<20:
-		return cli.Usagef("--value-size %s: want %d (key and version) to 1MiB", c.ValueSize, loadgen.MinValueSize)
+		return cli.Usagef("--value-size %s: want between %d bytes (to hold the key index and version) and 1MiB", c.ValueSize, loadgen.MinValueSize)
 	case c.Duration <= 0:
-		return cli.Usagef("--duration %s: want a positive time such as 10s", c.Duration)
+		return cli.Usagef("--duration %s: want a positive duration such as 10s", c.Duration)
 	case c.Rounds < 1 || c.Rounds > 100:
 		return cli.Usagef("--runs %d: want 1 to 100", c.Rounds)
 	case len(c.Mixes) == 0:
-		return cli.Usagef("--phases is empty: want some of put, get, cas")
+		return cli.Usagef("--phases is empty: want one or more of put, get, cas")
 	case slices.ContainsFunc(c.Mixes, func(m Mix) bool { return m.CAS }) && (c.Consistency != linearizable || slices.Contains(c.Peers, loadgen.Redis)):
-		return cli.Usagef("--phases cas: want --consistency %s, and no peer but %s", linearizable, loadgen.Etcd)
+		return cli.Usagef("--phases cas requires --consistency %s and supports only --peer %s", linearizable, loadgen.Etcd)
 	}
 	for _, p := range c.Peers {
 		if p != loadgen.Etcd && p != loadgen.Redis {
-			return cli.Usagef("--peer %q is not known: it takes %s, %s", p, loadgen.Etcd, loadgen.Redis)
+			return cli.Usagef("--peer %q is unknown: want %s or %s", p, loadgen.Etcd, loadgen.Redis)
 		}
 	}
 	for _, f := range []struct {
@@ -81,18 +83,18 @@ func (c Config) validate() error {
 		{"--sync", c.Sync, []string{"per-write", "per-second"}},
 	} {
 		if !slices.Contains(f.want, f.got) {
-			return cli.Usagef("%s %q is not available: it takes %s", f.flag, f.got, strings.Join(f.want, ", "))
+			return cli.Usagef("%s %q is unknown: want one of %s", f.flag, f.got, strings.Join(f.want, ", "))
 		}
 	}
 	for _, e := range c.Chaos {
 		if n := len(c.serverNames()); !slices.Contains(c.serverNames(), e.Node) {
-			return cli.Usagef("--chaos %s: there is no %s: the servers are n1 to n%d", e, e.Node, n)
+			return cli.Usagef("--chaos %s: there is no %s; the servers are n1 to n%d", e, e.Node, n)
 		}
 	}
 	return nil
 }
 
-// serverNames are the names of the servers of an engine.
+// serverNames returns the names of each engine's servers: n1, n2 and so on.
 func (c Config) serverNames() (names []string) {
 	for i := range c.Nodes {
 		names = append(names, fmt.Sprintf("n%d", i+1))
@@ -103,7 +105,7 @@ func (c Config) serverNames() (names []string) {
 // Mix is the operation mix of one phase.
 type Mix = loadgen.Mix
 
-// ParsePhases reads steps that do one thing: put,get,cas.
+// ParsePhases parses a list of single-operation phases, such as "put,get,cas".
 func ParsePhases(s string) (all []Mix, err error) {
 	for word := range strings.SplitSeq(s, ",") {
 		switch strings.TrimSpace(word) {
@@ -114,13 +116,13 @@ func ParsePhases(s string) (all []Mix, err error) {
 		case "cas":
 			all = append(all, Mix{Name: "cas", CAS: true})
 		default:
-			return nil, cli.Usagef("--phases %q: %q is not known: it takes put, get, cas", s, word)
+			return nil, cli.Usagef("--phases %q: unknown phase %q: want put, get or cas", s, word)
 		}
 	}
 	return all, nil
 }
 
-// ParseMix reads the shares of one step that does both: put=50,get=50.
+// ParseMix parses the percentages of a mixed phase, such as "put=50,get=50".
 func ParseMix(s string) (Mix, error) {
 	shares := map[string]int{}
 	for part := range strings.SplitSeq(s, ",") {
@@ -128,26 +130,27 @@ func ParseMix(s string) (Mix, error) {
 		n, err := strconv.Atoi(value)
 		_, twice := shares[name]
 		if err != nil || n < 0 || twice || name != "put" && name != "get" {
-			return Mix{}, cli.Usagef("--mix %q: %q is not a share: write it like put=50,get=50", s, part)
+			return Mix{}, cli.Usagef("--mix %q: invalid entry %q: write it like put=50,get=50", s, part)
 		}
 		shares[name] = n
 	}
 	if shares["put"]+shares["get"] != 100 {
-		return Mix{}, cli.Usagef("--mix %q: the shares make %d: want 100", s, shares["put"]+shares["get"])
+		return Mix{}, cli.Usagef("--mix %q: the percentages add up to %d: want 100", s, shares["put"]+shares["get"])
 	}
 	return Mix{Name: "mix", Puts: shares["put"]}, nil
 }
 
-// Rate is how many operations a second all clients together begin. It is a flag value.
+// Rate is the number of operations per second that all clients together start. It implements
+// pflag.Value.
 type Rate float64
 
-// The rates that are not numbers.
+// Special values of Rate.
 const (
-	MaxRate  Rate = 0  // as many as go: closed loop
-	HalfRate Rate = -1 // that, and then half as many as went
+	MaxRate  Rate = 0  // a closed loop, as fast as the servers respond
+	HalfRate Rate = -1 // a closed loop, then an open loop at half of its throughput
 )
 
-// Set reads a number, max or half.
+// Set parses a positive number, "max" or "half".
 func (r *Rate) Set(s string) error {
 	switch s {
 	case "max":
@@ -159,16 +162,16 @@ func (r *Rate) Set(s string) error {
 	}
 	n, err := strconv.ParseFloat(s, 64)
 	if err != nil || !(n > 0 && n <= 1e9) {
-		return cli.Usagef("rate %q: want operations a second, max or half", s)
+		return cli.Usagef("invalid rate %q: want operations per second, max or half", s)
 	}
 	*r = Rate(n)
 	return nil
 }
 
-// Type names the kind of value in help texts.
+// Type returns the name of the value in help texts.
 func (r *Rate) Type() string { return "rate" }
 
-// String is what Set reads.
+// String formats the rate in the syntax of Set.
 func (r *Rate) String() string {
 	switch *r {
 	case MaxRate:

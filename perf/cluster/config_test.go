@@ -22,7 +22,7 @@ func TestMixesAndPhases(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []Mix{{Name: "get"}, {Name: "put", Puts: 100}, {Name: "cas", CAS: true}}, all)
 	_, err = ParsePhases("put,scan")
-	require.ErrorContains(t, err, `"scan" is not known`)
+	require.ErrorContains(t, err, `unknown phase "scan"`)
 }
 
 func TestRates(t *testing.T) {
@@ -44,20 +44,20 @@ func TestConfigValidation(t *testing.T) {
 	good.Nodes = 3
 	require.NoError(t, good.validate())
 	for want, change := range map[string]func(*Config){
-		"exclude each other": func(c *Config) { c.Endpoints = []string{"h:1"} },
+		"cannot be combined": func(c *Config) { c.Endpoints = []string{"h:1"} },
 		"--start 0":          func(c *Config) { c.Nodes = 0 },
 		"use it with --start": func(c *Config) {
 			c.Nodes, c.Endpoints, c.Chaos = 0, []string{"h:1"}, []Event{{Action: "kill", Node: "n1"}}
 		},
-		"--clients 0":       func(c *Config) { c.Clients = 0 },
-		"a key for each":    func(c *Config) { c.Keys = 63 },
-		"--value-size 15":   func(c *Config) { c.ValueSize = 15 },
-		"--duration":        func(c *Config) { c.Duration = 0 },
-		"--runs":            func(c *Config) { c.Rounds = 0 },
-		"--phases is empty": func(c *Config) { c.Mixes = nil },
-		`--peer "mysql"`:    func(c *Config) { c.Peers = []string{"mysql"} },
-		"--phases cas":      func(c *Config) { c.Mixes = []Mix{{Name: "cas", CAS: true}} },
-		"no peer but etcd": func(c *Config) {
+		"--clients 0":        func(c *Config) { c.Clients = 0 },
+		"one key per client": func(c *Config) { c.Keys = 63 },
+		"--value-size 15":    func(c *Config) { c.ValueSize = 15 },
+		"--duration":         func(c *Config) { c.Duration = 0 },
+		"--runs":             func(c *Config) { c.Rounds = 0 },
+		"--phases is empty":  func(c *Config) { c.Mixes = nil },
+		`--peer "mysql"`:     func(c *Config) { c.Peers = []string{"mysql"} },
+		"--phases cas":       func(c *Config) { c.Mixes = []Mix{{Name: "cas", CAS: true}} },
+		"supports only --peer etcd": func(c *Config) {
 			c.Consistency, c.Peers, c.Mixes = linearizable, []string{loadgen.Redis}, []Mix{{Name: "cas", CAS: true}}
 		},
 		"--consistency":  func(c *Config) { c.Consistency = "most" },
@@ -89,7 +89,7 @@ func TestParseChaos(t *testing.T) {
 	require.Empty(t, none)
 }
 
-// What would happen after the load is left to the recovery.
+// The schedule omits actions after the end of the step. The recovery phase heals those faults.
 func TestSchedule(t *testing.T) {
 	events, err := ParseChaos("stop:n2@5s+3s,kill:n1@6s+9s,kill:n3@20s,kill:n4@7s")
 	require.NoError(t, err)

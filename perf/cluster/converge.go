@@ -13,31 +13,35 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// convergeTimeout is how long nodes may take until they hold the same.
+// convergeTimeout limits the wait for the nodes to converge.
 const convergeTimeout = 5 * time.Minute
 
-// pollInterval is how often nodes are asked.
+// pollInterval is the time between status requests.
 const pollInterval = 50 * time.Millisecond
 
-// recovery is what happened after the load of a step with chaos, from when those servers are started again that are not running.
+// recovery describes how the servers recovered after a step with faults. Times are measured from
+// the end of the load, when the remaining faults are healed.
 type recovery struct {
-	AllUp         time.Duration `json:"all_up_ns"`       // until each node took all others for up, and none was being refilled
-	Drained       time.Duration `json:"drained_ns"`      // until no node kept a hint
-	Converged     time.Duration `json:"converged_ns"`    // until no range was left to compare either
-	PeakHintBytes uint64        `json:"peak_hint_bytes"` // bytes kept, all nodes together, at the most that was seen
-	Lost          int64         `json:"lost"`            // keys of which afterwards an acknowledged version was not there
-	Siblings      int64         `json:"siblings"`        // keys that afterwards have several values
+	// Until all nodes saw each other as up and none was rebuilding.
+	AllUp         time.Duration `json:"all_up_ns"`
+	Drained       time.Duration `json:"drained_ns"`      // until, in addition, all hints were delivered
+	Converged     time.Duration `json:"converged_ns"`    // until, in addition, no range awaited repair
+	PeakHintBytes uint64        `json:"peak_hint_bytes"` // largest total size of hints that was observed
+	// Keys whose last acknowledged version could not be read back.
+	Lost     int64 `json:"lost"`
+	Siblings int64 `json:"siblings"` // keys that ended up with siblings
 }
 
-// backlog is what nodes say of what they owe each other.
+// backlog summarizes the work that remains before the nodes have converged.
 type backlog struct {
-	down       int // pairs of nodes, one of which does not take the other for up, and nodes that do not answer
-	rebuilding int // nodes that are being refilled from the others, so that their reads do not count
+	down       int // peers not seen as up, summed over all nodes, plus unresponsive nodes
+	rebuilding int // nodes that cannot serve reads until they are rebuilt from their peers
 	hints      uint64
-	dirty      uint64 // slots
+	dirty      uint64 // token ranges that await repair
 }
 
-// awaitConvergence polls nodes, some of which may be down yet, until they owe each other nothing.
+// awaitConvergence polls the nodes until their backlog is empty, and records the timings in r. Some
+// nodes may still be down when it is called.
 func awaitConvergence(ctx context.Context, addrs []string, r *recovery) error {
 	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
@@ -74,7 +78,7 @@ func awaitConvergence(ctx context.Context, addrs []string, r *recovery) error {
 		case <-time.After(pollInterval):
 		case <-ctx.Done():
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				return fmt.Errorf("the nodes have not converged in %s: %d pairs do not see each other, %d are being refilled, %d bytes of hints, %d ranges to compare (%v)",
+				return fmt.Errorf("the nodes did not converge within %s: %d peers are not seen as up, %d nodes are rebuilding, %d bytes of hints and %d ranges to repair remain (last error: %v)",
 					convergeTimeout, last.down, last.rebuilding, last.hints, last.dirty, err)
 			}
 			return context.Cause(ctx)
@@ -82,7 +86,8 @@ func awaitConvergence(ctx context.Context, addrs []string, r *recovery) error {
 	}
 }
 
-// pollBacklog sums up what nodes say; err is why one of them says nothing.
+// pollBacklog sums the backlog of all nodes. err is the error of the last node that failed to
+// respond.
 func pollBacklog(ctx context.Context, nodes []api.ClusterClient) (s backlog, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

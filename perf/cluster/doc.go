@@ -1,28 +1,25 @@
-// Package cluster measures a cluster under load, and beside it etcd and Redis: throughput, latency,
-// outcomes, what each operation costs in CPU time, and what happens while nodes are killed. It is
-// `kvbench cluster`.
+// Package cluster implements `kvbench cluster`. It benchmarks a Cambium cluster, and optionally
+// etcd and Redis for comparison. It reports throughput, latency, errors, CPU time per operation,
+// and the effect of killing or pausing servers.
 //
-//	c := cluster.Command{Config: cluster.DefaultConfig(), Stdout: os.Stdout, Stderr: os.Stderr, Args: os.Args}
+// This package exists for cmd/kvbench. It carries no compatibility promise and may change in any
+// release.
+//
+//	c := cluster.Command{Config: cluster.DefaultConfig(), Stdout: os.Stdout, Stderr: os.Stderr}
 //	c.Config.Nodes, c.Config.Peers = 3, []string{"etcd", "redis"}
 //	err := c.Run(ctx)
 //
-// # Who does what
+// For each round and engine, Command.Run does the following:
 //
-// For each round and engine the command starts the servers, processes of their own in a new
-// directory (servers.go), and one more process that puts load on them (Serve). That is kvbench itself, or
-// kvbench-peers for engines of others, so that the clients of all engines are measured alike and none
-// is disturbed by what another has left in memory. The command tells it what to do, a Step
-// at a time, and signals servers meanwhile as the plan of chaos says. One engine runs after
-// the other, or all of them do and take turns (measure.go).
+//  1. It starts the engine's servers as separate processes in a new directory.
+//  2. It starts a load generator process (package loadgen): kvbench itself for Cambium, and
+//     kvbench-peers for the others. All clients are thus measured the same way, and none inherits
+//     the heap of another.
+//  3. It sends the generator one step at a time, and injects the configured faults into the servers
+//     while a step runs.
 //
-// # The load
+// The engines run one after another, except in a plain closed-loop comparison, where they alternate
+// in short time slices.
 //
-// Keys are dealt to clients: each is written by one client only, one put after another, and each put has
-// a higher version. So a get that begins when version 7 is acknowledged must find version 7 or a later
-// one, among siblings perhaps; what it finds instead is stale. Gets draw from all keys. In an open loop
-// each client begins its operations at intended moments, and latency counts from these.
-//
-// # Concurrency
-//
-// A Target is used by all clients at once. Everything else belongs to one goroutine.
+// A Command is not safe for concurrent use.
 package cluster

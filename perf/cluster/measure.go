@@ -11,17 +11,17 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// engineBench is an engine in one round.
+// engineBench is the benchmark of one engine in one round.
 type engineBench struct {
 	*bench
 	dir       string
 	servers   *servers
 	generator *loadgen.Process
 	result    engineRun
-	steps     uint64 // of steps so far
+	steps     uint64 // number of steps sent to the generator so far
 }
 
-// forEach calls do with each engine, up to the first error.
+// forEach calls do for each engine and stops at the first error.
 func forEach(all []*engineBench, do func(*engineBench) error) error {
 	for _, m := range all {
 		if err := do(m); err != nil {
@@ -31,13 +31,15 @@ func forEach(all []*engineBench, do func(*engineBench) error) error {
 	return nil
 }
 
-// interleaved reports whether engines are measured together. What has a rate is not: an engine that has had nothing to do for half a minute, as long as the
-// others take, may have lost memory to the system.
+// interleaved reports whether the engines run at the same time and alternate in time slices.
+// Open-loop runs do not: an engine that idles while the others run may lose memory to the operating
+// system.
 func (b *bench) interleaved() bool {
 	return len(b.cfg.Peers) > 0 && b.cfg.Rate == MaxRate && len(b.cfg.Chaos) == 0 && b.profileDir == ""
 }
 
-// runSteps fills every key once and then measures each mix: of one engine alone, or of several in turns.
+// runSteps writes every key once and then measures each mix, either for one engine or interleaved
+// for several.
 func (b *bench) runSteps(ctx context.Context, all []*engineBench) error {
 	if err := forEach(all, func(m *engineBench) error {
 		_, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpFill})
@@ -59,7 +61,8 @@ func (b *bench) runSteps(ctx context.Context, all []*engineBench) error {
 	return nil
 }
 
-// measureAlone measures a mix at the rate that is asked for, which may be half of what goes.
+// measureAlone measures a mix at the configured rate. For HalfRate, it first measures the maximum
+// throughput, without faults.
 func (m *engineBench) measureAlone(ctx context.Context, mix Mix) error {
 	rate := float64(m.cfg.Rate)
 	if m.cfg.Rate == HalfRate {
@@ -71,11 +74,12 @@ func (m *engineBench) measureAlone(ctx context.Context, mix Mix) error {
 	return m.measureStep(ctx, mix, rate, m.cfg.Chaos)
 }
 
-// timeSlice is how long an engine is measured until it is the next one's turn.
+// timeSlice is how long each engine runs before the next one does.
 const timeSlice = time.Second
 
-// measureInterleaved measures a mix in a closed loop. Engines take turns, since a machine may be faster by a third a minute later: so all of them have the same
-// of it.
+// measureInterleaved measures a mix in a closed loop, alternating between the engines. A machine's
+// speed can drift considerably within a minute, and alternating exposes all engines to the same
+// drift.
 func (b *bench) measureInterleaved(ctx context.Context, all []*engineBench, mix Mix) error {
 	if err := forEach(all, func(m *engineBench) error { return m.warmUp(ctx, mix, 0) }); err != nil {
 		return err
@@ -86,13 +90,14 @@ func (b *bench) measureInterleaved(ctx context.Context, all []*engineBench, mix 
 	}
 	parts := max(1, int(b.cfg.Duration/timeSlice))
 	for part := range parts {
-		for i := range all { // who follows whom changes: an engine may have something left to do when its turn is over
+		// Rotate the order, since an engine's background work may spill into the next slice.
+		for i := range all {
 			at := (part + i) % len(all)
-			load, err := all[at].runStep(ctx, loadgen.Step{Op: loadgen.OpLoad, Mix: mix, Duration: b.cfg.Duration / time.Duration(parts), Continue: part < parts-1})
+			result, err := all[at].runStep(ctx, loadgen.Step{Op: loadgen.OpLoad, Mix: mix, Duration: b.cfg.Duration / time.Duration(parts), Continue: part < parts-1})
 			if err != nil {
 				return fmt.Errorf("%s: %w", all[at].result.Engine, err)
 			}
-			list[at].Result = load
+			list[at].Result = result
 		}
 	}
 	for i, m := range all {
@@ -105,36 +110,37 @@ func (b *bench) measureInterleaved(ctx context.Context, all []*engineBench, mix 
 func (m *engineBench) runStep(ctx context.Context, s loadgen.Step) (loadgen.Result, error) {
 	m.steps++
 	s.Number = m.steps
-	load, err := m.generator.Run(ctx, s)
+	result, err := m.generator.Run(ctx, s)
 	if err == nil {
 		err = m.servers.check()
 	}
-	return load, err
+	return result, err
 }
 
-// warmUp puts the load on servers that is to be measured, so that what another load has left to do does not count.
+// warmUp runs the coming load without measuring it, so that background work left by the previous
+// load does not affect the results.
 func (m *engineBench) warmUp(ctx context.Context, mix Mix, rate float64) error {
 	_, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpLoad, Mix: mix, Rate: rate, Duration: min(warmup, m.cfg.Duration)})
 	return err
 }
 
-// measureStep measures a mix, with what is done to servers meanwhile.
+// measureStep measures a mix while it injects the faults in chaos.
 func (m *engineBench) measureStep(ctx context.Context, mix Mix, rate float64, chaos []Event) error {
 	if err := m.warmUp(ctx, mix, rate); err != nil {
 		return err
 	}
-	got := stepResult{Name: stepName(mix, rate, m.cfg.Rate)}
+	measured := stepResult{Name: stepName(mix, rate, m.cfg.Rate)}
 	used := m.servers.cpu()
 	g, gctx := errgroup.WithContext(ctx)
 	ended := make(chan struct{})
 	g.Go(func() error { return m.injectFaults(gctx, schedule(chaos, m.cfg.Duration), ended) })
 	s := loadgen.Step{Op: loadgen.OpLoad, Mix: mix, Rate: rate, Duration: m.cfg.Duration}
 	if m.profileDir != "" {
-		s.Profile = m.profileName(got.Name, "clients")
-		m.profileServers(gctx, g, got.Name, ended)
+		s.Profile = m.profileName(measured.Name, "clients")
+		m.profileServers(gctx, g, measured.Name, ended)
 	}
 	var err error
-	got.Result, err = m.runStep(ctx, s)
+	measured.Result, err = m.runStep(ctx, s)
 	close(ended)
 	if other := g.Wait(); err == nil {
 		err = other
@@ -142,23 +148,24 @@ func (m *engineBench) measureStep(ctx context.Context, mix Mix, rate float64, ch
 	if err != nil {
 		return err
 	}
-	got.ServerCPU = used()
+	measured.ServerCPU = used()
 	if len(chaos) > 0 {
-		if got.Recovery, err = m.recover(ctx); err != nil {
+		if measured.Recovery, err = m.recover(ctx); err != nil {
 			return err
 		}
 	}
-	m.record(got)
+	m.record(measured)
 	return nil
 }
 
-// record keeps what was measured.
-func (m *engineBench) record(got stepResult) {
-	m.progressf("  %-9s %-8s %s/s, p99 %s\n", got.Name, m.result.Engine, cli.Count(int64(got.Throughput)), cli.Seconds(got.mainLatency().P99))
-	m.result.Steps = append(m.result.Steps, got)
+// record prints a progress line and adds a step to the results.
+func (m *engineBench) record(measured stepResult) {
+	m.progressf("  %-9s %-8s %s/s, p99 %s\n", measured.Name, m.result.Engine, cli.Count(int64(measured.Throughput)), cli.Seconds(measured.mainLatency().P99))
+	m.result.Steps = append(m.result.Steps, measured)
 }
 
-// stepName tells a step's closed loop from its open one where both are measured.
+// stepName returns a step's name in the report. For HalfRate, the open-loop step gets the suffix
+// "-half".
 func stepName(mix Mix, rate float64, asked Rate) string {
 	if asked == HalfRate && rate > 0 {
 		return mix.Name + "-half"
@@ -166,7 +173,7 @@ func stepName(mix Mix, rate float64, asked Rate) string {
 	return mix.Name
 }
 
-// injectFaults does to servers what is planned, until the load has ended.
+// injectFaults performs each action of plan at its scheduled time, until ended is closed.
 func (m *engineBench) injectFaults(ctx context.Context, plan []action, ended <-chan struct{}) error {
 	start := time.Now()
 	for _, next := range plan {
@@ -185,7 +192,7 @@ func (m *engineBench) injectFaults(ctx context.Context, plan []action, ended <-c
 	return nil
 }
 
-// recover has all servers serve again, waits until they hold the same, and reads everything.
+// recover heals all faults, waits for Cambium's nodes to converge, and verifies every key.
 func (m *engineBench) recover(ctx context.Context) (*recovery, error) {
 	r := &recovery{}
 	g, gctx := errgroup.WithContext(ctx)
@@ -196,10 +203,10 @@ func (m *engineBench) recover(ctx context.Context) (*recovery, error) {
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	load, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpVerify})
+	result, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpVerify})
 	if err != nil {
 		return nil, err
 	}
-	r.Lost, r.Siblings = load.Stale+load.Missing+load.Wrong+load.Failed, load.Siblings
+	r.Lost, r.Siblings = result.Stale+result.Missing+result.Wrong+result.Failed, result.Siblings
 	return r, nil
 }

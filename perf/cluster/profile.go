@@ -18,11 +18,12 @@ func (m *engineBench) profileName(step, process string) string {
 	return filepath.Join(m.profileDir, fmt.Sprintf("%s-%s-%s.pprof", m.result.Engine, step, process))
 }
 
-// profileTimeout is how long after a step a server may take to give its profile. One that is stopped does not.
+// profileTimeout limits the wait for a server's profile after the step ends. A paused server never
+// responds.
 const profileTimeout = 2 * time.Second
 
-// profileServers asks the servers that tell profiles for one of a step. A server that is killed or stopped
-// meanwhile gives none.
+// profileServers fetches a CPU profile of the step from each server that has an HTTP endpoint. A
+// server that is killed or paused during the step yields no profile.
 func (m *engineBench) profileServers(ctx context.Context, g *errgroup.Group, step string, ended <-chan struct{}) {
 	ctx, cancel := context.WithCancel(ctx)
 	g.Go(func() error {
@@ -37,7 +38,7 @@ func (m *engineBench) profileServers(ctx context.Context, g *errgroup.Group, ste
 		}
 		g.Go(func() error {
 			if err := fetchProfile(ctx, addr, max(1, int(m.cfg.Duration.Seconds())), m.profileName(step, sv.Name)); err != nil {
-				m.progressf("  no profile of %s: %v\n", sv.Name, err)
+				m.progressf("  could not profile %s: %v\n", sv.Name, err)
 			}
 			return nil
 		})
@@ -49,15 +50,15 @@ func fetchProfile(ctx context.Context, addr string, seconds int, path string) er
 	if err != nil {
 		return err
 	}
-	answer, err := http.DefaultClient.Do(r)
+	resp, err := http.DefaultClient.Do(r)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusOK {
-		return fmt.Errorf("the node says %s", answer.Status)
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("the node responded with %s", resp.Status)
 	}
-	profile, err := io.ReadAll(answer.Body)
+	profile, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return err
 	}

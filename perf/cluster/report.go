@@ -13,8 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// schema names the JSON form of Report. Fields may be added under one number; a change of
-// meaning or a removal raises it.
+// schema identifies the JSON format of report. Adding a field keeps the version. Removing a field
+// or changing its meaning increments it.
 const schema = "cambium.kvbench.cluster/2"
 
 // report is the result of `kvbench cluster`.
@@ -32,44 +32,45 @@ type report struct {
 	head *perf.Report
 }
 
-// engineRun is one engine in one round.
+// engineRun holds the results of one engine in one round.
 type engineRun struct {
-	Round  int          `json:"round"` // from 0
+	Round  int          `json:"round"` // starts at 0
 	Engine string       `json:"engine"`
 	Steps  []stepResult `json:"steps"`
-	// Pauses are those of the machine just before the servers started.
+	// Pauses holds the machine's scheduling pauses, measured just before the servers started.
 	Pauses perf.Pauses `json:"pauses"`
 }
 
-// stepResult is a step, and what it cost and left behind.
+// stepResult is the load generator's result for a step, plus measurements of the servers.
 type stepResult struct {
 	loadgen.Result
 	Name      string         `json:"name"`
-	ServerCPU *time.Duration `json:"server_cpu_ns,omitempty"` // of all servers; nil: not known
-	Recovery  *recovery      `json:"recovery,omitempty"`      // of a step with chaos
+	ServerCPU *time.Duration `json:"server_cpu_ns,omitempty"` // total of all servers, or nil if unknown
+	Recovery  *recovery      `json:"recovery,omitempty"`      // set only for a step with faults
 }
 
-// verdict is a target and what was measured.
+// verdict compares a measurement with its performance target.
 type verdict struct {
 	Step   string  `json:"step"`
 	Figure string  `json:"figure"`
 	Got    float64 `json:"got"`
-	Low    float64 `json:"low"` // of all rounds
+	Low    float64 `json:"low"` // Low and High are the extremes over all rounds
 	High   float64 `json:"high"`
 	Target float64 `json:"target"`
-	AtMost bool    `json:"at_most"` // else at least
+	AtMost bool    `json:"at_most"` // Target is an upper bound rather than a lower bound
 	Met    bool    `json:"met"`
 }
 
-// ratioTargets are how much more than a peer an engine of ours should do, closed loop, by sync at QUORUM, or else by
-// consistency, step and peer.
+// ratioTargets holds the minimum ratios of Cambium's closed-loop throughput to that of a peer. The
+// keys are the sync mode (at QUORUM) or "linearizable", then the step, then the peer.
 var ratioTargets = map[string]map[string]map[string]float64{
 	"per-second": {"put": {loadgen.Etcd: 4, loadgen.Redis: 1}, "get": {loadgen.Etcd: 3}},
 	"per-write":  {"put": {loadgen.Etcd: 2, loadgen.Redis: 1}, "get": {loadgen.Etcd: 3}},
 	linearizable: {"put": {loadgen.Etcd: 2}, "get": {loadgen.Etcd: 2.5}, "cas": {loadgen.Etcd: 10}},
 }
 
-// latencyTargets are for the 99th percentile at half of saturation, at QUORUM and linearizable.
+// latencyTargets holds the maximum p99 latencies at half of the maximum throughput. They apply to
+// QUORUM and to linearizable operations.
 var latencyTargets = map[string]time.Duration{"put": 20 * time.Millisecond, "get": 10 * time.Millisecond}
 
 func newReport(cfg Config, command []string, dir string, now time.Time) *report {
@@ -77,14 +78,14 @@ func newReport(cfg Config, command []string, dir string, now time.Time) *report 
 	return &report{Schema: schema, Time: head.Time, Command: command, Build: head.Build, Machine: head.Machine, Config: cfg, head: head}
 }
 
-// writeJSON writes the report, indented.
+// writeJSON writes the report as indented JSON.
 func (r *report) writeJSON(w io.Writer) error {
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
 	return e.Encode(r)
 }
 
-// step names and engines, in the order in which they were measured.
+// names returns the step names in the order of measurement, and the engines in configured order.
 func (r *report) names() (steps, engines []string) {
 	for _, run := range r.Runs {
 		if !slices.Contains(engines, run.Engine) {
@@ -103,7 +104,7 @@ func (r *report) names() (steps, engines []string) {
 	return steps, engines
 }
 
-// stepResults are the figures of a step of an engine, by round.
+// stepResults returns an engine's results for a step, one per round.
 func (r *report) stepResults(step, engine string) (list []stepResult) {
 	for _, run := range r.Runs {
 		for _, s := range run.Steps {
@@ -115,16 +116,16 @@ func (r *report) stepResults(step, engine string) (list []stepResult) {
 	return list
 }
 
-// middle is the median of sorted values, the lower one of two.
+// middle returns the median of sorted values. For an even count it returns the lower one.
 func middle[T any](sorted []T) T { return sorted[(len(sorted)-1)/2] }
 
-// median is the step of median throughput, and the lowest and the highest throughput.
+// median returns the result with the median throughput, and the lowest and highest throughput.
 func median(list []stepResult) (m stepResult, low, high float64) {
 	sorted := slices.SortedFunc(slices.Values(list), func(a, b stepResult) int { return cmp.Compare(a.Throughput, b.Throughput) })
 	return middle(sorted), sorted[0].Throughput, sorted[len(sorted)-1].Throughput
 }
 
-// computeVerdicts fills in the verdicts.
+// computeVerdicts sets r.Verdicts from r.Runs.
 func (r *report) computeVerdicts() {
 	r.Verdicts = nil
 	steps, engines := r.names()
@@ -144,7 +145,7 @@ func (r *report) computeVerdicts() {
 	}
 }
 
-// ratioTarget is 0 where there is none.
+// ratioTarget returns the throughput target against a peer, or 0 if there is none.
 func (r *report) ratioTarget(step, peer string) float64 {
 	switch r.Config.Consistency {
 	case "quorum":
@@ -155,16 +156,16 @@ func (r *report) ratioTarget(step, peer string) float64 {
 	return 0
 }
 
-// throughputVerdict is the ratio of the throughputs of rounds.
+// throughputVerdict compares the median of the per-round throughput ratios with target.
 func throughputVerdict(step, peer string, own, other []stepResult, target float64) verdict {
 	var ratios []float64
 	for i := range min(len(own), len(other)) {
 		ratios = append(ratios, own[i].Throughput/other[i].Throughput)
 	}
 	slices.Sort(ratios)
-	got := middle(ratios)
+	measured := middle(ratios)
 	return verdict{
-		Step: step, Figure: "throughput / " + peer, Got: got, Low: ratios[0], High: ratios[len(ratios)-1], Target: target, Met: got >= target,
+		Step: step, Figure: "throughput / " + peer, Got: measured, Low: ratios[0], High: ratios[len(ratios)-1], Target: target, Met: measured >= target,
 	}
 }
 
@@ -174,14 +175,14 @@ func latencyVerdict(step string, own []stepResult, target time.Duration) verdict
 		all = append(all, m.mainLatency().P99)
 	}
 	slices.Sort(all)
-	got := middle(all)
+	measured := middle(all)
 	return verdict{
-		Step: step, Figure: "p99 in seconds", Got: got.Seconds(), Low: all[0].Seconds(), High: all[len(all)-1].Seconds(),
-		Target: target.Seconds(), AtMost: true, Met: got < target,
+		Step: step, Figure: "p99 in seconds", Got: measured.Seconds(), Low: all[0].Seconds(), High: all[len(all)-1].Seconds(),
+		Target: target.Seconds(), AtMost: true, Met: measured < target,
 	}
 }
 
-// mainLatency is the latency of the operations that the step is about.
+// mainLatency returns the latency of the step's puts, or of its gets if it has no puts.
 func (m stepResult) mainLatency() perf.Latency {
 	switch {
 	case m.Puts == nil && m.Gets == nil:
@@ -192,18 +193,18 @@ func (m stepResult) mainLatency() perf.Latency {
 	return *m.Puts
 }
 
-// problems are what makes the result wrong.
+// problems returns the correctness failures that invalidate the results.
 func (r *report) problems() (all []string) {
 	for _, run := range r.Runs {
 		for _, s := range run.Steps {
 			at := fmt.Sprintf("%s, round %d, %s", run.Engine, run.Round+1, s.Name)
 			if rec := s.Recovery; rec != nil && rec.Lost > 0 {
-				all = append(all, fmt.Sprintf("%s: of %d keys an acknowledged version is gone", at, rec.Lost))
+				all = append(all, fmt.Sprintf("%s: %d keys lost an acknowledged write", at, rec.Lost))
 			}
 			if s.Wrong > 0 && s.Mix.CAS {
-				all = append(all, at+": the increments that were acknowledged are not what the key counts")
+				all = append(all, at+": the counter does not match the acknowledged increments")
 			} else if s.Wrong > 0 {
-				all = append(all, fmt.Sprintf("%s: %d gets found a value that is not one of their key's", at, s.Wrong))
+				all = append(all, fmt.Sprintf("%s: %d gets returned a value that was never written to their key", at, s.Wrong))
 			}
 			if s.OK == 0 {
 				all = append(all, fmt.Sprintf("%s: no operation succeeded: %s", at, s.Example))
@@ -213,7 +214,7 @@ func (r *report) problems() (all []string) {
 	return all
 }
 
-// missedTargets are the targets that were not met.
+// missedTargets returns a message for each performance target that was missed.
 func (r *report) missedTargets() (all []string) {
 	for _, v := range r.Verdicts {
 		if v.Target > 0 && !v.Met {

@@ -12,7 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// step is a measured step whose latencies follow from one number.
+// step returns a result whose latencies are derived from p99.
 func step(name string, rate, perSecond float64, p99 time.Duration) stepResult {
 	ok := int64(perSecond * 10)
 	cpu := time.Duration(ok) * 80 * time.Microsecond
@@ -81,7 +81,7 @@ func TestVerdicts(t *testing.T) {
 	r.Config.Consistency = "one"
 	r.computeVerdicts()
 	for _, v := range r.Verdicts {
-		require.Zero(t, v.Target, "targets are for QUORUM")
+		require.Zero(t, v.Target, "consistency one should have no targets")
 	}
 }
 
@@ -93,8 +93,8 @@ func TestProblems(t *testing.T) {
 	r.Runs[2].Steps[0].OK = 0
 	r.Runs[2].Steps[0].Example = "refused"
 	require.Equal(t, []string{
-		"cambium, round 1, put: 3 gets found a value that is not one of their key's",
-		"cambium, round 1, put-half: of 2 keys an acknowledged version is gone",
+		"cambium, round 1, put: 3 gets returned a value that was never written to their key",
+		"cambium, round 1, put-half: 2 keys lost an acknowledged write",
 		"etcd, round 1, put: no operation succeeded: refused",
 	}, r.problems())
 }

@@ -134,7 +134,7 @@ func findProgram(name, try string) (string, error) {
 	}
 	path := filepath.Join(filepath.Dir(self), name)
 	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
-		return "", fmt.Errorf("%s is not at %s\n  try: %s", name, path, try)
+		return "", fmt.Errorf("%s not found at %s\n  try: %s", name, path, try)
 	}
 	return path, nil
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// print writes the tables for people.
+// print writes the report as human-readable tables.
 func (r *report) print(w io.Writer) {
-	fmt.Fprintf(w, "%s clients, %s keys of %d bytes, values of %s, consistency %s, sync %s, %s a step, %d round(s)\n",
+	fmt.Fprintf(w, "%s clients, %s keys of %d bytes, values of %s, consistency %s, sync %s, %s per step, %d round(s)\n",
 		cli.Count(int64(r.Config.Clients)), cli.Count(r.Config.Keys), keySize, cli.Bytes(int64(r.Config.ValueSize)),
 		r.Config.Consistency, r.Config.Sync, r.Config.Duration, r.Config.Rounds)
 	r.throughput(w)
@@ -28,7 +28,8 @@ func (r *report) print(w io.Writer) {
 	}
 }
 
-// forEachRow calls row for every step and engine that was measured. name is empty where the row before had it.
+// forEachRow calls row for every measured step and engine. It passes the step's name only for the
+// first engine, and "" for the others.
 func (r *report) forEachRow(row func(name, engine string, list []stepResult)) {
 	steps, engines := r.names()
 	for _, step := range steps {
@@ -57,7 +58,7 @@ func (r *report) throughput(w io.Writer) {
 		}
 		g.Row(name, engine, loop, cli.Count(int64(m.Throughput)), cli.Count(int64(low)), cli.Count(int64(high)), servers, perOp(m.ClientCPU, float64(max(1, m.OK))))
 	})
-	fmt.Fprintf(w, "\nThroughput  each line is the round of median throughput; CPU time of all servers together\n\n")
+	fmt.Fprintf(w, "\nThroughput  the round with the median throughput; CPU time is the total of all servers\n\n")
 	g.Print(w)
 }
 
@@ -77,13 +78,13 @@ func (r *report) latencies(w io.Writer) {
 			}
 		}
 	})
-	fmt.Fprintf(w, "\nLatency  of an open loop from the intended start\n\n")
+	fmt.Fprintf(w, "\nLatency  in an open loop, measured from each operation's scheduled start\n\n")
 	g.Print(w)
 }
 
-// pauses says what the machine itself adds to latencies.
+// pauses prints the scheduling pauses, which the machine itself adds to latencies.
 func (r *report) pauses(w io.Writer) {
-	fmt.Fprintf(w, "\nPauses  what busy threads did not get of the processors in the second before the servers started, in the worst round\n\n")
+	fmt.Fprintf(w, "\nPauses  CPU time that the machine withheld from busy threads just before the servers started; worst round\n\n")
 	_, engines := r.names()
 	g := cli.NewGrid(0, 1)
 	for _, engine := range engines {
@@ -100,7 +101,7 @@ func (r *report) pauses(w io.Writer) {
 
 func (r *report) outcomes(w io.Writer) {
 	g := cli.NewGrid(0, 1)
-	g.Row("step", "engine", "ok", "failed", "unknown", "not begun", "stale", "missing", "siblings got", "made", "swaps lost", "longest gap", "median")
+	g.Row("step", "engine", "ok", "failed", "unknown", "not started", "stale", "missing", "siblings read", "siblings created", "cas retries", "longest gap", "median gap")
 	r.forEachRow(func(name, engine string, list []stepResult) {
 		var sum loadgen.Result
 		for _, m := range list {
@@ -119,12 +120,12 @@ func (r *report) outcomes(w io.Writer) {
 		g.Row(name, engine, cli.Count(sum.OK), cli.Count(sum.Failed), cli.Count(sum.Unknown), cli.Count(sum.NotStarted), cli.Count(sum.Stale),
 			cli.Count(sum.Missing), cli.Count(sum.Siblings), cli.Count(sum.SiblingsCreated), cli.Count(sum.Retries), cli.Seconds(sum.MaxGap), cli.Seconds(sum.MedianGap))
 	})
-	fmt.Fprintf(w, "\nOutcomes  of all rounds; gaps: the longest time without a success, of the worst client and of the client in the middle\n\n")
+	fmt.Fprintf(w, "\nOutcomes  totals of all rounds; a gap is a client's longest time without a successful operation\n\n")
 	g.Print(w)
 	r.errors(w)
 }
 
-// errors says why operations did not succeed.
+// errors prints the number of unsuccessful operations by reason, with an example.
 func (r *report) errors(w io.Writer) {
 	r.forEachRow(func(_, engine string, list []stepResult) {
 		reasons, example := map[string]int64{}, ""
@@ -144,7 +145,7 @@ func (r *report) errors(w io.Writer) {
 			words = append(words, fmt.Sprintf("%s %s", reason, cli.Count(n)))
 		}
 		slices.Sort(words)
-		fmt.Fprintf(w, "  %s %s: %s; such as: %s\n", engine, list[0].Name, strings.Join(words, ", "), example)
+		fmt.Fprintf(w, "  %s %s: %s; for example: %s\n", engine, list[0].Name, strings.Join(words, ", "), example)
 	})
 }
 
@@ -153,7 +154,7 @@ func (r *report) recoveries(w io.Writer) {
 		return
 	}
 	g := cli.NewGrid(0, 1)
-	g.Row("step", "engine", "nodes up", "hints drained", "converged", "hints seen", "keys lost", "keys with siblings")
+	g.Row("step", "engine", "nodes up", "hints drained", "converged", "peak hints", "keys lost", "keys with siblings")
 	r.forEachRow(func(name, engine string, list []stepResult) {
 		for _, m := range list {
 			rec := m.Recovery
@@ -172,7 +173,7 @@ func (r *report) recoveries(w io.Writer) {
 	for _, e := range r.Config.Chaos {
 		events = append(events, e.String())
 	}
-	fmt.Fprintf(w, "\nRecovery  after %s; since those that are down are started again, of each round\n\n", strings.Join(events, ","))
+	fmt.Fprintf(w, "\nRecovery  after %s; one row per round, timed from the end of the load\n\n", strings.Join(events, ","))
 	g.Print(w)
 }
 
@@ -195,6 +196,6 @@ func (r *report) verdicts(w io.Writer) {
 		}
 		g.Row(v.Step, v.Figure, number(v.Got), number(v.Low), number(v.High), v.want(), met)
 	}
-	fmt.Fprintf(w, "\nTargets  ratios are those of rounds\n\n")
+	fmt.Fprintf(w, "\nTargets  ratios are computed per round\n\n")
 	g.Print(w)
 }

@@ -10,21 +10,22 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 )
 
-// cambiumTarget puts as a program does that takes care: with the context of what it has read, or of its own last
-// put. Where others wrote too, or it does not know what became of its put, it reads anew. A linearizable put replaces
-// what is there.
+// cambiumTarget writes the way a careful application does: each put carries the causal context of
+// the previous read or put. After a put fails or reports siblings, the next put reads the key
+// first. A linearizable put is unconditional.
 type cambiumTarget struct {
 	client *client.Client
 	level  client.Level
 	keys   []keyState
 }
 
-// keyState is what the writer of a key knows of it.
+// keyState is the state that a key's writer keeps.
 type keyState struct {
 	context []byte
-	stale   bool // it must be read before the next put
+	stale   bool // read the key before the next put
 }
 
+// OpenCambium is the OpenFunc for a Cambium cluster.
 func OpenCambium(ctx context.Context, job Job) (Target, error) {
 	consistency, err := client.ParseConsistency(job.Consistency)
 	if err != nil {
@@ -37,6 +38,7 @@ func OpenCambium(ctx context.Context, job Job) (Target, error) {
 	return &cambiumTarget{client: c, level: client.Level{Consistency: consistency}, keys: make([]keyState, job.Keys)}, nil
 }
 
+// Put implements Target.
 func (c *cambiumTarget) Put(ctx context.Context, index int64, key, value []byte) (int, error) {
 	if c.level.Consistency == client.Linearizable {
 		put, err := c.client.Put(ctx, key, value, client.PutOptions{Level: c.level})
@@ -62,7 +64,7 @@ func (c *cambiumTarget) Put(ctx context.Context, index int64, key, value []byte)
 	return put.Siblings, nil
 }
 
-// Update implements Swapper.
+// Update implements Updater.
 func (c *cambiumTarget) Update(ctx context.Context, _ int, key []byte, change func(old []byte) []byte) (tries int, err error) {
 	_, err = c.client.Update(ctx, key, func(siblings []distrib.Sibling) ([]byte, error) {
 		tries++
@@ -75,6 +77,7 @@ func (c *cambiumTarget) Update(ctx context.Context, _ int, key []byte, change fu
 	return tries, opError(err)
 }
 
+// Get implements Target.
 func (c *cambiumTarget) Get(ctx context.Context, key []byte, visit func(value []byte)) error {
 	item, err := c.client.Get(ctx, key, client.GetOptions{Level: c.level})
 	if err != nil {
@@ -86,6 +89,7 @@ func (c *cambiumTarget) Get(ctx context.Context, key []byte, visit func(value []
 	return nil
 }
 
+// Close implements Target.
 func (c *cambiumTarget) Close() error {
 	c.client.Close()
 	return nil

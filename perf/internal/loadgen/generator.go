@@ -17,7 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/perf"
 )
 
-// Job is what a process that puts load on servers is told first.
+// Job is the first message to a load generator. It describes the servers and the data set.
 type Job struct {
 	Protocol     int           `json:"protocol"`
 	Engine       string        `json:"engine"`
@@ -25,75 +25,81 @@ type Job struct {
 	Consistency  string        `json:"consistency"`
 	Clients      int           `json:"clients"`
 	Keys         int64         `json:"keys"`
-	Prefix       string        `json:"prefix"` // of all keys
+	Prefix       string        `json:"prefix"` // prefix of every key
 	ValueSize    int           `json:"value_size"`
 	Compressible float64       `json:"compressible"`
-	Timeout      time.Duration `json:"timeout_ns"` // of each operation
+	Timeout      time.Duration `json:"timeout_ns"` // per operation
 	Seed         uint64        `json:"seed"`
 }
 
-// The kinds of steps.
+// The values of Step.Op.
 const (
 	OpFill   = "fill"   // put every key once
-	OpLoad   = "load"   // what Mix, Rate and Duration say
-	OpVerify = "verify" // get every key once; what is acknowledged must be there
+	OpLoad   = "load"   // run Mix at Rate for Duration
+	OpVerify = "verify" // get every key once and check it against the acknowledged puts
 )
 
-// Mix is what the clients of a step do.
+// Mix is the operation mix of a step.
 type Mix struct {
 	Name string `json:"name"`
-	Puts int    `json:"puts"` // of 100 operations; the rest are gets
-	// Swaps: all clients increment one key by compare-and-swap, and an operation is an increment.
+	Puts int    `json:"puts"` // percentage of puts; the rest are gets
+	// CAS makes all clients increment one shared counter by compare-and-swap instead. Each
+	// increment counts as one operation.
 	CAS bool `json:"swaps,omitempty"`
 }
 
-// Step is what the clients do next.
+// Step is a request to the load generator.
 type Step struct {
-	Op       string        `json:"do"`
-	Mix      Mix           `json:"mix"`
-	Rate     float64       `json:"rate,omitempty"` // operations a second, an open loop; 0: a closed loop
+	Op  string `json:"do"`
+	Mix Mix    `json:"mix"`
+	// Operations per second in an open loop; 0 means a closed loop.
+	Rate     float64       `json:"rate,omitempty"`
 	Duration time.Duration `json:"duration_ns,omitempty"`
-	Number   uint64        `json:"number"`            // names the stream of operations
-	Profile  string        `json:"profile,omitempty"` // file for a CPU profile of the clients
-	Continue bool          `json:"more,omitempty"`    // the next step goes on with this one: its figures are those of both
+	Number   uint64        `json:"number"`            // seeds the step's random operations
+	Profile  string        `json:"profile,omitempty"` // file for a CPU profile of the load generator
+	Continue bool          `json:"more,omitempty"`    // include this step's results in those of the next step
 }
 
-// Result is what became of a step.
+// Result holds the measurements of a step.
 type Result struct {
 	Step
 	Elapsed    time.Duration `json:"elapsed_ns"`
 	OK         int64         `json:"ok"`
-	Failed     int64         `json:"failed"`      // and known to have done nothing
-	Unknown    int64         `json:"unknown"`     // puts
-	NotStarted int64         `json:"not_started"` // of an open loop that fell behind for as long as it was to last
+	Failed     int64         `json:"failed"`      // operations that certainly had no effect
+	Unknown    int64         `json:"unknown"`     // writes that may or may not have taken effect
+	NotStarted int64         `json:"not_started"` // open-loop operations not started after twice the Duration
 	Throughput float64       `json:"throughput"`
 
-	Puts *perf.Latency `json:"puts,omitempty"` // of those that succeeded
+	Puts *perf.Latency `json:"puts,omitempty"` // latency of successful operations
 	Gets *perf.Latency `json:"gets,omitempty"`
 
-	Retries         int64            `json:"retries,omitempty"` // compare-and-swaps that met another value
-	Siblings        int64            `json:"siblings"`          // gets that found several values
-	SiblingsCreated int64            `json:"siblings_created"`  // puts after which there were several values
-	Stale           int64            `json:"stale"`             // gets that found only values older than one acknowledged before
-	Missing         int64            `json:"missing"`           // gets that found no value, though one was acknowledged
-	Wrong           int64            `json:"wrong"`             // gets that found something else
-	MaxGap          time.Duration    `json:"gap_ns"`            // the longest without a success of the client that had the longest
-	MedianGap       time.Duration    `json:"median_gap_ns"`     // of the client in the middle
-	Errors          map[string]int64 `json:"errors"`            // by reason
-	Example         string           `json:"example,omitempty"` // one error in full
-	ClientCPU       time.Duration    `json:"client_cpu_ns"`
+	// Compare-and-swap attempts that found a different value.
+	Retries         int64 `json:"retries,omitempty"`
+	Siblings        int64 `json:"siblings"`         // gets that returned several values
+	SiblingsCreated int64 `json:"siblings_created"` // puts that left the key with several values
+	// Gets that returned only values older than an acknowledged put.
+	Stale int64 `json:"stale"`
+	// Gets that returned nothing after an acknowledged put.
+	Missing int64 `json:"missing"`
+	Wrong   int64 `json:"wrong"` // corrupt values read, and counter mismatches
+	// Longest time that any client went without a success.
+	MaxGap    time.Duration    `json:"gap_ns"`
+	MedianGap time.Duration    `json:"median_gap_ns"`     // the same for the median client
+	Errors    map[string]int64 `json:"errors"`            // counts by OpError.Reason
+	Example   string           `json:"example,omitempty"` // the full text of one error
+	ClientCPU time.Duration    `json:"client_cpu_ns"`
 }
 
-// generator puts load on a target and remembers what has been acknowledged.
+// generator runs steps against a target and tracks the acknowledged writes.
 type generator struct {
 	job              Job
 	target           Target
 	values           perf.Values
-	counterBase      uint64          // the version of the hot key before the step
-	issued           []uint64        // by key: the last version that was begun; of the key's client
-	acked            []atomic.Uint64 // by key: the last version that was acknowledged
-	partial          Result          // what the next step goes on with
-	partialLatencies *latencies      // of that
+	counterBase      uint64          // value of the CAS counter before the step
+	issued           []uint64        // latest version sent, by key; only the key's writer uses it
+	acked            []atomic.Uint64 // latest version acknowledged, by key
+	partial          Result          // results carried over by Step.Continue
+	partialLatencies *latencies      // latencies carried over by Step.Continue
 }
 
 func newGenerator(job Job, target Target) *generator {
@@ -103,11 +109,11 @@ func newGenerator(job Job, target Target) *generator {
 	}
 }
 
-// run performs a step with all clients.
+// run runs a step on all clients and returns their combined results.
 func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 	do := map[string]func(*worker, context.Context) error{OpFill: (*worker).fill, OpLoad: (*worker).load, OpVerify: (*worker).verify}[s.Op]
 	if do == nil {
-		return Result{}, fmt.Errorf("step %q is not known", s.Op)
+		return Result{}, fmt.Errorf("unknown step %q", s.Op)
 	}
 	if s.Mix.CAS && l.partialLatencies == nil {
 		var err error
@@ -120,9 +126,9 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 		return Result{}, err
 	}
 	cpu, _ := proc.CPUTime(os.Getpid())
-	load, lat := l.partial, l.partialLatencies
+	result, lat := l.partial, l.partialLatencies
 	if l.partial, l.partialLatencies = (Result{}), nil; lat == nil {
-		load.Errors, lat = map[string]int64{}, newLatencies()
+		result.Errors, lat = map[string]int64{}, newLatencies()
 	}
 	workers := make([]*worker, l.job.Clients)
 	for i := range workers {
@@ -134,30 +140,30 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 		w.start(start)
 		g.Go(func() error {
 			err := do(w, gctx)
-			w.recordSuccess(time.Now()) // the gap may last until the end
+			w.recordSuccess(time.Now()) // count a gap that lasts until the end of the step
 			return err
 		})
 	}
 	if err := errors.Join(g.Wait(), profiled()); err != nil {
 		return Result{}, err
 	}
-	load.Step = s
-	load.Elapsed += time.Since(start)
+	result.Step = s
+	result.Elapsed += time.Since(start)
 	now, _ := proc.CPUTime(os.Getpid())
-	load.ClientCPU += now - cpu
-	addWorkerStats(&load, workers)
-	lat.summarize(&load)
-	load.Throughput = float64(load.OK) / load.Elapsed.Seconds()
+	result.ClientCPU += now - cpu
+	addWorkerStats(&result, workers)
+	lat.summarize(&result)
+	result.Throughput = float64(result.OK) / result.Elapsed.Seconds()
 	if s.Continue {
-		l.partial, l.partialLatencies = load, lat
+		l.partial, l.partialLatencies = result, lat
 	}
-	return load, l.checkCounter(ctx, &load)
+	return result, l.checkCounter(ctx, &result)
 }
 
-// counterIndex is the number of the key that all clients increment.
+// counterIndex returns the index of the key that all clients increment in a CAS step.
 func (l *generator) counterIndex() int64 { return l.job.Keys }
 
-// readCounter returns the version of the hot key, 0 where it is not there.
+// readCounter returns the value of the CAS counter, or 0 if the key does not exist.
 func (l *generator) readCounter(ctx context.Context) (version uint64, err error) {
 	w := newWorker(l, Step{}, 0, newLatencies())
 	err = l.target.Get(ctx, w.keyFor(l.counterIndex()), func(value []byte) {
@@ -168,46 +174,47 @@ func (l *generator) readCounter(ctx context.Context) (version uint64, err error)
 	return version, err
 }
 
-// checkCounter compares the hot key with the increments that were acknowledged, and those of which nobody knows.
-func (l *generator) checkCounter(ctx context.Context, load *Result) error {
-	if !load.Mix.CAS {
+// checkCounter verifies the counter after a CAS step. It must include every acknowledged increment,
+// and may also include those whose outcome is unknown.
+func (l *generator) checkCounter(ctx context.Context, result *Result) error {
+	if !result.Mix.CAS {
 		return nil
 	}
 	counter, err := l.readCounter(ctx)
-	if least := l.counterBase + uint64(load.OK); counter < least || counter > least+uint64(load.Unknown) {
-		load.Wrong++
+	if least := l.counterBase + uint64(result.OK); counter < least || counter > least+uint64(result.Unknown) {
+		result.Wrong++
 	}
 	return err
 }
 
-// addWorkerStats adds what the clients counted.
-func addWorkerStats(load *Result, workers []*worker) {
+// addWorkerStats adds the workers' counters to a result.
+func addWorkerStats(result *Result, workers []*worker) {
 	gaps := make([]time.Duration, 0, len(workers))
 	for _, w := range workers {
 		gaps = append(gaps, w.maxGap)
-		load.OK += w.ok
-		load.Failed += w.failed
-		load.Unknown += w.unknown
-		load.NotStarted += w.notStarted
-		load.Retries += w.retries
-		load.Siblings += w.siblings
-		load.SiblingsCreated += w.siblingsCreated
-		load.Stale += w.stale
-		load.Missing += w.missing
-		load.Wrong += w.wrong
+		result.OK += w.ok
+		result.Failed += w.failed
+		result.Unknown += w.unknown
+		result.NotStarted += w.notStarted
+		result.Retries += w.retries
+		result.Siblings += w.siblings
+		result.SiblingsCreated += w.siblingsCreated
+		result.Stale += w.stale
+		result.Missing += w.missing
+		result.Wrong += w.wrong
 		for reason, n := range w.errors {
-			load.Errors[reason] += n
+			result.Errors[reason] += n
 		}
-		if load.Example == "" {
-			load.Example = w.example
+		if result.Example == "" {
+			result.Example = w.example
 		}
 	}
 	slices.Sort(gaps)
-	load.MaxGap, load.MedianGap = max(load.MaxGap, gaps[len(gaps)-1]), max(load.MedianGap, gaps[len(gaps)/2])
+	result.MaxGap, result.MedianGap = max(result.MaxGap, gaps[len(gaps)-1]), max(result.MedianGap, gaps[len(gaps)/2])
 }
 
-// latencies are those of all clients. One histogram takes 270 KB: of each of 256 clients they would take the memory and
-// the caches that are to serve the operations.
+// latencies holds the histograms that all clients share. A histogram takes about 270 KB, so one per
+// client would take memory and CPU cache from the system under test.
 type latencies struct {
 	mu         sync.Mutex
 	puts, gets perf.Histogram
@@ -217,20 +224,20 @@ func newLatencies() *latencies {
 	return &latencies{puts: perf.NewHistogram(), gets: perf.NewHistogram()}
 }
 
-// record counts an operation in one of the histograms.
-func (l *latencies) record(in perf.Histogram, took time.Duration) {
+// record adds a latency to one of the histograms.
+func (l *latencies) record(in perf.Histogram, d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	in.Record(took)
+	in.Record(d)
 }
 
-// summarize is for when the clients have ended.
-func (l *latencies) summarize(load *Result) {
+// summarize stores the percentiles in a result. All clients must have finished.
+func (l *latencies) summarize(result *Result) {
 	for _, f := range []struct {
 		op   string
 		h    perf.Histogram
 		into **perf.Latency
-	}{{"put", l.puts, &load.Puts}, {"get", l.gets, &load.Gets}} {
+	}{{"put", l.puts, &result.Puts}, {"get", l.gets, &result.Gets}} {
 		if l := f.h.Summary(f.op); l.Count > 0 {
 			l.Curve = nil
 			*f.into = &l
@@ -238,7 +245,8 @@ func (l *latencies) summarize(load *Result) {
 	}
 }
 
-// profileSelf writes a CPU profile of this process to a file until done is called. No path: it does nothing.
+// profileSelf writes a CPU profile of this process to path until done is called. It does nothing if
+// path is empty.
 func profileSelf(path string) (done func() error, err error) {
 	if path == "" {
 		return func() error { return nil }, nil

@@ -14,13 +14,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// memTarget is a target whose operations take time, and which does not always do what it should.
+// memTarget is an in-memory Target with a fixed latency and injectable faults.
 type memTarget struct {
 	latency     time.Duration
-	putErr      func(n int) error              // of the n-th put or swap; nil: all succeed
-	applyFailed bool                           // a swap that failed was carried out
-	tamper      func(values [][]byte) [][]byte // nil: what is there
-	mu          sync.Mutex                     // guards what follows
+	putErr      func(n int) error              // if set, returns the error for the nth write
+	applyFailed bool                           // apply an update even though it returns an error
+	tamper      func(values [][]byte) [][]byte // if set, alters the values that Get returns
+	mu          sync.Mutex                     // guards the fields below
 	values      map[string][]byte
 	put, got    int
 }
@@ -54,7 +54,7 @@ func (m *memTarget) Get(_ context.Context, key []byte, visit func([]byte)) error
 	return nil
 }
 
-// Update implements Swapper, without knowing what was met before. Another comes first each second time.
+// Update implements Updater. Every second call reports one retry.
 func (m *memTarget) Update(_ context.Context, _ int, key []byte, change func([]byte) []byte) (tries int, err error) {
 	time.Sleep(m.latency)
 	m.mu.Lock()
@@ -75,15 +75,15 @@ func testJob() Job {
 	return Job{Protocol: Protocol, Engine: "memory", Clients: 4, Keys: 10, Prefix: "k:", ValueSize: 32, Compressible: 1, Seed: 1}
 }
 
-// runSteps runs steps against a target and returns the last.
+// runSteps runs steps against a target and returns the result of the last one.
 func runSteps(t *testing.T, m *memTarget, steps ...Step) (last Result) {
 	m.values = map[string][]byte{}
 	l := newGenerator(testJob(), m)
 	for i, s := range steps {
 		s.Number = uint64(i)
-		load, err := l.run(t.Context(), s)
+		result, err := l.run(t.Context(), s)
 		require.NoError(t, err)
-		last = load
+		last = result
 	}
 	return last
 }
@@ -94,7 +94,7 @@ var (
 	mixed  = Step{Op: OpLoad, Mix: Mix{Name: "mix", Puts: 50}, Duration: 10 * time.Second}
 )
 
-// In a closed loop each client waits for its answer; in an open one its operations begin when they are meant to.
+// In a closed loop each client waits for its response. In an open loop it follows a schedule.
 func TestClosedAndOpenLoop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		closed := runSteps(t, &memTarget{latency: 10 * time.Millisecond}, fill, mixed)
@@ -111,7 +111,7 @@ func TestClosedAndOpenLoop(t *testing.T) {
 	})
 }
 
-// TestParts: what is measured in parts has the figures of all of them.
+// The result of a step includes the preceding steps that set Continue.
 func TestContinuedSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, mix := range []Mix{mixed.Mix, {Name: "cas", CAS: true}} {
@@ -119,33 +119,34 @@ func TestContinuedSteps(t *testing.T) {
 			last := part
 			last.Continue = false
 			m := &memTarget{latency: 10 * time.Millisecond, putErr: func(n int) error {
-				if n > 10 && n%2 == 0 { // the first ones fill
+				if n > 10 && n%2 == 0 { // the first 10 puts are the fill step
 					return &OpError{Reason: "refused", Err: errors.New("no")}
 				}
 				return nil
 			}}
-			load := runSteps(t, m, fill, part, part, last)
-			require.EqualValues(t, 1200, load.OK+load.Failed)
-			require.Equal(t, load.Failed, load.Errors["refused"])
-			require.InDelta(t, 3*time.Second, load.Elapsed, 1e6)
-			require.InDelta(t, float64(load.OK)/3, load.Throughput, 1)
-			require.Zero(t, load.Wrong)
+			result := runSteps(t, m, fill, part, part, last)
+			require.EqualValues(t, 1200, result.OK+result.Failed)
+			require.Equal(t, result.Failed, result.Errors["refused"])
+			require.InDelta(t, 3*time.Second, result.Elapsed, 1e6)
+			require.InDelta(t, float64(result.OK)/3, result.Throughput, 1)
+			require.Zero(t, result.Wrong)
 			m.put = 0
 			next := runSteps(t, m, fill, part, last, last)
-			require.EqualValues(t, 400, next.OK+next.Failed, "the next one begins anew")
+			require.EqualValues(t, 400, next.OK+next.Failed, "a step after one without Continue should start from zero")
 		}
 	})
 }
 
-// A target that cannot keep up is late, and what is not begun in twice the time is counted.
+// If the target cannot keep up, latency includes the backlog. Operations that have not started
+// after twice the step's duration are counted as NotStarted.
 func TestOpenLoopFallsBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := Step{Op: OpLoad, Mix: Mix{Name: "put", Puts: 100}, Rate: 100, Duration: 10 * time.Second}
-		load := runSteps(t, &memTarget{latency: 100 * time.Millisecond}, fill, s)
-		require.InDelta(t, 800, load.OK, 8)
-		require.EqualValues(t, 1000, load.OK+load.NotStarted)
-		require.Greater(t, load.Puts.Max, 10*time.Second)
-		require.InDelta(t, 130*time.Millisecond, load.MaxGap, 1e6) // until the first success of the last client
+		result := runSteps(t, &memTarget{latency: 100 * time.Millisecond}, fill, s)
+		require.InDelta(t, 800, result.OK, 8)
+		require.EqualValues(t, 1000, result.OK+result.NotStarted)
+		require.Greater(t, result.Puts.Max, 10*time.Second)
+		require.InDelta(t, 130*time.Millisecond, result.MaxGap, 1e6) // until the first success of the last client
 	})
 }
 
@@ -171,15 +172,15 @@ func TestGetValidation(t *testing.T) {
 			l := newGenerator(job, m)
 			_, err := l.run(t.Context(), fill)
 			require.NoError(t, err)
-			load, err := l.run(t.Context(), verify)
+			result, err := l.run(t.Context(), verify)
 			require.NoError(t, err)
-			require.EqualValues(t, 10, c.want(load))
-			require.EqualValues(t, 10, load.OK)
+			require.EqualValues(t, 10, c.want(result))
+			require.EqualValues(t, 10, result.OK)
 		})
 	}
 }
 
-// A later version may come, an earlier one must not.
+// A get may return a version newer than the acknowledged one, but not an older one.
 func TestStale(t *testing.T) {
 	for acknowledged, want := range map[uint64]int64{1: 0, 2: 10} {
 		m := &memTarget{values: map[string][]byte{}}
@@ -189,13 +190,13 @@ func TestStale(t *testing.T) {
 		for i := range l.acked {
 			l.acked[i].Store(acknowledged)
 		}
-		load, err := l.run(t.Context(), verify)
+		result, err := l.run(t.Context(), verify)
 		require.NoError(t, err)
-		require.Equal(t, want, load.Stale)
+		require.Equal(t, want, result.Stale)
 	}
 }
 
-// What was not acknowledged may be missing, and may be there.
+// A put that was not acknowledged may be either present or missing.
 func TestOutcomes(t *testing.T) {
 	m := &memTarget{putErr: func(n int) error {
 		switch {
@@ -210,22 +211,22 @@ func TestOutcomes(t *testing.T) {
 	}}
 	synctest.Test(t, func(t *testing.T) {
 		m.latency = time.Millisecond
-		load := runSteps(t, m, fill, Step{Op: OpLoad, Mix: Mix{Name: "put", Puts: 100}, Duration: time.Second}, verify)
-		require.EqualValues(t, 10, load.OK)
-		require.Zero(t, load.Missing+load.Stale+load.Wrong)
-		load = runSteps(t, m, Step{Op: OpLoad, Mix: Mix{Name: "put", Puts: 100}, Duration: time.Second})
-		require.InDelta(t, 1000, load.OK, 1)
-		require.InDelta(t, 1000, load.Failed, 1)
-		require.InDelta(t, 2000, load.Unknown, 1)
-		require.Len(t, load.Errors, 3)
-		require.Equal(t, load.Failed, load.Errors["refused"])
-		require.Equal(t, load.Unknown, load.Errors["lost"]+load.Errors["timeout"])
+		result := runSteps(t, m, fill, Step{Op: OpLoad, Mix: Mix{Name: "put", Puts: 100}, Duration: time.Second}, verify)
+		require.EqualValues(t, 10, result.OK)
+		require.Zero(t, result.Missing+result.Stale+result.Wrong)
+		result = runSteps(t, m, Step{Op: OpLoad, Mix: Mix{Name: "put", Puts: 100}, Duration: time.Second})
+		require.InDelta(t, 1000, result.OK, 1)
+		require.InDelta(t, 1000, result.Failed, 1)
+		require.InDelta(t, 2000, result.Unknown, 1)
+		require.Len(t, result.Errors, 3)
+		require.Equal(t, result.Failed, result.Errors["refused"])
+		require.Equal(t, result.Unknown, result.Errors["lost"]+result.Errors["timeout"])
 	})
 	_, err := newGenerator(testJob(), &memTarget{putErr: func(int) error { return io.ErrUnexpectedEOF }}).run(t.Context(), fill)
 	require.ErrorContains(t, err, "a put failed 5 times: unexpected EOF")
 }
 
-// TestSwaps: what the key counts is compared with what was acknowledged.
+// After a CAS step, the counter is checked against the acknowledged increments.
 func TestCounterCheck(t *testing.T) {
 	swaps := Step{Op: OpLoad, Mix: Mix{Name: "cas", CAS: true}, Duration: time.Second}
 	fails := func(n int) error {
@@ -246,19 +247,19 @@ func TestCounterCheck(t *testing.T) {
 	}{{&memTarget{}, 0}, {&memTarget{putErr: fails}, 0}, {&memTarget{putErr: fails, applyFailed: true}, 1}, {&memTarget{putErr: lost}, 0}, {&memTarget{putErr: lost, applyFailed: true}, 0}} {
 		synctest.Test(t, func(t *testing.T) {
 			c.m.latency = time.Millisecond
-			load := runSteps(t, c.m, fill, swaps, swaps)
-			require.Equal(t, c.wrong, load.Wrong)
-			require.EqualValues(t, 4000, load.OK+load.Failed+load.Unknown)
-			require.EqualValues(t, 2000, load.Retries)
+			result := runSteps(t, c.m, fill, swaps, swaps)
+			require.Equal(t, c.wrong, result.Wrong)
+			require.EqualValues(t, 4000, result.OK+result.Failed+result.Unknown)
+			require.EqualValues(t, 2000, result.Retries)
 		})
 	}
 }
 
 func TestServe(t *testing.T) {
 	targets := Targets{"memory": func(context.Context, Job) (Target, error) { return &memTarget{values: map[string][]byte{}}, nil }}
-	serve := func(orders ...any) (answers []response, err error) {
+	serve := func(requests ...any) (answers []response, err error) {
 		var in, out bytes.Buffer
-		for _, o := range orders {
+		for _, o := range requests {
 			require.NoError(t, json.NewEncoder(&in).Encode(o))
 		}
 		err = Serve(t.Context(), targets, &in, &out)
@@ -286,6 +287,6 @@ func TestServe(t *testing.T) {
 		require.Contains(t, answers[0].Error, want)
 	}
 	answers, err = serve(testJob(), Step{Op: "dance"})
-	require.ErrorContains(t, err, `"dance" is not known`)
+	require.ErrorContains(t, err, `unknown step "dance"`)
 	require.Equal(t, err.Error(), answers[1].Error)
 }

@@ -15,18 +15,20 @@ import (
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-// Process are the process that puts load on the servers of an engine.
+// Process is a handle to a load generator that runs as a child process. It is not safe for
+// concurrent use.
 type Process struct {
 	engine    string
 	cmd       *exec.Cmd
 	requests  *json.Encoder
 	stdin     io.Closer
 	responses *json.Decoder
-	stderr    *bytes.Buffer // not to be read before the process has ended
+	stderr    *bytes.Buffer // may be read only after the process has exited
 	closed    bool
 }
 
-// Start starts the process and returns when it is connected. It ends with ctx.
+// Start starts a load generator and waits until it has connected to the servers. program holds the
+// executable's path, optionally followed by its argv[0]. The process is killed when ctx ends.
 func Start(ctx context.Context, s *proc.Supervisor, program []string, job Job) (*Process, error) {
 	job.Protocol = Protocol
 	c := &Process{engine: job.Engine, stderr: &bytes.Buffer{}}
@@ -52,35 +54,35 @@ func Start(ctx context.Context, s *proc.Supervisor, program []string, job Job) (
 	return c, nil
 }
 
-// Run has the clients perform a step.
+// Run sends a step to the load generator and waits for the result.
 func (c *Process) Run(ctx context.Context, s Step) (Result, error) {
-	load, err := c.call(ctx, s)
-	if err == nil && load == nil {
-		err = fmt.Errorf("%s: no figures came of a step", c.engine)
+	result, err := c.call(ctx, s)
+	if err == nil && result == nil {
+		err = fmt.Errorf("%s: the load generator returned no result for a step", c.engine)
 	}
 	if err != nil {
 		return Result{}, err
 	}
-	return *load, nil
+	return *result, nil
 }
 
-func (c *Process) call(ctx context.Context, order any) (*Result, error) {
-	_ = c.requests.Encode(order) // a process that has ended says why by its answer, or by its end
+func (c *Process) call(ctx context.Context, request any) (*Result, error) {
+	_ = c.requests.Encode(request) // if the process has exited, the read below reports why
 	var a response
 	err := c.responses.Decode(&a)
 	switch {
 	case ctx.Err() != nil:
 		return nil, context.Cause(ctx)
 	case err != nil:
-		why := c.Close()
-		return nil, fmt.Errorf("%s: the process of its clients (%s) ended without an answer: %w", c.engine, filepath.Base(c.cmd.Path), errors.Join(err, why))
+		exitErr := c.Close()
+		return nil, fmt.Errorf("%s: load generator %s exited without responding: %w", c.engine, filepath.Base(c.cmd.Path), errors.Join(err, exitErr))
 	case a.Error != "":
 		return nil, fmt.Errorf("%s: %s", c.engine, a.Error)
 	}
 	return a.Result, nil
 }
 
-// Close lets the process end.
+// Close closes the standard input of the process and waits for it to exit.
 func (c *Process) Close() error {
 	if c.closed {
 		return nil
@@ -88,7 +90,7 @@ func (c *Process) Close() error {
 	c.closed = true
 	_ = c.stdin.Close()
 	if err := c.cmd.Wait(); err != nil && c.cmd.ProcessState != nil && c.cmd.ProcessState.Exited() {
-		return fmt.Errorf("%s: the process of its clients: %w: %s", c.engine, err, lastLine(c.stderr.String()))
+		return fmt.Errorf("%s: load generator failed: %w: %s", c.engine, err, lastLine(c.stderr.String()))
 	}
 	return nil
 }

@@ -9,64 +9,67 @@ import (
 	"runtime/debug"
 )
 
-// Subcommand is the argument with which a program is told to put load on servers: it calls Serve.
+// Subcommand is the argument that Start passes to the executable, which must then call Serve.
 const Subcommand = "@load"
 
-// Protocol is the version.
+// Protocol is the version of the messages that Start and Serve exchange. It detects a kvbench and a
+// kvbench-peers from incompatible builds.
 const Protocol = 3
 
-// gcPercent is GOGC.
+// gcPercent is the load generator's GOGC. Its live heap is small, so the default would collect many
+// times a second, and the pauses would be measured as server latency.
 const gcPercent = 1000
 
-// response is a line that Serve writes: of the job, and of each step.
+// response is the message that Serve writes for the job and for each step.
 type response struct {
 	Result *Result `json:"load,omitempty"`
 	Error  string  `json:"error,omitempty"`
 }
 
-// Serve reads a job and then steps from in, JSON values all, and writes an answer for each to out. It
-// returns when in ends, or at the first error, which it has written.
+// Serve is the main function of a load generator process. It reads a Job and then Steps from in as
+// JSON, and writes one response for each to out. It returns at the end of the input or at the first
+// error, which it also writes to out. It raises the process's GC percentage while it runs.
 func Serve(ctx context.Context, targets Targets, in io.Reader, out io.Writer) (err error) {
-	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent)) // as usual they would collect garbage ten times a second
-	answers := json.NewEncoder(out)
+	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
+	responses := json.NewEncoder(out)
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, answers.Encode(response{Error: err.Error()}))
+			err = errors.Join(err, responses.Encode(response{Error: err.Error()}))
 		}
 	}()
-	orders := json.NewDecoder(in)
+	requests := json.NewDecoder(in)
 	var job Job
-	if err := orders.Decode(&job); err != nil {
+	if err := requests.Decode(&job); err != nil {
 		return fmt.Errorf("read the job: %w", err)
 	}
 	if job.Protocol != Protocol {
-		return fmt.Errorf("the job has protocol %d, this program %d: make build and make peers make them of one age", job.Protocol, Protocol)
+		return fmt.Errorf("kvbench uses protocol %d, but this load generator uses %d: rebuild both with make build and make peers", job.Protocol, Protocol)
 	}
 	open := targets[job.Engine]
 	if open == nil {
-		return fmt.Errorf("engine %q is not in this program", job.Engine)
+		return fmt.Errorf("engine %q is not supported by this load generator", job.Engine)
 	}
 	target, err := open(ctx, job)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, target.Close()) }()
-	if err := answers.Encode(response{}); err != nil {
+	if err := responses.Encode(response{}); err != nil {
 		return err
 	}
 	l := newGenerator(job, target)
 	for {
 		var s Step
-		if err := orders.Decode(&s); err == io.EOF {
+		if err := requests.Decode(&s); err == io.EOF {
 			return nil
 		} else if err != nil {
 			return fmt.Errorf("read a step: %w", err)
 		}
-		load, err := l.run(ctx, s)
+		result, err := l.run(ctx, s)
 		if err != nil {
 			return err
 		}
-		if err := answers.Encode(response{Result: &load}); err != nil {
+		if err := responses.Encode(response{Result: &result}); err != nil {
 			return err
 		}
 	}

@@ -12,50 +12,53 @@ const (
 	Redis   = "redis"
 )
 
-// Target is a store that load is put on.
+// Target is a client of the system under test. It must be safe for concurrent use.
 type Target interface {
-	// Put stores a value. One caller at a time puts a key; index is the key's number, below the number
-	// of keys. It returns how many values the key has now. An error says by an *OpError what is known.
+	// Put stores a value and returns the number of values that the key then has. index is the key's
+	// number, less than Job.Keys. Puts of the same key never overlap. An error should be an
+	// *OpError if the outcome is known.
 	Put(ctx context.Context, index int64, key, value []byte) (siblings int, err error)
-	// Get calls visit for each value that the key has, which is valid until visit returns.
+	// Get calls visit for each value of the key. The value is valid only until visit returns.
 	Get(ctx context.Context, key []byte, visit func(value []byte)) error
 	Close() error
 }
 
-// Updater is a Target with compare-and-swap.
+// Updater is a Target that supports compare-and-swap.
 type Updater interface {
 	Target
-	// Update stores what change makes of a key's value, which is nil where there is none, if that is there still, and begins
-	// anew with what is there else. A client, by its number, knows what it has met last. tries is how often it had to be
-	// tried; an error is as that of Put.
+	// Update replaces the key's value with change(old) if the value is still old, and otherwise
+	// retries with the current value. old is nil if the key does not exist. client identifies the
+	// caller, so an implementation can cache the value that each client last saw. tries is the
+	// number of attempts. Errors are as for Put.
 	Update(ctx context.Context, client int, key []byte, change func(old []byte) []byte) (tries int, err error)
 }
 
-// OpenFunc connects to servers and returns when they can be used.
+// OpenFunc connects to the servers of a job and waits until they accept requests.
 type OpenFunc func(ctx context.Context, job Job) (Target, error)
 
-// Targets are the engines that a program can put load on.
+// Targets maps engine names to the functions that connect to them.
 type Targets map[string]OpenFunc
 
-// OpError is an operation that is not known to have succeeded.
+// OpError describes an operation that failed or whose outcome is unknown.
 type OpError struct {
-	Unknown bool   // it may have happened, or may still; false: it has not
-	Reason  string // a few words, the same for all errors of the kind
+	Unknown bool   // the operation may have taken effect, or may yet do so
+	Reason  string // short category by which errors are counted
 	Err     error
 }
 
-// Error says why.
+// Error implements error.
 func (e *OpError) Error() string { return e.Reason + ": " + e.Err.Error() }
 
 // Unwrap returns the cause.
 func (e *OpError) Unwrap() error { return e.Err }
 
-// classify returns what is known of an operation that failed. What no OpError tells of a put is unknown.
+// classify returns the outcome and the category of an error. If the error is not an *OpError, the
+// outcome of a write is unknown.
 func classify(put bool, err error) (unknown bool, reason string) {
-	var known *OpError
+	var opErr *OpError
 	switch {
-	case errors.As(err, &known):
-		return known.Unknown, known.Reason
+	case errors.As(err, &opErr):
+		return opErr.Unknown, opErr.Reason
 	case errors.Is(err, context.DeadlineExceeded):
 		return put, "timeout"
 	}

@@ -8,12 +8,15 @@ import (
 )
 
 const (
-	MinValueSize = 16 // key and version: see perf.Values
+	// MinValueSize is the smallest value size. Each value starts with its key's index and its
+	// version.
+	MinValueSize = 16
+	// KeyDigits is the number of decimal digits that follow the prefix in a key.
 	KeyDigits    = 10
 	fillAttempts = 5
 )
 
-// worker is a client: one operation after another.
+// worker is one client. It issues one operation at a time.
 type worker struct {
 	gen         *generator
 	step        Step
@@ -21,9 +24,9 @@ type worker struct {
 	rng         *rand.Rand
 	key         []byte
 	value       []byte
-	stepStart   time.Time   // of the step
-	lastSuccess time.Time   // success
-	timer       *time.Timer // one for all waits: collections of the clients' garbage count as latency of the servers
+	stepStart   time.Time
+	lastSuccess time.Time
+	timer       *time.Timer // reused, since GC pauses would be measured as server latency
 
 	latencies *latencies
 
@@ -35,18 +38,19 @@ type worker struct {
 	example string
 }
 
-func newWorker(l *generator, s Step, id int, took *latencies) *worker {
+func newWorker(l *generator, s Step, id int, lat *latencies) *worker {
 	return &worker{
-		gen: l, step: s, id: int64(id), latencies: took, timer: time.NewTimer(0),
+		gen: l, step: s, id: int64(id), latencies: lat, timer: time.NewTimer(0),
 		rng: rand.New(rand.NewPCG(l.job.Seed+s.Number<<32, uint64(id))),
 		key: []byte(l.job.Prefix + "0000000000"), value: make([]byte, l.job.ValueSize), errors: map[string]int64{},
 	}
 }
 
-// start says when the step begins.
+// start sets the start time of the step.
 func (w *worker) start(start time.Time) { w.stepStart, w.lastSuccess = start, start }
 
-// load performs operations, in an open loop at their moments, until the step is over.
+// load issues operations until the step ends. In an open loop it starts each one at its scheduled
+// time and measures latency from that time.
 func (w *worker) load(ctx context.Context) error {
 	clients := int64(w.gen.job.Clients)
 	numKeys := (w.gen.job.Keys - w.id + clients - 1) / clients
@@ -85,7 +89,7 @@ func (w *worker) load(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// sleepUntil returns at a moment; false: ctx has ended before.
+// sleepUntil waits until at. It returns false if ctx ends first.
 func (w *worker) sleepUntil(ctx context.Context, at time.Time) bool {
 	d := time.Until(at)
 	if d <= 0 {
@@ -100,7 +104,7 @@ func (w *worker) sleepUntil(ctx context.Context, at time.Time) bool {
 	}
 }
 
-// fill puts each key of the client.
+// fill puts each key that this client owns.
 func (w *worker) fill(ctx context.Context) error {
 	for index := w.id; index < w.gen.job.Keys; index += int64(w.gen.job.Clients) {
 		for try := 1; !w.doPut(ctx, index, time.Now()); try++ {
@@ -115,7 +119,7 @@ func (w *worker) fill(ctx context.Context) error {
 	return nil
 }
 
-// verify gets each key of the client, and compares every byte.
+// verify gets each key that this client owns and checks every byte of the value.
 func (w *worker) verify(ctx context.Context) error {
 	belongs := func(value []byte, index int64) bool { return w.gen.values.Check(value, index) == nil }
 	for index := w.id; index < w.gen.job.Keys; index += int64(w.gen.job.Clients) {
@@ -127,7 +131,8 @@ func (w *worker) verify(ctx context.Context) error {
 	return nil
 }
 
-// doPut writes the next version of a key. Its latency counts from a moment.
+// doPut writes the next version of a key and reports whether it succeeded. Latency is measured from
+// the time from.
 func (w *worker) doPut(ctx context.Context, index int64, from time.Time) bool {
 	w.gen.issued[index]++
 	version := w.gen.issued[index]
@@ -148,11 +153,11 @@ func (w *worker) doPut(ctx context.Context, index int64, from time.Time) bool {
 	return true
 }
 
-// doIncrement makes the hot key's version one higher.
+// doIncrement increments the shared counter, which is the version stored in its key.
 func (w *worker) doIncrement(ctx context.Context, from time.Time) {
 	target, ok := w.gen.target.(Updater)
 	if !ok {
-		w.recordFailure(ctx, false, fmt.Errorf("%s has no compare-and-swap", w.gen.job.Engine))
+		w.recordFailure(ctx, false, fmt.Errorf("%s does not support compare-and-swap", w.gen.job.Engine))
 		return
 	}
 	index := w.gen.counterIndex()
@@ -178,9 +183,9 @@ func (w *worker) doIncrement(ctx context.Context, from time.Time) {
 	w.recordSuccess(now)
 }
 
-// doGet reads a key and judges what comes back.
+// doGet reads a key and counts the result if it is wrong, missing or stale.
 func (w *worker) doGet(ctx context.Context, index int64, from time.Time, belongs func(value []byte, index int64) bool) {
-	want := w.gen.acked[index].Load() // before the get begins
+	want := w.gen.acked[index].Load() // must be loaded before the get starts
 	var found int
 	var newest uint64
 	wrong := false
@@ -213,7 +218,7 @@ func (w *worker) doGet(ctx context.Context, index int64, from time.Time, belongs
 	}
 }
 
-// keyFor is the key of that number. It is valid until the next call.
+// keyFor returns the key with the given index. The result is valid until the next call.
 func (w *worker) keyFor(index int64) []byte {
 	for i := len(w.key) - 1; i >= len(w.key)-KeyDigits; i-- {
 		w.key[i] = byte('0' + index%10)
@@ -227,7 +232,7 @@ func (w *worker) recordSuccess(now time.Time) {
 	w.lastSuccess = now
 }
 
-// recordFailure counts an error, unless the measurement itself was ended.
+// recordFailure counts an error, unless ctx has ended.
 func (w *worker) recordFailure(ctx context.Context, put bool, err error) {
 	if ctx.Err() != nil {
 		return

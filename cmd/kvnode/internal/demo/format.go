@@ -67,7 +67,7 @@ func (s *shell) formatDot(key string, v *api.Sibling) string {
 // of n1 and write 1 of n3. "n1:2+4" means writes 1, 2 and 4, and "n1:+4" means write 4 alone.
 func (s *shell) formatClock(key string, v *api.Sibling) string {
 	type count struct {
-		node, birth, last uint64
+		node, epoch, last uint64
 		beyond            []uint64
 	}
 	var counts []count
@@ -75,20 +75,20 @@ func (s *shell) formatClock(key string, v *api.Sibling) string {
 		counts = append(counts, count{e.GetNode(), e.GetActorEpoch(), e.GetLast(), slices.Clone(e.GetBeyond())})
 	}
 	d := v.GetDot()
-	i := slices.IndexFunc(counts, func(c count) bool { return c.node == d.GetNode() && c.birth == d.GetActorEpoch() })
+	i := slices.IndexFunc(counts, func(c count) bool { return c.node == d.GetNode() && c.epoch == d.GetActorEpoch() })
 	if i < 0 {
 		i = len(counts)
-		counts = append(counts, count{node: d.GetNode(), birth: d.GetActorEpoch()})
+		counts = append(counts, count{node: d.GetNode(), epoch: d.GetActorEpoch()})
 	}
 	counts[i].beyond = append(counts[i].beyond, d.GetCounter())
-	slices.SortFunc(counts, func(a, b count) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.birth, b.birth)) })
+	slices.SortFunc(counts, func(a, b count) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.epoch, b.epoch)) })
 	var parts []string
 	for _, c := range counts {
 		slices.Sort(c.beyond)
 		for len(c.beyond) > 0 && c.beyond[0] <= c.last+1 {
 			c.last, c.beyond = max(c.last, c.beyond[0]), c.beyond[1:]
 		}
-		part := s.names[c.node] + s.epochSuffix(key, c.node, c.birth) + ":"
+		part := s.names[c.node] + s.epochSuffix(key, c.node, c.epoch) + ":"
 		if c.last > 0 {
 			part += strconv.FormatUint(c.last, 10)
 		}

@@ -45,8 +45,8 @@ var buildNode = sync.OnceValues(func() (path string, err error) {
 		return "", fmt.Errorf("%w\n%s", err, out)
 	}
 	if !testing.Short() {
-		// Flush the new binary now. Otherwise the kernel writes it back in the middle of a run, which
-		// stalls the nodes' fsyncs and distorts the measured gaps.
+		// Flush the new binary now. Otherwise the kernel writes it back in the middle of a run,
+		// which stalls the nodes' fsyncs and distorts the measured gaps.
 		unix.Sync()
 	}
 	return path, nil

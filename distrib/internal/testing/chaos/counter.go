@@ -40,9 +40,8 @@ type CounterResult struct {
 	Final              int64
 }
 
-// RunCounter is like Run, but adds the given number of clients, which each increment one shared key
-// by compare-and-swap until they have each confirmed increments. It skips the rest of the plan once
-// all of them have finished.
+// RunCounter is like Run, but adds clients that each increment one shared key perClient times by
+// compare-and-swap. It skips the rest of the plan once all of them have finished.
 func RunCounter(ctx context.Context, o Options, plan []Fault, clients, perClient int) (*Report, error) {
 	return o.run(ctx, func(ctx context.Context, r *run) error {
 		list, err := r.newCounterClients(ctx, clients)
@@ -116,7 +115,7 @@ func (r *run) newCounterClients(ctx context.Context, n int) (list []*counterClie
 	return list, nil
 }
 
-// run increments the counter until the number of confirmed increments reaches each.
+// run increments the counter until perClient increments are confirmed.
 func (c *counterClient) run(ctx context.Context, perClient int) {
 	for last := time.Now(); c.done < perClient && ctx.Err() == nil; {
 		before := c.done

@@ -31,7 +31,7 @@ type diskProbe struct {
 	err    error  // owned by the watch goroutine until close returns
 }
 
-// startDiskProbe starts probing the disk that holds dir. It measures times from began.
+// startDiskProbe starts probing the disk that holds dir. It measures times from start.
 func startDiskProbe(dir string, start time.Time) (*diskProbe, error) {
 	f, err := vfs.OS(nil).Create(filepath.Join(dir, "device"), vfs.Direct)
 	if err != nil {

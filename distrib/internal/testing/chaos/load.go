@@ -40,7 +40,7 @@ type baseClient struct {
 	client     *client.Client
 	random     *rand.Rand
 	operations uint64
-	success    []time.Duration // completion times of successful operations, from load.began
+	success    []time.Duration // completion times of successful operations, from load.start
 	ended      time.Duration   // when the client finished or the load ended; 0 while it runs
 	failures   []failure
 	violations []check.Violation

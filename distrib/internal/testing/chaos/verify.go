@@ -204,7 +204,7 @@ func describe(siblings []*api.Sibling) string {
 	return "{" + strings.Join(dots, " ") + "}"
 }
 
-// peerStates returns how the other nodes see the node at index of, and how it sees them. The map's
+// peerStates returns how the other nodes see node subject, and how it sees them. The map's
 // keys are pairs of observer and observed node. The node at index skip is not asked.
 func (c *cluster) peerStates(ctx context.Context, subject, skip int) map[[2]string]string {
 	all := map[[2]string]string{}
@@ -251,7 +251,7 @@ func (c *cluster) alreadyDown(f Fault, before map[[2]string]string) bool {
 }
 
 // timeDetection polls until a node reports a peer as down or ctx ends. It returns the times from
-// began until the first reports of suspect and of down. It ignores states that have not changed
+// start until the first reports of suspect and of down. It ignores states that have not changed
 // since before the fault.
 func (c *cluster) timeDetection(ctx context.Context, f Fault, start time.Time, before map[[2]string]string) (suspect, down time.Duration) {
 	skip := f.Node // a killed or paused node cannot respond
