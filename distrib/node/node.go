@@ -49,6 +49,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/distrib/internal/transport"
@@ -214,6 +215,8 @@ func (n *Node) listen(context.Context) error {
 
 func (n *Node) serverOptions() []grpc.ServerOption {
 	options := append(service.ServerOptions(),
+		// This replaces the codec in service.ServerOptions, which cannot encode peer messages.
+		grpc.ForceServerCodecV2(transport.ServerCodec(rpcutil.Codec{})),
 		grpc.StaticStreamWindowSize(transport.WindowBytes), grpc.StaticConnWindowSize(transport.WindowBytes),
 		grpc.WaitForHandlers(true), // the store is closed behind it
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, r any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
