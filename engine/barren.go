@@ -8,181 +8,191 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// barren remembers stretches of keys through which a scan walked without finding a live one, so that
-// the next scan leaps over them. Without it, whoever looks for the head of a queue meets every item
-// that was taken from it since compaction last came by.
-type barren struct {
-	known [8]atomic.Pointer[stretch]
-	turn  atomic.Uint32 // which one makes room for the next
+// tombstoneSpanCache remembers key ranges in which a scan found no live key, so that later scans
+// can seek past them. Without it, a scan for the head of a queue would step over the tombstone of
+// every item removed since the last compaction.
+type tombstoneSpanCache struct {
+	spans      [8]atomic.Pointer[emptySpan]
+	nextVictim atomic.Uint32 // round-robin counter that selects the entry to evict
 }
 
-// stretch says that no key of [lower, upper) is live for whoever reads at seq and now or later. A
-// write that changes this takes it away before it becomes visible.
-type stretch struct {
+// emptySpan records that no key in [lower, upper) is live for any reader whose sequence number is
+// at least seq and whose time is at least now. A put into the span removes the span from the cache
+// before the put becomes visible.
+type emptySpan struct {
 	lower, upper []byte
 	seq          uint64
 	now          int64
-	sound        atomic.Bool // nothing was put there after seq and before writers could see the stretch
+	// Validated is set once cacheEmptySpan has ruled out puts between seq and the insertion of the
+	// span into the cache. Readers ignore the span until then.
+	validated atomic.Bool
 }
 
-func (s *stretch) contains(key []byte) bool {
+func (s *emptySpan) contains(key []byte) bool {
 	return bytes.Compare(s.lower, key) <= 0 && bytes.Compare(key, s.upper) < 0
 }
 
-// covering returns a stretch with key in it that holds for a reader at that number and time, or nil.
-func (b *barren) covering(key []byte, at uint64, now int64) *stretch {
-	for i := range b.known {
-		if s := b.known[i].Load(); s != nil && s.seq <= at && s.now <= now && s.sound.Load() && s.contains(key) {
+// find returns a span that contains key and applies to a reader at readSeq and now, or nil if there
+// is none.
+func (c *tombstoneSpanCache) find(key []byte, readSeq uint64, now int64) *emptySpan {
+	for i := range c.spans {
+		if s := c.spans[i].Load(); s != nil && s.seq <= readSeq && s.now <= now && s.validated.Load() && s.contains(key) {
 			return s
 		}
 	}
 	return nil
 }
 
-// put takes away what a new value of key makes untrue. The value is in a memtable and not visible yet.
-// b may be nil.
-func (b *barren) put(key []byte) {
-	if b == nil {
+// invalidate removes every span that contains key. The caller has added a value for key to a
+// memtable but has not yet made it visible. The receiver may be nil.
+func (c *tombstoneSpanCache) invalidate(key []byte) {
+	if c == nil {
 		return
 	}
-	for i := range b.known {
-		s := b.known[i].Load()
-		for s != nil && s.contains(key) && !b.known[i].CompareAndSwap(s, nil) {
-			s = b.known[i].Load() // it has just grown
+	for i := range c.spans {
+		s := c.spans[i].Load()
+		for s != nil && s.contains(key) && !c.spans[i].CompareAndSwap(s, nil) {
+			s = c.spans[i].Load() // a scan replaced the span concurrently
 		}
 	}
 }
 
-// clear forgets everything.
-func (b *barren) clear() {
-	for i := range b.known {
-		b.known[i].Store(nil)
+// clear removes all spans.
+func (c *tombstoneSpanCache) clear() {
+	for i := range c.spans {
+		c.spans[i].Store(nil)
 	}
 }
 
-// place makes s known in the place of leapt, which it contains, or of any other where that is nil. It
-// reports false where leapt was taken away meanwhile: then s is not known to be barren either.
-func (b *barren) place(s, leapt *stretch) bool {
-	for i := range b.known {
-		if b.known[i].CompareAndSwap(leapt, s) {
+// insert adds s to the cache. If skipped is not nil, s contains skipped and replaces it. Otherwise
+// s takes a free slot or evicts another span. insert returns false if skipped is no longer in the
+// cache, because s is then no longer known to be empty.
+func (c *tombstoneSpanCache) insert(s, skipped *emptySpan) bool {
+	for i := range c.spans {
+		if c.spans[i].CompareAndSwap(skipped, s) {
 			return true
 		}
 	}
-	if leapt == nil {
-		b.known[b.turn.Add(1)%uint32(len(b.known))].Store(s)
+	if skipped == nil {
+		c.spans[c.nextVictim.Add(1)%uint32(len(c.spans))].Store(s)
 	}
-	return leapt == nil
+	return skipped == nil
 }
 
-// remember makes s known, found by a scan that leapt over the part of it that was known, if any.
-func (db *DB) remember(s, leapt *stretch) {
-	if !db.barren.place(s, leapt) {
+// cacheEmptySpan adds s to the cache unless a put has gone into it since s.seq. skipped is the
+// cached span that the scan jumped over while it found s, or nil.
+func (db *DB) cacheEmptySpan(s, skipped *emptySpan) {
+	if !db.spanCache.insert(s, skipped) {
 		return
 	}
-	// Of the values put there after s.seq, those are taken note of in put that come to a memtable from
-	// now on, and those before are in memtables.
+	// From here on, writers see s and invalidate it themselves. Any earlier put after s.seq is
+	// already in a memtable or a table, where hasPutSince finds it.
 	put := false
-	if leapt == nil {
-		put = db.putSince(s.lower, s.upper, s.seq)
+	if skipped == nil {
+		put = db.hasPutSince(s.lower, s.upper, s.seq)
 	} else {
-		put = db.putSince(s.lower, leapt.lower, s.seq) || db.putSince(leapt.upper, s.upper, s.seq)
+		put = db.hasPutSince(s.lower, skipped.lower, s.seq) || db.hasPutSince(skipped.upper, s.upper, s.seq)
 	}
 	if put {
-		for i := range db.barren.known {
-			db.barren.known[i].CompareAndSwap(s, nil)
+		for i := range db.spanCache.spans {
+			db.spanCache.spans[i].CompareAndSwap(s, nil)
 		}
 		return
 	}
-	s.sound.Store(true)
+	s.validated.Store(true)
 }
 
-// putSince reports whether a key of [lower, upper) was or may have been given a value after sequence
-// number at, by an entry that is in a memtable now or by Ingest.
-func (db *DB) putSince(lower, upper []byte, at uint64) bool {
-	v, inTables, err := db.pinSince()
+// hasPutSince reports whether a put or an ingest may have given a value to a key in [lower, upper)
+// after readSeq. It errs toward true: it does not search tables, and returns true if a flush or an
+// ingest has happened since readSeq.
+func (db *DB) hasPutSince(lower, upper []byte, readSeq uint64) bool {
+	rs, maxTableSeq, err := db.loadMemtables()
 	if err != nil {
 		return true
 	}
-	defer v.unref()
-	if inTables > at || v.mem.putSince(lower, upper, at) {
+	defer rs.unref()
+	if maxTableSeq > readSeq || rs.mem.hasPutSince(lower, upper, readSeq) {
 		return true
 	}
-	for _, m := range v.sealed {
-		if m.lastSeq > at && m.putSince(lower, upper, at) {
+	for _, m := range rs.immutable {
+		if m.lastSeq > readSeq && m.hasPutSince(lower, upper, readSeq) {
 			return true
 		}
 	}
 	return false
 }
 
-func (m *memory) putSince(lower, upper []byte, at uint64) bool {
+func (m *memTable) hasPutSince(lower, upper []byte, readSeq uint64) bool {
 	it := m.NewIterator()
 	defer it.Close()
 	for ok := it.SeekGE(ikey.Seek(lower, ikey.MaxSeq)); ok && bytes.Compare(it.Key().User, upper) < 0; ok = it.Next() {
-		if k := it.Key(); k.Seq() > at && k.Kind() != ikey.KindDelete {
+		if k := it.Key(); k.Seq() > readSeq && k.Kind() != ikey.KindDelete {
 			return true
 		}
 	}
 	return false
 }
 
-// walk is a way of an iterator through keys of which none was live.
-type walk struct {
-	from  []byte   // where it began
-	dead  int      // how many keys it met
-	leapt *stretch // over which it leapt, nil for none; the next such begins a new walk
+// skipRun tracks the consecutive dead keys that an iterator has stepped over. A key is dead if it
+// is deleted or expired.
+type skipRun struct {
+	start    []byte     // first key of the run
+	deadKeys int        // number of dead keys stepped over
+	skipped  *emptySpan // cached span jumped over, or nil; a second jump starts a new run
 }
 
-// passDead moves in from the current key, which is not live, to a key behind it and behind what is
-// known to be barren.
-func (it *Iterator) passDead() bool {
-	w := &it.walk
-	if w.dead++; w.dead == 1 && w.leapt == nil {
-		w.from = append(w.from[:0], it.key...)
+// skipDeadKey advances the merged iterator past the current key, which is dead. Every
+// skipsBeforeLookup keys it consults the span cache, and on a hit it seeks to the end of the span.
+func (it *Iterator) skipDeadKey() bool {
+	w := &it.skipRun
+	if w.deadKeys++; w.deadKeys == 1 && w.skipped == nil {
+		w.start = append(w.start[:0], it.key...)
 	}
-	if w.dead%it.db.opts.tuning.patience != 0 {
-		return it.pass()
+	if w.deadKeys%it.db.opts.tuning.skipsBeforeLookup != 0 {
+		return it.nextUserKey()
 	}
-	s := it.db.barren.covering(it.key, it.at, it.now)
+	s := it.db.spanCache.find(it.key, it.readSeq, it.now)
 	if s == nil {
-		return it.pass()
+		return it.nextUserKey()
 	}
-	if w.leapt != nil {
-		it.walked(it.key)
-		w.dead = 0
+	if w.skipped != nil {
+		it.endSkipRun(it.key)
+		w.deadKeys = 0
 	}
-	if w.dead == 0 || bytes.Compare(s.lower, w.from) < 0 {
-		w.from = append(w.from[:0], s.lower...)
+	if w.deadKeys == 0 || bytes.Compare(s.lower, w.start) < 0 {
+		w.start = append(w.start[:0], s.lower...)
 	}
-	w.leapt = s
+	w.skipped = s
 	if invariants.Enabled {
-		it.checkBarren(s)
+		it.checkEmptySpan(s)
 	}
-	return it.in.SeekGE(ikey.Seek(it.ownTarget(s.upper), it.at))
+	return it.merged.SeekGE(ikey.Seek(it.copyTarget(s.upper), it.readSeq))
 }
 
-// walked says that the walk has come as far as end, and has met no live key before.
-func (it *Iterator) walked(end []byte) {
-	w := &it.walk
-	if w.dead >= worthPatience*it.db.opts.tuning.patience {
-		it.db.remember(&stretch{lower: bytes.Clone(w.from), upper: bytes.Clone(end), seq: it.at, now: it.now}, w.leapt)
+// endSkipRun ends the current run of dead keys at end (exclusive) and caches the run if it was long
+// enough.
+func (it *Iterator) endSkipRun(end []byte) {
+	w := &it.skipRun
+	if w.deadKeys >= minSpanFactor*it.db.opts.tuning.skipsBeforeLookup {
+		it.db.cacheEmptySpan(&emptySpan{lower: bytes.Clone(w.start), upper: bytes.Clone(end), seq: it.readSeq, now: it.now}, w.skipped)
 	}
 }
 
-// worthPatience is how many times the patience of a scan makes a stretch worth remembering.
-const worthPatience = 8
+// A run of dead keys is cached only if it has at least minSpanFactor * skipsBeforeLookup keys.
+const minSpanFactor = 8
 
-// checkBarren walks through what is left of s.
-func (it *Iterator) checkBarren(s *stretch) {
-	for it.in.Valid() && bytes.Compare(it.in.Key().User, s.upper) < 0 {
-		k := it.in.Key()
-		if k.Seq() > it.at {
-			it.in.Next()
+// checkEmptySpan steps through the rest of s and panics if it finds a live key. Only builds with
+// invariant checks call it.
+func (it *Iterator) checkEmptySpan(s *emptySpan) {
+	for it.merged.Valid() && bytes.Compare(it.merged.Key().User, s.upper) < 0 {
+		k := it.merged.Key()
+		if k.Seq() > it.readSeq {
+			it.merged.Next()
 			continue
 		}
 		it.key = append(it.key[:0], k.User...)
-		live, err := it.accept(k, it.in.Value())
-		invariants.Check(err != nil || !live, "%q is live at %d, but lies in a barren stretch %q..%q of %d", it.key, it.at, s.lower, s.upper, s.seq)
-		it.pass()
+		live, err := it.loadEntry(k, it.merged.Value())
+		invariants.Check(err != nil || !live, "key %q is live at sequence number %d, but lies in the span %q..%q that was cached as empty at %d", it.key, it.readSeq, s.lower, s.upper, s.seq)
+		it.nextUserKey()
 	}
 }

@@ -15,15 +15,16 @@ import (
 
 func item(i int) []byte { return fmt.Appendf(nil, "item%06d", i) }
 
-func openBarren(t *testing.T, clock Clock) *DB {
+func openSpanTestDB(t *testing.T, clock Clock) *DB {
 	t.Helper()
 	db, err := Open("db", FlushOften(Options{FS: vfs.NewMem(), MemoryBudget: MinMemoryBudget, MemtableSize: 256 << 10, Sync: SyncNone, Clock: clock}))
 	require.NoError(t, err)
 	return db
 }
 
-// head returns the first key, "" where there is none, and how many dead keys were met before it.
-func head(t *testing.T, db *DB, opts *IterOptions) (key string, met int) {
+// head returns the first key, or "" if there is none, and the number of dead keys stepped over to
+// reach it.
+func head(t *testing.T, db *DB, opts *IterOptions) (key string, skipped int) {
 	t.Helper()
 	it := db.NewIterator(opts)
 	defer it.Close()
@@ -31,16 +32,16 @@ func head(t *testing.T, db *DB, opts *IterOptions) (key string, met int) {
 		key = string(it.Key())
 	}
 	require.NoError(t, it.Err())
-	return key, it.walk.dead
+	return key, it.skipRun.deadKeys
 }
 
-// TestHeadOfQueue takes items from the head of a queue, in memory and in tables. However many were
-// taken, few of them are met again.
+// TestHeadOfQueue repeatedly deletes the first key of a queue, in the memtable and in tables.
+// Finding the head must step over only a few tombstones, however many there are.
 func TestHeadOfQueue(t *testing.T) {
 	for _, flush := range []bool{false, true} {
-		db := openBarren(t, nil)
+		db := openSpanTestDB(t, nil)
 		n := 5000
-		if invariants.Enabled { // then what is leapt over is walked through to compare
+		if invariants.Enabled { // invariant checks step through every skipped span
 			n = 500
 		}
 		for i := range n {
@@ -49,47 +50,47 @@ func TestHeadOfQueue(t *testing.T) {
 		if flush {
 			require.NoError(t, db.Flush())
 		}
-		met := 0
+		skipped := 0
 		for i := range n {
 			key, dead := head(t, db, nil)
 			require.Equal(t, string(item(i)), key)
-			met += dead
+			skipped += dead
 			require.NoError(t, db.Delete(item(i), nil))
 		}
 		key, _ := head(t, db, nil)
 		require.Empty(t, key)
-		require.Less(t, met, 10*n)
+		require.Less(t, skipped, 10*n)
 		require.NoError(t, db.Close())
 	}
 }
 
-// TestBarrenStretch has things happen to a stretch of keys that a scan has found nothing live in.
-func TestBarrenStretch(t *testing.T) {
+// TestEmptySpanInvalidation caches an empty span and checks which operations invalidate it.
+func TestEmptySpanInvalidation(t *testing.T) {
 	const n = 100
 	live := string(item(n))
 	for name, script := range map[string]struct {
-		happens func(t *testing.T, db *DB)
-		first   string
-		leaps   bool
+		action      func(t *testing.T, db *DB)
+		first       string
+		stillCached bool
 	}{
 		"nothing": {func(*testing.T, *DB) {}, live, true},
-		"a put into it": {func(t *testing.T, db *DB) {
+		"put inside": {func(t *testing.T, db *DB) {
 			require.NoError(t, db.Put(item(50), []byte("v"), nil))
 		}, string(item(50)), false},
-		"a put into it that is deleted again": {func(t *testing.T, db *DB) {
+		"put inside, then delete": {func(t *testing.T, db *DB) {
 			require.NoError(t, db.Put(item(50), []byte("v"), nil))
 			require.NoError(t, db.Delete(item(50), nil))
 		}, live, false},
-		"a put before it":       {func(t *testing.T, db *DB) { require.NoError(t, db.Put([]byte("a"), nil, nil)) }, "a", true},
-		"a put of the live key": {func(t *testing.T, db *DB) { require.NoError(t, db.Put(item(n), []byte("v"), nil)) }, live, true},
-		"a delete in it":        {func(t *testing.T, db *DB) { require.NoError(t, db.Delete(item(50), nil)) }, live, true},
-		"a flush":               {func(t *testing.T, db *DB) { require.NoError(t, db.Flush()) }, live, true},
-		"a swap in it": {func(t *testing.T, db *DB) {
+		"put before":          {func(t *testing.T, db *DB) { require.NoError(t, db.Put([]byte("a"), nil, nil)) }, "a", true},
+		"put of the live key": {func(t *testing.T, db *DB) { require.NoError(t, db.Put(item(n), []byte("v"), nil)) }, live, true},
+		"delete inside":       {func(t *testing.T, db *DB) { require.NoError(t, db.Delete(item(50), nil)) }, live, true},
+		"flush":               {func(t *testing.T, db *DB) { require.NoError(t, db.Flush()) }, live, true},
+		"compare-and-swap inside": {func(t *testing.T, db *DB) {
 			ok, err := db.CompareAndSwap(item(7), nil, []byte("v"), nil)
 			require.NoError(t, err)
 			require.True(t, ok)
 		}, string(item(7)), false},
-		"tables that come in": {func(t *testing.T, db *DB) {
+		"ingest inside": {func(t *testing.T, db *DB) {
 			w, err := NewTableWriter("in.sst", &Options{FS: db.fs})
 			require.NoError(t, err)
 			require.NoError(t, w.Put(item(33), []byte("v")))
@@ -98,12 +99,12 @@ func TestBarrenStretch(t *testing.T) {
 		}, string(item(33)), false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db := openBarren(t, nil)
+			db := openSpanTestDB(t, nil)
 			defer db.Close()
 			for i := range n + 1 {
 				require.NoError(t, db.Put(item(i), []byte("v"), nil))
 			}
-			var before *Snapshot // when there still was something in between
+			var before *Snapshot // taken while half of the keys are still live
 			for i := range n {
 				if i == n/2 {
 					before = db.NewSnapshot()
@@ -111,17 +112,17 @@ func TestBarrenStretch(t *testing.T) {
 				}
 				require.NoError(t, db.Delete(item(i), nil))
 			}
-			old := db.NewIterator(nil) // of this moment, whatever is found out later
+			old := db.NewIterator(nil) // must keep its view, whatever is cached later
 			defer old.Close()
-			key, met := head(t, db, nil)
+			key, skipped := head(t, db, nil)
 			require.Equal(t, live, key)
-			require.Equal(t, n, met)
+			require.Equal(t, n, skipped)
 			after := db.NewSnapshot()
 			defer after.Close()
 
-			script.happens(t, db)
-			known := db.barren.covering(item(60), db.visible.Load(), 1<<60)
-			require.Equal(t, script.leaps, known != nil)
+			script.action(t, db)
+			cached := db.spanCache.find(item(60), db.visibleSeq.Load(), 1<<60)
+			require.Equal(t, script.stillCached, cached != nil)
 			key, _ = head(t, db, nil)
 			require.Equal(t, script.first, key)
 			key, _ = head(t, db, &IterOptions{Snapshot: before})
@@ -131,12 +132,12 @@ func TestBarrenStretch(t *testing.T) {
 			require.True(t, old.First())
 			require.Equal(t, live, string(old.Key()))
 
-			if known != nil {
+			if cached != nil {
 				it := db.NewIterator(&IterOptions{Lower: item(20)})
 				defer it.Close()
 				require.True(t, it.First())
-				require.Less(t, it.walk.dead, 3)
-				require.NotNil(t, it.walk.leapt)
+				require.Less(t, it.skipRun.deadKeys, 3)
+				require.NotNil(t, it.skipRun.skipped)
 				bounded := db.NewIterator(&IterOptions{Lower: item(20), Upper: item(40)})
 				defer bounded.Close()
 				require.False(t, bounded.First())
@@ -147,16 +148,17 @@ func TestBarrenStretch(t *testing.T) {
 	}
 }
 
-// TestBarrenStretchOfBefore has an iterator find out what was true when it was made and is not any more.
-func TestBarrenStretchOfBefore(t *testing.T) {
-	for name, happens := range map[string]func(db *DB) error{
-		"in memory": func(db *DB) error { return db.Put(item(50), []byte("v"), nil) },
+// TestStaleEmptySpan checks that an old iterator does not cache a span that a later write has
+// filled.
+func TestStaleEmptySpan(t *testing.T) {
+	for name, action := range map[string]func(db *DB) error{
+		"active memtable": func(db *DB) error { return db.Put(item(50), []byte("v"), nil) },
 		"sealed": func(db *DB) error {
 			if err := db.Put(item(50), []byte("v"), nil); err != nil {
 				return err
 			}
-			db.queue.stage.Lock()
-			defer db.queue.stage.Unlock()
+			db.queue.stageMu.Lock()
+			defer db.queue.stageMu.Unlock()
 			return db.rotate()
 		},
 		"in a table": func(db *DB) error { return errors.Join(db.Put(item(50), []byte("v"), nil), db.Flush()) },
@@ -169,7 +171,7 @@ func TestBarrenStretchOfBefore(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db := openBarren(t, nil)
+			db := openSpanTestDB(t, nil)
 			defer db.Close()
 			for i := range 100 {
 				require.NoError(t, db.Put(item(i), []byte("v"), nil))
@@ -177,21 +179,22 @@ func TestBarrenStretchOfBefore(t *testing.T) {
 			}
 			it := db.NewIterator(nil)
 			defer it.Close()
-			require.NoError(t, happens(db))
+			require.NoError(t, action(db))
 			require.False(t, it.First())
-			require.Equal(t, 100, it.walk.dead)
-			require.Nil(t, db.barren.covering(item(60), db.visible.Load(), 1<<60))
+			require.Equal(t, 100, it.skipRun.deadKeys)
+			require.Nil(t, db.spanCache.find(item(60), db.visibleSeq.Load(), 1<<60))
 			key, _ := head(t, db, nil)
 			require.Equal(t, string(item(50)), key)
 		})
 	}
-	var b barren
-	require.False(t, b.place(&stretch{}, &stretch{}), "what was leapt over is not known any more")
+	var cache tombstoneSpanCache
+	require.False(t, cache.insert(&emptySpan{}, &emptySpan{}), "insert must fail if the skipped span is no longer cached")
 }
 
-// TestBarrenStretchGrows widens a stretch on both sides, and remembers several.
-func TestBarrenStretchGrows(t *testing.T) {
-	db := openBarren(t, nil)
+// TestEmptySpanGrows checks that a cached span is extended at both ends, and that the cache holds
+// several spans.
+func TestEmptySpanGrows(t *testing.T) {
+	db := openSpanTestDB(t, nil)
 	defer db.Close()
 	for i := range 1000 {
 		require.NoError(t, db.Put(item(i), []byte("v"), nil))
@@ -205,14 +208,14 @@ func TestBarrenStretchGrows(t *testing.T) {
 		it := db.NewIterator(nil)
 		defer it.Close()
 		for ok := it.First(); ok; ok = it.Next() {
-			dead += it.walk.dead
+			dead += it.skipRun.deadKeys
 		}
 		return dead
 	}
-	known := func() (ranges []string) {
-		for i := range db.barren.known {
-			if s := db.barren.known[i].Load(); s != nil {
-				require.True(t, s.sound.Load())
+	cached := func() (ranges []string) {
+		for i := range db.spanCache.spans {
+			if s := db.spanCache.spans[i].Load(); s != nil {
+				require.True(t, s.validated.Load())
 				ranges = append(ranges, fmt.Sprintf("%s..%s", s.lower[4:], s.upper[4:]))
 			}
 		}
@@ -220,39 +223,39 @@ func TestBarrenStretchGrows(t *testing.T) {
 	}
 	drop(100, 200)
 	require.Equal(t, 100, scan())
-	require.Equal(t, []string{"000100..000200"}, known())
+	require.Equal(t, []string{"000100..000200"}, cached())
 	drop(200, 250)
 	drop(80, 100)
 	scan()
-	require.Equal(t, []string{"000080..000250"}, known())
+	require.Equal(t, []string{"000080..000250"}, cached())
 	drop(400, 500)
 	scan()
-	require.Equal(t, []string{"000080..000250", "000400..000500"}, known())
+	require.Equal(t, []string{"000080..000250", "000400..000500"}, cached())
 	drop(250, 400)
 	scan()
-	require.Equal(t, []string{"000080..000400", "000400..000500"}, known())
+	require.Equal(t, []string{"000080..000400", "000400..000500"}, cached())
 	require.Less(t, scan(), 5)
-	for i := range 12 { // more than are remembered
+	for i := range 12 { // more spans than the cache holds
 		drop(520+i*40, 540+i*40)
 	}
 	scan()
-	require.Len(t, known(), len(db.barren.known))
+	require.Len(t, cached(), len(db.spanCache.spans))
 }
 
-// TestBarrenClock sets the clock back after a stretch of expired values was remembered.
-func TestBarrenClock(t *testing.T) {
+// TestEmptySpanClockGoesBack sets the clock back after a span of expired values has been cached.
+func TestEmptySpanClockGoesBack(t *testing.T) {
 	clock := &settableClock{now: time.UnixMilli(1_700_000_000_000)}
-	db := openBarren(t, clock)
+	db := openSpanTestDB(t, clock)
 	defer db.Close()
 	for i := range 50 {
 		require.NoError(t, db.Put(item(i), []byte("v"), &WriteOptions{TTL: time.Minute}))
 	}
 	clock.set(time.UnixMilli(1_700_000_061_000))
-	key, met := head(t, db, nil)
+	key, skipped := head(t, db, nil)
 	require.Empty(t, key)
-	require.Equal(t, 50, met)
-	_, met = head(t, db, nil)
-	require.Less(t, met, 3)
+	require.Equal(t, 50, skipped)
+	_, skipped = head(t, db, nil)
+	require.Less(t, skipped, 3)
 	clock.set(time.UnixMilli(1_700_000_059_000))
 	key, _ = head(t, db, nil)
 	require.Equal(t, string(item(0)), key)
@@ -275,10 +278,10 @@ func (c *settableClock) set(to time.Time) {
 	c.now = to
 }
 
-// TestBarrenConcurrent has scanners remember stretches while a writer puts keys into them: what a put
-// that returned has written is there for every scan that begins later.
-func TestBarrenConcurrent(t *testing.T) {
-	db := openBarren(t, nil)
+// TestEmptySpanConcurrent runs scans that cache spans while a writer puts keys into them. Every
+// scan that starts after a put has returned must see that put.
+func TestEmptySpanConcurrent(t *testing.T) {
+	db := openSpanTestDB(t, nil)
 	defer db.Close()
 	const n, rounds = 200, 2000
 	for i := range n {

@@ -12,54 +12,63 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// Batch collects writes that Apply makes visible and durable together. Its methods copy what
-// they are given and return nothing: the first invalid argument is remembered and returned by
-// Apply, which then writes nothing. Later operations in a batch win over earlier ones.
+// Batch is a sequence of writes that DB.Apply commits atomically: readers and crash recovery see
+// all of them or none. If several operations affect the same key, the last one wins.
+//
+// The methods copy their arguments, so the caller may reuse the slices. They do not return errors.
+// Instead the batch keeps the first error, and Apply returns it and writes nothing.
+//
+// The encoded size of a batch is limited to a quarter of Options.MemoryBudget or to twice
+// Options.MaxValueBytes plus 1 MiB, whichever is larger, and is always below 1 GiB. A Batch is not
+// safe for concurrent use.
 type Batch struct {
-	db        *DB
-	rep       []byte // RocksDB's WriteBatch encoding, header included
-	count     uint32 // operations in rep
-	userBytes int64  // key + value bytes, as the ledger counts them
-	err       error
-	scratch   []byte
-	room      *cache.Handle // the memory of rep; nil: it is the Go heap's
-	admitted  int64         // bytes that it holds of budget.writes
-	since     time.Time     // when it began to wait for them; zero: it has not
+	db            *DB
+	rep           []byte // RocksDB WriteBatch encoding, including the header
+	count         uint32 // number of operations in rep
+	userBytes     int64  // key and value bytes, for WriteStats.UserBytes
+	err           error
+	scratch       []byte
+	buf           *cache.Handle // backs rep, or nil if rep is on the Go heap
+	admittedBytes int64         // bytes acquired from DB.largeWrites
+	waitStart     time.Time     // when the wait for DB.largeWrites began; zero if there was none
 }
 
-// NewBatch returns an empty batch for Apply of the same database.
+// NewBatch returns an empty batch. The batch can be applied only to this DB, and does not need to
+// be closed.
 func (db *DB) NewBatch() *Batch {
 	b := &Batch{db: db}
 	b.Reset()
 	return b
 }
 
-// Reset empties the batch and keeps its memory.
+// Reset empties the batch and clears its error. It keeps the buffer for reuse.
 func (b *Batch) Reset() {
 	b.rep = append(b.rep[:0], make([]byte, batch.HeaderLen)...)
 	b.count, b.userBytes, b.err = 0, 0, nil
 }
 
-// Grow makes room for so many more operations, whose keys and values have so many bytes together. Without it a batch grows
-// step by step.
+// Grow reserves room for the given number of additional operations, whose keys and values add up to
+// the given number of bytes. It is optional and only avoids reallocation.
 func (b *Batch) Grow(operations, bytes int) {
 	b.rep = slices.Grow(b.rep, operations*batch.OpOverhead+bytes)
 }
 
-// Len is the number of operations.
+// Len returns the number of operations in the batch.
 func (b *Batch) Len() int { return int(b.count) }
 
-// Size is the encoded size in bytes.
+// Size returns the encoded size of the batch in bytes.
 func (b *Batch) Size() int { return len(b.rep) }
 
-// Put sets key to value, without expiry.
+// Put adds an operation that sets key to value. The value does not expire.
 func (b *Batch) Put(key, value []byte) {
 	if b.check("put", key, value) {
 		b.add(ikey.KindSet, key, value)
 	}
 }
 
-// PutTTL sets key to value until ttl from now; ttl must be positive.
+// PutTTL adds an operation that sets key to a value that expires after ttl, which must be positive.
+// The time is measured from the call to PutTTL, not from Apply, and is rounded up to a whole
+// millisecond.
 func (b *Batch) PutTTL(key, value []byte, ttl time.Duration) {
 	if !b.check("put", key, value) {
 		return
@@ -71,7 +80,8 @@ func (b *Batch) PutTTL(key, value []byte, ttl time.Duration) {
 	b.putExpiring(key, value, expiryMillis(b.db.opts.Clock.Now(), ttl))
 }
 
-// expiryMillis is the first Unix millisecond at which a value written now with ttl is absent.
+// expiryMillis returns the first Unix millisecond at which a value written at now with the given
+// ttl has expired.
 func expiryMillis(now time.Time, ttl time.Duration) int64 {
 	ms := ttl / time.Millisecond
 	if ttl%time.Millisecond != 0 {
@@ -89,14 +99,15 @@ func (b *Batch) putExpiring(key, value []byte, expiry int64) {
 	}
 }
 
-// Delete removes key; a missing one is no error.
+// Delete adds an operation that removes key. The key does not have to exist.
 func (b *Batch) Delete(key []byte) {
 	if b.check("delete", key, nil) {
 		b.add(ikey.KindDelete, key, nil)
 	}
 }
 
-// DeleteRange removes the keys in [lo, hi). Both must be given, and lo < hi.
+// DeleteRange adds an operation that removes every key in [lo, hi). Both bounds must be valid keys,
+// and lo must be less than hi.
 func (b *Batch) DeleteRange(lo, hi []byte) {
 	if !b.check("delete range", lo, nil) || !b.check("delete range", hi, nil) {
 		return
@@ -114,7 +125,7 @@ func (b *Batch) check(op string, key, value []byte) bool {
 		err = b.db.opts.checkValue(op, key, value)
 	}
 	if limit := b.db.opts.maxBatchBytes(); err == nil && int64(len(b.rep)+len(key)+len(value)) > limit {
-		err = errorf(ErrInvalidArgument, "%s %s: the batch would pass %d bytes, its limit under Options.MemoryBudget of %d: split it",
+		err = errorf(ErrInvalidArgument, "%s %s: the batch would exceed its limit of %d bytes (Options.MemoryBudget is %d): split it into smaller batches",
 			op, quoteKey(key), limit, b.db.opts.MemoryBudget)
 	}
 	if err != nil {
@@ -123,7 +134,8 @@ func (b *Batch) check(op string, key, value []byte) bool {
 	return err == nil
 }
 
-// fail remembers the first error together with where in the batch it happened.
+// fail records err as the batch's error unless there already is one. It adds the position of the
+// failed operation if that is not the first.
 func (b *Batch) fail(err error) {
 	if b.err == nil {
 		if b.count > 0 {
@@ -139,8 +151,9 @@ func (b *Batch) add(kind ikey.Kind, key, value []byte) {
 	b.userBytes += int64(len(key) + len(value))
 }
 
-// maxBatchBytes bounds one batch: a quarter of the budget, and always room for a few of the
-// largest values. What surrounds the last of them is not counted.
+// maxBatchBytes returns the size limit of one batch: a quarter of the memory budget, but enough for
+// two values of the maximum size. The limit leaves 1 KiB below wal.MaxRecord because Batch.check
+// does not count the framing of the last operation.
 func (o *Options) maxBatchBytes() int64 {
 	return min(max(o.MemoryBudget/4, 2*int64(o.MaxValueBytes)+1<<20), wal.MaxRecord-1<<10)
 }

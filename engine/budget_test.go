@@ -14,9 +14,9 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// TestDivide draws what becomes of a budget: memtables beside the active one, how many of them are
-// flushed together, and the cache. All of it lies within the budget.
-func TestDivide(t *testing.T) {
+// TestMemoryBudgetSplit checks the number of immutable memtables, the memtables per flush and the
+// cache size for several budgets. Their sum must stay within the budget.
+func TestMemoryBudgetSplit(t *testing.T) {
 	const mib = 1 << 20
 	var b strings.Builder
 	for _, o := range []Options{
@@ -30,10 +30,10 @@ func TestDivide(t *testing.T) {
 	} {
 		o, err := o.withDefaults()
 		require.NoError(t, err)
-		d := divide(o)
+		d := newMemoryBudget(o)
 		fmt.Fprintf(&b, "%4d MiB, %6d KiB memtables: %2d sealed, %2d together, cache %d MiB\n",
-			o.MemoryBudget/mib, o.MemtableSize>>10, d.maxSealed, d.flushTogether, d.cache/mib)
-		require.LessOrEqual(t, d.cache+d.memtable*int64(1+d.maxSealed), o.MemoryBudget)
+			o.MemoryBudget/mib, o.MemtableSize>>10, d.maxImmutable, d.memtablesPerFlush, d.cache/mib)
+		require.LessOrEqual(t, d.cache+d.memtable*int64(1+d.maxImmutable), o.MemoryBudget)
 	}
 	require.Equal(t, strings.TrimLeft(`
 1024 MiB,  65536 KiB memtables:  7 sealed,  2 together, cache 384 MiB
@@ -46,43 +46,46 @@ func TestDivide(t *testing.T) {
 `, "\n"), b.String())
 }
 
-// TestLend: the cache has what memtables do not need, less two of them, and gives it back as they come to be.
-func TestLend(t *testing.T) {
+// TestResizeBlockCache checks that the cache borrows the memory of unused memtables, except for
+// two, and shrinks as memtables fill.
+func TestResizeBlockCache(t *testing.T) {
 	const mib = 1 << 20
 	opts := &Options{MemoryBudget: 64 * mib, MemtableSize: mib, Sync: SyncNone}
-	opts.SweepOften()
+	opts.FastMaintenance()
 	db, err := Open(t.TempDir(), opts)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
-	requireLent := func(memtables int) {
+	requireCapacity := func(memtables int) {
 		t.Helper()
 		want := db.budget.cacheBytes(memtables)
 		require.LessOrEqual(t, want+int64(memtables+2)*mib, int64(64*mib*7/8))
 		require.Eventually(t, func() bool { return db.Metrics().Cache.Capacity == want }, time.Minute, time.Millisecond)
 	}
-	requireLent(1)
+	requireCapacity(1)
 	require.Equal(t, db.budget.cache+13*mib, db.budget.cacheBytes(1))
 	for i := 0; db.Metrics().Memtables.Sealed < 4; i++ {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "%06d", i), make([]byte, 1000), nil))
 	}
-	requireLent(5)
+	requireCapacity(5)
 	require.NoError(t, db.Flush())
-	requireLent(1)
+	requireCapacity(1)
 }
 
-// TestBatchFitsTheLog: whatever the budget, a batch that is taken can be replayed.
-func TestBatchFitsTheLog(t *testing.T) {
-	around := int64(batch.OpLen(ikey.KindEntity, 1<<16, 1<<26)-1<<16-1<<26) + int64(len(entity.Encode(nil, nil, 1<<62)))
+// TestBatchFitsWALRecord checks that the largest allowed batch fits in a WAL record under any
+// budget.
+func TestBatchFitsWALRecord(t *testing.T) {
+	framing := int64(batch.OpLen(ikey.KindEntity, 1<<16, 1<<26)-1<<16-1<<26) + int64(len(entity.Encode(nil, nil, 1<<62)))
 	for _, budget := range []int64{8 << 20, 1 << 30, 4 << 30, 1 << 40} {
 		o, err := (&Options{MemoryBudget: budget, MaxKeyBytes: 64 << 10, MaxValueBytes: 64 << 20}).withDefaults()
 		require.NoError(t, err)
-		require.LessOrEqual(t, o.maxBatchBytes()+around, int64(wal.MaxRecord), "%d", budget)
+		require.LessOrEqual(t, o.maxBatchBytes()+framing, int64(wal.MaxRecord), "%d", budget)
 		require.Greater(t, o.maxBatchBytes(), int64(2*o.MaxValueBytes))
 	}
 }
 
-// TestWrittenIsCached: what a flush or a merge wrote is read from memory as long as the cache has room, and only then.
-func TestWrittenIsCached(t *testing.T) {
+// TestPrepopulateCache checks that the output of flushes and compactions is served from the cache
+// if it fits there, and from disk otherwise.
+func TestPrepopulateCache(t *testing.T) {
 	for _, c := range []struct {
 		budget int64
 		all    bool
@@ -103,7 +106,8 @@ func TestWrittenIsCached(t *testing.T) {
 			require.NoError(t, err)
 		}
 		read := db.Metrics().Reads.BlockReads - before
-		require.Equal(t, c.all, read < 8, "%d blocks were read", read) // indexes and filters are
+		// Only indexes and filters come from disk.
+		require.Equal(t, c.all, read < 8, "%d blocks were read", read)
 		require.LessOrEqual(t, db.Metrics().Cache.Bytes, db.Metrics().Cache.Capacity)
 	}
 }

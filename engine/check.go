@@ -12,18 +12,23 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// CheckReport is what a check of a whole directory found.
+// CheckReport is the result of CheckWith.
 type CheckReport struct {
+	// Tables and Blobs are the numbers of tables and blob files that were verified.
 	Tables, Blobs   int
-	Entries         uint64 // in tables
-	Bytes           int64  // read
-	ReplayedEntries int    // in logs only
-	Problems        []error
+	Entries         uint64 // entries in tables
+	Bytes           int64  // total size of the verified files
+	ReplayedEntries int    // entries that exist only in the WAL
+	// Problems has one error for each problem found. It is empty if the database is intact.
+	Problems []error
 }
 
-// Check opens dir read-only, reads every byte of every table and blob file, and verifies
-// checksums, order, counts, filters and the manifest's own rules; the logs are replayed. It
-// returns nil if all is well, else every problem found, joined. It changes nothing.
+// Check verifies the database in dir without modifying it. It opens the database read-only, replays
+// the WAL, and reads every table and blob file. It verifies checksums, key order, entry counts,
+// filters and the consistency of the manifest.
+//
+// Check returns nil if the database is intact. Otherwise it returns all the problems, combined with
+// errors.Join, or the error that prevented the check.
 func Check(dir string) error {
 	r, err := CheckWith(context.Background(), dir, nil, nil)
 	if err != nil {
@@ -32,10 +37,15 @@ func Check(dir string) error {
 	return errors.Join(r.Problems...)
 }
 
-// CheckWith is Check with a context, options (nil = default) and a callback that hears about
-// progress after each file (nil = none). The error says why the check could not be made.
+// CheckWith is like Check, but can be cancelled and returns a report. opts may be nil. If progress
+// is not nil, CheckWith calls it after each file with the file's name, the number of files done and
+// the total.
+//
+// Corruption is reported in CheckReport.Problems, even if it prevents opening the database. An
+// error means that the check could not be completed. If a concurrent writer changes the database
+// during a check that finds problems, CheckWith starts over, for up to 20 attempts.
 func CheckWith(ctx context.Context, dir string, opts *Options, progress func(file string, done, total int)) (*CheckReport, error) {
-	for try := 1; ; try++ {
+	for attempt := 1; ; attempt++ {
 		db, err := OpenReadOnly(dir, opts)
 		if err != nil {
 			if errors.Is(err, ErrCorruption) {
@@ -44,23 +54,23 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 			return nil, err
 		}
 		r, err := db.check(ctx, progress)
-		again := err == nil && len(r.Problems) > 0 && try < readOnlyTries && db.overtaken()
+		retry := err == nil && len(r.Problems) > 0 && attempt < maxReadOnlyAttempts && db.manifestChanged()
 		db.Close()
-		if !again {
+		if !retry {
 			return r, err
 		}
 	}
 }
 
-// check checks what db shows, which was opened read-only.
+// check verifies the files of db, which is open read-only.
 func (db *DB) check(ctx context.Context, progress func(file string, done, total int)) (*CheckReport, error) {
-	v, _, err := db.pinRead()
+	rs, _, err := db.loadReadStateAndSeq()
 	if err != nil {
 		return nil, err
 	}
-	defer v.unref()
-	r := &CheckReport{ReplayedEntries: v.mem.Count()}
-	for _, m := range v.sealed {
+	defer rs.unref()
+	r := &CheckReport{ReplayedEntries: rs.mem.Count()}
+	for _, m := range rs.immutable {
 		r.ReplayedEntries += m.Count()
 	}
 	problem := func(err error) {
@@ -68,10 +78,10 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 			r.Problems = append(r.Problems, classify(err))
 		}
 	}
-	problem(v.version.Check())
-	problem(checkReferences(v.version))
-	total := len(v.version.Blobs)
-	for _, level := range v.version.Levels {
+	problem(rs.version.Check())
+	problem(checkReferences(rs.version))
+	total := len(rs.version.Blobs)
+	for _, level := range rs.version.Levels {
 		total += len(level)
 	}
 	done := 0
@@ -80,7 +90,7 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 			progress(name, done, total)
 		}
 	}
-	for level, tables := range v.version.Levels {
+	for level, tables := range rs.version.Levels {
 		for _, t := range tables {
 			name := filename.Base(filename.Table, t.Num)
 			tr, err := db.tables.get(t)
@@ -102,12 +112,12 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 			step(name)
 		}
 	}
-	dead, _, err := db.findDead(ctx, v.version, holding(v.version))
+	dead, _, err := db.findDeadRecords(ctx, rs.version, punchableBlobFiles(rs.version))
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
 	problem(err)
-	for num, b := range v.version.Blobs {
+	for num, b := range rs.version.Blobs {
 		name := filename.Base(filename.Blob, num)
 		br, err := db.tables.blob(num)
 		if err == nil {
@@ -124,8 +134,9 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 	return r, nil
 }
 
-// holding returns the blob files that may have holes.
-func holding(v *manifest.Version) map[uint64]bool {
+// punchableBlobFiles returns the blob files that may have holes: those with garbage whose records
+// are large enough for hole punching.
+func punchableBlobFiles(v *manifest.Version) map[uint64]bool {
 	nums := make(map[uint64]bool)
 	for num, b := range v.Blobs {
 		if b.GarbageCount > 0 && compaction.ShouldPunchHoles(b) {
@@ -135,9 +146,9 @@ func holding(v *manifest.Version) map[uint64]bool {
 	return nums
 }
 
-// checkReferences compares what the tables refer to in each blob file with what the manifest
-// counts as live there. Where a table of RocksDB's does not say what it refers to, less may be
-// found.
+// checkReferences compares the blob references in the tables with the manifest's count of live
+// values in each blob file. Tables written by RocksDB do not list their references. If there are
+// such tables, only an excess of references is an error.
 func checkReferences(v *manifest.Version) error {
 	refs := make(map[uint64]manifest.BlobRef)
 	all := true
@@ -162,7 +173,7 @@ func checkReferences(v *manifest.Version) error {
 			count, bytes = b.Count-b.GarbageCount, b.Bytes-b.GarbageBytes
 		}
 		if r.Count > count || r.Bytes > bytes || all && (r.Count < count || r.Bytes < bytes) {
-			errs = append(errs, errorf(ErrCorruption, "corruption: tables refer to %d values of %d bytes in %s, the manifest counts %d of %d bytes as live",
+			errs = append(errs, errorf(ErrCorruption, "corruption: tables refer to %d values (%d bytes) in %s, but the manifest counts %d live values (%d bytes)",
 				r.Count, r.Bytes, filename.Base(filename.Blob, num), count, bytes))
 		}
 	}

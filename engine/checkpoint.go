@@ -13,9 +13,18 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Checkpoint makes dir, which must not exist or be empty, a complete database that holds what
-// this one held at one moment during the call. Tables are linked where the file system can, so
-// it costs little space; else they are copied. What memory holds is flushed first.
+// Checkpoint creates a consistent, independent copy of the database in dir, which must be empty or
+// not exist. The copy contains every write that returned before the call, and can be opened with
+// Open. Reads and writes may continue during the call.
+//
+// Checkpoint flushes the memtables and then hard-links the tables and blob files, so it takes
+// little time and space. It copies the files if it cannot link them. While a blob file is shared
+// with a checkpoint, the database does not punch holes in it to reclaim space.
+//
+// The checkpoint is built in dir + ".partial" and renamed when it is durable, so a crash never
+// leaves an incomplete dir. The next Checkpoint to the same dir removes a leftover partial
+// directory. Checkpoint returns ErrInvalidArgument if dir is not empty, and ErrReadOnly if the
+// database is read-only.
 func (db *DB) Checkpoint(dir string) error {
 	if err := db.checkpoint(dir); err != nil {
 		return fmt.Errorf("checkpoint %s to %s: %w", db.dir, dir, err)
@@ -27,12 +36,12 @@ func (db *DB) checkpoint(dir string) (err error) {
 	if err := db.Flush(); err != nil {
 		return err
 	}
-	if err := db.mustBeNew(dir); err != nil {
+	if err := db.checkEmptyDir(dir); err != nil {
 		return err
 	}
-	// It is made under another name, so that a crash leaves nothing that looks complete.
+	// Build the checkpoint under another name, so that a crash leaves nothing that looks complete.
 	partial := strings.TrimRight(dir, "/") + ".partial"
-	if err := db.removeUnfinished(partial); err != nil {
+	if err := db.removePartialCheckpoint(partial); err != nil {
 		return err
 	}
 	if err := makeDir(db.fs, partial); err != nil {
@@ -49,15 +58,15 @@ func (db *DB) checkpoint(dir string) (err error) {
 	if err := db.fs.SyncDir(partial); err != nil {
 		return err
 	}
-	_ = db.fs.Remove(dir) // an empty directory may be there
+	_ = db.fs.Remove(dir) // dir may exist as an empty directory
 	if err := db.fs.Rename(partial, dir); err != nil {
 		return err
 	}
 	return db.fs.SyncDir(path.Dir(strings.TrimRight(dir, "/")))
 }
 
-// mustBeNew refuses a directory that holds anything.
-func (db *DB) mustBeNew(dir string) error {
+// checkEmptyDir returns an error if dir exists and is not empty.
+func (db *DB) checkEmptyDir(dir string) error {
 	names, err := db.fs.List(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -65,14 +74,14 @@ func (db *DB) mustBeNew(dir string) error {
 	case err != nil:
 		return err
 	case len(names) > 0:
-		return errorf(ErrInvalidArgument, "%s is not empty (%s, ...): name a new directory, or remove it", dir, names[0])
+		return errorf(ErrInvalidArgument, "%s is not empty (%s, ...): choose a new directory or remove this one", dir, names[0])
 	}
 	return nil
 }
 
-// removeUnfinished removes what a checkpoint left that a crash interrupted, and refuses a
-// directory with anything else in it.
-func (db *DB) removeUnfinished(partial string) error {
+// removePartialCheckpoint removes the directory left by an interrupted checkpoint. It returns an
+// error and removes nothing if the directory contains a file that is not a database file.
+func (db *DB) removePartialCheckpoint(partial string) error {
 	names, err := db.fs.List(partial)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -82,31 +91,32 @@ func (db *DB) removeUnfinished(partial string) error {
 	}
 	for _, n := range names {
 		if _, _, ok := filename.Parse(n); !ok {
-			return errorf(ErrInvalidArgument, "%s holds %s, which no checkpoint left: remove it, or name another directory", partial, n)
+			return errorf(ErrInvalidArgument, "%s contains %s, which is not part of a checkpoint: remove it or choose another directory", partial, n)
 		}
 	}
 	db.removeDir(partial)
 	return nil
 }
 
-// removeDir removes a directory of files as far as it can.
+// removeDir removes dir and the files in it, ignoring errors.
 func (db *DB) removeDir(dir string) {
 	names, err := db.fs.List(dir)
 	for _, n := range names {
-		_ = db.fs.Remove(dir + "/" + n) // the error that brought us here is what counts
+		_ = db.fs.Remove(dir + "/" + n)
 	}
 	if err == nil {
 		_ = db.fs.Remove(dir)
 	}
 }
 
-// fillCheckpoint makes a database of the current version in the empty directory dir.
+// fillCheckpoint creates a database with the contents of the current version in the empty directory
+// dir.
 func (db *DB) fillCheckpoint(dir string) error {
-	// A version first, then a sequence number: what a later flush adds is not in the version,
-	// and every write in the version's tables is at or below the number.
+	// Load the version before the sequence number. That guarantees that no entry in the version's
+	// tables is newer than lastSeq.
 	version := db.set.Current()
 	defer version.Unref()
-	lastSeq := db.visible.Load()
+	lastSeq := db.visibleSeq.Load()
 	set, err := manifest.Create(db.fs, dir, manifest.Options{Logger: db.log})
 	if err != nil {
 		return err
@@ -134,12 +144,13 @@ func (db *DB) fillCheckpoint(dir string) error {
 	}
 	set.MarkFileNumUsed(highest)
 	set.SetLastSeq(lastSeq)
-	log := set.NewFileNum() // no log is needed: the number is above every file's
+	log := set.NewFileNum() // above every file number, so there is no WAL to replay
 	edit.LogNum = &log
 	return errors.Join(set.Apply(edit), set.Close())
 }
 
-// copyOfTable returns what is known of t for another database: a Table belongs to one.
+// copyOfTable copies t's metadata for use in another manifest, because a manifest.Table cannot be
+// shared between two.
 func copyOfTable(t *manifest.Table) *manifest.Table {
 	return &manifest.Table{
 		Num: t.Num, Size: t.Size, Smallest: t.Smallest, Largest: t.Largest,
@@ -154,10 +165,10 @@ func (db *DB) linkOrCopyTo(dir string, kind filename.Type, num uint64) error {
 	return err
 }
 
-// linkOrCopy gives the file from a second name or, where that cannot be, copies it and makes the
-// copy durable, but not its name. wrote hears of the bytes copied, when not nil. A copy ends early
-// when the database is closed.
-func (db *DB) linkOrCopy(from, to string, wrote func(n int)) (linked bool, err error) {
+// linkOrCopy hard-links from to the path to, or copies the file if linking fails. It syncs a copy,
+// but the caller must sync the directory. If onWrite is not nil, it is called with the number of
+// bytes in each write. A copy stops with ErrClosed when the database is closed.
+func (db *DB) linkOrCopy(from, to string, onWrite func(n int)) (linked bool, err error) {
 	if db.fs.Link(from, to) == nil {
 		return true, nil
 	}
@@ -174,13 +185,13 @@ func (db *DB) linkOrCopy(from, to string, wrote func(n int)) (linked bool, err e
 	if err != nil {
 		return false, err
 	}
-	w := vfs.NewSequentialWriter(out, vfs.WriterOptions{Preallocate: size, OnWrite: wrote})
-	const piece = 4 << 20
-	for off := int64(0); off < size; off += piece {
+	w := vfs.NewSequentialWriter(out, vfs.WriterOptions{Preallocate: size, OnWrite: onWrite})
+	const chunk = 4 << 20
+	for off := int64(0); off < size; off += chunk {
 		if db.ctx.Err() != nil {
 			err = ErrClosed
 		} else {
-			_, err = io.Copy(w, io.NewSectionReader(in, off, min(piece, size-off)))
+			_, err = io.Copy(w, io.NewSectionReader(in, off, min(chunk, size-off)))
 		}
 		if err != nil {
 			w.Abort()

@@ -11,94 +11,132 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// The commit queue. A write that finds nobody leading leads at once, in its own goroutine;
-// others wait. The leader takes every pending write as one group, and those that come meanwhile, gives out sequence
-// numbers, appends to the log and to the memtable, and passes leadership on if any are left. Then the group's log is
-// brought to what its members asked (one sync for all that wait), and the groups become visible in
-// order: so no reader sees a write whose sync can still fail.
+// The write path.
 //
-// Lock order: stage -> queue; stage -> DB.mu; publish alone.
+// Every Put, Delete, DeleteRange, CompareAndSwap and Apply is encoded as a batch and passed to
+// DB.commit. Concurrent commits form groups that share a WAL sync. There is no dedicated writer
+// goroutine: one of the callers, the leader, does the work for its group.
+//
+//	         one leader at a time, under stageMu        groups overlap     in group order
+//	        +-----------------------------------+      +--------------+   +--------------+
+//	queue ->| make room -> WAL append -> insert |----->| wait for WAL |-->|   publish    |
+//	        |    (stall, rotate)    in memtable |      | write, fsync |   | (visibleSeq) |
+//	        +-----------------------------------+      +--------------+   +--------------+
+//
+//  1. Queue (commit). If there is no leader, the caller becomes the leader. Otherwise it joins the
+//     pending list and sleeps until it is made leader or its write is finished.
+//  2. Make room (makeRoom). The leader waits if flushes or compactions have fallen behind. If the
+//     memtable is full, the leader makes it immutable and starts a new memtable and WAL segment.
+//  3. Stage (stageGroup). The leader adds pending commits to its group. For each one it assigns
+//     sequence numbers, appends the batch to the WAL and inserts it into the memtable. A
+//     compare-and-swap is skipped if its key has been written since it was read. Staged entries are
+//     not visible yet, because their sequence numbers are above visibleSeq.
+//  4. Pass on leadership (lead). The first pending commit becomes the leader, so the next group is
+//     staged while this one syncs.
+//  5. Sync (finishGroup). The leader waits until the WAL meets the strictest sync policy in the
+//     group.
+//  6. Publish (publish). Once all earlier groups are published, the group advances visibleSeq to
+//     its last sequence number and its members are woken.
+//
+// Immutable memtables are later flushed to L0 (flush.go) and compacted (compact.go).
+//
+// Invariants:
+//
+//   - Sequence number order, WAL order and publication order are the same. The visible writes are
+//     always a prefix of that order.
+//   - A write becomes visible only after its sync policy is met, so no reader sees a write that can
+//     still return an error.
+//   - If a group fails in the WAL, every later group in that WAL fails too. Writes resume only
+//     after walErrorHandler has replaced the WAL and discarded the unpublished entries.
+//   - Only the holder of stageMu modifies the active memtable.
+//
+// Lock order: stageMu is acquired before commitQueue.mu, publishMu and DB.mu. Those three are never
+// held together.
 
-// commit is one write on its way.
+// commit is one batch on its way through the write path.
 type commit struct {
 	rep       []byte // encoded batch
 	count     uint32
 	userBytes int64
 	policy    wal.Policy
-	since     time.Time // when it began to wait; zero: it has not
+	waitStart time.Time // when the write began to wait; zero if it has not waited
 	cas       *casCheck // nil for unconditional writes
 
 	err      error
-	conflict bool // the CAS saw a newer write of its key: read again
-	wake     chan bool
+	conflict bool // the compare-and-swap found a newer write and must read again
+	// wake receives true if this commit must become the leader, and false when it is finished.
+	wake chan bool
 }
 
-// casCheck is the condition under which a compare-and-swap may go on: nothing touched key
-// after the sequence number it read at.
+// casCheck is the precondition of a compare-and-swap: key has not been written after readSeq.
 type casCheck struct {
-	key []byte
-	at  uint64
+	key     []byte
+	readSeq uint64
 }
 
-// group is the commits that share one append.
+// group is a set of commits that one leader stages, syncs and publishes together.
 type group struct {
-	id      uint64 // 1, 2, 3, ... in log order
+	id      uint64 // 1, 2, 3, ... in WAL order
 	members []*commit
-	bytes   int // of their batches
+	bytes   int // total size of the members' batches
 	policy  wal.Policy
 	log     *wal.Log
-	pos     wal.Position // end of its last record; the zero value when it has none
+	pos     wal.Position // end of the group's last WAL record; zero if it has none
 	lastSeq uint64
-	err     error      // what became of its log, once it is ready
-	next    *group     // published with it
-	alone   [1]*commit // members, where there is one
+	err     error      // outcome of staging and syncing
+	next    *group     // next group that the same goroutine publishes
+	inline  [1]*commit // backs members for a group of one, to save an allocation
 }
 
-// spareGroups are groups that their own leader has published: nobody else looks at them any more.
-var spareGroups = sync.Pool{New: func() any { return new(group) }}
+// groupPool recycles groups. Only a group that was published by its own leader is returned to the
+// pool, because no other goroutine can still refer to it.
+var groupPool = sync.Pool{New: func() any { return new(group) }}
 
-// fail gives every member err.
+// fail sets the error of every member to err.
 func (g *group) fail(err error) {
 	for _, m := range g.members {
 		m.err = err
 	}
 }
 
-// Group size is bounded so that the first member does not wait for ever more encoding.
+// These limits on the size of a group bound how long the leader's own write waits for the other
+// members to be staged.
 const (
 	maxGroupBytes   = 1 << 20
 	maxGroupMembers = 1024
 )
 
+// commitQueue holds the shared state of the write path.
 type commitQueue struct {
-	mu      sync.Mutex // guards the next two
+	mu      sync.Mutex // guards leading and pending
 	leading bool
 	pending []*commit
 
-	stage     sync.Mutex // held by the leader while it stages; by rotation and by healing
-	lastGroup uint64     // guarded by stage
-	lastSeq   uint64     // last sequence number given out; guarded by stage
+	stageMu   sync.Mutex // held while staging a group, rotating the memtable, ingesting or replacing the WAL
+	lastGroup uint64     // ID of the last staged group; guarded by stageMu
+	lastSeq   uint64     // last assigned sequence number; guarded by stageMu
 
-	publish   sync.Mutex        // guards the next three
-	published uint64            // id of the last finished group
-	ready     map[uint64]*group // by id, those that only wait for groups before them
-	failed    error             // what made a group of the present log fail
-	turn      *sync.Cond        // signals published; on publish
+	publishMu   sync.Mutex        // guards published, ready and failed
+	published   uint64            // ID of the last published or failed group
+	ready       map[uint64]*group // by ID, synced groups that wait for earlier groups
+	failed      error             // error of the first failed group in the current WAL
+	publishCond *sync.Cond        // on publishMu; signaled when published or visibleSeq changes
 }
 
 func (q *commitQueue) init(lastSeq uint64) {
 	q.lastSeq = lastSeq
 	q.ready = map[uint64]*group{}
-	q.turn = sync.NewCond(&q.publish)
+	q.publishCond = sync.NewCond(&q.publishMu)
 }
 
-// commit brings c through the queue and returns when its policy is met and it is visible.
+// commit runs c through the write path. It returns when c is visible, has failed, or has been
+// skipped because of a compare-and-swap conflict.
 func (db *DB) commit(c *commit) error {
 	q := &db.queue
 	q.mu.Lock()
 	if q.leading {
-		if c.since.IsZero() {
-			c.since = time.Now()
+		if c.waitStart.IsZero() {
+			c.waitStart = time.Now()
 		}
 		q.pending = append(q.pending, c)
 		q.mu.Unlock()
@@ -110,35 +148,36 @@ func (db *DB) commit(c *commit) error {
 		q.mu.Unlock()
 	}
 	g := db.lead(c)
-	db.finish(g)
+	db.finishGroup(g)
 	return c.err
 }
 
-// lead stages c and whoever waits behind it, and passes leadership on.
+// lead stages c and the pending commits as one group, and then passes leadership on.
 func (db *DB) lead(c *commit) *group {
 	q := &db.queue
-	q.stage.Lock()
+	q.stageMu.Lock()
 	err := db.makeRoom(c)
-	g := spareGroups.Get().(*group)
-	*g = group{alone: [1]*commit{c}, policy: wal.None, bytes: len(c.rep)}
-	g.members = g.alone[:]
-	if !errors.Is(err, ErrStalled) { // the others have not waited that long
-		q.gather(g, nil)
+	g := groupPool.Get().(*group)
+	*g = group{inline: [1]*commit{c}, policy: wal.None, bytes: len(c.rep)}
+	g.members = g.inline[:]
+	if !errors.Is(err, ErrStalled) { // a timeout fails only c, since the others have waited less
+		q.fillGroup(g, nil)
 	}
 	if err != nil {
 		g.fail(err)
 	}
 	for staged := 0; staged < len(g.members) && c.err == nil; {
 		if staged = db.stageGroup(g, staged); c.err == nil {
-			// What came meanwhile goes with it, but for what would wait longer so than it asks: a new leader would have to wake
-			// up first, and all that come until then would wait for him.
-			q.gather(g, &g.policy)
+			// Also take commits that arrived during staging. That is faster than waking a new
+			// leader for them. Take only commits with the group's policy, so that none waits for a
+			// stricter sync than it asked for.
+			q.fillGroup(g, &g.policy)
 		}
 	}
 	g.lastSeq = q.lastSeq
 	q.lastGroup++
 	g.id = q.lastGroup
-	q.stage.Unlock()
+	q.stageMu.Unlock()
 
 	q.mu.Lock()
 	if len(q.pending) > 0 {
@@ -154,8 +193,9 @@ func (db *DB) lead(c *commit) *group {
 	return g
 }
 
-// gather adds to g the pending commits that fit in, up to the first of another policy than only, if that is not nil.
-func (q *commitQueue) gather(g *group, only *wal.Policy) {
+// fillGroup moves commits from the front of the pending list to g until g is full. If only is not
+// nil, fillGroup stops at the first commit with a different policy.
+func (q *commitQueue) fillGroup(g *group, only *wal.Policy) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	n := 0
@@ -171,14 +211,16 @@ func (q *commitQueue) gather(g *group, only *wal.Policy) {
 	}
 }
 
-// stageGroup numbers the members of g that staged does not count, appends them to the log and applies them to the memtable. It
-// returns how many are staged now. q.stage is held. An append that fails fails them all, and leaves the log failed: nothing
-// staged after the last published group will be published.
+// stageGroup assigns sequence numbers to g.members[staged:], appends their batches to the WAL and
+// inserts them into the memtable. It returns the new number of staged members. The caller must hold
+// stageMu.
+//
+// If an append fails, the whole group fails, and so does every later group in the same WAL.
 func (db *DB) stageGroup(g *group, staged int) int {
 	q := &db.queue
 	g.log = db.wal
 	for i, m := range g.members[staged:] {
-		if m.cas != nil && db.touchedSince(m.cas.key, m.cas.at) {
+		if m.cas != nil && db.writtenSince(m.cas.key, m.cas.readSeq) {
 			m.conflict = true
 			continue
 		}
@@ -190,23 +232,23 @@ func (db *DB) stageGroup(g *group, staged int) int {
 		}
 		g.pos = pos
 		if staged+i > 0 {
-			db.stall.unpaid += float64(len(m.rep)) // the next leader waits for them
+			db.stall.owedBytes += float64(len(m.rep)) // the next leader is delayed for these bytes
 		}
 		if m.policy < g.policy {
 			g.policy = m.policy
 		}
-		if _, err := addBatch(db.mem, m.rep, q.lastSeq+1, &db.barren); err != nil {
-			panic(fmt.Sprintf("a batch that this engine encoded does not decode: %v", err))
+		if _, err := addBatch(db.mem, m.rep, q.lastSeq+1, &db.spanCache); err != nil {
+			panic(fmt.Sprintf("engine: cannot decode a batch that it just encoded: %v", err))
 		}
 		q.lastSeq += uint64(m.count)
-		db.ledger.addUser(m.userBytes)
+		db.writeStats.addUser(m.userBytes)
 	}
 	return len(g.members)
 }
 
-// addBatch adds the operations of rep to m, tells b of the values, and returns how many operations
-// there were.
-func addBatch(m *memory, rep []byte, seq uint64, b *barren) (n uint64, err error) {
+// addBatch inserts the operations of rep into m, numbered from seq, and returns their count. It
+// invalidates the cached empty spans in b that a put falls into. b may be nil.
+func addBatch(m *memTable, rep []byte, seq uint64, b *tombstoneSpanCache) (n uint64, err error) {
 	r, err := batch.NewReader(rep)
 	if err != nil {
 		return 0, err
@@ -224,72 +266,77 @@ func addBatch(m *memory, rep []byte, seq uint64, b *barren) (n uint64, err error
 		default:
 			m.Add(ikey.Make(op.Key, seq+n, op.Kind), op.Value)
 			if op.Kind != ikey.KindSet {
-				m.ending.Add(1)
+				m.deletesAndTTLs.Add(1)
 			}
 			if op.Kind != ikey.KindDelete {
-				b.put(op.Key)
+				b.invalidate(op.Key)
 			}
 		}
 		n++
 	}
 }
 
-// pinSince returns a view whose memtables hold every entry with a sequence number above inTables that
-// was in a memtable at the call.
-func (db *DB) pinSince() (v *view, inTables uint64, err error) {
-	// The view keeps the memtables from being given back once they are flushed. What came to tables
-	// before it was pinned, flushedSeq and ingestedSeq tell.
-	if v, err = db.pin(); err != nil {
+// loadMemtables returns a referenced read state and an upper bound on the sequence numbers in
+// tables. Every entry above maxTableSeq that had been staged before the call is in one of the read
+// state's memtables.
+func (db *DB) loadMemtables() (rs *readState, maxTableSeq uint64, err error) {
+	// Load the read state first. It keeps its memtables alive even if they are flushed now, and
+	// flushedSeq and ingestedSeq cover everything that reached a table earlier.
+	if rs, err = db.loadReadState(); err != nil {
 		return nil, 0, err
 	}
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	return v, max(db.flushedSeq, db.ingestedSeq), nil
+	return rs, max(db.flushedSeq, db.ingestedSeq), nil
 }
 
-// touchedSince reports whether key was or may have been written after sequence number at.
-// q.stage is held, so every staged write is in a memtable, was flushed or was ingested.
-func (db *DB) touchedSince(key []byte, at uint64) bool {
-	v, inTables, err := db.pinSince()
+// writtenSince reports whether key may have been written after readSeq. It errs toward true. The
+// caller must hold stageMu, so that no write is staged during the check.
+func (db *DB) writtenSince(key []byte, readSeq uint64) bool {
+	rs, maxTableSeq, err := db.loadMemtables()
 	if err != nil {
-		return true // reading again gives the error
+		return true // the caller reads again and gets the error
 	}
-	defer v.unref()
-	if inTables > at {
+	defer rs.unref()
+	if maxTableSeq > readSeq {
 		return true
 	}
-	if newerIn(v.mem, key, at) {
+	if hasNewerEntry(rs.mem, key, readSeq) {
 		return true
 	}
-	for _, m := range v.sealed {
-		if m.lastSeq > at && newerIn(m, key, at) {
+	for _, m := range rs.immutable {
+		if m.lastSeq > readSeq && hasNewerEntry(m, key, readSeq) {
 			return true
 		}
 	}
 	return false
 }
 
-func newerIn(m *memory, key []byte, at uint64) bool {
-	if t, _, ok := m.Get(key, ikey.MaxSeq); ok && t.Seq() > at {
+func hasNewerEntry(m *memTable, key []byte, readSeq uint64) bool {
+	if t, _, ok := m.Get(key, ikey.MaxSeq); ok && t.Seq() > readSeq {
 		return true
 	}
 	seq, ok := m.Cover(key, ikey.MaxSeq)
-	return ok && seq > at
+	return ok && seq > readSeq
 }
 
-// finish waits for the group's policy, publishes it at its turn together with those behind it that only wait for that, and wakes
-// their members. So of the groups that one sync ends, the first wakes each writer once.
-func (db *DB) finish(g *group) {
+// finishGroup waits until the WAL meets g's sync policy and returns once g is published or has
+// failed.
+//
+// If an earlier group is still unpublished, finishGroup leaves g in the ready map for that group's
+// leader. Otherwise it publishes g and the consecutive ready groups after it, and wakes their
+// members. Each writer is therefore woken only once, even if one sync completes many groups.
+func (db *DB) finishGroup(g *group) {
 	q := &db.queue
-	g.err = g.members[0].err // that of staging is everybody's
+	g.err = g.members[0].err // a staging error applies to the whole group
 	if g.err == nil && g.pos != (wal.Position{}) {
 		g.err = g.log.Commit(g.pos, g.policy)
 	}
-	q.publish.Lock()
+	q.publishMu.Lock()
 	if q.published != g.id-1 {
 		q.ready[g.id] = g
-		q.publish.Unlock()
-		<-g.members[0].wake // by the leader of a group before it
+		q.publishMu.Unlock()
+		<-g.members[0].wake // sent by the leader of an earlier group
 		return
 	}
 	for last := g; last != nil; last = last.next {
@@ -297,35 +344,36 @@ func (db *DB) finish(g *group) {
 		last.next = q.ready[last.id+1]
 		delete(q.ready, last.id+1)
 	}
-	q.turn.Broadcast()
-	q.publish.Unlock()
-	g.wake(1) // its leader is here
+	q.publishCond.Broadcast()
+	q.publishMu.Unlock()
+	g.wake(1) // member 0 is this goroutine
 	for other := g.next; other != nil; other = other.next {
 		other.wake(0)
 	}
 	*g = group{}
-	spareGroups.Put(g)
+	groupPool.Put(g)
 }
 
-// publish makes g visible, or failed. It is the next, and q.publish is held.
+// publish makes g visible, or marks it as failed. g must be the next group in order, and the caller
+// must hold publishMu.
 func (db *DB) publish(g *group) {
 	q := &db.queue
 	if g.log != nil {
 		if g.err == nil {
-			g.err = q.failed // a group before this one failed: there is a hole in the log
+			g.err = q.failed // an earlier failed group left a gap in the WAL
 		}
 		if g.err != nil && q.failed == nil {
 			q.failed = g.err
-			db.logFailed(g.err)
+			db.handleWALError(g.err)
 		}
 	}
 	if g.err == nil {
-		db.visible.Store(g.lastSeq)
+		db.visibleSeq.Store(g.lastSeq)
 	}
 	q.published = g.id
 }
 
-// wake tells the members what became of g, and wakes those from one on.
+// wake passes g's error to its members and wakes members[from:].
 func (g *group) wake(from int) {
 	for i, m := range g.members {
 		if g.err != nil && m.err == nil {
@@ -337,22 +385,22 @@ func (g *group) wake(from int) {
 	}
 }
 
-// waitPublished returns when every group up to id has been published or failed.
+// waitPublished blocks until every group up to and including id has been published or has failed.
 func (q *commitQueue) waitPublished(id uint64) {
-	q.publish.Lock()
+	q.publishMu.Lock()
 	for q.published < id {
-		q.turn.Wait()
+		q.publishCond.Wait()
 	}
-	q.publish.Unlock()
+	q.publishMu.Unlock()
 }
 
-// newCommit returns a commit of b, which freeCommit takes back.
+// newCommit returns a pooled commit for b. The caller must release it with freeCommit.
 func (db *DB) newCommit(b *Batch, policy wal.Policy) *commit {
 	c, _ := db.commits.Get().(*commit)
 	if c == nil {
 		c = &commit{wake: make(chan bool, 1)}
 	}
-	*c = commit{rep: b.rep, count: b.count, userBytes: b.userBytes, policy: policy, since: b.since, wake: c.wake}
+	*c = commit{rep: b.rep, count: b.count, userBytes: b.userBytes, policy: policy, waitStart: b.waitStart, wake: c.wake}
 	return c
 }
 

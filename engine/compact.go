@@ -12,7 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// schedule starts the background work that is due and has a free worker. It never waits.
+// schedule starts a flush if one is due, and as many compactions as there are plans and free
+// workers. It does not wait for them.
 func (db *DB) schedule() {
 	if db.readOnly || db.closed.Load() {
 		return
@@ -23,43 +24,43 @@ func (db *DB) schedule() {
 		return
 	}
 	bg := &db.background
-	if !bg.flushing && db.flushDue() && db.heal.cause() == nil {
+	if !bg.flushing && db.flushDue() && db.walErrors.cause() == nil {
 		bg.flushing = true
 		db.workers.Add(1)
 		go db.flushLoop()
 	}
-	var due []job
-	for bg.compacting < db.opts.CompactionThreads && bg.manualWaits == 0 && !time.Now().Before(bg.retryAt) {
+	var due []compactionJob
+	for bg.compacting < db.opts.CompactionThreads && bg.manualWaiters == 0 && !time.Now().Before(bg.retryAt) {
 		version := db.set.Current()
-		plan := db.pick(version, db.reservations)
+		plan := db.pickCompaction(version, db.reservations)
 		if plan == nil || !db.reservations.Reserve(plan) {
 			version.Unref()
 			if plan == nil && bg.compacting == 0 {
-				bg.compactErr = nil // what failed is not due any more
+				bg.compactErr = nil // the failed compaction is no longer needed
 			}
 			break
 		}
 		bg.compacting++
-		due = append(due, job{version: version, plan: plan, workers: 1})
+		due = append(due, compactionJob{version: version, plan: plan, workers: 1})
 	}
 	for _, j := range due {
 		j.workers += db.claimWorkers(j.plan)
 		db.workers.Add(1)
-		go db.work(j)
+		go db.compactionWorker(j)
 	}
 	db.changed.Broadcast()
 }
 
-// job is a reserved plan with the version that it was picked from and the number of workers that
-// it has.
-type job struct {
+// compactionJob is a reserved plan, the version that it was picked from, and the number of workers
+// assigned to it.
+type compactionJob struct {
 	version *manifest.Version
 	plan    *compaction.Plan
 	workers int
 }
 
-// claimWorkers takes, of the workers for whom there is no other plan, those by whom a large one is
-// done sooner. db.mu is held.
+// claimWorkers claims as many idle workers as plan can use for subcompactions, and returns how many
+// it claimed. The caller must hold db.mu.
 func (db *DB) claimWorkers(plan *compaction.Plan) int {
 	bg := &db.background
 	n := min(db.opts.CompactionThreads-bg.compacting, plan.MaxSubcompactions(targetFileBytes(db.budget.memtable))-1)
@@ -67,8 +68,8 @@ func (db *DB) claimWorkers(plan *compaction.Plan) int {
 	return max(0, n)
 }
 
-// work carries a job out and looks for the next.
-func (db *DB) work(j job) {
+// compactionWorker runs j and then schedules more work.
+func (db *DB) compactionWorker(j compactionJob) {
 	defer db.workers.Done()
 	err := db.runPlan(j)
 	db.compactionDone(j.plan, err)
@@ -82,7 +83,8 @@ func (db *DB) work(j job) {
 	db.schedule()
 }
 
-// compactionDone records how a compaction went. One that Close has stopped went neither way.
+// compactionDone records the result of a compaction. It ignores errors after Close has begun, since
+// Close cancels compactions.
 func (db *DB) compactionDone(plan *compaction.Plan, err error) {
 	if err == nil {
 		db.backgroundDone(&db.background.compactErr, nil)
@@ -91,10 +93,11 @@ func (db *DB) compactionDone(plan *compaction.Plan, err error) {
 	}
 }
 
-// flushDone records how a flush went.
+// flushDone records the result of a flush.
 func (db *DB) flushDone(err error) { db.backgroundDone(&db.background.flushErr, err) }
 
-// backgroundDone records how background work went, in last, for those who wait for it.
+// backgroundDone stores err in *last and wakes the goroutines that wait for background work. It
+// reports every error to Events.BackgroundError, but logs only the first of consecutive errors.
 func (db *DB) backgroundDone(last *error, err error) {
 	db.mu.Lock()
 	bg := &db.background
@@ -109,27 +112,27 @@ func (db *DB) backgroundDone(last *error, err error) {
 		return
 	}
 	if first {
-		db.log.Error("background work failed, trying again", "err", err)
+		db.log.Error("flush or compaction failed; retrying", "err", err)
 	}
 	if f := db.opts.Events.BackgroundError; f != nil {
 		f(classify(err))
 	}
 }
 
-// runPlan carries out a job and gives its plan and its version back.
-func (db *DB) runPlan(j job) (err error) {
+// runPlan runs a compaction and installs its result. It releases the job's reservation and version.
+func (db *DB) runPlan(j compactionJob) (err error) {
 	plan := j.plan
 	defer j.version.Unref()
 	defer db.reservations.Release(plan)
-	pace := db.paces.beginCompaction(plan)
-	defer func() { db.paces.end(pace, 0, err) }()
-	if err := db.settleManifest(); err != nil {
+	task := db.throughput.beginCompaction(plan)
+	defer func() { db.throughput.end(task, 0, err) }()
+	if err := db.recoverManifestWrite(); err != nil {
 		return err
 	}
 	start := time.Now()
-	env := db.env(j.version)
-	env.Subcompactions, env.Limiter = j.workers, db.newTurn(plan, pace)
-	env.OnProgress = func(entries uint64) { db.paces.advance(pace, entries) }
+	env := db.compactionEnv(j.version)
+	env.Subcompactions, env.Limiter = j.workers, db.newCompactionLimiter(plan, task)
+	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 	res, err := compaction.Run(db.ctx, env, plan)
 	if err != nil {
 		return classify(err)
@@ -145,7 +148,7 @@ func (db *DB) runPlan(j job) (err error) {
 		db.removeOutputs(res.Edit)
 		return err
 	}
-	dead := db.holes.announce(res.Dead)
+	dead := db.puncher.addPending(res.Dead)
 	if err := db.install(res.Edit, func() {
 		db.background.duration += time.Since(start)
 		if plan.TrivialMove {
@@ -154,10 +157,10 @@ func (db *DB) runPlan(j job) (err error) {
 			db.background.compactions++
 		}
 	}); err != nil {
-		db.holes.withdraw(dead)
+		db.puncher.cancelPending(dead)
 		return err
 	}
-	db.inEffect(dead)
+	db.commitGarbage(dead)
 	info := CompactionInfo{
 		Reason: plan.Reason, FromLevel: plan.Inputs[0].Level, ToLevel: plan.Output,
 		OutputTables: len(res.Tables), BytesRead: res.BytesRead + res.BlobBytesRelocated, BytesWritten: res.BytesWritten + res.BlobBytesWritten,
@@ -174,8 +177,8 @@ func (db *DB) runPlan(j job) (err error) {
 	return nil
 }
 
-// env is what flushes and compactions need of the database.
-func (db *DB) env(version *manifest.Version) *compaction.Env {
+// compactionEnv returns the environment for a flush or a compaction that starts from version.
+func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 	last := lastLevel(version)
 	return &compaction.Env{
 		FS:         db.fs,
@@ -199,26 +202,27 @@ func (db *DB) env(version *manifest.Version) *compaction.Env {
 		},
 		TargetFileBytes:  targetFileBytes(db.budget.memtable),
 		MinBlobSize:      max(0, db.opts.MinBlobSize),
-		BlobCompression:  db.opts.Compression.valueCompression(),
-		BlobFileBytes:    valueFileBytes(version, db.budget.memtable),
+		BlobCompression:  db.opts.Compression.blobCompression(),
+		BlobFileBytes:    blobFileBytes(version, db.budget.memtable),
 		Cache:            db.cache,
-		PrepopulateCache: db.offer,
-		Snapshots:        db.boundaries(),
+		PrepopulateCache: db.prepopulateCache,
+		Snapshots:        db.snapshotSeqs(),
 		NowMillis:        db.nowMillis(),
 		Version:          version,
 		OnTableWrite:     db.tableBytesWritten,
-		OnBlobWrite:      func(reason string, n int64) { db.ledger.add("blob", -1, reason, n) },
+		OnBlobWrite:      func(reason string, n int64) { db.writeStats.add("blob", -1, reason, n) },
 		Logger:           db.log,
 	}
 }
 
-// The shape of tables.
+// Parameters of the tables that the engine writes.
 const (
 	tableBlockSize   = 4 << 10
 	filterBitsPerKey = 10
 )
 
-// tableOptions shapes tables of level, where last is the deepest level that holds data.
+// tableOptions returns the writer options for a table in the given level. last is the deepest level
+// that contains data.
 func (o *Options) tableOptions(level, last int) sstable.WriterOptions {
 	return sstable.WriterOptions{
 		BlockSize:       tableBlockSize,
@@ -229,13 +233,14 @@ func (o *Options) tableOptions(level, last int) sstable.WriterOptions {
 	}
 }
 
-// targetFileBytes is the size of compaction outputs: half a memtable keeps plans fine-grained,
-// within bounds that keep the number of files sane.
+// targetFileBytes returns the target size of a compaction's output tables. Half a memtable keeps
+// compactions small, and the bounds keep the number of files reasonable.
 func targetFileBytes(memtable int64) int64 { return min(64<<20, max(1<<20, memtable/2)) }
 
-// valueFileBytes is the size at which a blob file ends: that of a memtable, which is what a flush
-// makes, and more where there are many, since all of them are kept open.
-func valueFileBytes(v *manifest.Version, memtable int64) int64 {
+// blobFileBytes returns the target size of a blob file. It starts at the size of a memtable and
+// grows with the total size of the blob files, which limits their number because all of them are
+// kept open.
+func blobFileBytes(v *manifest.Version, memtable int64) int64 {
 	var total uint64
 	for _, b := range v.Blobs {
 		total += b.Bytes
@@ -243,6 +248,7 @@ func valueFileBytes(v *manifest.Version, memtable int64) int64 {
 	return min(256<<20, max(memtable, int64(total/128)))
 }
 
+// lastLevel returns the deepest level of v that contains a table, or 0 if there is none.
 func lastLevel(v *manifest.Version) int {
 	for level := len(v.Levels) - 1; level > 0; level-- {
 		if len(v.Levels[level]) > 0 {
@@ -254,15 +260,19 @@ func lastLevel(v *manifest.Version) int {
 
 func (db *DB) tableBytesWritten(level int, reason string, n int64) {
 	if reason == compaction.ReasonFlush {
-		db.ledger.add("flush", 0, "", n)
+		db.writeStats.add("flush", 0, "", n)
 	} else {
-		db.ledger.add("compaction", level, reason, n)
+		db.writeStats.add("compaction", level, reason, n)
 	}
 }
 
-// Compact rewrites every table that holds keys of [lo, hi) down to the last level, so that
-// what was deleted, overwritten or has expired gives its space back. nil bounds are open. It
-// flushes first and returns when done.
+// Compact flushes the memtables and then compacts every table that overlaps [lo, hi) into the last
+// level. This reclaims the space of deleted, overwritten and expired entries, except those that an
+// open snapshot still needs. A nil bound leaves that end of the range open, so Compact(nil, nil)
+// compacts the whole database.
+//
+// Compact blocks until it is done. Reads and writes may continue meanwhile. Most programs never
+// need to call it, because the database compacts itself in the background.
 func (db *DB) Compact(lo, hi []byte) error {
 	if lo != nil && hi != nil {
 		if err := checkRange("compact", lo, hi); err != nil {
@@ -293,12 +303,12 @@ func (db *DB) Compact(lo, hi []byte) error {
 	return nil
 }
 
-// compactLevel moves the tables of one level that overlap the range down, waiting for
-// compactions that are in the way. final says that all of it is in its last place.
+// compactLevel compacts the tables of one level that overlap [lo, hi), first waiting for any
+// conflicting compactions. final reports that the range has reached its last level.
 func (db *DB) compactLevel(lo, hi []byte, level int) (final bool, err error) {
 	for {
 		db.mu.Lock()
-		if db.ctx.Err() != nil { // under mu: Close waits for the workers that it sees
+		if db.ctx.Err() != nil { // checked under mu, so that no worker starts after Close waits
 			db.mu.Unlock()
 			return false, ErrClosed
 		}
@@ -311,17 +321,17 @@ func (db *DB) compactLevel(lo, hi []byte, level int) (final bool, err error) {
 		}
 		if !db.reservations.Reserve(plan) {
 			version.Unref()
-			db.background.manualWaits++
+			db.background.manualWaiters++
 			db.changed.Wait()
-			db.background.manualWaits--
+			db.background.manualWaiters--
 			db.mu.Unlock()
 			continue
 		}
 		extra := db.claimWorkers(plan)
 		db.workers.Add(1)
 		db.mu.Unlock()
-		err := db.runPlan(job{version, plan, 1 + extra})
-		if err == nil { // an error goes to the caller
+		err := db.runPlan(compactionJob{version, plan, 1 + extra})
+		if err == nil { // errors go to the caller only
 			db.compactionDone(plan, nil)
 		}
 		db.workers.Done()
@@ -333,9 +343,13 @@ func (db *DB) compactLevel(lo, hi []byte, level int) (final bool, err error) {
 	}
 }
 
-// WaitIdle returns when no flush or compaction is running or due and the files that none needs
-// any more are removed, with ctx's error when that
-// ends first, or with the error that keeps background work from getting on.
+// WaitIdle flushes the immutable memtables and blocks until no flush or compaction is running or
+// due and all obsolete files are deleted. It does not flush the active memtable; call Flush first
+// for that.
+//
+// WaitIdle returns ctx.Err() if ctx is done first. If the last flush or compaction failed, it
+// returns that error, and the database keeps retrying. On a read-only database it returns nil
+// immediately.
 func (db *DB) WaitIdle(ctx context.Context) error {
 	if db.readOnly {
 		return nil
@@ -346,7 +360,7 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 		db.mu.Unlock()
 	})
 	defer stop()
-	defer db.wantFlushed(true)()
+	defer db.requestFlush(true)()
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for {
@@ -360,37 +374,38 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 		if err := bg.err(); err != nil {
 			return fmt.Errorf("wait idle %s: %w", db.dir, err)
 		}
-		if !bg.flushing && bg.compacting == 0 && bg.manual == 0 && len(db.sealed) == 0 && !db.workDue() && !db.obsolete.busy() && !db.holes.learning.Load() {
+		if !bg.flushing && bg.compacting == 0 && bg.manual == 0 && len(db.immutable) == 0 && !db.workDue() && !db.obsolete.busy() && !db.puncher.rebuilding.Load() {
 			return nil
 		}
 		db.changed.Wait()
 	}
 }
 
-// workDue reports whether the policy wants something. db.mu is held.
+// workDue reports whether there is a compaction to run. The caller must hold db.mu.
 func (db *DB) workDue() bool {
 	version := db.set.Current()
 	defer version.Unref()
-	return db.pick(version, nil) != nil
+	return db.pickCompaction(version, nil) != nil
 }
 
-// pick returns a plan that costs nothing, the policy's plan or, where no level is too full, one that
-// gives space back.
-func (db *DB) pick(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
+// pickCompaction returns the most urgent plan that does not conflict with busy, or nil. In order of
+// priority, it considers delete-only compactions, urgent blob garbage collection, the policy's
+// plan, other blob garbage collection, and compactions that only reclaim space.
+func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
 	if plan := compaction.PickDeleteOnly(version, busy, db.nowMillis()); plan != nil {
 		return plan
 	}
-	back, learning := db.holes.givenBack(), db.holes.learning.Load()
-	if !learning && compaction.BlobGCUrgent(version, back) {
-		if plan := compaction.PickBlobGC(version, back, busy, db.compactionOptions()); plan != nil {
+	reclaimed, rebuilding := db.puncher.reclaimedBytes(), db.puncher.rebuilding.Load()
+	if !rebuilding && compaction.BlobGCUrgent(version, reclaimed) {
+		if plan := compaction.PickBlobGC(version, reclaimed, busy, db.compactionOptions()); plan != nil {
 			return plan
 		}
 	}
 	if plan := db.policy.Pick(version, busy); plan != nil {
 		return plan
 	}
-	if !learning {
-		if plan := compaction.PickBlobGC(version, back, busy, db.compactionOptions()); plan != nil {
+	if !rebuilding {
+		if plan := compaction.PickBlobGC(version, reclaimed, busy, db.compactionOptions()); plan != nil {
 			return plan
 		}
 	}
@@ -404,9 +419,9 @@ func (db *DB) pick(version *manifest.Version, busy *compaction.Reservations) *co
 	return compaction.PickSpaceReclaim(version, busy, now, db.compactionOptions())
 }
 
-// compactionOptions shapes the tree to what a flush takes from memory. The first level below L0
-// holds a little more: it is rewritten with each merge of L0, so a larger one costs as much there
-// as it saves below.
+// compactionOptions sizes the LSM tree by the bytes in one flush. The base level is only slightly
+// larger than that: every L0 compaction rewrites it, so a larger base level would cost as much
+// write amplification as it saves in the levels below.
 func (db *DB) compactionOptions() compaction.Options {
 	return compaction.Options{
 		BaseBytes:       max(4<<20, db.budget.flushBytes()*5/4),

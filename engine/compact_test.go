@@ -13,7 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// dataFiles are the tables and blob files in the directory.
+// dataFiles returns the names of the tables and blob files in the directory "db".
 func dataFiles(t *testing.T, fs vfs.FS) (out []string) {
 	names, err := fs.List("db")
 	require.NoError(t, err)
@@ -25,9 +25,10 @@ func dataFiles(t *testing.T, fs vfs.FS) (out []string) {
 	return out
 }
 
-// TestOutputsOfAFailedCompactionGo: what a compaction has written and cannot install is removed at
-// once, or, where the manifest may name it after a crash, as soon as that is settled.
-func TestOutputsOfAFailedCompactionGo(t *testing.T) {
+// TestFailedCompactionRemovesOutputs checks that outputs that cannot be installed are removed
+// immediately. If the manifest edit may have reached the disk, they are removed once the manifest
+// is repaired.
+func TestFailedCompactionRemovesOutputs(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
 	db, err := Open("db", FlushOften(Options{FS: fault, MemoryBudget: MinMemoryBudget, MemtableSize: 64 << 10, MinBlobSize: 300}))
@@ -43,25 +44,25 @@ func TestOutputsOfAFailedCompactionGo(t *testing.T) {
 
 	version := db.set.Current()
 	plan := compaction.Manual(version, nil, nil, 0)
-	require.ErrorContains(t, db.runPlan(job{version, plan, 1}), "no reservation")
+	require.ErrorContains(t, db.runPlan(compactionJob{version, plan, 1}), "no reservation")
 	require.Equal(t, before, dataFiles(t, mem))
 
 	version = db.set.Current()
 	plan = compaction.Manual(version, nil, nil, 0)
 	require.True(t, db.reservations.Reserve(plan))
 	fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "MANIFEST-*", Err: vfs.ErrInjected})
-	require.ErrorIs(t, db.runPlan(job{version, plan, 1}), vfs.ErrInjected)
+	require.ErrorIs(t, db.runPlan(compactionJob{version, plan, 1}), vfs.ErrInjected)
 	require.True(t, db.set.InDoubt())
-	require.Greater(t, len(dataFiles(t, mem)), len(before), "the edit may be in effect after a crash")
+	require.Greater(t, len(dataFiles(t, mem)), len(before), "the outputs must be kept while the edit may survive a crash")
 	fault.Clear()
-	require.NoError(t, db.settleManifest())
+	require.NoError(t, db.recoverManifestWrite())
 	require.NoError(t, db.WaitIdle(context.Background()))
 	require.Equal(t, before, dataFiles(t, mem))
 	require.NoError(t, db.Close())
 }
 
-// TestIdleWorkersShareALargePlan: a plan takes the workers for whom there is no other one, as many as
-// it has work for, and gives them back.
+// TestIdleWorkersShareALargePlan checks that a compaction claims as many idle workers as it can use
+// and releases them afterwards.
 func TestIdleWorkersShareALargePlan(t *testing.T) {
 	mem := vfs.NewMem()
 	db, err := Open("db", FlushOften(Options{FS: mem, MemoryBudget: MinMemoryBudget, MemtableSize: 64 << 10, CompactionThreads: 4, Compression: NoCompression}))

@@ -17,9 +17,10 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// TestConcurrentUse runs 8 writers and 8 readers, with iterators and snapshots, over flushes and
-// compactions. Writers move amounts between accounts in one batch, so the total that any
-// consistent read sees is constant; counters only grow.
+// TestConcurrentUse runs 8 writers and 8 readers with iterators and snapshots, concurrently with
+// flushes, compactions and ingests. Writers transfer amounts between accounts in one batch, so
+// every consistent read must see the same total. A shared counter must count every
+// compare-and-swap.
 func TestConcurrentUse(t *testing.T) {
 	d := 5 * time.Second
 	if raceEnabled {
@@ -43,7 +44,7 @@ func TestConcurrentUse(t *testing.T) {
 	tables := t.TempDir()
 	timer := time.AfterFunc(d, func() { stop.Store(true) })
 	defer timer.Stop()
-	var transfer sync.Mutex // transfers read and write two accounts
+	var transfer sync.Mutex // makes the read and the write of a transfer atomic
 	var wg sync.WaitGroup
 	fail := func(format string, args ...any) {
 		t.Errorf(format, args...)
@@ -104,13 +105,13 @@ func TestConcurrentUse(t *testing.T) {
 			for !stop.Load() {
 				switch rng.IntN(4) {
 				case 0:
-					if err := total(db, nil, rng.IntN(2) == 0, accounts*amount); err != nil {
+					if err := checkTotal(db, nil, rng.IntN(2) == 0, accounts*amount); err != nil {
 						fail("iterator: %v", err)
 					}
 				case 1:
 					s := db.NewSnapshot()
 					for range 2 {
-						if err := total(db, s, rng.IntN(2) == 0, accounts*amount); err != nil {
+						if err := checkTotal(db, s, rng.IntN(2) == 0, accounts*amount); err != nil {
 							fail("snapshot: %v", err)
 						}
 					}
@@ -144,7 +145,7 @@ func TestConcurrentUse(t *testing.T) {
 			}
 		}
 	})
-	wg.Go(func() { // makes all accounts equal again, in one write of two tables
+	wg.Go(func() { // resets all accounts with one ingest of two tables
 		for i := 0; !stop.Load(); i++ {
 			time.Sleep(20 * time.Millisecond)
 			paths := []string{filepath.Join(tables, "low"), filepath.Join(tables, "high")}
@@ -173,8 +174,8 @@ func TestConcurrentUse(t *testing.T) {
 	wg.Wait()
 	v, err := db.Get([]byte("shared-counter"))
 	require.NoError(t, err)
-	require.EqualValues(t, swaps.Load(), binary.BigEndian.Uint64(v), "a swap was lost")
-	require.NoError(t, total(db, nil, false, accounts*amount))
+	require.EqualValues(t, swaps.Load(), binary.BigEndian.Uint64(v), "a compare-and-swap was lost")
+	require.NoError(t, checkTotal(db, nil, false, accounts*amount))
 	m := db.Metrics()
 	require.Zero(t, m.Iterators)
 	require.Zero(t, m.Snapshots)
@@ -199,8 +200,8 @@ func increment(db *engine.DB, key []byte) error {
 	}
 }
 
-// total adds up the accounts in one consistent read and compares.
-func total(db *engine.DB, s *engine.Snapshot, backward bool, want uint64) error {
+// checkTotal sums the accounts with one iterator and returns an error unless the sum is want.
+func checkTotal(db *engine.DB, s *engine.Snapshot, backward bool, want uint64) error {
 	o := engine.Prefix([]byte("account-"))
 	o.Snapshot = s
 	it := db.NewIterator(o)

@@ -8,104 +8,115 @@ import (
 	"github.com/cambiumdb/cambium/internal/cache"
 )
 
-// A flush takes processors, and the device, from those that read and write. While somebody does, it works for a share of the
-// time only, as large as what is written asks for, and rests in between: in place of 200 ms in which reads are late there are 800 in
-// which few are.
+// Background work competes with reads and writes for CPU and disk. While the database is busy, a
+// pacer limits a flush to a duty cycle that is just high enough to keep up with the writes. The
+// flush takes longer but adds less to tail latency. Options.PaceCompactions does the same for
+// compactions.
 
 const (
-	leastShare = 0.25 // of the time that such work takes
-	restMost   = 10 * time.Millisecond
+	minDutyCycle = 0.25 // lowest fraction of the time that paced work runs
+	maxPause     = 10 * time.Millisecond
 )
 
-// workShare is the share of the time for work that gets on at rate bytes a second while it is done, where so many bytes a
-// second are written: twice what keeps up with them, and the more, the further it is behind, from 0 to 1.
-func workShare(writes, rate, behind float64) float64 {
-	return min(1, max(leastShare, 2*writes/rate)/max(leastShare, 1-behind))
+// dutyCycle returns the fraction of the time that background work should run. writes is the rate of
+// incoming writes and rate is the throughput of the work while it runs, both in bytes per second.
+// The result is twice the fraction needed to keep up, and rises as backlog goes from 0 to 1.
+func dutyCycle(writes, rate, backlog float64) float64 {
+	return min(1, max(minDutyCycle, 2*writes/rate)/max(minDutyCycle, 1-backlog))
 }
 
-// flushShare is that of the flush under way: all the time where somebody is in haste, or nobody reads or writes.
-func (db *DB) flushShare() float64 {
-	db.lookAtLoad()
-	writes, _, busy := db.limiter.seen()
+// flushDutyCycle returns the duty cycle of the running flush. It is 1 if the database is idle or a
+// caller is waiting for the flush.
+func (db *DB) flushDutyCycle() float64 {
+	db.sampleLoad()
+	writes, _, busy := db.limiter.lastLoad()
 	db.mu.Lock()
-	haste := db.background.flushHaste > 0
+	urgent := db.background.urgentFlushes > 0
 	db.mu.Unlock()
-	if !busy || haste {
+	if !busy || urgent {
 		return 1
 	}
-	v, err := db.pin()
+	rs, err := db.loadReadState()
 	if err != nil {
-		return 1 // it closes
+		return 1 // the database is closing
 	}
-	defer v.unref()
-	p := db.pressure(v)
-	return workShare(writes, p.flushRate, p.memory)
+	defer rs.unref()
+	p := db.writeController(rs)
+	return dutyCycle(writes, p.flushRate, p.memtableBacklog)
 }
 
-// compactionShare is that of a compaction: half of the time while writes wait for a flush. Else it works on, without Options.GentleCompaction: where the
-// engine is most of what a program does, those who read gain more by fewer runs than they lose meanwhile.
-func (db *DB) compactionShare() float64 {
-	v, err := db.pin()
+// compactionDutyCycle returns the duty cycle of a compaction. It is 0.5 while a flush is the
+// bottleneck for writes. Otherwise it is 1, unless Options.PaceCompactions is set. Compactions are
+// unpaced by default because, in a program that mostly runs the engine, reads gain more from fewer
+// sorted runs than they lose to the compaction.
+func (db *DB) compactionDutyCycle() float64 {
+	rs, err := db.loadReadState()
 	if err != nil {
-		return 1 // it closes
+		return 1 // the database is closing
 	}
-	defer v.unref()
-	p := db.pressure(v)
-	if p.flushLeft > 0 && p.memory >= max(0.5, p.runs, p.debt) {
+	defer rs.unref()
+	p := db.writeController(rs)
+	if p.flushRemaining > 0 && p.memtableBacklog >= max(0.5, p.runBacklog, p.debtBacklog) {
 		return 0.5
 	}
-	if writes, behind, busy := db.limiter.seen(); busy && db.opts.PaceCompactions {
-		return workShare(writes, p.drainRate, behind)
+	if writes, backlog, busy := db.limiter.lastLoad(); busy && db.opts.PaceCompactions {
+		return dutyCycle(writes, p.drainRate, backlog)
 	}
 	return 1
 }
 
-// offer gives the cache a block that was just written: it is likely to be read, and files are past the kernel's page cache. With
-// Options.GentleCompaction not while others are at work of whom none reads a table: the first use of memory costs about as much as all else that a flush does.
-func (db *DB) offer(k cache.Key, block []byte) {
+// prepopulateCache offers a newly written block to the block cache. The block is likely to be read,
+// and direct I/O keeps it out of the kernel's page cache.
+//
+// With Options.AdaptiveCachePrepopulation it skips the block if the database is busy and no Get is
+// reading tables. Faulting in new cache memory costs about as much CPU as the rest of a flush.
+func (db *DB) prepopulateCache(k cache.Key, block []byte) {
 	if db.opts.AdaptiveCachePrepopulation {
-		db.lookAtLoad()
-		if _, _, busy := db.limiter.seen(); busy && !db.reads.probing.Load() {
+		db.sampleLoad()
+		if _, _, busy := db.limiter.lastLoad(); busy && !db.reads.readingTables.Load() {
 			return
 		}
 	}
 	db.cache.Offer(k, block)
 }
 
-// courtesy is a piece of background work that rests now and then.
-type courtesy struct {
+// pacer holds one flush or compaction to a duty cycle by pausing it.
+type pacer struct {
 	db   *DB
 	task *task
 
 	mu   sync.Mutex // guards last
-	last time.Time  // when the last rest ended
+	last time.Time  // end of the last pause
 }
 
-func newCourtesy(db *DB, t *task) courtesy { return courtesy{db: db, task: t, last: time.Now()} }
+func newPacer(db *DB, t *task) pacer { return pacer{db: db, task: t, last: time.Now()} }
 
-// rest waits for so long that what was done since the last rest took share of the time. Rests shorter than the grain of
-// timers are saved up. It returns the error of ctx as soon as that ends.
-func (c *courtesy) rest(ctx context.Context, share func() float64) error {
+// pause sleeps long enough that the work since the last pause makes up the fraction share() of the
+// elapsed time, but at most maxPause. It defers pauses shorter than timerGranularity until they add
+// up. It returns early with an error if ctx is done.
+func (p *pacer) pause(ctx context.Context, share func() float64) error {
 	s := share()
-	c.mu.Lock()
-	rest := min(restMost, time.Duration(float64(time.Since(c.last))*(1-s)/s))
-	c.mu.Unlock()
-	if rest < grain {
+	p.mu.Lock()
+	d := min(maxPause, time.Duration(float64(time.Since(p.last))*(1-s)/s))
+	p.mu.Unlock()
+	if d < timerGranularity {
 		return nil
 	}
-	defer c.rested()
-	c.db.paces.rest(c.task, rest)
-	return pause(ctx, rest)
+	defer p.restart()
+	p.db.throughput.excludePause(p.task, d)
+	return sleepContext(ctx, d)
 }
 
-func (c *courtesy) rested() {
-	c.mu.Lock()
-	c.last = time.Now()
-	c.mu.Unlock()
+func (p *pacer) restart() {
+	p.mu.Lock()
+	p.last = time.Now()
+	p.mu.Unlock()
 }
 
-// flushTurn is a compaction.Limiter for a flush, which writes as many bytes as it likes.
-type flushTurn struct{ courtesy }
+// flushLimiter is the compaction.Limiter of a flush. It applies a duty cycle but no limit on bytes.
+type flushLimiter struct{ pacer }
 
 // Wait implements compaction.Limiter.
-func (t *flushTurn) Wait(ctx context.Context, _ int) error { return t.rest(ctx, t.db.flushShare) }
+func (t *flushLimiter) Wait(ctx context.Context, _ int) error {
+	return t.pause(ctx, t.db.flushDutyCycle)
+}

@@ -12,71 +12,74 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-func TestWorkShare(t *testing.T) {
+func TestDutyCycle(t *testing.T) {
 	const mib = 1 << 20
 	for _, c := range []struct {
-		name                 string
-		writes, rate, memory float64
-		share                float64
+		name                  string
+		writes, rate, backlog float64
+		share                 float64
 	}{
-		{"nothing is written", 0, 100 * mib, 0, leastShare},
-		{"hardly anything", mib, 100 * mib, 0, leastShare},
-		{"a little: twice what keeps up with it", 20 * mib, 100 * mib, 0, 0.4},
-		{"the same, and half of the memory is taken", 20 * mib, 100 * mib, 0.5, 0.8},
-		{"half of what it achieves", 50 * mib, 100 * mib, 0, 1},
-		{"nothing is written any more, and half is taken", 0, 100 * mib, 0.5, 2 * leastShare},
-		{"all memory is taken", 0, 100 * mib, 1, 1},
+		{"no writes", 0, 100 * mib, 0, minDutyCycle},
+		{"very light writes", mib, 100 * mib, 0, minDutyCycle},
+		{"light writes get twice the break-even share", 20 * mib, 100 * mib, 0, 0.4},
+		{"light writes, memtables half full", 20 * mib, 100 * mib, 0.5, 0.8},
+		{"writes at half the flush rate", 50 * mib, 100 * mib, 0, 1},
+		{"no writes, memtables half full", 0, 100 * mib, 0.5, 2 * minDutyCycle},
+		{"memtables full", 0, 100 * mib, 1, 1},
 	} {
-		t.Run(c.name, func(t *testing.T) { require.InDelta(t, c.share, workShare(c.writes, c.rate, c.memory), 1e-9) })
+		t.Run(c.name, func(t *testing.T) { require.InDelta(t, c.share, dutyCycle(c.writes, c.rate, c.backlog), 1e-9) })
 	}
 }
 
-// TestRest: work of 1 ms at a time takes its share, and how fast it gets on is measured without the rests.
-func TestRest(t *testing.T) {
+// TestPacer checks that work done in 1 ms steps gets its duty cycle, and that the throughput
+// estimate excludes the pauses.
+func TestPacer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := openLimited(t, 0)
 		defer db.Close()
 		for _, share := range []float64{0.1, 0.5, 0.9, 1} {
-			c := newCourtesy(db, db.paces.beginFlush(1000<<20, 1000))
-			begun := time.Now()
-			for range 1000 { // of 1 MiB
+			c := newPacer(db, db.throughput.beginFlush(1000<<20, 1000))
+			started := time.Now()
+			for range 1000 { // 1 MiB per step
 				time.Sleep(time.Millisecond)
-				db.paces.advance(c.task, 1)
-				require.NoError(t, c.rest(t.Context(), func() float64 { return share }))
+				db.throughput.advance(c.task, 1)
+				require.NoError(t, c.pause(t.Context(), func() float64 { return share }))
 			}
-			require.InEpsilon(t, 1/share, time.Since(begun).Seconds(), 0.02, "of %v", share)
-			require.InEpsilon(t, 1000<<20, db.paces.flush.rate(time.Now()), 0.25, "of %v", share)
-			db.paces.end(c.task, 0, nil)
+			require.InEpsilon(t, 1/share, time.Since(started).Seconds(), 0.02, "duty cycle %v", share)
+			require.InEpsilon(t, 1000<<20, db.throughput.flush.rate(time.Now()), 0.25, "duty cycle %v", share)
+			db.throughput.end(c.task, 0, nil)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		c := newCourtesy(db, db.paces.beginFlush(1, 1))
+		c := newPacer(db, db.throughput.beginFlush(1, 1))
 		time.Sleep(time.Second)
-		require.ErrorIs(t, c.rest(ctx, func() float64 { return 0.1 }), context.Canceled)
+		require.ErrorIs(t, c.pause(ctx, func() float64 { return 0.1 }), context.Canceled)
 	})
 }
 
-// TestGentleCompaction: only who asked for it has compactions that rest, and only while somebody reads or writes.
-func TestGentleCompaction(t *testing.T) {
-	for gentle, share := range map[bool]float64{false: 1, true: leastShare} {
+// TestPaceCompactions checks that compactions are paced only with the option, and only while there
+// are reads or writes.
+func TestPaceCompactions(t *testing.T) {
+	for paced, share := range map[bool]float64{false: 1, true: minDutyCycle} {
 		synctest.Test(t, func(t *testing.T) {
-			db, err := Open("db", &Options{FS: vfs.NewMem(), PaceCompactions: gentle})
+			db, err := Open("db", &Options{FS: vfs.NewMem(), PaceCompactions: paced})
 			require.NoError(t, err)
 			defer db.Close()
 			require.NoError(t, db.Put([]byte("key"), nil, nil))
-			time.Sleep(lookEvery)
-			db.lookAtLoad()
-			require.Equal(t, share, db.compactionShare())
-			time.Sleep(lookEvery)
-			db.lookAtLoad()
-			require.Equal(t, 1.0, db.compactionShare(), "nobody came meanwhile")
+			time.Sleep(sampleInterval)
+			db.sampleLoad()
+			require.Equal(t, share, db.compactionDutyCycle())
+			time.Sleep(sampleInterval)
+			db.sampleLoad()
+			require.Equal(t, 1.0, db.compactionDutyCycle(), "an idle database must not pace compactions")
 		})
 	}
 }
 
-// TestGentleFlushCaches: a gentle flush fills the cache where that is of use to somebody, or in nobody's way.
-func TestGentleFlushCaches(t *testing.T) {
-	for meanwhile, cached := range map[string]bool{"writes": false, "reads too": true, "nothing": true} {
+// TestAdaptiveCachePrepopulation checks that, with the option, a flush fills the cache only if gets
+// are reading tables or the database is idle.
+func TestAdaptiveCachePrepopulation(t *testing.T) {
+	for load, cached := range map[string]bool{"writes": false, "writes and reads": true, "nothing": true} {
 		synctest.Test(t, func(t *testing.T) {
 			db, err := Open("db", &Options{FS: vfs.NewMem(), PaceCompactions: true, AdaptiveCachePrepopulation: true})
 			require.NoError(t, err)
@@ -87,29 +90,30 @@ func TestGentleFlushCaches(t *testing.T) {
 				require.NoError(t, err)
 				return db.Metrics().Reads.BlockReads - before
 			}
-			value := make([]byte, 3000) // two fill a block
+			value := make([]byte, 3000) // two values fill a block
 			require.NoError(t, db.Put([]byte("old"), value, nil))
 			require.NoError(t, db.Flush())
 			for _, key := range []string{"a", "b", "c", "d", "e"} {
 				require.NoError(t, db.Put([]byte(key), value, nil))
 			}
-			time.Sleep(lookEvery)
-			switch meanwhile {
-			case "reads too":
+			time.Sleep(sampleInterval)
+			switch load {
+			case "writes and reads":
 				blockReads("old")
 			case "nothing":
-				db.lookAtLoad()
-				time.Sleep(lookEvery)
+				db.sampleLoad()
+				time.Sleep(sampleInterval)
 			}
 			require.NoError(t, db.Flush())
-			blockReads("a") // index and filter
-			require.Equal(t, cached, blockReads("e") == 0, meanwhile)
+			blockReads("a") // loads the index and the filter
+			require.Equal(t, cached, blockReads("e") == 0, load)
 		})
 	}
 }
 
-// TestMemoryHoldsBackSpace: few deletions beside much that lives are no reason to write a table.
-func TestMemoryHoldsBackSpace(t *testing.T) {
+// TestFlushWouldReclaimSpace checks that tombstones justify an idle flush only if they would free a
+// significant share of the data.
+func TestFlushWouldReclaimSpace(t *testing.T) {
 	db, err := Open("db", &Options{FS: vfs.NewMem(), MemoryBudget: MinMemoryBudget})
 	require.NoError(t, err)
 	defer db.Close()
@@ -121,11 +125,11 @@ func TestMemoryHoldsBackSpace(t *testing.T) {
 	for i := range 1000 {
 		require.NoError(t, db.Put([]byte{byte(i >> 8), byte(i)}, nil, nil))
 	}
-	require.False(t, db.memoryHoldsBackSpace())
+	require.False(t, db.flushWouldReclaimSpace())
 	remove(0, 5)
-	require.False(t, db.memoryHoldsBackSpace())
+	require.False(t, db.flushWouldReclaimSpace())
 	remove(5, 20)
-	require.True(t, db.memoryHoldsBackSpace())
+	require.True(t, db.flushWouldReclaimSpace())
 	require.NoError(t, db.Flush())
 
 	large := make([]byte, 10_000)
@@ -137,9 +141,9 @@ func TestMemoryHoldsBackSpace(t *testing.T) {
 	for i := range 10_000 {
 		require.NoError(t, db.Put([]byte{'s', 's', byte(i >> 8), byte(i)}, nil, &WriteOptions{Sync: SyncNone}))
 	}
-	require.False(t, db.memoryHoldsBackSpace())
+	require.False(t, db.flushWouldReclaimSpace())
 	for i := range 50 {
 		require.NoError(t, db.Delete([]byte{'l', 'l', byte(i)}, nil))
 	}
-	require.True(t, db.memoryHoldsBackSpace(), "they are few beside small values, and free much")
+	require.True(t, db.flushWouldReclaimSpace(), "a few tombstones justify a flush if the tables hold large values")
 }

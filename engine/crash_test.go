@@ -15,18 +15,19 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// crashImage is what a power cut at one sync point leaves, with how far the script was.
+// crashImage is the file system after a simulated power failure, and the script's progress at that
+// moment.
 type crashImage struct {
 	at      string
 	fs      *vfs.Mem
 	acked   int // operations that had returned
-	started int // operations that had begun
-	tables  int // operations known to be in tables: Flush or an ingest had returned after them
+	started int // operations that had started
+	tables  int // operations made durable by a later Flush or Ingest
 }
 
-// TestCrashAtEverySyncPoint runs a script and cuts the power before and after every sync of a
-// file or directory. What is recovered must be the state after some prefix of the script that
-// is at least as long as the policy promises.
+// TestCrashAtEverySyncPoint runs a script and simulates a power failure before and after every sync
+// of a file or directory. The recovered state must match a prefix of the script that is at least as
+// long as the sync policy promises.
 func TestCrashAtEverySyncPoint(t *testing.T) {
 	for _, policy := range []engine.Sync{engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone} {
 		t.Run(policy.String(), func(t *testing.T) {
@@ -38,7 +39,7 @@ func TestCrashAtEverySyncPoint(t *testing.T) {
 			for seed := range seeds {
 				points += crashScript(t, policy, uint64(seed))
 			}
-			t.Logf("%d power cuts, each recovered a prefix as promised", points)
+			t.Logf("%d power failures; each recovered a valid prefix", points)
 		})
 	}
 }
@@ -103,14 +104,15 @@ func crashScript(t *testing.T, policy engine.Sync, seed uint64) (points int) {
 				break
 			}
 		}
-		require.GreaterOrEqual(t, found, 0, "seed %d, power cut at %q with %d acked, %d started: not the state after any prefix of at least %d operations:\n%v",
+		require.GreaterOrEqual(t, found, 0, "seed %d, power failure at %q with %d operations acknowledged and %d started: the state matches no prefix of at least %d operations:\n%v",
 			seed, img.at, img.acked, img.started, least, got)
 	}
 	return len(images)
 }
 
-// drawCrashOp draws an operation, applies it to state, and returns how to do it on a database. Every
-// operation leaves its number behind, so that no two prefixes have the same state.
+// drawCrashOp picks a random operation, applies it to state, and returns a function that applies it
+// to a database. Every operation also writes its number, so that no two prefixes have the same
+// state.
 func drawCrashOp(rng *rand.Rand, i int, state map[string]string) func(*engine.DB) error {
 	key := fmt.Sprintf("k%02d", rng.IntN(40))
 	value := fmt.Sprintf("%d-%0*d", i, rng.IntN(3000), 0)
@@ -147,8 +149,8 @@ func drawCrashOp(rng *rand.Rand, i int, state map[string]string) func(*engine.DB
 	}
 }
 
-// drawCrashIngest does the same with tables from outside. They overlap what memory holds, or lie
-// apart from everything: then only the log keeps what was written before.
+// drawCrashIngest is like drawCrashOp, for an ingest. The tables may or may not overlap the
+// memtable. If they do not, there is no flush and only the WAL holds the earlier writes.
 func drawCrashIngest(t *testing.T, fs *vfs.Mem, rng *rand.Rand, i int, state map[string]string) func(*engine.DB) error {
 	apart := fmt.Sprintf("apart%03d", i)
 	tables := []string{makeTable(t, fs, apart, apart+"=ingested")}
@@ -162,30 +164,30 @@ func drawCrashIngest(t *testing.T, fs *vfs.Mem, rng *rand.Rand, i int, state map
 	return func(db *engine.DB) error { return db.Ingest(tables...) }
 }
 
-// recoverState opens what a crash left, twice, and returns its content.
+// recoverState opens a crash image twice, checks that both opens agree, and returns the contents.
 func recoverState(t *testing.T, img crashImage) map[string]string {
 	t.Helper()
 	var got map[string]string
 	for range 2 {
 		db, err := engine.Open("db", small(img.fs))
-		require.NoError(t, err, "power cut at %q", img.at)
+		require.NoError(t, err, "power failure at %q", img.at)
 		again := map[string]string{}
 		for k, v := range db.All(nil) {
 			again[string(k)] = string(v)
 		}
 		require.NoError(t, db.Close())
 		if got != nil {
-			require.Equal(t, got, again, "the second open of what a power cut at %q left", img.at)
+			require.Equal(t, got, again, "the second open differs from the first after a power failure at %q", img.at)
 		}
 		got = again
 	}
 	return got
 }
 
-// TestCrashWithMixedPolicies lets 16 writers count upwards, each on a key of its own and with
-// policies mixed, and cuts the power at sync points. Every counter must be at least what its
-// writer last had acknowledged per write, and since each write takes one sequence number, the sum
-// of the counters must be the recovered sequence number: there is no hole.
+// TestCrashWithMixedPolicies has 16 writers each increment their own counter under random sync
+// policies, and simulates power failures at sync points. Each recovered counter must be at least
+// its last value acknowledged under SyncPerWrite. Each write uses one sequence number, so the
+// counters must add up to the recovered sequence number, or there is a gap.
 func TestCrashWithMixedPolicies(t *testing.T) {
 	const writers = 16
 	rounds := 40
@@ -254,11 +256,11 @@ func TestCrashWithMixedPolicies(t *testing.T) {
 			} else {
 				require.ErrorIs(t, err, engine.ErrNotFound)
 			}
-			require.GreaterOrEqual(t, got, img.least[w], "image %d: writer %d had this much acknowledged per write", i, w)
+			require.GreaterOrEqual(t, got, img.least[w], "image %d: writer %d lost a write acknowledged under SyncPerWrite", i, w)
 			sum += got
 		}
-		require.Equal(t, db.Metrics().VisibleSeq, sum, "image %d: a hole in the commit order", i)
+		require.Equal(t, db.Metrics().VisibleSeq, sum, "image %d: gap in the commit order", i)
 		require.NoError(t, db.Close())
 	}
-	t.Logf("%d power cuts over %d mixed writes", len(images), writers*rounds)
+	t.Logf("%d power failures during %d writes with mixed policies", len(images), writers*rounds)
 }

@@ -16,88 +16,89 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// DB is an open database. Open and OpenReadOnly make one; any number of goroutines may use it.
+// DB is an open database, as returned by Open or OpenReadOnly. It is safe for concurrent use by
+// multiple goroutines.
 type DB struct {
 	dir      string
 	opts     Options
-	budget   budget
+	budget   memoryBudget
 	fs       vfs.FS
 	log      *slog.Logger
 	readOnly bool
 	lock     vfs.Lock
 
-	set          *manifest.Set
-	cache        *cache.Cache
-	lending      lending
-	tables       *tables
-	ledger       *ledger
-	lifetime     lifetime
-	policy       compaction.Policy
-	reservations *compaction.Reservations
+	set                 *manifest.Set
+	cache               *cache.Cache
+	memtableReservation memtableReservation
+	tables              *tableCache
+	writeStats          *writeCounters
+	cumulativeStats     cumulativeStats
+	policy              compaction.Policy
+	reservations        *compaction.Reservations
 
-	view    atomic.Pointer[view] // nil when closed
-	visible atomic.Uint64        // sequence number that new reads see
-	snaps   snapshots
+	readState  atomic.Pointer[readState] // nil once closed
+	visibleSeq atomic.Uint64             // sequence number that new reads use
+	snaps      snapshots
 
 	queue       commitQueue
 	largeWrites *semaphore.Weighted
-	commits     sync.Pool // of *commit: what a write needs
-	wal         *wal.Log  // replaced under queue.stage and mu
-	// mem is written by the leader of the commit queue, under queue.stage; the pointer changes
-	// under queue.stage and mu.
-	mem *memory
+	commits     sync.Pool // of *commit
+	wal         *wal.Log  // replaced under both queue.stageMu and mu
+	// mem is the active memtable. Writing to it requires queue.stageMu. Replacing it requires both
+	// queue.stageMu and mu.
+	mem *memTable
 
-	mu          sync.Mutex // guards the fields below; nothing waits for I/O under it
-	sealed      []*memory  // newest first
-	flushedSeq  uint64     // every write up to it is in tables
-	ingestedSeq uint64     // the last sequence number of an ingested table
+	mu          sync.Mutex  // guards the rest of this block; never held during I/O
+	immutable   []*memTable // full memtables that wait for a flush, newest first
+	flushedSeq  uint64      // every write up to this sequence number is in a table
+	ingestedSeq uint64      // sequence number of the last ingested table
 	background  background
-	changed     *sync.Cond // on mu: any of the fields above changed
+	changed     *sync.Cond // on mu; signaled when a field in this block changes
 
-	stall   stallMeter
-	limiter *limiter
-	paces   paces
-	heal    healer
-	reads   readCounters
-	barren  barren
+	stall      stallTracker
+	limiter    *rateLimiter
+	throughput throughput
+	walErrors  walErrorHandler
+	reads      readCounters
+	spanCache  tombstoneSpanCache
 
-	openIterators atomic.Int64
-	liveViews     atomic.Int64
-	released      sync.Once
-	closed        atomic.Bool
-	ctx           context.Context // ends when Close begins
-	cancel        context.CancelFunc
-	workers       sync.WaitGroup
-	obsolete      obsoleteFiles
-	holes         holes
-	shown         manifestState // of a read-only database
+	openIterators  atomic.Int64
+	liveReadStates atomic.Int64
+	released       sync.Once
+	closed         atomic.Bool
+	ctx            context.Context // cancelled when Close begins
+	cancel         context.CancelFunc
+	workers        sync.WaitGroup
+	obsolete       obsoleteFiles
+	puncher        holePuncher
+	openedManifest manifestState // the manifest that a read-only database was opened from
 }
 
-// readCounters count point reads.
+// readCounters counts point reads.
 type readCounters struct {
-	gets, tablesProbed atomic.Int64
-	looked, probed     atomic.Int64 // these, when the limiter last looked at the load
-	probing            atomic.Bool  // tablesProbed had risen then
+	gets, tablesProbed         atomic.Int64
+	lastGets, lastTablesProbed atomic.Int64 // the counters at the last load sample
+	readingTables              atomic.Bool  // tablesProbed grew between the last two samples
 }
 
-// background is the state of flushes and compactions.
+// background is the state of flushes and compactions. DB.mu guards it.
 type background struct {
-	flushing    bool
-	flushWaits  int // those who wait for every sealed memtable to be flushed
-	flushHaste  int // of these, those for whom it must not rest
-	compacting  int // workers at compactions
-	manual      int // manual compactions under way
-	manualWaits int // of these, those that wait for a compaction in their way: nothing new starts
-	flushes     int64
-	compactions int64
-	moves       int64
-	duration    time.Duration
-	flushErr    error     // of the last flush, nil after one went well
-	compactErr  error     // of the last compaction, likewise
-	retryAt     time.Time // no compaction before, after an error
+	flushing      bool
+	flushWaiters  int // callers that want all immutable memtables flushed
+	urgentFlushes int // those flushWaiters that also want pacing disabled
+	compacting    int // workers busy with compactions
+	manual        int // running calls of Compact
+	manualWaiters int // calls of Compact blocked by a conflict; no new compaction starts meanwhile
+	flushes       int64
+	compactions   int64
+	moves         int64
+	duration      time.Duration
+	flushErr      error     // result of the last flush
+	compactErr    error     // result of the last compaction
+	retryAt       time.Time // after an error, no compaction starts before this time
 }
 
-// err is what keeps background work from getting on, nil if nothing does.
+// err returns the error of the last flush or, if that succeeded, of the last compaction.
 func (bg *background) err() error {
 	if bg.flushErr != nil {
 		return bg.flushErr
@@ -105,10 +106,15 @@ func (bg *background) err() error {
 	return bg.compactErr
 }
 
-// Close waits for running background work to stop, writes and syncs the log and releases
-// everything. Writes that were acknowledged under any policy are then durable. Iterators and
-// snapshots should be closed before; those that are not keep their memory, and their files are
-// closed with the last of them. Later calls return ErrClosed.
+// Close cancels background work, syncs the WAL, and releases the database's files, memory and
+// directory lock. If it returns nil, every acknowledged write is durable, whatever its sync policy.
+// Close releases everything even if it returns an error.
+//
+// Close may be called concurrently with other methods, which then either complete or return
+// ErrClosed. A second Close returns ErrClosed.
+//
+// The caller should close iterators and snapshots first. An iterator that is still open remains
+// usable, and keeps the block cache and the open files alive until it is closed.
 func (db *DB) Close() error {
 	if db.closed.Swap(true) {
 		return ErrClosed
@@ -117,26 +123,26 @@ func (db *DB) Close() error {
 	db.mu.Lock()
 	db.changed.Broadcast()
 	db.mu.Unlock()
-	db.heal.stop()
+	db.walErrors.stop()
 
 	var err error
 	if !db.readOnly {
-		// Whoever leads now ends first; whoever comes later sees closed.
-		db.queue.stage.Lock()
+		// Wait for the current leader and all staged groups. Later leaders see db.closed.
+		db.queue.stageMu.Lock()
 		last := db.queue.lastGroup
-		db.queue.stage.Unlock()
+		db.queue.stageMu.Unlock()
 		db.queue.waitPublished(last)
 		db.workers.Wait()
 		if db.wal != nil {
-			db.queue.stage.Lock()
+			db.queue.stageMu.Lock()
 			if err = db.wal.Close(); err != nil {
-				err = db.keepWhatTheLogLost(err)
+				err = db.flushAfterWALError(err)
 			}
-			db.queue.stage.Unlock()
+			db.queue.stageMu.Unlock()
 		}
 	}
-	if v := db.view.Swap(nil); v != nil {
-		v.unref()
+	if rs := db.readState.Swap(nil); rs != nil {
+		rs.unref()
 	}
 	db.releaseMemtables()
 	db.obsolete.drain()
@@ -145,8 +151,8 @@ func (db *DB) Close() error {
 		err = e
 	}
 	if !db.readOnly {
-		db.saveDead(version)
-		db.saveLifetime(true)
+		db.saveGarbageMap(version)
+		db.saveCumulativeStats(true)
 	}
 	version.Unref()
 	db.releaseFiles()
@@ -158,10 +164,10 @@ func (db *DB) Close() error {
 	return err
 }
 
-// releaseFiles closes the open files and frees the cache once the database is closed and no
-// reader is left: called by Close and by the last reader after it.
+// releaseFiles closes the open files and frees the block cache if the database is closed and has no
+// readers left. Both Close and the last reader after Close call it.
 func (db *DB) releaseFiles() {
-	if db.liveViews.Load() == 0 && db.view.Load() == nil {
+	if db.liveReadStates.Load() == 0 && db.readState.Load() == nil {
 		db.released.Do(func() {
 			db.tables.close()
 			db.cache.Close()
@@ -169,23 +175,23 @@ func (db *DB) releaseFiles() {
 	}
 }
 
-// releaseMemtables gives back the references that the database itself holds.
+// releaseMemtables drops the database's own references to its memtables.
 func (db *DB) releaseMemtables() {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if db.mem != nil {
 		db.mem.Unref()
 	}
-	for _, m := range db.sealed {
+	for _, m := range db.immutable {
 		m.Unref()
 	}
-	db.sealed = nil
+	db.immutable = nil
 }
 
-// keepWhatTheLogLost is for a log that failed at Close: what memory holds is written as a table
-// instead, so that what was acknowledged is not lost.
-func (db *DB) keepWhatTheLogLost(logErr error) error {
-	if err := db.healOnce(context.Background()); err != nil {
+// flushAfterWALError saves the acknowledged writes when the WAL fails during Close, by flushing the
+// memtables. It returns logErr if the flush fails too.
+func (db *DB) flushAfterWALError(logErr error) error {
+	if err := db.resume(context.Background()); err != nil {
 		return logErr
 	}
 	return db.wal.Close()

@@ -15,38 +15,40 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// loadDead reads what is dead in the blob files of the version that was recovered, before anything
-// is changed. What it cannot learn of a file that is worth holes is left to learnDead.
-func (db *DB) loadDead() {
+// loadGarbageMap loads the dead records of the blob files from the CAMBIUM-DEAD file. It must run
+// before Open changes the manifest. Punchable blob files that the file does not cover are marked as
+// unknown and left to rebuildGarbageMap.
+func (db *DB) loadGarbageMap() {
 	version := db.set.Current()
 	defer version.Unref()
-	saved, err := db.readDead()
+	saved, err := db.readGarbageFile()
 	if err != nil {
-		db.log.Warn("what is dead in blob files is learnt from the tables", "err", err)
+		db.log.Warn("cannot read the saved map of dead blob records; rebuilding it from the tables", "err", err)
 	}
-	h := &db.holes
+	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.unknown = holding(version)
+	h.unknown = punchableBlobFiles(version)
 	for _, s := range saved {
 		if !h.unknown[s.Num] {
 			continue
 		}
 		delete(h.unknown, s.Num)
 		if f := h.file(s.Num); s.Given {
-			f.dead = s.Dead
+			f.punched = s.Dead
 		} else {
-			f.due = s.Dead
+			f.ready = s.Dead
 		}
 	}
 	for num := range h.files {
-		h.count(num)
+		h.recount(num)
 	}
 	h.publish()
 }
 
-// readDead returns what the file holds, nothing where there is none or it is about another state.
-func (db *DB) readDead() ([]deadfile.File, error) {
+// readGarbageFile returns the contents of CAMBIUM-DEAD. It returns nothing if the file does not
+// exist or was written for a different state of the manifest.
+func (db *DB) readGarbageFile() ([]deadfile.File, error) {
 	path := filename.Path(db.dir, filename.Dead, 0)
 	f, err := db.fs.Open(path, vfs.Buffered)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -64,15 +66,16 @@ func (db *DB) readDead() ([]deadfile.File, error) {
 	if err := vfs.ReadFullAt(f, b, 0); err != nil {
 		return nil, err
 	}
-	state, err := db.deadState()
+	state, err := db.garbageFileState()
 	if err != nil {
 		return nil, err
 	}
 	return deadfile.Decode(path, b, state)
 }
 
-// deadState is what the database is on the device.
-func (db *DB) deadState() (s deadfile.State, err error) {
+// garbageFileState identifies the manifest on disk by its number, size and checksum. CAMBIUM-DEAD
+// is valid only for the state that it was written with.
+func (db *DB) garbageFileState() (s deadfile.State, err error) {
 	s.DBID, s.Manifest = db.set.DBID(), db.set.ManifestNum()
 	f, err := db.fs.Open(filename.Path(db.dir, filename.Manifest, s.Manifest), vfs.Buffered)
 	if err != nil {
@@ -89,35 +92,37 @@ func (db *DB) deadState() (s deadfile.State, err error) {
 	return s, err
 }
 
-// saveDead writes what is dead in the blob files for the next Open, where that knows it. version is
-// the last one: the manifest changes no more. A failure is logged: the next Open looks through tables.
-func (db *DB) saveDead(version *manifest.Version) {
+// saveGarbageMap writes the dead records of the blob files to CAMBIUM-DEAD for the next Open.
+// version must be the final version, with the manifest closed. A failure is only logged, because
+// the next Open can rebuild the map from the tables.
+func (db *DB) saveGarbageMap(version *manifest.Version) {
 	db.syncHoles()
-	files := db.holes.save(version)
+	files := db.puncher.snapshot(version)
 	if len(files) == 0 || db.set.InDoubt() {
 		return
 	}
-	state, err := db.deadState()
+	state, err := db.garbageFileState()
 	if err == nil {
 		b := deadfile.Encode(state, files)
 		if err = filename.Publish(db.fs, db.dir, filename.Base(filename.Dead, 0), db.set.NewFileNum(), b); err == nil {
-			db.ledger.add("blob", -1, "dead", int64(len(b)+vfs.HoleUnit-1)/vfs.HoleUnit*vfs.HoleUnit)
+			db.writeStats.add("blob", -1, "dead", int64(len(b)+vfs.HoleUnit-1)/vfs.HoleUnit*vfs.HoleUnit)
 		}
 	}
 	if err != nil {
-		db.log.Warn("save what is dead in blob files", "file", filename.Base(filename.Dead, 0), "err", err)
+		db.log.Warn("cannot save the map of dead blob records; the next open will rebuild it", "file", filename.Base(filename.Dead, 0), "err", err)
 	}
 }
 
-// syncHoles makes what was given back stay so after a power cut; what it cannot is due again.
+// syncHoles makes the punched holes durable. If a file cannot be synced, syncHoles marks its holes
+// as still to be punched.
 func (db *DB) syncHoles() {
-	h := &db.holes
+	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for num, f := range h.files {
-		if f.fresh && syncFile(db.fs, filename.Path(db.dir, filename.Blob, num)) != nil {
-			f.due.Union(f.dead)
-			f.dead = &blob.Dead{}
+		if f.unsynced && syncFile(db.fs, filename.Path(db.dir, filename.Blob, num)) != nil {
+			f.ready.Union(f.punched)
+			f.punched = &blob.Dead{}
 		}
 	}
 }
@@ -130,8 +135,9 @@ func syncFile(fsys vfs.FS, path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// save returns what is known of the blob files of version.
-func (h *holes) save(version *manifest.Version) (files []deadfile.File) {
+// snapshot returns the dead records of those blob files in version whose dead records are fully
+// known.
+func (h *holePuncher) snapshot(version *manifest.Version) (files []deadfile.File) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for num, b := range version.Blobs {
@@ -140,8 +146,8 @@ func (h *holes) save(version *manifest.Version) (files []deadfile.File) {
 			continue
 		}
 		all := h.allDead(num)
-		given := all.HoleBytes(vfs.HoleUnit) == f.dead.HoleBytes(vfs.HoleUnit)
-		files = append(files, deadfile.File{Num: num, Given: given, Dead: all})
+		punched := all.HoleBytes(vfs.HoleUnit) == f.punched.HoleBytes(vfs.HoleUnit)
+		files = append(files, deadfile.File{Num: num, Given: punched, Dead: all})
 	}
 	slices.SortFunc(files, func(a, b deadfile.File) int { return cmp.Compare(a.Num, b.Num) })
 	return files

@@ -14,21 +14,21 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// learning returns a logger, and a function that tells whether it has heard since the last call that
-// dead records were learnt from tables.
-func learning() (*slog.Logger, func() bool) {
+// watchRebuilds returns a logger, and a function that reports whether the garbage map has been
+// rebuilt since the function was last called.
+func watchRebuilds() (*slog.Logger, func() bool) {
 	var mu sync.Mutex
-	var said bytes.Buffer
+	var logged bytes.Buffer
 	write := func(b []byte) (int, error) {
 		mu.Lock()
 		defer mu.Unlock()
-		return said.Write(b)
+		return logged.Write(b)
 	}
 	return slog.New(slog.NewTextHandler(writerFunc(write), nil)), func() bool {
 		mu.Lock()
 		defer mu.Unlock()
-		defer said.Reset()
-		return bytes.Contains(said.Bytes(), []byte("learnt from tables"))
+		defer logged.Reset()
+		return bytes.Contains(logged.Bytes(), []byte("rebuilt the map of dead blob records"))
 	}
 }
 
@@ -36,12 +36,12 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
 
-// TestDeadRecordsOverOpens: what is dead is known after a clean close without a look at the
-// tables, and is learnt again where the file that says it is missing, damaged or of another state.
-func TestDeadRecordsOverOpens(t *testing.T) {
+// TestGarbageMapAcrossOpens checks that the garbage map is loaded from its file after a clean
+// Close, and is rebuilt from the tables if the file is missing, damaged or stale.
+func TestGarbageMapAcrossOpens(t *testing.T) {
 	fs := vfs.NewMem()
-	o := separating(fs)
-	logger, learnt := learning()
+	o := blobOptions(fs)
+	logger, rebuilt := watchRebuilds()
 	o.Logger = logger
 	file := filename.Path("db", filename.Dead, 0)
 	w := newOverwriter(open(t, "db", o), 80, 17_000)
@@ -49,30 +49,30 @@ func TestDeadRecordsOverOpens(t *testing.T) {
 	write := func(b []byte) { require.NoError(t, filename.Publish(fs, "db", path.Base(file), 99999, b)) }
 	var older []byte
 	for _, c := range []struct {
-		name   string
-		spoil  func(b []byte)
-		learns bool
+		name     string
+		tamper   func(b []byte)
+		rebuilds bool
 	}{
-		{"as it was left", func([]byte) {}, false},
+		{"unchanged", func([]byte) {}, false},
 		{"missing", func([]byte) { require.NoError(t, fs.Remove(file)) }, true},
 		{"damaged", func(b []byte) { b[len(b)/2] ^= 1; write(b) }, true},
 		{"older", func([]byte) { write(older) }, true},
 		{"empty", func([]byte) { write(nil) }, true},
-		{"as it was left, again", func([]byte) {}, false},
+		{"unchanged again", func([]byte) {}, false},
 	} {
 		w.some(t, 20)
-		settleHoles(t, w.db)
+		compactAndWait(t, w.db)
 		requireHoles(t, "db", fs, w.db)
 		require.NoError(t, w.db.Close())
 		b := contents(t, fs, file)
-		c.spoil(bytes.Clone(b))
+		c.tamper(bytes.Clone(b))
 		older = b
 		w.db = open(t, "db", o)
 		_, err := fs.Stat(file)
-		require.ErrorIs(t, err, os.ErrNotExist, "%s: read, and gone", c.name)
+		require.ErrorIs(t, err, os.ErrNotExist, "%s: Open must remove the file after reading it", c.name)
 		waitIdle(t, w.db)
 		requireHoles(t, "db", fs, w.db)
-		require.Equal(t, c.learns, learnt(), c.name)
+		require.Equal(t, c.rebuilds, rebuilt(), c.name)
 		w.check(t, w.db)
 	}
 	require.NoError(t, w.db.Close())

@@ -12,46 +12,47 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// learnDead finds out what is dead in the blob files of which that is not known, as after a crash
-// or after RocksDB has written: all that no table refers to. It runs in the background; until it
-// ends no blob file is emptied, since its space may come back without.
-func (db *DB) learnDead() {
+// rebuildGarbageMap scans the tables to find the dead records of blob files for which they are
+// unknown, for example after a crash or after RocksDB has written to the database. It runs in the
+// background. Blob garbage collection is suspended meanwhile, because hole punching may reclaim the
+// space without copying.
+func (db *DB) rebuildGarbageMap() {
 	defer db.workers.Done()
 	version := db.set.Current()
-	nums := db.holes.unknownOf(version)
-	dead, doubtful, err := db.findDead(db.ctx, version, nums)
-	from := version.Generation()
+	nums := db.puncher.unknownFiles(version)
+	dead, mismatched, err := db.findDeadRecords(db.ctx, version, nums)
+	generation := version.Generation()
 	version.Unref()
-	h := &db.holes
+	h := &db.puncher
 	h.mu.Lock()
-	if err == nil && !h.off {
-		for _, num := range doubtful {
+	if err == nil && !h.unsupported {
+		for _, num := range mismatched {
 			delete(dead, num)
 		}
 		for num := range dead {
 			delete(h.unknown, num)
 		}
-		h.add(&dying{dead: dead, from: from})
+		h.addLocked(&pendingGarbage{dead: dead, generation: generation})
 	}
 	h.mu.Unlock()
 	switch {
 	case err == nil:
-		db.log.Info("dead records of blob files learnt from tables", "files", len(nums))
-		if len(doubtful) > 0 {
-			db.log.Warn("the manifest counts other values as live than tables refer to: no holes in these blob files", "files", doubtful)
+		db.log.Info("rebuilt the map of dead blob records from the tables", "files", len(nums))
+		if len(mismatched) > 0 {
+			db.log.Warn("tables and manifest disagree on the live values in these blob files; not punching holes in them", "files", mismatched)
 		}
 	case db.ctx.Err() == nil:
-		db.log.Warn("what is dead in blob files stays unknown", "err", err)
+		db.log.Warn("cannot rebuild the map of dead blob records", "err", err)
 	}
-	db.versionRetired() // before it counts as learnt: then nothing is left to do
-	h.learning.Store(false)
+	db.versionRetired() // before clearing the flag, so that WaitIdle waits for the punching
+	h.rebuilding.Store(false)
 	db.schedule()
 }
 
-// findDead returns what is dead in the blob files nums of a version that the caller holds: all that
-// no table refers to. It reads every table that refers, or may refer, to one of them. Where what is
-// found to live is not what the manifest counts, the file is doubtful as well.
-func (db *DB) findDead(ctx context.Context, version *manifest.Version, nums map[uint64]bool) (dead map[uint64]*blob.Dead, doubtful []uint64, err error) {
+// findDeadRecords returns the records of the blob files nums that no table in version refers to. It
+// reads every table that may refer to one of those files. mismatched lists the files whose live
+// records differ from the manifest's counts. The caller must hold a reference to version.
+func (db *DB) findDeadRecords(ctx context.Context, version *manifest.Version, nums map[uint64]bool) (dead map[uint64]*blob.Dead, mismatched []uint64, err error) {
 	live := make(map[uint64]*blob.Live, len(nums))
 	for num := range nums {
 		live[num] = &blob.Live{}
@@ -62,7 +63,7 @@ func (db *DB) findDead(ctx context.Context, version *manifest.Version, nums map[
 				continue
 			}
 			if err := db.addReferences(ctx, t, live); err != nil {
-				return nil, nil, fmt.Errorf("look for values in %s: %w", filename.Base(filename.Table, t.Num), err)
+				return nil, nil, fmt.Errorf("scan %s for blob references: %w", filename.Base(filename.Table, t.Num), err)
 			}
 		}
 	}
@@ -74,14 +75,14 @@ func (db *DB) findDead(ctx context.Context, version *manifest.Version, nums map[
 		}
 		dead[num] = l.Rest(r.End())
 		if b := version.Blobs[num]; l.Count != b.Count-b.GarbageCount || l.Bytes != b.Bytes-b.GarbageBytes {
-			doubtful = append(doubtful, num)
+			mismatched = append(mismatched, num)
 		}
 	}
-	slices.Sort(doubtful)
-	return dead, doubtful, nil
+	slices.Sort(mismatched)
+	return dead, mismatched, nil
 }
 
-// mayRefer reports whether a table may have a reference to one of the blob files.
+// mayRefer reports whether t may refer to one of the blob files nums.
 func mayRefer(t *manifest.Table, nums map[uint64]bool) bool {
 	if t.Stats.BlobRefsKnown {
 		for _, r := range t.Stats.BlobRefs {
@@ -99,7 +100,7 @@ func mayRefer(t *manifest.Table, nums map[uint64]bool) bool {
 	return false
 }
 
-// addReferences adds what a table refers to.
+// addReferences adds the blob references in t to live. It ignores files that are not keys of live.
 func (db *DB) addReferences(ctx context.Context, t *manifest.Table, live map[uint64]*blob.Live) error {
 	r, err := db.tables.get(t)
 	if err != nil {

@@ -1,27 +1,56 @@
-// Package engine is an ordered, durable, crash-safe key-value store in one directory, in
-// RocksDB's own format: RocksDB's tools open what it writes, and it opens what RocksDB wrote.
+// Package engine is an embedded, ordered, crash-safe key-value store. It is a log-structured merge
+// (LSM) tree in one directory, and uses RocksDB's file formats: RocksDB and its tools can open a
+// database written by this package, and the reverse.
 //
 //	db, err := engine.Open("data", nil)
 //	if err != nil { ... }
 //	defer db.Close()
-//	err = db.Put([]byte("user:1"), []byte("Ada"), nil)
-//	v, err := db.Get([]byte("user:1"))
-//	for k, v := range db.All(engine.Prefix([]byte("user:"))) { ... }
 //
-// Keys are 1 byte to 1 KiB, values up to 10 MiB (Options raises both), arbitrary bytes in
-// bytewise order. A DB may be used by any number of goroutines. An Iterator belongs to one
-// goroutine; a Batch is built by one goroutine and may be applied once.
+//	err = db.Put([]byte("user:1"), []byte("Ada"), nil)
+//	value, err := db.Get([]byte("user:1"))
+//	for key, value := range db.All(engine.Prefix([]byte("user:"))) { ... }
+//
+// The package also provides atomic batches ([Batch]), range deletes ([DB.DeleteRange]), snapshots
+// ([Snapshot]), expiring values ([WriteOptions]), compare-and-swap ([DB.CompareAndSwap]), online
+// backups ([DB.Checkpoint]) and bulk loading ([TableWriter]). It does not support column families,
+// merge operators or custom comparators.
+//
+// # Keys and values
+//
+// Keys and values are arbitrary bytes, and keys are sorted bytewise. A key must not be empty. By
+// default keys may be up to 1 KiB long and values up to 10 MiB; [Options] can raise both limits.
+//
+// Writes copy their arguments, so the caller may reuse the slices afterwards. Get and MultiGet
+// return slices that the caller owns. View, All and Iterator return slices that are valid only
+// briefly and must not be modified.
+//
+// # Concurrency
+//
+// A [DB] and a [Snapshot] are safe for concurrent use. A [Batch], an [Iterator] and a [TableWriter]
+// are not. All writes have a single commit order. A read sees a prefix of that order, which
+// includes every write that returned before the read began.
+//
+// Only one DB may have a directory open for writing. Any number of DBs, in any process, may open it
+// with [OpenReadOnly], even while the writer is running. Each reader sees the database as it was
+// when the reader opened it.
 //
 // # Durability
 //
-// See the Sync constants. Whatever the policy, a database reopened after a crash holds a
-// prefix of the commit order. A write that returned an error may reappear after a crash that
-// happens before the next successful write; it never appears otherwise.
+// By default a write is fsynced before it returns. The other [Sync] policies are faster but may
+// lose the most recent writes in a crash. Under every policy, [Open] recovers a prefix of the
+// commit order: a batch is never split, and no write is lost unless all later ones are too.
+//
+// A write that returns an error is not visible and never becomes visible in the same DB. If the
+// error came from the disk, the write may still have reached the write-ahead log (WAL), so it may
+// reappear in full after a crash. That is no longer possible once a later write has succeeded.
+//
+// After a disk error, reads keep working. The database retries in the background and accepts writes
+// again when the disk has recovered, without being reopened.
 //
 // # Files
 //
-// The directory holds CURRENT, MANIFEST-*, *.log, *.sst and *.blob as RocksDB 7.8 writes them, and
-// CAMBIUM-LEDGER, which RocksDB leaves alone: see Lifetime.
-// One process has it open for writing; any number may read it with OpenReadOnly while no
-// writer has it.
+// The directory contains CURRENT, LOCK, MANIFEST-*, the WAL (*.log), tables (*.sst) and blob files
+// (*.blob) in the formats of RocksDB 7.8. RocksDB ignores the two additional files: CAMBIUM-LEDGER
+// holds the [CumulativeWriteStats], and CAMBIUM-DEAD lists the garbage in blob files while the
+// database is closed. Do not copy the directory of an open database; use [DB.Checkpoint].
 package engine

@@ -20,8 +20,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// small returns options under which a few hundred keys already flush and compact, and values of
-// 300 bytes are large.
+// small returns options under which a few hundred keys trigger flushes and compactions, and values
+// of 300 bytes go to blob files.
 func small(fs vfs.FS) *engine.Options {
 	return engine.FlushOften(engine.Options{FS: fs, MemoryBudget: engine.MinMemoryBudget, MemtableSize: 64 << 10, MinBlobSize: 300})
 }
@@ -33,7 +33,7 @@ func open(t testing.TB, dir string, opts *engine.Options) *engine.DB {
 	return db
 }
 
-func TestFirstFiveMinutes(t *testing.T) {
+func TestBasicUse(t *testing.T) {
 	dir := t.TempDir()
 	db := open(t, dir, nil)
 	require.NoError(t, db.Put([]byte("user:1"), []byte("Ada"), nil))
@@ -101,7 +101,7 @@ func TestManyKeysThroughAllLevels(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-func TestTTLIsInvisibleAtOnceAndForGood(t *testing.T) {
+func TestExpiredValueStaysAbsent(t *testing.T) {
 	clock := &testClock{now: time.UnixMilli(1_700_000_000_000)}
 	opts := small(vfs.NewMem())
 	opts.Clock = clock
@@ -172,7 +172,7 @@ func TestBadInput(t *testing.T) {
 	err := db.Apply(b, nil)
 	require.ErrorIs(t, err, engine.ErrInvalidArgument)
 	require.Contains(t, err.Error(), "batch operation 2")
-	require.Equal(t, before, db.Metrics().VisibleSeq, "nothing was written")
+	require.Equal(t, before, db.Metrics().VisibleSeq, "invalid writes must not use sequence numbers")
 
 	max := bytes.Repeat([]byte("m"), engine.DefaultMaxKeyBytes)
 	require.NoError(t, db.Put(max, huge[1:], nil))
@@ -213,8 +213,9 @@ func TestOneWriterManyReaders(t *testing.T) {
 	require.NoError(t, b.Close())
 }
 
-// A reader that opens beside a busy writer sees a prefix of what was written, never damage.
-func TestReadOnlyBesideWriter(t *testing.T) {
+// TestReadOnlyWithConcurrentWriter checks that a reader opened during heavy writing sees a prefix
+// of the writes and never reports corruption.
+func TestReadOnlyWithConcurrentWriter(t *testing.T) {
 	fs := vfs.NewMem()
 	db := open(t, "db", small(fs))
 	var stop atomic.Bool
@@ -226,7 +227,7 @@ func TestReadOnlyBesideWriter(t *testing.T) {
 				return
 			}
 			if i%10 == 0 {
-				time.Sleep(time.Millisecond) // else it flushes more often than any reader can look
+				time.Sleep(time.Millisecond) // otherwise flushes outpace the reader's retries
 			}
 		}
 	})
@@ -242,14 +243,14 @@ func TestReadOnlyBesideWriter(t *testing.T) {
 		n := 0
 		for ok := it.First(); ok; ok = it.Next() {
 			if want := fmt.Sprintf("k%06d", n); want != string(it.Key()) {
-				require.Equal(t, want, string(it.Key()), "a hole")
+				require.Equal(t, want, string(it.Key()), "gap in the keys")
 			}
 			n++
 		}
 		if err := it.Err(); err != nil {
-			require.ErrorIs(t, err, os.ErrNotExist, "the writer removed a table that this reader had not opened")
+			require.ErrorIs(t, err, os.ErrNotExist, "the only acceptable error is a table that the writer has removed")
 		} else {
-			require.GreaterOrEqual(t, n, last, "a reader went back in time")
+			require.GreaterOrEqual(t, n, last, "a later reader saw fewer keys than an earlier one")
 			last = n
 		}
 		it.Close()
@@ -258,10 +259,10 @@ func TestReadOnlyBesideWriter(t *testing.T) {
 	stop.Store(true)
 	wg.Wait()
 	require.NoError(t, db.Close())
-	t.Logf("%d opens beside a writer of %d keys", opens, last)
+	t.Logf("%d read-only opens while the writer wrote %d keys", opens, last)
 }
 
-func TestNotOurDirectory(t *testing.T) {
+func TestOpenRejectsDirectory(t *testing.T) {
 	_, err := engine.OpenReadOnly(t.TempDir(), nil)
 	require.ErrorIs(t, err, engine.ErrNotDatabase)
 	_, err = engine.OpenReadOnly(t.TempDir()+"/missing", nil)
@@ -288,7 +289,7 @@ func TestCheckpoint(t *testing.T) {
 	for i := range 1000 {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "k%04d", i), []byte("v"), &engine.WriteOptions{Sync: engine.SyncNone}))
 	}
-	// What an interrupted checkpoint left is in nobody's way; somebody's files are.
+	// Leftovers of an interrupted checkpoint are removed, but unrelated files cause an error.
 	require.NoError(t, os.MkdirAll(dir+"/copy.partial", 0o755))
 	require.NoError(t, os.WriteFile(dir+"/copy.partial/000004.sst", nil, 0o644))
 	require.NoError(t, db.Checkpoint(dir+"/copy"))
@@ -312,7 +313,7 @@ func TestCheckpoint(t *testing.T) {
 	require.NoError(t, c.Close())
 }
 
-func TestCloseBesideReaders(t *testing.T) {
+func TestCloseWithOpenReaders(t *testing.T) {
 	db := open(t, "db", small(vfs.NewMem()))
 	for i := range 5000 {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "k%04d", i), bytes.Repeat([]byte("v"), 50), &engine.WriteOptions{Sync: engine.SyncNone}))

@@ -9,39 +9,44 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// The conditions a caller branches on, tested with errors.Is. docs/reference/errors.md lists what each
-// message says and what to try.
+// These are the errors that a caller may want to handle. They are usually wrapped, so test for them
+// with errors.Is. docs/reference/errors.md lists the messages and their remedies.
 var (
-	// ErrNotFound: the key has no value: never written, deleted or expired.
+	// ErrNotFound means that the key has no value: it was never written, was deleted, or has
+	// expired.
 	ErrNotFound = errors.New("not found")
-	// ErrClosed: the database, iterator or snapshot was closed.
+	// ErrClosed means that the DB, Iterator or TableWriter has been closed.
 	ErrClosed = errors.New("database is closed")
-	// ErrReadOnly: a write to a database opened with OpenReadOnly.
+	// ErrReadOnly means that the operation would modify a database opened with OpenReadOnly.
 	ErrReadOnly = errors.New("database is read-only")
-	// ErrInvalidArgument: an empty or over-long key, an over-long value, an option or range
-	// out of its bounds. Nothing was written.
+	// ErrInvalidArgument means that an argument or option is invalid, such as an empty key, an
+	// oversized value or a reversed range. Nothing was written.
 	ErrInvalidArgument = errors.New("invalid argument")
-	// ErrExists: Options.ErrorIfExists and the directory holds a database.
+	// ErrExists means that Options.ErrorIfExists is set and the directory already contains a
+	// database.
 	ErrExists = errors.New("database already exists")
-	// ErrNotDatabase: the directory holds other files, or nothing to open read-only.
+	// ErrNotDatabase means that the directory contains files but no database. OpenReadOnly also
+	// returns it if the directory is empty or does not exist.
 	ErrNotDatabase = errors.New("not a database directory")
-	// ErrUnsupported: the database uses a RocksDB feature that this engine does not have. The
-	// message names it.
+	// ErrUnsupported means that a database or table uses a RocksDB feature that this engine does
+	// not implement. The message names the feature.
 	ErrUnsupported = errors.New("unsupported by this engine")
-	// ErrNoSpace: the device or quota is full. Reads go on; writes resume by themselves when
-	// there is space again.
+	// ErrNoSpace means that the disk is full or a quota is exhausted. Reads keep working, and
+	// writes resume automatically once space is available.
 	ErrNoSpace = vfs.ErrNoSpace
-	// ErrStalled: a write waited for as long as Options.MaxStall lets it, since flushes or
-	// compaction do not keep up. Nothing was written.
+	// ErrStalled means that a write timed out after Options.MaxStall because flushes or compactions
+	// are not keeping up. Nothing was written, and the caller may retry.
 	ErrStalled = errors.New("writes are stalled")
-	// ErrLocked: another process, or another DB of this one, has the directory open.
+	// ErrLocked means that another process, or another DB in this process, has the directory open
+	// for writing.
 	ErrLocked = vfs.ErrLocked
-	// ErrCorruption: bytes on the device are not what was written. The message says which
-	// file and offset. Never retried.
+	// ErrCorruption means that a file is damaged or missing. The message names the file and, if
+	// known, the offset. Retrying does not help.
 	ErrCorruption = errors.New("corruption")
 )
 
-// opError carries the sentinel that a caller branches on behind a message made for people.
+// opError is an error that matches the sentinel kind without including the sentinel's text in its
+// message. err is an optional underlying cause.
 type opError struct {
 	msg  string
 	kind error
@@ -61,8 +66,9 @@ func errorf(kind error, format string, args ...any) error {
 	return &opError{msg: fmt.Sprintf(format, args...), kind: kind}
 }
 
-// classify adds ErrCorruption to the chain of an error that a bad byte caused, and ErrUnsupported
-// to one that names a feature, so that callers need no internal type.
+// classify makes the corruption and unsupported-feature errors of lower packages match
+// ErrCorruption and ErrUnsupported, so that callers need no internal types. It returns other errors
+// unchanged.
 func classify(err error) error {
 	if err == nil || errors.Is(err, ErrCorruption) || errors.Is(err, ErrUnsupported) {
 		return err
@@ -76,13 +82,13 @@ func classify(err error) error {
 	return err
 }
 
-// checkKey returns an error that names the limit when a key may not be written.
+// checkKey returns ErrInvalidArgument if key is empty or too long to be written.
 func (o *Options) checkKey(op string, key []byte) error {
 	if len(key) == 0 {
 		return errorf(ErrInvalidArgument, "%s: key is empty: keys are 1 to %d bytes", op, o.MaxKeyBytes)
 	}
 	if len(key) > o.MaxKeyBytes {
-		return errorf(ErrInvalidArgument, "%s %s: key is %d bytes, the limit is %d: raise Options.MaxKeyBytes (to at most %d) or shorten it",
+		return errorf(ErrInvalidArgument, "%s %s: key is %d bytes, the limit is %d: raise Options.MaxKeyBytes (to at most %d) or shorten the key",
 			op, quoteKey(key), len(key), o.MaxKeyBytes, LimitKeyBytes)
 	}
 	return nil
@@ -90,7 +96,7 @@ func (o *Options) checkKey(op string, key []byte) error {
 
 func (o *Options) checkValue(op string, key, value []byte) error {
 	if len(value) > o.MaxValueBytes {
-		return errorf(ErrInvalidArgument, "%s %s: value is %d bytes, the limit is %d: raise Options.MaxValueBytes (to at most %d) or split it",
+		return errorf(ErrInvalidArgument, "%s %s: value is %d bytes, the limit is %d: raise Options.MaxValueBytes (to at most %d) or split the value",
 			op, quoteKey(key), len(value), o.MaxValueBytes, LimitValueBytes)
 	}
 	return nil
@@ -98,16 +104,16 @@ func (o *Options) checkValue(op string, key, value []byte) error {
 
 func checkRange(op string, lo, hi []byte) error {
 	if bytes.Compare(lo, hi) >= 0 {
-		return errorf(ErrInvalidArgument, "%s [%s, %s): the start is not below the end", op, quoteKey(lo), quoteKey(hi))
+		return errorf(ErrInvalidArgument, "%s [%s, %s): the start key must be less than the end key", op, quoteKey(lo), quoteKey(hi))
 	}
 	return nil
 }
 
-// quoteKey shortens a key for messages.
+// quoteKey quotes key for use in a message, truncating it if it is long.
 func quoteKey(key []byte) string {
-	const most = 48
-	if len(key) <= most {
+	const maxLen = 48
+	if len(key) <= maxLen {
 		return fmt.Sprintf("%q", key)
 	}
-	return fmt.Sprintf("%q… (%d bytes)", key[:most], len(key))
+	return fmt.Sprintf("%q… (%d bytes)", key[:maxLen], len(key))
 }

@@ -2,56 +2,71 @@ package engine
 
 import "time"
 
-// Events holds callbacks about background work. Any may be nil. They are called by the
-// goroutines that do the work, or that wait for it: a slow one delays them, and one that calls a
-// method of the database which writes, flushes, compacts or closes waits for itself.
+// Events holds callbacks that report background work. Any of them may be nil.
+//
+// A callback runs synchronously in the goroutine that does the work or is stalled by it, so a slow
+// callback delays that goroutine. Callbacks may run concurrently. They must not call DB methods
+// that write, flush, compact or close, since that can deadlock.
 type Events struct {
-	// Flushed: a memtable became a table.
+	// Flushed is called after memtables have been flushed to a table.
 	Flushed func(FlushInfo)
-	// Compacted: tables were merged, or one was moved down a level without rewriting.
+	// Compacted is called after each compaction, including one that only moves or drops tables.
 	Compacted func(CompactionInfo)
-	// Ingested: tables from outside became part of the database.
+	// Ingested is called after each successful Ingest.
 	Ingested func(IngestInfo)
-	// Stalled: writes are being slowed or stopped; called when that begins and, with Ended,
-	// when it is over.
+	// Stalled is called when a write starts to wait for background work, and again with
+	// StallInfo.Ended set when the wait is over. Waits for the WAL are reported only in Metrics.
 	Stalled func(StallInfo)
-	// BackgroundError: background work failed and will be tried again where that can help.
+	// BackgroundError is called each time a flush, a compaction or the replacement of a failed WAL
+	// returns an error. The database retries the work automatically.
 	BackgroundError func(error)
 }
 
 // FlushInfo describes one flush.
 type FlushInfo struct {
-	Table    uint64 // file number, 0 when nothing survived
-	Bytes    int64  // size of the table
-	Entries  uint64
+	Table    uint64 // file number of the new table, or 0 if all entries were dropped
+	Bytes    int64  // size of the table, without any blob files
+	Entries  uint64 // point entries written
 	Duration time.Duration
 }
 
 // CompactionInfo describes one compaction.
 type CompactionInfo struct {
-	Reason       string // "l0files", "size", "manual", ...
-	FromLevel    int
-	ToLevel      int
+	// Reason is why the compaction ran:
+	//
+	//   - "l0files": L0 had too many tables
+	//   - "size": a level exceeded its target size
+	//   - "runs": there were too many sorted runs
+	//   - "space": space amplification was too high
+	//   - "manual": the application called Compact
+	//   - "tombstones": a table consisted mostly of deletions
+	//   - "snapshot": a table held versions that only closed snapshots needed
+	//   - "expired": a table held expired values
+	//   - "marked": RocksDB had marked a table for compaction
+	//   - "values": blob files held too much garbage
+	Reason       string
+	FromLevel    int // highest level of the inputs, that is, the one with the lowest number
+	ToLevel      int // level of the outputs
 	InputTables  int
 	OutputTables int
-	BytesRead    int64
-	BytesWritten int64 // 0 for a move
-	BlocksReused int   // data blocks written as they were stored, without compressing them again
+	BytesRead    int64 // table bytes read and blob bytes relocated
+	BytesWritten int64 // table and blob bytes; 0 if tables were only moved or dropped
+	BlocksReused int   // unchanged data blocks that were copied without recompression
 	Start        time.Time
 	Duration     time.Duration
 }
 
 // IngestInfo describes one call of Ingest.
 type IngestInfo struct {
-	Tables   int
-	Linked   int   // of these, those that share their bytes with the given files
-	Bytes    int64 // sizes of the tables
+	Tables   int   // number of tables ingested
+	Linked   int   // tables that were hard-linked rather than copied or rewritten
+	Bytes    int64 // total size of the tables
 	Duration time.Duration
 }
 
-// StallInfo describes a time in which writes were slowed.
+// StallInfo describes the start or the end of a write stall.
 type StallInfo struct {
-	Reason string // "memtables", "l0files", "debt", "ingest"
-	Ended  bool
-	Waited time.Duration // when Ended
+	Reason string        // "memtables", "l0files", "debt" or "ingest"; see StallMetrics
+	Ended  bool          // false at the start of the stall, true at its end
+	Waited time.Duration // length of the stall; set only if Ended
 }

@@ -12,44 +12,49 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// Explanation says how a Get of one key is answered: every place that was asked, newest first,
-// what it holds, and which place decided.
+// Explanation shows how a Get of one key is answered. It is meant for debugging, and the format of
+// its strings may change.
 type Explanation struct {
-	Key    []byte
-	Seq    uint64 // the sequence number read at
-	Steps  []ExplainStep
-	Found  bool
-	Size   int // of the value in bytes, when Found
+	// Key is the key that was passed to Explain, not a copy.
+	Key []byte
+	Seq uint64 // sequence number of the read
+	// Steps lists the memtables and the tables that may contain the key, newest first.
+	Steps []ExplainStep
+	// Found reports whether Get would return a value.
+	Found bool
+	Size  int // length of the value in bytes, if Found
+	// Answer summarizes the result, for example "found, 5 bytes" or "not found".
 	Answer string
 }
 
-// ExplainStep is one place that may hold the key.
+// ExplainStep describes the contents of one memtable or table for the explained key.
 type ExplainStep struct {
-	Source            string // "memtable", "sealed memtable 1", "L0 000012.sst"
-	Filter            string // "", "no" (the filter rules the key out), "maybe"
-	Entry             string // newest entry at Seq, "" for none
-	RangeTombstoneSeq uint64 // sequence number of the newest range tombstone over the key, 0 for none
-	Decisive          bool   // the answer comes from here; later steps are only for information
+	Source            string // for example "memtable", "immutable memtable 1" or "L0 000012.sst"
+	Filter            string // Bloom filter result, "no" or "maybe"; empty for a memtable
+	Entry             string // the newest visible entry, or empty if there is none
+	RangeTombstoneSeq uint64 // newest visible range tombstone that covers the key, or 0
+	Decisive          bool   // this step determines the result; Get does not read later ones
 }
 
-// Explain tells where key lies. It reads what a Get reads and the places below.
+// Explain reports which memtables and tables contain key and which of them determines the result of
+// a Get. Unlike Get, it continues through the older ones. A missing key is not an error.
 func (db *DB) Explain(key []byte) (*Explanation, error) {
 	if len(key) == 0 {
 		return nil, errorf(ErrInvalidArgument, "explain: key is empty")
 	}
-	v, at, err := db.pinRead()
+	rs, readSeq, err := db.loadReadStateAndSeq()
 	if err != nil {
 		return nil, err
 	}
-	defer v.unref()
-	x := &Explanation{Key: key, Seq: at}
+	defer rs.unref()
+	x := &Explanation{Key: key, Seq: readSeq}
 	decided := false
 	add := func(source, filter string, t ikey.Trailer, value []byte, ok bool, dels rangedel.List) {
 		s := ExplainStep{Source: source, Filter: filter}
 		if ok {
 			s.Entry = describeEntry(t, value)
 		}
-		seq, covered := dels.Cover(key, at)
+		seq, covered := dels.Cover(key, readSeq)
 		if covered {
 			s.RangeTombstoneSeq = seq
 		}
@@ -58,16 +63,16 @@ func (db *DB) Explain(key []byte) (*Explanation, error) {
 		}
 		x.Steps = append(x.Steps, s)
 	}
-	for i, m := range append([]*memory{v.mem}, v.sealed...) {
+	for i, m := range append([]*memTable{rs.mem}, rs.immutable...) {
 		name := "memtable"
 		if i > 0 {
-			name = fmt.Sprintf("sealed memtable %d", i)
+			name = fmt.Sprintf("immutable memtable %d", i)
 		}
-		t, value, ok := m.Get(key, at)
+		t, value, ok := m.Get(key, readSeq)
 		add(name, "", t, value, ok, m.RangeDels())
 	}
-	for level := range v.version.Levels {
-		for _, t := range v.version.Find(level, key) {
+	for level := range rs.version.Levels {
+		for _, t := range rs.version.Find(level, key) {
 			r, err := db.tables.get(t)
 			if err != nil {
 				return nil, err
@@ -78,7 +83,7 @@ func (db *DB) Explain(key []byte) (*Explanation, error) {
 			} else if !may {
 				filter = "no"
 			}
-			value, ok, err := r.Get(key, at)
+			value, ok, err := r.Get(key, readSeq)
 			if err != nil {
 				return nil, classify(err)
 			}
@@ -86,7 +91,7 @@ func (db *DB) Explain(key []byte) (*Explanation, error) {
 			value.Release()
 		}
 	}
-	err = db.getAt(v, key, at, 0, func(value []byte) error {
+	err = db.getAt(rs, key, readSeq, 0, func(value []byte) error {
 		x.Found, x.Size = true, len(value)
 		return nil
 	})
@@ -118,7 +123,7 @@ func describeEntry(t ikey.Trailer, value []byte) string {
 	return s
 }
 
-// String formats the explanation for people, a step on a line.
+// String formats the explanation with one line per step. A ">" marks the decisive step.
 func (x *Explanation) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "key %q at sequence number %d: %s\n", x.Key, x.Seq, x.Answer)

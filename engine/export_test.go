@@ -15,49 +15,49 @@ func (db *DB) CurrentVersion(fn func(*manifest.Version)) {
 	fn(v)
 }
 
-// HoldLargeWrites keeps every large value out of the log until the function that it returns is called.
+// HoldLargeWrites blocks all writes of large values until release is called.
 func (db *DB) HoldLargeWrites() (release func()) {
-	b := db.borrowBatchFor(nil, make([]byte, db.budget.writes))
-	return func() { returnBatch(b) }
+	b := db.getBatchFor(nil, make([]byte, db.budget.largeWrites))
+	return func() { releaseBatch(b) }
 }
 
-// SaveLedger saves what the sweep saves now and then.
-func (db *DB) SaveLedger() { db.saveLifetime(false) }
+// SaveWriteStats saves the cumulative write statistics, as maintenanceLoop does periodically.
+func (db *DB) SaveWriteStats() { db.saveCumulativeStats(false) }
 
-// FlushOften returns o with at most four memtables flushed together, so that a small database has
-// tables, and with scans that are impatient where little is live.
+// FlushOften returns o with at most four memtables per flush, so that even a small database has
+// tables. It also makes scans use the tombstone span cache for short runs of dead keys.
 func FlushOften(o Options) *Options {
-	o.tuning.maxTogether, o.tuning.patience = 4, 1
+	o.tuning.maxPerFlush, o.tuning.skipsBeforeLookup = 4, 1
 	return &o
 }
 
-// DeadRecords returns what is known to be dead in each blob file that may have holes, of how many of
-// these not all is known, and how many wait for something to be given back.
+// DeadRecords returns the known dead records of each punchable blob file, the number of files whose
+// dead records are only partly known, and a count of the punching work that is outstanding.
 func (db *DB) DeadRecords() (dead map[uint64]*blob.Dead, unknown, waiting int) {
 	v := db.set.Current()
 	defer v.Unref()
-	h := &db.holes
+	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	dead = make(map[uint64]*blob.Dead)
-	for num := range holding(v) {
+	for num := range punchableBlobFiles(v) {
 		if dead[num] = h.allDead(num); h.unknown[num] {
 			unknown++
 		}
-		if f := h.files[num]; f == nil || !f.due.Empty() {
+		if f := h.files[num]; f == nil || !f.ready.Empty() {
 			waiting++
 		}
 	}
-	return dead, unknown, waiting + len(h.dying)
+	return dead, unknown, waiting + len(h.pending)
 }
 
-// FindDead returns the same by looking through the tables.
+// FindDead computes the dead records of each punchable blob file by scanning the tables.
 func (db *DB) FindDead() (map[uint64]*blob.Dead, error) {
 	v := db.set.Current()
 	defer v.Unref()
-	dead, _, err := db.findDead(context.Background(), v, holding(v))
+	dead, _, err := db.findDeadRecords(context.Background(), v, punchableBlobFiles(v))
 	return dead, err
 }
 
-// SweepOften lets no test wait for seconds.
-func (o *Options) SweepOften() { o.tuning.sweepEvery = 20 * time.Millisecond }
+// FastMaintenance shortens the maintenance interval, so that tests do not wait for seconds.
+func (o *Options) FastMaintenance() { o.tuning.maintenanceInterval = 20 * time.Millisecond }

@@ -13,37 +13,37 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// external is a table from outside whose file is in the directory, complete and durable but for
-// its name, and of which no version knows yet.
-type external struct {
-	table     *manifest.Table // its sequence numbers are still to come
-	userBytes int64           // keys and values
-	linked    bool            // it shares its bytes with the file that was given
+// externalTable is a table that is being ingested. Its file is in the database directory and is
+// synced, but its directory entry may not be durable yet and no version refers to it.
+type externalTable struct {
+	table     *manifest.Table // sequence numbers are assigned later, by setSeq
+	userBytes int64           // total size of the keys and values
+	linked    bool            // the file is a hard link to the caller's file
 }
 
-// bringIn makes the table file name one of the directory's: by a link where it can stay as it is,
-// else by a copy or, where it is no table for other databases, by rewriting it as one.
-func (db *DB) bringIn(ctx context.Context, name string) (_ *external, err error) {
+// importTable brings the table file name into the database directory. It links or copies a table
+// that is usable unchanged, and rewrites any other.
+func (db *DB) importTable(ctx context.Context, name string) (_ *externalTable, err error) {
 	src, err := db.openExternal(name)
 	if err != nil {
 		return nil, err
 	}
 	defer src.Close()
-	e := &external{}
+	e := &externalTable{}
 	num := db.set.NewFileNum()
 	to := filename.Path(db.dir, filename.Table, num)
 	defer func() {
 		if err != nil {
-			_ = db.fs.Remove(to) // it may not have come so far
+			_ = db.fs.Remove(to) // the file may not exist yet
 		}
 	}()
-	if staysAsItIs(src) {
-		e.linked, err = db.adopt(ctx, name, to)
+	if usableUnchanged(src) {
+		e.linked, err = db.linkAndVerify(ctx, name, to)
 	} else {
-		err = db.rewrite(ctx, src, to, num)
+		err = db.rewriteExternal(ctx, src, to, num)
 	}
 	if err == nil {
-		err = db.describe(e, to, num)
+		err = db.loadExternalMeta(e, to, num)
 	}
 	if err != nil {
 		return nil, err
@@ -51,24 +51,26 @@ func (db *DB) bringIn(ctx context.Context, name string) (_ *external, err error)
 	return e, nil
 }
 
-// openExternal opens a table file that somebody names, and refuses what can be no such file.
+// openExternal opens a table file named by the caller of Ingest. The file must be a regular file
+// outside the database directory.
 func (db *DB) openExternal(name string) (*sstable.Reader, error) {
 	info, err := db.fs.Stat(name)
 	if err != nil {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() {
-		return nil, errorf(ErrInvalidArgument, "it is no file: name table files")
+		return nil, errorf(ErrInvalidArgument, "not a regular file: pass the paths of table files")
 	}
 	if db.isOwnDir(path.Dir(path.Clean(name))) {
-		return nil, errorf(ErrInvalidArgument, "it lies in the database's own directory: name a file elsewhere")
+		return nil, errorf(ErrInvalidArgument, "the file is inside the database directory: pass a file from outside it")
 	}
 	return db.openSupported(name, name)
 }
 
-// openSupported opens the table file at, which errors call by the base of name.
-func (db *DB) openSupported(at, name string) (*sstable.Reader, error) {
-	f, err := db.fs.Open(at, vfs.Direct)
+// openSupported opens the table at filePath and rejects it if it uses unsupported features. Errors
+// refer to the table by the base of name.
+func (db *DB) openSupported(filePath, name string) (*sstable.Reader, error) {
+	f, err := db.fs.Open(filePath, vfs.Direct)
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +78,7 @@ func (db *DB) openSupported(at, name string) (*sstable.Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := supported(r.Properties()); err != nil {
+	if err := checkSupported(r.Properties()); err != nil {
 		r.Close()
 		return nil, err
 	}
@@ -92,20 +94,21 @@ func (db *DB) isOwnDir(dir string) bool {
 	return errA == nil && errB == nil && os.SameFile(a, b)
 }
 
-// newestForRocksDB is the newest format version that RocksDB 7.8 reads.
-const newestForRocksDB = 5
+// maxRocksDBFormatVersion is the newest table format version that RocksDB 7.8 can read.
+const maxRocksDBFormatVersion = 5
 
-// staysAsItIs reports whether a table can be part of a tree without a change: where it says that
-// all its entries have the sequence number that the manifest gives, and RocksDB 7.8 opens it.
-func staysAsItIs(r *sstable.Reader) bool {
+// usableUnchanged reports whether a table can be ingested without rewriting. It must be an external
+// table, which takes the sequence number of all its entries from the manifest, and RocksDB 7.8 must
+// be able to read it.
+func usableUnchanged(r *sstable.Reader) bool {
 	p := r.Properties()
-	return p.ExternalVersion == sstable.ExternalVersion && p.GlobalSeq == 0 && r.FormatVersion() <= newestForRocksDB
+	return p.ExternalVersion == sstable.ExternalVersion && p.GlobalSeq == 0 && r.FormatVersion() <= maxRocksDBFormatVersion
 }
 
-// adopt links or copies the file name to the path to, where every byte must be right: name may be
-// another file by then than the one that was opened.
-func (db *DB) adopt(ctx context.Context, name, to string) (linked bool, err error) {
-	linked, err = db.linkOrCopy(name, to, db.ingestWrote("copy"))
+// linkAndVerify links or copies the file name to the path to, and verifies all of the result. It
+// checks the destination because another process may have replaced the source since it was opened.
+func (db *DB) linkAndVerify(ctx context.Context, name, to string) (linked bool, err error) {
+	linked, err = db.linkOrCopy(name, to, db.ingestWriteCounter("copy"))
 	if err != nil {
 		return linked, err
 	}
@@ -114,17 +117,17 @@ func (db *DB) adopt(ctx context.Context, name, to string) (linked bool, err erro
 		return linked, err
 	}
 	defer r.Close()
-	if !staysAsItIs(r) {
-		return linked, errorf(ErrInvalidArgument, "another file came in its place while it was taken in")
+	if !usableUnchanged(r) {
+		return linked, errorf(ErrInvalidArgument, "the file was replaced while it was being ingested")
 	}
-	stats, err := r.VerifyEach(ctx, ingestible)
+	stats, err := r.VerifyEach(ctx, checkIngestEntry)
 	if err == nil && stats.Entries == 0 {
 		err = errNoEntries()
 	}
 	if err != nil || !linked {
 		return linked, err
 	}
-	// Its bytes may be in the kernel's memory only.
+	// The file's author may not have synced it.
 	f, err := db.fs.Open(to, vfs.Buffered)
 	if err != nil {
 		return true, err
@@ -133,9 +136,10 @@ func (db *DB) adopt(ctx context.Context, name, to string) (linked bool, err erro
 	return true, f.Sync()
 }
 
-// rewrite writes what is to be seen of src as a table for other databases: of each key the newest
-// version, unless a newer range tombstone hides it.
-func (db *DB) rewrite(ctx context.Context, src *sstable.Reader, to string, num uint64) error {
+// rewriteExternal writes the visible contents of src as an external table. It keeps the range
+// tombstones and the newest version of each key, unless a newer range tombstone covers that
+// version.
+func (db *DB) rewriteExternal(ctx context.Context, src *sstable.Reader, to string, num uint64) error {
 	f, err := db.fs.Create(to, vfs.Direct)
 	if err != nil {
 		return err
@@ -145,8 +149,8 @@ func (db *DB) rewrite(ctx context.Context, src *sstable.Reader, to string, num u
 	version.Unref()
 	opts := db.opts.tableOptions(last, last)
 	opts.External, opts.FileNumber, opts.DBID = true, num, db.set.DBID()
-	w := sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{OnWrite: db.ingestWrote("rewrite")}), opts)
-	defer w.Abort() // after Finish it does nothing
+	w := sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{OnWrite: db.ingestWriteCounter("rewrite")}), opts)
+	defer w.Abort() // no effect after Finish
 	if err := rewriteEntries(ctx, src, w); err != nil {
 		return err
 	}
@@ -162,13 +166,13 @@ func (db *DB) rewrite(ctx context.Context, src *sstable.Reader, to string, num u
 	return err
 }
 
-// rewriteEntries does so for the point entries.
+// rewriteEntries adds the visible point entries of src to w, with sequence number 0.
 func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer) error {
 	ranges := src.RangeDels()
 	var last []byte
 	read := uint64(0)
 	_, err := src.VerifyEach(ctx, func(key ikey.Key, value []byte) error {
-		if err := ingestible(key, value); err != nil {
+		if err := checkIngestEntry(key, value); err != nil {
 			return err
 		}
 		read++
@@ -176,7 +180,7 @@ func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer)
 			return nil
 		}
 		last = append(last[:0], key.User...)
-		if hidden, ok := ranges.Cover(key.User, ikey.MaxSeq); ok && hidden > key.Seq() {
+		if tombstoneSeq, ok := ranges.Cover(key.User, ikey.MaxSeq); ok && tombstoneSeq > key.Seq() {
 			return nil
 		}
 		kind := key.Kind()
@@ -193,8 +197,8 @@ func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer)
 	return err
 }
 
-// ingestible refuses an entry that could not be read, or that would keep compaction from going on.
-func ingestible(key ikey.Key, value []byte) error {
+// checkIngestEntry returns an error for an entry that would make reads or compactions fail.
+func checkIngestEntry(key ikey.Key, value []byte) error {
 	switch key.Kind() {
 	case ikey.KindSet, ikey.KindDelete, ikey.KindSingleDelete:
 		return nil
@@ -202,20 +206,21 @@ func ingestible(key ikey.Key, value []byte) error {
 		_, err := decodeEntity(key.User, value)
 		return err
 	case ikey.KindBlobIndex:
-		return errorf(ErrUnsupported, "key %s refers to a blob file, which does not come along: write the table with its values in it", quoteKey(key.User))
+		return errorf(ErrUnsupported, "key %s refers to a blob file, which cannot be ingested: rewrite the table with its values inline", quoteKey(key.User))
 	}
 	return unsupportedKind(key.User, key.Trailer)
 }
 
-func errNoEntries() error { return errorf(ErrInvalidArgument, "it holds no entries") }
+func errNoEntries() error { return errorf(ErrInvalidArgument, "the table has no entries") }
 
-// ingestWrote counts the bytes of an ingest that go to the device.
-func (db *DB) ingestWrote(reason string) func(n int) {
-	return func(n int) { db.ledger.add("ingest", -1, reason, int64(n)) }
+// ingestWriteCounter returns a function that adds bytes written by an ingest to the write
+// statistics.
+func (db *DB) ingestWriteCounter(reason string) func(n int) {
+	return func(n int) { db.writeStats.add("ingest", -1, reason, int64(n)) }
 }
 
-// describe fills e from the file of the directory that is to be table num.
-func (db *DB) describe(e *external, name string, num uint64) error {
+// loadExternalMeta fills in e from the imported file name, which will be table number num.
+func (db *DB) loadExternalMeta(e *externalTable, name string, num uint64) error {
 	f, err := db.fs.Open(name, vfs.Direct)
 	if err != nil {
 		return err
@@ -228,12 +233,12 @@ func (db *DB) describe(e *external, name string, num uint64) error {
 	p, now := r.Properties(), db.nowMillis()/1000
 	e.userBytes = int64(p.RawKeySize+p.RawValueSize) - ikey.TrailerLen*int64(p.NumEntries)
 	e.table = &manifest.Table{Num: num, Size: uint64(r.Size()), OldestAncestorTime: now, CreationTime: now, Stats: tableStats(p, 0)}
-	e.table.Smallest, e.table.Largest, err = bounds(r)
+	e.table.Smallest, e.table.Largest, err = tableBounds(r)
 	return err
 }
 
-// bounds returns the bounds of a table's entries and range tombstones.
-func bounds(r *sstable.Reader) (smallest, largest ikey.Key, err error) {
+// tableBounds returns the smallest and largest keys of a table, including its range tombstones.
+func tableBounds(r *sstable.Reader) (smallest, largest ikey.Key, err error) {
 	it := r.NewIterator(sstable.IterOptions{NoFill: true})
 	defer it.Close()
 	points := it.First()
@@ -261,8 +266,8 @@ func bounds(r *sstable.Reader) (smallest, largest ikey.Key, err error) {
 	return smallest, largest, nil
 }
 
-// setSeq gives every entry of the table its sequence number.
-func (e *external) setSeq(seq uint64) {
+// setSeq assigns seq to all entries of the table. It changes only the metadata, not the file.
+func (e *externalTable) setSeq(seq uint64) {
 	t := e.table
 	t.SmallestSeq, t.LargestSeq = seq, seq
 	t.Smallest.Trailer = ikey.MakeTrailer(seq, t.Smallest.Kind())

@@ -16,19 +16,20 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// faultScript writes with every kind of call and returns, for each key, the last value that was
-// acknowledged. A write that fails is tried again until the database has healed.
+// faultScript runs synced and unsynced puts, flushes and a compaction. It records the last
+// acknowledged value of each key in acked, and retries a failed put until the database accepts
+// writes again.
 func faultScript(db *engine.DB, acked map[string]string) (failures int, err error) {
 	put := func(i int, opts *engine.WriteOptions) {
 		k, v := fmt.Sprintf("k%03d", i%60), fmt.Sprintf("v%d-%0*d", i, i%700, 0)
-		for try := 0; ; try++ {
+		for attempt := 0; ; attempt++ {
 			if err = db.Put([]byte(k), []byte(v), opts); err == nil {
 				acked[k] = v
 				return
 			}
 			failures++
-			delete(acked, k) // either value may be there after a failure
-			if try > 400 {
+			delete(acked, k) // after a failure, either value may be present
+			if attempt > 400 {
 				return
 			}
 			time.Sleep(time.Millisecond)
@@ -56,18 +57,18 @@ func faultScript(db *engine.DB, acked map[string]string) (failures int, err erro
 	return failures, nil
 }
 
-func requireAcked(t *testing.T, db *engine.DB, acked map[string]string, what string) {
+func requireAcked(t *testing.T, db *engine.DB, acked map[string]string, desc string) {
 	t.Helper()
 	for k, v := range acked {
 		got, err := db.Get([]byte(k))
-		require.NoError(t, err, "%s: key %s", what, k)
-		require.Equal(t, v, string(got), "%s: key %s", what, k)
+		require.NoError(t, err, "%s: key %s", desc, k)
+		require.Equal(t, v, string(got), "%s: key %s", desc, k)
 	}
 }
 
-// TestErrorAtEachCall lets one file operation of a script fail, each in its turn. Reads go on, no
-// acknowledged write is lost, writes resume by themselves, and no file is synced again after its
-// sync failed.
+// TestErrorAtEachCall fails each file operation of a script in turn. Reads must keep working, no
+// acknowledged write may be lost, writes must resume automatically, and no file may be synced again
+// after a failed sync.
 func TestErrorAtEachCall(t *testing.T) {
 	kinds := []struct {
 		name string
@@ -92,7 +93,7 @@ func TestErrorAtEachCall(t *testing.T) {
 				failures, err := faultScript(db, acked)
 				require.NoError(t, err, "%s %d: writes never resumed", kind.name, n)
 				hit := injection.Hits() > 0
-				injection.Remove() // or a read may be the call that fails
+				injection.Remove() // otherwise the reads below could trigger it
 				requireAcked(t, db, acked, fmt.Sprintf("%s %d, still open", kind.name, n))
 				closeErr := db.Close()
 				require.Zero(t, fault.Resyncs(), "%s %d: a file was synced again after its sync had failed", kind.name, n)
@@ -114,13 +115,13 @@ func TestErrorAtEachCall(t *testing.T) {
 				}
 			}
 			require.Positive(t, tried)
-			t.Logf("%d calls failed in turn, %d of them were seen by a caller", tried, failed)
+			t.Logf("failed %d calls in turn; callers saw %d of the errors", tried, failed)
 		})
 	}
 }
 
-// TestErrorWhileOpening lets each file operation of an Open fail. The database must open afterwards
-// with everything it held.
+// TestErrorWhileOpening fails each file operation of Open in turn. The next Open must succeed and
+// find all the data.
 func TestErrorWhileOpening(t *testing.T) {
 	build := func() (*vfs.Mem, map[string]string) {
 		mem := vfs.NewMem()
@@ -157,8 +158,8 @@ func TestErrorWhileOpening(t *testing.T) {
 	t.Logf("%d failed opens", refused)
 }
 
-// TestReadErrors lets each read of a scan and of gets fail once: an error comes back, not an end
-// and not an absent key, and the next try succeeds.
+// TestReadErrors fails each file read of a scan and of gets in turn. The caller must see an error
+// rather than the end of the range or a missing key, and a retry must succeed.
 func TestReadErrors(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
@@ -200,18 +201,18 @@ func TestReadErrors(t *testing.T) {
 	}
 }
 
-// TestFullDisk fills a small device: writes fail with ErrNoSpace, reads go on, and writes resume by
-// themselves when there is space again.
+// TestFullDisk fills a small disk. Writes must fail with ErrNoSpace, reads must keep working, and
+// writes must resume automatically once there is space.
 func TestFullDisk(t *testing.T) {
 	mem := vfs.NewMem()
 	db := open(t, "db", small(mem))
 	acked := map[string]string{}
 	mem.SetCapacity(2 << 20)
 	var err error
-	random := rand.NewChaCha8([32]byte{}) // what can be compressed may never fill the device
+	random := rand.NewChaCha8([32]byte{}) // compressible data might never fill the disk
 	for i := 0; i < 5000; i++ {
 		value := make([]byte, 1000)
-		_, _ = random.Read(value) // it has no errors
+		_, _ = random.Read(value) // never fails
 		k, v := fmt.Sprintf("k%05d", i), string(value)
 		if err = db.Put([]byte(k), []byte(v), nil); err != nil {
 			break
@@ -221,21 +222,21 @@ func TestFullDisk(t *testing.T) {
 	require.ErrorIs(t, err, engine.ErrNoSpace)
 	require.Contains(t, err.Error(), "db")
 	requireAcked(t, db, acked, "full")
-	if err := db.Put([]byte("more"), []byte("x"), nil); err != nil { // healing the log may have freed space
+	if err := db.Put([]byte("more"), []byte("x"), nil); err != nil { // replacing the WAL may have freed space
 		require.ErrorIs(t, err, engine.ErrNoSpace)
 	}
 	mem.SetCapacity(1 << 30)
 	require.Eventually(t, func() bool { return db.Put([]byte("more"), []byte("x"), nil) == nil }, time.Minute, 5*time.Millisecond)
 	acked["more"] = "x"
-	requireAcked(t, db, acked, "space again")
+	requireAcked(t, db, acked, "after freeing space")
 	require.NoError(t, db.Close())
 	db = open(t, "db", small(mem.CrashLoseUnsynced()))
 	requireAcked(t, db, acked, "reopened")
 	require.NoError(t, db.Close())
 }
 
-// TestFlippedByteInEachFile flips bytes in every kind of file. Whatever is read afterwards is right
-// or an error that names the file; Check finds what was hit.
+// TestFlippedByteInEachFile flips bits in every kind of file. Every read must return the right
+// value or an error, and Check must detect any damage that a read detects.
 func TestFlippedByteInEachFile(t *testing.T) {
 	build := t.TempDir()
 	db := open(t, build, engine.FlushOften(engine.Options{MemtableSize: 64 << 10, MinBlobSize: 300}))
@@ -289,12 +290,12 @@ func TestFlippedByteInEachFile(t *testing.T) {
 	require.Positive(t, seen[".blob"])
 	require.Positive(t, seen["MANIFEST"])
 	require.Positive(t, seen["CURRENT"])
-	t.Logf("damage that was seen, by kind of file: %v", seen)
+	t.Logf("detected corruptions by file type: %v", seen)
 }
 
-// readDamaged opens and reads what damage left, and reports whether an error told of it. A log's
-// unsynced tail, IDENTITY and LOCK may be damaged without harm.
-func readDamaged(t *testing.T, dir string, want map[string]string, kind string) (told bool) {
+// readDamaged opens and reads a damaged database, and reports whether the damage was detected.
+// Damage to the WAL's unsynced tail, to IDENTITY or to LOCK may be harmless.
+func readDamaged(t *testing.T, dir string, want map[string]string, kind string) (detected bool) {
 	t.Helper()
 	db, err := engine.OpenReadOnly(dir, nil)
 	if err != nil {
@@ -313,20 +314,20 @@ func readDamaged(t *testing.T, dir string, want map[string]string, kind string) 
 			missing++
 		default:
 			require.ErrorIs(t, err, engine.ErrCorruption, kind)
-			told = true
+			detected = true
 		}
 	}
-	// The last record of a log cannot be told from one that a crash has torn.
+	// A damaged last WAL record is indistinguishable from a torn write.
 	most := 0
 	if kind == ".log" {
 		most = 1
 	}
 	require.LessOrEqual(t, missing, most, "%s: keys vanished silently", kind)
 	checked := engine.Check(dir)
-	if told {
+	if detected {
 		require.Error(t, checked, kind)
 	}
-	return told || checked != nil
+	return detected || checked != nil
 }
 
 func TestReadOnlyDirectory(t *testing.T) {

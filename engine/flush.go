@@ -17,38 +17,44 @@ import (
 	"github.com/cambiumdb/cambium/memtable"
 )
 
-// Flush writes what memory holds into tables and returns when they are durable.
+// Flush writes the memtables to L0 tables. It returns when every write that returned before the
+// call is in a durable table.
+//
+// Flush is not needed for durability. To make earlier unsynced writes durable, it is cheaper to
+// Apply an empty batch with SyncPerWrite. If Flush returns an I/O error, the database keeps
+// retrying in the background.
 func (db *DB) Flush() error { return db.flush(true) }
 
-// flush is Flush, and with haste the flush does not rest for those that read and write.
-func (db *DB) flush(haste bool) error {
+// flush implements Flush. If urgent is true, the flush is not paced.
+func (db *DB) flush(urgent bool) error {
 	if db.readOnly {
 		return db.readOnlyError("flush")
 	}
-	db.queue.stage.Lock()
+	db.queue.stageMu.Lock()
 	if db.closed.Load() {
-		db.queue.stage.Unlock()
+		db.queue.stageMu.Unlock()
 		return ErrClosed
 	}
 	if !db.mem.Empty() {
 		if err := db.rotate(); err != nil {
-			db.queue.stage.Unlock()
+			db.queue.stageMu.Unlock()
 			return fmt.Errorf("flush %s: %w", db.dir, err)
 		}
 	}
 	upTo := db.queue.lastSeq
-	db.queue.stage.Unlock()
+	db.queue.stageMu.Unlock()
 
-	return db.waitFlushed(upTo, haste, func() error { return nil })
+	return db.waitFlushed(upTo, urgent, func() error { return nil })
 }
 
-// waitFlushed returns when every write up to sequence number upTo is in tables, or with the error
-// that keeps flushes from getting on, or with stop's, which is asked whenever something has changed.
-func (db *DB) waitFlushed(upTo uint64, haste bool, stop func() error) error {
-	defer db.wantFlushed(haste)()
+// waitFlushed blocks until the immutable memtables up to sequence number upTo are flushed. It
+// returns early if the database is closed, a flush fails, or stop returns an error. It calls stop
+// each time db.changed is signaled.
+func (db *DB) waitFlushed(upTo uint64, urgent bool, stop func() error) error {
+	defer db.requestFlush(urgent)()
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	for len(db.sealed) > 0 && db.sealed[len(db.sealed)-1].lastSeq <= upTo {
+	for len(db.immutable) > 0 && db.immutable[len(db.immutable)-1].lastSeq <= upTo {
 		if db.closed.Load() {
 			return ErrClosed
 		}
@@ -63,14 +69,14 @@ func (db *DB) waitFlushed(upTo uint64, haste bool, stop func() error) error {
 	return nil
 }
 
-// wantFlushed has every sealed memtable flushed, few as they may be, and with haste without rests, until the function that it
-// returns is called.
-func (db *DB) wantFlushed(haste bool) (done func()) {
+// requestFlush makes the flusher write out all immutable memtables, without waiting for a full set
+// of them, until the caller calls done. If urgent is true, it also disables pacing.
+func (db *DB) requestFlush(urgent bool) (done func()) {
 	add := func(n int) {
 		db.mu.Lock()
-		db.background.flushWaits += n
-		if haste {
-			db.background.flushHaste += n
+		db.background.flushWaiters += n
+		if urgent {
+			db.background.urgentFlushes += n
 		}
 		db.mu.Unlock()
 	}
@@ -79,59 +85,59 @@ func (db *DB) wantFlushed(haste bool) (done func()) {
 	return func() { add(-1) }
 }
 
-// flushDue reports whether enough memtables are sealed to be flushed as one table, or somebody
-// waits for them, or the last try failed. db.mu is held.
+// flushDue reports whether a flush should run: there are enough immutable memtables for one table,
+// a caller is waiting for them, or the last flush failed. The caller must hold db.mu.
 func (db *DB) flushDue() bool {
-	n, bg := len(db.sealed), &db.background
-	return n >= db.budget.flushTogether || n > 0 && (bg.flushWaits > 0 || bg.flushErr != nil)
+	n, bg := len(db.immutable), &db.background
+	return n >= db.budget.memtablesPerFlush || n > 0 && (bg.flushWaiters > 0 || bg.flushErr != nil)
 }
 
-// rotate seals the active memtable and starts a new one with a new log segment. queue.stage is
-// held.
+// rotate makes the active memtable immutable and starts a new memtable and WAL segment. The caller
+// must hold queue.stageMu.
 func (db *DB) rotate() error {
 	num := db.set.NewFileNum()
 	last := db.queue.lastSeq
 	header := batch.AppendLogHeader(nil, last+1, db.mem.logNum, last)
 	if err := db.wal.Rotate(num, header); err != nil {
-		db.logFailed(err)
+		db.handleWALError(err)
 		return err
 	}
-	fresh := db.newMemory(num)
+	fresh := db.newMemTable(num)
 	db.mu.Lock()
 	db.mem.lastSeq = last
-	db.sealed = slices.Insert(db.sealed, 0, db.mem)
+	db.immutable = slices.Insert(db.immutable, 0, db.mem)
 	db.mem = fresh
-	db.installView()
+	db.installReadState()
 	db.changed.Broadcast()
-	if db.ctx.Err() == nil { // under mu: Close waits for the workers that it sees
-		db.workers.Go(func() { db.lend(false) }) // no write waits for evictions
+	if db.ctx.Err() == nil { // checked under mu, so that no worker starts after Close waits
+		db.workers.Go(func() { db.resizeBlockCache(false) }) // asynchronous, so that writes do not wait for evictions
 	}
 	db.mu.Unlock()
 	db.schedule()
 	return nil
 }
 
-func (db *DB) newMemory(logNum uint64) *memory {
-	return &memory{Memtable: memtable.New(memtable.Options{SizeBytes: db.budget.memtable}), logNum: logNum}
+func (db *DB) newMemTable(logNum uint64) *memTable {
+	return &memTable{Memtable: memtable.New(memtable.Options{SizeBytes: db.budget.memtable}), logNum: logNum}
 }
 
-// flushLoop flushes sealed memtables, several as one table, while that is due. It runs as the
-// only flusher.
+// flushLoop flushes immutable memtables for as long as a flush is due, and retries after errors. At
+// most one flushLoop runs at a time.
 func (db *DB) flushLoop() {
 	defer db.workers.Done()
 	for {
 		db.mu.Lock()
-		if !db.flushDue() || db.ctx.Err() != nil || db.heal.cause() != nil {
+		if !db.flushDue() || db.ctx.Err() != nil || db.walErrors.cause() != nil {
 			db.background.flushing = false
 			db.changed.Broadcast()
 			db.mu.Unlock()
 			db.schedule()
 			return
 		}
-		ms := slices.Clone(db.sealed)
+		ms := slices.Clone(db.immutable)
 		db.mu.Unlock()
 
-		err := db.flushMemory(ms)
+		err := db.flushMemtables(ms)
 		if errors.Is(err, errNotVisible) {
 			continue
 		}
@@ -148,47 +154,48 @@ func (db *DB) flushLoop() {
 	}
 }
 
-// backgroundRetry is the pause after failed background work.
+// backgroundRetry is the delay before failed background work is retried.
 const backgroundRetry = 200 * time.Millisecond
 
-// flushMemory writes the oldest sealed memtables ms, newest first, as one table of L0 and installs it.
-func (db *DB) flushMemory(ms []*memory) (err error) {
-	var bytes, made int64
+// flushMemtables writes ms as one L0 table and installs it. ms must be the oldest immutable
+// memtables, ordered newest first.
+func (db *DB) flushMemtables(ms []*memTable) (err error) {
+	var bytes, tableBytes int64
 	var entries uint64
 	for _, m := range ms {
 		bytes, entries = bytes+m.Bytes(), entries+uint64(m.Count())
 	}
-	pace := db.paces.beginFlush(bytes, entries)
-	defer func() { db.paces.end(pace, made, err) }()
+	task := db.throughput.beginFlush(bytes, entries)
+	defer func() { db.throughput.end(task, tableBytes, err) }()
 
 	if !db.waitVisible(ms[0].lastSeq) {
 		return errNotVisible
 	}
-	if err := db.settleManifest(); err != nil {
+	if err := db.recoverManifestWrite(); err != nil {
 		return err
 	}
 	start := time.Now()
-	res, err := db.writeMemory(db.ctx, pace, ms...)
+	res, err := db.writeL0Table(db.ctx, task, ms...)
 	if err != nil {
 		return err
 	}
-	made = res.BytesWritten
+	tableBytes = res.BytesWritten
 	edit := res.Edit
 	if edit == nil {
 		edit = &manifest.Edit{}
 	}
-	// The next log must exist before the manifest says so.
+	// The next WAL segment must exist on disk before the manifest refers to it.
 	if err := db.wal.Flush(); err != nil {
-		db.logFailed(err)
-		db.removeOutputs(edit) // healing writes them again
+		db.handleWALError(err)
+		db.removeOutputs(edit) // resume flushes these memtables again
 		return err
 	}
 	newest := ms[0]
 	next := db.logAfter(newest)
 	edit.LogNum, edit.LogExists = &next, true
-	db.set.SetLastSeq(newest.lastSeq) // not the visible one: a crash may still lose what is only in the log
+	db.set.SetLastSeq(newest.lastSeq) // not visibleSeq, since a crash can still lose later writes
 	if err := db.install(edit, func() {
-		db.sealed = db.sealed[:len(db.sealed)-len(ms)]
+		db.immutable = db.immutable[:len(db.immutable)-len(ms)]
 		db.flushedSeq = newest.lastSeq
 		db.background.flushes++
 		db.background.duration += time.Since(start)
@@ -203,12 +210,13 @@ func (db *DB) flushMemory(ms []*memory) (err error) {
 	return nil
 }
 
-// errNotVisible: the log failed before what memory holds was published. Healing flushes what was.
-var errNotVisible = errors.New("the log failed")
+// errNotVisible means that the WAL failed before all entries of a memtable were published. The WAL
+// error handler then flushes only the published entries.
+var errNotVisible = errors.New("the WAL failed before the memtable's writes were published")
 
-// writeMemory writes what survives of ms together as a table of L0. pace, where not nil, hears how
-// far it has got.
-func (db *DB) writeMemory(ctx context.Context, pace *task, ms ...*memory) (*compaction.Result, error) {
+// writeL0Table merges ms into one L0 table and any blob files, without installing them. If task is
+// not nil, the flush is paced and reports its progress to task.
+func (db *DB) writeL0Table(ctx context.Context, task *task, ms ...*memTable) (*compaction.Result, error) {
 	version := db.set.Current()
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
@@ -221,10 +229,10 @@ func (db *DB) writeMemory(ctx context.Context, pace *task, ms ...*memory) (*comp
 		it = iterator.NewMerging(its...)
 	}
 	defer it.Close()
-	env := db.env(version)
-	if pace != nil {
-		env.OnProgress = func(entries uint64) { db.paces.advance(pace, entries) }
-		env.Limiter = &flushTurn{newCourtesy(db, pace)}
+	env := db.compactionEnv(version)
+	if task != nil {
+		env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
+		env.Limiter = &flushLimiter{newPacer(db, task)}
 	}
 	res, err := compaction.Flush(ctx, env, it, mergeRangeDels(lists))
 	if err != nil || res == nil {
@@ -237,24 +245,26 @@ func (db *DB) writeMemory(ctx context.Context, pace *task, ms ...*memory) (*comp
 	return res, nil
 }
 
-// logAfter is the first log segment that is still needed once m is in a table.
-func (db *DB) logAfter(m *memory) uint64 {
+// logAfter returns the number of the oldest WAL segment that is still needed once m is flushed.
+func (db *DB) logAfter(m *memTable) uint64 {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	for i, s := range db.sealed {
+	for i, s := range db.immutable {
 		if s == m {
 			if i == 0 {
 				return db.mem.logNum
 			}
-			return db.sealed[i-1].logNum
+			return db.immutable[i-1].logNum
 		}
 	}
 	return m.logNum
 }
 
-// install applies edit and makes the new version visible together with change, which runs under
-// db.mu. After an error the files made for edit are gone, unless it may be in effect after a crash:
-// then the manifest keeps them until that is settled.
+// install applies edit to the manifest, and then calls change and installs a new read state, both
+// under db.mu.
+//
+// On error it removes the files that edit adds. The exception is an edit that may have reached the
+// disk: the manifest keeps its files until recoverManifestWrite succeeds.
 func (db *DB) install(edit *manifest.Edit, change func()) error {
 	if err := db.set.Apply(edit); err != nil {
 		if !db.set.InDoubt() {
@@ -264,19 +274,19 @@ func (db *DB) install(edit *manifest.Edit, change func()) error {
 	}
 	db.mu.Lock()
 	change()
-	db.installView()
+	db.installReadState()
 	db.changed.Broadcast()
 	db.mu.Unlock()
 	return nil
 }
 
-// removeOutputs removes the tables and blob files that were written for an edit that was given up.
-// Tables that it would only have moved stay.
+// removeOutputs removes the tables and blob files that were written for an abandoned edit. It keeps
+// tables that the edit would only have moved.
 func (db *DB) removeOutputs(edit *manifest.Edit) {
 	remove := func(kind filename.Type, num uint64) {
 		db.tables.drop(num)
 		if err := db.fs.Remove(filename.Path(db.dir, kind, num)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			db.log.Warn("remove unused file", "file", filename.Base(kind, num), "err", err)
+			db.log.Warn("cannot remove the output of a failed flush, compaction or ingest", "file", filename.Base(kind, num), "err", err)
 		}
 	}
 	for _, a := range edit.Added {
@@ -289,24 +299,24 @@ func (db *DB) removeOutputs(edit *manifest.Edit) {
 	}
 }
 
-// settleManifest is called before files are written for a new edit. Where an edit before could
-// not be written for certain, it brings the manifest in order first: else each try would leave
-// files behind that cannot be removed before that.
-func (db *DB) settleManifest() error {
+// recoverManifestWrite brings the manifest back to a known state if an earlier edit failed and may
+// or may not have reached the disk. Callers run it before they write new files. Otherwise every
+// retry would leave more files that cannot be removed yet.
+func (db *DB) recoverManifestWrite() error {
 	if !db.set.InDoubt() {
 		return nil
 	}
 	return db.set.Apply(&manifest.Edit{})
 }
 
-// releaseLogs gives the segments below next back to the log for recycling.
+// releaseLogs releases the WAL segments numbered below next, to be recycled or deleted.
 func (db *DB) releaseLogs(next uint64) {
 	for _, num := range db.wal.Segments() {
 		if num >= next {
 			continue
 		}
 		if err := db.wal.Release(num); err != nil {
-			db.log.Warn("release log", "file", filename.Base(filename.Log, num), "err", err)
+			db.log.Warn("cannot release a flushed WAL segment", "file", filename.Base(filename.Log, num), "err", err)
 		}
 	}
 }
@@ -322,19 +332,19 @@ func (db *DB) reportFlush(res *compaction.Result, d time.Duration) {
 	}
 }
 
-// waitVisible waits until every write up to seq is published, and reports false if instead the
-// log failed.
+// waitVisible blocks until every write up to seq is published. It returns false if the WAL fails
+// first.
 func (db *DB) waitVisible(seq uint64) bool {
 	q := &db.queue
-	q.publish.Lock()
-	defer q.publish.Unlock()
-	for db.visible.Load() < seq && q.failed == nil {
-		q.turn.Wait()
+	q.publishMu.Lock()
+	defer q.publishMu.Unlock()
+	for db.visibleSeq.Load() < seq && q.failed == nil {
+		q.publishCond.Wait()
 	}
-	return db.visible.Load() >= seq
+	return db.visibleSeq.Load() >= seq
 }
 
-// sleep waits for d or until Close.
+// sleep blocks for d or until Close begins.
 func (db *DB) sleep(d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()

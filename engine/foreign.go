@@ -16,10 +16,10 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// checkForeignOptions reads the newest OPTIONS file that RocksDB left, if there is one, and
-// refuses by name what this engine could not honour. The file itself is never changed: RocksDB
-// finds it as it was.
-func checkForeignOptions(fs vfs.FS, dir string, names []string) error {
+// checkOptionsFile reads the newest OPTIONS file that RocksDB left in dir, if there is one. It
+// returns ErrUnsupported for a setting that this engine cannot honor. The engine never modifies
+// OPTIONS files.
+func checkOptionsFile(fs vfs.FS, dir string, names []string) error {
 	newest, found := uint64(0), false
 	for _, n := range names {
 		if t, num, ok := filename.Parse(n); ok && t == filename.Options && num >= newest {
@@ -34,8 +34,8 @@ func checkForeignOptions(fs vfs.FS, dir string, names []string) error {
 	if err != nil {
 		return err
 	}
-	refuse := func(what, try string) error {
-		return errorf(ErrUnsupported, "%s: %s: %s", filename.Base(filename.Options, newest), what, try)
+	refuse := func(desc, advice string) error {
+		return errorf(ErrUnsupported, "%s: %s: %s", filename.Base(filename.Options, newest), desc, advice)
 	}
 	section := ""
 	sc := bufio.NewScanner(strings.NewReader(string(b)))
@@ -45,7 +45,7 @@ func checkForeignOptions(fs vfs.FS, dir string, names []string) error {
 		if strings.HasPrefix(line, "[") {
 			section = line
 			if name, ok := strings.CutPrefix(line, `[CFOptions "`); ok && name != `default"]` {
-				return refuse(`column family "`+strings.TrimSuffix(name, "]"), "only the default one is supported; export it with RocksDB")
+				return refuse(`column family "`+strings.TrimSuffix(name, "]"), "only the default column family is supported; export the others with RocksDB")
 			}
 			continue
 		}
@@ -60,7 +60,7 @@ func checkForeignOptions(fs vfs.FS, dir string, names []string) error {
 		case inCF && key == "comparator" && value != bytewiseComparator:
 			return refuse("comparator "+value, "only "+bytewiseComparator+" is supported")
 		case inCF && key == "prefix_extractor" && !isNull(value):
-			return refuse("prefix extractor "+value, "RocksDB would look for prefixes in filters that this engine does not write; remove the option there")
+			return refuse("prefix extractor "+value, "prefix extractors are not supported, because this engine does not write prefix filters; remove the option with RocksDB")
 		case inCF && key == "compaction_style" && value != "kCompactionStyleLevel" && value != "kCompactionStyleUniversal":
 			return refuse("compaction style "+value, "only level and universal are supported")
 		case inCF && key == "num_levels":
@@ -68,26 +68,28 @@ func checkForeignOptions(fs vfs.FS, dir string, names []string) error {
 				return refuse("num_levels "+value, "only "+strconv.Itoa(manifest.NumLevels)+" is supported; set it with RocksDB")
 			}
 		case inCF && key == "cf_paths" && strings.Trim(value, "{}") != "":
-			return refuse("cf_paths "+value, "tables must lie in the database's directory")
+			return refuse("cf_paths "+value, "tables must be in the database directory")
 		case section == "[DBOptions]" && key == "wal_dir" && value != "" && strings.TrimSuffix(value, "/") != strings.TrimSuffix(dir, "/") && value != ".":
 			if !sameDir(value, dir) {
-				return refuse("wal_dir "+value, "logs must lie in the database's directory")
+				return refuse("wal_dir "+value, "WAL files must be in the database directory")
 			}
 		case section == "[DBOptions]" && key == "db_paths" && strings.Trim(value, "{}") != "":
-			return refuse("db_paths "+value, "tables must lie in the database's directory")
+			return refuse("db_paths "+value, "tables must be in the database directory")
 		}
 	}
 	return sc.Err()
 }
 
-// ldbMergeOperator is what RocksDB's ldb names in the OPTIONS of every database that it writes
-// to, used or not. Tables and logs with merge operands are refused whatever OPTIONS says.
+// ldbMergeOperator is tolerated because RocksDB's ldb tool records it in every database that it
+// writes to, even if no merge is ever done. Tables and WALs that contain merge operands are
+// rejected regardless of the OPTIONS file.
 const ldbMergeOperator = "StringAppendOperator"
 
 func isNull(value string) bool { return value == "" || value == "nullptr" || value == "{}" }
 
-// sameDir reports whether RocksDB's wal_dir names the directory that the database was made in.
-// RocksDB writes the path as it was then; a database that was moved as a whole keeps it.
+// sameDir reports whether RocksDB's wal_dir setting refers to the database directory. It compares
+// only the last path elements, because the setting keeps the original path when a database is
+// moved.
 func sameDir(walDir, dir string) bool {
 	base := func(s string) string {
 		s = strings.TrimRight(s, "/")
@@ -96,7 +98,7 @@ func sameDir(walDir, dir string) bool {
 	return base(walDir) == base(dir)
 }
 
-// isUnsupported reports whether err names a feature that this engine does not have.
+// isUnsupported reports whether err is a lower package's error for an unsupported feature.
 func isUnsupported(err error) bool {
 	var (
 		b *batch.UnsupportedError
@@ -108,7 +110,7 @@ func isUnsupported(err error) bool {
 	return errors.As(err, &b) || errors.As(err, &m) || errors.As(err, &r) || errors.As(err, &t) || errors.As(err, &v)
 }
 
-// readSmall returns the whole of a file of at most 1 MiB.
+// readSmall returns the contents of a file, up to 1 MiB.
 func readSmall(fs vfs.FS, path string) ([]byte, error) {
 	f, err := fs.Open(path, vfs.Buffered)
 	if err != nil {
@@ -118,7 +120,7 @@ func readSmall(fs vfs.FS, path string) ([]byte, error) {
 	return io.ReadAll(io.NewSectionReader(f, 0, 1<<20))
 }
 
-// writeSmall writes content into a file that holds nothing worth keeping.
+// writeSmall replaces the contents of a file. The write is neither atomic nor synced.
 func writeSmall(fs vfs.FS, path string, content []byte) error {
 	f, err := fs.Create(path, vfs.Buffered)
 	if err != nil {

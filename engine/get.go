@@ -11,7 +11,11 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// Get returns a copy of key's value, or ErrNotFound.
+// Get returns the value of key. The result is a copy that the caller owns, and is empty but not nil
+// for an empty value.
+//
+// Get returns ErrNotFound if the key does not exist or has expired, and ErrInvalidArgument if key
+// is empty. It sees every write that returned before the call.
 func (db *DB) Get(key []byte) ([]byte, error) {
 	var out []byte
 	err := db.View(key, func(v []byte) error {
@@ -21,48 +25,50 @@ func (db *DB) Get(key []byte) ([]byte, error) {
 	return out, err
 }
 
-// View calls fn with key's value without copying it, and returns fn's error, or ErrNotFound
-// without calling it. The slice is valid only inside fn and must not be changed.
+// View is like Get, but passes the value to fn without copying it. The slice is valid only until fn
+// returns, and fn must not modify it.
+//
+// View returns fn's error. If the key has no value, View returns ErrNotFound without calling fn.
 func (db *DB) View(key []byte, fn func(value []byte) error) error {
 	if len(key) == 0 {
 		return errorf(ErrInvalidArgument, "get: key is empty")
 	}
-	v, at, err := db.pinRead()
+	rs, readSeq, err := db.loadReadStateAndSeq()
 	if err != nil {
 		return err
 	}
-	defer v.unref()
-	return db.getAt(v, key, at, 0, fn)
+	defer rs.unref()
+	return db.getAt(rs, key, readSeq, 0, fn)
 }
 
-// getAt finds key as of sequence number at and wall time now in a pinned view, newest source
-// first, and calls fn with the value. With now 0 the clock is asked, where the value has a time to live.
+// getAt looks up key in rs as of readSeq and calls fn with the value. now is the time in Unix
+// milliseconds for checking expiry. If now is 0, getAt reads the clock only when it needs to.
 //
-// A range tombstone in a source hides every entry of older sources, since for one key the
-// sources hold descending sequence numbers.
-func (db *DB) getAt(v *view, key []byte, at uint64, now int64, fn func([]byte) error) error {
+// The memtables and tables are searched newest first. For any one key their sequence numbers
+// descend in that order, so the first entry or covering range tombstone determines the result.
+func (db *DB) getAt(rs *readState, key []byte, readSeq uint64, now int64, fn func([]byte) error) error {
 	db.reads.gets.Add(1)
-	if done, err := db.getFromMemory(v.mem, key, at, now, fn); done {
+	if done, err := db.getFromMemtable(rs.mem, key, readSeq, now, fn); done {
 		return err
 	}
-	for _, m := range v.sealed {
-		if done, err := db.getFromMemory(m, key, at, now, fn); done {
+	for _, m := range rs.immutable {
+		if done, err := db.getFromMemtable(m, key, readSeq, now, fn); done {
 			return err
 		}
 	}
-	for level := range v.version.Levels {
-		if len(v.version.Levels[level]) == 0 {
+	for level := range rs.version.Levels {
+		if len(rs.version.Levels[level]) == 0 {
 			continue
 		}
-		for _, t := range v.version.Find(level, key) {
-			if t.SmallestSeq > at {
+		for _, t := range rs.version.Find(level, key) {
+			if t.SmallestSeq > readSeq {
 				continue
 			}
 			r, err := db.tables.get(t)
 			if err != nil {
 				return err
 			}
-			if done, err := db.getFromTable(r, key, at, now, fn); done {
+			if done, err := db.getFromTable(r, key, readSeq, now, fn); done {
 				return err
 			}
 		}
@@ -70,25 +76,25 @@ func (db *DB) getAt(v *view, key []byte, at uint64, now int64, fn func([]byte) e
 	return ErrNotFound
 }
 
-func (db *DB) getFromMemory(m *memory, key []byte, at uint64, now int64, fn func([]byte) error) (done bool, err error) {
-	t, value, ok := m.Get(key, at)
-	if hidden, covered := m.Cover(key, at); covered && (!ok || hidden > t.Seq()) {
+func (db *DB) getFromMemtable(m *memTable, key []byte, readSeq uint64, now int64, fn func([]byte) error) (done bool, err error) {
+	t, value, ok := m.Get(key, readSeq)
+	if tombstoneSeq, covered := m.Cover(key, readSeq); covered && (!ok || tombstoneSeq > t.Seq()) {
 		return true, ErrNotFound
 	}
 	if !ok {
 		return false, nil
 	}
-	return true, db.resolve(key, t, value, now, fn)
+	return true, db.readValue(key, t, value, now, fn)
 }
 
-func (db *DB) getFromTable(r *table, key []byte, at uint64, now int64, fn func([]byte) error) (done bool, err error) {
+func (db *DB) getFromTable(r *table, key []byte, readSeq uint64, now int64, fn func([]byte) error) (done bool, err error) {
 	db.reads.tablesProbed.Add(1)
-	value, ok, err := r.Get(key, at)
+	value, ok, err := r.Get(key, readSeq)
 	if err != nil {
 		return true, classify(err)
 	}
 	if len(r.rangeDels) > 0 {
-		if hidden, covered := r.rangeDels.Cover(key, at); covered && (!ok || hidden > value.Trailer.Seq()) {
+		if tombstoneSeq, covered := r.rangeDels.Cover(key, readSeq); covered && (!ok || tombstoneSeq > value.Trailer.Seq()) {
 			if ok {
 				value.Release()
 			}
@@ -99,12 +105,12 @@ func (db *DB) getFromTable(r *table, key []byte, at uint64, now int64, fn func([
 		return false, nil
 	}
 	defer value.Release()
-	return true, db.resolve(key, value.Trailer, value.Bytes, now, fn)
+	return true, db.readValue(key, value.Trailer, value.Bytes, now, fn)
 }
 
-// resolve turns an entry into what the user wrote: it follows a blob reference, unwraps an
-// entity, and gives ErrNotFound for tombstones and what has expired.
-func (db *DB) resolve(key []byte, t ikey.Trailer, value []byte, now int64, fn func([]byte) error) error {
+// readValue calls fn with the user's value for an entry. It follows a blob reference and unwraps
+// the entity that carries a TTL. It returns ErrNotFound for a tombstone or an expired value.
+func (db *DB) readValue(key []byte, t ikey.Trailer, value []byte, now int64, fn func([]byte) error) error {
 	switch t.Kind() {
 	case ikey.KindSet:
 		return fn(value)
@@ -123,7 +129,7 @@ func (db *DB) resolve(key []byte, t ikey.Trailer, value []byte, now int64, fn fu
 		}
 		return fn(e.Value)
 	case ikey.KindBlobIndex:
-		v, err := db.readBlob(key, value, db.keepsValue)
+		v, err := db.readBlob(key, value, db.shouldCacheBlob)
 		if err != nil {
 			return err
 		}
@@ -141,8 +147,8 @@ func decodeEntity(key, value []byte) (entity.Entity, error) {
 	return e, nil
 }
 
-// readBlob returns the value that a blob reference names, pinned: the caller releases it. keep
-// says whether the cache keeps one of that size.
+// readBlob returns the value that a blob reference points to. The caller must release the handle.
+// keep decides whether the value is added to the block cache.
 func (db *DB) readBlob(key, ref []byte, keep func(blob.Index) bool) (*cache.Handle, error) {
 	idx, err := blob.DecodeIndex(ref)
 	if err != nil {
@@ -153,22 +159,22 @@ func (db *DB) readBlob(key, ref []byte, keep func(blob.Index) bool) (*cache.Hand
 		return nil, err
 	}
 	v, err := r.Read(key, idx, block.ReadOptions{NoFill: !keep(idx)})
-	if err = classify(err); errors.Is(err, ErrCorruption) && db.overtaken() {
-		return nil, fmt.Errorf("key %s: its value may be gone, since %s was written to after it was opened read-only: open it again: %v", quoteKey(key), db.dir, err)
+	if err = classify(err); errors.Is(err, ErrCorruption) && db.manifestChanged() {
+		return nil, fmt.Errorf("key %s: cannot read its value, which a writer may have reclaimed since %s was opened read-only: reopen the database: %v", quoteKey(key), db.dir, err)
 	}
 	return v, err
 }
 
-// keepsValue reports whether a large value that a get has read stays in the cache: one that is
-// not so large that it takes the place of too much else.
-func (db *DB) keepsValue(idx blob.Index) bool { return idx.Size <= uint64(db.budget.cache/256) }
+// shouldCacheBlob reports whether a blob value read by Get should be cached. Very large values are
+// not, because they would evict too many other blocks.
+func (db *DB) shouldCacheBlob(idx blob.Index) bool { return idx.Size <= uint64(db.budget.cache/256) }
 
-// passesBy is for values that a scan reads: they do not stay.
-func passesBy(blob.Index) bool { return false }
+// noFillCache is the caching policy of iterators, which never cache blob values.
+func noFillCache(blob.Index) bool { return false }
 
 func unsupportedKind(key []byte, t ikey.Trailer) error {
 	if t.Kind() == ikey.KindMerge {
-		return errorf(ErrUnsupported, "key %s holds a merge operand: merge operators are not supported; resolve it with RocksDB and its operator first", quoteKey(key))
+		return errorf(ErrUnsupported, "key %s has a merge operand: merge operators are not supported; resolve the merges with RocksDB first", quoteKey(key))
 	}
-	return errorf(ErrUnsupported, "key %s holds an entry of kind %v", quoteKey(key), t.Kind())
+	return errorf(ErrUnsupported, "key %s has an entry of unsupported kind %v", quoteKey(key), t.Kind())
 }

@@ -12,95 +12,99 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// healer brings writes back after the log failed. The failed log is never written again: what
-// memory holds and was published goes to a table, and the same manifest edit moves the log
-// number past the failed log, to a new one. Only then may a write succeed again.
-type healer struct {
-	mu     sync.Mutex    // guards the fields below
-	err    error         // why the log failed; nil when it is well
-	runs   bool          // the goroutine is there
-	ending chan struct{} // closed when it ends
+// walErrorHandler resumes writes after a WAL write or sync has failed. The state of the failed WAL
+// on disk is unknown, so it is never written again. Instead the handler flushes the published
+// contents of the memtables and creates a new WAL. One manifest edit adds the tables and advances
+// the log number past the failed WAL. All writes fail until that edit is durable.
+type walErrorHandler struct {
+	mu      sync.Mutex    // guards the fields below
+	err     error         // why the WAL failed; nil while it is healthy
+	running bool          // resumeLoop is running
+	done    chan struct{} // closed when resumeLoop exits
 }
 
-// logFailed notes that the present log cannot be written and starts healing. It may be called
-// under queue.publish.
-func (db *DB) logFailed(err error) {
-	h := &db.heal
+// handleWALError records that the current WAL has failed and starts resumeLoop. The caller may hold
+// queue.publishMu.
+func (db *DB) handleWALError(err error) {
+	h := &db.walErrors
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.err != nil {
 		return
 	}
 	h.err = err
-	db.log.Error("log failed, writes stop until what memory holds is in a table", "err", err)
-	if h.runs || db.closed.Load() {
+	db.log.Error("WAL failed; rejecting writes until the memtables are flushed and a new WAL is created", "err", err)
+	if h.running || db.closed.Load() {
 		return
 	}
-	h.runs = true
-	h.ending = make(chan struct{})
-	go db.healLoop(h.ending)
+	h.running = true
+	h.done = make(chan struct{})
+	go db.resumeLoop(h.done)
 }
 
-// logMayHaveFailed is what a log calls that failed, perhaps in the background: a policy that
-// acknowledges first must not wait for the next write to find out. It may be a log that was
-// replaced meanwhile.
-func (db *DB) logMayHaveFailed() {
-	if log := db.currentLog(); log != nil && log.Err() != nil {
-		db.logFailed(log.Err())
+// checkWALError calls handleWALError if the current WAL has failed. The WAL calls it on any
+// failure, including one in the background. Writes that were acknowledged before their sync then
+// become durable even if no other write follows. A call from a WAL that has since been replaced is
+// harmless.
+func (db *DB) checkWALError() {
+	if log := db.currentWAL(); log != nil && log.Err() != nil {
+		db.handleWALError(log.Err())
 	}
 }
 
-// cause returns nil when the log is well, else the reason it failed.
-func (h *healer) cause() error {
+// cause returns the error that made the WAL fail, or nil if the WAL is healthy.
+func (h *walErrorHandler) cause() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.err
 }
 
-// stop waits for the goroutine to end; the database's context is already cancelled.
-func (h *healer) stop() {
+// stop waits for resumeLoop to exit. The caller must have cancelled the database's context.
+func (h *walErrorHandler) stop() {
 	h.mu.Lock()
-	ending := h.ending
+	done := h.done
 	h.mu.Unlock()
-	if ending != nil {
-		<-ending
+	if done != nil {
+		<-done
 	}
 }
 
-func (db *DB) healLoop(ending chan struct{}) {
-	defer close(ending)
+// resumeLoop calls resume until it succeeds or the database is closed.
+func (db *DB) resumeLoop(done chan struct{}) {
+	defer close(done)
 	for db.ctx.Err() == nil {
-		db.queue.stage.Lock()
-		err := db.healOnce(db.ctx)
-		db.queue.stage.Unlock()
-		h := &db.heal
+		db.queue.stageMu.Lock()
+		err := db.resume(db.ctx)
+		db.queue.stageMu.Unlock()
+		h := &db.walErrors
 		h.mu.Lock()
 		if err == nil {
-			h.err, h.runs, h.ending = nil, false, nil
+			h.err, h.running, h.done = nil, false, nil
 			h.mu.Unlock()
-			db.log.Info("log healed, writes go on")
-			db.logMayHaveFailed() // the new one, before anybody listened
+			db.log.Info("replaced the failed WAL; accepting writes again")
+			db.checkWALError() // the new WAL may have failed while h.err was still set
 			db.schedule()
 			return
 		}
 		h.mu.Unlock()
-		db.flushDone(fmt.Errorf("replace the failed log: %w", err))
+		db.flushDone(fmt.Errorf("replace the failed WAL: %w", err))
 		db.sleep(backgroundRetry)
 	}
 }
 
-// healOnce tries to replace the failed log. queue.stage is held, so nothing new is staged.
-func (db *DB) healOnce(ctx context.Context) (err error) {
+// resume makes one attempt to flush the memtables and replace the failed WAL. The caller must hold
+// queue.stageMu, so that no new writes are staged.
+func (db *DB) resume(ctx context.Context) (err error) {
 	q := &db.queue
 	q.waitPublished(q.lastGroup)
 	db.claimFlusher()
 	defer db.releaseFlusher()
 
-	if err := db.settleManifest(); err != nil {
+	if err := db.recoverManifestWrite(); err != nil {
 		return err
 	}
 	db.mu.Lock()
-	memories := append([]*memory{db.mem}, db.sealed...)
+	memtables := append([]*memTable{db.mem}, db.immutable...)
 	db.mu.Unlock()
 	edit := &manifest.Edit{}
 	applied := false
@@ -109,9 +113,9 @@ func (db *DB) healOnce(ctx context.Context) (err error) {
 			db.removeOutputs(edit)
 		}
 	}()
-	// Oldest first; the newest without what was never published.
-	for _, m := range slices.Backward(memories) {
-		if err := db.writeInto(ctx, edit, m, db.visible.Load()); err != nil {
+	// Flush oldest first, leaving out the entries that were never published.
+	for _, m := range slices.Backward(memtables) {
+		if err := db.flushVisible(ctx, edit, m, db.visibleSeq.Load()); err != nil {
 			return err
 		}
 	}
@@ -122,11 +126,11 @@ func (db *DB) healOnce(ctx context.Context) (err error) {
 		return err
 	}
 	edit.LogNum, edit.LogExists = &num, true
-	fresh := db.newMemory(num)
+	fresh := db.newMemTable(num)
 	db.set.SetLastSeq(q.lastSeq)
-	applied = true // or perhaps not: install knows
+	applied = true // from here on, install cleans up after an error
 	if err := db.install(edit, func() {
-		db.mem, db.sealed = fresh, nil
+		db.mem, db.immutable = fresh, nil
 		db.flushedSeq = q.lastSeq
 	}); err != nil {
 		log.Close()
@@ -137,27 +141,28 @@ func (db *DB) healOnce(ctx context.Context) (err error) {
 	failed := db.wal
 	db.wal = log
 	db.mu.Unlock()
-	q.publish.Lock()
+	q.publishMu.Lock()
 	q.failed = nil
-	db.visible.Store(q.lastSeq) // the numbers of failed writes are skipped for good
-	q.turn.Broadcast()
-	q.publish.Unlock()
-	for _, m := range memories {
+	db.visibleSeq.Store(q.lastSeq) // the sequence numbers of the failed writes stay unused
+	q.publishCond.Broadcast()
+	q.publishMu.Unlock()
+	for _, m := range memtables {
 		m.Unref()
 	}
 	segments := failed.Segments()
 	failed.Close()
 	for _, n := range segments {
 		if err := db.fs.Remove(filename.Path(db.dir, filename.Log, n)); err != nil {
-			db.log.Warn("remove failed log", "file", filename.Base(filename.Log, n), "err", err)
+			db.log.Warn("cannot remove a segment of the failed WAL", "file", filename.Base(filename.Log, n), "err", err)
 		}
 	}
 	db.flushDone(nil)
 	return nil
 }
 
-// writeInto flushes m, up to sequence number visible, and adds its table to edit.
-func (db *DB) writeInto(ctx context.Context, edit *manifest.Edit, m *memory, visible uint64) error {
+// flushVisible writes the entries of m up to sequence number visible to a table, and adds the table
+// to edit.
+func (db *DB) flushVisible(ctx context.Context, edit *manifest.Edit, m *memTable, visible uint64) error {
 	if m.Empty() {
 		return nil
 	}
@@ -166,7 +171,7 @@ func (db *DB) writeInto(ctx context.Context, edit *manifest.Edit, m *memory, vis
 		published = db.copyUpTo(m, visible)
 		defer published.Unref()
 	}
-	res, err := db.writeMemory(ctx, nil, published)
+	res, err := db.writeL0Table(ctx, nil, published)
 	if err != nil {
 		return err
 	}
@@ -176,9 +181,9 @@ func (db *DB) writeInto(ctx context.Context, edit *manifest.Edit, m *memory, vis
 	return nil
 }
 
-// copyUpTo returns a memtable with m's entries up to sequence number visible.
-func (db *DB) copyUpTo(m *memory, visible uint64) *memory {
-	out := db.newMemory(m.logNum)
+// copyUpTo returns a new memtable with the entries of m up to sequence number visible.
+func (db *DB) copyUpTo(m *memTable, visible uint64) *memTable {
+	out := db.newMemTable(m.logNum)
 	it := m.NewIterator()
 	defer it.Close()
 	for ok := it.First(); ok; ok = it.Next() {
@@ -197,8 +202,8 @@ func (db *DB) copyUpTo(m *memory, visible uint64) *memory {
 	return out
 }
 
-// claimFlusher waits until no flush is running and keeps others from starting one until
-// releaseFlusher.
+// claimFlusher waits for a running flush to end and prevents new ones until releaseFlusher is
+// called.
 func (db *DB) claimFlusher() {
 	db.mu.Lock()
 	defer db.mu.Unlock()

@@ -14,185 +14,194 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// holes gives the space of dead values back while other values of their blob files live, without
-// copying those: it punches holes. It knows the dead records of every blob file that is worth it.
+// holePuncher reclaims the space of dead records in blob files by punching holes, which avoids
+// copying the live records. A record is dead when no table refers to it. holePuncher tracks the
+// dead records of every blob file whose records are large enough to free whole pages.
 //
-// A record is announced as dead before the edit that counts it as garbage is applied. When the edit
-// is in effect and no older version is held, nobody can read the record, in this process or after
-// a crash, and its pages are given back by the goroutine that removes files.
-type holes struct {
-	back     atomic.Pointer[compaction.Reclaimed] // replaced under mu, never changed
-	waiting  atomic.Bool                          // something is dying
-	learning atomic.Bool                          // what is unknown is being learnt
+// A dead record passes through three states:
+//
+//  1. Pending. A compaction reports the record before it applies the edit that drops the last
+//     reference.
+//  2. Ready. The edit is durable and no older version is referenced, so the record can never be
+//     read again, even after a crash.
+//  3. Punched. The goroutine that deletes obsolete files has freed the record's whole pages.
+type holePuncher struct {
+	reclaimed  atomic.Pointer[compaction.Reclaimed] // immutable once stored; replaced under mu
+	hasPending atomic.Bool                          // pending may be non-empty
+	rebuilding atomic.Bool                          // rebuildGarbageMap is running
 
-	mu      sync.Mutex // guards the fields below
-	files   map[uint64]*holed
-	dying   []*dying
-	unknown map[uint64]bool // blob files of whose dead records some are not known
-	off     bool            // the file system has no holes
+	mu          sync.Mutex // guards the fields below
+	files       map[uint64]*blobPunchState
+	pending     []*pendingGarbage
+	unknown     map[uint64]bool // blob files whose dead records are only partly known
+	unsupported bool            // the file system cannot punch holes
 }
 
-// holed is what is known of one blob file.
-type holed struct {
-	dead  *blob.Dead // given back
-	due   *blob.Dead // nobody can read it any more
-	fresh bool       // some of it since the last sync
-	given int64      // bytes that the file does not take, by the file system's last count
-	kept  bool       // what is due could not be given back: the file has another name, or an error
-	back  compaction.Holes
+// blobPunchState is the hole punching state of one blob file.
+type blobPunchState struct {
+	punched      *blob.Dead // dead records whose pages have been freed
+	ready        *blob.Dead // dead records that are safe to punch
+	unsynced     bool       // holes were punched since the database was opened
+	punchedBytes int64      // file size minus allocated size, as last measured
+	punchFailed  bool       // the last attempt hit an error or a hard-linked file
+	reclaimed    compaction.Holes
 }
 
-// dying are records that lose their last reference by one edit.
-type dying struct {
-	dead map[uint64]*blob.Dead
-	from uint64 // generation of the first version without them; 0: the edit is not in effect yet
+// pendingGarbage is the set of records that lose their last reference in one manifest edit.
+type pendingGarbage struct {
+	dead       map[uint64]*blob.Dead
+	generation uint64 // a version without the references; 0 until the edit is applied
 }
 
-// givenBack is for the picking of plans.
-func (h *holes) givenBack() compaction.Reclaimed {
-	if p := h.back.Load(); p != nil {
+// reclaimedBytes returns, for each blob file, the space that holes have freed or soon will. Blob
+// garbage collection does not count that space as garbage.
+func (h *holePuncher) reclaimedBytes() compaction.Reclaimed {
+	if p := h.reclaimed.Load(); p != nil {
 		return *p
 	}
 	return nil
 }
 
-// file returns what is known of a blob file. h.mu is held.
-func (h *holes) file(num uint64) *holed {
+// file returns the state of a blob file, creating it if needed. The caller must hold h.mu.
+func (h *holePuncher) file(num uint64) *blobPunchState {
 	f := h.files[num]
 	if f == nil {
-		f = &holed{dead: &blob.Dead{}, due: &blob.Dead{}}
+		f = &blobPunchState{punched: &blob.Dead{}, ready: &blob.Dead{}}
 		if h.files == nil {
-			h.files = make(map[uint64]*holed)
+			h.files = make(map[uint64]*blobPunchState)
 		}
 		h.files[num] = f
 	}
 	return f
 }
 
-// measured notes what the file system says of a blob file that is being opened.
-func (h *holes) measured(num uint64, info fs.FileInfo) {
-	if given := info.Size() - vfs.Allocated(info); given > 0 {
+// recordAllocation records the size of the holes that a blob file already has when the database is
+// opened.
+func (h *holePuncher) recordAllocation(num uint64, info fs.FileInfo) {
+	if holeBytes := info.Size() - vfs.Allocated(info); holeBytes > 0 {
 		h.mu.Lock()
-		h.file(num).given = given
+		h.file(num).punchedBytes = holeBytes
 		h.mu.Unlock()
 	}
 }
 
-// count computes anew what a file has given back or soon will. h.mu is held.
-func (h *holes) count(num uint64) {
+// recount recomputes how many bytes of a blob file are punched or soon will be. The caller must
+// hold h.mu.
+func (h *holePuncher) recount(num uint64) {
 	f := h.files[num]
 	if f == nil {
 		return
 	}
-	f.back = compaction.Holes{Punched: uint64(max(0, f.given))}
-	if !f.kept {
-		f.back.Pending = uint64(h.allDead(num).HoleBytes(vfs.HoleUnit) - f.dead.HoleBytes(vfs.HoleUnit))
+	f.reclaimed = compaction.Holes{Punched: uint64(max(0, f.punchedBytes))}
+	if !f.punchFailed {
+		f.reclaimed.Pending = uint64(h.allDead(num).HoleBytes(vfs.HoleUnit) - f.punched.HoleBytes(vfs.HoleUnit))
 	}
 }
 
-// publish makes what was counted known to the picking of plans. h.mu is held.
-func (h *holes) publish() {
-	back := make(compaction.Reclaimed, len(h.files))
+// publish makes the current counts visible to reclaimedBytes. The caller must hold h.mu.
+func (h *holePuncher) publish() {
+	reclaimed := make(compaction.Reclaimed, len(h.files))
 	for num, f := range h.files {
-		back[num] = f.back
+		reclaimed[num] = f.reclaimed
 	}
-	h.back.Store(&back)
+	h.reclaimed.Store(&reclaimed)
 }
 
-// allDead returns the records of a file that are dead or will be. h.mu is held.
-func (h *holes) allDead(num uint64) *blob.Dead {
+// allDead returns the pending, ready and punched records of a blob file. The caller must hold h.mu.
+func (h *holePuncher) allDead(num uint64) *blob.Dead {
 	all := &blob.Dead{}
 	if f := h.files[num]; f != nil {
-		all.Union(f.dead)
-		all.Union(f.due)
+		all.Union(f.punched)
+		all.Union(f.ready)
 	}
-	for _, d := range h.dying {
+	for _, d := range h.pending {
 		all.Union(d.dead[num])
 	}
 	return all
 }
 
-// announce tells of records that die by an edit. It comes before the edit, so that nobody who sees
-// the version after it plans to empty files whose space comes back anyway.
-func (h *holes) announce(dead map[uint64]*blob.Dead) *dying {
-	d := &dying{dead: dead}
+// addPending registers the records that an edit is about to make dead. It must be called before the
+// edit is applied. Otherwise the compaction picker could see the new garbage first and rewrite blob
+// files whose space is about to be punched anyway.
+func (h *holePuncher) addPending(dead map[uint64]*blob.Dead) *pendingGarbage {
+	d := &pendingGarbage{dead: dead}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.off || len(dead) == 0 {
+	if h.unsupported || len(dead) == 0 {
 		return d
 	}
-	h.add(d)
+	h.addLocked(d)
 	return d
 }
 
-// add is for what dies by an edit. h.mu is held.
-func (h *holes) add(d *dying) {
-	h.dying = append(h.dying, d)
-	h.waiting.Store(true)
+// addLocked adds d to the pending list and updates the counts. The caller must hold h.mu.
+func (h *holePuncher) addLocked(d *pendingGarbage) {
+	h.pending = append(h.pending, d)
+	h.hasPending.Store(true)
 	for num := range d.dead {
 		h.file(num)
-		h.count(num)
+		h.recount(num)
 	}
 	h.publish()
 }
 
-// withdraw is for an edit that is not in effect.
-func (h *holes) withdraw(d *dying) {
+// cancelPending undoes addPending after the edit has failed.
+func (h *holePuncher) cancelPending(d *pendingGarbage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.drop(d)
+	h.removePending(d)
 	for num := range d.dead {
-		h.count(num)
+		h.recount(num)
 	}
 	h.publish()
 }
 
-// drop takes d out of those that are dying. h.mu is held.
-func (h *holes) drop(d *dying) {
-	h.dying = slices.DeleteFunc(h.dying, func(o *dying) bool { return o == d })
+// removePending removes d from the pending list. The caller must hold h.mu.
+func (h *holePuncher) removePending(d *pendingGarbage) {
+	h.pending = slices.DeleteFunc(h.pending, func(o *pendingGarbage) bool { return o == d })
 }
 
-// inEffect tells that the edit of d is in effect.
-func (db *DB) inEffect(d *dying) {
+// commitGarbage records that the edit for d has been applied.
+func (db *DB) commitGarbage(d *pendingGarbage) {
 	if len(d.dead) == 0 {
 		return
 	}
-	v := db.set.Current() // that of the edit, or a later one
-	from := v.Generation()
+	v := db.set.Current() // the edit's version or a later one
+	generation := v.Generation()
 	v.Unref()
-	db.holes.mu.Lock()
-	d.from = from
-	db.holes.mu.Unlock()
+	db.puncher.mu.Lock()
+	d.generation = generation
+	db.puncher.mu.Unlock()
 	db.versionRetired()
 }
 
-// versionRetired has given back what only the version that has gone referred to. It never waits:
-// whoever let go of the version may be a reader.
+// versionRetired schedules hole punching after a version has lost its last reference. It does not
+// block, because it may run in a reader's goroutine.
 func (db *DB) versionRetired() {
-	if db.holes.waiting.Load() {
-		db.obsolete.lookForHoles(db)
+	if db.puncher.hasPending.Load() {
+		db.obsolete.schedulePunch(db)
 	}
 }
 
-// ripen makes due what no version from oldest on refers to, and returns the blob files of which
-// something is due.
-func (h *holes) ripen(oldest uint64) (nums []uint64) {
+// promotePending marks pending records as ready if no version of generation oldest or later refers
+// to them. It returns the sorted numbers of the blob files that have ready records.
+func (h *holePuncher) promotePending(oldest uint64) (nums []uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, d := range slices.Clone(h.dying) {
-		if d.from == 0 || d.from > oldest {
+	for _, d := range slices.Clone(h.pending) {
+		if d.generation == 0 || d.generation > oldest {
 			continue
 		}
-		h.drop(d)
+		h.removePending(d)
 		for num, dead := range d.dead {
 			if f := h.files[num]; f != nil {
-				f.due.Union(dead)
+				f.ready.Union(dead)
 			}
 		}
 	}
-	h.waiting.Store(len(h.dying) > 0)
+	h.hasPending.Store(len(h.pending) > 0)
 	for num, f := range h.files {
-		if !f.due.Empty() {
+		if !f.ready.Empty() {
 			nums = append(nums, num)
 		}
 	}
@@ -200,93 +209,95 @@ func (h *holes) ripen(oldest uint64) (nums []uint64) {
 	return nums
 }
 
-// giveBackDue gives back what nobody can read any more, file after file, and reports whether it
-// stopped before the end since hurry said so. Only the remover of files calls it.
-func (db *DB) giveBackDue(hurry func() bool) (more bool) {
-	nums := db.holes.ripen(db.set.Oldest())
+// punchReady punches the ready records, one file at a time. It stops early and returns true if
+// shouldYield returns true between two files. Only obsoleteFiles.removeLoop calls it.
+func (db *DB) punchReady(shouldYield func() bool) (more bool) {
+	nums := db.puncher.promotePending(db.set.Oldest())
 	for i, num := range nums {
-		if more = i > 0 && hurry(); more {
+		if more = i > 0 && shouldYield(); more {
 			break
 		}
-		switch err := db.giveBack(num); {
+		switch err := db.punchFile(num); {
 		case err == nil || errors.Is(err, errShared):
 		case errors.Is(err, errors.ErrUnsupported):
-			db.log.Info("the file system has no holes: blob files are emptied by copying what lives", "err", err)
+			db.log.Info("the file system cannot punch holes; blob garbage collection will copy live values instead", "err", err)
 		default:
-			db.log.Warn("give the space of dead values back", "file", filename.Base(filename.Blob, num), "err", err)
+			db.log.Warn("cannot punch holes in a blob file", "file", filename.Base(filename.Blob, num), "err", err)
 		}
 	}
 	if len(nums) > 0 {
-		db.holes.mu.Lock()
-		db.holes.publish()
-		db.holes.mu.Unlock()
-		db.schedule() // what is not given back may be worth a plan
+		db.puncher.mu.Lock()
+		db.puncher.publish()
+		db.puncher.mu.Unlock()
+		db.schedule() // garbage that could not be punched may call for a compaction
 	}
 	return more
 }
 
-// giveBack gives the pages back that are due in a blob file.
-func (db *DB) giveBack(num uint64) error {
-	h := &db.holes
+// punchFile punches the ready records of one blob file.
+func (db *DB) punchFile(num uint64) error {
+	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	f := h.files[num]
 	if f == nil {
 		return nil
 	}
-	all := f.dead.Clone()
-	all.Union(f.due)
-	due := f.due
-	h.mu.Unlock() // due grows in this goroutine only
-	given, err := punch(db.fs, filename.Path(db.dir, filename.Blob, num), all, due)
+	all := f.punched.Clone()
+	all.Union(f.ready)
+	ready := f.ready
+	h.mu.Unlock() // safe because only this goroutine adds ready records
+	holeBytes, err := punch(db.fs, filename.Path(db.dir, filename.Blob, num), all, ready)
 	h.mu.Lock()
 	switch {
 	case err == nil:
-		f.dead, f.due, f.fresh, f.given, f.kept = all, &blob.Dead{}, true, given, false
-	case errors.Is(err, fs.ErrNotExist): // nothing refers to it any more
+		f.punched, f.ready, f.unsynced, f.punchedBytes, f.punchFailed = all, &blob.Dead{}, true, holeBytes, false
+	case errors.Is(err, fs.ErrNotExist): // the file was obsolete and has been deleted
 		delete(h.files, num)
 		err = nil
 	case errors.Is(err, errors.ErrUnsupported):
-		h.off, h.files, h.dying, h.unknown = true, nil, nil, nil
+		h.unsupported, h.files, h.pending, h.unknown = true, nil, nil, nil
 	default:
-		f.kept = true
+		f.punchFailed = true
 	}
-	h.count(num)
+	h.recount(num)
 	return err
 }
 
-// startHoles gives back what was due when the database was closed, and has the rest learnt.
-func (db *DB) startHoles() {
-	// What was read is in memory now. The file says nothing of the edits to come.
+// startHolePunching punches the records that were still unpunched at the last Close, and starts
+// rebuildGarbageMap if any dead records are unknown.
+func (db *DB) startHolePunching() {
+	// The contents of CAMBIUM-DEAD are in memory now, and new edits make the file stale.
 	path := filename.Path(db.dir, filename.Dead, 0)
 	if err := db.fs.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		db.log.Warn("remove the file of dead records", "file", path, "err", err)
+		db.log.Warn("cannot remove the saved map of dead blob records", "file", path, "err", err)
 	}
-	h := &db.holes
+	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.unknown) > 0 {
-		h.learning.Store(true)
+		h.rebuilding.Store(true)
 		db.workers.Add(1)
-		go db.learnDead()
+		go db.rebuildGarbageMap()
 	}
 	if len(h.files) > 0 {
-		db.obsolete.lookForHoles(db)
+		db.obsolete.schedulePunch(db)
 	}
 }
 
-// errShared is for a blob file that another directory has as well: a checkpoint.
-var errShared = errors.New("the file has another name")
+// errShared means that a blob file has another hard link, usually from a checkpoint, which may
+// still need the dead records.
+var errShared = errors.New("the blob file has another hard link")
 
-// punch gives the pages back that became dead with due, of all that are dead, and returns how many
-// bytes the file does not take now.
-func punch(fsys vfs.FS, path string, all, due *blob.Dead) (given int64, err error) {
+// punch frees the pages that are completely covered by the records in all and that overlap a record
+// in ready. It returns the total size of the file's holes in bytes.
+func punch(fsys vfs.FS, path string, all, ready *blob.Dead) (holeBytes int64, err error) {
 	info, err := fsys.Stat(path)
 	if err != nil {
 		return 0, err
 	}
-	// A checkpoint links files under a version that it holds, so one that links this file after
-	// the look does not refer to what is due.
+	// This check does not race with Checkpoint. A checkpoint holds a version while it links files,
+	// so one that links this file later does not refer to the ready records.
 	if vfs.Links(info) != 1 {
 		return 0, errShared
 	}
@@ -295,7 +306,7 @@ func punch(fsys vfs.FS, path string, all, due *blob.Dead) (given int64, err erro
 		return 0, err
 	}
 	defer f.Close()
-	for off, n := range all.Holes(vfs.HoleUnit, due) {
+	for off, n := range all.Holes(vfs.HoleUnit, ready) {
 		if err := f.PunchHole(off, n); err != nil {
 			return 0, err
 		}
@@ -306,15 +317,15 @@ func punch(fsys vfs.FS, path string, all, due *blob.Dead) (given int64, err erro
 	return info.Size() - vfs.Allocated(info), nil
 }
 
-// removed forgets a blob file.
-func (h *holes) removed(num uint64) {
+// forget drops the state of a deleted blob file.
+func (h *holePuncher) forget(num uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.files, num)
 }
 
-// unknownOf returns the blob files of a version some of whose dead records are not known.
-func (h *holes) unknownOf(v *manifest.Version) map[uint64]bool {
+// unknownFiles returns the blob files in v whose dead records are only partly known.
+func (h *holePuncher) unknownFiles(v *manifest.Version) map[uint64]bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	out := make(map[uint64]bool)

@@ -21,7 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// overwriter writes large values that do not compress and remembers which.
+// overwriter writes large, incompressible values and tracks the current version of each key.
 type overwriter struct {
 	db      *engine.DB
 	rng     *rand.Rand
@@ -62,21 +62,22 @@ func (o *overwriter) check(t require.TestingT, db interface{ Get([]byte) ([]byte
 	}
 }
 
-func flushed(t testing.TB, db *engine.DB) {
+func flushAndWait(t testing.TB, db *engine.DB) {
 	t.Helper()
 	require.NoError(t, db.Flush())
 	waitIdle(t, db)
 }
 
-// settleHoles has every entry meet what it overwrites, so that all that is dead is known to be.
-func settleHoles(t testing.TB, db *engine.DB) {
+// compactAndWait compacts the whole database, so that every overwritten blob record is known to be
+// dead, and waits for the hole punching.
+func compactAndWait(t testing.TB, db *engine.DB) {
 	t.Helper()
 	require.NoError(t, db.Compact(nil, nil))
 	waitIdle(t, db)
 }
 
-// requireHoles wants every dead page of the blob files, and no other, to be a hole, and the records
-// known as dead to be those that no table refers to.
+// requireHoles checks that the known dead records are exactly those that no table refers to, and
+// that exactly their pages have been punched. It returns the total size of the holes.
 func requireHoles(t *testing.T, dir string, fs vfs.FS, db *engine.DB) (holes int64) {
 	t.Helper()
 	known, unknown, waiting := db.DeadRecords()
@@ -98,7 +99,7 @@ func requireHoles(t *testing.T, dir string, fs vfs.FS, db *engine.DB) (holes int
 			pages := (info.Size() + vfs.HoleUnit - 1) / vfs.HoleUnit * vfs.HoleUnit
 			if _, mem := fs.(*vfs.Mem); mem {
 				require.Equal(t, want, pages-vfs.Allocated(info), name)
-			} else { // which takes some room for what it notes of a file
+			} else { // a real file system also allocates metadata blocks
 				require.InDelta(t, want, pages-vfs.Allocated(info), float64(want)/20+2*vfs.HoleUnit, name)
 			}
 			holes += want
@@ -113,35 +114,36 @@ func requireClean(t require.TestingT, dir string, o *engine.Options) {
 	require.NoError(t, errors.Join(r.Problems...))
 }
 
-// TestHolesInsteadOfCopies: with everything overwritten three times the space of what was there
-// comes back, and no large value was written a third time.
+// TestHolesInsteadOfCopies overwrites each value about three times. Hole punching must reclaim the
+// space without any value being copied to a new blob file.
 func TestHolesInsteadOfCopies(t *testing.T) {
 	fs := vfs.NewMem()
-	o := separating(fs)
+	o := blobOptions(fs)
 	db := open(t, "db", o)
 	w := newOverwriter(db, 250, 20_000)
 	w.all(t)
 	w.some(t, 750)
-	settleHoles(t, db)
+	compactAndWait(t, db)
 	w.check(t, db)
 	require.Positive(t, requireHoles(t, "db", fs, db))
 	m := db.Metrics()
 	live := int64(250 * 20_500)
 	require.Less(t, m.Space.Blobs, live*13/10)
 	for _, r := range m.WriteStats.Rows {
-		require.False(t, r.Cause == "blob" && r.Reason == "values", "values were moved: %+v", m.WriteStats.Rows)
+		require.False(t, r.Cause == "blob" && r.Reason == "values", "blob garbage collection copied values: %+v", m.WriteStats.Rows)
 	}
 	require.NoError(t, db.Close())
 	requireClean(t, "db", o)
 }
 
-// TestHolesWaitForReaders: what an iterator or a snapshot may still read stays until it is closed.
+// TestHolesWaitForReaders checks that a value is not punched while an open iterator or snapshot can
+// read it.
 func TestHolesWaitForReaders(t *testing.T) {
 	fs := vfs.NewMem()
-	db := open(t, "db", separating(fs))
+	db := open(t, "db", blobOptions(fs))
 	w := newOverwriter(db, 60, 17_000)
 	w.all(t)
-	flushed(t, db)
+	flushAndWait(t, db)
 	old := *w
 	old.version = slices.Clone(w.version)
 	snap := db.NewSnapshot()
@@ -149,12 +151,12 @@ func TestHolesWaitForReaders(t *testing.T) {
 	for k := 0; k < 60; k += 2 {
 		w.put(t, k)
 	}
-	settleHoles(t, db)
-	require.Zero(t, requireHoles(t, "db", fs, db), "a snapshot keeps the references")
+	compactAndWait(t, db)
+	require.Zero(t, requireHoles(t, "db", fs, db), "nothing may be punched while the snapshot is open")
 	old.check(t, snap)
 	require.NoError(t, snap.Close())
 
-	settleHoles(t, db)
+	compactAndWait(t, db)
 	_, _, waiting := db.DeadRecords()
 	require.Positive(t, waiting)
 	k := 0
@@ -171,22 +173,22 @@ func TestHolesWaitForReaders(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestHolesSpareCheckpoints: a blob file that a checkpoint shares stays whole, is given back when
-// the checkpoint has gone, and the checkpoint reads what it held.
+// TestHolesSpareCheckpoints checks that a blob file shared with a checkpoint is not punched, so the
+// checkpoint stays readable, and that it is punched after the checkpoint is removed.
 func TestHolesSpareCheckpoints(t *testing.T) {
 	fs := vfs.NewMem()
-	o := separating(fs)
+	o := blobOptions(fs)
 	db := open(t, "db", o)
 	w := newOverwriter(db, 60, 17_000)
 	w.all(t)
-	flushed(t, db)
+	flushAndWait(t, db)
 	require.NoError(t, db.Checkpoint("copy"))
 	then := *w
 	then.version = slices.Clone(w.version)
 	for k := 0; k < 60; k += 7 {
 		w.put(t, k)
 	}
-	settleHoles(t, db)
+	compactAndWait(t, db)
 	_, _, waiting := db.DeadRecords()
 	require.Positive(t, waiting)
 	requireClean(t, "copy", o)
@@ -195,7 +197,7 @@ func TestHolesSpareCheckpoints(t *testing.T) {
 	for k := 1; k < 60; k += 7 {
 		require.NoError(t, back.Put(fmt.Appendf(nil, "key%05d", k), []byte("x"), nil))
 	}
-	settleHoles(t, back)
+	compactAndWait(t, back)
 	require.NoError(t, back.Close())
 	w.check(t, db)
 	names, err := fs.List("copy")
@@ -204,28 +206,28 @@ func TestHolesSpareCheckpoints(t *testing.T) {
 		require.NoError(t, fs.Remove(path.Join("copy", name)))
 	}
 	w.put(t, 3)
-	settleHoles(t, db)
+	compactAndWait(t, db)
 	require.Positive(t, requireHoles(t, "db", fs, db))
 	w.check(t, db)
 	require.NoError(t, db.Close())
 	requireClean(t, "db", o)
 }
 
-// TestNoHolesInDoubt: where tables refer to less than the manifest counts as live, nobody knows why,
-// and nothing is given back.
-func TestNoHolesInDoubt(t *testing.T) {
+// TestNoHolesOnCountMismatch checks that a blob file is not punched if the tables and the manifest
+// disagree on its live values.
+func TestNoHolesOnCountMismatch(t *testing.T) {
 	fs := vfs.NewMem()
-	o := separating(fs)
+	o := blobOptions(fs)
 	w := newOverwriter(open(t, "db", o), 80, 17_000)
 	w.all(t)
-	flushed(t, w.db)
+	flushAndWait(t, w.db)
 	require.NoError(t, w.db.Close())
 	set, err := manifest.Recover(fs, "db", manifest.Options{})
 	require.NoError(t, err)
 	v := set.Current()
 	var garbage []manifest.BlobGarbage
 	for num, b := range v.Blobs {
-		if b.Count > 1 { // else it would be all garbage
+		if b.Count > 1 { // otherwise the whole file would be garbage
 			garbage = append(garbage, manifest.BlobGarbage{Num: num, Count: 1, Bytes: 100})
 		}
 	}
@@ -245,16 +247,17 @@ func TestNoHolesInDoubt(t *testing.T) {
 	require.NoError(t, w.db.Close())
 }
 
-// TestHolesWithoutHoles: a file system that has none gets the values moved, as ever.
-func TestHolesWithoutHoles(t *testing.T) {
+// TestHolesUnsupported checks that blob garbage collection reclaims the space on a file system that
+// cannot punch holes.
+func TestHolesUnsupported(t *testing.T) {
 	fs := vfs.NewMem()
 	fs.SetHoles(false)
-	o := separating(fs)
+	o := blobOptions(fs)
 	db := open(t, "db", o)
 	w := newOverwriter(db, 150, 17_000)
 	w.all(t)
 	w.some(t, 450)
-	flushed(t, db)
+	flushAndWait(t, db)
 	w.check(t, db)
 	total, garbage, _ := blobSpace(db)
 	require.Less(t, float64(total), 1.45*float64(total-garbage))
@@ -262,30 +265,31 @@ func TestHolesWithoutHoles(t *testing.T) {
 	requireClean(t, "db", o)
 }
 
-// TestHolesThatFail: while no hole can be punched, blob files are emptied as if there were none; then
-// what is due is given back. What cannot be saved or read of dead records is learnt.
-func TestHolesThatFail(t *testing.T) {
+// TestHolePunchErrors checks that blob garbage collection takes over while punching fails, and that
+// punching resumes afterwards. It also checks that the garbage map is rebuilt if saving or reading
+// it fails.
+func TestHolePunchErrors(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
-	o := separating(fault)
-	logger, learnt := learning()
+	o := blobOptions(fault)
+	logger, rebuilt := watchRebuilds()
 	o.Logger = logger
 	w := newOverwriter(open(t, "db", o), 60, 17_000)
 	fault.Add(vfs.Rule{Ops: vfs.OpPunchHole, Forever: true, Err: errors.New("input/output error")})
 	w.all(t)
 	w.some(t, 180)
-	settleHoles(t, w.db)
+	compactAndWait(t, w.db)
 	total, garbage, _ := blobSpace(w.db)
 	require.Less(t, float64(total), 1.45*float64(total-garbage))
 	fault.Clear()
 	w.some(t, 10)
-	settleHoles(t, w.db)
+	compactAndWait(t, w.db)
 	requireHoles(t, "db", mem, w.db)
 
 	failed := 0
 	for n := 0; failed == n; n++ {
 		w.some(t, 5)
-		settleHoles(t, w.db)
+		compactAndWait(t, w.db)
 		rule := fault.Add(vfs.Rule{Path: filename.Base(filename.Dead, 0), Ops: vfs.OpAny &^ (vfs.OpRemove | vfs.OpClose), Skip: n, Err: errors.New("input/output error")})
 		require.NoError(t, w.db.Close())
 		w.db = open(t, "db", o)
@@ -294,7 +298,7 @@ func TestHolesThatFail(t *testing.T) {
 		if rule.Hits() > 0 {
 			failed++
 		}
-		require.Equal(t, rule.Hits() > 0, learnt(), "call %d", n)
+		require.Equal(t, rule.Hits() > 0, rebuilt(), "call %d", n)
 		requireHoles(t, "db", mem, w.db)
 		w.check(t, w.db)
 	}
@@ -303,9 +307,9 @@ func TestHolesThatFail(t *testing.T) {
 	requireClean(t, "db", o)
 }
 
-// TestCrashNeverHolesALiveValue cuts the power at every sync: whatever pages of holes survive, each
-// key reads as it was last acknowledged, or newer.
-func TestCrashNeverHolesALiveValue(t *testing.T) {
+// TestCrashNeverPunchesLiveValue simulates a power failure at every sync. Whichever holes survive,
+// each key must have its last acknowledged value or a newer one.
+func TestCrashNeverPunchesLiveValue(t *testing.T) {
 	seeds := 3
 	if testing.Short() {
 		seeds = 1
@@ -316,7 +320,7 @@ func TestCrashNeverHolesALiveValue(t *testing.T) {
 		images += n
 		holes += h
 	}
-	t.Logf("%d power cuts, %d bytes of holes", images, holes)
+	t.Logf("%d power failures, %d bytes of holes", images, holes)
 	require.Positive(t, holes)
 }
 
@@ -342,7 +346,7 @@ func crashHoles(t *testing.T, seed uint64) (points int, holes int64) {
 		img.fs = fs.Crash(crashRng)
 		images = append(images, img)
 	})
-	o := separating(fs)
+	o := blobOptions(fs)
 	db := open(t, "db", o)
 	value := func(k int, version int64) []byte { return largeValue(2*k, int(version), 16_400+k*1000) }
 	for i := range ops {
@@ -354,7 +358,7 @@ func crashHoles(t *testing.T, seed uint64) (points int, holes int64) {
 		case 9:
 			require.NoError(t, db.Flush())
 		case 19:
-			settleHoles(t, db)
+			compactAndWait(t, db)
 			dead, _, _ := db.DeadRecords()
 			for _, d := range dead {
 				holes += d.HoleBytes(vfs.HoleUnit)
@@ -364,9 +368,9 @@ func crashHoles(t *testing.T, seed uint64) (points int, holes int64) {
 	require.NoError(t, db.Close())
 	fs.SetSyncHook(nil)
 	for _, img := range images {
-		o := separating(img.fs)
+		o := blobOptions(img.fs)
 		if _, err := img.fs.Stat("db/CURRENT"); err == nil {
-			requireClean(t, "db", o) // what tables refer to is there, shadowed or not
+			requireClean(t, "db", o) // every referenced record must be intact, even a shadowed one
 		}
 		db, err := engine.Open("db", o)
 		require.NoError(t, err, img.at)
@@ -387,11 +391,11 @@ func crashHoles(t *testing.T, seed uint64) (points int, holes int64) {
 	return len(images), holes
 }
 
-// TestHolesBesideReaders overwrites and gives back while others get, scan and check: each sees
-// whole values of the right key.
-func TestHolesBesideReaders(t *testing.T) {
+// TestHolesWithConcurrentReaders overwrites values and punches holes concurrently with gets, scans
+// and checks. Every reader must see intact values of the right key.
+func TestHolesWithConcurrentReaders(t *testing.T) {
 	fs := vfs.NewMem()
-	o := separating(fs)
+	o := blobOptions(fs)
 	db := open(t, "db", o)
 	const keys = 40
 	mark := func(k, version int) []byte { return bytes.Repeat(fmt.Appendf(nil, "%03d-%05d/", k, version), 1700) }
@@ -444,7 +448,7 @@ func TestHolesBesideReaders(t *testing.T) {
 				err = errors.Join(r.Problems...)
 			}
 			if errors.Is(err, engine.ErrCorruption) {
-				t.Errorf("check beside the writer: %v", err)
+				t.Errorf("check during writes: %v", err)
 				return
 			}
 		}
@@ -459,19 +463,20 @@ func TestHolesBesideReaders(t *testing.T) {
 	}
 	close(done)
 	wg.Wait()
-	settleHoles(t, db)
+	compactAndWait(t, db)
 	requireHoles(t, "db", fs, db)
 	require.NoError(t, db.Close())
 	requireClean(t, "db", o)
 }
 
-// TestReaderBesideAWriterThatGivesBack: a value that has gone since is no corruption.
-func TestReaderBesideAWriterThatGivesBack(t *testing.T) {
+// TestReadOnlyReadsPunchedValue checks that a read-only DB does not report corruption for a value
+// that the writer has since punched.
+func TestReadOnlyReadsPunchedValue(t *testing.T) {
 	fs := vfs.NewMem()
-	o := separating(fs)
+	o := blobOptions(fs)
 	w := newOverwriter(open(t, "db", o), 20, 17_000)
 	w.all(t)
-	flushed(t, w.db)
+	flushAndWait(t, w.db)
 	old := *w
 	old.version = slices.Clone(w.version)
 	reader, err := engine.OpenReadOnly("db", o)
@@ -479,7 +484,7 @@ func TestReaderBesideAWriterThatGivesBack(t *testing.T) {
 	for k := 0; k < 20; k += 2 {
 		w.put(t, k)
 	}
-	settleHoles(t, w.db)
+	compactAndWait(t, w.db)
 	require.Positive(t, requireHoles(t, "db", fs, w.db))
 	gone := 0
 	for k := range 20 {
@@ -489,7 +494,7 @@ func TestReaderBesideAWriterThatGivesBack(t *testing.T) {
 			continue
 		}
 		require.NotErrorIs(t, err, engine.ErrCorruption)
-		require.ErrorContains(t, err, "open it again")
+		require.ErrorContains(t, err, "reopen the database")
 		gone++
 	}
 	require.Equal(t, 10, gone)
@@ -497,19 +502,19 @@ func TestReaderBesideAWriterThatGivesBack(t *testing.T) {
 	require.NoError(t, w.db.Close())
 }
 
-// TestRocksDBReadsAroundHoles: RocksDB reads a directory with holes, and what it writes and
-// compacts between two of our opens makes us learn anew what is dead.
+// TestRocksDBReadsAroundHoles checks that RocksDB can read blob files with holes, and that the
+// garbage map is rebuilt after RocksDB has written to the database.
 func TestRocksDBReadsAroundHoles(t *testing.T) {
 	testenv.Tool(t, "ldb")
 	dir := t.TempDir()
-	o := separating(nil)
-	logger, learnt := learning()
+	o := blobOptions(nil)
+	logger, rebuilt := watchRebuilds()
 	o.Logger = logger
 	w := newOverwriter(open(t, dir, o), 60, 17_000)
 	w.all(t)
 	for round := range 3 {
 		w.some(t, 40)
-		settleHoles(t, w.db)
+		compactAndWait(t, w.db)
 		holes := requireHoles(t, dir, vfs.OS(nil), w.db)
 		t.Logf("round %d: %d bytes of holes", round, holes)
 		require.Positive(t, holes)
@@ -521,11 +526,11 @@ func TestRocksDBReadsAroundHoles(t *testing.T) {
 		if round == 1 {
 			run(t, "ldb", "--db="+dir, "compact")
 		}
-		require.FileExists(t, filename.Path(dir, filename.Dead, 0), "RocksDB leaves it alone")
+		require.FileExists(t, filename.Path(dir, filename.Dead, 0), "RocksDB must not remove the file")
 		compareWithRocksDB(t, dir)
 		w.db = open(t, dir, o)
 		waitIdle(t, w.db)
-		require.True(t, learnt())
+		require.True(t, rebuilt())
 		requireHoles(t, dir, vfs.OS(nil), w.db)
 		w.check(t, w.db)
 	}

@@ -17,20 +17,24 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// Ingest takes tables into the database that were written outside of it, by TableWriter or by
-// RocksDB, without passing their entries through log and memtable. It is one write: all of the
-// tables or none, durable when it returns, in order with other writes, and atomic for every reader.
-// Entries of the tables are newer than all that was written before; where tables overlap, the later
-// one is the newer.
+// Ingest adds table files to the database without passing their entries through the WAL or the
+// memtable. The files may come from TableWriter or from RocksDB.
 //
-// Every byte is read and checked first. A table for other databases (TableWriter, SstFileWriter) is
-// linked, or copied where the file system cannot link it. A file that was linked shares its bytes
-// with the database: remove it or rename it, but do not write into it. Any other sorted table, such
-// as one of another database, is rewritten: of each key its newest version comes in. The given files
-// are never changed.
+// The call acts as one atomic write: readers and crash recovery see all of the tables or none. When
+// Ingest returns nil, the tables and all earlier writes are durable. The ingested entries override
+// earlier writes, and if the tables overlap, the one later in paths wins. Other writes pause while
+// Ingest commits, which includes flushing any memtable that overlaps the tables.
 //
-// Keys and values may be larger than Options allow for writes. Merge operands, references into blob
-// files and other column families are refused.
+// Ingest reads and verifies each file in full, and never modifies or removes it. A table from
+// TableWriter or RocksDB's SstFileWriter is hard-linked, or copied if linking fails. A linked file
+// shares its contents with the database: the caller may remove or rename it, but must not write to
+// it. Any other table, such as one from another database, is rewritten with only the newest version
+// of each key.
+//
+// Options.MaxKeyBytes and Options.MaxValueBytes do not apply. Ingest returns ErrUnsupported for a
+// table with merge operands, blob references, a custom comparator or a non-default column family.
+// It returns ErrCorruption for a damaged table, and ErrStalled if it has waited Options.MaxStall
+// for compactions to catch up.
 func (db *DB) Ingest(paths ...string) error {
 	if db.readOnly {
 		return db.readOnlyError("ingest")
@@ -39,7 +43,7 @@ func (db *DB) Ingest(paths ...string) error {
 		return nil
 	}
 	db.mu.Lock()
-	if db.ctx.Err() != nil { // under mu: Close waits for the workers that it sees
+	if db.ctx.Err() != nil { // checked under mu, so that no worker starts after Close waits
 		db.mu.Unlock()
 		return ErrClosed
 	}
@@ -48,7 +52,7 @@ func (db *DB) Ingest(paths ...string) error {
 	defer db.workers.Done()
 
 	start := time.Now()
-	tables, err := db.bringAllIn(paths)
+	tables, err := db.importTables(paths)
 	if err == nil {
 		err = db.ingest(tables)
 	}
@@ -62,20 +66,21 @@ func (db *DB) Ingest(paths ...string) error {
 	return nil
 }
 
-// bringAllIn makes all the files files of the directory, with durable names, or none.
-func (db *DB) bringAllIn(paths []string) ([]*external, error) {
+// importTables brings all the files into the database directory and syncs the directory. On error
+// it removes the files that it has imported.
+func (db *DB) importTables(paths []string) ([]*externalTable, error) {
 	if i := slices.Index(paths, ""); i >= 0 {
 		return nil, errorf(ErrInvalidArgument, "path %d of %d is empty", i+1, len(paths))
 	}
-	if err := db.settleManifest(); err != nil {
+	if err := db.recoverManifestWrite(); err != nil {
 		return nil, err
 	}
-	tables := make([]*external, len(paths))
+	tables := make([]*externalTable, len(paths))
 	g, ctx := errgroup.WithContext(db.ctx)
 	g.SetLimit(db.opts.CompactionThreads)
 	for i, name := range paths {
 		g.Go(func() (err error) {
-			if tables[i], err = db.bringIn(ctx, name); err != nil {
+			if tables[i], err = db.importTable(ctx, name); err != nil {
 				err = fmt.Errorf("%s: %w", name, err)
 			}
 			return err
@@ -86,28 +91,28 @@ func (db *DB) bringAllIn(paths []string) ([]*external, error) {
 		err = db.fs.SyncDir(db.dir)
 	}
 	if err != nil {
-		tables = slices.DeleteFunc(tables, func(e *external) bool { return e == nil })
+		tables = slices.DeleteFunc(tables, func(e *externalTable) bool { return e == nil })
 		db.removeOutputs(ingestEdit(tables, nil))
 		return nil, err
 	}
 	return tables, nil
 }
 
-// ingest makes the tables part of the tree at the next sequence numbers, while no other write is
-// staged: so those before are published and on the device, and none after it is logged before the
-// tables are. After an error their files are gone.
-func (db *DB) ingest(tables []*external) error {
-	err := db.flushAhead(tables)
+// ingest adds the tables to the LSM tree with the next sequence numbers. It holds queue.stageMu
+// while it commits, so that all earlier writes are published and durable first, and no later write
+// reaches the WAL before the tables are in the manifest. On error it removes the files.
+func (db *DB) ingest(tables []*externalTable) error {
+	err := db.preflushOverlap(tables)
 	if err == nil {
-		err = db.waitForRoom(tables)
+		err = db.throttleIngest(tables)
 	}
 	if err != nil {
 		db.removeOutputs(ingestEdit(tables, nil))
 		return err
 	}
-	db.queue.stage.Lock()
-	defer db.queue.stage.Unlock()
-	first, err := db.readyToIngest(tables)
+	db.queue.stageMu.Lock()
+	defer db.queue.stageMu.Unlock()
+	first, err := db.prepareIngest(tables)
 	if err != nil {
 		db.removeOutputs(ingestEdit(tables, nil))
 		return err
@@ -124,23 +129,23 @@ func (db *DB) ingest(tables []*external) error {
 		db.schedule()
 	}()
 	if err := db.install(ingestEdit(tables, places), func() { db.ingestedSeq = last }); err != nil {
-		return errors.Join(err, db.forgetIngest())
+		return errors.Join(err, db.rollBackIngest())
 	}
-	db.barren.clear() // who remembers something from now on sees ingestedSeq
+	db.spanCache.clear() // spans cached from now on are checked against ingestedSeq
 	db.publishIngest(last)
 	for _, e := range tables {
-		db.ledger.addUser(e.userBytes)
+		db.writeStats.addUser(e.userBytes)
 	}
 	return nil
 }
 
-// readyToIngest returns the first sequence number for the tables once every write before is
-// durable, and none that they overlap is still in memory.
-func (db *DB) readyToIngest(tables []*external) (first uint64, err error) {
+// prepareIngest flushes the memtables that overlap the tables and makes all earlier writes durable.
+// It returns the first sequence number for the tables. The caller must hold queue.stageMu.
+func (db *DB) prepareIngest(tables []*externalTable) (first uint64, err error) {
 	if err := db.writable(); err != nil {
 		return 0, err
 	}
-	if err := db.flushBeneath(tables); err != nil {
+	if err := db.flushOverlap(tables); err != nil {
 		return 0, err
 	}
 	q := &db.queue
@@ -149,35 +154,35 @@ func (db *DB) readyToIngest(tables []*external) (first uint64, err error) {
 		return 0, err
 	}
 	if err := db.wal.SyncAll(); err != nil {
-		db.logFailed(err)
+		db.handleWALError(err)
 		return 0, err
 	}
 	if q.lastSeq+uint64(len(tables)) > ikey.MaxSeq {
-		return 0, fmt.Errorf("sequence numbers end at %d", ikey.MaxSeq)
+		return 0, fmt.Errorf("out of sequence numbers: the maximum is %d", ikey.MaxSeq)
 	}
 	return q.lastSeq + 1, nil
 }
 
-// flushAhead flushes what flushBeneath would have to flush now, so that writers, who wait for that,
-// wait for what has been written in between only.
-func (db *DB) flushAhead(tables []*external) error {
-	if overlap, err := db.memoryHolds(tables); err != nil || !overlap {
+// preflushOverlap flushes the memtables if they overlap the tables, without blocking writers.
+// flushOverlap, which does block them, then has to flush only the writes made in between.
+func (db *DB) preflushOverlap(tables []*externalTable) error {
+	if overlap, err := db.memtablesOverlap(tables); err != nil || !overlap {
 		return err
 	}
 	return db.Flush()
 }
 
-// waitForRoom returns when background work has got on by as much as the tables will add to it, since
-// each that comes to L0 is a sorted run like a flush's. Others write meanwhile. It gives up after
-// Options.MaxStall.
-func (db *DB) waitForRoom(tables []*external) error {
-	left := float64(int64(db.runsOf(tables)) * db.budget.flushBytes())
+// throttleIngest applies write backpressure to an ingest. Each table that goes to L0 adds a sorted
+// run, so it is delayed as long as one flush worth of writes would be. Other writers are not
+// blocked. It returns ErrStalled after Options.MaxStall.
+func (db *DB) throttleIngest(tables []*externalTable) error {
+	left := float64(int64(db.countL0Ingests(tables)) * db.budget.flushBytes())
 	start := time.Now()
 	for last := start; left > 0; {
 		if err := db.writable(); err != nil {
 			return err
 		}
-		limit, cause, err := db.allowance(0)
+		limit, cause, err := db.allowedRate(0)
 		if err != nil {
 			return err
 		}
@@ -189,13 +194,13 @@ func (db *DB) waitForRoom(tables []*external) error {
 			return db.stalledError(now.Sub(start), cause, limit)
 		}
 		last = now
-		db.sleep(recheck)
+		db.sleep(recheckInterval)
 	}
 	return nil
 }
 
-// runsOf is how many of the tables would come to L0 now.
-func (db *DB) runsOf(tables []*external) (runs int) {
+// countL0Ingests returns how many of the tables would go to L0 if they were ingested now.
+func (db *DB) countL0Ingests(tables []*externalTable) (runs int) {
 	version := db.set.Current()
 	defer version.Unref()
 	for _, p := range compaction.PlaceIngested(version, nil, manifestTables(tables)) {
@@ -206,26 +211,27 @@ func (db *DB) runsOf(tables []*external) (runs int) {
 	return runs
 }
 
-func manifestTables(tables []*external) (out []*manifest.Table) {
+func manifestTables(tables []*externalTable) (out []*manifest.Table) {
 	for _, e := range tables {
 		out = append(out, e.table)
 	}
 	return out
 }
 
-// flushBeneath flushes memory when it holds keys of the tables: they are older, and reads look into
-// memory first. queue.stage is held.
-func (db *DB) flushBeneath(tables []*external) error {
-	if overlap, err := db.memoryHolds(tables); err != nil || !overlap {
+// flushOverlap flushes the memtables if they overlap the tables. Reads search the memtables first,
+// so their older entries would otherwise hide the ingested ones. The caller must hold
+// queue.stageMu.
+func (db *DB) flushOverlap(tables []*externalTable) error {
+	if overlap, err := db.memtablesOverlap(tables); err != nil || !overlap {
 		return err
 	}
 	db.stallBegin(stallIngest)
 	defer db.stallEnd()
 	db.mu.Lock()
-	full := len(db.sealed) >= db.budget.maxSealed
+	full := len(db.immutable) >= db.budget.maxImmutable
 	db.mu.Unlock()
 	if full {
-		if err := db.waitFlushed(db.queue.lastSeq, true, db.heal.cause); err != nil {
+		if err := db.waitFlushed(db.queue.lastSeq, true, db.walErrors.cause); err != nil {
 			return err
 		}
 	}
@@ -234,26 +240,27 @@ func (db *DB) flushBeneath(tables []*external) error {
 			return err
 		}
 	}
-	return db.waitFlushed(db.queue.lastSeq, true, db.heal.cause)
+	return db.waitFlushed(db.queue.lastSeq, true, db.walErrors.cause)
 }
 
-// memoryHolds reports whether a memtable has an entry or a tombstone in the bounds of a table.
-func (db *DB) memoryHolds(tables []*external) (bool, error) {
-	v, err := db.pin()
+// memtablesOverlap reports whether any memtable has an entry or a range tombstone within the bounds
+// of one of the tables.
+func (db *DB) memtablesOverlap(tables []*externalTable) (bool, error) {
+	rs, err := db.loadReadState()
 	if err != nil {
 		return false, err
 	}
-	defer v.unref()
+	defer rs.unref()
 	for _, e := range tables {
-		meets := func(m *memory) bool { return m.meets(e.table) }
-		if meets(v.mem) || slices.ContainsFunc(v.sealed, meets) {
+		overlaps := func(m *memTable) bool { return m.overlaps(e.table) }
+		if overlaps(rs.mem) || slices.ContainsFunc(rs.immutable, overlaps) {
 			return true, nil
 		}
 	}
 	return false, nil
 }
 
-func (m *memory) meets(t *manifest.Table) bool {
+func (m *memTable) overlaps(t *manifest.Table) bool {
 	it := m.NewIterator()
 	defer it.Close()
 	if it.SeekGE(ikey.Seek(t.Smallest.User, ikey.MaxSeq)) && t.Contains(it.Key().User) {
@@ -267,24 +274,26 @@ func (m *memory) meets(t *manifest.Table) bool {
 	return false
 }
 
-// placeIngested finds the tables' places and keeps compactions from them.
-func (db *DB) placeIngested(tables []*external) []*compaction.Plan {
+// placeIngested chooses a level for each table, and reserves its key range there against
+// compactions.
+func (db *DB) placeIngested(tables []*externalTable) []*compaction.Plan {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	busy := db.reservations.Clone() // before the version: see PlaceIngested
+	busy := db.reservations.Clone() // before loading the version, as PlaceIngested requires
 	version := db.set.Current()
 	defer version.Unref()
 	places := compaction.PlaceIngested(version, busy, manifestTables(tables))
 	for _, p := range places {
 		if p.Output > 0 {
-			db.reservations.Reserve(p) // it is free: nothing else reserves without mu
+			db.reservations.Reserve(p) // cannot fail, since all reservations are made under mu
 		}
 	}
 	return places
 }
 
-// ingestEdit is the edit that adds the tables at their places; nil places are for removing them.
-func ingestEdit(tables []*external, places []*compaction.Plan) *manifest.Edit {
+// ingestEdit returns the edit that adds the tables at the given places. places may be nil if the
+// edit is only passed to removeOutputs.
+func ingestEdit(tables []*externalTable, places []*compaction.Plan) *manifest.Edit {
 	edit := &manifest.Edit{}
 	for i, e := range tables {
 		a := manifest.AddedTable{Table: e.table}
@@ -296,31 +305,32 @@ func ingestEdit(tables []*external, places []*compaction.Plan) *manifest.Edit {
 	return edit
 }
 
-// forgetIngest is called after an edit that could not be written for certain: before it is settled
-// that it is not in effect after a crash, no write may follow it.
-func (db *DB) forgetIngest() error {
-	err := db.settleManifest()
+// rollBackIngest runs after an ingest's manifest edit has failed. The edit may still have reached
+// the disk, and no write may succeed until it is certain that a crash will not bring it back.
+func (db *DB) rollBackIngest() error {
+	err := db.recoverManifestWrite()
 	if err != nil {
-		db.logFailed(err) // healing settles it, and no write succeeds before
+		db.handleWALError(err) // blocks writes until resume has repaired the manifest
 	}
 	return err
 }
 
-// publishIngest makes the tables, whose sequence numbers end at last, visible, and accounts for the
-// numbers in the log. queue.stage is held and every group is published.
+// publishIngest makes the ingested tables visible. last is their highest sequence number. It also
+// appends a marker to the WAL, so that recovery can account for the gap in sequence numbers. The
+// caller must hold queue.stageMu, and all groups must be published.
 func (db *DB) publishIngest(last uint64) {
 	q := &db.queue
 	q.lastSeq = last
-	q.publish.Lock()
-	db.visible.Store(last)
-	q.turn.Broadcast()
-	q.publish.Unlock()
+	q.publishMu.Lock()
+	db.visibleSeq.Store(last)
+	q.publishCond.Broadcast()
+	q.publishMu.Unlock()
 	if _, err := db.wal.Append(batch.AppendIngestMark(nil, last), wal.PerWrite); err != nil {
-		db.logFailed(err) // the tables do not need the log
+		db.handleWALError(err) // the ingest has succeeded regardless
 	}
 }
 
-func (db *DB) reportIngest(tables []*external, d time.Duration) {
+func (db *DB) reportIngest(tables []*externalTable, d time.Duration) {
 	info := IngestInfo{Tables: len(tables), Duration: d}
 	for _, e := range tables {
 		info.Bytes += int64(e.table.Size)

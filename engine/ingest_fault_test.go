@@ -15,14 +15,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// ingestScene is a database with keys in tables and in memory, of which some lie under the tables
-// that come in.
-func ingestScene(t *testing.T) (mem *vfs.Mem, fault *vfs.Fault, db *engine.DB, paths []string) {
+// ingestFixture returns a database with keys in a table and in the memtable, and two table files
+// that overlap some of those keys.
+func ingestFixture(t *testing.T) (mem *vfs.Mem, fault *vfs.Fault, db *engine.DB, paths []string) {
 	mem = vfs.NewMem()
 	fault = vfs.NewFault(mem)
 	paths = []string{makeTable(t, mem, "one.sst", "b=2 m=2"), makeTable(t, mem, "two.sst", "-c..e m=3")}
 	opts := small(fault)
-	opts.CompactionThreads = 2 // tables are brought in at the same time
+	opts.CompactionThreads = 2 // imports the two tables concurrently
 	db = open(t, "db", opts)
 	put(t, db, "a=1 b=1 c=1")
 	require.NoError(t, db.Flush())
@@ -35,47 +35,49 @@ const (
 	afterIngest  = "a=1 b=2 m=3 z=1"
 )
 
-// TestIngestErrorAtEachCall lets each file operation of an ingest fail in its turn, once or from
-// then on. The error is one, nothing of the tables is visible, then or after a crash that follows
-// the next write, their files go, and the ingest succeeds when it is tried again.
+// TestIngestErrorAtEachCall fails each file operation of an ingest in turn, either once or
+// permanently. After an error, none of the tables may be visible, either immediately or after a
+// later write and a crash. Their files must be removed, and a retry must succeed.
 func TestIngestErrorAtEachCall(t *testing.T) {
 	for _, forever := range []bool{false, true} {
 		failed := 0
 		for n := 0; ; n++ {
-			mem, fault, db, paths := ingestScene(t)
+			mem, fault, db, paths := ingestFixture(t)
 			rule := vfs.Fail(vfs.OpChange|vfs.OpOpen|vfs.OpRead|vfs.OpStat, n)
 			rule.Forever = forever
-			rule.Match = func(op vfs.Op, _ string) bool { return op != vfs.OpRemove } // a file that stays is no error
+			// A failed removal does not fail the ingest.
+			rule.Match = func(op vfs.Op, _ string) bool { return op != vfs.OpRemove }
 			injection := fault.Add(rule)
 			err := db.Ingest(paths...)
 			hit := injection.Hits() > 0
-			what := fmt.Sprintf("call %d, forever %v: %v", n, forever, err)
+			desc := fmt.Sprintf("call %d, forever %v: %v", n, forever, err)
 			want := afterIngest
 			if err != nil {
-				require.ErrorIs(t, err, vfs.ErrInjected, what)
-				require.ErrorContains(t, err, "ingest into db: ", what)
+				require.ErrorIs(t, err, vfs.ErrInjected, desc)
+				require.ErrorContains(t, err, "ingest into db: ", desc)
 				want = beforeIngest
 				failed++
 			}
 			injection.Remove()
-			require.Equal(t, want, content(t, db, nil), what)
+			require.Equal(t, want, content(t, db, nil), desc)
 			crashed := mem.CrashLoseUnsynced()
 
-			require.Eventually(t, func() bool { return db.Put([]byte("y"), []byte("1"), nil) == nil }, time.Minute, time.Millisecond, what)
+			require.Eventually(t, func() bool { return db.Put([]byte("y"), []byte("1"), nil) == nil }, time.Minute, time.Millisecond, desc)
 			wantLater := strings.Replace(want, "z=1", "y=1 z=1", 1)
-			require.Equal(t, wantLater, content(t, db, nil), what)
-			require.Eventually(t, func() bool { return db.WaitIdle(t.Context()) == nil }, time.Minute, time.Millisecond, what)
-			requireOnlyTreeFiles(t, mem, db, what)
+			require.Equal(t, wantLater, content(t, db, nil), desc)
+			require.Eventually(t, func() bool { return db.WaitIdle(t.Context()) == nil }, time.Minute, time.Millisecond, desc)
+			requireOnlyTreeFiles(t, mem, db, desc)
 			later := mem.CrashLoseUnsynced()
 			if err != nil {
-				require.NoError(t, db.Ingest(paths...), what)
-				require.Equal(t, "a=1 b=2 m=3 y=1 z=1", content(t, db, nil), what)
+				require.NoError(t, db.Ingest(paths...), desc)
+				require.Equal(t, "a=1 b=2 m=3 y=1 z=1", content(t, db, nil), desc)
 			}
-			require.NoError(t, db.Close(), what)
+			require.NoError(t, db.Close(), desc)
 
-			// A write that failed may come back until the next one succeeds, but whole.
-			requireReopens(t, crashed, what, want, afterIngest)
-			requireReopens(t, later, what, wantLater)
+			// Until the next write succeeds, a crash may bring back the failed ingest, but only in
+			// full.
+			requireReopens(t, crashed, desc, want, afterIngest)
+			requireReopens(t, later, desc, wantLater)
 			if !hit {
 				break
 			}
@@ -85,17 +87,18 @@ func TestIngestErrorAtEachCall(t *testing.T) {
 	}
 }
 
-// requireReopens wants one of the contents in what a crash left.
-func requireReopens(t *testing.T, mem *vfs.Mem, what string, contents ...string) {
+// requireReopens opens a crash image and checks that it matches one of contents.
+func requireReopens(t *testing.T, mem *vfs.Mem, desc string, contents ...string) {
 	t.Helper()
 	db, err := engine.Open("db", small(mem))
-	require.NoError(t, err, what)
-	require.Contains(t, contents, content(t, db, nil), what)
+	require.NoError(t, err, desc)
+	require.Contains(t, contents, content(t, db, nil), desc)
 	require.NoError(t, db.Close())
 }
 
-// requireOnlyTreeFiles wants no table in the directory that the tree does not hold.
-func requireOnlyTreeFiles(t *testing.T, fs vfs.FS, db *engine.DB, what string) {
+// requireOnlyTreeFiles checks that the table files in the directory are exactly those of the
+// current version.
+func requireOnlyTreeFiles(t *testing.T, fs vfs.FS, db *engine.DB, desc string) {
 	t.Helper()
 	var want []string
 	db.CurrentVersion(func(v *manifest.Version) {
@@ -106,10 +109,11 @@ func requireOnlyTreeFiles(t *testing.T, fs vfs.FS, db *engine.DB, what string) {
 		}
 	})
 	slices.Sort(want)
-	require.Equal(t, want, tableFiles(t, fs), what)
+	require.Equal(t, want, tableFiles(t, fs), desc)
 }
 
-// TestManifestLostIngest cuts the edit of an ingest from the manifest: the log tells of it.
+// TestManifestLostIngest truncates an ingest's edit from the manifest. Open must detect the loss
+// from the ingest marker in the WAL.
 func TestManifestLostIngest(t *testing.T) {
 	mem := vfs.NewMem()
 	table := makeTable(t, mem, "t.sst", "x=2")
@@ -138,7 +142,7 @@ func manifestName(t *testing.T, fs vfs.FS) string {
 
 func manifestBytes(t *testing.T, fs vfs.FS) []byte { return readFile(t, fs, manifestName(t, fs)) }
 
-// TestIngestSyncsTheTable takes in a table that its writer has not synced, and cuts the power.
+// TestIngestSyncsTheTable ingests an unsynced table file and then simulates a power failure.
 func TestIngestSyncsTheTable(t *testing.T) {
 	mem := vfs.NewMem()
 	bytes := readFile(t, mem, makeTable(t, mem, "synced.sst", "a=1"))
@@ -150,15 +154,16 @@ func TestIngestSyncsTheTable(t *testing.T) {
 	requireReopens(t, crashed, "unsynced table", "a=1")
 }
 
-// TestIngestBetweenLogs ends a log right after an ingest: what the next one says of its end holds.
+// TestIngestBetweenLogs rotates the WAL right after an ingest. The last sequence number in the next
+// segment's header must be consistent with the ingest marker.
 func TestIngestBetweenLogs(t *testing.T) {
 	mem := vfs.NewMem()
 	db := open(t, "db", small(mem))
 	value := make([]byte, 40_000)
 	require.NoError(t, db.Put([]byte("a"), value, nil))
-	require.NoError(t, db.Put([]byte("b"), value, nil)) // the memtable is full
+	require.NoError(t, db.Put([]byte("b"), value, nil)) // fills the memtable
 	require.NoError(t, db.Ingest(makeTable(t, mem, "t.sst", "x=1")))
-	put(t, db, "c=1") // starts a log
+	put(t, db, "c=1") // starts a new WAL segment
 	require.Equal(t, 2, db.Metrics().WAL.Segments)
 	crashed := mem.CrashLoseUnsynced()
 	require.NoError(t, db.Close())

@@ -17,7 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// externByRocksDB lets ldb write a table for other databases.
+// externByRocksDB writes an external table with RocksDB's ldb tool.
 func externByRocksDB(t *testing.T, path string, pairs []string) string {
 	t.Helper()
 	var in strings.Builder
@@ -39,10 +39,10 @@ func numberedPairs(format string, n int) (pairs []string) {
 	return pairs
 }
 
-// TestRocksDBReadsWhatWasIngested takes in tables by RocksDB and by ourselves, between writes, and
-// lets RocksDB open the directory: with what is in the log only, after a compaction, and to write
-// in it.
-func TestRocksDBReadsWhatWasIngested(t *testing.T) {
+// TestRocksDBReadsIngestedTables ingests tables written by RocksDB and by TableWriter, between
+// other writes. RocksDB must then be able to read the database, both with unflushed writes and
+// after a compaction, and to write to it.
+func TestRocksDBReadsIngestedTables(t *testing.T) {
 	testenv.Tool(t, "ldb")
 	dir, from := t.TempDir(), t.TempDir()
 	db := open(t, dir, &engine.Options{MemtableSize: 64 << 10})
@@ -54,8 +54,9 @@ func TestRocksDBReadsWhatWasIngested(t *testing.T) {
 	require.NoError(t, db.Ingest(theirs, ours, alone))
 	put(t, db, "k0001=after zz=after")
 
-	require.NoError(t, db.WaitIdle(t.Context())) // no file comes or goes while it is copied
-	copied := t.TempDir()                        // what a killed process leaves: its log is cut by nobody
+	require.NoError(t, db.WaitIdle(t.Context())) // so that the set of files is stable during the copy
+	// Like the directory of a killed process, with an unclosed WAL.
+	copied := t.TempDir()
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
 	n := compareWithRocksDB(t, copied)
 	t.Logf("killed: %d keys agree", n)
@@ -73,8 +74,8 @@ func TestRocksDBReadsWhatWasIngested(t *testing.T) {
 	rocksDBWritesToIt(t, filepath.Join(from, "checkpoint"))
 }
 
-// TestRocksDBIngestsOurTable has RocksDB take in a table of ours, in the middle of keys that it holds,
-// and opens what it made of that.
+// TestRocksDBIngestsOurTable has RocksDB ingest a table from TableWriter that overlaps its existing
+// keys, and then opens the result.
 func TestRocksDBIngestsOurTable(t *testing.T) {
 	testenv.Tool(t, "ldb")
 	dir, from := t.TempDir(), t.TempDir()

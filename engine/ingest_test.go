@@ -22,7 +22,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// makeTable writes a table from words: k=v puts, -k deletes, -a..c deletes a range.
+// makeTable writes a table from a list of words: "k=v" is a put, "-k" a delete and "-a..c" a range
+// delete.
 func makeTable(t testing.TB, fs vfs.FS, path, words string) string {
 	t.Helper()
 	w, err := engine.NewTableWriter(path, &engine.Options{FS: fs, Compression: engine.Snappy})
@@ -41,7 +42,8 @@ func makeTable(t testing.TB, fs vfs.FS, path, words string) string {
 	return path
 }
 
-// content is everything that a database shows, as k=v, to iterators and to gets.
+// content returns all pairs of a database or snapshot as "k=v" words. It checks that Get agrees
+// with the iterator.
 func content(t testing.TB, db *engine.DB, s *engine.Snapshot) string {
 	t.Helper()
 	var words []string
@@ -61,7 +63,7 @@ func content(t testing.TB, db *engine.DB, s *engine.Snapshot) string {
 	return strings.Join(words, " ")
 }
 
-// shape is the tree: the tables of each level by their bounds, L0 newest first.
+// shape describes the LSM tree by the level and bounds of each table, with L0 newest first.
 func shape(db *engine.DB) string {
 	var b strings.Builder
 	db.CurrentVersion(func(v *manifest.Version) {
@@ -82,27 +84,28 @@ func put(t testing.TB, db *engine.DB, words string) {
 	}
 }
 
-// TestIngest is the story: tables from outside are one write, newer than those before and older than
-// those after.
+// TestIngest checks that ingested tables act as one write, ordered after earlier writes and before
+// later ones.
 func TestIngest(t *testing.T) {
 	fs := vfs.NewMem()
 	fault := vfs.NewFault(fs)
 	db := open(t, "db", small(fault))
-	compaction := holdBack(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Skip: 1, Forever: true}) // the first is a flush
+	// Skips the flush's table.
+	compaction := blockOps(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Skip: 1, Forever: true})
 	put(t, db, "a=1 b=1 c=1 d=1 x=1")
 	before := db.NewSnapshot()
 	defer before.Close()
 
 	require.NoError(t, db.Ingest(makeTable(t, fs, "one.sst", "b=2 c=2 m=2"), makeTable(t, fs, "two.sst", "-c -d..x y=2")))
-	require.Equal(t, "a=1 b=2 x=1 y=2", content(t, db, nil), "the second table hides m of the first")
-	require.Equal(t, "a=1 b=1 c=1 d=1 x=1", content(t, db, before), "a snapshot does not change")
+	require.Equal(t, "a=1 b=2 x=1 y=2", content(t, db, nil), "the second table must delete key m of the first")
+	require.Equal(t, "a=1 b=1 c=1 d=1 x=1", content(t, db, before), "the snapshot must not see the ingest")
 	require.EqualValues(t, 7, db.Metrics().VisibleSeq, "five puts and two tables")
-	require.Equal(t, "L0[c..y] L0[b..m] L0[a..x]", shape(db), "above what they overlap, which memory held")
+	require.Equal(t, "L0[c..y] L0[b..m] L0[a..x]", shape(db), "the tables must go above the flushed memtable that they overlap")
 	compaction.release()
 
 	put(t, db, "b=3 n=3")
 	const after = "a=1 b=3 n=3 x=1 y=2"
-	require.Equal(t, after, content(t, db, nil), "a later write is newer")
+	require.Equal(t, after, content(t, db, nil), "a later write must override the ingest")
 
 	crashed := fs.CrashLoseUnsynced()
 	require.NoError(t, db.Compact(nil, nil))
@@ -117,43 +120,43 @@ func TestIngest(t *testing.T) {
 	}
 	for _, path := range []string{"one.sst", "two.sst"} {
 		_, err := fs.Stat(path)
-		require.NoError(t, err, "the given file is still there")
+		require.NoError(t, err, "Ingest must not remove the source file")
 	}
 }
 
-// TestIngestGoesDeep puts tables that overlap nothing into the last level, by links that write
-// nothing.
-func TestIngestGoesDeep(t *testing.T) {
+// TestIngestIntoLastLevel checks that tables that overlap nothing are linked into the last level
+// without writing any data.
+func TestIngestIntoLastLevel(t *testing.T) {
 	fs := vfs.NewMem()
-	var told []engine.IngestInfo
+	var events []engine.IngestInfo
 	fault := vfs.NewFault(fs)
-	compaction := holdBack(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Forever: true})
+	compaction := blockOps(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Forever: true})
 	opts := small(fault)
-	opts.Events = &engine.Events{Ingested: func(i engine.IngestInfo) { told = append(told, i) }}
+	opts.Events = &engine.Events{Ingested: func(i engine.IngestInfo) { events = append(events, i) }}
 	db := open(t, "db", opts)
 	put(t, db, "m=1")
 	require.NoError(t, db.Ingest(makeTable(t, fs, "a.sst", "a=1 c=1"), makeTable(t, fs, "x.sst", "x=1 z=1")))
-	require.Equal(t, "L6[a..c] L6[x..z]", shape(db), "what memory holds lies between them and stays there")
+	require.Equal(t, "L6[a..c] L6[x..z]", shape(db), "the memtable does not overlap the tables, so it must not be flushed")
 	require.Zero(t, db.Metrics().WriteStats.Cause("ingest"))
 	require.NoError(t, db.Ingest(makeTable(t, fs, "b.sst", "b=2")))
 	require.Equal(t, "L5[b..b] L6[a..c] L6[x..z]", shape(db))
 	compaction.release()
-	require.Len(t, told, 2)
-	require.Equal(t, []int{2, 2}, []int{told[0].Tables, told[0].Linked})
+	require.Len(t, events, 2)
+	require.Equal(t, []int{2, 2}, []int{events[0].Tables, events[0].Linked})
 	require.Equal(t, "a=1 b=2 c=1 m=1 x=1 z=1", content(t, db, nil))
 	require.NoError(t, db.Ingest())
 	require.NoError(t, db.Close())
 }
 
-// TestWriteWhileIngestFlushes overwrites a key of the table while the memory under it is flushed: the
-// table is the newer one all the same, and the flush of that write too is told as a stall.
+// TestWriteWhileIngestFlushes writes one of the table's keys while Ingest is flushing the
+// overlapping memtable. The table must still win, and the second flush must be reported as a stall.
 func TestWriteWhileIngestFlushes(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
 	db := open(t, "db", small(fault))
 	put(t, db, "a=1")
 	table := makeTable(t, mem, "t.sst", "a=2")
-	flush := holdBack(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
+	flush := blockOps(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
 	var ingest sync.WaitGroup
 	ingest.Go(func() {
 		if err := db.Ingest(table); err != nil {
@@ -171,7 +174,8 @@ func TestWriteWhileIngestFlushes(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// clockHook calls a function the next time that a compare-and-swap asks for the time. Background work asks too, under the database's mutex.
+// clockHook calls next the next time that CompareAndSwap reads the clock. It ignores other callers,
+// because background work reads the clock while holding the database's mutex.
 type clockHook struct {
 	*testClock
 	next atomic.Pointer[func()]
@@ -186,8 +190,8 @@ func (c *clockHook) Now() time.Time {
 	return c.testClock.Now()
 }
 
-// TestCompareAndSwapSeesIngest takes a table in between the read of a compare-and-swap and its
-// write: the swap must not overwrite what it did not see.
+// TestCompareAndSwapSeesIngest ingests a table between the read and the write of a
+// compare-and-swap. The swap must not overwrite the ingested value.
 func TestCompareAndSwapSeesIngest(t *testing.T) {
 	fs := vfs.NewMem()
 	clock := &clockHook{testClock: &testClock{now: time.Now()}}
@@ -200,14 +204,14 @@ func TestCompareAndSwapSeesIngest(t *testing.T) {
 	clock.next.Store(&ingest)
 	ok, err := db.CompareAndSwap([]byte("k"), []byte("1"), []byte("3"), nil)
 	require.NoError(t, err)
-	require.False(t, ok, "the value was no longer 1")
-	require.Nil(t, clock.next.Load(), "the table came in between")
+	require.False(t, ok, "the swap must fail because the value changed")
+	require.Nil(t, clock.next.Load(), "the ingest did not run during the swap")
 	require.Equal(t, "k=2", content(t, db, nil))
 	require.NoError(t, db.Close())
 }
 
-// TestIngestRewrites takes in the tables of another database, with several versions of keys, range
-// tombstones and values that expire, and finds what that one shows.
+// TestIngestRewrites ingests a table from another database, with multiple versions of keys, a range
+// tombstone and a TTL. The visible contents must match the source database.
 func TestIngestRewrites(t *testing.T) {
 	fs := vfs.NewMem()
 	clock := &testClock{now: time.UnixMilli(1_700_000_000_000)}
@@ -218,13 +222,13 @@ func TestIngestRewrites(t *testing.T) {
 	}
 	other := open(t, "other", opts())
 	put(t, other, "a=1 b=1 c=1 d=1")
-	held := other.NewSnapshot() // keeps the versions
+	held := other.NewSnapshot() // preserves the old versions
 	require.NoError(t, other.DeleteRange([]byte("b"), []byte("d"), nil))
 	put(t, other, "c=2 d=2")
 	require.NoError(t, other.Put([]byte("e"), []byte("short"), &engine.WriteOptions{TTL: time.Minute}))
 	require.NoError(t, other.Flush())
 	require.NoError(t, other.Close())
-	require.NoError(t, held.Close()) // only now: a sweep would compact what it held
+	require.NoError(t, held.Close()) // after Close, so that no compaction drops the old versions
 	names, err := fs.List("other")
 	require.NoError(t, err)
 	var paths []string
@@ -239,7 +243,7 @@ func TestIngestRewrites(t *testing.T) {
 	put(t, db, "b=0 c=0 x=0")
 	require.NoError(t, db.Ingest(paths...))
 	require.Equal(t, "a=1 c=2 d=2 e=short x=0", content(t, db, nil))
-	require.Positive(t, db.Metrics().WriteStats.Cause("ingest"), "a rewritten table is counted")
+	require.Positive(t, db.Metrics().WriteStats.Cause("ingest"), "the rewrite must be counted in the write statistics")
 	clock.advance(time.Hour)
 	require.Equal(t, "a=1 c=2 d=2 x=0", content(t, db, nil))
 	require.NoError(t, db.Compact(nil, nil))
@@ -248,8 +252,8 @@ func TestIngestRewrites(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestIngestThroughLinks takes a table by a symbolic link and finds its bytes shared; where the
-// file system does not link, it is copied and the copy counted.
+// TestIngestThroughLinks ingests a table through a symbolic link and checks that it is hard-linked.
+// If linking fails, the table must be copied and the copy counted in the write statistics.
 func TestIngestThroughLinks(t *testing.T) {
 	from := t.TempDir()
 	table := makeTable(t, vfs.OS(nil), filepath.Join(from, "t.sst"), "a=1 b=2")
@@ -274,7 +278,7 @@ func TestIngestThroughLinks(t *testing.T) {
 		require.Equal(t, links, os.SameFile(given, info))
 		written := db.Metrics().WriteStats.Cause("ingest")
 		require.Equal(t, links, written == 0, "%d bytes", written)
-		require.ErrorIs(t, db.Ingest(tables[0]), engine.ErrInvalidArgument, "its own file")
+		require.ErrorIs(t, db.Ingest(tables[0]), engine.ErrInvalidArgument, "a file in the database directory must be rejected")
 		wayIn := filepath.Join(t.TempDir(), "way in")
 		require.NoError(t, os.Symlink(dir, wayIn))
 		require.ErrorIs(t, db.Ingest(filepath.Join(wayIn, filepath.Base(tables[0]))), engine.ErrInvalidArgument)
@@ -283,7 +287,8 @@ func TestIngestThroughLinks(t *testing.T) {
 	require.NoError(t, os.Remove(table))
 }
 
-// TestIngestKeepsLargeKeysAndValues: the limits of a database bind its own writes only.
+// TestIngestKeepsLargeKeysAndValues checks that MaxKeyBytes and MaxValueBytes do not apply to
+// ingested tables.
 func TestIngestKeepsLargeKeysAndValues(t *testing.T) {
 	fs := vfs.NewMem()
 	opts := small(fs)
@@ -306,8 +311,9 @@ func TestIngestKeepsLargeKeysAndValues(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestIngestRefuses lists what is not taken in. Nothing of the call is, and nothing stays behind.
-func TestIngestRefuses(t *testing.T) {
+// TestIngestRejects checks the files that Ingest rejects. A failed call must ingest none of its
+// tables and leave no files.
+func TestIngestRejects(t *testing.T) {
 	fs := vfs.NewMem()
 	db := open(t, "db", small(fs))
 	put(t, db, "a=1")
@@ -316,11 +322,11 @@ func TestIngestRefuses(t *testing.T) {
 	require.NoError(t, fs.MkdirAll("folder"))
 	writeFile(t, fs, "short", []byte("no table"))
 	whole := readFile(t, fs, good)
-	const footer = 53 // has no checksum
+	const footer = 53 // bytes, not covered by a checksum
 	stamp := bytes.Index(whole, []byte("global_seqno")) + len("global_seqno")
 	for at := range whole[:len(whole)-footer] {
 		if at >= stamp && at < stamp+8 {
-			continue // where RocksDB overwrites without a new checksum
+			continue // excluded from the checksum, since RocksDB overwrites it in place
 		}
 		damaged := append([]byte{}, whole...)
 		damaged[at] ^= 0x10
@@ -333,8 +339,8 @@ func TestIngestRefuses(t *testing.T) {
 	}{
 		"":            {engine.ErrInvalidArgument, "ingest into db: path 2 of 2 is empty"},
 		"missing.sst": {os.ErrNotExist, "missing.sst"},
-		"folder":      {engine.ErrInvalidArgument, "ingest into db: folder: it is no file: name table files"},
-		"db/CURRENT":  {engine.ErrInvalidArgument, "ingest into db: db/CURRENT: it lies in the database's own directory: name a file elsewhere"},
+		"folder":      {engine.ErrInvalidArgument, "ingest into db: folder: not a regular file: pass the paths of table files"},
+		"db/CURRENT":  {engine.ErrInvalidArgument, "ingest into db: db/CURRENT: the file is inside the database directory: pass a file from outside it"},
 		"short":       {engine.ErrCorruption, "ingest into db: short: corruption: short at 0x0: 8 bytes are no table"},
 	} {
 		err := db.Ingest(good, path)
@@ -342,7 +348,7 @@ func TestIngestRefuses(t *testing.T) {
 		require.ErrorContains(t, err, want.message)
 	}
 	require.Equal(t, "a=1", content(t, db, nil))
-	require.Len(t, tableFiles(t, fs), 1, "what had been brought in is gone")
+	require.Len(t, tableFiles(t, fs), 1, "the imported files must be removed")
 	require.NoError(t, db.Close())
 	require.ErrorIs(t, db.Ingest(good), engine.ErrClosed)
 	r, err := engine.OpenReadOnly("db", small(fs))
@@ -372,15 +378,15 @@ func tableFiles(t testing.TB, fs vfs.FS) (tables []string) {
 	return tables
 }
 
-// TestSnapshotBesideIngest makes a snapshot while the edit that adds a table is on its way to the device.
-func TestSnapshotBesideIngest(t *testing.T) {
+// TestSnapshotDuringIngest takes a snapshot while the ingest's manifest edit is being synced.
+func TestSnapshotDuringIngest(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
 	db := open(t, "db", small(fault))
 	put(t, db, "a=1 k=1")
 	require.NoError(t, db.Flush())
 	table := makeTable(t, mem, "t.sst", "k=2")
-	edit := holdBack(fault, vfs.Rule{Ops: vfs.OpSync, Path: "MANIFEST-*"})
+	edit := blockOps(fault, vfs.Rule{Ops: vfs.OpSync, Path: "MANIFEST-*"})
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if err := db.Ingest(table); err != nil {
@@ -398,9 +404,9 @@ func TestSnapshotBesideIngest(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestIngestBesideCompaction takes in a table between the two that are being merged into one, which
-// nothing must come in the way of.
-func TestIngestBesideCompaction(t *testing.T) {
+// TestIngestDuringCompaction ingests a table whose keys lie between two tables that are being
+// compacted into one. It must not be placed where the compaction's output will go.
+func TestIngestDuringCompaction(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
 	db := open(t, "db", small(fault))
@@ -409,7 +415,7 @@ func TestIngestBesideCompaction(t *testing.T) {
 		require.NoError(t, db.Flush())
 	}
 	table := makeTable(t, mem, "t.sst", "m=1")
-	merging := holdBack(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
+	merging := blockOps(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if err := db.Compact(nil, nil); err != nil {
@@ -425,9 +431,9 @@ func TestIngestBesideCompaction(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestIngestReadsWhatItTakes puts another file in the place of one that is being taken in, at the moment
-// at which it is linked, or copied: what is not right or not such a table is refused.
-func TestIngestReadsWhatItTakes(t *testing.T) {
+// TestIngestSourceReplaced replaces the source file just as Ingest links or copies it. Ingest must
+// reject a replacement that is damaged or is not an external table.
+func TestIngestSourceReplaced(t *testing.T) {
 	for _, links := range []bool{true, false} {
 		mem := vfs.NewMem()
 		fault := vfs.NewFault(mem)
@@ -453,9 +459,9 @@ func TestIngestReadsWhatItTakes(t *testing.T) {
 	}
 }
 
-// TestIngestRefusesBlobReferences: the values of a table out of a database with blob files would
-// not come along.
-func TestIngestRefusesBlobReferences(t *testing.T) {
+// TestIngestRejectsBlobReferences checks that a table with blob references is rejected, since its
+// blob files would be missing.
+func TestIngestRejectsBlobReferences(t *testing.T) {
 	fs := vfs.NewMem()
 	other := open(t, "other", small(fs))
 	require.NoError(t, other.Put([]byte("k"), make([]byte, 1000), nil))
@@ -467,17 +473,17 @@ func TestIngestRefusesBlobReferences(t *testing.T) {
 	db := open(t, "db", small(fs))
 	err = db.Ingest("other/" + names[i])
 	require.ErrorIs(t, err, engine.ErrUnsupported)
-	require.ErrorContains(t, err, `key "k" refers to a blob file, which does not come along`)
+	require.ErrorContains(t, err, `key "k" refers to a blob file, which cannot be ingested`)
 	require.Empty(t, tableFiles(t, fs))
 	require.NoError(t, db.Close())
 }
 
-// TestCloseDuringIngest closes the database while a table is being read.
+// TestCloseDuringIngest closes the database while Ingest is reading a table.
 func TestCloseDuringIngest(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
 	makeTable(t, fault, "t.sst", "a=1")
 	db := open(t, "db", small(fault))
-	reading := holdBack(fault, vfs.Rule{Ops: vfs.OpRead, Path: "t.sst", Forever: true})
+	reading := blockOps(fault, vfs.Rule{Ops: vfs.OpRead, Path: "t.sst", Forever: true})
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if err := db.Ingest("t.sst"); !errors.Is(err, engine.ErrClosed) {
@@ -490,7 +496,7 @@ func TestCloseDuringIngest(t *testing.T) {
 			t.Errorf("close: %v", err)
 		}
 	})
-	for db.Put([]byte("k"), nil, nil) == nil { // until Close has begun
+	for db.Put([]byte("k"), nil, nil) == nil { // wait until Close has begun
 		time.Sleep(time.Millisecond)
 	}
 	reading.release()
@@ -498,23 +504,23 @@ func TestCloseDuringIngest(t *testing.T) {
 	require.Empty(t, tableFiles(t, fault))
 }
 
-// TestReadOnlyBesideIngest lets a table be brought in, then a reader read the manifest, then the edit
-// come that adds the table, and then the reader read the log, which tells of it.
-func TestReadOnlyBesideIngest(t *testing.T) {
+// TestReadOnlyDuringIngest commits an ingest after OpenReadOnly has read the manifest but before it
+// reads the WAL. The reader finds an ingest marker that its manifest lacks, and must retry.
+func TestReadOnlyDuringIngest(t *testing.T) {
 	mem := vfs.NewMem()
 	writerFS, readerFS := vfs.NewFault(mem), vfs.NewFault(mem)
 	db := open(t, "db", small(writerFS))
 	put(t, db, "a=1")
 	table := makeTable(t, mem, "t.sst", "b=2")
-	brought := holdBack(writerFS, vfs.Rule{Ops: vfs.OpSyncDir, Path: "db"})
+	imported := blockOps(writerFS, vfs.Rule{Ops: vfs.OpSyncDir, Path: "db"})
 	var writer, reader sync.WaitGroup
 	writer.Go(func() {
 		if err := db.Ingest(table); err != nil {
 			t.Error(err)
 		}
 	})
-	<-brought.reached
-	log := holdBack(readerFS, vfs.Rule{Ops: vfs.OpOpen, Path: "*.log"})
+	<-imported.reached
+	log := blockOps(readerFS, vfs.Rule{Ops: vfs.OpOpen, Path: "*.log"})
 	reader.Go(func() {
 		r, err := engine.OpenReadOnly("db", small(readerFS))
 		if err != nil {
@@ -529,7 +535,7 @@ func TestReadOnlyBesideIngest(t *testing.T) {
 		}
 	})
 	<-log.reached
-	brought.release()
+	imported.release()
 	within(t, "ingest", finished(&writer))
 	put(t, db, "c=3")
 	log.release()

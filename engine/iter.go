@@ -13,15 +13,24 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// IterOptions says what an iterator sees. nil means every key, as of now.
+// IterOptions configures an iterator. A nil *IterOptions selects all keys in the current state of
+// the database.
 type IterOptions struct {
-	Lower, Upper []byte    // keys in [Lower, Upper); nil is unbounded
-	Snapshot     *Snapshot // nil: the state when the iterator is made
-	KeysOnly     bool      // Value is nil; large values are not read
-	Err          *error    // All only: where to store what ended the loop early
+	// Lower and Upper restrict the iterator to the keys in [Lower, Upper). A nil bound leaves that
+	// end open. The iterator copies both slices.
+	Lower, Upper []byte
+	// Snapshot, if not nil, is the state to read. It must be an open snapshot of the same DB. By
+	// default the iterator reads the state at the time it is created.
+	Snapshot *Snapshot
+	// KeysOnly makes Value return nil, which avoids reading values from blob files.
+	KeysOnly bool
+	// Err, if not nil, receives the error that ended a DB.All loop, or nil if there was none.
+	// NewIterator ignores it.
+	Err *error
 }
 
-// Prefix returns options for the keys that begin with p. An empty p means every key.
+// Prefix returns options that select the keys beginning with p. An empty p selects all keys. The
+// caller may set other fields of the result.
 func Prefix(p []byte) *IterOptions {
 	o := &IterOptions{Lower: bytes.Clone(p)}
 	for i := len(p) - 1; i >= 0; i-- {
@@ -34,46 +43,52 @@ func Prefix(p []byte) *IterOptions {
 	return o
 }
 
-// Iterator walks keys in bytewise order, in both directions, over one fixed state of the
-// database. It starts unpositioned. It belongs to one goroutine and must be closed: until then it
-// keeps the files it sees.
+// Iterator reads keys in bytewise order, forward or backward. It sees a fixed state of the
+// database: later writes do not affect it, and TTLs are evaluated at the time it was created.
 //
-// A positioning call returns whether the iterator is on a key. False means the end or an
-// error: Err tells. Key and Value are valid until the next positioning call.
+// A new iterator is unpositioned. The positioning methods (First, Last, SeekGE, SeekLT, Next and
+// Prev) report whether the iterator is now on a key. False means either the end of the range or an
+// error, so check Err after the loop.
+//
+// An Iterator is not safe for concurrent use. The caller must close it, because it keeps the
+// memtables and files that it reads from being freed.
 type Iterator struct {
 	db           *DB
-	view         *view
-	at           uint64 // sequence number it reads at
-	now          int64  // wall time it reads at, Unix milliseconds
+	readState    *readState
+	readSeq      uint64 // sequence number of the read
+	now          int64  // time for TTL checks, in Unix milliseconds
 	lower, upper []byte
 	keysOnly     bool
 
-	in        iterator.Iterator
+	merged    iterator.Iterator
 	rangeDels rangedel.List
 
 	state iterState
-	key   []byte // the current user key
+	key   []byte // current user key
 	value []byte
-	buf   []byte // the value's copy on a backward walk
+	buf   []byte // copy of the value during backward iteration
 	err   error
 
-	walk   walk
-	target []byte        // of a seek
-	large  *cache.Handle // holds value where that lies in a blob file
+	skipRun   skipRun
+	target    []byte        // copy of the last seek target
+	blobValue *cache.Handle // backs value if it was read from a blob file
 }
 
 type iterState uint8
 
 const (
-	unset    iterState = iota
-	atEntry            // forward: in stands on the current entry
-	atBefore           // backward: in stands before every entry of the current key
-	pastEnd            // exhausted forward
-	pastHead           // exhausted backward
+	unset       iterState = iota
+	atEntry               // moving forward: merged is on the current entry
+	beforeEntry           // moving backward: merged is before all entries of the current key
+	pastEnd               // exhausted going forward
+	beforeStart           // exhausted going backward
 )
 
-// NewIterator returns an iterator over opts' range. It never fails: an error (a closed
-// database, say) makes every positioning call return false and stands in Err.
+// NewIterator returns an unpositioned iterator. opts may be nil. The result is never nil, and the
+// caller must close it.
+//
+// If the iterator cannot be created, for example because the database is closed, its positioning
+// methods return false and Err returns the reason.
 func (db *DB) NewIterator(opts *IterOptions) *Iterator {
 	if opts == nil {
 		opts = &IterOptions{}
@@ -92,22 +107,25 @@ func (db *DB) NewIterator(opts *IterOptions) *Iterator {
 		it.err = errorf(ErrInvalidArgument, "iterator: the snapshot belongs to another database")
 		return it
 	}
-	if it.view, it.at, it.err = db.pinRead(); it.err != nil {
+	if it.readState, it.readSeq, it.err = db.loadReadStateAndSeq(); it.err != nil {
 		return it
 	}
-	v := it.view
+	rs := it.readState
 	if opts.Snapshot != nil {
-		it.at = opts.Snapshot.seq
+		it.readSeq = opts.Snapshot.seq
 	}
 	db.openIterators.Add(1)
-	it.in, it.rangeDels, it.err = db.openView(v, it.lower, it.upper)
+	it.merged, it.rangeDels, it.err = db.newMergingIterator(rs, it.lower, it.upper)
 	return it
 }
 
-// All returns the keys and values of opts' range (nil = all) in order, for use with range.
-// Both slices are valid only in the loop's body. A read error ends the loop: it is stored in
-// *opts.Err; where that is nil All panics with it, since a loop that ends early must not look
-// like one that saw everything. NewIterator returns errors instead.
+// All returns the keys and values selected by opts in ascending order, for use in a range loop.
+// opts may be nil. Each loop uses a new Iterator and closes it afterwards. The key and the value
+// are valid only during that iteration of the loop and must not be modified.
+//
+// A read error, including ErrClosed, ends the loop. All stores the error in *opts.Err. If opts or
+// opts.Err is nil, All panics instead, so that an incomplete scan is never mistaken for a complete
+// one.
 func (db *DB) All(opts *IterOptions) iter.Seq2[[]byte, []byte] {
 	return func(yield func([]byte, []byte) bool) {
 		it := db.NewIterator(opts)
@@ -129,11 +147,12 @@ func (db *DB) All(opts *IterOptions) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// openView merges every source of v that may hold keys of [lower, upper).
-func (db *DB) openView(v *view, lower, upper []byte) (iterator.Iterator, rangedel.List, error) {
-	sources := []iterator.Iterator{v.mem.NewIterator()}
-	lists := []rangedel.List{v.mem.RangeDels()}
-	for _, m := range v.sealed {
+// newMergingIterator returns an iterator over all memtables and tables of rs that may contain keys
+// in [lower, upper), and the merged range tombstones of rs.
+func (db *DB) newMergingIterator(rs *readState, lower, upper []byte) (iterator.Iterator, rangedel.List, error) {
+	sources := []iterator.Iterator{rs.mem.NewIterator()}
+	lists := []rangedel.List{rs.mem.RangeDels()}
+	for _, m := range rs.immutable {
 		sources = append(sources, m.NewIterator())
 		lists = append(lists, m.RangeDels())
 	}
@@ -143,8 +162,8 @@ func (db *DB) openView(v *view, lower, upper []byte) (iterator.Iterator, rangede
 		}
 		return nil, nil, err
 	}
-	for level := range v.version.Levels {
-		overlapping := v.version.Overlaps(level, lower, upper)
+	for level := range rs.version.Levels {
+		overlapping := rs.version.Overlaps(level, lower, upper)
 		if level == 0 {
 			for _, t := range overlapping {
 				r, err := db.tables.get(t)
@@ -157,7 +176,7 @@ func (db *DB) openView(v *view, lower, upper []byte) (iterator.Iterator, rangede
 			sources = append(sources, db.levelIterator(overlapping, lower, upper))
 		}
 	}
-	ranges, err := db.tableRangeDels(v)
+	ranges, err := db.tableRangeDels(rs)
 	if err != nil {
 		return fail(err)
 	}
@@ -165,7 +184,7 @@ func (db *DB) openView(v *view, lower, upper []byte) (iterator.Iterator, rangede
 	return iterator.NewMerging(sources...), mergeRangeDels(lists), nil
 }
 
-// mergeRangeDels avoids work where no list has anything, which is nearly always.
+// mergeRangeDels merges lists, with a fast path for the common case that all of them are empty.
 func mergeRangeDels(lists []rangedel.List) rangedel.List {
 	n := 0
 	for _, l := range lists {
@@ -177,38 +196,38 @@ func mergeRangeDels(lists []rangedel.List) rangedel.List {
 	return rangedel.Merge(lists...)
 }
 
-// tableRangeDels returns the range tombstones of v's tables, a list for each table that has any.
-// The first call on a view opens those tables that were never opened.
-func (db *DB) tableRangeDels(v *view) ([]rangedel.List, error) {
-	if v.rangeKnown.Load() {
-		return v.rangeDels, nil
+// tableRangeDels returns one list of range tombstones for each table of rs that has any. The result
+// is cached in rs. The first call may have to open tables.
+func (db *DB) tableRangeDels(rs *readState) ([]rangedel.List, error) {
+	if rs.rangeKnown.Load() {
+		return rs.rangeDels, nil
 	}
-	v.rangeMu.Lock()
-	defer v.rangeMu.Unlock()
-	if v.rangeKnown.Load() {
-		return v.rangeDels, nil
+	rs.rangeMu.Lock()
+	defer rs.rangeMu.Unlock()
+	if rs.rangeKnown.Load() {
+		return rs.rangeDels, nil
 	}
 	var lists []rangedel.List
-	for _, level := range v.version.Levels {
+	for _, level := range rs.version.Levels {
 		for _, t := range level {
 			if t.Stats.Known && t.Stats.RangeDeletes == 0 {
 				continue
 			}
 			r, err := db.tables.get(t)
 			if err != nil {
-				return nil, err // the next call tries again
+				return nil, err // not cached, so the next call retries
 			}
 			if len(r.rangeDels) > 0 {
 				lists = append(lists, r.rangeDels)
 			}
 		}
 	}
-	v.rangeDels = lists
-	v.rangeKnown.Store(true)
+	rs.rangeDels = lists
+	rs.rangeKnown.Store(true)
 	return lists, nil
 }
 
-// First goes to the first key.
+// First moves to the first key in the range and reports whether there is one.
 func (it *Iterator) First() bool {
 	if it.lower != nil {
 		return it.SeekGE(it.lower)
@@ -216,10 +235,11 @@ func (it *Iterator) First() bool {
 	if !it.ready() {
 		return false
 	}
-	return it.forward(it.in.First())
+	return it.forward(it.merged.First())
 }
 
-// SeekGE goes to the first key >= target.
+// SeekGE moves to the first key in the range that is greater than or equal to target, and reports
+// whether there is one. It does not retain target.
 func (it *Iterator) SeekGE(target []byte) bool {
 	if !it.ready() {
 		return false
@@ -227,10 +247,10 @@ func (it *Iterator) SeekGE(target []byte) bool {
 	if it.lower != nil && bytes.Compare(target, it.lower) < 0 {
 		target = it.lower
 	}
-	return it.forward(it.in.SeekGE(ikey.Seek(it.ownTarget(target), it.at)))
+	return it.forward(it.merged.SeekGE(ikey.Seek(it.copyTarget(target), it.readSeq)))
 }
 
-// Last goes to the last key.
+// Last moves to the last key in the range and reports whether there is one.
 func (it *Iterator) Last() bool {
 	if it.upper != nil {
 		return it.SeekLT(it.upper)
@@ -238,10 +258,11 @@ func (it *Iterator) Last() bool {
 	if !it.ready() {
 		return false
 	}
-	return it.backward(it.in.Last())
+	return it.backward(it.merged.Last())
 }
 
-// SeekLT goes to the last key < target.
+// SeekLT moves to the last key in the range that is less than target, and reports whether there is
+// one. It does not retain target.
 func (it *Iterator) SeekLT(target []byte) bool {
 	if !it.ready() {
 		return false
@@ -249,52 +270,56 @@ func (it *Iterator) SeekLT(target []byte) bool {
 	if it.upper != nil && bytes.Compare(target, it.upper) > 0 {
 		target = it.upper
 	}
-	return it.backward(it.in.SeekLT(ikey.Seek(it.ownTarget(target), ikey.MaxSeq)))
+	return it.backward(it.merged.SeekLT(ikey.Seek(it.copyTarget(target), ikey.MaxSeq)))
 }
 
-// ownTarget copies target: a caller may seek to the current value, and the block that holds it is
-// given back before the seek is done.
-func (it *Iterator) ownTarget(target []byte) []byte {
+// copyTarget returns a copy of target. The caller may seek to the current value, whose block is
+// released during the seek.
+func (it *Iterator) copyTarget(target []byte) []byte {
 	it.target = append(it.target[:0], target...)
 	return it.target
 }
 
-// Next goes to the following key; from past the head to the first, unpositioned likewise.
+// Next moves to the next key and reports whether there is one. If the iterator is unpositioned or
+// has moved before the first key, Next is the same as First.
 func (it *Iterator) Next() bool {
 	switch it.state {
-	case unset, pastHead:
+	case unset, beforeStart:
 		return it.First()
 	case pastEnd:
 		return false
-	case atBefore:
-		// in stands before the key: go to its oldest possible entry, then leave the key behind.
-		if !it.in.SeekGE(ikey.Make(it.key, 0, 0)) {
+	case beforeEntry:
+		// merged is before the current key. Seek to the key's oldest possible entry and step past
+		// it.
+		if !it.merged.SeekGE(ikey.Make(it.key, 0, 0)) {
 			return it.forward(false)
 		}
-		if !bytes.Equal(it.in.Key().User, it.key) {
+		if !bytes.Equal(it.merged.Key().User, it.key) {
 			return it.forward(true)
 		}
 	}
-	return it.forward(it.pass())
+	return it.forward(it.nextUserKey())
 }
 
-// Prev goes to the preceding key; from past the end to the last, unpositioned likewise.
+// Prev moves to the previous key and reports whether there is one. If the iterator is unpositioned
+// or has moved past the last key, Prev is the same as Last.
 func (it *Iterator) Prev() bool {
 	switch it.state {
 	case unset, pastEnd:
 		return it.Last()
-	case pastHead:
+	case beforeStart:
 		return false
 	case atEntry:
-		return it.backward(it.in.SeekLT(ikey.Seek(it.key, ikey.MaxSeq)))
+		return it.backward(it.merged.SeekLT(ikey.Seek(it.key, ikey.MaxSeq)))
 	}
-	return it.backward(it.in.Valid())
+	return it.backward(it.merged.Valid())
 }
 
-// Valid reports whether the iterator is on a key.
-func (it *Iterator) Valid() bool { return it.state == atEntry || it.state == atBefore }
+// Valid reports whether the iterator is positioned on a key.
+func (it *Iterator) Valid() bool { return it.state == atEntry || it.state == beforeEntry }
 
-// Key returns the current key; nil when not on one. Valid until the next positioning call.
+// Key returns the current key, or nil if the iterator is not on a key. The caller must not modify
+// the slice, which is valid only until the iterator is moved or closed.
 func (it *Iterator) Key() []byte {
 	if !it.Valid() {
 		return nil
@@ -302,8 +327,9 @@ func (it *Iterator) Key() []byte {
 	return it.key
 }
 
-// Value returns the current value; nil when not on a key and with KeysOnly. Valid until the
-// next positioning call.
+// Value returns the current value. It returns nil if the iterator is not on a key or if
+// IterOptions.KeysOnly is set. The caller must not modify the slice, which is valid only until the
+// iterator is moved or closed.
 func (it *Iterator) Value() []byte {
 	if !it.Valid() {
 		return nil
@@ -311,23 +337,26 @@ func (it *Iterator) Value() []byte {
 	return it.value
 }
 
-// Err returns what stopped the iterator, nil if that was the end of its range.
+// Err returns the error that stopped the iterator, or nil if there was none. Reaching the end of
+// the range is not an error. Errors are permanent, so a retry needs a new iterator. After a
+// successful Close, Err returns ErrClosed.
 func (it *Iterator) Err() error { return it.err }
 
-// Close releases what the iterator holds. It may be called twice.
+// Close releases the iterator's resources and returns the error that stopped it, if any. Calling
+// Close again is safe, and returns the same error or ErrClosed.
 func (it *Iterator) Close() error {
-	if it.view == nil {
+	if it.readState == nil {
 		return it.err
 	}
-	it.dropValue()
-	if it.in != nil {
-		if err := it.in.Close(); it.err == nil {
+	it.releaseValue()
+	if it.merged != nil {
+		if err := it.merged.Close(); it.err == nil {
 			it.err = classify(err)
 		}
-		it.in = nil
+		it.merged = nil
 	}
-	it.view.unref()
-	it.view = nil
+	it.readState.unref()
+	it.readState = nil
 	it.state = unset
 	it.db.openIterators.Add(-1)
 	if it.err == nil {
@@ -337,67 +366,70 @@ func (it *Iterator) Close() error {
 	return it.err
 }
 
+// ready clears the position before a seek and reports whether the iterator is usable.
 func (it *Iterator) ready() bool {
 	it.state = unset
-	return it.in != nil && it.err == nil
+	return it.merged != nil && it.err == nil
 }
 
-// fail stops the iterator at err.
+// fail stops the iterator with err and returns false.
 func (it *Iterator) fail(err error) bool {
 	it.state = unset
 	it.err = classify(err)
 	return false
 }
 
-// forward finds the first live key at or after the entry that in stands on. ok says whether in
-// is on one.
+// forward moves to the first live key at or after the merged iterator's position. ok is whether the
+// merged iterator is on an entry.
 func (it *Iterator) forward(ok bool) bool {
-	it.walk.dead, it.walk.leapt = 0, nil
+	it.skipRun.deadKeys, it.skipRun.skipped = 0, nil
 	for ok {
-		k := it.in.Key()
+		k := it.merged.Key()
 		if it.upper != nil && bytes.Compare(k.User, it.upper) >= 0 {
-			it.walked(it.upper)
+			it.endSkipRun(it.upper)
 			it.state = pastEnd
 			return false
 		}
-		if k.Seq() > it.at {
-			ok = it.in.Next()
+		if k.Seq() > it.readSeq {
+			ok = it.merged.Next()
 			continue
 		}
 		it.key = append(it.key[:0], k.User...)
-		live, err := it.accept(k, it.in.Value())
+		live, err := it.loadEntry(k, it.merged.Value())
 		if err != nil {
 			return it.fail(err)
 		}
 		if live {
-			it.walked(it.key)
+			it.endSkipRun(it.key)
 			it.state = atEntry
 			return true
 		}
-		ok = it.passDead()
+		ok = it.skipDeadKey()
 	}
-	if err := it.in.Err(); err != nil {
+	if err := it.merged.Err(); err != nil {
 		return it.fail(err)
 	}
-	it.walked(append(it.key, 0))
+	it.endSkipRun(append(it.key, 0))
 	it.state = pastEnd
 	return false
 }
 
-// stepsBeforeSeek is how many entries of one key are stepped over before a seek is cheaper.
+// stepsBeforeSeek is the number of versions of one key that nextUserKey steps over before it
+// switches to a seek.
 const stepsBeforeSeek = 8
 
-// pass moves in from an entry of the current key to the first entry of the next key.
-func (it *Iterator) pass() bool {
-	for steps := 0; it.in.Next(); steps++ {
-		if !bytes.Equal(it.in.Key().User, it.key) {
+// nextUserKey advances the merged iterator from an entry of the current key to the first entry of
+// the next key.
+func (it *Iterator) nextUserKey() bool {
+	for steps := 0; it.merged.Next(); steps++ {
+		if !bytes.Equal(it.merged.Key().User, it.key) {
 			return true
 		}
 		if steps == stepsBeforeSeek {
-			if !it.in.SeekGE(ikey.Make(it.key, 0, 0)) {
+			if !it.merged.SeekGE(ikey.Make(it.key, 0, 0)) {
 				return false
 			}
-			if !bytes.Equal(it.in.Key().User, it.key) {
+			if !bytes.Equal(it.merged.Key().User, it.key) {
 				return true
 			}
 		}
@@ -405,61 +437,63 @@ func (it *Iterator) pass() bool {
 	return false
 }
 
-// backward finds the last live key at or before the entry that in stands on, and leaves in
-// before every entry of it. ok says whether in is on an entry.
+// backward moves to the last live key at or before the merged iterator's position, and leaves the
+// merged iterator before all entries of that key. ok is whether the merged iterator is on an entry.
 func (it *Iterator) backward(ok bool) bool {
 	for ok {
-		it.key = append(it.key[:0], it.in.Key().User...)
+		it.key = append(it.key[:0], it.merged.Key().User...)
 		if it.lower != nil && bytes.Compare(it.key, it.lower) < 0 {
-			it.state = pastHead
+			it.state = beforeStart
 			return false
 		}
-		// Versions come oldest first; the last one visible is the one that counts.
+		// Going backward, a key's versions arrive oldest first, so the last visible one is the
+		// newest.
 		var newest ikey.Key
 		found := false
-		for ok && bytes.Equal(it.in.Key().User, it.key) {
-			if k := it.in.Key(); k.Seq() <= it.at {
+		for ok && bytes.Equal(it.merged.Key().User, it.key) {
+			if k := it.merged.Key(); k.Seq() <= it.readSeq {
 				newest, found = ikey.Key{User: it.key, Trailer: k.Trailer}, true
-				it.buf = append(it.buf[:0], it.in.Value()...)
+				it.buf = append(it.buf[:0], it.merged.Value()...)
 			}
-			ok = it.in.Prev()
+			ok = it.merged.Prev()
 		}
-		if err := it.in.Err(); err != nil {
+		if err := it.merged.Err(); err != nil {
 			return it.fail(err)
 		}
 		if !found {
 			continue
 		}
-		live, err := it.accept(newest, it.buf)
+		live, err := it.loadEntry(newest, it.buf)
 		if err != nil {
 			return it.fail(err)
 		}
 		if live {
-			it.state = atBefore
+			it.state = beforeEntry
 			return true
 		}
 	}
-	if err := it.in.Err(); err != nil {
+	if err := it.merged.Err(); err != nil {
 		return it.fail(err)
 	}
-	it.state = pastHead
+	it.state = beforeStart
 	return false
 }
 
-// dropValue gives the current value back.
-func (it *Iterator) dropValue() {
+// releaseValue clears the current value and releases its buffer.
+func (it *Iterator) releaseValue() {
 	it.value = nil
-	if it.large != nil {
-		it.large.Release()
-		it.large = nil
+	if it.blobValue != nil {
+		it.blobValue.Release()
+		it.blobValue = nil
 	}
 }
 
-// accept decides whether k, the newest visible entry of its key, is live, and sets value.
-func (it *Iterator) accept(k ikey.Key, value []byte) (live bool, err error) {
-	it.dropValue()
+// loadEntry reports whether k, the newest visible entry of its key, is live. If so, it sets
+// it.value.
+func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
+	it.releaseValue()
 	if len(it.rangeDels) > 0 {
-		if seq, ok := it.rangeDels.Cover(k.User, it.at); ok && seq > k.Seq() {
+		if seq, ok := it.rangeDels.Cover(k.User, it.readSeq); ok && seq > k.Seq() {
 			return false, nil
 		}
 	}
@@ -477,10 +511,10 @@ func (it *Iterator) accept(k ikey.Key, value []byte) (live bool, err error) {
 		if it.keysOnly {
 			return true, nil
 		}
-		if it.large, err = it.db.readBlob(k.User, value, passesBy); err != nil {
+		if it.blobValue, err = it.db.readBlob(k.User, value, noFillCache); err != nil {
 			return false, err
 		}
-		value = it.large.Bytes()
+		value = it.blobValue.Bytes()
 	default:
 		return false, unsupportedKind(k.User, k.Trailer)
 	}
@@ -490,12 +524,13 @@ func (it *Iterator) accept(k ikey.Key, value []byte) (live bool, err error) {
 	return true, nil
 }
 
-// scanOptions are the hints for tables read by an iterator over [lower, upper).
+// scanOptions returns the table iterator options for a scan of [lower, upper).
 func scanOptions(lower, upper []byte) sstable.IterOptions {
 	return sstable.IterOptions{Lower: lower, Upper: upper}
 }
 
-// levelIterator walks tables of one sorted level, which are opened as the walk reaches them.
+// levelIterator returns an iterator over the sorted, disjoint tables ts. It opens each table only
+// when it reaches it.
 func (db *DB) levelIterator(ts []*manifest.Table, lower, upper []byte) iterator.Iterator {
 	return iterator.NewConcat(len(ts),
 		func(i int) (ikey.Key, ikey.Key) { return ts[i].Smallest, ts[i].Largest },

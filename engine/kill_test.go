@@ -19,24 +19,27 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// killDir and killCase are set in the child process that TestKillAtRandomMoments starts from its own binary.
+// killDir and killCase are the environment variables that TestKillAtRandomMoments sets for its
+// child process.
 const (
 	killDir  = "CAMBIUM_TEST_KILL_DIR"
 	killCase = "CAMBIUM_TEST_KILL_CASE"
 )
 
-// killCases is how many cases there are: each policy of compaction with each of syncing the log.
+// killCases is the number of combinations of compaction policy and sync policy.
 const killCases = 9
 
-// killSync is how the writes of a case are synced, but for every killMark-th.
+// killSync returns the write options for case n.
 func killSync(n int) *engine.WriteOptions {
 	return &engine.WriteOptions{Sync: []engine.Sync{engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone}[n/3%3]}
 }
 
-// killMark is how often a writer syncs a write of its own, which makes all before it durable.
-const killMark = 10
+// Every killSyncInterval-th write of a writer is synced in all cases, which also makes the earlier
+// writes durable.
+const killSyncInterval = 10
 
-// killOptions are small, and such that half of the trail's values stand in blob files.
+// killOptions returns options with a small memtable, under which about half of the trail values go
+// to blob files.
 func killOptions(n int) *engine.Options {
 	policy := []engine.Compaction{engine.Leveled, engine.Tiered, engine.LazyLeveled}[n%3]
 	return engine.FlushOften(engine.Options{MemtableSize: 64 << 10, MinBlobSize: 700, Compaction: policy})
@@ -44,10 +47,10 @@ func killOptions(n int) *engine.Options {
 
 const killWriters = 4
 
-// TestKillAtRandomMoments kills a process with a mixed load 200 times at random moments, with one policy of
-// compaction and of syncing after the other on the same directory, and reopens: each writer's writes are there up to
-// some, with none missing before it; that is at or behind the last one that was acknowledged and synced, since
-// whoever does not sync may lose the end; and nothing is there that was never written.
+// TestKillAtRandomMoments repeatedly kills a process running a mixed workload and reopens its
+// database, cycling through the compaction and sync policies. Each writer's recovered writes must
+// form a prefix with no gaps. The prefix must include the last acknowledged synced write, and must
+// not include a write that was never started.
 func TestKillAtRandomMoments(t *testing.T) {
 	if dir := os.Getenv(killDir); dir != "" {
 		n, err := strconv.Atoi(os.Getenv(killCase))
@@ -62,42 +65,42 @@ func TestKillAtRandomMoments(t *testing.T) {
 	if os.Getenv("CAMBIUM_SOAK") != "" {
 		kills = 2000
 	}
-	dir := filepath.Join(t.TempDir(), "db") // tables lie beside it
+	dir := filepath.Join(t.TempDir(), "db") // the tables to ingest are created next to it
 	rng := rand.New(rand.NewPCG(11, 11))
-	var acked, begun [killWriters]uint64
+	var acked, started [killWriters]uint64
 	total, blobs := uint64(0), 0
 	for kill := range kills {
 		a, b := runAndKill(t, dir, kill%killCases, time.Duration(5+rng.IntN(60))*time.Millisecond)
 		for w := range killWriters {
-			acked[w], begun[w] = max(acked[w], a[w]), max(begun[w], b[w])
+			acked[w], started[w] = max(acked[w], a[w]), max(started[w], b[w])
 		}
 		db := open(t, dir, killOptions(kill%killCases))
 		for w := range killWriters {
 			n, err := readCounter(db, w)
 			require.NoError(t, err)
 			require.GreaterOrEqual(t, n, acked[w], "kill %d: writer %d lost synced writes", kill, w)
-			require.LessOrEqual(t, n, begun[w], "kill %d: writer %d has what it never wrote", kill, w)
+			require.LessOrEqual(t, n, started[w], "kill %d: writer %d recovered a write that it never started", kill, w)
 			require.NoError(t, checkTrail(db, w, n), "kill %d", kill)
 			total += n - acked[w]
-			acked[w], begun[w] = n, n
+			acked[w], started[w] = n, n
 		}
 		require.NoError(t, db.Close())
 		names, err := filepath.Glob(filepath.Join(dir, "*.blob"))
 		require.NoError(t, err)
 		blobs = max(blobs, len(names))
 	}
-	require.NotZero(t, blobs, "some values stood in blob files")
+	require.NotZero(t, blobs, "no value went to a blob file")
 	sum := uint64(0)
 	for _, n := range acked {
 		sum += n
 	}
 	require.NoError(t, engine.Check(dir))
-	t.Logf("%d kills, %d writes by %d writers, all synced ones kept; %d more had reached the kernel", kills, sum, killWriters, total)
+	t.Logf("%d kills, %d writes by %d writers; all synced writes survived, and so did %d others", kills, sum, killWriters, total)
 }
 
-// runAndKill starts the child on dir, kills it after d of work, and returns for each writer the last
-// write that was acknowledged and synced and the last that had begun.
-func runAndKill(t *testing.T, dir string, n int, d time.Duration) (acked, begun [killWriters]uint64) {
+// runAndKill starts the child process on dir and kills it after d. For each writer it returns the
+// last acknowledged synced write and the last started write.
+func runAndKill(t *testing.T, dir string, n int, d time.Duration) (acked, started [killWriters]uint64) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestKillAtRandomMoments$")
 	cmd.Env = append(os.Environ(), killDir+"="+dir, fmt.Sprintf("%s=%d", killCase, n))
@@ -114,7 +117,7 @@ func runAndKill(t *testing.T, dir string, n int, d time.Duration) (acked, begun 
 			continue
 		}
 		if len(f) != 3 {
-			continue // a line that the kill cut short
+			continue // a line truncated by the kill
 		}
 		w, err1 := strconv.Atoi(f[1])
 		n, err2 := strconv.ParseUint(f[2], 10, 64)
@@ -123,7 +126,7 @@ func runAndKill(t *testing.T, dir string, n int, d time.Duration) (acked, begun 
 		}
 		switch f[0] {
 		case "begin":
-			begun[w] = max(begun[w], n)
+			started[w] = max(started[w], n)
 		case "ack":
 			acked[w] = max(acked[w], n)
 		}
@@ -135,12 +138,12 @@ func runAndKill(t *testing.T, dir string, n int, d time.Duration) (acked, begun 
 	require.NotNil(t, timer, "the child ended before it was ready: %v", err)
 	timer.Stop()
 	require.ErrorContains(t, err, "killed")
-	return acked, begun
+	return acked, started
 }
 
-// killChild writes until it is killed. Write i of a writer puts the counter, adds a trail of
-// recent numbers and removes old ones, in one batch; some writes delete ranges or swap, some are
-// tables that are ingested.
+// killChild writes until it is killed. Write n of a writer sets its counter to n, adds n to a trail
+// of recent numbers and deletes old ones. Most writes are batches; some use range deletes,
+// compare-and-swap or ingest.
 func killChild(dir string, which int) {
 	db, err := engine.Open(dir, killOptions(which))
 	if err != nil {
@@ -148,10 +151,10 @@ func killChild(dir string, which int) {
 		os.Exit(3)
 	}
 	var mu sync.Mutex
-	say := func(what string, w int, n uint64) {
+	report := func(desc string, w int, n uint64) {
 		mu.Lock()
 		defer mu.Unlock()
-		fmt.Fprintf(os.Stdout, "%s %d %d\n", what, w, n)
+		fmt.Fprintf(os.Stdout, "%s %d %d\n", desc, w, n)
 	}
 	fmt.Fprintln(os.Stdout, "ready")
 	var wg sync.WaitGroup
@@ -164,17 +167,17 @@ func killChild(dir string, which int) {
 		wg.Go(func() {
 			for {
 				n++
-				say("begin", w, n)
+				report("begin", w, n)
 				sync := killSync(which)
-				if n%killMark == 0 {
+				if n%killSyncInterval == 0 {
 					sync.Sync = engine.SyncPerWrite
 				}
 				if err := killWrite(db, dir, w, n, sync); err != nil {
 					fmt.Fprintln(os.Stderr, "child:", err)
 					os.Exit(3)
 				}
-				if sync.Sync == engine.SyncPerWrite || n%killTables == 0 {
-					say("ack", w, n)
+				if sync.Sync == engine.SyncPerWrite || n%killIngestInterval == 0 {
+					report("ack", w, n)
 				}
 			}
 		})
@@ -184,16 +187,16 @@ func killChild(dir string, which int) {
 
 const killTrail = 50
 
-// killTables is how often a writer ingests a table, which is durable.
-const killTables = 17
+// Every killIngestInterval-th write of a writer is an ingest, which is always durable.
+const killIngestInterval = 17
 
 func killWrite(db *engine.DB, dir string, w int, n uint64, sync *engine.WriteOptions) error {
 	value := binary.BigEndian.AppendUint64(nil, n)
-	if n%killTables == 0 {
+	if n%killIngestInterval == 0 {
 		return killIngest(db, fmt.Sprintf("%s-table-%d", dir, w), w, n, value)
 	}
 	if n%7 == 0 {
-		// A swap of the counter alone would leave the trail behind: it writes the trail first.
+		// A compare-and-swap writes only one key, so write the trail first.
 		if err := db.Put(trailKey(w, n), value, sync); err != nil {
 			return err
 		}
@@ -203,7 +206,7 @@ func killWrite(db *engine.DB, dir string, w int, n uint64, sync *engine.WriteOpt
 		}
 		ok, err := db.CompareAndSwap(counterKey(w), old, value, sync)
 		if err == nil && !ok {
-			err = fmt.Errorf("swap of writer %d to %d lost although nobody else writes", w, n)
+			err = fmt.Errorf("compare-and-swap of writer %d to %d failed although the key has no other writer", w, n)
 		}
 		return err
 	}
@@ -230,7 +233,7 @@ func killIngest(db *engine.DB, path string, w int, n uint64, value []byte) error
 		table.Delete(trailKey(w, n-killTrail-1))
 	}
 	table.Put(trailKey(w, n), value)
-	if err := table.Close(); err != nil { // tells of the others too
+	if err := table.Close(); err != nil { // also returns any error of the calls above
 		return err
 	}
 	return db.Ingest(path)
@@ -250,7 +253,7 @@ func readCounter(db *engine.DB, w int) (uint64, error) {
 	return binary.BigEndian.Uint64(v), nil
 }
 
-// checkTrail verifies that the last killTrail numbers up to n are all there and right.
+// checkTrail verifies the last killTrail trail entries up to n.
 func checkTrail(db *engine.DB, w int, n uint64) error {
 	from := uint64(1)
 	if n > killTrail {

@@ -13,8 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// compareWithRocksDB checks that ldb and sst_dump accept the directory and that ldb scan agrees with
-// us on every key and value.
+// compareWithRocksDB checks that ldb and sst_dump accept the directory, and that "ldb scan" returns
+// the same keys and values as this engine.
 func compareWithRocksDB(t *testing.T, dir string) (keys int) {
 	t.Helper()
 	run(t, "ldb", "--db="+dir, "checkconsistency")

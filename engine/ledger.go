@@ -8,21 +8,29 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 )
 
-// WriteStats counts every byte that the database handed to the device, by cause.
+// WriteStats counts the bytes that the database has written to disk, by cause. It is the basis for
+// measuring write amplification.
 type WriteStats struct {
-	UserBytes int64           // accepted key + value bytes
-	Rows      []WriteStatsRow // by cause, level and reason
+	UserBytes int64           // bytes of keys and values written or ingested by the application
+	Rows      []WriteStatsRow // non-zero rows, sorted by cause, level and reason
 }
 
-// WriteStatsRow is one cause of writing.
+// WriteStatsRow is the number of bytes written for one combination of cause, level and reason.
 type WriteStatsRow struct {
-	Cause  string // "wal", "flush", "ingest", "compaction", "blob", "manifest", "ledger"
-	Level  int    // the level written to; -1 where there is none
-	Reason string // for compactions: "l0files", "size", "manual", ..; for ingests "copy" or "rewrite"
-	Bytes  int64
+	// Cause is "wal", "flush", "ingest", "compaction", "blob", "manifest" or "ledger". The last
+	// stands for the CAMBIUM-LEDGER file, which stores these statistics.
+	Cause string
+	// Level is the output level of a flush or compaction, and -1 for other causes.
+	Level int
+	// Reason subdivides the cause. For "compaction" it is a CompactionInfo.Reason. For "blob" it is
+	// one of those, "flush", or "dead" for the CAMBIUM-DEAD file. For "ingest" it is "copy" or
+	// "rewrite". Otherwise it is empty.
+	Reason string
+	// Bytes is the number of bytes written.
+	Bytes int64
 }
 
-// Total is the sum over all rows.
+// Total returns the bytes written for all causes.
 func (l WriteStats) Total() int64 {
 	var n int64
 	for _, r := range l.Rows {
@@ -31,7 +39,7 @@ func (l WriteStats) Total() int64 {
 	return n
 }
 
-// Cause is the sum over the rows of one cause.
+// Cause returns the bytes written for one cause, such as "wal".
 func (l WriteStats) Cause(cause string) int64 {
 	var n int64
 	for _, r := range l.Rows {
@@ -42,7 +50,7 @@ func (l WriteStats) Cause(cause string) int64 {
 	return n
 }
 
-// WriteAmplification is Total / UserBytes; 0 before the first write.
+// WriteAmplification returns Total divided by UserBytes, or 0 if UserBytes is 0.
 func (l WriteStats) WriteAmplification() float64 {
 	if l.UserBytes == 0 {
 		return 0
@@ -50,7 +58,7 @@ func (l WriteStats) WriteAmplification() float64 {
 	return float64(l.Total()) / float64(l.UserBytes)
 }
 
-// Add returns the sum of two ledgers.
+// Add returns the row-by-row sum of l and other. It modifies neither.
 func (l WriteStats) Add(other WriteStats) WriteStats {
 	rows := rowBytes{}
 	rows.add(l.Rows, 1)
@@ -58,7 +66,8 @@ func (l WriteStats) Add(other WriteStats) WriteStats {
 	return WriteStats{UserBytes: l.UserBytes + other.UserBytes, Rows: rows.sorted()}
 }
 
-// Sub returns what was added since earlier, a former value of the same ledger.
+// Sub returns the row-by-row difference between l and an earlier reading of the same statistics. It
+// modifies neither.
 func (l WriteStats) Sub(earlier WriteStats) WriteStats {
 	rows := rowBytes{}
 	rows.add(l.Rows, 1)
@@ -66,10 +75,10 @@ func (l WriteStats) Sub(earlier WriteStats) WriteStats {
 	return WriteStats{UserBytes: l.UserBytes - earlier.UserBytes, Rows: rows.sorted()}
 }
 
-// rowBytes holds the bytes of rows, which are keys with Bytes = 0.
+// rowBytes maps a row, with its Bytes field zeroed, to its byte count.
 type rowBytes map[WriteStatsRow]int64
 
-// add adds the bytes of rows, times sign.
+// add adds the rows to b if sign is 1, and subtracts them if sign is -1.
 func (b rowBytes) add(rows []WriteStatsRow, sign int64) {
 	for _, r := range rows {
 		n := r.Bytes
@@ -78,7 +87,7 @@ func (b rowBytes) add(rows []WriteStatsRow, sign int64) {
 	}
 }
 
-// sorted returns the rows with any bytes, in the order of the causes.
+// sorted returns the non-zero rows, sorted by cause, level and reason.
 func (b rowBytes) sorted() []WriteStatsRow {
 	var rows []WriteStatsRow
 	for r, n := range b {
@@ -93,7 +102,8 @@ func (b rowBytes) sorted() []WriteStatsRow {
 	return rows
 }
 
-// causeOrder follows a byte on its way; a cause that another build counted comes last.
+// causeOrder ranks the causes in the order of the write path. Unknown causes, which another version
+// may have stored, come last.
 func causeOrder(cause string) int {
 	causes := []string{"wal", "flush", "ingest", "compaction", "blob", "manifest", "ledger"}
 	if i := slices.Index(causes, cause); i >= 0 {
@@ -102,29 +112,31 @@ func causeOrder(cause string) int {
 	return len(causes)
 }
 
-// ledger collects the counts. Every file writer of the database reports to it.
-type ledger struct {
+// writeCounters accumulates the WriteStats of an open database. Every component that writes a file
+// reports to it.
+type writeCounters struct {
 	mu   sync.Mutex // guards the fields below
 	user int64
 	rows rowBytes
 }
 
-func newLedger() *ledger { return &ledger{rows: rowBytes{}} }
+func newWriteCounters() *writeCounters { return &writeCounters{rows: rowBytes{}} }
 
-func (l *ledger) add(cause string, level int, reason string, n int64) {
+func (l *writeCounters) add(cause string, level int, reason string, n int64) {
 	l.mu.Lock()
 	l.rows[WriteStatsRow{Cause: cause, Level: level, Reason: reason}] += n
 	l.mu.Unlock()
 }
 
-func (l *ledger) addUser(n int64) {
+func (l *writeCounters) addUser(n int64) {
 	l.mu.Lock()
 	l.user += n
 	l.mu.Unlock()
 }
 
-// costOfCompaction returns the bytes that were accepted and those that compactions have written.
-func (l *ledger) costOfCompaction() (user, compacted int64) {
+// compactionCost returns the bytes written by the application and the bytes written by compactions,
+// including their blob files.
+func (l *writeCounters) compactionCost() (user, compacted int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for r, n := range l.rows {
@@ -135,7 +147,7 @@ func (l *ledger) costOfCompaction() (user, compacted int64) {
 	return l.user, compacted
 }
 
-func (l *ledger) snapshot() WriteStats {
+func (l *writeCounters) snapshot() WriteStats {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return WriteStats{UserBytes: l.user, Rows: l.rows.sorted()}

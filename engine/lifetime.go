@@ -11,68 +11,74 @@ import (
 	"github.com/cambiumdb/cambium/internal/ledgerfile"
 )
 
-// CumulativeWriteStats is the ledger over the life of the directory: all opens together. The file
-// CAMBIUM-LEDGER keeps it. A writer saves it every ten seconds in which something was written, and
-// at Close; a reader shows what was saved.
+// CumulativeWriteStats is the sum of the WriteStats over all the times that a database has been
+// open. It is stored in the file CAMBIUM-LEDGER.
+//
+// A writable DB saves the file at Close, and every ten seconds if anything was written. A read-only
+// DB reports the saved values. A checkpoint does not inherit them.
 type CumulativeWriteStats struct {
 	WriteStats
-	Since time.Time // when the counting began; zero for a reader that found nothing to show
-	Saved time.Time // when it was last saved; zero before the first time
-	// Gaps is how many times bytes were written that are not counted, and nobody knows how many:
-	// a crash lost what was counted after Saved, another program wrote, the file was damaged, or
-	// the database is older than its ledger. Several in a row with nothing saved between are one.
+	// Since is when counting began. It is zero if a read-only DB found no usable file.
+	Since time.Time
+	// Saved is when the file was last saved, or zero if it has never been.
+	Saved time.Time
+	// Gaps is the number of periods whose writes are missing from the counts. A gap results from a
+	// crash, from writes by another program such as RocksDB, or from a missing or damaged file.
+	// Consecutive gaps with no save between them count as one.
 	Gaps int
 }
 
-// lifetime is what the ledger was before this open, and how far it has been saved since.
-type lifetime struct {
-	before  CumulativeWriteStats // not changed after Open
-	existed bool                 // the database was there before; Open alone uses it
-	begun   bool                 // something was or will be written; likewise
+// cumulativeStats holds the statistics from earlier opens and tracks the saving of CAMBIUM-LEDGER.
+type cumulativeStats struct {
+	previous CumulativeWriteStats // constant after Open
+	existed  bool                 // the database existed before; used only during Open
+	started  bool                 // Open has begun to write; used only during Open
 
-	mu     sync.Mutex // guards the rest; serialises saving, with its I/O
-	total  int64      // of this open's ledger when it was last saved
-	open   bool       // what was last saved said that there may be more
-	failed bool       // the last try to save failed
+	mu         sync.Mutex // guards the next three fields; held while saving
+	savedTotal int64      // this open's total bytes at the last save
+	savedOpen  bool       // the last save marked the database as still open
+	failed     bool       // the last save failed
 
-	savedMu sync.Mutex // guards saved; nothing waits under it
-	saved   time.Time  // by this open
+	savedMu sync.Mutex // guards saved; never held during I/O
+	saved   time.Time  // time of this open's last save
 }
 
-// openLifetime takes up the ledger of a database that was there before, or begins one. The set
-// is open, and nothing has been written since.
-func (db *DB) openLifetime(existed bool) {
-	l := &db.lifetime
+// loadCumulativeStats reads the saved statistics of an existing database, or starts new ones. It
+// must run after the manifest is opened and before anything else is written.
+func (db *DB) loadCumulativeStats(existed bool) {
+	l := &db.cumulativeStats
 	if l.existed = existed; !existed {
-		l.before.Since = db.ledgerTime()
+		l.previous.Since = db.statsTime()
 		return
 	}
 	name := filename.Base(filename.Ledger, 0)
-	c, err := db.readLedgerFile()
-	if db.readOnly { // what looks like a crash may be a writer at work
-		l.before = lifetimeOf(c)
+	c, err := db.readStatsFile()
+	if db.readOnly { // a file not marked as closed may mean a running writer, not a crash
+		l.previous = cumulativeStatsOf(c)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			db.log.Warn("the ledger cannot be read", "file", name, "err", err)
+			db.log.Warn("cannot read the cumulative write statistics", "file", name, "err", err)
 		}
 	} else {
 		var gap string
-		if l.before, gap = resumeLifetime(c, err, db.set.ManifestNum(), db.ledgerTime()); gap != "" {
-			db.log.Warn("bytes were written that the ledger does not count", "file", name, "why", gap)
+		if l.previous, gap = resumeCumulativeStats(c, err, db.set.ManifestNum(), db.statsTime()); gap != "" {
+			db.log.Warn("the cumulative write statistics are missing some writes", "file", name, "why", gap)
 		}
 	}
 }
 
-// beginLifetime comes before the first write of Open: a database that is refused stays as it is.
-func (db *DB) beginLifetime() {
-	l := &db.lifetime
-	if l.existed && !l.begun {
-		db.saveLifetime(false) // from here on a crash leaves a gap
+// startCumulativeStats marks the statistics file as open. Open calls it just before its first write
+// and no earlier, so that a rejected database is left unchanged.
+func (db *DB) startCumulativeStats() {
+	l := &db.cumulativeStats
+	if l.existed && !l.started {
+		db.saveCumulativeStats(false) // from here on, a crash counts as a gap
 	}
-	l.begun = true
+	l.started = true
 }
 
-// readLedgerFile returns nothing with an error, which another database's file is, too.
-func (db *DB) readLedgerFile() (ledgerfile.Content, error) {
+// readStatsFile reads CAMBIUM-LEDGER. It returns an error if the file belongs to another database.
+// On error the contents are zero.
+func (db *DB) readStatsFile() (ledgerfile.Content, error) {
 	path := filename.Path(db.dir, filename.Ledger, 0)
 	b, err := readSmall(db.fs, path)
 	if err != nil {
@@ -80,12 +86,12 @@ func (db *DB) readLedgerFile() (ledgerfile.Content, error) {
 	}
 	c, err := ledgerfile.Decode(path, b)
 	if err == nil && c.DBID != db.set.DBID() {
-		return ledgerfile.Content{}, fmt.Errorf("%s is that of database %s", path, c.DBID)
+		return ledgerfile.Content{}, fmt.Errorf("%s belongs to database %s", path, c.DBID)
 	}
 	return c, err
 }
 
-func lifetimeOf(c ledgerfile.Content) CumulativeWriteStats {
+func cumulativeStatsOf(c ledgerfile.Content) CumulativeWriteStats {
 	l := CumulativeWriteStats{WriteStats: WriteStats{UserBytes: c.UserBytes}, Since: c.Since, Saved: c.Saved, Gaps: c.Gaps}
 	for _, r := range c.Rows {
 		l.Rows = append(l.Rows, WriteStatsRow(r))
@@ -93,19 +99,19 @@ func lifetimeOf(c ledgerfile.Content) CumulativeWriteStats {
 	return l
 }
 
-// resumeLifetime returns the ledger that goes on from c, or begins at now where err says that it
-// could not be read, and why something is missing from it, if so.
-func resumeLifetime(c ledgerfile.Content, err error, manifestNum uint64, now time.Time) (l CumulativeWriteStats, gap string) {
-	l = lifetimeOf(c)
+// resumeCumulativeStats returns the statistics to continue from, given the result of readStatsFile.
+// If err is not nil, counting restarts at now. If some writes went uncounted, gap describes why.
+func resumeCumulativeStats(c ledgerfile.Content, err error, manifestNum uint64, now time.Time) (l CumulativeWriteStats, gap string) {
+	l = cumulativeStatsOf(c)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		l, gap = CumulativeWriteStats{Since: now}, "the database is older than the ledger, which begins now"
+		l, gap = CumulativeWriteStats{Since: now}, "the statistics file does not exist; counting starts now"
 	case err != nil:
-		l, gap = CumulativeWriteStats{Since: now}, "the ledger begins anew: "+err.Error()
+		l, gap = CumulativeWriteStats{Since: now}, "counting restarts because the statistics file is unusable: "+err.Error()
 	case c.Manifest != manifestNum:
-		gap = "a crash, or another program that wrote"
+		gap = "the database crashed or another program wrote to it"
 	case !c.Closed:
-		gap = "a crash"
+		gap = "the database crashed"
 	}
 	if gap != "" {
 		l.Gaps++
@@ -113,38 +119,39 @@ func resumeLifetime(c ledgerfile.Content, err error, manifestNum uint64, now tim
 	return l, gap
 }
 
-// saveLifetime writes the file anew where that says more than it did. closed says that nothing is
-// written after. A failure is logged and costs nothing but the counts that a crash then loses.
-func (db *DB) saveLifetime(closed bool) {
-	l := &db.lifetime
+// saveCumulativeStats rewrites CAMBIUM-LEDGER if its contents would change. closed means that the
+// database will write nothing more. A failure is only logged, since the worst outcome is a gap in
+// the statistics.
+func (db *DB) saveCumulativeStats(closed bool) {
+	l := &db.cumulativeStats
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	now := db.ledger.snapshot()
-	if now.Total() == l.total && closed == !l.open {
+	now := db.writeStats.snapshot()
+	if now.Total() == l.savedTotal && closed == !l.savedOpen {
 		return
 	}
-	size, err := db.publishLedger(now, closed)
+	size, err := db.writeStatsFile(now, closed)
 	if err != nil {
 		if !l.failed {
-			db.log.Warn("save the ledger", "file", filename.Base(filename.Ledger, 0), "err", err)
+			db.log.Warn("cannot save the cumulative write statistics", "file", filename.Base(filename.Ledger, 0), "err", err)
 		}
 		l.failed = true
 		return
 	}
-	db.ledger.add("ledger", -1, "", size)
-	l.total, l.open, l.failed = now.Total()+size, !closed, false
+	db.writeStats.add("ledger", -1, "", size)
+	l.savedTotal, l.savedOpen, l.failed = now.Total()+size, !closed, false
 }
 
-// publishLedger saves what was counted before this open and now, and returns what that cost, which
-// it counts in what it saves.
-func (db *DB) publishLedger(now WriteStats, closed bool) (size int64, err error) {
-	l := &db.lifetime
+// writeStatsFile atomically replaces CAMBIUM-LEDGER with the sum of the earlier opens and now. It
+// returns the size of the file, which is itself included in the saved counts.
+func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error) {
+	l := &db.cumulativeStats
 	c := ledgerfile.Content{DBID: db.set.DBID(), Manifest: db.set.ManifestNum(), Closed: closed,
-		Since: l.before.Since, Saved: db.ledgerTime(), Gaps: l.before.Gaps}
+		Since: l.previous.Since, Saved: db.statsTime(), Gaps: l.previous.Gaps}
 	var b []byte
-	for int64(len(b)) != size || size == 0 { // larger numbers may take another page
+	for int64(len(b)) != size || size == 0 { // counting the file's own size may grow it by a page
 		size = int64(len(b))
-		sum := l.before.Add(now).Add(WriteStats{Rows: []WriteStatsRow{{Cause: "ledger", Level: -1, Bytes: size}}})
+		sum := l.previous.Add(now).Add(WriteStats{Rows: []WriteStatsRow{{Cause: "ledger", Level: -1, Bytes: size}}})
 		c.UserBytes, c.Rows = sum.UserBytes, nil
 		for _, r := range sum.Rows {
 			c.Rows = append(c.Rows, ledgerfile.Row(r))
@@ -162,9 +169,9 @@ func (db *DB) publishLedger(now WriteStats, closed bool) (size int64, err error)
 	return size, nil
 }
 
-// now returns the life up to the ledger of this open.
-func (l *lifetime) now(open WriteStats) CumulativeWriteStats {
-	out := l.before
+// current returns the statistics of the earlier opens plus those of this one.
+func (l *cumulativeStats) current(open WriteStats) CumulativeWriteStats {
+	out := l.previous
 	out.WriteStats = out.Add(open)
 	l.savedMu.Lock()
 	defer l.savedMu.Unlock()
@@ -174,5 +181,5 @@ func (l *lifetime) now(open WriteStats) CumulativeWriteStats {
 	return out
 }
 
-// ledgerTime is the present as the file keeps it.
-func (db *DB) ledgerTime() time.Time { return db.opts.Clock.Now().UTC().Truncate(time.Millisecond) }
+// statsTime returns the current time with the precision and time zone of the statistics file.
+func (db *DB) statsTime() time.Time { return db.opts.Clock.Now().UTC().Truncate(time.Millisecond) }

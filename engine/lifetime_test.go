@@ -26,9 +26,9 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-const ledgerName = "CAMBIUM-LEDGER"
+const statsFileName = "CAMBIUM-LEDGER"
 
-// countingFS counts the bytes that are written to it, but for the note in LOCK.
+// countingFS counts the bytes written to all files except LOCK.
 type countingFS struct {
 	vfs.FS
 	written *atomic.Int64
@@ -56,8 +56,8 @@ func (f countingFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// ledgerLoad overwrites some keys, with values small and large, and lets them be merged.
-func ledgerLoad(t *testing.T, db *engine.DB, seed uint64, n int) {
+// writeAndCompact writes n small and large values to random keys and then compacts the database.
+func writeAndCompact(t *testing.T, db *engine.DB, seed uint64, n int) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 1))
 	for range n {
@@ -67,7 +67,7 @@ func ledgerLoad(t *testing.T, db *engine.DB, seed uint64, n int) {
 	require.NoError(t, db.Compact(nil, nil))
 }
 
-func lifetimeOf(t *testing.T, dir string, opts *engine.Options) engine.CumulativeWriteStats {
+func cumulativeStatsOf(t *testing.T, dir string, opts *engine.Options) engine.CumulativeWriteStats {
 	t.Helper()
 	db, err := engine.OpenReadOnly(dir, opts)
 	require.NoError(t, err)
@@ -76,9 +76,9 @@ func lifetimeOf(t *testing.T, dir string, opts *engine.Options) engine.Cumulativ
 	return db.Metrics().CumulativeWriteStats
 }
 
-// TestLifetimeCountsEveryByte compares the ledger over several opens with the writes that reached the
-// file system, to the byte, by a reader and by the next open.
-func TestLifetimeCountsEveryByte(t *testing.T) {
+// TestCumulativeStatsCountEveryByte checks over several opens that the statistics exactly match the
+// bytes written to the file system, both for a read-only DB and for the next writer.
+func TestCumulativeStatsCountEveryByte(t *testing.T) {
 	clock := &testClock{now: time.UnixMilli(1_700_000_000_000)}
 	written := new(atomic.Int64)
 	opts := small(countingFS{vfs.NewMem(), written})
@@ -87,9 +87,9 @@ func TestLifetimeCountsEveryByte(t *testing.T) {
 	for i := range 3 {
 		db := open(t, "db", opts)
 		require.Equal(t, int64(1_700_000_000_000), db.Metrics().CumulativeWriteStats.Since.UnixMilli())
-		ledgerLoad(t, db, uint64(i), 1000)
-		db.SaveLedger()
-		ledgerLoad(t, db, uint64(i+10), 1000)
+		writeAndCompact(t, db, uint64(i), 1000)
+		db.SaveWriteStats()
+		writeAndCompact(t, db, uint64(i+10), 1000)
 		m := db.Metrics()
 		sum = sum.Add(m.WriteStats)
 		require.Equal(t, sum.Rows, m.CumulativeWriteStats.Rows)
@@ -98,9 +98,9 @@ func TestLifetimeCountsEveryByte(t *testing.T) {
 		clock.advance(time.Hour)
 		require.NoError(t, db.Close())
 
-		l := lifetimeOf(t, "db", opts)
+		l := cumulativeStatsOf(t, "db", opts)
 		require.Equal(t, written.Load(), l.Total())
-		sum = sum.Add(l.Sub(sum)) // the rest of the log, and the file itself
+		sum = sum.Add(l.Sub(sum)) // adds the bytes that Close wrote
 		require.Equal(t, sum, l.WriteStats)
 		require.Zero(t, l.Gaps)
 		require.Equal(t, clock.Now().UnixMilli(), l.Saved.UnixMilli())
@@ -111,9 +111,10 @@ func TestLifetimeCountsEveryByte(t *testing.T) {
 	require.Equal(t, int64((2+3+3)*4096), sum.Cause("ledger"))
 }
 
-// TestLifetimeGaps has things happen to a closed database after which not every byte is counted.
-func TestLifetimeGaps(t *testing.T) {
-	const name = "db/" + ledgerName
+// TestCumulativeStatsGaps tampers with the statistics file of a closed database and checks that the
+// next Open counts a gap.
+func TestCumulativeStatsGaps(t *testing.T) {
+	const name = "db/" + statsFileName
 	edit := func(change func(c *ledgerfile.Content)) func(*vfs.Mem) {
 		return func(mem *vfs.Mem) {
 			c, err := ledgerfile.Decode(name, readFile(t, mem, name))
@@ -121,26 +122,26 @@ func TestLifetimeGaps(t *testing.T) {
 			change(&c)
 			b, err := c.Encode()
 			require.NoError(t, err)
-			require.NoError(t, filename.Publish(mem, "db", ledgerName, 900, b))
+			require.NoError(t, filename.Publish(mem, "db", statsFileName, 900, b))
 		}
 	}
 	put := func(content string) func(*vfs.Mem) {
 		return func(mem *vfs.Mem) {
-			require.NoError(t, filename.Publish(mem, "db", ledgerName, 900, []byte(content)))
+			require.NoError(t, filename.Publish(mem, "db", statsFileName, 900, []byte(content)))
 		}
 	}
 	scripts := map[string]struct {
-		happens  func(mem *vfs.Mem)
-		gaps     int
-		goesOn   bool // with what was counted before
-		says     string
-		readable bool // by a reader
+		action    func(mem *vfs.Mem)
+		gaps      int
+		continues bool // counting continues from the earlier totals
+		wantLog   string
+		readable  bool // a read-only DB can use the file
 	}{
 		"nothing":          {func(*vfs.Mem) {}, 0, true, "", true},
-		"a crash":          {edit(func(c *ledgerfile.Content) { c.Closed = false; c.Gaps = 4 }), 5, true, "a crash", true},
+		"a crash":          {edit(func(c *ledgerfile.Content) { c.Closed = false; c.Gaps = 4 }), 5, true, "the database crashed", true},
 		"another writer":   {edit(func(c *ledgerfile.Content) { c.Manifest-- }), 1, true, "another program", true},
-		"another database": {edit(func(c *ledgerfile.Content) { c.DBID = "elsewhere" }), 1, false, "of database elsewhere", false},
-		"a lost file":      {func(mem *vfs.Mem) { require.NoError(t, mem.Remove(name)) }, 1, false, "older than the ledger", false},
+		"another database": {edit(func(c *ledgerfile.Content) { c.DBID = "elsewhere" }), 1, false, "belongs to database elsewhere", false},
+		"a lost file":      {func(mem *vfs.Mem) { require.NoError(t, mem.Remove(name)) }, 1, false, "the statistics file does not exist", false},
 		"a foreign file":   {put("hello\n"), 1, false, "not a ledger", false},
 		"a later build":    {put("cambium-ledger 2 00000000\n"), 1, false, "version 2", false},
 		"a flipped byte": {func(mem *vfs.Mem) {
@@ -150,20 +151,20 @@ func TestLifetimeGaps(t *testing.T) {
 		}, 1, false, "crc32c", false},
 		"a bad sector": {func(*vfs.Mem) {}, 1, false, "injected", false},
 	}
-	for what, script := range scripts {
-		t.Run(what, func(t *testing.T) {
+	for desc, script := range scripts {
+		t.Run(desc, func(t *testing.T) {
 			mem := vfs.NewMem()
 			db := open(t, "db", small(mem))
-			ledgerLoad(t, db, 1, 100)
+			writeAndCompact(t, db, 1, 100)
 			require.NoError(t, db.Close())
-			before := lifetimeOf(t, "db", small(mem))
+			before := cumulativeStatsOf(t, "db", small(mem))
 			require.Positive(t, before.Total())
-			script.happens(mem)
+			script.action(mem)
 			fault := vfs.NewFault(mem)
-			if what == "a bad sector" {
+			if desc == "a bad sector" {
 				fault.Add(vfs.Rule{Ops: vfs.OpRead, Path: name, Forever: true, Err: vfs.ErrInjected})
 			}
-			seen := lifetimeOf(t, "db", small(fault))
+			seen := cumulativeStatsOf(t, "db", small(fault))
 			require.Equal(t, script.readable, seen.Total() == before.Total())
 			require.Equal(t, script.readable, !seen.Since.IsZero())
 
@@ -173,24 +174,24 @@ func TestLifetimeGaps(t *testing.T) {
 			db = open(t, "db", opts)
 			l := db.Metrics().CumulativeWriteStats
 			require.Equal(t, script.gaps, l.Gaps)
-			require.Equal(t, script.goesOn, l.Total() > before.Total(), "%d before, %d after", before.Total(), l.Total())
+			require.Equal(t, script.continues, l.Total() > before.Total(), "%d before, %d after", before.Total(), l.Total())
 			require.False(t, l.Since.IsZero())
-			if script.says == "" {
-				require.NotContains(t, log.String(), ledgerName)
+			if script.wantLog == "" {
+				require.NotContains(t, log.String(), statsFileName)
 			} else {
-				require.Contains(t, log.String(), script.says)
+				require.Contains(t, log.String(), script.wantLog)
 			}
 			require.NoError(t, db.Put([]byte("k"), []byte("v"), nil))
 			require.NoError(t, db.Close())
 
-			after := lifetimeOf(t, "db", small(mem)) // it was written anew, with what happened
+			after := cumulativeStatsOf(t, "db", small(mem)) // Close rewrote the file, including the gap
 			require.Equal(t, script.gaps, after.Gaps)
 			require.Greater(t, after.Total(), l.Total())
 		})
 	}
 }
 
-// lockedBuffer takes the lines of a logger.
+// lockedBuffer is a buffer for log output that is safe for concurrent use.
 type lockedBuffer struct {
 	mu sync.Mutex // guards b
 	b  bytes.Buffer
@@ -221,10 +222,10 @@ func readFile(t *testing.T, fsys vfs.FS, name string) []byte {
 	return b
 }
 
-// TestLifetimeAfterPowerCuts cuts the power around every sync. What is found afterwards is never
-// more than was written, and never less than was written when it was last saved; and unless the
-// database was closed, that something is missing is known.
-func TestLifetimeAfterPowerCuts(t *testing.T) {
+// TestCumulativeStatsAfterPowerFailure simulates a power failure around every sync. The recovered
+// total must lie between the total at the last save and the bytes actually written. Missing bytes
+// must be reported as a gap, and a clean Close must leave no gap.
+func TestCumulativeStatsAfterPowerFailure(t *testing.T) {
 	mem := vfs.NewMem()
 	written := new(atomic.Int64)
 	type image struct {
@@ -247,19 +248,19 @@ func TestLifetimeAfterPowerCuts(t *testing.T) {
 	}
 	opts := small(countingFS{mem, written})
 	for i := range 2 {
-		if i > 0 { // until the first open ends there is nothing to open
+		if i > 0 { // during the first Open there is no database to recover yet
 			closed.Store(false)
 			mem.SetSyncHook(cut)
 		}
 		db := open(t, "db", opts)
 		mem.SetSyncHook(cut)
 		for j := range 3 {
-			ledgerLoad(t, db, uint64(10*i+j), 200)
+			writeAndCompact(t, db, uint64(10*i+j), 200)
 			least := written.Load()
-			db.SaveLedger()
+			db.SaveWriteStats()
 			saved.Store(least)
 		}
-		ledgerLoad(t, db, uint64(10*i+9), 200)
+		writeAndCompact(t, db, uint64(10*i+9), 200)
 		require.NoError(t, db.Close())
 		mem.SetSyncHook(nil)
 		saved.Store(written.Load())
@@ -267,7 +268,7 @@ func TestLifetimeAfterPowerCuts(t *testing.T) {
 		cut("", "")
 	}
 	for _, img := range images {
-		l := lifetimeOf(t, "db", small(img.fs))
+		l := cumulativeStatsOf(t, "db", small(img.fs))
 		require.LessOrEqual(t, l.Total(), img.written)
 		require.GreaterOrEqual(t, l.Total(), img.saved)
 		db := open(t, "db", small(img.fs))
@@ -279,14 +280,14 @@ func TestLifetimeAfterPowerCuts(t *testing.T) {
 		}
 		require.NoError(t, db.Close())
 	}
-	t.Logf("%d power cuts", len(images))
+	t.Logf("%d power failures", len(images))
 }
 
-// TestLedgerCannotBeSaved lets each call fail that saving makes: nothing else fails, and a crash costs
-// what was counted since.
-func TestLedgerCannotBeSaved(t *testing.T) {
+// TestCumulativeStatsSaveFails fails each file operation involved in saving the statistics. No
+// database operation may fail, and the next Open must count a gap.
+func TestCumulativeStatsSaveFails(t *testing.T) {
 	for _, rule := range []vfs.Rule{
-		{Ops: vfs.OpRename, Path: ledgerName}, {Ops: vfs.OpCreate, Path: "*.dbtmp"}, {Ops: vfs.OpWrite, Path: "*.dbtmp"}, {Ops: vfs.OpSync, Path: "*.dbtmp"},
+		{Ops: vfs.OpRename, Path: statsFileName}, {Ops: vfs.OpCreate, Path: "*.dbtmp"}, {Ops: vfs.OpWrite, Path: "*.dbtmp"}, {Ops: vfs.OpSync, Path: "*.dbtmp"},
 	} {
 		mem := vfs.NewMem()
 		fault := vfs.NewFault(mem)
@@ -298,12 +299,12 @@ func TestLedgerCannotBeSaved(t *testing.T) {
 		injection := fault.Add(rule)
 		for i := range 3 {
 			require.NoError(t, db.Put([]byte{byte('a' + i)}, []byte("v"), nil))
-			db.SaveLedger()
+			db.SaveWriteStats()
 		}
 		require.Zero(t, db.Metrics().WriteStats.Cause("ledger"))
 		require.NoError(t, db.Close())
 		require.Positive(t, injection.Hits())
-		require.Equal(t, 1, strings.Count(log.String(), "save the ledger"), "it is said once")
+		require.Equal(t, 1, strings.Count(log.String(), "cannot save the cumulative write statistics"), "the failure must be logged only once")
 
 		db = open(t, "db", small(mem))
 		require.Equal(t, 1, db.Metrics().CumulativeWriteStats.Gaps)
@@ -314,59 +315,61 @@ func TestLedgerCannotBeSaved(t *testing.T) {
 	}
 }
 
-// TestReadersLeaveTheLedger opens read-only, and makes a checkpoint, which begins a life of its own.
-func TestReadersLeaveTheLedger(t *testing.T) {
+// TestReadOnlyKeepsStatsFile checks that OpenReadOnly neither creates nor changes the statistics
+// file, and that a checkpoint does not inherit it.
+func TestReadOnlyKeepsStatsFile(t *testing.T) {
 	mem := vfs.NewMem()
 	db := open(t, "db", small(mem))
-	ledgerLoad(t, db, 1, 100)
+	writeAndCompact(t, db, 1, 100)
 	require.NoError(t, db.Checkpoint("copy"))
 	require.NoError(t, db.Close())
-	_, err := mem.Stat("copy/" + ledgerName)
+	_, err := mem.Stat("copy/" + statsFileName)
 	require.ErrorIs(t, err, fs.ErrNotExist)
-	require.Equal(t, engine.CumulativeWriteStats{}, lifetimeOf(t, "copy", small(mem)))
-	_, err = mem.Stat("copy/" + ledgerName)
+	require.Equal(t, engine.CumulativeWriteStats{}, cumulativeStatsOf(t, "copy", small(mem)))
+	_, err = mem.Stat("copy/" + statsFileName)
 	require.ErrorIs(t, err, fs.ErrNotExist)
 
-	was := readFile(t, mem, "db/"+ledgerName)
-	lifetimeOf(t, "db", small(mem))
-	require.Equal(t, was, readFile(t, mem, "db/"+ledgerName))
+	was := readFile(t, mem, "db/"+statsFileName)
+	cumulativeStatsOf(t, "db", small(mem))
+	require.Equal(t, was, readFile(t, mem, "db/"+statsFileName))
 }
 
-// TestRocksDBLeavesTheLedger has ldb write, compact and check: the file stays as it is, and the gap is
-// known.
-func TestRocksDBLeavesTheLedger(t *testing.T) {
+// TestRocksDBKeepsStatsFile writes, compacts and checks with ldb. The statistics file must be
+// unchanged, and the next Open must count a gap.
+func TestRocksDBKeepsStatsFile(t *testing.T) {
 	ldb := testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	db := open(t, dir, engine.FlushOften(engine.Options{MemtableSize: 64 << 10}))
-	ledgerLoad(t, db, 1, 1000)
+	writeAndCompact(t, db, 1, 1000)
 	require.NoError(t, db.Close())
-	was, err := os.ReadFile(filepath.Join(dir, ledgerName))
+	was, err := os.ReadFile(filepath.Join(dir, statsFileName))
 	require.NoError(t, err)
 	for _, args := range [][]string{{"put", "theirs", "1"}, {"compact"}, {"put", "theirs", "2"}, {"checkconsistency"}} {
 		run(t, ldb, append([]string{"--db=" + dir}, args...)...)
 	}
-	is, err := os.ReadFile(filepath.Join(dir, ledgerName))
+	is, err := os.ReadFile(filepath.Join(dir, statsFileName))
 	require.NoError(t, err)
 	require.Equal(t, was, is)
-	before := lifetimeOf(t, dir, nil)
+	before := cumulativeStatsOf(t, dir, nil)
 	db = open(t, dir, nil)
 	require.Equal(t, 1, db.Metrics().CumulativeWriteStats.Gaps)
 	require.Greater(t, db.Metrics().CumulativeWriteStats.Total(), before.Total())
 	require.NoError(t, db.Close())
 	compareWithRocksDB(t, dir)
-	require.Equal(t, 1, lifetimeOf(t, dir, nil).Gaps)
+	require.Equal(t, 1, cumulativeStatsOf(t, dir, nil).Gaps)
 }
 
-// ledgerDir is set in the child processes that TestLifetimeAgreesWithTheKernel starts.
-const ledgerDir = "CAMBIUM_TEST_LEDGER_DIR"
+// statsDir is the environment variable that TestCumulativeStatsMatchKernel sets for its child
+// processes.
+const statsDir = "CAMBIUM_TEST_LEDGER_DIR"
 
-// TestLifetimeAgreesWithTheKernel loads a database in three processes, one after the other, and
-// compares the ledger with what the kernel counted for them.
-func TestLifetimeAgreesWithTheKernel(t *testing.T) {
-	if dir := os.Getenv(ledgerDir); dir != "" {
+// TestCumulativeStatsMatchKernel loads a database in three successive processes and compares the
+// statistics with the kernel's I/O accounting for those processes.
+func TestCumulativeStatsMatchKernel(t *testing.T) {
+	if dir := os.Getenv(statsDir); dir != "" {
 		before := kernelWrites(t)
 		db := open(t, dir, &engine.Options{MemtableSize: 1 << 20, Compression: engine.NoCompression})
-		ledgerLoad(t, db, 1, 40_000)
+		writeAndCompact(t, db, 1, 40_000)
 		require.NoError(t, db.Close())
 		fmt.Printf("kernel %d\n", kernelWrites(t)-before)
 		return
@@ -375,7 +378,7 @@ func TestLifetimeAgreesWithTheKernel(t *testing.T) {
 	kernel := int64(0)
 	for range 3 {
 		cmd := exec.Command(os.Args[0], "-test.run=^TestLifetimeAgreesWithTheKernel$")
-		cmd.Env = append(os.Environ(), ledgerDir+"="+dir)
+		cmd.Env = append(os.Environ(), statsDir+"="+dir)
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		_, rest, ok := strings.Cut(string(out), "kernel ")
@@ -384,21 +387,21 @@ func TestLifetimeAgreesWithTheKernel(t *testing.T) {
 		require.NoError(t, err)
 		kernel += n
 	}
-	l := lifetimeOf(t, dir, nil)
-	t.Logf("the ledger counts %d bytes, the kernel %d", l.Total(), kernel)
+	l := cumulativeStatsOf(t, dir, nil)
+	t.Logf("the statistics count %d bytes, the kernel %d", l.Total(), kernel)
 	require.InEpsilon(t, kernel, l.Total(), 0.03)
 }
 
-// countingDir makes a directory for the test on a file system whose writes the kernel counts: among the
-// temporary ones, or else, where these lie in memory, beside the programs that the source is built to.
+// countingDir returns a directory on a file system whose writes the kernel accounts for. It tries
+// the temporary directory, which may be a tmpfs, and then the repository's bin directory.
 func countingDir(t *testing.T) string {
 	t.Helper()
 	built := filepath.Join("..", "bin")
 	require.NoError(t, os.MkdirAll(built, 0o777))
-	beside, err := os.MkdirTemp(built, "ledger-")
+	inRepo, err := os.MkdirTemp(built, "ledger-")
 	require.NoError(t, err)
-	t.Cleanup(func() { _ = os.RemoveAll(beside) })
-	for _, dir := range []string{t.TempDir(), beside} {
+	t.Cleanup(func() { _ = os.RemoveAll(inRepo) })
+	for _, dir := range []string{t.TempDir(), inRepo} {
 		before := kernelWrites(t)
 		f, err := os.Create(filepath.Join(dir, "probe"))
 		require.NoError(t, err)
@@ -415,8 +418,8 @@ func countingDir(t *testing.T) string {
 	return ""
 }
 
-// kernelWrites is the kernel's count of the bytes that this process wrote to devices; 0 where there
-// is none.
+// kernelWrites returns the kernel's count of the bytes that this process has written to disk, or 0
+// if it is unavailable.
 func kernelWrites(t *testing.T) int64 {
 	t.Helper()
 	b, err := os.ReadFile("/proc/self/io")
@@ -429,8 +432,8 @@ func kernelWrites(t *testing.T) int64 {
 	return n
 }
 
-// TestLifetimeWithoutWhatFailed has a file that Close writes fail before its first byte: it is not counted.
-func TestLifetimeWithoutWhatFailed(t *testing.T) {
+// TestCumulativeStatsOmitFailedFile checks that a file that Close fails to create is not counted.
+func TestCumulativeStatsOmitFailedFile(t *testing.T) {
 	written := new(atomic.Int64)
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(countingFS{mem, written})
@@ -438,17 +441,19 @@ func TestLifetimeWithoutWhatFailed(t *testing.T) {
 	w := newOverwriter(db, 40, 20_000)
 	w.all(t)
 	w.some(t, 10)
-	settleHoles(t, db)
-	failed := fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.dbtmp", Err: vfs.ErrNoSpace}) // that of CAMBIUM-DEAD
+	compactAndWait(t, db)
+	// The temporary file for CAMBIUM-DEAD.
+	failed := fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.dbtmp", Err: vfs.ErrNoSpace})
 	require.NoError(t, db.Close())
 	require.Equal(t, 1, failed.Hits())
 	_, err := mem.Stat(filename.Path("db", filename.Dead, 0))
 	require.ErrorIs(t, err, fs.ErrNotExist)
-	require.Equal(t, written.Load(), lifetimeOf(t, "db", small(mem)).Total())
+	require.Equal(t, written.Load(), cumulativeStatsOf(t, "db", small(mem)).Total())
 }
 
-// TestRefusedStaysAsItIs: an Open that fails before it has written anything leaves the ledger alone.
-func TestRefusedStaysAsItIs(t *testing.T) {
+// TestFailedOpenKeepsStatsFile checks that an Open that fails before its first write leaves the
+// statistics file unchanged.
+func TestFailedOpenKeepsStatsFile(t *testing.T) {
 	mem := vfs.NewMem()
 	db := open(t, "db", small(mem))
 	require.NoError(t, db.Put([]byte("k"), []byte("v"), nil))
@@ -461,8 +466,8 @@ func TestRefusedStaysAsItIs(t *testing.T) {
 			require.NoError(t, mem.Remove("db/"+n))
 		}
 	}
-	before := contents(t, mem, "db/"+ledgerName)
+	before := contents(t, mem, "db/"+statsFileName)
 	_, err = engine.Open("db", small(mem))
 	require.ErrorIs(t, err, engine.ErrCorruption)
-	require.Equal(t, before, contents(t, mem, "db/"+ledgerName))
+	require.Equal(t, before, contents(t, mem, "db/"+statsFileName))
 }

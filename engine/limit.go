@@ -9,174 +9,183 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 )
 
-// load is what compaction's share of the device depends on, in numbers.
-type load struct {
-	fixed  float64 // Options.CompactionRate; 0: follow the load
-	writes float64 // bytes a second that are written
-	cost   float64 // bytes that compaction has written for each of them so far
-	behind float64 // share of the way from nothing to do to where writes are slowed
+// limiterInputs holds the measurements from which the compaction rate limit is computed.
+type limiterInputs struct {
+	fixedRate float64 // Options.CompactionRate; 0 selects the adaptive limit
+	writeRate float64 // application writes, in bytes per second
+	writeAmp  float64 // bytes written by compactions per application byte
+	backlog   float64 // from 0 (no backlog) to 1 (writes are about to be delayed)
 }
 
-// Where less than idleWrites is written, in bytes a second, compaction need not spare anybody. It
-// is never held below leastRate nor, until that is known, by a cost below leastCost.
+// Parameters of the adaptive limit. Rates are in bytes per second. Compactions are unlimited while
+// the application writes less than idleWriteRate, and are never limited to less than
+// minCompactionRate. minWriteAmp is a floor for the measured write amplification, which starts at
+// 0.
 const (
-	idleWrites = 1 << 20
-	leastRate  = 64 << 20
-	leastCost  = 2
-	headroom   = 1.5 // by how much debt falls
+	idleWriteRate     = 1 << 20
+	minCompactionRate = 64 << 20
+	minWriteAmp       = 2
+	headroom          = 1.5 // margin over the break-even rate, so that compaction debt shrinks
 )
 
-// limit is the bytes a second that compactions may write together: without limit where little is
-// written, else what keeps debt falling, and more the further it is behind.
-func (l load) limit() float64 {
+// limit returns the bytes per second that all compactions together may write. The adaptive limit is
+// infinite if the application writes little. Otherwise it is enough to reduce the compaction debt,
+// and rises with the backlog.
+func (l limiterInputs) limit() float64 {
 	switch {
-	case l.fixed > 0:
-		return l.fixed
-	case l.writes < idleWrites || l.behind >= 1:
+	case l.fixedRate > 0:
+		return l.fixedRate
+	case l.writeRate < idleWriteRate || l.backlog >= 1:
 		return math.Inf(1)
 	}
-	return max(leastRate, headroom*l.writes*max(leastCost, l.cost)/(1-l.behind))
+	return max(minCompactionRate, headroom*l.writeRate*max(minWriteAmp, l.writeAmp)/(1-l.backlog))
 }
 
-// limiter gives out the bytes that compactions may write: to those of L0, for which reads and soon
-// writes wait, before those of deeper levels. Flushes, for which memory waits, do not ask.
-type limiter struct {
-	mu     sync.Mutex // guards the fields below
-	rate   float64    // bytes a second
-	tokens float64    // bytes that may be written; below 0 more were written already
-	filled time.Time  // up to when tokens counts
-	urgent int        // compactions of L0 that wait
+// rateLimiter is a token bucket for the bytes that compactions write. It serves L0 compactions
+// first, because an L0 backlog slows reads and then writes. Flushes bypass it, because they free
+// memory for new writes. It also holds the latest sample of the load.
+type rateLimiter struct {
+	mu         sync.Mutex // guards the fields below
+	rate       float64    // bytes per second
+	tokens     float64    // bytes that may be written now; negative if overdrawn
+	lastRefill time.Time  // when tokens was last updated
+	l0Waiters  int        // waiting L0 compactions
 
-	looked time.Time // when rate was last set
-	user   int64     // bytes that had been written then
-	writes speed
-	busy   bool    // something was read or written lately
-	behind float64 // as load has it
+	lastSample time.Time // when rate was last computed
+	userBytes  int64     // application bytes at lastSample
+	writes     ewmaRate
+	busy       bool    // there were reads or writes between the last two samples
+	backlog    float64 // limiterInputs.backlog at lastSample
 }
 
-// How often the load is looked at, for how long it counts, and for how long tokens are saved.
+// The load is sampled every sampleInterval, and the write rate is averaged over writeRateWindow.
+// The bucket holds at most maxBurst worth of tokens.
 const (
-	lookEvery  = 100 * time.Millisecond
-	loadMemory = time.Second
-	saveTokens = 50 * time.Millisecond
+	sampleInterval  = 100 * time.Millisecond
+	writeRateWindow = time.Second
+	maxBurst        = 50 * time.Millisecond
 )
 
-func newLimiter(now time.Time) *limiter {
-	l := &limiter{rate: math.Inf(1), filled: now, writes: newSpeed(0, loadMemory)}
+func newRateLimiter(now time.Time) *rateLimiter {
+	l := &rateLimiter{rate: math.Inf(1), lastRefill: now, writes: newEWMARate(0, writeRateWindow)}
 	l.writes.begin(now)
 	return l
 }
 
-// take takes n bytes if that may be written now, else it returns when to ask again.
-func (l *limiter) take(n int, first bool, now time.Time) (wait time.Duration) {
+// take consumes n tokens and returns 0 if the caller may write now. Otherwise it consumes nothing
+// and returns how long to wait before retrying.
+func (l *rateLimiter) take(n int, fromL0 bool, now time.Time) (wait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if math.IsInf(l.rate, 1) {
-		l.tokens, l.filled = 0, now
+		l.tokens, l.lastRefill = 0, now
 		return 0
 	}
-	l.tokens = min(l.tokens+l.rate*now.Sub(l.filled).Seconds(), l.rate*saveTokens.Seconds())
-	l.filled = now
-	if l.tokens >= 0 && (first || l.urgent == 0) {
+	l.tokens = min(l.tokens+l.rate*now.Sub(l.lastRefill).Seconds(), l.rate*maxBurst.Seconds())
+	l.lastRefill = now
+	if l.tokens >= 0 && (fromL0 || l.l0Waiters == 0) {
 		l.tokens -= float64(n)
 		return 0
 	}
-	return min(lookEvery, grain+time.Duration(max(0, -l.tokens)/l.rate*float64(time.Second)))
+	return min(sampleInterval, timerGranularity+time.Duration(max(0, -l.tokens)/l.rate*float64(time.Second)))
 }
 
-// due reports whether the load is to be looked at again; then look is to be called.
-func (l *limiter) due(now time.Time) bool {
+// sampleDue reports whether it is time to call sample again.
+func (l *rateLimiter) sampleDue(now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return now.Sub(l.looked) >= lookEvery
+	return now.Sub(l.lastSample) >= sampleInterval
 }
 
-// look sets the rate from the bytes that were written and compacted so far. read: there were reads since the last look.
-func (l *limiter) look(user, compacted int64, read bool, fixed, behind float64, now time.Time) {
+// sample recomputes the rate. user and compacted are the total bytes written so far by the
+// application and by compactions. read is whether there were reads since the last sample.
+func (l *rateLimiter) sample(user, compacted int64, read bool, fixed, backlog float64, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	lately := user - l.user
-	l.writes.did(float64(lately), now)
-	l.user, l.looked = user, now
-	l.busy, l.behind = read || lately > 0, behind
-	seen := load{fixed: fixed, behind: behind, cost: float64(compacted) / float64(max(1, user))}
-	if lately > 0 { // else all is over at once
-		seen.writes = l.writes.rate(now)
+	newBytes := user - l.userBytes
+	l.writes.add(float64(newBytes), now)
+	l.userBytes, l.lastSample = user, now
+	l.busy, l.backlog = read || newBytes > 0, backlog
+	inputs := limiterInputs{fixedRate: fixed, backlog: backlog, writeAmp: float64(compacted) / float64(max(1, user))}
+	if newBytes > 0 { // without new writes, lift the limit immediately
+		inputs.writeRate = l.writes.rate(now)
 	}
-	l.rate = seen.limit()
+	l.rate = inputs.limit()
 }
 
-// seen is what the last look has found.
-func (l *limiter) seen() (writes, behind float64, busy bool) {
+// lastLoad returns the results of the last sample.
+func (l *rateLimiter) lastLoad() (writes, backlog float64, busy bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.writes.rate(l.looked), l.behind, l.busy
+	return l.writes.rate(l.lastSample), l.backlog, l.busy
 }
 
-func (l *limiter) waits(n int) {
+func (l *rateLimiter) addL0Waiters(n int) {
 	l.mu.Lock()
-	l.urgent += n
+	l.l0Waiters += n
 	l.mu.Unlock()
 }
 
-// turn is the limiter as one compaction sees it. It is a compaction.Limiter.
-type turn struct {
-	courtesy
-	first bool // it empties L0
+// compactionLimiter is the compaction.Limiter of one compaction. It applies both the duty cycle and
+// the shared rate limit.
+type compactionLimiter struct {
+	pacer
+	fromL0 bool // the compaction has L0 inputs
 }
 
-func (db *DB) newTurn(plan *compaction.Plan, pace *task) *turn {
-	return &turn{courtesy: newCourtesy(db, pace), first: plan.Inputs[0].Level == 0}
+func (db *DB) newCompactionLimiter(plan *compaction.Plan, task *task) *compactionLimiter {
+	return &compactionLimiter{pacer: newPacer(db, task), fromL0: plan.Inputs[0].Level == 0}
 }
 
-// Wait returns when n bytes more may be written, or the error of ctx as soon as that ends.
-func (t *turn) Wait(ctx context.Context, n int) error {
+// Wait blocks until the compaction may write n more bytes. It returns early with an error if ctx is
+// done.
+func (t *compactionLimiter) Wait(ctx context.Context, n int) error {
 	l := t.db.limiter
-	if err := t.rest(ctx, t.db.compactionShare); err != nil || n == 0 {
+	if err := t.pause(ctx, t.db.compactionDutyCycle); err != nil || n == 0 {
 		return err
 	}
-	defer t.rested()
+	defer t.restart()
 	for waiting := false; ; waiting = true {
-		t.db.lookAtLoad()
-		wait := l.take(n, t.first, time.Now())
+		t.db.sampleLoad()
+		wait := l.take(n, t.fromL0, time.Now())
 		if wait == 0 {
 			return nil
 		}
-		if t.first && !waiting {
-			l.waits(1)
-			defer l.waits(-1)
+		if t.fromL0 && !waiting {
+			l.addL0Waiters(1)
+			defer l.addL0Waiters(-1)
 		}
-		if err := pause(ctx, wait); err != nil {
+		if err := sleepContext(ctx, wait); err != nil {
 			return err
 		}
 	}
 }
 
-// lookAtLoad sets the limiter's rate anew, if it is time.
-func (db *DB) lookAtLoad() {
+// sampleLoad measures the load and updates the rate limiter, at most once per sampleInterval.
+func (db *DB) sampleLoad() {
 	now := time.Now()
-	if !db.limiter.due(now) {
+	if !db.limiter.sampleDue(now) {
 		return
 	}
-	v, err := db.pin()
+	rs, err := db.loadReadState()
 	if err != nil {
-		return // it closes
+		return // the database is closing
 	}
-	defer v.unref()
+	defer rs.unref()
 	limits := db.opts.Compaction.runLimits()
-	behind := fraction(float64(limits.count(v.version)), float64(limits.slow)/3, float64(limits.slow))
+	backlog := fraction(float64(limits.count(rs.version)), float64(limits.slow)/3, float64(limits.slow))
 	if db.opts.Compaction == Leveled {
-		behind = max(behind, fraction(float64(v.debt()), 0, debtSlow*float64(db.budget.flushBytes())))
+		backlog = max(backlog, fraction(float64(rs.debt()), 0, debtSlow*float64(db.budget.flushBytes())))
 	}
 	gets, probed := db.reads.gets.Load(), db.reads.tablesProbed.Load()
-	db.reads.probing.Store(db.reads.probed.Swap(probed) != probed)
-	read := db.reads.looked.Swap(gets) != gets || db.openIterators.Load() > 0
-	user, compacted := db.ledger.costOfCompaction()
-	db.limiter.look(user, compacted, read, float64(db.opts.CompactionRate), behind, now)
+	db.reads.readingTables.Store(db.reads.lastTablesProbed.Swap(probed) != probed)
+	read := db.reads.lastGets.Swap(gets) != gets || db.openIterators.Load() > 0
+	user, compacted := db.writeStats.compactionCost()
+	db.limiter.sample(user, compacted, read, float64(db.opts.CompactionRate), backlog, now)
 }
 
-// pause waits for d, or for ctx, whose error it returns.
-func pause(ctx context.Context, d time.Duration) error {
+// sleepContext blocks for d. If ctx is done first, it returns the context's cause.
+func sleepContext(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -15,68 +15,70 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-func TestLoad(t *testing.T) {
+func TestCompactionLimit(t *testing.T) {
 	const mib = 1 << 20
 	for _, c := range []struct {
 		name string
-		load load
+		load limiterInputs
 		mib  float64
 	}{
-		{"nothing is written", load{cost: 5}, math.Inf(1)},
-		{"hardly anything", load{writes: mib / 2, cost: 5}, math.Inf(1)},
-		{"a little: what costs nobody much", load{writes: 2 * mib, cost: 5}, 64},
-		{"half again as much as the writes cost", load{writes: 100 * mib, cost: 4}, 600},
-		{"what they cost is not known yet", load{writes: 100 * mib}, 300},
-		{"half the way to where writes are slowed", load{writes: 100 * mib, cost: 4, behind: 0.5}, 1200},
-		{"writes are slowed", load{writes: 100 * mib, cost: 4, behind: 1}, math.Inf(1)},
-		{"somebody said how much", load{fixed: 10 * mib, writes: 100 * mib, cost: 4, behind: 1}, 10},
+		{"no writes", limiterInputs{writeAmp: 5}, math.Inf(1)},
+		{"very light writes", limiterInputs{writeRate: mib / 2, writeAmp: 5}, math.Inf(1)},
+		{"light writes get the minimum rate", limiterInputs{writeRate: 2 * mib, writeAmp: 5}, 64},
+		{"1.5 times the break-even rate", limiterInputs{writeRate: 100 * mib, writeAmp: 4}, 600},
+		{"write amplification not measured yet", limiterInputs{writeRate: 100 * mib}, 300},
+		{"backlog halfway to delaying writes", limiterInputs{writeRate: 100 * mib, writeAmp: 4, backlog: 0.5}, 1200},
+		{"writes are being delayed", limiterInputs{writeRate: 100 * mib, writeAmp: 4, backlog: 1}, math.Inf(1)},
+		{"fixed rate", limiterInputs{fixedRate: 10 * mib, writeRate: 100 * mib, writeAmp: 4, backlog: 1}, 10},
 	} {
 		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.mib*mib, c.load.limit()) })
 	}
 }
 
-// TestLimiterFollowsTheLoad: the bound comes with the writes and goes with them.
+// TestLimiterFollowsTheLoad checks that the adaptive limit applies while there are writes and is
+// lifted when they stop.
 func TestLimiterFollowsTheLoad(t *testing.T) {
 	now := time.Unix(0, 0)
-	l := newLimiter(now)
-	require.Zero(t, l.take(1<<40, false, now), "nothing is written")
+	l := newRateLimiter(now)
+	require.Zero(t, l.take(1<<40, false, now), "there must be no limit before the first write")
 	user := int64(0)
 	for range 50 {
-		now = now.Add(lookEvery)
-		require.True(t, l.due(now))
-		user += 10 << 20 // 100 MiB a second
-		l.look(user, 3*user, false, 0, 0, now)
+		now = now.Add(sampleInterval)
+		require.True(t, l.sampleDue(now))
+		user += 10 << 20 // 100 MiB/s
+		l.sample(user, 3*user, false, 0, 0, now)
 	}
 	require.InDelta(t, 450<<20, l.rate, 5<<20)
-	require.False(t, l.due(now))
-	now = now.Add(lookEvery)
-	l.look(user, 3*user, false, 0, 0, now)
-	require.True(t, math.IsInf(l.rate, 1), "no write since")
+	require.False(t, l.sampleDue(now))
+	now = now.Add(sampleInterval)
+	l.sample(user, 3*user, false, 0, 0, now)
+	require.True(t, math.IsInf(l.rate, 1), "the limit must be lifted when writes stop")
 }
 
-// TestLimiterOrder: L0 goes before deeper levels, and no more is given out than there is.
+// TestLimiterOrder checks that L0 compactions are served first and that the total rate is
+// respected.
 func TestLimiterOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := openLimited(t, 1<<20)
 		defer db.Close()
-		begun := time.Now()
+		started := time.Now()
 		var took [2]time.Duration
 		var wg sync.WaitGroup
 		for level := range took {
 			wg.Go(func() {
 				plan := &compaction.Plan{Inputs: []compaction.Input{{Level: level}}}
-				turn := db.newTurn(plan, db.paces.beginCompaction(plan))
+				limiter := db.newCompactionLimiter(plan, db.throughput.beginCompaction(plan))
 				for range 40 {
-					if err := turn.Wait(t.Context(), 64<<10); err != nil {
+					if err := limiter.Wait(t.Context(), 64<<10); err != nil {
 						t.Error(err)
 					}
 				}
-				took[level] = time.Since(begun)
+				took[level] = time.Since(started)
 			})
 		}
 		wg.Wait()
-		require.InDelta(t, 5, took[1].Seconds(), 0.2, "5 MiB at 1 MiB a second")
-		require.InDelta(t, 2.5, took[0].Seconds(), 0.2, "L0 waits for nobody")
+		require.InDelta(t, 5, took[1].Seconds(), 0.2, "5 MiB at 1 MiB/s")
+		require.InDelta(t, 2.5, took[0].Seconds(), 0.2, "the L0 compaction must not wait for the other one")
 	})
 }
 
@@ -87,7 +89,8 @@ func openLimited(t *testing.T, rate int64) *DB {
 	return db
 }
 
-// TestCompactionRate: a database settles at the rate that was set, and Close waits for no token.
+// TestCompactionRate checks that compactions run at the configured rate, and that Close interrupts
+// a wait for tokens.
 func TestCompactionRate(t *testing.T) {
 	fill := func(db *DB) {
 		rng := rand.New(rand.NewPCG(1, 1))
@@ -103,13 +106,13 @@ func TestCompactionRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate = 1 << 20
 		db := openLimited(t, rate)
-		begun := time.Now()
+		started := time.Now()
 		fill(db)
 		require.NoError(t, db.Compact(nil, nil))
 		require.NoError(t, db.WaitIdle(context.Background()))
-		_, compacted := db.ledger.costOfCompaction()
+		_, compacted := db.writeStats.compactionCost()
 		require.Greater(t, compacted, int64(5000*1000))
-		require.InDelta(t, float64(compacted)/rate, time.Since(begun).Seconds(), 1)
+		require.InDelta(t, float64(compacted)/rate, time.Since(started).Seconds(), 1)
 		require.NoError(t, db.Close())
 	})
 	synctest.Test(t, func(t *testing.T) {
@@ -118,9 +121,9 @@ func TestCompactionRate(t *testing.T) {
 		done := make(chan error)
 		go func() { done <- db.Compact(nil, nil) }()
 		time.Sleep(time.Minute)
-		begun := time.Now()
+		started := time.Now()
 		require.NoError(t, db.Close())
 		require.ErrorIs(t, <-done, ErrClosed)
-		require.Zero(t, time.Since(begun))
+		require.Zero(t, time.Since(started))
 	})
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
-// availableMemory returns the number of bytes that this process may use: the machine's memory or
-// the lowest cgroup limit, whichever is less. It assumes a 2 GiB machine if the size is unknown.
+// availableMemory returns the bytes of memory that this process may use: the smaller of the
+// machine's memory and its cgroup limits. If the machine's memory is unknown, it assumes 2 GiB.
 func availableMemory() int64 {
 	memory, _ := sysinfo.Memory()
 	if memory == 0 {
@@ -23,101 +23,109 @@ func availableMemory() int64 {
 
 func defaultCompactionThreads() int { return max(1, min(4, runtime.GOMAXPROCS(0)/2)) }
 
-// budget divides Options.MemoryBudget.
-type budget struct {
-	memtable  int64 // bytes at which one memtable is sealed
-	maxSealed int   // sealed memtables that may wait for a flush
-	// flushTogether is how many sealed memtables make one table of L0: fewer, larger runs cost
-	// less merging, and the log that a crash leaves to replay grows by as much.
-	flushTogether int
-	writes        int64 // large values on their way into the log
-	cache         int64 // block cache, with the tables' indexes and filters
+// memoryBudget is the division of Options.MemoryBudget among the engine's components.
+type memoryBudget struct {
+	memtable     int64 // size in bytes at which a memtable is full
+	maxImmutable int   // immutable memtables that may wait for a flush
+	// memtablesPerFlush is the number of immutable memtables that are merged into one L0 table. A
+	// higher number lowers write amplification but leaves more WAL to replay after a crash.
+	memtablesPerFlush int
+	largeWrites       int64 // bytes of large values that may be in flight to the WAL
+	cache             int64 // bytes of block cache, including indexes and filters
 }
 
-// How many memtables there may be.
+// Limits on the immutable memtables.
 const (
-	// maxReplay bounds, in bytes, the sealed memtables that wait for others.
-	maxReplay = 128 << 20
-	// fewSealed may take half of the budget, more of them only a quarter.
-	fewSealed = 8
+	// maxFlushBytes limits the total size of the memtables that are collected for one flush.
+	maxFlushBytes = 128 << 20
+	// Up to fewImmutable memtables may use half of the budget. More may use only a quarter.
+	fewImmutable = 8
 )
 
-// tuning is what nobody needs to choose but tests of small databases. The zero value is right.
+// tuning holds settings that only tests change, so that small databases exercise all code paths.
+// The zero value selects the defaults.
 type tuning struct {
-	// maxTogether bounds, in number, the sealed memtables that wait for others: a read looks into
-	// each. 0 = 16.
-	maxTogether int64
-	// sweepEvery is how often an idle database looks whether values have expired. 0 = 1 s.
-	sweepEvery time.Duration
-	// patience is after how many keys that are not live a scan asks whether there are more of them.
-	// 0 = 8.
-	patience int
+	// maxPerFlush limits the number of memtables that are collected for one flush, since a read has
+	// to search each of them. The default is 16.
+	maxPerFlush int64
+	// maintenanceInterval is the period of maintenanceLoop. The default is 1 s.
+	maintenanceInterval time.Duration
+	// skipsBeforeLookup is the number of dead keys that a scan steps over before it consults the
+	// tombstone span cache. The default is 8.
+	skipsBeforeLookup int
 }
 
 func (t tuning) withDefaults() tuning {
-	if t.maxTogether == 0 {
-		t.maxTogether = 16
+	if t.maxPerFlush == 0 {
+		t.maxPerFlush = 16
 	}
-	if t.sweepEvery == 0 {
-		t.sweepEvery = time.Second
+	if t.maintenanceInterval == 0 {
+		t.maintenanceInterval = time.Second
 	}
-	if t.patience == 0 {
-		t.patience = 8
+	if t.skipsBeforeLookup == 0 {
+		t.skipsBeforeLookup = 8
 	}
 	return t
 }
 
-// divide gives half of the budget to memtables, or a quarter where they are many and small; an
-// eighth to the buffers of background work and of the log; and the rest to the cache.
-func divide(o Options) budget {
-	b := budget{memtable: o.MemtableSize}
-	maxTogether := o.tuning.maxTogether
+// newMemoryBudget divides o.MemoryBudget. Memtables get half, or a quarter if they are small and
+// numerous. An eighth is left for the buffers of the WAL, flushes and compactions. The block cache
+// gets the rest.
+func newMemoryBudget(o Options) memoryBudget {
+	b := memoryBudget{memtable: o.MemtableSize}
+	maxPerFlush := o.tuning.maxPerFlush
 	half, quarter := o.MemoryBudget/2/o.MemtableSize-1, o.MemoryBudget/4/o.MemtableSize-1
-	b.maxSealed = int(max(1, min(fewSealed, half), min(2*maxTogether, quarter)))
-	b.flushTogether = int(max(1, min(maxTogether, int64(b.maxSealed)/2, maxReplay/o.MemtableSize)))
-	memtables := o.MemtableSize * int64(1+b.maxSealed)
-	b.writes = max(16<<20, o.MemoryBudget/16)
+	b.maxImmutable = int(max(1, min(fewImmutable, half), min(2*maxPerFlush, quarter)))
+	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(b.maxImmutable)/2, maxFlushBytes/o.MemtableSize)))
+	memtables := o.MemtableSize * int64(1+b.maxImmutable)
+	b.largeWrites = max(16<<20, o.MemoryBudget/16)
 	b.cache = max(1<<20, o.MemoryBudget-memtables-o.MemoryBudget/8)
 	return b
 }
 
-// cacheBytes is what the block cache may hold beside so many memtables. It is lent what is set aside for those that do
-// not exist, less two, which writes may fill before the cache has given anything back.
-func (b budget) cacheBytes(memtables int) int64 {
-	return b.cache + b.memtable*int64(max(0, b.maxSealed-1-memtables))
+// cacheBytes returns the capacity of the block cache when the given number of memtables exist. The
+// cache borrows the memory budgeted for the other memtables, except for two, which writes may fill
+// before the cache has shrunk.
+func (b memoryBudget) cacheBytes(memtables int) int64 {
+	return b.cache + b.memtable*int64(max(0, b.maxImmutable-1-memtables))
 }
 
-// lending is how many memtables the cache leaves room for: the most of the last lendSweeps sweeps, so that it does not
-// give blocks back and read them again with every flush.
-type lending struct {
-	mu     sync.Mutex // guards what follows, and the cache's capacity
-	most   int
-	sweeps int // since there were so many
+// memtableReservation is the number of memtables that the block cache leaves room for. It follows
+// the peak of the last reservationTicks maintenance ticks, so that the cache does not evict and
+// reload blocks around every flush.
+type memtableReservation struct {
+	mu    sync.Mutex // guards the fields below and the cache's capacity
+	peak  int
+	ticks int // maintenance ticks since the peak was last reached
 }
 
-// lendSweeps is for how many sweeps room that memtables took is kept for them.
-const lendSweeps = 10
+// reservationTicks is the number of maintenance ticks for which memory stays reserved after the
+// memtables have freed it.
+const reservationTicks = 10
 
-// lend gives the cache what memtables do not need, and takes back what they do.
-func (db *DB) lend(swept bool) {
+// resizeBlockCache resizes the block cache to the memory that the memtables leave. It shrinks the
+// cache immediately but grows it only after reservationTicks. tick is true if the caller is
+// maintenanceLoop.
+func (db *DB) resizeBlockCache(tick bool) {
 	db.mu.Lock()
-	n := 1 + len(db.sealed)
+	n := 1 + len(db.immutable)
 	db.mu.Unlock()
-	l := &db.lending
+	l := &db.memtableReservation
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if swept {
-		l.sweeps++
+	if tick {
+		l.ticks++
 	}
 	switch {
-	case n < l.most && l.sweeps < lendSweeps:
+	case n < l.peak && l.ticks < reservationTicks:
 		return
-	case n != l.most:
-		l.most = n
+	case n != l.peak:
+		l.peak = n
 		db.cache.Resize(db.budget.cacheBytes(n))
 	}
-	l.sweeps = 0
+	l.ticks = 0
 }
 
-// flushBytes is what a flush takes from memory: the unit in which the tree grows.
-func (b budget) flushBytes() int64 { return b.memtable * int64(b.flushTogether) }
+// flushBytes returns the memtable bytes in a full flush. It is the unit by which the LSM tree
+// grows.
+func (b memoryBudget) flushBytes() int64 { return b.memtable * int64(b.memtablesPerFlush) }

@@ -23,13 +23,14 @@ import (
 
 const (
 	memoryDir    = "CAMBIUM_TEST_MEMORY_DIR"    // set in the child process
-	memoryCgroup = "CAMBIUM_TEST_MEMORY_CGROUP" // the cgroup that it enters, "" for none
+	memoryCgroup = "CAMBIUM_TEST_MEMORY_CGROUP" // the cgroup for the child to join; empty for none
 	memoryLimit  = 512 << 20
 	memoryBudget = 256 << 20
 )
 
-// TestMemoryBudget loads 600,000 keys of 1000 bytes, more than the limit, gets a fifth of them at random and scans them all, in a process
-// with a memory cgroup of 512 MiB where this one may make one, under a MemoryBudget of 256 MiB.
+// TestMemoryBudget loads 600,000 values of 1000 bytes under a MemoryBudget of 256 MiB, reads a
+// random fifth of them and scans them all. It runs in a child process that must stay below 512 MiB,
+// enforced by a cgroup if one can be created.
 func TestMemoryBudget(t *testing.T) {
 	if dir := os.Getenv(memoryDir); dir != "" {
 		memoryChild(t, dir)
@@ -43,9 +44,9 @@ func TestMemoryBudget(t *testing.T) {
 	t.Logf("%d keys x 1000 B loaded and read, budget %d MiB: peak resident %d MiB", keys, memoryBudget>>20, peak>>20)
 }
 
-// TestLargeValuesUnderTheBudget has eight goroutines put values of 10 MiB, each from a buffer of its own,
-// and reads them back, in a process with 64 MiB more than a MemoryBudget of 256 MiB: the callers'
-// buffers alone are 80 MiB.
+// TestLargeValuesUnderTheBudget has eight goroutines put 10 MiB values and then reads them back.
+// The child process may use only 64 MiB more than its MemoryBudget of 256 MiB, although the
+// callers' own buffers take 80 MiB.
 func TestLargeValuesUnderTheBudget(t *testing.T) {
 	if dir := os.Getenv(memoryDir); dir != "" {
 		largeValuesChild(t, dir)
@@ -59,7 +60,7 @@ func largeValuesChild(t *testing.T, dir string) {
 	enterCgroup(t)
 	const threads, each = 8, 8
 	db := open(t, dir, &engine.Options{MemoryBudget: memoryBudget, Sync: engine.SyncNone, Compression: engine.Snappy})
-	fill := func(value []byte, n int) { // half random: 2:1 compressible
+	fill := func(value []byte, n int) { // half random, so it compresses 2:1
 		rng := rand.New(rand.NewPCG(1, uint64(n)))
 		for at := 0; at < len(value); at += 1024 {
 			for j := at; j < at+512; j += 8 {
@@ -86,7 +87,7 @@ func largeValuesChild(t *testing.T, dir string) {
 		fill(want, n)
 		require.NoError(t, db.View(fmt.Appendf(nil, "key-%03d", n), func(v []byte) error {
 			if !bytes.Equal(want, v) {
-				return fmt.Errorf("key %d has another value", n)
+				return fmt.Errorf("key %d has the wrong value", n)
 			}
 			return nil
 		}))
@@ -95,12 +96,12 @@ func largeValuesChild(t *testing.T, dir string) {
 	fmt.Println("peak resident bytes:", peakResident(t))
 }
 
-// peakOfChild runs the test in a child process, in a memory cgroup of that limit in bytes where one can be made,
-// and returns the most that the child had resident, which is below the limit.
+// peakOfChild runs the test in a child process, in a memory cgroup with the given limit in bytes if
+// one can be created. It returns the child's peak resident size, which must be below the limit.
 func peakOfChild(t *testing.T, limit int64, env ...string) (peak int64) {
 	cgroup, err := makeCgroup(t, limit)
 	if err != nil {
-		t.Logf("no memory cgroup can be made here (%v): the peak is compared with the limit instead", err)
+		t.Logf("cannot create a memory cgroup (%v); only comparing the peak with the limit", err)
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
 	cmd.Env = append(append(os.Environ(), memoryDir+"="+t.TempDir(), memoryCgroup+"="+cgroup), env...)
@@ -132,7 +133,7 @@ func memoryChild(t *testing.T, dir string) {
 	value := make([]byte, 1000)
 	order := rng.Perm(keys)
 	for _, i := range order {
-		for j := 0; j < len(value)/2; j += 8 { // half random: 2:1 compressible
+		for j := 0; j < len(value)/2; j += 8 { // half random, so it compresses 2:1
 			copy(value[j:], fmt.Sprintf("%08x", rng.Uint32()))
 		}
 		require.NoError(t, db.Put(fmt.Appendf(nil, "key-%012d", i), value, nil))
@@ -164,8 +165,8 @@ func peakResident(t *testing.T) int64 {
 	return 0
 }
 
-// makeCgroup makes a memory cgroup with a limit in bytes below this process's own and removes it when
-// the test ends.
+// makeCgroup creates a child of this process's memory cgroup with the given limit in bytes, and
+// removes it when the test ends.
 func makeCgroup(t *testing.T, limit int64) (dir string, err error) {
 	b, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
@@ -183,7 +184,7 @@ func makeCgroup(t *testing.T, limit int64) (dir string, err error) {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return "", err
 	}
-	t.Cleanup(func() { _ = os.Remove(dir) }) // empty by then: the child has ended
+	t.Cleanup(func() { _ = os.Remove(dir) }) // empty by then, since the child has exited
 	if err := os.WriteFile(filepath.Join(dir, file), []byte(strconv.FormatInt(limit, 10)), 0o644); err != nil {
 		return "", err
 	}

@@ -2,94 +2,110 @@ package engine
 
 import "time"
 
-// Metrics is a picture of the database at one moment; counters run since Open, but for Lifetime. Bytes are bytes
-// on the device unless said otherwise.
+// Metrics holds the statistics of a database at one moment; see DB.Metrics. Counters start at zero
+// when the database is opened, except for CumulativeWriteStats.
 type Metrics struct {
-	Levels               []LevelMetrics `json:"levels"`
+	Levels               []LevelMetrics `json:"levels"` // indexed by level, L0 to L6
 	Memtables            MemtableMetrics
 	Cache                CacheMetrics
 	WAL                  WALMetrics
-	WriteStats           WriteStats
-	CumulativeWriteStats CumulativeWriteStats // the ledger over all opens of the directory
+	WriteStats           WriteStats           // bytes written since Open
+	CumulativeWriteStats CumulativeWriteStats // bytes written over all opens
 	Stalls               StallMetrics
 	Reads                ReadMetrics
 	Space                SpaceMetrics
 	Compaction           CompactionMetrics
-	VisibleSeq           uint64 // the sequence number that new reads see
-	Snapshots            int    // open snapshots
-	Iterators            int    // open iterators
+	VisibleSeq           uint64 // sequence number of the last write that reads can see
+	Snapshots            int    // number of open snapshots
+	Iterators            int    // number of open iterators
 }
 
-// LevelMetrics describes one level of the tree.
+// LevelMetrics describes one level of the LSM tree.
 type LevelMetrics struct {
 	Level  int
 	Tables int
-	Bytes  int64
-	Runs   int     // sorted runs: every table of L0 is one, a deeper level is one or none
-	Score  float64 // above 1 it wants compaction
+	Bytes  int64   // total size of the table files
+	Runs   int     // sorted runs: one per table in L0, and at most one in any other level
+	Score  float64 // fullness relative to the policy's target; compaction is due at 1 or more
 }
 
-// MemtableMetrics describes what is in memory only (and in the log).
+// MemtableMetrics describes the memtables, which hold the writes that are not yet in tables. A full
+// memtable is sealed: it becomes immutable and waits for a flush.
 type MemtableMetrics struct {
-	ActiveBytes int64
-	Sealed      int
-	SealedBytes int64
-	Limit       int64 // bytes of the active one at which it is sealed
-	FlushBytes  int64 // sealed bytes from which they are flushed, as one table
+	ActiveBytes int64 // memory used by the memtable that accepts writes
+	Sealed      int   // number of immutable memtables
+	SealedBytes int64 // memory used by the immutable memtables
+	Limit       int64 // size in bytes at which the active memtable is sealed
+	FlushBytes  int64 // total size of immutable memtables that triggers a flush
 }
 
 // CacheMetrics describes the block cache.
 type CacheMetrics struct {
-	Capacity, Bytes, PinnedBytes     int64
-	Entries, Hits, Misses, Evictions int64
+	Capacity    int64 // current limit in bytes; it grows while the memtables need less memory
+	Bytes       int64 // bytes in use
+	PinnedBytes int64 // bytes that are being used and cannot be evicted
+	Entries     int64 // number of cached blocks
+	Hits        int64
+	Misses      int64
+	Evictions   int64
 }
 
-// WALMetrics describes the write-ahead log.
+// WALMetrics describes the write-ahead log. The counters restart when a failed WAL is replaced, and
+// are zero for a read-only database.
 type WALMetrics struct {
-	Segments int
-	Bytes    int64 // handed to the device
-	Records  int64
-	Syncs    int64
-	Groups   int64 // commit groups
-	Commits  int64 // batches in them
-	MaxGroup int64
+	Segments int   // segment files in use
+	Bytes    int64 // bytes written to disk, including framing, padding and zero-filling
+	Records  int64 // records appended
+	Syncs    int64 // fsyncs
+	Groups   int64 // fsyncs that at least one commit waited for
+	Commits  int64 // commits that waited for those fsyncs
+	MaxGroup int64 // most commits that shared one fsync
 }
 
-// StallMetrics says how long writes were held back, why, and what would help.
+// StallMetrics describes how long writes were delayed, and why. A cause is one of:
+//
+//   - "memtables": flushes were behind
+//   - "l0files": there were too many sorted runs
+//   - "debt": compactions had too many bytes left to rewrite, or too much space to reclaim
+//   - "log": the disk could not keep up with the WAL
+//   - "ingest": Ingest had to flush overlapping memtables
 type StallMetrics struct {
-	Count   int64
-	Total   time.Duration
-	Longest time.Duration // of a single write
-	// LongestCause is what that write waited for.
-	LongestCause string
-	ByCause      map[string]time.Duration // "memtables", "l0files", "debt", "log", "ingest"
-	CurrentCause string                   // the cause in force, "" for none
-	RateLimit    int64                    // bytes a second that writes are held to now, 0 for no limit
-	MaxStall     time.Duration            // a write that waits longer fails with ErrStalled
-	Advice       string
+	Count        int64                    // number of stalls
+	Total        time.Duration            // sum of their durations
+	Longest      time.Duration            // longest single stall
+	LongestCause string                   // cause of the longest stall
+	ByCause      map[string]time.Duration // Total, split by cause
+	CurrentCause string                   // cause of the ongoing stall, or empty; never "log"
+	RateLimit    int64                    // allowed write rate in bytes per second; 0 if unlimited
+	MaxStall     time.Duration            // the effective Options.MaxStall
+	Advice       string                   // remedy for the dominant cause; empty without stalls
 }
 
-// ReadMetrics counts the work of point reads and scans.
+// ReadMetrics counts the work done by reads.
 type ReadMetrics struct {
-	Gets                 int64
-	TablesProbed         int64 // tables whose filter or index a get consulted
-	FilterChecks         int64
-	FilterNegatives      int64
-	FilterFalsePositives int64
-	BlockReads           int64 // from the device
-	BlockBytes           int64
+	Gets                 int64 // key lookups, including those of MultiGet and CompareAndSwap
+	TablesProbed         int64 // tables whose filter or index a lookup consulted
+	FilterChecks         int64 // Bloom filter queries
+	FilterNegatives      int64 // queries that ruled the key out
+	FilterFalsePositives int64 // queries that matched although the table lacked the key
+	BlockReads           int64 // blocks read from disk rather than from the cache
+	BlockBytes           int64 // total size of those blocks
 }
 
-// SpaceMetrics says what the directory holds.
+// SpaceMetrics describes disk usage, in bytes.
 type SpaceMetrics struct {
-	Tables, Blobs, Logs int64 // bytes
-	Disk                int64 // their sum and the manifest
+	Tables int64 // tables in the current version of the LSM tree
+	Blobs  int64 // blob files, not counting punched holes
+	Logs   int64 // WAL segments, including preallocated and recycled space
+	Disk   int64 // the sum of the above, plus the manifest
 }
 
-// CompactionMetrics counts background merges.
+// CompactionMetrics counts flushes and compactions.
 type CompactionMetrics struct {
-	Flushes, Compactions, Moves int64
-	Running                     int
-	Debt                        int64 // bytes still to be rewritten until settled
-	Duration                    time.Duration
+	Flushes     int64         // completed flushes
+	Compactions int64         // completed compactions, not counting Moves
+	Moves       int64         // compactions that moved tables to another level without rewriting
+	Running     int           // busy flush and compaction workers, plus running calls of Compact
+	Debt        int64         // estimated bytes that compactions still have to rewrite
+	Duration    time.Duration // total time spent in completed flushes and compactions
 }

@@ -19,14 +19,15 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// The model is a sorted map, copied for each snapshot. The state machine drives the whole
-// public API against it, with reopens, flushes and compactions at random; time is the test's.
+// TestModel runs random operations against both the database and a model, and compares the results.
+// The model is a map that is copied for each snapshot. The operations cover the public API,
+// including reopens, flushes and compactions. The test controls the clock.
 
-// modelOps is how many operations are done on each database.
+// modelOps is the number of operations on each database.
 const modelOps = 400
 
 func TestModel(t *testing.T) {
-	databases := 250 // 100,000 operations in all
+	databases := 250 // 100,000 operations in total
 	if testing.Short() {
 		databases = 50
 	}
@@ -42,10 +43,10 @@ func TestModel(t *testing.T) {
 		ops += m.ops
 		reads += m.reads
 	})
-	t.Logf("%d operations on %d databases, %d of them reads, no difference", ops, databases, reads)
+	t.Logf("%d operations on %d databases, including %d reads, all matched the model", ops, databases, reads)
 }
 
-// testClock is a clock that only the test moves.
+// testClock is a clock that advances only when the test says so.
 type testClock struct {
 	mu  sync.Mutex
 	now time.Time
@@ -65,7 +66,7 @@ func (c *testClock) advance(d time.Duration) {
 
 type modelValue struct {
 	value  []byte
-	expiry time.Time // zero: none
+	expiry time.Time // zero if the value does not expire
 }
 
 type modelState map[string]modelValue
@@ -111,7 +112,7 @@ func (m *modelRun) open() {
 		Compression: rapid.SampledFrom([]engine.Compression{
 			engine.DefaultCompression, engine.NoCompression, engine.Snappy, engine.Zstd,
 		}).Draw(m.t, "compression"),
-		MinBlobSize: rapid.SampledFrom([]int64{-1, 0, 1, 100, 100, 5000}).Draw(m.t, "value threshold"),
+		MinBlobSize: rapid.SampledFrom([]int64{-1, 0, 1, 100, 100, 5000}).Draw(m.t, "min blob size"),
 		Compaction:  rapid.SampledFrom([]engine.Compaction{engine.Leveled, engine.Tiered, engine.LazyLeveled}).Draw(m.t, "policy"),
 	}))
 	require.NoError(m.t, err)
@@ -129,8 +130,8 @@ func (m *modelRun) close() {
 func (m *modelRun) value() []byte {
 	n := rapid.SampledFrom([]int{0, 1, 20, 200, 5000, 70_000}).Draw(m.t, "size")
 	v := bytes.Repeat([]byte{byte('A' + m.ops%26)}, n)
-	if n > 100 && m.ops%3 == 0 { // does not compress
-		_, _ = rand.NewChaCha8([32]byte{byte(m.ops)}).Read(v) // it has no errors
+	if n > 100 && m.ops%3 == 0 { // incompressible
+		_, _ = rand.NewChaCha8([32]byte{byte(m.ops)}).Read(v) // never fails
 	}
 	return v
 }
@@ -247,7 +248,7 @@ func (m *modelRun) batch() {
 	m.state = next
 }
 
-// ingest takes in up to three tables; the later ones are newer.
+// ingest ingests up to three tables. Later tables override earlier ones.
 func (m *modelRun) ingest() {
 	next := maps.Clone(m.state)
 	var paths []string
@@ -342,7 +343,8 @@ func (m *modelRun) multiGet() {
 	}
 }
 
-// iterate walks a random range at random, checking each step against the sorted live keys.
+// iterate makes random moves over a random range, and checks each against the model's sorted live
+// keys.
 func (m *modelRun) iterate() {
 	m.reads++
 	opts := &engine.IterOptions{KeysOnly: rapid.IntRange(0, 3).Draw(m.t, "keys only") == 0}
@@ -363,45 +365,45 @@ func (m *modelRun) iterate() {
 	slices.Sort(live)
 	it := m.db.NewIterator(opts)
 	defer it.Close()
-	at := -2 // index in live; -1 before the first, len(live) after the last, -2 not positioned
+	at := -2 // index in live; -1 is before the first, len(live) after the last, -2 unpositioned
 	for range rapid.IntRange(1, 25).Draw(m.t, "steps") {
 		var ok bool
-		var what string
+		var desc string
 		switch rapid.IntRange(0, 9).Draw(m.t, "step") {
 		case 0:
-			ok, at, what = it.First(), 0, "First"
+			ok, at, desc = it.First(), 0, "First"
 		case 1:
-			ok, at, what = it.Last(), len(live)-1, "Last"
+			ok, at, desc = it.Last(), len(live)-1, "Last"
 		case 2:
 			k := m.keys.Draw(m.t, "k")
-			ok, what = it.SeekGE(k), fmt.Sprintf("SeekGE %q", k)
+			ok, desc = it.SeekGE(k), fmt.Sprintf("SeekGE %q", k)
 			at, _ = slices.BinarySearch(live, string(k))
 		case 3:
 			k := m.keys.Draw(m.t, "k")
-			ok, what = it.SeekLT(k), fmt.Sprintf("SeekLT %q", k)
+			ok, desc = it.SeekLT(k), fmt.Sprintf("SeekLT %q", k)
 			at, _ = slices.BinarySearch(live, string(k))
 			at--
 		case 4, 5, 6:
 			if at == -2 {
 				at = -1
 			}
-			ok, at, what = it.Next(), min(at+1, len(live)), "Next"
+			ok, at, desc = it.Next(), min(at+1, len(live)), "Next"
 		default:
 			if at == -2 {
 				at = len(live)
 			}
-			ok, at, what = it.Prev(), max(at-1, -1), "Prev"
+			ok, at, desc = it.Prev(), max(at-1, -1), "Prev"
 		}
 		require.NoError(m.t, it.Err())
 		want := at >= 0 && at < len(live)
-		require.Equal(m.t, want, ok, "%s to %d of %d", what, at, len(live))
+		require.Equal(m.t, want, ok, "%s to %d of %d", desc, at, len(live))
 		require.Equal(m.t, want, it.Valid())
 		if !want {
 			continue
 		}
-		require.Equal(m.t, live[at], string(it.Key()), what)
+		require.Equal(m.t, live[at], string(it.Key()), desc)
 		if !opts.KeysOnly {
-			require.True(m.t, bytes.Equal(state[live[at]].value, it.Value()), "%s at %q", what, live[at])
+			require.True(m.t, bytes.Equal(state[live[at]].value, it.Value()), "%s at %q", desc, live[at])
 		}
 	}
 }

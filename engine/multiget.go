@@ -7,20 +7,24 @@ import (
 	"sync"
 )
 
-// MultiGet returns the values of keys in the order of keys, nil where a key is absent and an empty
-// slice where its value is empty. All are read at one moment. The keys are looked up in sorted
-// order; many are read side by side, so that the device has several requests to work on.
+// MultiGet returns the values of keys, in the same order, all read from one consistent state of the
+// database. An element is nil if its key has no value, and empty but not nil if the value is empty.
+// The caller owns the returned slices.
+//
+// MultiGet looks the keys up in sorted order and uses up to 16 goroutines, so that disk reads
+// overlap. It returns ErrInvalidArgument if any key is empty. If it returns an error, the values
+// are incomplete and should be ignored.
 func (db *DB) MultiGet(keys [][]byte) ([][]byte, error) {
 	for i, k := range keys {
 		if len(k) == 0 {
 			return nil, errorf(ErrInvalidArgument, "multiget: key %d of %d is empty", i+1, len(keys))
 		}
 	}
-	v, at, err := db.pinRead()
+	rs, readSeq, err := db.loadReadStateAndSeq()
 	if err != nil {
 		return nil, err
 	}
-	defer v.unref()
+	defer rs.unref()
 	now := db.opts.Clock.Now().UnixMilli()
 	order := make([]int, len(keys))
 	for i := range order {
@@ -31,7 +35,7 @@ func (db *DB) MultiGet(keys [][]byte) ([][]byte, error) {
 	out := make([][]byte, len(keys))
 	lookUp := func(part []int) error {
 		for _, i := range part {
-			err := db.getAt(v, keys[i], at, now, func(value []byte) error {
+			err := db.getAt(rs, keys[i], readSeq, now, func(value []byte) error {
 				out[i] = append(make([]byte, 0, len(value)), value...)
 				return nil
 			})
@@ -55,8 +59,8 @@ func (db *DB) MultiGet(keys [][]byte) ([][]byte, error) {
 	return out, errors.Join(errs...)
 }
 
-// At most multiGetWorkers goroutines look keys up, each at least multiGetShare neighbours, which
-// often lie in one block.
+// MultiGet uses at most multiGetWorkers goroutines. Each looks up at least multiGetShare adjacent
+// keys, which often share a block.
 const (
 	multiGetWorkers = 16
 	multiGetShare   = 4

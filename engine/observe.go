@@ -10,33 +10,35 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// Metrics returns a picture of the database now. It reads no file contents.
+// Metrics returns the current statistics of the database. It lists the directory and stats some
+// files, but reads no file contents and does not wait for stalled writes. The fields are not
+// sampled atomically. After Close, Metrics returns the zero value.
 func (db *DB) Metrics() Metrics {
 	var m Metrics
-	v, err := db.pin()
+	rs, err := db.loadReadState()
 	if err != nil {
 		return m
 	}
-	defer v.unref()
-	m.VisibleSeq = db.visible.Load()
-	m.Levels = db.levelMetrics(v.version)
-	m.Memtables = MemtableMetrics{ActiveBytes: v.mem.Bytes(), Sealed: len(v.sealed), Limit: db.budget.memtable,
+	defer rs.unref()
+	m.VisibleSeq = db.visibleSeq.Load()
+	m.Levels = db.levelMetrics(rs.version)
+	m.Memtables = MemtableMetrics{ActiveBytes: rs.mem.Bytes(), Sealed: len(rs.immutable), Limit: db.budget.memtable,
 		FlushBytes: db.budget.flushBytes()}
-	for _, s := range v.sealed {
+	for _, s := range rs.immutable {
 		m.Memtables.SealedBytes += s.Bytes()
 	}
 	c := db.cache.Metrics()
 	m.Cache = CacheMetrics{Capacity: c.Capacity, Bytes: c.Bytes, PinnedBytes: c.PinnedBytes,
 		Entries: int64(c.Entries), Hits: int64(c.Hits), Misses: int64(c.Misses), Evictions: int64(c.Evictions)}
-	m.WriteStats = db.ledger.snapshot()
-	m.CumulativeWriteStats = db.lifetime.now(m.WriteStats)
+	m.WriteStats = db.writeStats.snapshot()
+	m.CumulativeWriteStats = db.cumulativeStats.current(m.WriteStats)
 	m.Reads = db.readMetrics()
-	m.Space = db.space(v.version)
-	log := db.logState()
+	m.Space = db.space(rs.version)
+	log := db.walState()
 	m.WAL = log.metrics
 	m.Stalls = db.stall.metrics(log)
 	m.Stalls.MaxStall = db.opts.MaxStall
-	if limit, _ := db.pressure(v).rate(); !math.IsInf(limit, 1) {
+	if limit, _ := db.writeController(rs).rate(); !math.IsInf(limit, 1) {
 		m.Stalls.RateLimit = int64(limit)
 	}
 	m.Iterators = int(db.openIterators.Load())
@@ -44,7 +46,7 @@ func (db *DB) Metrics() Metrics {
 	m.Snapshots = len(db.snaps.seqs)
 	db.snaps.mu.Unlock()
 
-	debt := v.debt() // computed once for each view, outside the lock
+	debt := rs.debt() // may be slow the first time, so compute it outside the lock
 	db.mu.Lock()
 	bg := &db.background
 	m.Compaction = CompactionMetrics{Flushes: bg.flushes, Compactions: bg.compactions, Moves: bg.moves,
@@ -82,15 +84,15 @@ func (db *DB) readMetrics() ReadMetrics {
 	}
 }
 
-// logState is what Metrics says of the log, and how long writes waited for it.
-type logState struct {
+// walState holds the WAL's metrics, including the time that writes waited for it.
+type walState struct {
 	metrics                 WALMetrics
 	stalls                  int64
 	stallTime, longestStall time.Duration
 }
 
-func (db *DB) logState() (s logState) {
-	log := db.currentLog()
+func (db *DB) walState() (s walState) {
+	log := db.currentWAL()
 	if log == nil {
 		return s
 	}
@@ -101,15 +103,16 @@ func (db *DB) logState() (s logState) {
 	return s
 }
 
-// currentLog returns the log, nil where there is none. Unlike queue.stage, db.mu is free while
-// writes are stalled.
-func (db *DB) currentLog() *wal.Log {
+// currentWAL returns the WAL, or nil if there is none. It uses db.mu rather than queue.stageMu,
+// which is held for as long as writes are stalled.
+func (db *DB) currentWAL() *wal.Log {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	return db.wal
 }
 
-// space adds up the files of version, and the logs and the manifest as they are on the device.
+// space returns the disk usage. Table sizes come from version, and the sizes of blob files, WAL
+// segments and manifests from the file system.
 func (db *DB) space(version *manifest.Version) SpaceMetrics {
 	var s SpaceMetrics
 	for level := range version.Levels {
@@ -133,7 +136,7 @@ func (db *DB) space(version *manifest.Version) SpaceMetrics {
 		case filename.Log:
 			s.Logs += info.Size()
 		case filename.Blob:
-			s.Blobs += vfs.Allocated(info) // holes take no space
+			s.Blobs += vfs.Allocated(info) // excludes holes
 		case filename.Manifest:
 			manifestBytes += info.Size()
 		}

@@ -11,16 +11,17 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// obsoleteFiles removes the tables and blob files that no version names any more, and logs that are in tables, and gives back
-// what is dead in others, in a goroutine of its own, since the last one to let go may be a reader.
+// obsoleteFiles deletes flushed WAL segments and the tables and blob files that no version refers
+// to. It also punches holes in blob files. The work runs in a separate goroutine, because a reader
+// may be the one to drop the last reference to a version.
 type obsoleteFiles struct {
-	mu      sync.Mutex // guards the fields below
-	queue   []obsoleteFile
-	left    int  // files that were taken from queue and are not removed
-	holes   bool // something dead in blob files may be due
-	running bool
-	drained bool // nothing more is removed: the directory may be another database's
-	idle    sync.WaitGroup
+	mu         sync.Mutex // guards the fields below
+	queue      []obsoleteFile
+	inProgress int  // files taken from queue and not yet deleted
+	punchDue   bool // blob files may have records that are ready to be punched
+	running    bool
+	drained    bool // accept no more work, since another DB may open the directory
+	idle       sync.WaitGroup
 }
 
 type obsoleteFile struct {
@@ -28,17 +29,18 @@ type obsoleteFile struct {
 	num  uint64
 }
 
-// Rests between the steps in which files are removed. They are as many times as long as the step before.
+// Large files are deleted in steps, so that the disk's discards do not block other I/O. The pause
+// after a step is a multiple of the time that the step took.
 const (
-	usualRest   = 7
-	hurriedRest = 1 // where somebody waits for the end, or files pile up
-	// mostObsolete is how many files wait before they count as piled up.
-	mostObsolete = 16
-	longestRest  = 100 * time.Millisecond
+	normalPauseFactor = 7
+	urgentPauseFactor = 1 // used during Close, or if files pile up
+	// maxObsoleteBacklog is the number of waiting files above which deletion speeds up.
+	maxObsoleteBacklog = 16
+	maxRemovalPause    = 100 * time.Millisecond
 )
 
-// tablesAndBlobs queues files for removal. It never waits.
-func (o *obsoleteFiles) tablesAndBlobs(db *DB, tables, blobs []uint64) {
+// addTablesAndBlobs queues tables and blob files for deletion. It does not block.
+func (o *obsoleteFiles) addTablesAndBlobs(db *DB, tables, blobs []uint64) {
 	files := make([]obsoleteFile, 0, len(tables)+len(blobs))
 	for _, n := range tables {
 		files = append(files, obsoleteFile{filename.Table, n})
@@ -49,14 +51,14 @@ func (o *obsoleteFiles) tablesAndBlobs(db *DB, tables, blobs []uint64) {
 	o.add(db, files...)
 }
 
-// log queues a log for removal. It never waits.
-func (o *obsoleteFiles) log(db *DB, name string) error {
+// addWAL queues a WAL segment for deletion. It does not block.
+func (o *obsoleteFiles) addWAL(db *DB, name string) error {
 	kind, num, _ := filename.Parse(path.Base(name))
 	o.add(db, obsoleteFile{kind, num})
 	return nil
 }
 
-// add queues files for removal. It never waits.
+// add queues files for deletion. It does not block.
 func (o *obsoleteFiles) add(db *DB, files ...obsoleteFile) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -67,43 +69,45 @@ func (o *obsoleteFiles) add(db *DB, files ...obsoleteFile) {
 	o.start(db)
 }
 
-// rest is between the steps of a removal.
-func (o *obsoleteFiles) rest(took time.Duration) {
+// pause sleeps between two steps of a deletion. took is the duration of the previous step.
+func (o *obsoleteFiles) pause(took time.Duration) {
 	o.mu.Lock()
-	times := time.Duration(usualRest)
-	if o.drained || o.left+len(o.queue) > mostObsolete {
-		times = hurriedRest
+	factor := time.Duration(normalPauseFactor)
+	if o.drained || o.inProgress+len(o.queue) > maxObsoleteBacklog {
+		factor = urgentPauseFactor
 	}
 	o.mu.Unlock()
-	time.Sleep(min(times*took, longestRest))
+	time.Sleep(min(factor*took, maxRemovalPause))
 }
 
-// lookForHoles has what is due in blob files given back. It never waits.
-func (o *obsoleteFiles) lookForHoles(db *DB) {
+// schedulePunch asks removeLoop to punch any ready blob records. It does not block.
+func (o *obsoleteFiles) schedulePunch(db *DB) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.drained {
-		o.holes = true
+		o.punchDue = true
 		o.start(db)
 	}
 }
 
-// start has done what is to be done. o.mu is held.
+// start launches removeLoop if there is work and it is not running. The caller must hold o.mu.
 func (o *obsoleteFiles) start(db *DB) {
-	if (len(o.queue) > 0 || o.holes) && !o.running {
+	if (len(o.queue) > 0 || o.punchDue) && !o.running {
 		o.running = true
 		o.idle.Add(1)
-		go o.remove(db)
+		go o.removeLoop(db)
 	}
 }
 
-func (o *obsoleteFiles) remove(db *DB) {
+// removeLoop deletes the queued files and punches holes until no work is left. It then deletes
+// obsolete manifests.
+func (o *obsoleteFiles) removeLoop(db *DB) {
 	defer o.idle.Done()
 	for {
 		o.mu.Lock()
-		files, holes := o.queue, o.holes
-		o.queue, o.holes, o.left = nil, false, len(files)
-		if len(files) == 0 && !holes {
+		files, punchDue := o.queue, o.punchDue
+		o.queue, o.punchDue, o.inProgress = nil, false, len(files)
+		if len(files) == 0 && !punchDue {
 			o.running = false
 			o.mu.Unlock()
 			db.mu.Lock()
@@ -114,19 +118,19 @@ func (o *obsoleteFiles) remove(db *DB) {
 		o.mu.Unlock()
 		for _, f := range files {
 			db.tables.drop(f.num)
-			if err := vfs.RemoveInSteps(db.fs, filename.Path(db.dir, f.kind, f.num), o.rest); err != nil && !errors.Is(err, fs.ErrNotExist) {
-				db.log.Warn("remove obsolete file", "file", filename.Base(f.kind, f.num), "err", err)
+			if err := vfs.RemoveInSteps(db.fs, filename.Path(db.dir, f.kind, f.num), o.pause); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				db.log.Warn("cannot remove an obsolete file", "file", filename.Base(f.kind, f.num), "err", err)
 			}
 			if f.kind == filename.Blob {
-				db.holes.removed(f.num)
+				db.puncher.forget(f.num)
 			}
 			o.mu.Lock()
-			o.left--
+			o.inProgress--
 			o.mu.Unlock()
 		}
-		if holes && db.giveBackDue(o.filesWait) {
+		if punchDue && db.punchReady(o.hasQueuedFiles) {
 			o.mu.Lock()
-			o.holes = true
+			o.punchDue = true
 			o.mu.Unlock()
 		}
 	}
@@ -136,26 +140,28 @@ func (o *obsoleteFiles) remove(db *DB) {
 	}
 	for _, n := range manifests {
 		if err := db.fs.Remove(filename.Path(db.dir, filename.Manifest, n)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			db.log.Warn("remove old manifest", "file", filename.Base(filename.Manifest, n), "err", err)
+			db.log.Warn("cannot remove an obsolete manifest", "file", filename.Base(filename.Manifest, n), "err", err)
 		}
 	}
 }
 
-// filesWait reports whether files are queued: removing one gives back more at once than holes do.
-func (o *obsoleteFiles) filesWait() bool {
+// hasQueuedFiles reports whether files are waiting for deletion. Deletion takes priority over hole
+// punching because it frees more space.
+func (o *obsoleteFiles) hasQueuedFiles() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return len(o.queue) > 0
 }
 
-// busy reports whether files wait for their removal.
+// busy reports whether removeLoop is still deleting files or punching holes.
 func (o *obsoleteFiles) busy() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.running
 }
 
-// drain waits until what was queued has been removed. What comes later is left to the next Open.
+// drain waits until the queued files are deleted. Files that become obsolete later are left for the
+// next Open.
 func (o *obsoleteFiles) drain() {
 	o.mu.Lock()
 	o.drained = true
@@ -163,9 +169,9 @@ func (o *obsoleteFiles) drain() {
 	o.idle.Wait()
 }
 
-// removeOrphans queues the files, of those that were there at Open, that nothing needs: what a
-// crash left of unfinished work, and logs that are in tables. OPTIONS files are RocksDB's own
-// and stay, and so does every name that is not a database file's.
+// removeOrphans queues for deletion those of the named files that the database does not need:
+// flushed WAL segments, old manifests, and the output of work interrupted by a crash. It keeps
+// RocksDB's OPTIONS files and any file that is not a database file.
 func (db *DB) removeOrphans(names []string) {
 	version := db.set.Current()
 	defer version.Unref()

@@ -26,49 +26,63 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// Open opens the database in dir for reading and writing, making it where missing. opts may be
-// nil. What the log holds beyond the tables is replayed and written to tables first. Only one
-// DB may have a directory open for writing: the second gets ErrLocked.
+// Open opens the database in dir for reading and writing. It creates the directory and the database
+// if they do not exist. opts may be nil, which selects the defaults. The caller must Close the
+// database.
+//
+// Open recovers from a crash automatically, by replaying the WAL and flushing its contents to
+// tables. It can also open a database written by RocksDB.
+//
+// Only one DB may have a directory open for writing, in this or any other process; a second Open
+// returns ErrLocked. Open also returns ErrNotDatabase if dir contains unrelated files, ErrExists if
+// Options.ErrorIfExists applies, ErrInvalidArgument for an invalid option, ErrUnsupported for an
+// unsupported RocksDB feature, and ErrCorruption if a file is missing or damaged.
 func Open(dir string, opts *Options) (*DB, error) {
 	db, err := newDB(dir, opts, false)
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", dir, err)
 	}
 	if err := db.open(); err != nil {
-		db.abandon()
+		db.abortOpen()
 		return nil, fmt.Errorf("open %s: %w", dir, classify(err))
 	}
 	return db, nil
 }
 
-// OpenReadOnly opens the database in dir for reading. It makes and changes no file and takes no
-// lock: logs are replayed into memory, and any number of readers may have the directory open.
-// Opened beside a writer it shows the moment of opening, and reads fail once the writer has
-// removed a file that they need, or given back the space of a value.
+// OpenReadOnly opens the database in dir for reading. It takes no lock, replays the WAL into
+// memory, and does not create or modify any file. opts may be nil. It returns ErrNotDatabase if dir
+// does not contain a database. Methods that would write return ErrReadOnly.
+//
+// Any number of readers may open a directory, even while a writer has it open. A reader sees the
+// writes that had reached the files when it was opened, and never sees later ones. It keeps all
+// tables and blob files open, so the writer's deletion of files does not affect it. However, the
+// writer may reclaim the space of an overwritten or deleted value inside a blob file. Reading that
+// value then fails with an error that asks the caller to reopen the database. For a view that stays
+// valid, open a Checkpoint instead.
 func OpenReadOnly(dir string, opts *Options) (*DB, error) {
-	for try := 1; ; try++ {
+	for attempt := 1; ; attempt++ {
 		db, err := newDB(dir, opts, true)
 		if err != nil {
 			return nil, fmt.Errorf("open %s: %w", dir, err)
 		}
-		before := db.glance()
+		before := db.dirFingerprint()
 		if err = db.openReadOnly(); err == nil {
-			db.lend(false)
+			db.resizeBlockCache(false)
 			return db, nil
 		}
-		after := db.glance()
-		db.abandon()
-		// Files that a writer replaced or cut meanwhile, and edits after the manifest was read, look
-		// like damage: look again.
-		if try == readOnlyTries || slices.Equal(before, after) {
+		after := db.dirFingerprint()
+		db.abortOpen()
+		// A concurrent writer can make the database look corrupt, by replacing or truncating files
+		// or by editing the manifest after it was read. Retry if the directory has changed.
+		if attempt == maxReadOnlyAttempts || slices.Equal(before, after) {
 			return nil, fmt.Errorf("open %s: %w", dir, classify(err))
 		}
 	}
 }
 
-// glance lists the files of the directory, and how long the manifests and logs are, as far as that can
-// be read: openReadOnly meets the error too.
-func (db *DB) glance() []string {
+// dirFingerprint returns the names of the files in the directory, with the sizes of manifests and
+// WAL segments appended. It ignores errors, which openReadOnly reports.
+func (db *DB) dirFingerprint() []string {
 	names, _ := db.fs.List(db.dir)
 	for i, n := range names {
 		if t, num, ok := filename.Parse(n); ok && (t == filename.Manifest || t == filename.Log) {
@@ -80,8 +94,9 @@ func (db *DB) glance() []string {
 	return names
 }
 
-// readOnlyTries is how often OpenReadOnly tries while a writer is changing the directory.
-const readOnlyTries = 20
+// maxReadOnlyAttempts limits the attempts of OpenReadOnly and CheckWith while a writer keeps
+// changing the directory.
+const maxReadOnlyAttempts = 20
 
 func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	o, err := opts.withDefaults()
@@ -89,35 +104,35 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		return nil, err
 	}
 	db := &DB{
-		dir: dir, opts: o, budget: divide(o), fs: o.FS, log: o.Logger, readOnly: readOnly,
-		ledger: newLedger(), reservations: new(compaction.Reservations),
+		dir: dir, opts: o, budget: newMemoryBudget(o), fs: o.FS, log: o.Logger, readOnly: readOnly,
+		writeStats: newWriteCounters(), reservations: new(compaction.Reservations),
 	}
-	db.paces, db.limiter = newPaces(), newLimiter(time.Now())
+	db.throughput, db.limiter = newThroughput(), newRateLimiter(time.Now())
 	db.changed = sync.NewCond(&db.mu)
 	db.ctx, db.cancel = context.WithCancel(context.Background())
 	db.cache = cache.New(db.budget.cache)
 	if o.HugePages {
 		db.cache.UseHugePages()
 	}
-	db.tables = newTables(db.fs, dir, db.cache)
+	db.tables = newTableCache(db.fs, dir, db.cache)
 	db.queue.init(0)
-	db.largeWrites = semaphore.NewWeighted(db.budget.writes)
+	db.largeWrites = semaphore.NewWeighted(db.budget.largeWrites)
 	return db, nil
 }
 
-// abandon releases what a failed open had taken.
-func (db *DB) abandon() {
+// abortOpen releases everything that a failed open has acquired.
+func (db *DB) abortOpen() {
 	db.closed.Store(true)
 	db.cancel()
 	db.workers.Wait()
 	if db.wal != nil {
 		db.wal.Close()
 	}
-	if db.lifetime.begun {
-		db.saveLifetime(true)
+	if db.cumulativeStats.started {
+		db.saveCumulativeStats(true)
 	}
-	if v := db.view.Swap(nil); v != nil {
-		v.unref()
+	if rs := db.readState.Swap(nil); rs != nil {
+		rs.unref()
 	}
 	db.releaseMemtables()
 	db.obsolete.drain()
@@ -134,67 +149,67 @@ func (db *DB) open() error {
 	if err := makeDir(db.fs, db.dir); err != nil {
 		return explainPermission(err, db.dir)
 	}
-	if err := db.takeLock(); err != nil {
+	if err := db.lockDir(); err != nil {
 		return err
 	}
 	names, err := db.fs.List(db.dir)
 	if err != nil {
 		return err
 	}
-	exists, err := holdsDatabase(db.dir, names)
+	exists, err := isDatabaseDir(db.dir, names)
 	if err != nil {
 		return err
 	}
 	if exists && db.opts.ErrorIfExists {
-		return errorf(ErrExists, "%s holds a database and Options.ErrorIfExists is set", db.dir)
+		return errorf(ErrExists, "%s already contains a database and Options.ErrorIfExists is set", db.dir)
 	}
 	if !exists {
 		db.set, err = manifest.Create(db.fs, db.dir, db.manifestOptions())
 		if err != nil {
 			return explainPermission(err, db.dir)
 		}
-		db.openLifetime(false)
+		db.loadCumulativeStats(false)
 		return db.start(nil, names)
 	}
-	if err := checkForeignOptions(db.fs, db.dir, names); err != nil {
+	if err := checkOptionsFile(db.fs, db.dir, names); err != nil {
 		return err
 	}
 	if db.set, err = manifest.Recover(db.fs, db.dir, db.manifestOptions()); err != nil {
 		return err
 	}
-	db.openLifetime(true)
+	db.loadCumulativeStats(true)
 	if err := db.openTables(); err != nil {
 		return err
 	}
-	db.loadDead()
+	db.loadGarbageMap()
 	var flushed []*manifest.Edit
-	r := &replay{db: db, full: func(m *memory) (*memory, error) {
-		db.beginLifetime()
+	r := &walReplayer{db: db, onFull: func(m *memTable) (*memTable, error) {
+		db.startCumulativeStats()
 		edit, err := db.flushRecovered(m)
 		if err != nil {
 			return nil, err
 		}
 		flushed = append(flushed, edit)
-		return db.newMemory(0), nil
+		return db.newMemTable(0), nil
 	}}
 	if err := r.run(names); err != nil {
-		if r.mem != nil { // a full one that could not be flushed is gone
+		if r.mem != nil { // nil if flushing a full memtable failed
 			r.mem.Unref()
 		}
 		return err
 	}
 	if !r.mem.Empty() {
-		if r.mem, err = r.full(r.mem); err != nil {
+		if r.mem, err = r.onFull(r.mem); err != nil {
 			return err
 		}
 	}
 	r.mem.Unref()
 	db.queue.init(r.lastSeq)
-	db.visible.Store(r.lastSeq)
+	db.visibleSeq.Store(r.lastSeq)
 	return db.start(flushed, names)
 }
 
-// makeDir makes dir and its parents, and makes the new names durable.
+// makeDir creates dir and any missing parents, and makes the new directory entries durable.
 func makeDir(fsys vfs.FS, dir string) error {
 	var parents []string
 	for d := path.Clean(dir); ; d = path.Dir(d) {
@@ -217,10 +232,10 @@ func makeDir(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// start makes a new log, records it together with what recovery flushed in one edit, removes
-// files that are no longer needed, and lets work begin.
+// start finishes Open. It creates a new WAL and records it in one manifest edit together with the
+// tables that recovery flushed. It then removes orphaned files and starts the background work.
 func (db *DB) start(flushed []*manifest.Edit, names []string) error {
-	db.beginLifetime()
+	db.startCumulativeStats()
 	edit := &manifest.Edit{}
 	for _, e := range flushed {
 		addFlushed(edit, e)
@@ -234,7 +249,7 @@ func (db *DB) start(flushed []*manifest.Edit, names []string) error {
 	db.wal = log
 	db.mu.Unlock()
 	edit.LogNum, edit.LogExists = &num, true
-	db.mem = db.newMemory(num)
+	db.mem = db.newMemTable(num)
 	db.flushedSeq = db.queue.lastSeq
 	db.set.SetLastSeq(db.queue.lastSeq)
 	if err := db.install(edit, func() {}); err != nil {
@@ -242,15 +257,15 @@ func (db *DB) start(flushed []*manifest.Edit, names []string) error {
 	}
 	db.policy = db.newPolicy()
 	db.removeOrphans(names)
-	db.lend(false)
+	db.resizeBlockCache(false)
 	db.workers.Add(1)
-	go db.sweep()
-	db.startHoles()
+	go db.maintenanceLoop()
+	db.startHolePunching()
 	db.schedule()
 	return nil
 }
 
-// addFlushed adds what a flush makes of the tree to edit.
+// addFlushed adds the tables and blob files of a flush's edit to edit.
 func addFlushed(edit, flushed *manifest.Edit) {
 	edit.Added = append(edit.Added, flushed.Added...)
 	edit.BlobsAdded = append(edit.BlobsAdded, flushed.BlobsAdded...)
@@ -261,61 +276,61 @@ func (db *DB) openReadOnly() error {
 	names, err := db.fs.List(db.dir)
 	if err != nil {
 		if errors.Is(err, fs.ErrNotExist) {
-			return errorf(ErrNotDatabase, "%s does not exist: engine.Open creates it", db.dir)
+			return errorf(ErrNotDatabase, "%s does not exist: check the path, or create the database with engine.Open", db.dir)
 		}
 		return explainUnreadable(err, db.dir)
 	}
-	exists, err := holdsDatabase(db.dir, names)
+	exists, err := isDatabaseDir(db.dir, names)
 	if err != nil {
 		return err
 	}
 	if !exists {
-		return errorf(ErrNotDatabase, "%s holds no database: engine.Open creates one", db.dir)
+		return errorf(ErrNotDatabase, "%s holds no database: check the path, or create one with engine.Open", db.dir)
 	}
-	if err := checkForeignOptions(db.fs, db.dir, names); err != nil {
+	if err := checkOptionsFile(db.fs, db.dir, names); err != nil {
 		return err
 	}
-	if db.shown, err = db.manifestState(); err != nil {
+	if db.openedManifest, err = db.manifestState(); err != nil {
 		return err
 	}
 	if db.set, err = manifest.Recover(db.fs, db.dir, db.manifestOptions()); err != nil {
 		return err
 	}
-	db.openLifetime(true)
+	db.loadCumulativeStats(true)
 	if err := db.openTables(); err != nil {
 		return err
 	}
-	var replayed []*memory // oldest first
-	r := &replay{db: db, full: func(m *memory) (*memory, error) {
+	var replayed []*memTable // oldest first
+	r := &walReplayer{db: db, onFull: func(m *memTable) (*memTable, error) {
 		replayed = append(replayed, m)
-		return db.newMemory(0), nil
+		return db.newMemTable(0), nil
 	}}
 	err = r.run(names)
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if db.mem = r.mem; db.mem == nil {
-		db.mem = db.newMemory(0)
+		db.mem = db.newMemTable(0)
 	}
 	for _, m := range replayed {
-		db.sealed = append([]*memory{m}, db.sealed...)
+		db.immutable = append([]*memTable{m}, db.immutable...)
 	}
 	if err != nil {
 		return err
 	}
 	db.policy = db.newPolicy()
 	db.queue.init(r.lastSeq)
-	db.visible.Store(r.lastSeq)
-	db.installView()
+	db.visibleSeq.Store(r.lastSeq)
+	db.installReadState()
 	return nil
 }
 
-// manifestState is the number and the length of a manifest.
+// manifestState identifies a state of the manifest by its file number and size.
 type manifestState struct {
 	num  uint64
 	size int64
 }
 
-// manifestState returns that of the manifest which CURRENT names now.
+// manifestState returns the state of the manifest that CURRENT points to now.
 func (db *DB) manifestState() (s manifestState, err error) {
 	if s.num, err = filename.ReadCurrent(db.fs, db.dir); err != nil {
 		return s, err
@@ -328,21 +343,21 @@ func (db *DB) manifestState() (s manifestState, err error) {
 	return s, nil
 }
 
-// overtaken reports whether a writer has changed the tree since the database was opened read-only,
-// so that it may have removed what the state that is shown here refers to.
-func (db *DB) overtaken() bool {
+// manifestChanged reports whether a writer has changed the manifest since this database was opened
+// read-only. If so, the writer may have removed data that this DB still refers to.
+func (db *DB) manifestChanged() bool {
 	if !db.readOnly {
 		return false
 	}
 	now, err := db.manifestState()
-	return err != nil || now != db.shown
+	return err != nil || now != db.openedManifest
 }
 
 func (db *DB) manifestOptions() manifest.Options {
 	return manifest.Options{
 		Logger:     db.log,
-		OnWrite:    func(n int64) { db.ledger.add("manifest", -1, "", n) },
-		OnObsolete: func(tables, blobs []uint64) { db.obsolete.tablesAndBlobs(db, tables, blobs) },
+		OnWrite:    func(n int64) { db.writeStats.add("manifest", -1, "", n) },
+		OnObsolete: func(tables, blobs []uint64) { db.obsolete.addTablesAndBlobs(db, tables, blobs) },
 		OnRetire:   db.versionRetired,
 	}
 }
@@ -353,19 +368,20 @@ func (db *DB) walOptions() wal.Options {
 		FileName:     func(num uint64) string { return filename.Base(filename.Log, num) },
 		SegmentBytes: db.budget.memtable + db.budget.memtable/8,
 		MaxRecycled:  2,
-		Remove:       func(name string) error { return db.obsolete.log(db, name) },
+		Remove:       func(name string) error { return db.obsolete.addWAL(db, name) },
 		Padding:      batch.Filler,
 		MinPadding:   batch.MinFiller,
-		Compress:     db.opts.compressesLog(),
+		Compress:     db.opts.compressesWAL(),
 		Merge:        batch.Merge,
-		OnWrite:      func(n int64) { db.ledger.add("wal", -1, "", n) },
-		OnFail:       db.logMayHaveFailed,
+		OnWrite:      func(n int64) { db.writeStats.add("wal", -1, "", n) },
+		OnFail:       db.checkWALError,
 		Logger:       db.log,
 	}
 }
 
-// takeLock locks the directory and notes in the lock file, for the next who tries, who has it.
-func (db *DB) takeLock() error {
+// lockDir locks the directory. It writes the process ID into the lock file, so that another Open
+// can name the holder in its error.
+func (db *DB) lockDir() error {
 	path := filename.Path(db.dir, filename.LockFile, 0)
 	lock, err := db.fs.Lock(path)
 	if errors.Is(err, ErrLocked) {
@@ -373,7 +389,7 @@ func (db *DB) takeLock() error {
 		if b, err := readSmall(db.fs, path); err == nil && len(b) > 0 {
 			owner = " by " + strings.TrimSpace(string(b))
 		}
-		return errorf(ErrLocked, "locked%s: stop it, or open it read-only", owner)
+		return errorf(ErrLocked, "locked%s: stop that process or open the database read-only", owner)
 	}
 	if err != nil {
 		return explainPermission(err, db.dir)
@@ -386,9 +402,10 @@ func (db *DB) takeLock() error {
 	return nil
 }
 
-// holdsDatabase reports whether the names in a directory are a database's. A directory with
-// other files is refused: opening must not mix a database into somebody's files.
-func holdsDatabase(dir string, names []string) (bool, error) {
+// isDatabaseDir reports whether names, the contents of dir, make up a database. It returns
+// ErrNotDatabase if there is no database but there are other files, so that Open never creates a
+// database among unrelated files.
+func isDatabaseDir(dir string, names []string) (bool, error) {
 	var foreign []string
 	for _, n := range names {
 		t, _, ok := filename.Parse(n)
@@ -397,18 +414,19 @@ func holdsDatabase(dir string, names []string) (bool, error) {
 			return true, nil
 		case ok && (t == filename.LockFile || t == filename.InfoLog || t == filename.Identity || t == filename.Temp || t == filename.Ledger || t == filename.Dead):
 		case ok && t == filename.Manifest:
-			// A crash while the database was being made leaves it without CURRENT.
+			// A crash during the creation of a database can leave a manifest without CURRENT.
 		default:
 			foreign = append(foreign, n)
 		}
 	}
 	if len(foreign) > 0 {
-		return false, errorf(ErrNotDatabase, "%s has no CURRENT but holds %d other files (%s, ...): name an empty or new directory",
+		return false, errorf(ErrNotDatabase, "%s has no CURRENT but holds %d other files (%s, ...): it is not a database; choose an empty or new directory",
 			dir, len(foreign), foreign[0])
 	}
 	return false, nil
 }
 
+// explainPermission adds advice to err if it means that dir is not writable.
 func explainPermission(err error, dir string) error {
 	if errors.Is(err, fs.ErrPermission) || strings.Contains(err.Error(), "read-only file system") {
 		return fmt.Errorf("%w: make %s writable for this user, or open it read-only", err, dir)
@@ -416,7 +434,7 @@ func explainPermission(err error, dir string) error {
 	return err
 }
 
-// explainUnreadable says what a reader needs, who needs less than a writer.
+// explainUnreadable adds advice to err if it means that dir is not readable.
 func explainUnreadable(err error, dir string) error {
 	if errors.Is(err, fs.ErrPermission) {
 		return fmt.Errorf("%w: make %s and its files readable for this user", err, dir)
@@ -424,9 +442,9 @@ func explainUnreadable(err error, dir string) error {
 	return err
 }
 
-// openTables opens every table of the current version, so that a missing, cut or unsupported
-// file is refused here and not met later, and learns from their properties what compaction and
-// iterators want to know.
+// openTables opens every table and blob file of the current version, so that a missing, truncated
+// or unsupported file fails Open rather than a later read. It also loads the table statistics that
+// compactions and iterators use.
 func (db *DB) openTables() error {
 	version := db.set.Current()
 	defer version.Unref()
@@ -444,7 +462,7 @@ func (db *DB) openTables() error {
 					return errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d: restore it from a backup or checkpoint",
 						filename.Base(filename.Table, t.Num), info.Size(), t.Size)
 				}
-				return db.learnStats(t)
+				return db.loadTableStats(t)
 			})
 		}
 	}
@@ -455,7 +473,7 @@ func (db *DB) openTables() error {
 			}
 			info, err := db.fs.Stat(filename.Path(db.dir, filename.Blob, num))
 			if err == nil {
-				db.holes.measured(num, info)
+				db.puncher.recordAllocation(num, info)
 			}
 			return err
 		})
@@ -466,13 +484,14 @@ func (db *DB) openTables() error {
 func missingFile(err error, name string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return &opError{kind: ErrCorruption, err: err,
-			msg: fmt.Sprintf("corruption: %s is missing, the manifest names it: restore it from a backup or checkpoint", name)}
+			msg: fmt.Sprintf("corruption: %s is missing, but the manifest refers to it: restore it from a backup or checkpoint", name)}
 	}
 	return err
 }
 
-// learnStats fills t.Stats from the table's properties. Nobody else sees t yet.
-func (db *DB) learnStats(t *manifest.Table) error {
+// loadTableStats fills in t.Stats from the table's properties. No other goroutine may be using t
+// yet.
+func (db *DB) loadTableStats(t *manifest.Table) error {
 	r, err := db.tables.get(t)
 	if err != nil {
 		return err
@@ -481,7 +500,8 @@ func (db *DB) learnStats(t *manifest.Table) error {
 	return nil
 }
 
-// fillStats does so for the tables that an edit adds.
+// fillStats loads the statistics of the tables that edit adds, unless they are already known. edit
+// may be nil.
 func (db *DB) fillStats(edit *manifest.Edit) error {
 	if edit == nil {
 		return nil
@@ -490,7 +510,7 @@ func (db *DB) fillStats(edit *manifest.Edit) error {
 		if a.Table.Stats.Known {
 			continue
 		}
-		if err := db.learnStats(a.Table); err != nil {
+		if err := db.loadTableStats(a.Table); err != nil {
 			return err
 		}
 	}

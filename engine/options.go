@@ -10,26 +10,31 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// Sync says when a write may be reported as done. In every mode recovery after a crash yields
-// a prefix of the commit order: never a hole, never part of a batch.
+// Sync is a policy for when a write is acknowledged, relative to when it becomes durable.
+//
+// Policies can be mixed from write to write, and a synced write also makes all earlier writes
+// durable. Under every policy, the database recovers a prefix of the committed writes after a
+// crash. It never loses a write from the middle or part of a batch.
 type Sync uint8
 
 const (
-	// SyncDefault is the database's own setting in WriteOptions, and SyncPerWrite in Options.
+	// SyncDefault means SyncPerWrite in Options. In WriteOptions it means the policy set in
+	// Options.
 	SyncDefault Sync = iota
-	// SyncPerWrite: a write that returned is on the device. A power cut loses nothing that was
-	// acknowledged. Writers that wait together share one sync.
+	// SyncPerWrite acknowledges a write once the WAL has been fsynced. No acknowledged write is
+	// lost in a crash or a power failure. Concurrent writers share one fsync.
 	SyncPerWrite
-	// SyncPerSecond: at most one second of acknowledged writes is lost by a crash of the
-	// process or the machine. A write waits while the oldest unsynced one is older than that.
+	// SyncPerSecond fsyncs the WAL in the background. A crash of the process or the machine loses
+	// at most the last second of acknowledged writes. To keep that bound, a write blocks while the
+	// oldest unsynced write is more than a second old.
 	SyncPerSecond
-	// SyncNone: no write waits for the device. The log is still written in commit order, at the
-	// latest after 1 MiB or one second: a killed process loses at most that, a power cut what
-	// the device had not received.
+	// SyncNone acknowledges a write without waiting for an fsync. The WAL is buffered in the
+	// process and written out after 1 MiB or one second. A killed process loses that buffer, and a
+	// power failure also loses any data that the disk had not yet persisted.
 	SyncNone
 )
 
-// String returns the name that kvbench's --sync takes.
+// String returns "default", "per-write", "per-second" or "none".
 func (s Sync) String() string {
 	switch s {
 	case SyncDefault:
@@ -54,23 +59,25 @@ func (s Sync) policy() wal.Policy {
 	return wal.PerWrite
 }
 
-// Compaction names a compaction policy. A database may be opened with another one than before:
-// compaction then brings the tree into the new shape as it goes.
+// Compaction is a compaction policy. The policy may differ from one Open to the next; background
+// compactions then gradually reshape the LSM tree.
 type Compaction uint8
 
 const (
-	// Leveled keeps one sorted run a level, each up to 16 times the one above: the fewest runs
-	// a read must look at and little space, for more bytes rewritten.
+	// Leveled keeps one sorted run per level, with each level up to 16 times larger than the one
+	// above. It has the lowest read and space amplification, and the highest write amplification.
 	Leveled Compaction = iota
-	// Tiered lets up to about 14 sorted runs pile up, and up to 0.6 times the last level above
-	// it: the fewest bytes rewritten, for more runs to read and up to twice the space.
+	// Tiered allows about 14 sorted runs, and lets the upper levels grow to 0.6 times the size of
+	// the last level. It has the lowest write amplification, but reads search more runs and the
+	// database may take up to twice the space.
 	Tiered
-	// LazyLeveled is tiered above a last level that holds nearly everything: the space of
-	// Leveled for fewer bytes rewritten, with up to about 8 sorted runs to read.
+	// LazyLeveled uses tiering above a last level that holds nearly all the data. It takes about
+	// the same space as Leveled with less write amplification, and reads search up to about 8
+	// sorted runs.
 	LazyLeveled
 )
 
-// String returns the name that kvbench's --compaction takes.
+// String returns "leveled", "tiered" or "lazy".
 func (c Compaction) String() string {
 	switch c {
 	case Leveled:
@@ -83,22 +90,23 @@ func (c Compaction) String() string {
 	return fmt.Sprintf("Compaction(%d)", uint8(c))
 }
 
-// Compression names how table blocks are compressed.
+// Compression selects the compression algorithm for newly written data. Existing data remains
+// readable under any setting.
 type Compression uint8
 
 const (
-	// DefaultCompression is snappy for the levels that are rewritten often and zstd for the
-	// last two, where most of the data lies.
+	// DefaultCompression uses Snappy for blob files and for the upper levels, which are rewritten
+	// often. It uses zstd for the last two levels, which hold most of the data.
 	DefaultCompression Compression = iota
-	// NoCompression stores blocks as they are.
+	// NoCompression stores all data uncompressed.
 	NoCompression
-	// Snappy on every level.
+	// Snappy uses Snappy for all levels and for blob files.
 	Snappy
-	// Zstd on every level.
+	// Zstd uses zstd for all levels and for blob files.
 	Zstd
 )
 
-// String returns the name that kvbench's --compression takes.
+// String returns "default", "none", "snappy" or "zstd".
 func (c Compression) String() string {
 	switch c {
 	case DefaultCompression:
@@ -113,115 +121,142 @@ func (c Compression) String() string {
 	return fmt.Sprintf("Compression(%d)", uint8(c))
 }
 
-// Clock tells the time of expiries. Only its Now is used; it may jump.
+// Clock supplies the wall-clock time against which TTLs are measured. Now must be safe for
+// concurrent use and must not call into the DB. The time may jump. If it moves backward, expired
+// values that have not yet been compacted away become visible again.
 type Clock interface{ Now() time.Time }
 
-// Options configures a database. The zero value is right for most programs and is what the
-// benchmarks run.
+// Options configures a database. The zero value of every field selects a default that suits most
+// programs, and a nil *Options selects all the defaults. Open copies the struct. Options are not
+// stored in the database, so they may differ from one Open to the next.
 type Options struct {
-	// Sync is the policy of writes that do not choose one. Default SyncPerWrite. Cheaper
-	// policies trade the last moments before a crash for speed: see the constants.
+	// Sync is the policy for writes that do not set WriteOptions.Sync. The default is SyncPerWrite.
+	// The other policies are faster but can lose the latest writes in a crash.
 	Sync Sync
-	// ErrorIfExists makes Open fail on a directory that already holds a database.
+	// ErrorIfExists makes Open return ErrExists if the directory already contains a database.
 	ErrorIfExists bool
-	// Compaction is the policy by which tables are merged. Default Leveled.
+	// Compaction is the compaction policy. The default is Leveled.
 	Compaction Compaction
-	// Compression of table blocks, blob files and, with DefaultCompression and Zstd, the log. Default
-	// DefaultCompression. NoCompression costs space and device bandwidth, Zstd on all levels costs CPU.
+	// Compression selects how tables and blob files are compressed. With DefaultCompression and
+	// Zstd, writes that do not wait for a sync are also compressed in the WAL. NoCompression costs
+	// disk space and bandwidth, and Zstd costs CPU.
 	Compression Compression
-	// DisableWALAndL0Compression leaves the log and the tables of level 0 uncompressed whatever Compression says. Compactions compress what they merge,
-	// and move what overlaps nothing as it is. Writes take less CPU time so, one of 1 KiB that waits for no sync 1.5 µs for the log
-	// alone, and where values halve twice the bandwidth of the device.
+	// DisableWALAndL0Compression writes the WAL and L0 tables uncompressed, regardless of
+	// Compression. It saves CPU on the write path and costs disk bandwidth: twice as much for
+	// values that compress 2:1. Compactions compress the data when they rewrite it, but a table
+	// that is only moved to a lower level stays uncompressed.
 	DisableWALAndL0Compression bool
 
-	// MemoryBudget, in bytes, is the one number that memtables, block cache, table indexes and
-	// filters, iterators and compaction buffers live under. Default: a quarter of what the
-	// cgroup or the machine allows, at most 1 GiB. At least 8 MiB. Raising it costs that memory.
+	// MemoryBudget is the memory in bytes shared by the memtables, the block cache (including table
+	// indexes and filters), iterators and compaction buffers. Memtables and the cache are allocated
+	// outside the Go heap. The minimum is MinMemoryBudget. The default is a quarter of the
+	// machine's memory or of the cgroup limit, whichever is lower, but at most 1 GiB.
 	MemoryBudget int64
-	// HugePages has the block cache lie in pages of 2 MiB where the system has such, as memtables do in
-	// any case. Fewer reads are late where the system watches which pages are in use (DAMON); without
-	// that, scans of what is in memory are up to a tenth slower. The cache then keeps memory that it has
-	// had, within the budget, also while that is empty.
+	// HugePages backs the block cache with 2 MiB pages if the system supports them. Memtables
+	// request huge pages regardless. The option lowers tail latency on systems that monitor page
+	// accesses (DAMON), but can make scans of cached data slightly slower on others. With it, the
+	// cache keeps memory that it has used, within the budget, even while that memory is empty.
 	HugePages bool
-	// MemtableSize, in bytes, is when a memtable is sealed. Default 64 MiB, at most a quarter of
-	// MemoryBudget. Up to 16 sealed ones, while they hold at most 128 MiB and the budget has
-	// room, are written as one table. Larger means fewer bytes rewritten and a longer replay
-	// after a crash.
+	// MemtableSize is the size in bytes at which a memtable is full and becomes immutable. The
+	// default is DefaultMemtableSize. The value is clamped to between 64 KiB and a quarter of
+	// MemoryBudget.
+	//
+	// One flush merges up to 16 immutable memtables into one table, as long as they total at most
+	// 128 MiB and fit in the budget. Larger memtables lower write amplification and lengthen
+	// recovery after a crash.
 	MemtableSize int64
-	// MaxKeyBytes bounds the keys that may be written. Default 1 KiB, at most 64 KiB. Long keys
-	// make indexes and filters large.
+	// MaxKeyBytes is the length limit for keys in writes. The default is DefaultMaxKeyBytes and the
+	// maximum is LimitKeyBytes. Long keys make table indexes larger.
 	MaxKeyBytes int
-	// MaxValueBytes bounds the values that may be written. Default 10 MiB, at most 64 MiB. A
-	// value is held in memory several times while it travels.
+	// MaxValueBytes is the length limit for values in writes. The default is DefaultMaxValueBytes
+	// and the maximum is LimitValueBytes. Several copies of a value are in memory while it is being
+	// written.
 	MaxValueBytes int
-	// ValueThreshold, in bytes, is the length from which a value without TTL is written to a blob
-	// file instead of a table. Default 4 KiB; negative: no value is. Merges of tables then never
-	// copy it, which saves most of what a large value would be rewritten; the price is a second
-	// read for it in gets and scans, and for values below 16 KiB, or on a file system without
-	// holes, up to 1.5x its space while overwritten ones wait for their blob files to be emptied.
-	// It holds for what is written from now on.
+	// MinBlobSize is the length in bytes at or above which a value is stored in a blob file instead
+	// of a table. Values with a TTL always stay in tables. The default is DefaultMinBlobSize, and a
+	// negative number disables blob files. A change applies only to data written afterwards.
+	//
+	// Compactions do not copy values in blob files, which avoids most of their write amplification.
+	// The cost is an extra read for each such value. In addition, values under 16 KiB, or any
+	// values on a file system that cannot punch holes, may take up to 1.5 times their size until
+	// garbage collection rewrites their blob files.
 	MinBlobSize int64
-	// CompactionThreads is how many workers may compact at once, at plans of their own or at parts of
-	// a large one. Default half the CPUs, at
-	// least 1 and at most 4. More take CPU and device time from the foreground.
+	// CompactionThreads is the number of goroutines that may compact concurrently, from 1 to 64.
+	// They run separate compactions or share a large one. The default is half of GOMAXPROCS, but at
+	// least 1 and at most 4. More threads take more CPU and disk time from reads and writes.
 	CompactionThreads int
-	// CompactionRate, in bytes a second, bounds what compactions write together; flushes are not
-	// counted. Default 0: it follows the load, without a bound while little is written, else what
-	// keeps debt falling. Less leaves the device to reads, and holds writes back once it is less
-	// than what they cost; more than the device can do is no bound.
+	// CompactionRate limits the bytes per second that all compactions together write. Flushes are
+	// not counted. The default of 0 adapts to the load: there is no limit while the application
+	// writes little, and otherwise the limit is high enough to reduce the backlog. A lower rate
+	// leaves more disk bandwidth for reads, but delays writes if compactions cannot keep up.
 	CompactionRate int64
-	// PaceCompactions has compactions rest for up to three quarters of the time while others read and
-	// write, as flushes do, and for less, the further they are behind. Fewer reads and writes are late
-	// then where other work needs the processors too, and reads have more runs to look at for longer.
-	// Meanwhile new tables go into the block cache only if gets read tables, so the first gets behind a
-	// load of writes alone go to the device.
+	// PaceCompactions pauses compactions for up to three quarters of the time while the database is
+	// serving reads or writes. The pauses shrink as the backlog grows. Flushes are always paced
+	// this way. The option lowers tail latency if the engine shares its CPUs with other work, but
+	// reads have to search more sorted runs for longer.
 	PaceCompactions bool
-	// AdaptiveCachePrepopulation keeps new tables out of the block cache while the database is busy
-	// and no Get is reading tables.
+	// AdaptiveCachePrepopulation keeps newly written tables out of the block cache while the
+	// database is busy and no Get is reading from tables. By default, flushes and compactions always
+	// offer their output to the cache. The option saves CPU under a write-only load, but the first
+	// reads after such a load go to disk.
 	AdaptiveCachePrepopulation bool
-	// MaxStall is how long a write waits at most while flushes and compaction do not keep up, as
-	// when the device hangs; it then fails with ErrStalled. Default one minute. Less tells callers
-	// sooner and fails writes that would have gone through; more suits a bulk load.
+	// MaxStall is the longest that a write waits for flushes and compactions to catch up, for
+	// example while the disk hangs. The write then fails with ErrStalled. The default is
+	// DefaultMaxStall. A lower value reports overload sooner but fails writes that would have
+	// succeeded. A higher value suits bulk loads.
 	MaxStall time.Duration
 
-	// FS is where the files are. Default: the operating system's, with direct I/O.
+	// FS is the file system that holds the database. The default is the operating system's, with
+	// direct I/O. See NewMemFS for an alternative.
 	FS FS
-	// Logger receives what an operator wants to know. Default: nothing is logged.
+	// Logger receives messages about recovery, background errors and other events. By default
+	// nothing is logged.
 	Logger *slog.Logger
-	// Events receives callbacks about background work. Default: none.
+	// Events, if not nil, holds callbacks for flushes, compactions, ingests, stalls and background
+	// errors.
 	Events *Events
-	// Clock decides when values expire. Default: the system's.
+	// Clock determines when values expire. The default is the system clock.
 	Clock Clock
 
 	tuning tuning
 }
 
-// WriteOptions modifies one write. nil means: the database's sync policy, no expiry.
+// WriteOptions configures one write. A nil *WriteOptions selects the database's sync policy and no
+// TTL.
 type WriteOptions struct {
-	// Sync overrides Options.Sync for this write.
+	// Sync overrides Options.Sync for this write, unless it is SyncDefault.
 	Sync Sync
-	// TTL, if positive, makes the value absent that long after the write. It applies to Put
-	// and to CompareAndSwap's new value; a Batch carries TTLs by PutTTL. Resolution 1 ms.
+	// TTL, if positive, makes the value expire that long after the call, rounded up to a whole
+	// millisecond. An expired value reads as absent. A negative TTL is invalid.
+	//
+	// TTL applies to Put and to the new value of CompareAndSwap. Deletes ignore it. Apply rejects
+	// it; use Batch.PutTTL instead.
 	TTL time.Duration
 }
 
-// The limits of Options' fields.
+// Defaults and limits for the fields of Options.
 const (
-	DefaultMaxKeyBytes   = 1 << 10
+	// DefaultMaxKeyBytes is the default of Options.MaxKeyBytes.
+	DefaultMaxKeyBytes = 1 << 10
+	// DefaultMaxValueBytes is the default of Options.MaxValueBytes.
 	DefaultMaxValueBytes = 10 << 20
-	LimitKeyBytes        = 64 << 10
-	LimitValueBytes      = 64 << 20
-	DefaultMemtableSize  = 64 << 20
-	// DefaultMinBlobSize is Options.ValueThreshold where that is 0.
+	// LimitKeyBytes is the highest allowed Options.MaxKeyBytes.
+	LimitKeyBytes = 64 << 10
+	// LimitValueBytes is the highest allowed Options.MaxValueBytes.
+	LimitValueBytes = 64 << 20
+	// DefaultMemtableSize is the default of Options.MemtableSize.
+	DefaultMemtableSize = 64 << 20
+	// DefaultMinBlobSize is the default of Options.MinBlobSize.
 	DefaultMinBlobSize = 4 << 10
-	MinMemoryBudget    = 8 << 20
-	// DefaultMaxStall is Options.MaxStall where that is 0.
+	// MinMemoryBudget is the lowest allowed Options.MemoryBudget.
+	MinMemoryBudget = 8 << 20
+	// DefaultMaxStall is the default of Options.MaxStall.
 	DefaultMaxStall  = time.Minute
 	maxDefaultBudget = 1 << 30
 )
 
-// withDefaults returns a copy of o (nil = zero) with every field set, or an error that names
-// the first field out of range.
+// withDefaults returns a copy of o with the defaults filled in, or an error that names the first
+// invalid field. o may be nil.
 func (o *Options) withDefaults() (Options, error) {
 	var r Options
 	if o != nil {
@@ -246,7 +281,7 @@ func (o *Options) withDefaults() (Options, error) {
 		return r, badOption("MemoryBudget", r.MemoryBudget, fmt.Sprintf("at least %d bytes (8 MiB)", MinMemoryBudget))
 	}
 	if r.MemtableSize < 0 {
-		return r, badOption("MemtableSize", r.MemtableSize, "0 for the default, or bytes")
+		return r, badOption("MemtableSize", r.MemtableSize, "a positive number of bytes, or 0 for the default")
 	}
 	if r.MemtableSize == 0 {
 		r.MemtableSize = DefaultMemtableSize
@@ -274,13 +309,13 @@ func (o *Options) withDefaults() (Options, error) {
 		return r, badOption("CompactionThreads", r.CompactionThreads, "1 to 64")
 	}
 	if r.CompactionRate < 0 {
-		return r, badOption("CompactionRate", r.CompactionRate, "0 to follow the load, or bytes a second")
+		return r, badOption("CompactionRate", r.CompactionRate, "a positive number of bytes per second, or 0 to adapt to the load")
 	}
 	if r.MaxStall == 0 {
 		r.MaxStall = DefaultMaxStall
 	}
 	if r.MaxStall < 0 {
-		return r, badOption("MaxStall", r.MaxStall, "0 for the default, or a duration")
+		return r, badOption("MaxStall", r.MaxStall, "a positive duration, or 0 for the default")
 	}
 	if r.Logger == nil {
 		r.Logger = slog.New(slog.DiscardHandler)
@@ -306,17 +341,17 @@ type systemClock struct{}
 
 func (systemClock) Now() time.Time { return time.Now() }
 
-// valueCompression returns the compression of blob files. A value goes there once, in the
-// foreground of a flush, so the default is the fast one.
-func (c Compression) valueCompression() block.Compression { return c.blockCompression(0, 0) }
+// blobCompression returns the compression for blob files. It is the same as for L0, because blob
+// values are compressed during a flush, where speed matters most.
+func (c Compression) blobCompression() block.Compression { return c.blockCompression(0, 0) }
 
-// compressesLog reports whether the log is compressed: zstd is the one type that RocksDB reads there.
-func (o *Options) compressesLog() bool {
+// compressesWAL reports whether the WAL is compressed. RocksDB supports only zstd there.
+func (o *Options) compressesWAL() bool {
 	return !o.DisableWALAndL0Compression && (o.Compression == DefaultCompression || o.Compression == Zstd)
 }
 
-// blockCompression returns the compression for tables written to level, where lastLevel is
-// the deepest level that holds data.
+// blockCompression returns the compression for tables written to level. lastLevel is the deepest
+// level that contains data.
 func (o *Options) blockCompression(level, lastLevel int) block.Compression {
 	if o.DisableWALAndL0Compression && level == 0 {
 		return block.None

@@ -19,5 +19,5 @@ func TestOptionsOutOfBounds(t *testing.T) {
 	o, err := (*Options)(nil).withDefaults()
 	require.NoError(t, err)
 	require.Equal(t, DefaultMaxStall, o.MaxStall)
-	require.Zero(t, o.CompactionRate, "it follows the load")
+	require.Zero(t, o.CompactionRate, "the default must be the adaptive limit")
 }

@@ -6,37 +6,36 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// pressure is how far background work is behind what is written, in numbers.
+// writeController computes the allowed write rate from a measurement of the background backlog.
 //
-// Each kind of backlog is a share p of the way from where it is nothing out of the ordinary to
-// where there must not be more, and writes may go on at (1-p)/p times the speed at which that
-// backlog is worked off: far faster where p is small, at just that speed in the middle, and ever
-// slower towards the end, which is never reached. So what is written settles at what the device
-// and the processors do achieve, whatever that is, and a backlog that stands still slows writes
-// little by little.
-type pressure struct {
-	memory    float64 // share of all memtables that holds what is neither flushed nor about to be
-	room      float64 // bytes that the memtables still take
-	flushLeft float64 // bytes of the flush under way that it has not read yet; 0 where there is none
-	quiet     float64 // seconds since that was last heard of
-	flushRate float64 // bytes a second
+// Each kind of backlog is expressed as a fraction p, from 0 (normal) to 1 (its limit). Writes may
+// proceed at (1-p)/p times the rate at which that backlog is being drained. The allowed rate is
+// thus very high for small p, equal to the drain rate at p = 0.5, and near zero as p approaches 1.
+// As a result, writes settle at the rate that the disk and CPUs can sustain, and they slow down
+// gradually rather than stopping when a backlog does not drain.
+type writeController struct {
+	memtableBacklog float64 // fraction of the memtable budget in use, less the bytes that the flush has read
+	memtableFree    float64 // bytes that the memtables can still accept
+	flushRemaining  float64 // bytes that the running flush has yet to read; 0 if none is running
+	sinceProgress   float64 // seconds since the flush last reported progress
+	flushRate       float64 // bytes per second
 
-	runs      float64 // share of the way from runLimits.slow to stop
-	debt      float64 // share of the way from debtSlow to debtStop, or from spaceSlow to spaceStop
-	drainRate float64 // bytes a second that leave L0
+	runBacklog  float64 // 0 at runLimits.slow, 1 at runLimits.stop
+	debtBacklog float64 // 0 at debtSlow or spaceSlow, 1 at debtStop or spaceStop
+	drainRate   float64 // bytes per second that compactions move out of L0
 }
 
-// rate is the bytes a second that may be written, infinite where nothing is behind, and the cause
-// of the limit.
-func (p pressure) rate() (limit float64, cause string) {
+// rate returns the allowed write rate in bytes per second and the backlog that determines it. The
+// rate is infinite if there is no backlog.
+func (p writeController) rate() (limit float64, cause string) {
 	limit = math.Inf(1)
 	for _, c := range []struct {
 		cause string
 		rate  float64
 	}{
-		{stallMemtables, p.memoryRate()},
-		{stallL0, p.drainRate * ease(p.runs)},
-		{stallDebt, p.drainRate * ease(p.debt)},
+		{stallMemtables, p.memtableRate()},
+		{stallL0, p.drainRate * rateFactor(p.runBacklog)},
+		{stallDebt, p.drainRate * rateFactor(p.debtBacklog)},
 	} {
 		if c.rate < limit {
 			limit, cause = c.rate, c.cause
@@ -45,73 +44,76 @@ func (p pressure) rate() (limit float64, cause string) {
 	return limit, cause
 }
 
-// memoryRate also makes the room last until the flush under way gives its memory back.
-func (p pressure) memoryRate() float64 {
-	if p.flushLeft <= 0 {
+// memtableRate returns the write rate allowed by the memtable backlog. The rate is also low enough
+// that the free memtable space lasts until the running flush ends.
+func (p writeController) memtableRate() float64 {
+	if p.flushRemaining <= 0 {
 		return math.Inf(1)
 	}
-	lasts := p.flushLeft/p.flushRate + p.quiet
-	return min(p.flushRate*ease(p.memory), p.room/lasts)
+	flushSeconds := p.flushRemaining/p.flushRate + p.sinceProgress
+	return min(p.flushRate*rateFactor(p.memtableBacklog), p.memtableFree/flushSeconds)
 }
 
-// ease is (1-p)/p. Whatever p is, a fiftieth is left: a tree that is behind for good, since
-// compaction fails, is for its error to stop.
-func ease(p float64) float64 {
+// rateFactor returns (1-p)/p, but at least about 1/50. It never stops writes entirely. If
+// compactions keep failing, allowedRate stops writes by returning the error.
+func rateFactor(p float64) float64 {
 	if p <= 0 {
 		return math.Inf(1)
 	}
-	const most = 0.98
-	p = min(p, most)
+	const maxBacklog = 0.98
+	p = min(p, maxBacklog)
 	return (1 - p) / p
 }
 
-// runLimits are the numbers of sorted runs from which writes are slowed and which they should not
-// reach. Leveled counts the tables of L0; the tiered policies keep old runs on the levels below
-// and count these as well.
+// runLimits holds the number of sorted runs at which writes begin to slow down, and the number that
+// should never be reached. The leveled policy counts only L0 tables. The tiered policies keep older
+// runs in the lower levels and count those too.
 type runLimits struct {
 	slow, stop int64
-	all        bool // count levels below L0 too
+	allLevels  bool // also count each non-empty level below L0
 }
 
 func (c Compaction) runLimits() runLimits {
 	if c == Leveled {
 		return runLimits{slow: 12, stop: 36}
 	}
-	return runLimits{slow: 12, stop: 16, all: true}
+	return runLimits{slow: 12, stop: 16, allLevels: true}
 }
 
-// count is the number of runs in v that count.
+// count returns the number of sorted runs in v that count toward the limits.
 func (l runLimits) count(v *manifest.Version) int64 {
 	n := int64(len(v.Levels[0]))
 	for _, tables := range v.Levels[1:] {
-		if l.all && len(tables) > 0 {
+		if l.allLevels && len(tables) > 0 {
 			n++
 		}
 	}
 	return n
 }
 
-// debtSlow and debtStop are the same for the bytes that leveled compaction owes, in flushes. A
-// tiered policy always owes much, so there the space counts, beside the runs.
+// debtSlow and debtStop are the corresponding thresholds for the compaction debt of the leveled
+// policy, in multiples of the flush size. The tiered policies always have a large debt, so they use
+// space amplification instead.
 const debtSlow, debtStop = 24, 96
 
-// spaceSlow and spaceStop are the same for the size of the whole tree under the tiered policies, as a
-// multiple of its last level: from what Tiered lets it become by itself. Where the last level is
-// smaller than spaceLeast flushes the tree is small, whatever the multiple.
+// spaceSlow and spaceStop are the thresholds for the tiered policies, as the ratio of the total
+// size to the size of the last level. spaceSlow is the highest ratio that Tiered reaches in normal
+// operation. The ratio is ignored while the last level is smaller than spaceMinFlushes flushes.
 const (
 	spaceSlow, spaceStop = 1.6, 2.2
-	spaceLeast           = 8
+	spaceMinFlushes      = 8
 )
 
-// spaceShare is how far a tree of total bytes above and in its last level is on that way.
-func spaceShare(total, last, flush int64) float64 {
-	if last < spaceLeast*flush {
+// spaceBacklog maps the ratio of total to last from [spaceSlow, spaceStop] to [0, 1]. flush is the
+// flush size. All arguments are in bytes.
+func spaceBacklog(total, last, flush int64) float64 {
+	if last < spaceMinFlushes*flush {
 		return 0
 	}
 	return fraction(float64(total)/float64(last), spaceSlow, spaceStop)
 }
 
-// treeBytes is the size of all tables, and of those of the last level.
+// treeBytes returns the total size of the tables in v and the size of the bottommost level.
 func treeBytes(v *manifest.Version) (total, last int64) {
 	for _, tables := range v.Levels {
 		last = 0
@@ -123,7 +125,7 @@ func treeBytes(v *manifest.Version) (total, last int64) {
 	return total, last
 }
 
-// fraction maps x from [from, to] to [0, 1].
+// fraction maps x linearly from [from, to] to [0, 1], clamping the result.
 func fraction(x, from, to float64) float64 {
 	return max(0, min(1, (x-from)/(to-from)))
 }

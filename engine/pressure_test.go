@@ -10,37 +10,41 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-func TestPressure(t *testing.T) {
+func TestWriteController(t *testing.T) {
 	const mib = 1 << 20
-	calm := pressure{flushRate: 100 * mib, drainRate: 40 * mib}
-	with := func(change func(*pressure)) pressure {
+	calm := writeController{flushRate: 100 * mib, drainRate: 40 * mib}
+	with := func(change func(*writeController)) writeController {
 		p := calm
 		change(&p)
 		return p
 	}
 	for _, c := range []struct {
 		name  string
-		p     pressure
-		mib   float64 // a second
+		p     writeController
+		mib   float64 // expected rate in MiB/s
 		cause string
 	}{
-		{"nothing is behind", calm, math.Inf(1), ""},
-		{"a flush, and little else in memory",
-			with(func(p *pressure) { p.memory, p.room, p.flushLeft = 0.1, 448*mib, 64*mib }), 700, stallMemtables},
-		{"memory half full: what flushes achieve",
-			with(func(p *pressure) { p.memory, p.room, p.flushLeft = 0.5, 256*mib, 256*mib }), 100, stallMemtables},
-		{"more is to be flushed than there is room: it must last",
-			with(func(p *pressure) { p.memory, p.room, p.flushLeft = 0.5, 64*mib, 256*mib }), 25, stallMemtables},
-		{"the flush has read everything and syncs: longer than it has taken it may take again",
-			with(func(p *pressure) { p.memory, p.room, p.flushLeft, p.quiet = 0.1, 64*mib, 1, 2 }), 32, stallMemtables},
-		{"no room",
-			with(func(p *pressure) { p.memory, p.flushLeft = 0.9, 64*mib }), 0, stallMemtables},
-		{"a tenth of the way to too many runs", with(func(p *pressure) { p.runs = 0.1 }), 360, stallL0},
-		{"half of it: what compaction achieves", with(func(p *pressure) { p.runs = 0.5 }), 40, stallL0},
-		{"too many runs: never nothing", with(func(p *pressure) { p.runs = 1 }), 40. / 49, stallL0},
-		{"three quarters of too much debt", with(func(p *pressure) { p.debt = 0.75 }), 40. / 3, stallDebt},
-		{"the worst of them counts",
-			with(func(p *pressure) { p.memory, p.room, p.flushLeft, p.runs, p.debt = 0.5, 256*mib, 256*mib, 0.8, 0.5 }), 10, stallL0},
+		{"no backlog", calm, math.Inf(1), ""},
+		{"flush running, memtables mostly free",
+			with(func(p *writeController) { p.memtableBacklog, p.memtableFree, p.flushRemaining = 0.1, 448*mib, 64*mib }), 700, stallMemtables},
+		{"memtables half full: the flush rate",
+			with(func(p *writeController) { p.memtableBacklog, p.memtableFree, p.flushRemaining = 0.5, 256*mib, 256*mib }), 100, stallMemtables},
+		{"free space must last until the flush ends",
+			with(func(p *writeController) { p.memtableBacklog, p.memtableFree, p.flushRemaining = 0.5, 64*mib, 256*mib }), 25, stallMemtables},
+		{"a flush without progress may take as long again",
+			with(func(p *writeController) {
+				p.memtableBacklog, p.memtableFree, p.flushRemaining, p.sinceProgress = 0.1, 64*mib, 1, 2
+			}), 32, stallMemtables},
+		{"memtables full",
+			with(func(p *writeController) { p.memtableBacklog, p.flushRemaining = 0.9, 64*mib }), 0, stallMemtables},
+		{"small run backlog", with(func(p *writeController) { p.runBacklog = 0.1 }), 360, stallL0},
+		{"run backlog at one half: the drain rate", with(func(p *writeController) { p.runBacklog = 0.5 }), 40, stallL0},
+		{"runs at the limit: still above zero", with(func(p *writeController) { p.runBacklog = 1 }), 40. / 49, stallL0},
+		{"debt backlog at three quarters", with(func(p *writeController) { p.debtBacklog = 0.75 }), 40. / 3, stallDebt},
+		{"the lowest rate applies",
+			with(func(p *writeController) {
+				p.memtableBacklog, p.memtableFree, p.flushRemaining, p.runBacklog, p.debtBacklog = 0.5, 256*mib, 256*mib, 0.8, 0.5
+			}), 10, stallL0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			rate, cause := c.p.rate()
@@ -54,34 +58,36 @@ func TestPressure(t *testing.T) {
 	}
 }
 
-// TestPressureRises: the more is behind, the slower, without a jump.
-func TestPressureRises(t *testing.T) {
+// TestWriteRateFallsSmoothly checks that the allowed rate falls monotonically and without jumps as
+// the backlog grows.
+func TestWriteRateFallsSmoothly(t *testing.T) {
 	last := math.Inf(1)
 	for x := 0.001; x < 1; x += 0.001 {
-		rate, _ := pressure{runs: x, drainRate: 1000}.rate()
+		rate, _ := writeController{runBacklog: x, drainRate: 1000}.rate()
 		require.LessOrEqual(t, rate, last)
 		if x > 0.01 && x < 0.97 {
-			require.Greater(t, rate, last*0.85, "a jump at %g", x)
+			require.Greater(t, rate, last*0.85, "the rate jumps at backlog %g", x)
 		}
 		last = rate
 	}
 }
 
-// TestSpaceShare: a tiered tree slows writes down before it takes twice its last level.
-func TestSpaceShare(t *testing.T) {
+// TestSpaceBacklog checks that the tiered policies slow writes before the tree reaches twice the
+// size of its last level.
+func TestSpaceBacklog(t *testing.T) {
 	const flush = 64
 	for _, c := range []struct {
 		total, last int64
 		share       float64
 	}{
 		{1000, 0, 0},
-		{1000, 100, 0}, // ten times the last level, which is less than eight flushes
+		{1000, 100, 0}, // ignored, because the last level is smaller than eight flushes
 		{1600, 1000, 0},
 		{1900, 1000, 0.5},
 		{2200, 1000, 1},
 		{9000, 1000, 1},
 	} {
-		require.InDelta(t, c.share, spaceShare(c.total, c.last, flush), 1e-9, "%d of which %d", c.total, c.last)
+		require.InDelta(t, c.share, spaceBacklog(c.total, c.last, flush), 1e-9, "total %d, last level %d", c.total, c.last)
 	}
 	v := &manifest.Version{}
 	v.Levels[0] = []*manifest.Table{{Size: 10}, {Size: 20}}
@@ -90,27 +96,27 @@ func TestSpaceShare(t *testing.T) {
 	require.Equal(t, [2]int64{330, 300}, [2]int64{total, last})
 }
 
-func TestSpeed(t *testing.T) {
+func TestEWMARate(t *testing.T) {
 	at := func(seconds float64) time.Time { return time.Unix(0, int64(seconds*1e9)) }
-	s := newSpeed(1000, 2*time.Second)
-	require.InDelta(t, 1000, s.rate(at(0)), 1, "the guess")
-	require.InDelta(t, 1000, s.rate(at(1000)), 1, "idle time says nothing")
+	s := newEWMARate(1000, 2*time.Second)
+	require.InDelta(t, 1000, s.rate(at(0)), 1, "the initial estimate")
+	require.InDelta(t, 1000, s.rate(at(1000)), 1, "idle time must not change the estimate")
 
 	s.begin(at(1000))
 	for i := range 200 {
-		s.did(10, at(1000.1+float64(i)*0.1))
+		s.add(10, at(1000.1+float64(i)*0.1))
 	}
 	s.end(at(1020))
-	require.InDelta(t, 100, s.rate(at(1020)), 5, "10 in each tenth of a second; the guess is forgotten")
+	require.InDelta(t, 100, s.rate(at(1020)), 5, "10 bytes per 0.1 s must replace the initial estimate")
 	require.InDelta(t, 100, s.rate(at(5000)), 5)
 
 	s.begin(at(5000))
 	s.begin(at(5000))
-	require.InDelta(t, 100*math.Exp(-1), s.rate(at(5002)), 5, "two are silent for two seconds")
-	s.did(400, at(5004))
-	require.InDelta(t, 100, s.rate(at(5004)), 5, "it had gone on meanwhile")
+	require.InDelta(t, 100*math.Exp(-1), s.rate(at(5002)), 5, "the estimate must decay during two seconds without progress")
+	s.add(400, at(5004))
+	require.InDelta(t, 100, s.rate(at(5004)), 5, "a late progress report must restore the estimate")
 	s.end(at(5004))
-	require.Positive(t, s.quiet(at(5005)), "one is left")
+	require.Positive(t, s.sinceUpdate(at(5005)), "one task is still active")
 	s.end(at(5004))
-	require.Zero(t, s.quiet(at(5005)))
+	require.Zero(t, s.sinceUpdate(at(5005)))
 }

@@ -13,55 +13,56 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// replay reads the logs that the manifest still needs, oldest first, into memtables.
+// walReplayer replays the WAL segments that the manifest still needs into memtables, oldest first.
 //
-// A torn tail of the last log with records is what a crash leaves, and ends the replay. Damage
-// before that, or a log that does not go on where the one before it ended, is corruption: the
-// log is written so that a crash cannot leave it. Sequence numbers are compared among logs only:
-// those of the manifest may be far ahead of what a log that is still needed begins with.
-type replay struct {
+// A crash can leave a torn tail on the last segment that has records, and replay simply ends there.
+// A crash cannot cause earlier damage, or a segment that does not continue where the previous one
+// ended, so both are reported as corruption. Sequence numbers are compared only between segments,
+// because the manifest's last sequence number may be far ahead of the first unflushed write.
+type walReplayer struct {
 	db      *DB
-	full    func(*memory) (*memory, error) // takes a full memtable, returns an empty one
-	mem     *memory
-	lastSeq uint64 // newest sequence number of the manifest and the logs so far
+	onFull  func(*memTable) (*memTable, error) // takes over a full memtable and returns an empty one
+	mem     *memTable
+	lastSeq uint64 // highest sequence number in the manifest or the WAL so far
 
-	first   uint64            // no log with a lower number is needed
-	torn    error             // how a log before the present one ended, nil if well
-	logSeq  uint64            // last sequence number that the logs so far account for
-	lastOf  map[uint64]uint64 // log number -> logSeq at its end, for logs of ours
-	records int
+	minLog       uint64            // lowest segment number that is still needed
+	torn         error             // the torn tail of an earlier segment, or nil
+	logSeq       uint64            // last sequence number that the WAL so far accounts for
+	lastSeqByLog map[uint64]uint64 // final logSeq of each segment that has this engine's header
+	records      int
 }
 
-func (r *replay) run(names []string) error {
-	r.mem = r.db.newMemory(0)
+func (r *walReplayer) run(names []string) error {
+	r.mem = r.db.newMemTable(0)
 	r.lastSeq = r.db.set.LastSeq()
 	r.logSeq = r.lastSeq
-	r.lastOf = map[uint64]uint64{}
-	r.first = max(1, r.db.set.LogNum(), r.db.set.MinLogToKeep()) // 0 in a header: none came before
+	r.lastSeqByLog = map[uint64]uint64{}
+	// At least 1, since 0 in a header means no previous segment.
+	r.minLog = max(1, r.db.set.LogNum(), r.db.set.MinLogToKeep())
 	var logs []uint64
 	for _, n := range names {
-		if t, num, ok := filename.Parse(n); ok && t == filename.Log && num >= r.first {
+		if t, num, ok := filename.Parse(n); ok && t == filename.Log && num >= r.minLog {
 			logs = append(logs, num)
 		}
 	}
 	slices.Sort(logs)
 	if first := r.db.set.LogNum(); r.db.set.LogExists() && !slices.Contains(logs, first) {
-		return errorf(ErrCorruption, "corruption: %s names %s, which is missing: the log was removed, or the end of the manifest is damaged and later edits are lost: restore the directory from a backup or checkpoint",
+		return errorf(ErrCorruption, "corruption: %s refers to %s, which is missing: either the WAL file was deleted or the manifest has lost its last edits; restore the directory from a backup or checkpoint",
 			filename.Base(filename.Manifest, r.db.set.ManifestNum()), filename.Base(filename.Log, first))
 	}
 	for _, num := range logs {
-		if err := r.log(num); err != nil {
+		if err := r.replayLog(num); err != nil {
 			return fmt.Errorf("replay %s: %w", filename.Base(filename.Log, num), err)
 		}
 	}
 	if r.records > 0 {
-		r.db.log.Info("replayed logs", "logs", len(logs), "records", r.records, "last_seq", r.lastSeq)
+		r.db.log.Info("replayed the WAL", "logs", len(logs), "records", r.records, "last_seq", r.lastSeq)
 	}
 	return nil
 }
 
-// log replays one log.
-func (r *replay) log(num uint64) error {
+// replayLog replays one WAL segment.
+func (r *walReplayer) replayLog(num uint64) error {
 	rd, err := wal.OpenReader(r.db.fs, filename.Path(r.db.dir, filename.Log, num), num)
 	if err != nil {
 		return err
@@ -75,42 +76,42 @@ func (r *replay) log(num uint64) error {
 		}
 		var torn *wal.TornError
 		if errors.As(err, &torn) {
-			r.db.log.Warn("log ends torn, as a crash leaves it", "file", torn.File, "offset", torn.Offset, "reason", torn.Reason)
+			r.db.log.Warn("WAL has a torn tail, which is normal after a crash; ignoring the tail", "file", torn.File, "offset", torn.Offset, "reason", torn.Reason)
 			r.torn = err
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := r.record(num, rec); err != nil {
+		if err := r.replayRecord(num, rec); err != nil {
 			return fmt.Errorf("record at %#x: %w", off, err)
 		}
 	}
 }
 
-// record applies one record of log num.
-func (r *replay) record(num uint64, rec []byte) error {
+// replayRecord applies one record of WAL segment num.
+func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	seq, count, ok := batch.Header(rec)
 	if !ok {
-		return errorf(ErrCorruption, "corruption: a batch of %d bytes, want at least %d", len(rec), batch.HeaderLen)
+		return errorf(ErrCorruption, "corruption: the batch is %d bytes long, want at least %d", len(rec), batch.HeaderLen)
 	}
-	note := noteOf(rec)
-	if h, ok := batch.ParseLogHeader(note); ok {
-		last, replayed := r.lastOf[h.PrevLog]
-		if !replayed && h.PrevLog >= r.first {
-			return errorf(ErrCorruption, "corruption: %s, which comes before, is missing or has lost its records: restore the directory from a backup or checkpoint",
+	payload := logData(rec)
+	if h, ok := batch.ParseLogHeader(payload); ok {
+		last, replayed := r.lastSeqByLog[h.PrevLog]
+		if !replayed && h.PrevLog >= r.minLog {
+			return errorf(ErrCorruption, "corruption: the previous WAL segment %s is missing or empty: restore the directory from a backup or checkpoint",
 				filename.Base(filename.Log, h.PrevLog))
 		}
 		if replayed && last != h.PrevLastSeq {
-			return errorf(ErrCorruption, "corruption: log %d ends at sequence number %d, the next one says %d", h.PrevLog, last, h.PrevLastSeq)
+			return errorf(ErrCorruption, "corruption: WAL segment %d ends at sequence number %d, but the header of the next segment expects %d", h.PrevLog, last, h.PrevLastSeq)
 		}
-		r.torn = nil // the log before may end torn only behind its last record
+		r.torn = nil // any torn tail of the previous segment came after its last record
 		r.logSeq = seq - 1
-		r.lastOf[num] = r.logSeq
+		r.lastSeqByLog[num] = r.logSeq
 		return nil
 	}
-	if last, ok := batch.ParseIngestMark(note); ok {
-		return r.ingested(num, last)
+	if last, ok := batch.ParseIngestMark(payload); ok {
+		return r.replayIngestMark(num, last)
 	}
 	if count > 0 && r.torn != nil {
 		if seq != r.logSeq+1 {
@@ -128,7 +129,7 @@ func (r *replay) record(num uint64, rec []byte) error {
 	}
 	r.mem.lastSeq = r.lastSeq
 	if r.mem.Bytes() >= r.db.budget.flushBytes() {
-		if r.mem, err = r.full(r.mem); err != nil {
+		if r.mem, err = r.onFull(r.mem); err != nil {
 			return err
 		}
 		r.mem.lastSeq = r.lastSeq
@@ -136,28 +137,29 @@ func (r *replay) record(num uint64, rec []byte) error {
 	return nil
 }
 
-// ingested takes the mark of tables that took sequence numbers up to last: what comes before is
-// in the manifest.
-func (r *replay) ingested(num, last uint64) error {
+// replayIngestMark handles the marker of an ingest that used sequence numbers up to last. The
+// marker is written after the manifest edit, so the manifest must already cover last.
+func (r *walReplayer) replayIngestMark(num, last uint64) error {
 	if known := r.db.set.LastSeq(); last > known {
-		return errorf(ErrCorruption, "corruption: tables were ingested up to sequence number %d, %s ends at %d: the end of the manifest is damaged and later edits are lost: restore the directory from a backup or checkpoint",
+		return errorf(ErrCorruption, "corruption: tables were ingested up to sequence number %d, but %s ends at %d: the manifest has lost its last edits; restore the directory from a backup or checkpoint",
 			last, filename.Base(filename.Manifest, r.db.set.ManifestNum()), known)
 	}
 	r.advance(num, last)
 	return nil
 }
 
-// advance notes that log num accounts for the sequence numbers up to seq.
-func (r *replay) advance(num, seq uint64) {
+// advance records that WAL segment num accounts for the sequence numbers up to seq.
+func (r *walReplayer) advance(num, seq uint64) {
 	r.logSeq = seq
 	r.lastSeq = max(r.lastSeq, seq)
-	if _, ours := r.lastOf[num]; ours {
-		r.lastOf[num] = seq
+	if _, ours := r.lastSeqByLog[num]; ours {
+		r.lastSeqByLog[num] = seq
 	}
 }
 
-// noteOf returns the blob of a record without counted ops that begins with one, else nil.
-func noteOf(rec []byte) []byte {
+// logData returns the payload of a record that has no counted operations and starts with a LogData
+// entry, such as a segment header or an ingest marker. It returns nil for any other record.
+func logData(rec []byte) []byte {
 	if _, count, _ := batch.Header(rec); count != 0 {
 		return nil
 	}
@@ -172,11 +174,12 @@ func noteOf(rec []byte) []byte {
 	return op.Value
 }
 
-// flushRecovered writes a replayed memtable as a table and returns the edit that adds it.
-func (db *DB) flushRecovered(m *memory) (*manifest.Edit, error) {
+// flushRecovered writes a replayed memtable to a table and returns the edit that adds the table. It
+// drops the caller's reference to m.
+func (db *DB) flushRecovered(m *memTable) (*manifest.Edit, error) {
 	defer m.Unref()
-	db.visible.Store(max(db.visible.Load(), m.lastSeq))
-	res, err := db.writeMemory(db.ctx, nil, m)
+	db.visibleSeq.Store(max(db.visibleSeq.Load(), m.lastSeq))
+	res, err := db.writeL0Table(db.ctx, nil, m)
 	if err != nil {
 		return nil, fmt.Errorf("flush replayed writes: %w", err)
 	}

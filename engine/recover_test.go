@@ -11,17 +11,17 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// TestManifestAheadOfLogs opens a directory whose manifest knows of later sequence numbers than the
-// logs that are still needed end with: edits that are not flushes, RocksDB's among them, say them.
+// TestManifestAheadOfLogs opens a database whose manifest has a higher last sequence number than
+// its unflushed WAL segments. Edits other than flushes, including RocksDB's, can cause that.
 func TestManifestAheadOfLogs(t *testing.T) {
 	fs := vfs.NewMem()
 	db := open(t, "db", small(fs))
-	value := make([]byte, 40_000) // one fills a memtable: a log each
-	const values = 4              // one in use and three sealed, too few to be flushed
+	value := make([]byte, 40_000) // each value gets its own memtable and WAL segment
+	const values = 4              // one active and three immutable memtables, too few for a flush
 	for i := range values {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "k%d", i), value, nil))
 	}
-	require.Greater(t, db.Metrics().WAL.Segments, 2, "several logs have to be replayed")
+	require.Greater(t, db.Metrics().WAL.Segments, 2, "the test needs several WAL segments to replay")
 	crashed := fs.CrashLoseUnsynced()
 	require.NoError(t, db.Close())
 

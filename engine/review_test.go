@@ -18,15 +18,15 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// gate holds file operations back until it is opened.
+// gate blocks file operations until it is released.
 type gate struct {
-	reached chan struct{} // receives once for each operation held
+	reached chan struct{} // receives one value for each blocked operation
 	open    chan struct{}
 	once    sync.Once
 }
 
-// holdBack lets the operations that rule matches wait at the gate returned.
-func holdBack(fault *vfs.Fault, rule vfs.Rule) *gate {
+// blockOps returns a gate that blocks the operations matching rule.
+func blockOps(fault *vfs.Fault, rule vfs.Rule) *gate {
 	g := &gate{reached: make(chan struct{}, 1000), open: make(chan struct{})}
 	rule.Delay = 1
 	fault.SetSleep(func(time.Duration) {
@@ -39,14 +39,14 @@ func holdBack(fault *vfs.Fault, rule vfs.Rule) *gate {
 
 func (g *gate) release() { g.once.Do(func() { close(g.open) }) }
 
-// within fails the test with every goroutine's stack where done does not close in time: a hang.
-func within(t *testing.T, what string, done <-chan struct{}) {
+// within waits for done to close. On a timeout it fails the test and prints all goroutine stacks.
+func within(t *testing.T, desc string, done <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-done:
 	case <-time.After(2 * time.Minute):
 		buf := make([]byte, 1<<20)
-		t.Fatalf("%s: still waiting\n%s", what, buf[:runtime.Stack(buf, true)])
+		t.Fatalf("%s: still waiting\n%s", desc, buf[:runtime.Stack(buf, true)])
 	}
 }
 
@@ -56,11 +56,11 @@ func finished(wg *sync.WaitGroup) <-chan struct{} {
 	return done
 }
 
-// stalledBehindLog returns a database in which the first write waits for the sync of the log, and
-// the later ones, which are not visible before it, have filled every memtable.
-func stalledBehindLog(t *testing.T, fault *vfs.Fault, logErr error) (db *engine.DB, log *gate, writers *sync.WaitGroup) {
+// stallOnWALSync returns a database in which the first write is blocked in its WAL sync. Later
+// writes, which cannot become visible before it, have filled all the memtables and stalled.
+func stallOnWALSync(t *testing.T, fault *vfs.Fault, logErr error) (db *engine.DB, log *gate, writers *sync.WaitGroup) {
 	db = open(t, "db", small(fault))
-	log = holdBack(fault, vfs.Rule{Ops: vfs.OpSync, Path: "*.log", Err: logErr})
+	log = blockOps(fault, vfs.Rule{Ops: vfs.OpSync, Path: "*.log", Err: logErr})
 	writers = &sync.WaitGroup{}
 	writers.Go(func() {
 		if err := db.Put([]byte("first"), []byte("v"), nil); !errors.Is(err, logErr) {
@@ -69,36 +69,36 @@ func stalledBehindLog(t *testing.T, fault *vfs.Fault, logErr error) (db *engine.
 	})
 	<-log.reached
 	value := make([]byte, 66_000)
-	begun := time.Now()
-	// The first waits are for a moment; the fuller memory is, the longer they last.
+	started := time.Now()
+	// The first delays are brief. They grow as the memtables fill.
 	for i := 0; db.Metrics().Stalls.CurrentCause != "memtables"; i++ {
-		require.Less(t, time.Since(begun), time.Minute, "writes never stalled")
+		require.Less(t, time.Since(started), time.Minute, "writes never stalled")
 		writers.Go(func() {
-			// It may fail with the log.
+			// This write fails if the WAL sync does.
 			_ = db.Put(fmt.Appendf(nil, "k%02d", i), value, &engine.WriteOptions{Sync: engine.SyncNone})
 		})
-		time.Sleep(20 * time.Millisecond) // else many go into one memtable, as one group
+		time.Sleep(20 * time.Millisecond) // otherwise many writes form one group and share a memtable
 	}
 	return db, log, writers
 }
 
-// TestLogFailsWhileWritesAreStalled: the sync of the log fails while the leader of the next group
-// waits for a memtable to be flushed, which cannot be before the failed group is published.
+// TestLogFailsWhileWritesAreStalled fails a WAL sync while the next group's leader is waiting for a
+// flush. That flush in turn waits for the failed group, which must not cause a deadlock.
 func TestLogFailsWhileWritesAreStalled(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
-	db, log, writers := stalledBehindLog(t, fault, vfs.ErrInjected)
+	db, log, writers := stallOnWALSync(t, fault, vfs.ErrInjected)
 	log.release()
 	within(t, "writers", finished(writers))
 	require.Eventually(t, func() bool { return db.Put([]byte("k"), []byte("v"), nil) == nil }, time.Minute, time.Millisecond)
 	require.NoError(t, db.Close())
 }
 
-// TestCloseWhileWritesAreStalled: Close neither waits for a stalled write nor loses what was
-// acknowledged.
+// TestCloseWhileWritesAreStalled checks that Close neither waits for stalled writes nor loses
+// acknowledged ones.
 func TestCloseWhileWritesAreStalled(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
-	db, log, writers := stalledBehindLog(t, fault, nil)
+	db, log, writers := stallOnWALSync(t, fault, nil)
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
@@ -116,10 +116,10 @@ func TestCloseWhileWritesAreStalled(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestMetricsWhileWritesAreStalled: Metrics answers when it is needed most. What it says of a stall has been
-// looked at by then.
+// TestMetricsWhileWritesAreStalled checks that Metrics does not block during a stall.
+// stallOnWALSync has already checked the reported cause.
 func TestMetricsWhileWritesAreStalled(t *testing.T) {
-	db, log, writers := stalledBehindLog(t, vfs.NewFault(vfs.NewMem()), nil)
+	db, log, writers := stallOnWALSync(t, vfs.NewFault(vfs.NewMem()), nil)
 	defer log.release()
 	answered := make(chan struct{})
 	var m engine.Metrics
@@ -131,15 +131,16 @@ func TestMetricsWhileWritesAreStalled(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestBackgroundErrorIsForgotten: a compaction fails once and then succeeds. From then on nobody
-// is told of the error.
-func TestBackgroundErrorIsForgotten(t *testing.T) {
+// TestBackgroundErrorIsCleared fails a compaction once. After the retry succeeds, WaitIdle must no
+// longer return the error.
+func TestBackgroundErrorIsCleared(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
 	opts := small(fault)
 	failed := make(chan error, 10)
 	opts.Events = &engine.Events{BackgroundError: func(err error) { failed <- err }}
 	db := open(t, "db", opts)
-	fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Skip: 4, Err: vfs.ErrInjected}) // four flushes, then the compaction
+	// Skips four flushes and fails the compaction.
+	fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Skip: 4, Err: vfs.ErrInjected})
 	for i := range 4 {
 		require.NoError(t, db.Put([]byte("k"), fmt.Append(nil, i), nil))
 		require.NoError(t, db.Flush())
@@ -150,8 +151,8 @@ func TestBackgroundErrorIsForgotten(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// files counts the names in a database's directory with a suffix or prefix.
-func files(t *testing.T, fs vfs.FS, pattern string) (n int) {
+// countFiles returns the number of files in the directory "db" that match pattern.
+func countFiles(t *testing.T, fs vfs.FS, pattern string) (n int) {
 	names, err := fs.List("db")
 	require.NoError(t, err)
 	for _, name := range names {
@@ -162,11 +163,10 @@ func files(t *testing.T, fs vfs.FS, pattern string) (n int) {
 	return n
 }
 
-// TestRetriesLeaveNoFiles: what fails again and again for as long as a device is full leaves no
-// more behind with each try.
+// TestRetriesLeaveNoFiles checks that retries on a full disk do not accumulate files.
 func TestRetriesLeaveNoFiles(t *testing.T) {
 	const retries = 6
-	t.Run("log cannot be made", func(t *testing.T) {
+	t.Run("WAL cannot be created", func(t *testing.T) {
 		mem := vfs.NewMem()
 		fault := vfs.NewFault(mem)
 		db := open(t, "db", small(fault))
@@ -174,11 +174,11 @@ func TestRetriesLeaveNoFiles(t *testing.T) {
 		fault.Add(vfs.Fail(vfs.OpSync, 0))
 		require.Error(t, db.Put([]byte("k"), []byte("v"), nil))
 		require.Eventually(t, func() bool { return full.Calls() >= retries }, time.Minute, time.Millisecond)
-		require.LessOrEqual(t, files(t, mem, "*.log"), 2)
+		require.LessOrEqual(t, countFiles(t, mem, "*.log"), 2)
 		full.Remove()
 		require.Eventually(t, func() bool { return db.Put([]byte("k"), []byte("v"), nil) == nil }, time.Minute, time.Millisecond)
 		require.NoError(t, db.Close())
-		require.Equal(t, 1, files(t, mem, "*.log"))
+		require.Equal(t, 1, countFiles(t, mem, "*.log"))
 	})
 	t.Run("manifest cannot be written", func(t *testing.T) {
 		mem := vfs.NewMem()
@@ -188,28 +188,29 @@ func TestRetriesLeaveNoFiles(t *testing.T) {
 		require.NoError(t, db.Put([]byte("k"), []byte("v"), nil))
 		require.ErrorIs(t, db.Flush(), engine.ErrNoSpace)
 		require.Eventually(t, func() bool { return full.Calls() >= retries }, time.Minute, time.Millisecond)
-		require.LessOrEqual(t, files(t, mem, "*.sst"), 1)
+		require.LessOrEqual(t, countFiles(t, mem, "*.sst"), 1)
 		full.Remove()
 		require.Eventually(t, func() bool { return db.Flush() == nil }, time.Minute, time.Millisecond)
-		require.Eventually(t, func() bool { return files(t, mem, "*.sst") == 1 }, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool { return countFiles(t, mem, "*.sst") == 1 }, time.Minute, time.Millisecond)
 		require.NoError(t, db.Close())
 	})
-	t.Run("log fails after a table was written", func(t *testing.T) {
+	t.Run("WAL fails after a table was written", func(t *testing.T) {
 		mem := vfs.NewMem()
 		fault := vfs.NewFault(mem)
 		db := open(t, "db", small(fault))
 		require.NoError(t, db.Put([]byte("k"), []byte("v"), &engine.WriteOptions{Sync: engine.SyncNone}))
 		table := fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
 		fault.Add(vfs.Rule{Ops: vfs.OpWrite, Path: "*.log", Err: vfs.ErrInjected, Match: func(vfs.Op, string) bool { return true }})
-		_ = db.Flush() // heals and succeeds, or says why not
+		_ = db.Flush() // may succeed or fail, depending on when the WAL is replaced
 		require.Eventually(t, func() bool { return db.Put([]byte("k"), []byte("w"), nil) == nil }, time.Minute, time.Millisecond)
 		require.NoError(t, db.WaitIdle(context.Background()))
-		require.LessOrEqual(t, files(t, mem, "*.sst"), 1, "%d tables were begun", table.Calls())
+		require.LessOrEqual(t, countFiles(t, mem, "*.sst"), 1, "%d tables were created", table.Calls())
 		require.NoError(t, db.Close())
 	})
 }
 
-// TestIteratorsAfterAReadError: an error that one iterator met does not stay for the next.
+// TestIteratorsAfterAReadError checks that one iterator's read error does not affect the next
+// iterator.
 func TestIteratorsAfterAReadError(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
 	db := open(t, "db", small(fault))
@@ -218,7 +219,7 @@ func TestIteratorsAfterAReadError(t *testing.T) {
 	require.NoError(t, db.Put([]byte("k"), []byte("v"), nil))
 	require.NoError(t, db.Flush())
 	fault.Add(vfs.Rule{Ops: vfs.OpOpen, Path: "*.sst", Err: vfs.ErrInjected})
-	// The range meets no table, but a tombstone of any table may.
+	// The range overlaps no table, but the iterator loads the range tombstones of all tables.
 	it := db.NewIterator(engine.Prefix([]byte("x")))
 	require.False(t, it.First())
 	require.ErrorIs(t, it.Err(), vfs.ErrInjected)
@@ -231,15 +232,15 @@ func TestIteratorsAfterAReadError(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestMissingLog: a log that is gone from between two others, or has lost its records, is
-// corruption, not a hole that nobody sees.
+// TestMissingLog removes or empties a WAL segment between two others. Open must report corruption
+// rather than silently skip its writes.
 func TestMissingLog(t *testing.T) {
 	for _, damage := range []string{"removed", "emptied"} {
 		t.Run(damage, func(t *testing.T) {
 			mem := vfs.NewMem()
 			fault := vfs.NewFault(mem)
 			db := open(t, "db", small(fault))
-			tables := holdBack(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Forever: true})
+			tables := blockOps(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Forever: true})
 			defer tables.release()
 			for i := range 4 {
 				require.NoError(t, db.Put(fmt.Appendf(nil, "k%d", i), make([]byte, 66_000), nil))
@@ -270,8 +271,8 @@ func TestMissingLog(t *testing.T) {
 	}
 }
 
-// TestIdleLogFailure: the log fails in the background under a policy that acknowledges first, and
-// no other write follows. What was acknowledged becomes durable all the same.
+// TestIdleLogFailure fails a background WAL sync under SyncPerSecond, with no later write. The
+// acknowledged write must still become durable.
 func TestIdleLogFailure(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
@@ -288,9 +289,9 @@ func TestIdleLogFailure(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestCompactBesideClose: a manual compaction that begins while Close is under way is refused or
-// waited for.
-func TestCompactBesideClose(t *testing.T) {
+// TestCompactDuringClose races Compact with Close. Compact must either be rejected or finish before
+// Close returns.
+func TestCompactDuringClose(t *testing.T) {
 	for range 60 {
 		mem := vfs.NewMem()
 		db := open(t, "db", small(mem))
@@ -312,10 +313,9 @@ func TestCompactBesideClose(t *testing.T) {
 	}
 }
 
-// TestSwapsBesideLogFailures: writers swap shared counters while the log fails again and again. A
-// swap that reported success counts exactly once, one that failed never does, neither now nor
-// after a crash.
-func TestSwapsBesideLogFailures(t *testing.T) {
+// TestCompareAndSwapWithWALFailures increments shared counters while the WAL fails repeatedly. Each
+// successful swap must count exactly once and a failed one never, both before and after a crash.
+func TestCompareAndSwapWithWALFailures(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
 	db := open(t, "db", small(fault))
@@ -370,8 +370,9 @@ func TestSwapsBesideLogFailures(t *testing.T) {
 	require.Positive(t, failures.Load())
 }
 
-// TestCloseWhileHealingFails: Close ends when the log cannot be replaced, and says so.
-func TestCloseWhileHealingFails(t *testing.T) {
+// TestCloseWhileResumeFails checks that Close returns, with an error, if the failed WAL cannot be
+// replaced.
+func TestCloseWhileResumeFails(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)
 	db := open(t, "db", small(fault))

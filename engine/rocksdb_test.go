@@ -31,7 +31,8 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// rocksDir is set in the child process that fills a database and is then killed.
+// rocksDir is the environment variable for the child process that fills a database and is then
+// killed.
 const rocksDir = "CAMBIUM_TEST_ROCKS_DIR"
 
 // realPairs calls fn with the real data set where it is present, else with a generated one.
@@ -58,8 +59,8 @@ func realPairs(most int, fn func(key, value []byte) error) (origin string, err e
 	return origin, nil
 }
 
-// fillForRocksDB loads the data set, then overwrites, deletes, deletes ranges and sets keys with
-// a time to live.
+// fillForRocksDB loads the data set and then applies overwrites, deletes, range deletes and puts
+// with a TTL.
 func fillForRocksDB(db *engine.DB, most int) (origin string, err error) {
 	none := &engine.WriteOptions{Sync: engine.SyncNone}
 	var keys [][]byte
@@ -120,12 +121,13 @@ func TestRocksDBReadsUsAfterClose(t *testing.T) {
 	require.NoError(t, db.Close())
 	n = compareWithRocksDB(t, dir)
 	t.Logf("after a full compaction: %d keys agree", n)
-	t.Logf("with %d blocks that were not compressed again: %d keys agree", updateSome(t, dir), compareWithRocksDB(t, dir))
+	t.Logf("after a compaction that reused %d compressed blocks: %d keys agree", updateSome(t, dir), compareWithRocksDB(t, dir))
 	sampleThroughFilters(t, dir)
 	rocksDBWritesToIt(t, dir)
 }
 
-// updateSome sets every fiftieth key anew and compacts. It returns how many blocks were used again.
+// updateSome overwrites every fiftieth key and compacts. It returns the number of blocks that the
+// compaction reused.
 func updateSome(t *testing.T, dir string) (blocks int) {
 	var reused atomic.Int64
 	db := open(t, dir, &engine.Options{Events: &engine.Events{Compacted: func(c engine.CompactionInfo) { reused.Add(int64(c.BlocksReused)) }}})
@@ -149,7 +151,7 @@ func TestRocksDBReadsUsAfterKill(t *testing.T) {
 			_, err = fillForRocksDB(db, 1<<30)
 		}
 		fmt.Println("filled", err)
-		select {} // until killed: nothing was flushed
+		select {} // wait to be killed, with nothing flushed
 	}
 	testenv.Tool(t, "ldb")
 	dir := t.TempDir()
@@ -160,20 +162,21 @@ func TestRocksDBReadsUsAfterKill(t *testing.T) {
 	require.NoError(t, cmd.Start())
 	line, err := bufio.NewReader(out).ReadString('\n')
 	require.NoError(t, cmd.Process.Kill())
-	_ = cmd.Wait() // it was killed
+	_ = cmd.Wait() // fails because the child was killed
 	require.NoError(t, err)
 	require.Equal(t, "filled <nil>\n", line)
 	tables, err := filepath.Glob(dir + "/*.sst")
 	require.NoError(t, err)
-	require.Empty(t, tables, "the data is in the log only")
+	require.Empty(t, tables, "the data must be in the WAL only")
 	compareLogDump(t, dir)
 	n := compareWithRocksDB(t, dir)
-	t.Logf("killed with data only in the log: %d keys agree", n)
+	t.Logf("killed with data only in the WAL: %d keys agree", n)
 	rocksDBWritesToIt(t, dir)
 }
 
-// sampleThroughFilters gets keys one by one with RocksDB looking at our filters. Each get is a process: all keys are read
-// through them by its library (TestRocksDBFindsEveryKey in perf/peers).
+// sampleThroughFilters has RocksDB look up a sample of keys using this engine's Bloom filters. It
+// is only a sample because each lookup starts a process. TestRocksDBFindsEveryKey in perf/peers
+// checks all keys through the library.
 func sampleThroughFilters(t *testing.T, dir string) {
 	t.Helper()
 	db, err := engine.OpenReadOnly(dir, nil)
@@ -213,7 +216,8 @@ func sampleThroughFilters(t *testing.T, dir string) {
 	t.Logf("RocksDB found %d of %d sampled keys through our filters", len(all), len(all))
 }
 
-// rocksDBWritesToIt lets RocksDB put, delete and compact, and opens the database again.
+// rocksDBWritesToIt has RocksDB put, delete and compact, and then reopens the database with this
+// engine.
 func rocksDBWritesToIt(t *testing.T, dir string) {
 	t.Helper()
 	run(t, "ldb", "--db="+dir, "put", "from rocksdb", "hello")
@@ -232,9 +236,9 @@ func rocksDBWritesToIt(t *testing.T, dir string) {
 
 var dumped = regexp.MustCompile(`(PUT|DELETE|DELETE_RANGE)\(0\) : 0x([0-9A-F]+)`)
 
-// compareLogDump checks that ldb dump_wal shows the operations that our own reader shows. The
-// dump of RocksDB 7.8.3 stops before the first batch with a wide-column entity (its printer has no
-// case for them, its recovery does), so there the comparison ends.
+// compareLogDump checks that "ldb dump_wal" prints the same operations as this engine's WAL reader.
+// The comparison ends at the first batch with a wide-column entity, which RocksDB 7.8.3 can recover
+// but cannot print.
 func compareLogDump(t *testing.T, dir string) {
 	t.Helper()
 	logs, err := filepath.Glob(dir + "/*.log")
@@ -257,10 +261,10 @@ func compareLogDump(t *testing.T, dir string) {
 	}
 	require.Equal(t, ours, theirs)
 	require.True(t, slices.ContainsFunc(records[0], func(op string) bool { return strings.HasPrefix(op, "PUT_ENTITY ") }), "%q", records[0])
-	t.Logf("ldb dump_wal agrees on the %d operations before the first value with a time to live", len(theirs))
+	t.Logf("ldb dump_wal agrees on the %d operations before the first value with a TTL", len(theirs))
 }
 
-// logOps returns the operations in a log of ours, record by record, as ldb dump_wal names them.
+// logOps returns the operations in each record of a WAL segment, named as in "ldb dump_wal".
 func logOps(t *testing.T, path string) (records [][]string) {
 	t.Helper()
 	var num uint64

@@ -8,101 +8,105 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 )
 
-// speed measures how many bytes a second background work gets through while it is at work, in an
-// average that forgets. Silence counts: while nothing is heard of work under way, it looks
-// slower and slower.
-type speed struct {
-	memory  float64   // seconds at work after which something weighs a third
-	work    float64   // bytes, weighed
-	seconds float64   // in which they were done, weighed alike; at most memory
-	active  int       // pieces of work under way
-	heard   time.Time // up to when seconds counts, while active; later than now while work rests
+// ewmaRate is an exponentially weighted moving average of a throughput in bytes per second. Only
+// the time during which a task is active counts. The estimate decays while active tasks report no
+// progress.
+type ewmaRate struct {
+	window     float64   // time constant, in seconds of active time
+	bytes      float64   // weighted sum of bytes
+	seconds    float64   // weighted sum of active time; at most window
+	active     int       // number of active tasks
+	lastUpdate time.Time // time counted so far while active; in the future during a pause
 }
 
-// newSpeed starts from a guess, which weighs like half a second of work.
-func newSpeed(guess float64, memory time.Duration) speed {
-	return speed{memory: memory.Seconds(), work: guess / 2, seconds: 0.5}
+// newEWMARate returns an average that starts at guess, weighted like half a second of work.
+func newEWMARate(guess float64, window time.Duration) ewmaRate {
+	return ewmaRate{window: window.Seconds(), bytes: guess / 2, seconds: 0.5}
 }
 
-func (s *speed) begin(now time.Time) {
+func (s *ewmaRate) begin(now time.Time) {
 	if s.active == 0 {
-		s.heard = now
+		s.lastUpdate = now
 	}
 	s.active++
 }
 
-// did notes n bytes more, done evenly since the last call. It is called between begin and end.
-func (s *speed) did(n float64, now time.Time) {
-	took := s.quiet(now)
-	keep := math.Exp(-took / s.memory)
-	weight := s.memory * (1 - keep)
+// add records n bytes, spread evenly over the time since the last update. It must be called between
+// begin and end.
+func (s *ewmaRate) add(n float64, now time.Time) {
+	took := s.sinceUpdate(now)
+	keep := math.Exp(-took / s.window)
+	weight := s.window * (1 - keep)
 	if took > 0 {
 		n *= weight / took
 	}
-	s.work, s.seconds = s.work*keep+n, s.seconds*keep+weight
-	if now.After(s.heard) {
-		s.heard = now
+	s.bytes, s.seconds = s.bytes*keep+n, s.seconds*keep+weight
+	if now.After(s.lastUpdate) {
+		s.lastUpdate = now
 	}
 }
 
-func (s *speed) end(now time.Time) {
-	s.did(0, now)
+func (s *ewmaRate) end(now time.Time) {
+	s.add(0, now)
 	s.active--
 }
 
-// quiet is for how many seconds nothing was heard of work under way.
-func (s *speed) quiet(now time.Time) float64 {
+// sinceUpdate returns the seconds since an active task last reported progress, or 0 if no task is
+// active.
+func (s *ewmaRate) sinceUpdate(now time.Time) float64 {
 	if s.active == 0 {
 		return 0
 	}
-	return max(0, now.Sub(s.heard).Seconds())
+	return max(0, now.Sub(s.lastUpdate).Seconds())
 }
 
-// rate is the bytes a second, at least 1.
-func (s *speed) rate(now time.Time) float64 {
+// rate returns the estimate in bytes per second. It is at least 1.
+func (s *ewmaRate) rate(now time.Time) float64 {
 	seen := *s
 	if s.active > 0 {
-		seen.did(0, now)
+		seen.add(0, now)
 	}
-	return max(1, seen.work/seen.seconds)
+	return max(1, seen.bytes/seen.seconds)
 }
 
-// What is assumed of background work before it was measured, and for how long it counts.
+// The initial estimates in bytes per second, and the averaging windows.
 const (
-	flushGuess, flushMemory = 128 << 20, 2 * time.Second
-	drainGuess, drainMemory = 64 << 20, 10 * time.Second
+	initialFlushRate, flushRateWindow = 128 << 20, 2 * time.Second
+	initialDrainRate, drainRateWindow = 64 << 20, 10 * time.Second
 )
 
-// paces is how fast flushes and compactions get on, in bytes as memtables count them.
-type paces struct {
+// throughput estimates the speed of flushes and compactions. Both are measured in memtable bytes,
+// so that they are comparable with the rate of incoming writes.
+type throughput struct {
 	mu       sync.Mutex // guards the fields below
-	flush    speed
-	drain    speed // of L0 into the levels below, while any compaction is at work
-	flushing *task // nil: no flush is under way
+	flush    ewmaRate
+	drain    ewmaRate // bytes moved out of L0, over the time that any compaction is running
+	flushing *task    // the running flush, or nil
 
-	taken, made float64 // bytes that flushes took from memory, and of the tables that they made
+	flushedIn, flushedOut float64 // total memtable bytes flushed, and table bytes produced
 }
 
-// task is a piece of work under way.
+// task tracks the progress of one flush or compaction.
 type task struct {
-	speed         *speed
+	rate          *ewmaRate
 	bytes         float64
-	entries, read uint64 // its input
+	entries, read uint64 // input entries in total, and read so far
 }
 
-func newPaces() paces {
-	return paces{flush: newSpeed(flushGuess, flushMemory), drain: newSpeed(drainGuess, drainMemory)}
+func newThroughput() throughput {
+	return throughput{flush: newEWMARate(initialFlushRate, flushRateWindow), drain: newEWMARate(initialDrainRate, drainRateWindow)}
 }
 
-func (p *paces) beginFlush(bytes int64, entries uint64) *task {
+func (p *throughput) beginFlush(bytes int64, entries uint64) *task {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.flushing = p.begin(&p.flush, float64(bytes), entries)
 	return p.flushing
 }
 
-// beginCompaction counts what plan takes out of L0.
-func (p *paces) beginCompaction(plan *compaction.Plan) *task {
+// beginCompaction starts a task for plan. Only the bytes that plan moves out of L0 count, converted
+// to memtable bytes.
+func (p *throughput) beginCompaction(plan *compaction.Plan) *task {
 	var l0 float64
 	var entries uint64
 	for _, in := range plan.Inputs {
@@ -115,19 +119,19 @@ func (p *paces) beginCompaction(plan *compaction.Plan) *task {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.made > 0 {
-		l0 *= p.taken / p.made
+	if p.flushedOut > 0 {
+		l0 *= p.flushedIn / p.flushedOut
 	}
 	return p.begin(&p.drain, l0, entries)
 }
 
-func (p *paces) begin(s *speed, bytes float64, entries uint64) *task {
+func (p *throughput) begin(s *ewmaRate, bytes float64, entries uint64) *task {
 	s.begin(time.Now())
-	return &task{speed: s, bytes: bytes, entries: max(1, entries)}
+	return &task{rate: s, bytes: bytes, entries: max(1, entries)}
 }
 
-// advance notes that t has read so many entries more.
-func (p *paces) advance(t *task, entries uint64) {
+// advance records that t has read the given number of additional entries.
+func (p *throughput) advance(t *task, entries uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t.advance(entries)
@@ -136,32 +140,33 @@ func (p *paces) advance(t *task, entries uint64) {
 func (t *task) advance(entries uint64) {
 	entries = min(entries, t.entries-t.read)
 	t.read += entries
-	t.speed.did(t.bytes*float64(entries)/float64(t.entries), time.Now())
+	t.rate.add(t.bytes*float64(entries)/float64(t.entries), time.Now())
 }
 
-// rest notes that t does nothing for d from now on: that says nothing about how fast it is.
-func (p *paces) rest(t *task, d time.Duration) {
+// excludePause records that t is about to pause for d, so that the pause does not lower the
+// estimate.
+func (p *throughput) excludePause(t *task, d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := t.speed
-	s.heard = s.heard.Add(d / time.Duration(max(1, s.active)))
+	s := t.rate
+	s.lastUpdate = s.lastUpdate.Add(d / time.Duration(max(1, s.active)))
 }
 
-// left is the bytes that t has not read.
-func (t *task) left() float64 { return t.bytes * float64(t.entries-t.read) / float64(t.entries) }
+// remaining returns the bytes that t has not read yet.
+func (t *task) remaining() float64 { return t.bytes * float64(t.entries-t.read) / float64(t.entries) }
 
-// end notes that t is over. made is the bytes of the tables that a flush made.
-func (p *paces) end(t *task, made int64, err error) {
+// end records that t has finished. For a flush, tableBytes is the size of its output.
+func (p *throughput) end(t *task, tableBytes int64, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err == nil {
 		t.advance(t.entries)
 	}
-	t.speed.end(time.Now())
+	t.rate.end(time.Now())
 	if t == p.flushing {
 		p.flushing = nil
 		if err == nil {
-			p.taken, p.made = p.taken+t.bytes, p.made+float64(made)
+			p.flushedIn, p.flushedOut = p.flushedIn+t.bytes, p.flushedOut+float64(tableBytes)
 		}
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// TestRocksDBOpensEveryStage loads and overwrites under the policies that stack runs, and has ldb open and
-// scan what is there at each stage, whatever compaction is at.
+// TestRocksDBOpensEveryStage writes under the tiered policies and takes checkpoints while
+// compactions run. ldb must be able to open and scan each one.
 func TestRocksDBOpensEveryStage(t *testing.T) {
 	testenv.Tool(t, "ldb")
 	for _, policy := range []engine.Compaction{engine.Tiered, engine.LazyLeveled} {
@@ -35,7 +35,7 @@ func TestRocksDBOpensEveryStage(t *testing.T) {
 					}
 					require.NoError(t, db.Put(fmt.Appendf(nil, "key%06d", k), value, nil))
 					if i%500 == 499 {
-						require.NoError(t, db.Flush()) // small tables make for a deep tree
+						require.NoError(t, db.Flush()) // small tables produce a deep tree
 						deepest = max(deepest, oldRuns(t, db))
 					}
 				}
@@ -43,20 +43,21 @@ func TestRocksDBOpensEveryStage(t *testing.T) {
 				require.NoError(t, db.Checkpoint(at))
 				require.Equal(t, len(written), compareWithRocksDB(t, at), "stage %d", stage)
 			}
-			require.GreaterOrEqual(t, deepest, 2, "the tree had several old runs")
+			require.GreaterOrEqual(t, deepest, 2, "the tree never had several runs below L0")
 			require.NoError(t, db.Close())
 		})
 	}
 }
 
-// oldRuns counts the runs below L0 and checks the shape that RocksDB needs.
+// oldRuns returns the number of sorted runs below L0, and checks that the tree has the shape that
+// RocksDB requires.
 func oldRuns(t *testing.T, db *engine.DB) (runs int) {
 	for _, l := range db.Metrics().Levels {
 		if l.Level == 0 {
-			require.Equal(t, l.Tables, l.Runs, "each run of L0 is one file")
+			require.Equal(t, l.Tables, l.Runs, "each L0 run must be one table")
 			continue
 		}
-		require.LessOrEqual(t, l.Runs, 1, "an old run is a level")
+		require.LessOrEqual(t, l.Runs, 1, "a level below L0 must hold at most one run")
 		runs += l.Runs
 	}
 	return runs

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Causes of stalls, as Metrics and Events name them.
+// Causes of write stalls, as reported in StallMetrics and StallInfo.
 const (
 	stallMemtables = "memtables"
 	stallL0        = "l0files"
@@ -16,81 +16,83 @@ const (
 	stallIngest    = "ingest"
 )
 
-// stallMeter measures the time that writes were held back.
-type stallMeter struct {
-	mu      sync.Mutex // guards the fields below
-	now     string
-	since   time.Time
-	count   int64
-	total   time.Duration
-	longest time.Duration
-	worst   string // the cause of longest
-	byCause map[string]time.Duration
+// stallTracker records write stalls and holds the state of the write delay.
+type stallTracker struct {
+	mu           sync.Mutex // guards the fields below
+	cause        string
+	since        time.Time
+	count        int64
+	total        time.Duration
+	longest      time.Duration
+	longestCause string // cause of the longest stall
+	byCause      map[string]time.Duration
 
-	unpaid float64 // bytes written for which no write has waited yet; guarded by queue.stage
-	free   float64 // while fewer are, background work is not looked at again, since it held nothing back; guarded likewise
+	owedBytes      float64 // bytes written that no writer has been delayed for yet; guarded by queue.stageMu
+	uncheckedBytes float64 // delayWrite skips its checks while owedBytes is below this; guarded by queue.stageMu
 }
 
-// quietPart is the part of a memtable that is written, while nothing holds writes back, before they look again whether something does.
-const quietPart = 1.0 / 256
+// recheckFraction is the fraction of a memtable that may be written between checks of the backlog,
+// as long as the last check found no rate limit.
+const recheckFraction = 1.0 / 256
 
-// Waits are looked at again after recheck, since what they wait for changes. Those that are
-// shorter than the grain of timers are saved up.
+// A delayed write re-evaluates the allowed rate every recheckInterval. Delays shorter than
+// timerGranularity are deferred until they add up.
 const (
-	recheck = 2 * time.Millisecond
-	grain   = time.Millisecond
+	recheckInterval  = 2 * time.Millisecond
+	timerGranularity = time.Millisecond
 )
 
-// makeRoom returns when the batch of c may be written, and the memtable has room for it. queue.stage
-// is held.
+// makeRoom applies backpressure to c and then rotates the memtable if c's batch does not fit. The
+// caller must hold queue.stageMu.
 func (db *DB) makeRoom(c *commit) error {
-	if err := db.holdBack(int64(len(c.rep)), &c.since); err != nil {
+	if err := db.delayWrite(int64(len(c.rep)), &c.waitStart); err != nil {
 		return err
 	}
 	if db.fits(db.mem, int64(len(c.rep))) {
 		return nil
 	}
 	if err := db.rotate(); err != nil {
-		return fmt.Errorf("start a new log: %w", err)
+		return fmt.Errorf("start a new WAL segment: %w", err)
 	}
 	return nil
 }
 
-// fits reports whether n more bytes go into m. What is larger than a memtable has one to itself.
-func (db *DB) fits(m *memory, n int64) bool {
+// fits reports whether n more bytes fit in m. An empty memtable accepts a batch of any size.
+func (db *DB) fits(m *memTable, n int64) bool {
 	return m.Bytes()+n <= db.budget.memtable || m.Empty()
 }
 
-// holdBack returns when n more bytes may be written, as fast as background work allows, and another
-// memtable may be sealed. It gives up when Options.MaxStall has passed since *since, which it sets
-// if it waits and that is zero. queue.stage is held.
-func (db *DB) holdBack(n int64, since *time.Time) (err error) {
+// delayWrite blocks until the allowed write rate permits n more bytes and there is a memtable with
+// room for them, or one can be created. It returns ErrStalled once Options.MaxStall has passed
+// since *since. If *since is zero, delayWrite sets it when it first waits. The caller must hold
+// queue.stageMu.
+func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 	s := &db.stall
-	if s.unpaid += float64(n); s.unpaid < s.free && db.fits(db.mem, n) {
+	if s.owedBytes += float64(n); s.owedBytes < s.uncheckedBytes && db.fits(db.mem, n) {
 		return db.writable()
 	}
-	s.free = 0
+	s.uncheckedBytes = 0
 	waiting := false
 	defer func() {
 		if waiting {
 			db.stallEnd()
 		}
 		if err != nil {
-			s.unpaid = max(0, s.unpaid-float64(n)) // they are not written
+			s.owedBytes = max(0, s.owedBytes-float64(n)) // the write failed, so it owes nothing
 		}
 	}()
 	for {
 		if err := db.writable(); err != nil {
 			return err
 		}
-		limit, cause, err := db.allowance(n)
+		limit, cause, err := db.allowedRate(n)
 		if err != nil {
 			return err
 		}
-		wait, ok := s.due(limit)
+		wait, ok := s.delay(limit)
 		if ok {
 			if math.IsInf(limit, 1) {
-				s.free = quietPart * float64(db.budget.memtable)
+				s.uncheckedBytes = recheckFraction * float64(db.budget.memtable)
 			}
 			return nil
 		}
@@ -106,47 +108,48 @@ func (db *DB) holdBack(n int64, since *time.Time) (err error) {
 			return db.stalledError(waited, cause, limit)
 		}
 		db.sleep(wait)
-		s.unpaid = max(0, s.unpaid-limit*time.Since(now).Seconds())
+		s.owedBytes = max(0, s.owedBytes-limit*time.Since(now).Seconds())
 	}
 }
 
-// due returns how long to wait before looking again, or that what is unpaid needs no wait at limit,
-// in bytes a second.
-func (s *stallMeter) due(limit float64) (wait time.Duration, ok bool) {
+// delay returns ok if the owed bytes require no delay at limit bytes per second. Otherwise it
+// returns how long to sleep before checking again.
+func (s *stallTracker) delay(limit float64) (wait time.Duration, ok bool) {
 	if math.IsInf(limit, 1) {
-		s.unpaid = 0
+		s.owedBytes = 0
 		return 0, true
 	}
 	if limit == 0 {
-		return recheck, false
+		return recheckInterval, false
 	}
-	owed := min(s.unpaid/limit, recheck.Seconds())
-	return time.Duration(owed * float64(time.Second)), owed < grain.Seconds()
+	owed := min(s.owedBytes/limit, recheckInterval.Seconds())
+	return time.Duration(owed * float64(time.Second)), owed < timerGranularity.Seconds()
 }
 
-// writable returns why nothing can be written now, or nil.
+// writable returns an error if the database is closed or its WAL has failed.
 func (db *DB) writable() error {
 	if db.closed.Load() {
 		return ErrClosed
 	}
-	return db.heal.cause()
+	return db.walErrors.cause()
 }
 
-// allowance is the bytes a second that may be written now, and what limits them: 0 where the
-// memtable does not take n more and no other may be sealed. It fails where nothing more should be written and
-// background work does not get on.
-func (db *DB) allowance(n int64) (limit float64, cause string, err error) {
-	v, err := db.pin()
+// allowedRate returns the allowed write rate in bytes per second and the cause of the limit. The
+// rate is 0 if n more bytes do not fit in the memtable and the immutable memtables are at their
+// limit. If a backlog is at its limit and background work is failing, allowedRate returns that
+// error.
+func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
+	rs, err := db.loadReadState()
 	if err != nil {
 		return 0, "", err
 	}
-	defer v.unref()
-	p := db.pressure(v)
+	defer rs.unref()
+	p := db.writeController(rs)
 	limit, cause = p.rate()
-	if !db.fits(v.mem, n) && len(v.sealed) >= db.budget.maxSealed {
+	if !db.fits(rs.mem, n) && len(rs.immutable) >= db.budget.maxImmutable {
 		limit, cause = 0, stallMemtables
 	}
-	if limit == 0 || p.runs == 1 {
+	if limit == 0 || p.runBacklog == 1 {
 		db.mu.Lock()
 		err = db.background.err()
 		db.mu.Unlock()
@@ -154,47 +157,47 @@ func (db *DB) allowance(n int64) (limit float64, cause string, err error) {
 	return limit, cause, err
 }
 
-// pressure measures how far background work is behind v.
-func (db *DB) pressure(v *view) (p pressure) {
+// writeController measures the backlog of flushes and compactions in rs.
+func (db *DB) writeController(rs *readState) (p writeController) {
 	now := time.Now()
-	db.paces.mu.Lock()
-	making := 0.0 // of the run that a flush makes
-	if t := db.paces.flushing; t != nil {
+	db.throughput.mu.Lock()
+	flushProgress := 0.0 // completed fraction of the L0 table that is being flushed
+	if t := db.throughput.flushing; t != nil {
 		size := float64(db.budget.memtable)
-		held := size*float64(len(v.sealed)) + float64(v.mem.Bytes())
-		all := size * float64(1+db.budget.maxSealed)
-		left := t.left()
-		making = 1 - left/t.bytes
-		p.memory = (held - t.bytes + left) / all
-		p.room = max(0, all-held)
-		p.flushLeft = max(1, left)
-		p.quiet = db.paces.flush.quiet(now)
-		p.flushRate = db.paces.flush.rate(now)
+		held := size*float64(len(rs.immutable)) + float64(rs.mem.Bytes())
+		all := size * float64(1+db.budget.maxImmutable)
+		left := t.remaining()
+		flushProgress = 1 - left/t.bytes
+		p.memtableBacklog = (held - t.bytes + left) / all
+		p.memtableFree = max(0, all-held)
+		p.flushRemaining = max(1, left)
+		p.sinceProgress = db.throughput.flush.sinceUpdate(now)
+		p.flushRate = db.throughput.flush.rate(now)
 	}
-	p.drainRate = db.paces.drain.rate(now)
-	db.paces.mu.Unlock()
+	p.drainRate = db.throughput.drain.rate(now)
+	db.throughput.mu.Unlock()
 
 	limits := db.opts.Compaction.runLimits()
-	p.runs = fraction(float64(limits.count(v.version))+making, float64(limits.slow), float64(limits.stop))
+	p.runBacklog = fraction(float64(limits.count(rs.version))+flushProgress, float64(limits.slow), float64(limits.stop))
 	if db.opts.Compaction != Leveled {
-		p.debt = v.space()
-	} else if p.runs == 0 { // else L0 alone answers, and the debt need not be computed
+		p.debtBacklog = rs.space()
+	} else if p.runBacklog == 0 { // otherwise L0 alone sets the rate, so skip computing the debt
 		flush := float64(db.budget.flushBytes())
-		p.debt = fraction(float64(v.debt()), debtSlow*flush, debtStop*flush)
+		p.debtBacklog = fraction(float64(rs.debt()), debtSlow*flush, debtStop*flush)
 	}
 	return p
 }
 
-// stalledError says why a write is given up.
+// stalledError returns the ErrStalled for a write that has timed out.
 func (db *DB) stalledError(waited time.Duration, cause string, limit float64) error {
-	return errorf(ErrStalled, "stalled: waited %s for %s; background work gets on at %d bytes a second: nothing was written; %s, or raise Options.MaxStall",
-		waited.Round(time.Millisecond), cause, int64(limit), adviceOn(cause))
+	return errorf(ErrStalled, "stalled: waited %s for background work (cause: %s, allowed rate: %d bytes/s) and wrote nothing; %s, or raise Options.MaxStall",
+		waited.Round(time.Millisecond), cause, int64(limit), stallAdvice(cause))
 }
 
 func (db *DB) stallBegin(cause string) {
 	s := &db.stall
 	s.mu.Lock()
-	s.now, s.since = cause, time.Now()
+	s.cause, s.since = cause, time.Now()
 	s.mu.Unlock()
 	if f := db.opts.Events.Stalled; f != nil {
 		f(StallInfo{Reason: cause})
@@ -204,12 +207,12 @@ func (db *DB) stallBegin(cause string) {
 func (db *DB) stallEnd() {
 	s := &db.stall
 	s.mu.Lock()
-	cause, d := s.now, time.Since(s.since)
-	s.now = ""
+	cause, d := s.cause, time.Since(s.since)
+	s.cause = ""
 	s.count++
 	s.total += d
 	if d > s.longest {
-		s.longest, s.worst = d, cause
+		s.longest, s.longestCause = d, cause
 	}
 	if s.byCause == nil {
 		s.byCause = map[string]time.Duration{}
@@ -221,12 +224,13 @@ func (db *DB) stallEnd() {
 	}
 }
 
-// metrics returns what was measured so far, waits for the log included, and what would help.
-func (s *stallMeter) metrics(log logState) StallMetrics {
+// metrics returns the stalls so far, including waits for the WAL. The advice addresses the cause
+// with the most total time.
+func (s *stallTracker) metrics(log walState) StallMetrics {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := StallMetrics{Count: s.count + log.stalls, Total: s.total + log.stallTime, Longest: s.longest, LongestCause: s.worst,
-		CurrentCause: s.now, ByCause: map[string]time.Duration{}}
+	m := StallMetrics{Count: s.count + log.stalls, Total: s.total + log.stallTime, Longest: s.longest, LongestCause: s.longestCause,
+		CurrentCause: s.cause, ByCause: map[string]time.Duration{}}
 	if log.longestStall > s.longest {
 		m.Longest, m.LongestCause = log.longestStall, stallLog
 	}
@@ -242,21 +246,21 @@ func (s *stallMeter) metrics(log logState) StallMetrics {
 			worst = cause
 		}
 	}
-	m.Advice = adviceOn(worst)
+	m.Advice = stallAdvice(worst)
 	return m
 }
 
-// adviceOn says what would help against a cause of stalls.
-func adviceOn(cause string) string {
+// stallAdvice returns advice for an operator on the given cause of stalls.
+func stallAdvice(cause string) string {
 	switch cause {
 	case stallLog:
-		return "the device takes the log more slowly than it is written: a faster device, or slower writes"
+		return "the disk cannot keep up with the WAL: use a faster disk or write more slowly"
 	case stallMemtables:
-		return "flushes are slower than writes: a faster device, or a larger MemoryBudget so that more memtables may wait"
+		return "flushes cannot keep up with writes: use a faster disk or raise MemoryBudget to allow more memtables"
 	case stallL0, stallDebt:
-		return "compaction is behind: more CompactionThreads, a faster device, lighter Compression, or slower writes"
+		return "compactions cannot keep up with writes: raise CompactionThreads, use a faster disk or cheaper Compression, or write more slowly"
 	case stallIngest:
-		return "memory under ingested tables is flushed first: ingest into ranges that are not written to meanwhile"
+		return "ingested tables overlap recent writes, which forces a flush: ingest into key ranges that are not being written"
 	}
 	return ""
 }

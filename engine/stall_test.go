@@ -12,23 +12,23 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// impatient returns options for a bubble in which a write waits for three seconds at most.
-func impatient(fs vfs.FS) *engine.Options {
+// shortStallOptions returns options for a synctest bubble, with a MaxStall of three seconds.
+func shortStallOptions(fs vfs.FS) *engine.Options {
 	opts := small(fs)
 	opts.MaxStall = 3 * time.Second
-	opts.Compression = engine.NoCompression // zstd without cgo keeps channels, which belong to one bubble
+	opts.Compression = engine.NoCompression // pure-Go zstd keeps channels, which cannot cross bubbles
 	return opts
 }
 
-// TestMaxStall: while no flush gets on, a write fails when its time is over; nothing of it is written, and
-// writes go on once flushes do.
+// TestMaxStall blocks all flushes. A write must fail after MaxStall without any effect, and writes
+// must resume once flushes do.
 func TestMaxStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fault := vfs.NewFault(vfs.NewMem())
-		opts := impatient(fault)
+		opts := shortStallOptions(fault)
 		db := open(t, "db", opts)
 		defer db.Close()
-		device := holdBack(fault, vfs.Rule{Ops: vfs.OpWrite, Path: "*.sst"})
+		device := blockOps(fault, vfs.Rule{Ops: vfs.OpWrite, Path: "*.sst"})
 		value := make([]byte, 200)
 		for i := 0; ; i++ {
 			key := fmt.Appendf(nil, "%06d", i)
@@ -52,20 +52,20 @@ func TestMaxStall(t *testing.T) {
 	})
 }
 
-// TestIngestWaitsForCompaction takes in table over table while compaction does not get on. Each is a
-// run; beyond a number of them an ingest waits, and gives up in time, but no other write waits for it.
+// TestIngestWaitsForCompaction ingests overlapping tables while compactions are blocked. Each adds
+// a sorted run, so eventually an ingest must stall and time out. Other writes must not wait for it.
 func TestIngestWaitsForCompaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fault := vfs.NewFault(vfs.NewMem())
-		opts := impatient(fault)
+		opts := shortStallOptions(fault)
 		db := open(t, "db", opts)
 		defer db.Close()
 		table := makeTable(t, fault, "t.table", "a=1 z=1")
-		device := holdBack(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Forever: true})
+		device := blockOps(fault, vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Forever: true})
 		defer device.release()
 		for i := 0; ; i++ {
-			require.Less(t, i, 40, "so many runs")
-			begun := time.Now()
+			require.Less(t, i, 40, "no ingest stalled despite this many runs")
+			started := time.Now()
 			put := make(chan time.Duration, 1)
 			go func() {
 				time.Sleep(opts.MaxStall / 2)
@@ -76,7 +76,7 @@ func TestIngestWaitsForCompaction(t *testing.T) {
 				put <- time.Since(at)
 			}()
 			err := db.Ingest(table)
-			took := time.Since(begun)
+			took := time.Since(started)
 			require.Less(t, <-put, 100*time.Millisecond)
 			if err == nil {
 				continue

@@ -1,61 +1,64 @@
 package engine
 
 const (
-	// idleSweeps is after how many sweeps without a write the database counts as idle.
-	idleSweeps = 3
-	// trimSweeps is after how many the log gives back what it keeps for writes to come.
-	trimSweeps = 10
-	// ledgerSweeps is after how many sweeps the ledger is saved.
-	ledgerSweeps = 10
+	// idleTicks is the number of ticks without a write after which the database is idle.
+	idleTicks = 3
+	// trimTicks is the number of ticks without a write after which the WAL is trimmed.
+	trimTicks = 10
+	// statsTicks is the number of ticks between saves of the cumulative write statistics.
+	statsTicks = 10
 )
 
-// sweep has the space come back that nothing else asks for: it has tables compacted that have
-// come due by the passing of time alone, and memory flushed where that is what keeps deleted
-// entries alive; and it has the log give back what it keeps for writes to come, and lends the
-// cache the memory that writes do not need. It saves the ledger now and then.
-func (db *DB) sweep() {
+// maintenanceLoop does the periodic work that no write triggers. On each tick it may:
+//
+//   - grow the block cache into memory that the memtables no longer use;
+//   - save the cumulative write statistics;
+//   - flush the memtables of an idle database, if that lets compactions reclaim space;
+//   - free the preallocated WAL space of an idle database;
+//   - schedule compactions for values that have expired.
+func (db *DB) maintenanceLoop() {
 	defer db.workers.Done()
-	last, idle := db.visible.Load(), 0
+	last, idle := db.visibleSeq.Load(), 0
 	for n := 1; db.ctx.Err() == nil; n++ {
-		db.sleep(db.opts.tuning.sweepEvery)
-		db.lend(true)
-		if n%ledgerSweeps == 0 {
-			db.saveLifetime(false)
+		db.sleep(db.opts.tuning.maintenanceInterval)
+		db.resizeBlockCache(true)
+		if n%statsTicks == 0 {
+			db.saveCumulativeStats(false)
 		}
-		if seq := db.visible.Load(); seq != last {
+		if seq := db.visibleSeq.Load(); seq != last {
 			last, idle = seq, 0
 		} else {
 			idle++
 		}
 		switch {
-		case idle == idleSweeps && db.memoryHoldsBackSpace():
-			_ = db.flush(false) // background work reports its errors
-		case idle == trimSweeps:
-			db.trimLog()
+		case idle == idleTicks && db.flushWouldReclaimSpace():
+			_ = db.flush(false) // the flusher reports its own errors
+		case idle == trimTicks:
+			db.trimWAL()
 		}
-		if db.holdsExpiries() {
+		if db.hasExpiringValues() {
 			db.schedule()
 		}
 	}
 }
 
-// trimLog gives back the space of a log to which nobody writes.
-func (db *DB) trimLog() {
-	db.queue.stage.Lock() // nobody writes to the log or replaces it
-	defer db.queue.stage.Unlock()
+// trimWAL frees the WAL's preallocated space and its recycled segments.
+func (db *DB) trimWAL() {
+	db.queue.stageMu.Lock() // prevents writes to the WAL and its replacement
+	defer db.queue.stageMu.Unlock()
 	if err := db.wal.Trim(); err != nil {
-		db.log.Warn("give back the space of the log", "err", err)
+		db.log.Warn("cannot free the preallocated space of the WAL", "err", err)
 	}
 }
 
-// holdsExpiries reports whether any table has a value with a time to live.
-func (db *DB) holdsExpiries() bool {
-	v, err := db.pin()
+// hasExpiringValues reports whether any table contains a value with a TTL.
+func (db *DB) hasExpiringValues() bool {
+	rs, err := db.loadReadState()
 	if err != nil {
 		return false
 	}
-	defer v.unref()
-	for _, level := range v.version.Levels {
+	defer rs.unref()
+	for _, level := range rs.version.Levels {
 		for _, t := range level {
 			if t.Stats.MaxExpiry != 0 {
 				return true
@@ -65,34 +68,34 @@ func (db *DB) holdsExpiries() bool {
 	return false
 }
 
-// memoryHoldsBackSpace reports whether deletions and values with a time to live in memtables are about to free more than a hundredth
-// of all bytes, there and in the tables; or whether there are deleted ranges.
-func (db *DB) memoryHoldsBackSpace() bool {
-	v, err := db.pin()
+// flushWouldReclaimSpace reports whether the memtables contain a range tombstone, or enough
+// tombstones and values with a TTL to free an estimated 1% of the data in memtables and on disk.
+func (db *DB) flushWouldReclaimSpace() bool {
+	rs, err := db.loadReadState()
 	if err != nil {
 		return false
 	}
-	defer v.unref()
-	var ending, all, held float64
+	defer rs.unref()
+	var deletesAndTTLs, all, reclaimable float64
 	ranges := 0
-	for _, m := range append([]*memory{v.mem}, v.sealed...) {
-		n, bytes := float64(m.ending.Load()), float64(m.Bytes())
-		ending += n
+	for _, m := range append([]*memTable{rs.mem}, rs.immutable...) {
+		n, bytes := float64(m.deletesAndTTLs.Load()), float64(m.Bytes())
+		deletesAndTTLs += n
 		all += bytes
-		held += bytes * n / float64(max(1, m.Count()))
+		reclaimable += bytes * n / float64(max(1, m.Count()))
 		ranges += len(m.RangeDels())
 	}
-	var entries, bytes uint64 // of the tables, with the values that stand apart
-	for _, level := range v.version.Levels {
+	var entries, bytes uint64 // totals over the tables; bytes includes live blob values
+	for _, level := range rs.version.Levels {
 		for _, t := range level {
 			entries += t.Stats.Entries
 			bytes += t.Size
 		}
 	}
-	for _, b := range v.version.Blobs {
+	for _, b := range rs.version.Blobs {
 		bytes += b.Bytes - b.GarbageBytes
 	}
 	all += float64(bytes)
-	held += float64(bytes) * min(1, ending/float64(max(1, entries)))
-	return ranges > 0 || 100*held > all
+	reclaimable += float64(bytes) * min(1, deletesAndTTLs/float64(max(1, entries)))
+	return ranges > 0 || 100*reclaimable > all
 }

@@ -12,10 +12,10 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// TestSpaceComesBackWithoutACall leaves databases alone whose every value has expired or is deleted,
-// with the last of it still in memory. The clock is the test's. A table in which everything has
-// expired is not even read.
-func TestSpaceComesBackWithoutACall(t *testing.T) {
+// TestIdleSpaceReclaim deletes or expires every value and then leaves the database idle, with the
+// last writes still in the memtable. The space must be reclaimed without further calls. A table
+// whose values have all expired must be dropped without being read.
+func TestIdleSpaceReclaim(t *testing.T) {
 	const n = 4000
 	key := func(i int) []byte { return fmt.Appendf(nil, "k%04d", i) }
 	noSync := &engine.WriteOptions{Sync: engine.SyncNone}
@@ -42,21 +42,21 @@ func TestSpaceComesBackWithoutACall(t *testing.T) {
 			fault := vfs.NewFault(vfs.NewMem())
 			opts := small(fault)
 			opts.Clock = clock
-			opts.SweepOften()
+			opts.FastMaintenance()
 			db := open(t, "db", opts)
 			for i := range n {
 				require.NoError(t, db.Put(key(i), make([]byte, 100), &engine.WriteOptions{Sync: engine.SyncNone, TTL: script.ttl}))
 			}
-			eventually := func(what string, f func(m engine.Metrics) bool) {
+			eventually := func(desc string, f func(m engine.Metrics) bool) {
 				t.Helper()
-				require.Eventually(t, func() bool { return f(db.Metrics()) }, time.Minute, 20*time.Millisecond, what)
+				require.Eventually(t, func() bool { return f(db.Metrics()) }, time.Minute, 20*time.Millisecond, desc)
 			}
 			if script.ttl > 0 {
-				eventually("memory is flushed", func(m engine.Metrics) bool {
+				eventually("the memtables are flushed", func(m engine.Metrics) bool {
 					return m.Memtables.ActiveBytes < 1<<10 && m.Memtables.Sealed == 0 && m.Compaction.Running == 0 && m.Compaction.Debt == 0
 				})
 			} else {
-				require.NoError(t, db.Flush()) // what is deleted below lies in tables
+				require.NoError(t, db.Flush()) // so that the deleted values are in tables
 			}
 			require.NotZero(t, db.Metrics().Space.Tables)
 			reads := fault.Add(vfs.Rule{Ops: vfs.OpRead, Path: "*.sst"})
@@ -66,23 +66,24 @@ func TestSpaceComesBackWithoutACall(t *testing.T) {
 			if !script.reads {
 				require.Zero(t, reads.Calls())
 			}
-			eventually("the log keeps nothing", func(m engine.Metrics) bool { return m.Space.Disk < 32<<10 })
+			eventually("the WAL is trimmed", func(m engine.Metrics) bool { return m.Space.Disk < 32<<10 })
 			require.NoError(t, db.Put(key(1), []byte("again"), nil))
-			requireAcked(t, db, map[string]string{string(key(1)): "again"}, "after all was gone")
+			requireAcked(t, db, map[string]string{string(key(1)): "again"}, "after all space was reclaimed")
 			require.NoError(t, db.Close())
 		})
 	}
 }
 
-// TestReadOnlyBesideTrim cuts what the log has reserved while a reader is about to read it.
-func TestReadOnlyBesideTrim(t *testing.T) {
+// TestReadOnlyDuringTrim trims the WAL's preallocated space while OpenReadOnly is about to read
+// that segment.
+func TestReadOnlyDuringTrim(t *testing.T) {
 	mem := vfs.NewMem()
 	readerFS := vfs.NewFault(mem)
 	opts := small(mem)
-	opts.SweepOften()
-	require.NoError(t, open(t, "db", opts).Close()) // from here on no file comes or goes
+	opts.FastMaintenance()
+	require.NoError(t, open(t, "db", opts).Close()) // so that the set of files stays the same from here on
 	db := open(t, "db", opts)
-	log := holdBack(readerFS, vfs.Rule{Ops: vfs.OpRead, Path: "*.log"})
+	log := blockOps(readerFS, vfs.Rule{Ops: vfs.OpRead, Path: "*.log"})
 	put(t, db, "a=1")
 	reserved := db.Metrics().Space.Disk
 	var reader sync.WaitGroup

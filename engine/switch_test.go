@@ -14,8 +14,9 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// TestSwitchCompaction reopens one directory under every policy after every other, with writes and
-// ingests before each settling. Nothing is lost, and the tree is in order at each stage.
+// TestSwitchCompaction reopens one database under every ordered pair of compaction policies, with
+// writes and ingests at each stage. No data may be lost, and the database must pass Check each
+// time.
 func TestSwitchCompaction(t *testing.T) {
 	dir := t.TempDir()
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -55,7 +56,8 @@ func TestSwitchCompaction(t *testing.T) {
 	}
 }
 
-// ingestInto takes in a table that deletes a range and sets keys, in a stretch that is long or short.
+// ingestInto ingests a table with one range delete and puts at a random spacing, and applies the
+// same changes to model.
 func ingestInto(t *testing.T, db *engine.DB, rng *rand.Rand, model map[string][]byte) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "t.sst")

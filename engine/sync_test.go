@@ -18,8 +18,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// TestOneSyncForEachGroup counts the log's syncs through the file system: one for each write of a
-// single writer, one for each group of many, and none for writes that ask for none.
+// TestOneSyncForEachGroup counts the WAL syncs that reach the file system. There must be one per
+// write for a single writer, one per group for concurrent writers, and none for SyncNone.
 func TestOneSyncForEachGroup(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
 	db := open(t, "db", &engine.Options{FS: fault})
@@ -33,11 +33,11 @@ func TestOneSyncForEachGroup(t *testing.T) {
 	for i := range 200 {
 		put(fmt.Sprint(i), engine.SyncPerWrite)
 	}
-	require.Equal(t, 200, count.Calls(), "a writer alone: a sync for each write")
+	require.Equal(t, 200, count.Calls(), "a single writer must sync once per write")
 	for i := range 200 {
 		put(fmt.Sprint(i), engine.SyncNone)
 	}
-	require.Equal(t, 200, count.Calls(), "no write without a sync waits for one")
+	require.Equal(t, 200, count.Calls(), "SyncNone writes must not sync")
 
 	before := db.Metrics().WAL
 	var wg sync.WaitGroup
@@ -54,10 +54,11 @@ func TestOneSyncForEachGroup(t *testing.T) {
 	require.Equal(t, after.Syncs-before.Syncs, syncs)
 	require.Equal(t, after.Groups-before.Groups, syncs, "one sync for each group")
 	require.LessOrEqual(t, syncs, int64(1600))
-	t.Logf("16 writers, 1600 synced writes: %d syncs, up to %d writes in one", syncs, after.MaxGroup)
+	t.Logf("16 writers, 1600 synced writes: %d syncs, at most %d writes per sync", syncs, after.MaxGroup)
 }
 
-// TestEmptyBatchSyncs: an empty batch that asks for a sync makes durable what was written without.
+// TestEmptyBatchSyncs checks that an empty batch with SyncPerWrite makes earlier unsynced writes
+// durable.
 func TestEmptyBatchSyncs(t *testing.T) {
 	mem := vfs.NewMem()
 	db := open(t, "db", &engine.Options{FS: mem})
@@ -72,8 +73,9 @@ func TestEmptyBatchSyncs(t *testing.T) {
 	require.Equal(t, "v", string(got))
 }
 
-// TestPlainWrites: values that would get shorter are in the log and in level 0 as they are, or not.
-func TestPlainWrites(t *testing.T) {
+// TestDisableWALAndL0Compression checks that the option stops compressible values from being
+// compressed in the WAL and in L0.
+func TestDisableWALAndL0Compression(t *testing.T) {
 	written := func(plain bool) (log, tables int64) {
 		db := open(t, "db", &engine.Options{FS: vfs.NewMem(), DisableWALAndL0Compression: plain})
 		defer db.Close()
@@ -93,14 +95,15 @@ func TestPlainWrites(t *testing.T) {
 	require.Greater(t, plainTables, 2*tables)
 }
 
-// TestSystemCalls looks at the real binary under strace: the log, flushes, compactions and reads of
-// tables use O_DIRECT, a synced write is one write and one fdatasync, and new names are made durable.
+// TestSystemCalls runs the real binaries under strace. The WAL, flushes, compactions and table
+// reads must use O_DIRECT. A synced write must take one write and one fdatasync, and new directory
+// entries must be synced.
 func TestSystemCalls(t *testing.T) {
 	strace := testenv.Tool(t, "strace")
 	bin := t.TempDir()
 	out, err := exec.Command("go", "build", "-o", bin, "../cmd/kvctl", "../cmd/kvbench").CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	// Not t.TempDir: that may be a tmpfs, where nothing is direct.
+	// t.TempDir may be a tmpfs, which does not support direct I/O.
 	dir, err := os.MkdirTemp(".", "strace-test-")
 	require.NoError(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
@@ -114,17 +117,17 @@ func TestSystemCalls(t *testing.T) {
 		return string(b)
 	}
 	db := filepath.Join(dir, "db")
-	trace("kvctl", "db", "put", "--db", db, "k0", "v0") // makes the database
+	trace("kvctl", "db", "put", "--db", db, "k0", "v0") // creates the database
 
 	calls := trace("kvctl", "db", "put", "--db", db, "k1", "v1")
-	requireCall(t, calls, `openat\(.*\.log", .*O_CREAT.*O_DIRECT`, "the log is opened for direct I/O")
-	requireCall(t, calls, `openat\(.*\.sst", .*O_CREAT.*O_DIRECT`, "the replayed log is flushed with direct I/O")
-	requireCall(t, calls, `fallocate\(.*\.log`, "the log is preallocated")
+	requireCall(t, calls, `openat\(.*\.log", .*O_CREAT.*O_DIRECT`, "the WAL is opened for direct I/O")
+	requireCall(t, calls, `openat\(.*\.sst", .*O_CREAT.*O_DIRECT`, "the replayed WAL is flushed with direct I/O")
+	requireCall(t, calls, `fallocate\(.*\.log`, "the WAL is preallocated")
 	requireCall(t, calls, `rename.*CURRENT`, "the manifest is published by a rename")
 	requireCall(t, calls, `fsync\(\d+<[^>]*/db>\)`, "the directory is synced")
 
-	// Each synced write of one writer is a group of its own: one write and one fdatasync. Beside
-	// these there are the zeros written ahead, and what opening and closing take.
+	// With a single writer, each synced write is its own group and takes one write and one
+	// fdatasync. A few more calls come from opening, closing and zero-filling ahead of the WAL.
 	const puts = 100
 	calls = trace("kvbench", "run", "fillrandom", "--dir", filepath.Join(dir, "bench"), "--keys", fmt.Sprint(puts), "--value-size", "100", "--sync", "per-write")
 	logs := regexp.MustCompile(`(pwrite64|fdatasync)\(\d+<[^>]*\.log>`).FindAllString(calls, -1)
@@ -136,7 +139,7 @@ func TestSystemCalls(t *testing.T) {
 			syncs++
 		}
 	}
-	t.Logf("%d synced puts, an open and a close: %d writes and %d syncs of the log", puts, writes, syncs)
+	t.Logf("%d synced puts, an open and a close: %d writes and %d syncs of the WAL", puts, writes, syncs)
 	require.GreaterOrEqual(t, syncs, puts)
 	require.LessOrEqual(t, syncs, puts+5)
 	require.GreaterOrEqual(t, writes, puts)
@@ -152,9 +155,9 @@ func TestSystemCalls(t *testing.T) {
 		"a get opens nothing for writing")
 }
 
-func requireCall(t *testing.T, calls, pattern, what string) {
+func requireCall(t *testing.T, calls, pattern, desc string) {
 	t.Helper()
 	if !regexp.MustCompile(pattern).MatchString(calls) {
-		t.Errorf("%s: no call matches %s in\n%.4000s", what, pattern, calls)
+		t.Errorf("%s: no call matches %s in\n%.4000s", desc, pattern, calls)
 	}
 }

@@ -14,16 +14,16 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// table is an open sstable with its range tombstones cut to its bounds.
+// table is an open sstable and its range tombstones, truncated to the table's bounds.
 type table struct {
 	*sstable.Reader
 	rangeDels rangedel.List
 }
 
-// tables opens table and blob files once and keeps them open. Whoever uses one holds a version
-// that names it; a file is closed and dropped when the last such version has gone, so an open
-// file needs no count of its own.
-type tables struct {
+// tableCache opens tables and blob files on first use and keeps them open. A caller must hold a
+// reference to a version that contains the file. The file is closed only after all such versions
+// are released, so it needs no reference count of its own.
+type tableCache struct {
 	fs       vfs.FS
 	dir      string
 	cache    *cache.Cache
@@ -33,18 +33,18 @@ type tables struct {
 	blobs sync.Map // file number -> *slot[*blob.Reader]
 }
 
-// slot is one file being opened or open.
+// slot holds the reader of one file, once it has been opened.
 type slot[T any] struct {
 	mu    sync.Mutex // held while opening
 	ready atomic.Pointer[T]
 }
 
-func newTables(fs vfs.FS, dir string, c *cache.Cache) *tables {
-	return &tables{fs: fs, dir: dir, cache: c}
+func newTableCache(fs vfs.FS, dir string, c *cache.Cache) *tableCache {
+	return &tableCache{fs: fs, dir: dir, cache: c}
 }
 
-// get returns the open table t, opening it where needed. Several goroutines may ask for one.
-func (ts *tables) get(t *manifest.Table) (*table, error) {
+// get returns the reader for t, opening it if needed. It is safe for concurrent use.
+func (ts *tableCache) get(t *manifest.Table) (*table, error) {
 	v, ok := ts.open.Load(t.Num)
 	if !ok {
 		v, _ = ts.open.LoadOrStore(t.Num, new(slot[table]))
@@ -66,7 +66,7 @@ func (ts *tables) get(t *manifest.Table) (*table, error) {
 	return r, nil
 }
 
-func (ts *tables) openTable(t *manifest.Table) (*table, error) {
+func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 	f, err := ts.fs.Open(filename.Path(ts.dir, filename.Table, t.Num), vfs.Direct)
 	if err != nil {
 		return nil, err
@@ -76,7 +76,7 @@ func (ts *tables) openTable(t *manifest.Table) (*table, error) {
 		return nil, err
 	}
 	p := r.Properties()
-	if err := supported(p); err != nil {
+	if err := checkSupported(p); err != nil {
 		r.Close()
 		return nil, err
 	}
@@ -87,8 +87,8 @@ func (ts *tables) openTable(t *manifest.Table) (*table, error) {
 	return out, nil
 }
 
-// blob returns the open blob file num.
-func (ts *tables) blob(num uint64) (*blob.Reader, error) {
+// blob returns the reader for blob file num, opening it if needed.
+func (ts *tableCache) blob(num uint64) (*blob.Reader, error) {
 	v, ok := ts.blobs.Load(num)
 	if !ok {
 		v, _ = ts.blobs.LoadOrStore(num, new(slot[blob.Reader]))
@@ -114,8 +114,8 @@ func (ts *tables) blob(num uint64) (*blob.Reader, error) {
 	return r, nil
 }
 
-// drop closes a file that no version names any more and forgets its cached blocks.
-func (ts *tables) drop(num uint64) {
+// drop closes a file that no version refers to and evicts its blocks from the cache.
+func (ts *tableCache) drop(num uint64) {
 	if v, ok := ts.open.LoadAndDelete(num); ok {
 		if r := v.(*slot[table]).ready.Load(); r != nil {
 			r.Close()
@@ -129,14 +129,15 @@ func (ts *tables) drop(num uint64) {
 	ts.cache.EvictFile(num)
 }
 
-// close closes every file. No reader may be left.
-func (ts *tables) close() {
+// close closes all files. There must be no readers left.
+func (ts *tableCache) close() {
 	ts.open.Range(func(num, _ any) bool { ts.drop(num.(uint64)); return true })
 	ts.blobs.Range(func(num, _ any) bool { ts.drop(num.(uint64)); return true })
 }
 
-// supported refuses by name the tables that hold what this engine cannot read right.
-func supported(p sstable.Properties) error {
+// checkSupported returns ErrUnsupported if a table's properties show a feature that this engine
+// cannot read correctly.
+func checkSupported(p sstable.Properties) error {
 	if c := p.Comparator; c != "" && c != bytewiseComparator {
 		return errorf(ErrUnsupported, "table uses comparator %q, only %q is supported", c, bytewiseComparator)
 	}
@@ -144,7 +145,7 @@ func supported(p sstable.Properties) error {
 		return errorf(ErrUnsupported, "table belongs to column family %q, only \"default\" is supported", p.ColumnFamilyName)
 	}
 	if p.NumMergeOperands > 0 {
-		return errorf(ErrUnsupported, "table holds %d merge operands of operator %q: merge operators are not supported; resolve them with RocksDB first", p.NumMergeOperands, p.MergeOperator)
+		return errorf(ErrUnsupported, "table has %d merge operands for operator %q: merge operators are not supported; resolve the merges with RocksDB first", p.NumMergeOperands, p.MergeOperator)
 	}
 	return nil
 }

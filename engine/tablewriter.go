@@ -11,32 +11,36 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// TableWriter makes a table file outside any database. DB.Ingest takes it in as it is, and so does
-// RocksDB's IngestExternalFile.
+// TableWriter builds a table file outside of any database, for bulk loading with DB.Ingest or
+// RocksDB's IngestExternalFile. Keys must be added in strictly ascending order.
 //
 //	w, err := engine.NewTableWriter("users.sst", nil)
-//	defer w.Abort()                 // after Close it does nothing
-//	for ... { w.Put(key, value) }   // keys strictly ascending
-//	err = w.Close()                 // the first error of all calls
+//	if err != nil { ... }
+//	defer w.Abort() // no effect after Close
+//	for ... { w.Put(key, value) }
+//	err = w.Close() // returns the first error of any call
 //	err = db.Ingest("users.sst")
 //
-// It holds two buffers of 1 MiB and, of what was put in, about 10 bytes a key for the filter and the
-// index. It belongs to one goroutine.
+// After a method has failed, all later calls return the same error and no table is created. A
+// TableWriter uses two 1 MiB buffers, plus about 10 bytes per key for the filter and the index. It
+// is not safe for concurrent use.
 type TableWriter struct {
 	path    string
-	partial string // where it grows, until Close gives it its name
+	partial string // temporary name, which Close renames to path
 	opts    Options
 	w       *sstable.Writer
-	err     error // the first one; errTableFinished after Close or Abort
+	err     error // first error; ErrClosed after a clean Close or Abort
 
-	last    []byte // the last key, and the last start of a range
+	last    []byte // last key added
 	started bool   // last is set
-	lastLo  []byte
+	// lastLo is the start of the last range deletion.
+	lastLo []byte
 }
 
-// NewTableWriter begins a table that will be the file path, replacing what is there. Of opts, which
-// may be nil, it uses FS, Compression, MaxKeyBytes and MaxValueBytes. The file grows under another
-// name, path.partial, until Close.
+// NewTableWriter starts a table that Close will store at path, replacing any existing file. Until
+// then the data goes to path + ".partial". The caller must call Close or Abort.
+//
+// opts may be nil. Only its fields FS, Compression, MaxKeyBytes and MaxValueBytes affect the table.
 func NewTableWriter(path string, opts *Options) (*TableWriter, error) {
 	o, err := opts.withDefaults()
 	if err != nil {
@@ -47,21 +51,24 @@ func NewTableWriter(path string, opts *Options) (*TableWriter, error) {
 	if err != nil {
 		return nil, fmt.Errorf("write table %s: %w", path, err)
 	}
-	table := o.tableOptions(manifest.NumLevels-1, manifest.NumLevels-1) // where it most likely goes
+	// Ingested tables usually end up in the last level.
+	table := o.tableOptions(manifest.NumLevels-1, manifest.NumLevels-1)
 	table.External = true
 	w.w = sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), table)
 	return w, nil
 }
 
-// Put adds a key, which must be above the one before, with its value. It keeps neither.
+// Put adds key with the given value. It returns ErrInvalidArgument unless key is greater than the
+// previous key passed to Put or Delete. It does not retain key or value.
 func (w *TableWriter) Put(key, value []byte) error { return w.add("put", ikey.KindSet, key, value) }
 
-// Delete adds a deletion of key, which must be above the key before.
+// Delete adds a tombstone for key. It returns ErrInvalidArgument unless key is greater than the
+// previous key passed to Put or Delete.
 func (w *TableWriter) Delete(key []byte) error { return w.add("delete", ikey.KindDelete, key, nil) }
 
-// DeleteRange adds a deletion of the keys in [lo, hi) that the database holds when it takes the
-// table in; what the table itself puts there stays. Ranges come in ascending order of their starts,
-// and independently of the keys.
+// DeleteRange adds a range tombstone for [lo, hi). It deletes the keys that the database has in
+// that range when the table is ingested, but not the keys that this table puts there. Ranges must
+// be added in ascending order of lo, independently of the order of Put and Delete.
 func (w *TableWriter) DeleteRange(lo, hi []byte) error {
 	if w.err != nil {
 		return w.err
@@ -74,13 +81,13 @@ func (w *TableWriter) DeleteRange(lo, hi []byte) error {
 		err = checkRange("delete range", lo, hi)
 	}
 	if err == nil && bytes.Compare(lo, w.lastLo) < 0 {
-		err = errorf(ErrInvalidArgument, "delete range [%s, %s): the start is below %s, the one before: ranges must ascend", quoteKey(lo), quoteKey(hi), quoteKey(w.lastLo))
+		err = errorf(ErrInvalidArgument, "delete range [%s, %s): the start key is less than the previous start key %s: add ranges in ascending order", quoteKey(lo), quoteKey(hi), quoteKey(w.lastLo))
 	}
 	if err == nil {
 		w.lastLo = append(w.lastLo[:0], lo...)
 		err = w.w.AddRangeDelete(lo, hi, 0)
 	}
-	return w.note(err)
+	return w.setErr(err)
 }
 
 func (w *TableWriter) add(op string, kind ikey.Kind, key, value []byte) error {
@@ -92,31 +99,32 @@ func (w *TableWriter) add(op string, kind ikey.Kind, key, value []byte) error {
 		err = w.opts.checkValue(op, key, value)
 	}
 	if err == nil && w.started && bytes.Compare(key, w.last) <= 0 {
-		err = errorf(ErrInvalidArgument, "%s %s: the key is not above %s, the one before: keys must ascend", op, quoteKey(key), quoteKey(w.last))
+		err = errorf(ErrInvalidArgument, "%s %s: the key is not greater than the previous key %s: add keys in strictly ascending order", op, quoteKey(key), quoteKey(w.last))
 	}
 	if err == nil {
 		w.last, w.started = append(w.last[:0], key...), true
 		err = w.w.Add(ikey.Make(key, 0, kind), value)
 	}
-	return w.note(err)
+	return w.setErr(err)
 }
 
-// note keeps the first error.
-func (w *TableWriter) note(err error) error {
+// setErr records err, if it is not nil, and returns the writer's error.
+func (w *TableWriter) setErr(err error) error {
 	if err != nil {
 		w.err = fmt.Errorf("write table %s: %w", w.path, err)
 	}
 	return w.err
 }
 
-// Close makes the table and its name durable. After an error, of this call or of one before, what was
-// at its path is as it was, unless nothing but making the name durable failed.
+// Close finishes the table, syncs it, renames it to its path and syncs the directory. It returns
+// the writer's first error, or ErrInvalidArgument if nothing was added. On error an existing file
+// at the path is left unchanged, unless only the final directory sync failed.
 func (w *TableWriter) Close() error {
 	if w.err == nil && w.w.Entries() == 0 {
-		w.note(errorf(ErrInvalidArgument, "nothing was put into it"))
+		w.setErr(errorf(ErrInvalidArgument, "the table is empty: add an entry, or call Abort instead of Close"))
 	}
 	if w.err == nil {
-		w.note(w.publish())
+		w.setErr(w.publish())
 	}
 	if err := w.err; err != nil {
 		w.Abort()
@@ -136,20 +144,20 @@ func (w *TableWriter) publish() error {
 	return w.opts.FS.SyncDir(path.Dir(w.path))
 }
 
-// Abort gives the table up and removes what there is of it. After Close it does nothing.
+// Abort discards the table and removes its temporary file. It does nothing after Close.
 func (w *TableWriter) Abort() {
 	if w.w == nil {
 		return
 	}
-	_ = w.w.Abort()                 // the file goes
-	_ = w.opts.FS.Remove(w.partial) // after an error it may be gone already
+	_ = w.w.Abort()                 // the file is removed anyway
+	_ = w.opts.FS.Remove(w.partial) // it may be gone already after an error
 	w.finish()
 }
 
-// finish lets every later call fail.
+// finish makes all later calls fail.
 func (w *TableWriter) finish() {
 	w.w = nil
 	if w.err == nil {
-		w.err = errorf(ErrClosed, "write table %s: it is finished", w.path)
+		w.err = errorf(ErrClosed, "write table %s: the writer has already been closed or aborted", w.path)
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// TestTableWriter writes many keys in each compression and finds them in a database.
+// TestTableWriter writes a table with each compression, ingests it and reads it back.
 func TestTableWriter(t *testing.T) {
 	for _, c := range []engine.Compression{engine.DefaultCompression, engine.NoCompression, engine.Snappy, engine.Zstd} {
 		fs := vfs.NewMem()
@@ -21,12 +21,12 @@ func TestTableWriter(t *testing.T) {
 		value := func(i int) []byte { return bytes.Repeat(fmt.Appendf(nil, "%d ", i), 1+i%40) }
 		for i := range n {
 			require.NoError(t, w.Put(fmt.Appendf(nil, "key%06d", i), value(i)))
-			if i%100 == 0 { // beside the keys, and over them: what the table puts stays
+			if i%100 == 0 { // these range deletes must not hide the table's own puts
 				require.NoError(t, w.DeleteRange(fmt.Appendf(nil, "key%06d", i), fmt.Appendf(nil, "key%06dz", i+50)))
 			}
 		}
 		require.NoError(t, w.Close())
-		w.Abort() // does nothing
+		w.Abort() // no effect after Close
 		_, err = fs.Stat("t.sst.partial")
 		require.Error(t, err)
 
@@ -47,22 +47,22 @@ func TestTableWriter(t *testing.T) {
 	}
 }
 
-// TestTableWriterKeepsWhatIsThere: until Close a table does not touch the file of its name, which a
-// database may share, and after an error it never does.
-func TestTableWriterKeepsWhatIsThere(t *testing.T) {
+// TestTableWriterKeepsExistingFile checks that an existing file at the writer's path, which a
+// database may have linked, is untouched until Close and is never touched after an error.
+func TestTableWriterKeepsExistingFile(t *testing.T) {
 	fs := vfs.NewMem()
 	makeTable(t, fs, "t.sst", "a=1")
 	db := open(t, "db", small(fs))
 	require.NoError(t, db.Ingest("t.sst"))
 	before := readFile(t, fs, "t.sst")
 	for name, misuse := range map[string]func(w *engine.TableWriter) error{
-		"descending": func(w *engine.TableWriter) error { return w.Put([]byte("a"), nil) },
-		"the same":   func(w *engine.TableWriter) error { return w.Delete([]byte("k")) },
-		"empty key":  func(w *engine.TableWriter) error { return w.Put(nil, nil) },
+		"descending":    func(w *engine.TableWriter) error { return w.Put([]byte("a"), nil) },
+		"duplicate key": func(w *engine.TableWriter) error { return w.Delete([]byte("k")) },
+		"empty key":     func(w *engine.TableWriter) error { return w.Put(nil, nil) },
 		"long value": func(w *engine.TableWriter) error {
 			return w.Put([]byte("z"), make([]byte, engine.DefaultMaxValueBytes+1))
 		},
-		"no range":         func(w *engine.TableWriter) error { return w.DeleteRange([]byte("b"), []byte("b")) },
+		"empty range":      func(w *engine.TableWriter) error { return w.DeleteRange([]byte("b"), []byte("b")) },
 		"empty start":      func(w *engine.TableWriter) error { return w.DeleteRange(nil, []byte("b")) },
 		"descending range": func(w *engine.TableWriter) error { return w.DeleteRange([]byte("a"), []byte("b")) },
 	} {
@@ -72,7 +72,7 @@ func TestTableWriterKeepsWhatIsThere(t *testing.T) {
 		require.NoError(t, w.DeleteRange([]byte("b"), []byte("c")))
 		err = misuse(w)
 		require.ErrorIs(t, err, engine.ErrInvalidArgument, name)
-		require.Equal(t, err, w.Put([]byte("zz"), nil), "%s: the first error stays", name)
+		require.Equal(t, err, w.Put([]byte("zz"), nil), "%s: later calls must return the first error", name)
 		require.Equal(t, err, w.Close(), name)
 		require.Equal(t, before, readFile(t, fs, "t.sst"), name)
 		_, err = fs.Stat("t.sst.partial")
@@ -80,16 +80,17 @@ func TestTableWriterKeepsWhatIsThere(t *testing.T) {
 	}
 	w, err := engine.NewTableWriter("t.sst", &engine.Options{FS: fs})
 	require.NoError(t, err)
-	require.ErrorIs(t, w.Close(), engine.ErrInvalidArgument, "an empty table")
+	require.ErrorIs(t, w.Close(), engine.ErrInvalidArgument, "an empty table must be rejected")
 
 	makeTable(t, fs, "t.sst", "a=2 b=2")
-	require.Equal(t, "a=1", content(t, db, nil), "the database keeps the old file")
+	require.Equal(t, "a=1", content(t, db, nil), "the database must keep the old file")
 	require.NoError(t, db.Ingest("t.sst"))
 	require.Equal(t, "a=2 b=2", content(t, db, nil))
 	require.NoError(t, db.Close())
 }
 
-// TestTableWriterErrors lets each file operation fail in its turn: there is a whole table or none.
+// TestTableWriterErrors fails each file operation in turn. The writer must return the error and
+// remove its partial file.
 func TestTableWriterErrors(t *testing.T) {
 	for n := 0; ; n++ {
 		mem := vfs.NewMem()

@@ -20,15 +20,15 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// separating returns options under which values of 100 bytes go to blob files.
-func separating(fs vfs.FS) *engine.Options {
+// blobOptions returns options under which values of 100 bytes go to blob files.
+func blobOptions(fs vfs.FS) *engine.Options {
 	o := small(fs)
 	o.MinBlobSize = 100
 	return o
 }
 
-// checkValues compares what the tables refer to, which each of them says, with what the manifest
-// counts as live in each blob file.
+// checkValues compares the blob references recorded in the tables with the manifest's count of live
+// values in each blob file.
 func checkValues(t require.TestingT, db *engine.DB) {
 	db.CurrentVersion(func(v *manifest.Version) {
 		type use struct{ count, bytes uint64 }
@@ -49,8 +49,7 @@ func checkValues(t require.TestingT, db *engine.DB) {
 	})
 }
 
-// largeValue returns n bytes that depend on the key and its version and do not compress, or do
-// for odd keys.
+// largeValue returns n bytes derived from key and version. They are compressible only for odd keys.
 func largeValue(key, version, n int) []byte {
 	var seed [32]byte
 	binary.LittleEndian.PutUint64(seed[:], uint64(key))
@@ -83,10 +82,10 @@ func blobSpace(db *engine.DB) (total, garbage uint64, files int) {
 	return total, garbage, files
 }
 
-// TestSeparation: a large value is in a blob file after a flush, its entry in the table is small,
-// and merging tables does not copy it.
-func TestSeparation(t *testing.T) {
-	db := open(t, "db", separating(vfs.NewMem()))
+// TestValueSeparation checks that a flush writes large values to blob files, that their table
+// entries are small, and that compactions do not copy them.
+func TestValueSeparation(t *testing.T) {
+	db := open(t, "db", blobOptions(vfs.NewMem()))
 	for i := range 20 {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "k%02d", i), largeValue(i, 0, 3000), nil))
 	}
@@ -95,10 +94,10 @@ func TestSeparation(t *testing.T) {
 	require.NoError(t, db.Flush())
 	waitIdle(t, db)
 	total, garbage, files := blobSpace(db)
-	require.Equal(t, 2, files, "one for the values that compress, one for the others")
+	require.Equal(t, 2, files, "want one blob file for compressible values and one for the others")
 	require.Zero(t, garbage)
 	require.Greater(t, total, uint64(10*3000))
-	require.Less(t, total, uint64(14*3000), "half of the values compress")
+	require.Less(t, total, uint64(14*3000), "half of the values must be compressed")
 	m := db.Metrics()
 	require.Less(t, m.Space.Tables, int64(8000))
 	written := m.WriteStats.Cause("blob")
@@ -111,7 +110,7 @@ func TestSeparation(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, largeValue(i, 0, 3000), v)
 	}
-	waitIdle(t, db) // the tables that Compact replaced are closed, and have given back what is theirs
+	waitIdle(t, db) // so that the replaced tables have released their pinned blocks
 	pinned := db.Metrics().Cache.PinnedBytes
 	it := db.NewIterator(nil)
 	n := 0
@@ -124,12 +123,12 @@ func TestSeparation(t *testing.T) {
 	require.NoError(t, it.Err())
 	require.NoError(t, it.Close())
 	require.Equal(t, 20, n)
-	require.Equal(t, pinned, db.Metrics().Cache.PinnedBytes, "every value was given back")
+	require.Equal(t, pinned, db.Metrics().Cache.PinnedBytes, "the iterator must release every value")
 	require.NoError(t, db.Close())
 }
 
-// TestThresholdNever: nothing is separated.
-func TestThresholdNever(t *testing.T) {
+// TestNegativeMinBlobSize checks that a negative MinBlobSize disables blob files.
+func TestNegativeMinBlobSize(t *testing.T) {
 	o := small(vfs.NewMem())
 	o.MinBlobSize = -1
 	db := open(t, "db", o)
@@ -140,10 +139,10 @@ func TestThresholdNever(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestOverwrittenValuesGiveSpaceBack overwrites large values uniformly. Without a call the space
-// stays within the bound, and so does what is written.
-func TestOverwrittenValuesGiveSpaceBack(t *testing.T) {
-	o := separating(vfs.NewMem())
+// TestBlobGCBoundsSpace overwrites large values at random. Background garbage collection must keep
+// both space and write amplification within bounds.
+func TestBlobGCBoundsSpace(t *testing.T) {
+	o := blobOptions(vfs.NewMem())
 	db := open(t, "db", o)
 	const keys, size, rounds = 1500, 1500, 3
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -177,13 +176,14 @@ func TestOverwrittenValuesGiveSpaceBack(t *testing.T) {
 	require.NoError(t, db.Flush())
 	waitIdle(t, db)
 	_, _, files = blobSpace(db)
-	require.Zero(t, files, "nothing is left")
+	require.Zero(t, files, "all blob files must be deleted")
 	require.NoError(t, db.Close())
 }
 
-// TestSnapshotsKeepMovedValues: values that only a snapshot sees move with the others.
+// TestSnapshotsKeepMovedValues checks that blob garbage collection preserves values that only a
+// snapshot can see.
 func TestSnapshotsKeepMovedValues(t *testing.T) {
-	db := open(t, "db", separating(vfs.NewMem()))
+	db := open(t, "db", blobOptions(vfs.NewMem()))
 	put := func(version int, every int) {
 		for k := 0; k < 200; k += every {
 			require.NoError(t, db.Put(fmt.Appendf(nil, "key%05d", k), largeValue(k, version, 1000), nil))
@@ -214,12 +214,12 @@ func TestSnapshotsKeepMovedValues(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestRocksDBAndBlobFiles: RocksDB reads what we separate and move, and what it writes and
-// compacts between two of our opens is counted right.
+// TestRocksDBAndBlobFiles checks that RocksDB can read this engine's blob files, including
+// relocated values, and that the garbage counts stay correct after RocksDB writes and compacts.
 func TestRocksDBAndBlobFiles(t *testing.T) {
 	testenv.Tool(t, "ldb")
 	dir := t.TempDir()
-	o := separating(nil)
+	o := blobOptions(nil)
 	rng := rand.New(rand.NewPCG(3, 4))
 	for round := range 4 {
 		db := open(t, dir, o)
@@ -242,8 +242,8 @@ func TestRocksDBAndBlobFiles(t *testing.T) {
 		}
 		compareWithRocksDB(t, dir)
 	}
-	// Tables that RocksDB wrote do not say what they refer to. They are rewritten when their blob
-	// files are emptied, and then do.
+	// Tables written by RocksDB do not record their blob references. Blob garbage collection
+	// rewrites them into tables that do.
 	db := open(t, dir, o)
 	for k := range 400 {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "key%05d", k), largeValue(k, 9, 600), nil))
@@ -260,10 +260,11 @@ func TestRocksDBAndBlobFiles(t *testing.T) {
 	require.NotEmpty(t, blobs)
 }
 
-// TestCheckFindsWrongCounts: Check compares what the tables refer to with the manifest's counts.
+// TestCheckFindsWrongCounts checks that Check detects a mismatch between the tables' blob
+// references and the manifest's counts.
 func TestCheckFindsWrongCounts(t *testing.T) {
 	dir := t.TempDir()
-	db := open(t, dir, separating(nil))
+	db := open(t, dir, blobOptions(nil))
 	for i := range 10 {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "k%d", i), largeValue(0, i, 500), nil))
 	}
@@ -286,9 +287,8 @@ func TestCheckFindsWrongCounts(t *testing.T) {
 	require.ErrorContains(t, err, "tables refer to 10 values")
 }
 
-// TestForeignBlobFiles: blob files that RocksDB wrote are emptied like ours, and RocksDB collects
-// the garbage of ours.
-func TestForeignBlobFiles(t *testing.T) {
+// TestRocksDBBlobGC checks that this engine garbage-collects RocksDB's blob files, and vice versa.
+func TestRocksDBBlobGC(t *testing.T) {
 	testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	var pairs bytes.Buffer
@@ -304,7 +304,7 @@ func TestForeignBlobFiles(t *testing.T) {
 	require.NoError(t, err)
 	require.NotEmpty(t, foreign)
 
-	db := open(t, dir, separating(nil))
+	db := open(t, dir, blobOptions(nil))
 	for k := range 300 {
 		if k%5 > 0 {
 			require.NoError(t, db.Put(fmt.Appendf(nil, "key%05d", k), largeValue(k, 1, 400), &engine.WriteOptions{Sync: engine.SyncNone}))
@@ -314,7 +314,7 @@ func TestForeignBlobFiles(t *testing.T) {
 	waitIdle(t, db)
 	checkValues(t, db)
 	for _, name := range foreign {
-		require.NoFileExists(t, name, "four fifths of it were garbage")
+		require.NoFileExists(t, name, "a file that is four fifths garbage must be deleted")
 	}
 	for k := 0; k < 300; k += 5 {
 		v, err := db.Get(fmt.Appendf(nil, "key%05d", k))
@@ -329,15 +329,15 @@ func TestForeignBlobFiles(t *testing.T) {
 	run(t, "ldb", "--db="+dir, "compact", "--enable_blob_files", "--min_blob_size=100",
 		"--enable_blob_garbage_collection", "--blob_garbage_collection_age_cutoff=1.0")
 	for _, name := range ours {
-		require.NoFileExists(t, name, "RocksDB has moved its values")
+		require.NoFileExists(t, name, "RocksDB must have relocated the values")
 	}
 	require.Equal(t, 300, compareWithRocksDB(t, dir))
 }
 
-// TestLargeWritesTakeTurns: a large value waits while others fill their part of the budget, a small
-// one does not, and none is lost.
-func TestLargeWritesTakeTurns(t *testing.T) {
-	db := open(t, "db", separating(vfs.NewMem()))
+// TestLargeWritesAreLimited exhausts the budget for large values in flight. Further large writes
+// must wait, small ones must not, and none may be lost.
+func TestLargeWritesAreLimited(t *testing.T) {
+	db := open(t, "db", blobOptions(vfs.NewMem()))
 	release := db.HoldLargeWrites()
 	var wg sync.WaitGroup
 	started := make(chan bool)

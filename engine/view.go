@@ -10,126 +10,164 @@ import (
 	"github.com/cambiumdb/cambium/memtable"
 )
 
-// memory is one memtable and the part of the log that holds its writes.
-type memory struct {
+// The read path.
+//
+// Reads take no lock that a writer, a flush or a compaction holds for long. They search an
+// unchanging readState and ignore every entry that is newer than their sequence number.
+//
+//	           +----------+   +-----------+   +-----------+   +----+       +----+
+//	readState: |  active  |-->| immutable |-->| L0 tables |-->| L1 |-> ... | L6 |
+//	           | memtable |   | memtables |   |           |   |    |       |    |
+//	           +----------+   +-----------+   +-----------+   +----+       +----+
+//	            newest                                                     oldest
+//
+//	in a table: Bloom filter -> index -> data block (cache or disk) -> blob file
+//
+//  1. Reference the current readState (loadReadStateAndSeq). This keeps its memtables and files
+//     alive until the read ends.
+//  2. Load visibleSeq, or use the sequence number of the snapshot.
+//  3. A point lookup (getAt) searches the memtables and tables from newest to oldest, and stops at
+//     the first visible entry or range tombstone for its key. An Iterator merges all of them and
+//     takes the newest visible entry of each key.
+//  4. Interpret the entry (readValue, Iterator.loadEntry). A tombstone or an expired value means
+//     that the key is absent. A blob reference is followed into its blob file.
+//  5. Release the readState. Files that no version refers to any more are then deleted in the
+//     background.
+//
+// Invariants:
+//
+//   - For any one key, the entries in a newer memtable or table have higher sequence numbers than
+//     those in an older one. That is why a lookup can stop at its first hit.
+//   - Step 1 comes before step 2. A flush or compaction drops only entries that are invisible at
+//     visibleSeq and at every snapshot. In the opposite order, a reader could get a readState from
+//     which the version that it needs has already been dropped.
+//   - A writer adds entries to the active memtable before it advances visibleSeq, so a reader never
+//     sees part of a batch.
+
+// memTable is a memtable and its position in the WAL.
+type memTable struct {
 	*memtable.Memtable
-	logNum  uint64       // the first log segment with its writes
-	lastSeq uint64       // set when sealed: the last sequence number assigned to it
-	ending  atomic.Int64 // deletions and values with a time to live
+	logNum         uint64       // first WAL segment that contains its writes
+	lastSeq        uint64       // last sequence number; set when the memtable becomes immutable
+	deletesAndTTLs atomic.Int64 // number of point tombstones and values with a TTL
 }
 
-// view is everything a read needs, frozen: the memtables and the version at one moment. A
-// reader pins the current view, then loads the visible sequence number, in this order: what a
-// flush or compaction dropped before the view was installed is shadowed at that number.
-type view struct {
-	db      *DB
-	mem     *memory
-	sealed  []*memory // newest first
-	version *manifest.Version
+// readState is a reference-counted, unchanging set of the memtables and the version (the tables and
+// blob files) that a read searches.
+type readState struct {
+	db        *DB
+	mem       *memTable
+	immutable []*memTable // newest first
+	version   *manifest.Version
 
 	debtOnce  sync.Once // guards debtBytes
 	debtBytes int64
 
-	spaceOnce  sync.Once // guards spaceShare
-	spaceShare float64
+	spaceOnce    sync.Once // guards spaceBacklog
+	spaceBacklog float64
 
-	refs atomic.Int64 // at 0 the view is retired for good
+	refs atomic.Int64 // never rises again once it reaches 0
 
-	rangeMu    sync.Mutex // held while the next two are made
+	rangeMu    sync.Mutex // held while computing the next two fields
 	rangeDels  []rangedel.List
 	rangeKnown atomic.Bool
 }
 
-// newView references its parts; the caller's reference to the view is the first.
-func (db *DB) newView(mem *memory, sealed []*memory, version *manifest.Version) *view {
-	db.liveViews.Add(1)
-	v := &view{db: db, mem: mem, sealed: sealed, version: version}
-	v.refs.Store(1)
+// newReadState returns a read state with one reference, which belongs to the caller. It adds a
+// reference to each memtable and to version.
+func (db *DB) newReadState(mem *memTable, immutable []*memTable, version *manifest.Version) *readState {
+	db.liveReadStates.Add(1)
+	rs := &readState{db: db, mem: mem, immutable: immutable, version: version}
+	rs.refs.Store(1)
 	mem.Ref()
-	for _, m := range sealed {
+	for _, m := range immutable {
 		m.Ref()
 	}
 	version.Ref()
-	return v
+	return rs
 }
 
-func (v *view) tryRef() bool {
+func (rs *readState) tryRef() bool {
 	for {
-		n := v.refs.Load()
+		n := rs.refs.Load()
 		if n == 0 {
 			return false
 		}
-		if v.refs.CompareAndSwap(n, n+1) {
+		if rs.refs.CompareAndSwap(n, n+1) {
 			return true
 		}
 	}
 }
 
-func (v *view) unref() {
-	if v.refs.Add(-1) != 0 {
+func (rs *readState) unref() {
+	if rs.refs.Add(-1) != 0 {
 		return
 	}
-	v.mem.Unref()
-	for _, m := range v.sealed {
+	rs.mem.Unref()
+	for _, m := range rs.immutable {
 		m.Unref()
 	}
-	v.version.Unref()
-	if v.db.liveViews.Add(-1) == 0 && v.db.closed.Load() {
-		v.db.releaseFiles()
+	rs.version.Unref()
+	if rs.db.liveReadStates.Add(-1) == 0 && rs.db.closed.Load() {
+		rs.db.releaseFiles()
 	}
 }
 
-// debt is the bytes that compaction still has to rewrite in this version.
-func (v *view) debt() int64 {
-	v.debtOnce.Do(func() {
-		v.debtBytes = v.db.policy.Debt(v.version) + compaction.BlobGCDebt(v.version, v.db.holes.givenBack())
+// debt returns the bytes that compactions still have to rewrite in this version, including blob
+// garbage collection.
+func (rs *readState) debt() int64 {
+	rs.debtOnce.Do(func() {
+		rs.debtBytes = rs.db.policy.Debt(rs.version) + compaction.BlobGCDebt(rs.version, rs.db.puncher.reclaimedBytes())
 	})
-	return v.debtBytes
+	return rs.debtBytes
 }
 
-// space is how far the tree's size is on its way from spaceSlow to spaceStop.
-func (v *view) space() float64 {
-	v.spaceOnce.Do(func() {
-		total, last := treeBytes(v.version)
-		v.spaceShare = spaceShare(total, last, v.db.budget.flushBytes())
+// space returns the spaceBacklog of this version.
+func (rs *readState) space() float64 {
+	rs.spaceOnce.Do(func() {
+		total, last := treeBytes(rs.version)
+		rs.spaceBacklog = spaceBacklog(total, last, rs.db.budget.flushBytes())
 	})
-	return v.spaceShare
+	return rs.spaceBacklog
 }
 
-// pin returns the current view with a reference, or ErrClosed.
-func (db *DB) pin() (*view, error) {
+// loadReadState returns the current read state, or ErrClosed. The caller must unref it.
+func (db *DB) loadReadState() (*readState, error) {
 	for {
-		v := db.view.Load()
-		if v == nil {
+		rs := db.readState.Load()
+		if rs == nil {
 			return nil, ErrClosed
 		}
-		if v.tryRef() {
-			return v, nil
+		if rs.tryRef() {
+			return rs, nil
 		}
 	}
 }
 
-// pinRead pins the current view and returns with it the sequence number to read at.
-func (db *DB) pinRead() (v *view, at uint64, err error) {
+// loadReadStateAndSeq returns the current read state and the sequence number to read it at. The
+// caller must unref the read state.
+func (db *DB) loadReadStateAndSeq() (rs *readState, readSeq uint64, err error) {
 	for {
-		if v, err = db.pin(); err != nil {
+		if rs, err = db.loadReadState(); err != nil {
 			return nil, 0, err
 		}
-		at = db.visible.Load()
-		// Healing a failed log replaces the view first and then makes later numbers visible:
-		// a number read while the view is still current never shows a failed write.
-		if db.view.Load() == v {
-			return v, at, nil
+		readSeq = db.visibleSeq.Load()
+		// Retry if the read state was replaced in between. Otherwise readSeq could cover writes
+		// that rs lacks. It could also expose failed writes in rs's memtables, because resume
+		// replaces the read state and then advances visibleSeq past them.
+		if db.readState.Load() == rs {
+			return rs, readSeq, nil
 		}
-		v.unref()
+		rs.unref()
 	}
 }
 
-// installView makes the state under db.mu what new reads see. db.mu is held.
-func (db *DB) installView() {
+// installReadState publishes the current memtables and version to new reads. The caller must hold
+// db.mu.
+func (db *DB) installReadState() {
 	version := db.set.Current()
 	defer version.Unref()
-	old := db.view.Swap(db.newView(db.mem, append([]*memory(nil), db.sealed...), version))
+	old := db.readState.Swap(db.newReadState(db.mem, append([]*memTable(nil), db.immutable...), version))
 	if old != nil {
 		old.unref()
 	}

@@ -15,53 +15,69 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// Put sets key to value. opts may be nil. With a positive TTL the value is absent that long
-// after the write.
+// Put sets key to value, replacing any previous value and TTL. opts may be nil. Put does not retain
+// key or value. A nil value is stored as an empty one.
+//
+// When Put returns nil, the write is visible to all later reads and is as durable as its Sync
+// policy promises. Put blocks while flushes or compactions are too far behind.
+//
+// Put returns ErrInvalidArgument if key is empty, or if key or value exceeds its limit in Options.
+// It may also return ErrStalled, ErrNoSpace, ErrReadOnly, ErrClosed or an I/O error. See the
+// package documentation for the effect of a failed write.
 func (db *DB) Put(key, value []byte, opts *WriteOptions) error {
-	b := db.borrowBatchFor(key, value)
-	defer returnBatch(b)
+	b := db.getBatchFor(key, value)
+	defer releaseBatch(b)
 	b.putWith(key, value, opts)
 	return db.apply(b, opts, nil)
 }
 
-// Delete removes key. Removing what is not there is no error.
+// Delete removes key. It is not an error if the key does not exist. opts may be nil. Durability and
+// errors are as for Put.
 func (db *DB) Delete(key []byte, opts *WriteOptions) error {
-	b := db.borrowBatch()
-	defer returnBatch(b)
+	b := db.getBatch()
+	defer releaseBatch(b)
 	b.Delete(key)
 	return db.apply(b, opts, nil)
 }
 
-// DeleteRange removes every key in [lo, hi) as one operation, however many there are. Both
-// bounds must be given, and lo < hi.
+// DeleteRange atomically removes every key in [lo, hi). It writes a single range tombstone, however
+// many keys there are. Both bounds must be valid keys, and lo must be less than hi. opts may be
+// nil. Durability and errors are as for Put.
 func (db *DB) DeleteRange(lo, hi []byte, opts *WriteOptions) error {
-	b := db.borrowBatch()
-	defer returnBatch(b)
+	b := db.getBatch()
+	defer releaseBatch(b)
 	b.DeleteRange(lo, hi)
 	return db.apply(b, opts, nil)
 }
 
-// Apply writes the batch: all of it or, on an error, none (a write whose log failed may
-// reappear after a crash, whole: see the package comment). The batch must come from this
-// database's NewBatch; it may be Reset and used again afterwards. An empty one makes all writes that have returned
-// before as durable as opts ask.
+// Apply commits all operations of b atomically. b must come from this database's NewBatch. If an
+// operation of b was invalid, Apply returns that error and writes nothing. Otherwise durability and
+// errors are as for Put. opts may be nil, and opts.TTL must be zero.
+//
+// Apply does not retain b, so the caller may Reset and reuse it afterwards.
+//
+// Applying an empty batch writes nothing, but makes all earlier writes as durable as the sync
+// policy promises. With SyncPerWrite, this is the way to sync the WAL.
 func (db *DB) Apply(b *Batch, opts *WriteOptions) error {
 	if b.db != db {
-		return errorf(ErrInvalidArgument, "apply: the batch was made by another database's NewBatch")
+		return errorf(ErrInvalidArgument, "apply: the batch was created by another database's NewBatch")
 	}
 	if opts != nil && opts.TTL != 0 {
-		return errorf(ErrInvalidArgument, "apply: WriteOptions.TTL is %v, but a batch carries its TTLs: use Batch.PutTTL", opts.TTL)
+		return errorf(ErrInvalidArgument, "apply: WriteOptions.TTL is %v, but must be zero for a batch: use Batch.PutTTL", opts.TTL)
 	}
 	return db.apply(b, opts, nil)
 }
 
-// CompareAndSwap sets key to new if its value is old, and reports whether it was. old nil means
-// the key must be absent (an expired value is); an empty non-nil old means present and empty.
-// new nil deletes the key. It is linearizable with every other write. Like Put, new takes
-// opts.TTL.
+// CompareAndSwap sets key to new if its current value equals old, and reports whether it did. The
+// comparison and the write are atomic with respect to all other writes. A mismatch returns false
+// and a nil error.
+//
+// A nil old matches only a key that is absent or expired, whereas an empty non-nil old matches only
+// an empty value. A nil new deletes the key. opts may be nil, and opts.TTL applies to new.
+// Durability and errors are as for Put.
 func (db *DB) CompareAndSwap(key, old, new []byte, opts *WriteOptions) (bool, error) {
-	b := db.borrowBatchFor(key, new)
-	defer returnBatch(b)
+	b := db.getBatchFor(key, new)
+	defer releaseBatch(b)
 	for {
 		b.Reset()
 		if new == nil {
@@ -72,39 +88,40 @@ func (db *DB) CompareAndSwap(key, old, new []byte, opts *WriteOptions) (bool, er
 		if b.err != nil {
 			return false, b.err
 		}
-		at, same, err := db.compare(key, old)
+		readSeq, same, err := db.compare(key, old)
 		if err != nil || !same {
 			return false, err
 		}
-		err = db.apply(b, opts, &casCheck{key: key, at: at})
+		err = db.apply(b, opts, &casCheck{key: key, readSeq: readSeq})
 		if !errors.Is(err, errConflict) {
 			return err == nil, err
 		}
 	}
 }
 
-// errConflict tells CompareAndSwap to read again.
-var errConflict = errors.New("the key was written in between")
+// errConflict makes CompareAndSwap read the key again and retry.
+var errConflict = errors.New("the key was written between the compare and the swap")
 
-// compare reads key and returns the sequence number it read at and whether its value is old.
-func (db *DB) compare(key, old []byte) (at uint64, same bool, err error) {
+// compare reports whether the value of key matches old, and returns the sequence number of the
+// read.
+func (db *DB) compare(key, old []byte) (readSeq uint64, same bool, err error) {
 	if db.readOnly {
 		return 0, false, db.readOnlyError("compare-and-swap")
 	}
-	v, at, err := db.pinRead()
+	rs, readSeq, err := db.loadReadStateAndSeq()
 	if err != nil {
 		return 0, false, err
 	}
-	defer v.unref()
+	defer rs.unref()
 	now := db.opts.Clock.Now().UnixMilli()
-	err = db.getAt(v, key, at, now, func(value []byte) error {
+	err = db.getAt(rs, key, readSeq, now, func(value []byte) error {
 		same = old != nil && bytes.Equal(value, old)
 		return nil
 	})
 	if errors.Is(err, ErrNotFound) {
-		return at, old == nil, nil
+		return readSeq, old == nil, nil
 	}
-	return at, same, err
+	return readSeq, same, err
 }
 
 func (b *Batch) putWith(key, value []byte, opts *WriteOptions) {
@@ -115,7 +132,7 @@ func (b *Batch) putWith(key, value []byte, opts *WriteOptions) {
 	}
 }
 
-// apply commits b under opts.
+// apply commits b. If cas is not nil and its condition fails, apply returns errConflict.
 func (db *DB) apply(b *Batch, opts *WriteOptions, cas *casCheck) error {
 	if db.readOnly {
 		return db.readOnlyError("write")
@@ -134,7 +151,7 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, cas *casCheck) error {
 		policy = opts.Sync.policy()
 	}
 	if b.count == 0 {
-		return db.settle(policy)
+		return db.syncWAL(policy)
 	}
 	c := db.newCommit(b, policy)
 	c.cas = cas
@@ -149,13 +166,14 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, cas *casCheck) error {
 	return err
 }
 
-// settle makes the writes that have returned as durable as policy asks. What a failed log held is in tables once it was replaced.
-func (db *DB) settle(policy wal.Policy) error {
+// syncWAL makes all acknowledged writes as durable as policy requires. Only the current WAL needs
+// syncing, because the writes in a replaced WAL have been flushed to tables.
+func (db *DB) syncWAL(policy wal.Policy) error {
 	db.mu.Lock()
 	log := db.wal
 	db.mu.Unlock()
 	if err := log.Commit(log.End(), policy); err != nil {
-		return fmt.Errorf("sync the log of %s: %w", db.dir, err)
+		return fmt.Errorf("sync the WAL of %s: %w", db.dir, err)
 	}
 	return nil
 }
@@ -166,7 +184,8 @@ func (db *DB) readOnlyError(op string) error {
 
 var batchPool sync.Pool
 
-func (db *DB) borrowBatch() *Batch {
+// getBatch returns an empty pooled batch. The caller must release it with releaseBatch.
+func (db *DB) getBatch() *Batch {
 	b, _ := batchPool.Get().(*Batch)
 	if b == nil {
 		b = new(Batch)
@@ -176,39 +195,40 @@ func (db *DB) borrowBatch() *Batch {
 	return b
 }
 
-// admitBytes is the length from which a value waits for its place among the large writes.
-const admitBytes = 64 << 10
+// largeValueBytes is the length at or above which a value counts against DB.largeWrites.
+const largeValueBytes = 64 << 10
 
-// borrowBatchFor is borrowBatch for a pair that will be copied into the batch. All large values
-// together take a bounded part of the budget, however many write at once: the others wait here.
-func (db *DB) borrowBatchFor(key, value []byte) *Batch {
+// getBatchFor is like getBatch, for a batch that will hold the given key and value. To bound memory
+// use under any number of writers, it blocks while too many bytes of large values are in flight.
+// The buffer for a very large value comes from the block cache's memory instead of the Go heap.
+func (db *DB) getBatchFor(key, value []byte) *Batch {
 	var since time.Time
 	n := int64(0)
-	if len(value) >= admitBytes {
-		if n = min(int64(len(value)), db.budget.writes); !db.largeWrites.TryAcquire(n) {
+	if len(value) >= largeValueBytes {
+		if n = min(int64(len(value)), db.budget.largeWrites); !db.largeWrites.TryAcquire(n) {
 			since = time.Now()
-			_ = db.largeWrites.Acquire(context.Background(), n) // which never ends
+			_ = db.largeWrites.Acquire(context.Background(), n) // cannot fail with this context
 		}
 	}
 	if len(value) < cache.LargeBytes {
-		b := db.borrowBatch()
-		b.admitted, b.since = n, since
+		b := db.getBatch()
+		b.admittedBytes, b.waitStart = n, since
 		return b
 	}
-	room := db.cache.Alloc(batch.HeaderLen + batch.OpLen(ikey.KindEntity, len(key), entity.EncodedLen(len(value))))
-	b := &Batch{db: db, rep: room.Bytes()[:0], room: room, admitted: n, since: since}
+	buf := db.cache.Alloc(batch.HeaderLen + batch.OpLen(ikey.KindEntity, len(key), entity.EncodedLen(len(value))))
+	b := &Batch{db: db, rep: buf.Bytes()[:0], buf: buf, admittedBytes: n, waitStart: since}
 	b.Reset()
 	return b
 }
 
-func returnBatch(b *Batch) {
-	if b.admitted > 0 {
-		b.db.largeWrites.Release(b.admitted)
-		b.admitted, b.since = 0, time.Time{}
+func releaseBatch(b *Batch) {
+	if b.admittedBytes > 0 {
+		b.db.largeWrites.Release(b.admittedBytes)
+		b.admittedBytes, b.waitStart = 0, time.Time{}
 	}
-	if b.room != nil {
+	if b.buf != nil {
 		b.rep = nil
-		b.room.Release()
+		b.buf.Release()
 		return
 	}
 	if b.db = nil; cap(b.rep) <= 1<<20 {
