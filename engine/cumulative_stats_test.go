@@ -377,7 +377,7 @@ func TestCumulativeStatsMatchKernel(t *testing.T) {
 	dir := countingDir(t)
 	kernel := int64(0)
 	for range 3 {
-		cmd := exec.Command(os.Args[0], "-test.run=^TestLifetimeAgreesWithTheKernel$")
+		cmd := exec.Command(os.Args[0], "-test.run=^TestCumulativeStatsMatchKernel$")
 		cmd.Env = append(os.Environ(), statsDir+"="+dir)
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)

@@ -196,9 +196,9 @@ type Options struct {
 	// reads have to search more sorted runs for longer.
 	PaceCompactions bool
 	// AdaptiveCachePrepopulation keeps newly written tables out of the block cache while the
-	// database is busy and no Get is reading from tables. By default, flushes and compactions always
-	// offer their output to the cache. The option saves CPU under a write-only load, but the first
-	// reads after such a load go to disk.
+	// database is busy and no Get is reading from tables. By default, flushes and compactions
+	// always offer their output to the cache. The option saves CPU under a write-only load, but the
+	// first reads after such a load go to disk.
 	AdaptiveCachePrepopulation bool
 	// MaxStall is the longest that a write waits for flushes and compactions to catch up, for
 	// example while the disk hangs. The write then fails with ErrStalled. The default is
