@@ -44,10 +44,10 @@ func (e usageError) Unwrap() error { return e.error }
 
 // run executes one command line and returns the exit code.
 func run(ctx context.Context, args []string) int {
-	begun := false
+	parsed := false
 	root := &cobra.Command{
 		Use: "kvnode", Short: "a node of a Cambium cluster", Version: cli.Version(), SilenceErrors: true, SilenceUsage: true,
-		PersistentPreRun: func(*cobra.Command, []string) { begun = true },
+		PersistentPreRun: func(*cobra.Command, []string) { parsed = true },
 	}
 	root.AddCommand(startCommand(), configCommand(), demoCommand())
 	root.SetArgs(args)
@@ -61,7 +61,7 @@ func run(ctx context.Context, args []string) int {
 	}
 	fmt.Fprintln(os.Stderr, "kvnode:", err)
 	switch {
-	case !begun:
+	case !parsed:
 		fmt.Fprintln(os.Stderr, "  try: kvnode --help")
 		return exitUsage
 	case errors.As(err, new(usageError)), errors.Is(err, node.ErrInvalidConfig):

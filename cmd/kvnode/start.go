@@ -37,7 +37,7 @@ output:
 			}
 			ctx := c.Context()
 			if withParent {
-				ctx = untilEnd(ctx, os.Stdin)
+				ctx = untilEOF(ctx, os.Stdin)
 			}
 			return start(ctx, cfg)
 		},
@@ -47,8 +47,8 @@ output:
 	return c
 }
 
-// untilEnd is a context that also ends when there is no more to read.
-func untilEnd(ctx context.Context, r io.Reader) context.Context {
+// untilEOF is a context that also ends when there is no more to read.
+func untilEOF(ctx context.Context, r io.Reader) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		_, _ = io.Copy(io.Discard, r) // an error is an end too

@@ -26,7 +26,7 @@ func freePorts(t *testing.T, host string, n int) (ports []int) {
 }
 
 // TestAdvertisedElsewhere: the metadata listens where the node does, and is told at a host by which the node cannot reach itself.
-func TestAdvertisedElsewhere(t *testing.T) {
+func TestEtcdAdvertiseHost(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("needs two addresses of loopback")
 	}
@@ -46,7 +46,7 @@ func TestAdvertisedElsewhere(t *testing.T) {
 }
 
 // TestSeatAtTheSamePorts: a node that has lost its member gets a new one, though the others know the old one by the same URL.
-func TestSeatAtTheSamePorts(t *testing.T) {
+func TestEtcdMemberRejoinsOnSamePorts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("etcd lets a member in only when the others have been connected for 5 s")
 	}
@@ -55,16 +55,16 @@ func TestSeatAtTheSamePorts(t *testing.T) {
 	ports := freePorts(t, c.host, 2)
 	c.adjust = func(o *Config) { o.MetaClientPort, o.MetaPeerPort = ports[0], ports[1] }
 	dir := filepath.Join(c.dir, "n3", "meta")
-	seated := func() bool {
+	isMember := func() bool {
 		at := c.nodes["n1"].view().topology.MetadataEndpoints
-		return meta.HasSeat(dir) && len(at) == 3 && slices.Contains(at, fmt.Sprintf("http://%s:%d", c.host, ports[0]))
+		return meta.HasMember(dir) && len(at) == 3 && slices.Contains(at, fmt.Sprintf("http://%s:%d", c.host, ports[0]))
 	}
 	c.start("n3")
-	c.eventually("it is a member", seated)
+	c.eventually("it is a member", isMember)
 	c.stop("n3")
 	require.NoError(t, os.RemoveAll(dir))
 	c.start("n3")
-	c.eventually("it is one again", seated)
+	c.eventually("it is one again", isMember)
 	own, err := meta.DialEtcd(meta.EtcdOptions{Endpoints: []string{fmt.Sprintf("%s:%d", c.host, ports[0])}})
 	require.NoError(t, err)
 	defer own.Close()

@@ -20,35 +20,35 @@ import (
 
 // TestRefillNeedsAnother: a node that crashed has compared nothing as long as all others are down. Its reads count once one
 // of them is back, and what the other holds is compared when that is.
-func TestRefillNeedsAnother(t *testing.T) {
+func TestRebuildNeedsAPeer(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.crash("n2")
 	c.crash("n3")
 	n1 := c.nodes["n1"]
 	c.eventually("both are down", func() bool {
-		return n1.parts.gossip.Liveness(2) == core.Down && n1.parts.gossip.Liveness(3) == core.Down
+		return n1.components.gossip.Liveness(2) == core.Down && n1.components.gossip.Liveness(3) == core.Down
 	})
-	require.NoError(t, n1.setRefill(recovery.RefillUp))
-	require.NoError(t, n1.parts.dirty.MarkAll())
-	n1.compareDirty(t.Context())
-	require.Equal(t, recovery.RefillUp, n1.refilled())
-	_, err := n1.parts.Read(t.Context(), &core.ReadRequest{Key: []byte("a")})
+	require.NoError(t, n1.setRebuildState(recovery.RebuildFromLive))
+	require.NoError(t, n1.components.dirty.MarkAll())
+	n1.repairDirty(t.Context())
+	require.Equal(t, recovery.RebuildFromLive, n1.rebuildState())
+	_, err := n1.components.Read(t.Context(), &core.ReadRequest{Key: []byte("a")})
 	require.ErrorIs(t, err, core.ErrRefused)
 	c.start("n2")
-	c.eventually("its reads count", func() bool { return n1.refilled() == recovery.RefillNot })
-	require.NotZero(t, n1.parts.dirty.Count())
+	c.eventually("its reads count", func() bool { return n1.rebuildState() == recovery.RebuildNone })
+	require.NotZero(t, n1.components.dirty.Count())
 	c.start("n3")
-	c.eventually("all was compared", func() bool { return n1.parts.dirty.Count() == 0 })
+	c.eventually("all was compared", func() bool { return n1.components.dirty.Count() == 0 })
 }
 
 // TestRepairWithoutAll: as long as a node is down, what may differ from it stays so, whoever compares, and whatever is told of it.
-func TestRepairWithoutAll(t *testing.T) {
+func TestRepairWithNodeDown(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.crash("n3")
 	n1, every := c.nodes["n1"], 1<<16
-	c.eventually("n3 is down", func() bool { return n1.parts.gossip.Liveness(3) == core.Down })
-	require.NoError(t, n1.parts.dirty.MarkAll())
+	c.eventually("n3 is down", func() bool { return n1.components.gossip.Liveness(3) == core.Down })
+	require.NoError(t, n1.components.dirty.MarkAll())
 	repair := func(all bool) error {
 		stream, err := c.cluster("n1").Repair(t.Context(), &api.RepairRequest{All: all})
 		for err == nil {
@@ -57,50 +57,50 @@ func TestRepairWithoutAll(t *testing.T) {
 		return err
 	}
 	require.Equal(t, codes.Unavailable, status.Code(repair(false)))
-	require.Equal(t, every, n1.parts.dirty.Count())
+	require.Equal(t, every, n1.components.dirty.Count())
 	require.Equal(t, codes.Unavailable, status.Code(repair(true)))
-	require.Equal(t, every, n1.parts.dirty.Count())
+	require.Equal(t, every, n1.components.dirty.Count())
 	c.start("n3")
-	c.eventually("all was compared", func() bool { return repair(false) == io.EOF && n1.parts.dirty.Count() == 0 })
+	c.eventually("all was compared", func() bool { return repair(false) == io.EOF && n1.components.dirty.Count() == 0 })
 }
 
 // TestGoneAreForgotten: what a node keeps of others goes with them.
-func TestGoneAreForgotten(t *testing.T) {
+func TestRemovedNodesArePruned(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	n := c.nodes["n1"]
-	_, err := n.conns.to("127.0.0.1:1", n.cfg)
+	_, err := n.conns.get("127.0.0.1:1", n.cfg)
 	require.NoError(t, err)
-	_, err = n.conns.to(n.Addr(), n.cfg)
+	_, err = n.conns.get(n.Addr(), n.cfg)
 	require.NoError(t, err)
-	_, err = n.parts.hints.Read(&core.ReadRequest{Key: []byte("a"), HintFor: 9})
+	_, err = n.components.hints.Read(&core.ReadRequest{Key: []byte("a"), HintFor: 9})
 	require.NoError(t, err)
-	n.parts.gossip.Observe(9, core.ErrRefused)
+	n.components.gossip.Observe(9, core.ErrRefused)
 	c.eventually("they are forgotten", func() bool {
 		n.conns.mu.Lock()
 		defer n.conns.mu.Unlock()
-		return len(n.conns.open) == 1 && len(n.parts.hints.Counts()) == 0 && len(n.parts.gossip.Members()) == 0
+		return len(n.conns.open) == 1 && len(n.components.hints.Counts()) == 0 && len(n.components.gossip.Members()) == 0
 	})
 }
 
-// held is a store whose reads wait, if they are to, and which notes whether it was closed meanwhile.
-type held struct {
+// blockingStore is a store whose reads wait, if they are to, and which notes whether it was closed meanwhile.
+type blockingStore struct {
 	store
-	holds  atomic.Bool
-	inside chan struct{}
-	closed chan struct{}
-	free   chan struct{}
+	blocking atomic.Bool
+	entered  chan struct{}
+	closed   chan struct{}
+	release  chan struct{}
 }
 
-func (h *held) Get(key []byte) ([]byte, error) {
-	if h.holds.Load() {
-		h.inside <- struct{}{}
-		<-h.free
+func (h *blockingStore) Get(key []byte) ([]byte, error) {
+	if h.blocking.Load() {
+		h.entered <- struct{}{}
+		<-h.release
 	}
 	return h.store.Get(key)
 }
 
-func (h *held) Close() error {
+func (h *blockingStore) Close() error {
 	close(h.closed)
 	return h.store.Close()
 }
@@ -119,23 +119,23 @@ func TestStoreOutlivesHandlers(t *testing.T) {
 	} {
 		t.Run(how, func(t *testing.T) {
 			c := newTestCluster(t, 0)
-			o := c.options("n1")
-			h := &held{inside: make(chan struct{}), closed: make(chan struct{}), free: make(chan struct{})}
+			o := c.config("n1")
+			h := &blockingStore{entered: make(chan struct{}), closed: make(chan struct{}), release: make(chan struct{})}
 			o.hooks.openStore = func(dir string) (s store, err error) {
 				h.store, err = c.disks.open(dir)
 				return h, err
 			}
-			n, err := c.try(o)
+			n, err := c.tryStart(o)
 			require.NoError(t, err)
 			conn, err := grpc.NewClient(n.Addr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 			require.NoError(t, err)
 			defer conn.Close()
-			h.holds.Store(true)
+			h.blocking.Store(true)
 			go func() {
 				_, _ = api.NewMembershipClient(conn).Hello(t.Context(), &api.HelloRequest{Self: &api.Member{Name: "n1"}})
 			}()
-			<-h.inside
-			h.holds.Store(false)
+			<-h.entered
+			h.blocking.Store(false)
 			ended := make(chan error, 1)
 			go func() { ended <- end(n) }()
 			c.eventually("the server ends", func() bool {
@@ -147,7 +147,7 @@ func TestStoreOutlivesHandlers(t *testing.T) {
 				t.Error("the store is closed while a handler reads it")
 			case <-time.After(200 * time.Millisecond):
 			}
-			close(h.free)
+			close(h.release)
 			require.NoError(t, <-ended)
 		})
 	}

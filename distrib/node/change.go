@@ -16,24 +16,24 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// newMover makes the node's part in changes of owners.
-func (n *Node) newMover(p *parts, s core.Store) (*topology.Rebalancer, error) {
+// newRebalancer makes the node's part in changes of owners.
+func (n *Node) newRebalancer(p *components, s core.Store) (*topology.Rebalancer, error) {
 	m, err := topology.New(topology.Options{
-		Self: n.self.Load().ID, Store: s, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: n.meta, Transport: patient{p.client},
-		Liveness: p.gossip.Liveness, QueryStage: n.askStage, PersistEpoch: n.registers.Raise, Rebuilt: func() bool { return n.refilled() == recovery.RefillNot && n.registers.Since() == 0 }, CanLeave: n.mayLeave,
+		Self: n.self.Load().ID, Store: s, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: n.meta, Transport: timeoutTransport{p.client},
+		Liveness: p.gossip.Liveness, QueryStage: n.queryStage, PersistEpoch: n.registers.RaiseFence, Rebuilt: func() bool { return n.rebuildState() == recovery.RebuildNone && n.registers.RejoinEpoch() == 0 }, CanLeave: n.canLeave,
 		ReapAfter: n.cfg.ReapAfter, Now: n.cfg.hooks.now, Logger: n.cfg.Logger,
 	})
 	if err != nil {
 		return nil, err
 	}
-	n.mover.Store(m)
+	n.rebalancer.Store(m)
 	n.onClose(n.conns.close)
 	return m, m.Adopt(n.view().topology)
 }
 
-// mayLeave says why the node cannot leave the cluster yet.
-func (n *Node) mayLeave() error {
-	if meta.HasSeat(n.metaDir()) {
+// canLeave says why the node cannot leave the cluster yet.
+func (n *Node) canLeave() error {
+	if meta.HasMember(n.metaDir()) {
 		return errors.New("its seat of the ring metadata goes to another node first")
 	}
 	return nil
@@ -41,15 +41,15 @@ func (n *Node) mayLeave() error {
 
 // admit lets a request of another node in.
 func (n *Node) admit(from, epoch uint64) (release func(), err error) {
-	return n.mover.Load().Admit(from, epoch)
+	return n.rebalancer.Load().Admit(from, epoch)
 }
 
-// askStage asks another node how far it is with a change of owners.
-func (n *Node) askStage(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error) {
+// queryStage asks another node how far it is with a change of owners.
+func (n *Node) queryStage(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error) {
 	if other, known := n.view().members[m.ID]; known {
 		m = other // where it is by now
 	}
-	conn, err := n.conns.to(m.Addr, n.cfg)
+	conn, err := n.conns.get(m.Addr, n.cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -57,40 +57,40 @@ func (n *Node) askStage(ctx context.Context, m core.Member, r *api.StageRequest)
 }
 
 // Stage implements api.MembershipServer.
-func (s membership) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResponse, error) {
-	m, v := s.mover.Load(), s.view()
+func (s membershipServer) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResponse, error) {
+	m, v := s.rebalancer.Load(), s.view()
 	switch {
 	case m == nil || v == nil:
 		return nil, status.Errorf(codes.Unavailable, "node %s is starting", s.cfg.Name)
 	case r.ClusterId != v.topology.ClusterID:
 		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, who asks is of cluster %s: it was given an address of another cluster", v.topology.ClusterID, r.ClusterId)
 	}
-	s.sawEpoch(r.Epoch)
+	s.onPeerEpoch(r.Epoch)
 	return m.Stage(ctx, r)
 }
 
 // Plan implements api.ClusterServer.
-func (s cluster) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanResponse, error) {
-	return s.mover.Load().Plan(ctx, r)
+func (s clusterServer) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanResponse, error) {
+	return s.rebalancer.Load().Plan(ctx, r)
 }
 
 // Commit implements api.ClusterServer.
-func (s cluster) Commit(ctx context.Context, r *api.CommitRequest) (*api.CommitResponse, error) {
-	return s.mover.Load().Commit(ctx, r)
+func (s clusterServer) Commit(ctx context.Context, r *api.CommitRequest) (*api.CommitResponse, error) {
+	return s.rebalancer.Load().Commit(ctx, r)
 }
 
 // Abort implements api.ClusterServer.
-func (s cluster) Abort(ctx context.Context, r *api.AbortRequest) (*api.AbortResponse, error) {
-	return s.mover.Load().Abort(ctx, r)
+func (s clusterServer) Abort(ctx context.Context, r *api.AbortRequest) (*api.AbortResponse, error) {
+	return s.rebalancer.Load().Abort(ctx, r)
 }
 
-// conns are connections to other nodes for what is not carried by the transport.
-type conns struct {
+// connPool are connections to other nodes for what is not carried by the transport.
+type connPool struct {
 	mu   sync.Mutex // guards what follows
 	open map[string]*grpc.ClientConn
 }
 
-func (c *conns) to(addr string, o Config) (*grpc.ClientConn, error) {
+func (c *connPool) get(addr string, o Config) (*grpc.ClientConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if conn := c.open[addr]; conn != nil {
@@ -106,8 +106,8 @@ func (c *conns) to(addr string, o Config) (*grpc.ClientConn, error) {
 	return conn, err
 }
 
-// keep closes all but those to nodes of v.
-func (c *conns) keep(v *view) {
+// prune closes all but those to nodes of v.
+func (c *connPool) prune(v *view) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.open) == 0 {
@@ -125,7 +125,7 @@ func (c *conns) keep(v *view) {
 	}
 }
 
-func (c *conns) close() error {
+func (c *connPool) close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, conn := range c.open {

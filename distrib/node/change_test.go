@@ -81,7 +81,7 @@ func TestJoinAndLeave(t *testing.T) {
 		require.Equal(t, p.Bytes, status.Transition.BytesPlanned)
 	}
 	require.Equal(t, []string{"n1", "n2", "n3", "n4"}, c.members("n2"))
-	c.eventually("its reads count", func() bool { return n4.refilled() == recovery.RefillNot })
+	c.eventually("its reads count", func() bool { return n4.rebuildState() == recovery.RebuildNone })
 	held := 0
 	for i := range keys {
 		if c.holds("n4", fmt.Sprintf("k%d", i), "v") {
@@ -96,7 +96,7 @@ func TestJoinAndLeave(t *testing.T) {
 	c.put("n2", "meanwhile", "w", c.get("n2", "meanwhile"))
 	c.start("n3")
 	require.Equal(t, []string{"n2", "n3", "n4"}, c.members("n4"))
-	require.False(t, meta.HasSeat(c.nodes["n1"].metaDir()), "it has given its seat up before it left")
+	require.False(t, meta.HasMember(c.nodes["n1"].metaDir()), "it has given its seat up before it left")
 	c.eventually("it follows the ring metadata no more", c.nodes["n1"].left.Load)
 	c.stop("n1")
 	delete(c.addrs, "n1")
@@ -115,7 +115,7 @@ func TestAbort(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.put("n1", "k", "v", nil)
 	c.start("n4")
-	c.eventually("three have the metadata", c.seated)
+	c.eventually("three have the metadata", c.hasThreeEtcdMembers)
 	c.crash("n4")
 	p := c.change("n1", "n1", &api.Change{Kind: "join", Node: "n4"})
 	_, err := c.cluster("n2").Abort(t.Context(), &api.AbortRequest{Id: "other"})
@@ -128,13 +128,13 @@ func TestAbort(t *testing.T) {
 
 // TestWrittenForOthers: a node compares also what it does not hold, where a write that it did for a client may not have
 // reached all who do.
-func TestWrittenForOthers(t *testing.T) {
+func TestRepairOfUnownedRange(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	n4 := c.start("n4")
 	c.change("n2", "n3", &api.Change{Kind: "join", Node: "n4"})
 	require.Len(t, c.members("n2"), 4)
-	c.eventually("n4 has nothing to compare", func() bool { return c.members("n4") != nil && n4.parts.dirty.Count() == 0 })
+	c.eventually("n4 has nothing to compare", func() bool { return c.members("n4") != nil && n4.components.dirty.Count() == 0 })
 	key, names := "", []string(nil)
 	for i := 0; names == nil; i++ {
 		key = fmt.Sprintf("k%d", i)
@@ -146,9 +146,9 @@ func TestWrittenForOthers(t *testing.T) {
 			names = nil
 		}
 	}
-	_, err := c.nodes[names[0]].parts.Put(t.Context(), &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte("v")}})
+	_, err := c.nodes[names[0]].components.Put(t.Context(), &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte("v")}})
 	require.NoError(t, err)
-	require.NoError(t, n4.parts.dirty.Mark(ring.TokenOf([]byte(key)).Hi))
+	require.NoError(t, n4.components.dirty.Mark(ring.TokenOf([]byte(key)).Hi))
 	for _, name := range names {
 		c.eventually(name+" has it", func() bool { return c.holds(name, key, "v") })
 	}

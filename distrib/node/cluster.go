@@ -17,14 +17,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// cluster answers what clients and operators ask of the cluster.
-type cluster struct {
+// clusterServer answers what clients and operators ask of the cluster.
+type clusterServer struct {
 	api.UnimplementedClusterServer
 	*Node
 }
 
 // Ring implements api.ClusterServer.
-func (s cluster) Ring(_ context.Context, r *api.RingRequest) (*api.RingResponse, error) {
+func (s clusterServer) Ring(_ context.Context, r *api.RingRequest) (*api.RingResponse, error) {
 	return ringToAPI(s.view().topology, r.KnownEpoch), nil
 }
 
@@ -50,38 +50,38 @@ func ringToAPI(t *core.Topology, known uint64) *api.RingResponse {
 }
 
 // Status implements api.ClusterServer.
-func (s cluster) Status(ctx context.Context, _ *api.StatusRequest) (*api.StatusResponse, error) {
-	v, p := s.view(), s.parts
-	answer := &api.StatusResponse{
-		Ring: ringToAPI(v.topology, 0), Self: memberToAPI(s.self.Load()), Metadata: s.metadata(ctx),
-		DirtySlots: uint64(p.dirty.Count()), Hints: slices.DeleteFunc(s.kept(), func(h *api.HintStats) bool { return h.Bytes == 0 }),
+func (s clusterServer) Status(ctx context.Context, _ *api.StatusRequest) (*api.StatusResponse, error) {
+	v, p := s.view(), s.components
+	response := &api.StatusResponse{
+		Ring: ringToAPI(v.topology, 0), Self: memberToAPI(s.self.Load()), Metadata: s.metadataStatus(ctx),
+		DirtySlots: uint64(p.dirty.Count()), Hints: slices.DeleteFunc(s.hintStats(), func(h *api.HintStats) bool { return h.Bytes == 0 }),
 	}
-	answer.Transition = s.mover.Load().Status(ctx)
+	response.Transition = s.rebalancer.Load().Status(ctx)
 	shares := map[uint64]float64{}
 	for i, share := range v.keys.ReadRing().Load() {
 		shares[v.keys.ReadRing().Node(int32(i)).ID] = share
 	}
-	heard := p.gossip.Members()
+	peers := p.gossip.Members()
 	for _, m := range slices.Concat(v.topology.Members, v.topology.Joining) {
 		state := &api.MemberState{Member: memberToAPI(&m), Share: shares[m.ID]}
 		if m.ID == s.self.Load().ID {
 			s.ownState(state)
-		} else if i := slices.IndexFunc(heard, func(g gossip.Member) bool { return g.Node == m.ID }); i >= 0 {
-			stateToAPI(state, heard[i])
+		} else if i := slices.IndexFunc(peers, func(g gossip.Member) bool { return g.Node == m.ID }); i >= 0 {
+			stateToAPI(state, peers[i])
 		} else {
 			state.State, state.Reason = "down", "it was not heard of yet"
 		}
-		answer.Members = append(answer.Members, state)
+		response.Members = append(response.Members, state)
 	}
-	return answer, nil
+	return response, nil
 }
 
-func (s cluster) ownState(state *api.MemberState) {
-	state.State, state.SinceMs, state.Epoch, state.DataBytes = "up", s.since.UnixMilli(), s.epoch(), uint64((*s.store.Load()).DiskBytes())
-	if s.refilled() != recovery.RefillNot {
+func (s clusterServer) ownState(state *api.MemberState) {
+	state.State, state.SinceMs, state.Epoch, state.DataBytes = "up", s.startTime.UnixMilli(), s.epoch(), uint64((*s.store.Load()).DiskBytes())
+	if s.rebuildState() != recovery.RebuildNone {
 		state.Reason = "being refilled: its reads do not count yet"
 	}
-	for _, k := range s.parts.hints.Backlogs() {
+	for _, k := range s.components.hints.Backlogs() {
 		state.HintBytes += uint64(k.Bytes)
 	}
 }
@@ -92,8 +92,8 @@ func stateToAPI(state *api.MemberState, g gossip.Member) {
 	state.DataBytes, state.HintBytes = g.State.DataBytes, g.State.HintBytes
 }
 
-// metadata says whether the ring metadata can be changed now.
-func (s cluster) metadata(ctx context.Context) string {
+// metadataStatus says whether the ring metadata can be changed now.
+func (s clusterServer) metadataStatus(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
 	if _, _, err := s.meta.MetaStore.Load(ctx); err != nil {
@@ -103,7 +103,7 @@ func (s cluster) metadata(ctx context.Context) string {
 }
 
 // Where implements api.ClusterServer.
-func (s cluster) Where(_ context.Context, r *api.WhereRequest) (*api.WhereResponse, error) {
+func (s clusterServer) Where(_ context.Context, r *api.WhereRequest) (*api.WhereResponse, error) {
 	ns, err := s.namespaces().Find(r.Namespace)
 	if err == nil {
 		err = ns.CheckKey(r.Key)
@@ -112,35 +112,35 @@ func (s cluster) Where(_ context.Context, r *api.WhereRequest) (*api.WhereRespon
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	v, token := s.view(), ring.TokenOf(ns.Stored(r.Key))
-	answer := &api.WhereResponse{Token: token.Hi}
+	response := &api.WhereResponse{Token: token.Hi}
 	for _, id := range owners(v.keys.ReadRing(), token) {
 		m := v.members[id]
-		answer.Owners = append(answer.Owners, memberToAPI(&m))
+		response.Owners = append(response.Owners, memberToAPI(&m))
 	}
 	for i := range v.keys.ReadRing().Fallbacks(token) {
-		if m := v.members[v.keys.ReadRing().Node(i).ID]; len(answer.Fallbacks) < v.topology.Replicas {
-			answer.Fallbacks = append(answer.Fallbacks, memberToAPI(&m))
+		if m := v.members[v.keys.ReadRing().Node(i).ID]; len(response.Fallbacks) < v.topology.Replicas {
+			response.Fallbacks = append(response.Fallbacks, memberToAPI(&m))
 		}
 	}
-	return answer, nil
+	return response, nil
 }
 
 // Hints implements api.ClusterServer: those of all nodes that answer are asked for one by one by the client.
-func (s cluster) Hints(context.Context, *api.HintsRequest) (*api.HintsResponse, error) {
-	return &api.HintsResponse{Hints: s.kept()}, nil
+func (s clusterServer) Hints(context.Context, *api.HintsRequest) (*api.HintsResponse, error) {
+	return &api.HintsResponse{Hints: s.hintStats()}, nil
 }
 
-// kept is what the node keeps, or has kept since its start, for others.
-func (s cluster) kept() (list []*api.HintStats) {
-	kept := s.parts.hints.Backlogs()
-	for _, c := range s.parts.hints.Counts() {
+// hintStats is what the node keeps, or has kept since its start, for others.
+func (s clusterServer) hintStats() (list []*api.HintStats) {
+	backlogs := s.components.hints.Backlogs()
+	for _, c := range s.components.hints.Counts() {
 		h := &api.HintStats{
 			Node: s.cfg.Name, Target: s.nameOf(c.Target), State: "drained",
 			Stored: uint64(c.Stored), Delivered: uint64(c.Delivered), Rejected: uint64(c.Rejected),
 		}
-		if i := slices.IndexFunc(kept, func(k hint.Backlog) bool { return k.Target == c.Target }); i >= 0 {
-			h.Bytes, h.OldestMs, h.State = uint64(kept[i].Bytes), kept[i].Oldest.UnixMilli(), "draining"
-			if s.parts.gossip.Liveness(c.Target) == core.Down {
+		if i := slices.IndexFunc(backlogs, func(k hint.Backlog) bool { return k.Target == c.Target }); i >= 0 {
+			h.Bytes, h.OldestMs, h.State = uint64(backlogs[i].Bytes), backlogs[i].Oldest.UnixMilli(), "draining"
+			if s.components.gossip.Liveness(c.Target) == core.Down {
 				h.State = "waiting"
 			}
 		}
@@ -150,28 +150,28 @@ func (s cluster) kept() (list []*api.HintStats) {
 }
 
 // Repair implements api.ClusterServer.
-func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) error {
+func (s clusterServer) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) error {
 	began := time.Now()
-	pieces := s.pieces(r.All)
-	progress := &api.RepairProgress{TotalRanges: uint64(len(pieces))}
+	tasks := s.repairTasks(r.All)
+	progress := &api.RepairProgress{TotalRanges: uint64(len(tasks))}
 	var left []antientropy.TokenRange // dirty ones; a slot may lie in two pieces, and is so until both were compared
 	if !r.All {
-		for _, piece := range pieces {
-			s.parts.dirty.BeginRepair(piece.slots)
-			left = append(left, piece.slots)
+		for _, task := range tasks {
+			s.components.dirty.BeginRepair(task.tokens)
+			left = append(left, task.tokens)
 		}
 	}
-	defer func() { s.log("ranges that were not compared", s.parts.dirty.EndRepair(false, left...)) }()
-	for _, piece := range pieces {
-		_, release := s.mover.Load().View() // records are carried
-		report, err := antientropy.Exchange(stream.Context(), patient{s.parts.client}, piece.nodes, piece.slots.First, piece.slots.Last, antientropy.Options{})
+	defer func() { s.logError("ranges that were not compared", s.components.dirty.EndRepair(false, left...)) }()
+	for _, task := range tasks {
+		_, release := s.rebalancer.Load().View() // records are carried
+		report, err := antientropy.Exchange(stream.Context(), timeoutTransport{s.components.client}, task.nodes, task.tokens.First, task.tokens.Last, antientropy.Options{})
 		release()
 		progress.Compared += uint64(report.Compared)
 		progress.Listed += uint64(report.Listed)
 		progress.Sent += uint64(report.Sent)
 		if err != nil {
 			if r.All {
-				s.log("mark ranges", s.parts.dirty.MarkRange(piece.slots))
+				s.logError("mark ranges", s.components.dirty.MarkRange(task.tokens))
 			}
 			progress.Error = err.Error()
 			if err := stream.Send(progress); err != nil {
@@ -180,7 +180,7 @@ func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) e
 			return status.Errorf(codes.Unavailable, "%d of %d ranges were compared; the rest is compared when all that hold it are up: %v", progress.Ranges, progress.TotalRanges, err)
 		}
 		if !r.All {
-			s.log("ranges that were compared", s.parts.dirty.EndRepair(true, piece.slots))
+			s.logError("ranges that were compared", s.components.dirty.EndRepair(true, task.tokens))
 			left = left[1:]
 		}
 		progress.Ranges++
@@ -192,26 +192,26 @@ func (s cluster) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) e
 	return nil
 }
 
-// piece is a range and who holds it.
-type piece struct {
-	slots antientropy.TokenRange
-	nodes []uint64
+// repairTask is a range and who holds it.
+type repairTask struct {
+	tokens antientropy.TokenRange
+	nodes  []uint64
 }
 
-// pieces divides all ranges, or the dirty ones.
-func (s cluster) pieces(all bool) (list []piece) {
-	for _, stretch := range s.view().keys.ReadRing().Segments() {
-		for first := stretch.First.Hi; ; {
-			slots := antientropy.TokenRange{First: first, Last: min(stretch.Last.Hi, first|(pieceTokens-1))}
+// repairTasks divides all ranges, or the dirty ones.
+func (s clusterServer) repairTasks(all bool) (list []repairTask) {
+	for _, segment := range s.view().keys.ReadRing().Segments() {
+		for first := segment.First.Hi; ; {
+			slots := antientropy.TokenRange{First: first, Last: min(segment.Last.Hi, first|(repairChunkTokens-1))}
 			if !all {
-				dirty, ok := s.parts.dirty.Next(first)
-				if !ok || dirty.First > stretch.Last.Hi {
+				dirty, ok := s.components.dirty.Next(first)
+				if !ok || dirty.First > segment.Last.Hi {
 					break
 				}
-				slots = antientropy.TokenRange{First: max(first, dirty.First), Last: min(stretch.Last.Hi, dirty.Last)}
+				slots = antientropy.TokenRange{First: max(first, dirty.First), Last: min(segment.Last.Hi, dirty.Last)}
 			}
-			list = append(list, piece{slots, stretch.Nodes})
-			if first = slots.Last + 1; slots.Last >= stretch.Last.Hi {
+			list = append(list, repairTask{slots, segment.Nodes})
+			if first = slots.Last + 1; slots.Last >= segment.Last.Hi {
 				break
 			}
 		}

@@ -21,13 +21,13 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// starting is a node that knows its cluster only when it was asked for the second time.
-type starting struct {
+// startingPeer is a node that knows its cluster only when it was asked for the second time.
+type startingPeer struct {
 	api.UnimplementedMembershipServer
 	asked atomic.Int64
 }
 
-func (s *starting) Hello(context.Context, *api.HelloRequest) (*api.HelloResponse, error) {
+func (s *startingPeer) Hello(context.Context, *api.HelloRequest) (*api.HelloResponse, error) {
 	if s.asked.Add(1) == 1 {
 		return &api.HelloResponse{}, nil
 	}
@@ -36,11 +36,11 @@ func (s *starting) Hello(context.Context, *api.HelloRequest) (*api.HelloResponse
 
 // TestAnswerOfOneThatStarts: all nodes start at once and the metadata does not answer. What a node says that does not
 // know the cluster yet is no answer to which run was the last: an old copy would pass.
-func TestAnswerOfOneThatStarts(t *testing.T) {
+func TestReplyFromStartingPeerIsNotTrusted(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	s := grpc.NewServer()
-	api.RegisterMembershipServer(s, &starting{})
+	api.RegisterMembershipServer(s, &startingPeer{})
 	go func() { _ = s.Serve(l) }()
 	defer s.Stop()
 	opts, err := Config{Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0"}.resolve()
@@ -49,53 +49,53 @@ func TestAnswerOfOneThatStarts(t *testing.T) {
 	n.self.Store(&core.Member{ID: 1, Name: "n1"})
 	top := topology.Bootstrap("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1})
 	require.NoError(t, n.setView(topology.AddNode(top, core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1}), 0))
-	run, floor, err := n.askForRun(t.Context())
+	incarnation, reapFloor, err := n.queryLastIncarnation(t.Context())
 	require.NoError(t, err)
-	require.EqualValues(t, 7, run)
-	require.EqualValues(t, 9, floor)
+	require.EqualValues(t, 7, incarnation)
+	require.EqualValues(t, 9, reapFloor)
 }
 
 // TestOldCopyWaits: a node that keeps a part of the ring metadata waits for what the others know of its last start before that
 // part serves; who has not found the cluster yet says it too.
-func TestOldCopyWaits(t *testing.T) {
+func TestStaleCopyWaitsForPeers(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	s := grpc.NewServer()
-	api.RegisterMembershipServer(s, &starting{})
+	api.RegisterMembershipServer(s, &startingPeer{})
 	go func() { _ = s.Serve(l) }()
 	defer s.Stop()
 	dir := t.TempDir()
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "meta"), 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "meta", "seat"), nil, 0o600))
-	opts, err := Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", hooks: testHooks{staleCheckTimeout: long}}.resolve()
+	opts, err := Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", hooks: testHooks{staleCheckTimeout: longTimeout}}.resolve()
 	require.NoError(t, err)
-	n := &Node{cfg: opts, found: recovery.Found{Self: &recovery.Self{ClusterID: "c", ID: 1, Name: "n1"}, Run: 6}}
+	n := &Node{cfg: opts, stored: recovery.StoredState{Identity: &recovery.Identity{ClusterID: "c", ID: 1, Name: "n1"}, Incarnation: 6}}
 	n.self.Store(&core.Member{ID: 1, Name: "n1"})
 	last := topology.AddNode(topology.Bootstrap("c", nil, 3, nil, core.Member{Name: "n1", Weight: 1}), core.Member{Name: "n2", Addr: l.Addr().String(), Weight: 1})
-	told, err := n.askForCluster(t.Context(), last, n.addresses(last))
+	replies, err := n.discover(t.Context(), last, n.peerAddrs(last))
 	require.NoError(t, err)
-	require.True(t, n.isOld(told))
+	require.True(t, n.isStale(replies))
 
 	other := &Node{}
 	other.self.Store(&core.Member{ID: 2, Name: "n2"})
 	last.Reaping.Floor = 2
 	v, err := newView(last, 0)
 	require.NoError(t, err)
-	other.last.Store(v)
+	other.cachedView.Store(v)
 	store, err := new(disks).open(t.TempDir())
 	require.NoError(t, err)
-	require.NoError(t, recovery.Remember(store, 1, 7))
+	require.NoError(t, recovery.RecordPeerIncarnation(store, 1, 7))
 	other.store.Store(&store)
-	answer, err := membership{Node: other}.Hello(t.Context(), &api.HelloRequest{ClusterId: "c", Self: &api.Member{Name: "n1"}})
+	response, err := membershipServer{Node: other}.Hello(t.Context(), &api.HelloRequest{ClusterId: "c", Self: &api.Member{Name: "n1"}})
 	require.NoError(t, err)
-	require.EqualValues(t, 7, answer.KnownIncarnation)
-	require.EqualValues(t, 2, answer.ReapFloor)
-	require.Empty(t, answer.Topology)
+	require.EqualValues(t, 7, response.KnownIncarnation)
+	require.EqualValues(t, 2, response.ReapFloor)
+	require.Empty(t, response.Topology)
 }
 
 // TestMayServe: who must have answered before a part of the ring metadata serves. Answers are NAME, NAME? of one that does not
 // know this node, NAME+ of one that knows a later start.
-func TestMayServe(t *testing.T) {
+func TestCanStartEtcd(t *testing.T) {
 	for _, c := range []struct {
 		what, members, join, told string
 		noSeat, want              bool
@@ -115,7 +115,7 @@ func TestMayServe(t *testing.T) {
 		{what: "one of them has answered", members: "n1", join: "n2:1", told: "n2?", want: true},
 	} {
 		t.Run(c.what, func(t *testing.T) {
-			n := &Node{cfg: Config{Name: "n1", Dir: t.TempDir(), Join: strings.Fields(c.join)}, found: recovery.Found{Self: &recovery.Self{ClusterID: "c", ID: 1, Name: "n1"}, Run: 6}}
+			n := &Node{cfg: Config{Name: "n1", Dir: t.TempDir(), Join: strings.Fields(c.join)}, stored: recovery.StoredState{Identity: &recovery.Identity{ClusterID: "c", ID: 1, Name: "n1"}, Incarnation: 6}}
 			if !c.noSeat {
 				require.NoError(t, os.MkdirAll(n.metaDir(), 0o700))
 				require.NoError(t, os.WriteFile(filepath.Join(n.metaDir(), "seat"), nil, 0o600))
@@ -124,38 +124,38 @@ func TestMayServe(t *testing.T) {
 			for _, name := range strings.Fields(c.members) {
 				top.Members = append(top.Members, core.Member{Name: name})
 			}
-			var told []*heard
+			var replies []*helloReply
 			for _, word := range strings.Fields(c.told) {
-				h := &heard{HelloResponse: &api.HelloResponse{Self: &api.Member{Name: strings.TrimRight(word, "?+")}, KnownId: 1, KnownIncarnation: 6}}
+				h := &helloReply{HelloResponse: &api.HelloResponse{Self: &api.Member{Name: strings.TrimRight(word, "?+")}, KnownId: 1, KnownIncarnation: 6}}
 				if strings.HasSuffix(word, "?") {
 					h.KnownId, h.KnownIncarnation = 0, 0
 				}
 				if strings.HasSuffix(word, "+") {
 					h.KnownIncarnation = 7
 				}
-				told = append(told, h)
+				replies = append(replies, h)
 			}
-			require.Equal(t, c.want, n.mayServe(top, told))
+			require.Equal(t, c.want, n.canStartEtcd(top, replies))
 		})
 	}
 }
 
-// long is a patience for as long as a busy machine may need.
-const long = 30 * time.Second
+// longTimeout is a patience for as long as a busy machine may need.
+const longTimeout = 30 * time.Second
 
 // TestOldCopyAmongAll: all nodes start at once, one of them an old copy. Its part of the ring metadata is put aside before it
 // serves, and it is let in anew.
-func TestOldCopyAmongAll(t *testing.T) {
+func TestStaleCopyStartsWithOthers(t *testing.T) {
 	t.Parallel()
-	c := withOldCopy(t, long)
+	c := clusterWithStaleCopy(t, longTimeout)
 	c.startAll()
-	c.requireAside()
+	c.requireMovedAside()
 }
 
 // TestOldCopyFirst: the old copy starts before all others, and its part of the ring metadata is put aside when they come.
-func TestOldCopyFirst(t *testing.T) {
+func TestStaleCopyStartsFirst(t *testing.T) {
 	t.Parallel()
-	c := withOldCopy(t, time.Nanosecond)
+	c := clusterWithStaleCopy(t, time.Nanosecond)
 	var place struct{ ClientURL string }
 	b, err := os.ReadFile(filepath.Join(c.dir, "n3", "meta", "seat"))
 	require.NoError(t, err)
@@ -164,7 +164,7 @@ func TestOldCopyFirst(t *testing.T) {
 	ended := make(chan error)
 	go func() {
 		var err error
-		n3, err = c.try(c.options("n3"))
+		n3, err = c.tryStart(c.config("n3"))
 		ended <- err
 	}()
 	c.eventually("its member has started", func() bool {
@@ -178,14 +178,14 @@ func TestOldCopyFirst(t *testing.T) {
 	c.start("n2")
 	require.NoError(t, <-ended)
 	c.nodes["n3"] = n3
-	c.requireAside()
+	c.requireMovedAside()
 }
 
-// withOldCopy is a cluster of three, stopped, of which n3 is an old copy.
-func withOldCopy(t *testing.T, patience time.Duration) *testCluster {
-	c := &testCluster{seatPatience: patience}
-	c.begin(t, 3)
-	c.eventually("three members", c.seated)
+// clusterWithStaleCopy is a cluster of three, stopped, of which n3 is an old copy.
+func clusterWithStaleCopy(t *testing.T, timeout time.Duration) *testCluster {
+	c := &testCluster{staleCheckTimeout: timeout}
+	c.init(t, 3)
+	c.eventually("three members", c.hasThreeEtcdMembers)
 	c.stop("n3")
 	dir, saved := filepath.Join(c.dir, "n3"), c.disks.stores[2]
 	require.NoError(t, os.CopyFS(dir+".copy", os.DirFS(dir)))
@@ -200,20 +200,22 @@ func withOldCopy(t *testing.T, patience time.Duration) *testCluster {
 	return c
 }
 
-func (c *testCluster) seated() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 }
+func (c *testCluster) hasThreeEtcdMembers() bool {
+	return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3
+}
 
 // requireAside: what n3 held of the ring metadata is put aside, and it was let in anew.
-func (c *testCluster) requireAside() {
+func (c *testCluster) requireMovedAside() {
 	c.t.Helper()
 	dir := filepath.Join(c.dir, "n3")
-	require.True(c.t, c.nodes["n3"].verdict.Aside)
+	require.True(c.t, c.nodes["n3"].decision.MoveAside)
 	require.DirExists(c.t, filepath.Join(dir, "meta.aside-1"))
-	c.eventually("it holds a seat again", func() bool { return meta.HasSeat(filepath.Join(dir, "meta")) && c.seated() })
+	c.eventually("it holds a seat again", func() bool { return meta.HasMember(filepath.Join(dir, "meta")) && c.hasThreeEtcdMembers() })
 }
 
 // TestMetadataGone: a founder's part of the ring metadata is removed. It is let in anew by the others, and where there are none
 // it says so.
-func TestMetadataGone(t *testing.T) {
+func TestEtcdDataMissing(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	n := c.nodes["n1"]
@@ -221,7 +223,7 @@ func TestMetadataGone(t *testing.T) {
 	data := filepath.Join(n.metaDir(), "etcd")
 	c.stop("n1")
 	require.NoError(t, os.Rename(data, data+".gone"))
-	_, err := c.try(c.options("n1"))
+	_, err := c.tryStart(c.config("n1"))
 	require.ErrorContains(t, err, "it has served, but its data is gone")
 	require.NoError(t, os.Rename(data+".gone", data))
 
@@ -240,30 +242,30 @@ func TestMetadataGone(t *testing.T) {
 }
 
 // TestStartIsSpread: a node that comes back without its directory hears of its last start from any other, also where it could tell one alone.
-func TestStartIsSpread(t *testing.T) {
+func TestIncarnationIsGossiped(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	n2, n3 := c.nodes["n2"], *c.nodes["n3"].self.Load()
 	n3.Incarnation += 7
-	require.NoError(t, c.nodes["n1"].change(t.Context(), func(now *core.Topology) *core.Topology {
+	require.NoError(t, c.nodes["n1"].updateTopology(t.Context(), func(now *core.Topology) *core.Topology {
 		next, _ := topology.RecordStart(now, core.Member{ID: n3.ID, Addr: "127.0.0.1:1", Incarnation: n3.Incarnation})
 		return next
 	}))
 	c.eventually("the metadata has its place again", func() bool {
-		m, ok := c.nodes["n1"].view().named("n3")
+		m, ok := c.nodes["n1"].view().byName("n3")
 		return ok && m.Addr == n3.Addr
 	})
-	old := n2.births.Incarnation()
+	old := n2.actorEpochs.Incarnation()
 	require.NoError(t, (*c.nodes["n1"].store.Load()).DeleteRange([]byte{byte(core.SpaceMeta), 'r', 'u', 'n', '/'}, []byte{byte(core.SpaceMeta), 'r', 'u', 'n', '0'}, core.SyncNow))
 	c.eventually("n1 knows the start of n2 again", func() bool {
-		run, err := recovery.KnownRun(*c.nodes["n1"].store.Load(), n2.self.Load().ID)
-		return err == nil && run == old
+		incarnation, err := recovery.PeerIncarnation(*c.nodes["n1"].store.Load(), n2.self.Load().ID)
+		return err == nil && incarnation == old
 	})
 }
 
 // TestMetadataDownOthersAhead: a node comes back when the metadata does not answer, and another node has a newer topology
 // than its file.
-func TestMetadataDownOthersAhead(t *testing.T) {
+func TestNewerTopologyFromPeer(t *testing.T) {
 	old := topology.Bootstrap("c", make([]byte, 32), 3, nil, core.Member{Name: "n1", Weight: 1})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -275,7 +277,7 @@ func TestMetadataDownOthersAhead(t *testing.T) {
 	other.store.Store(&store)
 	require.NoError(t, other.setView(newer, 0))
 	s := grpc.NewServer()
-	api.RegisterMembershipServer(s, membership{Node: other})
+	api.RegisterMembershipServer(s, membershipServer{Node: other})
 	go func() { _ = s.Serve(l) }()
 	defer s.Stop()
 
@@ -298,7 +300,7 @@ func TestMetadataDownOthersAhead(t *testing.T) {
 }
 
 // TestStartWhileOwnersChange: a node that comes back at another address during a change is found there by all.
-func TestStartWhileOwnersChange(t *testing.T) {
+func TestRestartDuringRebalance(t *testing.T) {
 	top := topology.Bootstrap("c", nil, 3, nil, core.Member{Name: "n1", Addr: "old:1", Weight: 1, Incarnation: 1})
 	top = topology.AddNode(top, core.Member{Name: "n2", Addr: "n2:1", Weight: 1})
 	top.Change = &core.Change{ID: "c1", Stage: core.StageWriteBoth, StageEpoch: 2, Next: top.Members}

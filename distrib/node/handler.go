@@ -21,14 +21,14 @@ type handler struct {
 	name  string
 	data  *replica.Replica
 	hints *hint.Hints
-	// lost says whether the node may lack what counted as stored.
-	lost      func() recovery.Refill
-	registers *recovery.Registers
-	clock     *hlc.Clock
+	// rebuildState says whether the node may lack what counted as stored.
+	rebuildState func() recovery.Rebuild
+	registers    *recovery.Registers
+	clock        *hlc.Clock
 	// view is where keys lie; what goes on under it ends with release.
 	view func() (v *ring.View, release func())
-	// keeps says why the node keeps nothing for others.
-	keeps func() error
+	// canAcceptWrites says why the node keeps nothing for others.
+	canAcceptWrites func() error
 	// operate carries out linearizable operations.
 	operate func(deadline time.Time, key, operation []byte, done func(result []byte, err error))
 }
@@ -38,7 +38,7 @@ var _ transport.Handler = (*handler)(nil)
 // Put implements transport.Handler.
 func (h *handler) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, error) {
 	if r.HintFor != 0 {
-		if err := h.keeps(); err != nil {
+		if err := h.canAcceptWrites(); err != nil {
 			return nil, err
 		}
 		return h.hints.Put(r)
@@ -53,7 +53,7 @@ func (h *handler) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, er
 // StartMerge implements transport.Handler.
 func (h *handler) StartMerge(r *core.MergeRequest, done func(error)) {
 	if r.HintFor != 0 {
-		err := h.keeps()
+		err := h.canAcceptWrites()
 		if err == nil {
 			err = h.hints.Merge(r)
 		}
@@ -80,7 +80,7 @@ func (h *handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply,
 		}
 		return &core.ReadReply{Record: record}, err
 	}
-	if err := h.complete(r.AllowIncomplete); err != nil {
+	if err := h.checkRebuilt(r.AllowIncomplete); err != nil {
 		return nil, err
 	}
 	if r.Digest {
@@ -91,9 +91,9 @@ func (h *handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply,
 	return &core.ReadReply{Record: held.Record, Linearizable: held.Linearizable}, err
 }
 
-// complete refuses reads that would count as long as the node may lack something.
-func (h *handler) complete(partial bool) error {
-	if lost := h.lost(); lost != recovery.RefillNot && !partial {
+// checkRebuilt refuses reads that would count as long as the node may lack something.
+func (h *handler) checkRebuilt(allowIncomplete bool) error {
+	if state := h.rebuildState(); state != recovery.RebuildNone && !allowIncomplete {
 		return fmt.Errorf("node %s is being refilled from the others: what it holds does not count yet: %w", h.name, core.ErrRefused)
 	}
 	return nil
@@ -134,7 +134,7 @@ func (h *handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 	if h.registers.Lost() {
 		return nil, false, replica.ErrRegisterRebuilding
 	}
-	r, durable, err := h.data.Step(key, h.registers.Fence(v.Epoch()), h.registers.Since(), &q)
+	r, durable, err := h.data.Step(key, h.registers.Fence(v.Epoch()), h.registers.RejoinEpoch(), &q)
 	if err != nil {
 		return nil, false, err
 	}
@@ -150,11 +150,11 @@ func (h *handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 	if h.registers.Lost() {
 		return nil, replica.ErrRegisterRebuilding
 	}
-	behind, err := h.data.Learn(list)
+	lagging, err := h.data.Learn(list)
 	if err != nil {
 		return nil, err
 	}
-	return register.AppendLagging(nil, behind), nil
+	return register.AppendLagging(nil, lagging), nil
 }
 
 // StartOperate implements transport.Handler.
@@ -164,7 +164,7 @@ func (h *handler) StartOperate(deadline time.Time, key, operation []byte, done f
 
 // Keys implements transport.Handler.
 func (h *handler) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
-	if err := h.complete(!r.Records); err != nil { // who compares asks for no records, who scans does
+	if err := h.checkRebuilt(!r.Records); err != nil { // who compares asks for no records, who scans does
 		return nil, err
 	}
 	return h.data.Keys(r)

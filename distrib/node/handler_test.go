@@ -9,8 +9,8 @@ import (
 )
 
 // TestKeepsNothing: a node from which nobody would take them keeps no hints, so who asked it to looks for another.
-func TestKeepsNothing(t *testing.T) {
-	h := &handler{keeps: func() error { return core.ErrRefused }}
+func TestHintsRejectedWhileLeaving(t *testing.T) {
+	h := &handler{canAcceptWrites: func() error { return core.ErrRefused }}
 	_, err := h.Put(t.Context(), &core.PutRequest{Key: []byte("k"), HintFor: 2})
 	require.ErrorIs(t, err, core.ErrRefused)
 	err = nil

@@ -20,19 +20,19 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// membership is what a node tells others that start. It answers before the node itself is ready, and of their last starts
+// membershipServer is what a node tells others that start. It answers before the node itself is ready, and of their last starts
 // before it has found the cluster: of nodes that all start at once each needs the others.
-type membership struct {
+type membershipServer struct {
 	api.UnimplementedMembershipServer
 	*Node
 }
 
 // Hello implements api.MembershipServer.
-func (s membership) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloResponse, error) {
-	answer := &api.HelloResponse{Self: memberToAPI(s.self.Load())}
-	v, last := s.view(), s.last.Load()
+func (s membershipServer) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloResponse, error) {
+	response := &api.HelloResponse{Self: memberToAPI(s.self.Load())}
+	v, last := s.view(), s.cachedView.Load()
 	if v == nil && last == nil {
-		return answer, nil
+		return response, nil
 	}
 	if v == nil { // what it knew when it was closed says of others' starts what it was told
 		v = last
@@ -41,43 +41,43 @@ func (s membership) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRes
 	if r.ClusterId != "" && r.ClusterId != t.ClusterID {
 		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, node %s is of cluster %s: look at its --join; a node moves to another cluster with an empty directory", t.ClusterID, r.Self.GetName(), r.ClusterId)
 	}
-	answer.ReapFloor = topology.ReapFloor(t)
+	response.ReapFloor = topology.ReapFloor(t)
 	var err error
 	if v != last {
-		if answer.Topology, err = json.Marshal(t); err != nil {
+		if response.Topology, err = json.Marshal(t); err != nil {
 			return nil, status.Errorf(codes.Internal, "topology: %v", err)
 		}
 	}
 	if g := s.gossip.Load(); g != nil {
-		answer.Gossip = g.Addr()
+		response.Gossip = g.Addr()
 	}
-	m, ok := v.named(r.Self.GetName())
+	m, ok := v.byName(r.Self.GetName())
 	if !ok {
-		return answer, nil
+		return response, nil
 	}
 	store := s.store.Load()
 	if store == nil {
 		return nil, status.Errorf(codes.Unavailable, "node %s opens its store", s.cfg.Name)
 	}
-	run, err := recovery.KnownRun(*store, m.ID)
+	incarnation, err := recovery.PeerIncarnation(*store, m.ID)
 	if err == nil && r.Started {
-		err = recovery.Remember(*store, m.ID, r.Self.GetIncarnation())
+		err = recovery.RecordPeerIncarnation(*store, m.ID, r.Self.GetIncarnation())
 	}
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "run of node %s: %v", m.Name, err)
 	}
-	answer.KnownId, answer.KnownIncarnation = m.ID, max(run, m.Incarnation)
-	return answer, nil
+	response.KnownId, response.KnownIncarnation = m.ID, max(incarnation, m.Incarnation)
+	return response, nil
 }
 
-// heard is what a node answered to a hello.
-type heard struct {
+// helloReply is what a node answered to a hello.
+type helloReply struct {
 	*api.HelloResponse
 	topology *core.Topology // nil: it knows of none yet
 }
 
 // hello says to the node at addr who this is. started: and that it has begun the run of self.
-func (n *Node) hello(ctx context.Context, addr, cluster string, started bool) (*heard, error) {
+func (n *Node) hello(ctx context.Context, addr, cluster string, started bool) (*helloReply, error) {
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(n.cfg.credentials()))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", addr, err)
@@ -85,14 +85,14 @@ func (n *Node) hello(ctx context.Context, addr, cluster string, started bool) (*
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
-	answer, err := api.NewMembershipClient(conn).Hello(ctx, &api.HelloRequest{ClusterId: cluster, Self: memberToAPI(n.self.Load()), Started: started})
+	response, err := api.NewMembershipClient(conn).Hello(ctx, &api.HelloRequest{ClusterId: cluster, Self: memberToAPI(n.self.Load()), Started: started})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", addr, err)
 	}
-	h := &heard{HelloResponse: answer}
-	if len(answer.Topology) > 0 {
+	h := &helloReply{HelloResponse: response}
+	if len(response.Topology) > 0 {
 		h.topology = &core.Topology{}
-		if err := json.Unmarshal(answer.Topology, h.topology); err != nil {
+		if err := json.Unmarshal(response.Topology, h.topology); err != nil {
 			return nil, fmt.Errorf("%s: topology: %w", addr, err)
 		}
 	}
@@ -100,7 +100,7 @@ func (n *Node) hello(ctx context.Context, addr, cluster string, started bool) (*
 }
 
 // helloAll asks all of addrs at once.
-func (n *Node) helloAll(ctx context.Context, addrs []string, cluster string, started bool) (list []*heard, failed error) {
+func (n *Node) helloAll(ctx context.Context, addrs []string, cluster string, started bool) (list []*helloReply, failed error) {
 	var mu sync.Mutex // guards what is returned
 	var errs []error
 	var all sync.WaitGroup
@@ -121,8 +121,8 @@ func (n *Node) helloAll(ctx context.Context, addrs []string, cluster string, sta
 	return list, errors.Join(errs...)
 }
 
-// newest is the topology of the highest epoch among those heard, and of have; nil: there is none.
-func newest(have *core.Topology, list []*heard) *core.Topology {
+// newestTopology is the topology of the highest epoch among those heard, and of have; nil: there is none.
+func newestTopology(have *core.Topology, list []*helloReply) *core.Topology {
 	for _, h := range list {
 		if t := h.topology; t != nil && (have == nil || t.Epoch > have.Epoch) {
 			have = t
@@ -131,8 +131,8 @@ func newest(have *core.Topology, list []*heard) *core.Topology {
 	return have
 }
 
-// addresses are where to ask: the nodes of t and those that the operator names, this one left out.
-func (n *Node) addresses(t *core.Topology) (list []string) {
+// peerAddrs are where to ask: the nodes of t and those that the operator names, this one left out.
+func (n *Node) peerAddrs(t *core.Topology) (list []string) {
 	own := n.self.Load().Addr
 	add := func(addr string) {
 		if addr != own && !slices.Contains(list, addr) {
@@ -152,16 +152,16 @@ func (n *Node) addresses(t *core.Topology) (list []string) {
 	return list
 }
 
-// again waits until it is time to ask again, and says what it waits for now and then.
-func (n *Node) again(ctx context.Context, tries int, waiting string, why error) error {
-	if tries%25 == 0 {
-		n.cfg.Logger.Warn("starting: "+waiting, "error", why)
+// waitToRetry waits until it is time to ask again, and says what it waits for now and then.
+func (n *Node) waitToRetry(ctx context.Context, attempt int, waiting string, cause error) error {
+	if attempt%25 == 0 {
+		n.cfg.Logger.Warn("starting: "+waiting, "error", cause)
 	}
 	select {
-	case <-time.After(againAfter):
+	case <-time.After(startRetryInterval):
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("%s: %w: %w", waiting, context.Cause(ctx), why)
+		return fmt.Errorf("%s: %w: %w", waiting, context.Cause(ctx), cause)
 	}
 }
 

@@ -14,18 +14,18 @@ import (
 )
 
 // Other nodes are asked for spreadTimeout, each spreadEvery, whether they know of a new namespace.
-const spreadTimeout, spreadEvery = 2 * time.Second, 20 * time.Millisecond
+const propagateTimeout, propagatePollInterval = 2 * time.Second, 20 * time.Millisecond
 
 func (n *Node) namespaces() core.Namespaces { return n.view().topology.Namespaces }
 
 // CreateNamespace implements api.ClusterServer.
-func (s cluster) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Namespace, error) {
+func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Namespace, error) {
 	ns, err := distrib.NewNamespace(r.Name, r.Resolver, distrib.Promote(r.Promote))
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	var refused error
-	err = s.change(ctx, func(t *core.Topology) *core.Topology {
+	err = s.updateTopology(ctx, func(t *core.Topology) *core.Topology {
 		next := *t
 		if next.Namespaces, refused = t.Namespaces.With(core.Namespace(ns)); len(next.Namespaces) == len(t.Namespaces) {
 			return nil
@@ -39,23 +39,23 @@ func (s cluster) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Na
 	case refused != nil:
 		return nil, status.Error(codes.FailedPrecondition, refused.Error())
 	}
-	s.spread(ctx, s.view())
+	s.awaitPropagation(ctx, s.view())
 	return namespaceToAPI(core.Namespace(ns)), nil
 }
 
-// spread waits until the nodes that answer have the topology of v: else the first request in a new namespace might be told that there is none.
-func (n *Node) spread(ctx context.Context, v *view) {
-	ctx, cancel := context.WithTimeout(ctx, spreadTimeout)
+// awaitPropagation waits until the nodes that answer have the topology of v: else the first request in a new namespace might be told that there is none.
+func (n *Node) awaitPropagation(ctx context.Context, v *view) {
+	ctx, cancel := context.WithTimeout(ctx, propagateTimeout)
 	defer cancel()
 	q := &api.StageRequest{ClusterId: v.topology.ClusterID, Epoch: v.topology.Epoch}
 	var all sync.WaitGroup
 	for _, m := range v.others(n.self.Load().ID) {
 		all.Go(func() {
 			for {
-				if r, err := n.askStage(ctx, m, q); err != nil || r.Epoch >= q.Epoch {
+				if r, err := n.queryStage(ctx, m, q); err != nil || r.Epoch >= q.Epoch {
 					return
 				}
-				time.Sleep(spreadEvery)
+				time.Sleep(propagatePollInterval)
 			}
 		})
 	}

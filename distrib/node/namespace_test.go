@@ -22,9 +22,9 @@ func TestNamespaces(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = etcd.Close() })
 	c := &testCluster{etcd: etcd.Endpoints()}
-	c.begin(t, 3)
-	c.restored()
-	n1 := cluster{Node: c.nodes["n1"]}
+	c.init(t, 3)
+	c.awaitRegisters()
+	n1 := clusterServer{Node: c.nodes["n1"]}
 	create := func(name, promote string) codes.Code {
 		_, err := n1.CreateNamespace(ctx, &api.Namespace{Name: name, Promote: promote})
 		return status.Code(err)

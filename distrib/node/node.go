@@ -57,49 +57,49 @@ import (
 
 // Node is a running node.
 type Node struct {
-	cfg    Config
-	self   atomic.Pointer[core.Member]
-	views  views
-	last   atomic.Pointer[view] // of the file when it starts; nil: there was none
-	store  atomic.Pointer[store]
-	gossip atomic.Pointer[gossip.Gossip]
-	faults transport.Faults
-	since  time.Time // its start
+	cfg        Config
+	self       atomic.Pointer[core.Member]
+	views      viewHolder
+	cachedView atomic.Pointer[view] // of the file when it starts; nil: there was none
+	store      atomic.Pointer[store]
+	gossip     atomic.Pointer[gossip.Gossip]
+	faults     transport.Faults
+	startTime  time.Time // its start
 
 	listenHost string // the IP that Options.Listen came to
 
-	found     recovery.Found
-	verdict   recovery.Verdict
-	births    *replica.ActorEpochs
-	joined    bool // with this start
-	compared  antientropy.RepairTracker
-	noting    sync.WaitGroup // of late writes
-	registers *recovery.Registers
-	clock     *hlc.Clock
-	seats     *meta.Store
-	meta      *meta.Cache // of seats
+	stored      recovery.StoredState
+	decision    recovery.Decision
+	actorEpochs *replica.ActorEpochs
+	justJoined  bool // with this start
+	repairs     antientropy.RepairTracker
+	dirtyMarks  sync.WaitGroup // of late writes
+	registers   *recovery.Registers
+	clock       *hlc.Clock
+	metaStore   *meta.Store
+	meta        *meta.Cache // of seats
 
 	registry   *prometheus.Registry
 	operations *observe.Operations
 
-	grpc   *grpc.Server
-	health *health.Server
-	gates  gates
-	parts  *parts // nil until it begins to serve
-	mover  atomic.Pointer[topology.Rebalancer]
-	conns  conns
-	ready  atomic.Bool
-	left   atomic.Bool // the cluster
-	lost   atomic.Pointer[recovery.Refill]
+	grpc       *grpc.Server
+	health     *health.Server
+	services   lazyServices
+	components *components // nil until it begins to serve
+	rebalancer atomic.Pointer[topology.Rebalancer]
+	conns      connPool
+	ready      atomic.Bool
+	left       atomic.Bool // the cluster
+	rebuild    atomic.Pointer[recovery.Rebuild]
 
-	kick     chan struct{} // the topology may have changed
-	awake    chan struct{} // a node may be back
-	stopping context.CancelFunc
-	loops    sync.WaitGroup
-	serving  sync.WaitGroup
-	closers  []func() error // last first
-	closing  sync.Once
-	closeErr error
+	topologyWake     chan struct{} // the topology may have changed
+	hintsWake        chan struct{} // a node may be back
+	cancelBackground context.CancelFunc
+	loops            sync.WaitGroup
+	serving          sync.WaitGroup
+	closers          []func() error // last first
+	closing          sync.Once
+	closeErr         error
 }
 
 // Start returns when the node serves, or with an error where that fails or ctx ends before.
@@ -108,23 +108,23 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, since: time.Now(), kick: make(chan struct{}, 1), awake: make(chan struct{}, 1)}
+	n := &Node{cfg: cfg, startTime: time.Now(), topologyWake: make(chan struct{}, 1), hintsWake: make(chan struct{}, 1)}
 	n.self.Store(&core.Member{Name: cfg.Name, Addr: cfg.Advertise, Zone: cfg.Zone, Weight: cfg.Weight})
-	for _, step := range []func(context.Context) error{n.open, n.observe, n.listen, n.findCluster, n.takePlace, n.begin, n.work} {
+	for _, step := range []func(context.Context) error{n.openAndInspectStore, n.startHTTP, n.listen, n.findCluster, n.register, n.startIncarnation, n.startComponents} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, err), n.close())
 		}
 	}
 	n.ready.Store(true)
-	n.awaitRefill(ctx)
+	n.awaitRebuild(ctx)
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_SERVING)
 	v := n.view()
-	cfg.Logger.Info("node serves", "node", cfg.Name, "cluster", v.topology.ClusterID, "epoch", v.topology.Epoch, "addr", n.Addr(), "run", n.births.Incarnation(), "refill", n.verdict.Refill)
+	cfg.Logger.Info("node serves", "node", cfg.Name, "cluster", v.topology.ClusterID, "epoch", v.topology.Epoch, "addr", n.Addr(), "run", n.actorEpochs.Incarnation(), "refill", n.decision.Rebuild)
 	return n, nil
 }
 
 // view is the cluster as the node sees it now; nil until it is found.
-func (n *Node) view() *view { return n.views.last.Load() }
+func (n *Node) view() *view { return n.views.current.Load() }
 
 // Addr is the host:port of gRPC, as others are told.
 func (n *Node) Addr() string { return n.self.Load().Addr }
@@ -152,8 +152,8 @@ func (n *Node) close() (err error) {
 
 func (n *Node) dataDir() string { return filepath.Join(n.cfg.Dir, "data") }
 
-// open opens the store and reads what it says of its node.
-func (n *Node) open(context.Context) error {
+// openAndInspectStore opens the store and reads what it says of its node.
+func (n *Node) openAndInspectStore(context.Context) error {
 	if err := os.MkdirAll(n.cfg.Dir, 0o700); err != nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func (n *Node) open(context.Context) error {
 		return nil
 	})
 	var err error
-	n.found, err = recovery.Look(*n.store.Load())
+	n.stored, err = recovery.Inspect(*n.store.Load())
 	return err
 }
 
@@ -196,8 +196,8 @@ func (n *Node) listen(context.Context) error {
 	n.health = health.NewServer()
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	healthpb.RegisterHealthServer(n.grpc, n.health)
-	api.RegisterMembershipServer(n.nodesOnly(), membership{Node: n})
-	n.registerParts()
+	api.RegisterMembershipServer(n.nodesOnly(), membershipServer{Node: n})
+	n.registerServices()
 	if n.cfg.allowFaults {
 		api.RegisterFaultsServer(n.grpc, &transport.FaultsService{Faults: &n.faults})
 	}
@@ -205,8 +205,8 @@ func (n *Node) listen(context.Context) error {
 	n.serving.Go(func() { _ = n.grpc.Serve(l) }) // it ends when the server is stopped
 	n.onClose(func() error {
 		n.grpc.Stop()
-		n.gates.peer.Close()
-		n.noting.Wait()
+		n.services.peer.Close()
+		n.dirtyMarks.Wait()
 		n.serving.Wait()
 		return nil
 	})
@@ -220,13 +220,13 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 		grpc.StaticStreamWindowSize(transport.WindowBytes), grpc.StaticConnWindowSize(transport.WindowBytes),
 		grpc.WaitForHandlers(true), // the store is closed behind it
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, r any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-			if err := n.serves(info.FullMethod); err != nil {
+			if err := n.checkReady(info.FullMethod); err != nil {
 				return nil, err
 			}
 			return next(ctx, r)
 		}),
 		grpc.ChainStreamInterceptor(func(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-			if err := n.serves(info.FullMethod); err != nil {
+			if err := n.checkReady(info.FullMethod); err != nil {
 				return err
 			}
 			return next(srv, stream)
@@ -238,12 +238,12 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 	return options
 }
 
-// early are the services that answer before the node is ready.
-var early = []string{"/cambium.v1.Membership/", "/cambium.v1.Faults/", "/grpc."}
+// earlyServices are the services that answer before the node is ready.
+var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Faults/", "/grpc."}
 
-// serves refuses a call that comes too early.
-func (n *Node) serves(method string) error {
-	if n.ready.Load() || slices.ContainsFunc(early, func(p string) bool { return len(method) > len(p) && method[:len(p)] == p }) {
+// checkReady refuses a call that comes too early.
+func (n *Node) checkReady(method string) error {
+	if n.ready.Load() || slices.ContainsFunc(earlyServices, func(p string) bool { return len(method) > len(p) && method[:len(p)] == p }) {
 		return nil
 	}
 	return status.Errorf(codes.Unavailable, "node %s is starting or being stopped: try another", n.cfg.Name)
@@ -264,7 +264,7 @@ const (
 	// helloTimeout limits each Hello call.
 	helloTimeout = time.Second
 	// startRetryInterval is the delay before a starting node queries the other nodes again.
-	againAfter = 200 * time.Millisecond
+	startRetryInterval = 200 * time.Millisecond
 )
 
 // leaveTimeout bounds how long a node that stops tells so.

@@ -91,15 +91,15 @@ func copyOf(t *testing.T, s *storetest.Mem) *storetest.Mem {
 
 // testCluster is some nodes in this process.
 type testCluster struct {
-	t            *testing.T
-	dir          string
-	host         string // the address of all its nodes
-	disks        disks
-	nodes        map[string]*Node
-	addrs        map[string]string
-	etcd         []string // of the operator's
-	seatPatience time.Duration
-	adjust       func(*Config) // of nodes that start from now on; nil: nothing
+	t                 *testing.T
+	dir               string
+	host              string // the address of all its nodes
+	disks             disks
+	nodes             map[string]*Node
+	addrs             map[string]string
+	etcd              []string // of the operator's
+	staleCheckTimeout time.Duration
+	adjust            func(*Config) // of nodes that start from now on; nil: nothing
 }
 
 var clusters atomic.Int32
@@ -116,11 +116,11 @@ func freshHost() string {
 
 func newTestCluster(t *testing.T, n int) *testCluster {
 	c := &testCluster{}
-	c.begin(t, n)
+	c.init(t, n)
 	return c
 }
 
-func (c *testCluster) begin(t *testing.T, n int) {
+func (c *testCluster) init(t *testing.T, n int) {
 	c.t, c.dir, c.host, c.nodes, c.addrs = t, t.TempDir(), freshHost(), map[string]*Node{}, map[string]string{}
 	t.Cleanup(func() {
 		for name := range c.nodes {
@@ -132,7 +132,7 @@ func (c *testCluster) begin(t *testing.T, n int) {
 	}
 	c.eventually("all reads count", func() bool {
 		for _, n := range c.nodes {
-			if n.refilled() != recovery.RefillNot {
+			if n.rebuildState() != recovery.RebuildNone {
 				return false
 			}
 		}
@@ -140,10 +140,10 @@ func (c *testCluster) begin(t *testing.T, n int) {
 	})
 }
 
-func (c *testCluster) options(name string) Config {
+func (c *testCluster) config(name string) Config {
 	o := Config{
 		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", Etcd: c.etcd, Sync: SyncPerWrite, allowFaults: true,
-		hooks: testHooks{openStore: c.disks.open, staleCheckTimeout: c.seatPatience},
+		hooks: testHooks{openStore: c.disks.open, staleCheckTimeout: c.staleCheckTimeout},
 	}
 	if testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("at", name)
@@ -164,7 +164,7 @@ func (c *testCluster) options(name string) Config {
 
 func (c *testCluster) start(name string) *Node {
 	c.t.Helper()
-	n, err := c.try(c.options(name))
+	n, err := c.tryStart(c.config(name))
 	require.NoError(c.t, err)
 	c.nodes[name], c.addrs[name] = n, n.Addr()
 	return n
@@ -176,7 +176,7 @@ func (c *testCluster) startAll() {
 	var started sync.WaitGroup
 	nodes := make([]*Node, 3)
 	for i := range nodes {
-		started.Go(func() { nodes[i], _ = c.try(c.options(fmt.Sprintf("n%d", i+1))) })
+		started.Go(func() { nodes[i], _ = c.tryStart(c.config(fmt.Sprintf("n%d", i+1))) })
 	}
 	started.Wait()
 	for i, n := range nodes {
@@ -185,7 +185,7 @@ func (c *testCluster) startAll() {
 	}
 }
 
-func (c *testCluster) try(o Config) (*Node, error) {
+func (c *testCluster) tryStart(o Config) (*Node, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
 	return Start(ctx, o)
@@ -236,7 +236,7 @@ func (c *testCluster) values(name, key string) (list []string) {
 
 // holds reports whether a node itself holds a value, however it came there.
 func (c *testCluster) holds(name, key, value string) bool {
-	record, err := c.nodes[name].parts.data.Read([]byte(key))
+	record, err := c.nodes[name].components.data.Read([]byte(key))
 	require.NoError(c.t, err)
 	for _, s := range record {
 		if string(s.Value.Data) == value {
@@ -246,9 +246,9 @@ func (c *testCluster) holds(name, key, value string) bool {
 	return false
 }
 
-func (c *testCluster) eventually(what string, f func() bool) {
+func (c *testCluster) eventually(condition string, f func() bool) {
 	c.t.Helper()
-	require.Eventually(c.t, f, 2*time.Minute, 20*time.Millisecond, what) // of a busy machine
+	require.Eventually(c.t, f, 2*time.Minute, 20*time.Millisecond, condition) // of a busy machine
 }
 
 // TestCluster: three nodes serve; one that crashes is written for by the others, and gets that when it is back.
@@ -264,35 +264,35 @@ func TestCluster(t *testing.T) {
 	// For a node that has not answered for two seconds others keep a write as well: what came of those above must not count below.
 	for _, n := range c.nodes {
 		c.eventually("nothing is on its way", func() bool {
-			return n.parts.coordinator.Load().Background == 0 && len(n.parts.hints.Backlogs()) == 0
+			return n.components.coordinator.Load().Background == 0 && len(n.components.hints.Backlogs()) == 0
 		})
 	}
-	kept := c.kept("n1", "n2")
+	backlogs := c.hintTotals("n1", "n2")
 	c.crash("n3")
 	for i := range 20 {
 		c.put("n1", fmt.Sprintf("k%d", i), "v", nil)
 	}
 	c.eventually("hints are kept", func() bool {
-		return len(c.nodes["n1"].parts.hints.Backlogs())+len(c.nodes["n2"].parts.hints.Backlogs()) > 0
+		return len(c.nodes["n1"].components.hints.Backlogs())+len(c.nodes["n2"].components.hints.Backlogs()) > 0
 	})
-	run := c.nodes["n1"].view().members[3].Incarnation
+	incarnation := c.nodes["n1"].view().members[3].Incarnation
 	n3 := c.start("n3")
-	require.Equal(t, run+1, n3.births.Incarnation())
+	require.Equal(t, incarnation+1, n3.actorEpochs.Incarnation())
 	c.eventually("hints are handed over", func() bool {
-		return len(c.nodes["n1"].parts.hints.Backlogs())+len(c.nodes["n2"].parts.hints.Backlogs()) == 0
+		return len(c.nodes["n1"].components.hints.Backlogs())+len(c.nodes["n2"].components.hints.Backlogs()) == 0
 	})
 	for i := range 20 {
 		require.True(t, c.holds("n3", fmt.Sprintf("k%d", i), "v"))
 	}
-	kept["n3"] += 20
-	require.Equal(t, kept, c.kept("n1", "n2"))
+	backlogs["n3"] += 20
+	require.Equal(t, backlogs, c.hintTotals("n1", "n2"))
 }
 
-// kept is how many writes keepers have kept for each other node, and handed over all.
-func (c *testCluster) kept(keepers ...string) map[string]uint64 {
+// hintTotals is how many writes keepers have kept for each other node, and handed over all.
+func (c *testCluster) hintTotals(nodes ...string) map[string]uint64 {
 	c.t.Helper()
 	n := map[string]uint64{}
-	for _, name := range keepers {
+	for _, name := range nodes {
 		r, err := c.cluster(name).Hints(c.t.Context(), &api.HintsRequest{})
 		require.NoError(c.t, err)
 		for _, h := range r.Hints {
@@ -320,18 +320,18 @@ func TestLostData(t *testing.T) {
 
 	c.disks.stores[2] = saved // the copy of before
 	n3 := c.start("n3")
-	require.Equal(t, recovery.Verdict{Aside: true, Refill: recovery.RefillAll, Dirty: true}, n3.verdict)
-	require.EqualValues(t, 3+1024, n3.births.Incarnation(), "above the two that others know, and as many as nobody may have been told of")
-	c.eventually("it is refilled", func() bool { return n3.refilled() == recovery.RefillNot })
+	require.Equal(t, recovery.Decision{MoveAside: true, Rebuild: recovery.RebuildFromAll, Dirty: true}, n3.decision)
+	require.EqualValues(t, 3+1024, n3.actorEpochs.Incarnation(), "above the two that others know, and as many as nobody may have been told of")
+	c.eventually("it is refilled", func() bool { return n3.rebuildState() == recovery.RebuildNone })
 	require.True(t, c.holds("n3", "a", "new"))
 	require.DirExists(t, filepath.Join(c.dir, "n3", "data.aside-1"))
 
 	c.stop("n3")
 	require.NoError(t, os.RemoveAll(filepath.Join(c.dir, "n3")))
 	n3 = c.start("n3")
-	require.EqualValues(t, 4+2*1024, n3.births.Incarnation(), "others know of those before")
+	require.EqualValues(t, 4+2*1024, n3.actorEpochs.Incarnation(), "others know of those before")
 	require.EqualValues(t, 3, n3.self.Load().ID)
-	c.eventually("it is refilled", func() bool { return n3.refilled() == recovery.RefillNot })
+	c.eventually("it is refilled", func() bool { return n3.rebuildState() == recovery.RebuildNone })
 	require.True(t, c.holds("n3", "a", "new"))
 	require.Equal(t, []string{"new"}, c.values("n3", "a"))
 }
@@ -347,7 +347,7 @@ func TestCrashesAtStart(t *testing.T) {
 		require.NoError(t, os.RemoveAll(filepath.Join(c.dir, "n2")))
 		c.disks.left = &atomic.Int64{}
 		c.disks.left.Store(changes)
-		n, err := c.try(c.options("n2"))
+		n, err := c.tryStart(c.config("n2"))
 		c.disks.left = nil
 		if err == nil {
 			require.Greater(t, changes, int64(1))
@@ -356,8 +356,8 @@ func TestCrashesAtStart(t *testing.T) {
 		}
 		require.ErrorContains(t, err, "the power is gone")
 		n2 := c.start("n2")
-		require.Equal(t, recovery.RefillAll, n2.verdict.Refill, "after %d changes", changes)
-		c.eventually("it is refilled", func() bool { return n2.refilled() == recovery.RefillNot })
+		require.Equal(t, recovery.RebuildFromAll, n2.decision.Rebuild, "after %d changes", changes)
+		c.eventually("it is refilled", func() bool { return n2.rebuildState() == recovery.RebuildNone })
 		require.True(t, c.holds("n2", "a", "1"))
 		c.stop("n2")
 		require.NoError(t, n2.Close(t.Context()), "again")
@@ -365,7 +365,7 @@ func TestCrashesAtStart(t *testing.T) {
 }
 
 // TestSeats: the metadata comes to run on three nodes, so it stands the loss of the founder, and a fourth node is let in.
-func TestSeats(t *testing.T) {
+func TestEtcdSurvivesFirstNode(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.eventually("three members", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
@@ -386,7 +386,7 @@ func TestWithoutMetadata(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = etcd.Close() })
 	c := &testCluster{etcd: etcd.Endpoints()}
-	c.begin(t, 3)
+	c.init(t, 3)
 	c.put("n1", "a", "1", nil)
 	for name := range c.nodes {
 		c.stop(name)
@@ -396,7 +396,7 @@ func TestWithoutMetadata(t *testing.T) {
 	require.Equal(t, []string{"1"}, c.values("n3", "a"))
 	c.put("n2", "a", "2", c.get("n2", "a"))
 	require.Equal(t, []string{"2"}, c.values("n3", "a"))
-	_, err = c.try(c.options("n4"))
+	_, err = c.tryStart(c.config("n4"))
 	require.ErrorIs(t, err, meta.ErrDown)
 	require.ErrorContains(t, err, "join cluster")
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // With certificates everything that a node listens at takes only those of the CA, and shows what the node does.
-func TestSecured(t *testing.T) {
+func TestTLS(t *testing.T) {
 	t.Parallel()
 	ca := certs.Options{CA: t.TempDir()}
 	pair, err := certs.CreateCA(ca)
@@ -29,12 +29,12 @@ func TestSecured(t *testing.T) {
 	}
 	c := newTestCluster(t, 0)
 	for _, name := range []string{"n1", "n2"} {
-		o := c.options(name)
+		o := c.config(name)
 		o.HTTP = c.host + ":0"
 		p, err := certs.CreateNode(ca, name, []string{c.host})
 		require.NoError(t, err)
 		o.TLS = certs.Files{CA: pair.Cert, Cert: p.Cert, Key: p.Key}
-		n, err := c.try(o)
+		n, err := c.tryStart(o)
 		require.NoError(t, err)
 		c.nodes[name], c.addrs[name] = n, n.Addr()
 	}
@@ -78,23 +78,23 @@ func TestSecured(t *testing.T) {
 	require.Equal(t, 503, code)
 	n1.ready.Store(true)
 
-	stranger := certs.Options{CA: t.TempDir()}
-	pair, err = certs.CreateCA(stranger)
+	foreignCA := certs.Options{CA: t.TempDir()}
+	pair, err = certs.CreateCA(foreignCA)
 	require.NoError(t, err)
-	strange, err := grpc.NewClient(n1.Addr(), grpc.WithTransportCredentials(load(certs.CreateClient(stranger, "app")).Client()))
+	foreignConn, err := grpc.NewClient(n1.Addr(), grpc.WithTransportCredentials(load(certs.CreateClient(foreignCA, "app")).Client()))
 	require.NoError(t, err)
-	defer strange.Close()
-	_, err = api.NewKVClient(strange).Get(t.Context(), &api.GetRequest{Key: []byte("k")})
+	defer foreignConn.Close()
+	_, err = api.NewKVClient(foreignConn).Get(t.Context(), &api.GetRequest{Key: []byte("k")})
 	require.Equal(t, codes.Unavailable, status.Code(err))
 	require.ErrorContains(t, err, "give both sides the ca.crt of one cluster")
 }
 
-func TestReachedAt(t *testing.T) {
+func TestAdvertisedAddr(t *testing.T) {
 	for _, c := range [][3]string{
 		{"127.0.0.1:1", "10.0.0.1:7800", "127.0.0.1:1"},
 		{"0.0.0.0:1", "10.0.0.1:7800", "10.0.0.1:1"},
 		{"[::]:1", "db1:7800", "db1:1"},
 	} {
-		require.Equal(t, c[2], reachedAt(c[0], c[1]))
+		require.Equal(t, c[2], advertisedAddr(c[0], c[1]))
 	}
 }

@@ -24,8 +24,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/transport"
 )
 
-// parts are what a node is made of once it knows who it is.
-type parts struct {
+// components are what a node is made of once it knows who it is.
+type components struct {
 	*handler
 	gossip      *gossip.Gossip
 	dirty       *antientropy.DirtySet
@@ -35,50 +35,52 @@ type parts struct {
 	service     *service.Server
 }
 
-// gates are services that are registered before what they lead to is there. No call passes before the node is
+// lazyServices are services that are registered before what they lead to is there. No call passes before the node is
 // ready.
-type gates struct {
+type lazyServices struct {
 	kv   struct{ api.KVServer }
 	peer *transport.Server
 }
 
-// late is the handler of the node's parts.
-type late struct{ *Node }
+// lazyHandler is the handler of the node's parts.
+type lazyHandler struct{ *Node }
 
-func (l late) Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error) {
-	return l.parts.Put(ctx, r)
+func (l lazyHandler) Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error) {
+	return l.components.Put(ctx, r)
 }
-func (l late) Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, error) {
-	return l.parts.Read(ctx, r)
+func (l lazyHandler) Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, error) {
+	return l.components.Read(ctx, r)
 }
-func (l late) RangeHashes(ctx context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	return l.parts.RangeHashes(ctx, r)
+func (l lazyHandler) RangeHashes(ctx context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	return l.components.RangeHashes(ctx, r)
 }
-func (l late) Keys(ctx context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
-	return l.parts.Keys(ctx, r)
+func (l lazyHandler) Keys(ctx context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
+	return l.components.Keys(ctx, r)
 }
-func (l late) Learn(ctx context.Context, decisions []byte) ([]byte, error) {
-	return l.parts.Learn(ctx, decisions)
+func (l lazyHandler) Learn(ctx context.Context, decisions []byte) ([]byte, error) {
+	return l.components.Learn(ctx, decisions)
 }
-func (l late) StartMerge(r *core.MergeRequest, done func(error)) { l.parts.StartMerge(r, done) }
-func (l late) StartStep(key, request []byte, done func([]byte, error)) {
-	l.parts.StartStep(key, request, done)
+func (l lazyHandler) StartMerge(r *core.MergeRequest, done func(error)) {
+	l.components.StartMerge(r, done)
 }
-func (l late) StartOperate(deadline time.Time, key, operation []byte, done func([]byte, error)) {
-	l.parts.StartOperate(deadline, key, operation, done)
+func (l lazyHandler) StartStep(key, request []byte, done func([]byte, error)) {
+	l.components.StartStep(key, request, done)
+}
+func (l lazyHandler) StartOperate(deadline time.Time, key, operation []byte, done func([]byte, error)) {
+	l.components.StartOperate(deadline, key, operation, done)
 }
 
-// hintsTogether is how many hints are handed over at once. Each is on the device of who gets it before it is forgotten here: many together
+// handoffConcurrency is how many hints are handed over at once. Each is on the device of who gets it before it is forgotten here: many together
 // wait for the same sync there.
-const hintsTogether = 64
+const handoffConcurrency = 64
 
-func (n *Node) registerParts() {
-	n.gates.peer = transport.NewServer(transport.ServerOptions{
-		Self: n.identity, Handler: late{n}, Epoch: n.told, OnPeerEpoch: n.sawEpoch, Admit: n.admit, OnRangeHashes: n.compares, OnWrite: n.wrote, Faults: &n.faults,
+func (n *Node) registerServices() {
+	n.services.peer = transport.NewServer(transport.ServerOptions{
+		Self: n.identity, Handler: lazyHandler{n}, Epoch: n.oldestEpoch, OnPeerEpoch: n.onPeerEpoch, Admit: n.admit, OnRangeHashes: n.onRangeHashes, OnWrite: n.onWrite, Faults: &n.faults,
 	})
-	n.gates.peer.Register(n.nodesOnly())
-	api.RegisterKVServer(n.grpc, &n.gates.kv)
-	api.RegisterClusterServer(n.grpc, cluster{Node: n})
+	n.services.peer.Register(n.nodesOnly())
+	api.RegisterKVServer(n.grpc, &n.services.kv)
+	api.RegisterClusterServer(n.grpc, clusterServer{Node: n})
 }
 
 // nodesOnly registers services that no client may call.
@@ -90,15 +92,15 @@ func (n *Node) nodesOnly() grpc.ServiceRegistrar {
 }
 
 func (n *Node) identity() transport.Identity {
-	return transport.Identity{ClusterID: n.ClusterID(), Node: n.self.Load().ID, Name: n.cfg.Name, Incarnation: n.births.Incarnation()}
+	return transport.Identity{ClusterID: n.ClusterID(), Node: n.self.Load().ID, Name: n.cfg.Name, Incarnation: n.actorEpochs.Incarnation()}
 }
 
 func (n *Node) epoch() uint64 { return n.view().topology.Epoch }
 
-// told is the epoch that others are told with each message: the oldest under which something goes on here, for that may be what sends it. A node
+// oldestEpoch is the epoch that others are told with each message: the oldest under which something goes on here, for that may be what sends it. A node
 // that slept through a change which does not wait for it would else, once it has heard of it, finish a write among the owners of before.
-func (n *Node) told() uint64 {
-	if m := n.mover.Load(); m != nil {
+func (n *Node) oldestEpoch() uint64 {
+	if m := n.rebalancer.Load(); m != nil {
 		if oldest := m.OldestEpoch(); oldest != 0 {
 			return oldest
 		}
@@ -106,25 +108,25 @@ func (n *Node) told() uint64 {
 	return n.epoch()
 }
 
-// sawEpoch takes the epoch of another node: a higher one is asked for.
-func (n *Node) sawEpoch(epoch uint64) {
+// onPeerEpoch takes the epoch of another node: a higher one is asked for.
+func (n *Node) onPeerEpoch(epoch uint64) {
 	if epoch > n.epoch() {
-		n.refresh()
+		n.refreshTopology()
 	}
 }
 
-// refresh has the topology looked for anew.
-func (n *Node) refresh() {
+// refreshTopology has the topology looked for anew.
+func (n *Node) refreshTopology() {
 	select {
-	case n.kick <- struct{}{}:
+	case n.topologyWake <- struct{}{}:
 	default:
 	}
 }
 
-// work starts all parts.
-func (n *Node) work(ctx context.Context) error {
+// startComponents starts all parts.
+func (n *Node) startComponents(ctx context.Context) error {
 	s, v, self := *n.store.Load(), n.view(), n.self.Load()
-	p := &parts{handler: &handler{name: self.Name, lost: n.refilled, registers: n.registers, clock: n.clock}}
+	p := &components{handler: &handler{name: self.Name, rebuildState: n.rebuildState, registers: n.registers, clock: n.clock}}
 	var err error
 	if p.gossip, err = n.startGossip(ctx, v, self); err != nil {
 		return err
@@ -132,39 +134,39 @@ func (n *Node) work(ctx context.Context) error {
 	n.gossip.Store(p.gossip)
 	n.onClose(p.gossip.Close)
 	p.data = replica.New(n.replicaOptions(s))
-	if p.hints, err = hint.Open(hint.Options{Store: s, Node: self.ID, ActorEpochs: n.births, MaxBytes: n.cfg.HintBytes, Pace: pace(n.cfg.HintRate), Concurrency: hintsTogether}); err != nil {
+	if p.hints, err = hint.Open(hint.Options{Store: s, Node: self.ID, ActorEpochs: n.actorEpochs, MaxBytes: n.cfg.HintBytes, Pace: newThrottle(n.cfg.HintRate), Concurrency: handoffConcurrency}); err != nil {
 		return err
 	}
 	if p.dirty, err = antientropy.OpenDirty(s, nil); err != nil {
 		return err
 	}
-	if n.verdict.Dirty {
-		if err := n.markOwn(p.dirty); err != nil {
+	if n.decision.Dirty {
+		if err := n.markOwnedDirty(p.dirty); err != nil {
 			return err
 		}
 	}
 	p.client = transport.NewClient(transport.ClientOptions{
-		Self: n.identity, Local: p.handler, Addr: n.addrOf, Name: n.nameOf, Epoch: n.told, OnPeerEpoch: n.sawEpoch, Faults: &n.faults, Credentials: n.cfg.credentials(),
+		Self: n.identity, Local: p.handler, Addr: n.addrOf, Name: n.nameOf, Epoch: n.oldestEpoch, OnPeerEpoch: n.onPeerEpoch, Faults: &n.faults, Credentials: n.cfg.credentials(),
 	})
 	n.onClose(func() error { p.client.Close(); return nil })
-	mover, err := n.newMover(p, s)
+	rebalancer, err := n.newRebalancer(p, s)
 	if err != nil {
 		return err
 	}
-	p.view, p.keeps = mover.View, mover.CanAcceptWrites
+	p.view, p.canAcceptWrites = rebalancer.View, rebalancer.CanAcceptWrites
 	rt := coordinator.NewRuntime(coordinator.Options{
-		Self: self.ID, View: mover.View, CanServe: mover.CanServe, Transport: p.client, NodeName: n.nameOf,
+		Self: self.ID, View: rebalancer.View, CanServe: rebalancer.CanServe, Transport: p.client, NodeName: n.nameOf,
 		MaxOperations: n.cfg.MaxOperations, MaxBytes: n.cfg.MaxOperationBytes,
 		Liveness: p.gossip.Liveness, Observe: p.gossip.Observe,
-		MarkDirty: func(key []byte) { n.unfinished(p.dirty, key) },
+		MarkDirty: func(key []byte) { n.markDirty(p.dirty, key) },
 	})
-	p.linear = linear.New(rt, linear.Options{Registers: p.client, Incarnation: n.births.Incarnation(), HLC: n.clock})
-	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.data.SyncAsync, CanAcceptWrites: mover.CanAcceptWrites})
+	p.linear = linear.New(rt, linear.Options{Registers: p.client, Incarnation: n.actorEpochs.Incarnation(), HLC: n.clock})
+	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.data.SyncAsync, CanAcceptWrites: rebalancer.CanAcceptWrites})
 	p.operate = p.linear.StartForwarded
 	p.service = service.New(service.Options{Self: self.Name, Quorum: p.coordinator, Linear: p.linear, Name: n.nameOf, Sync: n.cfg.Sync.storeSync(), Namespaces: n.namespaces, Now: n.cfg.hooks.now, Clock: n.clock, Operations: n.operations, Logger: n.cfg.Logger})
-	n.gates.kv.KVServer = p.service
-	n.parts = p
-	n.registerFigures(p)
+	n.services.kv.KVServer = p.service
+	n.components = p
+	n.registerMetrics(p)
 	n.startBackground()
 	return nil
 }
@@ -172,26 +174,26 @@ func (n *Node) work(ctx context.Context) error {
 // replicaOptions returns the options of the replica that holds the node's own data.
 func (n *Node) replicaOptions(s core.Store) replica.Options {
 	return replica.Options{
-		Store: s, Prefix: core.DataPrefix(), Node: n.self.Load().ID, ActorEpochs: n.births,
+		Store: s, Prefix: core.DataPrefix(), Node: n.self.Load().ID, ActorEpochs: n.actorEpochs,
 		SyncIntervalLimit: n.cfg.SyncSpacing,
 	}
 }
 
-// unfinished notes that the nodes of a key may differ.
-func (n *Node) unfinished(dirty *antientropy.DirtySet, key []byte) {
-	n.log("a key whose nodes may differ was not noted", dirty.Mark(ring.TokenOf(key).Hi))
+// markDirty notes that the nodes of a key may differ.
+func (n *Node) markDirty(dirty *antientropy.DirtySet, key []byte) {
+	n.logError("a key whose nodes may differ was not noted", dirty.Mark(ring.TokenOf(key).Hi))
 }
 
-// compares takes that another node compares what this one holds.
-func (n *Node) compares(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
-	n.compared.RecordRepair(from, sent, r.First, r.Last)
+// onRangeHashes takes that another node compares what this one holds.
+func (n *Node) onRangeHashes(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
+	n.repairs.RecordRepair(from, sent, r.First, r.Last)
 }
 
-// wrote takes that a write of another node is done.
-func (n *Node) wrote(from uint64, sent core.NodeTime, key []byte) {
-	if n.compared.MayHaveMissed(from, sent, key) {
+// onWrite takes that a write of another node is done.
+func (n *Node) onWrite(from uint64, sent core.NodeTime, key []byte) {
+	if n.repairs.MayHaveMissed(from, sent, key) {
 		key := bytes.Clone(key)
-		n.noting.Go(func() { n.unfinished(n.parts.dirty, key) }) // others wait for who calls
+		n.dirtyMarks.Go(func() { n.markDirty(n.components.dirty, key) }) // others wait for who calls
 	}
 }
 
@@ -200,18 +202,18 @@ func (n *Node) addrOf(id uint64) (string, bool) {
 	return m.Addr, ok
 }
 
-func (n *Node) nameOf(id uint64) string { return n.view().name(id) }
+func (n *Node) nameOf(id uint64) string { return n.view().displayName(id) }
 
 // startGossip begins to gossip with whom the other nodes name.
 func (n *Node) startGossip(ctx context.Context, v *view, self *core.Member) (*gossip.Gossip, error) {
-	list, _ := n.helloAll(ctx, n.addresses(v.topology), v.topology.ClusterID, false) // the loop of background.go tries again
+	list, _ := n.helloAll(ctx, n.peerAddrs(v.topology), v.topology.ClusterID, false) // the loop of background.go tries again
 	return gossip.Start(gossip.Options{
 		ClusterID: v.topology.ClusterID, Node: self.ID, Name: self.Name, Bind: n.cfg.Gossip, Seeds: seedsOf(list), Key: v.topology.Secret,
 		Faults: &n.faults, Logger: n.cfg.Logger, OnChange: func(uint64, core.Liveness) { n.wakeHints() },
 	})
 }
 
-func seedsOf(list []*heard) (seeds []string) {
+func seedsOf(list []*helloReply) (seeds []string) {
 	for _, h := range list {
 		if h.Gossip != "" {
 			seeds = append(seeds, h.Gossip)
@@ -222,7 +224,7 @@ func seedsOf(list []*heard) (seeds []string) {
 
 // drain ends what is under way, for as long as ctx allows, and notes in the store that nothing was left.
 func (n *Node) drain(ctx context.Context) error {
-	p := n.parts
+	p := n.components
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -230,8 +232,8 @@ func (n *Node) drain(ctx context.Context) error {
 		n.stopBackground()
 		p.linear.Close()
 		_ = p.gossip.Leave(leaveTimeout) // the others find out by themselves
-		n.gates.peer.Close()
-		n.noting.Wait()
+		n.services.peer.Close()
+		n.dirtyMarks.Wait()
 		n.grpc.GracefulStop()
 	}()
 	select {

@@ -11,32 +11,34 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// silent is a transport whose requests are all lost.
-type silent struct{}
+// blackholeTransport is a transport whose requests are all lost.
+type blackholeTransport struct{}
 
-func lost(ctx context.Context) error {
+func awaitCancel(ctx context.Context) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
-func (silent) Put(ctx context.Context, _ uint64, _ *core.PutRequest) (*core.PutReply, error) {
-	return nil, lost(ctx)
+func (blackholeTransport) Put(ctx context.Context, _ uint64, _ *core.PutRequest) (*core.PutReply, error) {
+	return nil, awaitCancel(ctx)
 }
-func (silent) Merge(ctx context.Context, _ uint64, _ *core.MergeRequest) error { return lost(ctx) }
-func (silent) Read(ctx context.Context, _ uint64, _ *core.ReadRequest) (*core.ReadReply, error) {
-	return nil, lost(ctx)
+func (blackholeTransport) Merge(ctx context.Context, _ uint64, _ *core.MergeRequest) error {
+	return awaitCancel(ctx)
 }
-func (silent) RangeHashes(ctx context.Context, _ uint64, _ *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	return nil, lost(ctx)
+func (blackholeTransport) Read(ctx context.Context, _ uint64, _ *core.ReadRequest) (*core.ReadReply, error) {
+	return nil, awaitCancel(ctx)
 }
-func (silent) Keys(ctx context.Context, _ uint64, _ *core.KeysRequest) ([]core.KeyDots, error) {
-	return nil, lost(ctx)
+func (blackholeTransport) RangeHashes(ctx context.Context, _ uint64, _ *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	return nil, awaitCancel(ctx)
+}
+func (blackholeTransport) Keys(ctx context.Context, _ uint64, _ *core.KeysRequest) ([]core.KeyDots, error) {
+	return nil, awaitCancel(ctx)
 }
 
 // A request of the background that is lost ends, so that those behind it get their turn.
-func TestLostRequestsEnd(t *testing.T) {
+func TestBackgroundRequestsTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, p := context.Background(), patient{silent{}}
+		ctx, p := context.Background(), timeoutTransport{blackholeTransport{}}
 		for name, call := range map[string]func() error{
 			"put":   func() error { _, err := p.Put(ctx, 1, nil); return err },
 			"merge": func() error { return p.Merge(ctx, 1, nil) },
@@ -46,15 +48,15 @@ func TestLostRequestsEnd(t *testing.T) {
 		} {
 			began := time.Now()
 			require.ErrorIs(t, call(), context.DeadlineExceeded, name)
-			require.Equal(t, backgroundPatience, time.Since(began), name)
+			require.Equal(t, backgroundTimeout, time.Since(began), name)
 		}
 	})
 }
 
 // TestPace: so many bytes pass in a second, more than that at once too.
-func TestPace(t *testing.T) {
+func TestThrottle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		wait, began := pace(800), time.Now()
+		wait, began := newThrottle(800), time.Now()
 		require.NoError(t, wait(t.Context(), 100))
 		require.Zero(t, time.Since(began), "an eighth of a second's is there")
 		require.NoError(t, wait(t.Context(), 1600))

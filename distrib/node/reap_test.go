@@ -15,7 +15,7 @@ import (
 func TestReaping(t *testing.T) {
 	t.Parallel()
 	c := &testCluster{adjust: func(o *Config) { o.hooks.reapAfter = 500 * time.Millisecond }}
-	c.begin(t, 3)
+	c.init(t, 3)
 	c.put("n1", "lives", "1", nil)
 	before := c.put("n1", "deleted", "1", nil)
 	c.eventually("n3 has it", func() bool { return c.holds("n3", "deleted", "1") })
@@ -27,7 +27,7 @@ func TestReaping(t *testing.T) {
 	c.start("n3")
 	c.eventually("all hold one key", func() bool {
 		for _, n := range c.nodes {
-			if list, err := n.parts.data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 9}); err != nil || len(list) != 1 {
+			if list, err := n.components.data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 9}); err != nil || len(list) != 1 {
 				return false
 			}
 		}

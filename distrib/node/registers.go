@@ -16,15 +16,15 @@ import (
 // restoreRegisters has a node that is new, or has lost its store, take part in the registers of its keys: package register says
 // why so. It ends once that is done.
 func (n *Node) restoreRegisters(ctx context.Context) {
-	trouble := ""
-	for wait := tick / 20; n.registers.Since() != 0; wait = min(2*wait, tick) {
-		err := n.restore(ctx)
+	lastErr := ""
+	for wait := tick / 20; n.registers.RejoinEpoch() != 0; wait = min(2*wait, tick) {
+		err := n.tryRestoreRegisters(ctx)
 		switch {
 		case err == nil:
 			n.cfg.Logger.Info("the node takes part in all registers of its keys", "epoch", n.epoch())
 			return
-		case ctx.Err() == nil && err.Error() != trouble: // said once
-			trouble = err.Error()
+		case ctx.Err() == nil && err.Error() != lastErr: // said once
+			lastErr = err.Error()
 			n.cfg.Logger.Info("registers are not restored yet", "error", err)
 		}
 		select {
@@ -35,30 +35,30 @@ func (n *Node) restoreRegisters(ctx context.Context) {
 	}
 }
 
-// restore tries once.
-func (n *Node) restore(ctx context.Context) error {
+// tryRestoreRegisters tries once.
+func (n *Node) tryRestoreRegisters(ctx context.Context) error {
 	if n.registers.Lost() {
 		if err := n.rejoin(ctx); err != nil {
 			return err
 		}
 	}
-	own, _ := n.stretches(antientropy.TokenRange{Last: math.MaxUint64})
+	own, _ := n.segments(antientropy.TokenRange{Last: math.MaxUint64})
 	fenced := map[uint64]error{} // why a node cannot be copied from, by those asked
 	for _, s := range own {
 		if err := n.copyRegisters(ctx, s, fenced); err != nil {
 			return err
 		}
 	}
-	if err := n.parts.data.Sync(); err != nil {
+	if err := n.components.data.Sync(); err != nil {
 		return err
 	}
-	return n.registers.Restored()
+	return n.registers.MarkRestored()
 }
 
 // rejoin begins an epoch of which no proposer has heard from this node before. That in which it has joined is one.
 func (n *Node) rejoin(ctx context.Context) error {
-	if !n.joined {
-		err := n.change(ctx, func(t *core.Topology) *core.Topology {
+	if !n.justJoined {
+		err := n.updateTopology(ctx, func(t *core.Topology) *core.Topology {
 			next := *t
 			next.Epoch++
 			return &next
@@ -81,12 +81,12 @@ func (n *Node) copyRegisters(ctx context.Context, s ring.Segment, fenced map[uin
 		}
 		err, asked := fenced[id]
 		if !asked {
-			err = n.fencedOff(ctx, id)
+			err = n.checkFenced(ctx, id)
 			fenced[id] = err
 		}
 		if err == nil {
-			err = antientropy.CopyRegisters(ctx, patient{n.parts.client}, id, s.First.Hi, s.Last.Hi, nil, func(key, state []byte) error {
-				_, err := n.parts.data.Adopt(key, state)
+			err = antientropy.CopyRegisters(ctx, timeoutTransport{n.components.client}, id, s.First.Hi, s.Last.Hi, nil, func(key, state []byte) error {
+				_, err := n.components.data.Adopt(key, state)
 				return err
 			})
 		}
@@ -102,14 +102,14 @@ func (n *Node) copyRegisters(ctx context.Context, s ring.Segment, fenced map[uin
 	return nil
 }
 
-// fencedOff says why another node may still take requests of before this one came back; nil: it does not.
-func (n *Node) fencedOff(ctx context.Context, id uint64) error {
+// checkFenced says why another node may still take requests of before this one came back; nil: it does not.
+func (n *Node) checkFenced(ctx context.Context, id uint64) error {
 	v := n.view()
 	m := v.members[id]
 	ctx, cancel := context.WithTimeout(ctx, 2*tick)
 	defer cancel()
-	r, err := n.askStage(ctx, m, &api.StageRequest{ClusterId: v.topology.ClusterID, Epoch: v.topology.Epoch})
-	switch since := n.registers.Since(); {
+	r, err := n.queryStage(ctx, m, &api.StageRequest{ClusterId: v.topology.ClusterID, Epoch: v.topology.Epoch})
+	switch since := n.registers.RejoinEpoch(); {
 	case err != nil:
 		return fmt.Errorf("%s does not say which epoch it has: %w", m.Name, err)
 	case r.OldestEpoch < since:

@@ -20,7 +20,7 @@ import (
 func (c *testCluster) operate(name, key string, op register.Operation) (*linear.Result, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 	defer cancel()
-	return c.nodes[name].parts.linear.Operate(ctx, []byte(key), op)
+	return c.nodes[name].components.linear.Operate(ctx, []byte(key), op)
 }
 
 // linear carries one out until it succeeds, and returns the values that are there then.
@@ -49,12 +49,12 @@ func swap(n byte, expect, value string) register.Operation {
 	return o
 }
 
-// restored waits until all nodes take part in all registers.
-func (c *testCluster) restored() {
+// awaitRegisters waits until all nodes take part in all registers.
+func (c *testCluster) awaitRegisters() {
 	c.t.Helper()
 	c.eventually("all take part in registers", func() bool {
 		for _, n := range c.nodes {
-			if n.registers.Since() != 0 {
+			if n.registers.RejoinEpoch() != 0 {
 				return false
 			}
 		}
@@ -66,7 +66,7 @@ func (c *testCluster) restored() {
 func TestRegisters(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
-	c.restored()
+	c.awaitRegisters()
 	require.Equal(t, []string{"a"}, c.linear("n1", "k", swap(1, "", "a")))
 	require.Equal(t, []string{"b"}, c.linear("n2", "k", swap(2, "a", "b")))
 	r, err := c.operate("n3", "k", swap(3, "a", "c"))
@@ -76,7 +76,7 @@ func TestRegisters(t *testing.T) {
 	c.crash("n3")
 	require.Equal(t, []string{"c"}, c.linear("n1", "k", swap(4, "b", "c")))
 	n3 := c.start("n3")
-	require.Zero(t, n3.registers.Since(), "it has forgotten nothing")
+	require.Zero(t, n3.registers.RejoinEpoch(), "it has forgotten nothing")
 	require.Equal(t, []string{"d"}, c.linear("n3", "k", swap(5, "c", "d")))
 	c.crash("n1")
 	require.Equal(t, []string{"d"}, c.linear("n2", "k", register.Operation{}))
@@ -87,7 +87,7 @@ func TestRegisters(t *testing.T) {
 func TestReplacedNodeForgetsNothing(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
-	c.restored()
+	c.awaitRegisters()
 	c.eventually("three members keep the metadata", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
 	c.nodes["n2"].faults.Set([]string{"n1", "n3"}, []string{"n1", "n3"}, 0)
 	require.Equal(t, []string{"a"}, c.linear("n1", "k", swap(1, "", "a")))
@@ -97,36 +97,36 @@ func TestReplacedNodeForgetsNothing(t *testing.T) {
 	c.crash("n3")
 	require.NoError(t, os.RemoveAll(filepath.Join(c.dir, "n3")))
 	n3 := c.start("n3")
-	require.NotZero(t, n3.registers.Since())
+	require.NotZero(t, n3.registers.RejoinEpoch())
 	for range 3 {
 		r, err := c.operate("n2", "k", register.Operation{})
 		require.Error(t, err, "%v", r)
 	}
-	require.NotZero(t, n3.registers.Since(), "it waits for n1")
+	require.NotZero(t, n3.registers.RejoinEpoch(), "it waits for n1")
 
 	c.nodes["n1"].faults.Set(nil, nil, 0)
 	require.Equal(t, []string{"a"}, c.linear("n2", "k", register.Operation{}))
-	c.restored()
+	c.awaitRegisters()
 	c.crash("n1")
 	require.Equal(t, []string{"b"}, c.linear("n2", "k", swap(2, "a", "b")), "n3 holds it now")
 	require.Greater(t, c.nodes["n2"].epoch(), uint64(3), "an epoch began for n3")
 }
 
 // TestOldestEpochIsTold: as long as something goes on under an older view, others are told of that one, and may refuse it.
-func TestOldestEpochIsTold(t *testing.T) {
+func TestOldestEpochIsSent(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
-	c.restored()
+	c.awaitRegisters()
 	n := c.nodes["n1"]
 	was := n.epoch()
-	_, release := n.mover.Load().View()
-	require.NoError(t, n.change(t.Context(), func(t *core.Topology) *core.Topology {
+	_, release := n.rebalancer.Load().View()
+	require.NoError(t, n.updateTopology(t.Context(), func(t *core.Topology) *core.Topology {
 		next := *t
 		next.Epoch++
 		return &next
 	}))
 	require.Greater(t, n.epoch(), was)
-	require.Equal(t, was, n.told())
+	require.Equal(t, was, n.oldestEpoch())
 	release()
-	c.eventually("what began before has ended", func() bool { return n.told() == n.epoch() })
+	c.eventually("what began before has ended", func() bool { return n.oldestEpoch() == n.epoch() })
 }

@@ -42,7 +42,7 @@ func TestHealth(t *testing.T) {
 	c := newTestCluster(t, 0)
 	ports := freePorts(t, c.host, 2)
 	c.addrs["n1"] = fmt.Sprintf("%s:%d", c.host, ports[0])
-	o := c.options("n2")
+	o := c.config("n2")
 	o.Listen = fmt.Sprintf("%s:%d", c.host, ports[1])
 	running, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -103,8 +103,8 @@ func TestLargestValue(t *testing.T) {
 		length = 256 << 10
 	}
 	c := &testCluster{adjust: func(o *Config) { o.Memory, o.hooks.openStore = 256<<20, nil }}
-	c.begin(t, 3)
-	c.restored()
+	c.init(t, 3)
+	c.awaitRegisters()
 	kv, random := c.client(), rand.NewChaCha8([32]byte{})
 	for _, consistency := range []client.Consistency{client.All, client.Linearizable} {
 		key, level, more := []byte(consistency.String()), client.Level{Consistency: consistency}, make([]byte, 10<<20+1)
@@ -128,7 +128,7 @@ func TestLargestValue(t *testing.T) {
 
 // TestClockBeyondTheBound: a node whose clock leaps ahead decides nothing, so no value expires by it, and it carries no other
 // clock away.
-func TestClockBeyondTheBound(t *testing.T) {
+func TestClockTooFarAhead(t *testing.T) {
 	t.Parallel()
 	const leap = 1000 * hlc.MaxAhead
 	var ahead atomic.Int64
@@ -136,7 +136,7 @@ func TestClockBeyondTheBound(t *testing.T) {
 	c.adjust = func(o *Config) { o.hooks.now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) } }
 	c.start("n3")
 	c.eventually("n1 knows all", func() bool { return len(c.nodes["n1"].view().topology.Members) == 3 })
-	c.restored()
+	c.awaitRegisters()
 	kv, key := c.client(), "k"
 	for owners, _ := kv.Where([]byte(key)); owners[0] != "n3"; owners, _ = kv.Where([]byte(key)) {
 		key += "k" // until n3 proposes for it

@@ -69,7 +69,7 @@ func TestTuningSettings(t *testing.T) {
 func TestEngineGetsOptions(t *testing.T) {
 	t.Parallel()
 	c := &testCluster{adjust: func(c *Config) { c.Memory, c.hooks.openStore = 64<<20, nil }}
-	c.begin(t, 1)
+	c.init(t, 1)
 	db := (*c.nodes["n1"].store.Load()).(*engineStore).db
 	require.LessOrEqual(t, db.Metrics().Cache.Capacity, int64(64<<20), "the block cache must fit in the memory budget")
 }

@@ -29,24 +29,24 @@ import (
 )
 
 // TestStrangers: who does not belong here is told so.
-func TestStrangers(t *testing.T) {
+func TestForeignNodesAreRejected(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	other := newTestCluster(t, 1)
 	other.stop("n1")
-	o := other.options("n1")
+	o := other.config("n1")
 	o.Join = []string{c.addrs["n1"]}
-	_, err := c.try(o)
+	_, err := c.tryStart(o)
 	require.ErrorContains(t, err, "is of cluster")
 
-	o = c.options("n1")
+	o = c.config("n1")
 	o.Dir, o.Listen, o.Join = filepath.Join(c.dir, "another"), "127.0.0.1:0", []string{c.addrs["n1"]}
-	_, err = c.try(o)
+	_, err = c.tryStart(o)
 	require.ErrorContains(t, err, "node n1 runs at "+c.addrs["n1"]+" already")
 }
 
 // TestNoPlaintextBeyondTheMachine: whatever is reached from elsewhere has TLS, unless the operator says otherwise.
-func TestNoPlaintextBeyondTheMachine(t *testing.T) {
+func TestPlaintextOnlyOnLoopback(t *testing.T) {
 	const refused = "which other machines can reach, but TLS is not configured"
 	for _, test := range []struct {
 		want string
@@ -80,9 +80,9 @@ func TestNoPlaintextBeyondTheMachine(t *testing.T) {
 func TestBadInput(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 0)
-	o := c.options("n1")
+	o := c.config("n1")
 	o.HTTP = "127.0.0.1:0"
-	n, err := c.try(o)
+	n, err := c.tryStart(o)
 	require.NoError(t, err)
 	c.nodes["n1"], c.addrs["n1"] = n, n.Addr()
 	conn, err := grpc.NewClient(n.Addr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -221,16 +221,16 @@ func badCallers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	}
 }
 
-// raw sends bytes as they are, as the codec of nodes.
-type raw struct{}
+// rawCodec sends bytes as they are, as the codec of nodes.
+type rawCodec struct{}
 
-func (raw) Name() string { return "cambium-peer" }
+func (rawCodec) Name() string { return "cambium-peer" }
 
-func (raw) Marshal(v any) (mem.BufferSlice, error) {
+func (rawCodec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.SliceBuffer(*v.(*[]byte))}, nil
 }
 
-func (raw) Unmarshal(data mem.BufferSlice, v any) error {
+func (rawCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	*v.(*[]byte) = data.Materialize()
 	return nil
 }
@@ -242,8 +242,8 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	}
 	fenced := *n.view().topology // as after a change
 	fenced.Epoch, fenced.Fence = fenced.Epoch+100, 1
-	require.NoError(t, n.mover.Load().Adopt(&fenced))
-	const put, piece = 1, 34 // kinds of frames
+	require.NoError(t, n.rebalancer.Load().Adopt(&fenced))
+	const put, task = 1, 34 // kinds of frames
 	protocol := strconv.Itoa(transport.Protocol)
 	for _, test := range []struct {
 		name, cluster, number, run, to, protocol string
@@ -262,7 +262,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		{name: "short frame", send: batch(1, 0, 0), want: "frame: 2 bytes, want 4 of a length", code: codes.InvalidArgument},
 		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, put, 1, 0), want: "frame: length of 4294967295, 3 bytes are there", code: codes.InvalidArgument},
 		{name: "kind", send: batch(1, 0, 0, 0, 3, 99, 1, 0), want: "frame of kind 99, want a request", code: codes.InvalidArgument},
-		{name: "large piece", send: batch(1, 0, 0, 0, 11, piece, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1), want: "piece of a frame of 72057594037927935 bytes, the limit is ", code: codes.InvalidArgument},
+		{name: "large piece", send: batch(1, 0, 0, 0, 11, task, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1), want: "piece of a frame of 72057594037927935 bytes, the limit is ", code: codes.InvalidArgument},
 		{name: "a node that nobody knows", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of node 9, which epoch "},
 		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "put: "},
 		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of epoch 0: this node has epoch "},
@@ -280,15 +280,15 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 				}
 			}
 			md.Set("cambium-name", "n9")
-			stream, err := conn.NewStream(metadata.NewOutgoingContext(ctx, md), &peer.Peer_ServiceDesc.Streams[0], peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(raw{}))
+			stream, err := conn.NewStream(metadata.NewOutgoingContext(ctx, md), &peer.Peer_ServiceDesc.Streams[0], peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(rawCodec{}))
 			require.NoError(t, err)
 			if test.send != nil {
 				require.NoError(t, stream.SendMsg(&test.send))
 			}
-			var answer []byte
-			if err = stream.RecvMsg(&answer); test.failure != "" {
+			var response []byte
+			if err = stream.RecvMsg(&response); test.failure != "" {
 				require.NoError(t, err)
-				require.Contains(t, string(answer), test.failure)
+				require.Contains(t, string(response), test.failure)
 				return
 			}
 			require.ErrorContains(t, err, test.want)
@@ -299,7 +299,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 
 // badBytes are no gRPC, no HTTP and no gossip at all.
 func badBytes(t *testing.T, n *Node) {
-	for _, addr := range []string{n.Addr(), n.HTTPAddr(), n.parts.gossip.Addr()} {
+	for _, addr := range []string{n.Addr(), n.HTTPAddr(), n.components.gossip.Addr()} {
 		for _, garbage := range [][]byte{nil, {0}, bytes.Repeat([]byte{0xff}, 1000), []byte("GET / HTTP/1.1\r\n\r\n"), {0x16, 3, 1, 0, 5, 1, 0, 0, 1, 0}} {
 			conn, err := net.Dial("tcp", addr)
 			require.NoError(t, err)
@@ -314,7 +314,7 @@ func badBytes(t *testing.T, n *Node) {
 			_ = conn.Close() // nothing is under way on it
 		}
 	}
-	conn, err := net.Dial("udp", n.parts.gossip.Addr())
+	conn, err := net.Dial("udp", n.components.gossip.Addr())
 	require.NoError(t, err)
 	defer conn.Close()
 	for i := range 256 {

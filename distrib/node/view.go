@@ -36,30 +36,30 @@ func newView(t *core.Topology, revision int64) (*view, error) {
 	return v, nil
 }
 
-// views is the last view of a node. What operations hold is the mover's.
-type views struct {
-	last atomic.Pointer[view] // nil until the cluster is found
-	mu   sync.Mutex           // guards the change of last
+// viewHolder is the last view of a node. What operations hold is the mover's.
+type viewHolder struct {
+	current atomic.Pointer[view] // nil until the cluster is found
+	mu      sync.Mutex           // guards the change of last
 }
 
-// take makes v the last view, unless a newer one is.
-func (s *views) take(v *view) {
+// update makes v the last view, unless a newer one is.
+func (s *viewHolder) update(v *view) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	last := s.last.Load()
+	last := s.current.Load()
 	if last == nil || last.topology.Epoch < v.topology.Epoch || last.topology.Epoch == v.topology.Epoch && last.revision < v.revision {
-		s.last.Store(v)
+		s.current.Store(v)
 	}
 }
 
-// gone reports whether a node is not of the cluster.
-func (v *view) gone(id uint64) bool {
+// isRemoved reports whether a node is not of the cluster.
+func (v *view) isRemoved(id uint64) bool {
 	_, ok := v.members[id]
 	return !ok
 }
 
-// named is the node of a name.
-func (v *view) named(name string) (core.Member, bool) {
+// byName is the node of a name.
+func (v *view) byName(name string) (core.Member, bool) {
 	for _, m := range v.members {
 		if m.Name == name {
 			return m, true
@@ -68,8 +68,8 @@ func (v *view) named(name string) (core.Member, bool) {
 	return core.Member{}, false
 }
 
-// name is a node's for people.
-func (v *view) name(id uint64) string {
+// displayName is a node's for people.
+func (v *view) displayName(id uint64) string {
 	if m, ok := v.members[id]; ok {
 		return m.Name
 	}

@@ -28,13 +28,13 @@ func TestConvergence(t *testing.T) {
 
 func spread(n int, rng *rand.Rand) (rounds int) {
 	limit := 4 * int(math.Ceil(math.Log10(float64(n+1)))) // messages, two a round
-	told := make([]int, n)
-	knows := make([]bool, n)
-	knows[0] = true
+	sent := make([]int, n)
+	informed := make([]bool, n)
+	informed[0] = true
 	for known := 1; known < n; rounds++ {
-		var news []int
+		var recipients []int
 		for node := range n {
-			if !knows[node] || told[node] >= limit {
+			if !informed[node] || sent[node] >= limit {
 				continue
 			}
 			first := rng.IntN(n - 1)
@@ -42,16 +42,16 @@ func spread(n int, rng *rand.Rand) (rounds int) {
 				if to >= node {
 					to++ // not itself
 				}
-				news = append(news, to)
+				recipients = append(recipients, to)
 			}
-			told[node] += 2
+			sent[node] += 2
 		}
-		if len(news) == 0 {
+		if len(recipients) == 0 {
 			return math.MaxInt // it died out
 		}
-		for _, to := range news {
-			if !knows[to] {
-				knows[to] = true
+		for _, to := range recipients {
+			if !informed[to] {
+				informed[to] = true
 				known++
 			}
 		}

@@ -8,7 +8,7 @@ import (
 
 // FuzzMeta: what another node says of itself is refused, or is what it says.
 func FuzzMeta(f *testing.F) {
-	f.Add(appendMeta(nil, 3, State{Epoch: 7, Run: 2, DataBytes: 1 << 40, HintBytes: 5}))
+	f.Add(appendMeta(nil, 3, State{Epoch: 7, Incarnation: 2, DataBytes: 1 << 40, HintBytes: 5}))
 	f.Add([]byte{metaVersion, 0, 0, 0, 0, 0})
 	f.Add([]byte{metaVersion + 1})
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -61,7 +61,7 @@ type Gossip struct {
 	opts     Options
 	list     *memberlist.Memberlist
 	addr     string
-	opinions *opinions
+	detector *failureDetector
 
 	mu    sync.Mutex // guards state
 	state State
@@ -69,10 +69,10 @@ type Gossip struct {
 
 // State is what a node says of itself.
 type State struct {
-	Epoch     uint64 // of the oldest topology under which something goes on there
-	Run       uint64 // the number of its start
-	DataBytes uint64
-	HintBytes uint64
+	Epoch       uint64 // of the oldest topology under which something goes on there
+	Incarnation uint64 // the number of its start
+	DataBytes   uint64
+	HintBytes   uint64
 }
 
 // Member is what is known of a node.
@@ -81,7 +81,7 @@ type Member struct {
 	Name  string
 	Addr  string // of its gossip
 	State State
-	Opinion
+	PeerStatus
 }
 
 // Start begins to listen and to gossip, and looks for the seeds. That none of them answers is no error, since they
@@ -90,7 +90,7 @@ func Start(opts Options) (*Gossip, error) {
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
-	g := &Gossip{opts: opts, opinions: newOpinions(opts.Node, opts.OnChange)}
+	g := &Gossip{opts: opts, detector: newFailureDetector(opts.Node, opts.OnChange)}
 	config, err := g.config()
 	if err == nil {
 		if g.list, err = memberlist.Create(config); err != nil {
@@ -128,7 +128,7 @@ func (g *Gossip) config() (*memberlist.Config, error) {
 	c.GossipToTheDeadTime = 10 * time.Minute
 	c.TCPTimeout = 2 * time.Second
 	c.DisableTcpPings = true // a one-way cut must not pass for an answer
-	c.Delegate, c.Events, c.Alive = delegate{g}, events{g}, alive{g}
+	c.Delegate, c.Events, c.Alive = delegate{g}, events{g}, aliveFilter{g}
 	logger := log.New(logWriter{g.opts.Logger}, "", 0)
 	c.LogOutput, c.Logger = nil, logger
 	net, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{host}, BindPort: port, Logger: logger})
@@ -138,7 +138,7 @@ func (g *Gossip) config() (*memberlist.Config, error) {
 	if port == 0 {
 		c.BindPort, c.AdvertisePort = net.GetAutoBindPort(), net.GetAutoBindPort()
 	}
-	c.Transport = newCutter(net, g.opts.Faults)
+	c.Transport = withFaults(net, g.opts.Faults)
 	return c, nil
 }
 
@@ -172,29 +172,29 @@ func (g *Gossip) SetState(s State) {
 	g.state = s
 	g.mu.Unlock()
 	if !same {
-		_ = g.list.UpdateNode(toldWithin) // an error says that nobody was told yet: they are told anyway
+		_ = g.list.UpdateNode(broadcastTimeout) // an error says that nobody was told yet: they are told anyway
 	}
 }
 
-// toldWithin is how long SetState waits until the state is on its way.
-const toldWithin = 200 * time.Millisecond
+// broadcastTimeout is how long SetState waits until the state is on its way.
+const broadcastTimeout = 200 * time.Millisecond
 
 // Observe takes what became of a request to a node: nil, an error that wraps core.ErrRefused where nothing was
 // listening, or another where no answer came. Errors that the node itself answered are none.
-func (g *Gossip) Observe(node uint64, err error) { g.opinions.observe(node, err, time.Now()) }
+func (g *Gossip) Observe(node uint64, err error) { g.detector.observe(node, err, time.Now()) }
 
 // Liveness is this node's opinion of another. One that was never heard of is Up until requests to it fail.
-func (g *Gossip) Liveness(node uint64) core.Liveness { return g.opinions.of(node).Liveness }
+func (g *Gossip) Liveness(node uint64) core.Liveness { return g.detector.status(node).Liveness }
 
 // Members returns what is known of all other nodes that were heard of since Start, by number.
 func (g *Gossip) Members() []Member {
-	list := g.opinions.members()
+	list := g.detector.members()
 	slices.SortFunc(list, func(a, b Member) int { return cmp.Compare(a.Node, b.Node) })
 	return list
 }
 
-// Forget drops what is known of nodes that are gone, unless they gossip still.
-func (g *Gossip) Forget(gone func(node uint64) bool) { g.opinions.forget(gone) }
+// Prune drops what is known of nodes that are gone, unless they gossip still.
+func (g *Gossip) Prune(gone func(node uint64) bool) { g.detector.prune(gone) }
 
 // Leave tells the others that the node goes, so that they need not find out.
 func (g *Gossip) Leave(timeout time.Duration) error { return g.list.Leave(timeout) }
@@ -219,25 +219,25 @@ func (delegate) MergeRemoteState([]byte, bool)   {}
 // events takes what memberlist says of others.
 type events struct{ *Gossip }
 
-func (e events) NotifyJoin(n *memberlist.Node)   { e.heard(n) }
-func (e events) NotifyUpdate(n *memberlist.Node) { e.heard(n) }
+func (e events) NotifyJoin(n *memberlist.Node)   { e.update(n) }
+func (e events) NotifyUpdate(n *memberlist.Node) { e.update(n) }
 
-func (e events) heard(n *memberlist.Node) {
+func (e events) update(n *memberlist.Node) {
 	if node, state, err := parseMeta(n.Meta); err == nil {
-		e.opinions.heard(Member{Node: node, Name: n.Name, Addr: n.Address(), State: state}, time.Now())
+		e.detector.markAlive(Member{Node: node, Name: n.Name, Addr: n.Address(), State: state}, time.Now())
 	}
 }
 
 func (e events) NotifyLeave(n *memberlist.Node) {
 	if node, _, err := parseMeta(n.Meta); err == nil {
-		e.opinions.gone(node, "it left, or does not answer probes", time.Now()) // memberlist does not tell which
+		e.detector.markGone(node, "it left, or does not answer probes", time.Now()) // memberlist does not tell which
 	}
 }
 
-// alive keeps out nodes whose words are not understood.
-type alive struct{ *Gossip }
+// aliveFilter keeps out nodes whose words are not understood.
+type aliveFilter struct{ *Gossip }
 
-func (a alive) NotifyAlive(n *memberlist.Node) error {
+func (a aliveFilter) NotifyAlive(n *memberlist.Node) error {
 	node, _, err := parseMeta(n.Meta)
 	if err == nil && node == a.opts.Node && n.Name != a.opts.Name {
 		err = errors.New("it says that it is this node")

@@ -54,23 +54,23 @@ func (c *cuts) set(to, from string) {
 
 type member struct {
 	*gossip.Gossip
-	cuts *cuts
-	told *opinions
+	cuts     *cuts
+	notified *failureDetector
 }
 
-// opinions are those of a node of which it was told last.
-type opinions struct {
+// failureDetector are those of a node of which it was told last.
+type failureDetector struct {
 	mu   sync.Mutex // guards last
 	last map[uint64]core.Liveness
 }
 
-func (o *opinions) changed(node uint64, l core.Liveness) {
+func (o *failureDetector) changed(node uint64, l core.Liveness) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.last[node] = l
 }
 
-func (o *opinions) of(node uint64) core.Liveness {
+func (o *failureDetector) status(node uint64) core.Liveness {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.last[node]
@@ -78,18 +78,18 @@ func (o *opinions) of(node uint64) core.Liveness {
 
 func start(t *testing.T, id uint64, cluster string, seeds ...string) member {
 	t.Helper()
-	m := member{cuts: &cuts{}, told: &opinions{last: map[uint64]core.Liveness{}}}
+	m := member{cuts: &cuts{}, notified: &failureDetector{last: map[uint64]core.Liveness{}}}
 	var err error
 	m.Gossip, err = gossip.Start(gossip.Options{
 		ClusterID: cluster, Node: id, Name: fmt.Sprintf("n%d", id), Bind: "127.0.0.1:0", Seeds: seeds, Faults: m.cuts,
-		Key: []byte("0123456789abcdef"), Logger: slog.New(slog.DiscardHandler), OnChange: m.told.changed,
+		Key: []byte("0123456789abcdef"), Logger: slog.New(slog.DiscardHandler), OnChange: m.notified.changed,
 	})
 	require.NoError(t, err)
 	return m
 }
 
-// three starts nodes 1, 2 and 3 and waits until each has heard of both others. Of who was not heard of a node thinks well.
-func three(t *testing.T) (nodes [4]member) {
+// startThree starts nodes 1, 2 and 3 and waits until each has heard of both others. Of who was not heard of a node thinks well.
+func startThree(t *testing.T) (nodes [4]member) {
 	nodes[1] = start(t, 1, "c")
 	for id := uint64(2); id <= 3; id++ {
 		nodes[id] = start(t, id, "c", nodes[1].Addr())
@@ -98,19 +98,19 @@ func three(t *testing.T) (nodes [4]member) {
 		t.Cleanup(func() { nodes[a].Close() })
 		require.Eventually(t, func() bool { return len(nodes[a].Members()) == 2 }, time.Minute, 10*time.Millisecond, "node %d should know two others", a)
 		for b := uint64(1); b <= 3; b++ {
-			thinks(t, nodes[a], b, core.Up)
+			awaitLiveness(t, nodes[a], b, core.Up)
 		}
 	}
 	return nodes
 }
 
-// thinks waits until a node thinks so of another.
-func thinks(t *testing.T, m member, of uint64, want core.Liveness) {
+// awaitLiveness waits until a node thinks so of another.
+func awaitLiveness(t *testing.T, m member, of uint64, want core.Liveness) {
 	t.Helper()
 	require.Eventually(t, func() bool { return m.Liveness(of) == want }, time.Minute, 10*time.Millisecond, "node %d should be %d", of, want)
 }
 
-func known(m member, id uint64) gossip.State {
+func stateOf(m member, id uint64) gossip.State {
 	for _, o := range m.Members() {
 		if o.Node == id {
 			return o.State
@@ -120,26 +120,26 @@ func known(m member, id uint64) gossip.State {
 }
 
 func TestStateSpreads(t *testing.T) {
-	nodes := three(t)
-	want := gossip.State{Epoch: 1 << 40, Run: 3, DataBytes: 1 << 50, HintBytes: 7}
+	nodes := startThree(t)
+	want := gossip.State{Epoch: 1 << 40, Incarnation: 3, DataBytes: 1 << 50, HintBytes: 7}
 	nodes[3].SetState(want)
 	for _, m := range nodes[1:3] {
-		require.Eventually(t, func() bool { return known(m, 3) == want }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return stateOf(m, 3) == want }, time.Minute, 10*time.Millisecond)
 	}
 	require.Len(t, nodes[1].Members(), 2)
 }
 
-func TestNodeGoesAndComesBack(t *testing.T) {
-	nodes := three(t)
+func TestNodeRestart(t *testing.T) {
+	nodes := startThree(t)
 	require.NoError(t, nodes[3].Close())
-	thinks(t, nodes[1], 3, core.Down)
-	thinks(t, nodes[2], 3, core.Down)
+	awaitLiveness(t, nodes[1], 3, core.Down)
+	awaitLiveness(t, nodes[2], 3, core.Down)
 	back := start(t, 3, "c", nodes[1].Addr()) // at another port
 	defer back.Close()
-	thinks(t, nodes[1], 3, core.Up)
-	thinks(t, nodes[2], 3, core.Up)
+	awaitLiveness(t, nodes[1], 3, core.Up)
+	awaitLiveness(t, nodes[2], 3, core.Up)
 	require.NoError(t, back.Leave(10*time.Second))
-	thinks(t, nodes[2], 3, core.Down)
+	awaitLiveness(t, nodes[2], 3, core.Down)
 	for _, m := range nodes[2].Members() {
 		require.Equal(t, m.Node == 3, m.Reason != "", "%+v", m)
 	}
@@ -147,26 +147,26 @@ func TestNodeGoesAndComesBack(t *testing.T) {
 
 // TestPartition cuts node 3 off, both ways and then one way only, and heals.
 func TestPartition(t *testing.T) {
-	nodes := three(t)
+	nodes := startThree(t)
 	nodes[1].cuts.set("n3", "n3")
 	nodes[2].cuts.set("n3", "n3")
 	nodes[3].cuts.set("", "")
-	thinks(t, nodes[1], 3, core.Down)
-	thinks(t, nodes[2], 3, core.Down)
-	thinks(t, nodes[3], 1, core.Down)
+	awaitLiveness(t, nodes[1], 3, core.Down)
+	awaitLiveness(t, nodes[2], 3, core.Down)
+	awaitLiveness(t, nodes[3], 1, core.Down)
 	require.Equal(t, core.Up, nodes[1].Liveness(2))
 	for _, m := range nodes[1:] {
 		m.cuts.set("", "")
 	}
 	for a := 1; a <= 3; a++ {
 		for b := uint64(1); b <= 3; b++ {
-			thinks(t, nodes[a], b, core.Up)
+			awaitLiveness(t, nodes[a], b, core.Up)
 		}
 	}
 }
 
-func TestOtherClusterIsNotHeard(t *testing.T) {
-	nodes := three(t)
+func TestOtherClusterIsIgnored(t *testing.T) {
+	nodes := startThree(t)
 	stranger := start(t, 4, "other", nodes[1].Addr())
 	defer stranger.Close()
 	require.Error(t, stranger.Join([]string{nodes[1].Addr()}))
@@ -176,8 +176,8 @@ func TestOtherClusterIsNotHeard(t *testing.T) {
 
 // TestRequestsCount: requests that fail make a node Down before the probes find out, and one that is answered makes
 // it Up.
-func TestRequestsCount(t *testing.T) {
-	nodes := three(t)
+func TestRequestOutcomes(t *testing.T) {
+	nodes := startThree(t)
 	refused := fmt.Errorf("dial: %w", core.ErrRefused)
 	nodes[1].Observe(2, refused)
 	require.Equal(t, core.Up, nodes[1].Liveness(2), "once may be chance")
@@ -194,9 +194,9 @@ func TestRequestsCount(t *testing.T) {
 		nodes[1].Observe(2, lost)
 	}
 	require.Equal(t, core.Down, nodes[1].Liveness(2))
-	require.Equal(t, core.Down, nodes[1].told.of(2))
-	thinks(t, nodes[1], 2, core.Up) // the probes are believed again after some time
-	require.Equal(t, core.Up, nodes[1].told.of(2))
+	require.Equal(t, core.Down, nodes[1].notified.status(2))
+	awaitLiveness(t, nodes[1], 2, core.Up) // the probes are believed again after some time
+	require.Equal(t, core.Up, nodes[1].notified.status(2))
 	for range 9 {
 		nodes[1].Observe(2, &core.OverloadedError{Detail: "too much"})
 	}

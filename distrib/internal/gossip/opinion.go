@@ -8,8 +8,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Opinion is what a node thinks of another.
-type Opinion struct {
+// PeerStatus is what a node thinks of another.
+type PeerStatus struct {
 	Liveness core.Liveness
 	Since    time.Time
 	Reason   string // where it is not Up
@@ -19,76 +19,78 @@ const (
 	// suspectAfter and downAfter are how many requests in a row must have failed.
 	suspectAfter = 2
 	downAfter    = 5
-	// believe is for how long requests that failed, or were answered, count against the probes.
-	believe = 3 * time.Second
+	// evidenceTTL is for how long requests that failed, or were answered, count against the probes.
+	evidenceTTL = 3 * time.Second
 )
 
-// witness is what is known of one node.
-type witness struct {
+// peerHealth is what is known of one node.
+type peerHealth struct {
 	Member
-	gone    string // why memberlist thinks that it is not there; empty: it is, or was not heard of yet
-	failed  int    // requests in a row
-	refused bool   // all of them: nothing listens
-	last    time.Time
+	goneReason  string // why memberlist thinks that it is not there; empty: it is, or was not heard of yet
+	failures    int    // requests in a row
+	allRefused  bool   // all of them: nothing listens
+	lastRequest time.Time
 }
 
-// judge says what to think of a node now.
-func (w *witness) judge(now time.Time) (core.Liveness, string) {
-	recent := now.Sub(w.last) < believe && !w.last.IsZero()
+// evaluate says what to think of a node now.
+func (w *peerHealth) evaluate(now time.Time) (core.Liveness, string) {
+	recent := now.Sub(w.lastRequest) < evidenceTTL && !w.lastRequest.IsZero()
 	switch {
-	case recent && w.failed == 0:
+	case recent && w.failures == 0:
 		return core.Up, ""
-	case recent && w.failed >= downAfter, recent && w.refused && w.failed >= suspectAfter:
+	case recent && w.failures >= downAfter, recent && w.allRefused && w.failures >= suspectAfter:
 		return core.Down, "requests to it fail"
-	case w.gone != "":
-		return core.Down, w.gone
-	case recent && w.failed >= suspectAfter:
+	case w.goneReason != "":
+		return core.Down, w.goneReason
+	case recent && w.failures >= suspectAfter:
 		return core.Suspect, "requests to it fail"
 	}
 	return core.Up, ""
 }
 
-// opinions are a node's of all others.
-type opinions struct {
+// failureDetector are a node's of all others.
+type failureDetector struct {
 	self     uint64
 	onChange func(node uint64, l core.Liveness)
 
 	mu    sync.Mutex // guards nodes
-	nodes map[uint64]*witness
+	nodes map[uint64]*peerHealth
 }
 
-func newOpinions(self uint64, onChange func(uint64, core.Liveness)) *opinions {
-	return &opinions{self: self, onChange: onChange, nodes: map[uint64]*witness{}}
+func newFailureDetector(self uint64, onChange func(uint64, core.Liveness)) *failureDetector {
+	return &failureDetector{self: self, onChange: onChange, nodes: map[uint64]*peerHealth{}}
 }
 
-// change lets f change what is known of a node, and tells if that changes the opinion.
-func (o *opinions) change(node uint64, now time.Time, f func(w *witness)) {
+// update lets f change what is known of a node, and tells if that changes the opinion.
+func (o *failureDetector) update(node uint64, now time.Time, f func(w *peerHealth)) {
 	if node == o.self {
 		return
 	}
 	o.mu.Lock()
 	w := o.nodes[node]
 	if w == nil {
-		w = &witness{Member: Member{Node: node, Opinion: Opinion{Since: now}}}
+		w = &peerHealth{Member: Member{Node: node, PeerStatus: PeerStatus{Since: now}}}
 		o.nodes[node] = w
 	}
 	f(w)
-	changed, l := w.settle(now), w.Liveness
+	changed, l := w.refresh(now), w.Liveness
 	o.mu.Unlock()
-	o.tell(changed, node, l)
+	o.notify(changed, node, l)
 }
 
-func (o *opinions) tell(changed bool, node uint64, l core.Liveness) {
+func (o *failureDetector) notify(changed bool, node uint64, l core.Liveness) {
 	if changed && o.onChange != nil {
 		o.onChange(node, l)
 	}
 }
 
 // steady reports whether the node is up, and nothing speaks against it: time alone does not change that.
-func (w *witness) steady() bool { return w.Liveness == core.Up && w.failed == 0 && w.gone == "" }
+func (w *peerHealth) steady() bool {
+	return w.Liveness == core.Up && w.failures == 0 && w.goneReason == ""
+}
 
-func (w *witness) settle(now time.Time) (changed bool) {
-	l, reason := w.judge(now)
+func (w *peerHealth) refresh(now time.Time) (changed bool) {
+	l, reason := w.evaluate(now)
 	if changed = l != w.Liveness; changed {
 		w.Since = now
 	}
@@ -96,84 +98,84 @@ func (w *witness) settle(now time.Time) (changed bool) {
 	return changed
 }
 
-// heard takes that memberlist found a node, or what it says of itself anew.
-func (o *opinions) heard(m Member, now time.Time) {
-	o.change(m.Node, now, func(w *witness) {
-		if w.gone != "" || w.Name == "" {
-			w.failed, w.last = 0, time.Time{} // it has come: failures of before say nothing
+// markAlive takes that memberlist found a node, or what it says of itself anew.
+func (o *failureDetector) markAlive(m Member, now time.Time) {
+	o.update(m.Node, now, func(w *peerHealth) {
+		if w.goneReason != "" || w.Name == "" {
+			w.failures, w.lastRequest = 0, time.Time{} // it has come: failures of before say nothing
 		}
-		w.Name, w.Addr, w.State, w.gone = m.Name, m.Addr, m.State, ""
+		w.Name, w.Addr, w.State, w.goneReason = m.Name, m.Addr, m.State, ""
 	})
 }
 
-// gone takes that memberlist has lost a node.
-func (o *opinions) gone(node uint64, reason string, now time.Time) {
-	o.change(node, now, func(w *witness) { w.gone = reason })
+// markGone takes that memberlist has lost a node.
+func (o *failureDetector) markGone(node uint64, reason string, now time.Time) {
+	o.update(node, now, func(w *peerHealth) { w.goneReason = reason })
 }
 
 // observe takes what became of a request.
-func (o *opinions) observe(node uint64, err error, now time.Time) {
+func (o *failureDetector) observe(node uint64, err error, now time.Time) {
 	if errors.Is(err, core.ErrOverloaded) {
 		err = nil // it answered
 	}
 	o.mu.Lock()
-	if w := o.nodes[node]; err == nil && w != nil && w.failed == 0 && w.Liveness == core.Up {
-		w.last = now
+	if w := o.nodes[node]; err == nil && w != nil && w.failures == 0 && w.Liveness == core.Up {
+		w.lastRequest = now
 		o.mu.Unlock()
 		return
 	}
 	o.mu.Unlock()
-	o.change(node, now, func(w *witness) {
-		w.last = now
+	o.update(node, now, func(w *peerHealth) {
+		w.lastRequest = now
 		if err == nil {
-			w.failed = 0
+			w.failures = 0
 			return
 		}
 		refused := errors.Is(err, core.ErrRefused)
-		w.refused = refused && (w.refused || w.failed == 0)
-		w.failed++
+		w.allRefused = refused && (w.allRefused || w.failures == 0)
+		w.failures++
 	})
 }
 
-// of is the opinion of a node as of now: failures fade, and the probes are believed again.
-func (o *opinions) of(node uint64) Opinion {
+// status is the opinion of a node as of now: failures fade, and the probes are believed again.
+func (o *failureDetector) status(node uint64) PeerStatus {
 	if node == o.self {
-		return Opinion{Liveness: core.Up}
+		return PeerStatus{Liveness: core.Up}
 	}
 	o.mu.Lock()
 	w := o.nodes[node]
 	if w == nil {
 		o.mu.Unlock()
-		return Opinion{Liveness: core.Up} // a request will tell
+		return PeerStatus{Liveness: core.Up} // a request will tell
 	}
 	if w.steady() {
 		defer o.mu.Unlock()
-		return w.Opinion
+		return w.PeerStatus
 	}
-	changed, now := w.settle(time.Now()), w.Opinion
+	changed, status := w.refresh(time.Now()), w.PeerStatus
 	o.mu.Unlock()
-	o.tell(changed, node, now.Liveness)
-	return now
+	o.notify(changed, node, status.Liveness)
+	return status
 }
 
-func (o *opinions) members() (list []Member) {
+func (o *failureDetector) members() (list []Member) {
 	o.mu.Lock()
 	for _, w := range o.nodes {
 		list = append(list, w.Member)
 	}
 	o.mu.Unlock()
 	for i := range list {
-		list[i].Opinion = o.of(list[i].Node)
+		list[i].PeerStatus = o.status(list[i].Node)
 	}
 	return list
 }
 
-// forget drops nodes that are gone and that memberlist has lost, or never found.
-func (o *opinions) forget(gone func(node uint64) bool) {
+// prune drops nodes that are gone and that memberlist has lost, or never found.
+func (o *failureDetector) prune(gone func(node uint64) bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for id, w := range o.nodes {
-		if gone(id) && (w.gone != "" || w.Name == "") {
+		if gone(id) && (w.goneReason != "" || w.Name == "") {
 			delete(o.nodes, id)
 		}
 	}

@@ -11,7 +11,7 @@ const metaVersion = 1
 // appendMeta appends version:1 ‖ node ‖ epoch ‖ run ‖ data bytes ‖ hint bytes, all but the first uvarints.
 func appendMeta(dst []byte, node uint64, s State) []byte {
 	dst = append(dst, metaVersion)
-	for _, n := range []uint64{node, s.Epoch, s.Run, s.DataBytes, s.HintBytes} {
+	for _, n := range []uint64{node, s.Epoch, s.Incarnation, s.DataBytes, s.HintBytes} {
 		dst = binary.AppendUvarint(dst, n)
 	}
 	return dst
@@ -23,7 +23,7 @@ func parseMeta(b []byte) (node uint64, s State, err error) {
 		return 0, State{}, errors.New("what it says of itself is of another version of this program")
 	}
 	b = b[1:]
-	for _, n := range []*uint64{&node, &s.Epoch, &s.Run, &s.DataBytes, &s.HintBytes} {
+	for _, n := range []*uint64{&node, &s.Epoch, &s.Incarnation, &s.DataBytes, &s.HintBytes} {
 		v, size := binary.Uvarint(b)
 		if size <= 0 {
 			return 0, State{}, errors.New("what it says of itself ends early")

@@ -48,11 +48,11 @@ func (a Address) freePorts() (ports [2]string, err error) {
 }
 
 // binding is one of the two ports of a member.
-type binding struct{ told, listen url.URL }
+type binding struct{ advertised, listen url.URL }
 
 // bind says where the member of t listens for one of its URLs.
-func (t seat) bind(told string, o EmbeddedOptions) (binding, error) {
-	u, err := url.Parse(told)
+func (t memberConfig) bind(advertised string, o EmbeddedOptions) (binding, error) {
+	u, err := url.Parse(advertised)
 	if err != nil {
 		return binding{}, fmt.Errorf("URL of etcd member %s: %w", t.Name, err)
 	}
@@ -66,8 +66,8 @@ func (t seat) bind(told string, o EmbeddedOptions) (binding, error) {
 	return binding{*u, url.URL{Scheme: u.Scheme, Host: net.JoinHostPort(host, u.Port())}}, nil
 }
 
-// isAsAsked reports whether a new member could have got b from o and that port.
-func (b binding) isAsAsked(o EmbeddedOptions, port int) bool {
-	return b.told.Scheme == o.TLS.scheme() && b.told.Hostname() == o.Address.Host && b.listen.Hostname() == o.Address.ListenHost &&
-		slices.Contains([]string{"0", b.told.Port()}, strconv.Itoa(port))
+// matchesOptions reports whether a new member could have got b from o and that port.
+func (b binding) matchesOptions(o EmbeddedOptions, port int) bool {
+	return b.advertised.Scheme == o.TLS.scheme() && b.advertised.Hostname() == o.Address.Host && b.listen.Hostname() == o.Address.ListenHost &&
+		slices.Contains([]string{"0", b.advertised.Port()}, strconv.Itoa(port))
 }

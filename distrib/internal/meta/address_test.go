@@ -10,7 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 )
 
-func TestWhereASeatListens(t *testing.T) {
+func TestMemberListenAddress(t *testing.T) {
 	for _, c := range []struct {
 		why, seat string
 		now       Address
@@ -24,27 +24,27 @@ func TestWhereASeatListens(t *testing.T) {
 		{"one that does follows", `{"ClientURL":"https://db1:5","ListenHost":"10.0.0.1"}`, Address{"::", "db1", 5, 0}, TLS{CA: "ca"}, "https://[::]:5", true},
 		{"but not in the clear", `{"ClientURL":"http://db1:5","ListenHost":"127.0.0.1"}`, Address{"::", "db1", 5, 0}, TLS{CA: "ca"}, "http://127.0.0.1:5", false},
 	} {
-		var s seat
+		var s memberConfig
 		require.NoError(t, json.Unmarshal([]byte(c.seat), &s))
 		o := EmbeddedOptions{Address: c.now.withDefaults(), TLS: c.tls}
 		b, err := s.bind(s.ClientURL, o)
 		require.NoError(t, err)
-		require.Equal(t, []any{s.ClientURL, c.listen, c.asAsked}, []any{b.told.String(), b.listen.String(), b.isAsAsked(o, c.now.ClientPort)}, c.why)
+		require.Equal(t, []any{s.ClientURL, c.listen, c.asAsked}, []any{b.advertised.String(), b.listen.String(), b.matchesOptions(o, c.now.ClientPort)}, c.why)
 	}
 }
 
-func TestPortInUseTakesNoSeat(t *testing.T) {
+func TestPortInUseCreatesNoMember(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
 	dir := t.TempDir()
 	_, err = Open(t.Context(), Options{Dir: dir, Name: "a", Address: Address{PeerPort: l.Addr().(*net.TCPAddr).Port}})
 	require.ErrorContains(t, err, l.Addr().String())
-	require.False(t, HasSeat(dir), "another port can be given")
+	require.False(t, HasMember(dir), "another port can be given")
 }
 
 // The certificate holds a name and no IP.
-func TestMemberIsCalledByName(t *testing.T) {
+func TestMemberWithHostName(t *testing.T) {
 	o := certs.Options{CA: t.TempDir()}
 	ca, err := certs.CreateCA(o)
 	require.NoError(t, err)

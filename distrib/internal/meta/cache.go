@@ -21,11 +21,11 @@ type Cache struct {
 	path           string
 
 	mu    sync.Mutex // guards what follows and the file
-	last  saved
+	last  cacheFile
 	stale error
 }
 
-type saved struct {
+type cacheFile struct {
 	Revision int64
 	Topology *core.Topology
 }
@@ -42,8 +42,8 @@ func OpenCache(store core.MetaStore, path string) (*Cache, error) {
 	case err != nil:
 		return nil, fmt.Errorf("cached topology: %w", err)
 	}
-	if c.last, err = parse(b); err != nil {
-		c.last = saved{}
+	if c.last, err = decodeCacheFile(b); err != nil {
+		c.last = cacheFile{}
 		if err := os.Rename(path, path+".damaged"); err != nil {
 			return nil, fmt.Errorf("set the damaged cached topology aside: %w", err)
 		}
@@ -51,10 +51,10 @@ func OpenCache(store core.MetaStore, path string) (*Cache, error) {
 	return c, nil
 }
 
-// Cached returns the topology of the file at path, nil where there is none or it is damaged.
-func Cached(path string) *core.Topology {
+// ReadCached returns the topology of the file at path, nil where there is none or it is damaged.
+func ReadCached(path string) *core.Topology {
 	if b, err := os.ReadFile(path); err == nil {
-		if s, err := parse(b); err == nil {
+		if s, err := decodeCacheFile(b); err == nil {
 			return s.Topology
 		}
 	}
@@ -87,7 +87,7 @@ func (c *Cache) Load(ctx context.Context) (*core.Topology, int64, error) {
 	case revision == 0:
 		return nil, 0, nil
 	}
-	return t, revision, c.keep(t, revision)
+	return t, revision, c.save(t, revision)
 }
 
 // Watch implements core.MetaStore. A topology of another cluster is left out; one that could not be written
@@ -95,7 +95,7 @@ func (c *Cache) Load(ctx context.Context) (*core.Topology, int64, error) {
 func (c *Cache) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 	c.MetaStore.Watch(ctx, func(t *core.Topology, revision int64) {
 		c.mu.Lock()
-		err := c.keep(t, revision)
+		err := c.save(t, revision)
 		c.mu.Unlock()
 		if !errors.Is(err, errOtherCluster) {
 			changed(t, revision)
@@ -105,8 +105,8 @@ func (c *Cache) Watch(ctx context.Context, changed func(*core.Topology, int64)) 
 
 var errOtherCluster = errors.New("the metadata store is of another cluster")
 
-// keep writes t to the file if it is newer. The caller holds mu.
-func (c *Cache) keep(t *core.Topology, revision int64) error {
+// save writes t to the file if it is newer. The caller holds mu.
+func (c *Cache) save(t *core.Topology, revision int64) error {
 	if c.last.Revision != 0 && c.last.Topology.ClusterID != t.ClusterID {
 		return fmt.Errorf("%w: it holds %s, %s holds %s", errOtherCluster, t.ClusterID, c.path, c.last.Topology.ClusterID)
 	}
@@ -117,8 +117,8 @@ func (c *Cache) keep(t *core.Topology, revision int64) error {
 	if err != nil {
 		return err
 	}
-	next := saved{Revision: revision, Topology: own}
-	if err := replace(c.path, format(next)); err != nil {
+	next := cacheFile{Revision: revision, Topology: own}
+	if err := writeFileAtomic(c.path, encodeCacheFile(next)); err != nil {
 		return fmt.Errorf("cache epoch %d of the topology: %w", t.Epoch, err)
 	}
 	c.last = next
@@ -133,12 +133,12 @@ func clone(t *core.Topology) (*core.Topology, error) {
 	return decode(b)
 }
 
-func format(s saved) []byte {
+func encodeCacheFile(s cacheFile) []byte {
 	b, _ := json.Marshal(s) // numbers and strings: the topology came from JSON
 	return append(fmt.Appendf(nil, "%08x\n", crc32.Checksum(b, castagnoli)), b...)
 }
 
-func parse(b []byte) (s saved, err error) {
+func decodeCacheFile(b []byte) (s cacheFile, err error) {
 	if len(b) < 9 || string(b[:9]) != fmt.Sprintf("%08x\n", crc32.Checksum(b[9:], castagnoli)) {
 		return s, errors.New("wrong checksum")
 	}
@@ -148,7 +148,7 @@ func parse(b []byte) (s saved, err error) {
 	return s, err
 }
 
-func replace(path string, b []byte) error {
+func writeFileAtomic(path string, b []byte) error {
 	f, err := os.Create(path + ".new")
 	if err != nil {
 		return err

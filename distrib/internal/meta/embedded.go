@@ -68,24 +68,24 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 		options.Logger = slog.New(slog.DiscardHandler)
 	}
 	options.Address = options.Address.withDefaults()
-	s, err := takeSeat(options)
+	s, err := loadOrCreateMember(options)
 	if err != nil {
 		return nil, fmt.Errorf("start etcd member %s in %s: %w", options.Name, options.Dir, err)
 	}
-	client, clientErr := s.bind(s.ClientURL, options)
-	peer, peerErr := s.bind(s.PeerURL, options)
+	clientPort, clientErr := s.bind(s.ClientURL, options)
+	peerPort, peerErr := s.bind(s.PeerURL, options)
 	if err := errors.Join(clientErr, peerErr); err != nil {
 		return nil, err
 	}
-	if !client.isAsAsked(options, options.Address.ClientPort) || !peer.isAsAsked(options, options.Address.PeerPort) {
+	if !clientPort.matchesOptions(options, options.Address.ClientPort) || !peerPort.matchesOptions(options, options.Address.PeerPort) {
 		options.Logger.Warn("etcd member keeps the URLs that it began with, though the settings ask for another host, port or TLS: see Ports in docs/operations.md",
-			"client", s.ClientURL, "peer", s.PeerURL, "listen", client.listen.Hostname())
+			"client", s.ClientURL, "peer", s.PeerURL, "listen", clientPort.listen.Hostname())
 	}
 	quiet := new(atomic.Bool)
-	etcd, err := startEtcd(configure(options, s, client, peer, quiet))
+	etcd, err := startEtcd(etcdConfig(options, s, clientPort, peerPort, quiet))
 	if err == nil && !s.Served {
 		s.Served = true
-		if err = writeSeat(filepath.Join(options.Dir, seatTaken), s); err != nil {
+		if err = writeMemberConfig(filepath.Join(options.Dir, memberFile), s); err != nil {
 			etcd.Close()
 		}
 	}
@@ -100,7 +100,7 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 	case <-ctx.Done():
 		options.Logger.Warn("etcd member waits for a majority of the others", "name", s.Name)
 	}
-	return &Embedded{client: client, etcd: etcd, quiet: quiet}, nil
+	return &Embedded{client: clientPort, etcd: etcd, quiet: quiet}, nil
 }
 
 // startEtcd also returns where etcd would end its goroutine or the process: that of the node goes on.
@@ -110,8 +110,8 @@ func startEtcd(config *embed.Config) (etcd *embed.Etcd, err error) {
 	go func() {
 		defer close(ended)
 		defer func() {
-			if why := recover(); why != nil {
-				err = fmt.Errorf("it has ended its start: %v", why)
+			if cause := recover(); cause != nil {
+				err = fmt.Errorf("it has ended its start: %v", cause)
 			}
 		}()
 		etcd, err = embed.StartEtcd(config)
@@ -131,7 +131,7 @@ func (e *Embedded) stopped() bool {
 }
 
 // Endpoints are where clients of the member find it.
-func (e *Embedded) Endpoints() []string { return []string{e.client.told.String()} }
+func (e *Embedded) Endpoints() []string { return []string{e.client.advertised.String()} }
 
 // Close stops the member. Its seat stays: the others count it as down.
 func (e *Embedded) Close() error {
@@ -142,25 +142,25 @@ func (e *Embedded) Close() error {
 	return nil
 }
 
-// survive answers a request that etcd panics at. A member that was removed does when it is asked how it is, before it stops: its node goes on.
-func survive(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (answer any, err error) {
+// recoverPanic answers a request that etcd panics at. A member that was removed does when it is asked how it is, before it stops: its node goes on.
+func recoverPanic(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (reply any, err error) {
 	defer func() {
-		if why := recover(); why != nil {
-			answer, err = nil, status.Errorf(codes.Unavailable, "etcd: %v", why)
+		if cause := recover(); cause != nil {
+			reply, err = nil, status.Errorf(codes.Unavailable, "etcd: %v", cause)
 		}
 	}()
 	return handle(ctx, request)
 }
 
-var smallLog = sync.OnceFunc(func() { wal.SegmentSizeBytes = 4 << 20 }) // 64 MB are made ahead otherwise
+var shrinkWALSegments = sync.OnceFunc(func() { wal.SegmentSizeBytes = 4 << 20 }) // 64 MB are made ahead otherwise
 
-// configure makes a member small: a value of some hundred KB that changes a few times a day.
-func configure(options EmbeddedOptions, s seat, client, peer binding, quiet *atomic.Bool) *embed.Config {
-	smallLog()
+// etcdConfig makes a member small: a value of some hundred KB that changes a few times a day.
+func etcdConfig(options EmbeddedOptions, s memberConfig, clientPort, peerPort binding, quiet *atomic.Bool) *embed.Config {
+	shrinkWALSegments()
 	c := embed.NewConfig()
 	c.Dir, c.Name = filepath.Join(options.Dir, "etcd"), s.Name
-	c.ListenClientUrls, c.AdvertiseClientUrls = []url.URL{client.listen}, []url.URL{client.told}
-	c.ListenPeerUrls, c.AdvertisePeerUrls = []url.URL{peer.listen}, []url.URL{peer.told}
+	c.ListenClientUrls, c.AdvertiseClientUrls = []url.URL{clientPort.listen}, []url.URL{clientPort.advertised}
+	c.ListenPeerUrls, c.AdvertisePeerUrls = []url.URL{peerPort.listen}, []url.URL{peerPort.advertised}
 	c.InitialCluster, c.ClusterState = s.Name+"="+s.PeerURL, embed.ClusterStateFlagNew
 	if s.Join != "" {
 		c.InitialCluster, c.ClusterState = s.Join, embed.ClusterStateFlagExisting
@@ -169,7 +169,7 @@ func configure(options EmbeddedOptions, s seat, client, peer binding, quiet *ato
 	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zapLogger(options.Logger, quiet))
 	c.LogLevel = "warn"
 	c.EnableGRPCGateway = false
-	c.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.UnaryInterceptor(survive)}
+	c.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.UnaryInterceptor(recoverPanic)}
 	c.TickMs, c.ElectionMs = 250, 2500                  // it changes seldom: a busy machine must not lose its leader
 	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 50 // both hold values in memory
 	c.QuotaBackendBytes = 256 << 20

@@ -89,12 +89,12 @@ func (e *Etcd) load(ctx context.Context) (t *core.Topology, revision, now int64,
 	defer cancel()
 	r, err := e.client.Get(short, e.key)
 	if err != nil {
-		return nil, 0, 0, fmt.Errorf("load the topology: %w", e.explain(ctx, err))
+		return nil, 0, 0, fmt.Errorf("load the topology: %w", e.diagnose(ctx, err))
 	}
 	if len(r.Kvs) == 0 {
 		return nil, 0, r.Header.Revision, nil
 	}
-	t, err = e.accept(r.Kvs[0])
+	t, err = e.decodeAndFollow(r.Kvs[0])
 	return t, r.Kvs[0].ModRevision, r.Header.Revision, err
 }
 
@@ -112,7 +112,7 @@ func (e *Etcd) Update(ctx context.Context, t *core.Topology, revision int64) (in
 		Commit()
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("change the topology to epoch %d: %w", t.Epoch, e.explain(ctx, err))
+		return 0, fmt.Errorf("change the topology to epoch %d: %w", t.Epoch, e.diagnose(ctx, err))
 	case !r.Succeeded:
 		return 0, core.ErrTopologyChanged
 	}
@@ -124,7 +124,7 @@ func (e *Etcd) Update(ctx context.Context, t *core.Topology, revision int64) (in
 func (e *Etcd) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 	const shortest, longest = 100 * time.Millisecond, 5 * time.Second
 	var seen int64
-	show := func(t *core.Topology, revision int64) {
+	deliver := func(t *core.Topology, revision int64) {
 		if revision > seen {
 			seen = revision
 			changed(t, revision)
@@ -135,9 +135,9 @@ func (e *Etcd) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 		if err == nil {
 			wait = shortest
 			if t != nil {
-				show(t, revision)
+				deliver(t, revision)
 			}
-			err = e.watch(ctx, now+1, show)
+			err = e.watch(ctx, now+1, deliver)
 		}
 		if ctx.Err() == nil {
 			e.options.Logger.Debug("the watch of the topology ended and begins again", "err", err, "after", wait)
@@ -149,7 +149,7 @@ func (e *Etcd) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 	}
 }
 
-func (e *Etcd) watch(ctx context.Context, from int64, show func(*core.Topology, int64)) error {
+func (e *Etcd) watch(ctx context.Context, from int64, deliver func(*core.Topology, int64)) error {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 	defer cancel() // ends the watch at the server
 	for r := range e.client.Watch(ctx, e.key, clientv3.WithRev(from), clientv3.WithFilterDelete()) {
@@ -160,11 +160,11 @@ func (e *Etcd) watch(ctx context.Context, from int64, show func(*core.Topology, 
 			continue
 		}
 		kv := r.Events[len(r.Events)-1].Kv // it replaces those before
-		t, err := e.accept(kv)
+		t, err := e.decodeAndFollow(kv)
 		if err != nil {
 			return err
 		}
-		show(t, kv.ModRevision)
+		deliver(t, kv.ModRevision)
 	}
 	return errors.New("the connection was lost")
 }
@@ -177,8 +177,8 @@ func (e *Etcd) Close() error {
 	return nil
 }
 
-// accept takes what etcd holds, and the endpoints that it names.
-func (e *Etcd) accept(kv *mvccpb.KeyValue) (*core.Topology, error) {
+// decodeAndFollow takes what etcd holds, and the endpoints that it names.
+func (e *Etcd) decodeAndFollow(kv *mvccpb.KeyValue) (*core.Topology, error) {
 	t, err := decode(kv.Value)
 	if err == nil && e.options.Follow && len(t.MetadataEndpoints) > 0 {
 		e.mu.Lock()
@@ -190,22 +190,22 @@ func (e *Etcd) accept(kv *mvccpb.KeyValue) (*core.Topology, error) {
 	return t, err
 }
 
-// explain returns err as ErrDown with what each endpoint says, unless etcd has answered or the caller called off.
-func (e *Etcd) explain(ctx context.Context, err error) error {
+// diagnose returns err as ErrDown with what each endpoint says, unless etcd has answered or the caller called off.
+func (e *Etcd) diagnose(ctx context.Context, err error) error {
 	endpoints := e.client.Endpoints()
 	switch {
-	case errors.Is(ctx.Err(), context.Canceled) || answered(err):
+	case errors.Is(ctx.Err(), context.Canceled) || isEtcdResponse(err):
 		return err
 	case ctx.Err() != nil: // no time to ask each
 		return fmt.Errorf("%w: %s (%w)", ErrDown, strings.Join(endpoints, ", "), err)
 	}
-	says := make([]string, len(endpoints))
+	states := make([]string, len(endpoints))
 	var wg sync.WaitGroup
 	for i, endpoint := range endpoints {
-		wg.Go(func() { says[i] = endpoint + " " + e.probe(ctx, endpoint) })
+		wg.Go(func() { states[i] = endpoint + " " + e.probe(ctx, endpoint) })
 	}
 	wg.Wait()
-	return fmt.Errorf("%w: %s (%w)", ErrDown, strings.Join(says, ", "), err)
+	return fmt.Errorf("%w: %s (%w)", ErrDown, strings.Join(states, ", "), err)
 }
 
 func (e *Etcd) probe(ctx context.Context, endpoint string) string {
@@ -221,8 +221,8 @@ func (e *Etcd) probe(ctx context.Context, endpoint string) string {
 	}
 }
 
-// answered tells an error that etcd gave from one of the way to it or of a missing majority.
-func answered(err error) bool {
+// isEtcdResponse tells an error that etcd gave from one of the way to it or of a missing majority.
+func isEtcdResponse(err error) bool {
 	var e rpctypes.EtcdError
 	code := status.Code(err)
 	if errors.As(err, &e) {

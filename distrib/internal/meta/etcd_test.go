@@ -41,13 +41,13 @@ func open(t *testing.T, options Options) *Store {
 }
 
 // A founder runs the member, another node is its client; the founder stops and comes back.
-func TestFounderAndClient(t *testing.T) {
+func TestFirstMemberAndClient(t *testing.T) {
 	dir := t.TempDir()
-	founder, err := Open(t.Context(), Options{Dir: dir, Name: "a"})
+	creator, err := Open(t.Context(), Options{Dir: dir, Name: "a"})
 	require.NoError(t, err)
 	first := topology(1)
-	first.MetadataEndpoints = founder.Endpoints()
-	revision, err := founder.Update(t.Context(), first, 0)
+	first.MetadataEndpoints = creator.Endpoints()
+	revision, err := creator.Update(t.Context(), first, 0)
 	require.NoError(t, err)
 
 	client := open(t, Options{Name: "b", Dir: t.TempDir(), Seeds: first.MetadataEndpoints, Timeout: time.Second})
@@ -65,7 +65,7 @@ func TestFounderAndClient(t *testing.T) {
 	wg.Go(func() { client.Watch(ctx, func(t *core.Topology, _ int64) { seen <- t.Epoch }) })
 	require.EqualValues(t, 1, <-seen)
 
-	require.NoError(t, founder.Close())
+	require.NoError(t, creator.Close())
 	_, err = client.Update(t.Context(), topology(2), revision)
 	require.ErrorIs(t, err, ErrDown)
 	require.ErrorContains(t, err, first.MetadataEndpoints[0]+" does not answer")
@@ -74,9 +74,9 @@ func TestFounderAndClient(t *testing.T) {
 	require.Equal(t, first, got)
 	require.ErrorIs(t, cache.Stale(), ErrDown)
 
-	founder = open(t, Options{Dir: dir, Name: "a", Seeds: []string{"http://127.0.0.1:1"}}) // seeds do not matter to a member
-	require.Equal(t, first.MetadataEndpoints, founder.Endpoints())
-	_, err = founder.Update(t.Context(), topology(2), revision)
+	creator = open(t, Options{Dir: dir, Name: "a", Seeds: []string{"http://127.0.0.1:1"}}) // seeds do not matter to a member
+	require.Equal(t, first.MetadataEndpoints, creator.Endpoints())
+	_, err = creator.Update(t.Context(), topology(2), revision)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, <-seen)
 	cancel()
@@ -106,7 +106,7 @@ func TestWatchSurvivesCompaction(t *testing.T) {
 	require.Equal(t, []uint64{5}, shown)
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpenErrors(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, Options{Dir: dir, Name: "a"})
 	require.NoError(t, s.Close())

@@ -14,11 +14,11 @@ import (
 // try while another member is away. What would end the process ends only the
 // goroutine: a member that cannot write its log is lost, the node's data is not.
 func zapLogger(to *slog.Logger, quiet *atomic.Bool) *zap.Logger {
-	return zap.New(zapcore.NewSamplerWithOptions(slogCore{to, quiet}, time.Minute, sameAMinute, 0), zap.WithFatalHook(zapcore.WriteThenGoexit))
+	return zap.New(zapcore.NewSamplerWithOptions(slogCore{to, quiet}, time.Minute, maxRepeatsPerMinute, 0), zap.WithFatalHook(zapcore.WriteThenGoexit))
 }
 
-// sameAMinute is how often the same message is passed on in a minute.
-const sameAMinute = 3
+// maxRepeatsPerMinute is how often the same message is passed on in a minute.
+const maxRepeatsPerMinute = 3
 
 // slogCore passes nothing on while quiet is set: a member that is stopped calls each of its ends an error.
 type slogCore struct {

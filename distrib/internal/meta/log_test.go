@@ -21,8 +21,8 @@ func TestLog(t *testing.T) {
 		l.Info("this and that")
 	}
 	l.Error("no space is left")
-	require.Equal(t, sameAMinute, strings.Count(out.String(), `level=WARN msg="etcd: no answer" from=n2`))
-	require.Equal(t, sameAMinute+1, strings.Count(out.String(), "\n"))
+	require.Equal(t, maxRepeatsPerMinute, strings.Count(out.String(), `level=WARN msg="etcd: no answer" from=n2`))
+	require.Equal(t, maxRepeatsPerMinute+1, strings.Count(out.String(), "\n"))
 	require.Contains(t, out.String(), `level=ERROR msg="etcd: no space is left"`)
 	quiet.Store(true)
 	l.Error("it ends")

@@ -22,8 +22,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// MaxTopologyBytes limits the encoded topology: etcd takes 1.5 MiB a request.
-const MaxTopologyBytes = 1 << 20
+// maxTopologyBytes limits the encoded topology: etcd takes 1.5 MiB a request.
+const maxTopologyBytes = 1 << 20
 
 // ErrDown is returned where a store does not answer.
 var ErrDown = errors.New("the metadata store does not answer: changes of the topology are refused, data goes on")
@@ -118,8 +118,8 @@ func (m *Memory) wake() {
 
 func encode(t *core.Topology) ([]byte, error) {
 	b, err := json.Marshal(t)
-	if err == nil && len(b) > MaxTopologyBytes {
-		err = fmt.Errorf("the topology of %d members takes %d bytes, the limit is %d", len(t.Members), len(b), MaxTopologyBytes)
+	if err == nil && len(b) > maxTopologyBytes {
+		err = fmt.Errorf("the topology of %d members takes %d bytes, the limit is %d", len(t.Members), len(b), maxTopologyBytes)
 	}
 	return b, err
 }

@@ -26,12 +26,12 @@ func TestStores(t *testing.T) {
 		},
 		"etcd": func(t *testing.T) core.MetaStore { return open(t, Options{Dir: t.TempDir(), Name: "a"}) },
 	} {
-		t.Run(name, func(t *testing.T) { conform(t, store(t)) })
+		t.Run(name, func(t *testing.T) { testStore(t, store(t)) })
 	}
 }
 
-// conform is what every store does.
-func conform(t *testing.T, s core.MetaStore) {
+// testStore is what every store does.
+func testStore(t *testing.T, s core.MetaStore) {
 	ctx, cancel := context.WithCancel(t.Context())
 	none, revision, err := s.Load(ctx)
 	require.NoError(t, err)
@@ -65,7 +65,7 @@ func conform(t *testing.T, s core.MetaStore) {
 	wg.Wait()
 }
 
-func TestCacheAnswersForAStoreThatIsDown(t *testing.T) {
+func TestCacheWhileStoreIsDown(t *testing.T) {
 	path, m := filepath.Join(t.TempDir(), "topology"), NewMemory()
 	reopen := func(s core.MetaStore) *Cache {
 		c, err := OpenCache(s, path)

@@ -33,10 +33,10 @@ type Options struct {
 // Store is the metadata as a node has it: a client, and the member that the node may run.
 type Store struct {
 	*Etcd
-	options Options
-	member  *Embedded               // nil: none
-	own     atomic.Pointer[binding] // for clients of member, read by who dials; nil: none
-	cut     func() error            // of tests: its error cuts off what is done in steps, behind one of them
+	options       Options
+	member        *Embedded               // nil: none
+	ownClientPort atomic.Pointer[binding] // for clients of member, read by who dials; nil: none
+	afterStep     func() error            // of tests: its error cuts off what is done in steps, behind one of them
 }
 
 var _ core.MetaStore = (*Store)(nil)
@@ -53,8 +53,8 @@ func Open(ctx context.Context, options Options) (*Store, error) {
 	var err error
 	switch {
 	case len(endpoints) > 0:
-	case HasSeat(options.Dir) || len(options.Seeds) == 0:
-		if endpoints, err = s.begin(ctx); err != nil {
+	case HasMember(options.Dir) || len(options.Seeds) == 0:
+		if endpoints, err = s.startOwnMember(ctx); err != nil {
 			return nil, err
 		}
 	default:
@@ -83,12 +83,12 @@ func (s *Store) closeMember() error {
 		return nil
 	}
 	s.member = nil
-	s.own.Store(nil)
+	s.ownClientPort.Store(nil)
 	return m.Close()
 }
 
-// begin runs the node's member, and returns where the metadata is.
-func (s *Store) begin(ctx context.Context) (endpoints []string, err error) {
+// startOwnMember runs the node's member, and returns where the metadata is.
+func (s *Store) startOwnMember(ctx context.Context) (endpoints []string, err error) {
 	short, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	err = s.startMember(short, s.embeddedOptions())
@@ -96,7 +96,7 @@ func (s *Store) begin(ctx context.Context) (endpoints []string, err error) {
 		return append(s.member.Endpoints(), s.options.Seeds...), nil
 	}
 	others := s.options.Seeds
-	if t, err := readSeat(filepath.Join(s.options.Dir, seatTaken)); err == nil {
+	if t, err := readMemberConfig(filepath.Join(s.options.Dir, memberFile)); err == nil {
 		others = without(others, t.ClientURL)
 	}
 	if len(others) == 0 {
@@ -133,7 +133,7 @@ func (s *Store) dial(endpoints []string) (*Etcd, error) {
 
 // connect reaches the own member where it listens: behind a NAT what others are told need not lead back here.
 func (s *Store) connect(ctx context.Context, addr string) (net.Conn, error) {
-	if own := s.own.Load(); own != nil && own.told.Host == addr {
+	if own := s.ownClientPort.Load(); own != nil && own.advertised.Host == addr {
 		addr = own.listen.Host
 	}
 	return new(net.Dialer).DialContext(ctx, "tcp", addr)

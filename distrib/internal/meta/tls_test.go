@@ -11,7 +11,7 @@ import (
 
 // A node reads and writes the topology in another's member; a client's certificate, which is of the same CA, does not
 // come in.
-func TestMembersAreForNodes(t *testing.T) {
+func TestMembersRejectClientCertificates(t *testing.T) {
 	o := certs.Options{CA: t.TempDir()}
 	ca, err := certs.CreateCA(o)
 	require.NoError(t, err)
@@ -20,11 +20,11 @@ func TestMembersAreForNodes(t *testing.T) {
 		require.NoError(t, err)
 		return TLS{CA: ca.Cert, Cert: p.Cert, Key: p.Key, Host: certs.NodeHost}
 	}
-	founder := open(t, Options{Dir: t.TempDir(), Name: "a", TLS: node("a")})
+	creator := open(t, Options{Dir: t.TempDir(), Name: "a", TLS: node("a")})
 	first := topology(1)
-	first.MetadataEndpoints = founder.Endpoints()
+	first.MetadataEndpoints = creator.Endpoints()
 	require.Regexp(t, "^https://", first.MetadataEndpoints[0])
-	_, err = founder.Update(t.Context(), first, 0)
+	_, err = creator.Update(t.Context(), first, 0)
 	require.NoError(t, err)
 
 	b := open(t, Options{Dir: t.TempDir(), Name: "b", TLS: node("b"), Seeds: first.MetadataEndpoints})

@@ -23,32 +23,32 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// all is a registry with every metric.
-func all() (*prometheus.Registry, *Operations) {
+// fullRegistry is a registry with every metric.
+func fullRegistry() (*prometheus.Registry, *Operations) {
 	r := prometheus.NewRegistry()
 	operations := NewOperations(r)
 	Register(r, Sources{
 		Hints: func() []Hints {
-			return []Hints{{Target: "n2", Bytes: 700, Oldest: 90 * time.Second, Kept: 9, HandedOver: 4, Refused: 2}, {Target: "n3", Bytes: 1}}
+			return []Hints{{Target: "n2", Bytes: 700, Oldest: 90 * time.Second, Stored: 9, Delivered: 4, Rejected: 2}, {Target: "n3", Bytes: 1}}
 		},
-		Dirty:   func() int { return 12 },
-		Epoch:   func() uint64 { return 7 },
-		Members: func() map[core.Liveness]int { return map[core.Liveness]int{core.Up: 2, core.Down: 1} },
-		Stored:  func() int64 { return 1 << 30 },
-		Refused: func() uint64 { return 6 },
+		DirtySlots:           func() int { return 12 },
+		Epoch:                func() uint64 { return 7 },
+		Members:              func() map[core.Liveness]int { return map[core.Liveness]int{core.Up: 2, core.Down: 1} },
+		StoreBytes:           func() int64 { return 1 << 30 },
+		RejectedPeerRequests: func() uint64 { return 6 },
 		Load: func() Load {
 			return Load{Operations: 3, Background: 4, Repairs: 1, Bytes: 300, BackgroundBytes: 400, Hedged: 9}
 		},
-		Certificate: func() time.Time { return time.Unix(1_800_000_000, 0) },
+		CertificateExpiry: func() time.Time { return time.Unix(1_800_000_000, 0) },
 	})
 	return r, operations
 }
 
-func TestFigures(t *testing.T) {
-	r, _ := all()
-	answer := httptest.NewRecorder()
-	Handler(Options{Registry: r}).ServeHTTP(answer, httptest.NewRequest("GET", "/metrics", nil))
-	figures, _, _ := strings.Cut(answer.Body.String(), "# HELP promhttp")
+func TestMetrics(t *testing.T) {
+	r, _ := fullRegistry()
+	response := httptest.NewRecorder()
+	newHandler(Options{Registry: r}).ServeHTTP(response, httptest.NewRequest("GET", "/metrics", nil))
+	metrics, _, _ := strings.Cut(response.Body.String(), "# HELP promhttp")
 	require.Equal(t, strings.TrimPrefix(`
 # HELP cambium_certificate_expiry_timestamp_seconds When this node's certificate ends, in seconds since 1970.
 # TYPE cambium_certificate_expiry_timestamp_seconds gauge
@@ -107,7 +107,7 @@ cambium_writes_behind 4
 # HELP cambium_writes_behind_bytes Bytes of the keys and values of these writes.
 # TYPE cambium_writes_behind_bytes gauge
 cambium_writes_behind_bytes 400
-`, "\n"), figures)
+`, "\n"), metrics)
 
 	empty := prometheus.NewRegistry()
 	Register(empty, Sources{})
@@ -117,7 +117,7 @@ cambium_writes_behind_bytes 400
 }
 
 func TestOperations(t *testing.T) {
-	r, operations := all()
+	r, operations := fullRegistry()
 	for range 3 {
 		operations.Done(Get, Quorum, OK, 3*time.Millisecond)
 	}
@@ -147,7 +147,7 @@ func TestOperations(t *testing.T) {
 
 // TestDocs: docs/operations.md has a row for each metric, and no other; and the names are as Prometheus wants them.
 func TestDocs(t *testing.T) {
-	r, operations := all()
+	r, operations := fullRegistry()
 	operations.Done(Get, Quorum, OK, time.Millisecond)
 	families, err := r.Gather()
 	require.NoError(t, err)

@@ -19,7 +19,7 @@ const (
 	BatchGet
 	BatchPut
 	Scan
-	Resolve
+	OpStatus
 )
 
 // Level is the consistency that it asked for.
@@ -64,8 +64,8 @@ func (o Outcome) String() string { return outcomes[o] }
 // Operations are the clients' operations, counted and timed.
 type Operations struct {
 	durations *prometheus.HistogramVec
-	// known are the histograms in use, so that to find one takes no lock and no memory.
-	known [len(kinds)][len(levels)][len(outcomes)]atomic.Pointer[prometheus.Observer]
+	// observers are the histograms in use, so that to find one takes no lock and no memory.
+	observers [len(kinds)][len(levels)][len(outcomes)]atomic.Pointer[prometheus.Observer]
 }
 
 // NewOperations returns none so far, and registers them.
@@ -81,12 +81,12 @@ func NewOperations(registry *prometheus.Registry) *Operations {
 
 // Done counts an operation. It takes some 100 ns and no memory.
 func (o *Operations) Done(k Kind, l Level, out Outcome, took time.Duration) {
-	at := &o.known[k][l][out]
-	h := at.Load()
+	slot := &o.observers[k][l][out]
+	h := slot.Load()
 	if h == nil {
-		of := o.durations.WithLabelValues(k.String(), l.String(), out.String())
-		h = &of
-		at.Store(h)
+		observer := o.durations.WithLabelValues(k.String(), l.String(), out.String())
+		h = &observer
+		slot.Store(h)
 	}
 	(*h).Observe(took.Seconds())
 }

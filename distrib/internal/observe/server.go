@@ -64,7 +64,7 @@ func Start(o Options) (*Server, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{addr: l.Addr().String(), cancel: cancel, served: make(chan error, 1)}
 	s.http = http.Server{
-		Handler:           Handler(o),
+		Handler:           newHandler(o),
 		TLSConfig:         o.TLS,
 		ReadHeaderTimeout: 10 * time.Second,
 		IdleTimeout:       2 * time.Minute,
@@ -105,8 +105,8 @@ const index = `cambium node
 /debug/pprof/  profiles of Go
 `
 
-// Handler returns what a Server answers with.
-func Handler(o Options) http.Handler {
+// newHandler returns what a Server answers with.
+func newHandler(o Options) http.Handler {
 	mux := http.NewServeMux()
 	text := func(w http.ResponseWriter, code int, body string) {
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")

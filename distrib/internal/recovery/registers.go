@@ -19,26 +19,26 @@ import (
 //
 // All methods may be called by many goroutines at once.
 type Registers struct {
-	store core.Store
-	since atomic.Uint64
-	fence atomic.Uint64
-	mu    sync.Mutex // guards changes
+	store       core.Store
+	rejoinEpoch atomic.Uint64
+	fence       atomic.Uint64
+	mu          sync.Mutex // guards changes
 }
 
-// lost is that the epoch since which a node takes part again is not known yet.
-const lost = math.MaxUint64
+// lostEpoch is that the epoch since which a node takes part again is not known yet.
+const lostEpoch = math.MaxUint64
 
 // Both hold an epoch, 8 bytes big-endian.
 var (
-	sinceKey = metaKey("registers")
-	fenceKey = metaKey("fence")
+	rejoinEpochKey = metaKey("registers")
+	fenceKey       = metaKey("fence")
 )
 
 // OpenRegisters reads what a store has, of which MarkBegun was called.
 func OpenRegisters(s core.Store) (*Registers, error) {
 	r := &Registers{store: s}
-	for key, to := range map[string]*atomic.Uint64{string(sinceKey): &r.since, string(fenceKey): &r.fence} {
-		epoch, err := number(s, []byte(key))
+	for key, to := range map[string]*atomic.Uint64{string(rejoinEpochKey): &r.rejoinEpoch, string(fenceKey): &r.fence} {
+		epoch, err := getUint64(s, []byte(key))
 		if err != nil {
 			return nil, fmt.Errorf("the node's part in registers: %w", err)
 		}
@@ -48,43 +48,45 @@ func OpenRegisters(s core.Store) (*Registers, error) {
 }
 
 // Lost reports whether the node takes no part, since the epoch in which it comes back has not begun.
-func (r *Registers) Lost() bool { return r.Since() == lost }
+func (r *Registers) Lost() bool { return r.RejoinEpoch() == lostEpoch }
 
-// Since is the epoch in which the node came back, as long as it has not copied all registers; 0 else.
-func (r *Registers) Since() uint64 {
+// RejoinEpoch is the epoch in which the node came back, as long as it has not copied all registers; 0 else.
+func (r *Registers) RejoinEpoch() uint64 {
 	if mutants.Enabled(mutants.SkipRegisterRebuild) {
 		return 0
 	}
-	return r.since.Load()
+	return r.rejoinEpoch.Load()
 }
 
 // Fence is the oldest epoch whose requests the node takes, under a view of that epoch.
 func (r *Registers) Fence(view uint64) uint64 { return max(view, r.fence.Load()) }
 
 // Rejoin notes the epoch in which the node comes back: it began after the loss.
-func (r *Registers) Rejoin(epoch uint64) error { return r.note(&r.since, sinceKey, epoch) }
+func (r *Registers) Rejoin(epoch uint64) error {
+	return r.persist(&r.rejoinEpoch, rejoinEpochKey, epoch)
+}
 
-// Restored notes that all registers were copied. They must be durable.
-func (r *Registers) Restored() error { return r.note(&r.since, sinceKey, 0) }
+// MarkRestored notes that all registers were copied. They must be durable.
+func (r *Registers) MarkRestored() error { return r.persist(&r.rejoinEpoch, rejoinEpochKey, 0) }
 
-// Raise notes an epoch that the node is about to tell others: behind a restart, too, it takes no requests of older ones.
-func (r *Registers) Raise(epoch uint64) error {
+// RaiseFence notes an epoch that the node is about to tell others: behind a restart, too, it takes no requests of older ones.
+func (r *Registers) RaiseFence(epoch uint64) error {
 	if r.fence.Load() >= epoch {
 		return nil
 	}
-	return r.note(&r.fence, fenceKey, epoch)
+	return r.persist(&r.fence, fenceKey, epoch)
 }
 
-func (r *Registers) note(what *atomic.Uint64, key []byte, epoch uint64) error {
+func (r *Registers) persist(field *atomic.Uint64, key []byte, epoch uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if what == &r.fence && epoch < what.Load() { // another has raised it meanwhile
+	if field == &r.fence && epoch < field.Load() { // another has raised it meanwhile
 		return nil
 	}
-	if err := mark(r.store, key, epochBytes(epoch)); err != nil {
+	if err := setDurably(r.store, key, epochBytes(epoch)); err != nil {
 		return fmt.Errorf("note epoch %d of the node's part in registers: %w", epoch, err)
 	}
-	what.Store(epoch)
+	field.Store(epoch)
 	return nil
 }
 

@@ -55,10 +55,10 @@ func kindOf(q any) (observe.Kind, observe.Level) {
 		return observe.Scan, levelOf(q.GetLevel())
 	case *api.OpStatusRequest:
 		if q.GetLinearizable() {
-			return observe.Resolve, observe.Linearizable
+			return observe.OpStatus, observe.Linearizable
 		}
 	}
-	return observe.Resolve, observe.All // it asks all nodes of the key
+	return observe.OpStatus, observe.All // it asks all nodes of the key
 }
 
 func levelOf(l *api.Level) observe.Level {

@@ -93,7 +93,7 @@ func (c *cluster) canLoseDisk(ctx context.Context) []string {
 		return missing
 	}
 	for _, n := range c.nodes {
-		t := meta.Cached(filepath.Join(n.dir, "topology"))
+		t := meta.ReadCached(filepath.Join(n.dir, "topology"))
 		if t == nil || len(t.MetadataEndpoints) < min(len(c.nodes), 3) {
 			missing = append(missing, n.name+": the cached topology lists too few metadata members")
 		}

@@ -73,7 +73,7 @@ func (p *process) step(v *ring.View, key, request []byte) (reply []byte, durable
 	if p.registers.Lost() {
 		return nil, false, replica.ErrRegisterRebuilding
 	}
-	r, durable, err := p.data.Step(key, p.registers.Fence(v.Epoch()), p.registers.Since(), &q)
+	r, durable, err := p.data.Step(key, p.registers.Fence(v.Epoch()), p.registers.RejoinEpoch(), &q)
 	if err != nil {
 		return nil, false, err
 	}
@@ -98,7 +98,7 @@ func (p *process) learn(decisions []byte) ([]byte, error) {
 
 // restore has a process that has lost its store take part in registers, as node.restoreRegisters does.
 func (p *process) restore() {
-	if p.registers.Since() == 0 {
+	if p.registers.RejoinEpoch() == 0 {
 		return
 	}
 	var err error
@@ -125,8 +125,8 @@ func (p *process) tryRestore(ctx context.Context) error {
 		}
 	}
 	mustNot(p.data.Sync())
-	p.w.trace("restored", p.n.id, p.registers.Since())
-	mustNot(p.registers.Restored())
+	p.w.trace("restored", p.n.id, p.registers.RejoinEpoch())
+	mustNot(p.registers.MarkRestored())
 	return nil
 }
 
@@ -179,7 +179,7 @@ func (p *process) copyRegisters(ctx context.Context, s ring.Segment, fenced map[
 // fencedOff says why another node may still take requests of before this one came back, as node.fencedOff does.
 func (p *process) fencedOff(ctx context.Context, id uint64) error {
 	r, err := p.askStage(ctx, core.Member{ID: id}, &api.StageRequest{Epoch: p.topology.Epoch})
-	if err == nil && r.OldestEpoch < p.registers.Since() {
+	if err == nil && r.OldestEpoch < p.registers.RejoinEpoch() {
 		err = fmt.Errorf("node %d has operations of epoch %d under way", id, r.OldestEpoch)
 	}
 	return err

@@ -45,7 +45,7 @@ const pieceTokens = uint64(1) << 58
 func (p *process) keepComparing() {
 	p.begin(p.compareDirty, func() {
 		wait := time.Second
-		if p.refill != recovery.RefillNot {
+		if p.refill != recovery.RebuildNone {
 			wait /= 10
 		}
 		p.after(wait, p.keepComparing)
@@ -55,7 +55,7 @@ func (p *process) keepComparing() {
 // compareDirty compares what may differ with the others that hold it, as node.compareDirty does.
 func (p *process) compareDirty(ctx context.Context) {
 	began, enough := p.refill, true
-	if began == recovery.RefillAll && !p.known() {
+	if began == recovery.RebuildFromAll && !p.known() {
 		return
 	}
 	for next, more := uint64(0), true; more; {
@@ -74,10 +74,10 @@ func (p *process) compareDirty(ctx context.Context) {
 	if p.dirty.Count() == 0 {
 		p.w.history.compared(p.w, p.n)
 	}
-	if began != recovery.RefillNot && enough && ctx.Err() == nil {
+	if began != recovery.RebuildNone && enough && ctx.Err() == nil {
 		p.w.trace("refilled", p.n.id, 0)
-		p.refill = recovery.RefillNot
-		mustNot(recovery.MarkRefill(p.store, p.refill))
+		p.refill = recovery.RebuildNone
+		mustNot(recovery.MarkRebuild(p.store, p.refill))
 	}
 }
 
@@ -92,15 +92,15 @@ func (p *process) known() bool {
 }
 
 // compare compares slots, as node.compare does.
-func (p *process) compare(ctx context.Context, s antientropy.TokenRange, mode recovery.Refill) (all, own bool) {
+func (p *process) compare(ctx context.Context, s antientropy.TokenRange, mode recovery.Rebuild) (all, own bool) {
 	_, release := p.mover.View()
 	defer release()
 	mine, others := p.stretches(s)
-	all, some, err := p.compareStretches(ctx, s, mine, mode == recovery.RefillUp)
+	all, some, err := p.compareStretches(ctx, s, mine, mode == recovery.RebuildFromLive)
 	if err != nil {
 		return false, false
 	}
-	own = all || mode == recovery.RefillUp && some
+	own = all || mode == recovery.RebuildFromLive && some
 	rest, _, err := p.compareStretches(ctx, s, others, false)
 	return all && rest && err == nil, own
 }

@@ -102,7 +102,7 @@ type process struct {
 	compared    antientropy.RepairTracker
 	coordinator *quorum.Coordinator
 	linear      *linear.Coordinator
-	refill      recovery.Refill
+	refill      recovery.Rebuild
 	registers   *recovery.Registers
 	mover       *topology.Rebalancer
 	topology    *core.Topology
@@ -164,7 +164,7 @@ func (n *node) begin() (ok bool) {
 	if up {
 		t = w.meta.topology
 	}
-	found := must(recovery.Look(n.store))
+	found := must(recovery.Inspect(n.store))
 	if t == nil || !up && len(told) == 0 {
 		return false
 	}
@@ -183,14 +183,14 @@ func (n *node) begin() (ok bool) {
 	}
 	run := slices.Concat(t.Members, t.Joining)[i].Incarnation
 	for _, o := range told {
-		run = max(run, must(recovery.KnownRun(o.store, n.id)))
+		run = max(run, must(recovery.PeerIncarnation(o.store, n.id)))
 	}
-	verdict := must(recovery.Judge(found, n.name(), recovery.Known{Cluster: "c", ID: n.id, Run: run, Others: true, Floor: topology.ReapFloor(t)}))
+	verdict := must(recovery.Decide(found, n.name(), recovery.ClusterInfo{ClusterID: "c", ID: n.id, Incarnation: run, HasPeers: true, ReapFloor: topology.ReapFloor(t)}))
 	n.copies = append(n.copies, disk{n.store.Crash(n.store.Unsynced()), n.cached})
-	if verdict.Aside {
+	if verdict.MoveAside {
 		n.store = storetest.NewMem()
 	}
-	mustNot(recovery.MarkBegun(n.store, recovery.Self{ClusterID: "c", ID: n.id, Name: n.name()}, verdict.Refill, w.sync))
+	mustNot(recovery.MarkStarted(n.store, recovery.Identity{ClusterID: "c", ID: n.id, Name: n.name()}, verdict.Rebuild, w.sync))
 	births := must(n.births(run))
 	if up {
 		n.publish(births.Incarnation())
@@ -198,7 +198,7 @@ func (n *node) begin() (ok bool) {
 		n.cached = t
 	}
 	for _, o := range told {
-		mustNot(recovery.Remember(o.store, n.id, births.Incarnation()))
+		mustNot(recovery.RecordPeerIncarnation(o.store, n.id, births.Incarnation()))
 	}
 	w.trace("start", n.id, births.Incarnation(), verdict, t.Epoch)
 	n.wire(births, verdict, t, joined)
@@ -214,12 +214,12 @@ func (n *node) births(known uint64) (*replica.ActorEpochs, error) {
 }
 
 // wire makes the parts of a process as node.work does, and starts what goes on in the background.
-func (n *node) wire(births *replica.ActorEpochs, verdict recovery.Verdict, t *core.Topology, joined bool) {
+func (n *node) wire(births *replica.ActorEpochs, verdict recovery.Decision, t *core.Topology, joined bool) {
 	w := n.w
 	if mutants.Enabled(mutants.LoseAcceptorState) {
 		mustNot(n.store.DeleteRange([]byte{byte(core.SpaceRegister)}, []byte{byte(core.SpaceRegister) + 1}, core.SyncNow))
 	}
-	p := &process{w: w, n: n, births: births, refill: verdict.Refill, topology: t, joined: joined, store: n.store}
+	p := &process{w: w, n: n, births: births, refill: verdict.Rebuild, topology: t, joined: joined, store: n.store}
 	p.hybrid = hlc.New(p.now)
 	p.registers = must(recovery.OpenRegisters(n.store))
 	p.data = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: n.id, ActorEpochs: births})
@@ -233,8 +233,8 @@ func (n *node) wire(births *replica.ActorEpochs, verdict recovery.Verdict, t *co
 	}
 	p.mover = must(topology.New(topology.Options{
 		Self: n.id, Store: n.store, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: fromMeta{p}, Transport: background{p},
-		Liveness: func(id uint64) core.Liveness { return n.opinion[id] }, QueryStage: p.askStage, PersistEpoch: p.registers.Raise,
-		Rebuilt: func() bool { return p.refill == recovery.RefillNot && p.registers.Since() == 0 }, Rate: math.MaxInt64, Serial: true,
+		Liveness: func(id uint64) core.Liveness { return n.opinion[id] }, QueryStage: p.askStage, PersistEpoch: p.registers.RaiseFence,
+		Rebuilt: func() bool { return p.refill == recovery.RebuildNone && p.registers.RejoinEpoch() == 0 }, Rate: math.MaxInt64, Serial: true,
 		ReapAfter: reapAfter, Now: p.now, OnReap: p.reaped,
 	}))
 	mustNot(p.mover.Adopt(t))
@@ -294,7 +294,7 @@ func (p *process) spread() {
 	w := p.w
 	for _, o := range w.nodes {
 		if q := o.process; q != nil && q != p && !q.paused && !w.cut[o.id][p.n.id] {
-			mustNot(recovery.Remember(p.store, o.id, q.births.Incarnation()))
+			mustNot(recovery.RecordPeerIncarnation(p.store, o.id, q.births.Incarnation()))
 		}
 	}
 	if !w.meta.away && !w.cut[p.n.id][store] {
@@ -440,7 +440,7 @@ func (p *process) read(r *core.ReadRequest) (*core.ReadReply, error) {
 	switch {
 	case r.HintFor != 0:
 		record, err = p.hints.Read(r)
-	case p.refill != recovery.RefillNot && !r.AllowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild):
+	case p.refill != recovery.RebuildNone && !r.AllowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild):
 		return nil, fmt.Errorf("node %s is being refilled: %w", p.n.name(), core.ErrRefused)
 	default:
 		held, err := p.data.Get(r.Key)
@@ -494,7 +494,7 @@ func (p *process) view() *ring.View {
 
 // whole reports whether a node runs and its reads count.
 func (n *node) whole() bool {
-	return n.process != nil && !n.process.paused && n.process.refill == recovery.RefillNot && n.process.registers.Since() == 0
+	return n.process != nil && !n.process.paused && n.process.refill == recovery.RebuildNone && n.process.registers.RejoinEpoch() == 0
 }
 
 func (w *world) allWhole() bool {
