@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 )
 
 // script is a stream whose client sends and takes messages one by one, as a test tells it.
@@ -55,7 +55,7 @@ func (s *script) RecvMsg(into any) error {
 
 // arrive has a request come as gRPC would.
 func arrive(q *api.SessionRequest, into any) error {
-	codec := encoding.GetCodecV2("proto")
+	codec := rpcutil.Codec{}
 	data, err := codec.Marshal(q)
 	if err != nil {
 		return err
