@@ -18,8 +18,8 @@ type Timer interface {
 // realClock reads the monotonic clock alone, which is half the work, and does not leap.
 type realClock struct{}
 
-var started = time.Now()
+var clockBase = time.Now()
 
-func (realClock) Now() time.Time { return started.Add(time.Since(started)) }
+func (realClock) Now() time.Time { return clockBase.Add(time.Since(clockBase)) }
 
 func (realClock) AfterFunc(d time.Duration, f func()) Timer { return time.AfterFunc(d, f) }

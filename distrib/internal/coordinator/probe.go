@@ -18,19 +18,19 @@ const (
 	FailedProbeTTL = 200 * time.Millisecond
 )
 
-// probes ask nodes that are thought to be down whether they are, where an operation cannot be without them. There is one
+// probeTable ask nodes that are thought to be down whether they are, where an operation cannot be without them. There is one
 // request to a node at a time, for all operations.
-type probes struct {
-	mu   sync.Mutex // guards last, and what is in it
-	last map[uint64]*probe
+type probeTable struct {
+	mu     sync.Mutex // guards last, and what is in it
+	latest map[uint64]*probe
 }
 
 // probe is a question to a node.
 type probe struct {
-	waiting []func(up bool)
-	ended   bool
-	failed  time.Time // when it ended without an answer
-	timer   Timer
+	waiters    []func(up bool)
+	finished   bool
+	finishedAt time.Time // when it ended without an answer
+	timer      Timer
 }
 
 // Probe asks a node what it holds of key, and calls done with whether it answered, perhaps before it returns. An answer is
@@ -39,54 +39,54 @@ func (rt *Runtime) Probe(node uint64, key []byte, done func(up bool)) {
 	s := &rt.probes
 	now := rt.Clock.Now()
 	s.mu.Lock()
-	switch p := s.last[node]; {
-	case p != nil && !p.ended:
-		p.waiting = append(p.waiting, done)
+	switch p := s.latest[node]; {
+	case p != nil && !p.finished:
+		p.waiters = append(p.waiters, done)
 		s.mu.Unlock()
 		return
-	case p != nil && now.Sub(p.failed) < FailedProbeTTL:
+	case p != nil && now.Sub(p.finishedAt) < FailedProbeTTL:
 		s.mu.Unlock()
 		done(false)
 		return
 	}
-	p := &probe{waiting: []func(bool){done}}
-	if s.last == nil {
-		s.last = map[uint64]*probe{}
+	p := &probe{waiters: []func(bool){done}}
+	if s.latest == nil {
+		s.latest = map[uint64]*probe{}
 	}
-	s.last[node] = p
+	s.latest[node] = p
 	wait := max(MinProbeTimeout, peerstats.SlowThreshold(rt.Peers.Get(node).ReadP99(), 0, rt.ReplicaTimeout))
-	p.timer = rt.Clock.AfterFunc(wait, func() { s.end(node, p, false, rt.Clock.Now()) })
+	p.timer = rt.Clock.AfterFunc(wait, func() { s.finish(node, p, false, rt.Clock.Now()) })
 	s.mu.Unlock()
 	rt.Work.Add(1)
 	rt.Async.StartRead(now.Add(wait), node, &core.ReadRequest{Key: key, Digest: true, AllowIncomplete: true}, func(_ *core.ReadReply, err error) {
 		defer rt.Work.Done()
 		rt.ObserveReply(node, err)
-		s.end(node, p, answered(err), rt.Clock.Now())
+		s.finish(node, p, replied(err), rt.Clock.Now())
 	})
 }
 
-// end tells all that wait for a probe what came of it.
-func (s *probes) end(node uint64, p *probe, up bool, now time.Time) {
+// finish tells all that wait for a probe what came of it.
+func (s *probeTable) finish(node uint64, p *probe, up bool, now time.Time) {
 	s.mu.Lock()
-	if up && s.last[node] == p {
-		delete(s.last, node)
+	if up && s.latest[node] == p {
+		delete(s.latest, node)
 	}
-	if p.ended {
+	if p.finished {
 		s.mu.Unlock()
 		return
 	}
-	p.ended, p.failed = true, now
+	p.finished, p.finishedAt = true, now
 	p.timer.Stop()
-	waiting := p.waiting
-	p.waiting = nil
+	waiting := p.waiters
+	p.waiters = nil
 	s.mu.Unlock()
 	for _, done := range waiting {
 		done(up)
 	}
 }
 
-// answered reports whether a node answered a request, be it to refuse.
-func answered(err error) bool {
+// replied reports whether a node answered a request, be it to refuse.
+func replied(err error) bool {
 	switch {
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, core.ErrUnreachable):
 		return false

@@ -12,13 +12,13 @@ func asyncTransport(t core.Transport) core.AsyncTransport {
 	if a, ok := t.(core.AsyncTransport); ok {
 		return a
 	}
-	return goroutines{t}
+	return goroutineTransport{t}
 }
 
-// goroutines is a transport with a goroutine for each request.
-type goroutines struct{ core.Transport }
+// goroutineTransport is a transport with a goroutine for each request.
+type goroutineTransport struct{ core.Transport }
 
-func (g goroutines) StartPut(deadline time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {
+func (g goroutineTransport) StartPut(deadline time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
@@ -26,7 +26,7 @@ func (g goroutines) StartPut(deadline time.Time, to uint64, r *core.PutRequest, 
 	}()
 }
 
-func (g goroutines) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(error)) {
+func (g goroutineTransport) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
@@ -34,7 +34,7 @@ func (g goroutines) StartMerge(deadline time.Time, to uint64, r *core.MergeReque
 	}()
 }
 
-func (g goroutines) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {
+func (g goroutineTransport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()

@@ -15,143 +15,143 @@ import (
 )
 
 const (
-	// refusedAgain is when a node is asked again that has refused a request, or whose answer is lost.
-	refusedAgain = 20 * time.Millisecond
-	// refusalsMax is how often in a row a node may refuse a request, where nothing can be decided without it.
-	refusalsMax = 8
+	// retryDelay is when a node is asked again that has refused a request, or whose answer is lost.
+	retryDelay = 20 * time.Millisecond
+	// maxRefusals is how often in a row a node may refuse a request, where nothing can be decided without it.
+	maxRefusals = 8
 )
 
-// stepCall is a request to an owner.
-type stepCall struct {
+// paxosCall is a request to an owner.
+type paxosCall struct {
 	register.Send
-	state  coordinator.State
-	err    error // of the last try
-	open   bool
-	held   bool // it is not asked yet: others may be enough
-	began  time.Time
-	due    time.Time // when it is asked, or asked again
-	trying int       // tries without an answer
-	sent   bool      // a try may have reached it
-	denied bool      // it has promised a higher ballot
+	state       coordinator.State
+	err         error // of the last try
+	open        bool
+	held        bool // it is not asked yet: others may be enough
+	began       time.Time
+	due         time.Time // when it is asked, or asked again
+	outstanding int       // tries without an answer
+	sent        bool      // a try may have reached it
+	preempted   bool      // it has promised a higher ballot
 	// refusals is how many tries it has refused in a row.
 	refusals int
 }
 
-// sends notes requests. Nodes that are thought to be down are left out, where there are enough without: missing are those.
-func (e *proposing) sends(w *work, list []register.Send) (missing []register.Send) {
+// planCalls notes requests. Nodes that are thought to be down are left out, where there are enough without: missing are those.
+func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []register.Send) {
 	if len(list) == 0 {
 		return nil
 	}
-	all := len(list) == len(e.group.Replicas)
+	all := len(list) == len(kp.group.Replicas)
 	if all {
-		e.forgo()
-		e.calls = slices.Grow(e.calls[:0], len(list))[:len(list)]
-		clear(e.calls)
-		e.told = register.Ballot{}
-		if list[0].Request.Decided == e.decided {
-			if e.told = e.decided; e.lacking == 0 {
-				e.decided = register.Ballot{}
+		kp.dropHeld()
+		kp.calls = slices.Grow(kp.calls[:0], len(list))[:len(list)]
+		clear(kp.calls)
+		kp.piggybacked = register.Ballot{}
+		if list[0].Request.Decided == kp.decided {
+			if kp.piggybacked = kp.decided; kp.skipped == 0 {
+				kp.decided = register.Ballot{}
 			}
 		}
 	}
-	down := e.c.down(e.group.Replicas)
-	enough := down == 0 || e.group.Quorum(func(i int) bool { return down&(1<<i) == 0 })
-	var spare uint64
+	down := kp.c.downMask(kp.group.Replicas)
+	enough := down == 0 || kp.group.Quorum(func(i int) bool { return down&(1<<i) == 0 })
+	var held uint64
 	var hedge time.Duration
 	switch r := list[0].Request; {
 	case !all:
-	case r.Kind == register.Query && e.told.Zero():
-		spare, hedge = e.c.spare(&e.group, down, (*peerstats.Peer).ReadP95)
+	case r.Kind == register.Query && kp.piggybacked.Zero():
+		held, hedge = kp.c.chooseHeldBack(&kp.group, down, (*peerstats.Peer).ReadP95)
 	case r.Kind == register.Accept && !r.Decided.Zero() && r.Value.Size() <= peerstats.MaxSampleBytes: // all know that the key is linearizable
-		spare, hedge = e.c.spare(&e.group, down, (*peerstats.Peer).WriteP99)
-		spare &^= e.lacking
+		held, hedge = kp.c.chooseHeldBack(&kp.group, down, (*peerstats.Peer).WriteP99)
+		held &^= kp.skipped
 	}
-	now := e.c.Clock.Now()
+	now := kp.c.Clock.Now()
 	for _, s := range list {
-		i := e.seat(s.Node)
+		i := kp.index(s.Node)
 		if enough && down&(1<<i) != 0 {
-			e.calls[i] = stepCall{Send: s, state: coordinator.Down, err: coordinator.ErrDown}
+			kp.calls[i] = paxosCall{Send: s, state: coordinator.Down, err: coordinator.ErrDown}
 			missing = append(missing, s)
-			e.missed(s)
+			kp.markMissed(s)
 			continue
 		}
-		if spare&(1<<i) != 0 {
-			e.calls[i] = stepCall{Send: s, state: coordinator.NoAnswer, open: true, held: true, began: now, due: now.Add(hedge)}
+		if held&(1<<i) != 0 {
+			kp.calls[i] = paxosCall{Send: s, state: coordinator.NoAnswer, open: true, held: true, began: now, due: now.Add(hedge)}
 			continue
 		}
-		e.calls[i] = stepCall{Send: s, state: coordinator.NoAnswer, open: true, began: now, due: now.Add(e.resend(s)), trying: 1}
+		kp.calls[i] = paxosCall{Send: s, state: coordinator.NoAnswer, open: true, began: now, due: now.Add(kp.resendDelay(s)), outstanding: 1}
 		w.sends = append(w.sends, s)
 	}
 	return missing
 }
 
-// spare has a bit for each seat that need not be asked at first: all but a quorum of those that can be. hedge is how long those asked
+// chooseHeldBack has a bit for each seat that need not be asked at first: all but a quorum of those that can be. hedge is how long those asked
 // mostly take, as usual says.
-func (c *Coordinator) spare(group *register.Group, cannot uint64, usual func(*peerstats.Peer) time.Duration) (bits uint64, hedge time.Duration) {
+func (c *Coordinator) chooseHeldBack(group *register.Group, excluded uint64, estimate func(*peerstats.Peer) time.Duration) (bits uint64, hedge time.Duration) {
 	hedge = peerstats.MinHedgeDelay
-	var room [2 * ring.MaxReplicas]ring.Replica
-	owners := append(room[:0], group.Replicas...)
+	var buf [2 * ring.MaxReplicas]ring.Replica
+	owners := append(buf[:0], group.Replicas...)
 	c.Peers.SortForReads(c.Self, owners)
 	var asked uint64
 	for _, s := range owners {
 		switch i := group.Index(s.Node); {
-		case cannot&(1<<i) != 0:
+		case excluded&(1<<i) != 0:
 		case group.Quorum(func(i int) bool { return asked&(1<<i) != 0 }):
 			bits |= 1 << i
 		default:
 			asked |= 1 << i
-			hedge = max(hedge, usual(c.Peers.Get(s.Node)))
+			hedge = max(hedge, estimate(c.Peers.Get(s.Node)))
 		}
 	}
 	return bits, min(hedge, peerstats.MaxHedgeDelay)
 }
 
-// urge asks those that were held back, where all others have answered and that was not enough. It forgets them where it was.
-func (e *proposing) urge(w *work) {
-	if !slices.ContainsFunc(e.calls, func(c stepCall) bool { return c.held }) {
+// sendHeldIfNeeded asks those that were held back, where all others have answered and that was not enough. It forgets them where it was.
+func (kp *keyProposer) sendHeldIfNeeded(w *actions) {
+	if !slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.held }) {
 		return
 	}
-	waits := slices.ContainsFunc(e.calls, func(c stepCall) bool { return c.open && !c.held })
-	for i := range e.calls {
-		switch call := &e.calls[i]; {
+	waits := slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.open && !c.held })
+	for i := range kp.calls {
+		switch call := &kp.calls[i]; {
 		case !call.held:
-		case !e.p.Awaits(call.Node, call.Request):
-			e.forgo()
+		case !kp.p.Awaits(call.Node, call.Request):
+			kp.dropHeld()
 			return
 		case !waits:
-			e.ask(w, call)
+			kp.queueSend(w, call)
 		}
 	}
 }
 
-// forgo ends the round's requests that were held back. What was decided without them is told to their nodes later.
-func (e *proposing) forgo() {
-	for i := range e.calls {
-		call := &e.calls[i]
+// dropHeld ends the round's requests that were held back. What was decided without them is told to their nodes later.
+func (kp *keyProposer) dropHeld() {
+	for i := range kp.calls {
+		call := &kp.calls[i]
 		if !call.held {
 			continue
 		}
 		call.open, call.held = false, false
 		switch {
 		case call.Request.Kind != register.Accept:
-		case e.decided == call.Request.Ballot:
-			e.lacking, e.lesson = e.lacking|1<<i, call.Request
-		case e.decided.Zero(): // nor was it told what was decided before
-			e.decided = e.told
+		case kp.decided == call.Request.Ballot:
+			kp.skipped, kp.skippedAccept = kp.skipped|1<<i, call.Request
+		case kp.decided.Zero(): // nor was it told what was decided before
+			kp.decided = kp.piggybacked
 		}
 	}
 }
 
-// ask sends a request that is open, for the first time or again.
-func (e *proposing) ask(w *work, call *stepCall) {
+// queueSend sends a request that is open, for the first time or again.
+func (kp *keyProposer) queueSend(w *actions, call *paxosCall) {
 	call.held = false
-	call.trying++
-	call.due = e.c.Clock.Now().Add(e.resend(call.Send))
+	call.outstanding++
+	call.due = kp.c.Clock.Now().Add(kp.resendDelay(call.Send))
 	w.sends = append(w.sends, call.Send)
 }
 
-// down has a bit for each seat whose node is thought to be down.
-func (c *Coordinator) down(seats []ring.Replica) (bits uint64) {
+// downMask has a bit for each seat whose node is thought to be down.
+func (c *Coordinator) downMask(seats []ring.Replica) (bits uint64) {
 	for i, s := range seats {
 		if c.Liveness(s.Node) == core.Down {
 			bits |= 1 << i
@@ -160,27 +160,27 @@ func (c *Coordinator) down(seats []ring.Replica) (bits uint64) {
 	return bits
 }
 
-func (e *proposing) seat(node uint64) int { return e.group.Index(node) }
+func (kp *keyProposer) index(node uint64) int { return kp.group.Index(node) }
 
-// limit is how long the answer to a request is waited for at most.
-func (e *proposing) limit(s register.Send) time.Duration {
-	return e.c.TimeoutFor(coordinator.ValueBytes(s.Request.Value.Record))
+// timeout is how long the answer to a request is waited for at most.
+func (kp *keyProposer) timeout(s register.Send) time.Duration {
+	return kp.c.TimeoutFor(coordinator.ValueBytes(s.Request.Value.Record))
 }
 
-// resend is after what time a request is sent again that was not answered: it may be lost.
-func (e *proposing) resend(s register.Send) time.Duration {
-	limit := e.limit(s)
-	return max(limit/4, peerstats.SlowThreshold(e.c.Peers.Get(s.Node).WriteP99(), e.p.Size(), limit))
+// resendDelay is after what time a request is sent again that was not answered: it may be lost.
+func (kp *keyProposer) resendDelay(s register.Send) time.Duration {
+	limit := kp.timeout(s)
+	return max(limit/4, peerstats.SlowThreshold(kp.c.Peers.Get(s.Node).WriteP99(), kp.p.Size(), limit))
 }
 
-// asking reports whether an answer is waited for. It may be one that nothing depends on: the timer sees to it, so it is under way.
-func (e *proposing) asking() bool {
-	return slices.ContainsFunc(e.calls, func(c stepCall) bool { return c.open })
+// hasOpenCalls reports whether an answer is waited for. It may be one that nothing depends on: the timer sees to it, so it is under way.
+func (kp *keyProposer) hasOpenCalls() bool {
+	return slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.open })
 }
 
 // send sends requests; one that goes to several nodes is encoded once.
-func (e *proposing) send(list []register.Send) {
-	c := e.c
+func (kp *keyProposer) send(list []register.Send) {
+	c := kp.c
 	began := c.Clock.Now()
 	var last []byte
 	for i, s := range list {
@@ -190,50 +190,50 @@ func (e *proposing) send(list []register.Send) {
 		c.Work.Add(1)
 		switch body := last; {
 		case s.Node != c.Self:
-			e.start(s, began, body)
-		case e.within.CompareAndSwap(false, true):
-			e.start(s, began, body)
-			e.within.Store(false)
+			kp.startCall(s, began, body)
+		case kp.inLocalCall.CompareAndSwap(false, true):
+			kp.startCall(s, began, body)
+			kp.inLocalCall.Store(false)
 		default:
-			c.Go(func() { e.start(s, began, body) })
+			c.Go(func() { kp.startCall(s, began, body) })
 		}
 	}
 }
 
-func (e *proposing) start(s register.Send, began time.Time, body []byte) {
-	e.c.opts.Registers.StartStep(began.Add(e.limit(s)), s.Node, e.key, body, func(reply []byte, err error) {
-		defer e.c.Work.Done()
-		e.came(s, began, reply, err)
+func (kp *keyProposer) startCall(s register.Send, began time.Time, body []byte) {
+	kp.c.opts.Registers.StartStep(began.Add(kp.timeout(s)), s.Node, kp.key, body, func(reply []byte, err error) {
+		defer kp.c.Work.Done()
+		kp.handleReply(s, began, reply, err)
 	})
 }
 
-// came takes the answer of a node.
-func (e *proposing) came(s register.Send, began time.Time, body []byte, err error) {
-	c := e.c
-	c.noteAnswer(s.Node, began, err)
+// handleReply takes the answer of a node.
+func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte, err error) {
+	c := kp.c
+	c.observeRegisterReply(s.Node, began, err)
 	var reply register.Reply
 	if err == nil {
 		reply, err = register.DecodeReply(body)
 	}
-	behind := reply.Accepted.Compare(s.Request.Decided) < 0 // it could not learn
-	w := work{apart: err == nil && s.Node != c.Self}
-	e.mu.Lock()
-	if e.ended {
-		e.mu.Unlock()
+	lagging := reply.Accepted.Compare(s.Request.Decided) < 0 // it could not learn
+	w := actions{notifyInline: err == nil && s.Node != c.Self}
+	kp.mu.Lock()
+	if kp.ended {
+		kp.mu.Unlock()
 		return
 	}
-	seat := e.seat(s.Node)
-	lacks := seat >= 0 && e.lacking&(1<<seat) != 0 // it will be told
-	if told := s.Request.Decided; err == nil && behind && !lacks && told == e.told {
-		e.decided, e.told = told, register.Ballot{}
+	index := kp.index(s.Node)
+	wasSkipped := index >= 0 && kp.skipped&(1<<index) != 0 // it will be told
+	if piggybacked := s.Request.Decided; err == nil && lagging && !wasSkipped && piggybacked == kp.piggybacked {
+		kp.decided, kp.piggybacked = piggybacked, register.Ballot{}
 	}
 	if err != nil {
-		e.failed(&w, s, err)
-		e.release(&w)
+		kp.handleError(&w, s, err)
+		kp.unlockAndRun(&w)
 		return
 	}
-	if lacks && reply.Accepted.Compare(e.lesson.Ballot) >= 0 {
-		e.lacking &^= 1 << seat
+	if wasSkipped && reply.Accepted.Compare(kp.skippedAccept.Ballot) >= 0 {
+		kp.skipped &^= 1 << index
 	}
 	l := c.Peers.Get(s.Node)
 	c.acked.record(s.Node, s.Request.Ballot.Time)
@@ -242,49 +242,49 @@ func (e *proposing) came(s register.Send, began time.Time, body []byte, err erro
 	} else {
 		l.RecordWrite(began, c.Clock.Now())
 	}
-	if call := e.call(s); call != nil {
+	if call := kp.findCall(s); call != nil {
 		call.open, call.state, call.err = false, coordinator.Acknowledged, nil
 		if !reply.OK {
-			call.denied = true
+			call.preempted = true
 			call.state, call.err = coordinator.Refused, fmt.Errorf("it has promised %v: %w", reply.Promised, core.ErrRefused)
 		}
 	}
 	now := c.opts.HLC.Tick(reply.Promised.Time, reply.Accepted.Time)
-	e.take(&w, now, e.step().HandleReply(now, s.Node, &reply))
-	e.release(&w)
+	kp.applyEffects(&w, now, kp.mutable().HandleReply(now, s.Node, &reply))
+	kp.unlockAndRun(&w)
 }
 
-// noteAnswer notes what the answer to a request says of a node.
-func (c *Coordinator) noteAnswer(node uint64, began time.Time, err error) {
+// observeRegisterReply notes what the answer to a request says of a node.
+func (c *Coordinator) observeRegisterReply(node uint64, began time.Time, err error) {
 	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, core.ErrRefused) && c.Peers.Get(node).SilentSince(began) {
 		c.ReportUnresponsive([]uint64{node})
 	}
 	c.ObserveReply(node, err)
 }
 
-// call is that of a request, unless another was made since.
-func (e *proposing) call(s register.Send) *stepCall {
-	for i := range e.calls {
-		if e.calls[i].Send == s {
-			return &e.calls[i]
+// findCall is that of a request, unless another was made since.
+func (kp *keyProposer) findCall(s register.Send) *paxosCall {
+	for i := range kp.calls {
+		if kp.calls[i].Send == s {
+			return &kp.calls[i]
 		}
 	}
 	return nil
 }
 
-// failed takes that a node has not answered a request. Where there is a way to it, it is asked again.
-func (e *proposing) failed(w *work, s register.Send, err error) {
-	call := e.call(s)
+// handleError takes that a node has not answered a request. Where there is a way to it, it is asked again.
+func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
+	call := kp.findCall(s)
 	if call == nil || !call.open {
 		return
 	}
-	now := e.c.Clock.Now()
-	call.trying--
+	now := kp.c.Clock.Now()
+	call.outstanding--
 	call.err, call.state = err, coordinator.NoAnswer
 	switch {
 	case errors.Is(err, core.ErrUnreachable):
 		call.state = coordinator.Refused
-		e.lose(w, call)
+		kp.abandonCall(w, call)
 		return
 	case errors.Is(err, core.ErrRefused):
 		call.state = coordinator.Refused
@@ -292,40 +292,40 @@ func (e *proposing) failed(w *work, s register.Send, err error) {
 	default:
 		call.sent, call.refusals = true, 0
 	}
-	if now.Sub(call.began) >= e.limit(s) || !e.p.Awaits(s.Node, s.Request) || call.refusals > 0 && !e.needed(call) {
-		e.lose(w, call)
+	if now.Sub(call.began) >= kp.timeout(s) || !kp.p.Awaits(s.Node, s.Request) || call.refusals > 0 && !kp.worthRetrying(call) {
+		kp.abandonCall(w, call)
 		return
 	}
-	call.due = now.Add(refusedAgain)
+	call.due = now.Add(retryDelay)
 }
 
-// missed notes that an owner did not get a value, or was not told that one is decided: its record may stay behind until it is
+// markMissed notes that an owner did not get a value, or was not told that one is decided: its record may stay behind until it is
 // compared.
-func (e *proposing) missed(s register.Send) {
-	if s.Request.Kind == register.Accept || !e.told.Zero() {
-		e.c.MarkDirtyAsync(e.key)
+func (kp *keyProposer) markMissed(s register.Send) {
+	if s.Request.Kind == register.Accept || !kp.piggybacked.Zero() {
+		kp.c.MarkDirtyAsync(kp.key)
 	}
 }
 
-// needed reports whether a node that refuses is to be asked again: not where a quorum has answered without it, nor where there is
+// worthRetrying reports whether a node that refuses is to be asked again: not where a quorum has answered without it, nor where there is
 // none without those that have refused often enough.
-func (e *proposing) needed(call *stepCall) bool {
-	answered := func(c *stepCall) bool {
-		return !c.open && (c.state == coordinator.Acknowledged || c.denied)
+func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
+	answered := func(c *paxosCall) bool {
+		return !c.open && (c.state == coordinator.Acknowledged || c.preempted)
 	}
-	if e.group.Quorum(func(i int) bool { return answered(&e.calls[i]) }) {
+	if kp.group.Quorum(func(i int) bool { return answered(&kp.calls[i]) }) {
 		return false
 	}
-	return call.refusals < refusalsMax || e.group.Quorum(func(i int) bool {
-		c := &e.calls[i]
-		return answered(c) || c.open && c.refusals < refusalsMax
+	return call.refusals < maxRefusals || kp.group.Quorum(func(i int) bool {
+		c := &kp.calls[i]
+		return answered(c) || c.open && c.refusals < maxRefusals
 	})
 }
 
-// lose ends the wait for an answer.
-func (e *proposing) lose(w *work, call *stepCall) {
+// abandonCall ends the wait for an answer.
+func (kp *keyProposer) abandonCall(w *actions, call *paxosCall) {
 	call.open = false
-	e.missed(call.Send)
-	s, sent, now := call.Send, call.sent || call.trying > 0, e.c.opts.HLC.Tick()
-	e.take(w, now, e.step().HandleNoReply(now, s.Node, s.Request, sent))
+	kp.markMissed(call.Send)
+	s, sent, now := call.Send, call.sent || call.outstanding > 0, kp.c.opts.HLC.Tick()
+	kp.applyEffects(w, now, kp.mutable().HandleNoReply(now, s.Node, s.Request, sent))
 }

@@ -21,74 +21,74 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// arena is a cluster of registers in one goroutine and in virtual time: what a seed says happens.
-type arena struct {
-	t      testing.TB
-	rng    *rand.Rand
-	now    time.Duration
-	order  uint64
-	events arenaEvents
-	view   *ring.View
-	views  map[uint64]*ring.View // of nodes that have another one
-	nodes  []*arenaNode
-	cut    map[[2]uint64]bool
-	loss   int           // of 1000 messages
-	slow   time.Duration // how long a message takes at most
-	steps  int           // requests
-	kinds  map[register.RequestKind]int
-	learns int             // decisions that nodes were told
-	taught int             // requests that told them
-	dirty  map[string]bool // keys that were said to be unfinished
-	handed int             // operations
-	bytes  int             // of requests that came to another node, and of their answers
-	marks  bool            // nodes vouch for registers
+// cluster is a cluster of registers in one goroutine and in virtual time: what a seed says happens.
+type cluster struct {
+	t              testing.TB
+	rng            *rand.Rand
+	now            time.Duration
+	order          uint64
+	events         eventQueue
+	view           *ring.View
+	views          map[uint64]*ring.View // of nodes that have another one
+	nodes          []*node
+	cut            map[[2]uint64]bool
+	loss           int           // of 1000 messages
+	maxDelay       time.Duration // how long a message takes at most
+	steps          int           // requests
+	kinds          map[register.RequestKind]int
+	decisions      int             // decisions that nodes were told
+	commitRequests int             // requests that told them
+	dirty          map[string]bool // keys that were said to be unfinished
+	forwarded      int             // operations
+	bytes          int             // of requests that came to another node, and of their answers
+	confirmReads   bool            // nodes vouch for registers
 }
 
-// arenaNode is a node: what its disk keeps, and while it runs its coordinator.
-type arenaNode struct {
-	s       *arena
-	id, run uint64
-	states  map[string]register.State
-	data    map[string]core.Record
-	opinion map[uint64]core.Liveness
-	life    *int // of its process; nil: it does not run
-	c       *Coordinator
-	refuses error // what it answers to all requests
-	holds   bool  // it keeps the results of operations of other nodes
-	held    []func()
-	marks   register.PreemptCounters
+// node is a node: what its disk keeps, and while it runs its coordinator.
+type node struct {
+	s               *cluster
+	id, incarnation uint64
+	states          map[string]register.State
+	data            map[string]core.Record
+	peerStatus      map[uint64]core.Liveness
+	life            *int // of its process; nil: it does not run
+	c               *Coordinator
+	refuses         error // what it answers to all requests
+	delayResults    bool  // it keeps the results of operations of other nodes
+	held            []func()
+	preempts        register.PreemptCounters
 }
 
-type arenaEvent struct {
+type event struct {
 	at    time.Duration
 	order uint64
 	f     func()
 }
 
-type arenaEvents []arenaEvent
+type eventQueue []event
 
-func (e arenaEvents) Len() int { return len(e) }
-func (e arenaEvents) Less(i, j int) bool {
+func (e eventQueue) Len() int { return len(e) }
+func (e eventQueue) Less(i, j int) bool {
 	return e[i].at < e[j].at || e[i].at == e[j].at && e[i].order < e[j].order
 }
-func (e arenaEvents) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
-func (e *arenaEvents) Push(x any)   { *e = append(*e, x.(arenaEvent)) }
-func (e *arenaEvents) Pop() any {
+func (e eventQueue) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
+func (e *eventQueue) Push(x any)   { *e = append(*e, x.(event)) }
+func (e *eventQueue) Pop() any {
 	x := (*e)[len(*e)-1]
 	*e = (*e)[:len(*e)-1]
 	return x
 }
 
-func (s *arena) after(d time.Duration, f func()) {
+func (s *cluster) after(d time.Duration, f func()) {
 	s.order++
-	heap.Push(&s.events, arenaEvent{s.now + max(d, 0), s.order, f})
+	heap.Push(&s.events, event{s.now + max(d, 0), s.order, f})
 }
 
 // run lets happen what is planned, for a time.
-func (s *arena) run(d time.Duration) {
+func (s *cluster) run(d time.Duration) {
 	until := s.now + d
 	for len(s.events) > 0 && s.events[0].at <= until {
-		e := heap.Pop(&s.events).(arenaEvent)
+		e := heap.Pop(&s.events).(event)
 		s.now = e.at
 		e.f()
 	}
@@ -96,27 +96,27 @@ func (s *arena) run(d time.Duration) {
 }
 
 // await lets happen what is planned until done.
-func (s *arena) await(done func() bool) {
+func (s *cluster) await(done func() bool) {
 	for !done() {
 		require.NotEmpty(s.t, s.events, "nothing is to happen any more")
-		e := heap.Pop(&s.events).(arenaEvent)
+		e := heap.Pop(&s.events).(event)
 		s.now = e.at
 		e.f()
 	}
 }
 
-func newArena(t testing.TB, seed, nodes uint64) *arena {
-	s := &arena{t: t, rng: rand.New(rand.NewPCG(seed, 7)), cut: map[[2]uint64]bool{}, slow: 2 * time.Millisecond, views: map[uint64]*ring.View{}, kinds: map[register.RequestKind]int{}, dirty: map[string]bool{}}
+func newCluster(t testing.TB, seed, nodes uint64) *cluster {
+	s := &cluster{t: t, rng: rand.New(rand.NewPCG(seed, 7)), cut: map[[2]uint64]bool{}, maxDelay: 2 * time.Millisecond, views: map[uint64]*ring.View{}, kinds: map[register.RequestKind]int{}, dirty: map[string]bool{}}
 	s.view = ring.Steady(s.ring(1, nodes))
 	for id := uint64(1); id <= nodes; id++ {
-		n := &arenaNode{s: s, id: id, states: map[string]register.State{}, data: map[string]core.Record{}, opinion: map[uint64]core.Liveness{}}
+		n := &node{s: s, id: id, states: map[string]register.State{}, data: map[string]core.Record{}, peerStatus: map[uint64]core.Liveness{}}
 		s.nodes = append(s.nodes, n)
 		n.start()
 	}
 	return s
 }
 
-func (s *arena) ring(epoch, nodes uint64) *ring.Ring {
+func (s *cluster) ring(epoch, nodes uint64) *ring.Ring {
 	var members []ring.Node
 	for id := uint64(1); id <= nodes; id++ {
 		members = append(members, ring.Node{ID: id, Name: fmt.Sprintf("n%d", id)})
@@ -126,49 +126,49 @@ func (s *arena) ring(epoch, nodes uint64) *ring.Ring {
 	return r
 }
 
-func (s *arena) node(id uint64) *arenaNode { return s.nodes[id-1] }
+func (s *cluster) node(id uint64) *node { return s.nodes[id-1] }
 
 // owners are those of a key, the first in front.
-func (s *arena) owners(key string) (list []*arenaNode) {
-	for _, seat := range s.view.Replicas(ring.TokenOf([]byte(key))) {
-		list = append(list, s.node(seat.Node))
+func (s *cluster) owners(key string) (list []*node) {
+	for _, index := range s.view.Replicas(ring.TokenOf([]byte(key))) {
+		list = append(list, s.node(index.Node))
 	}
 	return list
 }
 
-func (n *arenaNode) start() {
-	n.run++
+func (n *node) start() {
+	n.incarnation++
 	n.life = new(int)
 	n.c = New(coordinator.NewRuntime(coordinator.Options{
-		Self: n.id, Clock: arenaClock{n, n.life}, Transport: probed{nil, n}, ReplicaTimeout: 500 * time.Millisecond, BackgroundTimeout: 3 * time.Second,
+		Self: n.id, Clock: virtualClock{n, n.life}, Transport: probeTransport{nil, n}, ReplicaTimeout: 500 * time.Millisecond, BackgroundTimeout: 3 * time.Second,
 		View: func() (*ring.View, func()) {
 			if v := n.s.views[n.id]; v != nil {
 				return v, func() {}
 			}
 			return n.s.view, func() {}
 		},
-		Liveness:  func(id uint64) core.Liveness { return n.opinion[id] },
+		Liveness:  func(id uint64) core.Liveness { return n.peerStatus[id] },
 		MarkDirty: func(key []byte) { n.s.dirty[string(key)] = true },
 		NodeName:  n.name,
 		Go:        func(f func()) { n.do(n.life, n.s.between(0, 100*time.Microsecond), f) },
-	}), Options{Registers: n, Incarnation: n.run})
+	}), Options{Registers: n, Incarnation: n.incarnation})
 }
 
-func (n *arenaNode) name(id uint64) string { return fmt.Sprintf("n%d", id) }
+func (n *node) name(id uint64) string { return fmt.Sprintf("n%d", id) }
 
-func (n *arenaNode) admitted() int64 {
+func (n *node) admitted() int64 {
 	operations, _ := n.c.Admitted()
 	return operations
 }
 
-func (n *arenaNode) kill() { n.life, n.c = nil, nil }
+func (n *node) kill() { n.life, n.c = nil, nil }
 
-func (s *arena) between(low, high time.Duration) time.Duration {
+func (s *cluster) between(low, high time.Duration) time.Duration {
 	return low + time.Duration(s.rng.Int64N(int64(high-low)))
 }
 
 // do has f called in d if the process lives then.
-func (n *arenaNode) do(life *int, d time.Duration, f func()) {
+func (n *node) do(life *int, d time.Duration, f func()) {
 	n.s.after(d, func() {
 		if n.life == life {
 			f()
@@ -176,33 +176,33 @@ func (n *arenaNode) do(life *int, d time.Duration, f func()) {
 	})
 }
 
-type arenaClock struct {
-	n    *arenaNode
+type virtualClock struct {
+	n    *node
 	life *int
 }
 
-func (c arenaClock) Now() time.Time { return time.Unix(1_600_000_000, 0).Add(c.n.s.now) }
+func (c virtualClock) Now() time.Time { return time.Unix(1_600_000_000, 0).Add(c.n.s.now) }
 
-func (c arenaClock) AfterFunc(d time.Duration, f func()) coordinator.Timer {
-	t := &arenaTimer{arenaClock: c, f: f}
+func (c virtualClock) AfterFunc(d time.Duration, f func()) coordinator.Timer {
+	t := &virtualTimer{virtualClock: c, f: f}
 	t.Reset(d)
 	return t
 }
 
-type arenaTimer struct {
-	arenaClock
+type virtualTimer struct {
+	virtualClock
 	f      func()
 	armed  bool
 	resets int
 }
 
-func (t *arenaTimer) Stop() bool {
+func (t *virtualTimer) Stop() bool {
 	was := t.armed
 	t.armed = false
 	return was
 }
 
-func (t *arenaTimer) Reset(d time.Duration) bool {
+func (t *virtualTimer) Reset(d time.Duration) bool {
 	was := t.armed
 	t.armed = true
 	t.resets++
@@ -216,8 +216,8 @@ func (t *arenaTimer) Reset(d time.Duration) bool {
 	return was
 }
 
-// ask sends a request of a size to a node, to which it comes so many times: carry answers it there, perhaps later.
-func (n *arenaNode) ask(deadline time.Time, to uint64, size, copies int, carry func(*arenaNode, func([]byte, error)), done func([]byte, error)) {
+// send sends a request of a size to a node, to which it comes so many times: carry answers it there, perhaps later.
+func (n *node) send(deadline time.Time, to uint64, size, copies int, handle func(*node, func([]byte, error)), done func([]byte, error)) {
 	s, life, ended := n.s, n.life, false
 	end := func(d time.Duration, reply []byte, err error) {
 		n.do(life, d, func() {
@@ -232,9 +232,9 @@ func (n *arenaNode) ask(deadline time.Time, to uint64, size, copies int, carry f
 		if n.id == to {
 			return s.between(50*time.Microsecond, 100*time.Microsecond)
 		}
-		return s.between(100*time.Microsecond, s.slow)
+		return s.between(100*time.Microsecond, s.maxDelay)
 	}
-	end(deadline.Sub(arenaClock{n, life}.Now())+time.Millisecond, nil, fmt.Errorf("no answer: %w", context.DeadlineExceeded))
+	end(deadline.Sub(virtualClock{n, life}.Now())+time.Millisecond, nil, fmt.Errorf("no answer: %w", context.DeadlineExceeded))
 	m := s.node(to)
 	switch {
 	case lost(n.id, to):
@@ -250,7 +250,7 @@ func (n *arenaNode) ask(deadline time.Time, to uint64, size, copies int, carry f
 				end(delay(), nil, errLost)
 				return
 			}
-			carry(m, func(reply []byte, err error) {
+			handle(m, func(reply []byte, err error) {
 				if m != n {
 					s.bytes += size + len(reply)
 				}
@@ -263,17 +263,17 @@ func (n *arenaNode) ask(deadline time.Time, to uint64, size, copies int, carry f
 }
 
 // StartStep implements core.Registers.
-func (n *arenaNode) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
+func (n *node) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
 	request = slices.Clone(request) // lent
 	n.s.steps++
 	copies := 1
 	if n.s.rng.IntN(1000) < n.s.loss {
 		copies = 2
 	}
-	n.ask(deadline, to, len(request), copies, func(m *arenaNode, answer func([]byte, error)) { answer(m.step(string(key), request)) }, done)
+	n.send(deadline, to, len(request), copies, func(m *node, answer func([]byte, error)) { answer(m.step(string(key), request)) }, done)
 }
 
-func (n *arenaNode) step(key string, request []byte) ([]byte, error) {
+func (n *node) step(key string, request []byte) ([]byte, error) {
 	r, err := register.DecodeRequest(request)
 	require.NoError(n.s.t, err)
 	n.s.kinds[r.Kind]++
@@ -281,7 +281,7 @@ func (n *arenaNode) step(key string, request []byte) ([]byte, error) {
 		return nil, n.refuses
 	}
 	if r.Kind == register.ConfirmRead {
-		return register.AppendReply(nil, &register.Reply{Kind: r.Kind, OK: true, Fence: n.s.view.Epoch(), PreemptCount: n.mark(&r)}), nil
+		return register.AppendReply(nil, &register.Reply{Kind: r.Kind, OK: true, Fence: n.s.view.Epoch(), PreemptCount: n.preemptCount(&r)}), nil
 	}
 	if !slices.Contains(n.s.owners(key), n) {
 		return nil, fmt.Errorf("not an owner: %w", core.ErrRefused)
@@ -289,54 +289,54 @@ func (n *arenaNode) step(key string, request []byte) ([]byte, error) {
 	view, release := n.c.View()
 	release()
 	out := n.states[key].Step(view.Epoch(), &r, n.data[key])
-	n.marks.RecordPromise(n.states[key].Promised, out.State.Promised)
-	if n.s.marks && out.Reply.Confirmable(&r) {
-		out.Reply.PreemptCount = n.mark(&r)
+	n.preempts.RecordPromise(n.states[key].Promised, out.State.Promised)
+	if n.s.confirmReads && out.Reply.Confirmable(&r) {
+		out.Reply.PreemptCount = n.preemptCount(&r)
 	}
 	n.states[key] = out.State
 	n.data[key] = vclock.Merge(n.data[key], out.Learned)
 	return register.AppendReply(nil, &out.Reply), nil
 }
 
-func (n *arenaNode) mark(r *register.Request) register.PreemptCount {
-	return register.PreemptCount{Incarnation: n.run, Count: n.marks.Count(r.Ballot.Node)}
+func (n *node) preemptCount(r *register.Request) register.PreemptCount {
+	return register.PreemptCount{Incarnation: n.incarnation, Count: n.preempts.Count(r.Ballot.Node)}
 }
 
 // StartLearn implements core.Registers.
-func (n *arenaNode) StartLearn(deadline time.Time, to uint64, decisions []byte, done func([]byte, error)) {
+func (n *node) StartLearn(deadline time.Time, to uint64, decisions []byte, done func([]byte, error)) {
 	decisions = slices.Clone(decisions) // lent
-	n.ask(deadline, to, len(decisions), 1, func(m *arenaNode, answer func([]byte, error)) { answer(m.learn(decisions)) }, done)
+	n.send(deadline, to, len(decisions), 1, func(m *node, answer func([]byte, error)) { answer(m.learn(decisions)) }, done)
 }
 
-func (n *arenaNode) learn(decisions []byte) ([]byte, error) {
+func (n *node) learn(decisions []byte) ([]byte, error) {
 	list, err := register.DecodeDecisions(decisions)
 	require.NoError(n.s.t, err)
-	n.s.learns += len(list)
-	n.s.taught++
+	n.s.decisions += len(list)
+	n.s.commitRequests++
 	if n.refuses != nil {
 		return nil, n.refuses
 	}
-	var behind []int
+	var lagging []int
 	for i, d := range list {
 		s, key := n.states[string(d.Key)], string(d.Key)
 		learned, late := d.Learn(&s, n.data[key])
 		if n.data[key] = vclock.Merge(n.data[key], learned); late {
-			behind = append(behind, i)
+			lagging = append(lagging, i)
 		}
 	}
-	return register.AppendLagging(nil, behind), nil
+	return register.AppendLagging(nil, lagging), nil
 }
 
 // StartOperate implements core.Registers.
-func (n *arenaNode) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func([]byte, error)) {
-	n.s.handed++
-	n.ask(deadline, to, len(operation), 1, func(m *arenaNode, answer func([]byte, error)) {
+func (n *node) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func([]byte, error)) {
+	n.s.forwarded++
+	n.send(deadline, to, len(operation), 1, func(m *node, answer func([]byte, error)) {
 		if m.refuses != nil {
 			answer(nil, m.refuses)
 			return
 		}
 		m.c.StartForwarded(deadline, key, operation, func(result []byte, err error) {
-			if m.holds {
+			if m.delayResults {
 				m.held = append(m.held, func() { answer(result, err) })
 				return
 			}
@@ -345,33 +345,33 @@ func (n *arenaNode) StartOperate(deadline time.Time, to uint64, key, operation [
 	}, done)
 }
 
-// probed is the transport of a node: it is asked for signs of life only.
-type probed struct {
+// probeTransport is the transport of a node: it is asked for signs of life only.
+type probeTransport struct {
 	core.Transport
-	n *arenaNode
+	n *node
 }
 
-func (p probed) StartPut(time.Time, uint64, *core.PutRequest, func(*core.PutReply, error)) {
+func (p probeTransport) StartPut(time.Time, uint64, *core.PutRequest, func(*core.PutReply, error)) {
 	panic("no eventual write")
 }
 
-func (p probed) StartMerge(time.Time, uint64, *core.MergeRequest, func(error)) {
+func (p probeTransport) StartMerge(time.Time, uint64, *core.MergeRequest, func(error)) {
 	panic("no eventual write")
 }
 
-func (p probed) StartRead(deadline time.Time, to uint64, _ *core.ReadRequest, done func(*core.ReadReply, error)) {
-	p.n.ask(deadline, to, 0, 1, func(_ *arenaNode, answer func([]byte, error)) { answer(nil, nil) }, func(_ []byte, err error) { done(&core.ReadReply{}, err) })
+func (p probeTransport) StartRead(deadline time.Time, to uint64, _ *core.ReadRequest, done func(*core.ReadReply, error)) {
+	p.n.send(deadline, to, 0, 1, func(_ *node, answer func([]byte, error)) { answer(nil, nil) }, func(_ []byte, err error) { done(&core.ReadReply{}, err) })
 }
 
-// told is what became of an operation.
-type told struct {
+// opResult is what became of an operation.
+type opResult struct {
 	*Result
 	err  error
 	done bool
 	took time.Duration
 }
 
-func (r *told) outcome(t testing.TB) coordinator.Outcome {
+func (r *opResult) outcome(t testing.TB) coordinator.Outcome {
 	var e *coordinator.Error
 	if r.err == nil {
 		return coordinator.OK
@@ -381,34 +381,34 @@ func (r *told) outcome(t testing.TB) coordinator.Outcome {
 }
 
 // begin begins an operation at a node; giveUp ends it.
-func (n *arenaNode) begin(key string, op register.Operation) (r *told, giveUp func(error)) {
-	r = &told{}
+func (n *node) begin(key string, op register.Operation) (r *opResult, cancel func(error)) {
+	r = &opResult{}
 	began := n.s.now
-	giveUp = n.c.StartOperate([]byte(key), op, func(out *Result, err error) {
+	cancel = n.c.StartOperate([]byte(key), op, func(out *Result, err error) {
 		require.False(n.s.t, r.done, "told twice")
-		*r = told{out, err, true, n.s.now - began}
+		*r = opResult{out, err, true, n.s.now - began}
 	})
-	return r, giveUp
+	return r, cancel
 }
 
 // operate carries an operation out at a node.
-func (n *arenaNode) operate(key string, op register.Operation) *told {
+func (n *node) operate(key string, op register.Operation) *opResult {
 	r, _ := n.begin(key, op)
 	n.s.await(func() bool { return r.done })
 	return r
 }
 
-func aPut(v string) register.Operation {
+func putOp(v string) register.Operation {
 	return register.Operation{Kind: register.Put, Value: distrib.Value{Data: []byte(v)}}
 }
 
-func aSwap(old, v string) register.Operation {
-	o := aPut(v)
+func casOp(old, v string) register.Operation {
+	o := putOp(v)
 	o.If, o.Expect = register.IfValue, []byte(old)
 	return o
 }
 
-var errGivenUp = errors.New("given up")
+var errCanceledByTest = errors.New("given up")
 
 var errLost = errors.New("the connection broke")
 

@@ -16,19 +16,19 @@ import (
 )
 
 // TestVouch: with one question for many keys a node vouches for reads of what another one changes, and for none that was taken over.
-func TestVouch(t *testing.T) {
-	s := newArena(t, 1, 3)
-	s.marks = true
+func TestConfirmRead(t *testing.T) {
+	s := newCluster(t, 1, 3)
+	s.confirmReads = true
 	first := s.node(1)
 	var keys []string
 	for i := 0; len(keys) < 20; i++ {
 		if key := fmt.Sprint(i); s.owners(key)[0] == first {
 			keys = append(keys, key)
-			require.NoError(t, first.operate(key, aPut("red")).err)
+			require.NoError(t, first.operate(key, putOp("red")).err)
 		}
 	}
 	s.run(time.Second)
-	readAll := func(within time.Duration) (list []*told) {
+	readAll := func(within time.Duration) (list []*opResult) {
 		clear(s.kinds)
 		for _, key := range keys {
 			r, _ := first.begin(key, register.Operation{})
@@ -48,8 +48,8 @@ func TestVouch(t *testing.T) {
 	require.LessOrEqual(t, s.kinds[register.ConfirmRead], len(keys)+4, "one for each from the node itself, and a few from others")
 
 	second := s.owners(keys[0])[1]
-	second.opinion[first.id] = core.Down
-	require.NoError(t, second.operate(keys[0], aPut("blue")).err)
+	second.peerStatus[first.id] = core.Down
+	require.NoError(t, second.operate(keys[0], putOp("blue")).err)
 	require.Equal(t, "blue", texts(readAll(50 * time.Millisecond)[0].Record))
 	require.NotZero(t, s.kinds[register.Query]+s.kinds[register.Prepare])
 
@@ -64,17 +64,17 @@ func TestVouch(t *testing.T) {
 		clear(s.cut)
 		s.run(5 * time.Second)
 	}
-	beside, _ := first.begin(keys[1], register.Operation{})
-	put, _ := first.begin(keys[1], aPut("green"))
+	concurrent, _ := first.begin(keys[1], register.Operation{})
+	put, _ := first.begin(keys[1], putOp("green"))
 	s.run(time.Second)
-	require.NoError(t, errors.Join(beside.err, put.err))
-	require.Contains(t, []string{"red", "green"}, texts(beside.Record))
+	require.NoError(t, errors.Join(concurrent.err, put.err))
+	require.Contains(t, []string{"red", "green"}, texts(concurrent.Record))
 	require.Equal(t, "green", texts(first.operate(keys[1], register.Operation{}).Record))
 
-	r, giveUp := first.begin(keys[0], register.Operation{})
-	giveUp(errGivenUp)
+	r, cancel := first.begin(keys[0], register.Operation{})
+	cancel(errCanceledByTest)
 	s.run(time.Second)
-	require.ErrorIs(t, r.err, errGivenUp)
+	require.ErrorIs(t, r.err, errCanceledByTest)
 	require.Equal(t, coordinator.Failed, r.outcome(t))
 	for _, n := range s.nodes {
 		n.c.Wait()
@@ -83,9 +83,9 @@ func TestVouch(t *testing.T) {
 }
 
 // TestVouchBesideLost: who reads while a node owes an answer to others does not wait for that.
-func TestVouchBesideLost(t *testing.T) {
-	s := newArena(t, 1, 3)
-	s.marks = true
+func TestConfirmReadAfterLostReply(t *testing.T) {
+	s := newCluster(t, 1, 3)
+	s.confirmReads = true
 	owners := s.owners("k")
 	first := owners[0]
 	keys := []string{"k"}
@@ -95,17 +95,17 @@ func TestVouchBesideLost(t *testing.T) {
 		}
 	}
 	for _, key := range keys {
-		require.NoError(t, first.operate(key, aPut("red")).err)
+		require.NoError(t, first.operate(key, putOp("red")).err)
 	}
 	s.run(time.Second)
 	for _, n := range owners[1:] {
 		s.cut[[2]uint64{n.id, first.id}] = true
 	}
 	lost, _ := first.begin(keys[0], register.Operation{})
-	s.run(2 * s.slow)
+	s.run(2 * s.maxDelay)
 	clear(s.cut)
 	next, _ := first.begin(keys[1], register.Operation{})
-	s.run(3 * s.slow)
+	s.run(3 * s.maxDelay)
 	require.True(t, next.done)
 	require.Equal(t, "red", texts(next.Record))
 	s.run(time.Second)
@@ -114,23 +114,23 @@ func TestVouchBesideLost(t *testing.T) {
 }
 
 // TestVouchElsewhere: where a node is late to vouch another one does, before the patience with the first is over.
-func TestVouchElsewhere(t *testing.T) {
-	s := newArena(t, 1, 3)
-	s.marks = true
+func TestConfirmReadIsHedged(t *testing.T) {
+	s := newCluster(t, 1, 3)
+	s.confirmReads = true
 	owners := s.owners("k")
 	first := owners[0]
-	require.NoError(t, first.operate("k", aPut("red")).err)
+	require.NoError(t, first.operate("k", putOp("red")).err)
 	s.run(time.Second)
 	for _, n := range owners[1:] {
 		clear(s.kinds)
 		s.cut[[2]uint64{n.id, first.id}] = true
 		r, _ := first.begin("k", register.Operation{})
-		s.run(peerstats.MaxHedgeDelay + 3*s.slow)
+		s.run(peerstats.MaxHedgeDelay + 3*s.maxDelay)
 		require.True(t, r.done)
 		require.Equal(t, "red", texts(r.Record))
 		s.run(peerstats.SlowThreshold(peerstats.InitialEstimate, 0, time.Second)) // nobody waits for it any more
 		again, _ := first.begin("k", register.Operation{})
-		s.run(3 * s.slow)
+		s.run(3 * s.maxDelay)
 		require.True(t, again.done)
 		require.Equal(t, "red", texts(again.Record))
 		require.Zero(t, s.kinds[register.Query]+s.kinds[register.Prepare])
@@ -140,16 +140,16 @@ func TestVouchElsewhere(t *testing.T) {
 }
 
 // TestVouchForOthers: a node that holds nothing of a key can read it so too, as when its owners have left it to that one.
-func TestVouchForOthers(t *testing.T) {
-	s := newArena(t, 1, 4)
-	s.marks = true
+func TestConfirmReadOnNonOwner(t *testing.T) {
+	s := newCluster(t, 1, 4)
+	s.confirmReads = true
 	owners := s.owners("k")
-	i := slices.IndexFunc(s.nodes, func(n *arenaNode) bool { return !slices.Contains(owners, n) })
+	i := slices.IndexFunc(s.nodes, func(n *node) bool { return !slices.Contains(owners, n) })
 	var record core.Record
-	for _, op := range []register.Operation{aPut("red"), {}} {
+	for _, op := range []register.Operation{putOp("red"), {}} {
 		clear(s.kinds)
 		ended := false
-		s.nodes[i].c.startOperate([]byte("k"), op, fromNode, func(o *Result, err error) {
+		s.nodes[i].c.startOperate([]byte("k"), op, fromPeer, func(o *Result, err error) {
 			require.NoError(t, err)
 			record, ended = o.Record, true
 		})

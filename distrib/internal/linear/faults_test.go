@@ -27,7 +27,7 @@ func TestOperateFaults(t *testing.T) {
 	}
 	sums := map[string]int{}
 	for seed := range seeds {
-		f := newFaulty(t, seed)
+		f := newFaultyCluster(t, seed)
 		f.run()
 		violations, undecided := check.Linearizable(f.steps)
 		require.Empty(t, violations, "seed %d", seed)
@@ -35,43 +35,43 @@ func TestOperateFaults(t *testing.T) {
 		for _, s := range f.steps {
 			sums[s.Outcome.String()]++
 		}
-		sums["handed"] += f.handed
-		sums["resolved"] += f.resolved
-		sums["repeated"] += f.repeated
+		sums["handed"] += f.forwarded
+		sums["resolved"] += f.statusQueries
+		sums["repeated"] += f.retries
 	}
 	t.Log(sums)
-	for _, what := range []string{"OK", "FAILED", "UNKNOWN", "handed", "resolved", "repeated"} {
-		require.Greater(t, sums[what], int(seeds)/10, what)
+	for _, label := range []string{"OK", "FAILED", "UNKNOWN", "handed", "resolved", "repeated"} {
+		require.Greater(t, sums[label], int(seeds)/10, label)
 	}
 }
 
 // TestRefusedSteps: an owner that refuses all steps holds nothing up: an operation is carried out without it, or ends soon and names it.
 func TestRefusedSteps(t *testing.T) {
-	refilled := fmt.Errorf("it is being refilled: %w", core.ErrRefused)
-	s := newArena(t, 1, 3)
+	rebuilding := fmt.Errorf("it is being refilled: %w", core.ErrRefused)
+	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
 	cut := func(is bool) {
 		s.cut[[2]uint64{owners[0].id, owners[2].id}] = is
 	}
 	cut(true)
-	require.NoError(t, owners[0].operate("k", aPut("0")).err)
+	require.NoError(t, owners[0].operate("k", putOp("0")).err)
 	cut(false)
 	owners[0].kill()
 	owners[0].start()
-	owners[1].refuses = refilled
+	owners[1].refuses = rebuilding
 	r := owners[0].operate("k", register.Operation{})
 	require.NoError(t, r.err, "the value of one owner only is proposed again to the other that answers")
 	require.Equal(t, "0", texts(r.Record))
 	require.Less(t, r.took, 100*time.Millisecond)
 
 	owners[2].kill()
-	owners[0].opinion[owners[2].id] = core.Down
-	r = owners[0].operate("other", aPut("1"))
+	owners[0].peerStatus[owners[2].id] = core.Down
+	r = owners[0].operate("other", putOp("1"))
 	require.Equal(t, coordinator.Failed, r.outcome(t))
 	require.Less(t, r.took, 400*time.Millisecond)
 	require.ErrorContains(t, r.err, fmt.Sprintf("n%d refused: it is being refilled", owners[1].id))
 	require.ErrorContains(t, r.err, fmt.Sprintf("n%d down", owners[2].id))
-	r, _ = owners[0].begin("other", aPut("2"))
+	r, _ = owners[0].begin("other", putOp("2"))
 	s.run(50 * time.Millisecond)
 	owners[1].refuses = nil
 	s.await(func() bool { return r.done })
@@ -80,13 +80,13 @@ func TestRefusedSteps(t *testing.T) {
 
 // TestLostAcceptIsUnknown: what may have been accepted has not FAILED when the patience with the answers ends.
 func TestLostAcceptIsUnknown(t *testing.T) {
-	s := newArena(t, 1, 3)
+	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
-	require.NoError(t, owners[0].operate("k", aPut("0")).err)
+	require.NoError(t, owners[0].operate("k", putOp("0")).err)
 	for _, n := range owners {
 		s.cut[[2]uint64{n.id, owners[0].id}] = true // its own answers too
 	}
-	r := owners[0].operate("k", aSwap("0", "1"))
+	r := owners[0].operate("k", casOp("0", "1"))
 	require.Equal(t, coordinator.Unknown, r.outcome(t))
 	clear(s.cut)
 	got := owners[1].operate("k", register.Operation{})
@@ -96,11 +96,11 @@ func TestLostAcceptIsUnknown(t *testing.T) {
 
 // TestLateMismatch: that an earlier try at another node met something else is not the answer while a later one is under way.
 func TestLateMismatch(t *testing.T) {
-	s := newArena(t, 1, 3)
+	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
-	require.NoError(t, owners[0].operate("k", aPut("0")).err)
-	owners[0].holds = true
-	r, _ := owners[2].begin("k", aSwap("1", "2"))
+	require.NoError(t, owners[0].operate("k", putOp("0")).err)
+	owners[0].delayResults = true
+	r, _ := owners[2].begin("k", casOp("1", "2"))
 	s.await(func() bool { return len(owners[0].held) > 0 })
 	for _, n := range owners[:2] {
 		s.cut[[2]uint64{owners[2].id, n.id}] = true
@@ -108,7 +108,7 @@ func TestLateMismatch(t *testing.T) {
 	s.run(200 * time.Millisecond) // until it tries by itself
 	owners[0].held[0]()
 	s.run(50 * time.Millisecond)
-	require.NoError(t, owners[0].operate("k", aPut("1")).err)
+	require.NoError(t, owners[0].operate("k", putOp("1")).err)
 	clear(s.cut)
 	s.await(func() bool { return r.done })
 	require.NoError(t, r.err)
@@ -118,63 +118,63 @@ func TestLateMismatch(t *testing.T) {
 
 // TestClose: a coordinator that ends refuses what other nodes hand in, who carry it out themselves; what was under way ends.
 func TestClose(t *testing.T) {
-	s := newArena(t, 1, 5)
+	s := newCluster(t, 1, 5)
 	owners := s.owners("k")
-	require.NoError(t, owners[2].operate("k", aPut("0")).err)
+	require.NoError(t, owners[2].operate("k", putOp("0")).err)
 	s.run(time.Second)
-	require.Equal(t, 1, s.handed)
+	require.Equal(t, 1, s.forwarded)
 	owners[0].c.Close()
 	owners[0].c.StartForwarded(time.Now(), []byte("k"), register.AppendOperation(nil, &register.Operation{}), func(_ []byte, err error) {
 		require.ErrorIs(t, err, core.ErrRefused)
 	})
 	require.Zero(t, owners[0].admitted())
-	r := owners[2].operate("k", aSwap("0", "1"))
+	r := owners[2].operate("k", casOp("0", "1"))
 	require.NoError(t, r.err)
 	require.Equal(t, register.Done, r.Verdict)
 	require.Less(t, r.took, 100*time.Millisecond)
 }
 
-// faulty is an arena with clients and faults.
-type faulty struct {
-	*arena
-	steps    []check.Step
-	names    uint64
-	open     int
-	healing  bool
-	epoch    uint64
-	resolved int
-	repeated int
+// faultyCluster is an arena with clients and faults.
+type faultyCluster struct {
+	*cluster
+	steps         []check.Step
+	lastOpID      uint64
+	open          int
+	healing       bool
+	epoch         uint64
+	statusQueries int
+	retries       int
 }
 
-func newFaulty(t testing.TB, seed uint64) *faulty {
-	f := &faulty{arena: newArena(t, seed, 3+2*(seed%2)), epoch: 1}
-	f.loss, f.slow = []int{0, 10, 100}[seed%3], []time.Duration{2, 10, 40}[seed/3%3]*time.Millisecond
+func newFaultyCluster(t testing.TB, seed uint64) *faultyCluster {
+	f := &faultyCluster{cluster: newCluster(t, seed, 3+2*(seed%2)), epoch: 1}
+	f.loss, f.maxDelay = []int{0, 10, 100}[seed%3], []time.Duration{2, 10, 40}[seed/3%3]*time.Millisecond
 	return f
 }
 
-func (f *faulty) run() {
+func (f *faultyCluster) run() {
 	for i := range 5 {
 		f.client(i + 1)
 	}
 	f.fault()
-	f.arena.run(4 * time.Second)
-	f.healing, f.loss, f.slow = true, 0, 2*time.Millisecond
+	f.cluster.run(4 * time.Second)
+	f.healing, f.loss, f.maxDelay = true, 0, 2*time.Millisecond
 	clear(f.cut)
 	for _, n := range f.nodes {
 		if n.life == nil {
 			n.start()
 		}
-		clear(n.opinion)
+		clear(n.peerStatus)
 	}
 	f.views = map[uint64]*ring.View{}
-	f.arena.run(6 * time.Second)
+	f.cluster.run(6 * time.Second)
 	require.Zero(f.t, f.open, "operations that are not told of")
 	for _, key := range faultyKeys {
 		r := f.nodes[0].operate(key, register.Operation{})
 		require.NoError(f.t, r.err)
-		f.note(check.Step{Key: key, Call: int64(f.now - r.took), Return: int64(f.now)}, r)
+		f.record(check.Step{Key: key, Call: int64(f.now - r.took), Return: int64(f.now)}, r)
 	}
-	f.arena.run(6 * time.Second)
+	f.cluster.run(6 * time.Second)
 	for _, n := range f.nodes {
 		n.c.Wait()
 		require.Zero(f.t, n.admitted())
@@ -182,7 +182,7 @@ func (f *faulty) run() {
 }
 
 // fault makes one after the other.
-func (f *faulty) fault() {
+func (f *faultyCluster) fault() {
 	f.after(f.between(10*time.Millisecond, 400*time.Millisecond), func() {
 		if f.healing {
 			return
@@ -211,7 +211,7 @@ func (f *faulty) fault() {
 				delete(f.cut, [2]uint64{m.id, n.id})
 			})
 		case 3:
-			n.opinion[m.id] = []core.Liveness{core.Up, core.Suspect, core.Down}[f.rng.IntN(3)]
+			n.peerStatus[m.id] = []core.Liveness{core.Up, core.Suspect, core.Down}[f.rng.IntN(3)]
 		case 4: // nodes learn of it one after the other
 			f.epoch++
 			v := ring.Steady(f.ring(f.epoch, uint64(len(f.nodes))))
@@ -231,7 +231,7 @@ func (f *faulty) fault() {
 var faultyKeys = []string{"a", "b"}
 
 // client does one operation after the other.
-func (f *faulty) client(id int) {
+func (f *faultyCluster) client(id int) {
 	last := ""
 	var next func()
 	next = func() {
@@ -239,11 +239,11 @@ func (f *faulty) client(id int) {
 			if f.healing {
 				return
 			}
-			f.names++
+			f.lastOpID++
 			op := distrib.OpID{8: byte(id)}
-			binary.BigEndian.PutUint64(op[:], f.names)
-			s := check.Step{Key: faultyKeys[f.rng.IntN(2)], Client: id, Call: int64(f.now), Op: op, Value: fmt.Sprint(f.names)}
-			o := aPut(s.Value)
+			binary.BigEndian.PutUint64(op[:], f.lastOpID)
+			s := check.Step{Key: faultyKeys[f.rng.IntN(2)], Client: id, Call: int64(f.now), Op: op, Value: fmt.Sprint(f.lastOpID)}
+			o := putOp(s.Value)
 			switch f.rng.IntN(4) {
 			case 0:
 				s.Op, s.Value, o = distrib.OpID{}, "", register.Operation{}
@@ -251,11 +251,11 @@ func (f *faulty) client(id int) {
 				s.If, o.If = check.IfAbsent, register.IfAbsent
 			case 2:
 				s.If, s.Expect = check.IfValue, last
-				o = aSwap(last, s.Value)
+				o = casOp(last, s.Value)
 			}
 			o.ID = s.Op
 			f.open++
-			f.try(s, o, 1+f.rng.IntN(2), func(r *told) {
+			f.try(s, o, 1+f.rng.IntN(2), func(r *opResult) {
 				f.open--
 				if r.err == nil && len(r.Record) == 1 {
 					last = string(r.Record[0].Value.Data)
@@ -268,21 +268,21 @@ func (f *faulty) client(id int) {
 }
 
 // try carries an operation out, again where its outcome is not known, and asks then what became of it.
-func (f *faulty) try(s check.Step, o register.Operation, tries int, then func(*told)) {
-	f.send(s.Key, o, func(r *told) {
+func (f *faultyCluster) try(s check.Step, o register.Operation, tries int, then func(*opResult)) {
+	f.send(s.Key, o, func(r *opResult) {
 		unknown := r.outcome(f.t) == coordinator.Unknown
 		switch {
 		case unknown && tries > 1:
-			f.repeated++
+			f.retries++
 			o.Retried = true
 			f.try(s, o, tries-1, then)
 		case unknown && f.rng.IntN(2) == 0:
-			f.send(s.Key, register.Operation{ID: s.Op, Kind: register.OpStatus}, func(fate *told) {
-				f.resolved++
+			f.send(s.Key, register.Operation{ID: s.Op, Kind: register.OpStatus}, func(status *opResult) {
+				f.statusQueries++
 				switch {
-				case fate.err != nil || fate.Verdict == register.HistoryExpired:
-					f.note(s, r)
-				case fate.Verdict == register.AlreadyApplied:
+				case status.err != nil || status.Verdict == register.HistoryExpired:
+					f.record(s, r)
+				case status.Verdict == register.AlreadyApplied:
 					s.Return, s.FoundUnknown = int64(f.now), true
 					f.steps = append(f.steps, s)
 				default:
@@ -296,14 +296,14 @@ func (f *faulty) try(s check.Step, o register.Operation, tries int, then func(*t
 				r.err = &coordinator.Error{Outcome: coordinator.Unknown, NodeName: f.nodes[0].name} // of the first try
 			}
 			s.Return = int64(f.now)
-			f.note(s, r)
+			f.record(s, r)
 			then(r)
 		}
 	})
 }
 
-// note adds what was told of a step to the history.
-func (f *faulty) note(s check.Step, r *told) {
+// record adds what was told of a step to the history.
+func (f *faultyCluster) record(s check.Step, r *opResult) {
 	switch r.outcome(f.t) {
 	case coordinator.Failed:
 		s.Outcome = check.Failed
@@ -321,10 +321,10 @@ func (f *faulty) note(s check.Step, r *told) {
 }
 
 // send has some node carry an operation out, as a client would.
-func (f *faulty) send(key string, o register.Operation, then func(*told)) {
+func (f *faultyCluster) send(key string, o register.Operation, then func(*opResult)) {
 	n := f.nodes[f.rng.IntN(len(f.nodes))]
 	ended := false
-	end := func(r *told) {
+	end := func(r *opResult) {
 		if !ended {
 			ended = true
 			then(r)
@@ -334,16 +334,16 @@ func (f *faulty) send(key string, o register.Operation, then func(*told)) {
 	if o.Kind == register.Put {
 		failed = coordinator.Unknown
 	}
-	patience := f.between(50*time.Millisecond, 1500*time.Millisecond)
-	f.after(patience+100*time.Millisecond, func() { end(&told{err: &coordinator.Error{Outcome: failed, NodeName: n.name}}) }) // the node was killed
+	timeout := f.between(50*time.Millisecond, 1500*time.Millisecond)
+	f.after(timeout+100*time.Millisecond, func() { end(&opResult{err: &coordinator.Error{Outcome: failed, NodeName: n.name}}) }) // the node was killed
 	f.after(f.between(0, time.Millisecond), func() {
 		if n.life == nil {
 			return
 		}
-		giveUp := n.c.StartOperate([]byte(key), o, func(out *Result, err error) {
-			r := &told{Result: out, err: err}
+		cancel := n.c.StartOperate([]byte(key), o, func(out *Result, err error) {
+			r := &opResult{Result: out, err: err}
 			f.after(f.between(0, time.Millisecond), func() { end(r) })
 		})
-		n.do(n.life, patience, func() { giveUp(context.DeadlineExceeded) })
+		n.do(n.life, timeout, func() { cancel(context.DeadlineExceeded) })
 	})
 }

@@ -13,68 +13,68 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// mayHand reports whether the operation may be handed to another node, which it may once.
-func (o *operating) mayHand() bool {
+// canForward reports whether the operation may be handed to another node, which it may once.
+func (o *linearizableOp) canForward() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return !o.here && !o.handed && !o.ended
+	return !o.localOnly && !o.forwarded && !o.ended
 }
 
-// handOver hands an operation to another node that the proposer of this one has no more.
-func (o *operating) handOver(to uint64) {
+// forwardWithdrawn hands an operation to another node that the proposer of this one has no more.
+func (o *linearizableOp) forwardWithdrawn(to uint64) {
 	o.mu.Lock()
-	o.at = nil
-	if o.why != nil && !o.ended { // it was not with the proposer when its caller went
+	o.proposer = nil
+	if o.cancelCause != nil && !o.ended { // it was not with the proposer when its caller went
 		group := o.c.groupOf(o.token)
-		o.end(nil, o.failure(o.without(), group.Replicas, nil, o.why))
+		o.finish(nil, o.failure(o.failureOutcome(), group.Replicas, nil, o.cancelCause))
 		return
 	}
-	o.hand(to)
+	o.forward(to)
 }
 
-// hand asks another node to carry the operation out. o.mu is held, and released.
-func (o *operating) hand(to uint64) {
+// forward asks another node to carry the operation out. o.mu is held, and released.
+func (o *linearizableOp) forward(to uint64) {
 	if o.ended {
 		o.mu.Unlock()
 		return
 	}
 	c := o.c
-	o.handed, o.away = true, true
-	o.timer = c.Clock.AfterFunc(c.TimeoutFor(o.bytes)/4, func() { o.impatient(to) })
+	o.forwarded, o.awaitingPeer = true, true
+	o.timer = c.Clock.AfterFunc(c.TimeoutFor(o.bytes)/4, func() { o.onForwardTimeout(to) })
 	body := register.AppendOperation(nil, &o.op)
 	o.mu.Unlock()
 	c.Work.Add(1)
 	c.opts.Registers.StartOperate(c.Clock.Now().Add(c.BackgroundTimeout), to, o.key, body, func(result []byte, err error) {
 		defer c.Work.Done()
-		o.answered(to, result, err)
+		o.handleForwardReply(to, result, err)
 	})
 }
 
-// impatient has this node carry out what another does not answer, though that one may do so still.
-func (o *operating) impatient(to uint64) {
+// onForwardTimeout has this node carry out what another does not answer, though that one may do so still.
+func (o *linearizableOp) onForwardTimeout(to uint64) {
 	c := o.c
 	o.mu.Lock()
-	if o.ended || !o.away {
+	if o.ended || !o.awaitingPeer {
 		o.mu.Unlock()
 		return
 	}
 	c.Work.Add(1) // o is counted still
 	defer c.Work.Done()
-	o.tried, o.here = true, true
+	o.peerMayApply, o.localOnly = true, true
 	o.mu.Unlock()
 	c.ReportUnresponsive([]uint64{to})
 	o.route()
 }
 
-// answered takes what another node says of the operation.
-func (o *operating) answered(to uint64, body []byte, err error) {
+// handleForwardReply takes what another node says of the operation.
+func (o *linearizableOp) handleForwardReply(to uint64, body []byte, err error) {
 	o.c.ObserveReply(to, err)
 	var r register.Result
 	if err == nil {
 		r, err = register.DecodeResult(body)
 	}
 	o.mu.Lock()
-	o.away = false
+	o.awaitingPeer = false
 	if o.ended {
 		o.mu.Unlock()
 		return
@@ -83,21 +83,21 @@ func (o *operating) answered(to uint64, body []byte, err error) {
 	r.Op = o.id
 	ordered := err == nil && r.Outcome == register.OK
 	switch {
-	case ordered && o.changes() && r.Verdict > register.AlreadyApplied && o.at != nil:
+	case ordered && o.isWrite() && r.Verdict > register.AlreadyApplied && o.proposer != nil:
 		o.mu.Unlock() // the try of this node may still do it
 		return
 	case ordered:
 		r.Record = withData(&r, &o.op, o.op.Value.Data)
-		o.end(newResult(r), nil)
+		o.finish(newResult(r), nil)
 		return
 	case err == nil && r.Outcome == register.Failed:
 		group := o.c.groupOf(o.token)
-		o.end(nil, o.failure(coordinator.Failed, group.Replicas, nil, ErrCancelled))
+		o.finish(nil, o.failure(coordinator.Failed, group.Replicas, nil, ErrCancelled))
 		return
 	case !errors.Is(err, core.ErrRefused): // also one that is UNKNOWN
-		o.tried = true
+		o.peerMayApply = true
 	}
-	o.here = true
+	o.localOnly = true
 	o.mu.Unlock()
 	o.route()
 }
@@ -110,20 +110,20 @@ func (c *Coordinator) StartForwarded(deadline time.Time, key, operation []byte, 
 		done(nil, fmt.Errorf("%w: %w", err, core.ErrRefused))
 		return
 	}
-	o, err := c.newOperating(key, op, fromNode)
+	o, err := c.newOp(key, op, fromPeer)
 	if err != nil {
 		done(nil, fmt.Errorf("%w: %w", err, core.ErrRefused))
 		return
 	}
-	o.tell = func(out *Result, err error) { done(served(&op, out, err)) }
+	o.notify = func(out *Result, err error) { done(encodeForwardedResult(&op, out, err)) }
 	o.mu.Lock()
-	o.timer = c.Clock.AfterFunc(deadline.Sub(c.Clock.Now()), func() { o.giveUp(context.DeadlineExceeded) })
+	o.timer = c.Clock.AfterFunc(deadline.Sub(c.Clock.Now()), func() { o.cancel(context.DeadlineExceeded) })
 	o.mu.Unlock()
 	o.route()
 }
 
-// served is what the node is told that has handed an operation on. It has the bytes of its own value.
-func served(op *register.Operation, out *Result, err error) (result []byte, failed error) {
+// encodeForwardedResult is what the node is told that has handed an operation on. It has the bytes of its own value.
+func encodeForwardedResult(op *register.Operation, out *Result, err error) (result []byte, failed error) {
 	var e *coordinator.Error
 	switch {
 	case err == nil:

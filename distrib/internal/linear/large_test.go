@@ -14,25 +14,25 @@ import (
 // once to each owner, and a get moves none between them. The old one goes only to a proposer that lacks it.
 func TestLargeValueMovedOnce(t *testing.T) {
 	const size = 1 << 20
-	s := newArena(t, 1, 3)
+	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
 	first, second, third := owners[0], owners[1], owners[2]
 	value := ""
 	put := func(letter string) register.Operation {
 		value = strings.Repeat(letter, size)
-		return aPut(value)
+		return putOp(value)
 	}
 	get := register.Operation{}
-	moves := func(copies int, what string, at *arenaNode, op register.Operation) {
+	moves := func(copies int, label string, at *node, op register.Operation) {
 		t.Helper()
 		s.bytes = 0
 		got := at.operate("k", op)
-		require.NoError(t, got.err, what)
+		require.NoError(t, got.err, label)
 		s.run(100 * time.Millisecond) // all are told what was decided
-		require.InDelta(t, copies, float64(s.bytes)/size, 0.01, what)
-		require.True(t, texts(got.Record) == value, "%s: another value is read", what)
+		require.InDelta(t, copies, float64(s.bytes)/size, 0.01, label)
+		require.True(t, texts(got.Record) == value, "%s: another value is read", label)
 		for _, n := range owners {
-			require.True(t, n.life == nil || texts(n.data["k"]) == value, "%s: n%d lacks the value", what, n.id)
+			require.True(t, n.life == nil || texts(n.data["k"]) == value, "%s: n%d lacks the value", label, n.id)
 		}
 	}
 	moves(2, "the first put: one for each other owner", first, put("a"))

@@ -29,9 +29,9 @@ type Coordinator struct {
 	*coordinator.Runtime
 	opts Options
 
-	proposers proposers
-	vouchers  vouchers
-	acked     ackedTimes
+	proposers  proposerTable
+	confirmers confirmerTable
+	acked      ackedTimes
 
 	serving sync.Mutex // guards closed, and orders Work.Add for forwarded operations before Close
 	closed  bool
@@ -44,7 +44,7 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	}
 	opts.MaxIdleProposers = cmp.Or(opts.MaxIdleProposers, 16384)
 	opts.MaxIdleProposerBytes = cmp.Or(opts.MaxIdleProposerBytes, 64<<20)
-	return &Coordinator{Runtime: rt, opts: opts, proposers: newProposers(rt.Self, opts.Incarnation)}
+	return &Coordinator{Runtime: rt, opts: opts, proposers: newProposerTable(rt.Self, opts.Incarnation)}
 }
 
 // Close refuses the operations that other nodes hand in from now on, and returns when nothing goes on any more. No other
@@ -56,8 +56,8 @@ func (c *Coordinator) Close() {
 	c.Wait()
 }
 
-// handedIn counts an operation of another node, unless the coordinator is closed.
-func (c *Coordinator) handedIn() bool {
+// beginForwarded counts an operation of another node, unless the coordinator is closed.
+func (c *Coordinator) beginForwarded() bool {
 	c.serving.Lock()
 	defer c.serving.Unlock()
 	if !c.closed {

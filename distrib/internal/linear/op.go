@@ -47,13 +47,13 @@ func (c *Coordinator) Operate(ctx context.Context, key []byte, op register.Opera
 
 // StartOperate is Operate without a goroutine that waits: done and giveUp are as with StartPut. Where this node is not the
 // first owner of the key that is up, that one is asked to carry it out.
-func (c *Coordinator) StartOperate(key []byte, op register.Operation, done func(*Result, error)) (giveUp func(why error)) {
+func (c *Coordinator) StartOperate(key []byte, op register.Operation, done func(*Result, error)) (cancel func(cause error)) {
 	return c.startOperate(key, op, fromClient, done)
 }
 
 // StartAdmitted x
-func (c *Coordinator) StartAdmitted(key []byte, op register.Operation, done func(*Result, error)) (giveUp func(why error)) {
-	return c.startOperate(key, op, fromHere, done)
+func (c *Coordinator) StartAdmitted(key []byte, op register.Operation, done func(*Result, error)) (cancel func(cause error)) {
+	return c.startOperate(key, op, fromQuorum, done)
 }
 
 // origin is where an operation comes from.
@@ -61,48 +61,48 @@ type origin uint8
 
 const (
 	fromClient origin = iota
-	fromNode          // which has handed it to this one
-	fromHere          // it is a part of one that was admitted
+	fromPeer          // which has handed it to this one
+	fromQuorum        // it is a part of one that was admitted
 )
 
-func (c *Coordinator) startOperate(key []byte, op register.Operation, from origin, done func(*Result, error)) (giveUp func(why error)) {
-	o, err := c.newOperating(key, op, from)
+func (c *Coordinator) startOperate(key []byte, op register.Operation, from origin, done func(*Result, error)) (cancel func(cause error)) {
+	o, err := c.newOp(key, op, from)
 	if err != nil {
 		done(nil, err)
 		return func(error) {}
 	}
-	o.tell = done
+	o.notify = done
 	o.route()
-	return o.giveUp
+	return o.cancel
 }
 
-// operating is a linearizable operation under way. It is with the proposer of this node, or handed to another node, or both
+// linearizableOp is a linearizable operation under way. It is with the proposer of this node, or handed to another node, or both
 // where that one does not answer: a value knows which changes it has, so none is made twice.
-type operating struct {
-	c     *Coordinator
-	key   []byte
-	token ring.Token
-	op    register.Operation // its ID is what the proposer knows it by
-	id    distrib.OpID       // of the client
-	began distrib.Timestamp
-	from  origin
-	bytes int // admitted
-	tell  func(*Result, error)
+type linearizableOp struct {
+	c      *Coordinator
+	key    []byte
+	token  ring.Token
+	op     register.Operation // its ID is what the proposer knows it by
+	id     distrib.OpID       // of the client
+	began  distrib.Timestamp
+	from   origin
+	bytes  int // admitted
+	notify func(*Result, error)
 
-	mu     sync.Mutex // guards what follows
-	ended  bool
-	at     *proposing        // which has it; nil: none
-	here   bool              // it is not handed on any more
-	handed bool              // it was handed to another node
-	away   bool              // whose answer is awaited
-	tried  bool              // another node may have carried it out, or may still
-	why    error             // of giveUp
-	timer  coordinator.Timer // ends the patience with the other node, or of it; nil: there is none
+	mu           sync.Mutex // guards what follows
+	ended        bool
+	proposer     *keyProposer      // which has it; nil: none
+	localOnly    bool              // it is not handed on any more
+	forwarded    bool              // it was handed to another node
+	awaitingPeer bool              // whose answer is awaited
+	peerMayApply bool              // another node may have carried it out, or may still
+	cancelCause  error             // of giveUp
+	timer        coordinator.Timer // ends the patience with the other node, or of it; nil: there is none
 }
 
-// newOperating is an operation that can begin.
-func (c *Coordinator) newOperating(key []byte, op register.Operation, from origin) (*operating, error) {
-	o := &operating{c: c, key: key, op: op, id: op.ID, from: from, here: from == fromNode, bytes: len(key) + len(op.Value.Data)}
+// newOp is an operation that can begin.
+func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*linearizableOp, error) {
+	o := &linearizableOp{c: c, key: key, op: op, id: op.ID, from: from, localOnly: from == fromPeer, bytes: len(key) + len(op.Value.Data)}
 	if err := errors.Join(distrib.CheckKey(key), distrib.CheckValue(op.Value.Data)); err != nil {
 		return nil, fmt.Errorf("%s: %w", o.verb(), err)
 	}
@@ -111,7 +111,7 @@ func (c *Coordinator) newOperating(key []byte, op register.Operation, from origi
 	}
 	switch {
 	case op.Kind == register.Get:
-		o.op.ID = c.proposers.name()
+		o.op.ID = c.proposers.nextLocalID()
 	case op.ID != (distrib.OpID{}):
 	case op.Kind == register.OpStatus:
 		return nil, fmt.Errorf("%s %q: the operation has no name", o.verb(), key)
@@ -122,31 +122,31 @@ func (c *Coordinator) newOperating(key []byte, op register.Operation, from origi
 	if err := c.opts.HLC.Observe(op.Since); err != nil { // what is done must have a later time
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
-	if from != fromHere {
+	if from != fromQuorum {
 		if err := c.Admit(o.bytes); err != nil {
 			return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 		}
 	}
 	o.token, o.began = ring.TokenOf(key), c.opts.HLC.Tick()
 	o.op.Value.Data = bytes.Clone(op.Value.Data) // the proposer keeps it
-	if o.changes() && !op.Retried && op.Since == 0 {
+	if o.isWrite() && !op.Retried && op.Since == 0 {
 		o.op.Since = o.began
 	}
-	if from == fromNode && !c.handedIn() {
+	if from == fromPeer && !c.beginForwarded() {
 		c.Release(o.bytes)
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, errStopping)
 	}
-	if from != fromNode {
+	if from != fromPeer {
 		c.Work.Add(1)
 	}
 	return o, nil
 }
 
-// changes reports whether it may change what the key holds, so that it matters whether it was carried out.
-func (o *operating) changes() bool { return o.op.Kind == register.Put }
+// isWrite reports whether it may change what the key holds, so that it matters whether it was carried out.
+func (o *linearizableOp) isWrite() bool { return o.op.Kind == register.Put }
 
 // verb is what the operation is called in errors.
-func (o *operating) verb() string {
+func (o *linearizableOp) verb() string {
 	switch {
 	case o.op.Kind == register.Get:
 		return "linearizable get"
@@ -168,18 +168,18 @@ func (c *Coordinator) groupOf(token ring.Token) register.Group {
 }
 
 // route gives the operation to the first owner that is up. Where too few are thought to be, they are asked first.
-func (o *operating) route() {
+func (o *linearizableOp) route() {
 	group := o.c.groupOf(o.token)
-	down := o.c.down(group.Replicas)
+	down := o.c.downMask(group.Replicas)
 	if down != 0 && !group.Quorum(func(i int) bool { return down&(1<<i) == 0 }) {
-		o.doubt(&group, down)
+		o.probeOwners(&group, down)
 		return
 	}
-	o.give(&group, down)
+	o.dispatch(&group, down)
 }
 
-// give gives the operation to the first owner that is not down.
-func (o *operating) give(group *register.Group, down uint64) {
+// dispatch gives the operation to the first owner that is not down.
+func (o *linearizableOp) dispatch(group *register.Group, down uint64) {
 	self := o.c.Self
 	to := self
 	for i, s := range group.Replicas {
@@ -189,15 +189,15 @@ func (o *operating) give(group *register.Group, down uint64) {
 		}
 	}
 	o.mu.Lock()
-	if to == self || o.here {
-		o.own(group)
+	if to == self || o.localOnly {
+		o.executeLocally(group)
 		return
 	}
-	o.hand(to)
+	o.forward(to)
 }
 
-// doubt asks the nodes that are thought to be down whether they are, since nothing can be decided without some of them.
-func (o *operating) doubt(group *register.Group, down uint64) {
+// probeOwners asks the nodes that are thought to be down whether they are, since nothing can be decided without some of them.
+func (o *linearizableOp) probeOwners(group *register.Group, down uint64) {
 	var mu sync.Mutex // guards down, open and over
 	open, over := 0, false
 	var list []uint64
@@ -224,77 +224,77 @@ func (o *operating) doubt(group *register.Group, down uint64) {
 			switch {
 			case !decided:
 			case enough:
-				o.give(group, left)
+				o.dispatch(group, left)
 			default:
-				o.refuse(group, left)
+				o.failNoQuorum(group, left)
 			}
 		})
 	}
 }
 
-// refuse ends the operation: too few owners are up.
-func (o *operating) refuse(group *register.Group, down uint64) {
+// failNoQuorum ends the operation: too few owners are up.
+func (o *linearizableOp) failNoQuorum(group *register.Group, down uint64) {
 	var replicas []coordinator.ReplicaState
-	up := "no owner"
+	reachable := "no owner"
 	for i, s := range group.Replicas {
 		switch name := o.c.NodeName(s.Node); {
 		case down&(1<<i) != 0:
 			replicas = append(replicas, coordinator.DownReplicas([]uint64{s.Node})...)
 			continue
-		case up == "no owner":
-			up = "only " + name
+		case reachable == "no owner":
+			reachable = "only " + name
 		default:
-			up += " and " + name
+			reachable += " and " + name
 		}
 		replicas = append(replicas, coordinator.ReplicaState{Node: s.Node, State: coordinator.Reachable})
 	}
 	o.mu.Lock()
 	if !o.ended {
-		o.end(nil, o.failure(o.without(), group.Replicas, replicas, fmt.Errorf("%s can be reached, which is no majority", up)))
+		o.finish(nil, o.failure(o.failureOutcome(), group.Replicas, replicas, fmt.Errorf("%s can be reached, which is no majority", reachable)))
 		return
 	}
 	o.mu.Unlock()
 }
 
-// without is the outcome of an operation that this node did not carry out. o.mu is held.
-func (o *operating) without() coordinator.Outcome {
-	if o.changes() && (o.tried || o.away) {
+// failureOutcome is the outcome of an operation that this node did not carry out. o.mu is held.
+func (o *linearizableOp) failureOutcome() coordinator.Outcome {
+	if o.isWrite() && (o.peerMayApply || o.awaitingPeer) {
 		return coordinator.Unknown
 	}
 	return coordinator.Failed
 }
 
-// own carries the operation out. o.mu is held, and released.
-func (o *operating) own(group *register.Group) {
-	if o.ended || o.at != nil {
+// executeLocally carries the operation out. o.mu is held, and released.
+func (o *linearizableOp) executeLocally(group *register.Group) {
+	if o.ended || o.proposer != nil {
 		o.mu.Unlock()
 		return
 	}
 	o.c.Work.Add(1) // o may end meanwhile
 	defer o.c.Work.Done()
 	o.mu.Unlock()
-	if r := o.read(group); r != nil {
-		o.c.vouch(r)
+	if r := o.newPendingRead(group); r != nil {
+		o.c.confirmRead(r)
 		return
 	}
 	o.submit(group)
 }
 
 // submit has the proposer of this node carry the operation out.
-func (o *operating) submit(group *register.Group) {
+func (o *linearizableOp) submit(group *register.Group) {
 	o.mu.Lock()
-	if o.ended || o.at != nil {
+	if o.ended || o.proposer != nil {
 		o.mu.Unlock()
 		return
 	}
-	if o.changes() && (o.tried || o.away) {
+	if o.isWrite() && (o.peerMayApply || o.awaitingPeer) {
 		o.op.Retried = true
 	}
-	o.here = o.here || o.handed
+	o.localOnly = o.localOnly || o.forwarded
 	o.c.Work.Add(1) // o may end meanwhile
 	defer o.c.Work.Done()
 	e := o.c.proposerOf(o.key, o.token, group)
-	o.at = e
+	o.proposer = e
 	o.mu.Unlock()
 	e.submit(o, group)
 	e.mu.Lock()
@@ -302,40 +302,40 @@ func (o *operating) submit(group *register.Group) {
 	e.mu.Unlock()
 }
 
-// givenUp reports whether the caller does not wait any more.
-func (o *operating) givenUp() bool {
+// canceled reports whether the caller does not wait any more.
+func (o *linearizableOp) canceled() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.why != nil
+	return o.cancelCause != nil
 }
 
-// came takes what the proposer of this node says of it. Options.Go calls.
-func (o *operating) came(end *ending) {
+// handleCompletion takes what the proposer of this node says of it. Options.Go calls.
+func (o *linearizableOp) handleCompletion(end *completion) {
 	r := &end.result
 	o.mu.Lock()
 	if o.ended {
 		o.mu.Unlock()
 		return
 	}
-	o.at = nil
+	o.proposer = nil
 	r.Op = o.id
 	switch {
 	case r.Outcome == register.OK:
-		o.end(newResult(*r), nil)
+		o.finish(newResult(*r), nil)
 	case r.Outcome == register.Failed && r.Verdict == register.Aborted:
-		o.end(nil, o.failure(coordinator.Failed, end.owners, nil, ErrCancelled))
+		o.finish(nil, o.failure(coordinator.Failed, end.owners, nil, ErrCancelled))
 	case r.Outcome == register.Failed:
-		o.end(nil, o.failure(o.without(), end.owners, end.replicas, o.why))
+		o.finish(nil, o.failure(o.failureOutcome(), end.owners, end.replicas, o.cancelCause))
 	case r.Verdict == register.HistoryExpired:
-		o.end(nil, o.failure(coordinator.Unknown, end.owners, end.replicas, ErrHistoryExpired))
+		o.finish(nil, o.failure(coordinator.Unknown, end.owners, end.replicas, ErrHistoryExpired))
 	default:
-		o.end(nil, o.failure(coordinator.Unknown, end.owners, end.replicas, o.why))
+		o.finish(nil, o.failure(coordinator.Unknown, end.owners, end.replicas, o.cancelCause))
 	}
 }
 
 // failure is what the caller is told of an operation that is not known to have been ordered.
-func (o *operating) failure(outcome coordinator.Outcome, owners []ring.Replica, replicas []coordinator.ReplicaState, why error) *coordinator.Error {
-	e := &coordinator.Error{Op: o.verb(), Key: o.key, OpID: o.id, Outcome: outcome, Replicas: replicas, Err: why, NodeName: o.c.NodeName}
+func (o *linearizableOp) failure(outcome coordinator.Outcome, owners []ring.Replica, replicas []coordinator.ReplicaState, cause error) *coordinator.Error {
+	e := &coordinator.Error{Op: o.verb(), Key: o.key, OpID: o.id, Outcome: outcome, Replicas: replicas, Err: cause, NodeName: o.c.NodeName}
 	var outgoing, incoming int
 	for _, s := range owners {
 		e.Owners = append(e.Owners, s.Node)
@@ -350,33 +350,33 @@ func (o *operating) failure(outcome coordinator.Outcome, owners []ring.Replica, 
 	return e
 }
 
-// end tells the caller. o.mu is held, and released.
-func (o *operating) end(out *Result, err error) {
+// finish tells the caller. o.mu is held, and released.
+func (o *linearizableOp) finish(out *Result, err error) {
 	o.ended = true
 	if o.timer != nil {
 		o.timer.Stop()
 	}
 	o.mu.Unlock()
-	if o.from != fromHere {
+	if o.from != fromQuorum {
 		o.c.Release(o.bytes)
 	}
-	o.tell(out, err)
+	o.notify(out, err)
 	o.c.Work.Done()
 }
 
-// giveUp ends the operation for its caller.
-func (o *operating) giveUp(why error) {
+// cancel ends the operation for its caller.
+func (o *linearizableOp) cancel(cause error) {
 	o.mu.Lock()
 	if o.ended {
 		o.mu.Unlock()
 		return
 	}
-	o.why = why
-	if e := o.at; e != nil {
+	o.cancelCause = cause
+	if e := o.proposer; e != nil {
 		o.mu.Unlock()
 		e.expire(o)
 		return
 	}
 	group := o.c.groupOf(o.token)
-	o.end(nil, o.failure(o.without(), group.Replicas, nil, why))
+	o.finish(nil, o.failure(o.failureOutcome(), group.Replicas, nil, cause))
 }

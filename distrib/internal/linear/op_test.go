@@ -17,20 +17,20 @@ import (
 
 // TestOperate: what is written is read, at any node; the second change takes one round trip.
 func TestOperate(t *testing.T) {
-	s := newArena(t, 1, 5)
+	s := newCluster(t, 1, 5)
 	first := s.owners("k")[0]
 	got := first.operate("k", register.Operation{})
 	require.NoError(t, got.err)
 	require.Empty(t, got.Record)
 	require.Zero(t, s.kinds[register.Prepare]+s.kinds[register.Accept], "what is absent is not written")
 
-	put := first.operate("k", aPut("red"))
+	put := first.operate("k", putOp("red"))
 	require.NoError(t, put.err)
 	require.NotZero(t, put.Op)
 	require.Equal(t, register.Done, put.Verdict)
 	require.Equal(t, "red", texts(put.Record))
 	clear(s.kinds)
-	put = first.operate("k", aSwap("red", "blue"))
+	put = first.operate("k", casOp("red", "blue"))
 	require.NoError(t, put.err)
 	require.Zero(t, s.kinds[register.Prepare])
 	for _, n := range s.nodes {
@@ -38,19 +38,19 @@ func TestOperate(t *testing.T) {
 		require.NoError(t, got.err)
 		require.Equal(t, "blue", texts(got.Record))
 		require.False(t, got.Context.Empty())
-		swapped := n.operate("k", aSwap("red", "green"))
+		swapped := n.operate("k", casOp("red", "green"))
 		require.NoError(t, swapped.err)
 		require.Equal(t, register.Mismatch, swapped.Verdict)
 	}
-	require.Equal(t, 8, s.handed, "to the first owner")
+	require.Equal(t, 8, s.forwarded, "to the first owner")
 	s.run(time.Second)
 	for _, n := range s.owners("k") {
 		require.Equal(t, "blue", texts(n.data["k"]))
 	}
-	s.learns = 0
-	require.NoError(t, first.operate("k", aPut("grey")).err)
+	s.decisions = 0
+	require.NoError(t, first.operate("k", putOp("grey")).err)
 	s.run(time.Second)
-	require.Equal(t, 3, s.learns)
+	require.Equal(t, 3, s.decisions)
 	for _, n := range s.owners("k") {
 		require.Equal(t, "grey", texts(n.data["k"]))
 	}
@@ -61,12 +61,12 @@ func TestOperate(t *testing.T) {
 }
 
 // TestPromisesLast: a new ballot for one key shows the owners the node's clock, and all its other keys need none.
-func TestPromisesLast(t *testing.T) {
-	s := newArena(t, 1, 3)
+func TestPromisesAreReused(t *testing.T) {
+	s := newCluster(t, 1, 3)
 	for _, ballots := range []int{50, len(s.nodes), len(s.nodes)} {
 		clear(s.kinds)
 		for key := range 50 {
-			require.NoError(t, s.node(1).operate(strconv.Itoa(key), aPut("red")).err)
+			require.NoError(t, s.node(1).operate(strconv.Itoa(key), putOp("red")).err)
 		}
 		s.run(time.Hour)
 		require.Equal(t, 3*ballots, s.kinds[register.Prepare])
@@ -75,13 +75,13 @@ func TestPromisesLast(t *testing.T) {
 
 // TestTurns: of many who swap one value at once those who lose hear of it by turns, also where nobody comes back. Those
 // who come back win soon.
-func TestTurns(t *testing.T) {
-	s := newArena(t, 1, 3)
+func TestFailedSwapsAreStaggered(t *testing.T) {
+	s := newCluster(t, 1, 3)
 	first := s.owners("k")[0]
-	require.NoError(t, first.operate("k", aPut("0")).err)
-	var all []*told
+	require.NoError(t, first.operate("k", putOp("0")).err)
+	var all []*opResult
 	for i := range 8 {
-		r, _ := first.begin("k", aSwap("0", fmt.Sprint(i+1)))
+		r, _ := first.begin("k", casOp("0", fmt.Sprint(i+1)))
 		all = append(all, r)
 	}
 	s.run(time.Second)
@@ -100,7 +100,7 @@ func TestTurns(t *testing.T) {
 		require.Equal(t, register.Mismatch, r.Verdict)
 		require.Equal(t, "1", texts(r.Record))
 	}
-	require.Less(t, within(all[0].took+turnAfter/2), 4, "not all at once")
+	require.Less(t, within(all[0].took+releaseFailedAfter/2), 4, "not all at once")
 
 	losses, ends := 0, 0
 	for range 16 { // each adds one 20 times
@@ -109,7 +109,7 @@ func TestTurns(t *testing.T) {
 		try = func(now string) {
 			n, err := strconv.Atoi(now)
 			require.NoError(t, err)
-			op := aSwap(now, strconv.Itoa(n+1))
+			op := casOp(now, strconv.Itoa(n+1))
 			first.c.StartOperate([]byte("k"), op, func(out *Result, err error) {
 				require.NoError(t, err)
 				if out.Verdict != register.Done {
@@ -133,39 +133,39 @@ func TestTurns(t *testing.T) {
 }
 
 // TestLearnTogether: what is decided of many keys is told together, and of which an owner is behind that key is unfinished.
-func TestLearnTogether(t *testing.T) {
-	s := newArena(t, 1, 3)
+func TestCommitsAreBatched(t *testing.T) {
+	s := newCluster(t, 1, 3)
 	const keys = 3 * register.MaxDecisions
-	var behind string
+	var lagging string
 	for i := range keys {
 		key := fmt.Sprint(i)
 		owners := s.owners(key)
 		if owners[0].id != 1 {
 			continue
 		}
-		if behind == "" {
-			behind = key
+		if lagging == "" {
+			lagging = key
 		}
-		s.cut[[2]uint64{1, owners[2].id}] = key == behind
-		r, _ := owners[0].begin(key, aPut("v"))
-		if key == behind {
+		s.cut[[2]uint64{1, owners[2].id}] = key == lagging
+		r, _ := owners[0].begin(key, putOp("v"))
+		if key == lagging {
 			s.await(func() bool { return r.done })
 		}
 	}
 	s.run(time.Second)
-	require.NotEmpty(t, behind)
-	require.Greater(t, s.learns, keys/2)
-	require.Less(t, s.taught, 3*5)
-	require.Equal(t, map[string]bool{behind: true}, s.dirty)
+	require.NotEmpty(t, lagging)
+	require.Greater(t, s.decisions, keys/2)
+	require.Less(t, s.commitRequests, 3*5)
+	require.Equal(t, map[string]bool{lagging: true}, s.dirty)
 }
 
 // TestAskQuorum: a read asks as many owners as it needs, and the others where one of these does not answer, or says something else.
-func TestAskQuorum(t *testing.T) {
-	s := newArena(t, 1, 3)
+func TestQueryAsksOnlyAQuorum(t *testing.T) {
+	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
 	self := owners[0].id
-	slices.SortFunc(owners, func(a, b *arenaNode) int { return cmp.Compare(a.id-self, b.id-self) }) // as it asks them
-	read := func(want string) *told {
+	slices.SortFunc(owners, func(a, b *node) int { return cmp.Compare(a.id-self, b.id-self) }) // as it asks them
+	read := func(want string) *opResult {
 		t.Helper()
 		s.run(time.Second) // owners are told what was decided
 		clear(s.kinds)
@@ -177,7 +177,7 @@ func TestAskQuorum(t *testing.T) {
 		return r
 	}
 	cut := func(is bool) { s.cut[[2]uint64{owners[0].id, owners[1].id}] = is }
-	require.NoError(t, owners[0].operate("k", aPut("red")).err)
+	require.NoError(t, owners[0].operate("k", putOp("red")).err)
 	asked := 0
 	for i := range 1000 { // it learns how long answers take
 		read("red")
@@ -185,8 +185,8 @@ func TestAskQuorum(t *testing.T) {
 		require.True(t, i > 100 || asked == 2*(i+1))
 	}
 	require.Less(t, asked, 2100, "it hedges one in twenty")
-	usual := owners[0].c.Peers.Get(owners[1].id).ReadP95()
-	require.Less(t, usual, 5*time.Millisecond)
+	estimate := owners[0].c.Peers.Get(owners[1].id).ReadP95()
+	require.Less(t, estimate, 5*time.Millisecond)
 
 	owners[1].refuses = fmt.Errorf("for a test: %w", core.ErrRefused)
 	require.Less(t, read("red").took, 10*time.Millisecond)
@@ -195,9 +195,9 @@ func TestAskQuorum(t *testing.T) {
 
 	cut(true)
 	took := read("red").took
-	require.Greater(t, took, usual)
+	require.Greater(t, took, estimate)
 	require.Less(t, took, 15*time.Millisecond, "long before it is asked again")
-	require.NoError(t, owners[0].operate("k", aPut("blue")).err)
+	require.NoError(t, owners[0].operate("k", putOp("blue")).err)
 	cut(false)
 	s.run(time.Second) // the key is unfinished, and nobody compares it here
 	read("blue")
@@ -206,12 +206,12 @@ func TestAskQuorum(t *testing.T) {
 
 // TestLateAccept: an owner that gets a value after it was told that this is decided holds it as decided, or the key is compared.
 func TestLateAccept(t *testing.T) {
-	s := newArena(t, 1, 3)
-	s.slow = 40 * time.Millisecond
+	s := newCluster(t, 1, 3)
+	s.maxDelay = 40 * time.Millisecond
 	for i := range 100 {
 		key := fmt.Sprint(i)
 		first := s.owners(key)[0]
-		require.NoError(t, first.operate(key, aPut("red")).err)
+		require.NoError(t, first.operate(key, putOp("red")).err)
 		require.NoError(t, first.operate(key, register.Operation{}).err)
 	}
 	s.run(10 * time.Second)
@@ -225,12 +225,12 @@ func TestLateAccept(t *testing.T) {
 }
 
 // TestFold: operations that wait go with the next round.
-func TestFold(t *testing.T) {
-	s := newArena(t, 1, 3)
+func TestOperationsShareRounds(t *testing.T) {
+	s := newCluster(t, 1, 3)
 	first := s.owners("k")[0]
-	var all []*told
+	var all []*opResult
 	for range 100 {
-		r, _ := first.begin("k", aPut("v"))
+		r, _ := first.begin("k", putOp("v"))
 		all = append(all, r)
 	}
 	s.run(time.Second)
@@ -243,13 +243,13 @@ func TestFold(t *testing.T) {
 
 // TestOperateInMinority: an operation fails at once where too few owners are up, and says who is, and who is down.
 func TestOperateInMinority(t *testing.T) {
-	s := newArena(t, 1, 3)
+	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
 	for _, n := range owners[1:] {
 		n.kill()
-		owners[0].opinion[n.id] = core.Down
+		owners[0].peerStatus[n.id] = core.Down
 	}
-	r := owners[0].operate("k", aPut("v"))
+	r := owners[0].operate("k", putOp("v"))
 	require.Equal(t, coordinator.Failed, r.outcome(t))
 	require.Less(t, r.took, 100*time.Millisecond)
 	require.ErrorContains(t, r.err, "linearizable put \"k\": FAILED: 0 of 2 nodes did it")
@@ -258,16 +258,16 @@ func TestOperateInMinority(t *testing.T) {
 	require.Zero(t, s.kinds[register.Prepare])
 	owners[1].start() // and nobody has heard of it
 	s.run(time.Second)
-	r = owners[0].operate("k", aPut("v"))
+	r = owners[0].operate("k", putOp("v"))
 	require.NoError(t, r.err)
 }
 
 // TestFirstOwnerKilled: the next one takes over, and what was under way ends soon, done once.
 func TestFirstOwnerKilled(t *testing.T) {
-	s := newArena(t, 1, 5)
+	s := newCluster(t, 1, 5)
 	owners := s.owners("k")
-	require.NoError(t, owners[2].operate("k", aPut("0")).err)
-	r, _ := owners[2].begin("k", aSwap("0", "1"))
+	require.NoError(t, owners[2].operate("k", putOp("0")).err)
+	r, _ := owners[2].begin("k", casOp("0", "1"))
 	s.run(3 * time.Millisecond)
 	owners[0].kill()
 	s.await(func() bool { return r.done })
@@ -281,31 +281,31 @@ func TestFirstOwnerKilled(t *testing.T) {
 
 // TestFirstOwnerHangs: another node carries out what it does not answer.
 func TestFirstOwnerHangs(t *testing.T) {
-	s := newArena(t, 1, 5)
+	s := newCluster(t, 1, 5)
 	owners := s.owners("k")
-	require.NoError(t, owners[0].operate("k", aPut("0")).err)
+	require.NoError(t, owners[0].operate("k", putOp("0")).err)
 	for _, n := range s.nodes {
 		s.cut[[2]uint64{owners[0].id, n.id}] = true // its answers are lost
 	}
-	r := owners[2].operate("k", aSwap("0", "1"))
+	r := owners[2].operate("k", casOp("0", "1"))
 	require.NoError(t, r.err)
 	require.LessOrEqual(t, r.Verdict, register.AlreadyApplied)
 	require.Less(t, r.took, time.Second)
 }
 
 // TestDuel: two proposers do not beat each other for ever, and the one that is not the first leaves operations to the other.
-func TestDuel(t *testing.T) {
-	s := newArena(t, 1, 3)
+func TestDuelingProposers(t *testing.T) {
+	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
-	owners[1].opinion[owners[0].id] = core.Down
-	require.NoError(t, owners[0].operate("k", aPut("0")).err)
-	var all []*told
+	owners[1].peerStatus[owners[0].id] = core.Down
+	require.NoError(t, owners[0].operate("k", putOp("0")).err)
+	var all []*opResult
 	for i := range 200 {
 		s.run(time.Millisecond)
-		r, _ := owners[i%2].begin("k", aPut("v"))
+		r, _ := owners[i%2].begin("k", putOp("v"))
 		all = append(all, r)
 		if i == 100 {
-			owners[1].opinion[owners[0].id] = core.Up
+			owners[1].peerStatus[owners[0].id] = core.Up
 		}
 	}
 	s.run(2 * time.Second)
@@ -313,31 +313,31 @@ func TestDuel(t *testing.T) {
 		require.True(t, r.done)
 		require.NoError(t, r.err)
 	}
-	require.NotZero(t, s.handed)
+	require.NotZero(t, s.forwarded)
 }
 
 // TestOperateGivenUp: an operation that its caller gives up has FAILED where nothing was proposed, else it is UNKNOWN.
-func TestOperateGivenUp(t *testing.T) {
-	s := newArena(t, 1, 3)
+func TestOperateCanceled(t *testing.T) {
+	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
 	for _, n := range owners[1:] {
 		s.cut[[2]uint64{owners[0].id, n.id}] = true
 	}
-	r, giveUp := owners[0].begin("k", aPut("v"))
+	r, cancel := owners[0].begin("k", putOp("v"))
 	s.run(100 * time.Millisecond)
-	giveUp(errGivenUp)
+	cancel(errCanceledByTest)
 	s.run(time.Millisecond)
 	require.Equal(t, coordinator.Failed, r.outcome(t))
-	require.ErrorIs(t, r.err, errGivenUp)
+	require.ErrorIs(t, r.err, errCanceledByTest)
 
 	clear(s.cut)
-	require.NoError(t, owners[0].operate("k", aPut("v")).err)
+	require.NoError(t, owners[0].operate("k", putOp("v")).err)
 	for _, n := range owners[1:] {
 		s.cut[[2]uint64{n.id, owners[0].id}] = true
 	}
-	r, giveUp = owners[0].begin("k", aPut("w"))
+	r, cancel = owners[0].begin("k", putOp("w"))
 	s.run(100 * time.Millisecond)
-	giveUp(errGivenUp)
+	cancel(errCanceledByTest)
 	s.run(time.Millisecond)
 	require.Equal(t, coordinator.Unknown, r.outcome(t))
 }

@@ -129,8 +129,8 @@ func (p *Peer) recordTail(q *quantile, began, now time.Time) {
 }
 
 // SlowThreshold is how long to wait for an answer until another node is asked in its place.
-func SlowThreshold(usual time.Duration, bytes int, limit time.Duration) time.Duration {
-	return min(max(minSlowThreshold, slowThresholdFactor*usual), limit) + time.Duration(bytes)*transferTimePerByte
+func SlowThreshold(p99 time.Duration, bytes int, limit time.Duration) time.Duration {
+	return min(max(minSlowThreshold, slowThresholdFactor*p99), limit) + time.Duration(bytes)*transferTimePerByte
 }
 
 // Table are those of all nodes. What is known of one is reached without a lock.
@@ -157,18 +157,18 @@ func (t *Table) SortForReads(self uint64, owners []ring.Replica) {
 	if len(others) > 0 && others[0].Node == self {
 		others = others[1:]
 	}
-	var room [2 * ring.MaxReplicas]time.Duration
-	usual, quickest := room[:len(others)], time.Duration(math.MaxInt64)
+	var buf [2 * ring.MaxReplicas]time.Duration
+	p95, fastest := buf[:len(others)], time.Duration(math.MaxInt64)
 	for i, s := range others {
-		usual[i] = t.Get(s.Node).knownReadP95()
-		quickest = min(quickest, usual[i])
+		p95[i] = t.Get(s.Node).knownReadP95()
+		fastest = min(fastest, p95[i])
 	}
-	quick := 0
+	fast := 0
 	for i, s := range others {
-		if usual[i] <= max(slowReaderFactor*quickest, slowReaderFloor) {
-			copy(others[quick+1:i+1], others[quick:i])
-			others[quick] = s
-			quick++
+		if p95[i] <= max(slowReaderFactor*fastest, slowReaderFloor) {
+			copy(others[fast+1:i+1], others[fast:i])
+			others[fast] = s
+			fast++
 		}
 	}
 	if t.sorted.Add(1)%reverseEvery == 0 {

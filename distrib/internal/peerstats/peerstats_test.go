@@ -31,7 +31,7 @@ func TestQuantile(t *testing.T) {
 	}
 }
 
-func TestPatience(t *testing.T) {
+func TestSlowThreshold(t *testing.T) {
 	for want, of := range map[time.Duration]struct {
 		usual time.Duration
 		bytes int
@@ -58,21 +58,21 @@ func TestSortForReads(t *testing.T) {
 		}
 		return asked
 	}
-	answers := func(node uint64, took time.Duration) {
+	recordReads := func(node uint64, took time.Duration) {
 		for range 2 * minReadSamples {
 			table.Get(node).RecordUnansweredRead(took)
 		}
 	}
 	const most = 10 * (reverseEvery - 1)
 	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "nothing is known")
-	answers(9, 9*time.Millisecond)
+	recordReads(9, 9*time.Millisecond)
 	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "busy, not slow")
-	answers(9, 40*time.Millisecond)
+	recordReads(9, 40*time.Millisecond)
 	require.Equal(t, map[uint64]int{2: most, 9: 10}, first(), "of the other nothing is known")
-	answers(2, 30*time.Millisecond)
+	recordReads(2, 30*time.Millisecond)
 	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "all are slow")
-	answers(2, time.Millisecond)
+	recordReads(2, time.Millisecond)
 	require.Equal(t, map[uint64]int{2: most, 9: 10}, first())
-	answers(9, time.Millisecond)
+	recordReads(9, time.Millisecond)
 	require.Equal(t, map[uint64]int{9: most, 2: 10}, first())
 }

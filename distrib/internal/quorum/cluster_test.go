@@ -27,9 +27,9 @@ import (
 
 // node is what a node of the cluster under test has.
 type node struct {
-	store *storetest.Mem
-	own   *replica.Replica
-	hints *hint.Hints
+	store   *storetest.Mem
+	replica *replica.Replica
+	hints   *hint.Hints
 
 	mu     sync.Mutex // guards what follows, and puts against steps
 	states map[string]register.State
@@ -45,33 +45,33 @@ type cluster struct {
 	rng          *rand.Rand
 	down         map[uint64]bool          // answers nothing, and everybody knows
 	cut          map[[2]uint64]bool       // from, to: calls hang until their context ends
-	full         map[uint64]bool          // refuses all
+	overloaded   map[uint64]bool          // refuses all
 	slow         map[uint64]time.Duration // takes so long
 	reads        int                      // requests
 	coordinators []*Coordinator
-	gone         map[uint64]bool          // there is no way to it
+	unreachable  map[uint64]bool          // there is no way to it
 	lossy        bool                     // some requests, and some answers, are lost
-	syncs        map[uint64]time.Duration // how long a sync of what it stored first takes
-	broken       map[uint64]error         // what comes of it
+	syncDelay    map[uint64]time.Duration // how long a sync of what it stored first takes
+	syncErrors   map[uint64]error         // what comes of it
 	writes       int                      // likewise
 	dirty        map[string]bool
-	// opinion is what nodes think of those that are not down, observed what they heard of others, since it was cleared.
-	opinion   map[uint64]core.Liveness
-	observed  []observed
-	admission coordinator.Options      // only the limits are used
-	limits    Options                  // likewise
-	late      map[uint64]time.Duration // for how long it keeps requests to store something first
-	holds     map[uint64]chan struct{} // it stores nothing first until that is closed
-	servers   map[uint64]*Coordinator  // that carry out operations for others
-	runs      uint64
-	unasked   map[uint64]bool // it refuses to take steps
+	// peerStatus is what nodes think of those that are not down, observed what they heard of others, since it was cleared.
+	peerStatus   map[uint64]core.Liveness
+	observed     []observed
+	admission    coordinator.Options      // only the limits are used
+	limits       Options                  // likewise
+	putDelay     map[uint64]time.Duration // for how long it keeps requests to store something first
+	blocked      map[uint64]chan struct{} // it stores nothing first until that is closed
+	servers      map[uint64]*Coordinator  // that carry out operations for others
+	incarnations uint64
+	rejectsPaxos map[uint64]bool // it refuses to take steps
 }
 
 func newCluster(t *testing.T, seed uint64) *cluster { return newClusterOf(t, seed, 5) }
 
 func newClusterOf(t *testing.T, seed, nodes uint64) *cluster {
 	var members []ring.Node
-	c := &cluster{t: t, nodes: map[uint64]*node{}, rng: rand.New(rand.NewPCG(seed, 1)), down: map[uint64]bool{}, cut: map[[2]uint64]bool{}, full: map[uint64]bool{}, slow: map[uint64]time.Duration{}, gone: map[uint64]bool{}, syncs: map[uint64]time.Duration{}, broken: map[uint64]error{}, dirty: map[string]bool{}, late: map[uint64]time.Duration{}, opinion: map[uint64]core.Liveness{}, servers: map[uint64]*Coordinator{}, unasked: map[uint64]bool{}}
+	c := &cluster{t: t, nodes: map[uint64]*node{}, rng: rand.New(rand.NewPCG(seed, 1)), down: map[uint64]bool{}, cut: map[[2]uint64]bool{}, overloaded: map[uint64]bool{}, slow: map[uint64]time.Duration{}, unreachable: map[uint64]bool{}, syncDelay: map[uint64]time.Duration{}, syncErrors: map[uint64]error{}, dirty: map[string]bool{}, putDelay: map[uint64]time.Duration{}, peerStatus: map[uint64]core.Liveness{}, servers: map[uint64]*Coordinator{}, rejectsPaxos: map[uint64]bool{}}
 	for id := uint64(1); id <= nodes; id++ {
 		members = append(members, ring.Node{ID: id, Name: fmt.Sprintf("n%d", id)})
 		c.nodes[id] = &node{store: storetest.NewMem(), states: map[string]register.State{}}
@@ -86,10 +86,10 @@ func newClusterOf(t *testing.T, seed, nodes uint64) *cluster {
 // start starts a node on what its store holds.
 func (c *cluster) start(id uint64) {
 	n := c.nodes[id]
-	births, err := replica.NextIncarnation(n.store, 0)
+	epochs, err := replica.NextIncarnation(n.store, 0)
 	require.NoError(c.t, err)
-	n.own = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: births})
-	n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, ActorEpochs: births})
+	n.replica = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: epochs})
+	n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, ActorEpochs: epochs})
 	require.NoError(c.t, err)
 }
 
@@ -99,7 +99,7 @@ func (c *cluster) liveness(id uint64) core.Liveness {
 	if c.down[id] {
 		return core.Down
 	}
-	return c.opinion[id]
+	return c.peerStatus[id]
 }
 
 func (c *cluster) observe(id uint64, err error) {
@@ -122,7 +122,7 @@ type observed struct {
 func (c *cluster) coordinator(id uint64) *Coordinator {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.runs++ // each is a start of the node to its proposers
+	c.incarnations++ // each is a start of the node to its proposers
 	rt := coordinator.NewRuntime(coordinator.Options{
 		Self:          id,
 		View:          func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} },
@@ -139,8 +139,8 @@ func (c *cluster) coordinator(id uint64) *Coordinator {
 		},
 	})
 	opts := c.limits
-	opts.Linear = linear.New(rt, linear.Options{Registers: &link{c, id}, Incarnation: c.runs})
-	opts.SyncAsync = func(done func(error)) { go func() { done(c.settle(id)) }() }
+	opts.Linear = linear.New(rt, linear.Options{Registers: &link{c, id}, Incarnation: c.incarnations})
+	opts.SyncAsync = func(done func(error)) { go func() { done(c.sync(id)) }() }
 	co := New(rt, opts)
 	c.coordinators = append(c.coordinators, co)
 	return co
@@ -170,16 +170,16 @@ func (c *cluster) wait() {
 	}
 }
 
-// settle syncs what a node has stored, when its device has done that.
-func (c *cluster) settle(id uint64) error {
+// sync syncs what a node has stored, when its device has done that.
+func (c *cluster) sync(id uint64) error {
 	c.mu.Lock()
-	delay, err := c.syncs[id], c.broken[id]
+	delay, err := c.syncDelay[id], c.syncErrors[id]
 	c.mu.Unlock()
 	time.Sleep(delay)
 	if err != nil {
 		return err
 	}
-	return c.nodes[id].own.Sync()
+	return c.nodes[id].replica.Sync()
 }
 
 // heal ends all faults, hands over all hints and compares the nodes of each dirty key.
@@ -204,11 +204,11 @@ func (c *cluster) heal() {
 	}
 }
 
-// held is what the owners of key hold; they must hold the same.
-func (c *cluster) held(key string) core.Record {
+// convergedRecord is what the owners of key hold; they must hold the same.
+func (c *cluster) convergedRecord(key string) core.Record {
 	var first core.Record
 	for i, n := range c.ring.Replicas(ring.TokenOf([]byte(key))) {
-		record, err := c.nodes[c.ring.Node(n).ID].own.Read([]byte(key))
+		record, err := c.nodes[c.ring.Node(n).ID].replica.Read([]byte(key))
 		require.NoError(c.t, err)
 		if i == 0 {
 			first = record
@@ -254,7 +254,7 @@ func TestPutGetDelete(t *testing.T) {
 			require.Len(t, got.Record, 1)
 			require.True(t, got.Record[0].Value.Deleted)
 			co.Wait()
-			c.held(string(key))
+			c.convergedRecord(string(key))
 		}
 		require.Empty(t, c.dirty)
 	})
@@ -289,13 +289,13 @@ func TestOneNodeDown(t *testing.T) {
 		require.NotZero(t, kept)
 		c.heal()
 		for i := range 100 {
-			require.Equal(t, "v", texts(c.held(fmt.Sprintf("k%d", i))))
+			require.Equal(t, "v", texts(c.convergedRecord(fmt.Sprintf("k%d", i))))
 		}
 	})
 }
 
 // TestStandInsAreDurable: what counts since a node has it in the place of an owner is there after a crash of that node, whatever the writer asked for.
-func TestStandInsAreDurable(t *testing.T) {
+func TestFallbackWritesAreDurable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		key := []byte("k")
@@ -307,12 +307,12 @@ func TestStandInsAreDurable(t *testing.T) {
 		put, err := co.Put(t.Context(), key, value("v"), WriteOptions{Sync: core.SyncSoon})
 		require.NoError(t, err)
 		co.Wait()
-		stoodIn := 0
+		fallbacks := 0
 		for _, at := range put.Acks {
 			if at.FallbackFor == 0 {
 				continue
 			}
-			stoodIn++
+			fallbacks++
 			n := c.nodes[at.Node]
 			n.store = n.store.Crash(0)
 			c.start(at.Node)
@@ -320,7 +320,7 @@ func TestStandInsAreDurable(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, "v", texts(record))
 		}
-		require.Positive(t, stoodIn)
+		require.Positive(t, fallbacks)
 	})
 }
 
@@ -340,7 +340,7 @@ func TestThreeNodesOneDown(t *testing.T) {
 		require.Len(t, c.nodes[1].hints.Backlogs(), 1)
 		c.heal()
 		for i := range 50 {
-			require.Equal(t, "v", texts(c.held(fmt.Sprintf("k%d", i))))
+			require.Equal(t, "v", texts(c.convergedRecord(fmt.Sprintf("k%d", i))))
 		}
 	})
 }
@@ -364,7 +364,7 @@ func TestTooManySiblings(t *testing.T) {
 		for id := range c.nodes {
 			require.Empty(t, c.nodes[id].hints.Backlogs())
 		}
-		require.Len(t, c.held("k"), distrib.MaxSiblings)
+		require.Len(t, c.convergedRecord("k"), distrib.MaxSiblings)
 	})
 }
 
@@ -388,7 +388,7 @@ func TestHangingNode(t *testing.T) {
 		co.Wait()
 		require.Empty(t, c.dirty)
 		c.heal()
-		require.Equal(t, "v", texts(c.held("k")))
+		require.Equal(t, "v", texts(c.convergedRecord("k")))
 	})
 }
 
@@ -411,7 +411,7 @@ func TestPartition(t *testing.T) {
 			co.Wait()
 		}
 		c.heal()
-		require.ElementsMatch(t, []string{"left", "right"}, strings.Fields(texts(c.held("k"))))
+		require.ElementsMatch(t, []string{"left", "right"}, strings.Fields(texts(c.convergedRecord("k"))))
 		co := c.coordinator(2)
 		got, err := co.Get(t.Context(), []byte("k"), ReadOptions{})
 		require.NoError(t, err)
@@ -419,11 +419,11 @@ func TestPartition(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 1, put.Siblings)
 		co.Wait()
-		require.Equal(t, "both", texts(c.held("k")))
+		require.Equal(t, "both", texts(c.convergedRecord("k")))
 	})
 }
 
-func TestAll(t *testing.T) {
+func TestQuorumAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		co := newCluster(t, 1).coordinator(1)
 		put, err := co.Put(t.Context(), []byte("k"), value("v"), WriteOptions{W: All})

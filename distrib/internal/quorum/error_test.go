@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-func second[T any](_ T, err error) error { return err }
+func errOf[T any](_ T, err error) error { return err }
 
 // ownedBy is a key whose first owners are the given nodes, in any order.
 func (c *cluster) ownedBy(ids ...uint64) []byte {
@@ -34,8 +34,8 @@ func (c *cluster) owns(key []byte, ids ...uint64) bool {
 	})
 }
 
-// failure checks that err is an Error of an outcome and that it says text, and returns it.
-func failure(t *testing.T, err error, o coordinator.Outcome, text string) *coordinator.Error {
+// requireFailure checks that err is an Error of an outcome and that it says text, and returns it.
+func requireFailure(t *testing.T, err error, o coordinator.Outcome, text string) *coordinator.Error {
 	var e *coordinator.Error
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, o, e.Outcome)
@@ -47,11 +47,11 @@ func TestBadInput(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		co := newCluster(t, 1).coordinator(1)
 		for want, err := range map[string]error{
-			"key is empty":         second(co.Put(t.Context(), nil, value("v"), WriteOptions{})),
-			"value of":             second(co.Put(t.Context(), []byte("k"), distrib.Value{Data: make([]byte, distrib.MaxValueBytes+1)}, WriteOptions{})),
-			"W is 4, want 1 to 3":  second(co.Put(t.Context(), []byte("k"), value("v"), WriteOptions{W: 4})),
-			"R is -1, want 1 to 3": second(co.Get(t.Context(), []byte("k"), ReadOptions{R: -1})),
-			"get: key is empty":    second(co.Get(t.Context(), nil, ReadOptions{})),
+			"key is empty":         errOf(co.Put(t.Context(), nil, value("v"), WriteOptions{})),
+			"value of":             errOf(co.Put(t.Context(), []byte("k"), distrib.Value{Data: make([]byte, distrib.MaxValueBytes+1)}, WriteOptions{})),
+			"W is 4, want 1 to 3":  errOf(co.Put(t.Context(), []byte("k"), value("v"), WriteOptions{W: 4})),
+			"R is -1, want 1 to 3": errOf(co.Get(t.Context(), []byte("k"), ReadOptions{R: -1})),
+			"get: key is empty":    errOf(co.Get(t.Context(), nil, ReadOptions{})),
 		} {
 			require.ErrorContains(t, err, want)
 		}
@@ -65,13 +65,13 @@ func TestTooFewNodes(t *testing.T) {
 		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
 		c.down[2], c.down[3] = true, true
 		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{Strict: true, Op: distrib.OpID{7}})
-		e := failure(t, err, coordinator.Failed, ": FAILED: 0 of 2 nodes did it: n")
+		e := requireFailure(t, err, coordinator.Failed, ": FAILED: 0 of 2 nodes did it: n")
 		require.ErrorContains(t, err, "n3 down")
 		require.ErrorIs(t, err, core.ErrRefused)
 		require.Equal(t, distrib.OpID{7}, e.OpID)
 		require.ElementsMatch(t, []coordinator.ReplicaState{{Node: 2, State: coordinator.Down, Err: coordinator.ErrDown}, {Node: 3, State: coordinator.Down, Err: coordinator.ErrDown}}, e.Replicas)
 		_, err = co.Get(t.Context(), key, ReadOptions{Strict: true})
-		failure(t, err, coordinator.Failed, "0 of 2 nodes did it: n")
+		requireFailure(t, err, coordinator.Failed, "0 of 2 nodes did it: n")
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{})
 		require.NoError(t, err, "others stand in")
 		co.Wait()
@@ -81,9 +81,9 @@ func TestTooFewNodes(t *testing.T) {
 		key = c.ownedBy(3, 4, 5) // none of them is node 1
 		require.False(t, c.owns(key, 1))
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{})
-		failure(t, err, coordinator.Failed, "n4 down")
+		requireFailure(t, err, coordinator.Failed, "n4 down")
 		_, err = co.Get(t.Context(), key, ReadOptions{R: 3})
-		failure(t, err, coordinator.Failed, "0 of 3 nodes did it")
+		requireFailure(t, err, coordinator.Failed, "0 of 3 nodes did it")
 		require.Zero(t, c.writes)
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{W: 1})
 		require.NoError(t, err, "node 1 stands in")
@@ -92,13 +92,13 @@ func TestTooFewNodes(t *testing.T) {
 }
 
 // TestErrorSaysWhatBecameOfEachNode: one took the write, one refuses, one keeps silent.
-func TestErrorSaysWhatBecameOfEachNode(t *testing.T) {
+func TestErrorListsReplicaStates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
 		co, key := c.coordinator(1), []byte("k")
-		c.full[2], c.cut[[2]uint64{1, 3}] = true, true
+		c.overloaded[2], c.cut[[2]uint64{1, 3}] = true, true
 		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{})
-		e := failure(t, err, coordinator.Unknown, "1 of 2 nodes did it: n1 acknowledged; n2 refused: full: overloaded")
+		e := requireFailure(t, err, coordinator.Unknown, "1 of 2 nodes did it: n1 acknowledged; n2 refused: full: overloaded")
 		require.ErrorContains(t, err, "n3 no answer: it may happen still: read the key, or try again with the same op id")
 		require.ErrorIs(t, err, core.ErrOverloaded)
 		require.NotZero(t, e.OpID)
@@ -111,7 +111,7 @@ func TestErrorSaysWhatBecameOfEachNode(t *testing.T) {
 		ended, cancel := context.WithCancelCause(t.Context())
 		cancel(errLost)
 		_, err = co.Get(ended, key, ReadOptions{R: 3})
-		e = failure(t, err, coordinator.Failed, "n3 no answer")
+		e = requireFailure(t, err, coordinator.Failed, "n3 no answer")
 		require.Equal(t, errLost, e.Err)
 		require.ErrorIs(t, err, errLost)
 		_, err = co.Get(t.Context(), key, ReadOptions{R: 1, Strict: true})
@@ -125,7 +125,7 @@ func TestSuspectsAreAskedLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
-		c.opinion[1], c.opinion[2] = core.Suspect, core.Suspect
+		c.peerStatus[1], c.peerStatus[2] = core.Suspect, core.Suspect
 		put, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 3})
 		require.NoError(t, err)
 		require.EqualValues(t, 3, put.Dot.Node, "it stored it first")
@@ -137,9 +137,9 @@ func TestSuspectsAreAskedLast(t *testing.T) {
 		require.Equal(t, []Ack{{Node: 3}}, got.Acks)
 
 		co.Wait()
-		c.observed, c.full[3], c.cut[[2]uint64{4, 1}], c.gone[2] = nil, true, true, true
+		c.observed, c.overloaded[3], c.cut[[2]uint64{4, 1}], c.unreachable[2] = nil, true, true, true
 		_, err = co.Get(t.Context(), key, ReadOptions{})
-		failure(t, err, coordinator.Failed, "keeps nothing of the key") // who stands in does not know that it is not found
+		requireFailure(t, err, coordinator.Failed, "keeps nothing of the key") // who stands in does not know that it is not found
 		co.Wait()
 		require.Contains(t, c.observed, observed{3, nil}, "it answered that it is overloaded")
 		require.Contains(t, c.observed, observed{2, core.ErrUnreachable})

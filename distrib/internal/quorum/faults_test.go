@@ -19,15 +19,15 @@ import (
 // or one that has seen it is; and nothing stands that such a one has overwritten.
 func TestNothingIsLost(t *testing.T) {
 	for seed := range uint64(60) {
-		synctest.Test(t, func(t *testing.T) { nothingIsLost(t, seed, false) })
+		synctest.Test(t, func(t *testing.T) { checkNoLostWrites(t, seed, false) })
 	}
 }
 
 // TestNothingComesBack: the same with one key that is overwritten over and over, and writes that are tried again elsewhere
 // when they do not succeed, while nodes store late what they were asked to store first.
-func TestNothingComesBack(t *testing.T) {
+func TestOverwrittenValuesStayGone(t *testing.T) {
 	for seed := range uint64(60) {
-		synctest.Test(t, func(t *testing.T) { nothingIsLost(t, seed, true) })
+		synctest.Test(t, func(t *testing.T) { checkNoLostWrites(t, seed, true) })
 	}
 }
 
@@ -36,16 +36,16 @@ type acked struct {
 	ok   bool
 }
 
-func nothingIsLost(t *testing.T, seed uint64, again bool) {
+func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 	c := newCluster(t, seed)
 	rng := rand.New(rand.NewPCG(seed, 2))
 	keys, steps := []string{"a", "b", "c", "d", "e", "f"}, 15
-	if again {
+	if retry {
 		keys, steps = keys[:1], 60
 	}
 	var mu sync.Mutex // guards writes
 	writes := map[string][]acked{}
-	var clients, behind sync.WaitGroup
+	var clients, background sync.WaitGroup
 	for client := range 4 {
 		rng := rand.New(rand.NewPCG(seed, uint64(10+client)))
 		clients.Go(func() {
@@ -53,7 +53,7 @@ func nothingIsLost(t *testing.T, seed uint64, again bool) {
 			seen := map[string]map[int]bool{}
 			for range steps {
 				co, key := c.coordinator(1+rng.Uint64N(5)), keys[rng.IntN(len(keys))]
-				if _, read := seen[key]; rng.IntN(2) == 0 || again && !read {
+				if _, read := seen[key]; rng.IntN(2) == 0 || retry && !read {
 					got, err := co.Get(t.Context(), []byte(key), ReadOptions{R: 1 + rng.IntN(3)})
 					if err == nil {
 						context[key], seen[key] = got.Context, map[int]bool{}
@@ -71,11 +71,11 @@ func nothingIsLost(t *testing.T, seed uint64, again bool) {
 					mu.Lock()
 					since := len(writes[key]) - n // of which no more than vclock.KeptOps are remembered: then it is too late to try again
 					mu.Unlock()
-					if again && err != nil && since < vclock.MaxRecentOps {
+					if retry && err != nil && since < vclock.MaxRecentOps {
 						o.Retried = true
 						other := c.coordinator(1 + rng.Uint64N(5))
 						_, err = other.Put(t.Context(), []byte(key), value(fmt.Sprint(n)), o)
-						behind.Go(other.Wait)
+						background.Go(other.Wait)
 					}
 					mu.Lock()
 					writes[key][n].ok = err == nil
@@ -83,8 +83,8 @@ func nothingIsLost(t *testing.T, seed uint64, again bool) {
 					delete(context, key)
 					delete(seen, key)
 				}
-				if again {
-					behind.Go(co.Wait)
+				if retry {
+					background.Go(co.Wait)
 				} else {
 					co.Wait()
 				}
@@ -92,7 +92,7 @@ func nothingIsLost(t *testing.T, seed uint64, again bool) {
 		})
 	}
 	late := 0
-	if again {
+	if retry {
 		late = 1
 	}
 	stop := make(chan struct{})
@@ -108,8 +108,8 @@ func nothingIsLost(t *testing.T, seed uint64, again bool) {
 			c.mu.Lock()
 			switch rng.IntN(6 + late) {
 			case 6:
-				clear(c.late)
-				c.late[id] = time.Duration(rng.IntN(5000)) * time.Millisecond
+				clear(c.putDelay)
+				c.putDelay[id] = time.Duration(rng.IntN(5000)) * time.Millisecond
 			case 0:
 				clear(c.down)
 				c.down[id] = true
@@ -120,13 +120,13 @@ func nothingIsLost(t *testing.T, seed uint64, again bool) {
 				clear(c.down)
 				clear(c.cut)
 			case 3:
-				c.lossy = !c.lossy && !again
+				c.lossy = !c.lossy && !retry
 			case 4:
 				clear(c.slow)
 				c.slow[id] = 300 * time.Millisecond
 			case 5:
-				clear(c.syncs)
-				c.syncs[id] = 300 * time.Millisecond
+				clear(c.syncDelay)
+				c.syncDelay[id] = 300 * time.Millisecond
 			}
 			c.mu.Unlock()
 		}
@@ -134,11 +134,11 @@ func nothingIsLost(t *testing.T, seed uint64, again bool) {
 	clients.Wait()
 	close(stop)
 	faults.Wait()
-	behind.Wait()
+	background.Wait()
 	c.heal()
 	for _, key := range keys {
 		held := map[int]bool{}
-		for _, s := range c.held(key) {
+		for _, s := range c.convergedRecord(key) {
 			held[number(s)] = true
 		}
 		overwritten := map[int]bool{}

@@ -39,8 +39,8 @@ func (c *Coordinator) Get(ctx context.Context, key []byte, o ReadOptions) (*Read
 
 // StartGet is Get without a goroutine that waits: ctx, done and giveUp are as with StartPut, of a get that FAILED.
 // No node begins anything for it once the deadline of ctx has passed.
-func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, done func(*ReadResult, error)) (giveUp func(why error)) {
-	nodes, need, release, err := c.beginGet(key, o)
+func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, done func(*ReadResult, error)) (cancel func(cause error)) {
+	nodes, need, release, err := c.admitGet(key, o)
 	if err != nil {
 		done(nil, err)
 		return func(error) {}
@@ -51,273 +51,273 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 		done(r, err)
 	}
 	if o.Repair {
-		return g.startRepairing(release, end)
+		return g.startWithRepair(release, end)
 	}
-	g.tell = func() {
+	g.notify = func() {
 		if g.outcome == coordinator.OK && len(g.result.Stale) > 0 {
-			c.repair(key, &g.result, false, release, nil)
+			c.startRepair(key, &g.result, false, release, nil)
 		} else {
 			release()
 		}
-		end(g.told(nil))
+		end(g.callerResult(nil))
 	}
 	g.start()
-	return g.giveUp
+	return g.cancel
 }
 
-// startRepairing starts a get whose caller waits until the nodes that miss something have it.
-func (g *getting) startRepairing(release func(), done func(*ReadResult, error)) (giveUp func(why error)) {
+// startWithRepair starts a get whose caller waits until the nodes that miss something have it.
+func (g *getOp) startWithRepair(release func(), done func(*ReadResult, error)) (cancel func(cause error)) {
 	var mu sync.Mutex // guards what follows
-	var r *repairing
+	var r *readRepair
 	ended := false
-	end := func(r *repairing, why error) {
+	end := func(r *readRepair, cause error) {
 		mu.Lock()
 		was := ended
 		ended = true
 		mu.Unlock()
 		switch {
 		case was:
-		case why != nil:
-			done(nil, g.failure(r, why))
+		case cause != nil:
+			done(nil, g.failure(r, cause))
 		default:
-			done(g.told(r))
+			done(g.callerResult(r))
 		}
 	}
-	g.tell = func() {
+	g.notify = func() {
 		if g.outcome != coordinator.OK || len(g.result.Stale) == 0 {
 			release()
 			end(nil, nil)
 			return
 		}
-		begun := g.c.repair(g.key, &g.result, true, release, func(r *repairing) { end(r, nil) })
+		begun := g.c.startRepair(g.key, &g.result, true, release, func(r *readRepair) { end(r, nil) })
 		mu.Lock()
 		defer mu.Unlock()
 		r = begun
 	}
 	g.start()
-	return func(why error) {
-		g.giveUp(why)
+	return func(cause error) {
+		g.cancel(cause)
 		mu.Lock()
 		begun := r
 		mu.Unlock()
-		end(begun, why) // of the repair: what was not settled before has told already
+		end(begun, cause) // of the repair: what was not settled before has told already
 	}
 }
 
-// giveUp ends the get for its caller, unless it is settled.
-func (g *getting) giveUp(why error) {
+// cancel ends the get for its caller, unless it is settled.
+func (g *getOp) cancel(cause error) {
 	g.mu.Lock()
-	if !g.settled {
-		g.settle(coordinator.Failed, &g.r.seats, why)
+	if !g.decided {
+		g.decide(coordinator.Failed, &g.state.quorumTracker, cause)
 	}
-	g.release()
+	g.unlock()
 }
 
-// beginGet finds whom a get may ask, of whom need must answer. It is admitted then, and holds a view.
-func (c *Coordinator) beginGet(key []byte, o ReadOptions) (nodes keyNodes, need int, release func(), err error) {
+// admitGet finds whom a get may ask, of whom need must answer. It is admitted then, and holds a view.
+func (c *Coordinator) admitGet(key []byte, o ReadOptions) (nodes candidates, need int, release func(), err error) {
 	if err := distrib.CheckKey(key); err != nil {
-		return keyNodes{}, 0, nil, fmt.Errorf("get: %w", err)
+		return candidates{}, 0, nil, fmt.Errorf("get: %w", err)
 	}
 	if err := c.Admit(len(key)); err != nil {
-		return keyNodes{}, 0, nil, fmt.Errorf("get %q: %w", key, err)
+		return candidates{}, 0, nil, fmt.Errorf("get %q: %w", key, err)
 	}
 	view, release := c.View()
-	nodes = c.readersOf(view, ring.TokenOf(key), o.Strict)
+	nodes = c.readCandidates(view, ring.TokenOf(key), o.Strict)
 	if need, err = quorumSize(o.R, len(nodes.owners), "R"); err != nil {
 		release()
 		c.Release(len(key))
-		return keyNodes{}, 0, nil, fmt.Errorf("get %q: %w", key, err)
+		return candidates{}, 0, nil, fmt.Errorf("get %q: %w", key, err)
 	}
 	return nodes, need, release, nil
 }
 
-// told is what the caller of a get that is settled is told, after a repair that it waited for, if any.
-func (g *getting) told(r *repairing) (*ReadResult, error) {
-	if g.outcome == coordinator.OK && len(r.refused()) == 0 {
+// callerResult is what the caller of a get that is settled is told, after a repair that it waited for, if any.
+func (g *getOp) callerResult(r *readRepair) (*ReadResult, error) {
+	if g.outcome == coordinator.OK && len(r.failures()) == 0 {
 		return &g.result, nil
 	}
 	return nil, g.failure(r, g.err)
 }
 
-func (g *getting) failure(r *repairing, why error) *coordinator.Error {
-	e := &coordinator.Error{Op: "get", Key: g.key, Outcome: coordinator.Failed, Need: g.r.need[0], Owners: g.r.nodes(), Replicas: g.replicas, Err: why, NodeName: g.c.NodeName}
+func (g *getOp) failure(r *readRepair, cause error) *coordinator.Error {
+	e := &coordinator.Error{Op: "get", Key: g.key, Outcome: coordinator.Failed, Need: g.state.need[0], Owners: g.state.ownerIDs(), Replicas: g.replicas, Err: cause, NodeName: g.c.NodeName}
 	if g.outcome != coordinator.OK {
-		e.Replicas = append(e.Replicas, coordinator.DownReplicas(g.r.down())...)
+		e.Replicas = append(e.Replicas, coordinator.DownReplicas(g.state.downOwners())...)
 	}
-	e.Replicas = append(e.Replicas, r.refused()...)
+	e.Replicas = append(e.Replicas, r.failures()...)
 	return e
 }
 
 // newGet is a get that can begin.
-func (c *Coordinator) newGet(ctx context.Context, key []byte, nodes keyNodes, need int) *getting {
+func (c *Coordinator) newGet(ctx context.Context, key []byte, nodes candidates, need int) *getOp {
 	c.hedges.earn()
 	c.Work.Add(1)
-	return &getting{operation: operation{c: c, ctx: ctx}, key: key, r: newRead(nodes, need)}
+	return &getOp{baseOp: baseOp{c: c, ctx: ctx}, key: key, state: newReadState(nodes, need)}
 }
 
 // start sends the first requests.
-func (g *getting) start() {
+func (g *getOp) start() {
 	now := g.c.Clock.Now()
 	g.deadline = now.Add(g.c.BackgroundTimeout)
 	if d, ok := g.ctx.Deadline(); ok && d.Before(g.deadline) {
 		g.deadline = d
 	}
 	g.mu.Lock()
-	g.advance(now, g.r.start(), true)
+	g.advance(now, g.state.start(), true)
 }
 
-// ask reads a key and returns when that is settled.
-func (c *Coordinator) ask(ctx context.Context, key []byte, nodes keyNodes, need int) *getting {
+// getAndWait reads a key and returns when that is settled.
+func (c *Coordinator) getAndWait(ctx context.Context, key []byte, nodes candidates, need int) *getOp {
 	g := c.newGet(ctx, key, nodes, need)
 	settled := make(chan struct{})
-	g.tell = func() { close(settled) }
+	g.notify = func() { close(settled) }
 	g.start()
 	select {
 	case <-settled:
 	case <-ctx.Done():
-		g.giveUp(context.Cause(ctx))
+		g.cancel(context.Cause(ctx))
 	}
 	return g
 }
 
-// getting is a get under way. Answers that come when it is settled are not needed.
-type getting struct {
-	operation
+// getOp is a get under way. Answers that come when it is settled are not needed.
+type getOp struct {
+	baseOp
 	key      []byte
 	deadline time.Time
 
 	// Guarded by mu.
-	r      read
+	state  readState
 	result ReadResult
 }
 
 // advance sends what is to be asked now, and settles the get when its outcome is known. g.mu is held, and released.
 // mine is as in putting.advance.
-func (g *getting) advance(now time.Time, asks []Ask, mine bool) {
+func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 	hedge := peerstats.MinHedgeDelay // the same for all: there is no use in an answer before the others are there
-	for _, a := range asks {
+	for _, a := range requests {
 		hedge = max(hedge, peerstats.HedgeFactor*g.c.Peers.Get(a.Node).ReadP95())
 	}
-	for _, a := range asks {
-		g.begin(a.Try, a.Node, now, min(hedge, peerstats.MaxHedgeDelay), peerstats.SlowThreshold(g.c.Peers.Get(a.Node).ReadP99(), 0, g.c.ReplicaTimeout), g.c.ReplicaTimeout)
+	for _, a := range requests {
+		g.beginCall(a.attempt, a.Node, now, min(hedge, peerstats.MaxHedgeDelay), peerstats.SlowThreshold(g.c.Peers.Get(a.Node).ReadP99(), 0, g.c.ReplicaTimeout), g.c.ReplicaTimeout)
 	}
-	var doubted []uint64
-	if outcome := g.r.outcome(); !g.settled && outcome != coordinator.Pending {
+	var toProbe []uint64
+	if outcome := g.state.outcome(); !g.decided && outcome != coordinator.Pending {
 		if outcome == coordinator.OK {
-			g.result = ReadResult{Record: g.r.record, Context: vclock.Context(g.r.record), Acks: g.r.places(), Stale: g.r.stale(), Linearizable: g.r.linear}
+			g.result = ReadResult{Record: g.state.record, Context: vclock.Context(g.state.record), Acks: g.state.acks(), Stale: g.state.stale(), Linearizable: g.state.linearizable}
 		}
-		if doubted = g.r.doubt(outcome); len(doubted) == 0 {
-			g.settle(outcome, &g.r.seats, nil)
+		if toProbe = g.state.nodesToProbe(outcome); len(toProbe) == 0 {
+			g.decide(outcome, &g.state.quorumTracker, nil)
 		}
 	}
 	switch {
-	case g.open > 0:
-		g.arm(now, g)
-	case g.r.probing == 0:
+	case g.pending > 0:
+		g.armTimer(now, g)
+	case g.state.pendingProbes == 0:
 		if g.timer != nil {
 			g.timer.Stop()
 		}
 		g.c.Work.Done()
 	}
-	g.release()
-	for _, node := range doubted {
-		g.c.Probe(node, g.key, func(up bool) { g.probed(node, up) })
+	g.unlock()
+	for _, node := range toProbe {
+		g.c.Probe(node, g.key, func(up bool) { g.handleProbe(node, up) })
 	}
-	for _, a := range asks {
+	for _, a := range requests {
 		if a.Node != g.c.Self {
-			g.c.Async.StartRead(g.deadline, a.Node, g.request(a), func(reply *core.ReadReply, err error) { g.came(a, reply, err, false) })
+			g.c.Async.StartRead(g.deadline, a.Node, g.request(a), func(reply *core.ReadReply, err error) { g.handleReply(a, reply, err, false) })
 		}
 	}
-	for _, a := range asks {
+	for _, a := range requests {
 		switch {
 		case a.Node != g.c.Self:
-		case mine && g.c.quick():
-			g.local(a, true)
+		case inline && g.c.inlineLocalCalls():
+			g.sendLocal(a, true)
 		default:
-			g.c.Go(func() { g.local(a, false) })
+			g.c.Go(func() { g.sendLocal(a, false) })
 		}
 	}
 }
 
-// probed takes what came of a probe.
-func (g *getting) probed(node uint64, up bool) {
+// handleProbe takes what came of a probe.
+func (g *getOp) handleProbe(node uint64, up bool) {
 	g.mu.Lock()
-	g.advance(g.c.Clock.Now(), g.r.probed(node, up && !g.settled), false)
+	g.advance(g.c.Clock.Now(), g.state.handleProbe(node, up && !g.decided), false)
 }
 
-func (g *getting) request(a Ask) *core.ReadRequest {
-	return &core.ReadRequest{Key: g.key, HintFor: a.FallbackFor, Digest: a.Digest}
+func (g *getOp) request(a readRequest) *core.ReadRequest {
+	return &core.ReadRequest{Key: g.key, HintFor: a.FallbackFor, Digest: a.digest}
 }
 
-// local asks this node.
-func (g *getting) local(a Ask, mine bool) {
+// sendLocal asks this node.
+func (g *getOp) sendLocal(a readRequest, inline bool) {
 	reply, err := g.c.Async.Read(g.ctx, a.Node, g.request(a))
-	g.came(a, reply, err, mine)
+	g.handleReply(a, reply, err, inline)
 }
 
-// came takes an answer.
-func (g *getting) came(a Ask, reply *core.ReadReply, err error, mine bool) {
+// handleReply takes an answer.
+func (g *getOp) handleReply(a readRequest, reply *core.ReadReply, err error, inline bool) {
 	now := g.c.ObserveReply(a.Node, err)
 	g.mu.Lock()
-	began := g.end(a.Try)
+	began := g.endCall(a.attempt)
 	if err != nil {
 		reply = nil
 	} else {
 		if coordinator.ValueBytes(reply.Record) <= peerstats.MaxSampleBytes {
 			g.c.Peers.Get(a.Node).RecordRead(began, now)
 		}
-		if !says(a.Ack, reply) {
-			err = errKeepsNothing
+		if !informative(a.target, reply) {
+			err = errEmptyFallback
 		}
 	}
-	var asks []Ask
-	if !g.settled {
-		g.replicas = note(g.replicas, a.Node, a.FallbackFor, err)
-		asks = g.r.answer(a.Try, reply)
+	var requests []readRequest
+	if !g.decided {
+		g.replicas = noteReply(g.replicas, a.Node, a.FallbackFor, err)
+		requests = g.state.handleReply(a.attempt, reply)
 	}
-	g.advance(now, asks, mine)
+	g.advance(now, requests, inline)
 }
 
-var errKeepsNothing = fmt.Errorf("it stands in, and keeps nothing of the key: %w", core.ErrRefused)
+var errEmptyFallback = fmt.Errorf("it stands in, and keeps nothing of the key: %w", core.ErrRefused)
 
-// tick is what the timer does: patience with some node has ended, or nearly.
-func (g *getting) tick() {
+// onTimer is what the timer does: patience with some node has ended, or nearly.
+func (g *getOp) onTimer() {
 	now := g.c.Clock.Now()
 	g.mu.Lock()
-	g.wake = time.Time{}
-	if g.open == 0 { // it has ended
+	g.timerAt = time.Time{}
+	if g.pending == 0 { // it has ended
 		g.mu.Unlock()
 		return
 	}
-	var asks []Ask
+	var requests []readRequest
 	var silent []uint64
-	g.ended(now, func(try int, s stage) {
+	g.forEachElapsed(now, func(attempt int, s stage) {
 		switch s {
-		case fresh:
+		case beforeHedge:
 			if g.c.hedges.spend() {
-				more := g.r.slow(try)
-				if asks = append(asks, more...); len(more) == 0 {
+				more := g.state.handleSlow(attempt)
+				if requests = append(requests, more...); len(more) == 0 {
 					g.c.hedges.refund()
 				} else {
 					g.c.hedged.Add(1)
 				}
 			}
-		case usual:
-			if call := &g.calls[try]; !g.r.holds[try].full { // it may never answer, and must count as slow
+		case beforeSlow:
+			if call := &g.calls[attempt]; !g.state.contents[attempt].full { // it may never answer, and must count as slow
 				g.c.Peers.Get(call.node).RecordUnansweredRead(now.Sub(call.began))
 			}
-			asks = append(asks, g.r.slow(try)...)
-		case overdue:
-			if call := &g.calls[try]; g.c.Peers.Get(call.node).SilentSince(call.began) {
+			requests = append(requests, g.state.handleSlow(attempt)...)
+		case beforeTimeout:
+			if call := &g.calls[attempt]; g.c.Peers.Get(call.node).SilentSince(call.began) {
 				silent = append(silent, call.node)
 			}
-			if !g.settled {
-				asks = append(asks, g.r.answer(try, nil)...)
+			if !g.decided {
+				requests = append(requests, g.state.handleReply(attempt, nil)...)
 			}
 		}
 	})
 	g.c.Work.Add(1)
 	defer g.c.Work.Done()
-	g.advance(now, asks, false)
+	g.advance(now, requests, false)
 	g.c.ReportUnresponsive(silent)
 }

@@ -12,20 +12,20 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// settle plays a write to its end: a node of down refuses all, and one of lost does not answer.
-func settle(w *write, down, lostOnes uint) {
+// runWrite plays a write to its end: a node of down refuses all, and one of lost does not answer.
+func runWrite(w *writeState, down, lostOnes uint) {
 	todo := w.start()
 	for len(todo) > 0 {
 		s := todo[0]
 		todo = todo[1:]
-		a := did
+		a := replyOK
 		switch bit := uint(1) << s.Node; {
 		case down&bit != 0:
-			a = refused
+			a = replyRefused
 		case lostOnes&bit != 0:
-			a = lost
+			a = replyLost
 		}
-		todo = append(todo, w.answer(s.Try, a)...)
+		todo = append(todo, w.handleReply(s.attempt, a)...)
 	}
 }
 
@@ -39,10 +39,10 @@ func subset(set uint) (ids []uint64) {
 	return ids
 }
 
-// TestBothEnds goes through all ends of up to three of five nodes, all W, all nodes that fail, in either way, and with
+// TestJointQuorums goes through all ends of up to three of five nodes, all W, all nodes that fail, in either way, and with
 // one that may stand in or none. Whatever end is read with an R of which R + W > N, a write that was acknowledged is
 // found; one is acknowledged whenever enough owners of each end are there; and one that failed is nowhere.
-func TestBothEnds(t *testing.T) {
+func TestJointQuorums(t *testing.T) {
 	const nodes, fallback = 5, 6
 	acknowledged, checked := 0, 0
 	for oldSet := uint(2); oldSet < 1<<(nodes+1); oldSet += 2 {
@@ -50,13 +50,13 @@ func TestBothEnds(t *testing.T) {
 			if bits.OnesCount(oldSet) > 3 || bits.OnesCount(newSet) > 3 {
 				continue
 			}
-			seats := seatsOf(subset(oldSet), subset(newSet))
+			replicas := jointReplicas(subset(oldSet), subset(newSet))
 			for w := 1; w <= max(bits.OnesCount(oldSet), bits.OnesCount(newSet)); w++ {
 				for failing := uint(0); failing < 1<<(nodes+1); failing += 2 {
 					for _, silent := range []bool{false, true} {
-						for _, spare := range []bool{false, true} {
+						for _, withFallback := range []bool{false, true} {
 							checked++
-							if checkEnds(t, seats, w, failing, silent, spare, fallback) {
+							if checkJointWrite(t, replicas, w, failing, silent, withFallback, fallback) {
 								acknowledged++
 							}
 						}
@@ -69,28 +69,28 @@ func TestBothEnds(t *testing.T) {
 	require.Less(t, acknowledged, checked)
 }
 
-func checkEnds(t *testing.T, seats []ring.Replica, w int, failing uint, silent, spare bool, fallback uint64) bool {
-	k := keyNodes{owners: seats, reachable: len(seats)}
-	if spare {
-		k.spares.list = []uint64{fallback}
+func checkJointWrite(t *testing.T, replicas []ring.Replica, w int, failing uint, silent, withFallback bool, fallback uint64) bool {
+	k := candidates{owners: replicas, reachable: len(replicas)}
+	if withFallback {
+		k.fallbacks.list = []uint64{fallback}
 	}
-	need, err := writeQuorums(w, k.count())
+	need, err := writeQuorums(w, k.ownerCount())
 	require.NoError(t, err)
-	write := newWrite(k, need, false)
+	write := newWriteState(k, need, false)
 	if down, gone := failing, uint(0); silent {
-		settle(&write, gone, down)
+		runWrite(&write, gone, down)
 	} else {
-		settle(&write, down, gone)
+		runWrite(&write, down, gone)
 	}
 	scene := func() string {
-		return fmt.Sprintf("owners %v, W %d, nodes %v fail, silent %v, spare %v", seats, w, subset(failing), silent, spare)
+		return fmt.Sprintf("owners %v, W %d, nodes %v fail, silent %v, spare %v", replicas, w, subset(failing), silent, withFallback)
 	}
-	outcome, holds := write.outcome(), write.places()
+	outcome, holds := write.outcome(), write.acks()
 	if outcome == coordinator.Pending {
 		t.Fatal(scene(), "it never ends")
 	}
-	there, n := counts{}, k.count()
-	for _, s := range seats {
+	there, n := jointCount{}, k.ownerCount()
+	for _, s := range replicas {
 		if failing&(1<<s.Node) == 0 {
 			there.add(s.Configs)
 		}
@@ -106,7 +106,7 @@ func checkEnds(t *testing.T, seats []ring.Replica, w int, failing uint, silent, 
 	}
 	for end, e := range []ring.ConfigSet{ring.Outgoing, ring.Incoming} {
 		without := 0 // owners of the end of whom neither they nor somebody in their place have it
-		for _, s := range seats {
+		for _, s := range replicas {
 			has := slices.ContainsFunc(holds, func(p Ack) bool { return p.FallbackFor == s.Node || p.FallbackFor == 0 && p.Node == s.Node })
 			if s.Configs&e != 0 && !has {
 				without++

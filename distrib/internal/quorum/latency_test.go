@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-func TestBudget(t *testing.T) {
+func TestHedgeThrottler(t *testing.T) {
 	var b hedgeThrottler
 	require.False(t, b.spend())
 	spent := 0
@@ -37,11 +37,11 @@ func TestBudget(t *testing.T) {
 	require.True(t, b.spend())
 }
 
-// settledIn checks how long f takes.
-func settledIn(t *testing.T, limit time.Duration, what string, f func() error) {
+// requireDoneWithin checks how long f takes.
+func requireDoneWithin(t *testing.T, limit time.Duration, label string, f func() error) {
 	start := time.Now()
-	require.NoError(t, f(), what)
-	require.LessOrEqual(t, time.Since(start), limit, what)
+	require.NoError(t, f(), label)
+	require.LessOrEqual(t, time.Since(start), limit, label)
 }
 
 // TestSlowNode: a node that is slow is replaced soon, first or not, and what it answers late still counts: nothing is
@@ -53,20 +53,20 @@ func TestSlowNode(t *testing.T) {
 			co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
 			for id := range uint64(3) {
 				c.slow[id+1] = time.Duration(seed%3) * 200 * time.Millisecond
-				settledIn(t, time.Second, "put", func() error { return second(co.Put(t.Context(), key, value("v"), WriteOptions{})) })
-				settledIn(t, time.Second, "get", func() error { return second(co.Get(t.Context(), key, ReadOptions{})) })
+				requireDoneWithin(t, time.Second, "put", func() error { return errOf(co.Put(t.Context(), key, value("v"), WriteOptions{})) })
+				requireDoneWithin(t, time.Second, "get", func() error { return errOf(co.Get(t.Context(), key, ReadOptions{})) })
 				co.Wait()
 				delete(c.slow, id+1)
 			}
 			require.Empty(t, c.dirty)
 			c.heal()
-			require.Len(t, c.held(string(key)), 3)
+			require.Len(t, c.convergedRecord(string(key)), 3)
 		})
 	}
 }
 
 // TestPatienceIsANodesOwn: a node that always took its time is not replaced for that, one that never did is.
-func TestPatienceIsANodesOwn(t *testing.T) {
+func TestSlowThresholdIsPerNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
@@ -91,7 +91,7 @@ func TestPatienceIsANodesOwn(t *testing.T) {
 
 // TestPatienceAfterAStall: that a node answers a thousand requests late at once, as after a pause or a partition, or never, does not have
 // the next fault wait any longer.
-func TestPatienceAfterAStall(t *testing.T) {
+func TestSlowThresholdAfterStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co := c.coordinator(4)
@@ -117,8 +117,8 @@ func TestPatienceAfterAStall(t *testing.T) {
 			all(1000)
 			c.slow[1] = time.Minute
 			key := c.ownedBy(1, 2, 3)
-			settledIn(t, 150*time.Millisecond, "put", func() error { return second(co.Put(t.Context(), key, value("v"), WriteOptions{W: All})) })
-			settledIn(t, 150*time.Millisecond, "get", func() error { return second(co.Get(t.Context(), key, ReadOptions{R: All})) })
+			requireDoneWithin(t, 150*time.Millisecond, "put", func() error { return errOf(co.Put(t.Context(), key, value("v"), WriteOptions{W: All})) })
+			requireDoneWithin(t, 150*time.Millisecond, "get", func() error { return errOf(co.Get(t.Context(), key, ReadOptions{R: All})) })
 			c.slow[1] = time.Millisecond
 			co.Wait()
 		}
@@ -126,7 +126,7 @@ func TestPatienceAfterAStall(t *testing.T) {
 }
 
 // TestSilence: who answers nothing is told of, and not who has answered since the request was sent, which may have been lost.
-func TestSilence(t *testing.T) {
+func TestUnresponsiveNodeIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
@@ -134,7 +134,7 @@ func TestSilence(t *testing.T) {
 			c.mu.Lock()
 			c.slow[1] = first
 			c.mu.Unlock()
-			require.NoError(t, second(co.Put(t.Context(), key, value("v"), WriteOptions{})))
+			require.NoError(t, errOf(co.Put(t.Context(), key, value("v"), WriteOptions{})))
 		}
 		silent := func() bool {
 			time.Sleep(3 * time.Second)
@@ -187,31 +187,31 @@ func TestHedge(t *testing.T) {
 }
 
 // TestOwnNodeHangs: who waits for this node's own store waits for it, but those that come after do not.
-func TestOwnNodeHangs(t *testing.T) {
+func TestLocalReplicaHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
 		c.slow[1] = time.Minute
 		first := make(chan error)
-		go func() { first <- second(co.Put(t.Context(), key, value("v"), WriteOptions{})) }()
+		go func() { first <- errOf(co.Put(t.Context(), key, value("v"), WriteOptions{})) }()
 		time.Sleep(time.Second)
-		settledIn(t, time.Second, "put", func() error { return second(co.Put(t.Context(), key, value("v"), WriteOptions{})) })
-		settledIn(t, time.Second, "get", func() error { return second(co.Get(t.Context(), key, ReadOptions{})) })
+		requireDoneWithin(t, time.Second, "put", func() error { return errOf(co.Put(t.Context(), key, value("v"), WriteOptions{})) })
+		requireDoneWithin(t, time.Second, "get", func() error { return errOf(co.Get(t.Context(), key, ReadOptions{})) })
 		require.NoError(t, <-first)
 		c.mu.Lock()
 		delete(c.slow, 1)
 		c.mu.Unlock()
 		co.Wait()
-		require.NoError(t, second(co.Get(t.Context(), key, ReadOptions{R: 3})))
+		require.NoError(t, errOf(co.Get(t.Context(), key, ReadOptions{R: 3})))
 		require.False(t, co.selfSlow.Load())
 		co.Wait()
 		c.heal()
-		require.Len(t, c.held(string(key)), 2)
+		require.Len(t, c.convergedRecord(string(key)), 2)
 	})
 }
 
 // TestHedgeKeepsPatience: that one node takes long keeps no get from asking another in place of one that hangs.
-func TestHedgeKeepsPatience(t *testing.T) {
+func TestHedgeDelayIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 2, 3)
 		co, key := c.coordinator(1), []byte("k")
@@ -221,8 +221,8 @@ func TestHedgeKeepsPatience(t *testing.T) {
 		}
 		c.slow[others[0]] = time.Minute // it is asked with node 1
 		co.hedges.tokens.Store(hedgeEvery)
-		settledIn(t, 2*peerstats.MaxHedgeDelay, "get", func() error { return second(co.Get(t.Context(), key, ReadOptions{Strict: true})) })
-		settledIn(t, 3*time.Second, "get without a hedge", func() error { return second(co.Get(t.Context(), key, ReadOptions{Strict: true})) })
+		requireDoneWithin(t, 2*peerstats.MaxHedgeDelay, "get", func() error { return errOf(co.Get(t.Context(), key, ReadOptions{Strict: true})) })
+		requireDoneWithin(t, 3*time.Second, "get without a hedge", func() error { return errOf(co.Get(t.Context(), key, ReadOptions{Strict: true})) })
 		co.Wait()
 	})
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // TestNotedUnderItsView: who waits until nothing goes on under a view finds all noted that puts have left undone.
-func TestNotedUnderItsView(t *testing.T) {
+func TestMarkDirtyPrecedesViewRelease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co := c.coordinator(4)
@@ -27,21 +27,21 @@ func TestNotedUnderItsView(t *testing.T) {
 		for id := uint64(1); id <= 3; id++ {
 			c.cut[[2]uint64{4, id}] = true
 		}
-		require.Error(t, second(co.Put(t.Context(), c.ownedBy(1, 2, 3), value("v"), WriteOptions{Strict: true})))
+		require.Error(t, errOf(co.Put(t.Context(), c.ownedBy(1, 2, 3), value("v"), WriteOptions{Strict: true})))
 		co.Wait()
 		require.True(t, noted && released)
 	})
 }
 
 // TestLeaves: a node that leaves begins no put.
-func TestLeaves(t *testing.T) {
+func TestLeavingNodeRejectsPuts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		co := newCluster(t, 1).coordinator(1)
 		co.opts.CanAcceptWrites = func() error { return core.ErrRefused }
-		err := second(co.Put(t.Context(), []byte("k"), value("v"), WriteOptions{}))
+		err := errOf(co.Put(t.Context(), []byte("k"), value("v"), WriteOptions{}))
 		require.ErrorIs(t, err, core.ErrRefused)
 		require.EqualError(t, err, `put "k": refused`)
 		require.Equal(t, Load{}, co.Load())
-		require.NoError(t, second(co.Get(t.Context(), []byte("k"), ReadOptions{})))
+		require.NoError(t, errOf(co.Get(t.Context(), []byte("k"), ReadOptions{})))
 	})
 }

@@ -21,8 +21,8 @@ type link struct {
 
 var errLost = errors.New("the connection broke")
 
-// pass decides what becomes of a request, and of its answer.
-func (l *link) pass(ctx context.Context, to uint64) (*node, error, error) {
+// deliver decides what becomes of a request, and of its answer.
+func (l *link) deliver(ctx context.Context, to uint64) (*node, error, error) {
 	l.mu.Lock()
 	cut, down := l.cut[[2]uint64{l.from, to}], l.down[to]
 	delay := time.Duration(l.rng.IntN(5000)) * time.Microsecond
@@ -41,9 +41,9 @@ func (l *link) pass(ctx context.Context, to uint64) (*node, error, error) {
 		}
 	}
 	switch {
-	case l.full[to]:
+	case l.overloaded[to]:
 		request = fmt.Errorf("full: %w", core.ErrOverloaded)
-	case l.gone[to]:
+	case l.unreachable[to]:
 		request = core.ErrUnreachable
 	}
 	l.mu.Unlock()
@@ -62,9 +62,9 @@ func (l *link) pass(ctx context.Context, to uint64) (*node, error, error) {
 
 func (l *link) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
 	l.mu.Lock()
-	held, late := l.holds[to], time.Duration(0)
+	held, late := l.blocked[to], time.Duration(0)
 	if l.from != to {
-		late = l.late[to]
+		late = l.putDelay[to]
 	}
 	l.writes++
 	l.mu.Unlock()
@@ -72,7 +72,7 @@ func (l *link) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 	if held != nil {
 		<-held // whatever the asker thinks of that
 	}
-	n, request, answer := l.pass(ctx, to)
+	n, request, answer := l.deliver(ctx, to)
 	if request != nil {
 		return nil, request
 	}
@@ -85,7 +85,7 @@ func (l *link) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 	if s := n.states[string(r.Key)]; s.Linearizable() {
 		return nil, errors.Join(core.ErrLinearizable, answer)
 	}
-	w, err := n.own.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
+	w, err := n.replica.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, errors.Join(err, answer)
 }
 
@@ -93,14 +93,14 @@ func (l *link) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error
 	l.mu.Lock()
 	l.writes++
 	l.mu.Unlock()
-	n, request, answer := l.pass(ctx, to)
+	n, request, answer := l.deliver(ctx, to)
 	if request != nil {
 		return request
 	}
 	if r.HintFor != 0 {
 		return errors.Join(n.hints.Merge(r), answer)
 	}
-	_, err := n.own.Merge(r.Key, r.Record, r.Sync)
+	_, err := n.replica.Merge(r.Key, r.Record, r.Sync)
 	return errors.Join(err, answer)
 }
 
@@ -108,11 +108,11 @@ func (l *link) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.
 	l.mu.Lock()
 	l.reads++
 	l.mu.Unlock()
-	n, request, answer := l.pass(ctx, to)
+	n, request, answer := l.deliver(ctx, to)
 	if err := errors.Join(request, answer); err != nil {
 		return nil, err
 	}
-	read := n.own.Read
+	read := n.replica.Read
 	if r.HintFor != 0 {
 		read = func([]byte) (core.Record, error) { return n.hints.Read(r) }
 	}
@@ -140,13 +140,13 @@ func (l *link) StartLearn(deadline time.Time, to uint64, decisions []byte, done 
 }
 
 // start asks an acceptor.
-func (l *link) start(deadline time.Time, to uint64, carry func(*node) ([]byte, error), done func([]byte, error)) {
+func (l *link) start(deadline time.Time, to uint64, routedOp func(*node) ([]byte, error), done func([]byte, error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
-		n, lost, answer := l.pass(ctx, to)
+		n, lost, answer := l.deliver(ctx, to)
 		l.mu.Lock()
-		if l.unasked[to] {
+		if l.rejectsPaxos[to] {
 			lost = fmt.Errorf("no steps: %w", core.ErrRefused)
 		}
 		l.mu.Unlock()
@@ -154,7 +154,7 @@ func (l *link) start(deadline time.Time, to uint64, carry func(*node) ([]byte, e
 			done(nil, lost)
 			return
 		}
-		reply, err := carry(n)
+		reply, err := routedOp(n)
 		done(reply, errors.Join(err, answer))
 	}()
 }
@@ -168,7 +168,7 @@ func (n *node) learn(decisions []byte) ([]byte, error) {
 	defer n.mu.Unlock()
 	var behind []int
 	for i, d := range list {
-		data, err := n.own.Read(d.Key)
+		data, err := n.replica.Read(d.Key)
 		if err != nil {
 			return nil, err
 		}
@@ -177,7 +177,7 @@ func (n *node) learn(decisions []byte) ([]byte, error) {
 		if late {
 			behind = append(behind, i)
 		}
-		if _, err := n.own.Merge(d.Key, learned, core.SyncNow); err != nil {
+		if _, err := n.replica.Merge(d.Key, learned, core.SyncNow); err != nil {
 			return nil, err
 		}
 	}
@@ -191,13 +191,13 @@ func (n *node) step(key, request []byte) ([]byte, error) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	data, err := n.own.Read(key)
+	data, err := n.replica.Read(key)
 	if err != nil {
 		return nil, err
 	}
 	s := n.states[string(key)].Step(0, &r, data)
 	if n.states[string(key)] = s.State; s.Learned != nil {
-		if _, err := n.own.Merge(key, s.Learned, core.SyncNow); err != nil {
+		if _, err := n.replica.Merge(key, s.Learned, core.SyncNow); err != nil {
 			return nil, err
 		}
 	}
@@ -209,7 +209,7 @@ func (l *link) StartOperate(deadline time.Time, to uint64, key, operation []byte
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
-		_, lost, answer := l.pass(ctx, to)
+		_, lost, answer := l.deliver(ctx, to)
 		if lost != nil {
 			done(nil, lost)
 			return
@@ -219,17 +219,17 @@ func (l *link) StartOperate(deadline time.Time, to uint64, key, operation []byte
 }
 
 func (l *link) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	n, request, answer := l.pass(ctx, to)
+	n, request, answer := l.deliver(ctx, to)
 	if err := errors.Join(request, answer); err != nil {
 		return nil, err
 	}
-	return n.own.RangeHashes(r)
+	return n.replica.RangeHashes(r)
 }
 
 func (l *link) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
-	n, request, answer := l.pass(ctx, to)
+	n, request, answer := l.deliver(ctx, to)
 	if err := errors.Join(request, answer); err != nil {
 		return nil, err
 	}
-	return n.own.Keys(r)
+	return n.replica.Keys(r)
 }

@@ -21,8 +21,8 @@ func TestOverload(t *testing.T) {
 			c.admission = limits
 			c.slow[2], c.slow[3] = time.Second, time.Second
 			co, big := c.coordinator(1), distrib.Value{Data: make([]byte, 600_000)}
-			came := make(chan error)
-			put := func() { came <- second(co.Put(t.Context(), []byte("k"), big, WriteOptions{})) }
+			results := make(chan error)
+			put := func() { results <- errOf(co.Put(t.Context(), []byte("k"), big, WriteOptions{})) }
 			go put()
 			if name == "operations" {
 				go put()
@@ -33,11 +33,11 @@ func TestOverload(t *testing.T) {
 			require.ErrorAs(t, err, &o, name)
 			require.Equal(t, coordinator.RetryAfter, o.RetryAfter)
 			if name == "operations" {
-				require.ErrorIs(t, second(co.Get(t.Context(), []byte("k"), ReadOptions{})), core.ErrOverloaded)
-				require.NoError(t, <-came)
+				require.ErrorIs(t, errOf(co.Get(t.Context(), []byte("k"), ReadOptions{})), core.ErrOverloaded)
+				require.NoError(t, <-results)
 			}
-			require.NoError(t, <-came)
-			require.NoError(t, second(co.Put(t.Context(), []byte("k"), big, WriteOptions{})))
+			require.NoError(t, <-results)
+			require.NoError(t, errOf(co.Put(t.Context(), []byte("k"), big, WriteOptions{})))
 			co.Wait()
 			require.Equal(t, Load{}, co.Load())
 		})
@@ -45,16 +45,16 @@ func TestOverload(t *testing.T) {
 }
 
 // TestBehind: puts that would go on beyond the limit give their keys away instead.
-func TestBehind(t *testing.T) {
+func TestBackgroundWritesAreBounded(t *testing.T) {
 	for name, limits := range map[string]Options{"count": {MaxBackgroundWrites: 1}, "bytes": {MaxBackgroundBytes: 5}} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, 1)
 			c.limits = limits
 			co, first := c.coordinator(1), c.ownedBy(1, 2, 3)
 			c.slow[3] = time.Minute
-			require.NoError(t, second(co.Put(t.Context(), first, value("v"), WriteOptions{})))
+			require.NoError(t, errOf(co.Put(t.Context(), first, value("v"), WriteOptions{})))
 			require.Equal(t, Load{Background: 1, BackgroundBytes: int64(len(first)) + 1}, co.Load(), name)
-			require.NoError(t, second(co.Put(t.Context(), append(first, 0), value("v"), WriteOptions{})))
+			require.NoError(t, errOf(co.Put(t.Context(), append(first, 0), value("v"), WriteOptions{})))
 			synctest.Wait()
 			co.Wait()
 			require.Equal(t, Load{}, co.Load())
@@ -62,7 +62,7 @@ func TestBehind(t *testing.T) {
 				require.NotEqual(t, string(first), key, "it went on: another stands in")
 			}
 			c.heal()
-			require.Equal(t, "v", texts(c.held(string(first))))
+			require.Equal(t, "v", texts(c.convergedRecord(string(first))))
 		})
 	}
 }
@@ -78,25 +78,25 @@ func TestRepairsAreBounded(t *testing.T) {
 			other = append(key[:len(key):len(key)], i)
 		}
 		for _, k := range [][]byte{key, other} {
-			_, err := c.nodes[1].own.Merge(k, core.Record{{Dot: dotOf("x"), Value: value("v")}}, core.SyncNow)
+			_, err := c.nodes[1].replica.Merge(k, core.Record{{Dot: dotOf("x"), Value: value("v")}}, core.SyncNow)
 			require.NoError(t, err)
 		}
 		c.slow[2], c.slow[3] = 10*time.Millisecond, 10*time.Millisecond
-		came := make(chan error)
+		results := make(chan error)
 		for range 2 {
-			go func() { came <- second(co.Get(t.Context(), key, ReadOptions{R: 3})) }()
+			go func() { results <- errOf(co.Get(t.Context(), key, ReadOptions{R: 3})) }()
 		}
-		require.NoError(t, <-came)
-		require.NoError(t, <-came)
+		require.NoError(t, <-results)
+		require.NoError(t, <-results)
 		require.EqualValues(t, 1, co.Load().Repairs)
 		synctest.Wait()
 		require.Contains(t, c.dirty, string(key))
 		ended, cancel := context.WithTimeout(t.Context(), 15*time.Millisecond) // enough for the read alone
 		defer cancel()
-		require.ErrorIs(t, second(co.Get(ended, other, ReadOptions{R: 3, Repair: true})), context.DeadlineExceeded)
+		require.ErrorIs(t, errOf(co.Get(ended, other, ReadOptions{R: 3, Repair: true})), context.DeadlineExceeded)
 		co.Wait()
-		require.Equal(t, "v", texts(c.held(string(key))))
-		require.Equal(t, "v", texts(c.held(string(other))))
+		require.Equal(t, "v", texts(c.convergedRecord(string(key))))
+		require.Equal(t, "v", texts(c.convergedRecord(string(other))))
 		require.Equal(t, Load{}, co.Load())
 	})
 }

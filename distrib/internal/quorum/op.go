@@ -11,79 +11,79 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// operation is what a put and a get under way have in common: requests that wait for answers, and a timer that ends
+// baseOp is what a put and a get under way have in common: requests that wait for answers, and a timer that ends
 // the patience with them. No goroutine belongs to it. Who brings an answer, and the timer, step it on and send what is
 // to be sent next.
-type operation struct {
-	c    *Coordinator
-	ctx  context.Context // of its caller, for requests to this node
-	tell func()          // called once, when it is settled what the caller is told
+type baseOp struct {
+	c      *Coordinator
+	ctx    context.Context // of its caller, for requests to this node
+	notify func()          // called once, when it is settled what the caller is told
 
-	mu       sync.Mutex // guards what follows, and the state of what embeds it, until it is settled
-	calls    []call     // by try
-	open     int        // calls without an answer
-	settled  bool
-	due      bool // tell is, when mu is released
-	outcome  coordinator.Outcome
-	replicas []coordinator.ReplicaState // that answered until it was settled
-	err      error                      // why it was settled before its time
-	timer    coordinator.Timer
-	wake     time.Time // when timer fires; zero: it does not
+	mu        sync.Mutex // guards what follows, and the state of what embeds it, until it is settled
+	calls     []call     // by try
+	pending   int        // calls without an answer
+	decided   bool
+	notifyDue bool // tell is, when mu is released
+	outcome   coordinator.Outcome
+	replicas  []coordinator.ReplicaState // that answered until it was settled
+	err       error                      // why it was settled before its time
+	timer     coordinator.Timer
+	timerAt   time.Time // when timer fires; zero: it does not
 }
 
 // call is a request without an answer.
 type call struct {
-	node  uint64
-	open  bool
-	stage stage
-	began time.Time
-	after [expired]time.Duration // when each stage ends
+	node      uint64
+	open      bool
+	stage     stage
+	began     time.Time
+	stageEnds [timedOut]time.Duration // when each stage ends
 }
 
 // due is when its stage ends.
-func (c *call) due() time.Time { return c.began.Add(c.after[c.stage]) }
+func (c *call) due() time.Time { return c.began.Add(c.stageEnds[c.stage]) }
 
 // stage is how patience with a call ends.
 type stage uint8
 
 const (
-	fresh   stage = iota // until it may be hedged
-	usual                // until another node is asked in its place
-	overdue              // until nobody waits any more
-	expired
+	beforeHedge   stage = iota // until it may be hedged
+	beforeSlow                 // until another node is asked in its place
+	beforeTimeout              // until nobody waits any more
+	timedOut
 )
 
-// begin notes a request. Patience with it ends after slow, and where hedge is not 0, there may be a hedge before, but not later.
+// beginCall notes a request. Patience with it ends after slow, and where hedge is not 0, there may be a hedge before, but not later.
 // Nobody waits beyond limit, unless slow is later.
-func (o *operation) begin(try int, node uint64, now time.Time, hedge, slow, limit time.Duration) {
-	for len(o.calls) <= try {
+func (o *baseOp) beginCall(attempt int, node uint64, now time.Time, hedge, slow, limit time.Duration) {
+	for len(o.calls) <= attempt {
 		o.calls = append(o.calls, call{})
 	}
-	c := call{node: node, open: true, began: now, after: [expired]time.Duration{min(hedge, slow), slow, max(slow, limit)}}
+	c := call{node: node, open: true, began: now, stageEnds: [timedOut]time.Duration{min(hedge, slow), slow, max(slow, limit)}}
 	if hedge == 0 {
-		c.stage = usual
+		c.stage = beforeSlow
 	}
-	o.calls[try] = c
-	o.open++
+	o.calls[attempt] = c
+	o.pending++
 }
 
-// end notes the answer to a request, and returns when that was sent.
-func (o *operation) end(try int) (began time.Time) {
-	c := &o.calls[try]
+// endCall notes the answer to a request, and returns when that was sent.
+func (o *baseOp) endCall(attempt int) (began time.Time) {
+	c := &o.calls[attempt]
 	c.open = false
-	o.open--
-	if c.node == o.c.Self && c.stage <= usual {
+	o.pending--
+	if c.node == o.c.Self && c.stage <= beforeSlow {
 		o.c.selfSlow.Store(false)
 	}
 	return c.began
 }
 
-// ended calls f for each call and each stage that has ended by now.
-func (o *operation) ended(now time.Time, f func(try int, s stage)) {
+// forEachElapsed calls f for each call and each stage that has ended by now.
+func (o *baseOp) forEachElapsed(now time.Time, f func(try int, s stage)) {
 	for i := range o.calls {
-		for c := &o.calls[i]; c.open && c.stage < expired && !now.Before(c.due()); c = &o.calls[i] {
+		for c := &o.calls[i]; c.open && c.stage < timedOut && !now.Before(c.due()); c = &o.calls[i] {
 			s := c.stage
-			if c.stage++; s == usual && c.node == o.c.Self {
+			if c.stage++; s == beforeSlow && c.node == o.c.Self {
 				o.c.selfSlow.Store(true)
 			}
 			f(i, s)
@@ -91,53 +91,53 @@ func (o *operation) ended(now time.Time, f func(try int, s stage)) {
 	}
 }
 
-// arm sets the timer to the next end of a stage, which calls the tick of what embeds o.
-func (o *operation) arm(now time.Time, of interface{ tick() }) {
+// armTimer sets the timer to the next end of a stage, which calls the tick of what embeds o.
+func (o *baseOp) armTimer(now time.Time, op interface{ onTimer() }) {
 	var next time.Time
 	for i := range o.calls {
-		if c := &o.calls[i]; c.open && c.stage < expired && (next.IsZero() || c.due().Before(next)) {
+		if c := &o.calls[i]; c.open && c.stage < timedOut && (next.IsZero() || c.due().Before(next)) {
 			next = c.due()
 		}
 	}
 	switch {
-	case next.IsZero() || !o.wake.IsZero() && !next.Before(o.wake): // it wakes in time
+	case next.IsZero() || !o.timerAt.IsZero() && !next.Before(o.timerAt): // it wakes in time
 	case o.timer == nil:
-		o.wake, o.timer = next, o.c.Clock.AfterFunc(next.Sub(now), of.tick)
+		o.timerAt, o.timer = next, o.c.Clock.AfterFunc(next.Sub(now), op.onTimer)
 	default:
-		o.wake = next
+		o.timerAt = next
 		o.timer.Reset(next.Sub(now))
 	}
 }
 
-// settle fixes what the caller is told, by release.
-func (o *operation) settle(outcome coordinator.Outcome, s *seats, err error) {
-	o.settled, o.outcome, o.err = true, outcome, err
+// decide fixes what the caller is told, by release.
+func (o *baseOp) decide(outcome coordinator.Outcome, s *quorumTracker, err error) {
+	o.decided, o.outcome, o.err = true, outcome, err
 	if outcome != coordinator.OK {
 		for _, r := range s.unanswered() {
 			o.replicas = noteState(o.replicas, r)
 		}
 	}
 	for i := range o.calls { // nobody waits: there is no hurry to replace a node
-		o.calls[i].stage = max(o.calls[i].stage, overdue)
+		o.calls[i].stage = max(o.calls[i].stage, beforeTimeout)
 	}
-	o.due = true
+	o.notifyDue = true
 	o.c.Work.Add(1)
 }
 
-// release releases mu, and tells the caller what was settled under it.
-func (o *operation) release() {
-	due := o.due
-	o.due = false
+// unlock releases mu, and tells the caller what was settled under it.
+func (o *baseOp) unlock() {
+	due := o.notifyDue
+	o.notifyDue = false
 	o.mu.Unlock()
 	if due {
 		defer o.c.Work.Done()
-		o.tell()
+		o.notify()
 	}
 }
 
-// note adds what became of the request to a node, in place of what became of an earlier one.
-func note(list []coordinator.ReplicaState, node, instead uint64, err error) []coordinator.ReplicaState {
-	r := coordinator.ReplicaState{Node: node, FallbackFor: instead, Err: err}
+// noteReply adds what became of the request to a node, in place of what became of an earlier one.
+func noteReply(list []coordinator.ReplicaState, node, fallbackFor uint64, err error) []coordinator.ReplicaState {
+	r := coordinator.ReplicaState{Node: node, FallbackFor: fallbackFor, Err: err}
 	switch {
 	case errors.Is(err, core.ErrRefused):
 		r.State = coordinator.Refused

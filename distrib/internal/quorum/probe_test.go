@@ -17,24 +17,24 @@ import (
 
 // TestWrongBelief: nodes that are thought to be down and are not do not make operations fail, and are not thought so any
 // more. It is not asked of them where an operation can do without.
-func TestWrongBelief(t *testing.T) {
+func TestNodesWronglyMarkedDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
-		believe := func() {
+		markDown := func() {
 			co.Wait()
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.opinion[2], c.opinion[3], c.observed = core.Down, core.Down, nil
+			c.peerStatus[2], c.peerStatus[3], c.observed = core.Down, core.Down, nil
 		}
-		believe()
+		markDown()
 		put, err := co.Put(t.Context(), key, value("v"), WriteOptions{})
 		require.NoError(t, err)
 		require.NotContains(t, put.Acks, Ack{Node: 2}, "others stand in")
 		co.Wait()
 		require.Zero(t, c.reads)
 
-		believe()
+		markDown()
 		put, err = co.Put(t.Context(), key, value("w"), WriteOptions{Strict: true, W: All, Context: put.Context})
 		require.NoError(t, err)
 		require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 2}, {Node: 3}}, put.Acks)
@@ -42,21 +42,21 @@ func TestWrongBelief(t *testing.T) {
 		require.Contains(t, c.observed, observed{2, nil})
 		require.Contains(t, c.observed, observed{3, nil})
 
-		believe()
+		markDown()
 		got, err := co.Get(t.Context(), key, ReadOptions{Strict: true, R: All})
 		require.NoError(t, err)
 		require.Equal(t, "w", texts(got.Record))
 		require.Len(t, got.Acks, 3)
 
-		believe()
-		c.slow[1], c.full[1] = time.Millisecond, true // it refuses what it is asked; then the others are needed
+		markDown()
+		c.slow[1], c.overloaded[1] = time.Millisecond, true // it refuses what it is asked; then the others are needed
 		put, err = co.Put(t.Context(), key, value("x"), WriteOptions{Strict: true, Context: got.Context})
 		require.NoError(t, err)
 		require.ElementsMatch(t, []Ack{{Node: 2}, {Node: 3}}, put.Acks)
 		co.Wait()
-		c.full[1] = false
+		c.overloaded[1] = false
 
-		believe()
+		markDown()
 		var began sync.WaitGroup
 		began.Add(2)
 		co.StartPut(t.Context(), key, value("y"), WriteOptions{Strict: true}, func(_ *WriteResult, err error) { require.NoError(t, err); began.Done() })
@@ -67,7 +67,7 @@ func TestWrongBelief(t *testing.T) {
 }
 
 // TestResolveAsksAll: nobody who might know is passed over for what is thought of him, where nobody stands in.
-func TestResolveAsksAll(t *testing.T) {
+func TestOpStatusAsksAllOwners(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
 		key, op := []byte("k"), distrib.OpID{1}
@@ -75,11 +75,11 @@ func TestResolveAsksAll(t *testing.T) {
 		_, err := writer.Put(t.Context(), key, value("v"), WriteOptions{Op: op, W: 1})
 		require.NoError(t, err)
 		writer.Wait()
-		c.opinion[2], c.opinion[3], c.gone[2] = core.Down, core.Down, true
-		fate, places, err := c.coordinator(1).OpStatus(t.Context(), key, op)
+		c.peerStatus[2], c.peerStatus[3], c.unreachable[2] = core.Down, core.Down, true
+		status, acks, err := c.coordinator(1).OpStatus(t.Context(), key, op)
 		require.NoError(t, err)
-		require.Equal(t, Committed, fate)
-		require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 3}}, places)
+		require.Equal(t, Committed, status)
+		require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 3}}, acks)
 	})
 }
 
@@ -90,26 +90,26 @@ func TestMinority(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
 		for id := uint64(2); id <= 5; id++ {
-			c.opinion[id], c.cut[[2]uint64{1, id}] = core.Down, true
+			c.peerStatus[id], c.cut[[2]uint64{1, id}] = core.Down, true
 		}
 		try := func(i int) error {
 			if i%2 == 0 {
-				return second(co.Put(t.Context(), key, value("v"), WriteOptions{}))
+				return errOf(co.Put(t.Context(), key, value("v"), WriteOptions{}))
 			}
-			return second(co.Get(t.Context(), key, ReadOptions{}))
+			return errOf(co.Get(t.Context(), key, ReadOptions{}))
 		}
 		start := time.Now()
 		var all sync.WaitGroup
 		for i := range 100 {
 			all.Go(func() {
 				time.Sleep(time.Duration(i) * time.Millisecond)
-				failure(t, try(i), coordinator.Failed, " down; n")
+				requireFailure(t, try(i), coordinator.Failed, " down; n")
 			})
 		}
 		all.Wait()
 		require.Equal(t, coordinator.MinProbeTimeout, time.Since(start))
 		for i := range 100 {
-			failure(t, try(i), coordinator.Failed, "0 of 2 nodes did it: n")
+			requireFailure(t, try(i), coordinator.Failed, "0 of 2 nodes did it: n")
 		}
 		require.Equal(t, coordinator.MinProbeTimeout, time.Since(start), "at once")
 		co.Wait()
@@ -117,7 +117,7 @@ func TestMinority(t *testing.T) {
 		time.Sleep(coordinator.FailedProbeTTL)
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
-		e := failure(t, second(co.Put(ctx, key, value("v"), WriteOptions{})), coordinator.Failed, "deadline exceeded")
+		e := requireFailure(t, errOf(co.Put(ctx, key, value("v"), WriteOptions{})), coordinator.Failed, "deadline exceeded")
 		require.ErrorIs(t, e, context.DeadlineExceeded)
 		co.Wait()
 		require.Equal(t, 4, c.reads)
@@ -128,7 +128,7 @@ func TestMinority(t *testing.T) {
 		c.mu.Lock()
 		clear(c.cut)
 		c.mu.Unlock()
-		failure(t, try(0), coordinator.Failed, " down; n") // what was heard holds
+		requireFailure(t, try(0), coordinator.Failed, " down; n") // what was heard holds
 		time.Sleep(coordinator.FailedProbeTTL)
 		for i := range 2 {
 			require.NoError(t, try(i))
@@ -139,14 +139,14 @@ func TestMinority(t *testing.T) {
 
 // TestProbeThatIsLate: an answer that nobody waits for any more ends the belief too, and that of one node is enough
 // where it is.
-func TestProbeThatIsLate(t *testing.T) {
+func TestLateProbeReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
-		c.opinion[2], c.opinion[3] = core.Down, core.Down
+		c.peerStatus[2], c.peerStatus[3] = core.Down, core.Down
 		c.slow[2], c.slow[3] = time.Millisecond, time.Second
 		start := time.Now()
-		require.NoError(t, second(co.Put(t.Context(), key, value("v"), WriteOptions{Strict: true})))
+		require.NoError(t, errOf(co.Put(t.Context(), key, value("v"), WriteOptions{Strict: true})))
 		require.Less(t, time.Since(start), 10*time.Millisecond, "the other one is not waited for")
 		co.Wait()
 		require.Contains(t, c.observed, observed{3, nil}, fmt.Sprint(time.Since(start)))

@@ -48,38 +48,38 @@ func (c *Coordinator) Put(ctx context.Context, key []byte, value distrib.Value, 
 // StartPut is Put without a goroutine that waits: done hears of its end, once, maybe before StartPut returns. Others wait for
 // whoever calls it, so it must not wait. ctx is that of requests to this node. When it ends giveUp is to be called: where the put
 // has not ended yet, done is told that it is UNKNOWN, or FAILED where nothing was sent, because of why.
-func (c *Coordinator) StartPut(ctx context.Context, key []byte, value distrib.Value, o WriteOptions, done func(*WriteResult, error)) (giveUp func(why error)) {
+func (c *Coordinator) StartPut(ctx context.Context, key []byte, value distrib.Value, o WriteOptions, done func(*WriteResult, error)) (cancel func(cause error)) {
 	p, err := c.newPut(ctx, key, value, o)
 	if err != nil {
 		done(nil, err)
 		return func(error) {}
 	}
-	p.tell = func() {
-		p.leave()
-		done(p.told())
+	p.notify = func() {
+		p.detachCaller()
+		done(p.callerResult())
 	}
 	now := c.Clock.Now()
 	p.mu.Lock()
-	p.advance(now, p.w.start(), true)
-	return p.giveUp
+	p.advance(now, p.state.start(), true)
+	return p.cancel
 }
 
-// giveUp ends the put for its caller, at once or when its register has said what is known.
-func (p *putting) giveUp(why error) {
+// cancel ends the put for its caller, at once or when its register has said what is known.
+func (p *putOp) cancel(cause error) {
 	p.mu.Lock()
-	if !p.settled && !p.carried {
-		p.settlePut(p.w.without(), why)
+	if !p.decided && !p.routed {
+		p.decidePut(p.state.failureOutcome(), cause)
 	}
-	p.why = why
-	abandon := p.abandon
-	p.release()
+	p.cancelCause = cause
+	abandon := p.cancelRouted
+	p.unlock()
 	if abandon != nil {
-		abandon(why)
+		abandon(cause)
 	}
 }
 
 // newPut is a put that can begin.
-func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Value, o WriteOptions) (*putting, error) {
+func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Value, o WriteOptions) (*putOp, error) {
 	op := verb(value.Deleted)
 	if err := errors.Join(distrib.CheckKey(key), distrib.CheckValue(value.Data)); err != nil {
 		return nil, fmt.Errorf("%s: %w", op, err)
@@ -97,23 +97,23 @@ func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Valu
 		c.Release(bytes)
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
 	}
-	nodes := c.writersOf(view, ring.TokenOf(key), o.Strict)
-	need, err := writeQuorums(o.W, nodes.count())
+	nodes := c.writeCandidates(view, ring.TokenOf(key), o.Strict)
+	need, err := writeQuorums(o.W, nodes.ownerCount())
 	if err != nil {
 		release()
 		c.Release(bytes)
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
 	}
 	c.Work.Add(1)
-	return &putting{
-		operation: operation{c: c, ctx: ctx},
-		view:      release,
-		key:       key,
-		bytes:     bytes,
-		o:         o,
-		w:         newWrite(nodes, need, o.Retried),
-		value:     value,
-		remove:    value.Deleted,
+	return &putOp{
+		baseOp:      baseOp{c: c, ctx: ctx},
+		releaseView: release,
+		key:         key,
+		bytes:       bytes,
+		opts:        o,
+		state:       newWriteState(nodes, need, o.Retried),
+		value:       value,
+		isDelete:    value.Deleted,
 	}, nil
 }
 
@@ -125,292 +125,292 @@ func verb(remove bool) string {
 	return "put"
 }
 
-// told is what the caller of a put that is settled is told.
-func (p *putting) told() (*WriteResult, error) {
+// callerResult is what the caller of a put that is settled is told.
+func (p *putOp) callerResult() (*WriteResult, error) {
 	if p.outcome == coordinator.OK {
 		return new(p.result), nil
 	}
-	e := &coordinator.Error{Op: verb(p.remove), Key: p.key, OpID: p.o.Op, Outcome: p.outcome, Need: max(p.w.need[0], p.w.need[1]), Owners: p.w.nodes(), Replicas: append(p.replicas, coordinator.DownReplicas(p.w.down())...),
+	e := &coordinator.Error{Op: verb(p.isDelete), Key: p.key, OpID: p.opts.Op, Outcome: p.outcome, Need: max(p.state.need[0], p.state.need[1]), Owners: p.state.ownerIDs(), Replicas: append(p.replicas, coordinator.DownReplicas(p.state.downOwners())...),
 		Err: p.err, NodeName: p.c.NodeName}
-	if r := p.failed; r != nil {
+	if r := p.routedErr; r != nil {
 		e.Need, e.Owners, e.Replicas = r.Need, r.Owners, r.Replicas
 	}
 	return nil, e
 }
 
-// leave is that the caller goes, with what is known.
-func (p *putting) leave() {
+// detachCaller is that the caller goes, with what is known.
+func (p *putOp) detachCaller() {
 	defer p.c.Release(p.bytes)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch limits := &p.c.opts; {
-	case p.open == 0:
+	case p.pending == 0:
 	case p.c.background.TryAcquire(p.bytes, limits.MaxBackgroundWrites, limits.MaxBackgroundBytes):
-		p.going = behind
+		p.mode = modeBackground
 	default:
-		p.going, p.value, p.record = alone, distrib.Value{}, nil
-		p.tell = nil // it leads to the value too
+		p.mode, p.value, p.record = modeShed, distrib.Value{}, nil
+		p.notify = nil // it leads to the value too
 		p.c.MarkDirtyAsync(p.key)
 	}
 }
 
-// putting is a put under way. It goes on when its caller has been told until no answer is to come.
-type putting struct {
-	operation
-	view  func() // releases it
-	key   []byte
-	bytes int // of key and value
-	o     WriteOptions
+// putOp is a put under way. It goes on when its caller has been told until no answer is to come.
+type putOp struct {
+	baseOp
+	releaseView func() // releases it
+	key         []byte
+	bytes       int // of key and value
+	opts        WriteOptions
 
 	// Guarded by mu.
-	w      write
-	value  distrib.Value
-	record core.Record // what nodes must merge: the write, or where several stored it first what stands of these
-	result WriteResult
-	going  going
-	remove bool // value is a delete, also when it is not needed any more
+	state    writeState
+	value    distrib.Value
+	record   core.Record // what nodes must merge: the write, or where several stored it first what stands of these
+	result   WriteResult
+	mode     putMode
+	isDelete bool // value is a delete, also when it is not needed any more
 
 	// Of a key that is linearizable:
-	carried bool               // its register was asked
-	abandon func(why error)    // gives that up; nil: not yet
-	why     error              // of giveUp, where the register is to say what is known
-	failed  *coordinator.Error // what it said
+	routed       bool               // its register was asked
+	cancelRouted func(cause error)  // gives that up; nil: not yet
+	cancelCause  error              // of giveUp, where the register is to say what is known
+	routedErr    *coordinator.Error // what it said
 }
 
-// going is how a put goes on.
-type going uint8
+// putMode is how a put goes on.
+type putMode uint8
 
 const (
-	waited going = iota // its caller waits
-	behind              // counted as such
-	alone               // too many do: what is under way ends, and nothing follows
+	modeForeground putMode = iota // its caller waits
+	modeBackground                // counted as such
+	modeShed                      // too many do: what is under way ends, and nothing follows
 )
 
-// what is stored.
-type what struct {
+// payload is stored.
+type payload struct {
 	value  distrib.Value
 	record core.Record
 }
 
 // advance sends what is to be sent now, and settles the put when its outcome is known. p.mu is held, and released.
 // mine says that whoever brought it calls, who may carry out requests to this node.
-func (p *putting) advance(now time.Time, sends []Send, mine bool) {
-	slow := time.Duration(0)
+func (p *putOp) advance(now time.Time, sends []writeRequest, inline bool) {
+	slowAfter := time.Duration(0)
 	for _, s := range sends {
-		slow = peerstats.SlowThreshold(p.c.Peers.Get(s.Node).WriteP99(), p.bytes, p.c.ReplicaTimeout)
-		p.begin(s.Try, s.Node, now, 0, slow, p.c.TimeoutFor(p.bytes))
+		slowAfter = peerstats.SlowThreshold(p.c.Peers.Get(s.Node).WriteP99(), p.bytes, p.c.ReplicaTimeout)
+		p.beginCall(s.attempt, s.Node, now, 0, slowAfter, p.c.TimeoutFor(p.bytes))
 	}
-	var doubted []uint64
-	if outcome := p.w.outcome(); !p.settled && outcome != coordinator.Pending {
-		if doubted = p.w.doubt(outcome); len(doubted) == 0 {
-			p.settlePut(outcome, nil)
+	var toProbe []uint64
+	if outcome := p.state.outcome(); !p.decided && outcome != coordinator.Pending {
+		if toProbe = p.state.nodesToProbe(outcome); len(toProbe) == 0 {
+			p.decidePut(outcome, nil)
 		}
 	}
-	var carry *register.Operation
-	if p.w.linear && !p.carried && !p.settled {
-		p.carried = true
-		p.open++ // its answer is awaited too
-		carry = &register.Operation{Kind: register.Put, If: register.CausalMerge, ID: p.o.Op, Context: p.o.Context, Value: p.value, Retried: p.o.Retried || p.w.strays()}
+	var routedOp *register.Operation
+	if p.state.linearizable && !p.routed && !p.decided {
+		p.routed = true
+		p.pending++ // its answer is awaited too
+		routedOp = &register.Operation{Kind: register.Put, If: register.CausalMerge, ID: p.opts.Op, Context: p.opts.Context, Value: p.value, Retried: p.opts.Retried || p.state.mayHaveUnknownDot()}
 	}
-	w := what{p.value, p.record}
+	w := payload{p.value, p.record}
 	switch {
-	case p.open > 0:
-		p.arm(now, p)
-	case p.w.probing == 0:
+	case p.pending > 0:
+		p.armTimer(now, p)
+	case p.state.pendingProbes == 0:
 		p.finish()
 	}
-	p.release()
-	if carry != nil {
-		p.carry(carry)
+	p.unlock()
+	if routedOp != nil {
+		p.routeToRegister(routedOp)
 	}
-	for _, node := range doubted {
-		p.c.Probe(node, p.key, func(up bool) { p.probed(node, up) })
+	for _, node := range toProbe {
+		p.c.Probe(node, p.key, func(up bool) { p.handleProbe(node, up) })
 	}
 	deadline := now.Add(p.c.BackgroundTimeout)
 	for _, s := range sends {
 		if s.Node != p.c.Self {
-			p.start(deadline, s, w)
+			p.sendRemote(deadline, s, w)
 		}
 	}
 	for _, s := range sends {
 		switch {
 		case s.Node != p.c.Self:
-		case mine && p.c.quick():
-			p.local(s, w, true)
+		case inline && p.c.inlineLocalCalls():
+			p.sendLocal(s, w, true)
 		default:
-			p.c.Go(func() { p.local(s, w, false) })
+			p.c.Go(func() { p.sendLocal(s, w, false) })
 		}
 	}
 }
 
-// probed takes what came of a probe.
-func (p *putting) probed(node uint64, up bool) {
+// handleProbe takes what came of a probe.
+func (p *putOp) handleProbe(node uint64, up bool) {
 	now := p.c.Clock.Now()
 	p.mu.Lock()
-	p.advance(now, p.w.probed(node, up && !p.settled), false)
+	p.advance(now, p.state.handleProbe(node, up && !p.decided), false)
 }
 
 // finish ends the put: no answer is to come. p.mu is held.
-func (p *putting) finish() {
+func (p *putOp) finish() {
 	if p.timer != nil {
 		p.timer.Stop()
 	}
-	if p.going == behind {
+	if p.mode == modeBackground {
 		p.c.background.Release(p.bytes)
 	}
-	if p.going != alone && !p.w.finished() {
+	if p.mode != modeShed && !p.state.fullyReplicated() {
 		p.c.Background(func() { // who sees that nothing goes on under the view sees what it has left undone
-			defer p.view()
+			defer p.releaseView()
 			p.c.MarkDirty(p.key)
 		})
 	} else {
-		p.view()
+		p.releaseView()
 	}
 	p.c.Work.Done()
 }
 
-func (p *putting) settlePut(o coordinator.Outcome, err error) {
-	if p.result.OpID = p.o.Op; o == coordinator.OK && !p.carried {
-		p.result.Acks = p.w.places()
+func (p *putOp) decidePut(o coordinator.Outcome, err error) {
+	if p.result.OpID = p.opts.Op; o == coordinator.OK && !p.routed {
+		p.result.Acks = p.state.acks()
 	}
-	p.settle(o, &p.w.seats, err)
+	p.decide(o, &p.state.quorumTracker, err)
 }
 
-func (p *putting) request(s Send, w what) *core.PutRequest {
-	return &core.PutRequest{Key: p.key, Op: p.o.Op, Past: p.o.Context, Value: w.value, Sync: p.sync(s), HintFor: s.FallbackFor, Retried: s.Retried}
+func (p *putOp) putRequest(s writeRequest, w payload) *core.PutRequest {
+	return &core.PutRequest{Key: p.key, Op: p.opts.Op, Past: p.opts.Context, Value: w.value, Sync: p.syncMode(s), HintFor: s.FallbackFor, Retried: s.retried}
 }
 
-func (p *putting) merge(s Send, w what) *core.MergeRequest {
-	return &core.MergeRequest{Key: p.key, Record: w.record, Sync: p.sync(s), HintFor: s.FallbackFor}
+func (p *putOp) mergeRequest(s writeRequest, w payload) *core.MergeRequest {
+	return &core.MergeRequest{Key: p.key, Record: w.record, Sync: p.syncMode(s), HintFor: s.FallbackFor}
 }
 
-// sync is how durable a node makes the write before it says that it has it. Who stands in for an owner, and counts, has it on the device: a node
+// syncMode is how durable a node makes the write before it says that it has it. Who stands in for an owner, and counts, has it on the device: a node
 // that comes back from a crash compares what it holds itself with others, and so makes up for what was lost of that, but not what it had kept for them.
-func (p *putting) sync(s Send) core.Sync {
-	if s.FallbackFor != 0 && s.Kind.counts() {
+func (p *putOp) syncMode(s writeRequest) core.Sync {
+	if s.FallbackFor != 0 && s.kind.countsTowardQuorum() {
 		return core.SyncNow
 	}
-	return p.o.Sync
+	return p.opts.Sync
 }
 
-// start sends a request to another node.
-func (p *putting) start(deadline time.Time, s Send, w what) {
-	if s.Kind == First {
-		p.c.Async.StartPut(deadline, s.Node, p.request(s, w), func(reply *core.PutReply, err error) { p.came(s, reply, err, false) })
+// sendRemote sends a request to another node.
+func (p *putOp) sendRemote(deadline time.Time, s writeRequest, w payload) {
+	if s.kind == kindFirst {
+		p.c.Async.StartPut(deadline, s.Node, p.putRequest(s, w), func(reply *core.PutReply, err error) { p.handleReply(s, reply, err, false) })
 		return
 	}
-	p.c.Async.StartMerge(deadline, s.Node, p.merge(s, w), func(err error) { p.came(s, nil, err, false) })
+	p.c.Async.StartMerge(deadline, s.Node, p.mergeRequest(s, w), func(err error) { p.handleReply(s, nil, err, false) })
 }
 
-// local carries out a request to this node.
-func (p *putting) local(s Send, w what, mine bool) {
+// sendLocal carries out a request to this node.
+func (p *putOp) sendLocal(s writeRequest, w payload, inline bool) {
 	ctx := p.ctx
-	if !mine { // it may go on behind the answer
+	if !inline { // it may go on behind the answer
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), p.c.BackgroundTimeout)
 		defer cancel()
 	}
 	switch {
-	case s.Kind == First && s.FallbackFor == 0 && p.o.Sync == core.SyncNow && p.c.opts.SyncAsync != nil:
-		p.storeEarly(ctx, s, w, mine)
+	case s.kind == kindFirst && s.FallbackFor == 0 && p.opts.Sync == core.SyncNow && p.c.opts.SyncAsync != nil:
+		p.storeAndSyncAsync(ctx, s, w, inline)
 		return
-	case s.Kind == First:
-		reply, err := p.c.Async.Put(ctx, s.Node, p.request(s, w))
-		p.came(s, reply, err, mine)
+	case s.kind == kindFirst:
+		reply, err := p.c.Async.Put(ctx, s.Node, p.putRequest(s, w))
+		p.handleReply(s, reply, err, inline)
 		return
 	}
-	p.came(s, nil, p.c.Async.Merge(ctx, s.Node, p.merge(s, w)), mine)
+	p.handleReply(s, nil, p.c.Async.Merge(ctx, s.Node, p.mergeRequest(s, w)), inline)
 }
 
-// storeEarly has this node store the write first, and make it durable while it goes to the others already. A crash
+// storeAndSyncAsync has this node store the write first, and make it durable while it goes to the others already. A crash
 // here in between leaves the others with a dot that this node has forgotten. It never gives that dot to another write:
 // the next run of a node begins births of its own (package replica).
-func (p *putting) storeEarly(ctx context.Context, s Send, w what, mine bool) {
-	q := p.request(s, w)
+func (p *putOp) storeAndSyncAsync(ctx context.Context, s writeRequest, w payload, inline bool) {
+	q := p.putRequest(s, w)
 	q.Sync = core.SyncLater
 	reply, err := p.c.Async.Put(ctx, s.Node, q)
 	if err != nil {
-		p.came(s, nil, err, mine)
+		p.handleReply(s, nil, err, inline)
 		return
 	}
 	now := p.c.Clock.Now()
 	p.mu.Lock()
-	var sends []Send
-	if p.going != alone {
-		sends = p.learn(s, reply, p.w.stored(s.Try))
+	var sends []writeRequest
+	if p.mode != modeShed {
+		sends = p.recordDot(s, reply, p.state.handleUnsynced(s.attempt))
 	}
 	p.advance(now, sends, false)
-	s.Kind = Merge // what the others do is left: make it durable
-	p.c.opts.SyncAsync(func(err error) { p.came(s, nil, err, false) })
+	s.kind = kindMerge // what the others do is left: make it durable
+	p.c.opts.SyncAsync(func(err error) { p.handleReply(s, nil, err, false) })
 }
 
-// came takes an answer.
-func (p *putting) came(s Send, reply *core.PutReply, err error, mine bool) {
+// handleReply takes an answer.
+func (p *putOp) handleReply(s writeRequest, reply *core.PutReply, err error, inline bool) {
 	now := p.c.ObserveReply(s.Node, err)
 	p.mu.Lock()
-	if began := p.end(s.Try); err == nil && p.bytes <= peerstats.MaxSampleBytes {
+	if began := p.endCall(s.attempt); err == nil && p.bytes <= peerstats.MaxSampleBytes {
 		p.c.Peers.Get(s.Node).RecordWrite(began, now)
 	}
-	if !p.settled && s.Kind.counts() {
-		p.replicas = note(p.replicas, s.Node, s.FallbackFor, err)
+	if !p.decided && s.kind.countsTowardQuorum() {
+		p.replicas = noteReply(p.replicas, s.Node, s.FallbackFor, err)
 	}
-	var sends []Send
+	var sends []writeRequest
 	switch {
-	case p.going == alone:
-	case err == nil && s.Kind == First:
-		sends = p.learn(s, reply, p.w.answer(s.Try, did))
+	case p.mode == modeShed:
+	case err == nil && s.kind == kindFirst:
+		sends = p.recordDot(s, reply, p.state.handleReply(s.attempt, replyOK))
 	case err == nil:
-		sends = p.w.answer(s.Try, did)
+		sends = p.state.handleReply(s.attempt, replyOK)
 	case errors.Is(err, core.ErrTooManySiblings):
-		sends = p.w.answer(s.Try, tooMany)
+		sends = p.state.handleReply(s.attempt, replyTooManySiblings)
 	case errors.Is(err, core.ErrLinearizable):
-		sends = p.w.answer(s.Try, inRegister)
+		sends = p.state.handleReply(s.attempt, replyLinearizable)
 	case errors.Is(err, core.ErrRefused):
-		sends = p.w.answer(s.Try, refused)
+		sends = p.state.handleReply(s.attempt, replyRefused)
 	default:
-		sends = p.w.answer(s.Try, lost)
+		sends = p.state.handleReply(s.attempt, replyLost)
 	}
-	p.advance(now, sends, mine)
+	p.advance(now, sends, inline)
 }
 
-// learn takes the dot that a node has given the write, and returns what is to be sent: sends, and what mends that
+// recordDot takes the dot that a node has given the write, and returns what is to be sent: sends, and what mends that
 // another node has given it one before, or may have.
-func (p *putting) learn(s Send, reply *core.PutReply, sends []Send) []Send {
-	if p.w.linear {
+func (p *putOp) recordDot(s writeRequest, reply *core.PutReply, sends []writeRequest) []writeRequest {
+	if p.state.linearizable {
 		return sends
 	}
 	before, one := p.record, core.Record{reply.Sibling}
 	p.record = vclock.Merge(before, one)
 	if before == nil {
-		if p.w.retried {
-			p.record = core.Record{reply.Sibling.MarkRetried(p.o.Op)}
+		if p.state.retried {
+			p.record = core.Record{reply.Sibling.MarkRetried(p.opts.Op)}
 		}
 		p.result.Dot, p.result.Context, p.result.Siblings = reply.Sibling.Dot, p.record[0].Context(), reply.Siblings
-		return append(sends, p.w.mend(s.Try, !vclock.SameVersions(one, p.record), false)...)
+		return append(sends, p.state.reconcile(s.attempt, !vclock.SameVersions(one, p.record), false)...)
 	}
-	return append(sends, p.w.mend(s.Try, !vclock.SameVersions(one, p.record), !vclock.SameVersions(before, p.record))...)
+	return append(sends, p.state.reconcile(s.attempt, !vclock.SameVersions(one, p.record), !vclock.SameVersions(before, p.record))...)
 }
 
-// tick is what the timer does: patience with some node has ended.
-func (p *putting) tick() {
+// onTimer is what the timer does: patience with some node has ended.
+func (p *putOp) onTimer() {
 	now := p.c.Clock.Now()
 	p.mu.Lock()
-	p.wake = time.Time{}
-	if p.open == 0 || p.going == alone {
+	p.timerAt = time.Time{}
+	if p.pending == 0 || p.mode == modeShed {
 		p.mu.Unlock()
 		return
 	}
-	var sends []Send
+	var sends []writeRequest
 	var silent []uint64
-	p.ended(now, func(try int, s stage) {
-		if s == usual {
-			sends = append(sends, p.w.slow(try)...)
+	p.forEachElapsed(now, func(attempt int, s stage) {
+		if s == beforeSlow {
+			sends = append(sends, p.state.handleSlow(attempt)...)
 			return
 		}
-		if call := &p.calls[try]; p.c.Peers.Get(call.node).SilentSince(call.began) {
+		if call := &p.calls[attempt]; p.c.Peers.Get(call.node).SilentSince(call.began) {
 			silent = append(silent, call.node)
 		}
-		sends = append(sends, p.w.expire(try)...)
+		sends = append(sends, p.state.handleTimeout(attempt)...)
 	})
 	p.c.Work.Add(1)
 	defer p.c.Work.Done()

@@ -63,8 +63,8 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	return &Coordinator{Runtime: rt, opts: opts}
 }
 
-// quick reports whether who brings an operation carries out its requests to this node.
-func (c *Coordinator) quick() bool { return !c.opts.AsyncLocalCalls && !c.selfSlow.Load() }
+// inlineLocalCalls reports whether who brings an operation carries out its requests to this node.
+func (c *Coordinator) inlineLocalCalls() bool { return !c.opts.AsyncLocalCalls && !c.selfSlow.Load() }
 
 // Load is how much a coordinator has to do.
 type Load struct {

@@ -11,20 +11,20 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// repairing is a read repair under way.
-type repairing struct {
-	c       *Coordinator
-	release func()           // the view under which the record was read
-	then    func(*repairing) // called when all nodes have answered; nil: nobody waits
+// readRepair is a read repair under way.
+type readRepair struct {
+	c           *Coordinator
+	releaseView func()            // the view under which the record was read
+	done        func(*readRepair) // called when all nodes have answered; nil: nobody waits
 
-	mu     sync.Mutex // guards what follows
-	open   int
-	failed []coordinator.ReplicaState
+	mu      sync.Mutex // guards what follows
+	pending int
+	failed  []coordinator.ReplicaState
 }
 
-// repair gives stale nodes what they miss, and has then called when they have it, or have not taken it: one that is waited
+// startRepair gives stale nodes what they miss, and has then called when they have it, or have not taken it: one that is waited
 // for. One that is not does not begin where too many are under way. It releases the view of the read when it is over.
-func (c *Coordinator) repair(key []byte, res *ReadResult, waited bool, release func(), then func(*repairing)) *repairing {
+func (c *Coordinator) startRepair(key []byte, res *ReadResult, waited bool, release func(), done func(*readRepair)) *readRepair {
 	limit := c.opts.MaxRepairs
 	if waited {
 		limit = math.MaxInt // bounded with the operations
@@ -35,25 +35,25 @@ func (c *Coordinator) repair(key []byte, res *ReadResult, waited bool, release f
 		return nil
 	}
 	c.Work.Add(1)
-	r := &repairing{c: c, release: release, then: then, open: len(res.Stale)}
+	r := &readRepair{c: c, releaseView: release, done: done, pending: len(res.Stale)}
 	deadline := c.Clock.Now().Add(c.BackgroundTimeout)
 	for _, p := range res.Stale {
 		q := &core.MergeRequest{Key: key, Record: res.Record, HintFor: p.FallbackFor}
 		if p.Node != c.Self {
-			c.Async.StartMerge(deadline, p.Node, q, func(err error) { r.came(p, err) })
+			c.Async.StartMerge(deadline, p.Node, q, func(err error) { r.handleReply(p, err) })
 			continue
 		}
 		c.Go(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), c.BackgroundTimeout)
 			defer cancel()
-			r.came(p, c.Async.Merge(ctx, p.Node, q))
+			r.handleReply(p, c.Async.Merge(ctx, p.Node, q))
 		})
 	}
 	return r
 }
 
-// refused are the nodes that have not taken it so far; none of nil.
-func (r *repairing) refused() []coordinator.ReplicaState {
+// failures are the nodes that have not taken it so far; none of nil.
+func (r *readRepair) failures() []coordinator.ReplicaState {
 	if r == nil {
 		return nil
 	}
@@ -62,23 +62,23 @@ func (r *repairing) refused() []coordinator.ReplicaState {
 	return slices.Clone(r.failed)
 }
 
-// came takes the answer of a node.
-func (r *repairing) came(p Ack, err error) {
+// handleReply takes the answer of a node.
+func (r *readRepair) handleReply(p target, err error) {
 	r.c.ObserveReply(p.Node, err)
 	r.mu.Lock()
 	if err != nil {
-		r.failed = note(r.failed, p.Node, p.FallbackFor, fmt.Errorf("repair: %w", err))
+		r.failed = noteReply(r.failed, p.Node, p.FallbackFor, fmt.Errorf("repair: %w", err))
 	}
-	r.open--
-	last := r.open == 0
+	r.pending--
+	last := r.pending == 0
 	r.mu.Unlock()
 	if !last {
 		return
 	}
-	r.release()
+	r.releaseView()
 	r.c.repairs.Release(0)
-	if r.then != nil {
-		r.then(r)
+	if r.done != nil {
+		r.done(r)
 	}
 	r.c.Work.Done()
 }

@@ -27,23 +27,23 @@ func (c *cluster) overwrite(key []byte, times int, by ...uint64) {
 	}
 }
 
-// hold has a node store nothing first until it is let go.
-func (c *cluster) hold(id uint64) (release func()) {
+// blockFirstWrites has a node store nothing first until it is let go.
+func (c *cluster) blockFirstWrites(id uint64) (release func()) {
 	ch := make(chan struct{})
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.holds = map[uint64]chan struct{}{id: ch}
+	c.blocked = map[uint64]chan struct{}{id: ch}
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.holds = nil
+		c.blocked = nil
 		close(ch)
 	}
 }
 
 // TestLateFirst: a write is tried at two nodes, of which one stores it when the key was overwritten 20 times. Its copy
 // does not come back, whichever node's answer was taken, and whatever the late one was told meanwhile.
-func TestLateFirst(t *testing.T) {
+func TestLateFirstWrite(t *testing.T) {
 	for _, taken := range []string{"the other's", "its own"} {
 		for _, cut := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s is taken, it is cut off: %v", taken, cut), func(t *testing.T) {
@@ -57,13 +57,13 @@ func TestLateFirst(t *testing.T) {
 func lateFirst(t *testing.T, firstIsTaken, cut bool) {
 	c := newCluster(t, 1)
 	co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
-	ids := c.asked(co, key)
+	ids := c.writeOrder(co, key)
 	first, late := ids[0], ids[0]
 	if firstIsTaken {
 		late = ids[1]
 		c.slow[first] = 150 * time.Millisecond
 	}
-	release := c.hold(late)
+	release := c.blockFirstWrites(late)
 	isolate := func(is bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -71,9 +71,9 @@ func lateFirst(t *testing.T, firstIsTaken, cut bool) {
 			c.cut[[2]uint64{id, late}] = is && id != late
 		}
 		if is {
-			c.opinion[late] = core.Down
+			c.peerStatus[late] = core.Down
 		} else {
-			delete(c.opinion, late)
+			delete(c.peerStatus, late)
 		}
 	}
 	put, err := co.Put(t.Context(), key, value("old"), WriteOptions{})
@@ -92,7 +92,7 @@ func lateFirst(t *testing.T, firstIsTaken, cut bool) {
 	isolate(false)
 	c.wait()
 	c.heal()
-	require.Equal(t, "v19", texts(c.held(string(key))))
+	require.Equal(t, "v19", texts(c.convergedRecord(string(key))))
 	for id := uint64(1); id <= 5; id++ {
 		got, err := c.coordinator(id).Get(t.Context(), key, ReadOptions{R: All})
 		require.NoError(t, err)
@@ -101,9 +101,9 @@ func lateFirst(t *testing.T, firstIsTaken, cut bool) {
 	c.wait()
 }
 
-// asked are the owners of a key in the order in which a write by co asks them.
-func (c *cluster) asked(co *Coordinator, key []byte) (ids []uint64) {
-	for _, s := range co.writersOf(ring.Steady(c.ring), ring.TokenOf(key), true).owners {
+// writeOrder are the owners of a key in the order in which a write by co asks them.
+func (c *cluster) writeOrder(co *Coordinator, key []byte) (ids []uint64) {
+	for _, s := range co.writeCandidates(ring.Steady(c.ring), ring.TokenOf(key), true).owners {
 		ids = append(ids, s.Node)
 	}
 	return ids
@@ -111,13 +111,13 @@ func (c *cluster) asked(co *Coordinator, key []byte) (ids []uint64) {
 
 // TestLateTry: a client tries a write at two coordinators, of which one keeps its request for long, or the node that it
 // asks does. The try that comes late makes no sibling, since the other one said that it was not the first.
-func TestLateTry(t *testing.T) {
+func TestLateAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		key, op := c.ownedBy(1, 2, 3), distrib.OpID{9}
 		one, other := c.coordinator(4), c.coordinator(5)
-		late := c.asked(one, key)[0]
-		release := c.hold(late)
+		late := c.writeOrder(one, key)[0]
+		release := c.blockFirstWrites(late)
 		ended := make(chan error)
 		go func() {
 			_, err := one.Put(t.Context(), key, value("old"), WriteOptions{Op: op, W: 1, Strict: true})
@@ -125,7 +125,7 @@ func TestLateTry(t *testing.T) {
 		}()
 		time.Sleep(time.Millisecond)
 		c.mu.Lock()
-		c.opinion[late] = core.Down // so that this try asks others
+		c.peerStatus[late] = core.Down // so that this try asks others
 		c.mu.Unlock()
 		put, err := other.Put(t.Context(), key, value("old"), WriteOptions{Op: op, Retried: true})
 		require.NoError(t, err)
@@ -136,7 +136,7 @@ func TestLateTry(t *testing.T) {
 		c.wait()
 		c.heal()
 		c.mu.Lock()
-		c.opinion = map[uint64]core.Liveness{}
+		c.peerStatus = map[uint64]core.Liveness{}
 		c.mu.Unlock()
 		got, err := other.Get(t.Context(), key, ReadOptions{R: All, Repair: true})
 		require.NoError(t, err)
@@ -145,18 +145,18 @@ func TestLateTry(t *testing.T) {
 }
 
 // TestRetriedIsSpread: what a node has stored under the first dot learns that there may be another.
-func TestRetriedIsSpread(t *testing.T) {
+func TestRetriedFlagIsReplicated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
-		ids := c.asked(co, key)
+		ids := c.writeOrder(co, key)
 		c.slow[ids[0]] = 150 * time.Millisecond
-		release := c.hold(ids[1])
+		release := c.blockFirstWrites(ids[1])
 		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 2, Op: distrib.OpID{1}})
 		require.NoError(t, err)
 		time.Sleep(time.Second)
 		for _, id := range ids {
-			record, err := c.nodes[id].own.Read(key)
+			record, err := c.nodes[id].replica.Read(key)
 			require.NoError(t, err)
 			if id != ids[1] || len(record) > 0 {
 				require.True(t, record[0].Retried, "node %d", id)
@@ -164,28 +164,28 @@ func TestRetriedIsSpread(t *testing.T) {
 		}
 		release()
 		co.Wait()
-		require.True(t, c.held(string(key))[0].Retried)
+		require.True(t, c.convergedRecord(string(key))[0].Retried)
 
 		_, err = co.Put(t.Context(), []byte("usual"), value("v"), WriteOptions{})
 		require.NoError(t, err)
 		co.Wait()
-		require.False(t, c.held("usual")[0].Retried)
+		require.False(t, c.convergedRecord("usual")[0].Retried)
 	})
 }
 
 // TestReadForgotten: two nodes hold a try each of one write, and the third what overwrote the first one and has forgotten the
 // write's name. What a read gives them for repair all hold afterwards.
-func TestReadForgotten(t *testing.T) {
+func TestReadAfterOpIDEviction(t *testing.T) {
 	first, again := distrib.Sibling{Dot: dotOf("a"), Op: distrib.OpID{1}}, distrib.Sibling{Dot: dotOf("b"), Op: distrib.OpID{1}}
 	later := distrib.Sibling{Dot: dotOf("c"), Op: distrib.OpID{2}, Past: vclock.ContextFromClock(vclock.Clock{}.With(first.Dot))}
 	held := map[uint64]core.Record{1: {first}, 2: {again}, 3: {later}}
-	r := newRead(keyNodes{owners: seatsOf([]uint64{1, 2, 3}, nil), reachable: 3}, 3)
-	for asks := r.start(); len(asks) > 0; asks = asks[1:] {
-		reply := &core.ReadReply{Record: held[asks[0].Node]}
-		if asks[0].Digest {
-			reply = &core.ReadReply{Dots: vclock.Dots(held[asks[0].Node])}
+	r := newReadState(candidates{owners: jointReplicas([]uint64{1, 2, 3}, nil), reachable: 3}, 3)
+	for requests := r.start(); len(requests) > 0; requests = requests[1:] {
+		reply := &core.ReadReply{Record: held[requests[0].Node]}
+		if requests[0].digest {
+			reply = &core.ReadReply{Dots: vclock.Dots(held[requests[0].Node])}
 		}
-		asks = append(asks, r.answer(asks[0].Try, reply)...)
+		requests = append(requests, r.handleReply(requests[0].attempt, reply)...)
 	}
 	require.Equal(t, coordinator.OK, r.outcome())
 	for _, record := range held {

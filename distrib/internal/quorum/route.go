@@ -11,50 +11,50 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// carry has the key's register carry out a put of a linearizable key.
-func (p *putting) carry(op *register.Operation) {
-	abandon := p.c.opts.Linear.StartAdmitted(p.key, *op, p.wasCarried)
+// routeToRegister has the key's register carry out a put of a linearizable key.
+func (p *putOp) routeToRegister(op *register.Operation) {
+	abandon := p.c.opts.Linear.StartAdmitted(p.key, *op, p.handleRegisterResult)
 	p.mu.Lock()
-	p.abandon = abandon
-	why := p.why
+	p.cancelRouted = abandon
+	cause := p.cancelCause
 	p.mu.Unlock()
-	if why != nil {
-		abandon(why)
+	if cause != nil {
+		abandon(cause)
 	}
 }
 
-var errBadPast = errors.New("no write can follow what its context says was seen")
+var errBadContext = errors.New("no write can follow what its context says was seen")
 
-// wasCarried takes what the register says of a put.
-func (p *putting) wasCarried(r *linear.Result, err error) {
+// handleRegisterResult takes what the register says of a put.
+func (p *putOp) handleRegisterResult(r *linear.Result, err error) {
 	p.mu.Lock()
 	defer func() { p.advance(p.c.Clock.Now(), nil, false) }()
-	p.open--
+	p.pending--
 	switch {
 	case err != nil:
-		outcome := p.w.without() // a replica may have stored it
+		outcome := p.state.failureOutcome() // a replica may have stored it
 		if errors.Is(err, linear.ErrCancelled) {
 			outcome = coordinator.Failed // and it will not come to light
 		}
-		if errors.As(err, &p.failed) {
-			err = p.failed.Err
-			outcome = max(outcome, p.failed.Outcome)
+		if errors.As(err, &p.routedErr) {
+			err = p.routedErr.Err
+			outcome = max(outcome, p.routedErr.Outcome)
 		}
 		if err != nil {
 			err = fmt.Errorf("%w: %w", core.ErrLinearizable, err)
 		} else {
 			err = core.ErrLinearizable
 		}
-		p.settlePut(outcome, err)
+		p.decidePut(outcome, err)
 	case r.Verdict == register.TooManySiblings:
-		p.settlePut(coordinator.Failed, core.ErrTooManySiblings)
+		p.decidePut(coordinator.Failed, core.ErrTooManySiblings)
 	case r.Verdict == register.BadContext:
-		p.settlePut(coordinator.Failed, errBadPast)
+		p.decidePut(coordinator.Failed, errBadContext)
 	default:
-		p.result = WriteResult{Linearizable: true, UnmergedWrites: r.UnmergedWrites, Siblings: len(r.Record), Context: p.o.Context}
-		if i := vclock.IndexOfOp(r.Record, p.o.Op); i >= 0 {
+		p.result = WriteResult{Linearizable: true, UnmergedWrites: r.UnmergedWrites, Siblings: len(r.Record), Context: p.opts.Context}
+		if i := vclock.IndexOfOp(r.Record, p.opts.Op); i >= 0 {
 			p.result.Dot, p.result.Context = r.Record[i].Dot, r.Record[i].Context()
 		}
-		p.settlePut(coordinator.OK, nil)
+		p.decidePut(coordinator.OK, nil)
 	}
 }

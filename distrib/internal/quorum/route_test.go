@@ -28,7 +28,7 @@ func (c *cluster) ownersOf(key string) (ids []uint64) {
 
 // promote makes a key linearizable: value is what it holds then.
 func (c *cluster) promote(key, value string) {
-	r, err := c.server(c.ownersOf(key)[0]).opts.Linear.Operate(c.t.Context(), []byte(key), aPut(value))
+	r, err := c.server(c.ownersOf(key)[0]).opts.Linear.Operate(c.t.Context(), []byte(key), registerPut(value))
 	require.NoError(c.t, err)
 	require.Equal(c.t, register.Done, r.Verdict)
 	c.wait() // all owners have it
@@ -65,8 +65,8 @@ func (c *cluster) put(co *Coordinator, started bool, key string, v distrib.Value
 	})
 }
 
-// inRegister is what a key's register holds, and how many strays came to light.
-func (c *cluster) inRegister(key string) (r *linear.Result) {
+// readRegister is what a key's register holds, and how many strays came to light.
+func (c *cluster) readRegister(key string) (r *linear.Result) {
 	r, err := c.server(c.ownersOf(key)[1]).opts.Linear.Operate(c.t.Context(), []byte(key), register.Operation{})
 	require.NoError(c.t, err)
 	return r
@@ -83,27 +83,27 @@ func TestEventualPutOfLinearizableKey(t *testing.T) {
 			}
 			c.promote("k", "red")
 			co := c.coordinator(5)
-			before := c.inRegister("k").Context
+			before := c.readRegister("k").Context
 			put, err := c.put(co, started, "k", value("blue"), WriteOptions{W: All})
 			require.NoError(t, err)
 			require.True(t, put.Linearizable)
 			require.Equal(t, 1, put.Siblings)
 			require.NotZero(t, put.OpID)
 			require.Empty(t, put.Acks)
-			r := c.inRegister("k")
+			r := c.readRegister("k")
 			require.Equal(t, "blue", texts(r.Record))
 			require.Equal(t, r.Context, put.Context)
 
-			beside, err := c.put(co, started, "k", value("old"), WriteOptions{Context: before})
+			sibling, err := c.put(co, started, "k", value("old"), WriteOptions{Context: before})
 			require.NoError(t, err)
-			require.Equal(t, 2, beside.Siblings)
-			put, err = c.put(co, started, "k", distrib.Value{Deleted: true}, WriteOptions{Context: beside.Context})
+			require.Equal(t, 2, sibling.Siblings)
+			put, err = c.put(co, started, "k", distrib.Value{Deleted: true}, WriteOptions{Context: sibling.Context})
 			require.NoError(t, err)
 			require.Equal(t, 2, put.Siblings, "its writer has not seen the other")
-			r = c.inRegister("k")
+			r = c.readRegister("k")
 			_, live := core.AsOf(r.Record, 0)
 			require.Equal(t, 1, live)
-			again, err := c.put(co, started, "k", distrib.Value{Deleted: true}, WriteOptions{Context: beside.Context, Op: put.OpID, Retried: true})
+			again, err := c.put(co, started, "k", distrib.Value{Deleted: true}, WriteOptions{Context: sibling.Context, Op: put.OpID, Retried: true})
 			require.NoError(t, err)
 			require.Equal(t, put.Dot, again.Dot, "it is done once")
 			c.wait()
@@ -133,7 +133,7 @@ func TestEventualPutOfLinearizableKeyInMinority(t *testing.T) {
 			c.wait()
 			require.Zero(t, co.Load().Operations)
 			c.down = map[uint64]bool{}
-			require.Equal(t, "red", texts(c.inRegister("k").Record))
+			require.Equal(t, "red", texts(c.readRegister("k").Record))
 			c.wait()
 		}
 	})
@@ -141,19 +141,19 @@ func TestEventualPutOfLinearizableKeyInMinority(t *testing.T) {
 
 // TestEventualPutThatDidNotKnow: replicas that do not know that the key is linearizable store a write, which the next linearizable
 // operation reports.
-func TestEventualPutThatDidNotKnow(t *testing.T) {
+func TestEventualPutBecomesUnmergedWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		owners := c.ownersOf("k")
-		c.gone[owners[2]] = true
+		c.unreachable[owners[2]] = true
 		c.promote("k", "red")
-		c.gone[owners[2]] = false
+		c.unreachable[owners[2]] = false
 		delete(c.nodes[owners[2]].states, "k") // it may have promised at most
 		put, err := c.coordinator(owners[2]).Put(t.Context(), []byte("k"), value("blue"), WriteOptions{})
 		require.NoError(t, err)
 		require.False(t, put.Linearizable, "two have stored it, the first of which did not know")
 		c.wait()
-		r := c.inRegister("k")
+		r := c.readRegister("k")
 		require.Equal(t, 1, r.UnmergedWrites)
 		require.ElementsMatch(t, []string{"red", "blue"}, strings.Fields(texts(r.Record)))
 		again, err := c.coordinator(owners[0]).Put(t.Context(), []byte("k"), value("blue"), WriteOptions{Op: put.OpID, Retried: true})
@@ -171,13 +171,13 @@ func TestEventualPutHalfKnown(t *testing.T) {
 		for _, reachable := range []bool{true, false} {
 			c := newCluster(t, 1)
 			owners := c.ownersOf("k")
-			c.unasked[owners[0]] = true // so it does not know
-			_, err := c.server(owners[1]).opts.Linear.Operate(t.Context(), []byte("k"), aPut("red"))
+			c.rejectsPaxos[owners[0]] = true // so it does not know
+			_, err := c.server(owners[1]).opts.Linear.Operate(t.Context(), []byte("k"), registerPut("red"))
 			require.NoError(t, err)
 			c.wait()
-			c.late[owners[0]] = time.Second // and is asked first
-			c.opinion[owners[1]], c.opinion[owners[2]] = core.Suspect, core.Suspect
-			c.unasked[owners[1]], c.unasked[owners[2]] = !reachable, !reachable
+			c.putDelay[owners[0]] = time.Second // and is asked first
+			c.peerStatus[owners[1]], c.peerStatus[owners[2]] = core.Suspect, core.Suspect
+			c.rejectsPaxos[owners[1]], c.rejectsPaxos[owners[2]] = !reachable, !reachable
 			self := uint64(1)
 			for slices.Contains(owners, self) {
 				self++
@@ -196,17 +196,17 @@ func TestEventualPutHalfKnown(t *testing.T) {
 			require.True(t, put.Linearizable)
 			c.wait()
 			require.True(t, c.dirty["k"])
-			held, err := c.nodes[owners[0]].own.Read([]byte("k"))
+			held, err := c.nodes[owners[0]].replica.Read([]byte("k"))
 			require.NoError(t, err)
 			require.Equal(t, "blue", texts(held))
 			require.Equal(t, owners[0], held[0].Dot.Node)
 			for range 10 {
-				_, err := c.server(owners[1]).opts.Linear.Operate(t.Context(), []byte("k"), aPut("green"))
+				_, err := c.server(owners[1]).opts.Linear.Operate(t.Context(), []byte("k"), registerPut("green"))
 				require.NoError(t, err)
 			}
 			c.wait()
-			c.unasked[owners[0]], c.unasked[owners[2]] = false, true
-			got := c.inRegister("k")
+			c.rejectsPaxos[owners[0]], c.rejectsPaxos[owners[2]] = false, true
+			got := c.readRegister("k")
 			require.Equal(t, "green", texts(got.Record))
 			require.Zero(t, got.UnmergedWrites)
 			c.wait()
@@ -218,36 +218,36 @@ func TestEventualPutHalfKnown(t *testing.T) {
 func TestResolveOfLinearizableKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		op := aPut("red")
+		op := registerPut("red")
 		op.ID = distrib.OpID{1}
 		_, err := c.server(1).opts.Linear.Operate(t.Context(), []byte("k"), op)
 		require.NoError(t, err)
 		c.wait()
 		co := c.coordinator(5)
-		fate, places, err := co.OpStatus(t.Context(), []byte("k"), op.ID)
+		status, acks, err := co.OpStatus(t.Context(), []byte("k"), op.ID)
 		require.NoError(t, err)
-		require.Equal(t, Committed, fate)
-		require.NotEmpty(t, places)
+		require.Equal(t, Committed, status)
+		require.NotEmpty(t, acks)
 
-		late := aPut("late")
+		late := registerPut("late")
 		late.ID, late.Retried = distrib.OpID{2}, true
-		fate, _, err = co.OpStatus(t.Context(), []byte("k"), late.ID)
+		status, _, err = co.OpStatus(t.Context(), []byte("k"), late.ID)
 		require.NoError(t, err)
-		require.Equal(t, Aborted, fate)
-		require.Equal(t, "ABORTED", fate.String())
+		require.Equal(t, Aborted, status)
+		require.Equal(t, "ABORTED", status.String())
 		_, err = co.opts.Linear.Operate(t.Context(), []byte("k"), late)
 		var e *coordinator.Error
 		require.ErrorAs(t, err, &e)
 		require.Equal(t, coordinator.Failed, e.Outcome)
 		require.ErrorIs(t, err, linear.ErrCancelled)
 
-		c.gone[c.ownersOf("k")[0]], c.gone[c.ownersOf("k")[1]] = true, true
+		c.unreachable[c.ownersOf("k")[0]], c.unreachable[c.ownersOf("k")[1]] = true, true
 		_, _, err = co.OpStatus(t.Context(), []byte("k"), distrib.OpID{3})
 		require.ErrorAs(t, err, &e, "a minority does not know")
 		c.wait()
 	})
 }
 
-func aPut(v string) register.Operation {
+func registerPut(v string) register.Operation {
 	return register.Operation{Kind: register.Put, Value: distrib.Value{Data: []byte(v)}}
 }

@@ -25,8 +25,8 @@ type ScanOptions struct {
 	PageKeys    int    // how many keys a node is asked for at a time; 0 is 256
 }
 
-// scanBytes bounds the values of one answer.
-const scanBytes = 1 << 20
+// maxScanReplyBytes bounds the values of one answer.
+const maxScanReplyBytes = 1 << 20
 
 // Scan calls visit for every key of a range of tokens, each once, by token and then by key, with what R of its nodes
 // hold of it. What is written meanwhile may be left out; what stands only as a hint is found once that was handed
@@ -38,36 +38,36 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 	if o.PageKeys == 0 {
 		o.PageKeys = 256
 	}
-	after := entry{key: o.After, token: ring.TokenOf(o.After)}
+	after := scanEntry{key: o.After, token: ring.TokenOf(o.After)}
 	if len(o.After) > 0 {
 		o.First = max(o.First, after.token.Hi)
 	}
 	last := ring.Token{Hi: o.Last, Lo: math.MaxUint64}
 	slow := map[uint64]bool{}
-	var of *ring.Ring // that list is the stretches of
-	var list []ring.Segment
+	var listed *ring.Ring // that list is the stretches of
+	var segments []ring.Segment
 	for next, more := (ring.Token{Hi: o.First}), true; more; {
 		if err := c.CanServe(); err != nil {
 			return fmt.Errorf("scan: %w", err)
 		}
 		// A view for each page: the caller may take any time for what it is given.
 		view, release := c.View()
-		if r := view.ReadRing(); r != of {
-			of, list = r, r.Segments()
+		if r := view.ReadRing(); r != listed {
+			listed, segments = r, r.Segments()
 		}
-		i, _ := slices.BinarySearchFunc(list, next, func(s ring.Segment, t ring.Token) int { return s.Last.Compare(t) })
-		nodes, end := list[i].Nodes, least(list[i].Last, last)
+		i, _ := slices.BinarySearchFunc(segments, next, func(s ring.Segment, t ring.Token) int { return s.Last.Compare(t) })
+		nodes, end := segments[i].Nodes, minToken(segments[i].Last, last)
 		need, err := quorumSize(o.R, len(nodes), "R")
 		if err != nil {
 			release()
 			return fmt.Errorf("scan: %w", err)
 		}
-		page, covered, err := c.page(ctx, nodes, need, &core.KeysRequest{First: next.Hi, Last: end.Hi, Limit: o.PageKeys, Records: true, Bytes: scanBytes}, slow)
+		page, covered, err := c.scanPage(ctx, nodes, need, &core.KeysRequest{First: next.Hi, Last: end.Hi, Limit: o.PageKeys, Records: true, Bytes: maxScanReplyBytes}, slow)
 		release()
 		if err != nil {
 			return fmt.Errorf("scan of tokens %016x to %016x: %w", next.Hi, end.Hi, err)
 		}
-		end = least(end, ring.Token{Hi: covered, Lo: math.MaxUint64})
+		end = minToken(end, ring.Token{Hi: covered, Lo: math.MaxUint64})
 		for _, e := range page {
 			if e.token.Compare(next) < 0 || e.token.Compare(end) > 0 || len(o.After) > 0 && e.compare(after) <= 0 {
 				continue
@@ -84,34 +84,34 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 	return nil
 }
 
-func least(t, u ring.Token) ring.Token {
+func minToken(t, u ring.Token) ring.Token {
 	if t.Compare(u) <= 0 {
 		return t
 	}
 	return u
 }
 
-// entry is a key that a scan has found.
-type entry struct {
+// scanEntry is a key that a scan has found.
+type scanEntry struct {
 	key    []byte
 	token  ring.Token
 	record core.Record
 }
 
 // compare orders entries as a scan gives them.
-func (e entry) compare(f entry) int {
+func (e scanEntry) compare(f scanEntry) int {
 	return cmp.Or(e.token.Compare(f.token), bytes.Compare(e.key, f.key))
 }
 
-// page asks need of the nodes of a stretch for the keys that come next, and merges what they hold up to the lowest token
+// scanPage asks need of the nodes of a stretch for the keys that come next, and merges what they hold up to the lowest token
 // that all their answers reach: covered. slow are nodes that kept an earlier page waiting; they are asked after
 // others.
-func (c *Coordinator) page(ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow map[uint64]bool) (page []entry, covered uint64, err error) {
+func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow map[uint64]bool) (page []scanEntry, covered uint64, err error) {
 	nodes := make([]ring.Replica, len(ids))
 	for i, id := range ids {
 		nodes[i].Node = id
 	}
-	reachable := c.byLiveness(nodes)
+	reachable := c.sortByLiveness(nodes)
 	slices.SortStableFunc(nodes[:reachable], func(a, b ring.Replica) int {
 		switch {
 		case slow[a.Node] == slow[b.Node]:
@@ -121,7 +121,7 @@ func (c *Coordinator) page(ctx context.Context, ids []uint64, need int, q *core.
 		}
 		return -1
 	})
-	answers, err := c.askKeys(ctx, nodes, need, q, slow)
+	answers, err := c.fetchKeys(ctx, nodes, need, q, slow)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -142,18 +142,18 @@ func (c *Coordinator) page(ctx context.Context, ids []uint64, need int, q *core.
 		}
 	}
 	for key, record := range merged {
-		e := entry{key: []byte(key), record: record}
+		e := scanEntry{key: []byte(key), record: record}
 		if e.token = ring.TokenOf(e.key); e.token.Hi <= covered {
 			page = append(page, e)
 		}
 	}
-	slices.SortFunc(page, entry.compare)
+	slices.SortFunc(page, scanEntry.compare)
 	return page, covered, nil
 }
 
-// askKeys asks nodes, the first need of them at once and another for each that fails or is slow, until need have
+// fetchKeys asks nodes, the first need of them at once and another for each that fails or is slow, until need have
 // answered. It adds to slow those that were.
-func (c *Coordinator) askKeys(ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest, slow map[uint64]bool) (answers [][]core.KeyDots, err error) {
+func (c *Coordinator) fetchKeys(ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest, slow map[uint64]bool) (answers [][]core.KeyDots, err error) {
 	type answer struct {
 		node int
 		list []core.KeyDots
@@ -162,7 +162,7 @@ func (c *Coordinator) askKeys(ctx context.Context, nodes []ring.Replica, need in
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	came := make(chan answer, len(nodes))
+	results := make(chan answer, len(nodes))
 	due := make([]time.Time, 0, len(nodes)) // when another is asked, of each node that was; zero: that has happened
 	timer := time.NewTimer(c.ReplicaTimeout)
 	defer timer.Stop()
@@ -178,7 +178,7 @@ func (c *Coordinator) askKeys(ctx context.Context, nodes []ring.Replica, need in
 			defer cancel()
 			list, err := c.Transport.Keys(ctx, node, q)
 			c.ObserveReply(node, err)
-			came <- answer{i, list, time.Since(began), err}
+			results <- answer{i, list, time.Since(began), err}
 		})
 	}
 	// replace asks another node in the place of i.
@@ -196,12 +196,12 @@ func (c *Coordinator) askKeys(ctx context.Context, nodes []ring.Replica, need in
 		if ended == len(due) { // nobody is left
 			return nil, errors.Join(causes...)
 		}
-		next := slices.MinFunc(due, func(a, b time.Time) int { return sooner(a, b) })
+		next := slices.MinFunc(due, func(a, b time.Time) int { return compareDeadlines(a, b) })
 		if !next.IsZero() {
 			timer.Reset(time.Until(next))
 		}
 		select {
-		case a := <-came: // each ends with its context
+		case a := <-results: // each ends with its context
 			ended++
 			node := nodes[a.node].Node
 			if a.err == nil {
@@ -230,8 +230,8 @@ func (c *Coordinator) askKeys(ctx context.Context, nodes []ring.Replica, need in
 	return answers, nil
 }
 
-// sooner orders times, the zero one last.
-func sooner(a, b time.Time) int {
+// compareDeadlines orders times, the zero one last.
+func compareDeadlines(a, b time.Time) int {
 	if a.IsZero() || b.IsZero() {
 		return cmp.Compare(b.Unix(), a.Unix())
 	}

@@ -86,7 +86,7 @@ func TestScanPastSilentNodes(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
 		co := c.coordinator(1)
 		for i := range 300 {
-			require.NoError(t, second(co.Put(t.Context(), fmt.Appendf(nil, "key %d", i), value("v"), WriteOptions{W: 3})))
+			require.NoError(t, errOf(co.Put(t.Context(), fmt.Appendf(nil, "key %d", i), value("v"), WriteOptions{W: 3})))
 		}
 		for name, fault := range map[string]func(){
 			"it hangs":          func() { c.cut[[2]uint64{1, 2}] = true },
@@ -108,38 +108,38 @@ func TestScanPastSilentNodes(t *testing.T) {
 	})
 }
 
-func TestResolve(t *testing.T) {
+func TestOpStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
 		co, key := c.coordinator(1), []byte("k")
-		fate := func(op distrib.OpID) OpStatus {
-			f, places, err := co.OpStatus(t.Context(), key, op)
+		status := func(op distrib.OpID) OpStatus {
+			f, acks, err := co.OpStatus(t.Context(), key, op)
 			require.NoError(t, err)
-			require.NotEmpty(t, places)
+			require.NotEmpty(t, acks)
 			return f
 		}
-		require.Equal(t, NotSeen, fate(distrib.OpID{1}))
+		require.Equal(t, NotSeen, status(distrib.OpID{1}))
 		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{Op: distrib.OpID{1}, W: 3})
 		require.NoError(t, err)
-		require.Equal(t, Committed, fate(distrib.OpID{1}))
-		require.Equal(t, NotSeen, fate(distrib.OpID{2}))
+		require.Equal(t, Committed, status(distrib.OpID{1}))
+		require.Equal(t, NotSeen, status(distrib.OpID{2}))
 		for i := range byte(20) {
 			got, err := co.Get(t.Context(), key, ReadOptions{R: 3})
 			require.NoError(t, err)
 			_, err = co.Put(t.Context(), key, value("v"), WriteOptions{Op: distrib.OpID{100 + i}, Context: got.Context, W: 3})
 			require.NoError(t, err)
 			if i == 0 {
-				require.Equal(t, Committed, fate(distrib.OpID{1}), "overwritten by who has seen it")
+				require.Equal(t, Committed, status(distrib.OpID{1}), "overwritten by who has seen it")
 			}
 		}
-		require.Equal(t, HistoryExpired, fate(distrib.OpID{1}))
-		require.Equal(t, Committed, fate(distrib.OpID{119}))
+		require.Equal(t, HistoryExpired, status(distrib.OpID{1}))
+		require.Equal(t, Committed, status(distrib.OpID{119}))
 
 		// One node alone has it, and another is down.
-		_, err = c.nodes[3].own.Merge(key, core.Record{{Dot: dotOf("x"), Op: distrib.OpID{7}, Value: value("v")}}, core.SyncNow)
+		_, err = c.nodes[3].replica.Merge(key, core.Record{{Dot: dotOf("x"), Op: distrib.OpID{7}, Value: value("v")}}, core.SyncNow)
 		require.NoError(t, err)
 		c.down[2] = true
-		require.Equal(t, Committed, fate(distrib.OpID{7}))
+		require.Equal(t, Committed, status(distrib.OpID{7}))
 		c.down[1], c.down[3] = true, true
 		_, _, err = co.OpStatus(t.Context(), key, distrib.OpID{7})
 		require.ErrorContains(t, err, "resolve \"k\": FAILED")

@@ -29,23 +29,23 @@ func TestScripts(t *testing.T) {
 			if err != nil {
 				return err.Error()
 			}
-			nodes := keyNodes{owners: seatsOf([]uint64{1, 2, 3}, next)}
+			nodes := candidates{owners: jointReplicas([]uint64{1, 2, 3}, next)}
 			nodes.reachable = len(nodes.owners) - down
 			if !d.HasArg("three") && !d.HasArg("strict") {
-				nodes.spares.list = []uint64{4, 5}
+				nodes.fallbacks.list = []uint64{4, 5}
 				if d.HasArg("spare") {
-					nodes.spares.list, err = idsOf(d, "spare")
+					nodes.fallbacks.list, err = idsOf(d, "spare")
 				}
 				if err != nil {
 					return err.Error()
 				}
 			}
 			if d.Cmd == "write" {
-				n := nodes.count()
-				w := newWrite(nodes, counts{need, min(need, n[1])}, d.HasArg("retried"))
+				n := nodes.ownerCount()
+				w := newWriteState(nodes, jointCount{need, min(need, n[1])}, d.HasArg("retried"))
 				return playWrite(d, &w)
 			}
-			r := newRead(nodes, need)
+			r := newReadState(nodes, need)
 			return playRead(d, &r)
 		})
 	})
@@ -68,51 +68,51 @@ func idsOf(d *datadriven.TestData, arg string) (ids []uint64, err error) {
 	return ids, nil
 }
 
-// seatsOf are the owners of a key with the ends old and next; without next nothing changes.
-func seatsOf(old, next []uint64) (seats []ring.Replica) {
+// jointReplicas are the owners of a key with the ends old and next; without next nothing changes.
+func jointReplicas(old, next []uint64) (replicas []ring.Replica) {
 	for _, id := range old {
-		seats = append(seats, ring.Replica{Node: id, Configs: ring.Outgoing})
+		replicas = append(replicas, ring.Replica{Node: id, Configs: ring.Outgoing})
 	}
 	for _, id := range next {
 		if i := slices.Index(old, id); i >= 0 {
-			seats[i].Configs = ring.BothConfigs
+			replicas[i].Configs = ring.BothConfigs
 		} else {
-			seats = append(seats, ring.Replica{Node: id, Configs: ring.Incoming})
+			replicas = append(replicas, ring.Replica{Node: id, Configs: ring.Incoming})
 		}
 	}
-	return seats
+	return replicas
 }
 
-// tryOf is the request to a node that has no answer yet.
-func (s *seats) tryOf(node uint64) (int, error) {
-	i := slices.IndexFunc(s.tries, func(t try) bool { return t.at.Node == node && t.state.open() })
+// openAttempt is the request to a node that has no answer yet.
+func (s *quorumTracker) openAttempt(node uint64) (int, error) {
+	i := slices.IndexFunc(s.attempts, func(t attempt) bool { return t.target.Node == node && t.state.open() })
 	if i < 0 {
 		return 0, fmt.Errorf("node %d was not asked", node)
 	}
 	return i, nil
 }
 
-func playWrite(d *datadriven.TestData, w *write) string {
+func playWrite(d *datadriven.TestData, w *writeState) string {
 	var out strings.Builder
-	show := func(sends []Send) {
+	show := func(sends []writeRequest) {
 		for _, s := range sends {
-			fmt.Fprintf(&out, " %d%s", s.Node, [...]string{"", " first", " keep", " mend"}[s.Kind])
+			fmt.Fprintf(&out, " %d%s", s.Node, [...]string{"", " first", " keep", " mend"}[s.kind])
 			if s.FallbackFor != 0 {
 				fmt.Fprintf(&out, " for %d", s.FallbackFor)
 			}
-			if s.Retried {
+			if s.retried {
 				out.WriteString(" retried")
 			}
 			out.WriteByte(',')
 		}
-		for _, node := range w.doubt(w.outcome()) {
+		for _, node := range w.nodesToProbe(w.outcome()) {
 			fmt.Fprintf(&out, " %d probe,", node)
 		}
 		fmt.Fprintf(&out, " -> %s", w.outcome())
 		if w.outcome() == coordinator.OK {
-			fmt.Fprintf(&out, " at %v", w.places())
+			fmt.Fprintf(&out, " at %v", w.acks())
 		}
-		if !slices.ContainsFunc(w.tries, func(t try) bool { return t.state == asked }) && !w.finished() {
+		if !slices.ContainsFunc(w.attempts, func(t attempt) bool { return t.state == attemptWaiting }) && !w.fullyReplicated() {
 			out.WriteString(", unfinished")
 		}
 		out.WriteByte('\n')
@@ -121,29 +121,29 @@ func playWrite(d *datadriven.TestData, w *write) string {
 	show(w.start())
 	for line := range strings.Lines(d.Input) { // NODE WHAT, up or silent to a probe, own and others for a second dot
 		var node uint64
-		var what string
-		if _, err := fmt.Sscan(line, &node, &what); err != nil {
+		var label string
+		if _, err := fmt.Sscan(line, &node, &label); err != nil {
 			return err.Error()
 		}
 		fmt.Fprintf(&out, "%s: send", strings.TrimSpace(line))
-		if what == "up" || what == "silent" {
-			show(w.probed(node, what == "up"))
+		if label == "up" || label == "silent" {
+			show(w.handleProbe(node, label == "up"))
 			continue
 		}
-		i, err := w.tryOf(node)
+		i, err := w.openAttempt(node)
 		if err != nil {
 			return err.Error()
 		}
-		switch what {
+		switch label {
 		case "slow":
-			show(w.slow(i))
+			show(w.handleSlow(i))
 		case "stored":
-			show(w.stored(i))
+			show(w.handleUnsynced(i))
 		case "late":
-			show(w.expire(i))
+			show(w.handleTimeout(i))
 		default:
-			sends := w.answer(i, map[string]answer{"done": did, "refused": refused, "lost": lost, "too-many": tooMany, "linear": inRegister}[what])
-			show(append(sends, w.mend(i, strings.Contains(line, "own"), strings.Contains(line, "others"))...))
+			sends := w.handleReply(i, map[string]replyKind{"done": replyOK, "refused": replyRefused, "lost": replyLost, "too-many": replyTooManySiblings, "linear": replyLinearizable}[label])
+			show(append(sends, w.reconcile(i, strings.Contains(line, "own"), strings.Contains(line, "others"))...))
 		}
 	}
 	return out.String()
@@ -178,12 +178,12 @@ func namesOf(dots []vclock.Dot) string {
 	return strings.Join(names, ",")
 }
 
-func playRead(d *datadriven.TestData, r *read) string {
+func playRead(d *datadriven.TestData, r *readState) string {
 	var out strings.Builder
-	show := func(asks []Ask) {
-		for _, a := range asks {
+	show := func(requests []readRequest) {
+		for _, a := range requests {
 			fmt.Fprintf(&out, " %d", a.Node)
-			if a.Digest {
+			if a.digest {
 				out.WriteString(" digest")
 			}
 			if a.FallbackFor != 0 {
@@ -191,7 +191,7 @@ func playRead(d *datadriven.TestData, r *read) string {
 			}
 			out.WriteByte(',')
 		}
-		for _, node := range r.doubt(r.outcome()) {
+		for _, node := range r.nodesToProbe(r.outcome()) {
 			fmt.Fprintf(&out, " %d probe,", node)
 		}
 		fmt.Fprintf(&out, " -> %s", r.outcome())
@@ -207,30 +207,30 @@ func playRead(d *datadriven.TestData, r *read) string {
 	show(r.start())
 	for line := range strings.Lines(d.Input) { // NODE VERSIONS, NODE nothing, NODE slow, or up or silent to a probe
 		var node uint64
-		var what string
-		if _, err := fmt.Sscan(line, &node, &what); err != nil {
+		var label string
+		if _, err := fmt.Sscan(line, &node, &label); err != nil {
 			return err.Error()
 		}
-		fmt.Fprintf(&out, "%d %s: ask", node, what)
-		if what == "up" || what == "silent" {
-			show(r.probed(node, what == "up"))
+		fmt.Fprintf(&out, "%d %s: ask", node, label)
+		if label == "up" || label == "silent" {
+			show(r.handleProbe(node, label == "up"))
 			continue
 		}
-		i, err := r.tryOf(node)
+		i, err := r.openAttempt(node)
 		if err != nil {
 			return err.Error()
 		}
-		switch what {
+		switch label {
 		case "slow":
-			show(r.slow(i))
+			show(r.handleSlow(i))
 		case "nothing":
-			show(r.answer(i, nil))
+			show(r.handleReply(i, nil))
 		default:
-			record := recordOf(what)
-			if r.holds[i].full {
-				show(r.answer(i, &core.ReadReply{Record: record}))
+			record := recordOf(label)
+			if r.contents[i].full {
+				show(r.handleReply(i, &core.ReadReply{Record: record}))
 			} else {
-				show(r.answer(i, &core.ReadReply{Dots: vclock.Dots(record)}))
+				show(r.handleReply(i, &core.ReadReply{Dots: vclock.Dots(record)}))
 			}
 		}
 	}

@@ -37,21 +37,21 @@ func (u unanswered) StartMerge(_ time.Time, to uint64, _ *core.MergeRequest, don
 }
 
 // TestAloneKeepsNoLongValue: a put that goes on beyond Limits.Behind is not counted, so its value is garbage before its last answer.
-func TestAloneKeepsNoLongValue(t *testing.T) {
+func TestShedPutReleasesValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		view := ring.Steady(newClusterOf(t, 1, 3).ring)
 		nodes := unanswered{nil, make(chan func(error), 2)}
 		co := New(coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: nodes}), Options{MaxBackgroundWrites: 1})
 		put := func(key string) weak.Pointer[byte] {
 			data := make([]byte, 2*core.MaxInlineBytes)
-			require.NoError(t, second(co.Put(t.Context(), []byte(key), distrib.Value{Data: data}, WriteOptions{})))
+			require.NoError(t, errOf(co.Put(t.Context(), []byte(key), distrib.Value{Data: data}, WriteOptions{})))
 			return weak.Make(&data[0])
 		}
-		counted, alone := put("a"), put("b")
+		counted, shed := put("a"), put("b")
 		synctest.Wait()
 		runtime.GC()
 		require.NotNil(t, counted.Value(), "a stand-in may need it")
-		require.Nil(t, alone.Value())
+		require.Nil(t, shed.Value())
 		for range 2 {
 			(<-nodes.answers)(nil)
 		}

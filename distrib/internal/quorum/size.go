@@ -20,21 +20,21 @@ func (e *SizeError) Error() string {
 }
 
 // quorumSize is how many of n nodes must answer; 0 asks for a majority.
-func quorumSize(want, n int, what string) (int, error) {
+func quorumSize(want, n int, param string) (int, error) {
 	switch {
 	case want == 0:
 		return n/2 + 1, nil
 	case want == All:
 		return n, nil
 	case want < 1 || want > n:
-		return 0, &SizeError{what, want, n}
+		return 0, &SizeError{param, want, n}
 	}
 	return want, nil
 }
 
 // writeQuorums are how many of the owners at each end of a key, of which there are n, must store a write. Where one end has
 // fewer owners than W, all of them must.
-func writeQuorums(w int, n counts) (need counts, err error) {
+func writeQuorums(w int, n jointCount) (need jointCount, err error) {
 	if _, err := quorumSize(w, max(n[0], n[1]), "W"); err != nil {
 		return need, err
 	}

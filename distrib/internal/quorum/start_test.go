@@ -62,13 +62,13 @@ func TestStart(t *testing.T) {
 
 		var put *WriteResult
 		var puts, gets atomic.Int32
-		giveUp := co.StartPut(t.Context(), key, distrib.Value{Data: []byte("v")}, WriteOptions{}, func(r *WriteResult, err error) {
+		cancel := co.StartPut(t.Context(), key, distrib.Value{Data: []byte("v")}, WriteOptions{}, func(r *WriteResult, err error) {
 			require.NoError(t, err)
 			put = r
 			puts.Add(1)
 		})
 		until(&puts)
-		giveUp(errors.New("too late to matter"))
+		cancel(errors.New("too late to matter"))
 		m.run()
 		require.EqualValues(t, 1, puts.Load())
 
@@ -85,15 +85,15 @@ func TestStart(t *testing.T) {
 			c.slow[id] = 5 * time.Second
 		}
 		var failed *coordinator.Error
-		giveUp = co.StartPut(t.Context(), key, distrib.Value{Data: []byte("w")}, WriteOptions{W: All, Strict: true}, func(_ *WriteResult, err error) { require.ErrorAs(t, err, &failed) })
+		cancel = co.StartPut(t.Context(), key, distrib.Value{Data: []byte("w")}, WriteOptions{W: All, Strict: true}, func(_ *WriteResult, err error) { require.ErrorAs(t, err, &failed) })
 		m.run()
 		require.Nil(t, failed)
-		giveUp(errors.New("no time"))
+		cancel(errors.New("no time"))
 		m.run()
 		require.Equal(t, coordinator.Unknown, failed.Outcome)
 		require.ErrorContains(t, failed, "no time")
-		giveUp = co.StartGet(t.Context(), key, ReadOptions{R: All}, func(_ *ReadResult, err error) { require.ErrorAs(t, err, &failed) })
-		giveUp(errors.New("no time at all"))
+		cancel = co.StartGet(t.Context(), key, ReadOptions{R: All}, func(_ *ReadResult, err error) { require.ErrorAs(t, err, &failed) })
+		cancel(errors.New("no time at all"))
 		m.run()
 		require.Equal(t, coordinator.Failed, failed.Outcome)
 		require.ErrorContains(t, failed, "no time at all")

@@ -30,8 +30,8 @@ func (f OpStatus) String() string {
 	return [...]string{"NOT_SEEN", "COMMITTED", "HISTORY_EXPIRED", "ABORTED"}[f]
 }
 
-// fateOf reads from a record what became of op.
-func fateOf(r core.Record, op distrib.OpID) OpStatus {
+// statusFromRecord reads from a record what became of op.
+func statusFromRecord(r core.Record, op distrib.OpID) OpStatus {
 	switch {
 	case vclock.IndexOfOp(r, op) >= 0:
 		return Committed
@@ -44,7 +44,7 @@ func fateOf(r core.Record, op distrib.OpID) OpStatus {
 // OpStatus finds out what became of a write whose outcome was unknown. It asks all nodes of the key, and who stands in
 // for those that do not answer; places are those that answered. Where one says that the key is linearizable, its register
 // is asked: a write that has not happened is cancelled.
-func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID) (fate OpStatus, places []Ack, err error) {
+func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID) (status OpStatus, acks []Ack, err error) {
 	if err := distrib.CheckKey(key); err != nil {
 		return NotSeen, nil, fmt.Errorf("resolve: %w", err)
 	}
@@ -57,16 +57,16 @@ func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID)
 	defer c.Release(len(key))
 	view, release := c.View()
 	defer release()
-	nodes := c.readersOf(view, ring.TokenOf(key), false)
+	nodes := c.readCandidates(view, ring.TokenOf(key), false)
 	e := &coordinator.Error{Op: "resolve", Key: key, Outcome: coordinator.Failed, Need: 1, NodeName: c.NodeName}
 	var down []uint64
 	for need := len(nodes.owners); need > 0; need-- { // as many as answer, and then all that these hold
-		g := c.ask(ctx, key, nodes, need)
-		if down, e.Owners = g.r.down(), g.r.nodes(); g.outcome == coordinator.OK {
-			if fate = fateOf(g.result.Record, op); g.result.Linearizable {
-				fate, err = c.resolveLinear(ctx, key, op, fate)
+		g := c.getAndWait(ctx, key, nodes, need)
+		if down, e.Owners = g.state.downOwners(), g.state.ownerIDs(); g.outcome == coordinator.OK {
+			if status = statusFromRecord(g.result.Record, op); g.result.Linearizable {
+				status, err = c.registerOpStatus(ctx, key, op, status)
 			}
-			return fate, g.result.Acks, err
+			return status, g.result.Acks, err
 		}
 		if e.Replicas, e.Err = g.replicas, g.err; e.Err != nil {
 			break
@@ -76,8 +76,8 @@ func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID)
 	return NotSeen, nil, e
 }
 
-// resolveLinear asks a key's register. seen is what the replicas' records say: an eventual write may have gone astray there.
-func (c *Coordinator) resolveLinear(ctx context.Context, key []byte, op distrib.OpID, seen OpStatus) (OpStatus, error) {
+// registerOpStatus asks a key's register. seen is what the replicas' records say: an eventual write may have gone astray there.
+func (c *Coordinator) registerOpStatus(ctx context.Context, key []byte, op distrib.OpID, seen OpStatus) (OpStatus, error) {
 	r, err := coordinator.Await(ctx, func(done func(*linear.Result, error)) func(error) {
 		return c.opts.Linear.StartAdmitted(key, register.Operation{Kind: register.OpStatus, ID: op}, done)
 	})

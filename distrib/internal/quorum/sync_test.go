@@ -12,11 +12,11 @@ import (
 )
 
 // TestOthersStoreWhileTheFirstSyncs: they need not wait for its device. It does not count before that has answered.
-func TestOthersStoreWhileTheFirstSyncs(t *testing.T) {
+func TestReplicationOverlapsLocalSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
-		c.syncs[1] = 15 * time.Millisecond // less than a node is waited for
+		c.syncDelay[1] = 15 * time.Millisecond // less than a node is waited for
 		began, put := time.Now(), make(chan *WriteResult)
 		go func() {
 			w, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 3})
@@ -25,7 +25,7 @@ func TestOthersStoreWhileTheFirstSyncs(t *testing.T) {
 		}()
 		time.Sleep(10 * time.Millisecond) // the way to another node and back is shorter
 		for id := uint64(1); id <= 3; id++ {
-			record, err := c.nodes[id].own.Read(key)
+			record, err := c.nodes[id].replica.Read(key)
 			require.NoError(t, err)
 			require.Equal(t, "v", texts(record), "node %d", id)
 		}
@@ -38,7 +38,7 @@ func TestOthersStoreWhileTheFirstSyncs(t *testing.T) {
 		co.Wait()
 
 		// Its device fails: it does not count, and another keeps the write for it.
-		c.broken[1] = errors.New("input/output error")
+		c.syncErrors[1] = errors.New("input/output error")
 		w, err := co.Put(t.Context(), key, value("w"), WriteOptions{Context: w.Context})
 		require.NoError(t, err)
 		require.NotContains(t, w.Acks, Ack{Node: 1})
@@ -48,12 +48,12 @@ func TestOthersStoreWhileTheFirstSyncs(t *testing.T) {
 		// It loses power, and has forgotten the write. Its next one has another dot.
 		c.nodes[1].store = c.nodes[1].store.Crash(0)
 		c.start(1)
-		delete(c.broken, 1)
+		delete(c.syncErrors, 1)
 		x, err := co.Put(t.Context(), key, value("x"), WriteOptions{})
 		require.NoError(t, err)
 		require.NotEqual(t, w.Dot, x.Dot)
 		co.Wait()
 		c.heal()
-		require.Equal(t, "w x", texts(c.held(string(key))))
+		require.Equal(t, "w x", texts(c.convergedRecord(string(key))))
 	})
 }

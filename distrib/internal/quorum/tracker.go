@@ -7,91 +7,97 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// seats are the places in the preference list of a key, one for each owner, and whom was asked to fill them: the owner
+// quorumTracker are the places in the preference list of a key, one for each owner, and whom was asked to fill them: the owner
 // first, then others in his place. It is what a write and a read have in common.
-type seats struct {
-	owners    []ring.Replica
-	need      counts // how many seats must be filled
-	reachable int    // owners from here on are thought to be down: they are not asked
-	revived   uint64 // a bit for each seat of those that have answered a probe: they are up
-	doubted   bool   // whether they are down was asked
-	probing   int    // probes without an answer
-	spare     spares
-	tries     []try
+type quorumTracker struct {
+	owners        []ring.Replica
+	need          jointCount // how many seats must be filled
+	reachable     int        // owners from here on are thought to be down: they are not asked
+	revived       uint64     // a bit for each seat of those that have answered a probe: they are up
+	probesStarted bool       // whether they are down was asked
+	pendingProbes int        // probes without an answer
+	fallbacks     fallbackList
+	attempts      []attempt
 }
 
-// try is a node that was asked.
-type try struct {
-	seat  int
-	at    Ack
-	kind  Kind
-	state tryState
-	// stored is that it has stored a write first, and is asked no more than the others: to make that durable.
-	stored bool
+// Ack is a node that did what it was asked, for itself or, where For is not 0, in the place of another.
+type Ack struct{ Node, FallbackFor uint64 }
+
+// target is the destination of a request. A target that replies successfully becomes an Ack.
+type target = Ack
+
+// attempt is a node that was asked.
+type attempt struct {
+	slot   int
+	target target
+	kind   requestKind
+	state  attemptState
+	// syncing is that it has stored a write first, and is asked no more than the others: to make that durable.
+	syncing bool
 	// lost is that it was to store the write first, and its answer is lost.
 	lost bool
 }
 
-// Kind is what a node is asked to do.
-type Kind uint8
+// requestKind is what a node is asked to do.
+type requestKind uint8
 
 // The kinds.
 const (
-	Merge Kind = iota // store what another node has stored first; of a read: say what it holds
-	First             // store the write first, and give it its dot
-	// Keep asks a node that has stored the write to keep it for another as well, since nobody stands in. It does
+	kindMerge requestKind = iota // store what another node has stored first; of a read: say what it holds
+	kindFirst                    // store the write first, and give it its dot
+	// kindHint asks a node that has stored the write to keep it for another as well, since nobody stands in. It does
 	// not count: it would be lost with the copy beside it.
-	Keep
-	// Mend gives a node what another has stored of the same write under another dot, so that they agree.
-	Mend
+	kindHint
+	// kindReconcile gives a node what another has stored of the same write under another dot, so that they agree.
+	kindReconcile
 )
 
-// counts reports whether who does it fills the seat.
-func (k Kind) counts() bool { return k <= First }
+// countsTowardQuorum reports whether who does it fills the seat.
+func (k requestKind) countsTowardQuorum() bool { return k <= kindFirst }
 
-type tryState uint8
+type attemptState uint8
 
 const (
-	asked tryState = iota // its answer is waited for
-	slow                  // another may have been asked in its place; its answer is waited for still
-	late                  // nobody waits for its answer, which counts if it comes
-	done
-	failed
+	attemptWaiting  attemptState = iota // its answer is waited for
+	attemptSlow                         // another may have been asked in its place; its answer is waited for still
+	attemptTimedOut                     // nobody waits for its answer, which counts if it comes
+	attemptSucceeded
+	attemptFailed
 )
 
-func (s tryState) open() bool { return s <= late }
+func (s attemptState) open() bool { return s <= attemptTimedOut }
 
-type seatState uint8
+type slotState uint8
 
 const (
-	free    seatState = iota // its owner was not asked yet
-	pending                  // an answer is waited for
-	vacant                   // who was asked did not do it, or not yet
-	filled
+	slotUnasked slotState = iota // its owner was not asked yet
+	slotPending                  // an answer is waited for
+	slotVacant                   // who was asked did not do it, or not yet
+	slotFilled
 )
 
-func newSeats(k keyNodes, need counts) (s seats) {
-	s.owners, s.need, s.reachable, s.spare = k.owners, need, k.reachable, k.spares
+func newQuorumTracker(k candidates, need jointCount) (s quorumTracker) {
+	s.owners, s.need, s.reachable, s.fallbacks = k.owners, need, k.reachable, k.fallbacks
 	return s
 }
 
-// ask notes that a node is asked.
-func (s *seats) ask(seat int, at Ack, kind Kind) (index int) {
-	s.tries = append(s.tries, try{seat: seat, at: at, kind: kind, state: asked})
-	return len(s.tries) - 1
+// addAttempt notes that a node is asked.
+func (s *quorumTracker) addAttempt(slot int, at target, kind requestKind) (index int) {
+	s.attempts = append(s.attempts, attempt{slot: slot, target: at, kind: kind, state: attemptWaiting})
+	return len(s.attempts) - 1
 }
 
-// owner is the place of a seat's owner.
-func (s *seats) owner(seat int) Ack { return Ack{Node: s.owners[seat].Node} }
+// ownerTarget is the place of a seat's owner.
+func (s *quorumTracker) ownerTarget(slot int) target { return target{Node: s.owners[slot].Node} }
 
-// other takes a node that may stand in for the owner of a seat.
-func (s *seats) other(seat int) (at Ack, ok bool) {
-	node, ok := s.spare.take()
-	return Ack{Node: node, FallbackFor: s.owners[seat].Node}, ok
+// nextFallback takes a node that may stand in for the owner of a seat.
+func (s *quorumTracker) nextFallback(slot int) (at target, ok bool) {
+	node, ok := s.fallbacks.take()
+	return target{Node: node, FallbackFor: s.owners[slot].Node}, ok
 }
 
-// nodes are the owners.
-func (s *seats) nodes() (list []uint64) {
+// ownerIDs are the owners.
+func (s *quorumTracker) ownerIDs() (list []uint64) {
 	for _, o := range s.owners {
 		list = append(list, o.Node)
 	}
@@ -99,61 +105,61 @@ func (s *seats) nodes() (list []uint64) {
 }
 
 // isDown reports whether the owner of a seat is thought to be down.
-func (s *seats) isDown(seat int) bool { return seat >= s.reachable && s.revived&(1<<seat) == 0 }
+func (s *quorumTracker) isDown(slot int) bool { return slot >= s.reachable && s.revived&(1<<slot) == 0 }
 
-// down are the owners that are thought to be down.
-func (s *seats) down() (nodes []uint64) {
-	for seat, o := range s.owners {
-		if s.isDown(seat) {
+// downOwners are the owners that are thought to be down.
+func (s *quorumTracker) downOwners() (nodes []uint64) {
+	for slot, o := range s.owners {
+		if s.isDown(slot) {
 			nodes = append(nodes, o.Node)
 		}
 	}
 	return nodes
 }
 
-// doubt returns the nodes that are to be probed, since the operation, which has ended so, would need them: all that are
+// nodesToProbe returns the nodes that are to be probed, since the operation, which has ended so, would need them: all that are
 // thought to be down, once.
-func (s *seats) doubt(o coordinator.Outcome) (nodes []uint64) {
-	if o == coordinator.Pending || o == coordinator.OK || s.doubted {
+func (s *quorumTracker) nodesToProbe(o coordinator.Outcome) (nodes []uint64) {
+	if o == coordinator.Pending || o == coordinator.OK || s.probesStarted {
 		return nil
 	}
-	s.doubted, nodes = true, s.down()
-	s.probing = len(nodes)
+	s.probesStarted, nodes = true, s.downOwners()
+	s.pendingProbes = len(nodes)
 	return nodes
 }
 
-// probed takes what came of the probe of a node.
-func (s *seats) probed(node uint64, up bool) (seat int) {
-	s.probing--
-	seat = slices.IndexFunc(s.owners, func(o ring.Replica) bool { return o.Node == node })
+// handleProbe takes what came of the probe of a node.
+func (s *quorumTracker) handleProbe(node uint64, up bool) (slot int) {
+	s.pendingProbes--
+	slot = slices.IndexFunc(s.owners, func(o ring.Replica) bool { return o.Node == node })
 	if up {
-		s.revived |= 1 << seat
+		s.revived |= 1 << slot
 	}
-	return seat
+	return slot
 }
 
 // state is that of a seat.
-func (s *seats) state(seat int) seatState {
-	state := free
-	if s.isDown(seat) {
-		state = vacant
+func (s *quorumTracker) state(slot int) slotState {
+	state := slotUnasked
+	if s.isDown(slot) {
+		state = slotVacant
 	}
-	for i := range s.tries {
-		switch t := &s.tries[i]; {
-		case t.seat != seat || !t.kind.counts():
-		case t.state == done:
-			return filled
-		case t.state == asked:
-			state = pending
-		case state == free:
-			state = vacant
+	for i := range s.attempts {
+		switch t := &s.attempts[i]; {
+		case t.slot != slot || !t.kind.countsTowardQuorum():
+		case t.state == attemptSucceeded:
+			return slotFilled
+		case t.state == attemptWaiting:
+			state = slotPending
+		case state == slotUnasked:
+			state = slotVacant
 		}
 	}
 	return state
 }
 
 // count is how many seats are in a state.
-func (s *seats) count(state seatState) (n counts) {
+func (s *quorumTracker) count(state slotState) (n jointCount) {
 	for i, o := range s.owners {
 		if s.state(i) == state {
 			n.add(o.Configs)
@@ -162,12 +168,12 @@ func (s *seats) count(state seatState) (n counts) {
 	return n
 }
 
-// possible reports whether enough seats of each end may come to be filled.
-func (s *seats) possible() bool {
-	var have, empty counts
+// quorumPossible reports whether enough seats of each end may come to be filled.
+func (s *quorumTracker) quorumPossible() bool {
+	var have, empty jointCount
 	both := 0 // of the empty seats those of both ends
 	for i, o := range s.owners {
-		if s.state(i) != vacant || s.has(i, slow) {
+		if s.state(i) != slotVacant || s.hasAttempt(i, attemptSlow) {
 			have.add(o.Configs)
 			continue
 		}
@@ -175,48 +181,50 @@ func (s *seats) possible() bool {
 			both++
 		}
 	}
-	old, next := have.lacking(s.need)
-	if old == 0 && next == 0 {
+	outgoing, incoming := have.shortfall(s.need)
+	if outgoing == 0 && incoming == 0 {
 		return true
 	}
 	// One who stands in for an owner of both ends counts at both.
-	shared := min(both, max(old, next))
-	old, next = max(0, old-shared), max(0, next-shared)
-	return old <= empty[0]-both && next <= empty[1]-both && shared+old+next <= len(s.spare.left())
+	shared := min(both, max(outgoing, incoming))
+	outgoing, incoming = max(0, outgoing-shared), max(0, incoming-shared)
+	return outgoing <= empty[0]-both && incoming <= empty[1]-both && shared+outgoing+incoming <= len(s.fallbacks.remaining())
 }
 
-// has reports whether a node that was asked to fill a seat is in a state.
-func (s *seats) has(seat int, state tryState) bool {
-	return slices.ContainsFunc(s.tries, func(t try) bool { return t.seat == seat && t.state == state && t.kind.counts() })
+// hasAttempt reports whether a node that was asked to fill a seat is in a state.
+func (s *quorumTracker) hasAttempt(slot int, state attemptState) bool {
+	return slices.ContainsFunc(s.attempts, func(t attempt) bool { return t.slot == slot && t.state == state && t.kind.countsTowardQuorum() })
 }
 
-// waited reports whether an answer is waited for that could fill a seat.
-func (s *seats) waited() bool {
-	for i := range s.tries {
-		if t := &s.tries[i]; t.kind.counts() && t.state <= slow && s.state(t.seat) != filled {
+// awaitingReply reports whether an answer is waited for that could fill a seat.
+func (s *quorumTracker) awaitingReply() bool {
+	for i := range s.attempts {
+		if t := &s.attempts[i]; t.kind.countsTowardQuorum() && t.state <= attemptSlow && s.state(t.slot) != slotFilled {
 			return true
 		}
 	}
 	return false
 }
 
-// places are those that fill a seat.
-func (s *seats) places() []Ack {
+// acks are those that fill a seat.
+func (s *quorumTracker) acks() []Ack {
 	list := make([]Ack, 0, len(s.owners))
-	for seat := range s.owners {
-		i := slices.IndexFunc(s.tries, func(t try) bool { return t.seat == seat && t.state == done && t.kind.counts() })
+	for slot := range s.owners {
+		i := slices.IndexFunc(s.attempts, func(t attempt) bool {
+			return t.slot == slot && t.state == attemptSucceeded && t.kind.countsTowardQuorum()
+		})
 		if i >= 0 {
-			list = append(list, s.tries[i].at)
+			list = append(list, s.attempts[i].target)
 		}
 	}
 	return list
 }
 
 // unanswered are the nodes that were asked and have not answered yet.
-func (s *seats) unanswered() (list []coordinator.ReplicaState) {
-	for _, t := range s.tries {
-		if t.state.open() && t.kind.counts() {
-			list = append(list, coordinator.ReplicaState{Node: t.at.Node, FallbackFor: t.at.FallbackFor, State: coordinator.NoAnswer})
+func (s *quorumTracker) unanswered() (list []coordinator.ReplicaState) {
+	for _, t := range s.attempts {
+		if t.state.open() && t.kind.countsTowardQuorum() {
+			list = append(list, coordinator.ReplicaState{Node: t.target.Node, FallbackFor: t.target.FallbackFor, State: coordinator.NoAnswer})
 		}
 	}
 	return list

@@ -12,22 +12,22 @@ import (
 )
 
 const (
-	// batchParallel is how many operations of a batch are under way at once.
-	batchParallel = 16
-	// batchAnswerBytes is how much an answer to a batch holds at most, but for one get alone. The rest is left out.
-	batchAnswerBytes = 64 << 20
+	// batchConcurrency is how many operations of a batch are under way at once.
+	batchConcurrency = 16
+	// maxBatchResponseBytes is how much an answer to a batch holds at most, but for one get alone. The rest is left out.
+	maxBatchResponseBytes = 64 << 20
 )
 
 func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest) (*api.BatchGetResponse, *api.Failure) {
 	var held atomic.Int64
 	results, f := s.batch(ctx, "gets", len(q.GetGets()), func(i int) *api.SessionResponse {
-		if n := held.Load(); n > batchAnswerBytes {
-			return failed(0, tooLarge(n))
+		if n := held.Load(); n > maxBatchResponseBytes {
+			return failureResponse(0, tooLarge(n))
 		}
-		r := awaited(ctx, s, (*call).get, q.GetGets()[i])
+		r := runCall(ctx, s, (*call).get, q.GetGets()[i])
 		size := int64(messageBytes(r))
-		if n := held.Add(size); n > batchAnswerBytes && n > size { // one alone may be as large as it is
-			return failed(0, tooLarge(n))
+		if n := held.Add(size); n > maxBatchResponseBytes && n > size { // one alone may be as large as it is
+			return failureResponse(0, tooLarge(n))
 		}
 		return r
 	})
@@ -37,26 +37,26 @@ func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest) (*api.Bat
 func tooLarge(n int64) *api.Failure {
 	return &api.Failure{
 		Code: uint32(codes.ResourceExhausted), Outcome: api.Failure_FAILED, Reason: reasonTooLarge,
-		Message: fmt.Sprintf("batch: what its gets found holds %d bytes so far, the limit is %d", n, batchAnswerBytes), Suggestion: "fewer keys at once",
+		Message: fmt.Sprintf("batch: what its gets found holds %d bytes so far, the limit is %d", n, maxBatchResponseBytes), Suggestion: "fewer keys at once",
 	}
 }
 
 func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest) (*api.BatchPutResponse, *api.Failure) {
 	results, f := s.batch(ctx, "puts", len(q.GetPuts()), func(i int) *api.SessionResponse {
-		return awaited(ctx, s, (*call).put, q.GetPuts()[i])
+		return runCall(ctx, s, (*call).put, q.GetPuts()[i])
 	})
 	return &api.BatchPutResponse{Results: results}, f
 }
 
 // batch has do give n results, some at once.
 func (s *Server) batch(ctx context.Context, field string, n int, do func(i int) *api.SessionResponse) ([]*api.SessionResponse, *api.Failure) {
-	if n > batchMax {
-		return nil, s.failure(ctx, attempt{op: "batch"}, invalid("%s: %d keys, the limit is %d", field, n, batchMax))
+	if n > maxBatchKeys {
+		return nil, s.failure(ctx, opInfo{op: "batch"}, invalid("%s: %d keys, the limit is %d", field, n, maxBatchKeys))
 	}
 	results := make([]*api.SessionResponse, n)
 	var next atomic.Int64
 	var all sync.WaitGroup
-	for range min(n, batchParallel) {
+	for range min(n, batchConcurrency) {
 		all.Go(func() {
 			for i := next.Add(1) - 1; i < int64(n); i = next.Add(1) - 1 {
 				results[i] = do(int(i))

@@ -17,15 +17,15 @@ type call struct {
 	ctx    context.Context
 	done   func() // is called once, when response has its result, maybe before the start returns. It must not wait.
 
-	attempt
-	past     vclock.CausalContext // what a writer had seen
-	eventual bool                 // it is a write that its namespace has sent to the register
+	opInfo
+	causalContext vclock.CausalContext // what a writer had seen
+	eventual      bool                 // it is a write that its namespace has sent to the register
 
 	response api.SessionResponse
 }
 
-// awaited carries out what start starts while its caller waits.
-func awaited[Q any](ctx context.Context, s *Server, start func(*call, Q) (giveUp func(why error)), q Q) *api.SessionResponse {
+// runCall carries out what start starts while its caller waits.
+func runCall[Q any](ctx context.Context, s *Server, start func(*call, Q) (cancel func(cause error)), q Q) *api.SessionResponse {
 	c := &call{server: s, ctx: ctx}
 	r, _ := coordinator.Await(ctx, func(done func(*api.SessionResponse, error)) func(error) {
 		c.done = func() { done(&c.response, nil) }
@@ -34,31 +34,31 @@ func awaited[Q any](ctx context.Context, s *Server, start func(*call, Q) (giveUp
 	return r
 }
 
-// noGiveUp gives up what has ended.
-func noGiveUp(error) {}
+// noCancel gives up what has ended.
+func noCancel(error) {}
 
 // fail ends the call with what err means.
-func (c *call) fail(err error) { c.failWith(c.server.failure(c.ctx, c.attempt, err)) }
+func (c *call) fail(err error) { c.failWith(c.server.failure(c.ctx, c.opInfo, err)) }
 
 func (c *call) failWith(f *api.Failure) {
 	c.response.Result = &api.SessionResponse_Failure{Failure: f}
 	c.done()
 }
 
-// found is what a reader at now, in milliseconds since 1970, is told of a record.
-func (c *call) found(r core.Record, seen vclock.CausalContext, now int64) *api.GetResponse {
+// getResponse is what a reader at now, in milliseconds since 1970, is told of a record.
+func (c *call) getResponse(r core.Record, seen vclock.CausalContext, now int64) *api.GetResponse {
 	return &api.GetResponse{Siblings: siblingsProto(r, now), Context: core.AppendContext(nil, c.key, seen)}
 }
 
-// answerGet ends a get.
-func (c *call) answerGet(g *api.GetResponse) {
+// finishGet ends a get.
+func (c *call) finishGet(g *api.GetResponse) {
 	c.response.Result = &api.SessionResponse_Get{Get: g}
 	c.done()
 }
 
-// answerPut ends a put or a delete.
-func (c *call) answerPut(r *quorum.WriteResult) {
-	c.server.warnOfSiblings(c.attempt, r.Siblings)
+// finishPut ends a put or a delete.
+func (c *call) finishPut(r *quorum.WriteResult) {
+	c.server.warnAboutSiblings(c.opInfo, r.Siblings)
 	c.response.Result = &api.SessionResponse_Put{Put: &api.PutResponse{
 		Context:        core.AppendContext(nil, c.key, r.Context),
 		Acknowledged:   c.server.acksProto(r.Acks),

@@ -56,7 +56,7 @@ func TestClient(t *testing.T) {
 	item, err = kv.Get(ctx, key, client.GetOptions{})
 	require.NoError(t, err)
 	require.Len(t, item.Siblings, 2)
-	record, err := c.nodes[1].own.Read(key)
+	record, err := c.nodes[1].replica.Read(key)
 	require.NoError(t, err)
 	require.Equal(t, vclock.Dots(record), vclock.Dots(core.Record(item.Siblings)))
 	for i, s := range record {
@@ -69,10 +69,10 @@ func TestClient(t *testing.T) {
 	}, client.UpdateOptions{Level: all})
 	require.NoError(t, err)
 	require.Equal(t, 1, put.Siblings)
-	fate, places, err := kv.OpStatus(ctx, key, put.OpID, client.OpStatusOptions{})
+	status, acks, err := kv.OpStatus(ctx, key, put.OpID, client.OpStatusOptions{})
 	require.NoError(t, err)
-	require.Equal(t, client.Committed, fate)
-	require.Len(t, places, 3)
+	require.Equal(t, client.Committed, status)
+	require.Len(t, acks, 3)
 	_, err = kv.Delete(ctx, key, client.DeleteOptions{Level: all, Context: put.Context})
 	require.NoError(t, err)
 	item, err = kv.Get(ctx, key, client.GetOptions{})
@@ -93,7 +93,7 @@ func TestClient(t *testing.T) {
 
 	_, err = kv.Put(ctx, key, nil, client.PutOptions{Level: client.Level{Nodes: 4}})
 	require.ErrorIs(t, err, client.ErrInvalid)
-	c.set(c.gone, 2, 3)
+	c.set(c.markedDown, 2, 3)
 	_, err = kv.Put(ctx, key, nil, client.PutOptions{})
 	var failed *client.Error
 	require.ErrorAs(t, err, &failed)
@@ -104,7 +104,7 @@ func TestClient(t *testing.T) {
 
 	held, end := context.WithCancelCause(ctx)
 	defer c.hold("held")()
-	go func() { c.underWay(t, 1); end(errors.New("enough")) }()
+	go func() { c.awaitInflight(t, 1); end(errors.New("enough")) }()
 	_, err = kv.Put(held, []byte("held"), nil, client.PutOptions{Level: client.Level{Consistency: client.One}})
 	require.ErrorAs(t, err, &failed)
 	require.Equal(t, client.Unknown, failed.Outcome)
@@ -119,7 +119,7 @@ func TestClientLinearizable(t *testing.T) {
 	c.server.Register(g)
 	go g.Serve(listener)
 	defer g.Stop()
-	c.pass(time.Since(c.now())) // the coordinators go by the real time
+	c.advance(time.Since(c.now())) // the coordinators go by the real time
 	ctx, linearLevel := t.Context(), client.Level{Consistency: client.Linearizable}
 	kv, err := client.Open(ctx, client.Options{Endpoints: []string{listener.Addr().String()}})
 	require.NoError(t, err)
@@ -161,12 +161,12 @@ func TestClientLinearizable(t *testing.T) {
 	require.True(t, swap.Swapped)
 	require.False(t, swap.Current.Found())
 
-	fate, _, err := kv.OpStatus(ctx, key, swap.OpID, client.OpStatusOptions{Linearizable: true})
+	status, _, err := kv.OpStatus(ctx, key, swap.OpID, client.OpStatusOptions{Linearizable: true})
 	require.NoError(t, err)
-	require.Equal(t, client.Committed, fate)
-	fate, _, err = kv.OpStatus(ctx, key, distrib.OpID{7}, client.OpStatusOptions{Linearizable: true})
+	require.Equal(t, client.Committed, status)
+	status, _, err = kv.OpStatus(ctx, key, distrib.OpID{7}, client.OpStatusOptions{Linearizable: true})
 	require.NoError(t, err)
-	require.Equal(t, client.Aborted, fate)
+	require.Equal(t, client.Aborted, status)
 	_, err = kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{OpID: distrib.OpID{7}, Retried: true})
 	require.ErrorIs(t, err, client.ErrAborted)
 

@@ -32,11 +32,11 @@ import (
 
 // node is what a node of the cluster under test has.
 type node struct {
-	store  *storetest.Mem
-	own    *replica.Replica
-	hints  *hint.Hints
-	quorum *quorum.Coordinator
-	linear *linear.Coordinator
+	store   *storetest.Mem
+	replica *replica.Replica
+	hints   *hint.Hints
+	quorum  *quorum.Coordinator
+	linear  *linear.Coordinator
 }
 
 // cluster is some nodes in one process, and the service of node 1 with a client of it.
@@ -47,31 +47,31 @@ type cluster struct {
 	ring   *ring.Ring
 	nodes  map[uint64]*node
 
-	mu   sync.Mutex // guards what follows
-	time time.Time
-	gone map[uint64]bool          // is down, as everybody knows
-	down map[uint64]bool          // cannot be reached, which nobody knows
-	busy map[uint64]bool          // refuses as overloaded
-	held map[string]chan struct{} // requests for these keys wait for the channel
+	mu          sync.Mutex // guards what follows
+	time        time.Time
+	markedDown  map[uint64]bool          // is down, as everybody knows
+	unreachable map[uint64]bool          // cannot be reached, which nobody knows
+	overloaded  map[uint64]bool          // refuses as overloaded
+	held        map[string]chan struct{} // requests for these keys wait for the channel
 }
 
 // newCluster starts a cluster of which t must leave nothing.
 func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	before := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, before) })
-	c := &cluster{nodes: map[uint64]*node{}, time: time.UnixMilli(1_000_000), gone: map[uint64]bool{}, down: map[uint64]bool{}, busy: map[uint64]bool{}, held: map[string]chan struct{}{}}
+	c := &cluster{nodes: map[uint64]*node{}, time: time.UnixMilli(1_000_000), markedDown: map[uint64]bool{}, unreachable: map[uint64]bool{}, overloaded: map[uint64]bool{}, held: map[string]chan struct{}{}}
 	var members []ring.Node
 	for id := uint64(1); id <= nodes; id++ {
 		members = append(members, ring.Node{ID: id, Name: c.name(id)})
 		n := &node{store: storetest.NewMem()}
-		births, err := replica.NextIncarnation(n.store, 0)
+		epochs, err := replica.NextIncarnation(n.store, 0)
 		require.NoError(t, err)
-		n.own = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: births})
-		n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, ActorEpochs: births})
+		n.replica = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: epochs})
+		n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, ActorEpochs: epochs})
 		require.NoError(t, err)
 		rt := coordinator.NewRuntime(coordinator.Options{Self: id, View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} },
 			Transport: c, Liveness: c.liveness, ReplicaTimeout: time.Minute, NodeName: c.name})
-		n.linear = linear.New(rt, linear.Options{Registers: c, Incarnation: births.Incarnation()})
+		n.linear = linear.New(rt, linear.Options{Registers: c, Incarnation: epochs.Incarnation()})
 		n.quorum = quorum.New(rt, quorum.Options{Linear: n.linear})
 		t.Cleanup(rt.Wait)
 		c.nodes[id] = n
@@ -110,7 +110,7 @@ func (c *cluster) now() time.Time {
 	return c.time
 }
 
-func (c *cluster) pass(d time.Duration) {
+func (c *cluster) advance(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.time = c.time.Add(d)
@@ -119,7 +119,7 @@ func (c *cluster) pass(d time.Duration) {
 func (c *cluster) liveness(id uint64) core.Liveness {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.gone[id] {
+	if c.markedDown[id] {
 		return core.Down
 	}
 	return core.Up
@@ -155,7 +155,7 @@ func (c *cluster) stored(t *testing.T) (n int) {
 // reach waits as long as key is held, and refuses what a node is not fit for.
 func (c *cluster) reach(ctx context.Context, to uint64, key []byte) (*node, error) {
 	c.mu.Lock()
-	held, down, busy := c.held[string(key)], c.down[to] || c.gone[to], c.busy[to]
+	held, down, busy := c.held[string(key)], c.unreachable[to] || c.markedDown[to], c.overloaded[to]
 	c.mu.Unlock()
 	switch {
 	case down:
@@ -180,7 +180,7 @@ func (c *cluster) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core
 	if r.HintFor != 0 {
 		return n.hints.Put(r)
 	}
-	w, err := n.own.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
+	w, err := n.replica.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, err
 }
 
@@ -192,7 +192,7 @@ func (c *cluster) Merge(ctx context.Context, to uint64, r *core.MergeRequest) er
 	if r.HintFor != 0 {
 		return n.hints.Merge(r)
 	}
-	_, err = n.own.Merge(r.Key, r.Record, r.Sync)
+	_, err = n.replica.Merge(r.Key, r.Record, r.Sync)
 	return err
 }
 
@@ -205,7 +205,7 @@ func (c *cluster) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*co
 	if r.HintFor != 0 {
 		held.Record, err = n.hints.Read(r)
 	} else {
-		held, err = n.own.Get(r.Key)
+		held, err = n.replica.Get(r.Key)
 	}
 	if r.Digest {
 		return &core.ReadReply{Dots: vclock.Dots(held.Record), Linearizable: held.Linearizable}, err
@@ -218,7 +218,7 @@ func (c *cluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]c
 	if err != nil {
 		return nil, err
 	}
-	return n.own.Keys(r)
+	return n.replica.Keys(r)
 }
 
 // StartStep implements core.Registers.
@@ -255,7 +255,7 @@ func (n *node) learn(decisions []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	behind, err := n.own.Learn(list)
+	behind, err := n.replica.Learn(list)
 	if err != nil {
 		return nil, err
 	}
@@ -268,9 +268,9 @@ func (n *node) step(key, request []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	reply, durable, err := n.own.Step(key, 0, 0, &r)
+	reply, durable, err := n.replica.Step(key, 0, 0, &r)
 	if err == nil && !durable {
-		err = n.own.Sync()
+		err = n.replica.Sync()
 	}
 	if err != nil {
 		return nil, err

@@ -22,21 +22,21 @@ import (
 
 // The words of Failure.reason.
 const (
-	reasonUnavailable  = "UNAVAILABLE"
-	reasonTimeout      = "TIMEOUT"
-	reasonCanceled     = "CANCELED"
-	reasonOverloaded   = "OVERLOADED"
-	reasonSiblings     = "TOO_MANY_SIBLINGS"
-	reasonTooLarge     = "TOO_LARGE"
-	reasonInvalid      = "INVALID_ARGUMENT"
-	reasonMismatch     = "MISMATCH"
-	reasonNotHappened  = "ABORTED"
-	reasonOvertaken    = "HISTORY_EXPIRED"
-	reasonLinearizable = "LINEARIZABLE_KEY"
+	reasonUnavailable    = "UNAVAILABLE"
+	reasonTimeout        = "TIMEOUT"
+	reasonCanceled       = "CANCELED"
+	reasonOverloaded     = "OVERLOADED"
+	reasonSiblings       = "TOO_MANY_SIBLINGS"
+	reasonTooLarge       = "TOO_LARGE"
+	reasonInvalid        = "INVALID_ARGUMENT"
+	reasonMismatch       = "MISMATCH"
+	reasonAborted        = "ABORTED"
+	reasonHistoryExpired = "HISTORY_EXPIRED"
+	reasonLinearizable   = "LINEARIZABLE_KEY"
 )
 
 // failure is what a client is told of err.
-func (s *Server) failure(ctx context.Context, a attempt, err error) *api.Failure {
+func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure {
 	f := &api.Failure{Outcome: api.Failure_FAILED, Message: a.op + ": " + err.Error()}
 	if a.id != (distrib.OpID{}) {
 		f.OpId = a.id[:]
@@ -58,7 +58,7 @@ func (s *Server) failure(ctx context.Context, a attempt, err error) *api.Failure
 		if errors.As(err, &failing) {
 			s.describe(f, a, failing)
 		} else if f.Reason == reasonSiblings {
-			f.Suggestion = trySiblings(a)
+			f.Suggestion = siblingsSuggestion(a)
 		}
 	}
 	return f
@@ -72,9 +72,9 @@ func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 	case errors.Is(err, core.ErrTooManySiblings):
 		code, reason = codes.FailedPrecondition, reasonSiblings
 	case errors.Is(err, linear.ErrCancelled):
-		code, reason = codes.Aborted, reasonNotHappened
+		code, reason = codes.Aborted, reasonAborted
 	case errors.Is(err, linear.ErrHistoryExpired):
-		reason = reasonOvertaken
+		reason = reasonHistoryExpired
 	case errors.Is(ctx.Err(), context.Canceled):
 		code, reason = codes.Canceled, reasonCanceled
 	case ctx.Err() != nil:
@@ -91,7 +91,7 @@ func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 }
 
 // describe says what the key's nodes did, and what to try.
-func (s *Server) describe(f *api.Failure, a attempt, e *coordinator.Error) {
+func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 	if e.Outcome == coordinator.Unknown {
 		f.Outcome = api.Failure_UNKNOWN
 	}
@@ -117,7 +117,7 @@ func (s *Server) describe(f *api.Failure, a attempt, e *coordinator.Error) {
 		}
 		others = append(others, name)
 	}
-	f.Message = fmt.Sprintf("%s %q: needs %d of replicas %s; %d acked in %s", a.op, a.given(), e.Need, strings.Join(owners, " "), acknowledged,
+	f.Message = fmt.Sprintf("%s %q: needs %d of replicas %s; %d acked in %s", a.op, a.userKey(), e.Need, strings.Join(owners, " "), acknowledged,
 		s.opts.Now().Sub(a.began).Round(time.Millisecond))
 	if len(others) > 0 {
 		f.Message += " (" + strings.Join(others, ", ") + ")"
@@ -126,47 +126,47 @@ func (s *Server) describe(f *api.Failure, a attempt, e *coordinator.Error) {
 		f.Message += ": " + e.Err.Error()
 	}
 	f.Message += "; outcome " + f.Outcome.String()
-	f.Suggestion = try(f, a, e.Need)
+	f.Suggestion = suggestion(f, a, e.Need)
 }
 
-// try is what may help, in the words of kvctl.
-func try(f *api.Failure, a attempt, need int) string {
-	key := a.typed()
-	var ways []string
+// suggestion is what may help, in the words of kvctl.
+func suggestion(f *api.Failure, a opInfo, need int) string {
+	key := a.cliArgs()
+	var options []string
 	switch {
 	case f.Reason == reasonSiblings:
-		return trySiblings(a)
+		return siblingsSuggestion(a)
 	case f.Reason == reasonOverloaded:
 		return fmt.Sprintf("again in %d ms", f.RetryAfterMs)
-	case f.Reason == reasonOvertaken, f.Reason == reasonNotHappened:
+	case f.Reason == reasonHistoryExpired, f.Reason == reasonAborted:
 		return "kvctl get " + key
 	case f.Outcome == api.Failure_UNKNOWN && a.linearizable:
-		ways = append(ways, fmt.Sprintf("kvctl resolve %s --op %x --consistency linearizable", key, a.id))
+		options = append(options, fmt.Sprintf("kvctl resolve %s --op %x --consistency linearizable", key, a.id))
 	case f.Outcome == api.Failure_UNKNOWN:
-		ways = append(ways, fmt.Sprintf("kvctl resolve %s --op %x", key, a.id))
+		options = append(options, fmt.Sprintf("kvctl resolve %s --op %x", key, a.id))
 	}
 	switch {
 	case a.linearizable && a.op == "get" && a.namespace.Promotes() != distrib.PromoteAlways:
-		ways = append(ways, "--consistency one, which may give an older value")
+		options = append(options, "--consistency one, which may give an older value")
 	case !a.linearizable && need > 1:
-		ways = append(ways, "--consistency one")
+		options = append(options, "--consistency one")
 	}
 	if a.strict {
-		ways = append(ways, "without --strict")
+		options = append(options, "without --strict")
 	}
-	if len(ways) == 0 {
+	if len(options) == 0 {
 		return "kvctl cluster status"
 	}
-	return strings.Join(ways, ", or ")
+	return strings.Join(options, ", or ")
 }
 
-// trySiblings is how to make one value of many.
-func trySiblings(a attempt) string {
-	return fmt.Sprintf("kvctl get %[1]s, then kvctl put %[1]s VALUE with the context that it gave", a.typed())
+// siblingsSuggestion is how to make one value of many.
+func siblingsSuggestion(a opInfo) string {
+	return fmt.Sprintf("kvctl get %[1]s, then kvctl put %[1]s VALUE with the context that it gave", a.cliArgs())
 }
 
-// keyWord is a key as it is typed: quoted where it has to be.
-func keyWord(key []byte) string {
+// quoteKey is a key as it is typed: quoted where it has to be.
+func quoteKey(key []byte) string {
 	for _, c := range key {
 		if !('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || strings.IndexByte("_-.:/@+=", c) >= 0) {
 			return strconv.Quote(string(key))
@@ -175,8 +175,8 @@ func keyWord(key []byte) string {
 	return string(key)
 }
 
-// refusal is what a client is told of an operation that was not begun: err is of a budget.
-func (s *Server) refusal(err error) *api.Failure {
+// rejection is what a client is told of an operation that was not begun: err is of a budget.
+func (s *Server) rejection(err error) *api.Failure {
 	self := s.opts.Self
 	if self == "" {
 		self = "this node"
@@ -194,12 +194,12 @@ func (s *Server) refusal(err error) *api.Failure {
 	return f
 }
 
-// statusBytes is how much what is there may take in the details of a status, which travel as headers do.
-const statusBytes = 4 << 10
+// maxStatusDetailBytes is how much what is there may take in the details of a status, which travel as headers do.
+const maxStatusDetailBytes = 4 << 10
 
 // statusOf is a failure as the error of a unary call: its details hold it.
 func statusOf(f *api.Failure) error {
-	if proto.Size(f.GetCurrent()) > statusBytes {
+	if proto.Size(f.GetCurrent()) > maxStatusDetailBytes {
 		f.Current = nil
 	}
 	st := status.New(codes.Code(f.Code), f.Message)

@@ -28,7 +28,7 @@ func TestLimits(t *testing.T) {
 		{"no key to delete", "delete: key is empty: a key has at least one byte", del(&api.DeleteRequest{})},
 		{"long key", "get: key of 1025 bytes, the limit is 1024", get(&api.GetRequest{Key: long})},
 		{"long key to put", "put: key of 1025 bytes, the limit is 1024", put(&api.PutRequest{Key: long})},
-		{"long key to resolve", "resolve: key of 1025 bytes, the limit is 1024", resolve(&api.OpStatusRequest{Key: long})},
+		{"long key to resolve", "resolve: key of 1025 bytes, the limit is 1024", statusRequest(&api.OpStatusRequest{Key: long})},
 		{"large value", "put: value of 10485761 bytes, the limit is 10485760", put(&api.PutRequest{Key: key, Value: make([]byte, distrib.MaxValueBytes+1)})},
 		{"R", "get: level.nodes: R is 4, want 1 to 3", get(&api.GetRequest{Key: key, Level: &api.Level{Nodes: 4}})},
 		{"largest R", "get: level.nodes: R is 4294967295, want 1 to 3", get(&api.GetRequest{Key: key, Level: &api.Level{Nodes: math.MaxUint32}})},
@@ -40,7 +40,7 @@ func TestLimits(t *testing.T) {
 		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
 		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15)})},
 		{"op_id of zeros", "delete: op_id of 16 zeros names no operation", del(&api.DeleteRequest{Key: key, OpId: make([]byte, 16)})},
-		{"op_id to resolve", "resolve: op_id of 0 bytes, want 16", resolve(&api.OpStatusRequest{Key: key})},
+		{"op_id to resolve", "resolve: op_id of 0 bytes, want 16", statusRequest(&api.OpStatusRequest{Key: key})},
 		{"nodes", "put: level.nodes is 2 beside LINEARIZABLE, which a majority of the key's own nodes decides: want 0",
 			put(&api.PutRequest{Key: key, Level: &api.Level{Consistency: api.Consistency_LINEARIZABLE, Nodes: 2}})},
 		{"no key to swap", "compare and swap: key is empty: a key has at least one byte", swap(&api.CompareAndSwapRequest{})},
@@ -58,7 +58,7 @@ func TestLimits(t *testing.T) {
 		{"large value to swap", "compare and swap: value of 10485761 bytes, the limit is 10485760", swap(&api.CompareAndSwapRequest{Key: key, Value: make([]byte, distrib.MaxValueBytes+1)})},
 		{"ttl", "put: ttl_ms is 18446744073709551615, the limit is 9223372036853775807", put(&api.PutRequest{Key: key, TtlMs: math.MaxUint64})},
 	}
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		for _, test := range tests {
 			f := do(test.request).GetFailure()
 			require.NotNil(t, f, test.name)
@@ -73,9 +73,9 @@ func TestLimits(t *testing.T) {
 }
 
 func TestFailures(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("user:1")
-		c.set(c.down, 2, 3)
+		c.set(c.unreachable, 2, 3)
 		f := do(put(&api.PutRequest{Key: key, Value: []byte("v"), Level: &api.Level{Strict: true}})).GetFailure()
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
 		require.Equal(t, reasonUnavailable, f.Reason)
@@ -86,18 +86,18 @@ func TestFailures(t *testing.T) {
 		require.Equal(t, "n1", f.Replicas[0].Node)
 		require.Equal(t, "acknowledged", f.Replicas[0].State)
 		require.Equal(t, "connection reset", f.Replicas[1].Cause)
-		require.Equal(t, api.OpStatusResponse_COMMITTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: f.OpId})).GetOpStatus().Status)
+		require.Equal(t, api.OpStatusResponse_COMMITTED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: f.OpId})).GetOpStatus().Status)
 
 		f = do(get(&api.GetRequest{Key: key})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, "--consistency one", f.Suggestion)
 
-		c.set(c.gone, 2, 3)
+		c.set(c.markedDown, 2, 3)
 		f = do(put(&api.PutRequest{Key: key})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 		require.Equal(t, "--consistency one", f.Suggestion)
 		require.Regexp(t, `: needs 2 of replicas n1 n[23] n[23]; 0 acked in 0s \(n[23] down, n[23] down\); outcome FAILED$`, f.Message)
-		c.set(c.down, 1)
+		c.set(c.unreachable, 1)
 		f = do(get(&api.GetRequest{Key: key, Level: level(api.Consistency_ONE)})).GetFailure()
 		require.Equal(t, reasonUnavailable, f.GetReason())
 		require.Equal(t, "kvctl cluster status", f.Suggestion)
@@ -105,8 +105,8 @@ func TestFailures(t *testing.T) {
 }
 
 func TestNodesOverloaded(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
-		c.set(c.busy, 1, 2, 3)
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
+		c.set(c.overloaded, 1, 2, 3)
 		f := do(put(&api.PutRequest{Key: []byte("k")})).GetFailure()
 		require.Equal(t, uint32(codes.ResourceExhausted), f.Code)
 		require.Equal(t, reasonOverloaded, f.Reason)
@@ -117,7 +117,7 @@ func TestNodesOverloaded(t *testing.T) {
 }
 
 func TestTooManySiblings(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		for i := range distrib.MaxSiblings {
 			require.Equal(t, uint32(i+1), do(put(&api.PutRequest{Key: []byte("a b"), Level: level(api.Consistency_ALL)})).GetPut().GetSiblings())
 		}
@@ -139,7 +139,7 @@ func TestDeadlines(t *testing.T) {
 		require.Len(t, f.OpId, 16)
 	}
 	t.Run("default", func(t *testing.T) {
-		ways(t, 3, Limits{Timeout: 20 * time.Millisecond}, func(t *testing.T, c *cluster, do way) {
+		forEachTransport(t, 3, Limits{Timeout: 20 * time.Millisecond}, func(t *testing.T, c *cluster, do sender) {
 			defer c.hold("k")()
 			check(t, do(put(&api.PutRequest{Key: key})).GetFailure(), codes.DeadlineExceeded, reasonTimeout)
 			f := do(get(&api.GetRequest{Key: key})).GetFailure()
@@ -159,12 +159,12 @@ func TestDeadlines(t *testing.T) {
 		c := newCluster(t, 3, Limits{})
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		ss := &session{server: c.server, budget: newBudget("", 1, 1), stream: stream{ctx: ctx}}
-		require.NoError(t, ss.budget.take(0))
-		require.NoError(t, c.server.budget.take(0))
+		ss := &session{server: c.server, limit: newInflightLimit("", 1, 1), stream: stream{ctx: ctx}}
+		require.NoError(t, ss.limit.acquire(0))
+		require.NoError(t, c.server.limit.acquire(0))
 		late := new(task)
-		late.session, late.within, late.request = ss, newDeadline(ctx, time.Now().Add(time.Hour)), put(&api.PutRequest{Key: key})
-		c.server.carryOut(late)
+		late.session, late.deadline, late.request = ss, newSharedDeadline(ctx, time.Now().Add(time.Hour)), put(&api.PutRequest{Key: key})
+		c.server.startTask(late)
 		f := ss.queue[0].response.GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 		require.Equal(t, uint32(codes.Canceled), f.Code)
@@ -173,20 +173,20 @@ func TestDeadlines(t *testing.T) {
 	})
 }
 
-func TestDeadline(t *testing.T) {
+func TestSharedDeadline(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	now := time.Now()
-	var none *deadline
+	var none *sharedDeadline
 	first := none.next(ctx, 64*time.Second, now)
 	require.Equal(t, now.Add(65*time.Second), first.at)
 	require.Same(t, first, first.next(ctx, 64*time.Second, now.Add(time.Second)))
-	first.use() // an operation
+	first.ref() // an operation
 
 	second := first.next(ctx, 64*time.Second, now.Add(1001*time.Millisecond))
 	require.NotSame(t, first, second, "it would end too early")
 	require.NoError(t, first.ctx.Err())
-	first.drop()
+	first.unref()
 	require.Error(t, first.ctx.Err(), "its last operation is done")
 
 	third := second.next(ctx, 62*time.Second, now.Add(time.Second))
@@ -197,7 +197,7 @@ func TestDeadline(t *testing.T) {
 	fourth := third.next(limited, 0, now)
 	at, _ := fourth.ctx.Deadline()
 	require.Equal(t, now.Add(time.Second), at, "that of the stream")
-	fourth.drop()
+	fourth.unref()
 	require.Error(t, fourth.ctx.Err())
 }
 
@@ -209,9 +209,9 @@ type stream struct {
 
 func (s stream) Context() context.Context { return s.ctx }
 
-func TestKeyWord(t *testing.T) {
+func TestQuoteKey(t *testing.T) {
 	for key, want := range map[string]string{"user:1": "user:1", "a b": `"a b"`, "\x00": `"\x00"`, "$x": `"$x"`, "": ""} {
-		require.Equal(t, want, keyWord([]byte(key)))
+		require.Equal(t, want, quoteKey([]byte(key)))
 	}
-	require.Equal(t, `"`, keyWord(bytes.Repeat([]byte{'"'}, 1))[:1])
+	require.Equal(t, `"`, quoteKey(bytes.Repeat([]byte{'"'}, 1))[:1])
 }

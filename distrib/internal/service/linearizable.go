@@ -17,12 +17,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// unexpired is a time, in milliseconds since 1970, as of which nothing has expired: what has is decided by the register, whose
+// noExpiry is a time, in milliseconds since 1970, as of which nothing has expired: what has is decided by the register, whose
 // record then says that it is deleted, and not by the clock of who reads it.
-const unexpired = 0
+const noExpiry = 0
 
 // operate carries out a linearizable operation. answer ends one that was ordered.
-func (c *call) operate(op register.Operation, answer func(*call, *linear.Result)) (giveUp func(why error)) {
+func (c *call) operate(op register.Operation, onResult func(*call, *linear.Result)) (cancel func(cause error)) {
 	return c.server.opts.Linear.StartOperate(c.key, op, func(r *linear.Result, err error) {
 		switch {
 		case err != nil && c.eventual:
@@ -37,15 +37,15 @@ func (c *call) operate(op register.Operation, answer func(*call, *linear.Result)
 			c.fail(err)
 			return
 		}
-		answer(c, r)
+		onResult(c, r)
 	})
 }
 
-func (c *call) gotLinearizable(r *linear.Result) { c.answerGet(c.current(r)) }
+func (c *call) handleLinearizableGet(r *linear.Result) { c.finishGet(c.current(r)) }
 
 // current is what the key holds behind an operation.
 func (c *call) current(r *linear.Result) *api.GetResponse {
-	g := c.found(r.Record, r.Context, unexpired)
+	g := c.getResponse(r.Record, r.Context, noExpiry)
 	g.Linearizable, g.UnmergedWrites, g.Uncommitted = true, uint32(r.UnmergedWrites), r.Verdict == register.Uncommitted
 	if g.Uncommitted {
 		for _, s := range g.Siblings {
@@ -57,35 +57,35 @@ func (c *call) current(r *linear.Result) *api.GetResponse {
 
 // writeLinearizable stores v in place of what is there. A context must have seen all of that, unless the write is an eventual
 // one that its namespace has sent here: that becomes a sibling of the rest.
-func (c *call) writeLinearizable(q writeRequest, v distrib.Value) (giveUp func(why error)) {
+func (c *call) writeLinearizable(q writeRequest, v distrib.Value) (cancel func(cause error)) {
 	op := register.Operation{Kind: register.Put, ID: c.id, Value: v, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince())}
 	switch c.eventual = !linearizable(q.GetLevel()); {
 	case c.eventual:
-		op.If, op.Context = register.CausalMerge, c.past
-	case !c.past.Empty():
-		op.If, op.Context = register.IfContextDescends, c.past
+		op.If, op.Context = register.CausalMerge, c.causalContext
+	case !c.causalContext.Empty():
+		op.If, op.Context = register.IfContextDescends, c.causalContext
 	}
-	return c.operate(op, (*call).wroteLinearizable)
+	return c.operate(op, (*call).handleLinearizablePut)
 }
 
-func (c *call) wroteLinearizable(r *linear.Result) {
+func (c *call) handleLinearizablePut(r *linear.Result) {
 	if r.Verdict == register.Mismatch {
 		c.failWith(c.mismatch(r))
 		return
 	}
-	_, n := core.AsOf(r.Record, unexpired)
+	_, n := core.AsOf(r.Record, noExpiry)
 	if c.eventual {
 		n = len(r.Record) // deletes too, as of any eventual write
 	}
-	c.answerPut(&quorum.WriteResult{Context: c.written(r), Siblings: n, Linearizable: true, UnmergedWrites: r.UnmergedWrites})
+	c.finishPut(&quorum.WriteResult{Context: c.contextAfterWrite(r), Siblings: n, Linearizable: true, UnmergedWrites: r.UnmergedWrites})
 }
 
-// written is what the writer of a put has seen now: its own write and what that replaced. Of one that an earlier try had done
+// contextAfterWrite is what the writer of a put has seen now: its own write and what that replaced. Of one that an earlier try had done
 // and another writer has replaced since, it is what the writer had seen before.
-func (c *call) written(r *linear.Result) vclock.CausalContext {
+func (c *call) contextAfterWrite(r *linear.Result) vclock.CausalContext {
 	switch i := slices.IndexFunc(r.Record, func(s distrib.Sibling) bool { return s.Op == c.id }); {
 	case i < 0:
-		return c.past
+		return c.causalContext
 	case len(r.Record) > 1:
 		return r.Record[i].Context()
 	}
@@ -96,30 +96,30 @@ func (c *call) written(r *linear.Result) vclock.CausalContext {
 func (c *call) mismatch(r *linear.Result) *api.Failure {
 	return &api.Failure{
 		Code: uint32(codes.Aborted), Reason: reasonMismatch, Outcome: api.Failure_FAILED, OpId: c.id[:], Current: c.current(r),
-		Message:    c.op + " " + keyWord(c.given()) + ": others have written since its context was read; outcome FAILED",
-		Suggestion: "kvctl get " + c.typed() + ", then again with the context that it gave",
+		Message:    c.op + " " + quoteKey(c.userKey()) + ": others have written since its context was read; outcome FAILED",
+		Suggestion: "kvctl get " + c.cliArgs() + ", then again with the context that it gave",
 	}
 }
 
-func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (giveUp func(why error)) {
+func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause error)) {
 	s := c.server
 	now, at := s.opts.Now(), s.opts.Clock.Tick()
-	var refused error
-	c.attempt, refused = s.attempt("compare and swap", q, byRegister, now)
+	var keyErr error
+	c.opInfo, keyErr = s.newOpInfo("compare and swap", q, linearizableLevel, now)
 	op, err := swapOperation(q, c.key, now, at)
-	if err = cmp.Or(refused, err); err != nil {
+	if err = cmp.Or(keyErr, err); err != nil {
 		c.fail(err)
-		return noGiveUp
+		return noCancel
 	}
-	op.ID = named(op.ID)
+	op.ID = ensureOpID(op.ID)
 	c.id = op.ID
-	return c.operate(op, (*call).compared)
+	return c.operate(op, (*call).handleSwapResult)
 }
 
-func (c *call) compared(r *linear.Result) {
-	why := mismatches[r.Verdict]
+func (c *call) handleSwapResult(r *linear.Result) {
+	mismatch := mismatches[r.Verdict]
 	c.response.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: &api.CompareAndSwapResponse{
-		Swapped: why == api.CompareAndSwapResponse_NONE, Mismatch: why, Current: c.current(r), OpId: c.id[:],
+		Swapped: mismatch == api.CompareAndSwapResponse_NONE, Mismatch: mismatch, Current: c.current(r), OpId: c.id[:],
 	}}
 	c.done()
 }
@@ -131,16 +131,16 @@ var mismatches = map[register.Verdict]api.CompareAndSwapResponse_Mismatch{
 	register.Uncommitted: api.CompareAndSwapResponse_MISMATCH,
 }
 
-// resolveLinearizable asks the register what became of an operation. Where nothing did, nothing will.
-func (s *Server) resolveLinearizable(ctx context.Context, a attempt, since distrib.Timestamp) (*api.OpStatusResponse, *api.Failure) {
+// linearizableOpStatus asks the register what became of an operation. Where nothing did, nothing will.
+func (s *Server) linearizableOpStatus(ctx context.Context, a opInfo, since distrib.Timestamp) (*api.OpStatusResponse, *api.Failure) {
 	r, err := s.opts.Linear.Operate(ctx, a.key, register.Operation{Kind: register.OpStatus, ID: a.id, Since: since})
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}
-	return &api.OpStatusResponse{Status: registerFates[r.Verdict]}, nil
+	return &api.OpStatusResponse{Status: registerStatuses[r.Verdict]}, nil
 }
 
-var registerFates = map[register.Verdict]api.OpStatusResponse_Status{
+var registerStatuses = map[register.Verdict]api.OpStatusResponse_Status{
 	register.AlreadyApplied: api.OpStatusResponse_COMMITTED,
 	register.Aborted:        api.OpStatusResponse_ABORTED,
 	register.HistoryExpired: api.OpStatusResponse_HISTORY_EXPIRED,

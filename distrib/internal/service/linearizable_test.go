@@ -19,7 +19,7 @@ import (
 var linearLevel = level(api.Consistency_LINEARIZABLE)
 
 func TestLinearizable(t *testing.T) {
-	ways(t, 5, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 5, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("user:1")
 		got := do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet()
 		require.Empty(t, got.GetSiblings())
@@ -62,7 +62,7 @@ func TestLinearizable(t *testing.T) {
 
 // TestLinearizableRetried: another try with the op id is done once, and its answer has no context of what others have written.
 func TestLinearizableRetried(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, _ *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, _ *cluster, do sender) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
 		q := &api.PutRequest{Key: key, Value: []byte("red"), OpId: id, Level: linearLevel}
 		first := do(put(q)).GetPut()
@@ -76,10 +76,10 @@ func TestLinearizableRetried(t *testing.T) {
 
 // TestMismatchTooLong: what is there goes with the answer, but not in a status.
 func TestMismatchTooLong(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, _ *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, _ *cluster, do sender) {
 		key := []byte("k")
 		had := do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut().GetContext()
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: make([]byte, statusBytes), Level: linearLevel})).GetPut())
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: make([]byte, maxStatusDetailBytes), Level: linearLevel})).GetPut())
 		f := do(put(&api.PutRequest{Key: key, Context: had, Level: linearLevel})).GetFailure()
 		require.Equal(t, reasonMismatch, f.GetReason())
 		require.Equal(t, t.Name() == "TestMismatchTooLong/session", f.Current != nil)
@@ -87,7 +87,7 @@ func TestMismatchTooLong(t *testing.T) {
 }
 
 // swapped carries a compare-and-swap out and returns what came of it, and the values that are there then.
-func swapped(t *testing.T, do way, q *api.CompareAndSwapRequest) (mismatch api.CompareAndSwapResponse_Mismatch, after []string) {
+func swapped(t *testing.T, do sender, q *api.CompareAndSwapRequest) (mismatch api.CompareAndSwapResponse_Mismatch, after []string) {
 	r := do(swap(q))
 	require.Nil(t, r.GetFailure())
 	a := r.GetCompareAndSwap()
@@ -102,7 +102,7 @@ func swapped(t *testing.T, do way, q *api.CompareAndSwapRequest) (mismatch api.C
 
 func TestCompareAndSwap(t *testing.T) {
 	const none, mismatch, siblings = api.CompareAndSwapResponse_NONE, api.CompareAndSwapResponse_MISMATCH, api.CompareAndSwapResponse_SIBLINGS
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
 		absent, of := &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}, func(v string) *api.CompareAndSwapRequest_ExpectValue {
 			return &api.CompareAndSwapRequest_ExpectValue{ExpectValue: []byte(v)}
@@ -151,13 +151,13 @@ func TestCompareAndSwap(t *testing.T) {
 }
 
 // TestStrays: what a node had stored that did not know the key to be linearizable comes to light, once.
-func TestStrays(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+func TestUnmergedWrites(t *testing.T) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut())
-		stray := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: []byte("blue")}}}
+		unmerged := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: []byte("blue")}}}
 		for _, n := range c.nodes {
-			_, err := n.own.Merge(key, stray, core.SyncNow)
+			_, err := n.replica.Merge(key, unmerged, core.SyncNow)
 			require.NoError(t, err)
 		}
 		r := do(get(&api.GetRequest{Key: key, Level: linearLevel}))
@@ -173,12 +173,12 @@ func TestStrays(t *testing.T) {
 // TestLinearizableTTL: whether a value has expired is said by the register, whose clocks are the coordinators', and not by the clock of
 // the node that was asked.
 func TestLinearizableTTL(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		ttl := uint64(time.Since(c.now()).Milliseconds())
 		require.NotNil(t, do(put(&api.PutRequest{Key: []byte("over"), Value: []byte("v"), TtlMs: ttl - 1, Level: linearLevel})).GetPut())
 		require.NotNil(t, do(put(&api.PutRequest{Key: []byte("lives"), Value: []byte("v"), TtlMs: ttl + 3_600_000, Level: linearLevel})).GetPut())
 		require.Empty(t, values(do(get(&api.GetRequest{Key: []byte("over"), Level: linearLevel}))))
-		c.pass(time.Duration(ttl+7_200_000) * time.Millisecond)
+		c.advance(time.Duration(ttl+7_200_000) * time.Millisecond)
 		require.Equal(t, []string{"v"}, values(do(get(&api.GetRequest{Key: []byte("lives"), Level: linearLevel}))))
 		mismatch, after := swapped(t, do, &api.CompareAndSwapRequest{Key: []byte("over"), Value: []byte("w"), TtlMs: 1, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}})
 		require.Equal(t, api.CompareAndSwapResponse_NONE, mismatch)
@@ -188,8 +188,8 @@ func TestLinearizableTTL(t *testing.T) {
 
 // TestLinearizableInMinority: it fails at once, and says who can be reached.
 func TestLinearizableInMinority(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
-		c.set(c.gone, 2, 3)
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
+		c.set(c.markedDown, 2, 3)
 		f := do(put(&api.PutRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 		require.Equal(t, reasonUnavailable, f.Reason)
@@ -204,7 +204,7 @@ func TestLinearizableInMinority(t *testing.T) {
 
 // TestLinearizableUnknown: what was proposed and not answered may happen; the register tells.
 func TestLinearizableUnknown(t *testing.T) {
-	ways(t, 3, Limits{Timeout: 50 * time.Millisecond}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{Timeout: 50 * time.Millisecond}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut())
 		release := c.hold("k")
@@ -215,19 +215,19 @@ func TestLinearizableUnknown(t *testing.T) {
 		require.Regexp(t, `^kvctl resolve k --op [0-9a-f]{32} --consistency linearizable$`, f.Suggestion)
 		release()
 		c.server.opts.Limits.Timeout = time.Minute
-		fate := do(resolve(&api.OpStatusRequest{Key: key, OpId: f.OpId, Linearizable: true})).GetOpStatus().GetStatus()
+		status := do(statusRequest(&api.OpStatusRequest{Key: key, OpId: f.OpId, Linearizable: true})).GetOpStatus().GetStatus()
 		want := map[api.OpStatusResponse_Status][]string{api.OpStatusResponse_COMMITTED: {"blue"}, api.OpStatusResponse_ABORTED: {"red"}}
-		require.Equal(t, want[fate], values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "%s", fate)
+		require.Equal(t, want[status], values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "%s", status)
 	})
 }
 
 // TestNotHappened: once somebody was told that a write did not happen, it does not.
-func TestNotHappened(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+func TestAborted(t *testing.T) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
-		require.Equal(t, api.OpStatusResponse_ABORTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
+		require.Equal(t, api.OpStatusResponse_ABORTED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
 		f := do(put(&api.PutRequest{Key: key, OpId: id, Retried: true, Level: linearLevel})).GetFailure()
-		require.Equal(t, reasonNotHappened, f.GetReason())
+		require.Equal(t, reasonAborted, f.GetReason())
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, "kvctl get k", f.Suggestion)
 		require.Empty(t, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
@@ -235,22 +235,22 @@ func TestNotHappened(t *testing.T) {
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
 		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "and so the nodes know that the key is linearizable")
 		id[0]++
-		require.Equal(t, api.OpStatusResponse_ABORTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().GetStatus())
+		require.Equal(t, api.OpStatusResponse_ABORTED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().GetStatus())
 	})
 }
 
 // TestOvertaken: a try that comes when its operation would be forgotten tells nothing.
-func TestOvertaken(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+func TestHistoryExpired(t *testing.T) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
 		for range register.MaxHistory + 1 {
 			require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
 		}
 		f := do(put(&api.PutRequest{Key: key, Value: []byte("late"), OpId: id, Retried: true, Level: linearLevel})).GetFailure()
-		require.Equal(t, reasonOvertaken, f.GetReason())
+		require.Equal(t, reasonHistoryExpired, f.GetReason())
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
 		require.Equal(t, "kvctl get k", f.Suggestion)
-		require.Equal(t, api.OpStatusResponse_HISTORY_EXPIRED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
+		require.Equal(t, api.OpStatusResponse_HISTORY_EXPIRED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
 		require.Equal(t, []string{""}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 	})
 }
@@ -262,9 +262,9 @@ func TestLinearizableBatch(t *testing.T) {
 	for range 100 {
 		puts = append(puts, &api.PutRequest{Key: []byte("k"), Value: []byte("v"), Level: linearLevel})
 	}
-	answer, err := c.client.BatchPut(t.Context(), &api.BatchPutRequest{Puts: puts})
+	response, err := c.client.BatchPut(t.Context(), &api.BatchPutRequest{Puts: puts})
 	require.NoError(t, err)
-	for _, r := range answer.Results {
+	for _, r := range response.Results {
 		require.Equal(t, uint32(1), r.GetPut().GetSiblings())
 	}
 	got, err := c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{{Key: []byte("k"), Level: linearLevel}, {Key: []byte("k"), Level: level(api.Consistency_ALL)}}})
@@ -276,8 +276,8 @@ func TestLinearizableBatch(t *testing.T) {
 }
 
 // TestBadPast: a context that counts to the end was made up.
-func TestBadPast(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+func TestBadContext(t *testing.T) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
 		dot := do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet().GetSiblings()[0].GetDot()
@@ -298,7 +298,7 @@ func TestBadPast(t *testing.T) {
 
 // TestEventualWrite: an eventual write of a linearizable key is carried out by its register, and refused where that cannot be.
 func TestEventualWrite(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, one := []byte("k"), level(api.Consistency_ONE)
 		had := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut().GetContext()
 		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "and so the nodes know that the key is linearizable")
@@ -311,7 +311,7 @@ func TestEventualWrite(t *testing.T) {
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: one})).GetPut())
 		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "who has seen nothing replaces everything")
 
-		c.set(c.gone, 2, 3)
+		c.set(c.markedDown, 2, 3)
 		f := do(put(&api.PutRequest{Key: key, Level: one})).GetFailure()
 		require.Equal(t, reasonLinearizable, f.GetReason())
 		require.Equal(t, uint32(codes.Unavailable), f.Code)

@@ -19,7 +19,7 @@ func testNamespaces() core.Namespaces {
 }
 
 func TestNamespaceRefusals(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		for _, bad := range []struct{ namespace, key, want string }{
 			{"nope", "k", `namespace "nope" is unknown, there are: always never plain; kvctl namespace create`},
 			{"never", "k", "namespace never has promote never"},
@@ -33,7 +33,7 @@ func TestNamespaceRefusals(t *testing.T) {
 				put(&api.PutRequest{Namespace: ns, Key: key, Level: linearLevel}),
 				del(&api.DeleteRequest{Namespace: ns, Key: key, Level: linearLevel}),
 				swap(&api.CompareAndSwapRequest{Namespace: ns, Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}),
-				resolve(&api.OpStatusRequest{Namespace: ns, Key: key, OpId: bytes.Repeat([]byte{7}, 16), Linearizable: true}),
+				statusRequest(&api.OpStatusRequest{Namespace: ns, Key: key, OpId: bytes.Repeat([]byte{7}, 16), Linearizable: true}),
 			} {
 				f := do(q).GetFailure()
 				require.Contains(t, f.GetMessage(), bad.want)
@@ -47,7 +47,7 @@ func TestNamespaceRefusals(t *testing.T) {
 }
 
 func TestNamespaceAlways(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, one := []byte("k"), level(api.Consistency_ONE)
 		write := func(value string, context []byte, l *api.Level) *api.SessionResponse {
 			return do(put(&api.PutRequest{Namespace: "always", Key: key, Value: []byte(value), Context: context, Level: l}))
@@ -71,7 +71,7 @@ func TestNamespaceAlways(t *testing.T) {
 		write("g", read().GetGet().GetContext(), one)
 		require.Equal(t, []string{"g"}, values(read()))
 
-		c.set(c.gone, 2, 3)
+		c.set(c.markedDown, 2, 3)
 		require.Equal(t, reasonLinearizable, write("h", nil, one).GetFailure().GetReason())
 		f = read().GetFailure()
 		require.Contains(t, f.GetMessage(), `get "k": needs 2`)

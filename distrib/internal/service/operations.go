@@ -13,7 +13,7 @@ import (
 )
 
 // start starts what q asks for.
-func (c *call) start(q *api.SessionRequest) (giveUp func(why error)) {
+func (c *call) start(q *api.SessionRequest) (cancel func(cause error)) {
 	switch op := q.GetOp().(type) {
 	case *api.SessionRequest_Get:
 		return c.get(op.Get)
@@ -24,8 +24,8 @@ func (c *call) start(q *api.SessionRequest) (giveUp func(why error)) {
 	case *api.SessionRequest_CompareAndSwap:
 		return c.compareAndSwap(op.CompareAndSwap)
 	}
-	c.server.resolving.Go(func() { // it ends with its context
-		r, f := c.server.resolve(c.ctx, q.GetOpStatus())
+	c.server.statusQueries.Go(func() { // it ends with its context
+		r, f := c.server.opStatus(c.ctx, q.GetOpStatus())
 		if f != nil {
 			c.failWith(f)
 			return
@@ -33,97 +33,97 @@ func (c *call) start(q *api.SessionRequest) (giveUp func(why error)) {
 		c.response.Result = &api.SessionResponse_OpStatus{OpStatus: r}
 		c.done()
 	})
-	return noGiveUp
+	return noCancel
 }
 
-func (c *call) get(q *api.GetRequest) (giveUp func(why error)) {
+func (c *call) get(q *api.GetRequest) (cancel func(cause error)) {
 	s := c.server
-	var refused error
-	c.attempt, refused = s.attempt("get", q, q.GetLevel(), s.opts.Now())
+	var keyErr error
+	c.opInfo, keyErr = s.newOpInfo("get", q, q.GetLevel(), s.opts.Now())
 	o, err := readOptions(q)
-	if err = cmp.Or(refused, err); err != nil {
+	if err = cmp.Or(keyErr, err); err != nil {
 		c.fail(err)
-		return noGiveUp
+		return noCancel
 	}
 	if c.linearizable {
-		return c.operate(register.Operation{Kind: register.Get, AllowUncommitted: q.GetUncommitted()}, (*call).gotLinearizable)
+		return c.operate(register.Operation{Kind: register.Get, AllowUncommitted: q.GetUncommitted()}, (*call).handleLinearizableGet)
 	}
-	return s.opts.Quorum.StartGet(c.ctx, c.key, o, c.got)
+	return s.opts.Quorum.StartGet(c.ctx, c.key, o, c.handleGetResult)
 }
 
-func (c *call) got(r *quorum.ReadResult, err error) {
+func (c *call) handleGetResult(r *quorum.ReadResult, err error) {
 	if err != nil {
 		c.fail(err)
 		return
 	}
-	g := c.found(r.Record, r.Context, c.server.opts.Now().UnixMilli())
+	g := c.getResponse(r.Record, r.Context, c.server.opts.Now().UnixMilli())
 	g.Answered, g.Repaired, g.Linearizable = c.server.acksProto(r.Acks), len(r.Stale) > 0, r.Linearizable
-	c.answerGet(g)
+	c.finishGet(g)
 }
 
-func (c *call) put(q *api.PutRequest) (giveUp func(why error)) {
+func (c *call) put(q *api.PutRequest) (cancel func(cause error)) {
 	now, at := c.server.opts.Now(), c.server.opts.Clock.Tick()
 	v, err := valueOf(q, now, at)
 	return c.write(q, v, "put", now, err)
 }
 
-func (c *call) del(q *api.DeleteRequest) (giveUp func(why error)) {
+func (c *call) del(q *api.DeleteRequest) (cancel func(cause error)) {
 	now, at := c.server.opts.Now(), c.server.opts.Clock.Tick()
 	return c.write(q, distrib.Value{Deleted: true, Time: at}, "delete", now, nil)
 }
 
 // write stores v, unless bad says what is wrong with it.
-func (c *call) write(q writeRequest, v distrib.Value, op string, now time.Time, bad error) (giveUp func(why error)) {
+func (c *call) write(q writeRequest, v distrib.Value, op string, now time.Time, valueErr error) (cancel func(cause error)) {
 	s := c.server
-	var refused error
-	c.attempt, refused = s.attempt(op, q, q.GetLevel(), now)
+	var keyErr error
+	c.opInfo, keyErr = s.newOpInfo(op, q, q.GetLevel(), now)
 	o, err := writeOptions(q, c.key, s.opts.Sync)
-	if err = cmp.Or(refused, err, bad); err != nil {
+	if err = cmp.Or(keyErr, err, valueErr); err != nil {
 		c.fail(err)
-		return noGiveUp
+		return noCancel
 	}
-	o.Op = named(o.Op)
-	c.id, c.past = o.Op, o.Context
+	o.Op = ensureOpID(o.Op)
+	c.id, c.causalContext = o.Op, o.Context
 	if c.linearizable {
 		return c.writeLinearizable(q, v)
 	}
-	return s.opts.Quorum.StartPut(c.ctx, c.key, v, o, c.wrote)
+	return s.opts.Quorum.StartPut(c.ctx, c.key, v, o, c.handlePutResult)
 }
 
-func (c *call) wrote(r *quorum.WriteResult, err error) {
+func (c *call) handlePutResult(r *quorum.WriteResult, err error) {
 	if err != nil {
 		c.fail(err)
 		return
 	}
-	c.answerPut(r)
+	c.finishPut(r)
 }
 
-// named returns id, or where it is zero a new one: by it a client can ask what became of the operation.
-func named(id distrib.OpID) distrib.OpID {
+// ensureOpID returns id, or where it is zero a new one: by it a client can ask what became of the operation.
+func ensureOpID(id distrib.OpID) distrib.OpID {
 	if id == (distrib.OpID{}) {
 		_, _ = rand.Read(id[:]) // it never fails
 	}
 	return id
 }
 
-// resolve finds out what became of an operation. It waits for that, as nothing else here does.
-func (s *Server) resolve(ctx context.Context, q *api.OpStatusRequest) (*api.OpStatusResponse, *api.Failure) {
+// opStatus finds out what became of an operation. It waits for that, as nothing else here does.
+func (s *Server) opStatus(ctx context.Context, q *api.OpStatusRequest) (*api.OpStatusResponse, *api.Failure) {
 	var level *api.Level
 	if q.GetLinearizable() {
-		level = byRegister
+		level = linearizableLevel
 	}
-	a, refused := s.attempt("resolve", q, level, s.opts.Now())
+	a, keyErr := s.newOpInfo("resolve", q, level, s.opts.Now())
 	id, err := opID(q.GetOpId())
-	if err = cmp.Or(refused, err); err != nil {
+	if err = cmp.Or(keyErr, err); err != nil {
 		return nil, s.failure(ctx, a, err)
 	}
 	a.id = id
 	if a.linearizable {
-		return s.resolveLinearizable(ctx, a, distrib.Timestamp(q.GetSince()))
+		return s.linearizableOpStatus(ctx, a, distrib.Timestamp(q.GetSince()))
 	}
-	fate, places, err := s.opts.Quorum.OpStatus(ctx, a.key, id)
+	status, acks, err := s.opts.Quorum.OpStatus(ctx, a.key, id)
 	if err != nil {
 		return nil, s.failure(ctx, a, err)
 	}
-	return &api.OpStatusResponse{Status: fates[fate], Answered: s.acksProto(places)}, nil
+	return &api.OpStatusResponse{Status: quorumStatuses[status], Answered: s.acksProto(acks)}, nil
 }

@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// batchMax is how many keys a batch may have.
-	batchMax = 4096
-	// operationBytes is what an operation counts for besides its message.
-	operationBytes = 256
+	// maxBatchKeys is how many keys a batch may have.
+	maxBatchKeys = 4096
+	// operationOverhead is what an operation counts for besides its message.
+	operationOverhead = 256
 )
 
 // invalidError is what is wrong with a request: the field, what it says and the limit.
@@ -30,7 +30,7 @@ func invalid(format string, args ...any) error { return &invalidError{fmt.Sprint
 func linearizable(l *api.Level) bool { return l.GetConsistency() == api.Consistency_LINEARIZABLE }
 
 // messageBytes is what a request or an answer counts for in a budget.
-func messageBytes(m sized) int { return operationBytes + m.SizeVT() }
+func messageBytes(m sized) int { return operationOverhead + m.SizeVT() }
 
 // sized is a message of api, which knows its length.
 type sized interface{ SizeVT() int }

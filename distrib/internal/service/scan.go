@@ -16,14 +16,14 @@ import (
 // A message of a scan is sent when it has pageKeys keys, or pageBytes of keys and values.
 const pageKeys, pageBytes = 256, 1 << 20
 
-// errEnough ends a scan that has found as many keys as it was to.
-var errEnough = errors.New("enough")
+// errLimitReached ends a scan that has found as many keys as it was to.
+var errLimitReached = errors.New("enough")
 
 // Scan implements api.KVServer. It has no other deadline than that of its client: it goes on as that takes pages.
 func (s *Server) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) error {
 	since := time.Now()
 	f := s.scan(q, stream)
-	s.count(q, f, since)
+	s.recordMetrics(q, f, since)
 	if f != nil {
 		return statusOf(f)
 	}
@@ -31,16 +31,16 @@ func (s *Server) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 }
 
 func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) *api.Failure {
-	if err := s.budget.take(operationBytes + pageBytes); err != nil {
-		return s.refusal(err)
+	if err := s.limit.acquire(operationOverhead + pageBytes); err != nil {
+		return s.rejection(err)
 	}
-	defer s.budget.give(1, operationBytes+pageBytes)
-	a := attempt{op: "scan", began: s.opts.Now()}
-	ns, refused := s.namespace(q.GetNamespace())
+	defer s.limit.release(1, operationOverhead+pageBytes)
+	a := opInfo{op: "scan", began: s.opts.Now()}
+	ns, keyErr := s.namespace(q.GetNamespace())
 	o, err := scanOptions(q, ns, a.began)
-	if err = cmp.Or(refused, err); err == nil {
-		p := page{send: stream.Send, request: q, namespace: ns, now: o.Now}
-		if err = s.opts.Quorum.Scan(stream.Context(), o, p.add); err == nil || errors.Is(err, errEnough) {
+	if err = cmp.Or(keyErr, err); err == nil {
+		p := scanPage{send: stream.Send, request: q, namespace: ns, now: o.Now}
+		if err = s.opts.Quorum.Scan(stream.Context(), o, p.add); err == nil || errors.Is(err, errLimitReached) {
 			err = p.flush()
 		}
 	}
@@ -50,22 +50,22 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 	return nil
 }
 
-// page gathers the keys of a scan's next message.
-type page struct {
+// scanPage gathers the keys of a scan's next message.
+type scanPage struct {
 	send      func(*api.ScanResponse) error
 	request   *api.ScanRequest
 	namespace *core.Namespace
 	now       int64
 	entries   []*api.ScanEntry
-	passed    int // keys of other namespaces
+	skipped   int // keys of other namespaces
 	bytes     int
 	keys      uint32 // so far, in all pages
 }
 
-func (p *page) add(stored []byte, r core.Record) error {
+func (p *scanPage) add(stored []byte, r core.Record) error {
 	key, ok := p.namespace.Cut(stored)
 	if !ok {
-		return p.pass(r)
+		return p.skip(r)
 	}
 	e := &api.ScanEntry{Key: key, Token: ring.TokenOf(stored).Hi}
 	p.bytes += len(key)
@@ -78,32 +78,32 @@ func (p *page) add(stored []byte, r core.Record) error {
 	p.entries = append(p.entries, e)
 	p.keys++
 	if p.keys == p.request.GetLimit() {
-		return errEnough
+		return errLimitReached
 	}
 	return p.flushIfFull()
 }
 
-// pass leaves out a key of another namespace. It fills the page all the same: a client that hears nothing for long gives up.
-func (p *page) pass(r core.Record) error {
-	p.passed++
+// skip leaves out a key of another namespace. It fills the page all the same: a client that hears nothing for long gives up.
+func (p *scanPage) skip(r core.Record) error {
+	p.skipped++
 	for i := range r {
 		p.bytes += len(r[i].Value.Data)
 	}
 	return p.flushIfFull()
 }
 
-func (p *page) flushIfFull() error {
-	if len(p.entries)+p.passed < pageKeys && p.bytes < pageBytes {
+func (p *scanPage) flushIfFull() error {
+	if len(p.entries)+p.skipped < pageKeys && p.bytes < pageBytes {
 		return nil
 	}
 	return p.flush()
 }
 
-func (p *page) flush() error {
-	if len(p.entries)+p.passed == 0 {
+func (p *scanPage) flush() error {
+	if len(p.entries)+p.skipped == 0 {
 		return nil
 	}
 	err := p.send(&api.ScanResponse{Entries: p.entries})
-	p.entries, p.passed, p.bytes = nil, 0, 0
+	p.entries, p.skipped, p.bytes = nil, 0, 0
 	return err
 }

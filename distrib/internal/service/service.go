@@ -86,7 +86,7 @@ const retryAfter = 50 * time.Millisecond
 type Server struct {
 	api.UnimplementedKVServer
 	opts     Options
-	budget   *budget // of all operations
+	limit    *inflightLimit // of all operations
 	workers  *workers.Pool[*task]
 	warnings *rate.Limiter // of siblings
 
@@ -95,7 +95,7 @@ type Server struct {
 	ending  chan struct{}  // closed when the sessions must end
 	running sync.WaitGroup // readers and writers of sessions
 
-	resolving sync.WaitGroup // operations that are looked for; workers begin it
+	statusQueries sync.WaitGroup // operations that are looked for; workers begin it
 }
 
 // New returns a server. Close it.
@@ -107,7 +107,7 @@ func New(opts Options) *Server {
 		opts.Clock = hlc.New(opts.Now)
 	}
 	if opts.Name == nil {
-		opts.Name = number
+		opts.Name = defaultNodeName
 	}
 	if opts.Namespaces == nil {
 		opts.Namespaces = func() core.Namespaces { return nil }
@@ -116,9 +116,9 @@ func New(opts Options) *Server {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
 	opts.Limits = opts.Limits.withDefaults()
-	s := &Server{opts: opts, ending: make(chan struct{}), warnings: rate.NewLimiter(rate.Every(warnEvery), 1)}
-	s.budget = newBudget("this node", opts.Limits.Operations, opts.Limits.Bytes)
-	s.workers = workers.New(math.MaxInt, s.carryOut) // the budget bounds them, but for those that hang with this node's device
+	s := &Server{opts: opts, ending: make(chan struct{}), warnings: rate.NewLimiter(rate.Every(siblingWarningInterval), 1)}
+	s.limit = newInflightLimit("this node", opts.Limits.Operations, opts.Limits.Bytes)
+	s.workers = workers.New(math.MaxInt, s.startTask) // the budget bounds them, but for those that hang with this node's device
 	return s
 }
 
@@ -140,12 +140,12 @@ func (s *Server) Close() {
 	if closed {
 		return
 	}
-	s.budget.close()
-	s.budget.drained(s.opts.Limits.Grace)
+	s.limit.close()
+	s.limit.waitDrained(s.opts.Limits.Grace)
 	close(s.ending)
 	s.running.Wait()
 	s.workers.Close()
-	s.resolving.Wait()
+	s.statusQueries.Wait()
 }
 
 // timeout is that of an operation: its own, or else the default. 0 leaves it to the deadline of ctx.
@@ -160,31 +160,31 @@ func (s *Server) timeout(ctx context.Context, ms uint32) time.Duration {
 }
 
 // unary carries out one operation in the goroutine of its call.
-func unary[Q sized, A any](ctx context.Context, s *Server, q Q, do func(context.Context, Q) (A, *api.Failure)) (answer A, err error) {
+func unary[Q sized, A any](ctx context.Context, s *Server, q Q, do func(context.Context, Q) (A, *api.Failure)) (response A, err error) {
 	since, size := time.Now(), messageBytes(q)
-	if err := s.budget.take(size); err != nil {
-		f := s.refusal(err)
-		s.count(q, f, since)
-		return answer, statusOf(f)
+	if err := s.limit.acquire(size); err != nil {
+		f := s.rejection(err)
+		s.recordMetrics(q, f, since)
+		return response, statusOf(f)
 	}
-	defer s.budget.give(1, size)
+	defer s.limit.release(1, size)
 	if timeout := s.timeout(ctx, 0); timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	answer, f := do(ctx, q)
-	s.count(q, worst(any(answer), f), since)
+	response, f := do(ctx, q)
+	s.recordMetrics(q, worstFailure(any(response), f), since)
 	if f != nil {
-		return answer, statusOf(f)
+		return response, statusOf(f)
 	}
-	return answer, nil
+	return response, nil
 }
 
 // unaryCall is unary of what start starts, whose answer result picks.
 func unaryCall[Q sized, A any](ctx context.Context, s *Server, q Q, start func(*call, Q) func(error), result func(*api.SessionResponse) A) (A, error) {
 	return unary(ctx, s, q, func(ctx context.Context, q Q) (A, *api.Failure) {
-		r := awaited(ctx, s, start, q)
+		r := runCall(ctx, s, start, q)
 		return result(r), r.GetFailure()
 	})
 }
@@ -221,5 +221,5 @@ func (s *Server) BatchPut(ctx context.Context, q *api.BatchPutRequest) (*api.Bat
 
 // OpStatus implements api.KVServer.
 func (s *Server) OpStatus(ctx context.Context, q *api.OpStatusRequest) (*api.OpStatusResponse, error) {
-	return unary(ctx, s, q, s.resolve)
+	return unary(ctx, s, q, s.opStatus)
 }

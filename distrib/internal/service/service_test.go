@@ -16,11 +16,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// way is how an operation reaches the service: alone, or in a session.
-type way func(q *api.SessionRequest) *api.SessionResponse
+// sender is how an operation reaches the service: alone, or in a session.
+type sender func(q *api.SessionRequest) *api.SessionResponse
 
-// ways runs a test over unary calls and over a session.
-func ways(t *testing.T, nodes uint64, limits Limits, test func(t *testing.T, c *cluster, do way)) {
+// forEachTransport runs a test over unary calls and over a session.
+func forEachTransport(t *testing.T, nodes uint64, limits Limits, test func(t *testing.T, c *cluster, do sender)) {
 	t.Run("unary", func(t *testing.T) {
 		c := newCluster(t, nodes, limits)
 		test(t, c, func(q *api.SessionRequest) *api.SessionResponse { return c.unary(t, t.Context(), q) })
@@ -67,7 +67,7 @@ func (c *cluster) unary(t *testing.T, ctx context.Context, q *api.SessionRequest
 		r.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: a}
 	}
 	if err != nil {
-		return failed(0, failureOf(t, err))
+		return failureResponse(0, failureOf(t, err))
 	}
 	return r
 }
@@ -82,23 +82,23 @@ func failureOf(t *testing.T, err error) *api.Failure {
 	return f
 }
 
-// caller is a session, and answers that came together with others.
-type caller struct {
+// testSession is a session, and answers that came together with others.
+type testSession struct {
 	api.KV_SessionClient
 	rest     []*api.SessionResponse
 	messages int
 }
 
-func (c *cluster) session(t testing.TB) *caller {
+func (c *cluster) session(t testing.TB) *testSession {
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(cancel)
 	s, err := c.client.Session(ctx)
 	require.NoError(t, err)
-	return &caller{KV_SessionClient: s}
+	return &testSession{KV_SessionClient: s}
 }
 
 // next returns the next answer.
-func (s *caller) next(t testing.TB) *api.SessionResponse {
+func (s *testSession) next(t testing.TB) *api.SessionResponse {
 	if len(s.rest) == 0 {
 		r, err := s.Recv()
 		require.NoError(t, err)
@@ -125,7 +125,7 @@ func del(q *api.DeleteRequest) *api.SessionRequest {
 	return &api.SessionRequest{Op: &api.SessionRequest_Delete{Delete: q}}
 }
 
-func resolve(q *api.OpStatusRequest) *api.SessionRequest {
+func statusRequest(q *api.OpStatusRequest) *api.SessionRequest {
 	return &api.SessionRequest{Op: &api.SessionRequest_OpStatus{OpStatus: q}}
 }
 
@@ -135,8 +135,8 @@ func swap(q *api.CompareAndSwapRequest) *api.SessionRequest {
 
 func level(c api.Consistency) *api.Level { return &api.Level{Consistency: c} }
 
-func nodes(places []*api.Ack) (names []string) {
-	for _, p := range places {
+func nodes(acks []*api.Ack) (names []string) {
+	for _, p := range acks {
 		names = append(names, p.Node)
 	}
 	return names
@@ -150,7 +150,7 @@ func values(r *api.SessionResponse) (list []string) {
 }
 
 func TestOperations(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, all := []byte("user:1"), level(api.Consistency_ALL)
 		first := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: all})).GetPut()
 		require.Equal(t, uint32(1), first.Siblings)
@@ -179,11 +179,11 @@ func TestOperations(t *testing.T) {
 		third := do(put(&api.PutRequest{Key: key, Value: []byte("green"), Context: got.GetGet().Context, Level: all})).GetPut()
 		require.Equal(t, uint32(1), third.Siblings)
 		require.Equal(t, []string{"green"}, values(do(get(&api.GetRequest{Key: key, Level: level(api.Consistency_ONE)}))))
-		require.Equal(t, api.OpStatusResponse_COMMITTED, do(resolve(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().Status)
+		require.Equal(t, api.OpStatusResponse_COMMITTED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().Status)
 		id[0] = 8
-		answer := do(resolve(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus()
-		require.Equal(t, api.OpStatusResponse_NOT_SEEN, answer.Status)
-		require.Len(t, answer.Answered, 3)
+		response := do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus()
+		require.Equal(t, api.OpStatusResponse_NOT_SEEN, response.Status)
+		require.Len(t, response.Answered, 3)
 
 		do(put(&api.PutRequest{Key: key, Value: []byte("grey"), Level: all}))
 		do(del(&api.DeleteRequest{Key: key, Context: third.Context, Level: all}))
@@ -203,7 +203,7 @@ func TestOperations(t *testing.T) {
 
 // TestRetried: an operation of which a try said that it was not the first is known for longer.
 func TestRetried(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		all := level(api.Consistency_ALL)
 		for i, retried := range []bool{false, true} {
 			key, id := []byte{byte('a' + i)}, make([]byte, 16)
@@ -224,20 +224,20 @@ func TestRetried(t *testing.T) {
 					had = do(put(&api.PutRequest{Key: key, Context: had, Level: all})).GetPut().Context
 				}
 				want := map[bool]api.OpStatusResponse_Status{false: api.OpStatusResponse_HISTORY_EXPIRED, true: api.OpStatusResponse_COMMITTED}[retried]
-				require.Equal(t, want, do(resolve(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().Status, "write %d", n)
+				require.Equal(t, want, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().Status, "write %d", n)
 			}
 		}
 	})
 }
 
 func TestTTL(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
 		do(put(&api.PutRequest{Key: key, Value: []byte("v"), TtlMs: 1500}))
 		require.Equal(t, int64(1_001_500), do(get(&api.GetRequest{Key: key})).GetGet().Siblings[0].ExpiresMs)
-		c.pass(1499e6)
+		c.advance(1499e6)
 		require.Equal(t, []string{"v"}, values(do(get(&api.GetRequest{Key: key}))))
-		c.pass(1e6)
+		c.advance(1e6)
 		got := do(get(&api.GetRequest{Key: key})).GetGet()
 		require.Empty(t, got.Siblings)
 		require.NotEmpty(t, got.Context)
@@ -245,7 +245,7 @@ func TestTTL(t *testing.T) {
 }
 
 func TestLargeValues(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, _ *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, _ *cluster, do sender) {
 		value := make([]byte, 10<<20)
 		value[len(value)-1] = 1
 		require.NotNil(t, do(put(&api.PutRequest{Key: []byte("k"), Value: value})).GetPut())
@@ -312,21 +312,21 @@ func TestScan(t *testing.T) {
 
 func TestBatch(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
-	answer, err := c.client.BatchPut(t.Context(), &api.BatchPutRequest{Puts: []*api.PutRequest{
+	response, err := c.client.BatchPut(t.Context(), &api.BatchPutRequest{Puts: []*api.PutRequest{
 		{Key: []byte("a"), Value: []byte("1")}, {Value: []byte("2")}, {Key: []byte("c"), Value: []byte("3")},
 	}})
 	require.NoError(t, err)
-	require.Len(t, answer.Results, 3)
-	require.NotNil(t, answer.Results[0].GetPut())
-	require.Equal(t, "put: key is empty: a key has at least one byte", answer.Results[1].GetFailure().Message)
-	require.Equal(t, uint64(2), answer.Results[2].Id)
+	require.Len(t, response.Results, 3)
+	require.NotNil(t, response.Results[0].GetPut())
+	require.Equal(t, "put: key is empty: a key has at least one byte", response.Results[1].GetFailure().Message)
+	require.Equal(t, uint64(2), response.Results[2].Id)
 	got, err := c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{{Key: []byte("c")}, {Key: []byte("a")}, {Key: []byte("b")}}})
 	require.NoError(t, err)
 	require.Equal(t, []string{"3"}, values(got.Results[0]))
 	require.Equal(t, []string{"1"}, values(got.Results[1]))
 	require.Empty(t, values(got.Results[2]))
 
-	_, err = c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: make([]*api.GetRequest, batchMax+1)})
+	_, err = c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: make([]*api.GetRequest, maxBatchKeys+1)})
 	require.Equal(t, codes.InvalidArgument, status.Code(err))
 	require.ErrorContains(t, err, "gets: 4097 keys, the limit is 4096")
 }
@@ -341,10 +341,10 @@ func TestBatchTooLarge(t *testing.T) {
 	}
 	grow(4)
 	q := &api.GetRequest{Key: []byte("k"), Level: level(api.Consistency_ONE)}
-	answer, err := c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{q, q, q}}) // 40 MiB each
+	response, err := c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{q, q, q}}) // 40 MiB each
 	require.NoError(t, err)
 	found := 0
-	for _, r := range answer.Results {
+	for _, r := range response.Results {
 		if r.GetGet() != nil {
 			require.Len(t, r.GetGet().Siblings, 4)
 			found++
@@ -357,15 +357,15 @@ func TestBatchTooLarge(t *testing.T) {
 	require.Equal(t, 1, found)
 
 	grow(3)
-	answer, err = c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{q}})
+	response, err = c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{q}})
 	require.NoError(t, err)
-	require.Len(t, answer.Results[0].GetGet().GetSiblings(), 7, "one alone may be as large as it is")
+	require.Len(t, response.Results[0].GetGet().GetSiblings(), 7, "one alone may be as large as it is")
 }
 
 func TestRepaired(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
-		_, err := c.nodes[1].own.Put(key, replica.Write{Value: distrib.Value{Data: []byte("v")}})
+		_, err := c.nodes[1].replica.Put(key, replica.Write{Value: distrib.Value{Data: []byte("v")}})
 		require.NoError(t, err)
 		q := get(&api.GetRequest{Key: key, Level: level(api.Consistency_ALL), Repair: true})
 		require.True(t, do(q).GetGet().GetRepaired(), "two nodes lacked it")

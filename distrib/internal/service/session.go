@@ -19,13 +19,13 @@ import (
 )
 
 const (
-	// gatherBytes is how much the answers of one message hold; a longer one goes alone.
-	gatherBytes = 64 << 10
-	// partBytes is how much of a long answer one message holds: so much is sent before a short one that comes.
-	partBytes = 128 << 10
-	// unsentMax is how many answers may wait for a client that does not take them, until no more of its requests
+	// maxBatchedReplyBytes is how much the answers of one message hold; a longer one goes alone.
+	maxBatchedReplyBytes = 64 << 10
+	// chunkBytes is how much of a long answer one message holds: so much is sent before a short one that comes.
+	chunkBytes = 128 << 10
+	// maxUnsent is how many answers may wait for a client that does not take them, until no more of its requests
 	// are read. Operations are bounded already: this is for refusals.
-	unsentMax = 4096
+	maxUnsent = 4096
 )
 
 // session is a stream of a client. One goroutine reads its requests, workers carry them out, and one writer sends
@@ -33,43 +33,43 @@ const (
 type session struct {
 	server *Server
 	stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]
-	budget *budget
+	limit  *inflightLimit
 
-	deadline *deadline // of the last operation; the reader's
-	received [64]*task // that have not begun; likewise
+	deadline *sharedDeadline // of the last operation; the reader's
+	received [64]*task       // that have not begun; likewise
 
-	mu     sync.Mutex // guards what follows
-	wake   sync.Cond  // the writer
-	room   sync.Cond  // the reader
-	queue  []reply
-	long   []reply // those that go in parts
-	later  []*task // reads that were put off
-	held   int     // bytes of answers, and those that are reserved for them
-	unsent int     // replies of queue and long, and those that the writer has taken from them
-	under  int     // operations that have no answer yet
-	last   bool    // no request comes any more: the stream ends with the last answer
-	ended  error   // why nothing is sent any more
+	mu            sync.Mutex // guards what follows
+	canWrite      sync.Cond  // the writer
+	canRead       sync.Cond  // the reader
+	queue         []reply
+	chunked       []reply // those that go in parts
+	deferred      []*task // reads that were put off
+	responseBytes int     // bytes of answers, and those that are reserved for them
+	unsent        int     // replies of queue and long, and those that the writer has taken from them
+	running       int     // operations that have no answer yet
+	halfClosed    bool    // no request comes any more: the stream ends with the last answer
+	ended         error   // why nothing is sent any more
 }
 
 // task is a call that arrived on a session.
 type task struct {
 	call
-	session *session
-	within  *deadline
-	request *api.SessionRequest
-	since   time.Time
-	bytes   int  // of the request
-	answer  int  // what it was put off for, and is held for its answer
-	over    bool // it has its answer; within guards it
+	session       *session
+	deadline      *sharedDeadline
+	request       *api.SessionRequest
+	receivedAt    time.Time
+	requestBytes  int  // of the request
+	reservedBytes int  // what it was put off for, and is held for its answer
+	finished      bool // it has its answer; within guards it
 }
 
 // reply is an answer, and what the budgets have for it until it was sent.
 type reply struct {
-	response   *api.SessionResponse
-	operations int  // 1, or 0 for a refusal
-	request    int  // bytes
-	answer     int  // bytes
-	parts      bool // it may go in parts
+	response      *api.SessionResponse
+	operations    int  // 1, or 0 for a refusal
+	requestBytes  int  // bytes
+	responseBytes int  // bytes
+	acceptChunks  bool // it may go in parts
 }
 
 // Session implements api.KVServer.
@@ -78,8 +78,8 @@ func (s *Server) Session(stream grpc.BidiStreamingServer[api.SessionRequest, api
 }
 
 func (s *Server) newSession(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) *session {
-	ss := &session{server: s, stream: stream, budget: newBudget("this session", s.opts.Limits.SessionOperations, s.opts.Limits.SessionBytes)}
-	ss.wake.L, ss.room.L = &ss.mu, &ss.mu
+	ss := &session{server: s, stream: stream, limit: newInflightLimit("this session", s.opts.Limits.SessionOperations, s.opts.Limits.SessionBytes)}
+	ss.canWrite.L, ss.canRead.L = &ss.mu, &ss.mu
 	return ss
 }
 
@@ -93,7 +93,7 @@ func (ss *session) run() error {
 	s.mu.Lock()
 	if s.closed {
 		s.mu.Unlock()
-		return statusOf(s.refusal(errStopping))
+		return statusOf(s.rejection(errStopping))
 	}
 	s.running.Go(ss.read)
 	s.running.Go(func() { written <- ss.write() })
@@ -102,7 +102,7 @@ func (ss *session) run() error {
 	case err := <-written:
 		return err
 	case <-s.ending: // the writer may be waiting for a client that takes nothing: it ends with the stream
-		err := statusOf(s.refusal(errStopping))
+		err := statusOf(s.rejection(errStopping))
 		ss.end(err)
 		return err
 	}
@@ -110,14 +110,14 @@ func (ss *session) run() error {
 
 // read begins operations until no more come.
 func (ss *session) read() {
-	defer func() { ss.deadline.drop() }()
+	defer func() { ss.deadline.unref() }()
 	var message rpcutil.RawMessage
 	for {
 		err := ss.stream.RecvMsg(&message)
 		if err == io.EOF {
 			ss.mu.Lock()
-			ss.last = true
-			ss.wake.Signal()
+			ss.halfClosed = true
+			ss.canWrite.Signal()
 			ss.mu.Unlock()
 			return
 		}
@@ -134,11 +134,11 @@ func (ss *session) read() {
 
 // receive begins the operations of a message, some at a time: a task is far larger than the shortest request.
 func (ss *session) receive(message []byte) error {
-	now, room := time.Now(), 0
+	now, capacity := time.Now(), 0
 	tasks := ss.received[:0]
 	err := rpcutil.EachRequest(message, func(request []byte) error {
 		if len(tasks) == 0 {
-			if room = min(ss.awaitRoom(), len(ss.received)); room == 0 {
+			if capacity = min(ss.waitForCapacity(), len(ss.received)); capacity == 0 {
 				return io.ErrClosedPipe // the session has its status
 			}
 		}
@@ -147,7 +147,7 @@ func (ss *session) receive(message []byte) error {
 		if err := t.request.UnmarshalVT(request); err != nil {
 			return err
 		}
-		if tasks = append(tasks, t); len(tasks) == room {
+		if tasks = append(tasks, t); len(tasks) == capacity {
 			ss.begin(tasks, now)
 			tasks = tasks[:0]
 		}
@@ -161,25 +161,25 @@ func (ss *session) receive(message []byte) error {
 	return nil
 }
 
-// awaitRoom waits until the client has taken what it was sent, but for some, and returns how many more answers may wait
+// waitForCapacity waits until the client has taken what it was sent, but for some, and returns how many more answers may wait
 // for it: none once the session has ended.
-func (ss *session) awaitRoom() int {
+func (ss *session) waitForCapacity() int {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	for ss.unsent >= unsentMax && ss.ended == nil {
-		ss.room.Wait()
+	for ss.unsent >= maxUnsent && ss.ended == nil {
+		ss.canRead.Wait()
 	}
 	if ss.ended != nil {
 		return 0
 	}
-	return unsentMax - ss.unsent
+	return maxUnsent - ss.unsent
 }
 
 // begin has operations carried out, or refuses them.
 func (ss *session) begin(tasks []*task, now time.Time) {
 	tasks = slices.DeleteFunc(tasks, func(t *task) bool { return !ss.admit(t, now) })
 	ss.mu.Lock()
-	ss.under += len(tasks)
+	ss.running += len(tasks)
 	ss.mu.Unlock()
 	ss.server.workers.Submit(tasks, nil)
 }
@@ -188,136 +188,136 @@ func (ss *session) begin(tasks []*task, now time.Time) {
 func (ss *session) admit(t *task, now time.Time) bool {
 	s, q := ss.server, t.request
 	refuse := func(f *api.Failure) bool {
-		ss.answer(reply{response: failed(q.GetId(), f)})
+		ss.enqueue(reply{response: failureResponse(q.GetId(), f)})
 		return false
 	}
 	switch q.GetOp().(type) {
 	case nil:
-		return refuse(s.failure(ss.stream.Context(), attempt{op: "session"}, invalid("op is not set, or of a later version")))
+		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("op is not set, or of a later version")))
 	case *api.SessionRequest_Batch:
-		return refuse(s.failure(ss.stream.Context(), attempt{op: "session"}, invalid("batch within a batch: the limit is 1 level")))
+		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("batch within a batch: the limit is 1 level")))
 	}
 	size := messageBytes(q)
-	if err := ss.take(size); err != nil {
-		f := s.refusal(err)
-		s.count(q, f, now)
+	if err := ss.acquire(size); err != nil {
+		f := s.rejection(err)
+		s.recordMetrics(q, f, now)
 		return refuse(f)
 	}
 	ss.deadline = ss.deadline.next(ss.stream.Context(), s.timeout(ss.stream.Context(), q.GetTimeoutMs()), now)
-	ss.deadline.use()
-	t.session, t.within, t.since, t.bytes = ss, ss.deadline, now, size
+	ss.deadline.ref()
+	t.session, t.deadline, t.receivedAt, t.requestBytes = ss, ss.deadline, now, size
 	return true
 }
 
-// carryOut is what a worker does with an operation: it waits for no other node.
-func (s *Server) carryOut(t *task) {
-	t.server, t.ctx, t.response.Id = s, t.within.ctx, t.request.GetId()
-	t.done = func() { s.carriedOut(t) }
+// startTask is what a worker does with an operation: it waits for no other node.
+func (s *Server) startTask(t *task) {
+	t.server, t.ctx, t.response.Id = s, t.deadline.ctx, t.request.GetId()
+	t.done = func() { s.finishTask(t) }
 	if t.ctx.Err() != nil {
 		t.op = "session"
 		t.fail(errors.New("the deadline passed before it began"))
 		return
 	}
-	t.within.watch(t, t.start(t.request))
+	t.deadline.watch(t, t.start(t.request))
 }
 
-// carriedOut has an operation answered.
-func (s *Server) carriedOut(t *task) {
-	t.within.done(t)
+// finishTask has an operation answered.
+func (s *Server) finishTask(t *task) {
+	t.deadline.unwatch(t)
 	r := &t.response
 	size := messageBytes(r)
-	if !t.session.hold(t, size) {
+	if !t.session.reserveOrDefer(t, size) {
 		return // it is put off
 	}
-	t.within.drop()
-	s.count(t.request, r.GetFailure(), t.since)
-	t.session.answer(reply{r, 1, t.bytes, size, t.request.GetAcceptChunks()})
+	t.deadline.unref()
+	s.recordMetrics(t.request, r.GetFailure(), t.receivedAt)
+	t.session.enqueue(reply{r, 1, t.requestBytes, size, t.request.GetAcceptChunks()})
 }
 
-// answer gives a reply to the writer.
-func (ss *session) answer(r reply) {
+// enqueue gives a reply to the writer.
+func (ss *session) enqueue(r reply) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	ss.under -= r.operations
+	ss.running -= r.operations
 	if ss.ended != nil {
-		ss.give(r)
+		ss.release(r)
 		return
 	}
-	if r.parts && r.answer > partBytes {
-		ss.long = append(ss.long, r)
+	if r.acceptChunks && r.responseBytes > chunkBytes {
+		ss.chunked = append(ss.chunked, r)
 	} else {
 		ss.queue = append(ss.queue, r)
 	}
 	ss.unsent++
-	ss.wake.Signal()
+	ss.canWrite.Signal()
 }
 
-// take begins an operation that holds so many bytes.
-func (ss *session) take(bytes int) error {
-	if err := ss.budget.take(bytes); err != nil {
+// acquire begins an operation that holds so many bytes.
+func (ss *session) acquire(bytes int) error {
+	if err := ss.limit.acquire(bytes); err != nil {
 		return err
 	}
-	err := ss.server.budget.take(bytes)
+	err := ss.server.limit.acquire(bytes)
 	if err != nil {
-		ss.budget.give(1, bytes)
+		ss.limit.release(1, bytes)
 	}
 	return err
 }
 
-// give ends operations whose answers were sent, or will not be. The caller holds mu.
-func (ss *session) give(list ...reply) {
+// release ends operations whose answers were sent, or will not be. The caller holds mu.
+func (ss *session) release(list ...reply) {
 	operations, requests, answers := 0, 0, 0
 	for _, r := range list {
 		operations += r.operations
-		requests += r.request
-		answers += r.answer
+		requests += r.requestBytes
+		answers += r.responseBytes
 	}
-	ss.held -= answers
-	ss.budget.give(operations, requests)
-	ss.server.budget.give(operations, requests+answers)
+	ss.responseBytes -= answers
+	ss.limit.release(operations, requests)
+	ss.server.limit.release(operations, requests+answers)
 }
 
 // write sends answers until the session ends, and returns the stream's status. Of a long answer it sends a part, then
 // what has gathered of others.
 func (ss *session) write() error {
 	var taken []reply
-	var long parts
+	var current chunkedReply
 	for {
 		ss.mu.Lock()
-		for len(ss.queue) == 0 && len(ss.long) == 0 && !long.left() && ss.ended == nil && !(ss.last && ss.under == 0) {
-			ss.wake.Wait()
+		for len(ss.queue) == 0 && len(ss.chunked) == 0 && !current.hasMore() && ss.ended == nil && !(ss.halfClosed && ss.running == 0) {
+			ss.canWrite.Wait()
 		}
-		if err := ss.ended; err != nil || len(ss.queue) == 0 && len(ss.long) == 0 && !long.left() {
-			ss.give(long.reply)
+		if err := ss.ended; err != nil || len(ss.queue) == 0 && len(ss.chunked) == 0 && !current.hasMore() {
+			ss.release(current.reply)
 			ss.mu.Unlock()
 			return err
 		}
 		gather.More(&ss.mu, func() int { return len(ss.queue) })
 		taken, ss.queue = ss.queue, taken[:0]
-		if !long.left() && len(ss.long) > 0 {
-			long.reply = ss.long[0]
-			ss.long = slices.Delete(ss.long, 0, 1)
+		if !current.hasMore() && len(ss.chunked) > 0 {
+			current.reply = ss.chunked[0]
+			ss.chunked = slices.Delete(ss.chunked, 0, 1)
 		}
 		ss.mu.Unlock()
 		for rest := taken; len(rest) > 0; {
-			n := together(rest)
-			ss.sent(ss.send(rest[:n]), rest[:n]...)
+			n := batchLen(rest)
+			ss.finishSend(ss.send(rest[:n]), rest[:n]...)
 			rest = rest[n:]
 		}
 		clear(taken)
-		if long.operations > 0 {
-			if err := long.send(ss.stream); err != nil || !long.left() {
-				ss.sent(err, long.reply)
-				long = parts{}
+		if current.operations > 0 {
+			if err := current.send(ss.stream); err != nil || !current.hasMore() {
+				ss.finishSend(err, current.reply)
+				current = chunkedReply{}
 			}
 		}
 	}
 }
 
-// together is how many of the first replies go in one message.
-func together(list []reply) (n int) {
-	for bytes := 0; n < len(list) && (n == 0 || bytes+list[n].answer <= gatherBytes); n++ {
-		bytes += list[n].answer
+// batchLen is how many of the first replies go in one message.
+func batchLen(list []reply) (n int) {
+	for bytes := 0; n < len(list) && (n == 0 || bytes+list[n].responseBytes <= maxBatchedReplyBytes); n++ {
+		bytes += list[n].responseBytes
 	}
 	return n
 }
@@ -333,18 +333,18 @@ func (ss *session) send(list []reply) error {
 	return ss.stream.Send(&api.SessionResponse{Result: &api.SessionResponse_Batch{Batch: &api.SessionResponses{Responses: responses}}})
 }
 
-// sent ends what was sent, or with an error the session, and lets those go on that wait for room: the reader, and what
+// finishSend ends what was sent, or with an error the session, and lets those go on that wait for room: the reader, and what
 // was put off.
-func (ss *session) sent(err error, list ...reply) {
+func (ss *session) finishSend(err error, list ...reply) {
 	if err != nil {
 		ss.end(err)
 	}
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	ss.unsent -= len(list)
-	ss.give(list...)
-	ss.room.Signal()
-	ss.resume()
+	ss.release(list...)
+	ss.canRead.Signal()
+	ss.resumeDeferred()
 }
 
 // end ends the session with err, unless it has ended already.
@@ -358,12 +358,12 @@ func (ss *session) end(err error) {
 		err = status.Error(codes.Unknown, err.Error())
 	}
 	ss.ended = err
-	ss.give(ss.queue...)
-	ss.give(ss.long...)
-	for _, t := range ss.later {
-		ss.drop(t)
+	ss.release(ss.queue...)
+	ss.release(ss.chunked...)
+	for _, t := range ss.deferred {
+		ss.dropDeferred(t)
 	}
-	ss.queue, ss.long, ss.later = nil, nil, nil
-	ss.wake.Signal()
-	ss.room.Signal()
+	ss.queue, ss.chunked, ss.deferred = nil, nil, nil
+	ss.canWrite.Signal()
+	ss.canRead.Signal()
 }

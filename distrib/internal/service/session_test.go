@@ -23,32 +23,32 @@ func putOf(id uint64, key string) *api.SessionRequest {
 	return q
 }
 
-func several(list ...*api.SessionRequest) *api.SessionRequest {
+func batchOf(list ...*api.SessionRequest) *api.SessionRequest {
 	return &api.SessionRequest{Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: list}}}
 }
 
-// underWay waits until so many operations are.
-func (c *cluster) underWay(t *testing.T, n int) {
+// awaitInflight waits until so many operations are.
+func (c *cluster) awaitInflight(t *testing.T, n int) {
 	require.Eventually(t, func() bool {
-		c.server.budget.mu.Lock()
-		defer c.server.budget.mu.Unlock()
-		return c.server.budget.operations == n
+		c.server.limit.mu.Lock()
+		defer c.server.limit.mu.Unlock()
+		return c.server.limit.operations == n
 	}, 10*time.Second, time.Millisecond)
 }
 
-// none waits until nothing is under way and nothing is held.
-func (c *cluster) none(t *testing.T) {
-	c.underWay(t, 0)
-	c.server.budget.mu.Lock()
-	defer c.server.budget.mu.Unlock()
-	require.Zero(t, c.server.budget.bytes)
+// requireIdle waits until nothing is under way and nothing is held.
+func (c *cluster) requireIdle(t *testing.T) {
+	c.awaitInflight(t, 0)
+	c.server.limit.mu.Lock()
+	defer c.server.limit.mu.Unlock()
+	require.Zero(t, c.server.limit.bytes)
 }
 
 func TestOutOfOrder(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	s := c.session(t)
 	release := c.hold("slow")
-	require.NoError(t, s.Send(several(putOf(1, "slow"), putOf(2, "a"), putOf(3, "b"))))
+	require.NoError(t, s.Send(batchOf(putOf(1, "slow"), putOf(2, "a"), putOf(3, "b"))))
 	var ids []uint64
 	for len(ids) < 2 {
 		r := s.next(t)
@@ -58,7 +58,7 @@ func TestOutOfOrder(t *testing.T) {
 	require.ElementsMatch(t, []uint64{2, 3}, ids)
 	release()
 	require.Equal(t, uint64(1), s.next(t).Id)
-	c.none(t)
+	c.requireIdle(t)
 }
 
 func TestSessionOfMany(t *testing.T) {
@@ -70,8 +70,8 @@ func TestSessionOfMany(t *testing.T) {
 		list[i] = putOf(uint64(i), "k")
 		list[i].GetPut().OpId = []byte("0123456789abcdef")
 	}
-	require.NoError(t, s.Send(several(list...)))
-	c.underWay(t, len(list))
+	require.NoError(t, s.Send(batchOf(list...)))
+	c.awaitInflight(t, len(list))
 	release()
 	seen := map[uint64]bool{}
 	for len(seen) < len(list) {
@@ -80,14 +80,14 @@ func TestSessionOfMany(t *testing.T) {
 		seen[r.Id] = true
 	}
 	require.Less(t, s.messages, len(list), "what has gathered goes together")
-	c.none(t)
+	c.requireIdle(t)
 }
 
 func TestBadSessionRequests(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	s := c.session(t)
 	require.NoError(t, s.Send(&api.SessionRequest{Id: 1}))
-	require.NoError(t, s.Send(several(&api.SessionRequest{Id: 2, Op: several().Op})))
+	require.NoError(t, s.Send(batchOf(&api.SessionRequest{Id: 2, Op: batchOf().Op})))
 	for id, want := range []string{1: "session: op is not set, or of a later version", 2: "session: batch within a batch: the limit is 1 level"} {
 		if want != "" {
 			r := s.next(t)
@@ -96,7 +96,7 @@ func TestBadSessionRequests(t *testing.T) {
 			require.Equal(t, reasonInvalid, r.GetFailure().Reason)
 		}
 	}
-	require.NoError(t, s.Send(several()))
+	require.NoError(t, s.Send(batchOf()))
 	require.NoError(t, s.Send(putOf(3, "k")))
 	require.Equal(t, uint64(3), s.next(t).Id)
 }
@@ -115,15 +115,15 @@ func TestOverload(t *testing.T) {
 	s, other := c.session(t), c.session(t)
 	large := putOf(2, "k")
 	large.GetPut().Value = make([]byte, 4000)
-	require.NoError(t, s.Send(several(putOf(1, "k"), large)))
+	require.NoError(t, s.Send(batchOf(putOf(1, "k"), large)))
 	r := s.next(t)
 	require.Equal(t, uint64(2), r.Id)
 	require.Regexp(t, `^n1: this session has operations of \d+ bytes under way, with this one \d+, the limit is 4000$`, r.GetFailure().GetMessage())
-	require.NoError(t, s.Send(several(putOf(3, "k"), putOf(4, "k"))))
+	require.NoError(t, s.Send(batchOf(putOf(3, "k"), putOf(4, "k"))))
 	r = s.next(t)
 	require.Equal(t, uint64(4), r.Id)
 	check(r.GetFailure(), "n1: this session has 2 operations under way, the limit")
-	require.NoError(t, other.Send(several(putOf(1, "k"), putOf(2, "free"))))
+	require.NoError(t, other.Send(batchOf(putOf(1, "k"), putOf(2, "free"))))
 	r = other.next(t)
 	require.Equal(t, uint64(2), r.Id)
 	check(r.GetFailure(), "n1: this node has 3 operations under way, the limit")
@@ -132,42 +132,42 @@ func TestOverload(t *testing.T) {
 	require.Zero(t, c.stored(t))
 }
 
-// deaf is a stream whose client sends requests without an operation, and takes answers only once it hears.
-type deaf struct {
+// stalledStream is a stream whose client sends requests without an operation, and takes answers only once it hears.
+type stalledStream struct {
 	api.KV_SessionServer
 	requests, received, answered atomic.Int64
-	hears                        chan struct{}
+	unblock                      chan struct{}
 }
 
-func (d *deaf) Context() context.Context { return context.Background() }
+func (d *stalledStream) Context() context.Context { return context.Background() }
 
-func (d *deaf) RecvMsg(into any) error {
+func (d *stalledStream) RecvMsg(into any) error {
 	if d.received.Load() == d.requests.Load() {
 		return io.EOF
 	}
 	return arrive(&api.SessionRequest{Id: uint64(d.received.Add(1))}, into)
 }
 
-func (d *deaf) SendHeader(metadata.MD) error { return nil }
+func (d *stalledStream) SendHeader(metadata.MD) error { return nil }
 
-func (d *deaf) Send(r *api.SessionResponse) error {
-	<-d.hears
+func (d *stalledStream) Send(r *api.SessionResponse) error {
+	<-d.unblock
 	d.answered.Add(int64(max(1, len(r.GetBatch().GetResponses()))))
 	return nil
 }
 
-func TestDeafClient(t *testing.T) {
+func TestStalledClient(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
-	d := &deaf{hears: make(chan struct{})}
-	d.requests.Store(10 * unsentMax)
+	d := &stalledStream{unblock: make(chan struct{})}
+	d.requests.Store(10 * maxUnsent)
 	ended := make(chan error, 1)
 	go func() { ended <- c.server.Session(d) }()
-	require.Eventually(t, func() bool { return d.received.Load() > unsentMax }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return d.received.Load() > maxUnsent }, 10*time.Second, time.Millisecond)
 	for range 1000 {
 		runtime.Gosched()
 	}
-	require.Equal(t, int64(unsentMax+1), d.received.Load(), "no more is read than answers may wait, and one")
-	close(d.hears)
+	require.Equal(t, int64(maxUnsent+1), d.received.Load(), "no more is read than answers may wait, and one")
+	close(d.unblock)
 	require.NoError(t, <-ended)
 	require.Equal(t, d.requests.Load(), d.answered.Load())
 }
@@ -178,17 +178,17 @@ func TestClientGone(t *testing.T) {
 	s, err := c.client.Session(ctx)
 	require.NoError(t, err)
 	release := c.hold("k")
-	require.NoError(t, s.Send(several(putOf(1, "k"), putOf(2, "k"))))
-	c.underWay(t, 2)
+	require.NoError(t, s.Send(batchOf(putOf(1, "k"), putOf(2, "k"))))
+	c.awaitInflight(t, 2)
 	gone := make(chan error, 1)
 	go func() {
 		_, err := c.client.Put(ctx, putOf(0, "k").GetPut())
 		gone <- err
 	}()
-	c.underWay(t, 3)
+	c.awaitInflight(t, 3)
 	cancel()
 	require.Equal(t, codes.Canceled, status.Code(<-gone))
-	c.none(t)
+	c.requireIdle(t)
 	release()
 }
 
@@ -198,7 +198,7 @@ func TestHalfClose(t *testing.T) {
 	release := c.hold("k")
 	require.NoError(t, s.Send(putOf(1, "k")))
 	require.NoError(t, s.CloseSend())
-	c.underWay(t, 1)
+	c.awaitInflight(t, 1)
 	release()
 	require.NotNil(t, s.next(t).GetPut())
 	_, err := s.Recv()
@@ -212,13 +212,13 @@ func TestClose(t *testing.T) {
 	idle.next(t)
 	release := c.hold("k")
 	require.NoError(t, s.Send(putOf(1, "k")))
-	c.underWay(t, 1)
+	c.awaitInflight(t, 1)
 	closed := make(chan struct{})
 	go func() { c.server.Close(); close(closed) }()
 	require.Eventually(t, func() bool {
-		c.server.budget.mu.Lock()
-		defer c.server.budget.mu.Unlock()
-		return c.server.budget.closed
+		c.server.limit.mu.Lock()
+		defer c.server.limit.mu.Unlock()
+		return c.server.limit.closed
 	}, 10*time.Second, time.Millisecond)
 
 	_, err := c.client.Get(t.Context(), &api.GetRequest{Key: []byte("other")})
@@ -242,7 +242,7 @@ func TestClose(t *testing.T) {
 
 	release()
 	require.NotNil(t, s.next(t).GetPut(), "what was under way is answered")
-	for _, s := range []*caller{s, idle} {
+	for _, s := range []*testSession{s, idle} {
 		_, err = s.Recv()
 		require.Equal(t, "n1 is stopping", failureOf(t, err).Message)
 	}
@@ -250,8 +250,8 @@ func TestClose(t *testing.T) {
 	c.server.Close()
 }
 
-// TestCloseDeaf is of a client that does not take the answers that Close waits for.
-func TestCloseDeaf(t *testing.T) {
+// TestCloseWithStalledClient is of a client that does not take the answers that Close waits for.
+func TestCloseWithStalledClient(t *testing.T) {
 	c := newCluster(t, 3, Limits{Grace: 10 * time.Millisecond})
 	value := make([]byte, 1<<20)
 	_, err := c.client.Put(t.Context(), &api.PutRequest{Key: []byte("k"), Value: value})
@@ -261,8 +261,8 @@ func TestCloseDeaf(t *testing.T) {
 	for range 8 {
 		require.NoError(t, s.Send(get(&api.GetRequest{Key: []byte("k")})))
 	}
-	c.underWay(t, 8)
+	c.awaitInflight(t, 8)
 	release()
 	c.server.Close()
-	c.none(t)
+	c.requireIdle(t)
 }

@@ -31,7 +31,7 @@ func TestSiblingsWarning(t *testing.T) {
 			require.Contains(t, log.String(), "key=k siblings=25 limit=100")
 			write(old)
 			require.NotContains(t, log.String(), "siblings=26")
-			c.pass(2 * warnEvery)
+			c.advance(2 * siblingWarningInterval)
 			write(old)
 			require.Contains(t, log.String(), "siblings=27")
 		})

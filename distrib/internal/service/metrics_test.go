@@ -27,7 +27,7 @@ func (c *cluster) counted(t *testing.T) map[string]int {
 }
 
 func TestCount(t *testing.T) {
-	ways(t, 3, Limits{}, func(t *testing.T, c *cluster, do way) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
 		do(put(&api.PutRequest{Key: key, Level: level(api.Consistency_ALL)}))
 		do(get(&api.GetRequest{Key: key}))
@@ -36,11 +36,11 @@ func TestCount(t *testing.T) {
 		do(get(&api.GetRequest{Key: key, Level: linearLevel}))
 		do(swap(&api.CompareAndSwapRequest{Key: key}))
 		do(swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}))
-		do(resolve(&api.OpStatusRequest{Key: key, OpId: []byte("0123456789abcdef"), Linearizable: true}))
-		do(resolve(&api.OpStatusRequest{Key: key, OpId: []byte("0123456789abcdef")}))
-		c.set(c.busy, 1, 2, 3)
+		do(statusRequest(&api.OpStatusRequest{Key: key, OpId: []byte("0123456789abcdef"), Linearizable: true}))
+		do(statusRequest(&api.OpStatusRequest{Key: key, OpId: []byte("0123456789abcdef")}))
+		c.set(c.overloaded, 1, 2, 3)
 		do(del(&api.DeleteRequest{Key: key, Level: level(api.Consistency_ONE)}))
-		c.set(c.down, 1, 2, 3)
+		c.set(c.unreachable, 1, 2, 3)
 		do(put(&api.PutRequest{Key: key}))
 		do(get(&api.GetRequest{Key: key}))
 		require.Equal(t, map[string]int{
@@ -64,7 +64,7 @@ func TestCountStreams(t *testing.T) {
 	}
 	s := c.session(t)
 	release := c.hold("k")
-	require.NoError(t, s.Send(several(&api.SessionRequest{}, putOf(1, "k"), putOf(2, "k"))))
+	require.NoError(t, s.Send(batchOf(&api.SessionRequest{}, putOf(1, "k"), putOf(2, "k"))))
 	s.next(t)
 	require.Equal(t, reasonOverloaded, s.next(t).GetFailure().GetReason())
 	release()

@@ -10,8 +10,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// number is the name of a node whose name is not known.
-func number(id uint64) string { return "node " + strconv.FormatUint(id, 10) }
+// defaultNodeName is the name of a node whose name is not known.
+func defaultNodeName(id uint64) string { return "node " + strconv.FormatUint(id, 10) }
 
 // siblingsProto returns what a reader at now, in milliseconds since 1970, sees of a record: nothing where it is absent.
 func siblingsProto(r core.Record, now int64) (list []*api.Sibling) {
@@ -56,15 +56,15 @@ func (s *Server) acksProto(list []quorum.Ack) (out []*api.Ack) {
 	return out
 }
 
-// fates are the coordinator's as clients know them.
-var fates = map[quorum.OpStatus]api.OpStatusResponse_Status{
+// quorumStatuses are the coordinator's as clients know them.
+var quorumStatuses = map[quorum.OpStatus]api.OpStatusResponse_Status{
 	quorum.Committed:      api.OpStatusResponse_COMMITTED,
 	quorum.NotSeen:        api.OpStatusResponse_NOT_SEEN,
 	quorum.HistoryExpired: api.OpStatusResponse_HISTORY_EXPIRED,
 	quorum.Aborted:        api.OpStatusResponse_ABORTED,
 }
 
-// failed is the answer of an operation that has not begun.
-func failed(id uint64, f *api.Failure) *api.SessionResponse {
+// failureResponse is the answer of an operation that has not begun.
+func failureResponse(id uint64, f *api.Failure) *api.SessionResponse {
 	return &api.SessionResponse{Id: id, Result: &api.SessionResponse_Failure{Failure: f}}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 )
 
-// count tells of an operation that came at since, and of its failure where it has one.
-func (s *Server) count(q any, f *api.Failure, since time.Time) {
+// recordMetrics tells of an operation that came at since, and of its failure where it has one.
+func (s *Server) recordMetrics(q any, f *api.Failure, since time.Time) {
 	if s.opts.Operations != nil {
 		kind, level := kindOf(q)
 		s.opts.Operations.Done(kind, level, outcomeOf(f), time.Since(since))
@@ -89,10 +89,10 @@ func outcomeOf(f *api.Failure) observe.Outcome {
 	return observe.Failed
 }
 
-// worst is the failure of an operation: f, or of those of a batch's keys one that leaves most open.
-func worst(answer any, f *api.Failure) *api.Failure {
+// worstFailure is the failure of an operation: f, or of those of a batch's keys one that leaves most open.
+func worstFailure(response any, f *api.Failure) *api.Failure {
 	var results []*api.SessionResponse
-	switch a := answer.(type) {
+	switch a := response.(type) {
 	case *api.BatchGetResponse:
 		results = a.GetResults()
 	case *api.BatchPutResponse:

@@ -73,7 +73,7 @@ type Runtime struct {
 	Work sync.WaitGroup
 
 	admitted Inflight
-	probes   probes
+	probes   probeTable
 }
 
 // NewRuntime returns a Runtime for the given options.
@@ -117,7 +117,7 @@ func (rt *Runtime) Wait() { rt.Work.Wait() }
 func (rt *Runtime) ObserveReply(node uint64, err error) (now time.Time) {
 	switch now = rt.Clock.Now(); {
 	case node == rt.Self:
-	case answered(err):
+	case replied(err):
 		rt.Peers.Get(node).RecordReply(now)
 		rt.Observe(node, nil)
 	case !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled):

@@ -8,8 +8,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// attempt is an operation: where and how it is carried out, and what its failure says of it.
-type attempt struct {
+// opInfo is an operation: where and how it is carried out, and what its failure says of it.
+type opInfo struct {
 	op           string // "get", "put", "delete", "compare and swap", "resolve"
 	namespace    *core.Namespace
 	key          []byte       // as it is stored
@@ -25,19 +25,19 @@ type keyRequest interface {
 	GetKey() []byte
 }
 
-// byRegister is the level of requests that are linearizable without naming one.
-var byRegister = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
+// linearizableLevel is the level of requests that are linearizable without naming one.
+var linearizableLevel = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 
-// attempt applies the namespace of a request to its key and its level. Every operation on a key begins here.
-func (s *Server) attempt(op string, q keyRequest, l *api.Level, began time.Time) (attempt, error) {
+// newOpInfo applies the namespace of a request to its key and its level. Every operation on a key begins here.
+func (s *Server) newOpInfo(op string, q keyRequest, l *api.Level, began time.Time) (opInfo, error) {
 	ns, err := s.namespace(q.GetNamespace())
 	if err != nil {
-		return attempt{op: op}, err
+		return opInfo{op: op}, err
 	}
 	if err := ns.CheckKey(q.GetKey()); err != nil {
-		return attempt{op: op}, invalid("%s", err)
+		return opInfo{op: op}, invalid("%s", err)
 	}
-	a := attempt{op: op, namespace: ns, key: ns.Stored(q.GetKey()), strict: l.GetStrict(), linearizable: linearizable(l), began: began}
+	a := opInfo{op: op, namespace: ns, key: ns.Stored(q.GetKey()), strict: l.GetStrict(), linearizable: linearizable(l), began: began}
 	switch promote := ns.Promotes(); {
 	case promote == distrib.PromoteAlways:
 		a.linearizable, a.strict = true, false
@@ -59,16 +59,16 @@ func (s *Server) namespace(name string) (*core.Namespace, error) {
 	return ns, nil
 }
 
-// given is the key as the client knows it.
-func (a attempt) given() []byte {
+// userKey is the key as the client knows it.
+func (a opInfo) userKey() []byte {
 	key, _ := a.namespace.Cut(a.key)
 	return key
 }
 
-// typed is how kvctl is told of the key.
-func (a attempt) typed() string {
+// cliArgs is how kvctl is told of the key.
+func (a opInfo) cliArgs() string {
 	if a.namespace == nil {
-		return keyWord(a.key)
+		return quoteKey(a.key)
 	}
-	return "--namespace " + a.namespace.Name + " " + keyWord(a.given())
+	return "--namespace " + a.namespace.Name + " " + quoteKey(a.userKey())
 }

@@ -16,32 +16,32 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 )
 
-// script is a stream whose client sends and takes messages one by one, as a test tells it.
-type script struct {
+// scriptedStream is a stream whose client sends and takes messages one by one, as a test tells it.
+type scriptedStream struct {
 	api.KV_SessionServer
 	ctx      context.Context
 	cancel   context.CancelFunc
 	session  *session
 	requests chan *api.SessionRequest
 	answers  chan *api.SessionResponse
-	parts    map[uint64][]byte
+	chunks   map[uint64][]byte
 	ended    chan error
 }
 
-func newScript(t *testing.T, c *cluster) *script {
+func newScriptedStream(t *testing.T, c *cluster) *scriptedStream {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &script{ctx: ctx, cancel: cancel, requests: make(chan *api.SessionRequest, 100), answers: make(chan *api.SessionResponse), parts: map[uint64][]byte{}, ended: make(chan error, 1)}
+	s := &scriptedStream{ctx: ctx, cancel: cancel, requests: make(chan *api.SessionRequest, 100), answers: make(chan *api.SessionResponse), chunks: map[uint64][]byte{}, ended: make(chan error, 1)}
 	s.session = c.server.newSession(s)
 	go func() { s.ended <- s.session.run() }()
 	t.Cleanup(cancel)
 	return s
 }
 
-func (s *script) Context() context.Context { return s.ctx }
+func (s *scriptedStream) Context() context.Context { return s.ctx }
 
-func (s *script) SendHeader(metadata.MD) error { return nil }
+func (s *scriptedStream) SendHeader(metadata.MD) error { return nil }
 
-func (s *script) RecvMsg(into any) error {
+func (s *scriptedStream) RecvMsg(into any) error {
 	select {
 	case q, ok := <-s.requests:
 		if !ok {
@@ -64,7 +64,7 @@ func arrive(q *api.SessionRequest, into any) error {
 	return codec.Unmarshal(data, into)
 }
 
-func (s *script) Send(r *api.SessionResponse) error {
+func (s *scriptedStream) Send(r *api.SessionResponse) error {
 	select {
 	case s.answers <- proto.CloneOf(r):
 		return nil
@@ -74,7 +74,7 @@ func (s *script) Send(r *api.SessionResponse) error {
 }
 
 // take takes the next message. whole is an answer, after its last part.
-func (s *script) take(t *testing.T) (m, whole *api.SessionResponse) {
+func (s *scriptedStream) take(t *testing.T) (m, whole *api.SessionResponse) {
 	select {
 	case m = <-s.answers:
 	case <-time.After(time.Minute):
@@ -84,17 +84,17 @@ func (s *script) take(t *testing.T) (m, whole *api.SessionResponse) {
 	if part == nil {
 		return m, m
 	}
-	got := append(s.parts[m.GetId()], part.GetData()...)
-	if s.parts[m.GetId()] = got; part.GetRemaining() > 0 {
+	got := append(s.chunks[m.GetId()], part.GetData()...)
+	if s.chunks[m.GetId()] = got; part.GetRemaining() > 0 {
 		return m, nil
 	}
-	return m, s.got(t, m.GetId())
+	return m, s.reassemble(t, m.GetId())
 }
 
-// got is an answer that has come in parts.
-func (s *script) got(t *testing.T, id uint64) *api.SessionResponse {
+// reassemble is an answer that has come in parts.
+func (s *scriptedStream) reassemble(t *testing.T, id uint64) *api.SessionResponse {
 	whole := &api.SessionResponse{}
-	require.NoError(t, proto.Unmarshal(s.parts[id], whole))
+	require.NoError(t, proto.Unmarshal(s.chunks[id], whole))
 	require.Equal(t, id, whole.GetId())
 	return whole
 }
@@ -113,7 +113,7 @@ func getOf(id uint64, key string) *api.SessionRequest {
 }
 
 // eventually waits for what the session, which is locked, says.
-func (s *script) eventually(t *testing.T, is func(ss *session) bool) {
+func (s *scriptedStream) eventually(t *testing.T, is func(ss *session) bool) {
 	require.Eventually(t, func() bool {
 		s.session.mu.Lock()
 		defer s.session.mu.Unlock()
@@ -121,13 +121,13 @@ func (s *script) eventually(t *testing.T, is func(ss *session) bool) {
 	}, 10*time.Second, time.Millisecond)
 }
 
-func TestShortAnswersPassLongOnes(t *testing.T) {
+func TestSmallResponsesOvertakeLargeOnes(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
-	value := c.putLong(t, "long", 8*partBytes)
-	s := newScript(t, c)
+	value := c.putLong(t, "long", 8*chunkBytes)
+	s := newScriptedStream(t, c)
 	s.requests <- getOf(1, "long")
 	m, _ := s.take(t)
-	require.Len(t, m.GetChunk().GetData(), partBytes)
+	require.Len(t, m.GetChunk().GetData(), chunkBytes)
 	for id := uint64(2); id < 6; id++ { // each goes before all parts but that which is under way
 		s.requests <- getOf(id, "short")
 		s.eventually(t, func(ss *session) bool { return ss.unsent == 2 })
@@ -140,36 +140,36 @@ func TestShortAnswersPassLongOnes(t *testing.T) {
 	for m, whole := s.take(t); whole == nil; m, whole = s.take(t) {
 		require.Equal(t, uint64(1), m.GetId())
 	}
-	require.Equal(t, value, s.got(t, 1).GetGet().GetSiblings()[0].GetValue())
+	require.Equal(t, value, s.reassemble(t, 1).GetGet().GetSiblings()[0].GetValue())
 	s.requests <- get(&api.GetRequest{Key: []byte("long")}) // of a client that does not know parts
 	_, whole := s.take(t)
 	require.Equal(t, value, whole.GetGet().GetSiblings()[0].GetValue())
 	close(s.requests)
 	require.NoError(t, <-s.ended)
-	c.none(t)
+	c.requireIdle(t)
 }
 
-// TestAnswersAreBounded is of a client that asks for more than it takes: what waits for it stays within the limit, and
+// TestResponseBytesAreBounded is of a client that asks for more than it takes: what waits for it stays within the limit, and
 // it gets everything once it goes on.
-func TestAnswersAreBounded(t *testing.T) {
-	const limit, reads = 4 * partBytes, 20
+func TestResponseBytesAreBounded(t *testing.T) {
+	const limit, reads = 4 * chunkBytes, 20
 	for _, limits := range []Limits{{SessionBytes: limit}, {Bytes: limit}} {
 		c := newCluster(t, 3, limits)
-		value := c.putLong(t, "long", 3*partBytes/2)
-		s := newScript(t, c)
+		value := c.putLong(t, "long", 3*chunkBytes/2)
+		s := newScriptedStream(t, c)
 		for id := range uint64(reads) {
 			s.requests <- getOf(id, "long")
 		}
-		settled := func(ss *session) bool { return ss.unsent+len(ss.later) == reads }
+		settled := func(ss *session) bool { return ss.unsent+len(ss.deferred) == reads }
 		s.eventually(t, settled)
-		s.eventually(t, func(ss *session) bool { return ss.held <= limit && len(ss.later) >= reads-3 })
+		s.eventually(t, func(ss *session) bool { return ss.responseBytes <= limit && len(ss.deferred) >= reads-3 })
 		s.requests <- putOf(reads, "short") // it is let in, and answered
-		s.eventually(t, func(ss *session) bool { return ss.unsent+len(ss.later) == reads+1 })
+		s.eventually(t, func(ss *session) bool { return ss.unsent+len(ss.deferred) == reads+1 })
 		close(s.requests)
 		seen := map[uint64]bool{}
 		for len(seen) < reads+1 {
 			m, whole := s.take(t)
-			s.eventually(t, func(ss *session) bool { return ss.held <= limit })
+			s.eventually(t, func(ss *session) bool { return ss.responseBytes <= limit })
 			if whole == nil {
 				continue
 			}
@@ -181,27 +181,27 @@ func TestAnswersAreBounded(t *testing.T) {
 			}
 		}
 		require.NoError(t, <-s.ended)
-		c.none(t)
+		c.requireIdle(t)
 	}
 }
 
-// TestPutOffAndGone is of a client that goes while reads of it wait for room.
-func TestPutOffAndGone(t *testing.T) {
-	c := newCluster(t, 3, Limits{SessionBytes: 2 * partBytes})
-	c.putLong(t, "long", 3*partBytes/2)
-	s := newScript(t, c)
+// TestClientLeavesWithDeferredReads is of a client that goes while reads of it wait for room.
+func TestClientLeavesWithDeferredReads(t *testing.T) {
+	c := newCluster(t, 3, Limits{SessionBytes: 2 * chunkBytes})
+	c.putLong(t, "long", 3*chunkBytes/2)
+	s := newScriptedStream(t, c)
 	for id := range uint64(5) {
 		s.requests <- getOf(id, "long")
 	}
-	s.eventually(t, func(ss *session) bool { return len(ss.later) == 4 })
+	s.eventually(t, func(ss *session) bool { return len(ss.deferred) == 4 })
 	s.cancel()
 	require.Error(t, <-s.ended)
-	s.eventually(t, func(ss *session) bool { return ss.held == 0 && len(ss.later) == 0 })
-	c.none(t)
+	s.eventually(t, func(ss *session) bool { return ss.responseBytes == 0 && len(ss.deferred) == 0 })
+	c.requireIdle(t)
 }
 
 // TestPutOffReadsHoldNothing: what they had found is in no budget.
-func TestPutOffReadsHoldNothing(t *testing.T) {
+func TestDeferredReadsHoldNoMemory(t *testing.T) {
 	const size, reads = 1 << 20, 64
 	live := func() int {
 		var m runtime.MemStats
@@ -212,10 +212,10 @@ func TestPutOffReadsHoldNothing(t *testing.T) {
 	}
 	c := newCluster(t, 3, Limits{SessionBytes: 2 * size, Timeout: time.Minute})
 	c.putLong(t, "long", size)
-	s, before := newScript(t, c), live()
+	s, before := newScriptedStream(t, c), live()
 	for id := range uint64(reads) {
 		s.requests <- getOf(id, "long")
 	}
-	s.eventually(t, func(ss *session) bool { return len(ss.later) == reads-1 })
+	s.eventually(t, func(ss *session) bool { return len(ss.deferred) == reads-1 })
 	require.Eventually(t, func() bool { return live()-before < reads*size/2 }, 10*time.Second, 10*time.Millisecond)
 }
