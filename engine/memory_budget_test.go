@@ -31,18 +31,18 @@ func TestMemoryBudgetSplit(t *testing.T) {
 		o, err := o.withDefaults()
 		require.NoError(t, err)
 		d := newMemoryBudget(o)
-		fmt.Fprintf(&b, "%4d MiB, %6d KiB memtables: %2d sealed, %2d together, cache %d MiB\n",
+		fmt.Fprintf(&b, "%4d MiB, %6d KiB memtables: %2d immutable, %2d per flush, cache %d MiB\n",
 			o.MemoryBudget/mib, o.MemtableSize>>10, d.maxImmutable, d.memtablesPerFlush, d.cache/mib)
 		require.LessOrEqual(t, d.cache+d.memtable*int64(1+d.maxImmutable), o.MemoryBudget)
 	}
 	require.Equal(t, strings.TrimLeft(`
-1024 MiB,  65536 KiB memtables:  7 sealed,  2 together, cache 384 MiB
-1024 MiB, 262144 KiB memtables:  1 sealed,  1 together, cache 384 MiB
-1024 MiB,   4096 KiB memtables: 32 sealed, 16 together, cache 764 MiB
- 256 MiB,  65536 KiB memtables:  1 sealed,  1 together, cache 96 MiB
- 256 MiB,   4096 KiB memtables: 15 sealed,  7 together, cache 160 MiB
-   8 MiB,     64 KiB memtables: 31 sealed, 15 together, cache 5 MiB
-   8 MiB,     64 KiB memtables:  8 sealed,  4 together, cache 6 MiB
+1024 MiB,  65536 KiB memtables:  7 immutable,  2 per flush, cache 384 MiB
+1024 MiB, 262144 KiB memtables:  1 immutable,  1 per flush, cache 384 MiB
+1024 MiB,   4096 KiB memtables: 32 immutable, 16 per flush, cache 764 MiB
+ 256 MiB,  65536 KiB memtables:  1 immutable,  1 per flush, cache 96 MiB
+ 256 MiB,   4096 KiB memtables: 15 immutable,  7 per flush, cache 160 MiB
+   8 MiB,     64 KiB memtables: 31 immutable, 15 per flush, cache 5 MiB
+   8 MiB,     64 KiB memtables:  8 immutable,  4 per flush, cache 6 MiB
 `, "\n"), b.String())
 }
 

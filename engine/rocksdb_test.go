@@ -35,16 +35,17 @@ import (
 // killed.
 const rocksDir = "CAMBIUM_TEST_ROCKS_DIR"
 
-// realPairs calls fn with the real data set where it is present, else with a generated one.
-func realPairs(most int, fn func(key, value []byte) error) (origin string, err error) {
+// realPairs calls fn with up to limit pairs from the real data set, or from a generated one if the
+// real one is not available.
+func realPairs(limit int, fn func(key, value []byte) error) (origin string, err error) {
 	var src dataset.Source
 	origin = "the real data set"
 	if src, err = dataset.Open("../../shared/data/real/debian-packages.jsonl.zst"); err != nil {
-		origin = "a generated data set (the real one is not here)"
+		origin = "a generated data set (the real one is not available)"
 		src = dataset.Generate(20000, 1)
 	}
 	defer src.Close()
-	for i := 0; i < most; i++ {
+	for i := 0; i < limit; i++ {
 		p, err := src.Next()
 		if err == io.EOF {
 			return origin, nil
@@ -61,11 +62,11 @@ func realPairs(most int, fn func(key, value []byte) error) (origin string, err e
 
 // fillForRocksDB loads the data set and then applies overwrites, deletes, range deletes and puts
 // with a TTL.
-func fillForRocksDB(db *engine.DB, most int) (origin string, err error) {
+func fillForRocksDB(db *engine.DB, limit int) (origin string, err error) {
 	none := &engine.WriteOptions{Sync: engine.SyncNone}
 	var keys [][]byte
 	b := db.NewBatch()
-	origin, err = realPairs(most, func(key, value []byte) error {
+	origin, err = realPairs(limit, func(key, value []byte) error {
 		keys = append(keys, bytes.Clone(key))
 		b.Put(key, value)
 		if b.Len() < 100 {

@@ -27,19 +27,19 @@ import (
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
-// documented is a row of a table in docs/reference/errors.md: the shapes of messages, in which … stands
-// for anything, and what errors.Is says.
+// documented is one message pattern from docs/reference/errors.md, in which "…" matches any text,
+// and the sentinel that its row gives for errors.Is.
 type documented struct {
 	shape    string
 	pattern  *regexp.Regexp
-	sentinel string // "" where the row has none
-	met      bool
+	sentinel string // empty if the row has none
+	matched  bool
 }
 
-// begins is the length of what the message always begins with.
-func (d *documented) begins() int { return strings.Index(d.shape+"…", "…") }
+// prefixLen returns the length of the pattern's fixed prefix.
+func (d *documented) prefixLen() int { return strings.Index(d.shape+"…", "…") }
 
-// documentedErrors reads the rows whose first cell holds messages in backticks.
+// documentedErrors returns the backquoted messages in the first column of every four-column table.
 func documentedErrors(t *testing.T) (rows []*documented) {
 	text, err := os.ReadFile(filepath.Join(root, "docs", "reference", "errors.md"))
 	require.NoError(t, err)
@@ -71,21 +71,21 @@ var sentinels = map[string]error{
 	"ErrCorruption": engine.ErrCorruption, "fs.ErrPermission": fs.ErrPermission, "context.DeadlineExceeded": context.DeadlineExceeded,
 }
 
-// TestErrorsAreDocumented meets errors as a user would, and wants for each a row of docs/reference/errors.md
-// with its message and its sentinel, and no row that was not met.
+// TestErrorsAreDocumented provokes errors through the public API. Each must match a row of
+// docs/reference/errors.md in both message and sentinel, and every row must be matched.
 func TestErrorsAreDocumented(t *testing.T) {
 	rows := documentedErrors(t)
 	check := func(name string, err error) {
 		t.Helper()
 		require.Error(t, err, name)
-		var row *documented // of those that fit the one with the longest beginning, then the longest
+		var row *documented // the match with the longest fixed prefix, then the longest pattern
 		for _, r := range rows {
-			if r.pattern.MatchString(err.Error()) && (row == nil || cmp.Or(r.begins()-row.begins(), len(r.shape)-len(row.shape)) > 0) {
+			if r.pattern.MatchString(err.Error()) && (row == nil || cmp.Or(r.prefixLen()-row.prefixLen(), len(r.shape)-len(row.shape)) > 0) {
 				row = r
 			}
 		}
 		require.NotNil(t, row, "%s: docs/reference/errors.md has no row for: %v", name, err)
-		row.met = true
+		row.matched = true
 		for sentinel, value := range sentinels {
 			require.Equal(t, sentinel == row.sentinel, errors.Is(err, value), "%s: %v: row %q, errors.Is %s", name, err, row.shape, sentinel)
 		}
@@ -97,13 +97,14 @@ func TestErrorsAreDocumented(t *testing.T) {
 	damagedDatabases(t, check)
 	failingDevices(t, check)
 	for _, r := range rows {
-		if !r.met {
-			t.Errorf("docs/reference/errors.md: no scene of this test leads to: %s", r.shape)
+		if !r.matched {
+			t.Errorf("docs/reference/errors.md: no case in this test produces: %s", r.shape)
 		}
 	}
 }
 
-// TestSentinelsAreDocumented reads the names from the source, so that none is forgotten above.
+// TestSentinelsAreDocumented checks that every Err variable in the engine's source is in the
+// sentinels map and in the document.
 func TestSentinelsAreDocumented(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join(root, "docs", "reference", "errors.md"))
 	require.NoError(t, err)
@@ -141,7 +142,7 @@ func open(t *testing.T, dir string, opts *engine.Options) *engine.DB {
 	return db
 }
 
-// filled makes a database with a table and closes it.
+// filled creates a closed database with one table.
 func filled(t *testing.T) (dir string) {
 	dir = filepath.Join(t.TempDir(), "data")
 	db := open(t, dir, nil)
@@ -153,7 +154,7 @@ func filled(t *testing.T) (dir string) {
 	return dir
 }
 
-// withLargeValue makes a database with a blob file and closes it.
+// withLargeValue creates a closed database with one blob file.
 func withLargeValue(t *testing.T) (dir string) {
 	dir = filepath.Join(t.TempDir(), "data")
 	db := open(t, dir, &engine.Options{MinBlobSize: 500, Compression: engine.NoCompression})
@@ -165,7 +166,7 @@ func withLargeValue(t *testing.T) (dir string) {
 	return dir
 }
 
-// only returns the one file in dir that the pattern names.
+// only returns the only file in dir that matches pattern.
 func only(t *testing.T, dir, pattern string) string {
 	names, err := filepath.Glob(filepath.Join(dir, pattern))
 	require.NoError(t, err)
@@ -173,7 +174,7 @@ func only(t *testing.T, dir, pattern string) string {
 	return names[0]
 }
 
-// change rewrites a file.
+// change replaces the contents of a file with the result of edit.
 func change(t *testing.T, name string, edit func(b []byte) []byte) {
 	b, err := os.ReadFile(name)
 	require.NoError(t, err)
@@ -188,7 +189,7 @@ func badArguments(t *testing.T, check checkFunc) {
 	k, v := []byte("k"), []byte("v")
 	check("empty key", db.Put(nil, v, nil))
 	check("get of an empty key", second(db.Get(nil)))
-	check("get of several", second(db.MultiGet([][]byte{k, nil})))
+	check("multiget of an empty key", second(db.MultiGet([][]byte{k, nil})))
 	check("explain", second(db.Explain(nil)))
 	check("long key", db.Put(long, v, nil))
 	check("long value", db.Put(k, huge, nil))
@@ -221,10 +222,10 @@ func badArguments(t *testing.T, check checkFunc) {
 	check("deadline", db.WaitIdle(ctx))
 	require.NoError(t, errors.Join(snap.Close(), other.Close(), db.Close()))
 	check("closed", db.Put(k, v, nil))
-	check("read of a closed one", second(db.Get(k)))
+	check("read after Close", second(db.Get(k)))
 }
 
-// tableFile makes a table for any database with one key.
+// tableFile creates an external table with one key.
 func tableFile(t *testing.T) (path string) {
 	path = filepath.Join(t.TempDir(), "t.sst")
 	w, err := engine.NewTableWriter(path, nil)
@@ -271,7 +272,7 @@ func badTables(t *testing.T, check checkFunc) {
 	require.NoError(t, err)
 	require.NoError(t, db.Ingest(tableFile(t)))
 	require.NoError(t, db.Put([]byte("k"), nil, nil))
-	copied := filepath.Join(t.TempDir(), "data") // as a killed process leaves it
+	copied := filepath.Join(t.TempDir(), "data") // like the directory of a killed process
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
 	require.NoError(t, db.Close())
 	change(t, only(t, copied, "MANIFEST-*"), func([]byte) []byte { return before })
@@ -292,7 +293,7 @@ func badDirectories(t *testing.T, check checkFunc) {
 	check("empty", second(engine.OpenReadOnly(t.TempDir(), nil)))
 	letters := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(letters, "letter.txt"), nil, 0o644))
-	check("somebody's files", second(engine.Open(letters, nil)))
+	check("unrelated files", second(engine.Open(letters, nil)))
 	denied := vfs.NewFault(vfs.NewMem())
 	denied.Add(vfs.Rule{Ops: vfs.OpLock, Err: os.ErrPermission})
 	hidden := vfs.NewFault(vfs.NewMem())
@@ -318,7 +319,7 @@ func foreignDatabases(t *testing.T, check checkFunc) {
 
 	dir := filled(t)
 	change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte {
-		edit := append([]byte{200, 1, 1}, 201, 1, 5) // column family 1, added as
+		edit := append([]byte{200, 1, 1}, 201, 1, 5) // column family 1, followed by its 5-byte name
 		edit = append(edit, "users"...)
 		return record.AppendRecord(b, len(b)%record.BlockSize, 0, false, edit)
 	})
@@ -334,13 +335,13 @@ func foreignDatabases(t *testing.T, check checkFunc) {
 
 	dir = filled(t)
 	change(t, only(t, dir, "*.sst"), func(b []byte) []byte {
-		binary.LittleEndian.PutUint32(b[len(b)-12:], 7) // of the footer
+		binary.LittleEndian.PutUint32(b[len(b)-12:], 7) // the format version in the footer
 		return b
 	})
 	check("format version", second(engine.Open(dir, nil)))
 }
 
-// logNumber returns the number in the name of the only log in dir.
+// logNumber returns the file number of the only WAL segment in dir.
 func logNumber(t *testing.T, dir string) (num uint32) {
 	_, err := fmt.Sscanf(filepath.Base(only(t, dir, "*.log")), "%d.log", &num)
 	require.NoError(t, err)
@@ -381,9 +382,10 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 	dir = withLargeValue(t)
 	ro, err := engine.OpenReadOnly(dir, nil)
 	require.NoError(t, err)
-	require.NoError(t, open(t, dir, nil).Close()) // a writer, which may give the value's space back
+	// A writer changes the manifest, so it may have punched the value.
+	require.NoError(t, open(t, dir, nil).Close())
 	change(t, only(t, dir, "*.blob"), func(b []byte) []byte { clear(b[80:200]); return b })
-	check("value given back", second(ro.Get([]byte("key000"))))
+	check("reclaimed value", second(ro.Get([]byte("key000"))))
 	require.NoError(t, ro.Close())
 	dir = withLargeValue(t)
 	set, err := manifest.Recover(vfs.OS(nil), dir, manifest.Options{})
@@ -395,13 +397,13 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 	require.NoError(t, errors.Join(set.Apply(&manifest.Edit{BlobGarbage: []manifest.BlobGarbage{garbage}}), set.Close()))
 	check("wrong count of values", engine.Check(dir))
 
-	// A log whose first page is damaged, and whose next fillers say that it had been synced.
+	// Damage a WAL page that later padding records show to have been synced.
 	dir = filepath.Join(t.TempDir(), "data")
 	db = open(t, dir, nil)
 	for range 5 {
 		require.NoError(t, db.Put([]byte("k"), []byte("v"), nil))
 	}
-	copied := filepath.Join(t.TempDir(), "data") // as a killed process leaves it
+	copied := filepath.Join(t.TempDir(), "data") // like the directory of a killed process
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
 	require.NoError(t, db.Close())
 	change(t, only(t, copied, "*.log"), func(b []byte) []byte { b[4096+20]++; return b })
