@@ -35,13 +35,14 @@ color = red  [n1:1]
 		`ok: at least 2 nodes have it
 color = blue  [n1:2]
 `},
-	{`Pick one winner. Ada and Bob both want the last ticket. Compare-and-swap (cas) writes only if
-    a condition holds, here that the key does not exist yet. It is linearizable: a majority of the
-    replicas agree on a single order of operations, so only one of the two can succeed.`,
-		`cas ticket Ada --absent; cas ticket Bob --absent; get ticket --at 2 --consistency linearizable; \wait`,
+	{`Pick one winner. Ada and Bob both want the last hotel room. Compare-and-swap (cas) writes only
+    if a condition holds, here that the key does not exist yet. It is linearizable: a majority of
+    the replicas agree on a single order of operations, so only one of the two can succeed.
+    Finally, \wait lets the third replica catch up.`,
+		`cas room Ada --absent; cas room Bob --absent; get room --at 2 --consistency linearizable; \wait`,
 		`ok: swapped
-conflict: ticket = Ada  [register:1]
-ticket = Ada  [register:1]
+conflict: room = Ada  [register:1]
+room = Ada  [register:1]
 the nodes are in sync
 `},
 	{`Split the network. Now n1 is cut off from n2 and n3. One client on each side reads the color.
@@ -58,26 +59,26 @@ color = blue  [n1:2]
 		`ok: at least 1 node has it
 ok: at least 2 nodes have it
 `},
-	{`Compare-and-swap is stricter, because it needs a majority. Ada's ticket cannot go to Eve on
+	{`Compare-and-swap is stricter, because it needs a majority. Ada's room cannot go to Eve on
     isolated n1, but it can go to Grace on the larger side. n1 still answers ordinary reads, with
     a value that is now out of date.`,
-		`cas ticket Eve --old Ada --at 1; cas ticket Grace --old Ada --at 2; get ticket --at 1 --consistency one`,
+		`cas room Eve --old Ada --at 1; cas room Grace --old Ada --at 2; get room --at 1 --consistency one`,
 		`failed: not enough nodes answered
   n2, n3 did not answer; n1 reachable
 ok: swapped
-ticket = Ada  [register:1]
-  note: ticket is a linearizable key; only --consistency linearizable is sure to read its latest value
+room = Ada  [register:1]
+  note: room is a linearizable key; only --consistency linearizable is sure to read its latest value
 `},
 	{`Heal the network. The nodes exchange the writes they missed. Green and yellow conflict, since
     neither client had seen the other's write. Cambium does not silently drop one: it keeps both,
-    as "siblings". The ticket has just one owner, on every node.`,
-		`\heal; \wait; get color; get ticket --at 1 --consistency linearizable`,
+    as "siblings". The room, by contrast, has just one guest.`,
+		`\heal; \wait; get color; get room --at 1 --consistency linearizable`,
 		`network healed: all nodes can reach each other
 the nodes are in sync
 color has 2 conflicting values (siblings):
   green  [n1:3]
   yellow  [n1:2 n2:1]
-ticket = Grace  [register:2]
+room = Grace  [register:2]
 `},
 	{`Resolve the conflict. Your application decides how to combine siblings. Our client has just
     read both values, so its next write replaces both.`,
@@ -115,8 +116,8 @@ n1    running  ok       up                -
 n2    running  ok       up                -
 n3    running  ok       up                -
 color = orange  [n1:5]
-ticket = Grace  [register:2]
 fruit = apple  [n1:1]
+room = Grace  [register:2]
 3 keys
 `},
 }
