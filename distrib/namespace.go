@@ -48,7 +48,7 @@ var resolvers = map[string]Resolver{"none": nil, "last-write-wins": LastWriteWin
 func NewNamespace(name, resolver string, promote Promote) (Namespace, error) {
 	n := Namespace{Name: name, Resolver: cmp.Or(resolver, "none"), Promote: cmp.Or(promote, PromoteOnDemand)}
 	if name == "" || len(name) > maxNameBytes || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_-.") != "" {
-		return n, fmt.Errorf("name is %.80q, want 1 to %d of a-z 0-9 _ - and dots", name, maxNameBytes)
+		return n, fmt.Errorf("name is %.80q, want 1 to %d characters from a-z, 0-9, '_', '-' and '.'", name, maxNameBytes)
 	}
 	if _, ok := resolvers[n.Resolver]; !ok {
 		return n, fmt.Errorf("resolver is %.80q, want none, last-write-wins, set-union or max", resolver)

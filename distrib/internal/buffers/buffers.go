@@ -1,11 +1,13 @@
-// Package buffers lends the memory in which messages travel through gRPC.
+// Package buffers provides the buffer pool that Cambium's gRPC clients and servers use.
 //
 //	server := grpc.NewServer(buffers.ServerOption())
 //	conn, err := grpc.NewClient(addr, credentials, buffers.DialOption())
 //	b := data.MaterializeToBuffer(buffers.Pool) // in a codec
 //
-// gRPC's own pool has no size between 32 KiB and 1 MiB, and clears all of a buffer before it lends it: a message of 30 puts had
-// 1 MiB cleared at either end, which is more than a processor has cache of its own.
+// gRPC's default pool has no size class between 32 KiB and 1 MiB, and it zeroes the whole buffer on
+// each use. A message just over 32 KiB would therefore clear 1 MiB at each end of the connection
+// and flush the CPU cache. This pool has a size class for every power of two and does not zero
+// buffers.
 package buffers
 
 import (
@@ -19,17 +21,18 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// Pool lends buffers of less than twice the length that is asked for. They hold what they held: who gets one writes all of it.
-// It may be used by many goroutines at once.
+// Pool returns buffers whose capacity is less than twice the requested length. A buffer may contain
+// old data, so the caller must overwrite all of it. Pool is safe for concurrent use.
 var Pool mem.BufferPool = new(pool)
 
-// largestLog is log2 of the bytes of the largest buffer that is used again.
+// largestLog is the base-2 logarithm of the size of the largest pooled buffer.
 const largestLog = 20
 
-// pool has buffers of 1<<i bytes at i.
+// pool holds, at index i, buffers with a capacity of at least 1<<i bytes.
 type pool [largestLog + 1]sync.Pool
 
-// pooled reports whether buffers of so many bytes are used again. gRPC gives no short ones back.
+// pooled reports whether buffers of the given size are reused. gRPC never returns small buffers to
+// a pool.
 func pooled(bytes int) bool {
 	return !mem.IsBelowBufferPoolingThreshold(bytes) && bytes <= 1<<largestLog
 }
@@ -50,7 +53,7 @@ func (p *pool) Get(length int) *[]byte {
 
 // Put implements mem.BufferPool.
 func (p *pool) Put(b *[]byte) {
-	if invariants.Enabled { // who still uses it is found out
+	if invariants.Enabled { // expose use after free
 		clear(*b)
 	}
 	if pooled(cap(*b)) {
@@ -58,8 +61,8 @@ func (p *pool) Put(b *[]byte) {
 	}
 }
 
-// ServerOption has a server use Pool.
+// ServerOption makes a gRPC server use Pool.
 func ServerOption() grpc.ServerOption { return experimental.BufferPool(Pool) }
 
-// DialOption has a connection use Pool.
+// DialOption makes a gRPC connection use Pool.
 func DialOption() grpc.DialOption { return experimental.WithBufferPool(Pool) }

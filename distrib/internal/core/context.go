@@ -12,22 +12,24 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// MaxContextBytes is the longest context that DecodeContext takes: more than a key with SiblingsMax siblings
-// and the operations that a Seen remembers needs.
+// MaxContextBytes is the size of the largest context that DecodeContext accepts. It is enough for
+// distrib.MaxSiblings siblings and all the operation IDs that a vclock.CausalContext retains.
 const MaxContextBytes = 64 << 10
 
 const contextVersion = 1
 
-// TypicalContextBytes is about how long a context is: of three nodes, and as many operations as are remembered.
+// TypicalContextBytes is a capacity hint: the approximate size of a context with three actors and a
+// full list of recent operation IDs.
 const TypicalContextBytes = 192
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// AppendContext appends to dst what a client carries from a read of a key to its next write, without looking into it:
+// AppendContext appends to dst the opaque token that a client passes from a read of key to its next
+// write:
 //
-//	version:1 ‖ xxh3 of the key:8 ‖ seen ‖ crc32c of all before:4
+//	version:1 ‖ xxh3 of the key:8 ‖ causal context ‖ crc32c of the preceding bytes:4
 //
-// all integers big-endian. Who has seen nothing gets no bytes.
+// Integers are big-endian. An empty causal context is encoded as zero bytes.
 func AppendContext(dst, key []byte, seen vclock.CausalContext) []byte {
 	if seen.Empty() {
 		return dst
@@ -38,8 +40,8 @@ func AppendContext(dst, key []byte, seen vclock.CausalContext) []byte {
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b[len(dst):], castagnoli))
 }
 
-// DecodeContext reads what AppendContext made for key. An error says what is wrong with it; no bytes are the
-// context of who has seen nothing.
+// DecodeContext decodes a context that AppendContext encoded for key. Empty input is the empty
+// context. It returns an error if b is corrupt or belongs to another key.
 func DecodeContext(key, b []byte) (vclock.CausalContext, error) {
 	const header, trailer = 1 + 8, 4
 	switch {
@@ -48,24 +50,24 @@ func DecodeContext(key, b []byte) (vclock.CausalContext, error) {
 	case len(b) > MaxContextBytes:
 		return vclock.CausalContext{}, fmt.Errorf("context of %d bytes, the limit is %d", len(b), MaxContextBytes)
 	case len(b) < header+trailer:
-		return vclock.CausalContext{}, fmt.Errorf("context of %d bytes is none: it must be what a read gave, as it was given", len(b))
+		return vclock.CausalContext{}, fmt.Errorf("context of %d bytes is too short to be valid; pass the context from a read of this key unchanged", len(b))
 	}
 	body, sum := b[:len(b)-trailer], binary.BigEndian.Uint32(b[len(b)-trailer:])
 	if got := crc32.Checksum(body, castagnoli); got != sum {
-		return vclock.CausalContext{}, fmt.Errorf("context is damaged: crc32c want %08x got %08x; it must be what a read gave, as it was given", sum, got)
+		return vclock.CausalContext{}, fmt.Errorf("context is corrupt: crc32c want %08x got %08x; pass the context from a read of this key unchanged", sum, got)
 	}
 	if body[0] != contextVersion {
-		return vclock.CausalContext{}, fmt.Errorf("context of version %d, this program knows %d: it was given by a newer one", body[0], contextVersion)
+		return vclock.CausalContext{}, fmt.Errorf("context has format version %d, but this release supports only %d; it came from a newer release", body[0], contextVersion)
 	}
 	if binary.BigEndian.Uint64(body[1:header]) != xxh3.Hash(key) {
-		return vclock.CausalContext{}, fmt.Errorf("context of another key than %q: it must be what a read of this key gave", key)
+		return vclock.CausalContext{}, fmt.Errorf("context belongs to a key other than %q; pass the context from a read of this key", key)
 	}
 	seen, rest, err := vclock.DecodeContext(body[header:])
 	if err == nil && (len(rest) > 0 || seen.Empty()) {
-		err = errors.New("bytes behind its end, or nothing in it")
+		err = errors.New("it is empty or has trailing bytes")
 	}
 	if err != nil {
-		return vclock.CausalContext{}, fmt.Errorf("context is damaged: %w", err)
+		return vclock.CausalContext{}, fmt.Errorf("context is corrupt: %w", err)
 	}
 	return seen, nil
 }

@@ -24,29 +24,29 @@ func TestContextRoundTrip(t *testing.T) {
 		if len(b) > 0 {
 			b[rapid.IntRange(0, len(b)-1).Draw(t, "at")] ^= 1 << rapid.IntRange(0, 7).Draw(t, "bit")
 			_, err = DecodeContext([]byte("k"), b)
-			require.ErrorContains(t, err, "context is damaged")
+			require.ErrorContains(t, err, "context is corrupt")
 		}
 	})
 }
 
-func TestContextRefuses(t *testing.T) {
+func TestDecodeContextErrors(t *testing.T) {
 	key := []byte("k")
 	seen := vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 2}, Counter: 3}))
 	good := AppendContext(nil, key, seen)
 	body := good[:len(good)-4]
-	sealed := func(b []byte) []byte {
+	withChecksum := func(b []byte) []byte {
 		return binary.BigEndian.AppendUint32(bytes.Clone(b), crc32.Checksum(b, castagnoli))
 	}
 	for want, b := range map[string][]byte{
-		"context of 5 bytes is none":                                  []byte("hello"),
-		"crc32c want":                                                 []byte("hello, this is no context"),
-		"context of 65537 bytes, the limit is 65536":                  make([]byte, MaxContextBytes+1),
-		"context of version 2, this program knows 1":                  sealed(append([]byte{2}, body[1:]...)),
-		`context of another key than "k"`:                             AppendContext(nil, []byte("other"), seen),
-		"context is damaged: bytes behind its end":                    sealed(append(bytes.Clone(body), 0)),
-		"context is damaged: decode clock: input is truncated":        sealed(body[:len(body)-1]),
-		"context is damaged: decode clock: encoding is not canonical": sealed(append(bytes.Clone(body[:9]), 1, 1, 1, 0, 0, 0)),
-		"context is damaged: bytes behind its end, or noth":           sealed(append(bytes.Clone(body[:9]), 0, 0)),
+		"context of 5 bytes is too short":                                []byte("hello"),
+		"crc32c want":                                                    []byte("hello, this is no context"),
+		"context of 65537 bytes, the limit is 65536":                     make([]byte, MaxContextBytes+1),
+		"context has format version 2, but this release supports only 1": withChecksum(append([]byte{2}, body[1:]...)),
+		`context belongs to a key other than "k"`:                        AppendContext(nil, []byte("other"), seen),
+		"context is corrupt: it is empty or has trailing bytes":          withChecksum(append(bytes.Clone(body), 0)),
+		"context is corrupt: decode clock: input is truncated":           withChecksum(body[:len(body)-1]),
+		"context is corrupt: decode clock: encoding is not canonical":    withChecksum(append(bytes.Clone(body[:9]), 1, 1, 1, 0, 0, 0)),
+		"context is corrupt: it is empty":                                withChecksum(append(bytes.Clone(body[:9]), 0, 0)),
 	} {
 		_, err := DecodeContext(key, b)
 		require.ErrorContains(t, err, want)
@@ -67,7 +67,8 @@ func FuzzDecodeContext(f *testing.F) {
 	f.Add(AppendContext(nil, []byte("k"), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}))))
 	f.Add([]byte("hello, this is no context"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		// The sum is put right, so that what it protects is reached.
+		// Fix the checksum and the key hash, so that the fuzzer reaches the code after those
+		// checks.
 		if len(b) >= 4 {
 			binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b[:len(b)-4], castagnoli))
 		}
@@ -76,7 +77,7 @@ func FuzzDecodeContext(f *testing.F) {
 			binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b[:len(b)-4], castagnoli))
 		}
 		if seen, err := DecodeContext([]byte("k"), b); err == nil {
-			require.True(t, bytes.Equal(b, AppendContext(nil, []byte("k"), seen)), "one context has one encoding")
+			require.True(t, bytes.Equal(b, AppendContext(nil, []byte("k"), seen)), "a context has exactly one encoding")
 		}
 	})
 }

@@ -1,28 +1,32 @@
-// Package core is the vocabulary of the distributed store, and the seams between its parts: what a
-// record is, and what the parts ask of a store beneath them.
+// Package core defines the types and interfaces that the cluster's packages share:
 //
-//	engine.DB <- distrib/local -> Store <- distrib/internal/replica <- ...
+//   - Record, a replica's state for one key, with its encodings and Store keys.
+//   - Store, the local storage of a node.
+//   - Transport, the requests between nodes.
+//   - Topology and MetaStore, the cluster's metadata.
 //
-// It imports no part, so any part may import it.
+// It depends on none of their implementations, so any of them may import it. Its functions keep no
+// state and are safe for concurrent use.
 //
 // # Records
 //
-// A Record is what a replica holds of a key: its siblings, each a write that no other has seen (package
-// vclock). A delete is a write too, of a value that says so. An expired value is one that says when; it keeps
-// its clock until it is reaped, so the store beneath need not know of time to live.
+// A Record holds the siblings of a key: the writes that no other write has overwritten (see package
+// vclock). A delete is a write of a tombstone. An expired value keeps its dot and causal context
+// until it is reaped, so the Store needs no TTL support.
 //
-// In a Store a record takes one entry, its head, and one more for each value of more than InlineBytes, so
-// that a new sibling does not write the large ones again:
+// In a Store, a record consists of one entry called its head, and one more entry for each value
+// larger than MaxInlineBytes. Adding a sibling therefore does not rewrite the large values. In the
+// following, x:n is a field of n bytes, and [x] is present only if a flag is set.
 //
-//	head     prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 0       -> minted ‖ version:1 ‖ count ‖ siblings
-//	value    prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 1 ‖ dot -> the bytes
-//	register prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 0       -> a State of package register
-//	prefix = space:1, in the space of hints followed by the node that they are for:8
+//	head     prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 0       -> last dot ‖ version:1 ‖ count ‖ siblings
+//	value    prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 1 ‖ dot -> the value
+//	register prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 0       -> a register.State
 //
-//	sibling = dot ‖ past ‖ flags:1 ‖ time:8 ‖ [expires:8] ‖ [op:16] ‖ length ‖ [bytes]
+//	prefix  = space:1, followed for hints by target node:8
+//	sibling = dot ‖ past ‖ flags:1 ‖ time:8 ‖ [expires:8] ‖ [op:16] ‖ length ‖ [value]
 //
-// minted is the last dot that the node itself gave the key. The version's highest bit is set where the key's register holds
-// it. space says what the entry belongs to, token is the top half of the key's place on the ring: so a
-// range of tokens is a range of entries. Counts, lengths and the numbers of dots and clocks are uvarints, all
-// other integers big-endian.
+// The last dot is the latest one that this node assigned for the key. The top bit of the version
+// byte is set if the key is linearizable. The token is the upper 64 bits of the key's position on the
+// ring, so a range of tokens is a contiguous range of entries. Counts, value lengths and the numbers
+// in dots and clocks are uvarints. All other integers are big-endian.
 package core

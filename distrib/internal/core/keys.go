@@ -9,57 +9,60 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Space is the first byte of a Store's keys: what an entry belongs to.
+// Space is the first byte of every Store key. It identifies the kind of entry.
 type Space byte
 
 const (
-	SpaceMeta     Space = 0x01 // what a node keeps of itself
-	SpaceData     Space = 0x10 // records of the ranges that the node holds
-	SpaceRegister Space = 0x20 // promised and accepted ballots
-	SpaceHint     Space = 0x30 // records kept for others
-	SpaceDead     Space = 0x40 // marks of records that are about to be reaped
+	SpaceMeta     Space = 0x01 // the node's own metadata
+	SpaceData     Space = 0x10 // records of the ranges that the node owns
+	SpaceRegister Space = 0x20 // Paxos acceptor state
+	SpaceHint     Space = 0x30 // hinted records for other nodes
+	SpaceDead     Space = 0x40 // markers for records that are about to be reaped
 )
 
 const (
 	spaceBytes  = 1
-	targetBytes = 8     // of hints: the node that they are for
-	keyHeader   = 8 + 2 // token, length of the key
-	partHead    = 0
-	partValue   = 1
+	targetBytes = 8     // in hints, the ID of the target node
+	keyHeader   = 8 + 2 // token and key length
+	entryHead   = 0
+	entryValue  = 1
 )
 
-// MaxStoreKeyBytes is the longest key that the functions of this package make.
+// MaxStoreKeyBytes is the maximum length of the Store keys that this package builds.
 const MaxStoreKeyBytes = spaceBytes + targetBytes + keyHeader + distrib.MaxKeyBytes + 1 + 3*binary.MaxVarintLen64
 
-// DataPrefix is what the keys of a node's own records begin with.
+// DataPrefix returns the key prefix of the node's own records.
 func DataPrefix() []byte { return []byte{byte(SpaceData)} }
 
-// RegisterPrefix is what the keys of a node's registers begin with.
+// RegisterPrefix returns the key prefix of the node's registers.
 func RegisterPrefix() []byte { return []byte{byte(SpaceRegister)} }
 
-// HintPrefix is what the keys of records kept for another node begin with.
+// HintPrefix returns the key prefix of the hints for the node target.
 func HintPrefix(target uint64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{byte(SpaceHint)}, target)
 }
 
-// HeadKey returns the key of the head of a record, or of a register. token is the top half of key's place on the ring.
+// HeadKey returns the Store key of a record's head or of a register. token is the upper 64 bits of
+// key's token on the ring.
 func HeadKey(prefix []byte, token uint64, key []byte) []byte {
 	b := make([]byte, 0, len(prefix)+keyHeader+len(key)+1)
 	b = append(b, prefix...)
 	b = binary.BigEndian.AppendUint64(b, token)
 	b = binary.BigEndian.AppendUint16(b, uint16(len(key)))
 	b = append(b, key...)
-	return append(b, partHead)
+	return append(b, entryHead)
 }
 
-// ValueKey returns the key of a value that stands apart, from the key of its record's head.
+// ValueKey returns the Store key of the external value with dot d, given the key of its record's
+// head.
 func ValueKey(head []byte, d vclock.Dot) []byte {
 	b := make([]byte, 0, len(head)+3*binary.MaxVarintLen64)
 	b = append(b, head[:len(head)-1]...)
-	return appendDot(append(b, partValue), d)
+	return appendDot(append(b, entryValue), d)
 }
 
-// ParseKey takes a key behind prefix apart. head tells a record's head from a value.
+// ParseKey parses a Store key that starts with prefix. head reports whether it belongs to a
+// record's head rather than to an external value. key aliases storeKey.
 func ParseKey(prefix, storeKey []byte) (token uint64, key []byte, head bool, err error) {
 	b, ok := bytes.CutPrefix(storeKey, prefix)
 	if ok && len(b) >= keyHeader+2 {
@@ -68,16 +71,16 @@ func ParseKey(prefix, storeKey []byte) (token uint64, key []byte, head bool, err
 		b = b[2:]
 		if n > 0 && n < len(b) {
 			key, b = b[:n:n], b[n:]
-			if head = b[0] == partHead; head && len(b) == 1 || b[0] == partValue && len(b) >= 4 {
+			if head = b[0] == entryHead; head && len(b) == 1 || b[0] == entryValue && len(b) >= 4 {
 				return token, key, head, nil
 			}
 		}
 	}
-	return 0, nil, false, fmt.Errorf("store key %x is none of a record", storeKey)
+	return 0, nil, false, fmt.Errorf("store key %x is not a valid record key", storeKey)
 }
 
-// TokenBounds returns the bounds, for Scan and DeleteRange, of all entries behind prefix whose tokens are first
-// to last, both included.
+// TokenBounds returns bounds for Store.Scan and Store.DeleteRange that cover all entries under
+// prefix with tokens from first to last, inclusive.
 func TokenBounds(prefix []byte, first, last uint64) (lower, upper []byte) {
 	lower = binary.BigEndian.AppendUint64(bytes.Clone(prefix), first)
 	if last+1 != 0 {

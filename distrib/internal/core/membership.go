@@ -5,95 +5,106 @@ import (
 	"errors"
 )
 
-// Member is a node of the cluster as the ring metadata has it.
+// Member describes a node of the cluster.
 type Member struct {
-	ID          uint64  // never given to another node, nor to a node that comes back without its data
-	Name        string  // of the operator's choice, unique
-	Addr        string  // host:port of gRPC
-	HTTP        string  // host:port of metrics and health, empty: none
-	Zone        string  // where it fails together with others, empty: alone
-	Weight      float64 // how much it holds beside others; 0 is 1
-	Incarnation uint64  `json:"Run"` // the number of its last start
+	ID          uint64  // never reused, not even for a node that rejoins after losing its data
+	Name        string  // unique; chosen by the operator
+	Addr        string  // host:port of the gRPC server
+	HTTP        string  // host:port of the metrics and health server, or empty
+	Zone        string  // failure domain; if empty, the node is a zone of its own
+	Weight      float64 // share of the data relative to other members; 0 means 1
+	Incarnation uint64  `json:"Run"` // counts the node's starts
 }
 
-// Topology is the truth of who is in the cluster and holds what: the ring metadata. It changes as a whole, and
-// each change of more than the numbers of starts raises Epoch.
+// Topology is the cluster's metadata: its members and the parameters of the ring. It is updated
+// atomically, as a whole. Every update increments Epoch, unless it only records new incarnations.
+//
+// A Topology is stored and sent as JSON, so the JSON keys of this type and of the types that it
+// contains must not change. Where a field has a tag, the tag is its stored name.
 type Topology struct {
-	ClusterID string // fixed by the first node
-	Secret    []byte // with which the nodes encrypt what they gossip; clients are not told
+	ClusterID string // chosen by the node that bootstraps the cluster
+	Secret    []byte // key that encrypts gossip; never sent to clients
 	Epoch     uint64
-	Replicas  int // N
+	Replicas  int // the replication factor N
 	VNodes    int
-	NextID    uint64 // of the next member
+	NextID    uint64 // ID for the next node that joins
 	Members   []Member
-	// Joining are nodes that have been let in and hold nothing yet: a plan makes them members.
+	// Joining lists nodes that have been admitted but own no ranges yet. Committing a plan makes
+	// them members.
 	Joining []Member
-	// Change is the change of owners under way, nil: none.
+	// Change is the rebalance in progress, or nil.
 	Change *Change
-	// Reaping is the round under way in which dead records are removed, or the last one.
+	// Reaping is the current or most recent round of tombstone reaping.
 	Reaping Reaping `json:",omitzero"`
-	// Fence is the oldest epoch whose requests are taken: what was begun under an older one must not happen any more.
+	// Fence is the oldest epoch whose requests nodes accept. A request that started under an older
+	// epoch must no longer take effect.
 	Fence uint64
-	// MetadataEndpoints are the client endpoints of the store of this topology, where nodes run it themselves.
+	// MetadataEndpoints lists the client endpoints of the embedded etcd cluster, if the nodes run
+	// one.
 	MetadataEndpoints []string `json:"Metadata"`
-	// Namespaces are only ever added to.
+	// Namespaces are never changed or removed.
 	Namespaces Namespaces `json:",omitempty"`
 }
 
-// Change of the owners of ranges. Each stage is an epoch of the topology.
+// Change is a rebalance, which moves ranges to new owners. Each of its stages starts a new epoch.
 type Change struct {
 	ID         string
-	Driver     uint64 `json:"Owner"` // the node that drives it; another takes over where that is gone
+	Driver     uint64 `json:"Owner"` // the node that advances the stages; another takes over if it fails
 	Stage      Stage
-	StageEpoch uint64   `json:"Since"` // the epoch with which the stage began
-	Next       []Member // the members after it
-	// Dead are members that it takes out and of which nothing can be had: nobody waits for them or takes their requests.
+	StageEpoch uint64   `json:"Since"` // the epoch in which Stage began
+	Next       []Member // the members once the change is complete
+	// Dead lists members that the change removes and whose data is unavailable. Other nodes do not
+	// wait for them, and reject their requests.
 	Dead         []uint64
-	Descriptions []string `json:"What"` // the changes, for people
-	Bytes        int64    // of keys and values that were planned to move
+	Descriptions []string `json:"What"` // human-readable, one per membership change
+	Bytes        int64    // planned size of the keys and values to move
 }
 
-// Reaping is a round in which records are removed of which all is deleted or has expired. Each stage is an epoch of the topology.
+// Reaping is a round of garbage collection. It removes records whose siblings are all deleted or
+// expired. Each of its stages starts a new epoch.
 type Reaping struct {
-	StartMillis int64  `json:"Began"` // milliseconds since 1970
-	Stage       Stage  // empty: it is over
-	StageEpoch  uint64 `json:"Since"` // the epoch of the stage: in any other the round is over too
-	// Floor is an epoch that all nodes had when records were removed last. A store that has never had it is an old copy, and may hold
-	// what these had overwritten.
+	StartMillis int64  `json:"Began"` // milliseconds since the Unix epoch
+	Stage       Stage  // empty once the round is over
+	StageEpoch  uint64 `json:"Since"` // the epoch of Stage; any other epoch also ends the round
+	// Floor is an epoch that all nodes had reached when records were last reaped. A store that
+	// never reached it is an old copy, and may hold values whose tombstones have been reaped.
 	Floor uint64
 }
 
-// Stage of a change of owners, or of reaping.
+// Stage is a stage of a Change or of a Reaping.
 type Stage string
 
-// The stages, in their order. A change may be aborted up to StageVerify.
+// The stages of a Change, in order. A change can be aborted up to and including StageVerify.
 const (
-	StageWriteBoth Stage = "write-both" // writes count where the old and the new owners have them; reads ask the old
-	StageStream    Stage = "stream"     // new owners are given what they lack
-	StageVerify    Stage = "verify"     // both ends are compared by hash
-	StageSwitch    Stage = "switch"     // reads ask the new owners; writes still go to both
-	StageCleanUp   Stage = "clean-up"   // owners no more remove what they held
+	StageWriteBoth Stage = "write-both" // writes need quorums of old and of new owners; reads use the old
+	StageStream    Stage = "stream"     // data is copied to the new owners
+	StageVerify    Stage = "verify"     // old and new owners are compared by hash
+	StageSwitch    Stage = "switch"     // reads use the new owners; writes still go to both
+	StageCleanUp   Stage = "clean-up"   // former owners delete the ranges that they lost
 )
 
-// ErrTopologyChanged is returned by MetaStore.Update where the topology was changed by another meanwhile.
-var ErrTopologyChanged = errors.New("the topology was changed meanwhile")
+// ErrTopologyChanged is returned by MetaStore.Update if the stored topology is no longer at the
+// given revision.
+var ErrTopologyChanged = errors.New("the topology was modified concurrently")
 
-// MetaStore holds the topology. Data operations do not need it: every node keeps the last topology that it saw.
+// MetaStore stores the topology. Reads and writes of keys do not depend on it, because every node
+// caches the last topology that it saw.
 type MetaStore interface {
-	// Load returns the topology and the revision for Update; revision 0: there is none yet.
+	// Load returns the topology and its revision. The revision is 0 if no topology is stored yet.
 	Load(ctx context.Context) (t *Topology, revision int64, err error)
-	// Update replaces the topology of that revision, or returns ErrChanged. Revision 0 founds.
+	// Update stores t if the current revision equals revision, and returns the new revision.
+	// Otherwise it returns ErrTopologyChanged. A revision of 0 creates the first topology.
 	Update(ctx context.Context, t *Topology, revision int64) (int64, error)
-	// Watch calls changed with each new topology, and may leave out those that have been replaced meanwhile. It
-	// returns when ctx ends, and goes on by itself after losing its connection.
+	// Watch calls changed with each new topology, but may skip those that have already been
+	// replaced. It reconnects by itself and returns only when ctx is done.
 	Watch(ctx context.Context, changed func(t *Topology, revision int64))
 	Close() error
 }
 
-// Liveness is what a node thinks of another.
+// Liveness is the state of a peer according to the local failure detector.
 type Liveness uint8
 
-// The opinions: of a suspect it is not certain yet.
+// The values of Liveness. A Suspect peer may have failed, but has not been declared Down yet.
 const (
 	Up Liveness = iota
 	Suspect

@@ -34,7 +34,7 @@ const (
 func (n *Namespace) CheckKey(key []byte) error {
 	if n == nil {
 		if bytes.HasPrefix(key, []byte(namespacePrefix)) {
-			return fmt.Errorf("key begins with %q, which is reserved: name the namespace in the request", namespacePrefix)
+			return fmt.Errorf("key begins with %q, which is reserved for namespaces: set the namespace in the request instead", namespacePrefix)
 		}
 	} else if limit := distrib.MaxKeyBytes - n.prefixBytes(); len(key) > limit {
 		return fmt.Errorf("key of %d bytes, the limit in namespace %s is %d", len(key), n.Name, limit)
@@ -97,7 +97,7 @@ func (l Namespaces) Find(name string) (*Namespace, error) {
 	if len(l) > shown {
 		names = append(names, fmt.Sprintf("and %d more", len(l)-shown))
 	}
-	return nil, fmt.Errorf("namespace %.80q is unknown, there are: %s; kvctl namespace create makes one", name, cmp.Or(strings.Join(names, " "), "none"))
+	return nil, fmt.Errorf("namespace %.80q does not exist; existing namespaces: %s; kvctl namespace create adds a new one", name, cmp.Or(strings.Join(names, " "), "none"))
 }
 
 // With returns a copy of l with n added, or l itself if it already contains n. It returns an error if
@@ -107,9 +107,9 @@ func (l Namespaces) With(n Namespace) (Namespaces, error) {
 	case ok && l[i] == n:
 		return l, nil
 	case ok:
-		return l, fmt.Errorf("namespace %s exists with resolver %s and promote %s, and cannot be changed: take another name", n.Name, l[i].Resolver, l[i].Promote)
+		return l, fmt.Errorf("namespace %s exists with resolver %s and promote %s, and cannot be changed; choose another name", n.Name, l[i].Resolver, l[i].Promote)
 	case len(l) >= maxNamespaces:
-		return l, fmt.Errorf("there are %d namespaces, which is the limit", len(l))
+		return l, fmt.Errorf("cannot create a namespace: the cluster already has %d, which is the limit", len(l))
 	default:
 		return slices.Insert(slices.Clone(l), i, n), nil
 	}

@@ -11,28 +11,29 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Record is what a replica holds of a key. The empty one is that of a key never written.
+// Record is a replica's set of siblings for one key. It is empty if the key was never written.
 type Record = vclock.Set[distrib.Value]
 
-// MaxInlineBytes is the longest value that stands in a record's head.
+// MaxInlineBytes is the size of the largest value that is stored inside a record's head.
 const MaxInlineBytes = 4 << 10
 
 const recordVersion = 1
 
-// markLinearizable is set in the version of a head.
+// markLinearizable is set in the version byte of a head if the key is linearizable.
 const markLinearizable = 0x80
 
 const (
 	flagDeleted = 1 << iota
 	flagExpires
 	flagOp
-	flagApart   // the bytes are in an entry of their own
-	flagRetried // there may be another dot of the operation
-	flagsKnown  = flagDeleted | flagExpires | flagOp | flagApart | flagRetried
+	flagExternal // the value is in a separate Store entry
+	flagRetried  // the operation may also be stored under another dot
+	flagsKnown   = flagDeleted | flagExpires | flagOp | flagExternal | flagRetried
 )
 
-// AppendHead appends the encoding of h, whose Missing is not looked at, to dst and returns it. Values of more than InlineBytes
-// are not in it, only their lengths: lengths has those of all, since the bytes of such a value need not be in h.
+// AppendHead appends the encoding of h to dst, ignoring h.External. For a value larger than
+// MaxInlineBytes it encodes only the length. lengths holds the value length of every sibling,
+// because h need not contain the bytes of such values.
 func AppendHead(dst []byte, h *Head, lengths []int) []byte {
 	dst = appendDot(dst, h.LastDot)
 	version := len(dst)
@@ -46,7 +47,7 @@ func AppendHead(dst []byte, h *Head, lengths []int) []byte {
 	return dst
 }
 
-// AppendRecord appends all of r to dst, as it travels between nodes, and returns it.
+// AppendRecord appends the wire encoding of r, with all values inline, to dst.
 func AppendRecord(dst []byte, r Record) []byte {
 	dst = appendCount(dst, r)
 	for i := range r {
@@ -59,7 +60,7 @@ func appendCount(dst []byte, r Record) []byte {
 	return binary.AppendUvarint(append(dst, recordVersion), uint64(len(r)))
 }
 
-func appendSibling(dst []byte, s *distrib.Sibling, length int, apart bool) []byte {
+func appendSibling(dst []byte, s *distrib.Sibling, length int, external bool) []byte {
 	dst = appendDot(dst, s.Dot)
 	dst = s.Past.Append(dst)
 	v, flags := &s.Value, byte(0)
@@ -72,8 +73,8 @@ func appendSibling(dst []byte, s *distrib.Sibling, length int, apart bool) []byt
 	if s.Op != (distrib.OpID{}) {
 		flags |= flagOp
 	}
-	if apart {
-		flags |= flagApart
+	if external {
+		flags |= flagExternal
 	}
 	if s.Retried {
 		flags |= flagRetried
@@ -87,7 +88,7 @@ func appendSibling(dst []byte, s *distrib.Sibling, length int, apart bool) []byt
 		dst = append(dst, s.Op[:]...)
 	}
 	dst = binary.AppendUvarint(dst, uint64(length))
-	if apart {
+	if external {
 		return dst
 	}
 	return append(dst, v.Data...)
@@ -99,27 +100,28 @@ func appendDot(dst []byte, d vclock.Dot) []byte {
 	return binary.AppendUvarint(dst, d.Counter)
 }
 
-// DecodeRecord reads what AppendRecord made, which must be all of b. The record's bytes alias b.
+// DecodeRecord decodes the output of AppendRecord, which must fill all of b. The values alias b.
 func DecodeRecord(b []byte) (Record, error) {
 	d := recordDecoder{Reader: decode.Reader{Rest: b}}
-	r, missing := d.record(d.Byte())
-	if d.Err == nil && len(missing) > 0 {
-		return nil, errors.New("record: the bytes of a value are not there")
+	r, external := d.record(d.Byte())
+	if d.Err == nil && len(external) > 0 {
+		return nil, errors.New("record: a value is marked as stored separately, which is not allowed in the wire encoding")
 	}
-	return r, d.wrong()
+	return r, d.err()
 }
 
-// Head is what stands in the head of a record.
+// Head is the main Store entry of a record. It holds everything except the large values.
 type Head struct {
-	LastDot vclock.Dot // the last dot that the node gave the key; of counter 0 where it gave none
-	// Linearizable: the node knows that the key's register holds it, so eventual writes go there.
+	LastDot vclock.Dot // the last dot that this node assigned for the key; Counter is 0 if none
+	// Linearizable means that the node knows that the key has a register. Eventually consistent
+	// writes must then go through the register.
 	Linearizable bool
 	Record       Record
-	External     []ExternalValue // what of it stands in entries of their own
+	External     []ExternalValue // the values of Record that are stored separately
 }
 
-// Bytes is what the record of a key of so many bytes counts for where data is counted: each version's value, and the
-// key with it.
+// Bytes returns the logical size of the record: the sum of the key and the value over all siblings.
+// key is the length of the key.
 func (h *Head) Bytes(key int) (n int64) {
 	for i := range h.Record {
 		n += int64(key + len(h.Record[i].Value.Data))
@@ -130,14 +132,14 @@ func (h *Head) Bytes(key int) (n int64) {
 	return n
 }
 
-// ExternalValue is a value whose bytes are in an entry of their own: Bytes of them, to become the Data of the
-// sibling of that index.
+// ExternalValue refers to a value that is stored in a separate entry. Sibling is the index of its
+// sibling in the record, and Bytes is its length.
 type ExternalValue struct {
 	Sibling int
 	Bytes   int
 }
 
-// DecodeHead reads what AppendHead made, which must be all of b. The record's bytes alias b.
+// DecodeHead decodes the output of AppendHead, which must fill all of b. The inline values alias b.
 func DecodeHead(b []byte) (h Head, err error) {
 	d := recordDecoder{Reader: decode.Reader{Rest: b}}
 	h.LastDot = d.dot()
@@ -145,19 +147,19 @@ func DecodeHead(b []byte) (h Head, err error) {
 	h.Linearizable = version&markLinearizable != 0
 	h.Record, h.External = d.record(version &^ markLinearizable)
 	if d.Err != nil {
-		return Head{}, d.wrong()
+		return Head{}, d.err()
 	}
 	return h, nil
 }
 
-// recordDecoder reads the parts of a record.
+// recordDecoder decodes records and heads.
 type recordDecoder struct {
 	decode.Reader
-	apart int // the length of the last sibling's value where that is in an entry of its own, else -1
+	externalLen int // length of the last sibling's value if it is external, otherwise -1
 }
 
-// wrong says what is wrong with a record, nil: nothing.
-func (d *recordDecoder) wrong() error {
+// err returns the first decoding error, or nil.
+func (d *recordDecoder) err() error {
 	if d.Err == nil {
 		return nil
 	}
@@ -168,38 +170,38 @@ func (d *recordDecoder) dot() vclock.Dot {
 	return vclock.Dot{Actor: vclock.Actor{Node: d.Uvarint(), ActorEpoch: d.Uvarint()}, Counter: d.Uvarint()}
 }
 
-// record reads what is left, which must be a record of that version.
-func (d *recordDecoder) record(version byte) (r Record, missing []ExternalValue) {
+// record decodes the rest of the input as a record with the given format version.
+func (d *recordDecoder) record(version byte) (r Record, external []ExternalValue) {
 	if d.Err == nil && version != recordVersion {
-		d.Fail(fmt.Sprintf("version %d, this program knows %d: it was written by a newer one", version, recordVersion))
+		d.Fail(fmt.Sprintf("format version %d, but this release supports only %d; the record was written by a newer release", version, recordVersion))
 	}
-	const least = 3 + 1 + 1 + 1 + 8 + 1 // bytes of a sibling
+	const minSiblingBytes = 3 + 1 + 1 + 1 + 8 + 1 // the smallest encoded sibling
 	for n := d.Uvarint(); n > 0 && d.Err == nil; n-- {
-		if n > uint64(len(d.Rest)/least) {
-			d.Fail("bytes end early")
+		if n > uint64(len(d.Rest)/minSiblingBytes) {
+			d.Fail("unexpected end of data")
 			break
 		}
 		s := d.sibling()
 		if k := len(r); k > 0 && d.Err == nil && r[k-1].Dot.Compare(s.Dot) >= 0 {
 			d.Fail("siblings out of order")
 		}
-		if d.apart >= 0 {
-			missing = append(missing, ExternalValue{len(r), d.apart})
+		if d.externalLen >= 0 {
+			external = append(external, ExternalValue{len(r), d.externalLen})
 		}
 		r = append(r, s)
 	}
 	if d.Err == nil && len(d.Rest) > 0 {
-		d.Fail("bytes behind the end")
+		d.Fail("trailing bytes after the last sibling")
 	}
 	if d.Err != nil {
 		return nil, nil
 	}
-	return r, missing
+	return r, external
 }
 
 func (d *recordDecoder) sibling() (s distrib.Sibling) {
 	s.Dot = d.dot()
-	d.apart = -1
+	d.externalLen = -1
 	if d.Err != nil {
 		return s
 	}
@@ -210,57 +212,59 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 	}
 	s.Past, d.Rest = past, rest
 	if s.Dot.Counter == 0 || past.Contains(s.Dot) {
-		d.Fail("a version that has seen itself")
+		d.Fail("a sibling's dot is zero or is contained in its own causal past")
 	}
 	v, flags := &s.Value, d.Byte()
 	if flags&^flagsKnown != 0 {
-		d.Fail("unknown flags")
+		d.Fail("unknown sibling flags")
 	}
 	v.Deleted = flags&flagDeleted != 0
 	v.Time = distrib.Timestamp(d.Uint64())
 	if flags&flagExpires != 0 {
 		if v.Expires = int64(d.Uint64()); v.Expires == 0 {
-			d.Fail("an expiry of 0")
+			d.Fail("a sibling has the expiry flag but an expiry time of 0")
 		}
 	}
 	if flags&flagOp != 0 {
 		if s.Op = distrib.OpID(d.Take(len(s.Op))); s.Op == (distrib.OpID{}) || past.HasOp(s.Op) {
-			d.Fail("a bad op id")
+			d.Fail("a sibling's operation ID is zero or is contained in its own causal past")
 		}
 	}
 	if s.Retried = flags&flagRetried != 0; s.Retried && flags&flagOp == 0 {
-		d.Fail("retried, without an op id")
+		d.Fail("a sibling is marked as retried but has no operation ID")
 	}
 	n := d.Uvarint()
 	switch {
 	case n > 0 && v.Deleted:
-		d.Fail("a deleted value has bytes")
-	case flags&flagApart != 0 && (n <= MaxInlineBytes || n > distrib.MaxValueBytes):
-		d.Fail("a value apart of a length that is none")
-	case flags&flagApart != 0:
-		d.apart = int(n)
+		d.Fail("a tombstone has a value")
+	case flags&flagExternal != 0 && (n <= MaxInlineBytes || n > distrib.MaxValueBytes):
+		d.Fail("a separately stored value has an invalid length")
+	case flags&flagExternal != 0:
+		d.externalLen = int(n)
 	case n > uint64(len(d.Rest)):
-		d.Fail("bytes end early")
+		d.Fail("unexpected end of data")
 	case !v.Deleted:
 		v.Data = d.Take(int(n))
 	}
 	return s
 }
 
-// AsOf returns r as a reader at now, in milliseconds since 1970, sees it: what has expired is deleted. live is how
-// many siblings are not deleted: with none the key is absent, though it has a context. seen is r itself where nothing has expired.
-func AsOf(r Record, now int64) (seen Record, live int) {
-	seen = r
+// AsOf returns r with the values that have expired at now replaced by tombstones. now is in
+// milliseconds since the Unix epoch. live is the number of siblings that are not tombstones. If it
+// is 0, the key is absent but still has a causal context. AsOf does not modify r, and returns r
+// itself if nothing has expired.
+func AsOf(r Record, now int64) (current Record, live int) {
+	current = r
 	for i := range r {
 		switch v := &r[i].Value; {
 		case v.Expired(now):
-			if &seen[0] == &r[0] {
-				seen = slices.Clone(r)
+			if &current[0] == &r[0] {
+				current = slices.Clone(r)
 			}
-			seen[i].Value = distrib.Value{Deleted: true, Time: v.Time}
+			current[i].Value = distrib.Value{Deleted: true, Time: v.Time}
 		case !v.Deleted:
 			live++
 		}
 	}
-	return seen, live
+	return current, live
 }

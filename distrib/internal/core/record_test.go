@@ -49,19 +49,19 @@ func TestRecordRoundTrip(t *testing.T) {
 		whole := AppendRecord([]byte("x"), r)[1:]
 		got, err := DecodeRecord(whole)
 		require.NoError(t, err)
-		require.Equal(t, whole, AppendRecord(nil, got), "one record has one encoding")
+		require.Equal(t, whole, AppendRecord(nil, got), "a record has exactly one encoding")
 		require.True(t, vclock.SameVersions(r, got))
 
 		lengths := make([]int, len(r))
 		for i := range r {
 			lengths[i] = len(r[i].Value.Data)
 		}
-		minted := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 5}, Counter: rapid.Uint64().Draw(t, "minted")}
+		lastDot := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 5}, Counter: rapid.Uint64().Draw(t, "minted")}
 		linearizable := rapid.Bool().Draw(t, "linearizable")
-		head := AppendHead(nil, &Head{LastDot: minted, Linearizable: linearizable, Record: r}, lengths)
+		head := AppendHead(nil, &Head{LastDot: lastDot, Linearizable: linearizable, Record: r}, lengths)
 		h, err := DecodeHead(head)
 		require.NoError(t, err)
-		require.Equal(t, minted, h.LastDot)
+		require.Equal(t, lastDot, h.LastDot)
 		require.Equal(t, linearizable, h.Linearizable)
 		got = h.Record
 		for _, m := range h.External {
@@ -72,14 +72,14 @@ func TestRecordRoundTrip(t *testing.T) {
 		}
 		require.Equal(t, whole, AppendRecord(nil, got))
 		if len(h.External) > 0 && !linearizable {
-			_, err = DecodeRecord(bytes.TrimPrefix(head, appendDot(nil, minted)))
-			require.ErrorContains(t, err, "bytes of a value are not there")
+			_, err = DecodeRecord(bytes.TrimPrefix(head, appendDot(nil, lastDot)))
+			require.ErrorContains(t, err, "a value is marked as stored separately")
 		}
 
 		for _, cut := range []int{0, 1, len(whole) / 2, len(whole) - 1} {
 			if cut < len(whole) {
 				_, err = DecodeRecord(whole[:cut])
-				require.Error(t, err, "cut at %d of %d", cut, len(whole))
+				require.Error(t, err, "truncated to %d of %d bytes", cut, len(whole))
 			}
 		}
 		_, err = DecodeRecord(append(whole, 0))
@@ -87,7 +87,7 @@ func TestRecordRoundTrip(t *testing.T) {
 	})
 }
 
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeRecordErrors(t *testing.T) {
 	one := AppendRecord(nil, Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Value: distrib.Value{Data: []byte("v")}}})
 	change := func(at int, b byte) []byte {
 		c := bytes.Clone(one)
@@ -95,14 +95,14 @@ func TestDecodeRefuses(t *testing.T) {
 		return c
 	}
 	for want, b := range map[string][]byte{
-		"version 2, this program knows 1": change(0, 2),
-		"bytes end early":                 change(1, 200),
-		"seen itself":                     change(4, 0),
-		"unknown flags":                   change(7, 0x80),
-		"a deleted value has bytes":       change(7, flagDeleted),
-		"of a length that is none":        change(7, flagApart),
-		"retried, without an op id":       change(7, flagRetried),
-		"siblings out of order":           append(append([]byte{1, 2}, one[2:]...), one[2:]...),
+		"format version 2, but this release supports only 1": change(0, 2),
+		"unexpected end of data":                             change(1, 200),
+		"dot is zero":                                        change(4, 0),
+		"unknown sibling flags":                              change(7, 0x80),
+		"a tombstone has a value":                            change(7, flagDeleted),
+		"has an invalid length":                              change(7, flagExternal),
+		"retried but has no operation ID":                    change(7, flagRetried),
+		"siblings out of order":                              append(append([]byte{1, 2}, one[2:]...), one[2:]...),
 	} {
 		_, err := DecodeRecord(b)
 		require.ErrorContains(t, err, want)
@@ -117,7 +117,7 @@ func FuzzDecodeRecord(f *testing.F) {
 		if r, err := DecodeRecord(b); err == nil {
 			require.Equal(t, b, AppendRecord(nil, r))
 		}
-		_, _ = DecodeHead(b) // of a node's own records, and those that it keeps for others
+		_, _ = DecodeHead(b) // must not panic
 		for _, prefix := range [][]byte{nil, DataPrefix(), HintPrefix(7)} {
 			if token, key, head, err := ParseKey(prefix, append(prefix, b...)); err == nil && head {
 				require.Equal(t, append(prefix, b...), HeadKey(prefix, token, key))
@@ -145,7 +145,7 @@ func TestStoreKeys(t *testing.T) {
 
 		other := HeadKey(prefix, token, rapid.SliceOfN(rapid.Byte(), 1, 50).Draw(t, "other"))
 		if !bytes.Equal(head, other) {
-			require.Equal(t, bytes.Compare(head, other), bytes.Compare(value, other), "and no other record comes between")
+			require.Equal(t, bytes.Compare(head, other), bytes.Compare(value, other), "no other record sorts between a head and its values")
 		}
 		first, last := rapid.Uint64().Draw(t, "first"), rapid.SampledFrom([]uint64{rapid.Uint64().Draw(t, "last"), math.MaxUint64}).Draw(t, "end")
 		if first <= last {
@@ -159,11 +159,11 @@ func TestStoreKeys(t *testing.T) {
 	require.Len(t, ValueKey(HeadKey(HintPrefix(9), math.MaxUint64, make([]byte, distrib.MaxKeyBytes)), vclock.Dot{Actor: vclock.Actor{Node: math.MaxUint64, ActorEpoch: math.MaxUint64}, Counter: math.MaxUint64}), MaxStoreKeyBytes)
 	for _, bad := range [][]byte{nil, DataPrefix(), make([]byte, 13), HeadKey(DataPrefix(), 1, nil), append(HeadKey(DataPrefix(), 1, []byte("k")), 0), HeadKey(HintPrefix(1), 1, []byte("k"))} {
 		_, _, _, err := ParseKey(DataPrefix(), bad)
-		require.ErrorContains(t, err, "is none of a record")
+		require.ErrorContains(t, err, "is not a valid record key")
 	}
 }
 
-func TestLimitsOfUsers(t *testing.T) {
+func TestKeyAndValueLimits(t *testing.T) {
 	require.ErrorContains(t, distrib.CheckKey(nil), "key is empty")
 	require.NoError(t, distrib.CheckKey(make([]byte, distrib.MaxKeyBytes)))
 	require.ErrorContains(t, distrib.CheckKey(make([]byte, distrib.MaxKeyBytes+1)), "key of 1025 bytes, the limit is 1024")
@@ -190,6 +190,6 @@ func TestAsOf(t *testing.T) {
 	seen, live = AsOf(record, 100)
 	require.Equal(t, 1, live)
 	require.Equal(t, distrib.Value{Deleted: true, Time: 50}, seen[2].Value)
-	require.Equal(t, vclock.Context(record), vclock.Context(seen), "what has expired keeps its clock")
-	require.Equal(t, []byte("zz"), record[2].Value.Data, "the record is as it was")
+	require.Equal(t, vclock.Context(record), vclock.Context(seen), "an expired value keeps its causal context")
+	require.Equal(t, []byte("zz"), record[2].Value.Data, "AsOf does not modify its argument")
 }

@@ -7,18 +7,19 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// Sequence names linearizable writes that follow one another: who takes the next name does not ask any more what became of the write
-// before. So a register remembers the last one of a sequence only, and no late try of those before is carried out. (Rifl does so with the
-// numbers of a client: Lee et al., "Implementing Linearizability at Large Scale and Low Latency", 2015.) Eventual writes must not have
-// such names.
+// Sequence generates the operation IDs of consecutive linearizable writes. By using the next ID, a
+// client promises not to retry or ask about the previous write. A register therefore remembers only
+// the last write of each sequence, and rejects delayed attempts of earlier ones. RIFL uses
+// per-client sequence numbers in the same way (Lee et al., "Implementing Linearizability at Large
+// Scale and Low Latency", 2015). Eventually consistent writes must not use these IDs.
 //
-// They are UUIDs of version 8 (RFC 9562), of which the last 6 bytes count.
+// The IDs are version 8 UUIDs (RFC 9562) whose last 6 bytes are a counter.
 type Sequence struct{ last distrib.OpID }
 
-// counterAt is where the number of an operation in its sequence begins.
+// counterAt is the offset of the counter in an ID.
 const counterAt = 10
 
-// NewSequence returns a sequence that is like no other as long as random is: of its 16 bytes 74 bits are used.
+// NewSequence returns a sequence that is identified by 74 of the bits of random.
 func NewSequence(random distrib.OpID) Sequence {
 	random[6] = random[6]&0x0f | 0x80
 	random[8] = random[8]&0x3f | 0x80
@@ -26,14 +27,14 @@ func NewSequence(random distrib.OpID) Sequence {
 	return Sequence{random}
 }
 
-// Next is the name of the next write.
+// Next returns the ID for the next write.
 func (s *Sequence) Next() distrib.OpID {
 	n := binary.BigEndian.Uint64(s.last[8:])
-	binary.BigEndian.PutUint64(s.last[8:], n+1) // 2^48 of them are never reached
+	binary.BigEndian.PutUint64(s.last[8:], n+1) // the 48-bit counter never overflows in practice
 	return s.last
 }
 
-// Follows reports whether a is a later write of the sequence of b.
+// Follows reports whether a and b belong to the same sequence and a is the later one.
 func Follows(a, b distrib.OpID) bool {
 	return a[6]>>4 == 8 && a[8]>>6 == 2 && [counterAt]byte(a[:]) == [counterAt]byte(b[:]) && bytes.Compare(a[counterAt:], b[counterAt:]) > 0
 }

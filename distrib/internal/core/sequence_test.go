@@ -20,5 +20,5 @@ func TestSequence(t *testing.T) {
 		require.True(t, Follows(next, second))
 		second = next
 	}
-	require.False(t, Follows(distrib.OpID{15: 2}, distrib.OpID{15: 1}), "names that users count themselves are no sequence")
+	require.False(t, Follows(distrib.OpID{15: 2}, distrib.OpID{15: 1}), "IDs that are not version 8 UUIDs form no sequence")
 }

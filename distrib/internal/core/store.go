@@ -2,48 +2,48 @@ package core
 
 import "errors"
 
-// ErrNotFound is returned by a Store that does not hold a key.
+// ErrNotFound is returned by Store.Get if the key does not exist.
 var ErrNotFound = errors.New("not found")
 
-// MaxStoreValueBytes bounds the state of a register, which holds all siblings of its key in one value.
+// MaxStoreValueBytes is the largest value that a Store must accept. It limits the state of a
+// register, which keeps all siblings of its key in one value.
 const MaxStoreValueBytes = 64 << 20
 
-// Sync says when a change is durable.
+// Sync selects when a write to a Store becomes durable.
 type Sync uint8
 
 const (
-	// SyncNow: when Apply returns.
+	// SyncNow makes the write durable before Apply returns.
 	SyncNow Sync = iota
-	// SyncSoon: within a second.
+	// SyncSoon makes the write durable within a second.
 	SyncSoon
-	// SyncLater: when the store finds it convenient. Changes become durable in the order in which they were
-	// applied, so a later one with SyncNow makes this one durable too.
+	// SyncLater leaves the timing to the store. Writes become durable in the order in which they
+	// were applied, so a later write with SyncNow also makes this one durable.
 	SyncLater
 )
 
-// Op is one change of a Store: a put, or a delete where Delete is set.
+// Op is one write to a Store. It is a delete if Delete is set, and a put otherwise.
 type Op struct {
 	Key, Value []byte
 	Delete     bool
 }
 
-// Store is what a replica asks of what lies beneath: an ordered map of bytes that keeps what it was given.
-// Package storetest holds every implementation to this contract. All methods may be called by many
-// goroutines at once.
+// Store is the local storage of a node: a durable, ordered map of byte strings. Its methods are
+// safe for concurrent use. Package storetest checks implementations against this contract.
 type Store interface {
-	// Get returns the value of key, which the caller owns, or ErrNotFound.
+	// Get returns the value of key, or ErrNotFound. The caller owns the result.
 	Get(key []byte) ([]byte, error)
 
-	// Apply makes all of ops take effect together or, with an error, perhaps: after a crash either all of
-	// them stand or none. Of two ops on one key the later counts. It keeps no reference to ops. No ops make what was
-	// applied before as durable as sync says.
+	// Apply applies ops atomically, also with respect to crashes. If it returns an error, the batch
+	// may or may not have been applied. If two ops have the same key, the later one wins. Apply
+	// does not retain ops. An empty batch applies sync to all earlier writes.
 	Apply(ops []Op, sync Sync) error
 
-	// Scan calls visit for each key from lower on and below upper, ascending, as they were at one moment
-	// during the call. A nil upper has no end. key and value are valid until visit returns. It ends at the
-	// first error of visit and returns it.
+	// Scan calls visit for each key in [lower, upper) in ascending order, reading from a consistent
+	// snapshot. A nil upper means no upper bound. key and value are valid only until visit returns.
+	// If visit returns an error, Scan stops and returns it.
 	Scan(lower, upper []byte, visit func(key, value []byte) error) error
 
-	// DeleteRange removes every key from lower on and below upper, as one change.
+	// DeleteRange atomically deletes all keys in [lower, upper).
 	DeleteRange(lower, upper []byte, sync Sync) error
 }

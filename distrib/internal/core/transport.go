@@ -10,23 +10,26 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// ErrRefused is what a node's answer, or the lack of a way to it, is where nothing happened: not reachable,
-// overloaded, not responsible. After any other error of a Transport the request may have been carried out, or
-// may still be.
+// ErrRefused means that a request definitely had no effect, for example because the node was
+// unreachable, overloaded or not an owner of the key. After any other error from a Transport, the
+// request may have been applied or may still be.
 var ErrRefused = errors.New("refused")
 
 var (
-	// ErrUnreachable is an ErrRefused: there was no way to the node, so it has not heard of the request.
+	// ErrUnreachable means that the request was never sent to the node. It wraps ErrRefused.
 	ErrUnreachable error = refusal("unreachable")
-	// ErrTooManySiblings is an ErrRefused: a put would make more than SiblingsMax of them, at this node or another.
+	// ErrTooManySiblings means that a put would exceed distrib.MaxSiblings on this node or on
+	// another. It wraps ErrRefused.
 	ErrTooManySiblings error = refusal("too many siblings")
-	// ErrLinearizable is an ErrRefused: an eventual write of a key that its register holds. It is to be carried out there.
+	// ErrLinearizable rejects an eventually consistent write to a linearizable key. The write must
+	// go through the key's register instead. It wraps ErrRefused.
 	ErrLinearizable error = refusal("the key is linearizable")
-	// ErrOverloaded is an ErrRefused: too much is under way. An Overloaded is one that says more.
+	// ErrOverloaded means that the node has too many requests in flight. It wraps ErrRefused. See
+	// also OverloadedError.
 	ErrOverloaded error = refusal("overloaded")
 )
 
-// refusal is an ErrRefused of a kind, which is all that it says.
+// refusal is a constant error that wraps ErrRefused without including its text.
 type refusal string
 
 // Error implements error.
@@ -35,52 +38,56 @@ func (r refusal) Error() string { return string(r) }
 // Unwrap returns ErrRefused.
 func (refusal) Unwrap() error { return ErrRefused }
 
-// OverloadedError is an ErrOverloaded that says what there is too much of, and when to come again.
+// OverloadedError is an ErrOverloaded with the limit that was reached and a retry delay.
 type OverloadedError struct {
-	Detail     string // with the numbers: "4096 operations under way, the limit"
+	Detail     string // describes the limit, with numbers
 	RetryAfter time.Duration
 }
 
-// Error says what there is too much of.
+// Error implements error.
 func (e *OverloadedError) Error() string {
-	return fmt.Sprintf("overloaded: %s: try again in %v", e.Detail, e.RetryAfter)
+	return fmt.Sprintf("overloaded: %s; retry in %v", e.Detail, e.RetryAfter)
 }
 
 // Unwrap returns ErrOverloaded.
 func (e *OverloadedError) Unwrap() error { return ErrOverloaded }
 
-// NodeTime is when a node sent something, by itself: how long after the begin of which of its runs.
+// NodeTime is a point in time on one node's monotonic clock, which stays ordered across restarts.
+// It consists of the node's incarnation and the time since that incarnation started.
 type NodeTime struct {
 	Incarnation uint64
 	Uptime      time.Duration
 }
 
-// Before reports whether m is before o, of the same node.
+// Before reports whether m is earlier than o. Both must come from the same node.
 func (m NodeTime) Before(o NodeTime) bool {
 	return m.Incarnation < o.Incarnation || m.Incarnation == o.Incarnation && m.Uptime < o.Uptime
 }
 
-// PutRequest asks a node to store a write that no node has yet, and so to give it its dot.
+// PutRequest asks a node to store a new write and to assign its dot.
 type PutRequest struct {
 	Key   []byte
 	Op    distrib.OpID
-	Past  vclock.CausalContext // what the writer had seen
+	Past  vclock.CausalContext // the versions that the write replaces
 	Value distrib.Value
 	Sync  Sync
-	// HintFor is the node that the record is kept for, 0 for the node asked itself.
+	// HintFor is the replica for which the node stores the write as a hint. It is 0 if the node is
+	// itself a replica.
 	HintFor uint64
-	// Retried: another node may have been asked to store it first. What is stored says so.
+	// Retried means that another node may already have been asked to store this operation. The flag
+	// is stored with the version.
 	Retried bool
 }
 
-// PutReply is what became of it.
+// PutReply is the result of a PutRequest.
 type PutReply struct {
-	// Sibling is what other nodes must merge: the write, or where it was overwritten already a version that did.
+	// Sibling is the version that the other replicas must merge. It is the write itself or, if a
+	// retried write has already been overwritten, a version that overwrote it.
 	Sibling  distrib.Sibling
-	Siblings int // how many the record has now
+	Siblings int // the number of siblings after the write
 }
 
-// MergeRequest asks a node to add versions to a record.
+// MergeRequest asks a node to merge versions into its record of a key.
 type MergeRequest struct {
 	Key     []byte
 	Record  Record
@@ -88,71 +95,76 @@ type MergeRequest struct {
 	HintFor uint64 // as in PutRequest
 }
 
-// ReadRequest asks for a record.
+// ReadRequest asks a node for its record of a key.
 type ReadRequest struct {
 	Key     []byte
 	HintFor uint64 // as in PutRequest
-	// Digest asks for the dots only.
+	// Digest asks for the dots only, without the values.
 	Digest bool
-	// Partial: what is there will do. A node that is being refilled refuses all other reads, since it may lack
-	// what counted as stored.
+	// AllowIncomplete accepts an answer from a node that is being rebuilt. Such a node rejects all
+	// other reads, because it may lack writes that it acknowledged earlier.
 	AllowIncomplete bool
 }
 
-// ReadReply is a record or, where a digest was asked for, its dots alone.
+// ReadReply holds a record, or only its dots if the request asked for a digest.
 type ReadReply struct {
 	Record Record
-	Dots   []vclock.Dot // ascending
-	// Linearizable: the node knows that the key's register holds it, so what the node holds may be stale.
+	Dots   []vclock.Dot // in ascending order
+	// Linearizable means that the node knows that the key has a register, so Record may be stale.
 	Linearizable bool
 }
 
-// RangeHashesRequest asks how a node's records of a range of tokens look, from afar: the range is divided into Parts
-// parts of equal width. First and Last are top halves of tokens, both included.
+// RangeHashesRequest asks a node to split a token range into Count subranges of equal width and to
+// return a hash of each. First and Last are the upper 64 bits of tokens, and are inclusive.
 type RangeHashesRequest struct {
 	First, Last uint64
-	Count       int // 1 to MaxParts
+	Count       int // 1 to MaxRangeHashes
 }
 
-// MaxRangeHashes bounds PartsRequest.Parts.
+// MaxRangeHashes is the maximum of RangeHashesRequest.Count.
 const MaxRangeHashes = 1024
 
-// RangeHash sums up the records of a range. Two nodes whose sums are equal hold the same versions of the same keys.
+// RangeHash summarizes a node's records in a token range. Two nodes with equal hashes hold the same
+// versions of the same keys.
 type RangeHash struct {
 	First, Last uint64
 	Keys        int
-	Bytes       int64  // of keys and values of all versions
-	Hash        uint64 // of a hash of each key and its dots
+	Bytes       int64  // total size of the keys and values of all versions
+	Hash        uint64 // the sum of one hash per key, over the key and its dots
 }
 
-// KeysRequest asks what versions a node holds of the keys of a range, by token. The answer ends with the key that
-// fills it: Limit keys or, where Records or Registers asks for more than dots, Bytes bytes. It never ends between two keys of one token, so
-// the next one begins behind the token of the last key. A node that is being refilled refuses to list records.
+// KeysRequest asks a node to list its keys and their versions in a token range, in token order.
+//
+// A reply ends once it has Limit keys or, if Records or Registers is set, Bytes bytes. It never
+// ends between two keys with the same token, so the next request can start after the last token. A
+// node that is being rebuilt refuses to list records.
 type KeysRequest struct {
 	First, Last uint64
 	Limit       int
 	Records     bool
 	Bytes       int
-	// Registers asks for keys that the node knows to be linearizable, and for what their registers hold there in place of
-	// the versions.
+	// Registers lists only the keys that the node knows to be linearizable, with the state of their
+	// registers instead of their versions.
 	Registers bool
 }
 
-// Full reports whether an answer of so many keys, and bytes as of KeyDots.Bytes, ends there.
+// Full reports whether a reply with the given number of keys and bytes is complete. bytes is the
+// sum of KeyDots.Bytes.
 func (q *KeysRequest) Full(keys, bytes int) bool {
 	return keys >= q.Limit || (q.Records || q.Registers) && bytes >= q.Bytes
 }
 
-// KeyDots is a key and the versions that a node holds of it.
+// KeyDots is one entry in the reply to a KeysRequest.
 type KeyDots struct {
 	Key    []byte
 	Dots   []vclock.Dot
-	Record Record // where it was asked for
-	// Register is a State as package register encodes it, where that was asked for.
+	Record Record // set if KeysRequest.Records is
+	// Register is an encoded register.State. It is set if KeysRequest.Registers is.
 	Register []byte
 }
 
-// Bytes is what k counts for in an answer: the key, all values and the register.
+// Bytes returns the size that k counts towards KeysRequest.Bytes: the key, the values and the
+// register.
 func (k KeyDots) Bytes() int {
 	n := len(k.Key) + len(k.Register)
 	for _, s := range k.Record {
@@ -161,8 +173,9 @@ func (k KeyDots) Bytes() int {
 	return n
 }
 
-// Transport carries requests to nodes, the own one included. Calls end with their context. A request that has succeeded, and its bytes, may be
-// used for something else from then on.
+// Transport sends requests to nodes, including the local one. A call returns when its context is
+// done, at the latest. After a call has succeeded, the caller may reuse the request and its byte
+// slices.
 type Transport interface {
 	Put(ctx context.Context, to uint64, r *PutRequest) (*PutReply, error)
 	Merge(ctx context.Context, to uint64, r *MergeRequest) error
@@ -171,10 +184,12 @@ type Transport interface {
 	Keys(ctx context.Context, to uint64, r *KeysRequest) ([]KeyDots, error)
 }
 
-// AsyncTransport is a Transport of which an asker need not wait in a goroutine for each request. What was started is
-// sent when the method returns or soon after, and goes on until deadline. done is called once with what became of
-// it, at the latest a second or two after deadline, and perhaps before the method returns. It must not wait: others'
-// answers may be behind it. Requests to the own node are not for these methods.
+// AsyncTransport is a Transport with callback-based methods, so that the caller needs no goroutine
+// per request. These methods must not be used for the local node.
+//
+// A request is sent before the method returns or soon afterwards, and stays in flight until
+// deadline. done is called exactly once, at most a second or two after deadline, and possibly
+// before the method returns. It must not block, because that would delay other replies.
 type AsyncTransport interface {
 	Transport
 	StartPut(deadline time.Time, to uint64, r *PutRequest, done func(*PutReply, error))
@@ -182,17 +197,19 @@ type AsyncTransport interface {
 	StartRead(deadline time.Time, to uint64, r *ReadRequest, done func(*ReadReply, error))
 }
 
-// RegisterTransport carries what package register encodes, requests of a proposer and operations, to the registers of keys. As with
-// AsyncTransport, done is called once, at the latest a second or two after deadline, perhaps before the method returns,
-// and must not wait. The own node may be asked too. The bytes given must not change until done is called.
+// RegisterTransport sends Paxos messages and forwarded operations, as encoded by package register,
+// to any node, including the local one. The rules for done are those of AsyncTransport. The caller
+// must not modify the byte slices until done is called.
 type RegisterTransport interface {
-	// StartStep asks a node, as an acceptor, to take a step. request is of register.AppendRequest, reply for
-	// register.DecodeReply.
+	// StartStep sends a proposer's request to an acceptor. Encode request with
+	// register.AppendRequest, and decode reply with register.DecodeReply.
 	StartStep(deadline time.Time, to uint64, key, request []byte, done func(reply []byte, err error))
-	// StartLearn tells a node, as an acceptor, what is decided. decisions is of register.AppendDecisions, behind for
-	// register.DecodeBehind.
-	StartLearn(deadline time.Time, to uint64, decisions []byte, done func(behind []byte, err error))
-	// StartOperate asks a node to carry out an operation with the proposer that it has for the key, and not to hand it
-	// on. It comes there once at most: what has failed there must not happen after all. operation is of register.AppendOperation, result for register.DecodeResult.
+	// StartLearn sends decided values to an acceptor. Encode decisions with
+	// register.AppendDecisions, and decode lagging with register.DecodeLagging.
+	StartLearn(deadline time.Time, to uint64, decisions []byte, done func(lagging []byte, err error))
+	// StartOperate asks a node to execute an operation with its own proposer for the key, without
+	// forwarding it again. The operation is delivered at most once, so that a duplicate cannot
+	// apply an operation that was reported as failed. Encode operation with
+	// register.AppendOperation, and decode result with register.DecodeResult.
 	StartOperate(deadline time.Time, to uint64, key, operation []byte, done func(result []byte, err error))
 }

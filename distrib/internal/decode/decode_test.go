@@ -21,21 +21,21 @@ func TestReader(t *testing.T) {
 	require.Empty(t, r.Rest)
 }
 
-func TestDamaged(t *testing.T) {
+func TestCorruptInput(t *testing.T) {
 	for want, rest := range map[string][]byte{
-		"bytes end early": {5, 1, 2}, // five things of a byte
-		"bad number":      {0x80, 0}, // 0 in two bytes
+		"unexpected end of data": {5, 1, 2}, // a count of five, followed by two bytes
+		"invalid varint":         {0x80, 0}, // a non-minimal encoding of 0
 	} {
 		r := Reader{Rest: rest}
 		require.Zero(t, r.Count(1))
 		require.EqualError(t, r.Err, want)
 		require.Equal(t, make([]byte, 8), r.Take(8))
 		require.Zero(t, r.Uint64()+r.Uvarint()+uint64(r.Byte()))
-		require.EqualError(t, r.Err, want, "the first error sticks")
+		require.EqualError(t, r.Err, want, "the first error is kept")
 	}
 	for _, rest := range [][]byte{nil, {0x80}, {0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1}} {
 		r := Reader{Rest: rest}
 		r.Uvarint()
-		require.EqualError(t, r.Err, "bad number")
+		require.EqualError(t, r.Err, "invalid varint")
 	}
 }

@@ -1,4 +1,4 @@
-// Package gather makes messages, and syncs, of more than one request.
+// Package gather lets the consumer of a queue collect a larger batch before it sends or syncs.
 //
 //	mu.Lock()
 //	for len(queue) == 0 {
@@ -7,8 +7,9 @@
 //	gather.More(&mu, func() int { return len(queue) })
 //	send(queue)
 //
-// The one who writes to a connection is woken by the first request and would run at once, before those who are about
-// to add others: each would travel alone, and cost system calls and a switch of goroutines at every station of its way.
+// The first request wakes the consumer, and the Go scheduler would run the consumer ahead of the
+// goroutines that are about to enqueue more. Each request would then be sent alone, and would pay
+// for its own system calls and goroutine switches at every hop.
 package gather
 
 import (
@@ -17,23 +18,25 @@ import (
 	"time"
 )
 
-// longest is for how long others are let run again. It is much where nothing but requests is served, and bounds the delay
-// where a goroutine that computes has the processor, which may keep it for 10 ms.
-const longest = time.Millisecond
+// maxYield is the time after which More stops yielding. The limit matters if a CPU-bound goroutine
+// is runnable, because each yield can then take a whole 10 ms time slice.
+const maxYield = time.Millisecond
 
-// More lets goroutines that can run now do so, as long as that lengthens the queue. Where nobody is about to add
-// anything it costs less than a microsecond. The caller holds l, which is released meanwhile: what it guards may have changed.
+// More yields to other runnable goroutines for as long as that makes the queue grow, for about 1 ms
+// at most. queued returns the length of the queue. If the queue is empty, More returns immediately.
+//
+// The caller must hold l. More releases l while it yields, so the state that l guards may change.
 func More(l sync.Locker, queued func() int) {
 	n := queued()
 	if n == 0 {
 		return
 	}
-	for begun := time.Now(); ; {
+	for start := time.Now(); ; {
 		l.Unlock()
 		runtime.Gosched()
 		l.Lock()
 		before := n
-		if n = queued(); n <= before || time.Since(begun) > longest {
+		if n = queued(); n <= before || time.Since(start) > maxYield {
 			return
 		}
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 func TestMore(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // else others need not have run when More returns
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // with more CPUs, the goroutines might run later
 	var mu sync.Mutex
 	queue := []int{0}
 	var others sync.WaitGroup
@@ -30,9 +30,9 @@ func TestMore(t *testing.T) {
 	require.Equal(t, 21, got)
 }
 
-// TestMoreEnds: it lets nobody run where there is nothing to send, and ends where more comes all the time.
-func TestMoreEnds(t *testing.T) {
-	never := unlocked{t}
+// More does not yield if the queue is empty, and it returns even if the queue never stops growing.
+func TestMoreReturns(t *testing.T) {
+	never := mustStayLocked{t}
 	gather.More(never, func() int { return 0 })
 	var mu sync.Mutex
 	n := 0
@@ -42,8 +42,8 @@ func TestMoreEnds(t *testing.T) {
 	require.Greater(t, n, 1)
 }
 
-// unlocked is a lock that must not be given up.
-type unlocked struct{ t *testing.T }
+// mustStayLocked is a sync.Locker that fails the test if it is unlocked.
+type mustStayLocked struct{ t *testing.T }
 
-func (unlocked) Lock()     {}
-func (u unlocked) Unlock() { u.t.Error("the lock was released") }
+func (mustStayLocked) Lock()     {}
+func (u mustStayLocked) Unlock() { u.t.Error("the lock was released") }

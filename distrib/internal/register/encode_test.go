@@ -67,7 +67,7 @@ func TestDecodeStateErrors(t *testing.T) {
 		b    []byte
 		want string
 	}{
-		{nil, "bytes end early"},
+		{nil, "unexpected end of data"},
 		{append([]byte{9}, good[1:]...), "unsupported state version 9: this release reads versions 2 and 3; a different release wrote this data"},
 		{AppendState(nil, &State{Promised: low, Accepted: high}), "promised ballot is lower than accepted ballot"},
 		{append(AppendState(nil, &State{Promised: high}), 0), "trailing bytes"},

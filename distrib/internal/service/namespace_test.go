@@ -21,7 +21,7 @@ func testNamespaces() core.Namespaces {
 func TestNamespaceRefusals(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		for _, bad := range []struct{ namespace, key, want string }{
-			{"nope", "k", `namespace "nope" is unknown, there are: always never plain; kvctl namespace create`},
+			{"nope", "k", `namespace "nope" does not exist; existing namespaces: always never plain; kvctl namespace create`},
 			{"never", "k", "namespace never has promote never"},
 			{"", "\xffnamespace/never/k", "which is reserved"},
 			{"plain", "", "key is empty"},

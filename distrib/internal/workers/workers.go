@@ -1,40 +1,42 @@
-// Package workers carries out tasks in goroutines that stay: their stacks have grown already.
+// Package workers runs tasks on a pool of long-lived goroutines, which avoids growing a new stack
+// for each task.
 //
 //	p := workers.New(256, func(t task) { ... })
 //	p.Submit(tasks, nil)
-//	defer p.Close() // what was taken on is done
+//	defer p.Close() // waits for all submitted tasks
 //
-// A task begins as soon as it can: none waits for another that waits. But where tasks are short and the processors busy, one
-// worker does many of them, and none is woken for each.
+// As long as the pool is below its limit, a task that blocks does not delay other tasks. If tasks
+// are short and the CPUs are busy, one worker runs many tasks in a row, without a wakeup for each.
 package workers
 
 import "sync"
 
-// idleMax is how many workers stay when there is nothing to do.
-const idleMax = 256
+// maxIdle is the maximum number of idle workers. Further workers exit when they run out of tasks.
+const maxIdle = 256
 
-// Pool is workers, and what waits for them. Its methods may be called by many goroutines at once.
+// Pool is a queue of tasks and the workers that run them. It is safe for concurrent use.
 type Pool[T any] struct {
 	max int
 	do  func(T)
 
-	mu      sync.Mutex // guards what follows
-	tasks   []T        // from first on
+	mu      sync.Mutex // guards the fields below
+	tasks   []T        // the queue is tasks[first:]
 	first   int
-	idle    []*sync.Cond // of workers that wait and were not woken yet, the latest last
-	woken   bool         // one was woken or started, and does not run yet
+	idle    []*sync.Cond // one per sleeping worker, most recently idle last
+	woken   bool         // a worker has been woken or started but is not running yet
 	workers int
 	closed  bool
-	done    sync.WaitGroup // workers
+	done    sync.WaitGroup // counts running workers
 }
 
-// New returns a pool whose workers call do: at most max of them, who are started as they are needed.
+// New returns a pool that calls do for each task. It starts workers on demand, up to max.
 func New[T any](max int, do func(T)) *Pool[T] {
 	return &Pool[T]{max: max, do: do}
 }
 
-// Submit takes tasks on, but for those that admit does not let in, where it is set. It is called with those that wait for a
-// worker, the oldest first, which are valid until it returns. It must not use the pool.
+// Submit queues tasks. If admit is not nil, it is called for each task, and the task is dropped if
+// it returns false. admit receives the tasks that are already waiting, oldest first. It must not
+// retain that slice or call methods of the pool.
 func (p *Pool[T]) Submit(tasks []T, admit func(t *T, waiting []T) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -43,7 +45,7 @@ func (p *Pool[T]) Submit(tasks []T, admit func(t *T, waiting []T) bool) {
 		if admit != nil && !admit(&tasks[i], p.tasks[p.first:]) {
 			continue
 		}
-		if p.first > len(p.tasks)/2 { // what was done is at the front: a backlog must not grow the array for ever
+		if p.first > len(p.tasks)/2 { // compact, so that a permanent backlog does not grow the array
 			n := copy(p.tasks, p.tasks[p.first:])
 			clear(p.tasks[n:])
 			p.tasks, p.first = p.tasks[:n], 0
@@ -56,13 +58,16 @@ func (p *Pool[T]) Submit(tasks []T, admit func(t *T, waiting []T) bool) {
 	}
 }
 
-// wakeOne has one more worker look for a task. It does the same before it carries one out, so that all begin where they can:
-// it runs as soon as the others wait for something. Until then it is the only one who was woken. p.mu is held.
+// wakeOne wakes or starts one worker, unless an earlier wakeup is still pending. Each worker calls
+// wakeOne again before it runs a task if more tasks are queued. So there is always a worker ready
+// to take over if the running ones block. p.mu must be held.
 func (p *Pool[T]) wakeOne() {
 	switch {
 	case p.woken:
 		return
-	case len(p.idle) > 0: // the latest: the stacks of the others have left the processor's cache, and collections of garbage shrink them
+	case len(p.idle) > 0:
+		// Wake the most recently active worker. The stacks of the others are no longer in the CPU
+		// cache, and the garbage collector shrinks them.
 		last := len(p.idle) - 1
 		p.idle[last].Signal()
 		p.idle = p.idle[:last]
@@ -82,7 +87,7 @@ func (p *Pool[T]) work() {
 	p.woken = false
 	for {
 		for p.first == len(p.tasks) {
-			if p.closed || len(p.idle) >= idleMax {
+			if p.closed || len(p.idle) >= maxIdle {
 				p.workers--
 				return
 			}
@@ -103,7 +108,8 @@ func (p *Pool[T]) work() {
 	}
 }
 
-// Close waits until what was taken on is done, and ends the workers. No task may come any more.
+// Close waits for all queued tasks to finish and stops the workers. Submit must not be called
+// afterwards.
 func (p *Pool[T]) Close() {
 	p.mu.Lock()
 	p.closed = true

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestEachBegins: tasks that wait hold up none of those that come with them, nor one that comes before the worker of the
-// one before has woken up.
-func TestEachBegins(t *testing.T) {
+// A blocked task delays neither the rest of its batch nor a task that is submitted before the
+// previous worker has woken up.
+func TestBlockedTaskDoesNotDelayOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var running atomic.Int64
 		release := make(chan struct{})
@@ -20,7 +20,7 @@ func TestEachBegins(t *testing.T) {
 			<-release
 		})
 		for round := 1; round <= 3; round++ {
-			for range 2 { // in the later rounds some workers wait
+			for range 2 { // after the first round, some workers are idle
 				p.Submit([]int{0}, nil)
 			}
 			p.Submit(make([]int, 2), nil)
@@ -39,12 +39,12 @@ func TestEachBegins(t *testing.T) {
 	})
 }
 
-// TestBacklogIsLetGo: as long as something waits, what is done is let go all the same.
-func TestBacklogIsLetGo(t *testing.T) {
+// The queue reclaims the space of finished tasks even if it never becomes empty.
+func TestQueueIsCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		next := make(chan struct{})
 		p := New(1, func(int) { <-next })
-		p.Submit(make([]int, 3), nil) // one is being done, two wait: from here on never none
+		p.Submit(make([]int, 3), nil) // one task runs and two wait, so the queue is never empty
 		for range 10_000 {
 			p.Submit([]int{0}, nil)
 			next <- struct{}{}
@@ -55,8 +55,8 @@ func TestBacklogIsLetGo(t *testing.T) {
 	})
 }
 
-// TestFewStay: after a burst no more than idleMax workers are left, and they do what comes next.
-func TestFewStay(t *testing.T) {
+// After a burst, maxIdle workers remain and run later tasks.
+func TestIdleWorkersExit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var done atomic.Int64
 		release := make(chan struct{})
@@ -69,7 +69,7 @@ func TestFewStay(t *testing.T) {
 		close(release)
 		synctest.Wait()
 		require.EqualValues(t, 1000, done.Load())
-		require.Equal(t, idleMax, p.workers)
+		require.Equal(t, maxIdle, p.workers)
 		p.Submit(make([]int, 5), nil)
 		synctest.Wait()
 		require.EqualValues(t, 1005, done.Load())
@@ -78,8 +78,8 @@ func TestFewStay(t *testing.T) {
 	})
 }
 
-// TestFewAreWoken: where a processor is busy with short tasks, one worker does them all.
-func TestFewAreWoken(t *testing.T) {
+// On a single CPU, a burst of short tasks starts only a few workers.
+func TestShortTasksShareWorkers(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	synctest.Test(t, func(t *testing.T) {
 		did := 0
@@ -92,7 +92,7 @@ func TestFewAreWoken(t *testing.T) {
 	})
 }
 
-// TestAdmit: who submits sees what waits, and is heard.
+// The admit function sees the waiting tasks and can reject new ones.
 func TestAdmit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		next := make(chan struct{})
