@@ -119,7 +119,7 @@ func TestAbort(t *testing.T) {
 	c.crash("n4")
 	p := c.change("n1", "n1", &api.Change{Kind: "join", Node: "n4"})
 	_, err := c.cluster("n2").Abort(t.Context(), &api.AbortRequest{Id: "other"})
-	require.ErrorContains(t, err, "the change under way is "+p.Id)
+	require.ErrorContains(t, err, "the change in progress is "+p.Id)
 	_, err = c.cluster("n2").Abort(t.Context(), &api.AbortRequest{Id: p.Id})
 	require.NoError(t, err)
 	require.Equal(t, []string{"n1", "n2", "n3"}, c.members("n1"))

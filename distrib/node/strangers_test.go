@@ -203,11 +203,11 @@ func badCallers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 			_, err := member.Stage(ctx, &api.StageRequest{ClusterId: "other", Epoch: math.MaxUint64})
 			return err
 		}},
-		{"no node n9 waits to join", codes.FailedPrecondition, func() error {
+		{"node n9 is not waiting to join", codes.FailedPrecondition, func() error {
 			_, err := cluster.Plan(ctx, &api.PlanRequest{Changes: []*api.Change{{Kind: "join", Node: "n9"}}})
 			return err
 		}},
-		{`commit: "garbage" is the id of no plan: want EPOCH-CHANGES-HASH`, codes.FailedPrecondition, func() error {
+		{`commit: invalid plan ID "garbage": want EPOCH-CHANGES-HASH`, codes.FailedPrecondition, func() error {
 			_, err := cluster.Commit(ctx, &api.CommitRequest{Id: "garbage"})
 			return err
 		}},

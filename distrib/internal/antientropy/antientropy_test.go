@@ -20,16 +20,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// nodes are replicas in one process, by number from 1 on, and the transport between them.
+// nodes is a set of in-process replicas, numbered from 1. It implements core.Transport.
 type nodes []*replica.Replica
 
 func newNodes(t *testing.T, n int) nodes {
 	var ns nodes
 	for i := range n {
 		s := storetest.NewMem()
-		births, err := replica.NextIncarnation(s, 0)
+		epochs, err := replica.NextIncarnation(s, 0)
 		require.NoError(t, err)
-		ns = append(ns, replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: uint64(i + 1), ActorEpochs: births}))
+		ns = append(ns, replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: uint64(i + 1), ActorEpochs: epochs}))
 	}
 	return ns
 }
@@ -52,7 +52,7 @@ func (ns nodes) Merge(_ context.Context, to uint64, r *core.MergeRequest) error 
 }
 
 func (ns nodes) Read(_ context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
-	if !r.AllowIncomplete { // as a node that is being refilled
+	if !r.AllowIncomplete { // behave like a node that is rebuilding
 		return nil, core.ErrRefused
 	}
 	record, err := ns[to-1].Read(r.Key)
@@ -67,16 +67,16 @@ func (ns nodes) Keys(_ context.Context, to uint64, r *core.KeysRequest) ([]core.
 	return ns[to-1].Keys(r)
 }
 
-const whole uint64 = 1<<64 - 1
+const maxToken uint64 = 1<<64 - 1
 
 func value(i int) distrib.Value { return distrib.Value{Data: fmt.Append(nil, i)} }
 
-// requireSame checks that all nodes hold the same, by reading everything.
+// requireSame lists all keys on all nodes and requires the lists to be equal.
 func requireSame(t *testing.T, ns nodes) {
 	t.Helper()
 	var first []core.KeyDots
 	for i, n := range ns {
-		list, err := n.Keys(&core.KeysRequest{Last: whole, Limit: 1 << 30})
+		list, err := n.Keys(&core.KeysRequest{Last: maxToken, Limit: 1 << 30})
 		require.NoError(t, err)
 		if i == 0 {
 			first = list
@@ -85,8 +85,8 @@ func requireSame(t *testing.T, ns nodes) {
 	}
 }
 
-// TestExchange: three nodes with many keys of which few differ come to hold the same, and little more than what
-// differs is listed.
+// TestExchange checks that three nodes with a few differences among many keys converge, and that
+// the exchange lists little more than the differing keys.
 func TestExchange(t *testing.T) {
 	ns := newNodes(t, 3)
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -99,13 +99,13 @@ func TestExchange(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	report, err := Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{})
+	report, err := Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)
 	held := int64(0)
 	for i := range keys {
 		held += int64(len(fmt.Appendf(nil, "k%d", i)) + len(value(i).Data))
 	}
-	require.Equal(t, Report{InitialKeys: keys, InitialBytes: held, Compared: fanOut}, report, "nothing differs")
+	require.Equal(t, Report{InitialKeys: keys, InitialBytes: held, Compared: fanOut}, report, "replicas are already in sync")
 
 	for i := range differ {
 		at, key := ns[rng.IntN(3)], fmt.Appendf(nil, "k%d", rng.IntN(keys+1000))
@@ -118,31 +118,32 @@ func TestExchange(t *testing.T) {
 		_, err := at.Put(key, p)
 		require.NoError(t, err)
 	}
-	report, err = Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{})
+	report, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)
-	require.Equal(t, 2*differ, report.Sent, "each to the two others")
+	require.Equal(t, 2*differ, report.Sent, "each write should be sent to the two other nodes")
 	require.Less(t, report.Listed, differ*leafKeys)
 	require.Less(t, report.Compared, fanOut*(1+differ))
 	requireSame(t, ns)
-	report, err = Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{})
+	report, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)
 	require.Zero(t, report.Sent+report.Listed)
 }
 
-// lists counts how often keys are listed.
-type lists struct {
+// listCounter is a transport that counts Keys requests.
+type listCounter struct {
 	nodes
 	n atomic.Int32
 }
 
-func (l *lists) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+func (l *listCounter) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
 	l.n.Add(1)
 	return l.nodes.Keys(ctx, to, r)
 }
 
-// TestExchangeManyApart: what differs in many small parts is listed in few large ones, since one waits for another.
-func TestExchangeManyApart(t *testing.T) {
-	l := &lists{nodes: newNodes(t, 2)}
+// TestExchangeCoalescesRanges checks that many small differing subranges are listed with a few
+// large requests. The requests run sequentially, so their number determines the latency.
+func TestExchangeCoalescesRanges(t *testing.T) {
+	l := &listCounter{nodes: newNodes(t, 2)}
 	const keys = 6 * leafKeys
 	for i := range keys {
 		key := fmt.Appendf(nil, "k%d", i)
@@ -153,15 +154,15 @@ func TestExchangeManyApart(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	report, err := Exchange(t.Context(), l, l.ids(), 0, whole, Options{})
+	report, err := Exchange(t.Context(), l, l.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)
 	require.Equal(t, keys/4, report.Sent)
-	require.LessOrEqual(t, int(l.n.Load()), 2*2*keys/leafKeys, "two nodes, and lists that are half full at least")
+	require.LessOrEqual(t, int(l.n.Load()), 2*2*keys/leafKeys, "each of the two nodes should return lists that are at least half full")
 	requireSame(t, l.nodes)
 }
 
-// TestExchangeEmptyNode: a node that lost everything gets it all back, siblings included; a range alone is
-// mended alone.
+// TestExchangeEmptyNode checks that an empty node receives all records, including siblings, and
+// that an exchange repairs only the requested range.
 func TestExchangeEmptyNode(t *testing.T) {
 	ns := newNodes(t, 2)
 	for i := range 3000 {
@@ -181,15 +182,16 @@ func TestExchangeEmptyNode(t *testing.T) {
 			require.Empty(t, record)
 		}
 	}
-	again, err := Exchange(t.Context(), ns, ns.ids(), half+1, whole, Options{})
+	again, err := Exchange(t.Context(), ns, ns.ids(), half+1, maxToken, Options{})
 	require.NoError(t, err)
 	require.Equal(t, 1500, report.Sent+again.Sent)
 	requireSame(t, ns)
 }
 
-// TestExchangeForgotten: a write was tried at two nodes, and overwritten at a third so often that its name is forgotten there.
-// The old value may come back, but then all hold it.
-func TestExchangeForgotten(t *testing.T) {
+// TestExchangeAfterOpEviction stores one write on two nodes under different dots. A third node
+// overwrites it so often that it evicts the operation ID. The old value may reappear, but all nodes
+// must still converge.
+func TestExchangeAfterOpEviction(t *testing.T) {
 	ns, key, again := newNodes(t, 3), []byte("a"), replica.Write{Op: distrib.OpID{1}, Value: value(0)}
 	first, err := ns[0].Put(key, again)
 	require.NoError(t, err)
@@ -203,18 +205,18 @@ func TestExchangeForgotten(t *testing.T) {
 		_, err = ns[2].Put(key, replica.Write{Op: distrib.OpID{2, i}, Past: vclock.Context(record), Value: value(1)})
 		require.NoError(t, err)
 	}
-	_, err = Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{})
+	_, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)
 	requireSame(t, ns)
 }
 
-// failing is a transport of which one call fails.
-type failing struct {
+// failingTransport fails the one Merge call that brings left to zero.
+type failingTransport struct {
 	nodes
 	left atomic.Int32
 }
 
-func (f *failing) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (f *failingTransport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
 	if f.left.Add(-1) == 0 {
 		return errors.New("cut off")
 	}
@@ -227,33 +229,33 @@ func TestExchangeFails(t *testing.T) {
 		_, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: value(i)})
 		require.NoError(t, err)
 	}
-	f := &failing{nodes: ns}
+	f := &failingTransport{nodes: ns}
 	f.left.Store(4)
-	report, err := Exchange(t.Context(), f, ns.ids(), 0, whole, Options{})
+	report, err := Exchange(t.Context(), f, ns.ids(), 0, maxToken, Options{})
 	require.ErrorContains(t, err, "node 2: cut off")
-	got, err := ns[1].Keys(&core.KeysRequest{Last: whole, Limit: 100})
+	got, err := ns[1].Keys(&core.KeysRequest{Last: maxToken, Limit: 100})
 	require.NoError(t, err)
-	require.Len(t, got, report.Sent, "what was sent stands")
+	require.Len(t, got, report.Sent, "records sent before the failure should remain")
 	require.Less(t, report.Sent, 10)
-	_, err = Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{})
+	_, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)
 	requireSame(t, ns)
 }
 
-// reads counts who is asked for records.
-type reads struct {
+// readCounter is a transport that counts Read requests per node.
+type readCounter struct {
 	nodes
 	of [4]atomic.Int32
 }
 
-func (r *reads) Read(ctx context.Context, to uint64, q *core.ReadRequest) (*core.ReadReply, error) {
+func (r *readCounter) Read(ctx context.Context, to uint64, q *core.ReadRequest) (*core.ReadReply, error) {
 	r.of[to].Add(1)
 	return r.nodes.Read(ctx, to, q)
 }
 
-// TestExchangeMeasured: a node that lacks all is given as many bytes as a range holds, each record is read from one
-// node, and the pace is asked before each is sent.
-func TestExchangeMeasured(t *testing.T) {
+// TestExchangeAccounting checks that an empty node receives exactly the size of the range, that
+// each record is read from one node only, and that Throttle sees every record.
+func TestExchangeAccounting(t *testing.T) {
 	ns := newNodes(t, 3)
 	for i := range 500 {
 		w, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: distrib.Value{Data: make([]byte, i*20)}})
@@ -261,12 +263,12 @@ func TestExchangeMeasured(t *testing.T) {
 		_, err = ns[1].Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
 		require.NoError(t, err)
 	}
-	parts, err := ns[0].RangeHashes(&core.RangeHashesRequest{Last: whole, Count: 1})
+	hashes, err := ns[0].RangeHashes(&core.RangeHashesRequest{Last: maxToken, Count: 1})
 	require.NoError(t, err)
-	require.Greater(t, parts[0].Bytes, int64(500*499*10))
+	require.Greater(t, hashes[0].Bytes, int64(500*499*10))
 	var paced, sent atomic.Int64
-	r := &reads{nodes: ns}
-	report, err := Exchange(t.Context(), r, []uint64{3, 1, 2}, 0, whole, Options{
+	r := &readCounter{nodes: ns}
+	report, err := Exchange(t.Context(), r, []uint64{3, 1, 2}, 0, maxToken, Options{
 		Throttle: func(_ context.Context, bytes int) error { paced.Add(int64(bytes)); return nil },
 		OnSend: func(node uint64, bytes int) {
 			require.Equal(t, uint64(3), node)
@@ -275,7 +277,7 @@ func TestExchangeMeasured(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.Equal(t, 500, report.Sent)
-	require.Equal(t, parts[0].Bytes, report.Bytes)
+	require.Equal(t, hashes[0].Bytes, report.Bytes)
 	require.Equal(t, report.Bytes, paced.Load())
 	require.Equal(t, report.Bytes, sent.Load())
 	require.Equal(t, [3]int32{500, 0, 0}, [3]int32{r.of[1].Load(), r.of[2].Load(), r.of[3].Load()})
@@ -283,24 +285,24 @@ func TestExchangeMeasured(t *testing.T) {
 
 	_, err = ns[0].Put([]byte("k1"), replica.Write{Value: value(1)})
 	require.NoError(t, err)
-	stop := errors.New("not now")
-	_, err = Exchange(t.Context(), ns, ns.ids(), 0, whole, Options{Throttle: func(context.Context, int) error { return stop }})
+	stop := errors.New("throttle failed")
+	_, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{Throttle: func(context.Context, int) error { return stop }})
 	require.ErrorIs(t, err, stop)
 }
 
-func TestParts(t *testing.T) {
+func TestRangeHashesCoverRange(t *testing.T) {
 	n := newNodes(t, 1)[0]
-	for _, c := range []core.RangeHashesRequest{{First: 0, Last: whole, Count: 64}, {First: 0, Last: whole, Count: 1}, {First: 5, Last: 5, Count: 10}, {First: 0, Last: 2, Count: 64}, {First: whole - 3, Last: whole, Count: 3}, {First: 100, Last: 1 << 40, Count: 1000}} {
-		parts, err := n.RangeHashes(&c)
+	for _, c := range []core.RangeHashesRequest{{First: 0, Last: maxToken, Count: 64}, {First: 0, Last: maxToken, Count: 1}, {First: 5, Last: 5, Count: 10}, {First: 0, Last: 2, Count: 64}, {First: maxToken - 3, Last: maxToken, Count: 3}, {First: 100, Last: 1 << 40, Count: 1000}} {
+		hashes, err := n.RangeHashes(&c)
 		require.NoError(t, err)
 		next := c.First
-		for _, p := range parts {
+		for _, p := range hashes {
 			require.Equal(t, next, p.First, "%+v", c)
 			require.GreaterOrEqual(t, p.Last, p.First)
 			next = p.Last + 1
 		}
 		require.Equal(t, c.Last+1, next)
-		require.LessOrEqual(t, len(parts), c.Count)
+		require.LessOrEqual(t, len(hashes), c.Count)
 	}
 	for _, bad := range []core.RangeHashesRequest{{First: 2, Last: 1, Count: 1}, {First: 0, Last: 1, Count: 0}, {First: 0, Last: 1, Count: core.MaxRangeHashes + 1}} {
 		_, err := n.RangeHashes(&bad)
@@ -314,10 +316,10 @@ func TestDirty(t *testing.T) {
 	require.NoError(t, err)
 	_, ok := d.Next(0)
 	require.False(t, ok)
-	for _, token := range []uint64{5, 7, 1 << 63, whole} {
+	for _, token := range []uint64{5, 7, 1 << 63, maxToken} {
 		require.NoError(t, d.Mark(token))
 	}
-	require.Equal(t, 3, d.Count(), "5 and 7 are in one")
+	require.Equal(t, 3, d.Count(), "tokens 5 and 7 share a slot")
 	d, err = OpenDirty(s, nil)
 	require.NoError(t, err)
 	slot, ok := d.Next(0)
@@ -330,11 +332,11 @@ func TestDirty(t *testing.T) {
 	require.Equal(t, TokenRange{1 << 63, 1<<63 | 1<<48 - 1}, slot)
 	slot, ok = d.Next(slot.Last + 1)
 	require.True(t, ok)
-	require.Equal(t, whole, slot.Last)
+	require.Equal(t, maxToken, slot.Last)
 	require.NoError(t, d.MarkRange(TokenRange{3 << 48, 5 << 48}))
 	slot, ok = d.Next(0)
 	require.True(t, ok)
-	require.Equal(t, TokenRange{3 << 48, slotRange(5 << 48).Last}, slot, "three side by side")
+	require.Equal(t, TokenRange{3 << 48, slotRange(5 << 48).Last}, slot, "three adjacent slots should form one run")
 	d.BeginRepair(slotRange(4 << 48))
 	slot, _ = d.Next(0)
 	require.Equal(t, slotRange(3<<48), slot)
@@ -347,9 +349,9 @@ func TestDirty(t *testing.T) {
 	require.ErrorContains(t, err, "dirty slots")
 }
 
-// TestDirtyWhileCompared: slots are dirty until they were compared with success, also after a crash meanwhile, and what is marked
-// while they are compared stands.
-func TestDirtyWhileCompared(t *testing.T) {
+// TestDirtyDuringRepair checks that slots stay dirty, also in the store, until their repair
+// succeeds, and that a mark made during a repair survives it.
+func TestDirtyDuringRepair(t *testing.T) {
 	s := storetest.NewMem()
 	d, err := OpenDirty(s, nil)
 	require.NoError(t, err)
@@ -375,7 +377,7 @@ func TestDirtyWhileCompared(t *testing.T) {
 	requireNext(two, true)
 
 	d.BeginRepair(two)
-	d.BeginRepair(slotRange(2 << 48)) // by another
+	d.BeginRepair(slotRange(2 << 48)) // an overlapping repair
 	require.NoError(t, d.Mark(1<<48))
 	require.NoError(t, d.EndRepair(true, two))
 	requireNext(slotRange(1<<48), true)
@@ -384,9 +386,10 @@ func TestDirtyWhileCompared(t *testing.T) {
 	requireCount(2)
 }
 
-// TestDirtyOnceMore: a key that was marked is compared until that was begun some time later, since what was on its way then may come behind
-// the first comparison.
-func TestDirtyOnceMore(t *testing.T) {
+// TestRecentMarkSurvivesRepair checks that a marked slot stays dirty for one to two
+// inFlightWindows, however often it is repaired. An in-flight write could arrive after the first
+// repair.
+func TestRecentMarkSurvivesRepair(t *testing.T) {
 	now := time.Unix(0, 0)
 	d, err := OpenDirty(storetest.NewMem(), func() time.Time { return now })
 	require.NoError(t, err)
@@ -396,65 +399,68 @@ func TestDirtyOnceMore(t *testing.T) {
 		d.BeginRepair(s)
 		require.NoError(t, d.EndRepair(true, s))
 	}
-	now = now.Add(settled / 2)
+	now = now.Add(inFlightWindow / 2)
 	require.NoError(t, d.Mark(0))
 	marked := now
 	for d.Count() > 0 {
-		now = now.Add(settled / 10)
+		now = now.Add(inFlightWindow / 10)
 		compare()
 	}
-	require.Greater(t, now.Sub(marked), settled)
-	require.LessOrEqual(t, now.Sub(marked), 2*settled)
+	require.Greater(t, now.Sub(marked), inFlightWindow)
+	require.LessOrEqual(t, now.Sub(marked), 2*inFlightWindow)
 }
 
-// TestMissed: a write is missed by who has compared long enough after it was sent, or has started again and compared since.
-func TestMissed(t *testing.T) {
+// TestMayHaveMissed checks that a write counts as missed if its sender repaired the range at least
+// inFlightWindow after sending it, or in a later incarnation.
+func TestMayHaveMissed(t *testing.T) {
 	var c RepairTracker
-	at := func(run uint64, since time.Duration) core.NodeTime {
-		return core.NodeTime{Incarnation: run, Uptime: since}
+	at := func(incarnation uint64, uptime time.Duration) core.NodeTime {
+		return core.NodeTime{Incarnation: incarnation, Uptime: uptime}
 	}
 	key := []byte("key")
 	token := ring.TokenOf(key).Hi
 	require.False(t, c.MayHaveMissed(1, at(1, 0), key))
-	c.RecordRepair(1, at(2, 5*settled), token, token)
-	c.RecordRepair(1, at(2, 4*settled), 0, whole) // they may overtake each other
-	require.True(t, c.MayHaveMissed(1, at(2, 4*settled), key))
-	require.False(t, c.MayHaveMissed(1, at(2, 4*settled+1), key), "it is waited for")
-	require.True(t, c.MayHaveMissed(1, at(1, 9*settled), key))
+	c.RecordRepair(1, at(2, 5*inFlightWindow), token, token)
+	c.RecordRepair(1, at(2, 4*inFlightWindow), 0, maxToken) // requests can arrive out of order
+	require.True(t, c.MayHaveMissed(1, at(2, 4*inFlightWindow), key))
+	require.False(t, c.MayHaveMissed(1, at(2, 4*inFlightWindow+1), key), "the sender will repair this write again")
+	require.True(t, c.MayHaveMissed(1, at(1, 9*inFlightWindow), key))
 	require.False(t, c.MayHaveMissed(1, at(3, 0), key))
-	require.False(t, c.MayHaveMissed(2, at(1, 0), key), "another node")
-	c.RecordRepair(1, at(2, 9*settled), token+1<<(64-pieceBits), token+1<<(64-pieceBits))
-	require.False(t, c.MayHaveMissed(1, at(2, 5*settled), key), "another range")
+	require.False(t, c.MayHaveMissed(2, at(1, 0), key), "node 2 has not repaired anything")
+	c.RecordRepair(1, at(2, 9*inFlightWindow), token+1<<(64-bucketBits), token+1<<(64-bucketBits))
+	require.False(t, c.MayHaveMissed(1, at(2, 5*inFlightWindow), key), "the later repair covered a different bucket")
 }
 
-// held is a store whose changes wait until they may go on, or fail.
-type held struct {
+// blockingStore is a store whose Apply signals entered, waits for leave, and then fails if err is
+// set.
+type blockingStore struct {
 	core.Store
 	entered, leave chan struct{}
-	wrong          error
+	err            error
 }
 
-func (s *held) Apply(ops []core.Op, sync core.Sync) error {
+func (s *blockingStore) Apply(ops []core.Op, sync core.Sync) error {
 	s.entered <- struct{}{}
 	<-s.leave
-	if s.wrong != nil {
-		return s.wrong
+	if s.err != nil {
+		return s.err
 	}
 	return s.Store.Apply(ops, sync)
 }
 
-// TestMarksShareASave: what is marked while the slots are stored is stored together behind it, and none is taken for stored before.
+// TestMarksShareASave checks that marks made during a save share the next save, and that Mark does
+// not succeed until its slot is in the store.
 func TestMarksShareASave(t *testing.T) {
 	const marks = 20
 	mem := storetest.NewMem()
-	s := &held{mem, make(chan struct{}, 2*marks), make(chan struct{}), nil}
+	s := &blockingStore{mem, make(chan struct{}, 2*marks), make(chan struct{}), nil}
 	d, err := OpenDirty(s, nil)
 	require.NoError(t, err)
 	var all errgroup.Group
 	all.Go(func() error { return d.Mark(0) })
 	<-s.entered
 	for i := range uint64(marks) {
-		for range 2 { // two of a slot
+		for range 2 { // mark each slot twice
 			all.Go(func() error { return d.Mark((i + 1) << 48) })
 		}
 	}
@@ -466,22 +472,22 @@ func TestMarksShareASave(t *testing.T) {
 	require.Equal(t, 1, stored.Count())
 	close(s.leave)
 	require.NoError(t, all.Wait())
-	require.Empty(t, s.entered, "two saves for all")
+	require.Empty(t, s.entered, "two saves should cover all marks")
 	stored, err = OpenDirty(mem, nil)
 	require.NoError(t, err)
 	require.Equal(t, marks+1, stored.Count())
 
-	s.wrong = errors.New("the device is gone")
-	require.ErrorIs(t, d.Mark(whole), s.wrong)
-	require.ErrorIs(t, d.Mark(whole), s.wrong, "it is not stored, though it was marked before")
-	s.wrong = nil
-	require.NoError(t, d.Mark(whole))
+	s.err = errors.New("disk failure")
+	require.ErrorIs(t, d.Mark(maxToken), s.err)
+	require.ErrorIs(t, d.Mark(maxToken), s.err, "marking again should retry the failed save")
+	s.err = nil
+	require.NoError(t, d.Mark(maxToken))
 	stored, err = OpenDirty(mem, nil)
 	require.NoError(t, err)
 	require.Equal(t, marks+2, stored.Count())
 }
 
-// TestNext finds all runs of slots, beside a model that steps.
+// TestNext compares the runs that Next returns with a slot-by-slot model.
 func TestNext(t *testing.T) {
 	for seed := range uint64(40) {
 		rng := rand.New(rand.NewPCG(seed, 3))
@@ -508,11 +514,11 @@ func TestNext(t *testing.T) {
 			if !ok {
 				break
 			}
-			require.False(t, s.First>>(64-slotBits) > 0 && dirty[slotOf(s.First)-1] && next < s.First, "a run begins at its begin")
+			require.False(t, s.First>>(64-slotBits) > 0 && dirty[slotOf(s.First)-1] && next < s.First, "the slot before the run is dirty")
 			for i := slotOf(s.First); i <= slotOf(s.Last); i++ {
 				got[i] = true
 			}
-			require.False(t, dirty[slotOf(s.Last)+1], "a run ends at its end")
+			require.False(t, dirty[slotOf(s.Last)+1], "the slot after the run is dirty")
 			if next = s.Last + 1; next == 0 {
 				break
 			}

@@ -13,39 +13,41 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// slotBits is how finely what may differ is known: 2^slotBits slots of tokens of equal width.
+// slotBits sets the granularity of a DirtySet: the token space is divided into 2^slotBits equal
+// slots.
 const slotBits = 16
 
-// dirtyKey is where the slots are kept.
+// dirtyKey is the store key of the DirtySet.
 var dirtyKey = []byte{byte(core.SpaceMeta), 'd', 'i', 'r', 't', 'y'}
 
-// DirtySet is the slots of tokens in which replicas may differ, since a write did not reach all of them, a hint was
-// refused, or a node came back from a crash. It is kept in a node's store. All methods may be called by many
-// goroutines at once.
+// DirtySet is the set of token slots in which replicas may differ, for example because a write
+// missed a replica, a hint was refused or a node crashed. It is persisted in the node's store and
+// is safe for concurrent use.
 //
-// The slot of a key that was marked is dirty until a comparison of it that was begun some time after that: what was on its way to a node
-// may come behind one that begins at once.
+// A slot passed to Mark stays dirty until a repair succeeds that began at least inFlightWindow
+// after the call. A repair that begins sooner could run ahead of a write that is still in flight.
 type DirtySet struct {
 	store core.Store
 	now   func() time.Time
 
-	saves sync.Mutex // held by who stores the slots; before mu
+	saveMu sync.Mutex // serializes saves; acquired before mu
 
-	mu       sync.Mutex // guards what follows
-	slots    *roaring.Bitmap
-	young    [2]*roaring.Bitmap // marked since aged, and before that; a comparison leaves them
-	aged     time.Time
-	compared []TokenRange // that are being compared now; each is as dirty as if it were in slots
-	changes  int          // how often slots were changed
-	saved    int          // how many of the changes are stored
+	mu    sync.Mutex // guards the fields below
+	slots *roaring.Bitmap
+	// Slots marked since rotatedAt, and in the interval before it. A repair does not clear them.
+	recent       [2]*roaring.Bitmap
+	rotatedAt    time.Time
+	repairing    []TokenRange // ranges being repaired, which still count as dirty
+	version      int          // incremented on every change to the set
+	savedVersion int          // latest version written to the store
 }
 
-// OpenDirty reads what the store of a node says may differ. now is a clock; nil: the real one.
+// OpenDirty loads the DirtySet from a node's store. If now is nil, it uses time.Now.
 func OpenDirty(store core.Store, now func() time.Time) (*DirtySet, error) {
 	if now == nil {
 		now = time.Now
 	}
-	d := &DirtySet{store: store, now: now, slots: roaring.New(), young: [2]*roaring.Bitmap{roaring.New(), roaring.New()}, aged: now()}
+	d := &DirtySet{store: store, now: now, slots: roaring.New(), recent: [2]*roaring.Bitmap{roaring.New(), roaring.New()}, rotatedAt: now()}
 	b, err := store.Get(dirtyKey)
 	if errors.Is(err, core.ErrNotFound) {
 		return d, nil
@@ -54,118 +56,126 @@ func OpenDirty(store core.Store, now func() time.Time) (*DirtySet, error) {
 		err = d.slots.UnmarshalBinary(b)
 	}
 	if err == nil && !d.slots.IsEmpty() && d.slots.Maximum() >= 1<<slotBits {
-		err = fmt.Errorf("slot %d, want less than %d", d.slots.Maximum(), 1<<slotBits)
+		err = fmt.Errorf("slot %d is out of range, want less than %d", d.slots.Maximum(), 1<<slotBits)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("dirty slots: %w", err)
+		return nil, fmt.Errorf("load dirty slots: %w", err)
 	}
 	return d, nil
 }
 
-// Mark notes that the replicas of a token, its top half, may differ. It is durable within a second.
+// Mark marks the slot of a token as dirty. The argument is the high 64 bits of the token. The mark
+// becomes durable within a second.
 func (d *DirtySet) Mark(token uint64) error {
-	return d.change(func() bool {
-		d.age()
-		return d.young[0].CheckedAdd(slotOf(token))
+	return d.update(func() bool {
+		d.rotate()
+		return d.recent[0].CheckedAdd(slotOf(token))
 	})
 }
 
-// MarkAll notes that anything may differ: the node came back from a crash.
+// MarkAll marks every slot as dirty, for example after a crash.
 func (d *DirtySet) MarkAll() error { return d.MarkRange(TokenRange{0, 1<<64 - 1}) }
 
-// age has the next comparison of what was marked long enough ago be the last one. d.mu is held.
-func (d *DirtySet) age() {
-	if now := d.now(); now.Sub(d.aged) >= settled {
-		d.slots.Or(d.young[1])
-		d.young = [2]*roaring.Bitmap{roaring.New(), d.young[0]}
-		d.aged = now
+// rotate moves the marks that are at least inFlightWindow old into d.slots, where the next repair
+// can clear them. The caller must hold d.mu.
+func (d *DirtySet) rotate() {
+	if now := d.now(); now.Sub(d.rotatedAt) >= inFlightWindow {
+		d.slots.Or(d.recent[1])
+		d.recent = [2]*roaring.Bitmap{roaring.New(), d.recent[0]}
+		d.rotatedAt = now
 	}
 }
 
-// MarkRange notes that replicas may differ anywhere in slots. Nothing is on its way to a node there that this one has sent.
+// MarkRange marks all slots that overlap the given ranges as dirty. Unlike with Mark, the next
+// repair clears them, so the marks must not stand for writes from this node that are still in
+// flight.
 func (d *DirtySet) MarkRange(list ...TokenRange) error {
-	return d.change(func() bool {
+	return d.update(func() bool {
 		for _, s := range list {
-			add(d.slots, s)
+			addRange(d.slots, s)
 		}
 		return true
 	})
 }
 
-// BeginRepair says that slots are about to be compared: Next leaves them out, but for those of keys that were marked lately, or are from now on. They
-// stay dirty until End, and so they are after a crash.
+// BeginRepair records that the slots in s are about to be repaired. Next skips them from now on,
+// unless they were marked recently or are marked again. They count as dirty until EndRepair, and
+// remain dirty after a crash.
 func (d *DirtySet) BeginRepair(s TokenRange) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.age()
+	d.rotate()
 	d.slots.RemoveRange(uint64(slotOf(s.First)), uint64(slotOf(s.Last))+1)
-	d.compared = append(d.compared, s)
+	d.repairing = append(d.repairing, s)
 }
 
-// EndRepair says that comparisons that were begun have ended, and whether all nodes that hold these slots hold the same now. Else they
-// may differ still.
-func (d *DirtySet) EndRepair(same bool, list ...TokenRange) error {
-	return d.change(func() bool {
+// EndRepair ends the repair of ranges that were passed to BeginRepair. The repaired argument
+// reports whether all owners of those ranges now have the same data. If it is false, the slots stay
+// dirty.
+func (d *DirtySet) EndRepair(repaired bool, list ...TokenRange) error {
+	return d.update(func() bool {
 		for _, s := range list {
-			i := slices.Index(d.compared, s)
-			d.compared = slices.Delete(d.compared, i, i+1)
-			if !same {
-				add(d.slots, s)
+			i := slices.Index(d.repairing, s)
+			d.repairing = slices.Delete(d.repairing, i, i+1)
+			if !repaired {
+				addRange(d.slots, s)
 			}
 		}
 		return len(list) > 0
 	})
 }
 
-// all are the dirty slots, with those that are being compared. d.mu is held.
+// all returns the dirty slots, including those being repaired. The caller must hold d.mu.
 func (d *DirtySet) all() *roaring.Bitmap {
-	all := d.due()
-	if len(d.compared) == 0 {
+	all := d.pending()
+	if len(d.repairing) == 0 {
 		return all
 	}
 	all = all.Clone()
-	for _, s := range d.compared {
-		add(all, s)
+	for _, s := range d.repairing {
+		addRange(all, s)
 	}
 	return all
 }
 
-// due are those that are to be compared. d.mu is held.
-func (d *DirtySet) due() *roaring.Bitmap {
-	if d.young[0].IsEmpty() && d.young[1].IsEmpty() {
+// pending returns the slots that are waiting for a repair. The caller must hold d.mu.
+func (d *DirtySet) pending() *roaring.Bitmap {
+	if d.recent[0].IsEmpty() && d.recent[1].IsEmpty() {
 		return d.slots
 	}
-	return roaring.FastOr(d.slots, d.young[0], d.young[1])
+	return roaring.FastOr(d.slots, d.recent[0], d.recent[1])
 }
 
-func add(b *roaring.Bitmap, s TokenRange) {
+func addRange(b *roaring.Bitmap, s TokenRange) {
 	b.AddRange(uint64(slotOf(s.First)), uint64(slotOf(s.Last))+1)
 }
 
-// change makes a change of the slots, which do reports, and returns when it is stored: with all that came before it is.
-func (d *DirtySet) change(do func() bool) error {
+// update calls do with d.mu held; do reports whether it changed the set. update returns once that
+// change and all earlier ones have been written to the store. Concurrent updates share a write.
+func (d *DirtySet) update(do func() bool) error {
 	d.mu.Lock()
 	if do() {
-		d.changes++
+		d.version++
 	}
-	mine, stored := d.changes, d.saved
+	version, stored := d.version, d.savedVersion
 	d.mu.Unlock()
-	if stored >= mine {
+	if stored >= version {
 		return nil
 	}
-	d.saves.Lock()
-	defer d.saves.Unlock()
-	return d.save(mine)
+	d.saveMu.Lock()
+	defer d.saveMu.Unlock()
+	return d.save(version)
 }
 
-// save writes the slots unless the first changes of them are stored. d.saves is held.
-func (d *DirtySet) save(first int) error {
+// save writes the set to the store, unless the given version or a later one has been written
+// already. The caller must hold d.saveMu.
+func (d *DirtySet) save(version int) error {
 	d.mu.Lock()
-	if d.saved >= first { // with those of another, who waited less
+	if d.savedVersion >= version { // a concurrent save included this version
 		d.mu.Unlock()
 		return nil
 	}
-	all := d.changes
+	current := d.version
 	slots := d.all()
 	slots.RunOptimize()
 	b, err := slots.ToBytes()
@@ -177,26 +187,26 @@ func (d *DirtySet) save(first int) error {
 		return fmt.Errorf("save dirty slots: %w", err)
 	}
 	d.mu.Lock()
-	d.saved = all
+	d.savedVersion = current
 	d.mu.Unlock()
 	return nil
 }
 
-// TokenRange are the tokens, by their top halves, from First to Last, both included, of one slot or several.
+// TokenRange is an inclusive range of tokens, given by their high 64 bits.
 type TokenRange struct{ First, Last uint64 }
 
-// slotRange is the slot that token lies in.
+// slotRange returns the bounds of the slot that contains token.
 func slotRange(token uint64) TokenRange {
 	first := token &^ (1<<(64-slotBits) - 1)
 	return TokenRange{first, first | (1<<(64-slotBits) - 1)}
 }
 
-// Next returns the first dirty slots at or behind token that lie side by side and are to be compared; ok is false where
-// there are none.
+// Next returns the first run of adjacent slots that wait for a repair, starting at or after the
+// slot of token. It returns false if there is none.
 func (d *DirtySet) Next(token uint64) (s TokenRange, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	due := d.due()
+	due := d.pending()
 	it := due.Iterator()
 	it.AdvanceIfNeeded(slotOf(token))
 	if !it.HasNext() {
@@ -204,14 +214,15 @@ func (d *DirtySet) Next(token uint64) (s TokenRange, ok bool) {
 	}
 	first := it.Next()
 	before := due.Rank(first)
-	gap := sort.Search(1<<slotBits-int(first), func(n int) bool { // the first so far behind it that is not dirty
+	// Binary search for the offset of the first clean slot after first.
+	gap := sort.Search(1<<slotBits-int(first), func(n int) bool {
 		return due.Rank(first+uint32(n))-before < uint64(n)
 	})
 	last := first + uint32(gap) - 1
 	return TokenRange{uint64(first) << (64 - slotBits), slotRange(uint64(last) << (64 - slotBits)).Last}, true
 }
 
-// Count is how many slots are dirty, of 65,536.
+// Count returns the number of dirty slots, out of 65,536.
 func (d *DirtySet) Count() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,13 +1,24 @@
-// Package antientropy finds and mends what replicas hold differently.
+// Package antientropy finds and repairs differences between replicas.
 //
-//	dirty, err := antientropy.OpenDirty(store)   // what may differ, kept through restarts
-//	dirty.Mark(token)
-//	report, err := antientropy.Exchange(ctx, transport, nodes, first, last, antientropy.Options{})
+//	dirty, err := antientropy.OpenDirty(store, nil)
+//	err = dirty.Mark(token) // a write missed a replica
 //
-// Exchange divides a range of tokens until the parts that differ are small, lists the keys of these, and has
-// every node merge what any of them holds. It changes no version and needs no clock: a key that is written
-// meanwhile is compared as it is found. Once it has ended without an error, each node has all versions that any of them
-// held when it began, or such as have seen them.
+//	r, ok := dirty.Next(0) // later, in the background
+//	dirty.BeginRepair(r)
+//	_, err = antientropy.Exchange(ctx, transport, owners, r.First, r.Last, antientropy.Options{})
+//	err = dirty.EndRepair(err == nil, r)
+//
+// Exchange descends a hash tree that the replicas compute on demand. It splits a token range until
+// the subranges that differ are small, lists their keys, and sends the merged record of each
+// differing key to the nodes that lack part of it. It creates no versions and needs no clock, so it
+// can run concurrently with writes. After a successful exchange, every node has each version that
+// any node had at the start, or a version that supersedes it.
+//
+// DirtySet records which ranges need an exchange. A range stays dirty until it has been repaired.
+// If a write arrives after its sender has already repaired that range, the receiver marks the range
+// dirty; RepairTracker detects this case.
+//
+// All functions and types are safe for concurrent use.
 package antientropy
 
 import (
@@ -24,40 +35,45 @@ import (
 )
 
 const (
-	// fanOut is into how many parts a range is divided at a time.
+	// fanOut is the number of subranges into which each step splits a range.
 	fanOut = 64
-	// leafKeys is of how many keys the parts are whose keys are listed.
+	// leafKeys is the number of keys at or below which a range is listed instead of split.
 	leafKeys = 128
-	// abreast is how many keys are given to nodes at the same time.
-	abreast = 16
+	// mergeConcurrency is the number of keys that are repaired at once.
+	mergeConcurrency = 16
 )
 
-// Options of an exchange. The zero value knows no limits, and what nodes get is durable before the next is sent.
+// Options configures an exchange. The zero value applies no rate limit, and syncs every record that
+// it sends.
 type Options struct {
-	Sync core.Sync // of what nodes get
-	// Throttle is called before so many bytes of keys and values are sent to a node, and may wait; its error ends the
-	// exchange. It may be called by several goroutines at once, as Sent. nil: nothing waits.
+	Sync core.Sync // durability of the records sent
+	// Throttle, if set, is called with the size of the key and values before each record is sent.
+	// It may block, and an error from it ends the exchange. It may be called concurrently.
 	Throttle func(ctx context.Context, bytes int) error
-	// OnSend hears what a node got. nil: nobody listens.
+	// OnSend, if set, is called after a node has stored a record. It may be called concurrently.
 	OnSend func(node uint64, bytes int)
-	// Written: clients write to all of these nodes meanwhile. Few keys are listed at a time then, so that few are sent that have come by themselves.
+	// ConcurrentWrites indicates that clients are writing to all of the nodes. The exchange then
+	// lists fewer keys at a time. That keeps the lists fresh, so it sends fewer records that have
+	// already arrived through normal replication.
 	ConcurrentWrites bool
-	// Serial has one request made at a time, always in the same order: for simulations.
+	// Serial makes the exchange send one request at a time, in a deterministic order. The simulator
+	// sets it.
 	Serial bool
 }
 
-// Report is what an exchange did.
+// Report summarizes an exchange.
 type Report struct {
-	InitialKeys  int   // by the first node when it began
-	InitialBytes int64 // of these, keys and values
-	Compared     int   // parts
-	Listed       int   // keys
-	Sent         int   // records, each to a node that lacked something of it
-	Bytes        int64 // of these, keys and values
+	InitialKeys  int   // keys on the first node at the start
+	InitialBytes int64 // size of those keys and their values
+	Compared     int   // subranges whose hashes were compared
+	Listed       int   // keys listed
+	Sent         int   // records sent, counted once per recipient
+	Bytes        int64 // size of the keys and values sent
 }
 
-// Exchange makes nodes, which hold a range of tokens, hold the same of it. first and last are top halves of
-// tokens, both included. All nodes must answer; else it ends with an error, and what was sent stands.
+// Exchange repairs a token range across nodes. The bounds first and last are inclusive and are the
+// high 64 bits of tokens. Exchange fails if any node fails to respond. Records that were sent
+// before the failure stay in place.
 func Exchange(ctx context.Context, t core.Transport, nodes []uint64, first, last uint64, o Options) (Report, error) {
 	if o.Throttle == nil {
 		o.Throttle = func(context.Context, int) error { return nil }
@@ -66,9 +82,9 @@ func Exchange(ctx context.Context, t core.Transport, nodes []uint64, first, last
 		o.OnSend = func(uint64, int) {}
 	}
 	x := &exchange{t: t, nodes: nodes, opts: o}
-	err := x.compare(ctx, first, last)
+	err := x.descend(ctx, first, last)
 	if err != nil {
-		err = fmt.Errorf("compare tokens %016x to %016x: %w", first, last, err)
+		err = fmt.Errorf("repair tokens %016x to %016x: %w", first, last, err)
 	}
 	return x.report, err
 }
@@ -78,59 +94,62 @@ type exchange struct {
 	nodes []uint64
 	opts  Options
 
-	mu     sync.Mutex // guards report where keys are given side by side
+	mu     sync.Mutex // guards report while keys are repaired concurrently
 	report Report
 }
 
-// compare divides a range and goes on with the parts that differ.
-func (x *exchange) compare(ctx context.Context, first, last uint64) error {
+// descend splits a range, compares the hashes of the subranges, and recurses into those that
+// differ.
+func (x *exchange) descend(ctx context.Context, first, last uint64) error {
 	all := make([][]core.RangeHash, len(x.nodes))
-	if err := x.each(ctx, func(ctx context.Context, i int, node uint64) (err error) {
+	if err := x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) (err error) {
 		all[i], err = x.t.RangeHashes(ctx, node, &core.RangeHashesRequest{First: first, Last: last, Count: fanOut})
 		return err
 	}); err != nil {
 		return err
 	}
 	if x.report.Compared == 0 {
-		for _, part := range all[0] {
-			x.report.InitialKeys += part.Keys
-			x.report.InitialBytes += part.Bytes
+		for _, sub := range all[0] {
+			x.report.InitialKeys += sub.Keys
+			x.report.InitialBytes += sub.Bytes
 		}
 	}
-	var differ []differing
-	total, between := 0, 0 // between: keys since the last part that differs
-	for _, parts := range all {
+	var differ []divergentRange
+	total, between := 0, 0 // between counts the keys since the last differing subrange
+	for _, hashes := range all {
 		held := 0
-		for _, part := range parts {
-			held += part.Keys
+		for _, sub := range hashes {
+			held += sub.Keys
 		}
 		total = max(total, held)
 	}
-	together := total <= leafKeys || !x.opts.ConcurrentWrites
-	for p, part := range all[0] {
+	coalesce := total <= leafKeys || !x.opts.ConcurrentWrites
+	for p, sub := range all[0] {
 		x.report.Compared++
 		keys, same := 0, true
-		for i, parts := range all {
-			if len(parts) != len(all[0]) || parts[p].First != part.First || parts[p].Last != part.Last {
-				return fmt.Errorf("node %d divides the range in another way than node %d", x.nodes[i], x.nodes[0])
+		for i, hashes := range all {
+			if len(hashes) != len(all[0]) || hashes[p].First != sub.First || hashes[p].Last != sub.Last {
+				return fmt.Errorf("node %d split the range differently from node %d", x.nodes[i], x.nodes[0])
 			}
-			keys = max(keys, parts[p].Keys)
-			same = same && parts[p].Keys == part.Keys && parts[p].Hash == part.Hash
+			keys = max(keys, hashes[p].Keys)
+			same = same && hashes[p].Keys == sub.Keys && hashes[p].Hash == sub.Hash
 		}
 		if between += keys; same {
 			continue
 		}
-		if n := len(differ); n > 0 && together && differ[n-1].keys+between <= leafKeys { // one list for both, and what is between
-			differ[n-1].last, differ[n-1].keys = part.Last, differ[n-1].keys+between
+		// Coalesce with the previous differing subrange, so that one request lists both and the
+		// keys between them.
+		if n := len(differ); n > 0 && coalesce && differ[n-1].keys+between <= leafKeys {
+			differ[n-1].last, differ[n-1].keys = sub.Last, differ[n-1].keys+between
 		} else {
-			differ = append(differ, differing{part.First, part.Last, keys})
+			differ = append(differ, divergentRange{sub.First, sub.Last, keys})
 		}
 		between = 0
 	}
 	for _, d := range differ {
-		next := x.compare
+		next := x.descend
 		if d.keys <= leafKeys || d.first == d.last {
-			next = x.mend
+			next = x.repairLeaf
 		}
 		if err := next(ctx, d.first, d.last); err != nil {
 			return err
@@ -139,13 +158,15 @@ func (x *exchange) compare(ctx context.Context, first, last uint64) error {
 	return nil
 }
 
-// differing is a part that is not the same everywhere, or several, of which a node has so many keys at most.
-type differing struct {
+// divergentRange covers one or more subranges whose hashes differ. The keys field is an upper bound
+// on the number of keys that any node has in it.
+type divergentRange struct {
 	first, last uint64
 	keys        int
 }
 
-// group is for what goes on side by side, so many at most; -1 is no limit.
+// group returns an errgroup that runs at most limit goroutines, or one if Options.Serial is set. A
+// limit of -1 means no limit.
 func (x *exchange) group(ctx context.Context, limit int) (*errgroup.Group, context.Context) {
 	g, ctx := errgroup.WithContext(ctx)
 	if x.opts.Serial {
@@ -155,8 +176,8 @@ func (x *exchange) group(ctx context.Context, limit int) (*errgroup.Group, conte
 	return g, ctx
 }
 
-// each calls f for every node, side by side.
-func (x *exchange) each(ctx context.Context, f func(ctx context.Context, i int, node uint64) error) error {
+// forEachNode calls f concurrently for every node and returns the first error.
+func (x *exchange) forEachNode(ctx context.Context, f func(ctx context.Context, i int, node uint64) error) error {
 	g, ctx := x.group(ctx, -1)
 	for i, node := range x.nodes {
 		g.Go(func() error {
@@ -169,16 +190,16 @@ func (x *exchange) each(ctx context.Context, f func(ctx context.Context, i int, 
 	return g.Wait()
 }
 
-// mend lists the keys of a small range and merges those that differ.
-func (x *exchange) mend(ctx context.Context, first, last uint64) error {
+// repairLeaf lists the keys of a small range and repairs those whose versions differ.
+func (x *exchange) repairLeaf(ctx context.Context, first, last uint64) error {
 	lists := make([][]core.KeyDots, len(x.nodes))
-	if err := x.each(ctx, func(ctx context.Context, i int, node uint64) (err error) {
-		lists[i], err = x.list(ctx, node, first, last)
+	if err := x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) (err error) {
+		lists[i], err = x.listKeys(ctx, node, first, last)
 		return err
 	}); err != nil {
 		return err
 	}
-	held := map[string][][]vclock.Dot{} // by key, what each node holds
+	held := map[string][][]vclock.Dot{} // for each key, the dots on each node
 	var keys []string
 	for i, list := range lists {
 		for _, k := range list {
@@ -192,14 +213,14 @@ func (x *exchange) mend(ctx context.Context, first, last uint64) error {
 		}
 	}
 	x.report.Listed += len(keys)
-	g, ctx := x.group(ctx, abreast)
+	g, ctx := x.group(ctx, mergeConcurrency)
 	for _, key := range keys {
 		dots := held[key]
 		if !slices.ContainsFunc(dots, func(d []vclock.Dot) bool { return !slices.Equal(d, dots[0]) }) {
 			continue
 		}
 		g.Go(func() error {
-			if err := x.merge(ctx, []byte(key), dots); err != nil {
+			if err := x.repairKey(ctx, []byte(key), dots); err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
 			}
 			return nil
@@ -208,8 +229,9 @@ func (x *exchange) mend(ctx context.Context, first, last uint64) error {
 	return g.Wait()
 }
 
-// list is what a node holds of a range, which may have grown since it was counted.
-func (x *exchange) list(ctx context.Context, node, first, last uint64) (all []core.KeyDots, err error) {
+// listKeys returns the keys and dots that a node has in a range. It paginates, because the range
+// may have grown since its keys were counted.
+func (x *exchange) listKeys(ctx context.Context, node, first, last uint64) (all []core.KeyDots, err error) {
 	q := &core.KeysRequest{First: first, Last: last, Limit: 16 * leafKeys}
 	for {
 		list, err := x.t.Keys(ctx, node, q)
@@ -226,11 +248,12 @@ func (x *exchange) list(ctx context.Context, node, first, last uint64) (all []co
 	}
 }
 
-// merge gives every node what it lacks of a key, of which they hold dots. Of those that hold the same one is asked for
-// the record.
-func (x *exchange) merge(ctx context.Context, key []byte, dots [][]vclock.Dot) error {
+// repairKey merges the nodes' records for key, and sends the result to each node that lacks part of
+// it. dots[i] lists the versions on node i. If several nodes have the same versions, only the first
+// is read.
+func (x *exchange) repairKey(ctx context.Context, key []byte, dots [][]vclock.Dot) error {
 	records := make([]core.Record, len(x.nodes))
-	if err := x.each(ctx, func(ctx context.Context, i int, node uint64) error {
+	if err := x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) error {
 		if len(dots[i]) == 0 || slices.ContainsFunc(dots[:i], func(d []vclock.Dot) bool { return slices.Equal(d, dots[i]) }) {
 			return nil
 		}
@@ -242,9 +265,9 @@ func (x *exchange) merge(ctx context.Context, key []byte, dots [][]vclock.Dot) e
 	}); err != nil {
 		return err
 	}
-	all := vclock.Merge(records...) // at once, so that each holds that afterwards
+	all := vclock.Merge(records...) // merge all records in one step, so that all nodes get the same result
 	bytes := core.KeyDots{Key: key, Record: all}.Bytes()
-	return x.each(ctx, func(ctx context.Context, i int, node uint64) error {
+	return x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) error {
 		if slices.Equal(dots[i], vclock.Dots(all)) {
 			return nil
 		}

@@ -8,24 +8,26 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// registerBytes is how many bytes of registers are asked for at a time.
-const registerBytes = 4 << 20
+// registerPageBytes limits the size of the register states fetched in one request.
+const registerPageBytes = 4 << 20
 
-// CopyRegisters gives adopt what a node has accepted in each register of a range of tokens, as package register encodes it.
-// first and last are top halves of tokens, both included. pace is called before so many bytes are given; nil: nothing waits.
-func CopyRegisters(ctx context.Context, t core.Transport, node, first, last uint64, pace func(ctx context.Context, bytes int) error, adopt func(key, state []byte) error) error {
-	q := &core.KeysRequest{First: first, Last: last, Limit: 16 * leafKeys, Bytes: registerBytes, Registers: true}
+// CopyRegisters reads the acceptor state of every register that a node has in a token range, and
+// passes each to adopt in the encoding of package register. The bounds are inclusive and are the
+// high 64 bits of tokens. If throttle is not nil, it is called with the size of each page before
+// the page is adopted.
+func CopyRegisters(ctx context.Context, t core.Transport, node, first, last uint64, throttle func(ctx context.Context, bytes int) error, adopt func(key, state []byte) error) error {
+	q := &core.KeysRequest{First: first, Last: last, Limit: 16 * leafKeys, Bytes: registerPageBytes, Registers: true}
 	for {
 		list, err := t.Keys(ctx, node, q)
 		if err != nil {
-			return fmt.Errorf("registers of tokens %016x to %016x of node %d: %w", q.First, last, node, err)
+			return fmt.Errorf("list registers in tokens %016x to %016x on node %d: %w", q.First, last, node, err)
 		}
 		size := 0
 		for _, k := range list {
 			size += k.Bytes()
 		}
-		if pace != nil {
-			if err := pace(ctx, size); err != nil {
+		if throttle != nil {
+			if err := throttle(ctx, size); err != nil {
 				return err
 			}
 		}

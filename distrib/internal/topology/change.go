@@ -12,18 +12,18 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// Kind is what a change does.
+// Kind is the type of a Change.
 type Kind string
 
-// The kinds.
+// The kinds of change.
 const (
-	Join    Kind = "join"    // Node, which waits, becomes a member
-	Leave   Kind = "leave"   // Node goes: a member, or one that was to join and is down
-	Replace Kind = "replace" // Node, a member, goes and By, which waits, takes its place
-	Weight  Kind = "weight"  // Node gets Weight
+	Join    Kind = "join"    // Node, a joining node, becomes a member.
+	Leave   Kind = "leave"   // Node, a member or a joining node that is down, leaves.
+	Replace Kind = "replace" // Replacement, a joining node, replaces the member Node.
+	Weight  Kind = "weight"  // Node's weight becomes Weight.
 )
 
-// Change is what an operator asks for.
+// Change is one membership change requested by an operator. It identifies nodes by name.
 type Change struct {
 	Kind        Kind
 	Node        string
@@ -31,18 +31,18 @@ type Change struct {
 	Weight      float64
 }
 
-// String is the change in words.
+// String describes the change for an operator.
 func (c Change) String() string {
 	switch c.Kind {
 	case Replace:
-		return fmt.Sprintf("replace %s by %s", c.Node, c.Replacement)
+		return fmt.Sprintf("replace %s with %s", c.Node, c.Replacement)
 	case Weight:
-		return fmt.Sprintf("weight of %s %g", c.Node, c.Weight)
+		return fmt.Sprintf("set weight of %s to %g", c.Node, c.Weight)
 	}
 	return string(c.Kind) + " " + c.Node
 }
 
-// encode is the change as a part of a plan's id.
+// encode returns the change as it appears in a plan ID.
 func (c Change) encode() string {
 	fields := []string{string(c.Kind), url.QueryEscape(c.Node)}
 	switch c.Kind {
@@ -56,7 +56,7 @@ func (c Change) encode() string {
 
 func decodeChange(s string) (c Change, err error) {
 	fields := strings.Split(s, ":")
-	bad := fmt.Errorf("%q is no change", s)
+	bad := fmt.Errorf("invalid change %q", s)
 	if len(fields) < 2 {
 		return c, bad
 	}
@@ -79,71 +79,71 @@ func decodeChange(s string) (c Change, err error) {
 	return c, bad
 }
 
-// membersAfter are the members of t after changes, by id.
+// membersAfter applies changes to the members of t and returns the result, sorted by name.
 func membersAfter(t *core.Topology, changes []Change, down func(node uint64) bool) (next []core.Member, err error) {
 	if len(changes) == 0 {
-		return nil, errors.New("no change is asked for")
+		return nil, errors.New("no changes were requested")
 	}
 	next = slices.Clone(t.Members)
 	for _, c := range changes {
-		i := named(next, c.Node)
+		i := indexByName(next, c.Node)
 		switch c.Kind {
 		case Join:
-			next, err = join(t, next, c.Node)
+			next, err = addJoiner(t, next, c.Node)
 		case Leave, Replace:
-			if j := named(t.Joining, c.Node); c.Kind == Leave && i < 0 && j >= 0 && down(t.Joining[j].ID) {
+			if j := indexByName(t.Joining, c.Node); c.Kind == Leave && i < 0 && j >= 0 && down(t.Joining[j].ID) {
 				continue
 			}
 			if i < 0 {
-				return nil, fmt.Errorf("%s: %s is not a member: these are %s", c, c.Node, names(next))
+				return nil, fmt.Errorf("%s: %s is not a member (members: %s)", c, c.Node, joinNames(next))
 			}
 			next = slices.Delete(next, i, i+1)
 			if c.Kind == Replace {
-				next, err = join(t, next, c.Replacement)
+				next, err = addJoiner(t, next, c.Replacement)
 			}
 		case Weight:
 			switch {
 			case i < 0:
-				return nil, fmt.Errorf("%s: %s is not a member: these are %s", c, c.Node, names(next))
+				return nil, fmt.Errorf("%s: %s is not a member (members: %s)", c, c.Node, joinNames(next))
 			case !(c.Weight >= ring.MinWeight && c.Weight <= ring.MaxWeight):
-				return nil, fmt.Errorf("%s: want %g to %d", c, ring.MinWeight, ring.MaxWeight)
+				return nil, fmt.Errorf("%s: weight must be between %g and %d", c, ring.MinWeight, ring.MaxWeight)
 			}
 			next[i].Weight = c.Weight
 		default:
-			return nil, fmt.Errorf("change %q of %s: want %s, %s, %s or %s", c.Kind, c.Node, Join, Leave, Replace, Weight)
+			return nil, fmt.Errorf("unknown change %q for node %s: want %s, %s, %s or %s", c.Kind, c.Node, Join, Leave, Replace, Weight)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", c, err)
 		}
 	}
 	if len(next) == 0 {
-		return nil, errors.New("nobody would be left: a cluster keeps one member at least")
+		return nil, errors.New("cannot remove every member: a cluster needs at least one")
 	}
 	slices.SortFunc(next, func(a, b core.Member) int { return strings.Compare(a.Name, b.Name) })
 	return next, nil
 }
 
-// join is next with the node of that name, which waits in t.
-func join(t *core.Topology, next []core.Member, name string) ([]core.Member, error) {
-	if named(next, name) >= 0 {
-		return nil, fmt.Errorf("%s is a member already", name)
+// addJoiner appends the named node to next. The node must be in t.Joining.
+func addJoiner(t *core.Topology, next []core.Member, name string) ([]core.Member, error) {
+	if indexByName(next, name) >= 0 {
+		return nil, fmt.Errorf("%s is already a member", name)
 	}
-	i := named(t.Joining, name)
+	i := indexByName(t.Joining, name)
 	if i < 0 {
-		waiting := "none waits"
+		waiting := "none"
 		if len(t.Joining) > 0 {
-			waiting = "these wait: " + names(t.Joining)
+			waiting = joinNames(t.Joining)
 		}
-		return nil, fmt.Errorf("no node %s waits to join, %s: start it with --join first", name, waiting)
+		return nil, fmt.Errorf("node %s is not waiting to join (waiting nodes: %s); start it with --join first", name, waiting)
 	}
 	return append(next, t.Joining[i]), nil
 }
 
-func named(list []core.Member, name string) int {
+func indexByName(list []core.Member, name string) int {
 	return slices.IndexFunc(list, func(m core.Member) bool { return m.Name == name })
 }
 
-func names(list []core.Member) string {
+func joinNames(list []core.Member) string {
 	var out []string
 	for _, m := range list {
 		out = append(out, m.Name)

@@ -21,17 +21,18 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// preload writes keys that nobody overwrites.
+// preload writes keys that the tests do not overwrite.
 func (c *cluster) preload(keys int) {
 	for i := range keys {
-		_, err := c.alive().co.Put(c.t.Context(), keyOf(i), distrib.Value{Data: make([]byte, 2000)}, quorum.WriteOptions{W: 3})
+		_, err := c.randomLiveNode().co.Put(c.t.Context(), keyOf(i), distrib.Value{Data: make([]byte, 2000)}, quorum.WriteOptions{W: 3})
 		require.NoError(c.t, err)
 	}
 }
 
-// requirePlaced checks that the owners of a key hold the same of it and others nothing. It returns what they hold.
+// requirePlaced requires that all owners of key have the same versions, and that no other member
+// has any. It returns the owners' record.
 func (c *cluster) requirePlaced(key []byte) (record core.Record) {
-	v := c.node(c.topology().Members[0].ID).mover.views.current.Load()
+	v := c.node(c.topology().Members[0].ID).rebalancer.views.current.Load()
 	require.Nil(c.t, v.topology.Change)
 	var owners []uint64
 	for _, s := range v.view.Replicas(ring.TokenOf(key)) {
@@ -39,36 +40,37 @@ func (c *cluster) requirePlaced(key []byte) (record core.Record) {
 	}
 	first := true
 	for id, n := range c.nodes {
-		held, err := n.own.Read(key)
+		held, err := n.data.Read(key)
 		require.NoError(c.t, err)
 		switch {
 		case !slices.Contains(owners, id):
-			if in(v.topology.Members, id) {
-				require.Empty(c.t, held, "node %d holds %q and does not own it", id, key)
+			if hasMember(v.topology.Members, id) {
+				require.Empty(c.t, held, "node %d stores %q but does not own it", id, key)
 			}
 		case first:
 			record, first = held, false
 		default:
-			require.Equal(c.t, vclock.Dots(record), vclock.Dots(held), "%q at node %d of %v", key, id, owners)
+			require.Equal(c.t, vclock.Dots(record), vclock.Dots(held), "versions of %q on node %d (owners %v)", key, id, owners)
 		}
 	}
 	return record
 }
 
-// requireEach checks that so many keys that were preloaded are placed, each with its one value.
-func (c *cluster) requireEach(keys int) {
+// requirePreloaded requires that each preloaded key is on its owners, with exactly one version.
+func (c *cluster) requirePreloaded(keys int) {
 	for i := range keys {
 		require.Len(c.t, c.requirePlaced(keyOf(i)), 1)
 	}
 }
 
-// requireMoved checks what moved against the plan.
+// requireMoved requires that the bytes moved are within 10% of the plan's estimate.
 func (c *cluster) requireMoved(p *api.PlanResponse) {
 	require.NotZero(c.t, p.Bytes)
 	require.InEpsilon(c.t, p.Bytes, c.moved(p.Id), 0.1, "plan %s", p.Id)
 }
 
-// TestJoinAndLeave: each key is where it belongs after each change, and what moved is what was planned.
+// TestJoinAndLeave checks the placement of every key and the amount of data moved after a join, a
+// join combined with a leave, and a weight change.
 func TestJoinAndLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 5)
@@ -77,28 +79,29 @@ func TestJoinAndLeave(t *testing.T) {
 		c.preload(keys)
 		check := func() {
 			t.Helper()
-			c.requireEach(keys)
+			c.requirePreloaded(keys)
 		}
 		p := c.join("n4")
 		require.Len(t, p.Moves, 3)
-		c.settled()
+		c.awaitChange()
 		check()
 		c.requireMoved(p)
 		p = c.change(&api.Change{Kind: "join", Node: "n5"}, &api.Change{Kind: "leave", Node: "n1"})
-		c.settled()
-		require.Equal(t, "n2 n3 n4 n5", names(c.topology().Members))
+		c.awaitChange()
+		require.Equal(t, "n2 n3 n4 n5", joinNames(c.topology().Members))
 		_, err := c.node(1).co.Put(t.Context(), keyOf(0), distrib.Value{}, quorum.WriteOptions{W: 1})
 		require.ErrorContains(t, err, "this node has left the cluster")
 		check()
 		c.requireMoved(p)
 		p = c.change(&api.Change{Kind: "weight", Node: "n2", Weight: 0.5})
-		c.settled()
+		c.awaitChange()
 		check()
 		c.requireMoved(p)
 	})
 }
 
-// TestLeaveDead: what a dead node had comes from the others, and it is not heard any more.
+// TestLeaveDead checks that a dead node's ranges are copied from the other owners, and that its
+// requests are refused afterwards.
 func TestLeaveDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 4)
@@ -106,56 +109,57 @@ func TestLeaveDead(t *testing.T) {
 		const keys = 200
 		c.preload(keys)
 		c.join("n4")
-		c.settled()
+		c.awaitChange()
 		dead := c.node(2)
 		c.kill(2)
-		time.Sleep(2 * suspicion)
-		for i := range keys { // what is kept for it goes to whom it belongs then
+		time.Sleep(2 * detectionDelay)
+		for i := range keys { // hints for the dead node must reach the new owners
 			_, err := c.node(1).co.Put(t.Context(), keyOf(i), distrib.Value{Data: []byte("new")}, quorum.WriteOptions{})
 			require.NoError(t, err)
 		}
 		p := c.change(&api.Change{Kind: "leave", Node: "n2"})
-		require.Contains(t, p.Notes, "n2 is down: what only it has is lost")
-		c.settled()
+		require.Contains(t, p.Notes, "n2 is down: data stored only on that node will be lost")
+		c.awaitChange()
 		for _, n := range c.nodes {
 			for _, k := range n.hints.Backlogs() {
-				_, err := n.hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error { return n.mover.DeliverHint(t.Context(), k.Target, key, r) })
+				_, err := n.hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error { return n.rebalancer.DeliverHint(t.Context(), k.Target, key, r) })
 				require.NoError(t, err)
 			}
 		}
 		for i := range keys {
 			require.Len(t, c.requirePlaced(keyOf(i)), 2)
 		}
-		_, err := c.node(1).mover.Admit(2, dead.mover.topology().Epoch)
+		_, err := c.node(1).rebalancer.Admit(2, dead.rebalancer.topology().Epoch)
 		require.ErrorIs(t, err, core.ErrRefused)
 	})
 }
 
-// TestDeadIsBack: a node that comes back while a change takes it out as dead serves nobody, not even at ONE by what it holds itself:
-// nobody waits for it when reads begin to ask others. Where the change is aborted it serves again.
-func TestDeadIsBack(t *testing.T) {
+// TestRemovedDeadNodeReturns restarts a node while a change is removing it as dead. The node must
+// not serve clients, even from its own data at consistency ONE, because the switch stage does not
+// wait for it. It serves again after the change is aborted.
+func TestRemovedDeadNodeReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 4)
 		defer c.stop()
 		c.preload(10)
 		c.join("n4")
-		c.settled()
+		c.awaitChange()
 		c.kill(2)
-		time.Sleep(2 * suspicion)
+		time.Sleep(2 * detectionDelay)
 		p := c.change(&api.Change{Kind: "leave", Node: "n2"})
 		c.restart(2, 0)
 		require.NotNil(t, c.topology().Change)
 		for i := range 10 {
 			_, err := c.node(2).co.Get(t.Context(), keyOf(i), quorum.ReadOptions{R: 1})
 			require.ErrorIs(t, err, core.ErrRefused)
-			require.ErrorContains(t, err, "takes node n2 out as dead")
+			require.ErrorContains(t, err, "is removing node n2 as dead")
 			_, err = c.node(2).co.Put(t.Context(), keyOf(i), distrib.Value{}, quorum.WriteOptions{W: 1})
 			require.ErrorIs(t, err, core.ErrRefused)
 		}
 		require.ErrorIs(t, c.node(2).co.Scan(t.Context(), quorum.ScanOptions{R: 1}, nil), core.ErrRefused)
-		_, err := c.node(1).mover.Abort(t.Context(), &api.AbortRequest{Id: p.Id})
+		_, err := c.node(1).rebalancer.Abort(t.Context(), &api.AbortRequest{Id: p.Id})
 		require.NoError(t, err)
-		c.settled()
+		c.awaitChange()
 		for i := range 10 {
 			_, err := c.node(2).co.Get(t.Context(), keyOf(i), quorum.ReadOptions{R: 1})
 			require.NoError(t, err)
@@ -163,9 +167,9 @@ func TestDeadIsBack(t *testing.T) {
 	})
 }
 
-// TestJoinsLater: a node that is no member yet serves while nothing changes, and not while others change: they do not wait until it knows
-// whom to ask.
-func TestJoinsLater(t *testing.T) {
+// TestWaitingNodeDuringChange checks that a node that is waiting to join serves clients only while
+// no change is in progress. A change does not wait for that node to learn the new owners.
+func TestWaitingNodeDuringChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 5)
 		defer c.stop()
@@ -175,18 +179,18 @@ func TestJoinsLater(t *testing.T) {
 			return err
 		}
 		require.NoError(t, get(5))
-		c.setLacks(4) // so the change does not end
+		c.setRebuilding(4) // keeps the change from finishing
 		c.join("n4")
 		time.Sleep(time.Minute)
 		require.NoError(t, get(4))
-		require.ErrorContains(t, get(5), "goes on without node n5")
-		c.setLacks(0)
-		c.settled()
+		require.ErrorContains(t, get(5), "node n5 is still waiting to join")
+		c.setRebuilding(0)
+		c.awaitChange()
 		require.NoError(t, get(5))
 	})
 }
 
-// TestAbort: all is as before, and what was given is removed.
+// TestAbort checks that an abort restores the old membership and removes the streamed data.
 func TestAbort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 4)
@@ -196,49 +200,53 @@ func TestAbort(t *testing.T) {
 		for c.topology().Change.Stage != core.StageVerify {
 			time.Sleep(10 * time.Millisecond)
 		}
-		held, err := c.node(4).own.Keys(&core.KeysRequest{Last: 1<<64 - 1, Limit: 1000})
+		held, err := c.node(4).data.Keys(&core.KeysRequest{Last: 1<<64 - 1, Limit: 1000})
 		require.NoError(t, err)
 		require.NotEmpty(t, held)
-		_, err = c.node(3).mover.Abort(t.Context(), &api.AbortRequest{Id: "other"})
-		require.ErrorContains(t, err, "the change under way is "+p.Id)
-		_, err = c.node(3).mover.Abort(t.Context(), &api.AbortRequest{Id: p.Id})
+		_, err = c.node(3).rebalancer.Abort(t.Context(), &api.AbortRequest{Id: "other"})
+		require.ErrorContains(t, err, "the change in progress is "+p.Id)
+		_, err = c.node(3).rebalancer.Abort(t.Context(), &api.AbortRequest{Id: p.Id})
 		require.NoError(t, err)
-		c.settled()
-		require.Equal(t, "n1 n2 n3", names(c.topology().Members))
-		require.Equal(t, "n4", names(c.topology().Joining))
-		c.requireEach(100)
-		held, err = c.node(4).own.Keys(&core.KeysRequest{Last: 1<<64 - 1, Limit: 1000})
+		c.awaitChange()
+		require.Equal(t, "n1 n2 n3", joinNames(c.topology().Members))
+		require.Equal(t, "n4", joinNames(c.topology().Joining))
+		c.requirePreloaded(100)
+		held, err = c.node(4).data.Keys(&core.KeysRequest{Last: 1<<64 - 1, Limit: 1000})
 		require.NoError(t, err)
 		require.Empty(t, held)
 		c.meta.SetDown(true)
-		_, err = c.node(1).mover.Commit(t.Context(), &api.CommitRequest{Id: p.Id})
+		_, err = c.node(1).rebalancer.Commit(t.Context(), &api.CommitRequest{Id: p.Id})
 		require.ErrorContains(t, err, "does not answer: changes of the topology are refused")
 		c.meta.SetDown(false)
 	})
 }
 
-// TestMovesAreThrottled: in virtual time, a newcomer is given no more than its rate.
+// TestMovesAreThrottled checks, in virtual time, that streaming obeys the rate limit.
 func TestMovesAreThrottled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const perSecond, seconds = 1000, 60
 		c := newCluster(t, 1, 4)
 		defer c.stop()
 		c.preload(100)
-		c.node(4).mover.pace.SetLimit(perSecond)
-		c.node(4).mover.pace.SetBurst(perSecond)
+		c.node(4).rebalancer.limiter.SetLimit(perSecond)
+		c.node(4).rebalancer.limiter.SetBurst(perSecond)
 		p := c.join("n4")
 		require.Greater(t, p.Bytes, uint64(2*perSecond*seconds))
 		time.Sleep(seconds * time.Second)
-		require.NotNil(t, c.topology().Change, "it is over")
+		require.NotNil(t, c.topology().Change, "the change finished faster than the rate limit allows")
 		require.Equal(t, core.StageStream, c.topology().Change.Stage)
-		c.settled()
-		c.requireEach(100)
+		c.awaitChange()
+		c.requirePreloaded(100)
 	})
 }
 
-// TestNothingIsLost: nodes join and leave under load, while the owner of the change, those who give and those who get
-// are killed at each stage. No write fails but those of a node that is killed, and of one that leaves and says so; every one that was acknowledged is there
-// afterwards, or one that has seen it; each key is where it belongs; and what moved is what was planned.
+// TestNothingIsLost adds and removes nodes under load, and kills or slows the driver, an old owner
+// or a new owner in each stage. It checks that:
+//
+//   - a write fails only if its coordinator was killed, or is leaving and refuses it;
+//   - every acknowledged write survives, or was overwritten by a write that had seen it;
+//   - every key ends up on its owners;
+//   - the amount of data moved matches the plan.
 func TestNothingIsLost(t *testing.T) {
 	seeds := uint64(3)
 	if testing.Short() {
@@ -251,23 +259,23 @@ func TestNothingIsLost(t *testing.T) {
 	}
 }
 
-type written struct {
+type writeRecord struct {
 	seen map[int]bool
 	ok   bool
 }
 
-// load is clients that read and write a few keys.
+// load is a set of clients that read and write while the topology changes.
 type load struct {
 	*cluster
 	stop chan struct{}
 	all  sync.WaitGroup
 
 	mu     sync.Mutex // guards writes
-	writes map[string][]written
+	writes map[string][]writeRecord
 }
 
-// key is one of a few that are read and written again and again, or one of which nobody ever hears again: nothing mends
-// what is wrong with it.
+// key returns either one of a few hot keys or a key that is written only once. Read repair and
+// later writes cannot hide the loss of a key of the second kind.
 func (l *load) key(rng *rand.Rand) []byte {
 	if rng.IntN(3) > 0 {
 		return fmt.Appendf(nil, "once %x", rng.Uint64())
@@ -284,7 +292,7 @@ func (l *load) client(seed, client uint64) {
 			return
 		case <-time.After(time.Duration(rng.IntN(80)) * time.Millisecond):
 		}
-		n, key := l.alive(), l.key(rng)
+		n, key := l.randomLiveNode(), l.key(rng)
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		if rng.IntN(2) == 0 && key[0] == 'h' {
 			got, err := n.co.Get(ctx, key, quorum.ReadOptions{})
@@ -301,11 +309,11 @@ func (l *load) client(seed, client uint64) {
 		}
 		l.mu.Lock()
 		i := len(l.writes[string(key)])
-		l.writes[string(key)] = append(l.writes[string(key)], written{seen: seen[string(key)]})
+		l.writes[string(key)] = append(l.writes[string(key)], writeRecord{seen: seen[string(key)]})
 		l.mu.Unlock()
 		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)}, quorum.WriteOptions{Context: contexts[string(key)]})
 		cancel()
-		if err != nil && !n.dead() && !(errors.Is(err, core.ErrRefused) && n.mover.CanAcceptWrites() != nil) {
+		if err != nil && !n.dead() && !(errors.Is(err, core.ErrRefused) && n.rebalancer.CanAcceptWrites() != nil) {
 			l.t.Errorf("put %s at node %d in stage %v: %v", key, n.id, l.topology().Change, err)
 		}
 		l.mu.Lock()
@@ -323,7 +331,7 @@ func number(s distrib.Sibling) (n int) {
 	return n
 }
 
-// chaos kills a node in each stage, or has it send slowly, for some time.
+// chaos kills or slows one node for a few seconds in each stage.
 func (l *load) chaos(seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 2))
 	last := ""
@@ -334,10 +342,10 @@ func (l *load) chaos(seed uint64) {
 		case <-time.After(20 * time.Millisecond):
 		}
 		t := l.topology()
-		if t.Change == nil || partOf(t) == last {
+		if t.Change == nil || taskID(t) == last {
 			continue
 		}
-		last = partOf(t)
+		last = taskID(t)
 		all := participants(t)
 		victim := all[rng.IntN(len(all))].ID
 		if rng.IntN(3) == 0 {
@@ -345,15 +353,15 @@ func (l *load) chaos(seed uint64) {
 		}
 		time.Sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
 		if rng.IntN(3) == 0 {
-			l.slowly(victim, true)
+			l.setSlow(victim, true)
 			time.Sleep(time.Duration(rng.IntN(5000)) * time.Millisecond)
-			l.slowly(victim, false)
+			l.setSlow(victim, false)
 			continue
 		}
 		l.kill(victim)
 		time.Sleep(time.Duration(rng.IntN(5000)) * time.Millisecond)
 		l.restart(victim, -1)
-		time.Sleep(suspicion)
+		time.Sleep(detectionDelay)
 	}
 }
 
@@ -361,7 +369,7 @@ func nothingIsLost(t *testing.T, seed uint64) {
 	c := newCluster(t, seed, 5)
 	defer c.stop()
 	c.preload(400)
-	l := &load{cluster: c, stop: make(chan struct{}), writes: map[string][]written{}}
+	l := &load{cluster: c, stop: make(chan struct{}), writes: map[string][]writeRecord{}}
 	for client := range uint64(4) {
 		l.all.Go(func() { l.client(seed, client) })
 	}
@@ -372,31 +380,32 @@ func nothingIsLost(t *testing.T, seed uint64) {
 		{{Kind: "leave", Node: "n1"}},
 	} {
 		p := c.change(changes...)
-		c.settled()
+		c.awaitChange()
 		c.requireMoved(p)
 	}
 	close(l.stop)
 	l.all.Wait()
-	time.Sleep(time.Minute) // what is kept for others is handed over
+	time.Sleep(time.Minute) // let hinted handoff finish
 	for _, n := range c.nodes {
 		require.Empty(t, n.hints.Backlogs(), "node %d", n.id)
 	}
 	for key := range c.dirty {
-		n := c.alive()
+		n := c.randomLiveNode()
 		_, err := n.co.Get(t.Context(), []byte(key), quorum.ReadOptions{R: 3, Strict: true, Repair: true})
 		require.NoError(t, err)
 		n.co.Wait()
 	}
-	c.requireEach(400)
+	c.requirePreloaded(400)
 	acked := 0
 	for key := range l.writes {
-		acked += l.requireKept([]byte(key))
+		acked += l.requireNoLoss([]byte(key))
 	}
 	require.Greater(t, acked, 500)
 }
 
-// requireKept checks that what was acknowledged of a key is there, or what has seen it, and nothing that such has.
-func (l *load) requireKept(key []byte) (acked int) {
+// requireNoLoss requires that each acknowledged write of key is present or was overwritten, and
+// that no overwritten write is present. It returns the number of acknowledged writes.
+func (l *load) requireNoLoss(key []byte) (acked int) {
 	held, overwritten := map[int]bool{}, map[int]bool{}
 	for _, s := range l.requirePlaced(key) {
 		held[number(s)] = true
@@ -418,8 +427,8 @@ func (l *load) requireKept(key []byte) (acked int) {
 		if w.ok {
 			acked++
 		}
-		require.False(l.t, held[n] && overwritten[n], "write %d of %s stands, though one that has seen it is there", n, key)
-		require.True(l.t, !w.ok || held[n] || overwritten[n], "write %d of %s was acknowledged and is gone", n, key)
+		require.False(l.t, held[n] && overwritten[n], "write %d of %s is present although a later write overwrote it", n, key)
+		require.True(l.t, !w.ok || held[n] || overwritten[n], "write %d of %s was acknowledged but is lost", n, key)
 	}
 	return acked
 }

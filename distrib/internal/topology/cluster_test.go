@@ -26,31 +26,31 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// cluster is nodes in one process, in virtual time, whose stores survive when they are killed, but for what was not
-// durable.
+// cluster is an in-process cluster that runs in virtual time. A killed node keeps its store, but
+// may lose unsynced writes.
 type cluster struct {
 	t    *testing.T
 	meta *meta.Memory
 
-	mu    sync.Mutex // guards what follows
-	rng   *rand.Rand
-	nodes map[uint64]*node // that run, or ran last
-	since map[uint64]time.Time
-	slow  map[uint64]bool // what it sends takes long, most of a coordinator's patience
-	dirty map[string]bool
-	idle  bool          // nodes hand over nothing by themselves, and compare nothing
-	gate  chan struct{} // nil, or what removals of ranges wait for
-	lacks uint64        // a node whose reads do not count
-	seat  uint64        // a node that cannot leave
+	mu          sync.Mutex // guards the fields below
+	rng         *rand.Rand
+	nodes       map[uint64]*node // latest incarnation of each node
+	killedAt    map[uint64]time.Time
+	slow        map[uint64]bool // nodes whose requests take up to almost the replica timeout
+	dirty       map[string]bool
+	idle        bool          // disables background hint delivery and repair
+	gate        chan struct{} // if not nil, DeleteRange waits for it
+	rebuilding  uint64        // ID of a node that reports that it is rebuilding
+	cannotLeave uint64        // ID of a node whose CanLeave fails
 }
 
-// gated is a store of which the removals of ranges can be made to wait.
-type gated struct {
+// gatedStore is a store whose DeleteRange waits for cluster.gate.
+type gatedStore struct {
 	*storetest.Mem
 	*cluster
 }
 
-func (g gated) DeleteRange(lower, upper []byte, sync core.Sync) error {
+func (g gatedStore) DeleteRange(lower, upper []byte, sync core.Sync) error {
 	g.mu.Lock()
 	gate := g.gate
 	g.mu.Unlock()
@@ -60,66 +60,66 @@ func (g gated) DeleteRange(lower, upper []byte, sync core.Sync) error {
 	return g.Mem.DeleteRange(lower, upper, sync)
 }
 
-func (n *node) whole() bool {
+func (n *node) rebuilt() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.lacks != n.id
+	return n.rebuilding != n.id
 }
 
-func (n *node) mayLeave() error {
+func (n *node) canLeave() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.seat == n.id {
-		return errors.New("it keeps ring metadata")
+	if n.cannotLeave == n.id {
+		return errors.New("still a member of the metadata store")
 	}
 	return nil
 }
 
-func (c *cluster) setSeat(id uint64) {
+func (c *cluster) setCannotLeave(id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.seat = id
+	c.cannotLeave = id
 }
 
-func (c *cluster) setLacks(id uint64) {
+func (c *cluster) setRebuilding(id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.lacks = id
+	c.rebuilding = id
 }
 
-func (c *cluster) shut(gate chan struct{}) {
+func (c *cluster) setGate(gate chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.gate = gate
 }
 
-// node is a run of a node.
+// node is one incarnation of a node. It implements core.Transport for its own requests.
 type node struct {
 	*cluster
-	id      uint64
-	store   *storetest.Mem
-	own     *replica.Replica
-	hints   *hint.Hints
-	differ  *antientropy.DirtySet
-	mover   *Rebalancer
-	co      *quorum.Coordinator
-	cancel  context.CancelFunc
-	running sync.WaitGroup
-	killed  bool // guarded by cluster.mu
-	raised  atomic.Uint64
+	id             uint64
+	store          *storetest.Mem
+	data           *replica.Replica
+	hints          *hint.Hints
+	dirtySet       *antientropy.DirtySet
+	rebalancer     *Rebalancer
+	co             *quorum.Coordinator
+	cancel         context.CancelFunc
+	running        sync.WaitGroup
+	killed         bool // guarded by cluster.mu
+	persistedEpoch atomic.Uint64
 }
 
-// raise notes an epoch before others hear of it.
-func (n *node) raise(epoch uint64) error {
-	n.raised.Store(max(epoch, n.raised.Load()))
+// persistEpoch implements Options.PersistEpoch.
+func (n *node) persistEpoch(epoch uint64) error {
+	n.persistedEpoch.Store(max(epoch, n.persistedEpoch.Load()))
 	return nil
 }
 
-// suspicion is how long it takes until others think that a node is down.
-const suspicion = time.Second
+// detectionDelay is how long the other nodes take to consider a killed node down.
+const detectionDelay = time.Second
 
 func newCluster(t *testing.T, seed uint64, nodes int) *cluster {
-	c := &cluster{t: t, meta: meta.NewMemory(), rng: rand.New(rand.NewPCG(seed, 1)), nodes: map[uint64]*node{}, since: map[uint64]time.Time{}, slow: map[uint64]bool{}, dirty: map[string]bool{}}
+	c := &cluster{t: t, meta: meta.NewMemory(), rng: rand.New(rand.NewPCG(seed, 1)), nodes: map[uint64]*node{}, killedAt: map[uint64]time.Time{}, slow: map[uint64]bool{}, dirty: map[string]bool{}}
 	topology := &core.Topology{ClusterID: "c", Epoch: 1, Replicas: 3, Members: members(1, 2, 3)}
 	for id := 4; id <= nodes; id++ {
 		topology.Joining = append(topology.Joining, members(uint64(id))...)
@@ -132,71 +132,72 @@ func newCluster(t *testing.T, seed uint64, nodes int) *cluster {
 	return c
 }
 
-// start begins a run of a node with a store.
+// start starts a new incarnation of a node on the given store.
 func (c *cluster) start(id uint64, store *storetest.Mem) {
 	n := &node{cluster: c, id: id, store: store}
-	births, err := replica.NextIncarnation(store, 0)
+	epochs, err := replica.NextIncarnation(store, 0)
 	require.NoError(c.t, err)
-	n.own = replica.New(replica.Options{Store: gated{store, c}, Prefix: core.DataPrefix(), Node: id, ActorEpochs: births})
-	n.hints, err = hint.Open(hint.Options{Store: store, Node: id, ActorEpochs: births})
+	n.data = replica.New(replica.Options{Store: gatedStore{store, c}, Prefix: core.DataPrefix(), Node: id, ActorEpochs: epochs})
+	n.hints, err = hint.Open(hint.Options{Store: store, Node: id, ActorEpochs: epochs})
 	require.NoError(c.t, err)
-	n.differ, err = antientropy.OpenDirty(store, nil)
+	n.dirtySet, err = antientropy.OpenDirty(store, nil)
 	require.NoError(c.t, err)
-	n.mover, err = New(Options{Self: id, Store: store, Replica: n.own, Hints: n.hints, Dirty: n.differ, Meta: c.meta, Transport: n, Liveness: c.liveness, QueryStage: n.ask, PersistEpoch: n.raise, Rebuilt: n.whole, CanLeave: n.mayLeave})
+	n.rebalancer, err = New(Options{Self: id, Store: store, Replica: n.data, Hints: n.hints, Dirty: n.dirtySet, Meta: c.meta, Transport: n, Liveness: c.liveness, QueryStage: n.queryStage, PersistEpoch: n.persistEpoch, Rebuilt: n.rebuilt, CanLeave: n.canLeave})
 	require.NoError(c.t, err)
 	t, _, err := c.meta.Load(c.t.Context())
 	require.NoError(c.t, err)
-	require.NoError(c.t, n.mover.Adopt(t))
+	require.NoError(c.t, n.rebalancer.Adopt(t))
 	rt := coordinator.NewRuntime(coordinator.Options{
-		Self: id, View: n.mover.View, CanServe: n.mover.CanServe, Transport: n, Liveness: c.liveness,
+		Self: id, View: n.rebalancer.View, CanServe: n.rebalancer.CanServe, Transport: n, Liveness: c.liveness,
 		MarkDirty: func(key []byte) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.dirty[string(key)] = true
 		},
 	})
-	n.co = quorum.New(rt, quorum.Options{CanAcceptWrites: n.mover.CanAcceptWrites})
+	n.co = quorum.New(rt, quorum.Options{CanAcceptWrites: n.rebalancer.CanAcceptWrites})
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
-	n.running.Go(func() { n.mover.Run(ctx) })
+	n.running.Go(func() { n.rebalancer.Run(ctx) })
 	n.running.Go(func() {
 		c.meta.Watch(ctx, func(t *core.Topology, _ int64) {
-			time.Sleep(c.some(400 * time.Millisecond)) // not all hear of it at once
-			_ = n.mover.Adopt(t)
+			// Nodes learn of a topology at different times.
+			time.Sleep(c.randomDuration(400 * time.Millisecond))
+			_ = n.rebalancer.Adopt(t)
 		})
 	})
-	n.running.Go(func() { n.drain(ctx) })
+	n.running.Go(func() { n.backgroundLoop(ctx) })
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.nodes[id] = n
 }
 
-// compare has those who own what may differ hold the same.
-func (n *node) compare(ctx context.Context) {
-	for s, ok := n.differ.Next(0); ok && ctx.Err() == nil && !n.quiet(); s, ok = n.differ.Next(s.Last + 1) {
-		n.differ.BeginRepair(s)
+// repairDirty repairs the node's dirty slots among their owners.
+func (n *node) repairDirty(ctx context.Context) {
+	for s, ok := n.dirtySet.Next(0); ok && ctx.Err() == nil && !n.isIdle(); s, ok = n.dirtySet.Next(s.Last + 1) {
+		n.dirtySet.BeginRepair(s)
 		same := true
-		for _, o := range n.mover.views.current.Load().view.ReadRing().Segments() {
+		for _, o := range n.rebalancer.views.current.Load().view.ReadRing().Segments() {
 			if first, last := max(s.First, o.First.Hi), min(s.Last, o.Last.Hi); first <= last {
 				_, err := antientropy.Exchange(ctx, n, o.Nodes, first, last, antientropy.Options{})
 				same = same && err == nil
 			}
 		}
-		if err := n.differ.EndRepair(same, s); err != nil || s.Last == math.MaxUint64 {
+		if err := n.dirtySet.EndRepair(same, s); err != nil || s.Last == math.MaxUint64 {
 			return
 		}
 	}
 }
 
-// drain hands over what the node keeps for others, and compares what may differ.
-func (n *node) drain(ctx context.Context) {
+// backgroundLoop delivers hints and repairs dirty slots once a second.
+func (n *node) backgroundLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		for _, k := range n.hints.Backlogs() {
-			if n.liveness(k.Target) != core.Down && !n.quiet() {
-				_, _ = n.hints.Drain(ctx, k.Target, func(key []byte, r core.Record) error { return n.mover.DeliverHint(ctx, k.Target, key, r) })
+			if n.liveness(k.Target) != core.Down && !n.isIdle() {
+				_, _ = n.hints.Drain(ctx, k.Target, func(key []byte, r core.Record) error { return n.rebalancer.DeliverHint(ctx, k.Target, key, r) })
 			}
 		}
-		n.compare(ctx)
+		n.repairDirty(ctx)
 		select {
 		case <-time.After(time.Second):
 		case <-ctx.Done():
@@ -210,44 +211,45 @@ func (c *cluster) setIdle(idle bool) {
 	c.idle = idle
 }
 
-// kill ends a run: nothing goes in or out any more, and what was not durable may be gone.
+// kill stops a node. It sends and receives nothing afterwards.
 func (c *cluster) kill(id uint64) {
 	c.mu.Lock()
 	n := c.nodes[id]
 	n.killed = true
-	c.since[id] = time.Now()
+	c.killedAt[id] = time.Now()
 	c.mu.Unlock()
 	n.cancel()
 	n.running.Wait()
 	n.co.Wait()
 }
 
-// restart begins another run of a node that was killed. Of what was not durable it has the first keep changes; -1: some.
+// restart starts a killed node again. The first keep of its unsynced writes survive, or a random
+// number of them if keep is -1.
 func (c *cluster) restart(id uint64, keep int) {
 	n := c.node(id)
 	c.mu.Lock()
 	if keep < 0 {
 		keep = c.rng.IntN(n.store.Unsynced() + 1)
 	}
-	delete(c.since, id)
+	delete(c.killedAt, id)
 	c.mu.Unlock()
 	c.start(id, n.store.Crash(keep))
 }
 
-func (c *cluster) quiet() bool {
+func (c *cluster) isIdle() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.idle
 }
 
-// slowly makes what a node sends to others take long.
-func (c *cluster) slowly(id uint64, slow bool) {
+// setSlow turns long delays for a node's outgoing requests on or off.
+func (c *cluster) setSlow(id uint64, slow bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.slow[id] = slow
 }
 
-// delay is how long a message of a node is under way.
+// delay returns a random network delay for a request from n.
 func (n *node) delay() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -263,21 +265,21 @@ func (c *cluster) node(id uint64) *node {
 	return c.nodes[id]
 }
 
-func (c *cluster) some(d time.Duration) time.Duration {
+func (c *cluster) randomDuration(d time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return time.Duration(c.rng.Int64N(int64(d)))
 }
 
-// strange is a dot that no node has given.
-func (c *cluster) strange() vclock.Dot {
-	return vclock.Dot{Actor: vclock.Actor{Node: 9, ActorEpoch: uint64(c.some(1<<60)) + 1}, Counter: 1}
+// uniqueDot returns a dot that no node in the cluster has issued.
+func (c *cluster) uniqueDot() vclock.Dot {
+	return vclock.Dot{Actor: vclock.Actor{Node: 9, ActorEpoch: uint64(c.randomDuration(1<<60)) + 1}, Counter: 1}
 }
 
 func (c *cluster) liveness(id uint64) core.Liveness {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if at, down := c.since[id]; down && time.Since(at) > suspicion {
+	if at, down := c.killedAt[id]; down && time.Since(at) > detectionDelay {
 		return core.Down
 	}
 	return core.Up
@@ -291,7 +293,8 @@ func (n *node) dead() bool {
 
 var errLost = errors.New("the connection broke")
 
-// reach carries a request to a node, and answered its answer back.
+// reach simulates sending a request and returns the node that admitted it. The caller passes the
+// request's result to answered, which simulates the reply.
 func (n *node) reach(ctx context.Context, to uint64) (at *node, answered func(error) error, err error) {
 	if n.dead() {
 		return nil, nil, errLost
@@ -299,7 +302,7 @@ func (n *node) reach(ctx context.Context, to uint64) (at *node, answered func(er
 	if to == n.id {
 		return n, func(err error) error { return err }, nil
 	}
-	epoch := n.mover.topology().Epoch
+	epoch := n.rebalancer.topology().Epoch
 	select {
 	case <-time.After(n.delay()):
 	case <-ctx.Done():
@@ -309,13 +312,13 @@ func (n *node) reach(ctx context.Context, to uint64) (at *node, answered func(er
 	if at.dead() {
 		return nil, nil, core.ErrUnreachable
 	}
-	release, err := at.mover.Admit(n.id, epoch)
+	release, err := at.rebalancer.Admit(n.id, epoch)
 	if err != nil {
 		return nil, nil, err
 	}
 	return at, func(err error) error {
 		release()
-		time.Sleep(n.some(3 * time.Millisecond))
+		time.Sleep(n.randomDuration(3 * time.Millisecond))
 		if at.dead() || n.dead() {
 			return errLost
 		}
@@ -323,14 +326,14 @@ func (n *node) reach(ctx context.Context, to uint64) (at *node, answered func(er
 	}, nil
 }
 
-func (n *node) ask(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error) {
+func (n *node) queryStage(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error) {
 	at := n.node(m.ID)
 	if n.dead() || at.dead() {
 		return nil, errLost
 	}
-	answer, err := at.mover.Stage(ctx, r)
-	if err == nil && answer.Epoch > at.raised.Load() {
-		n.t.Errorf("n%d tells that it has epoch %d, and would take requests of older ones again behind a restart", at.id, answer.Epoch)
+	answer, err := at.rebalancer.Stage(ctx, r)
+	if err == nil && answer.Epoch > at.persistedEpoch.Load() {
+		n.t.Errorf("n%d reported epoch %d before persisting it, so it could accept older requests after a restart", at.id, answer.Epoch)
 	}
 	return answer, err
 }
@@ -341,13 +344,13 @@ func (n *node) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 		return nil, err
 	}
 	if r.HintFor != 0 {
-		if err := at.mover.CanAcceptWrites(); err != nil {
+		if err := at.rebalancer.CanAcceptWrites(); err != nil {
 			return nil, answered(err)
 		}
 		reply, err := at.hints.Put(r)
 		return reply, answered(err)
 	}
-	w, err := at.own.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
+	w, err := at.data.Put(r.Key, replica.Write{Op: r.Op, Past: r.Past, Value: r.Value, Sync: r.Sync, Retried: r.Retried})
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, answered(err)
 }
 
@@ -357,12 +360,12 @@ func (n *node) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error
 		return err
 	}
 	if r.HintFor != 0 {
-		if err := at.mover.CanAcceptWrites(); err != nil {
+		if err := at.rebalancer.CanAcceptWrites(); err != nil {
 			return answered(err)
 		}
 		return answered(at.hints.Merge(r))
 	}
-	_, err = at.own.Merge(r.Key, r.Record, r.Sync)
+	_, err = at.data.Merge(r.Key, r.Record, r.Sync)
 	return answered(err)
 }
 
@@ -375,7 +378,7 @@ func (n *node) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.
 	if r.HintFor != 0 {
 		record, err = at.hints.Read(r)
 	} else {
-		record, err = at.own.Read(r.Key)
+		record, err = at.data.Read(r.Key)
 	}
 	reply := &core.ReadReply{Record: record, Dots: vclock.Dots(record)}
 	if r.Digest {
@@ -389,7 +392,7 @@ func (n *node) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRe
 	if err != nil {
 		return nil, err
 	}
-	parts, err := at.own.RangeHashes(r)
+	parts, err := at.data.RangeHashes(r)
 	return parts, answered(err)
 }
 
@@ -398,19 +401,19 @@ func (n *node) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core
 	if err != nil {
 		return nil, err
 	}
-	keys, err := at.own.Keys(r)
+	keys, err := at.data.Keys(r)
 	return keys, answered(err)
 }
 
-// topology is what the metadata store has.
+// topology returns the topology in the metadata store.
 func (c *cluster) topology() *core.Topology {
 	t, _, err := c.meta.Load(context.Background())
 	require.NoError(c.t, err)
 	return t
 }
 
-// alive is a member that runs, at random.
-func (c *cluster) alive() *node {
+// randomLiveNode returns a random member that is running.
+func (c *cluster) randomLiveNode() *node {
 	list := c.topology().Members
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -418,45 +421,46 @@ func (c *cluster) alive() *node {
 	return c.nodes[list[c.rng.IntN(len(list))].ID]
 }
 
-// change plans changes, commits them at another node, and returns the plan.
+// change plans changes on one random node, commits them on a second random node, and returns the
+// plan.
 func (c *cluster) change(changes ...*api.Change) *api.PlanResponse {
-	p, err := c.alive().mover.Plan(c.t.Context(), &api.PlanRequest{Changes: changes})
+	p, err := c.randomLiveNode().rebalancer.Plan(c.t.Context(), &api.PlanRequest{Changes: changes})
 	require.NoError(c.t, err)
-	_, err = c.alive().mover.Commit(c.t.Context(), &api.CommitRequest{Id: p.Id})
+	_, err = c.randomLiveNode().rebalancer.Commit(c.t.Context(), &api.CommitRequest{Id: p.Id})
 	require.NoError(c.t, err)
 	return p
 }
 
-// join plans and commits that a node becomes a member.
+// join plans and commits the join of a node.
 func (c *cluster) join(node string) *api.PlanResponse {
 	return c.change(&api.Change{Kind: "join", Node: node})
 }
 
-// settled waits until no change is under way, and all have removed what they have lost.
-func (c *cluster) settled() {
+// awaitChange waits for the current change to finish, and then for the nodes to drop unowned data.
+func (c *cluster) awaitChange() {
 	for deadline := time.Now().Add(time.Hour); c.topology().Change != nil; time.Sleep(time.Second) {
 		if time.Now().After(deadline) {
-			c.t.Fatalf("it stands still: %v", c.alive().mover.Status(c.t.Context()))
+			c.t.Fatalf("the topology change is stuck: %v", c.randomLiveNode().rebalancer.Status(c.t.Context()))
 		}
 	}
 	time.Sleep(time.Minute)
 }
 
-// moved is how many bytes the nodes were given by a change.
+// moved returns the bytes that all nodes received in a change.
 func (c *cluster) moved(change string) (bytes int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, n := range c.nodes {
-		n.mover.mu.Lock()
-		if n.mover.at.Change == change {
-			bytes += n.mover.at.Moved.Bytes
+		n.rebalancer.mu.Lock()
+		if n.rebalancer.progress.Change == change {
+			bytes += n.rebalancer.progress.Moved.Bytes
 		}
-		n.mover.mu.Unlock()
+		n.rebalancer.mu.Unlock()
 	}
 	return bytes
 }
 
-// stop ends all nodes.
+// stop kills all nodes.
 func (c *cluster) stop() {
 	for id := range c.nodes {
 		c.kill(id)

@@ -11,17 +11,18 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// askTimeout bounds a question to a node.
-const askTimeout = 2 * time.Second
+// queryTimeout limits how long the driver waits for the participants' reports.
+const queryTimeout = 2 * time.Second
 
-// drive brings changes that this node owns, or whose owner is gone, from stage to stage, until ctx ends.
-func (m *Rebalancer) drive(ctx context.Context) {
-	trouble := "" // said once
+// driveLoop calls DriveChange periodically while a topology change is in progress. It returns when
+// ctx is done.
+func (m *Rebalancer) driveLoop(ctx context.Context) {
+	lastErr := "" // avoids logging the same error repeatedly
 	for ctx.Err() == nil {
 		t := m.topology()
 		if t == nil || t.Change == nil {
-			select { // until there is one
-			case <-m.turn:
+			select { // wait for a new topology
+			case <-m.driverWake:
 			case <-ctx.Done():
 			}
 			continue
@@ -29,10 +30,10 @@ func (m *Rebalancer) drive(ctx context.Context) {
 		err := m.DriveChange(ctx)
 		switch {
 		case err == nil:
-			trouble = ""
-		case err.Error() != trouble && ctx.Err() == nil:
-			trouble = err.Error()
-			m.opts.Logger.Warn("change of owners is not driven on", "change", t.Change.ID, "stage", t.Change.Stage, "error", err)
+			lastErr = ""
+		case err.Error() != lastErr && ctx.Err() == nil:
+			lastErr = err.Error()
+			m.opts.Logger.Warn("could not advance the topology change; retrying", "change", t.Change.ID, "stage", t.Change.Stage, "error", err)
 		}
 		select {
 		case <-time.After(m.opts.Interval):
@@ -41,10 +42,11 @@ func (m *Rebalancer) drive(ctx context.Context) {
 	}
 }
 
-// owns reports whether this node has to drive the change of t.
-func (m *Rebalancer) owns(t *core.Topology) bool {
+// shouldDrive reports whether this node should drive the change in t. A participant drives the
+// change if it is the recorded driver, or if that driver is down or is not a participant.
+func (m *Rebalancer) shouldDrive(t *core.Topology) bool {
 	list := participants(t)
-	return in(list, m.opts.Self) && (t.Change.Driver == m.opts.Self || !in(list, t.Change.Driver) || m.liveness(t.Change.Driver) == core.Down)
+	return hasMember(list, m.opts.Self) && (t.Change.Driver == m.opts.Self || !hasMember(list, t.Change.Driver) || m.liveness(t.Change.Driver) == core.Down)
 }
 
 func (m *Rebalancer) liveness(node uint64) core.Liveness {
@@ -56,25 +58,28 @@ func (m *Rebalancer) liveness(node uint64) core.Liveness {
 
 func (m *Rebalancer) down(node uint64) bool { return m.liveness(node) == core.Down }
 
-// DriveChange takes the change under way one step on, if it may go on and this node has to drive it. Run does so again and again. Of several
-// that try the compare-and-set lets one.
+// DriveChange advances the current topology change by one stage if all participants are ready, or
+// takes the change over from a failed driver. It does nothing unless this node should drive the
+// change. If several nodes try at once, the compare-and-set lets only one succeed.
+//
+// Run calls DriveChange periodically. The simulator calls it directly.
 func (m *Rebalancer) DriveChange(ctx context.Context) error {
-	if t := m.topology(); t == nil || t.Change == nil || !m.owns(t) {
+	if t := m.topology(); t == nil || t.Change == nil || !m.shouldDrive(t) {
 		return nil
 	}
 	t, revision, err := m.opts.Meta.Load(ctx)
 	if err != nil {
 		return err
 	}
-	if t == nil || t.Change == nil || !m.owns(t) {
-		return m.learn(t)
+	if t == nil || t.Change == nil || !m.shouldDrive(t) {
+		return m.adoptIfPresent(t)
 	}
 	var next *core.Topology
 	if t.Change.Driver != m.opts.Self {
-		m.opts.Logger.Info("takes over a change of owners", "change", t.Change.ID, "from", nameOf(t, t.Change.Driver))
-		next = takenOver(t, m.opts.Self)
-	} else if next, _ = stepChange(t, m.reports(ctx, t)); next == nil {
-		return m.learn(t)
+		m.opts.Logger.Info("taking over as driver of the topology change", "change", t.Change.ID, "from", nameOf(t, t.Change.Driver))
+		next = withDriver(t, m.opts.Self)
+	} else if next, _ = stepChange(t, m.collectReports(ctx, t)); next == nil {
+		return m.adoptIfPresent(t)
 	}
 	_, err = m.opts.Meta.Update(ctx, next, revision)
 	switch {
@@ -84,52 +89,52 @@ func (m *Rebalancer) DriveChange(ctx context.Context) error {
 		return err
 	}
 	if next.Change == nil {
-		m.opts.Logger.Info("change of owners is done", "change", t.Change.ID, "epoch", next.Epoch)
+		m.opts.Logger.Info("topology change finished", "change", t.Change.ID, "epoch", next.Epoch)
 	} else {
-		m.opts.Logger.Info("change of owners", "change", t.Change.ID, "stage", next.Change.Stage, "epoch", next.Epoch)
+		m.opts.Logger.Info("topology change advanced", "change", t.Change.ID, "stage", next.Change.Stage, "epoch", next.Epoch)
 	}
-	return m.learn(next)
+	return m.adoptIfPresent(next)
 }
 
-// learn adopts what the metadata store has.
-func (m *Rebalancer) learn(t *core.Topology) error {
+// adoptIfPresent adopts t, which is nil if the metadata store is empty.
+func (m *Rebalancer) adoptIfPresent(t *core.Topology) error {
 	if t == nil {
 		return nil
 	}
 	return m.Adopt(t)
 }
 
-// reports asks all participants how far they are.
-func (m *Rebalancer) reports(ctx context.Context, t *core.Topology) map[uint64]nodeReport {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+// collectReports queries the progress of all participants. The result is keyed by node ID.
+func (m *Rebalancer) collectReports(ctx context.Context, t *core.Topology) map[uint64]nodeReport {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	var mu sync.Mutex // guards reports
 	reports := map[uint64]nodeReport{}
 	g, ctx := m.group(ctx, -1)
 	for _, p := range participants(t) {
 		g.Go(func() error {
-			r := m.ask(ctx, t, p)
+			r := m.queryNode(ctx, t, p)
 			mu.Lock()
 			defer mu.Unlock()
 			reports[p.ID] = r
 			return nil
 		})
 	}
-	_ = g.Wait() // each says what is wrong in its report
+	_ = g.Wait() // failures are recorded in nodeReport.Problem
 	return reports
 }
 
-// ask returns how far a node is, or why it does not say.
-func (m *Rebalancer) ask(ctx context.Context, t *core.Topology, p core.Member) nodeReport {
+// queryNode returns the progress of node p. If the query fails, only Problem is set.
+func (m *Rebalancer) queryNode(ctx context.Context, t *core.Topology, p core.Member) nodeReport {
 	if p.ID == m.opts.Self {
 		return m.report()
 	}
 	a, err := m.opts.QueryStage(ctx, p, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch})
 	if err != nil && m.down(p.ID) {
-		return nodeReport{Problem: "it is down"}
+		return nodeReport{Problem: "node is down"}
 	}
 	if err != nil {
-		return nodeReport{Problem: fmt.Sprintf("it does not answer: %v", err)}
+		return nodeReport{Problem: fmt.Sprintf("progress query failed: %v", err)}
 	}
 	return nodeReport{
 		Epoch: a.Epoch, OldestEpoch: a.OldestEpoch, Change: a.Change, Stage: core.Stage(a.Stage), Done: a.Done,
@@ -137,27 +142,27 @@ func (m *Rebalancer) ask(ctx context.Context, t *core.Topology, p core.Member) n
 	}
 }
 
-// report says how far this node is.
+// report returns the progress of this node.
 func (m *Rebalancer) report() nodeReport {
 	t := m.topology()
 	if t == nil {
-		return nodeReport{Problem: "it knows no topology yet"}
+		return nodeReport{Problem: "node has not loaded a topology yet"}
 	}
 	m.mu.Lock()
-	r := nodeReport{Epoch: t.Epoch, Problem: m.trouble}
-	if t.Change != nil && t.Change.ID == m.at.Change {
-		r.Change, r.Stage, r.Done, r.Keys, r.Bytes = m.at.Change, m.at.Stage, m.at.Done, m.at.Moved.Keys, m.at.Moved.Bytes
-		r.Ranges, r.TotalRanges = m.at.count(len(m.part)), len(m.part)
+	r := nodeReport{Epoch: t.Epoch, Problem: m.problem}
+	if t.Change != nil && t.Change.ID == m.progress.Change {
+		r.Change, r.Stage, r.Done, r.Keys, r.Bytes = m.progress.Change, m.progress.Stage, m.progress.Done, m.progress.Moved.Keys, m.progress.Moved.Bytes
+		r.Ranges, r.TotalRanges = m.progress.countDone(len(m.ranges)), len(m.ranges)
 	}
 	if IsReaping(t) {
-		m.reaper.report(&r, t.Reaping.Stage)
+		m.reaping.fillReport(&r, t.Reaping.Stage)
 	}
 	m.mu.Unlock()
 	r.OldestEpoch = m.views.oldest()
 	return r
 }
 
-// Stage answers another node's question, as api.MembershipServer says.
+// Stage implements the Stage RPC of api.MembershipServer. It returns the progress of this node.
 func (m *Rebalancer) Stage(context.Context, *api.StageRequest) (*api.StageResponse, error) {
 	r := m.report()
 	return &api.StageResponse{

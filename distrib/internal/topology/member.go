@@ -7,7 +7,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// Bootstrap is the topology of a new cluster of one node.
+// Bootstrap returns the first topology of a new cluster, whose only member is m.
 func Bootstrap(cluster string, secret []byte, replicas int, metadata []string, m core.Member) *core.Topology {
 	m.ID = 1
 	return &core.Topology{
@@ -16,8 +16,9 @@ func Bootstrap(cluster string, secret []byte, replicas int, metadata []string, m
 	}
 }
 
-// AddNode is t with a new node. As long as there are fewer than N members it becomes one at once: it holds what all
-// others hold, and no key moves. Else it waits for a plan.
+// AddNode returns a copy of t that includes the new node m, with a fresh ID. If the cluster has
+// fewer than N members and no change is in progress, m becomes a member immediately: every member
+// then owns every key, so no key changes owner. Otherwise m waits in Joining until a plan adds it.
 func AddNode(t *core.Topology, m core.Member) *core.Topology {
 	next := *t
 	m.ID = t.NextID
@@ -31,7 +32,9 @@ func AddNode(t *core.Topology, m core.Member) *core.Topology {
 	return &next
 }
 
-// RecordStart is t with what a node that is in it says of itself at its start. Its number, weight and zone stay.
+// RecordStart returns a copy of t with the addresses and the incarnation that node m announces at
+// startup, and reports whether they differ from those in t. The node's ID, weight and zone stay the
+// same. The epoch increases only if an address changed.
 func RecordStart(t *core.Topology, m core.Member) (next *core.Topology, changed bool) {
 	n := *t
 	n.Members, n.Joining = slices.Clone(t.Members), slices.Clone(t.Joining)
@@ -44,13 +47,13 @@ func RecordStart(t *core.Topology, m core.Member) (next *core.Topology, changed 
 	moved := false
 	for _, list := range lists {
 		for i := range list {
-			is := &list[i]
-			if is.ID != m.ID {
+			member := &list[i]
+			if member.ID != m.ID {
 				continue
 			}
-			moved = moved || is.Addr != m.Addr || is.HTTP != m.HTTP
-			changed = changed || moved || is.Incarnation < m.Incarnation
-			is.Addr, is.HTTP, is.Incarnation = m.Addr, m.HTTP, max(is.Incarnation, m.Incarnation)
+			moved = moved || member.Addr != m.Addr || member.HTTP != m.HTTP
+			changed = changed || moved || member.Incarnation < m.Incarnation
+			member.Addr, member.HTTP, member.Incarnation = m.Addr, m.HTTP, max(member.Incarnation, m.Incarnation)
 		}
 	}
 	if moved {

@@ -13,11 +13,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// Plan is what changes make move. It can be committed as long as the topology is the one that it was made for.
+// Plan describes the data movement that a set of changes causes. It can be committed only while the
+// topology is still the one that it was made for.
 type Plan struct {
 	ID    string
-	Epoch uint64      // that it is made for
-	gains []rangeGain // what new owners get
+	Epoch uint64      // epoch that the plan was made for
+	gains []rangeGain // ranges that get a new owner
 	Notes []string
 
 	topology *core.Topology
@@ -27,24 +28,27 @@ type Plan struct {
 	bytes    int64
 }
 
-// rangeGain is a range that a node gets, and who has it, the dead left out.
+// rangeGain is a range that node To gains. From lists its old owners, excluding dead nodes.
 type rangeGain struct {
 	To    uint64
 	From  []uint64
 	Range ring.Range
 }
 
-// plannedMove is what goes from one node to another: a range that several hold is counted for the first of them.
+// plannedMove is the total that moves from one node to another. A range with several old owners is
+// attributed to the first.
 type plannedMove struct {
 	From, To string
 	Ranges   int
 	Bytes    int64
 }
 
-// NewPlan plans changes of t. down says who is thought to be down: of such a member that goes nothing can be had.
+// NewPlan plans changes to t. The down function reports whether a node is considered down. A member
+// that is down and leaves is treated as dead: the change neither waits for it nor copies data from
+// it.
 func NewPlan(t *core.Topology, changes []Change, down func(node uint64) bool) (*Plan, error) {
 	if c := t.Change; c != nil {
-		return nil, fmt.Errorf("plan: change %s is in stage %s: let it end, or abort it", c.ID, c.Stage)
+		return nil, fmt.Errorf("plan: change %s is still in progress (stage %s); wait for it to finish or abort it", c.ID, c.Stage)
 	}
 	next, err := membersAfter(t, changes, down)
 	if err != nil {
@@ -52,37 +56,37 @@ func NewPlan(t *core.Topology, changes []Change, down func(node uint64) bool) (*
 	}
 	p := &Plan{Epoch: t.Epoch, topology: t, changes: changes, next: next}
 	for _, m := range t.Members {
-		switch gone := !in(next, m.ID); {
+		switch gone := !hasMember(next, m.ID); {
 		case down(m.ID) && gone:
 			p.dead = append(p.dead, m.ID)
-			p.Notes = append(p.Notes, fmt.Sprintf("%s is down: what only it has is lost", m.Name))
+			p.Notes = append(p.Notes, fmt.Sprintf("%s is down: data stored only on that node will be lost", m.Name))
 		case down(m.ID):
-			p.Notes = append(p.Notes, fmt.Sprintf("%s is down: the change waits for it", m.Name))
+			p.Notes = append(p.Notes, fmt.Sprintf("%s is down: the change will wait until it is back", m.Name))
 		}
 	}
 	for _, m := range t.Joining {
-		if slices.Contains(changes, Change{Kind: Leave, Node: m.Name}) && !in(next, m.ID) {
+		if slices.Contains(changes, Change{Kind: Leave, Node: m.Name}) && !hasMember(next, m.ID) {
 			p.dead = append(p.dead, m.ID)
-			p.Notes = append(p.Notes, fmt.Sprintf("%s has never joined: nobody waits for it any more", m.Name))
+			p.Notes = append(p.Notes, fmt.Sprintf("%s never finished joining: the cluster will stop waiting for it", m.Name))
 		}
 	}
 	for _, m := range next {
-		if !in(t.Members, m.ID) && down(m.ID) {
-			return nil, fmt.Errorf("plan: %s, which is to join, is down: start it first", m.Name)
+		if !hasMember(t.Members, m.ID) && down(m.ID) {
+			return nil, fmt.Errorf("plan: joining node %s is down; start it first", m.Name)
 		}
 	}
 	if len(next) < t.Replicas {
-		p.Notes = append(p.Notes, fmt.Sprintf("%d members are left: keys have %d replicas, not %d", len(next), len(next), t.Replicas))
+		p.Notes = append(p.Notes, fmt.Sprintf("only %d members will remain: keys will have %d replicas instead of %d", len(next), len(next), t.Replicas))
 	}
-	if p.gains, err = gains(t, next, p.dead); err != nil {
+	if p.gains, err = computeGains(t, next, p.dead); err != nil {
 		return nil, fmt.Errorf("plan: %w", err)
 	}
 	p.ID, err = p.id()
 	return p, err
 }
 
-// gains are what the owners in next get that they have not in t.
-func gains(t *core.Topology, next []core.Member, dead []uint64) (list []rangeGain, err error) {
+// computeGains returns the ranges that each member of next will own and does not own in t.
+func computeGains(t *core.Topology, next []core.Member, dead []uint64) (list []rangeGain, err error) {
 	from, err := ringOf(t, t.Members)
 	if err != nil {
 		return nil, err
@@ -100,7 +104,7 @@ func gains(t *core.Topology, next []core.Member, dead []uint64) (list []rangeGai
 		}
 		for _, id := range m.Gain {
 			if len(alive) == 0 {
-				return nil, fmt.Errorf("all nodes that have %s are down: nothing is left to give to %s", m.Range, nameOf(t, id))
+				return nil, fmt.Errorf("all owners of range %s are down, so it cannot be copied to %s", m.Range, nameOf(t, id))
 			}
 			list = append(list, rangeGain{To: id, From: alive, Range: m.Range})
 		}
@@ -108,7 +112,8 @@ func gains(t *core.Topology, next []core.Member, dead []uint64) (list []rangeGai
 	return list, nil
 }
 
-// id names the plan: the epoch, the changes, and a hash of all that they rest on. So any node can commit it.
+// id returns the plan's ID, which consists of the epoch, the encoded changes and a checksum of the
+// plan's inputs. Any node can rebuild the plan from its ID, and so commit it.
 func (p *Plan) id() (string, error) {
 	t := p.topology
 	b, err := json.Marshal([]any{t.ClusterID, t.Replicas, t.VNodes, t.Members, t.Joining, p.next, p.dead})
@@ -124,9 +129,10 @@ func (p *Plan) id() (string, error) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// planFromID makes the plan of an id again.
+// planFromID rebuilds the plan with the given ID. It fails if the topology or the set of dead nodes
+// has changed since the plan was made.
 func planFromID(t *core.Topology, id string, down func(node uint64) bool) (*Plan, error) {
-	bad := func(why string) error { return fmt.Errorf("commit: %q is the id of no plan: %s", id, why) }
+	bad := func(why string) error { return fmt.Errorf("commit: invalid plan ID %q: %s", id, why) }
 	epoch, rest, ok := strings.Cut(id, "-")
 	e, err := strconv.ParseUint(epoch, 10, 64)
 	end := strings.LastIndexByte(rest, '-')
@@ -142,19 +148,20 @@ func planFromID(t *core.Topology, id string, down func(node uint64) bool) (*Plan
 		changes = append(changes, c)
 	}
 	if e != t.Epoch {
-		return nil, fmt.Errorf("commit: plan %s is of epoch %d, this is %d: plan again", id, e, t.Epoch)
+		return nil, fmt.Errorf("commit: plan %s was made for epoch %d, but the cluster is at epoch %d; plan again", id, e, t.Epoch)
 	}
 	p, err := NewPlan(t, changes, down)
 	if err != nil {
 		return nil, err
 	}
 	if p.ID != id {
-		return nil, fmt.Errorf("commit: the cluster has changed since plan %s was made, or a node went down or came up: plan again", id)
+		return nil, fmt.Errorf("commit: the membership changed, or a node went down or came up, after plan %s was made; plan again", id)
 	}
 	return p, nil
 }
 
-// splitAtWrap are the range by the top halves of its tokens, both ends included; where it wraps around there are two.
+// splitAtWrap converts r to inclusive bounds on the high 64 bits of tokens. It returns two pairs if
+// r wraps around the ring, and one otherwise.
 func splitAtWrap(r ring.Range) [][2]uint64 {
 	first := r.After.Next().Hi
 	if r.After == r.Last {
@@ -166,10 +173,11 @@ func splitAtWrap(r ring.Range) [][2]uint64 {
 	return [][2]uint64{{0, r.Last.Hi}, {first, math.MaxUint64}}
 }
 
-// measure tells the plan how many bytes of keys and values each of Gains has. seconds is how long the moves take where
-// each node gets rate bytes a second.
+// measure records the size of the plan and summarizes it. bytes[i] is the size of the keys and
+// values in p.gains[i]. The seconds result estimates the duration if each node receives rate bytes
+// per second.
 func (p *Plan) measure(bytes []int64, rate int64) (moves []plannedMove, total int64, seconds float64) {
-	each := map[uint64]int64{}
+	perNode := map[uint64]int64{}
 	for i, g := range p.gains {
 		from, to := nameOf(p.topology, g.From[0]), nameOf(p.topology, g.To)
 		k := slices.IndexFunc(moves, func(m plannedMove) bool { return m.From == from && m.To == to })
@@ -180,7 +188,7 @@ func (p *Plan) measure(bytes []int64, rate int64) (moves []plannedMove, total in
 		moves[k].Ranges++
 		moves[k].Bytes += bytes[i]
 		total += bytes[i]
-		each[g.To] += bytes[i]
+		perNode[g.To] += bytes[i]
 	}
 	slices.SortFunc(moves, func(a, b plannedMove) int {
 		if c := strings.Compare(a.To, b.To); c != 0 {
@@ -188,21 +196,22 @@ func (p *Plan) measure(bytes []int64, rate int64) (moves []plannedMove, total in
 		}
 		return strings.Compare(a.From, b.From)
 	})
-	for _, n := range each {
+	for _, n := range perNode {
 		seconds = max(seconds, float64(n)/float64(rate))
 	}
 	p.bytes = total
 	return moves, total, seconds
 }
 
-// Commit returns the topology with which the change begins. It is driven by owner, unless that goes with it.
-func (p *Plan) Commit(owner uint64) *core.Topology {
+// Commit returns the topology that starts the change. If the given driver is not a member after the
+// change, the first of the new members drives it instead.
+func (p *Plan) Commit(driver uint64) *core.Topology {
 	next := *p.topology
 	next.Epoch++
-	if !in(p.next, owner) {
-		owner = p.next[0].ID
+	if !hasMember(p.next, driver) {
+		driver = p.next[0].ID
 	}
-	c := &core.Change{ID: p.ID, Driver: owner, Stage: stages[0], StageEpoch: next.Epoch, Next: p.next, Dead: p.dead, Bytes: p.bytes}
+	c := &core.Change{ID: p.ID, Driver: driver, Stage: stages[0], StageEpoch: next.Epoch, Next: p.next, Dead: p.dead, Bytes: p.bytes}
 	for _, change := range p.changes {
 		c.Descriptions = append(c.Descriptions, change.String())
 	}
@@ -210,21 +219,22 @@ func (p *Plan) Commit(owner uint64) *core.Topology {
 	return &next
 }
 
-// plans are how many bytes the plans made here for an epoch move. Those for an older one cannot be committed.
-type plans struct {
+// planSizeCache remembers the sizes of the plans that this node made for the latest epoch, so that
+// a commit need not measure them again. Plans for older epochs cannot be committed.
+type planSizeCache struct {
 	epoch uint64
-	bytes map[string]int64 // by id
+	bytes map[string]int64 // by plan ID
 }
 
-// plansKept bounds the plans of an epoch: what is forgotten is measured again by the commit.
-const plansKept = 64
+// maxCachedPlans limits the size of a planSizeCache. A commit measures an evicted plan again.
+const maxCachedPlans = 64
 
-func (p *plans) keep(plan *Plan, bytes int64) {
+func (p *planSizeCache) add(plan *Plan, bytes int64) {
 	switch {
 	case plan.Epoch < p.epoch:
 		return
-	case plan.Epoch > p.epoch || len(p.bytes) >= plansKept:
-		*p = plans{plan.Epoch, map[string]int64{}}
+	case plan.Epoch > p.epoch || len(p.bytes) >= maxCachedPlans:
+		*p = planSizeCache{plan.Epoch, map[string]int64{}}
 	}
 	p.bytes[plan.ID] = bytes
 }

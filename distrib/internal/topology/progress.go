@@ -9,33 +9,36 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// progressKey is where a node keeps how far it is.
+// progressKey is the store key of the node's progress.
 var progressKey = []byte{byte(core.SpaceMeta), 'm', 'o', 'v', 'e'}
 
-// progress is how far a node is with its part in a stage of a change, so that it goes on there after a restart. It is
-// kept as JSON.
+// progress records how far a node is with a stage task, so that it can resume after a restart. It
+// is stored as JSON, and the tags preserve the stored names.
 type progress struct {
 	Change string
 	Stage  core.Stage
-	Ranges []byte // a bit for each piece that is done, the lowest first
+	Ranges []byte // bitmap of the finished ranges, least significant bit first
 	Done   bool
-	// Given is that the node was given all that it is to get, by the stage before this one or an earlier one: with this store, which it may
-	// have lost since.
-	Given bool
-	// Dead is that the change takes out dead nodes, and what these may have known alone is to be compared once it is over.
-	Dead bool
-	// Moved is what the node had of the pieces that are done when they were. Where they are compared that is counted in Found, and replaces
-	// Moved in the end: meanwhile the node may have lost something, and been given it again.
-	Moved, Found amount
+	// Streamed is true if this store completed the stream stage of the change. It is false after
+	// that stage if the node has since lost its store.
+	Streamed bool `json:"Given"`
+	// RemovedDead is true if the change removes dead nodes, and this node must still mark its
+	// ranges dirty once the change is over.
+	RemovedDead bool `json:"Dead"`
+	// Moved sums the sizes of the finished ranges, each measured when it finished. The verify stage
+	// sums them again in Verified, and replaces Moved with that sum at the end, because the node
+	// may have lost data and received it again in between.
+	Moved    dataSize
+	Verified dataSize `json:"Found"`
 }
 
-// amount of what a node has.
-type amount struct {
+// dataSize is a number of keys and the total size of those keys and their values.
+type dataSize struct {
 	Keys  int
 	Bytes int64
 }
 
-func (a *amount) add(b amount) {
+func (a *dataSize) add(b dataSize) {
 	a.Keys += b.Keys
 	a.Bytes += b.Bytes
 }
@@ -49,63 +52,63 @@ func loadProgress(s core.Store) (p progress, err error) {
 		err = json.Unmarshal(b, &p)
 	}
 	if err != nil {
-		return progress{}, fmt.Errorf("progress of a change of owners: %w", err)
+		return progress{}, fmt.Errorf("load rebalancing progress: %w", err)
 	}
 	return p, nil
 }
 
-// save writes p. What the store was given before is durable once p is.
+// save writes p to the store. Once p is durable, so is every earlier write to the store.
 func (p *progress) save(s core.Store, sync core.Sync) error {
 	b, err := json.Marshal(p)
 	if err == nil {
 		err = s.Apply([]core.Op{{Key: progressKey, Value: b}}, sync)
 	}
 	if err != nil {
-		return fmt.Errorf("progress of change %s: %w", p.Change, err)
+		return fmt.Errorf("save progress of topology change %s: %w", p.Change, err)
 	}
 	return nil
 }
 
-// of makes p that of a stage, unless it is already.
-func (p *progress) of(c *core.Change) {
+// beginStage resets p for the current stage of c, unless p already belongs to that stage.
+func (p *progress) beginStage(c *core.Change) {
 	if p.Change == c.ID && p.Stage == c.Stage {
 		return
 	}
 	next := progress{Change: c.ID, Stage: c.Stage}
 	if p.Change == c.ID {
 		next.Moved = p.Moved
-		next.Given = p.Given || p.Stage == core.StageStream && p.Done
+		next.Streamed = p.Streamed || p.Stage == core.StageStream && p.Done
 	}
 	*p = next
 }
 
-func (p *progress) has(i int) bool { return i/8 < len(p.Ranges) && p.Ranges[i/8]>>(i%8)&1 != 0 }
+func (p *progress) isDone(i int) bool { return i/8 < len(p.Ranges) && p.Ranges[i/8]>>(i%8)&1 != 0 }
 
-// mark notes that piece i is done, and what the node has of it.
-func (p *progress) mark(i int, has amount) {
+// markDone records that range i is finished, and adds its size to the total.
+func (p *progress) markDone(i int, size dataSize) {
 	if p.Stage == core.StageVerify {
-		p.Found.add(has)
+		p.Verified.add(size)
 	} else {
-		p.Moved.add(has)
+		p.Moved.add(size)
 	}
-	p.Ranges = slices.Clone(p.Ranges) // it may be on its way to the store
+	p.Ranges = slices.Clone(p.Ranges) // copy on write: a save may still be using the old slice
 	for len(p.Ranges) <= i/8 {
 		p.Ranges = append(p.Ranges, 0)
 	}
 	p.Ranges[i/8] |= 1 << (i % 8)
 }
 
-// end notes that all is done.
-func (p *progress) end() {
+// finish records that the stage task is complete.
+func (p *progress) finish() {
 	if p.Done = true; p.Stage == core.StageVerify {
-		p.Moved = p.Found
+		p.Moved = p.Verified
 	}
 }
 
-// count is how many of n pieces are done.
-func (p *progress) count(n int) (done int) {
+// countDone returns how many of the first n ranges are finished.
+func (p *progress) countDone(n int) (done int) {
 	for i := range n {
-		if p.has(i) {
+		if p.isDone(i) {
 			done++
 		}
 	}

@@ -9,36 +9,37 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// DefaultReapAfter is how long a record has been dead before it is reaped, and how far apart rounds begin.
+// DefaultReapAfter is the default for Options.ReapAfter.
 const DefaultReapAfter = 6 * time.Hour
 
-// reaper is how far a node is in a round of reaping. It is not kept: a node that starts may have lost what it was given, and have
-// hints again that it had handed over.
-type reaper struct {
-	done    uint64 // the epoch of the last stage that it has done, with all before it
-	void    string // why it cannot answer for that one; empty: it can
-	records int    // that it has marked
-	shared  int    // stretches of the ring
-	shown   int64  // hint.Hints.Shown when it had shared all
+// reapProgress records how far a node is in a reaping round. It is deliberately not persisted. A
+// restarted node may have lost tombstones that it received, and may again have hints that it had
+// delivered, so its earlier stages no longer count.
+type reapProgress struct {
+	doneEpoch    uint64 // epoch of the last completed stage
+	voidReason   string // if not empty, why the round must be abandoned
+	records      int    // number of tombstones marked
+	segmentsDone int    // ring segments finished in the share stage
+	hintsServed  int64  // Hints.Served at the end of the share stage
 }
 
-// report adds that to a report of a round's epoch.
-func (p *reaper) report(r *nodeReport, stage core.Stage) {
-	r.Change, r.Stage, r.Done, r.Keys = reapPart(r.Epoch), stage, p.done == r.Epoch, p.records
-	if r.Done && p.void != "" {
-		r.Stage, r.Problem = reapVoid, p.void
+// fillReport adds the reaping progress to r. r.Epoch must be the epoch of the given stage.
+func (p *reapProgress) fillReport(r *nodeReport, stage core.Stage) {
+	r.Change, r.Stage, r.Done, r.Keys = reapTaskID(r.Epoch), stage, p.doneEpoch == r.Epoch, p.records
+	if r.Done && p.voidReason != "" {
+		r.Stage, r.Problem = reapVoid, p.voidReason
 	}
 }
 
-// keepReaping begins rounds and brings them from stage to stage, until ctx ends.
-func (m *Rebalancer) keepReaping(ctx context.Context) {
+// reapLoop calls DriveReaping periodically until ctx is done.
+func (m *Rebalancer) reapLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := m.DriveReaping(ctx); err != nil {
-			m.opts.Logger.Debug("reaping is not driven on", "error", err)
+			m.opts.Logger.Debug("could not advance tombstone reaping; retrying", "error", err)
 		}
 		wait := min(m.opts.ReapAfter, time.Minute)
 		if t := m.topology(); t != nil && IsReaping(t) {
-			wait = min(wait, time.Second) // it may wait for days, for a node that is down
+			wait = min(wait, time.Second) // no faster: a round can wait days for a node that is down
 		}
 		select {
 		case <-time.After(wait):
@@ -47,8 +48,10 @@ func (m *Rebalancer) keepReaping(ctx context.Context) {
 	}
 }
 
-// reaps reports whether this node has to drive a round of t, or to begin one. The first member does: without it none would end.
-func (m *Rebalancer) reaps(t *core.Topology) bool {
+// shouldDriveReaping reports whether this node should start or advance a reaping round in t. The
+// first member always drives. No failover is needed, because a round cannot finish while any node
+// is down.
+func (m *Rebalancer) shouldDriveReaping(t *core.Topology) bool {
 	if t == nil || t.Change != nil || t.Members[0].ID != m.opts.Self {
 		return false
 	}
@@ -56,12 +59,16 @@ func (m *Rebalancer) reaps(t *core.Topology) bool {
 	if t.Reaping.StartMillis != 0 {
 		last = time.UnixMilli(t.Reaping.StartMillis)
 	}
-	return IsReaping(t) || m.opts.Now().Sub(last).Abs() >= m.opts.ReapAfter // a clock that was ahead puts off nothing
+	// Abs keeps a start time from a fast clock from postponing the next round.
+	return IsReaping(t) || m.opts.Now().Sub(last).Abs() >= m.opts.ReapAfter
 }
 
-// DriveReaping begins a round of reaping where one is due, or takes it one step on, if this node has to. Run does so again and again.
+// DriveReaping starts a reaping round if one is due, or advances the current round by one stage if
+// all nodes are ready. It does nothing unless this node is the first member.
+//
+// Run calls DriveReaping periodically. The simulator calls it directly.
 func (m *Rebalancer) DriveReaping(ctx context.Context) error {
-	if !m.reaps(m.topology()) {
+	if !m.shouldDriveReaping(m.topology()) {
 		return nil
 	}
 	t, revision, err := m.opts.Meta.Load(ctx)
@@ -69,84 +76,85 @@ func (m *Rebalancer) DriveReaping(ctx context.Context) error {
 		return err
 	}
 	var next *core.Topology
-	var why []blocker
+	var blockers []blocker
 	switch {
-	case !m.reaps(t):
+	case !m.shouldDriveReaping(t):
 	case IsReaping(t):
-		next, why = stepReaping(t, m.reports(ctx, t))
+		next, blockers = stepReaping(t, m.collectReports(ctx, t))
 	default:
 		next = beginReaping(t, m.opts.Now().UnixMilli())
 	}
 	if next == nil {
-		m.stuck.Do(func() { m.opts.Logger.Info("reaping waits", "for", why) })
-		return m.learn(t)
+		m.reapWaitLog.Do(func() { m.opts.Logger.Info("tombstone reaping is waiting for nodes", "nodes", blockers) })
+		return m.adoptIfPresent(t)
 	}
 	if _, err := m.opts.Meta.Update(ctx, next, revision); err != nil {
 		return err
 	}
-	if len(why) > 0 {
-		m.opts.Logger.Warn("reaping is given up until the next round", "why", why)
+	if len(blockers) > 0 {
+		m.opts.Logger.Warn("tombstone reaping round abandoned; the next round will retry", "reason", blockers)
 	}
-	return m.learn(next)
+	return m.adoptIfPresent(next)
 }
 
-// reap does the node's part in a stage of the round of t.
-func (m *Rebalancer) reap(ctx context.Context, t *core.Topology) (err error) {
+// reapTask does this node's work for the current stage of the reaping round in t.
+func (m *Rebalancer) reapTask(ctx context.Context, t *core.Topology) (err error) {
 	if oldest := m.views.oldest(); oldest < t.Epoch {
-		return fmt.Errorf("operations of epoch %d go on", oldest)
+		return fmt.Errorf("waiting for operations from epoch %d to finish", oldest)
 	}
 	m.mu.Lock()
-	p := m.reaper
+	p := m.reaping
 	m.mu.Unlock()
 	switch stage := t.Reaping.Stage; {
-	case p.done == t.Epoch:
+	case p.doneEpoch == t.Epoch:
 	case stage == reapMark:
-		p = reaper{}
-		p.records, err = m.opts.Replica.MarkDead(m.opts.Now().Add(-m.opts.ReapAfter).UnixMilli(), func(bytes int) error { return m.wait(ctx, bytes) })
-	case p.done != t.Epoch-1:
-		p.void = "it has started anew"
+		p = reapProgress{}
+		p.records, err = m.opts.Replica.MarkDead(m.opts.Now().Add(-m.opts.ReapAfter).UnixMilli(), func(bytes int) error { return m.throttle(ctx, bytes) })
+	case p.doneEpoch != t.Epoch-1:
+		p.voidReason = "node restarted during the round"
 	case stage == reapShare:
-		err = m.share(ctx, t, &p)
-		p.shown = m.opts.Hints.Served()
+		err = m.shareTombstones(ctx, t, &p)
+		p.hintsServed = m.opts.Hints.Served()
 	case stage == reapDrain:
-		if err = m.sweep(ctx); err == nil && len(m.opts.Hints.Backlogs()) > 0 {
-			err = errors.New("it keeps hints")
+		if err = m.dropUnowned(ctx); err == nil && len(m.opts.Hints.Backlogs()) > 0 {
+			err = errors.New("node still has undelivered hints")
 		}
-	case stage == reapConfirm && m.opts.Hints.Served() != p.shown:
-		p.void = "a hint was read meanwhile"
+	case stage == reapConfirm && m.opts.Hints.Served() != p.hintsServed:
+		p.voidReason = "node served a hint during the round"
 	case stage == reapFence:
 		err = m.opts.Store.Apply(nil, core.SyncNow)
 	case stage == reapRemove:
-		err = m.remove(ctx)
+		err = m.removeMarked(ctx)
 	}
 	if err == nil {
-		p.done = t.Epoch
+		p.doneEpoch = t.Epoch
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.reaper = p
+	m.reaping = p
 	return err
 }
 
-// share has the owners of each stretch of which this node is the first hold the same, going on where it was.
-func (m *Rebalancer) share(ctx context.Context, t *core.Topology, p *reaper) error {
+// shareTombstones repairs each ring segment of which this node is the first owner. It resumes at
+// p.segmentsDone.
+func (m *Rebalancer) shareTombstones(ctx context.Context, t *core.Topology, p *reapProgress) error {
 	r, err := ringOf(t, t.Members)
 	if err != nil {
 		return err
 	}
-	for _, s := range r.Segments()[p.shared:] {
+	for _, s := range r.Segments()[p.segmentsDone:] {
 		if s.Nodes[0] == m.opts.Self {
 			if _, _, err := m.exchange(ctx, s.First.Hi, s.Last.Hi, s.Nodes[1:]); err != nil {
 				return err
 			}
 		}
-		p.shared++
+		p.segmentsDone++
 	}
 	return nil
 }
 
-// remove removes what was marked.
-func (m *Rebalancer) remove(ctx context.Context) error {
+// removeMarked deletes the tombstones that the mark stage recorded.
+func (m *Rebalancer) removeMarked(ctx context.Context) error {
 	records := 0
 	defer func() { m.opts.Logger.Info("dead records are reaped", "records", records) }()
 	return m.opts.Replica.Reap(ctx, func(key []byte, record core.Record) {

@@ -15,107 +15,110 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
-// lone is a cluster of one node with a tombstone, in a round of reaping that the test takes from stage to stage.
-type lone struct {
+// reapEnv is a one-node cluster with one tombstone, and a reaping round that the test advances
+// stage by stage.
+type reapEnv struct {
 	t *testing.T
 	*Rebalancer
 }
 
-// sameEverywhere are owners that hold the same.
-type sameEverywhere struct{ core.Transport }
+// inSyncTransport is a transport on which an exchange never finds a difference.
+type inSyncTransport struct{ core.Transport }
 
-func (sameEverywhere) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
+func (inSyncTransport) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	return nil, nil
 }
 
 var tombstone = []byte("k")
 
-func newLone(t *testing.T) *lone {
+func newReapEnv(t *testing.T) *reapEnv {
 	s := storetest.NewMem()
-	births, err := replica.NextIncarnation(s, 0)
+	epochs, err := replica.NextIncarnation(s, 0)
 	require.NoError(t, err)
-	o := Options{Self: 1, Store: s, Meta: meta.NewMemory(), Transport: sameEverywhere{}}
-	o.Replica = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: births})
-	o.Hints, err = hint.Open(hint.Options{Store: s, Node: 1, ActorEpochs: births})
+	o := Options{Self: 1, Store: s, Meta: meta.NewMemory(), Transport: inSyncTransport{}}
+	o.Replica = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
+	o.Hints, err = hint.Open(hint.Options{Store: s, Node: 1, ActorEpochs: epochs})
 	require.NoError(t, err)
 	_, err = o.Replica.Put(tombstone, replica.Write{Value: distrib.Value{Deleted: true}})
 	require.NoError(t, err)
 	first := beginReaping(Bootstrap("c", nil, 1, nil, core.Member{Name: "n1"}), time.Now().UnixMilli())
 	_, err = o.Meta.Update(t.Context(), first, 0)
 	require.NoError(t, err)
-	l := &lone{t: t}
+	l := &reapEnv{t: t}
 	l.boot(o, first)
 	return l
 }
 
-func (l *lone) boot(o Options, t *core.Topology) {
+func (l *reapEnv) boot(o Options, t *core.Topology) {
 	var err error
 	l.Rebalancer, err = New(o)
 	require.NoError(l.t, err)
 	require.NoError(l.t, l.Adopt(t))
 }
 
-// until goes on up to a stage, or as far as it can, and returns where the round is; empty: it is over.
-func (l *lone) until(stage core.Stage) core.Stage {
+// runUntil advances the round until it reaches stage or is blocked. It returns the current stage,
+// or "" if the round is over.
+func (l *reapEnv) runUntil(stage core.Stage) core.Stage {
 	for range reapStages {
 		if l.topology().Reaping.Stage != stage {
-			_ = l.RunTask(l.t.Context()) // then it waits
+			_ = l.RunTask(l.t.Context()) // an error only blocks the round
 			require.NoError(l.t, l.DriveReaping(l.t.Context()))
 		}
 	}
 	return l.topology().Reaping.Stage
 }
 
-// reaped ends the round, and reports whether the tombstone is gone.
-func (l *lone) reaped() bool {
-	require.Empty(l.t, l.until(""))
+// reaped runs the round to its end and reports whether the tombstone was removed.
+func (l *reapEnv) reaped() bool {
+	require.Empty(l.t, l.runUntil(""))
 	record, err := l.opts.Replica.Read(tombstone)
 	require.NoError(l.t, err)
 	return len(record) == 0
 }
 
 func TestReapingWaitsForOperations(t *testing.T) {
-	l := newLone(t)
-	l.until(reapShare)
+	l := newReapEnv(t)
+	l.runUntil(reapShare)
 	old := l.OldestEpoch()
 	_, release := l.View()
-	require.Equal(t, reapSettle, l.until(""))
+	require.Equal(t, reapSettle, l.runUntil(""))
 	release()
-	l.until(reapDrain)
+	l.runUntil(reapDrain)
 	_, err := l.Admit(1, old)
 	require.ErrorIs(t, err, core.ErrRefused)
 	require.True(t, l.reaped())
 	require.Greater(t, l.topology().Reaping.Floor, old)
-	require.Zero(t, ReapFloor(l.topology()), "the only copy is never put aside")
+	require.Zero(t, ReapFloor(l.topology()), "a store must never be discarded if it is the only replica")
 }
 
 func TestReapingWaitsForHints(t *testing.T) {
 	for _, read := range []bool{false, true} {
-		l := newLone(t)
+		l := newReapEnv(t)
 		hints := l.opts.Hints
 		_, err := hints.Put(&core.PutRequest{Key: tombstone, HintFor: 2})
 		require.NoError(t, err)
-		require.Equal(t, reapDrain, l.until(""))
+		require.Equal(t, reapDrain, l.runUntil(""))
 		if read {
 			_, err = hints.Read(&core.ReadRequest{Key: tombstone, HintFor: 2})
 			require.NoError(t, err)
 		}
 		_, err = hints.Drain(t.Context(), 2, func([]byte, core.Record) error { return nil })
 		require.NoError(t, err)
-		require.Equal(t, !read, l.reaped(), "the hint was read: %v", read)
+		require.Equal(t, !read, l.reaped(), "hint served during the round: %v", read)
 	}
 }
 
-func TestReapingIsGivenUpBehindAStart(t *testing.T) {
+func TestRestartAbandonsReaping(t *testing.T) {
 	for _, stage := range reapStages {
-		l := newLone(t)
-		l.until(stage)
+		l := newReapEnv(t)
+		l.runUntil(stage)
 		l.boot(l.opts, l.topology())
-		require.Equal(t, stage == reapMark, l.reaped(), "started in %s", stage)
+		require.Equal(t, stage == reapMark, l.reaped(), "restarted in stage %s", stage)
 	}
 }
 
-// TestAbandonedJoinerLeaves: reaping would wait for it for ever.
+// TestAbandonedJoinerLeaves checks that a joining node that is down can be removed. It would
+// otherwise block reaping forever.
 func TestAbandonedJoinerLeaves(t *testing.T) {
 	top := AddNode(Bootstrap("c", nil, 1, nil, core.Member{Name: "n1"}), core.Member{Name: "n2"})
 	p, err := NewPlan(top, []Change{{Kind: Leave, Node: "n2"}}, func(node uint64) bool { return node == 2 })
@@ -123,5 +126,5 @@ func TestAbandonedJoinerLeaves(t *testing.T) {
 	for top = p.Commit(1); top.Change != nil; top = advance(top) {
 		require.Len(t, participants(top), 1)
 	}
-	require.Equal(t, "n1", names(everybody(top)))
+	require.Equal(t, "n1", joinNames(allNodes(top)))
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 )
 
-// The stages of a round of reaping. The package comment says what each is for.
+// The stages of a reaping round, which the package comment explains. The strings are stored in the
+// topology and sent between nodes.
 const (
 	reapMark    core.Stage = "mark"
 	reapShare   core.Stage = "share"
@@ -18,19 +19,22 @@ const (
 	reapFence   core.Stage = "fence"
 	reapRemove  core.Stage = "remove"
 
-	// reapVoid is what a node reports in place of a stage where it cannot answer for those before.
+	// reapVoid is not a stage. A node reports it when the results of its earlier stages are no
+	// longer valid, and the driver then abandons the round.
 	reapVoid core.Stage = "void"
 )
 
 var reapStages = []core.Stage{reapMark, reapShare, reapSettle, reapDrain, reapConfirm, reapFence, reapRemove}
 
-// IsReaping reports whether a round of reaping is under way. Any other new epoch ends it.
+// IsReaping reports whether a reaping round is in progress in t. A new epoch with any other cause
+// ends the round.
 func IsReaping(t *core.Topology) bool {
 	return t.Reaping.Stage != "" && t.Reaping.StageEpoch == t.Epoch
 }
 
-// ReapFloor is an epoch that a store must have had, or it may bring back what was deleted and is reaped. It is 0 where each key has one
-// copy: that is better old than gone.
+// ReapFloor returns the lowest epoch that a node's store must have reached to be safe to use. An
+// older store could resurrect keys whose tombstones have been reaped. ReapFloor returns 0 if keys
+// have only one replica, because an old copy is then better than none.
 func ReapFloor(t *core.Topology) uint64 {
 	if min(t.Replicas, len(t.Members)) < 2 {
 		return 0
@@ -38,10 +42,11 @@ func ReapFloor(t *core.Topology) uint64 {
 	return t.Reaping.Floor
 }
 
-// reapPart names what nodes do for a round in an epoch.
-func reapPart(epoch uint64) string { return fmt.Sprintf("reap %d", epoch) }
+// reapTaskID returns the value of nodeReport.Change for the reaping stage of an epoch. It is sent
+// between nodes.
+func reapTaskID(epoch uint64) string { return fmt.Sprintf("reap %d", epoch) }
 
-// beginReaping is t with a round that begins at now, in milliseconds since 1970.
+// beginReaping returns a copy of t with a new round that starts at now, in Unix milliseconds.
 func beginReaping(t *core.Topology, now int64) *core.Topology {
 	next := *t
 	next.Epoch++
@@ -49,25 +54,26 @@ func beginReaping(t *core.Topology, now int64) *core.Topology {
 	return &next
 }
 
-// stepReaping returns the topology of the next stage of the round of t, or without the round; nil: it waits. why names the nodes for
-// which it waits, or is given up.
-func stepReaping(t *core.Topology, reports map[uint64]nodeReport) (next *core.Topology, why []blocker) {
+// stepReaping returns the topology for the next stage of the round in t, or one that ends the
+// round. If some nodes are not ready, it returns a nil topology and those nodes. If a node voids
+// the round, it returns the topology that ends the round, and that node.
+func stepReaping(t *core.Topology, reports map[uint64]nodeReport) (next *core.Topology, blockers []blocker) {
 	over := *t
 	over.Epoch++
 	over.Reaping.Stage = ""
 	records := 0
-	for _, m := range everybody(t) {
+	for _, m := range allNodes(t) {
 		r := reports[m.ID]
-		switch current := r.Change == reapPart(t.Epoch); {
+		switch current := r.Change == reapTaskID(t.Epoch); {
 		case current && r.Stage == reapVoid:
 			return &over, []blocker{{m.Name, r.Problem}}
 		case !current || !r.Done:
-			why = append(why, blocker{m.Name, r.Problem})
+			blockers = append(blockers, blocker{m.Name, r.Problem})
 		}
 		records += r.Keys
 	}
-	if len(why) > 0 {
-		return nil, why
+	if len(blockers) > 0 {
+		return nil, blockers
 	}
 	if next = &over; records == 0 || t.Reaping.Stage == reapRemove {
 		return next, nil

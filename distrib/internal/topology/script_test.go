@@ -12,19 +12,24 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// TestScripts plays changes of a cluster. Nodes are n1, n2, .. and their ids 1, 2, ..
+// TestScripts runs the datadriven scripts in testdata. Nodes are named n1, n2, ... and have the IDs
+// 1, 2, ... The commands are:
 //
-//	define     members, one a line, and those that wait: "n4 waits"; a weight may follow: "n2 weight 2"
-//	plan       changes, one a line: "join n4"; down=(n1) are down; each range has 100 bytes; the plan can be committed
-//	commit     the last plan, with its owner
-//	step       reports, one a line: "n1 epoch 7", and where they are: "oldest 6", "done", "ranges 3/12", "trouble WHY"
-//	abort      the change under way
-//	take-over  of the change by a node
+//	define     Creates a topology. Each line is a member ("n1", "n2 weight 2") or a joining
+//	           node ("n4 waits").
+//	plan       Plans one change per line ("join n4"). down=(n1) marks nodes as down.
+//	           Every range has 100 bytes.
+//	commit     Commits the last plan. driver=n2 chooses the driver.
+//	step       Tries to advance the change, given one report per line: "n1 epoch 7", then
+//	           optionally "oldest 6", "done", "ranges 3/12", "problem TEXT", or "before"
+//	           for a report about an earlier stage.
+//	abort      Aborts the change in progress.
+//	take-over  Makes the named node the driver.
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		s := &scene{}
+		s := &scriptEnv{}
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-			out, err := s.play(t, d)
+			out, err := s.run(t, d)
 			if err != nil {
 				return err.Error() + "\n"
 			}
@@ -33,7 +38,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-type scene struct {
+type scriptEnv struct {
 	t    *core.Topology
 	plan *Plan
 }
@@ -46,7 +51,7 @@ func idOf(name string) uint64 {
 	return id
 }
 
-func (s *scene) play(t *testing.T, d *datadriven.TestData) (string, error) {
+func (s *scriptEnv) run(t *testing.T, d *datadriven.TestData) (string, error) {
 	down := func(id uint64) bool {
 		for _, a := range d.CmdArgs {
 			if a.Key == "down" && slices.Contains(a.Vals, fmt.Sprintf("n%d", id)) {
@@ -97,9 +102,9 @@ func (s *scene) play(t *testing.T, d *datadriven.TestData) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		owner := "n1"
-		d.MaybeScanArgs(t, "owner", &owner)
-		s.t = p.Commit(idOf(owner))
+		driver := "n1"
+		d.MaybeScanArgs(t, "driver", &driver)
+		s.t = p.Commit(idOf(driver))
 	case "step":
 		reports := map[uint64]nodeReport{}
 		for line := range strings.Lines(d.Input) {
@@ -122,15 +127,15 @@ func (s *scene) play(t *testing.T, d *datadriven.TestData) (string, error) {
 		}
 		s.t = next
 	case "take-over":
-		s.t = takenOver(s.t, idOf(d.CmdArgs[0].Key))
+		s.t = withDriver(s.t, idOf(d.CmdArgs[0].Key))
 	default:
-		return "", fmt.Errorf("no command %s", d.Cmd)
+		return "", fmt.Errorf("unknown command %s", d.Cmd)
 	}
 	return s.show(), nil
 }
 
-// report reads what a node says; of its part in the stage unless it says "nothing".
-func (s *scene) report(line string) (uint64, nodeReport) {
+// report parses one line of a step command into a node ID and its report.
+func (s *scriptEnv) report(line string) (uint64, nodeReport) {
 	f := append(strings.Fields(line), "")
 	r := nodeReport{Change: s.t.Change.ID, Stage: s.t.Change.Stage}
 	for i := 1; i < len(f); i++ {
@@ -146,7 +151,7 @@ func (s *scene) report(line string) (uint64, nodeReport) {
 			r.Stage = "before"
 		case "ranges":
 			_, _ = fmt.Sscanf(f[i+1], "%d/%d", &r.Ranges, &r.TotalRanges)
-		case "trouble":
+		case "problem":
 			r.Problem = strings.TrimSpace(strings.Join(f[i+1:], " "))
 			i = len(f)
 		}
@@ -167,14 +172,14 @@ func show(p *Plan) string {
 	return out.String() + p.ID + "\n"
 }
 
-func (s *scene) show() string {
+func (s *scriptEnv) show() string {
 	var out strings.Builder
-	fmt.Fprintf(&out, "epoch %d, members %s", s.t.Epoch, names(s.t.Members))
+	fmt.Fprintf(&out, "epoch %d, members %s", s.t.Epoch, joinNames(s.t.Members))
 	if len(s.t.Joining) > 0 {
-		fmt.Fprintf(&out, ", waiting %s", names(s.t.Joining))
+		fmt.Fprintf(&out, ", waiting %s", joinNames(s.t.Joining))
 	}
 	if c := s.t.Change; c != nil {
-		fmt.Fprintf(&out, "\n%s since %d, then %s, driven by n%d", c.Stage, c.StageEpoch, names(c.Next), c.Driver)
+		fmt.Fprintf(&out, "\n%s since %d, then %s, driven by n%d", c.Stage, c.StageEpoch, joinNames(c.Next), c.Driver)
 		for _, id := range c.Dead {
 			fmt.Fprintf(&out, ", without n%d", id)
 		}

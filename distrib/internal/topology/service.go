@@ -15,7 +15,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 )
 
-// Plan implements api.ClusterServer: it says what changes would move, and changes nothing.
+// Plan implements the Plan RPC of api.ClusterServer. It returns the data movement that the
+// requested changes would cause, without starting them.
 func (m *Rebalancer) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanResponse, error) {
 	t, _, err := m.load(ctx)
 	if err != nil {
@@ -35,43 +36,44 @@ func (m *Rebalancer) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanRes
 	}
 	moves, bytes, seconds := p.measure(sizes, m.opts.Rate)
 	m.mu.Lock()
-	m.plans.keep(p, bytes)
+	m.planSizes.add(p, bytes)
 	m.mu.Unlock()
-	answer := &api.PlanResponse{Id: p.ID, Epoch: p.Epoch, Bytes: uint64(bytes), Ranges: uint64(len(p.gains)), Seconds: seconds, Notes: p.Notes}
+	resp := &api.PlanResponse{Id: p.ID, Epoch: p.Epoch, Bytes: uint64(bytes), Ranges: uint64(len(p.gains)), Seconds: seconds, Notes: p.Notes}
 	for _, v := range moves {
-		answer.Moves = append(answer.Moves, &api.PlannedMove{From: v.From, To: v.To, Ranges: uint64(v.Ranges), Bytes: uint64(v.Bytes)})
+		resp.Moves = append(resp.Moves, &api.PlannedMove{From: v.From, To: v.To, Ranges: uint64(v.Ranges), Bytes: uint64(v.Bytes)})
 	}
-	return answer, nil
+	return resp, nil
 }
 
-// load returns the topology that a change is to be made of.
+// load reads the latest topology and its revision from the metadata store. Its errors are gRPC
+// status errors.
 func (m *Rebalancer) load(ctx context.Context) (*core.Topology, int64, error) {
 	t, revision, err := m.opts.Meta.Load(ctx)
 	if err == nil && t == nil {
-		err = errors.New("there is no topology yet")
+		err = errors.New("no topology is stored yet")
 	}
 	if err != nil {
-		return nil, 0, refusal(err)
+		return nil, 0, metaStatus(err)
 	}
 	return t, revision, nil
 }
 
-// refusal is an error of the metadata store as clients see it.
-func refusal(err error) error {
+// metaStatus converts an error from the metadata store to a gRPC status error.
+func metaStatus(err error) error {
 	switch {
 	case errors.Is(err, core.ErrTopologyChanged):
-		return status.Error(codes.Aborted, "the topology was changed meanwhile: plan again")
+		return status.Error(codes.Aborted, "the topology was changed concurrently; plan again")
 	case errors.Is(err, meta.ErrDown):
 		return status.Error(codes.Unavailable, err.Error())
 	}
-	return status.Error(codes.Unavailable, fmt.Sprintf("ring metadata: %v", err))
+	return status.Error(codes.Unavailable, fmt.Sprintf("metadata store: %v", err))
 }
 
-// sizes asks how many bytes the gains of a plan have.
+// sizes returns the size in bytes of each range in p.gains.
 func (m *Rebalancer) sizes(ctx context.Context, p *Plan) ([]int64, error) {
 	sizes := make([]int64, len(p.gains))
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(2 * abreast)
+	g.SetLimit(2 * concurrency)
 	for i, gain := range p.gains {
 		g.Go(func() (err error) {
 			sizes[i], err = m.sizeOf(ctx, gain)
@@ -81,35 +83,36 @@ func (m *Rebalancer) sizes(ctx context.Context, p *Plan) ([]int64, error) {
 	return sizes, g.Wait()
 }
 
-// sizeOf asks the first that answers of those who have it.
+// sizeOf returns the size of a range according to the first old owner that responds.
 func (m *Rebalancer) sizeOf(ctx context.Context, g rangeGain) (bytes int64, err error) {
 	var errs []error
 	for _, node := range g.From {
 		bytes, err = 0, nil
 		for _, p := range splitAtWrap(g.Range) {
-			var parts []core.RangeHash
-			if parts, err = m.opts.Transport.RangeHashes(ctx, node, &core.RangeHashesRequest{First: p[0], Last: p[1], Count: 1}); err != nil {
+			var hashes []core.RangeHash
+			if hashes, err = m.opts.Transport.RangeHashes(ctx, node, &core.RangeHashesRequest{First: p[0], Last: p[1], Count: 1}); err != nil {
 				break
 			}
-			for _, part := range parts {
-				bytes += part.Bytes
+			for _, h := range hashes {
+				bytes += h.Bytes
 			}
 		}
 		if err == nil {
 			return bytes, nil
 		}
-		errs = append(errs, fmt.Errorf("size of %s at node %d: %w", g.Range, node, err))
+		errs = append(errs, fmt.Errorf("get size of range %s from node %d: %w", g.Range, node, err))
 	}
 	return 0, errors.Join(errs...)
 }
 
-// Commit implements api.ClusterServer: it begins the change of a plan.
+// Commit implements the Commit RPC of api.ClusterServer. It starts the change described by a plan
+// ID. Committing the change that is already in progress succeeds and has no effect.
 func (m *Rebalancer) Commit(ctx context.Context, r *api.CommitRequest) (*api.CommitResponse, error) {
 	t, revision, err := m.load(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if t.Change != nil && t.Change.ID == r.Id { // tried again
+	if t.Change != nil && t.Change.ID == r.Id { // a retry
 		return &api.CommitResponse{Epoch: t.Epoch}, nil
 	}
 	p, err := planFromID(t, r.Id, m.down)
@@ -117,7 +120,7 @@ func (m *Rebalancer) Commit(ctx context.Context, r *api.CommitRequest) (*api.Com
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
 	m.mu.Lock()
-	bytes, known := m.plans.bytes[p.ID]
+	bytes, known := m.planSizes.bytes[p.ID]
 	m.mu.Unlock()
 	if known {
 		p.bytes = bytes
@@ -128,13 +131,13 @@ func (m *Rebalancer) Commit(ctx context.Context, r *api.CommitRequest) (*api.Com
 		}
 		p.measure(sizes, m.opts.Rate)
 	}
-	return m.replace(ctx, p.Commit(m.opts.Self), revision)
+	return m.publish(ctx, p.Commit(m.opts.Self), revision)
 }
 
-// replace puts t in the place of the topology of revision.
-func (m *Rebalancer) replace(ctx context.Context, t *core.Topology, revision int64) (*api.CommitResponse, error) {
+// publish stores t if the metadata store is still at revision, and then adopts it.
+func (m *Rebalancer) publish(ctx context.Context, t *core.Topology, revision int64) (*api.CommitResponse, error) {
 	if _, err := m.opts.Meta.Update(ctx, t, revision); err != nil {
-		return nil, refusal(err)
+		return nil, metaStatus(err)
 	}
 	if err := m.Adopt(t); err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
@@ -142,7 +145,7 @@ func (m *Rebalancer) replace(ctx context.Context, t *core.Topology, revision int
 	return &api.CommitResponse{Epoch: t.Epoch}, nil
 }
 
-// Abort implements api.ClusterServer: it ends a change, and all is as before.
+// Abort implements the Abort RPC of api.ClusterServer. It cancels the change in progress.
 func (m *Rebalancer) Abort(ctx context.Context, r *api.AbortRequest) (*api.AbortResponse, error) {
 	t, revision, err := m.load(ctx)
 	if err != nil {
@@ -152,14 +155,15 @@ func (m *Rebalancer) Abort(ctx context.Context, r *api.AbortRequest) (*api.Abort
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
-	c, err := m.replace(ctx, next, revision)
+	c, err := m.publish(ctx, next, revision)
 	if err != nil {
 		return nil, err
 	}
 	return &api.AbortResponse{Epoch: c.Epoch}, nil
 }
 
-// Status is how far the change under way is; nil: there is none.
+// Status returns the progress of the current topology change, or nil if there is none. It queries
+// all participants.
 func (m *Rebalancer) Status(ctx context.Context) *api.TransitionStatus {
 	t := m.topology()
 	if t == nil || t.Change == nil {
@@ -167,7 +171,7 @@ func (m *Rebalancer) Status(ctx context.Context) *api.TransitionStatus {
 	}
 	c := t.Change
 	s := &api.TransitionStatus{Id: c.ID, Stage: string(c.Stage), Owner: nameOf(t, c.Driver), Changes: slices.Clone(c.Descriptions), BytesPlanned: uint64(c.Bytes)}
-	reports := m.reports(ctx, t)
+	reports := m.collectReports(ctx, t)
 	for _, r := range reports {
 		if r.Change == c.ID {
 			s.BytesMoved += uint64(r.Bytes)

@@ -7,48 +7,48 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// stages in their order.
+// stages lists the stages of a topology change in order.
 var stages = []core.Stage{core.StageWriteBoth, core.StageStream, core.StageVerify, core.StageSwitch, core.StageCleanUp}
 
-// works reports whether nodes have to do something in a stage, and not only to have it.
-func works(s core.Stage) bool {
+// hasTask reports whether nodes have work to do in stage s, beyond adopting its topology.
+func hasTask(s core.Stage) bool {
 	return s == core.StageStream || s == core.StageVerify || s == core.StageCleanUp
 }
 
-// nodeReport is how far a node is.
+// nodeReport is a node's progress, as reported to the driver.
 type nodeReport struct {
-	Epoch       uint64 // of its topology
-	OldestEpoch uint64 // epoch of the views under which something goes on there
-	// What follows is of its part in a stage of a change.
+	Epoch       uint64 // epoch of the node's current topology
+	OldestEpoch uint64 // epoch of its oldest pinned view
+	// The next fields describe the node's stage task.
 	Change              string
 	Stage               core.Stage
 	Done                bool
-	Ranges, TotalRanges int   // that are done, of how many
-	Keys                int   // that came to it
-	Bytes               int64 // of these
-	// Problem is why the part does not go on, or why there is no report.
+	Ranges, TotalRanges int   // finished and total incoming ranges
+	Keys                int   // keys received, or tombstones marked when reaping
+	Bytes               int64 // size of the received keys and their values
+	// Problem says why the task is blocked, or why the node could not be queried.
 	Problem string
 }
 
-// blocker is what a change waits for.
+// blocker is a node that keeps a stage from finishing, and the reason.
 type blocker struct {
 	Node   string
 	Reason string
 }
 
-// String is both.
+// String returns "node: reason".
 func (w blocker) String() string { return w.Node + ": " + w.Reason }
 
-// stepChange returns the topology of the next stage of the change of t, or, where next is nil, what it waits for. reports are
-// by node.
+// stepChange returns the topology for the next stage of the change in t. If some participants are
+// not ready, it returns a nil topology and those participants. The reports are keyed by node ID.
 func stepChange(t *core.Topology, reports map[uint64]nodeReport) (next *core.Topology, waiting []blocker) {
 	for _, m := range participants(t) {
 		r, ok := reports[m.ID]
 		if !ok {
-			r.Problem = "has not answered yet"
+			r.Problem = "has not reported its progress yet"
 		}
-		if what := lacks(t.Change, r); what != "" {
-			waiting = append(waiting, blocker{m.Name, what})
+		if reason := blockingReason(t.Change, r); reason != "" {
+			waiting = append(waiting, blocker{m.Name, reason})
 		}
 	}
 	if len(waiting) > 0 {
@@ -57,34 +57,36 @@ func stepChange(t *core.Topology, reports map[uint64]nodeReport) (next *core.Top
 	return advance(t), nil
 }
 
-// lacks is what a node has still to do in the stage of c; empty: nothing.
-func lacks(c *core.Change, r nodeReport) string {
-	trouble := func(what string) string {
+// blockingReason returns why the node that sent r has not finished the current stage of c, or "" if
+// it has.
+func blockingReason(c *core.Change, r nodeReport) string {
+	withProblem := func(state string) string {
 		if r.Problem != "" {
-			return what + ": " + r.Problem
+			return state + ": " + r.Problem
 		}
-		return what
+		return state
 	}
 	switch {
 	case r.Epoch == 0:
 		return r.Problem
 	case r.Epoch < c.StageEpoch:
-		return trouble(fmt.Sprintf("has epoch %d, the stage began with %d", r.Epoch, c.StageEpoch))
+		return withProblem(fmt.Sprintf("still at epoch %d, but the stage began in epoch %d", r.Epoch, c.StageEpoch))
 	case r.OldestEpoch < c.StageEpoch:
-		return fmt.Sprintf("operations of epoch %d go on, the stage began with %d", r.OldestEpoch, c.StageEpoch)
-	case !works(c.Stage):
+		return fmt.Sprintf("operations from epoch %d are still running, but the stage began in epoch %d", r.OldestEpoch, c.StageEpoch)
+	case !hasTask(c.Stage):
 		return ""
 	case r.Change != c.ID || r.Stage != c.Stage:
-		return trouble("has not begun")
+		return withProblem("has not started the stage")
 	case !r.Done && r.TotalRanges == 0:
-		return trouble(string(c.Stage) + " goes on")
+		return withProblem(string(c.Stage) + " in progress")
 	case !r.Done:
-		return trouble(fmt.Sprintf("%d of %d ranges", r.Ranges, r.TotalRanges))
+		return withProblem(fmt.Sprintf("%d of %d ranges done", r.Ranges, r.TotalRanges))
 	}
 	return ""
 }
 
-// advance is t with the next stage of its change, or behind the last one.
+// advance returns a copy of t with the change in its next stage. After the last stage, it returns
+// the final topology, which has the new members and no change.
 func advance(t *core.Topology) *core.Topology {
 	next, change := *t, *t.Change
 	next.Epoch++
@@ -96,7 +98,7 @@ func advance(t *core.Topology) *core.Topology {
 		return &next
 	}
 	next.Change, next.Members, next.Joining = nil, nil, nil
-	all := everybody(t) // addresses may have changed since the plan
+	all := allNodes(t) // addresses may have changed since the plan was made
 	for _, m := range change.Next {
 		if i := slices.IndexFunc(all, func(o core.Member) bool { return o.ID == m.ID }); i >= 0 {
 			m.Addr, m.HTTP, m.Incarnation = all[i].Addr, all[i].HTTP, all[i].Incarnation
@@ -104,24 +106,25 @@ func advance(t *core.Topology) *core.Topology {
 		next.Members = append(next.Members, m)
 	}
 	for _, m := range t.Joining {
-		if !in(change.Next, m.ID) && !slices.Contains(change.Dead, m.ID) {
+		if !hasMember(change.Next, m.ID) && !slices.Contains(change.Dead, m.ID) {
 			next.Joining = append(next.Joining, m)
 		}
 	}
 	return &next
 }
 
-// Abort returns t without its change: all is as before it, and nodes that were to join wait again. Once reads ask the
-// new owners there is no way back.
+// Abort returns a copy of t without the change that has the given ID. The old members stay, and
+// nodes that were joining go back to waiting. Abort fails from the switch stage on, because reads
+// already go to the new owners.
 func Abort(t *core.Topology, id string) (*core.Topology, error) {
 	c := t.Change
 	switch {
 	case c == nil:
-		return nil, fmt.Errorf("abort: no change of owners is under way in epoch %d", t.Epoch)
+		return nil, fmt.Errorf("abort: no topology change is in progress at epoch %d", t.Epoch)
 	case c.ID != id:
-		return nil, fmt.Errorf("abort %s: the change under way is %s", id, c.ID)
+		return nil, fmt.Errorf("abort %s: the change in progress is %s", id, c.ID)
 	case slices.Index(stages, c.Stage) > slices.Index(stages, core.StageVerify):
-		return nil, fmt.Errorf("abort %s: it is in stage %s, and reads ask the new owners already: let it end, and plan the way back", id, c.Stage)
+		return nil, fmt.Errorf("abort %s: too late, the change is in stage %s and reads already go to the new owners; let it finish, then plan the reverse change", id, c.Stage)
 	}
 	next := *t
 	next.Epoch++
@@ -129,11 +132,11 @@ func Abort(t *core.Topology, id string) (*core.Topology, error) {
 	return &next, nil
 }
 
-// takenOver is t with another owner of its change.
-func takenOver(t *core.Topology, owner uint64) *core.Topology {
+// withDriver returns a copy of t in which another node drives the change.
+func withDriver(t *core.Topology, driver uint64) *core.Topology {
 	next, change := *t, *t.Change
 	next.Epoch++
-	change.Driver = owner
+	change.Driver = driver
 	next.Change = &change
 	return &next
 }

@@ -1,52 +1,117 @@
-// Package topology changes who owns what: nodes join, leave, take each other's place or get another weight, while reads
-// and writes go on.
+// Package topology changes the membership of a cluster while it serves reads and writes. Nodes can
+// join, leave, replace each other or change weight. The package also reaps tombstones, because
+// reaping uses the same epochs and fences.
 //
-//	plan, err := topology.NewPlan(t, changes, down)        // pure: what moves
-//	t, err = plan.Commit(t, owner)                         // pure: the first stage
-//	next, waiting := topology.Step(t, reports)             // pure: the next one, or for what it waits
+// Planning is a pure function of the topology:
 //
-//	m, err := topology.New(topology.Options{Self: 1, Meta: meta}) // a node's part in it
-//	err = m.Adopt(t)                                       // with every new topology
-//	view, release := m.View()                              // for each operation
-//	m.Run(ctx)                                             // until ctx ends
+//	plan, err := topology.NewPlan(t, changes, isDown)
+//	t = plan.Commit(driver) // the topology of the first stage
 //
-// # Stages
+// Each node runs one Rebalancer, which does that node's share of the work:
 //
-// Each stage is an epoch of the topology. The node that owns the change asks all others how far they are, and replaces
-// the topology by the next stage's, by compare-and-set, when all are done. So whoever is killed, the change stands where
-// it stood: a node goes on with its part when it is back, and another member takes over from an owner that is gone.
+//	r, err := topology.New(topology.Options{Self: 1, Meta: meta, ...})
+//	err = r.Adopt(t)          // call with every new topology
+//	go r.Run(ctx)             // runs until ctx is done
+//	view, release := r.View() // call for each operation
 //
-//	write-both  writes count where W of the old and W of the new owners have them; reads ask the old ones
-//	stream      each new owner is given what the old ones hold
-//	verify      and compares it with them, until nothing differs
-//	switch      reads ask the new owners
-//	clean-up    writes go to the new ones only; who has lost a range gives them what he still has of it, and removes it
+// A Rebalancer is safe for concurrent use. A published core.Topology is immutable, so the functions
+// that change one return a copy.
 //
-// # Why nothing is lost
+// # Epochs, views and fences
 //
-// An operation keeps to one view of the owners from its begin to its end. A stage ends when every node has its epoch and
-// nothing goes on there under an older view. So no write that reached the old owners only is under way when the new ones
-// are given what these hold, and no read asks an owner that has begun to remove. A node refuses requests of an epoch
-// older than the stage before (Topology.Fence), of nodes that slept meanwhile: with each message a node tells the oldest epoch under which something
-// goes on there. Dead members are waited for, unless the
-// change takes them out: then nobody takes a request of theirs, and one that is back and hears of it serves no client.
+// Every topology has an epoch, and a new topology replaces the previous one by compare-and-set in
+// the metadata store. Nodes learn of new epochs at different times and may skip some. Two
+// mechanisms make that safe.
+//
+// An operation pins one view (a ring.View, which maps keys to owners) from start to finish. A
+// node's oldest epoch is the epoch of the oldest view that is still pinned there, or its current
+// epoch if no older view is pinned.
+//
+// Every message between nodes carries the sender's oldest epoch. The receiver refuses a request
+// whose epoch is below Topology.Fence. The fence stops delayed requests, and requests from a node
+// that was paused or partitioned.
+//
+// # Rebalancing
+//
+// A topology change moves all affected ranges through five stages together. Each stage starts a new
+// epoch.
+//
+//	stage    write-both --> stream --> verify --> switch --> clean-up --> (done)
+//	writes   |<------------- old and new owners ------->|<-- new owners ------->
+//	reads    |<---------- old owners --------->|<-------- new owners ---------->
+//	abort    |<----------- possible ---------->|
+//
+// The stages are:
+//
+//  1. Write-both. A write succeeds only if W old owners and W new owners store it.
+//  2. Stream. Each new owner copies the records and the registers of its new ranges from the old
+//     owners.
+//  3. Verify. Each new owner repeats the exchange with the old owners until it finds no difference
+//     other than concurrent writes.
+//  4. Switch. Reads go to the new owners. Writes still go to both sets, because some nodes may
+//     still read from the old owners.
+//  5. Clean-up. Writes go to the new owners only. A node that lost a range pushes its copy to the
+//     new owners and then deletes it. A leaving node first delivers its hints and waits until its
+//     dirty slots are repaired.
+//
+// One node, the driver, polls the participants: the old and the new members. It publishes the next
+// stage once every participant has adopted the current stage, has no view pinned from before it,
+// and has finished its stage task. The new topology raises the fence to the epoch in which the
+// finished stage began.
+//
+// The stage is stored in the metadata store, and each node stores its progress within the stage. A
+// node that restarts therefore resumes its task, and another participant takes over from a driver
+// that is down.
+//
+// The protocol maintains these invariants:
+//
+//   - When streaming starts, no write that targets only the old owners is in flight. Every
+//     acknowledged write is therefore either streamed or written to the new owners directly.
+//   - No read goes to a new owner before that owner has stored its ranges durably.
+//   - No read goes to an old owner that has started to delete.
+//   - A node deletes a range only after the range's owners have its records durably.
+//
+// A change waits for a participant that is down. The exception is a node that the change itself
+// removes as dead (core.Change.Dead). The other nodes refuse all requests from such a node. If it
+// comes back and learns of the change, it stops serving clients.
 //
 // # Reaping
 //
-// A record of which all is deleted or has expired is a tombstone. It may go when what it has overwritten is nowhere any more: not with an
-// owner, in a hint, in an operation or in a message, from where it would come back as a zombie. No time that has passed shows that; the
-// same epochs and fences do. In each stage a node first waits until nothing goes on there under an older one.
+// A tombstone is a record whose versions are all deleted or expired. It is safe to remove only when
+// no version that it overwrote exists anywhere: on an owner, in a hint, in a running operation or
+// in a message. Such a version, called a zombie, would otherwise resurrect the key. No grace period
+// can prove that all zombies are gone, so reaping proves it with epochs and fences.
 //
-//	mark     each node notes its tombstones
-//	share    the owners of each range compare it: all have the tombstones, and none shows a zombie from now on
-//	settle   what may have read one from them has ended
-//	drain    and its requests are refused; each node is rid of its hints, and of what it does not own
-//	confirm  nobody has read a hint since share, who could have put a zombie into another; what was handing them over has ended
-//	fence    and its requests are refused; all of this is on the devices
-//	remove   each node removes what it had noted, where that has not changed
+// The first member of the topology drives a round of seven stages. Each stage starts a new epoch
+// and raises the fence to the previous one. In every stage, a node first waits until it has no
+// older view pinned.
 //
-// A round waits for nodes that are down, and is given up when one starts anew, a hint was read, or anything else takes an epoch. Then nothing is
-// removed. Whatever carries a record from one node to another must hold a view meanwhile.
+//	mark --> share --> settle --> drain --> confirm --> fence --> remove
+//	         \_______________________/      \_______________/
+//	          clear zombies from owners,     wait out and fence
+//	          operations and hints           hint deliveries
+//
+// The stages are:
+//
+//  1. Mark. Each node records which of its records are tombstones. If no node has any, the round
+//     ends here.
+//  2. Share. The owners of each range repair it. Afterwards they all have the tombstones, so no
+//     owner returns a zombie.
+//  3. Settle. Operations that may have read a zombie from an owner finish.
+//  4. Drain. The fence now refuses delayed requests from those operations. Each node waits until it
+//     has no hints, and drops the data that it does not own.
+//  5. Confirm. Each node checks that it has served no hint since the share stage, because the
+//     reader could have copied a zombie into another hint. Hint deliveries finish.
+//  6. Fence. The fence now refuses delayed requests from those deliveries. Each node syncs its
+//     store.
+//  7. Remove. Each node deletes the marked records that have not changed since the mark stage.
+//
+// A round waits for nodes that are down. It is abandoned if a node restarts, if a hint is served,
+// or if anything else starts a new epoch. A round that is abandoned before the remove stage removes
+// nothing.
+//
+// The proof relies on one rule that all other packages must follow: code that carries a record from
+// one node to another must keep a view pinned while it does so.
 package topology
 
 import (
@@ -57,7 +122,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// ringOf is the ring of members of t.
+// ringOf builds the ring of the given members, with the epoch and placement settings of t.
 func ringOf(t *core.Topology, members []core.Member) (*ring.Ring, error) {
 	nodes := make([]ring.Node, len(members))
 	for i, m := range members {
@@ -65,12 +130,13 @@ func ringOf(t *core.Topology, members []core.Member) (*ring.Ring, error) {
 	}
 	r, err := ring.New(ring.Options{Epoch: t.Epoch, Replicas: t.Replicas, VNodes: t.VNodes}, nodes)
 	if err != nil {
-		return nil, fmt.Errorf("topology of epoch %d: %w", t.Epoch, err)
+		return nil, fmt.Errorf("build ring for epoch %d: %w", t.Epoch, err)
 	}
 	return r, nil
 }
 
-// ViewOf is where keys lie by a topology.
+// ViewOf returns the mapping from keys to owners under t. From the write-both stage through the
+// switch stage, the view is joint: it includes both the old and the new owners.
 func ViewOf(t *core.Topology) (*ring.View, error) {
 	members := t.Members
 	if t.Change != nil && t.Change.Stage == core.StageCleanUp {
@@ -90,8 +156,8 @@ func ViewOf(t *core.Topology) (*ring.View, error) {
 	return ring.Joint(t.Epoch, r, next, t.Change.Stage == core.StageSwitch), nil
 }
 
-// everybody are all nodes that t knows, each once.
-func everybody(t *core.Topology) (all []core.Member) {
+// allNodes returns the members and the joining nodes of t, without duplicates.
+func allNodes(t *core.Topology) (all []core.Member) {
 	for _, m := range slices.Concat(t.Members, t.Joining) {
 		if !slices.ContainsFunc(all, func(o core.Member) bool { return o.ID == m.ID }) {
 			all = append(all, m)
@@ -100,13 +166,15 @@ func everybody(t *core.Topology) (all []core.Member) {
 	return all
 }
 
-// participants are the nodes that a change waits for: members before and after it, without the dead. Reaping waits for all.
+// participants returns the nodes that must finish a stage before the next one starts. For a
+// topology change, these are the old and the new members, minus the nodes that it removes as dead.
+// For reaping, they are all nodes.
 func participants(t *core.Topology) (list []core.Member) {
 	if t.Change == nil {
-		return everybody(t)
+		return allNodes(t)
 	}
-	for _, m := range everybody(t) {
-		if in(t.Members, m.ID) || in(t.Change.Next, m.ID) {
+	for _, m := range allNodes(t) {
+		if hasMember(t.Members, m.ID) || hasMember(t.Change.Next, m.ID) {
 			if !slices.Contains(t.Change.Dead, m.ID) {
 				list = append(list, m)
 			}
@@ -115,13 +183,13 @@ func participants(t *core.Topology) (list []core.Member) {
 	return list
 }
 
-func in(list []core.Member, id uint64) bool {
+func hasMember(list []core.Member, id uint64) bool {
 	return slices.ContainsFunc(list, func(m core.Member) bool { return m.ID == id })
 }
 
-// nameOf is a node's for people.
+// nameOf returns the name of a node, for use in messages.
 func nameOf(t *core.Topology, id uint64) string {
-	for _, m := range everybody(t) {
+	for _, m := range allNodes(t) {
 		if m.ID == id {
 			return m.Name
 		}

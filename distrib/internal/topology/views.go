@@ -10,80 +10,83 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// views are the view that operations are given, and those before it under which some still go on.
-type views struct {
-	current atomic.Pointer[held] // nil: there is no topology yet
+// viewSet holds the current view, and the older views that operations still have pinned.
+type viewSet struct {
+	current atomic.Pointer[viewRef] // nil before the first topology
 
-	mu     sync.Mutex // guards what follows, and changes of current
-	before []*held
+	mu    sync.Mutex // guards older, and serializes writes to current
+	older []*viewRef
 }
 
-// held is a topology, what follows from it, and how much goes on under it.
-type held struct {
+// viewRef is a reference-counted topology, with the values that are derived from it.
+type viewRef struct {
 	topology *core.Topology
 	view     *ring.View
-	takes    map[uint64]bool // whose requests are taken, of the nodes that the topology knows
-	serve    map[uint64]bool // who may carry out operations
-	under    atomic.Int64
+	accepts  map[uint64]bool // for each node in the topology, whether its requests are accepted
+	serves   map[uint64]bool // nodes that may coordinate operations
+	refs     atomic.Int64
 	release  func()
 }
 
-// adopt makes t the topology of what begins from now on. It reports whether it is newer than the one before.
-func (v *views) adopt(t *core.Topology) (newer bool, err error) {
+// adopt makes t the current topology if its epoch is newer, and reports whether it did.
+func (v *viewSet) adopt(t *core.Topology) (newer bool, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	old := v.current.Load()
 	if old != nil && t.Epoch <= old.topology.Epoch {
 		return false, nil
 	}
-	h := &held{topology: t, takes: map[uint64]bool{}}
+	h := &viewRef{topology: t, accepts: map[uint64]bool{}}
 	if h.view, err = ViewOf(t); err != nil {
 		return false, err
 	}
-	h.release = func() { h.under.Add(-1) }
-	for _, m := range everybody(t) {
-		h.takes[m.ID] = t.Change == nil || !slices.Contains(t.Change.Dead, m.ID)
+	h.release = func() { h.refs.Add(-1) }
+	for _, m := range allNodes(t) {
+		h.accepts[m.ID] = t.Change == nil || !slices.Contains(t.Change.Dead, m.ID)
 	}
-	h.serve = h.takes
+	h.serves = h.accepts
 	if t.Change != nil {
-		h.serve = map[uint64]bool{}
+		h.serves = map[uint64]bool{}
 		for _, m := range participants(t) {
-			h.serve[m.ID] = true
+			h.serves[m.ID] = true
 		}
 	}
 	v.replace(h)
 	return true, nil
 }
 
-// replace makes h the current one. v.mu is held.
-func (v *views) replace(h *held) {
+// replace makes h the current view. The caller must hold v.mu.
+func (v *viewSet) replace(h *viewRef) {
 	if old := v.current.Swap(h); old != nil {
-		v.before = append(v.before, old)
+		v.older = append(v.older, old)
 	}
 }
 
-// enter begins something under the current view: h.release ends it.
-func (v *views) enter() *held {
+// acquire pins and returns the current view, or returns nil if there is none. The caller must call
+// the view's release function.
+func (v *viewSet) acquire() *viewRef {
 	for {
 		h := v.current.Load()
 		if h == nil {
 			return nil
 		}
-		h.under.Add(1)
-		if v.current.Load() == h { // else who asked for the oldest may have seen nothing go on under h
+		h.refs.Add(1)
+		// If h was replaced in the meantime, oldest may already have seen it unpinned. Retry in
+		// that case.
+		if v.current.Load() == h {
 			return h
 		}
-		h.under.Add(-1)
+		h.refs.Add(-1)
 	}
 }
 
-// oldest is the epoch of the oldest view under which something goes on or may begin; 0 where there is none.
-func (v *views) oldest() uint64 {
+// oldest returns the epoch of the oldest view that is pinned or current, or 0 if there is none.
+func (v *viewSet) oldest() uint64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.before = slices.DeleteFunc(v.before, func(h *held) bool { return h.under.Load() == 0 })
-	if len(v.before) > 0 {
-		return v.before[0].topology.Epoch
+	v.older = slices.DeleteFunc(v.older, func(h *viewRef) bool { return h.refs.Load() == 0 })
+	if len(v.older) > 0 {
+		return v.older[0].topology.Epoch
 	}
 	if h := v.current.Load(); h != nil {
 		return h.topology.Epoch
@@ -91,21 +94,23 @@ func (v *views) oldest() uint64 {
 	return 0
 }
 
-// admit lets a request of another node in, of which that has told its epoch, or says why not.
-func (v *views) admit(from, epoch uint64) (release func(), err error) {
-	h := v.enter()
+// admit checks a request that node from sent with the given epoch. If the request is accepted,
+// admit pins the current view until release is called. An unknown sender is accepted only if its
+// epoch is newer, since it may have joined in that epoch.
+func (v *viewSet) admit(from, epoch uint64) (release func(), err error) {
+	h := v.acquire()
 	if h == nil {
-		return nil, fmt.Errorf("this node knows no topology yet: %w", core.ErrRefused)
+		return nil, fmt.Errorf("this node has not loaded a topology yet: %w", core.ErrRefused)
 	}
 	t := h.topology
-	takes, known := h.takes[from]
+	accepted, known := h.accepts[from]
 	switch {
 	case epoch < t.Fence:
-		err = fmt.Errorf("a request of epoch %d: this node has epoch %d and takes none of before %d", epoch, t.Epoch, t.Fence)
-	case known && !takes:
-		err = fmt.Errorf("a request of node %s, which change %s takes out as dead", nameOf(t, from), t.Change.ID)
+		err = fmt.Errorf("stale topology: request has epoch %d, this node is at epoch %d and requires at least %d", epoch, t.Epoch, t.Fence)
+	case known && !accepted:
+		err = fmt.Errorf("request from node %s, which topology change %s is removing as dead", nameOf(t, from), t.Change.ID)
 	case !known && epoch <= t.Epoch:
-		err = fmt.Errorf("a request of node %d, which epoch %d does not know", from, t.Epoch)
+		err = fmt.Errorf("request from node %d, which is not in the topology of epoch %d", from, t.Epoch)
 	default:
 		return h.release, nil
 	}

@@ -18,8 +18,8 @@ func members(ids ...uint64) (list []core.Member) {
 }
 
 func TestViews(t *testing.T) {
-	v := &views{}
-	require.Nil(t, v.enter())
+	v := &viewSet{}
+	require.Nil(t, v.acquire())
 	require.Zero(t, v.oldest())
 	_, err := v.admit(1, 1)
 	require.ErrorIs(t, err, core.ErrRefused)
@@ -37,7 +37,7 @@ func TestViews(t *testing.T) {
 		require.Equal(t, want, newer)
 	}
 	adopt(at(5, nil), true)
-	a, b := v.enter(), v.enter()
+	a, b := v.acquire(), v.acquire()
 	require.True(t, a.view.Steady())
 	adopt(at(6, func(t *core.Topology) {
 		t.Change = &core.Change{Stage: core.StageStream, StageEpoch: 6, Next: members(1, 2, 4), Dead: []uint64{3}}
@@ -45,7 +45,7 @@ func TestViews(t *testing.T) {
 	}), true)
 	adopt(at(6, nil), false)
 	adopt(at(4, nil), false)
-	c := v.enter()
+	c := v.acquire()
 	require.False(t, c.view.Steady())
 	require.Equal(t, uint64(5), v.oldest())
 	a.release()
@@ -65,11 +65,11 @@ func TestViews(t *testing.T) {
 		refused     string
 	}{
 		{1, 8, ""}, {1, 9, ""}, {1, 10, ""}, {4, 9, ""},
-		{1, 7, "a request of epoch 7: this node has epoch 9 and takes none of before 8"},
-		{3, 9, "node n3, which change 9-leave:n3-0 takes out as dead"},
+		{1, 7, "stale topology: request has epoch 7, this node is at epoch 9 and requires at least 8"},
+		{3, 9, "node n3, which topology change 9-leave:n3-0 is removing as dead"},
 		{3, 10, "as dead"},
-		{5, 9, "node 5, which epoch 9 does not know"},
-		{5, 10, ""}, // it joined with that
+		{5, 9, "node 5, which is not in the topology of epoch 9"},
+		{5, 10, ""}, // node 5 may have joined in epoch 10
 	} {
 		release, err := v.admit(c.from, c.epoch)
 		if c.refused == "" {
@@ -80,29 +80,30 @@ func TestViews(t *testing.T) {
 		require.ErrorContains(t, err, c.refused)
 		require.ErrorIs(t, err, core.ErrRefused)
 	}
-	require.Zero(t, v.current.Load().under.Load())
+	require.Zero(t, v.current.Load().refs.Load())
 }
 
-// TestOldestRace: once the oldest view is a new one, nothing goes on under an older one, nor begins.
+// TestOldestRace checks that once oldest has returned an epoch, no older view is pinned or can be
+// pinned.
 func TestOldestRace(t *testing.T) {
-	v := &views{}
+	v := &viewSet{}
 	replace := func(epoch uint64) {
-		h := &held{topology: &core.Topology{Epoch: epoch}}
-		h.release = func() { h.under.Add(-1) }
+		h := &viewRef{topology: &core.Topology{Epoch: epoch}}
+		h.release = func() { h.refs.Add(-1) }
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		v.replace(h)
 	}
 	replace(1)
 	var all sync.WaitGroup
-	var settled, broken atomic.Uint64
+	var oldest, broken atomic.Uint64
 	const epochs = 100_000
 	for range 8 {
 		all.Go(func() {
-			for settled.Load() < epochs {
-				h := v.enter()
+			for oldest.Load() < epochs {
+				h := v.acquire()
 				for range 10 {
-					if at := h.topology.Epoch; at < settled.Load() {
+					if at := h.topology.Epoch; at < oldest.Load() {
 						broken.Store(at)
 					}
 				}
@@ -112,11 +113,11 @@ func TestOldestRace(t *testing.T) {
 	}
 	for epoch := uint64(2); epoch <= epochs; epoch++ {
 		replace(epoch)
-		settled.Store(v.oldest())
+		oldest.Store(v.oldest())
 	}
-	for settled.Load() < epochs {
-		settled.Store(v.oldest())
+	for oldest.Load() < epochs {
+		oldest.Store(v.oldest())
 	}
 	all.Wait()
-	require.Zero(t, broken.Load(), "something began under this epoch when all were to be newer")
+	require.Zero(t, broken.Load(), "a view of this epoch was pinned after oldest had returned a later one")
 }

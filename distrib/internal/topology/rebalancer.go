@@ -1,0 +1,307 @@
+package topology
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+)
+
+// DefaultRate is the default for Options.Rate, in bytes per second.
+const DefaultRate = 64 << 20
+
+// Options configures a Rebalancer. A field is required unless its comment gives a default or says
+// that it is optional.
+type Options struct {
+	Self    uint64
+	Store   core.Store
+	Replica *replica.Replica // backed by Store
+	Hints   *hint.Hints      // backed by Store
+	// Dirty is the node's set of slots that need repair. A leaving node waits until the set is
+	// empty. The Rebalancer adds to it after a change has removed a dead node, and after it
+	// delivers a hint that the other owners may lack. Dirty is optional if nothing runs repairs.
+	Dirty     *antientropy.DirtySet
+	Meta      core.MetaStore
+	Transport core.Transport
+	// Liveness returns the local failure detector's status for a node.
+	Liveness func(node uint64) core.Liveness
+	// QueryStage calls the Stage RPC of another node.
+	QueryStage func(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error)
+	// PersistEpoch durably records an epoch before the node adopts and reports it. The node needs
+	// the record to keep refusing register requests from older epochs after a restart. It is
+	// optional if there are no registers.
+	PersistEpoch func(epoch uint64) error
+	// Rebuilt reports whether this node has all of its data and may serve reads. The verify stage
+	// does not finish until it returns true. The default always returns true.
+	Rebuilt func() bool
+	// CanLeave returns an error if this node must not leave yet, for example because it is still a
+	// member of the metadata store. It is polled during the clean-up stage. By default, a node may
+	// leave as soon as it has handed off its data.
+	CanLeave func() error
+	// Rate limits the bytes of keys and values per second that this node transfers for rebalancing
+	// or scans for reaping. The default is DefaultRate.
+	Rate int64
+	// Interval is how often the driver of a change polls the participants. The default is 250 ms.
+	Interval time.Duration
+	// ReapAfter is the minimum age of a tombstone before this node reaps it, and also the interval
+	// between reaping rounds. The default is DefaultReapAfter.
+	ReapAfter time.Duration
+	Now       func() time.Time // defaults to time.Now
+	// OnReap, if set, is called with each reaped record. See replica.Replica.Reap.
+	OnReap func(key []byte, record core.Record)
+	// Serial makes the Rebalancer send one request at a time, in a deterministic order. The
+	// simulator sets it.
+	Serial bool
+	Logger *slog.Logger // optional
+}
+
+// Rebalancer runs one node's share of topology changes and of tombstone reaping. It also tracks the
+// views that the node's operations have pinned. It is safe for concurrent use.
+type Rebalancer struct {
+	opts       Options
+	views      viewSet
+	limiter    *rate.Limiter
+	taskWake   chan struct{} // signals a new topology to taskLoop
+	driverWake chan struct{} // signals a new topology to driveLoop
+
+	started     time.Time
+	reapWaitLog rate.Sometimes // rate-limits the log line about blocked reaping
+
+	mu        sync.Mutex // guards the fields below
+	progress  progress
+	ranges    []tokenRange // incoming ranges, indexed like progress.Ranges
+	problem   string
+	planSizes planSizeCache
+	reaping   reapProgress
+}
+
+// New returns a Rebalancer that resumes from the progress saved in opts.Store.
+func New(opts Options) (*Rebalancer, error) {
+	if opts.Rate == 0 {
+		opts.Rate = DefaultRate
+	}
+	if opts.Interval == 0 {
+		opts.Interval = 250 * time.Millisecond
+	}
+	if opts.ReapAfter == 0 {
+		opts.ReapAfter = DefaultReapAfter
+	}
+	if opts.Now == nil {
+		opts.Now = time.Now
+	}
+	if opts.OnReap == nil {
+		opts.OnReap = func([]byte, core.Record) {}
+	}
+	if opts.PersistEpoch == nil {
+		opts.PersistEpoch = func(uint64) error { return nil }
+	}
+	if opts.Rebuilt == nil {
+		opts.Rebuilt = func() bool { return true }
+	}
+	if opts.CanLeave == nil {
+		opts.CanLeave = func() error { return nil }
+	}
+	if opts.Logger == nil {
+		opts.Logger = slog.New(slog.DiscardHandler)
+	}
+	m := &Rebalancer{opts: opts, taskWake: make(chan struct{}, 1), driverWake: make(chan struct{}, 1)}
+	m.started, m.reapWaitLog.Interval = opts.Now(), 10*time.Minute
+	m.limiter = rate.NewLimiter(rate.Limit(opts.Rate), int(max(opts.Rate/8, 1)))
+	var err error
+	m.progress, err = loadProgress(opts.Store)
+	return m, err
+}
+
+// Adopt makes t the topology for new operations and wakes the background loops. It ignores t if the
+// node already has the same or a later epoch.
+func (m *Rebalancer) Adopt(t *core.Topology) error {
+	if err := m.opts.PersistEpoch(t.Epoch); err != nil {
+		return err
+	}
+	newer, err := m.views.adopt(t)
+	if !newer {
+		return err
+	}
+	for _, c := range []chan struct{}{m.taskWake, m.driverWake} {
+		select {
+		case c <- struct{}{}:
+		default:
+		}
+	}
+	return nil
+}
+
+// View pins and returns the current view for a new operation. The caller must call release when the
+// operation ends. View must not be called before the first successful Adopt.
+func (m *Rebalancer) View() (v *ring.View, release func()) {
+	h := m.views.acquire()
+	return h.view, h.release
+}
+
+// Admit checks a request from another node against the fence and the membership, and pins the
+// current view until release is called. It is meant for transport.ServerOptions.Admit. Its errors
+// match core.ErrRefused.
+func (m *Rebalancer) Admit(from, epoch uint64) (release func(), err error) {
+	return m.views.admit(from, epoch)
+}
+
+// CanServe returns an error that matches core.ErrRefused if this node must not coordinate
+// operations. That is the case if it has left the cluster, is being removed as dead, or is waiting
+// to join while another change runs. Changes do not wait for such a node, so its data and its view
+// may be stale, and the cluster might never learn of a write that it left incomplete.
+func (m *Rebalancer) CanServe() error {
+	h := m.views.current.Load()
+	if h == nil || h.serves[m.opts.Self] {
+		return nil
+	}
+	t := h.topology
+	switch accepted, known := h.accepts[m.opts.Self]; {
+	case !known:
+		return fmt.Errorf("this node has left the cluster (it is not in the topology of epoch %d): %w", t.Epoch, core.ErrRefused)
+	case !accepted:
+		return fmt.Errorf("topology change %s is removing node %s as dead: %w", t.Change.ID, nameOf(t, m.opts.Self), core.ErrRefused)
+	}
+	return fmt.Errorf("topology change %s is in progress and node %s is still waiting to join; use another node: %w", t.Change.ID, nameOf(t, m.opts.Self), core.ErrRefused)
+}
+
+// OldestEpoch returns the epoch of the oldest pinned view, or the current epoch if no older view is
+// pinned.
+func (m *Rebalancer) OldestEpoch() uint64 { return m.views.oldest() }
+
+// CanAcceptWrites returns an error that matches core.ErrRefused if this node must not coordinate
+// puts or store hints. It fails whenever CanServe does, because the other nodes might not accept
+// the hints later. It also fails on a leaving node in the clean-up stage, which is handing off its
+// hints or has already done so.
+func (m *Rebalancer) CanAcceptWrites() error {
+	if err := m.CanServe(); err != nil {
+		return err
+	}
+	if t := m.topology(); t != nil && t.Change != nil && t.Change.Stage == core.StageCleanUp && !hasMember(t.Change.Next, m.opts.Self) && hasMember(t.Members, m.opts.Self) {
+		return fmt.Errorf("this node is leaving the cluster; send the write to another node: %w", core.ErrRefused)
+	}
+	return nil
+}
+
+// topology returns the current topology, or nil before the first Adopt.
+func (m *Rebalancer) topology() *core.Topology {
+	if h := m.views.current.Load(); h != nil {
+		return h.topology
+	}
+	return nil
+}
+
+// group returns an errgroup that runs at most limit goroutines, or one if Options.Serial is set. A
+// limit of -1 means no limit.
+func (m *Rebalancer) group(ctx context.Context, limit int) (*errgroup.Group, context.Context) {
+	g, ctx := errgroup.WithContext(ctx)
+	if m.opts.Serial {
+		limit = 1
+	}
+	g.SetLimit(limit)
+	return g, ctx
+}
+
+// Run executes this node's stage tasks, and drives topology changes and reaping rounds when it is
+// this node's turn. It returns when ctx is done.
+func (m *Rebalancer) Run(ctx context.Context) {
+	var all sync.WaitGroup
+	all.Go(func() { m.taskLoop(ctx) })
+	all.Go(func() { m.driveLoop(ctx) })
+	all.Go(func() { m.reapLoop(ctx) })
+	all.Wait()
+}
+
+// DeliverHint sends a record that this node stored as a hint for target. If target still owns the
+// key and the view is steady, the record goes to target only. Otherwise it goes to all current
+// owners. A nil result means that every recipient has the record durably, so the caller may delete
+// the hint.
+//
+// If this node was the first to store a write and its reply was lost, no other node has that write.
+// The coordinator marked the key dirty, but its repair may have run before this delivery.
+// DeliverHint therefore marks the key dirty again after delivering such a write to target only.
+func (m *Rebalancer) DeliverHint(ctx context.Context, target uint64, key []byte, record core.Record) error {
+	h := m.views.acquire()
+	if h == nil {
+		return errors.New("deliver hint: this node has not loaded a topology yet")
+	}
+	defer h.release()
+	token := ring.TokenOf(key)
+	replicas := h.view.Replicas(token)
+	markDirty := false
+	if h.view.Steady() {
+		if i := slices.IndexFunc(replicas, func(s ring.Replica) bool { return s.Node == target }); i >= 0 {
+			markDirty = m.opts.Dirty != nil && m.wroteAsFallback(replicas, record)
+			replicas = replicas[i : i+1]
+		}
+	}
+	g, ctx := m.group(ctx, -1)
+	for _, s := range replicas {
+		if !h.accepts[s.Node] {
+			continue // being removed as dead
+		}
+		g.Go(func() error {
+			if err := m.opts.Transport.Merge(ctx, s.Node, &core.MergeRequest{Key: key, Record: record, Sync: core.SyncNow}); err != nil {
+				return fmt.Errorf("%s: %w", nameOf(h.topology, s.Node), err)
+			}
+			return nil
+		})
+	}
+	if err := g.Wait(); err != nil || !markDirty {
+		return err
+	}
+	return m.opts.Dirty.Mark(token.Hi)
+}
+
+// wroteAsFallback reports whether this node is not an owner but issued the dot of a version in
+// record, which means that it was the first node to store that version.
+func (m *Rebalancer) wroteAsFallback(owners []ring.Replica, record core.Record) bool {
+	return !slices.ContainsFunc(owners, func(s ring.Replica) bool { return s.Node == m.opts.Self }) &&
+		slices.ContainsFunc(record, func(s distrib.Sibling) bool { return s.Dot.Node == m.opts.Self })
+}
+
+// prepareToLeave delivers all hints on this node. It returns an error if dirty slots remain, or if
+// an operation from before epoch since is still running and could add hints or dirty slots. The
+// caller retries until it returns nil.
+func (m *Rebalancer) prepareToLeave(ctx context.Context, since uint64) error {
+	if oldest := m.views.oldest(); oldest < since {
+		return fmt.Errorf("waiting for operations from epoch %d to finish", oldest)
+	}
+	for _, k := range m.opts.Hints.Backlogs() {
+		_, err := m.opts.Hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error {
+			return m.DeliverHint(ctx, k.Target, key, record)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if m.opts.Dirty != nil && m.opts.Dirty.Count() > 0 {
+		return errors.New("waiting for dirty ranges to be repaired")
+	}
+	return nil
+}
+
+// throttle blocks until the rate limiter allows the given number of bytes.
+func (m *Rebalancer) throttle(ctx context.Context, bytes int) error {
+	for bytes > 0 {
+		n := min(bytes, m.limiter.Burst())
+		if err := m.limiter.WaitN(ctx, n); err != nil {
+			return err
+		}
+		bytes -= n
+	}
+	return nil
+}

@@ -1,0 +1,393 @@
+package topology
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+)
+
+const (
+	// concurrency is the number of ranges that a node streams or verifies at once.
+	concurrency = 4
+	// maxVerifyPasses is the number of exchanges after which a range counts as verified even if the
+	// last one found differences. Each exchange gives every node all versions that any of them had
+	// when it started, so the remaining differences come from concurrent writes.
+	maxVerifyPasses = 3
+	// maxRetryDelay caps the exponential backoff between attempts at a stage task.
+	maxRetryDelay = 5 * time.Second
+)
+
+// tokenRange is a range that this node gains in a change. The bounds are inclusive and are the high
+// 64 bits of tokens. The from field lists the old owners.
+type tokenRange struct {
+	first, last uint64
+	from        []uint64
+}
+
+// incomingRanges returns the ranges that node self gains in the change of t.
+func incomingRanges(t *core.Topology, self uint64) (list []tokenRange, err error) {
+	all, err := computeGains(t, t.Change.Next, t.Change.Dead)
+	if err != nil {
+		return nil, err
+	}
+	for _, g := range all {
+		if g.To == self {
+			for _, p := range splitAtWrap(g.Range) {
+				list = append(list, tokenRange{p[0], p[1], g.From})
+			}
+		}
+	}
+	return list, nil
+}
+
+// taskID identifies the stage task for t. The ID changes whenever a node must start a new task.
+// Without a change in progress, every epoch has a task of its own.
+func taskID(t *core.Topology) string {
+	if t.Change == nil {
+		return fmt.Sprintf("epoch %d", t.Epoch)
+	}
+	return t.Change.ID + " " + string(t.Change.Stage)
+}
+
+// taskLoop runs the task for the current topology, and replaces it whenever the task ID changes. It
+// returns when ctx is done.
+func (m *Rebalancer) taskLoop(ctx context.Context) {
+	last, stop := "", func() {}
+	defer func() { stop() }()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.taskWake:
+		}
+		t := m.topology()
+		if id := taskID(t); id != last {
+			stop()
+			m.setProblem("")
+			last, stop = id, m.startTask(ctx, t)
+		}
+	}
+}
+
+// TaskID identifies this node's current stage task.
+func (m *Rebalancer) TaskID() string { return taskID(m.topology()) }
+
+// RunTask makes one attempt at the current stage task, resuming from the saved progress. The caller
+// must retry after an error, and must cancel and call RunTask again when TaskID changes. Run does
+// both. The simulator calls RunTask directly.
+func (m *Rebalancer) RunTask(ctx context.Context) error { return m.attemptTask(ctx, m.topology()) }
+
+func (m *Rebalancer) setProblem(problem string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.problem = problem
+}
+
+// startTask runs the task for t in a goroutine and retries it until it succeeds. The returned
+// function cancels the task and waits for it to exit.
+func (m *Rebalancer) startTask(ctx context.Context, t *core.Topology) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		for wait := maxRetryDelay / 32; ; wait = min(2*wait, maxRetryDelay) {
+			if err := m.attemptTask(ctx, t); err == nil || ctx.Err() != nil {
+				return
+			}
+			select {
+			case <-time.After(wait):
+			case <-ctx.Done():
+			}
+		}
+	}()
+	return func() { cancel(); <-ended }
+}
+
+// attemptTask runs the task for t once, and records a failure for the node's report.
+func (m *Rebalancer) attemptTask(ctx context.Context, t *core.Topology) error {
+	err := m.stageTask(ctx, t)
+	if err != nil && ctx.Err() == nil {
+		if !IsReaping(t) { // the driver logs why reaping is blocked
+			m.opts.Logger.Warn("rebalancing task is blocked; retrying", "task", taskID(t), "error", err)
+		}
+		m.setProblem(err.Error())
+	}
+	return err
+}
+
+// stageTask does this node's work for topology t, resuming from the saved progress. If no change is
+// in progress, it drops unowned data and does the work for the reaping stage, if any.
+func (m *Rebalancer) stageTask(ctx context.Context, t *core.Topology) error {
+	if err := m.markDirtyAfterDeadRemoval(t); err != nil {
+		return err
+	}
+	if t.Change == nil {
+		if err := m.dropUnowned(ctx); err != nil || !IsReaping(t) {
+			return err
+		}
+		return m.reapTask(ctx, t)
+	}
+	if !hasTask(t.Change.Stage) {
+		return nil
+	}
+	list, err := incomingRanges(t, m.opts.Self)
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	m.progress.beginStage(t.Change)
+	m.ranges = list
+	done := m.progress.Done
+	m.mu.Unlock()
+	switch {
+	case done:
+		return nil
+	case mutants.Enabled(mutants.SkipRangeTransfer) && t.Change.Stage != core.StageCleanUp:
+	case t.Change.Stage == core.StageStream:
+		err = m.forEachRange(ctx, m.stream)
+	case t.Change.Stage == core.StageVerify:
+		err = m.forEachRange(ctx, m.verify)
+	default:
+		if !hasMember(t.Change.Next, m.opts.Self) {
+			err = errors.Join(m.opts.CanLeave(), m.prepareToLeave(ctx, t.Change.StageEpoch))
+		}
+		if err == nil {
+			err = m.dropUnowned(ctx)
+		}
+	}
+	if err == nil && t.Change.Stage == core.StageVerify && !m.opts.Rebuilt() {
+		err = errors.New("node is still rebuilding its data and cannot serve reads")
+	}
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.progress.finish()
+	m.problem = ""
+	m.progress.RemovedDead = t.Change.Stage == core.StageCleanUp && len(t.Change.Dead) > 0
+	return m.progress.save(m.opts.Store, core.SyncNow) // also syncs the streamed data
+}
+
+// markDirtyAfterDeadRemoval marks ranges dirty after the end of a change that removed dead nodes. A
+// dead node may have held the only hint or dirty slot for a write that some owner lacks. The
+// marking waits for the end of the change, because a write could rely on the dead node until then.
+// Each node marks the ranges of which it is the first owner, so the whole ring is covered.
+func (m *Rebalancer) markDirtyAfterDeadRemoval(t *core.Topology) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.progress.RemovedDead || m.opts.Dirty == nil || t.Change != nil && t.Change.ID == m.progress.Change {
+		return nil
+	}
+	h := m.views.acquire()
+	defer h.release()
+	var own []antientropy.TokenRange
+	for _, s := range h.view.ReadRing().Segments() {
+		if s.Nodes[0] == m.opts.Self {
+			own = append(own, antientropy.TokenRange{First: s.First.Hi, Last: s.Last.Hi})
+		}
+	}
+	if err := m.opts.Dirty.MarkRange(own...); err != nil {
+		return err
+	}
+	m.progress.RemovedDead = false
+	// Written after the marks, so it cannot survive without them.
+	return m.progress.save(m.opts.Store, core.SyncLater)
+}
+
+// forEachRange calls do concurrently for each incoming range that is not done yet, and saves the
+// progress after each.
+func (m *Rebalancer) forEachRange(ctx context.Context, do func(context.Context, tokenRange) (size dataSize, err error)) error {
+	g, ctx := m.group(ctx, concurrency)
+	for i, p := range m.ranges {
+		m.mu.Lock()
+		done := m.progress.isDone(i)
+		m.mu.Unlock()
+		if done {
+			continue
+		}
+		g.Go(func() error {
+			size, err := do(ctx, p)
+			if err != nil {
+				return err
+			}
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			m.progress.markDone(i, size)
+			m.problem = ""
+			return m.progress.save(m.opts.Store, core.SyncLater)
+		})
+	}
+	return g.Wait()
+}
+
+// stream copies the records and the registers of a range from its old owners. It returns the size
+// of this node's data in the range afterwards.
+func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, err error) {
+	size, _, err = m.exchange(ctx, p.first, p.last, p.from)
+	for _, from := range p.from {
+		if err == nil {
+			err = antientropy.CopyRegisters(ctx, m.opts.Transport, from, p.first, p.last, m.throttle, m.adoptRegister)
+		}
+	}
+	return size, err
+}
+
+// adoptRegister stores the register state that an old owner has accepted. The copy is safe because,
+// by the time it is read, the old owner no longer accepts requests from before the change.
+func (m *Rebalancer) adoptRegister(key, state []byte) error {
+	_, err := m.opts.Replica.Adopt(key, state)
+	return err
+}
+
+// verify repeats the exchange for a range until it finds no difference, at most maxVerifyPasses
+// times. It returns the size of this node's data in the range afterwards.
+func (m *Rebalancer) verify(ctx context.Context, p tokenRange) (size dataSize, err error) {
+	m.mu.Lock()
+	streamed := m.progress.Streamed
+	m.mu.Unlock()
+	// The node lost its store after streaming. An exchange would restore the records but not the
+	// registers.
+	if !streamed {
+		if size, err = m.stream(ctx, p); err != nil {
+			return size, err
+		}
+	}
+	for range maxVerifyPasses {
+		differed := false
+		if size, differed, err = m.exchange(ctx, p.first, p.last, p.from); err != nil || !differed {
+			break
+		}
+	}
+	return size, err
+}
+
+// exchange repairs a token range between this node and others. It returns the size of this node's
+// data in the range afterwards, and whether any record was sent. The size is an upper bound: a key
+// that this node both had and received counts twice.
+func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others []uint64) (size dataSize, differed bool, err error) {
+	var keys, bytes atomic.Int64
+	r, err := antientropy.Exchange(ctx, m.opts.Transport, append([]uint64{m.opts.Self}, others...), first, last, antientropy.Options{
+		Sync: core.SyncLater, Throttle: m.throttle, Serial: m.opts.Serial, ConcurrentWrites: true,
+		OnSend: func(node uint64, n int) {
+			if node == m.opts.Self {
+				keys.Add(1)
+				bytes.Add(int64(n))
+			}
+		},
+	})
+	return dataSize{r.InitialKeys + int(keys.Load()), r.InitialBytes + bytes.Load()}, r.Sent > 0, err
+}
+
+// dropUnowned deletes the data that this node stores but does not own, after pushing it to the
+// owners. It pins the view throughout, so that a new change cannot start streaming a range to this
+// node while the range is being deleted.
+func (m *Rebalancer) dropUnowned(ctx context.Context) error {
+	h := m.views.acquire()
+	defer h.release()
+	if !h.view.Steady() || !hasMember(allNodes(h.topology), m.opts.Self) {
+		return nil
+	}
+	for _, run := range unownedSegments(h.view.ReadRing(), m.opts.Self) {
+		first, last := run[0].First.Hi, run[len(run)-1].Last.Hi
+		if some, err := m.hasData(first, last); err != nil || !some {
+			if err != nil {
+				return err
+			}
+			continue
+		}
+		if err := m.pushToOwners(ctx, run); err != nil {
+			return err
+		}
+		// Ranges are addressed by the high 64 bits of tokens, and the value at either end may be
+		// shared with a segment that this node owns. Leave those two values alone.
+		if run[0].First != (ring.Token{}) {
+			first++
+		}
+		if run[len(run)-1].Last.Hi != math.MaxUint64 {
+			last--
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if first <= last {
+			if err := m.opts.Replica.DeleteRange(first, last); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// pushToOwners sends this node's records in the given segments to their owners, and makes them
+// durable there. The caller is about to delete the local copy.
+func (m *Rebalancer) pushToOwners(ctx context.Context, run []ring.Segment) error {
+	var owners []uint64 // nodes that may have received records
+	for _, s := range run {
+		some, err := m.hasData(s.First.Hi, s.Last.Hi)
+		if err == nil && some {
+			_, _, err = m.exchange(ctx, s.First.Hi, s.Last.Hi, s.Nodes)
+		}
+		if err != nil {
+			return err
+		}
+		for _, id := range s.Nodes {
+			if some && !slices.Contains(owners, id) {
+				owners = append(owners, id)
+			}
+		}
+	}
+	for _, id := range owners {
+		// An empty merge with SyncNow syncs all earlier writes on the owner, including those of a
+		// previous attempt that failed.
+		if err := m.opts.Transport.Merge(ctx, id, &core.MergeRequest{Key: syncBarrierKey, Sync: core.SyncNow}); err != nil {
+			return fmt.Errorf("sync the records handed off to node %d: %w", id, err)
+		}
+	}
+	return nil
+}
+
+// syncBarrierKey is the key of the empty merge that forces a sync. Nothing is stored under it.
+var syncBarrierKey = []byte("settle")
+
+// unownedSegments returns the segments of r that node self does not own, grouped into runs of
+// adjacent segments.
+func unownedSegments(r *ring.Ring, self uint64) (runs [][]ring.Segment) {
+	startRun := true
+	for _, s := range r.Segments() {
+		own := false
+		for _, id := range s.Nodes {
+			own = own || id == self
+		}
+		switch {
+		case own:
+			startRun = true
+			continue
+		case startRun:
+			runs = append(runs, nil)
+		}
+		startRun = false
+		runs[len(runs)-1] = append(runs[len(runs)-1], s)
+	}
+	return runs
+}
+
+// hasData reports whether this node stores any record in a token range.
+func (m *Rebalancer) hasData(first, last uint64) (bool, error) {
+	found := errors.New("found")
+	lower, upper := core.TokenBounds(core.DataPrefix(), first, last)
+	err := m.opts.Store.Scan(lower, upper, func(_, _ []byte) error { return found })
+	if errors.Is(err, found) {
+		return true, nil
+	}
+	return false, err
+}
