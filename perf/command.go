@@ -12,60 +12,81 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/perf/internal/adapter"
+	"github.com/cambiumdb/cambium/perf/internal/child"
+	"github.com/cambiumdb/cambium/perf/internal/host"
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/runner"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-// Command is one invocation of kvbench, its flags already parsed. The zero values of Dir, JSON,
-// HTML and Benchstat mean a temporary directory and none of these reports.
+// Command holds the parsed flags of one kvbench invocation. Each exported method runs one
+// subcommand.
 type Command struct {
-	Engines   Engines
-	Config    Config // Config.Engine and Config.Compaction may be lists separated by commas
-	Runs      int    // how often the whole sequence is run, each time in a new directory
-	Dir       string // kept when given
-	JSON      string // file for the report; "-" is Stdout, and the text then goes to Stderr
-	HTML      string // file for the report with charts
-	Benchstat string // file for lines in Go's benchmark format; "-" is Stdout, after the text
-	Markdown  string // file of sections that gets one, called Title, or has it replaced
+	Config    workload.Config // Config.Engine and Config.Compaction may be comma-separated lists
+	Runs      int             // number of rounds, each in a new directory
+	Dir       string          // working directory, which is kept; if empty, a temporary one is used
+	JSON      string          // JSON report file; "-" selects Stdout and moves the text to Stderr
+	HTML      string          // HTML report file
+	Benchstat string          // Go benchmark format file; "-" prints the lines to Stdout after the text
+	Markdown  string          // Markdown file in which the section Title is added or replaced
 	Title     string
-	Args      []string
-	Stdout    *os.File // the report
-	Stderr    *os.File // progress
+	Args      []string // the command line, for the report
+	Stdout    *os.File // receives the text report
+	Stderr    *os.File // receives progress output
 
-	// Optional leaves engines out that this program and kvbench-peers lack.
+	// Optional skips unavailable engines instead of failing.
 	Optional bool
 	// Strict makes a missed target of a scenario an error.
 	Strict bool
+
+	engines adapter.Engines // the engines that can run without kvbench-peers
 }
 
-// text returns where the report for people goes.
-func (c *Command) text() *Text {
-	if c.JSON == "-" {
-		return NewText(c.Stderr)
+// NewCommand returns a Command with the default settings that uses the arguments and standard
+// streams of the current process.
+func NewCommand() *Command {
+	return &Command{
+		Config: workload.DefaultConfig(), Runs: 1, Args: os.Args, Stdout: os.Stdout, Stderr: os.Stderr,
+		engines: adapter.BuiltIn(),
 	}
-	return NewText(c.Stdout)
 }
 
-// measuring is a command while its measurements go on.
-type measuring struct {
-	c       *Command
-	engines []string
-	dir     string
-	report  *Report
-	text    *Text
-	own     bool
-	peers   string   // the path of kvbench-peers, where it is needed
-	missed  []string // targets, where that is an error
+// AutoRate is the value of Config.Rate for "--rate auto". It measures throughput in a closed loop
+// and then latency in an open loop.
+const AutoRate = workload.AutoRate
+
+// text returns the printer for the text report.
+func (c *Command) text() *report.Text {
+	if c.JSON == "-" {
+		return report.NewText(c.Stderr)
+	}
+	return report.NewText(c.Stdout)
 }
 
-// within runs body in the working directory, writes the reports and removes what is to be
-// removed, whatever happened. The error joins body's, the report's problems and those of
-// cleaning up.
-func (c *Command) within(ctx context.Context, kind string, measurements int, body func(m *measuring) error) error {
+// execution holds the state of a running command.
+type execution struct {
+	c               *Command
+	engines         []string
+	dir             string
+	report          *report.Report
+	text            *report.Text
+	separateProcess bool
+	peers           string   // path of kvbench-peers, if it is needed
+	missed          []string // missed targets, if Strict is set
+}
+
+// execute validates the flags, sets up the working directory, calls body and writes the reports. It
+// always removes a temporary working directory. measurements is the number of measurements that
+// body makes with each engine. The result joins the error from body or from the report's checks
+// with any cleanup error.
+func (c *Command) execute(ctx context.Context, kind string, measurements int, body func(m *execution) error) error {
 	if c.Runs < 1 || c.Runs > 1000 {
 		return cli.Usagef("--runs %d: want 1 to 1000", c.Runs)
 	}
-	engines := splitList(c.Config.Engine)
+	engines := workload.SplitList(c.Config.Engine)
 	if len(engines) == 0 {
-		return cli.Usagef("--engine names no engine: try --engine cambium")
+		return cli.Usagef("--engine is empty: try --engine cambium")
 	}
 	if err := c.Config.Validate(); err != nil {
 		return err
@@ -74,13 +95,13 @@ func (c *Command) within(ctx context.Context, kind string, measurements int, bod
 	if err != nil {
 		return err
 	}
-	dir, done, err := WorkDir(c.Dir)
+	dir, done, err := host.WorkDir(c.Dir)
 	if err != nil {
 		return errors.Join(err, out.close())
 	}
-	m := &measuring{
+	m := &execution{
 		c: c, engines: engines, dir: dir, text: c.text(),
-		report: NewReport(kind, c.Args, dir, c.Config, time.Now()),
+		report: report.New(kind, c.Args, dir, c.Config, time.Now()),
 	}
 	if err = m.prepare(ctx, measurements); err == nil {
 		err = body(m)
@@ -90,49 +111,49 @@ func (c *Command) within(ctx context.Context, kind string, measurements int, bod
 	}
 	err = errors.Join(err, out.close())
 	if err == nil && c.Markdown != "" {
-		title := cmp.Or(c.Title, CommandLine(c.Args))
-		err = WriteSection(c.Markdown, title, m.report.Markdown(title))
+		title := cmp.Or(c.Title, report.CommandLine(c.Args))
+		err = report.WriteSection(c.Markdown, title, m.report.Markdown(title))
 	}
 	if err == nil {
 		err = m.report.Err()
 	}
 	if err == nil && m.missed != nil {
-		err = &CheckError{Problems: m.missed}
+		err = &cli.CheckError{Problems: m.missed}
 	}
 	return errors.Join(err, done())
 }
 
-// prepare finds kvbench-peers if it is needed, gives each engine a process of its own if there is
-// more than one measurement (of each engine there are as many as measurements says) or a limit, and
-// tells the conditions.
-func (m *measuring) prepare(ctx context.Context, measurements int) error {
+// prepare locates kvbench-peers if it is needed and prints the engines' conditions. It also decides
+// whether each measurement gets a separate process, which is the case if kvbench-peers is used, if
+// there is more than one measurement, or if there is a memory limit.
+func (m *execution) prepare(ctx context.Context, measurements int) error {
 	c := m.c
-	foreign := slices.ContainsFunc(m.engines, func(e string) bool { return c.Engines[e] == nil })
-	if foreign {
+	needPeers := slices.ContainsFunc(m.engines, func(e string) bool { return c.engines[e] == nil })
+	if needPeers {
 		if err := m.findPeers(ctx); err != nil {
 			return err
 		}
 	}
-	m.own = m.peers != "" || len(m.engines)*measurements > 1 || c.Config.Memory > 0
+	m.separateProcess = m.peers != "" || len(m.engines)*measurements > 1 || c.Config.Memory > 0
 	m.text.Fairness(m.report.Fairness, m.engines)
 	return nil
 }
 
-// findPeers finds kvbench-peers and asks it for the conditions. Optional engines that are not to
-// be had are taken off the list.
-func (m *measuring) findPeers(ctx context.Context) error {
+// findPeers locates kvbench-peers and queries the conditions of its engines. If Optional is set, it
+// removes unavailable engines from the list.
+func (m *execution) findPeers(ctx context.Context) error {
 	c := m.c
-	say := func(format string, args ...any) { fmt.Fprintf(c.Stderr, format, args...) }
-	has := func(e string) bool { return c.Engines[e] != nil }
-	path, err := FindPeers(ctx, say)
+	logf := func(format string, args ...any) { fmt.Fprintf(c.Stderr, format, args...) }
+	has := func(e string) bool { return c.engines[e] != nil }
+	path, err := child.FindPeers(ctx, logf)
 	if err == nil {
 		m.peers = path
 		cfg := c.Config
 		cfg.Engine = strings.Join(m.engines, ",")
-		m.report.Fairness, err = peersConditions(ctx, path, cfg)
-		has = func(e string) bool { return c.Engines[e] != nil || knows(m.report.Fairness, e) }
+		m.report.Fairness, err = child.QueryConditions(ctx, path, cfg)
+		has = func(e string) bool { return c.engines[e] != nil || child.HasEngine(m.report.Fairness, e) }
 	} else if c.Optional && ctx.Err() == nil {
-		say("measuring without the other engines: %v\n", err)
+		logf("measuring without the other engines: %v\n", err)
 		err = nil
 	}
 	if c.Optional {
@@ -141,85 +162,75 @@ func (m *measuring) findPeers(ctx context.Context) error {
 	return err
 }
 
-// measure performs task with one engine and configuration, in this process or in one of its own.
-func (m *measuring) measure(ctx context.Context, dir string, cfg Config, task Task) (Run, error) {
-	open, missing := m.c.Engines.Find(cfg.Engine)
-	if !m.own {
+// measure runs task with one engine and configuration, in this process or in a child process.
+func (m *execution) measure(ctx context.Context, dir string, cfg workload.Config, task child.Task) (report.Run, error) {
+	open, missing := m.c.engines.Find(cfg.Engine)
+	if !m.separateProcess {
 		if missing != nil {
-			return Run{}, missing
+			return report.Run{}, missing
 		}
-		b := Bench{
-			Open: open, Config: cfg, Done: m.text.Phase,
+		b := runner.Bench{
+			Open: open, Config: cfg, OnPhase: m.text.Phase,
 			Progress: func(label, unit string, total int64) *cli.Progress {
 				return cli.NewProgress(m.c.Stderr, label, unit, total)
 			},
 		}
-		run, err := b.Perform(ctx, dir, task)
-		run.Isolation = &Isolation{}
+		run, err := task.Run(ctx, &b, dir)
+		run.Isolation = &host.Isolation{}
 		return run, err
 	}
 	program := []string{m.peers}
 	if missing == nil {
 		self, err := os.Executable()
 		if err != nil {
-			return Run{}, err
+			return report.Run{}, err
 		}
 		program = []string{self, os.Args[0]}
 	}
-	one := child{
-		program: program, stderr: m.c.Stderr, phase: m.text.Phase,
-		job: jobMessage{Protocol: protocol, Dir: dir, Config: cfg, Task: task},
+	one := child.Process{
+		Program: program, Stderr: m.c.Stderr, OnPhase: m.text.Phase,
+		Dir: dir, Config: cfg, Task: task,
 	}
-	return one.run(ctx)
+	return one.Run(ctx)
 }
 
-func splitList(s string) []string {
-	var out []string
-	for _, name := range strings.Split(s, ",") {
-		if name = strings.TrimSpace(name); name != "" {
-			out = append(out, name)
-		}
-	}
-	return out
-}
-
-// RunWorkloads is `kvbench run`: the named workloads in order, for each engine and round, each
-// in a directory of its own; rounds of several engines take turns.
+// RunWorkloads implements "kvbench run". It runs the named workloads in order, once for each engine
+// and round, each time in a separate directory. The engines alternate within each round.
 func (c *Command) RunWorkloads(ctx context.Context, names ...string) error {
-	if _, err := FindWorkloads(names...); err != nil {
+	if _, err := workload.Find(names...); err != nil {
 		return err
 	}
-	return c.rounds(ctx, Task{Kind: "run", Names: names})
+	return c.rounds(ctx, child.Task{Kind: "run", Names: names})
 }
 
-// YCSB is `kvbench ycsb`: the records are loaded, then the named core workloads run in order.
+// YCSB implements "kvbench ycsb". It loads the records and runs the named core workloads in order.
 func (c *Command) YCSB(ctx context.Context, names ...string) error {
-	if _, err := FindYCSB(names...); err != nil {
+	if _, err := workload.FindYCSB(names...); err != nil {
 		return err
 	}
-	return c.rounds(ctx, Task{Kind: "ycsb", Names: names})
+	return c.rounds(ctx, child.Task{Kind: "ycsb", Names: names})
 }
 
-// rounds performs task with each engine in turn, as often as Runs says, and sums up.
-func (c *Command) rounds(ctx context.Context, task Task) error {
-	return c.within(ctx, task.Kind, c.Runs, func(m *measuring) error {
+// rounds runs task with each engine in turn, for Runs rounds, and prints the summaries.
+func (c *Command) rounds(ctx context.Context, task child.Task) error {
+	return c.execute(ctx, task.Kind, c.Runs, func(m *execution) error {
 		for round := range c.Runs {
 			for _, engine := range m.engines {
 				sub := c.subdirectory(m.dir, engine, round, len(m.engines))
 				cfg := c.Config
 				cfg.Engine = engine
-				if err := CheckSpace(m.dir, cfg.LiveBytes()); err != nil {
+				if err := host.CheckSpace(m.dir, cfg.LiveBytes()); err != nil {
 					return err
 				}
-				m.text.Header(append(cfg.Lines(), c.where(sub, m.report))...)
+				m.text.Header(append(cfg.Describe(), c.describeDir(sub, m.report))...)
 				run, err := m.measure(ctx, sub, cfg, task)
 				if err != nil {
 					return err
 				}
 				run.Round = round
-				m.text.Whole(run)
+				m.text.Totals(run)
 				m.report.Runs = append(m.report.Runs, run)
-				if err := c.tidy(m.dir, sub); err != nil {
+				if err := c.cleanUp(m.dir, sub); err != nil {
 					return err
 				}
 			}
@@ -227,13 +238,14 @@ func (c *Command) rounds(ctx context.Context, task Task) error {
 		for _, engine := range m.engines {
 			m.text.Summary(m.report.Only(engine))
 		}
-		m.report.Ratios = Ratios(m.report.Runs)
+		m.report.Ratios = report.Ratios(m.report.Runs)
 		m.text.Ratios(m.report.Ratios)
 		return nil
 	})
 }
 
-// subdirectory is dir itself for a single measurement, so that --dir can be used again.
+// subdirectory returns the directory for one measurement. A single measurement uses dir itself, so
+// that a later command can reuse its data through --dir.
 func (c *Command) subdirectory(dir, engine string, round, engines int) string {
 	if c.Runs == 1 && engines == 1 {
 		return dir
@@ -241,33 +253,34 @@ func (c *Command) subdirectory(dir, engine string, round, engines int) string {
 	return filepath.Join(dir, fmt.Sprintf("%s-%d", engine, round+1))
 }
 
-// tidy removes the directory of one round unless it is to be kept.
-func (c *Command) tidy(dir, sub string) error {
+// cleanUp removes the directory of one measurement, unless --dir was given.
+func (c *Command) cleanUp(dir, sub string) error {
 	if c.Dir != "" || sub == dir {
 		return nil
 	}
 	return os.RemoveAll(sub)
 }
 
-func (c *Command) where(dir string, report *Report) string {
+func (c *Command) describeDir(dir string, r *report.Report) string {
 	kept := "removed afterwards"
 	if c.Dir != "" {
 		kept = "kept"
 	}
-	return fmt.Sprintf("in %s (%s, %s)", dir, report.Machine.FileSystem, kept)
+	return fmt.Sprintf("in %s (%s, %s)", dir, r.Machine.FileSystem, kept)
 }
 
-// LoadData is `kvbench load`: a data set in, read back and, with verify, compared. path is a
-// file of JSON lines; without one, generate records are made up.
+// LoadData implements "kvbench load". It loads a data set and reads it back, and compares every
+// value if verify is set. The data set is the JSON Lines file at path or, if path is empty, the
+// given number of generated records.
 func (c *Command) LoadData(ctx context.Context, path string, generate int64, verify bool) error {
 	switch {
 	case path != "" && generate != 0:
-		return cli.Usagef("load %s and --generate %d: give one of them", path, generate)
+		return cli.Usagef("load: the file %s and --generate %d are mutually exclusive", path, generate)
 	case path == "" && generate < 1:
-		return cli.Usagef("load wants a FILE.jsonl or FILE.jsonl.zst, or --generate N")
+		return cli.Usagef("load needs FILE.jsonl, FILE.jsonl.zst or --generate N")
 	}
-	task := Task{Kind: "load", Load: LoadTask{Path: path, Generate: generate, Verify: verify}}
-	name, open := task.Load.source(c.Config.Seed)
+	task := child.Task{Kind: "load", Load: child.LoadTask{Path: path, Generate: generate, Verify: verify}}
+	name, open := task.Load.Source(c.Config.Seed)
 	probe, err := open()
 	if err != nil {
 		return err
@@ -275,22 +288,22 @@ func (c *Command) LoadData(ctx context.Context, path string, generate int64, ver
 	if err := probe.Close(); err != nil {
 		return err
 	}
-	return c.within(ctx, "load", c.Runs, func(m *measuring) error {
+	return c.execute(ctx, "load", c.Runs, func(m *execution) error {
 		for round := range c.Runs {
 			for _, engine := range m.engines {
 				cfg := c.Config
 				cfg.Engine = engine
 				sub := c.subdirectory(m.dir, engine, round, len(m.engines))
-				m.text.Header("loading "+name, strings.Join(cfg.Lines()[1:], "\n"), c.where(sub, m.report))
+				m.text.Header("loading "+name, strings.Join(cfg.Describe()[1:], "\n"), c.describeDir(sub, m.report))
 				run, err := m.measure(ctx, sub, cfg, task)
 				if err != nil {
 					return err
 				}
 				run.Round = round
-				m.text.Whole(run)
+				m.text.Totals(run)
 				m.text.DataSet(*run.DataSet)
 				m.report.Runs = append(m.report.Runs, run)
-				if err := c.tidy(m.dir, sub); err != nil {
+				if err := c.cleanUp(m.dir, sub); err != nil {
 					return err
 				}
 			}
@@ -299,13 +312,14 @@ func (c *Command) LoadData(ctx context.Context, path string, generate int64, ver
 	})
 }
 
-// Doctor is `kvbench doctor`: what this machine offers to a benchmark, as text or JSON.
+// Doctor implements "kvbench doctor". It checks whether the machine is suitable for benchmarks and
+// prints the results as text or JSON.
 func (c *Command) Doctor() error {
 	dir := c.Dir
 	if dir == "" {
-		dir = tempParent()
+		dir = host.TempParent()
 	}
-	d := Doctor(dir)
+	d := host.Doctor(dir)
 	if c.JSON == "-" {
 		return errors.Join(d.WriteJSON(c.Stdout), d.Err())
 	}
@@ -321,3 +335,16 @@ func (c *Command) Doctor() error {
 	c.text().Doctor(d)
 	return d.Err()
 }
+
+// Compare implements "kvbench compare". It prints the metrics of the JSON reports in the files base
+// and now, and returns an error if one of the conditions in failIf holds for the new report.
+func (c *Command) Compare(base, now, failIf string) error {
+	return report.CompareFiles(c.Stdout, base, now, failIf)
+}
+
+// ServeCommand is the hidden subcommand with which a Command starts the current executable as a
+// child process. The executable must respond to it by calling Command.Serve.
+const ServeCommand = child.ServeCommand
+
+// Serve runs the measurement that the parent process sends on standard input.
+func (c *Command) Serve(ctx context.Context) error { return child.Serve(ctx, c.engines, c.Stderr) }

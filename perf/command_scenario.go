@@ -5,42 +5,48 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/perf/internal/child"
+	"github.com/cambiumdb/cambium/perf/internal/host"
+	"github.com/cambiumdb/cambium/perf/internal/scenario"
 )
 
-// Scenarios is `kvbench scenario`: each named scenario with each engine. task holds the times.
-func (c *Command) Scenarios(ctx context.Context, task Task, names ...string) error {
-	scenarios, err := FindScenarios(names...)
+// Scenarios implements "kvbench scenario". It runs each named scenario with each engine. ttl is
+// the time to live in ttl-churn, and idle limits how long a scenario waits for space to be
+// reclaimed.
+func (c *Command) Scenarios(ctx context.Context, ttl, idle time.Duration, names ...string) error {
+	scenarios, err := scenario.Find(names...)
 	if err != nil {
 		return err
 	}
-	var acts []act
+	var measurements []scenario.Measurement
 	for _, s := range scenarios {
-		acts = append(acts, c.acts(s.Name)...)
+		measurements = append(measurements, scenario.Measurements(s.Name, c.Config)...)
 	}
-	return c.within(ctx, "scenario", len(acts), func(m *measuring) error {
+	return c.execute(ctx, "scenario", len(measurements), func(m *execution) error {
 		var missed []string
 		for _, engine := range m.engines {
-			for i, a := range acts {
-				cfg := a.config
+			for i, a := range measurements {
+				cfg := a.Config
 				cfg.Engine = engine
-				if err := CheckSpace(m.dir, cfg.LiveBytes()); err != nil {
+				if err := host.CheckSpace(m.dir, cfg.LiveBytes()); err != nil {
 					return err
 				}
-				sub := filepath.Join(m.dir, engine+"-"+a.dir)
-				if used := diskUsage(sub); used > 0 && !a.onward {
-					return cli.Usagef("%s holds %s already: scenarios want a new directory", sub, cli.Bytes(used))
+				sub := filepath.Join(m.dir, engine+"-"+a.Dir)
+				if used := host.DiskUsage(sub); used > 0 && !a.Continues {
+					return cli.Usagef("%s already contains %s: a scenario needs an empty directory", sub, cli.Bytes(used))
 				}
-				m.text.Header(append(append([]string{a.label + " with " + engine}, cfg.Lines()...), c.where(sub, m.report))...)
-				task.Kind, task.Names, task.Stage = "scenario", []string{a.scenario}, a.stage
+				m.text.Header(append(append([]string{a.Label + " with " + engine}, cfg.Describe()...), c.describeDir(sub, m.report))...)
+				task := child.Task{Kind: "scenario", Names: []string{a.Scenario}, Params: scenario.Params{Stage: a.Stage, TTL: ttl, Idle: idle}}
 				run, err := m.measure(ctx, sub, cfg, task)
 				if err != nil {
-					return fmt.Errorf("%s: %w", a.label, err)
+					return fmt.Errorf("%s: %w", a.Label, err)
 				}
-				run.Name += " " + a.label
-				m.text.Whole(run)
-				m.text.printf("\n")
+				run.Name += " " + a.Label
+				m.text.Totals(run)
+				m.text.Printf("\n")
 				m.text.Findings(run)
 				m.report.Runs = append(m.report.Runs, run)
 				for _, f := range run.Findings {
@@ -48,7 +54,7 @@ func (c *Command) Scenarios(ctx context.Context, task Task, names ...string) err
 						missed = append(missed, fmt.Sprintf("%s: %s is %s, want %s", run.Name, f.Name, f.Value, f.Target))
 					}
 				}
-				if c.Dir == "" && !(i+1 < len(acts) && acts[i+1].onward) {
+				if c.Dir == "" && !(i+1 < len(measurements) && measurements[i+1].Continues) {
 					if err := os.RemoveAll(sub); err != nil {
 						return err
 					}
@@ -60,41 +66,4 @@ func (c *Command) Scenarios(ctx context.Context, task Task, names ...string) err
 		}
 		return nil
 	})
-}
-
-// act is one measurement of a scenario.
-type act struct {
-	scenario, label, dir string
-	config               Config
-	stage                int
-	onward               bool // in the directory that the act before left
-}
-
-func (c *Command) acts(scenario string) []act {
-	one := act{scenario: scenario, label: scenario, dir: scenario, config: c.Config}
-	var all []act
-	switch scenario {
-	case "large-values":
-		for _, size := range largeSizes {
-			a := one
-			a.label += " " + size.String()
-			a.dir += "-" + size.String()
-			a.config.ValueSize = size
-			a.config.Keys = max(10, c.Config.LiveBytes()/int64(size))
-			a.config.Ops, a.config.Duration = 0, 0
-			all = append(all, a)
-		}
-	case "policy-switch":
-		for i, policy := range policyStages {
-			a := one
-			a.label += fmt.Sprintf(" %d", i+1)
-			a.config.Compaction = policy
-			a.stage, a.onward = i, i > 0
-			a.config.Duration = 0
-			all = append(all, a)
-		}
-	default:
-		all = append(all, one)
-	}
-	return all
 }

@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"io"
 	"os"
+
+	"github.com/cambiumdb/cambium/perf/internal/report"
 )
 
-// outputs are the files that a command writes its report to. They are created before it
-// measures, so that a wrong path does not cost a measurement.
+// outputs holds the files to which a command writes its report. They are created before the
+// measurement starts, so that an invalid path fails early.
 type outputs struct {
-	writers []func(r *Report) error
+	writers []func(r *report.Report) error
 	files   []*os.File
 }
 
@@ -18,11 +20,11 @@ func (c *Command) createOutputs() (*outputs, error) {
 	o := &outputs{}
 	for _, f := range []struct {
 		flag, path string
-		write      func(r *Report, w io.Writer) error
+		write      func(r *report.Report, w io.Writer) error
 	}{
-		{"--json", c.JSON, (*Report).WriteJSON},
-		{"--benchstat", c.Benchstat, (*Report).WriteBenchstat},
-		{"--html", c.HTML, (*Report).WriteHTML},
+		{"--json", c.JSON, (*report.Report).WriteJSON},
+		{"--benchstat", c.Benchstat, (*report.Report).WriteBenchstat},
+		{"--html", c.HTML, (*report.Report).WriteHTML},
 	} {
 		if f.path == "" {
 			continue
@@ -36,7 +38,7 @@ func (c *Command) createOutputs() (*outputs, error) {
 			o.files = append(o.files, created)
 			out = created
 		}
-		o.writers = append(o.writers, func(r *Report) error {
+		o.writers = append(o.writers, func(r *report.Report) error {
 			if err := f.write(r, out); err != nil {
 				return fmt.Errorf("%s: %w", f.flag, err)
 			}
@@ -46,7 +48,7 @@ func (c *Command) createOutputs() (*outputs, error) {
 	return o, nil
 }
 
-func (o *outputs) write(r *Report) error {
+func (o *outputs) write(r *report.Report) error {
 	var all error
 	for _, w := range o.writers {
 		all = errors.Join(all, w(r))

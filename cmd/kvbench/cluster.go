@@ -14,19 +14,23 @@ func clusterCommand(parsed *bool) *cobra.Command {
 	var chaos, phases, mix string
 	cmd := &cobra.Command{
 		Use:   "cluster (--start N | --endpoint HOST:PORT,..)",
-		Short: "put load on a cluster, and on etcd and Redis beside it",
-		Long: `Puts load on a cluster through the Go client and reports throughput, latency,
-outcomes, what a read found, and CPU time for each operation. --start runs the
-nodes here, of the kvnode beside this program, in a temporary directory.
+		Short: "benchmark a cluster, optionally compared with etcd and Redis",
+		Long: `Generates load on a cluster through the Go client. Reports throughput, latency,
+operation outcomes, stale or missing reads, and CPU time per operation. --start
+runs local nodes in a temporary directory, using the kvnode binary in the same
+directory as kvbench.
 
-With --rate half each phase is run as fast as it goes, and then at half of that
-in an open loop: latency counts from the intended start. --chaos kills (SIGKILL)
-or stops (SIGSTOP) servers meanwhile; in the first of the two it does not. They are
-called n1, n2, ... Afterwards all serve again, and it is told how long it takes
-until the nodes hold the same, and whether anything acknowledged is gone.
+With --rate half, each phase first runs as fast as possible. It then runs in an
+open loop at half that rate, with latency measured from the scheduled start.
 
---peer measures etcd (as many members as nodes) and Redis (n1 is the primary, the
-others are replicas; a put is SET and WAIT 1) in the same run: make peers.`,
+--chaos kills (SIGKILL) or pauses (SIGSTOP) the servers n1, n2, ... during a phase.
+With --rate half, it applies only to the open loop. Afterwards all servers are
+restored, and the report shows how long the replicas took to converge and whether
+any acknowledged write was lost.
+
+--peer also measures etcd, with as many members as there are nodes, or Redis. For
+Redis, n1 is the primary, the others are replicas, and a put is SET followed by
+WAIT 1. Run "make peers" first.`,
 		Example: "  kvbench cluster --start 3 --peer etcd,redis --runs 3\n" +
 			"  kvbench cluster --start 3 --peer etcd --consistency linearizable --phases put,get,cas --clients 16\n" +
 			"  kvbench cluster --start 3 --mix put=50,get=50 --rate 2000 --duration 30s --chaos kill:n3@10s+5s,stop:n2@20s+3s\n" +
@@ -51,32 +55,33 @@ others are replicas; a put is SET and WAIT 1) in the same run: make peers.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&cfg.Endpoints, "endpoint", nil, "nodes of a cluster that runs, without TLS")
-	f.IntVar(&cfg.Nodes, "start", 0, "how many nodes to start here")
-	f.StringSliceVar(&cfg.Peers, "peer", nil, "what else to measure: etcd, redis")
-	f.StringVar(&cfg.Consistency, "consistency", cfg.Consistency, "of puts and gets: one, quorum, all, linearizable")
-	f.StringVar(&cfg.Sync, "sync", cfg.Sync, "when a write is durable at each node that is started: per-write, per-second")
-	f.IntVar(&cfg.Clients, "clients", cfg.Clients, "how many operations are under way at most")
-	f.Int64Var(&cfg.Keys, "keys", cfg.Keys, "number of keys, all of which are put first")
-	f.Var(&cfg.ValueSize, "value-size", "bytes of a value, such as 1000 or 64KiB")
-	f.Float64Var(&cfg.Compressible, "compressible", cfg.Compressible, "how much smaller a good compressor makes the values; 1: not at all")
-	f.StringVar(&phases, "phases", "put,get", "what to measure, one after another: put, get, or cas, by which all clients increment one key, with --consistency linearizable")
-	f.StringVar(&mix, "mix", "", "shares of one phase that does both, such as put=50,get=50, in place of --phases")
-	f.Var(&cfg.Rate, "rate", "operations per second, begun on time whatever the servers do (open loop); max: as fast as it goes (closed loop); half: max, then half of what that was")
+	f.StringSliceVar(&cfg.Endpoints, "endpoint", nil, "addresses of the nodes of a running cluster (TLS is not supported)")
+	f.IntVar(&cfg.Nodes, "start", 0, "number of local nodes to start")
+	f.StringSliceVar(&cfg.Peers, "peer", nil, "other systems to measure: etcd, redis")
+	f.StringVar(&cfg.Consistency, "consistency", cfg.Consistency, "consistency level of puts and gets: one, quorum, all, linearizable")
+	f.StringVar(&cfg.Sync, "sync", cfg.Sync, "WAL sync policy of the started servers: per-write, per-second")
+	f.IntVar(&cfg.Clients, "clients", cfg.Clients, "number of concurrent clients, each with one operation in flight")
+	f.Int64Var(&cfg.Keys, "keys", cfg.Keys, "number of keys, all of which are written before the measurement")
+	f.Var(&cfg.ValueSize, "value-size", "value size in bytes, such as 1000 or 64KiB")
+	f.Float64Var(&cfg.Compressible, "compressible", cfg.Compressible, "compression ratio of the values; 1 is incompressible")
+	f.StringVar(&phases, "phases", "put,get", "phases to run in order: put, get, cas (all clients increment one key; needs --consistency linearizable)")
+	f.StringVar(&mix, "mix", "", "run one mixed phase instead of --phases, with percentages such as put=50,get=50")
+	f.Var(&cfg.Rate, "rate", "operations per second, issued on a fixed schedule (open loop); max runs as fast as possible (closed loop); half runs at max and then at half of that rate")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "how long each phase is measured")
-	f.IntVar(&cfg.Rounds, "runs", cfg.Rounds, "rounds; engines take turns within each, with new servers")
-	f.StringVar(&chaos, "chaos", "", "what happens to servers, such as kill:n3@30s,kill:n1@40s+5s,stop:n2@5s+3s: what, whom, when, and for how long if not to the end")
-	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "names the stream of operations and values")
+	f.IntVar(&cfg.Rounds, "runs", cfg.Rounds, "number of rounds; each round measures every system with new servers")
+	f.StringVar(&chaos, "chaos", "", "faults to inject, as ACTION:SERVER@START[+DURATION], such as kill:n3@30s,stop:n2@5s+3s; without a duration, a fault lasts until the phase ends")
+	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "seed for the generated operations and values")
 	f.BoolVar(&c.Strict, "strict", false, "exit with 1 when a target is missed")
-	f.StringVar(&c.Dir, "dir", "", "directory for what servers keep, kept afterwards but for that (default: a temporary one, removed)")
-	f.StringVar(&c.Profile, "profile", "", "directory for CPU profiles of the clients and of the nodes that are started, a file for each and each phase of the last round; takes some speed")
-	f.StringVar(&c.JSON, "json", "", "write the report as JSON to this file; - writes it to stdout and the text to stderr")
-	f.StringVar(&c.Markdown, "markdown", "", "put the tables into this Markdown file, as the section called --title")
-	f.StringVar(&c.Title, "title", "", "section of --markdown; one that is there is replaced (default: the command)")
+	f.StringVar(&c.Dir, "dir", "", "parent directory for the servers' data; the directory is kept but the data is removed (default: a temporary directory)")
+	f.StringVar(&c.Profile, "profile", "", "directory for CPU profiles of the clients and the started nodes, one for each phase of the last round; profiling lowers throughput")
+	f.StringVar(&c.JSON, "json", "", "write the report as JSON to this file; with -, JSON goes to stdout and the text to stderr")
+	f.StringVar(&c.Markdown, "markdown", "", "write the result tables to this Markdown file, as the section named by --title")
+	f.StringVar(&c.Title, "title", "", "section title for --markdown; an existing section is replaced (default: the command line)")
 	return cmd
 }
 
-// clientsCommand is what kvbench runs itself as to put load on a cluster.
+// clientsCommand returns the hidden command with which kvbench runs its cluster load generator in a
+// child process.
 func clientsCommand(parsed *bool) *cobra.Command {
 	return &cobra.Command{
 		Use:    cluster.LoadCommand,

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A short run of what a user calls: three nodes, one of which is killed and comes back. Nothing that was
-// acknowledged is lost, and no process and no file is left.
+// TestCluster runs the real binaries with three nodes, one of which is killed and restarted. No
+// acknowledged write may be lost, and no process or file may remain afterwards.
 func TestCluster(t *testing.T) {
 	bin, tmp, profiles := t.TempDir(), t.TempDir(), t.TempDir()
 	build := exec.Command("go", "build", "-o", bin+string(filepath.Separator), ".", "../kvnode")
@@ -75,14 +75,14 @@ func TestCluster(t *testing.T) {
 	running, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	require.NoError(t, err)
 	for _, p := range running {
-		if line, err := os.ReadFile(p); err == nil { // else it has just ended
+		if line, err := os.ReadFile(p); err == nil { // on error, the process has just exited
 			require.False(t, strings.Contains(string(line), bin) || strings.Contains(string(line), tmp), "%s still runs: %q", p, line)
 		}
 	}
 }
 
-// What cannot be measured says what to try.
-func TestClusterRefuses(t *testing.T) {
+// Invalid flags produce usage errors that explain the valid values.
+func TestClusterUsageErrors(t *testing.T) {
 	for want, args := range map[string][]string{
 		"want 1 to 9 nodes":    {},
 		"is not an event":      {"--start", "3", "--chaos", "kill"},

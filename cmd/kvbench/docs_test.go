@@ -12,8 +12,9 @@ import (
 	"github.com/cambiumdb/cambium/perf"
 )
 
-// TestDocsNameWhatIsThere holds docs/kvbench.md to the command tree, both ways.
-func TestDocsNameWhatIsThere(t *testing.T) {
+// TestDocsMatchCommands checks that the kvbench reference mentions every command, flag and
+// scenario, and no flag that does not exist.
+func TestDocsMatchCommands(t *testing.T) {
 	b, err := os.ReadFile("../../docs/kvbench.md")
 	require.NoError(t, err)
 	text := string(b)
@@ -26,7 +27,7 @@ func TestDocsNameWhatIsThere(t *testing.T) {
 		require.Contains(t, text, "kvbench "+cmd.Name())
 		visit(cmd, func(f *pflag.Flag) {
 			if !flags[f.Name] {
-				require.Contains(t, text, "`--"+f.Name, "docs/kvbench.md does not tell of --%s of %s", f.Name, cmd.Name())
+				require.Contains(t, text, "`--"+f.Name, "docs/kvbench.md does not mention --%s of %s", f.Name, cmd.Name())
 			}
 			flags[f.Name] = true
 		})
@@ -34,7 +35,7 @@ func TestDocsNameWhatIsThere(t *testing.T) {
 	for _, m := range regexp.MustCompile(`--([a-z][a-z-]+)`).FindAllStringSubmatch(text, -1) {
 		require.True(t, flags[m[1]], "docs/kvbench.md names --%s, which no command has", m[1])
 	}
-	for _, s := range perf.Scenarios() {
+	for _, s := range perf.ScenarioHelp() {
 		require.Contains(t, text, "| "+s.Name+" |")
 	}
 }

@@ -1,14 +1,22 @@
-// Command kvbench measures storage engines: throughput, latency, where each written byte went,
-// and what the machine offers. The measuring is package perf's.
+// Command kvbench benchmarks storage engines and clusters. It reports throughput, latency and write
+// amplification by cause, and checks whether a machine is suitable for benchmarks. Packages perf
+// and perf/cluster implement the measurements.
 //
 //	kvbench run fillrandom,readrandom --keys 1000000 --value-size 1000
 //	kvbench load packages.jsonl.zst
 //	kvbench writeamp --keys 2000000 --value-size 500 --memtable 4MiB --compression none
 //	kvbench doctor
 //
-// Exit codes: 0 ok; 1 the measurement failed, or one of its own checks did (a wrong value, a
-// ledger more than 3 % from the kernel's count, a failed doctor check), or it was interrupted;
-// 2 usage; 5 corruption; 6 the directory is locked by another process.
+// Exit codes:
+//
+//	0  success
+//	1  the measurement failed or was interrupted, or a check failed
+//	2  usage error
+//	5  corruption
+//	6  another process has locked the directory
+//
+// The checks detect wrong values, engine write counters that differ from the kernel's by more than
+// 3%, and the problems that "kvbench doctor" looks for.
 package main
 
 import (
@@ -21,19 +29,18 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/perf"
 )
 
 func main() {
-	// A reader that closes standard output (head) or a terminal that goes away ends the measurement as
-	// an interrupt does, so that nothing temporary stays behind.
+	// Treat a closed standard output (as with "| head") and a terminal hangup like an interrupt, so
+	// that temporary files are still removed.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	ctx, cancel := context.WithCancel(ctx)
 	broken := make(chan os.Signal, 1)
 	signal.Notify(broken, syscall.SIGPIPE)
 	go func() {
 		for range broken {
-			if perf.Abandoned(os.Stdout) { // else it is a connection to a server that was killed
+			if cli.IsBrokenPipe(os.Stdout) { // SIGPIPE may also come from a killed server's socket
 				cancel()
 			}
 		}

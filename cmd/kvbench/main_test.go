@@ -27,7 +27,8 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// hold DIR opens a database in this process until the script ends.
+// hold implements the script command "hold DIR", which keeps a database open, and therefore locked,
+// until the script ends.
 func hold(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: hold DIR")
@@ -37,7 +38,8 @@ func hold(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Defer(func() { ts.Check(db.Close()) })
 }
 
-// exitcode CODE COMMAND.. runs a command and wants that exit code.
+// exitcode implements the script command "exitcode CODE COMMAND ARG..", which runs a command and
+// checks its exit code.
 func exitcode(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
 		ts.Fatalf("usage: exitcode CODE COMMAND ARG..")

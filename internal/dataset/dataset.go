@@ -167,7 +167,7 @@ func textOrBase64(name string, text *string, raw *[]byte, line []byte) ([]byte, 
 	case text == nil:
 		return nil, fmt.Errorf("has neither %q nor %q", name, name+"64")
 	}
-	// encoding/json replaces an unpaired surrogate with U+FFFD, which would silently alter the data.
+	// encoding/json replaces an unpaired surrogate with U+FFFD, which silently alters the data.
 	if strings.ContainsRune(*text, utf8.RuneError) && !bytes.ContainsRune(line, utf8.RuneError) &&
 		!bytes.Contains(bytes.ToLower(line), []byte(`\ufffd`)) {
 		return nil, fmt.Errorf("%q holds half of a surrogate pair: give bytes as base64 in %q", name, name+"64")

@@ -14,9 +14,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/proc"
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/child"
+	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 // Command is one invocation of `kvbench cluster`, with its flags already parsed.
@@ -56,7 +59,7 @@ func (c *Command) Run(ctx context.Context) (err error) {
 		defer func() { err = errors.Join(err, f.Close()) }()
 		out = f
 	}
-	dir, done, err := perf.WorkDir(c.Dir)
+	dir, done, err := host.WorkDir(c.Dir)
 	if err != nil {
 		return err
 	}
@@ -77,7 +80,7 @@ func (c *Command) Run(ctx context.Context) (err error) {
 	if rep.Fairness, err = fairness(c.Config); err != nil {
 		return err
 	}
-	perf.NewText(text).Fairness(rep.Fairness, c.Config.engines())
+	perfreport.NewText(text).Fairness(rep.Fairness, c.Config.engines())
 	if err := b.runRounds(ctx, rep); err != nil {
 		return err
 	}
@@ -103,7 +106,7 @@ func (c *Command) write(rep *report, out io.Writer) error {
 		}
 	}
 	if c.Markdown != "" {
-		if err := rep.writeSection(c.Markdown, cmp.Or(c.Title, perf.CommandLine(c.Args))); err != nil {
+		if err := rep.writeSection(c.Markdown, cmp.Or(c.Title, perfreport.CommandLine(c.Args))); err != nil {
 			return fmt.Errorf("--markdown: %w", err)
 		}
 	}
@@ -112,7 +115,7 @@ func (c *Command) write(rep *report, out io.Writer) error {
 		problems = append(problems, rep.missedTargets()...)
 	}
 	if problems != nil {
-		return &perf.CheckError{Problems: problems}
+		return &cli.CheckError{Problems: problems}
 	}
 	return nil
 }
@@ -122,7 +125,7 @@ func (r *report) writeSection(path, title string) error {
 	r.print(&tables)
 	head := *r.head
 	head.Fairness = r.Fairness
-	return perf.WriteSection(path, title, head.Section(title, tables.String(), r.Config.engines()))
+	return perfreport.WriteSection(path, title, head.Section(title, tables.String(), r.Config.engines()))
 }
 
 // bench holds the state shared by all rounds of a benchmark.
@@ -145,7 +148,7 @@ func (b *bench) findPrograms(ctx context.Context) error {
 	if len(b.cfg.Peers) == 0 {
 		return nil
 	}
-	peers, err := perf.FindPeers(ctx, b.progressf)
+	peers, err := child.FindPeers(ctx, b.progressf)
 	b.peersProgram = []string{peers}
 	return err
 }
@@ -210,7 +213,7 @@ func (m *engineBench) setUp(ctx context.Context) (err error) {
 		return err
 	}
 	unix.Sync() // do not charge this engine for earlier writes that are still in the page cache
-	m.result.Pauses = perf.MeasurePauses(time.Second)
+	m.result.Pauses = host.MeasurePauses(time.Second)
 	s := &servers{supervisor: proc.NewSupervisor(), dir: m.dir}
 	if err := s.start(ctx, engine, m.cfg); err != nil {
 		s.supervisor.Close()

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cambiumdb/cambium/perf"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 
 	"github.com/cambiumdb/cambium/internal/proc"
 )
@@ -16,7 +16,7 @@ import (
 const etcdVersion = "3.7.3"
 
 // fairness returns the table of conditions under which each engine is measured.
-func fairness(cfg Config) ([]perf.Condition, error) {
+func fairness(cfg Config) ([]perfreport.Condition, error) {
 	servers, redis := fmt.Sprint(cfg.Nodes), ""
 	if len(cfg.Endpoints) > 0 {
 		servers = "existing cluster at " + strings.Join(cfg.Endpoints, ",")
@@ -36,7 +36,7 @@ func fairness(cfg Config) ([]perf.Condition, error) {
 	if cfg.Consistency == linearizable {
 		put, sync = linearizable, "synced before it is acknowledged"
 	}
-	rows := []perf.Condition{
+	rows := []perfreport.Condition{
 		{Name: "version", Values: map[string]string{loadgen.Etcd: etcdVersion, loadgen.Redis: redis}},
 		{Name: "servers", Values: map[string]string{loadgen.Cambium: servers + ", 3 copies of each key", loadgen.Etcd: fmt.Sprintf("%d members", cfg.Nodes), loadgen.Redis: fmt.Sprintf("a primary and %d replicas", cfg.Nodes-1)}},
 		{Name: "put", Values: map[string]string{loadgen.Cambium: put, loadgen.Etcd: "put", loadgen.Redis: "SET and WAIT 1 in one message"}},
@@ -45,7 +45,7 @@ func fairness(cfg Config) ([]perf.Condition, error) {
 		{Name: "clients", Values: map[string]string{loadgen.Cambium: "distrib/client, a stream to each node", loadgen.Etcd: "clientv3, a connection to each member", loadgen.Redis: "go-redis, a connection for each client"}},
 	}
 	if slices.ContainsFunc(cfg.Mixes, func(m Mix) bool { return m.CAS }) {
-		rows = append(rows, perf.Condition{Name: "cas", Values: map[string]string{
+		rows = append(rows, perfreport.Condition{Name: "cas", Values: map[string]string{
 			loadgen.Cambium: "Client.Update: compare-and-swap, retried on conflict", loadgen.Etcd: "transaction: put if the revision is unchanged, else get",
 		}})
 	}

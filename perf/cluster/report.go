@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/results"
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
 // schema identifies the JSON format of report. Adding a field keeps the version. Removing a field
@@ -19,17 +21,17 @@ const schema = "cambium.kvbench.cluster/2"
 
 // report is the result of `kvbench cluster`.
 type report struct {
-	Schema   string           `json:"schema"`
-	Time     time.Time        `json:"time"`
-	Command  []string         `json:"command,omitempty"`
-	Build    results.Build    `json:"build"`
-	Machine  results.Machine  `json:"machine"`
-	Config   Config           `json:"config"`
-	Fairness []perf.Condition `json:"fairness,omitempty"`
-	Runs     []engineRun      `json:"runs"`
-	Verdicts []verdict        `json:"verdicts,omitempty"`
+	Schema   string                 `json:"schema"`
+	Time     time.Time              `json:"time"`
+	Command  []string               `json:"command,omitempty"`
+	Build    results.Build          `json:"build"`
+	Machine  results.Machine        `json:"machine"`
+	Config   Config                 `json:"config"`
+	Fairness []perfreport.Condition `json:"fairness,omitempty"`
+	Runs     []engineRun            `json:"runs"`
+	Verdicts []verdict              `json:"verdicts,omitempty"`
 
-	head *perf.Report
+	head *perfreport.Report
 }
 
 // engineRun holds the results of one engine in one round.
@@ -38,7 +40,7 @@ type engineRun struct {
 	Engine string       `json:"engine"`
 	Steps  []stepResult `json:"steps"`
 	// Pauses holds the machine's scheduling pauses, measured just before the servers started.
-	Pauses perf.Pauses `json:"pauses"`
+	Pauses host.Pauses `json:"pauses"`
 }
 
 // stepResult is the load generator's result for a step, plus measurements of the servers.
@@ -74,7 +76,7 @@ var ratioTargets = map[string]map[string]map[string]float64{
 var latencyTargets = map[string]time.Duration{"put": 20 * time.Millisecond, "get": 10 * time.Millisecond}
 
 func newReport(cfg Config, command []string, dir string, now time.Time) *report {
-	head := perf.NewReport("cluster", command, dir, perf.Config{}, now)
+	head := perfreport.New("cluster", command, dir, workload.Config{}, now)
 	return &report{Schema: schema, Time: head.Time, Command: command, Build: head.Build, Machine: head.Machine, Config: cfg, head: head}
 }
 
@@ -183,10 +185,10 @@ func latencyVerdict(step string, own []stepResult, target time.Duration) verdict
 }
 
 // mainLatency returns the latency of the step's puts, or of its gets if it has no puts.
-func (m stepResult) mainLatency() perf.Latency {
+func (m stepResult) mainLatency() perfreport.Latency {
 	switch {
 	case m.Puts == nil && m.Gets == nil:
-		return perf.Latency{}
+		return perfreport.Latency{}
 	case m.Puts == nil:
 		return *m.Gets
 	}

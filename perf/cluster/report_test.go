@@ -8,8 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 // step returns a result whose latencies are derived from p99.
@@ -20,7 +21,7 @@ func step(name string, rate, perSecond float64, p99 time.Duration) stepResult {
 		Step: loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: name[:3]}, Rate: rate, Duration: 10 * time.Second}, Elapsed: 10 * time.Second, OK: ok, Throughput: perSecond,
 		MaxGap: 5 * p99, MedianGap: 3 * p99, ClientCPU: cpu / 4,
 	}}
-	l := &perf.Latency{Op: m.Mix.Name, Count: ok, P50: p99 / 8, P90: p99 / 3, P99: p99, P999: 2 * p99, Max: 4 * p99}
+	l := &perfreport.Latency{Op: m.Mix.Name, Count: ok, P50: p99 / 8, P90: p99 / 3, P99: p99, P999: 2 * p99, Max: 4 * p99}
 	if m.Mix.Name == "put" {
 		m.Puts = l
 	} else {
@@ -44,7 +45,7 @@ func sample() *report {
 		unknown := step("get", 0, 60_000, time.Millisecond)
 		unknown.ServerCPU = nil
 		r.Runs = append(r.Runs,
-			engineRun{Round: round, Engine: loadgen.Redis, Pauses: perf.Pauses{Share: 0.02 * faster, Longest: 4 * time.Millisecond}, Steps: []stepResult{step("put", 0, 9100, 4*time.Millisecond), step("put-half", 4550, 4550, time.Millisecond), unknown}},
+			engineRun{Round: round, Engine: loadgen.Redis, Pauses: host.Pauses{Share: 0.02 * faster, Longest: 4 * time.Millisecond}, Steps: []stepResult{step("put", 0, 9100, 4*time.Millisecond), step("put-half", 4550, 4550, time.Millisecond), unknown}},
 			engineRun{Round: round, Engine: loadgen.Cambium, Steps: []stepResult{step("put", 0, 9000*faster, 20*time.Millisecond), half, step("get", 0, 25_000*faster, 8*time.Millisecond), step("get-half", 12_500, 12_500, 11*time.Millisecond)}},
 			engineRun{Round: round, Engine: loadgen.Etcd, Steps: []stepResult{step("put", 0, 2000, 60*time.Millisecond), peer, step("get", 0, 5000, 30*time.Millisecond)}},
 		)

@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 // print writes the report as human-readable tables.
@@ -71,7 +72,7 @@ func (r *report) latencies(w io.Writer) {
 	g.Row("step", "engine", "op", "p50", "p90", "p99", "p99.9", "max")
 	r.forEachRow(func(name, engine string, list []stepResult) {
 		m, _, _ := median(list)
-		for _, l := range []*perf.Latency{m.Puts, m.Gets} {
+		for _, l := range []*perfreport.Latency{m.Puts, m.Gets} {
 			if l != nil {
 				g.Row(name, engine, l.Op, cli.Seconds(l.P50), cli.Seconds(l.P90), cli.Seconds(l.P99), cli.Seconds(l.P999), cli.Seconds(l.Max))
 				name, engine = "", ""
@@ -88,7 +89,7 @@ func (r *report) pauses(w io.Writer) {
 	_, engines := r.names()
 	g := cli.NewGrid(0, 1)
 	for _, engine := range engines {
-		var worst perf.Pauses
+		var worst host.Pauses
 		for _, run := range r.Runs {
 			if run.Engine == engine && run.Pauses.Longest >= worst.Longest {
 				worst = run.Pauses

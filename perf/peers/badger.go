@@ -13,12 +13,14 @@ import (
 	"github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/options"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/adapter"
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-// OpenBadger opens Dgraph's Badger. It is a perf.Opener. Badger's counters belong to the
-// process: measure one at a time.
-func OpenBadger(dir string, cfg perf.Config) (perf.Engine, error) {
+// openBadger is the adapter.Opener for Dgraph's Badger. Badger's counters are global to the
+// process, so only one instance can be measured at a time.
+func openBadger(dir string, cfg workload.Config) (adapter.Engine, error) {
 	if err := needOneOf("badger", "--compaction", cfg.Compaction, "leveled"); err != nil {
 		return nil, err
 	}
@@ -27,7 +29,7 @@ func OpenBadger(dir string, cfg perf.Config) (perf.Engine, error) {
 		return nil, err
 	}
 	if cfg.Memory > 0 {
-		_, heap := badgerShareOf(cfg)
+		_, heap := badgerSizing(cfg)
 		debug.SetMemoryLimit(heap)
 	}
 	b := &badgerEngine{opts: opts, start: readBadgerCounters(), kernel: countKernel()}
@@ -35,7 +37,7 @@ func OpenBadger(dir string, cfg perf.Config) (perf.Engine, error) {
 		return nil, err
 	}
 	if cfg.Sync == "per-second" {
-		b.pacer = startPacer(500*time.Millisecond, func() error {
+		b.syncer = startSyncer(500*time.Millisecond, func() error {
 			b.mu.RLock()
 			defer b.mu.RUnlock()
 			return b.db.Sync()
@@ -44,32 +46,35 @@ func OpenBadger(dir string, cfg perf.Config) (perf.Engine, error) {
 	return b, nil
 }
 
-// badgerShareOf gives Badger two memtables, a quarter of the rest as its cache, and its Go heap five eighths of the process at most. Its
-// tables are mapped: what the heap does not take is the kernel's cache of them. With four memtables a process limited to 1 GiB is killed in
-// the first overwrite. With half of the rest as its cache, and a heap that may grow to the limit, 60 MiB are left to mapped pages: it
-// overwrote 4,600 keys a second, and reads of 600 MB/s from the device had not ended after ten minutes.
-func badgerShareOf(cfg perf.Config) (s share, heap int64) {
-	s = shareOf(cfg)
+// badgerSizing returns Badger's memory sizes and a limit for the Go heap. Badger gets two memtables
+// and a quarter of the usual block cache, and the heap is limited to 5/8 of the budget.
+//
+// Badger maps its tables into memory, so it needs the rest of the budget as page cache. With four
+// memtables, a process limited to 1 GiB is OOM-killed during the first overwrite. With a larger
+// block cache and no heap limit, the mapped tables thrash.
+func badgerSizing(cfg workload.Config) (s sizing, heap int64) {
+	s = defaultSizing(cfg)
 	s.memtables = 2
-	s.rest()
+	s.deriveSizes()
 	s.cache /= 4
 	return s, s.budget / 8 * 5
 }
 
-// badgerOptions says a Config in Badger's words.
-func badgerOptions(dir string, cfg perf.Config) (badger.Options, error) {
-	s, _ := badgerShareOf(cfg)
+// badgerOptions translates cfg to Badger's options.
+func badgerOptions(dir string, cfg workload.Config) (badger.Options, error) {
+	s, _ := badgerSizing(cfg)
 	o := badger.DefaultOptions(dir).
 		WithLogger(nil).
 		WithSyncWrites(cfg.Sync == "per-write").
-		WithDetectConflicts(false). // nothing here reads before it writes
+		WithDetectConflicts(false). // no transaction reads before it writes
 		WithMemTableSize(s.memtable).
 		WithNumMemtables(s.memtables).
 		WithBlockCacheSize(s.cache).
 		WithIndexCacheSize(0). // all indexes and filters stay in memory
 		WithBaseLevelSize(s.firstLevel).
 		WithNumCompactors(max(2, s.compactions)).
-		WithValueThreshold(min(1<<20, s.memtable*15/100)) // its default, or the most for small memtables
+		// Use Badger's default, or the largest threshold that it permits for a small memtable.
+		WithValueThreshold(min(1<<20, s.memtable*15/100))
 	switch cfg.Compression {
 	case "default", "zstd":
 		o = o.WithCompression(options.ZSTD).WithZSTDCompressionLevel(3)
@@ -85,13 +90,13 @@ func badgerOptions(dir string, cfg perf.Config) (badger.Options, error) {
 
 type badgerEngine struct {
 	opts   badger.Options
-	pacer  *pacer
-	start  badgerCounters // when it was opened
+	syncer *periodicSyncer
+	start  badgerCounters // the counters when the engine was opened
 	kernel kernelCount
 
-	mu           sync.RWMutex // guards everything below: Settle opens the directory anew
+	mu           sync.RWMutex // guards the fields below; Settle replaces db
 	db           *badger.DB
-	hits, misses int64 // of the block caches of databases that Settle closed
+	hits, misses int64 // block cache counts of the instances that Settle closed
 }
 
 func (b *badgerEngine) Put(key, value []byte) error {
@@ -102,7 +107,7 @@ func (b *badgerEngine) Delete(key []byte) error {
 	return b.update(func(txn *badger.Txn) error { return txn.Delete(key) })
 }
 
-func (b *badgerEngine) Apply(ops []perf.Op) error {
+func (b *badgerEngine) Apply(ops []adapter.Op) error {
 	return b.update(func(txn *badger.Txn) error {
 		for _, op := range ops {
 			var err error
@@ -122,7 +127,7 @@ func (b *badgerEngine) Apply(ops []perf.Op) error {
 func (b *badgerEngine) update(fn func(txn *badger.Txn) error) error {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	return errors.Join(b.db.Update(fn), b.pacer.mark())
+	return errors.Join(b.db.Update(fn), b.syncer.markDirty())
 }
 
 func (b *badgerEngine) Get(key []byte, use func([]byte)) (found bool, err error) {
@@ -149,7 +154,7 @@ func (b *badgerEngine) Scan(start []byte, limit int, visit func(key, value []byt
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	err = b.db.View(func(txn *badger.Txn) error {
-		// Values lie beside their keys, so that fetching ahead would only copy them.
+		// Values are stored inline with their keys, so prefetching would only copy them.
 		it := txn.NewIterator(badger.IteratorOptions{})
 		defer it.Close()
 		for it.Seek(start); it.Valid(); it.Next() {
@@ -170,11 +175,11 @@ func (b *badgerEngine) Scan(start []byte, limit int, visit func(key, value []byt
 	return n, err
 }
 
-// Settle closes and opens the directory, since nothing else makes Badger write its memtable to a
-// table, and waits for the compactions that follow.
+// Settle reopens the database, which is the only way to make Badger flush its memtable, and then
+// waits for the resulting compactions.
 func (b *badgerEngine) Settle(ctx context.Context) error {
 	if err := b.reopen(); err != nil {
-		return fmt.Errorf("badger: close and open: %w", err)
+		return fmt.Errorf("badger: reopen: %w", err)
 	}
 	return waitIdle(ctx, func() bool {
 		for _, l := range b.levels() {
@@ -216,15 +221,15 @@ func (b *badgerEngine) levels() []badger.LevelInfo {
 }
 
 func (b *badgerEngine) Close() error {
-	err := b.pacer.stop()
+	err := b.syncer.stop()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return errors.Join(err, b.db.Close())
 }
 
-func (b *badgerEngine) Stats() perf.Stats {
+func (b *badgerEngine) Stats() adapter.Stats {
 	now := readBadgerCounters()
-	s := perf.Stats{Reads: perf.ReadStats{
+	s := adapter.Stats{Reads: report.ReadStats{
 		Gets:         now.gets - b.start.gets,
 		TablesProbed: now.filterChecks - b.start.filterChecks,
 		FilterChecks: now.filterChecks - b.start.filterChecks,
@@ -233,19 +238,19 @@ func (b *badgerEngine) Stats() perf.Stats {
 	hits, misses := cacheUse(b.db)
 	s.Reads.CacheHits, s.Reads.CacheMisses = b.hits+hits, b.misses+misses
 	b.mu.RUnlock()
-	s.Reads.BlockReads = s.Reads.CacheMisses // from mapped files
+	s.Reads.BlockReads = s.Reads.CacheMisses // a miss reads from a mapped file
 	for level := range now.compaction {
 		if n := now.compaction[level] - b.start.compaction[level]; n > 0 {
-			s.Writes = append(s.Writes, perf.WriteRow{Cause: "compaction", Level: level, Bytes: n})
+			s.Writes = append(s.Writes, report.WriteRow{Cause: "compaction", Level: level, Bytes: n})
 		}
 	}
 	if n := now.blob - b.start.blob; n > 0 {
-		s.Writes = append(s.Writes, perf.WriteRow{Cause: "blob", Level: -1, Bytes: n})
+		s.Writes = append(s.Writes, report.WriteRow{Cause: "blob", Level: -1, Bytes: n})
 	}
-	// Its memtables' logs are mapped files, and the tables it flushes are not counted.
-	s.Writes = b.kernel.addRest(s.Writes, "wal+flush")
+	// Badger has no counters for its WAL, which is a mapped file, or for its flushes.
+	s.Writes = b.kernel.addUnattributed(s.Writes, "wal+flush")
 	for _, l := range b.levels() {
-		level := perf.LevelStats{Level: l.Level, Tables: l.NumTables, Bytes: l.Size, Runs: min(1, l.NumTables)}
+		level := report.LevelStats{Level: l.Level, Tables: l.NumTables, Bytes: l.Size, Runs: min(1, l.NumTables)}
 		if l.Level == 0 {
 			level.Runs = l.NumTables
 		} else if l.TargetSize > 0 && l.Size > l.TargetSize && l.Level < b.opts.MaxLevels-1 {
@@ -256,10 +261,11 @@ func (b *badgerEngine) Stats() perf.Stats {
 	return s
 }
 
-// badgerCounters are Badger's own, summed over every Badger that the process ever opened.
+// badgerCounters holds Badger's expvar counters, which accumulate over all instances in the
+// process.
 type badgerCounters struct {
 	gets, filterChecks, blob int64
-	compaction               [8]int64 // by the level written to
+	compaction               [8]int64 // bytes by output level
 }
 
 func readBadgerCounters() (c badgerCounters) {

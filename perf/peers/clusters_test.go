@@ -17,28 +17,29 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// address is a port of the loopback interface that is free.
-func address(t *testing.T) string {
+// freeAddress returns a loopback address whose port is unused.
+func freeAddress(t *testing.T) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
 	return l.Addr().String()
 }
 
-// load fills an engine with keys, overwrites some, and reads all: what a kvbench asks of kvbench-peers.
-func load(t *testing.T, engine string, also []loadgen.Step, endpoints ...string) {
+// runLoad drives the load generator as kvbench does. It writes all keys, runs a mixed load and the
+// extra steps, and verifies every key.
+func runLoad(t *testing.T, engine string, extra []loadgen.Step, endpoints ...string) {
 	var in, out bytes.Buffer
-	orders := json.NewEncoder(&in)
-	require.NoError(t, orders.Encode(loadgen.Job{
+	requests := json.NewEncoder(&in)
+	require.NoError(t, requests.Encode(loadgen.Job{
 		Protocol: loadgen.Protocol, Engine: engine, Endpoints: endpoints, Clients: 4, Keys: 40, Prefix: "test:", ValueSize: 100, Compressible: 1, Timeout: 10 * time.Second,
 	}))
-	for _, s := range append([]loadgen.Step{{Op: "fill"}, {Op: "load", Mix: loadgen.Mix{Name: "mix", Puts: 50}, Duration: 200 * time.Millisecond}}, append(also, loadgen.Step{Op: "verify"})...) {
-		require.NoError(t, orders.Encode(s))
+	for _, s := range append([]loadgen.Step{{Op: "fill"}, {Op: "load", Mix: loadgen.Mix{Name: "mix", Puts: 50}, Duration: 200 * time.Millisecond}}, append(extra, loadgen.Step{Op: "verify"})...) {
+		require.NoError(t, requests.Encode(s))
 	}
 	require.NoError(t, loadgen.Serve(t.Context(), Targets(), &in, &out))
 	var last struct{ Load *loadgen.Result }
-	for answers := json.NewDecoder(&out); ; {
-		err := answers.Decode(&last)
+	for replies := json.NewDecoder(&out); ; {
+		err := replies.Decode(&last)
 		if err == io.EOF {
 			break
 		}
@@ -53,18 +54,18 @@ func load(t *testing.T, engine string, also []loadgen.Step, endpoints ...string)
 func TestEtcdUnderLoad(t *testing.T) {
 	cfg := embed.NewConfig()
 	cfg.Dir, cfg.LogLevel = t.TempDir(), "error"
-	clients, members := []url.URL{{Scheme: "http", Host: address(t)}}, []url.URL{{Scheme: "http", Host: address(t)}}
+	clients, members := []url.URL{{Scheme: "http", Host: freeAddress(t)}}, []url.URL{{Scheme: "http", Host: freeAddress(t)}}
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls, cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = clients, clients, members, members
 	cfg.InitialCluster = cfg.InitialClusterFromName(cfg.Name)
 	e, err := embed.StartEtcd(cfg)
 	require.NoError(t, err)
 	defer e.Close()
-	load(t, loadgen.Etcd, []loadgen.Step{{Op: "load", Mix: loadgen.Mix{Name: "cas", CAS: true}, Duration: 200 * time.Millisecond}}, clients[0].Host)
+	runLoad(t, loadgen.Etcd, []loadgen.Step{{Op: "load", Mix: loadgen.Mix{Name: "cas", CAS: true}, Duration: 200 * time.Millisecond}}, clients[0].Host)
 }
 
 func TestRedisUnderLoad(t *testing.T) {
 	redis := testenv.Tool(t, "redis-server")
-	primary, replica := address(t), address(t)
+	primary, replica := freeAddress(t), freeAddress(t)
 	host, at, _ := net.SplitHostPort(primary)
 	_, port, _ := net.SplitHostPort(replica)
 	for _, args := range [][]string{{"--port", at}, {"--port", port, "--replicaof", host + " " + at}} {
@@ -72,8 +73,8 @@ func TestRedisUnderLoad(t *testing.T) {
 		require.NoError(t, cmd.Start())
 		t.Cleanup(func() {
 			_ = cmd.Process.Kill()
-			_ = cmd.Wait() // it was killed
+			_ = cmd.Wait() // the error only reports the kill
 		})
 	}
-	load(t, loadgen.Redis, nil, primary, replica)
+	runLoad(t, loadgen.Redis, nil, primary, replica)
 }

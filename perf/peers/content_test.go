@@ -18,11 +18,10 @@ import (
 	"github.com/cambiumdb/cambium/internal/dataset"
 )
 
-// dataSet is where the real data set lies beside a checkout.
+// dataSet is the path of the real data set, which is optional and lies outside the repository.
 const dataSet = "../../../shared/data/real/debian-packages.jsonl.zst"
 
-// content is what a database must hold: a map beside the database under test, so that neither
-// engine is asked what the other should have.
+// content is a model of a database's expected contents, independent of both engines.
 type content map[string]string
 
 // keys returns the keys in order.
@@ -33,7 +32,7 @@ func (c content) deleteRange(lo, hi string) {
 	maps.DeleteFunc(c, func(k, _ string) bool { return lo <= k && k < hi })
 }
 
-// absent returns n keys that c does not hold, each right behind one that it does.
+// absent returns n keys that are not in c. Each sorts directly after a key that is.
 func (c content) absent(n int, rng *rand.Rand) [][]byte {
 	present := c.keys()
 	var out [][]byte
@@ -46,14 +45,15 @@ func (c content) absent(n int, rng *rand.Rand) [][]byte {
 	return out
 }
 
-// realPairs returns the real data set where it is present, else a generated one, and its name.
+// realPairs returns the real data set, or a generated one if it is missing, and a description of
+// the source.
 func realPairs(t *testing.T) (pairs []dataset.Pair, origin string) {
 	t.Helper()
 	src, err := dataset.Open(dataSet)
 	origin = "the real data set " + dataSet
 	if err != nil {
 		src = dataset.Generate(60_000, 1)
-		origin = "a generated data set: the real one is not here"
+		origin = "a generated data set (the real one is missing)"
 	}
 	for {
 		p, err := src.Next()
@@ -66,8 +66,8 @@ func realPairs(t *testing.T) (pairs []dataset.Pair, origin string) {
 	}
 }
 
-// fillCambium loads pairs, then overwrites, deletes, deletes ranges and sets values with a time
-// to live, and returns what must be there.
+// fillCambium loads pairs and then applies overwrites, deletes, range deletes and puts with a TTL.
+// It returns the expected contents.
 func fillCambium(t *testing.T, db *engine.DB, pairs []dataset.Pair) content {
 	t.Helper()
 	none := &engine.WriteOptions{Sync: engine.SyncNone}

@@ -1,32 +1,34 @@
-// Package peers lets package perf measure other storage engines, Pebble, Badger and RocksDB, with
-// the same workloads and the same report as cambium, and proves that RocksDB's own library reads
-// what cambium writes, and the other way round.
+// Package peers lets kvbench measure third-party systems with the same workloads and reports as
+// Cambium: the storage engines Pebble, Badger and RocksDB, and the servers etcd and Redis. Its
+// tests also verify that RocksDB reads Cambium's files and that Cambium reads RocksDB's. The
+// package exists for the kvbench-peers command and carries no compatibility promise.
 //
 //	open, err := peers.Engines().Find("pebble")
-//	bench := perf.Bench{Open: open, Config: cfg}
+//	bench := runner.Bench{Open: open, Config: cfg}
 //	run, err := bench.Run(ctx, dir, workloads)
 //
-// It is a module of its own, so that none of these engines becomes a dependency of cambium. Its
-// command is kvbench-peers. RocksDB is linked from the system (Debian: librocksdb-dev, g++); without
-// cgo, or with the build tag norocksdb, the package has Pebble and Badger only.
+// The package is a separate module, so that none of these systems becomes a dependency of Cambium.
+// RocksDB is linked from the system (on Debian, librocksdb-dev and g++). Without cgo, or with the
+// build tag norocksdb, RocksDB is left out.
 //
-// # What is made equal
+// # Fairness
 //
-// Every engine gets the same memory budget, memtable size, class of compression, bits a key in its
-// filters, and the sync policy that gives the same guarantee. Of the budget memtables get what is
-// customary with the peer: up to four of them. Cambium keeps more where they are small and flushes
-// several together; an engine named -same-memory gets as much for its memtables and flushes as
-// much at once. What cannot be made equal is in Fairness, a table that reports print. Everything
-// else is the peer's own default.
+// Every engine gets the same memory budget, memtable size, class of compression and Bloom filter
+// bits per key, and the sync policy that gives the same guarantee. A peer gets its customary number
+// of memtables, which is at most four. Cambium keeps more memtables if they are small, and flushes
+// several at once. The variants named *-same-memory get as much memtable memory as Cambium and
+// flush as much at once. Fairness lists the remaining differences, and reports print that table.
+// All other settings are the peer's defaults.
 //
 // # Bytes written
 //
-// Rows of a peer's ledger come from its own counters. By how much the kernel's count differs is a
-// row of its own, so that the sum is what the device got: pages of the log that a sync left half
-// full and the next wrote again, manifests, less the pages of recycled logs that were overwritten
-// before they left the page cache; for Badger everything but compactions.
+// The bytes written by cause come from the peer's own counters. An extra row holds the difference
+// from the kernel's count, so that the rows add up to the bytes that reached the device. That row
+// includes manifests and partly filled WAL pages that consecutive syncs wrote twice. It is reduced
+// by pages of recycled WAL files that were overwritten before writeback. For Badger, it also
+// includes the WAL and the flushes.
 //
 // # Concurrency
 //
-// The engines opened here keep perf.Engine's promise: any number of goroutines.
+// The engines are safe for concurrent use, as adapter.Engine requires.
 package peers

@@ -3,22 +3,22 @@ package peers
 import (
 	"maps"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/adapter"
 )
 
-// all holds every engine of this package by its name in --engine. Files of engines that need a
-// system library add theirs.
-var all = perf.Engines{
+// openers maps the values of --engine to this package's engines. The RocksDB variants add
+// themselves if they are built in.
+var openers = adapter.Engines{
 	"pebble":             pebbleVariant{}.open,
 	"pebble-filtered":    pebbleVariant{filtered: true}.open,
 	"pebble-unstopped":   pebbleVariant{unstopped: true}.open,
 	"pebble-same-memory": pebbleVariant{sameMemory: true}.open,
-	"badger":             OpenBadger,
+	"badger":             openBadger,
 }
 
-// Engines are the peers that were built in, and cambium beside them.
-func Engines() perf.Engines {
-	engines := maps.Clone(all)
-	maps.Copy(engines, perf.BuiltIn())
+// Engines returns the peers that are built in, and Cambium.
+func Engines() adapter.Engines {
+	engines := maps.Clone(openers)
+	maps.Copy(engines, adapter.BuiltIn())
 	return engines
 }

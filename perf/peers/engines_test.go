@@ -11,41 +11,44 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/adapter"
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/runner"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-func smallConfig(engine string) perf.Config {
-	c := perf.DefaultConfig()
+func smallConfig(engine string) workload.Config {
+	c := workload.DefaultConfig()
 	c.Engine = engine
 	c.Keys, c.ValueSize, c.Ops = 3000, 300, 1500
-	c.Memtable, c.Memory = 256<<10, perf.MinMemory
+	c.Memtable, c.Memory = 256<<10, workload.MinMemory
 	c.Threads = 2
 	return c
 }
 
 // everyEngine runs body as a subtest for each engine that was built in.
-func everyEngine(t *testing.T, body func(t *testing.T, name string, open perf.Opener)) {
-	names := make([]string, 0, len(all))
-	for name := range all {
+func everyEngine(t *testing.T, body func(t *testing.T, name string, open adapter.Opener)) {
+	names := make([]string, 0, len(openers))
+	for name := range openers {
 		names = append(names, name)
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		t.Run(name, func(t *testing.T) { body(t, name, all[name]) })
+		t.Run(name, func(t *testing.T) { body(t, name, openers[name]) })
 	}
 }
 
 func TestEveryEngineRunsEveryWorkload(t *testing.T) {
 	var names []string
-	for _, w := range perf.Workloads() {
+	for _, w := range workload.All() {
 		names = append(names, w.Name)
 	}
-	workloads, err := perf.FindWorkloads(names...)
+	workloads, err := workload.Find(names...)
 	require.NoError(t, err)
-	hashes := map[string]string{} // by workload: the same for every engine
-	everyEngine(t, func(t *testing.T, name string, open perf.Opener) {
+	hashes := map[string]string{} // stream hash by workload; must be the same for every engine
+	everyEngine(t, func(t *testing.T, name string, open adapter.Opener) {
 		c := smallConfig(name)
-		b := perf.Bench{Open: open, Config: c}
+		b := runner.Bench{Open: open, Config: c}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		run, err := b.Run(ctx, filepath.Join(t.TempDir(), "db"), workloads)
@@ -62,7 +65,8 @@ func TestEveryEngineRunsEveryWorkload(t *testing.T) {
 			}
 			if p.Workload == "readrandom" {
 				require.EqualValues(t, p.Ops, p.Reads.Gets)
-				if !strings.HasPrefix(name, "pebble") || name == "pebble-filtered" { // its Get leaves those of the last level out
+				// Pebble's Get skips the filters of the last level.
+				if !strings.HasPrefix(name, "pebble") || name == "pebble-filtered" {
 					require.NotZero(t, p.Reads.FilterChecks, "filters are used")
 				}
 			}
@@ -70,25 +74,25 @@ func TestEveryEngineRunsEveryWorkload(t *testing.T) {
 		last := run.Phases[len(run.Phases)-1]
 		require.NotZero(t, last.Space.Tables)
 		require.NotZero(t, last.Runs.End)
-		// Without syncs the rest of the kernel's count is small: whole pages, and the manifest.
-		whole := run.Whole.Writes
+		// Without syncs, few bytes are unattributed: only page rounding and the manifest.
+		whole := run.Totals.Writes
 		for _, row := range whole.Rows {
-			if row.Reason == restReason && row.Cause == "pages" {
-				t.Logf("written %d, of these %d not counted by the engine", whole.Total, row.Bytes)
+			if row.Reason == report.Unattributed && row.Cause == "pages" {
+				t.Logf("%d bytes written, of which %d are unattributed", whole.Total, row.Bytes)
 				require.Less(t, row.Bytes, whole.Total/10+1<<20)
 			}
 		}
 	})
 }
 
-// Every policy and every compression takes writes, and closing keeps them.
+// Writes survive a close and reopen under every sync policy and compression setting.
 func TestEveryEngineKeepsWrites(t *testing.T) {
-	everyEngine(t, func(t *testing.T, name string, open perf.Opener) {
+	everyEngine(t, func(t *testing.T, name string, open adapter.Opener) {
 		for _, set := range []struct {
 			sync, compression string
 			keys              int64
 		}{
-			{"per-write", "default", 40}, // each write waits for the device
+			{"per-write", "default", 40}, // fewer keys, because every write is synced
 			{"per-second", "none", 400},
 			{"none", "snappy", 400},
 			{"none", "zstd", 400},
@@ -100,19 +104,19 @@ func TestEveryEngineKeepsWrites(t *testing.T) {
 	})
 }
 
-func keepsWrites(t *testing.T, open perf.Opener, c perf.Config) {
+func keepsWrites(t *testing.T, open adapter.Opener, c workload.Config) {
 	t.Helper()
 	dir := t.TempDir()
 	e, err := open(dir, c)
 	require.NoError(t, err)
-	values := perf.NewValues(c.Seed, c.Compressible)
-	key := func(i int64) []byte { return perf.AppendKey(nil, c.KeySize, i, false) }
+	values := workload.NewValues(c.Seed, c.Compressible)
+	key := func(i int64) []byte { return workload.AppendKey(nil, c.KeySize, i, false) }
 	value := make([]byte, c.ValueSize)
 	for i := range c.Keys {
 		values.Fill(value, i, 1)
 		require.NoError(t, e.Put(key(i), value))
 	}
-	require.NoError(t, e.Apply([]perf.Op{{Key: key(0), Delete: true}, {Key: []byte("more"), Value: []byte("x")}}))
+	require.NoError(t, e.Apply([]adapter.Op{{Key: key(0), Delete: true}, {Key: []byte("more"), Value: []byte("x")}}))
 	require.NoError(t, e.Delete(key(1)))
 	require.NoError(t, e.Delete([]byte("never there")))
 	require.NoError(t, e.Close())
@@ -140,8 +144,8 @@ func keepsWrites(t *testing.T, open perf.Opener, c perf.Config) {
 	require.NoError(t, e.Close())
 }
 
-func TestEnginesRefuseWhatTheyDoNotHave(t *testing.T) {
-	everyEngine(t, func(t *testing.T, name string, open perf.Opener) {
+func TestEnginesRejectUnsupportedSettings(t *testing.T) {
+	everyEngine(t, func(t *testing.T, name string, open adapter.Opener) {
 		c := smallConfig(name)
 		c.Compaction = "lazy"
 		_, err := open(t.TempDir(), c)
@@ -155,11 +159,11 @@ func TestEnginesRefuseWhatTheyDoNotHave(t *testing.T) {
 
 func TestFairnessHasEveryCell(t *testing.T) {
 	engines := []string{"cambium"}
-	for name := range all {
+	for name := range openers {
 		engines = append(engines, name)
 	}
 	for _, sync := range []string{"per-write", "per-second", "none"} {
-		c := perf.DefaultConfig()
+		c := workload.DefaultConfig()
 		c.Sync = sync
 		rows := Fairness(c, engines)
 		for _, row := range rows {
@@ -169,53 +173,53 @@ func TestFairnessHasEveryCell(t *testing.T) {
 				}
 			}
 		}
-		at := slices.IndexFunc(rows, func(c perf.Condition) bool { return c.Name == "sync" })
-		require.Equal(t, sync == "per-write", strings.Contains(rows[at].Values["pebble"], "each write is on the device"))
+		at := slices.IndexFunc(rows, func(c report.Condition) bool { return c.Name == "sync" })
+		require.Equal(t, sync == "per-write", strings.Contains(rows[at].Values["pebble"], "each write is durable"))
 	}
-	for _, tell := range settings {
-		for _, s := range tell(perf.DefaultConfig()) {
-			require.Contains(t, fairnessRows, s.Name, "a condition that no row shows")
+	for _, describe := range settings {
+		for _, s := range describe(workload.DefaultConfig()) {
+			require.Contains(t, fairnessRows, s.Name, "every setting must belong to a row of the table")
 		}
 	}
 }
 
-func TestShares(t *testing.T) {
-	c := perf.DefaultConfig()
-	s := shareOf(c)
+func TestDefaultSizing(t *testing.T) {
+	c := workload.DefaultConfig()
+	s := defaultSizing(c)
 	require.EqualValues(t, 1<<30, s.budget)
 	require.EqualValues(t, 64<<20, s.memtable)
 	require.Equal(t, 4, s.memtables)
 	require.EqualValues(t, 256<<20, s.firstLevel)
 	require.EqualValues(t, 640<<20, s.cache)
 
-	c.Memory = perf.MinMemory
-	s = shareOf(c)
+	c.Memory = workload.MinMemory
+	s = defaultSizing(c)
 	require.EqualValues(t, s.budget/4, s.memtable, "at most a quarter")
 	require.Equal(t, 2, s.memtables)
 	require.LessOrEqual(t, s.cache+int64(s.memtables)*s.memtable, s.budget)
 
 	c.Memory, c.Memtable = 1<<30, 4<<20
-	require.EqualValues(t, 16<<20, shareOf(c).firstLevel)
+	require.EqualValues(t, 16<<20, defaultSizing(c).firstLevel)
 }
 
-// What -same-memory gives a peer is what cambium takes.
+// The *-same-memory variants get the same memtable sizes that Cambium chooses.
 func TestSameMemory(t *testing.T) {
 	for _, c := range []struct{ memory, memtable cli.Size }{
-		{1 << 30, 4 << 20}, {1 << 30, 0}, {512 << 20, 64 << 20}, {perf.MinMemory, 256 << 10}, {perf.MinMemory, 8 << 20},
+		{1 << 30, 4 << 20}, {1 << 30, 0}, {512 << 20, 64 << 20}, {workload.MinMemory, 256 << 10}, {workload.MinMemory, 8 << 20},
 	} {
-		cfg := perf.DefaultConfig()
+		cfg := workload.DefaultConfig()
 		cfg.Memory, cfg.Memtable = c.memory, c.memtable
-		s := sameMemoryOf(cfg)
-		db, err := perf.OpenCambium(t.TempDir(), cfg)
+		s := sameMemorySizing(cfg)
+		db, err := adapter.OpenCambium(t.TempDir(), cfg)
 		require.NoError(t, err)
 		require.Equal(t, db.Stats().FlushBytes, s.flushBytes(), "%+v", c)
 		require.NoError(t, db.Close())
 		require.LessOrEqual(t, s.memtableBytes(), s.budget/2)
 		require.LessOrEqual(t, s.cache+s.memtableBytes(), s.budget)
 	}
-	c := perf.DefaultConfig()
+	c := workload.DefaultConfig()
 	c.Memtable = 4 << 20
-	s := sameMemoryOf(c)
-	require.Equal(t, []int{33, 16}, []int{s.memtables, s.together})
+	s := sameMemorySizing(c)
+	require.Equal(t, []int{33, 16}, []int{s.memtables, s.perFlush})
 	require.EqualValues(t, 256<<20, s.firstLevel)
 }

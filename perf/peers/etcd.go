@@ -14,38 +14,38 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// Targets are the stores of others that kvbench cluster puts load on.
+// Targets returns the third-party servers that "kvbench cluster" can measure.
 func Targets() loadgen.Targets {
 	return loadgen.Targets{loadgen.Etcd: openEtcd, loadgen.Redis: openRedis}
 }
 
-// connectPatience is how long servers may take until they are a cluster.
-const connectPatience = 30 * time.Second
+// connectTimeout limits how long a client waits for the servers to form a cluster.
+const connectTimeout = 30 * time.Second
 
-// etcd is one client of all members: requests take turns among them, gets are linearizable.
+// etcd is a client that balances requests across all members. Its gets are linearizable.
 type etcd struct {
 	client  *clientv3.Client
 	timeout time.Duration
-	hot     []*seen // by client: what it has met last of the key that all change; nil: nothing is known
+	hot     []*keyState // each client's last view of the contended key; nil if unknown
 }
 
-// seen is what a client has met of a key.
-type seen struct {
+// keyState is the value and revision of a key as last seen by a client.
+type keyState struct {
 	value    []byte
-	revision int64 // of its last change; 0: it is not there
+	revision int64 // revision of the last change; 0 if the key does not exist
 }
 
 func openEtcd(ctx context.Context, job loadgen.Job) (loadgen.Target, error) {
-	c, err := clientv3.New(clientv3.Config{Endpoints: job.Endpoints, DialTimeout: connectPatience, Logger: zap.NewNop()})
+	c, err := clientv3.New(clientv3.Config{Endpoints: job.Endpoints, DialTimeout: connectTimeout, Logger: zap.NewNop()})
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, connectPatience)
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	if _, err := c.Get(ctx, "leader?"); err != nil { // is answered once there is one
+	if _, err := c.Get(ctx, "leader?"); err != nil { // returns once a leader is elected
 		return nil, errors.Join(err, c.Close())
 	}
-	return &etcd{client: c, timeout: job.Timeout, hot: make([]*seen, job.Clients)}, nil
+	return &etcd{client: c, timeout: job.Timeout, hot: make([]*keyState, job.Clients)}, nil
 }
 
 func (e *etcd) Put(ctx context.Context, _ int64, key, value []byte) (int, error) {
@@ -70,7 +70,8 @@ func (e *etcd) Get(ctx context.Context, key []byte, visit func(value []byte)) er
 	return nil
 }
 
-// Update implements loadgen.Updater, with a transaction that reads where it may not write.
+// Update implements loadgen.Updater. It uses a transaction that writes the key if its revision is
+// unchanged, and otherwise reads it for the next attempt.
 func (e *etcd) Update(ctx context.Context, number int, key []byte, change func(old []byte) []byte) (tries int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, e.timeout)
 	defer cancel()
@@ -80,7 +81,7 @@ func (e *etcd) Update(ctx context.Context, number int, key []byte, change func(o
 		if err != nil {
 			return 0, etcdError(err, false)
 		}
-		*at = met(found.Kvs)
+		*at = keyStateOf(found.Kvs)
 	}
 	for {
 		tries++
@@ -92,23 +93,24 @@ func (e *etcd) Update(ctx context.Context, number int, key []byte, change func(o
 			return tries, etcdError(err, true)
 		}
 		if done.Succeeded {
-			*at = &seen{bytes.Clone(value), done.Header.Revision}
+			*at = &keyState{bytes.Clone(value), done.Header.Revision}
 			return tries, nil
 		}
-		*at = met(done.Responses[0].GetResponseRange().Kvs)
+		*at = keyStateOf(done.Responses[0].GetResponseRange().Kvs)
 	}
 }
 
-func met(list []*mvccpb.KeyValue) *seen {
+func keyStateOf(list []*mvccpb.KeyValue) *keyState {
 	if len(list) == 0 {
-		return &seen{}
+		return &keyState{}
 	}
-	return &seen{list[0].Value, list[0].ModRevision}
+	return &keyState{list[0].Value, list[0].ModRevision}
 }
 
 func (e *etcd) Close() error { return e.client.Close() }
 
-// etcdError tells puts that were refused from those of which nobody knows.
+// etcdError classifies an error. The outcome of a write is unknown unless etcd explicitly rejected
+// it.
 func etcdError(err error, put bool) error {
 	refused := errors.Is(err, rpctypes.ErrNoLeader) || errors.Is(err, rpctypes.ErrTooManyRequests) || errors.Is(err, rpctypes.ErrNoSpace)
 	reason := "unavailable"

@@ -9,24 +9,25 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-// Setting is one condition of a measurement in an engine's own words.
-type Setting struct {
-	Name  string `json:"name"` // one of the rows of Fairness
+// setting describes how one aspect of an engine is configured.
+type setting struct {
+	Name  string `json:"name"` // one of fairnessRows
 	Value string `json:"value"`
 }
 
-// fairnessRows are the conditions that every engine states, in order.
+// fairnessRows lists the rows of the table of conditions in display order.
 var fairnessRows = []string{
 	"version", "written in", "sync", "budget", "memtables", "block cache", "filters and indexes", "filter",
 	"compression", "large values", "files", "log", "compaction", "first level", "table size", "background", "stops writes", "not measured",
 }
 
-// settings tells the conditions of each engine. Files of engines that need a system library add
-// theirs.
-var settings = map[string]func(cfg perf.Config) []Setting{
+// settings maps each engine to a function that describes its configuration. If a name occurs twice
+// in the result, the later setting wins. The RocksDB variants add themselves if they are built in.
+var settings = map[string]func(cfg workload.Config) []setting{
 	"cambium":            cambiumSettings,
 	"pebble":             pebbleVariant{}.settings,
 	"pebble-filtered":    pebbleVariant{filtered: true}.settings,
@@ -35,19 +36,19 @@ var settings = map[string]func(cfg perf.Config) []Setting{
 	"badger":             badgerSettings,
 }
 
-// Fairness is the table of conditions under which engines, named as --engine does, are measured
-// with cfg. An unknown engine has empty cells.
-func Fairness(cfg perf.Config, engines []string) []perf.Condition {
-	rows := make([]perf.Condition, len(fairnessRows))
+// Fairness returns the table of conditions under which the named engines run with cfg. The cells of
+// an unknown engine are empty.
+func Fairness(cfg workload.Config, engines []string) []report.Condition {
+	rows := make([]report.Condition, len(fairnessRows))
 	for i, name := range fairnessRows {
-		rows[i] = perf.Condition{Name: name, Values: map[string]string{}}
+		rows[i] = report.Condition{Name: name, Values: map[string]string{}}
 	}
 	for _, engine := range engines {
-		tell, ok := settings[engine]
+		describe, ok := settings[engine]
 		if !ok {
 			continue
 		}
-		for _, s := range tell(cfg) {
+		for _, s := range describe(cfg) {
 			if i := slices.Index(fairnessRows, s.Name); i >= 0 {
 				rows[i].Values[engine] = s.Value
 			}
@@ -56,13 +57,13 @@ func Fairness(cfg perf.Config, engines []string) []perf.Condition {
 	return rows
 }
 
-// common are the conditions that a share makes equal.
-func common(s share) []Setting {
+// commonSettings returns the settings that follow from the sizing.
+func commonSettings(s sizing) []setting {
 	memtables := fmt.Sprintf("%d of %s", s.memtables, cli.Bytes(s.memtable))
-	if s.together > 1 {
-		memtables += fmt.Sprintf(", %d of them make one table", s.together)
+	if s.perFlush > 1 {
+		memtables += fmt.Sprintf(", %d flushed together", s.perFlush)
 	}
-	return []Setting{
+	return []setting{
 		{"budget", cli.Bytes(s.budget)},
 		{"memtables", memtables},
 		{"block cache", cli.Bytes(s.cache)},
@@ -70,100 +71,102 @@ func common(s share) []Setting {
 	}
 }
 
-// guarantee says what a policy promises for engines that wait the same way as cambium.
-func guarantee(sync, perSecond, none string) Setting {
+// syncSetting describes the sync policy. The per-write guarantee is the same for all engines, and
+// the caller supplies the descriptions of the other two policies.
+func syncSetting(sync, perSecond, none string) setting {
 	switch sync {
 	case "per-write":
-		return Setting{"sync", "each write is on the device when it returns"}
+		return setting{"sync", "each write is durable when it returns"}
 	case "per-second":
-		return Setting{"sync", perSecond}
+		return setting{"sync", perSecond}
 	}
-	return Setting{"sync", none}
+	return setting{"sync", none}
 }
 
-func cambiumSettings(cfg perf.Config) []Setting {
-	s := sameMemoryOf(cfg)
+func cambiumSettings(cfg workload.Config) []setting {
+	s := sameMemorySizing(cfg)
 	memory := cli.Bytes(s.budget)
 	if cfg.Memory == 0 {
-		memory = "its default: a quarter of the memory, at most 1 GiB"
+		memory = "default: a quarter of the machine's memory, at most 1 GiB"
 	}
 	log := "direct I/O, preallocated and recycled"
 	if cfg.Sync != "per-write" && (cfg.Compression == "default" || cfg.Compression == "zstd") {
 		log += ", compressed with zstd"
 	}
-	return []Setting{
-		{"version", "this one"},
+	return []setting{
+		{"version", "this build"},
 		{"written in", "Go"},
-		guarantee(cfg.Sync, "synced every 500 ms; a write waits while 1 s is unsynced", "the log is written at latest after 1 MiB or 1 s"),
+		syncSetting(cfg.Sync, "synced every 500 ms; writes block if data stays unsynced for 1 s", "the WAL buffer is written after at most 1 MiB or 1 s"),
 		{"budget", memory},
-		{"memtables", fmt.Sprintf("%d of %s, %d of them make one table", s.memtables, cli.Bytes(s.memtable), s.together)},
-		{"block cache", "what memtables and buffers leave of the budget"},
-		{"filters and indexes", "in the cache, kept"},
-		{"filter", "Bloom, 10 bits a key, every level"},
-		{"compression", classOf(cfg, "snappy; zstd 3 in the last two levels")},
-		{"large values", "in blob files from " + cli.Bytes(cmp.Or(int64(cfg.ValueThreshold), 4<<10))},
+		{"memtables", fmt.Sprintf("%d of %s, %d flushed together", s.memtables, cli.Bytes(s.memtable), s.perFlush)},
+		{"block cache", "the budget minus memtables and buffers"},
+		{"filters and indexes", "pinned in the cache"},
+		{"filter", "Bloom, 10 bits per key, every level"},
+		{"compression", compressionName(cfg, "snappy; zstd 3 in the last two levels")},
+		{"large values", "in blob files if at least " + cli.Bytes(cmp.Or(int64(cfg.ValueThreshold), 4<<10))},
 		{"files", "direct I/O"},
 		{"log", log},
 		{"compaction", cfg.Compaction},
-		{"first level", "5/4 of what is flushed together"},
-		{"table size", "chosen by the memtable's size"},
+		{"first level", "5/4 of the flush size"},
+		{"table size", "derived from the memtable size"},
 		{"background", fmt.Sprintf("1 flush and %d compaction(s)", max(1, min(4, runtime.GOMAXPROCS(0)/2)))},
-		{"stops writes", "slows by compaction debt"},
+		{"stops writes", "throttles according to compaction debt"},
 	}
 }
 
-func (v pebbleVariant) settings(cfg perf.Config) []Setting {
-	s := v.share(cfg)
-	stops, filter := "its default: at 12 L0 sublevels", "its Get does not use those of the last level"
+func (v pebbleVariant) settings(cfg workload.Config) []setting {
+	s := v.sizing(cfg)
+	stops, filter := "default: at 12 L0 sublevels", "Get skips the filters of the last level"
 	if v.unstopped {
 		stops = "at 1000 L0 sublevels, as in CockroachDB"
 	}
 	if v.filtered {
-		filter = "gets through iterators so that all are used"
+		filter = "gets use iterators so that all filters apply"
 	}
-	return append(common(s),
-		Setting{"version", moduleVersion("github.com/cockroachdb/pebble/v2")},
-		Setting{"written in", "Go; memtables and cache in C memory"},
-		guarantee(cfg.Sync, "synced every 500 ms from outside; a write never waits", "the log is written as soon as the writer gets to it"),
-		Setting{"memtables", fmt.Sprintf("%d of %s", max(2, s.memtables/s.together), cli.Bytes(s.flushBytes()))},
-		Setting{"block cache", cli.Bytes(s.cacheWithMemtables()) + ", memtables taken out of it; the C allocator takes up to two thirds more"},
-		Setting{"filters and indexes", "in the cache"},
-		Setting{"filter", "Bloom, 10 bits a key, every level; " + filter},
-		Setting{"compression", classOf(cfg, "snappy; zstd 3 in the last two levels")},
-		Setting{"large values", "in tables, its default"},
-		Setting{"files", "the kernel's page cache beside its own"},
-		Setting{"log", "page cache, recycled"},
-		Setting{"compaction", cfg.Compaction},
-		Setting{"table size", "its default: 2 MiB in L0, twice that each level below"},
-		Setting{"background", fmt.Sprintf("1 flush and up to %d compactions", s.compactions)},
-		Setting{"stops writes", stops},
-		Setting{"not measured", "manifest and log pages written again or never (the rest of the kernel's count), filter false positives; blocks read are cache misses, those of compactions too"},
+	return append(commonSettings(s),
+		setting{"version", moduleVersion("github.com/cockroachdb/pebble/v2")},
+		setting{"written in", "Go; memtables and cache in C memory"},
+		syncSetting(cfg.Sync, "the benchmark syncs every 500 ms; writes never wait for it", "a background goroutine writes the WAL as soon as it can"),
+		setting{"memtables", fmt.Sprintf("%d of %s", max(2, s.memtables/s.perFlush), cli.Bytes(s.flushBytes()))},
+		setting{"block cache", cli.Bytes(s.cacheWithMemtables()) + ", shared with memtables; the C allocator adds up to two thirds"},
+		setting{"filters and indexes", "in the cache"},
+		setting{"filter", "Bloom, 10 bits per key, every level; " + filter},
+		setting{"compression", compressionName(cfg, "snappy; zstd 3 in the last two levels")},
+		setting{"large values", "in tables (default)"},
+		setting{"files", "page cache in addition to the block cache"},
+		setting{"log", "page cache, recycled"},
+		setting{"compaction", cfg.Compaction},
+		setting{"table size", "default: 2 MiB in L0, doubling at each level"},
+		setting{"background", fmt.Sprintf("1 flush and up to %d compactions", s.compactions)},
+		setting{"stops writes", stops},
+		setting{"not measured", "the manifest and rewritten or dropped WAL pages (reported as unattributed), filter false positives; block reads are cache misses and include compactions"},
 	)
 }
 
-func badgerSettings(cfg perf.Config) []Setting {
-	s, heap := badgerShareOf(cfg)
-	return append(common(s),
-		Setting{"version", moduleVersion("github.com/dgraph-io/badger/v4")},
-		Setting{"written in", "Go"},
-		guarantee(cfg.Sync, "synced every 500 ms from outside; a write never waits", "the log is a mapped file: the kernel writes it"),
-		Setting{"block cache", cli.Bytes(s.cache) + ", in the Go heap, which " + cli.Bytes(heap) + " limit where the process is limited"},
-		Setting{"filters and indexes", "all in memory, beside the budget"},
-		Setting{"filter", "Bloom, 1 % false positives, every level"},
-		Setting{"compression", classOf(cfg, "zstd 3 everywhere: it has one for all levels")},
-		Setting{"large values", "in value logs from " + cli.Bytes(min(1<<20, s.memtable*15/100))},
-		Setting{"files", "mapped, the kernel's page cache beside its own"},
-		Setting{"log", "mapped files, one a memtable"},
-		Setting{"compaction", cfg.Compaction},
-		Setting{"table size", "its default: 2 MiB, twice that each level below"},
-		Setting{"background", fmt.Sprintf("1 flush and %d compactors", max(2, s.compactions))},
-		Setting{"stops writes", "its default: at 15 L0 tables"},
-		Setting{"not measured", "log and flush apart (the rest of the kernel's count), stalls, filter false positives; blocks read are cache misses"},
+func badgerSettings(cfg workload.Config) []setting {
+	s, heap := badgerSizing(cfg)
+	return append(commonSettings(s),
+		setting{"version", moduleVersion("github.com/dgraph-io/badger/v4")},
+		setting{"written in", "Go"},
+		syncSetting(cfg.Sync, "the benchmark syncs every 500 ms; writes never wait for it", "the WAL is a mapped file that the kernel writes back"),
+		setting{"block cache", cli.Bytes(s.cache) + ", in the Go heap, which is limited to " + cli.Bytes(heap) + " if --memory is set"},
+		setting{"filters and indexes", "all in memory, outside the budget"},
+		setting{"filter", "Bloom, 1 % false positives, every level"},
+		setting{"compression", compressionName(cfg, "zstd 3 in all levels (no per-level setting)")},
+		setting{"large values", "in value logs if at least " + cli.Bytes(min(1<<20, s.memtable*15/100))},
+		setting{"files", "mapped, page cache in addition to the block cache"},
+		setting{"log", "one mapped file per memtable"},
+		setting{"compaction", cfg.Compaction},
+		setting{"table size", "default: 2 MiB, doubling at each level"},
+		setting{"background", fmt.Sprintf("1 flush and %d compactors", max(2, s.compactions))},
+		setting{"stops writes", "default: at 15 L0 tables"},
+		setting{"not measured", "WAL and flush bytes separately (reported as unattributed), stalls, filter false positives; block reads are cache misses"},
 	)
 }
 
-// classOf names the compression, with mix for the default.
-func classOf(cfg perf.Config, mix string) string {
+// compressionName describes the compression setting. mix is the description of the engine's
+// default.
+func compressionName(cfg workload.Config, mix string) string {
 	switch cfg.Compression {
 	case "default":
 		return mix
@@ -173,7 +176,7 @@ func classOf(cfg perf.Config, mix string) string {
 	return cfg.Compression
 }
 
-// moduleVersion is the version of a module that was built in.
+// moduleVersion returns the version of a dependency of this binary.
 func moduleVersion(path string) string {
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, d := range info.Deps {

@@ -2,25 +2,24 @@ package peers
 
 import (
 	"os"
-	"strconv"
-	"strings"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
+	"github.com/cambiumdb/cambium/perf/internal/report"
 )
 
-// kernelCount is the kernel's count of bytes that this process sent to devices, at the moment
-// when an engine was opened. Peers write through the page cache, so that only the kernel sees what
-// reaches a device: a page of the log that one sync left half full is written again by the next,
-// and a page that is overwritten in time is written once.
+// kernelCount holds the kernel's count of the bytes that this process had written when an engine
+// was opened. Peers write through the page cache, so only the kernel knows how much reaches the
+// device. A partly filled WAL page is written again by the next sync, and a page that is
+// overwritten before writeback is written only once.
 type kernelCount struct{ start int64 }
 
 func countKernel() kernelCount { return kernelCount{kernelWrites()} }
 
-// addRest appends by how much the kernel's count since differs from the rows, as one row of the
-// given cause, so that the sum is what devices got. The row is negative where pages of recycled
-// or short-lived files were overwritten or dropped before they left the page cache. Where the
-// file system does not count (tmpfs), the rows stay as they are.
-func (k kernelCount) addRest(rows []perf.WriteRow, cause string) []perf.WriteRow {
+// addUnattributed appends a row with the given cause that holds the difference between the kernel's
+// count and the sum of rows. The difference is negative if pages of recycled or short-lived files
+// were overwritten or dropped before writeback. If the file system does not count writes, as with
+// tmpfs, addUnattributed returns rows unchanged.
+func (k kernelCount) addUnattributed(rows []report.WriteRow, cause string) []report.WriteRow {
 	kernel, counted := kernelWrites()-k.start, int64(0)
 	for _, r := range rows {
 		counted += r.Bytes
@@ -28,23 +27,13 @@ func (k kernelCount) addRest(rows []perf.WriteRow, cause string) []perf.WriteRow
 	if kernel == counted || kernel < counted/2 {
 		return rows
 	}
-	return append(rows, perf.WriteRow{Cause: cause, Level: -1, Reason: restReason, Bytes: kernel - counted})
+	return append(rows, report.WriteRow{Cause: cause, Level: -1, Reason: report.Unattributed, Bytes: kernel - counted})
 }
 
-// restReason marks rows that no engine counted.
-const restReason = "rest of the kernel's count"
-
-// kernelWrites is 0 where the kernel does not tell.
+// kernelWrites returns the bytes that this process has written to storage, or 0 if the kernel does
+// not report them.
 func kernelWrites() int64 {
-	text, err := os.ReadFile("/proc/self/io")
-	if err != nil {
-		return 0
-	}
-	_, rest, _ := strings.Cut(string(text), "\nwrite_bytes: ")
-	number, _, _ := strings.Cut(rest, "\n")
-	n, err := strconv.ParseInt(number, 10, 64)
-	if err != nil {
-		return 0
-	}
+	text, _ := os.ReadFile("/proc/self/io")
+	n, _ := sysinfo.Field(text, "write_bytes:")
 	return n
 }

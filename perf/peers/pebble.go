@@ -12,35 +12,37 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/sstable/block"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/adapter"
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-// pebbleVariant is one way to run CockroachDB's Pebble; each has a name of its own.
+// pebbleVariant is one configuration of CockroachDB's Pebble. Each has its own --engine name.
 type pebbleVariant struct {
-	filtered   bool // gets use the filters of every level: Pebble's Get leaves out those of the last one
-	unstopped  bool // L0 may grow to 1000 sublevels before writes stop, as in CockroachDB, instead of 12
-	sameMemory bool // memtables take as much as cambium's
+	filtered   bool // gets use all filters; Pebble's Get skips those of the last level
+	unstopped  bool // writes stop at 1000 L0 sublevels, as in CockroachDB, instead of 12
+	sameMemory bool // memtables get as much memory as in Cambium
 }
 
-func (v pebbleVariant) share(cfg perf.Config) share {
+func (v pebbleVariant) sizing(cfg workload.Config) sizing {
 	if v.sameMemory {
-		return sameMemoryOf(cfg)
+		return sameMemorySizing(cfg)
 	}
-	return shareOf(cfg)
+	return defaultSizing(cfg)
 }
 
-func (v pebbleVariant) open(dir string, cfg perf.Config) (perf.Engine, error) {
+func (v pebbleVariant) open(dir string, cfg workload.Config) (adapter.Engine, error) {
 	if err := needOneOf("pebble", "--compaction", cfg.Compaction, "leveled"); err != nil {
 		return nil, err
 	}
-	p := &pebbleEngine{write: pebble.NoSync, filtered: v.filtered, flushBytes: v.share(cfg).flushBytes(), kernel: countKernel()}
+	p := &pebbleEngine{write: pebble.NoSync, filtered: v.filtered, flushBytes: v.sizing(cfg).flushBytes(), kernel: countKernel()}
 	opts, err := v.options(cfg)
 	if err != nil {
 		return nil, err
 	}
 	opts.EventListener = p.stalls.listener()
-	cache := pebble.NewCache(v.share(cfg).cacheWithMemtables())
-	defer cache.Unref() // the database keeps a reference of its own
+	cache := pebble.NewCache(v.sizing(cfg).cacheWithMemtables())
+	defer cache.Unref() // the database holds its own reference
 	opts.Cache = cache
 	if p.db, err = pebble.Open(dir, opts); err != nil {
 		return nil, err
@@ -49,21 +51,22 @@ func (v pebbleVariant) open(dir string, cfg perf.Config) (perf.Engine, error) {
 	case "per-write":
 		p.write = pebble.Sync
 	case "per-second":
-		p.pacer = startPacer(500*time.Millisecond, func() error { return p.db.LogData(nil, pebble.Sync) })
+		p.syncer = startSyncer(500*time.Millisecond, func() error { return p.db.LogData(nil, pebble.Sync) })
 	}
 	return p, nil
 }
 
-// cacheWithMemtables is the cache of an engine that takes its memtables out of the cache. Two fifths of it
-// are left to the C allocator, which takes up to two thirds more than a cache of blocks of mixed sizes holds: a process limited
-// to 1 GiB is killed in readrandom with a cache of 784 MiB, and in the scans after it with one of 627 MiB.
-func (s share) cacheWithMemtables() int64 { return (s.cache + s.memtableBytes()) * 3 / 5 }
+// cacheWithMemtables returns the cache size for an engine that charges its memtables to the block
+// cache. It leaves 2/5 of the memory to the C allocator, whose overhead for blocks of mixed sizes
+// is up to 2/3 of the cache size. With a larger cache, a process limited to 1 GiB is OOM-killed
+// during reads.
+func (s sizing) cacheWithMemtables() int64 { return (s.cache + s.memtableBytes()) * 3 / 5 }
 
-// options says a Config in Pebble's words. Pebble flushes what is sealed at once, so that several
-// memtables a flush are for it one large one.
-func (v pebbleVariant) options(cfg perf.Config) (*pebble.Options, error) {
-	s := v.share(cfg)
-	var low, last *sstable.CompressionProfile // of the last two levels, where most data lies
+// options translates cfg to Pebble's options. Pebble flushes an immutable memtable immediately, so
+// one large memtable takes the place of several that are flushed together.
+func (v pebbleVariant) options(cfg workload.Config) (*pebble.Options, error) {
+	s := v.sizing(cfg)
+	var low, last *sstable.CompressionProfile // last applies to the last two levels, which hold most data
 	switch cfg.Compression {
 	case "default":
 		low, last = block.SnappyCompression, block.ZstdCompression
@@ -79,11 +82,11 @@ func (v pebbleVariant) options(cfg perf.Config) (*pebble.Options, error) {
 	o := &pebble.Options{
 		FormatMajorVersion:          pebble.FormatNewest,
 		MemTableSize:                uint64(s.flushBytes()),
-		MemTableStopWritesThreshold: max(2, s.memtables/s.together),
+		MemTableStopWritesThreshold: max(2, s.memtables/s.perFlush),
 		LBaseMaxBytes:               s.firstLevel,
 		MaxOpenFiles:                10_000,
 		CompactionConcurrencyRange:  func() (int, int) { return 1, s.compactions },
-		Logger:                      quiet{},
+		Logger:                      quietLogger{},
 	}
 	if v.unstopped {
 		o.L0StopWritesThreshold = 1000
@@ -103,34 +106,34 @@ func (v pebbleVariant) options(cfg perf.Config) (*pebble.Options, error) {
 	return o, nil
 }
 
-// quiet drops a peer's log lines; what is fatal ends the program all the same.
-type quiet struct{}
+// quietLogger discards Pebble's log output, except that a fatal error still ends the process.
+type quietLogger struct{}
 
-func (quiet) Infof(string, ...any)             {}
-func (quiet) Errorf(string, ...any)            {}
-func (quiet) Fatalf(format string, arg ...any) { pebble.DefaultLogger.Fatalf(format, arg...) }
+func (quietLogger) Infof(string, ...any)             {}
+func (quietLogger) Errorf(string, ...any)            {}
+func (quietLogger) Fatalf(format string, arg ...any) { pebble.DefaultLogger.Fatalf(format, arg...) }
 
 type pebbleEngine struct {
 	db     *pebble.DB
 	write  *pebble.WriteOptions
-	pacer  *pacer
-	stalls stallClock
+	syncer *periodicSyncer
+	stalls stallTimer
 	gets   atomic.Int64
 	kernel kernelCount
 
 	filtered   bool  // gets use the filters of every level
-	flushBytes int64 // one memtable
+	flushBytes int64 // the memtable size
 }
 
 func (p *pebbleEngine) Put(key, value []byte) error {
-	return errors.Join(p.db.Set(key, value, p.write), p.pacer.mark())
+	return errors.Join(p.db.Set(key, value, p.write), p.syncer.markDirty())
 }
 
 func (p *pebbleEngine) Delete(key []byte) error {
-	return errors.Join(p.db.Delete(key, p.write), p.pacer.mark())
+	return errors.Join(p.db.Delete(key, p.write), p.syncer.markDirty())
 }
 
-func (p *pebbleEngine) Apply(ops []perf.Op) error {
+func (p *pebbleEngine) Apply(ops []adapter.Op) error {
 	b := p.db.NewBatch()
 	defer b.Close()
 	for _, op := range ops {
@@ -144,7 +147,7 @@ func (p *pebbleEngine) Apply(ops []perf.Op) error {
 			return err
 		}
 	}
-	return errors.Join(b.Commit(p.write), p.pacer.mark())
+	return errors.Join(b.Commit(p.write), p.syncer.markDirty())
 }
 
 func (p *pebbleEngine) Get(key []byte, use func([]byte)) (bool, error) {
@@ -201,20 +204,20 @@ func (p *pebbleEngine) Settle(ctx context.Context) error {
 	if err := p.db.Flush(); err != nil {
 		return err
 	}
-	var resting time.Time // since when no work goes on, whatever the scores say
+	var idleSince time.Time // since when no flush or compaction has been running
 	return waitIdle(ctx, func() bool {
 		m := p.db.Metrics()
 		if m.Compact.NumInProgress > 0 || m.Flush.NumInProgress > 0 {
-			resting = time.Time{}
+			idleSince = time.Time{}
 			return false
 		}
-		if resting.IsZero() {
-			resting = time.Now()
+		if idleSince.IsZero() {
+			idleSince = time.Now()
 		}
-		// A level with a score waits for its turn. EstimatedDebt does not tell: it counts all of L0,
-		// also where that is too little to be compacted.
+		// A positive score means that a compaction is pending. EstimatedDebt is no substitute,
+		// because it counts all of L0 even if L0 is too small to be compacted.
 		for _, l := range m.Levels {
-			if l.Score > 0 && time.Since(resting) < 5*time.Second {
+			if l.Score > 0 && time.Since(idleSince) < 5*time.Second {
 				return false
 			}
 		}
@@ -222,18 +225,18 @@ func (p *pebbleEngine) Settle(ctx context.Context) error {
 	})
 }
 
-func (p *pebbleEngine) Close() error { return errors.Join(p.pacer.stop(), p.db.Close()) }
+func (p *pebbleEngine) Close() error { return errors.Join(p.syncer.stop(), p.db.Close()) }
 
-func (p *pebbleEngine) Stats() perf.Stats {
+func (p *pebbleEngine) Stats() adapter.Stats {
 	m := p.db.Metrics()
-	s := perf.Stats{
+	s := adapter.Stats{
 		Debt:       int64(m.Compact.EstimatedDebt),
 		FlushBytes: p.flushBytes,
 		Stalls:     p.stalls.stats(),
-		Reads: perf.ReadStats{
+		Reads: report.ReadStats{
 			Gets: p.gets.Load(), TablesProbed: m.Filter.Hits + m.Filter.Misses,
 			FilterChecks: m.Filter.Hits + m.Filter.Misses,
-			BlockReads:   m.BlockCache.Misses, // those of compactions too
+			BlockReads:   m.BlockCache.Misses, // includes compaction reads
 			CacheHits:    m.BlockCache.Hits, CacheMisses: m.BlockCache.Misses,
 		},
 	}
@@ -244,16 +247,16 @@ func (p *pebbleEngine) Stats() perf.Stats {
 	}
 	add := func(cause string, level int, bytes uint64) {
 		if bytes > 0 {
-			s.Writes = append(s.Writes, perf.WriteRow{Cause: cause, Level: level, Bytes: int64(bytes)})
+			s.Writes = append(s.Writes, report.WriteRow{Cause: cause, Level: level, Bytes: int64(bytes)})
 		}
 	}
-	add("wal", -1, m.WAL.BytesIn) // BytesWritten counts too much when logs are small and many
+	add("wal", -1, m.WAL.BytesIn) // BytesWritten overcounts with many small WAL files
 	for i, l := range m.Levels {
 		add("flush", i, l.TableBytesFlushed)
 		add("compaction", i, l.TableBytesCompacted)
 		add("blob", i, l.BlobBytesFlushed+l.BlobBytesCompacted)
-		s.Levels = append(s.Levels, perf.LevelStats{Level: i, Tables: int(l.TablesCount), Bytes: l.TablesSize, Runs: int(l.Sublevels)})
+		s.Levels = append(s.Levels, report.LevelStats{Level: i, Tables: int(l.TablesCount), Bytes: l.TablesSize, Runs: int(l.Sublevels)})
 	}
-	s.Writes = p.kernel.addRest(s.Writes, "pages")
+	s.Writes = p.kernel.addUnattributed(s.Writes, "pages")
 	return s
 }

@@ -6,23 +6,24 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/report"
 )
 
-// stallClock times the stalls that Pebble tells of. Pebble stops all writers at once.
-type stallClock struct {
-	mu    sync.Mutex // guards everything below
-	since time.Time  // of the present stall; zero: none
-	why   string
-	seen  perf.StallStats
+// stallTimer measures the write stalls that Pebble reports. Pebble stalls all writers at once, so
+// at most one stall is in progress.
+type stallTimer struct {
+	mu     sync.Mutex // guards everything below
+	since  time.Time  // start of the current stall; zero if there is none
+	reason string
+	totals report.StallStats
 }
 
-func (c *stallClock) listener() *pebble.EventListener {
+func (c *stallTimer) listener() *pebble.EventListener {
 	l := &pebble.EventListener{
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.since, c.why = time.Now(), info.Reason
+			c.since, c.reason = time.Now(), info.Reason
 		},
 		WriteStallEnd: func() {
 			c.mu.Lock()
@@ -32,27 +33,27 @@ func (c *stallClock) listener() *pebble.EventListener {
 		},
 		BackgroundError: func(error) {}, // the next write returns it
 	}
-	l.EnsureDefaults(quiet{})
+	l.EnsureDefaults(quietLogger{})
 	return l
 }
 
-func (c *stallClock) end(took time.Duration) {
-	c.seen.Count++
-	c.seen.Total += took
-	c.seen.Longest = max(c.seen.Longest, took)
-	if c.seen.ByCause == nil {
-		c.seen.ByCause = map[string]time.Duration{}
+func (c *stallTimer) end(took time.Duration) {
+	c.totals.Count++
+	c.totals.Total += took
+	c.totals.Longest = max(c.totals.Longest, took)
+	if c.totals.ByCause == nil {
+		c.totals.ByCause = map[string]time.Duration{}
 	}
-	c.seen.ByCause[c.why] += took
+	c.totals.ByCause[c.reason] += took
 }
 
-// stats returns a copy that later stalls do not change.
-func (c *stallClock) stats() perf.StallStats {
+// stats returns a deep copy of the statistics.
+func (c *stallTimer) stats() report.StallStats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := c.seen
+	s := c.totals
 	s.ByCause = map[string]time.Duration{}
-	for why, took := range c.seen.ByCause {
+	for why, took := range c.totals.ByCause {
 		s.ByCause[why] = took
 	}
 	return s

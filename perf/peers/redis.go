@@ -13,7 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// redisStore is a primary whose replicas acknowledge writes. Each client has a connection.
+// redisStore is a client of a Redis primary. A put waits until one replica has acknowledged it. The
+// pool has one connection for each benchmark client.
 type redisStore struct {
 	client  *redis.Client
 	timeout time.Duration
@@ -24,7 +25,7 @@ func openRedis(ctx context.Context, job loadgen.Job) (loadgen.Target, error) {
 		Addr: job.Endpoints[0], PoolSize: job.Clients, DialTimeout: job.Timeout, ReadTimeout: 2 * job.Timeout, WriteTimeout: job.Timeout,
 		MaxRetries: -1, DisableIdentity: true,
 	})
-	ctx, cancel := context.WithTimeout(ctx, connectPatience)
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	if err := awaitReplicas(ctx, c, len(job.Endpoints)-1); err != nil {
 		return nil, errors.Join(err, c.Close())
@@ -32,7 +33,7 @@ func openRedis(ctx context.Context, job loadgen.Job) (loadgen.Target, error) {
 	return &redisStore{client: c, timeout: job.Timeout}, nil
 }
 
-// awaitReplicas returns when so many replicas follow.
+// awaitReplicas waits until want replicas are online.
 func awaitReplicas(ctx context.Context, c *redis.Client, want int) error {
 	online := 0
 	for {
@@ -43,13 +44,13 @@ func awaitReplicas(ctx context.Context, c *redis.Client, want int) error {
 		select {
 		case <-time.After(50 * time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("of %d replicas %d follow the primary (%v): %w", want, online, err, ctx.Err())
+			return fmt.Errorf("wait for Redis replicas: %d of %d are online (last error: %v): %w", online, want, err, ctx.Err())
 		}
 	}
 }
 
-// errAlone is a put that no replica has acknowledged.
-var errAlone = errors.New("no replica has acknowledged it in time")
+// errNoReplicaAck reports that no replica acknowledged a put.
+var errNoReplicaAck = errors.New("no replica acknowledged the write in time")
 
 func (r *redisStore) Put(ctx context.Context, _ int64, key, value []byte) (int, error) {
 	p := r.client.Pipeline()
@@ -59,7 +60,7 @@ func (r *redisStore) Put(ctx context.Context, _ int64, key, value []byte) (int, 
 		return 0, redisError(err, true)
 	}
 	if n, err := wait.Int(); err != nil || n < 1 {
-		return 0, redisError(errors.Join(errAlone, err), true)
+		return 0, redisError(errors.Join(errNoReplicaAck, err), true)
 	}
 	return 1, nil
 }
@@ -78,12 +79,13 @@ func (r *redisStore) Get(ctx context.Context, key []byte, visit func(value []byt
 
 func (r *redisStore) Close() error { return r.client.Close() }
 
-// redisError tells what is known of an operation: an answer of the server is a refusal.
+// redisError classifies an error. The outcome of a put is unknown unless the server rejected it
+// with an error reply.
 func redisError(err error, put bool) error {
 	var refusal redis.Error
 	reason, unknown := "unavailable", put
 	switch {
-	case errors.Is(err, errAlone):
+	case errors.Is(err, errNoReplicaAck):
 		reason = "no replica"
 	case errors.As(err, &refusal):
 		reason, unknown = "refused", false

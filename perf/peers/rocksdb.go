@@ -11,14 +11,16 @@ import (
 	"github.com/linxGnu/grocksdb"
 
 	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/adapter"
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-// rocksVariant is one way to run RocksDB; each has a name of its own. --compaction tiered is its
-// universal compaction.
+// rocksVariant is one configuration of RocksDB. Each has its own --engine name. --compaction tiered
+// selects RocksDB's universal compaction.
 type rocksVariant struct {
-	direct     bool // reads, flushes and compactions without the kernel's page cache
-	sameMemory bool // memtables take as much as cambium's, and as many are flushed together
+	direct     bool // reads, flushes and compactions use direct I/O
+	sameMemory bool // memtable memory and flush size match Cambium's
 }
 
 func init() {
@@ -27,32 +29,32 @@ func init() {
 		"rocksdb-direct":      {direct: true},
 		"rocksdb-same-memory": {sameMemory: true},
 	} {
-		all[name], settings[name] = v.open, v.settings
+		openers[name], settings[name] = v.open, v.settings
 	}
 }
 
-func (v rocksVariant) share(cfg perf.Config) share {
+func (v rocksVariant) sizing(cfg workload.Config) sizing {
 	if v.sameMemory {
-		return sameMemoryOf(cfg)
+		return sameMemorySizing(cfg)
 	}
-	return shareOf(cfg)
+	return defaultSizing(cfg)
 }
 
 type rocksEngine struct {
-	db     *grocksdb.DB
-	opts   *grocksdb.Options
-	table  *grocksdb.BlockBasedTableOptions
-	cache  *grocksdb.Cache
-	write  *grocksdb.WriteOptions
-	read   *grocksdb.ReadOptions
-	ledger rocksLedger
-	kernel kernelCount
-	pacer  *pacer
+	db       *grocksdb.DB
+	opts     *grocksdb.Options
+	table    *grocksdb.BlockBasedTableOptions
+	cache    *grocksdb.Cache
+	write    *grocksdb.WriteOptions
+	read     *grocksdb.ReadOptions
+	counters rocksCounters
+	kernel   kernelCount
+	syncer   *periodicSyncer
 
-	flushBytes int64 // of memtables that become one table
+	flushBytes int64 // memtable bytes per flush
 }
 
-func (v rocksVariant) open(dir string, cfg perf.Config) (perf.Engine, error) {
+func (v rocksVariant) open(dir string, cfg workload.Config) (adapter.Engine, error) {
 	err := errors.Join(
 		needOneOf("rocksdb", "--compaction", cfg.Compaction, "leveled", "tiered"),
 		needOneOf("rocksdb", "--compression", cfg.Compression, "default", "none", "snappy", "zstd"),
@@ -60,7 +62,7 @@ func (v rocksVariant) open(dir string, cfg perf.Config) (perf.Engine, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := v.share(cfg)
+	s := v.sizing(cfg)
 	r := &rocksEngine{
 		opts:  grocksdb.NewDefaultOptions(),
 		table: grocksdb.NewDefaultBlockBasedTableOptions(),
@@ -78,7 +80,7 @@ func (v rocksVariant) open(dir string, cfg perf.Config) (perf.Engine, error) {
 	r.table.SetPinL0FilterAndIndexBlocksInCache(true)
 	v.configure(r.opts, s, cfg)
 	r.opts.SetBlockBasedTableFactory(r.table)
-	r.ledger = attachLedger(r.opts)
+	r.counters = attachCounters(r.opts)
 	if r.db, err = grocksdb.OpenDb(r.opts, dir); err != nil {
 		r.release()
 		return nil, err
@@ -87,23 +89,23 @@ func (v rocksVariant) open(dir string, cfg perf.Config) (perf.Engine, error) {
 	case "per-write":
 		r.write.SetSync(true)
 	case "per-second":
-		r.pacer = startPacer(500*time.Millisecond, func() error { return r.db.FlushWAL(true) })
+		r.syncer = startSyncer(500*time.Millisecond, func() error { return r.db.FlushWAL(true) })
 	case "none":
-		r.pacer = startPacer(time.Second, func() error { return r.db.FlushWAL(false) })
+		r.syncer = startSyncer(time.Second, func() error { return r.db.FlushWAL(false) })
 	}
 	return r, nil
 }
 
-// configure says a Config in RocksDB's words.
-func (v rocksVariant) configure(o *grocksdb.Options, s share, cfg perf.Config) {
+// configure translates cfg to RocksDB's options.
+func (v rocksVariant) configure(o *grocksdb.Options, s sizing, cfg workload.Config) {
 	o.SetCreateIfMissing(true)
 	o.SetWriteBufferSize(uint64(s.memtable))
 	o.SetMaxWriteBufferNumber(s.memtables)
-	o.SetMinWriteBufferNumberToMerge(s.together)
-	o.SetMaxBackgroundJobs(s.compactions + 1) // RocksDB keeps one of up to seven for flushes
+	o.SetMinWriteBufferNumberToMerge(s.perFlush)
+	o.SetMaxBackgroundJobs(s.compactions + 1) // with up to 7 jobs, RocksDB reserves one for flushes
 	o.SetMaxOpenFiles(-1)
 	o.SetBytesPerSync(1 << 20)
-	// The log is buffered until 1 MiB or the next beat of the pacer, as cambium's is.
+	// Like Cambium, buffer the WAL until it holds 1 MiB or the periodic syncer flushes it.
 	o.SetManualWALFlush(cfg.Sync != "per-write")
 	o.SetUseDirectReads(v.direct)
 	o.SetUseDirectIOForFlushAndCompaction(v.direct)
@@ -130,14 +132,14 @@ func (v rocksVariant) configure(o *grocksdb.Options, s share, cfg perf.Config) {
 }
 
 func (r *rocksEngine) Put(key, value []byte) error {
-	return errors.Join(r.db.Put(r.write, key, value), r.pacer.mark())
+	return errors.Join(r.db.Put(r.write, key, value), r.syncer.markDirty())
 }
 
 func (r *rocksEngine) Delete(key []byte) error {
-	return errors.Join(r.db.Delete(r.write, key), r.pacer.mark())
+	return errors.Join(r.db.Delete(r.write, key), r.syncer.markDirty())
 }
 
-func (r *rocksEngine) Apply(ops []perf.Op) error {
+func (r *rocksEngine) Apply(ops []adapter.Op) error {
 	b := grocksdb.NewWriteBatch()
 	defer b.Destroy()
 	for _, op := range ops {
@@ -147,7 +149,7 @@ func (r *rocksEngine) Apply(ops []perf.Op) error {
 			b.Put(op.Key, op.Value)
 		}
 	}
-	return errors.Join(r.db.Write(r.write, b), r.pacer.mark())
+	return errors.Join(r.db.Write(r.write, b), r.syncer.markDirty())
 }
 
 func (r *rocksEngine) Get(key []byte, use func([]byte)) (bool, error) {
@@ -185,7 +187,8 @@ func (r *rocksEngine) Settle(ctx context.Context) error {
 		return err
 	}
 	return waitIdle(ctx, func() bool {
-		// Not compaction-pending: universal compaction may call a tree overdue and find nothing to do.
+		// Do not wait for rocksdb.compaction-pending. Universal compaction can report a pending
+		// compaction and then find nothing to compact.
 		for _, name := range []string{
 			"rocksdb.mem-table-flush-pending", "rocksdb.num-running-flushes", "rocksdb.num-running-compactions",
 		} {
@@ -197,15 +200,15 @@ func (r *rocksEngine) Settle(ctx context.Context) error {
 	})
 }
 
-func (r *rocksEngine) Stats() perf.Stats {
-	s := r.ledger.stats()
+func (r *rocksEngine) Stats() adapter.Stats {
+	s := r.counters.stats()
 	s.FlushBytes = r.flushBytes
-	s.Writes = r.kernel.addRest(s.Writes, "pages")
+	s.Writes = r.kernel.addUnattributed(s.Writes, "pages")
 	debt, _ := r.db.GetIntProperty("rocksdb.estimate-pending-compaction-bytes")
 	s.Debt = int64(debt)
 	tree := r.db.GetColumnFamilyMetadata()
 	for _, l := range tree.LevelMetas() {
-		level := perf.LevelStats{Level: l.Level(), Tables: len(l.SstMetas()), Bytes: int64(l.Size())}
+		level := report.LevelStats{Level: l.Level(), Tables: len(l.SstMetas()), Bytes: int64(l.Size())}
 		if level.Runs = min(1, level.Tables); level.Level == 0 {
 			level.Runs = level.Tables
 		}
@@ -214,9 +217,9 @@ func (r *rocksEngine) Stats() perf.Stats {
 	return s
 }
 
-// Close flushes the log, which RocksDB's own close does not do when told to keep it in memory.
+// Close flushes the WAL first, because RocksDB does not do so on close if manual_wal_flush is set.
 func (r *rocksEngine) Close() error {
-	err := errors.Join(r.pacer.stop(), r.db.FlushWAL(true))
+	err := errors.Join(r.syncer.stop(), r.db.FlushWAL(true))
 	r.db.Close()
 	r.release()
 	return err
@@ -228,39 +231,39 @@ func (r *rocksEngine) release() {
 	r.opts.Destroy()
 	r.table.Destroy()
 	r.cache.Destroy()
-	r.ledger.free()
+	r.counters.free()
 }
 
-// rocksVersion is what the build was made for; the binding fits this release only.
+// rocksVersion is the only RocksDB release that this version of the Go binding supports.
 const rocksVersion = "7.8"
 
-func (v rocksVariant) settings(cfg perf.Config) []Setting {
-	s := v.share(cfg)
-	files, style, size := "the kernel's page cache beside its own", "leveled, dynamic level sizes (tiered: universal, its defaults)", cli.Bytes(s.flushBytes())
+func (v rocksVariant) settings(cfg workload.Config) []setting {
+	s := v.sizing(cfg)
+	files, style, size := "page cache in addition to the block cache", "leveled, dynamic level sizes (tiered: universal with default options)", cli.Bytes(s.flushBytes())
 	if v.direct {
 		files = "direct I/O"
 	}
 	if cfg.Compaction == "tiered" {
-		style, size = "universal, its defaults", "one sorted run"
+		style, size = "universal with default options", "one sorted run"
 	}
-	list := append(common(s),
-		Setting{"version", rocksVersion + " through grocksdb " + moduleVersion("github.com/linxGnu/grocksdb")},
-		Setting{"written in", "C++; a call costs about 0.1 µs more from Go"},
-		guarantee(cfg.Sync, "synced every 500 ms from outside; a write never waits", "the log is written after 1 MiB or 1 s"),
-		Setting{"filters and indexes", "in the cache at high priority; those of L0 pinned"},
-		Setting{"filter", "Bloom, 10 bits a key, every level"},
-		Setting{"compression", classOf(cfg, "snappy; zstd 3 in the last level")},
-		Setting{"large values", "in tables, its default"},
-		Setting{"files", files},
-		Setting{"log", "page cache"},
-		Setting{"compaction", style},
-		Setting{"table size", size},
-		Setting{"background", fmt.Sprintf("1 flush and %d compactions", s.compactions)},
-		Setting{"stops writes", "its default: slows at 20 L0 files, stops at 36"},
-		Setting{"not measured", "manifest and log pages written again or never (the rest of the kernel's count), the longest single stall; blocks read are cache misses; timers and histograms are off"},
+	list := append(commonSettings(s),
+		setting{"version", rocksVersion + " through grocksdb " + moduleVersion("github.com/linxGnu/grocksdb")},
+		setting{"written in", "C++; cgo adds about 0.1 µs per call"},
+		syncSetting(cfg.Sync, "the benchmark syncs every 500 ms; writes never wait for it", "the WAL buffer is written after 1 MiB or 1 s"),
+		setting{"filters and indexes", "in the cache at high priority; pinned for L0"},
+		setting{"filter", "Bloom, 10 bits per key, every level"},
+		setting{"compression", compressionName(cfg, "snappy; zstd 3 in the last level")},
+		setting{"large values", "in tables (default)"},
+		setting{"files", files},
+		setting{"log", "page cache"},
+		setting{"compaction", style},
+		setting{"table size", size},
+		setting{"background", fmt.Sprintf("1 flush and %d compactions", s.compactions)},
+		setting{"stops writes", "default: slows at 20 L0 files, stops at 36"},
+		setting{"not measured", "the manifest and rewritten or dropped WAL pages (reported as unattributed), the longest single stall; block reads are cache misses; timers and histograms are off"},
 	)
 	if cfg.Compaction == "tiered" {
-		list = append(list, Setting{"first level", "none"})
+		list = append(list, setting{"first level", "none"})
 	}
 	return list
 }

@@ -15,25 +15,25 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// absentGets is how many missing keys RocksDB looks for.
+// absentGets is the number of missing keys that RocksDB looks up.
 const absentGets = 20_000
 
-// TestRocksDBFindsEveryKey lets RocksDB's library read a database of ours with a filter policy
-// set, so that it asks our filters before it looks into a table: a filter bit in the wrong
-// place is a key that is not found.
+// TestRocksDBFindsEveryKey reads a Cambium database with RocksDB's library. It sets a filter
+// policy, so that RocksDB consults Cambium's Bloom filters. A misplaced filter bit then shows up as
+// a missing key.
 func TestRocksDBFindsEveryKey(t *testing.T) {
 	dir := t.TempDir()
 	db, err := engine.Open(dir, &engine.Options{MemtableSize: 4 << 20})
 	require.NoError(t, err)
 	pairs, origin := realPairs(t)
 	want := fillCambium(t, db, pairs)
-	require.NoError(t, db.Flush()) // filters are in tables
+	require.NoError(t, db.Flush()) // only tables have filters
 	require.NoError(t, db.Close())
 	t.Logf("loaded %s: %d keys", origin, len(want))
 
 	used := readWithRocksDB(t, dir, want)
 	t.Logf("after a clean close: %v", used)
-	require.Greater(t, used.useful, int64(absentGets/2), "most absent keys meet a table's filter")
+	require.Greater(t, used.useful, int64(absentGets/2), "a filter must rule out most absent keys")
 
 	db, err = engine.Open(dir, nil)
 	require.NoError(t, err)
@@ -41,22 +41,22 @@ func TestRocksDBFindsEveryKey(t *testing.T) {
 	require.NoError(t, db.Close())
 	used = readWithRocksDB(t, dir, want)
 	t.Logf("fully compacted: %v", used)
-	// One sorted run: a filter is asked once for each key, and one absent key in a hundred
-	// passes it. Keys before the first and after the last of a table need no filter at all.
+	// With one sorted run, each get consults at most one filter, and about 1% of the absent keys
+	// pass it. Keys outside the range of every table need no filter.
 	require.EqualValues(t, len(want), used.truePositive, "every key went through a filter")
 	require.Greater(t, used.useful, int64(absentGets*97/100))
 	require.Less(t, used.positive-used.truePositive, int64(absentGets*2/100), "false positives")
 }
 
-// filterUse is what RocksDB counts about filters while it reads.
+// filterUse holds RocksDB's Bloom filter counters.
 type filterUse struct {
 	useful       int64 // a filter ruled the key out
 	positive     int64 // a filter let the key pass
-	truePositive int64 // and it was there
+	truePositive int64 // the key passed and existed
 }
 
-// readerOptions are RocksDB's options for reading our tables: filters are only consulted where a
-// filter policy is set, whatever its number of bits.
+// readerOptions returns RocksDB options for reading Cambium's tables. RocksDB consults filters only
+// if a filter policy is set. The policy's bits per key do not matter for reading.
 func readerOptions(t *testing.T) *grocksdb.Options {
 	table := grocksdb.NewDefaultBlockBasedTableOptions()
 	table.SetFilterPolicy(grocksdb.NewBloomFilter(10))
@@ -74,7 +74,8 @@ func readerOptions(t *testing.T) *grocksdb.Options {
 	return opts
 }
 
-// readWithRocksDB reads everything in dir in every way that RocksDB has and compares.
+// readWithRocksDB compares dir with want through RocksDB's Get, iterators and MultiGet. It returns
+// the filter counters of the Get calls.
 func readWithRocksDB(t *testing.T, dir string, want content) filterUse {
 	t.Helper()
 	opts := readerOptions(t)
@@ -146,7 +147,7 @@ func iterateRocksDB(t *testing.T, db *grocksdb.DB, ro *grocksdb.ReadOptions, wan
 	}
 }
 
-// multiGetRocksDB gets every key and as many absent ones in calls of 64.
+// multiGetRocksDB reads every key and as many absent keys, 64 keys per call.
 func multiGetRocksDB(t *testing.T, db *grocksdb.DB, ro *grocksdb.ReadOptions, want content) {
 	t.Helper()
 	for chunk := range slices.Chunk(want.keys(), 32) {
@@ -167,7 +168,7 @@ func multiGetRocksDB(t *testing.T, db *grocksdb.DB, ro *grocksdb.ReadOptions, wa
 	}
 }
 
-// ticker finds a counter in RocksDB's statistics.
+// ticker matches a counter in RocksDB's statistics dump.
 var ticker = regexp.MustCompile(`(?m)^(rocksdb\.\S+) COUNT : (\d+)$`)
 
 func filterUseOf(opts *grocksdb.Options) filterUse {

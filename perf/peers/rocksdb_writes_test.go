@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// layout is one way in which RocksDB may be told to write a database.
+// layout is a set of RocksDB options that affect the files that it writes.
 type layout struct {
 	name    string
 	db      func(o *grocksdb.Options)
@@ -92,9 +92,9 @@ var layouts = []layout{
 	}},
 }
 
-// TestReadsWhatRocksDBWrites lets RocksDB's library write databases with many options and
-// compares what our engine sees in them with what was written.
-func TestReadsWhatRocksDBWrites(t *testing.T) {
+// TestReadsRocksDBDatabases writes databases with RocksDB's library under many options, and checks
+// that Cambium reads the expected contents.
+func TestReadsRocksDBDatabases(t *testing.T) {
 	for _, l := range layouts {
 		t.Run(l.name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -105,10 +105,10 @@ func TestReadsWhatRocksDBWrites(t *testing.T) {
 			require.NoError(t, err)
 			compareCambium(t, db, want)
 			require.NoError(t, db.Close())
-			require.Equal(t, before, listing(t, dir), "reading changes no file")
+			require.Equal(t, before, listing(t, dir), "reading must not change any file")
 			require.NoError(t, engine.Check(dir))
 
-			// Both go on writing to it in turn.
+			// Cambium then writes to the database, and RocksDB must still be able to read it.
 			db, err = engine.Open(dir, opts)
 			require.NoError(t, err)
 			for i := range 200 {
@@ -125,8 +125,8 @@ func TestReadsWhatRocksDBWrites(t *testing.T) {
 	}
 }
 
-// writeWithRocksDB fills dir by RocksDB with seeded operations: some tables, some of them
-// compacted, and a rest in the log.
+// writeWithRocksDB fills dir through RocksDB with a seeded sequence of operations. It leaves
+// several tables, some of them compacted, and unflushed writes in the WAL.
 func writeWithRocksDB(t *testing.T, dir string, l layout) content {
 	t.Helper()
 	opts, table := grocksdb.NewDefaultOptions(), grocksdb.NewDefaultBlockBasedTableOptions()
@@ -162,13 +162,13 @@ func writeWithRocksDB(t *testing.T, dir string, l layout) content {
 			db.CompactRange(grocksdb.Range{})
 		}
 	}
-	// Deleted once, never overwritten: the other kind of deletion that RocksDB has.
+	// Cover SingleDelete, which requires a key that was written exactly once.
 	require.NoError(t, db.Put(wo, []byte("single"), []byte("x")))
 	require.NoError(t, db.SingleDelete(wo, []byte("single")))
 	return want
 }
 
-// writeOne performs one operation by RocksDB and on the model.
+// writeOne applies one random batch to RocksDB and to the model.
 func writeOne(t *testing.T, db *grocksdb.DB, wo *grocksdb.WriteOptions, rng *rand.Rand, want content) {
 	t.Helper()
 	const keys = 4000
@@ -200,7 +200,8 @@ func writeOne(t *testing.T, db *grocksdb.DB, wo *grocksdb.WriteOptions, rng *ran
 	require.NoError(t, db.Write(wo, b))
 }
 
-// rocksValue is a value of up to 1 KiB, seldom of 64 KiB, half of it noise.
+// rocksValue returns a value whose first half is random. It has up to about 1 KiB, or occasionally
+// 64 KiB.
 func rocksValue(rng *rand.Rand) []byte {
 	size := 8 + rng.IntN(1<<(1+rng.IntN(10)))
 	if rng.IntN(1500) == 0 {
@@ -213,7 +214,8 @@ func rocksValue(rng *rand.Rand) []byte {
 	return v
 }
 
-// compareCambium checks every key by Get, both directions of an iterator, and absent keys.
+// compareCambium checks db against want with gets of present and absent keys, and with iteration in
+// both directions.
 func compareCambium(t *testing.T, db *engine.DB, want content) {
 	t.Helper()
 	for k, v := range want {
@@ -244,7 +246,7 @@ func compareCambium(t *testing.T, db *engine.DB, want content) {
 	require.NoError(t, it.Close())
 }
 
-// listing is every file of dir with its size and time of change.
+// listing returns the name, size and modification time of every file in dir.
 func listing(t *testing.T, dir string) (files []string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)

@@ -5,25 +5,25 @@ import (
 	"time"
 )
 
-// Engines that have no call for "nothing left to do" are asked: idle is true when it was true
-// idleLooks times in a row, so that the moment between two compactions does not count.
+// The peers have no call that waits for background work, so waitIdle polls them. It requires
+// idlePolls consecutive idle results, so that a gap between two compactions does not count as idle.
 const (
-	idleLooks = 5
-	idlePause = 60 * time.Millisecond
+	idlePolls        = 5
+	idlePollInterval = 60 * time.Millisecond
 )
 
-// waitIdle returns when idle has been true for a while, or with ctx's error.
+// waitIdle waits until idle has returned true idlePolls times in a row, or until ctx is canceled.
 func waitIdle(ctx context.Context, idle func() bool) error {
-	tick := time.NewTicker(idlePause)
+	tick := time.NewTicker(idlePollInterval)
 	defer tick.Stop()
-	for looks := 0; looks < idleLooks; {
+	for polls := 0; polls < idlePolls; {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-tick.C:
 		}
-		if looks++; !idle() {
-			looks = 0
+		if polls++; !idle() {
+			polls = 0
 		}
 	}
 	return nil

@@ -14,7 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cambiumdb/cambium/internal/proc"
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
 // Job is the first message to a load generator. It describes the servers and the data set.
@@ -70,8 +71,8 @@ type Result struct {
 	NotStarted int64         `json:"not_started"` // open-loop operations not started after twice the Duration
 	Throughput float64       `json:"throughput"`
 
-	Puts *perf.Latency `json:"puts,omitempty"` // latency of successful operations
-	Gets *perf.Latency `json:"gets,omitempty"`
+	Puts *report.Latency `json:"puts,omitempty"` // latency of successful operations
+	Gets *report.Latency `json:"gets,omitempty"`
 
 	// Compare-and-swap attempts that found a different value.
 	Retries         int64 `json:"retries,omitempty"`
@@ -94,7 +95,7 @@ type Result struct {
 type generator struct {
 	job              Job
 	target           Target
-	values           perf.Values
+	values           workload.Values
 	counterBase      uint64          // value of the CAS counter before the step
 	issued           []uint64        // latest version sent, by key; only the key's writer uses it
 	acked            []atomic.Uint64 // latest version acknowledged, by key
@@ -104,7 +105,7 @@ type generator struct {
 
 func newGenerator(job Job, target Target) *generator {
 	return &generator{
-		job: job, target: target, values: perf.NewValues(job.Seed, job.Compressible),
+		job: job, target: target, values: workload.NewValues(job.Seed, job.Compressible),
 		issued: make([]uint64, job.Keys), acked: make([]atomic.Uint64, job.Keys),
 	}
 }
@@ -217,15 +218,15 @@ func addWorkerStats(result *Result, workers []*worker) {
 // client would take memory and CPU cache from the system under test.
 type latencies struct {
 	mu         sync.Mutex
-	puts, gets perf.Histogram
+	puts, gets report.Histogram
 }
 
 func newLatencies() *latencies {
-	return &latencies{puts: perf.NewHistogram(), gets: perf.NewHistogram()}
+	return &latencies{puts: report.NewHistogram(), gets: report.NewHistogram()}
 }
 
 // record adds a latency to one of the histograms.
-func (l *latencies) record(in perf.Histogram, d time.Duration) {
+func (l *latencies) record(in report.Histogram, d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	in.Record(d)
@@ -235,8 +236,8 @@ func (l *latencies) record(in perf.Histogram, d time.Duration) {
 func (l *latencies) summarize(result *Result) {
 	for _, f := range []struct {
 		op   string
-		h    perf.Histogram
-		into **perf.Latency
+		h    report.Histogram
+		into **report.Latency
 	}{{"put", l.puts, &result.Puts}, {"get", l.gets, &result.Gets}} {
 		if l := f.h.Summary(f.op); l.Count > 0 {
 			l.Curve = nil

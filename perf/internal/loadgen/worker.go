@@ -83,7 +83,7 @@ func (w *worker) load(ctx context.Context) error {
 		case w.rng.IntN(100) < w.step.Mix.Puts:
 			w.doPut(ctx, w.rng.Int64N(numKeys)*clients+w.id, from)
 		default:
-			w.doGet(ctx, w.rng.Int64N(w.gen.job.Keys), from, w.gen.values.Belongs)
+			w.doGet(ctx, w.rng.Int64N(w.gen.job.Keys), from, w.gen.values.BelongsTo)
 		}
 	}
 	return ctx.Err()
@@ -165,7 +165,7 @@ func (w *worker) doIncrement(ctx context.Context, from time.Time) {
 		version := uint64(0)
 		if old != nil {
 			version = w.gen.values.Version(old)
-			if len(old) != w.gen.job.ValueSize || !w.gen.values.Belongs(old, index) {
+			if len(old) != w.gen.job.ValueSize || !w.gen.values.BelongsTo(old, index) {
 				w.wrong++
 			}
 		}

@@ -1,9 +1,12 @@
-// Command etcd-peer is an etcd server as it is configured by default, with Go's own package of it:
-// etcd's program cannot be installed by version. kvbench cluster starts members of it.
+// Command etcd-peer runs an etcd server with the default configuration. "kvbench cluster" starts
+// one for each member. It embeds etcd's server package, because etcd's own command cannot be
+// installed at a pinned version with go install.
 //
-//	etcd-peer --name n1 --dir D --client 127.0.0.1:2379 --peer 127.0.0.1:2380 --cluster n1=http://127.0.0.1:2380,..
+//	etcd-peer --name n1 --dir D --client 127.0.0.1:2379 --peer 127.0.0.1:2380 \
+//		--cluster n1=http://127.0.0.1:2380,..
 //
-// It prints "ready" when it serves and ends with SIGTERM. Exit codes: 0 ok, 1 that failed, 2 usage.
+// It prints "ready" once it serves requests, and exits on SIGTERM. The exit code is 0 on success, 1
+// on failure and 2 for a usage error.
 package main
 
 import (
@@ -21,10 +24,10 @@ import (
 func main() {
 	cfg := embed.NewConfig()
 	flag.StringVar(&cfg.Name, "name", "", "name of the member")
-	flag.StringVar(&cfg.Dir, "dir", "", "directory of its data")
-	client := flag.String("client", "", "host:port of clients")
-	peer := flag.String("peer", "", "host:port of the other members")
-	flag.StringVar(&cfg.InitialCluster, "cluster", "", "all members, NAME=URL of its peer port each")
+	flag.StringVar(&cfg.Dir, "dir", "", "data directory")
+	client := flag.String("client", "", "host:port on which to serve clients")
+	peer := flag.String("peer", "", "host:port on which to serve the other members")
+	flag.StringVar(&cfg.InitialCluster, "cluster", "", "all members, as comma-separated NAME=PEER_URL pairs")
 	flag.Parse()
 	if cfg.Name == "" || cfg.Dir == "" || *client == "" || *peer == "" || flag.NArg() > 0 {
 		flag.Usage()
@@ -42,7 +45,7 @@ func main() {
 	}
 }
 
-// serve runs the member until ctx ends.
+// serve runs the member until ctx is canceled.
 func serve(ctx context.Context, cfg *embed.Config) error {
 	e, err := embed.StartEtcd(cfg)
 	if err != nil {

@@ -1,12 +1,15 @@
-// Command kvbench-peers holds the engines of others, Pebble, Badger and RocksDB, for kvbench, which
-// runs it in a process for each measurement (make peers builds it beside kvbench):
+// Command kvbench-peers contains the third-party systems that kvbench compares Cambium with. "make
+// peers" builds it in the same directory as kvbench, which starts it once for each measurement:
 //
 //	kvbench run fillrandom,readrandom --engine cambium,pebble,rocksdb
 //
-// It takes no flags. With @serve it performs the job on standard input (see package perf), with @load it puts
-// load on etcd or Redis (see package perf/cluster), with
-// conditions it prints as JSON under which conditions the engines of the configuration on standard
-// input are measured. Exit codes: 0 ok, 1 that failed, 2 it was called by hand.
+// It takes no flags. The first argument selects one of three internal commands:
+//   - @serve runs the engine benchmark described on standard input. See perf/internal/child.
+//   - @load generates load for etcd or Redis. See perf/internal/loadgen.
+//   - conditions reads a configuration from standard input and prints the table of conditions for
+//     its engines as JSON.
+//
+// The exit code is 0 on success, 1 on failure and 2 if the first argument is none of these.
 package main
 
 import (
@@ -21,8 +24,9 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/child"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 	"github.com/cambiumdb/cambium/perf/peers"
 )
 
@@ -33,18 +37,18 @@ func main() {
 	os.Exit(code)
 }
 
-// run does what the first argument says and returns the exit code.
+// run executes the command that the first argument names and returns the exit code.
 func run(ctx context.Context, args []string, in io.Reader, out io.Writer, stderr *os.File) int {
 	var err error
 	switch {
-	case len(args) > 0 && args[0] == perf.ServeWord:
-		err = perf.Serve(ctx, peers.Engines(), stderr)
+	case len(args) > 0 && args[0] == child.ServeCommand:
+		err = child.Serve(ctx, peers.Engines(), stderr)
 	case len(args) > 0 && args[0] == loadgen.Subcommand:
 		err = loadgen.Serve(ctx, peers.Targets(), in, out)
-	case len(args) > 0 && args[0] == perf.ConditionsWord:
+	case len(args) > 0 && args[0] == child.ConditionsCommand:
 		err = conditions(in, out)
 	default:
-		fmt.Fprintf(stderr, "kvbench-peers is run by kvbench and holds %s\n  try: kvbench run fillrandom,readrandom --engine cambium,pebble\n",
+		fmt.Fprintf(stderr, "kvbench-peers is started by kvbench; its engines are %s\n  try: kvbench run fillrandom,readrandom --engine cambium,pebble\n",
 			strings.Join(slices.Sorted(maps.Keys(peers.Engines())), ", "))
 		return 2
 	}
@@ -55,9 +59,9 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer, stderr
 	return 0
 }
 
-// conditions answers a configuration with the fairness table of its engines.
+// conditions reads a configuration from in and writes the table of conditions to out.
 func conditions(in io.Reader, out io.Writer) error {
-	var cfg perf.Config
+	var cfg workload.Config
 	if err := json.NewDecoder(in).Decode(&cfg); err != nil {
 		return fmt.Errorf("read the configuration: %w", err)
 	}

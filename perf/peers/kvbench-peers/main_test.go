@@ -13,11 +13,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/perf"
+	"github.com/cambiumdb/cambium/perf/internal/child"
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
 	"github.com/cambiumdb/cambium/perf/peers"
 )
 
-// TestThroughKvbench builds both programs and runs them as people do.
+// TestThroughKvbench builds both programs and runs them from the command line.
 func TestThroughKvbench(t *testing.T) {
 	bin := t.TempDir()
 	tags := "-tags="
@@ -49,11 +51,11 @@ func TestThroughKvbench(t *testing.T) {
 	}
 	slices.Sort(names)
 
-	report := filepath.Join(work, "report.json")
-	out, _ := kvbench("run", "fillrandom,readrandom", "--rate", "max", "--engine", strings.Join(names, ","), "--keys", "2000", "--value-size", "200", "--json", report)
+	path := filepath.Join(work, "report.json")
+	out, _ := kvbench("run", "fillrandom,readrandom", "--rate", "max", "--engine", strings.Join(names, ","), "--keys", "2000", "--value-size", "200", "--json", path)
 	require.Contains(t, out, "stops writes", "the conditions are printed")
-	require.Contains(t, out, "a process of its own")
-	r, err := perf.ReadReport(report)
+	require.Contains(t, out, "separate process")
+	r, err := report.Read(path)
 	require.NoError(t, err)
 	require.Len(t, r.Runs, len(names))
 	for i, run := range r.Runs {
@@ -61,10 +63,11 @@ func TestThroughKvbench(t *testing.T) {
 		require.Len(t, run.Phases, 2)
 	}
 
-	// The engines that writeamp compares are all there, or left out without an error.
-	out, errs := kvbench("writeamp", "--keys", "3000", "--value-size", "200", "--memtable", "64KiB", "--memory", "96MiB", "--json", report)
+	// writeamp measures its default engines, and skips those that are not built in without an
+	// error.
+	out, errs := kvbench("writeamp", "--keys", "3000", "--value-size", "200", "--memtable", "64KiB", "--memory", "96MiB", "--json", path)
 	require.NotContains(t, errs, "without the other engines")
-	r, err = perf.ReadReport(report)
+	r, err = report.Read(path)
 	require.NoError(t, err)
 	var rows []string
 	for _, run := range r.Runs {
@@ -78,41 +81,41 @@ func TestThroughKvbench(t *testing.T) {
 		want = append(want, "rocksdb/leveled", "rocksdb/universal", "rocksdb-same-memory/leveled", "rocksdb-same-memory/universal")
 	}
 	require.Equal(t, want, rows)
-	require.Contains(t, out, "Beside each peer")
+	require.Contains(t, out, "Comparison with each peer")
 	require.Len(t, r.Verdicts, 4*(len(want)-3), "load and overwrite, settled and at the peak")
 
 	left, err := os.ReadDir(work)
 	require.NoError(t, err)
-	require.Len(t, left, 1, "the report is all that is left")
+	require.Len(t, left, 1, "only the report may remain")
 }
 
 func TestConditions(t *testing.T) {
-	cfg := perf.DefaultConfig()
+	cfg := workload.DefaultConfig()
 	cfg.Engine, cfg.Sync = "cambium,pebble,oracle", "per-write"
 	in, err := json.Marshal(cfg)
 	require.NoError(t, err)
 	var out bytes.Buffer
-	require.Zero(t, run(context.Background(), []string{perf.ConditionsWord}, bytes.NewReader(in), &out, os.Stderr))
-	var rows []perf.Condition
+	require.Zero(t, run(context.Background(), []string{child.ConditionsCommand}, bytes.NewReader(in), &out, os.Stderr))
+	var rows []report.Condition
 	require.NoError(t, json.Unmarshal(out.Bytes(), &rows))
 	require.Greater(t, len(rows), 10)
 	for _, row := range rows {
 		require.Empty(t, row.Values["oracle"])
 		if row.Name == "sync" {
-			require.Equal(t, "each write is on the device when it returns", row.Values["pebble"])
+			require.Equal(t, "each write is durable when it returns", row.Values["pebble"])
 		}
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestUsageErrors(t *testing.T) {
 	errs, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
 	require.NoError(t, err)
 	defer errs.Close()
 	for _, args := range [][]string{nil, {"run", "fillrandom"}} {
 		require.Equal(t, 2, run(context.Background(), args, nil, nil, errs))
 	}
-	require.Equal(t, 1, run(context.Background(), []string{perf.ConditionsWord}, strings.NewReader("?"), nil, errs))
-	said, err := os.ReadFile(errs.Name())
+	require.Equal(t, 1, run(context.Background(), []string{child.ConditionsCommand}, strings.NewReader("?"), nil, errs))
+	output, err := os.ReadFile(errs.Name())
 	require.NoError(t, err)
-	require.Contains(t, string(said), "kvbench-peers is run by kvbench and holds badger, cambium, pebble")
+	require.Contains(t, string(output), "kvbench-peers is started by kvbench; its engines are badger, cambium, pebble")
 }

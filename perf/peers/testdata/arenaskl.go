@@ -9,9 +9,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/internal/base"
 )
 
-// The benchmarks of cambium's memtable (memtable/bench_test.go) over Pebble's skip list: the same keys,
-// values and order. .ci/memtable-bench lays this file into a copy of the package, which nobody outside Pebble
-// may import.
+// This file runs the benchmarks of memtable/bench_test.go against Pebble's skiplist, with the same
+// keys, values and order. The skiplist package is internal to Pebble, so .ci/memtable-bench adds
+// this file to a copy of it.
 
 const benchEntries = 1 << 20
 
@@ -56,7 +56,7 @@ func BenchmarkLookup(b *testing.B) {
 		for i := rand.IntN(len(keys)); pb.Next(); i++ {
 			key := keys[i*7919%len(keys)]
 			if kv := it.SeekGE(key, base.SeekGEFlagsNone); kv == nil || !bytes.Equal(kv.K.UserKey, key) {
-				panic("lost")
+				panic("inserted key not found")
 			}
 		}
 	})

@@ -1,0 +1,30 @@
+package perf
+
+import (
+	"github.com/cambiumdb/cambium/perf/internal/scenario"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
+)
+
+// HelpEntry is the name and one-line description of a workload or scenario.
+type HelpEntry struct{ Name, About string }
+
+// WorkloadHelp describes the workloads that Command.RunWorkloads accepts.
+func WorkloadHelp() []HelpEntry { return describe(workload.All()) }
+
+// YCSBHelp describes the workloads that Command.YCSB accepts.
+func YCSBHelp() []HelpEntry { return describe(workload.YCSB()) }
+
+// ScenarioHelp describes the scenarios that Command.Scenarios accepts.
+func ScenarioHelp() (entries []HelpEntry) {
+	for _, s := range scenario.All() {
+		entries = append(entries, HelpEntry{s.Name, s.About})
+	}
+	return entries
+}
+
+func describe(workloads []*workload.Workload) (entries []HelpEntry) {
+	for _, w := range workloads {
+		entries = append(entries, HelpEntry{w.Name, w.About})
+	}
+	return entries
+}

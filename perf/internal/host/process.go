@@ -1,0 +1,72 @@
+package host
+
+import (
+	"runtime"
+	"runtime/metrics"
+	"time"
+)
+
+// IOCounts holds the bytes that the process has read from and written to storage, as counted by the
+// kernel. See proc_pid_io(5).
+type IOCounts struct{ Read, Write, Cancelled int64 }
+
+// Usage holds the resources that the process used during an interval.
+type Usage struct {
+	PeakRSS    int64         `json:"peak_rss"` // in bytes; 0 if unknown
+	CPU        time.Duration `json:"cpu_ns"`
+	GCFraction float64       `json:"gc_fraction"` // GC's share of the CPU time spent in Go code
+	ReadBytes  int64         `json:"read_bytes"`  // read from storage, as counted by the kernel
+}
+
+// Counters is a reading of the process's resource counters.
+type Counters struct {
+	cpu      time.Duration
+	gc, busy float64 // CPU seconds
+	IO       IOCounts
+	HasIO    bool // whether IO is valid
+}
+
+// ReadCounters reads the current counters. It forces a GC cycle, because the Go runtime updates its
+// CPU metrics only then.
+func ReadCounters() Counters {
+	runtime.GC()
+	samples := []metrics.Sample{
+		{Name: "/cpu/classes/gc/total:cpu-seconds"},
+		{Name: "/cpu/classes/gc/mark/idle:cpu-seconds"},
+		{Name: "/cpu/classes/total:cpu-seconds"},
+		{Name: "/cpu/classes/idle:cpu-seconds"},
+	}
+	metrics.Read(samples)
+	v := make([]float64, len(samples))
+	for i, s := range samples {
+		if s.Value.Kind() == metrics.KindFloat64 {
+			v[i] = s.Value.Float64()
+		}
+	}
+	m := Counters{cpu: cpuTime(), gc: v[0] - v[1], busy: v[2] - v[3]}
+	m.IO, m.HasIO = readIO()
+	return m
+}
+
+// Since returns the resources used between an earlier reading and m.
+func (m Counters) Since(earlier Counters) Usage {
+	p := Usage{
+		PeakRSS:   peakRSS(),
+		CPU:       m.cpu - earlier.cpu,
+		ReadBytes: m.IO.Read - earlier.IO.Read,
+	}
+	if busy := m.busy - earlier.busy; busy > 0 {
+		p.GCFraction = max(0, m.gc-earlier.gc) / busy
+	}
+	return p
+}
+
+// clockCost returns the time that one clock reading takes. Every measured latency includes it.
+func clockCost() time.Duration {
+	const n = 2000
+	startTime := time.Now()
+	for range n {
+		_ = time.Now()
+	}
+	return time.Since(startTime) / n
+}

@@ -1,0 +1,68 @@
+package host
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cambiumdb/cambium/internal/sysinfo"
+)
+
+// readIO returns the I/O counters of this process, or false if the kernel does not provide them.
+func readIO() (c IOCounts, ok bool) {
+	b, err := os.ReadFile("/proc/self/io")
+	if err != nil {
+		return c, false
+	}
+	read, ok1 := sysinfo.Field(b, "read_bytes:")
+	write, ok2 := sysinfo.Field(b, "write_bytes:")
+	cancelled, ok3 := sysinfo.Field(b, "cancelled_write_bytes:")
+	return IOCounts{Read: read, Write: write, Cancelled: cancelled}, ok1 && ok2 && ok3
+}
+
+// ResetPeakRSS resets the peak resident set size. If the kernel does not permit that, later
+// readings report the peak since the process started.
+func ResetPeakRSS() {
+	_ = os.WriteFile("/proc/self/clear_refs", []byte("5"), 0)
+}
+
+// peakRSS returns the peak resident set size since ResetPeakRSS, or 0 if it is unknown.
+func peakRSS() int64 {
+	b, err := os.ReadFile("/proc/self/status")
+	if err != nil {
+		return 0
+	}
+	kib, _ := sysinfo.Field(b, "VmHWM:")
+	return kib << 10
+}
+
+// cpuTime returns the user and system CPU time that the process has used.
+func cpuTime() time.Duration {
+	var ru unix.Rusage
+	if unix.Getrusage(unix.RUSAGE_SELF, &ru) != nil {
+		return 0
+	}
+	return time.Duration(ru.Utime.Nano() + ru.Stime.Nano())
+}
+
+// DiskUsage returns the disk space allocated to the files under dir. It skips files that are
+// deleted during the walk.
+func DiskUsage(dir string) int64 {
+	var total int64
+	_ = filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return nil
+		}
+		if info, err := d.Info(); err == nil {
+			if st, ok := info.Sys().(*syscall.Stat_t); ok {
+				total += st.Blocks * 512
+			}
+		}
+		return nil
+	})
+	return total
+}
