@@ -45,7 +45,7 @@ func (r *blockReuser) observe(b sstable.Block) {
 	c := &r.last
 	c.first = ikey.Key{User: append(c.first.User[:0], b.First.User...), Trailer: b.First.Trailer}
 	c.raw, c.payload = c.raw[:0], c.payload[:0]
-	if b.Stored.Compression == r.compression && !b.Stored.Dict {
+	if b.Stored.Compression == r.compression && !b.Stored.NeedsDict {
 		c.raw, c.payload = append(c.raw, b.Raw...), append(c.payload, b.Stored.Payload...)
 	}
 }

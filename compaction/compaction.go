@@ -284,5 +284,5 @@ type Result struct {
 	// Dead maps a blob file number to the records that lost their last reference. It covers all new
 	// garbage in Edit for the files that satisfy ShouldPunchHoles, and omits other files. The
 	// records are dead only once Edit is installed.
-	Dead map[uint64]*blob.Dead
+	Dead map[uint64]*blob.DeadSet
 }

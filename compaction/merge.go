@@ -37,7 +37,7 @@ type merge struct {
 // blobGarbage accumulates the garbage that a merge creates in one blob file.
 type blobGarbage struct {
 	manifest.BlobGarbage
-	dead *blob.Dead // nil unless ShouldPunchHoles is true for the file
+	dead *blob.DeadSet // nil unless ShouldPunchHoles is true for the file
 }
 
 // A merge checks its context and its limiter after every paceBytes of input. Each entry counts as
@@ -166,7 +166,7 @@ func (m *merge) countGarbage(key ikey.Key, value []byte) error {
 	g := m.garbage[idx.File]
 	if g == nil {
 		if g = (&blobGarbage{BlobGarbage: manifest.BlobGarbage{Num: idx.File}}); ShouldPunchHoles(m.env.blobFile(idx.File)) {
-			g.dead = &blob.Dead{}
+			g.dead = &blob.DeadSet{}
 		}
 		if m.garbage == nil {
 			m.garbage = make(map[uint64]*blobGarbage)

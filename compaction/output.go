@@ -103,7 +103,7 @@ func (o *outputWriter) noteExpiry(millis int64) {
 		c.maxExpiry = millis
 	}
 	c.expiring++
-	c.w.NoteExpiry(uint64(millis))
+	c.w.RecordExpiry(uint64(millis))
 }
 
 // size returns the estimated size of the current table, or 0 if no table is open.
@@ -129,7 +129,7 @@ func (o *outputWriter) begin() error {
 		opts.Reuse = o.reuse.find
 	}
 	if o.env.PrepopulateCache != nil {
-		opts.Keep = func(offset uint64, raw []byte) { o.env.PrepopulateCache(cache.Key{File: c.num, Offset: offset}, raw) }
+		opts.OnBlock = func(offset uint64, raw []byte) { o.env.PrepopulateCache(cache.Key{File: c.num, Offset: offset}, raw) }
 	}
 	c.w = sstable.NewWriter(sw, opts)
 	o.cur = c

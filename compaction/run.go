@@ -165,7 +165,7 @@ func buildResult(env *Env, merges []*merge, skipped Dropped, verify func(read ui
 		r.Edit.BlobGarbage = append(r.Edit.BlobGarbage, all[num].BlobGarbage)
 		if dead := all[num].dead; dead != nil {
 			if r.Dead == nil {
-				r.Dead = make(map[uint64]*blob.Dead)
+				r.Dead = make(map[uint64]*blob.DeadSet)
 			}
 			r.Dead[num] = dead
 		}

@@ -66,7 +66,7 @@ func (in *inputs) sampleSizes(every int64) ([]sizeSample, error) {
 			if err != nil {
 				return nil, err
 			}
-			err = r.Divide(every, func(end []byte, n int64) { out = append(out, sizeSample{bytes.Clone(end), n}) })
+			err = r.SampleSizes(every, func(end []byte, n int64) { out = append(out, sizeSample{bytes.Clone(end), n}) })
 			release()
 			if err != nil {
 				return nil, err

@@ -244,8 +244,8 @@ func TestBlobErrorAtEveryCall(t *testing.T) {
 }
 
 // unreferencedRecords returns the records of a blob file that no table references.
-func unreferencedRecords(t *testing.T, tr *tree, env *Env, num uint64) *blob.Dead {
-	var live blob.Live
+func unreferencedRecords(t *testing.T, tr *tree, env *Env, num uint64) *blob.DeadSet {
+	var live blob.LiveSet
 	for _, tables := range tr.v.Levels {
 		for _, table := range tables {
 			r, release, err := env.OpenTable(table)
@@ -268,20 +268,20 @@ func unreferencedRecords(t *testing.T, tr *tree, env *Env, num uint64) *blob.Dea
 	r, release, err := env.OpenBlob(num)
 	require.NoError(t, err)
 	defer release()
-	return live.Rest(r.End())
+	return live.Complement(r.End())
 }
 
 // TestDeadValues checks that Result.Dead reports exactly the records that no remaining table
 // references. It must do so for every blob file with large values, and for no other file.
 func TestDeadValues(t *testing.T) {
 	tr := newTree(t, small)
-	dead := map[uint64]*blob.Dead{}
+	dead := map[uint64]*blob.DeadSet{}
 	step := func(r *Result, err error) {
 		t.Helper()
 		require.NoError(t, err)
 		for num, d := range r.Dead {
 			if dead[num] == nil {
-				dead[num] = &blob.Dead{}
+				dead[num] = &blob.DeadSet{}
 			}
 			dead[num].Union(d)
 		}
@@ -321,7 +321,7 @@ func TestDeadValues(t *testing.T) {
 			continue
 		}
 		if dead[num] == nil {
-			dead[num] = &blob.Dead{}
+			dead[num] = &blob.DeadSet{}
 		}
 		require.Equal(t, unreferencedRecords(t, tr, env(), num).Encode(nil), dead[num].Encode(nil), "%s", b)
 		holes += dead[num].HoleBytes(vfs.HoleUnit)

@@ -78,20 +78,20 @@ func (db *DB) startCumulativeStats() {
 
 // readStatsFile reads CAMBIUM-LEDGER. It returns an error if the file belongs to another database.
 // On error the contents are zero.
-func (db *DB) readStatsFile() (ledgerfile.Content, error) {
+func (db *DB) readStatsFile() (ledgerfile.WriteStats, error) {
 	path := filename.Path(db.dir, filename.Ledger, 0)
 	b, err := readSmall(db.fs, path)
 	if err != nil {
-		return ledgerfile.Content{}, err
+		return ledgerfile.WriteStats{}, err
 	}
-	c, err := ledgerfile.Decode(path, b)
+	c, err := ledgerfile.DecodeWriteStats(path, b)
 	if err == nil && c.DBID != db.set.DBID() {
-		return ledgerfile.Content{}, fmt.Errorf("%s belongs to database %s", path, c.DBID)
+		return ledgerfile.WriteStats{}, fmt.Errorf("%s belongs to database %s", path, c.DBID)
 	}
 	return c, err
 }
 
-func cumulativeStatsOf(c ledgerfile.Content) CumulativeWriteStats {
+func cumulativeStatsOf(c ledgerfile.WriteStats) CumulativeWriteStats {
 	l := CumulativeWriteStats{WriteStats: WriteStats{UserBytes: c.UserBytes}, Since: c.Since, Saved: c.Saved, Gaps: c.Gaps}
 	for _, r := range c.Rows {
 		l.Rows = append(l.Rows, WriteStatsRow(r))
@@ -101,7 +101,7 @@ func cumulativeStatsOf(c ledgerfile.Content) CumulativeWriteStats {
 
 // resumeCumulativeStats returns the statistics to continue from, given the result of readStatsFile.
 // If err is not nil, counting restarts at now. If some writes went uncounted, gap describes why.
-func resumeCumulativeStats(c ledgerfile.Content, err error, manifestNum uint64, now time.Time) (l CumulativeWriteStats, gap string) {
+func resumeCumulativeStats(c ledgerfile.WriteStats, err error, manifestNum uint64, now time.Time) (l CumulativeWriteStats, gap string) {
 	l = cumulativeStatsOf(c)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -146,7 +146,7 @@ func (db *DB) saveCumulativeStats(closed bool) {
 // returns the size of the file, which is itself included in the saved counts.
 func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error) {
 	l := &db.cumulativeStats
-	c := ledgerfile.Content{DBID: db.set.DBID(), Manifest: db.set.ManifestNum(), Closed: closed,
+	c := ledgerfile.WriteStats{DBID: db.set.DBID(), Manifest: db.set.ManifestNum(), Closed: closed,
 		Since: l.previous.Since, Saved: db.statsTime(), Gaps: l.previous.Gaps}
 	var b []byte
 	for int64(len(b)) != size || size == 0 { // counting the file's own size may grow it by a page
@@ -154,7 +154,7 @@ func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error
 		sum := l.previous.Add(now).Add(WriteStats{Rows: []WriteStatsRow{{Cause: "ledger", Level: -1, Bytes: size}}})
 		c.UserBytes, c.Rows = sum.UserBytes, nil
 		for _, r := range sum.Rows {
-			c.Rows = append(c.Rows, ledgerfile.Row(r))
+			c.Rows = append(c.Rows, ledgerfile.WriteStatsRow(r))
 		}
 		if b, err = c.Encode(); err != nil {
 			return 0, err

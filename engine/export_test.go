@@ -33,13 +33,13 @@ func FlushOften(o Options) *Options {
 
 // DeadRecords returns the known dead records of each punchable blob file, the number of files whose
 // dead records are only partly known, and a count of the punching work that is outstanding.
-func (db *DB) DeadRecords() (dead map[uint64]*blob.Dead, unknown, waiting int) {
+func (db *DB) DeadRecords() (dead map[uint64]*blob.DeadSet, unknown, waiting int) {
 	v := db.set.Current()
 	defer v.Unref()
 	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	dead = make(map[uint64]*blob.Dead)
+	dead = make(map[uint64]*blob.DeadSet)
 	for num := range punchableBlobFiles(v) {
 		if dead[num] = h.allDead(num); h.unknown[num] {
 			unknown++
@@ -52,7 +52,7 @@ func (db *DB) DeadRecords() (dead map[uint64]*blob.Dead, unknown, waiting int) {
 }
 
 // FindDead computes the dead records of each punchable blob file by scanning the tables.
-func (db *DB) FindDead() (map[uint64]*blob.Dead, error) {
+func (db *DB) FindDead() (map[uint64]*blob.DeadSet, error) {
 	v := db.set.Current()
 	defer v.Unref()
 	dead, _, err := db.findDeadRecords(context.Background(), v, punchableBlobFiles(v))

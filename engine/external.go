@@ -189,7 +189,7 @@ func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer)
 			kind = ikey.KindDelete
 		case ikey.KindEntity:
 			if e, err := decodeEntity(key.User, value); err == nil && e.HasExpiry {
-				w.NoteExpiry(uint64(max(0, e.ExpiryMillis)))
+				w.RecordExpiry(uint64(max(0, e.ExpiryMillis)))
 			}
 		}
 		return w.Add(ikey.Make(key.User, 0, kind), value)

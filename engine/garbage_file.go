@@ -34,7 +34,7 @@ func (db *DB) loadGarbageMap() {
 			continue
 		}
 		delete(h.unknown, s.Num)
-		if f := h.file(s.Num); s.Given {
+		if f := h.file(s.Num); s.Punched {
 			f.punched = s.Dead
 		} else {
 			f.ready = s.Dead
@@ -48,7 +48,7 @@ func (db *DB) loadGarbageMap() {
 
 // readGarbageFile returns the contents of CAMBIUM-DEAD. It returns nothing if the file does not
 // exist or was written for a different state of the manifest.
-func (db *DB) readGarbageFile() ([]deadfile.File, error) {
+func (db *DB) readGarbageFile() ([]deadfile.BlobGarbage, error) {
 	path := filename.Path(db.dir, filename.Dead, 0)
 	f, err := db.fs.Open(path, vfs.Buffered)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -70,12 +70,12 @@ func (db *DB) readGarbageFile() ([]deadfile.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return deadfile.Decode(path, b, state)
+	return deadfile.DecodeGarbageMap(path, b, state)
 }
 
 // garbageFileState identifies the manifest on disk by its number, size and checksum. CAMBIUM-DEAD
 // is valid only for the state that it was written with.
-func (db *DB) garbageFileState() (s deadfile.State, err error) {
+func (db *DB) garbageFileState() (s deadfile.ManifestState, err error) {
 	s.DBID, s.Manifest = db.set.DBID(), db.set.ManifestNum()
 	f, err := db.fs.Open(filename.Path(db.dir, filename.Manifest, s.Manifest), vfs.Buffered)
 	if err != nil {
@@ -103,7 +103,7 @@ func (db *DB) saveGarbageMap(version *manifest.Version) {
 	}
 	state, err := db.garbageFileState()
 	if err == nil {
-		b := deadfile.Encode(state, files)
+		b := deadfile.EncodeGarbageMap(state, files)
 		if err = filename.Publish(db.fs, db.dir, filename.Base(filename.Dead, 0), db.set.NewFileNum(), b); err == nil {
 			db.writeStats.add("blob", -1, "dead", int64(len(b)+vfs.HoleUnit-1)/vfs.HoleUnit*vfs.HoleUnit)
 		}
@@ -122,7 +122,7 @@ func (db *DB) syncHoles() {
 	for num, f := range h.files {
 		if f.unsynced && syncFile(db.fs, filename.Path(db.dir, filename.Blob, num)) != nil {
 			f.ready.Union(f.punched)
-			f.punched = &blob.Dead{}
+			f.punched = &blob.DeadSet{}
 		}
 	}
 }
@@ -137,7 +137,7 @@ func syncFile(fsys vfs.FS, path string) error {
 
 // snapshot returns the dead records of those blob files in version whose dead records are fully
 // known.
-func (h *holePuncher) snapshot(version *manifest.Version) (files []deadfile.File) {
+func (h *holePuncher) snapshot(version *manifest.Version) (files []deadfile.BlobGarbage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for num, b := range version.Blobs {
@@ -147,8 +147,8 @@ func (h *holePuncher) snapshot(version *manifest.Version) (files []deadfile.File
 		}
 		all := h.allDead(num)
 		punched := all.HoleBytes(vfs.HoleUnit) == f.punched.HoleBytes(vfs.HoleUnit)
-		files = append(files, deadfile.File{Num: num, Given: punched, Dead: all})
+		files = append(files, deadfile.BlobGarbage{Num: num, Punched: punched, Dead: all})
 	}
-	slices.SortFunc(files, func(a, b deadfile.File) int { return cmp.Compare(a.Num, b.Num) })
+	slices.SortFunc(files, func(a, b deadfile.BlobGarbage) int { return cmp.Compare(a.Num, b.Num) })
 	return files
 }

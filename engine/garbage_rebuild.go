@@ -52,10 +52,10 @@ func (db *DB) rebuildGarbageMap() {
 // findDeadRecords returns the records of the blob files nums that no table in version refers to. It
 // reads every table that may refer to one of those files. mismatched lists the files whose live
 // records differ from the manifest's counts. The caller must hold a reference to version.
-func (db *DB) findDeadRecords(ctx context.Context, version *manifest.Version, nums map[uint64]bool) (dead map[uint64]*blob.Dead, mismatched []uint64, err error) {
-	live := make(map[uint64]*blob.Live, len(nums))
+func (db *DB) findDeadRecords(ctx context.Context, version *manifest.Version, nums map[uint64]bool) (dead map[uint64]*blob.DeadSet, mismatched []uint64, err error) {
+	live := make(map[uint64]*blob.LiveSet, len(nums))
 	for num := range nums {
-		live[num] = &blob.Live{}
+		live[num] = &blob.LiveSet{}
 	}
 	for _, tables := range version.Levels {
 		for _, t := range tables {
@@ -67,13 +67,13 @@ func (db *DB) findDeadRecords(ctx context.Context, version *manifest.Version, nu
 			}
 		}
 	}
-	dead = make(map[uint64]*blob.Dead, len(nums))
+	dead = make(map[uint64]*blob.DeadSet, len(nums))
 	for num, l := range live {
 		r, err := db.tables.blob(num)
 		if err != nil {
 			return nil, nil, err
 		}
-		dead[num] = l.Rest(r.End())
+		dead[num] = l.Complement(r.End())
 		if b := version.Blobs[num]; l.Count != b.Count-b.GarbageCount || l.Bytes != b.Bytes-b.GarbageBytes {
 			mismatched = append(mismatched, num)
 		}
@@ -101,7 +101,7 @@ func mayRefer(t *manifest.Table, nums map[uint64]bool) bool {
 }
 
 // addReferences adds the blob references in t to live. It ignores files that are not keys of live.
-func (db *DB) addReferences(ctx context.Context, t *manifest.Table, live map[uint64]*blob.Live) error {
+func (db *DB) addReferences(ctx context.Context, t *manifest.Table, live map[uint64]*blob.LiveSet) error {
 	r, err := db.tables.get(t)
 	if err != nil {
 		return err

@@ -39,17 +39,17 @@ type holePuncher struct {
 
 // blobPunchState is the hole punching state of one blob file.
 type blobPunchState struct {
-	punched      *blob.Dead // dead records whose pages have been freed
-	ready        *blob.Dead // dead records that are safe to punch
-	unsynced     bool       // holes were punched since the database was opened
-	punchedBytes int64      // file size minus allocated size, as last measured
-	punchFailed  bool       // the last attempt hit an error or a hard-linked file
+	punched      *blob.DeadSet // dead records whose pages have been freed
+	ready        *blob.DeadSet // dead records that are safe to punch
+	unsynced     bool          // holes were punched since the database was opened
+	punchedBytes int64         // file size minus allocated size, as last measured
+	punchFailed  bool          // the last attempt hit an error or a hard-linked file
 	reclaimed    compaction.Holes
 }
 
 // pendingGarbage is the set of records that lose their last reference in one manifest edit.
 type pendingGarbage struct {
-	dead       map[uint64]*blob.Dead
+	dead       map[uint64]*blob.DeadSet
 	generation uint64 // a version without the references; 0 until the edit is applied
 }
 
@@ -66,7 +66,7 @@ func (h *holePuncher) reclaimedBytes() compaction.Reclaimed {
 func (h *holePuncher) file(num uint64) *blobPunchState {
 	f := h.files[num]
 	if f == nil {
-		f = &blobPunchState{punched: &blob.Dead{}, ready: &blob.Dead{}}
+		f = &blobPunchState{punched: &blob.DeadSet{}, ready: &blob.DeadSet{}}
 		if h.files == nil {
 			h.files = make(map[uint64]*blobPunchState)
 		}
@@ -108,8 +108,8 @@ func (h *holePuncher) publish() {
 }
 
 // allDead returns the pending, ready and punched records of a blob file. The caller must hold h.mu.
-func (h *holePuncher) allDead(num uint64) *blob.Dead {
-	all := &blob.Dead{}
+func (h *holePuncher) allDead(num uint64) *blob.DeadSet {
+	all := &blob.DeadSet{}
 	if f := h.files[num]; f != nil {
 		all.Union(f.punched)
 		all.Union(f.ready)
@@ -123,7 +123,7 @@ func (h *holePuncher) allDead(num uint64) *blob.Dead {
 // addPending registers the records that an edit is about to make dead. It must be called before the
 // edit is applied. Otherwise the compaction picker could see the new garbage first and rewrite blob
 // files whose space is about to be punched anyway.
-func (h *holePuncher) addPending(dead map[uint64]*blob.Dead) *pendingGarbage {
+func (h *holePuncher) addPending(dead map[uint64]*blob.DeadSet) *pendingGarbage {
 	d := &pendingGarbage{dead: dead}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -251,7 +251,7 @@ func (db *DB) punchFile(num uint64) error {
 	h.mu.Lock()
 	switch {
 	case err == nil:
-		f.punched, f.ready, f.unsynced, f.punchedBytes, f.punchFailed = all, &blob.Dead{}, true, holeBytes, false
+		f.punched, f.ready, f.unsynced, f.punchedBytes, f.punchFailed = all, &blob.DeadSet{}, true, holeBytes, false
 	case errors.Is(err, fs.ErrNotExist): // the file was obsolete and has been deleted
 		delete(h.files, num)
 		err = nil
@@ -291,7 +291,7 @@ var errShared = errors.New("the blob file has another hard link")
 
 // punch frees the pages that are completely covered by the records in all and that overlap a record
 // in ready. It returns the total size of the file's holes in bytes.
-func punch(fsys vfs.FS, path string, all, ready *blob.Dead) (holeBytes int64, err error) {
+func punch(fsys vfs.FS, path string, all, ready *blob.DeadSet) (holeBytes int64, err error) {
 	info, err := fsys.Stat(path)
 	if err != nil {
 		return 0, err

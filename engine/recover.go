@@ -68,7 +68,7 @@ func (r *walReplayer) replayLog(num uint64) error {
 		return err
 	}
 	defer rd.Close()
-	rd.ParseSyncMark = batch.Mark
+	rd.ParseSyncMark = batch.ParseSyncMark
 	for {
 		rec, off, err := rd.Next()
 		if err == io.EOF {

@@ -40,8 +40,8 @@ func FuzzBlob(f *testing.F) {
 		f.Add(b[:4000]) // as if its writer had been killed
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		useBlob(t, b)
-		useBlob(t, withChecksums(b))
+		exerciseBlob(t, b)
+		exerciseBlob(t, withChecksums(b))
 		blobRoundTrip(t, b)
 	})
 }
@@ -67,13 +67,13 @@ func withChecksums(file []byte) []byte {
 	return b
 }
 
-func useBlob(t *testing.T, b []byte) {
+func exerciseBlob(t *testing.T, b []byte) {
 	unsupported := is[*blob.UnsupportedError]
 	records := uint64(0)
 	before := allocated()
 	r, err := blob.Open(newFile("db/"+blobName, b), blob.ReaderOptions{FileNum: 12})
 	if err != nil {
-		typed(t, err, blobName, unsupported)
+		requireTypedError(t, err, blobName, unsupported)
 		return
 	}
 	size := 0
@@ -86,7 +86,7 @@ func useBlob(t *testing.T, b []byte) {
 		}
 		v, err := r.Get(rec.Key, rec.Index)
 		if err != nil {
-			typed(t, err, blobName, unsupported)
+			requireTypedError(t, err, blobName, unsupported)
 		}
 		w, err2 := r.Value(nil, rec)
 		if (err == nil) != (err2 == nil) {
@@ -96,13 +96,13 @@ func useBlob(t *testing.T, b []byte) {
 		return nil
 	})
 	if err != nil {
-		typed(t, err, blobName, unsupported)
+		requireTypedError(t, err, blobName, unsupported)
 	}
 	if end > int64(len(b)) {
 		t.Fatalf("records end at %d of %d", end, len(b))
 	}
 	if _, err := r.Verify(context.Background(), nil); err != nil {
-		typed(t, err, blobName, unsupported)
+		requireTypedError(t, err, blobName, unsupported)
 	}
 	perValue := min(block.MaxSize, uint64(len(b)+64)*(1<<16))
 	if n := allocated() - before; n > 16*mib+(4*records+2)*(perValue+mib) {
@@ -134,7 +134,7 @@ func FuzzBlobIndex(f *testing.F) {
 	f.Add([]byte{2, 1, 2, 3, 4, 0})
 	file, _ := newBlob(f, [][]byte{[]byte("a value"), []byte("another")}, block.None)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		bounded(t, mib, func() {
+		requireAllocLimit(t, mib, func() {
 			x, err := blob.DecodeIndex(b)
 			if err != nil {
 				return
@@ -148,23 +148,23 @@ func FuzzBlobIndex(f *testing.F) {
 			must(t, err)
 			x.File = 12
 			if _, err := r.Get([]byte{0, 0}, x); err != nil {
-				typed(t, err, blobName)
+				requireTypedError(t, err, blobName)
 			}
 			must(t, r.Close())
 		})
 	})
 }
 
-func FuzzDead(f *testing.F) {
+func FuzzDeadSet(f *testing.F) {
 	_, xs := newBlob(f, [][]byte{make([]byte, 100), make([]byte, 9000), make([]byte, 50), make([]byte, 5000)}, block.None)
-	var d blob.Dead
+	var d blob.DeadSet
 	f.Add(d.Encode(nil))
 	d.Add(2, xs[1])
 	d.Add(2, xs[3])
 	f.Add(d.Encode(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		before := allocated()
-		d, rest, err := blob.DecodeDead(b)
+		d, rest, err := blob.DecodeDeadSet(b)
 		// A stretch may cover every group of units, which is two bytes and a few pointers each.
 		if n := allocated() - before; n > 64<<20 {
 			t.Fatalf("%d bytes made %d", len(b), n)
@@ -172,10 +172,10 @@ func FuzzDead(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, none, err := blob.DecodeDead(d.Encode(nil))
+		again, none, err := blob.DecodeDeadSet(d.Encode(nil))
 		must(t, err)
-		state := deadfile.State{DBID: "id", Manifest: 5, ManifestBytes: 100}
-		files, err := deadfile.Decode("f", deadfile.Encode(state, []deadfile.File{{Num: 7, Dead: d}}), state)
+		state := deadfile.ManifestState{DBID: "id", Manifest: 5, ManifestBytes: 100}
+		files, err := deadfile.DecodeGarbageMap("f", deadfile.EncodeGarbageMap(state, []deadfile.BlobGarbage{{Num: 7, Dead: d}}), state)
 		must(t, err)
 		if len(files) != 1 || !bytes.Equal(files[0].Dead.Encode(nil), d.Encode(nil)) {
 			t.Fatalf("%x is lost in a file", d.Encode(nil))

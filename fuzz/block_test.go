@@ -17,24 +17,24 @@ func FuzzBlock(f *testing.F) {
 		f.Add(bytes.Clone(b.Finish()), []byte("key0042"))
 	}
 	f.Fuzz(func(t *testing.T, b, key []byte) {
-		bounded(t, 4*mib+uint64(len(b))*16, func() {
-			useBlock(t, b, key)
-			useRawBlock(t, b)
+		requireAllocLimit(t, 4*mib+uint64(len(b))*16, func() {
+			exerciseBlock(t, b, key)
+			exerciseRawBlock(t, b)
 		})
-		useTable(t, assemble(parts{data: append([]byte{}, b...)}))
+		exerciseTable(t, assemble(tableBlocks{data: append([]byte{}, b...)}))
 		blockRoundTrip(t, b, len(key)%2 == 0)
 	})
 }
 
-func useBlock(t *testing.T, b, key []byte) {
+func exerciseBlock(t *testing.T, b, key []byte) {
 	var it block.Iter
 	if err := it.Init(b, block.Origin{File: tableName}); err != nil {
-		typed(t, err, tableName)
+		requireTypedError(t, err, tableName)
 		return
 	}
 	check := func() {
 		if err := it.Err(); err != nil {
-			typed(t, err, tableName)
+			requireTypedError(t, err, tableName)
 		}
 	}
 	steps, size := 0, 0
@@ -55,14 +55,14 @@ func useBlock(t *testing.T, b, key []byte) {
 	check()
 	it.SeekLT(key, trailer)
 	check()
-	it.SeekUser(key, trailer)
+	it.SeekForGet(key, trailer)
 	check()
 }
 
-func useRawBlock(t *testing.T, b []byte) {
+func exerciseRawBlock(t *testing.T, b []byte) {
 	var it block.RawIter
 	if err := it.Init(b, block.Origin{File: tableName}); err != nil {
-		typed(t, err, tableName)
+		requireTypedError(t, err, tableName)
 		return
 	}
 	for steps := 0; it.Next(); steps++ {
@@ -71,7 +71,7 @@ func useRawBlock(t *testing.T, b []byte) {
 		}
 	}
 	if err := it.Err(); err != nil {
-		typed(t, err, tableName)
+		requireTypedError(t, err, tableName)
 	}
 }
 
@@ -95,7 +95,7 @@ func blockRoundTrip(t *testing.T, b []byte, hashed bool) {
 		t.Fatalf("%d of %d entries", i, len(keys))
 	}
 	for _, k := range keys {
-		if !it.SeekUser(k, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSet)) {
+		if !it.SeekForGet(k, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSet)) {
 			t.Fatalf("key %x is not found", k)
 		}
 		equal(t, k, it.Key().User, "sought key")
@@ -117,7 +117,7 @@ func FuzzDecompress(f *testing.F) {
 		c := block.Compression(typ % 9)
 		size, body, err := block.DecompressedSize(b, c)
 		if err == nil && size <= 4*mib {
-			bounded(t, 32*mib+4*uint64(size), func() { _ = block.Decompress(make([]byte, size), body, c, nil) })
+			requireAllocLimit(t, 32*mib+4*uint64(size), func() { _ = block.Decompress(make([]byte, size), body, c, nil) })
 		}
 		if !c.Writable() {
 			return

@@ -12,7 +12,7 @@ func FuzzEntity(f *testing.F) {
 	f.Add(entity.Encode(nil, nil, -1))
 	f.Add([]byte{1, 1, 3, 'a', 'b', 'c', 2, 'x', 'y'})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		bounded(t, mib+uint64(len(b))*4, func() {
+		requireAllocLimit(t, mib+uint64(len(b))*4, func() {
 			e, err := entity.Decode(b)
 			if err != nil {
 				if !errors.Is(err, entity.ErrMalformed) {

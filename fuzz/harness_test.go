@@ -21,8 +21,8 @@ import (
 
 const mib = 1 << 20
 
-// bounded runs fn and fails when it allocated more than limit bytes of the Go heap.
-func bounded(t *testing.T, limit uint64, fn func()) {
+// requireAllocLimit runs fn and fails when it allocated more than limit bytes of the Go heap.
+func requireAllocLimit(t *testing.T, limit uint64, fn func()) {
 	t.Helper()
 	before := allocated()
 	fn()
@@ -37,9 +37,9 @@ func allocated() uint64 {
 	return s[0].Value.Uint64()
 }
 
-// typed fails unless err is of a kind that the readers promise for bad bytes: a corrupt.Error
+// requireTypedError fails unless err is of a kind that the readers promise for bad bytes: a corrupt.Error
 // that names file, or one of the errors that as recognises.
-func typed(t *testing.T, err error, file string, as ...func(error) bool) {
+func requireTypedError(t *testing.T, err error, file string, as ...func(error) bool) {
 	t.Helper()
 	if ce, ok := corrupt.As(err); ok {
 		if path.Base(ce.File) != file {
@@ -122,10 +122,10 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func equal(t testing.TB, want, got []byte, what string) {
+func equal(t testing.TB, want, got []byte, name string) {
 	t.Helper()
 	if !bytes.Equal(want, got) {
-		t.Fatalf("%s: want %x got %x", what, want, got)
+		t.Fatalf("%s: want %x got %x", name, want, got)
 	}
 }
 

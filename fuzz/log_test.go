@@ -39,9 +39,9 @@ func addLogSeeds(f *testing.F) {
 		f.Add(frame([][]byte{seedBatch(), {}, bytes.Repeat([]byte("x"), 70000)}, recyclable))
 		f.Add(append(frame([][]byte{seedBatch()}, recyclable), make([]byte, 100)...))
 	}
-	f.Add(frame([][]byte{batch.AppendLogHeader(nil, 5, 3, 4), batch.Filler(200, seedBatch(), 12), seedBatch()}, true))
+	f.Add(frame([][]byte{batch.AppendLogHeader(nil, 5, 3, 4), batch.Padding(200, seedBatch(), 12), seedBatch()}, true))
 	compressed := record.AppendCompression(nil)
-	for _, r := range [][]byte{batch.AppendLogHeader(nil, 5, 3, 4), batch.Filler(200, seedBatch(), 12), seedBatch()} {
+	for _, r := range [][]byte{batch.AppendLogHeader(nil, 5, 3, 4), batch.Padding(200, seedBatch(), 12), seedBatch()} {
 		compressed = record.AppendRecord(compressed, len(compressed)%record.BlockSize, 9, true, zstd.AppendStored(nil, r))
 	}
 	f.Add(compressed)
@@ -53,7 +53,7 @@ func addLogSeeds(f *testing.F) {
 func FuzzRecord(f *testing.F) {
 	addLogSeeds(f)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		bounded(t, 4*mib+uint64(len(b))*8, func() {
+		requireAllocLimit(t, 4*mib+uint64(len(b))*8, func() {
 			readRecords(t, b, record.NewReader(bytes.NewReader(b), logName, 9))
 			readRecords(t, b, record.NewLogReader(bytes.NewReader(b), logName, 9))
 		})
@@ -80,7 +80,7 @@ func readRecords(t *testing.T, b []byte, r *record.Reader) {
 			break
 		}
 		if err != nil {
-			typed(t, err, logName, is[*record.TornError], is[*record.UnsupportedError])
+			requireTypedError(t, err, logName, is[*record.TornError], is[*record.UnsupportedError])
 			break
 		}
 		if total += len(rec) + 7; total > len(b) || r.End() > int64(len(b)) || r.Offset() >= r.End() {
@@ -99,22 +99,22 @@ func FuzzLog(f *testing.F) {
 		store(t, m, logName, b)
 		// What stands in frames may be longer than the file. Their own bound has a target of its own.
 		compressed := len(b) > 6 && b[6] == 9
-		bounded(t, 8*mib+uint64(len(b))*8, func() {
+		requireAllocLimit(t, 8*mib+uint64(len(b))*8, func() {
 			r, err := wal.OpenReader(m, logName, 9)
 			must(t, err)
-			r.ParseSyncMark = batch.Mark
+			r.ParseSyncMark = batch.ParseSyncMark
 			for {
 				rec, off, err := r.Next()
 				if err != nil {
 					if err != io.EOF {
-						typed(t, err, logName, is[*wal.TornError], is[*record.UnsupportedError])
+						requireTypedError(t, err, logName, is[*wal.TornError], is[*record.UnsupportedError])
 					}
 					break
 				}
 				if !compressed && off+int64(len(rec)) > int64(len(b)) {
 					t.Fatalf("record of %d bytes at %d of %d", len(rec), off, len(b))
 				}
-				useBatch(t, rec)
+				exerciseBatch(t, rec)
 			}
 			must(t, r.Close())
 		})
@@ -133,13 +133,13 @@ func FuzzFrames(f *testing.F) {
 	f.Add(zstd.AppendStored(nil, nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		const limit = mib
-		bounded(t, 16*mib+uint64(len(b))*8, func() {
-			out, err := zstd.Frames(nil, b, limit)
+		requireAllocLimit(t, 16*mib+uint64(len(b))*8, func() {
+			out, err := zstd.DecompressFrames(nil, b, limit)
 			if err == nil && len(out) > limit {
 				t.Fatalf("%d bytes, more than %d", len(out), limit)
 			}
 		})
-		out, err := zstd.Frames([]byte("before"), zstd.AppendStored(nil, b), len(b))
+		out, err := zstd.DecompressFrames([]byte("before"), zstd.AppendStored(nil, b), len(b))
 		must(t, err)
 		equal(t, append([]byte("before"), b...), out, "stored")
 	})
@@ -147,7 +147,7 @@ func FuzzFrames(f *testing.F) {
 
 func FuzzBatch(f *testing.F) {
 	f.Add(seedBatch())
-	f.Add(batch.AppendFiller(nil, 100, 5, batch.FillerMark(4096)))
+	f.Add(batch.AppendPadding(nil, 100, 5, batch.SyncMarkBlob(4096)))
 	f.Add(batch.AppendLogHeader(nil, 5, 3, 4))
 	f.Add(batch.AppendIngestMark(nil, 4))
 	for _, b := range fixtures(f, ".log", 64<<10) {
@@ -159,14 +159,14 @@ func FuzzBatch(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		bounded(t, mib+uint64(len(b))*512, func() { useBatch(t, b) })
+		requireAllocLimit(t, mib+uint64(len(b))*512, func() { exerciseBatch(t, b) })
 	})
 }
 
-// useBatch reads rep, and writes and reads again what it holds.
-func useBatch(t *testing.T, rep []byte) {
-	batch.Mark(rep)
-	batch.IsFiller(rep)
+// exerciseBatch reads rep, and writes and reads again what it holds.
+func exerciseBatch(t *testing.T, rep []byte) {
+	batch.ParseSyncMark(rep)
+	batch.IsPadding(rep)
 	ops, seq, count, err := readOps(t, rep)
 	if err != nil {
 		if !is[*batch.UnsupportedError](err) && errors.Is(err, io.EOF) {
@@ -177,7 +177,7 @@ func useBatch(t *testing.T, rep []byte) {
 	again := make([]byte, batch.HeaderLen)
 	for _, op := range ops {
 		if op.Kind == ikey.KindLogData {
-			batch.ParseFiller(op.Value)
+			batch.ParseSyncMarkBlob(op.Value)
 			batch.ParseLogHeader(op.Value)
 			batch.ParseIngestMark(op.Value)
 		}

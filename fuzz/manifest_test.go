@@ -38,7 +38,7 @@ func FuzzManifestEdit(f *testing.F) {
 	}
 	base := newManifest(f)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		bounded(t, mib+uint64(len(b))*512, func() {
+		requireAllocLimit(t, mib+uint64(len(b))*512, func() {
 			var e manifest.Edit
 			if e.Decode(b) != nil {
 				return
@@ -73,7 +73,7 @@ func recoverManifest(t *testing.T, base, b []byte) {
 	file := record.AppendRecord(bytes.Clone(base), len(base)%record.BlockSize, 0, false, b)
 	store(t, m, filename.Path(dir, filename.Manifest, 5), file)
 	must(t, filename.SetCurrent(m, dir, 5))
-	bounded(t, 8*mib+uint64(len(b))*512, func() {
+	requireAllocLimit(t, 8*mib+uint64(len(b))*512, func() {
 		s, err := manifest.Recover(m, dir, manifest.Options{})
 		if err != nil {
 			return

@@ -38,9 +38,9 @@ func seedKeys(n int) (keys [][]byte) {
 	return keys
 }
 
-// unchecked returns the table with its footer saying that there are no checksums, so that
+// withoutChecksums returns the table with its footer saying that there are no checksums, so that
 // changed bytes reach the decoders.
-func unchecked(table []byte) []byte {
+func withoutChecksums(table []byte) []byte {
 	b := bytes.Clone(table)
 	if len(b) >= footerLen {
 		b[len(b)-footerLen] = byte(block.ChecksumNone)
@@ -64,8 +64,8 @@ func FuzzTable(f *testing.F) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		useTable(t, b)
-		useTable(t, unchecked(b))
+		exerciseTable(t, b)
+		exerciseTable(t, withoutChecksums(b))
 	})
 }
 
@@ -80,14 +80,14 @@ func rangeDelTable(f *testing.F) []byte {
 	return load(f, m, tableName)
 }
 
-// useTable opens b as a table and reads it in every way. Each block read may decompress to
+// exerciseTable opens b as a table and reads it in every way. Each block read may decompress to
 // what its format can reach at most.
-func useTable(t *testing.T, b []byte) {
+func exerciseTable(t *testing.T, b []byte) {
 	before := allocated()
 	var counters sstable.Counters
 	r, err := sstable.Open(newFile("db/"+tableName, b), sstable.ReaderOptions{Counters: &counters})
 	if err != nil {
-		typed(t, err, tableName, is[*sstable.UnsupportedError])
+		requireTypedError(t, err, tableName, is[*sstable.UnsupportedError])
 	} else {
 		walkTable(t, r)
 		must(t, r.Close())
@@ -102,7 +102,7 @@ func useTable(t *testing.T, b []byte) {
 func walkTable(t *testing.T, r *sstable.Reader) {
 	fail := func(err error) {
 		if err != nil {
-			typed(t, err, tableName, is[*sstable.UnsupportedError])
+			requireTypedError(t, err, tableName, is[*sstable.UnsupportedError])
 		}
 	}
 	var keys [][]byte
@@ -146,11 +146,11 @@ func walkTable(t *testing.T, r *sstable.Reader) {
 	}
 }
 
-// parts of a table that assemble puts together; nil parts are sound ones.
-type parts struct{ data, index, filter, properties []byte }
+// tableBlocks of a table that assemble puts together; nil parts are sound ones.
+type tableBlocks struct{ data, index, filter, properties []byte }
 
 // assemble makes a table without checksums from its uncompressed blocks.
-func assemble(p parts) []byte {
+func assemble(p tableBlocks) []byte {
 	key := ikey.Make([]byte("key"), 5, ikey.KindSet).Encode(nil)
 	if p.data == nil {
 		b := block.NewDataBuilder(16, false)
@@ -218,7 +218,7 @@ func FuzzFilter(f *testing.F) {
 	f.Add(append(bytes.Repeat([]byte{0xff}, 64), 6, 1, 0, 0, 0), []byte("\x01a\x01b\x01c"), uint8(1))
 	f.Add([]byte{0xfe, 0, 0, 0, 0, 1}, bytes.Repeat([]byte("\x05hello"), 300), uint8(50))
 	f.Fuzz(func(t *testing.T, filter, keys []byte, bits uint8) {
-		useTable(t, assemble(parts{filter: append([]byte{}, filter...)}))
+		exerciseTable(t, assemble(tableBlocks{filter: append([]byte{}, filter...)}))
 		sorted := sortedKeys(keys)
 		if len(sorted) == 0 {
 			return
@@ -244,7 +244,7 @@ func FuzzProperties(f *testing.F) {
 	f.Add(properties(true), "user.name", []byte("value"))
 	f.Add(properties(false), "", []byte{})
 	f.Fuzz(func(t *testing.T, props []byte, name string, value []byte) {
-		useTable(t, assemble(parts{properties: append([]byte{}, props...)}))
+		exerciseTable(t, assemble(tableBlocks{properties: append([]byte{}, props...)}))
 		name = "user." + name
 		o := sstable.WriterOptions{UserProperties: map[string]string{name: string(value)}}
 		r, err := sstable.Open(newFile(tableName, newTable(t, seedKeys(2), o)), sstable.ReaderOptions{})
@@ -268,26 +268,26 @@ func FuzzIndex(f *testing.F) {
 	f.Add(index, uint8(0))
 	f.Add(index, uint8(7))
 	f.Fuzz(func(t *testing.T, b []byte, format uint8) {
-		bounded(t, 4*mib+uint64(len(b))*8, func() { useIndex(t, b, format) })
-		useTable(t, assemble(parts{index: append([]byte{}, b...)}))
+		requireAllocLimit(t, 4*mib+uint64(len(b))*8, func() { exerciseIndex(t, b, format) })
+		exerciseTable(t, assemble(tableBlocks{index: append([]byte{}, b...)}))
 	})
 }
 
-func useIndex(t *testing.T, b []byte, format uint8) {
+func exerciseIndex(t *testing.T, b []byte, format uint8) {
 	var it block.IndexIter
 	f := block.IndexFormat{UserKeys: format&1 != 0, DeltaValue: format&2 != 0, FirstKey: format&4 != 0}
 	if err := it.Init(b, f, block.Origin{File: tableName}); err != nil {
-		typed(t, err, tableName)
+		requireTypedError(t, err, tableName)
 		return
 	}
 	check := func() {
 		if err := it.Err(); err != nil {
-			typed(t, err, tableName)
+			requireTypedError(t, err, tableName)
 		}
 	}
 	steps := 0
 	for ok := it.First(); ok; ok = it.Next() {
-		_, _ = it.User(), it.FirstKey()
+		_, _ = it.UserKey(), it.FirstKey()
 		if steps++; steps > len(b) {
 			t.Fatalf("more than %d entries in %d bytes", steps, len(b))
 		}
@@ -307,7 +307,7 @@ func useIndex(t *testing.T, b []byte, format uint8) {
 // TestAssemble: what the targets put together is a table, and a checksum that is switched off
 // is not looked at.
 func TestAssemble(t *testing.T) {
-	for _, b := range [][]byte{assemble(parts{}), unchecked(newTable(t, [][]byte{[]byte("key")}, sstable.WriterOptions{}))} {
+	for _, b := range [][]byte{assemble(tableBlocks{}), withoutChecksums(newTable(t, [][]byte{[]byte("key")}, sstable.WriterOptions{}))} {
 		r, err := sstable.Open(newFile(tableName, b), sstable.ReaderOptions{})
 		must(t, err)
 		v, ok, err := r.Get([]byte("key"), ikey.MaxSeq)

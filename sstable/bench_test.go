@@ -22,17 +22,17 @@ func (f *nullFile) Truncate(int64) error                   { return nil }
 func (f *nullFile) Preallocate(int64) error                { return nil }
 func (f *nullFile) Sync() error                            { return nil }
 
-// keepFile takes writes and keeps them.
-type keepFile struct{ nullFile }
+// memoryFile takes writes and keeps them.
+type memoryFile struct{ nullFile }
 
-func (f *keepFile) WriteAt(p []byte, off int64) (int, error) {
+func (f *memoryFile) WriteAt(p []byte, off int64) (int, error) {
 	if end := int(off) + len(p); end > len(f.data) {
 		f.data = append(f.data, make([]byte, end-len(f.data))...)
 	}
 	return copy(f.data[off:], p), nil
 }
 
-func (f *keepFile) Truncate(n int64) error { f.data = f.data[:n]; return nil }
+func (f *memoryFile) Truncate(n int64) error { f.data = f.data[:n]; return nil }
 
 // benchValues are values of 1000 bytes that compress to about a half.
 func benchValues() [][]byte {
@@ -53,7 +53,7 @@ func benchKey(dst []byte, i int) []byte {
 }
 
 func benchTable(b testing.TB, n int, o WriterOptions) *bytesFile {
-	f := &keepFile{}
+	f := &memoryFile{}
 	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), o)
 	values := benchValues()
 	var key []byte
@@ -124,7 +124,7 @@ func BenchmarkGet(b *testing.B) {
 
 func BenchmarkIterate(b *testing.B) {
 	f := benchTable(b, 50_000, WriterOptions{})
-	small := &keepFile{}
+	small := &memoryFile{}
 	w := NewWriter(vfs.NewSequentialWriter(small, vfs.WriterOptions{}), WriterOptions{})
 	var key []byte
 	for i := range 500_000 {

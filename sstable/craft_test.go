@@ -12,9 +12,9 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// craft builds a table block by block, right or wrong, from lines "separator: key key ...". Keys
+// craftTable builds a table block by block, right or wrong, from lines "separator: key key ...". Keys
 // and separators are written user#seq. A line "--" ends a partition of the index.
-func craft(t *testing.T, text string, edit func(*Properties)) []byte {
+func craftTable(t *testing.T, text string, edit func(*Properties)) []byte {
 	t.Helper()
 	var file []byte
 	add := func(b []byte) block.Handle {
@@ -22,7 +22,7 @@ func craft(t *testing.T, text string, edit func(*Properties)) []byte {
 		file = append(file, block.AppendTrailer(append([]byte(nil), b...), block.None, block.ChecksumCRC32C)...)
 		return h
 	}
-	p := Properties{Comparator: comparatorName, WholeKeyFiltering: true}
+	p := Properties{Comparator: comparatorName, wholeKeyFiltering: true}
 	type part struct {
 		index *block.Builder
 		last  []byte
@@ -76,9 +76,9 @@ func parseKey(t *testing.T, s string) ikey.Key {
 	return ikey.Make([]byte(user), n, ikey.KindSet)
 }
 
-// TestVerifyFinds shows what Verify says about tables whose checksums are right and whose
+// TestVerifyDetectsInconsistencies shows what Verify says about tables whose checksums are right and whose
 // contents are not.
-func TestVerifyFinds(t *testing.T) {
+func TestVerifyDetectsInconsistencies(t *testing.T) {
 	for _, c := range []struct {
 		name, table string
 		edit        func(*Properties)
@@ -97,7 +97,7 @@ func TestVerifyFinds(t *testing.T) {
 		{"ranges", "b#2: a#1 b#2", func(p *Properties) { p.NumRangeDeletions = 1 }, "rocksdb.num.range-deletions says 1, found 0"},
 		{"empty block", "b#2: a#1 b#2\n c#1:", nil, "data block without entries"},
 	} {
-		r, err := Open(&bytesFile{data: craft(t, c.table, c.edit)}, ReaderOptions{})
+		r, err := Open(&bytesFile{data: craftTable(t, c.table, c.edit)}, ReaderOptions{})
 		require.NoError(t, err, c.name)
 		_, err = r.Verify(context.Background())
 		if c.want == "" {
@@ -109,9 +109,9 @@ func TestVerifyFinds(t *testing.T) {
 	}
 }
 
-// TestVerifyStops hears the context.
-func TestVerifyStops(t *testing.T) {
-	r, err := Open(&bytesFile{data: craft(t, "a#1: a#1", nil)}, ReaderOptions{})
+// TestVerifyCancellation hears the context.
+func TestVerifyCancellation(t *testing.T) {
+	r, err := Open(&bytesFile{data: craftTable(t, "a#1: a#1", nil)}, ReaderOptions{})
 	require.NoError(t, err)
 	defer r.Close()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -128,7 +128,7 @@ func TestLooseSeparators(t *testing.T) {
 		"k#9: a#1 b#1\n --\n z#1: k#5 k#3 m#1",
 		"b#1: a#1 b#1\n --\n k#9: c#1\n z#1: k#5 k#3 m#1",
 	} {
-		r, err := Open(&bytesFile{data: craft(t, table, nil)}, ReaderOptions{})
+		r, err := Open(&bytesFile{data: craftTable(t, table, nil)}, ReaderOptions{})
 		require.NoError(t, err)
 		for seq, want := range map[uint64]uint64{ikey.MaxSeq: 5, 9: 5, 8: 5, 4: 3} {
 			v, ok, err := r.Get([]byte("k"), seq)
@@ -150,8 +150,8 @@ func TestLooseSeparators(t *testing.T) {
 	}
 }
 
-// TestRefusals shows what Open says about sound tables that it cannot use.
-func TestRefusals(t *testing.T) {
+// TestOpenRejectsProperties shows what Open says about sound tables that it cannot use.
+func TestOpenRejectsProperties(t *testing.T) {
 	for want, edit := range map[string]func(*Properties){
 		"unsupported: comparator rocksdb.ReverseBytewiseComparator":               func(p *Properties) { p.Comparator = "rocksdb.ReverseBytewiseComparator" },
 		"unsupported: index type 4":                                               func(p *Properties) { p.IndexType = 4 },
@@ -161,7 +161,7 @@ func TestRefusals(t *testing.T) {
 		"property rocksdb.external_sst_file.version of 2 bytes: 0102":             func(p *Properties) { p.User = map[string]string{propExternalVersion: "\x01\x02"} },
 		"external table of version 1 with rocksdb.external_sst_file.global_seqno": func(p *Properties) { p.ExternalVersion = 1 },
 	} {
-		data := craft(t, "a#1: a#1", edit)
+		data := craftTable(t, "a#1: a#1", edit)
 		o := ReaderOptions{}
 		if strings.Contains(want, "manifest") {
 			o.LargestSeq = 6

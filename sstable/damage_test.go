@@ -65,8 +65,8 @@ func fileBytes(t testing.TB, fs vfs.FS, name string) []byte {
 	return b
 }
 
-// small is a table with every kind of block.
-func small(t testing.TB, comp block.Compression) ([]byte, content) {
+// smallTable is a table with every kind of block.
+func smallTable(t testing.TB, comp block.Compression) ([]byte, content) {
 	t.Helper()
 	c := numbered(40, 30)
 	c.points[3] = pair{ikey.Make(c.points[3].key.User, 4, ikey.KindDelete), ""}
@@ -75,9 +75,9 @@ func small(t testing.TB, comp block.Compression) ([]byte, content) {
 	return fileBytes(t, fs, name), c
 }
 
-// use asks a reader everything and returns the first error; answers that differ from c fail
+// readEverything asks a reader everything and returns the first error; answers that differ from c fail
 // the test unless c is nil.
-func use(t testing.TB, r *Reader, c *content) error {
+func readEverything(t testing.TB, r *Reader, c *content) error {
 	if _, err := r.Verify(context.Background()); err != nil {
 		return err
 	}
@@ -123,7 +123,7 @@ func use(t testing.TB, r *Reader, c *content) error {
 // the same answers.
 func TestEveryByteFlipped(t *testing.T) {
 	for _, comp := range []block.Compression{block.None, block.Snappy, block.Zstd} {
-		data, c := small(t, comp)
+		data, c := smallTable(t, comp)
 		silent := 0
 		for at := range data {
 			for _, mask := range []byte{0x01, 0xff} {
@@ -131,7 +131,7 @@ func TestEveryByteFlipped(t *testing.T) {
 				data[at] ^= mask
 				r, err := Open(f, ReaderOptions{})
 				if err == nil {
-					err = use(t, r, &c)
+					err = readEverything(t, r, &c)
 					require.NoError(t, r.Close())
 				}
 				data[at] ^= mask
@@ -153,9 +153,9 @@ func TestEveryByteFlipped(t *testing.T) {
 	}
 }
 
-// TestCorruptionText pins how damage is reported.
-func TestCorruptionText(t *testing.T) {
-	data, _ := small(t, block.None)
+// TestCorruptionMessage pins how damage is reported.
+func TestCorruptionMessage(t *testing.T) {
+	data, _ := smallTable(t, block.None)
 	data[10] ^= 0xff
 	r, err := Open(&bytesFile{data: data}, ReaderOptions{})
 	require.NoError(t, err)
@@ -171,26 +171,26 @@ func TestCorruptionText(t *testing.T) {
 func TestGarbageWithoutChecksums(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(7, 8))
 	for _, comp := range []block.Compression{block.None, block.Snappy, block.Zlib, block.LZ4, block.Zstd} {
-		data, _ := small(t, comp)
+		data, _ := smallTable(t, comp)
 		data[len(data)-footerLen] = byte(block.ChecksumNone)
 		for range 700 {
 			bad := append([]byte(nil), data...)
 			for range 1 + rnd.IntN(4) {
 				bad[rnd.IntN(len(bad)-footerLen)] = byte(rnd.Uint32())
 			}
-			abuse(t, bad)
+			exerciseTable(t, bad)
 		}
 	}
 }
 
-// abuse drives every read path over bytes that may be anything.
-func abuse(t testing.TB, data []byte) {
+// exerciseTable drives every read path over bytes that may be anything.
+func exerciseTable(t testing.TB, data []byte) {
 	r, err := Open(&bytesFile{data: data}, ReaderOptions{})
 	if err != nil {
 		return
 	}
 	defer r.Close()
-	_ = use(t, r, nil)
+	_ = readEverything(t, r, nil)
 	it := r.NewIterator(IterOptions{})
 	defer it.Close()
 	steps := 0
@@ -212,26 +212,26 @@ func abuse(t testing.TB, data []byte) {
 // FuzzTable is abuse under the fuzzer's hand.
 func FuzzTable(f *testing.F) {
 	for _, comp := range []block.Compression{block.None, block.Snappy, block.LZ4, block.Zstd} {
-		data, _ := small(f, comp)
+		data, _ := smallTable(f, comp)
 		f.Add(data)
 		data = append([]byte(nil), data...)
 		data[len(data)-footerLen] = byte(block.ChecksumNone)
 		f.Add(data)
 	}
-	f.Fuzz(func(t *testing.T, data []byte) { abuse(t, data) })
+	f.Fuzz(func(t *testing.T, data []byte) { exerciseTable(t, data) })
 }
 
 // TestEveryReadFails makes each read fail once: the error comes through as it is, and nothing
 // is taken for the end of the table.
 func TestEveryReadFails(t *testing.T) {
-	data, c := big(t)
+	data, c := bigTable(t)
 	probe := func(failAt int) (reads int, err error) {
 		f := &bytesFile{data: data, failAt: failAt}
 		r, err := Open(f, ReaderOptions{})
 		if err != nil {
 			return f.reads, err
 		}
-		err = use(t, r, &c)
+		err = readEverything(t, r, &c)
 		require.NoError(t, r.Close())
 		return f.reads, err
 	}
@@ -247,17 +247,17 @@ func TestEveryReadFails(t *testing.T) {
 	}
 }
 
-// big is a table of several stretches of reading ahead.
-func big(t testing.TB) ([]byte, content) {
+// bigTable is a table of several stretches of reading ahead.
+func bigTable(t testing.TB) ([]byte, content) {
 	t.Helper()
 	c := numbered(150, 8000)
 	fs, name := tableOf(t, c, WriterOptions{BitsPerKey: 10})
 	return fileBytes(t, fs, name), c
 }
 
-// TestIteratorErrorSticks shows what an iterator says after a failed read.
-func TestIteratorErrorSticks(t *testing.T) {
-	data, _ := big(t)
+// TestIteratorErrorIsSticky shows what an iterator says after a failed read.
+func TestIteratorErrorIsSticky(t *testing.T) {
+	data, _ := bigTable(t)
 	f := &bytesFile{data: data}
 	r, err := Open(f, ReaderOptions{})
 	require.NoError(t, err)
@@ -281,7 +281,7 @@ func TestIteratorErrorSticks(t *testing.T) {
 
 // TestTruncated opens every prefix of a table: none is taken for a table.
 func TestTruncated(t *testing.T) {
-	data, _ := small(t, block.None)
+	data, _ := smallTable(t, block.None)
 	for n := range data {
 		_, err := Open(&bytesFile{data: data[:n]}, ReaderOptions{})
 		require.Error(t, err)
@@ -290,7 +290,7 @@ func TestTruncated(t *testing.T) {
 
 // TestFooters shows what is refused by name.
 func TestFooters(t *testing.T) {
-	data, _ := small(t, block.None)
+	data, _ := smallTable(t, block.None)
 	open := func(edit func(foot []byte)) error {
 		bad := append([]byte(nil), data...)
 		edit(bad[len(bad)-footerLen:])
@@ -319,8 +319,8 @@ func toVersion6(t testing.TB, data []byte, context uint32) []byte {
 	r, err := Open(&bytesFile{data: data}, ReaderOptions{})
 	require.NoError(t, err)
 	defer r.Close()
-	out := append([]byte(nil), data[:r.foot.metaindex.Offset]...)
-	seal := func(h block.Handle) {
+	out := append([]byte(nil), data[:r.footer.metaindex.Offset]...)
+	addContext := func(h block.Handle) {
 		trailer := out[h.Offset+h.Size:]
 		sum := binary.LittleEndian.Uint32(trailer[1:]) + block.ContextModifier(context, h.Offset)
 		binary.LittleEndian.PutUint32(trailer[1:], sum)
@@ -328,13 +328,13 @@ func toVersion6(t testing.TB, data []byte, context uint32) []byte {
 	l, err := r.Layout(0)
 	require.NoError(t, err)
 	for _, b := range l.Blocks {
-		seal(b.Handle)
+		addContext(b.Handle)
 	}
-	seal(r.foot.index)
+	addContext(r.footer.index)
 	meta := block.NewBuilder(1)
-	metas := map[string]block.Handle{metaIndex: r.foot.index}
+	metas := map[string]block.Handle{metaIndex: r.footer.index}
 	for _, m := range r.meta {
-		seal(m.Handle)
+		addContext(m.Handle)
 		metas[m.Name] = m.Handle
 	}
 	for _, name := range []string{metaFullFilter, metaIndex, metaProperties, metaRangeDel} {
@@ -345,28 +345,28 @@ func toVersion6(t testing.TB, data []byte, context uint32) []byte {
 	h := block.Handle{Offset: uint64(len(out))}
 	b := meta.Finish()
 	h.Size = uint64(len(b))
-	out = append(out, block.AppendTrailer(b, block.None, r.foot.checksum)...)
-	seal(h)
+	out = append(out, block.AppendTrailer(b, block.None, r.footer.checksum)...)
+	addContext(h)
 	off := uint64(len(out))
 	foot := make([]byte, footerLen)
-	foot[0] = byte(r.foot.checksum)
+	foot[0] = byte(r.footer.checksum)
 	copy(foot[1:], extendedMagic[:])
 	binary.LittleEndian.PutUint32(foot[9:], context)
 	binary.LittleEndian.PutUint32(foot[13:], uint32(h.Size))
 	binary.LittleEndian.PutUint32(foot[41:], 6)
 	binary.LittleEndian.PutUint64(foot[45:], magic)
-	sum := block.Checksum(r.foot.checksum, foot) + block.ContextModifier(context, off)
+	sum := block.Checksum(r.footer.checksum, foot) + block.ContextModifier(context, off)
 	binary.LittleEndian.PutUint32(foot[5:], sum)
 	return append(out, foot...)
 }
 
 // TestVersion6 reads context checksums, and finds a block that stands in another's place.
 func TestVersion6(t *testing.T) {
-	data, c := small(t, block.Snappy)
+	data, c := smallTable(t, block.Snappy)
 	data = toVersion6(t, data, 0xfeedbeef)
 	r, err := Open(&bytesFile{data: data}, ReaderOptions{})
 	require.NoError(t, err)
-	require.NoError(t, use(t, r, &c))
+	require.NoError(t, readEverything(t, r, &c))
 	require.NoError(t, r.Close())
 	for at := len(data) - footerLen; at < len(data); at++ {
 		bad := append([]byte(nil), data...)

@@ -81,18 +81,18 @@ func parseFast(data, meta []byte) filter {
 func (f *filter) mayContain(user []byte) bool {
 	switch f.kind {
 	case filterFast:
-		return f.fast(filterHash(user))
+		return f.fastMayContain(filterHash(user))
 	case filterLegacy:
-		return f.legacy(block.RocksHash(user, legacyBloomSeed))
+		return f.legacyMayContain(block.RocksHash(user, legacyBloomSeed))
 	case filterRibbon:
-		return f.ribbonMay(filterHash(user))
+		return f.ribbonMayContain(filterHash(user))
 	}
 	return true
 }
 
-const golden = 0x9e3779b9
+const goldenRatio = 0x9e3779b9
 
-func (f *filter) fast(h uint64) bool {
+func (f *filter) fastMayContain(h uint64) bool {
 	at := (uint64(uint32(h)) * uint64(f.lines) >> 32) << 6
 	line := f.bits[at : at+64 : at+64]
 	x := uint32(h >> 32)
@@ -101,14 +101,14 @@ func (f *filter) fast(h uint64) bool {
 		if line[pos>>3]>>(pos&7)&1 == 0 {
 			return false
 		}
-		x *= golden
+		x *= goldenRatio
 	}
 	return true
 }
 
 const legacyBloomSeed = 0xbc9f1d34
 
-func (f *filter) legacy(h uint32) bool {
+func (f *filter) legacyMayContain(h uint32) bool {
 	at := uint64(h%f.lines) << f.lineBits
 	line := f.bits[at : at+1<<f.lineBits]
 	mask := uint32(len(line)*8 - 1)
@@ -188,7 +188,7 @@ func (b *filterBuilder) finish() []byte {
 		for range probes {
 			pos := x >> 23
 			line[pos>>3] |= 1 << (pos & 7)
-			x *= golden
+			x *= goldenRatio
 		}
 	}
 	meta[0], meta[2] = 0xff, byte(probes)

@@ -89,13 +89,13 @@ func TestFilterLikeRocksDB(t *testing.T) {
 		var perKey float64
 		_, err = fmt.Sscan(bits, &perKey)
 		require.NoError(t, err)
-		sameFilter(t, r, perKey)
+		requireSameFilter(t, r, perKey)
 		require.NoError(t, r.Close())
 	}
 }
 
-// sameFilter rebuilds the table's filter from its keys.
-func sameFilter(t *testing.T, r *Reader, bitsPerKey float64) {
+// requireSameFilter rebuilds the table's filter from its keys.
+func requireSameFilter(t *testing.T, r *Reader, bitsPerKey float64) {
 	t.Helper()
 	require.Equal(t, filterFast, r.filter.kind)
 	b := newFilterBuilder(bitsPerKey)
@@ -108,8 +108,8 @@ func sameFilter(t *testing.T, r *Reader, bitsPerKey float64) {
 // TestFilterRate measures false positives: about what RocksDB promises, and no false negative.
 func TestFilterRate(t *testing.T) {
 	for _, c := range []struct {
-		bits float64
-		most int // of 10,000
+		bits  float64
+		limit int // of 10,000
 	}{{4, 1800}, {10, 140}, {16, 25}} {
 		b := newFilterBuilder(c.bits)
 		for i := range 20000 {
@@ -124,7 +124,7 @@ func TestFilterRate(t *testing.T) {
 				positives++
 			}
 		}
-		require.Less(t, positives, c.most)
+		require.Less(t, positives, c.limit)
 	}
 }
 
@@ -146,8 +146,8 @@ func TestWholeKeyFilteringOff(t *testing.T) {
 	p := Properties{Comparator: comparatorName}
 	q, err := decodeProperties(p.encode(), block.Origin{})
 	require.NoError(t, err)
-	require.False(t, q.WholeKeyFiltering)
-	r := &Reader{props: q, count: &Counters{}, meta: []MetaBlock{{Name: metaFullFilter}}}
+	require.False(t, q.wholeKeyFiltering)
+	r := &Reader{props: q, counters: &Counters{}, meta: []MetaBlock{{Name: metaFullFilter}}}
 	require.NoError(t, r.readFilter(nil))
 	may, err := r.MayContain([]byte("k"))
 	require.NoError(t, err)

@@ -41,7 +41,7 @@ func TestFixtures(t *testing.T) {
 			require.Equal(t, p.FilterSize > 0, r.filterBlock != nil)
 			if r.filterBlock != nil {
 				require.True(t, l.Filter.Known, l.Filter.Description)
-				rejects(t, r)
+				requireFilterRejects(t, r)
 			}
 
 			all := collect(t, r.NewIterator(IterOptions{}))
@@ -92,8 +92,8 @@ func getAll(t *testing.T, r *Reader, all []pair) {
 	}
 }
 
-// rejects expects the filter to know most absent keys.
-func rejects(t *testing.T, r *Reader) {
+// requireFilterRejects expects the filter to know most absent keys.
+func requireFilterRejects(t *testing.T, r *Reader) {
 	t.Helper()
 	positives := 0
 	for i := range 1000 {

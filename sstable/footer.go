@@ -26,10 +26,12 @@ var extendedMagic = [4]byte{0x3e, 0x00, 0x7a, 0x00}
 
 // UnsupportedError says that a table is of a kind that this package does not read. The bytes
 // may well be sound.
-type UnsupportedError struct{ File, What string }
+type UnsupportedError struct{ file, feature string }
 
 // Error names the file and what is not supported.
-func (e *UnsupportedError) Error() string { return fmt.Sprintf("%s: unsupported: %s", e.File, e.What) }
+func (e *UnsupportedError) Error() string {
+	return fmt.Sprintf("%s: unsupported: %s", e.file, e.feature)
+}
 
 // footer is the last 53 bytes of a table:
 //

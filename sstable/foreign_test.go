@@ -18,9 +18,9 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// TestForeignOptions lets RocksDB write tables under options that no fixture has and reads
+// TestRocksDBOptions lets RocksDB write tables under options that no fixture has and reads
 // them in every way.
-func TestForeignOptions(t *testing.T) {
+func TestRocksDBOptions(t *testing.T) {
 	ldb := testenv.Tool(t, "ldb")
 	base := filepath.Join(t.TempDir(), "base")
 	out, err := exec.Command(ldb, "--db="+base, "--create_if_missing", "put", "a", "b").CombinedOutput()
@@ -42,11 +42,11 @@ func TestForeignOptions(t *testing.T) {
 		"compression=kZlibCompression max_dict_bytes=4096",
 		"compression=kLZ4Compression max_dict_bytes=4096",
 	} {
-		t.Run(strings.ReplaceAll(options, " ", ","), func(t *testing.T) { foreign(t, ldb, base, options) })
+		t.Run(strings.ReplaceAll(options, " ", ","), func(t *testing.T) { testRocksDBOptions(t, ldb, base, options) })
 	}
 }
 
-func foreign(t *testing.T, ldb, base, options string) {
+func testRocksDBOptions(t *testing.T, ldb, base, options string) {
 	db := filepath.Join(t.TempDir(), "db")
 	require.NoError(t, os.CopyFS(db, os.DirFS(base)))
 	run := func(stdin string, args ...string) {
@@ -74,7 +74,7 @@ func foreign(t *testing.T, ldb, base, options string) {
 		_, err = r.Verify(context.Background())
 		require.NoError(t, err)
 		if r.Properties().NumEntries > 1 {
-			matches(t, r, options)
+			requireOptionsApplied(t, r, options)
 		}
 		all := collect(t, r.NewIterator(IterOptions{}))
 		n += len(all)
@@ -82,7 +82,7 @@ func foreign(t *testing.T, ldb, base, options string) {
 		getAll(t, r, all)
 		if strings.Contains(options, "filter_policy") && !strings.Contains(options, "whole_key_filtering=false") {
 			require.True(t, r.filterInfo().Known)
-			rejects(t, r)
+			requireFilterRejects(t, r)
 		}
 		require.NoError(t, r.Close())
 		require.Zero(t, c.Metrics().PinnedBytes)
@@ -115,27 +115,27 @@ func setOptions(t *testing.T, db, options string) {
 	require.NoError(t, os.WriteFile(files[0], []byte(text), 0o644))
 }
 
-// matches checks that the options reached the table.
-func matches(t *testing.T, r *Reader, options string) {
+// requireOptionsApplied checks that the options reached the table.
+func requireOptionsApplied(t *testing.T, r *Reader, options string) {
 	t.Helper()
 	p := r.Properties()
 	for option, got := range map[string]bool{
 		"index_type=kBinarySearchWithFirstKey":          p.IndexType == indexFirstKey,
-		"index_type=kTwoLevelIndexSearch":               p.IndexType == indexPartitioned && p.IndexPartitions > 1,
-		"partition_filters=true":                        r.partFilter,
-		"format_version=2":                              r.foot.version == 2 && !p.IndexKeyIsUserKey && !p.IndexValueIsDelta,
-		"format_version=3":                              r.foot.version == 3 && p.IndexKeyIsUserKey && !p.IndexValueIsDelta,
-		"format_version=4":                              r.foot.version == 4,
-		"checksum=kCRC32c":                              r.foot.checksum == block.ChecksumCRC32C,
-		"checksum=kxxHash64":                            r.foot.checksum == block.ChecksumXXHash64,
-		"checksum=kxxHash ":                             r.foot.checksum == block.ChecksumXXHash32,
-		"checksum=kNoChecksum":                          r.foot.checksum == block.ChecksumNone,
+		"index_type=kTwoLevelIndexSearch":               p.IndexType == indexPartitioned && p.indexPartitions > 1,
+		"partition_filters=true":                        r.partitionedFilter,
+		"format_version=2":                              r.footer.version == 2 && !p.IndexKeyIsUserKey && !p.IndexValueIsDelta,
+		"format_version=3":                              r.footer.version == 3 && p.IndexKeyIsUserKey && !p.IndexValueIsDelta,
+		"format_version=4":                              r.footer.version == 4,
+		"checksum=kCRC32c":                              r.footer.checksum == block.ChecksumCRC32C,
+		"checksum=kxxHash64":                            r.footer.checksum == block.ChecksumXXHash64,
+		"checksum=kxxHash ":                             r.footer.checksum == block.ChecksumXXHash32,
+		"checksum=kNoChecksum":                          r.footer.checksum == block.ChecksumNone,
 		"compression=kZSTD":                             p.Compression == "ZSTD",
 		"compression=kBZip2Compression":                 p.Compression == "BZip2",
 		"compression=kLZ4HCCompression":                 p.Compression == "LZ4HC",
 		"max_dict_bytes":                                r.src.Dict != nil,
 		"zstd_max_train_bytes=65536":                    r.src.Dict.Trained(),
-		"whole_key_filtering=false":                     !p.WholeKeyFiltering && r.filterBlock == nil,
+		"whole_key_filtering=false":                     !p.wholeKeyFiltering && r.filterBlock == nil,
 		"filter_policy=ribbonfilter:20:-1":              r.filter.kind == filterRibbon,
 		"data_block_index_type=kDataBlockBinaryAndHash": p.NumDataBlocks > 0,
 	} {

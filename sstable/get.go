@@ -24,13 +24,13 @@ func (v *Value) Release() {
 	}
 }
 
-// getter is what one Get needs; pooled, so that a Get allocates nothing.
-type getter struct {
+// getState is what one Get needs; pooled, so that a Get allocates nothing.
+type getState struct {
 	index indexCursor
 	data  block.Iter
 }
 
-var getters = sync.Pool{New: func() any { return new(getter) }}
+var getStates = sync.Pool{New: func() any { return new(getState) }}
 
 // Get returns the newest point entry of user with a sequence number of at most seq; ok is false
 // when there is none. Range tombstones are not looked at. The caller releases the value.
@@ -42,13 +42,13 @@ func (r *Reader) Get(user []byte, seq uint64) (v Value, ok bool, err error) {
 			return Value{}, false, err
 		}
 	}
-	g := getters.Get().(*getter)
+	g := getStates.Get().(*getState)
 	v, ok, err = g.get(r, user, ikey.MakeTrailer(seq, ikey.KindSeek))
 	g.index.reset()
 	g.data.Reset()
-	getters.Put(g)
+	getStates.Put(g)
 	if filtered && !ok && err == nil {
-		r.count.FilterFalsePositives.Add(1)
+		r.counters.FilterFalsePositives.Add(1)
 	}
 	return v, ok, err
 }
@@ -62,26 +62,26 @@ func (r *Reader) MayContain(user []byte) (bool, error) {
 }
 
 func (r *Reader) mayContain(user []byte, seq uint64) (bool, error) {
-	r.count.FilterChecks.Add(1)
+	r.counters.FilterChecks.Add(1)
 	may, err := true, error(nil)
-	if r.partFilter {
-		may, err = r.partMayContain(user, ikey.MakeTrailer(seq, ikey.KindSeek))
+	if r.partitionedFilter {
+		may, err = r.partitionMayContain(user, ikey.MakeTrailer(seq, ikey.KindSeek))
 	} else {
 		may = r.filter.mayContain(user)
 	}
 	if !may && err == nil {
-		r.count.FilterNegatives.Add(1)
+		r.counters.FilterNegatives.Add(1)
 	}
 	return may, err
 }
 
-// partMayContain finds the partition of the filter that covers user and asks it.
-func (r *Reader) partMayContain(user []byte, t ikey.Trailer) (bool, error) {
-	g := getters.Get().(*getter)
-	defer getters.Put(g)
+// partitionMayContain finds the partition of the filter that covers user and asks it.
+func (r *Reader) partitionMayContain(user []byte, t ikey.Trailer) (bool, error) {
+	g := getStates.Get().(*getState)
+	defer getStates.Put(g)
 	it := &g.index.top
 	defer it.Reset()
-	if err := it.Init(r.filterBlock.Bytes(), r.filterFormat(), r.filterOff); err != nil {
+	if err := it.Init(r.filterBlock.Bytes(), r.filterFormat(), r.filterOrigin); err != nil {
 		return false, err
 	}
 	if !it.SeekGE(user, t) && it.Err() == nil {
@@ -100,7 +100,7 @@ func (r *Reader) partMayContain(user []byte, t ikey.Trailer) (bool, error) {
 }
 
 // get finds the first entry at or after (user, t) and keeps it if it is one of user.
-func (g *getter) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, error) {
+func (g *getState) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, error) {
 	if err := g.index.init(r); err != nil {
 		return Value{}, false, err
 	}
@@ -114,7 +114,7 @@ func (g *getter) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, error
 			b.Release()
 			return Value{}, false, err
 		}
-		if g.data.SeekUser(user, t) {
+		if g.data.SeekForGet(user, t) {
 			k := g.data.Key()
 			if bytes.Equal(k.User, user) {
 				return Value{Trailer: k.Trailer, Bytes: g.data.Value(), block: b}, true, nil
@@ -123,7 +123,7 @@ func (g *getter) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, error
 			return Value{}, false, nil
 		}
 		// The entry may start the next block, if this one's separator has the same user key.
-		more := g.data.Err() == nil && bytes.Equal(g.index.user(), user)
+		more := g.data.Err() == nil && bytes.Equal(g.index.userKey(), user)
 		b.Release()
 		if err := g.data.Err(); err != nil || !more {
 			return Value{}, false, err
@@ -137,8 +137,8 @@ func (r *Reader) initData(it *block.Iter, data []byte, h block.Handle) error {
 	if err := it.Init(data, r.src.Origin(h)); err != nil {
 		return err
 	}
-	if r.global != 0 {
-		it.SetGlobalSeq(r.global - 1)
+	if r.globalSeqPlusOne != 0 {
+		it.SetGlobalSeq(r.globalSeqPlusOne - 1)
 	}
 	return nil
 }

@@ -9,25 +9,25 @@ import (
 // indexCursor walks the handles of a table's data blocks, over one level of index or two. The
 // zero value is ready for init.
 type indexCursor struct {
-	r       *Reader
-	top     block.IndexIter
-	part    block.IndexIter // of a partitioned index
-	partRef *cache.Handle   // pins part's block
-	two     bool
-	failed  error
+	r        *Reader
+	top      block.IndexIter
+	part     block.IndexIter // of a partitioned index
+	partRef  *cache.Handle   // pins part's block
+	twoLevel bool
+	loadErr  error
 }
 
 func (c *indexCursor) init(r *Reader) error {
 	c.reset()
-	c.r, c.two = r, r.props.IndexType == indexPartitioned
-	return c.top.Init(r.index.Bytes(), r.topFormat(), r.indexOff)
+	c.r, c.twoLevel = r, r.props.IndexType == indexPartitioned
+	return c.top.Init(r.index.Bytes(), r.topFormat(), r.indexOrigin)
 }
 
 // reset unpins everything.
 func (c *indexCursor) reset() {
 	c.unload()
 	c.top.Reset()
-	c.failed, c.r = nil, nil
+	c.loadErr, c.r = nil, nil
 }
 
 func (c *indexCursor) unload() {
@@ -47,12 +47,12 @@ func (c *indexCursor) load() bool {
 	h := c.top.Handle()
 	b, err := c.r.src.Read(h, block.ReadOptions{Priority: cache.High})
 	if err != nil {
-		c.failed = err
+		c.loadErr = err
 		return false
 	}
 	c.partRef = b
 	if err := c.part.Init(b.Bytes(), c.r.format, c.r.src.Origin(h)); err != nil {
-		c.failed = err
+		c.loadErr = err
 		return false
 	}
 	return true
@@ -60,30 +60,30 @@ func (c *indexCursor) load() bool {
 
 func (c *indexCursor) err() error {
 	switch {
-	case c.failed != nil:
-		return c.failed
+	case c.loadErr != nil:
+		return c.loadErr
 	case c.top.Err() != nil:
 		return c.top.Err()
 	}
 	return c.part.Err()
 }
 
-// low is the iterator that has the handles of data blocks.
-func (c *indexCursor) low() *block.IndexIter {
-	if c.two {
+// leaf is the iterator that has the handles of data blocks.
+func (c *indexCursor) leaf() *block.IndexIter {
+	if c.twoLevel {
 		return &c.part
 	}
 	return &c.top
 }
 
-func (c *indexCursor) handle() block.Handle { return c.low().Handle() }
-func (c *indexCursor) user() []byte         { return c.low().User() }
+func (c *indexCursor) handle() block.Handle { return c.leaf().Handle() }
+func (c *indexCursor) userKey() []byte      { return c.leaf().UserKey() }
 
 // seekGE moves to the first block whose separator is at or after (user, t).
 func (c *indexCursor) seekGE(user []byte, t ikey.Trailer) bool {
-	c.failed = nil
+	c.loadErr = nil
 	ok := c.top.SeekGE(user, t)
-	if !c.two {
+	if !c.twoLevel {
 		return ok
 	}
 	if !ok {
@@ -100,25 +100,25 @@ func (c *indexCursor) seekGE(user []byte, t ikey.Trailer) bool {
 }
 
 func (c *indexCursor) first() bool {
-	c.failed = nil
+	c.loadErr = nil
 	ok := c.top.First()
-	if !c.two {
+	if !c.twoLevel {
 		return ok
 	}
 	return c.forward(ok)
 }
 
 func (c *indexCursor) last() bool {
-	c.failed = nil
+	c.loadErr = nil
 	ok := c.top.Last()
-	if !c.two {
+	if !c.twoLevel {
 		return ok
 	}
 	return c.backward(ok)
 }
 
 func (c *indexCursor) next() bool {
-	if !c.two {
+	if !c.twoLevel {
 		return c.top.Next()
 	}
 	if c.part.Next() {
@@ -128,7 +128,7 @@ func (c *indexCursor) next() bool {
 }
 
 func (c *indexCursor) prev() bool {
-	if !c.two {
+	if !c.twoLevel {
 		return c.top.Prev()
 	}
 	if c.part.Prev() {

@@ -48,19 +48,19 @@ type FilterInfo struct {
 // limit blocks are listed; 0 is all.
 func (r *Reader) Layout(limit int) (Layout, error) {
 	l := Layout{
-		File:          r.src.Label,
+		File:          r.src.Name,
 		Size:          r.src.Size,
-		FormatVersion: r.foot.version,
-		Checksum:      r.foot.checksum,
-		Metaindex:     r.foot.metaindex,
-		Index:         r.foot.index,
+		FormatVersion: r.footer.version,
+		Checksum:      r.footer.checksum,
+		Metaindex:     r.footer.metaindex,
+		Index:         r.footer.index,
 		Meta:          append([]MetaBlock(nil), r.meta...),
 		RangeDels:     len(r.rangeDels),
-		Ingested:      r.global != 0,
+		Ingested:      r.globalSeqPlusOne != 0,
 		Filter:        r.filterInfo(),
 	}
-	if r.global != 0 {
-		l.GlobalSeq = r.global - 1
+	if r.globalSeqPlusOne != 0 {
+		l.GlobalSeq = r.globalSeqPlusOne - 1
 	}
 	var ra block.Readahead
 	defer ra.Close()
@@ -73,13 +73,13 @@ func (r *Reader) Layout(limit int) (Layout, error) {
 	}
 	var part block.Handle
 	for ok := c.first(); ok && (limit <= 0 || len(l.Blocks) < limit); ok = c.next() {
-		if c.two && c.top.Handle() != part {
+		if c.twoLevel && c.top.Handle() != part {
 			part = c.top.Handle()
 			l.Partitions++
 		}
-		info := BlockInfo{Handle: c.handle(), FirstKey: bytes.Clone(c.low().FirstKey())}
-		info.Separator = bytes.Clone(c.user())
-		if k, ok := ikey.Decode(c.low().Key()); ok && !r.format.UserKeys {
+		info := BlockInfo{Handle: c.handle(), FirstKey: bytes.Clone(c.leaf().FirstKey())}
+		info.Separator = bytes.Clone(c.userKey())
+		if k, ok := ikey.Decode(c.leaf().Key()); ok && !r.format.UserKeys {
 			info.Trailer = k.Trailer
 		}
 		typ, err := r.src.CompressionOf(info.Handle, &ra)
@@ -92,10 +92,10 @@ func (r *Reader) Layout(limit int) (Layout, error) {
 	return l, c.err()
 }
 
-// Divide calls fn, in order, for stretches of the table of about every bytes: with a user key that
+// SampleSizes calls fn, in order, for stretches of the table of about every bytes: with a user key that
 // is not below the stretch's entries and below those after it, or the key that both share, and with
 // the bytes on disk. It reads the index only. fn must not keep user.
-func (r *Reader) Divide(every int64, fn func(user []byte, bytes int64)) error {
+func (r *Reader) SampleSizes(every int64, fn func(user []byte, bytes int64)) error {
 	var c indexCursor
 	defer c.reset()
 	if err := c.init(r); err != nil {
@@ -105,7 +105,7 @@ func (r *Reader) Divide(every int64, fn func(user []byte, bytes int64)) error {
 	var user []byte
 	for ok := c.first(); ok; ok = c.next() {
 		n += int64(c.handle().Size) + block.TrailerLen
-		if user = append(user[:0], c.user()...); n >= every {
+		if user = append(user[:0], c.userKey()...); n >= every {
 			fn(user, n)
 			n = 0
 		}
@@ -120,13 +120,13 @@ func (r *Reader) filterInfo() FilterInfo {
 	if r.filterBlock == nil {
 		return FilterInfo{Description: "none"}
 	}
-	info := FilterInfo{Present: true, Partitioned: r.partFilter, Bytes: len(r.filterBlock.Bytes())}
-	if !r.partFilter {
+	info := FilterInfo{Present: true, Partitioned: r.partitionedFilter, Bytes: len(r.filterBlock.Bytes())}
+	if !r.partitionedFilter {
 		info.Known, info.Description = r.filter.kind != filterNone, r.filter.String()
 		return info
 	}
 	var it block.IndexIter
-	if it.Init(r.filterBlock.Bytes(), r.filterFormat(), r.filterOff) != nil || !it.First() {
+	if it.Init(r.filterBlock.Bytes(), r.filterFormat(), r.filterOrigin) != nil || !it.First() {
 		info.Description = "unreadable partitions"
 		return info
 	}

@@ -20,33 +20,33 @@ type Properties struct {
 	RawValueSize      uint64
 	DataSize          uint64 // data blocks with trailers
 	IndexSize         uint64
-	IndexPartitions   uint64
-	TopLevelIndexSize uint64
+	indexPartitions   uint64
+	topLevelIndexSize uint64
 	FilterSize        uint64
 	NumDataBlocks     uint64
-	NumFilterEntries  uint64
-	FormatVersion     uint64
-	FixedKeyLength    uint64
-	ColumnFamilyID    uint64
+	numFilterEntries  uint64
+	formatVersion     uint64
+	fixedKeyLength    uint64
+	columnFamilyID    uint64
 	CreationTime      uint64
-	OldestKeyTime     uint64
+	oldestKeyTime     uint64
 	FileCreationTime  uint64
 	OriginalFile      uint64 // file number that the table was written under
 
 	IndexType             uint32 // 0 binary search, 1 hash (read as 0), 2 partitioned, 3 with first keys
 	IndexKeyIsUserKey     bool
 	IndexValueIsDelta     bool
-	WholeKeyFiltering     bool // false = the filter says nothing about whole keys
-	PrefixFiltering       bool
+	wholeKeyFiltering     bool // false = the filter says nothing about whole keys
+	prefixFiltering       bool
 	Compression           string
-	CompressionOptions    string
+	compressionOptions    string
 	Comparator            string
 	FilterPolicy          string
 	MergeOperator         string
 	PrefixExtractor       string
 	ColumnFamilyName      string
-	PropertyCollectors    string
-	DBID, SessionID, Host string
+	propertyCollectors    string
+	DBID, SessionID, host string
 
 	// ExternalVersion is above 0 in a table that was made for ingestion; GlobalSeq is the
 	// sequence number that the table itself gives to all its entries then.
@@ -86,8 +86,8 @@ const (
 	propHidden      = "cambium.hidden.count"
 )
 
-// numbers maps the varint64 properties to their fields.
-func (p *Properties) numbers() map[string]*uint64 {
+// numberFields maps the varint64 properties to their fields.
+func (p *Properties) numberFields() map[string]*uint64 {
 	return map[string]*uint64{
 		propNumEntries:                 &p.NumEntries,
 		propNumDeletions:               &p.NumDeletions,
@@ -97,40 +97,40 @@ func (p *Properties) numbers() map[string]*uint64 {
 		"rocksdb.raw.value.size":       &p.RawValueSize,
 		"rocksdb.data.size":            &p.DataSize,
 		"rocksdb.index.size":           &p.IndexSize,
-		"rocksdb.index.partitions":     &p.IndexPartitions,
-		"rocksdb.top-level.index.size": &p.TopLevelIndexSize,
+		"rocksdb.index.partitions":     &p.indexPartitions,
+		"rocksdb.top-level.index.size": &p.topLevelIndexSize,
 		"rocksdb.filter.size":          &p.FilterSize,
 		propNumBlocks:                  &p.NumDataBlocks,
-		"rocksdb.num.filter_entries":   &p.NumFilterEntries,
-		"rocksdb.format.version":       &p.FormatVersion,
-		"rocksdb.fixed.key.length":     &p.FixedKeyLength,
-		"rocksdb.column.family.id":     &p.ColumnFamilyID,
+		"rocksdb.num.filter_entries":   &p.numFilterEntries,
+		"rocksdb.format.version":       &p.formatVersion,
+		"rocksdb.fixed.key.length":     &p.fixedKeyLength,
+		"rocksdb.column.family.id":     &p.columnFamilyID,
 		"rocksdb.creation.time":        &p.CreationTime,
-		"rocksdb.oldest.key.time":      &p.OldestKeyTime,
+		"rocksdb.oldest.key.time":      &p.oldestKeyTime,
 		"rocksdb.file.creation.time":   &p.FileCreationTime,
 		"rocksdb.original.file.number": &p.OriginalFile,
 	}
 }
 
-// texts maps the string properties to their fields.
-func (p *Properties) texts() map[string]*string {
+// stringFields maps the string properties to their fields.
+func (p *Properties) stringFields() map[string]*string {
 	return map[string]*string{
 		"rocksdb.compression":               &p.Compression,
-		"rocksdb.compression_options":       &p.CompressionOptions,
+		"rocksdb.compression_options":       &p.compressionOptions,
 		"rocksdb.comparator":                &p.Comparator,
 		"rocksdb.filter.policy":             &p.FilterPolicy,
 		"rocksdb.merge.operator":            &p.MergeOperator,
 		"rocksdb.prefix.extractor.name":     &p.PrefixExtractor,
 		"rocksdb.column.family.name":        &p.ColumnFamilyName,
-		"rocksdb.property.collectors":       &p.PropertyCollectors,
+		"rocksdb.property.collectors":       &p.propertyCollectors,
 		"rocksdb.creating.db.identity":      &p.DBID,
 		"rocksdb.creating.session.identity": &p.SessionID,
-		"rocksdb.creating.host.identity":    &p.Host,
+		"rocksdb.creating.host.identity":    &p.host,
 	}
 }
 
-// Has reports whether the table states the property name.
-func (p *Properties) Has(name string) bool { return p.present[name] }
+// has reports whether the table states the property name.
+func (p *Properties) has(name string) bool { return p.present[name] }
 
 // encode builds the properties block: strictly ascending keys, one restart.
 func (p *Properties) encode() []byte {
@@ -140,15 +140,15 @@ func (p *Properties) encode() []byte {
 	}
 	varint := func(v uint64) string { return string(binary.AppendUvarint(nil, v)) }
 	fixed64 := func(v uint64) string { return string(binary.LittleEndian.AppendUint64(nil, v)) }
-	for name, v := range p.numbers() {
+	for name, v := range p.numberFields() {
 		all[name] = varint(*v)
 	}
 	for _, optional := range []string{"rocksdb.index.partitions", "rocksdb.top-level.index.size"} {
-		if p.IndexPartitions == 0 {
+		if p.indexPartitions == 0 {
 			delete(all, optional)
 		}
 	}
-	for name, v := range p.texts() {
+	for name, v := range p.stringFields() {
 		if *v != "" {
 			all[name] = *v
 		}
@@ -156,8 +156,8 @@ func (p *Properties) encode() []byte {
 	all[propIndexType] = string(binary.LittleEndian.AppendUint32(nil, p.IndexType))
 	all[propIndexUserKey] = varint(bit(p.IndexKeyIsUserKey))
 	all[propIndexDelta] = varint(bit(p.IndexValueIsDelta))
-	all[propWholeKey] = string('0' + rune(bit(p.WholeKeyFiltering)))
-	all[propPrefix] = string('0' + rune(bit(p.PrefixFiltering)))
+	all[propWholeKey] = string('0' + rune(bit(p.wholeKeyFiltering)))
+	all[propPrefix] = string('0' + rune(bit(p.prefixFiltering)))
 	if p.ExternalVersion > 0 {
 		all[propExternalVersion] = string(binary.LittleEndian.AppendUint32(nil, p.ExternalVersion))
 		all[propGlobalSeq] = fixed64(p.GlobalSeq)
@@ -186,8 +186,8 @@ func bit(b bool) uint64 {
 
 // decodeProperties reads a properties block.
 func decodeProperties(data []byte, origin block.Origin) (Properties, error) {
-	p := Properties{WholeKeyFiltering: true, PrefixFiltering: true, present: map[string]bool{}}
-	numbers, texts := p.numbers(), p.texts()
+	p := Properties{wholeKeyFiltering: true, prefixFiltering: true, present: map[string]bool{}}
+	numbers, texts := p.numberFields(), p.stringFields()
 	var it block.RawIter
 	if err := it.Init(data, origin); err != nil {
 		return Properties{}, err
@@ -244,9 +244,9 @@ func (p *Properties) decodeSpecial(name string, v []byte, origin block.Origin) e
 			p.IndexValueIsDelta = n != 0
 		}
 	case propWholeKey:
-		p.WholeKeyFiltering = string(v) != "0"
+		p.wholeKeyFiltering = string(v) != "0"
 	case propPrefix:
-		p.PrefixFiltering = string(v) != "0"
+		p.prefixFiltering = string(v) != "0"
 	case propGlobalSeq, propExpiryMin, propExpiryMax, propExpiryCount, propHidden:
 		if len(v) != 8 {
 			return bad()

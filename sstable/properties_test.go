@@ -18,7 +18,7 @@ func TestExpiry(t *testing.T) {
 	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), WriterOptions{})
 	for i, ms := range []uint64{500, 300, 900} {
 		require.NoError(t, w.Add(ikey.Make([]byte{byte(i)}, 1, ikey.KindEntity), nil))
-		w.NoteExpiry(ms)
+		w.RecordExpiry(ms)
 	}
 	_, err = w.Finish()
 	require.NoError(t, err)

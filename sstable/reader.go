@@ -39,38 +39,38 @@ type ReaderOptions struct {
 
 // Reader reads one table. All methods but Close may be called by several goroutines.
 type Reader struct {
-	src    *block.Source
-	opts   ReaderOptions
-	count  *Counters     // never nil
-	quiet  *block.Source // src for compactions, whose reads Counters does not count
-	foot   footer
-	props  Properties
-	meta   []MetaBlock
-	global uint64 // sequence number + 1 of an ingested table; 0 = none
+	src              *block.Source
+	opts             ReaderOptions
+	counters         *Counters     // never nil
+	uncounted        *block.Source // src for compactions, whose reads Counters does not count
+	footer           footer
+	props            Properties
+	meta             []MetaBlock
+	globalSeqPlusOne uint64 // sequence number + 1 of an ingested table; 0 = none
 
-	index    *cache.Handle // pinned; the top of a partitioned index
-	indexOff block.Origin
-	format   block.IndexFormat
+	index       *cache.Handle // pinned; the top of a partitioned index
+	indexOrigin block.Origin
+	format      block.IndexFormat
 
-	filterBlock *cache.Handle // pinned; nil = none
-	filterOff   block.Origin
-	filter      filter
-	partFilter  bool // filterBlock is an index of filter partitions
+	filterBlock       *cache.Handle // pinned; nil = none
+	filterOrigin      block.Origin
+	filter            filter
+	partitionedFilter bool // filterBlock is an index of filter partitions
 
 	dataEnd   int64 // data blocks lie below this offset
 	rangeDels rangedel.List
 }
 
-// tailGuess is how much of a file of size bytes Open reads first: footer, properties, index and
+// tailSize is how much of a file of size bytes Open reads first: footer, properties, index and
 // filter of a usual table.
-func tailGuess(size int64) int { return int(min(8<<10+size/32, 512<<10, size)) }
+func tailSize(size int64) int { return int(min(8<<10+size/32, 512<<10, size)) }
 
 // Open reads footer, properties, index, filter and range tombstones of the table in f, which
 // it takes over, and keeps index and filter in memory until Close. After an error f is closed.
 func Open(f vfs.File, opts ReaderOptions) (*Reader, error) {
-	r := &Reader{opts: opts, count: opts.Counters}
-	if r.count == nil {
-		r.count = &Counters{}
+	r := &Reader{opts: opts, counters: opts.Counters}
+	if r.counters == nil {
+		r.counters = &Counters{}
 	}
 	if err := r.open(f); err != nil {
 		r.release()
@@ -87,23 +87,23 @@ func (r *Reader) open(f vfs.File) error {
 	}
 	r.src = block.NewSource(f, size)
 	if r.opts.Name != "" {
-		r.src.Label = r.opts.Name
+		r.src.Name = r.opts.Name
 	}
-	r.src.Cache, r.src.FileNum, r.src.Counters = r.opts.Cache, r.opts.FileNum, &r.count.Counters
+	r.src.Cache, r.src.FileNum, r.src.Counters = r.opts.Cache, r.opts.FileNum, &r.counters.Counters
 	if size < footerLen {
-		return corrupt.Errorf(r.src.Label, 0, "%d bytes are no table", size)
+		return corrupt.Errorf(r.src.Name, 0, "%d bytes are no table", size)
 	}
 	var tail block.Readahead
 	defer tail.Close()
-	n := tailGuess(size)
+	n := tailSize(size)
 	if err := tail.Load(r.src, size-int64(n), n); err != nil {
 		return err
 	}
 	foot := tail.Bytes(size-footerLen, footerLen)
-	if r.foot, err = decodeFooter(r.src.Label, foot, size-footerLen); err != nil {
+	if r.footer, err = decodeFooter(r.src.Name, foot, size-footerLen); err != nil {
 		return err
 	}
-	r.src.Checksum, r.src.ContextBase = r.foot.checksum, r.foot.context
+	r.src.Checksum, r.src.ContextBase = r.footer.checksum, r.footer.context
 	if err := r.readMeta(&tail); err != nil {
 		return err
 	}
@@ -124,15 +124,15 @@ func (r *Reader) open(f vfs.File) error {
 	}
 	quiet := *r.src
 	quiet.Counters = nil
-	r.quiet = &quiet
+	r.uncounted = &quiet
 	return nil
 }
 
 // readTail reads a meta block, from the tail where it lies there.
 func (r *Reader) readTail(tail *block.Readahead, h block.Handle, p cache.Priority) (*cache.Handle, error) {
 	o := block.ReadOptions{Priority: p, NoFill: p != cache.High}
-	if tail.Holds(h) {
-		o.Ahead = tail
+	if tail.Contains(h) {
+		o.Readahead = tail
 	}
 	return r.src.Read(h, o)
 }
@@ -144,17 +144,17 @@ type MetaBlock struct {
 }
 
 func (r *Reader) readMeta(tail *block.Readahead) error {
-	b, err := r.readTail(tail, r.foot.metaindex, cache.Normal)
+	b, err := r.readTail(tail, r.footer.metaindex, cache.Normal)
 	if err != nil {
 		return err
 	}
 	defer b.Release()
-	origin := r.src.Origin(r.foot.metaindex)
+	origin := r.src.Origin(r.footer.metaindex)
 	var it block.RawIter
 	if err := it.Init(b.Bytes(), origin); err != nil {
 		return err
 	}
-	r.dataEnd = int64(min(r.foot.metaindex.Offset, math.MaxInt64))
+	r.dataEnd = int64(min(r.footer.metaindex.Offset, math.MaxInt64))
 	for it.Next() {
 		h, n := block.DecodeHandle(it.Value())
 		if n == 0 {
@@ -166,14 +166,14 @@ func (r *Reader) readMeta(tail *block.Readahead) error {
 	if err := it.Err(); err != nil {
 		return err
 	}
-	if r.foot.version >= contextVersion {
+	if r.footer.version >= contextVersion {
 		h, ok := r.findMeta(metaIndex)
 		if !ok {
 			return origin.Errorf("metaindex: no %s", metaIndex)
 		}
-		r.foot.index = h
+		r.footer.index = h
 	}
-	r.dataEnd = min(r.dataEnd, int64(min(r.foot.index.Offset, math.MaxInt64)))
+	r.dataEnd = min(r.dataEnd, int64(min(r.footer.index.Offset, math.MaxInt64)))
 	return nil
 }
 
@@ -189,11 +189,11 @@ func (r *Reader) findMeta(name string) (block.Handle, bool) {
 func (r *Reader) readProperties(tail *block.Readahead) error {
 	h, ok := r.findMeta(metaProperties)
 	if !ok {
-		return corrupt.Errorf(r.src.Label, int64(r.foot.metaindex.Offset), "table has no properties")
+		return corrupt.Errorf(r.src.Name, int64(r.footer.metaindex.Offset), "table has no properties")
 	}
 	var own block.Readahead
 	defer own.Close()
-	if !tail.Holds(h) {
+	if !tail.Contains(h) {
 		tail = &own
 	}
 	data, err := r.propertyBlock(tail, h)
@@ -205,10 +205,10 @@ func (r *Reader) readProperties(tail *block.Readahead) error {
 	}
 	p := &r.props
 	if p.Comparator != "" && p.Comparator != comparatorName {
-		return &UnsupportedError{r.src.Label, "comparator " + p.Comparator}
+		return &UnsupportedError{r.src.Name, "comparator " + p.Comparator}
 	}
 	if p.IndexType > 3 {
-		return &UnsupportedError{r.src.Label, fmt.Sprintf("index type %d", p.IndexType)}
+		return &UnsupportedError{r.src.Name, fmt.Sprintf("index type %d", p.IndexType)}
 	}
 	r.format = block.IndexFormat{
 		UserKeys:   p.IndexKeyIsUserKey,
@@ -223,11 +223,11 @@ func (r *Reader) readProperties(tail *block.Readahead) error {
 // block must be right with the 0.
 func (r *Reader) propertyBlock(ra *block.Readahead, h block.Handle) ([]byte, error) {
 	var scratch []byte
-	data, err := r.src.ReadPrivate(h, ra, &scratch)
+	data, err := r.src.ReadUncached(h, ra, &scratch)
 	if _, damaged := corrupt.As(err); !damaged {
 		return bytes.Clone(data), err
 	}
-	altered, other := r.src.ReadAltered(h, ra, func(payload []byte) {
+	patched, patchedErr := r.src.ReadPatched(h, ra, func(payload []byte) {
 		var it block.RawIter
 		if it.Init(payload, r.src.Origin(h)) != nil {
 			return
@@ -238,10 +238,10 @@ func (r *Reader) propertyBlock(ra *block.Readahead, h block.Handle) ([]byte, err
 			}
 		}
 	})
-	if other != nil {
+	if patchedErr != nil {
 		return nil, err
 	}
-	return altered, nil
+	return patched, nil
 }
 
 // Index types that are read apart.
@@ -255,13 +255,13 @@ const (
 func (r *Reader) applyGlobalSeq(origin block.Origin) error {
 	p := &r.props
 	if p.ExternalVersion == 0 {
-		if p.Has(propGlobalSeq) {
+		if p.has(propGlobalSeq) {
 			return origin.Errorf("%s in a table that is not external", propGlobalSeq)
 		}
 		return nil
 	}
 	if p.ExternalVersion == 1 {
-		if p.Has(propGlobalSeq) {
+		if p.has(propGlobalSeq) {
 			return origin.Errorf("external table of version 1 with %s", propGlobalSeq)
 		}
 		return nil
@@ -278,7 +278,7 @@ func (r *Reader) applyGlobalSeq(origin block.Origin) error {
 	if seq > ikey.MaxSeq {
 		return origin.Errorf("global sequence number %d", seq)
 	}
-	r.global = seq + 1
+	r.globalSeqPlusOne = seq + 1
 	return nil
 }
 
@@ -299,7 +299,7 @@ func (r *Reader) readDict(tail *block.Readahead) error {
 // readFilter pins the filter. One that says nothing about whole keys, or that this package
 // does not know, is left alone.
 func (r *Reader) readFilter(tail *block.Readahead) error {
-	if !r.props.WholeKeyFiltering {
+	if !r.props.wholeKeyFiltering {
 		return nil
 	}
 	h, ok := r.findMeta(metaFullFilter)
@@ -307,16 +307,16 @@ func (r *Reader) readFilter(tail *block.Readahead) error {
 		if h, ok = r.findMeta(metaPartFilter); !ok {
 			return nil
 		}
-		r.partFilter = true
+		r.partitionedFilter = true
 	}
 	b, err := r.readTail(tail, h, cache.High)
 	if err != nil {
 		return err
 	}
-	r.filterBlock, r.filterOff = b, r.src.Origin(h)
-	if r.partFilter {
+	r.filterBlock, r.filterOrigin = b, r.src.Origin(h)
+	if r.partitionedFilter {
 		var it block.IndexIter
-		return it.Init(b.Bytes(), r.filterFormat(), r.filterOff)
+		return it.Init(b.Bytes(), r.filterFormat(), r.filterOrigin)
 	}
 	r.filter = parseFilter(b.Bytes())
 	return nil
@@ -328,13 +328,13 @@ func (r *Reader) filterFormat() block.IndexFormat {
 }
 
 func (r *Reader) readIndex(tail *block.Readahead) error {
-	b, err := r.readTail(tail, r.foot.index, cache.High)
+	b, err := r.readTail(tail, r.footer.index, cache.High)
 	if err != nil {
 		return err
 	}
-	r.index, r.indexOff = b, r.src.Origin(r.foot.index)
+	r.index, r.indexOrigin = b, r.src.Origin(r.footer.index)
 	var it block.IndexIter
-	if err := it.Init(b.Bytes(), r.topFormat(), r.indexOff); err != nil {
+	if err := it.Init(b.Bytes(), r.topFormat(), r.indexOrigin); err != nil {
 		return err
 	}
 	if r.props.IndexType == indexPartitioned && it.First() {
@@ -384,8 +384,8 @@ func (r *Reader) decodeRangeDels(data []byte, origin block.Origin) ([]rangedel.T
 			return nil, origin.Errorf("range tombstone with key %x", it.Key())
 		}
 		seq := k.Seq()
-		if r.global != 0 {
-			seq = r.global - 1
+		if r.globalSeqPlusOne != 0 {
+			seq = r.globalSeqPlusOne - 1
 		}
 		ts = append(ts, rangedel.Tombstone{Start: append([]byte(nil), k.User...), End: it.Value(), Seq: seq})
 	}
@@ -397,7 +397,7 @@ func (r *Reader) decodeRangeDels(data []byte, origin block.Origin) ([]rangedel.T
 func (r *Reader) RangeDels() rangedel.List { return r.rangeDels }
 
 // FormatVersion is RocksDB's version of the table's format, from 2 to 6.
-func (r *Reader) FormatVersion() uint32 { return r.foot.version }
+func (r *Reader) FormatVersion() uint32 { return r.footer.version }
 
 // Properties returns what the table says about itself.
 func (r *Reader) Properties() Properties { return r.props }
@@ -406,7 +406,7 @@ func (r *Reader) Properties() Properties { return r.props }
 func (r *Reader) Size() int64 { return r.src.Size }
 
 // Name is the file's name without its directory, or ReaderOptions.Name.
-func (r *Reader) Name() string { return r.src.Label }
+func (r *Reader) Name() string { return r.src.Name }
 
 // MemoryBytes is the memory that the reader keeps pinned: index and filter.
 func (r *Reader) MemoryBytes() int64 {

@@ -44,8 +44,8 @@ func parseRibbon(data, meta []byte) filter {
 	return filter{kind: filterRibbon, bits: data, ribbon: r}
 }
 
-// ribbonMay answers for the hash h of a user key.
-func (f *filter) ribbonMay(h uint64) bool {
+// ribbonMayContain answers for the hash h of a user key.
+func (f *filter) ribbonMayContain(h uint64) bool {
 	r := &f.ribbon
 	h = (h ^ r.seed) * 0x6193d459236a3a0d
 	start, _ := bits.Mul64(h, r.starts)

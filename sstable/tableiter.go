@@ -25,9 +25,9 @@ type IterOptions struct {
 
 // Block is a data block of a table.
 type Block struct {
-	First  ikey.Key     // of its entries
-	Raw    []byte       // what it holds
-	Stored block.Stored // and how it is stored
+	First  ikey.Key          // of its entries
+	Raw    []byte            // what it holds
+	Stored block.StoredBlock // and how it is stored
 }
 
 // tableIter implements iterator.Iterator over one table. Its working state is pooled.
@@ -48,15 +48,15 @@ const (
 
 // iterState is the pooled part of an iterator: its buffers survive it.
 type iterState struct {
-	r       *Reader
-	opts    IterOptions
-	index   indexCursor
-	data    block.Iter
-	blk     *cache.Handle // pins data's block, unless that is private
-	ahead   block.Readahead
-	scratch []byte
-	raw     []byte // the current block, where that is private, for OnBlock
-	stored  block.Stored
+	r         *Reader
+	opts      IterOptions
+	index     indexCursor
+	data      block.Iter
+	blk       *cache.Handle // pins data's block, unless that is private
+	readahead block.Readahead
+	scratch   []byte
+	raw       []byte // the current block, where that is private, for OnBlock
+	stored    block.StoredBlock
 }
 
 // maxKeptScratch bounds the buffer that a pooled iterator keeps, in bytes.
@@ -71,14 +71,14 @@ func (r *Reader) NewIterator(o IterOptions) iterator.Iterator {
 	s.r, s.opts = r, o
 	it := &tableIter{iterState: s}
 	it.err = s.index.init(r)
-	s.ahead.Limit = r.dataEnd
+	s.readahead.Limit = r.dataEnd
 	if o.Compaction {
-		s.ahead.SetSize(block.CompactionReadahead)
+		s.readahead.SetSize(block.CompactionReadahead)
 	} else {
-		s.ahead.SetAdaptive()
+		s.readahead.SetAdaptive()
 	}
-	if o.Upper != nil && !s.index.two && s.index.seekGE(o.Upper, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek)) {
-		s.ahead.Limit = min(s.ahead.Limit, int64(s.index.handle().End()))
+	if o.Upper != nil && !s.index.twoLevel && s.index.seekGE(o.Upper, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek)) {
+		s.readahead.Limit = min(s.readahead.Limit, int64(s.index.handle().End()))
 	}
 	s.opts.Lower, s.opts.Upper = nil, nil
 	return it
@@ -91,12 +91,12 @@ func (it *tableIter) open() bool {
 	var data []byte
 	var err error
 	if it.opts.Compaction {
-		data, it.stored, err = it.r.quiet.ReadStored(h, &it.ahead, &it.scratch)
+		data, it.stored, err = it.r.uncounted.ReadStored(h, &it.readahead, &it.scratch)
 		it.raw = data
 	} else {
-		it.ahead.Note(h)
+		it.readahead.Observe(h)
 		var b *cache.Handle
-		b, err = it.r.src.Read(h, block.ReadOptions{Priority: cache.Low, NoFill: it.opts.NoFill, Data: true, Ahead: &it.ahead})
+		b, err = it.r.src.Read(h, block.ReadOptions{Priority: cache.Low, NoFill: it.opts.NoFill, Data: true, Readahead: &it.readahead})
 		if err == nil {
 			it.blk, data = b, b.Bytes()
 		}
@@ -288,8 +288,8 @@ func (it *tableIter) Close() error {
 	it.iterState = nil
 	s.closeBlock()
 	s.index.reset()
-	s.ahead.Close()
-	s.r, s.opts, s.raw, s.stored = nil, IterOptions{}, nil, block.Stored{}
+	s.readahead.Close()
+	s.r, s.opts, s.raw, s.stored = nil, IterOptions{}, nil, block.StoredBlock{}
 	if cap(s.scratch) > maxKeptScratch {
 		s.scratch = nil
 	}

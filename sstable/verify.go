@@ -31,9 +31,9 @@ func (r *Reader) Verify(ctx context.Context) (VerifyStats, error) {
 // error. Key and value are valid during the call.
 func (r *Reader) VerifyEach(ctx context.Context, each func(key ikey.Key, value []byte) error) (VerifyStats, error) {
 	v := verifier{r: r, each: each}
-	defer v.ahead.Close()
-	v.ahead.SetSize(block.CompactionReadahead)
-	v.ahead.Limit = r.dataEnd
+	defer v.readahead.Close()
+	v.readahead.SetSize(block.CompactionReadahead)
+	v.readahead.Limit = r.dataEnd
 	defer v.index.reset()
 	if err := v.index.init(r); err != nil {
 		return v.stats, err
@@ -45,17 +45,17 @@ func (r *Reader) VerifyEach(ctx context.Context, each func(key ikey.Key, value [
 		if err := ctx.Err(); err != nil {
 			return v.stats, err
 		}
-		if err := v.block(v.index.handle()); err != nil {
+		if err := v.checkBlock(v.index.handle()); err != nil {
 			return v.stats, err
 		}
 	}
 	if err := v.index.err(); err != nil {
 		return v.stats, err
 	}
-	if err := v.ranges(); err != nil {
+	if err := v.countRangeDels(); err != nil {
 		return v.stats, err
 	}
-	return v.stats, v.counts()
+	return v.stats, v.checkCounts()
 }
 
 // verifyMeta checks the checksum of every block that the metaindex names, and of the index.
@@ -63,12 +63,12 @@ func (r *Reader) verifyMeta() error {
 	var ra block.Readahead
 	var scratch []byte
 	defer ra.Close()
-	for _, m := range append([]MetaBlock{{"index", r.foot.index}, {"metaindex", r.foot.metaindex}}, r.meta...) {
+	for _, m := range append([]MetaBlock{{"index", r.footer.index}, {"metaindex", r.footer.metaindex}}, r.meta...) {
 		var err error
 		if m.Name == metaProperties {
 			_, err = r.propertyBlock(&ra, m.Handle)
 		} else {
-			_, err = r.src.ReadPrivate(m.Handle, &ra, &scratch)
+			_, err = r.src.ReadUncached(m.Handle, &ra, &scratch)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", m.Name, err)
@@ -78,21 +78,21 @@ func (r *Reader) verifyMeta() error {
 }
 
 type verifier struct {
-	r       *Reader
-	each    func(key ikey.Key, value []byte) error
-	index   indexCursor
-	data    block.Iter
-	ahead   block.Readahead
-	scratch []byte
-	last    ikey.Key // greatest entry so far, own memory
-	sep     []byte   // separator of the block before
-	stats   VerifyStats
-	hidden  uint64 // entries behind a newer one of the same key
+	r         *Reader
+	each      func(key ikey.Key, value []byte) error
+	index     indexCursor
+	data      block.Iter
+	readahead block.Readahead
+	scratch   []byte
+	last      ikey.Key // greatest entry so far, own memory
+	sep       []byte   // separator of the block before
+	stats     VerifyStats
+	hidden    uint64 // entries behind a newer one of the same key
 }
 
-// block checks one data block against the index entry that leads to it.
-func (v *verifier) block(h block.Handle) error {
-	data, err := v.r.src.ReadPrivate(h, &v.ahead, &v.scratch)
+// checkBlock checks one data block against the index entry that leads to it.
+func (v *verifier) checkBlock(h block.Handle) error {
+	data, err := v.r.src.ReadUncached(h, &v.readahead, &v.scratch)
 	if err != nil {
 		return err
 	}
@@ -106,14 +106,14 @@ func (v *verifier) block(h block.Handle) error {
 	for ok := v.data.First(); ok; ok = v.data.Next() {
 		k := v.data.Key()
 		if n == 0 {
-			if err := v.blockStart(k, origin); err != nil {
+			if err := v.checkFirstKey(k, origin); err != nil {
 				return err
 			}
 		}
 		if v.stats.Entries > 0 && ikey.Compare(v.last, k) >= 0 {
 			return origin.Errorf("%v after %v", k, v.last)
 		}
-		if err := v.entry(k, origin); err != nil {
+		if err := v.checkEntry(k, origin); err != nil {
 			return err
 		}
 		if err := v.each(k, v.data.Value()); err != nil {
@@ -127,15 +127,15 @@ func (v *verifier) block(h block.Handle) error {
 	if n == 0 {
 		return origin.Errorf("data block without entries")
 	}
-	if bytes.Compare(v.last.User, v.index.user()) > 0 {
-		return origin.Errorf("last key %v lies above the block's separator %q", v.last, v.index.user())
+	if bytes.Compare(v.last.User, v.index.userKey()) > 0 {
+		return origin.Errorf("last key %v lies above the block's separator %q", v.last, v.index.userKey())
 	}
-	v.sep = append(v.sep[:0], v.index.user()...)
+	v.sep = append(v.sep[:0], v.index.userKey()...)
 	return nil
 }
 
-// blockStart checks the first key of a block against the separator before it.
-func (v *verifier) blockStart(k ikey.Key, origin block.Origin) error {
+// checkFirstKey checks the first key of a block against the separator before it.
+func (v *verifier) checkFirstKey(k ikey.Key, origin block.Origin) error {
 	if v.stats.Blocks == 1 {
 		return nil
 	}
@@ -143,7 +143,7 @@ func (v *verifier) blockStart(k ikey.Key, origin block.Origin) error {
 	if c < 0 || (c == 0 && v.r.format.UserKeys) {
 		return origin.Errorf("first key %v lies below the separator %q of the block before", k, v.sep)
 	}
-	if fk := v.index.low().FirstKey(); fk != nil {
+	if fk := v.index.leaf().FirstKey(); fk != nil {
 		if want, ok := ikey.Decode(fk); !ok || !bytes.Equal(want.User, k.User) {
 			return origin.Errorf("first key %v, index says %x", k, fk)
 		}
@@ -151,7 +151,7 @@ func (v *verifier) blockStart(k ikey.Key, origin block.Origin) error {
 	return nil
 }
 
-func (v *verifier) entry(k ikey.Key, origin block.Origin) error {
+func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 	same := v.stats.Entries > 0 && bytes.Equal(k.User, v.last.User)
 	v.stats.Entries++
 	if same {
@@ -170,9 +170,9 @@ func (v *verifier) entry(k ikey.Key, origin block.Origin) error {
 		return nil
 	}
 	may := true
-	if v.r.partFilter {
+	if v.r.partitionedFilter {
 		var err error
-		if may, err = v.r.partMayContain(k.User, k.Trailer); err != nil {
+		if may, err = v.r.partitionMayContain(k.User, k.Trailer); err != nil {
 			return err
 		}
 	} else {
@@ -180,20 +180,20 @@ func (v *verifier) entry(k ikey.Key, origin block.Origin) error {
 	}
 	v.stats.FilterKeys++
 	if !may {
-		return corrupt.Errorf(v.r.src.Label, v.r.filterOff.Offset, "filter does not know %v", k)
+		return corrupt.Errorf(v.r.src.Name, v.r.filterOrigin.Offset, "filter does not know %v", k)
 	}
 	return nil
 }
 
-// ranges counts the range tombstones as stored.
-func (v *verifier) ranges() error {
+// countRangeDels counts the range tombstones as stored.
+func (v *verifier) countRangeDels() error {
 	h, ok := v.r.findMeta(metaRangeDel)
 	if !ok {
 		return nil
 	}
 	var ra block.Readahead
 	defer ra.Close()
-	data, err := v.r.src.ReadPrivate(h, &ra, &v.scratch)
+	data, err := v.r.src.ReadUncached(h, &ra, &v.scratch)
 	if err != nil {
 		return err
 	}
@@ -205,8 +205,8 @@ func (v *verifier) ranges() error {
 	return err
 }
 
-// counts compares what was seen with what the properties state.
-func (v *verifier) counts() error {
+// checkCounts compares what was seen with what the properties state.
+func (v *verifier) checkCounts() error {
 	p, s := &v.r.props, &v.stats
 	for _, c := range []struct {
 		name      string
@@ -218,7 +218,7 @@ func (v *verifier) counts() error {
 		{propHidden, p.Hidden, v.hidden},
 		{propNumBlocks, p.NumDataBlocks, s.Blocks},
 	} {
-		if p.Has(c.name) && c.want != c.got {
+		if p.has(c.name) && c.want != c.got {
 			h, _ := v.r.findMeta(metaProperties)
 			return v.r.src.Origin(h).Errorf("%s says %d, found %d", c.name, c.want, c.got)
 		}

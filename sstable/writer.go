@@ -38,10 +38,10 @@ type WriterOptions struct {
 	Reuse func(raw []byte) (payload []byte, ok bool)
 
 	// Keep, when not nil, is told each data block, uncompressed, and where in the file it is.
-	Keep func(offset uint64, raw []byte)
+	OnBlock func(offset uint64, raw []byte)
 
 	// What the properties record.
-	DBID, SessionID string
+	DBID, sessionID string
 	FileNumber      uint64
 	CreationTime    uint64 // Unix seconds
 	UserProperties  map[string]string
@@ -138,12 +138,12 @@ func (w *Writer) Add(key ikey.Key, value []byte) error {
 		w.hasPending = false
 	}
 	if !w.hasLast {
-		w.noteSmallest(key)
+		w.updateSmallest(key)
 	}
 	w.data.Add(w.key, value)
 	w.hasLast = true
 	w.filter.add(key.User)
-	w.noteSeq(key.Seq())
+	w.updateSeqBounds(key.Seq())
 	w.props.NumEntries++
 	w.props.RawKeySize += uint64(len(w.key))
 	w.props.RawValueSize += uint64(len(value))
@@ -237,9 +237,9 @@ func (w *Writer) AddRangeDelete(start, end []byte, seq uint64) error {
 	}
 	w.rangeLast = key.Encode(w.rangeLast[:0])
 	w.ranges.Add(w.rangeLast, end)
-	w.noteSmallest(key)
-	w.noteLargest(ikey.Key{User: end, Trailer: ikey.RangeDelSentinel})
-	w.noteSeq(seq)
+	w.updateSmallest(key)
+	w.updateLargest(ikey.Key{User: end, Trailer: ikey.RangeDelSentinel})
+	w.updateSeqBounds(seq)
 	w.props.NumEntries++
 	w.props.NumDeletions++
 	w.props.NumRangeDeletions++
@@ -248,8 +248,8 @@ func (w *Writer) AddRangeDelete(start, end []byte, seq uint64) error {
 	return nil
 }
 
-// NoteExpiry records that an entry of the table expires at ms, in Unix milliseconds.
-func (w *Writer) NoteExpiry(ms uint64) {
+// RecordExpiry records that an entry of the table expires at ms, in Unix milliseconds.
+func (w *Writer) RecordExpiry(ms uint64) {
 	p := &w.props
 	if p.ExpiryCount == 0 {
 		p.ExpiryMin, p.ExpiryMax = ms, ms
@@ -286,12 +286,12 @@ func (w *Writer) fail(err error) error {
 	return err
 }
 
-func (w *Writer) noteSeq(seq uint64) {
+func (w *Writer) updateSeqBounds(seq uint64) {
 	w.info.SmallestSeq = min(w.info.SmallestSeq, seq)
 	w.info.LargestSeq = max(w.info.LargestSeq, seq)
 }
 
-func (w *Writer) noteSmallest(key ikey.Key) {
+func (w *Writer) updateSmallest(key ikey.Key) {
 	if w.info.Smallest.User == nil || ikey.Compare(key, w.info.Smallest) < 0 {
 		w.info.Smallest = key.Clone()
 		if w.info.Smallest.User == nil {
@@ -300,7 +300,7 @@ func (w *Writer) noteSmallest(key ikey.Key) {
 	}
 }
 
-func (w *Writer) noteLargest(key ikey.Key) {
+func (w *Writer) updateLargest(key ikey.Key) {
 	if w.info.Largest.User == nil || ikey.Compare(key, w.info.Largest) > 0 {
 		w.info.Largest = key.Clone()
 		if w.info.Largest.User == nil {
@@ -320,8 +320,8 @@ func (w *Writer) flushBlock() error {
 	if err != nil {
 		return err
 	}
-	if w.opts.Keep != nil {
-		w.opts.Keep(h.Offset, raw)
+	if w.opts.OnBlock != nil {
+		w.opts.OnBlock(h.Offset, raw)
 	}
 	w.pending, w.hasPending = h, true
 	w.data.Reset()
@@ -384,7 +384,7 @@ func (w *Writer) Finish() (Info, error) {
 // writeTail writes the last data block, the meta blocks in one run and the footer.
 func (w *Writer) writeTail() error {
 	if k, ok := ikey.Decode(w.lastKey()); ok && w.hasLast {
-		w.noteLargest(k)
+		w.updateLargest(k)
 	}
 	if err := w.flushBlock(); err != nil {
 		return err
@@ -401,7 +401,7 @@ func (w *Writer) writeTail() error {
 			return err
 		}
 		w.props.FilterSize = h.Size
-		w.props.NumFilterEntries = uint64(len(w.filter.hashes))
+		w.props.numFilterEntries = uint64(len(w.filter.hashes))
 		w.props.FilterPolicy = "bloomfilter"
 		addMeta(meta, metaFullFilter, h)
 	}
@@ -418,7 +418,7 @@ func (w *Writer) writeTail() error {
 			return err
 		}
 	}
-	w.fixProperties()
+	w.finishProperties()
 	props, err := w.writeBlock(w.props.encode(), block.None)
 	if err != nil {
 		return err
@@ -436,25 +436,25 @@ func (w *Writer) writeTail() error {
 	return err
 }
 
-// fixProperties fills in what does not follow from the entries.
-func (w *Writer) fixProperties() {
+// finishProperties fills in what does not follow from the entries.
+func (w *Writer) finishProperties() {
 	p, o := &w.props, &w.opts
 	p.IndexValueIsDelta = true
-	p.WholeKeyFiltering = true
+	p.wholeKeyFiltering = true
 	p.Compression = o.Compression.String()
-	p.CompressionOptions = fmt.Sprintf("window_bits=-14; level=%d; strategy=0; max_dict_bytes=0; "+
+	p.compressionOptions = fmt.Sprintf("window_bits=-14; level=%d; strategy=0; max_dict_bytes=0; "+
 		"zstd_max_train_bytes=0; enabled=0; max_dict_buffer_bytes=0; use_zstd_dict_trainer=1; ",
 		rocksLevel(o.CompressionLevel))
 	p.Comparator = comparatorName
 	p.MergeOperator, p.PrefixExtractor = "nullptr", "nullptr"
 	p.ColumnFamilyName = "default"
-	p.PropertyCollectors = "[]"
-	p.DBID, p.SessionID, p.OriginalFile = o.DBID, o.SessionID, o.FileNumber
+	p.propertyCollectors = "[]"
+	p.DBID, p.SessionID, p.OriginalFile = o.DBID, o.sessionID, o.FileNumber
 	p.CreationTime, p.FileCreationTime = o.CreationTime, o.CreationTime
 	p.User = maps.Clone(o.UserProperties)
 	if o.External {
 		p.ExternalVersion = ExternalVersion
-		p.ColumnFamilyID, p.ColumnFamilyName = unknownColumnFamily, "" // any may take it in
+		p.columnFamilyID, p.ColumnFamilyName = unknownColumnFamily, "" // any may take it in
 	}
 }
 

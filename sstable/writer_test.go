@@ -192,11 +192,11 @@ func checkReader(t *rapid.T, c content, r *Reader) {
 			v.Release()
 		}
 	}
-	walk(t, c, r)
+	randomWalk(t, c, r)
 }
 
-// walk moves an iterator at random beside an index into the model.
-func walk(t *rapid.T, c content, r *Reader) {
+// randomWalk moves an iterator at random beside an index into the model.
+func randomWalk(t *rapid.T, c content, r *Reader) {
 	it := r.NewIterator(IterOptions{
 		Compaction: rapid.Bool().Draw(t, "compaction"),
 		NoFill:     rapid.Bool().Draw(t, "nofill"),
@@ -297,7 +297,7 @@ func TestSstDump(t *testing.T) {
 			i++
 			o := WriterOptions{
 				Compression: comp, BitsPerKey: 10, HashIndex: i%2 == 0, BlockSize: []int{4096, 65536}[i/2%2],
-				DBID: "db", SessionID: "ABCDEFGHIJKLMNOPQRST", FileNumber: 7, CreationTime: 1700000000,
+				DBID: "db", sessionID: "ABCDEFGHIJKLMNOPQRST", FileNumber: 7, CreationTime: 1700000000,
 				checksum: block.ChecksumType(1 + i%4),
 			}
 			t.Run(fmt.Sprintf("%v/%s", comp, name), func(t *testing.T) { sstDump(t, tool, content, o) })
@@ -405,9 +405,9 @@ func TestGlobalSeq(t *testing.T) {
 	require.Equal(t, byte(43), it.Key().User[0])
 }
 
-// TestStampedGlobalSeq reads a table into whose properties RocksDB has written the sequence number
+// TestPatchedGlobalSeq reads a table into whose properties RocksDB has written the sequence number
 // without a new checksum, and finds damage beside it all the same.
-func TestStampedGlobalSeq(t *testing.T) {
+func TestPatchedGlobalSeq(t *testing.T) {
 	fs := vfs.NewMem()
 	writeTable(t, fs, "t.sst", content{points: []pair{{ikey.Make([]byte("k"), 0, ikey.KindSet), "v"}}}, WriterOptions{External: true})
 	f, err := fs.Open("t.sst", vfs.Buffered)
@@ -459,7 +459,7 @@ func TestExternal(t *testing.T) {
 	r := openFile(t, fs, "t.sst", ReaderOptions{})
 	p := r.Properties()
 	require.EqualValues(t, 2, p.ExternalVersion)
-	require.True(t, p.Has("rocksdb.external_sst_file.global_seqno"))
+	require.True(t, p.has("rocksdb.external_sst_file.global_seqno"))
 	require.Zero(t, p.GlobalSeq)
 	require.Empty(t, p.ColumnFamilyName)
 	require.NoError(t, r.Close())
@@ -499,7 +499,7 @@ func TestDirect(t *testing.T) {
 	require.NoError(t, err)
 	r, err := Open(f, ReaderOptions{})
 	require.NoError(t, err)
-	require.NoError(t, use(t, r, &c))
+	require.NoError(t, readEverything(t, r, &c))
 	require.NoError(t, r.Close())
 }
 
@@ -531,9 +531,9 @@ func TestReadahead(t *testing.T) {
 
 // TestNoAllocations holds lookups and steps in cached blocks to no allocation at all.
 func TestNoAllocations(t *testing.T) {
-	most := 0.1
+	limit := 0.1
 	if invariants.Enabled {
-		most = 20 // the race detector empties pools at random
+		limit = 20 // the race detector empties pools at random
 	}
 	fs, name := tableOf(t, numbered(2000, 100), WriterOptions{BitsPerKey: 10, HashIndex: true})
 	c := cache.New(8 << 20)
@@ -544,18 +544,18 @@ func TestNoAllocations(t *testing.T) {
 	require.LessOrEqual(t, testing.AllocsPerRun(1000, func() {
 		v, _, _ := r.Get(key, ikey.MaxSeq)
 		v.Release()
-	}), most)
+	}), limit)
 	it := r.NewIterator(IterOptions{})
 	defer it.Close()
-	collectCheap(it)
+	warmCache(it)
 	it.First()
-	require.LessOrEqual(t, testing.AllocsPerRun(1000, func() { it.Next() }), most)
+	require.LessOrEqual(t, testing.AllocsPerRun(1000, func() { it.Next() }), limit)
 	it.Last()
-	require.LessOrEqual(t, testing.AllocsPerRun(1000, func() { it.Prev() }), most)
+	require.LessOrEqual(t, testing.AllocsPerRun(1000, func() { it.Prev() }), limit)
 }
 
-// collectCheap brings every block into the cache.
-func collectCheap(it iterator.Iterator) {
+// warmCache brings every block into the cache.
+func warmCache(it iterator.Iterator) {
 	for ok := it.First(); ok; ok = it.Next() {
 		_ = it.Key()
 	}

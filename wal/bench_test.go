@@ -140,7 +140,7 @@ func BenchmarkRead(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		r.ParseSyncMark = batch.Mark
+		r.ParseSyncMark = batch.ParseSyncMark
 		got := 0
 		for err == nil {
 			if _, _, err = r.Next(); err == nil {

@@ -209,13 +209,13 @@ func readAllRecords(m vfs.FS, num uint64) (recs [][]byte, err error) {
 		return nil, err
 	}
 	defer r.Close()
-	r.ParseSyncMark = batch.Mark
+	r.ParseSyncMark = batch.ParseSyncMark
 	for {
 		rec, _, err := r.Next()
 		if err != nil {
 			return recs, err
 		}
-		if !batch.IsFiller(rec) {
+		if !batch.IsPadding(rec) {
 			recs = append(recs, split(append([]byte(nil), rec...))...)
 		}
 	}
@@ -446,7 +446,7 @@ func TestHoleAboveMarks(t *testing.T) {
 	require.NoError(t, f.Close())
 	r, err := OpenReader(m, segmentPath(7), 7)
 	require.NoError(t, err)
-	r.ParseSyncMark = batch.Mark
+	r.ParseSyncMark = batch.ParseSyncMark
 	n := 0
 	for err == nil {
 		if _, _, err = r.Next(); err == nil {

@@ -55,7 +55,7 @@ func newMem(t testing.TB) *vfs.Mem {
 func testOptions(fs vfs.FS) Options {
 	opts := Options{
 		FS: fs, Dir: testDir, FileName: fileName, SegmentBytes: 1 << 20, MaxRecycled: 2,
-		Padding: batch.Filler, MinPadding: batch.MinFiller,
+		Padding: batch.Padding, MinPadding: batch.MinPadding,
 	}
 	if compressed {
 		opts.Compress, opts.Merge = true, batch.Merge
@@ -137,14 +137,14 @@ func readSegment(t testing.TB, fs vfs.FS, num uint64) (recs [][]byte, err error)
 	if err != nil {
 		return nil, err
 	}
-	r.ParseSyncMark = batch.Mark
+	r.ParseSyncMark = batch.ParseSyncMark
 	defer func() { require.NoError(t, r.Close()) }()
 	for {
 		rec, _, err := r.Next()
 		if err != nil {
 			return recs, err
 		}
-		if !batch.IsFiller(rec) {
+		if !batch.IsPadding(rec) {
 			recs = append(recs, split(bytes.Clone(rec))...)
 		}
 	}
@@ -250,9 +250,9 @@ func TestPaddingPayloadLen(t *testing.T) {
 			if gap == 0 || record.TrailerLen(at, true) == gap {
 				continue
 			}
-			n := paddingPayloadLen(at, gap, page, batch.MinFiller)
+			n := paddingPayloadLen(at, gap, page, batch.MinPadding)
 			framed := record.FramedLen(at, true, n)
-			if (at+framed)%page != 0 || framed > gap+page || n < batch.MinFiller {
+			if (at+framed)%page != 0 || framed > gap+page || n < batch.MinPadding {
 				t.Fatalf("page %d at %d gap %d: payload %d framed %d", page, at, gap, n, framed)
 			}
 		}

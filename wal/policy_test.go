@@ -403,7 +403,7 @@ func classifyTail(t *testing.T, m vfs.FS, num uint64) (stale [2]int) {
 	require.NoError(t, vfs.ReadFullAt(f, b, end))
 	old, err := record.NewLogReader(bytes.NewReader(b), "", 7).Next()
 	if err == nil && compressed {
-		old, err = zstd.Frames(nil, old, 1<<20)
+		old, err = zstd.DecompressFrames(nil, old, 1<<20)
 	}
 	if err == nil && seqOf(old) < 100 {
 		return [2]int{1, 0}

@@ -84,10 +84,10 @@ func (r *Reader) decode(rec []byte) ([]byte, error) {
 	compressed := r.rec.Compressed()
 	// If the start of the file is damaged, the record that announces compression is lost. In that
 	// case, recognize compressed records by the zstd magic number.
-	if !compressed && (r.end > 0 || !zstd.Starts(rec)) {
+	if !compressed && (r.end > 0 || !zstd.HasMagic(rec)) {
 		return rec, nil
 	}
-	plain, err := zstd.Frames(r.plain[:0], rec, MaxRecord)
+	plain, err := zstd.DecompressFrames(r.plain[:0], rec, MaxRecord)
 	r.plain = plain
 	if err == nil {
 		return plain, nil
@@ -118,7 +118,7 @@ func (r *Reader) classify(err error) error {
 	if err != io.EOF && !errors.As(err, &torn) {
 		return err
 	}
-	bad, reason, stale := r.end, "missing record", r.rec.Alien()
+	bad, reason, stale := r.end, "missing record", r.rec.MayBeStale()
 	bad += int64(record.TrailerLen(int(bad%record.BlockSize), r.rec.Recyclable()))
 	if torn != nil {
 		bad, reason = torn.Offset, torn.Reason

@@ -141,39 +141,39 @@ func Merge(dst, rep []byte) (merged []byte, ok bool) {
 // UnsupportedError is returned for a batch that is well formed but uses a feature of RocksDB
 // that this engine does not have. What names the feature.
 type UnsupportedError struct {
-	What string
-	Key  []byte // the key concerned, nil where there is none; aliases the batch
+	feature string
+	key     []byte // the key concerned, nil where there is none; aliases the batch
 }
 
 // Error names the feature and the key.
 func (e *UnsupportedError) Error() string {
-	if e.Key == nil {
-		return "unsupported in a write batch: " + e.What
+	if e.key == nil {
+		return "unsupported in a write batch: " + e.feature
 	}
-	return fmt.Sprintf("unsupported in a write batch: %s of key %q", e.What, e.Key)
+	return fmt.Sprintf("unsupported in a write batch: %s of key %q", e.feature, e.key)
 }
 
 // Reader walks the ops of a batch.
 type Reader struct {
-	rest  []byte
-	at    int // offset of rest in the batch
-	seq   uint64
-	want  uint32
-	got   uint32
-	ended error // what Next returns from now on, with ok false
-	done  bool
+	rest   []byte
+	offset int // offset of rest in the batch
+	seq    uint64
+	count  uint32
+	seen   uint32
+	err    error // what Next returns from now on, with ok false
+	done   bool
 }
 
 // NewReader returns a reader of rep, which must stay unchanged while it or an Op is used.
 func NewReader(rep []byte) (*Reader, error) {
 	r := &Reader{} // inlined, it is on the caller's stack
-	if err := r.begin(rep); err != nil {
+	if err := r.init(rep); err != nil {
 		return nil, err
 	}
 	return r, nil
 }
 
-func (r *Reader) begin(rep []byte) error {
+func (r *Reader) init(rep []byte) error {
 	seq, count, ok := Header(rep)
 	if !ok {
 		return fmt.Errorf("write batch of %d bytes, want at least %d", len(rep), HeaderLen)
@@ -181,7 +181,7 @@ func (r *Reader) begin(rep []byte) error {
 	if seq > ikey.MaxSeq || uint64(count) > ikey.MaxSeq-seq {
 		return fmt.Errorf("write batch: sequence number %d with %d ops is beyond 56 bits", seq, count)
 	}
-	*r = Reader{rest: rep[HeaderLen:], at: HeaderLen, seq: seq, want: count}
+	*r = Reader{rest: rep[HeaderLen:], offset: HeaderLen, seq: seq, count: count}
 	return nil
 }
 
@@ -189,7 +189,7 @@ func (r *Reader) begin(rep []byte) error {
 func (r *Reader) Seq() uint64 { return r.seq }
 
 // Count returns the number of counted ops that the header states.
-func (r *Reader) Count() uint32 { return r.want }
+func (r *Reader) Count() uint32 { return r.count }
 
 // Next returns the next op, counted or not. ok is false at the end, where err is nil when the
 // count in the header was right. A feature that is not supported gives an *UnsupportedError.
@@ -198,36 +198,36 @@ func (r *Reader) Next() (op Op, ok bool, err error) {
 	for !r.done {
 		if len(r.rest) == 0 {
 			r.done = true
-			if r.got != r.want {
-				r.ended = fmt.Errorf("write batch: header counts %d ops, found %d", r.want, r.got)
+			if r.seen != r.count {
+				r.err = fmt.Errorf("write batch: header counts %d ops, found %d", r.count, r.seen)
 			}
 			break
 		}
 		tag := r.rest[0]
-		start := r.at
+		start := r.offset
 		r.skip(1)
 		if tag == tagNoop {
 			continue
 		}
-		op, err := r.op(tag)
+		op, err := r.readOp(tag)
 		if err != nil {
 			r.done = true
 			if _, is := err.(*UnsupportedError); !is {
 				err = fmt.Errorf("write batch: op at byte %d: %w", start, err)
 			}
-			r.ended = err
+			r.err = err
 			break
 		}
 		if op.Kind != ikey.KindLogData {
-			r.got++
+			r.seen++
 		}
 		return op, true, nil
 	}
-	return Op{}, false, r.ended
+	return Op{}, false, r.err
 }
 
-// op reads the operands that follow tag.
-func (r *Reader) op(tag byte) (Op, error) {
+// readOp reads the operands that follow tag.
+func (r *Reader) readOp(tag byte) (Op, error) {
 	kind := ikey.Kind(tag)
 	switch tag {
 	case tagCFDelete, tagCFSet, tagCFMerge, tagCFSingleDelete, tagCFRangeDelete, tagCFBlobIndex, tagCFEntity, tagCFTimedPut:
@@ -236,9 +236,9 @@ func (r *Reader) op(tag byte) (Op, error) {
 			return Op{}, fmt.Errorf("column family id: %w", err)
 		}
 		if cf != 0 {
-			return Op{}, &UnsupportedError{What: fmt.Sprintf("column family %d", cf)}
+			return Op{}, &UnsupportedError{feature: fmt.Sprintf("column family %d", cf)}
 		}
-		kind = plain(tag)
+		kind = kindWithoutCF(tag)
 	}
 	switch kind {
 	case ikey.KindLogData:
@@ -259,16 +259,16 @@ func (r *Reader) op(tag byte) (Op, error) {
 		if err != nil {
 			return Op{}, err
 		}
-		return Op{}, &UnsupportedError{What: "merge", Key: key}
+		return Op{}, &UnsupportedError{feature: "merge", key: key}
 	}
-	if what := unsupported(tag); what != "" {
-		return Op{}, &UnsupportedError{What: what}
+	if feature := unsupportedFeature(tag); feature != "" {
+		return Op{}, &UnsupportedError{feature: feature}
 	}
 	return Op{}, fmt.Errorf("unknown tag 0x%02x", tag)
 }
 
-// plain maps a tag with a column family id to the kind without.
-func plain(tag byte) ikey.Kind {
+// kindWithoutCF maps a tag with a column family id to the kind without.
+func kindWithoutCF(tag byte) ikey.Kind {
 	switch tag {
 	case tagCFDelete:
 		return ikey.KindDelete
@@ -288,7 +288,7 @@ func plain(tag byte) ikey.Kind {
 	return tagTimedPut
 }
 
-func unsupported(tag byte) string {
+func unsupportedFeature(tag byte) string {
 	switch tag {
 	case tagBeginPrepare, tagEndPrepare, tagCommit, tagRollback, tagBeginPersisted, tagBeginUnprepare:
 		return "two-phase commit marker"
@@ -300,12 +300,12 @@ func unsupported(tag byte) string {
 	return ""
 }
 
-func (r *Reader) skip(n int) { r.rest, r.at = r.rest[n:], r.at+n }
+func (r *Reader) skip(n int) { r.rest, r.offset = r.rest[n:], r.offset+n }
 
 func (r *Reader) uvarint32() (uint32, error) {
 	v, n := binary.Uvarint(r.rest)
 	if n <= 0 || v > 1<<32-1 {
-		return 0, fmt.Errorf("bad varint32 at byte %d", r.at)
+		return 0, fmt.Errorf("bad varint32 at byte %d", r.offset)
 	}
 	r.skip(n)
 	return uint32(v), nil
@@ -317,7 +317,7 @@ func (r *Reader) bytes() ([]byte, error) {
 		return nil, err
 	}
 	if uint64(n) > uint64(len(r.rest)) {
-		return nil, fmt.Errorf("operand of %d bytes at byte %d, %d left", n, r.at, len(r.rest))
+		return nil, fmt.Errorf("operand of %d bytes at byte %d, %d left", n, r.offset, len(r.rest))
 	}
 	b := r.rest[:n:n]
 	r.skip(int(n))

@@ -121,7 +121,7 @@ func TestMerge(t *testing.T) {
 
 	for name, rep := range map[string][]byte{
 		"a gap":         AppendOp(header(8, 1), ikey.KindDelete, []byte("d"), nil),
-		"a filler":      AppendFiller(nil, 100, 7, nil),
+		"a filler":      AppendPadding(nil, 100, 7, nil),
 		"a log header":  AppendLogHeader(nil, 7, 1, 6),
 		"too many":      header(7, 1<<32-1),
 		"half a header": header(7, 1)[:11],
@@ -155,8 +155,8 @@ func TestColumnFamilies(t *testing.T) {
 	}
 }
 
-func TestRefusedByName(t *testing.T) {
-	for what, body := range map[string]string{
+func TestUnsupportedFeatures(t *testing.T) {
+	for feature, body := range map[string]string{
 		`merge of key "k"`:        "\x02\x01k\x01v",
 		`merge of key "c"`:        "\x06\x00\x01c\x01v",
 		"two-phase commit marker": "\x09",
@@ -166,7 +166,7 @@ func TestRefusedByName(t *testing.T) {
 		_, err := ops(append(header(1, 1), body...))
 		var u *UnsupportedError
 		require.ErrorAs(t, err, &u)
-		require.Contains(t, err.Error(), what)
+		require.Contains(t, err.Error(), feature)
 	}
 }
 
@@ -195,7 +195,7 @@ func TestMalformed(t *testing.T) {
 	}
 }
 
-func TestErrorEndsReader(t *testing.T) {
+func TestReaderErrorIsSticky(t *testing.T) {
 	r, err := NewReader(append(header(1, 1), "\x7f\x00\x01k"...))
 	require.NoError(t, err)
 	for range 3 {
@@ -205,11 +205,11 @@ func TestErrorEndsReader(t *testing.T) {
 	}
 }
 
-// TestFillerSizes makes a filler of every size up to where the varint takes three bytes.
-func TestFillerSizes(t *testing.T) {
+// TestPaddingSizes makes a filler of every size up to where the varint takes three bytes.
+func TestPaddingSizes(t *testing.T) {
 	prev := header(41, 3)
-	for size := MinFiller; size < 17_000; size++ {
-		rep := Filler(size, prev, 1<<40)
+	for size := MinPadding; size < 17_000; size++ {
+		rep := Padding(size, prev, 1<<40)
 		require.Len(t, rep, size)
 		list, err := ops(rep)
 		require.NoError(t, err, "size %d", size)
@@ -217,21 +217,21 @@ func TestFillerSizes(t *testing.T) {
 		seq, count, _ := Header(rep)
 		require.EqualValues(t, 44, seq)
 		require.Zero(t, count)
-		require.True(t, IsFiller(rep))
-		to, ok := Mark(rep)
-		require.Equal(t, size >= HeaderLen+2+markLen, ok, "size %d", size)
+		require.True(t, IsPadding(rep))
+		to, ok := ParseSyncMark(rep)
+		require.Equal(t, size >= HeaderLen+2+syncMarkLen, ok, "size %d", size)
 		if ok {
 			require.EqualValues(t, 1<<40, to)
 		}
 	}
-	require.Panics(t, func() { AppendFiller(nil, MinFiller-1, 0, nil) })
+	require.Panics(t, func() { AppendPadding(nil, MinPadding-1, 0, nil) })
 }
 
-func TestFillerAppends(t *testing.T) {
-	rep := AppendFiller([]byte("before"), 100, 7, nil)
+func TestPaddingAppends(t *testing.T) {
+	rep := AppendPadding([]byte("before"), 100, 7, nil)
 	require.Len(t, rep, 106)
 	require.True(t, strings.HasPrefix(string(rep), "before"))
-	require.True(t, IsFiller(rep[6:]))
+	require.True(t, IsPadding(rep[6:]))
 }
 
 func TestIngestMark(t *testing.T) {
@@ -240,7 +240,7 @@ func TestIngestMark(t *testing.T) {
 	require.True(t, ok)
 	require.EqualValues(t, 42, seq)
 	require.Zero(t, count)
-	require.False(t, IsFiller(rep))
+	require.False(t, IsPadding(rep))
 	list, err := ops(rep)
 	require.NoError(t, err)
 	require.Len(t, list, 1)
@@ -263,8 +263,8 @@ func TestLogHeader(t *testing.T) {
 	h, ok := ParseLogHeader(list[0].Value)
 	require.True(t, ok)
 	require.Equal(t, LogHeader{PrevLog: 7, PrevLastSeq: 99}, h)
-	require.False(t, IsFiller(rep), "a header must not be skipped as a filler")
-	_, ok = Mark(rep)
+	require.False(t, IsPadding(rep), "a header must not be skipped as a filler")
+	_, ok = ParseSyncMark(rep)
 	require.False(t, ok)
 	for _, blob := range []string{"", "cambium", "cambiumH", "cambiumF12345678", "cambiuxH1234567812345678", "cambiumH123456781234567"} {
 		_, ok := ParseLogHeader([]byte(blob))
@@ -272,30 +272,30 @@ func TestLogHeader(t *testing.T) {
 	}
 }
 
-func TestNotFillers(t *testing.T) {
+func TestNotPadding(t *testing.T) {
 	for _, rep := range [][]byte{
 		nil,
 		header(1, 0),
 		AppendOp(header(1, 1), ikey.KindDelete, []byte("k"), nil),
 		AppendOp(header(1, 0), ikey.KindDelete, []byte("k"), nil), // count is a lie
-		AppendOp(header(1, 1), ikey.KindLogData, nil, FillerMark(5)),
+		AppendOp(header(1, 1), ikey.KindLogData, nil, SyncMarkBlob(5)),
 	} {
-		require.False(t, IsFiller(rep))
-		_, ok := Mark(rep)
+		require.False(t, IsPadding(rep))
+		_, ok := ParseSyncMark(rep)
 		require.False(t, ok)
 	}
-	_, ok := ParseFiller([]byte("cambiumF\xff\xff\xff\xff\xff\xff\xff\xff"))
+	_, ok := ParseSyncMarkBlob([]byte("cambiumF\xff\xff\xff\xff\xff\xff\xff\xff"))
 	require.False(t, ok, "a negative offset is no mark")
 }
 
 func FuzzReader(f *testing.F) {
-	f.Add(Filler(300, header(1, 2), 9))
+	f.Add(Padding(300, header(1, 2), 9))
 	f.Add(AppendLogHeader(nil, 1, 2, 3))
 	f.Add(AppendOp(AppendOp(header(7, 2), ikey.KindSet, []byte("k"), []byte("v")), ikey.KindRangeDelete, []byte("a"), []byte("b")))
 	f.Fuzz(func(t *testing.T, rep []byte) {
 		list, err := ops(rep)
-		Mark(rep)
-		IsFiller(rep)
+		ParseSyncMark(rep)
+		IsPadding(rep)
 		if err != nil {
 			return
 		}

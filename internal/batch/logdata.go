@@ -15,33 +15,33 @@ import (
 //	"cambium" 'I' ‖ fixed64 last sequence number that ingested tables have taken
 const (
 	magic         = "cambium"
-	kindFiller    = 'F'
+	kindPadding   = 'F'
 	kindLogHeader = 'H'
 	kindIngest    = 'I'
 
-	markLen      = len(magic) + 1 + 8
+	syncMarkLen  = len(magic) + 1 + 8
 	logHeaderLen = len(magic) + 1 + 16
 	ingestLen    = len(magic) + 1 + 8
 )
 
-// MinFiller is the length in bytes of the shortest filler: a header and an empty LogData.
-const MinFiller = HeaderLen + 2
+// MinPadding is the length in bytes of the shortest filler: a header and an empty LogData.
+const MinPadding = HeaderLen + 2
 
-// AppendFiller appends to rep a batch of exactly size bytes, at least MinFiller, that holds
+// AppendPadding appends to rep a batch of exactly size bytes, at least MinFiller, that holds
 // nothing but LogData, and returns it. seq is the sequence number that the next batch will
 // have. The blob begins with mark where mark fits, else it is all zeros. A smaller size panics.
-func AppendFiller(rep []byte, size int, seq uint64, mark []byte) []byte {
-	if size < MinFiller {
-		panic(fmt.Sprintf("batch: filler of %d bytes, want at least %d", size, MinFiller))
+func AppendPadding(rep []byte, size int, seq uint64, mark []byte) []byte {
+	if size < MinPadding {
+		panic(fmt.Sprintf("batch: filler of %d bytes, want at least %d", size, MinPadding))
 	}
 	end := len(rep) + size
 	rep = append(rep, make([]byte, HeaderLen)...)
 	SetHeader(rep[len(rep)-HeaderLen:], seq, 0)
-	blob := fillerBlob(end - len(rep))
+	blob := paddingBlobLen(end - len(rep))
 	if blob < 0 {
 		// No varint makes a LogData of this length, but every length two bytes less has one.
 		rep = AppendOp(rep, ikey.KindLogData, nil, nil)
-		blob = fillerBlob(end - len(rep))
+		blob = paddingBlobLen(end - len(rep))
 	}
 	rep = append(rep, byte(ikey.KindLogData))
 	rep = binary.AppendUvarint(rep, uint64(blob))
@@ -51,9 +51,9 @@ func AppendFiller(rep []byte, size int, seq uint64, mark []byte) []byte {
 	return append(rep, make([]byte, end-len(rep))...)
 }
 
-// fillerBlob returns the length of the blob that makes a LogData op of size bytes, or -1 where
+// paddingBlobLen returns the length of the blob that makes a LogData op of size bytes, or -1 where
 // the varint's own growth skips that size.
-func fillerBlob(size int) int {
+func paddingBlobLen(size int) int {
 	for lenLen := 1; lenLen <= 5; lenLen++ {
 		if n := size - 1 - lenLen; n >= 0 && uvarintLen(n) == lenLen {
 			return n
@@ -62,50 +62,50 @@ func fillerBlob(size int) int {
 	return -1
 }
 
-// FillerMark returns the blob prefix of a filler that tells readers that all bytes of the log
+// SyncMarkBlob returns the blob prefix of a filler that tells readers that all bytes of the log
 // file below syncedTo were on the device when the filler was made.
-func FillerMark(syncedTo int64) []byte {
-	b := append(make([]byte, 0, markLen), magic...)
-	b = append(b, kindFiller)
+func SyncMarkBlob(syncedTo int64) []byte {
+	b := append(make([]byte, 0, syncMarkLen), magic...)
+	b = append(b, kindPadding)
 	return binary.LittleEndian.AppendUint64(b, uint64(syncedTo))
 }
 
-// Filler returns a filler of exactly size bytes that follows the batch which begins with prev,
+// Padding returns a filler of exactly size bytes that follows the batch which begins with prev,
 // of which the header suffices; it has the shape of wal.Options.Filler.
-func Filler(size int, prev []byte, syncedTo int64) []byte {
+func Padding(size int, prev []byte, syncedTo int64) []byte {
 	seq, count, _ := Header(prev)
-	return AppendFiller(make([]byte, 0, size), size, seq+uint64(count), FillerMark(syncedTo))
+	return AppendPadding(make([]byte, 0, size), size, seq+uint64(count), SyncMarkBlob(syncedTo))
 }
 
-// ParseFiller reads the mark of a filler's blob. ok is false for every other blob and for a
+// ParseSyncMarkBlob reads the mark of a filler's blob. ok is false for every other blob and for a
 // filler too short for a mark.
-func ParseFiller(blob []byte) (syncedTo int64, ok bool) {
-	if len(blob) < markLen || !hasMagic(blob, kindFiller) {
+func ParseSyncMarkBlob(blob []byte) (syncedTo int64, ok bool) {
+	if len(blob) < syncMarkLen || !hasMagic(blob, kindPadding) {
 		return 0, false
 	}
 	v := int64(binary.LittleEndian.Uint64(blob[len(magic)+1:]))
 	return v, v >= 0
 }
 
-// Mark reads the mark of a whole batch if that is a filler with one; it has the shape of
+// ParseSyncMark reads the mark of a whole batch if that is a filler with one; it has the shape of
 // wal.ReaderOptions.Mark.
-func Mark(rep []byte) (syncedTo int64, ok bool) {
-	blob, ok := soleBlob(rep)
+func ParseSyncMark(rep []byte) (syncedTo int64, ok bool) {
+	blob, ok := lastLogData(rep)
 	if !ok {
 		return 0, false
 	}
-	return ParseFiller(blob)
+	return ParseSyncMarkBlob(blob)
 }
 
-// IsFiller reports whether rep is a batch that AppendFiller made or one like it: no counted ops,
+// IsPadding reports whether rep is a batch that AppendFiller made or one like it: no counted ops,
 // no log header and no ingest mark. A reader that replays a log may skip it.
-func IsFiller(rep []byte) bool {
-	blob, ok := soleBlob(rep)
+func IsPadding(rep []byte) bool {
+	blob, ok := lastLogData(rep)
 	return ok && !hasMagic(blob, kindLogHeader) && !hasMagic(blob, kindIngest)
 }
 
-// soleBlob returns the last blob of a batch whose count is 0 and which is nothing but LogData.
-func soleBlob(rep []byte) (blob []byte, ok bool) {
+// lastLogData returns the last blob of a batch whose count is 0 and which is nothing but LogData.
+func lastLogData(rep []byte) (blob []byte, ok bool) {
 	if _, count, ok := Header(rep); !ok || count != 0 {
 		return nil, false
 	}
@@ -139,11 +139,11 @@ type LogHeader struct {
 // AppendLogHeader appends to rep a whole batch, count 0, that holds a log header, and returns
 // it. seq is the sequence number that the next batch will have.
 func AppendLogHeader(rep []byte, seq, prevLog, prevLastSeq uint64) []byte {
-	return appendNote(rep, seq, kindLogHeader, prevLog, prevLastSeq)
+	return appendLogDataBatch(rep, seq, kindLogHeader, prevLog, prevLastSeq)
 }
 
-// appendNote appends a whole batch, count 0, that holds a blob of ours.
-func appendNote(rep []byte, seq uint64, kind byte, fields ...uint64) []byte {
+// appendLogDataBatch appends a whole batch, count 0, that holds a blob of ours.
+func appendLogDataBatch(rep []byte, seq uint64, kind byte, fields ...uint64) []byte {
 	start := len(rep)
 	rep = append(rep, make([]byte, HeaderLen)...)
 	SetHeader(rep[start:], seq, 0)
@@ -168,7 +168,7 @@ func ParseLogHeader(blob []byte) (h LogHeader, ok bool) {
 // up to lastSeq, which ingested tables have taken, and returns it. The next batch has the one
 // after.
 func AppendIngestMark(rep []byte, lastSeq uint64) []byte {
-	return appendNote(rep, lastSeq+1, kindIngest, lastSeq)
+	return appendLogDataBatch(rep, lastSeq+1, kindIngest, lastSeq)
 }
 
 // ParseIngestMark reads the blob of an ingest mark. ok is false for every other blob.

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestErrorSaysWhere(t *testing.T) {
+func TestErrorFormat(t *testing.T) {
 	err := fmt.Errorf("get: %w", Errorf("000012.sst", 0x44000, "crc32c want %08x got %08x: %w", 1, 2, io.ErrUnexpectedEOF))
 	require.EqualError(t, err, "get: corruption: 000012.sst at 0x44000: crc32c want 00000001 got 00000002: unexpected EOF")
 	e, ok := As(err)

@@ -27,42 +27,42 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// State is that of a database whose manifest nobody has changed since. RocksDB begins a new manifest
+// ManifestState is that of a database whose manifest nobody has changed since. RocksDB begins a new manifest
 // whenever it opens a database for writing, as we do.
-type State struct {
+type ManifestState struct {
 	DBID          string
 	Manifest      uint64 // its number
 	ManifestBytes uint64
 	ManifestCRC   uint32 // CRC-32C of all of it
 }
 
-// File is what is dead in one blob file.
-type File struct {
-	Num   uint64
-	Given bool // all whole pages of it have been given back
-	Dead  *blob.Dead
+// BlobGarbage is what is dead in one blob file.
+type BlobGarbage struct {
+	Num     uint64
+	Punched bool // all whole pages of it have been given back
+	Dead    *blob.DeadSet
 }
 
-const head = "cambium-dead 1\n"
+const garbageMapHeader = "cambium-dead 1\n"
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Encode returns the bytes of the file. files ascend by number.
-func Encode(s State, files []File) []byte {
-	b := append([]byte(head), s.encode()...)
+// EncodeGarbageMap returns the bytes of the file. files ascend by number.
+func EncodeGarbageMap(s ManifestState, files []BlobGarbage) []byte {
+	b := append([]byte(garbageMapHeader), s.encode()...)
 	b = binary.AppendUvarint(b, uint64(len(files)))
 	for _, f := range files {
 		b = binary.AppendUvarint(b, f.Num)
-		given := uint64(0)
-		if f.Given {
-			given = 1
+		punched := uint64(0)
+		if f.Punched {
+			punched = 1
 		}
-		b = f.Dead.Encode(binary.AppendUvarint(b, given))
+		b = f.Dead.Encode(binary.AppendUvarint(b, punched))
 	}
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
-func (s State) encode() []byte {
+func (s ManifestState) encode() []byte {
 	b := binary.AppendUvarint(nil, uint64(len(s.DBID)))
 	b = append(b, s.DBID...)
 	b = binary.AppendUvarint(b, s.Manifest)
@@ -70,28 +70,28 @@ func (s State) encode() []byte {
 	return binary.AppendUvarint(b, uint64(s.ManifestCRC))
 }
 
-// Decode reads the bytes of the file path. It returns nothing where they are about another state
+// DecodeGarbageMap reads the bytes of the file path. It returns nothing where they are about another state
 // than s; bytes that Encode does not write give a corrupt.Error.
-func Decode(path string, b []byte, s State) ([]File, error) {
-	if len(b) < len(head)+4 || !strings.HasPrefix(string(b), head) {
+func DecodeGarbageMap(path string, b []byte, s ManifestState) ([]BlobGarbage, error) {
+	if len(b) < len(garbageMapHeader)+4 || !strings.HasPrefix(string(b), garbageMapHeader) {
 		return nil, corrupt.Errorf(path, 0, "not a file of dead records of version 1")
 	}
 	body, sum := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
 	if got := crc32.Checksum(body, castagnoli); got != sum {
 		return nil, corrupt.Errorf(path, 0, "crc32c want %08x got %08x", sum, got)
 	}
-	rest, ours := strings.CutPrefix(string(body[len(head):]), string(s.encode()))
-	if !ours {
+	rest, matches := strings.CutPrefix(string(body[len(garbageMapHeader):]), string(s.encode()))
+	if !matches {
 		return nil, nil
 	}
-	files, err := decodeFiles([]byte(rest))
+	files, err := decodeBlobGarbage([]byte(rest))
 	if err != nil {
 		return nil, corrupt.Errorf(path, int64(len(body)-len(rest)), "%w", err)
 	}
 	return files, nil
 }
 
-func decodeFiles(b []byte) (files []File, err error) {
+func decodeBlobGarbage(b []byte) (files []BlobGarbage, err error) {
 	next := func() (v uint64) {
 		v, n := binary.Uvarint(b)
 		if n <= 0 {
@@ -102,9 +102,9 @@ func decodeFiles(b []byte) (files []File, err error) {
 		return v
 	}
 	for n := next(); n > 0 && err == nil; n-- {
-		f := File{Num: next(), Given: next() == 1}
+		f := BlobGarbage{Num: next(), Punched: next() == 1}
 		if err == nil {
-			f.Dead, b, err = blob.DecodeDead(b)
+			f.Dead, b, err = blob.DecodeDeadSet(b)
 		}
 		if err == nil && len(files) > 0 && files[len(files)-1].Num >= f.Num {
 			err = errors.New("the files do not ascend")

@@ -26,8 +26,8 @@ import (
 	"fmt"
 )
 
-// ExpiryColumn names the column that holds the absolute expiry.
-const ExpiryColumn = "cambium.expiry"
+// expiryColumn names the column that holds the absolute expiry.
+const expiryColumn = "cambium.expiry"
 
 const version = 1
 
@@ -48,7 +48,7 @@ func (e Entity) Expired(nowMillis int64) bool { return e.HasExpiry && nowMillis 
 
 // EncodedLen is the number of bytes that Encode appends for a value of n bytes.
 func EncodedLen(n int) int {
-	return 1 + 1 + 1 + uvarintLen(uint64(n)) + 1 + len(ExpiryColumn) + 1 + n + 8
+	return 1 + 1 + 1 + uvarintLen(uint64(n)) + 1 + len(expiryColumn) + 1 + n + 8
 }
 
 func uvarintLen(x uint64) int {
@@ -64,8 +64,8 @@ func Encode(dst, value []byte, expiryMillis int64) []byte {
 	dst = append(dst, version, 2)
 	dst = append(dst, 0) // the default column's empty name
 	dst = binary.AppendUvarint(dst, uint64(len(value)))
-	dst = append(dst, byte(len(ExpiryColumn)))
-	dst = append(dst, ExpiryColumn...)
+	dst = append(dst, byte(len(expiryColumn)))
+	dst = append(dst, expiryColumn...)
 	dst = append(dst, 8)
 	dst = append(dst, value...)
 	return binary.LittleEndian.AppendUint64(dst, uint64(expiryMillis))
@@ -112,9 +112,9 @@ func Decode(b []byte) (Entity, error) {
 		switch {
 		case len(name) == 0:
 			e.Value = v
-		case string(name) == ExpiryColumn:
+		case string(name) == expiryColumn:
 			if size != 8 {
-				return e, fmt.Errorf("%w: %s holds %d bytes, want 8", ErrMalformed, ExpiryColumn, size)
+				return e, fmt.Errorf("%w: %s holds %d bytes, want 8", ErrMalformed, expiryColumn, size)
 			}
 			e.ExpiryMillis, e.HasExpiry = int64(binary.LittleEndian.Uint64(v)), true
 		}
@@ -135,10 +135,10 @@ func column(b []byte) (name []byte, size uint64, rest []byte, err error) {
 	return name, size, rest, err
 }
 
-func uvarint32(b []byte, what string) (uint64, []byte, error) {
+func uvarint32(b []byte, field string) (uint64, []byte, error) {
 	v, n := binary.Uvarint(b)
 	if n <= 0 || v > 1<<32-1 {
-		return 0, nil, fmt.Errorf("%w: bad %s", ErrMalformed, what)
+		return 0, nil, fmt.Errorf("%w: bad %s", ErrMalformed, field)
 	}
 	return v, b[n:], nil
 }

@@ -44,7 +44,7 @@ func columns(cols ...string) []byte {
 	return append(b, values...)
 }
 
-func TestForeignColumns(t *testing.T) {
+func TestUnknownColumns(t *testing.T) {
 	e, err := Decode(columns("", "value", "age", "7", "zone", "x"))
 	require.NoError(t, err)
 	require.Equal(t, "value", string(e.Value))
@@ -64,7 +64,7 @@ func TestMalformed(t *testing.T) {
 		"version":      {2, 0},
 		"order":        columns("b", "1", "a", "2"),
 		"twice":        columns("a", "1", "a", "2"),
-		"short expiry": columns("", "v", ExpiryColumn, "1234"),
+		"short expiry": columns("", "v", expiryColumn, "1234"),
 		"many columns": {1, 0xff, 0xff, 0xff, 0xff, 0x0f},
 	} {
 		_, err := Decode(b)

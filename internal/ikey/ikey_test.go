@@ -16,7 +16,7 @@ func drawKey(t *rapid.T, name string) Key {
 	return Make(user, seq, kind)
 }
 
-func TestEncodingKeepsKeyAndOrder(t *testing.T) {
+func TestEncodeAndCompare(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := drawKey(t, "a"), drawKey(t, "b")
 		ea, eb := a.Encode([]byte("x"))[1:], b.Encode(nil)
@@ -53,7 +53,7 @@ func TestOrder(t *testing.T) {
 }
 
 // A separator lies between its bounds and is never longer than the first.
-func TestSeparatorAndSuccessor(t *testing.T) {
+func TestSeparator(t *testing.T) {
 	for _, c := range []struct{ a, b, want string }{
 		{"abc", "abq", "abc"}, {"abcdef", "abq", "abd"}, {"a", "b", "a"}, {"abc", "b", "ac"},
 		{"a\xffz", "b", "a\xffz"}, {"abc", "abcd", "abc"}, {"", "a", ""},

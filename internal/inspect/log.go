@@ -87,7 +87,7 @@ func DumpLog(path string, visit func(*LogRecord) error) (*Log, error) {
 		return nil, err
 	}
 	defer r.Close()
-	r.ParseSyncMark = batch.Mark
+	r.ParseSyncMark = batch.ParseSyncMark
 	var problem error
 	for {
 		rec, off, err := r.Next()
@@ -165,9 +165,9 @@ func logNumber(fs vfs.FS, path string) (uint64, error) {
 func newLogRecord(rec []byte, off int64) (*LogRecord, error) {
 	lr := &LogRecord{Offset: off, Bytes: len(rec), Type: RecordBatch}
 	lr.Seq, lr.Count, _ = batch.Header(rec)
-	if batch.IsFiller(rec) {
+	if batch.IsPadding(rec) {
 		lr.Type = RecordFiller
-		if to, ok := batch.Mark(rec); ok {
+		if to, ok := batch.ParseSyncMark(rec); ok {
 			lr.SyncedTo = &to
 		}
 		return lr, nil

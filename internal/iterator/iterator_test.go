@@ -117,13 +117,13 @@ func drawParts(t *rapid.T) (entries []Entry, parts [][]Entry, smallest, largest 
 	return entries, parts, smallest, largest
 }
 
-// counted notes that it is open.
-type counted struct {
+// countingIter notes that it is open.
+type countingIter struct {
 	Iterator
 	open *int
 }
 
-func (c counted) Close() error {
+func (c countingIter) Close() error {
 	*c.open--
 	return c.Iterator.Close()
 }
@@ -137,7 +137,7 @@ func TestConcatModel(t *testing.T) {
 			func(i int) (Iterator, error) {
 				open++
 				require.Equal(t, 1, open, "one part open at a time")
-				return counted{NewSlice(parts[i]), &open}, nil
+				return countingIter{NewSlice(parts[i]), &open}, nil
 			})
 		requireSame(t, it, entries)
 		require.NoError(t, it.Close())
@@ -145,9 +145,9 @@ func TestConcatModel(t *testing.T) {
 	})
 }
 
-// growing is a sorted list that gains entries while it is walked, as a memtable does. Its Key
+// growingIter is a sorted list that gains entries while it is walked, as a memtable does. Its Key
 // is good until the next step only.
-type growing struct {
+type growingIter struct {
 	index   int
 	entries []Entry
 	at      ikey.Key
@@ -155,7 +155,7 @@ type growing struct {
 	valid   bool
 }
 
-func (g *growing) land(i int, dir direction) bool {
+func (g *growingIter) setPosition(i int, dir direction) bool {
 	g.state, g.valid = dir, i >= 0 && i < len(g.entries)
 	if g.valid {
 		k := g.entries[i].Key
@@ -164,21 +164,21 @@ func (g *growing) land(i int, dir direction) bool {
 	return g.valid
 }
 
-func (g *growing) search(k ikey.Key) int {
+func (g *growingIter) search(k ikey.Key) int {
 	return sort.Search(len(g.entries), func(i int) bool { return ikey.Compare(g.entries[i].Key, k) >= 0 })
 }
 
-func (g *growing) First() bool            { return g.land(0, forward) }
-func (g *growing) Last() bool             { return g.land(len(g.entries)-1, backward) }
-func (g *growing) SeekGE(k ikey.Key) bool { return g.land(g.search(k), forward) }
-func (g *growing) SeekLT(k ikey.Key) bool { return g.land(g.search(k)-1, backward) }
-func (g *growing) Valid() bool            { return g.valid }
-func (g *growing) Key() ikey.Key          { return g.at }
-func (g *growing) Value() []byte          { return []byte{byte(g.index)} }
-func (g *growing) Err() error             { return nil }
-func (g *growing) Close() error           { return nil }
+func (g *growingIter) First() bool            { return g.setPosition(0, forward) }
+func (g *growingIter) Last() bool             { return g.setPosition(len(g.entries)-1, backward) }
+func (g *growingIter) SeekGE(k ikey.Key) bool { return g.setPosition(g.search(k), forward) }
+func (g *growingIter) SeekLT(k ikey.Key) bool { return g.setPosition(g.search(k)-1, backward) }
+func (g *growingIter) Valid() bool            { return g.valid }
+func (g *growingIter) Key() ikey.Key          { return g.at }
+func (g *growingIter) Value() []byte          { return []byte{byte(g.index)} }
+func (g *growingIter) Err() error             { return nil }
+func (g *growingIter) Close() error           { return nil }
 
-func (g *growing) insert(k ikey.Key) {
+func (g *growingIter) insert(k ikey.Key) {
 	i := g.search(k)
 	if i < len(g.entries) && ikey.Compare(g.entries[i].Key, k) == 0 {
 		return
@@ -186,28 +186,28 @@ func (g *growing) insert(k ikey.Key) {
 	g.entries = slices.Insert(g.entries, i, Entry{Key: k})
 }
 
-func (g *growing) Next() bool {
+func (g *growingIter) Next() bool {
 	if !g.valid {
 		return g.state == backward && g.First()
 	}
-	return g.land(g.search(successor(g.at)), forward)
+	return g.setPosition(g.search(successor(g.at)), forward)
 }
 
-func (g *growing) Prev() bool {
+func (g *growingIter) Prev() bool {
 	if !g.valid {
 		return g.state == forward && g.Last()
 	}
-	return g.land(g.search(g.at)-1, backward)
+	return g.setPosition(g.search(g.at)-1, backward)
 }
 
 // TestMergingGrowingInputs walks inputs that grow between the steps: a step always goes the way
 // it says, in the order of key and input, and never over an entry that was there from the start.
 func TestMergingGrowingInputs(t *testing.T) {
-	type place struct {
+	type position struct {
 		key   ikey.Key
 		index int
 	}
-	compare := func(a, b place) int {
+	compare := func(a, b position) int {
 		if c := ikey.Compare(a.key, b.key); c != 0 {
 			return c
 		}
@@ -215,27 +215,27 @@ func TestMergingGrowingInputs(t *testing.T) {
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		var inputs []Iterator
-		var lists []*growing
-		var old []place
+		var lists []*growingIter
+		var old []position
 		for i := range rapid.IntRange(2, 4).Draw(t, "inputs") {
-			g := &growing{index: i, entries: drawEntries(t, i)}
+			g := &growingIter{index: i, entries: drawEntries(t, i)}
 			for _, e := range g.entries {
-				old = append(old, place{e.Key, i})
+				old = append(old, position{e.Key, i})
 			}
 			lists, inputs = append(lists, g), append(inputs, g)
 		}
 		slices.SortFunc(old, compare)
 		it := NewMerging(inputs...)
-		here := func() place { return place{it.Key().Clone(), int(it.Value()[0])} }
+		here := func() position { return position{it.Key().Clone(), int(it.Value()[0])} }
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			o := drawOp(t)
 			if !it.Valid() {
 				o.do(it)
 				continue
 			}
-			had := here()
+			prev := here()
 			ok := o.do(it)
-			i, found := slices.BinarySearchFunc(old, had, compare)
+			i, found := slices.BinarySearchFunc(old, prev, compare)
 			switch o.name {
 			case "Next":
 				if found {
@@ -246,7 +246,7 @@ func TestMergingGrowingInputs(t *testing.T) {
 					require.LessOrEqual(t, compare(here(), old[i]), 0)
 				}
 				if ok {
-					require.Positive(t, compare(here(), had))
+					require.Positive(t, compare(here(), prev))
 				}
 			case "Prev":
 				if i > 0 {
@@ -254,7 +254,7 @@ func TestMergingGrowingInputs(t *testing.T) {
 					require.GreaterOrEqual(t, compare(here(), old[i-1]), 0)
 				}
 				if ok {
-					require.Negative(t, compare(here(), had))
+					require.Negative(t, compare(here(), prev))
 				}
 			}
 			for range rapid.IntRange(0, 3).Draw(t, "new") {
@@ -271,51 +271,51 @@ func TestMergingGrowingInputs(t *testing.T) {
 
 var errInjected = errors.New("injected")
 
-// fuse fails the call that uses it up.
-type fuse struct{ left int }
+// faultInjector fails the call that uses it up.
+type faultInjector struct{ left int }
 
-func (f *fuse) burn() bool {
+func (f *faultInjector) shouldFail() bool {
 	f.left--
 	return f.left == 0
 }
 
-// faulty fails a positioning call when its fuse burns out, and is then stuck like any iterator
+// faultyIter fails a positioning call when its fuse burns out, and is then stuck like any iterator
 // with an error.
-type faulty struct {
+type faultyIter struct {
 	*Slice
-	fuse *fuse
-	err  error
-	open *int
+	faults *faultInjector
+	err    error
+	open   *int
 }
 
-func (f *faulty) call(absolute bool, move func() bool) bool {
+func (f *faultyIter) call(absolute bool, move func() bool) bool {
 	if absolute {
 		f.err = nil
 	}
 	if f.err != nil {
 		return false
 	}
-	if f.fuse.burn() {
+	if f.faults.shouldFail() {
 		f.err = errInjected
 		return false
 	}
 	return move()
 }
 
-func (f *faulty) First() bool { return f.call(true, f.Slice.First) }
-func (f *faulty) Last() bool  { return f.call(true, f.Slice.Last) }
-func (f *faulty) Next() bool  { return f.call(false, f.Slice.Next) }
-func (f *faulty) Prev() bool  { return f.call(false, f.Slice.Prev) }
-func (f *faulty) SeekGE(k ikey.Key) bool {
+func (f *faultyIter) First() bool { return f.call(true, f.Slice.First) }
+func (f *faultyIter) Last() bool  { return f.call(true, f.Slice.Last) }
+func (f *faultyIter) Next() bool  { return f.call(false, f.Slice.Next) }
+func (f *faultyIter) Prev() bool  { return f.call(false, f.Slice.Prev) }
+func (f *faultyIter) SeekGE(k ikey.Key) bool {
 	return f.call(true, func() bool { return f.Slice.SeekGE(k) })
 }
-func (f *faulty) SeekLT(k ikey.Key) bool {
+func (f *faultyIter) SeekLT(k ikey.Key) bool {
 	return f.call(true, func() bool { return f.Slice.SeekLT(k) })
 }
-func (f *faulty) Err() error { return f.err }
-func (f *faulty) Close() error {
+func (f *faultyIter) Err() error { return f.err }
+func (f *faultyIter) Close() error {
 	*f.open--
-	if f.fuse.burn() {
+	if f.faults.shouldFail() {
 		return errInjected
 	}
 	return nil
@@ -337,45 +337,45 @@ func TestErrorAtEveryCall(t *testing.T) {
 	for i := range entries {
 		entries[i] = Entry{Key: ikey.Make([]byte{'a' + byte(i)}, 5, ikey.KindSet)}
 	}
-	merging := func(f *fuse, open *int) (Iterator, error) {
+	merging := func(f *faultInjector, open *int) (Iterator, error) {
 		var its []Iterator
 		for i := range 3 {
 			*open++
-			its = append(its, &faulty{Slice: NewSlice([]Entry{entries[i], entries[i+3]}), fuse: f, open: open})
+			its = append(its, &faultyIter{Slice: NewSlice([]Entry{entries[i], entries[i+3]}), faults: f, open: open})
 		}
 		return NewMerging(its...), nil
 	}
-	concat := func(f *fuse, open *int) (Iterator, error) {
+	concat := func(f *faultInjector, open *int) (Iterator, error) {
 		return NewConcat(3,
 			func(i int) (ikey.Key, ikey.Key) { return entries[2*i].Key, entries[2*i+1].Key },
 			func(i int) (Iterator, error) {
-				if f.burn() {
+				if f.shouldFail() {
 					return nil, errInjected
 				}
 				*open++
-				return &faulty{Slice: NewSlice(entries[2*i : 2*i+2]), fuse: f, open: open}, nil
+				return &faultyIter{Slice: NewSlice(entries[2*i : 2*i+2]), faults: f, open: open}, nil
 			}), nil
 	}
-	for name, build := range map[string]func(*fuse, *int) (Iterator, error){"merging": merging, "concat": concat} {
+	for name, build := range map[string]func(*faultInjector, *int) (Iterator, error){"merging": merging, "concat": concat} {
 		t.Run(name, func(t *testing.T) {
 			failures := 0
 			for nth := 1; ; nth++ {
-				f, open := &fuse{left: nth}, 0
+				f, open := &faultInjector{left: nth}, 0
 				it, err := build(f, &open)
 				require.NoError(t, err)
-				model, lost, reported := NewSlice(entries), false, false
+				model, failed, reported := NewSlice(entries), false, false
 				for _, o := range script {
 					absolute := o.name != "Next" && o.name != "Prev"
 					want := o.do(model)
-					burning := f.left > 0
+					armed := f.left > 0
 					got := o.do(it)
 					if absolute {
-						lost = false
+						failed = false
 					}
-					if burning && f.left <= 0 && it.Err() != nil {
-						lost, reported = true, true
+					if armed && f.left <= 0 && it.Err() != nil {
+						failed, reported = true, true
 					}
-					if lost {
+					if failed {
 						require.False(t, got)
 						require.False(t, it.Valid())
 						require.ErrorIs(t, it.Err(), errInjected)
@@ -387,13 +387,13 @@ func TestErrorAtEveryCall(t *testing.T) {
 						require.Equal(t, model.Key(), it.Key())
 					}
 				}
-				burning := f.left > 0
+				armed := f.left > 0
 				if err := it.Close(); err != nil {
 					require.ErrorIs(t, err, errInjected)
 					reported = true
 				}
 				require.Zero(t, open, "every input is closed once")
-				if burning && f.left > 0 {
+				if armed && f.left > 0 {
 					break // the whole script ran without reaching the fuse
 				}
 				require.True(t, reported, "call %d: the error was swallowed", nth)

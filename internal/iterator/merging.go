@@ -8,24 +8,24 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// Merging walks the union of its inputs in order. Entries with equal keys come in the order
+// mergingIter walks the union of its inputs in order. Entries with equal keys come in the order
 // of the inputs (newest input first, by convention), and in the opposite order backwards.
 // An error of any input stops it.
-type Merging struct {
+type mergingIter struct {
 	inputs []mergeInput
 	heap   []*mergeInput // positioned inputs; the next one in the direction of travel first
-	// rival is the better child of heap[0], or nil when it is not known. While an input wins
+	// runnerUp is the better child of heap[0], or nil when it is not known. While an input wins
 	// many times in a row, it alone is compared with.
-	rival  *mergeInput
-	dir    direction
-	err    error
-	turned []byte // the user key at which turn turned
+	runnerUp  *mergeInput
+	dir       direction
+	err       error
+	switchKey []byte // the user key at which turn turned
 }
 
 type direction int8
 
 const (
-	unplaced direction = iota // no position: new, or after an error
+	unpositioned direction = iota // no position: new, or after an error
 	forward
 	backward
 )
@@ -45,7 +45,7 @@ func NewMerging(its ...Iterator) Iterator {
 	if len(its) == 1 {
 		return its[0]
 	}
-	m := &Merging{inputs: make([]mergeInput, len(its)), heap: make([]*mergeInput, 0, len(its))}
+	m := &mergingIter{inputs: make([]mergeInput, len(its)), heap: make([]*mergeInput, 0, len(its))}
 	for i, it := range its {
 		m.inputs[i] = mergeInput{it: it, index: i}
 	}
@@ -53,33 +53,33 @@ func NewMerging(its ...Iterator) Iterator {
 }
 
 // First goes to the first entry.
-func (m *Merging) First() bool {
-	return m.place(forward, func(in *mergeInput) bool { return in.it.First() })
+func (m *mergingIter) First() bool {
+	return m.position(forward, func(in *mergeInput) bool { return in.it.First() })
 }
 
 // Last goes to the last entry.
-func (m *Merging) Last() bool {
-	return m.place(backward, func(in *mergeInput) bool { return in.it.Last() })
+func (m *mergingIter) Last() bool {
+	return m.position(backward, func(in *mergeInput) bool { return in.it.Last() })
 }
 
 // SeekGE goes to the first entry at or after target.
-func (m *Merging) SeekGE(target ikey.Key) bool {
-	return m.place(forward, func(in *mergeInput) bool { return in.it.SeekGE(target) })
+func (m *mergingIter) SeekGE(target ikey.Key) bool {
+	return m.position(forward, func(in *mergeInput) bool { return in.it.SeekGE(target) })
 }
 
 // SeekLT goes to the last entry before target.
-func (m *Merging) SeekLT(target ikey.Key) bool {
-	return m.place(backward, func(in *mergeInput) bool { return in.it.SeekLT(target) })
+func (m *mergingIter) SeekLT(target ikey.Key) bool {
+	return m.position(backward, func(in *mergeInput) bool { return in.it.SeekLT(target) })
 }
 
-// place positions every input with move and rebuilds the heap for direction dir.
-func (m *Merging) place(dir direction, move func(*mergeInput) bool) bool {
+// position positions every input with move and rebuilds the heap for direction dir.
+func (m *mergingIter) position(dir direction, move func(*mergeInput) bool) bool {
 	m.err = nil
 	return m.rebuild(dir, move)
 }
 
-func (m *Merging) rebuild(dir direction, move func(*mergeInput) bool) bool {
-	m.heap, m.rival, m.dir = m.heap[:0], nil, dir
+func (m *mergingIter) rebuild(dir direction, move func(*mergeInput) bool) bool {
+	m.heap, m.runnerUp, m.dir = m.heap[:0], nil, dir
 	for i := range m.inputs {
 		in := &m.inputs[i]
 		if move(in) {
@@ -90,35 +90,35 @@ func (m *Merging) rebuild(dir direction, move func(*mergeInput) bool) bool {
 		}
 	}
 	for i := len(m.heap)/2 - 1; i >= 0; i-- {
-		m.sift(i)
+		m.siftDown(i)
 	}
 	return len(m.heap) > 0
 }
 
 // Next goes to the entry after the current one.
-func (m *Merging) Next() bool {
+func (m *mergingIter) Next() bool {
 	switch m.dir {
 	case forward:
 		return m.step()
 	case backward:
-		return m.turn(forward)
+		return m.switchDirection(forward)
 	}
 	return false
 }
 
 // Prev goes to the entry before the current one.
-func (m *Merging) Prev() bool {
+func (m *mergingIter) Prev() bool {
 	switch m.dir {
 	case backward:
 		return m.step()
 	case forward:
-		return m.turn(backward)
+		return m.switchDirection(backward)
 	}
 	return false
 }
 
 // step moves on in the direction of travel.
-func (m *Merging) step() bool {
+func (m *mergingIter) step() bool {
 	if len(m.heap) == 0 {
 		return false
 	}
@@ -131,7 +131,7 @@ func (m *Merging) step() bool {
 	}
 	if ok {
 		top.load()
-		if m.rival == nil || m.before(m.rival, top) {
+		if m.runnerUp == nil || m.before(m.runnerUp, top) {
 			m.siftTop()
 		}
 		return true
@@ -146,17 +146,17 @@ func (m *Merging) step() bool {
 	return last > 0
 }
 
-// turn reverses the direction of travel. Before it every other input stands at its first entry
+// switchDirection reverses the direction of travel. Before it every other input stands at its first entry
 // on the far side of the current one, so one step back brings it to the near side, unless an
 // entry has appeared in between; then it seeks.
-func (m *Merging) turn(dir direction) bool {
+func (m *mergingIter) switchDirection(dir direction) bool {
 	if len(m.heap) == 0 {
 		// Exhausted: every input is, and by contract turns round by itself.
 		return m.rebuild(dir, func(in *mergeInput) bool { return in.move(dir) })
 	}
 	cur := *m.heap[0]
-	m.turned = append(m.turned[:0], cur.key.User...)
-	cur.key.User = m.turned // the input's own step may reuse its memory
+	m.switchKey = append(m.switchKey[:0], cur.key.User...)
+	cur.key.User = m.switchKey // the input's own step may reuse its memory
 	return m.rebuild(dir, func(in *mergeInput) bool {
 		if !in.move(dir) {
 			return false
@@ -201,25 +201,25 @@ func successor(k ikey.Key) ikey.Key {
 	return ikey.Key{User: append(bytes.Clone(k.User), 0), Trailer: ^ikey.Trailer(0)}
 }
 
-func (m *Merging) fail(err error) bool {
-	m.err, m.heap, m.rival, m.dir = err, m.heap[:0], nil, unplaced
+func (m *mergingIter) fail(err error) bool {
+	m.err, m.heap, m.runnerUp, m.dir = err, m.heap[:0], nil, unpositioned
 	return false
 }
 
 // Valid reports whether the iterator is on an entry.
-func (m *Merging) Valid() bool { return len(m.heap) > 0 }
+func (m *mergingIter) Valid() bool { return len(m.heap) > 0 }
 
 // Key returns the current key.
-func (m *Merging) Key() ikey.Key { return m.heap[0].key }
+func (m *mergingIter) Key() ikey.Key { return m.heap[0].key }
 
 // Value returns the current value.
-func (m *Merging) Value() []byte { return m.heap[0].it.Value() }
+func (m *mergingIter) Value() []byte { return m.heap[0].it.Value() }
 
 // Err returns the error that stopped the iterator, nil if none did.
-func (m *Merging) Err() error { return m.err }
+func (m *mergingIter) Err() error { return m.err }
 
 // Close closes every input and returns their errors.
-func (m *Merging) Close() error {
+func (m *mergingIter) Close() error {
 	var errs []error
 	for i := range m.inputs {
 		if err := m.inputs[i].it.Close(); err != nil {
@@ -262,7 +262,7 @@ func less(a, b *mergeInput) bool {
 }
 
 // before reports whether a is met before b in the direction of travel.
-func (m *Merging) before(a, b *mergeInput) bool {
+func (m *mergingIter) before(a, b *mergeInput) bool {
 	if m.dir == forward {
 		return less(a, b)
 	}
@@ -270,23 +270,23 @@ func (m *Merging) before(a, b *mergeInput) bool {
 }
 
 // siftTop restores the heap after its top changed, and finds the new rival.
-func (m *Merging) siftTop() {
-	m.sift(0)
+func (m *mergingIter) siftTop() {
+	m.siftDown(0)
 	switch len(m.heap) {
 	case 0, 1:
-		m.rival = nil
+		m.runnerUp = nil
 	case 2:
-		m.rival = m.heap[1]
+		m.runnerUp = m.heap[1]
 	default:
-		m.rival = m.heap[1]
-		if m.before(m.heap[2], m.rival) {
-			m.rival = m.heap[2]
+		m.runnerUp = m.heap[1]
+		if m.before(m.heap[2], m.runnerUp) {
+			m.runnerUp = m.heap[2]
 		}
 	}
 }
 
-// sift moves the input at i down to its place.
-func (m *Merging) sift(i int) {
+// siftDown moves the input at i down to its place.
+func (m *mergingIter) siftDown(i int) {
 	h := m.heap
 	if i >= len(h) {
 		return

@@ -14,9 +14,9 @@ type Entry struct {
 
 // Slice walks entries held in memory. Its Err and Close never fail.
 type Slice struct {
-	entries []Entry
-	pos     int // -1: before the first; len(entries): past the last
-	placed  bool
+	entries    []Entry
+	pos        int // -1: before the first; len(entries): past the last
+	positioned bool
 }
 
 // NewSlice returns an iterator over entries, which must be in order and must not change while
@@ -24,7 +24,7 @@ type Slice struct {
 func NewSlice(entries []Entry) *Slice { return &Slice{entries: entries} }
 
 func (s *Slice) set(pos int) bool {
-	s.pos, s.placed = pos, true
+	s.pos, s.positioned = pos, true
 	return s.Valid()
 }
 
@@ -48,7 +48,7 @@ func (s *Slice) search(target ikey.Key) int {
 
 // Next goes to the entry after the current one.
 func (s *Slice) Next() bool {
-	if !s.placed || s.pos >= len(s.entries) {
+	if !s.positioned || s.pos >= len(s.entries) {
 		return false
 	}
 	return s.set(s.pos + 1)
@@ -56,14 +56,14 @@ func (s *Slice) Next() bool {
 
 // Prev goes to the entry before the current one.
 func (s *Slice) Prev() bool {
-	if !s.placed || s.pos < 0 {
+	if !s.positioned || s.pos < 0 {
 		return false
 	}
 	return s.set(s.pos - 1)
 }
 
 // Valid reports whether the iterator is on an entry.
-func (s *Slice) Valid() bool { return s.placed && s.pos >= 0 && s.pos < len(s.entries) }
+func (s *Slice) Valid() bool { return s.positioned && s.pos >= 0 && s.pos < len(s.entries) }
 
 // Key returns the current key.
 func (s *Slice) Key() ikey.Key { return s.entries[s.pos].Key }

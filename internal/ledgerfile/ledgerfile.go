@@ -25,22 +25,22 @@ import (
 	"github.com/cambiumdb/cambium/internal/corrupt"
 )
 
-// Content is what the file says.
-type Content struct {
+// WriteStats is what the file says.
+type WriteStats struct {
 	DBID string `json:"db_id"` // another database's file says nothing about this one
 	// Manifest is the number of the manifest when the file was written. Whoever opens the
 	// directory for writing, RocksDB too, begins a new manifest.
-	Manifest  uint64    `json:"manifest"`
-	Closed    bool      `json:"closed"` // whoever wrote the file wrote nothing after
-	Since     time.Time `json:"since"`  // when the counting began
-	Saved     time.Time `json:"saved"`  // when the file was written
-	Gaps      int       `json:"gaps"`   // how many times something went uncounted
-	UserBytes int64     `json:"user_bytes"`
-	Rows      []Row     `json:"rows"` // the file's own bytes are among them
+	Manifest  uint64          `json:"manifest"`
+	Closed    bool            `json:"closed"` // whoever wrote the file wrote nothing after
+	Since     time.Time       `json:"since"`  // when the counting began
+	Saved     time.Time       `json:"saved"`  // when the file was written
+	Gaps      int             `json:"gaps"`   // how many times something went uncounted
+	UserBytes int64           `json:"user_bytes"`
+	Rows      []WriteStatsRow `json:"rows"` // the file's own bytes are among them
 }
 
-// Row is one cause of writing: see engine.LedgerRow.
-type Row struct {
+// WriteStatsRow is one cause of writing: see engine.LedgerRow.
+type WriteStatsRow struct {
 	Cause  string `json:"cause"`
 	Level  int    `json:"level"`
 	Reason string `json:"reason,omitempty"`
@@ -48,50 +48,50 @@ type Row struct {
 }
 
 const (
-	version = 1
-	head    = "cambium-ledger %d %08x\n"
-	page    = 4096
+	writeStatsVersion = 1
+	writeStatsHeader  = "cambium-ledger %d %08x\n"
+	pageSize          = 4096
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Encode returns the bytes of the file. It fails where a time is beyond the year 9999.
-func (c Content) Encode() ([]byte, error) {
+func (c WriteStats) Encode() ([]byte, error) {
 	body, err := json.Marshal(c)
 	if err != nil {
 		return nil, err
 	}
-	first := len(fmt.Sprintf(head, version, 0))
-	pages := (first + len(body) + page - 1) / page
-	body = append(body, bytes.Repeat([]byte{' '}, pages*page-first-len(body))...)
-	return append(fmt.Appendf(nil, head, version, crc32.Checksum(body, castagnoli)), body...), nil
+	headerLen := len(fmt.Sprintf(writeStatsHeader, writeStatsVersion, 0))
+	pages := (headerLen + len(body) + pageSize - 1) / pageSize
+	body = append(body, bytes.Repeat([]byte{' '}, pages*pageSize-headerLen-len(body))...)
+	return append(fmt.Appendf(nil, writeStatsHeader, writeStatsVersion, crc32.Checksum(body, castagnoli)), body...), nil
 }
 
-// Decode reads the bytes of the file path. Bytes that Encode does not write give a corrupt.Error,
+// DecodeWriteStats reads the bytes of the file path. Bytes that Encode does not write give a corrupt.Error,
 // those of a later version another error.
-func Decode(path string, b []byte) (Content, error) {
+func DecodeWriteStats(path string, b []byte) (WriteStats, error) {
 	var v int
 	var sum uint32
 	end := bytes.IndexByte(b, '\n') + 1
-	if _, err := fmt.Sscanf(string(b[:end]), head, &v, &sum); err != nil {
-		return Content{}, corrupt.Errorf(path, 0, "not a ledger: %w", err)
+	if _, err := fmt.Sscanf(string(b[:end]), writeStatsHeader, &v, &sum); err != nil {
+		return WriteStats{}, corrupt.Errorf(path, 0, "not a ledger: %w", err)
 	}
-	if v != version {
-		return Content{}, fmt.Errorf("%s is of version %d, want %d", path, v, version)
+	if v != writeStatsVersion {
+		return WriteStats{}, fmt.Errorf("%s is of version %d, want %d", path, v, writeStatsVersion)
 	}
 	if got := crc32.Checksum(b[end:], castagnoli); got != sum {
-		return Content{}, corrupt.Errorf(path, int64(end), "crc32c want %08x got %08x", sum, got)
+		return WriteStats{}, corrupt.Errorf(path, int64(end), "crc32c want %08x got %08x", sum, got)
 	}
-	var c Content
+	var c WriteStats
 	if err := json.Unmarshal(b[end:], &c); err != nil {
-		return Content{}, corrupt.Errorf(path, int64(end), "%w", err)
+		return WriteStats{}, corrupt.Errorf(path, int64(end), "%w", err)
 	}
-	least := min(int64(c.Gaps), c.UserBytes)
+	lowest := min(int64(c.Gaps), c.UserBytes)
 	for _, r := range c.Rows {
-		least = min(least, r.Bytes, int64(r.Level)+1)
+		lowest = min(lowest, r.Bytes, int64(r.Level)+1)
 	}
-	if least < 0 {
-		return Content{}, corrupt.Errorf(path, int64(end), "a number is below zero")
+	if lowest < 0 {
+		return WriteStats{}, corrupt.Errorf(path, int64(end), "a number is below zero")
 	}
 	return c, nil
 }

@@ -111,7 +111,7 @@ func Read(fs vfs.FS, name string, visit func(e *Edit, offset int64) error) error
 		}
 		var foreign *record.UnsupportedError
 		if errors.As(err, &foreign) {
-			return fmt.Errorf("%s: %w", name, unsupported("%s", foreign.What))
+			return fmt.Errorf("%s: %w", name, unsupported("%s", foreign.Feature))
 		}
 		if err != nil {
 			return fmt.Errorf("read manifest: %w", err)

@@ -149,7 +149,7 @@ type seqSet struct {
 	buf          []uint64
 	lo, hi       int
 	minLo, maxHi int
-	again        map[uint64]int // how many times more than once a member was added
+	duplicates   map[uint64]int // how many times more than once a member was added
 }
 
 // snapshot returns the members; the slice never changes.
@@ -172,10 +172,10 @@ func (s *seqSet) add(seq uint64) {
 	i, ok := s.find(seq)
 	switch {
 	case ok:
-		if s.again == nil {
-			s.again = make(map[uint64]int)
+		if s.duplicates == nil {
+			s.duplicates = make(map[uint64]int)
 		}
-		s.again[seq]++
+		s.duplicates[seq]++
 	case i == s.lo && s.lo == s.minLo && s.lo > 0:
 		s.lo--
 		s.minLo--
@@ -190,8 +190,8 @@ func (s *seqSet) add(seq uint64) {
 }
 
 func (s *seqSet) remove(seq uint64) {
-	if s.again[seq] > 0 {
-		s.again[seq]--
+	if s.duplicates[seq] > 0 {
+		s.duplicates[seq]--
 		return
 	}
 	i, ok := s.find(seq)
@@ -212,11 +212,11 @@ func (s *seqSet) rebuild(parts ...[]uint64) {
 	for _, p := range parts {
 		n += len(p)
 	}
-	room := n + 4
-	buf := make([]uint64, n+2*room)
-	at := room
+	slack := n + 4
+	buf := make([]uint64, n+2*slack)
+	at := slack
 	for _, p := range parts {
 		at += copy(buf[at:], p)
 	}
-	s.buf, s.lo, s.hi, s.minLo, s.maxHi = buf, room, at, room, at
+	s.buf, s.lo, s.hi, s.minLo, s.maxHi = buf, slack, at, slack, at
 }

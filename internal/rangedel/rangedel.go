@@ -84,11 +84,11 @@ func (l List) Cover(user []byte, at uint64) (seq uint64, ok bool) {
 	if i == len(l) || bytes.Compare(l[i].Start, user) > 0 {
 		return 0, false
 	}
-	return l[i].Cover(at)
+	return l[i].cover(at)
 }
 
-// Cover returns the greatest sequence number of the span that is not above at.
-func (s Span) Cover(at uint64) (seq uint64, ok bool) {
+// cover returns the greatest sequence number of the span that is not above at.
+func (s Span) cover(at uint64) (seq uint64, ok bool) {
 	lo, hi := 0, len(s.Seqs)
 	for lo < hi {
 		mid := int(uint(lo+hi) >> 1)

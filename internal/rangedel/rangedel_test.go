@@ -30,11 +30,11 @@ var universe = func() (keys [][]byte) {
 	return keys
 }()
 
-// flat is the model: for each key of the universe, the set of sequence numbers over it.
-type flat []map[uint64]bool
+// flatModel is the model: for each key of the universe, the set of sequence numbers over it.
+type flatModel []map[uint64]bool
 
-func newFlat(ts []Tombstone) flat {
-	f := make(flat, len(universe))
+func newFlatModel(ts []Tombstone) flatModel {
+	f := make(flatModel, len(universe))
 	for i, k := range universe {
 		f[i] = map[uint64]bool{}
 		for _, t := range ts {
@@ -47,7 +47,7 @@ func newFlat(ts []Tombstone) flat {
 }
 
 // keep empties the model at the keys outside in.
-func (f flat) keep(in func(key []byte) bool) flat {
+func (f flatModel) keep(in func(key []byte) bool) flatModel {
 	g := slices.Clone(f)
 	for i, k := range universe {
 		if !in(k) {
@@ -78,7 +78,7 @@ func requireCanonical(t failer, l List) {
 	}
 }
 
-func requireFlat(t failer, f flat, l List) {
+func requireMatchesModel(t failer, f flatModel, l List) {
 	t.Helper()
 	requireCanonical(t, l)
 	for i, k := range universe {
@@ -115,7 +115,7 @@ func TestFragmentModel(t *testing.T) {
 		before := slices.Clone(ts)
 		l := Fragment(ts)
 		require.Equal(t, before, ts, "the argument is left alone")
-		requireFlat(t, newFlat(ts), l)
+		requireMatchesModel(t, newFlatModel(ts), l)
 	})
 }
 
@@ -131,7 +131,7 @@ func TestMergeModel(t *testing.T) {
 			texts = append(texts, lists[len(lists)-1].String())
 		}
 		merged := Merge(lists...)
-		requireFlat(t, newFlat(all), merged)
+		requireMatchesModel(t, newFlatModel(all), merged)
 		require.Equal(t, Fragment(all).String(), merged.String(), "canonical: one form for one set")
 		for i := range lists {
 			require.Equal(t, texts[i], lists[i].String(), "the arguments are left alone")
@@ -151,7 +151,7 @@ func TestTruncateModel(t *testing.T) {
 		if rapid.Bool().Draw(t, "unboundedAbove") {
 			hi = nil
 		}
-		requireFlat(t, newFlat(ts).keep(func(k []byte) bool {
+		requireMatchesModel(t, newFlatModel(ts).keep(func(k []byte) bool {
 			return bytes.Compare(k, lo) >= 0 && (hi == nil || bytes.Compare(k, hi) < 0)
 		}), l.Truncate(lo, hi))
 		require.Equal(t, text, l.String(), "the list is left alone")
@@ -167,7 +167,7 @@ func TestTruncateToBoundsModel(t *testing.T) {
 		if exclusive {
 			largest.Trailer = ikey.RangeDelSentinel
 		}
-		requireFlat(t, newFlat(ts).keep(func(k []byte) bool {
+		requireMatchesModel(t, newFlatModel(ts).keep(func(k []byte) bool {
 			c := bytes.Compare(k, largest.User)
 			return bytes.Compare(k, smallest.User) >= 0 && (c < 0 || c == 0 && !exclusive)
 		}), Fragment(ts).TruncateToBounds(smallest, largest))
@@ -193,10 +193,10 @@ func FuzzFragment(f *testing.F) {
 			lo, hi = key(b[0]), key(b[1])
 		}
 		l := Fragment(ts)
-		requireFlat(t, newFlat(ts), l)
+		requireMatchesModel(t, newFlatModel(ts), l)
 		half := len(ts) / 2
 		require.Equal(t, l.String(), Merge(Fragment(ts[half:]), Fragment(ts[:half])).String())
-		requireFlat(t, newFlat(ts).keep(func(k []byte) bool {
+		requireMatchesModel(t, newFlatModel(ts).keep(func(k []byte) bool {
 			return bytes.Compare(k, lo) >= 0 && (hi == nil || bytes.Compare(k, hi) < 0)
 		}), l.Truncate(lo, hi))
 	})

@@ -17,59 +17,59 @@ type fragment struct {
 // recyclable reports whether the header has a log number.
 func (f fragment) recyclable() bool { return hasLogNum(f.typ) }
 
-// plainType maps the recyclable types to the legacy ones.
-func (f fragment) plainType() byte {
-	if f.typ > typeLast && f.typ <= recyclable+typeLast {
-		return f.typ - recyclable
+// legacyType maps the recyclable types to the legacy ones.
+func (f fragment) legacyType() byte {
+	if f.typ > typeLast && f.typ <= recyclableOffset+typeLast {
+		return f.typ - recyclableOffset
 	}
 	return f.typ
 }
 
 func hasLogNum(typ byte) bool {
-	return typ > recyclable && typ <= recyclable+typeLast || typ == typeTimestampSizeRecy || typ == typePredecessorRecy
+	return typ > recyclableOffset && typ <= recyclableOffset+typeLast || typ == typeRecyclableTimestampSize || typ == typeRecyclablePredecessor
 }
 
-// parse decodes the fragment at the start of b, which is not empty and reaches to the end of
+// parseFragment decodes the fragment at the start of b, which is not empty and reaches to the end of
 // its block or of the file.
-func parse(b []byte, logNum uint32) (fragment, state) {
-	if len(b) < LegacyHeaderLen {
+func parseFragment(b []byte, logNum uint32) (fragment, fragmentState) {
+	if len(b) < legacyHeaderLen {
 		if allZero(b) {
-			return fragment{}, zero
+			return fragment{}, fragmentZero
 		}
-		return fragment{problem: fmt.Sprintf("%d bytes of a header at the end of the file", len(b))}, bad
+		return fragment{problem: fmt.Sprintf("%d bytes of a header at the end of the file", len(b))}, fragmentBad
 	}
 	f := fragment{typ: b[6]}
 	length := int(binary.LittleEndian.Uint16(b[4:]))
 	if f.typ == typeZero && length == 0 {
-		return f, zero
+		return f, fragmentZero
 	}
-	header := LegacyHeaderLen
+	header := legacyHeaderLen
 	if f.recyclable() {
 		header = RecyclableHeaderLen
 		if len(b) < header {
 			f.problem = fmt.Sprintf("%d bytes of a header", len(b))
-			return f, bad
+			return f, fragmentBad
 		}
 		f.logNum = binary.LittleEndian.Uint32(b[7:])
 	}
 	f.size = header + length
 	switch {
-	case f.typ == typeZero || f.typ > typeTimestampSizeRecy && f.typ < typeIgnorable:
+	case f.typ == typeZero || f.typ > typeRecyclableTimestampSize && f.typ < typeIgnorable:
 		f.problem = fmt.Sprintf("unknown type %d", f.typ)
-		return f, bad
+		return f, fragmentBad
 	case f.size > len(b):
 		f.problem = fmt.Sprintf("length %d, %d bytes left", length, len(b)-header)
-		return f, bad
+		return f, fragmentBad
 	}
 	if want, got := binary.LittleEndian.Uint32(b), checksum(b[6:f.size]); want != got {
 		f.problem = fmt.Sprintf("crc32c want %08x got %08x", want, got)
-		return f, bad
+		return f, fragmentBad
 	}
 	if f.recyclable() && f.logNum != logNum {
-		return f, stale
+		return f, fragmentStale
 	}
 	f.payload = b[header:f.size:f.size]
-	return f, good
+	return f, fragmentOK
 }
 
 func allZero(b []byte) bool {

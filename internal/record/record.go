@@ -42,23 +42,23 @@ const BlockSize = 32768
 
 // Header lengths in bytes.
 const (
-	LegacyHeaderLen     = 7
+	legacyHeaderLen     = 7
 	RecyclableHeaderLen = 11
 )
 
 const (
-	typeZero   = 0
-	typeFull   = 1
-	typeFirst  = 2
-	typeMiddle = 3
-	typeLast   = 4
-	recyclable = 4 // added to the four above
+	typeZero         = 0
+	typeFull         = 1
+	typeFirst        = 2
+	typeMiddle       = 3
+	typeLast         = 4
+	recyclableOffset = 4 // added to the four above
 
-	typeSetCompression    = 9
-	typeTimestampSize     = 10
-	typeTimestampSizeRecy = 11
-	typeIgnorable         = 128
-	typePredecessorRecy   = 131
+	typeSetCompression          = 9
+	typeTimestampSize           = 10
+	typeRecyclableTimestampSize = 11
+	typeIgnorable               = 128
+	typeRecyclablePredecessor   = 131
 
 	compressionZstd = 7 // payload of typeSetCompression
 )
@@ -71,18 +71,18 @@ func checksum(b []byte) uint32 {
 	return (crc>>15 | crc<<17) + 0xa282ead8
 }
 
-// HeaderLen is the header's length in bytes for either format.
-func HeaderLen(recyclable bool) int {
+// headerLen is the header's length in bytes for either format.
+func headerLen(recyclable bool) int {
 	if recyclable {
 		return RecyclableHeaderLen
 	}
-	return LegacyHeaderLen
+	return legacyHeaderLen
 }
 
 // TrailerLen is the number of zeros that must be written at blockOffset before a fragment can
 // follow: the rest of the block where that is shorter than a header, else 0.
 func TrailerLen(blockOffset int, recyclable bool) int {
-	if room := BlockSize - blockOffset; room < HeaderLen(recyclable) {
+	if room := BlockSize - blockOffset; room < headerLen(recyclable) {
 		return room
 	}
 	return 0
@@ -90,7 +90,7 @@ func TrailerLen(blockOffset int, recyclable bool) int {
 
 // FramedLen is the number of bytes that AppendRecord adds for a record of n bytes.
 func FramedLen(blockOffset int, recyclable bool, n int) int {
-	header, total := HeaderLen(recyclable), 0
+	header, total := headerLen(recyclable), 0
 	for {
 		total += TrailerLen(blockOffset, recyclable)
 		blockOffset += TrailerLen(blockOffset, recyclable)
@@ -120,7 +120,7 @@ func AppendRecord(dst []byte, blockOffset int, logNum uint32, recyclable bool, r
 		} else if blockOffset == BlockSize {
 			blockOffset = 0
 		}
-		n := min(len(rec), BlockSize-blockOffset-HeaderLen(recyclable))
+		n := min(len(rec), BlockSize-blockOffset-headerLen(recyclable))
 		last := n == len(rec)
 		dst = AppendFragment(dst, logNum, recyclable, first, last, rec[:n])
 		if last {
@@ -132,7 +132,7 @@ func AppendRecord(dst []byte, blockOffset int, logNum uint32, recyclable bool, r
 
 // AppendFragment appends to dst a fragment, which must fit the block that dst's end lies in. first
 // and last say whether the record begins and ends with it.
-func AppendFragment(dst []byte, logNum uint32, recyc, first, last bool, payload []byte) []byte {
+func AppendFragment(dst []byte, logNum uint32, recyclable, first, last bool, payload []byte) []byte {
 	var typ byte
 	switch {
 	case first && last:
@@ -144,12 +144,12 @@ func AppendFragment(dst []byte, logNum uint32, recyc, first, last bool, payload 
 	default:
 		typ = typeMiddle
 	}
-	if recyc {
-		typ += recyclable
+	if recyclable {
+		typ += recyclableOffset
 	}
 	start := len(dst)
 	dst = append(dst, 0, 0, 0, 0, byte(len(payload)), byte(len(payload)>>8), typ)
-	if recyc {
+	if recyclable {
 		dst = binary.LittleEndian.AppendUint32(dst, logNum)
 	}
 	dst = append(dst, payload...)
@@ -158,7 +158,7 @@ func AppendFragment(dst []byte, logNum uint32, recyc, first, last bool, payload 
 }
 
 // CompressionHeaderLen is the number of bytes that AppendCompression adds.
-const CompressionHeaderLen = LegacyHeaderLen + 4
+const CompressionHeaderLen = legacyHeaderLen + 4
 
 // AppendCompression appends to dst, a file still empty, the fragment which says that the records
 // that follow are zstd frames.

@@ -47,9 +47,9 @@ func TestBytes(t *testing.T) {
 	legacy := AppendRecord(nil, 0, 0, false, []byte("foo"))
 	require.Equal(t, fmt.Sprintf("%08x", checksum([]byte("\x01foo")))+" 3 1 foo",
 		fmt.Sprintf("%08x %d %d %s", binary.LittleEndian.Uint32(legacy), binary.LittleEndian.Uint16(legacy[4:]), legacy[6], legacy[7:]))
-	recycl := AppendRecord(nil, 0, 9, true, []byte("foo"))
-	require.Len(t, recycl, 14)
-	require.Equal(t, []byte{3, 0, 5, 9, 0, 0, 0, 'f', 'o', 'o'}, recycl[4:])
+	recyclable := AppendRecord(nil, 0, 9, true, []byte("foo"))
+	require.Len(t, recyclable, 14)
+	require.Equal(t, []byte{3, 0, 5, 9, 0, 0, 0, 'f', 'o', 'o'}, recyclable[4:])
 	// The crc32c of "123456789" is e3069283 (RFC 3720); the mask is RocksDB's.
 	crc := uint32(0xe3069283)
 	require.Equal(t, crc>>15|crc<<17, checksum([]byte("123456789"))-0xa282ead8)
@@ -60,17 +60,17 @@ func TestBytes(t *testing.T) {
 func TestRoundTrip(t *testing.T) {
 	lengths := []int{0, 1, 2, 10, 11, 12, 100, 4096, BlockSize - 22, BlockSize - 12, BlockSize - 11, BlockSize - 10,
 		BlockSize - 7, BlockSize, BlockSize + 1, 2*BlockSize - 22, 2 * BlockSize, 99_999, 100_000}
-	for _, recyc := range []bool{false, true} {
+	for _, recyclable := range []bool{false, true} {
 		for at := 0; at <= BlockSize; at++ {
 			n := lengths[at%len(lengths)]
 			if at < 40 || at > BlockSize-40 {
 				for _, n := range lengths {
-					roundTrip(t, recyc, at, n)
+					roundTrip(t, recyclable, at, n)
 				}
 				continue
 			}
 			if at%31 == 0 {
-				roundTrip(t, recyc, at, n)
+				roundTrip(t, recyclable, at, n)
 			}
 		}
 	}
@@ -83,24 +83,24 @@ func TestRoundTripLengths(t *testing.T) {
 	}
 }
 
-func roundTrip(t *testing.T, recyc bool, at, n int) {
-	header := HeaderLen(recyc)
+func roundTrip(t *testing.T, recyclable bool, at, n int) {
+	header := headerLen(recyclable)
 	var file []byte
 	// A record before it ends exactly at at, where a record can.
 	before := at - header
 	if before >= 0 {
-		file = AppendRecord(nil, 0, 7, recyc, bigContent[:before])
+		file = AppendRecord(nil, 0, 7, recyclable, bigContent[:before])
 	} else if at > 0 {
 		return
 	}
 	if len(file) != at {
 		t.Fatalf("first record of %d ends at %d, want %d", before, len(file), at)
 	}
-	file = AppendRecord(file, at, 7, recyc, bigContent[1:1+n])
-	if want := at + FramedLen(at, recyc, n); len(file) != want {
+	file = AppendRecord(file, at, 7, recyclable, bigContent[1:1+n])
+	if want := at + FramedLen(at, recyclable, n); len(file) != want {
 		t.Fatalf("at %d, %d bytes: FramedLen says end %d, got %d", at, n, want, len(file))
 	}
-	file = AppendRecord(file, len(file)%BlockSize, 7, recyc, []byte("end"))
+	file = AppendRecord(file, len(file)%BlockSize, 7, recyclable, []byte("end"))
 	r := NewReader(bytes.NewReader(file), "f", 7)
 	for i, want := range [][]byte{bigContent[:max(before, 0)], bigContent[1 : 1+n], []byte("end")} {
 		if i == 0 && before < 0 {
@@ -108,7 +108,7 @@ func roundTrip(t *testing.T, recyc bool, at, n int) {
 		}
 		rec, err := r.Next()
 		if err != nil || !bytes.Equal(rec, want) {
-			t.Fatalf("recyclable %v at %d, %d bytes: record %d: %d bytes, %v", recyc, at, n, i, len(rec), err)
+			t.Fatalf("recyclable %v at %d, %d bytes: record %d: %d bytes, %v", recyclable, at, n, i, len(rec), err)
 		}
 	}
 	if _, err := r.Next(); err != io.EOF {
@@ -136,9 +136,9 @@ func TestWriter(t *testing.T) {
 	}
 }
 
-type failing struct{ left int }
+type failingWriter struct{ left int }
 
-func (f *failing) Write(p []byte) (int, error) {
+func (f *failingWriter) Write(p []byte) (int, error) {
 	n := min(f.left, len(p))
 	f.left -= n
 	if n < len(p) {
@@ -147,8 +147,8 @@ func (f *failing) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-func TestWriterErrorSticks(t *testing.T) {
-	w := NewWriter(&failing{left: 100}, 0, false)
+func TestWriterErrorIsSticky(t *testing.T) {
+	w := NewWriter(&failingWriter{left: 100}, 0, false)
 	require.NoError(t, w.Write(make([]byte, 50)))
 	require.EqualError(t, w.Write(make([]byte, 50)), "disk on fire")
 	require.EqualError(t, w.Write(nil), "disk on fire")
@@ -156,10 +156,10 @@ func TestWriterErrorSticks(t *testing.T) {
 }
 
 // file makes records of the given lengths and returns where each starts.
-func file(recyc bool, logNum uint32, lengths ...int) (b []byte, starts []int) {
+func file(recyclable bool, logNum uint32, lengths ...int) (b []byte, starts []int) {
 	for i, n := range lengths {
 		starts = append(starts, len(b))
-		b = AppendRecord(b, len(b)%BlockSize, logNum, recyc, content(n, i))
+		b = AppendRecord(b, len(b)%BlockSize, logNum, recyclable, content(n, i))
 	}
 	return b, starts
 }
@@ -167,8 +167,8 @@ func file(recyc bool, logNum uint32, lengths ...int) (b []byte, starts []int) {
 // TestTornTail cuts and damages the last record in every way: all before it must be read, and
 // the end must be torn, or clean where nothing of the record is left.
 func TestTornTail(t *testing.T) {
-	for _, recyc := range []bool{false, true} {
-		good, starts := file(recyc, 3, 100, 40_000, 700, 70_000)
+	for _, recyclable := range []bool{false, true} {
+		good, starts := file(recyclable, 3, 100, 40_000, 700, 70_000)
 		last := starts[3]
 		for cut := last; cut < len(good); cut += 1009 {
 			recs, err := readAll(t, good[:cut], 3)
@@ -194,8 +194,8 @@ func TestTornTail(t *testing.T) {
 
 // TestCorruption damages a record that others follow.
 func TestCorruption(t *testing.T) {
-	for _, recyc := range []bool{false, true} {
-		good, starts := file(recyc, 3, 100, 40_000, 700, 300)
+	for _, recyclable := range []bool{false, true} {
+		good, starts := file(recyclable, 3, 100, 40_000, 700, 300)
 		for at := starts[1]; at < starts[2]; at += 401 {
 			bad := bytes.Clone(good)
 			bad[at] ^= 0x40
@@ -214,9 +214,9 @@ func TestCorruption(t *testing.T) {
 
 // TestZeroTail reads files whose preallocated rest is zeros.
 func TestZeroTail(t *testing.T) {
-	for _, recyc := range []bool{false, true} {
+	for _, recyclable := range []bool{false, true} {
 		for _, n := range []int{0, 100, BlockSize - 12, BlockSize - 8, BlockSize, 50_000} {
-			good, _ := file(recyc, 3, n)
+			good, _ := file(recyclable, 3, n)
 			recs, err := readAll(t, append(good, make([]byte, 3*BlockSize)...), 3)
 			require.Equal(t, io.EOF, err)
 			require.Len(t, recs, 1)
@@ -224,14 +224,14 @@ func TestZeroTail(t *testing.T) {
 	}
 }
 
-// TestStaleDetectionFires overwrites the start of a recycled file: the old log's records must
+// TestStaleRecordsEndLog overwrites the start of a recycled file: the old log's records must
 // not come back, and reading under the wrong number must give nothing at all. The control
 // shows that with one number for both lives they would come back.
-func TestStaleDetectionFires(t *testing.T) {
+func TestStaleRecordsEndLog(t *testing.T) {
 	old, starts := file(true, 3, 1000, 1000, 1000, 1000)
-	young, _ := file(true, 4, 1000, 1000)
-	require.Equal(t, starts[2], len(young))
-	recycled := append(bytes.Clone(young), old[len(young):]...)
+	newer, _ := file(true, 4, 1000, 1000)
+	require.Equal(t, starts[2], len(newer))
+	recycled := append(bytes.Clone(newer), old[len(newer):]...)
 
 	recs, err := readAll(t, recycled, 4)
 	require.Equal(t, io.EOF, err)
@@ -247,11 +247,11 @@ func TestStaleDetectionFires(t *testing.T) {
 	require.Len(t, recs, 4)
 }
 
-// TestStaleCutsRecord ends a record of the new life in the old one's fragments.
-func TestStaleCutsRecord(t *testing.T) {
+// TestRecordEndsInStaleFragment ends a record of the new life in the old one's fragments.
+func TestRecordEndsInStaleFragment(t *testing.T) {
 	old, _ := file(true, 3, 200_000)
-	young, _ := file(true, 4, 100, 100_000)
-	recycled := append(young[:2*BlockSize], old[2*BlockSize:]...)
+	newer, _ := file(true, 4, 100, 100_000)
+	recycled := append(newer[:2*BlockSize], old[2*BlockSize:]...)
 	recs, err := readAll(t, recycled, 4)
 	require.Len(t, recs, 1)
 	var torn *TornError
@@ -360,7 +360,7 @@ func TestResyncAlign(t *testing.T) {
 	}
 }
 
-func TestErrorTexts(t *testing.T) {
+func TestErrorMessages(t *testing.T) {
 	good, _ := file(true, 3, 100)
 	good[20] ^= 1
 	_, err := readAll(t, good, 3)
@@ -368,8 +368,8 @@ func TestErrorTexts(t *testing.T) {
 }
 
 func FuzzReader(f *testing.F) {
-	for _, recyc := range []bool{false, true} {
-		good, _ := file(recyc, 3, 10, 40_000, 0, 700)
+	for _, recyclable := range []bool{false, true} {
+		good, _ := file(recyclable, 3, 10, 40_000, 0, 700)
 		f.Add(good)
 		f.Add(good[:len(good)-5])
 	}

@@ -90,14 +90,14 @@ func Decompress(dst, body []byte, dict *Dict) (int, error) {
 	return n, err
 }
 
-// stream appends what the frames of src hold to dst, limit bytes at most.
-func stream(dst, src []byte, limit int) ([]byte, error) {
+// decompressStream appends what the frames of src hold to dst, limit bytes at most.
+func decompressStream(dst, src []byte, limit int) ([]byte, error) {
 	r := zstd.NewReader(bytes.NewReader(src))
 	defer r.Close()
 	buf := bytes.NewBuffer(dst)
 	n, err := io.Copy(buf, io.LimitReader(r, int64(limit)+1))
 	if err == nil && n > int64(limit) {
-		err = tooLong(limit)
+		err = errTooLong(limit)
 	}
 	return buf.Bytes(), err
 }

@@ -16,12 +16,12 @@ import (
 	"fmt"
 )
 
-// Magic is the four bytes that begin a frame, little-endian.
-const Magic = 0xfd2fb528
+// frameMagic is the four bytes that begin a frame, little-endian.
+const frameMagic = 0xfd2fb528
 
 var errTooShort = errors.New("compressed bytes end early")
 
-func tooLong(limit int) error { return fmt.Errorf("more than %d bytes", limit) }
+func errTooLong(limit int) error { return fmt.Errorf("more than %d bytes", limit) }
 
 // A stored frame is a header that states a size of four bytes, and blocks of at most maxBlock bytes,
 // each behind a header of three.
@@ -41,7 +41,7 @@ func StoredLen(n int) int {
 
 // AppendStored appends to dst a frame that holds src, of less than 4 GiB, without compressing it.
 func AppendStored(dst, src []byte) []byte {
-	dst = binary.LittleEndian.AppendUint32(dst, Magic)
+	dst = binary.LittleEndian.AppendUint32(dst, frameMagic)
 	dst = append(dst, singleSegment|size4)
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(src)))
 	for {
@@ -58,20 +58,20 @@ func AppendStored(dst, src []byte) []byte {
 	}
 }
 
-// Starts reports whether b begins as a frame does.
-func Starts(b []byte) bool { return len(b) >= 4 && binary.LittleEndian.Uint32(b) == Magic }
+// HasMagic reports whether b begins as a frame does.
+func HasMagic(b []byte) bool { return len(b) >= 4 && binary.LittleEndian.Uint32(b) == frameMagic }
 
 // ContentSize returns the length that a frame states in its header, if it does.
 func ContentSize(frame []byte) (size uint64, ok bool) {
 	h, err := parseHeader(frame)
-	return h.size, err == nil && h.sized
+	return h.size, err == nil && h.hasSize
 }
 
 // header is what a frame begins with (RFC 8878, section 3.1.1.1).
 type header struct {
 	len      int
 	size     uint64 // of what the frame holds
-	sized    bool   // size is stated
+	hasSize  bool   // size is stated
 	checksum bool   // four bytes follow the last block
 }
 
@@ -79,14 +79,14 @@ func parseHeader(frame []byte) (h header, err error) {
 	if len(frame) < 5 {
 		return h, errTooShort
 	}
-	if !Starts(frame) {
+	if !HasMagic(frame) {
 		return h, errors.New("no zstd frame")
 	}
 	d := frame[4]
 	single := d >> 5 & 1
 	at := 5 + int(1-single) + [4]int{0, 1, 2, 4}[d&3]
 	n := [4]int{int(single), 2, 4, 8}[d>>6]
-	h = header{len: at + n, sized: n > 0, checksum: d>>2&1 == 1}
+	h = header{len: at + n, hasSize: n > 0, checksum: d>>2&1 == 1}
 	if len(frame) < h.len {
 		return h, errTooShort
 	}
@@ -128,9 +128,9 @@ func cutFrame(src []byte) (frame, rest []byte, h header, err error) {
 	return src[:end], src[end:], h, nil
 }
 
-// Frames appends to dst what the frames of src, one or more, hold together, and returns it. More
+// DecompressFrames appends to dst what the frames of src, one or more, hold together, and returns it. More
 // than limit bytes is an error.
-func Frames(dst, src []byte, limit int) (out []byte, err error) {
+func DecompressFrames(dst, src []byte, limit int) (out []byte, err error) {
 	start := len(dst)
 	for more := true; more; more = len(src) > 0 {
 		var frame []byte
@@ -139,11 +139,11 @@ func Frames(dst, src []byte, limit int) (out []byte, err error) {
 			return dst, err
 		}
 		left := limit - (len(dst) - start)
-		if h.sized && h.size > uint64(left) {
-			return dst, tooLong(limit)
+		if h.hasSize && h.size > uint64(left) {
+			return dst, errTooLong(limit)
 		}
-		if !h.sized || h.size > uint64(firstGuess+64*len(frame)) { // a size that may be a lie is not trusted with memory
-			if dst, err = stream(dst, frame, left); err != nil {
+		if !h.hasSize || h.size > uint64(trustedSize+64*len(frame)) { // a size that may be a lie is not trusted with memory
+			if dst, err = decompressStream(dst, frame, left); err != nil {
 				return dst, err
 			}
 			continue
@@ -161,5 +161,5 @@ func Frames(dst, src []byte, limit int) (out []byte, err error) {
 	return dst, nil
 }
 
-// firstGuess is how much Frames allocates in any case because a header says so.
-const firstGuess = 1 << 20
+// trustedSize is how much Frames allocates in any case because a header says so.
+const trustedSize = 1 << 20

@@ -142,7 +142,7 @@ func (d *Dict) decoder() (*zstd.Decoder, error) {
 }
 
 // stream appends what the frames of src hold to dst, limit bytes at most.
-func stream(dst, src []byte, limit int) ([]byte, error) {
+func decompressStream(dst, src []byte, limit int) ([]byte, error) {
 	dec, err := zstd.NewReader(bytes.NewReader(src), zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxSize))
 	if err != nil {
 		return dst, err
@@ -151,7 +151,7 @@ func stream(dst, src []byte, limit int) ([]byte, error) {
 	buf := bytes.NewBuffer(dst)
 	n, err := io.Copy(buf, io.LimitReader(dec, int64(limit)+1))
 	if err == nil && n > int64(limit) {
-		err = tooLong(limit)
+		err = errTooLong(limit)
 	}
 	return buf.Bytes(), err
 }

@@ -212,7 +212,7 @@ func TestIndexEncoding(t *testing.T) {
 	})
 }
 
-func TestTTLIsRefusedByName(t *testing.T) {
+func TestUnsupportedFeatures(t *testing.T) {
 	var u *UnsupportedError
 	_, err := DecodeIndex([]byte{0, 1, 'x'})
 	require.ErrorAs(t, err, &u)
@@ -241,9 +241,9 @@ func TestTTLIsRefusedByName(t *testing.T) {
 	}
 }
 
-// TestEveryFlippedByteIsSeen flips each byte of a small file: what is read afterwards is an
+// TestEveryByteFlipped flips each byte of a small file: what is read afterwards is an
 // error or what was written.
-func TestEveryFlippedByteIsSeen(t *testing.T) {
+func TestEveryByteFlipped(t *testing.T) {
 	m := vfs.NewMem()
 	ps := randomPairs(rand.New(rand.NewPCG(3, 3)), 4, 60)
 	xs, _ := writeBlob(t, m, "1.blob", WriterOptions{FileNum: 1, Compression: block.Zstd}, ps)
@@ -256,27 +256,27 @@ func TestEveryFlippedByteIsSeen(t *testing.T) {
 		require.NoError(t, err)
 		r, err := Open(f, ReaderOptions{FileNum: 1})
 		if err != nil {
-			requireBadBytes(t, err, "bad.blob")
+			requireFileError(t, err, "bad.blob")
 			continue
 		}
 		_, err = r.Verify(context.Background(), nil)
-		requireBadBytes(t, err, "bad.blob")
+		requireFileError(t, err, "bad.blob")
 		for i, p := range ps {
 			if v, err := r.Get(p.key, xs[i]); err == nil {
 				require.True(t, bytes.Equal(p.value, v), "byte %d: a wrong value", at)
 			} else {
-				requireBadBytes(t, err, "bad.blob")
+				requireFileError(t, err, "bad.blob")
 			}
 		}
 		require.NoError(t, r.Close())
 	}
 }
 
-// requireBadBytes wants an error that names the file.
-func requireBadBytes(t require.TestingT, err error, file string) {
+// requireFileError wants an error that names the file.
+func requireFileError(t require.TestingT, err error, file string) {
 	var u *UnsupportedError
 	if errors.As(err, &u) {
-		require.Equal(t, file, u.File)
+		require.Equal(t, file, u.file)
 		return
 	}
 	ce, ok := corrupt.As(err)
@@ -284,8 +284,8 @@ func requireBadBytes(t require.TestingT, err error, file string) {
 	require.Equal(t, file, ce.File)
 }
 
-// TestKilledWriter cuts a file at every length: the walk yields exactly the whole records.
-func TestKilledWriter(t *testing.T) {
+// TestTruncatedFile cuts a file at every length: the walk yields exactly the whole records.
+func TestTruncatedFile(t *testing.T) {
 	m := vfs.NewMem()
 	ps := randomPairs(rand.New(rand.NewPCG(4, 4)), 5, 40)
 	xs, _ := writeBlob(t, m, "1.blob", WriterOptions{FileNum: 1}, ps)
@@ -321,7 +321,7 @@ func TestKilledWriter(t *testing.T) {
 	f, err := m.Open("cut.blob", vfs.Buffered)
 	require.NoError(t, err)
 	_, err = Open(f, ReaderOptions{})
-	requireBadBytes(t, err, "cut.blob")
+	requireFileError(t, err, "cut.blob")
 }
 
 func TestWrongIndexes(t *testing.T) {
@@ -342,7 +342,7 @@ func TestWrongIndexes(t *testing.T) {
 		x := xs[1]
 		change(&x)
 		_, err := r.Get(ps[1].key, x)
-		requireBadBytes(t, err, "1.blob")
+		requireFileError(t, err, "1.blob")
 		require.Error(t, err, name)
 	}
 	x := xs[1]
@@ -393,7 +393,7 @@ func (f *failingFile) ReadAt(p []byte, off int64) (int, error) {
 	return f.File.ReadAt(p, off)
 }
 
-func TestWriterErrorsStay(t *testing.T) {
+func TestWriterErrorIsSticky(t *testing.T) {
 	m := vfs.NewMem()
 	f, err := m.Create("1.blob", vfs.Direct)
 	require.NoError(t, err)

@@ -16,15 +16,15 @@ const unitBytes = 16
 // maxUnits bounds what is remembered of a file: records behind 64 GiB count as live.
 const maxUnits = 1 << 32
 
-// Dead is the part of one blob file whose records no table refers to any more. It only grows, so
+// DeadSet is the part of one blob file whose records no table refers to any more. It only grows, so
 // every union of what is known of a file is right, if maybe less than all. The zero value is
 // empty. It belongs to one goroutine at a time.
-type Dead struct {
+type DeadSet struct {
 	units roaring.Bitmap // those that lie wholly inside dead records
 }
 
 // Add notes that no table refers any more to the record of a key of keyLen bytes that x points to.
-func (d *Dead) Add(keyLen int, x Index) {
+func (d *DeadSet) Add(keyLen int, x Index) {
 	if start, end, ok := recordBounds(keyLen, x); ok {
 		d.units.AddRange((start+unitBytes-1)/unitBytes, min(end/unitBytes, maxUnits))
 	}
@@ -40,20 +40,20 @@ func recordBounds(keyLen int, x Index) (start, end uint64, ok bool) {
 }
 
 // Union adds what o knows. A nil o knows nothing.
-func (d *Dead) Union(o *Dead) {
+func (d *DeadSet) Union(o *DeadSet) {
 	if o != nil {
 		d.units.Or(&o.units)
 	}
 }
 
 // Clone returns a copy of its own.
-func (d *Dead) Clone() *Dead { return &Dead{units: *d.units.Clone()} }
+func (d *DeadSet) Clone() *DeadSet { return &DeadSet{units: *d.units.Clone()} }
 
 // Empty reports whether nothing is dead.
-func (d *Dead) Empty() bool { return d == nil || d.units.IsEmpty() }
+func (d *DeadSet) Empty() bool { return d == nil || d.units.IsEmpty() }
 
 // runs yields the dead stretches in ascending order, in units, the seams between them included.
-func (d *Dead) runs() iter.Seq2[uint64, uint64] {
+func (d *DeadSet) runs() iter.Seq2[uint64, uint64] {
 	return func(yield func(from, end uint64) bool) {
 		var from, end uint64
 		for next, nextEnd := range d.units.Ranges() {
@@ -77,7 +77,7 @@ func (d *Dead) runs() iter.Seq2[uint64, uint64] {
 // Holes yields, in ascending order, the offset and the length of every stretch of whole pages, of
 // page bytes, in which everything is dead. With since it yields only those that are larger than
 // they would be without what since adds, or may be.
-func (d *Dead) Holes(page int64, since *Dead) iter.Seq2[int64, int64] {
+func (d *DeadSet) Holes(page int64, since *DeadSet) iter.Seq2[int64, int64] {
 	return func(yield func(off, n int64) bool) {
 		for from, end := range d.runs() {
 			off := (int64(from)*unitBytes + page - 1) / page * page
@@ -93,17 +93,17 @@ func (d *Dead) Holes(page int64, since *Dead) iter.Seq2[int64, int64] {
 }
 
 // HoleBytes is the sum of all Holes.
-func (d *Dead) HoleBytes(page int64) (sum int64) {
+func (d *DeadSet) HoleBytes(page int64) (sum int64) {
 	for _, n := range d.Holes(page, nil) {
 		sum += n
 	}
 	return sum
 }
 
-// skip returns a function for a walk through the file. For the offset at of a record, which only
+// skipper returns a function for a walk through the file. For the offset at of a record, which only
 // grows from call to call, it tells at which unit a dead record there is known to have ended, with
 // every dead one behind it; ok is false where the record is not dead. stop ends the walk.
-func (d *Dead) skip() (next func(at int64) (end int64, ok bool), stop func()) {
+func (d *DeadSet) skipper() (next func(at int64) (end int64, ok bool), stop func()) {
 	run, stop := iter.Pull2(d.runs())
 	from, end, more := run()
 	return func(at int64) (int64, bool) {
@@ -117,7 +117,7 @@ func (d *Dead) skip() (next func(at int64) (end int64, ok bool), stop func()) {
 
 // Encode appends d for DecodeDead: the number of its stretches, and for each how many units lie
 // between it and the one before and how many it has, all varints.
-func (d *Dead) Encode(dst []byte) []byte {
+func (d *DeadSet) Encode(dst []byte) []byte {
 	n := 0
 	for range d.runs() {
 		n++
@@ -132,9 +132,9 @@ func (d *Dead) Encode(dst []byte) []byte {
 	return dst
 }
 
-// DecodeDead reads what Encode wrote and returns the bytes behind it.
-func DecodeDead(b []byte) (*Dead, []byte, error) {
-	d := &Dead{}
+// DecodeDeadSet reads what Encode wrote and returns the bytes behind it.
+func DecodeDeadSet(b []byte) (*DeadSet, []byte, error) {
+	d := &DeadSet{}
 	n, rest, ok := uvarint(b)
 	last := uint64(0)
 	for ; ok && n > 0; n-- {
@@ -165,14 +165,14 @@ func uvarint(b []byte) (v uint64, rest []byte, ok bool) {
 	return v, b[n:], true
 }
 
-// Live is the part of one blob file to which tables refer. The zero value is empty.
-type Live struct {
+// LiveSet is the part of one blob file to which tables refer. The zero value is empty.
+type LiveSet struct {
 	Count, Bytes uint64         // of the records added, counted as Info counts them
 	units        roaring.Bitmap // those that a live record touches
 }
 
 // Add notes a reference to the record of a key of keyLen bytes that x points to.
-func (l *Live) Add(keyLen int, x Index) {
+func (l *LiveSet) Add(keyLen int, x Index) {
 	l.Count++
 	l.Bytes += uint64(RecordHeaderLen+keyLen) + x.Size
 	if start, end, ok := recordBounds(keyLen, x); ok && start/unitBytes < maxUnits {
@@ -180,9 +180,9 @@ func (l *Live) Add(keyLen int, x Index) {
 	}
 }
 
-// Rest is what is dead once every reference to a file has been added. end is where its records end.
-func (l *Live) Rest(end int64) *Dead {
-	d := &Dead{}
+// Complement is what is dead once every reference to a file has been added. end is where its records end.
+func (l *LiveSet) Complement(end int64) *DeadSet {
+	d := &DeadSet{}
 	if from, to := uint64((HeaderLen+unitBytes-1)/unitBytes), min(uint64(end)/unitBytes, maxUnits); from < to {
 		d.units.AddRange(from, to)
 		d.units.AndNot(&l.units)

@@ -16,38 +16,38 @@ import (
 // deadCase is a file of which some records are dead, as the compactions that met them said and
 // as the references that are left say.
 type deadCase struct {
-	m       *vfs.Mem
-	records []pair
-	xs      []Index
-	dead    []bool
-	told    *Dead // by the records that died
-	found   *Dead // by those that live
+	m         *vfs.Mem
+	records   []pair
+	xs        []Index
+	dead      []bool
+	fromDrops *DeadSet // by the records that died
+	fromRefs  *DeadSet // by those that live
 }
 
 func drawDead(t *rapid.T) deadCase {
-	c := deadCase{m: vfs.NewMem(), told: &Dead{}}
+	c := deadCase{m: vfs.NewMem(), fromDrops: &DeadSet{}}
 	for i := range rapid.IntRange(1, 30).Draw(t, "records") {
 		n := rapid.OneOf(rapid.IntRange(0, 40), rapid.IntRange(0, 20_000)).Draw(t, "bytes")
 		c.records = append(c.records, pair{fmt.Appendf(nil, "%0*d", rapid.IntRange(1, 40).Draw(t, "key"), i), make([]byte, n)})
 		c.dead = append(c.dead, rapid.Bool().Draw(t, "dead"))
 	}
 	c.xs, _ = writeBlob(t, c.m, "1.blob", WriterOptions{FileNum: 1}, c.records)
-	var live Live
+	var live LiveSet
 	for i, x := range c.xs {
 		if c.dead[i] {
-			c.told.Add(len(c.records[i].key), x)
+			c.fromDrops.Add(len(c.records[i].key), x)
 		} else {
 			live.Add(len(c.records[i].key), x)
 		}
 	}
 	r := openBlob(t, c.m, "1.blob", ReaderOptions{FileNum: 1})
-	c.found = live.Rest(r.End())
+	c.fromRefs = live.Complement(r.End())
 	require.NoError(t, r.Close())
 	return c
 }
 
 // holes returns the pages that may be given back.
-func (c deadCase) holes(d *Dead) map[int64]bool {
+func (c deadCase) holes(d *DeadSet) map[int64]bool {
 	pages := map[int64]bool{}
 	for off, n := range d.Holes(vfs.HoleUnit, nil) {
 		for end := off + n; off < end; off += vfs.HoleUnit {
@@ -57,9 +57,9 @@ func (c deadCase) holes(d *Dead) map[int64]bool {
 	return pages
 }
 
-// TestHolesAreTheDeadPages compares the holes with a map of the file byte by byte, whichever way
+// TestHolesMatchDeadPages compares the holes with a map of the file byte by byte, whichever way
 // the dead records became known.
-func TestHolesAreTheDeadPages(t *testing.T) {
+func TestHolesMatchDeadPages(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := drawDead(t)
 		size := int64(c.xs[len(c.xs)-1].Offset + c.xs[len(c.xs)-1].Size)
@@ -75,15 +75,15 @@ func TestHolesAreTheDeadPages(t *testing.T) {
 				want[off] = true
 			}
 		}
-		require.Equal(t, want, c.holes(c.told))
-		require.Equal(t, want, c.holes(c.found))
-		require.EqualValues(t, len(want)*vfs.HoleUnit, c.told.HoleBytes(vfs.HoleUnit))
+		require.Equal(t, want, c.holes(c.fromDrops))
+		require.Equal(t, want, c.holes(c.fromRefs))
+		require.EqualValues(t, len(want)*vfs.HoleUnit, c.fromDrops.HoleBytes(vfs.HoleUnit))
 
 		// In two steps, in any order: what the second adds holds every page that is new.
-		first, second := &Dead{}, &Dead{}
+		first, second := &DeadSet{}, &DeadSet{}
 		for i, x := range c.xs {
 			if c.dead[i] {
-				[]*Dead{first, second}[rapid.IntRange(0, 1).Draw(t, "step")].Add(len(c.records[i].key), x)
+				[]*DeadSet{first, second}[rapid.IntRange(0, 1).Draw(t, "step")].Add(len(c.records[i].key), x)
 			}
 		}
 		had := c.holes(first)
@@ -102,12 +102,12 @@ func TestHolesAreTheDeadPages(t *testing.T) {
 
 // TestVerifyPassesOverHoles: with every dead page given back, the records that live are verified,
 // all of them and no other, and a damaged one is found.
-func TestVerifyPassesOverHoles(t *testing.T) {
+func TestVerifySkipsHoles(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := drawDead(t)
 		f, err := c.m.OpenReadWrite("1.blob", vfs.Direct)
 		require.NoError(t, err)
-		for off, n := range c.told.Holes(vfs.HoleUnit, nil) {
+		for off, n := range c.fromDrops.Holes(vfs.HoleUnit, nil) {
 			require.NoError(t, f.PunchHole(off, n))
 		}
 		require.NoError(t, f.Close())
@@ -121,7 +121,7 @@ func TestVerifyPassesOverHoles(t *testing.T) {
 				require.NoError(t, err)
 			}
 		}
-		for _, d := range []*Dead{c.told, c.found} {
+		for _, d := range []*DeadSet{c.fromDrops, c.fromRefs} {
 			st, err := r.Verify(context.Background(), d)
 			require.NoError(t, err)
 			require.EqualValues(t, len(live), st.Records)
@@ -135,62 +135,62 @@ func TestVerifyPassesOverHoles(t *testing.T) {
 		putFile(t, c.m, "2.blob", b)
 		bad := openBlob(t, c.m, "2.blob", ReaderOptions{FileNum: 1})
 		defer bad.Close()
-		_, err = bad.Verify(context.Background(), c.found)
-		requireBadBytes(t, err, "2.blob")
+		_, err = bad.Verify(context.Background(), c.fromRefs)
+		requireFileError(t, err, "2.blob")
 	})
 }
 
 // TestVerifyBehindDeadRecordsOfEveryLength: wherever a dead stretch ends, the walk goes on at the
 // record behind it, also where the units are so many that roaring keeps a map of bits, of which
 // its NextAbsentValue reads the seam of two words as a gap (v2.30.0).
-func TestVerifyBehindDeadRecordsOfEveryLength(t *testing.T) {
+func TestVerifyResumesAfterDeadRecords(t *testing.T) {
 	for n := range 1100 {
-		c := deadCase{m: vfs.NewMem(), told: &Dead{}}
+		c := deadCase{m: vfs.NewMem(), fromDrops: &DeadSet{}}
 		for _, size := range []int{10, 10, n, 10, 70_000, 10} {
 			c.records = append(c.records, pair{fmt.Appendf(nil, "%d", len(c.records)), make([]byte, size)})
 		}
 		c.xs, _ = writeBlob(t, c.m, "1.blob", WriterOptions{FileNum: 1}, c.records)
 		for i := 0; i < len(c.xs); i += 2 {
-			c.told.Add(1, c.xs[i])
+			c.fromDrops.Add(1, c.xs[i])
 		}
 		r := openBlob(t, c.m, "1.blob", ReaderOptions{FileNum: 1})
-		st, err := r.Verify(context.Background(), c.told)
+		st, err := r.Verify(context.Background(), c.fromDrops)
 		require.NoError(t, err, "behind %d bytes", n)
 		require.EqualValues(t, 3, st.Records)
 		require.NoError(t, r.Close())
 	}
 }
 
-func TestDeadEncoding(t *testing.T) {
+func TestDeadSetEncoding(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := drawDead(t)
-		b := append(c.told.Encode([]byte{7}), "rest"...)
-		d, rest, err := DecodeDead(b[1:])
+		b := append(c.fromDrops.Encode([]byte{7}), "rest"...)
+		d, rest, err := DecodeDeadSet(b[1:])
 		require.NoError(t, err)
 		require.Equal(t, "rest", string(rest))
-		require.Equal(t, maps.Collect(c.told.runs()), maps.Collect(d.runs()))
-		require.Equal(t, maps.Collect(c.found.runs()), maps.Collect(d.runs()))
+		require.Equal(t, maps.Collect(c.fromDrops.runs()), maps.Collect(d.runs()))
+		require.Equal(t, maps.Collect(c.fromRefs.runs()), maps.Collect(d.runs()))
 		for n := 1; n < len(b)-4; n++ {
-			_, _, err := DecodeDead(b[1:n])
+			_, _, err := DecodeDeadSet(b[1:n])
 			require.Error(t, err)
 		}
 	})
 	for _, bad := range []string{"\x01\x00\x00", "\x01\xff\xff\xff\xff\x0f\x02", "\x01\x02\x80\x80\x80\x80\x80\x80\x80\x80\x80\x01", "\x02\x00\x01\x00"} {
-		_, _, err := DecodeDead([]byte(bad))
+		_, _, err := DecodeDeadSet([]byte(bad))
 		require.Error(t, err, "%q", bad)
 	}
-	require.True(t, (*Dead)(nil).Empty())
+	require.True(t, (*DeadSet)(nil).Empty())
 }
 
 // TestDeadOfBadIndexes: an index that points outside every file kills nothing.
-func TestDeadOfBadIndexes(t *testing.T) {
-	var d Dead
-	var l Live
+func TestDeadSetIgnoresInvalidIndexes(t *testing.T) {
+	var d DeadSet
+	var l LiveSet
 	for _, x := range []Index{{}, {Offset: 40, Size: 10}, {Offset: 1 << 20, Size: ^uint64(0)}, {Offset: 1 << 60, Size: 1 << 20}} {
 		d.Add(20, x)
 		l.Add(20, x)
 	}
 	require.True(t, d.Empty())
-	require.EqualValues(t, 4096-32, l.Rest(4096).units.GetCardinality()*unitBytes)
-	require.True(t, l.Rest(10).Empty())
+	require.EqualValues(t, 4096-32, l.Complement(4096).units.GetCardinality()*unitBytes)
+	require.True(t, l.Complement(10).Empty())
 }

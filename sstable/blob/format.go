@@ -63,16 +63,16 @@ const (
 
 // UnsupportedError is returned for well-formed bytes that use a feature we do not read.
 type UnsupportedError struct {
-	File string // base name; "" for an index
-	What string
+	file    string // base name; "" for an index
+	feature string
 }
 
 // Error names the feature.
 func (e *UnsupportedError) Error() string {
-	if e.File == "" {
-		return "blob index: " + e.What + " is not supported"
+	if e.file == "" {
+		return "blob index: " + e.feature + " is not supported"
 	}
-	return fmt.Sprintf("blob file %s: %s is not supported", e.File, e.What)
+	return fmt.Sprintf("blob file %s: %s is not supported", e.file, e.feature)
 }
 
 // Index says where a value is. Offset is that of the value's first byte, Size its stored
@@ -105,9 +105,9 @@ func DecodeIndex(b []byte) (x Index, err error) {
 	switch b[0] {
 	case indexBlob:
 	case indexInlinedTTL:
-		return x, &UnsupportedError{What: "kind 0, an inlined value with a TTL,"}
+		return x, &UnsupportedError{feature: "kind 0, an inlined value with a TTL,"}
 	case indexBlobTTL:
-		return x, &UnsupportedError{What: "kind 2, a value with a TTL,"}
+		return x, &UnsupportedError{feature: "kind 2, a value with a TTL,"}
 	default:
 		return x, fmt.Errorf("blob index: unknown kind %d", b[0])
 	}
@@ -155,19 +155,19 @@ func decodeHeader(b []byte) (block.Compression, error) {
 		return 0, fmt.Errorf("blob header: magic want %08x got %08x", magic, m)
 	}
 	if v := binary.LittleEndian.Uint32(b[4:]); v != version {
-		return 0, &UnsupportedError{What: fmt.Sprintf("version %d", v)}
+		return 0, &UnsupportedError{feature: fmt.Sprintf("version %d", v)}
 	}
 	if cf := binary.LittleEndian.Uint32(b[8:]); cf != 0 {
-		return 0, &UnsupportedError{What: fmt.Sprintf("column family %d", cf)}
+		return 0, &UnsupportedError{feature: fmt.Sprintf("column family %d", cf)}
 	}
 	if b[12]&flagTTL != 0 {
-		return 0, &UnsupportedError{What: "a file with TTL"}
+		return 0, &UnsupportedError{feature: "a file with TTL"}
 	}
 	if b[12] != 0 {
-		return 0, &UnsupportedError{What: fmt.Sprintf("flags %#x", b[12])}
+		return 0, &UnsupportedError{feature: fmt.Sprintf("flags %#x", b[12])}
 	}
 	if lo, hi := binary.LittleEndian.Uint64(b[14:]), binary.LittleEndian.Uint64(b[22:]); lo != 0 || hi != 0 {
-		return 0, &UnsupportedError{What: fmt.Sprintf("an expiration range of %d to %d", lo, hi)}
+		return 0, &UnsupportedError{feature: fmt.Sprintf("an expiration range of %d to %d", lo, hi)}
 	}
 	return block.Compression(b[13]), nil
 }
@@ -215,7 +215,7 @@ func decodeRecordHeader(b []byte) (h recordHeader, err error) {
 	h.valueLen = binary.LittleEndian.Uint64(b[8:])
 	h.blobCRC = binary.LittleEndian.Uint32(b[28:])
 	if e := binary.LittleEndian.Uint64(b[16:]); e != 0 {
-		return h, &UnsupportedError{What: fmt.Sprintf("a record that expires at %d", e)}
+		return h, &UnsupportedError{feature: fmt.Sprintf("a record that expires at %d", e)}
 	}
 	return h, nil
 }

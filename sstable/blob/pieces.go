@@ -9,39 +9,39 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// pieceBytes is how much of a record is in memory at once beside what becomes of it. A record up to
+// chunkBytes is how much of a record is in memory at once beside what becomes of it. A record up to
 // that size is read with one call.
-const pieceBytes = 1 << 20
+const chunkBytes = 1 << 20
 
-// pieces calls fn with the record of key that x points to, piece by piece from its header on: the
+// readChunks calls fn with the record of key that x points to, piece by piece from its header on: the
 // first piece holds header and key. fn may keep no piece. What it has been given is good only when
 // pieces returns nil, since the checksum comes at the end. The caller has checked x.
-func (r *Reader) pieces(key []byte, x Index, fn func(piece []byte) error) error {
-	front := RecordHeaderLen + len(key)
-	at := int64(x.Offset) - int64(front)
-	r.countRecord(uint64(front) + x.Size)
+func (r *Reader) readChunks(key []byte, x Index, fn func(chunk []byte) error) error {
+	prefixLen := RecordHeaderLen + len(key)
+	at := int64(x.Offset) - int64(prefixLen)
+	r.countRecord(uint64(prefixLen) + x.Size)
 	var head recordHeader
 	var sum uint32
-	n := front + int(x.Size)
+	n := prefixLen + int(x.Size)
 	for pos := 0; pos < n; {
 		end := n
-		if n > pieceBytes { // aligned ends, so that no page is read twice
-			end = min(n, max(front, int((at+int64(pos))/pieceBytes*pieceBytes+pieceBytes-at)))
+		if n > chunkBytes { // aligned ends, so that no page is read twice
+			end = min(n, max(prefixLen, int((at+int64(pos))/chunkBytes*chunkBytes+chunkBytes-at)))
 		}
-		s, err := r.span(at+int64(pos), end-pos)
+		s, err := r.readSpan(at+int64(pos), end-pos)
 		if err != nil {
 			return err
 		}
-		piece, checked := s.bytes, s.bytes
+		chunk, checked := s.bytes, s.bytes
 		if pos == 0 {
-			if head, err = r.frontOf(piece, key, x, at); err != nil {
+			if head, err = r.checkRecordPrefix(chunk, key, x, at); err != nil {
 				s.release()
 				return err
 			}
-			checked = piece[RecordHeaderLen:]
+			checked = chunk[RecordHeaderLen:]
 		}
 		sum = crc32.Update(sum, castagnoli, checked)
-		err = fn(piece)
+		err = fn(chunk)
 		s.release()
 		if err != nil {
 			return err
@@ -49,35 +49,35 @@ func (r *Reader) pieces(key []byte, x Index, fn func(piece []byte) error) error 
 		pos = end
 	}
 	if err := head.compare(mask(sum)); err != nil {
-		return r.bad(at, err)
+		return r.wrapError(at, err)
 	}
 	return nil
 }
 
-// frontOf returns the header of a record that begins with b, after checking that the record is that
+// checkRecordPrefix returns the header of a record that begins with b, after checking that the record is that
 // of key and x.
-func (r *Reader) frontOf(b, key []byte, x Index, at int64) (recordHeader, error) {
+func (r *Reader) checkRecordPrefix(b, key []byte, x Index, at int64) (recordHeader, error) {
 	head, err := decodeRecordHeader(b)
 	if err != nil {
-		return head, r.bad(at, err)
+		return head, r.wrapError(at, err)
 	}
 	if head.keyLen != uint64(len(key)) || head.valueLen != x.Size {
 		return head, corrupt.Errorf(r.name, at, "blob record of %d+%d bytes, the index wants %d+%d",
 			head.keyLen, head.valueLen, len(key), x.Size)
 	}
 	if got := b[RecordHeaderLen : RecordHeaderLen+len(key)]; !bytes.Equal(got, key) {
-		return head, corrupt.Errorf(r.name, at, "blob record of key %q, the index is that of %q", clip(got), clip(key))
+		return head, corrupt.Errorf(r.name, at, "blob record of key %q, the index is that of %q", truncateKey(got), truncateKey(key))
 	}
 	return head, nil
 }
 
-// loadInPieces is load of a record that does not fit one piece: a value that is stored as it is goes
+// loadChunked is load of a record that does not fit one piece: a value that is stored as it is goes
 // straight to where it stays, a compressed one is in memory beside what it becomes for a moment.
-func (r *Reader) loadInPieces(key []byte, x Index) (*cache.Handle, error) {
+func (r *Reader) loadChunked(key []byte, x Index) (*cache.Handle, error) {
 	stored := r.opts.Cache.Alloc(int(x.Size))
 	used, skip := 0, RecordHeaderLen+len(key)
-	err := r.pieces(key, x, func(piece []byte) error {
-		used += copy(stored.Bytes()[used:], piece[skip:])
+	err := r.readChunks(key, x, func(chunk []byte) error {
+		used += copy(stored.Bytes()[used:], chunk[skip:])
 		skip = 0
 		return nil
 	})
@@ -98,12 +98,12 @@ func (b *Writer) Copy(r *Reader, key []byte, x Index) (Index, error) {
 	if b.err != nil {
 		return Index{}, b.err
 	}
-	if b.err = r.check(key, x); b.err != nil {
+	if b.err = r.checkIndex(key, x); b.err != nil {
 		return Index{}, b.err
 	}
 	at := b.w.Offset()
-	if err := r.pieces(key, x, func(piece []byte) error {
-		b.write(piece)
+	if err := r.readChunks(key, x, func(chunk []byte) error {
+		b.write(chunk)
 		return b.err
 	}); err != nil {
 		b.err = err

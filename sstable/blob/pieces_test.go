@@ -17,18 +17,18 @@ import (
 // largePairs are records around one piece and of several, at offsets of every kind.
 func largePairs() (ps []pair) {
 	rng := rand.NewChaCha8([32]byte{1})
-	for i, n := range []int{7, pieceBytes - 50, 3*pieceBytes + 13, pieceBytes, 100, pieceBytes - RecordHeaderLen - 5, 2 * pieceBytes, 10 << 20} {
+	for i, n := range []int{7, chunkBytes - 50, 3*chunkBytes + 13, chunkBytes, 100, chunkBytes - RecordHeaderLen - 5, 2 * chunkBytes, 10 << 20} {
 		v := make([]byte, n)
 		_, _ = rng.Read(v)
 		copy(v[n/2:], make([]byte, n/2)) // half of it compresses
 		ps = append(ps, pair{fmt.Appendf(nil, "key%02d", i), v})
 	}
-	return append(ps, pair{bytes.Repeat([]byte("k"), 2*pieceBytes), []byte("behind a key of two pieces")})
+	return append(ps, pair{bytes.Repeat([]byte("k"), 2*chunkBytes), []byte("behind a key of two pieces")})
 }
 
 // TestPieces: what is larger than a piece is read and copied like anything else, and the copy of a
 // file has its bytes.
-func TestPieces(t *testing.T) {
+func TestLargeRecords(t *testing.T) {
 	for _, c := range []block.Compression{block.None, block.Snappy, block.Zstd} {
 		m := vfs.NewMem()
 		ps := largePairs()
@@ -57,34 +57,34 @@ func TestPieces(t *testing.T) {
 
 // TestDamagedPieces: a byte that is wrong anywhere in a record of several pieces is found by Get and by
 // Copy, whose file is of no use then.
-func TestDamagedPieces(t *testing.T) {
+func TestLargeRecordCorruption(t *testing.T) {
 	m := vfs.NewMem()
 	ps := largePairs()
 	xs, _ := writeBlob(t, m, "1.blob", WriterOptions{FileNum: 1}, ps)
 	good := fileBytes(t, m, "1.blob")
 	x, p := xs[2], ps[2]
 	start := int(x.Offset) - len(p.key) - RecordHeaderLen
-	for _, at := range []int{start, start + 30, start + RecordHeaderLen, int(x.Offset), int(x.Offset) + pieceBytes, int(x.Offset+x.Size) - 1} {
+	for _, at := range []int{start, start + 30, start + RecordHeaderLen, int(x.Offset), int(x.Offset) + chunkBytes, int(x.Offset+x.Size) - 1} {
 		b := bytes.Clone(good)
 		b[at] ^= 1
 		putFile(t, m, "3.blob", b)
 		r := openBlob(t, m, "3.blob", ReaderOptions{FileNum: 1})
 		_, err := r.Get(p.key, x)
-		requireBadBytes(t, err, "3.blob")
+		requireFileError(t, err, "3.blob")
 		f, err := m.Create("4.blob", vfs.Direct)
 		require.NoError(t, err)
 		w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), WriterOptions{FileNum: 2})
 		_, err = w.Copy(r, p.key, x)
-		requireBadBytes(t, err, "3.blob")
+		requireFileError(t, err, "3.blob")
 		_, err = w.Finish()
-		requireBadBytes(t, err, "3.blob")
+		requireFileError(t, err, "3.blob")
 		require.NoError(t, r.Close())
 	}
 }
 
 // TestLargeValuesAreHeldOnce: reading a value of 10 MiB into the cache, or copying it, takes little
 // of Go's memory.
-func TestLargeValuesAreHeldOnce(t *testing.T) {
+func TestLargeValueAllocations(t *testing.T) {
 	m := vfs.NewMem()
 	ps := largePairs()
 	xs, _ := writeBlob(t, m, "1.blob", WriterOptions{FileNum: 1}, ps)

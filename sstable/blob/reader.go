@@ -29,7 +29,7 @@ type Reader struct {
 	opts        ReaderOptions
 	size        int64
 	compression block.Compression
-	closed      bool   // has a footer
+	hasFooter   bool   // has a footer
 	count       uint64 // records, from the footer
 }
 
@@ -55,7 +55,7 @@ func (r *Reader) open() (err error) {
 		return err
 	}
 	if r.compression, err = decodeHeader(b[:]); err != nil {
-		return r.bad(0, err)
+		return r.wrapError(0, err)
 	}
 	if r.size < HeaderLen+FooterLen {
 		return nil
@@ -64,17 +64,17 @@ func (r *Reader) open() (err error) {
 	if err := r.read(b[:FooterLen], at); err != nil {
 		return err
 	}
-	if r.count, r.closed, err = decodeFooter(b[:FooterLen]); err != nil {
-		return r.bad(at, err)
+	if r.count, r.hasFooter, err = decodeFooter(b[:FooterLen]); err != nil {
+		return r.wrapError(at, err)
 	}
 	return nil
 }
 
-// bad turns the cause of a failed decode into the error that callers see.
-func (r *Reader) bad(off int64, cause error) error {
+// wrapError turns the cause of a failed decode into the error that callers see.
+func (r *Reader) wrapError(off int64, cause error) error {
 	var u *UnsupportedError
 	if errors.As(cause, &u) {
-		return &UnsupportedError{File: r.name, What: u.What}
+		return &UnsupportedError{file: r.name, feature: u.feature}
 	}
 	return corrupt.Errorf(r.name, off, "%w", cause)
 }
@@ -83,7 +83,7 @@ func (r *Reader) bad(off int64, cause error) error {
 func (r *Reader) Close() error { return r.file.Close() }
 
 // Closed reports whether the file has a footer: its writer finished it.
-func (r *Reader) Closed() bool { return r.closed }
+func (r *Reader) Closed() bool { return r.hasFooter }
 
 // Count is the number of records by the footer; 0 for a file without one.
 func (r *Reader) Count() uint64 { return r.count }
@@ -96,7 +96,7 @@ func (r *Reader) Compression() block.Compression { return r.compression }
 
 // End is where the records end at the latest.
 func (r *Reader) End() int64 {
-	if r.closed {
+	if r.hasFooter {
 		return r.size - FooterLen
 	}
 	return r.size
@@ -125,7 +125,7 @@ func (r *Reader) Get(key []byte, x Index) ([]byte, error) {
 // Read is Get without the copy: the value is pinned in the cache and the caller releases it.
 // Of o only Priority and NoFill matter.
 func (r *Reader) Read(key []byte, x Index, o block.ReadOptions) (*cache.Handle, error) {
-	if err := r.check(key, x); err != nil {
+	if err := r.checkIndex(key, x); err != nil {
 		return nil, err
 	}
 	ck := cache.Key{File: r.opts.FileNum, Offset: x.Offset}
@@ -145,9 +145,9 @@ func (r *Reader) Read(key []byte, x Index, o block.ReadOptions) (*cache.Handle, 
 	return h, nil
 }
 
-// check refuses an index that cannot be one of this file, before anything is read or
+// checkIndex refuses an index that cannot be one of this file, before anything is read or
 // allocated for it.
-func (r *Reader) check(key []byte, x Index) error {
+func (r *Reader) checkIndex(key []byte, x Index) error {
 	end := uint64(r.End())
 	start := uint64(HeaderLen + RecordHeaderLen + len(key))
 	switch {
@@ -165,25 +165,25 @@ func (r *Reader) check(key []byte, x Index) error {
 
 // load reads and verifies the whole record and returns its value.
 func (r *Reader) load(key []byte, x Index) (*cache.Handle, error) {
-	front := RecordHeaderLen + len(key)
-	if uint64(front)+x.Size > pieceBytes {
-		return r.loadInPieces(key, x)
+	prefixLen := RecordHeaderLen + len(key)
+	if uint64(prefixLen)+x.Size > chunkBytes {
+		return r.loadChunked(key, x)
 	}
-	at := int64(x.Offset) - int64(front)
-	r.countRecord(uint64(front) + x.Size)
-	s, err := r.span(at, front+int(x.Size))
+	at := int64(x.Offset) - int64(prefixLen)
+	r.countRecord(uint64(prefixLen) + x.Size)
+	s, err := r.readSpan(at, prefixLen+int(x.Size))
 	if err != nil {
 		return nil, err
 	}
 	defer s.release()
-	head, err := r.frontOf(s.bytes, key, x, at)
+	head, err := r.checkRecordPrefix(s.bytes, key, x, at)
 	if err != nil {
 		return nil, err
 	}
-	if err := head.check(s.bytes[RecordHeaderLen:front], s.bytes[front:]); err != nil {
-		return nil, r.bad(at, err)
+	if err := head.check(s.bytes[RecordHeaderLen:prefixLen], s.bytes[prefixLen:]); err != nil {
+		return nil, r.wrapError(at, err)
 	}
-	return r.decompress(s.bytes[front:], at)
+	return r.decompress(s.bytes[prefixLen:], at)
 }
 
 func (r *Reader) countRecord(n uint64) {
@@ -197,26 +197,26 @@ func (r *Reader) countRecord(n uint64) {
 func (r *Reader) decompress(stored []byte, at int64) (*cache.Handle, error) {
 	size, body, err := block.DecompressedSize(stored, r.compression)
 	if err != nil {
-		return nil, r.bad(at, fmt.Errorf("blob record: %w", err))
+		return nil, r.wrapError(at, fmt.Errorf("blob record: %w", err))
 	}
 	h := r.opts.Cache.Alloc(size)
 	if err := block.Decompress(h.Bytes(), body, r.compression, nil); err != nil {
 		h.Release()
-		return nil, r.bad(at, fmt.Errorf("blob record: %w", err))
+		return nil, r.wrapError(at, fmt.Errorf("blob record: %w", err))
 	}
 	return h, nil
 }
 
-// clip shortens a key for an error.
-func clip(key []byte) []byte { return key[:min(len(key), 64)] }
+// truncateKey shortens a key for an error.
+func truncateKey(key []byte) []byte { return key[:min(len(key), 64)] }
 
 // span is a stretch of the file in a pooled buffer.
 type span struct{ bytes, buf []byte }
 
 func (s span) release() { vfs.PutBuffer(s.buf) }
 
-// span reads n bytes at off with one read call; a direct file gets a read with aligned ends.
-func (r *Reader) span(off int64, n int) (span, error) {
+// readSpan reads n bytes at off with one read call; a direct file gets a read with aligned ends.
+func (r *Reader) readSpan(off int64, n int) (span, error) {
 	start, end := off, off+int64(n)
 	if r.file.Direct() {
 		unit := int64(r.file.Alignment())
@@ -232,7 +232,7 @@ func (r *Reader) span(off int64, n int) (span, error) {
 	got, err := r.file.ReadAt(s.buf, start)
 	if got < skip+n {
 		s.release()
-		return span{}, fmt.Errorf("read %s at %d: %d of %d bytes: %w", r.file.Name(), off, max(got-skip, 0), n, endOf(err))
+		return span{}, fmt.Errorf("read %s at %d: %d of %d bytes: %w", r.file.Name(), off, max(got-skip, 0), n, shortReadError(err))
 	}
 	s.bytes = s.buf[skip : skip+n]
 	return s, nil

@@ -28,26 +28,26 @@ type Record struct {
 // footer the first record that is incomplete or damaged is where the writer was killed: the
 // walk ends there without an error and the offset says where.
 func (r *Reader) Iterate(fn func(rec Record) error) (end int64, err error) {
-	return r.iterate(&Dead{}, fn)
+	return r.iterate(&DeadSet{}, fn)
 }
 
 // iterate is Iterate over the records that are not dead.
-func (r *Reader) iterate(dead *Dead, fn func(rec Record) error) (end int64, err error) {
+func (r *Reader) iterate(dead *DeadSet, fn func(rec Record) error) (end int64, err error) {
 	w := window{r: r}
 	defer w.release()
 	at, count := int64(HeaderLen), uint64(0)
-	skip, stop := dead.skip()
+	skip, stop := dead.skipper()
 	defer stop()
 	for at < r.End() {
 		if near, ok := skip(at); ok {
-			if at, err = r.firstFrom(&w, near); err != nil {
+			if at, err = r.findRecordStart(&w, near); err != nil {
 				return near, err
 			}
 			continue
 		}
-		rec, err := r.record(&w, at)
+		rec, err := r.readRecord(&w, at)
 		if err != nil {
-			if _, damaged := corrupt.As(err); damaged && !r.closed {
+			if _, damaged := corrupt.As(err); damaged && !r.hasFooter {
 				return at, nil
 			}
 			return at, err
@@ -58,15 +58,15 @@ func (r *Reader) iterate(dead *Dead, fn func(rec Record) error) (end int64, err 
 		at = int64(rec.Index.Offset + rec.Index.Size)
 		count++
 	}
-	if r.closed && count != r.count && dead.Empty() {
+	if r.hasFooter && count != r.count && dead.Empty() {
 		return at, corrupt.Errorf(r.name, r.End(), "blob footer counts %d records, the file has %d", r.count, count)
 	}
 	return at, nil
 }
 
-// firstFrom returns the offset of the first record that begins in the unit at near, behind dead
+// findRecordStart returns the offset of the first record that begins in the unit at near, behind dead
 // ones: the header's checksum tells where. Where the rest is too short for a record it is the end.
-func (r *Reader) firstFrom(w *window, near int64) (at int64, err error) {
+func (r *Reader) findRecordStart(w *window, near int64) (at int64, err error) {
 	if r.End()-near < unitBytes {
 		return r.End(), nil
 	}
@@ -83,11 +83,11 @@ func (r *Reader) firstFrom(w *window, near int64) (at int64, err error) {
 	return 0, corrupt.Errorf(r.name, near, "no blob record begins here, where a live one should")
 }
 
-// record reads and checks the record at offset at.
-func (r *Reader) record(w *window, at int64) (rec Record, err error) {
-	room := uint64(r.End() - at)
-	if room < RecordHeaderLen {
-		return rec, corrupt.Errorf(r.name, at, "blob record header: %d bytes left of %d", room, RecordHeaderLen)
+// readRecord reads and checks the record at offset at.
+func (r *Reader) readRecord(w *window, at int64) (rec Record, err error) {
+	remaining := uint64(r.End() - at)
+	if remaining < RecordHeaderLen {
+		return rec, corrupt.Errorf(r.name, at, "blob record header: %d bytes left of %d", remaining, RecordHeaderLen)
 	}
 	b, err := w.get(at, RecordHeaderLen)
 	if err != nil {
@@ -95,11 +95,11 @@ func (r *Reader) record(w *window, at int64) (rec Record, err error) {
 	}
 	head, err := decodeRecordHeader(b)
 	if err != nil {
-		return rec, r.bad(at, err)
+		return rec, r.wrapError(at, err)
 	}
-	room -= RecordHeaderLen
-	if head.keyLen > room || head.valueLen > room-head.keyLen {
-		return rec, corrupt.Errorf(r.name, at, "blob record of %d+%d bytes, %d are left", head.keyLen, head.valueLen, room)
+	remaining -= RecordHeaderLen
+	if head.keyLen > remaining || head.valueLen > remaining-head.keyLen {
+		return rec, corrupt.Errorf(r.name, at, "blob record of %d+%d bytes, %d are left", head.keyLen, head.valueLen, remaining)
 	}
 	if head.keyLen > block.MaxSize || head.valueLen > block.MaxSize {
 		return rec, corrupt.Errorf(r.name, at, "blob record of %d+%d bytes exceeds %d", head.keyLen, head.valueLen, block.MaxSize)
@@ -109,7 +109,7 @@ func (r *Reader) record(w *window, at int64) (rec Record, err error) {
 	}
 	rec.Key, rec.Stored = b[:head.keyLen:head.keyLen], b[head.keyLen:]
 	if err := head.check(rec.Key, rec.Stored); err != nil {
-		return rec, r.bad(at, err)
+		return rec, r.wrapError(at, err)
 	}
 	rec.Index = Index{
 		File:        r.opts.FileNum,
@@ -125,14 +125,14 @@ func (r *Reader) Value(dst []byte, rec Record) ([]byte, error) {
 	at := int64(rec.Index.Offset) - int64(len(rec.Key)) - RecordHeaderLen
 	size, body, err := block.DecompressedSize(rec.Stored, r.compression)
 	if err != nil {
-		return dst, r.bad(at, fmt.Errorf("blob record: %w", err))
+		return dst, r.wrapError(at, fmt.Errorf("blob record: %w", err))
 	}
 	n := len(dst)
 	if cap(dst)-n < size {
 		dst = append(make([]byte, 0, n+size), dst...)
 	}
 	if err := block.Decompress(dst[n:n+size], body, r.compression, nil); err != nil {
-		return dst[:n], r.bad(at, fmt.Errorf("blob record: %w", err))
+		return dst[:n], r.wrapError(at, fmt.Errorf("blob record: %w", err))
 	}
 	return dst[:n+size], nil
 }
@@ -147,10 +147,10 @@ type VerifyStats struct {
 // Verify reads the whole file: header, every record with its CRCs and its compression, and the
 // footer, whose absence is an error here. It passes over what is dead, which may have been given
 // back: dead is then all that is dead, or nil.
-func (r *Reader) Verify(ctx context.Context, dead *Dead) (st VerifyStats, err error) {
+func (r *Reader) Verify(ctx context.Context, dead *DeadSet) (st VerifyStats, err error) {
 	var buf []byte
 	if dead == nil {
-		dead = &Dead{}
+		dead = &DeadSet{}
 	}
 	end, err := r.iterate(dead, func(rec Record) error {
 		if err := ctx.Err(); err != nil {
@@ -166,7 +166,7 @@ func (r *Reader) Verify(ctx context.Context, dead *Dead) (st VerifyStats, err er
 		st.ValueBytes += uint64(len(v))
 		return nil
 	})
-	if err == nil && !r.closed {
+	if err == nil && !r.hasFooter {
 		err = corrupt.Errorf(r.name, end, "blob file has no footer; whole records end here")
 	}
 	return st, err
@@ -183,7 +183,7 @@ type window struct {
 func (w *window) get(off int64, n int) ([]byte, error) {
 	if off < w.off || off+int64(n) > w.off+int64(len(w.s.bytes)) {
 		w.release()
-		s, err := w.r.span(off, int(min(int64(max(n, scanBytes)), w.r.End()-off)))
+		s, err := w.r.readSpan(off, int(min(int64(max(n, scanBytes)), w.r.End()-off)))
 		if err != nil {
 			return nil, err
 		}
@@ -200,8 +200,8 @@ func (w *window) release() {
 	w.s, w.off = span{}, 0
 }
 
-// endOf is the cause of a short read: the end of the file is unexpected here.
-func endOf(err error) error {
+// shortReadError is the cause of a short read: the end of the file is unexpected here.
+func shortReadError(err error) error {
 	if err == nil || errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}

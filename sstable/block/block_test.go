@@ -86,10 +86,10 @@ func TestMaxCompressedLen(t *testing.T) {
 			noise := make([]byte, n)
 			_, err := rand.NewChaCha8([32]byte{byte(n)}).Read(noise)
 			require.NoError(t, err)
-			room := make([]byte, 0, MaxCompressedLen(n, c))
-			out, err := Compress(room, noise, c, 0, nil)
+			buf := make([]byte, 0, MaxCompressedLen(n, c))
+			out, err := Compress(buf, noise, c, 0, nil)
 			require.NoError(t, err)
-			require.Same(t, &room[:1][0], &out[0], "%v %d: moved to a larger buffer", c, n)
+			require.Same(t, &buf[:1][0], &out[0], "%v %d: moved to a larger buffer", c, n)
 		}
 	}
 }
@@ -193,10 +193,10 @@ func TestHandle(t *testing.T) {
 	require.Equal(t, uint64(312), h.End())
 }
 
-// TestCheck refuses handles that no file can have.
-func TestCheck(t *testing.T) {
-	s := &Source{Label: "f", Size: 1 << 40}
-	require.NoError(t, s.Check(Handle{Offset: 1<<40 - TrailerLen - 10, Size: 10}))
+// TestCheckHandle refuses handles that no file can have.
+func TestCheckHandle(t *testing.T) {
+	s := &Source{Name: "f", Size: 1 << 40}
+	require.NoError(t, s.checkHandle(Handle{Offset: 1<<40 - TrailerLen - 10, Size: 10}))
 	for h, want := range map[Handle]string{
 		{Offset: 1<<40 - TrailerLen - 10, Size: 11}: "outside the file",
 		{Offset: 1 << 63, Size: 1}:                  "outside the file",
@@ -204,9 +204,9 @@ func TestCheck(t *testing.T) {
 		{Size: MaxSize + 1}:                         "exceeds 268435456",
 		{Size: 1<<64 - 1}:                           "exceeds 268435456",
 	} {
-		require.ErrorContains(t, s.Check(h), want)
+		require.ErrorContains(t, s.checkHandle(h), want)
 	}
-	require.Error(t, (&Source{Size: 4}).Check(Handle{}))
+	require.Error(t, (&Source{Size: 4}).checkHandle(Handle{}))
 }
 
 // TestVarint32 compares the reader with encoding/binary, and refuses what does not fit.
@@ -281,7 +281,7 @@ func TestDataBlock(t *testing.T) {
 			want := sort.Search(len(keys), func(i int) bool { return ikey.Compare(keys[i], target) >= 0 })
 			at(want, it.SeekGE(target.User, target.Trailer))
 			at(want-1, it.SeekLT(target.User, target.Trailer))
-			found := it.SeekUser(target.User, target.Trailer)
+			found := it.SeekForGet(target.User, target.Trailer)
 			require.NoError(t, it.Err())
 			have := want < len(keys) && bytes.Equal(keys[want].User, target.User)
 			if have {
@@ -308,7 +308,7 @@ func TestIndexBlock(t *testing.T) {
 		require.NoError(t, it.Init(data, IndexFormat{UserKeys: users, DeltaValue: true}, Origin{}))
 		var out strings.Builder
 		for ok := it.First(); ok; ok = it.Next() {
-			fmt.Fprintf(&out, "%s%v ", it.User(), it.Handle())
+			fmt.Fprintf(&out, "%s%v ", it.UserKey(), it.Handle())
 		}
 		require.NoError(t, it.Err())
 		n := 0
@@ -362,10 +362,10 @@ func FuzzBlock(f *testing.F) {
 	}
 	f.Add(append([]byte(nil), b.Finish()...))
 	f.Add([]byte{0, 8, 0, 1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0, 1, 0, 0, 0})
-	f.Fuzz(func(t *testing.T, data []byte) { abuseBlock(data) })
+	f.Fuzz(func(t *testing.T, data []byte) { exerciseBlock(data) })
 }
 
-func abuseBlock(data []byte) {
+func exerciseBlock(data []byte) {
 	var it Iter
 	if it.Init(data, Origin{}) == nil {
 		for ok := it.First(); ok; ok = it.Next() {
@@ -378,7 +378,7 @@ func abuseBlock(data []byte) {
 		for _, u := range []string{"", "a", "\x03"} {
 			it.SeekGE([]byte(u), ikey.MakeTrailer(5, ikey.KindSeek))
 			it.SeekLT([]byte(u), ikey.MakeTrailer(5, ikey.KindSeek))
-			it.SeekUser([]byte(u), ikey.MakeTrailer(5, ikey.KindSeek))
+			it.SeekForGet([]byte(u), ikey.MakeTrailer(5, ikey.KindSeek))
 		}
 	}
 	for i := range 8 {
@@ -388,7 +388,7 @@ func abuseBlock(data []byte) {
 			continue
 		}
 		for ok := ix.First(); ok; ok = ix.Next() {
-			_ = append(ix.User(), ix.FirstKey()...)
+			_ = append(ix.UserKey(), ix.FirstKey()...)
 		}
 		n := 0
 		for ok := ix.Last(); ok && n < 2*len(data); ok = ix.Prev() {
@@ -415,6 +415,6 @@ func TestGarbageBlocks(t *testing.T) {
 		for range 1 + rnd.IntN(5) {
 			bad[rnd.IntN(len(bad))] = byte(rnd.Uint32())
 		}
-		abuseBlock(bad[rnd.IntN(len(bad)):])
+		exerciseBlock(bad[rnd.IntN(len(bad)):])
 	}
 }

@@ -20,17 +20,17 @@ const (
 
 // Builder makes an uncompressed data or meta block from keys in ascending order.
 type Builder struct {
-	interval int
-	hashed   bool
-	trailer  int // bytes of a key that the hash index leaves out
+	interval   int
+	hashed     bool
+	trailerLen int // bytes of a key that the hash index leaves out
 
-	buf      []byte
-	restarts []uint32
-	counter  int
-	entries  int
-	last     []byte
-	hashes   []hashEntry
-	hashOff  bool // the hash index cannot be made for this block
+	buf          []byte
+	restarts     []uint32
+	counter      int
+	entries      int
+	last         []byte
+	hashes       []hashEntry
+	hashDisabled bool // the hash index cannot be made for this block
 }
 
 type hashEntry struct {
@@ -49,7 +49,7 @@ func NewBuilder(interval int) *Builder {
 // NewDataBuilder returns a builder for a data block, whose keys are encoded internal keys;
 // with hashed it adds RocksDB's hash index over user keys where the block allows one.
 func NewDataBuilder(interval int, hashed bool) *Builder {
-	b := &Builder{interval: max(interval, 1), hashed: hashed, trailer: 8}
+	b := &Builder{interval: max(interval, 1), hashed: hashed, trailerLen: 8}
 	b.Reset()
 	return b
 }
@@ -61,7 +61,7 @@ func (b *Builder) Reset() {
 	b.counter, b.entries = 0, 0
 	b.last = b.last[:0]
 	b.hashes = b.hashes[:0]
-	b.hashOff = false
+	b.hashDisabled = false
 }
 
 // Empty reports whether no entry was added since Reset.
@@ -76,7 +76,7 @@ func (b *Builder) LastKey() []byte { return b.last }
 // EstimatedSize is the length in bytes that Finish would give now.
 func (b *Builder) EstimatedSize() int {
 	n := len(b.buf) + 4*len(b.restarts) + 4
-	if b.hashed && !b.hashOff {
+	if b.hashed && !b.hashDisabled {
 		n += len(b.hashes) + len(b.hashes)/3 + 3
 	}
 	return n
@@ -98,7 +98,7 @@ func (b *Builder) Add(key, value []byte) {
 	b.last = append(b.last[:shared], key[shared:]...)
 	b.counter++
 	b.entries++
-	if b.hashed && !b.hashOff {
+	if b.hashed && !b.hashDisabled {
 		b.hashKey(key)
 	}
 }
@@ -132,10 +132,10 @@ func sharedPrefix(a, b []byte) int {
 func (b *Builder) hashKey(key []byte) {
 	r := len(b.restarts) - 1
 	if r >= hashMaxRestarts || len(b.buf) > hashMaxBlock {
-		b.hashOff = true
+		b.hashDisabled = true
 		return
 	}
-	h := rocksHash(key[:len(key)-b.trailer], hashSeed)
+	h := rocksHash(key[:len(key)-b.trailerLen], hashSeed)
 	if n := len(b.hashes); n > 0 && b.hashes[n-1] == (hashEntry{h, uint8(r)}) {
 		return
 	}
@@ -149,7 +149,7 @@ func (b *Builder) Finish() []byte {
 		b.buf = binary.LittleEndian.AppendUint32(b.buf, r)
 	}
 	word := uint32(len(b.restarts))
-	if b.hashed && !b.hashOff && len(b.hashes) > 0 {
+	if b.hashed && !b.hashDisabled && len(b.hashes) > 0 {
 		if buckets := b.buckets(); buckets > 0 && len(b.buf)+buckets+6 <= hashMaxBlock {
 			b.appendHashIndex(buckets)
 			word |= hashIndexBit

@@ -184,11 +184,11 @@ func Decompress(dst, body []byte, c Compression, dict *Dict) error {
 			err = errTooShort
 			break
 		}
-		room := dst
-		if len(room) == 0 {
-			room = make([]byte, 1) // the decoder takes no nil buffer
+		buf := dst
+		if len(buf) == 0 {
+			buf = make([]byte, 1) // the decoder takes no nil buffer
 		}
-		n, err = lz4.UncompressBlockWithDict(body, room, dict.Bytes())
+		n, err = lz4.UncompressBlockWithDict(body, buf, dict.Bytes())
 	case Zstd:
 		n, err = zstd.Decompress(dst, body, dict)
 	default:
@@ -306,17 +306,17 @@ var (
 func lz4Compress(dst, src []byte, level int) ([]byte, error) {
 	start := len(dst)
 	dst = grow(dst, lz4.CompressBlockBound(len(src)))
-	room := dst[start:cap(dst)]
+	buf := dst[start:cap(dst)]
 	var n int
 	var err error
 	if level == 0 {
 		c := lz4Fast.Get().(*lz4.Compressor)
-		n, err = c.CompressBlock(src, room)
+		n, err = c.CompressBlock(src, buf)
 		lz4Fast.Put(c)
 	} else {
 		c := lz4High.Get().(*lz4.CompressorHC)
 		c.Level = lz4.CompressionLevel(1 << (8 + min(level, 9)))
-		n, err = c.CompressBlock(src, room)
+		n, err = c.CompressBlock(src, buf)
 		lz4High.Put(c)
 	}
 	if err == nil && n == 0 && len(src) > 0 {

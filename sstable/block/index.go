@@ -10,10 +10,10 @@ import (
 // block's last and before the next block's first. It stores user keys, and falls back to
 // internal keys for the whole index when two neighbouring blocks share a user key.
 type IndexBuilder struct {
-	entries  []indexEntry
-	keys     []byte // separators, encoded as internal keys
-	internal bool
-	userLen  int // bytes of user keys
+	entries      []indexEntry
+	keys         []byte // separators, encoded as internal keys
+	internalKeys bool
+	userLen      int // bytes of user keys
 }
 
 type indexEntry struct {
@@ -30,7 +30,7 @@ func (b *IndexBuilder) Add(last []byte, next []byte, h Handle) {
 	if next != nil {
 		m := len(next) - ikey.TrailerLen
 		if string(last[:n]) == string(next[:m]) {
-			b.internal = true
+			b.internalKeys = true
 		}
 		b.keys, shortened = ikey.Separator(b.keys, last[:n], next[:m])
 	} else {
@@ -52,7 +52,7 @@ func (b *IndexBuilder) Len() int { return len(b.entries) }
 // EstimatedSize is about the length in bytes of the finished block.
 func (b *IndexBuilder) EstimatedSize() int {
 	n := b.userLen + 13*len(b.entries) + 8
-	if b.internal {
+	if b.internalKeys {
 		n += ikey.TrailerLen * len(b.entries)
 	}
 	return n
@@ -62,7 +62,7 @@ func (b *IndexBuilder) EstimatedSize() int {
 // its full handle). userKeys tells whether the keys are user keys.
 func (b *IndexBuilder) Finish(dst []byte) (out []byte, userKeys bool) {
 	cut := ikey.TrailerLen
-	if b.internal {
+	if b.internalKeys {
 		cut = 0
 	}
 	base := len(dst)
@@ -84,5 +84,5 @@ func (b *IndexBuilder) Finish(dst []byte) (out []byte, userKeys bool) {
 	for _, r := range restarts {
 		dst = binary.LittleEndian.AppendUint32(dst, r)
 	}
-	return binary.LittleEndian.AppendUint32(dst, uint32(len(restarts))), !b.internal
+	return binary.LittleEndian.AppendUint32(dst, uint32(len(restarts))), !b.internalKeys
 }

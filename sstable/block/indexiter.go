@@ -49,8 +49,8 @@ func (i *IndexIter) Valid() bool { return i.valid }
 // the iterator moves.
 func (i *IndexIter) Key() []byte { return i.key }
 
-// User is the separator's user key.
-func (i *IndexIter) User() []byte {
+// UserKey is the separator's user key.
+func (i *IndexIter) UserKey() []byte {
 	if i.format.UserKeys {
 		return i.key
 	}
@@ -170,7 +170,7 @@ func (i *IndexIter) Last() bool {
 	if i.err != nil || i.end == 0 {
 		return i.exhaust()
 	}
-	return i.before(i.end)
+	return i.loadBefore(i.end)
 }
 
 // Prev moves to the entry before.
@@ -178,11 +178,11 @@ func (i *IndexIter) Prev() bool {
 	if !i.valid {
 		return false
 	}
-	return i.before(i.off)
+	return i.loadBefore(i.off)
 }
 
-// before makes the entry that ends at off current.
-func (i *IndexIter) before(off int) bool {
+// loadBefore makes the entry that ends at off current.
+func (i *IndexIter) loadBefore(off int) bool {
 	if off == 0 {
 		return i.exhaust()
 	}
@@ -228,7 +228,7 @@ func (i *IndexIter) SeekGE(user []byte, t ikey.Trailer) bool {
 	if lo < i.restarts {
 		end = i.restart(lo)
 	}
-	if i.single(i.restart(lo-1), end) {
+	if i.isSingleEntry(i.restart(lo-1), end) {
 		if lo == i.restarts {
 			return i.exhaust()
 		}
@@ -245,8 +245,8 @@ func (i *IndexIter) SeekGE(user []byte, t ikey.Trailer) bool {
 	return false
 }
 
-// single reports whether the run that starts at off is one entry, which ends at end.
-func (i *IndexIter) single(off, end int) bool {
+// isSingleEntry reports whether the run that starts at off is one entry, which ends at end.
+func (i *IndexIter) isSingleEntry(off, end int) bool {
 	shared, _, valAt, ok := i.header(off)
 	if !ok || shared != 0 || i.format.FirstKey {
 		return false

@@ -13,20 +13,20 @@ import (
 // It follows iterator.Iterator, except that an exhausted Iter does not turn round.
 type Iter struct {
 	layout
-	off, next int // of the current entry; off == end when exhausted
-	buf       []byte
-	val       []byte
-	key       ikey.Key
-	valid     bool
-	global    uint64 // sequence number + 1 that replaces each entry's; 0 = none
-	err       error
+	off, next        int // of the current entry; off == end when exhausted
+	buf              []byte
+	val              []byte
+	key              ikey.Key
+	valid            bool
+	globalSeqPlusOne uint64 // sequence number + 1 that replaces each entry's; 0 = none
+	err              error
 
-	// run caches the entries before off, back to their restart, for Prev.
-	run     []runEntry
-	runKeys []byte
+	// cached caches the entries before off, back to their restart, for Prev.
+	cached     []cachedEntry
+	cachedKeys []byte
 }
 
-type runEntry struct {
+type cachedEntry struct {
 	off, valAt, next int
 	keyEnd           int // in runKeys; the key starts where the one before ends
 }
@@ -43,15 +43,15 @@ func (i *Iter) Init(data []byte, origin Origin) error {
 }
 
 // SetGlobalSeq makes every key carry seq: the table was ingested.
-func (i *Iter) SetGlobalSeq(seq uint64) { i.global = seq + 1 }
+func (i *Iter) SetGlobalSeq(seq uint64) { i.globalSeqPlusOne = seq + 1 }
 
 // Reset drops the block and keeps the buffers.
 func (i *Iter) Reset() {
 	i.layout = layout{}
 	i.off, i.next = 0, 0
 	i.val, i.key, i.valid, i.err = nil, ikey.Key{}, false, nil
-	i.global = 0
-	i.run, i.runKeys = i.run[:0], i.runKeys[:0]
+	i.globalSeqPlusOne = 0
+	i.cached, i.cachedKeys = i.cached[:0], i.cachedKeys[:0]
 }
 
 // Valid reports whether the iterator is on an entry.
@@ -100,8 +100,8 @@ func (i *Iter) set(off, valAt, next int) bool {
 		return i.fail("key of %d bytes at byte %d", len(i.buf), off)
 	}
 	t := ikey.Trailer(binary.LittleEndian.Uint64(i.buf[n:]))
-	if i.global != 0 {
-		t = ikey.MakeTrailer(i.global-1, t.Kind())
+	if i.globalSeqPlusOne != 0 {
+		t = ikey.MakeTrailer(i.globalSeqPlusOne-1, t.Kind())
 	}
 	i.key = ikey.Key{User: i.buf[:n:n], Trailer: t}
 	i.val = i.data[valAt:next:next]
@@ -111,7 +111,7 @@ func (i *Iter) set(off, valAt, next int) bool {
 
 // loadRestart makes the entry at restart r current.
 func (i *Iter) loadRestart(r int) bool {
-	i.run = i.run[:0]
+	i.cached = i.cached[:0]
 	i.buf = i.buf[:0]
 	return i.load(i.restart(r))
 }
@@ -121,7 +121,7 @@ func (i *Iter) First() bool {
 	if i.err != nil || i.end == 0 {
 		return i.exhaust()
 	}
-	i.run = i.run[:0]
+	i.cached = i.cached[:0]
 	i.buf = i.buf[:0]
 	return i.load(0)
 }
@@ -131,7 +131,7 @@ func (i *Iter) Next() bool {
 	if !i.valid {
 		return false
 	}
-	i.run = i.run[:0]
+	i.cached = i.cached[:0]
 	if i.next >= i.end {
 		return i.exhaust()
 	}
@@ -143,7 +143,7 @@ func (i *Iter) Last() bool {
 	if i.err != nil || i.end == 0 {
 		return i.exhaust()
 	}
-	return i.before(i.end)
+	return i.loadBefore(i.end)
 }
 
 // Prev moves to the entry before.
@@ -151,31 +151,31 @@ func (i *Iter) Prev() bool {
 	if !i.valid {
 		return false
 	}
-	return i.before(i.off)
+	return i.loadBefore(i.off)
 }
 
-// before makes the entry that ends at off current.
-func (i *Iter) before(off int) bool {
+// loadBefore makes the entry that ends at off current.
+func (i *Iter) loadBefore(off int) bool {
 	if off == 0 {
 		return i.exhaust()
 	}
-	if len(i.run) == 0 && !i.fillRun(off) {
+	if len(i.cached) == 0 && !i.fillCache(off) {
 		return false
 	}
-	n := len(i.run) - 1
-	e := i.run[n]
+	n := len(i.cached) - 1
+	e := i.cached[n]
 	start := 0
 	if n > 0 {
-		start = i.run[n-1].keyEnd
+		start = i.cached[n-1].keyEnd
 	}
-	i.run = i.run[:n]
-	i.buf = append(i.buf[:0], i.runKeys[start:e.keyEnd]...)
+	i.cached = i.cached[:n]
+	i.buf = append(i.buf[:0], i.cachedKeys[start:e.keyEnd]...)
 	return i.set(e.off, e.valAt, e.next)
 }
 
-// fillRun decodes the entries from the restart below off up to off.
-func (i *Iter) fillRun(off int) bool {
-	i.run, i.runKeys = i.run[:0], i.runKeys[:0]
+// fillCache decodes the entries from the restart below off up to off.
+func (i *Iter) fillCache(off int) bool {
+	i.cached, i.cachedKeys = i.cached[:0], i.cachedKeys[:0]
 	r := i.restartBefore(off)
 	if r < 0 {
 		return i.fail("no restart before byte %d", off)
@@ -183,15 +183,15 @@ func (i *Iter) fillRun(off int) bool {
 	prev := 0 // start in runKeys of the key before
 	for at := i.restart(r); at != off; {
 		e, ok := i.entryAt(at)
-		have := len(i.runKeys) - prev
+		have := len(i.cachedKeys) - prev
 		if !ok || e.next > off || e.shared > have {
-			i.run = i.run[:0]
+			i.cached = i.cached[:0]
 			return i.fail("bad entry at byte %d of %d", at, i.end)
 		}
-		start := len(i.runKeys)
-		i.runKeys = append(i.runKeys, i.runKeys[prev:prev+e.shared]...)
-		i.runKeys = append(i.runKeys, i.data[e.keyAt:e.valAt]...)
-		i.run = append(i.run, runEntry{off: at, valAt: e.valAt, next: e.next, keyEnd: len(i.runKeys)})
+		start := len(i.cachedKeys)
+		i.cachedKeys = append(i.cachedKeys, i.cachedKeys[prev:prev+e.shared]...)
+		i.cachedKeys = append(i.cachedKeys, i.data[e.keyAt:e.valAt]...)
+		i.cached = append(i.cached, cachedEntry{off: at, valAt: e.valAt, next: e.next, keyEnd: len(i.cachedKeys)})
 		prev, at = start, e.next
 	}
 	return true
@@ -217,12 +217,12 @@ func (i *Iter) SeekLT(user []byte, t ikey.Trailer) bool {
 		}
 		return i.Last()
 	}
-	return i.before(i.off)
+	return i.loadBefore(i.off)
 }
 
-// SeekUser is SeekGE for a point lookup: where the block has a hash index that knows the user
+// SeekForGet is SeekGE for a point lookup: where the block has a hash index that knows the user
 // key is absent, it is exhausted at once.
-func (i *Iter) SeekUser(user []byte, t ikey.Trailer) bool {
+func (i *Iter) SeekForGet(user []byte, t ikey.Trailer) bool {
 	if i.buckets == 0 || i.err != nil {
 		return i.SeekGE(user, t)
 	}
@@ -249,8 +249,8 @@ func (i *Iter) searchRestart(user []byte, t ikey.Trailer) (int, bool) {
 			return 0, i.fail("bad entry at restart %d, byte %d of %d", mid, i.restart(mid), i.end)
 		}
 		kt := ikey.Trailer(binary.LittleEndian.Uint64(k[n:]))
-		if i.global != 0 {
-			kt = ikey.MakeTrailer(i.global-1, kt.Kind())
+		if i.globalSeqPlusOne != 0 {
+			kt = ikey.MakeTrailer(i.globalSeqPlusOne-1, kt.Kind())
 		}
 		if less(k[:n], kt, user, t) {
 			lo = mid

@@ -8,10 +8,10 @@ import (
 const (
 	// CompactionReadahead suits a walk that will read the whole file.
 	CompactionReadahead = 1 << 20
-	// MinReadahead is the first size of a scan whose blocks follow one another.
-	MinReadahead = 16 << 10
-	// MaxReadahead ends the doubling for such a scan.
-	MaxReadahead = 256 << 10
+	// minReadahead is the first size of a scan whose blocks follow one another.
+	minReadahead = 16 << 10
+	// maxReadahead ends the doubling for such a scan.
+	maxReadahead = 256 << 10
 )
 
 // Readahead is a stretch of a file in a buffer of its own, from which blocks in sequence are
@@ -24,9 +24,9 @@ type Readahead struct {
 	// Limit, when above 0, ends the stretches: reading ahead stops there.
 	Limit int64
 
-	adaptive bool
-	expect   uint64 // offset that follows the block read last
-	streak   int    // blocks read in sequence
+	adaptive   bool
+	nextOffset uint64 // offset that follows the block read last
+	streak     int    // blocks read in sequence
 }
 
 // SetSize makes every read fetch size bytes at least.
@@ -39,7 +39,7 @@ func (r *Readahead) SetAdaptive() { r.size, r.adaptive = 0, true }
 // Close gives the buffer back. The Readahead may be used again.
 func (r *Readahead) Close() {
 	r.release()
-	r.streak, r.expect = 0, 0
+	r.streak, r.nextOffset = 0, 0
 	if r.adaptive {
 		r.size = 0
 	}
@@ -56,30 +56,30 @@ func (r *Readahead) release() {
 func (r *Readahead) note(h Handle) {
 	switch {
 	case !r.adaptive:
-	case h.Offset == r.expect && h.Offset != 0:
+	case h.Offset == r.nextOffset && h.Offset != 0:
 		r.streak++
 	default:
 		r.streak, r.size = 0, 0
 	}
-	r.expect = h.End()
+	r.nextOffset = h.End()
 }
 
-// Note tells an adaptive Readahead that the block at h was wanted.
-func (r *Readahead) Note(h Handle) { r.note(h) }
+// Observe tells an adaptive Readahead that the block at h was wanted.
+func (r *Readahead) Observe(h Handle) { r.note(h) }
 
 // grow chooses the size of the next read of an adaptive scan.
 func (r *Readahead) grow() {
 	if !r.adaptive || r.streak < 2 {
 		return
 	}
-	r.size = min(max(2*r.size, MinReadahead), MaxReadahead)
+	r.size = min(max(2*r.size, minReadahead), maxReadahead)
 }
 
 // Load reads the stretch [off, off+n) so that the blocks in it need no further read.
 func (r *Readahead) Load(s *Source, off int64, n int) error { return r.fill(s, off, n) }
 
-// Holds reports whether the block at h lies in the stretch read last.
-func (r *Readahead) Holds(h Handle) bool {
+// Contains reports whether the block at h lies in the stretch read last.
+func (r *Readahead) Contains(h Handle) bool {
 	end := h.End()
 	return h.Offset >= uint64(r.off) && end > h.Offset && end <= uint64(r.off)+uint64(len(r.buf))
 }
@@ -93,9 +93,9 @@ func (r *Readahead) Bytes(off int64, n int) []byte {
 	return r.buf[at : at+n]
 }
 
-// physical returns payload and trailer of the block at h; they are valid until the next call.
-func (r *Readahead) physical(s *Source, h Handle) ([]byte, error) {
-	if err := s.Check(h); err != nil {
+// readPhysical returns payload and trailer of the block at h; they are valid until the next call.
+func (r *Readahead) readPhysical(s *Source, h Handle) ([]byte, error) {
+	if err := s.checkHandle(h); err != nil {
 		return nil, err
 	}
 	if s.Counters != nil {

@@ -26,9 +26,9 @@ type Counters struct {
 // Source reads the blocks of one file. Its fields do not change once it is in use; all
 // methods may then be called by several goroutines.
 type Source struct {
-	File  vfs.File
-	Label string // the file's name as errors show it
-	Size  int64  // of the file in bytes
+	File vfs.File
+	Name string // the file's name as errors show it
+	Size int64  // of the file in bytes
 	// Cache may be nil. FileNum names the file in it, so no two files may share one.
 	Cache       *cache.Cache
 	FileNum     uint64
@@ -40,21 +40,21 @@ type Source struct {
 
 // ReadOptions says how one block is read.
 type ReadOptions struct {
-	Priority cache.Priority
-	NoFill   bool       // leave the cache as it is; a block in it is used all the same
-	Data     bool       // a data block: the dictionary applies
-	Ahead    *Readahead // nil = read the block alone
+	Priority  cache.Priority
+	NoFill    bool       // leave the cache as it is; a block in it is used all the same
+	Data      bool       // a data block: the dictionary applies
+	Readahead *Readahead // nil = read the block alone
 }
 
 // NewSource returns a source for f of size bytes, without cache or checksums; the caller sets
 // the other fields.
 func NewSource(f vfs.File, size int64) *Source {
-	return &Source{File: f, Label: path.Base(f.Name()), Size: size}
+	return &Source{File: f, Name: path.Base(f.Name()), Size: size}
 }
 
 // Origin is where the block at h lies.
 func (s *Source) Origin(h Handle) Origin {
-	return Origin{File: s.Label, Offset: int64(h.Offset)}
+	return Origin{File: s.Name, Offset: int64(h.Offset)}
 }
 
 // Read returns the uncompressed block at h, pinned; the caller releases it. Bytes that fail
@@ -68,12 +68,12 @@ func (s *Source) Read(h Handle, o ReadOptions) (*cache.Handle, error) {
 		return b, nil
 	}
 	var own Readahead
-	ra := o.Ahead
+	ra := o.Readahead
 	if ra == nil {
 		ra = &own
 		defer own.Close()
 	}
-	phys, err := ra.physical(s, h)
+	phys, err := ra.readPhysical(s, h)
 	if err != nil {
 		return nil, err
 	}
@@ -97,23 +97,23 @@ func (s *Source) Read(h Handle, o ReadOptions) (*cache.Handle, error) {
 	return b, nil
 }
 
-// ReadPrivate returns the uncompressed data block at h without touching the cache. The bytes
+// ReadUncached returns the uncompressed data block at h without touching the cache. The bytes
 // are in ra or in *scratch and are valid until the next call with either.
-func (s *Source) ReadPrivate(h Handle, ra *Readahead, scratch *[]byte) ([]byte, error) {
+func (s *Source) ReadUncached(h Handle, ra *Readahead, scratch *[]byte) ([]byte, error) {
 	raw, _, err := s.ReadStored(h, ra, scratch)
 	return raw, err
 }
 
-// Stored is a block as it lies in a file.
-type Stored struct {
+// StoredBlock is a block as it lies in a file.
+type StoredBlock struct {
 	Payload     []byte
 	Compression Compression
-	Dict        bool // it cannot be read without the file's dictionary
+	NeedsDict   bool // it cannot be read without the file's dictionary
 }
 
 // ReadStored is ReadPrivate that also returns what is stored, which is in ra.
-func (s *Source) ReadStored(h Handle, ra *Readahead, scratch *[]byte) (raw []byte, stored Stored, err error) {
-	phys, err := ra.physical(s, h)
+func (s *Source) ReadStored(h Handle, ra *Readahead, scratch *[]byte) (raw []byte, stored StoredBlock, err error) {
+	phys, err := ra.readPhysical(s, h)
 	if err != nil {
 		return nil, stored, err
 	}
@@ -122,7 +122,7 @@ func (s *Source) ReadStored(h Handle, ra *Readahead, scratch *[]byte) (raw []byt
 		return nil, stored, err
 	}
 	payload := phys[:h.Size:h.Size]
-	stored = Stored{Payload: payload, Compression: typ, Dict: typ != None && s.dict(true) != nil}
+	stored = StoredBlock{Payload: payload, Compression: typ, NeedsDict: typ != None && s.dict(true) != nil}
 	if typ == None {
 		return payload, stored, nil
 	}
@@ -140,10 +140,10 @@ func (s *Source) ReadStored(h Handle, ra *Readahead, scratch *[]byte) (raw []byt
 	return dst, stored, nil
 }
 
-// ReadAltered returns a copy of the uncompressed block at h, part of which somebody has overwritten
+// ReadPatched returns a copy of the uncompressed block at h, part of which somebody has overwritten
 // without a new checksum: it must be right once restore has undone that in another copy.
-func (s *Source) ReadAltered(h Handle, ra *Readahead, restore func(payload []byte)) ([]byte, error) {
-	phys, err := ra.physical(s, h)
+func (s *Source) ReadPatched(h Handle, ra *Readahead, restore func(payload []byte)) ([]byte, error) {
+	phys, err := ra.readPhysical(s, h)
 	if err != nil {
 		return nil, err
 	}
@@ -167,11 +167,11 @@ func (s *Source) dict(data bool) *Dict {
 }
 
 func (s *Source) corrupt(h Handle, format string, args ...any) error {
-	return corrupt.Errorf(s.Label, int64(h.Offset), format, args...)
+	return corrupt.Errorf(s.Name, int64(h.Offset), format, args...)
 }
 
-// Check reports whether h lies inside the file and is of a size that can be read.
-func (s *Source) Check(h Handle) error {
+// checkHandle reports whether h lies inside the file and is of a size that can be read.
+func (s *Source) checkHandle(h Handle) error {
 	size := uint64(max(s.Size, 0))
 	switch {
 	case h.Size > MaxSize:
@@ -216,7 +216,7 @@ func (s *Source) readAt(p []byte, off int64, need int) (int, error) {
 
 // CompressionOf reads and checks the block at h and returns the type it is stored in.
 func (s *Source) CompressionOf(h Handle, ra *Readahead) (Compression, error) {
-	phys, err := ra.physical(s, h)
+	phys, err := ra.readPhysical(s, h)
 	if err != nil {
 		return 0, err
 	}
