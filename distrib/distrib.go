@@ -1,6 +1,6 @@
-// Package distrib defines the data model of a Cambium cluster: values, siblings, conflict resolvers,
-// namespaces and size limits. Use package client to talk to a cluster, and package node to run a
-// node inside a Go program.
+// Package distrib defines the data model of a Cambium cluster: values, siblings, conflict
+// resolvers, namespaces and size limits. Use package client to talk to a cluster, and package node
+// to run a node inside a Go program.
 //
 // A cluster stores each key on N replicas and, by default, accepts writes even while some of them
 // are unreachable. Writes that did not see each other are all kept, as siblings of the key. The

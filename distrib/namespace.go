@@ -43,8 +43,8 @@ const maxNameBytes = 64
 var resolvers = map[string]Resolver{"none": nil, "last-write-wins": LastWriteWins, "set-union": SetUnion, "max": MaxBytes}
 
 // NewNamespace validates the settings of a namespace and fills in the defaults. An empty resolver
-// means "none", and an empty promote means PromoteOnDemand. NewNamespace does not contact a cluster:
-// create the namespace with the CreateNamespace RPC or with "kvctl namespace create".
+// means "none", and an empty promote means PromoteOnDemand. NewNamespace does not contact a
+// cluster: create the namespace with the CreateNamespace RPC or with "kvctl namespace create".
 func NewNamespace(name, resolver string, promote Promote) (Namespace, error) {
 	n := Namespace{Name: name, Resolver: cmp.Or(resolver, "none"), Promote: cmp.Or(promote, PromoteOnDemand)}
 	if name == "" || len(name) > maxNameBytes || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_-.") != "" {

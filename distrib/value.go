@@ -8,7 +8,8 @@ import (
 
 // Timestamp is a reading of a hybrid logical clock. The upper 48 bits are milliseconds since the
 // Unix epoch, and the lower 16 bits are a logical counter. LastWriteWins orders siblings by their
-// timestamps. Whether one write overwrites another is decided by version vectors, not by timestamps.
+// timestamps. Whether one write overwrites another is decided by version vectors, not by
+// timestamps.
 type Timestamp uint64
 
 // TimestampOf returns the smallest Timestamp in the millisecond of t. Times before 1970 map to 0.

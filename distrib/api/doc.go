@@ -1,12 +1,21 @@
-// Package api is what a Cambium cluster speaks with its clients and operators, as gRPC: the generated code of
-// kv.proto and cluster.proto, which say what each message means.
+// Package api is the gRPC API of a Cambium cluster, generated from kv.proto and cluster.proto.
+// Those files are the reference for clients in any language.
 //
-// The files are known as cambium/v1/*.proto: etcd has a kv.proto of its own, and a program may not have two of one name.
+// Most Go programs should use package client, which adds routing, retries and hedging. The
+// generated clients also work directly against any node:
 //
-// Made with protoc 3.21, protoc-gen-go, protoc-gen-go-grpc and protoc-gen-go-vtproto of the versions below. The last makes what
-// encodes and decodes the messages of kv.proto without reflection, which saves 5 % of what a put costs a cluster.
+//	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(creds),
+//		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))
+//	response, err := api.NewKVClient(conn).Get(ctx, &api.GetRequest{Key: key})
 //
-// To make it anew, install protoc (Debian's protobuf-compiler) and run, at the root of the repository:
+// The generated clients are safe for concurrent use.
+//
+// The files are registered as cambium/v1/*.proto, because etcd also has a kv.proto and a program
+// cannot register two files under one name. The messages of kv.proto also have methods from
+// vtprotobuf, which encode and decode without reflection.
+//
+// To regenerate the code, install protoc 3.21 (Debian's protobuf-compiler) and run this at the root
+// of the repository:
 //
 //	PATH="$(go env GOPATH)/bin:$PATH" go generate ./distrib/api
 package api

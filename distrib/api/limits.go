@@ -1,15 +1,22 @@
 package api
 
-// Limits for those who make gRPC servers and clients. gRPC's own is 4 MiB for a message that is received.
+// Limits that nodes enforce. By default gRPC refuses to receive messages over 4 MiB, so a client
+// should pass grpc.MaxCallRecvMsgSize(MaxResponseBytes).
 const (
-	// MaxSessionOperations is how many operations a node takes of one session at a time, SessionBytes what their requests
-	// may hold; its answers may hold as much.
-	MaxSessionOperations, MaxSessionBytes = 1024, 128 << 20
-	// MaxRequestBytes is the longest request: a batch is split where its values are more.
+	// MaxSessionOperations is the number of operations that a node accepts concurrently on one
+	// session. It rejects further ones with the reason OVERLOADED.
+	MaxSessionOperations = 1024
+	// MaxSessionBytes limits the total size of the requests in flight on one session. The same
+	// limit applies separately to their responses.
+	MaxSessionBytes = 128 << 20
+	// MaxRequestBytes is the size of the largest request message. A client must split a larger
+	// batch.
 	MaxRequestBytes = 32 << 20
-	// MaxResponseBytes is the longest answer: a key with as many siblings as may be, all as large as may be.
+	// MaxResponseBytes is the size of the largest response message. It is enough for a key with
+	// the maximum number of siblings, each of the maximum size.
 	MaxResponseBytes = 100*(10<<20) + 64<<20
 )
 
-// TimeHeader is in the header of a session: what the node's clock shows. See kv.proto.
+// TimeHeader is the name of the response header of a session that holds the node's wall clock, in
+// decimal milliseconds since the Unix epoch.
 const TimeHeader = "cambium-time"

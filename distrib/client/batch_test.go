@@ -166,8 +166,8 @@ func TestUpdate(t *testing.T) {
 	require.ErrorIs(t, err, ErrUnavailable)
 }
 
-// A linearizable Update passes uncommitted values to its function only if the caller allows it. That
-// holds both for the first read and for the value that a lost swap returns.
+// A linearizable Update passes uncommitted values to its function only if the caller allows it.
+// That holds both for the first read and for the value that a lost swap returns.
 func TestUpdateShowsUncommittedValuesOnlyIfAllowed(t *testing.T) {
 	for allow, want := range map[bool]string{false: "committed", true: "uncommitted"} {
 		f := newFakeCluster(t, 1)

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// BenchmarkPut measures 1 KB puts from 32 goroutines per CPU to three fake nodes. The result includes
-// the cost of the nodes.
+// BenchmarkPut measures 1 KB puts from 32 goroutines per CPU to three fake nodes. The result
+// includes the cost of the nodes.
 func BenchmarkPut(b *testing.B) {
 	f := newFakeCluster(b, 3)
 	for _, n := range f.nodes {

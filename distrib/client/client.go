@@ -78,8 +78,8 @@ type Client struct {
 var errClosed = errors.New("the client is closed")
 
 // Open connects to a cluster. It returns as soon as one of the endpoints has sent the ring. If none
-// does within Options.Timeout, the error gives the cause for each endpoint. ctx applies only to this
-// call. The caller must Close the client.
+// does within Options.Timeout, the error gives the cause for each endpoint. ctx applies only to
+// this call. The caller must Close the client.
 func Open(ctx context.Context, o Options) (*Client, error) {
 	o, err := o.withDefaults()
 	if err != nil {

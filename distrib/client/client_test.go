@@ -206,8 +206,8 @@ func TestGetPutDelete(t *testing.T) {
 	require.NotEmpty(t, item.Context)
 }
 
-// TestConditions is like TestOutcomes, for conditional linearizable writes. A mismatch is final only
-// if no other attempt can be applied, or if it was reported for an attempt marked as a retry.
+// TestConditions is like TestOutcomes, for conditional linearizable writes. A mismatch is final
+// only if no other attempt can be applied, or if it was reported for an attempt marked as a retry.
 func TestConditions(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -267,8 +267,8 @@ func TestConditions(t *testing.T) {
 	}
 }
 
-// TestAbortedWriteIsReissued checks that the client reissues an aborted write under a new ID. If the
-// caller chose the ID, the client returns ErrAborted instead.
+// TestAbortedWriteIsReissued checks that the client reissues an aborted write under a new ID. If
+// the caller chose the ID, the client returns ErrAborted instead.
 func TestAbortedWriteIsReissued(t *testing.T) {
 	f := newFakeCluster(t, 2)
 	c := f.open(t, Options{})

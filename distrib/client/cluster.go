@@ -13,9 +13,9 @@ import (
 // not modify the result.
 func (c *Client) Members() []*api.Member { return c.view.Load().members }
 
-// Where returns the names of the replicas of key, and of the nodes that would act as their fallbacks,
-// both in ring order. It uses the cached ring and sends no request. If the servers do not provide a
-// ring, it returns the addresses of all endpoints as owners.
+// Where returns the names of the replicas of key, and of the nodes that would act as their
+// fallbacks, both in ring order. It uses the cached ring and sends no request. If the servers do
+// not provide a ring, it returns the addresses of all endpoints as owners.
 func (c *Client) Where(key []byte) (owners, fallbacks []string) {
 	v := c.view.Load()
 	if v.ring == nil {
@@ -34,9 +34,9 @@ func (c *Client) Where(key []byte) (owners, fallbacks []string) {
 	return owners, fallbacks
 }
 
-// Cluster returns a client for the administrative API, and the name of the node that it is connected
-// to. It picks a node that has just responded. The result shares that node's connection with c, so
-// it stops working after Close or a reconnect. Do not keep it for long.
+// Cluster returns a client for the administrative API, and the name of the node that it is
+// connected to. It picks a node that has just responded. The result shares that node's connection
+// with c, so it stops working after Close or a reconnect. Do not keep it for long.
 func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name string, err error) {
 	v := c.view.Load()
 	nodes := slices.Clone(v.nodes)
@@ -57,8 +57,8 @@ func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name s
 	return nil, "", &Error{Op: "cluster", Outcome: Failed, Reason: reasonUnavailable, Message: fmt.Sprintf("no node of the cluster answers: %s", strings.Join(causes, "; "))}
 }
 
-// ClusterAt is like Cluster, but connects to the node with the given name and does not check that it
-// responds.
+// ClusterAt is like Cluster, but connects to the node with the given name and does not check that
+// it responds.
 func (c *Client) ClusterAt(name string) (api.ClusterClient, error) {
 	for _, n := range c.view.Load().nodes {
 		if n.String() == name {

@@ -46,7 +46,8 @@ func (c *Client) swapFromProto(key []byte, m *api.CompareAndSwapResponse, id dis
 	return s
 }
 
-// errorFromProto converts the failure of an operation on key. The caller sets Error.Op and Error.Key.
+// errorFromProto converts the failure of an operation on key. The caller sets Error.Op and
+// Error.Key.
 func (c *Client) errorFromProto(key []byte, m *api.Failure) *Error {
 	e := &Error{
 		Outcome: Unknown, Reason: m.GetReason(), Message: m.GetMessage(), Suggestion: m.GetSuggestion(),

@@ -14,8 +14,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// TestRequests checks that the options of each call reach the request, and that the request does not
-// alias the caller's slices.
+// TestRequests checks that the options of each call reach the request, and that the request does
+// not alias the caller's slices.
 func TestRequests(t *testing.T) {
 	c := &Client{opts: Options{Namespace: "ns"}}
 	level := Level{Consistency: All, Nodes: 2, Strict: true}

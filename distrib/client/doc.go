@@ -17,8 +17,8 @@
 // Each key is stored on N replicas. The [Level] of a request selects one of two modes.
 //
 // By default, operations are eventually consistent and use sloppy quorums, as in Dynamo. A write
-// replaces only the versions that its writer has read. The writer proves what it has read by passing
-// the Context of an [Item] or of its previous [Put]. Writes that did not see each other are all kept,
+// replaces only the versions that its writer has read. The writer identifies them by passing the
+// Context of an [Item] or of its previous [Put]. Writes that did not see each other are all kept,
 // as siblings, until a later write merges them. In particular, a put without a context does not
 // overwrite anything: it adds a sibling.
 //
@@ -42,7 +42,7 @@
 //
 // After Unknown, do not repeat the write as a new operation, because it could be applied twice.
 // Either retry it with OpID and Since copied from the Error and with Retried set, in which case it
-// is applied at most once, or call [Client.OpStatus] to find out what happened.
+// is applied at most once, or call [Client.OpStatus] to learn its status.
 //
 // # Routing and retries
 //

@@ -140,8 +140,8 @@ func (e *Error) Is(target error) bool { return target != nil && reasons[e.Reason
 // Unwrap returns e.Cause.
 func (e *Error) Unwrap() error { return e.Cause }
 
-// errorFromStatus converts the gRPC error of a call outside a session. It uses the node's Failure if
-// the status carries one.
+// errorFromStatus converts the gRPC error of a call outside a session. It uses the node's Failure
+// if the status carries one.
 func (c *Client) errorFromStatus(op string, err error) *Error {
 	s := status.Convert(err)
 	for _, d := range s.Details() {

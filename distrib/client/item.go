@@ -40,11 +40,12 @@ func (a Ack) String() string {
 type Item struct {
 	// Key is the key, without any namespace prefix.
 	Key []byte
-	// Siblings are the versions that no other write has overwritten, including tombstones. It is
-	// empty if the key was never written or its tombstone has been reaped.
+	// Siblings are the versions that no other write has overwritten, including tombstones that are
+	// concurrent with a value. It is empty if the key has no live value.
 	Siblings []distrib.Sibling
-	// Context is an opaque token that covers all of Siblings. Pass it to a write of the same key
-	// to replace them. It may be stored or sent to another process.
+	// Context is an opaque token that covers the versions that were read. Pass it to a write of the
+	// same key to replace them. A deleted key has a context too. A context may be stored or sent to
+	// another process.
 	Context []byte
 	// Answered lists the nodes that counted towards the read quorum. It is empty for linearizable
 	// reads and for scans.

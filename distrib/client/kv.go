@@ -63,7 +63,7 @@ type Put struct {
 	// Context covers this write and the versions that it replaced. Pass it to the next write of
 	// the key to replace this one without reading first.
 	Context []byte
-	// Siblings is the number of values that the key now has, as far as the coordinator knows.
+	// Siblings is the number of siblings after the write, as far as the coordinator knows.
 	// More than 1 means that the write was concurrent with others.
 	Siblings int
 	// Acknowledged lists the nodes that counted towards the write quorum. It is empty if the
@@ -132,8 +132,8 @@ func (c *Client) Put(ctx context.Context, key, value []byte, o PutOptions) (*Put
 
 // reissueIfAborted runs write, and runs it once more if the cluster aborted its operation ID. That
 // happens when a node rejects one attempt and aborts the ID, and a hedged attempt reports the abort
-// first. write must generate a new ID on each call if callerID is zero. An ID chosen by the caller is
-// never replaced, so in that case write runs only once.
+// first. write must generate a new ID on each call if callerID is zero. An ID chosen by the caller
+// is never replaced, so in that case write runs only once.
 func reissueIfAborted[T any](ctx context.Context, c *Client, callerID distrib.OpID, write func(context.Context) (T, error)) (T, error) {
 	start := c.now()
 	result, err := write(ctx)
@@ -166,8 +166,8 @@ func (c *Client) putOperation(key, value []byte, o PutOptions) (*operation, erro
 }
 
 // Delete deletes key by writing a tombstone. A tombstone follows the same rules as the value of a
-// Put. In particular, an eventually consistent delete without DeleteOptions.Context removes nothing:
-// the tombstone becomes a sibling of the existing values.
+// Put. In particular, an eventually consistent delete without DeleteOptions.Context removes
+// nothing: the tombstone becomes a sibling of the existing values.
 func (c *Client) Delete(ctx context.Context, key []byte, o DeleteOptions) (*Put, error) {
 	if err := errors.Join(c.namespace.CheckKey(key), o.Level.check()); err != nil {
 		return nil, invalid("delete", key, err)

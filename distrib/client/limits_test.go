@@ -185,7 +185,8 @@ func TestChunksOfWithdrawnAttemptAreDropped(t *testing.T) {
 	require.Empty(t, a.results)
 }
 
-// TestByRoom: a client that has requests under way asks the owner that it prefers, whatever the key, until that has as many as travel well together.
+// TestSortByPreference checks that a client with requests in flight favors the same replica for
+// every key, until that replica reaches preferredNodeLimit.
 func TestSortByPreference(t *testing.T) {
 	for _, c := range []struct {
 		name     string

@@ -84,8 +84,8 @@ func (c *Client) newOperation(name string, key []byte) *operation {
 }
 
 // initWrite sets up the operation as a write, from the options that the caller passed. It returns a
-// copy of the operation ID for use in requests. If id is zero, a linearizable write gets the next ID
-// of a sequence, and any other write gets a random ID.
+// copy of the operation ID for use in requests. If id is zero, a linearizable write gets the next
+// ID of a sequence, and any other write gets a random ID.
 func (o *operation) initWrite(linearizable bool, id distrib.OpID, retried bool, since distrib.Timestamp) []byte {
 	c := o.client
 	switch {
@@ -256,9 +256,9 @@ func isSuccess(request *api.SessionRequest, response *api.SessionResponse) bool 
 	return false
 }
 
-// mismatchIsFinal reports whether a mismatch found by t proves that no attempt of the operation will
-// be applied. That is true if no other attempt can be applied anyway. It is also true if t was marked
-// as a retry, because the register then aborts the operation ID.
+// mismatchIsFinal reports whether a mismatch found by t proves that no attempt of the operation
+// will be applied. That is true if no other attempt can be applied anyway. It is also true if t was
+// marked as a retry, because the register then aborts the operation ID.
 func (o *operation) mismatchIsFinal(t *attempt) bool {
 	return t.retried || !o.retry.otherAttemptMayApply()
 }
@@ -283,8 +283,8 @@ func (o *operation) classify(e *Error, t *attempt) verdict {
 }
 
 // onHedgeTimer is called at checkAt. If the latest attempt has outlasted its hedge delay, or if its
-// node has been silent for unusually long, it marks the node as suspect and tries to hedge. Otherwise
-// it schedules the next check.
+// node has been silent for unusually long, it marks the node as suspect and tries to hedge.
+// Otherwise it schedules the next check.
 func (o *operation) onHedgeTimer(now time.Duration) step {
 	t := &o.attempts[o.numAttempts-1]
 	if t.session == nil || t.finished() {

@@ -31,7 +31,7 @@ const maxAttempts = 12
 // node's first failed connection.
 const roundPause = minBackoff + 10*time.Millisecond
 
-// step tells the operation what to do next.
+// step is the next action of an operation.
 type step struct {
 	action    action
 	candidate int           // for actionSend

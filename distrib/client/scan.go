@@ -28,7 +28,7 @@ type ScanOptions struct {
 	Level Level
 	// Limit is the maximum number of keys to visit. Zero means no limit.
 	Limit int
-	// KeysOnly leaves Item.Siblings empty.
+	// KeysOnly leaves Item.Siblings and Item.Context empty.
 	KeysOnly bool
 }
 
@@ -82,8 +82,8 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 // visitError wraps an error from the visit function, so that Scan does not retry after it.
 type visitError struct{ error }
 
-// scanNode runs the scan on n and returns the number of keys visited. It updates o.After and o.Limit
-// as it goes, so that the scan can resume on another node.
+// scanNode runs the scan on n and returns the number of keys visited. It updates o.After and
+// o.Limit as it goes, so that the scan can resume on another node.
 func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, visit func(*Item) error) (visited int, err error) {
 	conn, err := n.connection()
 	if err != nil {

@@ -67,8 +67,9 @@ type attemptResult struct {
 }
 
 // session is one KV.Session stream to a node. A writer goroutine (run) sends the queued attempts in
-// batches, and a reader goroutine (read) delivers the responses, which arrive in any order. When the
-// stream breaks, all pending attempts fail and both goroutines exit. A session is never reopened.
+// batches, and a reader goroutine (read) delivers the responses, which arrive in any order. When
+// the stream breaks, all pending attempts fail and both goroutines exit. A session is never
+// reopened.
 type session struct {
 	node   *node
 	ctx    context.Context

@@ -30,20 +30,21 @@ type UpdateOptions struct {
 	AllowUncommitted bool
 }
 
-// Update performs a read-modify-write cycle on key. It reads the key, calls change with the result of
-// Item.CurrentSiblings, and writes the returned value in place of those siblings. If another writer
-// interferes, it starts over, so change may be called several times. The siblings include tombstones,
-// and the slice is empty for a new key. If change returns an error, Update returns that error.
+// Update performs a read-modify-write cycle on key. It reads the key, calls change with the result
+// of Item.CurrentSiblings, and writes the returned value in place of those siblings. If another
+// writer interferes, it starts over, so change may be called several times. The siblings may
+// include tombstones, and the slice is empty if the key has no value. If change returns an error,
+// Update returns that error.
 //
 // If o.Level is Linearizable, or the namespace has distrib.PromoteAlways, the update is atomic. The
 // write is a compare-and-swap, and change sees only committed values unless o.AllowUncommitted is
 // set. If all attempts lose to other writers, nothing is written and the error wraps ErrMismatch.
 //
-// At any other level the update is not atomic. Every attempt stores its value, and Update starts over
-// if the key has several siblings afterwards. change then sees its own earlier result among the
-// siblings, so it must be an idempotent merge: a set union is correct, but incrementing a counter is
-// not. If siblings remain after the last attempt, Update returns both the Put and an error that wraps
-// ErrSiblings.
+// At any other level the update is not atomic. Every attempt stores its value, and Update starts
+// over if the key has several siblings afterwards. change then sees its own earlier result among
+// the siblings, so it must be an idempotent merge: a set union is correct, but incrementing a
+// counter is not. If siblings remain after the last attempt, Update returns both the Put and an
+// error that wraps ErrSiblings.
 //
 // If the error wraps an *Error with the outcome Unknown, the last write may have been applied. Call
 // OpStatus before repeating an update that is not idempotent.

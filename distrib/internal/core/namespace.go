@@ -12,8 +12,8 @@ import (
 
 // Namespace is a distrib.Namespace with the methods that map user keys to stored keys.
 //
-// Below the service layer a namespace is only a key prefix. A key is hashed onto the ring and stored
-// as
+// Below the service layer a namespace is only a key prefix. A key is hashed onto the ring and
+// stored as
 //
 //	0xff ‖ "namespace/" ‖ name ‖ "/" ‖ key
 //
@@ -29,8 +29,8 @@ const (
 	maxNamespaces = 1024
 )
 
-// CheckKey returns an error if key is not a valid user key in n. The namespace prefix counts towards
-// distrib.MaxKeyBytes.
+// CheckKey returns an error if key is not a valid user key in n. The namespace prefix counts
+// towards distrib.MaxKeyBytes.
 func (n *Namespace) CheckKey(key []byte) error {
 	if n == nil {
 		if bytes.HasPrefix(key, []byte(namespacePrefix)) {
@@ -100,8 +100,8 @@ func (l Namespaces) Find(name string) (*Namespace, error) {
 	return nil, fmt.Errorf("namespace %.80q does not exist; existing namespaces: %s; kvctl namespace create adds a new one", name, cmp.Or(strings.Join(names, " "), "none"))
 }
 
-// With returns a copy of l with n added, or l itself if it already contains n. It returns an error if
-// l has a namespace with the same name and different settings, or if l is full.
+// With returns a copy of l with n added, or l itself if it already contains n. It returns an error
+// if l has a namespace with the same name and different settings, or if l is full.
 func (l Namespaces) With(n Namespace) (Namespaces, error) {
 	switch i, ok := l.search(n.Name); {
 	case ok && l[i] == n:

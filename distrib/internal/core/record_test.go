@@ -32,7 +32,7 @@ func drawRecord(t *rapid.T) (r Record) {
 		if rapid.Bool().Draw(t, "seen") {
 			past = vclock.Context(r)
 		}
-		dot, err := vclock.NextDot(r, vclock.Actor{Node: rapid.Uint64Range(1, 3).Draw(t, "node"), ActorEpoch: rapid.Uint64().Draw(t, "birth")}, 0, past)
+		dot, err := vclock.NextDot(r, vclock.Actor{Node: rapid.Uint64Range(1, 3).Draw(t, "node"), ActorEpoch: rapid.Uint64().Draw(t, "actor epoch")}, 0, past)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -56,7 +56,7 @@ func TestRecordRoundTrip(t *testing.T) {
 		for i := range r {
 			lengths[i] = len(r[i].Value.Data)
 		}
-		lastDot := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 5}, Counter: rapid.Uint64().Draw(t, "minted")}
+		lastDot := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 5}, Counter: rapid.Uint64().Draw(t, "last counter")}
 		linearizable := rapid.Bool().Draw(t, "linearizable")
 		head := AppendHead(nil, &Head{LastDot: lastDot, Linearizable: linearizable, Record: r}, lengths)
 		h, err := DecodeHead(head)
@@ -136,7 +136,7 @@ func TestStoreKeys(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, isHead)
 		require.Equal(t, []any{token, key}, []any{tok, k})
-		value := ValueKey(head, vclock.Dot{Actor: vclock.Actor{Node: rapid.Uint64().Draw(t, "node"), ActorEpoch: rapid.Uint64().Draw(t, "birth")}, Counter: rapid.Uint64().Draw(t, "counter")})
+		value := ValueKey(head, vclock.Dot{Actor: vclock.Actor{Node: rapid.Uint64().Draw(t, "node"), ActorEpoch: rapid.Uint64().Draw(t, "actor epoch")}, Counter: rapid.Uint64().Draw(t, "counter")})
 		_, k, isHead, err = ParseKey(prefix, value)
 		require.NoError(t, err)
 		require.False(t, isHead)

@@ -17,9 +17,9 @@ const (
 )
 
 // EachRequest calls visit with each encoded request in message, which is an encoded
-// api.SessionRequest. If message is a batch, these are the requests of the batch. Otherwise visit is
-// called once, with message itself. EachRequest stops at the first error and returns it. The bytes
-// passed to visit may alias message.
+// api.SessionRequest. If message is a batch, these are the requests of the batch. Otherwise visit
+// is called once, with message itself. EachRequest stops at the first error and returns it. The
+// bytes passed to visit may alias message.
 //
 // A decoded request can be a hundred times larger than its encoding. Decoding one request at a time
 // lets the server apply its limits before it has allocated memory for the whole batch.

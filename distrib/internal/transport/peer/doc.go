@@ -1,7 +1,7 @@
-// Package peer is the gRPC service by which nodes exchange requests: the generated code of peer.proto. Package
-// transport is its only user.
+// Package peer is the gRPC service that carries requests between nodes, generated from peer.proto.
+// Only package transport should use it.
 //
-// Made with protoc 3.21, protoc-gen-go and protoc-gen-go-grpc of the versions below.
+// To regenerate the code, install protoc 3.21 and run go generate, as described in package api.
 package peer
 
 //go:generate go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12

@@ -1,0 +1,204 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"slices"
+	"strconv"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/distrib/node"
+)
+
+// startCluster starts a single-node cluster in this process, so that the examples are
+// self-contained. A real program would use the addresses of its kvnode servers instead.
+func startCluster() (endpoints []string, stop func()) {
+	dir, err := os.MkdirTemp("", "cambium")
+	check(err)
+	n, err := node.Start(context.Background(), node.Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0"})
+	check(err)
+	return []string{n.Addr()}, func() {
+		check(n.Close(context.Background()))
+		check(os.RemoveAll(dir))
+	}
+}
+
+// connect starts a cluster and returns a client of it.
+func connect() (c *client.Client, stop func()) {
+	endpoints, stopCluster := startCluster()
+	c, err := client.Open(context.Background(), client.Options{Endpoints: endpoints})
+	check(err)
+	return c, func() {
+		c.Close()
+		stopCluster()
+	}
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// This example writes, overwrites and deletes a key. Each write passes the context of the previous
+// operation, so that it replaces the old value instead of becoming its sibling.
+func Example() {
+	endpoints, stop := startCluster()
+	defer stop()
+
+	ctx := context.Background()
+	c, err := client.Open(ctx, client.Options{Endpoints: endpoints})
+	check(err)
+	defer c.Close()
+
+	key := []byte("user:1")
+	put, err := c.Put(ctx, key, []byte("Ada"), client.PutOptions{})
+	check(err)
+	_, err = c.Put(ctx, key, []byte("Ada Lovelace"), client.PutOptions{Context: put.Context})
+	check(err)
+
+	item, err := c.Get(ctx, key, client.GetOptions{})
+	check(err)
+	value, err := item.Value()
+	check(err)
+	fmt.Println(string(value))
+
+	_, err = c.Delete(ctx, key, client.DeleteOptions{Context: item.Context})
+	check(err)
+	item, err = c.Get(ctx, key, client.GetOptions{})
+	check(err)
+	fmt.Println("found after delete:", item.Found())
+	// Output:
+	// Ada Lovelace
+	// found after delete: false
+}
+
+// Two writes that did not see each other both survive, as siblings. A reader merges them and writes
+// the result back.
+func ExampleItem_Resolve() {
+	c, stop := connect()
+	defer stop()
+	ctx := context.Background()
+
+	key := []byte("cart")
+	for _, value := range []string{"milk\n", "bread\n"} {
+		_, err := c.Put(ctx, key, []byte(value), client.PutOptions{}) // no context
+		check(err)
+	}
+
+	item, err := c.Get(ctx, key, client.GetOptions{})
+	check(err)
+	_, err = item.Value()
+	fmt.Println("conflict:", errors.Is(err, client.ErrSiblings))
+
+	merged, err := item.Resolve(distrib.SetUnion)
+	check(err)
+	put, err := c.Put(ctx, key, merged, client.PutOptions{Context: item.Context})
+	check(err)
+	fmt.Printf("merged into %d value: %q\n", put.Siblings, merged)
+	// Output:
+	// conflict: true
+	// merged into 1 value: "bread\nmilk\n"
+}
+
+// Only one of several clients can change a key from a given state.
+func ExampleClient_CompareAndSwap() {
+	c, stop := connect()
+	defer stop()
+	ctx := context.Background()
+
+	key := []byte("job:7")
+	_, err := c.PutIfAbsent(ctx, key, []byte("queued"), client.SwapOptions{})
+	check(err)
+
+	for _, worker := range []string{"worker-1", "worker-2"} {
+		swap, err := c.CompareAndSwap(ctx, key, client.Expected{Value: []byte("queued")}, []byte(worker), client.SwapOptions{})
+		check(err)
+		current, err := swap.Current.Value()
+		check(err)
+		fmt.Printf("%s swapped: %t, value: %s\n", worker, swap.Swapped, current)
+	}
+	// Output:
+	// worker-1 swapped: true, value: worker-1
+	// worker-2 swapped: false, value: worker-1
+}
+
+// A linearizable Update is an atomic read-modify-write, so it can increment a counter.
+func ExampleClient_Update() {
+	c, stop := connect()
+	defer stop()
+	ctx := context.Background()
+
+	increment := func(siblings []distrib.Sibling) ([]byte, error) {
+		if len(siblings) == 0 {
+			return []byte("1"), nil
+		}
+		n, err := strconv.Atoi(string(siblings[0].Value.Data))
+		return []byte(strconv.Itoa(n + 1)), err
+	}
+	key, level := []byte("visits"), client.Level{Consistency: client.Linearizable}
+	for range 3 {
+		_, err := c.Update(ctx, key, increment, client.UpdateOptions{Level: level})
+		check(err)
+	}
+
+	item, err := c.Get(ctx, key, client.GetOptions{Level: level})
+	check(err)
+	value, err := item.Value()
+	check(err)
+	fmt.Println(string(value))
+	// Output: 3
+}
+
+// If a write ends with the outcome Unknown, OpStatus finds out whether it was applied.
+func ExampleClient_OpStatus() {
+	c, stop := connect()
+	defer stop()
+	ctx := context.Background()
+
+	key := []byte("order:42")
+	status := client.Committed
+	_, err := c.Put(ctx, key, []byte("paid"), client.PutOptions{Level: client.Level{Consistency: client.Linearizable}})
+	if e := (*client.Error)(nil); errors.As(err, &e) && e.Outcome == client.Unknown {
+		status, _, err = c.OpStatus(ctx, key, e.OpID, client.OpStatusOptions{Linearizable: e.Linearizable, Since: e.Since})
+	}
+	check(err)
+
+	switch status {
+	case client.Committed:
+		fmt.Println("the write was applied")
+	case client.Aborted:
+		fmt.Println("the write will never be applied, so it is safe to issue it again")
+	default:
+		fmt.Println("still unknown: read the key")
+	}
+	// Output: the write was applied
+}
+
+// Scan visits keys in hash order, so this example sorts them.
+func ExampleClient_Scan() {
+	c, stop := connect()
+	defer stop()
+	ctx := context.Background()
+
+	for _, result := range c.BatchPut(ctx, []client.Write{
+		{Key: []byte("a"), Value: []byte("1")},
+		{Key: []byte("b"), Value: []byte("2")},
+		{Key: []byte("c"), Value: []byte("3")},
+	}) {
+		check(result.Err)
+	}
+
+	var keys []string
+	check(c.Scan(ctx, client.ScanOptions{KeysOnly: true}, func(item *client.Item) error {
+		keys = append(keys, string(item.Key))
+		return nil
+	}))
+	slices.Sort(keys)
+	fmt.Println(keys)
+	// Output: [a b c]
+}

@@ -1,0 +1,90 @@
+package client_test
+
+import (
+	"fmt"
+	"log"
+	"log/slog"
+	"reflect"
+	"runtime"
+	"runtime/metrics"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/client"
+)
+
+// definingPackage returns the import path of the package that defines the dynamic type of v.
+func definingPackage(v any) string {
+	t := reflect.TypeOf(v)
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return t.PkgPath()
+}
+
+// processState returns process-wide settings that a library must not change.
+func processState() map[string]string {
+	gc := []metrics.Sample{{Name: "/gc/gogc:percent"}, {Name: "/gc/gomemlimit:bytes"}}
+	metrics.Read(gc)
+	return map[string]string{
+		"gRPC codec":       fmt.Sprintf("%T", encoding.GetCodecV2("proto")),
+		"gRPC buffer pool": fmt.Sprintf("%p", mem.DefaultBufferPool()),
+		"slog logger":      fmt.Sprintf("%p", slog.Default()),
+		"log output":       fmt.Sprintf("%p %d", log.Writer(), log.Flags()),
+		"GOMAXPROCS":       fmt.Sprint(runtime.GOMAXPROCS(0)),
+		"GOGC, GOMEMLIMIT": fmt.Sprint(gc[0].Value.Uint64(), gc[1].Value.Uint64()),
+	}
+}
+
+// TestProcessStateIsUntouched checks that importing and using packages client and node leaves the
+// host program's gRPC codec and other process-wide settings alone.
+func TestProcessStateIsUntouched(t *testing.T) {
+	require.Equal(t, "google.golang.org/grpc/encoding/proto", definingPackage(encoding.GetCodecV2("proto")))
+	require.Contains(t, definingPackage(mem.DefaultBufferPool()), "google.golang.org/grpc/")
+	require.Equal(t, "log/slog", definingPackage(slog.Default().Handler()))
+
+	want := processState()
+	c, stop := connect()
+	defer stop()
+	_, err := c.Put(t.Context(), []byte("k"), []byte("v"), client.PutOptions{})
+	require.NoError(t, err)
+	require.Equal(t, want, processState())
+}
+
+// TestGeneratedClient checks that a node, which forces its own codec, serves a plain generated
+// client with either of the standard content types.
+func TestGeneratedClient(t *testing.T) {
+	endpoints, stop := startCluster()
+	defer stop()
+	for contentType, options := range map[string][]grpc.CallOption{
+		"application/grpc":       nil,
+		"application/grpc+proto": {grpc.CallContentSubtype("proto")},
+	} {
+		t.Run(contentType, func(t *testing.T) {
+			conn, err := grpc.NewClient(endpoints[0], grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultCallOptions(options...))
+			require.NoError(t, err)
+			defer conn.Close()
+
+			ring, err := api.NewClusterClient(conn).Ring(t.Context(), &api.RingRequest{})
+			require.NoError(t, err)
+			require.Len(t, ring.GetMembers(), 1)
+
+			kv, key := api.NewKVClient(conn), []byte(contentType)
+			_, err = kv.Put(t.Context(), &api.PutRequest{Key: key, Value: []byte("v")})
+			require.NoError(t, err)
+
+			session, err := kv.Session(t.Context())
+			require.NoError(t, err)
+			require.NoError(t, session.Send(&api.SessionRequest{Id: 1, Op: &api.SessionRequest_Get{Get: &api.GetRequest{Key: key}}}))
+			response, err := session.Recv()
+			require.NoError(t, err)
+			require.Equal(t, "v", string(response.GetGet().GetSiblings()[0].GetValue()))
+		})
+	}
+}
