@@ -69,7 +69,7 @@ func TestTLS(t *testing.T) {
 	})
 	for _, want := range []string{
 		`cambium_operation_duration_seconds_count{consistency="all",operation="put",outcome="ok"} 1`,
-		"cambium_certificate_expiry_timestamp_seconds ", "cambium_dirty_slots ", "cambium_store_bytes 1\n", "cambium_peer_requests_refused_total 0\n",
+		"cambium_certificate_expiry_timestamp_seconds ", "cambium_dirty_slots ", "cambium_store_bytes 1\n", "cambium_peer_requests_rejected_total 0\n",
 	} {
 		require.Contains(t, body, "\n"+want)
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// FuzzMeta: what another node says of itself is refused, or is what it says.
+// FuzzMeta checks that node metadata is either rejected or survives a round trip.
 func FuzzMeta(f *testing.F) {
 	f.Add(appendMeta(nil, 3, State{Epoch: 7, Incarnation: 2, DataBytes: 1 << 40, HintBytes: 5}))
 	f.Add([]byte{metaVersion, 0, 0, 0, 0, 0})

@@ -1,19 +1,24 @@
-// Package gossip spreads what nodes say of themselves, and says which of them answer: hashicorp/memberlist, a
-// SWIM (Das et al., DSN 2002) with Lifeguard (Dadgar et al., DSN-W 2018), that tells two random nodes each round.
+// Package gossip spreads each node's state and detects failed nodes. It uses hashicorp/memberlist,
+// which implements SWIM (Das et al., DSN 2002) with Lifeguard (Dadgar et al., DSN-W 2018). A node
+// gossips to two random peers per round.
 //
-//	g, err := gossip.Start(gossip.Options{ClusterID: id, Node: 1, Name: "n1", Bind: "10.0.0.1:7946", Seeds: seeds})
+//	g, err := gossip.Start(gossip.Options{
+//		ClusterID: id, Node: 1, Name: "n1", Bind: "10.0.0.1:7946", Seeds: seeds,
+//	})
 //	g.SetState(gossip.State{Epoch: 7, DataBytes: 1 << 30})
-//	g.Observe(3, err)            // what became of a request to node 3
-//	switch g.Liveness(3) { ... } // this node's own opinion
+//	g.Observe(3, err)            // report the outcome of a request to node 3
+//	switch g.Liveness(3) { ... } // this node's view of node 3
 //
-// # Two witnesses
+// # Failure detection
 //
-// A node is Down when memberlist's probes say so, a second or two after it stopped to answer, or at once when
-// several requests to it in a row were refused or broke. Requests that were answered make it Up again, whatever the
-// probes say. Nothing rests on an opinion but time: who is Down is asked later or not at all, and a quorum is a
-// quorum of all.
+// The failure detector combines memberlist's probes with the outcomes of ordinary requests. Probes
+// mark a peer Down a second or two after it stops responding. Several consecutive failed requests
+// mark it Down immediately. A successful request marks it Up, regardless of the probes.
 //
-// All methods may be called by many goroutines at once.
+// Liveness affects only latency, never safety. A coordinator contacts a Down node later or not at
+// all, but quorums are always counted over all replicas.
+//
+// All methods are safe for concurrent use.
 package gossip
 
 import (
@@ -34,29 +39,30 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Faults says which links are cut, for tests: To those to which nothing goes, From those from which nothing is
-// taken.
+// Faults injects network partitions for tests. Its methods report whether to drop the traffic to or
+// from the named node.
 type Faults interface {
 	DropsTo(name string) bool
 	DropsFrom(name string) bool
 }
 
-// Options of a node's gossip. ClusterID, Node, Name and Bind are required.
+// Options configures a Gossip. ClusterID, Node, Name and Bind are required.
 type Options struct {
-	ClusterID string // nodes of another cluster are not heard
+	ClusterID string // messages from other clusters are ignored
 	Node      uint64
 	Name      string
-	Bind      string   // IP:PORT for UDP and TCP; port 0 is any that is free
-	Seeds     []string // host:port of some others
-	Key       []byte   // of 16, 24 or 32 bytes, the same on all nodes: messages are encrypted with it (AES-GCM)
-	Faults    Faults   // nil: none
+	Bind      string   // IP:port for UDP and TCP; port 0 picks a free port
+	Seeds     []string // gossip addresses of some other nodes
+	Key       []byte   // AES-GCM key of 16, 24 or 32 bytes, shared by all nodes
+	Faults    Faults   // may be nil
 	Logger    *slog.Logger
-	// OnChange is called when the opinion of a node has changed. Of one that fades, since nothing was heard, it is called
-	// when somebody asks. It must not call the Gossip.
+	// OnChange is called when a peer's liveness changes. If the change is caused only by old
+	// request outcomes expiring, the call happens on the next query for that peer. OnChange must
+	// not call methods of the Gossip.
 	OnChange func(node uint64, l core.Liveness)
 }
 
-// Gossip is a node's part in the gossip.
+// Gossip is one node's participation in the gossip protocol.
 type Gossip struct {
 	opts     Options
 	list     *memberlist.Memberlist
@@ -67,25 +73,25 @@ type Gossip struct {
 	state State
 }
 
-// State is what a node says of itself.
+// State is the information that a node gossips about itself.
 type State struct {
-	Epoch       uint64 // of the oldest topology under which something goes on there
-	Incarnation uint64 // the number of its start
+	Epoch       uint64 // oldest topology epoch that in-flight operations on the node use
+	Incarnation uint64 // increases with each start of the node
 	DataBytes   uint64
 	HintBytes   uint64
 }
 
-// Member is what is known of a node.
+// Member is the local view of a peer.
 type Member struct {
 	Node  uint64
 	Name  string
-	Addr  string // of its gossip
+	Addr  string // gossip address
 	State State
 	PeerStatus
 }
 
-// Start begins to listen and to gossip, and looks for the seeds. That none of them answers is no error, since they
-// may come later: Join tries again.
+// Start listens on opts.Bind and contacts the seeds. It succeeds even if no seed responds, because
+// the seeds may start later. Call Join to retry.
 func Start(opts Options) (*Gossip, error) {
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
@@ -98,16 +104,17 @@ func Start(opts Options) (*Gossip, error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("gossip at %s: %w", opts.Bind, err)
+		return nil, fmt.Errorf("start gossip on %s: %w", opts.Bind, err)
 	}
-	g.addr = g.list.LocalNode().Address() // memberlist writes to that node later on
+	g.addr = g.list.LocalNode().Address() // copied now, because memberlist modifies that node later
 	if err := g.Join(opts.Seeds); err != nil {
-		opts.Logger.Info("gossip: seeds do not answer yet", "seeds", opts.Seeds, "error", err)
+		opts.Logger.Info("gossip: no seed is reachable yet", "seeds", opts.Seeds, "error", err)
 	}
 	return g, nil
 }
 
-// config has the probes of a local network, faster: a node that stops is Down after some two seconds.
+// config returns memberlist's LAN configuration with faster probes, so that a stopped node is
+// marked Down after about two seconds.
 func (g *Gossip) config() (*memberlist.Config, error) {
 	host, port, err := splitBind(g.opts.Bind)
 	if err != nil {
@@ -117,17 +124,17 @@ func (g *Gossip) config() (*memberlist.Config, error) {
 	c.Name, c.Label, c.SecretKey = g.opts.Name, g.opts.ClusterID, g.opts.Key
 	c.BindAddr, c.BindPort, c.AdvertisePort = host, port, port
 	c.GossipNodes = 2
-	c.EnableCompression = false // it takes 64 KiB for each packet, of a hundred bytes
+	c.EnableCompression = false // it would allocate 64 KiB for each packet of about 100 bytes
 	c.GossipInterval = 100 * time.Millisecond
 	c.ProbeInterval = 500 * time.Millisecond
 	c.ProbeTimeout = 250 * time.Millisecond
 	c.SuspicionMult = 2
 	c.SuspicionMaxTimeoutMult = 3
 	c.PushPullInterval = 10 * time.Second
-	c.DeadNodeReclaimTime = time.Second // a node may come back at another address
+	c.DeadNodeReclaimTime = time.Second // a node may restart at a different address
 	c.GossipToTheDeadTime = 10 * time.Minute
 	c.TCPTimeout = 2 * time.Second
-	c.DisableTcpPings = true // a one-way cut must not pass for an answer
+	c.DisableTcpPings = true // a TCP ping could hide a one-way partition
 	c.Delegate, c.Events, c.Alive = delegate{g}, events{g}, aliveFilter{g}
 	logger := log.New(logWriter{g.opts.Logger}, "", 0)
 	c.LogOutput, c.Logger = nil, logger
@@ -148,15 +155,16 @@ func splitBind(bind string) (host string, port int, err error) {
 		port, err = strconv.Atoi(p)
 	}
 	if err == nil && net.ParseIP(host) == nil {
-		err = fmt.Errorf("%q is no IP address", host)
+		err = fmt.Errorf("%q is not an IP address", host)
 	}
 	return host, port, err
 }
 
-// Addr is where the node gossips, for the seeds of others.
+// Addr returns the node's gossip address, which other nodes can use as a seed.
 func (g *Gossip) Addr() string { return g.addr }
 
-// Join looks for other nodes at addresses. It is an error where none of them answers.
+// Join contacts the nodes at the given gossip addresses. It returns an error if seeds is not empty
+// and none of them responds.
 func (g *Gossip) Join(seeds []string) error {
 	if len(seeds) == 0 {
 		return nil
@@ -165,44 +173,47 @@ func (g *Gossip) Join(seeds []string) error {
 	return err
 }
 
-// SetState tells all others. They know it some rounds later.
+// SetState publishes this node's state. The other nodes receive it within a few gossip rounds.
 func (g *Gossip) SetState(s State) {
 	g.mu.Lock()
 	same := g.state == s
 	g.state = s
 	g.mu.Unlock()
 	if !same {
-		_ = g.list.UpdateNode(broadcastTimeout) // an error says that nobody was told yet: they are told anyway
+		_ = g.list.UpdateNode(broadcastTimeout) // a timeout is harmless, because the broadcast stays queued
 	}
 }
 
-// broadcastTimeout is how long SetState waits until the state is on its way.
+// broadcastTimeout limits how long SetState waits for the broadcast to be sent.
 const broadcastTimeout = 200 * time.Millisecond
 
-// Observe takes what became of a request to a node: nil, an error that wraps core.ErrRefused where nothing was
-// listening, or another where no answer came. Errors that the node itself answered are none.
+// Observe records the outcome of a request to node. err is nil if the node responded, wraps
+// core.ErrRefused if the connection was refused, and is any other error if no response arrived. An
+// error that the node itself returned must not be reported as a failure.
 func (g *Gossip) Observe(node uint64, err error) { g.detector.observe(node, err, time.Now()) }
 
-// Liveness is this node's opinion of another. One that was never heard of is Up until requests to it fail.
+// Liveness returns the local view of whether node is up. An unknown node is Up until requests to it
+// fail.
 func (g *Gossip) Liveness(node uint64) core.Liveness { return g.detector.status(node).Liveness }
 
-// Members returns what is known of all other nodes that were heard of since Start, by number.
+// Members returns all peers seen since Start, sorted by node ID.
 func (g *Gossip) Members() []Member {
 	list := g.detector.members()
 	slices.SortFunc(list, func(a, b Member) int { return cmp.Compare(a.Node, b.Node) })
 	return list
 }
 
-// Prune drops what is known of nodes that are gone, unless they gossip still.
+// Prune discards the records of nodes for which gone returns true, unless they are still gossiping.
 func (g *Gossip) Prune(gone func(node uint64) bool) { g.detector.prune(gone) }
 
-// Leave tells the others that the node goes, so that they need not find out.
+// Leave announces that this node is shutting down, so that its peers need not wait for probes to
+// fail.
 func (g *Gossip) Leave(timeout time.Duration) error { return g.list.Leave(timeout) }
 
-// Close ends the gossip.
+// Close stops gossiping.
 func (g *Gossip) Close() error { return g.list.Shutdown() }
 
-// delegate gives memberlist what the node says of itself, which travels with its address.
+// delegate supplies this node's State to memberlist as node metadata.
 type delegate struct{ *Gossip }
 
 func (d delegate) NodeMeta(limit int) []byte {
@@ -216,7 +227,7 @@ func (delegate) GetBroadcasts(_, _ int) [][]byte { return nil }
 func (delegate) LocalState(bool) []byte          { return nil }
 func (delegate) MergeRemoteState([]byte, bool)   {}
 
-// events takes what memberlist says of others.
+// events passes memberlist's membership events to the failure detector.
 type events struct{ *Gossip }
 
 func (e events) NotifyJoin(n *memberlist.Node)   { e.update(n) }
@@ -230,17 +241,17 @@ func (e events) update(n *memberlist.Node) {
 
 func (e events) NotifyLeave(n *memberlist.Node) {
 	if node, _, err := parseMeta(n.Meta); err == nil {
-		e.detector.markGone(node, "it left, or does not answer probes", time.Now()) // memberlist does not tell which
+		e.detector.markGone(node, "it left or does not respond to probes", time.Now()) // memberlist reports both alike
 	}
 }
 
-// aliveFilter keeps out nodes whose words are not understood.
+// aliveFilter rejects peers whose metadata is invalid or claims this node's ID.
 type aliveFilter struct{ *Gossip }
 
 func (a aliveFilter) NotifyAlive(n *memberlist.Node) error {
 	node, _, err := parseMeta(n.Meta)
 	if err == nil && node == a.opts.Node && n.Name != a.opts.Name {
-		err = errors.New("it says that it is this node")
+		err = errors.New("it claims this node's ID")
 	}
 	if err != nil {
 		return fmt.Errorf("node %s at %s: %w", n.Name, n.Address(), err)
@@ -248,7 +259,7 @@ func (a aliveFilter) NotifyAlive(n *memberlist.Node) error {
 	return nil
 }
 
-// logWriter makes memberlist's lines quiet ones of ours.
+// logWriter forwards memberlist's log at debug level.
 type logWriter struct{ *slog.Logger }
 
 var _ io.Writer = logWriter{}

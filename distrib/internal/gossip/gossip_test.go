@@ -16,7 +16,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/gossip"
 )
 
-// TestMain waits for memberlist's last probes: a shutdown does not, and on a busy machine they take some seconds.
+// TestMain checks for leaked goroutines. It retries the check, because memberlist's Shutdown does
+// not wait for in-flight probes, which can take seconds on a busy machine.
 func TestMain(m *testing.M) {
 	code := m.Run()
 	for range 20 {
@@ -28,9 +29,9 @@ func TestMain(m *testing.M) {
 	os.Exit(1)
 }
 
-// cuts are the links of one node that are cut.
+// cuts implements gossip.Faults for one node.
 type cuts struct {
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	to, from map[string]bool
 }
 
@@ -58,7 +59,7 @@ type member struct {
 	notified *failureDetector
 }
 
-// failureDetector are those of a node of which it was told last.
+// livenessLog records the latest liveness that OnChange reported for each peer.
 type failureDetector struct {
 	mu   sync.Mutex // guards last
 	last map[uint64]core.Liveness
@@ -88,7 +89,8 @@ func start(t *testing.T, id uint64, cluster string, seeds ...string) member {
 	return m
 }
 
-// startThree starts nodes 1, 2 and 3 and waits until each has heard of both others. Of who was not heard of a node thinks well.
+// startThree starts nodes 1, 2 and 3 and waits until each knows the other two. Waiting for Up is
+// not enough, because an unknown node also counts as Up.
 func startThree(t *testing.T) (nodes [4]member) {
 	nodes[1] = start(t, 1, "c")
 	for id := uint64(2); id <= 3; id++ {
@@ -104,10 +106,10 @@ func startThree(t *testing.T) (nodes [4]member) {
 	return nodes
 }
 
-// awaitLiveness waits until a node thinks so of another.
+// awaitLiveness waits until m reports the wanted liveness for a peer.
 func awaitLiveness(t *testing.T, m member, of uint64, want core.Liveness) {
 	t.Helper()
-	require.Eventually(t, func() bool { return m.Liveness(of) == want }, time.Minute, 10*time.Millisecond, "node %d should be %d", of, want)
+	require.Eventually(t, func() bool { return m.Liveness(of) == want }, time.Minute, 10*time.Millisecond, "node %d should have liveness %d", of, want)
 }
 
 func stateOf(m member, id uint64) gossip.State {
@@ -134,7 +136,7 @@ func TestNodeRestart(t *testing.T) {
 	require.NoError(t, nodes[3].Close())
 	awaitLiveness(t, nodes[1], 3, core.Down)
 	awaitLiveness(t, nodes[2], 3, core.Down)
-	back := start(t, 3, "c", nodes[1].Addr()) // at another port
+	back := start(t, 3, "c", nodes[1].Addr()) // on a different port
 	defer back.Close()
 	awaitLiveness(t, nodes[1], 3, core.Up)
 	awaitLiveness(t, nodes[2], 3, core.Up)
@@ -145,7 +147,8 @@ func TestNodeRestart(t *testing.T) {
 	}
 }
 
-// TestPartition cuts node 3 off, both ways and then one way only, and heals.
+// TestPartition isolates node 3 by dropping its traffic at the other two nodes, then heals the
+// partition.
 func TestPartition(t *testing.T) {
 	nodes := startThree(t)
 	nodes[1].cuts.set("n3", "n3")
@@ -174,15 +177,15 @@ func TestOtherClusterIsIgnored(t *testing.T) {
 	require.Len(t, nodes[1].Members(), 2)
 }
 
-// TestRequestsCount: requests that fail make a node Down before the probes find out, and one that is answered makes
-// it Up.
+// TestRequestOutcomes checks that failed requests mark a node Down before probes do, and that a
+// successful request marks it Up.
 func TestRequestOutcomes(t *testing.T) {
 	nodes := startThree(t)
 	refused := fmt.Errorf("dial: %w", core.ErrRefused)
 	nodes[1].Observe(2, refused)
-	require.Equal(t, core.Up, nodes[1].Liveness(2), "once may be chance")
+	require.Equal(t, core.Up, nodes[1].Liveness(2), "one refusal is not enough")
 	nodes[1].Observe(2, refused)
-	require.Equal(t, core.Down, nodes[1].Liveness(2), "nothing listens")
+	require.Equal(t, core.Down, nodes[1].Liveness(2), "two refused connections mark the node down")
 	nodes[1].Observe(2, nil)
 	require.Equal(t, core.Up, nodes[1].Liveness(2))
 	lost := errors.New("no answer")
@@ -195,20 +198,20 @@ func TestRequestOutcomes(t *testing.T) {
 	}
 	require.Equal(t, core.Down, nodes[1].Liveness(2))
 	require.Equal(t, core.Down, nodes[1].notified.status(2))
-	awaitLiveness(t, nodes[1], 2, core.Up) // the probes are believed again after some time
+	awaitLiveness(t, nodes[1], 2, core.Up) // the failures expire, and the probes decide again
 	require.Equal(t, core.Up, nodes[1].notified.status(2))
 	for range 9 {
 		nodes[1].Observe(2, &core.OverloadedError{Detail: "too much"})
 	}
-	require.Equal(t, core.Up, nodes[1].Liveness(2), "it answered")
+	require.Equal(t, core.Up, nodes[1].Liveness(2), "an overloaded node has responded")
 }
 
 func TestBadOptions(t *testing.T) {
-	for bind, want := range map[string]string{"localhost:1": "no IP address", "127.0.0.1": "missing port", "127.0.0.1:x": "invalid syntax", "203.0.113.1:1": "cannot assign"} {
+	for bind, want := range map[string]string{"localhost:1": "not an IP address", "127.0.0.1": "missing port", "127.0.0.1:x": "invalid syntax", "203.0.113.1:1": "cannot assign"} {
 		_, err := gossip.Start(gossip.Options{ClusterID: "c", Node: 1, Name: "n1", Bind: bind})
 		require.ErrorContains(t, err, want)
 	}
-	// Nothing listens afterwards: TestMain looks for what goes on.
+	// A failed Start must not leave a listener behind. TestMain detects that as a leak.
 	_, err := gossip.Start(gossip.Options{ClusterID: "c", Node: 1, Name: "n1", Bind: "127.0.0.1:0", Key: []byte("short"), Faults: &cuts{}})
 	require.ErrorContains(t, err, "key size")
 }

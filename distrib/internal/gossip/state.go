@@ -5,10 +5,11 @@ import (
 	"errors"
 )
 
-// metaVersion begins what a node says of itself, which has to fit into memberlist.MetaMaxSize.
+// metaVersion is the first byte of a node's metadata, which must fit in memberlist.MetaMaxSize.
 const metaVersion = 1
 
-// appendMeta appends version:1 ‖ node ‖ epoch ‖ run ‖ data bytes ‖ hint bytes, all but the first uvarints.
+// appendMeta appends a node's metadata: the version byte, then node ID, epoch, incarnation, data
+// bytes and hint bytes as uvarints.
 func appendMeta(dst []byte, node uint64, s State) []byte {
 	dst = append(dst, metaVersion)
 	for _, n := range []uint64{node, s.Epoch, s.Incarnation, s.DataBytes, s.HintBytes} {
@@ -17,21 +18,22 @@ func appendMeta(dst []byte, node uint64, s State) []byte {
 	return dst
 }
 
-// parseMeta reads what appendMeta made. Bytes behind are a newer node's.
+// parseMeta decodes the output of appendMeta. It ignores trailing bytes, which a newer version may
+// add.
 func parseMeta(b []byte) (node uint64, s State, err error) {
 	if len(b) == 0 || b[0] != metaVersion {
-		return 0, State{}, errors.New("what it says of itself is of another version of this program")
+		return 0, State{}, errors.New("gossip metadata has an unsupported version: run the same Cambium version on all nodes")
 	}
 	b = b[1:]
 	for _, n := range []*uint64{&node, &s.Epoch, &s.Incarnation, &s.DataBytes, &s.HintBytes} {
 		v, size := binary.Uvarint(b)
 		if size <= 0 {
-			return 0, State{}, errors.New("what it says of itself ends early")
+			return 0, State{}, errors.New("gossip metadata is truncated")
 		}
 		*n, b = v, b[size:]
 	}
 	if node == 0 {
-		return 0, State{}, errors.New("it says that it is node 0, which is none")
+		return 0, State{}, errors.New("gossip metadata has the invalid node ID 0")
 	}
 	return node, s, nil
 }

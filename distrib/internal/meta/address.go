@@ -11,12 +11,13 @@ import (
 	"github.com/cambiumdb/cambium/internal/freeport"
 )
 
-// Address is where a member listens and where others are told that it is. They know it by the latter, so a directory
-// that holds a member keeps the Host and the ports that it was given first. The zero value is free ports of loopback.
+// Address holds the listen and advertised addresses of an etcd member. The other members identify
+// it by its advertised URLs, so an existing member keeps the Host and ports that it was created
+// with. The zero value selects free ports on the loopback interface.
 type Address struct {
-	ListenHost           string // an IP, default 127.0.0.1
-	Host                 string // what others are told: a name, or an IP that need not be this machine's; default ListenHost
-	ClientPort, PeerPort int    // for all nodes, and for the other members; 0: any that is free
+	ListenHost           string // IP address to listen on; default 127.0.0.1
+	Host                 string // advertised name or IP, not necessarily local; default ListenHost
+	ClientPort, PeerPort int    // 0 picks a free port
 }
 
 func (a Address) withDefaults() Address {
@@ -25,8 +26,8 @@ func (a Address) withDefaults() Address {
 	return a
 }
 
-// freePorts returns the ports of a new member, for clients and for peers. One that is in use is refused now, before the
-// member is bound to it for good.
+// freePorts returns the client and peer ports for a new member. It rejects a requested port that is
+// in use, because the port cannot be changed once the member is created.
 func (a Address) freePorts() (ports [2]string, err error) {
 	for i, port := range []int{a.ClientPort, a.PeerPort} {
 		if port == 0 {
@@ -37,36 +38,37 @@ func (a Address) freePorts() (ports [2]string, err error) {
 		if err != nil {
 			return ports, err
 		}
-		defer l.Close() // when all are found: none twice
+		defer l.Close() // held until all ports are chosen, so that none is chosen twice
 	}
 	free, err := freeport.Find(a.ListenHost, len(ports))
 	for i, addr := range free {
-		_, port, _ := net.SplitHostPort(addr) // it is a listener's
+		_, port, _ := net.SplitHostPort(addr) // a listener's address always has a port
 		ports[i] = cmp.Or(ports[i], port)
 	}
 	return ports, err
 }
 
-// binding is one of the two ports of a member.
+// binding holds the advertised and listen URLs of a member's client or peer port.
 type binding struct{ advertised, listen url.URL }
 
-// bind says where the member of t listens for one of its URLs.
+// bind returns the address on which the member listens for one of its advertised URLs.
 func (t memberConfig) bind(advertised string, o EmbeddedOptions) (binding, error) {
 	u, err := url.Parse(advertised)
 	if err != nil {
-		return binding{}, fmt.Errorf("URL of etcd member %s: %w", t.Name, err)
+		return binding{}, fmt.Errorf("parse URL of etcd member %s: %w", t.Name, err)
 	}
-	host := o.Address.ListenHost // a container has another one at each start
+	host := o.Address.ListenHost // follow the node, since a container gets a new IP on each start
 	switch {
-	case t.ListenHost == "": // nothing leads others elsewhere, wherever the node listens now
+	case t.ListenHost == "": // no address translation: peers connect directly to the advertised host
 		host = u.Hostname()
-	case u.Scheme == "http" && o.TLS != (TLS{}): // what is in the clear must not follow to where TLS lets the node go
+	// A plaintext member must not move to an address that only TLS made safe.
+	case u.Scheme == "http" && o.TLS != (TLS{}):
 		host = t.ListenHost
 	}
 	return binding{*u, url.URL{Scheme: u.Scheme, Host: net.JoinHostPort(host, u.Port())}}, nil
 }
 
-// matchesOptions reports whether a new member could have got b from o and that port.
+// matchesOptions reports whether a member newly created from o and port could have binding b.
 func (b binding) matchesOptions(o EmbeddedOptions, port int) bool {
 	return b.advertised.Scheme == o.TLS.scheme() && b.advertised.Hostname() == o.Address.Host && b.listen.Hostname() == o.Address.ListenHost &&
 		slices.Contains([]string{"0", b.advertised.Port()}, strconv.Itoa(port))

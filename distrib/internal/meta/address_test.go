@@ -18,11 +18,11 @@ func TestMemberListenAddress(t *testing.T) {
 		listen    string
 		asAsked   bool
 	}{
-		{"a seat that names no host to listen at", `{"ClientURL":"http://10.0.0.1:5"}`, Address{ListenHost: "10.0.0.1"}, TLS{}, "http://10.0.0.1:5", true},
-		{"stays when its node moves", `{"ClientURL":"http://10.0.0.1:5"}`, Address{ListenHost: "10.0.0.2"}, TLS{}, "http://10.0.0.1:5", false},
-		{"and keeps its port", `{"ClientURL":"http://127.0.0.1:5"}`, Address{ClientPort: 6}, TLS{}, "http://127.0.0.1:5", false},
-		{"one that does follows", `{"ClientURL":"https://db1:5","ListenHost":"10.0.0.1"}`, Address{"::", "db1", 5, 0}, TLS{CA: "ca"}, "https://[::]:5", true},
-		{"but not in the clear", `{"ClientURL":"http://db1:5","ListenHost":"127.0.0.1"}`, Address{"::", "db1", 5, 0}, TLS{CA: "ca"}, "http://127.0.0.1:5", false},
+		{"a member without ListenHost listens on its advertised host", `{"ClientURL":"http://10.0.0.1:5"}`, Address{ListenHost: "10.0.0.1"}, TLS{}, "http://10.0.0.1:5", true},
+		{"it keeps that host when the node moves", `{"ClientURL":"http://10.0.0.1:5"}`, Address{ListenHost: "10.0.0.2"}, TLS{}, "http://10.0.0.1:5", false},
+		{"it keeps its port", `{"ClientURL":"http://127.0.0.1:5"}`, Address{ClientPort: 6}, TLS{}, "http://127.0.0.1:5", false},
+		{"a member with ListenHost follows the node", `{"ClientURL":"https://db1:5","ListenHost":"10.0.0.1"}`, Address{"::", "db1", 5, 0}, TLS{CA: "ca"}, "https://[::]:5", true},
+		{"a plaintext member does not follow a node that now has TLS", `{"ClientURL":"http://db1:5","ListenHost":"127.0.0.1"}`, Address{"::", "db1", 5, 0}, TLS{CA: "ca"}, "http://127.0.0.1:5", false},
 	} {
 		var s memberConfig
 		require.NoError(t, json.Unmarshal([]byte(c.seat), &s))
@@ -40,10 +40,10 @@ func TestPortInUseCreatesNoMember(t *testing.T) {
 	dir := t.TempDir()
 	_, err = Open(t.Context(), Options{Dir: dir, Name: "a", Address: Address{PeerPort: l.Addr().(*net.TCPAddr).Port}})
 	require.ErrorContains(t, err, l.Addr().String())
-	require.False(t, HasMember(dir), "another port can be given")
+	require.False(t, HasMember(dir), "a retry with another port must be possible")
 }
 
-// The certificate holds a name and no IP.
+// TestMemberWithHostName uses a certificate that has a host name and no IP address.
 func TestMemberWithHostName(t *testing.T) {
 	o := certs.Options{CA: t.TempDir()}
 	ca, err := certs.CreateCA(o)

@@ -14,17 +14,21 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Cache is a store that keeps the last topology seen by Load or Watch in a file: eight hex digits of the crc32c of what follows
-// the line's end, then JSON. The file is replaced whole, so a crash leaves the old one or the new one.
+// Cache wraps a MetaStore and saves the latest topology from Load or Watch in a file, so that a
+// node can start while the store is unavailable.
+//
+// The file has one line with eight hex digits, followed by JSON. The digits are the CRC-32C of the
+// JSON. The file is replaced atomically, so a crash leaves either the old or the new contents.
 type Cache struct {
-	core.MetaStore // what it caches; Close closes it
+	core.MetaStore // the underlying store; Close closes it
 	path           string
 
-	mu    sync.Mutex // guards what follows and the file
+	mu    sync.Mutex // guards the fields below and the file
 	last  cacheFile
 	stale error
 }
 
+// cacheFile is the JSON in the cache file. The field names are stored.
 type cacheFile struct {
 	Revision int64
 	Topology *core.Topology
@@ -32,7 +36,8 @@ type cacheFile struct {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// OpenCache reads the file at path, if there is one. A damaged one is set aside as path.damaged.
+// OpenCache returns a Cache of store that uses the file at path, which need not exist. It renames a
+// corrupt file to path.damaged and starts empty.
 func OpenCache(store core.MetaStore, path string) (*Cache, error) {
 	c := &Cache{MetaStore: store, path: path}
 	b, err := os.ReadFile(path)
@@ -40,18 +45,19 @@ func OpenCache(store core.MetaStore, path string) (*Cache, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return c, nil
 	case err != nil:
-		return nil, fmt.Errorf("cached topology: %w", err)
+		return nil, fmt.Errorf("read the cached topology: %w", err)
 	}
 	if c.last, err = decodeCacheFile(b); err != nil {
 		c.last = cacheFile{}
 		if err := os.Rename(path, path+".damaged"); err != nil {
-			return nil, fmt.Errorf("set the damaged cached topology aside: %w", err)
+			return nil, fmt.Errorf("rename the corrupt topology cache file: %w", err)
 		}
 	}
 	return c, nil
 }
 
-// ReadCached returns the topology of the file at path, nil where there is none or it is damaged.
+// ReadCached returns the topology in the cache file at path, or nil if the file is missing,
+// unreadable or corrupt.
 func ReadCached(path string) *core.Topology {
 	if b, err := os.ReadFile(path); err == nil {
 		if s, err := decodeCacheFile(b); err == nil {
@@ -61,15 +67,19 @@ func ReadCached(path string) *core.Topology {
 	return nil
 }
 
-// Stale returns why the last Load answered from the file, nil where it did not.
+// Stale returns the error that the underlying store gave to the most recent Load. It returns nil if
+// that Load reached the store.
 func (c *Cache) Stale() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.stale
 }
 
-// Load returns what the store has, or the last topology seen where the store does not answer: Stale tells. A
-// store that is empty or of another cluster than the file is an error: to found anew would orphan the data.
+// Load returns the store's topology. If the store fails, Load returns the cached topology and Stale
+// reports the failure.
+//
+// Load returns an error if a topology is cached and the store is empty or belongs to another
+// cluster. Creating a new cluster at that point would orphan the node's data.
 func (c *Cache) Load(ctx context.Context) (*core.Topology, int64, error) {
 	t, revision, err := c.MetaStore.Load(ctx)
 	c.mu.Lock()
@@ -83,15 +93,16 @@ func (c *Cache) Load(ctx context.Context) (*core.Topology, int64, error) {
 		t, err := clone(last.Topology)
 		return t, last.Revision, err
 	case revision == 0 && last.Revision != 0:
-		return nil, 0, fmt.Errorf("the metadata store is empty, but %s holds epoch %d of cluster %s", c.path, last.Topology.Epoch, last.Topology.ClusterID)
+		return nil, 0, fmt.Errorf("the metadata store is empty, but %s has epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data", c.path, last.Topology.Epoch, last.Topology.ClusterID)
 	case revision == 0:
 		return nil, 0, nil
 	}
 	return t, revision, c.save(t, revision)
 }
 
-// Watch implements core.MetaStore. A topology of another cluster is left out; one that could not be written
-// to the file is passed on all the same, and the next Load says why.
+// Watch implements core.MetaStore. It ignores topologies of other clusters. If it cannot write a
+// topology to the file, it still calls changed, and the next Load retries the write and reports the
+// error.
 func (c *Cache) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 	c.MetaStore.Watch(ctx, func(t *core.Topology, revision int64) {
 		c.mu.Lock()
@@ -103,23 +114,23 @@ func (c *Cache) Watch(ctx context.Context, changed func(*core.Topology, int64)) 
 	})
 }
 
-var errOtherCluster = errors.New("the metadata store is of another cluster")
+var errOtherCluster = errors.New("the metadata store belongs to another cluster")
 
-// save writes t to the file if it is newer. The caller holds mu.
+// save writes t to the file if it is newer than the cached topology. c.mu must be held.
 func (c *Cache) save(t *core.Topology, revision int64) error {
 	if c.last.Revision != 0 && c.last.Topology.ClusterID != t.ClusterID {
-		return fmt.Errorf("%w: it holds %s, %s holds %s", errOtherCluster, t.ClusterID, c.path, c.last.Topology.ClusterID)
+		return fmt.Errorf("%w: the store has cluster %s, but %s has cluster %s", errOtherCluster, t.ClusterID, c.path, c.last.Topology.ClusterID)
 	}
 	if revision <= c.last.Revision {
 		return nil
 	}
-	own, err := clone(t) // t is the caller's from here on
+	own, err := clone(t) // the caller may modify t
 	if err != nil {
 		return err
 	}
 	next := cacheFile{Revision: revision, Topology: own}
 	if err := writeFileAtomic(c.path, encodeCacheFile(next)); err != nil {
-		return fmt.Errorf("cache epoch %d of the topology: %w", t.Epoch, err)
+		return fmt.Errorf("write topology epoch %d to the cache file: %w", t.Epoch, err)
 	}
 	c.last = next
 	return nil
@@ -134,20 +145,21 @@ func clone(t *core.Topology) (*core.Topology, error) {
 }
 
 func encodeCacheFile(s cacheFile) []byte {
-	b, _ := json.Marshal(s) // numbers and strings: the topology came from JSON
+	b, _ := json.Marshal(s) // cannot fail: the topology was decoded from JSON
 	return append(fmt.Appendf(nil, "%08x\n", crc32.Checksum(b, castagnoli)), b...)
 }
 
 func decodeCacheFile(b []byte) (s cacheFile, err error) {
 	if len(b) < 9 || string(b[:9]) != fmt.Sprintf("%08x\n", crc32.Checksum(b[9:], castagnoli)) {
-		return s, errors.New("wrong checksum")
+		return s, errors.New("checksum mismatch")
 	}
 	if err = json.Unmarshal(b[9:], &s); err == nil && (s.Topology == nil || s.Revision <= 0) {
-		err = errors.New("no topology in it")
+		err = errors.New("the file contains no topology")
 	}
 	return s, err
 }
 
+// writeFileAtomic durably replaces the file at path with b.
 func writeFileAtomic(path string, b []byte) error {
 	f, err := os.Create(path + ".new")
 	if err != nil {

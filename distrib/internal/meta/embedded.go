@@ -18,12 +18,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TLS are the files of a member, PEM. Certificate and key are read anew with each handshake, the CA with each start. The
-// zero value is none.
+// TLS names the PEM files for etcd connections. The certificate and key are reloaded for each
+// handshake, and the CA only when the member starts. The zero value disables TLS.
 type TLS struct {
 	CA, Cert, Key string
-	// Host is one that the certificates of all members and nodes hold: who has a certificate of the CA without it
-	// does not come in, so that a client cannot write the topology. It is not asked of the operator's etcd. "": any.
+	// Host is a host name that every node's certificate contains. Members reject certificates
+	// without it, so that a client certificate from the same CA cannot modify the topology. An
+	// external etcd need not have it. If Host is empty, any certificate from the CA is accepted.
 	Host string
 }
 
@@ -31,7 +32,7 @@ func (t TLS) info() transport.TLSInfo {
 	info := transport.TLSInfo{TrustedCAFile: t.CA, CertFile: t.Cert, KeyFile: t.Key, ClientCertAuth: t.CA != ""}
 	if t.Host != "" {
 		info.AllowedHostnames = []string{t.Host}
-		info.SkipClientSANVerify = true // it would want the address from which a node calls in its certificate
+		info.SkipClientSANVerify = true // otherwise etcd requires the caller's source IP in its certificate
 	}
 	return info
 }
@@ -43,26 +44,29 @@ func (t TLS) scheme() string {
 	return "https"
 }
 
-// EmbeddedOptions are of a member of an etcd in this process.
+// EmbeddedOptions configures an etcd member that runs in this process.
 type EmbeddedOptions struct {
-	Dir     string // its own
+	Dir     string // directory used only by this member
 	Name    string // unique among the members
 	Address Address
 	TLS     TLS
-	Logger  *slog.Logger // gets warnings and errors; nil: none
+	Logger  *slog.Logger // receives warnings and errors; may be nil
 }
 
-// Embedded is a running member.
+// Embedded is an etcd member running in this process.
 type Embedded struct {
 	client binding
 	etcd   *embed.Etcd
-	quiet  *atomic.Bool // nothing is logged any more
-	once   sync.Once    // the closing
+	quiet  *atomic.Bool // set during Close to suppress etcd's log
+	once   sync.Once    // makes Close idempotent
 }
 
-// StartEmbedded starts a member and waits until it serves, or ctx ends; a member that comes back without a
-// majority of the others does not serve yet, and is returned all the same. One whose data is gone does not start:
-// it would be another under the same name, that knows nothing of what it has agreed to.
+// StartEmbedded starts a member and waits until it is ready or ctx is done. A restarted member is
+// not ready until it reaches a quorum. If ctx is done first, StartEmbedded still returns the
+// member.
+//
+// StartEmbedded fails if the member has run before and its data is missing. Such a member would
+// reuse its identity without remembering its Raft votes and log.
 func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, error) {
 	if options.Logger == nil {
 		options.Logger = slog.New(slog.DiscardHandler)
@@ -78,7 +82,7 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 		return nil, err
 	}
 	if !clientPort.matchesOptions(options, options.Address.ClientPort) || !peerPort.matchesOptions(options, options.Address.PeerPort) {
-		options.Logger.Warn("etcd member keeps the URLs that it began with, though the settings ask for another host, port or TLS: see Ports in docs/operations.md",
+		options.Logger.Warn("etcd member keeps the URLs that it was created with, although the settings specify a different host, port or TLS mode",
 			"client", s.ClientURL, "peer", s.PeerURL, "listen", clientPort.listen.Hostname())
 	}
 	quiet := new(atomic.Bool)
@@ -96,22 +100,24 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 	case <-etcd.Server.ReadyNotify():
 	case <-etcd.Server.StopNotify():
 		etcd.Close()
-		return nil, fmt.Errorf("etcd member %s in %s stopped as it began: it was removed from its cluster, or its log says why", s.Name, options.Dir)
+		return nil, fmt.Errorf("etcd member %s in %s stopped during startup: either it was removed from the etcd cluster, or the log shows the cause", s.Name, options.Dir)
 	case <-ctx.Done():
-		options.Logger.Warn("etcd member waits for a majority of the others", "name", s.Name)
+		options.Logger.Warn("etcd member is waiting for a quorum", "name", s.Name)
 	}
 	return &Embedded{client: clientPort, etcd: etcd, quiet: quiet}, nil
 }
 
-// startEtcd also returns where etcd would end its goroutine or the process: that of the node goes on.
+// startEtcd calls embed.StartEtcd and converts a panic or a fatal log entry into an error, so that
+// the node survives. A fatal entry ends the calling goroutine (see zapLogger), so the call runs on
+// its own goroutine.
 func startEtcd(config *embed.Config) (etcd *embed.Etcd, err error) {
 	ended := make(chan struct{})
-	err = errors.New("it has ended its start: its log says why")
+	err = errors.New("etcd aborted its startup: see the log for the cause")
 	go func() {
 		defer close(ended)
 		defer func() {
 			if cause := recover(); cause != nil {
-				err = fmt.Errorf("it has ended its start: %v", cause)
+				err = fmt.Errorf("etcd panicked during startup: %v", cause)
 			}
 		}()
 		etcd, err = embed.StartEtcd(config)
@@ -120,7 +126,8 @@ func startEtcd(config *embed.Config) (etcd *embed.Etcd, err error) {
 	return etcd, err
 }
 
-// stopped reports whether the member has stopped by itself: it was removed from its cluster, or cannot write its log.
+// stopped reports whether the member has stopped by itself, because it was removed from the etcd
+// cluster or cannot write its WAL.
 func (e *Embedded) stopped() bool {
 	select {
 	case <-e.etcd.Server.StopNotify():
@@ -130,10 +137,11 @@ func (e *Embedded) stopped() bool {
 	}
 }
 
-// Endpoints are where clients of the member find it.
+// Endpoints returns the member's advertised client URL.
 func (e *Embedded) Endpoints() []string { return []string{e.client.advertised.String()} }
 
-// Close stops the member. Its seat stays: the others count it as down.
+// Close stops the member. It remains part of the etcd cluster, whose other members treat it as
+// down.
 func (e *Embedded) Close() error {
 	e.once.Do(func() {
 		e.quiet.Store(true)
@@ -142,7 +150,8 @@ func (e *Embedded) Close() error {
 	return nil
 }
 
-// recoverPanic answers a request that etcd panics at. A member that was removed does when it is asked how it is, before it stops: its node goes on.
+// recoverPanic is a gRPC interceptor that converts a panic in etcd into an error. A removed member
+// panics if it receives a Status request before it stops, and that must not crash the node.
 func recoverPanic(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (reply any, err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
@@ -152,9 +161,12 @@ func recoverPanic(ctx context.Context, request any, _ *grpc.UnaryServerInfo, han
 	return handle(ctx, request)
 }
 
-var shrinkWALSegments = sync.OnceFunc(func() { wal.SegmentSizeBytes = 4 << 20 }) // 64 MB are made ahead otherwise
+// shrinkWALSegments reduces the 64 MB that etcd preallocates for each WAL segment. etcd offers this
+// only as a process-wide variable.
+var shrinkWALSegments = sync.OnceFunc(func() { wal.SegmentSizeBytes = 4 << 20 })
 
-// etcdConfig makes a member small: a value of some hundred KB that changes a few times a day.
+// etcdConfig returns the configuration of a member. It is sized for one value of a few hundred KB
+// that changes a few times a day.
 func etcdConfig(options EmbeddedOptions, s memberConfig, clientPort, peerPort binding, quiet *atomic.Bool) *embed.Config {
 	shrinkWALSegments()
 	c := embed.NewConfig()
@@ -170,8 +182,9 @@ func etcdConfig(options EmbeddedOptions, s memberConfig, clientPort, peerPort bi
 	c.LogLevel = "warn"
 	c.EnableGRPCGateway = false
 	c.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.UnaryInterceptor(recoverPanic)}
-	c.TickMs, c.ElectionMs = 250, 2500                  // it changes seldom: a busy machine must not lose its leader
-	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 50 // both hold values in memory
+	// Changes are rare, and a busy machine must not lose its leader.
+	c.TickMs, c.ElectionMs = 250, 2500
+	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 50 // both keep values in memory
 	c.QuotaBackendBytes = 256 << 20
 	c.AutoCompactionMode, c.AutoCompactionRetention = embed.CompactorModeRevision, "50"
 	return c

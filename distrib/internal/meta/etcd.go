@@ -22,34 +22,37 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// EtcdOptions are where an etcd is and how long to wait for it.
+// EtcdOptions configures an etcd client.
 type EtcdOptions struct {
-	Endpoints []string      // host:port or URLs of its clients' side, at least one
-	TLS       *tls.Config   // nil: none
-	Prefix    string        // of the keys, default "cambium"
-	Timeout   time.Duration // of one operation, default 2 s
-	Follow    bool          // replace Endpoints by Topology.Metadata of each topology seen: the members move
-	Logger    *slog.Logger  // nil: none
+	Endpoints []string      // client addresses as host:port or URLs; at least one
+	TLS       *tls.Config   // if nil, connections are plaintext
+	Prefix    string        // key prefix; default "cambium"
+	Timeout   time.Duration // limit for each operation; default 2 s
+	Follow    bool          // switch to the MetadataEndpoints of each topology read, as members move
+	Logger    *slog.Logger  // may be nil
 
 	dial []grpc.DialOption
 }
 
-// Etcd is a store in an etcd: the topology is the value of PREFIX/topology, its revision that of the key's last
-// change. An Update that failed with ErrDown may have been done all the same: load before the next.
+// Etcd is a core.MetaStore backed by etcd. The topology is the value of the key PREFIX/topology,
+// and its revision is that key's modification revision.
+//
+// An Update that fails with ErrDown may still have been applied. Call Load before the next Update.
 type Etcd struct {
 	options EtcdOptions
 	key     string
 	client  *clientv3.Client
 
-	mu sync.Mutex // guards the client's endpoints from being set by two at once
+	mu sync.Mutex // serializes updates of the client's endpoints
 }
 
 var _ core.MetaStore = (*Etcd)(nil)
 
-// DialEtcd returns at once: an etcd that does not answer shows with the first call.
+// DialEtcd creates a client without waiting for a connection. If etcd is unreachable, the first
+// operation fails.
 func DialEtcd(options EtcdOptions) (*Etcd, error) {
 	if len(options.Endpoints) == 0 {
-		return nil, errors.New("dial etcd: no endpoint is given")
+		return nil, errors.New("dial etcd: no endpoints given")
 	}
 	if options.Prefix == "" {
 		options.Prefix = "cambium"
@@ -74,7 +77,7 @@ func DialEtcd(options EtcdOptions) (*Etcd, error) {
 	return &Etcd{options: options, key: options.Prefix + "/topology", client: client}, nil
 }
 
-// Endpoints are those that are asked.
+// Endpoints returns the endpoints that the client currently uses.
 func (e *Etcd) Endpoints() []string { return e.client.Endpoints() }
 
 // Load implements core.MetaStore.
@@ -83,7 +86,7 @@ func (e *Etcd) Load(ctx context.Context) (*core.Topology, int64, error) {
 	return t, revision, err
 }
 
-// load returns the revision of the whole etcd as well: a watch goes on after it.
+// load is like Load, but also returns etcd's current revision, after which a watch can start.
 func (e *Etcd) load(ctx context.Context) (t *core.Topology, revision, now int64, err error) {
 	short, cancel := context.WithTimeout(ctx, e.options.Timeout)
 	defer cancel()
@@ -107,20 +110,20 @@ func (e *Etcd) Update(ctx context.Context, t *core.Topology, revision int64) (in
 	short, cancel := context.WithTimeout(ctx, e.options.Timeout)
 	defer cancel()
 	r, err := e.client.Txn(short).
-		If(clientv3.Compare(clientv3.ModRevision(e.key), "=", revision)). // a key that is not there has revision 0
+		If(clientv3.Compare(clientv3.ModRevision(e.key), "=", revision)). // a missing key has revision 0
 		Then(clientv3.OpPut(e.key, string(value))).
 		Commit()
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("change the topology to epoch %d: %w", t.Epoch, e.diagnose(ctx, err))
+		return 0, fmt.Errorf("update the topology to epoch %d: %w", t.Epoch, e.diagnose(ctx, err))
 	case !r.Succeeded:
 		return 0, core.ErrTopologyChanged
 	}
 	return r.Header.Revision, nil
 }
 
-// Watch implements core.MetaStore. Each round loads and then watches until the watch ends, be it for a
-// compaction, a lost leader or a lost connection: so none of these is a case of its own.
+// Watch implements core.MetaStore. It loads the topology, watches until the watch fails, and
+// repeats. This one loop handles compaction, leader loss and connection loss alike.
 func (e *Etcd) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 	const shortest, longest = 100 * time.Millisecond, 5 * time.Second
 	var seen int64
@@ -140,7 +143,7 @@ func (e *Etcd) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 			err = e.watch(ctx, now+1, deliver)
 		}
 		if ctx.Err() == nil {
-			e.options.Logger.Debug("the watch of the topology ended and begins again", "err", err, "after", wait)
+			e.options.Logger.Debug("topology watch ended; restarting it", "err", err, "after", wait)
 		}
 		select {
 		case <-time.After(wait):
@@ -151,7 +154,7 @@ func (e *Etcd) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 
 func (e *Etcd) watch(ctx context.Context, from int64, deliver func(*core.Topology, int64)) error {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
-	defer cancel() // ends the watch at the server
+	defer cancel() // cancels the watch on the server
 	for r := range e.client.Watch(ctx, e.key, clientv3.WithRev(from), clientv3.WithFilterDelete()) {
 		if err := r.Err(); err != nil {
 			return err
@@ -159,7 +162,7 @@ func (e *Etcd) watch(ctx context.Context, from int64, deliver func(*core.Topolog
 		if len(r.Events) == 0 {
 			continue
 		}
-		kv := r.Events[len(r.Events)-1].Kv // it replaces those before
+		kv := r.Events[len(r.Events)-1].Kv // the last event supersedes the others
 		t, err := e.decodeAndFollow(kv)
 		if err != nil {
 			return err
@@ -177,7 +180,8 @@ func (e *Etcd) Close() error {
 	return nil
 }
 
-// decodeAndFollow takes what etcd holds, and the endpoints that it names.
+// decodeAndFollow decodes a stored topology. With Follow, it also switches the client to the
+// topology's endpoints.
 func (e *Etcd) decodeAndFollow(kv *mvccpb.KeyValue) (*core.Topology, error) {
 	t, err := decode(kv.Value)
 	if err == nil && e.options.Follow && len(t.MetadataEndpoints) > 0 {
@@ -190,13 +194,14 @@ func (e *Etcd) decodeAndFollow(kv *mvccpb.KeyValue) (*core.Topology, error) {
 	return t, err
 }
 
-// diagnose returns err as ErrDown with what each endpoint says, unless etcd has answered or the caller called off.
+// diagnose wraps err in ErrDown and adds the state of each endpoint. It returns err unchanged if
+// etcd itself produced the error or the caller canceled ctx.
 func (e *Etcd) diagnose(ctx context.Context, err error) error {
 	endpoints := e.client.Endpoints()
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled) || isEtcdResponse(err):
 		return err
-	case ctx.Err() != nil: // no time to ask each
+	case ctx.Err() != nil: // no time left to probe the endpoints
 		return fmt.Errorf("%w: %s (%w)", ErrDown, strings.Join(endpoints, ", "), err)
 	}
 	states := make([]string, len(endpoints))
@@ -213,15 +218,16 @@ func (e *Etcd) probe(ctx context.Context, endpoint string) string {
 	defer cancel()
 	switch r, err := e.client.Status(ctx, endpoint); {
 	case err != nil:
-		return "does not answer"
+		return "is unreachable"
 	case r.Leader == 0:
-		return "answers but has no leader: a majority of the members is needed"
+		return "is reachable but has no leader (a majority of the etcd members must be running)"
 	default:
-		return "answers"
+		return "is reachable"
 	}
 }
 
-// isEtcdResponse tells an error that etcd gave from one of the way to it or of a missing majority.
+// isEtcdResponse reports whether err is a definite response from etcd, as opposed to a connection
+// failure, a timeout or a missing quorum.
 func isEtcdResponse(err error) bool {
 	var e rpctypes.EtcdError
 	code := status.Code(err)

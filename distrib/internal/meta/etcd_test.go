@@ -15,8 +15,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// TestMain sees what is left when every member and client is closed.
-// TestMain waits for connections between etcd's members: they end some seconds after these.
+// TestMain checks for leaked goroutines. It retries the check, because connections between etcd
+// members close a few seconds after the members.
 func TestMain(m *testing.M) {
 	code := m.Run()
 	for range 20 {
@@ -32,7 +32,7 @@ func open(t *testing.T, options Options) *Store {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if options.Timeout == 0 {
-		options.Timeout = 10 * time.Second // of a busy machine
+		options.Timeout = 10 * time.Second // allows for a busy machine
 	}
 	s, err := Open(ctx, options)
 	require.NoError(t, err)
@@ -40,7 +40,8 @@ func open(t *testing.T, options Options) *Store {
 	return s
 }
 
-// A founder runs the member, another node is its client; the founder stops and comes back.
+// TestFirstMemberAndClient runs a member on one node and only a client on another. The member stops
+// and restarts.
 func TestFirstMemberAndClient(t *testing.T) {
 	dir := t.TempDir()
 	creator, err := Open(t.Context(), Options{Dir: dir, Name: "a"})
@@ -68,13 +69,14 @@ func TestFirstMemberAndClient(t *testing.T) {
 	require.NoError(t, creator.Close())
 	_, err = client.Update(t.Context(), topology(2), revision)
 	require.ErrorIs(t, err, ErrDown)
-	require.ErrorContains(t, err, first.MetadataEndpoints[0]+" does not answer")
+	require.ErrorContains(t, err, first.MetadataEndpoints[0]+" is unreachable")
 	got, _, err = cache.Load(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, first, got)
 	require.ErrorIs(t, cache.Stale(), ErrDown)
 
-	creator = open(t, Options{Dir: dir, Name: "a", Seeds: []string{"http://127.0.0.1:1"}}) // seeds do not matter to a member
+	// An existing member takes precedence over Seeds.
+	creator = open(t, Options{Dir: dir, Name: "a", Seeds: []string{"http://127.0.0.1:1"}})
 	require.Equal(t, first.MetadataEndpoints, creator.Endpoints())
 	_, err = creator.Update(t.Context(), topology(2), revision)
 	require.NoError(t, err)
@@ -83,7 +85,7 @@ func TestFirstMemberAndClient(t *testing.T) {
 	wg.Wait()
 }
 
-// The watch goes on where the revision that it would go on from is compacted away.
+// TestWatchSurvivesCompaction checks that Watch recovers if its start revision has been compacted.
 func TestWatchSurvivesCompaction(t *testing.T) {
 	s := open(t, Options{Dir: t.TempDir(), Name: "a"})
 	var revision int64
@@ -111,7 +113,7 @@ func TestOpenErrors(t *testing.T) {
 	s := open(t, Options{Dir: dir, Name: "a"})
 	require.NoError(t, s.Close())
 	_, err := Open(t.Context(), Options{Dir: dir, Name: "b"})
-	require.ErrorContains(t, err, "it holds member a")
+	require.ErrorContains(t, err, "belongs to member a")
 	_, err = DialEtcd(EtcdOptions{})
 	require.ErrorContains(t, err, "no endpoint")
 }

@@ -10,17 +10,20 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// zapLogger passes what etcd logs at warn and above to a slog, each message a few times a minute: etcd says the same of each
-// try while another member is away. What would end the process ends only the
-// goroutine: a member that cannot write its log is lost, the node's data is not.
+// zapLogger returns a zap logger that forwards etcd's warnings and errors to an slog.Logger. It
+// rate-limits each message, because etcd logs every failed attempt while a peer is down.
+//
+// A fatal entry ends only the calling goroutine, not the process. A member that cannot write its
+// WAL is lost, but the node can still serve its data.
 func zapLogger(to *slog.Logger, quiet *atomic.Bool) *zap.Logger {
 	return zap.New(zapcore.NewSamplerWithOptions(slogCore{to, quiet}, time.Minute, maxRepeatsPerMinute, 0), zap.WithFatalHook(zapcore.WriteThenGoexit))
 }
 
-// maxRepeatsPerMinute is how often the same message is passed on in a minute.
+// maxRepeatsPerMinute limits how often the same message is forwarded.
 const maxRepeatsPerMinute = 3
 
-// slogCore passes nothing on while quiet is set: a member that is stopped calls each of its ends an error.
+// slogCore is a zapcore.Core that writes to an slog.Logger. It drops everything while quiet is set,
+// because etcd logs errors during a normal shutdown.
 type slogCore struct {
 	to    *slog.Logger
 	quiet *atomic.Bool

@@ -1,15 +1,20 @@
-// Package meta holds the ring metadata: implementations of core.MetaStore.
+// Package meta stores the cluster metadata, that is, the topology. It implements core.MetaStore on
+// etcd and in memory, and provides an on-disk cache for either.
 //
-//	store, err := meta.Open(ctx, meta.Options{Dir: filepath.Join(dir, "meta"), Name: name, Seeds: seeds})
+//	store, err := meta.Open(ctx, meta.Options{Dir: metaDir, Name: name, Seeds: seeds})
 //	cache, err := meta.OpenCache(store, filepath.Join(dir, "topology"))
-//	t, revision, err := cache.Load(ctx) // the last one seen where the store does not answer
+//	t, revision, err := cache.Load(ctx) // falls back to the file if etcd is unavailable
 //
-// The topology is one JSON value, replaced as a whole by a compare-and-set on its revision. All types may be
-// called concurrently.
+// The topology is one JSON value, which is replaced as a whole by a compare-and-swap on its
+// revision.
 //
-// The store is an etcd: the operator's, or one of members that the nodes run themselves (Embedded). A member's
-// directory holds the file seat (JSON: the member's name, its URLs and the cluster that it joined) and etcd's own
-// directory etcd.
+// etcd is either external or embedded in the nodes. An embedded etcd runs on one node, or on three
+// once the cluster has that many. Each node calls Store.Reconcile periodically to add or remove its
+// own member. A member's directory contains a JSON file with its name, URLs and initial cluster,
+// and etcd's data directory. See member.go.
+//
+// All types are safe for concurrent use, except that calls to Reconcile, MoveAside, Endpoints and
+// Close on one Store must not overlap.
 package meta
 
 import (
@@ -22,19 +27,20 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// maxTopologyBytes limits the encoded topology: etcd takes 1.5 MiB a request.
+// maxTopologyBytes limits the encoded topology. etcd accepts at most 1.5 MiB per request.
 const maxTopologyBytes = 1 << 20
 
-// ErrDown is returned where a store does not answer.
-var ErrDown = errors.New("the metadata store does not answer: changes of the topology are refused, data goes on")
+// ErrDown is returned if the metadata store is unreachable or has no quorum.
+var ErrDown = errors.New("the metadata store is unavailable, so the topology cannot be changed (reads and writes continue)")
 
-// Memory is a store in memory, shared by the nodes of one process. Closing it does nothing, so that each of them may.
+// Memory is an in-memory core.MetaStore that the nodes in one process can share. Close does
+// nothing, so each of them may call it.
 type Memory struct {
 	mu       sync.Mutex
 	value    []byte
 	revision int64
 	down     bool
-	changed  chan struct{} // closed and replaced by each change of the above
+	changed  chan struct{} // closed and replaced whenever a field above changes
 }
 
 var _ core.MetaStore = (*Memory)(nil)
@@ -42,7 +48,8 @@ var _ core.MetaStore = (*Memory)(nil)
 // NewMemory returns an empty store.
 func NewMemory() *Memory { return &Memory{changed: make(chan struct{})} }
 
-// SetDown makes Load and Update fail with ErrDown, and watchers see nothing, until it is called with false.
+// SetDown simulates an outage. While down is true, Load and Update fail with ErrDown and watchers
+// receive nothing.
 func (m *Memory) SetDown(down bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -119,7 +126,7 @@ func (m *Memory) wake() {
 func encode(t *core.Topology) ([]byte, error) {
 	b, err := json.Marshal(t)
 	if err == nil && len(b) > maxTopologyBytes {
-		err = fmt.Errorf("the topology of %d members takes %d bytes, the limit is %d", len(t.Members), len(b), maxTopologyBytes)
+		err = fmt.Errorf("encode topology: %d members take %d bytes, the limit is %d", len(t.Members), len(b), maxTopologyBytes)
 	}
 	return b, err
 }
@@ -127,7 +134,7 @@ func encode(t *core.Topology) ([]byte, error) {
 func decode(b []byte) (*core.Topology, error) {
 	t := new(core.Topology)
 	if err := json.Unmarshal(b, t); err != nil {
-		return nil, fmt.Errorf("the stored topology of %d bytes: %w", len(b), err)
+		return nil, fmt.Errorf("decode the stored topology (%d bytes): %w", len(b), err)
 	}
 	return t, nil
 }

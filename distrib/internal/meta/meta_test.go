@@ -30,7 +30,7 @@ func TestStores(t *testing.T) {
 	}
 }
 
-// testStore is what every store does.
+// testStore is the conformance test for a core.MetaStore.
 func testStore(t *testing.T, s core.MetaStore) {
 	ctx, cancel := context.WithCancel(t.Context())
 	none, revision, err := s.Load(ctx)
@@ -38,7 +38,7 @@ func testStore(t *testing.T, s core.MetaStore) {
 	require.Nil(t, none)
 	require.Zero(t, revision)
 
-	for round := range uint64(5) { // the first founds
+	for round := range uint64(5) { // the first round creates the topology
 		var wg sync.WaitGroup
 		var errs [2]error
 		for i := range errs {
@@ -78,7 +78,7 @@ func TestCacheWhileStoreIsDown(t *testing.T) {
 	require.NoError(t, err)
 
 	m.SetDown(true)
-	c := reopen(m) // after a restart
+	c := reopen(m) // simulates a restart
 	got, revision, err := c.Load(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, topology(7), got)

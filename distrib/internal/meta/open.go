@@ -16,33 +16,41 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Options say where a node's metadata is. What is first of these decides: External, a member in Dir from an
-// earlier start, Seeds; with none of them the node founds: it runs the first member itself.
+// Options configures a node's access to the metadata. Open uses the first of these that exists:
+//
+//  1. the external etcd at External;
+//  2. a member that an earlier start left in Dir;
+//  3. the members at Seeds.
+//
+// If none exists, the node starts the first member of a new etcd cluster.
 type Options struct {
-	Dir      string   // of the member that the node runs or may run
-	Name     string   // of the node
-	Address  Address  // of the member
-	External []string // endpoints of an etcd of the operator's
-	Seeds    []string // Topology.Metadata as another node has it
+	Dir      string   // directory of the node's etcd member, if it runs one
+	Name     string   // node name
+	Address  Address  // addresses of the node's etcd member
+	External []string // endpoints of an external etcd
+	Seeds    []string // Topology.MetadataEndpoints, from another node or the cache
 	TLS      TLS
 	Prefix   string        // see EtcdOptions
 	Timeout  time.Duration // see EtcdOptions
-	Logger   *slog.Logger  // nil: none
+	Logger   *slog.Logger  // may be nil
 }
 
-// Store is the metadata as a node has it: a client, and the member that the node may run.
+// Store is a node's etcd client together with the embedded member that the node may run.
 type Store struct {
 	*Etcd
 	options       Options
-	member        *Embedded               // nil: none
-	ownClientPort atomic.Pointer[binding] // for clients of member, read by who dials; nil: none
-	afterStep     func() error            // of tests: its error cuts off what is done in steps, behind one of them
+	member        *Embedded               // nil if the node runs no member
+	ownClientPort atomic.Pointer[binding] // client port of member, or nil; read by the dialer
+	afterStep     func() error            // test hook; an error aborts runSteps after the current step
 }
 
 var _ core.MetaStore = (*Store)(nil)
 
-// Open waits for a member of this node to serve for as long as ctx allows, and 5 s at most. One that cannot start, such
-// as one that the others have taken out, does not matter where Seeds name others: Seats goes on from there.
+// Open connects to the metadata store. If the node runs a member, Open waits until the member is
+// ready, ctx is done or 5 s have passed.
+//
+// The member may fail to start, for example because it was removed from the etcd cluster. Open
+// still succeeds if Seeds lists other members, and Reconcile repairs the membership later.
 func Open(ctx context.Context, options Options) (*Store, error) {
 	options.Address = options.Address.withDefaults()
 	if options.Logger == nil {
@@ -66,7 +74,8 @@ func Open(ctx context.Context, options Options) (*Store, error) {
 	return s, nil
 }
 
-// Endpoints are what a founder writes to Topology.Metadata: those of its member, or of what it is a client of.
+// Endpoints returns the client URL of the node's member, or the client's endpoints if the node has
+// no member. The first node of a cluster stores them in Topology.MetadataEndpoints.
 func (s *Store) Endpoints() []string {
 	if s.member != nil {
 		return s.member.Endpoints()
@@ -87,7 +96,7 @@ func (s *Store) closeMember() error {
 	return m.Close()
 }
 
-// startOwnMember runs the node's member, and returns where the metadata is.
+// startOwnMember starts the node's member and returns the endpoints that the client should use.
 func (s *Store) startOwnMember(ctx context.Context) (endpoints []string, err error) {
 	short, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -102,7 +111,7 @@ func (s *Store) startOwnMember(ctx context.Context) (endpoints []string, err err
 	if len(others) == 0 {
 		return nil, err
 	}
-	s.options.Logger.Warn("the node's member of the ring metadata does not start: others are asked", "others", others, "error", err)
+	s.options.Logger.Warn("this node's etcd member failed to start; using the other members", "others", others, "error", err)
 	return others, nil
 }
 
@@ -118,7 +127,7 @@ func (s *Store) dial(endpoints []string) (*Etcd, error) {
 		}
 		var err error
 		if config, err = files.info().ClientConfig(); err != nil {
-			return nil, fmt.Errorf("TLS of the metadata store: %w", err)
+			return nil, fmt.Errorf("load TLS files for the metadata store: %w", err)
 		}
 	}
 	var dial []grpc.DialOption
@@ -131,7 +140,8 @@ func (s *Store) dial(endpoints []string) (*Etcd, error) {
 	})
 }
 
-// connect reaches the own member where it listens: behind a NAT what others are told need not lead back here.
+// connect dials addr. It reaches the node's own member through its listen address, because behind
+// NAT the advertised address may not be reachable from this machine.
 func (s *Store) connect(ctx context.Context, addr string) (net.Conn, error) {
 	if own := s.ownClientPort.Load(); own != nil && own.advertised.Host == addr {
 		addr = own.listen.Host

@@ -9,8 +9,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 )
 
-// A node reads and writes the topology in another's member; a client's certificate, which is of the same CA, does not
-// come in.
+// TestMembersRejectClientCertificates checks that a member accepts other nodes, but rejects a
+// client certificate from the same CA.
 func TestMembersRejectClientCertificates(t *testing.T) {
 	o := certs.Options{CA: t.TempDir()}
 	ca, err := certs.CreateCA(o)

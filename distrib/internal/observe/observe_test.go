@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fullRegistry is a registry with every metric.
+// fullRegistry returns a registry that has every metric.
 func fullRegistry() (*prometheus.Registry, *Operations) {
 	r := prometheus.NewRegistry()
 	operations := NewOperations(r)
@@ -50,70 +50,70 @@ func TestMetrics(t *testing.T) {
 	newHandler(Options{Registry: r}).ServeHTTP(response, httptest.NewRequest("GET", "/metrics", nil))
 	metrics, _, _ := strings.Cut(response.Body.String(), "# HELP promhttp")
 	require.Equal(t, strings.TrimPrefix(`
-# HELP cambium_certificate_expiry_timestamp_seconds When this node's certificate ends, in seconds since 1970.
+# HELP cambium_background_writes Acknowledged writes that are still being sent to their remaining replicas.
+# TYPE cambium_background_writes gauge
+cambium_background_writes 4
+# HELP cambium_background_writes_bytes Bytes of keys and values in background writes.
+# TYPE cambium_background_writes_bytes gauge
+cambium_background_writes_bytes 400
+# HELP cambium_certificate_expiry_timestamp_seconds Expiry time of this node's certificate, in seconds since the Unix epoch.
 # TYPE cambium_certificate_expiry_timestamp_seconds gauge
 cambium_certificate_expiry_timestamp_seconds 1.8e+09
-# HELP cambium_dirty_slots Ranges of tokens whose replicas may differ until they are compared.
+# HELP cambium_dirty_slots Token ranges whose replicas may differ and are waiting for repair.
 # TYPE cambium_dirty_slots gauge
 cambium_dirty_slots 12
-# HELP cambium_hints_bytes Bytes of keys and values kept for a node that cannot be reached.
+# HELP cambium_hints_bytes Bytes of keys and values stored as hints for the target node.
 # TYPE cambium_hints_bytes gauge
 cambium_hints_bytes{target="n2"} 700
 cambium_hints_bytes{target="n3"} 1
-# HELP cambium_hints_handed_over_total Records handed over to that node, or to those who own their keys now.
-# TYPE cambium_hints_handed_over_total counter
-cambium_hints_handed_over_total{target="n2"} 4
-cambium_hints_handed_over_total{target="n3"} 0
-# HELP cambium_hints_kept_total Records kept for a node that could not be reached.
-# TYPE cambium_hints_kept_total counter
-cambium_hints_kept_total{target="n2"} 9
-cambium_hints_kept_total{target="n3"} 0
-# HELP cambium_hints_oldest_age_seconds Age of the oldest record kept for a node.
+# HELP cambium_hints_delivered_total Hints delivered to the target node, or to the current owners of their keys.
+# TYPE cambium_hints_delivered_total counter
+cambium_hints_delivered_total{target="n2"} 4
+cambium_hints_delivered_total{target="n3"} 0
+# HELP cambium_hints_oldest_age_seconds Age of the oldest hint for the target node.
 # TYPE cambium_hints_oldest_age_seconds gauge
 cambium_hints_oldest_age_seconds{target="n2"} 90
-# HELP cambium_hints_refused_total Records refused, since too much was kept for that node, or for too long.
-# TYPE cambium_hints_refused_total counter
-cambium_hints_refused_total{target="n2"} 2
-cambium_hints_refused_total{target="n3"} 0
-# HELP cambium_members Nodes by this node's own opinion of them.
+# HELP cambium_hints_rejected_total Hints rejected because the backlog for the target node was too large or too old.
+# TYPE cambium_hints_rejected_total counter
+cambium_hints_rejected_total{target="n2"} 2
+cambium_hints_rejected_total{target="n3"} 0
+# HELP cambium_hints_stored_total Hints stored for the target node while it was unreachable.
+# TYPE cambium_hints_stored_total counter
+cambium_hints_stored_total{target="n2"} 9
+cambium_hints_stored_total{target="n3"} 0
+# HELP cambium_members Number of nodes in each liveness state, as seen by this node.
 # TYPE cambium_members gauge
 cambium_members{state="down"} 1
 cambium_members{state="suspect"} 0
 cambium_members{state="up"} 2
-# HELP cambium_operations_in_progress Operations of clients under way.
+# HELP cambium_operations_in_progress In-flight client operations.
 # TYPE cambium_operations_in_progress gauge
 cambium_operations_in_progress 3
-# HELP cambium_operations_in_progress_bytes Bytes of the keys and values of the operations under way.
+# HELP cambium_operations_in_progress_bytes Bytes of keys and values in in-flight client operations.
 # TYPE cambium_operations_in_progress_bytes gauge
 cambium_operations_in_progress_bytes 300
-# HELP cambium_peer_requests_refused_total Requests of other nodes refused since too many waited.
-# TYPE cambium_peer_requests_refused_total counter
-cambium_peer_requests_refused_total 6
-# HELP cambium_read_repairs_in_progress Repairs of nodes that lacked something that was read.
+# HELP cambium_peer_requests_rejected_total Requests from other nodes that were rejected because the queue was full.
+# TYPE cambium_peer_requests_rejected_total counter
+cambium_peer_requests_rejected_total 6
+# HELP cambium_read_repairs_in_progress In-flight read repairs.
 # TYPE cambium_read_repairs_in_progress gauge
 cambium_read_repairs_in_progress 1
-# HELP cambium_reads_hedged_total Reads for which another node was asked too, since one took longer than it mostly does.
+# HELP cambium_reads_hedged_total Reads that were sent to an additional replica because one replica was unusually slow.
 # TYPE cambium_reads_hedged_total counter
 cambium_reads_hedged_total 9
-# HELP cambium_ring_epoch Epoch of the topology that this node has.
+# HELP cambium_ring_epoch Epoch of this node's current topology.
 # TYPE cambium_ring_epoch gauge
 cambium_ring_epoch 7
-# HELP cambium_store_bytes Bytes of the store on the device.
+# HELP cambium_store_bytes Disk space used by this node's store.
 # TYPE cambium_store_bytes gauge
 cambium_store_bytes 1.073741824e+09
-# HELP cambium_writes_behind Writes that were answered and still go to the rest of their nodes.
-# TYPE cambium_writes_behind gauge
-cambium_writes_behind 4
-# HELP cambium_writes_behind_bytes Bytes of the keys and values of these writes.
-# TYPE cambium_writes_behind_bytes gauge
-cambium_writes_behind_bytes 400
 `, "\n"), metrics)
 
 	empty := prometheus.NewRegistry()
 	Register(empty, Sources{})
 	families, err := empty.Gather()
 	require.NoError(t, err)
-	require.Empty(t, families, "who has no sources has no figures")
+	require.Empty(t, families, "nil sources must export no metrics")
 }
 
 func TestOperations(t *testing.T) {
@@ -145,7 +145,8 @@ func TestOperations(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(1000, func() { operations.Done(Get, Quorum, OK, time.Millisecond) }))
 }
 
-// TestDocs: docs/operations.md has a row for each metric, and no other; and the names are as Prometheus wants them.
+// TestDocs checks that the documentation has exactly one row for each metric, and that the names
+// pass Prometheus's linter.
 func TestDocs(t *testing.T) {
 	r, operations := fullRegistry()
 	operations.Done(Get, Quorum, OK, time.Millisecond)
@@ -163,13 +164,13 @@ func TestDocs(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, problems)
 
-	b, err := os.ReadFile("../../docs/operations.md")
+	b, err := os.ReadFile("../../../docs/operations.md")
 	require.NoError(t, err)
 	for _, row := range regexp.MustCompile("(?m)^\\| `cambium_.*$").FindAllString(string(b), -1) {
-		require.True(t, want[row], "no metric is like this row:\n%s", row)
+		require.True(t, want[row], "this row matches no metric:\n%s", row)
 		delete(want, row)
 	}
-	require.Empty(t, want, "metrics without a row")
+	require.Empty(t, want, "these metrics are not documented")
 	for _, of := range [][]string{kinds[:], levels[:], outcomes[:]} {
 		for _, word := range of {
 			require.Contains(t, string(b), "`"+word+"`")
@@ -215,17 +216,17 @@ func TestServer(t *testing.T) {
 		require.Equal(t, c.code, code, c.path)
 		require.Contains(t, body, c.want, c.path)
 	}
-	notReady = errors.New("the node joins")
+	notReady = errors.New("the node is joining")
 	code, body := get(t, url+"/readyz")
 	require.Equal(t, 503, code)
-	require.Equal(t, "the node joins\n", body)
+	require.Equal(t, "the node is joining\n", body)
 	code, _ = get(t, url+"/livez")
 	require.Equal(t, 200, code)
 
 	_, err = Start(Options{Listen: s.Addr()})
-	require.ErrorContains(t, err, "listen for HTTP at "+s.Addr())
+	require.ErrorContains(t, err, "listen for HTTP on "+s.Addr())
 
-	// A profile that is being taken does not hold up the node.
+	// A running profile must not delay Close.
 	taken := make(chan error)
 	go func() {
 		reply, err := http.Get(url + "/debug/pprof/trace?seconds=600")

@@ -7,10 +7,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Kind is what a client asked for.
+// Kind is the type of a client operation.
 type Kind uint8
 
-// The kinds.
+// The kinds of operation.
 const (
 	Get Kind = iota
 	Put
@@ -22,64 +22,65 @@ const (
 	OpStatus
 )
 
-// Level is the consistency that it asked for.
+// Level is the consistency level of an operation.
 type Level uint8
 
-// The levels.
+// The consistency levels.
 const (
 	One Level = iota
 	Quorum
 	All
 	Linearizable
-	Nodes // so and so many, by number
+	Nodes // an explicit number of replicas
 )
 
-// Outcome is what became of it.
+// Outcome is the result of an operation.
 type Outcome uint8
 
 // The outcomes.
 const (
 	OK         Outcome = iota
-	Failed             // nothing happened
-	Unknown            // it may have happened, or may still
-	Invalid            // the request was wrong
-	Overloaded         // refused at once, to be tried later
+	Failed             // the operation had no effect
+	Unknown            // the operation may have taken effect, or may still do so
+	Invalid            // the request was malformed
+	Overloaded         // rejected immediately; the client should retry later
 )
 
 var (
-	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "resolve"}
+	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "op_status"}
 	levels   = [...]string{"one", "quorum", "all", "linearizable", "nodes"}
 	outcomes = [...]string{"ok", "failed", "unknown", "invalid", "overloaded"}
 )
 
-// String returns the kind as metrics have it.
+// String returns the value of the "operation" label.
 func (k Kind) String() string { return kinds[k] }
 
-// String returns the level as metrics have it.
+// String returns the value of the "consistency" label.
 func (l Level) String() string { return levels[l] }
 
-// String returns the outcome as metrics have it.
+// String returns the value of the "outcome" label.
 func (o Outcome) String() string { return outcomes[o] }
 
-// Operations are the clients' operations, counted and timed.
+// Operations records the count and latency of client operations.
 type Operations struct {
 	durations *prometheus.HistogramVec
-	// observers are the histograms in use, so that to find one takes no lock and no memory.
+	// observers caches the histograms in use, so that a lookup neither locks nor allocates.
 	observers [len(kinds)][len(levels)][len(outcomes)]atomic.Pointer[prometheus.Observer]
 }
 
-// NewOperations returns none so far, and registers them.
+// NewOperations creates an Operations and adds its histogram to registry.
 func NewOperations(registry *prometheus.Registry) *Operations {
 	o := &Operations{durations: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "cambium_operation_duration_seconds",
-		Help:    "Time from the arrival of a client's operation to its answer.",
-		Buckets: prometheus.ExponentialBuckets(100e-6, 2, 17), // to 6.6 s; deadlines are 5 s unless clients say otherwise
+		Help:    "Latency of client operations, from arrival to response.",
+		Buckets: prometheus.ExponentialBuckets(100e-6, 2, 17), // up to 6.6 s; the default deadline is 5 s
 	}, []string{"operation", "consistency", "outcome"})}
 	registry.MustRegister(o.durations)
 	return o
 }
 
-// Done counts an operation. It takes some 100 ns and no memory.
+// Done records a finished operation. It allocates only the first time that it sees a combination of
+// labels.
 func (o *Operations) Done(k Kind, l Level, out Outcome, took time.Duration) {
 	slot := &o.observers[k][l][out]
 	h := slot.Load()

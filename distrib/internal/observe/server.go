@@ -1,14 +1,16 @@
-// Package observe is how a node is watched: metrics for Prometheus, health, and profiles, over HTTP.
+// Package observe serves a node's Prometheus metrics, health checks and pprof profiles over HTTP.
 //
 //	registry := observe.NewRegistry()
 //	operations := observe.NewOperations(registry)
-//	observe.Register(registry, observe.Sources{Epoch: epoch, Dirty: dirty})
-//	server, err := observe.Start(observe.Options{Listen: "127.0.0.1:7801", Registry: registry, Ready: ready})
-//	operations.Done(observe.Get, observe.Quorum, observe.OK, took) // of each operation of a client
+//	observe.Register(registry, observe.Sources{Epoch: epoch, DirtySlots: dirty})
+//	server, err := observe.Start(observe.Options{Listen: addr, Registry: registry, Ready: ready})
 //	defer server.Close(ctx)
+//	operations.Done(observe.Get, observe.Quorum, observe.OK, latency) // after each operation
 //
-// It knows no part of a node: what it tells comes from functions. The metrics are listed in docs/operations.md, which
-// a test compares. All methods may be called by many goroutines at once.
+// The package depends on no node component. It reads all values through the callbacks in Sources.
+// TestDocs checks that the operations documentation lists every metric.
+//
+// All methods are safe for concurrent use.
 package observe
 
 import (
@@ -34,32 +36,33 @@ func NewRegistry() *prometheus.Registry {
 	return r
 }
 
-// Options of a Server. Listen is required.
+// Options configures a Server. Listen is required.
 type Options struct {
-	Listen   string      // host:port; port 0 is any that is free
-	TLS      *tls.Config // nil: in the clear
+	Listen   string      // host:port; port 0 picks a free port
+	TLS      *tls.Config // if nil, the server uses plain HTTP
 	Registry *prometheus.Registry
-	// Ready says why the node does not serve, or nil. It must not wait. nil: it always serves.
+	// Ready returns an error if the node is not serving clients. It must not block. If Ready is
+	// nil, the node is always reported as ready.
 	Ready  func() error
-	Logger *slog.Logger // gets what goes wrong with connections; nil: none
+	Logger *slog.Logger // receives connection errors; may be nil
 }
 
-// Server answers over HTTP.
+// Server is a node's HTTP server.
 type Server struct {
 	http   http.Server
 	addr   string
-	cancel context.CancelFunc // ends requests that go on, such as profiles
+	cancel context.CancelFunc // cancels long-running requests such as profiles
 	served chan error
 }
 
-// Start begins to listen and to answer.
+// Start listens on o.Listen and serves requests in the background.
 func Start(o Options) (*Server, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	l, err := net.Listen("tcp", o.Listen)
 	if err != nil {
-		return nil, fmt.Errorf("listen for HTTP at %s: %w", o.Listen, err)
+		return nil, fmt.Errorf("listen for HTTP on %s: %w", o.Listen, err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{addr: l.Addr().String(), cancel: cancel, served: make(chan error, 1)}
@@ -81,10 +84,11 @@ func Start(o Options) (*Server, error) {
 	return s, nil
 }
 
-// Addr returns the host:port at which it listens.
+// Addr returns the host:port on which the server listens.
 func (s *Server) Addr() string { return s.addr }
 
-// Close ends profiles that are being taken, lets other answers end as long as ctx allows, and stops listening.
+// Close stops the server. It cancels running profiles and waits for other requests until ctx is
+// done.
 func (s *Server) Close(ctx context.Context) error {
 	s.cancel()
 	err := s.http.Shutdown(ctx)
@@ -99,13 +103,13 @@ func (s *Server) Close(ctx context.Context) error {
 
 const index = `cambium node
 
-/livez         200 while the process answers
-/readyz        200 while it serves clients, else 503 and why
-/metrics       Prometheus
-/debug/pprof/  profiles of Go
+/livez         200 while the process is running
+/readyz        200 while the node serves clients; otherwise 503 with the reason
+/metrics       Prometheus metrics
+/debug/pprof/  Go profiles
 `
 
-// newHandler returns what a Server answers with.
+// newHandler returns the handler for all of a Server's endpoints.
 func newHandler(o Options) http.Handler {
 	mux := http.NewServeMux()
 	text := func(w http.ResponseWriter, code int, body string) {

@@ -8,39 +8,41 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Sources are asked for figures when somebody asks for the metrics. A nil one has none. They must not wait for others.
+// Sources holds the callbacks that supply metric values on each scrape. A nil callback omits its
+// metrics. The callbacks must not block.
 type Sources struct {
-	Hints                func() []Hints
-	DirtySlots           func() int // how many ranges of tokens may differ between replicas
-	Epoch                func() uint64
-	Members              func() map[core.Liveness]int // this node's opinion, itself included
-	StoreBytes           func() int64                 // bytes of the store on the device
-	RejectedPeerRequests func() uint64                // requests of other nodes, since the start, since too many waited
+	Hints      func() []Hints
+	DirtySlots func() int // number of token ranges that need repair
+	Epoch      func() uint64
+	Members    func() map[core.Liveness]int // node count by local liveness, including this node
+	StoreBytes func() int64                 // disk space used by the store
+	// Cumulative count of peer requests rejected because of overload.
+	RejectedPeerRequests func() uint64
 	Load                 func() Load
-	// CertificateExpiry is when this node's certificate ends.
+	// CertificateExpiry returns the time at which this node's certificate expires.
 	CertificateExpiry func() time.Time
 }
 
-// Hints are what is kept, or was, for a node that cannot be reached.
+// Hints describes the hints for one target node.
 type Hints struct {
 	Target string
 	Bytes  int64
-	Oldest time.Duration // the age of the oldest; 0: not known
-	// Of records, since the start.
+	Oldest time.Duration // age of the oldest hint, or 0 if unknown
+	// These count records since the node started.
 	Stored, Delivered, Rejected int64
 }
 
-// Load is what a node does for its clients at the moment.
+// Load describes a node's in-flight work for clients.
 type Load struct {
 	Operations, Background, Repairs int64
 	Bytes, BackgroundBytes          int64
-	Hedged                          int64 // reads, since the start
+	Hedged                          int64 // hedged reads since the node started
 }
 
-// collector are what Sources say, as metrics.
+// collector exports Sources as Prometheus metrics.
 type collector struct{ sources Sources }
 
-// Register adds the metrics of sources.
+// Register adds the metrics from sources to registry.
 func Register(registry *prometheus.Registry, sources Sources) {
 	registry.MustRegister(collector{sources})
 }
@@ -50,23 +52,23 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 }
 
 var (
-	hintBytes       = desc("hints_bytes", "Bytes of keys and values kept for a node that cannot be reached.", "target")
-	hintAge         = desc("hints_oldest_age_seconds", "Age of the oldest record kept for a node.", "target")
-	hintsStored     = desc("hints_kept_total", "Records kept for a node that could not be reached.", "target")
-	hintsDelivered  = desc("hints_handed_over_total", "Records handed over to that node, or to those who own their keys now.", "target")
-	hintsRejected   = desc("hints_refused_total", "Records refused, since too much was kept for that node, or for too long.", "target")
-	dirty           = desc("dirty_slots", "Ranges of tokens whose replicas may differ until they are compared.")
-	epoch           = desc("ring_epoch", "Epoch of the topology that this node has.")
-	members         = desc("members", "Nodes by this node's own opinion of them.", "state")
-	stored          = desc("store_bytes", "Bytes of the store on the device.")
-	peerRejected    = desc("peer_requests_refused_total", "Requests of other nodes refused since too many waited.")
-	operations      = desc("operations_in_progress", "Operations of clients under way.")
-	bytes           = desc("operations_in_progress_bytes", "Bytes of the keys and values of the operations under way.")
-	background      = desc("writes_behind", "Writes that were answered and still go to the rest of their nodes.")
-	backgroundBytes = desc("writes_behind_bytes", "Bytes of the keys and values of these writes.")
-	repairs         = desc("read_repairs_in_progress", "Repairs of nodes that lacked something that was read.")
-	hedged          = desc("reads_hedged_total", "Reads for which another node was asked too, since one took longer than it mostly does.")
-	certificate     = desc("certificate_expiry_timestamp_seconds", "When this node's certificate ends, in seconds since 1970.")
+	hintBytes       = desc("hints_bytes", "Bytes of keys and values stored as hints for the target node.", "target")
+	hintAge         = desc("hints_oldest_age_seconds", "Age of the oldest hint for the target node.", "target")
+	hintsStored     = desc("hints_stored_total", "Hints stored for the target node while it was unreachable.", "target")
+	hintsDelivered  = desc("hints_delivered_total", "Hints delivered to the target node, or to the current owners of their keys.", "target")
+	hintsRejected   = desc("hints_rejected_total", "Hints rejected because the backlog for the target node was too large or too old.", "target")
+	dirty           = desc("dirty_slots", "Token ranges whose replicas may differ and are waiting for repair.")
+	epoch           = desc("ring_epoch", "Epoch of this node's current topology.")
+	members         = desc("members", "Number of nodes in each liveness state, as seen by this node.", "state")
+	stored          = desc("store_bytes", "Disk space used by this node's store.")
+	peerRejected    = desc("peer_requests_rejected_total", "Requests from other nodes that were rejected because the queue was full.")
+	operations      = desc("operations_in_progress", "In-flight client operations.")
+	bytes           = desc("operations_in_progress_bytes", "Bytes of keys and values in in-flight client operations.")
+	background      = desc("background_writes", "Acknowledged writes that are still being sent to their remaining replicas.")
+	backgroundBytes = desc("background_writes_bytes", "Bytes of keys and values in background writes.")
+	repairs         = desc("read_repairs_in_progress", "In-flight read repairs.")
+	hedged          = desc("reads_hedged_total", "Reads that were sent to an additional replica because one replica was unusually slow.")
+	certificate     = desc("certificate_expiry_timestamp_seconds", "Expiry time of this node's certificate, in seconds since the Unix epoch.")
 )
 
 // Describe implements prometheus.Collector.
@@ -76,7 +78,8 @@ func (f collector) Describe(to chan<- *prometheus.Desc) {
 	}
 }
 
-// states are the values of the label of cambium_members; a state without nodes has a 0.
+// states holds the values of the "state" label of cambium_members. A state with no nodes is
+// exported as 0.
 var states = map[core.Liveness]string{core.Up: "up", core.Suspect: "suspect", core.Down: "down"}
 
 // Collect implements prometheus.Collector.

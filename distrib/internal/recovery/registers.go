@@ -11,46 +11,52 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 )
 
-// Registers is what a node notes of its part in the registers of keys, beside their states: see package register, "Why it is safe".
+// Registers persists whether a node may act as a Paxos acceptor, and its epoch fence. The safety
+// argument in package register explains why both are needed. A node that is new or has lost its
+// store passes through three states:
 //
-//	new, or without its store -> Lost: it takes no part
-//	the topology was raised   -> Rejoin(epoch): it takes values, and tells of those that it took since
-//	all registers were copied -> Restored: it takes part as all do
+//  1. Lost: the node takes no part in Paxos.
+//  2. After a new topology epoch has begun, Rejoin: the node accepts values, but reports only those
+//     that it has accepted since that epoch.
+//  3. After all registers have been copied from other replicas, MarkRestored: the node is an
+//     ordinary acceptor.
 //
-// All methods may be called by many goroutines at once.
+// All methods are safe for concurrent use.
 type Registers struct {
 	store       core.Store
 	rejoinEpoch atomic.Uint64
 	fence       atomic.Uint64
-	mu          sync.Mutex // guards changes
+	mu          sync.Mutex // serializes updates
 }
 
-// lostEpoch is that the epoch since which a node takes part again is not known yet.
+// lostEpoch is the rejoin epoch of a node that has not rejoined yet.
 const lostEpoch = math.MaxUint64
 
-// Both hold an epoch, 8 bytes big-endian.
+// Each of these keys holds an epoch as 8 big-endian bytes.
 var (
 	rejoinEpochKey = metaKey("registers")
 	fenceKey       = metaKey("fence")
 )
 
-// OpenRegisters reads what a store has, of which MarkBegun was called.
+// OpenRegisters loads the state from s. Call MarkStarted on s first.
 func OpenRegisters(s core.Store) (*Registers, error) {
 	r := &Registers{store: s}
 	for key, to := range map[string]*atomic.Uint64{string(rejoinEpochKey): &r.rejoinEpoch, string(fenceKey): &r.fence} {
 		epoch, err := getUint64(s, []byte(key))
 		if err != nil {
-			return nil, fmt.Errorf("the node's part in registers: %w", err)
+			return nil, fmt.Errorf("read the register recovery state: %w", err)
 		}
 		to.Store(epoch)
 	}
 	return r, nil
 }
 
-// Lost reports whether the node takes no part, since the epoch in which it comes back has not begun.
+// Lost reports whether the node has lost its acceptor state and has not called Rejoin yet. Such a
+// node must not take part in Paxos.
 func (r *Registers) Lost() bool { return r.RejoinEpoch() == lostEpoch }
 
-// RejoinEpoch is the epoch in which the node came back, as long as it has not copied all registers; 0 else.
+// RejoinEpoch returns the epoch in which the node rejoined, or math.MaxUint64 while it is Lost. It
+// returns 0 once all registers are restored.
 func (r *Registers) RejoinEpoch() uint64 {
 	if mutants.Enabled(mutants.SkipRegisterRebuild) {
 		return 0
@@ -58,18 +64,22 @@ func (r *Registers) RejoinEpoch() uint64 {
 	return r.rejoinEpoch.Load()
 }
 
-// Fence is the oldest epoch whose requests the node takes, under a view of that epoch.
+// Fence returns the oldest epoch from which the node accepts Paxos requests, given the epoch of its
+// current view.
 func (r *Registers) Fence(view uint64) uint64 { return max(view, r.fence.Load()) }
 
-// Rejoin notes the epoch in which the node comes back: it began after the loss.
+// Rejoin durably records the epoch in which the node rejoins. That epoch must have begun after the
+// node lost its state.
 func (r *Registers) Rejoin(epoch uint64) error {
 	return r.persist(&r.rejoinEpoch, rejoinEpochKey, epoch)
 }
 
-// MarkRestored notes that all registers were copied. They must be durable.
+// MarkRestored durably records that all registers have been copied. The copies must already be
+// durable.
 func (r *Registers) MarkRestored() error { return r.persist(&r.rejoinEpoch, rejoinEpochKey, 0) }
 
-// RaiseFence notes an epoch that the node is about to tell others: behind a restart, too, it takes no requests of older ones.
+// RaiseFence durably records an epoch that the node is about to report to other nodes. The node
+// then rejects requests from older epochs, even after a restart.
 func (r *Registers) RaiseFence(epoch uint64) error {
 	if r.fence.Load() >= epoch {
 		return nil
@@ -80,11 +90,11 @@ func (r *Registers) RaiseFence(epoch uint64) error {
 func (r *Registers) persist(field *atomic.Uint64, key []byte, epoch uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if field == &r.fence && epoch < field.Load() { // another has raised it meanwhile
+	if field == &r.fence && epoch < field.Load() { // a concurrent call raised the fence further
 		return nil
 	}
 	if err := setDurably(r.store, key, epochBytes(epoch)); err != nil {
-		return fmt.Errorf("note epoch %d of the node's part in registers: %w", epoch, err)
+		return fmt.Errorf("persist epoch %d in the register recovery state: %w", epoch, err)
 	}
 	field.Store(epoch)
 	return nil

@@ -10,25 +10,27 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 )
 
-// Identity is whose a store is.
+// Identity names the node that a store belongs to. It is stored as JSON, so the field names must
+// not change.
 type Identity struct {
 	ClusterID string
 	ID        uint64
 	Name      string
 }
 
-// StoredState is what a store says of the node when it is opened.
+// StoredState is the information that a store holds about its node's previous incarnation.
 type StoredState struct {
-	Identity      *Identity // nil: nobody's yet
-	Incarnation   uint64    // of its last start
-	Epoch         uint64    // the last that it had; 0: none
-	CleanShutdown bool      // it was closed
-	SyncedWrites  bool      // then a write was synced before it counted
-	Rebuild       Rebuild   // it was being refilled
+	Identity      *Identity // nil if no node has used the store
+	Incarnation   uint64    // the last incarnation that started
+	Epoch         uint64    // the persisted epoch fence, or 0
+	CleanShutdown bool      // that incarnation shut down cleanly
+	SyncedWrites  bool      // it was configured to fsync each write before acknowledging it
+	Rebuild       Rebuild   // its unfinished rebuild, if any
 }
 
 func metaKey(name string) []byte { return append([]byte{byte(core.SpaceMeta)}, name...) }
 
+// The strings in these keys are stored names and must not change.
 var (
 	identityKey = metaKey("self")
 	cleanKey    = metaKey("clean")
@@ -36,12 +38,13 @@ var (
 	syncedKey   = metaKey("synced")
 )
 
-// peerIncarnationKey is where the last run of another node is kept.
+// peerIncarnationKey returns the key that holds another node's last known incarnation. "run/" is
+// the stored name.
 func peerIncarnationKey(node uint64) []byte {
 	return binary.BigEndian.AppendUint64(metaKey("run/"), node)
 }
 
-// Inspect reads what a store says of its node.
+// Inspect reads the StoredState from s.
 func Inspect(s core.Store) (f StoredState, err error) {
 	b, err := get(s, identityKey)
 	if err == nil && b != nil {
@@ -49,7 +52,7 @@ func Inspect(s core.Store) (f StoredState, err error) {
 		err = json.Unmarshal(b, f.Identity)
 	}
 	if err != nil {
-		return f, fmt.Errorf("whose the store is: %w", err)
+		return f, fmt.Errorf("read the node identity from the store: %w", err)
 	}
 	if f.Incarnation, err = replica.LastIncarnation(s); err != nil {
 		return f, err
@@ -72,7 +75,8 @@ func Inspect(s core.Store) (f StoredState, err error) {
 	return f, nil
 }
 
-// getUint64 returns what is kept in 8 bytes, 0 where there is nothing.
+// getUint64 returns the 8-byte big-endian value of key, or 0 if the key is missing or its value has
+// another length.
 func getUint64(s core.Store, key []byte) (uint64, error) {
 	b, err := get(s, key)
 	if err != nil || len(b) != 8 {
@@ -81,7 +85,7 @@ func getUint64(s core.Store, key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(b), nil
 }
 
-// get returns nil where there is nothing.
+// get returns the value of key, or nil if the key is missing.
 func get(s core.Store, key []byte) ([]byte, error) {
 	b, err := s.Get(key)
 	if errors.Is(err, core.ErrNotFound) {
@@ -90,18 +94,21 @@ func get(s core.Store, key []byte) ([]byte, error) {
 	return b, err
 }
 
-// setOp is that of a key; nil deletes it.
+// setOp returns an operation that sets key to value, or deletes key if value is nil.
 func setOp(key, value []byte) core.Op {
 	return core.Op{Key: key, Value: value, Delete: value == nil}
 }
 
-// setDurably changes one key.
+// setDurably applies setOp(key, value) and waits for the fsync.
 func setDurably(s core.Store, key, value []byte) error {
 	return s.Apply([]core.Op{setOp(key, value)}, core.SyncNow)
 }
 
-// MarkStarted notes what a start after a crash of this run must know, as one change and before the run has its number: a store
-// that has one says whose it is, and whether it lacks something. One that is new and lacks all has lost its registers too.
+// MarkStarted atomically and durably records the state that the next start needs if this
+// incarnation crashes. Call it before allocating the incarnation, so that any store with an
+// incarnation also has an identity and a rebuild mode.
+//
+// If the store is new and needs RebuildFromAll, MarkStarted also marks the registers as lost.
 func MarkStarted(s core.Store, id Identity, rebuild Rebuild, sync core.Sync) error {
 	b, err := json.Marshal(id)
 	if err != nil {
@@ -120,28 +127,30 @@ func MarkStarted(s core.Store, id Identity, rebuild Rebuild, sync core.Sync) err
 		ops = append(ops, setOp(rejoinEpochKey, epochBytes(lostEpoch)))
 	}
 	if err := s.Apply(ops, core.SyncNow); err != nil {
-		return fmt.Errorf("note that a run begins: %w", err)
+		return fmt.Errorf("record the node's start in the store: %w", err)
 	}
 	return nil
 }
 
-// MarkRebuild notes whether the node may lack something.
+// MarkRebuild durably records the node's rebuild mode.
 func MarkRebuild(s core.Store, r Rebuild) error {
 	if err := setDurably(s, rebuildKey, r.bytes()); err != nil {
-		return fmt.Errorf("note that the node is refilled: %w", err)
+		return fmt.Errorf("record the rebuild state in the store: %w", err)
 	}
 	return nil
 }
 
-// MarkClean notes that the run has ended in order. when is for people.
+// MarkClean durably records a clean shutdown. The timestamp, when, is only informational and must
+// not be empty.
 func MarkClean(s core.Store, when string) error { return setDurably(s, cleanKey, []byte(when)) }
 
-// PeerIncarnation is the last run of another node as s has it.
+// PeerIncarnation returns the last incarnation of another node that s has recorded, or 0.
 func PeerIncarnation(s core.Store, node uint64) (uint64, error) {
 	return getUint64(s, peerIncarnationKey(node))
 }
 
-// RecordPeerIncarnation notes the run of another node, unless a later one is known.
+// RecordPeerIncarnation durably records another node's incarnation, unless s already has a later
+// one.
 func RecordPeerIncarnation(s core.Store, node, incarnation uint64) error {
 	known, err := PeerIncarnation(s, node)
 	if err != nil || known >= incarnation {

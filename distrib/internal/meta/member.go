@@ -15,58 +15,63 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/wal"
 )
 
-// A seat is taken and given up in steps, each durable before the next begins, and Seats goes on from whatever is there:
+// A node joins and leaves the embedded etcd cluster in steps. Each step is durable before the next
+// starts, so Reconcile can resume after a crash from the files that it finds. To join, the node:
 //
-//	seat.new     what the member will be
-//	             the others let it in
-//	seat         it is in; it says beside whom it begins
-//	etcd/        its data, from the first start on, and the seat says so
+//  1. writes the new member's name and URLs to pendingMemberFile;
+//  2. adds the member to the etcd cluster as a learner;
+//  3. records the initial cluster in the file and renames it to memberFile;
+//  4. starts etcd, which creates etcdDataDir, and sets Served in memberFile.
 //
-// To give it up the others take the member out first, then goes the seat, then the data.
+// To leave, the node removes the member from the etcd cluster, then deletes memberFile, and then
+// deletes etcdDataDir.
+//
+// The values of these constants are the stored file names.
 const (
 	pendingMemberFile = "seat.new"
 	memberFile        = "seat"
 	etcdDataDir       = "etcd"
 )
 
-// memberConfig is what a member must come back with, kept as JSON.
+// memberConfig is the configuration that a member must restart with. It is stored as JSON, so the
+// field names must not change.
 type memberConfig struct {
 	Name, ClientURL, PeerURL string
-	ListenHost               string // where it listened first; empty: at the host of its URLs
-	Join                     string // the members beside which it began, NAME=PEERURL,..; empty: it founded
-	Served                   bool   // it has started: from then on it has data
+	ListenHost               string // first listen host, if it differed from the host in the URLs
+	Join                     string // initial cluster as NAME=PEERURL,...; empty for the first member
+	Served                   bool   // the member has started before, so its data must exist
 }
 
-// errDataGone: the member has no data any more.
-var errDataMissing = errors.New("it has served, but its data is gone: put that back, from a copy if need be; where other members are left, they let it in anew")
+// errDataMissing means that a member has started before, but its etcd data directory is gone.
+var errDataMissing = errors.New("the member has run before, but its data directory is missing: restore it from a backup; if other members are alive, the node rejoins them automatically")
 
-var errCorruptMemberFile = errors.New("it is damaged")
+var errCorruptMemberFile = errors.New("corrupt etcd member file")
 
-// HasMember tells whether dir holds a member.
+// HasMember reports whether dir contains an etcd member.
 func HasMember(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, memberFile))
 	return err == nil
 }
 
-// hasData reports whether a member in dir has ever written its log.
+// hasData reports whether dir contains an etcd WAL.
 func hasData(dir string) bool { return wal.Exist(filepath.Join(dir, etcdDataDir, "member", "wal")) }
 
-// dataLost reports whether the member of t, in dir, has no data any more.
+// dataLost reports whether the member has started before but has no data in dir.
 func (t memberConfig) dataLost(dir string) bool { return t.Served && !hasData(dir) }
 
-// loadOrCreateMember reads the seat of options.Dir, or writes the one that options ask for.
+// loadOrCreateMember reads the member file in options.Dir, or creates it from options.
 func loadOrCreateMember(options EmbeddedOptions) (t memberConfig, err error) {
 	path := filepath.Join(options.Dir, memberFile)
 	t, err = readMemberConfig(path)
 	switch {
 	case err == nil && t.Name != options.Name:
-		return t, fmt.Errorf("it holds member %s", t.Name)
+		return t, fmt.Errorf("the directory belongs to member %s", t.Name)
 	case err == nil && t.dataLost(options.Dir):
 		return t, errDataMissing
 	case !errors.Is(err, fs.ErrNotExist):
 		return t, err
 	case hasData(options.Dir):
-		return t, fmt.Errorf("%s is of a member that has no seat any more", filepath.Join(options.Dir, etcdDataDir))
+		return t, fmt.Errorf("%s contains etcd data, but the member file next to it is missing", filepath.Join(options.Dir, etcdDataDir))
 	}
 	if t, err = newMemberConfig(options); err != nil {
 		return t, err
@@ -74,7 +79,7 @@ func loadOrCreateMember(options EmbeddedOptions) (t memberConfig, err error) {
 	return t, writeMemberConfig(path, t)
 }
 
-// newMemberConfig is the seat that options ask for.
+// newMemberConfig returns the configuration of a new member and chooses its ports.
 func newMemberConfig(options EmbeddedOptions) (t memberConfig, err error) {
 	a := options.Address
 	ports, err := a.freePorts()
@@ -113,7 +118,7 @@ func writeMemberConfig(path string, t memberConfig) error {
 	return writeFileAtomic(path, b)
 }
 
-// localState is what the node has of a seat.
+// localState reads the state of the node's own member from its directory.
 func (s *Store) localState() (localMember, error) {
 	for _, file := range []string{memberFile, pendingMemberFile} {
 		t, err := readMemberConfig(filepath.Join(s.options.Dir, file))
@@ -124,7 +129,8 @@ func (s *Store) localState() (localMember, error) {
 			}, nil
 		}
 		switch {
-		case errors.Is(err, errCorruptMemberFile): // nobody knows which member it was: it is let in anew
+		// The member's identity is unknown, so it must rejoin as a new member.
+		case errors.Is(err, errCorruptMemberFile):
 			return localMember{added: true, dataLost: true}, nil
 		case !errors.Is(err, fs.ErrNotExist):
 			return localMember{}, err
@@ -133,7 +139,7 @@ func (s *Store) localState() (localMember, error) {
 	return localMember{}, nil
 }
 
-// runSteps does one step after the other until one fails.
+// runSteps runs steps in order and stops at the first error.
 func (s *Store) runSteps(steps ...func() error) error {
 	for _, step := range steps {
 		if err := step(); err != nil {
@@ -148,15 +154,16 @@ func (s *Store) runSteps(steps ...func() error) error {
 	return nil
 }
 
-// startLearner starts a member beside those that are there. What it will be is on disk before the others let it in, so a crash in
-// between leaves nobody in that does not come.
+// startLearner adds the node to the etcd cluster as a learner, unless it already has a member, and
+// starts the member. It persists the member's URLs before adding it, so that a crash cannot leave
+// etcd with a member that will never start.
 func (s *Store) startLearner(ctx context.Context) error {
 	o, path := s.embeddedOptions(), filepath.Join(s.options.Dir, pendingMemberFile)
 	var t memberConfig
 	steps := []func() error{
 		func() (err error) { t, err = loadOrCreatePending(path, o); return err },
 		func() (err error) { t.Join, err = s.addLearner(ctx, t); return err },
-		func() error { return s.removeData() }, // of a member that was taken out
+		func() error { return s.removeData() }, // left over from a removed member
 		func() error { return writeMemberConfig(path, t) },
 		func() error {
 			return errors.Join(os.Rename(path, filepath.Join(o.Dir, memberFile)), syncDir(o.Dir))
@@ -168,7 +175,7 @@ func (s *Store) startLearner(ctx context.Context) error {
 	return s.runSteps(append(steps, func() error { return s.startMember(ctx, o) })...)
 }
 
-// startMember starts the member, in place of one that has stopped.
+// startMember starts the node's member. It first closes the previous one, if any.
 func (s *Store) startMember(ctx context.Context, o EmbeddedOptions) error {
 	if err := s.closeMember(); err != nil {
 		return err
@@ -181,7 +188,7 @@ func (s *Store) startMember(ctx context.Context, o EmbeddedOptions) error {
 	return err
 }
 
-// loadOrCreatePending is the seat at path, which is written where there is none.
+// loadOrCreatePending reads the member configuration at path, or creates it if it is missing.
 func loadOrCreatePending(path string, o EmbeddedOptions) (memberConfig, error) {
 	t, err := readMemberConfig(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -192,7 +199,8 @@ func loadOrCreatePending(path string, o EmbeddedOptions) (memberConfig, error) {
 	return t, err
 }
 
-// addLearner has the others let the member of t in, unless they have, and returns who they are, with it.
+// addLearner adds t to the etcd cluster as a learner, unless it is already a member. It returns the
+// initial cluster for t, which lists all members including t.
 func (s *Store) addLearner(ctx context.Context, t memberConfig) (join string, err error) {
 	peers, err := s.listPeers(ctx)
 	if err != nil {
@@ -218,7 +226,7 @@ func (s *Store) addLearner(ctx context.Context, t memberConfig) (join string, er
 	return strings.Join(cluster, ","), nil
 }
 
-// removeSelf takes the own member out and gives its seat up.
+// removeSelf removes the node's own member from the etcd cluster and deletes its files.
 func (s *Store) removeSelf(ctx context.Context, id uint64) error {
 	if t, err := readMemberConfig(filepath.Join(s.options.Dir, memberFile)); err == nil {
 		if others := without(s.client.Endpoints(), t.ClientURL); len(others) > 0 {
@@ -228,8 +236,12 @@ func (s *Store) removeSelf(ctx context.Context, id uint64) error {
 	return s.runSteps(func() error { _, err := s.client.MemberRemove(ctx, id); return err }, s.cleanUp)
 }
 
-// MoveAside stops the member and moves its directory, which is an old copy, to another: it has forgotten what it agreed to. The
-// others let it in anew. Where nobody else is known it stays: there is no other copy.
+// MoveAside stops the node's member and renames its directory to the given path. A node calls it if
+// the directory is a stale copy, whose member has forgotten Raft votes and log entries. Reconcile
+// then adds a new member.
+//
+// MoveAside does nothing if no other member is known, because the directory is then the only copy
+// of the metadata.
 func (s *Store) MoveAside(to string) error {
 	t, err := readMemberConfig(filepath.Join(s.options.Dir, memberFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -246,7 +258,7 @@ func (s *Store) MoveAside(to string) error {
 	return errors.Join(s.closeMember(), os.Rename(s.options.Dir, to), syncDir(filepath.Dir(to)))
 }
 
-// cleanUp stops the member, which the others have taken out, and removes what is left of it.
+// cleanUp stops a member that has been removed from the etcd cluster and deletes its files.
 func (s *Store) cleanUp() error {
 	return s.runSteps(
 		s.closeMember,
@@ -257,7 +269,7 @@ func (s *Store) cleanUp() error {
 	)
 }
 
-// removeData removes the data of a member.
+// removeData deletes etcd's data directory.
 func (s *Store) removeData() error {
 	return errors.Join(os.RemoveAll(filepath.Join(s.options.Dir, etcdDataDir)), syncDir(s.options.Dir))
 }

@@ -8,8 +8,9 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// desiredMembers are the nodes that should run the members of the etcd: three of those that are to stay in the cluster
-// where there are as many, else one. Those that do already are preferred, then the first of stay.
+// desiredMembers returns the nodes that should run etcd members: three of the staying nodes, or one
+// if there are fewer than three. It prefers nodes that are already members, and then follows the
+// order of staying.
 func desiredMembers(staying, peers []string) []string {
 	n := 1
 	if len(staying) >= 3 {
@@ -21,43 +22,46 @@ func desiredMembers(staying, peers []string) []string {
 	return slices.Concat(first, rest)[:min(n, len(staying))]
 }
 
-// peer is a member of the etcd as the others have it.
+// peer is an entry in etcd's member list.
 type peer struct {
 	id        uint64
-	name      string // empty: it was let in and did not start yet
-	peerURL   string // its URL
-	clientURL string // likewise, empty until it started
+	name      string // empty if the member was added but has not started yet
+	peerURL   string
+	clientURL string // empty until the member has started
 	learner   bool
 }
 
-// step is what a node does about seats.
+// step is one change to the etcd membership.
 type step struct {
 	kind stepKind
-	id   uint64 // of the member
+	id   uint64 // ID of the member to change
 }
 
 type stepKind string
 
 const (
 	stepNone       stepKind = "none"
-	stepStart      stepKind = "sit"     // start a member, as a learner
-	stepPromote    stepKind = "promote" // let the own learner vote
-	stepRemovePeer stepKind = "evict"   // take out a member that does not come back
-	stepRemoveSelf stepKind = "rise"    // take out the own member, and stop it
-	stepCleanUp    stepKind = "clear"   // stop the own member, which was taken out, and remove its seat
+	stepStart      stepKind = "start"    // start the node's member, first adding it as a learner if needed
+	stepPromote    stepKind = "promote"  // make the node's learner a voter
+	stepRemovePeer stepKind = "remove"   // remove a member that will never return
+	stepRemoveSelf stepKind = "leave"    // remove the node's own member and stop it
+	stepCleanUp    stepKind = "clean-up" // stop the node's removed member and delete its files
 )
 
-// localMember is what a node has of a seat itself.
+// localMember is the state of a node's own etcd member.
 type localMember struct {
-	peerURL  string // URL of its member, empty: it has none
-	added    bool   // the others have let it in once
-	dataLost bool   // its data is gone
+	peerURL  string // empty if the node has no member
+	added    bool   // the member was added to the etcd cluster at some point
+	dataLost bool   // its data directory is missing
 	running  bool
 }
 
-// nextStep says what the node of a name does now: at most one member changes at a time, and one that votes goes only when all
-// that are wanted vote. known says whether a node is still one of the cluster. The members as the others have them decide, so
-// the step after one that was cut off is found from what is there.
+// nextStep returns the membership change that the named node should make now. inCluster reports
+// whether a node still belongs to the Cambium cluster.
+//
+// At most one member changes at a time, and a voter leaves only when all desired members are
+// voters. The result depends only on etcd's member list and the local state, so an interrupted
+// change resumes on the next call.
 func nextStep(name string, local localMember, peers []peer, desired []string, inCluster func(name string) bool) step {
 	votes := func(name string) bool {
 		return slices.ContainsFunc(peers, func(h peer) bool { return h.name == name && !h.learner })
@@ -67,7 +71,7 @@ func nextStep(name string, local localMember, peers []peer, desired []string, in
 	learner := slices.ContainsFunc(peers, func(h peer) bool { return h.learner })
 	isDesired := slices.Contains(desired, name)
 	switch {
-	case stale >= 0: // the node lost the directory of that member
+	case stale >= 0: // an earlier member of this node, whose directory was lost
 		return step{stepRemovePeer, peers[stale].id}
 	case own >= 0 && local.dataLost:
 		return step{stepRemovePeer, peers[own].id}
@@ -88,10 +92,13 @@ func nextStep(name string, local localMember, peers []peer, desired []string, in
 	return step{kind: stepNone}
 }
 
-// Reconcile does the next thing, if there is one, for the etcd to run on the nodes that WantedSeats names: stay are the
-// nodes that are to stay in the cluster, known says who is in it still. It returns where clients find the members
-// that vote: what Topology.Metadata should be. Every node calls it now and then, one call at a time. An etcd of the
-// operator's is left alone: nil.
+// Reconcile makes at most one change that moves the embedded etcd toward the nodes chosen by
+// desiredMembers. staying lists the nodes that are not leaving the cluster, and inCluster reports
+// whether a node still belongs to it. Every node calls Reconcile periodically.
+//
+// If no change was needed, Reconcile returns the client URLs of the voting members, which
+// Topology.MetadataEndpoints should equal. It returns nil after making a change, and always for an
+// external etcd.
 func (s *Store) Reconcile(ctx context.Context, staying []string, inCluster func(name string) bool) (endpoints []string, err error) {
 	if len(s.options.External) > 0 {
 		return nil, nil
@@ -131,10 +138,10 @@ func (s *Store) Reconcile(ctx context.Context, staying []string, inCluster func(
 		err = s.cleanUp()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("seat of the ring metadata: %s: %w", next.kind, err)
+		return nil, fmt.Errorf("change etcd membership (%s): %w", next.kind, err)
 	}
-	s.options.Logger.Info("seat of the ring metadata", "node", s.options.Name, "step", next.kind)
-	return nil, nil // the next call tells
+	s.options.Logger.Info("changed etcd membership", "node", s.options.Name, "step", next.kind)
+	return nil, nil // the next call returns the new endpoints
 }
 
 func (s *Store) listPeers(ctx context.Context) (list []peer, err error) {
@@ -142,7 +149,7 @@ func (s *Store) listPeers(ctx context.Context) (list []peer, err error) {
 	defer cancel()
 	r, err := s.client.MemberList(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("members of the metadata store: %w", s.diagnose(ctx, err))
+		return nil, fmt.Errorf("list etcd members: %w", s.diagnose(ctx, err))
 	}
 	for _, m := range r.Members {
 		list = append(list, peerOf(m))

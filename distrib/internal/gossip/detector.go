@@ -8,47 +8,49 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// PeerStatus is what a node thinks of another.
+// PeerStatus is the local failure detector's assessment of a peer.
 type PeerStatus struct {
 	Liveness core.Liveness
 	Since    time.Time
-	Reason   string // where it is not Up
+	Reason   string // explains why the peer is not Up
 }
 
 const (
-	// suspectAfter and downAfter are how many requests in a row must have failed.
+	// suspectAfter and downAfter are the numbers of consecutive failed requests that make a peer
+	// Suspect and Down. If all the failures were refused connections, suspectAfter of them make it
+	// Down.
 	suspectAfter = 2
 	downAfter    = 5
-	// evidenceTTL is for how long requests that failed, or were answered, count against the probes.
+	// evidenceTTL is how long the outcome of a request overrides memberlist's probes.
 	evidenceTTL = 3 * time.Second
 )
 
-// peerHealth is what is known of one node.
+// peerHealth is the evidence about one peer.
 type peerHealth struct {
 	Member
-	goneReason  string // why memberlist thinks that it is not there; empty: it is, or was not heard of yet
-	failures    int    // requests in a row
-	allRefused  bool   // all of them: nothing listens
+	goneReason  string // set while memberlist considers the peer dead or departed
+	failures    int    // consecutive failed requests
+	allRefused  bool   // all those failures were refused connections
 	lastRequest time.Time
 }
 
-// evaluate says what to think of a node now.
+// evaluate returns the peer's liveness at time now, and the reason if it is not Up.
 func (w *peerHealth) evaluate(now time.Time) (core.Liveness, string) {
 	recent := now.Sub(w.lastRequest) < evidenceTTL && !w.lastRequest.IsZero()
 	switch {
 	case recent && w.failures == 0:
 		return core.Up, ""
 	case recent && w.failures >= downAfter, recent && w.allRefused && w.failures >= suspectAfter:
-		return core.Down, "requests to it fail"
+		return core.Down, "recent requests to it failed"
 	case w.goneReason != "":
 		return core.Down, w.goneReason
 	case recent && w.failures >= suspectAfter:
-		return core.Suspect, "requests to it fail"
+		return core.Suspect, "recent requests to it failed"
 	}
 	return core.Up, ""
 }
 
-// failureDetector are a node's of all others.
+// failureDetector tracks the liveness of all peers.
 type failureDetector struct {
 	self     uint64
 	onChange func(node uint64, l core.Liveness)
@@ -61,7 +63,7 @@ func newFailureDetector(self uint64, onChange func(uint64, core.Liveness)) *fail
 	return &failureDetector{self: self, onChange: onChange, nodes: map[uint64]*peerHealth{}}
 }
 
-// update lets f change what is known of a node, and tells if that changes the opinion.
+// update applies f to a peer's record and calls onChange if its liveness changes.
 func (o *failureDetector) update(node uint64, now time.Time, f func(w *peerHealth)) {
 	if node == o.self {
 		return
@@ -84,11 +86,13 @@ func (o *failureDetector) notify(changed bool, node uint64, l core.Liveness) {
 	}
 }
 
-// steady reports whether the node is up, and nothing speaks against it: time alone does not change that.
+// steady reports whether the peer is Up with no evidence against it. The passage of time cannot
+// change that status.
 func (w *peerHealth) steady() bool {
 	return w.Liveness == core.Up && w.failures == 0 && w.goneReason == ""
 }
 
+// refresh re-evaluates the peer and reports whether its liveness changed.
 func (w *peerHealth) refresh(now time.Time) (changed bool) {
 	l, reason := w.evaluate(now)
 	if changed = l != w.Liveness; changed {
@@ -98,25 +102,26 @@ func (w *peerHealth) refresh(now time.Time) (changed bool) {
 	return changed
 }
 
-// markAlive takes that memberlist found a node, or what it says of itself anew.
+// markAlive records that memberlist discovered a peer or received new state from it.
 func (o *failureDetector) markAlive(m Member, now time.Time) {
 	o.update(m.Node, now, func(w *peerHealth) {
 		if w.goneReason != "" || w.Name == "" {
-			w.failures, w.lastRequest = 0, time.Time{} // it has come: failures of before say nothing
+			// The peer has just joined, so earlier failures are irrelevant.
+			w.failures, w.lastRequest = 0, time.Time{}
 		}
 		w.Name, w.Addr, w.State, w.goneReason = m.Name, m.Addr, m.State, ""
 	})
 }
 
-// markGone takes that memberlist has lost a node.
+// markGone records that memberlist considers a peer dead or departed.
 func (o *failureDetector) markGone(node uint64, reason string, now time.Time) {
 	o.update(node, now, func(w *peerHealth) { w.goneReason = reason })
 }
 
-// observe takes what became of a request.
+// observe records the outcome of a request.
 func (o *failureDetector) observe(node uint64, err error, now time.Time) {
 	if errors.Is(err, core.ErrOverloaded) {
-		err = nil // it answered
+		err = nil // the peer did respond
 	}
 	o.mu.Lock()
 	if w := o.nodes[node]; err == nil && w != nil && w.failures == 0 && w.Liveness == core.Up {
@@ -137,7 +142,8 @@ func (o *failureDetector) observe(node uint64, err error, now time.Time) {
 	})
 }
 
-// status is the opinion of a node as of now: failures fade, and the probes are believed again.
+// status returns a peer's current status. It re-evaluates the peer, because request outcomes
+// expire.
 func (o *failureDetector) status(node uint64) PeerStatus {
 	if node == o.self {
 		return PeerStatus{Liveness: core.Up}
@@ -146,7 +152,7 @@ func (o *failureDetector) status(node uint64) PeerStatus {
 	w := o.nodes[node]
 	if w == nil {
 		o.mu.Unlock()
-		return PeerStatus{Liveness: core.Up} // a request will tell
+		return PeerStatus{Liveness: core.Up} // optimistic until a request fails
 	}
 	if w.steady() {
 		defer o.mu.Unlock()
@@ -170,7 +176,7 @@ func (o *failureDetector) members() (list []Member) {
 	return list
 }
 
-// prune drops nodes that are gone and that memberlist has lost, or never found.
+// prune deletes the peers for which gone returns true, unless memberlist considers them alive.
 func (o *failureDetector) prune(gone func(node uint64) bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// TestNeverHeard: a node that nothing is known of is asked, and what becomes of that counts.
+// TestUnknownPeer checks that an unknown peer counts as Up, and that request outcomes apply to it.
 func TestUnknownPeer(t *testing.T) {
 	o := newFailureDetector(1, nil)
 	require.Equal(t, core.Up, o.status(2).Liveness)
@@ -18,7 +18,7 @@ func TestUnknownPeer(t *testing.T) {
 	for range suspectAfter {
 		o.observe(2, core.ErrRefused, now)
 	}
-	require.Equal(t, core.Down, o.status(2).Liveness, "nothing listens")
+	require.Equal(t, core.Down, o.status(2).Liveness, "refused connections mark the peer down")
 	o.observe(3, errors.New("lost"), now)
 	require.Equal(t, core.Up, o.status(3).Liveness)
 	o.markGone(4, "it left", now)
@@ -27,7 +27,7 @@ func TestUnknownPeer(t *testing.T) {
 	require.Equal(t, core.Up, o.status(4).Liveness)
 }
 
-// TestForget: nodes that are gone are forgotten, unless they gossip.
+// TestPrune checks that removed nodes are pruned unless they are still gossiping.
 func TestPrune(t *testing.T) {
 	o, now := newFailureDetector(1, nil), time.Now()
 	for id := uint64(2); id <= 4; id++ {

@@ -1,38 +1,49 @@
-// Package recovery says how a node starts with the store that it finds: whether that is whose it should be, and holds what
-// it held.
+// Package recovery decides how a node starts with the store that it finds on disk. It checks that
+// the store belongs to this node and cluster, and whether it may be missing acknowledged writes.
 //
-//	found, err := recovery.Look(store)
-//	verdict, err := recovery.Judge(found, "n1", recovery.Known{Cluster: id, ID: 1, Run: last, Others: true})
-//	err = recovery.MarkBegun(store, recovery.Self{ClusterID: id, ID: 1, Name: "n1"}, verdict.Refill, sync)
-//	births, err := replica.NextRun(store, last)
+//	stored, err := recovery.Inspect(store)
+//	info := recovery.ClusterInfo{ClusterID: id, ID: 1, Incarnation: last, HasPeers: true}
+//	decision, err := recovery.Decide(stored, "n1", info)
+//	identity := recovery.Identity{ClusterID: id, ID: 1, Name: "n1"}
+//	err = recovery.MarkStarted(store, identity, decision.Rebuild, sync)
+//	epochs, err := replica.NextIncarnation(store, last)
 //
-// The node asks others for its last run before, and tells them of the new one.
+// An incarnation numbers one start of a node. The caller asks other nodes for its last incarnation
+// before Decide, and announces the new one afterwards. This is how a node detects that its
+// directory was restored from an old copy.
+//
+// Decide is a pure function, and Registers is safe for concurrent use. The other functions do no
+// locking of their own.
 package recovery
 
 import "fmt"
 
-// Decision is how a node starts with the store that it found.
+// Decision describes how a node must start.
 type Decision struct {
-	// Aside: the store lacks what the node had stored, and is put aside.
+	// MoveAside is set if the store is a stale copy. The node must rename it and start with an
+	// empty store.
 	MoveAside bool
 	Rebuild   Rebuild
-	Dirty     bool // it may differ from the others
+	Dirty     bool // the node must mark all its ranges for repair
 }
 
-// Rebuild says that a node may lack what counted as stored: until it has compared all with others, its reads do not
-// count.
+// Rebuild indicates whether a node may be missing acknowledged writes, and which replicas it must
+// recover them from. Until the rebuild completes, the node must not serve reads that count toward a
+// quorum. The values are stored.
 type Rebuild string
 
-// The refills.
+// The rebuild modes.
 const (
 	RebuildNone Rebuild = ""
-	// RefillUp: with those that are up, one at least for each range. The node crashed, and lost at most what was not synced yet.
+	// RebuildFromLive repairs each range with the replicas that are up, and needs at least one of
+	// them. It follows a crash, which loses at most the writes that were not yet fsynced.
 	RebuildFromLive Rebuild = "up"
-	// RefillAll: with all that hold the same ranges. The node has lost its data, or is new.
+	// RebuildFromAll repairs each range with all of its replicas. It applies to a node that is new
+	// or has lost its data.
 	RebuildFromAll Rebuild = "all"
 )
 
-// bytes is r as a store has it.
+// bytes returns the stored form of r. RebuildNone is stored by deleting the key.
 func (r Rebuild) bytes() []byte {
 	if r == RebuildNone {
 		return nil
@@ -40,15 +51,16 @@ func (r Rebuild) bytes() []byte {
 	return []byte(r)
 }
 
-// ClusterInfo is what a node that starts hears of itself.
+// ClusterInfo is the cluster's record of a starting node.
 type ClusterInfo struct {
 	ClusterID       string
-	ID, Incarnation uint64 // of the node of its name and of its last start; 0: there is none
-	HasPeers        bool   // there are other members
-	ReapFloor       uint64 // of topology.Floor
+	ID, Incarnation uint64 // ID registered for the node's name, and its last incarnation; 0 if none
+	HasPeers        bool   // the cluster has other nodes
+	ReapFloor       uint64 // see topology.ReapFloor
 }
 
-// IsStale reports whether a store is a copy from before the node's last start, or from before records were reaped.
+// IsStale reports whether the store is a copy that predates the node's last start, or predates a
+// reaping of tombstones.
 func (f StoredState) IsStale(info ClusterInfo) bool {
 	return f.Incarnation < info.Incarnation || 0 < f.Epoch && f.Epoch < info.ReapFloor
 }

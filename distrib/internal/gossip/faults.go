@@ -9,9 +9,12 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// faultyTransport is a transport on which links can be cut. Who sent a packet is known by its address, which is where
-// that node listens; a connection that another opens does not say who it is, so where only From is cut, its
-// occasional exchange of states still passes. Probes go by packets.
+// faultyTransport is a memberlist transport that drops traffic as Faults dictates.
+//
+// It identifies the sender of a UDP packet by the source address, which is that node's listen
+// address. It cannot identify the sender of an incoming TCP connection, so a peer's periodic state
+// sync still gets through if only incoming traffic is dropped. Probes use UDP and are always
+// affected.
 type faultyTransport struct {
 	*memberlist.NetTransport
 	faults  Faults
@@ -25,7 +28,7 @@ type faultyTransport struct {
 
 var _ memberlist.NodeAwareTransport = (*faultyTransport)(nil)
 
-// withFaults returns inner itself where no link can be cut.
+// withFaults wraps inner in a faultyTransport. It returns inner if faults is nil.
 func withFaults(inner *memberlist.NetTransport, faults Faults) memberlist.Transport {
 	if faults == nil {
 		return inner
@@ -35,7 +38,7 @@ func withFaults(inner *memberlist.NetTransport, faults Faults) memberlist.Transp
 	return c
 }
 
-// receive passes on what comes over links that are not cut.
+// receive forwards the incoming packets that are not dropped.
 func (c *faultyTransport) receive() {
 	for {
 		select {
@@ -54,10 +57,10 @@ func (c *faultyTransport) receive() {
 	}
 }
 
-// PacketCh gives memberlist what was received.
+// PacketCh implements memberlist.Transport.
 func (c *faultyTransport) PacketCh() <-chan *memberlist.Packet { return c.packets }
 
-// Shutdown ends the transport.
+// Shutdown implements memberlist.Transport.
 func (c *faultyTransport) Shutdown() error {
 	err := c.NetTransport.Shutdown()
 	close(c.done)
@@ -65,7 +68,7 @@ func (c *faultyTransport) Shutdown() error {
 	return err
 }
 
-// nameOf remembers the name of an address where it is given, and returns it.
+// nameOf returns the name of the node at addr. If name is not empty, it first records that name.
 func (c *faultyTransport) nameOf(addr, name string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -77,7 +80,7 @@ func (c *faultyTransport) nameOf(addr, name string) string {
 
 func (c *faultyTransport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
 	if c.faults.DropsTo(c.nameOf(to.Addr, to.Name)) {
-		return time.Now(), nil // lost on its way
+		return time.Now(), nil // drop the packet silently
 	}
 	return c.NetTransport.WriteToAddress(b, to)
 }
@@ -88,7 +91,7 @@ func (c *faultyTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 
 func (c *faultyTransport) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if name := c.nameOf(to.Addr, to.Name); c.faults.DropsTo(name) || c.faults.DropsFrom(name) {
-		return nil, errors.New("the link is cut")
+		return nil, errors.New("connection blocked by fault injection")
 	}
 	return c.NetTransport.DialAddressTimeout(to, timeout)
 }

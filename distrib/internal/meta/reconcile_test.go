@@ -20,39 +20,39 @@ func TestDesiredMembers(t *testing.T) {
 		{"a b", "b", "b"},
 		{"a b c", "b", "b a c"},
 		{"a b c d", "d", "d a b"},
-		{"b c d e", "a b c", "b c d"}, // a is to go
+		{"b c d e", "a b c", "b c d"}, // a is leaving
 		{"a b c d", "a b c d", "a b c"},
 	} {
 		require.Equal(t, strings.Fields(c.want), desiredMembers(strings.Fields(c.stay), strings.Fields(c.holders)), "%+v", c)
 	}
 }
 
-// TestNextStep: holders are written NAME, NAME* for a learner, ? for one that did not start, the peer URL being the
-// name in upper case.
+// In TestNextStep, NAME is a voter, NAME* is a learner and ? is a member that has not started. A
+// member's peer URL is its name in upper case.
 func TestNextStep(t *testing.T) {
 	for _, c := range []struct {
-		what, name, peer, holders, wanted, known string
-		at                                       localMember // beside peer and runs
+		desc, name, peer, holders, wanted, known string
+		at                                       localMember // the test fills in peerURL and running
 		stopped                                  bool
 		want                                     step
 	}{
-		{what: "alone", name: "a", peer: "A", holders: "a", wanted: "a", want: step{kind: stepNone}},
-		{what: "a second is wanted", name: "b", holders: "a", wanted: "a b c", want: step{kind: stepStart}},
-		{what: "one at a time", name: "c", holders: "a b*", wanted: "a b c", want: step{kind: stepNone}},
-		{what: "a learner is made to vote", name: "b", peer: "B", holders: "a b*", wanted: "a b c", want: step{stepPromote, 2}},
-		{what: "let in, and crashed before it began", name: "b", peer: "?", holders: "a ?*", wanted: "a b c", stopped: true, want: step{kind: stepStart}},
-		{what: "its directory was wiped", name: "b", holders: "a b c", wanted: "a b c", want: step{stepRemovePeer, 2}},
-		{what: "its data was wiped, its seat was not", name: "b", peer: "B", holders: "a b c", wanted: "a b c", at: localMember{added: true, dataLost: true}, stopped: true, want: step{stepRemovePeer, 2}},
-		{what: "the others have taken it out", name: "b", peer: "B", holders: "a c", wanted: "a b c", at: localMember{added: true}, want: step{kind: stepCleanUp}},
-		{what: "it crashed before they let it in", name: "b", peer: "B", holders: "a c", wanted: "a b c", stopped: true, want: step{kind: stepStart}},
-		{what: "to go, but another is to come first", name: "a", peer: "A", holders: "a b c", wanted: "b c d", want: step{kind: stepNone}},
-		{what: "who is to come comes", name: "d", holders: "a b c", wanted: "b c d", want: step{kind: stepStart}},
-		{what: "to go, but the other does not vote yet", name: "a", peer: "A", holders: "a b c d*", wanted: "b c d", want: step{kind: stepNone}},
-		{what: "it goes", name: "a", peer: "A", holders: "a b c d", wanted: "b c d", want: step{stepRemoveSelf, 1}},
-		{what: "of one that is no more, the first takes care", name: "b", peer: "B", holders: "a b c d", wanted: "b c d", known: "b c d", want: step{stepRemovePeer, 1}},
-		{what: "and no other", name: "c", peer: "C", holders: "a b c d", wanted: "b c d", known: "b c d", want: step{kind: stepNone}},
+		{desc: "alone", name: "a", peer: "A", holders: "a", wanted: "a", want: step{kind: stepNone}},
+		{desc: "a second member is needed", name: "b", holders: "a", wanted: "a b c", want: step{kind: stepStart}},
+		{desc: "only one learner at a time", name: "c", holders: "a b*", wanted: "a b c", want: step{kind: stepNone}},
+		{desc: "learner is promoted", name: "b", peer: "B", holders: "a b*", wanted: "a b c", want: step{stepPromote, 2}},
+		{desc: "added, but crashed before starting", name: "b", peer: "?", holders: "a ?*", wanted: "a b c", stopped: true, want: step{kind: stepStart}},
+		{desc: "directory was wiped", name: "b", holders: "a b c", wanted: "a b c", want: step{stepRemovePeer, 2}},
+		{desc: "data was wiped but the member file remains", name: "b", peer: "B", holders: "a b c", wanted: "a b c", at: localMember{added: true, dataLost: true}, stopped: true, want: step{stepRemovePeer, 2}},
+		{desc: "removed by another node", name: "b", peer: "B", holders: "a c", wanted: "a b c", at: localMember{added: true}, want: step{kind: stepCleanUp}},
+		{desc: "crashed before being added", name: "b", peer: "B", holders: "a c", wanted: "a b c", stopped: true, want: step{kind: stepStart}},
+		{desc: "leaving member waits for its replacement", name: "a", peer: "A", holders: "a b c", wanted: "b c d", want: step{kind: stepNone}},
+		{desc: "replacement joins", name: "d", holders: "a b c", wanted: "b c d", want: step{kind: stepStart}},
+		{desc: "leaving member waits until its replacement votes", name: "a", peer: "A", holders: "a b c d*", wanted: "b c d", want: step{kind: stepNone}},
+		{desc: "leaving member removes itself", name: "a", peer: "A", holders: "a b c d", wanted: "b c d", want: step{stepRemoveSelf, 1}},
+		{desc: "first desired voter removes a departed node", name: "b", peer: "B", holders: "a b c d", wanted: "b c d", known: "b c d", want: step{stepRemovePeer, 1}},
+		{desc: "other voters do not remove it", name: "c", peer: "C", holders: "a b c d", wanted: "b c d", known: "b c d", want: step{kind: stepNone}},
 	} {
-		t.Run(c.what, func(t *testing.T) {
+		t.Run(c.desc, func(t *testing.T) {
 			var peers []peer
 			for i, word := range strings.Fields(c.holders) {
 				name, learner := strings.CutSuffix(word, "*")
@@ -69,7 +69,8 @@ func TestNextStep(t *testing.T) {
 	}
 }
 
-// TestSeatsMove: the founder's etcd comes to run on three nodes, and then without the founder; what it holds stays.
+// TestMembersMove grows etcd from one member to three, then removes the first member. The stored
+// topology must survive.
 func TestMembersMove(t *testing.T) {
 	a := open(t, Options{Dir: t.TempDir(), Name: "a"})
 	_, err := a.Update(t.Context(), topology(1), 0)
@@ -85,11 +86,11 @@ func TestMembersMove(t *testing.T) {
 			for _, s := range stores {
 				endpoints, err := s.Reconcile(t.Context(), strings.Fields(staying), func(string) bool { return true })
 				if err != nil {
-					t.Log(err) // a learner that is behind, a member that is new
+					t.Log(err) // expected while a learner lags or a member is new
 					continue
 				}
 				if len(endpoints) > 0 {
-					s.client.SetEndpoints(endpoints...) // a node does so with Topology.Metadata
+					s.client.SetEndpoints(endpoints...) // a real node gets these from the topology
 				}
 			}
 			peers, err := a.listPeers(t.Context())
@@ -113,7 +114,7 @@ func TestMembersMove(t *testing.T) {
 	}
 }
 
-// pair is two nodes of which the first keeps the ring metadata, and the second comes and goes.
+// pair is two nodes. Node a always runs an etcd member, and node b joins and leaves.
 type pair struct {
 	t    *testing.T
 	a, b *Store
@@ -127,19 +128,19 @@ func newPair(t *testing.T) *pair {
 	return p
 }
 
-// restart ends b where it is, and starts it again.
+// restart closes b in its current state and opens it again.
 func (p *pair) restart() {
 	p.t.Helper()
 	require.NoError(p.t, p.b.Close())
 	p.b = open(p.t, p.b.options)
 }
 
-// reconcileUntil has b do what there is to do for it to hold a seat, or not to, until it is as wanted.
+// reconcileUntil calls Reconcile on b until b is a learner, a voter or no member, as requested.
 func (p *pair) reconcileUntil(member, votes bool) {
 	p.t.Helper()
 	staying := []string{"a"}
 	if member {
-		staying = []string{"a", "b", "x"} // of two only one would hold a seat
+		staying = []string{"a", "b", "x"} // with only two nodes, just one would be a member
 	}
 	require.Eventually(p.t, func() bool {
 		list, err := p.a.listPeers(p.t.Context())
@@ -156,9 +157,10 @@ func (p *pair) reconcileUntil(member, votes bool) {
 	}, time.Minute, 100*time.Millisecond)
 }
 
-var errInjected = errors.New("cut off")
+var errInjected = errors.New("injected failure")
 
-// failAfter has b cut off what it does in steps behind one of them. The function that it returns says whether it was.
+// failAfter makes b's membership change fail after the given step. The returned function reports
+// whether that step was reached.
 func (p *pair) failAfter(step int) (was func() bool) {
 	done := 0
 	p.b.afterStep = func() error {
@@ -170,7 +172,8 @@ func (p *pair) failAfter(step int) (was func() bool) {
 	return func() bool { return done >= step }
 }
 
-// TestRemovedMemberIsAsked: etcd panics where a member that was removed is asked how it is. That must not end its node.
+// TestStatusOfRemovedMember checks that a node survives the panic that etcd raises when a removed
+// member receives a Status request.
 func TestStatusOfRemovedMember(t *testing.T) {
 	p := newPair(t)
 	p.reconcileUntil(true, true)
@@ -178,7 +181,8 @@ func TestStatusOfRemovedMember(t *testing.T) {
 	require.NoError(t, err)
 	b := list[slices.IndexFunc(list, func(h peer) bool { return h.name == "b" })]
 	member := p.b.member
-	require.Eventually(t, func() bool { // it refuses for some seconds, until the two know each other well
+	// Etcd refuses until the members have been connected for a few seconds.
+	require.Eventually(t, func() bool {
 		_, err = p.a.client.MemberRemove(t.Context(), b.id)
 		return err == nil
 	}, time.Minute, 100*time.Millisecond)
@@ -188,12 +192,13 @@ func TestStatusOfRemovedMember(t *testing.T) {
 		panicked = panicked || err != nil && strings.Contains(err.Error(), "failed to find local ID")
 		return panicked || member.stopped()
 	}, time.Minute, time.Millisecond)
-	t.Log("it was asked between its removal and its end:", panicked)
+	t.Log("Status arrived between the member's removal and its shutdown:", panicked)
 	_, err = recoverPanic(t.Context(), nil, nil, func(context.Context, any) (any, error) { panic("why") })
 	require.ErrorContains(t, err, "why")
 }
 
-// TestSitCutOff: a node is killed behind each step of taking a seat. When it is back it takes it, and only one.
+// TestCrashWhileJoining crashes a node after each step of joining etcd. After a restart the node
+// must end up with exactly one member.
 func TestCrashWhileJoining(t *testing.T) {
 	p := newPair(t)
 	for step := 1; ; step++ {
@@ -213,12 +218,12 @@ func TestCrashWhileJoining(t *testing.T) {
 	}
 }
 
-// TestRiseCutOff: a node is killed behind each step of giving a seat up. When it is back it starts, has none, and can take
-// one again.
+// TestCrashWhileLeaving crashes a node after each step of leaving etcd. The node must restart,
+// finish leaving, and be able to join again.
 func TestCrashWhileLeaving(t *testing.T) {
 	p := newPair(t)
 	for step := 1; step <= 4; step++ {
-		p.reconcileUntil(true, step == 1) // the first time it has votes
+		p.reconcileUntil(true, step == 1) // a voter the first time, and a learner afterwards
 		was := p.failAfter(step)
 		require.Eventually(t, func() bool {
 			_, err := p.b.Reconcile(t.Context(), []string{"a"}, func(string) bool { return true })
@@ -232,7 +237,7 @@ func TestCrashWhileLeaving(t *testing.T) {
 	require.NotNil(t, p.b.member)
 }
 
-// awaitNewMember has b take a seat that is not that of a member.
+// awaitNewMember calls Reconcile on b until b runs a member with an ID other than the given one.
 func (p *pair) awaitNewMember(member types.ID) {
 	p.t.Helper()
 	require.Eventually(p.t, func() bool {
@@ -241,7 +246,8 @@ func (p *pair) awaitNewMember(member types.ID) {
 	}, time.Minute, 100*time.Millisecond)
 }
 
-// TestDataGone: the data of a member is removed, its seat is not. It does not begin anew by itself. Nor where its seat is damaged.
+// TestDataMissing checks that a member does not restart under its old identity if its data is
+// missing or its member file is corrupt.
 func TestDataMissing(t *testing.T) {
 	p := newPair(t)
 	p.reconcileUntil(true, false)
@@ -249,7 +255,7 @@ func TestDataMissing(t *testing.T) {
 	require.NoError(t, p.b.Close())
 	require.NoError(t, os.RemoveAll(filepath.Join(p.b.options.Dir, etcdDataDir)))
 	p.b = open(t, p.b.options)
-	require.Nil(t, p.b.member, "it is no member as long as the others have not let it in anew")
+	require.Nil(t, p.b.member, "the member must not run until it has been added again")
 	p.awaitNewMember(first)
 
 	second := p.b.member.etcd.Server.MemberID()

@@ -1,0 +1,48 @@
+package recovery
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestDecide(t *testing.T) {
+	mine := &Identity{"c", 2, "n2"}
+	identity := func(w Identity) *Identity { return &w }
+	for _, c := range []struct {
+		name  string
+		found StoredState
+		known ClusterInfo
+		want  Decision
+		err   string
+	}{
+		{name: "first node of a cluster", known: ClusterInfo{ID: 2}},
+		{name: "joining node", known: ClusterInfo{ID: 2, HasPeers: true}, want: Decision{Rebuild: RebuildFromAll, Dirty: true}},
+		{name: "wiped directory", known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Rebuild: RebuildFromAll, Dirty: true}},
+		{name: "restart after a clean shutdown", found: StoredState{Identity: mine, Incarnation: 7, CleanShutdown: true}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}},
+		{name: "last incarnation was never announced", found: StoredState{Identity: mine, Incarnation: 7, CleanShutdown: true}, known: ClusterInfo{ID: 2, Incarnation: 6, HasPeers: true}},
+		{name: "copy from an earlier incarnation", found: StoredState{Identity: mine, Incarnation: 6, CleanShutdown: true}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{MoveAside: true, Rebuild: RebuildFromAll, Dirty: true}},
+		{name: "copy from this incarnation that predates a reaping", found: StoredState{Identity: mine, Incarnation: 7, Epoch: 8}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true, ReapFloor: 9}, want: Decision{MoveAside: true, Rebuild: RebuildFromAll, Dirty: true}},
+		{name: "store took part in the reaping", found: StoredState{Identity: mine, Incarnation: 7, Epoch: 9, CleanShutdown: true}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true, ReapFloor: 9}},
+		{name: "crash", found: StoredState{Identity: mine, Incarnation: 7}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Rebuild: RebuildFromLive, Dirty: true}},
+		{name: "crash with per-write sync", found: StoredState{Identity: mine, Incarnation: 7, SyncedWrites: true}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Dirty: true}},
+		{name: "crash of the only node", found: StoredState{Identity: mine, Incarnation: 7}, known: ClusterInfo{ID: 2, Incarnation: 7}},
+		{name: "crash during a rebuild", found: StoredState{Identity: mine, Incarnation: 7, SyncedWrites: true, Rebuild: RebuildFromAll}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Rebuild: RebuildFromAll, Dirty: true}},
+		{name: "store of another cluster", found: StoredState{Identity: identity(Identity{"d", 2, "n2"}), Incarnation: 1}, known: ClusterInfo{ID: 2}, err: "the store belongs to cluster d, not cluster c"},
+		{name: "store of another node", found: StoredState{Identity: identity(Identity{"c", 3, "n3"}), Incarnation: 1}, known: ClusterInfo{ID: 2}, err: "the store belongs to node n3, not n2"},
+		{name: "removed node", found: StoredState{Identity: mine, Incarnation: 1}, err: "node n2 was removed from cluster c"},
+		{name: "name reused by another node", found: StoredState{Identity: mine, Incarnation: 1}, known: ClusterInfo{ID: 9}, err: "another node has taken that name"},
+		{name: "damaged", found: StoredState{Incarnation: 3}, known: ClusterInfo{ID: 2}, err: "at incarnation 3 but has no node identity"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			c.known.ClusterID = "c"
+			got, err := Decide(c.found, "n2", c.known)
+			if c.err != "" {
+				require.ErrorContains(t, err, c.err)
+				return
+			}
+			require.NoError(t, err)
+			require.Equal(t, c.want, got)
+		})
+	}
+}
