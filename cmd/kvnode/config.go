@@ -12,7 +12,7 @@ import (
 )
 
 func configCommand() *cobra.Command {
-	group := &cobra.Command{Use: "config", Short: "make, check and show the settings of a node"}
+	group := &cobra.Command{Use: "config", Short: "create, validate and show a node's configuration"}
 	group.AddCommand(configInitCommand(), configValidateCommand(), configShowCommand())
 	return group
 }
@@ -20,7 +20,7 @@ func configCommand() *cobra.Command {
 func configInitCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "init [FILE]",
-		Short: "write a file of settings with all defaults, to standard output where FILE is not named",
+		Short: "write a configuration template to FILE, or to standard output",
 		Args:  cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -28,7 +28,7 @@ func configInitCommand() *cobra.Command {
 			}
 			f, err := os.OpenFile(args[0], os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 			if errors.Is(err, fs.ErrExist) {
-				return usageError{fmt.Errorf("%w: no file is replaced", err)}
+				return usageError{fmt.Errorf("%w: choose another file name or remove the file", err)}
 			}
 			if err != nil {
 				return err
@@ -41,8 +41,8 @@ func configInitCommand() *cobra.Command {
 func configValidateCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "validate --config FILE",
-		Short: "check settings, and the certificates that they name",
-		Long:  "Checks the settings as start would take them: from the file, the environment and flags.",
+		Short: "validate the configuration and its certificates",
+		Long:  "Validates the configuration that start would use, from the file, the environment and flags.",
 		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := node.LoadConfig(c.Flags(), os.Environ())
@@ -64,7 +64,7 @@ func configShowCommand() *cobra.Command {
 	origins := false
 	c := &cobra.Command{
 		Use:   "show [--origin]",
-		Short: "print the settings as a file that says the same",
+		Short: "print the effective configuration as YAML",
 		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := node.LoadConfig(c.Flags(), os.Environ())
@@ -75,6 +75,6 @@ func configShowCommand() *cobra.Command {
 		},
 	}
 	node.AddFlags(c.Flags())
-	c.Flags().BoolVar(&origins, "origin", false, "say behind each where it comes from")
+	c.Flags().BoolVar(&origins, "origin", false, "show the source of each value in a comment")
 	return c
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/cli"
 )
 
-// kvnode runs one command line in this process and returns what it printed.
+// kvnode runs one command line in this process and returns its output and exit code.
 func kvnode(t *testing.T, args ...string) (stdout, stderr string, code int) {
 	t.Helper()
 	dir := t.TempDir()
@@ -52,7 +52,7 @@ func TestConfigCommands(t *testing.T) {
 	require.Equal(t, example, string(b))
 	_, stderr, code := kvnode(t, "config", "init", "c.yaml")
 	require.Equal(t, exitUsage, code)
-	require.Equal(t, "kvnode: open c.yaml: file exists: no file is replaced\n", stderr)
+	require.Equal(t, "kvnode: open c.yaml: file exists: choose another file name or remove the file\n", stderr)
 
 	stdout, _, code := kvnode(t, "config", "validate", "--config", "c.yaml")
 	require.Zero(t, code)
@@ -79,5 +79,5 @@ func TestConfigCommands(t *testing.T) {
 	_, stderr, code = kvnode(t, "start", "--name", "n1", "--dir", "d", "--listen", "10.0.0.1:7800")
 	require.Equal(t, exitUsage, code)
 	require.Contains(t, stderr, "kvnode: listen is 10.0.0.1:7800, which other machines can reach, but TLS is not configured")
-	require.NoDirExists(t, "d", "what was refused left nothing")
+	require.NoDirExists(t, "d", "a rejected configuration must not create the directory")
 }

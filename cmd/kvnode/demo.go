@@ -9,7 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/cmd/kvnode/internal/demo"
 )
 
-// demoError is a demo that has said what went wrong.
+// demoError is the exit code of a demo that has already printed its error.
 type demoError int
 
 func (e demoError) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
@@ -19,17 +19,16 @@ func demoCommand() *cobra.Command {
 	var script string
 	c := &cobra.Command{
 		Use:   "demo",
-		Short: "run a cluster to play with: a shell, a script or a guided tour",
-		Long: `Runs nodes, each a process of its own, on free ports of the loopback interface, and
-ends them when it ends itself. In a terminal it is a shell that writes and reads,
-kills nodes and cuts the network; \help lists what it understands. With --exec it
-carries out statements of that shell. Else it is a guided tour, which --tour asks for
-in a terminal too.
+		Short: "run a local cluster with an interactive shell, a script or a guided tour",
+		Long: `Starts each node as a separate process on a free loopback port, and stops the nodes
+on exit. In a terminal, the demo opens a shell that can read and write keys, kill
+nodes and partition the network; \help lists its commands. With --exec, it runs
+the given shell statements. Outside a terminal, or with --tour, it runs a guided tour.
 
   kvnode demo --exec 'put a 1; \kill 3; put a 2; \start 3; \wait; get a --at 3'
 
-Exit codes of --exec: 0 ok; 1 the key is not there, or a compare-and-swap lost;
-2 usage; 3 unavailable; 4 the outcome is unknown. 130: interrupted.`,
+Exit codes with --exec: 0 success; 1 key not found, or compare-and-swap failed;
+2 usage error; 3 unavailable; 4 outcome unknown; 130 interrupted.`,
 		Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
 			if c.Flags().Changed("exec") {
@@ -45,10 +44,10 @@ Exit codes of --exec: 0 ok; 1 the key is not there, or a compare-and-swap lost;
 		},
 	}
 	f := c.Flags()
-	f.IntVar(&opts.Count, "nodes", 0, fmt.Sprintf("how many nodes, 1 to %d (default: as many as --dir holds, or 3)", demo.MaxNodes))
-	f.StringVar(&opts.Dir, "dir", "", "where they keep their data and logs (default: a temporary directory, which is removed)")
-	f.StringVar(&script, "exec", "", "carry out these statements, and stop at the first that fails")
-	f.BoolVar(&opts.KeepGoing, "keep-going", false, "go on after a statement that fails")
-	f.BoolVar(&opts.Tour, "tour", false, "go on a guided tour, and then on with the shell if this is a terminal")
+	f.IntVar(&opts.Count, "nodes", 0, fmt.Sprintf("number of nodes, 1 to %d (default: the number already in --dir, or 3)", demo.MaxNodes))
+	f.StringVar(&opts.Dir, "dir", "", "directory for the nodes' data and logs (default: a temporary directory, removed on exit)")
+	f.StringVar(&script, "exec", "", "run these shell statements, stopping at the first failure")
+	f.BoolVar(&opts.KeepGoing, "keep-going", false, "continue after a statement fails")
+	f.BoolVar(&opts.Tour, "tour", false, "run the guided tour, then open the shell if in a terminal")
 	return c
 }

@@ -1,12 +1,18 @@
-// Command kvnode is a node of a Cambium cluster, and a whole one to play with. The work is package distrib/node's, the
-// play cmd/kvnode/internal/demo's.
+// Command kvnode runs a node of a Cambium cluster, or a local demo cluster. Package distrib/node
+// implements the node.
 //
 //	kvnode demo
-//	kvnode start --name n1 --dir /var/lib/cambium --listen 10.0.0.1:7800
-//	kvnode start --name n2 --dir /var/lib/cambium --listen 10.0.0.2:7800 --join 10.0.0.1:7800
+//	kvnode start --name n1 --dir data/n1 --listen 127.0.0.1:7800
+//	kvnode start --name n2 --dir data/n2 --listen 127.0.0.1:7810 --join 127.0.0.1:7800
 //
-// Exit codes: 0 ok, of start after SIGTERM or an interrupt too; 2 usage; 3 the node could not start or stopped working;
-// 6 its directory is locked by another process. Those of demo are cmd/kvnode/internal/demo's.
+// Exit codes:
+//
+//	0  success, including a shutdown after SIGTERM or an interrupt
+//	2  invalid command line or configuration
+//	3  the node failed to start or to shut down cleanly
+//	6  another process has locked the node's directory
+//
+// The demo has its own exit codes. See kvnode demo --help.
 package main
 
 import (
@@ -37,7 +43,7 @@ func main() {
 	os.Exit(code)
 }
 
-// usageError is what another command line or file mends.
+// usageError is an error that the user can fix by changing the command line.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
@@ -46,7 +52,7 @@ func (e usageError) Unwrap() error { return e.error }
 func run(ctx context.Context, args []string) int {
 	parsed := false
 	root := &cobra.Command{
-		Use: "kvnode", Short: "a node of a Cambium cluster", Version: cli.Version(), SilenceErrors: true, SilenceUsage: true,
+		Use: "kvnode", Short: "run a Cambium cluster node", Version: cli.Version(), SilenceErrors: true, SilenceUsage: true,
 		PersistentPreRun: func(*cobra.Command, []string) { parsed = true },
 	}
 	root.AddCommand(startCommand(), configCommand(), demoCommand())

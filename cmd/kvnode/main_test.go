@@ -16,20 +16,23 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-var update = flag.Bool("update", false, "write what the commands print into the scripts")
+var update = flag.Bool("update", false, "update the expected output in the scripts")
 
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"kvnode": main})
 }
 
-// TestScripts runs testdata/script. Beside testscript's own there are the commands
+// TestScripts runs testdata/script. It adds these commands to testscript's own:
 //
-//	code N kvnode ARGS..       run and want the exit code N
-//	interrupt SIGNAL kvnode ARGS..  run, send the signal once it has printed something, and want the exit code 130
-//	none                       no process is left that has to do with the script, and nothing in $TMPDIR
+//	code N kvnode ARGS...
+//		Run the command and require exit code N.
+//	interrupt SIGNAL kvnode ARGS...
+//		Run the command, signal it after its first output, and require exit code 130.
+//	none
+//		Require that the script left no processes and no files in $TMPDIR.
 func TestScripts(t *testing.T) {
 	if testing.Short() {
-		t.Skip("skipped: clusters of processes, in short mode")
+		t.Skip("starts clusters of processes; skipped in short mode")
 	}
 	testscript.Run(t, testscript.Params{
 		Dir:           "testdata/script",
@@ -66,8 +69,8 @@ func interrupt(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(err)
 	cmd := exec.Command(name, args[2:]...)
 	cmd.Env = append(os.Environ(), "TMPDIR="+ts.Getenv("TMPDIR"))
-	var talk bytes.Buffer
-	cmd.Stderr = &talk
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
 	out, err := cmd.StdoutPipe()
 	ts.Check(err)
 	ts.Check(cmd.Start())
@@ -75,14 +78,14 @@ func interrupt(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(err)
 	ts.Check(cmd.Process.Signal(signal))
 	var exit *exec.ExitError
-	if err := cmd.Wait(); neg || !errors.As(err, &exit) || exit.ExitCode() != 130 || talk.String() != "kvnode demo: interrupted\n" {
-		ts.Fatalf("%v\n%s", err, talk.String())
+	if err := cmd.Wait(); neg || !errors.As(err, &exit) || exit.ExitCode() != 130 || stderr.String() != "kvnode demo: interrupted\n" {
+		ts.Fatalf("%v\n%s", err, stderr.String())
 	}
 }
 
 func none(ts *testscript.TestScript, neg bool, _ []string) {
 	if left, err := os.ReadDir(ts.Getenv("TMPDIR")); err != nil || len(left) > 0 {
-		ts.Fatalf("%v is left, %v", left, err)
+		ts.Fatalf("temporary files remain: %v (error: %v)", left, err)
 	}
 	var left []string
 	for range 100 {
@@ -97,9 +100,9 @@ func none(ts *testscript.TestScript, neg bool, _ []string) {
 		if len(left) == 0 {
 			return
 		}
-		time.Sleep(10 * time.Millisecond) // the kernel is not done with those that were killed
+		time.Sleep(10 * time.Millisecond) // the kernel may still be tearing down killed processes
 	}
 	if !neg {
-		ts.Fatalf("these are left: %q", left)
+		ts.Fatalf("processes are still running: %q", left)
 	}
 }

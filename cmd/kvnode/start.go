@@ -12,7 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node"
 )
 
-// drainTimeout is how long a node that is told to stop lets work under way go on.
+// drainTimeout limits how long a stopping node waits for in-flight requests.
 const drainTimeout = 15 * time.Second
 
 func startCommand() *cobra.Command {
@@ -20,13 +20,14 @@ func startCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "start --name NAME --dir DIR --listen HOST:PORT [--join HOST:PORT,..]",
 		Short: "run a node until SIGTERM",
-		Long: `Runs a node until SIGTERM or an interrupt, which let work under way end.
+		Long: `Runs a node until it receives SIGTERM or an interrupt, and then lets in-flight
+requests finish.
 
-Without --join a node with an empty directory founds a cluster; with it the node
-joins the one that the nodes at these addresses belong to. A node comes back with
-its directory alone. Settings may stand in a file and in the environment too:
-kvnode config init shows all. Once the node serves it prints one line to standard
-output:
+Without --join, a node with an empty directory creates a new cluster. With --join,
+it joins the cluster of the nodes at those addresses. A restarted node finds its
+cluster through its directory. Settings can also come from a file or from the
+environment; kvnode config init lists them all. When the node is ready, it prints
+one line to standard output:
 
   ready name=n1 grpc=127.0.0.1:7800 http=127.0.0.1:7801 cluster=5e0f..`,
 		Args: cobra.NoArgs,
@@ -43,32 +44,32 @@ output:
 		},
 	}
 	node.AddFlags(c.Flags())
-	c.Flags().BoolVar(&withParent, "with-parent", false, "stop when standard input ends, as it does with the process that started this one")
+	c.Flags().BoolVar(&withParent, "with-parent", false, "stop when standard input is closed, for example because the parent process exited")
 	return c
 }
 
-// untilEOF is a context that also ends when there is no more to read.
+// untilEOF returns a context that is also canceled when r reaches EOF.
 func untilEOF(ctx context.Context, r io.Reader) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		_, _ = io.Copy(io.Discard, r) // an error is an end too
+		_, _ = io.Copy(io.Discard, r) // treat a read error like EOF
 		cancel()
 	}()
 	return ctx
 }
 
-// start runs a node until ctx ends.
+// start runs a node until ctx is done.
 func start(ctx context.Context, cfg node.Config) error {
 	n, err := node.Start(ctx, cfg)
 	if err != nil {
 		if ctx.Err() != nil {
-			return nil // told to stop before it served
+			return nil // stopped by request before the node was ready
 		}
 		return err
 	}
 	fmt.Printf("ready name=%s grpc=%s http=%s cluster=%s\n", cfg.Name, n.Addr(), n.HTTPAddr(), n.ClusterID())
 	<-ctx.Done()
-	cfg.Logger.Info("node stops", "node", cfg.Name)
+	cfg.Logger.Info("node is shutting down", "node", cfg.Name)
 	drain, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()
 	return n.Close(drain)

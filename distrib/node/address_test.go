@@ -25,10 +25,11 @@ func freePorts(t *testing.T, host string, n int) (ports []int) {
 	return ports
 }
 
-// TestAdvertisedElsewhere: the metadata listens where the node does, and is told at a host by which the node cannot reach itself.
+// TestEtcdAdvertiseHost checks that etcd listens on the node's listen host and advertises another
+// host, at which the node cannot reach itself.
 func TestEtcdAdvertiseHost(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("needs two addresses of loopback")
+		t.Skip("needs two loopback addresses")
 	}
 	t.Parallel()
 	c, outside := newTestCluster(t, 0), freshHost()
@@ -45,10 +46,11 @@ func TestEtcdAdvertiseHost(t *testing.T) {
 	}
 }
 
-// TestSeatAtTheSamePorts: a node that has lost its member gets a new one, though the others know the old one by the same URL.
+// TestEtcdMemberRejoinsOnSamePorts checks that a node that lost its etcd directory gets a new
+// member, even though the old member had the same URLs.
 func TestEtcdMemberRejoinsOnSamePorts(t *testing.T) {
 	if testing.Short() {
-		t.Skip("etcd lets a member in only when the others have been connected for 5 s")
+		t.Skip("slow: etcd adds a member only after the others have been connected for 5 s")
 	}
 	t.Parallel()
 	c := newTestCluster(t, 2)
@@ -60,13 +62,13 @@ func TestEtcdMemberRejoinsOnSamePorts(t *testing.T) {
 		return meta.HasMember(dir) && len(at) == 3 && slices.Contains(at, fmt.Sprintf("http://%s:%d", c.host, ports[0]))
 	}
 	c.start("n3")
-	c.eventually("it is a member", isMember)
+	c.eventually("n3 is an etcd member", isMember)
 	c.stop("n3")
 	require.NoError(t, os.RemoveAll(dir))
 	c.start("n3")
-	c.eventually("it is one again", isMember)
+	c.eventually("n3 is an etcd member again", isMember)
 	own, err := meta.DialEtcd(meta.EtcdOptions{Endpoints: []string{fmt.Sprintf("%s:%d", c.host, ports[0])}})
 	require.NoError(t, err)
 	defer own.Close()
-	c.eventually("it votes", func() bool { _, _, err := own.Load(t.Context()); return err == nil })
+	c.eventually("n3's member is a voter", func() bool { _, _, err := own.Load(t.Context()); return err == nil })
 }

@@ -16,12 +16,14 @@ import (
 )
 
 const (
-	// tick is how often the node looks whether there is something to do.
+	// tick is the interval of the background loops.
 	tick = time.Second
-	// repairChunkTokens is how many tokens are compared at a time: a 64th of the ring.
+	// repairChunkTokens is the largest token range that is repaired in one exchange, 1/64 of the
+	// ring.
 	repairChunkTokens = uint64(1) << 58
 )
 
+// startBackground starts the loops that run until the node stops.
 func (n *Node) startBackground() {
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancelBackground = cancel
@@ -32,7 +34,9 @@ func (n *Node) startBackground() {
 	n.loops.Go(func() { n.runPeriodically(ctx, n.topologyWake, n.syncWithPeers) })
 	n.loops.Go(func() { n.runPeriodically(ctx, nil, n.publishStart) })
 	n.loops.Go(func() {
-		n.runPeriodically(ctx, nil, func(context.Context) { n.logError("clock", n.clock.ExtendCeiling()) })
+		n.runPeriodically(ctx, nil, func(context.Context) {
+			n.logError("failed to persist the hybrid logical clock", n.clock.ExtendCeiling())
+		})
 	})
 	n.loops.Go(func() { n.runPeriodically(ctx, n.hintsWake, n.deliverHints) })
 	n.loops.Go(func() { n.repairLoop(ctx) })
@@ -54,7 +58,8 @@ func (n *Node) stopBackground() {
 	n.loops.Wait()
 }
 
-// runPeriodically calls f each tick, and when woken.
+// runPeriodically calls f immediately, then on every tick and every signal on wake, until ctx is
+// done. wake may be nil.
 func (n *Node) runPeriodically(ctx context.Context, wake <-chan struct{}, f func(ctx context.Context)) {
 	t := time.NewTicker(tick)
 	defer t.Stop()
@@ -69,28 +74,32 @@ func (n *Node) runPeriodically(ctx context.Context, wake <-chan struct{}, f func
 	}
 }
 
+// logError logs err at error level, unless it is nil.
 func (n *Node) logError(msg string, err error) {
 	if err != nil {
 		n.cfg.Logger.Error(msg, "error", err)
 	}
 }
 
+// onTopology handles a topology from the metadata store or from a peer.
 func (n *Node) onTopology(t *core.Topology, revision int64) {
 	before := n.view()
-	n.logError("topology", n.setView(t, revision))
+	n.logError("failed to adopt a new topology", n.setView(t, revision))
 	if n.view() != before {
-		n.refreshTopology() // others wait to hear that it is known here
+		n.refreshTopology() // gossip the new epoch promptly, because other nodes wait for it
 	}
 }
 
-// publishStart tells the metadata of the start of this node, and where it is, if that did not answer then.
+// publishStart records this node's incarnation and address in the metadata store, if the store was
+// unavailable at startup.
 func (n *Node) publishStart(ctx context.Context) {
 	if _, changed := topology.RecordStart(n.view().topology, *n.self.Load()); changed && n.meta.Stale() == nil {
-		_ = n.recordStart(ctx) // it is tried again
+		_ = n.recordStart(ctx) // retried on the next tick
 	}
 }
 
-// syncWithPeers tells others the node's state, and looks for a newer topology and for nodes that it does not hear of.
+// syncWithPeers gossips this node's state. If a peer has a newer topology or is missing from
+// gossip, it also contacts the peers directly to fetch the topology and reconnect gossip.
 func (n *Node) syncWithPeers(ctx context.Context) {
 	v, p := n.view(), n.components
 	state := gossip.State{Epoch: n.rebalancer.Load().OldestEpoch(), Incarnation: n.actorEpochs.Incarnation(), DataBytes: uint64((*n.store.Load()).DiskBytes())}
@@ -100,9 +109,11 @@ func (n *Node) syncWithPeers(ctx context.Context) {
 	p.gossip.SetState(state)
 	n.pruneRemovedNodes(v)
 	members := p.gossip.Members()
-	for _, g := range members { // whom it has told of its start may be down when it is to hear of that
+	// Record every peer's incarnation. The few nodes that a peer announced it to may be down when
+	// the peer next asks for it.
+	for _, g := range members {
 		if g.Node != 0 && g.State.Incarnation > 0 {
-			n.logError("start of another node", recovery.RecordPeerIncarnation(*n.store.Load(), g.Node, g.State.Incarnation))
+			n.logError("failed to record a peer's incarnation", recovery.RecordPeerIncarnation(*n.store.Load(), g.Node, g.State.Incarnation))
 		}
 	}
 	missing := slices.ContainsFunc(v.others(n.self.Load().ID), func(m core.Member) bool {
@@ -112,35 +123,38 @@ func (n *Node) syncWithPeers(ctx context.Context) {
 	if !missing && !lagging {
 		return
 	}
-	list, _ := n.helloAll(ctx, n.peerAddrs(v.topology), v.topology.ClusterID, false) // who does not answer is asked again
+	// Failures are retried on the next tick.
+	list, _ := n.helloAll(ctx, n.peerAddrs(v.topology), v.topology.ClusterID, false)
 	if t := newestTopology(nil, list); t != nil {
 		n.onTopology(t, 0)
 	}
 	if missing {
-		_ = p.gossip.Join(seedsOf(list)) // likewise
+		_ = p.gossip.Join(seedsOf(list)) // also retried on the next tick
 	}
 }
 
-// pruneRemovedNodes drops what is kept of nodes that are no more in the cluster.
+// pruneRemovedNodes releases the state kept for nodes that are no longer in the cluster.
 func (n *Node) pruneRemovedNodes(v *view) {
 	n.components.hints.PruneTargets(v.isRemoved)
 	n.components.gossip.Prune(v.isRemoved)
 	n.conns.prune(v)
 }
 
-// hasLeft reports whether the node is no more one of the cluster. It may come back with an empty directory only, so it does
-// not follow the ring metadata any more, which would be all over its log.
+// hasLeft reports whether this node has been removed from the cluster and has no etcd member left.
+// Such a node can return only with an empty directory, so it stops watching the metadata, which
+// would only fill its log with errors.
 func (n *Node) hasLeft() bool {
 	if !n.view().isRemoved(n.self.Load().ID) || meta.HasMember(n.metaDir()) {
 		return false
 	}
 	if !n.left.Swap(true) {
-		n.cfg.Logger.Info("the node has left the cluster: it can be stopped", "node", n.cfg.Name)
+		n.cfg.Logger.Info("the node has left the cluster and can be stopped", "node", n.cfg.Name)
 	}
 	return true
 }
 
-// reconcileEtcd does the next thing for the ring metadata to be kept where it should be, and tells all where it is.
+// reconcileEtcd makes the next change to the membership of the embedded etcd, if one is needed, and
+// publishes the voters' endpoints in the topology.
 func (n *Node) reconcileEtcd(ctx context.Context) {
 	t := n.view().topology
 	staying := t.Members
@@ -165,11 +179,11 @@ func (n *Node) reconcileEtcd(ctx context.Context) {
 		})
 	}
 	if err != nil && ctx.Err() == nil {
-		n.cfg.Logger.Debug("seat of the ring metadata", "error", err)
+		n.cfg.Logger.Debug("failed to reconcile etcd membership", "error", err)
 	}
 }
 
-// wakeHints has hints handed over at once.
+// wakeHints triggers hinted handoff without waiting for the next tick.
 func (n *Node) wakeHints() {
 	select {
 	case n.hintsWake <- struct{}{}:
@@ -177,8 +191,8 @@ func (n *Node) wakeHints() {
 	}
 }
 
-// deliverHints gives nodes that are back what was kept for them. Who is not a key's any more, or no more, gets nothing: those
-// who hold the key now do.
+// deliverHints sends stored hints to the target nodes that are reachable again. If a target has
+// left the cluster or no longer owns a key, the hint goes to the key's current owners.
 func (n *Node) deliverHints(ctx context.Context) {
 	p := n.components
 	for _, k := range p.hints.Backlogs() {
@@ -191,11 +205,12 @@ func (n *Node) deliverHints(ctx context.Context) {
 			return n.rebalancer.Load().DeliverHint(ctx, k.Target, key, record)
 		})
 		if sent > 0 || err != nil {
-			n.cfg.Logger.Info("hints handed over", "node", v.displayName(k.Target), "records", sent, "error", err)
+			n.cfg.Logger.Info("hinted handoff", "node", v.displayName(k.Target), "records", sent, "error", err)
 		}
 	}
 }
 
+// owners returns the IDs of the replicas of token t.
 func owners(r *ring.Ring, t ring.Token) (ids []uint64) {
 	for _, i := range r.Replicas(t) {
 		ids = append(ids, r.Node(i).ID)
@@ -203,10 +218,10 @@ func owners(r *ring.Ring, t ring.Token) (ids []uint64) {
 	return ids
 }
 
-// rebuildState says whether the node may lack something.
+// rebuildState returns the node's pending rebuild, or RebuildNone if its data is complete.
 func (n *Node) rebuildState() recovery.Rebuild { return *n.rebuild.Load() }
 
-// setRebuildState notes whether the node may lack something.
+// setRebuildState durably changes the node's rebuild state.
 func (n *Node) setRebuildState(r recovery.Rebuild) error {
 	if err := recovery.MarkRebuild(*n.store.Load(), r); err != nil {
 		return err
@@ -215,7 +230,8 @@ func (n *Node) setRebuildState(r recovery.Rebuild) error {
 	return nil
 }
 
-// repairLoop compares now and then, and at first often where the node's reads wait for it.
+// repairLoop repairs dirty ranges on every tick. During a rebuild it retries faster at first,
+// because the node cannot serve reads until the rebuild completes.
 func (n *Node) repairLoop(ctx context.Context) {
 	const fastAttempts = 50
 	for attempts := 0; ; attempts++ {
@@ -232,18 +248,20 @@ func (n *Node) repairLoop(ctx context.Context) {
 	}
 }
 
-// awaitRebuild waits until the node's reads count, for some seconds at most: with another node down it may take until
-// that is back, and meanwhile this one can do all else.
+// awaitRebuild waits up to rebuildWait for the rebuild to complete. It does not wait longer,
+// because the rebuild may need a node that is down, and this node can do everything except serve
+// reads from its own replica in the meantime.
 func (n *Node) awaitRebuild(ctx context.Context) {
 	for end := time.Now().Add(rebuildWait); n.rebuildState() != recovery.RebuildNone && time.Now().Before(end) && ctx.Err() == nil; {
 		time.Sleep(rebuildWait / 300)
 	}
 }
 
-// rebuildWait is how long the start of a node waits to be refilled.
+// rebuildWait limits how long Start waits for a rebuild.
 const rebuildWait = 3 * time.Second
 
-// repairDirty compares what may differ with the others that hold it. Once all was compared the node's reads count.
+// repairDirty repairs every dirty range with its replicas. If that covers all the data that the
+// node was missing, repairDirty ends the rebuild.
 func (n *Node) repairDirty(ctx context.Context) {
 	p := n.components
 	mode, rebuilt := n.rebuildState(), true
@@ -259,21 +277,21 @@ func (n *Node) repairDirty(ctx context.Context) {
 		p.dirty.BeginRepair(s)
 		all, own, err := n.repairRange(ctx, s, mode)
 		if err != nil {
-			n.cfg.Logger.Info("ranges that may differ could not be compared yet", "error", err)
+			n.cfg.Logger.Info("could not repair a dirty range; will retry", "error", err)
 		}
-		n.logError("ranges that were compared", p.dirty.EndRepair(all, s))
+		n.logError("failed to record the result of a repair", p.dirty.EndRepair(all, s))
 		rebuilt = rebuilt && own
 		next = s.Last + 1
 		more = next != 0 && ctx.Err() == nil
 	}
 	if mode != recovery.RebuildNone && rebuilt && ctx.Err() == nil {
-		n.logError("refill", n.setRebuildState(recovery.RebuildNone))
-		n.cfg.Logger.Info("the node holds all that it should: its reads count")
+		n.logError("failed to record the end of the rebuild", n.setRebuildState(recovery.RebuildNone))
+		n.cfg.Logger.Info("rebuild complete: the node holds all that it should and now serves reads")
 	}
 }
 
-// epochPropagated reports whether all members know the topology of this node, and nothing goes on there under an older one: so no
-// write is under way that leaves this node out.
+// epochPropagated reports whether every other node has this node's topology and has finished all
+// operations under older ones. If so, no in-flight write can omit this node.
 func (n *Node) epochPropagated() bool {
 	v := n.view()
 	members := n.components.gossip.Members()
@@ -282,7 +300,7 @@ func (n *Node) epochPropagated() bool {
 	})
 }
 
-// markOwnedDirty marks all that the node holds: it may differ from what others hold.
+// markOwnedDirty marks every range that this node replicates as dirty.
 func (n *Node) markOwnedDirty(dirty *antientropy.DirtySet) error {
 	own, _ := n.segments(antientropy.TokenRange{Last: math.MaxUint64})
 	list := make([]antientropy.TokenRange, len(own))
@@ -292,7 +310,8 @@ func (n *Node) markOwnedDirty(dirty *antientropy.DirtySet) error {
 	return dirty.MarkRange(list...)
 }
 
-// segments are those of slots: what this node holds, and what others do.
+// segments returns the ring segments that overlap s, split into those that this node replicates and
+// the others.
 func (n *Node) segments(s antientropy.TokenRange) (own, others []ring.Segment) {
 	for _, segment := range n.view().keys.ReadRing().Segments() {
 		switch first, last := max(s.First, segment.First.Hi), min(s.Last, segment.Last.Hi); {
@@ -306,11 +325,15 @@ func (n *Node) segments(s antientropy.TokenRange) (own, others []ring.Segment) {
 	return own, others
 }
 
-// repairRange makes those who hold tokens hold the same: first of what this node holds, and then of what it does not, since it may have
-// written there for a client. all: nobody was left out since he is down. own: so it is of what the node holds, or with RefillUp it
-// was compared with another at least.
+// repairRange synchronizes the replicas of s. It starts with the segments that this node
+// replicates. It then repairs the other segments, where it may have coordinated a write that did
+// not reach every replica.
+//
+// all reports that no replica was skipped for being down. own reports that the node's own segments
+// were repaired well enough for the rebuild mode: with all replicas, or for RebuildFromLive with at
+// least one other replica.
 func (n *Node) repairRange(ctx context.Context, s antientropy.TokenRange, mode recovery.Rebuild) (all, own bool, err error) {
-	_, release := n.rebalancer.Load().View() // records are carried
+	_, release := n.rebalancer.Load().View() // records must not move under an outdated topology
 	defer release()
 	mine, others := n.segments(s)
 	all, some, err := n.repairSegments(ctx, s, mine, mode == recovery.RebuildFromLive)
@@ -322,8 +345,11 @@ func (n *Node) repairRange(ctx context.Context, s antientropy.TokenRange, mode r
 	return all && rest, own, err
 }
 
-// repairSegments compares slots within stretches. Those of which a node is down are left out, unless partly asks for
-// the comparison of the others, if there is more than one. all: no node was down. some: more than one was not, of each.
+// repairSegments repairs the part of s within each segment. It skips a segment that has a replica
+// down, unless allowPartial is set and at least two replicas are up.
+//
+// all reports that no replica was down. some reports that every segment with a replica down still
+// had at least two replicas up.
 func (n *Node) repairSegments(ctx context.Context, s antientropy.TokenRange, list []ring.Segment, allowPartial bool) (all, some bool, err error) {
 	all, some = true, true
 	for _, segment := range list {

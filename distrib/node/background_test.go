@@ -18,15 +18,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 )
 
-// TestRefillNeedsAnother: a node that crashed has compared nothing as long as all others are down. Its reads count once one
-// of them is back, and what the other holds is compared when that is.
+// TestRebuildNeedsAPeer checks that a crashed node cannot finish its rebuild while all other
+// replicas are down. The rebuild completes when one returns, and the ranges stay dirty until the
+// last one does.
 func TestRebuildNeedsAPeer(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.crash("n2")
 	c.crash("n3")
 	n1 := c.nodes["n1"]
-	c.eventually("both are down", func() bool {
+	c.eventually("n2 and n3 are down", func() bool {
 		return n1.components.gossip.Liveness(2) == core.Down && n1.components.gossip.Liveness(3) == core.Down
 	})
 	require.NoError(t, n1.setRebuildState(recovery.RebuildFromLive))
@@ -36,13 +37,14 @@ func TestRebuildNeedsAPeer(t *testing.T) {
 	_, err := n1.components.Read(t.Context(), &core.ReadRequest{Key: []byte("a")})
 	require.ErrorIs(t, err, core.ErrRefused)
 	c.start("n2")
-	c.eventually("its reads count", func() bool { return n1.rebuildState() == recovery.RebuildNone })
+	c.eventually("n1 is rebuilt", func() bool { return n1.rebuildState() == recovery.RebuildNone })
 	require.NotZero(t, n1.components.dirty.Count())
 	c.start("n3")
-	c.eventually("all was compared", func() bool { return n1.components.dirty.Count() == 0 })
+	c.eventually("all ranges are repaired", func() bool { return n1.components.dirty.Count() == 0 })
 }
 
-// TestRepairWithoutAll: as long as a node is down, what may differ from it stays so, whoever compares, and whatever is told of it.
+// TestRepairWithNodeDown checks that a manual repair fails, and leaves the ranges dirty, while a
+// replica is down.
 func TestRepairWithNodeDown(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.crash("n3")
@@ -61,10 +63,11 @@ func TestRepairWithNodeDown(t *testing.T) {
 	require.Equal(t, codes.Unavailable, status.Code(repair(true)))
 	require.Equal(t, every, n1.components.dirty.Count())
 	c.start("n3")
-	c.eventually("all was compared", func() bool { return repair(false) == io.EOF && n1.components.dirty.Count() == 0 })
+	c.eventually("all ranges are repaired", func() bool { return repair(false) == io.EOF && n1.components.dirty.Count() == 0 })
 }
 
-// TestGoneAreForgotten: what a node keeps of others goes with them.
+// TestRemovedNodesArePruned checks that a node releases the state of nodes that are not in the
+// cluster.
 func TestRemovedNodesArePruned(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
@@ -76,14 +79,14 @@ func TestRemovedNodesArePruned(t *testing.T) {
 	_, err = n.components.hints.Read(&core.ReadRequest{Key: []byte("a"), HintFor: 9})
 	require.NoError(t, err)
 	n.components.gossip.Observe(9, core.ErrRefused)
-	c.eventually("they are forgotten", func() bool {
+	c.eventually("the state of the unknown node is pruned", func() bool {
 		n.conns.mu.Lock()
 		defer n.conns.mu.Unlock()
 		return len(n.conns.open) == 1 && len(n.components.hints.Counts()) == 0 && len(n.components.gossip.Members()) == 0
 	})
 }
 
-// blockingStore is a store whose reads wait, if they are to, and which notes whether it was closed meanwhile.
+// blockingStore is a store that can block reads and that signals when it is closed.
 type blockingStore struct {
 	store
 	blocking atomic.Bool
@@ -105,17 +108,18 @@ func (h *blockingStore) Close() error {
 	return h.store.Close()
 }
 
-// TestStoreOutlivesHandlers: a node that is closed, in whatever way, closes its store behind all that reads it.
+// TestStoreOutlivesHandlers checks that a node closes its store only after all handlers have
+// returned, however it is shut down.
 func TestStoreOutlivesHandlers(t *testing.T) {
 	t.Parallel()
 	for how, end := range map[string]func(n *Node) error{
-		"no time is left": func(n *Node) error {
+		"drain deadline expired": func(n *Node) error {
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()
 			require.ErrorIs(t, n.Close(ctx), context.Canceled)
 			return nil
 		},
-		"its start has failed": (*Node).close,
+		"cleanup after a failed start": (*Node).close,
 	} {
 		t.Run(how, func(t *testing.T) {
 			c := newTestCluster(t, 0)
@@ -138,13 +142,13 @@ func TestStoreOutlivesHandlers(t *testing.T) {
 			h.blocking.Store(false)
 			ended := make(chan error, 1)
 			go func() { ended <- end(n) }()
-			c.eventually("the server ends", func() bool {
+			c.eventually("the gRPC server stops", func() bool {
 				_, err := api.NewMembershipClient(conn).Hello(t.Context(), &api.HelloRequest{})
 				return err != nil
 			})
 			select {
 			case <-h.closed:
-				t.Error("the store is closed while a handler reads it")
+				t.Error("the store was closed while a handler was reading it")
 			case <-time.After(200 * time.Millisecond):
 			}
 			close(h.release)

@@ -17,7 +17,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// clusterServer answers what clients and operators ask of the cluster.
+// clusterServer implements api.ClusterServer, the service for ring information and cluster
+// administration.
 type clusterServer struct {
 	api.UnimplementedClusterServer
 	*Node
@@ -28,7 +29,8 @@ func (s clusterServer) Ring(_ context.Context, r *api.RingRequest) (*api.RingRes
 	return ringToAPI(s.view().topology, r.KnownEpoch), nil
 }
 
-// ringToAPI leaves members and namespaces out where they are known already.
+// ringToAPI converts a topology. It omits the members and namespaces if the caller already has this
+// epoch.
 func ringToAPI(t *core.Topology, known uint64) *api.RingResponse {
 	r := &api.RingResponse{ClusterId: t.ClusterID, Epoch: t.Epoch, Replicas: uint32(t.Replicas), Vnodes: uint32(t.VNodes)}
 	if t.Epoch == known {
@@ -69,7 +71,7 @@ func (s clusterServer) Status(ctx context.Context, _ *api.StatusRequest) (*api.S
 		} else if i := slices.IndexFunc(peers, func(g gossip.Member) bool { return g.Node == m.ID }); i >= 0 {
 			stateToAPI(state, peers[i])
 		} else {
-			state.State, state.Reason = "down", "it was not heard of yet"
+			state.State, state.Reason = "down", "not seen in gossip yet"
 		}
 		response.Members = append(response.Members, state)
 	}
@@ -79,7 +81,7 @@ func (s clusterServer) Status(ctx context.Context, _ *api.StatusRequest) (*api.S
 func (s clusterServer) ownState(state *api.MemberState) {
 	state.State, state.SinceMs, state.Epoch, state.DataBytes = "up", s.startTime.UnixMilli(), s.epoch(), uint64((*s.store.Load()).DiskBytes())
 	if s.rebuildState() != recovery.RebuildNone {
-		state.Reason = "being refilled: its reads do not count yet"
+		state.Reason = "rebuilding from other replicas; not serving reads yet"
 	}
 	for _, k := range s.components.hints.Backlogs() {
 		state.HintBytes += uint64(k.Bytes)
@@ -92,7 +94,7 @@ func stateToAPI(state *api.MemberState, g gossip.Member) {
 	state.DataBytes, state.HintBytes = g.State.DataBytes, g.State.HintBytes
 }
 
-// metadataStatus says whether the ring metadata can be changed now.
+// metadataStatus returns "reachable" if the metadata store responds, and otherwise the error.
 func (s clusterServer) metadataStatus(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
@@ -125,12 +127,13 @@ func (s clusterServer) Where(_ context.Context, r *api.WhereRequest) (*api.Where
 	return response, nil
 }
 
-// Hints implements api.ClusterServer: those of all nodes that answer are asked for one by one by the client.
+// Hints implements api.ClusterServer. It reports only this node's hints, so a client queries each
+// node in turn.
 func (s clusterServer) Hints(context.Context, *api.HintsRequest) (*api.HintsResponse, error) {
 	return &api.HintsResponse{Hints: s.hintStats()}, nil
 }
 
-// hintStats is what the node keeps, or has kept since its start, for others.
+// hintStats returns the current backlog and the counters since startup for each target node.
 func (s clusterServer) hintStats() (list []*api.HintStats) {
 	backlogs := s.components.hints.Backlogs()
 	for _, c := range s.components.hints.Counts() {
@@ -154,16 +157,20 @@ func (s clusterServer) Repair(r *api.RepairRequest, stream api.Cluster_RepairSer
 	began := time.Now()
 	tasks := s.repairTasks(r.All)
 	progress := &api.RepairProgress{TotalRanges: uint64(len(tasks))}
-	var left []antientropy.TokenRange // dirty ones; a slot may lie in two pieces, and is so until both were compared
+	// left holds the dirty ranges that are not repaired yet. A slot may span two tasks, and stays
+	// dirty until both have finished.
+	var left []antientropy.TokenRange
 	if !r.All {
 		for _, task := range tasks {
 			s.components.dirty.BeginRepair(task.tokens)
 			left = append(left, task.tokens)
 		}
 	}
-	defer func() { s.logError("ranges that were not compared", s.components.dirty.EndRepair(false, left...)) }()
+	defer func() {
+		s.logError("failed to mark unrepaired ranges dirty", s.components.dirty.EndRepair(false, left...))
+	}()
 	for _, task := range tasks {
-		_, release := s.rebalancer.Load().View() // records are carried
+		_, release := s.rebalancer.Load().View() // records must not move under an outdated topology
 		report, err := antientropy.Exchange(stream.Context(), timeoutTransport{s.components.client}, task.nodes, task.tokens.First, task.tokens.Last, antientropy.Options{})
 		release()
 		progress.Compared += uint64(report.Compared)
@@ -171,16 +178,16 @@ func (s clusterServer) Repair(r *api.RepairRequest, stream api.Cluster_RepairSer
 		progress.Sent += uint64(report.Sent)
 		if err != nil {
 			if r.All {
-				s.logError("mark ranges", s.components.dirty.MarkRange(task.tokens))
+				s.logError("failed to mark an unrepaired range dirty", s.components.dirty.MarkRange(task.tokens))
 			}
 			progress.Error = err.Error()
 			if err := stream.Send(progress); err != nil {
 				return err
 			}
-			return status.Errorf(codes.Unavailable, "%d of %d ranges were compared; the rest is compared when all that hold it are up: %v", progress.Ranges, progress.TotalRanges, err)
+			return status.Errorf(codes.Unavailable, "repaired %d of %d ranges; the rest can be repaired when all their replicas are up: %v", progress.Ranges, progress.TotalRanges, err)
 		}
 		if !r.All {
-			s.logError("ranges that were compared", s.components.dirty.EndRepair(true, task.tokens))
+			s.logError("failed to record the result of a repair", s.components.dirty.EndRepair(true, task.tokens))
 			left = left[1:]
 		}
 		progress.Ranges++
@@ -188,17 +195,17 @@ func (s clusterServer) Repair(r *api.RepairRequest, stream api.Cluster_RepairSer
 			return err
 		}
 	}
-	s.cfg.Logger.Info("repair", "ranges", progress.Ranges, "sent", progress.Sent, "took", time.Since(began))
+	s.cfg.Logger.Info("manual repair finished", "ranges", progress.Ranges, "sent", progress.Sent, "took", time.Since(began))
 	return nil
 }
 
-// repairTask is a range and who holds it.
+// repairTask is a token range and its replicas.
 type repairTask struct {
 	tokens antientropy.TokenRange
 	nodes  []uint64
 }
 
-// repairTasks divides all ranges, or the dirty ones.
+// repairTasks splits the whole ring, or only its dirty ranges, into tasks.
 func (s clusterServer) repairTasks(all bool) (list []repairTask) {
 	for _, segment := range s.view().keys.ReadRing().Segments() {
 		for first := segment.First.Hi; ; {

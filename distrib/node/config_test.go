@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 )
 
-// loadConfig returns the configuration of a file's text, an environment and arguments.
+// loadConfig calls LoadConfig with the given file contents, environment and arguments.
 func loadConfig(t *testing.T, text string, environ, args []string) (Config, error) {
 	t.Helper()
 	t.Chdir(t.TempDir())
@@ -78,7 +78,7 @@ func TestConfigFileFromEnvironment(t *testing.T) {
 	require.ErrorContains(t, err, "read configuration file: open nowhere.yaml")
 }
 
-// TestLoadConfigErrors: each problem is told with its origin and the limit, all of them at once.
+// TestLoadConfigErrors checks that every problem is reported, with its origin and the valid range.
 func TestLoadConfigErrors(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{"nam: n1\nwieght: 2", "c.yaml:1: nam: unknown setting; did you mean name?\nc.yaml:2: wieght: unknown setting; did you mean weight?"},
@@ -151,7 +151,7 @@ func TestCheckPlaintext(t *testing.T) {
 		{"no host", Config{Listen: ":7800"}, "listen is :7800"},
 		{"http", Config{Listen: "127.0.0.1:7800", HTTP: "10.0.0.1:7801"}, "http is 10.0.0.1:7801"},
 		{"gossip", Config{Listen: "127.0.0.1:7800", Gossip: "10.0.0.1:7802"}, "gossip is 10.0.0.1:7802"},
-		{"a name that looks like it", Config{Listen: "localhost.example.com:1"}, "listen is localhost.example.com:1"},
+		{"name that starts with localhost", Config{Listen: "localhost.example.com:1"}, "listen is localhost.example.com:1"},
 		{"TLS", Config{Listen: "10.0.0.1:7800", HTTP: "10.0.0.1:7801", TLS: tls}, ""},
 		{"insecure", Config{Listen: "10.0.0.1:7800", Insecure: true}, ""},
 	} {
@@ -166,7 +166,8 @@ func TestCheckPlaintext(t *testing.T) {
 	}
 }
 
-// The example names every setting, and is what the defaults are, with or without its marks.
+// TestConfigTemplate checks that the template lists every setting and yields the defaults, both as
+// written and with its settings uncommented.
 func TestConfigTemplate(t *testing.T) {
 	var b bytes.Buffer
 	require.NoError(t, WriteConfigTemplate(&b))
@@ -184,7 +185,8 @@ func TestConfigTemplate(t *testing.T) {
 	}
 }
 
-// What Write writes says the same again, whatever stands in it.
+// TestWriteYAML checks that the output loads as the same configuration, even if values need
+// quoting.
 func TestWriteYAML(t *testing.T) {
 	c, err := loadConfig(t, "", []string{"CAMBIUM_TLS_CERT=c: #1.crt"}, []string{"--name=1", "--dir", `/a "b"\\c`, "--listen=[::1]:7800", "--join=[fe80::1]:1,b:2", "--tls-ca=null", "--tls-key=~", "--memory=1GiB"})
 	require.NoError(t, err)
@@ -220,7 +222,7 @@ func TestLoadCertificates(t *testing.T) {
 	require.ErrorContains(t, err, "is that of node n1, this is node n2")
 }
 
-// FuzzConfigFile: no file makes it panic, and what it says is wrong has a line.
+// FuzzConfigFile checks that no file causes a panic, and that every parse error names the file.
 func FuzzConfigFile(f *testing.F) {
 	var b bytes.Buffer
 	if err := WriteConfigTemplate(&b); err != nil {
@@ -234,7 +236,7 @@ func FuzzConfigFile(f *testing.F) {
 		set, problems := parseYAML("c.yaml", content)
 		for _, p := range problems {
 			if !strings.HasPrefix(p.Error(), "c.yaml:") {
-				t.Errorf("no origin: %v", p)
+				t.Errorf("error does not name the file: %v", p)
 			}
 		}
 		buildConfig(set)

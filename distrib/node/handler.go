@@ -16,20 +16,21 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// handler carries out what coordinators ask of the node: for itself, or for a node that it keeps hints for.
+// handler executes requests from coordinators. It applies them to the node's own replica, or to its
+// hints if the node acts as a fallback.
 type handler struct {
 	name  string
 	data  *replica.Replica
 	hints *hint.Hints
-	// rebuildState says whether the node may lack what counted as stored.
+	// rebuildState reports whether the node may be missing acknowledged writes.
 	rebuildState func() recovery.Rebuild
 	registers    *recovery.Registers
 	clock        *hlc.Clock
-	// view is where keys lie; what goes on under it ends with release.
+	// view returns the current key placement. The caller must call release when its operation ends.
 	view func() (v *ring.View, release func())
-	// canAcceptWrites says why the node keeps nothing for others.
+	// canAcceptWrites returns an error if the node must not store hints.
 	canAcceptWrites func() error
-	// operate carries out linearizable operations.
+	// operate executes a forwarded linearizable operation.
 	operate func(deadline time.Time, key, operation []byte, done func(result []byte, err error))
 }
 
@@ -91,10 +92,10 @@ func (h *handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply,
 	return &core.ReadReply{Record: held.Record, Linearizable: held.Linearizable}, err
 }
 
-// checkRebuilt refuses reads that would count as long as the node may lack something.
+// checkRebuilt rejects a read during a rebuild, unless the caller accepts incomplete data.
 func (h *handler) checkRebuilt(allowIncomplete bool) error {
 	if state := h.rebuildState(); state != recovery.RebuildNone && !allowIncomplete {
-		return fmt.Errorf("node %s is being refilled from the others: what it holds does not count yet: %w", h.name, core.ErrRefused)
+		return fmt.Errorf("node %s is rebuilding from other replicas and cannot serve reads yet: %w", h.name, core.ErrRefused)
 	}
 	return nil
 }
@@ -104,7 +105,8 @@ func (h *handler) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]
 	return h.data.RangeHashes(r)
 }
 
-// StartStep implements transport.Handler. It waits for no other node: an epoch is over where none of its requests is under way.
+// StartStep implements transport.Handler. It never waits for another node, because a rebalance can
+// retire an epoch only after all requests under that epoch have finished.
 func (h *handler) StartStep(key, request []byte, done func(reply []byte, err error)) {
 	v, release := h.view()
 	reply, durable, err := h.step(v, key, request)
@@ -122,13 +124,16 @@ func (h *handler) StartStep(key, request []byte, done func(reply []byte, err err
 	})
 }
 
-// step takes a step of a register. Unless durable is true, the reply is to be told when it is.
+// step applies a Paxos request to the acceptor for key. If durable is false, the caller must fsync
+// before it sends the reply.
 func (h *handler) step(v *ring.View, key, request []byte) (reply []byte, durable bool, err error) {
 	q, err := register.DecodeRequest(request)
 	if err != nil {
 		return nil, false, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
-	if err := h.clock.Observe(q.Ballot.Time); err != nil { // what it decides would expire values by that clock
+	// Reject a ballot from a clock that is too far ahead, because its proposer would expire values
+	// by that clock.
+	if err := h.clock.Observe(q.Ballot.Time); err != nil {
 		return nil, false, fmt.Errorf("ballot %v: %w: %w", q.Ballot, err, core.ErrRefused)
 	}
 	if h.registers.Lost() {
@@ -164,7 +169,7 @@ func (h *handler) StartOperate(deadline time.Time, key, operation []byte, done f
 
 // Keys implements transport.Handler.
 func (h *handler) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
-	if err := h.checkRebuilt(!r.Records); err != nil { // who compares asks for no records, who scans does
+	if err := h.checkRebuilt(!r.Records); err != nil { // scans request records; repairs do not
 		return nil, err
 	}
 	return h.data.Keys(r)

@@ -8,7 +8,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// TestKeepsNothing: a node from which nobody would take them keeps no hints, so who asked it to looks for another.
+// TestHintsRejectedWhileLeaving checks that a node that could not hand hints off later rejects
+// them, so that the coordinator tries another fallback.
 func TestHintsRejectedWhileLeaving(t *testing.T) {
 	h := &handler{canAcceptWrites: func() error { return core.ErrRefused }}
 	_, err := h.Put(t.Context(), &core.PutRequest{Key: []byte("k"), HintFor: 2})

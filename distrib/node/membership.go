@@ -20,8 +20,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// membershipServer is what a node tells others that start. It answers before the node itself is ready, and of their last starts
-// before it has found the cluster: of nodes that all start at once each needs the others.
+// membershipServer implements api.MembershipServer, which nodes use to find the cluster and to
+// follow a rebalance.
+//
+// It answers before this node is ready, and reports other nodes' incarnations even before this node
+// has found the cluster. Nodes that start at the same time depend on each other's answers.
 type membershipServer struct {
 	api.UnimplementedMembershipServer
 	*Node
@@ -34,18 +37,18 @@ func (s membershipServer) Hello(_ context.Context, r *api.HelloRequest) (*api.He
 	if v == nil && last == nil {
 		return response, nil
 	}
-	if v == nil { // what it knew when it was closed says of others' starts what it was told
+	if v == nil { // the cached topology is enough to report other nodes' incarnations
 		v = last
 	}
 	t := v.topology
 	if r.ClusterId != "" && r.ClusterId != t.ClusterID {
-		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, node %s is of cluster %s: look at its --join; a node moves to another cluster with an empty directory", t.ClusterID, r.Self.GetName(), r.ClusterId)
+		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, but node %s belongs to cluster %s: check that node's --join; to move a node to another cluster, start it with an empty directory", t.ClusterID, r.Self.GetName(), r.ClusterId)
 	}
 	response.ReapFloor = topology.ReapFloor(t)
 	var err error
 	if v != last {
 		if response.Topology, err = json.Marshal(t); err != nil {
-			return nil, status.Errorf(codes.Internal, "topology: %v", err)
+			return nil, status.Errorf(codes.Internal, "encode topology: %v", err)
 		}
 	}
 	if g := s.gossip.Load(); g != nil {
@@ -57,26 +60,27 @@ func (s membershipServer) Hello(_ context.Context, r *api.HelloRequest) (*api.He
 	}
 	store := s.store.Load()
 	if store == nil {
-		return nil, status.Errorf(codes.Unavailable, "node %s opens its store", s.cfg.Name)
+		return nil, status.Errorf(codes.Unavailable, "node %s is reopening its store", s.cfg.Name)
 	}
 	incarnation, err := recovery.PeerIncarnation(*store, m.ID)
 	if err == nil && r.Started {
 		err = recovery.RecordPeerIncarnation(*store, m.ID, r.Self.GetIncarnation())
 	}
 	if err != nil {
-		return nil, status.Errorf(codes.Internal, "run of node %s: %v", m.Name, err)
+		return nil, status.Errorf(codes.Internal, "read or record the incarnation of node %s: %v", m.Name, err)
 	}
 	response.KnownId, response.KnownIncarnation = m.ID, max(incarnation, m.Incarnation)
 	return response, nil
 }
 
-// helloReply is what a node answered to a hello.
+// helloReply is a peer's response to Hello, with the topology decoded.
 type helloReply struct {
 	*api.HelloResponse
-	topology *core.Topology // nil: it knows of none yet
+	topology *core.Topology // nil if the peer has not found its cluster yet
 }
 
-// hello says to the node at addr who this is. started: and that it has begun the run of self.
+// hello introduces this node to the node at addr. If started is true, the peer also records this
+// node's new incarnation.
 func (n *Node) hello(ctx context.Context, addr, cluster string, started bool) (*helloReply, error) {
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(n.cfg.credentials()))
 	if err != nil {
@@ -93,15 +97,15 @@ func (n *Node) hello(ctx context.Context, addr, cluster string, started bool) (*
 	if len(response.Topology) > 0 {
 		h.topology = &core.Topology{}
 		if err := json.Unmarshal(response.Topology, h.topology); err != nil {
-			return nil, fmt.Errorf("%s: topology: %w", addr, err)
+			return nil, fmt.Errorf("%s: decode topology: %w", addr, err)
 		}
 	}
 	return h, nil
 }
 
-// helloAll asks all of addrs at once.
+// helloAll calls hello on all addrs concurrently. It returns the replies and the joined errors.
 func (n *Node) helloAll(ctx context.Context, addrs []string, cluster string, started bool) (list []*helloReply, failed error) {
-	var mu sync.Mutex // guards what is returned
+	var mu sync.Mutex // guards list and errs
 	var errs []error
 	var all sync.WaitGroup
 	for _, addr := range addrs {
@@ -121,7 +125,8 @@ func (n *Node) helloAll(ctx context.Context, addrs []string, cluster string, sta
 	return list, errors.Join(errs...)
 }
 
-// newestTopology is the topology of the highest epoch among those heard, and of have; nil: there is none.
+// newestTopology returns the topology with the highest epoch among have and the replies, or nil if
+// there is none.
 func newestTopology(have *core.Topology, list []*helloReply) *core.Topology {
 	for _, h := range list {
 		if t := h.topology; t != nil && (have == nil || t.Epoch > have.Epoch) {
@@ -131,7 +136,8 @@ func newestTopology(have *core.Topology, list []*helloReply) *core.Topology {
 	return have
 }
 
-// peerAddrs are where to ask: the nodes of t and those that the operator names, this one left out.
+// peerAddrs returns the addresses of the other nodes in t, which may be nil, and of those in
+// Config.Join.
 func (n *Node) peerAddrs(t *core.Topology) (list []string) {
 	own := n.self.Load().Addr
 	add := func(addr string) {
@@ -152,7 +158,8 @@ func (n *Node) peerAddrs(t *core.Topology) (list []string) {
 	return list
 }
 
-// waitToRetry waits until it is time to ask again, and says what it waits for now and then.
+// waitToRetry sleeps before the next attempt of a startup step, and periodically logs the reason.
+// It returns an error if ctx is done first.
 func (n *Node) waitToRetry(ctx context.Context, attempt int, waiting string, cause error) error {
 	if attempt%25 == 0 {
 		n.cfg.Logger.Warn("starting: "+waiting, "error", cause)

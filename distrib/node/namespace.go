@@ -13,7 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Other nodes are asked for spreadTimeout, each spreadEvery, whether they know of a new namespace.
+// These are the time limit and the polling interval of awaitPropagation.
 const propagateTimeout, propagatePollInterval = 2 * time.Second, 20 * time.Millisecond
 
 func (n *Node) namespaces() core.Namespaces { return n.view().topology.Namespaces }
@@ -43,7 +43,8 @@ func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*
 	return namespaceToAPI(core.Namespace(ns)), nil
 }
 
-// awaitPropagation waits until the nodes that answer have the topology of v: else the first request in a new namespace might be told that there is none.
+// awaitPropagation waits until every reachable node has the topology of v. Otherwise the first
+// request for a new namespace could fail on a node that does not know it yet.
 func (n *Node) awaitPropagation(ctx context.Context, v *view) {
 	ctx, cancel := context.WithTimeout(ctx, propagateTimeout)
 	defer cancel()

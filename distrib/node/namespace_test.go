@@ -14,7 +14,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 )
 
-// TestNamespaces: what is made at one node holds at all of them at once, for the Go client, and after a start without the metadata.
+// TestNamespaces checks that a new namespace is immediately known to all nodes, works through the
+// Go client, and survives a restart without the metadata store.
 func TestNamespaces(t *testing.T) {
 	t.Parallel()
 	ctx, key := t.Context(), []byte("k")
@@ -51,7 +52,8 @@ func TestNamespaces(t *testing.T) {
 		if len(siblings) > 0 {
 			return append(siblings[0].Value.Data, 'b'), nil
 		}
-		_, err := kv.Put(ctx, key, []byte("a"), client.PutOptions{}) // another comes between, and must not be lost
+		// A concurrent write, which must not be lost.
+		_, err := kv.Put(ctx, key, []byte("a"), client.PutOptions{})
 		return []byte("b"), err
 	}, client.UpdateOptions{})
 	require.NoError(t, err)

@@ -1,23 +1,43 @@
-// Package node is a node of a cluster: it wires the parts of the distributed store together and serves them.
+// Package node runs a Cambium cluster node inside a Go program. The kvnode command is a thin
+// wrapper around it.
 //
-//	n, err := node.Start(ctx, node.Options{Name: "n1", Dir: dir, Listen: "127.0.0.1:7800", OpenStore: open, Join: seeds})
-//	n.Addr()                // where it serves api.KV and api.Cluster
-//	err = n.Close(ctx)      // refuses new work, finishes what is under way, closes the store
+//	n, err := node.Start(ctx, node.Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:7800"})
+//	if err != nil {
+//		return err
+//	}
+//	defer n.Close(ctx)
 //
-// # How a node starts
+// The first node creates a cluster, and further nodes join it through [Config.Join]. Each node
+// opens and closes its own storage engine. To read and write, connect to [Node.Addr] with package
+// client. To accept kvnode's flags, environment variables and configuration file, use [AddFlags]
+// and [LoadConfig].
 //
-// It opens its store, listens, finds its cluster (found.go, membership.go), takes its place there, and begins a run: a number
-// that no start of the node had before, which the metadata and the other nodes remember. distrib/internal/recovery says from that whether
-// the store is whose it should be and holds what it held: a node that comes back without its data, or with an old copy
-// of it, is refilled from the others before its reads count. Then all parts begin to work (parts.go), and what goes
-// on in the background (background.go).
+// All methods of [Node] are safe for concurrent use. A process may run several nodes, each with its
+// own directory and ports.
+//
+// # Startup
+//
+// [Start] performs these steps:
+//
+//  1. It opens the store and starts listening.
+//  2. It finds the cluster's topology in the metadata store, on other nodes or in its own
+//     directory. If there is none, it creates a cluster.
+//  3. It registers the node in the topology.
+//  4. It starts a new incarnation, a number that no earlier start of this node has used. The
+//     metadata store and the other nodes remember it.
+//  5. It starts serving, along with gossip, hinted handoff, repair and rebalancing.
+//
+// The incarnation lets a node detect that it has lost its data or was restored from an old copy.
+// Such a node rebuilds its data from the other replicas. Until then it accepts writes and
+// coordinates requests, but its own replica does not count toward read quorums.
 //
 // # Files
 //
-//	DIR/data           the store
-//	DIR/data.aside-N   a store that was put aside when run N had been its last
-//	DIR/meta           of the etcd member, where the node has one
-//	DIR/topology       the last ring metadata seen, so that a node starts without etcd
+//	DIR/data          the storage engine's directory
+//	DIR/meta          the embedded etcd member, if the node runs one
+//	DIR/topology      the latest topology, so that the node can start without etcd
+//	DIR/data.aside-N  a stale store from incarnation N, which the node no longer uses
+//	DIR/meta.aside-N  likewise, a stale etcd member
 package node
 
 import (
@@ -55,29 +75,29 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/transport"
 )
 
-// Node is a running node.
+// Node is a running cluster node. Create one with Start and stop it with Close.
 type Node struct {
 	cfg        Config
 	self       atomic.Pointer[core.Member]
 	views      viewHolder
-	cachedView atomic.Pointer[view] // of the file when it starts; nil: there was none
+	cachedView atomic.Pointer[view] // from the topology file at startup; nil if there was none
 	store      atomic.Pointer[store]
 	gossip     atomic.Pointer[gossip.Gossip]
 	faults     transport.Faults
-	startTime  time.Time // its start
+	startTime  time.Time
 
-	listenHost string // the IP that Options.Listen came to
+	listenHost string // the IP address that Config.Listen resolved to
 
 	stored      recovery.StoredState
 	decision    recovery.Decision
 	actorEpochs *replica.ActorEpochs
-	justJoined  bool // with this start
+	justJoined  bool // this start added the node to the topology
 	repairs     antientropy.RepairTracker
-	dirtyMarks  sync.WaitGroup // of late writes
+	dirtyMarks  sync.WaitGroup // goroutines started by onWrite
 	registers   *recovery.Registers
 	clock       *hlc.Clock
 	metaStore   *meta.Store
-	meta        *meta.Cache // of seats
+	meta        *meta.Cache // wraps metaStore
 
 	registry   *prometheus.Registry
 	operations *observe.Operations
@@ -85,24 +105,29 @@ type Node struct {
 	grpc       *grpc.Server
 	health     *health.Server
 	services   lazyServices
-	components *components // nil until it begins to serve
+	components *components // nil until startComponents has run
 	rebalancer atomic.Pointer[topology.Rebalancer]
 	conns      connPool
 	ready      atomic.Bool
-	left       atomic.Bool // the cluster
+	left       atomic.Bool // the node has been removed from the cluster
 	rebuild    atomic.Pointer[recovery.Rebuild]
 
-	topologyWake     chan struct{} // the topology may have changed
-	hintsWake        chan struct{} // a node may be back
+	topologyWake     chan struct{} // signals that the topology may have changed
+	hintsWake        chan struct{} // signals that a peer may be reachable again
 	cancelBackground context.CancelFunc
 	loops            sync.WaitGroup
 	serving          sync.WaitGroup
-	closers          []func() error // last first
+	closers          []func() error // run in reverse order
 	closing          sync.Once
 	closeErr         error
 }
 
-// Start returns when the node serves, or with an error where that fails or ctx ends before.
+// Start starts a node and returns when it is ready to serve clients. It waits as long as necessary
+// for the cluster to become reachable, or until ctx is done. ctx applies only to startup. Call
+// Close to stop the node.
+//
+// The error matches [ErrInvalidConfig] if cfg is invalid, and engine.ErrLocked if another node is
+// using cfg.Dir. If Start fails, it releases everything that it opened.
 func Start(ctx context.Context, cfg Config) (*Node, error) {
 	cfg, err := cfg.resolve()
 	if err != nil {
@@ -119,30 +144,32 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n.awaitRebuild(ctx)
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_SERVING)
 	v := n.view()
-	cfg.Logger.Info("node serves", "node", cfg.Name, "cluster", v.topology.ClusterID, "epoch", v.topology.Epoch, "addr", n.Addr(), "run", n.actorEpochs.Incarnation(), "refill", n.decision.Rebuild)
+	cfg.Logger.Info("node is serving", "node", cfg.Name, "cluster", v.topology.ClusterID, "epoch", v.topology.Epoch, "addr", n.Addr(), "incarnation", n.actorEpochs.Incarnation(), "rebuild", n.decision.Rebuild)
 	return n, nil
 }
 
-// view is the cluster as the node sees it now; nil until it is found.
+// view returns the node's current view of the cluster, or nil until findCluster has set one.
 func (n *Node) view() *view { return n.views.current.Load() }
 
-// Addr is the host:port of gRPC, as others are told.
+// Addr returns the advertised host:port of the node's gRPC server. Clients connect to it, and other
+// nodes join through it.
 func (n *Node) Addr() string { return n.self.Load().Addr }
 
-// ClusterID is that of the node's cluster.
+// ClusterID returns the ID of the node's cluster.
 func (n *Node) ClusterID() string { return n.view().topology.ClusterID }
 
-// Ready says why the node does not serve, nil where it does.
+// Ready returns nil while the node serves clients, and an error while it is starting or shutting
+// down. The /readyz endpoint reports the same.
 func (n *Node) Ready() error {
 	if !n.ready.Load() {
-		return errors.New("it is starting or being stopped")
+		return errors.New("the node is starting or shutting down")
 	}
 	return nil
 }
 
 func (n *Node) onClose(f func() error) { n.closers = append(n.closers, f) }
 
-// close undoes what the steps of the start have done.
+// close releases, in reverse order, the resources that the startup steps acquired.
 func (n *Node) close() (err error) {
 	for _, f := range slices.Backward(n.closers) {
 		err = errors.Join(err, f())
@@ -152,7 +179,7 @@ func (n *Node) close() (err error) {
 
 func (n *Node) dataDir() string { return filepath.Join(n.cfg.Dir, "data") }
 
-// openAndInspectStore opens the store and reads what it says of its node.
+// openAndInspectStore opens the store and reads the state of the node's previous incarnation.
 func (n *Node) openAndInspectStore(context.Context) error {
 	if err := os.MkdirAll(n.cfg.Dir, 0o700); err != nil {
 		return err
@@ -180,13 +207,13 @@ func (n *Node) openStore() error {
 	return nil
 }
 
-// listen serves what nodes that start need of each other; all else is refused until the node is ready.
+// listen starts the gRPC server. Until the node is ready, only earlyServices accept calls.
 func (n *Node) listen(context.Context) error {
 	l, err := net.Listen("tcp", n.cfg.Listen)
 	if err != nil {
 		return err
 	}
-	n.listenHost, _, _ = net.SplitHostPort(l.Addr().String()) // a listener has both
+	n.listenHost, _, _ = net.SplitHostPort(l.Addr().String()) // a listener's address always has a port
 	if n.cfg.Advertise == "" {
 		m := *n.self.Load()
 		m.Addr = l.Addr().String()
@@ -202,7 +229,7 @@ func (n *Node) listen(context.Context) error {
 		api.RegisterFaultsServer(n.grpc, &transport.FaultsService{Faults: &n.faults})
 	}
 	reflection.Register(n.grpc)
-	n.serving.Go(func() { _ = n.grpc.Serve(l) }) // it ends when the server is stopped
+	n.serving.Go(func() { _ = n.grpc.Serve(l) }) // Serve returns when the server is stopped
 	n.onClose(func() error {
 		n.grpc.Stop()
 		n.services.peer.Close()
@@ -218,7 +245,7 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 		// This replaces the codec in service.ServerOptions, which cannot encode peer messages.
 		grpc.ForceServerCodecV2(transport.ServerCodec(rpcutil.Codec{})),
 		grpc.StaticStreamWindowSize(transport.WindowBytes), grpc.StaticConnWindowSize(transport.WindowBytes),
-		grpc.WaitForHandlers(true), // the store is closed behind it
+		grpc.WaitForHandlers(true), // handlers must return before the store is closed
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, r any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 			if err := n.checkReady(info.FullMethod); err != nil {
 				return nil, err
@@ -238,19 +265,23 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 	return options
 }
 
-// earlyServices are the services that answer before the node is ready.
+// earlyServices lists the method prefixes that are served before the node is ready.
 var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Faults/", "/grpc."}
 
-// checkReady refuses a call that comes too early.
+// checkReady rejects a call to any other service while the node is not ready.
 func (n *Node) checkReady(method string) error {
 	if n.ready.Load() || slices.ContainsFunc(earlyServices, func(p string) bool { return len(method) > len(p) && method[:len(p)] == p }) {
 		return nil
 	}
-	return status.Errorf(codes.Unavailable, "node %s is starting or being stopped: try another", n.cfg.Name)
+	return status.Errorf(codes.Unavailable, "node %s is starting or shutting down: retry on another node", n.cfg.Name)
 }
 
-// Close lets work under way end for as long as ctx allows, tells the others, and closes the store. Another call waits for the
-// first, and returns what that does.
+// Close stops the node. It rejects new requests, waits for in-flight work, notifies the other nodes
+// and closes the store. The node remains a member of the cluster.
+//
+// If ctx is done before the in-flight work has finished, Close cancels that work and returns an
+// error, and the next Start recovers as it would after a crash. The node is fully closed in either
+// case. Further calls wait for the first call and return its result.
 func (n *Node) Close(ctx context.Context) error {
 	n.closing.Do(func() {
 		n.ready.Store(false)
@@ -267,5 +298,5 @@ const (
 	startRetryInterval = 200 * time.Millisecond
 )
 
-// leaveTimeout bounds how long a node that stops tells so.
+// leaveTimeout limits how long a stopping node spends announcing its shutdown through gossip.
 const leaveTimeout = 500 * time.Millisecond

@@ -27,8 +27,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
-// TestMain lets several clusters run at a time, since they wait more than they compute, and waits for what others' libraries
-// leave for some seconds after their end.
+// TestMain runs several clusters in parallel, because they mostly wait. It retries the goroutine
+// leak check, because etcd and memberlist leave goroutines running for a few seconds after they are
+// closed.
 func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "4"); err != nil {
 		panic(err)
@@ -43,16 +44,18 @@ func TestMain(m *testing.M) {
 	os.Exit(1)
 }
 
-// disks are stores in memory by directory. A directory that is moved, copied or removed takes its store along.
+// disks maps directories to in-memory stores. The mapping is a file in the directory, so it follows
+// the directory when that is moved, copied or removed.
 type disks struct {
 	mu     sync.Mutex // guards stores
 	stores []*storetest.Mem
-	left   *atomic.Int64 // of stores that are opened from now on
+	left   *atomic.Int64 // memStore.left for the stores that are opened from now on
 }
 
 type memStore struct {
 	*storetest.Mem
-	// left is how many changes are taken until the power is gone; nil: all.
+	// left is the number of writes that succeed before a simulated power failure. If it is nil, all
+	// writes succeed.
 	left *atomic.Int64
 }
 
@@ -61,7 +64,7 @@ func (memStore) DiskBytes() int64 { return 1 }
 
 func (m memStore) Apply(ops []core.Op, sync core.Sync) error {
 	if m.left != nil && m.left.Add(-1) < 0 {
-		return errors.New("the power is gone")
+		return errors.New("simulated power failure")
 	}
 	return m.Mem.Apply(ops, sync)
 }
@@ -89,23 +92,23 @@ func copyOf(t *testing.T, s *storetest.Mem) *storetest.Mem {
 	return saved
 }
 
-// testCluster is some nodes in this process.
+// testCluster is a cluster whose nodes run in this process.
 type testCluster struct {
 	t                 *testing.T
 	dir               string
-	host              string // the address of all its nodes
+	host              string // listen host of all nodes
 	disks             disks
 	nodes             map[string]*Node
 	addrs             map[string]string
-	etcd              []string // of the operator's
+	etcd              []string // endpoints of an external etcd
 	staleCheckTimeout time.Duration
-	adjust            func(*Config) // of nodes that start from now on; nil: nothing
+	adjust            func(*Config) // if not nil, applied to the Config of each node that starts
 }
 
 var clusters atomic.Int32
 
-// freshHost is a loopback address that no other cluster has, so that nobody takes the port of a node that is down. Only
-// Linux has them all.
+// freshHost returns a loopback address that no other test cluster uses, so that the port of a
+// stopped node stays free. Only Linux routes all of 127.0.0.0/8.
 func freshHost() string {
 	if runtime.GOOS != "linux" {
 		return "127.0.0.1"
@@ -130,7 +133,7 @@ func (c *testCluster) init(t *testing.T, n int) {
 	for i := range n {
 		c.start(fmt.Sprintf("n%d", i+1))
 	}
-	c.eventually("all reads count", func() bool {
+	c.eventually("all nodes are rebuilt", func() bool {
 		for _, n := range c.nodes {
 			if n.rebuildState() != recovery.RebuildNone {
 				return false
@@ -170,7 +173,7 @@ func (c *testCluster) start(name string) *Node {
 	return n
 }
 
-// startAll starts three nodes at once.
+// startAll starts three nodes concurrently.
 func (c *testCluster) startAll() {
 	c.t.Helper()
 	var started sync.WaitGroup
@@ -198,7 +201,7 @@ func (c *testCluster) stop(name string) {
 	delete(c.nodes, name)
 }
 
-// crash ends a node without a word.
+// crash stops a node without draining it or notifying its peers.
 func (c *testCluster) crash(name string) {
 	n := c.nodes[name]
 	n.ready.Store(false)
@@ -234,7 +237,7 @@ func (c *testCluster) values(name, key string) (list []string) {
 	return list
 }
 
-// holds reports whether a node itself holds a value, however it came there.
+// holds reports whether a node's own replica has the value.
 func (c *testCluster) holds(name, key, value string) bool {
 	record, err := c.nodes[name].components.data.Read([]byte(key))
 	require.NoError(c.t, err)
@@ -248,10 +251,11 @@ func (c *testCluster) holds(name, key, value string) bool {
 
 func (c *testCluster) eventually(condition string, f func() bool) {
 	c.t.Helper()
-	require.Eventually(c.t, f, 2*time.Minute, 20*time.Millisecond, condition) // of a busy machine
+	require.Eventually(c.t, f, 2*time.Minute, 20*time.Millisecond, condition) // allows for a busy machine
 }
 
-// TestCluster: three nodes serve; one that crashes is written for by the others, and gets that when it is back.
+// TestCluster runs three nodes and crashes one. The others must store hints for it and deliver them
+// when it returns.
 func TestCluster(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
@@ -261,9 +265,10 @@ func TestCluster(t *testing.T) {
 	c.put("n3", "a", "2", c.get("n3", "a"))
 	require.Equal(t, []string{"2"}, c.values("n1", "a"))
 
-	// For a node that has not answered for two seconds others keep a write as well: what came of those above must not count below.
+	// A replica that takes more than two seconds to respond also gets a hint. Wait for any such
+	// hints from the writes above, so that they are not counted below.
 	for _, n := range c.nodes {
-		c.eventually("nothing is on its way", func() bool {
+		c.eventually("no background writes or hints remain", func() bool {
 			return n.components.coordinator.Load().Background == 0 && len(n.components.hints.Backlogs()) == 0
 		})
 	}
@@ -272,13 +277,13 @@ func TestCluster(t *testing.T) {
 	for i := range 20 {
 		c.put("n1", fmt.Sprintf("k%d", i), "v", nil)
 	}
-	c.eventually("hints are kept", func() bool {
+	c.eventually("hints are stored", func() bool {
 		return len(c.nodes["n1"].components.hints.Backlogs())+len(c.nodes["n2"].components.hints.Backlogs()) > 0
 	})
 	incarnation := c.nodes["n1"].view().members[3].Incarnation
 	n3 := c.start("n3")
 	require.Equal(t, incarnation+1, n3.actorEpochs.Incarnation())
-	c.eventually("hints are handed over", func() bool {
+	c.eventually("hints are delivered", func() bool {
 		return len(c.nodes["n1"].components.hints.Backlogs())+len(c.nodes["n2"].components.hints.Backlogs()) == 0
 	})
 	for i := range 20 {
@@ -288,7 +293,8 @@ func TestCluster(t *testing.T) {
 	require.Equal(t, backlogs, c.hintTotals("n1", "n2"))
 }
 
-// hintTotals is how many writes keepers have kept for each other node, and handed over all.
+// hintTotals returns the number of hints that the given nodes have stored for each target. It
+// requires that all of them have been delivered.
 func (c *testCluster) hintTotals(nodes ...string) map[string]uint64 {
 	c.t.Helper()
 	n := map[string]uint64{}
@@ -303,7 +309,8 @@ func (c *testCluster) hintTotals(nodes ...string) map[string]uint64 {
 	return n
 }
 
-// TestLostData: a node whose directory was wiped is known, and refilled; one with an old copy is set aside.
+// TestLostData checks that a node moves an old copy of its store aside and rebuilds. It also checks
+// that a node with a wiped directory keeps its ID and rebuilds.
 func TestLostData(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
@@ -313,31 +320,31 @@ func TestLostData(t *testing.T) {
 	saved := copyOf(t, before)
 	c.start("n3")
 	c.put("n3", "a", "new", c.get("n3", "a"))
-	c.eventually("all have it", func() bool {
+	c.eventually("all replicas have the new value", func() bool {
 		return c.holds("n3", "a", "new") && c.holds("n1", "a", "new") && c.holds("n2", "a", "new")
 	})
 	c.stop("n3")
 
-	c.disks.stores[2] = saved // the copy of before
+	c.disks.stores[2] = saved // restore the old copy
 	n3 := c.start("n3")
 	require.Equal(t, recovery.Decision{MoveAside: true, Rebuild: recovery.RebuildFromAll, Dirty: true}, n3.decision)
-	require.EqualValues(t, 3+1024, n3.actorEpochs.Incarnation(), "above the two that others know, and as many as nobody may have been told of")
-	c.eventually("it is refilled", func() bool { return n3.rebuildState() == recovery.RebuildNone })
+	require.EqualValues(t, 3+1024, n3.actorEpochs.Incarnation(), "must skip the two known incarnations and any that were never announced")
+	c.eventually("n3 is rebuilt", func() bool { return n3.rebuildState() == recovery.RebuildNone })
 	require.True(t, c.holds("n3", "a", "new"))
 	require.DirExists(t, filepath.Join(c.dir, "n3", "data.aside-1"))
 
 	c.stop("n3")
 	require.NoError(t, os.RemoveAll(filepath.Join(c.dir, "n3")))
 	n3 = c.start("n3")
-	require.EqualValues(t, 4+2*1024, n3.actorEpochs.Incarnation(), "others know of those before")
+	require.EqualValues(t, 4+2*1024, n3.actorEpochs.Incarnation(), "must exceed the incarnations that the peers know")
 	require.EqualValues(t, 3, n3.self.Load().ID)
-	c.eventually("it is refilled", func() bool { return n3.rebuildState() == recovery.RebuildNone })
+	c.eventually("n3 is rebuilt", func() bool { return n3.rebuildState() == recovery.RebuildNone })
 	require.True(t, c.holds("n3", "a", "new"))
 	require.Equal(t, []string{"new"}, c.values("n3", "a"))
 }
 
-// TestCrashesAtStart: a node that lost its data crashes at each change that its start makes. Whatever it has written by then,
-// the next start works, and knows that it lacks something.
+// TestCrashesAtStart wipes a node and crashes it at each write of its startup. The next start must
+// always succeed and know that it needs a full rebuild.
 func TestCrashesAtStart(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 2)
@@ -354,32 +361,34 @@ func TestCrashesAtStart(t *testing.T) {
 			require.NoError(t, n.close())
 			return
 		}
-		require.ErrorContains(t, err, "the power is gone")
+		require.ErrorContains(t, err, "simulated power failure")
 		n2 := c.start("n2")
-		require.Equal(t, recovery.RebuildFromAll, n2.decision.Rebuild, "after %d changes", changes)
-		c.eventually("it is refilled", func() bool { return n2.rebuildState() == recovery.RebuildNone })
+		require.Equal(t, recovery.RebuildFromAll, n2.decision.Rebuild, "after %d writes", changes)
+		c.eventually("n2 is rebuilt", func() bool { return n2.rebuildState() == recovery.RebuildNone })
 		require.True(t, c.holds("n2", "a", "1"))
 		c.stop("n2")
 		require.NoError(t, n2.Close(t.Context()), "again")
 	}
 }
 
-// TestSeats: the metadata comes to run on three nodes, so it stands the loss of the founder, and a fourth node is let in.
+// TestEtcdSurvivesFirstNode checks that etcd grows to three members, so that a fourth node can join
+// after the first node has crashed.
 func TestEtcdSurvivesFirstNode(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
-	c.eventually("three members", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
+	c.eventually("etcd has three members", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
 	c.crash("n1")
 	delete(c.addrs, "n1")
 	n4 := c.start("n4")
 	v := n4.view()
 	require.Len(t, v.topology.Members, 3)
-	require.Equal(t, "n4", v.topology.Joining[0].Name, "it waits for a plan")
+	require.Equal(t, "n4", v.topology.Joining[0].Name, "n4 must wait for a rebalance plan")
 	c.put("n4", "a", "1", nil)
-	require.Equal(t, []string{"1"}, c.values("n2", "a"), "it serves though it holds nothing")
+	require.Equal(t, []string{"1"}, c.values("n2", "a"), "n4 must coordinate writes although it owns no data")
 }
 
-// TestWithoutMetadata: nodes come back without their etcd, from what they have on disk; who is not one of them must wait.
+// TestWithoutMetadata checks that existing nodes restart from their cached topology while etcd is
+// down, and that a new node cannot join.
 func TestWithoutMetadata(t *testing.T) {
 	t.Parallel()
 	etcd, err := meta.StartEmbedded(t.Context(), meta.EmbeddedOptions{Dir: t.TempDir(), Name: "etcd"})

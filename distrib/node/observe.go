@@ -13,10 +13,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 )
 
-// httpShutdownTimeout bounds how long a node that stops waits for answers over HTTP.
+// httpShutdownTimeout limits how long a stopping node waits for HTTP requests.
 const httpShutdownTimeout = time.Second
 
-// startHTTP serves health, metrics and profiles from before the node is ready until it is gone.
+// startHTTP creates the metrics registry and, if configured, starts the HTTP server. The server
+// also runs while the node is starting and draining.
 func (n *Node) startHTTP(context.Context) error {
 	n.registry = observe.NewRegistry()
 	n.operations = observe.NewOperations(n.registry)
@@ -42,8 +43,8 @@ func (n *Node) startHTTP(context.Context) error {
 	return nil
 }
 
-// advertisedAddr is where others reach what listens at addr: where that is all addresses of the machine, at the host of
-// the other one that they are told.
+// advertisedAddr returns the address at which other machines reach a listener on addr. If addr has
+// a wildcard host, it substitutes the host of advertised.
 func advertisedAddr(addr, advertised string) string {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil || !net.ParseIP(host).IsUnspecified() {
@@ -55,10 +56,10 @@ func advertisedAddr(addr, advertised string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// HTTPAddr is the host:port of health and metrics, as others are told; empty: there is none.
+// HTTPAddr returns the advertised host:port of the node's HTTP server, or "" if it has none.
 func (n *Node) HTTPAddr() string { return n.self.Load().HTTP }
 
-// registerMetrics adds what the parts know to the metrics.
+// registerMetrics registers the metrics of the components.
 func (n *Node) registerMetrics(p *components) {
 	s := observe.Sources{
 		Hints: func() (list []observe.Hints) {

@@ -15,7 +15,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 )
 
-// With certificates everything that a node listens at takes only those of the CA, and shows what the node does.
+// TestTLS checks that a node with certificates accepts only clients of its CA, and serves health
+// checks and metrics over HTTPS.
 func TestTLS(t *testing.T) {
 	t.Parallel()
 	ca := certs.Options{CA: t.TempDir()}
@@ -43,7 +44,7 @@ func TestTLS(t *testing.T) {
 	conn, err := grpc.NewClient(n1.Addr(), grpc.WithTransportCredentials(app.Client()))
 	require.NoError(t, err)
 	defer conn.Close()
-	c.eventually("a put", func() bool {
+	c.eventually("a put succeeds", func() bool {
 		_, err := api.NewKVClient(conn).Put(t.Context(), &api.PutRequest{Key: []byte("k"), Value: []byte("v"), Level: &api.Level{Consistency: api.Consistency_ALL}})
 		return err == nil
 	})

@@ -13,19 +13,20 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// restoreRegisters has a node that is new, or has lost its store, take part in the registers of its keys: package register says
-// why so. It ends once that is done.
+// restoreRegisters makes a node that is new, or has lost its store, a full Paxos acceptor for its
+// keys. It retries until that succeeds or ctx is done. Package register explains why the procedure
+// is safe.
 func (n *Node) restoreRegisters(ctx context.Context) {
 	lastErr := ""
 	for wait := tick / 20; n.registers.RejoinEpoch() != 0; wait = min(2*wait, tick) {
 		err := n.tryRestoreRegisters(ctx)
 		switch {
 		case err == nil:
-			n.cfg.Logger.Info("the node takes part in all registers of its keys", "epoch", n.epoch())
+			n.cfg.Logger.Info("the node is now a full Paxos acceptor for all its keys", "epoch", n.epoch())
 			return
-		case ctx.Err() == nil && err.Error() != lastErr: // said once
+		case ctx.Err() == nil && err.Error() != lastErr: // do not repeat the same error
 			lastErr = err.Error()
-			n.cfg.Logger.Info("registers are not restored yet", "error", err)
+			n.cfg.Logger.Info("Paxos registers are not restored yet; will retry", "error", err)
 		}
 		select {
 		case <-time.After(wait):
@@ -35,7 +36,8 @@ func (n *Node) restoreRegisters(ctx context.Context) {
 	}
 }
 
-// tryRestoreRegisters tries once.
+// tryRestoreRegisters makes one attempt to rejoin and to copy all of the node's registers from the
+// other replicas.
 func (n *Node) tryRestoreRegisters(ctx context.Context) error {
 	if n.registers.Lost() {
 		if err := n.rejoin(ctx); err != nil {
@@ -43,7 +45,7 @@ func (n *Node) tryRestoreRegisters(ctx context.Context) error {
 		}
 	}
 	own, _ := n.segments(antientropy.TokenRange{Last: math.MaxUint64})
-	fenced := map[uint64]error{} // why a node cannot be copied from, by those asked
+	fenced := map[uint64]error{} // result of checkFenced for each node checked so far
 	for _, s := range own {
 		if err := n.copyRegisters(ctx, s, fenced); err != nil {
 			return err
@@ -55,7 +57,8 @@ func (n *Node) tryRestoreRegisters(ctx context.Context) error {
 	return n.registers.MarkRestored()
 }
 
-// rejoin begins an epoch of which no proposer has heard from this node before. That in which it has joined is one.
+// rejoin records an epoch in which no proposer can have received a reply from the node's lost
+// state. It starts a new epoch, unless the node has just joined the cluster, which started one.
 func (n *Node) rejoin(ctx context.Context) error {
 	if !n.justJoined {
 		err := n.updateTopology(ctx, func(t *core.Topology) *core.Topology {
@@ -64,13 +67,14 @@ func (n *Node) rejoin(ctx context.Context) error {
 			return &next
 		})
 		if err != nil {
-			return fmt.Errorf("begin an epoch: %w", err)
+			return fmt.Errorf("start a new topology epoch: %w", err)
 		}
 	}
 	return n.registers.Rejoin(n.epoch())
 }
 
-// copyRegisters takes over what others have accepted of a stretch, from so many of its owners that nothing decided can be missing.
+// copyRegisters copies the acceptor state of a segment from the other replicas. It needs enough of
+// them to intersect every majority, so that no decided value can be missed.
 func (n *Node) copyRegisters(ctx context.Context, s ring.Segment, fenced map[uint64]error) error {
 	var missing error
 	left := len(s.Nodes) - len(s.Nodes)/2
@@ -102,7 +106,8 @@ func (n *Node) copyRegisters(ctx context.Context, s ring.Segment, fenced map[uin
 	return nil
 }
 
-// checkFenced says why another node may still take requests of before this one came back; nil: it does not.
+// checkFenced returns an error if another node may still be running operations from before this
+// node's rejoin epoch.
 func (n *Node) checkFenced(ctx context.Context, id uint64) error {
 	v := n.view()
 	m := v.members[id]
@@ -111,9 +116,9 @@ func (n *Node) checkFenced(ctx context.Context, id uint64) error {
 	r, err := n.queryStage(ctx, m, &api.StageRequest{ClusterId: v.topology.ClusterID, Epoch: v.topology.Epoch})
 	switch since := n.registers.RejoinEpoch(); {
 	case err != nil:
-		return fmt.Errorf("%s does not say which epoch it has: %w", m.Name, err)
+		return fmt.Errorf("query the epoch of node %s: %w", m.Name, err)
 	case r.OldestEpoch < since:
-		return fmt.Errorf("%s has operations of epoch %d under way, this node came back in %d", m.Name, r.OldestEpoch, since)
+		return fmt.Errorf("node %s still has in-flight operations from epoch %d, which precedes this node's rejoin epoch %d", m.Name, r.OldestEpoch, since)
 	}
 	return nil
 }

@@ -16,17 +16,17 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// operate carries out a linearizable operation at a node.
+// operate runs one linearizable operation on a node.
 func (c *testCluster) operate(name, key string, op register.Operation) (*linear.Result, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 	defer cancel()
 	return c.nodes[name].components.linear.Operate(ctx, []byte(key), op)
 }
 
-// linear carries one out until it succeeds, and returns the values that are there then.
+// linear retries a linearizable operation until it succeeds, and returns the resulting values.
 func (c *testCluster) linear(name, key string, op register.Operation) (list []string) {
 	c.t.Helper()
-	c.eventually(fmt.Sprintf("an operation on %s", key), func() bool {
+	c.eventually(fmt.Sprintf("an operation on %s succeeds", key), func() bool {
 		r, err := c.operate(name, key, op)
 		if err != nil {
 			c.t.Log(err)
@@ -49,10 +49,10 @@ func swap(n byte, expect, value string) register.Operation {
 	return o
 }
 
-// awaitRegisters waits until all nodes take part in all registers.
+// awaitRegisters waits until every node is a full acceptor.
 func (c *testCluster) awaitRegisters() {
 	c.t.Helper()
-	c.eventually("all take part in registers", func() bool {
+	c.eventually("all nodes have restored their registers", func() bool {
 		for _, n := range c.nodes {
 			if n.registers.RejoinEpoch() != 0 {
 				return false
@@ -62,7 +62,8 @@ func (c *testCluster) awaitRegisters() {
 	})
 }
 
-// TestRegisters: linearizable operations at any node, and a node that crashes comes back with what it had accepted.
+// TestRegisters runs linearizable operations on every node, and checks that a crashed node keeps
+// its acceptor state.
 func TestRegisters(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
@@ -72,23 +73,24 @@ func TestRegisters(t *testing.T) {
 	r, err := c.operate("n3", "k", swap(3, "a", "c"))
 	require.NoError(t, err)
 	require.Equal(t, register.Mismatch, r.Verdict)
-	c.eventually("it is learned", func() bool { return c.holds("n1", "k", "b") && c.holds("n2", "k", "b") && c.holds("n3", "k", "b") })
+	c.eventually("all replicas have the decided value", func() bool { return c.holds("n1", "k", "b") && c.holds("n2", "k", "b") && c.holds("n3", "k", "b") })
 	c.crash("n3")
 	require.Equal(t, []string{"c"}, c.linear("n1", "k", swap(4, "b", "c")))
 	n3 := c.start("n3")
-	require.Zero(t, n3.registers.RejoinEpoch(), "it has forgotten nothing")
+	require.Zero(t, n3.registers.RejoinEpoch(), "a crash must not lose acceptor state")
 	require.Equal(t, []string{"d"}, c.linear("n3", "k", swap(5, "c", "d")))
 	c.crash("n1")
 	require.Equal(t, []string{"d"}, c.linear("n2", "k", register.Operation{}))
 }
 
-// TestReplacedNodeForgetsNothing: a value was accepted by two nodes, of which one loses its store and the other can not be reached. The
-// two that are left are a majority, and know nothing of it: they must not say so.
+// TestReplacedNodeForgetsNothing has two nodes accept a value. One then loses its store, and the
+// other becomes unreachable. The two reachable nodes form a majority without the value, and must
+// not report the key as absent.
 func TestReplacedNodeForgetsNothing(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.awaitRegisters()
-	c.eventually("three members keep the metadata", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
+	c.eventually("etcd has three members", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
 	c.nodes["n2"].faults.Set([]string{"n1", "n3"}, []string{"n1", "n3"}, 0)
 	require.Equal(t, []string{"a"}, c.linear("n1", "k", swap(1, "", "a")))
 	c.nodes["n1"].faults.Set([]string{"n2", "n3"}, []string{"n2", "n3"}, 0)
@@ -102,17 +104,18 @@ func TestReplacedNodeForgetsNothing(t *testing.T) {
 		r, err := c.operate("n2", "k", register.Operation{})
 		require.Error(t, err, "%v", r)
 	}
-	require.NotZero(t, n3.registers.RejoinEpoch(), "it waits for n1")
+	require.NotZero(t, n3.registers.RejoinEpoch(), "n3 must wait for n1")
 
 	c.nodes["n1"].faults.Set(nil, nil, 0)
 	require.Equal(t, []string{"a"}, c.linear("n2", "k", register.Operation{}))
 	c.awaitRegisters()
 	c.crash("n1")
-	require.Equal(t, []string{"b"}, c.linear("n2", "k", swap(2, "a", "b")), "n3 holds it now")
-	require.Greater(t, c.nodes["n2"].epoch(), uint64(3), "an epoch began for n3")
+	require.Equal(t, []string{"b"}, c.linear("n2", "k", swap(2, "a", "b")), "n3 must have copied the value")
+	require.Greater(t, c.nodes["n2"].epoch(), uint64(3), "n3 must have started a new epoch")
 }
 
-// TestOldestEpochIsTold: as long as something goes on under an older view, others are told of that one, and may refuse it.
+// TestOldestEpochIsSent checks that a node sends the epoch of its oldest in-flight operation, so
+// that peers can reject stale requests.
 func TestOldestEpochIsSent(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
@@ -128,5 +131,5 @@ func TestOldestEpochIsSent(t *testing.T) {
 	require.Greater(t, n.epoch(), was)
 	require.Equal(t, was, n.oldestEpoch())
 	release()
-	c.eventually("what began before has ended", func() bool { return n.oldestEpoch() == n.epoch() })
+	c.eventually("the old view is released", func() bool { return n.oldestEpoch() == n.epoch() })
 }

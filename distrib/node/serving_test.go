@@ -36,7 +36,7 @@ func (c *testCluster) client() *client.Client {
 	return kv
 }
 
-// TestHealth: who watches a node hears that it waits for its cluster, that it serves, and that it stops.
+// TestHealth watches the gRPC health service while a node waits for its cluster, serves and stops.
 func TestHealth(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 0)
@@ -73,7 +73,7 @@ func TestHealth(t *testing.T) {
 	require.NoError(t, <-ended)
 }
 
-// TestReflection: a tool without the .proto files finds the services, and a description of each.
+// TestReflection checks that a tool without the .proto files can list and describe the services.
 func TestReflection(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
@@ -95,11 +95,13 @@ func TestReflection(t *testing.T) {
 	require.Subset(t, names, []string{"cambium.v1.KV", "cambium.v1.Cluster", "grpc.health.v1.Health"})
 }
 
-// TestLargestValue: 10 MiB that do not compress go from the client to the engines of three nodes and back; a byte more does not.
-// It runs alone, since a get waits two seconds for a node.
+// TestLargestValue writes and reads an incompressible 10 MiB value on three nodes with real
+// engines, and checks that one more byte is rejected. It does not run in parallel, because a get
+// waits only two seconds for a replica.
 func TestLargestValue(t *testing.T) {
 	length := 10 << 20
-	if testing.Short() { // under the race detector 10 MiB hold the one process up until its nodes take each other for dead
+	// Under the race detector, 10 MiB stall the process until the nodes consider each other down.
+	if testing.Short() {
 		length = 256 << 10
 	}
 	c := &testCluster{adjust: func(o *Config) { o.Memory, o.hooks.openStore = 256<<20, nil }}
@@ -108,7 +110,7 @@ func TestLargestValue(t *testing.T) {
 	kv, random := c.client(), rand.NewChaCha8([32]byte{})
 	for _, consistency := range []client.Consistency{client.All, client.Linearizable} {
 		key, level, more := []byte(consistency.String()), client.Level{Consistency: consistency}, make([]byte, 10<<20+1)
-		_, _ = random.Read(more) // it never fails
+		_, _ = random.Read(more) // never fails
 		value := more[:length]
 		_, err := kv.Put(t.Context(), key, value, client.PutOptions{Level: level})
 		require.NoError(t, err)
@@ -118,16 +120,16 @@ func TestLargestValue(t *testing.T) {
 		require.NoError(t, err)
 		got, err := item.Value()
 		require.NoError(t, err)
-		require.True(t, bytes.Equal(value, got), "%s: other bytes, %d of them", key, len(got))
+		require.True(t, bytes.Equal(value, got), "%s: read a different value of %d bytes", key, len(got))
 		require.Equal(t, consistency == client.Linearizable, item.Linearizable)
 		for name := range c.nodes {
-			c.eventually(name+" holds it", func() bool { return c.holds(name, string(key), string(value)) })
+			c.eventually(name+" has the value", func() bool { return c.holds(name, string(key), string(value)) })
 		}
 	}
 }
 
-// TestClockBeyondTheBound: a node whose clock leaps ahead decides nothing, so no value expires by it, and it carries no other
-// clock away.
+// TestClockTooFarAhead checks that a node whose clock jumps ahead cannot decide anything. No value
+// expires by that clock, and the other nodes' clocks do not follow it.
 func TestClockTooFarAhead(t *testing.T) {
 	t.Parallel()
 	const leap = 1000 * hlc.MaxAhead
@@ -135,21 +137,21 @@ func TestClockTooFarAhead(t *testing.T) {
 	c := newTestCluster(t, 2)
 	c.adjust = func(o *Config) { o.hooks.now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) } }
 	c.start("n3")
-	c.eventually("n1 knows all", func() bool { return len(c.nodes["n1"].view().topology.Members) == 3 })
+	c.eventually("n1 sees three members", func() bool { return len(c.nodes["n1"].view().topology.Members) == 3 })
 	c.awaitRegisters()
 	kv, key := c.client(), "k"
 	for owners, _ := kv.Where([]byte(key)); owners[0] != "n3"; owners, _ = kv.Where([]byte(key)) {
-		key += "k" // until n3 proposes for it
+		key += "k" // find a key for which n3 is the proposer
 	}
 	lease := swap(1, "", "mine")
 	lease.Value.Expires = time.Now().Add(leap / 2).UnixMilli()
-	c.linear("n3", key, lease) // it has the promise for its next ballot now
+	c.linear("n3", key, lease) // n3 now holds the promise for its next ballot
 
 	ahead.Store(int64(leap))
-	for try := range byte(2) { // with that promise, and without
+	for try := range byte(2) { // first with that promise, then without
 		var err error
-		c.eventually("it is answered", func() bool {
-			_, err = c.operate("n3", key, swap(2+try, "", "stolen")) // by its clock the key is absent
+		c.eventually("the operation gets a definite response", func() bool {
+			_, err = c.operate("n3", key, swap(2+try, "", "stolen")) // by n3's clock the key has expired
 			return err == nil || strings.Contains(err.Error(), "clock")
 		})
 		require.ErrorContains(t, err, "check time synchronization")

@@ -11,12 +11,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// view is the cluster as a node sees it: one topology and what follows from it. It does not change.
+// view is an immutable snapshot of the cluster: one topology and the data derived from it.
 type view struct {
 	topology *core.Topology
-	revision int64 // of the metadata store; 0: another node told it
+	revision int64 // metadata store revision, or 0 if the topology did not come from the store
 	keys     *ring.View
-	members  map[uint64]core.Member // joining ones too
+	members  map[uint64]core.Member // by ID, including joining nodes
 }
 
 func newView(t *core.Topology, revision int64) (*view, error) {
@@ -31,18 +31,19 @@ func newView(t *core.Topology, revision int64) (*view, error) {
 	}
 	var err error
 	if v.keys, err = topology.ViewOf(t); err != nil {
-		return nil, fmt.Errorf("ring of epoch %d: %w", t.Epoch, err)
+		return nil, fmt.Errorf("build the ring for epoch %d: %w", t.Epoch, err)
 	}
 	return v, nil
 }
 
-// viewHolder is the last view of a node. What operations hold is the mover's.
+// viewHolder holds a node's latest view. Operations pin their key placement through the Rebalancer
+// instead.
 type viewHolder struct {
 	current atomic.Pointer[view] // nil until the cluster is found
-	mu      sync.Mutex           // guards the change of last
+	mu      sync.Mutex           // serializes update
 }
 
-// update makes v the last view, unless a newer one is.
+// update makes v the current view if it is newer.
 func (s *viewHolder) update(v *view) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -52,13 +53,13 @@ func (s *viewHolder) update(v *view) {
 	}
 }
 
-// isRemoved reports whether a node is not of the cluster.
+// isRemoved reports whether the node with the given ID is absent from the cluster.
 func (v *view) isRemoved(id uint64) bool {
 	_, ok := v.members[id]
 	return !ok
 }
 
-// byName is the node of a name.
+// byName returns the member with the given name.
 func (v *view) byName(name string) (core.Member, bool) {
 	for _, m := range v.members {
 		if m.Name == name {
@@ -68,7 +69,7 @@ func (v *view) byName(name string) (core.Member, bool) {
 	return core.Member{}, false
 }
 
-// displayName is a node's for people.
+// displayName returns a node's name, or "node ID" if the node is unknown.
 func (v *view) displayName(id uint64) string {
 	if m, ok := v.members[id]; ok {
 		return m.Name
@@ -76,7 +77,7 @@ func (v *view) displayName(id uint64) string {
 	return fmt.Sprintf("node %d", id)
 }
 
-// others are all nodes but one.
+// others returns all members and joining nodes except the one with the given ID.
 func (v *view) others(id uint64) (list []core.Member) {
 	for _, m := range slices.Concat(v.topology.Members, v.topology.Joining) {
 		if m.ID != id {

@@ -56,22 +56,22 @@ func (c *cuts) set(to, from string) {
 type member struct {
 	*gossip.Gossip
 	cuts     *cuts
-	notified *failureDetector
+	notified *livenessLog
 }
 
 // livenessLog records the latest liveness that OnChange reported for each peer.
-type failureDetector struct {
+type livenessLog struct {
 	mu   sync.Mutex // guards last
 	last map[uint64]core.Liveness
 }
 
-func (o *failureDetector) changed(node uint64, l core.Liveness) {
+func (o *livenessLog) changed(node uint64, l core.Liveness) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.last[node] = l
 }
 
-func (o *failureDetector) status(node uint64) core.Liveness {
+func (o *livenessLog) status(node uint64) core.Liveness {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.last[node]
@@ -79,7 +79,7 @@ func (o *failureDetector) status(node uint64) core.Liveness {
 
 func start(t *testing.T, id uint64, cluster string, seeds ...string) member {
 	t.Helper()
-	m := member{cuts: &cuts{}, notified: &failureDetector{last: map[uint64]core.Liveness{}}}
+	m := member{cuts: &cuts{}, notified: &livenessLog{last: map[uint64]core.Liveness{}}}
 	var err error
 	m.Gossip, err = gossip.Start(gossip.Options{
 		ClusterID: cluster, Node: id, Name: fmt.Sprintf("n%d", id), Bind: "127.0.0.1:0", Seeds: seeds, Faults: m.cuts,

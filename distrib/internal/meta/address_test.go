@@ -12,11 +12,11 @@ import (
 
 func TestMemberListenAddress(t *testing.T) {
 	for _, c := range []struct {
-		why, seat string
-		now       Address
-		tls       TLS
-		listen    string
-		asAsked   bool
+		desc, memberJSON string
+		now              Address
+		tls              TLS
+		listen           string
+		asAsked          bool
 	}{
 		{"a member without ListenHost listens on its advertised host", `{"ClientURL":"http://10.0.0.1:5"}`, Address{ListenHost: "10.0.0.1"}, TLS{}, "http://10.0.0.1:5", true},
 		{"it keeps that host when the node moves", `{"ClientURL":"http://10.0.0.1:5"}`, Address{ListenHost: "10.0.0.2"}, TLS{}, "http://10.0.0.1:5", false},
@@ -25,11 +25,11 @@ func TestMemberListenAddress(t *testing.T) {
 		{"a plaintext member does not follow a node that now has TLS", `{"ClientURL":"http://db1:5","ListenHost":"127.0.0.1"}`, Address{"::", "db1", 5, 0}, TLS{CA: "ca"}, "http://127.0.0.1:5", false},
 	} {
 		var s memberConfig
-		require.NoError(t, json.Unmarshal([]byte(c.seat), &s))
+		require.NoError(t, json.Unmarshal([]byte(c.memberJSON), &s))
 		o := EmbeddedOptions{Address: c.now.withDefaults(), TLS: c.tls}
 		b, err := s.bind(s.ClientURL, o)
 		require.NoError(t, err)
-		require.Equal(t, []any{s.ClientURL, c.listen, c.asAsked}, []any{b.advertised.String(), b.listen.String(), b.matchesOptions(o, c.now.ClientPort)}, c.why)
+		require.Equal(t, []any{s.ClientURL, c.listen, c.asAsked}, []any{b.advertised.String(), b.listen.String(), b.matchesOptions(o, c.now.ClientPort)}, c.desc)
 	}
 }
 

@@ -65,7 +65,8 @@ func (f StoredState) IsStale(info ClusterInfo) bool {
 	return f.Incarnation < info.Incarnation || 0 < f.Epoch && f.Epoch < info.ReapFloor
 }
 
-// Decide says how a node of a name starts, from what its store says and what others know.
+// Decide compares the stored state with the cluster's record of the named node. It returns an error
+// if the node must not start with this store.
 func Decide(stored StoredState, name string, info ClusterInfo) (Decision, error) {
 	empty := Decision{}
 	if info.HasPeers {
@@ -73,17 +74,17 @@ func Decide(stored StoredState, name string, info ClusterInfo) (Decision, error)
 	}
 	switch id := stored.Identity; {
 	case id == nil && stored.Incarnation > 0:
-		return Decision{}, fmt.Errorf("the store has been started %d times but does not say whose it is: it is damaged; put it aside, and the node is refilled from the others", stored.Incarnation)
+		return Decision{}, fmt.Errorf("the store is corrupt: it is at incarnation %d but has no node identity; move the data directory away, and the node will rebuild from the other replicas", stored.Incarnation)
 	case id == nil:
-		return empty, nil // new, or it comes back without its data
+		return empty, nil // a new node, or one that lost its data
 	case id.ClusterID != info.ClusterID:
-		return Decision{}, fmt.Errorf("the store is of cluster %s, this is %s: a node moves to another cluster with an empty directory", id.ClusterID, info.ClusterID)
+		return Decision{}, fmt.Errorf("the store belongs to cluster %s, not cluster %s: to move a node to another cluster, start it with an empty directory", id.ClusterID, info.ClusterID)
 	case id.Name != name:
-		return Decision{}, fmt.Errorf("the store is node %s's, this is to be %s: start it as %s, or with an empty directory", id.Name, name, id.Name)
+		return Decision{}, fmt.Errorf("the store belongs to node %s, not %s: start the node with the name %s, or use an empty directory", id.Name, name, id.Name)
 	case info.ID == 0:
-		return Decision{}, fmt.Errorf("node %s was taken out of cluster %s: to come back it needs an empty directory", name, info.ClusterID)
+		return Decision{}, fmt.Errorf("node %s was removed from cluster %s: to rejoin, start it with an empty directory", name, info.ClusterID)
 	case id.ID != info.ID:
-		return Decision{}, fmt.Errorf("the store is of node number %d, the cluster knows %s as %d: another node has taken that name", id.ID, name, info.ID)
+		return Decision{}, fmt.Errorf("the store belongs to node ID %d, but the cluster knows %s as ID %d: another node has taken that name", id.ID, name, info.ID)
 	case stored.IsStale(info):
 		empty.MoveAside = true
 		return empty, nil

@@ -27,9 +27,10 @@ func (c *testCluster) cluster(name string) api.ClusterClient {
 	return api.NewClusterClient(conn)
 }
 
-// members are those of the cluster as a node sees it, once no change is under way.
+// members waits until a node sees no rebalance in progress, and returns the member names in its
+// view.
 func (c *testCluster) members(at string) (names []string) {
-	c.eventually("the change ends", func() bool {
+	c.eventually("the rebalance ends", func() bool {
 		t := c.nodes[at].view().topology
 		return t.Change == nil
 	})
@@ -39,7 +40,7 @@ func (c *testCluster) members(at string) (names []string) {
 	return names
 }
 
-// change plans a change at one node and commits it at another.
+// change plans a topology change on one node and commits it on another.
 func (c *testCluster) change(at, other string, changes ...*api.Change) (p *api.PlanResponse) {
 	c.t.Helper()
 	var committed *api.CommitResponse
@@ -49,17 +50,17 @@ func (c *testCluster) change(at, other string, changes ...*api.Change) (p *api.P
 		require.NoError(c.t, err)
 		committed, err = c.cluster(other).Commit(c.t.Context(), &api.CommitRequest{Id: p.Id})
 		if status.Code(err) == codes.Aborted {
-			return false // a node took a seat of the ring metadata since: plan again
+			return false // the etcd membership changed in the meantime, so plan again
 		}
 		require.NoError(c.t, err)
 		return true
 	})
-	c.eventually("all hear of it", func() bool { return c.nodes[at].view().topology.Epoch >= committed.Epoch })
+	c.eventually("the planning node has the new epoch", func() bool { return c.nodes[at].view().topology.Epoch >= committed.Epoch })
 	return p
 }
 
-// TestJoinAndLeave: a fourth node is given what it owns then, and the first gives what it had to the others, while it is
-// read and written; one is killed meanwhile.
+// TestJoinAndLeave adds a fourth node and then removes the first, with reads and writes in between.
+// One node crashes during the second rebalance.
 func TestJoinAndLeave(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
@@ -76,12 +77,12 @@ func TestJoinAndLeave(t *testing.T) {
 	status, err := c.cluster("n1").Status(t.Context(), &api.StatusRequest{})
 	require.NoError(t, err)
 	require.InDelta(t, time.Now().UnixMilli(), status.Members[0].SinceMs, float64(time.Hour.Milliseconds()))
-	if status.Transition != nil { // it may be over
+	if status.Transition != nil { // the rebalance may already have finished
 		require.Equal(t, p.Id, status.Transition.Id)
 		require.Equal(t, p.Bytes, status.Transition.BytesPlanned)
 	}
 	require.Equal(t, []string{"n1", "n2", "n3", "n4"}, c.members("n2"))
-	c.eventually("its reads count", func() bool { return n4.rebuildState() == recovery.RebuildNone })
+	c.eventually("n4 is rebuilt", func() bool { return n4.rebuildState() == recovery.RebuildNone })
 	held := 0
 	for i := range keys {
 		if c.holds("n4", fmt.Sprintf("k%d", i), "v") {
@@ -96,26 +97,26 @@ func TestJoinAndLeave(t *testing.T) {
 	c.put("n2", "meanwhile", "w", c.get("n2", "meanwhile"))
 	c.start("n3")
 	require.Equal(t, []string{"n2", "n3", "n4"}, c.members("n4"))
-	require.False(t, meta.HasMember(c.nodes["n1"].metaDir()), "it has given its seat up before it left")
-	c.eventually("it follows the ring metadata no more", c.nodes["n1"].left.Load)
+	require.False(t, meta.HasMember(c.nodes["n1"].metaDir()), "n1 must leave etcd before it leaves the cluster")
+	c.eventually("n1 stops watching the metadata", c.nodes["n1"].left.Load)
 	c.stop("n1")
 	delete(c.addrs, "n1")
 	for i := range keys {
 		key := fmt.Sprintf("k%d", i)
 		require.Equal(t, []string{"v"}, c.values("n3", key))
-		c.eventually("all hold "+key, func() bool { return c.holds("n2", key, "v") && c.holds("n3", key, "v") && c.holds("n4", key, "v") })
+		c.eventually("all replicas have "+key, func() bool { return c.holds("n2", key, "v") && c.holds("n3", key, "v") && c.holds("n4", key, "v") })
 	}
 	require.Equal(t, []string{"w"}, c.values("n3", "meanwhile"))
 	require.False(t, slices.ContainsFunc(c.nodes["n2"].view().topology.Members, func(m core.Member) bool { return m.Name == "n1" }))
 }
 
-// TestAbort: a join that waits for its newcomer is undone by another node than has begun it.
+// TestAbort starts a join that waits for a crashed node, and aborts it through a different node.
 func TestAbort(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.put("n1", "k", "v", nil)
 	c.start("n4")
-	c.eventually("three have the metadata", c.hasThreeEtcdMembers)
+	c.eventually("etcd has three members", c.hasThreeEtcdMembers)
 	c.crash("n4")
 	p := c.change("n1", "n1", &api.Change{Kind: "join", Node: "n4"})
 	_, err := c.cluster("n2").Abort(t.Context(), &api.AbortRequest{Id: "other"})
@@ -126,15 +127,15 @@ func TestAbort(t *testing.T) {
 	require.Equal(t, []string{"v"}, c.values("n3", "k"))
 }
 
-// TestWrittenForOthers: a node compares also what it does not hold, where a write that it did for a client may not have
-// reached all who do.
+// TestRepairOfUnownedRange checks that a node also repairs dirty ranges that it does not replicate.
+// It may have coordinated a write there that missed some replicas.
 func TestRepairOfUnownedRange(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	n4 := c.start("n4")
 	c.change("n2", "n3", &api.Change{Kind: "join", Node: "n4"})
 	require.Len(t, c.members("n2"), 4)
-	c.eventually("n4 has nothing to compare", func() bool { return c.members("n4") != nil && n4.components.dirty.Count() == 0 })
+	c.eventually("n4 has no dirty ranges", func() bool { return c.members("n4") != nil && n4.components.dirty.Count() == 0 })
 	key, names := "", []string(nil)
 	for i := 0; names == nil; i++ {
 		key = fmt.Sprintf("k%d", i)
@@ -150,6 +151,6 @@ func TestRepairOfUnownedRange(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, n4.components.dirty.Mark(ring.TokenOf([]byte(key)).Hi))
 	for _, name := range names {
-		c.eventually(name+" has it", func() bool { return c.holds(name, key, "v") })
+		c.eventually(name+" has the value", func() bool { return c.holds(name, key, "v") })
 	}
 }

@@ -23,8 +23,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// findCluster finds the topology: in the metadata, where that does not answer in what other nodes say, or on
-// disk. A node that is told of none, and has none, founds.
+// findCluster opens the metadata store and sets the node's first view. It prefers the topology in
+// the metadata store. If the store is unavailable, it uses the newest topology from the other nodes
+// or from the cache file. If there is no topology anywhere, it creates a new cluster.
 func (n *Node) findCluster(ctx context.Context) error {
 	path := filepath.Join(n.cfg.Dir, "topology")
 	last := meta.ReadCached(path)
@@ -42,7 +43,7 @@ func (n *Node) findCluster(ctx context.Context) error {
 	}
 	best := newestTopology(last, replies)
 	if n.stored.Identity != nil && best == nil && len(n.cfg.Etcd) == 0 && !meta.HasMember(n.metaDir()) {
-		return fmt.Errorf("%s holds data of node %s of cluster %s, but no ring metadata: name some of its nodes (join)", n.cfg.Dir, n.stored.Identity.Name, n.stored.Identity.ClusterID)
+		return fmt.Errorf("%s has the data of node %s of cluster %s, but no cluster metadata: set join to the addresses of some nodes of that cluster", n.cfg.Dir, n.stored.Identity.Name, n.stored.Identity.ClusterID)
 	}
 	o := meta.Options{Dir: n.metaDir(), Name: n.cfg.Name, External: n.cfg.Etcd, TLS: n.cfg.metaTLS(), Logger: n.cfg.Logger}
 	o.Address = meta.Address{ListenHost: n.listenHost, ClientPort: n.cfg.MetaClientPort, PeerPort: n.cfg.MetaPeerPort}
@@ -51,7 +52,7 @@ func (n *Node) findCluster(ctx context.Context) error {
 	}
 	if best != nil {
 		if o.Seeds = best.MetadataEndpoints; len(o.Seeds) == 0 && len(o.External) == 0 {
-			return fmt.Errorf("cluster %s keeps its ring metadata in an etcd of its operator's: say where (etcd)", best.ClusterID)
+			return fmt.Errorf("cluster %s stores its metadata in an external etcd: set etcd to its endpoints", best.ClusterID)
 		}
 	}
 	if err := n.moveStaleMemberAside(best, replies); err != nil {
@@ -59,7 +60,9 @@ func (n *Node) findCluster(ctx context.Context) error {
 	}
 	opening := ctx
 	if best != nil && n.etcdUnconfirmed(best, replies) {
-		// Its member cannot serve as long as no other does, and whoever comes may say that it is old: begin asks.
+		// The member cannot become ready while all other nodes are down, so wait only briefly. A
+		// node that starts later may report that this directory is stale, and startIncarnation
+		// checks for that.
 		short, cancel := context.WithTimeout(ctx, unconfirmedEtcdWait)
 		defer cancel()
 		opening = short
@@ -75,9 +78,10 @@ func (n *Node) findCluster(ctx context.Context) error {
 	switch {
 	case err != nil && best == nil:
 		return err
-	case err != nil, n.meta.Stale() != nil: // the other nodes may know more than the file does
+	case err != nil, n.meta.Stale() != nil: // the other nodes may have a newer topology than the cache file
 		return n.setView(best, 0)
-	case best != nil && t != nil && t.Epoch < best.Epoch: // the only member was an old copy
+	// The only etcd member was restored from an old copy.
+	case best != nil && t != nil && t.Epoch < best.Epoch:
 		return n.updateTopology(ctx, func(t *core.Topology) *core.Topology {
 			if t.Epoch < best.Epoch {
 				return best
@@ -85,15 +89,16 @@ func (n *Node) findCluster(ctx context.Context) error {
 			return nil
 		})
 	case revision == 0 && best != nil:
-		return fmt.Errorf("the metadata store is empty, but other nodes have epoch %d of cluster %s", best.Epoch, best.ClusterID)
+		return fmt.Errorf("the metadata store is empty, but other nodes have epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data", best.Epoch, best.ClusterID)
 	case revision == 0:
 		return n.bootstrap(ctx, n.metaStore.Endpoints())
 	}
 	return n.setView(t, revision)
 }
 
-// moveStaleMemberAside puts a member of the metadata's etcd aside where the directory is an old copy: it has forgotten what it agreed to.
-// The only member is kept, since nobody else has what it holds.
+// moveStaleMemberAside renames the etcd member's directory if the node's directory is a stale copy,
+// because that member has forgotten Raft votes and log entries. It keeps a sole member, which has
+// the only copy of the metadata.
 func (n *Node) moveStaleMemberAside(best *core.Topology, replies []*helloReply) error {
 	if n.stored.Identity == nil || !n.isStale(replies) || !meta.HasMember(n.metaDir()) || len(best.MetadataEndpoints) < 2 {
 		return nil
@@ -101,7 +106,7 @@ func (n *Node) moveStaleMemberAside(best *core.Topology, replies []*helloReply) 
 	return os.Rename(n.metaDir(), asidePath(n.metaDir(), n.stored.Incarnation))
 }
 
-// asidePath is a free name for what is put aside.
+// asidePath returns an unused name to which a stale directory can be renamed.
 func asidePath(dir string, incarnation uint64) string {
 	to := fmt.Sprintf("%s.aside-%d", dir, incarnation)
 	for i := 2; ; i++ {
@@ -114,16 +119,19 @@ func asidePath(dir string, incarnation uint64) string {
 
 func (n *Node) metaDir() string { return filepath.Join(n.cfg.Dir, "meta") }
 
-// isStale reports whether one of those heard knows of a later start of this node, or of a reaping without it: its directory is an old copy.
+// isStale reports whether the node's directory is an old copy. That is the case if any peer knows
+// of a later incarnation of this node, or of a reaping that the store has missed.
 func (n *Node) isStale(replies []*helloReply) bool {
 	return slices.ContainsFunc(replies, func(h *helloReply) bool {
 		return n.stored.IsStale(recovery.ClusterInfo{Incarnation: h.KnownIncarnation, ReapFloor: h.ReapFloor})
 	})
 }
 
-// canStartEtcd reports whether enough is known for the node's member of the metadata's etcd, if it has one, to start: a majority of
-// the other nodes has answered and none of them knows a later start, or one does. They answer as soon as they listen, so
-// nodes that start all at once do not wait for each other.
+// canStartEtcd reports whether the node knows enough about its directory to proceed with its etcd
+// member, if it has one. It does once a majority of the other nodes have confirmed that the
+// directory is current, or one of them has shown it to be stale.
+//
+// Nodes answer Hello as soon as they listen, so nodes that start at the same time do not deadlock.
 func (n *Node) canStartEtcd(t *core.Topology, replies []*helloReply) bool {
 	if n.stored.Identity == nil || len(n.cfg.Etcd) > 0 || !meta.HasMember(n.metaDir()) || n.isStale(replies) {
 		return true
@@ -139,23 +147,24 @@ func (n *Node) canStartEtcd(t *core.Topology, replies []*helloReply) bool {
 			answered++
 		}
 	}
-	if len(others) == 0 { // it may have been alone when the copy was made
+	if len(others) == 0 { // the node may have been alone when the copy was made
 		return len(n.cfg.Join) == 0 || len(replies) > 0
 	}
 	return answered > len(others)/2
 }
 
-// etcdUnconfirmed reports whether the node's member of the metadata's etcd, one of several, starts though nobody has said what he
-// knows of the node.
+// etcdUnconfirmed reports whether the node is about to start one of several etcd members although
+// no peer has reported the node's last incarnation.
 func (n *Node) etcdUnconfirmed(best *core.Topology, replies []*helloReply) bool {
 	return len(best.MetadataEndpoints) > 1 && !n.canStartEtcd(best, replies) && !slices.ContainsFunc(replies, func(h *helloReply) bool { return h.KnownId != 0 })
 }
 
-// unconfirmedEtcdWait is how long such a member is waited for.
+// unconfirmedEtcdWait limits how long findCluster waits for such a member to become ready.
 const unconfirmedEtcdWait = 500 * time.Millisecond
 
-// discover asks others what they know. A node that knows nothing itself waits for one that does, and one that keeps a
-// part of the metadata for some seconds for those who know whether it is an old copy.
+// discover queries the nodes at addrs and returns their replies. If the node has no cached
+// topology, discover retries until a peer supplies one. If the node has an etcd member, discover
+// also waits up to staleCheckTimeout for the peers to tell whether its directory is stale.
 func (n *Node) discover(ctx context.Context, last *core.Topology, addrs []string) ([]*helloReply, error) {
 	cluster := ""
 	if n.stored.Identity != nil {
@@ -167,19 +176,19 @@ func (n *Node) discover(ctx context.Context, last *core.Topology, addrs []string
 		if isClusterMismatch(failed) {
 			return nil, failed
 		}
-		waiting := fmt.Sprintf("it waits for a node of its cluster at %v", addrs)
+		waiting := fmt.Sprintf("waiting for a node of the cluster at %v", addrs)
 		if best := newestTopology(last, list); best != nil {
 			if n.canStartEtcd(best, list) {
 				return list, nil
 			}
 			if time.Now().After(deadline) {
-				n.cfg.Logger.Warn("starting: too few nodes answer to say whether this directory is an old copy: its member of the ring metadata starts", "error", failed)
+				n.cfg.Logger.Warn("starting: too few nodes responded to rule out that this directory is an old copy; starting its etcd member anyway", "error", failed)
 				return list, nil
 			}
-			waiting = "it waits for others to say whether its directory is an old copy"
+			waiting = "waiting for other nodes to confirm that this directory is not an old copy"
 		}
 		if failed == nil {
-			failed = errors.New("those that answer know of none yet")
+			failed = errors.New("the nodes that responded do not have that information yet")
 		}
 		if err := n.waitToRetry(ctx, attempt, waiting, failed); err != nil {
 			return nil, err
@@ -188,7 +197,8 @@ func (n *Node) discover(ctx context.Context, last *core.Topology, addrs []string
 	return nil, nil
 }
 
-// isClusterMismatch reports whether a node said that this one is not of its cluster.
+// isClusterMismatch reports whether err, from helloAll, contains a reply that this node belongs to
+// a different cluster.
 func isClusterMismatch(err error) bool {
 	joined, ok := err.(interface{ Unwrap() []error })
 	if !ok {
@@ -203,12 +213,13 @@ func isClusterMismatch(err error) bool {
 	return false
 }
 
-// bootstrap makes a new cluster of this node, unless another was faster.
+// bootstrap creates a cluster that contains only this node. If another node created one in the same
+// metadata store first, bootstrap adopts that cluster.
 func (n *Node) bootstrap(ctx context.Context, endpoints []string) error {
 	var random [16 + 32]byte
-	_, _ = rand.Read(random[:]) // it never fails
+	_, _ = rand.Read(random[:]) // never fails
 	if len(n.cfg.Etcd) > 0 {
-		endpoints = nil // each node is told by its operator
+		endpoints = nil // each node gets an external etcd's endpoints from its configuration
 	}
 	t := topology.Bootstrap(hex.EncodeToString(random[:16]), random[16:], n.cfg.Replicas, endpoints, *n.self.Load())
 	revision, err := n.meta.Update(ctx, t, 0)
@@ -216,12 +227,14 @@ func (n *Node) bootstrap(ctx context.Context, endpoints []string) error {
 		t, revision, err = n.meta.Load(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("found a cluster: %w", err)
+		return fmt.Errorf("create a new cluster: %w", err)
 	}
 	return n.setView(t, revision)
 }
 
-// register makes the node one of the cluster, unless it is one.
+// register adds the node to the topology if it is not there yet, and adopts the member entry for
+// its name. It fails if another running node has that name, or if the node was removed from the
+// cluster.
 func (n *Node) register(ctx context.Context) error {
 	for {
 		v := n.view()
@@ -229,7 +242,7 @@ func (n *Node) register(ctx context.Context) error {
 			own := *n.self.Load()
 			if m.Addr != own.Addr {
 				if h, err := n.hello(ctx, m.Addr, v.topology.ClusterID, false); err == nil && h.Self.GetName() == m.Name {
-					return fmt.Errorf("node %s runs at %s already: give this one another name", m.Name, m.Addr)
+					return fmt.Errorf("node %s is already running at %s: give this node a different name", m.Name, m.Addr)
 				}
 			}
 			m.Addr, m.HTTP = own.Addr, own.HTTP
@@ -247,8 +260,9 @@ func (n *Node) register(ctx context.Context) error {
 	}
 }
 
-// updateTopology replaces the topology by what next makes of it, once. nil: there is nothing to change. Where another changes it at
-// the same time, next is asked again.
+// updateTopology replaces the stored topology t with next(t) and updates the node's view. next
+// returns nil if no change is needed. If another node changes the topology concurrently,
+// updateTopology calls next again.
 func (n *Node) updateTopology(ctx context.Context, next func(t *core.Topology) *core.Topology) error {
 	for {
 		t, revision, err := n.meta.Load(ctx)
@@ -272,7 +286,8 @@ func (n *Node) updateTopology(ctx context.Context, next func(t *core.Topology) *
 	}
 }
 
-// startIncarnation judges the store by what others know of the node, and begins a run that they hear of.
+// startIncarnation checks the store against the cluster's record of this node, and replaces the
+// store if it is stale. It then allocates a new incarnation and announces it.
 func (n *Node) startIncarnation(ctx context.Context) error {
 	incarnation, reapFloor, err := n.queryLastIncarnation(ctx)
 	if err != nil {
@@ -311,23 +326,26 @@ func (n *Node) startIncarnation(ctx context.Context) error {
 	return n.announceIncarnation(ctx)
 }
 
-// moveStoreAside opens an empty store in place of one that lacks what the node had stored.
+// moveStoreAside renames a stale store and opens an empty one in its place.
 func (n *Node) moveStoreAside() error {
 	s := n.store.Swap(nil)
 	if err := (*s).Close(); err != nil {
 		return err
 	}
 	to := asidePath(n.dataDir(), n.stored.Incarnation)
-	n.cfg.Logger.Warn("the store is older than the node's last start, or the last reaping: it is put aside, and the node is refilled from the others", "aside", to, "run", n.stored.Incarnation)
+	n.cfg.Logger.Warn("the store is an old copy that predates the node's last start or the last tombstone reaping; moving it aside and rebuilding from the other replicas", "moved_to", to, "incarnation", n.stored.Incarnation)
 	if err := os.Rename(n.dataDir(), to); err != nil {
 		return err
 	}
 	return n.openStore()
 }
 
-// queryLastIncarnation returns the last run of this node that others know of, and their topology.Floor. Where there are others, one of them or the metadata
-// must have answered: an old copy would do again what the node did before. One that starts itself and does not know the
-// cluster yet has not.
+// queryLastIncarnation returns the highest incarnation of this node and the highest
+// topology.ReapFloor that the peers report.
+//
+// If the cluster has other nodes, it retries until the metadata store or a peer that knows this
+// node has responded. Otherwise an old copy could go undetected and reuse an incarnation. A reply
+// from a starting peer that does not know the cluster yet does not count.
 func (n *Node) queryLastIncarnation(ctx context.Context) (incarnation, reapFloor uint64, err error) {
 	for attempt := 0; ; attempt++ {
 		v := n.view()
@@ -339,19 +357,21 @@ func (n *Node) queryLastIncarnation(ctx context.Context) (incarnation, reapFloor
 		if len(v.others(n.self.Load().ID)) == 0 || n.isKnownTo(list) || v.revision > 0 && n.meta.Stale() == nil {
 			return incarnation, reapFloor, nil
 		}
-		if err := n.waitToRetry(ctx, attempt, "it waits for the metadata or another node, to know of its own last start", failed); err != nil {
+		if err := n.waitToRetry(ctx, attempt, "waiting for the metadata store or another node to report this node's last incarnation", failed); err != nil {
 			return 0, 0, err
 		}
 	}
 }
 
-// isKnownTo reports whether one of those heard knows this node, and so what it was told of its starts.
+// isKnownTo reports whether any reply is from a peer that knows this node and therefore tracks its
+// incarnations.
 func (n *Node) isKnownTo(list []*helloReply) bool {
 	id := n.self.Load().ID
 	return slices.ContainsFunc(list, func(h *helloReply) bool { return h.KnownId == id })
 }
 
-// announceIncarnation tells the metadata and the other nodes that the run has begun. One of them must know.
+// announceIncarnation sends the new incarnation to the metadata store and the other nodes. It
+// retries until at least one of them has recorded it.
 func (n *Node) announceIncarnation(ctx context.Context) error {
 	for attempt := 0; ; attempt++ {
 		metaErr := n.recordStart(ctx)
@@ -360,13 +380,14 @@ func (n *Node) announceIncarnation(ctx context.Context) error {
 		if metaErr == nil || n.isKnownTo(list) || len(v.others(n.self.Load().ID)) == 0 {
 			return nil
 		}
-		if err := n.waitToRetry(ctx, attempt, "it waits for the metadata or another node, to tell of its start", errors.Join(metaErr, failed)); err != nil {
+		if err := n.waitToRetry(ctx, attempt, "waiting for the metadata store or another node to record this node's new incarnation", errors.Join(metaErr, failed)); err != nil {
 			return err
 		}
 	}
 }
 
-// recordStart tells the metadata of this start, and where the node is, unless it knows.
+// recordStart writes this node's incarnation and addresses to the metadata store, unless they are
+// already there.
 func (n *Node) recordStart(ctx context.Context) error {
 	return n.updateTopology(ctx, func(t *core.Topology) *core.Topology {
 		if next, changed := topology.RecordStart(t, *n.self.Load()); changed {
@@ -376,7 +397,7 @@ func (n *Node) recordStart(ctx context.Context) error {
 	})
 }
 
-// setView takes a topology on, unless a newer one is known.
+// setView adopts t, unless the node already has a newer topology.
 func (n *Node) setView(t *core.Topology, revision int64) error {
 	v, err := newView(t, revision)
 	if err != nil {

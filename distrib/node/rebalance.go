@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// newRebalancer makes the node's part in changes of owners.
+// newRebalancer creates the node's Rebalancer and gives it the current topology.
 func (n *Node) newRebalancer(p *components, s core.Store) (*topology.Rebalancer, error) {
 	m, err := topology.New(topology.Options{
 		Self: n.self.Load().ID, Store: s, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: n.meta, Transport: timeoutTransport{p.client},
@@ -31,23 +31,24 @@ func (n *Node) newRebalancer(p *components, s core.Store) (*topology.Rebalancer,
 	return m, m.Adopt(n.view().topology)
 }
 
-// canLeave says why the node cannot leave the cluster yet.
+// canLeave returns an error if the node cannot leave the cluster yet.
 func (n *Node) canLeave() error {
 	if meta.HasMember(n.metaDir()) {
-		return errors.New("its seat of the ring metadata goes to another node first")
+		return errors.New("the node still runs an etcd member, which must move to another node first")
 	}
 	return nil
 }
 
-// admit lets a request of another node in.
+// admit checks the sender and epoch of a peer request. The caller must call release when the
+// request ends.
 func (n *Node) admit(from, epoch uint64) (release func(), err error) {
 	return n.rebalancer.Load().Admit(from, epoch)
 }
 
-// queryStage asks another node how far it is with a change of owners.
+// queryStage asks another node for its progress in the current rebalance.
 func (n *Node) queryStage(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error) {
 	if other, known := n.view().members[m.ID]; known {
-		m = other // where it is by now
+		m = other // use the node's latest address
 	}
 	conn, err := n.conns.get(m.Addr, n.cfg)
 	if err != nil {
@@ -63,7 +64,7 @@ func (s membershipServer) Stage(ctx context.Context, r *api.StageRequest) (*api.
 	case m == nil || v == nil:
 		return nil, status.Errorf(codes.Unavailable, "node %s is starting", s.cfg.Name)
 	case r.ClusterId != v.topology.ClusterID:
-		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, who asks is of cluster %s: it was given an address of another cluster", v.topology.ClusterID, r.ClusterId)
+		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, but the caller belongs to cluster %s: it is using the address of a node in another cluster", v.topology.ClusterID, r.ClusterId)
 	}
 	s.onPeerEpoch(r.Epoch)
 	return m.Stage(ctx, r)
@@ -84,19 +85,19 @@ func (s clusterServer) Abort(ctx context.Context, r *api.AbortRequest) (*api.Abo
 	return s.rebalancer.Load().Abort(ctx, r)
 }
 
-// connPool are connections to other nodes for what is not carried by the transport.
+// connPool holds gRPC connections to other nodes, for calls that do not use the peer transport.
 type connPool struct {
-	mu   sync.Mutex // guards what follows
+	mu   sync.Mutex // guards open
 	open map[string]*grpc.ClientConn
 }
 
-func (c *connPool) get(addr string, o Config) (*grpc.ClientConn, error) {
+func (c *connPool) get(addr string, cfg Config) (*grpc.ClientConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if conn := c.open[addr]; conn != nil {
 		return conn, nil
 	}
-	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(o.credentials()))
+	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(cfg.credentials()))
 	if err == nil && c.open == nil {
 		c.open = map[string]*grpc.ClientConn{}
 	}
@@ -106,7 +107,7 @@ func (c *connPool) get(addr string, o Config) (*grpc.ClientConn, error) {
 	return conn, err
 }
 
-// prune closes all but those to nodes of v.
+// prune closes the connections to addresses that are not in v.
 func (c *connPool) prune(v *view) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -119,7 +120,7 @@ func (c *connPool) prune(v *view) {
 	}
 	for addr, conn := range c.open {
 		if !known[addr] {
-			_ = conn.Close() // a question on its way is asked again
+			_ = conn.Close() // an interrupted call is retried
 			delete(c.open, addr)
 		}
 	}
@@ -129,7 +130,7 @@ func (c *connPool) close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, conn := range c.open {
-		_ = conn.Close() // nothing is under way
+		_ = conn.Close() // no calls are in flight
 	}
 	c.open = nil
 	return nil

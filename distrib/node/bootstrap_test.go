@@ -21,7 +21,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// startingPeer is a node that knows its cluster only when it was asked for the second time.
+// etcdMemberFile is the stored name of the file that marks a directory as an etcd member.
+const etcdMemberFile = "seat"
+
+// startingPeer is a peer that does not know its cluster until the second Hello.
 type startingPeer struct {
 	api.UnimplementedMembershipServer
 	asked atomic.Int64
@@ -34,8 +37,9 @@ func (s *startingPeer) Hello(context.Context, *api.HelloRequest) (*api.HelloResp
 	return &api.HelloResponse{KnownId: 1, KnownIncarnation: 7, ReapFloor: 9}, nil
 }
 
-// TestAnswerOfOneThatStarts: all nodes start at once and the metadata does not answer. What a node says that does not
-// know the cluster yet is no answer to which run was the last: an old copy would pass.
+// TestReplyFromStartingPeerIsNotTrusted simulates all nodes starting at once without the metadata
+// store. A reply from a peer that does not know the cluster yet must not settle the last
+// incarnation, or an old copy would go undetected.
 func TestReplyFromStartingPeerIsNotTrusted(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -55,8 +59,9 @@ func TestReplyFromStartingPeerIsNotTrusted(t *testing.T) {
 	require.EqualValues(t, 9, reapFloor)
 }
 
-// TestOldCopyWaits: a node that keeps a part of the ring metadata waits for what the others know of its last start before that
-// part serves; who has not found the cluster yet says it too.
+// TestStaleCopyWaitsForPeers checks that a node with an etcd member learns its last incarnation
+// from its peers before it starts the member. It also checks that a peer answers from its cached
+// topology before it has found the cluster.
 func TestStaleCopyWaitsForPeers(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -66,7 +71,7 @@ func TestStaleCopyWaitsForPeers(t *testing.T) {
 	defer s.Stop()
 	dir := t.TempDir()
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "meta"), 0o700))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "meta", "seat"), nil, 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "meta", etcdMemberFile), nil, 0o600))
 	opts, err := Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", hooks: testHooks{staleCheckTimeout: longTimeout}}.resolve()
 	require.NoError(t, err)
 	n := &Node{cfg: opts, stored: recovery.StoredState{Identity: &recovery.Identity{ClusterID: "c", ID: 1, Name: "n1"}, Incarnation: 6}}
@@ -93,39 +98,40 @@ func TestStaleCopyWaitsForPeers(t *testing.T) {
 	require.Empty(t, response.Topology)
 }
 
-// TestMayServe: who must have answered before a part of the ring metadata serves. Answers are NAME, NAME? of one that does not
-// know this node, NAME+ of one that knows a later start.
+// TestCanStartEtcd checks which replies allow an etcd member to start. In the table, NAME is a
+// reply that confirms the directory, NAME? is from a peer that does not know this node, and NAME+
+// is from a peer that knows a later incarnation.
 func TestCanStartEtcd(t *testing.T) {
 	for _, c := range []struct {
-		what, members, join, told string
-		noSeat, want              bool
+		desc, members, join, replies string
+		noMember, want               bool
 	}{
-		{what: "nobody yet", members: "n1 n2 n3"},
-		{what: "one of two", members: "n1 n2 n3", told: "n2"},
-		{what: "both", members: "n1 n2 n3", told: "n2 n3", want: true},
-		{what: "one of them knows nothing", members: "n1 n2 n3", told: "n2 n3?"},
-		{what: "a majority of four", members: "n1 n2 n3 n4 n5", told: "n2 n3 n5", want: true},
-		{what: "half of them", members: "n1 n2 n3 n4 n5", told: "n2 n3"},
-		{what: "one twice", members: "n1 n2 n3", told: "n2 n2"},
-		{what: "a stranger", members: "n1 n2 n3", told: "n2 n9"},
-		{what: "it is old", members: "n1 n2 n3", told: "n2+", want: true},
-		{what: "it has no seat", members: "n1 n2 n3", noSeat: true, want: true},
-		{what: "it is alone", members: "n1", want: true},
-		{what: "it was alone, and others are named", members: "n1", join: "n2:1"},
-		{what: "one of them has answered", members: "n1", join: "n2:1", told: "n2?", want: true},
+		{desc: "no replies", members: "n1 n2 n3"},
+		{desc: "one of two peers", members: "n1 n2 n3", replies: "n2"},
+		{desc: "both peers", members: "n1 n2 n3", replies: "n2 n3", want: true},
+		{desc: "one peer does not know this node", members: "n1 n2 n3", replies: "n2 n3?"},
+		{desc: "three of four peers", members: "n1 n2 n3 n4 n5", replies: "n2 n3 n5", want: true},
+		{desc: "two of four peers", members: "n1 n2 n3 n4 n5", replies: "n2 n3"},
+		{desc: "duplicate reply", members: "n1 n2 n3", replies: "n2 n2"},
+		{desc: "reply from a non-member", members: "n1 n2 n3", replies: "n2 n9"},
+		{desc: "directory is stale", members: "n1 n2 n3", replies: "n2+", want: true},
+		{desc: "no etcd member", members: "n1 n2 n3", noMember: true, want: true},
+		{desc: "only node", members: "n1", want: true},
+		{desc: "only node in the cache, but Join is set", members: "n1", join: "n2:1"},
+		{desc: "a node from Join has replied", members: "n1", join: "n2:1", replies: "n2?", want: true},
 	} {
-		t.Run(c.what, func(t *testing.T) {
+		t.Run(c.desc, func(t *testing.T) {
 			n := &Node{cfg: Config{Name: "n1", Dir: t.TempDir(), Join: strings.Fields(c.join)}, stored: recovery.StoredState{Identity: &recovery.Identity{ClusterID: "c", ID: 1, Name: "n1"}, Incarnation: 6}}
-			if !c.noSeat {
+			if !c.noMember {
 				require.NoError(t, os.MkdirAll(n.metaDir(), 0o700))
-				require.NoError(t, os.WriteFile(filepath.Join(n.metaDir(), "seat"), nil, 0o600))
+				require.NoError(t, os.WriteFile(filepath.Join(n.metaDir(), etcdMemberFile), nil, 0o600))
 			}
 			top := &core.Topology{}
 			for _, name := range strings.Fields(c.members) {
 				top.Members = append(top.Members, core.Member{Name: name})
 			}
 			var replies []*helloReply
-			for _, word := range strings.Fields(c.told) {
+			for _, word := range strings.Fields(c.replies) {
 				h := &helloReply{HelloResponse: &api.HelloResponse{Self: &api.Member{Name: strings.TrimRight(word, "?+")}, KnownId: 1, KnownIncarnation: 6}}
 				if strings.HasSuffix(word, "?") {
 					h.KnownId, h.KnownIncarnation = 0, 0
@@ -140,11 +146,11 @@ func TestCanStartEtcd(t *testing.T) {
 	}
 }
 
-// longTimeout is a patience for as long as a busy machine may need.
+// longTimeout is long enough for a busy machine.
 const longTimeout = 30 * time.Second
 
-// TestOldCopyAmongAll: all nodes start at once, one of them an old copy. Its part of the ring metadata is put aside before it
-// serves, and it is let in anew.
+// TestStaleCopyStartsWithOthers starts all nodes at once, one of them from an old copy. That node
+// must move its etcd directory aside before using it, and rejoin etcd as a new member.
 func TestStaleCopyStartsWithOthers(t *testing.T) {
 	t.Parallel()
 	c := clusterWithStaleCopy(t, longTimeout)
@@ -152,14 +158,15 @@ func TestStaleCopyStartsWithOthers(t *testing.T) {
 	c.requireMovedAside()
 }
 
-// TestOldCopyFirst: the old copy starts before all others, and its part of the ring metadata is put aside when they come.
+// TestStaleCopyStartsFirst starts the old copy before the other nodes. It must move its etcd
+// directory aside once they appear.
 func TestStaleCopyStartsFirst(t *testing.T) {
 	t.Parallel()
 	c := clusterWithStaleCopy(t, time.Nanosecond)
-	var place struct{ ClientURL string }
-	b, err := os.ReadFile(filepath.Join(c.dir, "n3", "meta", "seat"))
+	var member struct{ ClientURL string }
+	b, err := os.ReadFile(filepath.Join(c.dir, "n3", "meta", etcdMemberFile))
 	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(b, &place))
+	require.NoError(t, json.Unmarshal(b, &member))
 	var n3 *Node
 	ended := make(chan error)
 	go func() {
@@ -167,8 +174,8 @@ func TestStaleCopyStartsFirst(t *testing.T) {
 		n3, err = c.tryStart(c.config("n3"))
 		ended <- err
 	}()
-	c.eventually("its member has started", func() bool {
-		conn, err := net.Dial("tcp", strings.TrimPrefix(place.ClientURL, "http://"))
+	c.eventually("n3's etcd member is listening", func() bool {
+		conn, err := net.Dial("tcp", strings.TrimPrefix(member.ClientURL, "http://"))
 		if err == nil {
 			err = conn.Close()
 		}
@@ -181,11 +188,11 @@ func TestStaleCopyStartsFirst(t *testing.T) {
 	c.requireMovedAside()
 }
 
-// clusterWithStaleCopy is a cluster of three, stopped, of which n3 is an old copy.
+// clusterWithStaleCopy returns a stopped three-node cluster in which n3's directory is an old copy.
 func clusterWithStaleCopy(t *testing.T, timeout time.Duration) *testCluster {
 	c := &testCluster{staleCheckTimeout: timeout}
 	c.init(t, 3)
-	c.eventually("three members", c.hasThreeEtcdMembers)
+	c.eventually("etcd has three members", c.hasThreeEtcdMembers)
 	c.stop("n3")
 	dir, saved := filepath.Join(c.dir, "n3"), c.disks.stores[2]
 	require.NoError(t, os.CopyFS(dir+".copy", os.DirFS(dir)))
@@ -204,17 +211,17 @@ func (c *testCluster) hasThreeEtcdMembers() bool {
 	return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3
 }
 
-// requireAside: what n3 held of the ring metadata is put aside, and it was let in anew.
+// requireMovedAside checks that n3 moved its store and its etcd directory aside, and rejoined etcd.
 func (c *testCluster) requireMovedAside() {
 	c.t.Helper()
 	dir := filepath.Join(c.dir, "n3")
 	require.True(c.t, c.nodes["n3"].decision.MoveAside)
 	require.DirExists(c.t, filepath.Join(dir, "meta.aside-1"))
-	c.eventually("it holds a seat again", func() bool { return meta.HasMember(filepath.Join(dir, "meta")) && c.hasThreeEtcdMembers() })
+	c.eventually("n3 is an etcd member again", func() bool { return meta.HasMember(filepath.Join(dir, "meta")) && c.hasThreeEtcdMembers() })
 }
 
-// TestMetadataGone: a founder's part of the ring metadata is removed. It is let in anew by the others, and where there are none
-// it says so.
+// TestEtcdDataMissing deletes the first node's etcd data. As the only node it must fail with a
+// clear error. With other members alive it must rejoin etcd.
 func TestEtcdDataMissing(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
@@ -224,24 +231,26 @@ func TestEtcdDataMissing(t *testing.T) {
 	c.stop("n1")
 	require.NoError(t, os.Rename(data, data+".gone"))
 	_, err := c.tryStart(c.config("n1"))
-	require.ErrorContains(t, err, "it has served, but its data is gone")
+	require.ErrorContains(t, err, "has run before, but its data directory is missing")
 	require.NoError(t, os.Rename(data+".gone", data))
 
 	for _, name := range []string{"n1", "n2", "n3"} {
 		c.start(name)
 	}
-	c.eventually("three members", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
+	c.eventually("etcd has three members", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
 	c.stop("n1")
 	require.NoError(t, os.RemoveAll(data))
 	n = c.start("n1")
 	require.Equal(t, id, n.ClusterID())
-	c.eventually("it is let in anew", func() bool {
+	c.eventually("n1 rejoins etcd", func() bool {
 		_, err := os.Stat(data)
 		return err == nil && len(n.view().topology.MetadataEndpoints) == 3
 	})
 }
 
-// TestStartIsSpread: a node that comes back without its directory hears of its last start from any other, also where it could tell one alone.
+// TestIncarnationIsGossiped checks that a node corrects its entry in the metadata store, and that
+// every peer learns its incarnation through gossip. Any peer can then report it if the node returns
+// without its directory.
 func TestIncarnationIsGossiped(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
@@ -251,20 +260,20 @@ func TestIncarnationIsGossiped(t *testing.T) {
 		next, _ := topology.RecordStart(now, core.Member{ID: n3.ID, Addr: "127.0.0.1:1", Incarnation: n3.Incarnation})
 		return next
 	}))
-	c.eventually("the metadata has its place again", func() bool {
+	c.eventually("the metadata has n3's correct address again", func() bool {
 		m, ok := c.nodes["n1"].view().byName("n3")
 		return ok && m.Addr == n3.Addr
 	})
 	old := n2.actorEpochs.Incarnation()
 	require.NoError(t, (*c.nodes["n1"].store.Load()).DeleteRange([]byte{byte(core.SpaceMeta), 'r', 'u', 'n', '/'}, []byte{byte(core.SpaceMeta), 'r', 'u', 'n', '0'}, core.SyncNow))
-	c.eventually("n1 knows the start of n2 again", func() bool {
+	c.eventually("n1 has recorded n2's incarnation again", func() bool {
 		incarnation, err := recovery.PeerIncarnation(*c.nodes["n1"].store.Load(), n2.self.Load().ID)
 		return err == nil && incarnation == old
 	})
 }
 
-// TestMetadataDownOthersAhead: a node comes back when the metadata does not answer, and another node has a newer topology
-// than its file.
+// TestNewerTopologyFromPeer restarts a node while the metadata store is down. The node must prefer
+// a peer's newer topology to its cached one.
 func TestNewerTopologyFromPeer(t *testing.T) {
 	old := topology.Bootstrap("c", make([]byte, 32), 3, nil, core.Member{Name: "n1", Weight: 1})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -299,7 +308,8 @@ func TestNewerTopologyFromPeer(t *testing.T) {
 	require.Equal(t, newer.Epoch, n.view().topology.Epoch)
 }
 
-// TestStartWhileOwnersChange: a node that comes back at another address during a change is found there by all.
+// TestRestartDuringRebalance checks that a node that restarts at a new address during a rebalance
+// appears at that address in the view.
 func TestRestartDuringRebalance(t *testing.T) {
 	top := topology.Bootstrap("c", nil, 3, nil, core.Member{Name: "n1", Addr: "old:1", Weight: 1, Incarnation: 1})
 	top = topology.AddNode(top, core.Member{Name: "n2", Addr: "n2:1", Weight: 1})

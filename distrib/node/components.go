@@ -24,7 +24,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/transport"
 )
 
-// components are what a node is made of once it knows who it is.
+// components holds the parts of a node that can be created only after it knows its identity.
 type components struct {
 	*handler
 	gossip      *gossip.Gossip
@@ -35,14 +35,15 @@ type components struct {
 	service     *service.Server
 }
 
-// lazyServices are services that are registered before what they lead to is there. No call passes before the node is
-// ready.
+// lazyServices holds gRPC services that must be registered before the components behind them exist.
+// The server's interceptors reject calls to them until the node is ready.
 type lazyServices struct {
 	kv   struct{ api.KVServer }
 	peer *transport.Server
 }
 
-// lazyHandler is the handler of the node's parts.
+// lazyHandler is a transport.Handler that forwards to the node's components, which are created
+// later.
 type lazyHandler struct{ *Node }
 
 func (l lazyHandler) Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error) {
@@ -70,8 +71,8 @@ func (l lazyHandler) StartOperate(deadline time.Time, key, operation []byte, don
 	l.components.StartOperate(deadline, key, operation, done)
 }
 
-// handoffConcurrency is how many hints are handed over at once. Each is on the device of who gets it before it is forgotten here: many together
-// wait for the same sync there.
+// handoffConcurrency is the number of hints delivered concurrently. The target must fsync each hint
+// before this node deletes it, and concurrent hints share an fsync.
 const handoffConcurrency = 64
 
 func (n *Node) registerServices() {
@@ -83,7 +84,7 @@ func (n *Node) registerServices() {
 	api.RegisterClusterServer(n.grpc, clusterServer{Node: n})
 }
 
-// nodesOnly registers services that no client may call.
+// nodesOnly returns a registrar for services that require a node certificate if TLS is enabled.
 func (n *Node) nodesOnly() grpc.ServiceRegistrar {
 	if n.cfg.security == nil {
 		return n.grpc
@@ -97,8 +98,11 @@ func (n *Node) identity() transport.Identity {
 
 func (n *Node) epoch() uint64 { return n.view().topology.Epoch }
 
-// oldestEpoch is the epoch that others are told with each message: the oldest under which something goes on here, for that may be what sends it. A node
-// that slept through a change which does not wait for it would else, once it has heard of it, finish a write among the owners of before.
+// oldestEpoch returns the epoch that this node attaches to its peer messages. It is the oldest
+// epoch that any in-flight operation uses, because that operation may be the sender.
+//
+// Sending the current epoch would be unsafe. A node that was paused during a rebalance that did not
+// wait for it could learn the new epoch, and then complete an old write on the previous owners.
 func (n *Node) oldestEpoch() uint64 {
 	if m := n.rebalancer.Load(); m != nil {
 		if oldest := m.OldestEpoch(); oldest != 0 {
@@ -108,14 +112,14 @@ func (n *Node) oldestEpoch() uint64 {
 	return n.epoch()
 }
 
-// onPeerEpoch takes the epoch of another node: a higher one is asked for.
+// onPeerEpoch triggers a topology refresh if a peer has a newer epoch.
 func (n *Node) onPeerEpoch(epoch uint64) {
 	if epoch > n.epoch() {
 		n.refreshTopology()
 	}
 }
 
-// refreshTopology has the topology looked for anew.
+// refreshTopology runs syncWithPeers without waiting for the next tick.
 func (n *Node) refreshTopology() {
 	select {
 	case n.topologyWake <- struct{}{}:
@@ -123,7 +127,7 @@ func (n *Node) refreshTopology() {
 	}
 }
 
-// startComponents starts all parts.
+// startComponents creates and connects the components and starts the background loops.
 func (n *Node) startComponents(ctx context.Context) error {
 	s, v, self := *n.store.Load(), n.view(), n.self.Load()
 	p := &components{handler: &handler{name: self.Name, rebuildState: n.rebuildState, registers: n.registers, clock: n.clock}}
@@ -179,21 +183,22 @@ func (n *Node) replicaOptions(s core.Store) replica.Options {
 	}
 }
 
-// markDirty notes that the nodes of a key may differ.
+// markDirty records that the replicas of key may differ.
 func (n *Node) markDirty(dirty *antientropy.DirtySet, key []byte) {
-	n.logError("a key whose nodes may differ was not noted", dirty.Mark(ring.TokenOf(key).Hi))
+	n.logError("failed to mark a key's range dirty; its replicas may differ", dirty.Mark(ring.TokenOf(key).Hi))
 }
 
-// onRangeHashes takes that another node compares what this one holds.
+// onRangeHashes records that a peer has started to repair a range on this node.
 func (n *Node) onRangeHashes(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
 	n.repairs.RecordRepair(from, sent, r.First, r.Last)
 }
 
-// onWrite takes that a write of another node is done.
+// onWrite is called after a write from a peer has been applied. It marks the key dirty if that
+// peer's repair of the range may have missed the write.
 func (n *Node) onWrite(from uint64, sent core.NodeTime, key []byte) {
 	if n.repairs.MayHaveMissed(from, sent, key) {
 		key := bytes.Clone(key)
-		n.dirtyMarks.Go(func() { n.markDirty(n.components.dirty, key) }) // others wait for who calls
+		n.dirtyMarks.Go(func() { n.markDirty(n.components.dirty, key) }) // the caller must not block
 	}
 }
 
@@ -204,9 +209,10 @@ func (n *Node) addrOf(id uint64) (string, bool) {
 
 func (n *Node) nameOf(id uint64) string { return n.view().displayName(id) }
 
-// startGossip begins to gossip with whom the other nodes name.
+// startGossip starts gossip, seeded with the gossip addresses that the other nodes report.
 func (n *Node) startGossip(ctx context.Context, v *view, self *core.Member) (*gossip.Gossip, error) {
-	list, _ := n.helloAll(ctx, n.peerAddrs(v.topology), v.topology.ClusterID, false) // the loop of background.go tries again
+	// syncWithPeers retries failures
+	list, _ := n.helloAll(ctx, n.peerAddrs(v.topology), v.topology.ClusterID, false)
 	return gossip.Start(gossip.Options{
 		ClusterID: v.topology.ClusterID, Node: self.ID, Name: self.Name, Bind: n.cfg.Gossip, Seeds: seedsOf(list), Key: v.topology.Secret,
 		Faults: &n.faults, Logger: n.cfg.Logger, OnChange: func(uint64, core.Liveness) { n.wakeHints() },
@@ -222,7 +228,8 @@ func seedsOf(list []*helloReply) (seeds []string) {
 	return seeds
 }
 
-// drain ends what is under way, for as long as ctx allows, and notes in the store that nothing was left.
+// drain stops the components after their in-flight work has finished, and records a clean shutdown
+// in the store. If ctx is done first, drain cancels the remaining requests and returns an error.
 func (n *Node) drain(ctx context.Context) error {
 	p := n.components
 	ended := make(chan struct{})
@@ -231,7 +238,7 @@ func (n *Node) drain(ctx context.Context) error {
 		p.service.Close()
 		n.stopBackground()
 		p.linear.Close()
-		_ = p.gossip.Leave(leaveTimeout) // the others find out by themselves
+		_ = p.gossip.Leave(leaveTimeout) // on failure, the peers detect the shutdown by probing
 		n.services.peer.Close()
 		n.dirtyMarks.Wait()
 		n.grpc.GracefulStop()
@@ -242,6 +249,6 @@ func (n *Node) drain(ctx context.Context) error {
 	case <-ctx.Done():
 		n.grpc.Stop()
 		<-ended
-		return errors.Join(errors.New("not all work under way had ended in time"), context.Cause(ctx))
+		return errors.Join(errors.New("shut down node: in-flight work did not finish in time"), context.Cause(ctx))
 	}
 }

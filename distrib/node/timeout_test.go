@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// blackholeTransport is a transport whose requests are all lost.
+// blackholeTransport never responds to a request.
 type blackholeTransport struct{}
 
 func awaitCancel(ctx context.Context) error {
@@ -35,7 +35,7 @@ func (blackholeTransport) Keys(ctx context.Context, _ uint64, _ *core.KeysReques
 	return nil, awaitCancel(ctx)
 }
 
-// A request of the background that is lost ends, so that those behind it get their turn.
+// TestBackgroundRequestsTimeOut checks that a lost request does not block the work that follows it.
 func TestBackgroundRequestsTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, p := context.Background(), timeoutTransport{blackholeTransport{}}
@@ -53,12 +53,12 @@ func TestBackgroundRequestsTimeOut(t *testing.T) {
 	})
 }
 
-// TestPace: so many bytes pass in a second, more than that at once too.
+// TestThrottle checks the rate, including for a request that is larger than the burst.
 func TestThrottle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		wait, began := newThrottle(800), time.Now()
 		require.NoError(t, wait(t.Context(), 100))
-		require.Zero(t, time.Since(began), "an eighth of a second's is there")
+		require.Zero(t, time.Since(began), "the burst is an eighth of a second")
 		require.NoError(t, wait(t.Context(), 1600))
 		require.Equal(t, 2*time.Second, time.Since(began).Round(10*time.Millisecond))
 		ctx, cancel := context.WithCancel(t.Context())

@@ -9,11 +9,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// backgroundTimeout is how long a request that no client waits for may take.
+// backgroundTimeout limits each peer request that no client is waiting for.
 const backgroundTimeout = 5 * time.Second
 
-// timeoutTransport gives each request a limit of its own. Else one whose answer is lost would hold up for ever all that the
-// background does after it.
+// timeoutTransport applies backgroundTimeout to every request. Without it, one lost response would
+// block a background loop forever.
 type timeoutTransport struct{ core.Transport }
 
 func withTimeout[A any](ctx context.Context, call func(ctx context.Context) (A, error)) (A, error) {
@@ -43,7 +43,8 @@ func (p timeoutTransport) Keys(ctx context.Context, to uint64, r *core.KeysReque
 	return withTimeout(ctx, func(ctx context.Context) ([]core.KeyDots, error) { return p.Transport.Keys(ctx, to, r) })
 }
 
-// newThrottle lets so many bytes pass in a second.
+// newThrottle returns a function that blocks its caller as needed to limit throughput to
+// bytesPerSecond.
 func newThrottle(bytesPerSecond int64) func(ctx context.Context, bytes int) error {
 	l := rate.NewLimiter(rate.Limit(bytesPerSecond), int(max(bytesPerSecond/8, 1)))
 	return func(ctx context.Context, bytes int) error {

@@ -28,7 +28,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// TestStrangers: who does not belong here is told so.
+// TestForeignNodesAreRejected checks the errors for a node of another cluster and for a duplicate
+// name.
 func TestForeignNodesAreRejected(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
@@ -37,15 +38,15 @@ func TestForeignNodesAreRejected(t *testing.T) {
 	o := other.config("n1")
 	o.Join = []string{c.addrs["n1"]}
 	_, err := c.tryStart(o)
-	require.ErrorContains(t, err, "is of cluster")
+	require.ErrorContains(t, err, "belongs to cluster")
 
 	o = c.config("n1")
 	o.Dir, o.Listen, o.Join = filepath.Join(c.dir, "another"), "127.0.0.1:0", []string{c.addrs["n1"]}
 	_, err = c.tryStart(o)
-	require.ErrorContains(t, err, "node n1 runs at "+c.addrs["n1"]+" already")
+	require.ErrorContains(t, err, "node n1 is already running at "+c.addrs["n1"])
 }
 
-// TestNoPlaintextBeyondTheMachine: whatever is reached from elsewhere has TLS, unless the operator says otherwise.
+// TestPlaintextOnlyOnLoopback checks that a non-loopback address requires TLS or Insecure.
 func TestPlaintextOnlyOnLoopback(t *testing.T) {
 	const refused = "which other machines can reach, but TLS is not configured"
 	for _, test := range []struct {
@@ -75,8 +76,8 @@ func TestPlaintextOnlyOnLoopback(t *testing.T) {
 	}
 }
 
-// TestBadInput: whatever a client or a stranger sends to a node, it is told what is wrong, where and what the limit is,
-// nothing is written, and the node goes on.
+// TestBadInput sends invalid requests and garbage to a node. Each error must name the problem and
+// the limit, nothing may be written, and the node must keep serving.
 func TestBadInput(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 0)
@@ -98,12 +99,12 @@ func TestBadInput(t *testing.T) {
 	t.Run("strangers", func(t *testing.T) { badCallers(t, n, conn) })
 	t.Run("peers", func(t *testing.T) { badPeers(t, n, conn) })
 	t.Run("garbage", func(t *testing.T) { badBytes(t, n) })
-	require.Zero(t, stored(), "nothing was written")
+	require.Zero(t, stored(), "invalid requests must not write anything")
 	c.put("n1", "k", "v", nil)
 	require.Equal(t, []string{"v"}, c.values("n1", "k"))
 }
 
-// badRequests are those that a client gets wrong.
+// badRequests sends invalid client requests.
 func badRequests(t *testing.T, conn *grpc.ClientConn) {
 	ctx, kv, cluster := t.Context(), api.NewKVClient(conn), api.NewClusterClient(conn)
 	key, long := []byte("k"), make([]byte, distrib.MaxKeyBytes+1)
@@ -187,7 +188,7 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 	}
 }
 
-// badCallers are those who are of another cluster, or want what is not here.
+// badCallers sends requests from another cluster, and requests for things that do not exist.
 func badCallers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	ctx, member, cluster := t.Context(), api.NewMembershipClient(conn), api.NewClusterClient(conn)
 	for _, test := range []struct {
@@ -195,11 +196,11 @@ func badCallers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		code codes.Code
 		call func() error
 	}{
-		{"this is cluster " + n.ClusterID() + ", node n9 is of cluster other", codes.FailedPrecondition, func() error {
+		{"this is cluster " + n.ClusterID() + ", but node n9 belongs to cluster other", codes.FailedPrecondition, func() error {
 			_, err := member.Hello(ctx, &api.HelloRequest{ClusterId: "other", Self: &api.Member{Name: "n9"}})
 			return err
 		}},
-		{"this is cluster " + n.ClusterID() + ", who asks is of cluster other", codes.FailedPrecondition, func() error {
+		{"this is cluster " + n.ClusterID() + ", but the caller belongs to cluster other", codes.FailedPrecondition, func() error {
 			_, err := member.Stage(ctx, &api.StageRequest{ClusterId: "other", Epoch: math.MaxUint64})
 			return err
 		}},
@@ -221,7 +222,7 @@ func badCallers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	}
 }
 
-// rawCodec sends bytes as they are, as the codec of nodes.
+// rawCodec sends bytes unchanged under the name of the peer codec.
 type rawCodec struct{}
 
 func (rawCodec) Name() string { return "cambium-peer" }
@@ -235,22 +236,22 @@ func (rawCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	return nil
 }
 
-// badPeers are those who speak to the node as another one.
+// badPeers sends invalid handshakes and frames to the peer service.
 func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
-	batch := func(epoch byte, frames ...byte) []byte { // as peer.proto has it
+	batch := func(epoch byte, frames ...byte) []byte { // encodes a Batch of peer.proto
 		return append([]byte{1 << 3, epoch, 2<<3 | 2, byte(len(frames))}, frames...)
 	}
-	fenced := *n.view().topology // as after a change
+	fenced := *n.view().topology // as after a rebalance
 	fenced.Epoch, fenced.Fence = fenced.Epoch+100, 1
 	require.NoError(t, n.rebalancer.Load().Adopt(&fenced))
-	const put, task = 1, 34 // kinds of frames
+	const put, fragment = 1, 34 // frame kinds
 	protocol := strconv.Itoa(transport.Protocol)
 	for _, test := range []struct {
 		name, cluster, number, run, to, protocol string
 		send                                     []byte
 		code                                     codes.Code
-		want                                     string // of the status
-		failure                                  string // of an answer
+		want                                     string // expected in the stream's status
+		failure                                  string // expected in a response frame
 	}{
 		{name: "cluster", cluster: "other", want: `is of cluster "other", this node of "` + n.ClusterID() + `"`, code: codes.FailedPrecondition},
 		{name: "no handshake", cluster: "-", number: "-", to: "-", protocol: "-", want: `node "n9" speaks protocol "", this node ` + protocol + `: give both the same version`, code: codes.FailedPrecondition},
@@ -262,8 +263,8 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		{name: "short frame", send: batch(1, 0, 0), want: "frame: 2 bytes, want 4 of a length", code: codes.InvalidArgument},
 		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, put, 1, 0), want: "frame: length of 4294967295, 3 bytes are there", code: codes.InvalidArgument},
 		{name: "kind", send: batch(1, 0, 0, 0, 3, 99, 1, 0), want: "frame of kind 99, want a request", code: codes.InvalidArgument},
-		{name: "large piece", send: batch(1, 0, 0, 0, 11, task, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1), want: "piece of a frame of 72057594037927935 bytes, the limit is ", code: codes.InvalidArgument},
-		{name: "a node that nobody knows", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of node 9, which epoch "},
+		{name: "large piece", send: batch(1, 0, 0, 0, 11, fragment, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1), want: "piece of a frame of 72057594037927935 bytes, the limit is ", code: codes.InvalidArgument},
+		{name: "unknown node", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of node 9, which epoch "},
 		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "put: "},
 		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of epoch 0: this node has epoch "},
 	} {
@@ -297,7 +298,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	}
 }
 
-// badBytes are no gRPC, no HTTP and no gossip at all.
+// badBytes sends garbage to the gRPC, HTTP and gossip ports.
 func badBytes(t *testing.T, n *Node) {
 	for _, addr := range []string{n.Addr(), n.HTTPAddr(), n.components.gossip.Addr()} {
 		for _, garbage := range [][]byte{nil, {0}, bytes.Repeat([]byte{0xff}, 1000), []byte("GET / HTTP/1.1\r\n\r\n"), {0x16, 3, 1, 0, 5, 1, 0, 0, 1, 0}} {
@@ -305,13 +306,13 @@ func badBytes(t *testing.T, n *Node) {
 			require.NoError(t, err)
 			_, err = conn.Write(garbage)
 			require.NoError(t, err)
-			_ = conn.(*net.TCPConn).CloseWrite() // unless it has ended already
+			_ = conn.(*net.TCPConn).CloseWrite() // fails if the node has already closed the connection
 			require.NoError(t, conn.SetReadDeadline(time.Now().Add(time.Minute)))
-			_, err = io.Copy(io.Discard, conn) // until it ends
+			_, err = io.Copy(io.Discard, conn) // wait for the node to close the connection
 			if err, ok := err.(net.Error); ok {
-				require.False(t, err.Timeout(), "%s went on after %q", addr, garbage)
+				require.False(t, err.Timeout(), "%s kept the connection open after %q", addr, garbage)
 			}
-			_ = conn.Close() // nothing is under way on it
+			_ = conn.Close() // nothing is in flight
 		}
 	}
 	conn, err := net.Dial("udp", n.components.gossip.Addr())
