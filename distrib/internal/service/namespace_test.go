@@ -119,5 +119,5 @@ func TestNamespaceScan(t *testing.T) {
 	stream, err := c.client.Scan(t.Context(), &api.ScanRequest{Namespace: "nope"})
 	require.NoError(t, err)
 	_, err = stream.Recv()
-	require.ErrorContains(t, err, `InvalidArgument desc = scan: namespace "nope" is unknown`)
+	require.ErrorContains(t, err, `InvalidArgument desc = scan: namespace "nope" does not exist`)
 }

@@ -122,11 +122,11 @@ func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at d
 	case *api.CompareAndSwapRequest_ExpectWrittenBy:
 		op.If, op.Expect = register.IfWritten, e.ExpectWrittenBy
 		if _, err := opID(e.ExpectWrittenBy); err != nil {
-			return op, invalid("expect_written: %s", err)
+			return op, invalid("expect_written_by: %s", err)
 		}
 	}
 	if op.If == register.Always || op.If == register.IfAbsent && !q.GetExpectAbsent() {
-		return op, invalid("nothing is expected: want expect_value, expect_context, expect_written or expect_absent")
+		return op, invalid("nothing is expected: want expect_value, expect_context, expect_written_by or expect_absent")
 	}
 	return op, nil
 }
