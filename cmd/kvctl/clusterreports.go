@@ -74,7 +74,7 @@ func writeMembers(w io.Writer, members []member) {
 	for _, m := range members {
 		rows = append(rows, []string{m.Name, fmt.Sprint(m.ID), m.Addr, dash(m.HTTP), dash(m.Zone), fmt.Sprint(m.Weight), fmt.Sprint(m.Run)})
 	}
-	writeRows(w, rows)
+	cli.PrintRows(w, rows)
 }
 
 // clusterStatus is what a node knows of its cluster.
@@ -135,7 +135,7 @@ func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 		rows = append(rows, []string{m.Name, m.State, timeText(m.Since), fmt.Sprintf("%.1f %%", 100*m.Share), cli.Bytes(int64(m.Data)), cli.Bytes(int64(m.Hints)),
 			fmt.Sprint(m.Epoch), dash(m.Reason)})
 	}
-	writeRows(w, rows)
+	cli.PrintRows(w, rows)
 	if len(s.Hints) > 0 {
 		fmt.Fprintln(w)
 		(&hints{s.Hints}).WriteText(w, inspect.Style{})
@@ -203,7 +203,7 @@ func (r *hints) WriteText(w io.Writer, _ inspect.Style) {
 	for _, h := range r.Hints {
 		rows = append(rows, []string{h.Node, h.Target, cli.Bytes(int64(h.Bytes)), timeText(h.Oldest), h.State, fmt.Sprint(h.Kept), fmt.Sprint(h.HandedOver), fmt.Sprint(h.Refused)})
 	}
-	writeRows(w, rows)
+	cli.PrintRows(w, rows)
 }
 
 // plan is a change that could be made.
@@ -244,7 +244,7 @@ func (p *plan) WriteText(w io.Writer, _ inspect.Style) {
 	for _, m := range p.Moves {
 		rows = append(rows, []string{m.From, m.To, fmt.Sprint(m.Ranges), cli.Bytes(int64(m.Bytes))})
 	}
-	writeRows(w, rows)
+	cli.PrintRows(w, rows)
 	p.writeNotes(w)
 }
 
@@ -280,7 +280,7 @@ func (r *repaired) WriteText(w io.Writer, _ inspect.Style) {
 	for _, n := range r.Nodes {
 		rows = append(rows, []string{n.Node, fmt.Sprintf("%d of %d", n.Ranges, n.Of), fmt.Sprint(n.Compared), fmt.Sprint(n.Listed), fmt.Sprint(n.Sent), dash(n.Error)})
 	}
-	writeRows(w, rows)
+	cli.PrintRows(w, rows)
 }
 
 // err is an error where not all was compared.
@@ -291,23 +291,6 @@ func (r *repaired) err() error {
 		}
 	}
 	return nil
-}
-
-// writeRows writes rows in columns that are aligned to the left. The first row is their heading.
-func writeRows(w io.Writer, rows [][]string) {
-	width := make([]int, len(rows[0]))
-	for _, row := range rows {
-		for i, cell := range row {
-			width[i] = max(width[i], len(cell))
-		}
-	}
-	for _, row := range rows {
-		line := ""
-		for i, cell := range row {
-			line += fmt.Sprintf("%-*s  ", width[i], cell)
-		}
-		fmt.Fprintln(w, strings.TrimRight(line, " "))
-	}
 }
 
 func dash(s string) string {

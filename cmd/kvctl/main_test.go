@@ -41,6 +41,7 @@ func TestScripts(t *testing.T) {
 		Dir:           "testdata/script",
 		UpdateScripts: *update,
 		Setup: func(env *testscript.Env) error {
+			env.Values[scriptStateKey{}] = &scriptState{}
 			env.Setenv("NO_COLOR", "1")
 			env.Setenv("LONG", strings.Repeat("k", 1100))
 			return os.CopyFS(filepath.Join(env.WorkDir, "tiny"), os.DirFS("../../internal/inspect/testdata/tiny"))
@@ -60,8 +61,9 @@ func TestScripts(t *testing.T) {
 					ts.Fatalf("exit code %d, want %d\n%s", got, want, ts.ReadFile("stderr"))
 				}
 			},
-			"cluster": cluster,
-			"down":    down,
+			"cluster":     cmdCluster,
+			"fakecluster": cmdFakeCluster,
+			"down":        cmdDown,
 			"keep": func(ts *testscript.TestScript, _ bool, args []string) {
 				match := regexp.MustCompile(args[1]).FindStringSubmatch(ts.ReadFile("stdout"))
 				if match == nil {
