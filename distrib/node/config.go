@@ -30,14 +30,14 @@ type Config struct {
 	// Listen is the host:port of the gRPC server for clients and other nodes. Port 0 picks a free
 	// port. The default is 127.0.0.1:7800.
 	Listen string
-	// Advertise is the host:port at which clients and other nodes reach the gRPC server. The default
-	// is the listen address. Advertise is required if Listen is a wildcard address.
+	// Advertise is the host:port at which clients and other nodes reach the gRPC server. The
+	// default is the listen address. Advertise is required if Listen is a wildcard address.
 	Advertise string
 	// HTTP is the host:port that serves health checks, metrics and profiles. Port 0 picks a free
 	// port. If HTTP is empty, the node runs no HTTP server.
 	HTTP string
-	// Gossip is the IP:port for gossip, over both UDP and TCP. The default is a free port on the host
-	// of Listen.
+	// Gossip is the IP:port for gossip, over both UDP and TCP. The default is a free port on the
+	// host of Listen.
 	Gossip string
 
 	// Join lists the gRPC addresses of some nodes of the cluster to join. If Join and Dir are both
@@ -64,8 +64,8 @@ type Config struct {
 	// SyncPerSecond. Linearizable writes are always fsynced before they are acknowledged.
 	Sync SyncPolicy
 	// SyncSpacing limits the pause that a busy node leaves between the start of one fsync and the
-	// next, so that more writes share each one. The pause starts at 1 ms and grows with the number of
-	// linearizable operations. The default limit is 3 ms. A negative value disables the pause.
+	// next, so that more writes share each one. The pause starts at 1 ms and grows with the number
+	// of linearizable operations. The default limit is 3 ms. A negative value disables the pause.
 	SyncSpacing time.Duration
 
 	// Memory is the storage engine's memory budget in bytes. The default is a quarter of the memory
@@ -80,8 +80,8 @@ type Config struct {
 	// DisableCompactionPacing lets compactions run at full speed. By default they pause for part of
 	// the time while the node serves requests, which lowers tail latency.
 	DisableCompactionPacing bool
-	// AlwaysPrepopulateCache adds newly written tables to the block cache under any load. By default
-	// a busy node does so only while reads use the tables. See
+	// AlwaysPrepopulateCache adds newly written tables to the block cache under any load. By
+	// default a busy node does so only while reads use the tables. See
 	// [engine.Options.AdaptiveCachePrepopulation].
 	AlwaysPrepopulateCache bool
 
@@ -94,9 +94,9 @@ type Config struct {
 	// It is also the interval between scans for such keys. The default is 6 hours.
 	ReapAfter time.Duration
 
-	// MaxOperations limits the number of in-flight client operations, and MaxOperationBytes the total
-	// size of their keys and values. The node rejects operations beyond either limit. The defaults
-	// are 4096 and 256 MiB.
+	// MaxOperations limits the number of in-flight client operations, and MaxOperationBytes the
+	// total size of their keys and values. The node rejects operations beyond either limit. The
+	// defaults are 4096 and 256 MiB.
 	MaxOperations     int
 	MaxOperationBytes int64
 

@@ -177,8 +177,8 @@ func listSetting(key, help string, field func(*Config) *[]string, check func(str
 }
 
 // boolSetting returns a boolean setting. The field is true if the setting differs from its default,
-// so that the zero Config has the default. A setting that is on by default therefore maps to a field
-// with a negative name, such as DisableCompactionPacing.
+// so that the zero Config has the default. A setting that is on by default therefore maps to a
+// field with a negative name, such as DisableCompactionPacing.
 func boolSetting(key string, defaultValue bool, help string, field func(*Config) *bool) setting {
 	return setting{key, "bool", strconv.FormatBool(defaultValue), help, func(c *Config, text string) error {
 		if text != "true" && text != "false" {
