@@ -264,9 +264,9 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, put, 1, 0), want: "frame: length of 4294967295, 3 bytes are there", code: codes.InvalidArgument},
 		{name: "kind", send: batch(1, 0, 0, 0, 3, 99, 1, 0), want: "frame of kind 99, want a request", code: codes.InvalidArgument},
 		{name: "large piece", send: batch(1, 0, 0, 0, 11, fragment, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1), want: "piece of a frame of 72057594037927935 bytes, the limit is ", code: codes.InvalidArgument},
-		{name: "unknown node", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of node 9, which epoch "},
+		{name: "unknown node", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "request from node 9, which is not in the topology of epoch "},
 		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "put: "},
-		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, put, 1, 0, 9), failure: "a request of epoch 0: this node has epoch "},
+		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, put, 1, 0, 9), failure: "stale topology: request has epoch 0, this node is at epoch "},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
