@@ -51,7 +51,7 @@ func (db *DB) loadCumulativeStats(existed bool) {
 		l.previous.Since = db.statsTime()
 		return
 	}
-	name := filename.Base(filename.Ledger, 0)
+	name := filename.Base(filename.WriteStats, 0)
 	c, err := db.readStatsFile()
 	if db.readOnly { // a file not marked as closed may mean a running writer, not a crash
 		l.previous = cumulativeStatsOf(c)
@@ -79,7 +79,7 @@ func (db *DB) startCumulativeStats() {
 // readStatsFile reads CAMBIUM-LEDGER. It returns an error if the file belongs to another database.
 // On error the contents are zero.
 func (db *DB) readStatsFile() (ledgerfile.WriteStats, error) {
-	path := filename.Path(db.dir, filename.Ledger, 0)
+	path := filename.Path(db.dir, filename.WriteStats, 0)
 	b, err := readSmall(db.fs, path)
 	if err != nil {
 		return ledgerfile.WriteStats{}, err
@@ -133,7 +133,7 @@ func (db *DB) saveCumulativeStats(closed bool) {
 	size, err := db.writeStatsFile(now, closed)
 	if err != nil {
 		if !l.failed {
-			db.log.Warn("cannot save the cumulative write statistics", "file", filename.Base(filename.Ledger, 0), "err", err)
+			db.log.Warn("cannot save the cumulative write statistics", "file", filename.Base(filename.WriteStats, 0), "err", err)
 		}
 		l.failed = true
 		return
@@ -160,7 +160,7 @@ func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error
 			return 0, err
 		}
 	}
-	if err := filename.Publish(db.fs, db.dir, filename.Base(filename.Ledger, 0), db.set.NewFileNum(), b); err != nil {
+	if err := filename.Publish(db.fs, db.dir, filename.Base(filename.WriteStats, 0), db.set.NewFileNum(), b); err != nil {
 		return 0, err
 	}
 	l.savedMu.Lock()

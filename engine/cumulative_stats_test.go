@@ -446,7 +446,7 @@ func TestCumulativeStatsOmitFailedFile(t *testing.T) {
 	failed := fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.dbtmp", Err: vfs.ErrNoSpace})
 	require.NoError(t, db.Close())
 	require.Equal(t, 1, failed.Hits())
-	_, err := mem.Stat(filename.Path("db", filename.Dead, 0))
+	_, err := mem.Stat(filename.Path("db", filename.GarbageMap, 0))
 	require.ErrorIs(t, err, fs.ErrNotExist)
 	require.Equal(t, written.Load(), cumulativeStatsOf(t, "db", small(mem)).Total())
 }

@@ -40,7 +40,7 @@ type FS = vfs.FS
 //	Truncate(size int64) error
 //	Preallocate(size int64) error // reserve [0, size) and extend the file with zeros
 //	PunchHole(off, n int64) error // free whole 4 KiB pages; may return errors.ErrUnsupported
-//	Sole() bool                   // unlinked and not open elsewhere; false if unknown
+//	IsLastReference() bool        // unlinked and not open elsewhere; false if unknown
 //	Sync() error                  // make the contents and the size durable
 //	Direct() bool                 // whether reads and writes must be aligned
 //	Alignment() int               // a power of two, at least 512; 4096 for buffered files

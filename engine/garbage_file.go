@@ -49,7 +49,7 @@ func (db *DB) loadGarbageMap() {
 // readGarbageFile returns the contents of CAMBIUM-DEAD. It returns nothing if the file does not
 // exist or was written for a different state of the manifest.
 func (db *DB) readGarbageFile() ([]deadfile.BlobGarbage, error) {
-	path := filename.Path(db.dir, filename.Dead, 0)
+	path := filename.Path(db.dir, filename.GarbageMap, 0)
 	f, err := db.fs.Open(path, vfs.Buffered)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -104,12 +104,12 @@ func (db *DB) saveGarbageMap(version *manifest.Version) {
 	state, err := db.garbageFileState()
 	if err == nil {
 		b := deadfile.EncodeGarbageMap(state, files)
-		if err = filename.Publish(db.fs, db.dir, filename.Base(filename.Dead, 0), db.set.NewFileNum(), b); err == nil {
+		if err = filename.Publish(db.fs, db.dir, filename.Base(filename.GarbageMap, 0), db.set.NewFileNum(), b); err == nil {
 			db.writeStats.add("blob", -1, "dead", int64(len(b)+vfs.HoleUnit-1)/vfs.HoleUnit*vfs.HoleUnit)
 		}
 	}
 	if err != nil {
-		db.log.Warn("cannot save the map of dead blob records; the next open will rebuild it", "file", filename.Base(filename.Dead, 0), "err", err)
+		db.log.Warn("cannot save the map of dead blob records; the next open will rebuild it", "file", filename.Base(filename.GarbageMap, 0), "err", err)
 	}
 }
 

@@ -43,7 +43,7 @@ func TestGarbageMapAcrossOpens(t *testing.T) {
 	o := blobOptions(fs)
 	logger, rebuilt := watchRebuilds()
 	o.Logger = logger
-	file := filename.Path("db", filename.Dead, 0)
+	file := filename.Path("db", filename.GarbageMap, 0)
 	w := newOverwriter(open(t, "db", o), 80, 17_000)
 	w.all(t)
 	write := func(b []byte) { require.NoError(t, filename.Publish(fs, "db", path.Base(file), 99999, b)) }

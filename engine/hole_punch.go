@@ -212,7 +212,7 @@ func (h *holePuncher) promotePending(oldest uint64) (nums []uint64) {
 // punchReady punches the ready records, one file at a time. It stops early and returns true if
 // shouldYield returns true between two files. Only obsoleteFiles.removeLoop calls it.
 func (db *DB) punchReady(shouldYield func() bool) (more bool) {
-	nums := db.puncher.promotePending(db.set.Oldest())
+	nums := db.puncher.promotePending(db.set.OldestGeneration())
 	for i, num := range nums {
 		if more = i > 0 && shouldYield(); more {
 			break
@@ -268,7 +268,7 @@ func (db *DB) punchFile(num uint64) error {
 // rebuildGarbageMap if any dead records are unknown.
 func (db *DB) startHolePunching() {
 	// The contents of CAMBIUM-DEAD are in memory now, and new edits make the file stale.
-	path := filename.Path(db.dir, filename.Dead, 0)
+	path := filename.Path(db.dir, filename.GarbageMap, 0)
 	if err := db.fs.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		db.log.Warn("cannot remove the saved map of dead blob records", "file", path, "err", err)
 	}

@@ -251,7 +251,7 @@ func TestNoHolesOnCountMismatch(t *testing.T) {
 // cannot punch holes.
 func TestHolesUnsupported(t *testing.T) {
 	fs := vfs.NewMem()
-	fs.SetHoles(false)
+	fs.SetHolePunching(false)
 	o := blobOptions(fs)
 	db := open(t, "db", o)
 	w := newOverwriter(db, 150, 17_000)
@@ -290,7 +290,7 @@ func TestHolePunchErrors(t *testing.T) {
 	for n := 0; failed == n; n++ {
 		w.some(t, 5)
 		compactAndWait(t, w.db)
-		rule := fault.Add(vfs.Rule{Path: filename.Base(filename.Dead, 0), Ops: vfs.OpAny &^ (vfs.OpRemove | vfs.OpClose), Skip: n, Err: errors.New("input/output error")})
+		rule := fault.Add(vfs.Rule{Path: filename.Base(filename.GarbageMap, 0), Ops: vfs.OpAny &^ (vfs.OpRemove | vfs.OpClose), Skip: n, Err: errors.New("input/output error")})
 		require.NoError(t, w.db.Close())
 		w.db = open(t, "db", o)
 		fault.Clear()
@@ -519,14 +519,14 @@ func TestRocksDBReadsAroundHoles(t *testing.T) {
 		t.Logf("round %d: %d bytes of holes", round, holes)
 		require.Positive(t, holes)
 		require.NoError(t, w.db.Close())
-		require.FileExists(t, filename.Path(dir, filename.Dead, 0))
+		require.FileExists(t, filename.Path(dir, filename.GarbageMap, 0))
 		require.Equal(t, 60+round, compareWithRocksDB(t, dir))
 		run(t, "ldb", "--db="+dir, "checkconsistency")
 		run(t, "ldb", "--db="+dir, "put", fmt.Sprintf("rocks%d", round), "from rocksdb")
 		if round == 1 {
 			run(t, "ldb", "--db="+dir, "compact")
 		}
-		require.FileExists(t, filename.Path(dir, filename.Dead, 0), "RocksDB must not remove the file")
+		require.FileExists(t, filename.Path(dir, filename.GarbageMap, 0), "RocksDB must not remove the file")
 		compareWithRocksDB(t, dir)
 		w.db = open(t, dir, o)
 		waitIdle(t, w.db)

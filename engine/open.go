@@ -412,7 +412,7 @@ func isDatabaseDir(dir string, names []string) (bool, error) {
 		switch {
 		case ok && t == filename.Current:
 			return true, nil
-		case ok && (t == filename.LockFile || t == filename.InfoLog || t == filename.Identity || t == filename.Temp || t == filename.Ledger || t == filename.Dead):
+		case ok && (t == filename.LockFile || t == filename.InfoLog || t == filename.Identity || t == filename.Temp || t == filename.WriteStats || t == filename.GarbageMap):
 		case ok && t == filename.Manifest:
 			// A crash during the creation of a database can leave a manifest without CURRENT.
 		default:

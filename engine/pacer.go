@@ -77,7 +77,7 @@ func (db *DB) prepopulateCache(k cache.Key, block []byte) {
 			return
 		}
 	}
-	db.cache.Offer(k, block)
+	db.cache.Prepopulate(k, block)
 }
 
 // pacer holds one flush or compaction to a duty cycle by pausing it.

@@ -78,7 +78,7 @@ func (f *bytesFile) Size() (int64, error)               { return f.Reader.Size()
 func (f *bytesFile) Truncate(int64) error               { return errReadOnly }
 func (f *bytesFile) Preallocate(int64) error            { return errReadOnly }
 func (f *bytesFile) PunchHole(int64, int64) error       { return errReadOnly }
-func (f *bytesFile) Sole() bool                         { return false }
+func (f *bytesFile) IsLastReference() bool              { return false }
 func (f *bytesFile) Sync() error                        { return nil }
 func (f *bytesFile) Direct() bool                       { return false }
 func (f *bytesFile) Alignment() int                     { return 4096 }

@@ -57,7 +57,7 @@ func (a *app) createCACommand() *cobra.Command {
 	cmd := a.command("create-ca", "make the CA of a cluster: ca.crt and ca.key", "", 0, func(context.Context, []string) error {
 		return a.created("create-ca")(certs.CreateCA(o))
 	})
-	caFlags(cmd, &o, certs.ValidCA)
+	caFlags(cmd, &o, certs.DefaultCAValidity)
 	return cmd
 }
 
@@ -113,15 +113,15 @@ func (a *app) inspectCertCommand() *cobra.Command {
 
 func caFlags(cmd *cobra.Command, o *certs.Options, valid time.Duration) *pflag.FlagSet {
 	f := cmd.Flags()
-	f.StringVar(&o.CA, "ca-dir", "", "directory of ca.crt and ca.key")
-	f.DurationVar(&o.Valid, "valid", valid, "how long the certificate is valid")
+	f.StringVar(&o.CADir, "ca-dir", "", "directory of ca.crt and ca.key")
+	f.DurationVar(&o.Validity, "valid", valid, "how long the certificate is valid")
 	_ = cmd.MarkFlagRequired("ca-dir")
 	_ = cmd.MarkFlagDirname("ca-dir")
 	return f
 }
 
 func leafFlags(cmd *cobra.Command, o *certs.Options) {
-	caFlags(cmd, o, certs.ValidLeaf).StringVar(&o.Out, "out", "", "directory for the files, if not that of the CA")
+	caFlags(cmd, o, certs.DefaultLeafValidity).StringVar(&o.OutDir, "out", "", "directory for the files, if not that of the CA")
 	_ = cmd.MarkFlagDirname("out")
 }
 

@@ -50,8 +50,8 @@ type Files struct {
 	Logger *slog.Logger // gets renewals, what was wrong with new files, and who was refused; nil: none
 }
 
-// lookEvery is how long the files are believed to be the same.
-const lookEvery = time.Second
+// reloadInterval is how long the files are believed to be the same.
+const reloadInterval = time.Second
 
 // Security is a certificate with its key, and the CAs to trust, kept as the files are.
 type Security struct {
@@ -59,23 +59,23 @@ type Security struct {
 	log   *slog.Logger
 	now   func() time.Time
 
-	current atomic.Pointer[material]
-	looked  atomic.Int64 // when the files were looked at, in nanoseconds
+	current   atomic.Pointer[material]
+	lastCheck atomic.Int64 // when the files were looked at, in nanoseconds
 
-	mu     sync.Mutex // guards stamps
-	stamps stamps     // of the files that were read last, whether they could be used or not
+	mu    sync.Mutex // guards stamps
+	stats fileStats  // of the files that were read last, whether they could be used or not
 
-	refusals
+	rejectionLog
 }
 
 // material is what a set of files holds. It does not change.
 type material struct {
-	roots  *x509.CertPool
-	cert   tls.Certificate
-	role   Role
-	name   string
-	until  time.Time   // when the certificate ends
-	server *tls.Config // for connections that begin now
+	roots   *x509.CertPool
+	cert    tls.Certificate
+	role    Role
+	name    string
+	expires time.Time   // when the certificate ends
+	server  *tls.Config // for connections that begin now
 }
 
 // Load reads the files. The error names the file, what is wrong with it, and what to try.
@@ -86,8 +86,8 @@ func load(files Files, now func() time.Time) (*Security, error) {
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
-	s.refusals.log = s.log
-	s.stamps = stampsOf(files)
+	s.rejectionLog.log = s.log
+	s.stats = statFiles(files)
 	m, err := read(files, now)
 	if err != nil {
 		return nil, err
@@ -96,12 +96,12 @@ func load(files Files, now func() time.Time) (*Security, error) {
 		s.log.Warn("others may read the private key: chmod 600", "file", files.Key, "mode", fmt.Sprintf("%04o", info.Mode().Perm()))
 	}
 	s.current.Store(m)
-	s.looked.Store(now().UnixNano())
+	s.lastCheck.Store(now().UnixNano())
 	return s, nil
 }
 
-// Self returns whose certificate it is.
-func (s *Security) Self() (Role, string) {
+// Identity returns whose certificate it is.
+func (s *Security) Identity() (Role, string) {
 	m := s.material()
 	return m.role, m.name
 }
@@ -110,11 +110,11 @@ func (s *Security) Self() (Role, string) {
 func (s *Security) Files() Files { return s.files }
 
 // Expires returns when the certificate ends.
-func (s *Security) Expires() time.Time { return s.material().until }
+func (s *Security) Expires() time.Time { return s.material().expires }
 
 // CheckNode returns an error unless the certificate is that of the node.
 func (s *Security) CheckNode(name string) error {
-	if role, own := s.Self(); role != Node || own != name {
+	if role, own := s.Identity(); role != Node || own != name {
 		return fmt.Errorf("certificate %s is that of %s %s, this is node %s: kvctl cert create-node %s makes one", s.files.Cert, role, own, name, name)
 	}
 	return nil
@@ -122,35 +122,35 @@ func (s *Security) CheckNode(name string) error {
 
 // material returns what the files hold, as far as they can be used.
 func (s *Security) material() *material {
-	now, looked := s.now().UnixNano(), s.looked.Load()
-	if now-looked >= int64(lookEvery) && s.looked.CompareAndSwap(looked, now) {
-		s.look()
+	now, lastCheck := s.now().UnixNano(), s.lastCheck.Load()
+	if now-lastCheck >= int64(reloadInterval) && s.lastCheck.CompareAndSwap(lastCheck, now) {
+		s.reloadIfChanged()
 	}
 	return s.current.Load()
 }
 
-// look reads the files anew where one is another.
-func (s *Security) look() {
+// reloadIfChanged reads the files anew where one is another.
+func (s *Security) reloadIfChanged() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	is := stampsOf(s.files) // before they are read: what changes meanwhile is seen next time
-	if is.same(s.stamps) {
+	stats := statFiles(s.files) // before they are read: what changes meanwhile is seen next time
+	if stats.equal(s.stats) {
 		return
 	}
-	s.stamps = is
+	s.stats = stats
 	m, err := read(s.files, s.now)
 	if err != nil {
-		s.log.Warn("new certificates cannot be used: those read before are kept", "error", err, "expires", s.current.Load().until)
+		s.log.Warn("new certificates cannot be used: those read before are kept", "error", err, "expires", s.current.Load().expires)
 		return
 	}
 	s.current.Store(m)
-	s.log.Info("certificates were read anew", "file", s.files.Cert, "role", m.role, "name", m.name, "expires", m.until)
+	s.log.Info("certificates were read anew", "file", s.files.Cert, "role", m.role, "name", m.name, "expires", m.expires)
 }
 
-// stamps say which files they are; nil for one that is not there.
-type stamps [3]os.FileInfo
+// fileStats say which files they are; nil for one that is not there.
+type fileStats [3]os.FileInfo
 
-func stampsOf(files Files) (s stamps) {
+func statFiles(files Files) (s fileStats) {
 	for i, name := range []string{files.CA, files.Cert, files.Key} {
 		if info, err := os.Stat(name); err == nil {
 			s[i] = info
@@ -159,9 +159,9 @@ func stampsOf(files Files) (s stamps) {
 	return s
 }
 
-func (s stamps) same(as stamps) bool {
+func (s fileStats) equal(other fileStats) bool {
 	for i, a := range s {
-		b := as[i]
+		b := other[i]
 		if (a == nil) != (b == nil) {
 			return false
 		}

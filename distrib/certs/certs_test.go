@@ -64,13 +64,13 @@ type authority struct {
 
 func newAuthority(t *testing.T, now func() time.Time) *authority {
 	t.Helper()
-	a := &authority{t: t, Options: Options{CA: t.TempDir(), Now: now}}
+	a := &authority{t: t, Options: Options{CADir: t.TempDir(), Now: now}}
 	_, err := CreateCA(a.Options)
 	require.NoError(t, err)
 	return a
 }
 
-func (a *authority) file(name string) string { return filepath.Join(a.CA, name) }
+func (a *authority) file(name string) string { return filepath.Join(a.CADir, name) }
 
 func (a *authority) files(p Pair) Files { return Files{CA: a.file("ca.crt"), Cert: p.Cert, Key: p.Key} }
 
@@ -78,7 +78,7 @@ func (a *authority) files(p Pair) Files { return Files{CA: a.file("ca.crt"), Cer
 func (a *authority) node(name string) Files {
 	a.t.Helper()
 	o := a.Options
-	o.Out = a.t.TempDir()
+	o.OutDir = a.t.TempDir()
 	p, err := CreateNode(o, name, []string{"localhost", "127.0.0.1"})
 	require.NoError(a.t, err)
 	return a.files(p)
@@ -87,13 +87,13 @@ func (a *authority) node(name string) Files {
 func (a *authority) client(name string) Files {
 	a.t.Helper()
 	o := a.Options
-	o.Out = a.t.TempDir()
+	o.OutDir = a.t.TempDir()
 	p, err := CreateClient(o, name)
 	require.NoError(a.t, err)
 	return a.files(p)
 }
 
-func loaded(t *testing.T, files Files, now func() time.Time) *Security {
+func mustLoad(t *testing.T, files Files, now func() time.Time) *Security {
 	t.Helper()
 	s, err := load(files, now)
 	require.NoError(t, err)
@@ -120,12 +120,12 @@ func TestLoad(t *testing.T) {
 	files.Logger = log.logger()
 	s, err := Load(files)
 	require.NoError(t, err)
-	role, name := s.Self()
+	role, name := s.Identity()
 	require.Equal(t, Node, role)
 	require.Equal(t, "n1", name)
 	require.NoError(t, s.CheckNode("n1"))
 	require.ErrorContains(t, s.CheckNode("n2"), "is that of node n1, this is node n2: kvctl cert create-node n2")
-	require.WithinDuration(t, time.Now().Add(ValidLeaf), s.Expires(), time.Hour)
+	require.WithinDuration(t, time.Now().Add(DefaultLeafValidity), s.Expires(), time.Hour)
 	require.Empty(t, log.String())
 
 	c, err := Load(a.client("app"))
@@ -140,13 +140,13 @@ func TestLoad(t *testing.T) {
 }
 
 // TestLoadRefuses: the error names the file, what is wrong, and what to try.
-func TestLoadRefuses(t *testing.T) {
+func TestLoadErrors(t *testing.T) {
 	now := newClock()
 	a, other := newAuthority(t, now.Now), newAuthority(t, now.Now)
 	n1, n2, app := a.node("n1"), a.node("n2"), a.client("app")
 	foreign := other.node("n1")
 	short := *a
-	short.Valid = time.Hour
+	short.Validity = time.Hour
 	brief := short.node("n3")
 	dir := t.TempDir()
 	garbage := write(t, filepath.Join(dir, "garbage"), []byte("-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"))
@@ -175,9 +175,9 @@ func TestLoadRefuses(t *testing.T) {
 		{"another's key", Files{CA: n1.CA, Cert: n1.Cert, Key: n2.Key}, 0, []string{"private key " + n2.Key + " does not go with certificate " + n1.Cert}},
 		{"another CA", Files{CA: a.file("ca.crt"), Cert: foreign.Cert, Key: foreign.Key}, 0, []string{"certificate " + foreign.Cert + " of node n1, issued by \"cambium CA ", "does not pass with CA " + n1.CA, "unknown authority"}},
 		{"expired", brief, 49 * time.Hour, []string{"certificate " + brief.Cert + " of node n3 expired on ", " UTC, 2 days ago", "kvctl cert create-node n3"}},
-		{"expired client", app, ValidLeaf + time.Minute, []string{"of client app expired on ", ", 1m", "s ago", "kvctl cert create-client app"}},
+		{"expired client", app, DefaultLeafValidity + time.Minute, []string{"of client app expired on ", ", 1m", "s ago", "kvctl cert create-client app"}},
 		{"not yet", n1, -25 * time.Hour, []string{"CA " + n1.CA + " is valid from ", "is the clock of this machine right?"}},
-		{"CA expired", n1, ValidCA + time.Hour, []string{"CA " + n1.CA + " expired on "}},
+		{"CA expired", n1, DefaultCAValidity + time.Hour, []string{"CA " + n1.CA + " expired on "}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			at := clock{now: now.Now().Add(c.at)}
@@ -193,15 +193,15 @@ func TestLoadRefuses(t *testing.T) {
 // A CA that has ended may stay in the file beside the one that replaces it.
 func TestTwoAuthorities(t *testing.T) {
 	now := newClock()
-	old := &authority{t: t, Options: Options{CA: t.TempDir(), Valid: time.Hour, Now: now.Now}}
+	old := &authority{t: t, Options: Options{CADir: t.TempDir(), Validity: time.Hour, Now: now.Now}}
 	_, err := CreateCA(old.Options)
 	require.NoError(t, err)
-	young := newAuthority(t, now.Now)
-	files := young.node("n1")
-	files.CA = write(t, filepath.Join(t.TempDir(), "ca.crt"), append(content(t, old.file("ca.crt")), content(t, young.file("ca.crt"))...))
-	loaded(t, files, now.Now)
+	current := newAuthority(t, now.Now)
+	files := current.node("n1")
+	files.CA = write(t, filepath.Join(t.TempDir(), "ca.crt"), append(content(t, old.file("ca.crt")), content(t, current.file("ca.crt"))...))
+	mustLoad(t, files, now.Now)
 	now.advance(2 * time.Hour)
-	loaded(t, files, now.Now)
+	mustLoad(t, files, now.Now)
 }
 
 func TestRenewal(t *testing.T) {
@@ -210,31 +210,31 @@ func TestRenewal(t *testing.T) {
 	var log logs
 	files := a.node("n1")
 	files.Logger = log.logger()
-	s := loaded(t, files, now.Now)
-	name := func() string { _, name := s.Self(); return name }
+	s := mustLoad(t, files, now.Now)
+	name := func() string { _, name := s.Identity(); return name }
 
 	next := a.node("n2")
 	write(t, files.Cert, content(t, next.Cert))
 	require.Equal(t, "n1", name(), "the files are looked at once a second")
-	now.advance(lookEvery)
+	now.advance(reloadInterval)
 	require.Equal(t, "n1", name(), "the key does not fit yet")
 	require.Equal(t, 1, strings.Count(log.String(), "new certificates cannot be used"))
 	require.Contains(t, log.String(), "does not go with certificate")
-	now.advance(lookEvery)
+	now.advance(reloadInterval)
 	require.Equal(t, "n1", name())
 	require.Equal(t, 1, strings.Count(log.String(), "new certificates cannot be used"), "said once for these files")
 	write(t, files.Key, content(t, next.Key))
-	now.advance(lookEvery)
+	now.advance(reloadInterval)
 	require.Equal(t, "n2", name())
 	require.Contains(t, log.String(), "certificates were read anew")
 
 	require.NoError(t, os.Remove(files.Key))
-	now.advance(lookEvery)
+	now.advance(reloadInterval)
 	require.Equal(t, "n2", name())
 	require.Contains(t, log.String(), "does not exist")
 	third := a.node("n3")
 	require.NoError(t, os.Rename(third.Key, files.Key))
 	require.NoError(t, os.Rename(third.Cert, files.Cert))
-	now.advance(lookEvery)
+	now.advance(reloadInterval)
 	require.Equal(t, "n3", name())
 }

@@ -24,27 +24,27 @@ import (
 
 // How long certificates are valid unless Options say otherwise.
 const (
-	ValidCA   = 10 * 365 * 24 * time.Hour
-	ValidLeaf = 365 * 24 * time.Hour
+	DefaultCAValidity   = 10 * 365 * 24 * time.Hour
+	DefaultLeafValidity = 365 * 24 * time.Hour
 )
 
-// early is how long before its making a certificate is valid, for clocks that are behind.
-const early = time.Hour
+// backdate is how long before its making a certificate is valid, for clocks that are behind.
+const backdate = time.Hour
 
 // Options of a certificate to be made.
 type Options struct {
-	CA    string        // the directory of ca.crt and ca.key; CreateCA makes them there
-	Out   string        // where a node's or client's files go; "": CA
-	Valid time.Duration // 0: ValidCA or ValidLeaf; it never outlives its CA
-	Now   func() time.Time
+	CADir    string        // the directory of ca.crt and ca.key; CreateCA makes them there
+	OutDir   string        // where a node's or client's files go; "": CA
+	Validity time.Duration // 0: ValidCA or ValidLeaf; it never outlives its CA
+	Now      func() time.Time
 }
 
 func (o Options) withDefaults(valid time.Duration) Options {
-	if o.Valid == 0 {
-		o.Valid = valid
+	if o.Validity == 0 {
+		o.Validity = valid
 	}
-	if o.Out == "" {
-		o.Out = o.CA
+	if o.OutDir == "" {
+		o.OutDir = o.CADir
 	}
 	if o.Now == nil {
 		o.Now = time.Now
@@ -61,7 +61,7 @@ type Pair struct {
 // CreateCA makes ca.crt and ca.key in the directory Options.CA, which is made too. Files that exist stay as they are.
 // The key belongs on no node: who has it can make certificates for everything.
 func CreateCA(o Options) (Pair, error) {
-	o = o.withDefaults(ValidCA)
+	o = o.withDefaults(DefaultCAValidity)
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return Pair{}, err
@@ -78,9 +78,9 @@ func CreateCA(o Options) (Pair, error) {
 		BasicConstraintsValid: true,
 		MaxPathLenZero:        true,
 	}
-	pair, err := create(o.CA, "ca", o, template, template, key, key)
+	pair, err := create(o.CADir, "ca", o, template, template, key, key)
 	if err != nil {
-		return Pair{}, fmt.Errorf("create CA in %s: %w", o.CA, err)
+		return Pair{}, fmt.Errorf("create CA in %s: %w", o.CADir, err)
 	}
 	return pair, nil
 }
@@ -104,12 +104,12 @@ func CreateClient(o Options, name string) (Pair, error) {
 }
 
 func createLeaf(o Options, role Role, name string, template *x509.Certificate) (pair Pair, err error) {
-	o = o.withDefaults(ValidLeaf)
+	o = o.withDefaults(DefaultLeafValidity)
 	if err = CheckName(name); err == nil {
 		template.Subject = pkix.Name{CommonName: name, OrganizationalUnit: []string{role.String()}}
 		template.URIs = []*url.URL{uri(role, name)}
 		template.KeyUsage = x509.KeyUsageDigitalSignature
-		pair, err = signed(o, role.String()+"-"+name, template)
+		pair, err = createSigned(o, role.String()+"-"+name, template)
 	}
 	if err != nil {
 		return Pair{}, fmt.Errorf("create certificate of %s %s: %w", role, name, err)
@@ -117,12 +117,12 @@ func createLeaf(o Options, role Role, name string, template *x509.Certificate) (
 	return pair, nil
 }
 
-// signed makes a certificate of the CA in o.CA.
-func signed(o Options, base string, template *x509.Certificate) (Pair, error) {
-	certFile, keyFile := filepath.Join(o.CA, "ca.crt"), filepath.Join(o.CA, "ca.key")
+// createSigned makes a certificate of the CA in o.CA.
+func createSigned(o Options, base string, template *x509.Certificate) (Pair, error) {
+	certFile, keyFile := filepath.Join(o.CADir, "ca.crt"), filepath.Join(o.CADir, "ca.key")
 	for _, f := range []string{certFile, keyFile} {
 		if _, err := os.Stat(f); errors.Is(err, fs.ErrNotExist) {
-			return Pair{}, fmt.Errorf("%w: kvctl cert create-ca --ca-dir %s makes a CA", err, o.CA)
+			return Pair{}, fmt.Errorf("%w: kvctl cert create-ca --ca-dir %s makes a CA", err, o.CADir)
 		}
 	}
 	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
@@ -130,7 +130,7 @@ func signed(o Options, base string, template *x509.Certificate) (Pair, error) {
 		return Pair{}, fmt.Errorf("CA %s and its key %s: %w", certFile, keyFile, err)
 	}
 	ca := pair.Leaf
-	if err := checkTime(ca, o.Now()); err != nil {
+	if err := checkValidity(ca, o.Now()); err != nil {
 		return Pair{}, fmt.Errorf("CA %s %w: kvctl cert create-ca makes another", certFile, err)
 	}
 	if !ca.IsCA {
@@ -140,13 +140,13 @@ func signed(o Options, base string, template *x509.Certificate) (Pair, error) {
 	if err != nil {
 		return Pair{}, err
 	}
-	return create(o.Out, base, o, template, ca, key, pair.PrivateKey)
+	return create(o.OutDir, base, o, template, ca, key, pair.PrivateKey)
 }
 
 // create signs the template and writes both files, or none.
 func create(dir, base string, o Options, template, parent *x509.Certificate, key *ecdsa.PrivateKey, signer any) (Pair, error) {
-	if o.Valid < time.Minute {
-		return Pair{}, fmt.Errorf("valid for %s, want a minute or more", o.Valid)
+	if o.Validity < time.Minute {
+		return Pair{}, fmt.Errorf("valid for %s, want a minute or more", o.Validity)
 	}
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
@@ -154,7 +154,7 @@ func create(dir, base string, o Options, template, parent *x509.Certificate, key
 	}
 	now := o.Now()
 	template.SerialNumber = serial
-	template.NotBefore, template.NotAfter = now.Add(-early), now.Add(o.Valid)
+	template.NotBefore, template.NotAfter = now.Add(-backdate), now.Add(o.Validity)
 	if parent != template && template.NotAfter.After(parent.NotAfter) {
 		template.NotAfter = parent.NotAfter
 	}
@@ -198,7 +198,7 @@ func writeNew(name, kind string, content []byte, mode fs.FileMode) error {
 	return nil
 }
 
-var hostShape = regexp.MustCompile(`^(\*\.)?([A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?\.)*[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?$`)
+var hostPattern = regexp.MustCompile(`^(\*\.)?([A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?\.)*[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?$`)
 
 func addHosts(to *x509.Certificate, hosts []string) error {
 	if len(hosts) == 0 {
@@ -209,7 +209,7 @@ func addHosts(to *x509.Certificate, hosts []string) error {
 		switch {
 		case ip != nil:
 			to.IPAddresses = append(to.IPAddresses, ip)
-		case len(host) > 253 || !hostShape.MatchString(host) || onlyDigits(host[strings.LastIndex(host, ".")+1:]):
+		case len(host) > 253 || !hostPattern.MatchString(host) || onlyDigits(host[strings.LastIndex(host, ".")+1:]):
 			return fmt.Errorf("host %q: want an IP address or a name, without a port", host)
 		default:
 			to.DNSNames = append(to.DNSNames, host)

@@ -13,7 +13,7 @@ import (
 
 func TestCreate(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
-	o := Options{CA: dir}
+	o := Options{CADir: dir}
 	_, err := CreateNode(o, "n1", []string{"localhost"})
 	require.ErrorIs(t, err, fs.ErrNotExist)
 	require.ErrorContains(t, err, "kvctl cert create-ca --ca-dir "+dir)
@@ -36,9 +36,9 @@ func TestCreate(t *testing.T) {
 	i := infos[0]
 	require.Equal(t, "node n1", i.Role+" "+i.Name)
 	require.Equal(t, []string{"*.db.example.com", "10.0.0.1", "::1", "db1.example.com", "fe80::1"}, i.Hosts)
-	require.WithinDuration(t, time.Now().Add(ValidLeaf), i.Until, time.Minute)
+	require.WithinDuration(t, time.Now().Add(DefaultLeafValidity), i.Until, time.Minute)
 	require.Empty(t, i.Problem)
-	infos, err = Inspect(n1.Cert, time.Now().Add(2*ValidLeaf))
+	infos, err = Inspect(n1.Cert, time.Now().Add(2*DefaultLeafValidity))
 	require.NoError(t, err)
 	require.Contains(t, infos[0].Problem, "expired on ")
 	infos, err = Inspect(ca.Cert, time.Now())
@@ -65,10 +65,10 @@ func TestCreateNeverReplaces(t *testing.T) {
 	require.NoFileExists(t, a.file("client-app.key"))
 }
 
-func TestCreateRefuses(t *testing.T) {
+func TestCreateErrors(t *testing.T) {
 	now := newClock()
 	a := newAuthority(t, now.Now)
-	long := strings.Repeat("n", nameMax+1)
+	long := strings.Repeat("n", maxNameLen+1)
 	for name, want := range map[string]string{"": "is empty", long: "64 bytes, the limit is 63", "a/b": "want letters", "../x": "want letters", "-a": "want letters", "ä": "want letters", "n1\n": "want letters"} {
 		_, err := CreateClient(a.Options, name)
 		require.ErrorContains(t, err, want, "%q", name)
@@ -80,12 +80,12 @@ func TestCreateRefuses(t *testing.T) {
 	_, err := CreateNode(a.Options, "n1", nil)
 	require.ErrorContains(t, err, "no host is named")
 	brief := a.Options
-	brief.Valid = time.Second
+	brief.Validity = time.Second
 	_, err = CreateClient(brief, "app")
 	require.ErrorContains(t, err, "valid for 1s, want a minute or more")
 
 	long20 := a.Options
-	long20.Valid = 2 * ValidCA
+	long20.Validity = 2 * DefaultCAValidity
 	p, err := CreateClient(long20, "app")
 	require.NoError(t, err)
 	ca, err := Inspect(a.file("ca.crt"), now.Now())
@@ -94,10 +94,10 @@ func TestCreateRefuses(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, ca[0].Until, leaf[0].Until, "no certificate outlives its CA")
 
-	now.advance(ValidCA + time.Hour)
+	now.advance(DefaultCAValidity + time.Hour)
 	_, err = CreateClient(a.Options, "late")
 	require.ErrorContains(t, err, "ca.crt expired on ")
-	entries, err := os.ReadDir(a.CA)
+	entries, err := os.ReadDir(a.CADir)
 	require.NoError(t, err)
 	require.Len(t, entries, 4, "what was refused left nothing")
 }

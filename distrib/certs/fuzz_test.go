@@ -10,7 +10,7 @@ import (
 // FuzzLoad: whatever the files hold, either all can be used or the error names one of them.
 func FuzzLoad(f *testing.F) {
 	dir := f.TempDir()
-	o := Options{CA: dir}
+	o := Options{CADir: dir}
 	ca, err := CreateCA(o)
 	if err != nil {
 		f.Fatal(err)
@@ -33,12 +33,12 @@ func FuzzLoad(f *testing.F) {
 	f.Add([]byte{}, []byte{0xff}, []byte("PRIVATE KEY-----"))
 	f.Fuzz(func(t *testing.T, ca, cert, key []byte) {
 		files := Files{CA: "dir/ca", Cert: "dir/cert", Key: "dir/key"}
-		m, err := assemble(files, ca, cert, key, time.Now)
+		m, err := parseMaterial(files, ca, cert, key, time.Now)
 		switch {
 		case err != nil && !strings.Contains(err.Error(), "dir/"):
 			t.Errorf("no file is named: %v", err)
-		case err == nil && m.until.Before(time.Now()):
-			t.Errorf("it has expired: %s", m.until)
+		case err == nil && m.expires.Before(time.Now()):
+			t.Errorf("it has expired: %s", m.expires)
 		}
 	})
 }

@@ -67,18 +67,18 @@ func identify(cert *x509.Certificate) (role Role, name string, err error) {
 	return role, name, nil
 }
 
-const nameMax = 63
+const maxNameLen = 63
 
-var nameShape = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?$`)
+var namePattern = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?$`)
 
 // CheckName keeps names of nodes and clients to what can stand in a URI, a file's name and a log as it is.
 func CheckName(name string) error {
 	switch {
 	case name == "":
 		return errors.New("the name is empty")
-	case len(name) > nameMax:
-		return fmt.Errorf("the name has %d bytes, the limit is %d", len(name), nameMax)
-	case !nameShape.MatchString(name):
+	case len(name) > maxNameLen:
+		return fmt.Errorf("the name has %d bytes, the limit is %d", len(name), maxNameLen)
+	case !namePattern.MatchString(name):
 		return fmt.Errorf("the name %q: want letters, digits, and . _ - between them", name)
 	}
 	return nil

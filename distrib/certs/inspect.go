@@ -25,7 +25,7 @@ func Inspect(file string, now time.Time) (infos []Info, err error) {
 	if err != nil {
 		return nil, err
 	}
-	certs, err := parse("certificate", file, b)
+	certs, err := parseCerts("certificate", file, b)
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +49,7 @@ func Inspect(file string, now time.Time) (infos []Info, err error) {
 		default:
 			i.Role, i.Name = role.String(), name
 		}
-		if err := checkTime(c, now); err != nil {
+		if err := checkValidity(c, now); err != nil {
 			i.Problem = err.Error()
 		}
 		infos = append(infos, i)

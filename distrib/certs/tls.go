@@ -69,12 +69,12 @@ type clientCredentials struct {
 // ClientHandshake implements credentials.TransportCredentials.
 func (c *clientCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	config := c.security.ClientTLS()
-	config.VerifyConnection = func(cs tls.ConnectionState) error { return checkNode(cs.PeerCertificates[0]) }
+	config.VerifyConnection = func(cs tls.ConnectionState) error { return checkNodeRole(cs.PeerCertificates[0]) }
 	conn, info, err := credentials.NewTLS(config).ClientHandshake(ctx, authority, raw)
 	var unverified *tls.CertificateVerificationError
 	if errors.As(err, &unverified) {
 		leaf := unverified.UnverifiedCertificates[0]
-		err = fmt.Errorf("certificate of %q, issued by %q: %w%s", leaf.Subject.CommonName, leaf.Issuer.CommonName, unverified.Err, c.security.advice(unverified.Err, leaf))
+		err = fmt.Errorf("certificate of %q, issued by %q: %w%s", leaf.Subject.CommonName, leaf.Issuer.CommonName, unverified.Err, c.security.verifyHint(unverified.Err, leaf))
 	}
 	return conn, info, err
 }
@@ -84,8 +84,8 @@ func (c *clientCredentials) Clone() credentials.TransportCredentials {
 	return &clientCredentials{TransportCredentials: c.TransportCredentials.Clone(), security: c.security}
 }
 
-// checkNode returns why a server is none of ours.
-func checkNode(leaf *x509.Certificate) error {
+// checkNodeRole returns why a server is none of ours.
+func checkNodeRole(leaf *x509.Certificate) error {
 	role, name, err := identify(leaf)
 	if err == nil && role != Node {
 		err = fmt.Errorf("the certificate is that of %s %s, no node", role, name)
@@ -93,8 +93,8 @@ func checkNode(leaf *x509.Certificate) error {
 	return err
 }
 
-// advice says what to try where a server's certificate does not pass.
-func (s *Security) advice(err error, leaf *x509.Certificate) string {
+// verifyHint says what to try where a server's certificate does not pass.
+func (s *Security) verifyHint(err error, leaf *x509.Certificate) string {
 	var unknown x509.UnknownAuthorityError
 	var host x509.HostnameError
 	var invalid x509.CertificateInvalidError
@@ -130,12 +130,12 @@ type AuthInfo struct {
 func (c *serverCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := c.TransportCredentials.ServerHandshake(raw)
 	if err != nil {
-		c.security.refused(raw.RemoteAddr(), c.security.now(), err)
+		c.security.logRejection(raw.RemoteAddr(), c.security.now(), err)
 		return nil, nil, err
 	}
-	of := AuthInfo{TLSInfo: info.(credentials.TLSInfo)}
-	of.Role, of.Name, err = identify(of.State.PeerCertificates[0])
-	return conn, of, err
+	auth := AuthInfo{TLSInfo: info.(credentials.TLSInfo)}
+	auth.Role, auth.Name, err = identify(auth.State.PeerCertificates[0])
+	return conn, auth, err
 }
 
 // Clone implements credentials.TransportCredentials.
@@ -154,25 +154,25 @@ func PeerOf(ctx context.Context) (Role, string) {
 	return Anonymous, ""
 }
 
-// refusals tells the log who was refused, at most once a second: a stranger must not fill it.
-type refusals struct {
+// rejectionLog tells the log who was refused, at most once a second: a stranger must not fill it.
+type rejectionLog struct {
 	log *slog.Logger
 
-	mu     sync.Mutex // guards what follows
-	told   time.Time
-	untold int // since then
+	mu         sync.Mutex // guards what follows
+	lastLogged time.Time
+	suppressed int // since then
 }
 
-func (r *refusals) refused(from net.Addr, now time.Time, err error) {
+func (r *rejectionLog) logRejection(from net.Addr, now time.Time, err error) {
 	if errors.Is(err, io.EOF) { // only looked whether somebody listens
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if now.Sub(r.told) < time.Second {
-		r.untold++
+	if now.Sub(r.lastLogged) < time.Second {
+		r.suppressed++
 		return
 	}
-	r.log.Warn("refused a connection", "from", from.String(), "reason", strings.TrimPrefix(err.Error(), "tls: "), "untold", r.untold)
-	r.told, r.untold = now, 0
+	r.log.Warn("refused a connection", "from", from.String(), "reason", strings.TrimPrefix(err.Error(), "tls: "), "untold", r.suppressed)
+	r.lastLogged, r.suppressed = now, 0
 }

@@ -25,17 +25,17 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// who answers with the caller's identity, as an error, which has room for it.
-type who struct {
+// identityServer answers with the caller's identity, as an error, which has room for it.
+type identityServer struct {
 	grpc_health_v1.UnimplementedHealthServer
 }
 
-func (who) Check(ctx context.Context, _ *grpc_health_v1.HealthCheckRequest) (*grpc_health_v1.HealthCheckResponse, error) {
+func (identityServer) Check(ctx context.Context, _ *grpc_health_v1.HealthCheckRequest) (*grpc_health_v1.HealthCheckResponse, error) {
 	role, name := PeerOf(ctx)
 	return nil, status.Errorf(codes.AlreadyExists, "%s %s", role, name)
 }
 
-func (who) Watch(_ *grpc_health_v1.HealthCheckRequest, stream grpc.ServerStreamingServer[grpc_health_v1.HealthCheckResponse]) error {
+func (identityServer) Watch(_ *grpc_health_v1.HealthCheckRequest, stream grpc.ServerStreamingServer[grpc_health_v1.HealthCheckResponse]) error {
 	role, name := PeerOf(stream.Context())
 	return status.Errorf(codes.AlreadyExists, "%s %s", role, name)
 }
@@ -50,7 +50,7 @@ func serve(t *testing.T, creds credentials.TransportCredentials, guard bool) (po
 	if guard {
 		to = RequireNode(s)
 	}
-	grpc_health_v1.RegisterHealthServer(to, who{})
+	grpc_health_v1.RegisterHealthServer(to, identityServer{})
 	done := make(chan error)
 	go func() { done <- s.Serve(l) }()
 	t.Cleanup(func() {
@@ -73,24 +73,24 @@ func dial(t *testing.T, address string, creds credentials.TransportCredentials) 
 	return grpc_health_v1.NewHealthClient(conn)
 }
 
-// ask returns what the server answered, or how it failed.
-func ask(t *testing.T, c grpc_health_v1.HealthClient) (code codes.Code, message string) {
+// callCheck returns what the server answered, or how it failed.
+func callCheck(t *testing.T, c grpc_health_v1.HealthClient) (code codes.Code, message string) {
 	_, err := c.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
 	return status.Code(err), status.Convert(err).Message()
 }
 
 // TestStrangers: who comes in, and what is told of who does not: to a client that refuses, and to the server's log. What
 // the server sends before it hangs up may not arrive.
-func TestStrangers(t *testing.T) {
+func TestHandshakeOutcomes(t *testing.T) {
 	now := newClock()
 	a, other := newAuthority(t, now.Now), newAuthority(t, now.Now)
 	var log logs
 	files := a.node("n1")
 	files.Logger = log.logger()
-	port := serve(t, loaded(t, files, now.Now).Server(), false)
+	port := serve(t, mustLoad(t, files, now.Now).Server(), false)
 	old := *a
-	old.Valid = time.Hour
-	expired := trusting(t, old.node("n9"))
+	old.Validity = time.Hour
+	expired := insecureClientConfig(t, old.node("n9"))
 
 	for _, c := range []struct {
 		name   string
@@ -100,16 +100,16 @@ func TestStrangers(t *testing.T) {
 		want   string
 		logged string
 	}{
-		{"a node", loaded(t, a.node("n2"), now.Now).Client(), "127.0.0.1", codes.AlreadyExists, "node n2", ""},
-		{"a client", loaded(t, a.client("app"), now.Now).Client(), "localhost", codes.AlreadyExists, "client app", ""},
-		{"wrong host", loaded(t, a.client("app"), now.Now).Client(), "127.0.0.2", codes.Unavailable, "call it by one of these hosts", "bad certificate"},
-		{"unknown CA", loaded(t, other.client("app"), now.Now).Client(), "127.0.0.1", codes.Unavailable, "give both sides the ca.crt of one cluster", "bad certificate"},
-		{"a stranger that trusts anybody", credentials.NewTLS(trusting(t, other.client("app"))), "127.0.0.1", codes.Unavailable, "", "unknown authority"},
+		{"a node", mustLoad(t, a.node("n2"), now.Now).Client(), "127.0.0.1", codes.AlreadyExists, "node n2", ""},
+		{"a client", mustLoad(t, a.client("app"), now.Now).Client(), "localhost", codes.AlreadyExists, "client app", ""},
+		{"wrong host", mustLoad(t, a.client("app"), now.Now).Client(), "127.0.0.2", codes.Unavailable, "call it by one of these hosts", "bad certificate"},
+		{"unknown CA", mustLoad(t, other.client("app"), now.Now).Client(), "127.0.0.1", codes.Unavailable, "give both sides the ca.crt of one cluster", "bad certificate"},
+		{"a stranger that trusts anybody", credentials.NewTLS(insecureClientConfig(t, other.client("app"))), "127.0.0.1", codes.Unavailable, "", "unknown authority"},
 		{"no certificate", credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}), "127.0.0.1", codes.Unavailable, "", "client didn't provide a certificate"},
 		{"expired", credentials.NewTLS(expired), "127.0.0.1", codes.Unavailable, "", "certificate has expired"},
 		{"TLS 1.2", credentials.NewTLS(&tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}), "127.0.0.1", codes.Unavailable, "protocol version not supported", "client offered only unsupported versions"},
 		{"no TLS", insecure.NewCredentials(), "127.0.0.1", codes.Unavailable, "", "first record does not look like a TLS handshake"},
-		{"the CA itself", credentials.NewTLS(trusting(t, Files{Cert: a.file("ca.crt"), Key: a.file("ca.key")})), "127.0.0.1", codes.Unavailable, "", "neither a node's nor a client's"},
+		{"the CA itself", credentials.NewTLS(insecureClientConfig(t, Files{Cert: a.file("ca.crt"), Key: a.file("ca.key")})), "127.0.0.1", codes.Unavailable, "", "neither a node's nor a client's"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			now.advance(2 * time.Second) // the log takes a refusal a second
@@ -117,7 +117,7 @@ func TestStrangers(t *testing.T) {
 				now.advance(2 * time.Hour)
 			}
 			at := len(log.String())
-			code, message := ask(t, dial(t, net.JoinHostPort(c.host, port), c.as))
+			code, message := callCheck(t, dial(t, net.JoinHostPort(c.host, port), c.as))
 			require.Equal(t, c.code, code, message)
 			require.Contains(t, message, c.want)
 			logged := func() string { return log.String()[at:] }
@@ -131,8 +131,8 @@ func TestStrangers(t *testing.T) {
 	}
 }
 
-// trusting is a client that does not look whom it calls.
-func trusting(t *testing.T, files Files) *tls.Config {
+// insecureClientConfig is a client that does not look whom it calls.
+func insecureClientConfig(t *testing.T, files Files) *tls.Config {
 	t.Helper()
 	cert, err := tls.LoadX509KeyPair(files.Cert, files.Key)
 	require.NoError(t, err)
@@ -144,7 +144,7 @@ func trusting(t *testing.T, files Files) *tls.Config {
 func TestOnlyNodesServe(t *testing.T) {
 	a := newAuthority(t, nil)
 	o := a.Options
-	other, err := signed(o.withDefaults(ValidLeaf), "web", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
+	other, err := createSigned(o.withDefaults(DefaultLeafValidity), "web", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
 	require.NoError(t, err)
 	own, err := createLeaf(o, Client, "cunning", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	require.NoError(t, err)
@@ -156,14 +156,14 @@ func TestOnlyNodesServe(t *testing.T) {
 		{a.files(own), "certificate specifies an incompatible key usage"},
 		{a.files(other), "is neither a node's nor a client's"},
 	} {
-		port := serve(t, credentials.NewTLS(presenting(t, c.files)), false)
-		code, message := ask(t, dial(t, "localhost:"+port, loaded(t, a.node("n1"), time.Now).Client()))
+		port := serve(t, credentials.NewTLS(serverConfigFor(t, c.files)), false)
+		code, message := callCheck(t, dial(t, "localhost:"+port, mustLoad(t, a.node("n1"), time.Now).Client()))
 		require.Equal(t, codes.Unavailable, code)
 		require.Contains(t, message, c.want)
 	}
 }
 
-func presenting(t *testing.T, files Files) *tls.Config {
+func serverConfigFor(t *testing.T, files Files) *tls.Config {
 	t.Helper()
 	cert, err := tls.LoadX509KeyPair(files.Cert, files.Key)
 	require.NoError(t, err)
@@ -172,7 +172,7 @@ func presenting(t *testing.T, files Files) *tls.Config {
 
 func TestRequireNode(t *testing.T) {
 	a := newAuthority(t, nil)
-	server := loaded(t, a.node("n1"), time.Now)
+	server := mustLoad(t, a.node("n1"), time.Now)
 	port := serve(t, server.Server(), true)
 	watch := func(c grpc_health_v1.HealthClient) error {
 		stream, err := c.Watch(t.Context(), &grpc_health_v1.HealthCheckRequest{})
@@ -181,14 +181,14 @@ func TestRequireNode(t *testing.T) {
 		return err
 	}
 
-	node := dial(t, "127.0.0.1:"+port, loaded(t, a.node("n2"), time.Now).Client())
-	code, message := ask(t, node)
+	node := dial(t, "127.0.0.1:"+port, mustLoad(t, a.node("n2"), time.Now).Client())
+	code, message := callCheck(t, node)
 	require.Equal(t, codes.AlreadyExists, code)
 	require.Equal(t, "node n2", message)
 	require.Equal(t, codes.AlreadyExists, status.Code(watch(node)))
 
-	app := dial(t, "127.0.0.1:"+port, loaded(t, a.client("app"), time.Now).Client())
-	code, message = ask(t, app)
+	app := dial(t, "127.0.0.1:"+port, mustLoad(t, a.client("app"), time.Now).Client())
+	code, message = callCheck(t, app)
 	require.Equal(t, codes.PermissionDenied, code)
 	require.Equal(t, `grpc.health.v1.Health is for nodes, and the certificate of this connection is that of client "app": a node's is made with kvctl cert create-node`, message)
 	require.Equal(t, codes.PermissionDenied, status.Code(watch(app)))
@@ -199,7 +199,7 @@ func TestHTTP(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	server := &http.Server{
-		TLSConfig: loaded(t, a.node("n1"), time.Now).ServerTLS(),
+		TLSConfig: mustLoad(t, a.node("n1"), time.Now).ServerTLS(),
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			fmt.Fprintf(w, "%s over %s", r.TLS.PeerCertificates[0].Subject.CommonName, r.Proto)
 		}),
@@ -222,10 +222,10 @@ func TestHTTP(t *testing.T) {
 		b, err := io.ReadAll(reply.Body)
 		return string(b), err
 	}
-	body, err := get(loaded(t, a.client("prometheus"), time.Now).ClientTLS())
+	body, err := get(mustLoad(t, a.client("prometheus"), time.Now).ClientTLS())
 	require.NoError(t, err)
 	require.Equal(t, "prometheus over HTTP/2.0", body)
-	_, err = get(loaded(t, newAuthority(t, nil).client("app"), time.Now).ClientTLS())
+	_, err = get(mustLoad(t, newAuthority(t, nil).client("app"), time.Now).ClientTLS())
 	require.ErrorContains(t, err, "certificate signed by unknown authority")
 }
 
@@ -238,9 +238,9 @@ func TestRenewalUnderLoad(t *testing.T) {
 	bundle := filepath.Join(t.TempDir(), "ca.crt")
 	write(t, bundle, append(content(t, a.file("ca.crt")), content(t, next.file("ca.crt"))...))
 	files.CA, app.CA = bundle, bundle
-	server, client := loaded(t, files, now.Now), loaded(t, app, now.Now)
+	server, client := mustLoad(t, files, now.Now), mustLoad(t, app, now.Now)
 	port := serve(t, server.Server(), false)
-	standing := dial(t, "127.0.0.1:"+port, client.Client())
+	existing := dial(t, "127.0.0.1:"+port, client.Client())
 
 	stop := make(chan struct{})
 	var calls sync.WaitGroup
@@ -257,8 +257,8 @@ func TestRenewalUnderLoad(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				for _, c := range []grpc_health_v1.HealthClient{standing, grpc_health_v1.NewHealthClient(conn)} {
-					if code, message := ask(t, c); code != codes.AlreadyExists || message != "client app" {
+				for _, c := range []grpc_health_v1.HealthClient{existing, grpc_health_v1.NewHealthClient(conn)} {
+					if code, message := callCheck(t, c); code != codes.AlreadyExists || message != "client app" {
 						t.Errorf("%s: %s", code, message)
 					}
 				}
@@ -272,16 +272,16 @@ func TestRenewalUnderLoad(t *testing.T) {
 		if i >= 6 {
 			from = next
 		}
-		from.Valid = ValidLeaf - time.Duration(i+1)*time.Hour // so that they can be told apart
+		from.Validity = DefaultLeafValidity - time.Duration(i+1)*time.Hour // so that they can be told apart
 		for _, pair := range [][2]Files{{files, from.node("n1")}, {app, from.client("app")}} {
 			write(t, pair[0].Cert, []byte("half"))
-			now.advance(lookEvery)
-			server.Self()
+			now.advance(reloadInterval)
+			server.Identity()
 			write(t, pair[0].Key, content(t, pair[1].Key))
-			now.advance(lookEvery)
-			server.Self()
+			now.advance(reloadInterval)
+			server.Identity()
 			require.NoError(t, os.Rename(pair[1].Cert, pair[0].Cert))
-			now.advance(lookEvery)
+			now.advance(reloadInterval)
 			seen[server.Expires()] = true
 		}
 	}

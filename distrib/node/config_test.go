@@ -208,7 +208,7 @@ func TestLoadCertificates(t *testing.T) {
 	s, err := c.loadCertificates()
 	require.NoError(t, err)
 	require.Nil(t, s)
-	o := certs.Options{CA: t.TempDir()}
+	o := certs.Options{CADir: t.TempDir()}
 	ca, err := certs.CreateCA(o)
 	require.NoError(t, err)
 	p, err := certs.CreateNode(o, "n1", []string{"localhost"})

@@ -19,7 +19,7 @@ import (
 // checks and metrics over HTTPS.
 func TestTLS(t *testing.T) {
 	t.Parallel()
-	ca := certs.Options{CA: t.TempDir()}
+	ca := certs.Options{CADir: t.TempDir()}
 	pair, err := certs.CreateCA(ca)
 	require.NoError(t, err)
 	load := func(p certs.Pair, err error) *certs.Security {
@@ -79,7 +79,7 @@ func TestTLS(t *testing.T) {
 	require.Equal(t, 503, code)
 	n1.ready.Store(true)
 
-	foreignCA := certs.Options{CA: t.TempDir()}
+	foreignCA := certs.Options{CADir: t.TempDir()}
 	pair, err = certs.CreateCA(foreignCA)
 	require.NoError(t, err)
 	foreignConn, err := grpc.NewClient(n1.Addr(), grpc.WithTransportCredentials(load(certs.CreateClient(foreignCA, "app")).Client()))

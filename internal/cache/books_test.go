@@ -4,11 +4,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// checkBooks recomputes what a quiet cache derives from its parts and compares. It returns the
+// checkAccounting recomputes what a quiet cache derives from its parts and compares. It returns the
 // bytes of slabs and mappings that a pinned buffer holds; loose are the pinned handles that
 // were never inserted or no longer are.
-func checkBooks(t require.TestingT, c *Cache, loose []*Handle) (pinnedHeld int64) {
-	var held, spares int64
+func checkAccounting(t require.TestingT, c *Cache, uncached []*Handle) (pinnedMapped int64) {
+	var mapped, emptySlabs int64
 	for i := range c.arena.classes {
 		cl := &c.arena.classes[i]
 		free, total := 0, 0
@@ -16,12 +16,12 @@ func checkBooks(t require.TestingT, c *Cache, loose []*Handle) (pinnedHeld int64
 			for ; s != nil; s = s.next {
 				require.Equal(t, b, s.bin)
 				require.Equal(t, b, s.wantBin())
-				require.False(t, s.emptying)
-				held += cl.slabBytes
-				free += len(s.vacant)
+				require.False(t, s.evacuating)
+				mapped += cl.slabBytes
+				free += len(s.freeSlots)
 				total += len(s.owners)
 				if b == 0 {
-					spares++
+					emptySlabs++
 				}
 				pinned := false
 				for slot, h := range s.owners {
@@ -32,14 +32,14 @@ func checkBooks(t require.TestingT, c *Cache, loose []*Handle) (pinnedHeld int64
 					}
 				}
 				if pinned {
-					pinnedHeld += cl.slabBytes
+					pinnedMapped += cl.slabBytes
 				}
 			}
 		}
 		require.Equal(t, free, cl.free)
 		require.Equal(t, total, cl.total)
 	}
-	require.Equal(t, spares, c.arena.spares.Load())
+	require.Equal(t, emptySlabs, c.arena.emptySlabs.Load())
 
 	pinned := int64(0)
 	count := func(h *Handle) {
@@ -47,23 +47,23 @@ func checkBooks(t require.TestingT, c *Cache, loose []*Handle) (pinnedHeld int64
 			pinned += h.size
 		}
 		if h.slab == nil {
-			held += h.size
+			mapped += h.size
 			if h.pinned() {
-				pinnedHeld += h.size
+				pinnedMapped += h.size
 			}
 		}
 	}
 	for i := range c.shards {
 		checkShard(t, &c.shards[i], count)
 	}
-	for _, h := range loose {
+	for _, h := range uncached {
 		require.False(t, h.cached())
 		count(h)
 	}
 	m := c.Metrics()
-	require.Equal(t, held, m.Bytes)
+	require.Equal(t, mapped, m.Bytes)
 	require.Equal(t, pinned, m.PinnedBytes)
-	return pinnedHeld
+	return pinnedMapped
 }
 
 func checkShard(t require.TestingT, s *shard, visit func(*Handle)) {

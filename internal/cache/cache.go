@@ -68,13 +68,13 @@ const (
 
 // Cache is a bounded set of blocks. Make one with New.
 type Cache struct {
-	capacity atomic.Int64
-	closed   atomic.Bool
-	arena    arena
-	shards   []shard
-	hand     atomic.Uint32 // shard where the next eviction starts
-	stripe   atomic.Uint32 // stripe of the next allocation
-	pins     [pinStripes]pinCount
+	capacity  atomic.Int64
+	closed    atomic.Bool
+	arena     arena
+	shards    []shard
+	nextShard atomic.Uint32 // shard where the next eviction starts
+	stripe    atomic.Uint32 // stripe of the next allocation
+	pins      [pinStripes]pinCount
 }
 
 // pinCount is padded to a cache line: hits on different stripes do not meet.
@@ -108,7 +108,7 @@ func newCache(capacity int64, onHeap bool) *Cache {
 
 // UseHugePages has slabs lie side by side from now on, in huge pages where the system has them, unless the cache is small.
 func (c *Cache) UseHugePages() {
-	c.arena.tracts.Store(c.capacity.Load() >= minForTract)
+	c.arena.useExtents.Store(c.capacity.Load() >= minHugePageCapacity)
 }
 
 // shardCount returns a power of two: enough shards that procs goroutines seldom meet, few
@@ -155,8 +155,8 @@ func (c *Cache) Get(k Key) *Handle {
 	return h
 }
 
-// Contains reports whether k is cached; it counts as no use of the block.
-func (c *Cache) Contains(k Key) bool {
+// contains reports whether k is cached; it counts as no use of the block.
+func (c *Cache) contains(k Key) bool {
 	if c == nil {
 		return false
 	}
@@ -193,14 +193,14 @@ func (c *Cache) newHandle() *Handle {
 	return &Handle{cache: c, pins: &c.pins[c.stripe.Add(1)%pinStripes].bytes}
 }
 
-// Offer keeps a copy of the block of k, which nobody has asked for, as if it had been read with Low, if there is room for it that nothing
+// Prepopulate keeps a copy of the block of k, which nobody has asked for, as if it had been read with Low, if there is room for it that nothing
 // else has. It reports whether it does.
-func (c *Cache) Offer(k Key, b []byte) bool {
+func (c *Cache) Prepopulate(k Key, b []byte) bool {
 	if c == nil || c.closed.Load() || len(b) > maxClassSize {
 		return false
 	}
 	h := c.newHandle()
-	if !c.allocFree(h, len(b)) {
+	if !c.allocNoEvict(h, len(b)) {
 		return false
 	}
 	h.pin()
@@ -262,7 +262,7 @@ func (c *Cache) Metrics() Metrics {
 	if c == nil {
 		return Metrics{}
 	}
-	m := Metrics{Capacity: c.capacity.Load(), Bytes: c.arena.held.Load()}
+	m := Metrics{Capacity: c.capacity.Load(), Bytes: c.arena.mapped.Load()}
 	for i := range c.pins {
 		m.PinnedBytes += c.pins[i].bytes.Load()
 	}
@@ -294,7 +294,7 @@ func (c *Cache) Close() {
 		c.freeChain(freed)
 	}
 	c.trim()
-	c.arena.endTracts()
+	c.arena.releaseExtent()
 }
 
 // freeChain frees the handles linked through chain.

@@ -23,8 +23,8 @@ func fill(b []byte, k Key) {
 	}
 }
 
-// right reports whether b is what fill wrote.
-func right(b []byte, k Key) bool {
+// hasPattern reports whether b is what fill wrote.
+func hasPattern(b []byte, k Key) bool {
 	for i := 0; i < len(b); i += stride {
 		if b[i] != byte(k.File*31+k.Offset*7+uint64(i)) {
 			return false
@@ -42,22 +42,22 @@ func read(t require.TestingT, c *Cache, k Key, n int, p Priority) (hit bool) {
 		fill(h.Bytes(), k)
 		c.Insert(k, h, p)
 	}
-	if !right(h.Bytes(), k) {
+	if !hasPattern(h.Bytes(), k) {
 		require.Fail(t, "wrong bytes", "%v", k)
 	}
 	h.Release()
 	return hit
 }
 
-// each runs test with buffers in slabs and with buffers of the Go heap.
-func each(t *testing.T, test func(t *testing.T, onHeap bool)) {
+// forEachAllocator runs test with buffers in slabs and with buffers of the Go heap.
+func forEachAllocator(t *testing.T, test func(t *testing.T, onHeap bool)) {
 	for _, onHeap := range []bool{false, true} {
 		t.Run(fmt.Sprintf("onHeap=%v", onHeap), func(t *testing.T) { test(t, onHeap) })
 	}
 }
 
-func TestGetReturnsWhatWasInserted(t *testing.T) {
-	each(t, func(t *testing.T, onHeap bool) {
+func TestInsertAndGet(t *testing.T) {
+	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		c := newCache(8<<20, onHeap)
 		for _, n := range []int{0, 1, 127, 4000, maxClassSize, maxClassSize + 1, 300 << 10} {
 			k := Key{uint64(n), 1}
@@ -72,7 +72,7 @@ func TestGetReturnsWhatWasInserted(t *testing.T) {
 		require.EqualValues(t, 7, m.Entries)
 		require.EqualValues(t, 14, m.Hits)
 		require.EqualValues(t, 8, m.Misses)
-		checkBooks(t, c, nil)
+		checkAccounting(t, c, nil)
 		c.Close()
 		require.Zero(t, c.Metrics().Bytes)
 		require.Nil(t, c.Get(Key{4000, 1}))
@@ -92,7 +92,7 @@ func TestNilCache(t *testing.T) {
 	c.EvictFile(1)
 	c.Resize(1)
 	require.Zero(t, c.Metrics())
-	require.False(t, c.Contains(Key{1, 1}))
+	require.False(t, c.contains(Key{1, 1}))
 	c.Close()
 }
 
@@ -118,14 +118,14 @@ func TestSizeClassesWasteAtMostAnEighth(t *testing.T) {
 
 // TestModel drives the cache with one goroutine against a map of what may be in it.
 func TestModel(t *testing.T) {
-	each(t, func(t *testing.T, onHeap bool) {
+	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		rapid.Check(t, func(t *rapid.T) {
 			capacity := rapid.SampledFrom([]int64{0, 64 << 10, 600 << 10, 3 << 20}).Draw(t, "capacity")
 			c := newCache(capacity, onHeap)
 			inserted := map[Key]int{} // length of what Get may return
 			var pins []*Handle
 			keyOf := map[*Handle]Key{}
-			loose := map[*Handle]bool{}
+			uncached := map[*Handle]bool{}
 			drop := func(i int) {
 				pins[i].Release()
 				pins = append(pins[:i], pins[i+1:]...)
@@ -136,7 +136,7 @@ func TestModel(t *testing.T) {
 				case 0, 1, 2:
 					if h := c.Get(k); h != nil {
 						require.Equal(t, inserted[k], len(h.Bytes()))
-						require.True(t, right(h.Bytes(), k))
+						require.True(t, hasPattern(h.Bytes(), k))
 						keyOf[h] = k
 						pins = append(pins, h)
 					}
@@ -154,7 +154,7 @@ func TestModel(t *testing.T) {
 				case 7:
 					c.EvictFile(k.File)
 					for o := range uint64(41) {
-						require.False(t, c.Contains(Key{k.File, o}))
+						require.False(t, c.contains(Key{k.File, o}))
 					}
 				case 8:
 					capacity = rapid.SampledFrom([]int64{0, 64 << 10, 600 << 10, 3 << 20}).Draw(t, "resize")
@@ -163,19 +163,19 @@ func TestModel(t *testing.T) {
 				for len(pins) > 4 {
 					drop(rapid.IntRange(0, len(pins)-1).Draw(t, "release"))
 				}
-				clear(loose)
+				clear(uncached)
 				for _, h := range pins {
-					require.True(t, right(h.Bytes(), keyOf[h]), "a pinned buffer changed")
+					require.True(t, hasPattern(h.Bytes(), keyOf[h]), "a pinned buffer changed")
 					if !h.cached() {
-						loose[h] = true
+						uncached[h] = true
 					}
 				}
-				list := make([]*Handle, 0, len(loose))
-				for h := range loose {
+				list := make([]*Handle, 0, len(uncached))
+				for h := range uncached {
 					list = append(list, h)
 				}
-				pinnedHeld := checkBooks(t, c, list)
-				require.LessOrEqual(t, c.Metrics().Bytes, capacity+pinnedHeld, "over the capacity without a pin to blame")
+				pinnedMapped := checkAccounting(t, c, list)
+				require.LessOrEqual(t, c.Metrics().Bytes, capacity+pinnedMapped, "over the capacity without a pin to blame")
 			}
 			for len(pins) > 0 {
 				drop(0)
@@ -192,7 +192,7 @@ func TestModel(t *testing.T) {
 // TestConcurrentUse has eight readers over a key space larger than the cache, while files are
 // evicted and the capacity changes.
 func TestConcurrentUse(t *testing.T) {
-	each(t, func(t *testing.T, onHeap bool) {
+	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		const capacity = 4 << 20
 		c := newCache(capacity, onHeap)
 		steps := 20000
@@ -216,7 +216,7 @@ func TestConcurrentUse(t *testing.T) {
 						fill(h.Bytes(), k)
 						c.Insert(k, h, Priority(rng.IntN(3)))
 					}
-					if len(h.Bytes()) != n || !right(h.Bytes(), k) {
+					if len(h.Bytes()) != n || !hasPattern(h.Bytes(), k) {
 						t.Errorf("wrong bytes for %v", k)
 						return
 					}
@@ -245,14 +245,14 @@ func TestConcurrentUse(t *testing.T) {
 		require.Zero(t, c.Metrics().PinnedBytes)
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
 		require.Positive(t, c.Metrics().Hits)
-		checkBooks(t, c, nil)
+		checkAccounting(t, c, nil)
 		c.Close()
 		require.Zero(t, c.Metrics().Bytes)
 	})
 }
 
-// TestUseAfterReleaseShows is what poisoning is for.
-func TestUseAfterReleaseShows(t *testing.T) {
+// TestFreedBufferIsPoisoned is what poisoning is for.
+func TestFreedBufferIsPoisoned(t *testing.T) {
 	if !invariants.Enabled {
 		t.Log("skipped: buffers are poisoned in builds with invariants only")
 		return
@@ -263,7 +263,7 @@ func TestUseAfterReleaseShows(t *testing.T) {
 	fill(kept, Key{1, 1})
 	c.Insert(Key{1, 1}, h, Normal)
 	h.Release()
-	require.True(t, right(kept, Key{1, 1}), "cached")
+	require.True(t, hasPattern(kept, Key{1, 1}), "cached")
 	c.EvictFile(1)
 	require.Equal(t, bytes.Repeat([]byte{0xdb}, 4096), kept)
 	require.Panics(t, func() { h.Bytes() })
@@ -280,7 +280,7 @@ func TestReleaseTooOftenPanics(t *testing.T) {
 
 // TestPinnedOutlivesClose: a reader that still holds a block when the cache goes keeps it.
 func TestPinnedOutlivesClose(t *testing.T) {
-	each(t, func(t *testing.T, onHeap bool) {
+	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		c := newCache(1<<20, onHeap)
 		for _, n := range []int{4000, 100000} {
 			k := Key{1, uint64(n)}
@@ -291,7 +291,7 @@ func TestPinnedOutlivesClose(t *testing.T) {
 			if n == 100000 {
 				c.Close()
 			}
-			require.True(t, right(h.Bytes(), k))
+			require.True(t, hasPattern(h.Bytes(), k))
 			h.Release()
 		}
 		require.Zero(t, c.Metrics().Bytes)
@@ -299,7 +299,7 @@ func TestPinnedOutlivesClose(t *testing.T) {
 }
 
 // TestOffer: what nobody asked for is kept while there is room that nothing else has, displaces nothing, and goes first.
-func TestOffer(t *testing.T) {
+func TestPrepopulate(t *testing.T) {
 	c := newCache(1<<20, false)
 	defer c.Close()
 	block := make([]byte, 4096)
@@ -309,32 +309,32 @@ func TestOffer(t *testing.T) {
 		c.Insert(k, h, Normal)
 		h.Release()
 	}
-	offered := uint64(0)
-	for ; offered < 1000; offered++ {
-		k := Key{1, offered}
+	added := uint64(0)
+	for ; added < 1000; added++ {
+		k := Key{1, added}
 		fill(block, k)
-		if !c.Offer(k, block) {
+		if !c.Prepopulate(k, block) {
 			break
 		}
 	}
-	require.Greater(t, offered, uint64(100))
-	require.Less(t, offered, uint64(1000))
+	require.Greater(t, added, uint64(100))
+	require.Less(t, added, uint64(1000))
 	m := c.Metrics()
 	require.Zero(t, m.Evictions)
 	require.Zero(t, m.PinnedBytes)
 	require.LessOrEqual(t, m.Bytes, m.Capacity)
-	for i := range offered {
+	for i := range added {
 		h := c.Get(Key{1, i})
 		require.NotNil(t, h)
-		require.True(t, right(h.Bytes(), Key{1, i}))
+		require.True(t, hasPattern(h.Bytes(), Key{1, i}))
 		h.Release()
 	}
 	clear(block)
-	require.False(t, c.Offer(Key{2, 0}, block), "it would displace what is there")
+	require.False(t, c.Prepopulate(Key{2, 0}, block), "it would displace what is there")
 	for i := range uint64(50) {
 		read(Key{3, i})
 	}
-	require.True(t, c.Contains(Key{3, 49}))
-	require.False(t, (*Cache)(nil).Offer(Key{1, 1}, block))
-	require.False(t, c.Offer(Key{4, 0}, make([]byte, maxClassSize+1)))
+	require.True(t, c.contains(Key{3, 49}))
+	require.False(t, (*Cache)(nil).Prepopulate(Key{1, 1}, block))
+	require.False(t, c.Prepopulate(Key{4, 0}, make([]byte, maxClassSize+1)))
 }

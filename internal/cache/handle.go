@@ -18,10 +18,10 @@ type Handle struct {
 	cache *Cache // nil: the buffer is the garbage collector's
 
 	// Where the buffer lies; changes only under the shard's mutex while nothing pins it.
-	slab *slab // nil: a mapping of its own in own
-	slot int
-	own  region
-	size int64 // bytes that the buffer takes from the capacity
+	slab    *slab // nil: a mapping of its own in own
+	slot    int
+	mapping region
+	size    int64 // bytes that the buffer takes from the capacity
 
 	// Set by Insert, then guarded by the shard's mutex.
 	key          Key
@@ -70,7 +70,7 @@ func (h *Handle) Release() {
 	if state == 0 {
 		h.free()
 	}
-	if c.arena.held.Load() > c.capacity.Load() {
+	if c.arena.mapped.Load() > c.capacity.Load() {
 		c.trim()
 	}
 }
@@ -84,16 +84,16 @@ func (h *Handle) pinned() bool { return h.state.Load()&(cachedBit-1) != 0 }
 func (h *Handle) free() {
 	a := &h.cache.arena
 	if h.slab == nil {
-		buf, own := h.buf, h.own
-		h.buf, h.own = nil, region{}
+		buf, own := h.buf, h.mapping
+		h.buf, h.mapping = nil, region{}
 		if a.onHeap {
 			poison(buf)
 		}
 		own.unmap()
-		a.held.Add(-h.size)
+		a.mapped.Add(-h.size)
 		return
 	}
-	h.slab.class.put(a, h)
+	h.slab.class.freeSlot(a, h)
 }
 
 // poison overwrites a freed buffer in builds with invariants.

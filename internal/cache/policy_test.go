@@ -36,7 +36,7 @@ func TestHotSetSurvivesScan(t *testing.T) {
 			}
 			kept := 0
 			for i := range uint64(blocks / 2) {
-				if c.Contains(Key{1, i}) {
+				if c.contains(Key{1, i}) {
 					kept++
 				}
 			}
@@ -62,7 +62,7 @@ func TestScanUsesIdleMemory(t *testing.T) {
 	}
 	kept := 0
 	for i := range uint64(256) {
-		if c.Contains(Key{1, i}) {
+		if c.contains(Key{1, i}) {
 			kept++
 		}
 	}
@@ -71,7 +71,7 @@ func TestScanUsesIdleMemory(t *testing.T) {
 
 // TestHighGoesLast: index and filter blocks stay while data fills the cache many times over, and
 // go when only they are left.
-func TestHighGoesLast(t *testing.T) {
+func TestHighPriorityIsEvictedLast(t *testing.T) {
 	c := New(2 << 20)
 	defer c.Close()
 	for i := range uint64(64) {
@@ -81,7 +81,7 @@ func TestHighGoesLast(t *testing.T) {
 		read(t, c, Key{1, i % 3000}, blockSize, Normal)
 	}
 	for i := range uint64(64) {
-		require.True(t, c.Contains(Key{9, i}))
+		require.True(t, c.contains(Key{9, i}))
 	}
 	c.Resize(0)
 	require.Zero(t, c.Metrics().Entries)
@@ -131,7 +131,7 @@ func TestZipf(t *testing.T) {
 // TestShiftOfBlockSizes: memory moves to the sizes in use; the cache fills with each size in
 // turn although blocks of the sizes before are spread over every slab.
 func TestShiftOfBlockSizes(t *testing.T) {
-	each(t, func(t *testing.T, onHeap bool) {
+	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		const capacity = 4 << 20
 		c := newCache(capacity, onHeap)
 		defer c.Close()
@@ -148,7 +148,7 @@ func TestShiftOfBlockSizes(t *testing.T) {
 				}
 			}
 			require.Greater(t, live, int64(capacity*3/5), "bytes of %d-byte blocks", n)
-			checkBooks(t, c, nil)
+			checkAccounting(t, c, nil)
 		}
 	})
 }
@@ -156,7 +156,7 @@ func TestShiftOfBlockSizes(t *testing.T) {
 // TestCompactionMovesBlocks: one block of each slab stays when the others go; another size gets
 // their memory, and no block is evicted for it.
 func TestCompactionMovesBlocks(t *testing.T) {
-	each(t, func(t *testing.T, onHeap bool) {
+	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		const capacity = 4 << 20
 		c := newCache(capacity, onHeap)
 		defer c.Close()
@@ -177,12 +177,12 @@ func TestCompactionMovesBlocks(t *testing.T) {
 			require.True(t, read(t, c, Key{1, i}, blockSize, Normal), "block %d", i)
 		}
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
-		checkBooks(t, c, nil)
+		checkAccounting(t, c, nil)
 	})
 }
 
 // TestMemoryGoesBack: an emptied cache keeps at most one slab for each class that was used.
-func TestMemoryGoesBack(t *testing.T) {
+func TestEmptySlabsAreUnmapped(t *testing.T) {
 	c := New(16 << 20)
 	defer c.Close()
 	for i := range uint64(3000) {
@@ -195,7 +195,7 @@ func TestMemoryGoesBack(t *testing.T) {
 
 // TestHugePages: slabs side by side hold what they are given, whatever sizes come and go, and all goes back.
 func TestHugePages(t *testing.T) {
-	const capacity = minForTract
+	const capacity = minHugePageCapacity
 	c := newCache(capacity, false)
 	c.UseHugePages()
 	rng := rand.New(rand.NewPCG(7, 8))
@@ -204,14 +204,14 @@ func TestHugePages(t *testing.T) {
 			read(t, c, Key{uint64(file), rng.Uint64N(2 * uint64(capacity/n))}, n, Normal)
 		}
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
-		checkBooks(t, c, nil)
+		checkAccounting(t, c, nil)
 	}
-	require.NotEmpty(t, c.arena.rest)
+	require.NotEmpty(t, c.arena.extent)
 	pinned := c.Alloc(4096)
 	c.Close()
-	require.Empty(t, c.arena.rest)
+	require.Empty(t, c.arena.extent)
 	fill(pinned.Bytes(), Key{1, 1})
-	require.True(t, right(pinned.Bytes(), Key{1, 1}))
+	require.True(t, hasPattern(pinned.Bytes(), Key{1, 1}))
 	pinned.Release()
 	require.Zero(t, c.Metrics().PinnedBytes)
 }
@@ -219,7 +219,7 @@ func TestHugePages(t *testing.T) {
 // TestExceedsOnlyForPins: what does not fit because of pins is allocated all the same, and
 // given back when the pins go.
 func TestExceedsOnlyForPins(t *testing.T) {
-	each(t, func(t *testing.T, onHeap bool) {
+	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		const capacity = 1 << 20
 		c := newCache(capacity, onHeap)
 		defer c.Close()
@@ -233,29 +233,29 @@ func TestExceedsOnlyForPins(t *testing.T) {
 		require.GreaterOrEqual(t, c.Metrics().PinnedBytes, int64(1000*blockSize))
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(1000*blockSize+64<<10))
 		for i, h := range pins {
-			require.True(t, right(h.Bytes(), Key{1, uint64(i)}))
+			require.True(t, hasPattern(h.Bytes(), Key{1, uint64(i)}))
 			h.Release()
 		}
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
 		require.Positive(t, c.Metrics().Entries)
-		checkBooks(t, c, nil)
+		checkAccounting(t, c, nil)
 	})
 }
 
 // TestEmptySlabsStay: in huge pages, until blocks of another size or a smaller capacity need their room.
-func TestEmptySlabsStay(t *testing.T) {
-	c := newCache(minForTract, false)
+func TestHugePagesKeepEmptySlabs(t *testing.T) {
+	c := newCache(minHugePageCapacity, false)
 	defer c.Close()
 	c.UseHugePages()
 	for file, n := range []int{4096, 1024} {
 		offset := uint64(0)
-		for c.Offer(Key{uint64(file), offset}, make([]byte, n)) {
+		for c.Prepopulate(Key{uint64(file), offset}, make([]byte, n)) {
 			offset += uint64(n)
 		}
-		require.EqualValues(t, minForTract, offset)
+		require.EqualValues(t, minHugePageCapacity, offset)
 		c.EvictFile(uint64(file))
-		require.EqualValues(t, minForTract, c.Metrics().Bytes)
+		require.EqualValues(t, minHugePageCapacity, c.Metrics().Bytes)
 	}
-	c.Resize(minForTract / 2)
-	require.LessOrEqual(t, c.Metrics().Bytes, int64(minForTract/2))
+	c.Resize(minHugePageCapacity / 2)
+	require.LessOrEqual(t, c.Metrics().Bytes, int64(minHugePageCapacity/2))
 }

@@ -2,44 +2,44 @@ package cache
 
 import "math"
 
-// candidates is the number of slabs of a class that compact looks at: pinned blocks make
+// maxCompactCandidates is the number of slabs of a class that compact looks at: pinned blocks make
 // some of them unmovable.
-const candidates = 8
+const maxCompactCandidates = 8
 
-// slack is the part 1/slack of its slots that a class may leave free before it is compacted
+// slackDivisor is the part 1/slack of its slots that a class may leave free before it is compacted
 // rather than another block evicted.
-const slack = 16
+const slackDivisor = 16
 
 // allocSlot gives h a slot for n bytes.
 func (c *Cache) allocSlot(h *Handle, n int) {
 	a := &c.arena
 	cl := &a.classes[classOf(n)]
-	for !cl.take(a, h, n) {
+	for !cl.allocSlot(a, h, n) {
 		if a.reserve(cl.slabBytes, c.capacity.Load()) {
-			cl.add(a, h, n)
+			cl.addSlab(a, h, n)
 			return
 		}
 		if !c.reclaim() {
-			a.held.Add(cl.slabBytes) // everything is pinned: exceed
-			cl.add(a, h, n)
+			a.mapped.Add(cl.slabBytes) // everything is pinned: exceed
+			cl.addSlab(a, h, n)
 			return
 		}
 	}
 }
 
-// allocFree gives h a slot for n bytes if one can be had without an eviction.
-func (c *Cache) allocFree(h *Handle, n int) bool {
+// allocNoEvict gives h a slot for n bytes if one can be had without an eviction.
+func (c *Cache) allocNoEvict(h *Handle, n int) bool {
 	a := &c.arena
 	cl := &a.classes[classOf(n)]
-	if cl.take(a, h, n) {
+	if cl.allocSlot(a, h, n) {
 		return true
 	}
 	for !a.reserve(cl.slabBytes, c.capacity.Load()) {
-		if !a.dropSpare() {
+		if !a.dropEmptySlab() {
 			return false
 		}
 	}
-	cl.add(a, h, n)
+	cl.addSlab(a, h, n)
 	return true
 }
 
@@ -49,7 +49,7 @@ func (c *Cache) allocLarge(h *Handle, n int) {
 	h.size = (int64(n) + pageSize - 1) &^ (pageSize - 1)
 	for !a.reserve(h.size, c.capacity.Load()) {
 		if !c.reclaim() {
-			a.held.Add(h.size)
+			a.mapped.Add(h.size)
 			break
 		}
 	}
@@ -57,25 +57,25 @@ func (c *Cache) allocLarge(h *Handle, n int) {
 		h.buf = make([]byte, n)
 		return
 	}
-	h.own = newRegion(h.size)
-	h.buf = h.own.b[:n:n]
+	h.mapping = newRegion(h.size)
+	h.buf = h.mapping.b[:n:n]
 }
 
 // trim evicts until the memory held fits the capacity or only pinned memory is left.
 func (c *Cache) trim() {
-	for c.arena.held.Load() > c.capacity.Load() && c.reclaim() {
+	for c.arena.mapped.Load() > c.capacity.Load() && c.reclaim() {
 	}
 }
 
 // reclaim makes one step towards free memory, the cheapest first: an empty slab, a slab's
 // worth of scattered slots, a block. It reports false when all that is left is pinned.
 func (c *Cache) reclaim() bool {
-	return c.arena.dropSpare() || c.compactLoose() || c.evict(false) || c.compact(math.MaxInt) || c.evict(true)
+	return c.arena.dropEmptySlab() || c.compactFragmented() || c.evict(false) || c.compact(math.MaxInt) || c.evict(true)
 }
 
 // evict drops one block, going round the shards.
 func (c *Cache) evict(high bool) bool {
-	start := int(c.hand.Add(1))
+	start := int(c.nextShard.Add(1))
 	for i := range c.shards {
 		s := &c.shards[(start+i)&(len(c.shards)-1)]
 		s.mu.Lock()
@@ -89,29 +89,29 @@ func (c *Cache) evict(high bool) bool {
 	return false
 }
 
-// compactLoose is compact where it does not cost evictions soon after.
-func (c *Cache) compactLoose() bool {
-	if !c.arena.loose.Load() {
+// compactFragmented is compact where it does not cost evictions soon after.
+func (c *Cache) compactFragmented() bool {
+	if !c.arena.fragmented.Load() {
 		return false
 	}
-	c.arena.loose.Store(false)
-	if !c.compact(slack) {
+	c.arena.fragmented.Store(false)
+	if !c.compact(slackDivisor) {
 		return false
 	}
-	c.arena.loose.Store(true)
+	c.arena.fragmented.Store(true)
 	return true
 }
 
 // compact empties one slab of the class with the most free bytes by moving its blocks into
 // other slabs of the class, and unmaps it. Only classes count that are scattered(share).
-func (c *Cache) compact(share int) bool {
+func (c *Cache) compact(divisor int) bool {
 	var best *class
 	var bestFree int64
 	for i := range c.arena.classes {
 		cl := &c.arena.classes[i]
 		cl.mu.Lock()
 		free := int64(cl.free) * int64(cl.size)
-		if free > bestFree && cl.scattered(share) {
+		if free > bestFree && cl.isFragmented(divisor) {
 			best, bestFree = cl, free
 		}
 		cl.mu.Unlock()
@@ -119,28 +119,28 @@ func (c *Cache) compact(share int) bool {
 	if best == nil {
 		return false
 	}
-	for range candidates {
-		s := best.emptiest()
+	for range maxCompactCandidates {
+		s := best.takeEmptiest()
 		if s == nil {
 			return false
 		}
-		if c.empty(s) {
+		if c.evacuate(s) {
 			return true
 		}
 	}
 	return false
 }
 
-// emptiest takes the slab with the fewest blocks out of the bins; empty puts it back. A slab
+// takeEmptiest takes the slab with the fewest blocks out of the bins; empty puts it back. A slab
 // that could not be emptied goes to the end of its bin, so that the next call gets another.
-func (cl *class) emptiest() *slab {
+func (cl *class) takeEmptiest() *slab {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 	for b := 1; b < fullBins; b++ {
 		if s := cl.bins[b]; s != nil {
 			cl.unlink(s)
-			s.emptying = true
-			cl.free -= len(s.vacant)
+			s.evacuating = true
+			cl.free -= len(s.freeSlots)
 			cl.total -= len(s.owners)
 			return s
 		}
@@ -148,8 +148,8 @@ func (cl *class) emptiest() *slab {
 	return nil
 }
 
-// empty moves the blocks of s away and unmaps it; with a pinned block in it, it goes back.
-func (c *Cache) empty(s *slab) bool {
+// evacuate moves the blocks of s away and unmaps it; with a pinned block in it, it goes back.
+func (c *Cache) evacuate(s *slab) bool {
 	cl := s.class
 	cl.mu.Lock()
 	owners := make([]*Handle, 0, len(s.owners))
@@ -165,10 +165,10 @@ func (c *Cache) empty(s *slab) bool {
 		}
 	}
 	cl.mu.Lock()
-	s.emptying = false
+	s.evacuating = false
 	done := s.live() == 0
 	if !done {
-		cl.free += len(s.vacant)
+		cl.free += len(s.freeSlots)
 		cl.total += len(s.owners)
 		cl.link(s)
 		cl.moveLast(s)
@@ -206,7 +206,7 @@ func (c *Cache) move(h *Handle, s *slab) bool {
 		return h.state.Load() == 0
 	}
 	buf, slot := h.buf, h.slot
-	if !s.class.take(&c.arena, h, len(buf)) {
+	if !s.class.allocSlot(&c.arena, h, len(buf)) {
 		return false
 	}
 	copy(h.buf, buf)
@@ -214,7 +214,7 @@ func (c *Cache) move(h *Handle, s *slab) bool {
 		poison(buf)
 	}
 	s.class.mu.Lock()
-	s.class.vacate(&c.arena, s, slot)
+	s.class.freeSlotLocked(&c.arena, s, slot)
 	s.class.mu.Unlock()
 	return true
 }

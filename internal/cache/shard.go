@@ -3,8 +3,8 @@ package cache
 import "sync"
 
 const (
-	maxFreq    = 3
-	smallShare = 10 // the small queue keeps 1/smallShare of the bytes of small and main
+	maxFreq           = 3
+	smallQueueDivisor = 10 // the small queue keeps 1/smallShare of the bytes of small and main
 )
 
 type queueID uint8
@@ -14,7 +14,7 @@ const (
 	smallQueue
 	mainQueue
 	highQueue
-	queues
+	numQueues
 )
 
 // shard is a part of the key space: a chained hash table of blocks and the four queues that
@@ -24,8 +24,8 @@ type shard struct {
 	buckets []*Handle
 	entries int
 	files   map[uint64]*Handle // first block of each file, linked through fileNext
-	queue   [queues]fifo
-	ghosts  ghosts
+	queue   [numQueues]fifo
+	ghosts  ghostTable
 
 	hits, misses, evictions uint64
 	_                       [64]byte
@@ -148,16 +148,16 @@ func (s *shard) removeAll() (freed *Handle) {
 // evict unlinks and returns the block that is worth least, nil when all are pinned. The
 // blocks of high priority are considered only when high is true.
 func (s *shard) evict(high bool) *Handle {
-	var stuck [queues]int // pinned blocks met, by queue
+	var pinnedSeen [numQueues]int // pinned blocks met, by queue
 	for {
-		q := s.weakest(&stuck, high)
-		if q == queues {
+		q := s.victimQueue(&pinnedSeen, high)
+		if q == numQueues {
 			return nil
 		}
 		h := s.queue[q].oldest
 		switch {
 		case h.pinned():
-			stuck[q]++
+			pinnedSeen[q]++
 			s.requeue(h, q)
 		case h.freq == 0:
 			if q == smallQueue {
@@ -179,25 +179,25 @@ func (s *shard) evict(high bool) *Handle {
 	}
 }
 
-// weakest chooses the queue to evict from, queues for none. A queue in which only pinned
+// victimQueue chooses the queue to evict from, queues for none. A queue in which only pinned
 // blocks are left is passed over: after maxFreq+1 rounds every other block would have gone.
-func (s *shard) weakest(stuck *[queues]int, high bool) queueID {
-	open := func(q queueID) bool {
+func (s *shard) victimQueue(pinnedSeen *[numQueues]int, high bool) queueID {
+	eligible := func(q queueID) bool {
 		n := s.queue[q].n
-		return n > 0 && stuck[q] <= n*(maxFreq+2)
+		return n > 0 && pinnedSeen[q] <= n*(maxFreq+2)
 	}
 	small, main := &s.queue[smallQueue], &s.queue[mainQueue]
 	switch {
-	case open(lowQueue):
+	case eligible(lowQueue):
 		return lowQueue
-	case open(smallQueue) && (small.bytes*smallShare > small.bytes+main.bytes || !open(mainQueue)):
+	case eligible(smallQueue) && (small.bytes*smallQueueDivisor > small.bytes+main.bytes || !eligible(mainQueue)):
 		return smallQueue
-	case open(mainQueue):
+	case eligible(mainQueue):
 		return mainQueue
-	case high && open(highQueue):
+	case high && eligible(highQueue):
 		return highQueue
 	}
-	return queues
+	return numQueues
 }
 
 func (s *shard) requeue(h *Handle, to queueID) {
@@ -240,14 +240,14 @@ func (f *fifo) unlink(h *Handle) {
 	f.bytes -= h.size
 }
 
-// ghosts remembers the fingerprints of blocks that left the small queue, in a table where a
+// ghostTable remembers the fingerprints of blocks that left the small queue, in a table where a
 // new one overwrites: {fingerprint 32 bits, number of the departure 32 bits}.
-type ghosts struct {
+type ghostTable struct {
 	table []uint64
 	clock uint32
 }
 
-func (g *ghosts) resize(n int) {
+func (g *ghostTable) resize(n int) {
 	old := g.table
 	g.table = make([]uint64, n)
 	for i, e := range old {
@@ -257,15 +257,15 @@ func (g *ghosts) resize(n int) {
 	}
 }
 
-func (g *ghosts) slot(hash uint64) *uint64 { return &g.table[hash>>8&uint64(len(g.table)-1)] }
+func (g *ghostTable) slot(hash uint64) *uint64 { return &g.table[hash>>8&uint64(len(g.table)-1)] }
 
-func (g *ghosts) add(hash uint64) {
+func (g *ghostTable) add(hash uint64) {
 	g.clock++
 	*g.slot(hash) = hash&^0xffffffff | uint64(g.clock)
 }
 
 // has reports whether the block left within the last n departures (at least 8).
-func (g *ghosts) has(hash uint64, n int) bool {
+func (g *ghostTable) has(hash uint64, n int) bool {
 	e := *g.slot(hash)
 	return e>>32 == hash>>32 && g.clock-uint32(e) <= uint32(max(n, 8)) && e != 0
 }

@@ -17,8 +17,8 @@ const (
 	minSlab = 16 << 10
 	maxSlab = 4 << 20
 
-	tractBytes  = 64 << 20
-	minForTract = 32 << 20 // of capacity: a huge page of which little is used is a small part of that
+	extentBytes         = 64 << 20
+	minHugePageCapacity = 32 << 20 // of capacity: a huge page of which little is used is a small part of that
 )
 
 // classOf returns the smallest class that holds n bytes, n <= maxClassSize.
@@ -35,16 +35,16 @@ func classSize(i int) int { return (8 + i%8) << (i/8 + 4) }
 
 // arena is all memory of a cache.
 type arena struct {
-	held    atomic.Int64 // bytes mapped or about to be
-	spares  atomic.Int64 // empty slabs that wait for use
-	loose   atomic.Bool  // some class may be worth compacting
-	onHeap  bool         // slots are of the Go heap; slabs only keep the books
-	classes [classCount]class
+	mapped     atomic.Int64 // bytes mapped or about to be
+	emptySlabs atomic.Int64 // empty slabs that wait for use
+	fragmented atomic.Bool  // some class may be worth compacting
+	onHeap     bool         // slots are of the Go heap; slabs only keep the books
+	classes    [classCount]class
 
-	tracts atomic.Bool // slabs lie side by side in tracts
+	useExtents atomic.Bool // slabs lie side by side in tracts
 
-	mu   sync.Mutex // guards rest
-	rest []byte     // of the last tract: nobody has written to it, so that it has no memory
+	mu     sync.Mutex // guards rest
+	extent []byte     // of the last tract: nobody has written to it, so that it has no memory
 }
 
 func (a *arena) init(capacity int64, onHeap bool) {
@@ -61,11 +61,11 @@ func (a *arena) init(capacity int64, onHeap bool) {
 // reserve takes n bytes when they fit into limit.
 func (a *arena) reserve(n, limit int64) bool {
 	for {
-		held := a.held.Load()
+		held := a.mapped.Load()
 		if held+n > limit {
 			return false
 		}
-		if a.held.CompareAndSwap(held, held+n) {
+		if a.mapped.CompareAndSwap(held, held+n) {
 			return true
 		}
 	}
@@ -89,11 +89,11 @@ type class struct {
 type slab struct {
 	class      *class
 	mem        region
-	vacant     []uint16  // free slots
+	freeSlots  []uint16  // free slots
 	owners     []*Handle // who has each slot
 	bin        int
 	prev, next *slab
-	emptying   bool // takes no new owners, is in no bin
+	evacuating bool // takes no new owners, is in no bin
 }
 
 // region is memory from the operating system, or from the heap where that refused.
@@ -111,47 +111,47 @@ func newRegion(n int64) region {
 
 // newSlab returns n bytes for a slab.
 func (a *arena) newSlab(n int64) region {
-	if b := a.cut(n); b != nil {
+	if b := a.allocFromExtent(n); b != nil {
 		return region{b, true}
 	}
 	return newRegion(n)
 }
 
-// cut returns n bytes next to those of the slab before, so that the system can put them into the same huge page; nil: slabs
+// allocFromExtent returns n bytes next to those of the slab before, so that the system can put them into the same huge page; nil: slabs
 // lie anywhere.
-func (a *arena) cut(n int64) []byte {
+func (a *arena) allocFromExtent(n int64) []byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.tracts.Load() {
+	if !a.useExtents.Load() {
 		return nil
 	}
-	if int64(len(a.rest)) < n {
-		tract, err := mapMemory(tractBytes)
+	if int64(len(a.extent)) < n {
+		extent, err := mapMemory(extentBytes)
 		if err != nil {
 			return nil
 		}
-		hugepages.Prefer(tract)
-		a.unmapRest()
-		a.rest = tract
+		hugepages.Prefer(extent)
+		a.unmapExtent()
+		a.extent = extent
 	}
-	slab := a.rest[:n:n]
-	a.rest = a.rest[n:]
+	slab := a.extent[:n:n]
+	a.extent = a.extent[n:]
 	return slab
 }
 
-// endTracts gives back what no slab has taken. Slabs lie anywhere from now on.
-func (a *arena) endTracts() {
+// releaseExtent gives back what no slab has taken. Slabs lie anywhere from now on.
+func (a *arena) releaseExtent() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.unmapRest()
-	a.tracts.Store(false)
+	a.unmapExtent()
+	a.useExtents.Store(false)
 }
 
-func (a *arena) unmapRest() {
-	if len(a.rest) > 0 {
-		unmapMemory(a.rest)
+func (a *arena) unmapExtent() {
+	if len(a.extent) > 0 {
+		unmapMemory(a.extent)
 	}
-	a.rest = nil
+	a.extent = nil
 }
 
 func (r region) unmap() {
@@ -160,7 +160,7 @@ func (r region) unmap() {
 	}
 }
 
-func (s *slab) live() int { return len(s.owners) - len(s.vacant) }
+func (s *slab) live() int { return len(s.owners) - len(s.freeSlots) }
 
 // wantBin is the bin that the slab belongs into.
 func (s *slab) wantBin() int {
@@ -202,43 +202,43 @@ func (cl *class) rebin(s *slab) {
 	}
 }
 
-// take gives h a slot for n bytes from a slab that has one, the fullest first.
-func (cl *class) take(a *arena, h *Handle, n int) bool {
+// allocSlot gives h a slot for n bytes from a slab that has one, the fullest first.
+func (cl *class) allocSlot(a *arena, h *Handle, n int) bool {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 	for b := fullBins - 1; b >= 0; b-- {
 		if s := cl.bins[b]; s != nil {
 			if b == 0 {
-				a.spares.Add(-1)
+				a.emptySlabs.Add(-1)
 			}
-			cl.place(a, s, h, n)
+			cl.assignSlot(a, s, h, n)
 			return true
 		}
 	}
 	return false
 }
 
-// add makes a slab, whose bytes are reserved, and gives h a slot of it.
-func (cl *class) add(a *arena, h *Handle, n int) {
-	s := &slab{class: cl, owners: make([]*Handle, cl.slots), vacant: make([]uint16, cl.slots)}
+// addSlab makes a slab, whose bytes are reserved, and gives h a slot of it.
+func (cl *class) addSlab(a *arena, h *Handle, n int) {
+	s := &slab{class: cl, owners: make([]*Handle, cl.slots), freeSlots: make([]uint16, cl.slots)}
 	if !a.onHeap {
 		s.mem = a.newSlab(cl.slabBytes)
 	}
-	for i := range s.vacant {
-		s.vacant[i] = uint16(cl.slots - 1 - i)
+	for i := range s.freeSlots {
+		s.freeSlots[i] = uint16(cl.slots - 1 - i)
 	}
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 	cl.free += cl.slots
 	cl.total += cl.slots
 	cl.link(s)
-	cl.place(a, s, h, n)
+	cl.assignSlot(a, s, h, n)
 }
 
-// place gives h a vacant slot of s.
-func (cl *class) place(a *arena, s *slab, h *Handle, n int) {
-	slot := int(s.vacant[len(s.vacant)-1])
-	s.vacant = s.vacant[:len(s.vacant)-1]
+// assignSlot gives h a vacant slot of s.
+func (cl *class) assignSlot(a *arena, s *slab, h *Handle, n int) {
+	slot := int(s.freeSlots[len(s.freeSlots)-1])
+	s.freeSlots = s.freeSlots[:len(s.freeSlots)-1]
 	s.owners[slot] = h
 	cl.free--
 	cl.rebin(s)
@@ -250,52 +250,52 @@ func (cl *class) place(a *arena, s *slab, h *Handle, n int) {
 	}
 }
 
-// put takes the slot of h back. The first empty slab of a class stays for the next
+// freeSlot takes the slot of h back. The first empty slab of a class stays for the next
 // allocation, further ones go to the operating system. Those of tracts stay until their room is needed: a compaction
 // empties hundreds, which the next flushes fill again, and to give one back splits a huge page.
-func (cl *class) put(a *arena, h *Handle) {
+func (cl *class) freeSlot(a *arena, h *Handle) {
 	buf := h.buf
 	if a.onHeap {
 		poison(buf)
 	}
 	cl.mu.Lock()
 	h.buf = nil
-	gone := cl.vacate(a, h.slab, h.slot)
+	toDrop := cl.freeSlotLocked(a, h.slab, h.slot)
 	cl.mu.Unlock()
-	a.drop(gone)
+	a.drop(toDrop)
 }
 
-// vacate frees a slot and returns its slab when that is to be dropped.
-func (cl *class) vacate(a *arena, s *slab, slot int) (gone *slab) {
+// freeSlotLocked frees a slot and returns its slab when that is to be dropped.
+func (cl *class) freeSlotLocked(a *arena, s *slab, slot int) (toDrop *slab) {
 	s.owners[slot] = nil
-	s.vacant = append(s.vacant, uint16(slot))
-	if s.emptying {
+	s.freeSlots = append(s.freeSlots, uint16(slot))
+	if s.evacuating {
 		return nil
 	}
 	cl.free++
-	if s.live() == 0 && cl.bins[0] != nil && !a.tracts.Load() {
-		cl.forget(s)
+	if s.live() == 0 && cl.bins[0] != nil && !a.useExtents.Load() {
+		cl.removeSlab(s)
 		return s
 	}
 	if s.live() == 0 {
-		a.spares.Add(1)
+		a.emptySlabs.Add(1)
 	}
 	cl.rebin(s)
-	if cl.scattered(slack) && !a.loose.Load() {
-		a.loose.Store(true)
+	if cl.isFragmented(slackDivisor) && !a.fragmented.Load() {
+		a.fragmented.Store(true)
 	}
 	return nil
 }
 
-// scattered reports whether the class can lose a slab and keep total/share slots free.
-func (cl *class) scattered(share int) bool {
-	return cl.free >= cl.slots+cl.total/share
+// isFragmented reports whether the class can lose a slab and keep total/share slots free.
+func (cl *class) isFragmented(divisor int) bool {
+	return cl.free >= cl.slots+cl.total/divisor
 }
 
-// forget takes s out of the class.
-func (cl *class) forget(s *slab) {
+// removeSlab takes s out of the class.
+func (cl *class) removeSlab(s *slab) {
 	cl.unlink(s)
-	cl.free -= len(s.vacant)
+	cl.free -= len(s.freeSlots)
 	cl.total -= len(s.owners)
 }
 
@@ -305,12 +305,12 @@ func (a *arena) drop(s *slab) {
 		return
 	}
 	s.mem.unmap()
-	a.held.Add(-s.class.slabBytes)
+	a.mapped.Add(-s.class.slabBytes)
 }
 
-// dropSpare unmaps one empty slab and reports whether there was one.
-func (a *arena) dropSpare() bool {
-	if a.spares.Load() == 0 {
+// dropEmptySlab unmaps one empty slab and reports whether there was one.
+func (a *arena) dropEmptySlab() bool {
+	if a.emptySlabs.Load() == 0 {
 		return false
 	}
 	for i := range a.classes {
@@ -318,8 +318,8 @@ func (a *arena) dropSpare() bool {
 		cl.mu.Lock()
 		s := cl.bins[0]
 		if s != nil {
-			cl.forget(s)
-			a.spares.Add(-1)
+			cl.removeSlab(s)
+			a.emptySlabs.Add(-1)
 		}
 		cl.mu.Unlock()
 		if s != nil {

@@ -32,19 +32,19 @@ type Type uint8
 
 // The types of files in a database directory. Types up to Temp carry a number in their name.
 const (
-	Unknown  Type = iota // not a name of ours or RocksDB's
-	Table                // %06d.sst: a sorted table
-	Blob                 // %06d.blob: separated large values
-	Log                  // %06d.log: write-ahead log
-	Manifest             // MANIFEST-%06d: edits of the tree
-	Options              // OPTIONS-%06d: RocksDB's options; never written or removed by us
-	Temp                 // %06d.dbtmp: a file on its way to be published
-	Current              // CURRENT: names the manifest
-	Identity             // IDENTITY: the database's id
-	LockFile             // LOCK: held while a process has the database open for writing
-	InfoLog              // LOG, LOG.old.N: RocksDB's text log; N is a time and not a file number
-	Ledger               // CAMBIUM-LEDGER: what was written over the life of the directory
-	Dead                 // CAMBIUM-DEAD: which records of blob files nobody refers to
+	Unknown    Type = iota // not a name of ours or RocksDB's
+	Table                  // %06d.sst: a sorted table
+	Blob                   // %06d.blob: separated large values
+	Log                    // %06d.log: write-ahead log
+	Manifest               // MANIFEST-%06d: edits of the tree
+	Options                // OPTIONS-%06d: RocksDB's options; never written or removed by us
+	Temp                   // %06d.dbtmp: a file on its way to be published
+	Current                // CURRENT: names the manifest
+	Identity               // IDENTITY: the database's id
+	LockFile               // LOCK: held while a process has the database open for writing
+	InfoLog                // LOG, LOG.old.N: RocksDB's text log; N is a time and not a file number
+	WriteStats             // CAMBIUM-LEDGER: what was written over the life of the directory
+	GarbageMap             // CAMBIUM-DEAD: which records of blob files nobody refers to
 )
 
 var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead"}
@@ -87,9 +87,9 @@ func Base(t Type, num uint64) string {
 			return "LOG"
 		}
 		return oldInfoLog + strconv.FormatUint(num, 10)
-	case Ledger:
+	case WriteStats:
 		return "CAMBIUM-LEDGER"
-	case Dead:
+	case GarbageMap:
 		return "CAMBIUM-DEAD"
 	}
 	return ""
@@ -135,9 +135,9 @@ func split(base string) (t Type, digits string) {
 	case "LOG":
 		return InfoLog, ""
 	case "CAMBIUM-LEDGER":
-		return Ledger, ""
+		return WriteStats, ""
 	case "CAMBIUM-DEAD":
-		return Dead, ""
+		return GarbageMap, ""
 	}
 	for _, p := range [...]struct {
 		prefix string

@@ -32,8 +32,8 @@ var names = []struct {
 	{"LOCK", LockFile, 0},
 	{"LOG", InfoLog, 0},
 	{"LOG.old.1795422945", InfoLog, 1795422945},
-	{"CAMBIUM-LEDGER", Ledger, 0},
-	{"CAMBIUM-DEAD", Dead, 0},
+	{"CAMBIUM-LEDGER", WriteStats, 0},
+	{"CAMBIUM-DEAD", GarbageMap, 0},
 }
 
 func TestNames(t *testing.T) {
@@ -56,7 +56,7 @@ func TestPath(t *testing.T) {
 }
 
 // A name that Parse accepts may be removed by RocksDB and by us, under exactly that name.
-func TestParseRefuses(t *testing.T) {
+func TestParseRejects(t *testing.T) {
 	for _, base := range []string{
 		"", ".", "..", "sst", ".sst", "7.sst", "0000007.sst", "+00007.sst", "-00007.sst", " 000007.sst", "000007.SST", "000007.sst ",
 		"000007.sst.bak", "00000x.sst", "000007.ldb", "000007", "MANIFEST", "MANIFEST-", "MANIFEST-5", "MANIFEST-00005x",

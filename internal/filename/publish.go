@@ -70,8 +70,8 @@ func ReadCurrent(fs vfs.FS, dir string) (manifestNum uint64, err error) {
 	return num, nil
 }
 
-// smallLimit bounds what readSmall reads; the longest legal CURRENT is 30 bytes.
-const smallLimit = 256
+// maxCurrentBytes bounds what readSmall reads; the longest legal CURRENT is 30 bytes.
+const maxCurrentBytes = 256
 
 func readSmall(fs vfs.FS, name string) (string, error) {
 	f, err := fs.Open(name, vfs.Buffered)
@@ -79,7 +79,7 @@ func readSmall(fs vfs.FS, name string) (string, error) {
 		return "", err
 	}
 	defer f.Close()
-	var buf [smallLimit]byte
+	var buf [maxCurrentBytes]byte
 	n, err := f.ReadAt(buf[:], 0)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", err

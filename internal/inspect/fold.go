@@ -41,7 +41,7 @@ func (f *fold) add(e *manifest.Edit) {
 	for _, a := range e.Added {
 		if a.Level < 0 || a.Level >= len(f.levels) {
 			f.problems = append(f.problems, &manifest.UnsupportedError{
-				What: fmt.Sprintf("table %06d on level %d; there are %d levels (num_levels)", a.Table.Num, a.Level, len(f.levels))})
+				Feature: fmt.Sprintf("table %06d on level %d; there are %d levels (num_levels)", a.Table.Num, a.Level, len(f.levels))})
 			continue
 		}
 		f.levels[a.Level][a.Table.Num] = a.Table

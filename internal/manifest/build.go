@@ -12,22 +12,22 @@ import (
 // builder makes a new version from an old one and edits. The same code builds the version of
 // one edit and, at recovery, of a whole manifest.
 type builder struct {
-	base   *Version
-	where  map[uint64]placed // lazily: the tables of base
-	tables map[uint64]placed // tables that the edits touched
-	blobs  map[uint64]*Blob  // blob files that the edits touched
+	base           *Version
+	basePlacements map[uint64]placement // lazily: the tables of base
+	tables         map[uint64]placement // tables that the edits touched
+	blobs          map[uint64]*Blob     // blob files that the edits touched
 }
 
-// placed is where a table is after the edits.
-type placed struct {
+// placement is where a table is after the edits.
+type placement struct {
 	level int // offTree = nowhere
 	table *Table
 }
 
-const offTree = -1
+const noLevel = -1
 
 func newBuilder(base *Version) *builder {
-	return &builder{base: base, tables: make(map[uint64]placed), blobs: make(map[uint64]*Blob)}
+	return &builder{base: base, tables: make(map[uint64]placement), blobs: make(map[uint64]*Blob)}
 }
 
 // apply adds an edit, in RocksDB's order: blob files, garbage, deletions, additions.
@@ -44,20 +44,20 @@ func (b *builder) apply(e *Edit) error {
 	}
 	for _, d := range e.Deleted {
 		p := b.find(d.Num)
-		if p.level != d.Level || d.Level == offTree {
-			return fmt.Errorf("delete table %06d from level %d: it is %s", d.Num, d.Level, placeName(p.level))
+		if p.level != d.Level || d.Level == noLevel {
+			return fmt.Errorf("delete table %06d from level %d: it is %s", d.Num, d.Level, describeLevel(p.level))
 		}
-		b.tables[d.Num] = placed{level: offTree}
+		b.tables[d.Num] = placement{level: noLevel}
 	}
 	for _, a := range e.Added {
 		if a.Table == nil || a.Level < 0 || a.Table.Num > maxFileNum {
 			return fmt.Errorf("add table %v to level %d: not a table, a level or a number", a.Table, a.Level)
 		}
-		if p := b.find(a.Table.Num); p.level != offTree {
-			return fmt.Errorf("add table %06d to level %d: it is %s", a.Table.Num, a.Level, placeName(p.level))
+		if p := b.find(a.Table.Num); p.level != noLevel {
+			return fmt.Errorf("add table %06d to level %d: it is %s", a.Table.Num, a.Level, describeLevel(p.level))
 		}
 		b.shareRefs(a.Table)
-		b.tables[a.Table.Num] = placed{a.Level, a.Table}
+		b.tables[a.Table.Num] = placement{a.Level, a.Table}
 	}
 	return nil
 }
@@ -65,7 +65,7 @@ func (b *builder) apply(e *Edit) error {
 // shareRefs lets a table that moves be counted with the one of the same file that is in the
 // tree, be it the same Table or another.
 func (b *builder) shareRefs(t *Table) {
-	if old, ok := b.where[t.Num]; ok {
+	if old, ok := b.basePlacements[t.Num]; ok {
 		if old.table != t {
 			t.refs = old.table.refs
 		}
@@ -74,35 +74,35 @@ func (b *builder) shareRefs(t *Table) {
 	}
 }
 
-func placeName(level int) string {
-	if level == offTree {
+func describeLevel(level int) string {
+	if level == noLevel {
 		return "not in the tree"
 	}
 	return fmt.Sprintf("on level %d", level)
 }
 
 // find returns where a table is now.
-func (b *builder) find(num uint64) placed {
+func (b *builder) find(num uint64) placement {
 	if p, touched := b.tables[num]; touched {
 		return p
 	}
-	if b.where == nil {
-		b.where = make(map[uint64]placed)
+	if b.basePlacements == nil {
+		b.basePlacements = make(map[uint64]placement)
 		for level, tables := range b.base.Levels {
 			for _, t := range tables {
-				b.where[t.Num] = placed{level, t}
+				b.basePlacements[t.Num] = placement{level, t}
 			}
 		}
 	}
-	if p, ok := b.where[num]; ok {
+	if p, ok := b.basePlacements[num]; ok {
 		return p
 	}
-	return placed{level: offTree}
+	return placement{level: noLevel}
 }
 
-// blob returns a copy of the blob file's state that belongs to the builder, nil if there is
+// mutableBlob returns a copy of the blob file's state that belongs to the builder, nil if there is
 // no such file.
-func (b *builder) blob(num uint64) *Blob {
+func (b *builder) mutableBlob(num uint64) *Blob {
 	if own := b.blobs[num]; own != nil {
 		return own
 	}
@@ -131,7 +131,7 @@ func (b *builder) addBlob(add Blob) error {
 }
 
 func (b *builder) addGarbage(g BlobGarbage) error {
-	own := b.blob(g.Num)
+	own := b.mutableBlob(g.Num)
 	if own == nil {
 		return fmt.Errorf("garbage in blob file %06d: no such file", g.Num)
 	}
@@ -145,7 +145,7 @@ func (b *builder) addGarbage(g BlobGarbage) error {
 
 // build returns the new version, checked, without references, and the blob files that left the
 // tree, by number. The error is an *UnsupportedError for tables on levels that we do not have.
-func (b *builder) build() (v *Version, gone []*Blob, err error) {
+func (b *builder) build() (v *Version, removed []*Blob, err error) {
 	v = &Version{}
 	var added [NumLevels][]*Table
 	var touched [NumLevels]bool
@@ -153,11 +153,11 @@ func (b *builder) build() (v *Version, gone []*Blob, err error) {
 		if p.level >= NumLevels {
 			return nil, nil, unsupported("level %d of table %06d; there are %d levels (num_levels)", p.level, num, NumLevels)
 		}
-		if p.level != offTree {
+		if p.level != noLevel {
 			added[p.level] = append(added[p.level], p.table)
 			touched[p.level] = true
 		}
-		if p, ok := b.where[num]; ok {
+		if p, ok := b.basePlacements[num]; ok {
 			touched[p.level] = true
 		}
 	}
@@ -166,14 +166,14 @@ func (b *builder) build() (v *Version, gone []*Blob, err error) {
 			v.Levels[level] = b.buildLevel(level, old, added[level])
 		}
 	}
-	gone = b.buildBlobs(v)
+	removed = b.buildBlobs(v)
 	if err := v.Check(); err != nil {
 		return nil, nil, err
 	}
 	if invariants.Enabled {
-		b.checkAgainstScratch(v)
+		b.checkAgainstRebuild(v)
 	}
-	return v, gone, nil
+	return v, removed, nil
 }
 
 // buildLevel merges what stays of a level with what is new.
@@ -206,7 +206,7 @@ func (b *builder) buildLevel(level int, old, added []*Table) []*Table {
 // buildBlobs fills v.Blobs by RocksDB's rule: a blob file stays while a table names it as its
 // oldest, or while it holds live values and is not older than every file so named. It returns
 // those that left.
-func (b *builder) buildBlobs(v *Version) (gone []*Blob) {
+func (b *builder) buildBlobs(v *Version) (removed []*Blob) {
 	if len(b.base.Blobs) == 0 && len(b.blobs) == 0 {
 		return nil
 	}
@@ -227,16 +227,16 @@ func (b *builder) buildBlobs(v *Version) (gone []*Blob) {
 	}
 	for num, blob := range all {
 		if num < oldest || !linked[num] && blob.GarbageCount >= blob.Count {
-			gone = append(gone, blob)
+			removed = append(removed, blob)
 			delete(all, num)
 		}
 	}
 	v.Blobs = all
-	return gone
+	return removed
 }
 
-// checkAgainstScratch makes the same version without any cleverness and compares.
-func (b *builder) checkAgainstScratch(v *Version) {
+// checkAgainstRebuild makes the same version without any cleverness and compares.
+func (b *builder) checkAgainstRebuild(v *Version) {
 	var levels [NumLevels][]*Table
 	for level, tables := range b.base.Levels {
 		for _, t := range tables {
@@ -246,7 +246,7 @@ func (b *builder) checkAgainstScratch(v *Version) {
 		}
 	}
 	for _, p := range b.tables {
-		if p.level != offTree {
+		if p.level != noLevel {
 			levels[p.level] = append(levels[p.level], p.table)
 		}
 	}

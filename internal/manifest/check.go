@@ -57,17 +57,17 @@ func checkLevel0(tables []*Table) error {
 		if ranked && newer.epoch() > older.epoch() {
 			continue
 		}
-		if err := checkAge(newer, older); err != nil {
+		if err := checkSeqOrder(newer, older); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// checkAge decides whether two neighbours of level 0 hold separate ranges of sequence numbers,
+// checkSeqOrder decides whether two neighbours of level 0 hold separate ranges of sequence numbers,
 // by the rule of RocksDB 7.8. A table with one sequence number for all may have been ingested
 // inside the range of an older one.
-func checkAge(newer, older *Table) error {
+func checkSeqOrder(newer, older *Table) error {
 	if s := older.SmallestSeq; s == older.LargestSeq {
 		if s < newer.LargestSeq || s == 0 {
 			return nil

@@ -17,23 +17,23 @@ import (
 // directory with a CURRENT gives fs.ErrExist; one with tables, blob files or logs and none is
 // somebody's damaged database and is left alone.
 func Create(fsys vfs.FS, dir string, opts Options) (*Set, error) {
-	if err := creatable(fsys, dir); err != nil {
+	if err := checkCreatable(fsys, dir); err != nil {
 		return nil, fmt.Errorf("create database: %w", err)
 	}
 	s := newSet(fsys, dir, opts, &Version{})
-	if err := s.markExisting(); err != nil {
+	if err := s.markExistingFileNums(); err != nil {
 		return nil, err
 	}
 	s.dbID = opts.DBID
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.roll(nil); err != nil {
+	if err := s.rotate(nil); err != nil {
 		return nil, fmt.Errorf("create database: %w", err)
 	}
 	return s, nil
 }
 
-func creatable(fsys vfs.FS, dir string) error {
+func checkCreatable(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	if err != nil {
 		return err
@@ -70,14 +70,14 @@ func (s *Set) readIdentity() error {
 	if s.dbID == "" {
 		s.dbID = id
 	}
-	s.identity = id != "" && id == s.dbID
+	s.identityCurrent = id != "" && id == s.dbID
 	return nil
 }
 
 // publishIdentity makes the file IDENTITY where it is missing or says something else than the
 // manifest.
 func (s *Set) publishIdentity() error {
-	if s.identity {
+	if s.identityCurrent {
 		return nil
 	}
 	if s.dbID == "" {
@@ -86,8 +86,8 @@ func (s *Set) publishIdentity() error {
 	if err := filename.Publish(s.fs, s.dir, filename.Base(filename.Identity, 0), s.NewFileNum(), []byte(s.dbID)); err != nil {
 		return err
 	}
-	s.wrote(int64(len(s.dbID)))
-	s.identity = true
+	s.reportWrite(int64(len(s.dbID)))
+	s.identityCurrent = true
 	return nil
 }
 

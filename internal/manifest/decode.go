@@ -10,55 +10,55 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// input is what is left of a record. The first field that does not fit makes it bad, after
+// decoder is what is left of a record. The first field that does not fit makes it bad, after
 // which every read gives zero: a caller checks once at the end of a field.
-type input struct {
-	b   []byte
-	bad string // what did not fit; "" = all well
+type decoder struct {
+	b        []byte
+	badField string // what did not fit; "" = all well
 }
 
-func (in *input) fail(what string) {
-	if in.bad == "" {
-		in.bad = what
+func (in *decoder) fail(field string) {
+	if in.badField == "" {
+		in.badField = field
 	}
 	in.b = nil
 }
 
-func (in *input) varint(what string) uint64 {
+func (in *decoder) varint(field string) uint64 {
 	v, n := binary.Uvarint(in.b)
 	if n <= 0 {
-		in.fail(what)
+		in.fail(field)
 		return 0
 	}
 	in.b = in.b[n:]
 	return v
 }
 
-func (in *input) varint32(what string) uint32 {
-	v := in.varint(what)
+func (in *decoder) varint32(field string) uint32 {
+	v := in.varint(field)
 	if v > 1<<32-1 {
-		in.fail(what)
+		in.fail(field)
 		return 0
 	}
 	return uint32(v)
 }
 
 // level reads a level. Levels that we do not have are refused only where a table stays on one.
-func (in *input) level(what string) int {
+func (in *decoder) level(field string) int {
 	const most = 1 << 20
-	v := in.varint(what)
+	v := in.varint(field)
 	if v > most {
-		in.fail(what)
+		in.fail(field)
 		return 0
 	}
 	return int(v)
 }
 
 // bytes reads a length and that many bytes, which alias the record.
-func (in *input) bytes(what string) []byte {
-	n := in.varint(what)
+func (in *decoder) bytes(field string) []byte {
+	n := in.varint(field)
 	if n > uint64(len(in.b)) {
-		in.fail(what)
+		in.fail(field)
 		return nil
 	}
 	b := in.b[:n:n]
@@ -66,17 +66,17 @@ func (in *input) bytes(what string) []byte {
 	return b
 }
 
-func (in *input) key(what string) ikey.Key {
-	k, ok := ikey.Decode(in.bytes(what))
+func (in *decoder) key(field string) ikey.Key {
+	k, ok := ikey.Decode(in.bytes(field))
 	if !ok {
-		in.fail(what)
+		in.fail(field)
 		return ikey.Key{}
 	}
 	return k.Clone()
 }
 
-// whole decodes a custom field that is one varint.
-func whole(value []byte) (v uint64, ok bool) {
+// decodeUvarint decodes a custom field that is one varint.
+func decodeUvarint(value []byte) (v uint64, ok bool) {
 	v, n := binary.Uvarint(value)
 	return v, n > 0
 }
@@ -87,16 +87,16 @@ func whole(value []byte) (v uint64, ok bool) {
 // incomplete.
 func (e *Edit) Decode(rec []byte) error {
 	*e = Edit{}
-	in := &input{b: rec}
+	in := &decoder{b: rec}
 	for len(in.b) > 0 {
 		at := len(rec) - len(in.b)
 		tag := in.varint32("tag")
 		var err error
-		if in.bad == "" {
+		if in.badField == "" {
 			err = e.decodeField(in, tag)
 		}
-		if in.bad != "" {
-			err = errors.New("bad " + in.bad)
+		if in.badField != "" {
+			err = errors.New("bad " + in.badField)
 		}
 		if err != nil {
 			return fmt.Errorf("edit of %d bytes, field %d at byte %d: %w", len(rec), tag, at, err)
@@ -105,7 +105,7 @@ func (e *Edit) Decode(rec []byte) error {
 	return nil
 }
 
-func (e *Edit) decodeField(in *input, tag uint32) error {
+func (e *Edit) decodeField(in *decoder, tag uint32) error {
 	switch tag {
 	case tagDBID:
 		e.DBID = string(in.bytes("db_id"))
@@ -141,16 +141,16 @@ func (e *Edit) decodeField(in *input, tag uint32) error {
 		g.Count, g.Bytes = in.varint("blob garbage count"), in.varint("blob garbage bytes")
 		e.BlobGarbage = append(e.BlobGarbage, g)
 		return customFields(in, blobCustomEnd, func(Field) error { return nil })
-	case tagWalAdded, tagWalAdded2, tagWalDeleted, tagWalDeleted2:
-		return e.decodeWal(in, tag)
+	case tagWALAdded, tagWALAdded2, tagWALDeleted, tagWALDeleted2:
+		return e.decodeWAL(in, tag)
 	default:
-		return e.decodeGroup(in, tag)
+		return e.decodeOther(in, tag)
 	}
 	return nil
 }
 
-// decodeGroup reads what says whose edit it is, and fields that may be skipped.
-func (e *Edit) decodeGroup(in *input, tag uint32) error {
+// decodeOther reads what says whose edit it is, and fields that may be skipped.
+func (e *Edit) decodeOther(in *decoder, tag uint32) error {
 	switch tag {
 	case tagColumnFamily:
 		e.ColumnFamily = in.varint32("column family id")
@@ -177,7 +177,7 @@ func (e *Edit) decodeGroup(in *input, tag uint32) error {
 	return nil
 }
 
-func (e *Edit) decodeTable(in *input, tag uint32) error {
+func (e *Edit) decodeTable(in *decoder, tag uint32) error {
 	a := AddedTable{Level: in.level("table level"), Table: &Table{}}
 	t := a.Table
 	t.Num = in.varint("table number")
@@ -193,15 +193,15 @@ func (e *Edit) decodeTable(in *input, tag uint32) error {
 		if err := customFields(in, customEnd, func(f Field) error { return e.decodeCustom(t, f) }); err != nil {
 			return err
 		}
-		t.Extra = withoutNoChecksum(t.Extra)
+		t.Extra = dropEmptyChecksum(t.Extra)
 	}
 	e.Added = append(e.Added, a)
 	return nil
 }
 
-// withoutNoChecksum drops the two fields by which RocksDB says that a table has no file
+// dropEmptyChecksum drops the two fields by which RocksDB says that a table has no file
 // checksum; encoding makes them anew.
-func withoutNoChecksum(extra []Field) []Field {
+func dropEmptyChecksum(extra []Field) []Field {
 	none := func(f Field) bool {
 		return f.Tag == fieldChecksum && len(f.Value) == 0 || f.Tag == fieldChecksumFunc && string(f.Value) == unknownChecksumMethod
 	}
@@ -234,11 +234,11 @@ func (e *Edit) decodeCustom(t *Table, f Field) error {
 			e.MinLogToKeep = ptr(binary.LittleEndian.Uint64(f.Value))
 		}
 	case customOldestBlob:
-		t.OldestBlob, ok = whole(f.Value)
+		t.OldestBlob, ok = decodeUvarint(f.Value)
 	case customAncestorTime:
-		t.OldestAncestorTime, ok = whole(f.Value)
+		t.OldestAncestorTime, ok = decodeUvarint(f.Value)
 	case customCreationTime:
-		t.CreationTime, ok = whole(f.Value)
+		t.CreationTime, ok = decodeUvarint(f.Value)
 	case customPath:
 		if ok = len(f.Value) == 1; ok && f.Value[0] != 0 {
 			return unsupportedPath(t.Num, uint32(f.Value[0]))
@@ -255,7 +255,7 @@ func (e *Edit) decodeCustom(t *Table, f Field) error {
 	return nil
 }
 
-func (e *Edit) decodeBlob(in *input) error {
+func (e *Edit) decodeBlob(in *decoder) error {
 	b := Blob{Num: in.varint("blob number")}
 	b.Count, b.Bytes = in.varint("blob count"), in.varint("blob bytes")
 	b.ChecksumMethod = string(in.bytes("blob checksum method"))
@@ -274,25 +274,25 @@ func (e *Edit) decodeBlob(in *input) error {
 	return nil
 }
 
-func (e *Edit) decodeWal(in *input, tag uint32) error {
+func (e *Edit) decodeWAL(in *decoder, tag uint32) error {
 	inner := in
-	if tag == tagWalAdded2 || tag == tagWalDeleted2 {
-		inner = &input{b: in.bytes("log field")}
+	if tag == tagWALAdded2 || tag == tagWALDeleted2 {
+		inner = &decoder{b: in.bytes("log field")}
 	}
-	if tag == tagWalDeleted || tag == tagWalDeleted2 {
-		e.WalDeletion = inner.varint("log deletion")
+	if tag == tagWALDeleted || tag == tagWALDeleted2 {
+		e.WALDeletion = inner.varint("log deletion")
 	} else {
-		e.WalAdditions = append(e.WalAdditions, inner.walAddition())
+		e.WALAdditions = append(e.WALAdditions, inner.walAddition())
 	}
-	if inner.bad != "" {
-		in.fail(inner.bad)
+	if inner.badField != "" {
+		in.fail(inner.badField)
 	}
 	return nil
 }
 
-func (in *input) walAddition() WalAddition {
-	w := WalAddition{Num: in.varint("log number")}
-	for in.bad == "" {
+func (in *decoder) walAddition() WALAddition {
+	w := WALAddition{Num: in.varint("log number")}
+	for in.badField == "" {
 		switch in.varint32("log field tag") {
 		case walCustomEnd:
 			return w
@@ -307,17 +307,17 @@ func (in *input) walAddition() WalAddition {
 
 // customFields reads {tag, string} pairs up to the tag end and hands each to take, whose field
 // aliases the record.
-func customFields(in *input, end uint32, take func(Field) error) error {
-	for in.bad == "" {
+func customFields(in *decoder, end uint32, visit func(Field) error) error {
+	for in.badField == "" {
 		tag := in.varint32("custom field tag")
-		if in.bad != "" || tag == end {
+		if in.badField != "" || tag == end {
 			return nil
 		}
 		value := in.bytes("custom field value")
-		if in.bad != "" {
+		if in.badField != "" {
 			return nil
 		}
-		if err := take(Field{Tag: tag, Value: value}); err != nil {
+		if err := visit(Field{Tag: tag, Value: value}); err != nil {
 			return err
 		}
 	}

@@ -67,8 +67,8 @@ func parseKey(s string) (ikey.Key, error) {
 	return ikey.Make([]byte(user), seq, ikey.KindSet), nil
 }
 
-// drawTable is the inverse of parseTable, without what is 100 bytes anyway.
-func drawTable(t *Table) string {
+// formatTable is the inverse of parseTable, without what is 100 bytes anyway.
+func formatTable(t *Table) string {
 	end := fmt.Sprintf("%s#%d", t.Largest.User, t.Largest.Seq())
 	if t.Largest.IsExclusiveBound() {
 		end = fmt.Sprintf("%s!", t.Largest.User)
@@ -76,20 +76,20 @@ func drawTable(t *Table) string {
 	return fmt.Sprintf("%d:%s#%d..%s", t.Num, t.Smallest.User, t.Smallest.Seq(), end)
 }
 
-func drawTables(tables []*Table) string {
+func formatTables(tables []*Table) string {
 	var words []string
 	for _, t := range tables {
-		words = append(words, drawTable(t))
+		words = append(words, formatTable(t))
 	}
 	return strings.Join(words, "  ")
 }
 
-// draw shows a version as the scripts do: a line for each level that is not empty.
-func draw(v *Version) string {
+// formatVersion shows a version as the scripts do: a line for each level that is not empty.
+func formatVersion(v *Version) string {
 	var b strings.Builder
 	for level, tables := range v.Levels {
 		if len(tables) > 0 {
-			fmt.Fprintf(&b, "L%d  %s\n", level, drawTables(tables))
+			fmt.Fprintf(&b, "L%d  %s\n", level, formatTables(tables))
 		}
 	}
 	for _, num := range v.blobNums() {

@@ -30,11 +30,11 @@ type Edit struct {
 
 	CompactCursors []CompactCursor
 
-	// WalAdditions and WalDeletion track logs for RocksDB's track_and_verify_wals_in_manifest.
+	// WALAdditions and WalDeletion track logs for RocksDB's track_and_verify_wals_in_manifest.
 	// RocksDB looks at nothing else in an edit that has one of them. WalDeletion n means that
 	// logs below n are gone; 0 = not mentioned.
-	WalAdditions []WalAddition
-	WalDeletion  uint64
+	WALAdditions []WALAddition
+	WALDeletion  uint64
 
 	ColumnFamily     uint32  // the one that the edit is about; 0 = default
 	ColumnFamilyAdd  *string // its name, where the edit creates it
@@ -76,8 +76,8 @@ type CompactCursor struct {
 	Key   []byte // encoded internal key
 }
 
-// WalAddition says that a log exists, or that its first SyncedBytes are durable.
-type WalAddition struct {
+// WALAddition says that a log exists, or that its first SyncedBytes are durable.
+type WALAddition struct {
 	Num         uint64
 	Synced      bool // SyncedBytes is given
 	SyncedBytes uint64
@@ -128,15 +128,15 @@ func (e *Edit) String() string {
 }
 
 func (e *Edit) formatRest(line func(format string, args ...any)) {
-	for _, w := range e.WalAdditions {
+	for _, w := range e.WALAdditions {
 		if w.Synced {
 			line("log_synced %06d %d bytes", w.Num, w.SyncedBytes)
 		} else {
 			line("log_added %06d", w.Num)
 		}
 	}
-	if e.WalDeletion != 0 {
-		line("logs_deleted_below %06d", e.WalDeletion)
+	if e.WALDeletion != 0 {
+		line("logs_deleted_below %06d", e.WALDeletion)
 	}
 	if e.ColumnFamily != 0 {
 		line("column_family %d", e.ColumnFamily)

@@ -28,7 +28,7 @@ func anyEdit(t *rapid.T) *Edit {
 		ColumnFamilyAdd:  rapid.Ptr(rapid.String(), true).Draw(t, "add"),
 		ColumnFamilyDrop: rapid.Bool().Draw(t, "drop"),
 		MaxColumnFamily:  rapid.Ptr(rapid.Uint32(), true).Draw(t, "max"),
-		WalDeletion:      num.Draw(t, "deletion"),
+		WALDeletion:      num.Draw(t, "deletion"),
 	}
 	for range rapid.IntRange(0, 3).Draw(t, "deletes") {
 		e.Deleted = append(e.Deleted, DeletedTable{level.Draw(t, "level"), num.Draw(t, "num")})
@@ -42,11 +42,11 @@ func anyEdit(t *rapid.T) *Edit {
 		e.BlobGarbage = append(e.BlobGarbage, BlobGarbage{num.Draw(t, "num"), num.Draw(t, "count"), num.Draw(t, "bytes")})
 	}
 	for range rapid.IntRange(0, 2).Draw(t, "logs") {
-		w := WalAddition{Num: small.Draw(t, "log"), Synced: rapid.Bool().Draw(t, "synced")}
+		w := WALAddition{Num: small.Draw(t, "log"), Synced: rapid.Bool().Draw(t, "synced")}
 		if w.Synced {
 			w.SyncedBytes = num.Draw(t, "bytes")
 		}
-		e.WalAdditions = append(e.WalAdditions, w)
+		e.WALAdditions = append(e.WALAdditions, w)
 	}
 	if rapid.Bool().Draw(t, "cursor") {
 		e.CompactCursors = []CompactCursor{{level.Draw(t, "level"), anyKey(t).Encode(nil)}}
@@ -57,7 +57,7 @@ func anyEdit(t *rapid.T) *Edit {
 	if rapid.Bool().Draw(t, "ts") {
 		e.FullHistoryTSLow = []byte("12345678")
 	}
-	e.Ignored = anyFields(t, tagWalDeleted2+1, tagWalDeleted2+500)
+	e.Ignored = anyFields(t, tagWALDeleted2+1, tagWALDeleted2+500)
 	return e
 }
 
@@ -146,7 +146,7 @@ func key(s string, seq uint64) string {
 	return string(ikey.Make([]byte(s), seq, ikey.KindSet).Encode(nil))
 }
 
-func TestDecodeForeignForms(t *testing.T) {
+func TestDecodeRocksDBVariants(t *testing.T) {
 	a, b := key("a", 7), key("b", 3)
 	for _, c := range []struct {
 		name string
@@ -184,7 +184,7 @@ func TestDecodeForeignForms(t *testing.T) {
 	}
 }
 
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeErrors(t *testing.T) {
 	a, b := key("a", 7), key("b", 3)
 	table := func(custom ...any) []byte {
 		return fields(append([]any{103, 0, 9, 1234, a, b, 3, 7}, custom...)...)
@@ -226,7 +226,7 @@ func TestDecodeRefuses(t *testing.T) {
 			var foreign *UnsupportedError
 			if c.foreign {
 				require.ErrorAs(t, err, &foreign)
-				require.NotEmpty(t, foreign.What)
+				require.NotEmpty(t, foreign.Feature)
 			} else {
 				require.NotErrorAs(t, err, &foreign)
 			}

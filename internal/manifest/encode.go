@@ -29,11 +29,11 @@ const (
 	tagDBID             = 8193
 	tagOldBlobAdded     = 8194
 	tagOldBlobGarbage   = 8195
-	tagWalAdded         = 8196
-	tagWalDeleted       = 8197
+	tagWALAdded         = 8196
+	tagWALDeleted       = 8197
 	tagFullHistoryTSLow = 8198
-	tagWalAdded2        = 8199
-	tagWalDeleted2      = 8200
+	tagWALAdded2        = 8199
+	tagWALDeleted2      = 8200
 	tagLogExists        = tagIgnorable | 1<<11 // ours; RocksDB skips it
 )
 
@@ -109,8 +109,8 @@ func (e *Edit) Encode(dst []byte) []byte {
 		dst = appendTable(dst, a)
 	}
 	dst = e.appendBlobs(dst)
-	dst = e.appendWals(dst)
-	return e.appendGroup(dst)
+	dst = e.appendWALs(dst)
+	return e.appendOther(dst)
 }
 
 func appendTable(dst []byte, a AddedTable) []byte {
@@ -123,14 +123,14 @@ func appendTable(dst []byte, a AddedTable) []byte {
 	dst = appendPair(dst, t.SmallestSeq, t.LargestSeq)
 	dst = appendVarintField(dst, customAncestorTime, t.OldestAncestorTime)
 	dst = appendVarintField(dst, customCreationTime, t.CreationTime)
-	summed := false
+	hasChecksum := false
 	for _, f := range t.Extra {
 		if f.Tag <= fieldTemperature {
 			dst = appendField(dst, uint64(f.Tag), f.Value)
-			summed = summed || f.Tag == fieldChecksum || f.Tag == fieldChecksumFunc
+			hasChecksum = hasChecksum || f.Tag == fieldChecksum || f.Tag == fieldChecksumFunc
 		}
 	}
-	if !summed {
+	if !hasChecksum {
 		dst = appendField(dst, fieldChecksum, "")
 		dst = appendField(dst, fieldChecksumFunc, unknownChecksumMethod)
 	}
@@ -167,21 +167,21 @@ func (e *Edit) appendBlobs(dst []byte) []byte {
 	return dst
 }
 
-func (e *Edit) appendWals(dst []byte) []byte {
-	for _, w := range e.WalAdditions {
+func (e *Edit) appendWALs(dst []byte) []byte {
+	for _, w := range e.WALAdditions {
 		body := appendVarint(nil, w.Num)
 		if w.Synced {
 			body = appendPair(body, walCustomSyncedBytes, w.SyncedBytes)
 		}
-		dst = appendField(dst, tagWalAdded2, appendVarint(body, walCustomEnd))
+		dst = appendField(dst, tagWALAdded2, appendVarint(body, walCustomEnd))
 	}
-	if e.WalDeletion != 0 {
-		dst = appendVarintField(dst, tagWalDeleted2, e.WalDeletion)
+	if e.WALDeletion != 0 {
+		dst = appendVarintField(dst, tagWALDeleted2, e.WALDeletion)
 	}
 	return dst
 }
 
-func (e *Edit) appendGroup(dst []byte) []byte {
+func (e *Edit) appendOther(dst []byte) []byte {
 	if e.ColumnFamily != 0 {
 		dst = appendPair(dst, tagColumnFamily, uint64(e.ColumnFamily))
 	}

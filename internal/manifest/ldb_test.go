@@ -103,5 +103,5 @@ func checkLdbDump(t *testing.T, path string, s *Set) {
 	require.Equal(t, want, got, "%s", dump)
 	require.Contains(t, dump, fmt.Sprintf("last_sequence %d", s.LastSeq()))
 	require.Contains(t, dump, fmt.Sprintf("log number: %d", s.LogNum()))
-	require.Contains(t, dump, "comparator: "+Comparator)
+	require.Contains(t, dump, "comparator: "+comparatorName)
 }

@@ -7,14 +7,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// fileNums lists tables and blob files by number.
-type fileNums struct {
+// obsoleteFiles lists tables and blob files by number.
+type obsoleteFiles struct {
 	tables, blobs []uint64
 	retired       bool // they come from a version that has gone
 }
 
 // report hands the files to OnObsolete and calls OnRetire. No lock may be held.
-func (n fileNums) report(s *Set) {
+func (n obsoleteFiles) report(s *Set) {
 	if s.closed.Load() {
 		return
 	}
@@ -28,35 +28,35 @@ func (n fileNums) report(s *Set) {
 	}
 }
 
-// doubted holds the files that failed edits add. They may be in effect after a crash, so their
+// inDoubtFiles holds the files that failed edits add. They may be in effect after a crash, so their
 // files must stay until a new manifest has taken the place of the doubtful one.
-type doubted struct {
+type inDoubtFiles struct {
 	tables, blobs map[uint64]struct{}
 }
 
-// doubt remembers the files of an edit that could not be written for certain.
-func (s *Set) doubt(e *Edit) {
+// markInDoubt remembers the files of an edit that could not be written for certain.
+func (s *Set) markInDoubt(e *Edit) {
 	s.liveMu.Lock()
 	defer s.liveMu.Unlock()
-	if s.doubted == nil {
-		s.doubted = &doubted{tables: make(map[uint64]struct{}), blobs: make(map[uint64]struct{})}
+	if s.inDoubt == nil {
+		s.inDoubt = &inDoubtFiles{tables: make(map[uint64]struct{}), blobs: make(map[uint64]struct{})}
 	}
 	for _, a := range e.Added {
-		s.doubted.tables[a.Table.Num] = struct{}{}
+		s.inDoubt.tables[a.Table.Num] = struct{}{}
 	}
 	for i := range e.BlobsAdded {
-		s.doubted.blobs[e.BlobsAdded[i].Num] = struct{}{}
+		s.inDoubt.blobs[e.BlobsAdded[i].Num] = struct{}{}
 	}
 }
 
-// resolveDoubt returns what failed edits added and no live version holds, now that a version
+// resolveInDoubt returns what failed edits added and no live version holds, now that a version
 // is durable in a manifest without doubt. The caller holds liveMu.
-func (s *Set) resolveDoubt() (orphans fileNums) {
-	if s.doubted == nil {
-		return fileNums{}
+func (s *Set) resolveInDoubt() (orphans obsoleteFiles) {
+	if s.inDoubt == nil {
+		return obsoleteFiles{}
 	}
-	tables, blobs := s.doubted.tables, s.doubted.blobs
-	s.doubted = nil
+	tables, blobs := s.inDoubt.tables, s.inDoubt.blobs
+	s.inDoubt = nil
 	// A failed edit may have moved a table that live versions hold: the last of them reports it.
 	for v := range s.live {
 		for _, level := range v.Levels {
@@ -68,11 +68,11 @@ func (s *Set) resolveDoubt() (orphans fileNums) {
 			delete(blobs, num)
 		}
 	}
-	return fileNums{tables: slices.Collect(maps.Keys(tables)), blobs: slices.Collect(maps.Keys(blobs))}
+	return obsoleteFiles{tables: slices.Collect(maps.Keys(tables)), blobs: slices.Collect(maps.Keys(blobs))}
 }
 
-// adopt makes v a live version of the Set with one reference, the Set's own.
-func (s *Set) adopt(v *Version) {
+// addLiveVersion makes v a live version of the Set with one reference, the Set's own.
+func (s *Set) addLiveVersion(v *Version) {
 	v.set = s
 	v.refs.Store(1)
 	for _, tables := range v.Levels {
@@ -90,9 +90,9 @@ func (s *Set) adopt(v *Version) {
 	s.liveMu.Unlock()
 }
 
-// Oldest is the lowest generation of a version that somebody holds. What no version from a
+// OldestGeneration is the lowest generation of a version that somebody holds. What no version from a
 // generation on refers to is free once Oldest has reached it.
-func (s *Set) Oldest() uint64 {
+func (s *Set) OldestGeneration() uint64 {
 	s.liveMu.Lock()
 	defer s.liveMu.Unlock()
 	oldest := s.versions
@@ -104,10 +104,10 @@ func (s *Set) Oldest() uint64 {
 
 // install makes v the current version in place of old and returns the files that this leaves
 // without a reader. The caller holds mu.
-func (s *Set) install(v, old *Version) (obsolete fileNums) {
-	s.adopt(v)
+func (s *Set) install(v, old *Version) (obsolete obsoleteFiles) {
+	s.addLiveVersion(v)
 	s.liveMu.Lock()
-	obsolete = s.resolveDoubt()
+	obsolete = s.resolveInDoubt()
 	s.liveMu.Unlock()
 	s.current.Store(v)
 	if n := old.refs.Add(-1); n == 0 {
@@ -124,7 +124,7 @@ func (s *Set) retire(v *Version) { s.release(v).report(s) }
 
 // release drops a dead version's hold on its files and returns those that no other version
 // holds.
-func (s *Set) release(v *Version) (obsolete fileNums) {
+func (s *Set) release(v *Version) (obsolete obsoleteFiles) {
 	obsolete.retired = true
 	s.liveMu.Lock()
 	defer s.liveMu.Unlock()
@@ -164,9 +164,9 @@ func (s *Set) Live(fn func(tables, blobs []uint64)) {
 			blobs[num] = struct{}{}
 		}
 	}
-	if s.doubted != nil {
-		maps.Copy(tables, s.doubted.tables)
-		maps.Copy(blobs, s.doubted.blobs)
+	if s.inDoubt != nil {
+		maps.Copy(tables, s.inDoubt.tables)
+		maps.Copy(blobs, s.inDoubt.blobs)
 	}
 	s.liveMu.Unlock()
 	fn(slices.Sorted(maps.Keys(tables)), slices.Sorted(maps.Keys(blobs)))

@@ -38,7 +38,7 @@ func TestObsolete(t *testing.T) {
 func TestGenerations(t *testing.T) {
 	var s *Set
 	var log []uint64
-	s = create(t, newDir(t), Options{OnRetire: func() { log = append(log, s.Oldest()) }})
+	s = create(t, newDir(t), Options{OnRetire: func() { log = append(log, s.OldestGeneration()) }})
 	held := s.Current()
 	first := held.Generation()
 	require.NoError(t, s.Apply(edit(t, "add L0 5:a#7..c#9")))
@@ -69,7 +69,7 @@ func TestCloseKeepsFiles(t *testing.T) {
 	require.NoError(t, s.Close())
 	held.Unref()
 	v := s.Current()
-	require.Equal(t, "L0  6:a#7..c#9\n", draw(v))
+	require.Equal(t, "L0  6:a#7..c#9\n", formatVersion(v))
 	v.Unref()
 	require.Empty(t, log)
 }
@@ -192,7 +192,7 @@ func (m *model) check(t *rapid.T, s *Set) {
 			}
 		}
 	}
-	require.Equal(t, oldest, s.Oldest())
+	require.Equal(t, oldest, s.OldestGeneration())
 	tables, _ := live(s)
 	require.Len(t, tables, len(want))
 	for _, num := range tables {

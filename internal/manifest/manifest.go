@@ -56,8 +56,8 @@ import (
 // NumLevels is the number of levels of a tree: RocksDB's default, which its tools assume.
 const NumLevels = 7
 
-// Comparator is the name of the only key order that we read and write: bytewise.
-const Comparator = "leveldb.BytewiseComparator"
+// comparatorName is the name of the only key order that we read and write: bytewise.
+const comparatorName = "leveldb.BytewiseComparator"
 
 // maxFileNum is the highest file number that RocksDB can have (kFileNumberMask).
 const maxFileNum = 1<<62 - 1
@@ -65,15 +65,15 @@ const maxFileNum = 1<<62 - 1
 // UnsupportedError is a manifest that is well formed and uses something that we do not have.
 // Nothing was changed.
 type UnsupportedError struct {
-	// What names the thing for a person.
-	What string
+	// Feature names the thing for a person.
+	Feature string
 }
 
 // Error says what is not supported.
-func (e *UnsupportedError) Error() string { return "not supported: " + e.What }
+func (e *UnsupportedError) Error() string { return "not supported: " + e.Feature }
 
 func unsupported(format string, args ...any) error {
-	return &UnsupportedError{What: fmt.Sprintf(format, args...)}
+	return &UnsupportedError{Feature: fmt.Sprintf(format, args...)}
 }
 
 // Field is a tagged value that this package carries without understanding it.

@@ -27,7 +27,7 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	}
 	name := filename.Path(dir, filename.Manifest, num)
 	r := newReplay(name)
-	err = Read(fs, name, r.edit)
+	err = Read(fs, name, r.addEdit)
 	var torn *record.TornError
 	if err != nil && !errors.As(err, &torn) {
 		return nil, err
@@ -42,8 +42,8 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	}
 	s.manifestNum.Store(num)
 	s.MarkFileNumUsed(num)
-	s.takeOver(r)
-	if err := s.markExisting(); err != nil {
+	s.initFromReplay(r)
+	if err := s.markExistingFileNums(); err != nil {
 		return nil, err
 	}
 	if err := s.readIdentity(); err != nil {
@@ -52,8 +52,8 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	return s, nil
 }
 
-// takeOver fills the Set's numbers from the replayed manifest.
-func (s *Set) takeOver(r *replay) {
+// initFromReplay fills the Set's numbers from the replayed manifest.
+func (s *Set) initFromReplay(r *replay) {
 	s.dbID = r.dbID
 	s.maxCF = r.maxCF
 	s.walsEnd = r.walsEnd()
@@ -61,7 +61,7 @@ func (s *Set) takeOver(r *replay) {
 	s.logExists.Store(r.logExists)
 	s.lastSeq.Store(*r.lastSeq)
 	s.minLog.Store(r.minLog)
-	raise(&s.nextFile, *r.nextFile)
+	storeMax(&s.nextFile, *r.nextFile)
 	s.MarkFileNumUsed(*r.logNum)
 	s.MarkFileNumUsed(r.prevLog)
 	v := s.current.Load()
@@ -75,9 +75,9 @@ func (s *Set) takeOver(r *replay) {
 	}
 }
 
-// markExisting keeps numbers from coming again that files bear which no edit mentions: what a
+// markExistingFileNums keeps numbers from coming again that files bear which no edit mentions: what a
 // crash left behind.
-func (s *Set) markExisting() error {
+func (s *Set) markExistingFileNums() error {
 	names, err := s.fs.List(s.dir)
 	if err != nil {
 		return fmt.Errorf("list %s: %w", s.dir, err)
@@ -109,16 +109,16 @@ func Read(fs vfs.FS, name string, visit func(e *Edit, offset int64) error) error
 		if err == io.EOF {
 			return nil
 		}
-		var foreign *record.UnsupportedError
-		if errors.As(err, &foreign) {
-			return fmt.Errorf("%s: %w", name, unsupported("%s", foreign.Feature))
+		var unsupportedErr *record.UnsupportedError
+		if errors.As(err, &unsupportedErr) {
+			return fmt.Errorf("%s: %w", name, unsupported("%s", unsupportedErr.Feature))
 		}
 		if err != nil {
 			return fmt.Errorf("read manifest: %w", err)
 		}
 		e := &Edit{}
 		if err := e.Decode(rec); err != nil {
-			return blame(name, r.Offset(), err)
+			return wrapEditError(name, r.Offset(), err)
 		}
 		if err := visit(e, r.Offset()); err != nil {
 			return err
@@ -126,10 +126,10 @@ func Read(fs vfs.FS, name string, visit func(e *Edit, offset int64) error) error
 	}
 }
 
-// blame makes err a *corrupt.Error of that place, unless it is an *UnsupportedError.
-func blame(name string, offset int64, err error) error {
-	var foreign *UnsupportedError
-	if errors.As(err, &foreign) {
+// wrapEditError makes err a *corrupt.Error of that place, unless it is an *UnsupportedError.
+func wrapEditError(name string, offset int64, err error) error {
+	var unsupportedErr *UnsupportedError
+	if errors.As(err, &unsupportedErr) {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	return &corrupt.Error{File: name, Offset: offset, Err: err}
@@ -154,17 +154,17 @@ func newReplay(name string) *replay {
 	return &replay{name: name, b: newBuilder(&Version{}), families: make(map[uint32]string), wals: make(map[uint64]bool)}
 }
 
-// edit takes the next edit, and those of an atomic group when the last one has come.
-func (r *replay) edit(e *Edit, offset int64) error {
+// addEdit takes the next edit, and those of an atomic group when the last one has come.
+func (r *replay) addEdit(e *Edit, offset int64) error {
 	if err := r.collect(e); err != nil {
-		return blame(r.name, offset, err)
+		return wrapEditError(r.name, offset, err)
 	}
 	if e.InAtomicGroup && e.Remaining > 0 {
 		return nil
 	}
 	for _, e := range r.group {
 		if err := r.apply(e); err != nil {
-			return blame(r.name, offset, err)
+			return wrapEditError(r.name, offset, err)
 		}
 	}
 	r.group = nil
@@ -183,35 +183,35 @@ func (r *replay) collect(e *Edit) error {
 }
 
 func (r *replay) apply(e *Edit) error {
-	r.numbers(e)
-	if err := r.family(e); err != nil || e.ColumnFamily != 0 {
+	r.applyCounters(e)
+	if err := r.applyColumnFamily(e); err != nil || e.ColumnFamily != 0 {
 		return err
 	}
-	if e.Comparator != nil && *e.Comparator != Comparator {
-		return unsupported("comparator %q; keys must be ordered by %q", *e.Comparator, Comparator)
+	if e.Comparator != nil && *e.Comparator != comparatorName {
+		return unsupported("comparator %q; keys must be ordered by %q", *e.Comparator, comparatorName)
 	}
-	for _, w := range e.WalAdditions {
+	for _, w := range e.WALAdditions {
 		r.wals[w.Num] = true
 	}
 	for num := range r.wals {
-		if num < e.WalDeletion {
+		if num < e.WALDeletion {
 			delete(r.wals, num)
 		}
 	}
-	highest(&r.logNum, e.LogNum)
+	keepMax(&r.logNum, e.LogNum)
 	if e.LogNum != nil {
 		r.logExists = e.LogExists
 	}
 	return r.b.apply(e)
 }
 
-// numbers takes what concerns the whole database, whatever the column family.
-func (r *replay) numbers(e *Edit) {
+// applyCounters takes what concerns the whole database, whatever the column family.
+func (r *replay) applyCounters(e *Edit) {
 	if e.DBID != "" {
 		r.dbID = e.DBID
 	}
-	highest(&r.nextFile, e.NextFileNum)
-	highest(&r.lastSeq, e.LastSeq)
+	keepMax(&r.nextFile, e.NextFileNum)
+	keepMax(&r.lastSeq, e.LastSeq)
 	if e.PrevLogNum != nil {
 		r.prevLog = max(r.prevLog, *e.PrevLogNum)
 	}
@@ -224,15 +224,15 @@ func (r *replay) numbers(e *Edit) {
 	r.maxCF = max(r.maxCF, e.ColumnFamily)
 }
 
-// highest raises *to to from, where from is given.
-func highest(to **uint64, from *uint64) {
+// keepMax raises *to to from, where from is given.
+func keepMax(to **uint64, from *uint64) {
 	if from != nil && (*to == nil || **to < *from) {
 		*to = from
 	}
 }
 
-// family follows which column families exist.
-func (r *replay) family(e *Edit) error {
+// applyColumnFamily follows which column families exist.
+func (r *replay) applyColumnFamily(e *Edit) error {
 	id := e.ColumnFamily
 	name, exists := r.families[id]
 	exists = exists || id == 0
@@ -284,7 +284,7 @@ func (r *replay) finish() (*Version, error) {
 	}
 	v, _, err := r.b.build()
 	if err != nil {
-		return nil, blame(r.name, -1, err)
+		return nil, wrapEditError(r.name, -1, err)
 	}
 	return v, nil
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// ErrClosed is in the chain of the error that Apply returns after Close.
-var ErrClosed = errors.New("manifest is closed")
+// errClosed is in the chain of the error that Apply returns after Close.
+var errClosed = errors.New("manifest is closed")
 
 // Options adjusts a Set. The zero value works.
 type Options struct {
@@ -54,18 +54,18 @@ type Set struct {
 	closed      atomic.Bool
 
 	// mu serialises Apply and Close, with their I/O. It is taken before liveMu.
-	mu       sync.Mutex
-	out      *writer // nil = the next Apply begins a new manifest
-	dbID     string
-	identity bool   // the file IDENTITY says dbID
-	maxCF    uint32 // highest id of a column family that ever was; RocksDB gives none twice
-	walsEnd  uint64 // RocksDB tracked logs below; 0 = none
+	mu              sync.Mutex
+	out             *writer // nil = the next Apply begins a new manifest
+	dbID            string
+	identityCurrent bool   // the file IDENTITY says dbID
+	maxCF           uint32 // highest id of a column family that ever was; RocksDB gives none twice
+	walsEnd         uint64 // RocksDB tracked logs below; 0 = none
 
 	// liveMu guards the files that must not be removed. Nothing waits under it.
 	liveMu   sync.Mutex
 	live     map[*Version]struct{}
-	versions uint64   // installed so far
-	doubted  *doubted // nil = no failed edit can be in effect after a crash
+	versions uint64        // installed so far
+	inDoubt  *inDoubtFiles // nil = no failed edit can be in effect after a crash
 }
 
 // newSet returns a Set whose current version is v, which has no references yet.
@@ -78,7 +78,7 @@ func newSet(fs vfs.FS, dir string, opts Options, v *Version) *Set {
 	}
 	s := &Set{fs: fs, dir: dir, opts: opts, live: make(map[*Version]struct{})}
 	s.nextFile.Store(1)
-	s.adopt(v)
+	s.addLiveVersion(v)
 	s.current.Store(v)
 	return s
 }
@@ -99,7 +99,7 @@ func (s *Set) Current() *Version {
 func (s *Set) NewFileNum() uint64 { return s.nextFile.Add(1) - 1 }
 
 // MarkFileNumUsed keeps NewFileNum from returning num or anything below.
-func (s *Set) MarkFileNumUsed(num uint64) { raise(&s.nextFile, num+1) }
+func (s *Set) MarkFileNumUsed(num uint64) { storeMax(&s.nextFile, num+1) }
 
 // LogNum is the lowest number of a log that a recovery replays.
 func (s *Set) LogNum() uint64 { return s.logNum.Load() }
@@ -117,7 +117,7 @@ func (s *Set) LastSeq() uint64 { return s.lastSeq.Load() }
 
 // SetLastSeq tells the newest sequence number; a lower one than before is ignored. The next
 // Apply makes it durable.
-func (s *Set) SetLastSeq(seq uint64) { raise(&s.lastSeq, seq) }
+func (s *Set) SetLastSeq(seq uint64) { storeMax(&s.lastSeq, seq) }
 
 // ManifestNum is the number of the manifest that CURRENT names. After an Apply that failed it
 // may be another one until the next Apply succeeds.
@@ -131,7 +131,7 @@ func (s *Set) DBID() string {
 	return s.dbID
 }
 
-func raise(a *atomic.Uint64, to uint64) {
+func storeMax(a *atomic.Uint64, to uint64) {
 	for {
 		old := a.Load()
 		if old >= to || a.CompareAndSwap(old, to) {
@@ -157,49 +157,49 @@ func (s *Set) Apply(e *Edit) error {
 	return nil
 }
 
-func (s *Set) apply(e *Edit) (obsolete fileNums, err error) {
+func (s *Set) apply(e *Edit) (obsolete obsoleteFiles, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed.Load() {
-		return fileNums{}, ErrClosed
+		return obsoleteFiles{}, errClosed
 	}
-	if err := s.admissible(e); err != nil {
-		return fileNums{}, err
+	if err := s.validateEdit(e); err != nil {
+		return obsoleteFiles{}, err
 	}
 	old := s.current.Load() // mu keeps it current, so it needs no reference
 	b := newBuilder(old)
 	if err := b.apply(e); err != nil {
-		return fileNums{}, err
+		return obsoleteFiles{}, err
 	}
-	v, gone, err := b.build()
+	v, removed, err := b.build()
 	if err != nil {
-		return fileNums{}, err
+		return obsoleteFiles{}, err
 	}
-	s.stamp(e)
-	if err := s.write(withClosedBlobs(e, gone)); err != nil {
-		s.doubt(e)
-		return fileNums{}, err
+	s.fillCounters(e)
+	if err := s.write(withRemovedBlobsAsGarbage(e, removed)); err != nil {
+		s.markInDoubt(e)
+		return obsoleteFiles{}, err
 	}
 	if e.LogNum != nil {
-		raise(&s.logNum, *e.LogNum)
+		storeMax(&s.logNum, *e.LogNum)
 		s.logExists.Store(e.LogExists)
 	}
 	if e.MinLogToKeep != nil {
-		raise(&s.minLog, *e.MinLogToKeep)
+		storeMax(&s.minLog, *e.MinLogToKeep)
 	}
 	return s.install(v, old), nil
 }
 
-// admissible refuses edits that this package does not write or that would go back in time.
-func (s *Set) admissible(e *Edit) error {
+// validateEdit refuses edits that this package does not write or that would go back in time.
+func (s *Set) validateEdit(e *Edit) error {
 	switch {
 	case e.ColumnFamily != 0 || e.ColumnFamilyAdd != nil || e.ColumnFamilyDrop:
 		return unsupported("column families")
-	case len(e.WalAdditions) > 0 || e.WalDeletion != 0:
+	case len(e.WALAdditions) > 0 || e.WALDeletion != 0:
 		return unsupported("tracked logs")
 	case e.InAtomicGroup:
 		return unsupported("atomic groups in Apply: one edit is atomic")
-	case e.Comparator != nil && *e.Comparator != Comparator:
+	case e.Comparator != nil && *e.Comparator != comparatorName:
 		return unsupported("comparator %q", *e.Comparator)
 	case e.DBID != "" && e.DBID != s.dbID:
 		return fmt.Errorf("edit changes the database id from %s to %s", s.dbID, e.DBID)
@@ -214,8 +214,8 @@ func (s *Set) admissible(e *Edit) error {
 	return nil
 }
 
-// stamp puts into the edit what every edit carries.
-func (s *Set) stamp(e *Edit) {
+// fillCounters puts into the edit what every edit carries.
+func (s *Set) fillCounters(e *Edit) {
 	for _, a := range e.Added {
 		s.MarkFileNumUsed(a.Table.Num)
 		s.SetLastSeq(a.Table.LargestSeq)
@@ -236,39 +236,39 @@ func (s *Set) stamp(e *Edit) {
 	e.NextFileNum = ptr(s.nextFile.Load())
 }
 
-// withClosedBlobs returns the edit with the rest of every blob file that leaves the tree
+// withRemovedBlobsAsGarbage returns the edit with the rest of every blob file that leaves the tree
 // declared garbage, so that each version of RocksDB agrees that the file is gone.
-func withClosedBlobs(e *Edit, gone []*Blob) *Edit {
-	closed := *e
-	closed.BlobGarbage = append([]BlobGarbage(nil), e.BlobGarbage...)
-	for _, b := range gone {
+func withRemovedBlobsAsGarbage(e *Edit, removed []*Blob) *Edit {
+	out := *e
+	out.BlobGarbage = append([]BlobGarbage(nil), e.BlobGarbage...)
+	for _, b := range removed {
 		if rest := b.Count - b.GarbageCount; rest > 0 {
-			closed.BlobGarbage = append(closed.BlobGarbage, BlobGarbage{Num: b.Num, Count: rest, Bytes: b.Bytes - b.GarbageBytes})
+			out.BlobGarbage = append(out.BlobGarbage, BlobGarbage{Num: b.Num, Count: rest, Bytes: b.Bytes - b.GarbageBytes})
 		}
 	}
-	return &closed
+	return &out
 }
 
 // write makes the edit durable, in a new manifest where there is none to append to. After an
 // error there is none.
 func (s *Set) write(e *Edit) error {
 	if s.out != nil && s.out.full(s.opts.MaxBytes) {
-		s.closeOut()
+		s.closeWriter()
 	}
 	if s.out == nil {
-		return s.roll(e)
+		return s.rotate(e)
 	}
 	err := s.out.append(e)
 	if err == nil {
 		err = s.out.sync()
 	}
 	if err != nil {
-		s.closeOut()
+		s.closeWriter()
 	}
 	return err
 }
 
-func (s *Set) closeOut() {
+func (s *Set) closeWriter() {
 	if s.out != nil {
 		s.out.close()
 		s.out = nil
@@ -280,7 +280,7 @@ func (s *Set) closeOut() {
 func (s *Set) InDoubt() bool {
 	s.liveMu.Lock()
 	defer s.liveMu.Unlock()
-	return s.doubted != nil
+	return s.inDoubt != nil
 }
 
 // ObsoleteManifests returns the numbers of the manifests in the directory that CURRENT does not

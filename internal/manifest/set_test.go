@@ -35,11 +35,11 @@ func reopen(t *testing.T, fs vfs.FS) *Set {
 	return s
 }
 
-// tree draws the current version.
-func tree(s *Set) string {
+// currentTree draws the current version.
+func currentTree(s *Set) string {
 	v := s.Current()
 	defer v.Unref()
-	return draw(v)
+	return formatVersion(v)
 }
 
 func TestCreateAndRecover(t *testing.T) {
@@ -48,7 +48,7 @@ func TestCreateAndRecover(t *testing.T) {
 	s := create(t, mem, Options{DBID: "an-id", OnWrite: func(n int64) { written += n }})
 	require.Equal(t, []string{"CURRENT", "IDENTITY", "MANIFEST-000001"}, listing(t, mem))
 	require.Equal(t, "an-id", s.DBID())
-	require.Equal(t, "empty\n", tree(s))
+	require.Equal(t, "empty\n", currentTree(s))
 	require.EqualValues(t, 1, s.ManifestNum())
 	var onDisk int64
 	for _, name := range listing(t, mem) {
@@ -68,10 +68,10 @@ func TestCreateAndRecover(t *testing.T) {
 	require.NoError(t, s.Apply(&Edit{MinLogToKeep: ptr[uint64](3)}))
 	require.NoError(t, s.Close())
 	require.NoError(t, s.Close())
-	require.ErrorIs(t, s.Apply(&Edit{}), ErrClosed)
+	require.ErrorIs(t, s.Apply(&Edit{}), errClosed)
 
 	s = reopen(t, mem)
-	require.Equal(t, "L0  3:a#7..c#9\n", tree(s))
+	require.Equal(t, "L0  3:a#7..c#9\n", currentTree(s))
 	require.EqualValues(t, 20, s.LastSeq())
 	require.EqualValues(t, 3, s.LogNum())
 	require.EqualValues(t, 3, s.MinLogToKeep())
@@ -79,7 +79,7 @@ func TestCreateAndRecover(t *testing.T) {
 	require.Greater(t, s.NewFileNum(), num)
 }
 
-func TestCreateRefusesLostDatabase(t *testing.T) {
+func TestCreateRejectsDatabaseWithoutCurrent(t *testing.T) {
 	for _, base := range []string{"000004.sst", "000004.blob", "000004.log"} {
 		mem := newDir(t)
 		f, err := mem.Create("db/"+base, vfs.Buffered)
@@ -96,7 +96,7 @@ func TestCreateRefusesLostDatabase(t *testing.T) {
 }
 
 // What an edit says must not go back, and nothing is written where it does not fit.
-func TestApplyRefuses(t *testing.T) {
+func TestApplyRejectsInvalidEdits(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{})
 	require.NoError(t, s.Apply(edit(t, "add L1 5:a#7..c#9", "log 9")))
@@ -113,7 +113,7 @@ func TestApplyRefuses(t *testing.T) {
 		"sequence number":         edit(t, "add L0 6:a#1..b#2 seq=1-72057594037927936"),
 		"comparator":              {Comparator: &reverse},
 		"column families":         {ColumnFamily: 2},
-		"tracked logs":            {WalDeletion: 2},
+		"tracked logs":            {WALDeletion: 2},
 		"atomic groups":           {InAtomicGroup: true},
 		"database id":             {DBID: "other"},
 		"blob file 4611686018427": {BlobsAdded: []Blob{{Num: 1 << 62, Count: 1}}},
@@ -124,7 +124,7 @@ func TestApplyRefuses(t *testing.T) {
 	after, err := mem.Stat(name)
 	require.NoError(t, err)
 	require.Equal(t, before.Size(), after.Size())
-	require.Equal(t, "L1  5:a#7..c#9\n", tree(s))
+	require.Equal(t, "L1  5:a#7..c#9\n", currentTree(s))
 	require.NoError(t, s.Apply(edit(t, "add L1 6:d#7..e#9")))
 }
 
@@ -147,7 +147,7 @@ func TestEditsCarryNumbers(t *testing.T) {
 	require.EqualValues(t, 91, s.NewFileNum())
 }
 
-func TestRollWhenLong(t *testing.T) {
+func TestRotateAtSizeLimit(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{MaxBytes: 2000})
 	manifests := map[uint64]bool{}
@@ -164,14 +164,14 @@ func TestRollWhenLong(t *testing.T) {
 	// The state alone outgrows the limit, so only doubling it makes a new one.
 	require.Greater(t, len(manifests), 3)
 	require.Less(t, len(manifests), 15)
-	want := tree(s)
-	require.Equal(t, want, tree(reopen(t, mem)))
+	want := currentTree(s)
+	require.Equal(t, want, currentTree(reopen(t, mem)))
 	require.Equal(t, 200, strings.Count(want, ".."))
 }
 
 // Fields of a foreign table that we do not understand outlive a roll of the manifest, as do the
 // highest column family id and the mark that logs are tracked no longer.
-func TestRollKeepsForeignFields(t *testing.T) {
+func TestRotateKeepsUnknownFields(t *testing.T) {
 	mem := newDir(t)
 	table := fields(103, 3, 9, 1234, key("a", 7), key("b", 3), 3, 7, 7, "sum", 8, "Func", 12, "0123456789abcdef", 13, "\x05", 9, "\x02", 1)
 	writeManifest(t, mem, fields(2, 4, 3, 10, 4, 8, 203, 6, 10, 4), table, fields(8199, string(fields(4, 2, 77, 1))), fields(8200, string(fields(3))))
@@ -181,7 +181,7 @@ func TestRollKeepsForeignFields(t *testing.T) {
 	name := filename.Path("db", filename.Manifest, s.ManifestNum())
 	require.NoError(t, Read(mem, name, func(e *Edit, _ int64) error { all = append(all, e); return nil }))
 	require.Len(t, all, 3)
-	require.Equal(t, &Edit{WalDeletion: 5}, all[0])
+	require.Equal(t, &Edit{WALDeletion: 5}, all[0])
 	require.EqualValues(t, 6, *all[1].MaxColumnFamily)
 	require.EqualValues(t, 4, *all[1].MinLogToKeep)
 	require.Len(t, all[1].Added, 1)
@@ -207,7 +207,7 @@ func writeManifest(t *testing.T, fs vfs.FS, records ...[]byte) {
 	require.NoError(t, filename.SetCurrent(fs, "db", 5))
 }
 
-func TestRecoverForeign(t *testing.T) {
+func TestRecoverHandwrittenManifests(t *testing.T) {
 	ok := fields(2, 4, 3, 10, 4, 8)
 	table := func(level, num int, lo, hi string, more ...any) []byte {
 		return fields(append([]any{103, level, num, 100, key(lo, 7), key(hi, 3), 3, 7, 1}, more...)...)
@@ -222,7 +222,7 @@ func TestRecoverForeign(t *testing.T) {
 		{"nothing at all", nil, "no log_number, next_file, last_seq in the manifest", false, true},
 		{"no last_seq", [][]byte{fields(2, 4, 3, 10)}, "no last_seq in the manifest", false, true},
 		{"numbers in several edits", [][]byte{fields(2, 4), fields(3, 10), fields(4, 8)}, "empty\n", false, false},
-		{"comparator", [][]byte{ok, fields(1, Comparator)}, "empty\n", false, false},
+		{"comparator", [][]byte{ok, fields(1, comparatorName)}, "empty\n", false, false},
 		{"other comparator", [][]byte{fields(1, "rocksdb.ReverseBytewiseComparator"), ok}, `comparator "rocksdb.ReverseBytewiseComparator"`, true, false},
 		{"column families", [][]byte{ok, fields(200, 2, 201, "meta"), fields(200, 1, 201, "a b")}, `column families "a b", "meta" beside the default one`, true, false},
 		{"column family dropped", [][]byte{ok, fields(200, 1, 201, "meta", 1, "other"), table(0, 9, "a", "b", 200, 1), fields(200, 1, 202)}, "empty\n", false, false},
@@ -260,11 +260,11 @@ func TestRecoverForeign(t *testing.T) {
 				return
 			}
 			require.NoError(t, err)
-			require.Equal(t, c.want, tree(s))
+			require.Equal(t, c.want, currentTree(s))
 			require.EqualValues(t, 4, s.LogNum())
 			require.EqualValues(t, 8, s.LastSeq())
 			require.NoError(t, s.Apply(&Edit{}))
-			require.Equal(t, c.want, tree(reopen(t, mem)))
+			require.Equal(t, c.want, currentTree(reopen(t, mem)))
 		})
 	}
 }
@@ -277,7 +277,7 @@ func TestTornAndDamaged(t *testing.T) {
 	states := map[string]bool{}
 	for i := range 5 {
 		require.NoError(t, s.Apply(edit(t, fmt.Sprintf("add L1 %d:k%d#1..k%d#1", s.NewFileNum(), i, i))))
-		states[tree(s)] = true
+		states[currentTree(s)] = true
 	}
 	require.NoError(t, s.Close())
 	states["empty\n"] = true
@@ -303,7 +303,7 @@ func TestTornAndDamaged(t *testing.T) {
 			require.True(t, bad, "byte %d: %v", at, err)
 		} else {
 			require.NoError(t, err, "byte %d of the last record: as torn", at)
-			require.True(t, states[tree(got)])
+			require.True(t, states[currentTree(got)])
 		}
 	}
 	_, err = f.WriteAt(content, 0)
@@ -312,7 +312,7 @@ func TestTornAndDamaged(t *testing.T) {
 		require.NoError(t, f.Truncate(n))
 		got, err := Recover(mem, "db", Options{})
 		require.NoError(t, err, "%d bytes", n)
-		require.True(t, states[tree(got)])
+		require.True(t, states[currentTree(got)])
 		if n == size-1 {
 			err := Read(mem, name, func(*Edit, int64) error { return nil })
 			var torn *record.TornError
@@ -420,17 +420,17 @@ func TestConcurrent(t *testing.T) {
 	writing.Wait()
 	close(done)
 	reading.Wait()
-	require.Equal(t, writers, strings.Count(tree(s), ".."))
+	require.Equal(t, writers, strings.Count(currentTree(s), ".."))
 	require.Len(t, reported, writers*(rounds-1))
 	for num, times := range reported {
 		require.Equal(t, 1, times, "table %d", num)
 	}
-	require.Equal(t, tree(s), tree(reopen(t, mem)))
+	require.Equal(t, currentTree(s), currentTree(reopen(t, mem)))
 }
 
 // RocksDB 7.8 keeps a blob file until all of it is garbage. One that leaves our tree because no
 // table names it any more is declared so in the same edit.
-func TestBlobsThatLeaveAreClosed(t *testing.T) {
+func TestRemovedBlobFileIsMarkedGarbage(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{})
 	require.NoError(t, s.Apply(edit(t, "blob 8 count=5", "add L0 9:c#10..z#19 blob=8", "garbage 8 count=2")))
@@ -440,12 +440,12 @@ func TestBlobsThatLeaveAreClosed(t *testing.T) {
 	var last *Edit
 	require.NoError(t, Read(mem, "db/MANIFEST-000001", func(e *Edit, _ int64) error { last = e; return nil }))
 	require.Equal(t, []BlobGarbage{{Num: 8, Count: 3, Bytes: 30}}, last.BlobGarbage)
-	require.Equal(t, "empty\n", tree(s))
-	require.Equal(t, "empty\n", tree(reopen(t, mem)))
+	require.Equal(t, "empty\n", currentTree(s))
+	require.Equal(t, "empty\n", currentTree(reopen(t, mem)))
 }
 
 // Files that a crash left behind keep their numbers to themselves.
-func TestNumbersOfLeftovers(t *testing.T) {
+func TestLeftoverFileNumbersAreNotReused(t *testing.T) {
 	mem := newDir(t)
 	require.NoError(t, create(t, mem, Options{}).Close())
 	for _, base := range []string{"000500.sst", "000600.log", "LOG.old.70000000", "MANIFEST-18446744073709551615", "9999.txt"} {

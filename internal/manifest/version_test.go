@@ -40,7 +40,7 @@ func runScript(t *testing.T, d *datadriven.TestData, v **Version) string {
 			blobs = append(blobs, &e.BlobsAdded[i])
 		}
 		*v = NewVersion(levels, blobs)
-		return draw(*v)
+		return formatVersion(*v)
 	case "apply":
 		e, err := parseEdit(d.Input)
 		if err != nil {
@@ -55,7 +55,7 @@ func runScript(t *testing.T, d *datadriven.TestData, v **Version) string {
 			return fmt.Sprintf("refused: %v\n", err)
 		}
 		*v = next
-		out := draw(next)
+		out := formatVersion(next)
 		slices.SortFunc(gone, func(a, b *Blob) int { return int(a.Num) - int(b.Num) })
 		for _, blob := range gone {
 			out += fmt.Sprintf("blob %d left\n", blob.Num)
@@ -89,7 +89,7 @@ func search(v *Version, lo, hi []byte) string {
 	var out []string
 	for level := range NumLevels {
 		if hits := v.Overlaps(level, lo, hi); len(hits) > 0 {
-			out = append(out, fmt.Sprintf("L%d %s", level, drawTables(hits)))
+			out = append(out, fmt.Sprintf("L%d %s", level, formatTables(hits)))
 		}
 	}
 	if len(out) == 0 {
@@ -148,10 +148,10 @@ func TestFindModel(t *testing.T) {
 					want = append(want, table)
 				}
 			}
-			require.Equal(t, drawTables(want), drawTables(v.Overlaps(1, b[0], b[1])))
+			require.Equal(t, formatTables(want), formatTables(v.Overlaps(1, b[0], b[1])))
 			require.ElementsMatch(t, want, v.Overlaps(0, b[0], b[1]))
 		}
-		require.Equal(t, drawTables(v.Find(1, lo)), drawTables(v.Overlaps(1, lo, lo)))
+		require.Equal(t, formatTables(v.Find(1, lo)), formatTables(v.Overlaps(1, lo, lo)))
 		for _, table := range v.Find(1, lo) {
 			require.True(t, table.Contains(lo))
 		}
@@ -181,7 +181,7 @@ func disjointTables(t *rapid.T) (tables []*Table) {
 	return tables
 }
 
-func TestFindCostsNoMemory(t *testing.T) {
+func TestFindDoesNotAllocate(t *testing.T) {
 	var tables []*Table
 	for i := range 1000 {
 		user := fmt.Appendf(nil, "%06d", i)

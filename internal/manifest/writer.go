@@ -10,12 +10,12 @@ import (
 
 // writer appends edits to one new manifest file. After an error it must not be used again.
 type writer struct {
-	f       vfs.File
-	records *record.Writer
-	onWrite func(bytes int64)
-	size    int64
-	state   int64 // part of size: the state at the file's start
-	buf     []byte
+	f            vfs.File
+	records      *record.Writer
+	onWrite      func(bytes int64)
+	size         int64
+	snapshotSize int64 // part of size: the state at the file's start
+	buf          []byte
 }
 
 func newWriter(fs vfs.FS, name string, onWrite func(bytes int64)) (*writer, error) {
@@ -48,15 +48,15 @@ func (w *writer) sync() error { return w.f.Sync() }
 func (w *writer) close() error { return w.f.Close() }
 
 // full reports whether it is time for a new manifest of at most limit bytes.
-func (w *writer) full(limit int64) bool { return w.size >= max(limit, 2*w.state) }
+func (w *writer) full(limit int64) bool { return w.size >= max(limit, 2*w.snapshotSize) }
 
-// roll makes a new manifest that holds the current state and the edit (nil = none), syncs it
+// rotate makes a new manifest that holds the current state and the edit (nil = none), syncs it
 // and lets CURRENT name it. Edits go there from then on. After an error CURRENT names the old
 // manifest, or either one if it was CURRENT that could not be published.
-func (s *Set) roll(e *Edit) error {
+func (s *Set) rotate(e *Edit) error {
 	num := s.NewFileNum()
 	name := filename.Path(s.dir, filename.Manifest, num)
-	w, err := s.writeState(name, e)
+	w, err := s.createManifest(name, e)
 	if err != nil {
 		s.fs.Remove(name)
 		return fmt.Errorf("begin manifest %06d: %w", num, err)
@@ -65,7 +65,7 @@ func (s *Set) roll(e *Edit) error {
 		w.close()
 		return err
 	}
-	s.wrote(int64(len(filename.Base(filename.Manifest, num)) + 1))
+	s.reportWrite(int64(len(filename.Base(filename.Manifest, num)) + 1))
 	s.out = w
 	s.walsEnd = 0
 	s.opts.Logger.Info("new manifest", "number", num, "replaces", s.manifestNum.Load(), "bytes", w.size)
@@ -73,8 +73,8 @@ func (s *Set) roll(e *Edit) error {
 	return nil
 }
 
-// writeState returns the writer of a manifest that is durable, its name included.
-func (s *Set) writeState(name string, e *Edit) (*writer, error) {
+// createManifest returns the writer of a manifest that is durable, its name included.
+func (s *Set) createManifest(name string, e *Edit) (*writer, error) {
 	if err := s.publishIdentity(); err != nil {
 		return nil, err
 	}
@@ -82,24 +82,24 @@ func (s *Set) writeState(name string, e *Edit) (*writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.fillState(w, e); err != nil {
+	if err := s.writeSnapshot(w, e); err != nil {
 		w.close()
 		return nil, err
 	}
 	return w, nil
 }
 
-func (s *Set) fillState(w *writer, e *Edit) error {
+func (s *Set) writeSnapshot(w *writer, e *Edit) error {
 	if s.walsEnd > 0 {
 		// RocksDB looks at nothing else in such a record.
-		if err := w.append(&Edit{WalDeletion: s.walsEnd}); err != nil {
+		if err := w.append(&Edit{WALDeletion: s.walsEnd}); err != nil {
 			return err
 		}
 	}
 	if err := w.append(s.snapshot()); err != nil {
 		return err
 	}
-	w.state = w.size
+	w.snapshotSize = w.size
 	if e != nil {
 		e.NextFileNum = ptr(s.nextFile.Load())
 		if err := w.append(e); err != nil {
@@ -117,7 +117,7 @@ func (s *Set) fillState(w *writer, e *Edit) error {
 func (s *Set) snapshot() *Edit {
 	e := &Edit{
 		DBID:        s.dbID,
-		Comparator:  ptr(Comparator),
+		Comparator:  ptr(comparatorName),
 		LogNum:      ptr(s.logNum.Load()),
 		LogExists:   s.logExists.Load(),
 		PrevLogNum:  new(uint64),
@@ -146,7 +146,7 @@ func (s *Set) snapshot() *Edit {
 	return e
 }
 
-func (s *Set) wrote(bytes int64) {
+func (s *Set) reportWrite(bytes int64) {
 	if s.opts.OnWrite != nil {
 		s.opts.OnWrite(bytes)
 	}

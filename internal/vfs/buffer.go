@@ -6,29 +6,29 @@ import (
 	"unsafe"
 )
 
-// BufferAlign is the address alignment of every buffer of this package: a memory page, which
+// bufferAlign is the address alignment of every buffer of this package: a memory page, which
 // every device takes.
-const BufferAlign = 4096
+const bufferAlign = 4096
 
 // The size classes of the pool are the powers of two from 4 KiB to 4 MiB. The small ones live in
 // sync.Pools, which the garbage collector empties. The large ones live in free lists that keep
 // at most largeIdleBytes for each class, so that a burst of big reads does not stay resident.
 const (
-	minClassBits   = 12
-	firstLarge     = 17
-	maxClassBits   = 22
-	largeIdleBytes = 4 << 20
+	minClassBits    = 12
+	firstLargeClass = 17
+	maxClassBits    = 22
+	largeIdleBytes  = 4 << 20
 )
 
 var (
-	smallPools [firstLarge - minClassBits]sync.Pool
+	smallPools [firstLargeClass - minClassBits]sync.Pool
 	largeLists = makeLargeLists()
 )
 
-func makeLargeLists() [maxClassBits - firstLarge + 1]chan *byte {
-	var lists [maxClassBits - firstLarge + 1]chan *byte
+func makeLargeLists() [maxClassBits - firstLargeClass + 1]chan *byte {
+	var lists [maxClassBits - firstLargeClass + 1]chan *byte
 	for i := range lists {
-		lists[i] = make(chan *byte, largeIdleBytes>>(firstLarge+i))
+		lists[i] = make(chan *byte, largeIdleBytes>>(firstLargeClass+i))
 	}
 	return lists
 }
@@ -41,13 +41,13 @@ func AlignedBuffer(n int) []byte {
 	}
 	// The runtime gives pages to large objects, so the second allocation is the rare case.
 	b := make([]byte, n)
-	if addressOf(b)&(BufferAlign-1) == 0 {
+	if addressOf(b)&(bufferAlign-1) == 0 {
 		return b
 	}
-	b = make([]byte, n+BufferAlign)
+	b = make([]byte, n+bufferAlign)
 	skip := 0
-	if a := int(addressOf(b) & (BufferAlign - 1)); a != 0 {
-		skip = BufferAlign - a
+	if a := int(addressOf(b) & (bufferAlign - 1)); a != 0 {
+		skip = bufferAlign - a
 	}
 	return b[skip : skip+n : skip+n]
 }
@@ -60,14 +60,14 @@ func GetBuffer(n int) []byte {
 		return AlignedBuffer(n)
 	}
 	size := 1 << class
-	if class < firstLarge {
+	if class < firstLargeClass {
 		if p, _ := smallPools[class-minClassBits].Get().(*byte); p != nil {
 			return unsafe.Slice(p, size)[:n]
 		}
 		return AlignedBuffer(size)[:n]
 	}
 	select {
-	case p := <-largeLists[class-firstLarge]:
+	case p := <-largeLists[class-firstLargeClass]:
 		return unsafe.Slice(p, size)[:n]
 	default:
 		return AlignedBuffer(size)[:n]
@@ -83,15 +83,15 @@ func PutBuffer(b []byte) {
 		return
 	}
 	p := unsafe.SliceData(b[:cap(b)])
-	if uintptr(unsafe.Pointer(p))&(BufferAlign-1) != 0 {
+	if uintptr(unsafe.Pointer(p))&(bufferAlign-1) != 0 {
 		return
 	}
-	if class < firstLarge {
+	if class < firstLargeClass {
 		smallPools[class-minClassBits].Put(p)
 		return
 	}
 	select {
-	case largeLists[class-firstLarge] <- p:
+	case largeLists[class-firstLargeClass] <- p:
 	default:
 	}
 }
@@ -115,7 +115,7 @@ func addressOf(b []byte) uintptr {
 func isAligned(alignment int, p []byte, off int64) bool {
 	unit := uint64(alignment)
 	return (uint64(off)|uint64(len(p)))&(unit-1) == 0 &&
-		uint64(addressOf(p))&(min(unit, BufferAlign)-1) == 0
+		uint64(addressOf(p))&(min(unit, bufferAlign)-1) == 0
 }
 
 func roundDown(n, unit int64) int64 { return n &^ (unit - 1) }

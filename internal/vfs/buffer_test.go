@@ -11,7 +11,7 @@ func TestAlignedBuffer(t *testing.T) {
 	for _, n := range []int{1, 511, 512, 4095, 4096, 4097, 5000, 12288, 20000, 32769, 1 << 20} {
 		b := AlignedBuffer(n)
 		require.Len(t, b, n)
-		require.Zero(t, addressOf(b)%BufferAlign, "%d bytes", n)
+		require.Zero(t, addressOf(b)%bufferAlign, "%d bytes", n)
 		require.Equal(t, make([]byte, n), b)
 	}
 }
@@ -22,7 +22,7 @@ func TestGetBuffer(t *testing.T) {
 			b := GetBuffer(n)
 			require.Len(t, b, n)
 			if n > 0 {
-				require.Zero(t, addressOf(b)%BufferAlign, "%d bytes", n)
+				require.Zero(t, addressOf(b)%bufferAlign, "%d bytes", n)
 			}
 			require.Less(t, cap(b), max(2*n, 4097), "no more than the next class")
 			for i := range b {
@@ -33,28 +33,28 @@ func TestGetBuffer(t *testing.T) {
 	}
 }
 
-func TestPutBufferKeepsWhatItMade(t *testing.T) {
+func TestPutBufferAcceptsOnlyPoolBuffers(t *testing.T) {
 	list := largeLists[0]
 	for len(list) > 0 {
 		<-list
 	}
 	PutBuffer(nil)
 	PutBuffer(make([]byte, 100))
-	PutBuffer(AlignedBuffer(1<<firstLarge + 4096)) // no class
-	foreign := AlignedBuffer(1<<firstLarge + 4096)[512:]
-	PutBuffer(foreign[: 1<<firstLarge : 1<<firstLarge]) // a class, but not aligned
+	PutBuffer(AlignedBuffer(1<<firstLargeClass + 4096)) // no class
+	foreign := AlignedBuffer(1<<firstLargeClass + 4096)[512:]
+	PutBuffer(foreign[: 1<<firstLargeClass : 1<<firstLargeClass]) // a class, but not aligned
 	require.Empty(t, list)
 
-	b := GetBuffer(1 << firstLarge)
+	b := GetBuffer(1 << firstLargeClass)
 	PutBuffer(b[:10])
 	require.Len(t, list, 1)
-	again := GetBuffer(1<<firstLarge - 5)
+	again := GetBuffer(1<<firstLargeClass - 5)
 	require.Equal(t, addressOf(b), addressOf(again))
 
 	for range 100 { // the idle bytes stay bounded
-		PutBuffer(AlignedBuffer(1 << firstLarge))
+		PutBuffer(AlignedBuffer(1 << firstLargeClass))
 	}
-	require.Len(t, list, largeIdleBytes>>firstLarge)
+	require.Len(t, list, largeIdleBytes>>firstLargeClass)
 }
 
 func TestIsAligned(t *testing.T) {
@@ -66,7 +66,7 @@ func TestIsAligned(t *testing.T) {
 	require.False(t, isAligned(4096, b, 512), "offset")
 }
 
-func TestReadBufferNeedsNoGarbage(t *testing.T) {
+func TestMisalignedReadDoesNotAllocate(t *testing.T) {
 	m := NewMem()
 	f, err := m.Create("f", Direct)
 	require.NoError(t, err)

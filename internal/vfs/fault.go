@@ -178,8 +178,8 @@ func (r *Rule) matches(op Op, name string) bool {
 	return r.Match == nil || r.Match(op, name)
 }
 
-// decide counts a call and returns the rule that acts on it, or nil, after its delay.
-func (f *Fault) decide(op Op, name string) *Rule {
+// selectRule counts a call and returns the rule that acts on it, or nil, after its delay.
+func (f *Fault) selectRule(op Op, name string) *Rule {
 	f.mu.Lock()
 	var acting *Rule
 	for _, i := range f.rules {
@@ -203,7 +203,7 @@ func (f *Fault) decide(op Op, name string) *Rule {
 
 // check returns the error that a call must give, or nil.
 func (f *Fault) check(op Op, verb, name string) error {
-	return f.decide(op, name).failure(verb, name)
+	return f.selectRule(op, name).failure(verb, name)
 }
 
 // failure returns the error of the rule; a nil rule has none.

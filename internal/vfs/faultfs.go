@@ -132,11 +132,11 @@ func (f *faultFile) WriteAt(p []byte, off int64) (int, error) {
 }
 
 // transfer moves p, or half of it, or nothing.
-func (f *faultFile) transfer(op Op, verb string, move func([]byte, int64) (int, error), p []byte, off int64) (int, error) {
-	rule := f.fault.decide(op, f.Name())
+func (f *faultFile) transfer(op Op, verb string, do func([]byte, int64) (int, error), p []byte, off int64) (int, error) {
+	rule := f.fault.selectRule(op, f.Name())
 	err := rule.failure(verb, f.Name())
 	if err == nil {
-		return move(p, off)
+		return do(p, off)
 	}
 	if errors.Is(err, io.EOF) {
 		err = io.EOF // readers compare it with ==
@@ -148,9 +148,9 @@ func (f *faultFile) transfer(op Op, verb string, move func([]byte, int64) (int, 
 	if f.Direct() {
 		half = int(roundDown(int64(half), int64(f.Alignment())))
 	}
-	n, moveErr := move(p[:half], off)
-	if moveErr != nil {
-		return n, moveErr
+	n, doErr := do(p[:half], off)
+	if doErr != nil {
+		return n, doErr
 	}
 	return n, err
 }

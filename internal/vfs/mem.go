@@ -28,17 +28,17 @@ import (
 // a device does. A Mem may be used by several goroutines, and goes on after Crash as if nothing
 // had happened.
 type Mem struct {
-	mu        sync.RWMutex // guards everything below, and every node
-	root      *memNode
-	changes   []*change // of names, not yet durable, oldest first
-	locked    map[*memNode]bool
-	hook      func(op, name string)
-	capacity  int64 // bytes; below 0 is no bound
-	used      int64 // bytes in pages that hold or reserve something
-	alignment int
-	direct    bool
-	strict    bool
-	holes     bool
+	mu           sync.RWMutex // guards everything below, and every node
+	root         *memNode
+	dirOps       []*dirOp // of names, not yet durable, oldest first
+	locked       map[*memNode]bool
+	hook         func(op, name string)
+	capacity     int64 // bytes; below 0 is no bound
+	used         int64 // bytes in pages that hold or reserve something
+	alignment    int
+	direct       bool
+	strict       bool
+	holePunching bool
 }
 
 // NewMem returns an empty file system with no bound, whose direct files are strict and aligned
@@ -46,7 +46,7 @@ type Mem struct {
 func NewMem() *Mem {
 	return &Mem{
 		root: newDir(), locked: map[*memNode]bool{},
-		capacity: -1, alignment: pageSize, direct: true, strict: true, holes: true,
+		capacity: -1, alignment: pageSize, direct: true, strict: true, holePunching: true,
 	}
 }
 
@@ -58,8 +58,8 @@ func (m *Mem) SetCapacity(bytes int64) {
 	m.capacity = bytes
 }
 
-// SetStrict chooses whether a misaligned transfer of a direct file is an error. It is, at first.
-func (m *Mem) SetStrict(strict bool) {
+// SetStrictAlignment chooses whether a misaligned transfer of a direct file is an error. It is, at first.
+func (m *Mem) SetStrictAlignment(strict bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.strict = strict
@@ -85,11 +85,11 @@ func (m *Mem) SetSyncHook(fn func(op, name string)) {
 	m.hook = fn
 }
 
-// SetHoles chooses whether PunchHole works. It does, at first.
-func (m *Mem) SetHoles(punches bool) {
+// SetHolePunching chooses whether PunchHole works. It does, at first.
+func (m *Mem) SetHolePunching(supported bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.holes = punches
+	m.holePunching = supported
 }
 
 func (m *Mem) callHook(op, name string) {
@@ -149,7 +149,7 @@ func (m *Mem) Create(name string, mode Mode) (File, error) {
 	switch {
 	case node == nil:
 		node = &memNode{}
-		m.apply(nameSet{dir, base, node})
+		m.apply(entryUpdate{dir, base, node})
 	case node.entries != nil:
 		return nil, pathError("create", name, syscall.EISDIR)
 	default:
@@ -205,7 +205,7 @@ func (m *Mem) Remove(name string) error {
 	if len(node.entries) > 0 {
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
-	m.apply(nameSet{dir, base, nil})
+	m.apply(entryUpdate{dir, base, nil})
 	return nil
 }
 
@@ -237,7 +237,7 @@ func (m *Mem) rename(oldName, newName string) error {
 	case target != nil && (target.entries != nil || node.entries != nil):
 		return fs.ErrExist
 	}
-	m.apply(nameSet{newDir, newBase, node}, nameSet{oldDir, oldBase, nil})
+	m.apply(entryUpdate{newDir, newBase, node}, entryUpdate{oldDir, oldBase, nil})
 	return nil
 }
 
@@ -256,7 +256,7 @@ func (m *Mem) Link(oldName, newName string) error {
 	case dir.entries[base] != nil:
 		err = fs.ErrExist
 	default:
-		m.apply(nameSet{dir, base, node})
+		m.apply(entryUpdate{dir, base, node})
 	}
 	return linkError("link", oldName, newName, err)
 }
@@ -280,7 +280,7 @@ func (m *Mem) MkdirAll(dir string) error {
 		next := node.entries[part]
 		if next == nil {
 			next = newDir()
-			m.apply(nameSet{node, part, next})
+			m.apply(entryUpdate{node, part, next})
 		}
 		if next.entries == nil {
 			return pathError("mkdir", dir, syscall.ENOTDIR)
@@ -350,7 +350,7 @@ func (m *Mem) syncDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	m.changes = slices.DeleteFunc(m.changes, m.neededBy(node))
+	m.dirOps = slices.DeleteFunc(m.dirOps, m.commitOpsFor(node))
 	return nil
 }
 
@@ -390,10 +390,10 @@ func (m *Mem) Free(dir string) (int64, error) {
 	if _, err := m.directory("free", dir); err != nil {
 		return 0, err
 	}
-	return m.room(), nil
+	return m.freeBytes(), nil
 }
 
-func (m *Mem) room() int64 {
+func (m *Mem) freeBytes() int64 {
 	if m.capacity < 0 {
 		return math.MaxInt64
 	}

@@ -60,7 +60,7 @@ func TestMemStrictDirect(t *testing.T) {
 	require.Zero(t, size, "nothing was written")
 	_, err = f.WriteAt(buf[512:1536], 1024)
 	require.NoError(t, err)
-	m.SetStrict(false)
+	m.SetStrictAlignment(false)
 	_, err = f.WriteAt(buf[1:12], 3)
 	require.NoError(t, err)
 }
@@ -434,10 +434,10 @@ func TestMemHoles(t *testing.T) {
 	f, err := m.OpenReadWrite("f", vfs.Direct)
 	require.NoError(t, err)
 
-	m.SetHoles(false)
+	m.SetHolePunching(false)
 	require.ErrorIs(t, f.PunchHole(0, vfs.HoleUnit), errors.ErrUnsupported)
 	require.Equal(t, pattern(8*vfs.HoleUnit), p.read(t, "f", vfs.Direct))
-	m.SetHoles(true)
+	m.SetHolePunching(true)
 
 	require.NoError(t, f.PunchHole(0, 4*vfs.HoleUnit))
 	free, err := m.Free("/")

@@ -7,8 +7,8 @@ import "math/rand/v2"
 // likelihood that is drawn too, so that nearly all and nearly nothing happen as well. The same
 // state and the same random numbers give the same result. Locks are free.
 func (m *Mem) Crash(rng *rand.Rand) *Mem {
-	likely := []float64{0, 0.1, 0.5, 0.9, 1, rng.Float64()}[rng.IntN(6)]
-	return m.crash(func() bool { return rng.Float64() < likely }, rng)
+	probability := []float64{0, 0.1, 0.5, 0.9, 1, rng.Float64()}[rng.IntN(6)]
+	return m.crash(func() bool { return rng.Float64() < probability }, rng)
 }
 
 // CrashKeepAll returns the file system as it is found after the process was killed: everything
@@ -28,11 +28,11 @@ func (m *Mem) crash(survive func() bool, rng *rand.Rand) *Mem {
 	defer m.mu.RUnlock()
 	after := NewMem()
 	after.capacity, after.alignment = m.capacity, m.alignment
-	after.direct, after.strict, after.holes = m.direct, m.strict, m.holes
-	c := crasher{survive: survive, rng: rng,
-		copies: map[*memNode]*memNode{}, names: map[*memNode]map[string]*memNode{}, lost: map[nameKey]bool{}}
-	for _, change := range m.changes {
-		c.decide(change)
+	after.direct, after.strict, after.holePunching = m.direct, m.strict, m.holePunching
+	c := crashBuilder{survive: survive, rng: rng,
+		copies: map[*memNode]*memNode{}, entries: map[*memNode]map[string]*memNode{}, lost: map[entryKey]bool{}}
+	for _, op := range m.dirOps {
+		c.replayOp(op)
 	}
 	after.root = c.copyOf(m.root)
 	for _, node := range c.copies {
@@ -41,49 +41,49 @@ func (m *Mem) crash(survive func() bool, rng *rand.Rand) *Mem {
 	return after
 }
 
-// crasher copies what a crash leaves.
-type crasher struct {
+// crashBuilder copies what a crash leaves.
+type crashBuilder struct {
 	survive func() bool
 	rng     *rand.Rand
 	copies  map[*memNode]*memNode
-	names   map[*memNode]map[string]*memNode // durable names with the changes that survived
-	lost    map[nameKey]bool                 // names of which a change did not survive
+	entries map[*memNode]map[string]*memNode // durable names with the changes that survived
+	lost    map[entryKey]bool                // names of which a change did not survive
 }
 
-// namesOf returns the names that are left of a directory of the old file system.
-func (c *crasher) namesOf(dir *memNode) map[string]*memNode {
-	names := c.names[dir]
+// entriesOf returns the names that are left of a directory of the old file system.
+func (c *crashBuilder) entriesOf(dir *memNode) map[string]*memNode {
+	names := c.entries[dir]
 	if names == nil {
 		names = make(map[string]*memNode, len(dir.durable))
 		for name, node := range dir.durable {
 			names[name] = node
 		}
-		c.names[dir] = names
+		c.entries[dir] = names
 	}
 	return names
 }
 
-// decide lets a change survive or not. One that builds upon a lost change of the same name is
+// replayOp lets a change survive or not. One that builds upon a lost change of the same name is
 // lost as well, as a journal keeps their order.
-func (c *crasher) decide(change *change) {
+func (c *crashBuilder) replayOp(op *dirOp) {
 	survives := c.survive()
-	for _, s := range change.sets {
+	for _, s := range op.updates {
 		survives = survives && !c.lost[s.key()]
 	}
-	for _, s := range change.sets {
+	for _, s := range op.updates {
 		switch {
 		case !survives:
 			c.lost[s.key()] = true
 		case s.node == nil:
-			delete(c.namesOf(s.dir), s.name)
+			delete(c.entriesOf(s.dir), s.name)
 		default:
-			c.namesOf(s.dir)[s.name] = s.node
+			c.entriesOf(s.dir)[s.name] = s.node
 		}
 	}
 }
 
 // copyOf returns the durable copy of a node and of all below it.
-func (c *crasher) copyOf(node *memNode) *memNode {
+func (c *crashBuilder) copyOf(node *memNode) *memNode {
 	if done := c.copies[node]; done != nil {
 		done.links++
 		return done
@@ -94,7 +94,7 @@ func (c *crasher) copyOf(node *memNode) *memNode {
 		fresh.data = node.data.crash(c.survive, c.rng)
 		return fresh
 	}
-	names := c.namesOf(node)
+	names := c.entriesOf(node)
 	fresh.entries = make(map[string]*memNode, len(names))
 	fresh.durable = make(map[string]*memNode, len(names))
 	for _, name := range sortedNames(names) {

@@ -28,9 +28,9 @@ const maxSizes = 32
 type memData struct {
 	pages []*page // as many as size needs; nil is a hole
 	size  int64
-	// before holds, for each page that was written since the last sync, what it held: the
+	// history holds, for each page that was written since the last sync, what it held: the
 	// durable content first, then later ones.
-	before map[int][]*page
+	history map[int][]*page
 	// sizes are the lengths since the last sync; the first one is durable. Empty means size.
 	sizes []int64
 }
@@ -50,7 +50,7 @@ func (d *memData) allocated() int64 {
 func (d *memData) set(i int, p *page) int64 {
 	d.extend(i + 1)
 	old := d.pages[i]
-	d.remember(i, old)
+	d.recordHistory(i, old)
 	d.pages[i] = p
 	switch {
 	case old == nil && p != nil:
@@ -61,15 +61,15 @@ func (d *memData) set(i int, p *page) int64 {
 	return 0
 }
 
-func (d *memData) remember(i int, old *page) {
-	if d.before == nil {
-		d.before = map[int][]*page{}
+func (d *memData) recordHistory(i int, old *page) {
+	if d.history == nil {
+		d.history = map[int][]*page{}
 	}
-	versions := d.before[i]
+	versions := d.history[i]
 	if len(versions) == maxVersions {
 		versions = slices.Delete(versions, 1, 2)
 	}
-	d.before[i] = append(versions, old)
+	d.history[i] = append(versions, old)
 }
 
 func (d *memData) resize(size int64) {
@@ -102,23 +102,23 @@ func pagesFor(size int64) int { return int(roundUp(size, pageSize) / pageSize) }
 
 // write puts p at off, as far as room bytes of new pages allow, and returns how many bytes that
 // were and how much room they took.
-func (d *memData) write(p []byte, off, room int64) (n int, took int64) {
+func (d *memData) write(p []byte, off, free int64) (n int, allocated int64) {
 	for n < len(p) {
 		at := off + int64(n)
 		i, in := int(at/pageSize), int(at%pageSize)
 		fresh := new(page)
 		if i < len(d.pages) && d.pages[i] != nil {
 			*fresh = *d.pages[i]
-		} else if took+pageSize > room {
+		} else if allocated+pageSize > free {
 			break
 		}
 		n += copy(fresh[in:], p[n:])
-		took += d.set(i, fresh)
+		allocated += d.set(i, fresh)
 	}
 	if n > 0 {
 		d.resize(max(d.size, off+int64(n)))
 	}
-	return n, took
+	return n, allocated
 }
 
 func (d *memData) read(p []byte, off int64) int {
@@ -139,10 +139,10 @@ func (d *memData) read(p []byte, off int64) int {
 }
 
 // truncate sets the length and returns the change of the bytes allocated.
-func (d *memData) truncate(size int64) (took int64) {
+func (d *memData) truncate(size int64) (delta int64) {
 	for i := len(d.pages) - 1; int64(i)*pageSize >= size && i >= 0; i-- {
 		if d.pages[i] != nil {
-			took += d.set(i, nil)
+			delta += d.set(i, nil)
 		}
 	}
 	d.pages = d.pages[:min(len(d.pages), pagesFor(size))]
@@ -154,36 +154,36 @@ func (d *memData) truncate(size int64) (took int64) {
 		}
 	}
 	d.resize(size)
-	return took
+	return delta
 }
 
 // preallocate reserves the holes below size, as far as room allows.
-func (d *memData) preallocate(size, room int64) (took int64, ok bool) {
+func (d *memData) preallocate(size, free int64) (allocated int64, ok bool) {
 	for i := 0; int64(i)*pageSize < size; i++ {
 		if i < len(d.pages) && d.pages[i] != nil {
 			continue
 		}
-		if took+pageSize > room {
-			return took, false
+		if allocated+pageSize > free {
+			return allocated, false
 		}
-		took += d.set(i, &zeroPage)
+		allocated += d.set(i, &zeroPage)
 	}
 	d.resize(max(d.size, size))
-	return took, true
+	return allocated, true
 }
 
 // punch makes pages [first, end) holes and returns the change of the bytes allocated.
-func (d *memData) punch(first, end int) (took int64) {
+func (d *memData) punch(first, end int) (delta int64) {
 	for i := first; i < min(end, len(d.pages)); i++ {
 		if d.pages[i] != nil {
-			took += d.set(i, nil)
+			delta += d.set(i, nil)
 		}
 	}
-	return took
+	return delta
 }
 
 // sync makes the content durable.
-func (d *memData) sync() { d.before, d.sizes = nil, nil }
+func (d *memData) sync() { d.history, d.sizes = nil, nil }
 
 // crash returns what is left: of the lengths since the last sync one, and of each page that was
 // written since one of its contents. survive decides for each whether the latest is kept.
@@ -197,8 +197,8 @@ func (d *memData) crash(survive func() bool, rng *rand.Rand) memData {
 	}
 	after := memData{size: size, pages: make([]*page, pagesFor(size))}
 	copy(after.pages, d.pages)
-	dirty := make([]int, 0, len(d.before))
-	for i := range d.before {
+	dirty := make([]int, 0, len(d.history))
+	for i := range d.history {
 		dirty = append(dirty, i)
 	}
 	slices.Sort(dirty) // the same random numbers meet the same pages
@@ -207,9 +207,9 @@ func (d *memData) crash(survive func() bool, rng *rand.Rand) memData {
 		if i >= len(after.pages) || (i < len(d.pages) && survive()) {
 			continue
 		}
-		after.pages[i] = d.before[i][0]
+		after.pages[i] = d.history[i][0]
 		if rng != nil {
-			after.pages[i] = d.before[i][rng.IntN(len(d.before[i]))]
+			after.pages[i] = d.history[i][rng.IntN(len(d.history[i]))]
 		}
 	}
 	if in := size % pageSize; in != 0 {
@@ -288,8 +288,8 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	if err := f.checkTransfer("write", true, p, off); err != nil {
 		return 0, err
 	}
-	n, took := f.node.data.write(p, off, f.mem.room())
-	f.mem.used += took
+	n, allocated := f.node.data.write(p, off, f.mem.freeBytes())
+	f.mem.used += allocated
 	if n < len(p) {
 		return n, pathError("write", f.name, fmt.Errorf("%d of %d bytes: %w", n, len(p), ErrNoSpace))
 	}
@@ -315,8 +315,8 @@ func (f *memFile) Preallocate(size int64) error {
 	if err := f.check("preallocate", true); err != nil {
 		return err
 	}
-	took, ok := f.node.data.preallocate(size, f.mem.room())
-	f.mem.used += took
+	allocated, ok := f.node.data.preallocate(size, f.mem.freeBytes())
+	f.mem.used += allocated
 	if !ok {
 		return pathError("preallocate", f.name, fmt.Errorf("%d bytes: %w", size, ErrNoSpace))
 	}
@@ -332,14 +332,14 @@ func (f *memFile) PunchHole(off, n int64) error {
 	switch {
 	case !validHole(off, n):
 		return pathError("punch hole", f.name, errBadHole)
-	case !f.mem.holes:
+	case !f.mem.holePunching:
 		return pathError("punch hole", f.name, errors.ErrUnsupported)
 	}
 	f.mem.used += f.node.data.punch(int(off/pageSize), int((off+n)/pageSize))
 	return nil
 }
 
-func (f *memFile) Sole() bool {
+func (f *memFile) IsLastReference() bool {
 	f.mem.mu.Lock()
 	defer f.mem.mu.Unlock()
 	return f.node.links == 0 && f.node.opens == 1

@@ -15,26 +15,26 @@ func newDir() *memNode {
 	return &memNode{entries: map[string]*memNode{}, durable: map[string]*memNode{}}
 }
 
-// change is one unsynced operation on names. A crash keeps all of it or nothing.
-type change struct{ sets []nameSet }
+// dirOp is one unsynced operation on names. A crash keeps all of it or nothing.
+type dirOp struct{ updates []entryUpdate }
 
-// nameSet makes name in dir lead to node, or to nothing when that is nil.
-type nameSet struct {
+// entryUpdate makes name in dir lead to node, or to nothing when that is nil.
+type entryUpdate struct {
 	dir  *memNode
 	name string
 	node *memNode
 }
 
-// nameKey is a name in a directory.
-type nameKey struct {
+// entryKey is a name in a directory.
+type entryKey struct {
 	dir  *memNode
 	name string
 }
 
-func (s nameSet) key() nameKey { return nameKey{s.dir, s.name} }
+func (s entryUpdate) key() entryKey { return entryKey{s.dir, s.name} }
 
 // apply makes a change to the names and remembers it as not durable.
-func (m *Mem) apply(sets ...nameSet) {
+func (m *Mem) apply(sets ...entryUpdate) {
 	for _, s := range sets {
 		if old := s.dir.entries[s.name]; old != nil {
 			old.links--
@@ -47,7 +47,7 @@ func (m *Mem) apply(sets ...nameSet) {
 		s.dir.entries[s.name] = s.node
 		s.node.links++
 	}
-	m.changes = append(m.changes, &change{sets})
+	m.dirOps = append(m.dirOps, &dirOp{sets})
 }
 
 // freeIfUnused gives back the space of a file that has neither name nor user. Its bytes stay
@@ -58,31 +58,31 @@ func (m *Mem) freeIfUnused(n *memNode) {
 	}
 }
 
-// neededBy returns a function that tells, oldest first, whether a change becomes durable with
+// commitOpsFor returns a function that tells, oldest first, whether a change becomes durable with
 // dir, and then makes it so: the changes in dir, and the earlier ones of the same names that
 // these build upon.
-func (m *Mem) neededBy(dir *memNode) func(*change) bool {
-	names := map[nameKey]bool{}
-	needed := map[*change]bool{}
-	for _, c := range slices.Backward(m.changes) {
-		if slices.ContainsFunc(c.sets, func(s nameSet) bool { return s.dir == dir || names[s.key()] }) {
+func (m *Mem) commitOpsFor(dir *memNode) func(*dirOp) bool {
+	names := map[entryKey]bool{}
+	needed := map[*dirOp]bool{}
+	for _, c := range slices.Backward(m.dirOps) {
+		if slices.ContainsFunc(c.updates, func(s entryUpdate) bool { return s.dir == dir || names[s.key()] }) {
 			needed[c] = true
-			for _, s := range c.sets {
+			for _, s := range c.updates {
 				names[s.key()] = true
 			}
 		}
 	}
-	return func(c *change) bool {
+	return func(c *dirOp) bool {
 		if needed[c] {
-			c.keep()
+			c.commit()
 		}
 		return needed[c]
 	}
 }
 
-// keep makes a change durable.
-func (c *change) keep() {
-	for _, s := range c.sets {
+// commit makes a change durable.
+func (c *dirOp) commit() {
+	for _, s := range c.updates {
 		if s.node == nil {
 			delete(s.dir.durable, s.name)
 		} else {

@@ -28,9 +28,9 @@ func OS(logger *slog.Logger) FS {
 }
 
 type osFS struct {
-	logger     *slog.Logger
-	onceDirect sync.Once // the line about O_DIRECT
-	onceDir    sync.Once // the line about directories that cannot be synced
+	logger          *slog.Logger
+	warnDirectOnce  sync.Once // the line about O_DIRECT
+	warnSyncDirOnce sync.Once // the line about directories that cannot be synced
 }
 
 func (o *osFS) Create(name string, mode Mode) (File, error) {
@@ -64,7 +64,7 @@ func (o *osFS) open(name string, flag int, mode Mode) (File, error) {
 func (o *osFS) openDirect(name string, flag int) (File, error) {
 	f, err := directio.OpenFile(name, flag, 0o644)
 	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
-		o.refused(name, err)
+		o.warnNoDirectIO(name, err)
 		return nil, nil
 	}
 	if err != nil {
@@ -73,14 +73,14 @@ func (o *osFS) openDirect(name string, flag int) (File, error) {
 	alignment, err := directAlignment(f)
 	if err != nil {
 		_ = f.Close() // nothing was written through it
-		o.refused(name, err)
+		o.warnNoDirectIO(name, err)
 		return nil, nil
 	}
 	return &osFile{file: f, direct: true, alignment: alignment}, nil
 }
 
-func (o *osFS) refused(name string, err error) {
-	o.onceDirect.Do(func() {
+func (o *osFS) warnNoDirectIO(name string, err error) {
+	o.warnDirectOnce.Do(func() {
 		o.logger.Warn("direct I/O refused; files go through the page cache", "file", name, "err", err)
 	})
 }
@@ -132,7 +132,7 @@ func (o *osFS) SyncDir(dir string) error {
 	err = d.Sync()
 	_ = d.Close() // it was only read
 	if errors.Is(err, syscall.EINVAL) {
-		o.onceDir.Do(func() {
+		o.warnSyncDirOnce.Do(func() {
 			o.logger.Warn("the file system cannot sync directories", "dir", dir, "err", err)
 		})
 		return nil
@@ -222,13 +222,13 @@ func (f *osFile) Preallocate(size int64) error {
 	if errors.Is(err, errors.ErrUnsupported) {
 		return f.extend(size)
 	}
-	return f.named("preallocate", err)
+	return f.wrapError("preallocate", err)
 }
 
 // extend makes the file at least size bytes long without reserving anything.
 func (f *osFile) extend(size int64) error {
-	now, err := f.Size()
-	if err != nil || now >= size {
+	current, err := f.Size()
+	if err != nil || current >= size {
 		return err
 	}
 	return f.Truncate(size)
@@ -236,9 +236,9 @@ func (f *osFile) extend(size int64) error {
 
 func (f *osFile) PunchHole(off, n int64) error {
 	if !validHole(off, n) {
-		return f.named("punch hole", errBadHole)
+		return f.wrapError("punch hole", errBadHole)
 	}
-	return f.named("punch hole", f.control(func(fd int) error { return punchHole(fd, off, n) }))
+	return f.wrapError("punch hole", f.control(func(fd int) error { return punchHole(fd, off, n) }))
 }
 
 var errBadHole = fmt.Errorf("ends are not multiples of %d: %w", HoleUnit, fs.ErrInvalid)
@@ -247,13 +247,13 @@ func validHole(off, n int64) bool {
 	return off >= 0 && n > 0 && off%HoleUnit == 0 && n%HoleUnit == 0
 }
 
-func (f *osFile) Sole() bool {
+func (f *osFile) IsLastReference() bool {
 	info, err := f.file.Stat()
 	if err != nil {
 		return false
 	}
 	_, links, known := osUsage(info)
-	return known && links == 0 && f.control(onlyOpenHere) == nil
+	return known && links == 0 && f.control(checkOnlyOpener) == nil
 }
 
 func (f *osFile) Sync() error { return dataSync(f) }
@@ -277,26 +277,26 @@ func (f *osFile) control(fn func(fd int) error) error {
 	return fnErr
 }
 
-// named adds the operation and the path to a bare error of the kernel.
-func (f *osFile) named(op string, err error) error {
+// wrapError adds the operation and the path to a bare error of the kernel.
+func (f *osFile) wrapError(op string, err error) error {
 	if err == nil {
 		return nil
 	}
 	return osError(&fs.PathError{Op: op, Path: f.Name(), Err: err})
 }
 
-// spaceError is an error of the kernel about a full device or quota.
-type spaceError struct{ err error }
+// noSpaceError is an error of the kernel about a full device or quota.
+type noSpaceError struct{ err error }
 
-func (e *spaceError) Error() string        { return e.err.Error() }
-func (e *spaceError) Unwrap() error        { return e.err }
-func (e *spaceError) Is(target error) bool { return target == ErrNoSpace }
+func (e *noSpaceError) Error() string        { return e.err.Error() }
+func (e *noSpaceError) Unwrap() error        { return e.err }
+func (e *noSpaceError) Is(target error) bool { return target == ErrNoSpace }
 
 // osError puts ErrNoSpace into the chain where it belongs. The os package has already named
 // the operation and the path.
 func osError(err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return &spaceError{err}
+		return &noSpaceError{err}
 	}
 	return err
 }

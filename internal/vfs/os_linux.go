@@ -19,7 +19,7 @@ func directAlignment(f *os.File) (int, error) {
 			return 0, errors.New("the file system has no direct I/O for this file")
 		}
 		unit := max(stx.Dio_offset_align, stx.Dio_mem_align, 512)
-		if unit&(unit-1) != 0 || unit > 1<<20 || stx.Dio_mem_align > BufferAlign {
+		if unit&(unit-1) != 0 || unit > 1<<20 || stx.Dio_mem_align > bufferAlign {
 			return 0, fmt.Errorf("unusable direct I/O alignment: offsets %d, memory %d",
 				stx.Dio_offset_align, stx.Dio_mem_align)
 		}
@@ -28,7 +28,7 @@ func directAlignment(f *os.File) (int, error) {
 	if inMemory(int(f.Fd())) {
 		return 0, errors.New("the file system is in memory")
 	}
-	return tryAlignment(f)
+	return probeAlignment(f)
 }
 
 // inMemory reports whether the descriptor is on tmpfs or ramfs. These accept O_DIRECT since
@@ -41,9 +41,9 @@ func inMemory(fd int) bool {
 	return st.Type == unix.TMPFS_MAGIC || st.Type == unix.RAMFS_MAGIC
 }
 
-// tryAlignment reads with 512 and then 4096 bytes. An empty file accepts every alignment, so it
+// probeAlignment reads with 512 and then 4096 bytes. An empty file accepts every alignment, so it
 // gets the larger one.
-func tryAlignment(f *os.File) (int, error) {
+func probeAlignment(f *os.File) (int, error) {
 	info, err := f.Stat()
 	if err != nil {
 		return 0, err
@@ -69,8 +69,8 @@ func allocate(fd int, size int64) error {
 	return unix.Fallocate(fd, 0, 0, size)
 }
 
-// onlyOpenHere returns an error where anybody else has the file open: the kernel gives a lease for writing only to the one who has.
-func onlyOpenHere(fd int) error {
+// checkOnlyOpener returns an error where anybody else has the file open: the kernel gives a lease for writing only to the one who has.
+func checkOnlyOpener(fd int) error {
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETLEASE, unix.F_WRLCK); err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func punchHole(fd int, off, n int64) error {
 	return err
 }
 
-func dataSync(f *osFile) error { return f.named("fdatasync", f.control(unix.Fdatasync)) }
+func dataSync(f *osFile) error { return f.wrapError("fdatasync", f.control(unix.Fdatasync)) }
 
 // lockFile takes a lock that belongs to this open file, so a second one in this process is
 // refused, and that excludes RocksDB, whose tools lock the same byte range with F_SETLK.

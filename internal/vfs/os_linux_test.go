@@ -33,8 +33,8 @@ func TestLockExcludesRecordLocks(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestTryAlignment compares the trial with what the kernel tells.
-func TestTryAlignment(t *testing.T) {
+// TestProbeAlignment compares the trial with what the kernel tells.
+func TestProbeAlignment(t *testing.T) {
 	for _, size := range []int{0, 100, 10000} {
 		name := filepath.Join(t.TempDir(), "f")
 		require.NoError(t, os.WriteFile(name, make([]byte, size), 0o600))
@@ -42,14 +42,14 @@ func TestTryAlignment(t *testing.T) {
 		if err != nil {
 			t.Skip("no direct I/O here: ", err)
 		}
-		told, err := directAlignment(f)
+		reported, err := directAlignment(f)
 		if err != nil {
 			t.Skip("no direct I/O here: ", err)
 		}
-		tried, err := tryAlignment(f)
+		probed, err := probeAlignment(f)
 		require.NoError(t, err)
-		require.Contains(t, []int{512, 4096}, tried)
-		require.GreaterOrEqual(t, tried, min(told, 4096))
+		require.Contains(t, []int{512, 4096}, probed)
+		require.GreaterOrEqual(t, probed, min(reported, 4096))
 		require.NoError(t, f.Close())
 	}
 }

@@ -19,7 +19,7 @@ func allocate(int, int64) error { return errors.ErrUnsupported }
 func punchHole(int, int64, int64) error { return errors.ErrUnsupported }
 
 // onlyOpenHere cannot tell.
-func onlyOpenHere(int) error { return errors.ErrUnsupported }
+func checkOnlyOpener(int) error { return errors.ErrUnsupported }
 
 // dataSync is os.File's, which on Darwin asks the device too.
 func dataSync(f *osFile) error { return osError(f.file.Sync()) }

@@ -10,7 +10,7 @@ const RemoveStep = 2 << 20
 //
 // A file system with the option discard tells the device what is free, and a device has nothing else done meanwhile: all that reads and
 // writes waits for the whole file where it is removed at once.
-func RemoveInSteps(fsys FS, name string, rest func(took time.Duration)) error {
+func RemoveInSteps(fsys FS, name string, pause func(took time.Duration)) error {
 	f, openErr := fsys.OpenReadWrite(name, Buffered)
 	err := fsys.Remove(name)
 	if openErr != nil {
@@ -18,15 +18,15 @@ func RemoveInSteps(fsys FS, name string, rest func(took time.Duration)) error {
 	}
 	defer func() { _ = f.Close() }() // what is left of it goes with it
 	size, sizeErr := f.Size()
-	if err != nil || sizeErr != nil || size <= RemoveStep || !f.Sole() {
+	if err != nil || sizeErr != nil || size <= RemoveStep || !f.IsLastReference() {
 		return err
 	}
 	for size -= RemoveStep; size > 0; size -= RemoveStep {
-		began := time.Now()
+		start := time.Now()
 		if f.Truncate(size) != nil {
 			break
 		}
-		rest(time.Since(began))
+		pause(time.Since(start))
 	}
 	return nil
 }

@@ -73,9 +73,9 @@ type File interface {
 	// Where the file system cannot do it, errors.ErrUnsupported is in the chain and nothing has
 	// changed. Every name of the file sees the hole: see Links.
 	PunchHole(off, n int64) error
-	// Sole reports whether no name leads to the file any more and nobody else has it open, this process or another:
+	// IsLastReference reports whether no name leads to the file any more and nobody else has it open, this process or another:
 	// then nobody will miss its bytes. Where the system does not tell it is false.
-	Sole() bool
+	IsLastReference() bool
 	// Sync makes the bytes and the length durable (fdatasync).
 	Sync() error
 	// Direct reports whether reads and writes must be aligned.

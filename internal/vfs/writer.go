@@ -45,10 +45,10 @@ type SequentialWriter struct {
 	err   error
 	done  bool
 
-	flying bool       // a chunk is being written in the background
-	landed chan error // its result, and then the fields below are the caller's again
+	inFlight bool       // a chunk is being written in the background
+	result   chan error // its result, and then the fields below are the caller's again
 
-	device   int64 // bytes given to the device
+	written  int64 // bytes given to the device
 	unsynced int64 // of these, since the last sync
 	started  bool
 }
@@ -81,7 +81,7 @@ func (w *SequentialWriter) Write(p []byte) (int, error) {
 		w.used += n
 		p = p[n:]
 		if w.used == len(w.buf) {
-			if err := w.launch(w.used); err != nil {
+			if err := w.startWrite(w.used); err != nil {
 				return total - len(p), err
 			}
 		}
@@ -99,11 +99,11 @@ func (w *SequentialWriter) Flush() error {
 		return w.err
 	}
 	if n := int(roundDown(int64(w.used), w.unit)); n > 0 {
-		if err := w.launch(n); err != nil {
+		if err := w.startWrite(n); err != nil {
 			return err
 		}
 	}
-	return w.land()
+	return w.waitForWrite()
 }
 
 // Finish writes what is left, cuts the file to Offset bytes, syncs and closes it. The name of
@@ -112,11 +112,11 @@ func (w *SequentialWriter) Finish() error {
 	if w.done {
 		return w.err
 	}
-	err := w.settle()
+	err := w.writeTailAndSync()
 	if closeErr := w.file.Close(); err == nil && closeErr != nil {
 		err = closeErr
 	}
-	w.retire(err)
+	w.release(err)
 	return err
 }
 
@@ -125,35 +125,35 @@ func (w *SequentialWriter) Abort() error {
 	if w.done {
 		return nil
 	}
-	_ = w.land() // what was being written no longer matters
+	_ = w.waitForWrite() // what was being written no longer matters
 	err := w.file.Close()
-	w.retire(nil)
+	w.release(nil)
 	return err
 }
 
-// settle is Finish before the file is closed.
-func (w *SequentialWriter) settle() error {
-	if err := w.land(); err != nil {
+// writeTailAndSync is Finish before the file is closed.
+func (w *SequentialWriter) writeTailAndSync() error {
+	if err := w.waitForWrite(); err != nil {
 		return err
 	}
 	size := w.Offset()
 	if w.used > 0 {
 		padded := int(roundUp(int64(w.used), w.unit))
 		clear(w.buf[w.used:padded])
-		if err := w.fail(w.writeChunk(w.buf[:padded], w.start)); err != nil {
+		if err := w.setErr(w.writeChunk(w.buf[:padded], w.start)); err != nil {
 			return err
 		}
 	}
-	if size != w.device || w.opts.Preallocate > 0 {
-		if err := w.fail(w.file.Truncate(size)); err != nil {
+	if size != w.written || w.opts.Preallocate > 0 {
+		if err := w.setErr(w.file.Truncate(size)); err != nil {
 			return err
 		}
 	}
-	return w.fail(w.file.Sync())
+	return w.setErr(w.file.Sync())
 }
 
-// retire ends the writer: its buffers go back and later calls fail.
-func (w *SequentialWriter) retire(err error) {
+// release ends the writer: its buffers go back and later calls fail.
+func (w *SequentialWriter) release(err error) {
 	w.start, w.used = w.Offset(), 0
 	PutBuffer(w.buf)
 	PutBuffer(w.spare)
@@ -163,10 +163,10 @@ func (w *SequentialWriter) retire(err error) {
 	}
 }
 
-// launch starts writing the first n bytes of the buffer in the background, after the chunk
+// startWrite starts writing the first n bytes of the buffer in the background, after the chunk
 // before them has landed, and moves the rest to the start of the other buffer.
-func (w *SequentialWriter) launch(n int) error {
-	if err := w.land(); err != nil {
+func (w *SequentialWriter) startWrite(n int) error {
+	if err := w.waitForWrite(); err != nil {
 		return err
 	}
 	next := w.spare
@@ -177,19 +177,19 @@ func (w *SequentialWriter) launch(n int) error {
 	w.used = copy(next, chunk[n:w.used])
 	w.start += int64(n)
 	w.buf, w.spare = next, chunk // the chunk is spare once it has landed
-	if w.landed == nil {
-		w.landed = make(chan error, 1)
+	if w.result == nil {
+		w.result = make(chan error, 1)
 	}
-	w.flying = true
-	go func() { w.landed <- w.writeChunk(chunk[:n], off) }()
+	w.inFlight = true
+	go func() { w.result <- w.writeChunk(chunk[:n], off) }()
 	return nil
 }
 
-// land waits for the chunk in the background, if there is one.
-func (w *SequentialWriter) land() error {
-	if w.flying {
-		w.flying = false
-		_ = w.fail(<-w.landed) // returned below
+// waitForWrite waits for the chunk in the background, if there is one.
+func (w *SequentialWriter) waitForWrite() error {
+	if w.inFlight {
+		w.inFlight = false
+		_ = w.setErr(<-w.result) // returned below
 	}
 	return w.err
 }
@@ -203,7 +203,7 @@ func (w *SequentialWriter) writeChunk(p []byte, off int64) error {
 		}
 	}
 	n, err := w.file.WriteAt(p, off)
-	w.device += int64(n)
+	w.written += int64(n)
 	w.unsynced += int64(n)
 	if n > 0 && w.opts.OnWrite != nil {
 		w.opts.OnWrite(n)
@@ -218,8 +218,8 @@ func (w *SequentialWriter) writeChunk(p []byte, off int64) error {
 	return nil
 }
 
-// fail keeps the first error.
-func (w *SequentialWriter) fail(err error) error {
+// setErr keeps the first error.
+func (w *SequentialWriter) setErr(err error) error {
 	if w.err == nil {
 		w.err = err
 	}

@@ -45,7 +45,7 @@ func TestPortInUseCreatesNoMember(t *testing.T) {
 
 // TestMemberWithHostName uses a certificate that has a host name and no IP address.
 func TestMemberWithHostName(t *testing.T) {
-	o := certs.Options{CA: t.TempDir()}
+	o := certs.Options{CADir: t.TempDir()}
 	ca, err := certs.CreateCA(o)
 	require.NoError(t, err)
 	p, err := certs.CreateNode(o, "a", []string{"localhost"})

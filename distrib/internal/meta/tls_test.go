@@ -12,7 +12,7 @@ import (
 // TestMembersRejectClientCertificates checks that a member accepts other nodes, but rejects a
 // client certificate from the same CA.
 func TestMembersRejectClientCertificates(t *testing.T) {
-	o := certs.Options{CA: t.TempDir()}
+	o := certs.Options{CADir: t.TempDir()}
 	ca, err := certs.CreateCA(o)
 	require.NoError(t, err)
 	node := func(name string) TLS {

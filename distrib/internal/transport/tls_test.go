@@ -13,7 +13,7 @@ import (
 
 // With certificates a node is taken for whom its own names, and a client for no node.
 func TestWhoCallsIsInTheCertificate(t *testing.T) {
-	o := certs.Options{CA: t.TempDir()}
+	o := certs.Options{CADir: t.TempDir()}
 	ca, err := certs.CreateCA(o)
 	require.NoError(t, err)
 	load := func(p certs.Pair, err error) *certs.Security {
