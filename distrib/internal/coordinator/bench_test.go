@@ -21,8 +21,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// instant is a transport to nodes that answer at once: the own one by itself, each other one by a goroutine that takes
-// requests in their order, as the receiver of a stream does.
+// instant is a transport to nodes that reply without delay. The local node replies synchronously.
+// Each peer has a goroutine that handles requests in order, like the receiver of a stream.
 type instant struct {
 	core.Transport
 	counter atomic.Uint64
@@ -31,7 +31,7 @@ type instant struct {
 	owners  [4]acceptors // by node
 }
 
-// acceptors are the registers of a node.
+// acceptors holds the Paxos acceptor states of one node.
 type acceptors struct {
 	mu     sync.Mutex // guards states
 	states map[string]register.State
@@ -42,7 +42,7 @@ func (a *acceptors) step(key, request []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	mark := register.PreemptCount{Incarnation: 1} // only node 1 changes anything
+	mark := register.PreemptCount{Incarnation: 1} // only node 1 proposes, so it is never preempted
 	if r.Kind == register.ConfirmRead {
 		return register.AppendReply(nil, &register.Reply{Kind: r.Kind, Ballot: r.Ballot, OK: true, PreemptCount: mark}), nil
 	}
@@ -61,7 +61,7 @@ func (a *acceptors) step(key, request []byte) ([]byte, error) {
 	return register.AppendReply(nil, &s.Reply), nil
 }
 
-// StartStep implements core.Registers.
+// StartStep implements core.RegisterTransport.
 func (i *instant) StartStep(_ time.Time, to uint64, key, request []byte, done func([]byte, error)) {
 	step := func() { done(i.owners[to].step(key, request)) }
 	if p := i.peers[to]; p != nil {
@@ -76,10 +76,10 @@ func (i *instant) StartLearn(_ time.Time, _ uint64, _ []byte, done func([]byte, 
 }
 
 func (i *instant) StartOperate(time.Time, uint64, []byte, []byte, func([]byte, error)) {
-	panic("node 1 comes first")
+	panic("unexpected forward: node 1 is the first owner of every key")
 }
 
-// peer is a node, and what waits for it.
+// peer is a remote node's request queue.
 type peer struct {
 	mu     sync.Mutex
 	wake   sync.Cond
@@ -143,7 +143,7 @@ func (i *instant) read(r *core.ReadRequest) *core.ReadReply {
 	return &core.ReadReply{Record: i.record}
 }
 
-// The methods of core.Transport ask the own node.
+// The methods of core.Transport are called only for the local node.
 
 func (i *instant) Put(_ context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
 	return i.put(to, r), nil
@@ -167,7 +167,8 @@ func (i *instant) StartRead(_ time.Time, to uint64, r *core.ReadRequest, done fu
 	i.peers[to].send(func() { done(i.read(r), nil) })
 }
 
-// BenchmarkOperations puts and gets 1 KiB by 64 callers at a time, on nodes that answer at once.
+// BenchmarkOperations measures quorum puts and gets of 1 KiB from 64 concurrent callers, against
+// replicas that reply without delay.
 func BenchmarkOperations(b *testing.B) {
 	for _, nodes := range []uint64{3, 100} {
 		var members []ring.Node
@@ -180,7 +181,7 @@ func BenchmarkOperations(b *testing.B) {
 		run := func(name string, operation func(key []byte) error) {
 			b.Run(fmt.Sprintf("%s/nodes=%d", name, nodes), func(b *testing.B) {
 				b.ReportAllocs()
-				b.SetParallelism(32) // of 2 cores
+				b.SetParallelism(32) // 64 callers on 2 cores
 				var keys, failed atomic.Uint64
 				b.RunParallel(func(pb *testing.PB) {
 					var key [8]byte
@@ -193,7 +194,7 @@ func BenchmarkOperations(b *testing.B) {
 				})
 				co.Wait()
 				if n := failed.Load(); n > 0 {
-					b.Fatalf("%d failed", n)
+					b.Fatalf("%d operations failed", n)
 				}
 			})
 		}
@@ -203,8 +204,9 @@ func BenchmarkOperations(b *testing.B) {
 	}
 }
 
-// BenchmarkOperate writes and reads 1 KiB linearizably by 64 callers at a time, at the first owner of the keys, on nodes that answer at once:
-// one key, and 4096 of which the coordinator has the proposers.
+// BenchmarkOperate measures linearizable writes and reads of 1 KiB from 64 concurrent callers,
+// against replicas that reply without delay. It runs on the keys' first owner, with one key and
+// with 4096 keys whose proposers are cached.
 func BenchmarkOperate(b *testing.B) {
 	r, err := ring.New(ring.Options{}, []ring.Node{{ID: 1, Name: "n1"}, {ID: 2, Name: "n2"}, {ID: 3, Name: "n3"}})
 	require.NoError(b, err)
@@ -228,7 +230,7 @@ func BenchmarkOperate(b *testing.B) {
 		for _, many := range []uint64{1, uint64(len(keys))} {
 			b.Run(fmt.Sprintf("%s/keys=%d", op.name, many), func(b *testing.B) {
 				b.ReportAllocs()
-				b.SetParallelism(32) // of 2 cores
+				b.SetParallelism(32) // 64 callers on 2 cores
 				var next, failed atomic.Uint64
 				b.RunParallel(func(pb *testing.PB) {
 					for pb.Next() {
@@ -239,7 +241,7 @@ func BenchmarkOperate(b *testing.B) {
 				})
 				co.Wait()
 				if n := failed.Load(); n > 0 {
-					b.Fatalf("%d failed", n)
+					b.Fatalf("%d operations failed", n)
 				}
 			})
 		}

@@ -2,20 +2,22 @@ package coordinator
 
 import "time"
 
-// Clock is the time that puts and gets go by. Its methods may be called by many goroutines at once.
+// Clock is the source of time and timers for coordinated operations. The simulator replaces it with
+// virtual time. Implementations must be safe for concurrent use.
 type Clock interface {
 	Now() time.Time
-	// AfterFunc has f called once d has passed, as time.AfterFunc does.
+	// AfterFunc calls f after d has elapsed, like time.AfterFunc.
 	AfterFunc(d time.Duration, f func()) Timer
 }
 
-// Timer is what AfterFunc sets: of a time.Timer what is needed.
+// Timer is the subset of time.Timer that the coordinators use.
 type Timer interface {
 	Stop() bool
 	Reset(d time.Duration) bool
 }
 
-// realClock reads the monotonic clock alone, which is half the work, and does not leap.
+// realClock reads only the monotonic clock. That is cheaper than time.Now, and the result does not
+// jump when the wall clock is adjusted.
 type realClock struct{}
 
 var clockBase = time.Now()

@@ -8,15 +8,15 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Outcome is what is known of an operation that has ended.
+// Outcome tells whether an operation took effect.
 type Outcome uint8
 
-// The outcomes.
+// The possible outcomes. Unknown must sort after Failed, because callers combine outcomes with max.
 const (
-	Pending Outcome = iota // not one: it goes on
+	Pending Outcome = iota // the operation is still in flight
 	OK
-	Failed  // nothing happened
-	Unknown // it may have happened, or may still
+	Failed  // the operation did not and will not take effect
+	Unknown // the operation may have taken effect, or may do so later
 )
 
 // String returns the outcome's name.
@@ -24,46 +24,47 @@ func (o Outcome) String() string {
 	return [...]string{"PENDING", "OK", "FAILED", "UNKNOWN"}[o]
 }
 
-// State is what became of the request to a node.
+// State is the result of an operation's request to one replica.
 type State uint8
 
-// The states.
+// The possible states of a replica.
 const (
 	Acknowledged State = iota
-	Refused            // nothing happened there
-	NoAnswer           // it may have happened there, or may still
-	Down               // it was not asked, since it is thought to be down and answered no probe
-	Reachable          // it was not asked, since too few others can be reached
+	Refused            // the request had no effect on the replica
+	NoAnswer           // the request may have been applied, or may be applied later
+	Down               // not contacted: marked down, and no probe showed otherwise
+	Reachable          // not contacted: too few other replicas are reachable
 )
 
-// String returns the state in words.
+// String returns the state's name, as sent to clients in api.ReplicaState.
 func (s State) String() string {
 	return [...]string{"acknowledged", "refused", "no answer", "down", "reachable"}[s]
 }
 
-// ReplicaState is a node that an operation asked, or passed over, and what became of that.
+// ReplicaState describes one node that an operation contacted or skipped.
 type ReplicaState struct {
-	Node, FallbackFor uint64 // as in Place
+	Node, FallbackFor uint64 // FallbackFor is the owner that Node substituted for, or 0
 	State             State
-	Err               error // why it is not Acknowledged
+	Err               error // the reason why State is not Acknowledged, if known
 }
 
-// Error is an operation that is not known to have succeeded.
+// Error describes an operation that failed or whose outcome is unknown.
 type Error struct {
-	Op       string // "put", "delete", "get" or "resolve"
+	Op       string // the operation's name, such as "put" or "get"
 	Key      []byte
-	OpID     distrib.OpID // of a write: to try it again with
+	OpID     distrib.OpID // the ID under which a write can be retried
 	Outcome  Outcome      // Failed or Unknown
-	Need     int          // how many nodes had to do it
-	Owners   []uint64     // of the key
+	Need     int          // the number of acknowledgements required
+	Owners   []uint64     // the key's preference list
 	Replicas []ReplicaState
-	// Err is why it ended though nodes might have answered still: the caller's context.
+	// Err is the cause that is not specific to one replica, if there is one. An example is the
+	// error of the caller's context.
 	Err error
 
 	NodeName func(node uint64) string
 }
 
-// Error says what is known and why.
+// Error reports the outcome and the state of each replica.
 func (e *Error) Error() string {
 	var b strings.Builder
 	done := 0
@@ -95,7 +96,7 @@ func (e *Error) Error() string {
 	return b.String()
 }
 
-// Unwrap returns what the nodes said, and Err.
+// Unwrap returns the errors of the replicas, followed by Err.
 func (e *Error) Unwrap() (errs []error) {
 	for _, r := range e.Replicas {
 		if r.Err != nil {
@@ -108,10 +109,10 @@ func (e *Error) Unwrap() (errs []error) {
 	return errs
 }
 
-// ErrDown is why a node was passed over.
+// ErrDown is the error of a replica that was skipped because the failure detector marks it down.
 var ErrDown = fmt.Errorf("it is thought to be down: %w", core.ErrUnreachable)
 
-// DownReplicas are owners of a key that are thought to be down.
+// DownReplicas returns a ReplicaState with state Down for each of the given owners.
 func DownReplicas(owners []uint64) (list []ReplicaState) {
 	for _, node := range owners {
 		list = append(list, ReplicaState{Node: node, State: Down, Err: ErrDown})

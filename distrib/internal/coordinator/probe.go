@@ -11,30 +11,32 @@ import (
 )
 
 const (
-	// MinProbeTimeout is the least time that a node is given to answer a probe.
+	// MinProbeTimeout is the shortest time that a node is given to answer a probe.
 	MinProbeTimeout = 250 * time.Millisecond
-	// FailedProbeTTL is for how long a probe that failed answers for those that come after it: where too few nodes are up
-	// indeed, operations fail at once, and cost a few requests a second.
+	// FailedProbeTTL is how long a failed probe is cached. During a real outage, operations
+	// therefore fail immediately and cause only a few probes per second.
 	FailedProbeTTL = 200 * time.Millisecond
 )
 
-// probeTable ask nodes that are thought to be down whether they are, where an operation cannot be without them. There is one
-// request to a node at a time, for all operations.
+// probeTable holds the latest probe of each node. Concurrent operations share a probe, so each node
+// is sent only one at a time.
 type probeTable struct {
-	mu     sync.Mutex // guards last, and what is in it
+	mu     sync.Mutex // guards latest and the probes in it
 	latest map[uint64]*probe
 }
 
-// probe is a question to a node.
+// probe is one check of whether a node that is marked down is reachable.
 type probe struct {
 	waiters    []func(up bool)
 	finished   bool
-	finishedAt time.Time // when it ended without an answer
+	finishedAt time.Time // the start of FailedProbeTTL, if the probe failed
 	timer      Timer
 }
 
-// Probe asks a node what it holds of key, and calls done with whether it answered, perhaps before it returns. An answer is
-// told to Options.Observe, which ends the belief that the node is down.
+// Probe checks whether a node that is marked down is reachable, by sending it a digest read of key.
+// Operations probe only if they cannot reach a quorum without the node. Probe calls done with the
+// result, possibly before it returns. A reply is also passed to Options.Observe, so that the
+// failure detector marks the node up again.
 func (rt *Runtime) Probe(node uint64, key []byte, done func(up bool)) {
 	s := &rt.probes
 	now := rt.Clock.Now()
@@ -65,7 +67,8 @@ func (rt *Runtime) Probe(node uint64, key []byte, done func(up bool)) {
 	})
 }
 
-// finish tells all that wait for a probe what came of it.
+// finish reports the result of p to its waiters. If a reply arrives after p has timed out, finish
+// only removes the cached failure.
 func (s *probeTable) finish(node uint64, p *probe, up bool, now time.Time) {
 	s.mu.Lock()
 	if up && s.latest[node] == p {
@@ -85,7 +88,7 @@ func (s *probeTable) finish(node uint64, p *probe, up bool, now time.Time) {
 	}
 }
 
-// replied reports whether a node answered a request, be it to refuse.
+// replied reports whether err shows that the node replied. A rejection counts as a reply.
 func replied(err error) bool {
 	switch {
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, core.ErrUnreachable):

@@ -1,3 +1,24 @@
+// Package coordinator holds the state and types that a node's two coordinators share. Package
+// quorum coordinates Dynamo-style operations, and package linear coordinates linearizable ones.
+// Both run on one Runtime, so they share admission limits, latency estimates and probes:
+//
+//	rt := coordinator.NewRuntime(coordinator.Options{Self: 1, View: view, Transport: transport})
+//	lin := linear.New(rt, linear.Options{Registers: transport, Incarnation: incarnation})
+//	defer lin.Close()
+//	q := quorum.New(rt, quorum.Options{Linear: lin})
+//
+// All methods are safe for concurrent use.
+//
+// # Errors
+//
+// An operation that was admitted but did not succeed returns an *Error. Its Outcome is Failed if
+// the operation had no effect, and Unknown if it may have taken effect or may still do so. A write
+// with an unknown outcome can be retried under the same operation ID, and no replica applies it
+// twice.
+//
+// If too few nodes are marked up to form a quorum, the coordinator probes the nodes that are marked
+// down and uses those that reply. If there are still too few, the operation fails without having
+// sent anything but the probes.
 package coordinator
 
 import (
@@ -110,10 +131,13 @@ func NewRuntime(opts Options) *Runtime {
 	return &Runtime{Options: opts, Async: asyncTransport(opts.Transport)}
 }
 
-// Wait returns when nothing goes on behind the answers that were given. No operation may begin meanwhile.
+// Wait blocks until all operations and their background work have finished. The caller must not
+// start an operation concurrently.
 func (rt *Runtime) Wait() { rt.Work.Wait() }
 
-// ObserveReply tells what became of a request, and returns the time. That a deadline has passed says nothing: silent tells of patience.
+// ObserveReply passes the result of a request to the failure detector, and returns the current
+// time. It ignores expired and canceled requests, because a deadline may be the caller's and then
+// proves nothing about the node. Use ReportUnresponsive for a replica timeout.
 func (rt *Runtime) ObserveReply(node uint64, err error) (now time.Time) {
 	switch now = rt.Clock.Now(); {
 	case node == rt.Self:
@@ -126,9 +150,10 @@ func (rt *Runtime) ObserveReply(node uint64, err error) (now time.Time) {
 	return now
 }
 
+// ErrNoResponse is passed to Options.Observe for a node whose reply timed out.
 var ErrNoResponse = errors.New("it does not answer")
 
-// ReportUnresponsive tells that nodes were given up.
+// ReportUnresponsive reports to the failure detector that requests to these nodes timed out.
 func (rt *Runtime) ReportUnresponsive(nodes []uint64) {
 	for _, node := range nodes {
 		if node != rt.Self {
@@ -137,12 +162,12 @@ func (rt *Runtime) ReportUnresponsive(nodes []uint64) {
 	}
 }
 
-// MarkDirtyAsync tells of a key whose replicas may differ.
+// MarkDirtyAsync calls MarkDirty in the background. The caller may hold locks.
 func (rt *Runtime) MarkDirtyAsync(key []byte) {
 	rt.Background(func() { rt.MarkDirty(key) })
 }
 
-// Background has f called by Options.Go. Wait waits for it.
+// Background runs f through Options.Go and counts it in Work.
 func (rt *Runtime) Background(f func()) {
 	rt.Work.Add(1)
 	rt.Go(func() {
@@ -151,28 +176,31 @@ func (rt *Runtime) Background(f func()) {
 	})
 }
 
-// TimeoutFor is how long a node is waited for at most that is sent so many bytes.
+// TimeoutFor returns the longest wait for the reply to a request that carries the given number of
+// bytes.
 func (rt *Runtime) TimeoutFor(bytes int) time.Duration {
 	return rt.ReplicaTimeout + rt.ReplicaTimeout/4*time.Duration(bytes>>20)
 }
 
-// Await waits for the end of what start starts, which is given up when ctx ends.
-func Await[T, E any](ctx context.Context, start func(done func(T, E)) (giveUp func(why error))) (out T, failure E) {
+// Await turns a callback-style operation into a blocking call. It calls start and returns the
+// values that are passed to done. If ctx ends first, Await cancels the operation and still waits
+// for done.
+func Await[T, E any](ctx context.Context, start func(done func(T, E)) (cancel func(cause error))) (out T, failure E) {
 	ended := make(chan struct{})
-	giveUp := start(func(t T, f E) {
+	cancel := start(func(t T, f E) {
 		out, failure = t, f
 		close(ended)
 	})
 	select {
 	case <-ended:
 	case <-ctx.Done():
-		giveUp(context.Cause(ctx))
+		cancel(context.Cause(ctx))
 		<-ended
 	}
 	return out, failure
 }
 
-// ValueBytes is the bytes of a record's values.
+// ValueBytes returns the total size of the values in r.
 func ValueBytes(r core.Record) (n int) {
 	for i := range r {
 		n += len(r[i].Value.Data)

@@ -7,7 +7,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// asyncTransport is the transport's own form of requests that need no goroutine, or one that starts them.
+// asyncTransport returns t if it implements core.AsyncTransport, and otherwise an adapter for it.
 func asyncTransport(t core.Transport) core.AsyncTransport {
 	if a, ok := t.(core.AsyncTransport); ok {
 		return a
@@ -15,7 +15,7 @@ func asyncTransport(t core.Transport) core.AsyncTransport {
 	return goroutineTransport{t}
 }
 
-// goroutineTransport is a transport with a goroutine for each request.
+// goroutineTransport implements core.AsyncTransport with one goroutine per request.
 type goroutineTransport struct{ core.Transport }
 
 func (g goroutineTransport) StartPut(deadline time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {

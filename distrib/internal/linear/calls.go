@@ -15,29 +15,32 @@ import (
 )
 
 const (
-	// retryDelay is when a node is asked again that has refused a request, or whose answer is lost.
+	// retryDelay is the wait before a request is resent after a rejection or a transport error.
 	retryDelay = 20 * time.Millisecond
-	// maxRefusals is how often in a row a node may refuse a request, where nothing can be decided without it.
+	// maxRefusals is the number of consecutive rejections after which the proposer gives up on an
+	// owner that it needs for a quorum.
 	maxRefusals = 8
 )
 
-// paxosCall is a request to an owner.
+// paxosCall is the current round's request to one owner, including its retries.
 type paxosCall struct {
 	register.Send
 	state       coordinator.State
-	err         error // of the last try
+	err         error // the error of the latest attempt
 	open        bool
-	held        bool // it is not asked yet: others may be enough
+	held        bool // held back, because the other owners may suffice
 	began       time.Time
-	due         time.Time // when it is asked, or asked again
-	outstanding int       // tries without an answer
-	sent        bool      // a try may have reached it
-	preempted   bool      // it has promised a higher ballot
-	// refusals is how many tries it has refused in a row.
+	due         time.Time // when to send or resend the request
+	outstanding int       // attempts without a reply
+	sent        bool      // a failed attempt may have reached the owner
+	preempted   bool      // the owner has promised a higher ballot
+	// refusals counts consecutive rejected attempts.
 	refusals int
 }
 
-// planCalls notes requests. Nodes that are thought to be down are left out, where there are enough without: missing are those.
+// planCalls records the proposer's requests in kp.calls, and queues in w those that are to be sent
+// now. If a quorum is up, it skips the owners that are down and returns their requests as missing.
+// Some queries and accepts go only to a quorum at first, and are held back from the other owners.
 func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []register.Send) {
 	if len(list) == 0 {
 		return nil
@@ -62,7 +65,8 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 	case !all:
 	case r.Kind == register.Query && kp.piggybacked.Zero():
 		held, hedge = kp.c.chooseHeldBack(&kp.group, down, (*peerstats.Peer).ReadP95)
-	case r.Kind == register.Accept && !r.Decided.Zero() && r.Value.Size() <= peerstats.MaxSampleBytes: // all know that the key is linearizable
+	// A value was decided before, so all owners know that the key is linearizable.
+	case r.Kind == register.Accept && !r.Decided.Zero() && r.Value.Size() <= peerstats.MaxSampleBytes:
 		held, hedge = kp.c.chooseHeldBack(&kp.group, down, (*peerstats.Peer).WriteP99)
 		held &^= kp.skipped
 	}
@@ -85,8 +89,9 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 	return missing
 }
 
-// chooseHeldBack has a bit for each seat that need not be asked at first: all but a quorum of those that can be. hedge is how long those asked
-// mostly take, as usual says.
+// chooseHeldBack picks a quorum among the owners that are not in excluded. It returns a bitmask of
+// the remaining such owners, which need not be asked at first. hedge is how long to wait before
+// asking them, based on the latency estimate of the quorum's slowest member.
 func (c *Coordinator) chooseHeldBack(group *register.Group, excluded uint64, estimate func(*peerstats.Peer) time.Duration) (bits uint64, hedge time.Duration) {
 	hedge = peerstats.MinHedgeDelay
 	var buf [2 * ring.MaxReplicas]ring.Replica
@@ -106,7 +111,8 @@ func (c *Coordinator) chooseHeldBack(group *register.Group, excluded uint64, est
 	return bits, min(hedge, peerstats.MaxHedgeDelay)
 }
 
-// sendHeldIfNeeded asks those that were held back, where all others have answered and that was not enough. It forgets them where it was.
+// sendHeldIfNeeded sends the held-back requests if all other calls have ended without completing
+// the round. If the round is complete, it drops them.
 func (kp *keyProposer) sendHeldIfNeeded(w *actions) {
 	if !slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.held }) {
 		return
@@ -124,7 +130,8 @@ func (kp *keyProposer) sendHeldIfNeeded(w *actions) {
 	}
 }
 
-// dropHeld ends the round's requests that were held back. What was decided without them is told to their nodes later.
+// dropHeld discards the held-back requests of the round. If a value was decided without their
+// owners, a later commit sends it to them.
 func (kp *keyProposer) dropHeld() {
 	for i := range kp.calls {
 		call := &kp.calls[i]
@@ -136,13 +143,13 @@ func (kp *keyProposer) dropHeld() {
 		case call.Request.Kind != register.Accept:
 		case kp.decided == call.Request.Ballot:
 			kp.skipped, kp.skippedAccept = kp.skipped|1<<i, call.Request
-		case kp.decided.Zero(): // nor was it told what was decided before
+		case kp.decided.Zero(): // the owner has also missed the piggybacked decision
 			kp.decided = kp.piggybacked
 		}
 	}
 }
 
-// queueSend sends a request that is open, for the first time or again.
+// queueSend queues an open call to be sent or resent.
 func (kp *keyProposer) queueSend(w *actions, call *paxosCall) {
 	call.held = false
 	call.outstanding++
@@ -150,9 +157,9 @@ func (kp *keyProposer) queueSend(w *actions, call *paxosCall) {
 	w.sends = append(w.sends, call.Send)
 }
 
-// downMask has a bit for each seat whose node is thought to be down.
-func (c *Coordinator) downMask(seats []ring.Replica) (bits uint64) {
-	for i, s := range seats {
+// downMask returns a bitmask of the replicas that are marked down.
+func (c *Coordinator) downMask(replicas []ring.Replica) (bits uint64) {
+	for i, s := range replicas {
 		if c.Liveness(s.Node) == core.Down {
 			bits |= 1 << i
 		}
@@ -162,23 +169,25 @@ func (c *Coordinator) downMask(seats []ring.Replica) (bits uint64) {
 
 func (kp *keyProposer) index(node uint64) int { return kp.group.Index(node) }
 
-// timeout is how long the answer to a request is waited for at most.
+// timeout returns the longest wait for the reply to s.
 func (kp *keyProposer) timeout(s register.Send) time.Duration {
 	return kp.c.TimeoutFor(coordinator.ValueBytes(s.Request.Value.Record))
 }
 
-// resendDelay is after what time a request is sent again that was not answered: it may be lost.
+// resendDelay returns how long to wait for a reply before assuming that s was lost and resending
+// it.
 func (kp *keyProposer) resendDelay(s register.Send) time.Duration {
 	limit := kp.timeout(s)
 	return max(limit/4, peerstats.SlowThreshold(kp.c.Peers.Get(s.Node).WriteP99(), kp.p.Size(), limit))
 }
 
-// hasOpenCalls reports whether an answer is waited for. It may be one that nothing depends on: the timer sees to it, so it is under way.
+// hasOpenCalls reports whether any call awaits a reply. Even a call that no operation depends on
+// keeps the proposer active, because the timer must still handle it.
 func (kp *keyProposer) hasOpenCalls() bool {
 	return slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.open })
 }
 
-// send sends requests; one that goes to several nodes is encoded once.
+// send sends requests. It encodes a request only once for all its recipients.
 func (kp *keyProposer) send(list []register.Send) {
 	c := kp.c
 	began := c.Clock.Now()
@@ -207,7 +216,7 @@ func (kp *keyProposer) startCall(s register.Send, began time.Time, body []byte) 
 	})
 }
 
-// handleReply takes the answer of a node.
+// handleReply handles an owner's reply or error.
 func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte, err error) {
 	c := kp.c
 	c.observeRegisterReply(s.Node, began, err)
@@ -215,7 +224,8 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 	if err == nil {
 		reply, err = register.DecodeReply(body)
 	}
-	lagging := reply.Accepted.Compare(s.Request.Decided) < 0 // it could not learn
+	// The owner lacks the value that the request announced as decided.
+	lagging := reply.Accepted.Compare(s.Request.Decided) < 0
 	w := actions{notifyInline: err == nil && s.Node != c.Self}
 	kp.mu.Lock()
 	if kp.ended {
@@ -223,7 +233,7 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 		return
 	}
 	index := kp.index(s.Node)
-	wasSkipped := index >= 0 && kp.skipped&(1<<index) != 0 // it will be told
+	wasSkipped := index >= 0 && kp.skipped&(1<<index) != 0 // the commit will carry the value
 	if piggybacked := s.Request.Decided; err == nil && lagging && !wasSkipped && piggybacked == kp.piggybacked {
 		kp.decided, kp.piggybacked = piggybacked, register.Ballot{}
 	}
@@ -254,7 +264,8 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 	kp.unlockAndRun(&w)
 }
 
-// observeRegisterReply notes what the answer to a request says of a node.
+// observeRegisterReply reports the result of a Paxos request to the failure detector. A timeout
+// counts only if the node has sent no reply since began.
 func (c *Coordinator) observeRegisterReply(node uint64, began time.Time, err error) {
 	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, core.ErrRefused) && c.Peers.Get(node).SilentSince(began) {
 		c.ReportUnresponsive([]uint64{node})
@@ -262,7 +273,7 @@ func (c *Coordinator) observeRegisterReply(node uint64, began time.Time, err err
 	c.ObserveReply(node, err)
 }
 
-// findCall is that of a request, unless another was made since.
+// findCall returns the call for s, or nil if a later request has replaced it.
 func (kp *keyProposer) findCall(s register.Send) *paxosCall {
 	for i := range kp.calls {
 		if kp.calls[i].Send == s {
@@ -272,7 +283,8 @@ func (kp *keyProposer) findCall(s register.Send) *paxosCall {
 	return nil
 }
 
-// handleError takes that a node has not answered a request. Where there is a way to it, it is asked again.
+// handleError handles a request that failed. It schedules a retry, unless the owner is unreachable
+// or a retry is pointless.
 func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 	call := kp.findCall(s)
 	if call == nil || !call.open {
@@ -299,16 +311,17 @@ func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 	call.due = now.Add(retryDelay)
 }
 
-// markMissed notes that an owner did not get a value, or was not told that one is decided: its record may stay behind until it is
-// compared.
+// markMissed marks the key dirty if the lost request s carried a value or a decision. The owner's
+// record may otherwise stay stale.
 func (kp *keyProposer) markMissed(s register.Send) {
 	if s.Request.Kind == register.Accept || !kp.piggybacked.Zero() {
 		kp.c.MarkDirtyAsync(kp.key)
 	}
 }
 
-// worthRetrying reports whether a node that refuses is to be asked again: not where a quorum has answered without it, nor where there is
-// none without those that have refused often enough.
+// worthRetrying reports whether to retry a call that its owner has rejected. It returns false if a
+// quorum has replied without that owner. It also returns false if the owner has reached maxRefusals
+// and no quorum is possible without the owners that have.
 func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
 	answered := func(c *paxosCall) bool {
 		return !c.open && (c.state == coordinator.Acknowledged || c.preempted)
@@ -322,7 +335,7 @@ func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
 	})
 }
 
-// abandonCall ends the wait for an answer.
+// abandonCall stops waiting for a call, and tells the proposer that no reply will come.
 func (kp *keyProposer) abandonCall(w *actions, call *paxosCall) {
 	call.open = false
 	kp.markMissed(call.Send)

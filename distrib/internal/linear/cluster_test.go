@@ -21,7 +21,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// cluster is a cluster of registers in one goroutine and in virtual time: what a seed says happens.
+// cluster simulates coordinators and acceptors on one goroutine in virtual time. A seed determines
+// the whole run.
 type cluster struct {
 	t              testing.TB
 	rng            *rand.Rand
@@ -29,32 +30,32 @@ type cluster struct {
 	order          uint64
 	events         eventQueue
 	view           *ring.View
-	views          map[uint64]*ring.View // of nodes that have another one
+	views          map[uint64]*ring.View // per-node overrides of view
 	nodes          []*node
 	cut            map[[2]uint64]bool
-	loss           int           // of 1000 messages
-	maxDelay       time.Duration // how long a message takes at most
-	steps          int           // requests
+	loss           int           // messages lost or duplicated per 1000
+	maxDelay       time.Duration // the longest message delay
+	steps          int           // Paxos requests sent
 	kinds          map[register.RequestKind]int
-	decisions      int             // decisions that nodes were told
-	commitRequests int             // requests that told them
-	dirty          map[string]bool // keys that were said to be unfinished
-	forwarded      int             // operations
-	bytes          int             // of requests that came to another node, and of their answers
-	confirmReads   bool            // nodes vouch for registers
+	decisions      int             // decisions received in commit requests
+	commitRequests int             // commit requests received
+	dirty          map[string]bool // keys passed to MarkDirty
+	forwarded      int             // operations forwarded
+	bytes          int             // request and reply bytes between different nodes
+	confirmReads   bool            // acceptors return preemption counts, which enables ConfirmRead
 }
 
-// node is a node: what its disk keeps, and while it runs its coordinator.
+// node holds a node's durable state and, while it is running, its coordinator.
 type node struct {
 	s               *cluster
 	id, incarnation uint64
 	states          map[string]register.State
 	data            map[string]core.Record
 	peerStatus      map[uint64]core.Liveness
-	life            *int // of its process; nil: it does not run
+	life            *int // identifies the running process; nil while the node is down
 	c               *Coordinator
-	refuses         error // what it answers to all requests
-	delayResults    bool  // it keeps the results of operations of other nodes
+	refuses         error // if set, the reply to every request
+	delayResults    bool  // queue the results of forwarded operations in held
 	held            []func()
 	preempts        register.PreemptCounters
 }
@@ -84,7 +85,7 @@ func (s *cluster) after(d time.Duration, f func()) {
 	heap.Push(&s.events, event{s.now + max(d, 0), s.order, f})
 }
 
-// run lets happen what is planned, for a time.
+// run executes the events of the next d of virtual time.
 func (s *cluster) run(d time.Duration) {
 	until := s.now + d
 	for len(s.events) > 0 && s.events[0].at <= until {
@@ -95,10 +96,10 @@ func (s *cluster) run(d time.Duration) {
 	s.now = until
 }
 
-// await lets happen what is planned until done.
+// await executes events until done returns true.
 func (s *cluster) await(done func() bool) {
 	for !done() {
-		require.NotEmpty(s.t, s.events, "nothing is to happen any more")
+		require.NotEmpty(s.t, s.events, "no events are left, so the condition can never become true")
 		e := heap.Pop(&s.events).(event)
 		s.now = e.at
 		e.f()
@@ -128,10 +129,10 @@ func (s *cluster) ring(epoch, nodes uint64) *ring.Ring {
 
 func (s *cluster) node(id uint64) *node { return s.nodes[id-1] }
 
-// owners are those of a key, the first in front.
+// owners returns the preference list of key.
 func (s *cluster) owners(key string) (list []*node) {
-	for _, index := range s.view.Replicas(ring.TokenOf([]byte(key))) {
-		list = append(list, s.node(index.Node))
+	for _, owner := range s.view.Replicas(ring.TokenOf([]byte(key))) {
+		list = append(list, s.node(owner.Node))
 	}
 	return list
 }
@@ -167,7 +168,7 @@ func (s *cluster) between(low, high time.Duration) time.Duration {
 	return low + time.Duration(s.rng.Int64N(int64(high-low)))
 }
 
-// do has f called in d if the process lives then.
+// do calls f after d, if the process identified by life is still running.
 func (n *node) do(life *int, d time.Duration, f func()) {
 	n.s.after(d, func() {
 		if n.life == life {
@@ -216,7 +217,8 @@ func (t *virtualTimer) Reset(d time.Duration) bool {
 	return was
 }
 
-// send sends a request of a size to a node, to which it comes so many times: carry answers it there, perhaps later.
+// send delivers the given number of copies of a request to a node. handle runs on that node for
+// each copy, and may reply later.
 func (n *node) send(deadline time.Time, to uint64, size, copies int, handle func(*node, func([]byte, error)), done func([]byte, error)) {
 	s, life, ended := n.s, n.life, false
 	end := func(d time.Duration, reply []byte, err error) {
@@ -262,9 +264,9 @@ func (n *node) send(deadline time.Time, to uint64, size, copies int, handle func
 	}
 }
 
-// StartStep implements core.Registers.
+// StartStep implements core.RegisterTransport.
 func (n *node) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
-	request = slices.Clone(request) // lent
+	request = slices.Clone(request) // the request may be delivered after done has been called
 	n.s.steps++
 	copies := 1
 	if n.s.rng.IntN(1000) < n.s.loss {
@@ -302,9 +304,9 @@ func (n *node) preemptCount(r *register.Request) register.PreemptCount {
 	return register.PreemptCount{Incarnation: n.incarnation, Count: n.preempts.Count(r.Ballot.Node)}
 }
 
-// StartLearn implements core.Registers.
+// StartLearn implements core.RegisterTransport.
 func (n *node) StartLearn(deadline time.Time, to uint64, decisions []byte, done func([]byte, error)) {
-	decisions = slices.Clone(decisions) // lent
+	decisions = slices.Clone(decisions) // the request may be delivered after done has been called
 	n.send(deadline, to, len(decisions), 1, func(m *node, answer func([]byte, error)) { answer(m.learn(decisions)) }, done)
 }
 
@@ -327,7 +329,7 @@ func (n *node) learn(decisions []byte) ([]byte, error) {
 	return register.AppendLagging(nil, lagging), nil
 }
 
-// StartOperate implements core.Registers.
+// StartOperate implements core.RegisterTransport.
 func (n *node) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func([]byte, error)) {
 	n.s.forwarded++
 	n.send(deadline, to, len(operation), 1, func(m *node, answer func([]byte, error)) {
@@ -345,25 +347,25 @@ func (n *node) StartOperate(deadline time.Time, to uint64, key, operation []byte
 	}, done)
 }
 
-// probeTransport is the transport of a node: it is asked for signs of life only.
+// probeTransport is a transport that supports only probes.
 type probeTransport struct {
 	core.Transport
 	n *node
 }
 
 func (p probeTransport) StartPut(time.Time, uint64, *core.PutRequest, func(*core.PutReply, error)) {
-	panic("no eventual write")
+	panic("unexpected eventual write")
 }
 
 func (p probeTransport) StartMerge(time.Time, uint64, *core.MergeRequest, func(error)) {
-	panic("no eventual write")
+	panic("unexpected eventual write")
 }
 
 func (p probeTransport) StartRead(deadline time.Time, to uint64, _ *core.ReadRequest, done func(*core.ReadReply, error)) {
 	p.n.send(deadline, to, 0, 1, func(_ *node, answer func([]byte, error)) { answer(nil, nil) }, func(_ []byte, err error) { done(&core.ReadReply{}, err) })
 }
 
-// opResult is what became of an operation.
+// opResult receives the result of an operation.
 type opResult struct {
 	*Result
 	err  error
@@ -380,18 +382,18 @@ func (r *opResult) outcome(t testing.TB) coordinator.Outcome {
 	return e.Outcome
 }
 
-// begin begins an operation at a node; giveUp ends it.
+// begin starts an operation on the node without waiting for it.
 func (n *node) begin(key string, op register.Operation) (r *opResult, cancel func(error)) {
 	r = &opResult{}
 	began := n.s.now
 	cancel = n.c.StartOperate([]byte(key), op, func(out *Result, err error) {
-		require.False(n.s.t, r.done, "told twice")
+		require.False(n.s.t, r.done, "done was called twice")
 		*r = opResult{out, err, true, n.s.now - began}
 	})
 	return r, cancel
 }
 
-// operate carries an operation out at a node.
+// operate runs an operation on the node to completion.
 func (n *node) operate(key string, op register.Operation) *opResult {
 	r, _ := n.begin(key, op)
 	n.s.await(func() bool { return r.done })
@@ -408,7 +410,7 @@ func casOp(old, v string) register.Operation {
 	return o
 }
 
-var errCanceledByTest = errors.New("given up")
+var errCanceledByTest = errors.New("canceled by the test")
 
 var errLost = errors.New("the connection broke")
 

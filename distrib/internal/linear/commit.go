@@ -6,11 +6,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// commitDelay is how long what was decided waits at most for a next request to tell the owners of it, or to be told together with that
-// of other keys. Until then eventual reads may be stale.
+// commitDelay is the longest delay before the owners are told of a decision. During it, the
+// decision may be piggybacked on the key's next request or batched with those of other keys.
+// Eventual reads may be stale until then.
 const commitDelay = 20 * time.Millisecond
 
-// scheduleCommit has the owners of a key told what was decided, unless they are told by then.
+// scheduleCommit adds kp to the next batch of commits.
 func (c *Coordinator) scheduleCommit(kp *keyProposer) {
 	s := &c.proposers
 	s.mu.Lock()
@@ -25,14 +26,15 @@ func (c *Coordinator) scheduleCommit(kp *keyProposer) {
 	}
 }
 
-// flushCommits tells owners what was decided: the first of it has waited for long enough.
+// flushCommits sends all scheduled commits, batched by node. It runs commitDelay after the first
+// one was scheduled.
 func (c *Coordinator) flushCommits() {
 	s := &c.proposers
 	s.mu.Lock()
 	due := s.pendingCommits
 	s.pendingCommits = nil
 	s.mu.Unlock()
-	c.Work.Add(1) // what is due is counted until it is in list
+	c.Work.Add(1) // the proposers stop counting as work in addCommits
 	defer c.Work.Done()
 	list := commitBatch{byNode: map[uint64][]register.Decision{}, keys: len(due)}
 	for _, kp := range due {
@@ -53,17 +55,19 @@ func (c *Coordinator) flushCommits() {
 	}
 }
 
-// commitBatchBytes is about how many bytes of values are told at once. More would travel in pieces, and have other changes of the store wait.
+// commitBatchBytes is the approximate limit on the values in one commit request. A larger request
+// would be split by the transport, and would delay other writes on the receiver.
 const commitBatchBytes = 32 << 10
 
-// commitBatch are what nodes are to be told.
+// commitBatch collects the decisions to send to each node.
 type commitBatch struct {
-	nodes  []uint64 // in the order in which they came
+	nodes  []uint64 // the keys of byNode in insertion order, for determinism
 	byNode map[uint64][]register.Decision
-	keys   int // of how many at most
+	keys   int // the number of keys in the batch, for preallocation
 }
 
-// addCommits adds what the owners of the key were not told yet.
+// addCommits adds the key's unannounced decision, if there is one, for each of its owners. It
+// includes the value for owners that were not sent the accept.
 func (kp *keyProposer) addCommits(list *commitBatch) {
 	var w actions
 	kp.mu.Lock()
@@ -73,7 +77,8 @@ func (kp *keyProposer) addCommits(list *commitBatch) {
 		for i, s := range kp.group.Replicas {
 			if list.byNode[s.Node] == nil {
 				list.nodes = append(list.nodes, s.Node)
-				list.byNode[s.Node] = make([]register.Decision, 0, list.keys*len(kp.group.Replicas)/max(len(kp.group.Replicas), len(list.nodes))) // of many nodes each holds few
+				// In a large cluster, each node owns only a fraction of the keys.
+				list.byNode[s.Node] = make([]register.Decision, 0, list.keys*len(kp.group.Replicas)/max(len(kp.group.Replicas), len(list.nodes)))
 			}
 			decision := register.Decision{Key: kp.key, Ballot: d}
 			if kp.skipped&(1<<i) != 0 && kp.skippedAccept.Ballot == d {
@@ -86,7 +91,8 @@ func (kp *keyProposer) addCommits(list *commitBatch) {
 	kp.unlockAndRun(&w)
 }
 
-// sendCommits tells a node what is decided. Keys of which it is behind are unfinished.
+// sendCommits sends decisions to a node. It marks a key dirty if the node lacks the decided value
+// or the request fails.
 func (c *Coordinator) sendCommits(node uint64, list []register.Decision) {
 	c.Work.Add(1)
 	began := c.Clock.Now()

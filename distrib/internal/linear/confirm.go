@@ -11,53 +11,60 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// pendingRead is a Get of a key whose proposer rested when it came. What that one knew is the last value as of then, if nobody else had changed the
-// key: a quorum is asked to vouch for that. With one question a node does so for all that wait for it.
+// pendingRead is a get that arrived while the key's proposer was idle. The proposer's cached value
+// was then the latest one, unless another proposer had preempted it. The get completes once a
+// quorum confirms that this had not happened. As with Raft's ReadIndex, one request to a node
+// confirms all reads that are waiting for that node, whatever their keys.
+//
+// The bitmasks are indexed by position in group.
 type pendingRead struct {
 	o        *linearizableOp
 	group    *register.Group
-	state    register.IdleState // as of then
-	self     bool               // this node is one of the quorum
-	eligible uint64             // a bit for each other seat that may vouch
-	asked    uint64             // likewise for each that was asked; vouchers.mu guards it
+	state    register.IdleState // the proposer's state when the get arrived
+	self     bool               // the local node is part of the quorum
+	eligible uint64             // the peers that can confirm
+	asked    uint64             // the peers chosen so far; guarded by confirmerTable.mu
 
-	hedged    atomic.Uint64 // likewise for each that was asked since another one was late
-	confirmed atomic.Uint64 // likewise for each that has vouched; and over
+	hedged    atomic.Uint64 // the peers asked because another one was slow
+	confirmed atomic.Uint64 // the peers that have confirmed, and readFinished
 }
 
-// readFinished is in reading.said once it has ended, or another way was taken. There are at most 2 * ring.MaxReplicas seats, so it is none of theirs.
+// readFinished is set in pendingRead.confirmed once the read has completed or has fallen back to
+// the proposer. A group has at most 2*ring.MaxReplicas members, so no peer uses this bit.
 const readFinished = 1 << 63
 
-// confirmerTable are the other nodes that are asked to vouch.
+// confirmerTable holds the readConfirmer of each peer.
 type confirmerTable struct {
-	mu     sync.Mutex // guards what follows, and the vouchers
+	mu     sync.Mutex // guards byNode and the confirmers in it
 	byNode map[uint64]*readConfirmer
 }
 
-// readConfirmer is one of them.
+// readConfirmer batches the read confirmations that are sent to one peer.
 type readConfirmer struct {
 	c        *Coordinator
 	node     uint64
-	open     []*confirmRequest // that are not answered, the earliest first
-	waiting  []*pendingRead    // for the next one
-	timedOut bool              // no answer came in time: nobody waits for one
-	timer    coordinator.Timer // ends the patience with the earliest
+	open     []*confirmRequest // unanswered requests, oldest first
+	waiting  []*pendingRead    // reads for the next request
+	timedOut bool              // the peer timed out, and new reads avoid it until it replies
+	timer    coordinator.Timer // fires when the oldest request should be hedged
 }
 
-// confirmRequest is asked for many readings.
+// confirmRequest is one ConfirmRead request and the reads that depend on it.
 type confirmRequest struct {
 	sentAt time.Time
 	reads  []*pendingRead
 }
 
-// A node is asked the next question when it has answered one, or askEvery after the last: where it does not come to run for some milliseconds, what
-// came meanwhile would wait for another round trip besides.
+// The next request is sent to a peer when it has answered one, or confirmInterval after the
+// previous one. Without the second rule, a peer that pauses for a few milliseconds would cost the
+// reads that arrive meanwhile an extra round trip.
 const (
 	confirmInterval = time.Millisecond
-	maxOpenConfirms = 16 // open at a time
+	maxOpenConfirms = 16 // the limit on unanswered requests per peer
 )
 
-// newPendingRead returns the reading that the operation can be. nil: its proposer is to carry it out.
+// newPendingRead returns a pendingRead if o is a get that can be served from the idle proposer's
+// state. It returns nil if o must be submitted to the proposer.
 func (o *linearizableOp) newPendingRead(group *register.Group) *pendingRead {
 	if o.op.Kind != register.Get || o.op.AllowUncommitted {
 		return nil
@@ -92,7 +99,9 @@ func (o *linearizableOp) newPendingRead(group *register.Group) *pendingRead {
 	return r
 }
 
-// handleConfirm takes what a node says to a question that was asked for a reading, among others, and then this one; zero: nothing, or not in time.
+// handleConfirm handles a peer's reply, together with the local node's reply that was obtained
+// after it. A zero reply means an error or a timeout. If the read is not confirmed, it falls back
+// to the proposer, unless the peer was only asked as a hedge.
 func (r *pendingRead) handleConfirm(node uint64, reply, own register.ConfirmReply) {
 	self, bit := r.o.c.Self, uint64(1)<<r.group.Index(node)
 	if !r.state.ConfirmedBy(node, reply) || r.self && !r.state.ConfirmedBy(self, own) {
@@ -107,7 +116,8 @@ func (r *pendingRead) handleConfirm(node uint64, reply, own register.ConfirmRepl
 	}
 }
 
-// finish answers the Get, unless something has expired: that must be decided.
+// finish completes the get from the cached value. If part of that value has expired, the get falls
+// back to the proposer, because expiry must be decided by a Paxos round.
 func (r *pendingRead) finish() {
 	o := r.o
 	now := o.c.opts.HLC.Tick()
@@ -126,20 +136,20 @@ func (r *pendingRead) finish() {
 	o.finish(newResult(result), nil)
 }
 
-// confirmRead has the nodes asked that are to vouch for a reading.
+// confirmRead queues r with each peer that is to confirm it.
 func (c *Coordinator) confirmRead(r *pendingRead) {
-	asked := r.asked // others may be added as soon as the first knows of it
+	asked := r.asked // copied, because hedging may add peers as soon as r is queued
 	if self := c.Self; asked == 0 {
 		c.Background(func() { c.sendConfirm(self, func(own register.ConfirmReply) { r.handleConfirm(self, own, own) }) })
 		return
 	}
 	s := &c.confirmers
-	for i, index := range r.group.Replicas {
+	for i, owner := range r.group.Replicas {
 		if asked&(1<<i) == 0 {
 			continue
 		}
 		s.mu.Lock()
-		v := c.confirmer(index.Node)
+		v := c.confirmer(owner.Node)
 		if v.timedOut {
 			if other, _ := r.nextConfirmer(); other != nil {
 				v = other
@@ -147,7 +157,7 @@ func (c *Coordinator) confirmRead(r *pendingRead) {
 		}
 		if v.timedOut {
 			s.mu.Unlock()
-			failConfirms(index.Node, r)
+			failConfirms(owner.Node, r)
 			continue
 		}
 		v.waiting = append(v.waiting, r)
@@ -155,7 +165,7 @@ func (c *Coordinator) confirmRead(r *pendingRead) {
 	}
 }
 
-// confirmer returns a node as one that is asked. vouchers.mu is held.
+// confirmer returns the readConfirmer for node. The caller must hold confirmers.mu.
 func (c *Coordinator) confirmer(node uint64) *readConfirmer {
 	s := &c.confirmers
 	v := s.byNode[node]
@@ -169,7 +179,8 @@ func (c *Coordinator) confirmer(node uint64) *readConfirmer {
 	return v
 }
 
-// maybeSend asks for all that wait, unless it is too early. vouchers.mu is held, and released.
+// maybeSend sends a request for the waiting reads, unless it is too soon after the previous one.
+// The caller must hold confirmers.mu, which maybeSend releases.
 func (v *readConfirmer) maybeSend() {
 	n := len(v.open)
 	if len(v.waiting) > 0 && (n == 0 || n < maxOpenConfirms && v.c.Clock.Now().Sub(v.open[n-1].sentAt) >= confirmInterval) {
@@ -179,7 +190,8 @@ func (v *readConfirmer) maybeSend() {
 	}
 }
 
-// send asks for all that wait. vouchers.mu is held, and released.
+// send sends a request for the waiting reads. The caller must hold confirmers.mu, which send
+// releases.
 func (v *readConfirmer) send() {
 	q := &confirmRequest{sentAt: v.c.Clock.Now(), reads: v.waiting}
 	v.open, v.waiting = append(v.open, q), nil
@@ -190,7 +202,7 @@ func (v *readConfirmer) send() {
 	v.c.sendConfirm(v.node, func(reply register.ConfirmReply) { v.handleReply(q, reply) })
 }
 
-// armTimer sets the timer for when the node is late with the earliest question.
+// armTimer sets the timer to the hedge delay of the oldest open request.
 func (v *readConfirmer) armTimer() {
 	if left := v.untilHedge(); v.timer == nil {
 		v.timer = v.c.Clock.AfterFunc(left, v.onTimer)
@@ -204,7 +216,8 @@ func (v *readConfirmer) untilHedge() time.Duration {
 	return min(max(peerstats.MinHedgeDelay, peerstats.HedgeFactor*estimate), peerstats.MaxHedgeDelay) - v.c.Clock.Now().Sub(v.open[0].sentAt)
 }
 
-// handleReply takes the answer for all that a question was asked for; zero: there is none.
+// handleReply passes the peer's reply to the reads of q. A zero reply means that the request
+// failed.
 func (v *readConfirmer) handleReply(q *confirmRequest, reply register.ConfirmReply) {
 	s := &v.c.confirmers
 	s.mu.Lock()
@@ -233,27 +246,29 @@ func (v *readConfirmer) handleReply(q *confirmRequest, reply register.ConfirmRep
 	})
 }
 
-// failConfirms is that a node vouches for none of a list.
+// failConfirms tells each of the reads that node has not confirmed it.
 func failConfirms(node uint64, list ...*pendingRead) {
 	for _, r := range list {
 		r.handleConfirm(node, register.ConfirmReply{}, register.ConfirmReply{})
 	}
 }
 
-// onTimer has another node asked for what this one is late with, since that takes one question for all. In the end nobody waits for it any more.
+// onTimer hedges the reads that are waiting for a slow peer by asking other peers too. This is
+// cheap, because one request covers all of them. Once the peer's slow threshold has passed, the
+// reads stop waiting for it.
 func (v *readConfirmer) onTimer() {
 	c, s := v.c, &v.c.confirmers
 	s.mu.Lock()
 	switch {
-	case len(v.open) == 0: // it has answered meanwhile
+	case len(v.open) == 0: // the peer replied just in time
 		s.mu.Unlock()
 		return
-	case v.untilHedge() > 0: // likewise, and was asked again
+	case v.untilHedge() > 0: // the peer replied, and a newer request is open
 		v.armTimer()
 		s.mu.Unlock()
 		return
 	}
-	c.Work.Add(1) // the answer that is open may come before the others are asked
+	c.Work.Add(1) // the open request may complete before the hedges are sent
 	defer c.Work.Done()
 	var list []*pendingRead
 	for _, q := range v.open {
@@ -268,7 +283,8 @@ func (v *readConfirmer) onTimer() {
 		failConfirms(v.node, list...)
 		return
 	}
-	ask := []*readConfirmer{v} // who came last may be the last to come
+	// Flush this peer's waiting reads too, because no later read may arrive to do it.
+	ask := []*readConfirmer{v}
 	for _, r := range list {
 		if other, index := r.nextConfirmer(); other != nil {
 			r.hedged.Or(1 << index)
@@ -286,7 +302,8 @@ func (v *readConfirmer) onTimer() {
 	}
 }
 
-// nextConfirmer is one more node that may vouch, and its seat; nil: there is none, or no need. vouchers.mu is held.
+// nextConfirmer chooses one more peer to confirm r, and returns its confirmer and its index in the
+// group. It returns nil if no peer is left or r has finished. The caller must hold confirmers.mu.
 func (r *pendingRead) nextConfirmer() (v *readConfirmer, index int) {
 	for i, s := range r.group.Replicas {
 		if (r.eligible&^r.asked)&(1<<i) == 0 || r.confirmed.Load()&readFinished != 0 {
@@ -300,7 +317,8 @@ func (r *pendingRead) nextConfirmer() (v *readConfirmer, index int) {
 	return nil, 0
 }
 
-// sendConfirm asks a node to vouch for what it has promised to this one.
+// sendConfirm asks a node whether this node's proposers have been preempted there. On an error,
+// done receives a zero reply.
 func (c *Coordinator) sendConfirm(node uint64, done func(register.ConfirmReply)) {
 	began := c.Clock.Now()
 	request := register.Request{Kind: register.ConfirmRead, Ballot: register.Ballot{Node: c.Self, Incarnation: c.opts.Incarnation}}

@@ -15,7 +15,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// TestVouch: with one question for many keys a node vouches for reads of what another one changes, and for none that was taken over.
+// TestConfirmRead checks that one request confirms reads of many keys, and that a read is not
+// confirmed after another proposer has taken its key over.
 func TestConfirmRead(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	s.confirmReads = true
@@ -45,7 +46,7 @@ func TestConfirmRead(t *testing.T) {
 		require.Equal(t, "red", texts(r.Record))
 	}
 	require.Zero(t, s.kinds[register.Query])
-	require.LessOrEqual(t, s.kinds[register.ConfirmRead], len(keys)+4, "one for each from the node itself, and a few from others")
+	require.LessOrEqual(t, s.kinds[register.ConfirmRead], len(keys)+4, "want at most one local request per key, and a few to peers")
 
 	second := s.owners(keys[0])[1]
 	second.peerStatus[first.id] = core.Down
@@ -54,7 +55,7 @@ func TestConfirmRead(t *testing.T) {
 	require.NotZero(t, s.kinds[register.Query]+s.kinds[register.Prepare])
 
 	keys = keys[1:]
-	for _, n := range s.nodes[1:] { // an answer of one of the two is lost, or late
+	for _, n := range s.nodes[1:] { // lose the replies of each peer in turn
 		s.cut[[2]uint64{n.id, first.id}] = true
 		for range 3 {
 			for _, r := range readAll(200 * time.Millisecond) {
@@ -82,7 +83,8 @@ func TestConfirmRead(t *testing.T) {
 	}
 }
 
-// TestVouchBesideLost: who reads while a node owes an answer to others does not wait for that.
+// TestConfirmReadAfterLostReply checks that a new read does not wait for the lost reply to an
+// earlier confirmation.
 func TestConfirmReadAfterLostReply(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	s.confirmReads = true
@@ -113,7 +115,7 @@ func TestConfirmReadAfterLostReply(t *testing.T) {
 	require.Equal(t, "red", texts(lost.Record))
 }
 
-// TestVouchElsewhere: where a node is late to vouch another one does, before the patience with the first is over.
+// TestConfirmReadIsHedged checks that another peer confirms a read before the slow peer times out.
 func TestConfirmReadIsHedged(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	s.confirmReads = true
@@ -128,7 +130,7 @@ func TestConfirmReadIsHedged(t *testing.T) {
 		s.run(peerstats.MaxHedgeDelay + 3*s.maxDelay)
 		require.True(t, r.done)
 		require.Equal(t, "red", texts(r.Record))
-		s.run(peerstats.SlowThreshold(peerstats.InitialEstimate, 0, time.Second)) // nobody waits for it any more
+		s.run(peerstats.SlowThreshold(peerstats.InitialEstimate, 0, time.Second)) // the slow peer times out
 		again, _ := first.begin("k", register.Operation{})
 		s.run(3 * s.maxDelay)
 		require.True(t, again.done)
@@ -139,7 +141,8 @@ func TestConfirmReadIsHedged(t *testing.T) {
 	}
 }
 
-// TestVouchForOthers: a node that holds nothing of a key can read it so too, as when its owners have left it to that one.
+// TestConfirmReadOnNonOwner checks that a proposer on a node that does not own the key can also
+// confirm reads.
 func TestConfirmReadOnNonOwner(t *testing.T) {
 	s := newCluster(t, 1, 4)
 	s.confirmReads = true

@@ -18,8 +18,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
 
-// TestOperateFaults: with messages that are late, lost or come twice, cuts, nodes that are killed, wrong beliefs and new epochs, what
-// clients are told is linearizable; and when all that ends everything goes on.
+// TestOperateFaults checks that histories are linearizable under delayed, lost and duplicated
+// messages, partitions, crashes, wrong liveness information and epoch changes. It also checks that
+// operations succeed again once the faults end.
 func TestOperateFaults(t *testing.T) {
 	seeds := uint64(200)
 	if testing.Short() {
@@ -45,9 +46,10 @@ func TestOperateFaults(t *testing.T) {
 	}
 }
 
-// TestRefusedSteps: an owner that refuses all steps holds nothing up: an operation is carried out without it, or ends soon and names it.
+// TestRefusedSteps checks that an owner that rejects every request blocks nothing. An operation
+// either succeeds without it, or fails quickly with an error that names it.
 func TestRefusedSteps(t *testing.T) {
-	rebuilding := fmt.Errorf("it is being refilled: %w", core.ErrRefused)
+	rebuilding := fmt.Errorf("node is rebuilding: %w", core.ErrRefused)
 	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
 	cut := func(is bool) {
@@ -60,7 +62,7 @@ func TestRefusedSteps(t *testing.T) {
 	owners[0].start()
 	owners[1].refuses = rebuilding
 	r := owners[0].operate("k", register.Operation{})
-	require.NoError(t, r.err, "the value of one owner only is proposed again to the other that answers")
+	require.NoError(t, r.err, "a value that only one owner has must be proposed again to the owner that replies")
 	require.Equal(t, "0", texts(r.Record))
 	require.Less(t, r.took, 100*time.Millisecond)
 
@@ -69,22 +71,23 @@ func TestRefusedSteps(t *testing.T) {
 	r = owners[0].operate("other", putOp("1"))
 	require.Equal(t, coordinator.Failed, r.outcome(t))
 	require.Less(t, r.took, 400*time.Millisecond)
-	require.ErrorContains(t, r.err, fmt.Sprintf("n%d refused: it is being refilled", owners[1].id))
+	require.ErrorContains(t, r.err, fmt.Sprintf("n%d refused: node is rebuilding", owners[1].id))
 	require.ErrorContains(t, r.err, fmt.Sprintf("n%d down", owners[2].id))
 	r, _ = owners[0].begin("other", putOp("2"))
 	s.run(50 * time.Millisecond)
 	owners[1].refuses = nil
 	s.await(func() bool { return r.done })
-	require.NoError(t, r.err, "it refused for a moment")
+	require.NoError(t, r.err, "a brief rejection must be retried")
 }
 
-// TestLostAcceptIsUnknown: what may have been accepted has not FAILED when the patience with the answers ends.
+// TestLostAcceptIsUnknown checks that a write whose accept replies time out is UNKNOWN and not
+// FAILED.
 func TestLostAcceptIsUnknown(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
 	require.NoError(t, owners[0].operate("k", putOp("0")).err)
 	for _, n := range owners {
-		s.cut[[2]uint64{n.id, owners[0].id}] = true // its own answers too
+		s.cut[[2]uint64{n.id, owners[0].id}] = true // including its replies to itself
 	}
 	r := owners[0].operate("k", casOp("0", "1"))
 	require.Equal(t, coordinator.Unknown, r.outcome(t))
@@ -94,7 +97,8 @@ func TestLostAcceptIsUnknown(t *testing.T) {
 	require.Equal(t, "1", texts(got.Record))
 }
 
-// TestLateMismatch: that an earlier try at another node met something else is not the answer while a later one is under way.
+// TestLateMismatch checks that a mismatch from a forwarded attempt is not returned while the local
+// attempt may still succeed.
 func TestLateMismatch(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
@@ -105,7 +109,7 @@ func TestLateMismatch(t *testing.T) {
 	for _, n := range owners[:2] {
 		s.cut[[2]uint64{owners[2].id, n.id}] = true
 	}
-	s.run(200 * time.Millisecond) // until it tries by itself
+	s.run(200 * time.Millisecond) // the forward times out, and the local attempt starts
 	owners[0].held[0]()
 	s.run(50 * time.Millisecond)
 	require.NoError(t, owners[0].operate("k", putOp("1")).err)
@@ -116,7 +120,8 @@ func TestLateMismatch(t *testing.T) {
 	require.Equal(t, "2", texts(r.Record))
 }
 
-// TestClose: a coordinator that ends refuses what other nodes hand in, who carry it out themselves; what was under way ends.
+// TestClose checks that a closed coordinator rejects forwarded operations, and that the forwarding
+// node then executes them itself.
 func TestClose(t *testing.T) {
 	s := newCluster(t, 1, 5)
 	owners := s.owners("k")
@@ -134,7 +139,7 @@ func TestClose(t *testing.T) {
 	require.Less(t, r.took, 100*time.Millisecond)
 }
 
-// faultyCluster is an arena with clients and faults.
+// faultyCluster is a cluster with random clients and faults.
 type faultyCluster struct {
 	*cluster
 	steps         []check.Step
@@ -168,7 +173,7 @@ func (f *faultyCluster) run() {
 	}
 	f.views = map[uint64]*ring.View{}
 	f.cluster.run(6 * time.Second)
-	require.Zero(f.t, f.open, "operations that are not told of")
+	require.Zero(f.t, f.open, "some operations never completed")
 	for _, key := range faultyKeys {
 		r := f.nodes[0].operate(key, register.Operation{})
 		require.NoError(f.t, r.err)
@@ -181,7 +186,7 @@ func (f *faultyCluster) run() {
 	}
 }
 
-// fault makes one after the other.
+// fault injects random faults until healing starts.
 func (f *faultyCluster) fault() {
 	f.after(f.between(10*time.Millisecond, 400*time.Millisecond), func() {
 		if f.healing {
@@ -201,7 +206,7 @@ func (f *faultyCluster) fault() {
 					n.start()
 				}
 			})
-		case 1, 2: // one way, or both
+		case 1, 2: // a one-way or two-way partition
 			f.cut[[2]uint64{n.id, m.id}] = n != m
 			if f.rng.IntN(2) == 0 {
 				f.cut[[2]uint64{m.id, n.id}] = n != m
@@ -212,7 +217,7 @@ func (f *faultyCluster) fault() {
 			})
 		case 3:
 			n.peerStatus[m.id] = []core.Liveness{core.Up, core.Suspect, core.Down}[f.rng.IntN(3)]
-		case 4: // nodes learn of it one after the other
+		case 4: // a new epoch, which the nodes learn at different times
 			f.epoch++
 			v := ring.Steady(f.ring(f.epoch, uint64(len(f.nodes))))
 			for _, n := range f.nodes {
@@ -230,7 +235,7 @@ func (f *faultyCluster) fault() {
 
 var faultyKeys = []string{"a", "b"}
 
-// client does one operation after the other.
+// client issues random operations, one at a time.
 func (f *faultyCluster) client(id int) {
 	last := ""
 	var next func()
@@ -267,7 +272,8 @@ func (f *faultyCluster) client(id int) {
 	next()
 }
 
-// try carries an operation out, again where its outcome is not known, and asks then what became of it.
+// try executes an operation. If the outcome is unknown, it retries, and may finally query the
+// operation's status.
 func (f *faultyCluster) try(s check.Step, o register.Operation, tries int, then func(*opResult)) {
 	f.send(s.Key, o, func(r *opResult) {
 		unknown := r.outcome(f.t) == coordinator.Unknown
@@ -293,7 +299,8 @@ func (f *faultyCluster) try(s check.Step, o register.Operation, tries int, then 
 			})
 		default:
 			if r.outcome(f.t) == coordinator.Failed && o.Retried && !errors.Is(r.err, ErrCancelled) {
-				r.err = &coordinator.Error{Outcome: coordinator.Unknown, NodeName: f.nodes[0].name} // of the first try
+				// The first attempt may still be applied.
+				r.err = &coordinator.Error{Outcome: coordinator.Unknown, NodeName: f.nodes[0].name}
 			}
 			s.Return = int64(f.now)
 			f.record(s, r)
@@ -302,7 +309,7 @@ func (f *faultyCluster) try(s check.Step, o register.Operation, tries int, then 
 	})
 }
 
-// record adds what was told of a step to the history.
+// record adds a step and its result to the history.
 func (f *faultyCluster) record(s check.Step, r *opResult) {
 	switch r.outcome(f.t) {
 	case coordinator.Failed:
@@ -320,7 +327,7 @@ func (f *faultyCluster) record(s check.Step, r *opResult) {
 	f.steps = append(f.steps, s)
 }
 
-// send has some node carry an operation out, as a client would.
+// send sends an operation to a random node, as a client would.
 func (f *faultyCluster) send(key string, o register.Operation, then func(*opResult)) {
 	n := f.nodes[f.rng.IntN(len(f.nodes))]
 	ended := false
@@ -335,7 +342,8 @@ func (f *faultyCluster) send(key string, o register.Operation, then func(*opResu
 		failed = coordinator.Unknown
 	}
 	timeout := f.between(50*time.Millisecond, 1500*time.Millisecond)
-	f.after(timeout+100*time.Millisecond, func() { end(&opResult{err: &coordinator.Error{Outcome: failed, NodeName: n.name}}) }) // the node was killed
+	// The client gives up if the node was killed.
+	f.after(timeout+100*time.Millisecond, func() { end(&opResult{err: &coordinator.Error{Outcome: failed, NodeName: n.name}}) })
 	f.after(f.between(0, time.Millisecond), func() {
 		if n.life == nil {
 			return

@@ -13,18 +13,18 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// canForward reports whether the operation may be handed to another node, which it may once.
+// canForward reports whether the operation may be forwarded. It is forwarded at most once.
 func (o *linearizableOp) canForward() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return !o.localOnly && !o.forwarded && !o.ended
 }
 
-// forwardWithdrawn hands an operation to another node that the proposer of this one has no more.
+// forwardWithdrawn forwards an operation that has been withdrawn from the local proposer.
 func (o *linearizableOp) forwardWithdrawn(to uint64) {
 	o.mu.Lock()
 	o.proposer = nil
-	if o.cancelCause != nil && !o.ended { // it was not with the proposer when its caller went
+	if o.cancelCause != nil && !o.ended { // it was canceled after the withdrawal
 		group := o.c.groupOf(o.token)
 		o.finish(nil, o.failure(o.failureOutcome(), group.Replicas, nil, o.cancelCause))
 		return
@@ -32,7 +32,8 @@ func (o *linearizableOp) forwardWithdrawn(to uint64) {
 	o.forward(to)
 }
 
-// forward asks another node to carry the operation out. o.mu is held, and released.
+// forward asks another node to execute the operation. The caller must hold o.mu, which forward
+// releases.
 func (o *linearizableOp) forward(to uint64) {
 	if o.ended {
 		o.mu.Unlock()
@@ -50,7 +51,8 @@ func (o *linearizableOp) forward(to uint64) {
 	})
 }
 
-// onForwardTimeout has this node carry out what another does not answer, though that one may do so still.
+// onForwardTimeout executes the operation locally because the peer has not replied in time. The
+// peer may still execute it too.
 func (o *linearizableOp) onForwardTimeout(to uint64) {
 	c := o.c
 	o.mu.Lock()
@@ -58,7 +60,7 @@ func (o *linearizableOp) onForwardTimeout(to uint64) {
 		o.mu.Unlock()
 		return
 	}
-	c.Work.Add(1) // o is counted still
+	c.Work.Add(1) // safe, because o has not ended and still counts in Work
 	defer c.Work.Done()
 	o.peerMayApply, o.localOnly = true, true
 	o.mu.Unlock()
@@ -66,7 +68,8 @@ func (o *linearizableOp) onForwardTimeout(to uint64) {
 	o.route()
 }
 
-// handleForwardReply takes what another node says of the operation.
+// handleForwardReply handles the result of a forwarded operation. If the peer did not produce a
+// definite result, the operation is executed locally.
 func (o *linearizableOp) handleForwardReply(to uint64, body []byte, err error) {
 	o.c.ObserveReply(to, err)
 	var r register.Result
@@ -84,7 +87,7 @@ func (o *linearizableOp) handleForwardReply(to uint64, body []byte, err error) {
 	ordered := err == nil && r.Outcome == register.OK
 	switch {
 	case ordered && o.isWrite() && r.Verdict > register.AlreadyApplied && o.proposer != nil:
-		o.mu.Unlock() // the try of this node may still do it
+		o.mu.Unlock() // the peer did not apply the write, but the local attempt still may
 		return
 	case ordered:
 		r.Record = withData(&r, &o.op, o.op.Value.Data)
@@ -94,7 +97,7 @@ func (o *linearizableOp) handleForwardReply(to uint64, body []byte, err error) {
 		group := o.c.groupOf(o.token)
 		o.finish(nil, o.failure(coordinator.Failed, group.Replicas, nil, ErrCancelled))
 		return
-	case !errors.Is(err, core.ErrRefused): // also one that is UNKNOWN
+	case !errors.Is(err, core.ErrRefused): // a lost reply, or an unknown outcome
 		o.peerMayApply = true
 	}
 	o.localOnly = true
@@ -102,8 +105,9 @@ func (o *linearizableOp) handleForwardReply(to uint64, body []byte, err error) {
 	o.route()
 }
 
-// StartForwarded carries out an operation that another node has handed to this one: operation and result are those of
-// core.Registers, and so is done. The operation is given up at deadline.
+// StartForwarded executes an operation that another node has forwarded to this one, and does not
+// forward it again. The encodings and the contract of done are those of
+// core.RegisterTransport.StartOperate. The operation is canceled at deadline.
 func (c *Coordinator) StartForwarded(deadline time.Time, key, operation []byte, done func(result []byte, err error)) {
 	op, err := register.DecodeOperation(operation)
 	if err != nil {
@@ -122,7 +126,8 @@ func (c *Coordinator) StartForwarded(deadline time.Time, key, operation []byte, 
 	o.route()
 }
 
-// encodeForwardedResult is what the node is told that has handed an operation on. It has the bytes of its own value.
+// encodeForwardedResult encodes the reply to the forwarding node. It omits the value that op wrote,
+// because that node already has it.
 func encodeForwardedResult(op *register.Operation, out *Result, err error) (result []byte, failed error) {
 	var e *coordinator.Error
 	switch {
@@ -139,13 +144,14 @@ func encodeForwardedResult(op *register.Operation, out *Result, err error) (resu
 	return nil, fmt.Errorf("%w: %w", err, core.ErrRefused)
 }
 
-// withData is the record of op's result with data as the bytes of the version that this try has written, if any.
+// withData returns r.Record with the value of the version that op has just written, if there is
+// one, replaced by data.
 func withData(r *register.Result, op *register.Operation, data []byte) core.Record {
 	i := slices.IndexFunc(r.Record, func(s distrib.Sibling) bool { return s.Op == op.ID })
 	if op.Kind != register.Put || r.Verdict != register.Done || i < 0 {
 		return r.Record
 	}
-	record := slices.Clone(r.Record) // the proposer keeps it
+	record := slices.Clone(r.Record) // the proposer still uses the original
 	record[i].Value.Data = data
 	return record
 }

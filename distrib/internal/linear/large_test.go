@@ -10,8 +10,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// TestLargeValueMovedOnce counts the bytes that linearizable operations send between nodes, in copies of a large value. A new value goes
-// once to each owner, and a get moves none between them. The old one goes only to a proposer that lacks it.
+// TestLargeValueMovedOnce counts how many copies of a large value are sent between nodes. A new
+// value goes once to each owner, and a get sends none between owners. The old value goes only to a
+// proposer that lacks it.
 func TestLargeValueMovedOnce(t *testing.T) {
 	const size = 1 << 20
 	s := newCluster(t, 1, 3)
@@ -28,9 +29,9 @@ func TestLargeValueMovedOnce(t *testing.T) {
 		s.bytes = 0
 		got := at.operate("k", op)
 		require.NoError(t, got.err, label)
-		s.run(100 * time.Millisecond) // all are told what was decided
+		s.run(100 * time.Millisecond) // let the commits arrive
 		require.InDelta(t, copies, float64(s.bytes)/size, 0.01, label)
-		require.True(t, texts(got.Record) == value, "%s: another value is read", label)
+		require.True(t, texts(got.Record) == value, "%s: read the wrong value", label)
 		for _, n := range owners {
 			require.True(t, n.life == nil || texts(n.data["k"]) == value, "%s: n%d lacks the value", label, n.id)
 		}
@@ -38,20 +39,20 @@ func TestLargeValueMovedOnce(t *testing.T) {
 	moves(2, "the first put: one for each other owner", first, put("a"))
 	moves(2, "the next put", first, put("b"))
 	moves(0, "a get at the proposer", first, get)
-	moves(1, "a get that is handed to it", second, get)
-	moves(3, "a put that is handed to it", second, put("c"))
+	moves(1, "a forwarded get", second, get)
+	moves(3, "a forwarded put", second, put("c"))
 
 	first.kill()
 	first.start()
-	moves(0, "a get by a proposer that has forgotten all", first, get)
-	moves(2, "a put behind it", first, put("d"))
+	moves(0, "a get by a restarted proposer", first, get)
+	moves(2, "a put after that get", first, put("d"))
 	first.kill()
 	first.start()
-	moves(2, "a put by a proposer that has forgotten all", first, put("e"))
+	moves(2, "a put by a restarted proposer", first, put("e"))
 
 	first.kill()
 	moves(1, "a takeover by a put", second, put("f"))
-	moves(1, "a put behind the takeover", second, put("g"))
+	moves(1, "a put after the takeover", second, put("g"))
 	moves(0, "a get by another owner", third, get)
 
 	first.start()

@@ -1,3 +1,53 @@
+// Package linear coordinates linearizable operations. It drives the Paxos proposers of package
+// register with real clocks, timers and messages. Package register describes the protocol and why
+// it is safe.
+//
+//	c := linear.New(rt, linear.Options{Registers: transport, Incarnation: incarnation})
+//	defer c.Close()
+//	result, err := c.Operate(ctx, key, register.Operation{Kind: register.Put, Value: value})
+//
+// All methods of Coordinator are safe for concurrent use. Package coordinator describes the errors.
+//
+// # Overview of a linearizable operation
+//
+// The diagram shows a write that arrives at a node other than the key's first owner:
+//
+//	any node       first owner (proposer)       other owners
+//	    |--- forward ---->|                          |
+//	    |                 |--- prepare ------------->|    unless a promise is cached
+//	    |                 |<-- promise --------------|
+//	    |                 |--- accept -------------->|
+//	    |                 |<-- accepted -------------|
+//	    |<-- result ------|                          |
+//	    |                 |--- commit -------------->|    piggybacked or batched
+//
+// The steps are:
+//
+//  1. The coordinator admits the operation and looks up the key's owners. If no majority is marked
+//     up, it probes the others, and fails if there is still no majority (op.go).
+//  2. It forwards the operation to the first owner that is not down, so that one proposer normally
+//     serves each key. If that node fails or is slow, the coordinator continues locally
+//     (forward.go).
+//  3. A get whose proposer is idle is answered from the cached value, once a quorum confirms that
+//     the proposer has not been preempted (confirm.go).
+//  4. Any other operation is submitted to the key's proposer, which batches waiting operations into
+//     one round (proposer.go). Requests are resent until they time out (calls.go).
+//  5. A preempted proposer backs off. It then retries, or forwards its operations to the node that
+//     preempted it, if that node comes earlier in the preference list.
+//  6. When a quorum has accepted, the callers get their results. The owners learn the decision from
+//     the key's next request or from a batched commit (commit.go).
+//  7. An idle proposer is serialized into a bounded cache (table.go).
+//
+// Invariants:
+//
+//   - A node has at most one proposer per key. A new proposer starts above the ballots of all
+//     evicted ones, so no ballot is used twice.
+//   - An operation is forwarded at most once. If the peer may still execute it, the local attempt
+//     is flagged as a retry, and the register's history prevents a second application.
+//   - A write is reported as Failed only if neither this node nor the peer can still apply it.
+//   - Forwarding, hedging and liveness affect only progress. Safety holds with any number of
+//     competing proposers.
+//   - Locks are taken in this order: keyProposer.mu, linearizableOp.mu, proposerTable.mu.
 package linear
 
 import (
@@ -47,8 +97,8 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	return &Coordinator{Runtime: rt, opts: opts, proposers: newProposerTable(rt.Self, opts.Incarnation)}
 }
 
-// Close refuses the operations that other nodes hand in from now on, and returns when nothing goes on any more. No other
-// operation may begin meanwhile.
+// Close rejects all further forwarded operations, and then waits for all work on the Runtime. The
+// caller must not start an operation concurrently.
 func (c *Coordinator) Close() {
 	c.serving.Lock()
 	c.closed = true
@@ -56,7 +106,8 @@ func (c *Coordinator) Close() {
 	c.Wait()
 }
 
-// beginForwarded counts an operation of another node, unless the coordinator is closed.
+// beginForwarded counts a forwarded operation in Work. It returns false if the coordinator is
+// closed.
 func (c *Coordinator) beginForwarded() bool {
 	c.serving.Lock()
 	defer c.serving.Unlock()

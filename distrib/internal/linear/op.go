@@ -15,10 +15,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Result is a linearizable operation that was ordered: Verdict says what came of it. What Record holds must not be changed.
+// Result is the result of an operation that the register has executed. Verdict tells whether a
+// write was applied. The caller must not modify Record.
 type Result struct {
 	register.Result
-	Context vclock.CausalContext // of Record; of what is register.Uncommitted there is none
+	// Context is the causal context of Record. It is empty if Verdict is register.Uncommitted.
+	Context vclock.CausalContext
 }
 
 func newResult(r register.Result) *Result {
@@ -30,39 +32,44 @@ func newResult(r register.Result) *Result {
 }
 
 var (
-	// ErrCancelled is in an Error that FAILED for good: the change did not happen, and no try of it ever will.
+	// ErrCancelled is wrapped by an error whose Failed outcome is final: neither this attempt nor
+	// any other with the same operation ID will be applied.
 	ErrCancelled = errors.New("it was cancelled, since somebody asked what became of it, or another try of it was refused")
-	// ErrHistoryExpired is in an Error that is UNKNOWN, and stays so: nobody can tell any more.
+	// ErrHistoryExpired is wrapped by an error whose Unknown outcome is final: the register no
+	// longer remembers whether an earlier attempt was applied.
 	ErrHistoryExpired = errors.New("it may have been tried before, and so many changes have been made since that nobody knows whether it was done then")
-	// errStopping is why an operation of another node is not carried out.
+	// errStopping rejects a forwarded operation after Close.
 	errStopping = errors.New("the node is being stopped")
-	// errNoRegisters is why a coordinator carries out no linearizable operation.
+	// errNoRegisters rejects every operation if Options.Registers is nil.
 	errNoRegisters = errors.New("this node asks no registers")
 )
 
-// Operate carries out a linearizable operation. One that ended otherwise is an *Error.
+// Operate executes a linearizable operation. If the operation was admitted but not executed, or its
+// outcome is unknown, the error is a *coordinator.Error.
 func (c *Coordinator) Operate(ctx context.Context, key []byte, op register.Operation) (*Result, error) {
 	return coordinator.Await(ctx, func(done func(*Result, error)) func(error) { return c.StartOperate(key, op, done) })
 }
 
-// StartOperate is Operate without a goroutine that waits: done and giveUp are as with StartPut. Where this node is not the
-// first owner of the key that is up, that one is asked to carry it out.
+// StartOperate is the non-blocking form of Operate. It calls done exactly once, possibly before it
+// returns, and done must not block. Calling cancel ends the wait: done then receives an error that
+// wraps cause, unless the operation has already completed.
 func (c *Coordinator) StartOperate(key []byte, op register.Operation, done func(*Result, error)) (cancel func(cause error)) {
 	return c.startOperate(key, op, fromClient, done)
 }
 
-// StartAdmitted x
+// StartAdmitted is like StartOperate, but skips admission control. It is for a step of a quorum
+// operation that has already been admitted.
 func (c *Coordinator) StartAdmitted(key []byte, op register.Operation, done func(*Result, error)) (cancel func(cause error)) {
 	return c.startOperate(key, op, fromQuorum, done)
 }
 
-// origin is where an operation comes from.
+// origin tells where an operation came from.
 type origin uint8
 
 const (
 	fromClient origin = iota
-	fromPeer          // which has handed it to this one
-	fromQuorum        // it is a part of one that was admitted
+	fromPeer          // forwarded by another node
+	fromQuorum        // part of a quorum operation that is already admitted
 )
 
 func (c *Coordinator) startOperate(key []byte, op register.Operation, from origin, done func(*Result, error)) (cancel func(cause error)) {
@@ -76,31 +83,33 @@ func (c *Coordinator) startOperate(key []byte, op register.Operation, from origi
 	return o.cancel
 }
 
-// linearizableOp is a linearizable operation under way. It is with the proposer of this node, or handed to another node, or both
-// where that one does not answer: a value knows which changes it has, so none is made twice.
+// linearizableOp is a linearizable operation in flight. It is with the local proposer or with a
+// peer, or with both if the peer is slow. The register's history of operation IDs ensures that it
+// is applied at most once.
 type linearizableOp struct {
 	c      *Coordinator
 	key    []byte
 	token  ring.Token
-	op     register.Operation // its ID is what the proposer knows it by
-	id     distrib.OpID       // of the client
+	op     register.Operation // op.ID identifies the operation to the proposer
+	id     distrib.OpID       // the ID that is reported to the client
 	began  distrib.Timestamp
 	from   origin
-	bytes  int // admitted
+	bytes  int // the size counted by admission control
 	notify func(*Result, error)
 
-	mu           sync.Mutex // guards what follows
+	mu           sync.Mutex // guards the fields below
 	ended        bool
-	proposer     *keyProposer      // which has it; nil: none
-	localOnly    bool              // it is not handed on any more
-	forwarded    bool              // it was handed to another node
-	awaitingPeer bool              // whose answer is awaited
-	peerMayApply bool              // another node may have carried it out, or may still
-	cancelCause  error             // of giveUp
-	timer        coordinator.Timer // ends the patience with the other node, or of it; nil: there is none
+	proposer     *keyProposer // the local proposer that has the operation, if any
+	localOnly    bool         // the operation must not be forwarded
+	forwarded    bool         // the operation has been forwarded
+	awaitingPeer bool         // the peer has not replied yet
+	peerMayApply bool         // the peer may have applied the operation, or may still do so
+	cancelCause  error        // set by cancel
+	// The forwarding timeout, or the deadline of a forwarded operation; may be nil.
+	timer coordinator.Timer
 }
 
-// newOp is an operation that can begin.
+// newOp validates and admits an operation.
 func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*linearizableOp, error) {
 	o := &linearizableOp{c: c, key: key, op: op, id: op.ID, from: from, localOnly: from == fromPeer, bytes: len(key) + len(op.Value.Data)}
 	if err := errors.Join(distrib.CheckKey(key), distrib.CheckValue(op.Value.Data)); err != nil {
@@ -116,10 +125,11 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 	case op.Kind == register.OpStatus:
 		return nil, fmt.Errorf("%s %q: the operation has no name", o.verb(), key)
 	default:
-		_, _ = rand.Read(o.op.ID[:]) // it never fails
+		_, _ = rand.Read(o.op.ID[:]) // never fails
 		o.id = o.op.ID
 	}
-	if err := c.opts.HLC.Observe(op.Since); err != nil { // what is done must have a later time
+	// The operation must execute at a timestamp later than Since.
+	if err := c.opts.HLC.Observe(op.Since); err != nil {
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
 	if from != fromQuorum {
@@ -128,7 +138,7 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		}
 	}
 	o.token, o.began = ring.TokenOf(key), c.opts.HLC.Tick()
-	o.op.Value.Data = bytes.Clone(op.Value.Data) // the proposer keeps it
+	o.op.Value.Data = bytes.Clone(op.Value.Data) // the proposer keeps the value
 	if o.isWrite() && !op.Retried && op.Since == 0 {
 		o.op.Since = o.began
 	}
@@ -142,10 +152,10 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 	return o, nil
 }
 
-// isWrite reports whether it may change what the key holds, so that it matters whether it was carried out.
+// isWrite reports whether the operation can change the key, and so can have an unknown outcome.
 func (o *linearizableOp) isWrite() bool { return o.op.Kind == register.Put }
 
-// verb is what the operation is called in errors.
+// verb returns the name of the operation for error messages.
 func (o *linearizableOp) verb() string {
 	switch {
 	case o.op.Kind == register.Get:
@@ -160,14 +170,14 @@ func (o *linearizableOp) verb() string {
 	return "linearizable put"
 }
 
-// groupOf is who holds a token now.
+// groupOf returns the current owners of token.
 func (c *Coordinator) groupOf(token ring.Token) register.Group {
 	view, release := c.View()
 	defer release()
 	return register.Group{Epoch: view.Epoch(), Replicas: view.AppendReplicas(make([]ring.Replica, 0, ring.DefaultReplicas), token)}
 }
 
-// route gives the operation to the first owner that is up. Where too few are thought to be, they are asked first.
+// route dispatches the operation. If no quorum of owners is marked up, it first probes the others.
 func (o *linearizableOp) route() {
 	group := o.c.groupOf(o.token)
 	down := o.c.downMask(group.Replicas)
@@ -178,7 +188,8 @@ func (o *linearizableOp) route() {
 	o.dispatch(&group, down)
 }
 
-// dispatch gives the operation to the first owner that is not down.
+// dispatch forwards the operation to the first owner that is not down. It executes the operation
+// locally if that owner is this node, or if forwarding is no longer allowed.
 func (o *linearizableOp) dispatch(group *register.Group, down uint64) {
 	self := o.c.Self
 	to := self
@@ -196,7 +207,8 @@ func (o *linearizableOp) dispatch(group *register.Group, down uint64) {
 	o.forward(to)
 }
 
-// probeOwners asks the nodes that are thought to be down whether they are, since nothing can be decided without some of them.
+// probeOwners probes the owners that are marked down. It dispatches the operation as soon as a
+// quorum is reachable, and fails it if the probes end without one.
 func (o *linearizableOp) probeOwners(group *register.Group, down uint64) {
 	var mu sync.Mutex // guards down, open and over
 	open, over := 0, false
@@ -232,7 +244,7 @@ func (o *linearizableOp) probeOwners(group *register.Group, down uint64) {
 	}
 }
 
-// failNoQuorum ends the operation: too few owners are up.
+// failNoQuorum ends the operation because too few owners are reachable.
 func (o *linearizableOp) failNoQuorum(group *register.Group, down uint64) {
 	var replicas []coordinator.ReplicaState
 	reachable := "no owner"
@@ -256,7 +268,8 @@ func (o *linearizableOp) failNoQuorum(group *register.Group, down uint64) {
 	o.mu.Unlock()
 }
 
-// failureOutcome is the outcome of an operation that this node did not carry out. o.mu is held.
+// failureOutcome returns the outcome of an operation that the local proposer did not apply. The
+// caller must hold o.mu.
 func (o *linearizableOp) failureOutcome() coordinator.Outcome {
 	if o.isWrite() && (o.peerMayApply || o.awaitingPeer) {
 		return coordinator.Unknown
@@ -264,13 +277,14 @@ func (o *linearizableOp) failureOutcome() coordinator.Outcome {
 	return coordinator.Failed
 }
 
-// executeLocally carries the operation out. o.mu is held, and released.
+// executeLocally executes the operation on this node, by read confirmation if possible. The caller
+// must hold o.mu, which executeLocally releases.
 func (o *linearizableOp) executeLocally(group *register.Group) {
 	if o.ended || o.proposer != nil {
 		o.mu.Unlock()
 		return
 	}
-	o.c.Work.Add(1) // o may end meanwhile
+	o.c.Work.Add(1) // o may end, and stop counting in Work, before this call returns
 	defer o.c.Work.Done()
 	o.mu.Unlock()
 	if r := o.newPendingRead(group); r != nil {
@@ -280,7 +294,7 @@ func (o *linearizableOp) executeLocally(group *register.Group) {
 	o.submit(group)
 }
 
-// submit has the proposer of this node carry the operation out.
+// submit passes the operation to the local proposer of its key.
 func (o *linearizableOp) submit(group *register.Group) {
 	o.mu.Lock()
 	if o.ended || o.proposer != nil {
@@ -291,25 +305,25 @@ func (o *linearizableOp) submit(group *register.Group) {
 		o.op.Retried = true
 	}
 	o.localOnly = o.localOnly || o.forwarded
-	o.c.Work.Add(1) // o may end meanwhile
+	o.c.Work.Add(1) // o may end, and stop counting in Work, before this call returns
 	defer o.c.Work.Done()
-	e := o.c.proposerOf(o.key, o.token, group)
-	o.proposer = e
+	kp := o.c.proposerOf(o.key, o.token, group)
+	o.proposer = kp
 	o.mu.Unlock()
-	e.submit(o, group)
-	e.mu.Lock()
-	o.c.proposers.unpin(e)
-	e.mu.Unlock()
+	kp.submit(o, group)
+	kp.mu.Lock()
+	o.c.proposers.unpin(kp)
+	kp.mu.Unlock()
 }
 
-// canceled reports whether the caller does not wait any more.
+// canceled reports whether the caller has canceled the operation.
 func (o *linearizableOp) canceled() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.cancelCause != nil
 }
 
-// handleCompletion takes what the proposer of this node says of it. Options.Go calls.
+// handleCompletion handles the local proposer's result.
 func (o *linearizableOp) handleCompletion(end *completion) {
 	r := &end.result
 	o.mu.Lock()
@@ -333,7 +347,7 @@ func (o *linearizableOp) handleCompletion(end *completion) {
 	}
 }
 
-// failure is what the caller is told of an operation that is not known to have been ordered.
+// failure returns the error for an operation that failed or has an unknown outcome.
 func (o *linearizableOp) failure(outcome coordinator.Outcome, owners []ring.Replica, replicas []coordinator.ReplicaState, cause error) *coordinator.Error {
 	e := &coordinator.Error{Op: o.verb(), Key: o.key, OpID: o.id, Outcome: outcome, Replicas: replicas, Err: cause, NodeName: o.c.NodeName}
 	var outgoing, incoming int
@@ -350,7 +364,7 @@ func (o *linearizableOp) failure(outcome coordinator.Outcome, owners []ring.Repl
 	return e
 }
 
-// finish tells the caller. o.mu is held, and released.
+// finish reports the result to the caller. The caller must hold o.mu, which finish releases.
 func (o *linearizableOp) finish(out *Result, err error) {
 	o.ended = true
 	if o.timer != nil {
@@ -364,7 +378,8 @@ func (o *linearizableOp) finish(out *Result, err error) {
 	o.c.Work.Done()
 }
 
-// cancel ends the operation for its caller.
+// cancel ends the operation with cause. If the local proposer has the operation, the proposer
+// determines the outcome.
 func (o *linearizableOp) cancel(cause error) {
 	o.mu.Lock()
 	if o.ended {
@@ -372,9 +387,9 @@ func (o *linearizableOp) cancel(cause error) {
 		return
 	}
 	o.cancelCause = cause
-	if e := o.proposer; e != nil {
+	if kp := o.proposer; kp != nil {
 		o.mu.Unlock()
-		e.expire(o)
+		kp.expire(o)
 		return
 	}
 	group := o.c.groupOf(o.token)

@@ -15,14 +15,15 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// TestOperate: what is written is read, at any node; the second change takes one round trip.
+// TestOperate checks that every node reads the latest write, and that a key's second write takes
+// one round trip.
 func TestOperate(t *testing.T) {
 	s := newCluster(t, 1, 5)
 	first := s.owners("k")[0]
 	got := first.operate("k", register.Operation{})
 	require.NoError(t, got.err)
 	require.Empty(t, got.Record)
-	require.Zero(t, s.kinds[register.Prepare]+s.kinds[register.Accept], "what is absent is not written")
+	require.Zero(t, s.kinds[register.Prepare]+s.kinds[register.Accept], "reading an absent key must not write")
 
 	put := first.operate("k", putOp("red"))
 	require.NoError(t, put.err)
@@ -42,7 +43,7 @@ func TestOperate(t *testing.T) {
 		require.NoError(t, swapped.err)
 		require.Equal(t, register.Mismatch, swapped.Verdict)
 	}
-	require.Equal(t, 8, s.forwarded, "to the first owner")
+	require.Equal(t, 8, s.forwarded, "the other nodes must forward to the first owner")
 	s.run(time.Second)
 	for _, n := range s.owners("k") {
 		require.Equal(t, "blue", texts(n.data["k"]))
@@ -60,7 +61,8 @@ func TestOperate(t *testing.T) {
 	}
 }
 
-// TestPromisesLast: a new ballot for one key shows the owners the node's clock, and all its other keys need none.
+// TestPromisesAreReused checks that one fresh ballot, for any key, lets a node keep using its
+// promises for all other keys.
 func TestPromisesAreReused(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	for _, ballots := range []int{50, len(s.nodes), len(s.nodes)} {
@@ -73,8 +75,8 @@ func TestPromisesAreReused(t *testing.T) {
 	}
 }
 
-// TestTurns: of many who swap one value at once those who lose hear of it by turns, also where nobody comes back. Those
-// who come back win soon.
+// TestFailedSwapsAreStaggered checks that the losers of concurrent compare-and-swaps are answered a
+// few at a time, even if none retries. Clients that do retry then succeed after few losses.
 func TestFailedSwapsAreStaggered(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	first := s.owners("k")[0]
@@ -100,10 +102,10 @@ func TestFailedSwapsAreStaggered(t *testing.T) {
 		require.Equal(t, register.Mismatch, r.Verdict)
 		require.Equal(t, "1", texts(r.Record))
 	}
-	require.Less(t, within(all[0].took+releaseFailedAfter/2), 4, "not all at once")
+	require.Less(t, within(all[0].took+releaseFailedAfter/2), 4, "the losers must not all be answered at once")
 
 	losses, ends := 0, 0
-	for range 16 { // each adds one 20 times
+	for range 16 { // each client increments the counter 20 times
 		left := 20
 		var try func(now string)
 		try = func(now string) {
@@ -127,12 +129,13 @@ func TestFailedSwapsAreStaggered(t *testing.T) {
 	got := first.operate("k", register.Operation{})
 	require.NoError(t, got.err)
 	require.Equal(t, strconv.Itoa(1+16*20), texts(got.Record))
-	require.Less(t, losses, 3*16*20, "all but one would lose each time")
+	require.Less(t, losses, 3*16*20, "too many lost swaps; without staggering, all but one lose each round")
 	s.run(time.Second)
 	first.c.Wait()
 }
 
-// TestLearnTogether: what is decided of many keys is told together, and of which an owner is behind that key is unfinished.
+// TestCommitsAreBatched checks that the decisions of many keys share commit requests, and that a
+// key is marked dirty if an owner lacks its value.
 func TestCommitsAreBatched(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	const keys = 3 * register.MaxDecisions
@@ -159,15 +162,17 @@ func TestCommitsAreBatched(t *testing.T) {
 	require.Equal(t, map[string]bool{lagging: true}, s.dirty)
 }
 
-// TestAskQuorum: a read asks as many owners as it needs, and the others where one of these does not answer, or says something else.
+// TestQueryAsksOnlyAQuorum checks that a read asks the remaining owners only if a member of its
+// quorum fails, is slow or disagrees.
 func TestQueryAsksOnlyAQuorum(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
 	self := owners[0].id
-	slices.SortFunc(owners, func(a, b *node) int { return cmp.Compare(a.id-self, b.id-self) }) // as it asks them
+	// The order in which reads ask them.
+	slices.SortFunc(owners, func(a, b *node) int { return cmp.Compare(a.id-self, b.id-self) })
 	read := func(want string) *opResult {
 		t.Helper()
-		s.run(time.Second) // owners are told what was decided
+		s.run(time.Second) // let the commits arrive
 		clear(s.kinds)
 		r := owners[0].operate("k", register.Operation{})
 		require.NoError(t, r.err)
@@ -179,16 +184,16 @@ func TestQueryAsksOnlyAQuorum(t *testing.T) {
 	cut := func(is bool) { s.cut[[2]uint64{owners[0].id, owners[1].id}] = is }
 	require.NoError(t, owners[0].operate("k", putOp("red")).err)
 	asked := 0
-	for i := range 1000 { // it learns how long answers take
+	for i := range 1000 { // let the latency estimates converge
 		read("red")
 		asked += s.kinds[register.Query]
 		require.True(t, i > 100 || asked == 2*(i+1))
 	}
-	require.Less(t, asked, 2100, "it hedges one in twenty")
+	require.Less(t, asked, 2100, "at most one read in 20 may be hedged")
 	estimate := owners[0].c.Peers.Get(owners[1].id).ReadP95()
 	require.Less(t, estimate, 5*time.Millisecond)
 
-	owners[1].refuses = fmt.Errorf("for a test: %w", core.ErrRefused)
+	owners[1].refuses = fmt.Errorf("injected failure: %w", core.ErrRefused)
 	require.Less(t, read("red").took, 10*time.Millisecond)
 	require.Equal(t, 3, s.kinds[register.Query])
 	owners[1].refuses = nil
@@ -196,15 +201,16 @@ func TestQueryAsksOnlyAQuorum(t *testing.T) {
 	cut(true)
 	took := read("red").took
 	require.Greater(t, took, estimate)
-	require.Less(t, took, 15*time.Millisecond, "long before it is asked again")
+	require.Less(t, took, 15*time.Millisecond, "the hedge must come long before the resend")
 	require.NoError(t, owners[0].operate("k", putOp("blue")).err)
 	cut(false)
-	s.run(time.Second) // the key is unfinished, and nobody compares it here
+	s.run(time.Second) // the key is dirty, but this test runs no anti-entropy
 	read("blue")
 	require.Equal(t, 3, s.kinds[register.Query], "the second owner has an older value")
 }
 
-// TestLateAccept: an owner that gets a value after it was told that this is decided holds it as decided, or the key is compared.
+// TestLateAccept checks that if an accept arrives after its commit, either the owner still learns
+// the value or the key is marked dirty.
 func TestLateAccept(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	s.maxDelay = 40 * time.Millisecond
@@ -224,7 +230,7 @@ func TestLateAccept(t *testing.T) {
 	require.Less(t, len(s.dirty), 100)
 }
 
-// TestFold: operations that wait go with the next round.
+// TestOperationsShareRounds checks that all waiting operations join the next round.
 func TestOperationsShareRounds(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	first := s.owners("k")[0]
@@ -241,7 +247,8 @@ func TestOperationsShareRounds(t *testing.T) {
 	require.LessOrEqual(t, s.kinds[register.Accept], 2*3)
 }
 
-// TestOperateInMinority: an operation fails at once where too few owners are up, and says who is, and who is down.
+// TestOperateInMinority checks that an operation fails immediately without a majority, and that the
+// error lists the reachable and the down owners.
 func TestOperateInMinority(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
@@ -256,13 +263,14 @@ func TestOperateInMinority(t *testing.T) {
 	require.ErrorContains(t, r.err, fmt.Sprintf("only n%d can be reached", owners[0].id))
 	require.ErrorContains(t, r.err, fmt.Sprintf("n%d down; n%d down", owners[1].id, owners[2].id))
 	require.Zero(t, s.kinds[register.Prepare])
-	owners[1].start() // and nobody has heard of it
+	owners[1].start() // it is still marked down, so only a probe finds it
 	s.run(time.Second)
 	r = owners[0].operate("k", putOp("v"))
 	require.NoError(t, r.err)
 }
 
-// TestFirstOwnerKilled: the next one takes over, and what was under way ends soon, done once.
+// TestFirstOwnerKilled checks that another node takes over quickly, and applies the in-flight
+// operation once.
 func TestFirstOwnerKilled(t *testing.T) {
 	s := newCluster(t, 1, 5)
 	owners := s.owners("k")
@@ -279,7 +287,8 @@ func TestFirstOwnerKilled(t *testing.T) {
 	require.Equal(t, "1", texts(got.Record))
 }
 
-// TestFirstOwnerHangs: another node carries out what it does not answer.
+// TestFirstOwnerHangs checks that the forwarding node executes an operation that the first owner
+// does not answer.
 func TestFirstOwnerHangs(t *testing.T) {
 	s := newCluster(t, 1, 5)
 	owners := s.owners("k")
@@ -293,7 +302,8 @@ func TestFirstOwnerHangs(t *testing.T) {
 	require.Less(t, r.took, time.Second)
 }
 
-// TestDuel: two proposers do not beat each other for ever, and the one that is not the first leaves operations to the other.
+// TestDuelingProposers checks that two competing proposers make progress, and that the later owner
+// forwards its operations to the first.
 func TestDuelingProposers(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	owners := s.owners("k")
@@ -316,7 +326,8 @@ func TestDuelingProposers(t *testing.T) {
 	require.NotZero(t, s.forwarded)
 }
 
-// TestOperateGivenUp: an operation that its caller gives up has FAILED where nothing was proposed, else it is UNKNOWN.
+// TestOperateCanceled checks that a canceled write is FAILED if it was never proposed, and UNKNOWN
+// otherwise.
 func TestOperateCanceled(t *testing.T) {
 	s := newCluster(t, 1, 3)
 	owners := s.owners("k")

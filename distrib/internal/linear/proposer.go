@@ -14,73 +14,79 @@ import (
 )
 
 const (
-	// maxBackoff bounds how long a proposer waits that was beaten.
+	// maxBackoff is the longest wait of a preempted proposer.
 	maxBackoff = 100 * time.Millisecond
-	// releaseFailedAfter is how long the next who has lost a compare-and-swap waits for one who was told before to come back: more than a
-	// client needs for that, mostly.
+	// releaseFailedAfter is how long to wait for a client that lost a compare-and-swap to retry,
+	// before more losers are told that they lost. It is longer than a typical client's turnaround.
 	releaseFailedAfter = 2 * time.Millisecond
 )
 
-// keyProposer is the proposer of a key, and what is under way for it. No goroutine belongs to it: who brings an operation or an
-// answer, and the timer, step it on and send what is to be sent next.
+// keyProposer drives the register.Proposer of one key. It has no goroutine of its own. The
+// goroutine that submits an operation, delivers a reply or fires the timer advances it and sends
+// the next requests.
 type keyProposer struct {
 	c     *Coordinator
 	key   []byte
 	token ring.Token
 
-	pins int // guarded by proposers.mu; with the last one it ends
+	pins int // guarded by proposerTable.mu; the last unpin retires the proposer
 
-	// inLocalCall is that whoever brought something carries out a request to this node. It may be answered at once and lead to the next
-	// one, which is left to another goroutine: the stack would grow with each.
+	// inLocalCall is set during a request to the local acceptor. That request may be answered
+	// synchronously and trigger the next one, which then moves to another goroutine so that the
+	// stack stays bounded.
 	inLocalCall atomic.Bool
 
-	mu              sync.Mutex // guards what follows; it may be taken before that of an operating, and not behind it
-	ended           bool       // what comes now concerns nobody any more
-	p               *register.Proposer
-	idleState       []byte // of AppendRest, while it has heard nothing since; nil: it has
-	group           register.Group
-	ops             map[distrib.OpID]*linearizableOp // that p has
-	duplicates      []*linearizableOp                // whose ids p has already
-	calls           []paxosCall                      // of the round, by seat
-	active          bool                             // it pins itself: something is under way
-	decided         register.Ballot                  // of which the owners were not told; zero: none
-	piggybacked     register.Ballot                  // of which the requests of the round are the first to tell
-	commitScheduled bool                             // they will be
-	skipped         uint64                           // a bit for each seat that was not asked to take lesson, since others were enough
+	// mu guards the fields below. It must be acquired before linearizableOp.mu.
+	mu         sync.Mutex
+	ended      bool // retired; later replies are ignored
+	p          *register.Proposer
+	idleState  []byte // cached result of p.AppendIdleState; nil if p has changed since
+	group      register.Group
+	ops        map[distrib.OpID]*linearizableOp // the operations submitted to p
+	duplicates []*linearizableOp                // waiting for an operation with the same ID to leave ops
+	calls      []paxosCall                      // the current round's calls, indexed like group
+	active     bool                             // the proposer has work in flight and pins itself
+	// A decision that some owners have not been told of, or zero.
+	decided register.Ballot
+	// The decision that the current round is the first to announce.
+	piggybacked     register.Ballot
+	commitScheduled bool   // listed in proposerTable.pendingCommits
+	skipped         uint64 // bitmask of the owners that were not sent skippedAccept
 	skippedAccept   *register.Request
-	preemptedBy     register.Ballot // who has beaten p
-	retryAt         time.Time       // when to go on; zero: it is not beaten
-	releaseAt       time.Time       // when the next losers are told; zero: there are none, or something is under way
+	preemptedBy     register.Ballot // the ballot that preempted p
+	retryAt         time.Time       // the end of the backoff; zero unless p is preempted
+	releaseAt       time.Time       // when to call p.ReleaseFailed; zero if that is not needed
 	timer           coordinator.Timer
-	timerAt         time.Time // when timer fires; zero: it does not
+	timerAt         time.Time // when timer fires; zero if it is not armed
 }
 
-// mutable is the proposer, which is about to hear something.
+// mutable returns the proposer for a call that changes it, and invalidates idleState.
 func (kp *keyProposer) mutable() *register.Proposer {
 	kp.idleState = nil
 	return kp.p
 }
 
-// actions is what is to be done when the lock is released.
+// actions collects the work to do after keyProposer.mu has been released.
 type actions struct {
 	sends        []register.Send
 	completions  []completion
-	forwards     []*linearizableOp // to be handed to node
+	forwards     []*linearizableOp // operations to forward to forwardTo
 	forwardTo    uint64
-	unresponsive []uint64 // nodes that have not answered in time
-	// apart: whoever does it has come from elsewhere, so callers may hear from it of their ends. Else it may be one of them.
+	unresponsive []uint64 // nodes whose replies timed out
+	// notifyInline is set if the goroutine is delivering a peer's reply, so it may run the callers'
+	// callbacks itself. Any other goroutine may be one of those callers.
 	notifyInline bool
 }
 
-// completion is what a proposer says of an operation.
+// completion is the proposer's result for one operation.
 type completion struct {
 	*linearizableOp
 	result   register.Result
 	owners   []ring.Replica
-	replicas []coordinator.ReplicaState // where it is not OK
+	replicas []coordinator.ReplicaState // set only if the outcome is not OK
 }
 
-// submit takes an operation, of a view that has group.
+// submit passes an operation to the proposer. group is the key's owners as the operation saw them.
 func (kp *keyProposer) submit(o *linearizableOp, group *register.Group) {
 	var w actions
 	kp.mu.Lock()
@@ -99,10 +105,11 @@ func (kp *keyProposer) submit(o *linearizableOp, group *register.Group) {
 	kp.unlockAndRun(&w)
 }
 
-// updateGroup takes a newer view of the key.
+// updateGroup switches the proposer to group if that has a newer epoch.
 func (kp *keyProposer) updateGroup(w *actions, now distrib.Timestamp, group *register.Group) {
 	if group.Epoch > kp.group.Epoch {
-		if kp.skipped != 0 { // by seats of before
+		// The bitmask refers to the old group, so leave the skipped owners to anti-entropy.
+		if kp.skipped != 0 {
 			kp.c.MarkDirtyAsync(kp.key)
 			kp.skipped, kp.skippedAccept = 0, nil
 		}
@@ -111,7 +118,7 @@ func (kp *keyProposer) updateGroup(w *actions, now distrib.Timestamp, group *reg
 	}
 }
 
-// expire ends an operation that its caller has given up.
+// expire ends an operation that its caller has canceled.
 func (kp *keyProposer) expire(o *linearizableOp) {
 	var w actions
 	kp.mu.Lock()
@@ -124,7 +131,7 @@ func (kp *keyProposer) expire(o *linearizableOp) {
 	kp.unlockAndRun(&w)
 }
 
-// applyEffects notes what the proposer asks for.
+// applyEffects records the proposer's effects in kp and w.
 func (kp *keyProposer) applyEffects(w *actions, now distrib.Timestamp, f register.Effects) {
 	if !f.Decided.Zero() {
 		kp.decided = f.Decided
@@ -152,7 +159,8 @@ func (kp *keyProposer) applyEffects(w *actions, now distrib.Timestamp, f registe
 	}
 }
 
-// removeOp is that the proposer has an operation no more. Another of its id may begin.
+// removeOp forgets an operation that has left the proposer, and submits a waiting duplicate if
+// there is one.
 func (kp *keyProposer) removeOp(w *actions, now distrib.Timestamp, id distrib.OpID) {
 	delete(kp.ops, id)
 	if i := slices.IndexFunc(kp.duplicates, func(o *linearizableOp) bool { return o.op.ID == id }); i >= 0 {
@@ -163,18 +171,19 @@ func (kp *keyProposer) removeOp(w *actions, now distrib.Timestamp, id distrib.Op
 	}
 }
 
-// backoff is how long to wait for who has beaten the proposer: about a round trip at first.
+// backoff returns how long to wait after a preemption. It starts at about one round trip to the
+// competing node and doubles with each attempt, with jitter.
 func (kp *keyProposer) backoff(b *register.Preempted) time.Duration {
 	by := b.By.Node
 	if b.Attempt <= 2 && by != 0 && (by == kp.c.Self || kp.c.Liveness(by) == core.Down) {
-		return 0 // nobody is at work there
+		return 0 // the ballot belongs to a proposer that is no longer running
 	}
 	trip := min(max(kp.c.Peers.Get(by).WriteP99(), time.Millisecond), 25*time.Millisecond)
 	most := min(trip<<min(b.Attempt, 7), maxBackoff)
 	return most/2 + kp.c.proposers.jitter(most/2)
 }
 
-// replicaStates are what became of the requests of the last round.
+// replicaStates returns the results of the latest round's requests, for error messages.
 func (kp *keyProposer) replicaStates() (list []coordinator.ReplicaState) {
 	for i := range kp.calls {
 		if c := &kp.calls[i]; c.Request != nil {
@@ -184,7 +193,8 @@ func (kp *keyProposer) replicaStates() (list []coordinator.ReplicaState) {
 	return list
 }
 
-// unlockAndRun sees to the timer and to what follows from being idle or not, releases kp.mu, and does what is to be done.
+// unlockAndRun ends one step of the proposer. It schedules a commit if the proposer is idle,
+// updates the self-pin and the timer, releases kp.mu and performs the actions in w.
 func (kp *keyProposer) unlockAndRun(w *actions) {
 	c := kp.c
 	kp.sendHeldIfNeeded(w)
@@ -217,7 +227,7 @@ func (kp *keyProposer) unlockAndRun(w *actions) {
 	kp.run(w)
 }
 
-// armTimer sets the timer to what comes next.
+// armTimer sets the timer to the earliest of retryAt, releaseAt and the due times of open calls.
 func (kp *keyProposer) armTimer() {
 	next := kp.retryAt
 	if next.IsZero() || !kp.releaseAt.IsZero() && kp.releaseAt.Before(next) {
@@ -234,7 +244,7 @@ func (kp *keyProposer) armTimer() {
 	case next.IsZero():
 		kp.timerAt = next
 		kp.timer.Stop()
-	case !kp.timerAt.IsZero() && !next.Before(kp.timerAt): // it wakes in time
+	case !kp.timerAt.IsZero() && !next.Before(kp.timerAt): // the timer fires early enough
 	case kp.timer == nil:
 		kp.timerAt, kp.timer = next, clock.AfterFunc(next.Sub(clock.Now()), kp.onTimer)
 	default:
@@ -243,7 +253,7 @@ func (kp *keyProposer) armTimer() {
 	}
 }
 
-// run sends requests, and tells of ends.
+// run performs the actions in w. The caller must not hold kp.mu.
 func (kp *keyProposer) run(w *actions) {
 	c := kp.c
 	if len(w.sends) > 0 {
@@ -266,7 +276,8 @@ func notifyAll(ends []completion) {
 	}
 }
 
-// onTimer is what the timer does.
+// onTimer sends, resends or abandons calls that are due. It also ends a backoff and releases failed
+// compare-and-swaps.
 func (kp *keyProposer) onTimer() {
 	var w actions
 	var lost []register.Send
@@ -306,7 +317,9 @@ func (kp *keyProposer) onTimer() {
 	kp.unlockAndRun(&w)
 }
 
-// recordUnanswered notes who has not answered: the node of a call that is made again, or all others, where one is made that was held back.
+// recordUnanswered samples the latency of owners that have not replied when the call again is due.
+// If again is a query being resent, that is its own owner. If again is a held-back accept, it is
+// every peer that was sent the accept and has not replied.
 func (kp *keyProposer) recordUnanswered(again *paxosCall, now time.Time) {
 	for i := range kp.calls {
 		call := &kp.calls[i]
@@ -317,7 +330,8 @@ func (kp *keyProposer) recordUnanswered(again *paxosCall, now time.Time) {
 	}
 }
 
-// resumeAfterBackoff goes on after the proposer was beaten: it tries again, or leaves the operations to who has beaten it.
+// resumeAfterBackoff retries after a preemption. If the competing node takes precedence, it first
+// forwards to that node all operations that can safely be withdrawn.
 func (kp *keyProposer) resumeAfterBackoff(w *actions) {
 	kp.retryAt = time.Time{}
 	now := kp.c.opts.HLC.Tick()
@@ -342,7 +356,9 @@ func (kp *keyProposer) resumeAfterBackoff(w *actions) {
 	}
 }
 
-// shouldYieldTo reports whether operations are left to a node: one that comes before this one among the owners.
+// shouldYieldTo reports whether to forward operations to node to. The node must be an owner that is
+// not down and precedes this node in the preference list, and some operation must still be allowed
+// to be forwarded.
 func (kp *keyProposer) shouldYieldTo(to uint64) bool {
 	other, mine := kp.index(to), kp.index(kp.c.Self)
 	if other < 0 || to == kp.c.Self || mine >= 0 && mine < other || kp.c.Liveness(to) == core.Down {

@@ -12,32 +12,35 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// proposerTable are those that this node has for keys. What many of those know that are idle is kept: who has changed a key last needs but one
-// round trip for the next change, and none to read it but a question that serves many.
+// proposerTable holds this node's proposers. It caches idle ones in serialized form. With a cached
+// proposer, a write takes one round trip and a read needs only a batched confirmation.
 type proposerTable struct {
-	mu          sync.Mutex // guards what follows; it may be taken with that of a proposing held, and not the other way about
+	// Mu guards the fields below. It may be acquired while a keyProposer.mu is held, but not the
+	// reverse.
+	mu          sync.Mutex
 	active      map[string]*keyProposer
-	idle        map[string]idleProposer // of keys that have none
-	bytes       int64                   // of rests
-	evictedTime distrib.Timestamp       // the highest time of those that were dropped
+	idle        map[string]idleProposer // keys without an active proposer
+	bytes       int64                   // total size of idle
+	evictedTime distrib.Timestamp       // the highest ballot time of any evicted proposer
 	rng         *rand.Rand
-	lastID      uint64 // given to operations without one
+	lastID      uint64 // counter for nextLocalID
 
-	pendingCommits []*keyProposer    // of which the owners are to be told what was decided
-	timer          coordinator.Timer // of the first; nil: never set
+	pendingCommits []*keyProposer    // proposers with a decision to announce
+	timer          coordinator.Timer // flushes pendingCommits; nil until first used
 }
 
-// idleProposer is what an idle proposer has left.
+// idleProposer is the serialized form of an idle proposer.
 type idleProposer struct {
-	last  distrib.Timestamp // how high it went
-	state []byte            // of register.AppendRest
+	last  distrib.Timestamp // the highest ballot time that it used or saw
+	state []byte            // from register.Proposer.AppendIdleState
 }
 
 func newProposerTable(self, incarnation uint64) proposerTable {
 	return proposerTable{active: map[string]*keyProposer{}, idle: map[string]idleProposer{}, rng: rand.New(rand.NewPCG(self, incarnation))}
 }
 
-// proposerOf returns the proposer of a key, pinned until unpin.
+// proposerOf returns the pinned proposer of key, restoring or creating it if necessary. The caller
+// must unpin it.
 func (c *Coordinator) proposerOf(key []byte, token ring.Token, group *register.Group) *keyProposer {
 	s := &c.proposers
 	s.mu.Lock()
@@ -59,7 +62,8 @@ func (c *Coordinator) proposerOf(key []byte, token ring.Token, group *register.G
 	return kp
 }
 
-// idleState is what is known of a key, unless there is nothing, or its proposer is at work.
+// idleState returns the state of the key's proposer. ok is false if there is no proposer or it is
+// busy.
 func (s *proposerTable) idleState(key []byte) (k register.IdleState, ok bool) {
 	s.mu.Lock()
 	kp, encoded := s.active[string(key)], s.idle[string(key)].state
@@ -81,19 +85,20 @@ func (s *proposerTable) idleState(key []byte) (k register.IdleState, ok bool) {
 	return register.PeekIdleState(kp.idleState), true
 }
 
-// pin keeps a proposer that is pinned already.
+// pin adds a pin to a proposer that is already pinned.
 func (s *proposerTable) pin(kp *keyProposer) {
 	s.mu.Lock()
 	kp.pins++
 	s.mu.Unlock()
 }
 
-// unpin ends a pin, and with the last one the proposer, which is idle then: what it knows is kept. kp.mu is held.
+// unpin removes a pin. The last unpin moves the proposer to the idle cache, and evicts entries if
+// the cache is over its limits. The caller must hold kp.mu.
 func (s *proposerTable) unpin(kp *keyProposer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if kp.pins == 1 && kp.idleState == nil {
-		s.mu.Unlock() // a value may be long
+		s.mu.Unlock() // encoding a large value takes too long to hold the table's lock
 		kp.idleState = kp.p.AppendIdleState(nil)
 		s.mu.Lock()
 	}
@@ -106,7 +111,7 @@ func (s *proposerTable) unpin(kp *keyProposer) {
 	s.idle[key] = idleProposer{kp.p.LastTime(), kp.idleState}
 	s.bytes += int64(len(key) + len(kp.idleState))
 	limits := &kp.c.opts
-	for key, r := range s.idle { // any
+	for key, r := range s.idle { // map order gives random eviction
 		if len(s.idle) <= limits.MaxIdleProposers && s.bytes <= limits.MaxIdleProposerBytes {
 			break
 		}
@@ -115,13 +120,14 @@ func (s *proposerTable) unpin(kp *keyProposer) {
 	}
 }
 
-// removeIdle drops what a proposer has left. s.mu is held.
+// removeIdle removes an entry from the idle cache. The caller must hold s.mu.
 func (s *proposerTable) removeIdle(key string, r idleProposer) {
 	delete(s.idle, key)
 	s.bytes -= int64(len(key) + len(r.state))
 }
 
-// nextLocalID is one for an operation of this node that needs none elsewhere.
+// nextLocalID returns an operation ID that is unique only within this coordinator. That is enough
+// for a get.
 func (s *proposerTable) nextLocalID() (id distrib.OpID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,7 +138,7 @@ func (s *proposerTable) nextLocalID() (id distrib.OpID) {
 	return id
 }
 
-// jitter is a random duration below d.
+// jitter returns a random duration in [0, d).
 func (s *proposerTable) jitter(d time.Duration) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,3 +1,13 @@
+// Package peerstats estimates the latency of each node. Coordinators use the estimates to choose
+// replicas for reads, to time hedged requests and to decide when a replica is too slow.
+//
+//	var table peerstats.Table
+//	peer := table.Get(node)
+//	slowAfter := peerstats.SlowThreshold(peer.WriteP99(), len(value), timeout)
+//	peer.RecordWrite(began, time.Now())
+//
+// The estimates affect only performance, never safety, so concurrent updates may drop samples. All
+// types are safe for concurrent use.
 package peerstats
 
 import (
@@ -12,35 +22,42 @@ import (
 )
 
 const (
-	// minSlowThreshold is the least time after which a node counts as slow, and patienceFactor how many times its own 99th
-	// percentile.
+	// A request is slow after slowThresholdFactor times the node's p99 latency, but never before
+	// minSlowThreshold.
 	minSlowThreshold    = 20 * time.Millisecond
 	slowThresholdFactor = 4
-	// MinHedgeDelay is the least time after which a read is hedged: a timer is hardly finer.
+	// MinHedgeDelay is the shortest delay before a read is hedged. Timers are not much more
+	// precise.
 	MinHedgeDelay = time.Millisecond
-	// HedgeFactor is after how many times the 95th percentile of the slowest node that is asked. With one, where all nodes are busy
-	// each 20th read asks a second time, which costs 4 % of what they can do.
+	// HedgeFactor is the hedge delay as a multiple of the p95 read latency of the slowest node that
+	// was asked. A factor of 1 would hedge one read in 20, even when all nodes are equally busy.
 	HedgeFactor = 2
-	// MaxHedgeDelay is the most: what a node took that could not be reached says nothing of those that can. The budget bounds what it costs.
+	// MaxHedgeDelay is the longest delay before a read is hedged. The estimate of a node that was
+	// unreachable can be very large, and must not postpone the hedge to a healthy node.
 	MaxHedgeDelay = 50 * time.Millisecond
-	// A node is slow for reads whose 95th percentile is above slowLeast, and above slowFactor times that of the quickest.
+	// SortForReads moves a node to the end if its p95 read latency exceeds both slowReaderFloor and
+	// slowReaderFactor times that of the fastest peer.
 	slowReaderFactor = 4
 	slowReaderFloor  = 10 * time.Millisecond
-	// reverseEvery is one read in how many that may ask a slow node: fewer than the 99th percentile shows.
+	// SortForReads reverses the order of the peers once in reverseEvery calls. That is less than 1%
+	// of reads, so a slow node does not raise the p99 latency.
 	reverseEvery = 128
-	// minReadSamples is after how many the percentile of a node is its own, and not the first guess.
+	// minReadSamples is the number of reads after which a node's estimate no longer depends on
+	// InitialEstimate.
 	minReadSamples = 1000
-	// transferTimePerByte is for how much longer a value may take, at 50 MB/s.
+	// transferTimePerByte is the extra time allowed for large values. It corresponds to 50 MB/s.
 	transferTimePerByte = 20 * time.Nanosecond
-	// MaxSampleBytes is the longest value whose time says something of the node.
+	// MaxSampleBytes is the size of the largest value whose request should be sampled. For larger
+	// values, latency reflects the size and not the node.
 	MaxSampleBytes = 64 << 10
-	// InitialEstimate is what a node is thought to need before it was asked.
+	// InitialEstimate is the latency assumed for a node that has no samples yet.
 	InitialEstimate = 25 * time.Millisecond
 )
 
-// quantile follows a quantile of the last few thousand samples: it goes up by a step with each one above it, and
-// down by so much less with each one below that both are in balance at the quantile (the stochastic approximation of
-// Robbins and Monro, on the logarithm). Its zero value stands at firstGuess. It may be used by many goroutines at once.
+// quantile estimates a quantile of the last few thousand samples, by Robbins-Monro stochastic
+// approximation on the logarithm. Each sample above the estimate raises it by a fixed ratio, and
+// each sample below it lowers it. The two ratios balance at the desired quantile. The zero value
+// estimates InitialEstimate.
 type quantile struct{ bits atomic.Uint64 }
 
 func (q *quantile) get() time.Duration {
@@ -50,7 +67,7 @@ func (q *quantile) get() time.Duration {
 	return InitialEstimate
 }
 
-// add takes a sample, for a quantile of p.
+// add records a sample. p is the quantile to estimate, and must be the same in every call.
 func (q *quantile) add(d time.Duration, p float64) {
 	const step = 0.06
 	change := 1 - step*(1-p)
@@ -58,41 +75,42 @@ func (q *quantile) add(d time.Duration, p float64) {
 	if d > now {
 		change = 1 + step*p
 	}
-	// Of two samples at the same moment one may go unnoticed.
+	// A concurrent sample may be overwritten, which is harmless.
 	q.bits.Store(math.Float64bits(max(float64(now)*change, float64(time.Microsecond))))
 }
 
-// Peer is how long a node takes to answer.
+// Peer holds the latency estimates of one node.
 type Peer struct {
 	reads                           atomic.Uint64
 	read95, read99, write99, scan99 quantile
-	lastLateReply                   atomic.Int64 // when the last late answer came that counted, in ns since 1970
-	lastReply                       atomic.Int64 // when the last answer came
+	lastLateReply                   atomic.Int64 // Unix ns of the last late reply that was sampled
+	lastReply                       atomic.Int64 // Unix ns of the last reply
 }
 
-// SilentSince reports whether nothing has come from the node since a request was sent. Else that may have been lost when there was no way, and says
-// nothing of now.
+// SilentSince reports whether the node has sent no reply of any kind since began. If it has replied
+// since, a request sent at began may have been lost in an outage that is over, and its timeout is
+// no evidence that the node is down.
 func (p *Peer) SilentSince(began time.Time) bool { return p.lastReply.Load() < began.UnixNano() }
 
-// ReadP95 and write are how long a node mostly takes: who waits for longer asks another one beside it.
+// ReadP95 returns the estimated 95th percentile of read latency.
 func (p *Peer) ReadP95() time.Duration { return p.read95.get() }
 
-// WriteP99 x
+// WriteP99 returns the estimated 99th percentile of write latency.
 func (p *Peer) WriteP99() time.Duration { return p.write99.get() }
 
-// ReadP99 x
+// ReadP99 returns the estimated 99th percentile of read latency.
 func (p *Peer) ReadP99() time.Duration { return p.read99.get() }
 
-// ScanP99 x
+// ScanP99 returns the estimated 99th percentile of the latency of one scan page.
 func (p *Peer) ScanP99() time.Duration { return p.scan99.get() }
 
-// RecordScan x
+// RecordScan samples the latency of one scan page.
 func (p *Peer) RecordScan(took time.Duration) { p.scan99.add(took, 0.99) }
 
-// RecordReply x
+// RecordReply records that the node replied at now, for SilentSince.
 func (p *Peer) RecordReply(now time.Time) { p.lastReply.Store(now.UnixNano()) }
 
-// knownReadP95 is the 95th percentile of reads, 0 until it is known.
+// knownReadP95 returns ReadP95, or 0 if there are too few samples to trust it.
 func (p *Peer) knownReadP95() time.Duration {
 	if p.reads.Load() < minReadSamples {
 		return 0
@@ -100,24 +118,26 @@ func (p *Peer) knownReadP95() time.Duration {
 	return p.read95.get()
 }
 
-// RecordRead takes an answer to a read.
+// RecordRead samples a read that was sent at began and answered at now.
 func (p *Peer) RecordRead(began, now time.Time) {
 	p.RecordUnansweredRead(now.Sub(began))
 	p.recordTail(&p.read99, began, now)
 }
 
-// RecordUnansweredRead takes that a read was not answered for so long. Who never answers is slow, but nothing says that it is worth
-// more patience.
+// RecordUnansweredRead samples a read that has had no reply for d. It raises ReadP95, so that reads
+// avoid a node that never replies. It leaves ReadP99 alone, because such a node must not be given a
+// longer timeout.
 func (p *Peer) RecordUnansweredRead(d time.Duration) {
 	p.reads.Add(1)
 	p.read95.add(d, 0.95)
 }
 
-// RecordWrite takes an answer to a write.
+// RecordWrite samples a write that was sent at began and answered at now.
 func (p *Peer) RecordWrite(began, now time.Time) { p.recordTail(&p.write99, began, now) }
 
-// recordTail takes an answer for what patience goes by. Of those that were late, and under way at the same time, one counts: a node that was
-// stopped for a while, or this one, answers thousands at once, and is not slow for that.
+// recordTail adds a sample to a p99 estimate. If several late requests overlapped in time, only one
+// is sampled. After either node has been paused, thousands of replies arrive late at once, and they
+// do not mean that the peer is slow.
 func (p *Peer) recordTail(q *quantile, began, now time.Time) {
 	took := now.Sub(began)
 	if took > max(minSlowThreshold, slowThresholdFactor*q.get()) {
@@ -128,17 +148,19 @@ func (p *Peer) recordTail(q *quantile, began, now time.Time) {
 	q.add(took, 0.99)
 }
 
-// SlowThreshold is how long to wait for an answer until another node is asked in its place.
+// SlowThreshold returns how long to wait for a reply before sending the request to another node
+// too. It is four times p99, at least 20 ms and at most limit, plus the time to transfer bytes.
 func SlowThreshold(p99 time.Duration, bytes int, limit time.Duration) time.Duration {
 	return min(max(minSlowThreshold, slowThresholdFactor*p99), limit) + time.Duration(bytes)*transferTimePerByte
 }
 
-// Table are those of all nodes. What is known of one is reached without a lock.
+// Table holds a Peer for each node. Lookups take no lock. The zero value is ready for use.
 type Table struct {
-	nodes  sync.Map      // of *latency, by node
+	nodes  sync.Map      // node ID -> *Peer
 	sorted atomic.Uint64 // calls of SortForReads
 }
 
+// Get returns the estimates for node, creating them on first use.
 func (t *Table) Get(node uint64) *Peer {
 	if v, ok := t.nodes.Load(node); ok {
 		return v.(*Peer)
@@ -147,10 +169,13 @@ func (t *Table) Get(node uint64) *Peer {
 	return v.(*Peer)
 }
 
-// sortForReads puts a key's owners in the order in which this node asks as many as it needs: itself, the one with the next number, and so
-// on around. Where clients spread over the nodes each is asked as often as any, and most requests of a node go to one other, so that they
-// travel together. Who is much slower than others comes last. One time in backwardsEvery the others come the other way round: what is known
-// of their speed must not be of old.
+// SortForReads sorts a key's owners into the order in which node self should read from them: self
+// first, then by ascending node ID from self on, wrapping around. If clients are spread evenly,
+// this loads all nodes equally. It also sends most of a node's reads to one peer, so they batch
+// well.
+//
+// Owners that are much slower than the rest move to the end. Once in reverseEvery calls the peers
+// are reversed, so that the estimates of rarely used nodes stay current.
 func (t *Table) SortForReads(self uint64, owners []ring.Replica) {
 	slices.SortFunc(owners, func(a, b ring.Replica) int { return cmp.Compare(a.Node-self, b.Node-self) })
 	others := owners

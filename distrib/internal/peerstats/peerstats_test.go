@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// TestQuantile: it follows what nodes need, also when that changes.
+// TestQuantile checks that the estimate follows the distribution when it changes.
 func TestQuantile(t *testing.T) {
 	for _, p := range []float64{0.95, 0.99} {
 		rng := rand.New(rand.NewPCG(1, 1))
@@ -26,7 +26,7 @@ func TestQuantile(t *testing.T) {
 			}
 			slices.Sort(all)
 			want := all[int(p*float64(len(all)))]
-			require.InEpsilon(t, want, q.get(), 0.35, "p%g of a mean of %s", 100*p, mean)
+			require.InEpsilon(t, want, q.get(), 0.35, "p%g of samples with mean %s", 100*p, mean)
 		}
 	}
 }
@@ -45,10 +45,11 @@ func TestSlowThreshold(t *testing.T) {
 	}
 }
 
-// TestSortForReads: others are asked from this node's number on, and who is much slower last, until it is not.
+// TestSortForReads checks that peers are ordered by ID from the local node on, and that a much
+// slower peer comes last until it recovers.
 func TestSortForReads(t *testing.T) {
 	var table Table
-	first := func() map[uint64]int { // beside this node
+	first := func() map[uint64]int { // counts how often each peer comes first
 		asked := map[uint64]int{}
 		for range 10 * reverseEvery {
 			owners := []ring.Replica{{Node: 9}, {Node: 2}, {Node: 5}}
@@ -64,13 +65,13 @@ func TestSortForReads(t *testing.T) {
 		}
 	}
 	const most = 10 * (reverseEvery - 1)
-	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "nothing is known")
+	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "no samples yet")
 	recordReads(9, 9*time.Millisecond)
-	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "busy, not slow")
+	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "node 9 is below the latency floor")
 	recordReads(9, 40*time.Millisecond)
-	require.Equal(t, map[uint64]int{2: most, 9: 10}, first(), "of the other nothing is known")
+	require.Equal(t, map[uint64]int{2: most, 9: 10}, first(), "node 9 is slow and node 2 has no samples")
 	recordReads(2, 30*time.Millisecond)
-	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "all are slow")
+	require.Equal(t, map[uint64]int{9: most, 2: 10}, first(), "both peers are slow")
 	recordReads(2, time.Millisecond)
 	require.Equal(t, map[uint64]int{2: most, 9: 10}, first())
 	recordReads(9, time.Millisecond)

@@ -5,16 +5,17 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// candidates are the nodes of a key in the order in which they are asked.
+// candidates lists the nodes that can serve a key, in the order in which to try them.
 type candidates struct {
-	// owners are this node, those that are up, suspects, and those that are down, which are not asked: reachable is how
-	// many are not.
+	// owners is sorted by sortByLiveness. The first reachable entries are not marked down. The
+	// others are skipped unless they answer a probe.
 	owners    []ring.Replica
 	reachable int
 	fallbacks fallbackList
 }
 
-// jointCount are numbers of owners at the old and at the new end of a key.
+// jointCount counts owners in the outgoing (index 0) and incoming (index 1) configurations of a
+// key. An owner that belongs to both counts in both.
 type jointCount [2]int
 
 func (n *jointCount) add(e ring.ConfigSet) {
@@ -26,15 +27,15 @@ func (n *jointCount) add(e ring.ConfigSet) {
 	}
 }
 
-// reaches reports whether there are as many as need says, at both ends.
+// reaches reports whether n is at least need in both configurations.
 func (n jointCount) reaches(need jointCount) bool { return n[0] >= need[0] && n[1] >= need[1] }
 
-// shortfall is how many are missing at either end.
+// shortfall returns by how much n falls short of need in each configuration.
 func (n jointCount) shortfall(need jointCount) (outgoing, incoming int) {
 	return max(0, need[0]-n[0]), max(0, need[1]-n[1])
 }
 
-// ownerCount is how many owners there are at each end.
+// ownerCount returns the number of owners in each configuration.
 func (k candidates) ownerCount() (n jointCount) {
 	for _, s := range k.owners {
 		n.add(s.Configs)
@@ -42,19 +43,20 @@ func (k candidates) ownerCount() (n jointCount) {
 	return n
 }
 
-// fallbackList are the nodes that may stand in for the owners of a token. They are looked for when the first is needed.
+// fallbackList holds the nodes that may substitute for the owners of a token. Most operations need
+// none, so the list is computed on first use.
 type fallbackList struct {
-	c     *Coordinator // who looks for them; nil: they were looked for, or there are none
+	c     *Coordinator // nil if list is already computed, or if fallbacks are not allowed
 	view  *ring.View
 	token ring.Token
 	limit int
 	list  []uint64
 }
 
-// fallbacksPerOwner is how many there are at most for each owner: more hardly help.
+// fallbacksPerOwner limits the length of a fallbackList. Trying more nodes rarely helps.
 const fallbacksPerOwner = 2
 
-// remaining are those that were not taken yet, the best first.
+// remaining returns the unused fallbacks, best first.
 func (s *fallbackList) remaining() []uint64 {
 	if s.c != nil {
 		s.list = s.c.findFallbacks(s.view, s.token, s.limit)
@@ -63,7 +65,7 @@ func (s *fallbackList) remaining() []uint64 {
 	return s.list
 }
 
-// take removes the best.
+// take removes and returns the best unused fallback.
 func (s *fallbackList) take() (node uint64, ok bool) {
 	list := s.remaining()
 	if len(list) == 0 {
@@ -73,7 +75,8 @@ func (s *fallbackList) take() (node uint64, ok bool) {
 	return list[0], true
 }
 
-// writeCandidates finds the nodes that a write to a token goes to. Without strict others may stand in.
+// writeCandidates returns the owners of token in both configurations, and fallbacks unless strict
+// is set.
 func (c *Coordinator) writeCandidates(v *ring.View, token ring.Token, strict bool) candidates {
 	k := candidates{owners: v.Replicas(token)}
 	k.reachable = c.sortByLiveness(k.owners)
@@ -83,7 +86,8 @@ func (c *Coordinator) writeCandidates(v *ring.View, token ring.Token, strict boo
 	return k
 }
 
-// readCandidates finds the nodes that a read of a token asks: one end of it.
+// readCandidates returns the owners of token in the configuration that serves reads, and fallbacks
+// unless strict is set.
 func (c *Coordinator) readCandidates(v *ring.View, token ring.Token, strict bool) candidates {
 	r := v.ReadRing()
 	list := r.Replicas(token)
@@ -99,10 +103,10 @@ func (c *Coordinator) readCandidates(v *ring.View, token ring.Token, strict bool
 	return k
 }
 
-// sortByLiveness puts this node first, then those that are up, suspects, and those that are down. It returns how many
-// are not.
+// sortByLiveness stably sorts nodes into this order: the local node, up, suspect, down. It returns
+// the number of nodes that are not down.
 func (c *Coordinator) sortByLiveness(nodes []ring.Replica) (reachable int) {
-	var ranks [2 * ring.MaxReplicas]int // asked once: an opinion may change meanwhile
+	var ranks [2 * ring.MaxReplicas]int // cached, because liveness may change during the sort
 	for i, s := range nodes {
 		rank, pos := int(c.Liveness(s.Node)), i
 		if s.Node == c.Self {
@@ -119,7 +123,8 @@ func (c *Coordinator) sortByLiveness(nodes []ring.Replica) (reachable int) {
 	return reachable
 }
 
-// findFallbacks are the first nodes that stand in for owners of a token and are not down, suspects last.
+// findFallbacks returns at most enough fallbacks for token, in ring order. It omits nodes that are
+// down and puts suspect nodes last.
 func (c *Coordinator) findFallbacks(v *ring.View, token ring.Token, enough int) []uint64 {
 	var up, suspects []uint64
 	for id := range v.Fallbacks(token) {

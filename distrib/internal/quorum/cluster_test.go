@@ -25,46 +25,47 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// node is what a node of the cluster under test has.
+// node is the storage of one node in the test cluster.
 type node struct {
 	store   *storetest.Mem
 	replica *replica.Replica
 	hints   *hint.Hints
 
-	mu     sync.Mutex // guards what follows, and puts against steps
+	mu     sync.Mutex // guards states, and serializes puts with Paxos requests
 	states map[string]register.State
 }
 
-// cluster is five nodes in one process, whose network does what a test says. It runs in virtual time.
+// cluster is an in-process cluster with a network that tests can manipulate. It runs in virtual
+// time, under synctest.
 type cluster struct {
 	t     *testing.T
 	ring  *ring.Ring
 	nodes map[uint64]*node
 
-	mu           sync.Mutex // guards what follows
+	mu           sync.Mutex // guards the fields below
 	rng          *rand.Rand
-	down         map[uint64]bool          // answers nothing, and everybody knows
-	cut          map[[2]uint64]bool       // from, to: calls hang until their context ends
-	overloaded   map[uint64]bool          // refuses all
-	slow         map[uint64]time.Duration // takes so long
-	reads        int                      // requests
+	down         map[uint64]bool          // unreachable, and marked down by all nodes
+	cut          map[[2]uint64]bool       // from, to: requests hang until their context ends
+	overloaded   map[uint64]bool          // rejects every request
+	slow         map[uint64]time.Duration // the latency of each request
+	reads        int                      // read requests sent
 	coordinators []*Coordinator
-	unreachable  map[uint64]bool          // there is no way to it
-	lossy        bool                     // some requests, and some answers, are lost
-	syncDelay    map[uint64]time.Duration // how long a sync of what it stored first takes
-	syncErrors   map[uint64]error         // what comes of it
-	writes       int                      // likewise
+	unreachable  map[uint64]bool          // unreachable, but not marked down
+	lossy        bool                     // lose or reject some requests and replies
+	syncDelay    map[uint64]time.Duration // the duration of SyncAsync
+	syncErrors   map[uint64]error         // the result of SyncAsync
+	writes       int                      // write requests sent
 	dirty        map[string]bool
-	// peerStatus is what nodes think of those that are not down, observed what they heard of others, since it was cleared.
+	// peerStatus is the liveness of nodes that are not in down. observed logs the calls of Observe.
 	peerStatus   map[uint64]core.Liveness
 	observed     []observed
 	admission    coordinator.Options      // only the limits are used
-	limits       Options                  // likewise
-	putDelay     map[uint64]time.Duration // for how long it keeps requests to store something first
-	blocked      map[uint64]chan struct{} // it stores nothing first until that is closed
-	servers      map[uint64]*Coordinator  // that carry out operations for others
+	limits       Options                  // only the limits are used
+	putDelay     map[uint64]time.Duration // delays first writes from other nodes
+	blocked      map[uint64]chan struct{} // blocks first writes until it is closed
+	servers      map[uint64]*Coordinator  // execute forwarded operations
 	incarnations uint64
-	rejectsPaxos map[uint64]bool // it refuses to take steps
+	rejectsPaxos map[uint64]bool // rejects Paxos requests
 }
 
 func newCluster(t *testing.T, seed uint64) *cluster { return newClusterOf(t, seed, 5) }
@@ -83,7 +84,7 @@ func newClusterOf(t *testing.T, seed, nodes uint64) *cluster {
 	return c
 }
 
-// start starts a node on what its store holds.
+// start starts or restarts a node from its store.
 func (c *cluster) start(id uint64) {
 	n := c.nodes[id]
 	epochs, err := replica.NextIncarnation(n.store, 0)
@@ -118,11 +119,11 @@ type observed struct {
 	err  error
 }
 
-// coordinator is the one of node id.
+// coordinator returns a new coordinator on node id.
 func (c *cluster) coordinator(id uint64) *Coordinator {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.incarnations++ // each is a start of the node to its proposers
+	c.incarnations++ // each coordinator needs its own ballots
 	rt := coordinator.NewRuntime(coordinator.Options{
 		Self:          id,
 		View:          func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} },
@@ -146,7 +147,7 @@ func (c *cluster) coordinator(id uint64) *Coordinator {
 	return co
 }
 
-// server is the coordinator of a node that carries out operations for others.
+// server returns the coordinator that executes operations forwarded to node id.
 func (c *cluster) server(id uint64) *Coordinator {
 	c.mu.Lock()
 	co := c.servers[id]
@@ -160,7 +161,7 @@ func (c *cluster) server(id uint64) *Coordinator {
 	return co
 }
 
-// wait waits for what all coordinators do behind their answers.
+// wait waits for the background work of all coordinators.
 func (c *cluster) wait() {
 	c.mu.Lock()
 	coordinators := c.coordinators
@@ -170,7 +171,7 @@ func (c *cluster) wait() {
 	}
 }
 
-// sync syncs what a node has stored, when its device has done that.
+// sync syncs a node's store, after the injected delay and unless an error is injected.
 func (c *cluster) sync(id uint64) error {
 	c.mu.Lock()
 	delay, err := c.syncDelay[id], c.syncErrors[id]
@@ -182,7 +183,7 @@ func (c *cluster) sync(id uint64) error {
 	return c.nodes[id].replica.Sync()
 }
 
-// heal ends all faults, hands over all hints and compares the nodes of each dirty key.
+// heal ends the network faults, delivers all hints and repairs each dirty key.
 func (c *cluster) heal() {
 	c.mu.Lock()
 	c.down, c.cut, c.slow, c.lossy = map[uint64]bool{}, map[[2]uint64]bool{}, map[uint64]time.Duration{}, false
@@ -204,7 +205,7 @@ func (c *cluster) heal() {
 	}
 }
 
-// convergedRecord is what the owners of key hold; they must hold the same.
+// convergedRecord checks that all owners of key have the same record, and returns it.
 func (c *cluster) convergedRecord(key string) core.Record {
 	var first core.Record
 	for i, n := range c.ring.Replicas(ring.TokenOf([]byte(key))) {
@@ -231,7 +232,7 @@ func texts(r core.Record) string {
 func TestPutGetDelete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		for id := uint64(1); id <= 5; id++ { // owners of the key and others
+		for id := uint64(1); id <= 5; id++ { // both owners and non-owners coordinate
 			co, key := c.coordinator(id), fmt.Appendf(nil, "key %d", id)
 			put, err := co.Put(t.Context(), key, value("red"), WriteOptions{})
 			require.NoError(t, err)
@@ -246,7 +247,7 @@ func TestPutGetDelete(t *testing.T) {
 			require.NoError(t, err)
 			got, err = co.Get(t.Context(), key, ReadOptions{R: 3})
 			require.NoError(t, err)
-			require.Len(t, got.Record, 2, "written without context")
+			require.Len(t, got.Record, 2, "a put without a context must create a sibling")
 			_, err = co.Put(t.Context(), key, distrib.Value{Deleted: true}, WriteOptions{W: 3, Context: got.Context})
 			require.NoError(t, err)
 			got, err = co.Get(t.Context(), key, ReadOptions{R: 1})
@@ -260,7 +261,8 @@ func TestPutGetDelete(t *testing.T) {
 	})
 }
 
-// TestOneNodeDown: with W=2 nothing fails, what the node missed is kept for it, and it has it afterwards.
+// TestOneNodeDown checks that operations with W=2 succeed while a node is down, and that hints
+// later deliver the writes that it missed.
 func TestOneNodeDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -278,7 +280,7 @@ func TestOneNodeDown(t *testing.T) {
 		for _, co := range work {
 			co.Wait()
 		}
-		require.Empty(t, c.dirty, "every write has three places")
+		require.Empty(t, c.dirty, "every write must have reached three nodes")
 		kept := int64(0)
 		for _, n := range c.nodes {
 			for _, k := range n.hints.Backlogs() {
@@ -294,7 +296,8 @@ func TestOneNodeDown(t *testing.T) {
 	})
 }
 
-// TestStandInsAreDurable: what counts since a node has it in the place of an owner is there after a crash of that node, whatever the writer asked for.
+// TestFallbackWritesAreDurable checks that an acknowledged hint survives a crash of the fallback,
+// whatever sync mode the writer requested.
 func TestFallbackWritesAreDurable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -324,7 +327,7 @@ func TestFallbackWritesAreDurable(t *testing.T) {
 	})
 }
 
-// TestThreeNodesOneDown: nobody is left to stand in, so a node that has a write keeps it for the one that is down.
+// TestThreeNodesOneDown checks that an owner stores the hint if the cluster has no fallback node.
 func TestThreeNodesOneDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
@@ -333,7 +336,7 @@ func TestThreeNodesOneDown(t *testing.T) {
 		for i := range 50 {
 			put, err := co.Put(t.Context(), fmt.Appendf(nil, "k%d", i), value("v"), WriteOptions{})
 			require.NoError(t, err)
-			require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 2}}, put.Acks, "what is kept does not count")
+			require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 2}}, put.Acks, "a hint on an owner must not count toward the quorum")
 		}
 		co.Wait()
 		require.Empty(t, c.dirty)
@@ -345,7 +348,7 @@ func TestThreeNodesOneDown(t *testing.T) {
 	})
 }
 
-// TestTooManySiblings: a write past the limit is refused, and nobody keeps it for anybody.
+// TestTooManySiblings checks that a write beyond the sibling limit fails and leaves no hint.
 func TestTooManySiblings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -368,7 +371,7 @@ func TestTooManySiblings(t *testing.T) {
 	})
 }
 
-// TestHangingNode: a node that does not answer delays nothing for longer than the patience with it.
+// TestHangingNode checks that an unresponsive node delays an operation only until it is replaced.
 func TestHangingNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -380,7 +383,7 @@ func TestHangingNode(t *testing.T) {
 		start := time.Now()
 		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{})
 		require.NoError(t, err)
-		require.Less(t, time.Since(start), 100*time.Millisecond, "two others have it")
+		require.Less(t, time.Since(start), 100*time.Millisecond, "the other two owners form a quorum")
 		got, err := co.Get(t.Context(), key, ReadOptions{})
 		require.NoError(t, err)
 		require.Equal(t, "v", texts(got.Record))
@@ -392,7 +395,7 @@ func TestHangingNode(t *testing.T) {
 	})
 }
 
-// TestPartition: both sides write one key; after healing both values come back as siblings.
+// TestPartition checks that writes on both sides of a partition become siblings after it heals.
 func TestPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)

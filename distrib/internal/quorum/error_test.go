@@ -17,7 +17,7 @@ import (
 
 func errOf[T any](_ T, err error) error { return err }
 
-// ownedBy is a key whose first owners are the given nodes, in any order.
+// ownedBy returns a key whose owners include the given nodes.
 func (c *cluster) ownedBy(ids ...uint64) []byte {
 	for i := 0; ; i++ {
 		key := fmt.Appendf(nil, "k%d", i)
@@ -34,7 +34,8 @@ func (c *cluster) owns(key []byte, ids ...uint64) bool {
 	})
 }
 
-// requireFailure checks that err is an Error of an outcome and that it says text, and returns it.
+// requireFailure checks that err is a *coordinator.Error with outcome o whose message contains
+// text, and returns it.
 func requireFailure(t *testing.T, err error, o coordinator.Outcome, text string) *coordinator.Error {
 	var e *coordinator.Error
 	require.ErrorAs(t, err, &e)
@@ -58,7 +59,8 @@ func TestBadInput(t *testing.T) {
 	})
 }
 
-// TestTooFewNodes: an operation that cannot succeed fails before anything was sent but probes.
+// TestTooFewNodes checks that an operation without a possible quorum fails after sending only
+// probes.
 func TestTooFewNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -73,12 +75,12 @@ func TestTooFewNodes(t *testing.T) {
 		_, err = co.Get(t.Context(), key, ReadOptions{Strict: true})
 		requireFailure(t, err, coordinator.Failed, "0 of 2 nodes did it: n")
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{})
-		require.NoError(t, err, "others stand in")
+		require.NoError(t, err, "fallbacks must replace the owners")
 		co.Wait()
 		c.writes = 0
 
 		c.down[4], c.down[5] = true, true
-		key = c.ownedBy(3, 4, 5) // none of them is node 1
+		key = c.ownedBy(3, 4, 5) // node 1 is not an owner
 		require.False(t, c.owns(key, 1))
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{})
 		requireFailure(t, err, coordinator.Failed, "n4 down")
@@ -86,12 +88,13 @@ func TestTooFewNodes(t *testing.T) {
 		requireFailure(t, err, coordinator.Failed, "0 of 3 nodes did it")
 		require.Zero(t, c.writes)
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{W: 1})
-		require.NoError(t, err, "node 1 stands in")
+		require.NoError(t, err, "node 1 must serve as a fallback")
 		co.Wait()
 	})
 }
 
-// TestErrorSaysWhatBecameOfEachNode: one took the write, one refuses, one keeps silent.
+// TestErrorListsReplicaStates checks the error when one replica acknowledges, one rejects and one
+// does not reply.
 func TestErrorListsReplicaStates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
@@ -120,7 +123,8 @@ func TestErrorListsReplicaStates(t *testing.T) {
 	})
 }
 
-// TestSuspectsAreAskedLast, and who is observed to do what.
+// TestSuspectsAreAskedLast checks the order of suspect nodes, and the results that are reported to
+// the failure detector.
 func TestSuspectsAreAskedLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -128,8 +132,8 @@ func TestSuspectsAreAskedLast(t *testing.T) {
 		c.peerStatus[1], c.peerStatus[2] = core.Suspect, core.Suspect
 		put, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 3})
 		require.NoError(t, err)
-		require.EqualValues(t, 3, put.Dot.Node, "it stored it first")
-		require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 2}, {Node: 3}}, put.Acks, "suspects before those who stand in")
+		require.EqualValues(t, 3, put.Dot.Node, "the only owner that is not suspect must get the first write")
+		require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 2}, {Node: 3}}, put.Acks, "suspect owners must be preferred to fallbacks")
 		co.Wait()
 		require.ElementsMatch(t, []observed{{1, nil}, {2, nil}, {3, nil}}, c.observed)
 		got, err := co.Get(t.Context(), key, ReadOptions{R: 1})
@@ -139,13 +143,14 @@ func TestSuspectsAreAskedLast(t *testing.T) {
 		co.Wait()
 		c.observed, c.overloaded[3], c.cut[[2]uint64{4, 1}], c.unreachable[2] = nil, true, true, true
 		_, err = co.Get(t.Context(), key, ReadOptions{})
-		requireFailure(t, err, coordinator.Failed, "keeps nothing of the key") // who stands in does not know that it is not found
+		// An empty fallback does not count.
+		requireFailure(t, err, coordinator.Failed, "keeps nothing of the key")
 		co.Wait()
-		require.Contains(t, c.observed, observed{3, nil}, "it answered that it is overloaded")
+		require.Contains(t, c.observed, observed{3, nil}, "a rejection must count as a reply")
 		require.Contains(t, c.observed, observed{2, core.ErrUnreachable})
 		require.Contains(t, c.observed, observed{1, coordinator.ErrNoResponse})
 		for _, o := range c.observed {
-			require.NotEqualValues(t, 4, o.node, "a node does not hear of itself")
+			require.NotEqualValues(t, 4, o.node, "the local node must not be observed")
 		}
 	})
 }

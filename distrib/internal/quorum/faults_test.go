@@ -14,17 +14,17 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// TestNothingIsLost: clients read and write through all nodes while nodes go down, lose power, are cut off and
-// answers are lost. After healing, all owners of a key hold the same; every write that was acknowledged is there,
-// or one that has seen it is; and nothing stands that such a one has overwritten.
+// TestNothingIsLost runs clients through all nodes while nodes go down, slow down, are partitioned
+// and lose messages. After healing, the owners of each key must agree. Every acknowledged write
+// must be present or overwritten by a write that saw it, and no overwritten write may remain.
 func TestNothingIsLost(t *testing.T) {
 	for seed := range uint64(60) {
 		synctest.Test(t, func(t *testing.T) { checkNoLostWrites(t, seed, false) })
 	}
 }
 
-// TestNothingComesBack: the same with one key that is overwritten over and over, and writes that are tried again elsewhere
-// when they do not succeed, while nodes store late what they were asked to store first.
+// TestOverwrittenValuesStayGone is like TestNothingIsLost, with one key that is overwritten
+// repeatedly. Failed writes are retried on other coordinators, and first writes may arrive late.
 func TestOverwrittenValuesStayGone(t *testing.T) {
 	for seed := range uint64(60) {
 		synctest.Test(t, func(t *testing.T) { checkNoLostWrites(t, seed, true) })
@@ -69,7 +69,8 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 					o := WriteOptions{W: 1 + rng.IntN(3), Context: context[key], Op: distrib.OpID{1, byte(client), byte(n >> 8), byte(n)}}
 					_, err := co.Put(t.Context(), []byte(key), value(fmt.Sprint(n)), o)
 					mu.Lock()
-					since := len(writes[key]) - n // of which no more than vclock.KeptOps are remembered: then it is too late to try again
+					// A retry is safe only while the key still remembers the operation ID.
+					since := len(writes[key]) - n
 					mu.Unlock()
 					if retry && err != nil && since < vclock.MaxRecentOps {
 						o.Retried = true
@@ -155,8 +156,8 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 			mark(n)
 		}
 		for n, w := range writes[key] {
-			require.False(t, held[n] && overwritten[n], "seed %d: write %d of %s stands, though one that has seen it is there", seed, n, key)
-			require.True(t, !w.ok || held[n] || overwritten[n], "seed %d: write %d of %s was acknowledged and is gone", seed, n, key)
+			require.False(t, held[n] && overwritten[n], "seed %d: write %d of %s is still present, although a surviving write overwrote it", seed, n, key)
+			require.True(t, !w.ok || held[n] || overwritten[n], "seed %d: write %d of %s was acknowledged but is lost", seed, n, key)
 		}
 	}
 }

@@ -14,31 +14,72 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// ReadOptions of a get.
+// Overview of a quorum get
+//
+// readState makes the decisions, and getOp performs the I/O. With N=3 and R=2:
+//
+//	coordinator        owner A       owner B
+//	     |--- read ------>|             |
+//	     |--- read digest ------------->|
+//	     |<-- record -----|             |
+//	     |<-- dots ---------------------|
+//	     |--- read -------------------->|    only if B has a version that A lacks
+//	     |<-- record -------------------|
+//	  result to the caller
+//	     |--- merge ----->|             |    read repair of stale replicas
+//
+// The steps are:
+//
+//  1. The coordinator admits the get, pins a view and sorts the owners by latency and liveness.
+//  2. It asks one replica for the record, and R-1 others for a digest: the dots of their versions.
+//  3. If a replica fails or is slow, the coordinator asks the next owner, and then fallbacks. A
+//     token bucket also lets a few reads be hedged before they count as slow.
+//  4. Once R replicas have replied, it fetches the record from each one whose digest has a version
+//     that the records received so far neither contain nor supersede.
+//  5. It merges all records and returns the result.
+//  6. It sends the merged record to the replicas that were stale. This happens in the background,
+//     or before step 5 returns if ReadOptions.Repair is set.
+//
+// Invariants:
+//
+//   - The result contains or supersedes every version of the R replicas that it counts.
+//   - An owner and its fallbacks count as at most one of the R.
+//   - A fallback that has no hint for the key does not count, so it cannot cause a "not found".
+//   - A get never has an unknown outcome.
+//   - The view stays pinned until read repair has finished.
+
+// ReadOptions configures a get.
 type ReadOptions struct {
-	R      int  // how many nodes must answer, 1 to N, or All; 0 is a majority of N
-	Strict bool // only the key's own nodes count and are asked
-	Repair bool // nodes that answered and miss something must have it before the answer is given
+	R      int  // replies required: 1 to N, All, or 0 for a majority of N
+	Strict bool // use only the key's owners, never fallbacks
+	Repair bool // wait for read repair, and fail if it fails
 }
 
-// ReadResult is what a get found.
+// ReadResult is the result of a successful get.
 type ReadResult struct {
-	Record  core.Record          // all siblings, deleted and expired ones included; empty: never written
-	Context vclock.CausalContext // what a put must hold to overwrite all of it
-	Acks    []Ack                // that answered
-	Stale   []Ack                // of these, who did not hold all of it
-	// Linearizable: the key's register holds it, as a node that answered knows. What is shown may be behind that.
+	// Record holds all siblings, including deleted and expired ones. It is empty if the key was
+	// never written.
+	Record core.Record
+	// Context is the causal context with which a put overwrites all of Record.
+	Context vclock.CausalContext
+	// Acks lists the replicas that replied.
+	Acks []Ack
+	// Stale lists those that lacked part of Record.
+	Stale []Ack
+	// Linearizable is set if a replica reported that the key is linearizable. Record may then lag
+	// behind the key's register.
 	Linearizable bool
 }
 
-// Get reads a record. Nodes that answered and miss something get it in the background, unless o.Repair has the
-// call wait for that.
+// Get reads key from R replicas and merges their versions. It repairs stale replicas in the
+// background, unless o.Repair makes it wait.
 func (c *Coordinator) Get(ctx context.Context, key []byte, o ReadOptions) (*ReadResult, error) {
 	return coordinator.Await(ctx, func(done func(*ReadResult, error)) func(error) { return c.StartGet(ctx, key, o, done) })
 }
 
-// StartGet is Get without a goroutine that waits: ctx, done and giveUp are as with StartPut, of a get that FAILED.
-// No node begins anything for it once the deadline of ctx has passed.
+// StartGet is the non-blocking form of Get. ctx, done and cancel work as in StartPut, except that
+// the outcome of a canceled get is always Failed. Replicas do not start a read after the deadline
+// of ctx.
 func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, done func(*ReadResult, error)) (cancel func(cause error)) {
 	nodes, need, release, err := c.admitGet(key, o)
 	if err != nil {
@@ -65,9 +106,9 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 	return g.cancel
 }
 
-// startWithRepair starts a get whose caller waits until the nodes that miss something have it.
+// startWithRepair starts a get that calls done only after read repair has finished.
 func (g *getOp) startWithRepair(release func(), done func(*ReadResult, error)) (cancel func(cause error)) {
-	var mu sync.Mutex // guards what follows
+	var mu sync.Mutex // guards r and ended
 	var r *readRepair
 	ended := false
 	end := func(r *readRepair, cause error) {
@@ -100,11 +141,11 @@ func (g *getOp) startWithRepair(release func(), done func(*ReadResult, error)) (
 		mu.Lock()
 		begun := r
 		mu.Unlock()
-		end(begun, cause) // of the repair: what was not settled before has told already
+		end(begun, cause) // cancels the wait for the repair; a no-op if done has already been called
 	}
 }
 
-// cancel ends the get for its caller, unless it is settled.
+// cancel fails the get with cause, unless its outcome is already decided.
 func (g *getOp) cancel(cause error) {
 	g.mu.Lock()
 	if !g.decided {
@@ -113,7 +154,8 @@ func (g *getOp) cancel(cause error) {
 	g.unlock()
 }
 
-// admitGet finds whom a get may ask, of whom need must answer. It is admitted then, and holds a view.
+// admitGet validates and admits a get, and pins a view. It returns the candidates, the number of
+// replies required and the function that releases the view.
 func (c *Coordinator) admitGet(key []byte, o ReadOptions) (nodes candidates, need int, release func(), err error) {
 	if err := distrib.CheckKey(key); err != nil {
 		return candidates{}, 0, nil, fmt.Errorf("get: %w", err)
@@ -131,7 +173,8 @@ func (c *Coordinator) admitGet(key []byte, o ReadOptions) (nodes candidates, nee
 	return nodes, need, release, nil
 }
 
-// callerResult is what the caller of a get that is settled is told, after a repair that it waited for, if any.
+// callerResult returns the result of a decided get. r is the read repair that the caller waited
+// for, or nil.
 func (g *getOp) callerResult(r *readRepair) (*ReadResult, error) {
 	if g.outcome == coordinator.OK && len(r.failures()) == 0 {
 		return &g.result, nil
@@ -148,7 +191,7 @@ func (g *getOp) failure(r *readRepair, cause error) *coordinator.Error {
 	return e
 }
 
-// newGet is a get that can begin.
+// newGet returns a get that is ready to start.
 func (c *Coordinator) newGet(ctx context.Context, key []byte, nodes candidates, need int) *getOp {
 	c.hedges.earn()
 	c.Work.Add(1)
@@ -166,21 +209,22 @@ func (g *getOp) start() {
 	g.advance(now, g.state.start(), true)
 }
 
-// getAndWait reads a key and returns when that is settled.
+// getAndWait runs a get without admission or read repair, and returns it once it is decided.
 func (c *Coordinator) getAndWait(ctx context.Context, key []byte, nodes candidates, need int) *getOp {
 	g := c.newGet(ctx, key, nodes, need)
-	settled := make(chan struct{})
-	g.notify = func() { close(settled) }
+	decided := make(chan struct{})
+	g.notify = func() { close(decided) }
 	g.start()
 	select {
-	case <-settled:
+	case <-decided:
 	case <-ctx.Done():
 		g.cancel(context.Cause(ctx))
 	}
 	return g
 }
 
-// getOp is a get under way. Answers that come when it is settled are not needed.
+// getOp is a get in flight. Replies that arrive after it is decided update only the peer
+// statistics.
 type getOp struct {
 	baseOp
 	key      []byte
@@ -191,10 +235,11 @@ type getOp struct {
 	result ReadResult
 }
 
-// advance sends what is to be asked now, and settles the get when its outcome is known. g.mu is held, and released.
-// mine is as in putting.advance.
+// advance sends requests, and decides the get if its outcome is known. The caller must hold g.mu,
+// which advance releases. See putOp.advance for inline.
 func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
-	hedge := peerstats.MinHedgeDelay // the same for all: there is no use in an answer before the others are there
+	// All requests share one hedge delay, because the get needs the slowest reply anyway.
+	hedge := peerstats.MinHedgeDelay
 	for _, a := range requests {
 		hedge = max(hedge, peerstats.HedgeFactor*g.c.Peers.Get(a.Node).ReadP95())
 	}
@@ -239,7 +284,7 @@ func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 	}
 }
 
-// handleProbe takes what came of a probe.
+// handleProbe handles the result of probing an owner.
 func (g *getOp) handleProbe(node uint64, up bool) {
 	g.mu.Lock()
 	g.advance(g.c.Clock.Now(), g.state.handleProbe(node, up && !g.decided), false)
@@ -249,13 +294,13 @@ func (g *getOp) request(a readRequest) *core.ReadRequest {
 	return &core.ReadRequest{Key: g.key, HintFor: a.FallbackFor, Digest: a.digest}
 }
 
-// sendLocal asks this node.
+// sendLocal reads from the local replica.
 func (g *getOp) sendLocal(a readRequest, inline bool) {
 	reply, err := g.c.Async.Read(g.ctx, a.Node, g.request(a))
 	g.handleReply(a, reply, err, inline)
 }
 
-// handleReply takes an answer.
+// handleReply handles a replica's reply or error.
 func (g *getOp) handleReply(a readRequest, reply *core.ReadReply, err error, inline bool) {
 	now := g.c.ObserveReply(a.Node, err)
 	g.mu.Lock()
@@ -280,12 +325,12 @@ func (g *getOp) handleReply(a readRequest, reply *core.ReadReply, err error, inl
 
 var errEmptyFallback = fmt.Errorf("it stands in, and keeps nothing of the key: %w", core.ErrRefused)
 
-// onTimer is what the timer does: patience with some node has ended, or nearly.
+// onTimer handles requests that have reached their hedge delay, slow threshold or timeout.
 func (g *getOp) onTimer() {
 	now := g.c.Clock.Now()
 	g.mu.Lock()
 	g.timerAt = time.Time{}
-	if g.pending == 0 { // it has ended
+	if g.pending == 0 { // the get has finished
 		g.mu.Unlock()
 		return
 	}
@@ -303,7 +348,8 @@ func (g *getOp) onTimer() {
 				}
 			}
 		case beforeSlow:
-			if call := &g.calls[attempt]; !g.state.contents[attempt].full { // it may never answer, and must count as slow
+			// The node may never reply, so sample it as slow now.
+			if call := &g.calls[attempt]; !g.state.contents[attempt].full {
 				g.c.Peers.Get(call.node).RecordUnansweredRead(now.Sub(call.began))
 			}
 			requests = append(requests, g.state.handleSlow(attempt)...)

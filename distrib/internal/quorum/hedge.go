@@ -4,19 +4,20 @@ import (
 	"sync/atomic"
 )
 
-// hedgeThrottler lets one in every hedgeEvery reads be hedged, and up to hedgeBurst in a row.
+// hedgeThrottler is a token bucket that allows one hedge per hedgeEvery reads, in bursts of at most
+// hedgeBurst.
 type hedgeThrottler struct{ tokens atomic.Int64 }
 
 const hedgeEvery, hedgeBurst = 20, 10
 
-// earn adds a read.
+// earn adds the token for one read.
 func (b *hedgeThrottler) earn() {
 	if b.tokens.Load() < hedgeEvery*hedgeBurst {
 		b.tokens.Add(1)
 	}
 }
 
-// spend takes a hedge, if there is one.
+// spend reports whether a hedge is allowed, and if so removes its tokens.
 func (b *hedgeThrottler) spend() bool {
 	for {
 		left := b.tokens.Load()
@@ -29,5 +30,5 @@ func (b *hedgeThrottler) spend() bool {
 	}
 }
 
-// refund takes back a hedge that was not needed.
+// refund undoes spend for a hedge that was not sent.
 func (b *hedgeThrottler) refund() { b.tokens.Add(hedgeEvery) }

@@ -12,7 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// runWrite plays a write to its end: a node of down refuses all, and one of lost does not answer.
+// runWrite runs a write to completion. down and lostOnes are bitmasks of the nodes that reject
+// requests and of those that never reply.
 func runWrite(w *writeState, down, lostOnes uint) {
 	todo := w.start()
 	for len(todo) > 0 {
@@ -29,7 +30,7 @@ func runWrite(w *writeState, down, lostOnes uint) {
 	}
 }
 
-// subset are the nodes 1, 2, .. of which the bits are set.
+// subset returns the node IDs whose bits are set.
 func subset(set uint) (ids []uint64) {
 	for id := uint64(1); id < 16; id++ {
 		if set&(1<<id) != 0 {
@@ -39,9 +40,13 @@ func subset(set uint) (ids []uint64) {
 	return ids
 }
 
-// TestJointQuorums goes through all ends of up to three of five nodes, all W, all nodes that fail, in either way, and with
-// one that may stand in or none. Whatever end is read with an R of which R + W > N, a write that was acknowledged is
-// found; one is acknowledged whenever enough owners of each end are there; and one that failed is nowhere.
+// TestJointQuorums enumerates all outgoing and incoming configurations of up to three of five
+// nodes, all W, and all sets of rejecting or unresponsive nodes, with and without a fallback. It
+// checks three properties:
+//
+//   - A read of either configuration with R+W > N finds an acknowledged write.
+//   - A write succeeds if enough owners of each configuration are healthy.
+//   - No node has acknowledged a write whose outcome is Failed.
 func TestJointQuorums(t *testing.T) {
 	const nodes, fallback = 5, 6
 	acknowledged, checked := 0, 0
@@ -83,11 +88,11 @@ func checkJointWrite(t *testing.T, replicas []ring.Replica, w int, failing uint,
 		runWrite(&write, down, gone)
 	}
 	scene := func() string {
-		return fmt.Sprintf("owners %v, W %d, nodes %v fail, silent %v, spare %v", replicas, w, subset(failing), silent, withFallback)
+		return fmt.Sprintf("owners %v, W %d, failing nodes %v, silent %v, fallback %v", replicas, w, subset(failing), silent, withFallback)
 	}
 	outcome, holds := write.outcome(), write.acks()
 	if outcome == coordinator.Pending {
-		t.Fatal(scene(), "it never ends")
+		t.Fatal(scene(), "the write never completes")
 	}
 	there, n := jointCount{}, k.ownerCount()
 	for _, s := range replicas {
@@ -97,15 +102,15 @@ func checkJointWrite(t *testing.T, replicas []ring.Replica, w int, failing uint,
 	}
 	if outcome != coordinator.OK {
 		if there.reaches(need) {
-			t.Fatal(scene(), "enough nodes are there, and it is", outcome)
+			t.Fatal(scene(), "enough owners are healthy, but the outcome is", outcome)
 		}
 		if outcome == coordinator.Failed && len(holds) > 0 {
-			t.Fatal(scene(), "it failed, and is at", holds)
+			t.Fatal(scene(), "the write failed, but is stored on", holds)
 		}
 		return false
 	}
 	for end, e := range []ring.ConfigSet{ring.Outgoing, ring.Incoming} {
-		without := 0 // owners of the end of whom neither they nor somebody in their place have it
+		without := 0 // owners in this configuration for which neither the owner nor a fallback has the write
 		for _, s := range replicas {
 			has := slices.ContainsFunc(holds, func(p Ack) bool { return p.FallbackFor == s.Node || p.FallbackFor == 0 && p.Node == s.Node })
 			if s.Configs&e != 0 && !has {
@@ -113,7 +118,7 @@ func checkJointWrite(t *testing.T, replicas []ring.Replica, w int, failing uint,
 			}
 		}
 		if r := n[end] - min(w, n[end]) + 1; without >= r {
-			t.Fatal(scene(), "a read of", r, "owners of end", end, "may miss it")
+			t.Fatal(scene(), "a read of", r, "owners in configuration", end, "may miss the write")
 		}
 	}
 	return true

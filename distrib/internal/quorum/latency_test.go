@@ -32,20 +32,20 @@ func TestHedgeThrottler(t *testing.T) {
 	for range hedgeBurst {
 		require.True(t, b.spend())
 	}
-	require.False(t, b.spend(), "it does not save for ever")
+	require.False(t, b.spend(), "the burst must be limited")
 	b.refund()
 	require.True(t, b.spend())
 }
 
-// requireDoneWithin checks how long f takes.
+// requireDoneWithin checks that f succeeds within limit.
 func requireDoneWithin(t *testing.T, limit time.Duration, label string, f func() error) {
 	start := time.Now()
 	require.NoError(t, f(), label)
 	require.LessOrEqual(t, time.Since(start), limit, label)
 }
 
-// TestSlowNode: a node that is slow is replaced soon, first or not, and what it answers late still counts: nothing is
-// left to compare.
+// TestSlowNode checks that a slow owner is replaced quickly, wherever it is in the preference list.
+// Its late reply must still count, so that the key is not marked dirty.
 func TestSlowNode(t *testing.T) {
 	for seed := range uint64(20) {
 		synctest.Test(t, func(t *testing.T) {
@@ -65,7 +65,8 @@ func TestSlowNode(t *testing.T) {
 	}
 }
 
-// TestPatienceIsANodesOwn: a node that always took its time is not replaced for that, one that never did is.
+// TestSlowThresholdIsPerNode checks that a node that has always been slow is not replaced, but that
+// a normally fast node with the same latency is.
 func TestSlowThresholdIsPerNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -79,7 +80,7 @@ func TestSlowThresholdIsPerNode(t *testing.T) {
 			seen = r.Context
 			return r.Acks
 		}
-		require.Contains(t, put(), Ack{Node: 5, FallbackFor: 1}, "nothing was known of it yet")
+		require.Contains(t, put(), Ack{Node: 5, FallbackFor: 1}, "node 1 has no samples yet, so it must be replaced")
 		for range 100 {
 			put()
 		}
@@ -89,13 +90,13 @@ func TestSlowThresholdIsPerNode(t *testing.T) {
 	})
 }
 
-// TestPatienceAfterAStall: that a node answers a thousand requests late at once, as after a pause or a partition, or never, does not have
-// the next fault wait any longer.
+// TestSlowThresholdAfterStall checks that a thousand late or missing replies, as after a pause or a
+// partition, do not delay the reaction to the next fault.
 func TestSlowThresholdAfterStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co := c.coordinator(4)
-		co.hedges.tokens.Store(-1 << 30) // the answers are waited for
+		co.hedges.tokens.Store(-1 << 30) // disable hedging
 		all := func(n int) {
 			var begun sync.WaitGroup
 			for i := range n {
@@ -125,7 +126,8 @@ func TestSlowThresholdAfterStall(t *testing.T) {
 	})
 }
 
-// TestSilence: who answers nothing is told of, and not who has answered since the request was sent, which may have been lost.
+// TestUnresponsiveNodeIsReported checks that a timeout is reported to the failure detector, unless
+// the node has replied to another request since.
 func TestUnresponsiveNodeIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -152,7 +154,7 @@ func TestUnresponsiveNodeIsReported(t *testing.T) {
 	})
 }
 
-// TestHedge: a read that takes longer than reads of a node mostly do is hedged, as long as few are.
+// TestHedge checks that unusually slow reads are hedged, within the throttler's limit.
 func TestHedge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -181,12 +183,13 @@ func TestHedge(t *testing.T) {
 			require.Less(t, get(), 10*time.Millisecond)
 		}
 		require.Equal(t, 2*hedgeBurst, c.reads)
-		require.GreaterOrEqual(t, get(), 10*time.Millisecond, "the budget is spent")
+		require.GreaterOrEqual(t, get(), 10*time.Millisecond, "the hedge tokens must be used up")
 		co.Wait()
 	})
 }
 
-// TestOwnNodeHangs: who waits for this node's own store waits for it, but those that come after do not.
+// TestLocalReplicaHangs checks that a hanging local store blocks only the first caller, and not
+// later ones.
 func TestLocalReplicaHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -210,7 +213,8 @@ func TestLocalReplicaHangs(t *testing.T) {
 	})
 }
 
-// TestHedgeKeepsPatience: that one node takes long keeps no get from asking another in place of one that hangs.
+// TestHedgeDelayIsBounded checks that one node's large latency estimate does not keep a get from
+// replacing another node that hangs.
 func TestHedgeDelayIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 2, 3)
@@ -219,7 +223,7 @@ func TestHedgeDelayIsBounded(t *testing.T) {
 		for range 200 {
 			co.Peers.Get(1).RecordUnansweredRead(10 * time.Second)
 		}
-		c.slow[others[0]] = time.Minute // it is asked with node 1
+		c.slow[others[0]] = time.Minute // the first quorum is this node and node 1
 		co.hedges.tokens.Store(hedgeEvery)
 		requireDoneWithin(t, 2*peerstats.MaxHedgeDelay, "get", func() error { return errOf(co.Get(t.Context(), key, ReadOptions{Strict: true})) })
 		requireDoneWithin(t, 3*time.Second, "get without a hedge", func() error { return errOf(co.Get(t.Context(), key, ReadOptions{Strict: true})) })

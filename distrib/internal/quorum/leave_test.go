@@ -11,7 +11,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// TestNotedUnderItsView: who waits until nothing goes on under a view finds all noted that puts have left undone.
+// TestMarkDirtyPrecedesViewRelease checks that an incomplete put marks its key dirty before it
+// releases its view.
 func TestMarkDirtyPrecedesViewRelease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -20,7 +21,7 @@ func TestMarkDirtyPrecedesViewRelease(t *testing.T) {
 		view, _ := co.View()
 		co.View = func() (*ring.View, func()) { return view, func() { released = true } }
 		co.MarkDirty = func([]byte) {
-			time.Sleep(time.Second) // it is stored
+			time.Sleep(time.Second) // simulate a slow store
 			require.False(t, released)
 			noted = true
 		}
@@ -33,7 +34,7 @@ func TestMarkDirtyPrecedesViewRelease(t *testing.T) {
 	})
 }
 
-// TestLeaves: a node that leaves begins no put.
+// TestLeavingNodeRejectsPuts checks that CanAcceptWrites blocks puts but not gets.
 func TestLeavingNodeRejectsPuts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		co := newCluster(t, 1).coordinator(1)

@@ -21,7 +21,8 @@ type link struct {
 
 var errLost = errors.New("the connection broke")
 
-// deliver decides what becomes of a request, and of its answer.
+// deliver simulates the network for one request. It returns the target node, the error that
+// prevents delivery and the error that replaces the reply.
 func (l *link) deliver(ctx context.Context, to uint64) (*node, error, error) {
 	l.mu.Lock()
 	cut, down := l.cut[[2]uint64{l.from, to}], l.down[to]
@@ -70,7 +71,7 @@ func (l *link) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 	l.mu.Unlock()
 	time.Sleep(late)
 	if held != nil {
-		<-held // whatever the asker thinks of that
+		<-held // ignores ctx, like a paused process
 	}
 	n, request, answer := l.deliver(ctx, to)
 	if request != nil {
@@ -127,34 +128,34 @@ func (l *link) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.
 	return reply, err
 }
 
-// StartStep implements core.Registers.
+// StartStep implements core.RegisterTransport.
 func (l *link) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
-	request = slices.Clone(request) // lent
+	request = slices.Clone(request)
 	l.start(deadline, to, func(n *node) ([]byte, error) { return n.step(key, request) }, done)
 }
 
-// StartLearn implements core.Registers.
+// StartLearn implements core.RegisterTransport.
 func (l *link) StartLearn(deadline time.Time, to uint64, decisions []byte, done func([]byte, error)) {
-	decisions = slices.Clone(decisions) // lent
+	decisions = slices.Clone(decisions)
 	l.start(deadline, to, func(n *node) ([]byte, error) { return n.learn(decisions) }, done)
 }
 
-// start asks an acceptor.
-func (l *link) start(deadline time.Time, to uint64, routedOp func(*node) ([]byte, error), done func([]byte, error)) {
+// start sends a request to an acceptor.
+func (l *link) start(deadline time.Time, to uint64, handle func(*node) ([]byte, error), done func([]byte, error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
 		n, lost, answer := l.deliver(ctx, to)
 		l.mu.Lock()
 		if l.rejectsPaxos[to] {
-			lost = fmt.Errorf("no steps: %w", core.ErrRefused)
+			lost = fmt.Errorf("Paxos requests are disabled: %w", core.ErrRefused)
 		}
 		l.mu.Unlock()
 		if lost != nil {
 			done(nil, lost)
 			return
 		}
-		reply, err := routedOp(n)
+		reply, err := handle(n)
 		done(reply, errors.Join(err, answer))
 	}()
 }
@@ -204,7 +205,7 @@ func (n *node) step(key, request []byte) ([]byte, error) {
 	return register.AppendReply(nil, &s.Reply), nil
 }
 
-// StartOperate implements core.Registers.
+// StartOperate implements core.RegisterTransport.
 func (l *link) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func([]byte, error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)

@@ -13,7 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// TestOverload: what exceeds the limits is refused at once, and says when to come again.
+// TestOverload checks that operations beyond the admission limits are rejected immediately, with a
+// retry delay.
 func TestOverload(t *testing.T) {
 	for name, limits := range map[string]coordinator.Options{"operations": {MaxOperations: 2}, "bytes": {MaxBytes: 1 << 20}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -44,7 +45,8 @@ func TestOverload(t *testing.T) {
 	}
 }
 
-// TestBehind: puts that would go on beyond the limit give their keys away instead.
+// TestBackgroundWritesAreBounded checks that puts beyond the background limits are shed, and that
+// those within them keep replicating.
 func TestBackgroundWritesAreBounded(t *testing.T) {
 	for name, limits := range map[string]Options{"count": {MaxBackgroundWrites: 1}, "bytes": {MaxBackgroundBytes: 5}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -59,7 +61,7 @@ func TestBackgroundWritesAreBounded(t *testing.T) {
 			co.Wait()
 			require.Equal(t, Load{}, co.Load())
 			for key := range c.dirty {
-				require.NotEqual(t, string(first), key, "it went on: another stands in")
+				require.NotEqual(t, string(first), key, "the first put must have continued with a fallback")
 			}
 			c.heal()
 			require.Equal(t, "v", texts(c.convergedRecord(string(first))))
@@ -67,7 +69,8 @@ func TestBackgroundWritesAreBounded(t *testing.T) {
 	}
 }
 
-// TestRepairsAreBounded: reads beyond the limit give their keys away instead of repairing them.
+// TestRepairsAreBounded checks that reads beyond MaxRepairs mark their keys dirty instead of
+// repairing them.
 func TestRepairsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -91,7 +94,8 @@ func TestRepairsAreBounded(t *testing.T) {
 		require.EqualValues(t, 1, co.Load().Repairs)
 		synctest.Wait()
 		require.Contains(t, c.dirty, string(key))
-		ended, cancel := context.WithTimeout(t.Context(), 15*time.Millisecond) // enough for the read alone
+		// Long enough for the read, but not for the repair.
+		ended, cancel := context.WithTimeout(t.Context(), 15*time.Millisecond)
 		defer cancel()
 		require.ErrorIs(t, errOf(co.Get(ended, other, ReadOptions{R: 3, Repair: true})), context.DeadlineExceeded)
 		co.Wait()

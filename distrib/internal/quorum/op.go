@@ -11,50 +11,53 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// baseOp is what a put and a get under way have in common: requests that wait for answers, and a timer that ends
-// the patience with them. No goroutine belongs to it. Who brings an answer, and the timer, step it on and send what is
-// to be sent next.
+// baseOp is the part that putOp and getOp share: the outstanding requests and their timer. An
+// operation has no goroutine of its own. The goroutine that delivers a reply or fires the timer
+// advances the state and sends the next requests.
 type baseOp struct {
 	c      *Coordinator
-	ctx    context.Context // of its caller, for requests to this node
-	notify func()          // called once, when it is settled what the caller is told
+	ctx    context.Context // the caller's context, used for local requests
+	notify func()          // called once, without mu, after the outcome is decided
 
-	mu        sync.Mutex // guards what follows, and the state of what embeds it, until it is settled
-	calls     []call     // by try
-	pending   int        // calls without an answer
+	// Mu guards the fields below and the state of the embedding type. The outcome, replicas and err
+	// fields do not change once decided is set.
+	mu        sync.Mutex
+	calls     []call // indexed by attempt
+	pending   int    // calls without a reply
 	decided   bool
-	notifyDue bool // tell is, when mu is released
+	notifyDue bool // unlock must call notify
 	outcome   coordinator.Outcome
-	replicas  []coordinator.ReplicaState // that answered until it was settled
-	err       error                      // why it was settled before its time
+	replicas  []coordinator.ReplicaState // the replies received before the decision
+	err       error                      // the cause of failure, such as a cancellation
 	timer     coordinator.Timer
-	timerAt   time.Time // when timer fires; zero: it does not
+	timerAt   time.Time // when timer fires; zero if it is not armed
 }
 
-// call is a request without an answer.
+// call holds the timing of one request.
 type call struct {
 	node      uint64
 	open      bool
 	stage     stage
 	began     time.Time
-	stageEnds [timedOut]time.Duration // when each stage ends
+	stageEnds [timedOut]time.Duration // the end of each stage, relative to began
 }
 
-// due is when its stage ends.
+// due returns the time at which the current stage ends.
 func (c *call) due() time.Time { return c.began.Add(c.stageEnds[c.stage]) }
 
-// stage is how patience with a call ends.
+// stage is how far an unanswered call has progressed toward its timeout.
 type stage uint8
 
 const (
-	beforeHedge   stage = iota // until it may be hedged
-	beforeSlow                 // until another node is asked in its place
-	beforeTimeout              // until nobody waits any more
+	beforeHedge   stage = iota // when this stage ends, a read may be hedged
+	beforeSlow                 // when this stage ends, another node is asked too
+	beforeTimeout              // when this stage ends, the operation stops waiting
 	timedOut
 )
 
-// beginCall notes a request. Patience with it ends after slow, and where hedge is not 0, there may be a hedge before, but not later.
-// Nobody waits beyond limit, unless slow is later.
+// beginCall records a request sent at now. The request counts as slow after slow, and times out
+// after the larger of slow and limit. If hedge is not 0, it may be hedged after the smaller of
+// hedge and slow.
 func (o *baseOp) beginCall(attempt int, node uint64, now time.Time, hedge, slow, limit time.Duration) {
 	for len(o.calls) <= attempt {
 		o.calls = append(o.calls, call{})
@@ -67,7 +70,7 @@ func (o *baseOp) beginCall(attempt int, node uint64, now time.Time, hedge, slow,
 	o.pending++
 }
 
-// endCall notes the answer to a request, and returns when that was sent.
+// endCall records that a request was answered, and returns the time at which it was sent.
 func (o *baseOp) endCall(attempt int) (began time.Time) {
 	c := &o.calls[attempt]
 	c.open = false
@@ -78,8 +81,9 @@ func (o *baseOp) endCall(attempt int) (began time.Time) {
 	return c.began
 }
 
-// forEachElapsed calls f for each call and each stage that has ended by now.
-func (o *baseOp) forEachElapsed(now time.Time, f func(try int, s stage)) {
+// forEachElapsed advances each open call past the stages that have ended by now, and calls f for
+// each such stage.
+func (o *baseOp) forEachElapsed(now time.Time, f func(attempt int, s stage)) {
 	for i := range o.calls {
 		for c := &o.calls[i]; c.open && c.stage < timedOut && !now.Before(c.due()); c = &o.calls[i] {
 			s := c.stage
@@ -91,7 +95,7 @@ func (o *baseOp) forEachElapsed(now time.Time, f func(try int, s stage)) {
 	}
 }
 
-// armTimer sets the timer to the next end of a stage, which calls the tick of what embeds o.
+// armTimer arranges for op.onTimer to be called no later than the next end of a stage.
 func (o *baseOp) armTimer(now time.Time, op interface{ onTimer() }) {
 	var next time.Time
 	for i := range o.calls {
@@ -100,7 +104,8 @@ func (o *baseOp) armTimer(now time.Time, op interface{ onTimer() }) {
 		}
 	}
 	switch {
-	case next.IsZero() || !o.timerAt.IsZero() && !next.Before(o.timerAt): // it wakes in time
+	// Nothing is due, or the timer fires early enough.
+	case next.IsZero() || !o.timerAt.IsZero() && !next.Before(o.timerAt):
 	case o.timer == nil:
 		o.timerAt, o.timer = next, o.c.Clock.AfterFunc(next.Sub(now), op.onTimer)
 	default:
@@ -109,7 +114,7 @@ func (o *baseOp) armTimer(now time.Time, op interface{ onTimer() }) {
 	}
 }
 
-// decide fixes what the caller is told, by release.
+// decide fixes the outcome. The next call of unlock notifies the caller.
 func (o *baseOp) decide(outcome coordinator.Outcome, s *quorumTracker, err error) {
 	o.decided, o.outcome, o.err = true, outcome, err
 	if outcome != coordinator.OK {
@@ -117,14 +122,15 @@ func (o *baseOp) decide(outcome coordinator.Outcome, s *quorumTracker, err error
 			o.replicas = noteState(o.replicas, r)
 		}
 	}
-	for i := range o.calls { // nobody waits: there is no hurry to replace a node
+	// The caller no longer waits, so slow replicas are replaced only when they time out.
+	for i := range o.calls {
 		o.calls[i].stage = max(o.calls[i].stage, beforeTimeout)
 	}
 	o.notifyDue = true
 	o.c.Work.Add(1)
 }
 
-// unlock releases mu, and tells the caller what was settled under it.
+// unlock releases mu, and notifies the caller if the outcome was decided while mu was held.
 func (o *baseOp) unlock() {
 	due := o.notifyDue
 	o.notifyDue = false
@@ -135,7 +141,7 @@ func (o *baseOp) unlock() {
 	}
 }
 
-// noteReply adds what became of the request to a node, in place of what became of an earlier one.
+// noteReply records the result of a request in list. It replaces any earlier entry for the node.
 func noteReply(list []coordinator.ReplicaState, node, fallbackFor uint64, err error) []coordinator.ReplicaState {
 	r := coordinator.ReplicaState{Node: node, FallbackFor: fallbackFor, Err: err}
 	switch {

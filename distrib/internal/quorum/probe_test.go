@@ -15,8 +15,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// TestWrongBelief: nodes that are thought to be down and are not do not make operations fail, and are not thought so any
-// more. It is not asked of them where an operation can do without.
+// TestNodesWronglyMarkedDown checks that healthy nodes that are marked down do not make operations
+// fail, and are reported as up. They are probed only if an operation needs them.
 func TestNodesWronglyMarkedDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -30,7 +30,7 @@ func TestNodesWronglyMarkedDown(t *testing.T) {
 		markDown()
 		put, err := co.Put(t.Context(), key, value("v"), WriteOptions{})
 		require.NoError(t, err)
-		require.NotContains(t, put.Acks, Ack{Node: 2}, "others stand in")
+		require.NotContains(t, put.Acks, Ack{Node: 2}, "fallbacks must replace the owners that are marked down")
 		co.Wait()
 		require.Zero(t, c.reads)
 
@@ -49,7 +49,8 @@ func TestNodesWronglyMarkedDown(t *testing.T) {
 		require.Len(t, got.Acks, 3)
 
 		markDown()
-		c.slow[1], c.overloaded[1] = time.Millisecond, true // it refuses what it is asked; then the others are needed
+		// Node 1 rejects the write, so both other owners are needed.
+		c.slow[1], c.overloaded[1] = time.Millisecond, true
 		put, err = co.Put(t.Context(), key, value("x"), WriteOptions{Strict: true, Context: got.Context})
 		require.NoError(t, err)
 		require.ElementsMatch(t, []Ack{{Node: 2}, {Node: 3}}, put.Acks)
@@ -66,7 +67,8 @@ func TestNodesWronglyMarkedDown(t *testing.T) {
 	})
 }
 
-// TestResolveAsksAll: nobody who might know is passed over for what is thought of him, where nobody stands in.
+// TestOpStatusAsksAllOwners checks that a status query probes owners that are marked down if there
+// is no fallback.
 func TestOpStatusAsksAllOwners(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
@@ -83,8 +85,8 @@ func TestOpStatusAsksAllOwners(t *testing.T) {
 	})
 }
 
-// TestMinority: where the others are down indeed, and silent, operations fail, and nothing is sent but probes: to each
-// node one at a time, and none for a while after one that failed.
+// TestMinority checks that operations fail if the other nodes really are down, and send only
+// probes. Each node gets one probe at a time, and none for a while after a failed one.
 func TestMinority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -111,9 +113,9 @@ func TestMinority(t *testing.T) {
 		for i := range 100 {
 			requireFailure(t, try(i), coordinator.Failed, "0 of 2 nodes did it: n")
 		}
-		require.Equal(t, coordinator.MinProbeTimeout, time.Since(start), "at once")
+		require.Equal(t, coordinator.MinProbeTimeout, time.Since(start), "cached probe failures must fail operations immediately")
 		co.Wait()
-		require.Equal(t, 2, c.reads, "a probe of each")
+		require.Equal(t, 2, c.reads, "want one probe per owner")
 		time.Sleep(coordinator.FailedProbeTTL)
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
@@ -128,7 +130,7 @@ func TestMinority(t *testing.T) {
 		c.mu.Lock()
 		clear(c.cut)
 		c.mu.Unlock()
-		requireFailure(t, try(0), coordinator.Failed, " down; n") // what was heard holds
+		requireFailure(t, try(0), coordinator.Failed, " down; n") // the failed probes are still cached
 		time.Sleep(coordinator.FailedProbeTTL)
 		for i := range 2 {
 			require.NoError(t, try(i))
@@ -137,8 +139,8 @@ func TestMinority(t *testing.T) {
 	})
 }
 
-// TestProbeThatIsLate: an answer that nobody waits for any more ends the belief too, and that of one node is enough
-// where it is.
+// TestLateProbeReply checks that an operation proceeds as soon as enough probes have succeeded, and
+// that a late reply is still reported to the failure detector.
 func TestLateProbeReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -147,7 +149,7 @@ func TestLateProbeReply(t *testing.T) {
 		c.slow[2], c.slow[3] = time.Millisecond, time.Second
 		start := time.Now()
 		require.NoError(t, errOf(co.Put(t.Context(), key, value("v"), WriteOptions{Strict: true})))
-		require.Less(t, time.Since(start), 10*time.Millisecond, "the other one is not waited for")
+		require.Less(t, time.Since(start), 10*time.Millisecond, "the put must not wait for the second probe")
 		co.Wait()
 		require.Contains(t, c.observed, observed{3, nil}, fmt.Sprint(time.Since(start)))
 		require.Empty(t, c.dirty)

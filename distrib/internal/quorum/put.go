@@ -16,38 +16,92 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// WriteOptions of a put or a delete.
+// Overview of a quorum put
+//
+// writeState makes the decisions, and putOp performs the I/O. With N=3 and W=2:
+//
+//	coordinator        owner A       owner B       owner C
+//	     |--- put ------->|             |             |    first write: A assigns the dot
+//	     |<-- dot --------|             |             |
+//	     |--- merge ------------------->|             |
+//	     |--- merge --------------------------------->|
+//	     |<-- ack ----------------------|             |
+//	  result to the caller
+//	     |<-- ack ------------------------------------|    background replication
+//
+// The steps are:
+//
+//  1. The coordinator admits the put and pins a view. Each owner of the key has one slot.
+//  2. It sends the first write to one replica, preferably the local one. That replica stores the
+//     value and assigns its dot, the name of the new version. If the replica fails or is slow, the
+//     next candidate gets a first write too.
+//  3. It sends the version to all other owners, which merge it. If the first replica is local, this
+//     overlaps with the local fsync.
+//  4. If an owner is down, fails or is slow, a fallback stores a hint for it and fills its slot. If
+//     no fallback is available, a replica that has the write also stores the hint, which fills no
+//     slot.
+//  5. When W slots are filled, the caller gets its result. While the key's owners are changing, W
+//     slots are needed in both the outgoing and the incoming configuration.
+//  6. Replication continues in the background. If the write ends up incomplete, or is shed because
+//     too many are in the background, the key is marked dirty for anti-entropy.
+//
+// If a replica reports in step 2 that the key is linearizable, the put is routed to the key's
+// register instead; see route.go.
+//
+// Invariants:
+//
+//   - The outcome is Failed only if no replica has stored the write or can still store it.
+//   - No first write is sent if a quorum is already impossible.
+//   - A slot counts once, even if both the owner and a fallback acknowledge.
+//   - A fallback that fills a slot fsyncs the hint before it acknowledges.
+//   - Several first writes can give one put several dots. The coordinator then flags the version as
+//     retried, and sends the winning dot to every replica that may have another.
+//   - An incomplete write is marked dirty before its view is released. A shed write marks its key
+//     dirty at the time it is shed.
+
+// WriteOptions configures a put or a delete.
 type WriteOptions struct {
-	W       int                  // how many nodes must have stored it, 1 to N, or All; 0 is a majority of N
-	Strict  bool                 // only the key's own nodes count and are asked
-	Context vclock.CausalContext // what the writer has seen: it is overwritten
-	Op      distrib.OpID         // names the operation where it is tried more than once; zero: it is given a name
-	Retried bool                 // an earlier try of Op may have stored it
+	W       int                  // acknowledgements required: 1 to N, All, or 0 for a majority of N
+	Strict  bool                 // use only the key's owners, never fallbacks
+	Context vclock.CausalContext // the versions that this write overwrites
+	Op      distrib.OpID         // identifies the write across retries; generated if zero
+	Retried bool                 // an earlier attempt with this Op may have been stored
 	Sync    core.Sync
 }
 
-// WriteResult is a write that has succeeded.
+// WriteResult is the result of a successful put or delete.
 type WriteResult struct {
-	OpID     distrib.OpID
-	Dot      vclock.Dot
-	Context  vclock.CausalContext // what its writer has seen now: its own write and what it overwrote
-	Siblings int                  // how many the first node to store it held then, the write included
-	Acks     []Ack                // that had stored it when the answer was given
-	// Linearizable: the key is, and its register has carried the write out: W does not count, a majority of the key's own
-	// nodes has it, and Places is empty. Strays are as in register.Result. Without a context the write has replaced what was there.
+	OpID distrib.OpID
+	Dot  vclock.Dot
+	// Context covers this write and the versions that it overwrote.
+	Context vclock.CausalContext
+	// Siblings is the number of versions on the first replica, including this write.
+	Siblings int
+	// Acks lists the replicas that had acknowledged when the result was returned.
+	Acks []Ack
+	// Linearizable is set if the key is linearizable and its register applied the write. W was then
+	// ignored, a majority of the owners has the write, and Acks is empty. A write without a context
+	// has replaced all versions. UnmergedWrites is as in register.Result.
 	Linearizable   bool
 	UnmergedWrites int
 }
 
-// Put stores value. Where a node says that the key is linearizable before any has stored it, the key's register carries it out; an Error
-// of that is core.ErrLinearizable.
+// Put stores value on W replicas. It keeps using key and value in the background, so the caller
+// must not modify them afterwards.
+//
+// If a replica reports that the key is linearizable before any replica has stored the write, the
+// key's register applies it instead. An error from that path wraps core.ErrLinearizable, unless the
+// register rejected the write itself, for example because of too many siblings.
 func (c *Coordinator) Put(ctx context.Context, key []byte, value distrib.Value, o WriteOptions) (*WriteResult, error) {
 	return coordinator.Await(ctx, func(done func(*WriteResult, error)) func(error) { return c.StartPut(ctx, key, value, o, done) })
 }
 
-// StartPut is Put without a goroutine that waits: done hears of its end, once, maybe before StartPut returns. Others wait for
-// whoever calls it, so it must not wait. ctx is that of requests to this node. When it ends giveUp is to be called: where the put
-// has not ended yet, done is told that it is UNKNOWN, or FAILED where nothing was sent, because of why.
+// StartPut is the non-blocking form of Put. It calls done exactly once, possibly before it returns.
+// done runs on goroutines that deliver replies, so it must not block.
+//
+// ctx applies only to requests to the local replica. When ctx ends, the caller must call cancel. If
+// the put is still undecided, done then receives an error that wraps cause. Its outcome is Failed
+// if no replica can have stored the write, and Unknown otherwise.
 func (c *Coordinator) StartPut(ctx context.Context, key []byte, value distrib.Value, o WriteOptions, done func(*WriteResult, error)) (cancel func(cause error)) {
 	p, err := c.newPut(ctx, key, value, o)
 	if err != nil {
@@ -64,7 +118,8 @@ func (c *Coordinator) StartPut(ctx context.Context, key []byte, value distrib.Va
 	return p.cancel
 }
 
-// cancel ends the put for its caller, at once or when its register has said what is known.
+// cancel ends the put for its caller. A put that was routed to the register ends when the register
+// reports the outcome, and any other put ends immediately.
 func (p *putOp) cancel(cause error) {
 	p.mu.Lock()
 	if !p.decided && !p.routed {
@@ -78,21 +133,22 @@ func (p *putOp) cancel(cause error) {
 	}
 }
 
-// newPut is a put that can begin.
+// newPut validates and admits a put, and pins a view for it.
 func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Value, o WriteOptions) (*putOp, error) {
 	op := verb(value.Deleted)
 	if err := errors.Join(distrib.CheckKey(key), distrib.CheckValue(value.Data)); err != nil {
 		return nil, fmt.Errorf("%s: %w", op, err)
 	}
 	if o.Op == (distrib.OpID{}) {
-		_, _ = rand.Read(o.Op[:]) // it never fails
+		_, _ = rand.Read(o.Op[:]) // never fails
 	}
 	bytes := len(key) + len(value.Data)
 	if err := c.Admit(bytes); err != nil {
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
 	}
 	view, release := c.View()
-	if err := c.opts.CanAcceptWrites(); err != nil { // by the topology of the view, or a later one
+	// Check after pinning the view, so that the check sees this topology or a later one.
+	if err := c.opts.CanAcceptWrites(); err != nil {
 		release()
 		c.Release(bytes)
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
@@ -117,15 +173,15 @@ func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Valu
 	}, nil
 }
 
-// verb is what a write is called in errors.
-func verb(remove bool) string {
-	if remove {
+// verb returns the name of a write for error messages.
+func verb(isDelete bool) string {
+	if isDelete {
 		return "delete"
 	}
 	return "put"
 }
 
-// callerResult is what the caller of a put that is settled is told.
+// callerResult returns the result of a decided put.
 func (p *putOp) callerResult() (*WriteResult, error) {
 	if p.outcome == coordinator.OK {
 		return new(p.result), nil
@@ -138,7 +194,8 @@ func (p *putOp) callerResult() (*WriteResult, error) {
 	return nil, e
 }
 
-// detachCaller is that the caller goes, with what is known.
+// detachCaller releases the admission of a decided put. If requests are still outstanding, the put
+// continues in the background, or is shed if the background limits are reached.
 func (p *putOp) detachCaller() {
 	defer p.c.Release(p.bytes)
 	p.mu.Lock()
@@ -149,51 +206,52 @@ func (p *putOp) detachCaller() {
 		p.mode = modeBackground
 	default:
 		p.mode, p.value, p.record = modeShed, distrib.Value{}, nil
-		p.notify = nil // it leads to the value too
+		p.notify = nil // the caller's closure may refer to the value too
 		p.c.MarkDirtyAsync(p.key)
 	}
 }
 
-// putOp is a put under way. It goes on when its caller has been told until no answer is to come.
+// putOp is a put in flight. It outlives the caller's wait, until every request has been answered.
 type putOp struct {
 	baseOp
-	releaseView func() // releases it
+	releaseView func()
 	key         []byte
-	bytes       int // of key and value
+	bytes       int // size of the key and value
 	opts        WriteOptions
 
 	// Guarded by mu.
 	state    writeState
 	value    distrib.Value
-	record   core.Record // what nodes must merge: the write, or where several stored it first what stands of these
+	record   core.Record // the version to replicate; after several first writes, the one that wins
 	result   WriteResult
 	mode     putMode
-	isDelete bool // value is a delete, also when it is not needed any more
+	isDelete bool // value.Deleted, which must outlive a shed value
 
-	// Of a key that is linearizable:
-	routed       bool               // its register was asked
-	cancelRouted func(cause error)  // gives that up; nil: not yet
-	cancelCause  error              // of giveUp, where the register is to say what is known
-	routedErr    *coordinator.Error // what it said
+	// These fields are used only if the key is linearizable.
+	routed       bool               // the put was passed to the register
+	cancelRouted func(cause error)  // cancels the register operation; nil until it has started
+	cancelCause  error              // set by cancel, which may run before cancelRouted is set
+	routedErr    *coordinator.Error // the register operation's error
 }
 
-// putMode is how a put goes on.
+// putMode tells which limit a put counts against.
 type putMode uint8
 
 const (
-	modeForeground putMode = iota // its caller waits
-	modeBackground                // counted as such
-	modeShed                      // too many do: what is under way ends, and nothing follows
+	modeForeground putMode = iota // the caller is waiting
+	modeBackground                // counted in Coordinator.background
+	modeShed                      // over the limit: drops its value and sends no more requests
 )
 
-// payload is stored.
+// payload is a snapshot of the data to send, for use without putOp.mu.
 type payload struct {
 	value  distrib.Value
 	record core.Record
 }
 
-// advance sends what is to be sent now, and settles the put when its outcome is known. p.mu is held, and released.
-// mine says that whoever brought it calls, who may carry out requests to this node.
+// advance sends requests, and decides the put if its outcome is known. The caller must hold p.mu,
+// which advance releases. inline is true on the goroutine that started the put, which is the only
+// one that may block on the local replica.
 func (p *putOp) advance(now time.Time, sends []writeRequest, inline bool) {
 	slowAfter := time.Duration(0)
 	for _, s := range sends {
@@ -209,7 +267,7 @@ func (p *putOp) advance(now time.Time, sends []writeRequest, inline bool) {
 	var routedOp *register.Operation
 	if p.state.linearizable && !p.routed && !p.decided {
 		p.routed = true
-		p.pending++ // its answer is awaited too
+		p.pending++ // the register's result counts as an outstanding reply
 		routedOp = &register.Operation{Kind: register.Put, If: register.CausalMerge, ID: p.opts.Op, Context: p.opts.Context, Value: p.value, Retried: p.opts.Retried || p.state.mayHaveUnknownDot()}
 	}
 	w := payload{p.value, p.record}
@@ -243,14 +301,14 @@ func (p *putOp) advance(now time.Time, sends []writeRequest, inline bool) {
 	}
 }
 
-// handleProbe takes what came of a probe.
+// handleProbe handles the result of probing an owner.
 func (p *putOp) handleProbe(node uint64, up bool) {
 	now := p.c.Clock.Now()
 	p.mu.Lock()
 	p.advance(now, p.state.handleProbe(node, up && !p.decided), false)
 }
 
-// finish ends the put: no answer is to come. p.mu is held.
+// finish releases the put's resources after the last reply. The caller must hold p.mu.
 func (p *putOp) finish() {
 	if p.timer != nil {
 		p.timer.Stop()
@@ -259,7 +317,9 @@ func (p *putOp) finish() {
 		p.c.background.Release(p.bytes)
 	}
 	if p.mode != modeShed && !p.state.fullyReplicated() {
-		p.c.Background(func() { // who sees that nothing goes on under the view sees what it has left undone
+		// Mark the key first: a topology change waits for old views to be released, and must then
+		// find all dirty keys.
+		p.c.Background(func() {
 			defer p.releaseView()
 			p.c.MarkDirty(p.key)
 		})
@@ -284,8 +344,9 @@ func (p *putOp) mergeRequest(s writeRequest, w payload) *core.MergeRequest {
 	return &core.MergeRequest{Key: p.key, Record: w.record, Sync: p.syncMode(s), HintFor: s.FallbackFor}
 }
 
-// syncMode is how durable a node makes the write before it says that it has it. Who stands in for an owner, and counts, has it on the device: a node
-// that comes back from a crash compares what it holds itself with others, and so makes up for what was lost of that, but not what it had kept for them.
+// syncMode returns the durability that a replica must provide before it acknowledges s. A fallback
+// that counts toward the quorum always fsyncs. After a crash, a node recovers lost writes to its
+// own keys through anti-entropy, but it cannot recover lost hints.
 func (p *putOp) syncMode(s writeRequest) core.Sync {
 	if s.FallbackFor != 0 && s.kind.countsTowardQuorum() {
 		return core.SyncNow
@@ -302,10 +363,10 @@ func (p *putOp) sendRemote(deadline time.Time, s writeRequest, w payload) {
 	p.c.Async.StartMerge(deadline, s.Node, p.mergeRequest(s, w), func(err error) { p.handleReply(s, nil, err, false) })
 }
 
-// sendLocal carries out a request to this node.
+// sendLocal executes a request on the local replica.
 func (p *putOp) sendLocal(s writeRequest, w payload, inline bool) {
 	ctx := p.ctx
-	if !inline { // it may go on behind the answer
+	if !inline { // the request may outlive the caller's context
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), p.c.BackgroundTimeout)
 		defer cancel()
@@ -322,9 +383,10 @@ func (p *putOp) sendLocal(s writeRequest, w payload, inline bool) {
 	p.handleReply(s, nil, p.c.Async.Merge(ctx, s.Node, p.mergeRequest(s, w)), inline)
 }
 
-// storeAndSyncAsync has this node store the write first, and make it durable while it goes to the others already. A crash
-// here in between leaves the others with a dot that this node has forgotten. It never gives that dot to another write:
-// the next run of a node begins births of its own (package replica).
+// storeAndSyncAsync performs the first write on the local replica, and replicates it while the
+// local fsync is in progress. If this node crashes before the fsync completes, other replicas hold
+// a dot that it has forgotten. That is safe, because each incarnation uses new actor epochs and so
+// never reassigns the dot (see package replica).
 func (p *putOp) storeAndSyncAsync(ctx context.Context, s writeRequest, w payload, inline bool) {
 	q := p.putRequest(s, w)
 	q.Sync = core.SyncLater
@@ -340,11 +402,11 @@ func (p *putOp) storeAndSyncAsync(ctx context.Context, s writeRequest, w payload
 		sends = p.recordDot(s, reply, p.state.handleUnsynced(s.attempt))
 	}
 	p.advance(now, sends, false)
-	s.kind = kindMerge // what the others do is left: make it durable
+	s.kind = kindMerge // the dot is known, so the fsync is acknowledged like a merge
 	p.c.opts.SyncAsync(func(err error) { p.handleReply(s, nil, err, false) })
 }
 
-// handleReply takes an answer.
+// handleReply handles a replica's reply or error.
 func (p *putOp) handleReply(s writeRequest, reply *core.PutReply, err error, inline bool) {
 	now := p.c.ObserveReply(s.Node, err)
 	p.mu.Lock()
@@ -373,8 +435,8 @@ func (p *putOp) handleReply(s writeRequest, reply *core.PutReply, err error, inl
 	p.advance(now, sends, inline)
 }
 
-// recordDot takes the dot that a node has given the write, and returns what is to be sent: sends, and what mends that
-// another node has given it one before, or may have.
+// recordDot records the version that a first write produced. If another replica has assigned a dot
+// too, or may have, recordDot appends to sends the requests that make the replicas agree.
 func (p *putOp) recordDot(s writeRequest, reply *core.PutReply, sends []writeRequest) []writeRequest {
 	if p.state.linearizable {
 		return sends
@@ -391,7 +453,7 @@ func (p *putOp) recordDot(s writeRequest, reply *core.PutReply, sends []writeReq
 	return append(sends, p.state.reconcile(s.attempt, !vclock.SameVersions(one, p.record), !vclock.SameVersions(before, p.record))...)
 }
 
-// onTimer is what the timer does: patience with some node has ended.
+// onTimer handles requests that have reached their slow threshold or timeout.
 func (p *putOp) onTimer() {
 	now := p.c.Clock.Now()
 	p.mu.Lock()

@@ -1,3 +1,16 @@
+// Package quorum coordinates eventually consistent operations: puts, gets, scans and read repair
+// with tunable N, R and W, sloppy quorums and hints (DeCandia et al., "Dynamo", SOSP 2007, sections
+// 4.4 to 4.6).
+//
+//	c := quorum.New(rt, quorum.Options{Linear: lin})
+//	got, err := c.Get(ctx, key, quorum.ReadOptions{R: 2})
+//	put, err := c.Put(ctx, key, value, quorum.WriteOptions{W: 2, Context: got.Context})
+//
+// The overviews in put.go and get.go describe the protocols. Their decisions are made by writeState
+// and readState, which are state machines without clocks, goroutines or I/O. Package coordinator
+// describes the errors.
+//
+// All methods of Coordinator are safe for concurrent use.
 package quorum
 
 import (
@@ -63,17 +76,19 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	return &Coordinator{Runtime: rt, opts: opts}
 }
 
-// inlineLocalCalls reports whether who brings an operation carries out its requests to this node.
+// inlineLocalCalls reports whether the goroutine that starts an operation may call the local
+// replica itself.
 func (c *Coordinator) inlineLocalCalls() bool { return !c.opts.AsyncLocalCalls && !c.selfSlow.Load() }
 
-// Load is how much a coordinator has to do.
+// Load is a snapshot of a node's work in flight. Operations and Bytes cover all admitted
+// operations, including linearizable ones.
 type Load struct {
 	Operations, Background, Repairs int64
 	Bytes, BackgroundBytes          int64
-	Hedged                          int64 // reads, since the start
+	Hedged                          int64 // hedged reads since the coordinator was created
 }
 
-// Load returns how much there is to do now.
+// Load returns the current load.
 func (c *Coordinator) Load() Load {
 	operations, bytes := c.Admitted()
 	background, backgroundBytes := c.background.Load()

@@ -10,42 +10,44 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// readRequest is a read request to be made now: for the record, or for its dots alone. Try is as in Send.
+// readRequest is a read that readState wants sent. attempt identifies it when the reply is handled.
+// If digest is set, it asks only for the dots of the replica's versions.
 type readRequest struct {
 	attempt int
 	target
 	digest bool
 }
 
-// readState decides whom a read asks, and when it has ended: one node for the record and others for what versions
-// they hold; where these differ, those that hold something else for their records too. Who is slow is waited for no
-// longer than another that is asked in its place.
+// readState decides which replicas a get asks, and when the get is complete. It asks one replica
+// for the record and the others for digests, and fetches more records only if the digests differ. A
+// slow replica is raced against its replacement. See the overview in get.go.
 //
-// Like write it is a value that steps from event to event.
+// Like writeState, it uses no clock, goroutine or I/O.
 type readState struct {
 	quorumTracker
-	record       core.Record       // of all records that came
-	contents     []replicaContents // of each try
+	record       core.Record       // the merge of all records received
+	contents     []replicaContents // indexed by attempt
 	complete     bool
-	linearizable bool // a node has said that the key's register holds it
+	linearizable bool // a replica reported that the key is linearizable
 }
 
-// replicaContents is what is known of what a node holds.
+// replicaContents is the data that one attempt has returned.
 type replicaContents struct {
-	full   bool         // the record was asked for, or came, and not the dots alone
-	dots   []vclock.Dot // once it has answered
-	record core.Record  // if it came
+	full   bool         // the record was requested, not only the digest
+	dots   []vclock.Dot // set once the replica has replied
+	record core.Record  // set once a full read has returned
 }
 
-// newReadState is a read of which need of a key's owners, or of others in their place, must answer.
+// newReadState returns the state of a get that needs replies from need owners or fallbacks.
 func newReadState(k candidates, need int) readState {
 	return readState{quorumTracker: newQuorumTracker(k, jointCount{need})}
 }
 
-// start returns the first requests: as many as must answer.
+// start returns the first requests, one for each reply required.
 func (r *readState) start() []readRequest { return r.fillQuorum() }
 
-// handleReply takes what a node said, nil for nothing, and returns what is to be asked now.
+// handleReply handles the reply to attempt i, which is nil if the attempt failed. It returns the
+// requests to send next.
 func (r *readState) handleReply(i int, reply *core.ReadReply) []readRequest {
 	t, h := &r.attempts[i], &r.contents[i]
 	if !t.state.open() || r.complete {
@@ -64,7 +66,8 @@ func (r *readState) handleReply(i int, reply *core.ReadReply) []readRequest {
 	return r.next()
 }
 
-// merged is what comes of all records that came: at once, so that each node that gets it holds that afterwards.
+// merged merges all records received. It merges them in one call and not pairwise, so that every
+// replica that is repaired with the result ends up holding exactly that result.
 func (r *readState) merged() core.Record {
 	records := make([]core.Record, 0, 8)
 	for i := range r.contents {
@@ -73,13 +76,13 @@ func (r *readState) merged() core.Record {
 	return vclock.Merge(records...)
 }
 
-// informative reports whether an answer is one. Who stands in for an owner and keeps nothing of a key knows nothing of it: that it is
-// not found must not rest on him.
+// informative reports whether a reply counts toward the quorum. An empty reply from a fallback does
+// not. A fallback holds only hints, so it cannot know that a key does not exist.
 func informative(at target, reply *core.ReadReply) bool {
 	return at.FallbackFor == 0 || mutants.Enabled(mutants.CountEmptyFallback) || len(reply.Dots) > 0 || len(reply.Record) > 0
 }
 
-// handleSlow takes that a request has not been answered for some time: another node is asked as well.
+// handleSlow marks attempt i as slow, and returns a request to another node if one is available.
 func (r *readState) handleSlow(i int) []readRequest {
 	if r.attempts[i].state != attemptWaiting || r.complete {
 		return nil
@@ -88,7 +91,7 @@ func (r *readState) handleSlow(i int) []readRequest {
 	return r.next()
 }
 
-// handleProbe takes whether a node answered that is thought to be down.
+// handleProbe handles the result of probing an owner that is marked down.
 func (r *readState) handleProbe(node uint64, up bool) []readRequest {
 	if r.quorumTracker.handleProbe(node, up); !up || r.complete {
 		return nil
@@ -96,7 +99,8 @@ func (r *readState) handleProbe(node uint64, up bool) []readRequest {
 	return r.next()
 }
 
-// next asks more nodes until enough have answered and all that these hold is there.
+// next returns the requests that are needed to reach a quorum, or then to fetch all its versions.
+// If there are none, the read is complete.
 func (r *readState) next() []readRequest {
 	if !r.count(slotFilled).reaches(r.need) {
 		return r.fillQuorum()
@@ -106,8 +110,8 @@ func (r *readState) next() []readRequest {
 	return requests
 }
 
-// fillQuorum asks more nodes until as many as must answer have answered or may soon, unless too few are left. The record
-// is asked of one.
+// fillQuorum returns enough new requests for the filled and pending slots to form a quorum, unless
+// a quorum is impossible. It asks for a full record only if no other live attempt does.
 func (r *readState) fillQuorum() (requests []readRequest) {
 	if !r.quorumPossible() {
 		return nil
@@ -130,7 +134,8 @@ func (r *readState) fillQuorum() (requests []readRequest) {
 	return requests
 }
 
-// nextTarget is whom to ask next: an owner, or who stands in for one.
+// nextTarget returns the next owner that has not been asked, or otherwise a fallback for a vacant
+// slot.
 func (r *readState) nextTarget() (slot int, at target, ok bool) {
 	for slot := range r.owners {
 		if r.state(slot) == slotUnasked {
@@ -146,10 +151,10 @@ func (r *readState) nextTarget() (slot int, at target, ok bool) {
 	return 0, target{}, false
 }
 
-// fetchDivergent asks those for their records who hold a version that is not among those that came, unless it was
-// overwritten by one of these.
+// fetchDivergent requests the record of each replica whose digest has a version that r.record
+// neither contains nor supersedes.
 func (r *readState) fetchDivergent() (requests []readRequest) {
-	same := true // as mostly
+	same := true // the common case
 	for i, t := range r.attempts {
 		same = same && (t.state != attemptSucceeded || sameDots(r.contents[i].dots, r.record))
 	}
@@ -167,13 +172,13 @@ func (r *readState) fetchDivergent() (requests []readRequest) {
 	return requests
 }
 
-// sameDots reports whether dots are those of a record.
+// sameDots reports whether r consists of exactly the versions in dots.
 func sameDots(dots []vclock.Dot, r core.Record) bool {
 	return slices.EqualFunc(dots, r, func(d vclock.Dot, s distrib.Sibling) bool { return d == s.Dot })
 }
 
-// outcome is OK once enough have answered and all that they hold is there; Failed where that cannot be any
-// more. A read changes nothing, so it is never Unknown.
+// outcome returns OK once a quorum has replied and all its versions have been fetched, and Failed
+// once that is impossible. A read changes nothing, so it is never Unknown.
 func (r *readState) outcome() coordinator.Outcome {
 	switch {
 	case r.complete:
@@ -184,7 +189,8 @@ func (r *readState) outcome() coordinator.Outcome {
 	return coordinator.Failed
 }
 
-// stale are the nodes that answered and do not hold all of the record: what they must get is the record.
+// stale returns the replicas that replied with something other than the merged record, and so need
+// read repair.
 func (r *readState) stale() (list []Ack) {
 	for i, t := range r.attempts {
 		if t.state == attemptSucceeded && !sameDots(r.contents[i].dots, r.record) {

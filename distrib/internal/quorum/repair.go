@@ -11,23 +11,26 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// readRepair is a read repair under way.
+// readRepair is a read repair in flight.
 type readRepair struct {
 	c           *Coordinator
-	releaseView func()            // the view under which the record was read
-	done        func(*readRepair) // called when all nodes have answered; nil: nobody waits
+	releaseView func()            // releases the view of the get
+	done        func(*readRepair) // called after the last reply; nil for a background repair
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	pending int
 	failed  []coordinator.ReplicaState
 }
 
-// startRepair gives stale nodes what they miss, and has then called when they have it, or have not taken it: one that is waited
-// for. One that is not does not begin where too many are under way. It releases the view of the read when it is over.
+// startRepair sends the merged record to the stale replicas. After the last reply it releases the
+// view and calls done, if that is not nil.
+//
+// If the caller does not wait for the repair and MaxRepairs is reached, startRepair only marks the
+// key dirty, releases the view and returns nil.
 func (c *Coordinator) startRepair(key []byte, res *ReadResult, waited bool, release func(), done func(*readRepair)) *readRepair {
 	limit := c.opts.MaxRepairs
 	if waited {
-		limit = math.MaxInt // bounded with the operations
+		limit = math.MaxInt // admission control already limits these
 	}
 	if !c.repairs.TryAcquire(0, limit, math.MaxInt64) {
 		c.MarkDirtyAsync(key)
@@ -52,7 +55,7 @@ func (c *Coordinator) startRepair(key []byte, res *ReadResult, waited bool, rele
 	return r
 }
 
-// failures are the nodes that have not taken it so far; none of nil.
+// failures returns the replicas whose repair has failed so far. r may be nil.
 func (r *readRepair) failures() []coordinator.ReplicaState {
 	if r == nil {
 		return nil
@@ -62,7 +65,7 @@ func (r *readRepair) failures() []coordinator.ReplicaState {
 	return slices.Clone(r.failed)
 }
 
-// handleReply takes the answer of a node.
+// handleReply handles the reply of one stale replica.
 func (r *readRepair) handleReply(p target, err error) {
 	r.c.ObserveReply(p.Node, err)
 	r.mu.Lock()

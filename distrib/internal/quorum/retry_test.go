@@ -15,7 +15,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// overwrite reads a key and writes it so many times, by way of several nodes.
+// overwrite reads and overwrites key the given number of times, rotating through the coordinators
+// in by.
 func (c *cluster) overwrite(key []byte, times int, by ...uint64) {
 	for n := range times {
 		co := c.coordinator(by[n%len(by)])
@@ -27,7 +28,7 @@ func (c *cluster) overwrite(key []byte, times int, by ...uint64) {
 	}
 }
 
-// blockFirstWrites has a node store nothing first until it is let go.
+// blockFirstWrites blocks first writes on a node until release is called.
 func (c *cluster) blockFirstWrites(id uint64) (release func()) {
 	ch := make(chan struct{})
 	c.mu.Lock()
@@ -41,19 +42,21 @@ func (c *cluster) blockFirstWrites(id uint64) (release func()) {
 	}
 }
 
-// TestLateFirst: a write is tried at two nodes, of which one stores it when the key was overwritten 20 times. Its copy
-// does not come back, whichever node's answer was taken, and whatever the late one was told meanwhile.
+// TestLateFirstWrite sends a first write to two nodes, one of which stores it only after the key
+// has been overwritten 20 times. That copy must not reappear, whichever node assigned the winning
+// dot and whether or not the late node received the overwrites.
 func TestLateFirstWrite(t *testing.T) {
-	for _, taken := range []string{"the other's", "its own"} {
+	for _, taken := range []string{"second", "first"} {
 		for _, cut := range []bool{false, true} {
-			t.Run(fmt.Sprintf("%s is taken, it is cut off: %v", taken, cut), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) { lateFirst(t, taken == "its own", cut) })
+			t.Run(fmt.Sprintf("dot from the %s node, late node partitioned: %v", taken, cut), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { lateFirst(t, taken == "first", cut) })
 			})
 		}
 	}
 }
 
-// lateFirst has node 4 write a key of nodes 1, 2 and 3. The first to be asked is slow or held, the second held or not.
+// lateFirst writes a key of nodes 1, 2 and 3 through node 4. If firstIsTaken is set, the first
+// owner is slow and the second is blocked. Otherwise the first owner is blocked.
 func lateFirst(t *testing.T, firstIsTaken, cut bool) {
 	c := newCluster(t, 1)
 	co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
@@ -85,7 +88,7 @@ func lateFirst(t *testing.T, firstIsTaken, cut bool) {
 		isolate(true)
 	}
 	by := []uint64{1, 2, 3, 4, 5}
-	by = append(by[:late-1], by[late:]...) // it was paused, and sends nothing either
+	by = append(by[:late-1], by[late:]...) // the late node is paused, so it cannot coordinate
 	c.overwrite(key, 20, by...)
 	release()
 	synctest.Wait()
@@ -101,7 +104,7 @@ func lateFirst(t *testing.T, firstIsTaken, cut bool) {
 	c.wait()
 }
 
-// writeOrder are the owners of a key in the order in which a write by co asks them.
+// writeOrder returns the owners of key in the order in which a put through co tries them.
 func (c *cluster) writeOrder(co *Coordinator, key []byte) (ids []uint64) {
 	for _, s := range co.writeCandidates(ring.Steady(c.ring), ring.TokenOf(key), true).owners {
 		ids = append(ids, s.Node)
@@ -109,8 +112,8 @@ func (c *cluster) writeOrder(co *Coordinator, key []byte) (ids []uint64) {
 	return ids
 }
 
-// TestLateTry: a client tries a write at two coordinators, of which one keeps its request for long, or the node that it
-// asks does. The try that comes late makes no sibling, since the other one said that it was not the first.
+// TestLateAttempt sends one write through two coordinators, and delays the first attempt for a long
+// time. That attempt must not create a sibling, because the second was flagged as a retry.
 func TestLateAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -125,7 +128,7 @@ func TestLateAttempt(t *testing.T) {
 		}()
 		time.Sleep(time.Millisecond)
 		c.mu.Lock()
-		c.peerStatus[late] = core.Down // so that this try asks others
+		c.peerStatus[late] = core.Down // make the retry use other owners
 		c.mu.Unlock()
 		put, err := other.Put(t.Context(), key, value("old"), WriteOptions{Op: op, Retried: true})
 		require.NoError(t, err)
@@ -144,7 +147,8 @@ func TestLateAttempt(t *testing.T) {
 	})
 }
 
-// TestRetriedIsSpread: what a node has stored under the first dot learns that there may be another.
+// TestRetriedFlagIsReplicated checks that all copies of a write are flagged as retried if a second
+// node may have assigned it a dot.
 func TestRetriedFlagIsReplicated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -173,8 +177,9 @@ func TestRetriedFlagIsReplicated(t *testing.T) {
 	})
 }
 
-// TestReadForgotten: two nodes hold a try each of one write, and the third what overwrote the first one and has forgotten the
-// write's name. What a read gives them for repair all hold afterwards.
+// TestReadAfterOpIDEviction checks that read repair converges in this case: two nodes hold
+// different dots of one write, and the third has overwritten one of them and evicted the operation
+// ID.
 func TestReadAfterOpIDEviction(t *testing.T) {
 	first, again := distrib.Sibling{Dot: dotOf("a"), Op: distrib.OpID{1}}, distrib.Sibling{Dot: dotOf("b"), Op: distrib.OpID{1}}
 	later := distrib.Sibling{Dot: dotOf("c"), Op: distrib.OpID{2}, Past: vclock.ContextFromClock(vclock.Clock{}.With(first.Dot))}

@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// routeToRegister has the key's register carry out a put of a linearizable key.
+// routeToRegister executes a put of a linearizable key through the key's register.
 func (p *putOp) routeToRegister(op *register.Operation) {
 	abandon := p.c.opts.Linear.StartAdmitted(p.key, *op, p.handleRegisterResult)
 	p.mu.Lock()
@@ -25,16 +25,16 @@ func (p *putOp) routeToRegister(op *register.Operation) {
 
 var errBadContext = errors.New("no write can follow what its context says was seen")
 
-// handleRegisterResult takes what the register says of a put.
+// handleRegisterResult decides a routed put from the result of the register operation.
 func (p *putOp) handleRegisterResult(r *linear.Result, err error) {
 	p.mu.Lock()
 	defer func() { p.advance(p.c.Clock.Now(), nil, false) }()
 	p.pending--
 	switch {
 	case err != nil:
-		outcome := p.state.failureOutcome() // a replica may have stored it
+		outcome := p.state.failureOutcome() // a replica may have stored a first write
 		if errors.Is(err, linear.ErrCancelled) {
-			outcome = coordinator.Failed // and it will not come to light
+			outcome = coordinator.Failed // the register will never merge such a write
 		}
 		if errors.As(err, &p.routedErr) {
 			err = p.routedErr.Err

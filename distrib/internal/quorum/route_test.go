@@ -18,7 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// ownersOf are the nodes of a key.
+// ownersOf returns the preference list of key.
 func (c *cluster) ownersOf(key string) (ids []uint64) {
 	for _, n := range c.ring.Replicas(ring.TokenOf([]byte(key))) {
 		ids = append(ids, c.ring.Node(n).ID)
@@ -26,15 +26,16 @@ func (c *cluster) ownersOf(key string) (ids []uint64) {
 	return ids
 }
 
-// promote makes a key linearizable: value is what it holds then.
+// promote makes key linearizable by writing value through its register.
 func (c *cluster) promote(key, value string) {
 	r, err := c.server(c.ownersOf(key)[0]).opts.Linear.Operate(c.t.Context(), []byte(key), registerPut(value))
 	require.NoError(c.t, err)
 	require.Equal(c.t, register.Done, r.Verdict)
-	c.wait() // all owners have it
+	c.wait() // let the commit reach all owners
 }
 
-// TestEventualGetOfLinearizableKey: an eventual read shows what was decided, and says that it may be stale.
+// TestEventualGetOfLinearizableKey checks that an eventual read returns the decided value and
+// reports that the key is linearizable.
 func TestEventualGetOfLinearizableKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -55,7 +56,7 @@ func TestEventualGetOfLinearizableKey(t *testing.T) {
 	})
 }
 
-// put puts by StartPut or by Put.
+// put calls StartPut if started is set, and Put otherwise.
 func (c *cluster) put(co *Coordinator, started bool, key string, v distrib.Value, o WriteOptions) (*WriteResult, error) {
 	if !started {
 		return co.Put(c.t.Context(), []byte(key), v, o)
@@ -65,21 +66,22 @@ func (c *cluster) put(co *Coordinator, started bool, key string, v distrib.Value
 	})
 }
 
-// readRegister is what a key's register holds, and how many strays came to light.
+// readRegister returns the result of a linearizable get of key.
 func (c *cluster) readRegister(key string) (r *linear.Result) {
 	r, err := c.server(c.ownersOf(key)[1]).opts.Linear.Operate(c.t.Context(), []byte(key), register.Operation{})
 	require.NoError(c.t, err)
 	return r
 }
 
-// TestEventualPutOfLinearizableKey: the register carries it out. Without context it replaces what is there, with one what that has
-// seen, and beside the rest it becomes a sibling.
+// TestEventualPutOfLinearizableKey checks that the register applies an eventual put. A put without
+// a context replaces all versions. A put with a context replaces the versions that it has seen, and
+// becomes a sibling of the rest.
 func TestEventualPutOfLinearizableKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, started := range []bool{false, true} {
 			c := newCluster(t, 1)
 			for id := range uint64(5) {
-				c.slow[id+1] = time.Millisecond // so Learn does not come before what it is of
+				c.slow[id+1] = time.Millisecond // equal delays keep a commit from overtaking its accept
 			}
 			c.promote("k", "red")
 			co := c.coordinator(5)
@@ -99,13 +101,13 @@ func TestEventualPutOfLinearizableKey(t *testing.T) {
 			require.Equal(t, 2, sibling.Siblings)
 			put, err = c.put(co, started, "k", distrib.Value{Deleted: true}, WriteOptions{Context: sibling.Context})
 			require.NoError(t, err)
-			require.Equal(t, 2, put.Siblings, "its writer has not seen the other")
+			require.Equal(t, 2, put.Siblings, "the delete's context does not cover the other sibling")
 			r = c.readRegister("k")
 			_, live := core.AsOf(r.Record, 0)
 			require.Equal(t, 1, live)
 			again, err := c.put(co, started, "k", distrib.Value{Deleted: true}, WriteOptions{Context: sibling.Context, Op: put.OpID, Retried: true})
 			require.NoError(t, err)
-			require.Equal(t, put.Dot, again.Dot, "it is done once")
+			require.Equal(t, put.Dot, again.Dot, "the retry must not be applied again")
 			c.wait()
 			require.Empty(t, c.dirty)
 			require.Zero(t, co.Load().Operations)
@@ -114,7 +116,8 @@ func TestEventualPutOfLinearizableKey(t *testing.T) {
 	})
 }
 
-// TestEventualPutOfLinearizableKeyInMinority: it is refused, and the error says why and who can be reached.
+// TestEventualPutOfLinearizableKeyInMinority checks that the put fails, and that the error gives
+// the reason and the reachable owners.
 func TestEventualPutOfLinearizableKeyInMinority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, started := range []bool{false, true} {
@@ -139,8 +142,8 @@ func TestEventualPutOfLinearizableKeyInMinority(t *testing.T) {
 	})
 }
 
-// TestEventualPutThatDidNotKnow: replicas that do not know that the key is linearizable store a write, which the next linearizable
-// operation reports.
+// TestEventualPutBecomesUnmergedWrite checks that the next linearizable operation reports a write
+// that was stored by a replica that did not know the key was linearizable.
 func TestEventualPutBecomesUnmergedWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -148,10 +151,10 @@ func TestEventualPutBecomesUnmergedWrite(t *testing.T) {
 		c.unreachable[owners[2]] = true
 		c.promote("k", "red")
 		c.unreachable[owners[2]] = false
-		delete(c.nodes[owners[2]].states, "k") // it may have promised at most
+		delete(c.nodes[owners[2]].states, "k") // drop any promise that it may have made
 		put, err := c.coordinator(owners[2]).Put(t.Context(), []byte("k"), value("blue"), WriteOptions{})
 		require.NoError(t, err)
-		require.False(t, put.Linearizable, "two have stored it, the first of which did not know")
+		require.False(t, put.Linearizable, "the first replica did not know that the key is linearizable")
 		c.wait()
 		r := c.readRegister("k")
 		require.Equal(t, 1, r.UnmergedWrites)
@@ -159,23 +162,24 @@ func TestEventualPutBecomesUnmergedWrite(t *testing.T) {
 		again, err := c.coordinator(owners[0]).Put(t.Context(), []byte("k"), value("blue"), WriteOptions{Op: put.OpID, Retried: true})
 		require.NoError(t, err)
 		require.True(t, again.Linearizable)
-		require.Equal(t, put.Dot, again.Dot, "it is one write")
+		require.Equal(t, put.Dot, again.Dot, "the retry must be recognized as the same write")
 		c.wait()
 	})
 }
 
-// TestEventualPutHalfKnown: a node that is slow stores a write that the register carries out meanwhile. It is one write: where the register
-// overwrites it, the copy does not come back. And where the register is out of reach, nobody knows whether it will come to light.
+// TestEventualPutHalfKnown lets a slow replica store a write that has meanwhile been routed to the
+// register. Once the register has overwritten that write, the replica's copy must not reappear. If
+// the register is unreachable, the outcome must be UNKNOWN.
 func TestEventualPutHalfKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, reachable := range []bool{true, false} {
 			c := newCluster(t, 1)
 			owners := c.ownersOf("k")
-			c.rejectsPaxos[owners[0]] = true // so it does not know
+			c.rejectsPaxos[owners[0]] = true // so it does not learn that the key is linearizable
 			_, err := c.server(owners[1]).opts.Linear.Operate(t.Context(), []byte("k"), registerPut("red"))
 			require.NoError(t, err)
 			c.wait()
-			c.putDelay[owners[0]] = time.Second // and is asked first
+			c.putDelay[owners[0]] = time.Second // it gets the first write, and is slow
 			c.peerStatus[owners[1]], c.peerStatus[owners[2]] = core.Suspect, core.Suspect
 			c.rejectsPaxos[owners[1]], c.rejectsPaxos[owners[2]] = !reachable, !reachable
 			self := uint64(1)
@@ -189,7 +193,7 @@ func TestEventualPutHalfKnown(t *testing.T) {
 				require.Equal(t, coordinator.Unknown, e.Outcome)
 				require.ErrorIs(t, err, core.ErrLinearizable)
 				c.wait()
-				require.True(t, c.dirty["k"], "a node holds what the others do not")
+				require.True(t, c.dirty["k"], "one replica has a write that the others lack")
 				continue
 			}
 			require.NoError(t, err)
@@ -214,7 +218,8 @@ func TestEventualPutHalfKnown(t *testing.T) {
 	})
 }
 
-// TestResolveOfLinearizableKey: the register tells what happened, and cancels what has not.
+// TestResolveOfLinearizableKey checks that OpStatus reports an applied write as committed, and
+// aborts any other.
 func TestResolveOfLinearizableKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -243,7 +248,7 @@ func TestResolveOfLinearizableKey(t *testing.T) {
 
 		c.unreachable[c.ownersOf("k")[0]], c.unreachable[c.ownersOf("k")[1]] = true, true
 		_, _, err = co.OpStatus(t.Context(), []byte("k"), distrib.OpID{3})
-		require.ErrorAs(t, err, &e, "a minority does not know")
+		require.ErrorAs(t, err, &e, "a minority must not report a status")
 		c.wait()
 	})
 }

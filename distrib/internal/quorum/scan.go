@@ -16,21 +16,29 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// ScanOptions of a scan. The zero value is all of the ring.
+// ScanOptions configures a scan. The zero value scans the whole ring.
 type ScanOptions struct {
-	First, Last uint64 // top halves of tokens, both included; a Last of 0 is the end of the ring
-	After       []byte // go on behind this key, in the order of tokens; empty: begin at First
-	R           int    // how many of each key's nodes must answer, 1 to N, or All; 0 is a majority of N
-	Now         int64  // milliseconds since 1970: keys that are absent by then are left out; 0: none is
-	PageKeys    int    // how many keys a node is asked for at a time; 0 is 256
+	// First and Last are inclusive bounds on the high 64 bits of the tokens. A Last of 0 means the
+	// end of the ring.
+	First, Last uint64
+	// After, if not empty, resumes the scan after this key in token order.
+	After []byte
+	// R is the number of replicas to read: 1 to N, All, or 0 for a majority of N.
+	R int
+	// Now, in Unix milliseconds, omits keys that are deleted or have expired by that time. If it is
+	// 0, no key is omitted.
+	Now int64
+	// PageKeys is the number of keys requested from a replica at a time. The default is 256.
+	PageKeys int
 }
 
-// maxScanReplyBytes bounds the values of one answer.
+// maxScanReplyBytes limits the size of the values in one replica's reply.
 const maxScanReplyBytes = 1 << 20
 
-// Scan calls visit for every key of a range of tokens, each once, by token and then by key, with what R of its nodes
-// hold of it. What is written meanwhile may be left out; what stands only as a hint is found once that was handed
-// over. It ends at the first error of visit and returns it.
+// Scan calls visit once for each key in a token range, ordered by token and then by key. It passes
+// the merged record of R replicas. Scan may miss concurrent writes, and it misses writes that exist
+// only as hints until they have been delivered. It stops at the first error from visit and returns
+// that error.
 func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []byte, r core.Record) error) error {
 	if o.Last == 0 {
 		o.Last = math.MaxUint64
@@ -44,13 +52,13 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 	}
 	last := ring.Token{Hi: o.Last, Lo: math.MaxUint64}
 	slow := map[uint64]bool{}
-	var listed *ring.Ring // that list is the stretches of
+	var listed *ring.Ring // the ring that segments was computed from
 	var segments []ring.Segment
 	for next, more := (ring.Token{Hi: o.First}), true; more; {
 		if err := c.CanServe(); err != nil {
 			return fmt.Errorf("scan: %w", err)
 		}
-		// A view for each page: the caller may take any time for what it is given.
+		// Pin a view for each page only, because visit may block for any length of time.
 		view, release := c.View()
 		if r := view.ReadRing(); r != listed {
 			listed, segments = r, r.Segments()
@@ -91,21 +99,22 @@ func minToken(t, u ring.Token) ring.Token {
 	return u
 }
 
-// scanEntry is a key that a scan has found.
+// scanEntry is one key of a scan.
 type scanEntry struct {
 	key    []byte
 	token  ring.Token
 	record core.Record
 }
 
-// compare orders entries as a scan gives them.
+// compare orders entries by token, then by key.
 func (e scanEntry) compare(f scanEntry) int {
 	return cmp.Or(e.token.Compare(f.token), bytes.Compare(e.key, f.key))
 }
 
-// scanPage asks need of the nodes of a stretch for the keys that come next, and merges what they hold up to the lowest token
-// that all their answers reach: covered. slow are nodes that kept an earlier page waiting; they are asked after
-// others.
+// scanPage reads the next keys of one ring segment from need of the given nodes, and merges their
+// records. The replies may end at different tokens. The page ends at covered, the highest token
+// (high 64 bits) up to which all replies are complete. Nodes in slow delayed an earlier page and
+// are asked last.
 func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow map[uint64]bool) (page []scanEntry, covered uint64, err error) {
 	nodes := make([]ring.Replica, len(ids))
 	for i, id := range ids {
@@ -151,8 +160,8 @@ func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *c
 	return page, covered, nil
 }
 
-// fetchKeys asks nodes, the first need of them at once and another for each that fails or is slow, until need have
-// answered. It adds to slow those that were.
+// fetchKeys sends q to the first need nodes, and to one more for each node that fails or is slow,
+// until need nodes have replied. It adds slow nodes to the slow set.
 func (c *Coordinator) fetchKeys(ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest, slow map[uint64]bool) (answers [][]core.KeyDots, err error) {
 	type answer struct {
 		node int
@@ -163,7 +172,8 @@ func (c *Coordinator) fetchKeys(ctx context.Context, nodes []ring.Replica, need 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan answer, len(nodes))
-	due := make([]time.Time, 0, len(nodes)) // when another is asked, of each node that was; zero: that has happened
+	// Due[i] is when nodes[i] becomes slow. It is zero once the node has replied or been replaced.
+	due := make([]time.Time, 0, len(nodes))
 	timer := time.NewTimer(c.ReplicaTimeout)
 	defer timer.Stop()
 	ask := func() {
@@ -181,7 +191,7 @@ func (c *Coordinator) fetchKeys(ctx context.Context, nodes []ring.Replica, need 
 			results <- answer{i, list, time.Since(began), err}
 		})
 	}
-	// replace asks another node in the place of i.
+	// replace asks the next node instead of nodes[i], at most once for each i.
 	replace := func(i int) {
 		if !due[i].IsZero() {
 			due[i] = time.Time{}
@@ -193,7 +203,7 @@ func (c *Coordinator) fetchKeys(ctx context.Context, nodes []ring.Replica, need 
 	}
 	var causes []error
 	for ended := 0; len(answers) < need; {
-		if ended == len(due) { // nobody is left
+		if ended == len(due) { // every request has ended, and no node is left to ask
 			return nil, errors.Join(causes...)
 		}
 		next := slices.MinFunc(due, func(a, b time.Time) int { return compareDeadlines(a, b) })
@@ -201,7 +211,7 @@ func (c *Coordinator) fetchKeys(ctx context.Context, nodes []ring.Replica, need 
 			timer.Reset(time.Until(next))
 		}
 		select {
-		case a := <-results: // each ends with its context
+		case a := <-results: // no ctx.Done case is needed, because each request honors ctx
 			ended++
 			node := nodes[a.node].Node
 			if a.err == nil {
@@ -230,7 +240,7 @@ func (c *Coordinator) fetchKeys(ctx context.Context, nodes []ring.Replica, need 
 	return answers, nil
 }
 
-// compareDeadlines orders times, the zero one last.
+// compareDeadlines orders times ascending, with the zero time last.
 func compareDeadlines(a, b time.Time) int {
 	if a.IsZero() || b.IsZero() {
 		return cmp.Compare(b.Unix(), a.Unix())

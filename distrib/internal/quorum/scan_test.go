@@ -18,7 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// scanned is the keys that a scan gives.
+// scanned returns the keys that a scan visits.
 func scanned(t *testing.T, co *Coordinator, o ScanOptions) (keys []string) {
 	require.NoError(t, co.Scan(t.Context(), o, func(key []byte, r core.Record) error {
 		require.NotEmpty(t, r)
@@ -28,7 +28,8 @@ func scanned(t *testing.T, co *Coordinator, o ScanOptions) (keys []string) {
 	return keys
 }
 
-// TestScan: each key once, in the order of tokens, whoever is down and however small the pages are.
+// TestScan checks that a scan visits each key once and in token order, with any page size and with
+// a node down.
 func TestScan(t *testing.T) {
 	for _, nodes := range []uint64{1, 3, 5} {
 		synctest.Test(t, func(t *testing.T) {
@@ -73,14 +74,15 @@ func TestScan(t *testing.T) {
 				return
 			}
 			c.down[2] = true
-			require.Equal(t, want, scanned(t, co, ScanOptions{Now: 5}), "one is down")
+			require.Equal(t, want, scanned(t, co, ScanOptions{Now: 5}), "with one node down")
 			require.ErrorContains(t, co.Scan(t.Context(), ScanOptions{R: 3}, func([]byte, core.Record) error { return nil }), "n2: ")
 			co.Wait()
 		})
 	}
 }
 
-// TestScanPastSilentNodes: a node that hangs, or is slow, keeps a scan waiting once and not with each page.
+// TestScanPastSilentNodes checks that a hanging or slow node delays a scan only once, not on every
+// page.
 func TestScanPastSilentNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
@@ -89,8 +91,8 @@ func TestScanPastSilentNodes(t *testing.T) {
 			require.NoError(t, errOf(co.Put(t.Context(), fmt.Appendf(nil, "key %d", i), value("v"), WriteOptions{W: 3})))
 		}
 		for name, fault := range map[string]func(){
-			"it hangs":          func() { c.cut[[2]uint64{1, 2}] = true },
-			"it takes its time": func() { c.slow[2] = time.Second },
+			"hanging node": func() { c.cut[[2]uint64{1, 2}] = true },
+			"slow node":    func() { c.slow[2] = time.Second },
 		} {
 			fault()
 			start := time.Now()
@@ -129,13 +131,13 @@ func TestOpStatus(t *testing.T) {
 			_, err = co.Put(t.Context(), key, value("v"), WriteOptions{Op: distrib.OpID{100 + i}, Context: got.Context, W: 3})
 			require.NoError(t, err)
 			if i == 0 {
-				require.Equal(t, Committed, status(distrib.OpID{1}), "overwritten by who has seen it")
+				require.Equal(t, Committed, status(distrib.OpID{1}), "the overwriting write remembers the operation")
 			}
 		}
 		require.Equal(t, HistoryExpired, status(distrib.OpID{1}))
 		require.Equal(t, Committed, status(distrib.OpID{119}))
 
-		// One node alone has it, and another is down.
+		// Only one node has the write, and another node is down.
 		_, err = c.nodes[3].replica.Merge(key, core.Record{{Dot: dotOf("x"), Op: distrib.OpID{7}, Value: value("v")}}, core.SyncNow)
 		require.NoError(t, err)
 		c.down[2] = true
@@ -144,7 +146,7 @@ func TestOpStatus(t *testing.T) {
 		_, _, err = co.OpStatus(t.Context(), key, distrib.OpID{7})
 		require.ErrorContains(t, err, "resolve \"k\": FAILED")
 		_, _, err = co.OpStatus(t.Context(), key, distrib.OpID{})
-		require.ErrorContains(t, err, "no name")
+		require.ErrorContains(t, err, "operation ID is missing")
 		co.Wait()
 	})
 }

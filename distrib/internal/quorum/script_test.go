@@ -15,9 +15,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// TestScripts plays what nodes answer to a write or a read of the nodes 1, 2 and 3, with 4 and 5 as
-// fallbacks unless the cluster has three nodes only. Of the owners the last ones may be down. Where owners change, next
-// are those of the new end.
+// TestScripts feeds scripted replies to writeState and readState. Nodes 1, 2 and 3 are the owners,
+// and 4 and 5 are fallbacks. The commands take these arguments:
+//
+//   - need: the quorum size, 2 by default
+//   - down: how many owners, counted from the last, are marked down
+//   - next: the owners in the incoming configuration
+//   - fallbacks: the fallback nodes; strict and three (a three-node cluster) mean none
+//   - retried: an earlier attempt may have stored the write
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
@@ -33,8 +38,8 @@ func TestScripts(t *testing.T) {
 			nodes.reachable = len(nodes.owners) - down
 			if !d.HasArg("three") && !d.HasArg("strict") {
 				nodes.fallbacks.list = []uint64{4, 5}
-				if d.HasArg("spare") {
-					nodes.fallbacks.list, err = idsOf(d, "spare")
+				if d.HasArg("fallbacks") {
+					nodes.fallbacks.list, err = idsOf(d, "fallbacks")
 				}
 				if err != nil {
 					return err.Error()
@@ -51,7 +56,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// idsOf are the nodes that an argument names.
+// idsOf returns the node IDs listed in an argument.
 func idsOf(d *datadriven.TestData, arg string) (ids []uint64, err error) {
 	for _, a := range d.CmdArgs {
 		for _, v := range a.Vals {
@@ -68,7 +73,8 @@ func idsOf(d *datadriven.TestData, arg string) (ids []uint64, err error) {
 	return ids, nil
 }
 
-// jointReplicas are the owners of a key with the ends old and next; without next nothing changes.
+// jointReplicas returns the owners for the outgoing configuration old and the incoming
+// configuration next, which may be empty.
 func jointReplicas(old, next []uint64) (replicas []ring.Replica) {
 	for _, id := range old {
 		replicas = append(replicas, ring.Replica{Node: id, Configs: ring.Outgoing})
@@ -83,7 +89,7 @@ func jointReplicas(old, next []uint64) (replicas []ring.Replica) {
 	return replicas
 }
 
-// openAttempt is the request to a node that has no answer yet.
+// openAttempt returns the index of the first unanswered request to node.
 func (s *quorumTracker) openAttempt(node uint64) (int, error) {
 	i := slices.IndexFunc(s.attempts, func(t attempt) bool { return t.target.Node == node && t.state.open() })
 	if i < 0 {
@@ -96,7 +102,7 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 	var out strings.Builder
 	show := func(sends []writeRequest) {
 		for _, s := range sends {
-			fmt.Fprintf(&out, " %d%s", s.Node, [...]string{"", " first", " keep", " mend"}[s.kind])
+			fmt.Fprintf(&out, " %d%s", s.Node, [...]string{"", " first", " hint", " reconcile"}[s.kind])
 			if s.FallbackFor != 0 {
 				fmt.Fprintf(&out, " for %d", s.FallbackFor)
 			}
@@ -113,13 +119,15 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 			fmt.Fprintf(&out, " at %v", w.acks())
 		}
 		if !slices.ContainsFunc(w.attempts, func(t attempt) bool { return t.state == attemptWaiting }) && !w.fullyReplicated() {
-			out.WriteString(", unfinished")
+			out.WriteString(", dirty")
 		}
 		out.WriteByte('\n')
 	}
 	out.WriteString("send")
 	show(w.start())
-	for line := range strings.Lines(d.Input) { // NODE WHAT, up or silent to a probe, own and others for a second dot
+	// Each line is "NODE EVENT". The events up and silent are probe results. The suffixes own and
+	// others are the arguments of reconcile.
+	for line := range strings.Lines(d.Input) {
 		var node uint64
 		var label string
 		if _, err := fmt.Sscan(line, &node, &label); err != nil {
@@ -149,7 +157,8 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 	return out.String()
 }
 
-// recordOf makes a record of versions named a, b, .. each by a node of its own. "a>b" is b, which has seen a.
+// recordOf builds a record from version names such as "a,b", each written by a different node.
+// "a>b" is a version b that has overwritten a, and "-" is no version.
 func recordOf(names string) (r core.Record) {
 	for _, name := range strings.Split(names, ",") {
 		var past vclock.Clock
@@ -205,7 +214,9 @@ func playRead(d *datadriven.TestData, r *readState) string {
 	}
 	out.WriteString("ask")
 	show(r.start())
-	for line := range strings.Lines(d.Input) { // NODE VERSIONS, NODE nothing, NODE slow, or up or silent to a probe
+	// Each line is a node followed by its versions, nothing, slow, or the probe result up or
+	// silent.
+	for line := range strings.Lines(d.Input) {
 		var node uint64
 		var label string
 		if _, err := fmt.Sscan(line, &node, &label); err != nil {

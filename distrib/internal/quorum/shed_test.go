@@ -17,7 +17,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// unanswered is a transport whose node 3 leaves its answers to the test. Like a stream, it keeps no request that it has sent.
+// unanswered is a transport that lets the test decide when node 3 replies. Like a real stream, it
+// does not retain a request after sending it.
 type unanswered struct {
 	core.AsyncTransport
 	answers chan func(error)
@@ -36,7 +37,8 @@ func (u unanswered) StartMerge(_ time.Time, to uint64, _ *core.MergeRequest, don
 	done(nil)
 }
 
-// TestAloneKeepsNoLongValue: a put that goes on beyond Limits.Behind is not counted, so its value is garbage before its last answer.
+// TestShedPutReleasesValue checks that the value of a shed put, which counts against no limit, can
+// be garbage collected before the last reply arrives.
 func TestShedPutReleasesValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		view := ring.Steady(newClusterOf(t, 1, 3).ring)
@@ -50,7 +52,7 @@ func TestShedPutReleasesValue(t *testing.T) {
 		counted, shed := put("a"), put("b")
 		synctest.Wait()
 		runtime.GC()
-		require.NotNil(t, counted.Value(), "a stand-in may need it")
+		require.NotNil(t, counted.Value(), "a background put must keep its value for a fallback")
 		require.Nil(t, shed.Value())
 		for range 2 {
 			(<-nodes.answers)(nil)

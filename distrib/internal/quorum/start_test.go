@@ -14,10 +14,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 )
 
-// manual is a clock and an executor that do nothing by themselves.
+// manual is an executor that runs functions only when the test calls run.
 type manual struct {
 	coordinator.Clock
-	mu      sync.Mutex // guards waiting: the network of the test has goroutines
+	mu      sync.Mutex // guards waiting, which the test network's goroutines append to
 	waiting []func()
 }
 
@@ -42,7 +42,7 @@ func (m *manual) run() {
 	}
 }
 
-// TestStart runs a put and a get without a goroutine that waits: of three nodes that answer at once.
+// TestStart tests StartPut, StartGet and their cancellation with a manual executor.
 func TestStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
@@ -98,7 +98,7 @@ func TestStart(t *testing.T) {
 		require.Equal(t, coordinator.Failed, failed.Outcome)
 		require.ErrorContains(t, failed, "no time at all")
 		require.Zero(t, co.Load().Operations)
-		for range 60 { // what goes on behind ends too
+		for range 60 { // let the background work finish
 			time.Sleep(time.Second)
 			synctest.Wait()
 			m.run()

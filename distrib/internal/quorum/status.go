@@ -14,23 +14,23 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// OpStatus is what became of an operation.
+// OpStatus tells whether an earlier write took effect.
 type OpStatus uint8
 
-// The fates.
+// The possible statuses of a write.
 const (
-	NotSeen        OpStatus = iota // no node that answered knows it; it may still come
-	Committed                      // its write is there, or one that has seen it
-	HistoryExpired                 // more has been written since than is remembered
-	Aborted                        // it did not happen and never will: the key is linearizable, and its register has seen to that
+	NotSeen        OpStatus = iota // no replica that replied has the write, but it may still arrive
+	Committed                      // a replica has the write, or a later write that saw it
+	HistoryExpired                 // too many writes have followed for the replicas to tell
+	Aborted                        // the key's register guarantees that the write never takes effect
 )
 
-// String returns the fate's name.
+// String returns the name of the status.
 func (f OpStatus) String() string {
 	return [...]string{"NOT_SEEN", "COMMITTED", "HISTORY_EXPIRED", "ABORTED"}[f]
 }
 
-// statusFromRecord reads from a record what became of op.
+// statusFromRecord derives the status of op from a key's record.
 func statusFromRecord(r core.Record, op distrib.OpID) OpStatus {
 	switch {
 	case vclock.IndexOfOp(r, op) >= 0:
@@ -41,9 +41,9 @@ func statusFromRecord(r core.Record, op distrib.OpID) OpStatus {
 	return NotSeen
 }
 
-// OpStatus finds out what became of a write whose outcome was unknown. It asks all nodes of the key, and who stands in
-// for those that do not answer; places are those that answered. Where one says that the key is linearizable, its register
-// is asked: a write that has not happened is cancelled.
+// OpStatus returns the status of a write whose outcome was unknown, and the replicas that replied.
+// It asks all owners of the key, and fallbacks for owners that do not reply. If the key is
+// linearizable it also asks the register, which aborts the write if it has not been applied.
 func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID) (status OpStatus, acks []Ack, err error) {
 	if err := distrib.CheckKey(key); err != nil {
 		return NotSeen, nil, fmt.Errorf("resolve: %w", err)
@@ -60,7 +60,9 @@ func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID)
 	nodes := c.readCandidates(view, ring.TokenOf(key), false)
 	e := &coordinator.Error{Op: "resolve", Key: key, Outcome: coordinator.Failed, Need: 1, NodeName: c.NodeName}
 	var down []uint64
-	for need := len(nodes.owners); need > 0; need-- { // as many as answer, and then all that these hold
+	// Lower the quorum until a read succeeds, so that the result covers as many replicas as
+	// possible.
+	for need := len(nodes.owners); need > 0; need-- {
 		g := c.getAndWait(ctx, key, nodes, need)
 		if down, e.Owners = g.state.downOwners(), g.state.ownerIDs(); g.outcome == coordinator.OK {
 			if status = statusFromRecord(g.result.Record, op); g.result.Linearizable {
@@ -76,7 +78,8 @@ func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID)
 	return NotSeen, nil, e
 }
 
-// registerOpStatus asks a key's register. seen is what the replicas' records say: an eventual write may have gone astray there.
+// registerOpStatus asks the key's register for the status of op. seen is the status according to
+// the replicas, which may hold an eventual write that the register does not remember.
 func (c *Coordinator) registerOpStatus(ctx context.Context, key []byte, op distrib.OpID, seen OpStatus) (OpStatus, error) {
 	r, err := coordinator.Await(ctx, func(done func(*linear.Result, error)) func(error) {
 		return c.opts.Linear.StartAdmitted(key, register.Operation{Kind: register.OpStatus, ID: op}, done)

@@ -11,19 +11,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestOthersStoreWhileTheFirstSyncs: they need not wait for its device. It does not count before that has answered.
+// TestReplicationOverlapsLocalSync checks that the other owners store a write during the local
+// fsync, and that the local replica counts only once the fsync has completed.
 func TestReplicationOverlapsLocalSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
-		c.syncDelay[1] = 15 * time.Millisecond // less than a node is waited for
+		c.syncDelay[1] = 15 * time.Millisecond // below the slow threshold
 		began, put := time.Now(), make(chan *WriteResult)
 		go func() {
 			w, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 3})
 			require.NoError(t, err)
 			put <- w
 		}()
-		time.Sleep(10 * time.Millisecond) // the way to another node and back is shorter
+		time.Sleep(10 * time.Millisecond) // longer than a round trip
 		for id := uint64(1); id <= 3; id++ {
 			record, err := c.nodes[id].replica.Read(key)
 			require.NoError(t, err)
@@ -37,7 +38,8 @@ func TestReplicationOverlapsLocalSync(t *testing.T) {
 		require.Zero(t, c.nodes[1].store.Unsynced())
 		co.Wait()
 
-		// Its device fails: it does not count, and another keeps the write for it.
+		// The local fsync fails. The local replica does not count, and a fallback stores a hint for
+		// it.
 		c.syncErrors[1] = errors.New("input/output error")
 		w, err := co.Put(t.Context(), key, value("w"), WriteOptions{Context: w.Context})
 		require.NoError(t, err)
@@ -45,7 +47,7 @@ func TestReplicationOverlapsLocalSync(t *testing.T) {
 		co.Wait()
 		require.True(t, slices.ContainsFunc(slices.Collect(maps.Values(c.nodes)), func(n *node) bool { return len(n.hints.Backlogs()) > 0 }))
 
-		// It loses power, and has forgotten the write. Its next one has another dot.
+		// The node loses power and forgets the write. It must not reuse the dot.
 		c.nodes[1].store = c.nodes[1].store.Crash(0)
 		c.start(1)
 		delete(c.syncErrors, 1)

@@ -7,60 +7,63 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// quorumTracker are the places in the preference list of a key, one for each owner, and whom was asked to fill them: the owner
-// first, then others in his place. It is what a write and a read have in common.
+// quorumTracker tracks the progress of a put or get toward its quorum. Each owner in the key's
+// preference list has a slot. A successful reply from the owner, or from a fallback for that owner,
+// fills the slot.
 type quorumTracker struct {
 	owners        []ring.Replica
-	need          jointCount // how many seats must be filled
-	reachable     int        // owners from here on are thought to be down: they are not asked
-	revived       uint64     // a bit for each seat of those that have answered a probe: they are up
-	probesStarted bool       // whether they are down was asked
-	pendingProbes int        // probes without an answer
+	need          jointCount // the number of slots to fill
+	reachable     int        // owners[reachable:] are marked down and are skipped
+	revived       uint64     // bitmask of the skipped slots whose owners answered a probe
+	probesStarted bool       // an operation probes at most once
+	pendingProbes int        // probes without a result
 	fallbacks     fallbackList
 	attempts      []attempt
 }
 
-// Ack is a node that did what it was asked, for itself or, where For is not 0, in the place of another.
+// Ack identifies a node that acknowledged a request. FallbackFor is the owner that the node
+// substituted for, or 0 if the node is an owner itself.
 type Ack struct{ Node, FallbackFor uint64 }
 
 // target is the destination of a request. A target that replies successfully becomes an Ack.
 type target = Ack
 
-// attempt is a node that was asked.
+// attempt is one request to a node.
 type attempt struct {
 	slot   int
 	target target
 	kind   requestKind
 	state  attemptState
-	// syncing is that it has stored a write first, and is asked no more than the others: to make that durable.
+	// syncing is set if the node has stored a first write but not yet fsynced it. The attempt's
+	// kind is then kindMerge.
 	syncing bool
-	// lost is that it was to store the write first, and its answer is lost.
+	// lost is set if this was a first write and its reply was lost.
 	lost bool
 }
 
-// requestKind is what a node is asked to do.
+// requestKind is the purpose of an attempt.
 type requestKind uint8
 
-// The kinds.
 const (
-	kindMerge requestKind = iota // store what another node has stored first; of a read: say what it holds
-	kindFirst                    // store the write first, and give it its dot
-	// kindHint asks a node that has stored the write to keep it for another as well, since nobody stands in. It does
-	// not count: it would be lost with the copy beside it.
+	kindMerge requestKind = iota // stores a version that already has a dot; also used for all reads
+	kindFirst                    // stores the write and assigns its dot
+	// kindHint asks a replica that has the write to store a hint for another owner too, because no
+	// fallback is available. It fills no slot, since one failure would lose both copies.
 	kindHint
-	// kindReconcile gives a node what another has stored of the same write under another dot, so that they agree.
+	// kindReconcile sends the winning version to a replica that may hold the same write under
+	// another dot, or without the retried flag.
 	kindReconcile
 )
 
-// countsTowardQuorum reports whether who does it fills the seat.
+// countsTowardQuorum reports whether a successful request of this kind fills its slot.
 func (k requestKind) countsTowardQuorum() bool { return k <= kindFirst }
 
 type attemptState uint8
 
 const (
-	attemptWaiting  attemptState = iota // its answer is waited for
-	attemptSlow                         // another may have been asked in its place; its answer is waited for still
-	attemptTimedOut                     // nobody waits for its answer, which counts if it comes
+	attemptWaiting  attemptState = iota // awaiting the reply
+	attemptSlow                         // still awaited, but another node may have been asked too
+	attemptTimedOut                     // no longer awaited, but a late reply still counts
 	attemptSucceeded
 	attemptFailed
 )
@@ -70,9 +73,9 @@ func (s attemptState) open() bool { return s <= attemptTimedOut }
 type slotState uint8
 
 const (
-	slotUnasked slotState = iota // its owner was not asked yet
-	slotPending                  // an answer is waited for
-	slotVacant                   // who was asked did not do it, or not yet
+	slotUnasked slotState = iota // the owner has not been asked yet
+	slotPending                  // an attempt is in flight and not yet slow
+	slotVacant                   // the owner is down, or all attempts have failed or are slow
 	slotFilled
 )
 
@@ -81,22 +84,22 @@ func newQuorumTracker(k candidates, need jointCount) (s quorumTracker) {
 	return s
 }
 
-// addAttempt notes that a node is asked.
+// addAttempt records a new request and returns its index.
 func (s *quorumTracker) addAttempt(slot int, at target, kind requestKind) (index int) {
 	s.attempts = append(s.attempts, attempt{slot: slot, target: at, kind: kind, state: attemptWaiting})
 	return len(s.attempts) - 1
 }
 
-// ownerTarget is the place of a seat's owner.
+// ownerTarget returns the target for the owner of slot.
 func (s *quorumTracker) ownerTarget(slot int) target { return target{Node: s.owners[slot].Node} }
 
-// nextFallback takes a node that may stand in for the owner of a seat.
+// nextFallback takes the next unused fallback and assigns it to slot.
 func (s *quorumTracker) nextFallback(slot int) (at target, ok bool) {
 	node, ok := s.fallbacks.take()
 	return target{Node: node, FallbackFor: s.owners[slot].Node}, ok
 }
 
-// ownerIDs are the owners.
+// ownerIDs returns the node IDs of the owners.
 func (s *quorumTracker) ownerIDs() (list []uint64) {
 	for _, o := range s.owners {
 		list = append(list, o.Node)
@@ -104,10 +107,10 @@ func (s *quorumTracker) ownerIDs() (list []uint64) {
 	return list
 }
 
-// isDown reports whether the owner of a seat is thought to be down.
+// isDown reports whether the owner of slot is marked down and has not answered a probe.
 func (s *quorumTracker) isDown(slot int) bool { return slot >= s.reachable && s.revived&(1<<slot) == 0 }
 
-// downOwners are the owners that are thought to be down.
+// downOwners returns the owners for which isDown is true.
 func (s *quorumTracker) downOwners() (nodes []uint64) {
 	for slot, o := range s.owners {
 		if s.isDown(slot) {
@@ -117,8 +120,8 @@ func (s *quorumTracker) downOwners() (nodes []uint64) {
 	return nodes
 }
 
-// nodesToProbe returns the nodes that are to be probed, since the operation, which has ended so, would need them: all that are
-// thought to be down, once.
+// nodesToProbe returns the owners to probe before the operation ends with outcome o. If o is Failed
+// or Unknown, these are all owners that are marked down. It returns them only once.
 func (s *quorumTracker) nodesToProbe(o coordinator.Outcome) (nodes []uint64) {
 	if o == coordinator.Pending || o == coordinator.OK || s.probesStarted {
 		return nil
@@ -128,7 +131,7 @@ func (s *quorumTracker) nodesToProbe(o coordinator.Outcome) (nodes []uint64) {
 	return nodes
 }
 
-// handleProbe takes what came of the probe of a node.
+// handleProbe records the result of probing an owner, and returns the owner's slot.
 func (s *quorumTracker) handleProbe(node uint64, up bool) (slot int) {
 	s.pendingProbes--
 	slot = slices.IndexFunc(s.owners, func(o ring.Replica) bool { return o.Node == node })
@@ -138,7 +141,7 @@ func (s *quorumTracker) handleProbe(node uint64, up bool) (slot int) {
 	return slot
 }
 
-// state is that of a seat.
+// state returns the state of a slot.
 func (s *quorumTracker) state(slot int) slotState {
 	state := slotUnasked
 	if s.isDown(slot) {
@@ -158,7 +161,7 @@ func (s *quorumTracker) state(slot int) slotState {
 	return state
 }
 
-// count is how many seats are in a state.
+// count returns the number of slots in the given state.
 func (s *quorumTracker) count(state slotState) (n jointCount) {
 	for i, o := range s.owners {
 		if s.state(i) == state {
@@ -168,10 +171,11 @@ func (s *quorumTracker) count(state slotState) (n jointCount) {
 	return n
 }
 
-// quorumPossible reports whether enough seats of each end may come to be filled.
+// quorumPossible reports whether enough slots can still be filled in both configurations, given the
+// remaining fallbacks.
 func (s *quorumTracker) quorumPossible() bool {
 	var have, empty jointCount
-	both := 0 // of the empty seats those of both ends
+	both := 0 // empty slots that belong to both configurations
 	for i, o := range s.owners {
 		if s.state(i) != slotVacant || s.hasAttempt(i, attemptSlow) {
 			have.add(o.Configs)
@@ -185,18 +189,18 @@ func (s *quorumTracker) quorumPossible() bool {
 	if outgoing == 0 && incoming == 0 {
 		return true
 	}
-	// One who stands in for an owner of both ends counts at both.
+	// A fallback for an owner in both configurations counts in both.
 	shared := min(both, max(outgoing, incoming))
 	outgoing, incoming = max(0, outgoing-shared), max(0, incoming-shared)
 	return outgoing <= empty[0]-both && incoming <= empty[1]-both && shared+outgoing+incoming <= len(s.fallbacks.remaining())
 }
 
-// hasAttempt reports whether a node that was asked to fill a seat is in a state.
+// hasAttempt reports whether an attempt to fill slot is in the given state.
 func (s *quorumTracker) hasAttempt(slot int, state attemptState) bool {
 	return slices.ContainsFunc(s.attempts, func(t attempt) bool { return t.slot == slot && t.state == state && t.kind.countsTowardQuorum() })
 }
 
-// awaitingReply reports whether an answer is waited for that could fill a seat.
+// awaitingReply reports whether an attempt that has not timed out could still fill an empty slot.
 func (s *quorumTracker) awaitingReply() bool {
 	for i := range s.attempts {
 		if t := &s.attempts[i]; t.kind.countsTowardQuorum() && t.state <= attemptSlow && s.state(t.slot) != slotFilled {
@@ -206,7 +210,7 @@ func (s *quorumTracker) awaitingReply() bool {
 	return false
 }
 
-// acks are those that fill a seat.
+// acks returns one Ack for each filled slot.
 func (s *quorumTracker) acks() []Ack {
 	list := make([]Ack, 0, len(s.owners))
 	for slot := range s.owners {
@@ -220,7 +224,7 @@ func (s *quorumTracker) acks() []Ack {
 	return list
 }
 
-// unanswered are the nodes that were asked and have not answered yet.
+// unanswered returns the replicas that were asked to fill a slot and have not replied.
 func (s *quorumTracker) unanswered() (list []coordinator.ReplicaState) {
 	for _, t := range s.attempts {
 		if t.state.open() && t.kind.countsTowardQuorum() {

@@ -7,50 +7,47 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 )
 
-// replyKind is what became of a request to a node.
+// replyKind classifies the result of a write request.
 type replyKind uint8
 
 const (
 	replyOK              replyKind = iota
-	replyRefused                   // nothing happened there
-	replyLost                      // no answer: it may have happened, or may still
-	replyTooManySiblings           // nothing happened there, and must not elsewhere: the key has too many siblings
-	replyLinearizable              // nothing happened there: the key is linearizable
+	replyRefused                   // not stored
+	replyLost                      // no reply: the write may have been stored, or may be later
+	replyTooManySiblings           // not stored, and must not be stored elsewhere either
+	replyLinearizable              // not stored, because the key is linearizable
 )
 
-// writeRequest is a request to be made now, to a node that keeps what it stores for another where For is not 0. Try names it
-// where its answer is told.
+// writeRequest is a request that writeState wants sent. attempt identifies it when the reply is
+// handled. If FallbackFor is not 0, the node stores the write as a hint for that owner.
 type writeRequest struct {
 	attempt int
 	target
 	kind    requestKind
-	retried bool // as in distrib.PutRequest, of a First
+	retried bool // core.PutRequest.Retried, for kindFirst
 }
 
-// writeState decides whom a write goes to, and when it has ended. First one node stores it and gives it its dot;
-// then all others merge that. Who does not do it, or is slow, is replaced by the next fallback, unless the write is
-// strict; where none is left, a node that has stored the write keeps it for the owner, so that he gets it when he is
-// back. While the owners change, it goes to both ends of the key and is good when enough of each have it: an owner that
-// is in both counts at both. A slow node's answer still counts. Where it is that of a first one, the write has two dots: all nodes are given
-// the one that stands. Where one says that the key is linearizable before any has stored the write, its register is to carry it out.
+// writeState decides which nodes a put is sent to, and when its outcome is known. See the overview
+// in put.go.
 //
-// It is a value that steps from event to event: no clock, no goroutine, no I/O.
+// It is a state machine without clock, goroutine or I/O. Each handler takes an event and returns
+// the requests to send.
 type writeState struct {
 	quorumTracker
-	hasDot bool // some node has stored it
-	// unknownDot is that a node was asked to store it first and its answer is lost: it may hold the write under a dot of
-	// its own, of which no other node hears.
+	hasDot bool // a first write has succeeded
+	// unknownDot is set if a node may hold the write under a dot that the other replicas will not
+	// be sent, for example because its reply to a first write was lost.
 	unknownDot bool
-	// retried is that it was or may have been tried at more than one node, in this operation or before: it may have two
-	// dots, and all that is stored of it says so.
+	// retried is set if more than one node may have received a first write, in this attempt or an
+	// earlier one. The write may then have two dots, so all its copies carry the retried flag.
 	retried         bool
-	tooManySiblings bool // the key has too many siblings
-	linearizable    bool // the key's register is to carry it out
-	diverged        bool // a node holds another dot of it than the others, and could not be told
+	tooManySiblings bool // a first write was rejected for that reason
+	linearizable    bool // the put must be routed to the key's register
+	diverged        bool // a kindReconcile request failed
 }
 
-// newWriteState is a write to the owners of a key that is good when need of them, or of others in their place, have
-// stored it. retried: it may have been tried before.
+// newWriteState returns the state of a put that succeeds when need slots are filled. retried tells
+// whether an earlier attempt may have stored the write.
 func newWriteState(k candidates, need jointCount, retried bool) writeState {
 	return writeState{quorumTracker: newQuorumTracker(k, need), retried: retried}
 }
@@ -58,7 +55,7 @@ func newWriteState(k candidates, need jointCount, retried bool) writeState {
 // start returns the first request.
 func (w *writeState) start() []writeRequest { return w.sendFirst() }
 
-// handleReply takes what became of a request, and returns what is to be sent now.
+// handleReply handles the result of attempt i.
 func (w *writeState) handleReply(i int, a replyKind) []writeRequest {
 	t := &w.attempts[i]
 	before := t.state
@@ -88,15 +85,16 @@ func (w *writeState) handleReply(i int, a replyKind) []writeRequest {
 	return w.replace(*t)
 }
 
-// handleUnsynced takes that a node has stored the write first and given it its dot, though it may forget that in a crash yet:
-// the others get it meanwhile. Its answer is still to come, and means what that of the others does.
+// handleUnsynced handles a first write that has been assigned a dot but is not yet durable.
+// Replication starts now. The attempt stays open, and its later reply is treated like the reply to
+// a merge.
 func (w *writeState) handleUnsynced(i int) []writeRequest {
 	t := &w.attempts[i]
 	t.kind, t.syncing = kindMerge, true
 	return w.handleDotAssigned()
 }
 
-// handleSlow takes that a request has not been answered for some time: another node is asked as well.
+// handleSlow marks attempt i as slow, and asks another node too.
 func (w *writeState) handleSlow(i int) []writeRequest {
 	if w.attempts[i].state != attemptWaiting {
 		return nil
@@ -105,7 +103,7 @@ func (w *writeState) handleSlow(i int) []writeRequest {
 	return w.replace(w.attempts[i])
 }
 
-// handleTimeout takes that the answer to a request is not to be waited for any more.
+// handleTimeout stops waiting for attempt i.
 func (w *writeState) handleTimeout(i int) []writeRequest {
 	sends := w.handleSlow(i)
 	if t := &w.attempts[i]; t.state.open() {
@@ -114,7 +112,8 @@ func (w *writeState) handleTimeout(i int) []writeRequest {
 	return sends
 }
 
-// nodesToProbe is that of the seats. Where the key has too many siblings it is not for want of nodes.
+// nodesToProbe is quorumTracker.nodesToProbe, except that a put that was rejected for too many
+// siblings probes no node. More nodes would not help it.
 func (w *writeState) nodesToProbe(o coordinator.Outcome) (nodes []uint64) {
 	if w.tooManySiblings && !w.hasDot {
 		return nil
@@ -122,7 +121,7 @@ func (w *writeState) nodesToProbe(o coordinator.Outcome) (nodes []uint64) {
 	return w.quorumTracker.nodesToProbe(o)
 }
 
-// handleProbe takes whether a node answered that is thought to be down.
+// handleProbe handles the result of probing an owner that is marked down.
 func (w *writeState) handleProbe(node uint64, up bool) []writeRequest {
 	slot := w.quorumTracker.handleProbe(node, up)
 	switch {
@@ -135,8 +134,9 @@ func (w *writeState) handleProbe(node uint64, up bool) []writeRequest {
 	return nil
 }
 
-// reconcile takes that a node has stored the write first, and another had done so before or may. The dot of one of them
-// stands, and that it was retried is to be known: own says that the node must learn it, others that all others must.
+// reconcile returns requests that send the winning version, with its retried flag, after attempt i
+// has completed a first write. If own is set, the node of attempt i needs that version. If others
+// is set, all other nodes that were sent the write need it.
 func (w *writeState) reconcile(i int, own, others bool) (sends []writeRequest) {
 	for j := range w.attempts {
 		t := w.attempts[j]
@@ -148,13 +148,17 @@ func (w *writeState) reconcile(i int, own, others bool) (sends []writeRequest) {
 	return sends
 }
 
-// handleDotAssigned takes that a node has stored the write. Now it has a dot. Who may have given it another one hears of that at once, by a Mend: until then
-// he may show his to readers, and what they write would remember the operation as one that was not retried.
+// handleDotAssigned starts replication after the first successful first write. It also reconciles,
+// without delay, every node that may have assigned another dot. Until then such a node can show its
+// version to readers without the retried flag, and their writes would remember the operation as not
+// retried.
 func (w *writeState) handleDotAssigned() []writeRequest {
 	switch {
 	case w.hasDot:
 		return nil
-	case w.linearizable: // the register knows it by its operation, or hears of it as of a stray
+	// The register either recognizes this copy by its operation ID, or finds it as an unmerged
+	// write.
+	case w.linearizable:
 		w.unknownDot = true
 		return nil
 	}
@@ -168,7 +172,7 @@ func (w *writeState) handleDotAssigned() []writeRequest {
 	return sends
 }
 
-// replicate sends the write to all seats that do not have it, once one has.
+// replicate sends the write to every slot that is neither filled nor pending.
 func (w *writeState) replicate() []writeRequest {
 	sends := make([]writeRequest, 0, len(w.owners))
 	for slot := range w.owners {
@@ -189,7 +193,7 @@ func (w *writeState) send(slot int, at target, kind requestKind) writeRequest {
 	return writeRequest{w.addAttempt(slot, at, kind), at, kind, kind == kindFirst && w.retried}
 }
 
-// replace asks another node in the place of one that did not do what it was asked.
+// replace asks another node instead of one that failed or is slow.
 func (w *writeState) replace(t attempt) []writeRequest {
 	switch {
 	case !t.kind.countsTowardQuorum():
@@ -202,8 +206,9 @@ func (w *writeState) replace(t attempt) []writeRequest {
 	return nil
 }
 
-// sendFirst asks the next node to store the write first: an owner as long as there is one that was not asked,
-// then who stands in for one. Where too few are left it asks nobody: a copy would only make the outcome unknown.
+// sendFirst sends a first write to the next owner that has not been asked, or otherwise to a
+// fallback. It sends nothing if a quorum is impossible, because a stored copy would only turn the
+// outcome from Failed into Unknown.
 func (w *writeState) sendFirst() []writeRequest {
 	if w.tooManySiblings || w.linearizable || !w.quorumPossible() {
 		return nil
@@ -223,7 +228,8 @@ func (w *writeState) sendFirst() []writeRequest {
 	return nil
 }
 
-// sendToFallback asks the next fallback to fill a seat, or else a node that has stored the write to keep it for the owner.
+// sendToFallback asks the next fallback to fill slot. If there is none, it asks a replica that has
+// the write to store a hint for the slot's owner.
 func (w *writeState) sendToFallback(slot int) []writeRequest {
 	if at, ok := w.nextFallback(slot); ok {
 		return []writeRequest{w.send(slot, at, kindMerge)}
@@ -237,7 +243,8 @@ func (w *writeState) sendToFallback(slot int) []writeRequest {
 	return []writeRequest{w.send(slot, target{Node: w.attempts[i].target.Node, FallbackFor: w.owners[slot].Node}, kindHint)}
 }
 
-// outcome is what is known now. Requests may still be on their way. Of a write that is linear the register says it.
+// outcome returns the current outcome. Requests may still be in flight when it is final. For a
+// linearizable key it stays Pending, because the register determines the outcome.
 func (w *writeState) outcome() coordinator.Outcome {
 	switch {
 	case w.linearizable:
@@ -250,7 +257,7 @@ func (w *writeState) outcome() coordinator.Outcome {
 	return w.failureOutcome()
 }
 
-// failureOutcome is the outcome of a write that is not OK.
+// failureOutcome returns the outcome of a put that does not reach its quorum.
 func (w *writeState) failureOutcome() coordinator.Outcome {
 	if w.hasDot || w.mayHaveUnknownDot() && !mutants.Enabled(mutants.FailAmbiguousPut) {
 		return coordinator.Unknown
@@ -258,12 +265,15 @@ func (w *writeState) failureOutcome() coordinator.Outcome {
 	return coordinator.Failed
 }
 
-// mayHaveUnknownDot reports whether a node may hold the write under a dot that is not known.
+// mayHaveUnknownDot reports whether a node may hold the write under a dot that the coordinator does
+// not know.
 func (w *writeState) mayHaveUnknownDot() bool {
 	return w.unknownDot || slices.ContainsFunc(w.attempts, func(t attempt) bool { return t.kind == kindFirst && t.state.open() })
 }
 
-// fullyReplicated reports whether every owner has it or gets it, under one dot, and nobody else does, or certainly nobody.
+// fullyReplicated reports whether the put leaves nothing for anti-entropy to repair. That is the
+// case if no node has stored the write, or if it has a single dot and every owner has either the
+// write or a hint waiting for it.
 func (w *writeState) fullyReplicated() bool {
 	if w.mayHaveUnknownDot() || w.diverged {
 		return false

@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	// batchConcurrency is how many operations of a batch are under way at once.
+	// batchConcurrency is the number of a batch's operations that run at a time.
 	batchConcurrency = 16
-	// maxBatchResponseBytes is how much an answer to a batch holds at most, but for one get alone. The rest is left out.
+	// maxBatchResponseBytes limits the response to a BatchGet. Gets beyond the limit fail with
+	// TOO_LARGE.
 	maxBatchResponseBytes = 64 << 20
 )
 
@@ -26,7 +27,8 @@ func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest) (*api.Bat
 		}
 		r := runCall(ctx, s, (*call).get, q.GetGets()[i])
 		size := int64(messageBytes(r))
-		if n := held.Add(size); n > maxBatchResponseBytes && n > size { // one alone may be as large as it is
+		// The first result may exceed the limit, so that every key can be read.
+		if n := held.Add(size); n > maxBatchResponseBytes && n > size {
 			return failureResponse(0, tooLarge(n))
 		}
 		return r
@@ -48,7 +50,7 @@ func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest) (*api.Bat
 	return &api.BatchPutResponse{Results: results}, f
 }
 
-// batch has do give n results, some at once.
+// batch calls do for each index below n, batchConcurrency at a time, and returns the results.
 func (s *Server) batch(ctx context.Context, field string, n int, do func(i int) *api.SessionResponse) ([]*api.SessionResponse, *api.Failure) {
 	if n > maxBatchKeys {
 		return nil, s.failure(ctx, opInfo{op: "batch"}, invalid("%s: %d keys, the limit is %d", field, n, maxBatchKeys))

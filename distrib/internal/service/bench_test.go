@@ -20,7 +20,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// instant is nodes that answer at once, so that what is measured is the way to them.
+// instant is a transport whose replicas reply without delay, so that benchmarks measure only the
+// service and the coordinator.
 type instant struct {
 	core.Transport
 	record core.Record
@@ -40,7 +41,8 @@ func (i *instant) Read(_ context.Context, _ uint64, r *core.ReadRequest) (*core.
 	return &core.ReadReply{Record: i.record, Dots: i.dots}, nil
 }
 
-// benchClient is one of a service over loopback, of three nodes that answer at once.
+// benchClient returns a client that is connected over loopback to a service with three instant
+// replicas.
 func benchClient(b *testing.B) api.KVClient {
 	r, err := ring.New(ring.Options{}, []ring.Node{{ID: 1, Name: "n1"}, {ID: 2, Name: "n2"}, {ID: 3, Name: "n3"}})
 	require.NoError(b, err)
@@ -61,7 +63,7 @@ func benchClient(b *testing.B) api.KVClient {
 	return api.NewKVClient(conn)
 }
 
-// BenchmarkOperations has 64 operations of 1 KiB under way: in a session, and as unary calls.
+// BenchmarkOperations keeps 64 operations of 1 KiB in flight, in a session and as unary calls.
 func BenchmarkOperations(b *testing.B) {
 	const window = 64
 	key, value := []byte("0123456789abcdef"), make([]byte, 1<<10)
@@ -78,7 +80,7 @@ func BenchmarkOperations(b *testing.B) {
 			require.NoError(b, err)
 			left, under := b.N, 0
 			for left+under > 0 {
-				if n := min(left, window-under); n > 0 { // as many as were answered, as one message
+				if n := min(left, window-under); n > 0 { // refill the window with one message
 					batch := make([]*api.SessionRequest, n)
 					for i := range batch {
 						batch[i] = q

@@ -10,21 +10,24 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// call is an operation from its request to its answer. The methods that start one wait for no other node. ctx ends at the operation's
-// deadline: then the giveUp that they return is to be called with its cause.
+// call is one client operation, from request to response. The methods that start a call do not wait
+// for other nodes. They return a cancel function, which the caller must invoke when ctx reaches the
+// operation's deadline.
 type call struct {
 	server *Server
 	ctx    context.Context
-	done   func() // is called once, when response has its result, maybe before the start returns. It must not wait.
+	// Done is called once, when response is complete, possibly before the starting method returns.
+	// It must not block.
+	done func()
 
 	opInfo
-	causalContext vclock.CausalContext // what a writer had seen
-	eventual      bool                 // it is a write that its namespace has sent to the register
+	causalContext vclock.CausalContext // the context that the client sent with a write
+	eventual      bool                 // an eventual write that its namespace routes to the register
 
 	response api.SessionResponse
 }
 
-// runCall carries out what start starts while its caller waits.
+// runCall starts a call and waits for its response.
 func runCall[Q any](ctx context.Context, s *Server, start func(*call, Q) (cancel func(cause error)), q Q) *api.SessionResponse {
 	c := &call{server: s, ctx: ctx}
 	r, _ := coordinator.Await(ctx, func(done func(*api.SessionResponse, error)) func(error) {
@@ -34,10 +37,10 @@ func runCall[Q any](ctx context.Context, s *Server, start func(*call, Q) (cancel
 	return r
 }
 
-// noCancel gives up what has ended.
+// noCancel is the cancel function of a call that needs no cancellation.
 func noCancel(error) {}
 
-// fail ends the call with what err means.
+// fail ends the call with the Failure that corresponds to err.
 func (c *call) fail(err error) { c.failWith(c.server.failure(c.ctx, c.opInfo, err)) }
 
 func (c *call) failWith(f *api.Failure) {
@@ -45,18 +48,18 @@ func (c *call) failWith(f *api.Failure) {
 	c.done()
 }
 
-// getResponse is what a reader at now, in milliseconds since 1970, is told of a record.
+// getResponse converts a record as it appears at now, in Unix milliseconds.
 func (c *call) getResponse(r core.Record, seen vclock.CausalContext, now int64) *api.GetResponse {
 	return &api.GetResponse{Siblings: siblingsProto(r, now), Context: core.AppendContext(nil, c.key, seen)}
 }
 
-// finishGet ends a get.
+// finishGet ends a successful get.
 func (c *call) finishGet(g *api.GetResponse) {
 	c.response.Result = &api.SessionResponse_Get{Get: g}
 	c.done()
 }
 
-// finishPut ends a put or a delete.
+// finishPut ends a successful put or delete.
 func (c *call) finishPut(r *quorum.WriteResult) {
 	c.server.warnAboutSiblings(c.opInfo, r.Siblings)
 	c.response.Result = &api.SessionResponse_Put{Put: &api.PutResponse{

@@ -9,7 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// chunkedReply are what is still to be sent of a long answer.
+// chunkedReply is a large response that is being sent in chunks.
 type chunkedReply struct {
 	reply
 	id        uint64
@@ -18,7 +18,7 @@ type chunkedReply struct {
 
 func (p *chunkedReply) hasMore() bool { return len(p.remaining) > 0 }
 
-// send sends the next part.
+// send sends the next chunk. The first call encodes the response.
 func (p *chunkedReply) send(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) (err error) {
 	if r := p.response; r != nil {
 		if p.remaining, err = proto.Marshal(r); err != nil {
@@ -32,15 +32,16 @@ func (p *chunkedReply) send(stream grpc.BidiStreamingServer[api.SessionRequest, 
 	return stream.Send(&api.SessionResponse{Id: p.id, Result: &api.SessionResponse_Chunk{Chunk: &api.Chunk{Data: data, Remaining: uint64(len(p.remaining))}}})
 }
 
-// reserveOrDefer makes room for the answer of t. It is false where a read has to wait for that: what it found is forgotten, and
-// found again once the client has taken other answers. Short answers never wait.
+// reserveOrDefer reserves memory for the response of t and returns true. If t is a get with a large
+// response that does not fit, it discards the response and returns false. The get then runs again
+// after the client has consumed other responses. Small responses are never deferred.
 func (ss *session) reserveOrDefer(t *task, bytes int) bool {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	others := ss.responseBytes - t.reservedBytes
 	if bytes > max(chunkBytes, t.reservedBytes) && others > 0 && t.request.GetGet() != nil && ss.ended == nil && !ss.fits(others+bytes, bytes-t.reservedBytes) {
 		ss.reserve(-t.reservedBytes)
-		// Another task: the worker that has started this one may still be at it.
+		// Use a new task, because the worker that started t may still be using it.
 		next := &task{session: ss, deadline: t.deadline, request: t.request, receivedAt: t.receivedAt, requestBytes: t.requestBytes, reservedBytes: bytes}
 		ss.deferred = append(ss.deferred, next)
 		ss.resumeDeferred()
@@ -50,18 +51,21 @@ func (ss *session) reserveOrDefer(t *task, bytes int) bool {
 	return true
 }
 
-// fits reports whether answers may hold so many bytes, more of them than now. The caller holds mu.
+// fits reports whether the session's responses may grow by more, to a total of bytes. The caller
+// must hold mu.
 func (ss *session) fits(bytes, more int) bool {
 	return bytes <= ss.limit.maxBytes && ss.server.limit.fits(more)
 }
 
-// reserve adds to what answers hold. The caller holds mu.
+// reserve adds bytes, which may be negative, to the memory reserved for responses. The caller must
+// hold mu.
 func (ss *session) reserve(bytes int) {
 	ss.responseBytes += bytes
 	ss.server.limit.addBytes(bytes)
 }
 
-// resumeDeferred begins the reads anew that were put off and have room now, in their order. The caller holds mu.
+// resumeDeferred restarts deferred gets in order, for as long as their responses fit. The caller
+// must hold mu.
 func (ss *session) resumeDeferred() {
 	n := 0
 	for ; n < len(ss.deferred); n++ {
@@ -78,7 +82,7 @@ func (ss *session) resumeDeferred() {
 	ss.deferred = slices.Delete(ss.deferred, 0, n)
 }
 
-// dropDeferred ends a read that was put off, and whose client is gone. The caller holds mu.
+// dropDeferred ends a deferred get whose session has ended. The caller must hold mu.
 func (ss *session) dropDeferred(t *task) {
 	t.deadline.unref()
 	ss.running--

@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 )
 
-// scriptedStream is a stream whose client sends and takes messages one by one, as a test tells it.
+// scriptedStream is a server stream on which the test sends and receives one message at a time.
 type scriptedStream struct {
 	api.KV_SessionServer
 	ctx      context.Context
@@ -53,7 +53,7 @@ func (s *scriptedStream) RecvMsg(into any) error {
 	}
 }
 
-// arrive has a request come as gRPC would.
+// arrive encodes q and decodes it into the receiver's message, as gRPC would.
 func arrive(q *api.SessionRequest, into any) error {
 	codec := rpcutil.Codec{}
 	data, err := codec.Marshal(q)
@@ -73,12 +73,12 @@ func (s *scriptedStream) Send(r *api.SessionResponse) error {
 	}
 }
 
-// take takes the next message. whole is an answer, after its last part.
+// take receives the next message. whole is the complete response, or nil if more chunks follow.
 func (s *scriptedStream) take(t *testing.T) (m, whole *api.SessionResponse) {
 	select {
 	case m = <-s.answers:
 	case <-time.After(time.Minute):
-		t.Fatal("no answer")
+		t.Fatal("timed out waiting for a response")
 	}
 	part := m.GetChunk()
 	if part == nil {
@@ -91,7 +91,7 @@ func (s *scriptedStream) take(t *testing.T) (m, whole *api.SessionResponse) {
 	return m, s.reassemble(t, m.GetId())
 }
 
-// reassemble is an answer that has come in parts.
+// reassemble decodes a response from its chunks.
 func (s *scriptedStream) reassemble(t *testing.T, id uint64) *api.SessionResponse {
 	whole := &api.SessionResponse{}
 	require.NoError(t, proto.Unmarshal(s.chunks[id], whole))
@@ -112,7 +112,7 @@ func getOf(id uint64, key string) *api.SessionRequest {
 	return q
 }
 
-// eventually waits for what the session, which is locked, says.
+// eventually waits until is returns true. It calls is with the session locked.
 func (s *scriptedStream) eventually(t *testing.T, is func(ss *session) bool) {
 	require.Eventually(t, func() bool {
 		s.session.mu.Lock()
@@ -128,7 +128,7 @@ func TestSmallResponsesOvertakeLargeOnes(t *testing.T) {
 	s.requests <- getOf(1, "long")
 	m, _ := s.take(t)
 	require.Len(t, m.GetChunk().GetData(), chunkBytes)
-	for id := uint64(2); id < 6; id++ { // each goes before all parts but that which is under way
+	for id := uint64(2); id < 6; id++ { // each waits only for the chunk being sent
 		s.requests <- getOf(id, "short")
 		s.eventually(t, func(ss *session) bool { return ss.unsent == 2 })
 		if m, _ = s.take(t); m.GetChunk() != nil {
@@ -141,7 +141,7 @@ func TestSmallResponsesOvertakeLargeOnes(t *testing.T) {
 		require.Equal(t, uint64(1), m.GetId())
 	}
 	require.Equal(t, value, s.reassemble(t, 1).GetGet().GetSiblings()[0].GetValue())
-	s.requests <- get(&api.GetRequest{Key: []byte("long")}) // of a client that does not know parts
+	s.requests <- get(&api.GetRequest{Key: []byte("long")}) // a client that does not accept chunks
 	_, whole := s.take(t)
 	require.Equal(t, value, whole.GetGet().GetSiblings()[0].GetValue())
 	close(s.requests)
@@ -149,8 +149,8 @@ func TestSmallResponsesOvertakeLargeOnes(t *testing.T) {
 	c.requireIdle(t)
 }
 
-// TestResponseBytesAreBounded is of a client that asks for more than it takes: what waits for it stays within the limit, and
-// it gets everything once it goes on.
+// TestResponseBytesAreBounded checks that unsent responses stay within the limit if a client
+// requests more than it reads, and that the client eventually gets them all.
 func TestResponseBytesAreBounded(t *testing.T) {
 	const limit, reads = 4 * chunkBytes, 20
 	for _, limits := range []Limits{{SessionBytes: limit}, {Bytes: limit}} {
@@ -163,7 +163,7 @@ func TestResponseBytesAreBounded(t *testing.T) {
 		settled := func(ss *session) bool { return ss.unsent+len(ss.deferred) == reads }
 		s.eventually(t, settled)
 		s.eventually(t, func(ss *session) bool { return ss.responseBytes <= limit && len(ss.deferred) >= reads-3 })
-		s.requests <- putOf(reads, "short") // it is let in, and answered
+		s.requests <- putOf(reads, "short") // a small request is still admitted and answered
 		s.eventually(t, func(ss *session) bool { return ss.unsent+len(ss.deferred) == reads+1 })
 		close(s.requests)
 		seen := map[uint64]bool{}
@@ -185,7 +185,8 @@ func TestResponseBytesAreBounded(t *testing.T) {
 	}
 }
 
-// TestClientLeavesWithDeferredReads is of a client that goes while reads of it wait for room.
+// TestClientLeavesWithDeferredReads checks that deferred reads are released when the client
+// disconnects.
 func TestClientLeavesWithDeferredReads(t *testing.T) {
 	c := newCluster(t, 3, Limits{SessionBytes: 2 * chunkBytes})
 	c.putLong(t, "long", 3*chunkBytes/2)
@@ -200,13 +201,14 @@ func TestClientLeavesWithDeferredReads(t *testing.T) {
 	c.requireIdle(t)
 }
 
-// TestPutOffReadsHoldNothing: what they had found is in no budget.
+// TestDeferredReadsHoldNoMemory checks that a deferred read drops its result, which no limit
+// accounts for.
 func TestDeferredReadsHoldNoMemory(t *testing.T) {
 	const size, reads = 1 << 20, 64
 	live := func() int {
 		var m runtime.MemStats
 		runtime.GC()
-		runtime.GC() // for what pools had
+		runtime.GC() // the second cycle empties the sync.Pools
 		runtime.ReadMemStats(&m)
 		return int(m.HeapAlloc)
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// TestClient is the Go client with this service: each has a codec, or its limits, of its own.
+// TestClient checks that the Go client and this service agree on encodings and limits.
 func TestClient(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -110,7 +110,8 @@ func TestClient(t *testing.T) {
 	require.Equal(t, client.Unknown, failed.Outcome)
 }
 
-// TestClientLinearizable: compare-and-swap and its kin, and updates of which each counts.
+// TestClientLinearizable tests compare-and-swap, its variants and concurrent updates through the Go
+// client.
 func TestClientLinearizable(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -119,7 +120,7 @@ func TestClientLinearizable(t *testing.T) {
 	c.server.Register(g)
 	go g.Serve(listener)
 	defer g.Stop()
-	c.advance(time.Since(c.now())) // the coordinators go by the real time
+	c.advance(time.Since(c.now())) // the coordinators use real time
 	ctx, linearLevel := t.Context(), client.Level{Consistency: client.Linearizable}
 	kv, err := client.Open(ctx, client.Options{Endpoints: []string{listener.Addr().String()}})
 	require.NoError(t, err)
@@ -170,7 +171,7 @@ func TestClientLinearizable(t *testing.T) {
 	_, err = kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{OpID: distrib.OpID{7}, Retried: true})
 	require.ErrorIs(t, err, client.ErrAborted)
 
-	// What became of a write that may have been tried before those of 200 others is known where it is known to have begun behind them.
+	// After 200 other writes, a retry can be applied only if Since shows that it began after them.
 	for i := range 200 {
 		_, err = kv.Put(ctx, key, []byte("grey"), client.PutOptions{Level: linearLevel, OpID: distrib.OpID{9, byte(i)}})
 		require.NoError(t, err)

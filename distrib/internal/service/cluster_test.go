@@ -30,7 +30,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// node is what a node of the cluster under test has.
+// node is one node of the test cluster.
 type node struct {
 	store   *storetest.Mem
 	replica *replica.Replica
@@ -39,7 +39,7 @@ type node struct {
 	linear  *linear.Coordinator
 }
 
-// cluster is some nodes in one process, and the service of node 1 with a client of it.
+// cluster is an in-process cluster, with a service on node 1 and a client connected to it.
 type cluster struct {
 	server *Server
 	client api.KVClient
@@ -47,15 +47,15 @@ type cluster struct {
 	ring   *ring.Ring
 	nodes  map[uint64]*node
 
-	mu          sync.Mutex // guards what follows
+	mu          sync.Mutex // guards the fields below
 	time        time.Time
-	markedDown  map[uint64]bool          // is down, as everybody knows
-	unreachable map[uint64]bool          // cannot be reached, which nobody knows
-	overloaded  map[uint64]bool          // refuses as overloaded
-	held        map[string]chan struct{} // requests for these keys wait for the channel
+	markedDown  map[uint64]bool          // unreachable, and marked down by all nodes
+	unreachable map[uint64]bool          // unreachable, but not marked down
+	overloaded  map[uint64]bool          // rejects requests as overloaded
+	held        map[string]chan struct{} // requests for these keys block on the channel
 }
 
-// newCluster starts a cluster of which t must leave nothing.
+// newCluster starts a cluster, and checks for leaked goroutines when the test ends.
 func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	before := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, before) })
@@ -134,7 +134,7 @@ func (c *cluster) set(to map[uint64]bool, nodes ...uint64) {
 	}
 }
 
-// hold makes requests for key wait until release is called, or their context ends.
+// hold blocks requests for key until release is called or their context ends.
 func (c *cluster) hold(key string) (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -143,7 +143,7 @@ func (c *cluster) hold(key string) (release func()) {
 	return sync.OnceFunc(func() { close(held) })
 }
 
-// stored is how many entries all nodes hold.
+// stored returns the total number of data entries on all nodes.
 func (c *cluster) stored(t *testing.T) (n int) {
 	for _, node := range c.nodes {
 		lower, upper := core.TokenBounds(core.DataPrefix(), 0, ^uint64(0))
@@ -152,7 +152,7 @@ func (c *cluster) stored(t *testing.T) (n int) {
 	return n
 }
 
-// reach waits as long as key is held, and refuses what a node is not fit for.
+// reach applies the injected faults to a request, and returns the target node.
 func (c *cluster) reach(ctx context.Context, to uint64, key []byte) (*node, error) {
 	c.mu.Lock()
 	held, down, busy := c.held[string(key)], c.unreachable[to] || c.markedDown[to], c.overloaded[to]
@@ -161,7 +161,7 @@ func (c *cluster) reach(ctx context.Context, to uint64, key []byte) (*node, erro
 	case down:
 		return nil, fmt.Errorf("node %s: connection reset", c.name(to))
 	case busy:
-		return nil, &core.OverloadedError{Detail: "7 requests wait, the limit", RetryAfter: 70 * time.Millisecond}
+		return nil, &core.OverloadedError{Detail: "7 requests are queued, which is the limit", RetryAfter: 70 * time.Millisecond}
 	case held != nil:
 		select {
 		case <-held:
@@ -221,7 +221,7 @@ func (c *cluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]c
 	return n.replica.Keys(r)
 }
 
-// StartStep implements core.Registers.
+// StartStep implements core.RegisterTransport.
 func (c *cluster) StartStep(deadline time.Time, to uint64, key, request []byte, done func(reply []byte, err error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
@@ -235,7 +235,7 @@ func (c *cluster) StartStep(deadline time.Time, to uint64, key, request []byte, 
 	}()
 }
 
-// StartLearn implements core.Registers.
+// StartLearn implements core.RegisterTransport.
 func (c *cluster) StartLearn(deadline time.Time, to uint64, decisions []byte, done func(behind []byte, err error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
@@ -249,7 +249,7 @@ func (c *cluster) StartLearn(deadline time.Time, to uint64, decisions []byte, do
 	}()
 }
 
-// learn learns as an acceptor what is decided.
+// learn handles a commit request as an acceptor.
 func (n *node) learn(decisions []byte) ([]byte, error) {
 	list, err := register.DecodeDecisions(decisions)
 	if err != nil {
@@ -262,7 +262,7 @@ func (n *node) learn(decisions []byte) ([]byte, error) {
 	return register.AppendLagging(nil, behind), nil
 }
 
-// step takes a step as an acceptor.
+// step handles a Paxos request as an acceptor.
 func (n *node) step(key, request []byte) ([]byte, error) {
 	r, err := register.DecodeRequest(request)
 	if err != nil {
@@ -278,7 +278,7 @@ func (n *node) step(key, request []byte) ([]byte, error) {
 	return register.AppendReply(nil, &reply), nil
 }
 
-// StartOperate implements core.Registers.
+// StartOperate implements core.RegisterTransport.
 func (c *cluster) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func(result []byte, err error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
@@ -292,7 +292,7 @@ func (c *cluster) StartOperate(deadline time.Time, to uint64, key, operation []b
 	}()
 }
 
-// RangeHashes is for exchanges, which no client asks for.
+// RangeHashes is used only by anti-entropy, which these tests do not run.
 func (c *cluster) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	return nil, errors.New("not asked for")
+	return nil, errors.New("unexpected call of RangeHashes")
 }

@@ -6,17 +6,18 @@ import (
 	"time"
 )
 
-// sharedDeadline is a context that ends at a time, for all operations of a session that end at about that time: a timer for
-// each would cost more than much of the rest. The last that drops it cancels it.
+// sharedDeadline is one context for all operations of a session that expire at about the same time.
+// A timer per operation would be a large part of the operation's cost. The last unref cancels the
+// context.
 type sharedDeadline struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	at     time.Time
 
-	mu      sync.Mutex // guards what follows
-	refs    int        // and one for as long as it is the session's latest
+	mu      sync.Mutex // guards the fields below
+	refs    int        // one per operation, plus one while it is the session's latest deadline
 	ended   bool
-	running map[*task]func(cause error) // to be given up when it ends
+	running map[*task]func(cause error) // the tasks to cancel on expiry
 }
 
 func newSharedDeadline(ctx context.Context, at time.Time) *sharedDeadline {
@@ -26,8 +27,9 @@ func newSharedDeadline(ctx context.Context, at time.Time) *sharedDeadline {
 	return d
 }
 
-// next is the deadline of an operation that came at now: d, where that is later by no more than 1/64 of the timeout,
-// or else a new one, for which d is dropped. Without a timeout it is that of ctx.
+// next returns the deadline for an operation that arrived at now. It returns d if d expires no
+// earlier than the operation's timeout, and at most 1/64 of it later. Otherwise it unrefs d, which
+// may be nil, and returns a new deadline. A timeout of 0 means the deadline of ctx.
 func (d *sharedDeadline) next(ctx context.Context, timeout time.Duration, now time.Time) *sharedDeadline {
 	at := now.Add(timeout)
 	if timeout == 0 {
@@ -44,7 +46,7 @@ func (d *sharedDeadline) next(ctx context.Context, timeout time.Duration, now ti
 	return newSharedDeadline(ctx, at.Add(slack))
 }
 
-// ref counts one more that drops it.
+// ref adds a reference, which the caller must release with unref.
 func (d *sharedDeadline) ref() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -64,7 +66,7 @@ func (d *sharedDeadline) unref() {
 	}
 }
 
-// watch has a task that was started given up when the deadline ends, unless it is done by then.
+// watch arranges for cancel to be called when the deadline expires, unless t finishes first.
 func (d *sharedDeadline) watch(t *task, cancel func(cause error)) {
 	d.mu.Lock()
 	late := d.ended && !t.finished
@@ -77,7 +79,7 @@ func (d *sharedDeadline) watch(t *task, cancel func(cause error)) {
 	}
 }
 
-// unwatch is that a task has its answer.
+// unwatch records that t has finished. It may be called before watch.
 func (d *sharedDeadline) unwatch(t *task) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -20,7 +20,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 )
 
-// The words of Failure.reason.
+// The values of api.Failure.Reason.
 const (
 	reasonUnavailable    = "UNAVAILABLE"
 	reasonTimeout        = "TIMEOUT"
@@ -35,7 +35,7 @@ const (
 	reasonLinearizable   = "LINEARIZABLE_KEY"
 )
 
-// failure is what a client is told of err.
+// failure converts an operation's error into the Failure that the client receives.
 func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure {
 	f := &api.Failure{Outcome: api.Failure_FAILED, Message: a.op + ": " + err.Error()}
 	if a.id != (distrib.OpID{}) {
@@ -64,7 +64,7 @@ func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure 
 	return f
 }
 
-// classify says of an operation that the cluster did not carry out which kind of failure it is.
+// classify sets the code and reason of f for a valid request that did not succeed.
 func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 	var overloaded *core.OverloadedError
 	code, reason := codes.Unavailable, reasonUnavailable
@@ -90,7 +90,7 @@ func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 	f.Code, f.Reason = uint32(code), reason
 }
 
-// describe says what the key's nodes did, and what to try.
+// describe sets the outcome, replica states, message and suggestion of f from e.
 func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 	if e.Outcome == coordinator.Unknown {
 		f.Outcome = api.Failure_UNKNOWN
@@ -129,7 +129,7 @@ func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 	f.Suggestion = suggestion(f, a, e.Need)
 }
 
-// suggestion is what may help, in the words of kvctl.
+// suggestion returns the kvctl commands or flags that may help. kvctl prints it after "try:".
 func suggestion(f *api.Failure, a opInfo, need int) string {
 	key := a.cliArgs()
 	var options []string
@@ -160,12 +160,12 @@ func suggestion(f *api.Failure, a opInfo, need int) string {
 	return strings.Join(options, ", or ")
 }
 
-// siblingsSuggestion is how to make one value of many.
+// siblingsSuggestion returns the kvctl commands that replace a key's siblings with one value.
 func siblingsSuggestion(a opInfo) string {
 	return fmt.Sprintf("kvctl get %[1]s, then kvctl put %[1]s VALUE with the context that it gave", a.cliArgs())
 }
 
-// quoteKey is a key as it is typed: quoted where it has to be.
+// quoteKey formats a key for a command line, quoting it if necessary.
 func quoteKey(key []byte) string {
 	for _, c := range key {
 		if !('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || strings.IndexByte("_-.:/@+=", c) >= 0) {
@@ -175,7 +175,7 @@ func quoteKey(key []byte) string {
 	return string(key)
 }
 
-// rejection is what a client is told of an operation that was not begun: err is of a budget.
+// rejection returns the Failure for an operation that an inflightLimit rejected with err.
 func (s *Server) rejection(err error) *api.Failure {
 	self := s.opts.Self
 	if self == "" {
@@ -194,10 +194,12 @@ func (s *Server) rejection(err error) *api.Failure {
 	return f
 }
 
-// maxStatusDetailBytes is how much what is there may take in the details of a status, which travel as headers do.
+// maxStatusDetailBytes limits the size of Failure.Current in a gRPC status. Status details are sent
+// as headers, which must be small.
 const maxStatusDetailBytes = 4 << 10
 
-// statusOf is a failure as the error of a unary call: its details hold it.
+// statusOf returns a gRPC status error with f in its details. It drops f.Current if that is too
+// large.
 func statusOf(f *api.Failure) error {
 	if proto.Size(f.GetCurrent()) > maxStatusDetailBytes {
 		f.Current = nil

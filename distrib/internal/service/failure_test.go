@@ -67,8 +67,8 @@ func TestLimits(t *testing.T) {
 			require.Equal(t, reasonInvalid, f.Reason, test.name)
 			require.Equal(t, api.Failure_FAILED, f.Outcome, test.name)
 		}
-		require.Zero(t, c.stored(t), "nothing is written")
-		require.NotNil(t, do(put(&api.PutRequest{Key: long[:distrib.MaxKeyBytes], TtlMs: math.MaxInt64 - 1_000_000})).GetPut(), "what is at the limit")
+		require.Zero(t, c.stored(t), "invalid requests must not write anything")
+		require.NotNil(t, do(put(&api.PutRequest{Key: long[:distrib.MaxKeyBytes], TtlMs: math.MaxInt64 - 1_000_000})).GetPut(), "a request exactly at the limits must succeed")
 	})
 }
 
@@ -143,11 +143,11 @@ func TestDeadlines(t *testing.T) {
 			defer c.hold("k")()
 			check(t, do(put(&api.PutRequest{Key: key})).GetFailure(), codes.DeadlineExceeded, reasonTimeout)
 			f := do(get(&api.GetRequest{Key: key})).GetFailure()
-			require.Equal(t, api.Failure_FAILED, f.GetOutcome(), "a get that failed did nothing")
+			require.Equal(t, api.Failure_FAILED, f.GetOutcome(), "a get never has an unknown outcome")
 			require.Equal(t, reasonTimeout, f.Reason)
 		})
 	})
-	t.Run("of a request", func(t *testing.T) {
+	t.Run("per request", func(t *testing.T) {
 		c := newCluster(t, 3, Limits{Timeout: time.Hour})
 		defer c.hold("k")()
 		s, q := c.session(t), put(&api.PutRequest{Key: key})
@@ -155,7 +155,7 @@ func TestDeadlines(t *testing.T) {
 		require.NoError(t, s.Send(q))
 		check(t, s.next(t).GetFailure(), codes.DeadlineExceeded, reasonTimeout)
 	})
-	t.Run("passed before it began", func(t *testing.T) {
+	t.Run("expired before the start", func(t *testing.T) {
 		c := newCluster(t, 3, Limits{})
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -181,27 +181,27 @@ func TestSharedDeadline(t *testing.T) {
 	first := none.next(ctx, 64*time.Second, now)
 	require.Equal(t, now.Add(65*time.Second), first.at)
 	require.Same(t, first, first.next(ctx, 64*time.Second, now.Add(time.Second)))
-	first.ref() // an operation
+	first.ref() // held by an operation
 
 	second := first.next(ctx, 64*time.Second, now.Add(1001*time.Millisecond))
-	require.NotSame(t, first, second, "it would end too early")
+	require.NotSame(t, first, second, "the first deadline would expire too early")
 	require.NoError(t, first.ctx.Err())
 	first.unref()
-	require.Error(t, first.ctx.Err(), "its last operation is done")
+	require.Error(t, first.ctx.Err(), "the last unref must cancel the context")
 
 	third := second.next(ctx, 62*time.Second, now.Add(time.Second))
-	require.NotSame(t, second, third, "it would end too late")
+	require.NotSame(t, second, third, "the second deadline would expire too late")
 	require.Error(t, second.ctx.Err())
 	limited, stop := context.WithDeadline(ctx, now.Add(time.Second))
 	defer stop()
 	fourth := third.next(limited, 0, now)
 	at, _ := fourth.ctx.Deadline()
-	require.Equal(t, now.Add(time.Second), at, "that of the stream")
+	require.Equal(t, now.Add(time.Second), at, "without a timeout, the stream's deadline must apply")
 	fourth.unref()
 	require.Error(t, fourth.ctx.Err())
 }
 
-// stream is one that has ended.
+// stream is a server stream that has only a context.
 type stream struct {
 	api.KV_SessionServer
 	ctx context.Context

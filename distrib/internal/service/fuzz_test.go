@@ -10,8 +10,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// FuzzRequests: whatever a client sends over a session, each of its requests gets one answer with its id, and the
-// session goes on.
+// FuzzRequests checks that every request in a session gets exactly one response with its ID, and
+// that no request breaks the session.
 func FuzzRequests(f *testing.F) {
 	for _, q := range []*api.SessionRequest{
 		putOf(1, "k"), getOf(2, "k"), {Id: 3}, {TimeoutMs: 1, Op: putOf(4, "").Op},

@@ -9,26 +9,27 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// errStopping is what a closed budget says.
+// errStopping is returned by a closed inflightLimit. The node's name is prepended to it.
 var errStopping = errors.New("is stopping")
 
-// inflightLimit bounds the operations under way and the bytes that they hold.
+// inflightLimit limits the number of in-flight operations and the bytes that they hold.
 type inflightLimit struct {
-	scope                   string // for messages
+	scope                   string // "this node" or "this session", for error messages
 	maxOperations, maxBytes int
 
-	mu         sync.Mutex // guards what follows
+	mu         sync.Mutex // guards the fields below
 	operations int
 	bytes      int
 	closed     bool
-	empty      chan struct{} // closed when there are no operations after a close
+	empty      chan struct{} // closed once the limit is closed and no operation is left
 }
 
-func newInflightLimit(of string, operations, bytes int) *inflightLimit {
-	return &inflightLimit{scope: of, maxOperations: operations, maxBytes: bytes, empty: make(chan struct{})}
+func newInflightLimit(scope string, operations, bytes int) *inflightLimit {
+	return &inflightLimit{scope: scope, maxOperations: operations, maxBytes: bytes, empty: make(chan struct{})}
 }
 
-// acquire begins an operation that holds so many bytes. An error is errStopping or a core.Overloaded.
+// acquire admits an operation of the given size, or returns errStopping or a *core.OverloadedError.
+// If no operation is in flight, it ignores the byte limit.
 func (b *inflightLimit) acquire(bytes int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -48,21 +49,21 @@ func (b *inflightLimit) acquire(bytes int) error {
 	return &core.OverloadedError{Detail: detail, RetryAfter: retryAfter}
 }
 
-// addBytes adds to what operations under way hold.
+// addBytes adjusts the bytes held by in-flight operations, without checking the limit.
 func (b *inflightLimit) addBytes(bytes int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.bytes += bytes
 }
 
-// fits reports whether operations under way may hold so many bytes more.
+// fits reports whether bytes more would stay within the limit.
 func (b *inflightLimit) fits(bytes int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.bytes+bytes <= b.maxBytes
 }
 
-// release ends operations that held so many bytes together.
+// release ends a number of operations that held bytes in total.
 func (b *inflightLimit) release(operations, bytes int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -71,7 +72,7 @@ func (b *inflightLimit) release(operations, bytes int) {
 	b.signalIfDrained()
 }
 
-// close refuses what comes.
+// close makes all later calls of acquire fail.
 func (b *inflightLimit) close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -79,7 +80,8 @@ func (b *inflightLimit) close() {
 	b.signalIfDrained()
 }
 
-// signalIfDrained tells those that wait for the last operation. The caller holds mu.
+// signalIfDrained wakes waitDrained if the limit is closed and no operation is left. The caller
+// must hold mu.
 func (b *inflightLimit) signalIfDrained() {
 	if !b.closed || b.operations > 0 {
 		return
@@ -91,7 +93,7 @@ func (b *inflightLimit) signalIfDrained() {
 	}
 }
 
-// waitDrained waits, after close, until no operation is under way, but no longer than patience.
+// waitDrained waits, after close, until no operation is in flight or the timeout has passed.
 func (b *inflightLimit) waitDrained(timeout time.Duration) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()

@@ -17,11 +17,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// noExpiry is a time, in milliseconds since 1970, as of which nothing has expired: what has is decided by the register, whose
-// record then says that it is deleted, and not by the clock of who reads it.
+// noExpiry is a time, in Unix milliseconds, at which no value has expired. For a linearizable key
+// the register decides expiry and replaces the value with a delete, so this node's clock must not
+// be applied.
 const noExpiry = 0
 
-// operate carries out a linearizable operation. answer ends one that was ordered.
+// operate starts a linearizable operation. If the register executes it, onResult ends the call.
 func (c *call) operate(op register.Operation, onResult func(*call, *linear.Result)) (cancel func(cause error)) {
 	return c.server.opts.Linear.StartOperate(c.key, op, func(r *linear.Result, err error) {
 		switch {
@@ -43,20 +44,21 @@ func (c *call) operate(op register.Operation, onResult func(*call, *linear.Resul
 
 func (c *call) handleLinearizableGet(r *linear.Result) { c.finishGet(c.current(r)) }
 
-// current is what the key holds behind an operation.
+// current returns the key's contents after the operation.
 func (c *call) current(r *linear.Result) *api.GetResponse {
 	g := c.getResponse(r.Record, r.Context, noExpiry)
 	g.Linearizable, g.UnmergedWrites, g.Uncommitted = true, uint32(r.UnmergedWrites), r.Verdict == register.Uncommitted
 	if g.Uncommitted {
 		for _, s := range g.Siblings {
-			s.Dot = nil // another version may be given it
+			s.Dot = nil // an uncommitted dot may be reassigned to another version
 		}
 	}
 	return g
 }
 
-// writeLinearizable stores v in place of what is there. A context must have seen all of that, unless the write is an eventual
-// one that its namespace has sent here: that becomes a sibling of the rest.
+// writeLinearizable replaces the key's contents with v. If the request has a context, the write
+// fails unless that context covers all current versions. The exception is an eventual write that
+// its namespace routes here, which becomes a sibling of the versions that it has not seen.
 func (c *call) writeLinearizable(q writeRequest, v distrib.Value) (cancel func(cause error)) {
 	op := register.Operation{Kind: register.Put, ID: c.id, Value: v, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince())}
 	switch c.eventual = !linearizable(q.GetLevel()); {
@@ -75,13 +77,14 @@ func (c *call) handleLinearizablePut(r *linear.Result) {
 	}
 	_, n := core.AsOf(r.Record, noExpiry)
 	if c.eventual {
-		n = len(r.Record) // deletes too, as of any eventual write
+		n = len(r.Record) // count deletes too, as for any eventual write
 	}
 	c.finishPut(&quorum.WriteResult{Context: c.contextAfterWrite(r), Siblings: n, Linearizable: true, UnmergedWrites: r.UnmergedWrites})
 }
 
-// contextAfterWrite is what the writer of a put has seen now: its own write and what that replaced. Of one that an earlier try had done
-// and another writer has replaced since, it is what the writer had seen before.
+// contextAfterWrite returns a context that covers the put's own version and those that it replaced.
+// If an earlier attempt applied the put and another write has replaced it since, it returns the
+// request's context.
 func (c *call) contextAfterWrite(r *linear.Result) vclock.CausalContext {
 	switch i := slices.IndexFunc(r.Record, func(s distrib.Sibling) bool { return s.Op == c.id }); {
 	case i < 0:
@@ -92,7 +95,7 @@ func (c *call) contextAfterWrite(r *linear.Result) vclock.CausalContext {
 	return r.Context
 }
 
-// mismatch is what the writer of a put is told that has not seen what is there.
+// mismatch returns the Failure for a write whose context does not cover the current versions.
 func (c *call) mismatch(r *linear.Result) *api.Failure {
 	return &api.Failure{
 		Code: uint32(codes.Aborted), Reason: reasonMismatch, Outcome: api.Failure_FAILED, OpId: c.id[:], Current: c.current(r),
@@ -124,14 +127,16 @@ func (c *call) handleSwapResult(r *linear.Result) {
 	c.done()
 }
 
-// mismatches are why a swap was not made; of other verdicts it was.
+// mismatches maps the verdicts of a failed compare-and-swap to the API. Any other verdict means
+// that the swap was applied.
 var mismatches = map[register.Verdict]api.CompareAndSwapResponse_Mismatch{
 	register.Mismatch:    api.CompareAndSwapResponse_MISMATCH,
 	register.HasSiblings: api.CompareAndSwapResponse_SIBLINGS,
 	register.Uncommitted: api.CompareAndSwapResponse_MISMATCH,
 }
 
-// linearizableOpStatus asks the register what became of an operation. Where nothing did, nothing will.
+// linearizableOpStatus asks the key's register for the status of a write. The register aborts the
+// write if it has not been applied.
 func (s *Server) linearizableOpStatus(ctx context.Context, a opInfo, since distrib.Timestamp) (*api.OpStatusResponse, *api.Failure) {
 	r, err := s.opts.Linear.Operate(ctx, a.key, register.Operation{Kind: register.OpStatus, ID: a.id, Since: since})
 	if err != nil {

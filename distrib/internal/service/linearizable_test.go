@@ -24,7 +24,7 @@ func TestLinearizable(t *testing.T) {
 		got := do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet()
 		require.Empty(t, got.GetSiblings())
 		require.True(t, got.Linearizable)
-		require.Empty(t, got.Context, "reading what was never written writes nothing")
+		require.Empty(t, got.Context, "reading an absent key must not write")
 
 		first := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut()
 		require.Equal(t, uint32(1), first.GetSiblings())
@@ -36,7 +36,7 @@ func TestLinearizable(t *testing.T) {
 		require.Equal(t, first.Context, got.Context)
 
 		second := do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Context: got.Context, Level: linearLevel})).GetPut()
-		require.Equal(t, uint32(1), second.GetSiblings(), "it replaces what was read")
+		require.Equal(t, uint32(1), second.GetSiblings(), "the put must replace the version that was read")
 		for _, q := range []*api.SessionRequest{
 			put(&api.PutRequest{Key: key, Value: []byte("green"), Context: got.Context, Level: linearLevel}),
 			del(&api.DeleteRequest{Key: key, Context: got.Context, Level: linearLevel}),
@@ -50,7 +50,7 @@ func TestLinearizable(t *testing.T) {
 			require.Contains(t, f.Message, "user:1: others have written since its context was read")
 			require.Equal(t, "kvctl get user:1, then again with the context that it gave", f.Suggestion)
 		}
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: linearLevel})).GetPut(), "without a context it replaces whatever is there")
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: linearLevel})).GetPut(), "a put without a context must replace all versions")
 		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 
 		require.Zero(t, do(del(&api.DeleteRequest{Key: key, Level: linearLevel})).GetPut().GetSiblings())
@@ -60,7 +60,8 @@ func TestLinearizable(t *testing.T) {
 	})
 }
 
-// TestLinearizableRetried: another try with the op id is done once, and its answer has no context of what others have written.
+// TestLinearizableRetried checks that a retry is not applied again, and that its context does not
+// cover later writes by other clients.
 func TestLinearizableRetried(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, _ *cluster, do sender) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
@@ -74,7 +75,8 @@ func TestLinearizableRetried(t *testing.T) {
 	})
 }
 
-// TestMismatchTooLong: what is there goes with the answer, but not in a status.
+// TestMismatchTooLong checks that a large current value is included in a session's failure, but not
+// in a gRPC status.
 func TestMismatchTooLong(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, _ *cluster, do sender) {
 		key := []byte("k")
@@ -86,7 +88,7 @@ func TestMismatchTooLong(t *testing.T) {
 	})
 }
 
-// swapped carries a compare-and-swap out and returns what came of it, and the values that are there then.
+// swapped runs a compare-and-swap, and returns its mismatch and the key's values afterwards.
 func swapped(t *testing.T, do sender, q *api.CompareAndSwapRequest) (mismatch api.CompareAndSwapResponse_Mismatch, after []string) {
 	r := do(swap(q))
 	require.Nil(t, r.GetFailure())
@@ -132,14 +134,15 @@ func TestCompareAndSwap(t *testing.T) {
 		check(&api.CompareAndSwapRequest{Delete: true, Expect: of("4")}, none)
 		check(&api.CompareAndSwapRequest{Value: []byte("5"), Expect: absent}, none, "5")
 
-		// Another try is done once, and shows what is there now.
+		// A retry is not applied again, and returns the current value.
 		q := &api.CompareAndSwapRequest{Value: []byte("6"), Expect: of("5"), OpId: bytes.Repeat([]byte{7}, 16)}
 		check(q, none, "6")
 		check(&api.CompareAndSwapRequest{Value: []byte("7"), Expect: of("6")}, none, "7")
 		q.Retried = true
 		check(q, none, "7")
 
-		// What was written while the key was eventual: all of it is there, and none of it is the value.
+		// Siblings from before the key was linearizable are all returned, and none matches an
+		// expected value.
 		key = []byte("siblings")
 		for _, v := range []string{"red", "blue"} {
 			require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte(v), Level: level(api.Consistency_ALL)})).GetPut())
@@ -150,7 +153,8 @@ func TestCompareAndSwap(t *testing.T) {
 	})
 }
 
-// TestStrays: what a node had stored that did not know the key to be linearizable comes to light, once.
+// TestUnmergedWrites checks that a write that bypassed the register becomes a sibling and is
+// reported once.
 func TestUnmergedWrites(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
@@ -163,15 +167,15 @@ func TestUnmergedWrites(t *testing.T) {
 		r := do(get(&api.GetRequest{Key: key, Level: linearLevel}))
 		require.ElementsMatch(t, []string{"red", "blue"}, values(r))
 		require.Equal(t, uint32(1), r.GetGet().UnmergedWrites)
-		require.True(t, do(get(&api.GetRequest{Key: key})).GetGet().GetLinearizable(), "an eventual read says that it may be older")
+		require.True(t, do(get(&api.GetRequest{Key: key})).GetGet().GetLinearizable(), "an eventual read must report that the key is linearizable")
 		r = do(get(&api.GetRequest{Key: key, Level: linearLevel}))
 		require.ElementsMatch(t, []string{"red", "blue"}, values(r))
 		require.Zero(t, r.GetGet().UnmergedWrites)
 	})
 }
 
-// TestLinearizableTTL: whether a value has expired is said by the register, whose clocks are the coordinators', and not by the clock of
-// the node that was asked.
+// TestLinearizableTTL checks that expiry follows the coordinators' clocks, through the register,
+// and not the service's clock.
 func TestLinearizableTTL(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		ttl := uint64(time.Since(c.now()).Milliseconds())
@@ -186,7 +190,8 @@ func TestLinearizableTTL(t *testing.T) {
 	})
 }
 
-// TestLinearizableInMinority: it fails at once, and says who can be reached.
+// TestLinearizableInMinority checks that operations fail without a majority, and name the reachable
+// owners.
 func TestLinearizableInMinority(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		c.set(c.markedDown, 2, 3)
@@ -202,7 +207,8 @@ func TestLinearizableInMinority(t *testing.T) {
 	})
 }
 
-// TestLinearizableUnknown: what was proposed and not answered may happen; the register tells.
+// TestLinearizableUnknown checks that an unanswered proposal is UNKNOWN, and that a status query
+// agrees with the key's value.
 func TestLinearizableUnknown(t *testing.T) {
 	forEachTransport(t, 3, Limits{Timeout: 50 * time.Millisecond}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
@@ -221,7 +227,7 @@ func TestLinearizableUnknown(t *testing.T) {
 	})
 }
 
-// TestNotHappened: once somebody was told that a write did not happen, it does not.
+// TestAborted checks that a write is never applied after a status query has reported it as aborted.
 func TestAborted(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
@@ -233,13 +239,14 @@ func TestAborted(t *testing.T) {
 		require.Empty(t, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
-		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "and so the nodes know that the key is linearizable")
+		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "this get tells the owners that the key is linearizable")
 		id[0]++
 		require.Equal(t, api.OpStatusResponse_ABORTED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().GetStatus())
 	})
 }
 
-// TestOvertaken: a try that comes when its operation would be forgotten tells nothing.
+// TestHistoryExpired checks that a retry is UNKNOWN and is not applied once the register's history
+// no longer reaches back to it.
 func TestHistoryExpired(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
@@ -255,7 +262,7 @@ func TestHistoryExpired(t *testing.T) {
 	})
 }
 
-// TestLinearizableBatch: keys of a batch may be linearizable, each for itself.
+// TestLinearizableBatch checks that each operation in a batch can be linearizable on its own.
 func TestLinearizableBatch(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	var puts []*api.PutRequest
@@ -275,7 +282,7 @@ func TestLinearizableBatch(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestBadPast: a context that counts to the end was made up.
+// TestBadContext checks that a forged context with the maximum counter is rejected.
 func TestBadContext(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
@@ -296,20 +303,21 @@ func TestBadContext(t *testing.T) {
 	})
 }
 
-// TestEventualWrite: an eventual write of a linearizable key is carried out by its register, and refused where that cannot be.
+// TestEventualWrite checks that an eventual write of a linearizable key goes through the register,
+// and fails without a majority.
 func TestEventualWrite(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, one := []byte("k"), level(api.Consistency_ONE)
 		had := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut().GetContext()
-		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "and so the nodes know that the key is linearizable")
+		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "this get tells the owners that the key is linearizable")
 		for _, v := range []string{"blue", "green"} {
 			r := do(put(&api.PutRequest{Key: key, Value: []byte(v), Context: had, Level: one})).GetPut()
 			require.True(t, r.GetLinearizable())
 			require.Empty(t, r.Acknowledged)
 		}
-		require.ElementsMatch(t, []string{"blue", "green"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "the second had not seen the first")
+		require.ElementsMatch(t, []string{"blue", "green"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "the second put had not seen the first")
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: one})).GetPut())
-		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "who has seen nothing replaces everything")
+		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "a put without a context must replace all versions")
 
 		c.set(c.markedDown, 2, 3)
 		f := do(put(&api.PutRequest{Key: key, Level: one})).GetFailure()

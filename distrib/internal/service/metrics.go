@@ -9,7 +9,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 )
 
-// recordMetrics tells of an operation that came at since, and of its failure where it has one.
+// recordMetrics records the latency and outcome of request q, which arrived at since. f is nil if
+// the request succeeded.
 func (s *Server) recordMetrics(q any, f *api.Failure, since time.Time) {
 	if s.opts.Operations != nil {
 		kind, level := kindOf(q)
@@ -17,7 +18,7 @@ func (s *Server) recordMetrics(q any, f *api.Failure, since time.Time) {
 	}
 }
 
-// kindOf is what a request asks for. A batch has the level of its first.
+// kindOf returns the metric labels of a request. A batch has the level of its first operation.
 func kindOf(q any) (observe.Kind, observe.Level) {
 	switch q := q.(type) {
 	case *api.SessionRequest:
@@ -58,7 +59,7 @@ func kindOf(q any) (observe.Kind, observe.Level) {
 			return observe.OpStatus, observe.Linearizable
 		}
 	}
-	return observe.OpStatus, observe.All // it asks all nodes of the key
+	return observe.OpStatus, observe.All // an eventual status query asks all replicas
 }
 
 func levelOf(l *api.Level) observe.Level {
@@ -89,7 +90,8 @@ func outcomeOf(f *api.Failure) observe.Outcome {
 	return observe.Failed
 }
 
-// worstFailure is the failure of an operation: f, or of those of a batch's keys one that leaves most open.
+// worstFailure returns the failure to record for a response. For a batch, it prefers a key with an
+// unknown outcome to any other failure.
 func worstFailure(response any, f *api.Failure) *api.Failure {
 	var results []*api.SessionResponse
 	switch a := response.(type) {

@@ -9,7 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// counted is how many operations were counted, by what they asked for, their level and their outcome.
+// counted returns the number of recorded operations, keyed by "operation consistency outcome".
 func (c *cluster) counted(t *testing.T) map[string]int {
 	families, err := c.counts.Gather()
 	require.NoError(t, err)

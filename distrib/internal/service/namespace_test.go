@@ -58,9 +58,9 @@ func TestNamespaceAlways(t *testing.T) {
 		first := write("a", nil, one).GetPut()
 		require.True(t, first.GetLinearizable())
 		write("b", nil, one)
-		require.Equal(t, []string{"b"}, values(read()), "without a context it replaces")
+		require.Equal(t, []string{"b"}, values(read()), "a put without a context must replace all versions")
 		write("c", first.Context, one)
-		require.ElementsMatch(t, []string{"b", "c"}, values(read()), "what its context has not seen stays")
+		require.ElementsMatch(t, []string{"b", "c"}, values(read()), "a version that the context does not cover must remain")
 		require.Equal(t, reasonMismatch, write("d", first.Context, linearLevel).GetFailure().GetReason())
 		for range distrib.MaxSiblings - 2 {
 			require.NotNil(t, write("e", first.Context, one).GetPut())
@@ -115,7 +115,7 @@ func TestNamespaceScan(t *testing.T) {
 	}
 	keys, pages := scan(&api.ScanRequest{Namespace: "never"})
 	require.Empty(t, keys)
-	require.Equal(t, 3, pages, "the client hears that it goes on")
+	require.Equal(t, 3, pages, "empty pages must be sent to show progress")
 	stream, err := c.client.Scan(t.Context(), &api.ScanRequest{Namespace: "nope"})
 	require.NoError(t, err)
 	_, err = stream.Recv()

@@ -12,7 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// start starts what q asks for.
+// start starts the operation that q requests.
 func (c *call) start(q *api.SessionRequest) (cancel func(cause error)) {
 	switch op := q.GetOp().(type) {
 	case *api.SessionRequest_Get:
@@ -24,7 +24,8 @@ func (c *call) start(q *api.SessionRequest) (cancel func(cause error)) {
 	case *api.SessionRequest_CompareAndSwap:
 		return c.compareAndSwap(op.CompareAndSwap)
 	}
-	c.server.statusQueries.Go(func() { // it ends with its context
+	// A status query blocks, so it gets a goroutine. It ends when c.ctx does.
+	c.server.statusQueries.Go(func() {
 		r, f := c.server.opStatus(c.ctx, q.GetOpStatus())
 		if f != nil {
 			c.failWith(f)
@@ -72,7 +73,7 @@ func (c *call) del(q *api.DeleteRequest) (cancel func(cause error)) {
 	return c.write(q, distrib.Value{Deleted: true, Time: at}, "delete", now, nil)
 }
 
-// write stores v, unless bad says what is wrong with it.
+// write stores v. valueErr is the error from validating v, if there was one.
 func (c *call) write(q writeRequest, v distrib.Value, op string, now time.Time, valueErr error) (cancel func(cause error)) {
 	s := c.server
 	var keyErr error
@@ -98,15 +99,17 @@ func (c *call) handlePutResult(r *quorum.WriteResult, err error) {
 	c.finishPut(r)
 }
 
-// ensureOpID returns id, or where it is zero a new one: by it a client can ask what became of the operation.
+// ensureOpID returns id, or a random ID if id is zero. The client needs the ID to query the status
+// of the write.
 func ensureOpID(id distrib.OpID) distrib.OpID {
 	if id == (distrib.OpID{}) {
-		_, _ = rand.Read(id[:]) // it never fails
+		_, _ = rand.Read(id[:]) // never fails
 	}
 	return id
 }
 
-// opStatus finds out what became of an operation. It waits for that, as nothing else here does.
+// opStatus returns the status of an earlier write. Unlike the other operations in this file, it
+// blocks.
 func (s *Server) opStatus(ctx context.Context, q *api.OpStatusRequest) (*api.OpStatusResponse, *api.Failure) {
 	var level *api.Level
 	if q.GetLinearizable() {

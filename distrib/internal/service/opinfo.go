@@ -8,27 +8,29 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// opInfo is an operation: where and how it is carried out, and what its failure says of it.
+// opInfo holds an operation's key and mode after its namespace has been applied, and the details
+// that error messages need.
 type opInfo struct {
-	op           string // "get", "put", "delete", "compare and swap", "resolve"
+	op           string // the name in messages, such as "get" or "compare and swap"
 	namespace    *core.Namespace
-	key          []byte       // as it is stored
-	id           distrib.OpID // of a write
+	key          []byte       // the stored key, including the namespace prefix
+	id           distrib.OpID // set for writes and status queries
 	strict       bool
-	linearizable bool // the register of the key is asked
+	linearizable bool // the operation goes through the key's register
 	began        time.Time
 }
 
-// keyRequest is any request about one key.
+// keyRequest is any request that refers to one key.
 type keyRequest interface {
 	GetNamespace() string
 	GetKey() []byte
 }
 
-// linearizableLevel is the level of requests that are linearizable without naming one.
+// linearizableLevel is the level of linearizable requests that have no level field.
 var linearizableLevel = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 
-// newOpInfo applies the namespace of a request to its key and its level. Every operation on a key begins here.
+// newOpInfo validates a request's key, and applies its namespace to the key and the consistency
+// level. Every single-key operation starts here.
 func (s *Server) newOpInfo(op string, q keyRequest, l *api.Level, began time.Time) (opInfo, error) {
 	ns, err := s.namespace(q.GetNamespace())
 	if err != nil {
@@ -47,7 +49,7 @@ func (s *Server) newOpInfo(op string, q keyRequest, l *api.Level, began time.Tim
 	return a, nil
 }
 
-// namespace is the one that a request names, nil where it names none.
+// namespace looks up a namespace. It returns nil for the empty name.
 func (s *Server) namespace(name string) (*core.Namespace, error) {
 	if name == "" {
 		return nil, nil
@@ -59,13 +61,13 @@ func (s *Server) namespace(name string) (*core.Namespace, error) {
 	return ns, nil
 }
 
-// userKey is the key as the client knows it.
+// userKey returns the key without its namespace prefix.
 func (a opInfo) userKey() []byte {
 	key, _ := a.namespace.Cut(a.key)
 	return key
 }
 
-// cliArgs is how kvctl is told of the key.
+// cliArgs returns the kvctl arguments that identify the key.
 func (a opInfo) cliArgs() string {
 	if a.namespace == nil {
 		return quoteKey(a.key)

@@ -13,29 +13,29 @@ import (
 )
 
 const (
-	// maxBatchKeys is how many keys a batch may have.
+	// maxBatchKeys is the largest number of keys in a batch.
 	maxBatchKeys = 4096
-	// operationOverhead is what an operation counts for besides its message.
+	// operationOverhead is added to the size of each message for the in-flight limits.
 	operationOverhead = 256
 )
 
-// invalidError is what is wrong with a request: the field, what it says and the limit.
+// invalidError is a validation error. Its text names the field, its value and the limit.
 type invalidError struct{ text string }
 
 func (e *invalidError) Error() string { return e.text }
 
 func invalid(format string, args ...any) error { return &invalidError{fmt.Sprintf(format, args...)} }
 
-// linearizable reports whether a level asks for the key's register.
+// linearizable reports whether l requests linearizable consistency.
 func linearizable(l *api.Level) bool { return l.GetConsistency() == api.Consistency_LINEARIZABLE }
 
-// messageBytes is what a request or an answer counts for in a budget.
+// messageBytes returns the size that a request or response counts against the in-flight limits.
 func messageBytes(m sized) int { return operationOverhead + m.SizeVT() }
 
-// sized is a message of api, which knows its length.
+// sized is an API message that can report its encoded size.
 type sized interface{ SizeVT() int }
 
-// quorumOf is the R or W that a level asks for. The coordinator knows whether it can be had.
+// quorumOf returns the R or W that l requests. The coordinator checks it against N.
 func quorumOf(l *api.Level) (int, error) {
 	need := 0
 	switch c := l.GetConsistency(); c {
@@ -66,7 +66,7 @@ func readOptions(q *api.GetRequest) (o quorum.ReadOptions, err error) {
 	return o, err
 }
 
-// writeRequest is what a put and a delete have in common.
+// writeRequest is the common part of a put and a delete request.
 type writeRequest interface {
 	keyRequest
 	GetLevel() *api.Level
@@ -92,7 +92,7 @@ func writeOptions(q writeRequest, key []byte, sync core.Sync) (o quorum.WriteOpt
 	return o, nil
 }
 
-// swapOperation is what a compare-and-swap asks for at that time.
+// swapOperation converts a compare-and-swap request. now and at are as in valueOf.
 func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at distrib.Timestamp) (op register.Operation, err error) {
 	op = register.Operation{Kind: register.Put, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince()), AllowUncommitted: q.GetUncommitted()}
 	if len(q.GetOpId()) > 0 {
@@ -141,13 +141,14 @@ func opID(b []byte) (id distrib.OpID, err error) {
 	return id, nil
 }
 
-// valueRequest is what a put and a compare-and-swap have in common.
+// valueRequest is the common part of a put and a compare-and-swap request.
 type valueRequest interface {
 	GetValue() []byte
 	GetTtlMs() uint64
 }
 
-// valueOf is what they write at that time.
+// valueOf validates and returns the value that q writes. The TTL starts at now, and at is the
+// value's timestamp.
 func valueOf(q valueRequest, now time.Time, at distrib.Timestamp) (v distrib.Value, err error) {
 	v = distrib.Value{Data: q.GetValue(), Time: at}
 	if err := distrib.CheckValue(v.Data); err != nil {

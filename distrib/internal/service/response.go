@@ -10,10 +10,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// defaultNodeName is the name of a node whose name is not known.
+// defaultNodeName is the default for Options.Name.
 func defaultNodeName(id uint64) string { return "node " + strconv.FormatUint(id, 10) }
 
-// siblingsProto returns what a reader at now, in milliseconds since 1970, sees of a record: nothing where it is absent.
+// siblingsProto converts the siblings of r as they appear at now, in Unix milliseconds. It returns
+// nil if all of them are deleted or expired.
 func siblingsProto(r core.Record, now int64) (list []*api.Sibling) {
 	seen, live := core.AsOf(r, now)
 	if live == 0 {
@@ -25,7 +26,8 @@ func siblingsProto(r core.Record, now int64) (list []*api.Sibling) {
 	return list
 }
 
-// siblingProto converts a sibling. What a writer had seen matters only beside others.
+// siblingProto converts one sibling. Its causal past is included only if past is set, because
+// clients need it only to compare several siblings.
 func siblingProto(s *distrib.Sibling, past bool) *api.Sibling {
 	dot := &api.Dot{Node: s.Dot.Node, ActorEpoch: s.Dot.ActorEpoch, Counter: s.Dot.Counter}
 	out := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), Dot: dot}
@@ -56,7 +58,7 @@ func (s *Server) acksProto(list []quorum.Ack) (out []*api.Ack) {
 	return out
 }
 
-// quorumStatuses are the coordinator's as clients know them.
+// quorumStatuses maps the statuses of package quorum to the API.
 var quorumStatuses = map[quorum.OpStatus]api.OpStatusResponse_Status{
 	quorum.Committed:      api.OpStatusResponse_COMMITTED,
 	quorum.NotSeen:        api.OpStatusResponse_NOT_SEEN,
@@ -64,7 +66,7 @@ var quorumStatuses = map[quorum.OpStatus]api.OpStatusResponse_Status{
 	quorum.Aborted:        api.OpStatusResponse_ABORTED,
 }
 
-// failureResponse is the answer of an operation that has not begun.
+// failureResponse wraps f in the response to request id.
 func failureResponse(id uint64, f *api.Failure) *api.SessionResponse {
 	return &api.SessionResponse{Id: id, Result: &api.SessionResponse_Failure{Failure: f}}
 }

@@ -13,13 +13,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// A message of a scan is sent when it has pageKeys keys, or pageBytes of keys and values.
+// A scan response is sent once it has pageKeys keys, or pageBytes of keys and values.
 const pageKeys, pageBytes = 256, 1 << 20
 
-// errLimitReached ends a scan that has found as many keys as it was to.
-var errLimitReached = errors.New("enough")
+// errLimitReached stops a scan that has found the requested number of keys.
+var errLimitReached = errors.New("scan limit reached")
 
-// Scan implements api.KVServer. It has no other deadline than that of its client: it goes on as that takes pages.
+// Scan implements api.KVServer. The default timeout does not apply, so a scan continues for as long
+// as the client reads pages.
 func (s *Server) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) error {
 	since := time.Now()
 	f := s.scan(q, stream)
@@ -50,16 +51,16 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 	return nil
 }
 
-// scanPage gathers the keys of a scan's next message.
+// scanPage collects the entries of the next scan response.
 type scanPage struct {
 	send      func(*api.ScanResponse) error
 	request   *api.ScanRequest
 	namespace *core.Namespace
 	now       int64
 	entries   []*api.ScanEntry
-	skipped   int // keys of other namespaces
+	skipped   int // keys in this page that belong to other namespaces
 	bytes     int
-	keys      uint32 // so far, in all pages
+	keys      uint32 // keys returned so far, over all pages
 }
 
 func (p *scanPage) add(stored []byte, r core.Record) error {
@@ -83,7 +84,8 @@ func (p *scanPage) add(stored []byte, r core.Record) error {
 	return p.flushIfFull()
 }
 
-// skip leaves out a key of another namespace. It fills the page all the same: a client that hears nothing for long gives up.
+// skip omits a key of another namespace. The key still counts toward the page size, because the
+// client would time out if it received no page for a long time.
 func (p *scanPage) skip(r core.Record) error {
 	p.skipped++
 	for i := range r {

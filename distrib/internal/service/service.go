@@ -1,17 +1,22 @@
-// Package service answers the clients of a node: api.KV over a coordinator.
+// Package service implements the client-facing gRPC service, api.KV, on top of a node's
+// coordinators.
 //
-//	s := service.New(service.Options{Self: "n1", Coordinator: coordinator, Name: name})
+//	s := service.New(service.Options{Self: "n1", Quorum: q, Linear: lin, Name: name})
 //	g := grpc.NewServer(service.ServerOptions()...)
 //	s.Register(g)
-//	defer s.Close() // before g is stopped: what is under way gets its answer
+//	defer s.Close() // before stopping g, so that in-flight requests are answered
 //
-// A request is checked whole before anything is asked of a node: what it says of a wrong one names the field and
-// the limit. Those of a session are then started by workers, and answered by whoever brings the last answer of a node: none
-// has a goroutine that waits. How many are under way, and how many bytes they hold, is bounded for the server and for each
-// session. What is beyond is refused at once and told when to come again: nothing queues. But a read whose answer has no room beside those that its client has not taken yet is put off until
-// it has: its client reads on meanwhile, and its short answers pass the long ones, which go in parts.
+// The server validates each request before it contacts a replica. In a session, a worker then
+// starts the operation, and the goroutine that delivers the last replica's reply queues the
+// response. No goroutine waits for the operation in between.
 //
-// All methods may be called by many goroutines at once.
+// The server and each session limit the number and the size of in-flight operations. They do not
+// queue the excess, but reject it with RESOURCE_EXHAUSTED and a retry delay. The exception is a get
+// whose large response does not fit alongside those that the client has not yet read. That get is
+// deferred until there is room. Large responses are sent in chunks, so that small ones can overtake
+// them.
+//
+// All methods are safe for concurrent use.
 package service
 
 import (
@@ -35,33 +40,41 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/workers"
 )
 
-// Options of a Server. Coordinator is required.
+// Options configures a Server. Quorum and Linear are required.
 type Options struct {
 	Quorum *quorum.Coordinator
 	Linear *linear.Coordinator
-	Self   string                 // the name of this node
-	Name   func(id uint64) string // of any node; nil: its number
-	Sync   core.Sync              // of all writes but linearizable ones, which are always on the device first
-	// Namespaces are those that there are now; nil: none.
+	// Self is the name of this node.
+	Self string
+	// Name returns the name of a node. The default has the form "node 7".
+	Name func(id uint64) string
+	// Sync is the durability of eventual writes. Linearizable writes are always fsynced.
+	Sync core.Sync
+	// Namespaces returns the current namespaces. If it is nil, there are none.
 	Namespaces func() core.Namespaces
-	Now        func() time.Time    // of expiry; nil: time.Now
-	Clock      *hlc.Clock          // gives the times of values; nil: one of its own, by Now
-	Operations *observe.Operations // counts and times operations; nil: nobody does
-	Logger     *slog.Logger        // nil: nothing is logged
-	Limits     Limits
+	// Now is the clock for TTLs. The default is time.Now.
+	Now func() time.Time
+	// Clock provides the timestamps of values. The default is a new clock on top of Now.
+	Clock *hlc.Clock
+	// Operations, if not nil, records the number and the latency of operations.
+	Operations *observe.Operations
+	// Logger, if not nil, receives warnings.
+	Logger *slog.Logger
+	Limits Limits
 }
 
-// Limits bound what a server takes on. Zero values are the defaults.
+// Limits bounds the work that a server accepts. Zero values select the defaults.
 type Limits struct {
-	// Operations is how many may be under way, and Bytes what their requests and answers hold, until the answers
-	// were sent. Defaults 4096 and 512 MiB. A single operation may exceed Bytes.
+	// Operations and Bytes limit the number of in-flight operations and the size of their requests
+	// and responses. An operation is in flight until its response has been sent. A single operation
+	// may exceed Bytes. The defaults are 4096 and 512 MiB.
 	Operations, Bytes int
-	// SessionOperations is the same for one session, SessionBytes what its requests hold, and what its answers do.
-	// Defaults 1024 and 128 MiB.
+	// SessionOperations and SessionBytes are the limits for one session. SessionBytes applies to
+	// requests and to responses separately. The defaults are 1024 and 128 MiB.
 	SessionOperations, SessionBytes int
-	// Timeout is that of operations whose client named none. Default 5 s.
+	// Timeout applies to operations for which the client has set none. The default is 5 s.
 	Timeout time.Duration
-	// Grace is how long Close waits for clients to take their answers. Default 5 s.
+	// Grace is how long Close waits for in-flight operations. The default is 5 s.
 	Grace time.Duration
 }
 
@@ -79,26 +92,26 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// retryAfter is when to come again after a refusal.
+// retryAfter is the backoff recommended to a client whose operation was rejected for overload.
 const retryAfter = 50 * time.Millisecond
 
-// Server is an api.KVServer.
+// Server implements api.KVServer.
 type Server struct {
 	api.UnimplementedKVServer
 	opts     Options
-	limit    *inflightLimit // of all operations
+	limit    *inflightLimit // covers all sessions and unary calls
 	workers  *workers.Pool[*task]
-	warnings *rate.Limiter // of siblings
+	warnings *rate.Limiter // rate-limits warnings about siblings
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards closed, and orders running.Go before Close
 	closed  bool
-	ending  chan struct{}  // closed when the sessions must end
-	running sync.WaitGroup // readers and writers of sessions
+	ending  chan struct{}  // closed when all sessions must end
+	running sync.WaitGroup // the readers and writers of sessions
 
-	statusQueries sync.WaitGroup // operations that are looked for; workers begin it
+	statusQueries sync.WaitGroup // the goroutines that workers start for OpStatus requests
 }
 
-// New returns a server. Close it.
+// New returns a server. The caller must close it.
 func New(opts Options) *Server {
 	if opts.Now == nil {
 		opts.Now = time.Now
@@ -118,20 +131,24 @@ func New(opts Options) *Server {
 	opts.Limits = opts.Limits.withDefaults()
 	s := &Server{opts: opts, ending: make(chan struct{}), warnings: rate.NewLimiter(rate.Every(siblingWarningInterval), 1)}
 	s.limit = newInflightLimit("this node", opts.Limits.Operations, opts.Limits.Bytes)
-	s.workers = workers.New(math.MaxInt, s.startTask) // the budget bounds them, but for those that hang with this node's device
+	// The in-flight limit bounds the number of workers, except for those that hang on the local
+	// disk.
+	s.workers = workers.New(math.MaxInt, s.startTask)
 	return s
 }
 
 // Register adds the service to a gRPC server.
 func (s *Server) Register(to grpc.ServiceRegistrar) { api.RegisterKVServer(to, s) }
 
-// ServerOptions are what a gRPC server needs so that the longest requests and answers pass.
+// ServerOptions returns the message size limits, buffer pool and codec that the gRPC server must
+// use.
 func ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.MaxRecvMsgSize(api.MaxRequestBytes), grpc.MaxSendMsgSize(api.MaxResponseBytes), buffers.ServerOption(),
 		grpc.ForceServerCodecV2(rpcutil.Codec{})}
 }
 
-// Close refuses new operations, waits for those under way to be answered, and ends all sessions.
+// Close rejects new operations, waits at most Limits.Grace for in-flight ones to be answered, and
+// ends all sessions.
 func (s *Server) Close() {
 	s.mu.Lock()
 	closed := s.closed
@@ -148,7 +165,8 @@ func (s *Server) Close() {
 	s.statusQueries.Wait()
 }
 
-// timeout is that of an operation: its own, or else the default. 0 leaves it to the deadline of ctx.
+// timeout returns the timeout of an operation whose request asks for ms milliseconds. If ms is 0,
+// it returns 0 if ctx has a deadline, and otherwise the default timeout.
 func (s *Server) timeout(ctx context.Context, ms uint32) time.Duration {
 	if ms != 0 {
 		return time.Duration(ms) * time.Millisecond
@@ -159,7 +177,7 @@ func (s *Server) timeout(ctx context.Context, ms uint32) time.Duration {
 	return s.opts.Limits.Timeout
 }
 
-// unary carries out one operation in the goroutine of its call.
+// unary runs do on the RPC's goroutine, with admission control, a timeout and metrics.
 func unary[Q sized, A any](ctx context.Context, s *Server, q Q, do func(context.Context, Q) (A, *api.Failure)) (response A, err error) {
 	since, size := time.Now(), messageBytes(q)
 	if err := s.limit.acquire(size); err != nil {
@@ -181,7 +199,7 @@ func unary[Q sized, A any](ctx context.Context, s *Server, q Q, do func(context.
 	return response, nil
 }
 
-// unaryCall is unary of what start starts, whose answer result picks.
+// unaryCall runs a call as a unary RPC. result extracts the RPC's response from the call's.
 func unaryCall[Q sized, A any](ctx context.Context, s *Server, q Q, start func(*call, Q) func(error), result func(*api.SessionResponse) A) (A, error) {
 	return unary(ctx, s, q, func(ctx context.Context, q Q) (A, *api.Failure) {
 		r := runCall(ctx, s, start, q)

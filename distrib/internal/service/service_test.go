@@ -16,10 +16,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// sender is how an operation reaches the service: alone, or in a session.
+// sender sends one operation to the service, as a unary call or in a session.
 type sender func(q *api.SessionRequest) *api.SessionResponse
 
-// forEachTransport runs a test over unary calls and over a session.
+// forEachTransport runs test once with unary calls and once with a session.
 func forEachTransport(t *testing.T, nodes uint64, limits Limits, test func(t *testing.T, c *cluster, do sender)) {
 	t.Run("unary", func(t *testing.T) {
 		c := newCluster(t, nodes, limits)
@@ -40,7 +40,7 @@ func forEachTransport(t *testing.T, nodes uint64, limits Limits, test func(t *te
 	})
 }
 
-// unary carries out q by a call of its own.
+// unary sends q as a unary call.
 func (c *cluster) unary(t *testing.T, ctx context.Context, q *api.SessionRequest) *api.SessionResponse {
 	var err error
 	r := &api.SessionResponse{}
@@ -72,7 +72,8 @@ func (c *cluster) unary(t *testing.T, ctx context.Context, q *api.SessionRequest
 	return r
 }
 
-// failureOf is the failure in the details of a unary call's error, which must say the same.
+// failureOf returns the Failure in a status error's details, and checks that it agrees with the
+// status.
 func failureOf(t *testing.T, err error) *api.Failure {
 	st := status.Convert(err)
 	require.Len(t, st.Details(), 1, st.Message())
@@ -82,7 +83,7 @@ func failureOf(t *testing.T, err error) *api.Failure {
 	return f
 }
 
-// testSession is a session, and answers that came together with others.
+// testSession is a client session that unpacks batched responses.
 type testSession struct {
 	api.KV_SessionClient
 	rest     []*api.SessionResponse
@@ -97,7 +98,7 @@ func (c *cluster) session(t testing.TB) *testSession {
 	return &testSession{KV_SessionClient: s}
 }
 
-// next returns the next answer.
+// next returns the next response.
 func (s *testSession) next(t testing.TB) *api.SessionResponse {
 	if len(s.rest) == 0 {
 		r, err := s.Recv()
@@ -167,9 +168,9 @@ func TestOperations(t *testing.T) {
 
 		id := make([]byte, 16)
 		id[0] = 7
-		for range 2 { // another try makes no second sibling
+		for range 2 { // a retry must not create another sibling
 			second := do(put(&api.PutRequest{Key: key, Value: []byte("blue"), OpId: id, Level: all})).GetPut()
-			require.Equal(t, uint32(2), second.Siblings, "written without context")
+			require.Equal(t, uint32(2), second.Siblings, "a put without a context must create a sibling")
 			require.Equal(t, id, second.OpId)
 		}
 		got = do(get(&api.GetRequest{Key: key}))
@@ -188,7 +189,7 @@ func TestOperations(t *testing.T) {
 		do(put(&api.PutRequest{Key: key, Value: []byte("grey"), Level: all}))
 		do(del(&api.DeleteRequest{Key: key, Context: third.Context, Level: all}))
 		got = do(get(&api.GetRequest{Key: key, Level: &api.Level{Nodes: 3}}))
-		require.Len(t, got.GetGet().Siblings, 2, "a delete beside a value")
+		require.Len(t, got.GetGet().Siblings, 2, "want a delete and a value as siblings")
 		for _, s := range got.GetGet().Siblings {
 			require.Equal(t, string(s.Value) != "grey", s.Deleted)
 			require.NotNil(t, s.Dot)
@@ -201,7 +202,7 @@ func TestOperations(t *testing.T) {
 	})
 }
 
-// TestRetried: an operation of which a try said that it was not the first is known for longer.
+// TestRetried checks that an operation that is flagged as retried is remembered for longer.
 func TestRetried(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		all := level(api.Consistency_ALL)
@@ -359,7 +360,7 @@ func TestBatchTooLarge(t *testing.T) {
 	grow(3)
 	response, err = c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{q}})
 	require.NoError(t, err)
-	require.Len(t, response.Results[0].GetGet().GetSiblings(), 7, "one alone may be as large as it is")
+	require.Len(t, response.Results[0].GetGet().GetSiblings(), 7, "a single result may exceed the limit")
 }
 
 func TestRepaired(t *testing.T) {
@@ -368,7 +369,7 @@ func TestRepaired(t *testing.T) {
 		_, err := c.nodes[1].replica.Put(key, replica.Write{Value: distrib.Value{Data: []byte("v")}})
 		require.NoError(t, err)
 		q := get(&api.GetRequest{Key: key, Level: level(api.Consistency_ALL), Repair: true})
-		require.True(t, do(q).GetGet().GetRepaired(), "two nodes lacked it")
+		require.True(t, do(q).GetGet().GetRepaired(), "two replicas lacked the value")
 		require.False(t, do(q).GetGet().Repaired)
 	})
 }

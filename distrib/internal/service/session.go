@@ -19,36 +19,39 @@ import (
 )
 
 const (
-	// maxBatchedReplyBytes is how much the answers of one message hold; a longer one goes alone.
+	// maxBatchedReplyBytes limits the responses that share one message. A larger response is sent
+	// alone.
 	maxBatchedReplyBytes = 64 << 10
-	// chunkBytes is how much of a long answer one message holds: so much is sent before a short one that comes.
+	// chunkBytes is the size of one chunk of a large response. A small response waits for about
+	// that many bytes at most.
 	chunkBytes = 128 << 10
-	// maxUnsent is how many answers may wait for a client that does not take them, until no more of its requests
-	// are read. Operations are bounded already: this is for refusals.
+	// maxUnsent is the number of unsent responses at which the session stops reading requests. The
+	// in-flight limit already bounds admitted operations, so this bounds rejections.
 	maxUnsent = 4096
 )
 
-// session is a stream of a client. One goroutine reads its requests, workers carry them out, and one writer sends
-// the answers that have gathered while it sent those before.
+// session serves one client's stream. One goroutine reads requests, the server's workers start
+// them, and one goroutine writes responses. The writer batches the responses that accumulate while
+// it is sending.
 type session struct {
 	server *Server
 	stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]
 	limit  *inflightLimit
 
-	deadline *sharedDeadline // of the last operation; the reader's
-	received [64]*task       // that have not begun; likewise
+	deadline *sharedDeadline // the latest operation's deadline; owned by the reader
+	received [64]*task       // decoded tasks that have not begun; owned by the reader
 
-	mu            sync.Mutex // guards what follows
-	canWrite      sync.Cond  // the writer
-	canRead       sync.Cond  // the reader
+	mu            sync.Mutex // guards the fields below
+	canWrite      sync.Cond  // wakes the writer
+	canRead       sync.Cond  // wakes the reader
 	queue         []reply
-	chunked       []reply // those that go in parts
-	deferred      []*task // reads that were put off
-	responseBytes int     // bytes of answers, and those that are reserved for them
-	unsent        int     // replies of queue and long, and those that the writer has taken from them
-	running       int     // operations that have no answer yet
-	halfClosed    bool    // no request comes any more: the stream ends with the last answer
-	ended         error   // why nothing is sent any more
+	chunked       []reply // replies to be sent in chunks
+	deferred      []*task // gets that wait for room for their responses
+	responseBytes int     // the size of unsent responses and of reservations
+	unsent        int     // replies in queue, in chunked or with the writer
+	running       int     // operations without a response yet
+	halfClosed    bool    // the client has stopped sending; end after the last response
+	ended         error   // the status with which the session ended, or nil
 }
 
 // task is a call that arrived on a session.
@@ -58,18 +61,18 @@ type task struct {
 	deadline      *sharedDeadline
 	request       *api.SessionRequest
 	receivedAt    time.Time
-	requestBytes  int  // of the request
-	reservedBytes int  // what it was put off for, and is held for its answer
-	finished      bool // it has its answer; within guards it
+	requestBytes  int  // counted against the in-flight limits
+	reservedBytes int  // reserved for the response of a get that was deferred
+	finished      bool // the response is complete; guarded by deadline.mu
 }
 
-// reply is an answer, and what the budgets have for it until it was sent.
+// reply is a response, with the amounts to release from the in-flight limits once it is sent.
 type reply struct {
 	response      *api.SessionResponse
-	operations    int  // 1, or 0 for a refusal
-	requestBytes  int  // bytes
-	responseBytes int  // bytes
-	acceptChunks  bool // it may go in parts
+	operations    int // 1, or 0 for a rejected request
+	requestBytes  int
+	responseBytes int
+	acceptChunks  bool // the client accepts chunked responses
 }
 
 // Session implements api.KVServer.
@@ -83,7 +86,7 @@ func (s *Server) newSession(stream grpc.BidiStreamingServer[api.SessionRequest, 
 	return ss
 }
 
-// run reads and writes until the session ends, and returns the stream's status.
+// run serves the session until it ends, and returns the stream's status.
 func (ss *session) run() error {
 	s := ss.server
 	if err := ss.stream.SendHeader(metadata.Pairs(api.TimeHeader, strconv.FormatInt(s.opts.Now().UnixMilli(), 10))); err != nil {
@@ -101,14 +104,16 @@ func (ss *session) run() error {
 	select {
 	case err := <-written:
 		return err
-	case <-s.ending: // the writer may be waiting for a client that takes nothing: it ends with the stream
+	// Do not wait for the writer. It may be blocked on a client that does not read, and exits when
+	// the stream ends.
+	case <-s.ending:
 		err := statusOf(s.rejection(errStopping))
 		ss.end(err)
 		return err
 	}
 }
 
-// read begins operations until no more come.
+// read receives requests and starts them until the stream ends.
 func (ss *session) read() {
 	defer func() { ss.deadline.unref() }()
 	var message rpcutil.RawMessage
@@ -132,14 +137,15 @@ func (ss *session) read() {
 	}
 }
 
-// receive begins the operations of a message, some at a time: a task is far larger than the shortest request.
+// receive starts the operations in one message. It decodes only a few at a time, because a task
+// takes far more memory than the smallest encoded request.
 func (ss *session) receive(message []byte) error {
 	now, capacity := time.Now(), 0
 	tasks := ss.received[:0]
 	err := rpcutil.EachRequest(message, func(request []byte) error {
 		if len(tasks) == 0 {
 			if capacity = min(ss.waitForCapacity(), len(ss.received)); capacity == 0 {
-				return io.ErrClosedPipe // the session has its status
+				return io.ErrClosedPipe // ignored, because the session has already ended with a status
 			}
 		}
 		// UnmarshalVT copies, so the request outlives the pooled buffer that holds the message.
@@ -161,8 +167,8 @@ func (ss *session) receive(message []byte) error {
 	return nil
 }
 
-// waitForCapacity waits until the client has taken what it was sent, but for some, and returns how many more answers may wait
-// for it: none once the session has ended.
+// waitForCapacity blocks until fewer than maxUnsent responses are unsent, and returns how many more
+// may be added. It returns 0 once the session has ended.
 func (ss *session) waitForCapacity() int {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -175,7 +181,7 @@ func (ss *session) waitForCapacity() int {
 	return maxUnsent - ss.unsent
 }
 
-// begin has operations carried out, or refuses them.
+// begin admits tasks and submits them to the workers.
 func (ss *session) begin(tasks []*task, now time.Time) {
 	tasks = slices.DeleteFunc(tasks, func(t *task) bool { return !ss.admit(t, now) })
 	ss.mu.Lock()
@@ -184,7 +190,7 @@ func (ss *session) begin(tasks []*task, now time.Time) {
 	ss.server.workers.Submit(tasks, nil)
 }
 
-// admit takes an operation on, or refuses it.
+// admit reports whether t is admitted. If it is not, admit queues the failure response.
 func (ss *session) admit(t *task, now time.Time) bool {
 	s, q := ss.server, t.request
 	refuse := func(f *api.Failure) bool {
@@ -209,7 +215,7 @@ func (ss *session) admit(t *task, now time.Time) bool {
 	return true
 }
 
-// startTask is what a worker does with an operation: it waits for no other node.
+// startTask starts an operation on a worker. It does not wait for other nodes.
 func (s *Server) startTask(t *task) {
 	t.server, t.ctx, t.response.Id = s, t.deadline.ctx, t.request.GetId()
 	t.done = func() { s.finishTask(t) }
@@ -221,20 +227,20 @@ func (s *Server) startTask(t *task) {
 	t.deadline.watch(t, t.start(t.request))
 }
 
-// finishTask has an operation answered.
+// finishTask queues the response of a completed operation.
 func (s *Server) finishTask(t *task) {
 	t.deadline.unwatch(t)
 	r := &t.response
 	size := messageBytes(r)
 	if !t.session.reserveOrDefer(t, size) {
-		return // it is put off
+		return // the get was deferred and will run again
 	}
 	t.deadline.unref()
 	s.recordMetrics(t.request, r.GetFailure(), t.receivedAt)
 	t.session.enqueue(reply{r, 1, t.requestBytes, size, t.request.GetAcceptChunks()})
 }
 
-// enqueue gives a reply to the writer.
+// enqueue passes a reply to the writer, or drops it if the session has ended.
 func (ss *session) enqueue(r reply) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -252,7 +258,7 @@ func (ss *session) enqueue(r reply) {
 	ss.canWrite.Signal()
 }
 
-// acquire begins an operation that holds so many bytes.
+// acquire admits an operation under both the session's and the server's limit.
 func (ss *session) acquire(bytes int) error {
 	if err := ss.limit.acquire(bytes); err != nil {
 		return err
@@ -264,7 +270,8 @@ func (ss *session) acquire(bytes int) error {
 	return err
 }
 
-// release ends operations whose answers were sent, or will not be. The caller holds mu.
+// release removes replies that were sent or dropped from the in-flight limits. The caller must hold
+// mu.
 func (ss *session) release(list ...reply) {
 	operations, requests, answers := 0, 0, 0
 	for _, r := range list {
@@ -277,8 +284,8 @@ func (ss *session) release(list ...reply) {
 	ss.server.limit.release(operations, requests+answers)
 }
 
-// write sends answers until the session ends, and returns the stream's status. Of a long answer it sends a part, then
-// what has gathered of others.
+// write sends responses until the session ends, and returns the stream's status. It alternates
+// between all queued small responses and one chunk of a large one.
 func (ss *session) write() error {
 	var taken []reply
 	var current chunkedReply
@@ -314,7 +321,7 @@ func (ss *session) write() error {
 	}
 }
 
-// batchLen is how many of the first replies go in one message.
+// batchLen returns the number of leading replies that fit in one message.
 func batchLen(list []reply) (n int) {
 	for bytes := 0; n < len(list) && (n == 0 || bytes+list[n].responseBytes <= maxBatchedReplyBytes); n++ {
 		bytes += list[n].responseBytes
@@ -333,8 +340,8 @@ func (ss *session) send(list []reply) error {
 	return ss.stream.Send(&api.SessionResponse{Result: &api.SessionResponse_Batch{Batch: &api.SessionResponses{Responses: responses}}})
 }
 
-// finishSend ends what was sent, or with an error the session, and lets those go on that wait for room: the reader, and what
-// was put off.
+// finishSend releases replies after they were sent, and ends the session if err is not nil. It then
+// wakes the reader and restarts deferred gets.
 func (ss *session) finishSend(err error, list ...reply) {
 	if err != nil {
 		ss.end(err)
@@ -347,7 +354,7 @@ func (ss *session) finishSend(err error, list ...reply) {
 	ss.resumeDeferred()
 }
 
-// end ends the session with err, unless it has ended already.
+// end ends the session with err and drops all queued work. Only the first call has an effect.
 func (ss *session) end(err error) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()

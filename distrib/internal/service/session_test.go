@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// putOf is a request of a session to put key.
+// putOf returns a session request that puts key.
 func putOf(id uint64, key string) *api.SessionRequest {
 	q := put(&api.PutRequest{Key: []byte(key), Value: []byte("v")})
 	q.Id = id
@@ -27,7 +27,7 @@ func batchOf(list ...*api.SessionRequest) *api.SessionRequest {
 	return &api.SessionRequest{Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: list}}}
 }
 
-// awaitInflight waits until so many operations are.
+// awaitInflight waits until exactly n operations are in flight.
 func (c *cluster) awaitInflight(t *testing.T, n int) {
 	require.Eventually(t, func() bool {
 		c.server.limit.mu.Lock()
@@ -36,7 +36,7 @@ func (c *cluster) awaitInflight(t *testing.T, n int) {
 	}, 10*time.Second, time.Millisecond)
 }
 
-// requireIdle waits until nothing is under way and nothing is held.
+// requireIdle waits until no operation is in flight, and checks that no bytes are reserved.
 func (c *cluster) requireIdle(t *testing.T) {
 	c.awaitInflight(t, 0)
 	c.server.limit.mu.Lock()
@@ -79,7 +79,7 @@ func TestSessionOfMany(t *testing.T) {
 		require.NotNil(t, r.GetPut(), "%v", r)
 		seen[r.Id] = true
 	}
-	require.Less(t, s.messages, len(list), "what has gathered goes together")
+	require.Less(t, s.messages, len(list), "responses must be batched")
 	c.requireIdle(t)
 }
 
@@ -132,7 +132,8 @@ func TestOverload(t *testing.T) {
 	require.Zero(t, c.stored(t))
 }
 
-// stalledStream is a stream whose client sends requests without an operation, and takes answers only once it hears.
+// stalledStream is a stream whose client sends empty requests and reads no response until unblock
+// is closed.
 type stalledStream struct {
 	api.KV_SessionServer
 	requests, received, answered atomic.Int64
@@ -166,7 +167,7 @@ func TestStalledClient(t *testing.T) {
 	for range 1000 {
 		runtime.Gosched()
 	}
-	require.Equal(t, int64(maxUnsent+1), d.received.Load(), "no more is read than answers may wait, and one")
+	require.Equal(t, int64(maxUnsent+1), d.received.Load(), "the session must stop reading at maxUnsent responses")
 	close(d.unblock)
 	require.NoError(t, <-ended)
 	require.Equal(t, d.requests.Load(), d.answered.Load())
@@ -236,12 +237,12 @@ func TestClose(t *testing.T) {
 	require.Equal(t, "n1 is stopping", failureOf(t, err).Message)
 	select {
 	case <-closed:
-		t.Fatal("closed before what is under way was done")
+		t.Fatal("Close returned while an operation was in flight")
 	default:
 	}
 
 	release()
-	require.NotNil(t, s.next(t).GetPut(), "what was under way is answered")
+	require.NotNil(t, s.next(t).GetPut(), "the in-flight operation must be answered")
 	for _, s := range []*testSession{s, idle} {
 		_, err = s.Recv()
 		require.Equal(t, "n1 is stopping", failureOf(t, err).Message)
@@ -250,7 +251,8 @@ func TestClose(t *testing.T) {
 	c.server.Close()
 }
 
-// TestCloseWithStalledClient is of a client that does not take the answers that Close waits for.
+// TestCloseWithStalledClient checks that Close returns although a client does not read its
+// responses.
 func TestCloseWithStalledClient(t *testing.T) {
 	c := newCluster(t, 3, Limits{Grace: 10 * time.Millisecond})
 	value := make([]byte, 1<<20)

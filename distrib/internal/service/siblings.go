@@ -6,10 +6,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// siblingWarningInterval is how often a node warns of siblings at most, of all keys together: who writes without contexts does so with every put.
+// siblingWarningInterval is the shortest time between two warnings about siblings, over all keys. A
+// client that writes without contexts would otherwise cause one per put.
 const siblingWarningInterval = time.Minute
 
-// warnAboutSiblings logs a write that has left so many siblings, where they are on their way to the limit.
+// warnAboutSiblings logs a warning if a write has left its key with so many siblings that it is
+// approaching the limit.
 func (s *Server) warnAboutSiblings(a opInfo, siblings int) {
 	if siblings >= distrib.SiblingWarningThreshold && s.warnings.AllowN(a.began, 1) {
 		s.opts.Logger.Warn("a key has many siblings: somebody writes without the context of a read",
