@@ -148,7 +148,7 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
 		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15)})},
 		{"ttl", "put: ttl_ms is 18446744073709551615, the limit is 92233", put(&api.PutRequest{Key: key, TtlMs: math.MaxUint64})},
-		{"scan backwards", "scan: first is token 0000000000000002, behind last, 0000000000000001", scan(&api.ScanRequest{First: 2, Last: 1})},
+		{"scan backwards", "scan: first token 0000000000000002 is greater than last token 0000000000000001", scan(&api.ScanRequest{First: 2, Last: 1})},
 		{"scan after", "scan: after: key of 1025 bytes, the limit is 1024", scan(&api.ScanRequest{After: long})},
 		{"resolve", "resolve: op_id of 0 bytes, want 16", func() error { _, err := kv.OpStatus(ctx, &api.OpStatusRequest{Key: key}); return err }},
 		{"where", "key is empty: a key has at least one byte", func() error { _, err := cluster.Where(ctx, &api.WhereRequest{}); return err }},
@@ -170,7 +170,7 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 
 	session, err := kv.Session(ctx)
 	require.NoError(t, err)
-	for _, want := range []string{"session: op is not set, or of a later version", "get: key is empty: a key has at least one byte", "session: batch within a batch: the limit is 1 level"} {
+	for _, want := range []string{"session: op is not set, or is not supported by this server version", "get: key is empty: a key has at least one byte", "session: batches cannot be nested"} {
 		q := &api.SessionRequest{}
 		switch want[0] {
 		case 'g':

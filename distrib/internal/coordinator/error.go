@@ -73,7 +73,7 @@ func (e *Error) Error() string {
 			done++
 		}
 	}
-	fmt.Fprintf(&b, "%s %q: %s: %d of %d nodes did it", e.Op, e.Key, e.Outcome, done, e.Need)
+	fmt.Fprintf(&b, "%s %q: %s: %d of %d required replicas acknowledged", e.Op, e.Key, e.Outcome, done, e.Need)
 	separator := ": "
 	for _, r := range e.Replicas {
 		name := e.NodeName(r.Node)
@@ -91,7 +91,7 @@ func (e *Error) Error() string {
 		b.WriteString(separator + e.Err.Error())
 	}
 	if e.Outcome == Unknown {
-		b.WriteString(": it may happen still: read the key, or try again with the same op id")
+		b.WriteString("; the operation may still take effect: read the key, or retry with the same operation ID")
 	}
 	return b.String()
 }
@@ -110,7 +110,7 @@ func (e *Error) Unwrap() (errs []error) {
 }
 
 // ErrDown is the error of a replica that was skipped because the failure detector marks it down.
-var ErrDown = fmt.Errorf("it is thought to be down: %w", core.ErrUnreachable)
+var ErrDown = fmt.Errorf("node is marked down: %w", core.ErrUnreachable)
 
 // DownReplicas returns a ReplicaState with state Down for each of the given owners.
 func DownReplicas(owners []uint64) (list []ReplicaState) {

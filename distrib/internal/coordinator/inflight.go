@@ -45,7 +45,7 @@ func (rt *Runtime) Admit(bytes int) error {
 		return nil
 	}
 	return &core.OverloadedError{
-		Detail: fmt.Sprintf("%d operations of %d bytes under way, the limits are %d and %d", rt.admitted.count.Load(), rt.admitted.bytes.Load(),
+		Detail: fmt.Sprintf("%d operations with %d bytes are in flight, the limits are %d operations and %d bytes", rt.admitted.count.Load(), rt.admitted.bytes.Load(),
 			rt.MaxOperations, rt.MaxBytes),
 		RetryAfter: RetryAfter,
 	}

@@ -151,7 +151,7 @@ func (rt *Runtime) ObserveReply(node uint64, err error) (now time.Time) {
 }
 
 // ErrNoResponse is passed to Options.Observe for a node whose reply timed out.
-var ErrNoResponse = errors.New("it does not answer")
+var ErrNoResponse = errors.New("no response before the timeout")
 
 // ReportUnresponsive reports to the failure detector that requests to these nodes timed out.
 func (rt *Runtime) ReportUnresponsive(nodes []uint64) {

@@ -256,7 +256,7 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 		call.open, call.state, call.err = false, coordinator.Acknowledged, nil
 		if !reply.OK {
 			call.preempted = true
-			call.state, call.err = coordinator.Refused, fmt.Errorf("it has promised %v: %w", reply.Promised, core.ErrRefused)
+			call.state, call.err = coordinator.Refused, fmt.Errorf("promised the higher ballot %v: %w", reply.Promised, core.ErrRefused)
 		}
 	}
 	now := c.opts.HLC.Tick(reply.Promised.Time, reply.Accepted.Time)

@@ -34,14 +34,14 @@ func newResult(r register.Result) *Result {
 var (
 	// ErrCancelled is wrapped by an error whose Failed outcome is final: neither this attempt nor
 	// any other with the same operation ID will be applied.
-	ErrCancelled = errors.New("it was cancelled, since somebody asked what became of it, or another try of it was refused")
+	ErrCancelled = errors.New("the operation was aborted by a status query or by the rejection of another attempt, and will never be applied")
 	// ErrHistoryExpired is wrapped by an error whose Unknown outcome is final: the register no
 	// longer remembers whether an earlier attempt was applied.
-	ErrHistoryExpired = errors.New("it may have been tried before, and so many changes have been made since that nobody knows whether it was done then")
+	ErrHistoryExpired = errors.New("cannot tell whether an earlier attempt was applied, because too many later writes have displaced it from the key's history")
 	// errStopping rejects a forwarded operation after Close.
-	errStopping = errors.New("the node is being stopped")
+	errStopping = errors.New("the node is shutting down")
 	// errNoRegisters rejects every operation if Options.Registers is nil.
-	errNoRegisters = errors.New("this node asks no registers")
+	errNoRegisters = errors.New("linearizable operations are not configured on this node")
 )
 
 // Operate executes a linearizable operation. If the operation was admitted but not executed, or its
@@ -123,7 +123,7 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		o.op.ID = c.proposers.nextLocalID()
 	case op.ID != (distrib.OpID{}):
 	case op.Kind == register.OpStatus:
-		return nil, fmt.Errorf("%s %q: the operation has no name", o.verb(), key)
+		return nil, fmt.Errorf("%s %q: the operation ID is missing", o.verb(), key)
 	default:
 		_, _ = rand.Read(o.op.ID[:]) // never fails
 		o.id = o.op.ID
@@ -262,7 +262,7 @@ func (o *linearizableOp) failNoQuorum(group *register.Group, down uint64) {
 	}
 	o.mu.Lock()
 	if !o.ended {
-		o.finish(nil, o.failure(o.failureOutcome(), group.Replicas, replicas, fmt.Errorf("%s can be reached, which is no majority", reachable)))
+		o.finish(nil, o.failure(o.failureOutcome(), group.Replicas, replicas, fmt.Errorf("%s can be reached, which is not a majority", reachable)))
 		return
 	}
 	o.mu.Unlock()

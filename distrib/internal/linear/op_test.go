@@ -259,7 +259,7 @@ func TestOperateInMinority(t *testing.T) {
 	r := owners[0].operate("k", putOp("v"))
 	require.Equal(t, coordinator.Failed, r.outcome(t))
 	require.Less(t, r.took, 100*time.Millisecond)
-	require.ErrorContains(t, r.err, "linearizable put \"k\": FAILED: 0 of 2 nodes did it")
+	require.ErrorContains(t, r.err, "linearizable put \"k\": FAILED: 0 of 2 required replicas acknowledged")
 	require.ErrorContains(t, r.err, fmt.Sprintf("only n%d can be reached", owners[0].id))
 	require.ErrorContains(t, r.err, fmt.Sprintf("n%d down; n%d down", owners[1].id, owners[2].id))
 	require.Zero(t, s.kinds[register.Prepare])

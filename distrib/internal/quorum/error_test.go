@@ -67,13 +67,13 @@ func TestTooFewNodes(t *testing.T) {
 		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
 		c.down[2], c.down[3] = true, true
 		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{Strict: true, Op: distrib.OpID{7}})
-		e := requireFailure(t, err, coordinator.Failed, ": FAILED: 0 of 2 nodes did it: n")
+		e := requireFailure(t, err, coordinator.Failed, ": FAILED: 0 of 2 required replicas acknowledged: n")
 		require.ErrorContains(t, err, "n3 down")
 		require.ErrorIs(t, err, core.ErrRefused)
 		require.Equal(t, distrib.OpID{7}, e.OpID)
 		require.ElementsMatch(t, []coordinator.ReplicaState{{Node: 2, State: coordinator.Down, Err: coordinator.ErrDown}, {Node: 3, State: coordinator.Down, Err: coordinator.ErrDown}}, e.Replicas)
 		_, err = co.Get(t.Context(), key, ReadOptions{Strict: true})
-		requireFailure(t, err, coordinator.Failed, "0 of 2 nodes did it: n")
+		requireFailure(t, err, coordinator.Failed, "0 of 2 required replicas acknowledged: n")
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{})
 		require.NoError(t, err, "fallbacks must replace the owners")
 		co.Wait()
@@ -85,7 +85,7 @@ func TestTooFewNodes(t *testing.T) {
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{})
 		requireFailure(t, err, coordinator.Failed, "n4 down")
 		_, err = co.Get(t.Context(), key, ReadOptions{R: 3})
-		requireFailure(t, err, coordinator.Failed, "0 of 3 nodes did it")
+		requireFailure(t, err, coordinator.Failed, "0 of 3 required replicas acknowledged")
 		require.Zero(t, c.writes)
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{W: 1})
 		require.NoError(t, err, "node 1 must serve as a fallback")
@@ -101,8 +101,8 @@ func TestErrorListsReplicaStates(t *testing.T) {
 		co, key := c.coordinator(1), []byte("k")
 		c.overloaded[2], c.cut[[2]uint64{1, 3}] = true, true
 		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{})
-		e := requireFailure(t, err, coordinator.Unknown, "1 of 2 nodes did it: n1 acknowledged; n2 refused: full: overloaded")
-		require.ErrorContains(t, err, "n3 no answer: it may happen still: read the key, or try again with the same op id")
+		e := requireFailure(t, err, coordinator.Unknown, "1 of 2 required replicas acknowledged: n1 acknowledged; n2 refused: full: overloaded")
+		require.ErrorContains(t, err, "n3 no answer; the operation may still take effect: read the key, or retry with the same operation ID")
 		require.ErrorIs(t, err, core.ErrOverloaded)
 		require.NotZero(t, e.OpID)
 		states := map[uint64]coordinator.State{}
@@ -144,7 +144,7 @@ func TestSuspectsAreAskedLast(t *testing.T) {
 		c.observed, c.overloaded[3], c.cut[[2]uint64{4, 1}], c.unreachable[2] = nil, true, true, true
 		_, err = co.Get(t.Context(), key, ReadOptions{})
 		// An empty fallback does not count.
-		requireFailure(t, err, coordinator.Failed, "keeps nothing of the key")
+		requireFailure(t, err, coordinator.Failed, "has no hint for the key")
 		co.Wait()
 		require.Contains(t, c.observed, observed{3, nil}, "a rejection must count as a reply")
 		require.Contains(t, c.observed, observed{2, core.ErrUnreachable})

@@ -323,7 +323,7 @@ func (g *getOp) handleReply(a readRequest, reply *core.ReadReply, err error, inl
 	g.advance(now, requests, inline)
 }
 
-var errEmptyFallback = fmt.Errorf("it stands in, and keeps nothing of the key: %w", core.ErrRefused)
+var errEmptyFallback = fmt.Errorf("fallback node has no hint for the key: %w", core.ErrRefused)
 
 // onTimer handles requests that have reached their hedge delay, slow threshold or timeout.
 func (g *getOp) onTimer() {

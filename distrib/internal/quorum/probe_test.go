@@ -111,7 +111,7 @@ func TestMinority(t *testing.T) {
 		all.Wait()
 		require.Equal(t, coordinator.MinProbeTimeout, time.Since(start))
 		for i := range 100 {
-			requireFailure(t, try(i), coordinator.Failed, "0 of 2 nodes did it: n")
+			requireFailure(t, try(i), coordinator.Failed, "0 of 2 required replicas acknowledged: n")
 		}
 		require.Equal(t, coordinator.MinProbeTimeout, time.Since(start), "cached probe failures must fail operations immediately")
 		co.Wait()

@@ -50,7 +50,8 @@ import (
 //
 // Invariants:
 //
-//   - The outcome is Failed only if no replica has stored the write or can still store it.
+//   - The outcome is Failed only if no replica has stored the write or can still store it, or
+//     if the key's register has aborted it.
 //   - No first write is sent if a quorum is already impossible.
 //   - A slot counts once, even if both the owner and a fallback acknowledge.
 //   - A fallback that fills a slot fsyncs the hint before it acknowledges.

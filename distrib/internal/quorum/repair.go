@@ -70,7 +70,7 @@ func (r *readRepair) handleReply(p target, err error) {
 	r.c.ObserveReply(p.Node, err)
 	r.mu.Lock()
 	if err != nil {
-		r.failed = noteReply(r.failed, p.Node, p.FallbackFor, fmt.Errorf("repair: %w", err))
+		r.failed = noteReply(r.failed, p.Node, p.FallbackFor, fmt.Errorf("read repair: %w", err))
 	}
 	r.pending--
 	last := r.pending == 0

@@ -23,7 +23,7 @@ func (p *putOp) routeToRegister(op *register.Operation) {
 	}
 }
 
-var errBadContext = errors.New("no write can follow what its context says was seen")
+var errBadContext = errors.New("invalid context: its version counter is too large; use a context returned by a read")
 
 // handleRegisterResult decides a routed put from the result of the register operation.
 func (p *putOp) handleRegisterResult(r *linear.Result, err error) {

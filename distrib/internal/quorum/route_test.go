@@ -131,7 +131,7 @@ func TestEventualPutOfLinearizableKeyInMinority(t *testing.T) {
 			require.ErrorAs(t, err, &e)
 			require.Equal(t, coordinator.Failed, e.Outcome)
 			require.ErrorIs(t, err, core.ErrLinearizable)
-			require.ErrorContains(t, err, fmt.Sprintf("the key is linearizable: only n%d can be reached, which is no majority", owners[0]))
+			require.ErrorContains(t, err, fmt.Sprintf("the key is linearizable: only n%d can be reached, which is not a majority", owners[0]))
 			require.ErrorContains(t, err, `put "k": FAILED`)
 			c.wait()
 			require.Zero(t, co.Load().Operations)

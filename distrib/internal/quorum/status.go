@@ -49,7 +49,7 @@ func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID)
 		return NotSeen, nil, fmt.Errorf("resolve: %w", err)
 	}
 	if op == (distrib.OpID{}) {
-		return NotSeen, nil, fmt.Errorf("resolve %q: the operation has no name", key)
+		return NotSeen, nil, fmt.Errorf("resolve %q: the operation ID is missing", key)
 	}
 	if err := c.Admit(len(key)); err != nil {
 		return NotSeen, nil, fmt.Errorf("resolve %q: %w", key, err)

@@ -39,7 +39,7 @@ func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest) (*api.Bat
 func tooLarge(n int64) *api.Failure {
 	return &api.Failure{
 		Code: uint32(codes.ResourceExhausted), Outcome: api.Failure_FAILED, Reason: reasonTooLarge,
-		Message: fmt.Sprintf("batch: what its gets found holds %d bytes so far, the limit is %d", n, maxBatchResponseBytes), Suggestion: "fewer keys at once",
+		Message: fmt.Sprintf("batch: the results so far total %d bytes, the limit is %d", n, maxBatchResponseBytes), Suggestion: "a batch with fewer keys",
 	}
 }
 

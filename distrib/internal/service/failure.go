@@ -147,7 +147,7 @@ func suggestion(f *api.Failure, a opInfo, need int) string {
 	}
 	switch {
 	case a.linearizable && a.op == "get" && a.namespace.Promotes() != distrib.PromoteAlways:
-		options = append(options, "--consistency one, which may give an older value")
+		options = append(options, "--consistency one, which may return a stale value")
 	case !a.linearizable && need > 1:
 		options = append(options, "--consistency one")
 	}
@@ -162,7 +162,7 @@ func suggestion(f *api.Failure, a opInfo, need int) string {
 
 // siblingsSuggestion returns the kvctl commands that replace a key's siblings with one value.
 func siblingsSuggestion(a opInfo) string {
-	return fmt.Sprintf("kvctl get %[1]s, then kvctl put %[1]s VALUE with the context that it gave", a.cliArgs())
+	return fmt.Sprintf("kvctl get %[1]s, then kvctl put %[1]s VALUE with the context from that get", a.cliArgs())
 }
 
 // quoteKey formats a key for a command line, quoting it if necessary.

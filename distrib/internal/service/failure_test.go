@@ -39,21 +39,21 @@ func TestLimits(t *testing.T) {
 		{"context of another key", `delete: context belongs to a key other than "k"; pass the context from a read of this key`, del(&api.DeleteRequest{Key: key, Context: of})},
 		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
 		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15)})},
-		{"op_id of zeros", "delete: op_id of 16 zeros names no operation", del(&api.DeleteRequest{Key: key, OpId: make([]byte, 16)})},
+		{"op_id of zeros", "delete: op_id must not be 16 zero bytes", del(&api.DeleteRequest{Key: key, OpId: make([]byte, 16)})},
 		{"op_id to resolve", "resolve: op_id of 0 bytes, want 16", statusRequest(&api.OpStatusRequest{Key: key})},
-		{"nodes", "put: level.nodes is 2 beside LINEARIZABLE, which a majority of the key's own nodes decides: want 0",
+		{"nodes", "put: level.nodes is 2 but must be 0 with LINEARIZABLE, which always uses a majority of the key's owners",
 			put(&api.PutRequest{Key: key, Level: &api.Level{Consistency: api.Consistency_LINEARIZABLE, Nodes: 2}})},
 		{"no key to swap", "compare and swap: key is empty: a key has at least one byte", swap(&api.CompareAndSwapRequest{})},
-		{"nothing expected", "compare and swap: nothing is expected: want expect_value, expect_context, expect_written_by or expect_absent", swap(&api.CompareAndSwapRequest{Key: key})},
-		{"absence is not expected", "compare and swap: nothing is expected: want expect_value, expect_context, expect_written_by or expect_absent",
+		{"nothing expected", "compare and swap: no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent", swap(&api.CompareAndSwapRequest{Key: key})},
+		{"absence is not expected", "compare and swap: no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent",
 			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{}})},
 		{"context expected", "compare and swap: context of 3 bytes is too short to be valid; pass the context from a read of this key unchanged",
 			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: []byte("abc")}})},
 		{"operation expected", "compare and swap: expect_written_by: op_id of 3 bytes, want 16",
 			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: []byte("abc")}})},
-		{"uncommitted", "get: uncommitted beside QUORUM: want LINEARIZABLE, others tell what a node has stored anyway",
+		{"uncommitted", "get: uncommitted requires consistency LINEARIZABLE, got QUORUM",
 			get(&api.GetRequest{Key: key, Level: level(api.Consistency_QUORUM), Uncommitted: true})},
-		{"delete and a value", "compare and swap: delete beside a value of 1 bytes and ttl_ms 0: want one of them", swap(&api.CompareAndSwapRequest{Key: key, Value: key, Delete: true})},
+		{"delete and a value", "compare and swap: delete cannot be combined with a value (1 bytes) or ttl_ms (0)", swap(&api.CompareAndSwapRequest{Key: key, Value: key, Delete: true})},
 		{"op_id to swap", "compare and swap: op_id of 15 bytes, want 16", swap(&api.CompareAndSwapRequest{Key: key, OpId: make([]byte, 15)})},
 		{"large value to swap", "compare and swap: value of 10485761 bytes, the limit is 10485760", swap(&api.CompareAndSwapRequest{Key: key, Value: make([]byte, distrib.MaxValueBytes+1)})},
 		{"ttl", "put: ttl_ms is 18446744073709551615, the limit is 9223372036853775807", put(&api.PutRequest{Key: key, TtlMs: math.MaxUint64})},
@@ -124,7 +124,7 @@ func TestTooManySiblings(t *testing.T) {
 		f := do(put(&api.PutRequest{Key: []byte("a b")})).GetFailure()
 		require.Equal(t, uint32(codes.FailedPrecondition), f.GetCode())
 		require.Equal(t, reasonSiblings, f.Reason)
-		require.Equal(t, `kvctl get "a b", then kvctl put "a b" VALUE with the context that it gave`, f.Suggestion)
+		require.Equal(t, `kvctl get "a b", then kvctl put "a b" VALUE with the context from that get`, f.Suggestion)
 	})
 }
 

@@ -38,9 +38,9 @@ func (b *inflightLimit) acquire(bytes int) error {
 	case b.closed:
 		return errStopping
 	case b.operations >= b.maxOperations:
-		detail = fmt.Sprintf("%s has %d operations under way, the limit", b.scope, b.operations)
+		detail = fmt.Sprintf("%s has %d operations in flight, which is the limit", b.scope, b.operations)
 	case b.operations > 0 && b.bytes+bytes > b.maxBytes:
-		detail = fmt.Sprintf("%s has operations of %d bytes under way, with this one %d, the limit is %d", b.scope, b.bytes, b.bytes+bytes, b.maxBytes)
+		detail = fmt.Sprintf("%s has %d bytes in flight; this operation would raise that to %d, the limit is %d", b.scope, b.bytes, b.bytes+bytes, b.maxBytes)
 	default:
 		b.operations++
 		b.bytes += bytes

@@ -32,7 +32,7 @@ func (c *call) operate(op register.Operation, onResult func(*call, *linear.Resul
 		case r.Verdict == register.TooManySiblings:
 			err = core.ErrTooManySiblings
 		case r.Verdict == register.BadContext:
-			err = invalid("context: no version can follow what it says it has seen")
+			err = invalid("invalid context: its version counter is too large; use a context returned by a read")
 		}
 		if err != nil {
 			c.fail(err)
@@ -99,8 +99,8 @@ func (c *call) contextAfterWrite(r *linear.Result) vclock.CausalContext {
 func (c *call) mismatch(r *linear.Result) *api.Failure {
 	return &api.Failure{
 		Code: uint32(codes.Aborted), Reason: reasonMismatch, Outcome: api.Failure_FAILED, OpId: c.id[:], Current: c.current(r),
-		Message:    c.op + " " + quoteKey(c.userKey()) + ": others have written since its context was read; outcome FAILED",
-		Suggestion: "kvctl get " + c.cliArgs() + ", then again with the context that it gave",
+		Message:    c.op + " " + quoteKey(c.userKey()) + ": the key has changed since the context was read; outcome FAILED",
+		Suggestion: "kvctl get " + c.cliArgs() + ", then repeat the write with the context from that get",
 	}
 }
 

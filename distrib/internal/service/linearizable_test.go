@@ -47,8 +47,8 @@ func TestLinearizable(t *testing.T) {
 			require.Equal(t, api.Failure_FAILED, f.Outcome)
 			require.Equal(t, "blue", string(f.Current.Siblings[0].Value))
 			require.Equal(t, second.Context, f.Current.Context)
-			require.Contains(t, f.Message, "user:1: others have written since its context was read")
-			require.Equal(t, "kvctl get user:1, then again with the context that it gave", f.Suggestion)
+			require.Contains(t, f.Message, "user:1: the key has changed since the context was read")
+			require.Equal(t, "kvctl get user:1, then repeat the write with the context from that get", f.Suggestion)
 		}
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: linearLevel})).GetPut(), "a put without a context must replace all versions")
 		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
@@ -198,10 +198,10 @@ func TestLinearizableInMinority(t *testing.T) {
 		f := do(put(&api.PutRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 		require.Equal(t, reasonUnavailable, f.Reason)
-		require.Regexp(t, `^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): only n1 can be reached, which is no majority; outcome FAILED$`, f.Message)
+		require.Regexp(t, `^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): only n1 can be reached, which is not a majority; outcome FAILED$`, f.Message)
 		require.Equal(t, "kvctl cluster status", f.Suggestion)
 		f = do(get(&api.GetRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
-		require.Equal(t, "--consistency one, which may give an older value", f.GetSuggestion())
+		require.Equal(t, "--consistency one, which may return a stale value", f.GetSuggestion())
 		f = do(swap(&api.CompareAndSwapRequest{Key: []byte("k"), Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}})).GetFailure()
 		require.Regexp(t, `^compare and swap "k": needs 2 .* only n1 can be reached`, f.GetMessage())
 	})
@@ -298,7 +298,7 @@ func TestBadContext(t *testing.T) {
 		} {
 			f := do(q).GetFailure()
 			require.Equal(t, reasonInvalid, f.GetReason())
-			require.Equal(t, op+": context: no version can follow what it says it has seen", f.Message)
+			require.Equal(t, op+": invalid context: its version counter is too large; use a context returned by a read", f.Message)
 		}
 	})
 }
@@ -324,7 +324,7 @@ func TestEventualWrite(t *testing.T) {
 		require.Equal(t, reasonLinearizable, f.GetReason())
 		require.Equal(t, uint32(codes.Unavailable), f.Code)
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
-		require.Contains(t, f.Message, "only n1 can be reached, which is no majority")
+		require.Contains(t, f.Message, "only n1 can be reached, which is not a majority")
 		require.Equal(t, "kvctl cluster status", f.Suggestion)
 	})
 }

@@ -22,7 +22,7 @@ func TestNamespaceRefusals(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		for _, bad := range []struct{ namespace, key, want string }{
 			{"nope", "k", `namespace "nope" does not exist; existing namespaces: always never plain; kvctl namespace create`},
-			{"never", "k", "namespace never has promote never"},
+			{"never", "k", "namespace never does not allow linearizable operations"},
 			{"", "\xffnamespace/never/k", "which is reserved"},
 			{"plain", "", "key is empty"},
 			{"plain", string(make([]byte, 1008)), "the limit in namespace plain is 1007"},

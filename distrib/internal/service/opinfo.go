@@ -44,7 +44,7 @@ func (s *Server) newOpInfo(op string, q keyRequest, l *api.Level, began time.Tim
 	case promote == distrib.PromoteAlways:
 		a.linearizable, a.strict = true, false
 	case promote == distrib.PromoteNever && a.linearizable:
-		return a, invalid("namespace %s has promote never and takes no linearizable operations: want ONE, QUORUM or ALL, or another namespace", ns.Name)
+		return a, invalid("namespace %s does not allow linearizable operations (promote is never): use ONE, QUORUM or ALL, or another namespace", ns.Name)
 	}
 	return a, nil
 }

@@ -46,7 +46,7 @@ func quorumOf(l *api.Level) (int, error) {
 		need = quorum.All
 	case api.Consistency_LINEARIZABLE:
 		if n := l.GetNodes(); n != 0 {
-			return 0, invalid("level.nodes is %d beside LINEARIZABLE, which a majority of the key's own nodes decides: want 0", n)
+			return 0, invalid("level.nodes is %d but must be 0 with LINEARIZABLE, which always uses a majority of the key's owners", n)
 		}
 	default:
 		return 0, invalid("level.consistency is %d, want 0 to %d", c, api.Consistency_LINEARIZABLE)
@@ -61,7 +61,7 @@ func readOptions(q *api.GetRequest) (o quorum.ReadOptions, err error) {
 	o.R, err = quorumOf(q.GetLevel())
 	o.Strict, o.Repair = q.GetLevel().GetStrict(), q.GetRepair()
 	if err == nil && q.GetUncommitted() && !linearizable(q.GetLevel()) {
-		err = invalid("uncommitted beside %s: want LINEARIZABLE, others tell what a node has stored anyway", q.GetLevel().GetConsistency())
+		err = invalid("uncommitted requires consistency LINEARIZABLE, got %s", q.GetLevel().GetConsistency())
 	}
 	return o, err
 }
@@ -105,7 +105,7 @@ func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at d
 	}
 	if q.GetDelete() {
 		if len(q.GetValue()) > 0 || q.GetTtlMs() > 0 {
-			return op, invalid("delete beside a value of %d bytes and ttl_ms %d: want one of them", len(q.GetValue()), q.GetTtlMs())
+			return op, invalid("delete cannot be combined with a value (%d bytes) or ttl_ms (%d)", len(q.GetValue()), q.GetTtlMs())
 		}
 		op.Value = distrib.Value{Deleted: true, Time: at}
 	}
@@ -126,7 +126,7 @@ func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at d
 		}
 	}
 	if op.If == register.Always || op.If == register.IfAbsent && !q.GetExpectAbsent() {
-		return op, invalid("nothing is expected: want expect_value, expect_context, expect_written_by or expect_absent")
+		return op, invalid("no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent")
 	}
 	return op, nil
 }
@@ -136,7 +136,7 @@ func opID(b []byte) (id distrib.OpID, err error) {
 		return id, invalid("op_id of %d bytes, want %d", len(b), len(id))
 	}
 	if id = distrib.OpID(b); id == (distrib.OpID{}) {
-		return id, invalid("op_id of %d zeros names no operation", len(b))
+		return id, invalid("op_id must not be %d zero bytes", len(b))
 	}
 	return id, nil
 }
@@ -165,7 +165,7 @@ func valueOf(q valueRequest, now time.Time, at distrib.Timestamp) (v distrib.Val
 
 func scanOptions(q *api.ScanRequest, ns *core.Namespace, now time.Time) (o quorum.ScanOptions, err error) {
 	if q.GetLast() != 0 && q.GetFirst() > q.GetLast() {
-		return o, invalid("first is token %016x, behind last, %016x", q.GetFirst(), q.GetLast())
+		return o, invalid("first token %016x is greater than last token %016x", q.GetFirst(), q.GetLast())
 	}
 	if len(q.GetAfter()) > 0 {
 		if err := ns.CheckKey(q.GetAfter()); err != nil {
@@ -174,7 +174,7 @@ func scanOptions(q *api.ScanRequest, ns *core.Namespace, now time.Time) (o quoru
 		o.After = ns.Stored(q.GetAfter())
 	}
 	if linearizable(q.GetLevel()) {
-		return o, invalid("level.consistency is LINEARIZABLE, which a scan cannot be: want ONE, QUORUM or ALL, and a get with LINEARIZABLE of each key for which it matters")
+		return o, invalid("level.consistency is LINEARIZABLE, which scans do not support: use ONE, QUORUM or ALL, and a linearizable get for each key that needs it")
 	}
 	o.First, o.Last, o.Now = q.GetFirst(), q.GetLast(), now.UnixMilli()
 	o.R, err = quorumOf(q.GetLevel())

@@ -308,7 +308,7 @@ func TestScan(t *testing.T) {
 	_, err = stream.Recv()
 	f = failureOf(t, err)
 	require.Equal(t, reasonInvalid, f.Reason)
-	require.Contains(t, f.Message, "scan: level.consistency is LINEARIZABLE, which a scan cannot be")
+	require.Contains(t, f.Message, "scan: level.consistency is LINEARIZABLE, which scans do not support")
 }
 
 func TestBatch(t *testing.T) {
@@ -353,7 +353,7 @@ func TestBatchTooLarge(t *testing.T) {
 		}
 		require.Equal(t, reasonTooLarge, r.GetFailure().GetReason())
 		require.Equal(t, uint32(codes.ResourceExhausted), r.GetFailure().Code)
-		require.Equal(t, "fewer keys at once", r.GetFailure().Suggestion)
+		require.Equal(t, "a batch with fewer keys", r.GetFailure().Suggestion)
 	}
 	require.Equal(t, 1, found)
 

@@ -160,7 +160,7 @@ func (ss *session) receive(message []byte) error {
 		return nil
 	})
 	if err != nil {
-		return status.Errorf(codes.Internal, "message of %d bytes is no SessionRequest: %v; the outcome of what has no answer is UNKNOWN", len(message), err)
+		return status.Errorf(codes.Internal, "cannot decode a message of %d bytes as a SessionRequest: %v; unanswered operations of this session have outcome UNKNOWN", len(message), err)
 	}
 	ss.begin(tasks, now)
 	clear(ss.received[:])
@@ -199,9 +199,9 @@ func (ss *session) admit(t *task, now time.Time) bool {
 	}
 	switch q.GetOp().(type) {
 	case nil:
-		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("op is not set, or of a later version")))
+		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("op is not set, or is not supported by this server version")))
 	case *api.SessionRequest_Batch:
-		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("batch within a batch: the limit is 1 level")))
+		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("batches cannot be nested")))
 	}
 	size := messageBytes(q)
 	if err := ss.acquire(size); err != nil {
@@ -221,7 +221,7 @@ func (s *Server) startTask(t *task) {
 	t.done = func() { s.finishTask(t) }
 	if t.ctx.Err() != nil {
 		t.op = "session"
-		t.fail(errors.New("the deadline passed before it began"))
+		t.fail(errors.New("the deadline expired before the operation started"))
 		return
 	}
 	t.deadline.watch(t, t.start(t.request))

@@ -88,7 +88,7 @@ func TestBadSessionRequests(t *testing.T) {
 	s := c.session(t)
 	require.NoError(t, s.Send(&api.SessionRequest{Id: 1}))
 	require.NoError(t, s.Send(batchOf(&api.SessionRequest{Id: 2, Op: batchOf().Op})))
-	for id, want := range []string{1: "session: op is not set, or of a later version", 2: "session: batch within a batch: the limit is 1 level"} {
+	for id, want := range []string{1: "session: op is not set, or is not supported by this server version", 2: "session: batches cannot be nested"} {
 		if want != "" {
 			r := s.next(t)
 			require.Equal(t, uint64(id), r.Id)
@@ -118,17 +118,17 @@ func TestOverload(t *testing.T) {
 	require.NoError(t, s.Send(batchOf(putOf(1, "k"), large)))
 	r := s.next(t)
 	require.Equal(t, uint64(2), r.Id)
-	require.Regexp(t, `^n1: this session has operations of \d+ bytes under way, with this one \d+, the limit is 4000$`, r.GetFailure().GetMessage())
+	require.Regexp(t, `^n1: this session has \d+ bytes in flight; this operation would raise that to \d+, the limit is 4000$`, r.GetFailure().GetMessage())
 	require.NoError(t, s.Send(batchOf(putOf(3, "k"), putOf(4, "k"))))
 	r = s.next(t)
 	require.Equal(t, uint64(4), r.Id)
-	check(r.GetFailure(), "n1: this session has 2 operations under way, the limit")
+	check(r.GetFailure(), "n1: this session has 2 operations in flight, which is the limit")
 	require.NoError(t, other.Send(batchOf(putOf(1, "k"), putOf(2, "free"))))
 	r = other.next(t)
 	require.Equal(t, uint64(2), r.Id)
-	check(r.GetFailure(), "n1: this node has 3 operations under way, the limit")
+	check(r.GetFailure(), "n1: this node has 3 operations in flight, which is the limit")
 	_, err := c.client.Put(t.Context(), put(&api.PutRequest{Key: []byte("free")}).GetPut())
-	check(failureOf(t, err), "n1: this node has 3 operations under way, the limit")
+	check(failureOf(t, err), "n1: this node has 3 operations in flight, which is the limit")
 	require.Zero(t, c.stored(t))
 }
 

@@ -14,7 +14,7 @@ const siblingWarningInterval = time.Minute
 // approaching the limit.
 func (s *Server) warnAboutSiblings(a opInfo, siblings int) {
 	if siblings >= distrib.SiblingWarningThreshold && s.warnings.AllowN(a.began, 1) {
-		s.opts.Logger.Warn("a key has many siblings: somebody writes without the context of a read",
+		s.opts.Logger.Warn("key has many siblings; a client is probably writing without the context from a read",
 			"key", quoteKey(a.userKey()), "siblings", siblings, "limit", distrib.MaxSiblings, "try", siblingsSuggestion(a))
 	}
 }

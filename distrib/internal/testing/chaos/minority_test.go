@@ -46,7 +46,7 @@ func TestMinority(t *testing.T) {
 		_, err := kv.CompareAndSwap(ctx, key, client.Expected{Value: []byte("red")}, []byte("green"), client.SwapOptions{})
 		return err
 	}
-	const why = "only n1 can be reached, which is no majority"
+	const why = "only n1 can be reached, which is not a majority"
 	require.Eventually(t, func() bool { // wait until n1 sees the others as down
 		return strings.Contains(reject("get", get).Error(), why)
 	}, time.Minute, 100*time.Millisecond)
