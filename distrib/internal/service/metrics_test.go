@@ -45,8 +45,8 @@ func TestCount(t *testing.T) {
 		do(get(&api.GetRequest{Key: key}))
 		require.Equal(t, map[string]int{
 			"put all ok": 1, "get quorum ok": 2, "get nodes invalid": 1, "get linearizable ok": 1, "compare_and_swap linearizable invalid": 1,
-			"compare_and_swap linearizable ok": 1, "resolve linearizable ok": 1,
-			"resolve all ok": 1, "delete one overloaded": 1, "put quorum unknown": 1, "get quorum failed": 1,
+			"compare_and_swap linearizable ok": 1, "op_status linearizable ok": 1,
+			"op_status all ok": 1, "delete one overloaded": 1, "put quorum unknown": 1, "get quorum failed": 1,
 		}, c.counted(t))
 	})
 }
