@@ -253,19 +253,19 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		want                                     string // expected in the stream's status
 		failure                                  string // expected in a response frame
 	}{
-		{name: "cluster", cluster: "other", want: `is of cluster "other", this node of "` + n.ClusterID() + `"`, code: codes.FailedPrecondition},
-		{name: "no handshake", cluster: "-", number: "-", to: "-", protocol: "-", want: `node "n9" speaks protocol "", this node ` + protocol + `: give both the same version`, code: codes.FailedPrecondition},
-		{name: "protocol", protocol: "1", want: `node "n9" speaks protocol "1", this node ` + protocol, code: codes.FailedPrecondition},
-		{name: "other node", to: "7", want: `node "n9" wants node 7, this is node 1 (n1)`, code: codes.FailedPrecondition},
-		{name: "number", number: "0", want: `node "n9" has the number "0", want one above 0`, code: codes.FailedPrecondition},
-		{name: "run", run: "x", want: `node "n9" has started "x" times, want a number`, code: codes.FailedPrecondition},
+		{name: "cluster", cluster: "other", want: `belongs to cluster "other", but this node belongs to "` + n.ClusterID() + `"`, code: codes.FailedPrecondition},
+		{name: "no handshake", cluster: "-", number: "-", to: "-", protocol: "-", want: `node "n9" uses peer protocol "", but this node uses ` + protocol + `; run the same version on both`, code: codes.FailedPrecondition},
+		{name: "protocol", protocol: "1", want: `node "n9" uses peer protocol "1", but this node uses ` + protocol, code: codes.FailedPrecondition},
+		{name: "other node", to: "7", want: `node "n9" tried to reach node 7, but this is node 1 (n1)`, code: codes.FailedPrecondition},
+		{name: "number", number: "0", want: `node "n9" sent the invalid node ID "0", want a positive integer`, code: codes.FailedPrecondition},
+		{name: "run", run: "x", want: `node "n9" sent the invalid incarnation "x", want an integer`, code: codes.FailedPrecondition},
 		{name: "no protobuf", send: []byte("garbage"), want: "batch: ", code: codes.Internal},
-		{name: "short frame", send: batch(1, 0, 0), want: "frame: 2 bytes, want 4 of a length", code: codes.InvalidArgument},
-		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, put, 1, 0), want: "frame: length of 4294967295, 3 bytes are there", code: codes.InvalidArgument},
-		{name: "kind", send: batch(1, 0, 0, 0, 3, 99, 1, 0), want: "frame of kind 99, want a request", code: codes.InvalidArgument},
-		{name: "large piece", send: batch(1, 0, 0, 0, 11, fragment, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1), want: "piece of a frame of 72057594037927935 bytes, the limit is ", code: codes.InvalidArgument},
+		{name: "short frame", send: batch(1, 0, 0), want: "truncated frame: got 2 bytes, need 4 for the length", code: codes.InvalidArgument},
+		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, put, 1, 0), want: "invalid frame length 4294967295 with 3 bytes available", code: codes.InvalidArgument},
+		{name: "kind", send: batch(1, 0, 0, 0, 3, 99, 1, 0), want: "unexpected frame kind 99, want a request", code: codes.InvalidArgument},
+		{name: "large piece", send: batch(1, 0, 0, 0, 11, fragment, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1), want: "chunked frame has 72057594037927935 bytes, want 1 to ", code: codes.InvalidArgument},
 		{name: "unknown node", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "request from node 9, which is not in the topology of epoch "},
-		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "put: "},
+		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "decode put request: "},
 		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, put, 1, 0, 9), failure: "stale topology: request has epoch 0, this node is at epoch "},
 	} {
 		t.Run(test.name, func(t *testing.T) {

@@ -20,7 +20,7 @@ func (c *Client) StartPut(deadline time.Time, to uint64, r *core.PutRequest, don
 			done(nil, err)
 			return
 		}
-		done(decodePutAnswer(body, r.Value.Data))
+		done(decodePutReply(body, r.Value.Data))
 	})
 }
 
@@ -36,39 +36,40 @@ func (c *Client) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, d
 			done(nil, err)
 			return
 		}
-		done(decodeReadAnswer(body))
+		done(decodeReadReply(body))
 	})
 }
 
-// StartStep implements core.Registers.
+// StartStep implements core.RegisterTransport.
 func (c *Client) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
-	if !c.local(to) {
+	if !c.isLocal(to) {
 		c.start(deadline, to, kindStep, registerRequest{key, request}, done)
 		return
 	}
 	c.opts.Local.StartStep(key, request, done)
 }
 
-// StartLearn implements core.Registers.
+// StartLearn implements core.RegisterTransport.
 func (c *Client) StartLearn(deadline time.Time, to uint64, decisions []byte, done func([]byte, error)) {
-	if !c.local(to) {
+	if !c.isLocal(to) {
 		c.start(deadline, to, kindLearn, registerRequest{body: decisions}, done)
 		return
 	}
-	c.behind(done, func() { done(c.opts.Local.Learn(c.ctx, decisions)) })
+	c.spawn(done, func() { done(c.opts.Local.Learn(c.ctx, decisions)) })
 }
 
-// StartOperate implements core.Registers.
+// StartOperate implements core.RegisterTransport.
 func (c *Client) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func([]byte, error)) {
-	if !c.local(to) {
+	if !c.isLocal(to) {
 		c.start(deadline, to, kindOperate, registerRequest{key, operation}, done)
 		return
 	}
 	c.opts.Local.StartOperate(deadline, key, operation, done)
 }
 
-// behind runs f in a goroutine, unless the client is closed.
-func (c *Client) behind(done func(body []byte, err error), f func()) {
+// spawn runs f in a goroutine that Close waits for. If the client is closed, spawn calls done with
+// an error instead.
+func (c *Client) spawn(done func(body []byte, err error), f func()) {
 	c.mu.Lock()
 	if c.closed {
 		c.mu.Unlock()
@@ -79,22 +80,23 @@ func (c *Client) behind(done func(body []byte, err error), f func()) {
 	c.mu.Unlock()
 }
 
-// start sends a request at once where a link is open. Else a goroutine waits for one, as it does for the end of a
-// fault.
-func (c *Client) start(deadline time.Time, to uint64, k kind, o outgoing, done func(body []byte, err error)) {
-	if l := c.openLink(to); l != nil {
+// start sends a request without blocking. If the link is not open, or an injected fault drops the
+// request, a goroutine does the waiting.
+func (c *Client) start(deadline time.Time, to uint64, k kind, o payload, done func(body []byte, err error)) {
+	if l := c.liveLink(to); l != nil {
 		l.start(deadline, k, o, done)
 		return
 	}
-	c.behind(done, func() {
+	c.spawn(done, func() {
 		ctx, cancel := context.WithDeadline(c.ctx, deadline)
 		defer cancel()
-		done(c.ask(ctx, to, k, o))
+		done(c.call(ctx, to, k, o))
 	})
 }
 
-// openLink returns the link to a node where one is open that takes what is sent.
-func (c *Client) openLink(to uint64) *link {
+// liveLink returns the open link to a node. It returns nil if there is none, or if an injected
+// fault drops messages to that node.
+func (c *Client) liveLink(to uint64) *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if r := c.routes[to]; r != nil && r.link != nil && r.link.alive() && !c.opts.Faults.DropsTo(r.link.name) {

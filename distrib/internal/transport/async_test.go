@@ -13,22 +13,23 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// startPut starts a put and returns where its outcome comes.
+// startPut starts a put and returns a channel that receives its result.
 func (p *pair) startPut(deadline time.Time, key string) chan error {
-	came := make(chan error, 2)
+	result := make(chan error, 2)
 	p.client.StartPut(deadline, 2, &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte("v")}}, func(r *core.PutReply, err error) {
 		if err == nil && string(r.Sibling.Value.Data) != "v" {
-			err = fmt.Errorf("it answered %q", r.Sibling.Value.Data)
+			err = fmt.Errorf("unexpected value %q in the reply", r.Sibling.Value.Data)
 		}
-		came <- err
+		result <- err
 	})
-	return came
+	return result
 }
 
-func later() time.Time { return time.Now().Add(time.Minute) }
+func farDeadline() time.Time { return time.Now().Add(time.Minute) }
 
-// TestStartedRequests are answered, whether a link was open or not, and so are those that fail.
-func TestStartedRequests(t *testing.T) {
+// TestAsyncRequests checks that asynchronous requests deliver replies and errors, both before and
+// after the link is open.
+func TestAsyncRequests(t *testing.T) {
 	p := newPair(t, &echo{func(_ context.Context, key []byte) error {
 		if string(key) == "bad" {
 			return &core.OverloadedError{Detail: "full"}
@@ -36,22 +37,22 @@ func TestStartedRequests(t *testing.T) {
 		return nil
 	}}, nil)
 	for range 2 {
-		require.NoError(t, <-p.startPut(later(), "k"))
-		require.ErrorIs(t, <-p.startPut(later(), "bad"), core.ErrOverloaded)
+		require.NoError(t, <-p.startPut(farDeadline(), "k"))
+		require.ErrorIs(t, <-p.startPut(farDeadline(), "bad"), core.ErrOverloaded)
 		merged := make(chan error, 1)
-		p.client.StartMerge(later(), 2, &core.MergeRequest{Key: []byte("k")}, func(err error) { merged <- err })
+		p.client.StartMerge(farDeadline(), 2, &core.MergeRequest{Key: []byte("k")}, func(err error) { merged <- err })
 		require.NoError(t, <-merged)
 		read := make(chan string, 1)
-		p.client.StartRead(later(), 2, &core.ReadRequest{Key: []byte("k")}, func(r *core.ReadReply, err error) {
+		p.client.StartRead(farDeadline(), 2, &core.ReadRequest{Key: []byte("k")}, func(r *core.ReadReply, err error) {
 			read <- fmt.Sprint(string(r.Record[0].Value.Data), err)
 		})
 		require.Equal(t, "k<nil>", <-read)
 	}
 }
 
-// TestStartedRequestsEnd: what a node does not answer ends with its deadline or its link, and says what is known; each
-// ends once.
-func TestStartedRequestsEnd(t *testing.T) {
+// TestAsyncRequestsCompleteOnce checks that an unanswered request fails when its deadline passes or
+// its link breaks, that only unsent requests count as refused, and that each callback runs once.
+func TestAsyncRequestsCompleteOnce(t *testing.T) {
 	began := make(chan struct{}, 100)
 	e := &echo{func(ctx context.Context, key []byte) error {
 		if string(key) == "hang" {
@@ -61,8 +62,8 @@ func TestStartedRequestsEnd(t *testing.T) {
 		return nil
 	}}
 	p := newPair(t, e, nil)
-	require.NoError(t, <-p.startPut(later(), "k"))
-	p.faults[1].Set([]string{"n1"}, nil, 0) // its answers are lost
+	require.NoError(t, <-p.startPut(farDeadline(), "k"))
+	p.faults[1].Set([]string{"n1"}, nil, 0) // drop the replies
 	err := <-p.startPut(time.Now().Add(10*time.Millisecond), "k")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NotErrorIs(t, err, core.ErrRefused)
@@ -71,7 +72,7 @@ func TestStartedRequestsEnd(t *testing.T) {
 	require.ErrorIs(t, <-p.startPut(time.Now().Add(10*time.Millisecond), "k"), context.DeadlineExceeded)
 	p.faults[0].Set(nil, nil, 0)
 
-	hangs := p.startPut(later(), "hang")
+	hangs := p.startPut(farDeadline(), "hang")
 	<-began
 	var ends []chan error
 	var all sync.WaitGroup
@@ -79,9 +80,9 @@ func TestStartedRequestsEnd(t *testing.T) {
 	for range 8 {
 		all.Go(func() {
 			for range 200 {
-				came := p.startPut(later(), "k")
+				result := p.startPut(farDeadline(), "k")
 				mu.Lock()
-				ends = append(ends, came)
+				ends = append(ends, result)
 				mu.Unlock()
 			}
 		})
@@ -91,12 +92,12 @@ func TestStartedRequestsEnd(t *testing.T) {
 	require.Error(t, err)
 	require.NotErrorIs(t, err, core.ErrRefused)
 	all.Wait()
-	for _, came := range ends {
-		<-came // answered, or lost, or refused
-		require.Empty(t, came)
+	for _, result := range ends {
+		<-result // any result is acceptable
+		require.Empty(t, result)
 	}
-	require.ErrorIs(t, <-p.startPut(later(), "k"), core.ErrUnreachable)
+	require.ErrorIs(t, <-p.startPut(farDeadline(), "k"), core.ErrUnreachable)
 	p.client.Close()
-	require.ErrorIs(t, <-p.startPut(later(), "k"), core.ErrUnreachable)
+	require.ErrorIs(t, <-p.startPut(farDeadline(), "k"), core.ErrUnreachable)
 	require.Empty(t, hangs)
 }

@@ -21,7 +21,7 @@ func (unary) Put(context.Context, *api.PutRequest) (*api.PutResponse, error) {
 	return &api.PutResponse{Siblings: 1}, nil
 }
 
-// BenchmarkPut puts 1 KiB by 64 callers at once, through a Client and as unary calls of gRPC.
+// BenchmarkPut compares concurrent 1 KiB puts through a Client with unary gRPC calls.
 func BenchmarkPut(b *testing.B) {
 	value, key := make([]byte, 1<<10), []byte("0123456789abcdef")
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -54,7 +54,7 @@ func BenchmarkPut(b *testing.B) {
 				}
 			})
 			if n := failed.Load(); n > 0 {
-				b.Fatalf("%d failed", n)
+				b.Fatalf("%d puts failed", n)
 			}
 		})
 	}
@@ -62,10 +62,10 @@ func BenchmarkPut(b *testing.B) {
 		_, err := client.Put(b.Context(), 2, &core.PutRequest{Key: key, Value: distrib.Value{Data: value}})
 		return err
 	})
-	run("started", func() error {
-		came := make(chan error, 1)
-		client.StartPut(time.Now().Add(time.Minute), 2, &core.PutRequest{Key: key, Value: distrib.Value{Data: value}}, func(_ *core.PutReply, err error) { came <- err })
-		return <-came
+	run("async", func() error {
+		result := make(chan error, 1)
+		client.StartPut(time.Now().Add(time.Minute), 2, &core.PutRequest{Key: key, Value: distrib.Value{Data: value}}, func(_ *core.PutReply, err error) { result <- err })
+		return <-result
 	})
 	run("unary", func() error {
 		_, err := kv.Put(b.Context(), &api.PutRequest{Key: key, Value: value})

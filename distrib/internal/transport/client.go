@@ -14,43 +14,44 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// ClientOptions of a Client. Self, Local and Addr are required.
+// ClientOptions configures a Client. Self, Local and Addr are required.
 type ClientOptions struct {
 	Self        func() Identity
-	Local       Handler                          // of the node itself
-	Addr        func(node uint64) (string, bool) // host:port
-	Name        func(node uint64) string         // for errors and faults; default: the number
-	Epoch       func() uint64                    // as in ServerOptions
+	Local       Handler                          // handles the requests that this node sends to itself
+	Addr        func(node uint64) (string, bool) // returns a node's host:port
+	Name        func(node uint64) string         // for errors and faults; defaults to the ID in decimal
+	Epoch       func() uint64                    // see ServerOptions, also for OnPeerEpoch
 	OnPeerEpoch func(uint64)
 	Faults      *Faults
-	// Credentials of the connections. Default: none, in the clear.
+	// Credentials secures the connections. The default is plaintext.
 	Credentials credentials.TransportCredentials
 }
 
-// Client is a core.Transport: it asks the nodes of a cluster.
+// Client sends requests to the nodes of a cluster. It implements core.AsyncTransport and
+// core.RegisterTransport.
 type Client struct {
 	opts    ClientOptions
-	began   time.Time
+	started time.Time
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	routes map[uint64]*route
 	closed bool
 }
 
 var _ core.Transport = (*Client)(nil)
 
-// route is the way to a node: a link, or an attempt at one.
+// route is the state of the connection to one node.
 type route struct {
-	link    *link
-	opening chan struct{} // closed when the attempt is over; nil: there is none
-	failed  error         // of the last attempt
-	again   time.Time     // when to try after it
+	link       *link
+	connecting chan struct{} // closed when the current attempt ends; nil if there is none
+	lastErr    error         // error of the last connection attempt
+	retryAt    time.Time     // earliest time for the next attempt
 }
 
-// NewClient returns a client. It connects when it is asked to send something.
+// NewClient returns a Client. It connects to each node on first use.
 func NewClient(opts ClientOptions) *Client {
 	if opts.Name == nil {
 		opts.Name = func(node uint64) string { return strconv.FormatUint(node, 10) }
@@ -61,14 +62,14 @@ func NewClient(opts ClientOptions) *Client {
 	if opts.Credentials == nil {
 		opts.Credentials = insecure.NewCredentials()
 	}
-	c := &Client{opts: opts, began: time.Now(), routes: map[uint64]*route{}}
+	c := &Client{opts: opts, started: time.Now(), routes: map[uint64]*route{}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
 
 var errClosed = errors.New("the client is closed")
 
-// Close ends all connections. Calls under way fail.
+// Close closes all connections and fails the calls that are in flight.
 func (c *Client) Close() {
 	c.mu.Lock()
 	c.closed = true
@@ -81,12 +82,13 @@ func (c *Client) Close() {
 	c.mu.Unlock()
 	c.cancel()
 	for _, l := range links {
-		l.end(errClosed)
+		l.close(errClosed)
 	}
 	c.running.Wait()
 }
 
-// link returns an open link to a node. Where there is none it waits for one attempt. Its errors are ErrRefused.
+// link returns an open link to a node, waiting for at most one connection attempt. Its errors match
+// core.ErrRefused.
 func (c *Client) link(ctx context.Context, to uint64) (*link, error) {
 	c.mu.Lock()
 	r := c.routes[to]
@@ -98,11 +100,11 @@ func (c *Client) link(ctx context.Context, to uint64) (*link, error) {
 		defer c.mu.Unlock()
 		return r.link, nil
 	}
-	if err := c.begin(to, r); err != nil {
+	if err := c.startConnect(to, r); err != nil {
 		defer c.mu.Unlock()
 		return nil, err
 	}
-	opening := r.opening
+	opening := r.connecting
 	c.mu.Unlock()
 	select {
 	case <-opening:
@@ -114,43 +116,43 @@ func (c *Client) link(ctx context.Context, to uint64) (*link, error) {
 	if r.link != nil {
 		return r.link, nil
 	}
-	return nil, r.failed
+	return nil, r.lastErr
 }
 
-// begin starts an attempt at a link, unless one is under way.
-func (c *Client) begin(to uint64, r *route) error {
+// startConnect starts a connection attempt, unless one is in progress. The caller must hold c.mu.
+func (c *Client) startConnect(to uint64, r *route) error {
 	switch {
 	case c.closed:
 		return fmt.Errorf("%w: %w", errClosed, core.ErrRefused)
-	case r.opening != nil:
+	case r.connecting != nil:
 		return nil
-	case time.Now().Before(r.again):
-		return r.failed
+	case time.Now().Before(r.retryAt):
+		return r.lastErr
 	}
 	addr, ok := c.opts.Addr(to)
 	if !ok {
-		return fmt.Errorf("node %d has no address: it is none of this topology: %w", to, core.ErrUnreachable)
+		return fmt.Errorf("node %d has no address because it is not in the topology: %w", to, core.ErrUnreachable)
 	}
 	opening := make(chan struct{})
-	r.link, r.opening = nil, opening
+	r.link, r.connecting = nil, opening
 	c.running.Go(func() {
-		l, err := c.open(to, c.opts.Name(to), addr)
+		l, err := c.connect(to, c.opts.Name(to), addr)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if r.link, r.failed, r.opening = l, err, nil; err != nil {
-			r.again = time.Now().Add(againAfter)
+		if r.link, r.lastErr, r.connecting = l, err, nil; err != nil {
+			r.retryAt = time.Now().Add(reconnectDelay)
 		} else if c.closed {
-			defer l.end(errClosed)
+			defer l.close(errClosed)
 		}
 		close(opening)
 	})
 	return nil
 }
 
-// ask sends a request to another node and returns the answer's body.
-func (c *Client) ask(ctx context.Context, to uint64, k kind, o outgoing) ([]byte, error) {
+// call sends a request to a remote node and returns the body of the reply.
+func (c *Client) call(ctx context.Context, to uint64, k kind, o payload) ([]byte, error) {
 	if err := ctx.Err(); err != nil {
-		return nil, fmt.Errorf("node %s: not asked: %w: %w", c.opts.Name(to), err, core.ErrRefused)
+		return nil, fmt.Errorf("node %s: request not sent: %w: %w", c.opts.Name(to), err, core.ErrRefused)
 	}
 	if name := c.opts.Name(to); c.opts.Faults.DropsTo(name) {
 		err := errClosed
@@ -159,7 +161,7 @@ func (c *Client) ask(ctx context.Context, to uint64, k kind, o outgoing) ([]byte
 			err = ctx.Err()
 		case <-c.ctx.Done():
 		}
-		return nil, fmt.Errorf("node %s: it may have been carried out: %w", name, err)
+		return nil, fmt.Errorf("node %s: the request may have been executed: %w", name, err)
 	}
 	l, err := c.link(ctx, to)
 	if err != nil {
@@ -168,63 +170,63 @@ func (c *Client) ask(ctx context.Context, to uint64, k kind, o outgoing) ([]byte
 	return l.call(ctx, k, o)
 }
 
-func (c *Client) local(to uint64) bool { return to == c.opts.Self().Node }
+func (c *Client) isLocal(to uint64) bool { return to == c.opts.Self().Node }
 
 // Put implements core.Transport.
 func (c *Client) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
-	if c.local(to) {
+	if c.isLocal(to) {
 		return c.opts.Local.Put(ctx, r)
 	}
-	body, err := c.ask(ctx, to, kindPut, (*putRequest)(r))
+	body, err := c.call(ctx, to, kindPut, (*putRequest)(r))
 	if err != nil {
 		return nil, err
 	}
-	return decodePutAnswer(body, r.Value.Data)
+	return decodePutReply(body, r.Value.Data)
 }
 
 // Merge implements core.Transport.
 func (c *Client) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
-	if c.local(to) {
-		did := make(chan error, 1)
-		c.opts.Local.StartMerge(r, func(err error) { did <- err })
-		return <-did
+	if c.isLocal(to) {
+		result := make(chan error, 1)
+		c.opts.Local.StartMerge(r, func(err error) { result <- err })
+		return <-result
 	}
-	_, err := c.ask(ctx, to, kindMerge, (*mergeRequest)(r))
+	_, err := c.call(ctx, to, kindMerge, (*mergeRequest)(r))
 	return err
 }
 
 // Read implements core.Transport.
 func (c *Client) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
-	if c.local(to) {
+	if c.isLocal(to) {
 		return c.opts.Local.Read(ctx, r)
 	}
-	body, err := c.ask(ctx, to, kindRead, (*readRequest)(r))
+	body, err := c.call(ctx, to, kindRead, (*readRequest)(r))
 	if err != nil {
 		return nil, err
 	}
-	return decodeReadAnswer(body)
+	return decodeReadReply(body)
 }
 
 // RangeHashes implements core.Transport.
 func (c *Client) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	if c.local(to) {
+	if c.isLocal(to) {
 		return c.opts.Local.RangeHashes(ctx, r)
 	}
-	body, err := c.ask(ctx, to, kindParts, (*partsRequest)(r))
+	body, err := c.call(ctx, to, kindRangeHashes, (*rangeHashesRequest)(r))
 	if err != nil {
 		return nil, err
 	}
-	return decodePartsAnswer(body)
+	return decodeRangeHashesReply(body)
 }
 
 // Keys implements core.Transport.
 func (c *Client) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
-	if c.local(to) {
+	if c.isLocal(to) {
 		return c.opts.Local.Keys(ctx, r)
 	}
-	body, err := c.ask(ctx, to, kindKeys, (*keysRequest)(r))
+	body, err := c.call(ctx, to, kindKeys, (*keysRequest)(r))
 	if err != nil {
 		return nil, err
 	}
-	return decodeKeysAnswer(body)
+	return decodeKeysReply(body)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 )
 
-// codec writes and reads the Batch of peer.proto, byte for byte as protobuf does, without copying what it holds more
-// often than gRPC itself.
+// codec encodes and decodes the Batch message of peer.proto. It produces the same bytes as
+// protobuf, but adds no copies of the frames to those that gRPC makes.
 type codec struct{}
 
 const codecName = "cambium-peer"
@@ -23,23 +23,25 @@ func init() { encoding.RegisterCodecV2(codec{}) }
 // Name implements encoding.CodecV2.
 func (codec) Name() string { return codecName }
 
-// The tags of a Batch's fields.
+// The field numbers of Batch, and the space reserved for the headers before its frames.
 const (
 	epochField, framesField = 1, 2
 
-	headRoom = 2*(1+binary.MaxVarintLen64) + frameRoom
+	headerSpace = 2*(1+binary.MaxVarintLen64) + maxFrameHeader
 )
 
-// outBatch is a Batch to be sent: frames that were gathered in a buffer, or a piece of one.
+// outBatch is an outgoing Batch. It holds either a buffer of small frames or one chunk of a large
+// frame.
 type outBatch struct {
 	epoch uint64
 	small *buffer
-	total int // where small is nil: the length of the frame that the piece is of
-	piece []byte
+	total int // length of the whole frame, if small is nil
+	chunk []byte
 }
 
-// appendBatchHead appends what stands before the frames of a Batch.
-func appendBatchHead(dst []byte, epoch uint64, frames int) []byte {
+// appendBatchHeader appends the bytes of a Batch that precede its frames, whose total length is
+// given.
+func appendBatchHeader(dst []byte, epoch uint64, frames int) []byte {
 	if epoch != 0 {
 		dst = protowire.AppendTag(dst, epochField, protowire.VarintType)
 		dst = protowire.AppendVarint(dst, epoch)
@@ -57,17 +59,17 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	if b.small != nil {
 		return mem.BufferSlice{b.small.message(b.epoch)}, nil
 	}
-	head := appendPieceHead(make([]byte, 0, headRoom), b.total, len(b.piece))
-	frames := len(head) + len(b.piece)
-	head = append(appendBatchHead(make([]byte, 0, headRoom), b.epoch, frames), head...)
-	return mem.BufferSlice{mem.SliceBuffer(head), mem.SliceBuffer(b.piece)}, nil
+	head := appendChunkHeader(make([]byte, 0, headerSpace), b.total, len(b.chunk))
+	frames := len(head) + len(b.chunk)
+	head = append(appendBatchHeader(make([]byte, 0, headerSpace), b.epoch, frames), head...)
+	return mem.BufferSlice{mem.SliceBuffer(head), mem.SliceBuffer(b.chunk)}, nil
 }
 
-// inBatch is a Batch received.
+// inBatch is an incoming Batch.
 type inBatch struct {
 	epoch  uint64
 	frames []byte
-	memory mem.Buffer // of frames: it is used again once all who have a reference have freed it
+	buf    mem.Buffer // backs frames; reused once all references are freed
 }
 
 // Unmarshal implements encoding.CodecV2.
@@ -76,8 +78,8 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return fmt.Errorf("%s: cannot receive a %T", codecName, v)
 	}
-	b.memory = data.MaterializeToBuffer(buffers.Pool)
-	return b.decode(b.memory.ReadOnlyData())
+	b.buf = data.MaterializeToBuffer(buffers.Pool)
+	return b.decode(b.buf.ReadOnlyData())
 }
 
 func (b *inBatch) decode(raw []byte) error {
@@ -93,7 +95,7 @@ func (b *inBatch) decode(raw []byte) error {
 			b.epoch, n = protowire.ConsumeVarint(raw)
 		case field == framesField && typ == protowire.BytesType:
 			b.frames, n = protowire.ConsumeBytes(raw)
-		default: // of a later version
+		default: // skip unknown fields
 			n = protowire.ConsumeFieldValue(field, typ, raw)
 		}
 		if n < 0 {
@@ -104,44 +106,45 @@ func (b *inBatch) decode(raw []byte) error {
 	return nil
 }
 
-// buffer gathers frames. It leaves room for what stands before them in a message, and is used again when gRPC
-// has sent it.
+// buffer accumulates small frames. It reserves space in front for the Batch header, and returns to
+// bufferPool after gRPC has sent it.
 type buffer struct {
-	b    []byte // headRoom bytes, then the frames
-	sent []byte // the part of b that is the message
+	b    []byte // headerSpace bytes, then the frames
+	sent []byte // the suffix of b that was passed to gRPC
 }
 
-var spareBuffers = sync.Pool{New: func() any { return &buffer{b: make([]byte, headRoom, 4<<10)} }}
+var bufferPool = sync.Pool{New: func() any { return &buffer{b: make([]byte, headerSpace, 4<<10)} }}
 
 func newBuffer() *buffer {
-	b := spareBuffers.Get().(*buffer)
-	b.b = b.b[:headRoom]
+	b := bufferPool.Get().(*buffer)
+	b.b = b.b[:headerSpace]
 	return b
 }
 
-func (b *buffer) frames() int { return len(b.b) - headRoom }
+func (b *buffer) frames() int { return len(b.b) - headerSpace }
 
 func (b *buffer) message(epoch uint64) mem.Buffer {
-	var room [headRoom]byte
-	head := appendBatchHead(room[:0], epoch, b.frames())
-	start := headRoom - len(head)
+	var room [headerSpace]byte
+	head := appendBatchHeader(room[:0], epoch, b.frames())
+	start := headerSpace - len(head)
 	copy(b.b[start:], head)
 	b.sent = b.b[start:]
-	return mem.NewBuffer(&b.sent, (*returned)(b))
+	return mem.NewBuffer(&b.sent, (*bufferRecycler)(b))
 }
 
-// returned is a buffer as the pool to which gRPC gives it back.
-type returned buffer
+// bufferRecycler adapts a buffer to mem.BufferPool, so that gRPC returns it to bufferPool after
+// sending it.
+type bufferRecycler buffer
 
 // Get implements mem.BufferPool.
-func (*returned) Get(length int) *[]byte {
+func (*bufferRecycler) Get(length int) *[]byte {
 	b := make([]byte, length)
 	return &b
 }
 
 // Put implements mem.BufferPool.
-func (r *returned) Put(*[]byte) {
-	if r.sent = nil; cap(r.b) <= 4*pieceBytes {
-		spareBuffers.Put((*buffer)(r))
+func (r *bufferRecycler) Put(*[]byte) {
+	if r.sent = nil; cap(r.b) <= 4*chunkBytes {
+		bufferPool.Put((*buffer)(r))
 	}
 }

@@ -16,41 +16,42 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// way returns a transport, and the node of it at which e answers.
-type way func(t *testing.T, e *echo) (c core.Transport, to uint64)
+// connectFunc returns a transport, and the ID of the node whose requests e handles.
+type connectFunc func(t *testing.T, e *echo) (c core.Transport, to uint64)
 
-// TestConformance is what every core.Transport does, by whichever way a request goes.
+// TestConformance checks the core.Transport contract, both over gRPC and for a node's calls to
+// itself.
 func TestConformance(t *testing.T) {
-	for name, reach := range map[string]way{
+	for name, connect := range map[string]connectFunc{
 		"grpc": func(t *testing.T, e *echo) (core.Transport, uint64) { return newPair(t, e, nil).client, 2 },
 		"local": func(t *testing.T, e *echo) (core.Transport, uint64) {
 			return newPair(t, &echo{}, func(c *ClientOptions, _ *ServerOptions) { c.Local = e }).client, 1
 		},
 	} {
-		t.Run(name+"/all requests", func(t *testing.T) { testAllRequests(t, reach) })
-		t.Run(name+"/mixed sizes at once", func(t *testing.T) { testMixedSizesAtOnce(t, reach) })
-		t.Run(name+"/errors keep what they are", func(t *testing.T) { testErrorsKeepWhatTheyAre(t, reach) })
-		t.Run(name+"/given up is not refused", func(t *testing.T) { testGivenUpIsNotRefused(t, reach) })
+		t.Run(name+"/all requests", func(t *testing.T) { testAllRequests(t, connect) })
+		t.Run(name+"/concurrent mixed sizes", func(t *testing.T) { testConcurrentMixedSizes(t, connect) })
+		t.Run(name+"/error identity", func(t *testing.T) { testErrorIdentity(t, connect) })
+		t.Run(name+"/canceled is not refused", func(t *testing.T) { testCanceledIsNotRefused(t, connect) })
 	}
 }
 
-func testAllRequests(t *testing.T, reach way) {
-	c, to := reach(t, &echo{})
+func testAllRequests(t *testing.T, connect connectFunc) {
+	c, to := connect(t, &echo{})
 	ctx := t.Context()
 	reply, err := c.Put(ctx, to, &core.PutRequest{Key: []byte("k"), Op: distrib.OpID{1}, HintFor: 4, Sync: core.SyncNow,
 		Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}})
 	require.NoError(t, err)
 	require.Equal(t, &core.PutReply{Siblings: 3, Sibling: distrib.Sibling{Dot: dot(5), Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}}}, reply)
-	require.NoError(t, c.Merge(ctx, to, &core.MergeRequest{Key: []byte("k"), Record: reply2record(reply)}))
+	require.NoError(t, c.Merge(ctx, to, &core.MergeRequest{Key: []byte("k"), Record: recordOf(reply)}))
 	read, err := c.Read(ctx, to, &core.ReadRequest{Key: []byte("k")})
 	require.NoError(t, err)
 	require.Equal(t, []byte("k"), read.Record[0].Value.Data)
 	read, err = c.Read(ctx, to, &core.ReadRequest{Key: []byte("k"), Digest: true})
 	require.NoError(t, err)
 	require.Equal(t, []vclock.Dot{dot(1), dot(2)}, read.Dots)
-	parts, err := c.RangeHashes(ctx, to, &core.RangeHashesRequest{First: 1, Last: 9, Count: 4})
+	hashes, err := c.RangeHashes(ctx, to, &core.RangeHashesRequest{First: 1, Last: 9, Count: 4})
 	require.NoError(t, err)
-	require.Equal(t, []core.RangeHash{{First: 1, Last: 9, Keys: 4, Bytes: 1 << 40, Hash: 7}}, parts)
+	require.Equal(t, []core.RangeHash{{First: 1, Last: 9, Keys: 4, Bytes: 1 << 40, Hash: 7}}, hashes)
 	for _, records := range []bool{false, true} {
 		q := &core.KeysRequest{First: 3, Last: 9, Limit: 4, Records: records, Registers: !records, Bytes: 100_000}
 		want, err := (&echo{}).Keys(ctx, q)
@@ -61,10 +62,10 @@ func testAllRequests(t *testing.T, reach way) {
 	}
 }
 
-func reply2record(r *core.PutReply) core.Record { return core.Record{r.Sibling} }
+func recordOf(r *core.PutReply) core.Record { return core.Record{r.Sibling} }
 
-func testMixedSizesAtOnce(t *testing.T, reach way) {
-	c, to := reach(t, &echo{})
+func testConcurrentMixedSizes(t *testing.T, connect connectFunc) {
+	c, to := connect(t, &echo{})
 	var all sync.WaitGroup
 	for i := range 200 {
 		all.Go(func() {
@@ -75,28 +76,28 @@ func testMixedSizesAtOnce(t *testing.T, reach way) {
 			key := bytes.Repeat([]byte{byte(i)}, size+1)
 			r, err := c.Read(t.Context(), to, &core.ReadRequest{Key: key})
 			if err != nil || !bytes.Equal(r.Record[0].Value.Data, key) {
-				t.Errorf("read of %d bytes: %v, or other bytes", size, err)
+				t.Errorf("read of %d bytes failed or returned the wrong data: %v", size, err)
 			}
 		})
 	}
 	all.Wait()
 }
 
-func testErrorsKeepWhatTheyAre(t *testing.T, reach way) {
+func testErrorIdentity(t *testing.T, connect connectFunc) {
 	errs := map[string]error{
 		"plain":    errors.New("boom"),
 		"siblings": fmt.Errorf("put: %w", core.ErrTooManySiblings),
 		"refused":  fmt.Errorf("not mine: %w", core.ErrRefused),
 		"overload": &core.OverloadedError{Detail: "4 of 4", RetryAfter: 70 * time.Millisecond},
 	}
-	c, to := reach(t, &echo{func(_ context.Context, key []byte) error { return errs[string(key)] }})
+	c, to := connect(t, &echo{func(_ context.Context, key []byte) error { return errs[string(key)] }})
 	for key, want := range errs {
 		_, put := c.Put(t.Context(), to, &core.PutRequest{Key: []byte(key)})
 		_, read := c.Read(t.Context(), to, &core.ReadRequest{Key: []byte(key)})
 		for _, err := range []error{put, read, c.Merge(t.Context(), to, &core.MergeRequest{Key: []byte(key)})} {
 			require.ErrorContains(t, err, want.Error())
-			for _, known := range known {
-				require.Equal(t, errors.Is(want, known), errors.Is(err, known), "%s is %v", key, known)
+			for _, known := range wireErrors {
+				require.Equal(t, errors.Is(want, known), errors.Is(err, known), "errors.Is(%s, %v)", key, known)
 			}
 			if key == "overload" {
 				var o *core.OverloadedError
@@ -107,10 +108,10 @@ func testErrorsKeepWhatTheyAre(t *testing.T, reach way) {
 	}
 }
 
-func testGivenUpIsNotRefused(t *testing.T, reach way) {
+func testCanceledIsNotRefused(t *testing.T, connect connectFunc) {
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
-	c, to := reach(t, &echo{func(there context.Context, _ []byte) error {
+	c, to := connect(t, &echo{func(there context.Context, _ []byte) error {
 		giveUp()
 		<-there.Done()
 		return there.Err()

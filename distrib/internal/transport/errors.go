@@ -10,37 +10,37 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// known are the variables of which an error keeps, on its way between nodes, what errors.Is says. The place of one
-// is its bit in a failure: new ones go to the end.
-var known = []error{
+// wireErrors lists the sentinel errors that errors.Is still matches after an error has crossed the
+// network. The index of an error is its bit in a failure frame, so new errors must be appended.
+var wireErrors = []error{
 	core.ErrRefused, core.ErrOverloaded, core.ErrNotFound, core.ErrTooManySiblings,
 	context.DeadlineExceeded, context.Canceled, core.ErrLinearizable,
 }
 
-// remoteError is an error that another node answered with.
+// remoteError is an error returned by another node.
 type remoteError struct {
 	Node    string
 	Message string
-	// RetryAfter is when to try again, where the node is overloaded.
+	// RetryAfter is the suggested retry delay if the node is overloaded.
 	RetryAfter time.Duration
 
-	known uint64
+	mask uint64
 }
 
 // Error implements error.
 func (e *remoteError) Error() string { return fmt.Sprintf("node %s: %s", e.Node, e.Message) }
 
-// Is reports whether the error was one of the table when the node answered.
+// Is reports whether target is in wireErrors and matched the original error on the remote node.
 func (e *remoteError) Is(target error) bool {
-	for i, err := range known {
+	for i, err := range wireErrors {
 		if err == target {
-			return e.known>>i&1 != 0
+			return e.mask>>i&1 != 0
 		}
 	}
 	return false
 }
 
-// As makes an overload of another node look like one of this.
+// As lets errors.As extract a core.OverloadedError from a remote overload error.
 func (e *remoteError) As(target any) bool {
 	o, ok := target.(**core.OverloadedError)
 	if !ok || !e.Is(core.ErrOverloaded) {
@@ -50,7 +50,7 @@ func (e *remoteError) As(target any) bool {
 	return true
 }
 
-// failure is an error as the body of a frame.
+// failure encodes an error as the body of a failure frame.
 type failure struct{ error }
 
 const maxMessageBytes = 4 << 10
@@ -60,11 +60,11 @@ func (f failure) message() string {
 	return s[:min(len(s), maxMessageBytes)]
 }
 
-func (f failure) size() int { return bodyRoom + len(f.message()) }
+func (f failure) size() int { return bodyOverhead + len(f.message()) }
 
 func (f failure) append(dst []byte) []byte {
 	bits := uint64(0)
-	for i, err := range known {
+	for i, err := range wireErrors {
 		if errors.Is(f.error, err) {
 			bits |= 1 << i
 		}
@@ -72,18 +72,18 @@ func (f failure) append(dst []byte) []byte {
 	return append(binary.AppendUvarint(dst, bits), f.message()...)
 }
 
-// retry is the arg of the failure's frame.
-func (f failure) retry() uint64 {
+// retryAfterMillis returns the arg field of the failure frame.
+func (f failure) retryAfterMillis() uint64 {
 	if o := (*core.OverloadedError)(nil); errors.As(f.error, &o) {
 		return uint64(max(o.RetryAfter, 0).Milliseconds())
 	}
 	return 0
 }
 
-// decodeFailure reads the failure that the node of that name answered with.
+// decodeFailure decodes a failure frame that came from the named node.
 func decodeFailure(f frame, node string) error {
 	d := newDecoder(f.body)
-	e := &remoteError{Node: node, known: d.Uvarint(), RetryAfter: time.Duration(min(f.arg, 1<<31)) * time.Millisecond}
+	e := &remoteError{Node: node, mask: d.Uvarint(), RetryAfter: time.Duration(min(f.arg, 1<<31)) * time.Millisecond}
 	e.Message = string(d.Take(len(d.Rest)))
 	if err := d.end("failure"); err != nil {
 		return err

@@ -9,51 +9,53 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// Faults are what a demonstration or a test does to the network of a node. The zero value does nothing.
+// Faults injects network faults into one node, for tests and the demo. The zero value and a nil
+// pointer inject none.
 //
-// What is cut is lost without a word, as in a network: a request waits until its context ends. Connections stand.
-type Faults struct{ now atomic.Pointer[faults] }
+// Messages are dropped silently, as in a real partition: connections stay open, and a request waits
+// until its context is done.
+type Faults struct{ config atomic.Pointer[faultConfig] }
 
-type faults struct {
-	cutTo, cutFrom []string
-	slow           time.Duration
+type faultConfig struct {
+	dropTo, dropFrom []string
+	delay            time.Duration
 }
 
-// Set replaces all faults: nothing goes to the nodes of cutTo, nothing is taken from those of cutFrom, and each
-// request of another node waits for slow.
-func (f *Faults) Set(cutTo, cutFrom []string, slow time.Duration) {
-	if len(cutTo) == 0 && len(cutFrom) == 0 && slow <= 0 {
-		f.now.Store(nil)
+// Set replaces the current faults. Messages to the nodes in dropTo and from the nodes in dropFrom
+// are dropped, and every incoming request is delayed by delay.
+func (f *Faults) Set(dropTo, dropFrom []string, delay time.Duration) {
+	if len(dropTo) == 0 && len(dropFrom) == 0 && delay <= 0 {
+		f.config.Store(nil)
 		return
 	}
-	f.now.Store(&faults{slices.Clone(cutTo), slices.Clone(cutFrom), slow})
+	f.config.Store(&faultConfig{slices.Clone(dropTo), slices.Clone(dropFrom), delay})
 }
 
-// DropsTo reports whether what goes to the node of that name is lost.
+// DropsTo reports whether messages to the named node are dropped.
 func (f *Faults) DropsTo(name string) bool {
 	if f == nil {
 		return false
 	}
-	now := f.now.Load()
-	return now != nil && slices.Contains(now.cutTo, name)
+	cfg := f.config.Load()
+	return cfg != nil && slices.Contains(cfg.dropTo, name)
 }
 
-// DropsFrom reports whether what comes from the node of that name is lost.
+// DropsFrom reports whether messages from the named node are dropped.
 func (f *Faults) DropsFrom(name string) bool {
 	if f == nil {
 		return false
 	}
-	now := f.now.Load()
-	return now != nil && slices.Contains(now.cutFrom, name)
+	cfg := f.config.Load()
+	return cfg != nil && slices.Contains(cfg.dropFrom, name)
 }
 
-// Delay is how long each request of another node waits.
+// Delay returns the delay that is added to every incoming request.
 func (f *Faults) Delay() time.Duration {
 	if f == nil {
 		return 0
 	}
-	if now := f.now.Load(); now != nil {
-		return now.slow
+	if cfg := f.config.Load(); cfg != nil {
+		return cfg.delay
 	}
 	return 0
 }

@@ -7,53 +7,53 @@ import (
 	"fmt"
 )
 
-// kind is the first byte of a frame.
+// kind is the type of a frame. The values are part of the wire format.
 type kind byte
 
 const (
 	kindPut kind = iota + 1
 	kindMerge
 	kindRead
-	kindParts
+	kindRangeHashes
 	kindKeys
 	kindStep
 	kindOperate
 	kindLearn
 
-	kindAnswer kind = iota + 8
+	kindReply kind = iota + 8
 	kindFailure
 
 	kindPing kind = iota + 22
 	kindPong
-	kindPiece
+	kindChunk
 )
 
-func (k kind) request() bool { return k >= kindPut && k <= kindLearn }
+func (k kind) isRequest() bool { return k >= kindPut && k <= kindLearn }
 
 const (
-	lengthBytes = 4
-	frameRoom   = lengthBytes + 1 + 2*binary.MaxVarintLen64
+	lengthBytes    = 4
+	maxFrameHeader = lengthBytes + 1 + 2*binary.MaxVarintLen64
 )
 
-// frame is one message of one node to another.
+// frame is one request, reply or control message.
 type frame struct {
-	kind kind
-	lent bool // body is a part of the message that has brought it
-	id   uint64
-	arg  uint64
-	body []byte
+	kind     kind
+	borrowed bool // body aliases the buffer of the incoming Batch
+	id       uint64
+	arg      uint64
+	body     []byte
 }
 
-// owned is f with a body that may be kept.
+// owned returns f with a body that the caller may retain.
 func (f frame) owned() frame {
-	if f.lent {
-		f.body, f.lent = bytes.Clone(f.body), false
+	if f.borrowed {
+		f.body, f.borrowed = bytes.Clone(f.body), false
 	}
 	return f
 }
 
-// beginFrame appends the start of a frame, whose body is to be appended, and then endFrame called with what was the
-// length of dst.
+// beginFrame appends a frame header with a placeholder length. The caller must append the body, and
+// then call endFrame with the original length of dst.
 func beginFrame(dst []byte, k kind, id, arg uint64) []byte {
 	dst = append(dst, 0, 0, 0, 0, byte(k))
 	return binary.AppendUvarint(binary.AppendUvarint(dst, id), arg)
@@ -63,22 +63,22 @@ func endFrame(dst []byte, start int) {
 	binary.BigEndian.PutUint32(dst[start:], uint32(len(dst)-start-lengthBytes))
 }
 
-// appendPieceHead appends what stands before the n bytes of a piece of a frame of total bytes.
-func appendPieceHead(dst []byte, total, n int) []byte {
+// appendChunkHeader appends the header for an n-byte chunk of a frame whose whole length is total.
+func appendChunkHeader(dst []byte, total, n int) []byte {
 	start := len(dst)
-	dst = beginFrame(dst, kindPiece, 0, uint64(total))
+	dst = beginFrame(dst, kindChunk, 0, uint64(total))
 	binary.BigEndian.PutUint32(dst[start:], uint32(len(dst)-start-lengthBytes+n))
 	return dst
 }
 
-// nextFrame returns the first frame of b and what stands behind it. The body aliases b.
+// nextFrame decodes the first frame of b and returns the remaining bytes. The body aliases b.
 func nextFrame(b []byte) (f frame, rest []byte, err error) {
 	if len(b) < lengthBytes {
-		return frame{}, nil, fmt.Errorf("frame: %d bytes, want %d of a length", len(b), lengthBytes)
+		return frame{}, nil, fmt.Errorf("truncated frame: got %d bytes, need %d for the length", len(b), lengthBytes)
 	}
 	n := int(binary.BigEndian.Uint32(b))
 	if b = b[lengthBytes:]; n > len(b) || n < 3 {
-		return frame{}, nil, fmt.Errorf("frame: length of %d, %d bytes are there", n, len(b))
+		return frame{}, nil, fmt.Errorf("invalid frame length %d with %d bytes available", n, len(b))
 	}
 	f.kind = kind(b[0])
 	d := newDecoder(b[1:n:n])
@@ -90,42 +90,43 @@ func nextFrame(b []byte) (f frame, rest []byte, err error) {
 	return f, b[n:], nil
 }
 
-// assembly puts the pieces of a frame together. One sender sends the pieces of one frame after those of another.
-type assembly struct {
+// reassembler rebuilds a frame from its chunks. A sender never interleaves the chunks of different
+// frames.
+type reassembler struct {
 	total int
 	got   []byte
 }
 
-// add takes the next piece. whole is the frame, after its last one.
-func (a *assembly) add(f frame) (whole []byte, err error) {
-	const ahead = 16 << 20 // reserved before the bytes are there
+// add appends the next chunk. It returns the complete frame after the last chunk, and nil before.
+func (a *reassembler) add(f frame) (whole []byte, err error) {
+	const maxPrealloc = 16 << 20 // limits the memory allocated on the peer's word alone
 	if a.total == 0 {
 		if f.arg == 0 || f.arg > maxFrameBytes {
-			return nil, fmt.Errorf("piece of a frame of %d bytes, the limit is %d", f.arg, maxFrameBytes)
+			return nil, fmt.Errorf("chunked frame has %d bytes, want 1 to %d", f.arg, maxFrameBytes)
 		}
 		a.total = int(f.arg)
-		a.got = make([]byte, 0, min(a.total, ahead))
+		a.got = make([]byte, 0, min(a.total, maxPrealloc))
 	}
 	if f.arg != uint64(a.total) || len(f.body) == 0 || len(f.body) > a.total-len(a.got) {
-		return nil, fmt.Errorf("piece of %d bytes of a frame of %d, %d bytes of one of %d are there", len(f.body), f.arg, len(a.got), a.total)
+		return nil, fmt.Errorf("unexpected chunk of %d bytes for a frame of %d bytes; received %d of %d bytes so far", len(f.body), f.arg, len(a.got), a.total)
 	}
 	if a.got = append(a.got, f.body...); len(a.got) < a.total {
 		return nil, nil
 	}
 	whole = a.got
-	*a = assembly{}
+	*a = reassembler{}
 	return whole, nil
 }
 
-// eachFrame calls visit with every frame of b, pieces put together.
-func eachFrame(b []byte, a *assembly, visit func(frame) error) error {
+// eachFrame calls visit for every frame in b, reassembling chunked frames with a.
+func eachFrame(b []byte, a *reassembler, visit func(frame) error) error {
 	for len(b) > 0 {
 		f, rest, err := nextFrame(b)
 		if err != nil {
 			return err
 		}
-		f.lent = true
-		if f.kind == kindPiece {
+		f.borrowed = true
+		if f.kind == kindChunk {
 			whole, err := a.add(f)
 			if err != nil {
 				return err
@@ -134,12 +135,12 @@ func eachFrame(b []byte, a *assembly, visit func(frame) error) error {
 				if f, whole, err = nextFrame(whole); err != nil {
 					return err
 				}
-				if len(whole) > 0 || f.kind == kindPiece {
-					return errors.New("frame: pieces make more than one frame, or pieces again")
+				if len(whole) > 0 || f.kind == kindChunk {
+					return errors.New("invalid chunked frame: it contains trailing bytes or a nested chunk")
 				}
 			}
 		}
-		if f.kind != kindPiece {
+		if f.kind != kindChunk {
 			if err := visit(f); err != nil {
 				return err
 			}

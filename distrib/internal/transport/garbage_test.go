@@ -14,10 +14,10 @@ func TestGarbageEndsTheStream(t *testing.T) {
 	require.NoError(t, err)
 	l, err := p.client.link(t.Context(), 2)
 	require.NoError(t, err)
-	_, err = l.sender.queue(kindPong+50, 1, 0, noAnswer{})
+	_, err = l.sender.queue(kindPong+50, 1, 0, emptyBody{})
 	require.NoError(t, err)
-	<-l.ended
+	<-l.closed
 	require.Equal(t, codes.InvalidArgument, status.Code(l.broken))
-	_, err = p.put(t.Context(), "k", "v") // on a new one
+	_, err = p.put(t.Context(), "k", "v") // opens a new stream
 	require.NoError(t, err)
 }

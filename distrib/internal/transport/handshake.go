@@ -7,25 +7,27 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// The metadata with which a stream begins.
+// The gRPC metadata keys that both sides send when a stream opens. The strings are part of the wire
+// format.
 const (
-	keyProtocol = "cambium-protocol"
-	keyCluster  = "cambium-cluster"
-	keyNode     = "cambium-node"
-	keyName     = "cambium-name"
-	keyRun      = "cambium-run"
-	keyTo       = "cambium-to" // the node that is meant
+	keyProtocol    = "cambium-protocol"
+	keyCluster     = "cambium-cluster"
+	keyNode        = "cambium-node"
+	keyName        = "cambium-name"
+	keyIncarnation = "cambium-run"
+	keyTo          = "cambium-to" // ID of the intended recipient
 )
 
 func (i Identity) metadata(to uint64) metadata.MD {
 	return metadata.Pairs(
 		keyProtocol, strconv.Itoa(Protocol), keyCluster, i.ClusterID,
-		keyNode, strconv.FormatUint(i.Node, 10), keyName, i.Name, keyRun, strconv.FormatUint(i.Incarnation, 10), keyTo, strconv.FormatUint(to, 10),
+		keyNode, strconv.FormatUint(i.Node, 10), keyName, i.Name, keyIncarnation, strconv.FormatUint(i.Incarnation, 10), keyTo, strconv.FormatUint(to, 10),
 	)
 }
 
-// check returns who the caller is, or why it must not call.
-func (i Identity) check(md metadata.MD) (from Identity, err error) {
+// checkPeer validates a caller's handshake against this node's identity i, and returns the caller's
+// identity.
+func (i Identity) checkPeer(md metadata.MD) (from Identity, err error) {
 	get := func(key string) string {
 		if v := md.Get(key); len(v) == 1 {
 			return v[0]
@@ -33,20 +35,20 @@ func (i Identity) check(md metadata.MD) (from Identity, err error) {
 		return ""
 	}
 	if p := get(keyProtocol); p != strconv.Itoa(Protocol) {
-		return from, fmt.Errorf("node %q speaks protocol %q, this node %d: give both the same version", get(keyName), p, Protocol)
+		return from, fmt.Errorf("node %q uses peer protocol %q, but this node uses %d; run the same version on both", get(keyName), p, Protocol)
 	}
 	if c := get(keyCluster); c != i.ClusterID {
-		return from, fmt.Errorf("node %q is of cluster %q, this node of %q: one of them was given an address of the other's cluster", get(keyName), c, i.ClusterID)
+		return from, fmt.Errorf("node %q belongs to cluster %q, but this node belongs to %q; one of them was given an address in the other cluster", get(keyName), c, i.ClusterID)
 	}
 	if to := get(keyTo); to != strconv.FormatUint(i.Node, 10) {
-		return from, fmt.Errorf("node %q wants node %s, this is node %d (%s): the other has moved, or this one took its address", get(keyName), to, i.Node, i.Name)
+		return from, fmt.Errorf("node %q tried to reach node %s, but this is node %d (%s); that node has moved, or this node took over its address", get(keyName), to, i.Node, i.Name)
 	}
 	from = Identity{ClusterID: i.ClusterID, Name: get(keyName)}
 	if from.Node, err = strconv.ParseUint(get(keyNode), 10, 64); err != nil || from.Node == 0 {
-		return from, fmt.Errorf("node %q has the number %q, want one above 0", from.Name, get(keyNode))
+		return from, fmt.Errorf("node %q sent the invalid node ID %q, want a positive integer", from.Name, get(keyNode))
 	}
-	if from.Incarnation, err = strconv.ParseUint(get(keyRun), 10, 64); err != nil {
-		return from, fmt.Errorf("node %q has started %q times, want a number", from.Name, get(keyRun))
+	if from.Incarnation, err = strconv.ParseUint(get(keyIncarnation), 10, 64); err != nil {
+		return from, fmt.Errorf("node %q sent the invalid incarnation %q, want an integer", from.Name, get(keyIncarnation))
 	}
 	return from, nil
 }

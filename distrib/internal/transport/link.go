@@ -19,39 +19,41 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 )
 
-// link is an open stream to another node, and the calls that wait for its answers.
+// link is the client side of an open stream to a node, with the calls that await replies on it.
 type link struct {
-	to     uint64
-	name   string
-	client *Client
-	conn   *grpc.ClientConn
-	stream grpc.ClientStream
-	cancel context.CancelFunc
-	sender *sender
-	heard  atomic.Int64 // milliseconds since the link was opened, when something last came
-	opened time.Time
-	ended  chan struct{}
-	ending sync.Once
+	to           uint64
+	name         string
+	client       *Client
+	conn         *grpc.ClientConn
+	stream       grpc.ClientStream
+	cancel       context.CancelFunc
+	sender       *sender
+	lastReceived atomic.Int64 // time of the last message, in milliseconds since opened
+	opened       time.Time
+	closed       chan struct{}
+	closeOnce    sync.Once
 
-	mu      sync.Mutex // guards what follows
-	last    uint64     // id
-	waiting map[uint64]*waiter
+	mu      sync.Mutex // guards the fields below
+	lastID  uint64
+	pending map[uint64]*pendingCall
 	broken  error
 }
 
-// waiter waits for the answer to a request.
-type waiter struct {
-	done     func(body []byte, err error) // called once, by who takes it out of waiting
-	deadline time.Time                    // zero: who waits sees to that
+// pendingCall is a request that awaits its reply.
+type pendingCall struct {
+	// Called once, by the goroutine that removes the call from link.pending.
+	done     func(body []byte, err error)
+	deadline time.Time // zero if the caller enforces its own deadline
 
-	// Guarded by the link's mutex. The link may break before the request's place in the queue is noted here: then
-	// start calls done.
-	placed, left bool
-	place        ticket
+	// These fields are guarded by link.mu. The link can break before start has recorded the ticket
+	// and set queued. In that case close sets orphaned, and start calls done.
+	queued, orphaned bool
+	ticket           ticket
 }
 
-// open dials addr and shakes hands. Its errors are ErrRefused: no request has been sent.
-func (c *Client) open(to uint64, name, addr string) (*link, error) {
+// connect dials addr and performs the handshake. Its errors match core.ErrRefused, because no
+// request has been sent.
+func (c *Client) connect(to uint64, name, addr string) (*link, error) {
 	refused := func(err error) error {
 		if s, ok := status.FromError(err); ok {
 			text := s.Message()
@@ -68,111 +70,113 @@ func (c *Client) open(to uint64, name, addr string) (*link, error) {
 		return nil, refused(err)
 	}
 	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(c.ctx, c.opts.Self().metadata(to)))
-	timer := time.AfterFunc(openMax, cancel)
+	timer := time.AfterFunc(connectTimeout, cancel)
 	stream, err := conn.NewStream(ctx, &peer.Peer_ServiceDesc.Streams[0], peer.Peer_Exchange_FullMethodName, grpc.CallContentSubtype(codecName))
 	if err == nil {
 		var md metadata.MD
-		if md, err = stream.Header(); err == nil && len(md.Get(keyNode)) == 0 { // refused: the status says why
+		// Rejected; RecvMsg returns the reason.
+		if md, err = stream.Header(); err == nil && len(md.Get(keyNode)) == 0 {
 			if err = stream.RecvMsg(&inBatch{}); err == nil || err == io.EOF {
-				err = errors.New("it is no node of a cluster")
+				err = errors.New("the server is not a Cambium node")
 			}
 		}
 	}
 	if !timer.Stop() && err == nil {
-		err = fmt.Errorf("no answer for %s", openMax)
+		err = fmt.Errorf("no response within %s", connectTimeout)
 	}
 	if err != nil {
 		cancel()
-		_ = conn.Close() // nothing is under way on it
+		_ = conn.Close() // the connection carries no calls
 		return nil, refused(err)
 	}
 	l := &link{to: to, name: name, client: c, conn: conn, stream: stream, cancel: cancel, opened: time.Now(),
-		ended: make(chan struct{}), waiting: map[uint64]*waiter{}}
+		closed: make(chan struct{}), pending: map[uint64]*pendingCall{}}
 	l.sender = newSender(func(b *outBatch) error { return stream.SendMsg(b) }, c.opts.Epoch)
-	c.running.Go(func() { l.end(l.sender.run()) })
-	c.running.Go(func() { l.end(l.receive()) })
-	c.running.Go(l.ping)
+	c.running.Go(func() { l.close(l.sender.run()) })
+	c.running.Go(func() { l.close(l.receive()) })
+	c.running.Go(l.keepalive)
 	return l, nil
 }
 
-// end breaks the link: those that wait learn of it.
-func (l *link) end(err error) {
-	l.ending.Do(func() {
+// close shuts the link down with err and fails all pending calls.
+func (l *link) close(err error) {
+	l.closeOnce.Do(func() {
 		if err == io.EOF {
-			err = errors.New("the node ended the stream")
+			err = errors.New("the node closed the stream")
 		}
-		l.sender.close(err) // from here on nothing more is given to the stream
+		l.sender.close(err) // nothing is written to the stream after this
 		l.mu.Lock()
 		l.broken = err
-		var lost []*waiter
-		for id, w := range l.waiting {
-			if w.left = !w.placed; w.placed {
+		var lost []*pendingCall
+		for id, w := range l.pending {
+			if w.orphaned = !w.queued; w.queued {
 				lost = append(lost, w)
 			}
-			delete(l.waiting, id)
+			delete(l.pending, id)
 		}
 		l.mu.Unlock()
-		close(l.ended)
+		close(l.closed)
 		l.cancel()
-		_ = l.conn.Close() // the stream is gone already
+		_ = l.conn.Close() // the stream is already canceled
 		for _, w := range lost {
-			w.done(nil, l.lost(w))
+			w.done(nil, l.brokenError(w))
 		}
 	})
 }
 
-// lost says what a broken link means for a request.
-func (l *link) lost(w *waiter) error {
-	if l.sender.wasTaken(w.place) {
-		return fmt.Errorf("node %s: it may have been carried out: %w", l.name, l.broken)
+// brokenError returns the error for a call on a broken link. The error matches core.ErrRefused only
+// if the request was never written to the stream.
+func (l *link) brokenError(w *pendingCall) error {
+	if l.sender.wasTaken(w.ticket) {
+		return fmt.Errorf("node %s: the request may have been executed: %w", l.name, l.broken)
 	}
 	return fmt.Errorf("node %s: %w: %w", l.name, l.broken, core.ErrUnreachable)
 }
 
 func (l *link) alive() bool {
 	select {
-	case <-l.ended:
+	case <-l.closed:
 		return false
 	default:
 		return true
 	}
 }
 
-// receive hands answers to those that wait, until the stream ends.
+// receive delivers replies to pending calls until the stream ends.
 func (l *link) receive() error {
-	var pieces assembly
-	epochs := epochWatch{saw: l.client.opts.OnPeerEpoch}
+	var chunks reassembler
+	epochs := epochWatch{notify: l.client.opts.OnPeerEpoch}
 	for {
 		var in inBatch
 		if err := l.stream.RecvMsg(&in); err != nil {
 			return err
 		}
-		l.heard.Store(time.Since(l.opened).Milliseconds())
-		deaf := l.client.opts.Faults.DropsFrom(l.name)
-		err := eachFrame(in.frames, &pieces, func(f frame) error {
+		l.lastReceived.Store(time.Since(l.opened).Milliseconds())
+		drop := l.client.opts.Faults.DropsFrom(l.name)
+		err := eachFrame(in.frames, &chunks, func(f frame) error {
 			switch f.kind {
 			case kindPong:
-			case kindAnswer, kindFailure:
-				if !deaf {
-					l.hand(f.owned())
+			case kindReply, kindFailure:
+				if !drop {
+					l.deliver(f.owned())
 				}
 			default:
-				return fmt.Errorf("frame of kind %d, want an answer", f.kind)
+				return fmt.Errorf("unexpected frame kind %d, want a reply", f.kind)
 			}
 			return nil
 		})
-		in.memory.Free()
+		in.buf.Free()
 		if err != nil {
 			return err
 		}
-		if !deaf {
-			epochs.see(in.epoch)
+		if !drop {
+			epochs.observe(in.epoch)
 		}
 	}
 }
 
-// hand gives an answer to who waits for it, if anybody still does.
-func (l *link) hand(f frame) {
+// deliver completes the pending call for a reply, unless the call has already ended.
+func (l *link) deliver(f frame) {
 	w := l.take(f.id)
 	switch {
 	case w == nil:
@@ -183,103 +187,106 @@ func (l *link) hand(f frame) {
 	}
 }
 
-// take removes who waits for an answer.
-func (l *link) take(id uint64) *waiter {
+// take removes and returns a pending call, or returns nil if there is none with that ID.
+func (l *link) take(id uint64) *pendingCall {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	w := l.waiting[id]
-	delete(l.waiting, id)
+	w := l.pending[id]
+	delete(l.pending, id)
 	return w
 }
 
-// expire ends requests whose deadline has passed.
+// expire fails the pending calls whose deadline has passed.
 func (l *link) expire(now time.Time) {
-	var late []*waiter
+	var late []*pendingCall
 	l.mu.Lock()
-	for id, w := range l.waiting {
-		if w.placed && !w.deadline.IsZero() && now.After(w.deadline) {
+	for id, w := range l.pending {
+		if w.queued && !w.deadline.IsZero() && now.After(w.deadline) {
 			late = append(late, w)
-			delete(l.waiting, id)
+			delete(l.pending, id)
 		}
 	}
 	l.mu.Unlock()
 	for _, w := range late {
-		w.done(nil, fmt.Errorf("node %s: it may have been carried out: %w", l.name, context.DeadlineExceeded))
+		w.done(nil, fmt.Errorf("node %s: the request may have been executed: %w", l.name, context.DeadlineExceeded))
 	}
 }
 
-// ping gives the link up when nothing has come for too long.
-func (l *link) ping() {
-	tick := time.NewTicker(pingEvery)
+// keepalive periodically sends a ping and expires calls. It closes the link if nothing has arrived
+// for idleTimeout.
+func (l *link) keepalive() {
+	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()
 	for {
 		select {
-		case <-l.ended:
+		case <-l.closed:
 			return
 		case <-tick.C:
 		}
-		if silent := time.Since(l.opened) - time.Duration(l.heard.Load())*time.Millisecond; silent > silenceMax {
-			l.end(fmt.Errorf("nothing came for %s", silent))
+		if silent := time.Since(l.opened) - time.Duration(l.lastReceived.Load())*time.Millisecond; silent > idleTimeout {
+			l.close(fmt.Errorf("connection timed out: nothing received for %s", silent))
 			return
 		}
 		l.expire(time.Now())
-		_, _ = l.sender.queue(kindPing, 0, 0, noAnswer{}) // a closed sender ends the link by itself
+		// If the sender is closed, the link is closing anyway.
+		_, _ = l.sender.queue(kindPing, 0, 0, emptyBody{})
 	}
 }
 
-// start sends a request. done is called with the answer, not before the place in the queue is known.
-func (l *link) start(deadline time.Time, k kind, o outgoing, done func(body []byte, err error)) (id uint64) {
-	if n := l.sender.queued(); n > queuedMax {
-		done(nil, &core.OverloadedError{Detail: fmt.Sprintf("%d bytes of requests to node %s wait, the limit is %d", n, l.name, queuedMax), RetryAfter: 50 * time.Millisecond})
+// start queues a request and returns its ID. It arranges for done to be called exactly once, with
+// the reply or an error.
+func (l *link) start(deadline time.Time, k kind, o payload, done func(body []byte, err error)) (id uint64) {
+	if n := l.sender.queued(); n > maxSendQueueBytes {
+		done(nil, &core.OverloadedError{Detail: fmt.Sprintf("%d bytes of requests are queued for node %s (limit %d)", n, l.name, maxSendQueueBytes), RetryAfter: 50 * time.Millisecond})
 		return 0
 	}
-	arg, now := uint64(0), time.Since(l.client.began)
+	arg, now := uint64(0), time.Since(l.client.started)
 	if !deadline.IsZero() {
-		arg = uint64(max((deadline.Sub(l.client.began) - now).Microseconds(), 1))
+		arg = uint64(max((deadline.Sub(l.client.started) - now).Microseconds(), 1))
 	}
-	w := &waiter{done: done, deadline: deadline}
+	w := &pendingCall{done: done, deadline: deadline}
 	l.mu.Lock()
 	if l.broken != nil {
 		l.mu.Unlock()
 		done(nil, fmt.Errorf("node %s: %w: %w", l.name, l.broken, core.ErrUnreachable))
 		return 0
 	}
-	l.last = max(l.last+1, uint64(now.Microseconds()))
-	id = l.last
-	l.waiting[id] = w
+	l.lastID = max(l.lastID+1, uint64(now.Microseconds()))
+	id = l.lastID
+	l.pending[id] = w
 	l.mu.Unlock()
-	place, err := l.sender.queue(k, id, arg, o)
+	ticket, err := l.sender.queue(k, id, arg, o)
 	l.mu.Lock()
-	if err != nil && !w.left {
-		w.left = true
-		delete(l.waiting, id)
+	if err != nil && !w.orphaned {
+		w.orphaned = true
+		delete(l.pending, id)
 	}
-	w.placed, w.place = true, place
-	left := w.left
+	w.queued, w.ticket = true, ticket
+	orphaned := w.orphaned
 	l.mu.Unlock()
 	switch {
 	case err != nil:
 		done(nil, fmt.Errorf("node %s: %w: %w", l.name, err, core.ErrUnreachable))
-	case left:
-		done(nil, l.lost(w))
+	case orphaned:
+		done(nil, l.brokenError(w))
 	}
 	return id
 }
 
-// call sends a request and waits for its answer.
-func (l *link) call(ctx context.Context, k kind, o outgoing) ([]byte, error) {
+// call sends a request and waits for its reply.
+func (l *link) call(ctx context.Context, k kind, o payload) ([]byte, error) {
 	type answer struct {
 		body []byte
 		err  error
 	}
-	came := make(chan answer, 1)
+	result := make(chan answer, 1)
 	deadline, _ := ctx.Deadline()
-	id := l.start(deadline, k, o, func(body []byte, err error) { came <- answer{body, err} })
+	id := l.start(deadline, k, o, func(body []byte, err error) { result <- answer{body, err} })
 	select {
-	case a := <-came:
+	case a := <-result:
 		return a.body, a.err
 	case <-ctx.Done():
 		l.take(id)
-		return nil, fmt.Errorf("node %s: it may have been carried out: %w", l.name, ctx.Err())
+		return nil, fmt.Errorf("node %s: the request may have been executed: %w", l.name, ctx.Err())
 	}
 }

@@ -10,62 +10,68 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// The bodies of requests and answers, without the remaining time that requests begin with. key and data are a
-// length and bytes; seen and record are as packages vclock and distrib encode them; dots are a count and three
-// numbers each.
+// The flag bits, and the layout of request and reply bodies.
 //
-//	put          = flags:1 ‖ sync:1 ‖ for ‖ key ‖ seen ‖ time:8 ‖ expires:8 ‖ [op:16] ‖ data
-//	put answer   = flags:1 ‖ siblings ‖ record of the one sibling
-//	merge        = sync:1 ‖ for ‖ key ‖ record
-//	read         = flags:1 ‖ for ‖ key
-//	read answer  = flags:1 ‖ record or dots
-//	step         = key ‖ request             likewise operate; their answers are bytes
-//	parts        = first:8 ‖ last:8 ‖ parts
-//	parts answer = count ‖ (first:8 ‖ last:8 ‖ keys ‖ bytes ‖ sum:8)..
+// A field written as name:n has n bytes and is big-endian. Other numbers are uvarints. The key,
+// data and register fields are a length followed by bytes. The context and record fields use the
+// encodings of packages vclock and core. The dots field is a count followed by three numbers per
+// dot.
+//
+//	put          = flags:1 ‖ sync:1 ‖ hintFor ‖ key ‖ context ‖ time:8 ‖ expires:8 ‖ [op:16] ‖ data
+//	put reply    = flags:1 ‖ siblings ‖ record with one sibling
+//	merge        = sync:1 ‖ hintFor ‖ key ‖ record
+//	read         = flags:1 ‖ hintFor ‖ key
+//	read reply   = flags:1 ‖ record or dots
+//	step         = key ‖ request
+//	hashes       = first:8 ‖ last:8 ‖ count
+//	hashes reply = count ‖ (first:8 ‖ last:8 ‖ keys ‖ bytes ‖ hash:8)..
 //	keys         = flags:1 ‖ first:8 ‖ last:8 ‖ limit ‖ bytes
-//	keys answer  = count ‖ (key ‖ dots ‖ register ‖ record)..     each with its length, 0: it was not asked for
+//	keys reply   = count ‖ (key ‖ dots ‖ register ‖ length ‖ record)..
+//
+// Operate and learn have the layout of step, and the replies to all three are opaque bytes. In a
+// keys reply, the register and the record have length 0 unless they were requested.
 
 const (
 	flagDeleted = 1 << iota
 	flagOp
 	flagDigest
-	flagPartial
-	flagSameData // the bytes of the value are those of the request
+	flagAllowIncomplete
+	flagSameData // the reply omits the value because it equals the request's
 	flagRecords
 	flagRetried
 	flagLinearizable
 )
 
-// bodyRoom is more than a body takes beside keys, data and clocks.
-const bodyRoom = 128
+// bodyOverhead is an upper bound on the size of a body, excluding keys, data and clocks.
+const bodyOverhead = 128
 
-// outgoing is a body that can be sent.
-type outgoing interface {
-	// size is about how many bytes append will append.
+// payload is the body of an outgoing frame.
+type payload interface {
+	// size estimates the number of bytes that append adds.
 	size() int
 	append(dst []byte) []byte
 }
 
 type (
-	putRequest   core.PutRequest
-	mergeRequest core.MergeRequest
-	readRequest  core.ReadRequest
-	readAnswer   core.ReadReply
-	partsRequest core.RangeHashesRequest
-	partsAnswer  []core.RangeHash
-	keysRequest  core.KeysRequest
-	keysAnswer   []core.KeyDots
-	noAnswer     struct{}
+	putRequest         core.PutRequest
+	mergeRequest       core.MergeRequest
+	readRequest        core.ReadRequest
+	readReply          core.ReadReply
+	rangeHashesRequest core.RangeHashesRequest
+	rangeHashesReply   []core.RangeHash
+	keysRequest        core.KeysRequest
+	keysReply          []core.KeyDots
+	emptyBody          struct{}
 
 	registerRequest struct{ key, body []byte }
-	registerAnswer  []byte
+	registerReply   []byte
 )
 
 func appendBytes(dst, b []byte) []byte {
 	return append(binary.AppendUvarint(dst, uint64(len(b))), b...)
 }
 
-func (r *putRequest) size() int { return bodyRoom + len(r.Key) + len(r.Value.Data) }
+func (r *putRequest) size() int { return bodyOverhead + len(r.Key) + len(r.Value.Data) }
 
 func (r *putRequest) append(dst []byte) []byte {
 	flags := byte(0)
@@ -93,30 +99,31 @@ func (r *putRequest) append(dst []byte) []byte {
 func decodePut(b []byte) (*core.PutRequest, error) {
 	d := newDecoder(b)
 	flags := d.Byte()
-	r := &core.PutRequest{Sync: core.Sync(d.Byte()), HintFor: d.Uvarint(), Key: d.bytes(), Past: d.seen()}
+	r := &core.PutRequest{Sync: core.Sync(d.Byte()), HintFor: d.Uvarint(), Key: d.bytes(), Past: d.context()}
 	r.Value.Time, r.Value.Expires = distrib.Timestamp(d.Uint64()), int64(d.Uint64())
 	if flags&flagOp != 0 {
 		copy(r.Op[:], d.Take(len(r.Op)))
 	}
 	r.Value.Data, r.Value.Deleted, r.Retried = d.bytes(), flags&flagDeleted != 0, flags&flagRetried != 0
 	if r.Value.Deleted && len(r.Value.Data) > 0 {
-		d.Fail("a deleted value has bytes")
+		d.Fail("a delete must not carry a value")
 	}
 	if r.Value.Deleted {
 		r.Value.Data = nil
 	}
-	return r, d.end("put")
+	return r, d.end("put request")
 }
 
-// putAnswer is the answer to a put of data: that is not sent back where the sibling holds just this.
-type putAnswer struct {
+// putReply is the reply to a put whose value was data. The encoding omits the sibling's value if it
+// is that same slice.
+type putReply struct {
 	*core.PutReply
 	data []byte
 }
 
-func (r *putAnswer) size() int { return bodyRoom + len(r.Sibling.Value.Data) }
+func (r *putReply) size() int { return bodyOverhead + len(r.Sibling.Value.Data) }
 
-func (r *putAnswer) append(dst []byte) []byte {
+func (r *putReply) append(dst []byte) []byte {
 	s, flags := r.Sibling, byte(0)
 	if n := len(r.data); n > 0 && len(s.Value.Data) == n && &s.Value.Data[0] == &r.data[0] {
 		flags, s.Value.Data = flagSameData, nil
@@ -125,8 +132,8 @@ func (r *putAnswer) append(dst []byte) []byte {
 	return core.AppendRecord(dst, core.Record{s})
 }
 
-// decodePutAnswer reads the answer to a put of data.
-func decodePutAnswer(b, data []byte) (*core.PutReply, error) {
+// decodePutReply decodes the reply to a put whose value was data.
+func decodePutReply(b, data []byte) (*core.PutReply, error) {
 	d := newDecoder(b)
 	flags := d.Byte()
 	r := &core.PutReply{Siblings: int(d.Uvarint())}
@@ -140,18 +147,18 @@ func decodePutAnswer(b, data []byte) (*core.PutReply, error) {
 			r.Sibling.Value.Data = data
 		}
 	}
-	return r, d.end("answer to a put")
+	return r, d.end("put reply")
 }
 
 func recordSize(r core.Record) int {
-	n := bodyRoom
+	n := bodyOverhead
 	for i := range r {
-		n += bodyRoom + len(r[i].Value.Data)
+		n += bodyOverhead + len(r[i].Value.Data)
 	}
 	return n
 }
 
-func (r *mergeRequest) size() int { return bodyRoom + len(r.Key) + recordSize(r.Record) }
+func (r *mergeRequest) size() int { return bodyOverhead + len(r.Key) + recordSize(r.Record) }
 
 func (r *mergeRequest) append(dst []byte) []byte {
 	dst = binary.AppendUvarint(append(dst, byte(r.Sync)), r.HintFor)
@@ -161,13 +168,13 @@ func (r *mergeRequest) append(dst []byte) []byte {
 func decodeMerge(b []byte) (*core.MergeRequest, error) {
 	d := newDecoder(b)
 	r := &core.MergeRequest{Sync: core.Sync(d.Byte()), HintFor: d.Uvarint(), Key: d.bytes(), Record: d.record()}
-	return r, d.end("merge")
+	return r, d.end("merge request")
 }
 
-func (noAnswer) size() int                { return 0 }
-func (noAnswer) append(dst []byte) []byte { return dst }
+func (emptyBody) size() int                { return 0 }
+func (emptyBody) append(dst []byte) []byte { return dst }
 
-func (r *readRequest) size() int { return bodyRoom + len(r.Key) }
+func (r *readRequest) size() int { return bodyOverhead + len(r.Key) }
 
 func (r *readRequest) append(dst []byte) []byte {
 	flags := byte(0)
@@ -175,7 +182,7 @@ func (r *readRequest) append(dst []byte) []byte {
 		flags |= flagDigest
 	}
 	if r.AllowIncomplete {
-		flags |= flagPartial
+		flags |= flagAllowIncomplete
 	}
 	return appendBytes(binary.AppendUvarint(append(dst, flags), r.HintFor), r.Key)
 }
@@ -183,13 +190,13 @@ func (r *readRequest) append(dst []byte) []byte {
 func decodeRead(b []byte) (*core.ReadRequest, error) {
 	d := newDecoder(b)
 	flags := d.Byte()
-	r := &core.ReadRequest{Digest: flags&flagDigest != 0, AllowIncomplete: flags&flagPartial != 0, HintFor: d.Uvarint(), Key: d.bytes()}
-	return r, d.end("read")
+	r := &core.ReadRequest{Digest: flags&flagDigest != 0, AllowIncomplete: flags&flagAllowIncomplete != 0, HintFor: d.Uvarint(), Key: d.bytes()}
+	return r, d.end("read request")
 }
 
-func (r *readAnswer) size() int { return recordSize(r.Record) + len(r.Dots)*bodyRoom/4 }
+func (r *readReply) size() int { return recordSize(r.Record) + len(r.Dots)*bodyOverhead/4 }
 
-func (r *readAnswer) append(dst []byte) []byte {
+func (r *readReply) append(dst []byte) []byte {
 	flags := byte(0)
 	if r.Linearizable {
 		flags |= flagLinearizable
@@ -200,7 +207,7 @@ func (r *readAnswer) append(dst []byte) []byte {
 	return core.AppendRecord(append(dst, flags), r.Record)
 }
 
-func decodeReadAnswer(b []byte) (*core.ReadReply, error) {
+func decodeReadReply(b []byte) (*core.ReadReply, error) {
 	d, r := newDecoder(b), &core.ReadReply{}
 	flags := d.Byte()
 	if r.Linearizable = flags&flagLinearizable != 0; flags&flagDigest != 0 {
@@ -208,10 +215,10 @@ func decodeReadAnswer(b []byte) (*core.ReadReply, error) {
 	} else {
 		r.Record = d.record()
 	}
-	return r, d.end("answer to a read")
+	return r, d.end("read reply")
 }
 
-func (r registerRequest) size() int { return bodyRoom + len(r.key) + len(r.body) }
+func (r registerRequest) size() int { return bodyOverhead + len(r.key) + len(r.body) }
 
 func (r registerRequest) append(dst []byte) []byte { return append(appendBytes(dst, r.key), r.body...) }
 
@@ -219,33 +226,33 @@ func decodeRegisterRequest(b []byte) (r registerRequest, err error) {
 	d := newDecoder(b)
 	r.key = d.bytes()
 	r.body = d.Take(len(d.Rest))
-	return r, d.end("request to a register")
+	return r, d.end("register request")
 }
 
-func (r registerAnswer) size() int { return len(r) }
+func (r registerReply) size() int { return len(r) }
 
-func (r registerAnswer) append(dst []byte) []byte { return append(dst, r...) }
+func (r registerReply) append(dst []byte) []byte { return append(dst, r...) }
 
-func (r *partsRequest) size() int { return bodyRoom }
+func (r *rangeHashesRequest) size() int { return bodyOverhead }
 
-func (r *partsRequest) append(dst []byte) []byte {
+func (r *rangeHashesRequest) append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, r.First)
 	dst = binary.BigEndian.AppendUint64(dst, r.Last)
 	return binary.AppendUvarint(dst, uint64(r.Count))
 }
 
-func decodeParts(b []byte) (*core.RangeHashesRequest, error) {
+func decodeRangeHashes(b []byte) (*core.RangeHashesRequest, error) {
 	d := newDecoder(b)
 	r := &core.RangeHashesRequest{First: d.Uint64(), Last: d.Uint64(), Count: int(d.Uvarint())}
 	if r.Count < 1 || r.Count > core.MaxRangeHashes {
-		d.Fail(fmt.Sprintf("%d parts, want 1 to %d", r.Count, core.MaxRangeHashes))
+		d.Fail(fmt.Sprintf("requested %d range hashes, want 1 to %d", r.Count, core.MaxRangeHashes))
 	}
-	return r, d.end("parts")
+	return r, d.end("range hashes request")
 }
 
-func (r partsAnswer) size() int { return bodyRoom + len(r)*bodyRoom/2 }
+func (r rangeHashesReply) size() int { return bodyOverhead + len(r)*bodyOverhead/2 }
 
-func (r partsAnswer) append(dst []byte) []byte {
+func (r rangeHashesReply) append(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(r)))
 	for _, p := range r {
 		dst = binary.BigEndian.AppendUint64(dst, p.First)
@@ -257,16 +264,16 @@ func (r partsAnswer) append(dst []byte) []byte {
 	return dst
 }
 
-func decodePartsAnswer(b []byte) ([]core.RangeHash, error) {
+func decodeRangeHashesReply(b []byte) ([]core.RangeHash, error) {
 	d := newDecoder(b)
-	parts := make([]core.RangeHash, d.Count(8+8+1+1+8))
-	for i := range parts {
-		parts[i] = core.RangeHash{First: d.Uint64(), Last: d.Uint64(), Keys: int(d.Uvarint()), Bytes: int64(d.Uvarint()), Hash: d.Uint64()}
+	hashes := make([]core.RangeHash, d.Count(8+8+1+1+8))
+	for i := range hashes {
+		hashes[i] = core.RangeHash{First: d.Uint64(), Last: d.Uint64(), Keys: int(d.Uvarint()), Bytes: int64(d.Uvarint()), Hash: d.Uint64()}
 	}
-	return parts, d.end("answer to parts")
+	return hashes, d.end("range hashes reply")
 }
 
-func (r *keysRequest) size() int { return bodyRoom }
+func (r *keysRequest) size() int { return bodyOverhead }
 
 func (r *keysRequest) append(dst []byte) []byte {
 	flags := byte(0)
@@ -290,15 +297,15 @@ func decodeKeys(b []byte) (*core.KeysRequest, error) {
 	case flags&^(flagRecords|flagLinearizable) != 0:
 		d.Fail("unknown flags")
 	case r.Limit < 0 || r.Bytes < 0:
-		d.Fail("a limit below 0")
+		d.Fail("negative limit")
 	}
-	return r, d.end("keys")
+	return r, d.end("keys request")
 }
 
-func (r keysAnswer) size() int {
-	n := bodyRoom
+func (r keysReply) size() int {
+	n := bodyOverhead
 	for i := range r {
-		n += bodyRoom/4*(1+len(r[i].Dots)) + len(r[i].Key) + len(r[i].Register)
+		n += bodyOverhead/4*(1+len(r[i].Dots)) + len(r[i].Key) + len(r[i].Register)
 		if r[i].Record != nil {
 			n += recordSize(r[i].Record)
 		}
@@ -306,7 +313,7 @@ func (r keysAnswer) size() int {
 	return n
 }
 
-func (r keysAnswer) append(dst []byte) []byte {
+func (r keysReply) append(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(r)))
 	for i := range r {
 		dst = appendBytes(appendDots(appendBytes(dst, r[i].Key), r[i].Dots), r[i].Register)
@@ -320,7 +327,7 @@ func (r keysAnswer) append(dst []byte) []byte {
 	return dst
 }
 
-func decodeKeysAnswer(b []byte) ([]core.KeyDots, error) {
+func decodeKeysReply(b []byte) ([]core.KeyDots, error) {
 	d := newDecoder(b)
 	keys := make([]core.KeyDots, d.Count(4))
 	for i := range keys {
@@ -335,7 +342,7 @@ func decodeKeysAnswer(b []byte) ([]core.KeyDots, error) {
 			}
 		}
 	}
-	return keys, d.end("answer to keys")
+	return keys, d.end("keys reply")
 }
 
 func appendDots(dst []byte, dots []vclock.Dot) []byte {
@@ -348,25 +355,26 @@ func appendDots(dst []byte, dots []vclock.Dot) []byte {
 	return dst
 }
 
-// decoder reads the parts of a body.
+// decoder reads the fields of a body.
 type decoder struct{ decode.Reader }
 
 func newDecoder(b []byte) decoder { return decoder{decode.Reader{Rest: b}} }
 
-// end returns what was wrong with a body of that name, which must have been read whole.
+// end returns the first decoding error, or an error if bytes remain. The name identifies the body
+// in the message.
 func (d *decoder) end(name string) error {
 	if d.Err == nil && len(d.Rest) > 0 {
-		d.Fail(fmt.Sprintf("%d bytes behind the end", len(d.Rest)))
+		d.Fail(fmt.Sprintf("%d trailing bytes", len(d.Rest)))
 	}
 	if d.Err != nil {
-		return fmt.Errorf("%s: %w", name, d.Err)
+		return fmt.Errorf("decode %s: %w", name, d.Err)
 	}
 	return nil
 }
 
 func (d *decoder) bytes() []byte { return d.Take(d.Count(1)) }
 
-func (d *decoder) seen() vclock.CausalContext {
+func (d *decoder) context() vclock.CausalContext {
 	s, rest, err := vclock.DecodeContext(d.Rest)
 	if err != nil {
 		d.Fail(err.Error())
@@ -376,7 +384,7 @@ func (d *decoder) seen() vclock.CausalContext {
 	return s
 }
 
-// record reads what is left.
+// record decodes the rest of the body as a record.
 func (d *decoder) record() core.Record {
 	r, err := core.DecodeRecord(d.Rest)
 	if err != nil {

@@ -11,13 +11,15 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/workers"
 )
 
-// Limits bound what a node takes on for others. Zero values are the defaults.
+// Limits bounds the work that a node accepts from its peers. A zero field selects the default.
 type Limits struct {
-	// Workers is how many requests are carried out at once. Default 256.
+	// Workers is the number of requests that execute concurrently. The default is 256.
 	Workers int
-	// MaxQueued is how many may wait for a worker, and QueuedBytes their bytes. Defaults 4096 and 128 MiB.
+	// MaxQueued and MaxQueuedBytes limit the number and the total size of the requests that wait
+	// for a worker. The defaults are 4096 and 128 MiB.
 	MaxQueued, MaxQueuedBytes int
-	// MaxQueueWait is how long they may wait. While the first waits longer, others are refused. Default 500 ms.
+	// MaxQueueWait limits the queueing delay: new requests are rejected while the oldest queued one
+	// has waited longer. The default is 500 ms.
 	MaxQueueWait time.Duration
 }
 
@@ -33,22 +35,22 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// task is a request that waits for a worker.
+// task is an incoming request that waits for a worker.
 type task struct {
 	frame
-	link   *serverLink
-	epoch  uint64 // of the asker's topology
-	since  time.Time
-	memory mem.Buffer // a reference to what the body is lent from
+	link    *serverLink
+	epoch   uint64 // epoch that the sender attached
+	arrived time.Time
+	buf     mem.Buffer // reference to the buffer that backs the body
 }
 
-// pool is the workers of a node, who take on what its limits allow.
+// pool runs incoming requests on workers, and rejects those that exceed its limits.
 type pool struct {
-	limits  Limits
-	workers *workers.Pool[task]
-	bytes   atomic.Int64  // of what waits
-	refused atomic.Uint64 // tasks that were too much
-	closed  atomic.Bool
+	limits   Limits
+	workers  *workers.Pool[task]
+	bytes    atomic.Int64  // total size of the queued bodies
+	rejected atomic.Uint64 // tasks rejected for overload
+	closed   atomic.Bool
 }
 
 func newPool(limits Limits, do func(task)) *pool {
@@ -60,32 +62,32 @@ func newPool(limits Limits, do func(task)) *pool {
 	return p
 }
 
-// overload says why t is not to be taken on beside what waits, if so.
-func (p *pool) overload(t *task, waiting []task) error {
+// checkLimits returns a core.OverloadedError if t must not join the waiting tasks.
+func (p *pool) checkLimits(t *task, waiting []task) error {
 	n, bytes := len(waiting), p.bytes.Load()
-	what := ""
+	detail := ""
 	switch {
 	case n >= p.limits.MaxQueued:
-		what = fmt.Sprintf("%d requests wait, the limit", n)
+		detail = fmt.Sprintf("%d peer requests are queued, which is the limit", n)
 	case n > 0 && bytes+int64(len(t.body)) > int64(p.limits.MaxQueuedBytes):
-		what = fmt.Sprintf("%d bytes of requests wait, the limit is %d", bytes, p.limits.MaxQueuedBytes)
-	case n > 0 && t.since.Sub(waiting[0].since) > p.limits.MaxQueueWait:
-		what = fmt.Sprintf("a request has waited for %s, the limit is %s", t.since.Sub(waiting[0].since), p.limits.MaxQueueWait)
+		detail = fmt.Sprintf("%d bytes of peer requests are queued (limit %d)", bytes, p.limits.MaxQueuedBytes)
+	case n > 0 && t.arrived.Sub(waiting[0].arrived) > p.limits.MaxQueueWait:
+		detail = fmt.Sprintf("the oldest queued peer request has waited %s (limit %s)", t.arrived.Sub(waiting[0].arrived), p.limits.MaxQueueWait)
 	default:
 		return nil
 	}
-	return &core.OverloadedError{Detail: what, RetryAfter: p.limits.MaxQueueWait / 10}
+	return &core.OverloadedError{Detail: detail, RetryAfter: p.limits.MaxQueueWait / 10}
 }
 
-// submit takes tasks on, or calls refuse with each that it does not.
+// submit queues tasks for the workers, and calls refuse for each one that it rejects.
 func (p *pool) submit(tasks []task, refuse func(task, error)) {
 	p.workers.Submit(tasks, func(t *task, waiting []task) bool {
 		if p.closed.Load() {
-			refuse(*t, fmt.Errorf("it is being stopped: %w", core.ErrRefused))
+			refuse(*t, fmt.Errorf("the node is shutting down: %w", core.ErrRefused))
 			return false
 		}
-		if err := p.overload(t, waiting); err != nil {
-			p.refused.Add(1)
+		if err := p.checkLimits(t, waiting); err != nil {
+			p.rejected.Add(1)
 			refuse(*t, err)
 			return false
 		}
@@ -94,7 +96,7 @@ func (p *pool) submit(tasks []task, refuse func(task, error)) {
 	})
 }
 
-// close refuses what comes, and waits until what was taken on is done.
+// close rejects new tasks and waits for the accepted ones to finish.
 func (p *pool) close() {
 	p.closed.Store(true)
 	p.workers.Close()

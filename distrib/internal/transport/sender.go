@@ -7,29 +7,33 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/gather"
 )
 
-// batchBytes is from where on gathered frames make a message of their own.
+// batchBytes is the size at which a batch of small frames is full, and the next frame starts a new
+// one.
 const batchBytes = 64 << 10
 
-// ticket is the place of a frame in the queue of a sender.
+// ticket identifies the position of a frame in a sender's queues.
 type ticket struct {
 	large bool
-	place uint64
+	seq   uint64
 }
 
-// sender writes frames to a stream. Its one writer takes what has gathered while it sent the last message; frames
-// above pieceBytes wait in a queue of their own, of which a piece goes after each message of small ones.
+// sender writes frames to a stream. A single goroutine, run, sends the frames that accumulated
+// while it was sending the previous message. Frames larger than chunkBytes wait in a separate
+// queue, and their chunks alternate with the batches of small frames.
 type sender struct {
-	send  func(*outBatch) error
-	epoch func() uint64 // as of when a frame is queued: who has sent it may have given up, and released its view, before it goes
+	send func(*outBatch) error
+	// Called when a frame is queued, not when it is sent. By then the caller may have given up and
+	// unpinned its view, and the frame must not pass for one from a newer epoch.
+	epoch func() uint64
 
-	mu     sync.Mutex // guards what follows
-	wake   sync.Cond
-	small  []outBatch
-	large  []outBatch // each piece is a whole frame
-	piece  int        // bytes of large[0] that were sent
-	bytes  int        // in both queues
-	taken  [2]uint64  // messages of small frames, and large frames, that the stream was given, or is being given
-	closed error
+	mu          sync.Mutex // guards the fields below
+	wake        sync.Cond
+	small       []outBatch
+	large       []outBatch // each chunk field holds a whole frame
+	largeOffset int        // bytes of large[0] already sent
+	bytes       int        // total size of both queues
+	taken       [2]uint64  // number of small batches and of large frames handed to the stream
+	closed      error
 }
 
 func newSender(send func(*outBatch) error, epoch func() uint64) *sender {
@@ -38,16 +42,17 @@ func newSender(send func(*outBatch) error, epoch func() uint64) *sender {
 	return s
 }
 
-// queue appends a frame. An error is that with which the sender was closed.
-func (s *sender) queue(k kind, id, arg uint64, o outgoing) (ticket, error) {
-	if size := o.size(); size > pieceBytes { // encoded outside of the lock
-		frame := appendFrame(make([]byte, 0, size+bodyRoom), k, id, arg, o)
+// queue adds a frame to the send queue. If the sender is closed, queue returns the error that
+// closed it.
+func (s *sender) queue(k kind, id, arg uint64, o payload) (ticket, error) {
+	if size := o.size(); size > chunkBytes { // encode outside the lock
+		frame := appendFrame(make([]byte, 0, size+bodyOverhead), k, id, arg, o)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.closed != nil {
 			return ticket{}, s.closed
 		}
-		s.large = append(s.large, outBatch{epoch: s.epoch(), piece: frame, total: len(frame)})
+		s.large = append(s.large, outBatch{epoch: s.epoch(), chunk: frame, total: len(frame)})
 		s.grow(len(frame))
 		return ticket{true, s.taken[1] + uint64(len(s.large))}, nil
 	}
@@ -66,7 +71,7 @@ func (s *sender) queue(k kind, id, arg uint64, o outgoing) (ticket, error) {
 	return ticket{false, s.taken[0] + uint64(len(s.small))}, nil
 }
 
-func appendFrame(dst []byte, k kind, id, arg uint64, o outgoing) []byte {
+func appendFrame(dst []byte, k kind, id, arg uint64, o payload) []byte {
 	start := len(dst)
 	dst = o.append(beginFrame(dst, k, id, arg))
 	endFrame(dst, start)
@@ -80,25 +85,25 @@ func (s *sender) grow(n int) {
 	s.bytes += n
 }
 
-// queued is how many bytes wait.
+// queued returns the number of bytes waiting to be sent.
 func (s *sender) queued() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.bytes
 }
 
-// wasTaken reports whether a frame has reached the stream, or may have.
+// wasTaken reports whether any part of a frame may have been written to the stream.
 func (s *sender) wasTaken(t ticket) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.large {
-		return t.place <= s.taken[1] || t.place == s.taken[1]+1 && s.piece > 0
+		return t.seq <= s.taken[1] || t.seq == s.taken[1]+1 && s.largeOffset > 0
 	}
-	return t.place <= s.taken[0]
+	return t.seq <= s.taken[0]
 }
 
-// run sends until the stream breaks or the sender is closed, and returns why it ended. What was queued before a
-// close with io.EOF still goes.
+// run sends queued frames until the stream breaks or the sender is closed, and returns the cause.
+// If the sender is closed with io.EOF, run first drains the queues.
 func (s *sender) run() error {
 	small := true
 	for {
@@ -114,7 +119,7 @@ func (s *sender) run() error {
 		small = len(s.large) == 0 || len(s.small) > 0 && !small
 		batch := s.take(small)
 		s.mu.Unlock()
-		if s.closedBy(s.send(&batch)) != nil {
+		if s.closeIfError(s.send(&batch)) != nil {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			return s.closed
@@ -122,7 +127,8 @@ func (s *sender) run() error {
 	}
 }
 
-// take removes the next message of small frames, or piece of a large one, from its queue.
+// take dequeues the next batch of small frames, or the next chunk of a large frame. The caller must
+// hold s.mu.
 func (s *sender) take(small bool) (b outBatch) {
 	if small {
 		b, s.small[0] = s.small[0], outBatch{}
@@ -132,21 +138,21 @@ func (s *sender) take(small bool) (b outBatch) {
 		return b
 	}
 	b = s.large[0]
-	frame := b.piece
-	b.piece = frame[s.piece:min(s.piece+pieceBytes, len(frame))]
-	s.bytes -= len(b.piece)
-	if s.piece += len(b.piece); s.piece == len(frame) {
+	frame := b.chunk
+	b.chunk = frame[s.largeOffset:min(s.largeOffset+chunkBytes, len(frame))]
+	s.bytes -= len(b.chunk)
+	if s.largeOffset += len(b.chunk); s.largeOffset == len(frame) {
 		s.large[0] = outBatch{}
-		s.large, s.piece = s.large[1:], 0
+		s.large, s.largeOffset = s.large[1:], 0
 		s.taken[1]++
 	}
 	return b
 }
 
-// close makes run end with err, and queue fail with it.
-func (s *sender) close(err error) { _ = s.closedBy(err) }
+// close makes run and later calls to queue return err.
+func (s *sender) close(err error) { _ = s.closeIfError(err) }
 
-func (s *sender) closedBy(err error) error {
+func (s *sender) closeIfError(err error) error {
 	if err == nil {
 		return nil
 	}

@@ -8,8 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWhatWasTaken breaks a stream after each number of messages: what was not given to it is known.
-func TestWhatWasTaken(t *testing.T) {
+// TestWasTaken breaks the stream after each possible number of messages, and checks that wasTaken
+// identifies the frames that were never written.
+func TestWasTaken(t *testing.T) {
 	broken := errors.New("broken")
 	for messages := range 7 {
 		var got []byte
@@ -27,34 +28,38 @@ func TestWhatWasTaken(t *testing.T) {
 		}, func() uint64 { return 1 })
 		sent := messages
 		var tickets []ticket
-		for id, size := range []int{10, pieceBytes + 10, 10, 2 * pieceBytes} {
-			place, err := s.queue(kindRead, uint64(id), 0, &readRequest{Key: make([]byte, size)})
+		for id, size := range []int{10, chunkBytes + 10, 10, 2 * chunkBytes} {
+			ticket, err := s.queue(kindRead, uint64(id), 0, &readRequest{Key: make([]byte, size)})
 			require.NoError(t, err)
-			tickets = append(tickets, place)
+			tickets = append(tickets, ticket)
 		}
-		for _, place := range tickets {
-			require.False(t, s.wasTaken(place))
+		for _, ticket := range tickets {
+			require.False(t, s.wasTaken(ticket))
 		}
-		if sent >= 6 { // all would go: in turn a piece of the first large one, both small ones, a piece, and then three
+		// The frames need six messages: a chunk of the first large frame, the two small frames, its
+		// last chunk, and three chunks of the second. No send would fail, so close the sender
+		// instead.
+		if sent >= 6 {
 			s.close(broken)
 		}
 		require.Equal(t, broken, s.run())
 		arrived := map[uint64]bool{}
-		require.NoError(t, eachFrame(got, &assembly{}, func(f frame) error { arrived[f.id] = true; return nil }))
-		for id, place := range tickets {
-			taken := sent < 6 && (id == 1 || !place.large && sent >= 1 || id == 3 && sent >= 3)
-			require.Equal(t, taken, s.wasTaken(place), "frame %d after %d messages", id, sent)
-			require.True(t, taken || !arrived[uint64(id)], "frame %d has arrived", id)
+		require.NoError(t, eachFrame(got, &reassembler{}, func(f frame) error { arrived[f.id] = true; return nil }))
+		for id, ticket := range tickets {
+			taken := sent < 6 && (id == 1 || !ticket.large && sent >= 1 || id == 3 && sent >= 3)
+			require.Equal(t, taken, s.wasTaken(ticket), "frame %d after %d messages", id, sent)
+			require.True(t, taken || !arrived[uint64(id)], "frame %d arrived but was reported as not taken", id)
 		}
 	}
 }
 
-// TestEpochIsThatOfTheQueue: a request that has waited through a change of the epoch does not pass for one of the new.
-func TestEpochIsThatOfTheQueue(t *testing.T) {
+// TestEpochIsTakenAtEnqueue checks that a request keeps its old epoch if the epoch changes while it
+// is queued.
+func TestEpochIsTakenAtEnqueue(t *testing.T) {
 	epoch := uint64(1)
 	var told []uint64
 	s := newSender(func(b *outBatch) error { told = append(told, b.epoch); return nil }, func() uint64 { return epoch })
-	for _, size := range []int{10, pieceBytes + 10} {
+	for _, size := range []int{10, chunkBytes + 10} {
 		_, err := s.queue(kindRead, 1, 0, &readRequest{Key: make([]byte, size)})
 		require.NoError(t, err)
 	}

@@ -18,37 +18,39 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 )
 
-// ServerOptions of a Server. Self and Handler are required.
+// ServerOptions configures a Server. Self and Handler are required.
 type ServerOptions struct {
 	Self        func() Identity
 	Handler     Handler
-	Epoch       func() uint64 // the oldest under which something goes on at this node; told with every message
-	OnPeerEpoch func(uint64)  // called with the epochs of others when they change
-	// Admit lets a request of a node in, whose topology has epoch; release is called when it was carried out. Its error,
-	// an ErrRefused, is the answer. Default: all are let in.
+	Epoch       func() uint64 // returns this node's oldest epoch in use, which every message carries
+	OnPeerEpoch func(uint64)  // called when the epoch in a peer's messages changes
+	// Admit decides whether to execute a request that node from sent with the given epoch. The
+	// server calls release when the request has finished. An error must match core.ErrRefused, and
+	// is returned to the caller. The default admits all requests.
 	Admit func(from, epoch uint64) (release func(), err error)
-	// OnRangeHashes hears that a node asks for what this one holds to compare it, and Wrote that a put or a merge of a node is done, each with
-	// when it was sent. They must not wait, nor keep the key. nil: nobody listens.
+	// OnRangeHashes, if set, is called before a RangeHashes request executes. OnWrite, if set, is
+	// called after a put or a merge has finished. Both receive the send time on the peer's clock.
+	// They must not block or retain the key.
 	OnRangeHashes func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest)
 	OnWrite       func(from uint64, sent core.NodeTime, key []byte)
 	Faults        *Faults
 	Limits        Limits
 }
 
-// Server answers the requests of other nodes.
+// Server serves requests from other nodes.
 type Server struct {
 	peer.UnimplementedPeerServer
 	opts       ServerOptions
 	pool       *pool
-	operations sync.WaitGroup // that were started
+	operations sync.WaitGroup // admitted requests that have not been answered
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	links   map[*serverLink]struct{}
 	closed  bool
-	running sync.WaitGroup // links
+	running sync.WaitGroup // goroutines that serve links
 }
 
-// NewServer returns a server. Close it after the gRPC server has been told to stop, or before.
+// NewServer returns a Server. It may be closed before or after the gRPC server is stopped.
 func NewServer(opts ServerOptions) *Server {
 	if opts.Epoch == nil {
 		opts.Epoch = func() uint64 { return 0 }
@@ -61,20 +63,20 @@ func NewServer(opts ServerOptions) *Server {
 	}
 	opts.Limits = opts.Limits.withDefaults()
 	s := &Server{opts: opts, links: map[*serverLink]struct{}{}}
-	s.pool = newPool(opts.Limits, s.carryOut)
+	s.pool = newPool(opts.Limits, s.serve)
 	return s
 }
 
 // Register adds the service to a gRPC server.
 func (s *Server) Register(to grpc.ServiceRegistrar) { peer.RegisterPeerServer(to, s) }
 
-// Rejected returns how many requests of other nodes were refused since too many waited.
-func (s *Server) Rejected() uint64 { return s.pool.refused.Load() }
+// Rejected returns the number of requests that the worker queue has rejected for overload.
+func (s *Server) Rejected() uint64 { return s.pool.rejected.Load() }
 
-// Close refuses new requests, waits for those under way to be answered, and ends all streams.
+// Close refuses new requests, waits until those in flight are answered, and closes all streams.
 func (s *Server) Close() {
 	s.pool.close()
-	s.operations.Wait() // no worker starts one any more
+	s.operations.Wait() // the workers have exited, so no more can start
 	s.mu.Lock()
 	s.closed = true
 	for l := range s.links {
@@ -84,7 +86,7 @@ func (s *Server) Close() {
 	s.running.Wait()
 }
 
-// serverLink is a stream of another node.
+// serverLink is the server side of a stream from another node.
 type serverLink struct {
 	ctx    context.Context
 	from   Identity
@@ -97,19 +99,19 @@ type serverLink struct {
 func (s *Server) Exchange(stream peer.Peer_ExchangeServer) error {
 	md, _ := metadata.FromIncomingContext(stream.Context())
 	self := s.opts.Self()
-	from, err := self.check(md)
+	from, err := self.checkPeer(md)
 	if err != nil {
 		return status.Error(codes.FailedPrecondition, err.Error())
 	}
 	if role, name := certs.PeerOf(stream.Context()); role != certs.Anonymous && name != from.Name {
-		return status.Errorf(codes.PermissionDenied, "who calls says to be node %q and has the certificate of %s %q", from.Name, role, name)
+		return status.Errorf(codes.PermissionDenied, "caller claims to be node %q but presented the certificate of %s %q", from.Name, role, name)
 	}
-	l := &serverLink{ctx: stream.Context(), from: from, stream: stream, epochs: epochWatch{saw: s.opts.OnPeerEpoch}}
+	l := &serverLink{ctx: stream.Context(), from: from, stream: stream, epochs: epochWatch{notify: s.opts.OnPeerEpoch}}
 	l.sender = newSender(func(b *outBatch) error { return stream.SendMsg(b) }, s.opts.Epoch)
 	s.mu.Lock()
 	if s.closed {
 		s.mu.Unlock()
-		return status.Error(codes.Unavailable, "this node is being stopped")
+		return status.Error(codes.Unavailable, "this node is shutting down")
 	}
 	s.links[l] = struct{}{}
 	s.running.Add(2)
@@ -134,41 +136,41 @@ func (s *Server) Exchange(stream peer.Peer_ExchangeServer) error {
 	return nil
 }
 
-// receive takes requests on until the stream ends, and returns why it did.
+// receive submits incoming requests to the workers until the stream ends, and returns the cause.
 func (s *Server) receive(l *serverLink) error {
-	var pieces assembly
+	var chunks reassembler
 	var tasks []task
-	refuse := func(t task, err error) { l.answer(kindFailure, &t.frame, failure{err}, failure{err}.retry()) }
+	refuse := func(t task, err error) { l.reply(kindFailure, &t.frame, failure{err}, failure{err}.retryAfterMillis()) }
 	for {
 		var in inBatch
 		if err := l.stream.RecvMsg(&in); err != nil {
 			return err
 		}
-		deaf, now := s.opts.Faults.DropsFrom(l.from.Name), time.Now()
+		drop, now := s.opts.Faults.DropsFrom(l.from.Name), time.Now()
 		tasks = tasks[:0]
-		err := eachFrame(in.frames, &pieces, func(f frame) error {
+		err := eachFrame(in.frames, &chunks, func(f frame) error {
 			switch {
 			case f.kind == kindPing:
-				l.answer(kindPong, &f, noAnswer{}, 0)
-			case f.kind.request() && !deaf:
-				in.memory.Ref() // of a task that is refused it is left to the collector
-				tasks = append(tasks, task{frame: f, link: l, epoch: in.epoch, since: now, memory: in.memory})
-			case !f.kind.request():
-				return fmt.Errorf("frame of kind %d, want a request", f.kind)
+				l.reply(kindPong, &f, emptyBody{}, 0)
+			case f.kind.isRequest() && !drop:
+				in.buf.Ref() // if the task is refused, the garbage collector reclaims the buffer
+				tasks = append(tasks, task{frame: f, link: l, epoch: in.epoch, arrived: now, buf: in.buf})
+			case !f.kind.isRequest():
+				return fmt.Errorf("unexpected frame kind %d, want a request", f.kind)
 			}
 			return nil
 		})
-		in.memory.Free()
+		in.buf.Free()
 		if err != nil {
 			return status.Error(codes.InvalidArgument, err.Error())
 		}
-		if !deaf {
-			l.epochs.see(in.epoch)
+		if !drop {
+			l.epochs.observe(in.epoch)
 		}
 		if n := l.sender.queued(); n > s.opts.Limits.MaxQueuedBytes {
-			what := fmt.Sprintf("%d bytes of answers to node %s wait, the limit is %d", n, l.from.Name, s.opts.Limits.MaxQueuedBytes)
+			detail := fmt.Sprintf("%d bytes of replies are queued for node %s (limit %d)", n, l.from.Name, s.opts.Limits.MaxQueuedBytes)
 			for _, t := range tasks {
-				refuse(t, &core.OverloadedError{Detail: what, RetryAfter: s.opts.Limits.MaxQueueWait / 10})
+				refuse(t, &core.OverloadedError{Detail: detail, RetryAfter: s.opts.Limits.MaxQueueWait / 10})
 			}
 			continue
 		}
@@ -176,107 +178,111 @@ func (s *Server) receive(l *serverLink) error {
 	}
 }
 
-// sent is when a request was.
-func (l *serverLink) sent(f *frame) core.NodeTime {
+// sentAt returns the time at which a request was sent, on the peer's clock.
+func (l *serverLink) sentAt(f *frame) core.NodeTime {
 	return core.NodeTime{Incarnation: l.from.Incarnation, Uptime: time.Duration(f.id) * time.Microsecond}
 }
 
-// answer sends an answer to f. A stream that has ended takes none: the asker knows.
-func (l *serverLink) answer(k kind, f *frame, o outgoing, arg uint64) {
+// reply queues a reply to f. It ignores errors, because the caller notices a closed stream by
+// itself.
+func (l *serverLink) reply(k kind, f *frame, o payload, arg uint64) {
 	_, _ = l.sender.queue(k, f.id, arg, o)
 }
 
-// carryOut is what a worker does with a request.
-func (s *Server) carryOut(t task) {
-	defer t.memory.Free()
-	if slow := s.opts.Faults.Delay(); slow > 0 {
+// serve admits and starts one request. It runs on a worker.
+func (s *Server) serve(t task) {
+	defer t.buf.Free()
+	if delay := s.opts.Faults.Delay(); delay > 0 {
 		if t.arg != 0 {
-			slow = min(slow, time.Until(t.deadline()))
+			delay = min(delay, time.Until(t.deadline()))
 		}
 		select {
-		case <-time.After(slow):
+		case <-time.After(delay):
 		case <-t.link.ctx.Done():
 		}
 	}
 	release, err := s.admit(&t)
 	if err != nil {
-		s.tell(t.link, &t.frame, nil, err)
+		s.respond(t.link, &t.frame, nil, err)
 		return
 	}
 	s.operations.Add(1)
-	r := newRequest()
+	r := newActiveRequest()
 	r.server, r.link, r.frame, r.release = s, t.link, frame{id: t.id}, release
 	if err := s.start(&t, r); err != nil {
-		r.done(nil, bad(err))
+		r.done(nil, badRequest(err))
 	}
 }
 
-// request is what is needed to answer one that has begun. It is used again then, so that no merge or step makes functions of its own.
-type request struct {
+// activeRequest holds the state needed to answer a request that has started. It is pooled together
+// with its callbacks, so that a merge or a step allocates no closures.
+type activeRequest struct {
 	server  *Server
 	link    *serverLink
-	frame   frame // without its body: it may wait for the device while others come
+	frame   frame // only the ID, so that waiting for an fsync does not pin the receive buffer
 	release func()
-	key     []byte // of a merge
+	key     []byte // copy of the key of a merge
 
-	merged     func(error)         // is done, for a merge
-	ofRegister func([]byte, error) // is done, for the answer of a register
+	mergeDone    func(error)         // completion callback for a merge
+	registerDone func([]byte, error) // completion callback for a step or an operation
 }
 
-var spareRequests sync.Pool
+var requestPool sync.Pool
 
-func newRequest() *request {
-	if r, ok := spareRequests.Get().(*request); ok {
+func newActiveRequest() *activeRequest {
+	if r, ok := requestPool.Get().(*activeRequest); ok {
 		return r
 	}
-	r := new(request)
-	r.merged = func(err error) {
-		r.server.opts.OnWrite(r.link.from.Node, r.link.sent(&r.frame), r.key)
-		r.done(noAnswer{}, err)
+	r := new(activeRequest)
+	r.mergeDone = func(err error) {
+		r.server.opts.OnWrite(r.link.from.Node, r.link.sentAt(&r.frame), r.key)
+		r.done(emptyBody{}, err)
 	}
-	r.ofRegister = func(answer []byte, err error) { r.done(registerAnswer(answer), err) }
+	r.registerDone = func(answer []byte, err error) { r.done(registerReply(answer), err) }
 	return r
 }
 
-// done answers. It is the last use of r.
-func (r *request) done(answer outgoing, err error) {
+// done sends the reply and returns r to the pool. The caller must not use r afterwards.
+func (r *activeRequest) done(answer payload, err error) {
 	defer r.server.operations.Done()
 	r.release()
-	r.server.tell(r.link, &r.frame, answer, err)
-	spareRequests.Put(r)
+	r.server.respond(r.link, &r.frame, answer, err)
+	requestPool.Put(r)
 }
 
-// deadline is that of a request, which has one.
+// deadline returns the request's deadline. It is meaningful only if t.arg is not 0.
 func (t *task) deadline() time.Time {
-	return t.since.Add(time.Duration(min(t.arg, maxDeadline)) * time.Microsecond)
+	return t.arrived.Add(time.Duration(min(t.arg, maxDeadline)) * time.Microsecond)
 }
 
-// admit lets a request in until release, or says why not. Its deadline counts here only: what has begun waits for nobody.
+// admit decides whether a request may start. The caller must call release when the request has
+// finished. The deadline is checked only here; see Handler.
 func (s *Server) admit(t *task) (release func(), err error) {
 	switch {
 	case t.link.ctx.Err() != nil:
-		return nil, fmt.Errorf("the stream ended before it began: %w: %w", t.link.ctx.Err(), core.ErrRefused)
+		return nil, fmt.Errorf("the stream closed before the request started: %w: %w", t.link.ctx.Err(), core.ErrRefused)
 	case t.arg != 0 && time.Until(t.deadline()) <= 0:
-		return nil, fmt.Errorf("%s passed before it began: %w: %w", time.Since(t.since), context.DeadlineExceeded, core.ErrRefused)
+		return nil, fmt.Errorf("the request expired after waiting %s to start: %w: %w", time.Since(t.arrived), context.DeadlineExceeded, core.ErrRefused)
 	case s.opts.Admit == nil:
 		return func() {}, nil
 	}
 	return s.opts.Admit(t.link.from.Node, t.epoch)
 }
 
-// tell answers a request.
-func (s *Server) tell(l *serverLink, f *frame, answer outgoing, err error) {
+// respond sends the reply or the error for a request, unless an injected fault drops it.
+func (s *Server) respond(l *serverLink, f *frame, answer payload, err error) {
 	switch {
 	case s.opts.Faults.DropsTo(l.from.Name):
 	case err != nil:
-		l.answer(kindFailure, f, failure{err}, failure{err}.retry())
+		l.reply(kindFailure, f, failure{err}, failure{err}.retryAfterMillis())
 	default:
-		l.answer(kindAnswer, f, answer, 0)
+		l.reply(kindReply, f, answer, 0)
 	}
 }
 
-// start has a request carried out. An error says that it cannot be read; then begun is not done.
-func (s *Server) start(t *task, begun *request) error {
+// start dispatches a request to the handler. It returns an error only for a malformed request, and
+// the caller must then complete active itself.
+func (s *Server) start(t *task, active *activeRequest) error {
 	f := t.frame
 	switch f.kind {
 	case kindMerge:
@@ -284,86 +290,86 @@ func (s *Server) start(t *task, begun *request) error {
 		if err != nil {
 			return err
 		}
-		begun.key = append(begun.key[:0], r.Key...)
-		s.opts.Handler.StartMerge(r, begun.merged)
+		active.key = append(active.key[:0], r.Key...)
+		s.opts.Handler.StartMerge(r, active.mergeDone)
 	case kindStep:
 		r, err := decodeRegisterRequest(f.body)
 		if err != nil {
 			return err
 		}
-		s.opts.Handler.StartStep(r.key, r.body, begun.ofRegister)
+		s.opts.Handler.StartStep(r.key, r.body, active.registerDone)
 	case kindOperate:
 		r, err := decodeRegisterRequest(f.owned().body)
 		switch {
 		case err != nil:
 			return err
 		case f.arg == 0:
-			return errors.New("an operation without a deadline")
+			return errors.New("operate request has no deadline")
 		}
-		s.opts.Handler.StartOperate(t.deadline(), r.key, r.body, begun.ofRegister)
+		s.opts.Handler.StartOperate(t.deadline(), r.key, r.body, active.registerDone)
 	default:
-		begun.done(s.handle(t.link, &f))
+		active.done(s.handle(t.link, &f))
 	}
 	return nil
 }
 
-// handle decodes a request that a worker may wait for, and has it carried out.
-func (s *Server) handle(l *serverLink, f *frame) (outgoing, error) {
+// handle decodes and executes a request whose handler may block the worker.
+func (s *Server) handle(l *serverLink, f *frame) (payload, error) {
 	ctx := l.ctx
 	switch f.kind {
 	case kindPut:
 		r, err := decodePut(f.body)
 		if err != nil {
-			return nil, bad(err)
+			return nil, badRequest(err)
 		}
 		reply, err := s.opts.Handler.Put(ctx, r)
-		s.opts.OnWrite(l.from.Node, l.sent(f), r.Key)
-		return &putAnswer{reply, r.Value.Data}, err
+		s.opts.OnWrite(l.from.Node, l.sentAt(f), r.Key)
+		return &putReply{reply, r.Value.Data}, err
 	case kindRead:
 		r, err := decodeRead(f.body)
 		if err != nil {
-			return nil, bad(err)
+			return nil, badRequest(err)
 		}
 		reply, err := s.opts.Handler.Read(ctx, r)
-		return (*readAnswer)(reply), err
-	case kindParts:
-		r, err := decodeParts(f.body)
+		return (*readReply)(reply), err
+	case kindRangeHashes:
+		r, err := decodeRangeHashes(f.body)
 		if err != nil {
-			return nil, bad(err)
+			return nil, badRequest(err)
 		}
-		s.opts.OnRangeHashes(l.from.Node, l.sent(f), r)
-		parts, err := s.opts.Handler.RangeHashes(ctx, r)
-		return partsAnswer(parts), err
+		s.opts.OnRangeHashes(l.from.Node, l.sentAt(f), r)
+		hashes, err := s.opts.Handler.RangeHashes(ctx, r)
+		return rangeHashesReply(hashes), err
 	case kindKeys:
 		r, err := decodeKeys(f.body)
 		if err != nil {
-			return nil, bad(err)
+			return nil, badRequest(err)
 		}
 		keys, err := s.opts.Handler.Keys(ctx, r)
-		return keysAnswer(keys), err
+		return keysReply(keys), err
 	case kindLearn:
 		r, err := decodeRegisterRequest(f.body)
 		if err != nil {
-			return nil, bad(err)
+			return nil, badRequest(err)
 		}
 		answer, err := s.opts.Handler.Learn(ctx, r.body)
-		return registerAnswer(answer), err
+		return registerReply(answer), err
 	}
-	return nil, bad(errors.New("no such request"))
+	return nil, badRequest(errors.New("unknown request kind"))
 }
 
-// bad is the answer to a request that cannot be read: nothing happened.
-func bad(err error) error { return fmt.Errorf("%w: %w", err, core.ErrRefused) }
+// badRequest wraps the error for a malformed request, which had no effect.
+func badRequest(err error) error { return fmt.Errorf("%w: %w", err, core.ErrRefused) }
 
-// epochWatch tells of epochs when they change. One goroutine uses it.
+// epochWatch calls notify whenever a peer's epoch changes. It is not safe for concurrent use.
 type epochWatch struct {
-	saw  func(uint64)
-	last uint64
+	notify func(uint64)
+	last   uint64
 }
 
-func (w *epochWatch) see(epoch uint64) {
-	if epoch != w.last && w.saw != nil {
+func (w *epochWatch) observe(epoch uint64) {
+	if epoch != w.last && w.notify != nil {
 		w.last = epoch
-		w.saw(epoch)
+		w.notify(epoch)
 	}
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// With certificates a node is taken for whom its own names, and a client for no node.
-func TestWhoCallsIsInTheCertificate(t *testing.T) {
+// TestCallerMustMatchCertificate checks that a caller must present a node certificate for the name
+// that it claims.
+func TestCallerMustMatchCertificate(t *testing.T) {
 	o := certs.Options{CADir: t.TempDir()}
 	ca, err := certs.CreateCA(o)
 	require.NoError(t, err)
@@ -41,7 +42,7 @@ func TestWhoCallsIsInTheCertificate(t *testing.T) {
 		want string
 	}{
 		{load(certs.CreateNode(o, "n1", hosts)), ""},
-		{load(certs.CreateNode(o, "n3", hosts)), `who calls says to be node "n1" and has the certificate of node "n3"`},
+		{load(certs.CreateNode(o, "n3", hosts)), `caller claims to be node "n1" but presented the certificate of node "n3"`},
 		{load(certs.CreateClient(o, "n1")), `is for nodes, and the certificate of this connection is that of client "n1"`},
 	} {
 		client := NewClient(ClientOptions{Self: func() Identity { return Identity{"c", 1, "n1", 1} }, Local: &echo{}, Credentials: c.as.Client(),

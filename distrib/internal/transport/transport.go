@@ -5,30 +5,40 @@
 //	client := transport.NewClient(transport.ClientOptions{Self: self, Local: handler, Addr: addr})
 //	reply, err := client.Put(ctx, 2, &core.PutRequest{Key: key, Value: value})
 //
-// A node that calls another keeps one stream to it, whose one writer takes what has gathered meanwhile as one
-// message, so a busy stream carries many requests at the cost of one. Answers come in any order. A message of more
-// than pieceBytes is cut, and its pieces take turns with the small ones. All methods may be called by many
-// goroutines at once.
+// A client keeps one bidirectional stream to each node that it calls. Each side of a stream has a
+// single writer, which sends all queued frames as one gRPC message, so a busy stream spreads the
+// cost of a message over many requests. Replies may arrive in any order. A frame larger than 64 KiB
+// is split into chunks, which alternate with batches of small frames.
 //
-// # What is known after an error
+// Client, Server and Faults are safe for concurrent use.
 //
-// core.ErrRefused is said only where the request was not carried out and will not be: the node could not be
-// reached, the stream broke before the request was given to it, or the node itself says so. After any other error it
-// may have been carried out, or may still be. Errors of a Handler keep what errors.Is says of the variables in the
-// table of errors.go.
+// # Errors
 //
-// # Frames
+// An error matches core.ErrRefused only if the request was not executed and never will be: the node
+// was unreachable, the stream broke before the request was written to it, or the node itself
+// refused. After any other error, the request may have been executed or may still be. An error from
+// a remote Handler still matches, with errors.Is, the sentinel errors listed in errors.go.
 //
-// A Batch of peer.proto holds frames. Lengths are big-endian, other numbers uvarints:
+// # Wire format
 //
-//	frame   = length:4 ‖ kind:1 ‖ id ‖ arg ‖ body      length is that of what follows it
-//	request   kind put to operate; id: when it was made, in microseconds since the asker began, or one more than the last; arg: microseconds until its deadline, 0: none; body: what is asked
-//	answer    to the request of that id; body: what is answered
-//	failure   likewise; arg: milliseconds after which to try again; body: bits of the table of errors.go, message
-//	ping, pong
-//	piece     arg: the length of a frame; body: its next bytes
+// A Batch message (see peer.proto) contains a sequence of frames. The length is big-endian and
+// counts the bytes that follow it. The id and arg fields are uvarints.
 //
-// Bodies are in message.go.
+//	frame = length:4 ‖ kind:1 ‖ id ‖ arg ‖ body
+//
+// The meaning of the fields depends on the kind:
+//
+//   - Request (kindPut to kindLearn). The id is the send time in microseconds since the client
+//     started, or the previous id plus one if that is larger. The arg is the timeout in
+//     microseconds, or 0 for none.
+//   - Reply. The id is that of the request.
+//   - Failure. The id is that of the request, and the arg is the suggested retry delay in
+//     milliseconds. The body is a bit mask of sentinel errors, followed by the message.
+//   - Ping and pong. These have no body.
+//   - Chunk. The arg is the total length of the frame that was split, and the body is the next part
+//     of that frame.
+//
+// The bodies of requests and replies are documented in message.go.
 package transport
 
 import (
@@ -39,58 +49,68 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Handler carries out the requests that reach a node. A request and its bytes are lent until the method returns, and for what it returns;
-// only StartOperate may keep them. The context ends when the asker has gone. A request that is past its deadline does not get here; what has
-// begun waits for no other node, so that the deadline ends nothing.
+// Handler executes the requests that reach a node. A request and its bytes are valid only until the
+// method returns, although the result may alias them. Only StartOperate may retain them.
+//
+// The context is canceled when the caller disconnects, and has no deadline. The server refuses a
+// request whose deadline has passed before it starts. A request that has started does not wait for
+// other nodes, so it needs no deadline.
 type Handler interface {
 	Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error)
 	Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, error)
 	RangeHashes(ctx context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error)
 	Keys(ctx context.Context, r *core.KeysRequest) ([]core.KeyDots, error)
-	// Learn is as StartLearn of core.Registers.
-	Learn(ctx context.Context, decisions []byte) (behind []byte, err error)
+	// Learn is the receiving side of core.RegisterTransport.StartLearn.
+	Learn(ctx context.Context, decisions []byte) (lagging []byte, err error)
 
-	// The others must not wait: done is called once, perhaps before the method returns. So many changes wait for one sync, and
-	// none of them has a worker meanwhile.
+	// StartMerge and the methods below must not block. Each calls done exactly once, possibly
+	// before it returns. This lets many requests wait for one fsync without occupying a worker
+	// each.
 	StartMerge(r *core.MergeRequest, done func(error))
-	// StartStep is as that of core.Registers.
+	// StartStep is the receiving side of core.RegisterTransport.StartStep.
 	StartStep(key, request []byte, done func(reply []byte, err error))
-	// StartOperate is as that of core.Registers. An operation goes on by steps of other nodes, which need their workers for those
-	// of this one.
+	// StartOperate is the receiving side of core.RegisterTransport.StartOperate. An operation waits
+	// for steps on other nodes, and their operations wait for steps on this node, so blocking a
+	// worker here could deadlock.
 	StartOperate(deadline time.Time, key, operation []byte, done func(result []byte, err error))
 }
 
-// Identity is who a node is.
+// Identity identifies a node to its peers.
 type Identity struct {
 	ClusterID   string
 	Node        uint64
 	Name        string
-	Incarnation uint64 // the number of this start of the node
+	Incarnation uint64 // counts the starts of the node
 }
 
-// Protocol is the version of what two nodes say to each other. Nodes of different ones refuse each other.
+// Protocol is the version of the peer protocol. Nodes with different versions refuse each other's
+// streams.
 const Protocol = 9
 
-// WindowBytes is how much of a stream may be under way, and the flow control window that a server's options must name. It is fixed since
-// gRPC probes for one that fits with a ping and its answer for each round trip, which costs more than small requests.
+// WindowBytes is the flow-control window of a peer stream. The gRPC server must be configured with
+// the same value. The window is static because gRPC's dynamic sizing sends a ping per round trip,
+// which costs more than a small request.
 const WindowBytes = 4 << 20
 
 const (
-	// pieceBytes is the longest frame that is sent whole.
-	pieceBytes = 64 << 10
-	// maxFrameBytes bounds a frame: a record of as many siblings as may be, all as large as may be, and their clocks.
+	// chunkBytes is the size above which a frame is split into chunks.
+	chunkBytes = 64 << 10
+	// maxFrameBytes limits the size of a frame. It fits a record with the maximum number of
+	// maximum-size siblings, plus their clocks.
 	maxFrameBytes = distrib.MaxSiblings*distrib.MaxValueBytes + 64<<20
 
-	pingEvery = time.Second
-	// silenceMax is how long a node may send nothing, not even answers to pings, until the stream is given up. After
-	// a cut TCP waits as long as the cut lasted before it tries again; a new connection does not.
-	silenceMax = 4 * time.Second
+	pingInterval = time.Second
+	// idleTimeout is how long a peer may send nothing, not even a pong, before the client closes
+	// the stream. After a partition heals, TCP's retransmission backoff can last as long as the
+	// partition did, whereas a new connection works immediately.
+	idleTimeout = 4 * time.Second
 
-	// openMax bounds an attempt to connect, and againAfter is how long others fail with the error of one that failed.
-	openMax, againAfter = 2 * time.Second, 30 * time.Millisecond
+	// connectTimeout limits a connection attempt. For reconnectDelay after a failed attempt,
+	// requests fail immediately with the same error.
+	connectTimeout, reconnectDelay = 2 * time.Second, 30 * time.Millisecond
 
-	// queuedMax bounds the bytes of requests that wait to be sent to a node.
-	queuedMax = 128 << 20
-	// maxDeadline bounds what a request says of its deadline, in microseconds.
+	// maxSendQueueBytes limits the size of the requests that are queued for one node.
+	maxSendQueueBytes = 128 << 20
+	// maxDeadline caps the timeout in a request, in microseconds.
 	maxDeadline = 24 * 60 * 60 * 1_000_000
 )

@@ -21,7 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// echo answers with what it was asked, or with what do says.
+// echo is a Handler that derives each reply from the request. If do is set, it supplies the error.
 type echo struct {
 	do func(context.Context, []byte) error
 }
@@ -88,7 +88,7 @@ func (e *echo) StartOperate(deadline time.Time, key, operation []byte, done func
 	}()
 }
 
-// pair is node 1, which asks, and node 2, which answers.
+// pair is a client on node 1 and a server on node 2.
 type pair struct {
 	t      *testing.T
 	addr   string
@@ -96,7 +96,7 @@ type pair struct {
 	grpc   *grpc.Server
 	opts   ServerOptions
 	client *Client
-	faults [2]Faults // of nodes 1 and 2
+	faults [2]Faults // for nodes 1 and 2
 }
 
 func newPair(t *testing.T, e *echo, change func(*ClientOptions, *ServerOptions)) *pair {
@@ -129,17 +129,18 @@ func (p *pair) put(ctx context.Context, key, value string) (*core.PutReply, erro
 	return p.client.Put(ctx, 2, &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte(value)}})
 }
 
-// The memory of messages is used again: not for what a handler still has, nor for what may be kept.
-func TestLentBytes(t *testing.T) {
+// TestBufferReuse checks that a receive buffer is not reused while a handler needs it, and that
+// replies do not alias one.
+func TestBufferReuse(t *testing.T) {
 	key := bytes.Repeat([]byte("k"), 2000)
-	began, goOn := make(chan struct{}), make(chan struct{})
+	began, resume := make(chan struct{}), make(chan struct{})
 	p := newPair(t, &echo{do: func(_ context.Context, got []byte) error {
 		if got[0] != 'k' {
 			return nil
 		}
 		began <- struct{}{}
-		if <-goOn; !bytes.Equal(key, got) {
-			return errors.New("the key has changed")
+		if <-resume; !bytes.Equal(key, got) {
+			return errors.New("the key was overwritten while the handler was using it")
 		}
 		return nil
 	}}, nil)
@@ -154,7 +155,7 @@ func TestLentBytes(t *testing.T) {
 		require.NoError(t, err)
 		answers = append(answers, r.Record[0].Value.Data)
 	}
-	close(goOn)
+	close(resume)
 	require.NoError(t, errors.Join(<-ended, <-ended))
 	for i, got := range answers {
 		require.Equal(t, len(key), bytes.Count(got, []byte{byte(i)}), "answer %d", i)
@@ -189,28 +190,30 @@ func TestKilledAndRestarted(t *testing.T) {
 	require.Error(t, err)
 	require.NotErrorIs(t, err, core.ErrRefused)
 	_, err = p.put(t.Context(), "k", "v")
-	require.ErrorIs(t, err, core.ErrRefused) // without a deadline: a refused connection fails at once
+	// A refused connection fails immediately, even without a deadline.
+	require.ErrorIs(t, err, core.ErrRefused)
 	p.start()
 	require.Eventually(t, func() bool { _, err := p.put(t.Context(), "k", "v"); return err == nil }, 5*time.Second, time.Millisecond)
 }
 
-// TestDeadlineTravels: a request that comes to its turn after its deadline is not carried out.
-func TestDeadlineTravels(t *testing.T) {
+// TestDeadlinePropagates checks that the server does not execute a request whose deadline passed in
+// its queue.
+func TestDeadlinePropagates(t *testing.T) {
 	began, release := make(chan string, 3), make(chan struct{})
 	p := newPair(t, &echo{func(_ context.Context, key []byte) error { began <- string(key); <-release; return nil }},
 		func(_ *ClientOptions, s *ServerOptions) { s.Limits = Limits{Workers: 1} })
-	first := p.startPut(later(), "first")
+	first := p.startPut(farDeadline(), "first")
 	require.Equal(t, "first", <-began)
-	const patience = 20 * time.Millisecond
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	const timeout = 20 * time.Millisecond
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	_, err := p.put(ctx, "late", "v")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NotErrorIs(t, err, core.ErrRefused)
-	// It waits there, and its time counts from when it came.
+	// The server measures the timeout from the request's arrival, so wait until it is queued there.
 	require.Eventually(t, func() bool { return p.server.pool.bytes.Load() > 0 }, 5*time.Second, time.Millisecond)
-	time.Sleep(patience)
-	last := p.startPut(later(), "last")
+	time.Sleep(timeout)
+	last := p.startPut(farDeadline(), "last")
 	close(release)
 	require.NoError(t, <-first)
 	require.NoError(t, <-last)
@@ -219,9 +222,9 @@ func TestDeadlineTravels(t *testing.T) {
 
 func TestHandshakeRefuses(t *testing.T) {
 	for want, self := range map[string]Identity{
-		`is of cluster "d"`:   {"d", 1, "n1", 1},
-		`has the number "0"`:  {"c", 0, "n1", 1},
-		`this is node 5 (n2)`: {"c", 1, "n1", 1},
+		`belongs to cluster "d"`: {"d", 1, "n1", 1},
+		`invalid node ID "0"`:    {"c", 0, "n1", 1},
+		`this is node 5 (n2)`:    {"c", 1, "n1", 1},
 	} {
 		t.Run(want, func(t *testing.T) {
 			p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
@@ -235,16 +238,16 @@ func TestHandshakeRefuses(t *testing.T) {
 			require.ErrorContains(t, err, want)
 		})
 	}
-	_, err := Identity{"c", 2, "n2", 1}.check(nil)
+	_, err := Identity{"c", 2, "n2", 1}.checkPeer(nil)
 	require.ErrorContains(t, err, "protocol")
 }
 
 func TestCutLinksAreSilent(t *testing.T) {
 	for name, cut := range map[string]func(*pair){
-		"requests, by who asks":    func(p *pair) { p.faults[0].Set([]string{"n2"}, nil, 0) },
-		"answers, by who asks":     func(p *pair) { p.faults[0].Set(nil, []string{"n2"}, 0) },
-		"answers, by who answers":  func(p *pair) { p.faults[1].Set([]string{"n1"}, nil, 0) },
-		"requests, by who answers": func(p *pair) { p.faults[1].Set(nil, []string{"n1"}, 0) },
+		"client drops requests": func(p *pair) { p.faults[0].Set([]string{"n2"}, nil, 0) },
+		"client drops replies":  func(p *pair) { p.faults[0].Set(nil, []string{"n2"}, 0) },
+		"server drops replies":  func(p *pair) { p.faults[1].Set([]string{"n1"}, nil, 0) },
+		"server drops requests": func(p *pair) { p.faults[1].Set(nil, []string{"n1"}, 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newPair(t, &echo{}, nil)
@@ -272,7 +275,7 @@ func TestFullQueueRefuses(t *testing.T) {
 	errs := make(chan error, 3)
 	ask := func() { _, err := p.put(t.Context(), "k", "v"); errs <- err }
 	go ask()
-	<-began // one is under way; of the next two, one waits
+	<-began // the worker is busy, and the queue has room for one of the next two
 	go ask()
 	go ask()
 	require.ErrorIs(t, <-errs, core.ErrOverloaded)
@@ -282,7 +285,7 @@ func TestFullQueueRefuses(t *testing.T) {
 	require.NoError(t, <-errs)
 }
 
-func TestEpochsTravel(t *testing.T) {
+func TestEpochsPropagate(t *testing.T) {
 	seen := make(chan uint64, 2)
 	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
 		c.Epoch, s.Epoch = func() uint64 { return 3 }, func() uint64 { return 4 }
@@ -293,7 +296,7 @@ func TestEpochsTravel(t *testing.T) {
 	require.ElementsMatch(t, []uint64{3, 4}, []uint64{<-seen, <-seen})
 }
 
-func TestLocalGoesStraight(t *testing.T) {
+func TestLocalCallDoesNotCopy(t *testing.T) {
 	p := newPair(t, &echo{}, nil)
 	data := []byte("v")
 	r, err := p.client.Put(t.Context(), 1, &core.PutRequest{Key: []byte("k"), Value: distrib.Value{Data: data}})
@@ -301,31 +304,32 @@ func TestLocalGoesStraight(t *testing.T) {
 	require.Same(t, &data[0], &r.Sibling.Value.Data[0])
 }
 
-// FuzzFrames feeds what a broken node could send.
+// FuzzFrames checks that arbitrary bytes from a peer cause no panic.
 func FuzzFrames(f *testing.F) {
 	f.Add(appendFrame(nil, kindPut, 1, 2, &putRequest{Key: []byte("k"), Value: distrib.Value{Data: []byte("v")}}))
 	f.Add(appendFrame(nil, kindKeys, 1, 0, &keysRequest{Limit: 3}))
-	f.Add(appendFrame(nil, kindAnswer, 1, 0, keysAnswer{{Key: []byte("k"), Dots: []vclock.Dot{dot(1)}}}))
-	f.Add(append(appendPieceHead(nil, 5, 5), 0, 0, 0, 1, 9))
+	f.Add(appendFrame(nil, kindReply, 1, 0, keysReply{{Key: []byte("k"), Dots: []vclock.Dot{dot(1)}}}))
+	f.Add(append(appendChunkHeader(nil, 5, 5), 0, 0, 0, 1, 9))
 	s := NewServer(ServerOptions{Handler: &echo{}})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var in inBatch
 		_ = in.decode(b)
-		_ = eachFrame(b, &assembly{}, func(f frame) error {
+		_ = eachFrame(b, &reassembler{}, func(f frame) error {
 			_, _ = s.handle(&serverLink{ctx: t.Context()}, &f)
-			_, _ = decodePutAnswer(f.body, nil)
-			_, _ = decodeReadAnswer(f.body)
-			_, _ = decodePartsAnswer(f.body)
-			_, _ = decodeKeysAnswer(f.body)
+			_, _ = decodePutReply(f.body, nil)
+			_, _ = decodeReadReply(f.body)
+			_, _ = decodeRangeHashesReply(f.body)
+			_, _ = decodeKeysReply(f.body)
 			_ = decodeFailure(f, "n")
 			return nil
 		})
 	})
 }
 
-// TestAdmit: a request is carried out only where it is let in, and is under way until it was.
+// TestAdmit checks that a request executes only if Admit accepts it, and that release is called
+// afterwards.
 func TestAdmit(t *testing.T) {
-	var under, most atomic.Int64
+	var inFlight, most atomic.Int64
 	var epoch atomic.Uint64
 	epoch.Store(5)
 	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
@@ -334,29 +338,30 @@ func TestAdmit(t *testing.T) {
 			if from != 1 || epoch > 5 {
 				return nil, fmt.Errorf("node %d in epoch %d: %w", from, epoch, core.ErrRefused)
 			}
-			most.Store(under.Add(1))
-			return func() { under.Add(-1) }, nil
+			most.Store(inFlight.Add(1))
+			return func() { inFlight.Add(-1) }, nil
 		}
 	})
 	_, err := p.put(t.Context(), "k", "v")
 	require.NoError(t, err)
 	require.Equal(t, int64(1), most.Load())
-	require.Eventually(t, func() bool { return under.Load() == 0 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return inFlight.Load() == 0 }, 10*time.Second, time.Millisecond)
 	epoch.Store(6)
 	_, err = p.put(t.Context(), "k", "v")
 	require.ErrorContains(t, err, "node 1 in epoch 6")
 	require.ErrorIs(t, err, core.ErrRefused)
 }
 
-// TestMoments: a node hears what is written and compared, and when that was sent.
-func TestMoments(t *testing.T) {
+// TestSendTimeCallbacks checks that OnWrite and OnRangeHashes receive the sender and increasing
+// send times.
+func TestSendTimeCallbacks(t *testing.T) {
 	var heard []string
 	var last core.NodeTime
-	hear := func(from uint64, sent core.NodeTime, what string) {
+	hear := func(from uint64, sent core.NodeTime, event string) {
 		require.Equal(t, [2]uint64{1, 7}, [2]uint64{from, sent.Incarnation})
 		require.True(t, last.Before(sent))
 		last = sent
-		heard = append(heard, what)
+		heard = append(heard, event)
 	}
 	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
 		c.Self = func() Identity { return Identity{"c", 1, "n1", 7} }
@@ -375,11 +380,12 @@ func TestMoments(t *testing.T) {
 	require.Equal(t, []string{"put", "9", "merge"}, heard)
 }
 
-// TestRegisters: steps and operations reach another node and the own one, and errors keep what they are.
+// TestRegisters checks that register requests reach both a remote node and the local one, and that
+// their errors match the original sentinels.
 func TestRegisters(t *testing.T) {
 	p := newPair(t, &echo{do: func(_ context.Context, key []byte) error {
 		if string(key) == "bad" {
-			return fmt.Errorf("it is not: %w", core.ErrLinearizable)
+			return fmt.Errorf("wrapped: %w", core.ErrLinearizable)
 		}
 		return nil
 	}}, nil)
@@ -405,7 +411,7 @@ func TestRegisters(t *testing.T) {
 	require.ErrorIs(t, a.err, core.ErrRefused)
 }
 
-// stepper ends an operation with the step that it needs.
+// stepper is a Handler on which each operation completes only when a step arrives.
 type stepper struct {
 	echo
 	ends chan func([]byte, error)
@@ -419,8 +425,8 @@ func (s *stepper) StartStep(_, _ []byte, done func([]byte, error)) {
 	done(nil, nil)
 }
 
-// TestOperationsTakeNoWorker: with all workers' worth of operations under way the steps that these wait for are carried out, and
-// admission lasts until an operation has ended.
+// TestOperationsTakeNoWorker checks that steps still execute while more operations are in flight
+// than there are workers, and that an operation stays admitted until it completes.
 func TestOperationsTakeNoWorker(t *testing.T) {
 	const operations = 4
 	var admitted atomic.Int64
@@ -436,7 +442,7 @@ func TestOperationsTakeNoWorker(t *testing.T) {
 	for range operations {
 		p.client.StartOperate(deadline, 2, []byte("k"), []byte("o"), func(body []byte, err error) {
 			if err == nil && string(body) != "done" {
-				err = fmt.Errorf("answered %q", body)
+				err = fmt.Errorf("unexpected reply %q", body)
 			}
 			answers <- err
 		})

@@ -1,10 +1,12 @@
-// Package check says what the history of a cluster's clients shows to be wrong. It is pure, so that simulated and real
-// clusters are judged by the same rules.
+// Package check finds consistency violations in a history of client operations. The simulator and
+// the chaos tests share it, so simulated and real clusters are held to the same rules.
 //
 //	violations := check.Eventual(check.History{Writes: writes, Reads: reads}, final)
 //	violations, undecided := check.Linearizable(steps)
-//	mixture := check.Judge(steps, twice, patience)
-//	violations := check.Counter(key, counts, end)
+//	result := check.Mixed(steps, duplicated, timeout)
+//	violations := check.Counter(key, counterSteps, finalValue)
+//
+// The functions do not modify their arguments and are safe for concurrent use.
 package check
 
 import (
@@ -15,62 +17,70 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// Outcome is what a writer was told.
+// Outcome is the result of an operation as the client saw it.
 type Outcome uint8
 
 // The outcomes.
 const (
 	OK      Outcome = iota
-	Failed          // nothing happened
-	Unknown         // it may have happened
+	Failed          // the operation had no effect
+	Unknown         // the operation may or may not have taken effect
 )
 
-// String is the outcome's name.
+// String returns the name of the outcome.
 func (o Outcome) String() string { return [...]string{"OK", "FAILED", "UNKNOWN"}[o] }
 
-// Write is a put or a delete of a history.
+// Write is a put or a delete in a history.
 type Write struct {
 	Key     string
-	Op      distrib.OpID   // no other write of the history has it
-	Read    []distrib.OpID // the siblings that its writer had read: its context is theirs
+	Op      distrib.OpID   // unique within the history
+	Read    []distrib.OpID // the siblings whose causal context the write carried
 	Outcome Outcome
 }
 
-// Read is a get of a history: the siblings that it returned.
+// Read is a get in a history. Ops identifies the siblings that it returned.
 type Read struct {
 	Key string
 	Ops []distrib.OpID
 }
 
-// History is what clients did, in any order.
+// History is a set of client operations, in any order.
 type History struct {
 	Writes []Write
-	Reads  []Read // no more is needed than those that a writer's context came from
-	Reaped Final  // deletes that nodes have removed: they are not lost, nor is what their writers had seen
+	Reads  []Read // only the reads that supplied a write's context are required
+	Reaped Final  // reaped deletes; neither they nor the writes that they overwrote count as lost
 }
 
-// Final is the siblings that each key has in the end.
+// Final maps each key to the siblings that it has at the end of a run.
 type Final map[string][]distrib.OpID
 
-// Violation is a promise that was broken.
+// Violation describes a broken consistency guarantee.
 type Violation struct {
 	Key     string
-	Op      distrib.OpID // of the write that it is about
+	Op      distrib.OpID // the write concerned
 	Message string
 }
 
-// String says what is wrong.
+// Violation messages that Eventual and Linearizable share.
+const (
+	msgPhantom          = "phantom: the version was never written to this key"
+	msgFailedButVisible = "failed but visible: the client was told that the write had no effect"
+)
+
+// String formats the violation for a test failure.
 func (v Violation) String() string { return fmt.Sprintf("%s: write %x: %s", v.Key, v.Op, v.Message) }
 
-// Eventual returns what a history and its end show to be wrong, by key:
+// Eventual checks a history of eventually consistent operations against the final state. It returns
+// these violations, sorted by key:
 //
-//   - lost: a write that was acknowledged is no sibling in the end, nor had the writer of one seen it, at once or by
-//     way of others
-//   - resurrected: a sibling of the end was seen by the writer of another, or of a write that was acknowledged
-//   - failed, but there: a write that was said to have had no effect was read, or is a sibling of the end
-//   - foreign: nobody wrote what was read under this key
+//   - lost: an acknowledged write is not a final sibling, and no final sibling overwrote it,
+//     directly or transitively.
+//   - resurrected: a final sibling was overwritten by another final sibling or by an acknowledged
+//     write.
+//   - failed but visible: a write that was reported as FAILED was read or is a final sibling.
+//   - phantom: a read or the final state contains a version that was never written to that key.
 //
-// A write whose outcome is unknown may be there or not.
+// A write with an unknown outcome may be present or absent.
 func Eventual(h History, final Final) (violations []Violation) {
 	byKey := map[string]*keyHistory{}
 	at := func(key string) *keyHistory {
@@ -85,7 +95,7 @@ func Eventual(h History, final Final) (violations []Violation) {
 	}
 	for _, r := range h.Reads {
 		k := at(r.Key)
-		k.shown = append(k.shown, r.Ops...)
+		k.returned = append(k.returned, r.Ops...)
 	}
 	for key, ops := range final {
 		at(key).final = ops
@@ -100,47 +110,47 @@ func Eventual(h History, final Final) (violations []Violation) {
 	return slices.Compact(violations)
 }
 
-// keyHistory is the part of a history about one key.
+// keyHistory is the part of a history that concerns one key.
 type keyHistory struct {
-	writes map[distrib.OpID]*Write
-	shown  []distrib.OpID // by reads
-	final  []distrib.OpID
-	reaped []distrib.OpID
+	writes   map[distrib.OpID]*Write
+	returned []distrib.OpID // versions that reads returned
+	final    []distrib.OpID
+	reaped   []distrib.OpID
 }
 
 func (k *keyHistory) check(key string) (violations []Violation) {
-	report := func(op distrib.OpID, what string) { violations = append(violations, Violation{key, op, what}) }
-	for _, op := range slices.Concat(k.shown, k.final) {
+	report := func(op distrib.OpID, message string) { violations = append(violations, Violation{key, op, message}) }
+	for _, op := range slices.Concat(k.returned, k.final) {
 		if w := k.writes[op]; w == nil {
-			report(op, "foreign: nobody wrote it to this key")
+			report(op, msgPhantom)
 		} else if w.Outcome == Failed {
-			report(op, "failed, but there: its writer was told that nothing happened")
+			report(op, msgFailedButVisible)
 		}
 	}
 	accounted, overwritten := map[distrib.OpID]bool{}, map[distrib.OpID]bool{}
 	for _, op := range slices.Concat(k.final, k.reaped) {
 		accounted[op] = true
-		k.follow(op, accounted)
-		k.follow(op, overwritten)
+		k.addAncestors(op, accounted)
+		k.addAncestors(op, overwritten)
 	}
 	for op, w := range k.writes {
 		if w.Outcome == OK && !accounted[op] {
-			report(op, "lost: it was acknowledged, is no sibling, and no sibling's writer has seen it")
+			report(op, "lost: the write was acknowledged, but is neither a sibling nor overwritten by one")
 		}
 		if w.Outcome == OK {
-			k.follow(op, overwritten)
+			k.addAncestors(op, overwritten)
 		}
 	}
 	for _, op := range k.final {
 		if overwritten[op] {
-			report(op, "resurrected: it is a sibling, and was overwritten by who had seen it")
+			report(op, "resurrected: the write is a sibling although a later write overwrote it")
 		}
 	}
 	return violations
 }
 
-// follow adds to seen all writes that the writer of op had seen, at once or by way of others.
-func (k *keyHistory) follow(op distrib.OpID, seen map[distrib.OpID]bool) {
+// addAncestors adds to seen every write that op overwrote, directly or transitively.
+func (k *keyHistory) addAncestors(op distrib.OpID, seen map[distrib.OpID]bool) {
 	rest := []distrib.OpID{op}
 	for len(rest) > 0 {
 		w := k.writes[rest[len(rest)-1]]

@@ -11,11 +11,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// TestEventual runs histories of one key, a line for each step:
+// TestEventual checks the single-key histories in testdata/check. Each input line is one of:
 //
-//	NAME ok|failed|unknown [READ..]   a write, and the siblings that its writer had read
-//	read [NAME..]                     what a read returned
-//	end [NAME..]                      the siblings in the end
+//	NAME ok|failed|unknown [READ..]  a write, and the siblings in its context
+//	read [NAME..]                    the siblings that a read returned
+//	end [NAME..]                     the final siblings
 func TestEventual(t *testing.T) {
 	datadriven.RunTest(t, "testdata/check", func(t *testing.T, d *datadriven.TestData) string {
 		var h History
@@ -24,13 +24,13 @@ func TestEventual(t *testing.T) {
 			words := strings.Fields(line)
 			switch words[0] {
 			case "read":
-				h.Reads = append(h.Reads, Read{"k", named(words[1:])})
+				h.Reads = append(h.Reads, Read{"k", opIDs(words[1:])})
 			case "end":
-				final["k"] = named(words[1:])
+				final["k"] = opIDs(words[1:])
 			default:
 				outcome := map[string]Outcome{"ok": OK, "failed": Failed, "unknown": Unknown}
 				require.Contains(t, outcome, words[1])
-				h.Writes = append(h.Writes, Write{"k", named(words[:1])[0], named(words[2:]), outcome[words[1]]})
+				h.Writes = append(h.Writes, Write{"k", opIDs(words[:1])[0], opIDs(words[2:]), outcome[words[1]]})
 			}
 		}
 		var b strings.Builder
@@ -38,13 +38,13 @@ func TestEventual(t *testing.T) {
 			fmt.Fprintf(&b, "%s %s\n", strings.TrimRight(string(v.Op[:]), "\x00"), v.Message)
 		}
 		if b.Len() == 0 {
-			return "right\n"
+			return "ok\n"
 		}
 		return b.String()
 	})
 }
 
-func named(names []string) (ops []distrib.OpID) {
+func opIDs(names []string) (ops []distrib.OpID) {
 	for _, n := range names {
 		var op distrib.OpID
 		copy(op[:], n)
@@ -54,8 +54,8 @@ func named(names []string) (ops []distrib.OpID) {
 }
 
 func TestEventualKeepsKeysApart(t *testing.T) {
-	a := named([]string{"a"})
+	a := opIDs([]string{"a"})
 	h := History{Writes: []Write{{"k", a[0], nil, OK}}}
 	require.Empty(t, Eventual(h, Final{"k": a}))
-	require.Len(t, Eventual(h, Final{"j": a}), 2, "lost in k, foreign in j")
+	require.Len(t, Eventual(h, Final{"j": a}), 2, "want one lost write in k and one phantom in j")
 }

@@ -14,81 +14,91 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// Condition says of a write when it is done, and what it replaces.
+// Condition determines when a write applies and which siblings it replaces.
 type Condition uint8
 
-// The conditions, as in package register.
+// The conditions. The values match those in package register.
 const (
-	Always            Condition = iota // it replaces all
-	IfAbsent                           // nothing is there, or only deletes
-	IfValue                            // one value is there, and it is Expect
-	IfContextDescends                  // all that is there was read
-	// CausalMerge is of an eventual write. Carried out by the register, it replaces what was read, or all where nothing was;
-	// acknowledged by replicas that did not know better, it becomes a sibling when it comes to light.
+	Always            Condition = iota // applies unconditionally and replaces all siblings
+	IfAbsent                           // the key has no siblings other than deletes
+	IfValue                            // the key has exactly one live value, which equals Expect
+	IfContextDescends                  // the write's context covers all siblings
+	// CausalMerge is an eventual write. If the register executes it, it replaces the siblings in
+	// its context, or all siblings if the context is empty. If replicas that do not know that the
+	// key is linearizable acknowledge it, it becomes a sibling when the register later discovers
+	// it.
 	CausalMerge
-	IfWritten // one value is there, which the write named Expect has made
+	IfWritten // the key has exactly one sibling, written by the operation ID in Expect
 )
 
-// String is the condition's name.
+// String returns the name of the condition.
 func (c Condition) String() string {
-	return [...]string{"always", "if absent", "if value", "if seen", "beside", "if written"}[c]
+	return [...]string{"always", "if absent", "if value", "if context descends", "causal merge", "if written"}[c]
 }
 
-// Step is an operation on a key: one that is linearizable, or an eventual write beside such.
+// Step is one operation on a linearizable key. It is either a linearizable operation or an eventual
+// write.
 type Step struct {
 	Key          string
-	Client       int // for people
+	Client       int // only for display
 	Call, Return int64
-	Outcome      Outcome // of FAILED and UNKNOWN the fields of the answer say nothing
+	Outcome      Outcome // the result fields are ignored unless it is OK
 
-	Op     distrib.OpID // of a write; zero: it reads
-	Value  string       // that it stores
-	Delete bool         // it stores none
+	Op     distrib.OpID // identifies a write; zero for a read
+	Value  string       // the value written
+	Delete bool         // the write is a delete
 	If     Condition
-	Expect string         // of IfValue, and of IfWritten
-	Read   []distrib.OpID // the siblings that its context is of
+	Expect string         // operand of IfValue and IfWritten
+	Read   []distrib.OpID // the siblings whose causal context the write carried
 
 	Mismatch     bool           // the condition did not hold
-	Found        []distrib.OpID // what the key held behind it, deletes included
-	Absent       bool           // Found is not known but for one thing: it holds no value, only deletes or nothing
-	FoundUnknown bool           // Found is not known
+	Found        []distrib.OpID // the key's siblings after the step, including deletes
+	Absent       bool           // Found is unknown, except that it has no live value
+	FoundUnknown bool           // Found is unknown
 
-	// duplicated is of a write Beside others that replicas have stored as two: the second may come to light again at any time.
+	// duplicated marks an eventual write that replicas stored under two dots. The second copy may
+	// surface at any time.
 	duplicated bool
 }
 
-// patience is how long a key's history is judged at most. One with a mistake may take for ever.
-const patience = 20 * time.Second
+// defaultTimeout limits the search for one key. A history with a violation can take practically
+// forever.
+const defaultTimeout = 20 * time.Second
 
-// never is a time behind all: when what is UNKNOWN returns.
+// never is the return time of an operation with an unknown outcome. It is later than all other
+// times.
 const never = math.MaxInt64
 
-// LateReturn is when a write Beside others returns that no register has ordered: by then it has come to light. The last read of its key begins later.
+// LateReturn is the return time for an eventual write that the register did not order. The write
+// must have surfaced by then, so the final read of its key must start after LateReturn.
 const LateReturn = int64(1) << 60
 
-// Linearizable returns which keys' histories show that they were not linearizable: of each key there must be an order of its steps in which
-// each step lies between its call and its return, and is answered what the steps before left.
+// Linearizable reports the keys whose histories are not linearizable. A key's history is
+// linearizable if its steps have an order in which each step takes effect between its call and its
+// return, and each result matches the state that the preceding steps left.
 //
-//   - What FAILED must not have happened, what is UNKNOWN may have, or may still: it returns never.
-//   - A write Beside others that is OK counts from its call on. It may come to light late: when it returns says who makes the history.
+//   - A FAILED step must have no effect. An UNKNOWN step may take effect at any time after its
+//     call, or never.
+//   - An acknowledged eventual write may take effect at any time after its call. The caller sets
+//     Return to the time by which it must have surfaced.
 //
-// undecided are keys for which 20 s were too short.
+// The undecided result lists the keys for which the search timed out after 20 seconds.
 func Linearizable(steps []Step) (violations []Violation, undecided []string) {
-	return linearizable(steps, patience)
+	return linearizable(steps, defaultTimeout)
 }
 
-func linearizable(steps []Step, patience time.Duration) (violations []Violation, undecided []string) {
+func linearizable(steps []Step, timeout time.Duration) (violations []Violation, undecided []string) {
 	byKey := map[string][]Step{}
 	for _, s := range steps {
 		byKey[s.Key] = append(byKey[s.Key], s)
 	}
 	for _, key := range sorted(byKey) {
 		r := newRegister(byKey[key])
-		violations = append(violations, r.wrong...)
-		if len(r.wrong) > 0 {
+		violations = append(violations, r.violations...)
+		if len(r.violations) > 0 {
 			continue
 		}
-		switch r.check(patience) {
+		switch r.check(timeout) {
 		case porcupine.Illegal:
 			violations = append(violations, Violation{Key: key, Message: "not linearizable"})
 		case porcupine.Unknown:
@@ -98,31 +108,33 @@ func linearizable(steps []Step, patience time.Duration) (violations []Violation,
 	return violations, undecided
 }
 
-// Visualize writes an HTML page that shows the history of one key, and how far it can be ordered.
+// Visualize writes an HTML page that shows the history of one key and its longest partial
+// linearizations.
 func Visualize(w io.Writer, steps []Step, key string) error {
 	r := newRegister(slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Key != key }))
-	_, info := porcupine.CheckOperationsVerbose(r.model(r.advance), r.operations(nil), patience)
+	_, info := porcupine.CheckOperationsVerbose(r.model(r.advance), r.operations(nil), defaultTimeout)
 	return porcupine.Visualize(r.model(r.advance), info, w)
 }
 
-// register is the history of one key. Writes are numbered, so that a state is a short string: the numbers of the siblings, ascending.
+// register is the history of one key, prepared for the search. Writes are numbered, so that a state
+// can be a short string.
 type register struct {
-	steps  []*Step       // without those that FAILED
-	place  map[*Step]int // in steps
-	number map[distrib.OpID]uint16
-	writes []*Step         // by number
-	past   [][]uint16      // of writes, by number: what their writers had seen, at once or by way of others
-	found  map[*Step]state // what steps found, where that is known
-	shown  map[*Step]bool  // writes that answers show
-	ahead  []outlook       // of writes, by number
-	wrong  []Violation
+	steps       []*Step       // excludes FAILED steps
+	index       map[*Step]int // position of each step in steps
+	number      map[distrib.OpID]uint16
+	writes      []*Step         // indexed by write number
+	past        [][]uint16      // for each write, the writes that it had seen, directly or transitively
+	found       map[*Step]state // the state that each step returned, if known
+	observed    map[*Step]bool  // writes that appear in some step's result
+	constraints []constraint    // indexed by write number
+	violations  []Violation
 }
 
-// state are the siblings of a key.
+// state is a set of siblings, encoded as ascending 16-bit write numbers.
 type state string
 
 func newRegister(steps []Step) *register {
-	r := &register{place: map[*Step]int{}, number: map[distrib.OpID]uint16{}, found: map[*Step]state{}, shown: map[*Step]bool{}}
+	r := &register{index: map[*Step]int{}, number: map[distrib.OpID]uint16{}, found: map[*Step]state{}, observed: map[*Step]bool{}}
 	failed := map[distrib.OpID]bool{}
 	for _, s := range steps {
 		switch {
@@ -135,7 +147,7 @@ func newRegister(steps []Step) *register {
 		if s.FoundUnknown || s.Absent {
 			s.Found = nil
 		}
-		r.place[&s] = len(r.steps)
+		r.index[&s] = len(r.steps)
 		r.steps = append(r.steps, &s)
 		if s.writes() {
 			r.number[s.Op] = uint16(len(r.writes))
@@ -143,63 +155,65 @@ func newRegister(steps []Step) *register {
 		}
 	}
 	for _, s := range r.steps {
-		r.known(s, failed)
+		r.checkWritesExist(s, failed)
 		r.found[s] = r.stateOf(s.Found)
 	}
 	for _, w := range r.writes {
 		r.past = append(r.past, r.closure(w.Read))
 	}
-	r.tighten()
-	r.ahead = r.lookAhead()
+	r.tightenReturns()
+	r.constraints = r.computeConstraints()
 	return r
 }
 
 func (s *Step) writes() bool { return s.Op != distrib.OpID{} }
 
-// known wants what a step had to do with to have been written.
-func (r *register) known(s *Step, failed map[distrib.OpID]bool) {
+// checkWritesExist reports each version in a step's result or context that was never written or
+// whose write FAILED.
+func (r *register) checkWritesExist(s *Step, failed map[distrib.OpID]bool) {
 	for _, op := range slices.Concat(s.Found, s.Read) {
 		if failed[op] {
-			r.report(s.Key, op, "failed, but there: its writer was told that nothing happened")
+			r.report(s.Key, op, msgFailedButVisible)
 		} else if _, ok := r.number[op]; !ok {
-			r.report(s.Key, op, "foreign: nobody wrote it to this key")
+			r.report(s.Key, op, msgPhantom)
 		}
 	}
 }
 
-// tighten has writes return no later than when somebody had an answer that shows them: by then they had happened.
-func (r *register) tighten() {
-	shown := func(op distrib.OpID, at int64, anywhere bool) {
+// tightenReturns moves each write's return time back to the first time that a client observed it,
+// because the write had taken effect by then.
+func (r *register) tightenReturns() {
+	shown := func(op distrib.OpID, at int64, viaContext bool) {
 		n, ok := r.number[op]
 		if !ok {
 			return
 		}
 		w := r.writes[n]
-		r.shown[w] = r.shown[w] || w.writes() && !anywhere
-		if anywhere && w.If == CausalMerge {
-			return // a replica that did not know better may have shown it, before it came to light
+		r.observed[w] = r.observed[w] || w.writes() && !viaContext
+		if viaContext && w.If == CausalMerge {
+			return // an eventual read may have returned it before the register discovered it
 		}
 		if w.Return = min(w.Return, at); w.Return < w.Call {
-			r.report(w.Key, op, "it was read before it was written")
+			r.report(w.Key, op, "the write was read before it started")
 		}
 	}
 	for _, s := range r.steps {
 		for _, op := range s.Found {
 			shown(op, s.Return, false)
 		}
-		for _, op := range s.Read { // who gave the context had answered before
+		for _, op := range s.Read { // the read that supplied the context returned before s was called
 			shown(op, s.Call, true)
 		}
 	}
 }
 
-func (r *register) report(key string, op distrib.OpID, what string) {
-	if v := (Violation{key, op, what}); !slices.Contains(r.wrong, v) {
-		r.wrong = append(r.wrong, v)
+func (r *register) report(key string, op distrib.OpID, message string) {
+	if v := (Violation{key, op, message}); !slices.Contains(r.violations, v) {
+		r.violations = append(r.violations, v)
 	}
 }
 
-// closure are the numbers of ops, and of all that their writers had seen.
+// closure returns the sorted numbers of ops and of all writes that they had seen.
 func (r *register) closure(ops []distrib.OpID) (list []uint16) {
 	seen := map[uint16]bool{}
 	rest := slices.Clone(ops)
@@ -216,35 +230,37 @@ func (r *register) closure(ops []distrib.OpID) (list []uint16) {
 	return list
 }
 
-// step returns the states in which a key may be behind a step. None: it cannot have been answered so.
+// step returns the possible states after applying o to s. It returns none if o's result is
+// impossible in s.
 func (r *register) step(s state, o *Step) (next []state) {
 	if !o.writes() {
-		if !r.shows(o, s) {
+		if !r.matches(o, s) {
 			return nil
 		}
 		return []state{s}
 	}
 	n := r.number[o.Op]
-	holds, fails := r.holds(s, o, n)
+	holds, fails := r.evalCondition(s, o, n)
 	if o.Outcome == OK {
 		holds, fails = holds && !o.Mismatch, fails && o.Mismatch
 	}
-	if fails && (o.Outcome != OK || r.shows(o, s)) {
+	if fails && (o.Outcome != OK || r.matches(o, s)) {
 		next = append(next, s)
 	}
 	if !holds {
 		return next
 	}
-	for _, to := range r.written(s, o, n) {
-		if r.shows(o, to) {
+	for _, to := range r.statesAfter(s, o, n) {
+		if r.matches(o, to) {
 			next = append(next, to)
 		}
 	}
 	return next
 }
 
-// shows reports whether a step may have been answered that the key holds s behind it.
-func (r *register) shows(o *Step, s state) bool {
+// matches reports whether the result of step o is consistent with the key being in state s
+// afterwards.
+func (r *register) matches(o *Step, s state) bool {
 	if !o.Absent || o.FoundUnknown {
 		return o.FoundUnknown || s == r.found[o]
 	}
@@ -256,10 +272,11 @@ func (r *register) shows(o *Step, s state) bool {
 	return true
 }
 
-// holds reports whether the condition of a write may hold, and whether it may fail. It may do either where the write has not read one that
-// came twice: what it did read may have replaced the first of the two.
-func (r *register) holds(s state, o *Step, n uint16) (holds, fails bool) {
-	live, all, same, written, unseen, again := 0, 0, false, false, false, false
+// evalCondition reports whether the condition of write o can hold in s, and whether it can fail.
+// Both are possible if o has not seen a duplicated write, because a write that o did see may have
+// overwritten the first copy.
+func (r *register) evalCondition(s state, o *Step, n uint16) (holds, fails bool) {
+	live, all, same, written, unseen, unseenDuplicate := 0, 0, false, false, false, false
 	for v := range s.numbers() {
 		w := r.writes[v]
 		all++
@@ -269,7 +286,7 @@ func (r *register) holds(s state, o *Step, n uint16) (holds, fails bool) {
 			same = same || w.Value == o.Expect
 		}
 		if _, seen := slices.BinarySearch(r.past[n], v); !seen {
-			unseen, again = unseen || !w.duplicated, again || w.duplicated
+			unseen, unseenDuplicate = unseen || !w.duplicated, unseenDuplicate || w.duplicated
 		}
 	}
 	switch o.If {
@@ -280,32 +297,33 @@ func (r *register) holds(s state, o *Step, n uint16) (holds, fails bool) {
 	case IfWritten:
 		holds = all == 1 && written
 	case IfContextDescends:
-		return !unseen, unseen || again
+		return !unseen, unseen || unseenDuplicate
 	default:
 		holds = true
 	}
 	return holds, !holds
 }
 
-// written are the states that a write may leave. Of those that came twice it may have seen any.
-func (r *register) written(s state, o *Step, n uint16) []state {
+// statesAfter returns the possible states after write o applies to s. An eventual write may or may
+// not have seen the duplicated siblings.
+func (r *register) statesAfter(s state, o *Step, n uint16) []state {
 	alone := state("").with(n)
 	if o.If != CausalMerge {
 		return []state{alone}
 	}
-	beside, fewer := state(""), state("")
+	kept, fewer := state(""), state("")
 	for v := range s.numbers() {
 		if _, seen := slices.BinarySearch(r.past[v], n); seen {
-			return []state{s} // who wrote v has seen it already
+			return []state{s} // sibling v has already overwritten this write
 		}
 		if _, seen := slices.BinarySearch(r.past[n], v); !seen {
-			beside = beside.with(v)
+			kept = kept.with(v)
 			if !r.writes[v].duplicated {
 				fewer = fewer.with(v)
 			}
 		}
 	}
-	next := []state{beside.with(n), fewer.with(n)}
+	next := []state{kept.with(n), fewer.with(n)}
 	if len(o.Read) == 0 {
 		next = append(next, alone)
 	}
@@ -314,14 +332,14 @@ func (r *register) written(s state, o *Step, n uint16) []state {
 
 func (r *register) stateOf(ops []distrib.OpID) (s state) {
 	for _, op := range ops {
-		if n, ok := r.number[op]; ok { // known reports the others
+		if n, ok := r.number[op]; ok { // checkWritesExist reports unknown IDs
 			s = s.with(n)
 		}
 	}
 	return s
 }
 
-// with is s and one more sibling.
+// with returns s with sibling n added.
 func (s state) with(n uint16) state {
 	i := 0
 	for i < len(s) && uint16(s[i])<<8|uint16(s[i+1]) < n {
@@ -349,25 +367,25 @@ func (s state) numbers() func(yield func(uint16) bool) {
 func (r *register) describe(s state) string {
 	var list []string
 	for n := range s.numbers() {
-		list = append(list, r.writes[n].what())
+		list = append(list, r.writes[n].describeWrite())
 	}
 	return "{" + strings.Join(list, " ") + "}"
 }
 
-func (s *Step) what() string {
+func (s *Step) describeWrite() string {
 	if s.Delete {
 		return fmt.Sprintf("%s:deleted", shortOp(s.Op))
 	}
 	return fmt.Sprintf("%s:%.12q", shortOp(s.Op), s.Value)
 }
 
-// String is such as: write 01#07:"x" if value "y" -> mismatch {..}.
+// String formats the step, for example: write 1#7:"x" if value "y" -> mismatch {2#3}.
 func (s *Step) String() string {
 	var b strings.Builder
 	if !s.writes() {
 		b.WriteString("read")
 	} else {
-		fmt.Fprintf(&b, "write %s %s", s.what(), s.If)
+		fmt.Fprintf(&b, "write %s %s", s.describeWrite(), s.If)
 	}
 	if s.If == IfValue {
 		fmt.Fprintf(&b, " %.12q", s.Expect)
@@ -393,7 +411,8 @@ func (s *Step) String() string {
 	return b.String()
 }
 
-// shortOp names an operation in few letters: without zeros, which most of its bytes are in tests.
+// shortOp formats an operation ID without the leading zeros of its two halves. IDs in tests are
+// mostly zeros.
 func shortOp(op distrib.OpID) string {
 	return strings.TrimLeft(fmt.Sprintf("%x", op[:8]), "0") + "#" + strings.TrimLeft(fmt.Sprintf("%x", op[8:]), "0")
 }

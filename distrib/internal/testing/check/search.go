@@ -9,55 +9,61 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// check judges the history, first without what need not have happened. What can be ordered so can be with it at the end.
-func (r *register) check(patience time.Duration) porcupine.CheckResult {
-	needless := r.needless()
-	// Each UNKNOWN write that nobody was shown doubles the search, and even a delete is seldom needed.
+// check searches for a linearization. It first omits the writes that need not have taken effect. An
+// order that is valid without them stays valid with them, because they can be placed where no step
+// observes them.
+func (r *register) check(timeout time.Duration) porcupine.CheckResult {
+	needless := r.omittable()
+	// Each unobserved UNKNOWN write doubles the search space, and is rarely needed even if it is a
+	// delete. Try without all of them first.
 	unlikely := maps.Clone(needless)
 	for _, s := range r.writes {
 		if s.Outcome == Unknown && s.Return == never {
 			unlikely[s] = true
 		}
 	}
-	if len(unlikely) > len(needless) && r.search(r.operations(unlikely), patience) == porcupine.Ok {
+	if len(unlikely) > len(needless) && r.search(r.operations(unlikely), timeout) == porcupine.Ok {
 		return porcupine.Ok
 	}
-	result := r.search(r.operations(needless), patience)
+	result := r.search(r.operations(needless), timeout)
 	if result == porcupine.Ok || len(needless) == 0 {
 		return result
 	}
-	return r.search(r.operations(nil), patience)
+	return r.search(r.operations(nil), timeout)
 }
 
-// search has porcupine look for an order. Time in which the process is stopped does not use patience up.
-func (r *register) search(list []porcupine.Operation, patience time.Duration) porcupine.CheckResult {
+// search runs porcupine on a list of operations. Time during which the process is suspended does
+// not count toward the timeout.
+func (r *register) search(list []porcupine.Operation, timeout time.Duration) porcupine.CheckResult {
 	last, steps := time.Now(), 0
-	found := porcupine.CheckOperations(r.model(func(p point, o *Step) []any {
+	found := porcupine.CheckOperations(r.model(func(p searchState, o *Step) []any {
 		if steps++; steps%64 == 0 {
 			now := time.Now()
-			patience -= min(now.Sub(last), 20*time.Millisecond)
+			timeout -= min(now.Sub(last), 20*time.Millisecond)
 			last = now
 		}
-		if patience < 0 {
-			return nil // so the search ends
+		if timeout < 0 {
+			return nil // rejecting every step ends the search
 		}
 		return r.advance(p, o)
 	}), list)
 	switch {
 	case found:
 		return porcupine.Ok
-	case patience < 0:
+	case timeout < 0:
 		return porcupine.Unknown
 	}
 	return porcupine.Illegal
 }
 
-// needless are writes that may never have happened, and that nobody's answer shows: neither by itself, nor by
-// what can only be where it was. Likewise eventual writes that nobody was shown, where one that replaces all was begun later: they
-// can stand right before that one.
-func (r *register) needless() map[*Step]bool {
-	expected := map[string]bool{}              // values, and names of writes
-	replaced, lastReturn := int64(0), int64(0) // the last call, and return, of writes that replace all
+// omittable returns the writes that the first search can leave out. There are two kinds:
+//
+//   - UNKNOWN puts that no result shows, and that no condition expects. They can go last.
+//   - Unobserved eventual writes that started before an unconditional write. They can go
+//     immediately before that write.
+func (r *register) omittable() map[*Step]bool {
+	expected := map[string]bool{}              // values and operation IDs that conditions expect
+	replaced, lastReturn := int64(0), int64(0) // latest call and latest return of an unconditional write
 	for _, s := range r.steps {
 		if s.If == IfValue || s.If == IfWritten {
 			expected[s.Expect] = true
@@ -69,18 +75,19 @@ func (r *register) needless() map[*Step]bool {
 	list := map[*Step]bool{}
 	for _, s := range r.steps {
 		maybe := s.Return == never && !s.Delete && !expected[s.Value] && !expected[string(s.Op[:])]
-		behind := s.If == CausalMerge && s.Outcome == OK && s.FoundUnknown && !r.shown[s] && s.Call < replaced && s.Return >= lastReturn
-		if maybe || behind {
+		overwritten := s.If == CausalMerge && s.Outcome == OK && s.FoundUnknown && !r.observed[s] && s.Call < replaced && s.Return >= lastReturn
+		if maybe || overwritten {
 			list[s] = true
 		}
 	}
 	return list
 }
 
-// operations is the history for porcupine, without some writes.
+// operations converts the history for porcupine, leaving out the writes in without.
 func (r *register) operations(without map[*Step]bool) (list []porcupine.Operation) {
 	for _, s := range r.steps {
-		if !without[s] && (s.writes() || !s.FoundUnknown) { // a blind read says nothing
+		// A read with an unknown result constrains nothing.
+		if !without[s] && (s.writes() || !s.FoundUnknown) {
 			list = append(list, porcupine.Operation{ClientId: s.Client, Input: s, Call: s.Call, Return: max(s.Call, s.Return)})
 		}
 		if s.duplicated {
@@ -92,30 +99,33 @@ func (r *register) operations(without map[*Step]bool) (list []porcupine.Operatio
 	return list
 }
 
-// model is what a key does. It has more than one next state where an eventual write may have gone more than one way.
-func (r *register) model(step func(point, *Step) []any) porcupine.Model {
+// model returns the porcupine model of one key. It is nondeterministic because an eventual write
+// can have several effects.
+func (r *register) model(step func(searchState, *Step) []any) porcupine.Model {
 	seed := maphash.MakeSeed()
 	m := porcupine.NondeterministicModel{
-		Init:              func() []any { return []any{point{ordered: stepSet(make([]byte, len(r.steps)/8+1))}} },
-		Step:              func(s, input, _ any) []any { return step(s.(point), input.(*Step)) },
-		Hash:              func(s any) uint64 { return maphash.String(seed, string(s.(point).siblings)) },
+		Init:              func() []any { return []any{searchState{ordered: stepSet(make([]byte, len(r.steps)/8+1))}} },
+		Step:              func(s, input, _ any) []any { return step(s.(searchState), input.(*Step)) },
+		Hash:              func(s any) uint64 { return maphash.String(seed, string(s.(searchState).siblings)) },
 		DescribeOperation: func(input, _ any) string { return input.(*Step).String() },
-		DescribeState:     func(s any) string { return r.describe(s.(point).siblings) },
+		DescribeState:     func(s any) string { return r.describe(s.(searchState).siblings) },
 	}
 	return m.ToModel()
 }
 
-// outlook is what answers tell of where a write stands in any order, since what is gone does not come back. A search that did not look ahead would
-// try all n! orders of n siblings before it met the read that rules them out.
-type outlook struct {
-	finders []int // steps that found it: it stays until these are ordered
-	earlier []int // steps that stand before it, though their times may not say so
-	leaves  bool  // it may be replaced while a sibling stays
+// constraint limits where a write can appear in a linearization. It follows from the results,
+// because an overwritten sibling never comes back. Without this pruning, the search would try all
+// n! orders of n siblings before it reached the read that rules them out.
+type constraint struct {
+	finders        []int // steps that returned the write; it must stay until they are ordered
+	earlier        []int // steps that must precede the write, even if their times allow otherwise
+	removableAlone bool  // the write can be overwritten while another sibling stays
 }
 
-// lookAhead returns the outlooks of writes, by number. Nothing binds one that may come twice.
-func (r *register) lookAhead() []outlook {
-	list := make([]outlook, len(r.writes))
+// computeConstraints returns the constraint for each write, indexed by write number. Duplicated
+// writes are unconstrained.
+func (r *register) computeConstraints() []constraint {
+	list := make([]constraint, len(r.writes))
 	for i, s := range r.steps {
 		for n := range r.found[s].numbers() {
 			if !r.writes[n].duplicated {
@@ -124,9 +134,9 @@ func (r *register) lookAhead() []outlook {
 		}
 	}
 	for n, w := range r.writes {
-		list[n].leaves = list[n].leaves || w.duplicated
+		list[n].removableAlone = list[n].removableAlone || w.duplicated
 		for _, seen := range r.past[n] {
-			list[seen].leaves = list[seen].leaves || w.If == CausalMerge
+			list[seen].removableAlone = list[seen].removableAlone || w.If == CausalMerge
 		}
 		if o := &list[n]; w.FoundUnknown && len(o.finders) > 0 {
 			o.earlier = r.earlier(w, o.finders)
@@ -135,14 +145,15 @@ func (r *register) lookAhead() []outlook {
 	return list
 }
 
-// earlier are steps that did not find w where a later one did, and writes that replace all and were found beside it.
+// earlier returns the steps that must precede w. These are the steps that did not return w although
+// a later step did, and the writes that replace all siblings but were returned together with w.
 func (r *register) earlier(w *Step, finders []int) (list []int) {
 	var last int64
 	for _, i := range finders {
 		last = max(last, r.steps[i].Call)
 		for n := range r.found[r.steps[i]].numbers() {
 			if other := r.writes[n]; other != w && other.If != CausalMerge {
-				list = append(list, r.place[other])
+				list = append(list, r.index[other])
 			}
 		}
 	}
@@ -154,50 +165,53 @@ func (r *register) earlier(w *Step, finders []int) (list []int) {
 	return list
 }
 
-// point is how far a search has come.
-type point struct {
+// searchState is a node of the search: the key's siblings, and the steps ordered so far.
+type searchState struct {
 	siblings state
 	ordered  stepSet
 }
 
-// advance returns the points behind a step, without those from which no order goes on to the end.
-func (r *register) advance(from point, o *Step) (next []any) {
+// advance returns the search states after step o, omitting those that cannot lead to a complete
+// order.
+func (r *register) advance(from searchState, o *Step) (next []any) {
 	there := from.siblings
 	if o.writes() && !o.Mismatch {
 		n := r.number[o.Op]
-		if !from.ordered.hasAll(r.ahead[n].earlier) {
+		if !from.ordered.hasAll(r.constraints[n].earlier) {
 			return nil
 		}
 		there = there.with(n)
 	}
 	states, ordered := r.step(from.siblings, o), from.ordered
-	if i, ok := r.place[o]; ok && len(states) > 0 {
+	if i, ok := r.index[o]; ok && len(states) > 0 {
 		ordered = ordered.with(i)
 	}
 	for _, s := range states {
-		if to := (point{s, ordered}); !r.lacks(to, there) && !r.exceeds(to) {
+		if to := (searchState{s, ordered}); !r.missesRequired(to, there) && !r.hasStuckSibling(to) {
 			next = append(next, to)
 		}
 	}
 	return next
 }
 
-// lacks reports whether one of some writes is gone at p that is yet to be found.
-func (r *register) lacks(p point, writes state) bool {
+// missesRequired reports whether one of writes is gone in p although a step that is not ordered yet
+// returned it.
+func (r *register) missesRequired(p searchState, writes state) bool {
 	for n := range writes.numbers() {
-		if !p.siblings.has(n) && !p.ordered.hasAll(r.ahead[n].finders) {
+		if !p.siblings.has(n) && !p.ordered.hasAll(r.constraints[n].finders) {
 			return true
 		}
 	}
 	return false
 }
 
-// exceeds reports whether a step is yet to find one sibling of p without another that cannot go before it.
-func (r *register) exceeds(p point) bool {
+// hasStuckSibling reports whether a step that is not ordered yet returned one sibling of p without
+// another, although the other cannot be removed alone.
+func (r *register) hasStuckSibling(p searchState) bool {
 	for stays := range p.siblings.numbers() {
 		for n := range p.siblings.numbers() {
 			misses := func(i int) bool { return !p.ordered.has(i) && !r.found[r.steps[i]].has(n) }
-			if n != stays && !r.ahead[n].leaves && slices.ContainsFunc(r.ahead[stays].finders, misses) {
+			if n != stays && !r.constraints[n].removableAlone && slices.ContainsFunc(r.constraints[stays].finders, misses) {
 				return true
 			}
 		}
@@ -205,7 +219,7 @@ func (r *register) exceeds(p point) bool {
 	return false
 }
 
-// stepSet has a bit for each step, by its place. It is a string so that points can be compared.
+// stepSet is a bit set of step indexes. It is a string so that search states are comparable.
 type stepSet string
 
 func (s stepSet) with(i int) stepSet { return s[:i/8] + stepSet([]byte{s[i/8] | 1<<(i%8)}) + s[i/8+1:] }

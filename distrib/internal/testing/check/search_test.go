@@ -13,17 +13,18 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// TestShortcuts: looking ahead, and leaving writes out, changes no verdict of a search that tries everything.
-func TestShortcuts(t *testing.T) {
+// TestPruningPreservesVerdict compares the optimized search with an exhaustive one on random
+// histories.
+func TestPruningPreservesVerdict(t *testing.T) {
 	verdicts := map[bool]int{}
 	for seed := range uint64(5000) {
 		r := newRegister(randomHistory(rand.New(rand.NewPCG(seed, 0))))
-		if len(r.wrong) > 0 {
+		if len(r.violations) > 0 {
 			continue
 		}
-		right := porcupine.CheckOperations(r.model(func(p point, o *Step) (next []any) {
+		right := porcupine.CheckOperations(r.model(func(p searchState, o *Step) (next []any) {
 			for _, s := range r.step(p.siblings, o) {
-				next = append(next, point{siblings: s})
+				next = append(next, searchState{siblings: s})
 			}
 			return next
 		}), r.operations(nil))
@@ -33,7 +34,8 @@ func TestShortcuts(t *testing.T) {
 	require.Greater(t, min(verdicts[true], verdicts[false]), 1000, verdicts)
 }
 
-// randomHistory is of a key that heeds no conditions, and at times goes back to what it held before.
+// randomHistory generates the history of a faulty register that ignores conditions and sometimes
+// reverts to an earlier state.
 func randomHistory(rng *rand.Rand) (steps []Step) {
 	held := [][]distrib.OpID{nil}
 	for i := range int64(9) {
@@ -62,12 +64,13 @@ func randomHistory(rng *rand.Rand) (steps []Step) {
 	return steps
 }
 
-// TestManySiblings: 40 writes that come to light together are ordered at once, also where another step must stand before or behind them all.
+// TestManySiblings checks that 40 eventual writes that surface together are ordered quickly, even
+// if another step must precede or follow them all.
 func TestManySiblings(t *testing.T) {
-	for _, other := range []struct{ line, found string }{{"50-60 get ->", ""}, {"50-? put a", "a"}, {"0-99 beside a", ""}, {"0-99 put a", ""}} {
+	for _, other := range []struct{ line, found string }{{"50-60 get ->", ""}, {"50-? put a", "a"}, {"0-99 eventual a", ""}, {"0-99 put a", ""}} {
 		steps, found := []Step{parseStep(t, other.line)}, other.found
 		for i := range 40 {
-			steps = append(steps, parseStep(t, fmt.Sprintf("%d-? beside b%d", i+1, i)))
+			steps = append(steps, parseStep(t, fmt.Sprintf("%d-? eventual b%d", i+1, i)))
 			found += fmt.Sprintf(" b%d", i)
 		}
 		steps = append(steps, parseStep(t, "0-1 get ->"), parseStep(t, "70-80 get -> "+found))

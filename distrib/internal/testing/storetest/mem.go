@@ -9,13 +9,13 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Mem is a Store in memory that can crash: the model for tests and simulations.
+// Mem is an in-memory core.Store that can simulate a crash. It is safe for concurrent use.
 type Mem struct {
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	entries  map[string][]byte
-	keys     []string // of entries, ascending
+	keys     []string // sorted keys of entries
 	durable  map[string][]byte
-	unsynced []map[string][]byte // changes since durable, in order; nil is a delete
+	unsynced []map[string][]byte // changes not yet in durable, oldest first; a nil value is a delete
 }
 
 // NewMem returns an empty store.
@@ -69,14 +69,14 @@ func (m *Mem) apply(change map[string][]byte, sync core.Sync) {
 			m.keys = slices.Insert(m.keys, i, k)
 		}
 	}
-	amend(m.entries, change)
+	applyChange(m.entries, change)
 	m.unsynced = append(m.unsynced, change)
 	if sync == core.SyncNow {
 		m.sync(len(m.unsynced))
 	}
 }
 
-func amend(entries, change map[string][]byte) {
+func applyChange(entries, change map[string][]byte) {
 	for k, v := range change {
 		if v == nil {
 			delete(entries, k)
@@ -89,26 +89,26 @@ func amend(entries, change map[string][]byte) {
 // sync makes the first n unsynced changes durable.
 func (m *Mem) sync(n int) {
 	for _, c := range m.unsynced[:n] {
-		amend(m.durable, c)
+		applyChange(m.durable, c)
 	}
 	m.unsynced = m.unsynced[n:]
 }
 
-// Crash returns the store that a crash leaves: what was durable and the first keep of the changes that were
-// not. m itself goes on.
+// Crash returns a new store with the contents that would survive a crash: the durable data, plus
+// the first keep unsynced changes. It does not modify m.
 func (m *Mem) Crash(keep int) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	left := &Mem{durable: maps.Clone(m.durable)}
 	for _, c := range m.unsynced[:min(keep, len(m.unsynced))] {
-		amend(left.durable, c)
+		applyChange(left.durable, c)
 	}
 	left.entries = maps.Clone(left.durable)
 	left.keys = slices.Sorted(maps.Keys(left.entries))
 	return left
 }
 
-// within are the keys from lower on and below upper.
+// within returns the keys in [lower, upper). A nil upper means no upper bound.
 func (m *Mem) within(lower, upper []byte) []string {
 	from, _ := slices.BinarySearch(m.keys, string(lower))
 	to := len(m.keys)
@@ -118,7 +118,7 @@ func (m *Mem) within(lower, upper []byte) []string {
 	return m.keys[from:max(from, to)]
 }
 
-// Unsynced is how many changes a crash may lose.
+// Unsynced returns the number of changes that a crash could lose.
 func (m *Mem) Unsynced() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -129,7 +129,7 @@ func (m *Mem) Unsynced() int {
 func (m *Mem) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
 	m.mu.Lock()
 	keys := slices.Clone(m.within(lower, upper))
-	seen := make([][]byte, len(keys)) // values are replaced, never changed
+	seen := make([][]byte, len(keys)) // safe to read unlocked: stored values are immutable
 	for i, k := range keys {
 		seen[i] = m.entries[k]
 	}

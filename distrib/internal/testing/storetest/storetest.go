@@ -1,5 +1,5 @@
-// Package storetest holds every implementation of core.Store to its contract, and has one in memory that
-// can crash.
+// Package storetest provides a conformance suite for implementations of core.Store, and an
+// in-memory store that can simulate crashes.
 //
 //	func TestStore(t *testing.T) {
 //		storetest.Run(t, func(t *testing.T) (core.Store, func() core.Store) { ... })
@@ -20,21 +20,21 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Open makes an empty store for a test. crash returns the store as a power cut at that moment leaves it; the
-// one that was opened is not used any more.
+// Open creates an empty store for one test. The crash function simulates a power failure and
+// returns the reopened store. The suite does not use s after calling crash.
 type Open func(t *testing.T) (s core.Store, crash func() core.Store)
 
-// Run runs the suite.
+// Run runs the conformance suite against the stores that open creates.
 func Run(t *testing.T, open Open) {
-	t.Run("ReadsWhatWasWritten", func(t *testing.T) { readsWhatWasWritten(t, open) })
-	t.Run("OwnsItsBytes", func(t *testing.T) { ownsItsBytes(t, open) })
-	t.Run("AnyBytes", func(t *testing.T) { anyBytes(t, open) })
-	t.Run("LaterOpCounts", func(t *testing.T) { laterOpCounts(t, open) })
+	t.Run("ReadAfterWrite", func(t *testing.T) { readAfterWrite(t, open) })
+	t.Run("NoAliasing", func(t *testing.T) { noAliasing(t, open) })
+	t.Run("ExtremeKeysAndValues", func(t *testing.T) { extremeKeysAndValues(t, open) })
+	t.Run("LastOpWins", func(t *testing.T) { lastOpWins(t, open) })
 	t.Run("Scan", func(t *testing.T) { scan(t, open) })
-	t.Run("ScanIsOneMoment", func(t *testing.T) { scanIsOneMoment(t, open) })
+	t.Run("ScanIsSnapshot", func(t *testing.T) { scanIsSnapshot(t, open) })
 	t.Run("DeleteRange", func(t *testing.T) { deleteRange(t, open) })
 	t.Run("Model", func(t *testing.T) { model(t, open) })
-	t.Run("ManyAtOnce", func(t *testing.T) { manyAtOnce(t, open) })
+	t.Run("ConcurrentAtomicity", func(t *testing.T) { concurrentAtomicity(t, open) })
 	t.Run("CrashKeepsPrefix", func(t *testing.T) { crashKeepsPrefix(t, open) })
 }
 
@@ -53,7 +53,7 @@ func get(t *testing.T, s core.Store, key string) string {
 	return string(v)
 }
 
-// list is "key=value key=value ..".
+// list scans a range and formats it as "key=value key=value ...".
 func list(t *testing.T, s core.Store, lower, upper []byte) string {
 	t.Helper()
 	var out bytes.Buffer
@@ -64,19 +64,19 @@ func list(t *testing.T, s core.Store, lower, upper []byte) string {
 	return string(bytes.TrimPrefix(out.Bytes(), []byte(" ")))
 }
 
-func readsWhatWasWritten(t *testing.T, open Open) {
+func readAfterWrite(t *testing.T, open Open) {
 	s, _ := open(t)
 	require.Equal(t, "-", get(t, s, "a"))
 	put(t, s, "a", "1")
 	put(t, s, "b", "")
 	require.Equal(t, "1", get(t, s, "a"))
-	require.Equal(t, "", get(t, s, "b"), "an empty value is one")
+	require.Equal(t, "", get(t, s, "b"), "an empty value must be distinct from a missing key")
 	require.NoError(t, s.Apply([]core.Op{{Key: []byte("a"), Delete: true}, {Key: []byte("none"), Delete: true}}, core.SyncNow))
 	require.Equal(t, "-", get(t, s, "a"))
-	require.NoError(t, s.Apply(nil, core.SyncNow), "nothing to do")
+	require.NoError(t, s.Apply(nil, core.SyncNow), "an empty batch must succeed")
 }
 
-func ownsItsBytes(t *testing.T, open Open) {
+func noAliasing(t *testing.T, open Open) {
 	s, _ := open(t)
 	key, value := []byte("key"), []byte("value")
 	require.NoError(t, s.Apply([]core.Op{{Key: key, Value: value}}, core.SyncLater))
@@ -89,10 +89,11 @@ func ownsItsBytes(t *testing.T, open Open) {
 	require.Equal(t, "value", get(t, s, "key"))
 }
 
-func anyBytes(t *testing.T, open Open) {
+func extremeKeysAndValues(t *testing.T, open Open) {
 	s, _ := open(t)
 	long := bytes.Repeat([]byte{0xff}, core.MaxStoreKeyBytes)
-	large := bytes.Repeat([]byte("0123456789abcdef"), distrib.MaxValueBytes/16+64) // with what a register keeps beside it
+	// Leaves room for a register's metadata.
+	large := bytes.Repeat([]byte("0123456789abcdef"), distrib.MaxValueBytes/16+64)
 	require.NoError(t, s.Apply([]core.Op{{Key: long, Value: large}, {Key: []byte{0}, Value: []byte{0}}}, core.SyncNow))
 	got, err := s.Get(long)
 	require.NoError(t, err)
@@ -102,7 +103,7 @@ func anyBytes(t *testing.T, open Open) {
 	require.Equal(t, []byte{0}, got)
 }
 
-func laterOpCounts(t *testing.T, open Open) {
+func lastOpWins(t *testing.T, open Open) {
 	s, _ := open(t)
 	k := []byte("k")
 	require.NoError(t, s.Apply([]core.Op{{Key: k, Value: []byte("1")}, {Key: k, Delete: true}, {Key: k, Value: []byte("2")}}, core.SyncLater))
@@ -117,9 +118,9 @@ func scan(t *testing.T, open Open) {
 		put(t, s, k, "v")
 	}
 	require.Equal(t, "a=v ab=v b=v c=v \xff\xff=v", list(t, s, nil, nil))
-	require.Equal(t, "ab=v b=v", list(t, s, []byte("ab"), []byte("c")), "the upper bound is not in it")
+	require.Equal(t, "ab=v b=v", list(t, s, []byte("ab"), []byte("c")), "the upper bound is exclusive")
 	require.Equal(t, "", list(t, s, []byte("d"), []byte("e")))
-	require.Equal(t, "", list(t, s, []byte("c"), []byte("a")), "bounds the wrong way round hold nothing")
+	require.Equal(t, "", list(t, s, []byte("c"), []byte("a")), "inverted bounds must yield no keys")
 	stop := errors.New("stop")
 	seen := 0
 	require.Equal(t, stop, s.Scan(nil, nil, func(_, _ []byte) error {
@@ -131,8 +132,9 @@ func scan(t *testing.T, open Open) {
 	require.Equal(t, 2, seen)
 }
 
-// scanIsOneMoment: a scan does not see what is written while it runs, and may itself write.
-func scanIsOneMoment(t *testing.T, open Open) {
+// scanIsSnapshot checks that a scan does not see writes made while it runs, and that its callback
+// may write.
+func scanIsSnapshot(t *testing.T, open Open) {
 	s, _ := open(t)
 	for i := range 100 {
 		put(t, s, fmt.Sprintf("k%02d", i), "old")
@@ -140,7 +142,7 @@ func scanIsOneMoment(t *testing.T, open Open) {
 	seen := 0
 	require.NoError(t, s.Scan(nil, nil, func(k, v []byte) error {
 		if seen++; string(v) != "old" {
-			return fmt.Errorf("%s is %s", k, v)
+			return fmt.Errorf("scan saw the later write %s=%s", k, v)
 		}
 		put(t, s, "k99", "new")
 		put(t, s, "k990", "new")
@@ -161,7 +163,7 @@ func deleteRange(t *testing.T, open Open) {
 	require.Equal(t, "a=v b=again d=v", list(t, s, nil, nil))
 }
 
-// model compares with a map through random changes.
+// model applies random changes to the store and to a Mem, and compares the two.
 func model(t *testing.T, open Open) {
 	s, _ := open(t)
 	want := NewMem()
@@ -192,8 +194,9 @@ func model(t *testing.T, open Open) {
 	require.Equal(t, list(t, want, nil, nil), list(t, s, nil, nil))
 }
 
-// manyAtOnce: pairs of keys are always written together, so no reader may see them differ.
-func manyAtOnce(t *testing.T, open Open) {
+// concurrentAtomicity writes pairs of keys in one batch, and checks that concurrent scans never see
+// the two differ.
+func concurrentAtomicity(t *testing.T, open Open) {
 	s, _ := open(t)
 	var wg sync.WaitGroup
 	for w := range 4 {
@@ -226,8 +229,8 @@ func manyAtOnce(t *testing.T, open Open) {
 	wg.Wait()
 }
 
-// crashKeepsPrefix: after a power cut there is a prefix of the changes, at least up to the last one with
-// SyncNow, and of none a part.
+// crashKeepsPrefix checks that a crash preserves a prefix of the batches, which includes the last
+// one written with SyncNow, and never part of a batch.
 func crashKeepsPrefix(t *testing.T, open Open) {
 	s, crash := open(t)
 	const last = 30
