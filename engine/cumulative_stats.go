@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/ledgerfile"
+	"github.com/cambiumdb/cambium/internal/sidecar"
 )
 
 // CumulativeWriteStats is the sum of the WriteStats over all the times that a database has been
@@ -78,20 +78,20 @@ func (db *DB) startCumulativeStats() {
 
 // readStatsFile reads CAMBIUM-LEDGER. It returns an error if the file belongs to another database.
 // On error the contents are zero.
-func (db *DB) readStatsFile() (ledgerfile.WriteStats, error) {
+func (db *DB) readStatsFile() (sidecar.WriteStats, error) {
 	path := filename.Path(db.dir, filename.WriteStats, 0)
 	b, err := readSmall(db.fs, path)
 	if err != nil {
-		return ledgerfile.WriteStats{}, err
+		return sidecar.WriteStats{}, err
 	}
-	c, err := ledgerfile.DecodeWriteStats(path, b)
+	c, err := sidecar.DecodeWriteStats(path, b)
 	if err == nil && c.DBID != db.set.DBID() {
-		return ledgerfile.WriteStats{}, fmt.Errorf("%s belongs to database %s", path, c.DBID)
+		return sidecar.WriteStats{}, fmt.Errorf("%s belongs to database %s", path, c.DBID)
 	}
 	return c, err
 }
 
-func cumulativeStatsOf(c ledgerfile.WriteStats) CumulativeWriteStats {
+func cumulativeStatsOf(c sidecar.WriteStats) CumulativeWriteStats {
 	l := CumulativeWriteStats{WriteStats: WriteStats{UserBytes: c.UserBytes}, Since: c.Since, Saved: c.Saved, Gaps: c.Gaps}
 	for _, r := range c.Rows {
 		l.Rows = append(l.Rows, WriteStatsRow(r))
@@ -101,7 +101,7 @@ func cumulativeStatsOf(c ledgerfile.WriteStats) CumulativeWriteStats {
 
 // resumeCumulativeStats returns the statistics to continue from, given the result of readStatsFile.
 // If err is not nil, counting restarts at now. If some writes went uncounted, gap describes why.
-func resumeCumulativeStats(c ledgerfile.WriteStats, err error, manifestNum uint64, now time.Time) (l CumulativeWriteStats, gap string) {
+func resumeCumulativeStats(c sidecar.WriteStats, err error, manifestNum uint64, now time.Time) (l CumulativeWriteStats, gap string) {
 	l = cumulativeStatsOf(c)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -146,7 +146,7 @@ func (db *DB) saveCumulativeStats(closed bool) {
 // returns the size of the file, which is itself included in the saved counts.
 func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error) {
 	l := &db.cumulativeStats
-	c := ledgerfile.WriteStats{DBID: db.set.DBID(), Manifest: db.set.ManifestNum(), Closed: closed,
+	c := sidecar.WriteStats{DBID: db.set.DBID(), Manifest: db.set.ManifestNum(), Closed: closed,
 		Since: l.previous.Since, Saved: db.statsTime(), Gaps: l.previous.Gaps}
 	var b []byte
 	for int64(len(b)) != size || size == 0 { // counting the file's own size may grow it by a page
@@ -154,7 +154,7 @@ func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error
 		sum := l.previous.Add(now).Add(WriteStats{Rows: []WriteStatsRow{{Cause: "ledger", Level: -1, Bytes: size}}})
 		c.UserBytes, c.Rows = sum.UserBytes, nil
 		for _, r := range sum.Rows {
-			c.Rows = append(c.Rows, ledgerfile.WriteStatsRow(r))
+			c.Rows = append(c.Rows, sidecar.WriteStatsRow(r))
 		}
 		if b, err = c.Encode(); err != nil {
 			return 0, err

@@ -21,7 +21,7 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/ledgerfile"
+	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -115,9 +115,9 @@ func TestCumulativeStatsCountEveryByte(t *testing.T) {
 // next Open counts a gap.
 func TestCumulativeStatsGaps(t *testing.T) {
 	const name = "db/" + statsFileName
-	edit := func(change func(c *ledgerfile.WriteStats)) func(*vfs.Mem) {
+	edit := func(change func(c *sidecar.WriteStats)) func(*vfs.Mem) {
 		return func(mem *vfs.Mem) {
-			c, err := ledgerfile.DecodeWriteStats(name, readFile(t, mem, name))
+			c, err := sidecar.DecodeWriteStats(name, readFile(t, mem, name))
 			require.NoError(t, err)
 			change(&c)
 			b, err := c.Encode()
@@ -138,11 +138,11 @@ func TestCumulativeStatsGaps(t *testing.T) {
 		readable  bool // a read-only DB can use the file
 	}{
 		"nothing":          {func(*vfs.Mem) {}, 0, true, "", true},
-		"a crash":          {edit(func(c *ledgerfile.WriteStats) { c.Closed = false; c.Gaps = 4 }), 5, true, "the database crashed", true},
-		"another writer":   {edit(func(c *ledgerfile.WriteStats) { c.Manifest-- }), 1, true, "another program", true},
-		"another database": {edit(func(c *ledgerfile.WriteStats) { c.DBID = "elsewhere" }), 1, false, "belongs to database elsewhere", false},
+		"a crash":          {edit(func(c *sidecar.WriteStats) { c.Closed = false; c.Gaps = 4 }), 5, true, "the database crashed", true},
+		"another writer":   {edit(func(c *sidecar.WriteStats) { c.Manifest-- }), 1, true, "another program", true},
+		"another database": {edit(func(c *sidecar.WriteStats) { c.DBID = "elsewhere" }), 1, false, "belongs to database elsewhere", false},
 		"a lost file":      {func(mem *vfs.Mem) { require.NoError(t, mem.Remove(name)) }, 1, false, "the statistics file does not exist", false},
-		"a foreign file":   {put("hello\n"), 1, false, "not a ledger", false},
+		"a foreign file":   {put("hello\n"), 1, false, "not a write statistics file", false},
 		"a later build":    {put("cambium-ledger 2 00000000\n"), 1, false, "version 2", false},
 		"a flipped byte": {func(mem *vfs.Mem) {
 			b := readFile(t, mem, name)

@@ -8,9 +8,9 @@ import (
 	"io/fs"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/deadfile"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -48,7 +48,7 @@ func (db *DB) loadGarbageMap() {
 
 // readGarbageFile returns the contents of CAMBIUM-DEAD. It returns nothing if the file does not
 // exist or was written for a different state of the manifest.
-func (db *DB) readGarbageFile() ([]deadfile.BlobGarbage, error) {
+func (db *DB) readGarbageFile() ([]sidecar.BlobGarbage, error) {
 	path := filename.Path(db.dir, filename.GarbageMap, 0)
 	f, err := db.fs.Open(path, vfs.Buffered)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -70,12 +70,12 @@ func (db *DB) readGarbageFile() ([]deadfile.BlobGarbage, error) {
 	if err != nil {
 		return nil, err
 	}
-	return deadfile.DecodeGarbageMap(path, b, state)
+	return sidecar.DecodeGarbageMap(path, b, state)
 }
 
 // garbageFileState identifies the manifest on disk by its number, size and checksum. CAMBIUM-DEAD
 // is valid only for the state that it was written with.
-func (db *DB) garbageFileState() (s deadfile.ManifestState, err error) {
+func (db *DB) garbageFileState() (s sidecar.ManifestState, err error) {
 	s.DBID, s.Manifest = db.set.DBID(), db.set.ManifestNum()
 	f, err := db.fs.Open(filename.Path(db.dir, filename.Manifest, s.Manifest), vfs.Buffered)
 	if err != nil {
@@ -103,7 +103,7 @@ func (db *DB) saveGarbageMap(version *manifest.Version) {
 	}
 	state, err := db.garbageFileState()
 	if err == nil {
-		b := deadfile.EncodeGarbageMap(state, files)
+		b := sidecar.EncodeGarbageMap(state, files)
 		if err = filename.Publish(db.fs, db.dir, filename.Base(filename.GarbageMap, 0), db.set.NewFileNum(), b); err == nil {
 			db.writeStats.add("blob", -1, "dead", int64(len(b)+vfs.HoleUnit-1)/vfs.HoleUnit*vfs.HoleUnit)
 		}
@@ -137,7 +137,7 @@ func syncFile(fsys vfs.FS, path string) error {
 
 // snapshot returns the dead records of those blob files in version whose dead records are fully
 // known.
-func (h *holePuncher) snapshot(version *manifest.Version) (files []deadfile.BlobGarbage) {
+func (h *holePuncher) snapshot(version *manifest.Version) (files []sidecar.BlobGarbage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for num, b := range version.Blobs {
@@ -147,8 +147,8 @@ func (h *holePuncher) snapshot(version *manifest.Version) (files []deadfile.Blob
 		}
 		all := h.allDead(num)
 		punched := all.HoleBytes(vfs.HoleUnit) == f.punched.HoleBytes(vfs.HoleUnit)
-		files = append(files, deadfile.BlobGarbage{Num: num, Punched: punched, Dead: all})
+		files = append(files, sidecar.BlobGarbage{Num: num, Punched: punched, Dead: all})
 	}
-	slices.SortFunc(files, func(a, b deadfile.BlobGarbage) int { return cmp.Compare(a.Num, b.Num) })
+	slices.SortFunc(files, func(a, b sidecar.BlobGarbage) int { return cmp.Compare(a.Num, b.Num) })
 	return files
 }

@@ -6,7 +6,7 @@ import (
 	"encoding/binary"
 	"testing"
 
-	"github.com/cambiumdb/cambium/internal/deadfile"
+	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable/blob"
 	"github.com/cambiumdb/cambium/sstable/block"
@@ -174,8 +174,8 @@ func FuzzDeadSet(f *testing.F) {
 		}
 		again, none, err := blob.DecodeDeadSet(d.Encode(nil))
 		must(t, err)
-		state := deadfile.ManifestState{DBID: "id", Manifest: 5, ManifestBytes: 100}
-		files, err := deadfile.DecodeGarbageMap("f", deadfile.EncodeGarbageMap(state, []deadfile.BlobGarbage{{Num: 7, Dead: d}}), state)
+		state := sidecar.ManifestState{DBID: "id", Manifest: 5, ManifestBytes: 100}
+		files, err := sidecar.DecodeGarbageMap("f", sidecar.EncodeGarbageMap(state, []sidecar.BlobGarbage{{Num: 7, Dead: d}}), state)
 		must(t, err)
 		if len(files) != 1 || !bytes.Equal(files[0].Dead.Encode(nil), d.Encode(nil)) {
 			t.Fatalf("%x is lost in a file", d.Encode(nil))

@@ -5,14 +5,14 @@ import (
 	"hash/crc32"
 	"testing"
 
-	"github.com/cambiumdb/cambium/internal/ledgerfile"
+	"github.com/cambiumdb/cambium/internal/sidecar"
 )
 
 // FuzzWriteStats decodes files, and the same behind a first line that fits: what is accepted says the
 // same when it is encoded and read again.
 func FuzzWriteStats(f *testing.F) {
-	file, err := ledgerfile.WriteStats{DBID: "id", Manifest: 5, Closed: true, UserBytes: 10,
-		Rows: []ledgerfile.WriteStatsRow{{Cause: "wal", Level: -1, Bytes: 20}, {Cause: "compaction", Level: 6, Reason: "size", Bytes: 30}}}.Encode()
+	file, err := sidecar.WriteStats{DBID: "id", Manifest: 5, Closed: true, UserBytes: 10,
+		Rows: []sidecar.WriteStatsRow{{Cause: "wal", Level: -1, Bytes: 20}, {Cause: "compaction", Level: 6, Reason: "size", Bytes: 30}}}.Encode()
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -22,13 +22,13 @@ func FuzzWriteStats(f *testing.F) {
 		withHeader := fmt.Appendf(nil, "cambium-ledger 1 %08x\n%s", crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)), b)
 		for _, b := range [][]byte{b, withHeader} {
 			requireAllocLimit(t, mib+uint64(len(b))*512, func() {
-				c, err := ledgerfile.DecodeWriteStats("f", b)
+				c, err := sidecar.DecodeWriteStats("f", b)
 				if err != nil {
 					return
 				}
 				once, err := c.Encode()
 				must(t, err)
-				again, err := ledgerfile.DecodeWriteStats("f", once)
+				again, err := sidecar.DecodeWriteStats("f", once)
 				must(t, err)
 				twice, err := again.Encode()
 				must(t, err)

@@ -1,30 +1,46 @@
-// Package batch encodes and decodes RocksDB's WriteBatch: the one record type of the
-// write-ahead log and the unit that is applied atomically.
+// Package batch encodes and decodes RocksDB's WriteBatch. A batch is applied atomically, and every
+// record of the write-ahead log is a batch.
 //
 //	rep := make([]byte, batch.HeaderLen)
 //	rep = batch.AppendOp(rep, ikey.KindSet, key, value)
 //	batch.SetHeader(rep, seq, 1)
 //	r, err := batch.NewReader(rep)
-//	for op, ok, err := r.Next(); ok; op, ok, err = r.Next() { ... } // err ends the loop too
+//	for op, ok, err := r.Next(); ok; op, ok, err = r.Next() { ... } // an error also ends the loop
 //
-// # Format (db/write_batch.cc)
+// The functions keep no state. A Reader is not safe for concurrent use, and the slices that it
+// returns alias the batch. Malformed input never causes a panic or an allocation based on a length
+// field.
 //
-//	fixed64 sequence number of the first counted op ‖ fixed32 count ‖ ops
-//	op = tag byte ‖ operands; each operand is varint32 length ‖ bytes
+// # Format
 //
-//	0x00 Delete{key}              0x01 Set{key, value}       0x03 LogData{blob}
-//	0x07 SingleDelete{key}        0x0F RangeDelete{lo, hi}   0x11 BlobIndex{key, ref}
-//	0x16 Entity{key, columns}     0x0D Noop{}
-//	0x04 0x05 0x08 0x0E 0x10 0x17: as 0x00 0x01 0x07 0x0F 0x11 0x16 behind a varint32 column
-//	family id, of which only 0, the default one, is read
+// The format is defined in RocksDB's db/write_batch.cc. Fixed-width integers are little-endian.
 //
-// Every op but LogData and Noop is counted and takes the next sequence number. A batch with
-// nothing but LogData has the count 0 and uses none, so readers skip it; the log pads its pages
-// with such batches (see AppendFiller), starts each file with one (see AppendLogHeader), and notes
-// in one that tables were ingested (see AppendIngestMark).
+//	batch   = sequence number (fixed64), count (fixed32), op*
+//	op      = tag (1 byte), operand*
+//	operand = length (varint32), bytes
 //
-// All functions are pure. A Reader belongs to one goroutine; the slices it returns alias the
-// batch. No input makes it panic or allocate in proportion to a length that it claims.
+//	tag   op            operands     tag with a column family ID
+//	0x00  Delete        key          0x04
+//	0x01  Set           key, value   0x05
+//	0x03  LogData       blob
+//	0x07  SingleDelete  key          0x08
+//	0x0D  Noop
+//	0x0F  RangeDelete   start, end   0x0E
+//	0x11  BlobIndex     key, index   0x10
+//	0x16  Entity        key, entity  0x17
+//
+// The tags in the last column are followed by a varint32 column family ID and then the operands.
+// Only ID 0, the default column family, is supported.
+//
+// Every op except LogData and Noop is included in the count and consumes one sequence number,
+// starting with the number in the header. A batch that contains only LogData has a count of 0 and
+// changes no data. Cambium uses such batches to pad WAL pages (see AppendPadding), to start each
+// WAL file (see AppendLogHeader) and to record an ingestion (see AppendIngestMark). Their blobs
+// are:
+//
+//	padding     = "cambiumF", sync mark (fixed64), zeros
+//	log header  = "cambiumH", previous WAL's number (fixed64), its last sequence number (fixed64)
+//	ingest mark = "cambiumI", last sequence number assigned to the ingested tables (fixed64)
 package batch
 
 import (
@@ -34,11 +50,11 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// HeaderLen is the length in bytes of the sequence number and the count before the first op.
+// HeaderLen is the length of the batch header, which holds the sequence number and the count.
 const HeaderLen = 12
 
-// Tags that exist only in batches. Those that carry a column family id have the plain kind
-// beside them.
+// These tags occur only in batches. The other tags are ikey.Kind values. A tagCF tag is followed by
+// a column family ID.
 const (
 	tagCFDelete       = 0x04
 	tagCFSet          = 0x05
@@ -61,16 +77,18 @@ const (
 )
 
 // Op is one operation of a batch. A RangeDelete has its start in Key and its exclusive end in
-// Value, a LogData its blob in Value. The slices alias the batch.
+// Value. A LogData has its blob in Value. Both slices alias the batch.
 type Op struct {
 	Kind       ikey.Kind
 	Key, Value []byte
 }
 
-// AppendOp appends one op of the default column family to rep, which begins with a header
-// already, and returns it. The count in the header is left to SetHeader. kind is one of
-// Delete, SingleDelete (value is not used), Set, BlobIndex, Entity, RangeDelete (key is the
-// start, value the end) and LogData (key is not used).
+// AppendOp appends an op for the default column family to rep, which must already start with a
+// header. It does not update the count, so the caller must call SetHeader.
+//
+// kind must be Set, BlobIndex, Entity, Delete, SingleDelete, RangeDelete or LogData. Delete and
+// SingleDelete ignore value, and LogData ignores key. For RangeDelete, key is the start of the
+// range and value is its end.
 func AppendOp(rep []byte, kind ikey.Kind, key, value []byte) []byte {
 	rep = append(rep, byte(kind))
 	if kind != ikey.KindLogData {
@@ -87,10 +105,11 @@ func appendBytes(dst, b []byte) []byte {
 	return append(dst, b...)
 }
 
-// OpOverhead is the most that AppendOp adds beside a key and a value.
+// OpOverhead is the maximum number of bytes that AppendOp adds in addition to the key and the
+// value.
 const OpOverhead = 1 + 2*binary.MaxVarintLen32
 
-// OpLen is the number of bytes that AppendOp adds for a key and a value of these lengths.
+// OpLen returns the number of bytes that AppendOp adds for a key and a value of the given lengths.
 func OpLen(kind ikey.Kind, keyLen, valueLen int) int {
 	n := 1
 	if kind != ikey.KindLogData {
@@ -110,14 +129,15 @@ func uvarintLen(n int) int {
 	return l
 }
 
-// SetHeader writes the sequence number of the first op and the number of counted ops into the
-// first HeaderLen bytes of rep, which must be there.
+// SetHeader writes the sequence number of the first op and the op count to the start of rep. rep
+// must be at least HeaderLen bytes long.
 func SetHeader(rep []byte, seq uint64, count uint32) {
 	binary.LittleEndian.PutUint64(rep, seq)
 	binary.LittleEndian.PutUint32(rep[8:], count)
 }
 
-// Header reads what SetHeader wrote. ok is false when rep is shorter than a header.
+// Header returns the sequence number and the op count of rep. ok is false if rep is shorter than a
+// header.
 func Header(rep []byte) (seq uint64, count uint32, ok bool) {
 	if len(rep) < HeaderLen {
 		return 0, 0, false
@@ -125,9 +145,9 @@ func Header(rep []byte) (seq uint64, count uint32, ok bool) {
 	return binary.LittleEndian.Uint64(rep), binary.LittleEndian.Uint32(rep[8:]), true
 }
 
-// Merge appends the ops of rep to dst, the batch whose sequence numbers come right before, so that both
-// are one batch, and returns it. ok is false, and nothing changes, where the numbers do not follow each
-// other or one of the two counts no op; it has the shape of wal.Options.Merge.
+// Merge appends the ops of rep to the batch dst and returns the combined batch. If the sequence
+// numbers of rep do not directly follow those of dst, if either count is 0, or if the total count
+// overflows, Merge returns dst unchanged and false. It can be used as wal.Options.Merge.
 func Merge(dst, rep []byte) (merged []byte, ok bool) {
 	seq, count, ok1 := Header(dst)
 	next, more, ok2 := Header(rep)
@@ -138,14 +158,14 @@ func Merge(dst, rep []byte) (merged []byte, ok bool) {
 	return append(dst, rep[HeaderLen:]...), true
 }
 
-// UnsupportedError is returned for a batch that is well formed but uses a feature of RocksDB
-// that this engine does not have. What names the feature.
+// UnsupportedError reports a well-formed batch that uses a RocksDB feature that Cambium does not
+// support.
 type UnsupportedError struct {
 	feature string
-	key     []byte // the key concerned, nil where there is none; aliases the batch
+	key     []byte // the affected key, if any; aliases the batch
 }
 
-// Error names the feature and the key.
+// Error returns a message that names the feature and the key.
 func (e *UnsupportedError) Error() string {
 	if e.key == nil {
 		return "unsupported in a write batch: " + e.feature
@@ -153,20 +173,21 @@ func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("unsupported in a write batch: %s of key %q", e.feature, e.key)
 }
 
-// Reader walks the ops of a batch.
+// Reader iterates over the ops of a batch.
 type Reader struct {
 	rest   []byte
 	offset int // offset of rest in the batch
 	seq    uint64
 	count  uint32
 	seen   uint32
-	err    error // what Next returns from now on, with ok false
+	err    error // returned by every call to Next once done is set
 	done   bool
 }
 
-// NewReader returns a reader of rep, which must stay unchanged while it or an Op is used.
+// NewReader returns a Reader for rep. The caller must not modify rep while the Reader or one of its
+// ops is in use.
 func NewReader(rep []byte) (*Reader, error) {
-	r := &Reader{} // inlined, it is on the caller's stack
+	r := &Reader{} // stays on the caller's stack as long as NewReader is inlined
 	if err := r.init(rep); err != nil {
 		return nil, err
 	}
@@ -176,24 +197,25 @@ func NewReader(rep []byte) (*Reader, error) {
 func (r *Reader) init(rep []byte) error {
 	seq, count, ok := Header(rep)
 	if !ok {
-		return fmt.Errorf("write batch of %d bytes, want at least %d", len(rep), HeaderLen)
+		return fmt.Errorf("write batch: %d bytes are too short for the %d-byte header", len(rep), HeaderLen)
 	}
 	if seq > ikey.MaxSeq || uint64(count) > ikey.MaxSeq-seq {
-		return fmt.Errorf("write batch: sequence number %d with %d ops is beyond 56 bits", seq, count)
+		return fmt.Errorf("write batch: sequence number %d plus %d ops overflows 56 bits", seq, count)
 	}
 	*r = Reader{rest: rep[HeaderLen:], offset: HeaderLen, seq: seq, count: count}
 	return nil
 }
 
-// Seq returns the sequence number of the first counted op.
+// Seq returns the sequence number in the batch header.
 func (r *Reader) Seq() uint64 { return r.seq }
 
-// Count returns the number of counted ops that the header states.
+// Count returns the op count in the batch header.
 func (r *Reader) Count() uint32 { return r.count }
 
-// Next returns the next op, counted or not. ok is false at the end, where err is nil when the
-// count in the header was right. A feature that is not supported gives an *UnsupportedError.
-// Ops of the default column family come as their plain kinds and SingleDelete as Delete.
+// Next returns the next op, including LogData but skipping Noop. It returns false at the end of the
+// batch or after an error. A count that does not match the ops is an error, and an unsupported
+// feature is an *UnsupportedError. Next strips the ID of the default column family, and it returns
+// SingleDelete as Delete.
 func (r *Reader) Next() (op Op, ok bool, err error) {
 	for !r.done {
 		if len(r.rest) == 0 {
@@ -226,7 +248,7 @@ func (r *Reader) Next() (op Op, ok bool, err error) {
 	return Op{}, false, r.err
 }
 
-// readOp reads the operands that follow tag.
+// readOp decodes the operands that follow tag.
 func (r *Reader) readOp(tag byte) (Op, error) {
 	kind := ikey.Kind(tag)
 	switch tag {
@@ -267,7 +289,7 @@ func (r *Reader) readOp(tag byte) (Op, error) {
 	return Op{}, fmt.Errorf("unknown tag 0x%02x", tag)
 }
 
-// kindWithoutCF maps a tag with a column family id to the kind without.
+// kindWithoutCF maps a tag that has a column family ID to the corresponding kind.
 func kindWithoutCF(tag byte) ikey.Kind {
 	switch tag {
 	case tagCFDelete:
@@ -305,7 +327,7 @@ func (r *Reader) skip(n int) { r.rest, r.offset = r.rest[n:], r.offset+n }
 func (r *Reader) uvarint32() (uint32, error) {
 	v, n := binary.Uvarint(r.rest)
 	if n <= 0 || v > 1<<32-1 {
-		return 0, fmt.Errorf("bad varint32 at byte %d", r.offset)
+		return 0, fmt.Errorf("invalid varint32 at byte %d", r.offset)
 	}
 	r.skip(n)
 	return uint32(v), nil
@@ -317,7 +339,7 @@ func (r *Reader) bytes() ([]byte, error) {
 		return nil, err
 	}
 	if uint64(n) > uint64(len(r.rest)) {
-		return nil, fmt.Errorf("operand of %d bytes at byte %d, %d left", n, r.offset, len(r.rest))
+		return nil, fmt.Errorf("operand of %d bytes at byte %d exceeds the %d remaining bytes", n, r.offset, len(r.rest))
 	}
 	b := r.rest[:n:n]
 	r.skip(int(n))

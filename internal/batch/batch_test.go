@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// ops reads all ops of a batch.
+// ops returns all ops of a batch.
 func ops(rep []byte) (list []Op, err error) {
 	r, err := NewReader(rep)
 	if err != nil {
@@ -32,7 +32,7 @@ func header(seq uint64, count uint32) []byte {
 	return rep
 }
 
-// TestBytes pins the encoding: these are the bytes that RocksDB writes and reads.
+// TestBytes checks the encoding against the bytes that RocksDB writes.
 func TestBytes(t *testing.T) {
 	rep := header(5, 4)
 	rep = AppendOp(rep, ikey.KindSet, []byte("k"), []byte("value"))
@@ -97,7 +97,7 @@ func TestRoundTrip(t *testing.T) {
 			require.Equal(t, string(want[i].Key), string(got[i].Key))
 			require.Equal(t, string(want[i].Value), string(got[i].Value))
 		}
-		// A wrong count, and every cut, is noticed.
+		// The reader must detect a wrong count.
 		SetHeader(rep, 9, count+1)
 		_, err = ops(rep)
 		require.ErrorContains(t, err, "header counts")
@@ -120,18 +120,18 @@ func TestMerge(t *testing.T) {
 	require.Len(t, merged, len(first)+len(second)-HeaderLen)
 
 	for name, rep := range map[string][]byte{
-		"a gap":         AppendOp(header(8, 1), ikey.KindDelete, []byte("d"), nil),
-		"a filler":      AppendPadding(nil, 100, 7, nil),
-		"a log header":  AppendLogHeader(nil, 7, 1, 6),
-		"too many":      header(7, 1<<32-1),
-		"half a header": header(7, 1)[:11],
+		"sequence number gap": AppendOp(header(8, 1), ikey.KindDelete, []byte("d"), nil),
+		"padding record":      AppendPadding(nil, 100, 7, nil),
+		"log header":          AppendLogHeader(nil, 7, 1, 6),
+		"count overflow":      header(7, 1<<32-1),
+		"truncated header":    header(7, 1)[:11],
 	} {
 		same, ok := Merge(append([]byte(nil), first...), rep)
 		require.False(t, ok, name)
 		require.Equal(t, first, same, name)
 	}
 	_, ok = Merge(AppendLogHeader(nil, 7, 1, 6), second)
-	require.False(t, ok, "behind a log header")
+	require.False(t, ok, "merged into a log header")
 }
 
 func TestColumnFamilies(t *testing.T) {
@@ -178,14 +178,14 @@ func TestNoopIsSkipped(t *testing.T) {
 
 func TestMalformed(t *testing.T) {
 	for name, c := range map[string]struct{ rep, want string }{
-		"short header":  {"123", "of 3 bytes"},
-		"seq too big":   {"\x00\x00\x00\x00\x00\x00\x00\x01\x01\x00\x00\x00", "beyond 56 bits"},
-		"seq overflows": {"\xff\xff\xff\xff\xff\xff\xff\x00\x01\x00\x00\x00", "beyond 56 bits"},
+		"short header":  {"123", "3 bytes are too short"},
+		"seq too big":   {"\x00\x00\x00\x00\x00\x00\x00\x01\x01\x00\x00\x00", "overflows 56 bits"},
+		"seq overflows": {"\xff\xff\xff\xff\xff\xff\xff\x00\x01\x00\x00\x00", "overflows 56 bits"},
 		"unknown tag":   {string(header(1, 1)) + "\x7f", "unknown tag 0x7f"},
-		"huge length":   {string(header(1, 1)) + "\x01\xff\xff\xff\xff\x0fk", "operand of 4294967295 bytes at byte 18, 1 left"},
-		"bad varint":    {string(header(1, 1)) + "\x01\xff\xff\xff\xff\xff\xff", "bad varint32"},
-		"cut":           {string(header(1, 1)) + "\x01\x01", "operand of 1 bytes"},
-		"no value":      {string(header(1, 1)) + "\x01\x01k", "bad varint32"},
+		"huge length":   {string(header(1, 1)) + "\x01\xff\xff\xff\xff\x0fk", "operand of 4294967295 bytes at byte 18 exceeds the 1 remaining bytes"},
+		"bad varint":    {string(header(1, 1)) + "\x01\xff\xff\xff\xff\xff\xff", "invalid varint32"},
+		"truncated":     {string(header(1, 1)) + "\x01\x01", "operand of 1 bytes"},
+		"no value":      {string(header(1, 1)) + "\x01\x01k", "invalid varint32"},
 		"count":         {string(header(1, 2)) + "\x00\x01k", "header counts 2 ops, found 1"},
 	} {
 		_, err := ops([]byte(c.rep))
@@ -205,7 +205,7 @@ func TestReaderErrorIsSticky(t *testing.T) {
 	}
 }
 
-// TestPaddingSizes makes a filler of every size up to where the varint takes three bytes.
+// TestPaddingSizes builds padding of every size until the length varint takes three bytes.
 func TestPaddingSizes(t *testing.T) {
 	prev := header(41, 3)
 	for size := MinPadding; size < 17_000; size++ {
@@ -263,7 +263,7 @@ func TestLogHeader(t *testing.T) {
 	h, ok := ParseLogHeader(list[0].Value)
 	require.True(t, ok)
 	require.Equal(t, LogHeader{PrevLog: 7, PrevLastSeq: 99}, h)
-	require.False(t, IsPadding(rep), "a header must not be skipped as a filler")
+	require.False(t, IsPadding(rep), "a log header must not be skipped as padding")
 	_, ok = ParseSyncMark(rep)
 	require.False(t, ok)
 	for _, blob := range []string{"", "cambium", "cambiumH", "cambiumF12345678", "cambiuxH1234567812345678", "cambiumH123456781234567"} {
@@ -277,7 +277,7 @@ func TestNotPadding(t *testing.T) {
 		nil,
 		header(1, 0),
 		AppendOp(header(1, 1), ikey.KindDelete, []byte("k"), nil),
-		AppendOp(header(1, 0), ikey.KindDelete, []byte("k"), nil), // count is a lie
+		AppendOp(header(1, 0), ikey.KindDelete, []byte("k"), nil), // the count is wrong
 		AppendOp(header(1, 1), ikey.KindLogData, nil, SyncMarkBlob(5)),
 	} {
 		require.False(t, IsPadding(rep))
@@ -285,7 +285,7 @@ func TestNotPadding(t *testing.T) {
 		require.False(t, ok)
 	}
 	_, ok := ParseSyncMarkBlob([]byte("cambiumF\xff\xff\xff\xff\xff\xff\xff\xff"))
-	require.False(t, ok, "a negative offset is no mark")
+	require.False(t, ok, "a negative offset is not a valid sync mark")
 }
 
 func FuzzReader(f *testing.F) {
@@ -299,7 +299,7 @@ func FuzzReader(f *testing.F) {
 		if err != nil {
 			return
 		}
-		// What was read can be written again and reads the same.
+		// Re-encoding the decoded ops must produce a batch with the same number of ops.
 		seq, count, _ := Header(rep)
 		again := header(seq, count)
 		for _, op := range list {

@@ -8,11 +8,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// LogData blobs of ours begin with magic and a kind byte:
-//
-//	"cambium" 'F' ‖ fixed64 offset synced before this filler ‖ zeros
-//	"cambium" 'H' ‖ fixed64 previous log's number ‖ fixed64 last sequence number it held
-//	"cambium" 'I' ‖ fixed64 last sequence number that ingested tables have taken
+// Cambium's LogData blobs start with magic and a kind byte. The package comment lists their fields.
 const (
 	magic         = "cambium"
 	kindPadding   = 'F'
@@ -24,22 +20,23 @@ const (
 	ingestLen    = len(magic) + 1 + 8
 )
 
-// MinPadding is the length in bytes of the shortest filler: a header and an empty LogData.
+// MinPadding is the length of the shortest padding batch, which has a header and an empty LogData.
 const MinPadding = HeaderLen + 2
 
-// AppendPadding appends to rep a batch of exactly size bytes, at least MinFiller, that holds
-// nothing but LogData, and returns it. seq is the sequence number that the next batch will
-// have. The blob begins with mark where mark fits, else it is all zeros. A smaller size panics.
+// AppendPadding appends a batch of exactly size bytes that contains only LogData to rep. seq is the
+// sequence number of the next batch. The blob starts with mark if mark fits, and the rest of it is
+// zeros. AppendPadding panics if size is less than MinPadding.
 func AppendPadding(rep []byte, size int, seq uint64, mark []byte) []byte {
 	if size < MinPadding {
-		panic(fmt.Sprintf("batch: filler of %d bytes, want at least %d", size, MinPadding))
+		panic(fmt.Sprintf("batch: padding size is %d bytes, want at least %d", size, MinPadding))
 	}
 	end := len(rep) + size
 	rep = append(rep, make([]byte, HeaderLen)...)
 	SetHeader(rep[len(rep)-HeaderLen:], seq, 0)
 	blob := paddingBlobLen(end - len(rep))
 	if blob < 0 {
-		// No varint makes a LogData of this length, but every length two bytes less has one.
+		// A single LogData op cannot have this size. An empty op takes two bytes, and the remaining
+		// size is always possible.
 		rep = AppendOp(rep, ikey.KindLogData, nil, nil)
 		blob = paddingBlobLen(end - len(rep))
 	}
@@ -51,8 +48,9 @@ func AppendPadding(rep []byte, size int, seq uint64, mark []byte) []byte {
 	return append(rep, make([]byte, end-len(rep))...)
 }
 
-// paddingBlobLen returns the length of the blob that makes a LogData op of size bytes, or -1 where
-// the varint's own growth skips that size.
+// paddingBlobLen returns the blob length for which a LogData op is exactly size bytes long. It
+// returns -1 if there is none, which happens at the sizes at which the length varint grows by a
+// byte.
 func paddingBlobLen(size int) int {
 	for lenLen := 1; lenLen <= 5; lenLen++ {
 		if n := size - 1 - lenLen; n >= 0 && uvarintLen(n) == lenLen {
@@ -62,23 +60,23 @@ func paddingBlobLen(size int) int {
 	return -1
 }
 
-// SyncMarkBlob returns the blob prefix of a filler that tells readers that all bytes of the log
-// file below syncedTo were on the device when the filler was made.
+// SyncMarkBlob returns the start of a padding blob. It records that the WAL file was durable up to
+// offset syncedTo when the padding was created.
 func SyncMarkBlob(syncedTo int64) []byte {
 	b := append(make([]byte, 0, syncMarkLen), magic...)
 	b = append(b, kindPadding)
 	return binary.LittleEndian.AppendUint64(b, uint64(syncedTo))
 }
 
-// Padding returns a filler of exactly size bytes that follows the batch which begins with prev,
-// of which the header suffices; it has the shape of wal.Options.Filler.
+// Padding returns a padding batch of exactly size bytes to follow the batch prev. Only the header
+// of prev is needed. Padding can be used as wal.Options.Padding.
 func Padding(size int, prev []byte, syncedTo int64) []byte {
 	seq, count, _ := Header(prev)
 	return AppendPadding(make([]byte, 0, size), size, seq+uint64(count), SyncMarkBlob(syncedTo))
 }
 
-// ParseSyncMarkBlob reads the mark of a filler's blob. ok is false for every other blob and for a
-// filler too short for a mark.
+// ParseSyncMarkBlob returns the sync mark in a LogData blob. ok is false if the blob is not padding
+// or is too short to hold a sync mark.
 func ParseSyncMarkBlob(blob []byte) (syncedTo int64, ok bool) {
 	if len(blob) < syncMarkLen || !hasMagic(blob, kindPadding) {
 		return 0, false
@@ -87,8 +85,8 @@ func ParseSyncMarkBlob(blob []byte) (syncedTo int64, ok bool) {
 	return v, v >= 0
 }
 
-// ParseSyncMark reads the mark of a whole batch if that is a filler with one; it has the shape of
-// wal.ReaderOptions.Mark.
+// ParseSyncMark returns the sync mark in the batch rep. ok is false unless rep is padding with a
+// sync mark. It can be used as wal.Reader.ParseSyncMark.
 func ParseSyncMark(rep []byte) (syncedTo int64, ok bool) {
 	blob, ok := lastLogData(rep)
 	if !ok {
@@ -97,14 +95,15 @@ func ParseSyncMark(rep []byte) (syncedTo int64, ok bool) {
 	return ParseSyncMarkBlob(blob)
 }
 
-// IsPadding reports whether rep is a batch that AppendFiller made or one like it: no counted ops,
-// no log header and no ingest mark. A reader that replays a log may skip it.
+// IsPadding reports whether rep contains only LogData and is neither a log header nor an ingest
+// mark. WAL replay may skip such a batch.
 func IsPadding(rep []byte) bool {
 	blob, ok := lastLogData(rep)
 	return ok && !hasMagic(blob, kindLogHeader) && !hasMagic(blob, kindIngest)
 }
 
-// lastLogData returns the last blob of a batch whose count is 0 and which is nothing but LogData.
+// lastLogData returns the last blob of rep. ok is false unless rep has a count of 0 and contains
+// only LogData.
 func lastLogData(rep []byte) (blob []byte, ok bool) {
 	if _, count, ok := Header(rep); !ok || count != 0 {
 		return nil, false
@@ -129,20 +128,21 @@ func hasMagic(blob []byte, kind byte) bool {
 	return len(blob) > len(magic) && blob[len(magic)] == kind && bytes.HasPrefix(blob, []byte(magic))
 }
 
-// LogHeader is the first record of each log of ours: by it recovery knows that the log before
-// was read to its end. Both fields are 0 in a log without a predecessor.
+// LogHeader is the first record of every WAL file that Cambium writes. Recovery uses it to check
+// that the previous file was read to its end. Both fields are 0 if there is no previous file.
 type LogHeader struct {
-	PrevLog     uint64 // file number of the log before
-	PrevLastSeq uint64 // last sequence number that log held
+	PrevLog     uint64 // file number of the previous WAL file
+	PrevLastSeq uint64 // last sequence number in that file
 }
 
-// AppendLogHeader appends to rep a whole batch, count 0, that holds a log header, and returns
-// it. seq is the sequence number that the next batch will have.
+// AppendLogHeader appends a complete batch that contains a log header to rep. seq is the sequence
+// number of the next batch.
 func AppendLogHeader(rep []byte, seq, prevLog, prevLastSeq uint64) []byte {
 	return appendLogDataBatch(rep, seq, kindLogHeader, prevLog, prevLastSeq)
 }
 
-// appendLogDataBatch appends a whole batch, count 0, that holds a blob of ours.
+// appendLogDataBatch appends a complete batch with one LogData blob, which consists of magic, kind
+// and fields.
 func appendLogDataBatch(rep []byte, seq uint64, kind byte, fields ...uint64) []byte {
 	start := len(rep)
 	rep = append(rep, make([]byte, HeaderLen)...)
@@ -155,7 +155,7 @@ func appendLogDataBatch(rep []byte, seq uint64, kind byte, fields ...uint64) []b
 	return AppendOp(rep, ikey.KindLogData, nil, blob)
 }
 
-// ParseLogHeader reads the blob of a log header. ok is false for every other blob.
+// ParseLogHeader decodes a LogData blob. ok is false if the blob is not a log header.
 func ParseLogHeader(blob []byte) (h LogHeader, ok bool) {
 	if len(blob) < logHeaderLen || !hasMagic(blob, kindLogHeader) {
 		return LogHeader{}, false
@@ -164,14 +164,14 @@ func ParseLogHeader(blob []byte) (h LogHeader, ok bool) {
 	return LogHeader{PrevLog: binary.LittleEndian.Uint64(b), PrevLastSeq: binary.LittleEndian.Uint64(b[8:])}, true
 }
 
-// AppendIngestMark appends to rep a whole batch, count 0, that accounts for the sequence numbers
-// up to lastSeq, which ingested tables have taken, and returns it. The next batch has the one
-// after.
+// AppendIngestMark appends a complete batch that contains an ingest mark to rep. The mark records
+// that ingested tables have consumed the sequence numbers up to lastSeq, so the next batch starts
+// at lastSeq+1.
 func AppendIngestMark(rep []byte, lastSeq uint64) []byte {
 	return appendLogDataBatch(rep, lastSeq+1, kindIngest, lastSeq)
 }
 
-// ParseIngestMark reads the blob of an ingest mark. ok is false for every other blob.
+// ParseIngestMark decodes a LogData blob. ok is false if the blob is not an ingest mark.
 func ParseIngestMark(blob []byte) (lastSeq uint64, ok bool) {
 	if len(blob) < ingestLen || !hasMagic(blob, kindIngest) {
 		return 0, false

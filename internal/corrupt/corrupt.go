@@ -1,10 +1,10 @@
-// Package corrupt holds the one error type for bytes that are not what their format says.
+// Package corrupt defines the error type for data that violates its on-disk format.
 //
-//	return corrupt.Errorf(name, off, "crc32c want %08x got %08x", want, got)
+//	return corrupt.Errorf(name, off, "checksum mismatch: crc32c want %08x got %08x", want, got)
 //	...
 //	if ce, ok := corrupt.As(err); ok { fmt.Println(ce.File, ce.Offset) }
 //
-// A corrupt.Error is never retried: the bytes will not get better.
+// Corruption is permanent, so callers do not retry an operation that failed with an Error.
 package corrupt
 
 import (
@@ -12,15 +12,15 @@ import (
 	"fmt"
 )
 
-// Error says where bad bytes were found. Offset is in bytes from the start of File, or -1
-// where no single offset is to blame.
+// Error reports corrupt data in File. Offset is in bytes from the start of the file, or -1 if the
+// problem has no single offset.
 type Error struct {
 	File   string
 	Offset int64
 	Err    error
 }
 
-// Error formats as "corruption: FILE at 0xOFFSET: cause".
+// Error returns a message of the form "corruption: FILE at 0xOFFSET: cause".
 func (e *Error) Error() string {
 	if e.Offset < 0 {
 		return fmt.Sprintf("corruption: %s: %v", e.File, e.Err)
@@ -31,7 +31,7 @@ func (e *Error) Error() string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// Errorf makes an *Error with a formatted cause.
+// Errorf returns an *Error whose cause is formatted with fmt.Errorf.
 func Errorf(file string, offset int64, format string, args ...any) error {
 	return &Error{File: file, Offset: offset, Err: fmt.Errorf(format, args...)}
 }

@@ -1,22 +1,24 @@
-// Package entity encodes values that expire. A value with a time to live is stored as one of
-// RocksDB's wide-column entities (kind 0x16): the default column is the user's value, so that
-// plain RocksDB from 7.8 on answers Get with exactly that, and a second column holds the
-// absolute expiry.
+// Package entity encodes values that have a time to live. Such a value is stored as a RocksDB
+// wide-column entity (kind 0x16). The default column holds the user's value, so Get in RocksDB 7.8
+// and later returns exactly that value. A second column holds the absolute expiry time.
 //
 //	b := entity.Encode(nil, value, deadline.UnixMilli())
 //	e, err := entity.Decode(b)
 //	if e.Expired(now.UnixMilli()) { ... } else { use(e.Value) }
 //
-// Bytes (RocksDB db/wide/wide_column_serialization.h):
+// The functions keep no state and are safe for concurrent use.
 //
-//	varint32 version = 1
-//	varint32 number of columns
-//	per column, in ascending order of name: varint32 length ‖ name, varint32 value length
-//	the values, concatenated in the same order
+// # Format
 //
-// The default column's name is empty. The expiry column is named "cambium.expiry"; its value
-// is fixed64 little-endian Unix milliseconds. Columns of other writers are kept: compaction
-// copies the whole encoding and never rebuilds it. All functions are pure.
+// The format is defined in RocksDB's db/wide/wide_column_serialization.h.
+//
+//	entity = version (varint32, always 1), column count (varint32), column*, value*
+//	column = name length (varint32), name, value length (varint32)
+//
+// The columns are sorted by name, and the values follow in the same order. The default column has
+// an empty name. The expiry column is named "cambium.expiry" and holds Unix milliseconds as a
+// little-endian fixed64. Columns that other programs wrote are preserved, because compaction copies
+// an entity without re-encoding it.
 package entity
 
 import (
@@ -26,27 +28,26 @@ import (
 	"fmt"
 )
 
-// expiryColumn names the column that holds the absolute expiry.
+// expiryColumn is the stored name of the column that holds the expiry time.
 const expiryColumn = "cambium.expiry"
 
 const version = 1
 
-// ErrMalformed is in the chain of every error that Decode returns.
+// ErrMalformed is wrapped by every error that Decode returns.
 var ErrMalformed = errors.New("malformed wide-column entity")
 
-// Entity is a decoded value. Value aliases the decoded bytes and is nil only when the entity
-// has no default column.
+// Entity is a decoded entity. Value aliases the encoded bytes, and is nil only if the entity has no
+// default column.
 type Entity struct {
 	Value        []byte
-	ExpiryMillis int64 // Unix milliseconds; meaningful when HasExpiry
+	ExpiryMillis int64 // Unix milliseconds; valid only if HasExpiry is set
 	HasExpiry    bool
 }
 
-// Expired reports whether the entity's life has ended at nowMillis. The first expired instant
-// is ExpiryMillis itself.
+// Expired reports whether the entity has an expiry time at or before nowMillis.
 func (e Entity) Expired(nowMillis int64) bool { return e.HasExpiry && nowMillis >= e.ExpiryMillis }
 
-// EncodedLen is the number of bytes that Encode appends for a value of n bytes.
+// EncodedLen returns the number of bytes that Encode appends for a value of n bytes.
 func EncodedLen(n int) int {
 	return 1 + 1 + 1 + uvarintLen(uint64(n)) + 1 + len(expiryColumn) + 1 + n + 8
 }
@@ -59,7 +60,8 @@ func uvarintLen(x uint64) int {
 	return n
 }
 
-// Encode appends value with its absolute expiry in Unix milliseconds to dst.
+// Encode appends an entity to dst that holds value and expires at expiryMillis, in Unix
+// milliseconds.
 func Encode(dst, value []byte, expiryMillis int64) []byte {
 	dst = append(dst, version, 2)
 	dst = append(dst, 0) // the default column's empty name
@@ -71,7 +73,7 @@ func Encode(dst, value []byte, expiryMillis int64) []byte {
 	return binary.LittleEndian.AppendUint64(dst, uint64(expiryMillis))
 }
 
-// Decode reads an encoding made by Encode or by RocksDB. It never allocates.
+// Decode decodes an entity written by Encode or by RocksDB. It does not allocate unless it fails.
 func Decode(b []byte) (Entity, error) {
 	var e Entity
 	ver, rest, err := uvarint32(b, "version")
@@ -85,7 +87,7 @@ func Decode(b []byte) (Entity, error) {
 	if err != nil {
 		return e, err
 	}
-	// The index is walked twice: once to find where the values begin, once to cut them.
+	// The first pass over the columns finds the start of the values. The second pass slices them.
 	index := rest
 	for i := uint64(0); i < n; i++ {
 		if _, _, rest, err = column(rest); err != nil {
@@ -101,11 +103,11 @@ func Decode(b []byte) (Entity, error) {
 			return e, err
 		}
 		if i > 0 && bytes.Compare(prev, name) >= 0 {
-			return e, fmt.Errorf("%w: columns %q and %q out of order", ErrMalformed, prev, name)
+			return e, fmt.Errorf("%w: columns %q and %q are out of order", ErrMalformed, prev, name)
 		}
 		prev = name
 		if size > uint64(len(values)) {
-			return e, fmt.Errorf("%w: column %q wants %d bytes, %d left", ErrMalformed, name, size, len(values))
+			return e, fmt.Errorf("%w: column %q has length %d, but only %d bytes remain", ErrMalformed, name, size, len(values))
 		}
 		v := values[:size:size]
 		values = values[size:]
@@ -128,7 +130,7 @@ func column(b []byte) (name []byte, size uint64, rest []byte, err error) {
 		return nil, 0, nil, err
 	}
 	if n > uint64(len(rest)) {
-		return nil, 0, nil, fmt.Errorf("%w: column name of %d bytes, %d left", ErrMalformed, n, len(rest))
+		return nil, 0, nil, fmt.Errorf("%w: column name has length %d, but only %d bytes remain", ErrMalformed, n, len(rest))
 	}
 	name, rest = rest[:n], rest[n:]
 	size, rest, err = uvarint32(rest, "column size")
@@ -138,7 +140,7 @@ func column(b []byte) (name []byte, size uint64, rest []byte, err error) {
 func uvarint32(b []byte, field string) (uint64, []byte, error) {
 	v, n := binary.Uvarint(b)
 	if n <= 0 || v > 1<<32-1 {
-		return 0, nil, fmt.Errorf("%w: bad %s", ErrMalformed, field)
+		return 0, nil, fmt.Errorf("%w: invalid %s", ErrMalformed, field)
 	}
 	return v, b[n:], nil
 }

@@ -32,7 +32,7 @@ func TestRoundTrip(t *testing.T) {
 	})
 }
 
-// columns encodes any columns, as RocksDB would write them.
+// columns encodes pairs of names and values the way RocksDB does.
 func columns(cols ...string) []byte {
 	b := []byte{1, byte(len(cols) / 2)}
 	values := ""
@@ -58,12 +58,12 @@ func TestMalformed(t *testing.T) {
 	good := Encode(nil, []byte("value"), 1)
 	for n := range good {
 		_, err := Decode(good[:n])
-		require.ErrorIs(t, err, ErrMalformed, "cut to %d bytes", n)
+		require.ErrorIs(t, err, ErrMalformed, "truncated to %d bytes", n)
 	}
 	for name, b := range map[string][]byte{
 		"version":      {2, 0},
 		"order":        columns("b", "1", "a", "2"),
-		"twice":        columns("a", "1", "a", "2"),
+		"duplicate":    columns("a", "1", "a", "2"),
 		"short expiry": columns("", "v", expiryColumn, "1234"),
 		"many columns": {1, 0xff, 0xff, 0xff, 0xff, 0x0f},
 	} {

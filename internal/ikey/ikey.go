@@ -1,17 +1,22 @@
-// Package ikey defines the internal key: a user key, the sequence number of the write that
-// made the entry, and the kind of entry. Its order is the one order of the whole engine:
+// Package ikey defines the internal key, which consists of a user key, the sequence number of the
+// write that created the entry, and the entry's kind. The whole engine sorts entries by
 //
 //	user key ascending (bytewise), then sequence number descending, then kind descending
 //
-// so that a forward scan meets the newest version of a key first.
+// so a forward scan finds the newest version of a key first.
 //
 //	k := ikey.Make([]byte("user:1"), 42, ikey.KindSet)
-//	b := k.Encode(nil)            // "user:1" + fixed64 little-endian of seq<<8|kind
-//	k2, ok := ikey.Decode(b)      // k2.User aliases b
-//	ikey.Compare(k, k2)           // 0
+//	b := k.Encode(nil)
+//	k2, ok := ikey.Decode(b) // k2.User aliases b
+//	ikey.Compare(k, k2)      // 0
 //
-// Encoded form (RocksDB db/dbformat.h): user key ‖ fixed64(seq<<8 | kind). All functions are
-// pure; a Key aliases the bytes it was made from.
+// The functions keep no state and are safe for concurrent use. A Key aliases the bytes that it was
+// created from.
+//
+// # Format
+//
+// An encoded key is the user key followed by an 8-byte trailer, which holds seq<<8 | kind in
+// little-endian order. The format is defined in RocksDB's db/dbformat.h.
 package ikey
 
 import (
@@ -20,30 +25,30 @@ import (
 	"fmt"
 )
 
-// Kind says what an entry means. The values are RocksDB's ValueType (db/dbformat.h).
+// Kind is the type of an entry. The values are those of RocksDB's ValueType (db/dbformat.h).
 type Kind uint8
 
-// The kinds that tables, logs and memtables hold. Kinds that carry a column family id
-// exist only in write batches: see package batch.
+// These kinds occur in tables, WAL files and memtables. Package batch defines the kinds that carry
+// a column family ID, which occur only in write batches.
 const (
 	KindDelete       Kind = 0x00 // point tombstone; the value is empty
 	KindSet          Kind = 0x01 // plain value
-	KindMerge        Kind = 0x02 // merge operand: refused by name
-	KindLogData      Kind = 0x03 // only in batches; not counted
+	KindMerge        Kind = 0x02 // merge operand; recognized but not supported
+	KindLogData      Kind = 0x03 // only in batches; consumes no sequence number
 	KindSingleDelete Kind = 0x07 // read as KindDelete
-	KindRangeDelete  Kind = 0x0F // key = start, value = exclusive end
-	KindBlobIndex    Kind = 0x11 // value = reference into a blob file
-	KindEntity       Kind = 0x16 // value = wide-column entity (our values with TTL)
+	KindRangeDelete  Kind = 0x0F // the key is the start, the value is the exclusive end
+	KindBlobIndex    Kind = 0x11 // the value is a reference into a blob file
+	KindEntity       Kind = 0x16 // the value is a wide-column entity; used for TTLs
 
-	// KindSeek is the largest kind: a key made with it sorts before every entry of the same
-	// user key and sequence number. It is never stored.
+	// KindSeek is the largest kind. A key of this kind sorts before every entry with the same user
+	// key and sequence number. It is never stored.
 	KindSeek Kind = 0xFF
-	// KindSeparator is the kind RocksDB puts in shortened index separators (kValueTypeForSeek
-	// of 7.8). It is stored in index blocks only.
+	// KindSeparator is the kind of a shortened index separator (kValueTypeForSeek in RocksDB 7.8).
+	// It is stored only in index blocks.
 	KindSeparator Kind = 0x16
 )
 
-// String returns the name that dumps print.
+// String returns the kind's name, such as SET or DEL.
 func (k Kind) String() string {
 	switch k {
 	case KindDelete:
@@ -66,13 +71,13 @@ func (k Kind) String() string {
 	return fmt.Sprintf("KIND(0x%02x)", uint8(k))
 }
 
-// MaxSeq is the largest sequence number: 56 bits. As a read position it means "the newest".
+// MaxSeq is the largest sequence number, which has 56 bits. A read at MaxSeq sees every entry.
 const MaxSeq uint64 = 1<<56 - 1
 
 // TrailerLen is the number of bytes that Encode adds to a user key.
 const TrailerLen = 8
 
-// Trailer is seq<<8 | kind.
+// Trailer packs a sequence number and a kind as seq<<8 | kind.
 type Trailer uint64
 
 // MakeTrailer packs seq and kind.
@@ -84,22 +89,23 @@ func (t Trailer) Seq() uint64 { return uint64(t) >> 8 }
 // Kind returns the kind.
 func (t Trailer) Kind() Kind { return Kind(t) }
 
-// RangeDelSentinel is the trailer of a table's largest bound when that bound is the exclusive
-// end of a range tombstone: no point entry at that user key belongs to the table.
+// RangeDelSentinel is the trailer of a table's largest key if that key is the exclusive end of a
+// range tombstone. The table then has no point entry with that user key.
 const RangeDelSentinel = Trailer(MaxSeq<<8 | uint64(KindRangeDelete))
 
-// Key is a decoded internal key. User aliases whatever it was made from.
+// Key is a decoded internal key. User aliases the bytes that the key was created from.
 type Key struct {
 	User    []byte
 	Trailer Trailer
 }
 
-// Make builds a key from its parts. It keeps user.
+// Make returns the key with the given parts. It does not copy user.
 func Make(user []byte, seq uint64, kind Kind) Key {
 	return Key{User: user, Trailer: MakeTrailer(seq, kind)}
 }
 
-// Seek returns the key that sorts at or before every entry of user visible at seq.
+// Seek returns a key that sorts before all entries for user that are visible at seq, and after all
+// newer ones.
 func Seek(user []byte, seq uint64) Key { return Make(user, seq, KindSeek) }
 
 // Seq returns the sequence number.
@@ -108,7 +114,7 @@ func (k Key) Seq() uint64 { return k.Trailer.Seq() }
 // Kind returns the kind.
 func (k Key) Kind() Kind { return k.Trailer.Kind() }
 
-// Len is the length of the encoded form in bytes.
+// Len returns the length of the encoded key.
 func (k Key) Len() int { return len(k.User) + TrailerLen }
 
 // Encode appends the encoded form to dst and returns it.
@@ -117,18 +123,17 @@ func (k Key) Encode(dst []byte) []byte {
 	return binary.LittleEndian.AppendUint64(dst, uint64(k.Trailer))
 }
 
-// Clone returns a key whose User is a fresh copy.
+// Clone returns a copy of k that shares no memory with it.
 func (k Key) Clone() Key { return Key{User: bytes.Clone(k.User), Trailer: k.Trailer} }
 
 // IsExclusiveBound reports whether k, as a table's largest bound, is the exclusive end of a
 // range tombstone.
 func (k Key) IsExclusiveBound() bool { return k.Trailer == RangeDelSentinel }
 
-// String formats the key for people: "user"#seq,KIND.
+// String formats the key as "user"#seq,KIND.
 func (k Key) String() string { return fmt.Sprintf("%q#%d,%s", k.User, k.Seq(), k.Kind()) }
 
-// Decode splits an encoded key. ok is false when b is shorter than a trailer. The result
-// aliases b.
+// Decode decodes an internal key, which aliases b. ok is false if b is shorter than a trailer.
 func Decode(b []byte) (k Key, ok bool) {
 	n := len(b) - TrailerLen
 	if n < 0 {
@@ -137,7 +142,8 @@ func Decode(b []byte) (k Key, ok bool) {
 	return Key{User: b[:n:n], Trailer: Trailer(binary.LittleEndian.Uint64(b[n:]))}, true
 }
 
-// Compare orders a and b: user key ascending, then trailer descending.
+// Compare returns -1, 0 or 1 if a sorts before, equal to or after b. Keys sort by ascending user
+// key, then by descending trailer.
 func Compare(a, b Key) int {
 	if c := bytes.Compare(a.User, b.User); c != 0 {
 		return c
@@ -151,24 +157,8 @@ func Compare(a, b Key) int {
 	return 0
 }
 
-// CompareEncoded orders two encoded keys. Both must be at least TrailerLen long.
-func CompareEncoded(a, b []byte) int {
-	n, m := len(a)-TrailerLen, len(b)-TrailerLen
-	if c := bytes.Compare(a[:n], b[:m]); c != 0 {
-		return c
-	}
-	x, y := binary.LittleEndian.Uint64(a[n:]), binary.LittleEndian.Uint64(b[m:])
-	switch {
-	case x > y:
-		return -1
-	case x < y:
-		return 1
-	}
-	return 0
-}
-
-// Separator appends to dst the shortest user key s with a <= s < b, for a < b; where none is
-// shorter than a it appends a itself. shortened tells which.
+// Separator appends a short user key s with a <= s < b to dst, given that a < b. If it finds no key
+// shorter than a, it appends a and returns shortened == false.
 func Separator(dst, a, b []byte) (sep []byte, shortened bool) {
 	n := min(len(a), len(b))
 	i := 0
@@ -181,26 +171,13 @@ func Separator(dst, a, b []byte) (sep []byte, shortened bool) {
 			dst[len(dst)-1]++
 			return dst, true
 		}
-		// a[i]+1 == b[i]: keep a[i] and raise the first later byte that is not 0xff.
+		// Incrementing a[i] would reach b[i], so increment the first later byte below 0xff.
 		for j := i + 1; j < len(a)-1; j++ {
 			if a[j] != 0xff {
 				dst = append(dst, a[:j+1]...)
 				dst[len(dst)-1]++
 				return dst, true
 			}
-		}
-	}
-	return append(dst, a...), false
-}
-
-// Successor appends to dst the shortest user key s with s >= a; shortened tells whether it is
-// shorter than a.
-func Successor(dst, a []byte) (succ []byte, shortened bool) {
-	for i, c := range a {
-		if c != 0xff {
-			dst = append(dst, a[:i+1]...)
-			dst[len(dst)-1]++
-			return dst, len(a) > i+1
 		}
 	}
 	return append(dst, a...), false

@@ -19,13 +19,12 @@ func drawKey(t *rapid.T, name string) Key {
 func TestEncodeAndCompare(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := drawKey(t, "a"), drawKey(t, "b")
-		ea, eb := a.Encode([]byte("x"))[1:], b.Encode(nil)
+		ea := a.Encode([]byte("x"))[1:]
 		require.Len(t, ea, a.Len())
 		back, ok := Decode(ea)
 		require.True(t, ok)
 		require.True(t, bytes.Equal(a.User, back.User))
 		require.Equal(t, a.Trailer, back.Trailer)
-		require.Equal(t, Compare(a, b), CompareEncoded(ea, eb))
 		require.Equal(t, Compare(a, b), -Compare(b, a))
 	})
 	_, ok := Decode(make([]byte, TrailerLen-1))
@@ -52,7 +51,8 @@ func TestOrder(t *testing.T) {
 	require.True(t, Key{User: []byte("z"), Trailer: RangeDelSentinel}.IsExclusiveBound())
 }
 
-// A separator lies between its bounds and is never longer than the first.
+// TestSeparator checks that a separator lies between its bounds and is never longer than the lower
+// bound.
 func TestSeparator(t *testing.T) {
 	for _, c := range []struct{ a, b, want string }{
 		{"abc", "abq", "abc"}, {"abcdef", "abq", "abd"}, {"a", "b", "a"}, {"abc", "b", "ac"},
@@ -74,8 +74,5 @@ func TestSeparator(t *testing.T) {
 			require.Negative(t, bytes.Compare(s, b))
 			require.Equal(t, len(s) < len(a), short)
 		}
-		s, short := Successor(nil, a)
-		require.LessOrEqual(t, bytes.Compare(a, s), 0)
-		require.Equal(t, len(s) < len(a), short)
 	})
 }

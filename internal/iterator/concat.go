@@ -6,44 +6,41 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// Opener opens part i of a concatenation. The result is owned by the caller.
+// Opener opens an iterator over part i of a concatenation. The caller must close the iterator.
 type Opener func(i int) (Iterator, error)
 
-// concatIter walks parts that lie one after the other (the tables of a level), with at most one of
-// them open at a time.
+// concatIter iterates over a sequence of disjoint parts, such as the tables of a level. At most one
+// part is open at a time.
 type concatIter struct {
 	n      int
 	bounds func(i int) (smallest, largest ikey.Key)
 	open   Opener
 
-	cur        Iterator // the open part, nil when none is
-	opened     int      // the number of the open part
-	index      int      // the part stood in; -1: before the first; n: past the last
+	cur        Iterator // iterator of the open part, or nil
+	opened     int      // index of the open part
+	index      int      // current part; -1 before the first and n after the last
 	valid      bool
-	positioned bool // false: not positioned, or stopped by err
+	positioned bool // false before the first seek and after an error
 	err        error
 }
 
-// NewConcat returns an iterator over n parts whose bounds, both inclusive, ascend and do not
-// overlap. A part may hold less than its bounds say, even nothing. A part is opened when it is
-// stepped or sought into and closed when another one is opened.
+// NewConcat returns an iterator over n parts. The inclusive bounds of the parts must be ascending
+// and must not overlap. The bounds may be wider than a part's entries, and a part may be empty. The
+// iterator opens a part when it moves into it, and closes it before it opens another one.
 func NewConcat(n int, bounds func(i int) (smallest, largest ikey.Key), open Opener) Iterator {
 	return &concatIter{n: n, bounds: bounds, open: open}
 }
 
-// First goes to the first entry.
 func (c *concatIter) First() bool {
 	c.err = nil
 	return c.openPart(0) && c.skipForward(c.cur.First())
 }
 
-// Last goes to the last entry.
 func (c *concatIter) Last() bool {
 	c.err = nil
 	return c.openPart(c.n-1) && c.skipBackward(c.cur.Last())
 }
 
-// SeekGE goes to the first entry at or after target.
 func (c *concatIter) SeekGE(target ikey.Key) bool {
 	c.err = nil
 	i := sort.Search(c.n, func(i int) bool {
@@ -53,7 +50,6 @@ func (c *concatIter) SeekGE(target ikey.Key) bool {
 	return c.openPart(i) && c.skipForward(c.cur.SeekGE(target))
 }
 
-// SeekLT goes to the last entry before target.
 func (c *concatIter) SeekLT(target ikey.Key) bool {
 	c.err = nil
 	i := sort.Search(c.n, func(i int) bool {
@@ -63,7 +59,6 @@ func (c *concatIter) SeekLT(target ikey.Key) bool {
 	return c.openPart(i-1) && c.skipBackward(c.cur.SeekLT(target))
 }
 
-// Next goes to the entry after the current one.
 func (c *concatIter) Next() bool {
 	switch {
 	case !c.positioned || c.index >= c.n:
@@ -74,7 +69,6 @@ func (c *concatIter) Next() bool {
 	return c.skipForward(c.cur.Next())
 }
 
-// Prev goes to the entry before the current one.
 func (c *concatIter) Prev() bool {
 	switch {
 	case !c.positioned || c.index < 0:
@@ -85,7 +79,8 @@ func (c *concatIter) Prev() bool {
 	return c.skipBackward(c.cur.Prev())
 }
 
-// skipForward goes on to the following parts while the current one is exhausted.
+// skipForward advances to the first entry of the next nonempty part if the current part is
+// exhausted, which ok == false indicates.
 func (c *concatIter) skipForward(ok bool) bool {
 	for !ok {
 		c.valid = false
@@ -101,7 +96,8 @@ func (c *concatIter) skipForward(ok bool) bool {
 	return true
 }
 
-// skipBackward goes back to the preceding parts while the current one is exhausted.
+// skipBackward moves to the last entry of the previous nonempty part if the current part is
+// exhausted, which ok == false indicates.
 func (c *concatIter) skipBackward(ok bool) bool {
 	for !ok {
 		c.valid = false
@@ -117,8 +113,8 @@ func (c *concatIter) skipBackward(ok bool) bool {
 	return true
 }
 
-// openPart goes to part i and opens it; false at either end or on an error. A part stays open
-// until another one is opened, since a seek may well come back to it.
+// openPart makes part i current and opens it. It returns false if i is out of range or on an error.
+// A part stays open until another one is opened, because a later seek may return to it.
 func (c *concatIter) openPart(i int) bool {
 	c.valid, c.positioned, c.index = false, true, max(-1, min(i, c.n))
 	if i < 0 || i >= c.n {
@@ -152,16 +148,12 @@ func (c *concatIter) fail(err error) bool {
 	return false
 }
 
-// Valid reports whether the iterator is on an entry.
 func (c *concatIter) Valid() bool { return c.valid }
 
-// Key returns the current key.
 func (c *concatIter) Key() ikey.Key { return c.cur.Key() }
 
-// Value returns the current value.
 func (c *concatIter) Value() []byte { return c.cur.Value() }
 
-// Err returns the error that stopped the iterator, nil if none did.
 func (c *concatIter) Err() error { return c.err }
 
 // Close closes the open part.

@@ -1,6 +1,6 @@
-// Package iterator holds the ordered-stream contract that memtables, tables and merges of
-// them share, and the two ways to combine streams: merging (overlapping inputs) and
-// concatenating (disjoint inputs in order).
+// Package iterator defines the interface for iterating over sorted entries, which memtables and
+// tables implement. It also combines iterators: NewMerging merges overlapping inputs, and NewConcat
+// concatenates disjoint ones.
 //
 //	it := iterator.NewMerging(mem.NewIterator(), table.NewIterator(opts))
 //	defer it.Close()
@@ -9,27 +9,28 @@
 //	}
 //	if err := it.Err(); err != nil { ... }
 //
-// An iterator belongs to one goroutine.
+// An iterator is not safe for concurrent use.
 package iterator
 
 import "github.com/cambiumdb/cambium/internal/ikey"
 
-// Iterator walks entries in the order of ikey.Compare. A new iterator is not positioned.
+// Iterator iterates over entries in the order of ikey.Compare. A new iterator is not positioned.
 //
-// Every positioning call returns whether the iterator is now on an entry. False means the end
-// was reached or an error happened: Err tells which, and an error sticks until the next
-// absolute positioning call (First, Last, SeekGE, SeekLT). Next past the last entry and Prev
-// before the first leave the iterator exhausted; Next then goes nowhere after an exhausted
-// Next, and Prev goes nowhere after an exhausted Prev, but Prev after an exhausted forward walk
-// goes to the last entry and Next after an exhausted backward walk goes to the first.
+// Every positioning method reports whether the iterator is now at an entry. It returns false if the
+// iterator is exhausted or has failed, and Err distinguishes the two cases. An error is sticky
+// until the next call to First, Last, SeekGE or SeekLT.
 //
-// Key and Value are valid only while positioned, until the next positioning call or Close.
-// Whoever keeps them copies them.
+// After the iterator has moved past the last entry, Next keeps returning false and Prev moves to
+// the last entry. After it has moved before the first entry, Prev keeps returning false and Next
+// moves to the first entry.
+//
+// Key and Value may be called only while the iterator is at an entry. Their results are valid until
+// the next positioning call or Close, so the caller must copy them to retain them.
 type Iterator interface {
 	First() bool
 	Last() bool
-	SeekGE(target ikey.Key) bool // first entry >= target
-	SeekLT(target ikey.Key) bool // last entry < target
+	SeekGE(target ikey.Key) bool // moves to the first entry >= target
+	SeekLT(target ikey.Key) bool // moves to the last entry < target
 	Next() bool
 	Prev() bool
 	Valid() bool

@@ -13,7 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// drawKey draws from a small universe, so that seeks hit, miss and tie.
+// drawKey draws from a small key space, so that seeks hit, miss and tie.
 func drawKey(t *rapid.T) ikey.Key {
 	user := rapid.SliceOfN(rapid.SampledFrom([]byte("\x00ab\xff")), 0, 10).Draw(t, "user")
 	if rapid.Bool().Draw(t, "long") {
@@ -22,7 +22,7 @@ func drawKey(t *rapid.T) ikey.Key {
 	return ikey.Key{User: user, Trailer: ikey.Trailer(rapid.Uint64Range(0, 5).Draw(t, "trailer"))}
 }
 
-// drawEntries draws sorted entries of distinct keys whose values name them and their origin.
+// drawEntries draws sorted entries with distinct keys. Each value identifies its key and origin.
 func drawEntries(t *rapid.T, origin int) []Entry {
 	keys := rapid.SliceOfN(rapid.Custom(drawKey), 0, 12).Draw(t, "keys")
 	slices.SortFunc(keys, ikey.Compare)
@@ -63,7 +63,7 @@ func drawOp(t *rapid.T) op {
 	}
 }
 
-// requireSame drives it and a Slice over want with the same calls.
+// requireSame makes the same random calls on it and on a Slice over want, and compares the results.
 func requireSame(t *rapid.T, it Iterator, want []Entry) {
 	model := NewSlice(want)
 	n := rapid.IntRange(1, 60).Draw(t, "steps")
@@ -96,8 +96,8 @@ func TestMergingModel(t *testing.T) {
 	})
 }
 
-// part builds the parts of a concatenation from a sorted list, some of them empty and with
-// bounds wider than their entries.
+// drawParts splits a sorted list into the parts of a concatenation. Some parts are empty, and some
+// have bounds wider than their entries.
 func drawParts(t *rapid.T) (entries []Entry, parts [][]Entry, smallest, largest []ikey.Key) {
 	entries = drawEntries(t, 0)
 	rest := entries
@@ -117,7 +117,7 @@ func drawParts(t *rapid.T) (entries []Entry, parts [][]Entry, smallest, largest 
 	return entries, parts, smallest, largest
 }
 
-// countingIter notes that it is open.
+// countingIter decrements a count of open iterators when it is closed.
 type countingIter struct {
 	Iterator
 	open *int
@@ -136,7 +136,7 @@ func TestConcatModel(t *testing.T) {
 			func(i int) (ikey.Key, ikey.Key) { return smallest[i], largest[i] },
 			func(i int) (Iterator, error) {
 				open++
-				require.Equal(t, 1, open, "one part open at a time")
+				require.Equal(t, 1, open, "only one part may be open at a time")
 				return countingIter{NewSlice(parts[i]), &open}, nil
 			})
 		requireSame(t, it, entries)
@@ -145,13 +145,13 @@ func TestConcatModel(t *testing.T) {
 	})
 }
 
-// growingIter is a sorted list that gains entries while it is walked, as a memtable does. Its Key
-// is good until the next step only.
+// growingIter iterates over a sorted list that gains entries during the iteration, like a memtable.
+// Each step overwrites the memory of the previous key.
 type growingIter struct {
 	index   int
 	entries []Entry
 	at      ikey.Key
-	state   direction // forward or backward: exhausted that way
+	state   direction // direction of the last move
 	valid   bool
 }
 
@@ -200,8 +200,9 @@ func (g *growingIter) Prev() bool {
 	return g.setPosition(g.search(g.at)-1, backward)
 }
 
-// TestMergingGrowingInputs walks inputs that grow between the steps: a step always goes the way
-// it says, in the order of key and input, and never over an entry that was there from the start.
+// TestMergingGrowingInputs inserts entries into the inputs between steps. Every step must move in
+// the requested direction, in the order of key and input index, and must not skip an entry that
+// existed from the start.
 func TestMergingGrowingInputs(t *testing.T) {
 	type position struct {
 		key   ikey.Key
@@ -271,7 +272,7 @@ func TestMergingGrowingInputs(t *testing.T) {
 
 var errInjected = errors.New("injected")
 
-// faultInjector fails the call that uses it up.
+// faultInjector fails one call, after a countdown.
 type faultInjector struct{ left int }
 
 func (f *faultInjector) shouldFail() bool {
@@ -279,8 +280,8 @@ func (f *faultInjector) shouldFail() bool {
 	return f.left == 0
 }
 
-// faultyIter fails a positioning call when its fuse burns out, and is then stuck like any iterator
-// with an error.
+// faultyIter fails the positioning call that its faultInjector selects. The error is sticky, as the
+// Iterator interface requires.
 type faultyIter struct {
 	*Slice
 	faults *faultInjector
@@ -321,7 +322,7 @@ func (f *faultyIter) Close() error {
 	return nil
 }
 
-// script turns round, runs off both ends and seeks over every boundary of three parts.
+// script changes direction, runs off both ends and seeks across every boundary of three parts.
 var script = []op{
 	{name: "First"}, {name: "Next"}, {name: "Next"}, {name: "Prev"}, {name: "Next"}, {name: "Next"}, {name: "Next"}, {name: "Next"}, {name: "Next"},
 	{name: "Next"}, {name: "Prev"}, {name: "Prev"}, {name: "Next"}, {name: "SeekGE", key: ikey.Seek([]byte("c"), 9)}, {name: "Next"}, {name: "Next"},
@@ -330,8 +331,8 @@ var script = []op{
 	{name: "SeekLT", key: ikey.Seek([]byte("a"), 9)}, {name: "Next"}, {name: "First"}, {name: "Last"},
 }
 
-// TestErrorAtEveryCall fails each call that a script makes on the inputs, in turn, and checks
-// that the error comes out, sticks until the next absolute positioning, and is then forgotten.
+// TestErrorAtEveryCall fails, in turn, each call that the script causes on the inputs. The iterator
+// must report the error until the next absolute positioning call, and must then recover.
 func TestErrorAtEveryCall(t *testing.T) {
 	entries := make([]Entry, 6)
 	for i := range entries {
@@ -392,9 +393,9 @@ func TestErrorAtEveryCall(t *testing.T) {
 					require.ErrorIs(t, err, errInjected)
 					reported = true
 				}
-				require.Zero(t, open, "every input is closed once")
+				require.Zero(t, open, "every input must be closed exactly once")
 				if armed && f.left > 0 {
-					break // the whole script ran without reaching the fuse
+					break // the script finished before the fault was due
 				}
 				require.True(t, reported, "call %d: the error was swallowed", nth)
 				failures++

@@ -8,39 +8,39 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// mergingIter walks the union of its inputs in order. Entries with equal keys come in the order
-// of the inputs (newest input first, by convention), and in the opposite order backwards.
-// An error of any input stops it.
+// mergingIter iterates over the union of its inputs. Moving forward, it returns entries with equal
+// keys in the order of the inputs, which by convention is newest first. Moving backward, it returns
+// them in the opposite order. An error in any input stops the iteration.
 type mergingIter struct {
 	inputs []mergeInput
-	heap   []*mergeInput // positioned inputs; the next one in the direction of travel first
-	// runnerUp is the better child of heap[0], or nil when it is not known. While an input wins
-	// many times in a row, it alone is compared with.
+	heap   []*mergeInput // inputs that are at an entry; heap[0] has the current entry
+	// runnerUp is the child of heap[0] that comes first, or nil if it is unknown. While one input
+	// supplies consecutive entries, each step needs only one comparison, with runnerUp.
 	runnerUp  *mergeInput
 	dir       direction
 	err       error
-	switchKey []byte // the user key at which turn turned
+	switchKey []byte // copy of the user key at the last change of direction
 }
 
 type direction int8
 
 const (
-	unpositioned direction = iota // no position: new, or after an error
+	unpositioned direction = iota // before the first seek and after an error
 	forward
 	backward
 )
 
-// mergeInput caches where its iterator stands.
+// mergeInput is an input iterator with a cached copy of its current key.
 type mergeInput struct {
-	prefix uint64 // the first 8 bytes of the user key as a number that compares like them
+	prefix uint64 // keyPrefix(key.User), for fast comparisons
 	key    ikey.Key
 	it     Iterator
 	index  int
 }
 
-// NewMerging returns an iterator over the union of its. It owns them: Close closes them all.
-// An iterator of a structure that grows while it is walked (a memtable) may be among them: the
-// order is kept whatever appears.
+// NewMerging returns an iterator over the union of its. Entries with equal keys are returned in the
+// order of its. Closing the result closes all inputs. An input may gain entries during the
+// iteration, as a memtable does, and the result still stays in order.
 func NewMerging(its ...Iterator) Iterator {
 	if len(its) == 1 {
 		return its[0]
@@ -52,27 +52,23 @@ func NewMerging(its ...Iterator) Iterator {
 	return m
 }
 
-// First goes to the first entry.
 func (m *mergingIter) First() bool {
 	return m.position(forward, func(in *mergeInput) bool { return in.it.First() })
 }
 
-// Last goes to the last entry.
 func (m *mergingIter) Last() bool {
 	return m.position(backward, func(in *mergeInput) bool { return in.it.Last() })
 }
 
-// SeekGE goes to the first entry at or after target.
 func (m *mergingIter) SeekGE(target ikey.Key) bool {
 	return m.position(forward, func(in *mergeInput) bool { return in.it.SeekGE(target) })
 }
 
-// SeekLT goes to the last entry before target.
 func (m *mergingIter) SeekLT(target ikey.Key) bool {
 	return m.position(backward, func(in *mergeInput) bool { return in.it.SeekLT(target) })
 }
 
-// position positions every input with move and rebuilds the heap for direction dir.
+// position clears the error, calls move on every input and rebuilds the heap for direction dir.
 func (m *mergingIter) position(dir direction, move func(*mergeInput) bool) bool {
 	m.err = nil
 	return m.rebuild(dir, move)
@@ -95,7 +91,6 @@ func (m *mergingIter) rebuild(dir direction, move func(*mergeInput) bool) bool {
 	return len(m.heap) > 0
 }
 
-// Next goes to the entry after the current one.
 func (m *mergingIter) Next() bool {
 	switch m.dir {
 	case forward:
@@ -106,7 +101,6 @@ func (m *mergingIter) Next() bool {
 	return false
 }
 
-// Prev goes to the entry before the current one.
 func (m *mergingIter) Prev() bool {
 	switch m.dir {
 	case backward:
@@ -117,7 +111,7 @@ func (m *mergingIter) Prev() bool {
 	return false
 }
 
-// step moves on in the direction of travel.
+// step moves one entry in the current direction.
 func (m *mergingIter) step() bool {
 	if len(m.heap) == 0 {
 		return false
@@ -146,17 +140,17 @@ func (m *mergingIter) step() bool {
 	return last > 0
 }
 
-// switchDirection reverses the direction of travel. Before it every other input stands at its first entry
-// on the far side of the current one, so one step back brings it to the near side, unless an
-// entry has appeared in between; then it seeks.
+// switchDirection reverses the direction and moves one entry. Every other input is at its first
+// entry beyond the current one in the old direction, so one step in the new direction normally
+// positions it. If an entry was inserted in between, that input needs a seek.
 func (m *mergingIter) switchDirection(dir direction) bool {
 	if len(m.heap) == 0 {
-		// Exhausted: every input is, and by contract turns round by itself.
+		// All inputs are exhausted, and the Iterator contract lets them reverse from there.
 		return m.rebuild(dir, func(in *mergeInput) bool { return in.move(dir) })
 	}
 	cur := *m.heap[0]
 	m.switchKey = append(m.switchKey[:0], cur.key.User...)
-	cur.key.User = m.switchKey // the input's own step may reuse its memory
+	cur.key.User = m.switchKey // stepping the input may overwrite its key
 	return m.rebuild(dir, func(in *mergeInput) bool {
 		if !in.move(dir) {
 			return false
@@ -180,10 +174,10 @@ func (in *mergeInput) move(dir direction) bool {
 	return in.it.Prev()
 }
 
-// seekPast goes to the entry of in next to cur in direction dir, in the order of less.
+// seekPast moves in to its first entry beyond cur in direction dir, in the order defined by less.
 func (in *mergeInput) seekPast(cur *mergeInput, dir direction) bool {
 	target := cur.key
-	// Inputs of lower index come before an equal key, those of higher index after it.
+	// For equal keys, inputs with a lower index sort before cur and the others after it.
 	if in.index < cur.index {
 		target = successor(target)
 	}
@@ -193,7 +187,7 @@ func (in *mergeInput) seekPast(cur *mergeInput, dir direction) bool {
 	return in.it.SeekLT(target)
 }
 
-// successor returns the smallest key above k.
+// successor returns the smallest key greater than k.
 func successor(k ikey.Key) ikey.Key {
 	if k.Trailer > 0 {
 		return ikey.Key{User: k.User, Trailer: k.Trailer - 1}
@@ -206,19 +200,15 @@ func (m *mergingIter) fail(err error) bool {
 	return false
 }
 
-// Valid reports whether the iterator is on an entry.
 func (m *mergingIter) Valid() bool { return len(m.heap) > 0 }
 
-// Key returns the current key.
 func (m *mergingIter) Key() ikey.Key { return m.heap[0].key }
 
-// Value returns the current value.
 func (m *mergingIter) Value() []byte { return m.heap[0].it.Value() }
 
-// Err returns the error that stopped the iterator, nil if none did.
 func (m *mergingIter) Err() error { return m.err }
 
-// Close closes every input and returns their errors.
+// Close closes every input and returns their joined errors.
 func (m *mergingIter) Close() error {
 	var errs []error
 	for i := range m.inputs {
@@ -231,14 +221,14 @@ func (m *mergingIter) Close() error {
 	return errors.Join(errs...)
 }
 
-// load reads the key that the input stands on.
+// load caches the input's current key.
 func (in *mergeInput) load() {
 	in.key = in.it.Key()
 	in.prefix = keyPrefix(in.key.User)
 }
 
-// keyPrefix returns the first 8 bytes of b, padded with zeros, as a big-endian number: where
-// two differ they order like the keys.
+// keyPrefix returns the first 8 bytes of b, padded with zeros, as a big-endian number. Two prefixes
+// that differ compare in the same order as their keys.
 func keyPrefix(b []byte) uint64 {
 	if len(b) >= 8 {
 		return binary.BigEndian.Uint64(b)
@@ -250,7 +240,7 @@ func keyPrefix(b []byte) uint64 {
 	return p
 }
 
-// less is the total order of the merge: key, then index of the input.
+// less orders inputs by their current key, and then by their index.
 func less(a, b *mergeInput) bool {
 	if a.prefix != b.prefix {
 		return a.prefix < b.prefix
@@ -261,7 +251,7 @@ func less(a, b *mergeInput) bool {
 	return a.index < b.index
 }
 
-// before reports whether a is met before b in the direction of travel.
+// before reports whether a comes before b in the current direction.
 func (m *mergingIter) before(a, b *mergeInput) bool {
 	if m.dir == forward {
 		return less(a, b)
@@ -269,7 +259,7 @@ func (m *mergingIter) before(a, b *mergeInput) bool {
 	return less(b, a)
 }
 
-// siftTop restores the heap after its top changed, and finds the new rival.
+// siftTop restores the heap after its top has changed, and updates runnerUp.
 func (m *mergingIter) siftTop() {
 	m.siftDown(0)
 	switch len(m.heap) {
@@ -285,7 +275,7 @@ func (m *mergingIter) siftTop() {
 	}
 }
 
-// siftDown moves the input at i down to its place.
+// siftDown moves heap[i] down until the heap order is restored.
 func (m *mergingIter) siftDown(i int) {
 	h := m.heap
 	if i >= len(h) {

@@ -12,15 +12,15 @@ type Entry struct {
 	Value []byte
 }
 
-// Slice walks entries held in memory. Its Err and Close never fail.
+// Slice is an Iterator over entries in memory. It never fails.
 type Slice struct {
 	entries    []Entry
-	pos        int // -1: before the first; len(entries): past the last
+	pos        int // -1 before the first entry, len(entries) after the last
 	positioned bool
 }
 
-// NewSlice returns an iterator over entries, which must be in order and must not change while
-// it is in use.
+// NewSlice returns an iterator over entries, which must be sorted and must not change while the
+// iterator is in use.
 func NewSlice(entries []Entry) *Slice { return &Slice{entries: entries} }
 
 func (s *Slice) set(pos int) bool {
@@ -28,25 +28,25 @@ func (s *Slice) set(pos int) bool {
 	return s.Valid()
 }
 
-// First goes to the first entry.
+// First moves to the first entry.
 func (s *Slice) First() bool { return s.set(0) }
 
-// Last goes to the last entry.
+// Last moves to the last entry.
 func (s *Slice) Last() bool {
 	return s.set(len(s.entries) - 1)
 }
 
-// SeekGE goes to the first entry at or after target.
+// SeekGE moves to the first entry at or after target.
 func (s *Slice) SeekGE(target ikey.Key) bool { return s.set(s.search(target)) }
 
-// SeekLT goes to the last entry before target.
+// SeekLT moves to the last entry before target.
 func (s *Slice) SeekLT(target ikey.Key) bool { return s.set(s.search(target) - 1) }
 
 func (s *Slice) search(target ikey.Key) int {
 	return sort.Search(len(s.entries), func(i int) bool { return ikey.Compare(s.entries[i].Key, target) >= 0 })
 }
 
-// Next goes to the entry after the current one.
+// Next moves to the next entry.
 func (s *Slice) Next() bool {
 	if !s.positioned || s.pos >= len(s.entries) {
 		return false
@@ -54,7 +54,7 @@ func (s *Slice) Next() bool {
 	return s.set(s.pos + 1)
 }
 
-// Prev goes to the entry before the current one.
+// Prev moves to the previous entry.
 func (s *Slice) Prev() bool {
 	if !s.positioned || s.pos < 0 {
 		return false
@@ -62,7 +62,7 @@ func (s *Slice) Prev() bool {
 	return s.set(s.pos - 1)
 }
 
-// Valid reports whether the iterator is on an entry.
+// Valid reports whether the iterator is at an entry.
 func (s *Slice) Valid() bool { return s.positioned && s.pos >= 0 && s.pos < len(s.entries) }
 
 // Key returns the current key.
@@ -74,7 +74,7 @@ func (s *Slice) Value() []byte { return s.entries[s.pos].Value }
 // Err returns nil.
 func (s *Slice) Err() error { return nil }
 
-// Close leaves the iterator without entries.
+// Close drops the reference to the entries.
 func (s *Slice) Close() error {
 	*s = Slice{}
 	return nil

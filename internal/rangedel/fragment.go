@@ -5,11 +5,12 @@ import (
 	"slices"
 )
 
-// Fragment turns tombstones, in any order and overlapping in any way, into a List. It keeps
-// the keys of ts.
+// Fragment converts tombstones, which may be unsorted and may overlap, to a List. The result
+// aliases the keys in ts.
 //
-// Its cost is O(n log n) for the two patterns that occur in bulk, tombstones that share a start
-// (a queue trimmed again and again) or an end: their spans share one array of sequence numbers.
+// Two patterns occur in large numbers: tombstones with a common start, from a queue that is trimmed
+// repeatedly, and tombstones with a common end. Fragment handles both in O(n log n) time, because
+// their spans share one array of sequence numbers.
 func Fragment(ts []Tombstone) List {
 	starts := make([]Tombstone, 0, len(ts))
 	for _, t := range ts {
@@ -24,7 +25,8 @@ func Fragment(ts []Tombstone) List {
 	slices.SortFunc(starts, func(a, b Tombstone) int { return bytes.Compare(a.Start, b.Start) })
 	slices.SortFunc(ends, func(a, b Tombstone) int { return bytes.Compare(a.End, b.End) })
 
-	// Sweep over the boundaries; active holds the tombstones over [at, next boundary).
+	// Sweep over the start and end keys. active holds the sequence numbers of the tombstones that
+	// cover [at, next).
 	var out List
 	var active seqSet
 	var at []byte
@@ -71,7 +73,7 @@ func merge2(a, b List) List {
 		return a
 	}
 	out := make(List, 0, len(a)+len(b))
-	x, y := a[0], b[0] // what is left of the first span of each
+	x, y := a[0], b[0] // the unprocessed part of each list's first span
 	stepA := func() {
 		if a = a[1:]; len(a) > 0 {
 			x = a[0]
@@ -124,7 +126,7 @@ func merge2(a, b List) List {
 	return out
 }
 
-// union merges two descending slices without duplicates into one.
+// union merges two strictly descending slices into one.
 func union(a, b []uint64) []uint64 {
 	out := make([]uint64, 0, len(a)+len(b))
 	for len(a) > 0 && len(b) > 0 {
@@ -141,18 +143,18 @@ func union(a, b []uint64) []uint64 {
 	return append(out, b...)
 }
 
-// seqSet is a descending set of sequence numbers that hands out its contents as slices without
-// copying them. The elements are buf[lo:hi]; buf[minLo:maxHi] may be in somebody's hands and is
-// never written again, so taking from either end, and putting to an end that was never handed
-// out, costs no copy.
+// seqSet is a set of sequence numbers in descending order that returns snapshots without copying.
+// Its elements are buf[lo:hi]. Earlier snapshots may refer to buf[minLo:maxHi], so that range is
+// never overwritten. Removing an element at either end needs no copy. Neither does adding one at an
+// end, if the slot is outside that range.
 type seqSet struct {
 	buf          []uint64
 	lo, hi       int
 	minLo, maxHi int
-	duplicates   map[uint64]int // how many times more than once a member was added
+	duplicates   map[uint64]int // number of extra times that an element was added
 }
 
-// snapshot returns the members; the slice never changes.
+// snapshot returns the elements. Later changes to the set do not affect the result.
 func (s *seqSet) snapshot() []uint64 { return s.buf[s.lo:s.hi:s.hi] }
 
 func (s *seqSet) find(seq uint64) (int, bool) {
@@ -206,7 +208,7 @@ func (s *seqSet) remove(seq uint64) {
 	}
 }
 
-// rebuild makes a fresh buffer with room at both ends.
+// rebuild copies parts into a new buffer that has spare capacity at both ends.
 func (s *seqSet) rebuild(parts ...[]uint64) {
 	n := 0
 	for _, p := range parts {

@@ -1,16 +1,16 @@
-// Package rangedel holds range tombstones in flat form: sorted, disjoint spans of user keys,
-// each with the sequence numbers of every tombstone that covers it.
+// Package rangedel represents range tombstones in fragmented form, as sorted and disjoint spans of
+// user keys. Each span lists the sequence numbers of all tombstones that cover it.
 //
 //	l := rangedel.Fragment([]rangedel.Tombstone{
 //		{Start: []byte("a"), End: []byte("m"), Seq: 7},
 //		{Start: []byte("g"), End: []byte("z"), Seq: 9},
-//	})                                        // [a,g)#7  [g,m)#9,7  [m,z)#9
-//	seq, ok := l.Cover([]byte("h"), 8)        // 7, true: #9 is too new for a reader at 8
+//	})                                 // [a,g)#7 [g,m)#9,7 [m,z)#9
+//	seq, ok := l.Cover([]byte("h"), 8) // 7, true, because a read at 8 does not see #9
 //
-// A tombstone covers the user keys of [Start, End) and deletes the entries of them whose
-// sequence number is lower than its own. Everything here is a pure function over values: a
-// List and what it points to never change after they are made, so any number of goroutines
-// may use one; results share memory with their arguments.
+// A tombstone deletes the entries in [Start, End) whose sequence numbers are lower than its own.
+//
+// A List and the memory that it refers to are immutable, so a List is safe for concurrent use.
+// Results share memory with their arguments.
 package rangedel
 
 import (
@@ -22,20 +22,20 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// Tombstone is one DeleteRange: it covers [Start, End). One with Start >= End covers nothing.
+// Tombstone is a single range deletion of [Start, End). It covers nothing if Start >= End.
 type Tombstone struct {
 	Start, End []byte
 	Seq        uint64
 }
 
-// Span is a range [Start, End) and the sequence numbers of the tombstones over all of it, in
-// descending order, each once.
+// Span is a range [Start, End) and the sequence numbers of the tombstones that cover all of it.
+// Seqs is strictly descending.
 type Span struct {
 	Start, End []byte
 	Seqs       []uint64
 }
 
-// String formats the span for people: [a,c)#9,7.
+// String formats the span as [a,c)#9,7.
 func (s Span) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "[%s,%s)#", s.Start, s.End)
@@ -48,12 +48,12 @@ func (s Span) String() string {
 	return b.String()
 }
 
-// List is a set of tombstones in canonical form: spans sorted and disjoint, none empty, and
-// no two that touch with the same sequence numbers. Two lists that delete the same entries are
-// equal span by span. The nil List is the empty set.
+// List is a set of tombstones in canonical form. Its spans are sorted, disjoint and nonempty, and
+// adjacent spans with the same sequence numbers are joined. Two lists for the same deletions
+// therefore have equal spans. A nil List is empty.
 type List []Span
 
-// String formats the list for people, one space between spans.
+// String formats the spans, separated by spaces.
 func (l List) String() string {
 	parts := make([]string, len(l))
 	for i := range l {
@@ -62,8 +62,8 @@ func (l List) String() string {
 	return strings.Join(parts, " ")
 }
 
-// Find returns the index of the first span that ends after user, len(l) if there is none. The
-// span holds user if it also starts at or before it.
+// Find returns the index of the first span that ends after user, or len(l) if there is none. That
+// span contains user only if it also starts at or before user.
 func (l List) Find(user []byte) int {
 	lo, hi := 0, len(l)
 	for lo < hi {
@@ -77,8 +77,9 @@ func (l List) Find(user []byte) int {
 	return lo
 }
 
-// Cover returns the greatest sequence number, not above at, of a tombstone over user. An entry
-// of user with a lower sequence number is deleted for a reader at position at.
+// Cover returns the sequence number of the newest tombstone that covers user and is visible to a
+// read at sequence number at. For that read, the entries for user with a lower sequence number are
+// deleted. ok is false if there is no such tombstone.
 func (l List) Cover(user []byte, at uint64) (seq uint64, ok bool) {
 	i := l.Find(user)
 	if i == len(l) || bytes.Compare(l[i].Start, user) > 0 {
@@ -87,7 +88,7 @@ func (l List) Cover(user []byte, at uint64) (seq uint64, ok bool) {
 	return l[i].cover(at)
 }
 
-// cover returns the greatest sequence number of the span that is not above at.
+// cover returns the span's largest sequence number that is less than or equal to at.
 func (s Span) cover(at uint64) (seq uint64, ok bool) {
 	lo, hi := 0, len(s.Seqs)
 	for lo < hi {
@@ -104,8 +105,8 @@ func (s Span) cover(at uint64) (seq uint64, ok bool) {
 	return s.Seqs[lo], true
 }
 
-// Truncate returns the part of the list inside [lo, hi). A nil hi is unbounded, as is a nil or
-// empty lo; lo >= hi holds nothing.
+// Truncate returns the part of the list within [lo, hi). A nil hi means no upper bound, and a nil
+// or empty lo means no lower bound. Otherwise the result is empty if lo >= hi.
 func (l List) Truncate(lo, hi []byte) List {
 	if hi != nil && bytes.Compare(lo, hi) >= 0 {
 		return nil
@@ -134,10 +135,10 @@ func (l List) Truncate(lo, hi []byte) List {
 	return cut
 }
 
-// TruncateToBounds returns the part of a table's tombstones inside the table's bounds, which
-// is all of them that counts: what a table's tombstone deleted beyond the bounds may since
-// have been written again by a neighbour. An inclusive largest bound keeps its user key
-// covered; the exclusive end of a tombstone (ikey.RangeDelSentinel) does not.
+// TruncateToBounds returns the part of a table's tombstones within the table's bounds. Only that
+// part is effective, because an adjacent table may hold newer writes to the keys beyond the bounds.
+// The user key of largest stays covered unless largest is an exclusive bound
+// (ikey.RangeDelSentinel).
 func (l List) TruncateToBounds(smallest, largest ikey.Key) List {
 	hi := largest.User
 	if !largest.IsExclusiveBound() {
@@ -149,7 +150,8 @@ func (l List) TruncateToBounds(smallest, largest ikey.Key) List {
 	return l.Truncate(smallest.User, hi)
 }
 
-// appendSpan adds s, which starts at or after the end of the list, keeping the canonical form.
+// appendSpan appends s and preserves the canonical form. s must not start before the end of the
+// last span.
 func (l List) appendSpan(s Span) List {
 	if n := len(l); n > 0 && bytes.Equal(l[n-1].End, s.Start) && slices.Equal(l[n-1].Seqs, s.Seqs) {
 		l[n-1].End = s.End

@@ -16,7 +16,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// universe is every user key the model tests ask about: each string of up to two letters.
+// universe lists the user keys of the model tests, which are all strings of up to two bytes from a
+// small alphabet.
 var universe = func() (keys [][]byte) {
 	letters := []byte{0, 'a', 'b', 0xff}
 	keys = append(keys, []byte{})
@@ -30,7 +31,7 @@ var universe = func() (keys [][]byte) {
 	return keys
 }()
 
-// flatModel is the model: for each key of the universe, the set of sequence numbers over it.
+// flatModel holds, for each key in universe, the sequence numbers of the tombstones that cover it.
 type flatModel []map[uint64]bool
 
 func newFlatModel(ts []Tombstone) flatModel {
@@ -46,7 +47,7 @@ func newFlatModel(ts []Tombstone) flatModel {
 	return f
 }
 
-// keep empties the model at the keys outside in.
+// keep returns a copy of the model that covers only the keys for which in returns true.
 func (f flatModel) keep(in func(key []byte) bool) flatModel {
 	g := slices.Clone(f)
 	for i, k := range universe {
@@ -114,7 +115,7 @@ func TestFragmentModel(t *testing.T) {
 		ts := drawTombstones(t)
 		before := slices.Clone(ts)
 		l := Fragment(ts)
-		require.Equal(t, before, ts, "the argument is left alone")
+		require.Equal(t, before, ts, "Fragment must not modify its argument")
 		requireMatchesModel(t, newFlatModel(ts), l)
 	})
 }
@@ -132,9 +133,9 @@ func TestMergeModel(t *testing.T) {
 		}
 		merged := Merge(lists...)
 		requireMatchesModel(t, newFlatModel(all), merged)
-		require.Equal(t, Fragment(all).String(), merged.String(), "canonical: one form for one set")
+		require.Equal(t, Fragment(all).String(), merged.String(), "equal sets must have the same canonical form")
 		for i := range lists {
-			require.Equal(t, texts[i], lists[i].String(), "the arguments are left alone")
+			require.Equal(t, texts[i], lists[i].String(), "Merge must not modify its arguments")
 		}
 	})
 }
@@ -154,7 +155,7 @@ func TestTruncateModel(t *testing.T) {
 		requireMatchesModel(t, newFlatModel(ts).keep(func(k []byte) bool {
 			return bytes.Compare(k, lo) >= 0 && (hi == nil || bytes.Compare(k, hi) < 0)
 		}), l.Truncate(lo, hi))
-		require.Equal(t, text, l.String(), "the list is left alone")
+		require.Equal(t, text, l.String(), "Truncate must not modify the list")
 	})
 }
 
@@ -174,8 +175,8 @@ func TestTruncateToBoundsModel(t *testing.T) {
 	})
 }
 
-// FuzzFragment reads tombstones and two cuts from bytes and checks all operations against the
-// flat model.
+// FuzzFragment derives tombstones and truncation bounds from the input, and checks all operations
+// against the model.
 func FuzzFragment(f *testing.F) {
 	f.Add([]byte{0, 5, 1, 3, 9, 2, 3, 7, 2, 1, 1, 0})
 	f.Add([]byte{20, 1, 1, 0, 20, 5, 4, 9, 5, 9, 14, 5})
@@ -202,8 +203,8 @@ func FuzzFragment(f *testing.F) {
 	})
 }
 
-// TestSharedSequenceNumbers checks that the bulk patterns stay linear in memory: a queue
-// trimmed again and again has spans with n, n-1, .. sequence numbers.
+// TestSharedSequenceNumbers checks that tombstones with a common start or end need only linear
+// memory, although their spans list n, n-1, ... sequence numbers.
 func TestSharedSequenceNumbers(t *testing.T) {
 	const n = 20000
 	var sameStart, sameEnd []Tombstone
@@ -224,7 +225,7 @@ func TestSharedSequenceNumbers(t *testing.T) {
 	}
 }
 
-// TestScript shows the operations on drawn scenes; see testdata/rangedel.
+// TestScript runs the examples in testdata/rangedel.
 func TestScript(t *testing.T) {
 	lists := map[string]List{}
 	datadriven.RunTest(t, "testdata/rangedel", func(t *testing.T, d *datadriven.TestData) string {

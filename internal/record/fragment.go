@@ -5,19 +5,19 @@ import (
 	"fmt"
 )
 
-// fragment is one decoded physical record. payload aliases the block.
+// fragment is a decoded physical record. payload aliases the block.
 type fragment struct {
 	typ     byte
-	logNum  uint32 // of recyclable ones
+	logNum  uint32 // set only for recyclable fragments
 	payload []byte
-	size    int    // header and payload
-	problem string // why it is bad
+	size    int    // length of the header and the payload
+	problem string // set if the state is fragmentBad
 }
 
 // recyclable reports whether the header has a log number.
 func (f fragment) recyclable() bool { return hasLogNum(f.typ) }
 
-// legacyType maps the recyclable types to the legacy ones.
+// legacyType returns the fragment's type, with a recyclable type mapped to its legacy equivalent.
 func (f fragment) legacyType() byte {
 	if f.typ > typeLast && f.typ <= recyclableOffset+typeLast {
 		return f.typ - recyclableOffset
@@ -29,14 +29,14 @@ func hasLogNum(typ byte) bool {
 	return typ > recyclableOffset && typ <= recyclableOffset+typeLast || typ == typeRecyclableTimestampSize || typ == typeRecyclablePredecessor
 }
 
-// parseFragment decodes the fragment at the start of b, which is not empty and reaches to the end of
-// its block or of the file.
+// parseFragment decodes the fragment at the start of b. b must be nonempty and must extend to the
+// end of the block or of the file.
 func parseFragment(b []byte, logNum uint32) (fragment, fragmentState) {
 	if len(b) < legacyHeaderLen {
 		if allZero(b) {
 			return fragment{}, fragmentZero
 		}
-		return fragment{problem: fmt.Sprintf("%d bytes of a header at the end of the file", len(b))}, fragmentBad
+		return fragment{problem: fmt.Sprintf("file ends %d bytes into a fragment header", len(b))}, fragmentBad
 	}
 	f := fragment{typ: b[6]}
 	length := int(binary.LittleEndian.Uint16(b[4:]))
@@ -47,7 +47,7 @@ func parseFragment(b []byte, logNum uint32) (fragment, fragmentState) {
 	if f.recyclable() {
 		header = RecyclableHeaderLen
 		if len(b) < header {
-			f.problem = fmt.Sprintf("%d bytes of a header", len(b))
+			f.problem = fmt.Sprintf("fragment header is truncated to %d bytes", len(b))
 			return f, fragmentBad
 		}
 		f.logNum = binary.LittleEndian.Uint32(b[7:])
@@ -55,14 +55,14 @@ func parseFragment(b []byte, logNum uint32) (fragment, fragmentState) {
 	f.size = header + length
 	switch {
 	case f.typ == typeZero || f.typ > typeRecyclableTimestampSize && f.typ < typeIgnorable:
-		f.problem = fmt.Sprintf("unknown type %d", f.typ)
+		f.problem = fmt.Sprintf("unknown fragment type %d", f.typ)
 		return f, fragmentBad
 	case f.size > len(b):
-		f.problem = fmt.Sprintf("length %d, %d bytes left", length, len(b)-header)
+		f.problem = fmt.Sprintf("fragment has length %d, but only %d bytes remain in the block", length, len(b)-header)
 		return f, fragmentBad
 	}
 	if want, got := binary.LittleEndian.Uint32(b), checksum(b[6:f.size]); want != got {
-		f.problem = fmt.Sprintf("crc32c want %08x got %08x", want, got)
+		f.problem = fmt.Sprintf("checksum mismatch: crc32c want %08x got %08x", want, got)
 		return f, fragmentBad
 	}
 	if f.recyclable() && f.logNum != logNum {

@@ -10,72 +10,74 @@ import (
 	"github.com/cambiumdb/cambium/internal/corrupt"
 )
 
-// TornError says that the last record of a file is not whole: a write that a crash cut short.
-// Everything before Offset is good.
+// TornError reports an incomplete or damaged record at the end of a file, which is the result of a
+// crash during a write. All records before Offset are intact.
 type TornError struct {
 	File   string
-	Offset int64 // start of the bad record
+	Offset int64 // start of the damaged record
 	Reason string
 }
 
-// Error formats as "FILE: torn at 0xOFFSET: reason".
+// Error returns a message of the form "FILE: torn record at 0xOFFSET: reason".
 func (e *TornError) Error() string {
-	return fmt.Sprintf("%s: torn at %#x: %s", e.File, e.Offset, e.Reason)
+	return fmt.Sprintf("%s: torn record at %#x: %s", e.File, e.Offset, e.Reason)
 }
 
-// UnsupportedError says that a file uses a feature of RocksDB that is not read.
+// UnsupportedError reports a file that uses a RocksDB feature that the Reader does not support.
 type UnsupportedError struct {
 	File    string
 	Offset  int64
 	Feature string
 }
 
-// Error names the feature and the place.
+// Error returns a message that names the file, the offset and the feature.
 func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("%s at %#x: unsupported: %s", e.File, e.Offset, e.Feature)
 }
 
-// Reader reads the records of a file in any of the formats.
+// Reader reads the records of a file in the legacy or the recyclable format.
 type Reader struct {
 	r        io.Reader
 	name     string
 	logNum   uint32
-	classify bool // decide between a torn tail and corruption by what follows
+	classify bool // search past damage to distinguish a torn tail from corruption
 
-	block       []byte // the current block, as far as it exists
-	blockOffset int64  // its file offset
-	pos         int    // next byte in block
-	lastBlock   bool   // nothing follows block
+	block       []byte // current block; shorter than BlockSize at the end of the file
+	blockOffset int64  // file offset of block
+	pos         int    // offset of the next unread byte in block
+	lastBlock   bool   // block is the last one in the file
 	readErr     error
 
-	rec           []byte // a record of several fragments
-	start, end    int64  // bounds of the last record in the file
-	sawRecyclable bool   // a recyclable fragment was seen
-	zstd          bool   // the records are zstd frames
-	mayBeStale    bool   // the bytes that ended the walk do not claim to be of this log
-	err           error  // sticky
+	rec           []byte // buffer for a record that has several fragments
+	start, end    int64  // file offsets of the last record returned
+	sawRecyclable bool   // see Recyclable
+	zstd          bool   // see Compressed
+	mayBeStale    bool   // see MayBeStale
+	err           error  // sticky error of Next
 }
 
-// NewReader returns a reader of r from its start. name is for errors; logNum is what
-// recyclable fragments must carry.
+// NewReader returns a Reader that reads a file from the start of r. name appears in errors.
+// Recyclable fragments belong to the file only if they carry logNum.
 //
-// Bad bytes that no record follows are a torn tail, others are corruption. A block of zeros,
-// and in a recycled file a record of another log, end the file.
+// The Reader reports damage as corruption if an intact record follows it, and as a torn tail
+// otherwise. Zeros or a record from a recycled file's previous use mark the end of the file, unless
+// an intact record follows.
 func NewReader(r io.Reader, name string, logNum uint64) *Reader {
 	return &Reader{r: r, name: name, logNum: uint32(logNum), classify: true, blockOffset: -BlockSize}
 }
 
-// NewLogReader is NewReader for a caller that judges damage by itself, with Resync, and decompresses
-// records: Next returns a *TornError for all bad bytes, whatever follows, and io.EOF at the first zeros.
+// NewLogReader is like NewReader, but for a caller that classifies damage itself, using Resync, and
+// that decompresses records. Next does not look past a problem. It returns a *TornError for any
+// damage, and io.EOF at the first zeros.
 func NewLogReader(r io.Reader, name string, logNum uint64) *Reader {
 	rd := NewReader(r, name, logNum)
 	rd.classify = false
 	return rd
 }
 
-// Next returns the next record, which stays valid until the next call. The error is io.EOF at
-// a clean end, a *TornError, a *corrupt.Error, an *UnsupportedError or what the underlying
-// reader said; it is sticky.
+// Next returns the next record, which is valid until the next call. It returns io.EOF at a clean
+// end of the file. Any other error is a *TornError, a *corrupt.Error, an *UnsupportedError or a
+// wrapped read error. Errors are sticky.
 func (r *Reader) Next() ([]byte, error) {
 	if r.err != nil {
 		return nil, r.err
@@ -92,7 +94,8 @@ func (r *Reader) Next() ([]byte, error) {
 	return nil, r.err
 }
 
-// classifyEnd turns damage, or zeros when torn is nil, into corruption where a record follows.
+// classifyEnd searches past the point at which reading stopped, and returns a corruption error if
+// an intact record follows. Otherwise it returns torn, or io.EOF if torn is nil.
 func (r *Reader) classifyEnd(torn *TornError) error {
 	bad, reason := r.blockOffset+int64(r.pos), "zeros"
 	if torn != nil {
@@ -103,33 +106,34 @@ func (r *Reader) classifyEnd(torn *TornError) error {
 	case err != nil:
 		return err
 	case found:
-		return corrupt.Errorf(r.name, bad, "%s, but a good record follows at %#x", reason, r.blockOffset+int64(r.pos))
+		return corrupt.Errorf(r.name, bad, "%s, but an intact record follows at %#x", reason, r.blockOffset+int64(r.pos))
 	case torn != nil:
 		return torn
 	}
 	return io.EOF
 }
 
-// Offset is where the last record returned by Next starts.
+// Offset returns the file offset of the last record that Next returned.
 func (r *Reader) Offset() int64 { return r.start }
 
-// End is where the last record returned by Next ends, and so the length of the good part of
-// the file.
+// End returns the file offset just after the last record that Next returned, which is the length of
+// the intact prefix read so far.
 func (r *Reader) End() int64 { return r.end }
 
-// Recyclable reports whether a recyclable fragment was seen, of this log or of another one.
+// Recyclable reports whether the Reader has seen a recyclable fragment with any log number.
 func (r *Reader) Recyclable() bool { return r.sawRecyclable }
 
-// Compressed reports whether the file says that its records are zstd frames. Next returns them as they
-// are.
+// Compressed reports whether the file declares that its records are zstd frames. Next does not
+// decompress them.
 func (r *Reader) Compressed() bool { return r.zstd }
 
-// MayBeStale reports, after Next has returned an error, that the bytes there do not even claim to
-// be a fragment of this log, and that no record had begun before them. In a recycled file that
-// is how the place looks where a log that fills its pages has ended.
+// MayBeStale reports whether the bytes at which Next failed may be left over from a recycled file's
+// previous use. It is true if no record was in progress, and the bytes have a nonzero type but are
+// not a recyclable header with this log's number. A log that pads its pages ends with such bytes in
+// a recycled file.
 func (r *Reader) MayBeStale() bool { return r.mayBeStale }
 
-// next walks fragments until a record is whole.
+// next reads fragments until it has a complete record.
 func (r *Reader) next() ([]byte, error) {
 	r.rec, r.mayBeStale = r.rec[:0], false
 	started := false
@@ -151,9 +155,10 @@ func (r *Reader) next() ([]byte, error) {
 		}
 		switch typ := f.legacyType(); {
 		case typ == typeFull || typ == typeFirst:
-			// A writer of old left an empty First at the end of a block and began anew.
+			// Old writers could leave an empty First fragment at the end of a block and then start
+			// the record again in the next block.
 			if started && len(r.rec) > 0 {
-				return nil, r.torn(start, "the record at %#x has no end", start)
+				return nil, r.torn(start, "the record at %#x has no Last fragment", start)
 			}
 			start, started = at, true
 			r.pos += f.size
@@ -163,7 +168,7 @@ func (r *Reader) next() ([]byte, error) {
 			}
 			r.rec = append(r.rec[:0], f.payload...)
 		case !started:
-			err := r.torn(at, "fragment of type %d without a beginning", f.typ)
+			err := r.torn(at, "fragment of type %d has no preceding First fragment", f.typ)
 			r.pos += f.size
 			return nil, err
 		default:
@@ -177,7 +182,8 @@ func (r *Reader) next() ([]byte, error) {
 	}
 }
 
-// stopError makes the error for a walk that ends at at, inside a record that began at start or not.
+// stopError returns the error for a fragment at offset at whose state is not fragmentOK. If started
+// is true, the fragment interrupts a record that began at offset start.
 func (r *Reader) stopError(s fragmentState, f fragment, at, start int64, started bool) error {
 	r.mayBeStale = !started && f.typ != 0 && !(f.recyclable() && f.logNum == r.logNum)
 	if s == fragmentStale {
@@ -185,12 +191,12 @@ func (r *Reader) stopError(s fragmentState, f fragment, at, start int64, started
 	}
 	if s == fragmentEOF || s == fragmentStale || s == fragmentZero {
 		if started {
-			return r.torn(start, "the record ends at %#x: %s", at, s)
+			return r.torn(start, "the record is cut off at %#x by %s", at, s)
 		}
 		return io.EOF
 	}
 	if started {
-		return r.torn(start, "bad fragment at %#x: %s", at, f.problem)
+		return r.torn(start, "invalid fragment at %#x: %s", at, f.problem)
 	}
 	return r.torn(at, "%s", f.problem)
 }
@@ -199,7 +205,8 @@ func (r *Reader) torn(at int64, format string, args ...any) error {
 	return &TornError{File: r.name, Offset: at, Reason: fmt.Sprintf(format, args...)}
 }
 
-// handleMetadata handles the types that hold no part of a record.
+// handleMetadata processes the fragment types that are not part of a record. skip is true if f is
+// such a fragment.
 func (r *Reader) handleMetadata(f fragment, at int64) (skip bool, err error) {
 	switch {
 	case f.typ >= typeIgnorable:
@@ -216,33 +223,33 @@ func (r *Reader) handleMetadata(f fragment, at int64) (skip bool, err error) {
 		if kind == 0 {
 			return true, nil
 		}
-		return false, &UnsupportedError{File: r.name, Offset: at, Feature: fmt.Sprintf("compression %d of records (wal_compression)", int32(kind))}
+		return false, &UnsupportedError{File: r.name, Offset: at, Feature: fmt.Sprintf("record compression type %d (wal_compression)", int32(kind))}
 	case f.typ == typeTimestampSize || f.typ == typeRecyclableTimestampSize:
 		return false, &UnsupportedError{File: r.name, Offset: at, Feature: "user-defined timestamps"}
 	}
 	return false, nil
 }
 
-// fragmentState says what lies at the reader's position.
+// fragmentState classifies the bytes at the Reader's position.
 type fragmentState uint8
 
 const (
 	fragmentOK    fragmentState = iota
-	fragmentEOF                 // the end of the file
-	fragmentZero                // never written
-	fragmentStale               // a good fragment of another log
-	fragmentBad                 // f.problem says why
+	fragmentEOF                 // end of the file
+	fragmentZero                // zeros; nothing was written here
+	fragmentStale               // intact fragment with a different log number
+	fragmentBad                 // damaged; see fragment.problem
 )
 
 func (s fragmentState) String() string {
-	return [...]string{"good", "end of file", "zeros", "a record of another log", "bad"}[s]
+	return [...]string{"a valid fragment", "the end of the file", "zeros", "a record of another log", "an invalid fragment"}[s]
 }
 
-// peekFragment brings the next fragment into view without stepping over it.
+// peekFragment decodes the next fragment without consuming it.
 func (r *Reader) peekFragment() (fragment, fragmentState, error) {
 	for {
 		b := r.block[r.pos:]
-		// A block's rest that takes no header is filled with zeros.
+		// Skip the zeros at the end of a block that has no room for another header.
 		if tail := BlockSize - r.pos; len(b) == 0 || len(b) == tail && (tail < legacyHeaderLen || tail < RecyclableHeaderLen && allZero(b)) {
 			if r.lastBlock {
 				return fragment{}, fragmentEOF, nil
@@ -260,7 +267,7 @@ func (r *Reader) peekFragment() (fragment, fragmentState, error) {
 	}
 }
 
-// nextBlock reads the block that follows.
+// nextBlock reads the next block of the file.
 func (r *Reader) nextBlock() error {
 	if r.readErr != nil {
 		return r.readErr
@@ -281,15 +288,17 @@ func (r *Reader) nextBlock() error {
 	return nil
 }
 
-// scanBudget bounds the bytes of one block that Resync checksums: many times what happens by
-// accident, little enough that no file makes it slow.
+// scanBudget limits the bytes that Resync checksums per block. It is far more than accidental
+// header matches need, but it keeps a crafted file from making Resync slow.
 const scanBudget = 64 * BlockSize
 
-// Resync searches, after Next has returned io.EOF, damage or a judgement of it, for the next
-// good fragment that begins a record of this log, at offsets that are multiples of align, a
-// power of two up to BlockSize. When found Next goes on from there. Where the log is known to
-// be recyclable only such fragments count. A coarse align keeps out what lies inside payloads:
-// a value may well be a piece of a log.
+// Resync searches for the next intact fragment that starts a record of this log. The caller may use
+// it after Next has returned io.EOF or reported damage. If Resync finds a record, Next continues
+// from there. Once the Reader has seen a recyclable fragment, Resync ignores legacy ones.
+//
+// Resync considers only offsets that are multiples of align, which must be a power of two no larger
+// than BlockSize. A large alignment avoids false matches inside payloads, since a user's value may
+// itself contain log records.
 func (r *Reader) Resync(align int) (found bool, err error) {
 	budget := scanBudget
 	for {

@@ -1,34 +1,44 @@
-// Package record frames records into blocks of 32 KiB, the physical format that the
-// write-ahead log and the MANIFEST share, byte for byte RocksDB's (db/log_format.h).
+// Package record frames records into 32 KiB blocks. The write-ahead log and the MANIFEST both use
+// this format, which is identical to RocksDB's (db/log_format.h).
 //
-//	w := record.NewWriter(file, 0, false) // MANIFEST: legacy headers, no log number
+//	w := record.NewWriter(file, 0, false) // a MANIFEST has legacy headers and no log number
 //	err := w.Write(edit)
 //	r := record.NewReader(file, "MANIFEST-000005", 0)
 //	for rec, err := r.Next(); err == nil; rec, err = r.Next() { ... } // io.EOF at a clean end
 //
+// The functions keep no state. Writer and Reader are not safe for concurrent use. Malformed input
+// never makes a Reader panic, or use more memory than one block plus the longest record in the
+// file.
+//
 // # Format
 //
-// A file is a sequence of blocks of BlockSize bytes, the last one possibly short. A block is a
-// sequence of fragments; fewer bytes than a header at its end are zeros. A record is one Full
-// fragment, or First, Middle.., Last; more than one only where it does not fit its block.
+// A file is a sequence of blocks of BlockSize bytes, of which the last may be short. A block is a
+// sequence of fragments. If a block has no room for another header, the rest of it is zeros. A
+// record that fits in its block is stored as one Full fragment. Any other record is stored as a
+// First fragment, zero or more Middle fragments and a Last fragment.
 //
-//	legacy      masked crc32c:4 ‖ payload length:2 ‖ type:1 ‖ payload
-//	recyclable  masked crc32c:4 ‖ payload length:2 ‖ type:1 ‖ log number:4 ‖ payload
+//	legacy     = checksum (4), payload length (2), type (1), payload
+//	recyclable = checksum (4), payload length (2), type (1), log number (4), payload
 //
-//	types  0 nothing written here   1 Full 2 First 3 Middle 4 Last   5-8 the same, recyclable
-//	       9 compression follows   10, 11 timestamp sizes   128.. may be skipped by readers
+//	type     meaning
+//	0        nothing was written here
+//	1 to 4   Full, First, Middle, Last
+//	5 to 8   the same with a recyclable header
+//	9        compression type of the records
+//	10, 11   sizes of user-defined timestamps (not supported)
+//	128...   may be skipped
 //
-// A file whose first fragment is of type 9 with the payload 7 holds records that are compressed: each
-// is zstd frames. There a fragment need not fill its block, and two things must not be, since RocksDB
-// 7.8 loses such a record: fragments of it that follow each other and begin at the same offset of their
-// blocks, of which it takes the second for the first again; and zeros that close a block between them.
+// Integers are little-endian. The checksum is a masked CRC-32C of all bytes after the length field.
+// A fragment whose log number differs from the file's is left over from the previous use of a
+// recycled file, and marks the end of the log.
 //
-// Integers are little-endian. The checksum covers everything behind the length field. A log
-// number that is not the file's marks what a former life of a recycled file left there: the
-// end of the log.
+// If the first fragment has type 9 and the payload 7 (fixed32), every record is a sequence of zstd
+// frames. In such a file a First or Middle fragment does not have to fill its block. The writer
+// must avoid two layouts, because RocksDB 7.8 loses the record:
 //
-// The functions are pure. A Writer and a Reader belong to one goroutine each. No input makes
-// a Reader panic or hold more memory than one block and the longest record really there.
+//   - Consecutive fragments of a record must not start at the same offset within their blocks.
+//     RocksDB mistakes the second one for the first.
+//   - The zeros at the end of a block must not lie between two fragments of a record.
 package record
 
 import (
@@ -40,7 +50,7 @@ import (
 // BlockSize is the length in bytes of a block.
 const BlockSize = 32768
 
-// Header lengths in bytes.
+// These are the lengths of the two kinds of fragment header.
 const (
 	legacyHeaderLen     = 7
 	RecyclableHeaderLen = 11
@@ -52,7 +62,7 @@ const (
 	typeFirst        = 2
 	typeMiddle       = 3
 	typeLast         = 4
-	recyclableOffset = 4 // added to the four above
+	recyclableOffset = 4 // added to the four types above for a recyclable header
 
 	typeSetCompression          = 9
 	typeTimestampSize           = 10
@@ -65,13 +75,13 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// checksum is the masked crc32c of b, which begins at a header's type byte.
+// checksum returns the masked CRC-32C of b, which starts at a header's type byte.
 func checksum(b []byte) uint32 {
 	crc := crc32.Checksum(b, castagnoli)
 	return (crc>>15 | crc<<17) + 0xa282ead8
 }
 
-// headerLen is the header's length in bytes for either format.
+// headerLen returns the length of a fragment header.
 func headerLen(recyclable bool) int {
 	if recyclable {
 		return RecyclableHeaderLen
@@ -79,8 +89,8 @@ func headerLen(recyclable bool) int {
 	return legacyHeaderLen
 }
 
-// TrailerLen is the number of zeros that must be written at blockOffset before a fragment can
-// follow: the rest of the block where that is shorter than a header, else 0.
+// TrailerLen returns the number of zeros that must be written at blockOffset before the next
+// fragment. It is the rest of the block if a header does not fit there, and 0 otherwise.
 func TrailerLen(blockOffset int, recyclable bool) int {
 	if room := BlockSize - blockOffset; room < headerLen(recyclable) {
 		return room
@@ -88,7 +98,7 @@ func TrailerLen(blockOffset int, recyclable bool) int {
 	return 0
 }
 
-// FramedLen is the number of bytes that AppendRecord adds for a record of n bytes.
+// FramedLen returns the number of bytes that AppendRecord adds for a record of n bytes.
 func FramedLen(blockOffset int, recyclable bool, n int) int {
 	header, total := headerLen(recyclable), 0
 	for {
@@ -101,7 +111,7 @@ func FramedLen(blockOffset int, recyclable bool, n int) int {
 		if n <= room {
 			return total + header + n
 		}
-		// From a block's start on every fragment but the last is a whole block.
+		// The remaining fragments start at a block boundary, so all but the last fill a block.
 		total, n, blockOffset = total+header+room, n-room, 0
 		if whole := BlockSize - header; n > whole {
 			k := (n - 1) / whole
@@ -110,8 +120,8 @@ func FramedLen(blockOffset int, recyclable bool, n int) int {
 	}
 }
 
-// AppendRecord appends rec, framed, to dst and returns it. blockOffset is where in its block
-// the first appended byte will lie, from 0 to BlockSize. logNum is used by recyclable headers only.
+// AppendRecord appends rec to dst as one or more fragments. blockOffset is the offset of the first
+// appended byte within its block, from 0 to BlockSize. logNum is used only if recyclable is true.
 func AppendRecord(dst []byte, blockOffset int, logNum uint32, recyclable bool, rec []byte) []byte {
 	for first := true; ; first = false {
 		if n := TrailerLen(blockOffset, recyclable); n > 0 {
@@ -130,8 +140,8 @@ func AppendRecord(dst []byte, blockOffset int, logNum uint32, recyclable bool, r
 	}
 }
 
-// AppendFragment appends to dst a fragment, which must fit the block that dst's end lies in. first
-// and last say whether the record begins and ends with it.
+// AppendFragment appends one fragment to dst. The caller must make sure that it fits in the current
+// block. first and last indicate whether the fragment starts and ends its record.
 func AppendFragment(dst []byte, logNum uint32, recyclable, first, last bool, payload []byte) []byte {
 	var typ byte
 	switch {
@@ -160,8 +170,8 @@ func AppendFragment(dst []byte, logNum uint32, recyclable, first, last bool, pay
 // CompressionHeaderLen is the number of bytes that AppendCompression adds.
 const CompressionHeaderLen = legacyHeaderLen + 4
 
-// AppendCompression appends to dst, a file still empty, the fragment which says that the records
-// that follow are zstd frames.
+// AppendCompression appends the fragment that declares all records to be zstd frames. It must be
+// the first fragment of the file.
 func AppendCompression(dst []byte) []byte {
 	start := len(dst)
 	dst = append(dst, 0, 0, 0, 0, 4, 0, typeSetCompression)
@@ -170,8 +180,9 @@ func AppendCompression(dst []byte) []byte {
 	return dst
 }
 
-// LogNumber returns the low 32 bits of the log number that the first fragment with one names. start
-// is the start of a file.
+// LogNumber returns the log number in a file's first fragment, skipping a compression fragment.
+// start is a prefix of the file. Fragments store only the low 32 bits of the number. ok is false if
+// the fragment has no log number.
 func LogNumber(start []byte) (num uint32, ok bool) {
 	if len(start) > CompressionHeaderLen && start[6] == typeSetCompression {
 		start = start[CompressionHeaderLen:]
@@ -182,8 +193,8 @@ func LogNumber(start []byte) (num uint32, ok bool) {
 	return binary.LittleEndian.Uint32(start[7:]), true
 }
 
-// Writer appends framed records to an io.Writer, one Write each. Its first error is sticky:
-// the file then ends in the middle of a record and must not be appended to.
+// Writer appends records to an io.Writer, with one call to Write per record. The first error is
+// sticky, because the file may then end in a partial record and must not be appended to.
 type Writer struct {
 	w          io.Writer
 	logNum     uint32
@@ -193,12 +204,12 @@ type Writer struct {
 	err        error
 }
 
-// NewWriter returns a writer for an empty file. logNum is used by recyclable headers only.
+// NewWriter returns a Writer for an empty file. logNum is used only if recyclable is true.
 func NewWriter(w io.Writer, logNum uint64, recyclable bool) *Writer {
 	return &Writer{w: w, logNum: uint32(logNum), recyclable: recyclable}
 }
 
-// Write appends rec, which may be empty. It keeps no reference to rec and does not sync.
+// Write appends rec, which may be empty. It does not retain rec and does not sync the file.
 func (w *Writer) Write(rec []byte) error {
 	if w.err != nil {
 		return w.err
@@ -215,6 +226,3 @@ func (w *Writer) Write(rec []byte) error {
 	}
 	return err
 }
-
-// Offset is the number of bytes written.
-func (w *Writer) Offset() int64 { return w.offset }

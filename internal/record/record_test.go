@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/corrupt"
 )
 
-// content returns n bytes that no shift makes equal.
+// content returns n pseudorandom bytes, so that a shifted copy does not compare equal.
 func content(n, salt int) []byte {
 	rng := rand.New(rand.NewPCG(uint64(n), uint64(salt)))
 	b := make([]byte, n)
@@ -33,7 +33,7 @@ func readAll(t *testing.T, file []byte, logNum uint64) (recs [][]byte, err error
 		rec, err := r.Next()
 		if err != nil {
 			_, again := r.Next()
-			require.Equal(t, err, again, "the error must stick")
+			require.Equal(t, err, again, "the error must be sticky")
 			return recs, err
 		}
 		require.LessOrEqual(t, r.Offset(), r.End())
@@ -41,9 +41,9 @@ func readAll(t *testing.T, file []byte, logNum uint64) (recs [][]byte, err error
 	}
 }
 
-// TestBytes pins the format: the checksum and the layout as RocksDB has them.
+// TestBytes checks the checksum and the header layout against RocksDB's.
 func TestBytes(t *testing.T) {
-	// crc32c of "\x01" + "foo" masked, as db/log_writer.cc computes it.
+	// The checksum covers the type byte and the payload, as in db/log_writer.cc.
 	legacy := AppendRecord(nil, 0, 0, false, []byte("foo"))
 	require.Equal(t, fmt.Sprintf("%08x", checksum([]byte("\x01foo")))+" 3 1 foo",
 		fmt.Sprintf("%08x %d %d %s", binary.LittleEndian.Uint32(legacy), binary.LittleEndian.Uint16(legacy[4:]), legacy[6], legacy[7:]))
@@ -55,8 +55,8 @@ func TestBytes(t *testing.T) {
 	require.Equal(t, crc>>15|crc<<17, checksum([]byte("123456789"))-0xa282ead8)
 }
 
-// TestRoundTrip frames records of interesting lengths at block offsets all over, and all of them
-// at each offset near the ends.
+// TestRoundTrip writes records with boundary lengths at a sample of block offsets. Near the ends of
+// a block it tries every length at every offset.
 func TestRoundTrip(t *testing.T) {
 	lengths := []int{0, 1, 2, 10, 11, 12, 100, 4096, BlockSize - 22, BlockSize - 12, BlockSize - 11, BlockSize - 10,
 		BlockSize - 7, BlockSize, BlockSize + 1, 2*BlockSize - 22, 2 * BlockSize, 99_999, 100_000}
@@ -76,7 +76,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// TestRoundTripLengths frames every length up to 100,000 at some block offset.
+// TestRoundTripLengths writes records of up to 100,000 bytes at varying block offsets.
 func TestRoundTripLengths(t *testing.T) {
 	for n := 0; n <= 100_000; n += 163 {
 		roundTrip(t, n%2 == 0, (n*7919)%(BlockSize+1), n)
@@ -86,7 +86,7 @@ func TestRoundTripLengths(t *testing.T) {
 func roundTrip(t *testing.T, recyclable bool, at, n int) {
 	header := headerLen(recyclable)
 	var file []byte
-	// A record before it ends exactly at at, where a record can.
+	// If possible, write a first record that ends exactly at offset at.
 	before := at - header
 	if before >= 0 {
 		file = AppendRecord(nil, 0, 7, recyclable, bigContent[:before])
@@ -94,11 +94,11 @@ func roundTrip(t *testing.T, recyclable bool, at, n int) {
 		return
 	}
 	if len(file) != at {
-		t.Fatalf("first record of %d ends at %d, want %d", before, len(file), at)
+		t.Fatalf("first record of %d bytes ends at %d, want %d", before, len(file), at)
 	}
 	file = AppendRecord(file, at, 7, recyclable, bigContent[1:1+n])
 	if want := at + FramedLen(at, recyclable, n); len(file) != want {
-		t.Fatalf("at %d, %d bytes: FramedLen says end %d, got %d", at, n, want, len(file))
+		t.Fatalf("offset %d, %d bytes: FramedLen predicts the end at %d, got %d", at, n, want, len(file))
 	}
 	file = AppendRecord(file, len(file)%BlockSize, 7, recyclable, []byte("end"))
 	r := NewReader(bytes.NewReader(file), "f", 7)
@@ -112,7 +112,7 @@ func roundTrip(t *testing.T, recyclable bool, at, n int) {
 		}
 	}
 	if _, err := r.Next(); err != io.EOF {
-		t.Fatalf("at %d, %d bytes: end %v", at, n, err)
+		t.Fatalf("offset %d, %d bytes: got %v after the last record, want EOF", at, n, err)
 	}
 	if r.End() != int64(len(file)) {
 		t.Fatalf("at %d, %d bytes: End %d, want %d", at, n, r.End(), len(file))
@@ -127,7 +127,7 @@ func TestWriter(t *testing.T) {
 	for i := range 50 {
 		require.NoError(t, w.Write(content(i*997, i)))
 	}
-	require.EqualValues(t, file.Len(), w.Offset())
+	require.EqualValues(t, file.Len(), w.offset)
 	recs, err := readAll(t, file.Bytes(), 0)
 	require.Equal(t, io.EOF, err)
 	require.Len(t, recs, 50)
@@ -142,7 +142,7 @@ func (f *failingWriter) Write(p []byte) (int, error) {
 	n := min(f.left, len(p))
 	f.left -= n
 	if n < len(p) {
-		return n, errors.New("disk on fire")
+		return n, errors.New("injected write error")
 	}
 	return n, nil
 }
@@ -150,12 +150,12 @@ func (f *failingWriter) Write(p []byte) (int, error) {
 func TestWriterErrorIsSticky(t *testing.T) {
 	w := NewWriter(&failingWriter{left: 100}, 0, false)
 	require.NoError(t, w.Write(make([]byte, 50)))
-	require.EqualError(t, w.Write(make([]byte, 50)), "disk on fire")
-	require.EqualError(t, w.Write(nil), "disk on fire")
-	require.EqualValues(t, 100, w.Offset())
+	require.EqualError(t, w.Write(make([]byte, 50)), "injected write error")
+	require.EqualError(t, w.Write(nil), "injected write error")
+	require.EqualValues(t, 100, w.offset)
 }
 
-// file makes records of the given lengths and returns where each starts.
+// file returns a file with records of the given lengths, and the offset of each record.
 func file(recyclable bool, logNum uint32, lengths ...int) (b []byte, starts []int) {
 	for i, n := range lengths {
 		starts = append(starts, len(b))
@@ -164,8 +164,8 @@ func file(recyclable bool, logNum uint32, lengths ...int) (b []byte, starts []in
 	return b, starts
 }
 
-// TestTornTail cuts and damages the last record in every way: all before it must be read, and
-// the end must be torn, or clean where nothing of the record is left.
+// TestTornTail truncates and damages the last record at many offsets. The earlier records must be
+// readable. The Reader must report a torn tail, or a clean end if nothing of the record remains.
 func TestTornTail(t *testing.T) {
 	for _, recyclable := range []bool{false, true} {
 		good, starts := file(recyclable, 3, 100, 40_000, 700, 70_000)
@@ -178,7 +178,7 @@ func TestTornTail(t *testing.T) {
 				continue
 			}
 			var torn *TornError
-			require.ErrorAs(t, err, &torn, "cut at %d", cut)
+			require.ErrorAs(t, err, &torn, "truncated to %d bytes", cut)
 			require.EqualValues(t, last, torn.Offset)
 		}
 		for at := last; at < len(good); at += 997 {
@@ -192,7 +192,7 @@ func TestTornTail(t *testing.T) {
 	}
 }
 
-// TestCorruption damages a record that others follow.
+// TestCorruption damages a record that is followed by intact records.
 func TestCorruption(t *testing.T) {
 	for _, recyclable := range []bool{false, true} {
 		good, starts := file(recyclable, 3, 100, 40_000, 700, 300)
@@ -212,7 +212,7 @@ func TestCorruption(t *testing.T) {
 	}
 }
 
-// TestZeroTail reads files whose preallocated rest is zeros.
+// TestZeroTail reads files that end in preallocated zeros.
 func TestZeroTail(t *testing.T) {
 	for _, recyclable := range []bool{false, true} {
 		for _, n := range []int{0, 100, BlockSize - 12, BlockSize - 8, BlockSize, 50_000} {
@@ -224,9 +224,9 @@ func TestZeroTail(t *testing.T) {
 	}
 }
 
-// TestStaleRecordsEndLog overwrites the start of a recycled file: the old log's records must
-// not come back, and reading under the wrong number must give nothing at all. The control
-// shows that with one number for both lives they would come back.
+// TestStaleRecordsEndLog overwrites the start of a recycled file. The Reader must not return the
+// old log's records, and must return nothing under a wrong log number. The last case shows that the
+// old records would reappear if both uses had the same number.
 func TestStaleRecordsEndLog(t *testing.T) {
 	old, starts := file(true, 3, 1000, 1000, 1000, 1000)
 	newer, _ := file(true, 4, 1000, 1000)
@@ -247,7 +247,8 @@ func TestStaleRecordsEndLog(t *testing.T) {
 	require.Len(t, recs, 4)
 }
 
-// TestRecordEndsInStaleFragment ends a record of the new life in the old one's fragments.
+// TestRecordEndsInStaleFragment reads a record whose later blocks still hold the fragments of the
+// file's previous use.
 func TestRecordEndsInStaleFragment(t *testing.T) {
 	old, _ := file(true, 3, 200_000)
 	newer, _ := file(true, 4, 100, 100_000)
@@ -260,7 +261,7 @@ func TestRecordEndsInStaleFragment(t *testing.T) {
 	require.Contains(t, torn.Reason, "another log")
 }
 
-// fragmentOf makes a fragment of any type.
+// fragmentOf returns a fragment of the given type.
 func fragmentOf(typ byte, logNum uint32, payload []byte) []byte {
 	b := []byte{0, 0, 0, 0, byte(len(payload)), byte(len(payload) >> 8), typ}
 	if hasLogNum(typ) {
@@ -273,18 +274,18 @@ func fragmentOf(typ byte, logNum uint32, payload []byte) []byte {
 
 func TestOtherTypes(t *testing.T) {
 	full := fragmentOf(typeFull, 0, []byte("rec"))
-	t.Run("compression is refused by name", func(t *testing.T) {
+	t.Run("compression is reported as unsupported", func(t *testing.T) {
 		_, err := readAll(t, append(fragmentOf(9, 0, []byte{7, 0, 0, 0}), full...), 0)
 		var u *UnsupportedError
 		require.ErrorAs(t, err, &u)
 		require.Contains(t, err.Error(), "wal_compression")
 	})
-	t.Run("no compression is read", func(t *testing.T) {
+	t.Run("compression type none is accepted", func(t *testing.T) {
 		recs, err := readAll(t, append(fragmentOf(9, 0, make([]byte, 4)), full...), 0)
 		require.Equal(t, io.EOF, err)
 		require.Len(t, recs, 1)
 	})
-	t.Run("timestamps are refused by name", func(t *testing.T) {
+	t.Run("timestamps are reported as unsupported", func(t *testing.T) {
 		_, err := readAll(t, append(fragmentOf(11, 0, make([]byte, 8)), full...), 0)
 		require.ErrorContains(t, err, "timestamps")
 	})
@@ -295,29 +296,29 @@ func TestOtherTypes(t *testing.T) {
 		require.Equal(t, io.EOF, err)
 		require.Len(t, recs, 1)
 	})
-	t.Run("unknown types are damage", func(t *testing.T) {
+	t.Run("unknown types are corruption", func(t *testing.T) {
 		_, err := readAll(t, append(fragmentOf(77, 0, nil), full...), 0)
 		_, ok := corrupt.As(err)
 		require.True(t, ok, "%v", err)
 	})
-	t.Run("an empty First before a Full is an old writer's habit", func(t *testing.T) {
+	t.Run("an empty First before a Full is accepted", func(t *testing.T) {
 		recs, err := readAll(t, append(fragmentOf(typeFirst, 0, nil), full...), 0)
 		require.Equal(t, io.EOF, err)
 		require.Equal(t, [][]byte{[]byte("rec")}, recs)
 	})
-	t.Run("a First with bytes before a Full is damage", func(t *testing.T) {
+	t.Run("a nonempty First before a Full is corruption", func(t *testing.T) {
 		_, err := readAll(t, append(fragmentOf(typeFirst, 0, []byte("x")), full...), 0)
 		_, ok := corrupt.As(err)
 		require.True(t, ok, "%v", err)
 	})
-	t.Run("a Last alone is damage", func(t *testing.T) {
+	t.Run("a Last without a First is corruption", func(t *testing.T) {
 		_, err := readAll(t, append(fragmentOf(typeLast, 0, []byte("x")), full...), 0)
 		_, ok := corrupt.As(err)
 		require.True(t, ok, "%v", err)
 	})
 }
 
-// TestReadError: an error of the device is neither an end nor damage.
+// TestReadError checks that an I/O error is not reported as the end of the file or as damage.
 func TestReadError(t *testing.T) {
 	good, _ := file(true, 3, 100, 40_000, 700)
 	boom := errors.New("boom")
@@ -331,7 +332,7 @@ func TestReadError(t *testing.T) {
 	}
 }
 
-// TestSmallReads hands the file out in small pieces.
+// TestSmallReads reads from an io.Reader that returns short reads.
 func TestSmallReads(t *testing.T) {
 	good, _ := file(false, 0, 100, 40_000, 700)
 	r := NewReader(iotest.HalfReader(bytes.NewReader(good)), "f", 0)
@@ -343,8 +344,8 @@ func TestSmallReads(t *testing.T) {
 	require.Equal(t, io.EOF, err)
 }
 
-// TestResyncAlign: what looks like a record inside a value is found at any byte, but not at a
-// coarse alignment.
+// TestResyncAlign embeds a record in a value. Resync must find it with alignment 1, but not with
+// page alignment.
 func TestResyncAlign(t *testing.T) {
 	nested := AppendRecord(nil, 0, 3, true, []byte("a value that was cut out of a log"))
 	outer := AppendRecord(nil, 0, 3, true, append([]byte("some bytes"), nested...))
@@ -364,7 +365,7 @@ func TestErrorMessages(t *testing.T) {
 	good, _ := file(true, 3, 100)
 	good[20] ^= 1
 	_, err := readAll(t, good, 3)
-	require.True(t, strings.HasPrefix(err.Error(), "f: torn at 0x0: crc32c want "), err.Error())
+	require.True(t, strings.HasPrefix(err.Error(), "f: torn record at 0x0: checksum mismatch: crc32c want "), err.Error())
 }
 
 func FuzzReader(f *testing.F) {
@@ -384,7 +385,7 @@ func FuzzReader(f *testing.F) {
 				break
 			}
 			if total += len(rec); total > len(b) {
-				t.Fatalf("%d bytes of records in a file of %d", total, len(b))
+				t.Fatalf("read %d bytes of records from a file of %d bytes", total, len(b))
 			}
 		}
 		l := NewLogReader(bytes.NewReader(b), "f", 3)

@@ -11,16 +11,16 @@ import (
 	"github.com/DataDog/zstd"
 )
 
-// Implementation names the zstd library of this build.
+// Implementation names the zstd library that this build uses.
 const Implementation = "libzstd"
 
-// defaultLevel is libzstd's own default, and RocksDB's.
+// defaultLevel is the default level of both libzstd and RocksDB.
 const defaultLevel = 3
 
 var contexts = sync.Pool{New: func() any { return zstd.NewCtx() }}
 
-// coders holds a digested dictionary, made on first use for each compression level asked for;
-// level 1 serves decompression, which ignores it.
+// coders caches a dictionary's digested form for each compression level, created on first use.
+// Decompression does not depend on the level and uses the entry for level 1.
 type coders struct {
 	mu     sync.Mutex // guards levels
 	levels map[int]*zstd.BulkProcessor
@@ -43,7 +43,8 @@ func (d *Dict) processor(level int) (*zstd.BulkProcessor, error) {
 	return p, nil
 }
 
-// Compress appends to dst a frame of src and returns it. level 0 is zstd's default; dict may be nil.
+// Compress appends src to dst as one compressed frame. Level 0 selects zstd's default. dict may be
+// nil.
 func Compress(dst, src []byte, level int, dict *Dict) ([]byte, error) {
 	if level == 0 {
 		level = defaultLevel
@@ -66,8 +67,8 @@ func Compress(dst, src []byte, level int, dict *Dict) ([]byte, error) {
 	return dst[:start+len(out)], err
 }
 
-// Decompress fills dst from the frames of body and returns how many bytes they gave; more than dst
-// holds is an error.
+// Decompress decompresses the frames in body into dst and returns the number of bytes written. It
+// fails if dst is too small.
 func Decompress(dst, body []byte, dict *Dict) (int, error) {
 	if len(body) == 0 {
 		return 0, errTooShort
@@ -90,7 +91,8 @@ func Decompress(dst, body []byte, dict *Dict) (int, error) {
 	return n, err
 }
 
-// decompressStream appends what the frames of src hold to dst, limit bytes at most.
+// decompressStream appends the decompressed contents of src to dst. It fails if they exceed limit
+// bytes.
 func decompressStream(dst, src []byte, limit int) ([]byte, error) {
 	r := zstd.NewReader(bytes.NewReader(src))
 	defer r.Close()

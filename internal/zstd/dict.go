@@ -2,17 +2,17 @@ package zstd
 
 import "encoding/binary"
 
-// Dict is a compression dictionary, trained or raw content. It may be used by several goroutines at
-// once. A nil *Dict means none.
+// Dict is a compression dictionary, either trained or raw content. It is safe for concurrent use. A
+// nil *Dict means no dictionary.
 type Dict struct {
 	raw    []byte
 	coders coders
 }
 
-// dictMagic begins a trained dictionary; without it the bytes are raw content.
+// dictMagic starts a trained dictionary. Any other dictionary is raw content.
 const dictMagic = 0xEC30A437
 
-// NewDict makes a dictionary of raw, which it keeps. Empty raw gives nil.
+// NewDict returns a dictionary that retains raw. It returns nil if raw is empty.
 func NewDict(raw []byte) *Dict {
 	if len(raw) == 0 {
 		return nil
@@ -20,7 +20,7 @@ func NewDict(raw []byte) *Dict {
 	return &Dict{raw: raw}
 }
 
-// Bytes returns what the dictionary was made of.
+// Bytes returns the bytes that were passed to NewDict.
 func (d *Dict) Bytes() []byte {
 	if d == nil {
 		return nil
@@ -28,7 +28,7 @@ func (d *Dict) Bytes() []byte {
 	return d.raw
 }
 
-// Len is the size of the dictionary in bytes.
+// Len returns the size of the dictionary in bytes.
 func (d *Dict) Len() int { return len(d.Bytes()) }
 
 // Trained reports whether d has zstd's header rather than being raw content.

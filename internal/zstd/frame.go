@@ -1,13 +1,14 @@
-// Package zstd compresses with libzstd where the build has cgo and with a Go implementation where
-// it has not: the frames are the same format (RFC 8878), not the same bytes.
+// Package zstd compresses and decompresses Zstandard frames (RFC 8878). It uses libzstd in builds
+// with cgo, and a Go implementation otherwise. Each reads the other's output, but they do not
+// produce identical bytes.
 //
-//	dst, err = zstd.Compress(dst, src, 0, nil)      // a frame
-//	dst = zstd.AppendStored(dst, src)               // a frame that holds src as it is
-//	plain, err := zstd.Frames(nil, frames, limit)   // any number of frames, of unknown sizes
-//	n, err := zstd.Decompress(dst, body, nil)       // into a buffer of the known size
+//	dst, err = zstd.Compress(dst, src, 0, nil)            // one compressed frame
+//	dst = zstd.AppendStored(dst, src)                     // one uncompressed frame
+//	out, err := zstd.DecompressFrames(nil, frames, limit) // size not known in advance
+//	n, err := zstd.Decompress(dst, body, nil)             // size known in advance
 //
-// All functions may be called by several goroutines at once. No input makes them panic, or allocate
-// more than the caller's buffer or limit allows.
+// All functions are safe for concurrent use. Malformed input never causes a panic, or an allocation
+// beyond the caller's buffer or limit.
 package zstd
 
 import (
@@ -16,39 +17,40 @@ import (
 	"fmt"
 )
 
-// frameMagic is the four bytes that begin a frame, little-endian.
+// frameMagic starts every frame, in little-endian order.
 const frameMagic = 0xfd2fb528
 
-var errTooShort = errors.New("compressed bytes end early")
+var errTooShort = errors.New("compressed data is truncated")
 
-func errTooLong(limit int) error { return fmt.Errorf("more than %d bytes", limit) }
+func errTooLong(limit int) error { return fmt.Errorf("decompressed data is more than %d bytes", limit) }
 
-// A stored frame is a header that states a size of four bytes, and blocks of at most maxBlock bytes,
-// each behind a header of three.
+// A stored frame holds its content uncompressed. It has a header with a 4-byte content size,
+// followed by raw blocks. Each block has a 3-byte header and at most maxBlock bytes.
 const (
 	storedHeader = 9
 	blockHeader  = 3
 	maxBlock     = 128 << 10
 
-	singleSegment = 1 << 5 // of the descriptor: no window, the frame's size stands for it
-	size4         = 2 << 6 // the size takes four bytes
+	singleSegment = 1 << 5 // descriptor flag: the content size is also the window size
+	size4         = 2 << 6 // descriptor flag: the content size takes 4 bytes
 )
 
-// StoredLen is the length of the frame that AppendStored makes of n bytes.
+// StoredLen returns the length of the frame that AppendStored produces for n bytes.
 func StoredLen(n int) int {
 	return storedHeader + blockHeader*max(1, (n+maxBlock-1)/maxBlock) + n
 }
 
-// AppendStored appends to dst a frame that holds src, of less than 4 GiB, without compressing it.
+// AppendStored appends src to dst as one frame, without compressing it. src must be smaller than 4
+// GiB.
 func AppendStored(dst, src []byte) []byte {
 	dst = binary.LittleEndian.AppendUint32(dst, frameMagic)
 	dst = append(dst, singleSegment|size4)
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(src)))
 	for {
 		n := min(len(src), maxBlock)
-		header := uint32(n) << 3 // type 0: raw
+		header := uint32(n) << 3 // block type 0, raw
 		if n == len(src) {
-			header |= 1 // the last one
+			header |= 1 // last block
 		}
 		dst = append(dst, byte(header), byte(header>>8), byte(header>>16))
 		dst = append(dst, src[:n]...)
@@ -58,21 +60,22 @@ func AppendStored(dst, src []byte) []byte {
 	}
 }
 
-// HasMagic reports whether b begins as a frame does.
+// HasMagic reports whether b starts with the magic number of a zstd frame.
 func HasMagic(b []byte) bool { return len(b) >= 4 && binary.LittleEndian.Uint32(b) == frameMagic }
 
-// ContentSize returns the length that a frame states in its header, if it does.
+// ContentSize returns the decompressed size in a frame's header. ok is false if the header is
+// invalid or omits the size.
 func ContentSize(frame []byte) (size uint64, ok bool) {
 	h, err := parseHeader(frame)
 	return h.size, err == nil && h.hasSize
 }
 
-// header is what a frame begins with (RFC 8878, section 3.1.1.1).
+// header is a decoded frame header (RFC 8878, section 3.1.1.1).
 type header struct {
 	len      int
-	size     uint64 // of what the frame holds
-	hasSize  bool   // size is stated
-	checksum bool   // four bytes follow the last block
+	size     uint64 // decompressed size
+	hasSize  bool   // the header includes the size
+	checksum bool   // a 4-byte checksum follows the last block
 }
 
 func parseHeader(frame []byte) (h header, err error) {
@@ -80,7 +83,7 @@ func parseHeader(frame []byte) (h header, err error) {
 		return h, errTooShort
 	}
 	if !HasMagic(frame) {
-		return h, errors.New("no zstd frame")
+		return h, errors.New("data does not start with the zstd magic number")
 	}
 	d := frame[4]
 	single := d >> 5 & 1
@@ -98,7 +101,7 @@ func parseHeader(frame []byte) (h header, err error) {
 	return h, nil
 }
 
-// cutFrame returns the first frame of src, which is whole, and what follows it.
+// cutFrame splits src after its first frame. It fails if that frame is incomplete.
 func cutFrame(src []byte) (frame, rest []byte, h header, err error) {
 	if h, err = parseHeader(src); err != nil {
 		return nil, nil, h, err
@@ -111,7 +114,7 @@ func cutFrame(src []byte) (frame, rest []byte, h header, err error) {
 		b := uint32(src[end]) | uint32(src[end+1])<<8 | uint32(src[end+2])<<16
 		last = b&1 == 1
 		n := int(b >> 3)
-		if b>>1&3 == 1 { // one byte, repeated
+		if b>>1&3 == 1 { // an RLE block stores a single byte
 			n = 1
 		}
 		end += blockHeader + n
@@ -128,8 +131,8 @@ func cutFrame(src []byte) (frame, rest []byte, h header, err error) {
 	return src[:end], src[end:], h, nil
 }
 
-// DecompressFrames appends to dst what the frames of src, one or more, hold together, and returns it. More
-// than limit bytes is an error.
+// DecompressFrames appends the contents of the one or more frames in src to dst. It fails if the
+// contents total more than limit bytes.
 func DecompressFrames(dst, src []byte, limit int) (out []byte, err error) {
 	start := len(dst)
 	for more := true; more; more = len(src) > 0 {
@@ -142,7 +145,8 @@ func DecompressFrames(dst, src []byte, limit int) (out []byte, err error) {
 		if h.hasSize && h.size > uint64(left) {
 			return dst, errTooLong(limit)
 		}
-		if !h.hasSize || h.size > uint64(trustedSize+64*len(frame)) { // a size that may be a lie is not trusted with memory
+		// An implausibly large size must not drive the allocation.
+		if !h.hasSize || h.size > uint64(trustedSize+64*len(frame)) {
 			if dst, err = decompressStream(dst, frame, left); err != nil {
 				return dst, err
 			}
@@ -161,5 +165,6 @@ func DecompressFrames(dst, src []byte, limit int) (out []byte, err error) {
 	return dst, nil
 }
 
-// trustedSize is how much Frames allocates in any case because a header says so.
+// trustedSize is the content size that DecompressFrames is willing to allocate up front for any
+// frame, however short.
 const trustedSize = 1 << 20

@@ -32,7 +32,8 @@ func TestStored(t *testing.T) {
 	}
 }
 
-// TestFrames: one frame or several, stored and compressed, up to the limit and no further.
+// TestDecompressFrames decompresses sequences of stored and compressed frames, and checks that the
+// limit is exact.
 func TestDecompressFrames(t *testing.T) {
 	text := bytes.Repeat([]byte("a log of batches "), 5000)
 	for _, parts := range [][][]byte{{text}, {randomBytes(3)}, {nil}, {text, randomBytes(70_000), text[:5]}, {randomBytes(900_000), text}, {nil, text}} {
@@ -55,13 +56,13 @@ func TestDecompressFrames(t *testing.T) {
 			require.Error(t, err)
 		}
 		_, err = DecompressFrames(nil, src[:len(src)-1], len(want))
-		require.Error(t, err, "%d parts, %d bytes, cut", len(parts), len(want))
+		require.Error(t, err, "%d frames of %d bytes in total, truncated", len(parts), len(want))
 		_, err = DecompressFrames(nil, append(bytes.Clone(src), "no frame"...), len(want)+100)
-		require.Error(t, err, "followed by something else")
+		require.Error(t, err, "trailing garbage must be an error")
 	}
 }
 
-// TestFramesBomb: a few bytes that stand for many do not make many.
+// TestDecompressionBomb checks that the limit stops a small frame with a huge content.
 func TestDecompressionBomb(t *testing.T) {
 	bomb, err := Compress(nil, make([]byte, 64<<20), 1, nil)
 	require.NoError(t, err)

@@ -11,13 +11,13 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Implementation names the zstd library of this build.
+// Implementation names the zstd library that this build uses.
 const Implementation = "klauspost"
 
-// defaultLevel is libzstd's own default, and RocksDB's.
+// defaultLevel is the default level of both libzstd and RocksDB.
 const defaultLevel = 3
 
-// coders holds what knows a dictionary, made on first use.
+// coders caches a dictionary's encoders and decoder, created on first use.
 type coders struct {
 	mu  sync.Mutex // guards enc and dec
 	enc map[zstd.EncoderLevel]*zstd.Encoder
@@ -30,7 +30,7 @@ var (
 	decoder    = sync.OnceValues(func() (*zstd.Decoder, error) { return newDecoder(nil) })
 )
 
-// maxSize is what a decoder holds at most of one input.
+// maxSize limits the memory that a decoder uses for one input.
 const maxSize = 256 << 20
 
 func newDecoder(d *Dict) (*zstd.Decoder, error) {
@@ -61,8 +61,8 @@ func newEncoder(level zstd.EncoderLevel, d *Dict) (*zstd.Encoder, error) {
 	return zstd.NewWriter(nil, opts...)
 }
 
-// encoderFor returns the shared encoder for level and dict. EncodeAll may run in several
-// goroutines at once.
+// encoderFor returns the shared encoder for level and d. Its EncodeAll method is safe for
+// concurrent use.
 func encoderFor(level int, d *Dict) (*zstd.Encoder, error) {
 	if level == 0 {
 		level = defaultLevel
@@ -90,7 +90,8 @@ func encoderFor(level int, d *Dict) (*zstd.Encoder, error) {
 	return e, err
 }
 
-// Compress appends to dst a frame of src and returns it. level 0 is zstd's default; dict may be nil.
+// Compress appends src to dst as one compressed frame. Level 0 selects zstd's default. dict may be
+// nil.
 func Compress(dst, src []byte, level int, dict *Dict) ([]byte, error) {
 	e, err := encoderFor(level, dict)
 	if err != nil {
@@ -99,14 +100,14 @@ func Compress(dst, src []byte, level int, dict *Dict) ([]byte, error) {
 	n := len(dst)
 	dst = e.EncodeAll(src, dst)
 	if len(dst) == n {
-		// The encoder writes nothing for no input; libzstd writes an empty frame.
+		// This encoder writes nothing for empty input. Write an empty frame, as libzstd does.
 		dst = append(dst, 0x28, 0xb5, 0x2f, 0xfd, 0x20, 0x00, 0x01, 0x00, 0x00)
 	}
 	return dst, nil
 }
 
-// Decompress fills dst from the frames of body and returns how many bytes they gave; more than dst
-// holds is an error.
+// Decompress decompresses the frames in body into dst and returns the number of bytes written. It
+// fails if dst is too small.
 func Decompress(dst, body []byte, dict *Dict) (int, error) {
 	if len(body) == 0 {
 		return 0, errTooShort
@@ -120,7 +121,7 @@ func Decompress(dst, body []byte, dict *Dict) (int, error) {
 		return 0, err
 	}
 	if len(out) > len(dst) || (len(out) > 0 && &out[0] != &dst[0]) {
-		return 0, fmt.Errorf("more than %d bytes", len(dst))
+		return 0, fmt.Errorf("decompressed data is more than %d bytes", len(dst))
 	}
 	return len(out), nil
 }
@@ -141,7 +142,8 @@ func (d *Dict) decoder() (*zstd.Decoder, error) {
 	return d.coders.dec, nil
 }
 
-// stream appends what the frames of src hold to dst, limit bytes at most.
+// decompressStream appends the decompressed contents of src to dst. It fails if they exceed limit
+// bytes.
 func decompressStream(dst, src []byte, limit int) ([]byte, error) {
 	dec, err := zstd.NewReader(bytes.NewReader(src), zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxSize))
 	if err != nil {

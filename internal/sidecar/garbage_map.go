@@ -1,21 +1,4 @@
-// Package deadfile is the content of the file CAMBIUM-DEAD, in which a database that is being closed
-// keeps which records of its blob files are dead, so that the next who opens it need not look through
-// tables for that. RocksDB leaves it where it is.
-//
-//	b := deadfile.Encode(state, files)
-//	files, err := deadfile.Decode("data/CAMBIUM-DEAD", b, state) // files of that state, or none
-//
-// The bytes:
-//
-//	"cambium-dead 1\n"
-//	state = length of the database id, id, number and length of the manifest, CRC-32C of the manifest
-//	number of files
-//	file  = number of the blob file, 1 where all that is dead is given back, else 0, and the dead
-//	        records as blob.Dead has them; ascending by number
-//	CRC-32C of all before, fixed32
-//
-// All numbers but the last are varints. Everything here is a pure function over values.
-package deadfile
+package sidecar
 
 import (
 	"encoding/binary"
@@ -27,27 +10,26 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// ManifestState is that of a database whose manifest nobody has changed since. RocksDB begins a new manifest
-// whenever it opens a database for writing, as we do.
+// ManifestState identifies the exact contents of a database's manifest. Both Cambium and RocksDB
+// start a new manifest whenever they open a database for writing, so an unchanged state means that
+// the database has not been modified.
 type ManifestState struct {
 	DBID          string
-	Manifest      uint64 // its number
+	Manifest      uint64 // file number of the manifest
 	ManifestBytes uint64
-	ManifestCRC   uint32 // CRC-32C of all of it
+	ManifestCRC   uint32 // CRC-32C of the whole manifest
 }
 
-// BlobGarbage is what is dead in one blob file.
+// BlobGarbage lists the dead records of one blob file.
 type BlobGarbage struct {
 	Num     uint64
-	Punched bool // all whole pages of it have been given back
+	Punched bool // every page that holds only dead records has been punched
 	Dead    *blob.DeadSet
 }
 
 const garbageMapHeader = "cambium-dead 1\n"
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
-// EncodeGarbageMap returns the bytes of the file. files ascend by number.
+// EncodeGarbageMap returns the contents of CAMBIUM-DEAD. files must be sorted by file number.
 func EncodeGarbageMap(s ManifestState, files []BlobGarbage) []byte {
 	b := append([]byte(garbageMapHeader), s.encode()...)
 	b = binary.AppendUvarint(b, uint64(len(files)))
@@ -70,15 +52,15 @@ func (s ManifestState) encode() []byte {
 	return binary.AppendUvarint(b, uint64(s.ManifestCRC))
 }
 
-// DecodeGarbageMap reads the bytes of the file path. It returns nothing where they are about another state
-// than s; bytes that Encode does not write give a corrupt.Error.
+// DecodeGarbageMap decodes the contents of CAMBIUM-DEAD. It returns nil and no error if the file
+// was written for a state other than s. Malformed contents produce a corrupt.Error that names path.
 func DecodeGarbageMap(path string, b []byte, s ManifestState) ([]BlobGarbage, error) {
 	if len(b) < len(garbageMapHeader)+4 || !strings.HasPrefix(string(b), garbageMapHeader) {
-		return nil, corrupt.Errorf(path, 0, "not a file of dead records of version 1")
+		return nil, corrupt.Errorf(path, 0, "not a version 1 map of dead blob records")
 	}
 	body, sum := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
 	if got := crc32.Checksum(body, castagnoli); got != sum {
-		return nil, corrupt.Errorf(path, 0, "crc32c want %08x got %08x", sum, got)
+		return nil, corrupt.Errorf(path, 0, "checksum mismatch: crc32c want %08x got %08x", sum, got)
 	}
 	rest, matches := strings.CutPrefix(string(body[len(garbageMapHeader):]), string(s.encode()))
 	if !matches {
@@ -95,7 +77,7 @@ func decodeBlobGarbage(b []byte) (files []BlobGarbage, err error) {
 	next := func() (v uint64) {
 		v, n := binary.Uvarint(b)
 		if n <= 0 {
-			err = errors.New("the bytes end too early")
+			err = errors.New("list of blob files is truncated")
 			return 0
 		}
 		b = b[n:]
@@ -107,12 +89,12 @@ func decodeBlobGarbage(b []byte) (files []BlobGarbage, err error) {
 			f.Dead, b, err = blob.DecodeDeadSet(b)
 		}
 		if err == nil && len(files) > 0 && files[len(files)-1].Num >= f.Num {
-			err = errors.New("the files do not ascend")
+			err = errors.New("blob file numbers are not in ascending order")
 		}
 		files = append(files, f)
 	}
 	if err == nil && len(b) > 0 {
-		err = errors.New("bytes are left over")
+		err = errors.New("unexpected bytes after the last blob file")
 	}
 	if err != nil {
 		return nil, err

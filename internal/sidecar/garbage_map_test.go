@@ -1,4 +1,4 @@
-package deadfile
+package sidecar
 
 import (
 	"bytes"
@@ -37,8 +37,8 @@ func TestGarbageMapRoundTrip(t *testing.T) {
 	require.Empty(t, got)
 }
 
-// TestOtherStates: what is about another database, or about one that was written to since, is not
-// believed.
+// TestGarbageMapOfOtherManifest checks that the file is ignored if it belongs to another database
+// or if the manifest has changed.
 func TestGarbageMapOfOtherManifest(t *testing.T) {
 	s, files := exampleGarbageMap()
 	b := EncodeGarbageMap(s, files)
@@ -57,14 +57,15 @@ func TestGarbageMapOfOtherManifest(t *testing.T) {
 	}
 }
 
-// TestGarbageMapCorruption flips every byte and cuts at every length, with the checksum wrong and put right.
+// TestGarbageMapCorruption flips every byte, and truncates the file at every length both with and
+// without a matching checksum.
 func TestGarbageMapCorruption(t *testing.T) {
 	s, files := exampleGarbageMap()
 	good := EncodeGarbageMap(s, files)
 	for n := range good {
 		_, err := DecodeGarbageMap("f", good[:n], s)
 		ce, ok := corrupt.As(err)
-		require.True(t, ok, "cut at %d: %v", n, err)
+		require.True(t, ok, "truncated to %d bytes: %v", n, err)
 		require.Equal(t, "f", ce.File)
 
 		b := bytes.Clone(good)
@@ -78,10 +79,10 @@ func TestGarbageMapCorruption(t *testing.T) {
 	body := good[:len(good)-4]
 	for n := len(garbageMapHeader) + len(s.encode()); n < len(body); n++ {
 		_, err := DecodeGarbageMap("f", withChecksum(bytes.Clone(body[:n])), s)
-		require.Error(t, err, "cut at %d", n)
+		require.Error(t, err, "truncated to %d bytes", n)
 	}
 	_, err := DecodeGarbageMap("f", withChecksum(append(bytes.Clone(body), 0)), s)
-	require.ErrorContains(t, err, "left over")
+	require.ErrorContains(t, err, "unexpected bytes")
 	_, err = DecodeGarbageMap("f", EncodeGarbageMap(s, []BlobGarbage{files[0], files[0]}), s)
 	require.ErrorContains(t, err, "ascend")
 }

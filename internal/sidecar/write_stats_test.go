@@ -1,4 +1,4 @@
-package ledgerfile
+package sidecar
 
 import (
 	"bytes"
@@ -41,7 +41,7 @@ func TestWriteStatsRoundTrip(t *testing.T) {
 	require.Equal(t, many, c)
 }
 
-// Whatever byte is another one, and wherever the file is cut, it is found out.
+// TestWriteStatsCorruption checks that decoding detects every flipped byte and every truncation.
 func TestWriteStatsCorruption(t *testing.T) {
 	b, err := exampleWriteStats.Encode()
 	require.NoError(t, err)
@@ -51,11 +51,11 @@ func TestWriteStatsCorruption(t *testing.T) {
 		_, err := DecodeWriteStats("f", bad)
 		require.Error(t, err, "byte %d", i)
 		_, err = DecodeWriteStats("f", b[:i])
-		require.Error(t, err, "cut at %d", i)
+		require.Error(t, err, "truncated to %d bytes", i)
 	}
 }
 
-// writeStatsFile returns a file of that version with body and a checksum that is right.
+// writeStatsFile returns a file with version v, the given body and a valid checksum.
 func writeStatsFile(v int, body string) []byte {
 	return fmt.Appendf(nil, "cambium-ledger %d %08x\n%s", v, crc32.Checksum([]byte(body), castagnoli), body)
 }
@@ -70,11 +70,11 @@ func TestWriteStatsInvalid(t *testing.T) {
 		require.True(t, ok, "%q: %v", b, err)
 		require.Equal(t, "db/CAMBIUM-LEDGER", ce.File)
 	}
-	_, err := DecodeWriteStats("f", writeStatsFile(2, "what is to come"))
-	require.ErrorContains(t, err, "f is of version 2, want 1")
+	_, err := DecodeWriteStats("f", writeStatsFile(2, "a future format"))
+	require.ErrorContains(t, err, "f has format version 2, want 1")
 	_, err = WriteStats{Since: time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC)}.Encode()
 	require.Error(t, err)
-	c, err := DecodeWriteStats("f", writeStatsFile(1, `{"a field of a later build":1}`+strings.Repeat(" ", 3)))
+	c, err := DecodeWriteStats("f", writeStatsFile(1, `{"unknown_field":1}`+strings.Repeat(" ", 3)))
 	require.NoError(t, err)
 	require.Equal(t, WriteStats{}, c)
 }
