@@ -18,18 +18,18 @@ import (
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
-// app is one invocation.
+// app holds the state of one kvctl invocation.
 type app struct {
 	stdout, stderr *os.File
 
 	output  string // -o
 	verbose bool
-	db      string // --db, where the command has it
-	hex     bool   // --hex, where the command has it
+	db      string // --db, if the command has that flag
+	hex     bool   // --hex, if the command has that flag
 	conn    connection
 
-	format inspect.Format
-	begun  bool // flags and arguments were accepted
+	format       inspect.Format
+	argsAccepted bool // set once flags and arguments are validated
 }
 
 // run executes one command line and returns the exit code.
@@ -42,51 +42,57 @@ func (a *app) run(ctx context.Context, args []string) int {
 	if err == nil {
 		return exitOK
 	}
-	if !a.begun {
-		err = &statusError{code: exitUsage, err: aboutFlags(err), try: cmd.CommandPath() + " --help"}
+	if !a.argsAccepted {
+		err = &statusError{code: exitUsage, err: rewordFlagError(err), suggestion: cmd.CommandPath() + " --help"}
 	}
-	return a.report(ctx, err)
+	return a.reportError(ctx, err)
 }
 
-const longHelp = `kvctl looks into databases and their files and changes them, and reads and writes
-clusters: get, put, del, cas, batch, scan, where, resolve, hints, repair, cluster
-and namespace ask the nodes that --endpoint names.
+const longHelp = `kvctl inspects and modifies local Cambium databases, and operates Cambium clusters.
 
-Data goes to stdout, talk to stderr. -o chooses the form of the data: table for
-people, json for one document, jsonl for one object a line. With --hex keys and
-values are in hex, in arguments and in text. NO_COLOR is honoured.
+The commands db, sst, wal, manifest and cert work on local files. The commands get,
+put, del, cas, batch, scan, where, resolve, hints, repair, cluster and namespace
+connect to the cluster given by --endpoint.
+
+Results go to stdout, in the format selected by -o. Errors, warnings and progress go
+to stderr. Set NO_COLOR to disable color.
 
 Exit codes
-  0    ok
-  1    the key is not there, or the compare-and-swap lost, or others have written
-       since what a linearizable write has seen
-  2    usage: a flag, an argument, or a directory or file that is not what it should be
-  3    unavailable: I/O error, full device, missing permission, unsupported feature;
-       too few nodes of the cluster answer: nothing happened
-  4    the outcome of a write is unknown: read the key to learn it, or kvctl resolve
-  5    corruption
+  0    success
+  1    the key was not found, or the condition of a write failed
+  2    usage error: an invalid flag, argument, path or input line
+  3    unavailable: I/O error, full disk, permission denied, unsupported feature,
+       or too few nodes answered and the write was not applied
+  4    the outcome of a write is unknown; read the key or run kvctl resolve
+  5    data corruption
   6    another process has the database open for writing
   130  interrupted`
 
+// Help texts of flags that several commands have.
+const (
+	ttlUsage     = "time to live of the value, such as 30s or 24h (default: no expiry)"
+	retryOpUsage = "operation ID, to retry a write with an unknown outcome without applying it twice"
+)
+
 func (a *app) rootCommand() *cobra.Command {
-	root := a.group("kvctl", "look into databases and clusters and change them", longHelp)
+	root := a.group("kvctl", "inspect and modify local databases, and operate clusters", longHelp)
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.Version = cli.Version()
 	root.Flags().Bool("version", false, "print the version and exit")
 	f := root.PersistentFlags()
-	f.StringVarP(&a.output, "output", "o", string(inspect.Text), "form of the data on stdout: table, json or jsonl")
-	f.BoolVar(&a.verbose, "verbose", false, "say on stderr what the engine logs")
+	f.StringVarP(&a.output, "output", "o", string(inspect.Text), "output format: table, json or jsonl")
+	f.BoolVar(&a.verbose, "verbose", false, "print the storage engine's log to stderr")
 	a.conn.bind(f)
-	_ = root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{string(inspect.Text), string(inspect.JSON), string(inspect.Lines)}, cobra.ShellCompDirectiveNoFileComp))
+	_ = root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{string(inspect.Text), string(inspect.JSON), string(inspect.JSONLines)}, cobra.ShellCompDirectiveNoFileComp))
 
-	db := a.group("db", "read and write the database in a directory", "")
+	db := a.group("db", "read and write a local database directory", "")
 	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.casCommand(), a.scanCommand(),
 		a.infoCommand(), a.lsmCommand(), a.checkCommand(), a.explainCommand(), a.compactCommand(), a.checkpointCommand())
-	sst := a.group("sst", "look into a table file", "")
+	sst := a.group("sst", "inspect a table file (.sst)", "")
 	sst.AddCommand(a.sstDumpCommand(), a.sstVerifyCommand())
-	wal := a.group("wal", "look into a write-ahead log", "")
+	wal := a.group("wal", "inspect a write-ahead log file (.log)", "")
 	wal.AddCommand(a.walDumpCommand())
-	manifest := a.group("manifest", "look into a manifest", "")
+	manifest := a.group("manifest", "inspect a manifest file", "")
 	manifest.AddCommand(a.manifestDumpCommand())
 	root.AddCommand(db, sst, wal, manifest, a.certCommand())
 	root.AddCommand(a.onlineGetCommand(), a.onlinePutCommand(), a.onlineDelCommand(), a.onlineCasCommand(), a.batchCommand(), a.onlineScanCommand(),
@@ -94,7 +100,7 @@ func (a *app) rootCommand() *cobra.Command {
 	return root
 }
 
-// group makes a command that only holds others.
+// group returns a command that only contains subcommands. Run on its own, it prints its help.
 func (a *app) group(use, short, long string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: use, Short: short, Long: long,
@@ -102,33 +108,34 @@ func (a *app) group(use, short, long string) *cobra.Command {
 			if len(args) == 0 {
 				return nil
 			}
-			return noCommand(cmd, args[0])
+			return unknownCommand(cmd, args[0])
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			a.begun = true
+			a.argsAccepted = true
 			return cmd.Help()
 		},
 		SuggestionsMinimumDistance: 2,
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		if cmd.HasSubCommands() && cmd.Flags().NArg() > 0 { // the flag is of what was meant
-			return noCommand(cmd, cmd.Flags().Arg(0))
+		if cmd.HasSubCommands() && cmd.Flags().NArg() > 0 { // a misspelled subcommand caused the flag error
+			return unknownCommand(cmd, cmd.Flags().Arg(0))
 		}
 		return err
 	})
 	return cmd
 }
 
-// noCommand says that a group does not hold a command of that name.
-func noCommand(group *cobra.Command, name string) error {
-	err := fmt.Errorf("%s: there is no command %q", group.CommandPath(), name)
+// unknownCommand returns the error for a subcommand that group does not have.
+func unknownCommand(group *cobra.Command, name string) error {
+	err := fmt.Errorf("%s: unknown command %q", group.CommandPath(), name)
 	if near := group.SuggestionsFor(name); len(near) > 0 {
 		err = fmt.Errorf("%w: did you mean %s?", err, strings.Join(near, ", "))
 	}
 	return err
 }
 
-// command makes a command that does something. The number of arguments is exact; -n is n or more.
+// command returns a leaf command that validates the common flags and then calls do. It takes
+// exactly args arguments, or at least -args if args is negative.
 func (a *app) command(use, short, long string, args int, do func(ctx context.Context, args []string) error) *cobra.Command {
 	return &cobra.Command{
 		Use: use, Short: short, Long: long,
@@ -149,7 +156,7 @@ func (a *app) command(use, short, long string, args int, do func(ctx context.Con
 			}
 			if cmd.Flags().Lookup("db") != nil {
 				if a.conn.namespace != "" {
-					return errors.New("--namespace is of a cluster: a database has none")
+					return errors.New("--namespace applies only to clusters and cannot be used with --db")
 				}
 				if a.db == "" {
 					return errors.New("--db is empty: want the directory of a database")
@@ -158,25 +165,25 @@ func (a *app) command(use, short, long string, args int, do func(ctx context.Con
 					return fmt.Errorf("--db %s is a file, want the directory of a database", a.db)
 				}
 			}
-			a.begun = true
+			a.argsAccepted = true
 			return do(cmd.Context(), args)
 		},
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
 }
 
-// dbFlag binds the directory, which must be given.
+// dbFlag adds the required --db flag to cmd.
 func (a *app) dbFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&a.db, "db", "", "directory of the database")
+	cmd.Flags().StringVar(&a.db, "db", "", "database directory")
 	_ = cmd.MarkFlagRequired("db")
 	_ = cmd.MarkFlagDirname("db")
 }
 
 func (a *app) hexFlag(f *pflag.FlagSet) {
-	f.BoolVar(&a.hex, "hex", false, "keys and values are in hex, in arguments and in text output")
+	f.BoolVar(&a.hex, "hex", false, "use hex for keys and values, in arguments and in text output")
 }
 
-// printer returns the printer for stdout.
+// printer returns a printer for stdout. If full is false, text output truncates long values.
 func (a *app) printer(full bool) *inspect.Printer {
 	return inspect.NewPrinter(a.stdout, a.format, inspect.Style{
 		Hex: a.hex, Full: full,
@@ -184,17 +191,18 @@ func (a *app) printer(full bool) *inspect.Printer {
 	})
 }
 
-// key reads a key from an argument. No key is empty.
-func (a *app) key(arg string) ([]byte, error) {
-	key, err := a.bytes("KEY", arg)
+// parseKey decodes a key argument. It rejects an empty key.
+func (a *app) parseKey(arg string) ([]byte, error) {
+	key, err := a.parseBytes("KEY", arg)
 	if err == nil && len(key) == 0 {
-		err = usagef("KEY is empty: a key has at least one byte")
+		err = usagef("KEY is empty: a key must have at least one byte")
 	}
 	return key, err
 }
 
-// bytes reads a key or value from an argument; name is for the error.
-func (a *app) bytes(name, arg string) ([]byte, error) {
+// parseBytes decodes a key or value argument, as hex if --hex is set. name identifies the argument
+// in the error.
+func (a *app) parseBytes(name, arg string) ([]byte, error) {
 	if !a.hex {
 		return []byte(arg), nil
 	}
@@ -206,8 +214,8 @@ func (a *app) bytes(name, arg string) ([]byte, error) {
 	return b, nil
 }
 
-// options are the engine's options for every command.
-func (a *app) options() *engine.Options {
+// engineOptions returns the options with which commands open a database.
+func (a *app) engineOptions() *engine.Options {
 	if !a.verbose {
 		return &engine.Options{}
 	}
@@ -215,9 +223,9 @@ func (a *app) options() *engine.Options {
 	return &engine.Options{Logger: slog.New(h)}
 }
 
-// reading opens the database without changing anything and hands it to do.
-func (a *app) reading(do func(db *engine.DB) error) error {
-	db, err := engine.OpenReadOnly(a.db, a.options())
+// withReadOnlyDB opens the database read-only, calls do and closes the database.
+func (a *app) withReadOnlyDB(do func(db *engine.DB) error) error {
+	db, err := engine.OpenReadOnly(a.db, a.engineOptions())
 	if err != nil {
 		return err
 	}

@@ -13,21 +13,21 @@ import (
 )
 
 func (a *app) batchCommand() *cobra.Command {
-	batch := a.group("batch", "read or store several keys of a cluster, with a status for each",
-		"Nothing is promised across keys. The exit code is that of the worst: 4, 3, 2, 1, 0.")
+	batch := a.group("batch", "read or write several keys in a cluster",
+		"A batch is not atomic: each key succeeds or fails independently. The exit code is the\nhighest of the keys' exit codes.")
 	batch.AddCommand(a.batchGetCommand(), a.batchPutCommand())
 	return batch
 }
 
 func (a *app) batchGetCommand() *cobra.Command {
 	var l levelFlags
-	cmd := a.command("get KEY..", "read keys",
-		"Prints a line for each key: escaped key, tab, escaped value.", -1,
+	cmd := a.command("get KEY..", "read several keys",
+		"Prints one line per key: the escaped key, a tab and the escaped value.", -1,
 		func(ctx context.Context, args []string) error {
 			keys := make([][]byte, len(args))
 			for i, arg := range args {
 				var err error
-				if keys[i], err = a.key(arg); err != nil {
+				if keys[i], err = a.parseKey(arg); err != nil {
 					return err
 				}
 			}
@@ -35,10 +35,10 @@ func (a *app) batchGetCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.online(ctx, func(c *client.Client) error {
+			return a.withClient(ctx, func(c *client.Client) error {
 				worst := worstError{app: a}
 				p := a.printer(true)
-				p.Begin("items")
+				p.BeginList("items")
 				for i, r := range c.BatchGet(ctx, keys, client.GetOptions{Level: level}) {
 					v := &item{Key: inspect.NewKey(keys[i])}
 					if r.Err != nil {
@@ -61,14 +61,14 @@ func (a *app) batchGetCommand() *cobra.Command {
 
 func (a *app) batchPutCommand() *cobra.Command {
 	var w putFlags
-	cmd := a.command("put KEY VALUE [KEY VALUE]..", "store values", "Stores each value as kvctl put does.", -2,
+	cmd := a.command("put KEY VALUE [KEY VALUE]..", "write several keys", "Writes each value like kvctl put.", -2,
 		func(ctx context.Context, args []string) error {
 			if len(args)%2 != 0 {
 				return usagef("got %d arguments, want a value for each key", len(args))
 			}
 			writes := make([]client.Write, len(args)/2)
 			for i := range writes {
-				key, value, err := a.pair(args[2*i], args[2*i+1])
+				key, value, err := a.parsePair(args[2*i], args[2*i+1])
 				if err != nil {
 					return err
 				}
@@ -78,19 +78,19 @@ func (a *app) batchPutCommand() *cobra.Command {
 				}
 				writes[i] = client.Write{Key: key, Value: value, Options: o}
 			}
-			return a.online(ctx, func(c *client.Client) error {
+			return a.withClient(ctx, func(c *client.Client) error {
 				worst := worstError{app: a}
 				p := a.printer(true)
-				p.Begin("results")
+				p.BeginList("results")
 				for i, r := range c.BatchPut(ctx, writes) {
-					v := &acknowledged{Op: "put", Key: inspect.NewKey(writes[i].Key)}
+					v := &putResult{Op: "put", Key: inspect.NewKey(writes[i].Key)}
 					if r.Err != nil {
 						v.Error = r.Err.Error()
 						worst.add(r.Err)
 					} else {
-						v = acknowledgedOf("put", writes[i].Key, r.Put)
-						a.remember(&w.memory, writes[i].Key, r.Put.Context)
-						a.warnOfSiblings(writes[i].Key, r.Put.Siblings)
+						v = putResultOf("put", writes[i].Key, r.Put)
+						a.saveContext(&w.contextFlags, writes[i].Key, r.Put.Context)
+						a.warnSiblings(writes[i].Key, r.Put.Siblings)
 					}
 					if err := p.Item(v); err != nil {
 						return err
@@ -102,24 +102,25 @@ func (a *app) batchPutCommand() *cobra.Command {
 	a.hexFlag(cmd.Flags())
 	w.flags = cmd.Flags()
 	w.levelFlags.bind(cmd, true)
-	w.memory.bind(w.flags, false)
-	w.flags.DurationVar(&w.ttl, "ttl", 0, "how long the values live, such as 30s or 24h (default: for ever)")
+	w.contextFlags.bind(w.flags, false)
+	w.flags.DurationVar(&w.ttl, "ttl", 0, "time to live of the values, such as 30s or 24h (default: no expiry)")
 	return cmd
 }
 
-// worstError gathers errors of keys and keeps the worst.
+// worstError counts the per-key errors of a batch and keeps the first one with the highest exit
+// code.
 type worstError struct {
-	app    *app
-	failed int
-	worst  error
-	code   int
-	try    string
+	app        *app
+	failed     int
+	worst      error
+	code       int
+	suggestion string
 }
 
 func (w *worstError) add(err error) {
-	code, try := w.app.judge(err)
+	code, suggestion := w.app.classify(err)
 	if w.failed++; code > w.code {
-		w.worst, w.code, w.try = err, code, try
+		w.worst, w.code, w.suggestion = err, code, suggestion
 	}
 }
 
@@ -130,5 +131,5 @@ func (w *worstError) error() error {
 	case 1:
 		return w.worst
 	}
-	return &statusError{code: w.code, err: errors.New(strconv.Itoa(w.failed) + " keys failed, such as: " + w.worst.Error()), try: w.try}
+	return &statusError{code: w.code, err: errors.New(strconv.Itoa(w.failed) + " keys failed, for example: " + w.worst.Error()), suggestion: w.suggestion}
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// TestBuildsReadEachOther: a database with zstd tables that one build wrote, with libzstd through cgo or
-// with zstd in Go, is read whole by the other, which writes on; and back.
+// TestBuildsReadEachOther checks that the cgo build (libzstd) and the pure Go build can each read
+// and compact the zstd tables that the other wrote.
 func TestBuildsReadEachOther(t *testing.T) {
 	testenv.Tool(t, "cc")
 	bin := t.TempDir()
@@ -68,7 +68,7 @@ func TestBuildsReadEachOther(t *testing.T) {
 		run(second, "db", "check", "--db", db)
 		require.Equal(t, run(first, "db", "scan", "--db", db, "--hex"), run(second, "db", "scan", "--db", db, "--hex"))
 
-		load(second, 1) // the other build merges what the first wrote
+		load(second, 1) // compacts the tables of the first build
 		zstdTables(first)
 		run(first, "db", "check", "--db", db)
 		scan := run(second, "db", "scan", "--db", db, "--hex")

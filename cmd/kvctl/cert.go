@@ -16,11 +16,11 @@ import (
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
-// certificate is one for people.
-type certificate struct{ certs.Info }
+// certReport describes a certificate.
+type certReport struct{ certs.Info }
 
-// WriteText writes what the certificate says.
-func (c *certificate) WriteText(w io.Writer, _ inspect.Style) {
+// WriteText implements inspect.Report.
+func (c *certReport) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "%s: %s %s\n", c.File, c.Role, c.Name)
 	if len(c.Hosts) > 0 {
 		fmt.Fprintf(w, "  hosts   %s\n", strings.Join(c.Hosts, ", "))
@@ -28,34 +28,34 @@ func (c *certificate) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "  issuer  %s\n  serial  %s\n", c.Issuer, c.Serial)
 	fmt.Fprintf(w, "  valid   %s to %s\n", c.From.Format(time.DateTime), c.Until.Format(time.DateTime))
 	if c.Problem != "" {
-		fmt.Fprintf(w, "  refused by all: %s\n", c.Problem)
+		fmt.Fprintf(w, "  not valid: %s\n", c.Problem)
 	}
 }
 
-// created is a certificate that was made.
-type created struct {
+// createdCert is the result of a create command.
+type createdCert struct {
 	Op string `json:"op"`
-	certificate
-	Key string `json:"key"` // the file of its private key
+	certReport
+	Key string `json:"key"` // path of the private key
 }
 
-// WriteText writes the names of the files, and what the certificate says.
-func (c *created) WriteText(w io.Writer, s inspect.Style) {
-	c.certificate.WriteText(w, s)
-	fmt.Fprintf(w, "%s: its private key\n", c.Key)
+// WriteText describes the certificate and names its key file.
+func (c *createdCert) WriteText(w io.Writer, s inspect.Style) {
+	c.certReport.WriteText(w, s)
+	fmt.Fprintf(w, "%s: private key\n", c.Key)
 }
 
 func (a *app) certCommand() *cobra.Command {
-	group := a.group("cert", "make certificates for nodes and clients, and look into them",
-		"One certificate authority (CA) stands for a cluster: who has a certificate of it may come in.\nIts key, ca.key, belongs on no node. No command replaces a file.")
+	group := a.group("cert", "create and inspect TLS certificates",
+		"Each cluster has one certificate authority (CA), and accepts every node or client\ncertificate that this CA has signed. Keep the CA's private key, ca.key, off the nodes.\nThese commands never overwrite a file.")
 	group.AddCommand(a.createCACommand(), a.createNodeCommand(), a.createClientCommand(), a.inspectCertCommand())
 	return group
 }
 
 func (a *app) createCACommand() *cobra.Command {
 	var o certs.Options
-	cmd := a.command("create-ca", "make the CA of a cluster: ca.crt and ca.key", "", 0, func(context.Context, []string) error {
-		return a.created("create-ca")(certs.CreateCA(o))
+	cmd := a.command("create-ca", "create a cluster's CA: ca.crt and ca.key", "", 0, func(context.Context, []string) error {
+		return a.createdCertPrinter("create-ca")(certs.CreateCA(o))
 	})
 	caFlags(cmd, &o, certs.DefaultCAValidity)
 	return cmd
@@ -64,48 +64,48 @@ func (a *app) createCACommand() *cobra.Command {
 func (a *app) createNodeCommand() *cobra.Command {
 	var o certs.Options
 	var hosts []string
-	cmd := a.command("create-node NAME", "make the certificate of a node: node-NAME.crt and node-NAME.key",
-		"NAME is what kvnode start --name says. The hosts are all under which clients and other nodes\nreach the node: IP addresses and names, without ports.", 1, func(_ context.Context, args []string) error {
-			return a.created("create-node")(certs.CreateNode(o, args[0], hosts))
+	cmd := a.command("create-node NAME", "create a node certificate: node-NAME.crt and node-NAME.key",
+		"NAME must match the node's --name. List in --host every IP address and DNS name that\nclients or other nodes use to reach the node, without ports.", 1, func(_ context.Context, args []string) error {
+			return a.createdCertPrinter("create-node")(certs.CreateNode(o, args[0], hosts))
 		})
 	leafFlags(cmd, &o)
-	cmd.Flags().StringSliceVar(&hosts, "host", nil, "IP address or name under which the node is reached; several with commas")
+	cmd.Flags().StringSliceVar(&hosts, "host", nil, "comma-separated IP addresses and DNS names of the node")
 	_ = cmd.MarkFlagRequired("host")
 	return cmd
 }
 
 func (a *app) createClientCommand() *cobra.Command {
 	var o certs.Options
-	cmd := a.command("create-client NAME", "make the certificate of a client: client-NAME.crt and client-NAME.key",
-		"A client reads, writes and administers. It cannot pass for a node.", 1, func(_ context.Context, args []string) error {
-			return a.created("create-client")(certs.CreateClient(o, args[0]))
+	cmd := a.command("create-client NAME", "create a client certificate: client-NAME.crt and client-NAME.key",
+		"A client certificate allows reads, writes and cluster administration. It cannot be used\nas a node certificate.", 1, func(_ context.Context, args []string) error {
+			return a.createdCertPrinter("create-client")(certs.CreateClient(o, args[0]))
 		})
 	leafFlags(cmd, &o)
 	return cmd
 }
 
 func (a *app) inspectCertCommand() *cobra.Command {
-	cmd := a.command("inspect FILE...", "print what certificates say", "Exits with 2 where one of them is refused by all, as one that has expired.", -1,
+	cmd := a.command("inspect FILE...", "print the details of certificates", "Exits with 2 if a certificate is not valid, for example because it has expired.", -1,
 		func(_ context.Context, args []string) error {
 			p := a.printer(false)
-			p.Begin("certificates")
-			var refused error
+			p.BeginList("certificates")
+			var invalid error
 			for _, file := range args {
 				infos, err := certs.Inspect(file, time.Now())
 				if err != nil {
 					return p.Close(certError(err))
 				}
 				for _, info := range infos {
-					if err := p.Item(&certificate{info}); err != nil {
+					if err := p.Item(&certReport{info}); err != nil {
 						return err
 					}
 					if info.Problem != "" {
-						refused = usagef("%s: %s %s %s", info.File, info.Role, info.Name, info.Problem)
+						invalid = usagef("%s: %s %s %s", info.File, info.Role, info.Name, info.Problem)
 					}
 				}
 			}
-			p.End()
-			return p.Close(refused)
+			p.EndList()
+			return p.Close(invalid)
 		})
 	cmd.ValidArgsFunction = nil
 	return cmd
@@ -113,20 +113,20 @@ func (a *app) inspectCertCommand() *cobra.Command {
 
 func caFlags(cmd *cobra.Command, o *certs.Options, valid time.Duration) *pflag.FlagSet {
 	f := cmd.Flags()
-	f.StringVar(&o.CADir, "ca-dir", "", "directory of ca.crt and ca.key")
-	f.DurationVar(&o.Validity, "valid", valid, "how long the certificate is valid")
+	f.StringVar(&o.CADir, "ca-dir", "", "directory that contains ca.crt and ca.key")
+	f.DurationVar(&o.Validity, "valid", valid, "validity period of the certificate")
 	_ = cmd.MarkFlagRequired("ca-dir")
 	_ = cmd.MarkFlagDirname("ca-dir")
 	return f
 }
 
 func leafFlags(cmd *cobra.Command, o *certs.Options) {
-	caFlags(cmd, o, certs.DefaultLeafValidity).StringVar(&o.OutDir, "out", "", "directory for the files, if not that of the CA")
+	caFlags(cmd, o, certs.DefaultLeafValidity).StringVar(&o.OutDir, "out", "", "output directory (default: --ca-dir)")
 	_ = cmd.MarkFlagDirname("out")
 }
 
-// created prints the result of making a certificate.
-func (a *app) created(op string) func(certs.Pair, error) error {
+// createdCertPrinter returns a function that prints the result of a certs.Create function.
+func (a *app) createdCertPrinter(op string) func(certs.Pair, error) error {
 	return func(pair certs.Pair, err error) error {
 		if err != nil {
 			return certError(err)
@@ -135,11 +135,12 @@ func (a *app) created(op string) func(certs.Pair, error) error {
 		if err != nil {
 			return err
 		}
-		return a.printer(false).Report(&created{Op: op, certificate: certificate{infos[0]}, Key: pair.Key})
+		return a.printer(false).Report(&createdCert{Op: op, certReport: certReport{infos[0]}, Key: pair.Key})
 	}
 }
 
-// certError gives an error its exit code: what is not the device's doing is usage.
+// certError marks err as a usage error, unless it is an I/O or permission error. A file that is
+// missing or already exists counts as a usage error.
 func certError(err error) error {
 	var path *fs.PathError
 	if errors.As(err, &path) && !errors.Is(err, fs.ErrExist) && !errors.Is(err, fs.ErrNotExist) {

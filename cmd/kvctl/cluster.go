@@ -14,9 +14,10 @@ import (
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
-// onlineCluster connects to the cluster and hands what a node that answers can be asked with to do.
-func (a *app) onlineCluster(ctx context.Context, do func(c api.ClusterClient, node string) error) error {
-	return a.online(ctx, func(c *client.Client) error {
+// withClusterAPI connects to the cluster, picks a node that responds, and calls do with that node's
+// administrative API and name.
+func (a *app) withClusterAPI(ctx context.Context, do func(c api.ClusterClient, node string) error) error {
+	return a.withClient(ctx, func(c *client.Client) error {
 		ctx, cancel := context.WithTimeout(ctx, a.conn.timeout)
 		defer cancel()
 		cluster, node, err := c.Cluster(ctx)
@@ -28,21 +29,21 @@ func (a *app) onlineCluster(ctx context.Context, do func(c api.ClusterClient, no
 }
 
 func (a *app) clusterCommand() *cobra.Command {
-	cluster := a.group("cluster", "look at the nodes of a cluster and change which there are",
-		"A change is planned, committed, and carried out while reads and writes go on:\nkvctl cluster status shows how far it is.")
+	cluster := a.group("cluster", "show and change the membership of a cluster",
+		"A topology change is first planned and then committed. The cluster then rebalances in the\nbackground while it serves reads and writes. kvctl cluster status shows the progress.")
 	cluster.AddCommand(a.statusCommand(), a.ringCommand(), a.planCommand(), a.commitCommand(), a.abortCommand())
 	cluster.AddCommand(a.changeCommands()...)
 	return cluster
 }
 
 func (a *app) statusCommand() *cobra.Command {
-	return a.command("status", "print the nodes, what one thinks of the others, and a change under way",
-		"Prints what the node that answers knows; others may think differently.", 0,
+	return a.command("status", "show the state of each node and any topology change in progress",
+		"Shows the cluster as one node sees it. Other nodes may have a different view.", 0,
 		func(ctx context.Context, _ []string) error {
-			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+			return a.withClusterAPI(ctx, func(c api.ClusterClient, node string) error {
 				m, err := c.Status(ctx, &api.StatusRequest{})
 				if err != nil {
-					return called("cluster status", node, err)
+					return wrapCallError("cluster status", node, err)
 				}
 				return a.printer(false).Report(statusOf(m))
 			})
@@ -50,12 +51,12 @@ func (a *app) statusCommand() *cobra.Command {
 }
 
 func (a *app) ringCommand() *cobra.Command {
-	return a.command("ring", "print the members of the ring", "Prints the members, and those after a change under way.", 0,
+	return a.command("ring", "list the members of the ring", "Lists the current members. During a topology change, also lists the future members.", 0,
 		func(ctx context.Context, _ []string) error {
-			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+			return a.withClusterAPI(ctx, func(c api.ClusterClient, node string) error {
 				m, err := c.Ring(ctx, &api.RingRequest{})
 				if err != nil {
-					return called("cluster ring", node, err)
+					return wrapCallError("cluster ring", node, err)
 				}
 				return a.printer(false).Report(ringOf(m))
 			})
@@ -64,43 +65,43 @@ func (a *app) ringCommand() *cobra.Command {
 
 func (a *app) planCommand() *cobra.Command {
 	var join, leave, replace, weight []string
-	cmd := a.command("plan", "plan a change of the nodes, and print what it would move",
-		"Changes nothing: kvctl cluster commit carries the plan out.", 0,
+	cmd := a.command("plan", "plan a topology change and show the data that it would move",
+		"Does not start the change. Run kvctl cluster commit with the plan's ID to start it.", 0,
 		func(ctx context.Context, _ []string) error {
 			changes, err := changesOf(join, leave, replace, weight)
 			if err != nil {
 				return err
 			}
-			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+			return a.withClusterAPI(ctx, func(c api.ClusterClient, node string) error {
 				m, err := c.Plan(ctx, &api.PlanRequest{Changes: changes})
 				if err != nil {
-					return called("cluster plan", node, err)
+					return wrapCallError("cluster plan", node, err)
 				}
 				if err := a.printer(false).Report(planOf(m)); err != nil {
 					return err
 				}
-				fmt.Fprintf(a.stderr, "to carry it out: kvctl cluster commit %s\n", m.GetId())
+				fmt.Fprintf(a.stderr, "to start this change: kvctl cluster commit %s\n", m.GetId())
 				return nil
 			})
 		})
 	f := cmd.Flags()
-	f.StringSliceVar(&join, "join", nil, "nodes that wait to join; they become members")
-	f.StringSliceVar(&leave, "leave", nil, "nodes that hand over what they hold and leave")
-	f.StringSliceVar(&replace, "replace", nil, "OLD=NEW: a dead node, and the one that takes its place")
-	f.StringSliceVar(&weight, "weight", nil, "NODE=WEIGHT: how much a node holds beside others")
+	f.StringSliceVar(&join, "join", nil, "nodes to add to the ring; they must be running and waiting to join")
+	f.StringSliceVar(&leave, "leave", nil, "nodes to remove from the ring after their data is transferred")
+	f.StringSliceVar(&replace, "replace", nil, "OLD=NEW: replace the dead node OLD with the waiting node NEW")
+	f.StringSliceVar(&weight, "weight", nil, "NODE=WEIGHT: set a node's share of the data relative to other nodes")
 	cmd.MarkFlagsOneRequired("join", "leave", "replace", "weight")
 	return cmd
 }
 
-// changesOf reads the changes that the flags of a plan ask for.
+// changesOf converts the flags of kvctl cluster plan to API changes.
 func changesOf(join, leave, replace, weight []string) (changes []*api.Change, err error) {
 	changes = append(changeEach("join", join), changeEach("leave", leave)...)
 	for _, pair := range replace {
-		old, by, ok := strings.Cut(pair, "=")
-		if !ok || old == "" || by == "" {
-			return nil, usagef("--replace %q: want OLD=NEW, two nodes", pair)
+		old, replacement, ok := strings.Cut(pair, "=")
+		if !ok || old == "" || replacement == "" {
+			return nil, usagef("--replace %q: want OLD=NEW with two node names", pair)
 		}
-		changes = append(changes, &api.Change{Kind: "replace", Node: old, Replacement: by})
+		changes = append(changes, &api.Change{Kind: "replace", Node: old, Replacement: replacement})
 	}
 	for _, pair := range weight {
 		node, number, _ := strings.Cut(pair, "=")
@@ -113,17 +114,17 @@ func changesOf(join, leave, replace, weight []string) (changes []*api.Change, er
 	return changes, nil
 }
 
-// changed is the result of a commit or an abort.
-type changed struct {
+// changeResult is the result of committing or aborting a topology change.
+type changeResult struct {
 	Op    string `json:"op"`
 	ID    string `json:"id"`
-	Epoch uint64 `json:"epoch"` // of the ring
+	Epoch uint64 `json:"epoch"` // topology epoch after the command
 }
 
 func (a *app) commitCommand() *cobra.Command {
-	return a.command("commit ID", "carry out a plan", "Returns when the plan is taken on. kvctl cluster status shows how far it is.", 1,
+	return a.command("commit ID", "start a planned topology change", "Returns as soon as the change has started. kvctl cluster status shows the progress.", 1,
 		func(ctx context.Context, args []string) error {
-			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+			return a.withClusterAPI(ctx, func(c api.ClusterClient, node string) error {
 				return a.commit(ctx, c, node, args[0])
 			})
 		})
@@ -132,32 +133,33 @@ func (a *app) commitCommand() *cobra.Command {
 func (a *app) commit(ctx context.Context, c api.ClusterClient, node, id string) error {
 	m, err := c.Commit(ctx, &api.CommitRequest{Id: id})
 	if err != nil {
-		return called("cluster commit "+id, node, err)
+		return wrapCallError("cluster commit "+id, node, err)
 	}
-	return a.printer(false).Report(&changed{"commit", id, m.GetEpoch()})
+	return a.printer(false).Report(&changeResult{"commit", id, m.GetEpoch()})
 }
 
-// changeCommands are plan and commit in one.
+// changeCommands returns the commands that plan a change and commit it in one step.
 func (a *app) changeCommands() []*cobra.Command {
-	const long = "Plans the change and commits it at once; kvctl cluster plan only says what would move.\nReturns when the plan is taken on. kvctl cluster status shows how far it is."
+	const long = "Plans the change and commits it immediately. Use kvctl cluster plan for a dry run.\nReturns as soon as the change has started. kvctl cluster status shows the progress."
 	return []*cobra.Command{
-		a.command("join NODE..", "make members of nodes that wait to join", long, -1,
+		a.command("join NODE..", "add nodes that are waiting to join", long, -1,
 			func(ctx context.Context, args []string) error { return a.planAndCommit(ctx, changeEach("join", args)) }),
-		a.command("leave NODE..", "have nodes hand over what they hold and leave", long, -1,
+		a.command("leave NODE..", "transfer the data of nodes to the others, then remove them", long, -1,
 			func(ctx context.Context, args []string) error { return a.planAndCommit(ctx, changeEach("leave", args)) }),
-		a.command("replace OLD NEW", "put a node that waits to join in the place of a dead one", long, 2,
+		a.command("replace OLD NEW", "replace a dead node with one that is waiting to join", long, 2,
 			func(ctx context.Context, args []string) error {
 				return a.planAndCommit(ctx, []*api.Change{{Kind: "replace", Node: args[0], Replacement: args[1]}})
 			}),
 	}
 }
 
-// planAndCommit tells the plan on stderr, so that stdout has one report.
+// planAndCommit plans changes and commits the plan. It prints the plan to stderr, so that stdout
+// holds a single report.
 func (a *app) planAndCommit(ctx context.Context, changes []*api.Change) error {
-	return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+	return a.withClusterAPI(ctx, func(c api.ClusterClient, node string) error {
 		m, err := c.Plan(ctx, &api.PlanRequest{Changes: changes})
 		if err != nil {
-			return called("cluster "+changes[0].GetKind(), node, err)
+			return wrapCallError("cluster "+changes[0].GetKind(), node, err)
 		}
 		planOf(m).WriteText(a.stderr, inspect.Style{})
 		return a.commit(ctx, c, node, m.GetId())
@@ -172,52 +174,53 @@ func changeEach(kind string, nodes []string) (changes []*api.Change) {
 }
 
 func (a *app) abortCommand() *cobra.Command {
-	return a.command("abort ID", "give a change under way up", "Possible until the new owners are asked for what they hold.", 1,
+	return a.command("abort ID", "cancel a topology change in progress", "A change can be cancelled until it reaches the switch stage, in which reads move to the\nnew replicas.", 1,
 		func(ctx context.Context, args []string) error {
-			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+			return a.withClusterAPI(ctx, func(c api.ClusterClient, node string) error {
 				m, err := c.Abort(ctx, &api.AbortRequest{Id: args[0]})
 				if err != nil {
-					return called("cluster abort "+args[0], node, err)
+					return wrapCallError("cluster abort "+args[0], node, err)
 				}
-				return a.printer(false).Report(&changed{"abort", args[0], m.GetEpoch()})
+				return a.printer(false).Report(&changeResult{"abort", args[0], m.GetEpoch()})
 			})
 		})
 }
 
-// eachNode asks every node. Those that do not answer are named on stderr; it is an error where none does.
-func (a *app) eachNode(ctx context.Context, what string, ask func(ctx context.Context, c api.ClusterClient, node string) error) error {
-	return a.online(ctx, func(c *client.Client) error {
+// forEachNode runs call for every member of the cluster in turn, and prints each failure to
+// stderr. It returns an error only if every call fails.
+func (a *app) forEachNode(ctx context.Context, op string, call func(ctx context.Context, c api.ClusterClient, node string) error) error {
+	return a.withClient(ctx, func(c *client.Client) error {
 		var failed error
 		answered := 0
 		for _, m := range c.Members() {
 			cluster, err := c.ClusterAt(m.GetName())
 			if err == nil {
-				err = ask(ctx, cluster, m.GetName())
+				err = call(ctx, cluster, m.GetName())
 			}
 			if err == nil {
 				answered++
 				continue
 			}
-			failed = called(what, m.GetName(), err)
+			failed = wrapCallError(op, m.GetName(), err)
 			fmt.Fprintln(a.stderr, failed)
 		}
 		if answered == 0 && failed != nil {
-			return fmt.Errorf("%s: no node answers; the last: %w", what, failed)
+			return fmt.Errorf("%s failed on every node; last error: %w", op, failed)
 		}
 		return nil
 	})
 }
 
 func (a *app) hintsCommand() *cobra.Command {
-	return a.command("hints", "print which nodes of a cluster keep writes for others", "Asks all nodes.", 0,
+	return a.command("hints", "show the hints that nodes hold for unreachable nodes", "A hint is a write that one node stores until it can deliver it to another. Queries every node.", 0,
 		func(ctx context.Context, _ []string) error {
-			report := &hints{Hints: []hint{}}
-			err := a.eachNode(ctx, "hints", func(ctx context.Context, c api.ClusterClient, _ string) error {
+			report := &hintsReport{Hints: []hintStats{}}
+			err := a.forEachNode(ctx, "hints", func(ctx context.Context, c api.ClusterClient, _ string) error {
 				ctx, cancel := context.WithTimeout(ctx, a.conn.timeout)
 				defer cancel()
 				m, err := c.Hints(ctx, &api.HintsRequest{})
 				for _, h := range m.GetHints() {
-					report.add(hintOf(h))
+					report.add(hintStatsOf(h))
 				}
 				return err
 			})
@@ -230,12 +233,12 @@ func (a *app) hintsCommand() *cobra.Command {
 
 func (a *app) repairCommand() *cobra.Command {
 	all := false
-	cmd := a.command("repair", "compare what the nodes of a cluster hold, until they hold the same",
-		"Compares the ranges that may differ, or with --all every one. Asks all nodes, one after\nthe other. Takes as long as it takes: --timeout does not bound it.", 0,
+	cmd := a.command("repair", "synchronize the replicas of a cluster",
+		"Compares the replicas of every dirty range and copies missing versions. A range is dirty\nif a replica may have missed a write. Runs on one node after another. --timeout does not\nlimit the duration.", 0,
 		func(ctx context.Context, _ []string) error {
-			report := &repaired{Nodes: []*repairedNode{}}
-			err := a.eachNode(ctx, "repair", func(ctx context.Context, c api.ClusterClient, node string) error {
-				n := &repairedNode{Node: node}
+			report := &repairReport{Nodes: []*nodeRepair{}}
+			err := a.forEachNode(ctx, "repair", func(ctx context.Context, c api.ClusterClient, node string) error {
+				n := &nodeRepair{Node: node}
 				err := a.repairNode(ctx, c, all, n)
 				report.Nodes = append(report.Nodes, n)
 				return err
@@ -248,17 +251,17 @@ func (a *app) repairCommand() *cobra.Command {
 			}
 			return report.err()
 		})
-	cmd.Flags().BoolVar(&all, "all", false, "all ranges, not only those that may differ")
+	cmd.Flags().BoolVar(&all, "all", false, "repair all ranges, not only the dirty ones")
 	return cmd
 }
 
-// repairNode has a node compare its ranges and follows it.
-func (a *app) repairNode(ctx context.Context, c api.ClusterClient, all bool, n *repairedNode) error {
+// repairNode runs a repair on one node and records its progress in n.
+func (a *app) repairNode(ctx context.Context, c api.ClusterClient, all bool, n *nodeRepair) error {
 	stream, err := c.Repair(ctx, &api.RepairRequest{All: all})
 	for err == nil {
 		var m *api.RepairProgress
 		if m, err = stream.Recv(); err == nil {
-			n.Ranges, n.Of, n.Compared, n.Listed, n.Sent, n.Error = m.GetRanges(), m.GetTotalRanges(), m.GetCompared(), m.GetListed(), m.GetSent(), m.GetError()
+			n.Ranges, n.TotalRanges, n.Compared, n.Listed, n.Sent, n.Error = m.GetRanges(), m.GetTotalRanges(), m.GetCompared(), m.GetListed(), m.GetSent(), m.GetError()
 		}
 	}
 	if err == io.EOF {

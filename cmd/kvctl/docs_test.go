@@ -12,15 +12,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestDocs: docs/kvctl.md and --help name every command, flag and exit code, and no other
-// command and flag.
+// TestDocs checks that the reference page covers every command, flag and exit code, and that its
+// synopses contain no others. It also checks that --help lists every exit code.
 func TestDocs(t *testing.T) {
-	b, err := os.ReadFile("../../docs/kvctl.md")
+	b, err := os.ReadFile("../../docs/reference/kvctl.md")
 	require.NoError(t, err)
 	text := string(b)
 	root := (&app{}).rootCommand()
-	synopsis := map[string]string{} // command -> its line
-	for _, line := range regexp.MustCompile(`(?m)^kvctl [a-z].*$`).FindAllString(text, -1) {
+	synopsis := map[string]string{} // command path -> synopsis line
+	// A synopsis may continue on indented lines.
+	for _, line := range regexp.MustCompile(`(?m)^kvctl [a-z].*(\n +\S.*)*`).FindAllString(text, -1) {
 		cmd, _, err := root.Find(strings.Fields(line)[1:])
 		require.NoError(t, err, line)
 		synopsis[cmd.CommandPath()] = line
@@ -35,7 +36,7 @@ func TestDocs(t *testing.T) {
 			return
 		}
 		line, ok := synopsis[cmd.CommandPath()]
-		require.True(t, ok, "%s is not in docs/kvctl.md", cmd.CommandPath())
+		require.True(t, ok, "%s has no synopsis in docs/reference/kvctl.md", cmd.CommandPath())
 		delete(synopsis, cmd.CommandPath())
 		cmd.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
 			flags[f.Name] = true
@@ -47,10 +48,10 @@ func TestDocs(t *testing.T) {
 		require.NotEmpty(t, cmd.Short, cmd.CommandPath())
 	}
 	visit(root)
-	require.Empty(t, synopsis, "commands that do not exist")
+	require.Empty(t, synopsis, "synopses of commands that do not exist")
 	root.PersistentFlags().VisitAll(func(f *pflag.Flag) { flags[f.Name] = true })
 	for name := range flags {
-		require.Regexp(t, "(?m)^\\| .*`--"+name+"`.* \\| ", text, "no row says what --%s means", name)
+		require.Regexp(t, "(?m)^\\| .*`--"+name+"`.* \\| ", text, "no table row describes --%s", name)
 	}
 	for _, code := range []int{exitOK, exitNotFound, exitUsage, exitUnavailable, exitUnknown, exitCorruption, exitLocked, exitInterrupted} {
 		require.Regexp(t, `(?m)^\| `+strconv.Itoa(code)+` \| `, text)

@@ -13,7 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// The exit codes.
+// Exit codes. longHelp and docs/reference/kvctl.md describe them.
 const (
 	exitOK          = 0
 	exitNotFound    = 1
@@ -25,11 +25,11 @@ const (
 	exitInterrupted = 130
 )
 
-// statusError is an error with an exit code and what to try.
+// statusError is an error with an explicit exit code.
 type statusError struct {
-	code int
-	err  error
-	try  string // "" leaves it to the error's kind
+	code       int
+	err        error
+	suggestion string // next step for the user; may be empty
 }
 
 func (e *statusError) Error() string { return e.err.Error() }
@@ -39,88 +39,89 @@ func usagef(format string, args ...any) error {
 	return &statusError{code: exitUsage, err: fmt.Errorf(format, args...)}
 }
 
-// flagErrors are what cobra says of flags that do not go together, and how it is said here.
+// flagErrors maps cobra's errors about missing or conflicting flags to clearer messages.
 var flagErrors = []struct {
-	is   *regexp.Regexp
-	want string
+	pattern *regexp.Regexp
+	format  string
 }{
 	{regexp.MustCompile(`^required flag\(s\) (.+) not set$`), "%s is missing"},
 	{regexp.MustCompile(`^at least one of the flags in the group \[(.+)\] is required$`), "one of %s is missing"},
 	{regexp.MustCompile(`^if any flags in the group \[(.+)\] are set none of the others can be; .*$`), "only one of %s may be given"},
 }
 
-// aboutFlags puts such an error in words that name the flags as they are typed.
-func aboutFlags(err error) error {
+// rewordFlagError rewrites an error that matches flagErrors, so that it names the flags with their
+// dashes. It returns any other error unchanged.
+func rewordFlagError(err error) error {
 	for _, f := range flagErrors {
-		if m := f.is.FindStringSubmatch(err.Error()); m != nil {
+		if m := f.pattern.FindStringSubmatch(err.Error()); m != nil {
 			names := strings.FieldsFunc(m[1], func(r rune) bool { return strings.ContainsRune(`", `, r) })
-			return fmt.Errorf(f.want, "--"+strings.Join(names, ", --"))
+			return fmt.Errorf(f.format, "--"+strings.Join(names, ", --"))
 		}
 	}
 	return err
 }
 
-// report prints err, with a line about what to try, and returns the exit code.
-func (a *app) report(ctx context.Context, err error) int {
+// reportError prints err and any suggestion to stderr, and returns the exit code.
+func (a *app) reportError(ctx context.Context, err error) int {
 	if ctx.Err() != nil && (errors.Is(err, context.Canceled) || errors.Is(err, engine.ErrClosed)) {
 		fmt.Fprintln(a.stderr, "interrupted")
 		return exitInterrupted
 	}
-	code, try := a.judge(err)
+	code, suggestion := a.classify(err)
 	fmt.Fprintln(a.stderr, err)
-	if try != "" {
-		fmt.Fprintln(a.stderr, "  try:", try)
+	if suggestion != "" {
+		fmt.Fprintln(a.stderr, "  try:", suggestion)
 	}
 	return code
 }
 
-// judge returns the exit code of err and what to try, "" where nothing helps in general.
-func (a *app) judge(err error) (code int, try string) {
+// classify returns the exit code for err, and a suggested next step if there is one.
+func (a *app) classify(err error) (code int, suggestion string) {
 	var status *statusError
 	if !errors.As(err, &status) {
-		if code, try := a.judgeOnline(err); code != exitOK {
-			return code, try
+		if code, suggestion := a.classifyClusterError(err); code != exitOK {
+			return code, suggestion
 		}
 	}
 	switch {
 	case errors.As(err, &status):
-		return status.code, status.try
+		return status.code, status.suggestion
 	case errors.Is(err, engine.ErrNotFound):
 		return exitNotFound, ""
 	case errors.Is(err, engine.ErrLocked):
-		return exitLocked, "kvctl db get, scan, info, lsm, check and explain read without the lock"
+		return exitLocked, "kvctl db get, scan, info, lsm, check and explain work without the lock"
 	case errors.Is(err, engine.ErrCorruption):
 		if a.db == "" {
 			return exitCorruption, "restore the file from a checkpoint or a backup"
 		}
-		return exitCorruption, fmt.Sprintf("kvctl db check --db %s lists every problem; restore the files it names from a checkpoint or a backup", a.db)
-	case errors.Is(err, engine.ErrNotDatabase) && a.lostCurrent() != "":
-		return exitUsage, fmt.Sprintf("this was a database: in a copy of %s write %s and a newline into CURRENT, then run kvctl db check on the copy", a.db, a.lostCurrent())
+		return exitCorruption, fmt.Sprintf("kvctl db check --db %s lists every problem; restore the damaged files from a checkpoint or a backup", a.db)
+	case errors.Is(err, engine.ErrNotDatabase) && a.orphanedManifest() != "":
+		return exitUsage, fmt.Sprintf("the CURRENT file is missing: copy %s, write %s and a newline to CURRENT in the copy, then run kvctl db check on the copy", a.db, a.orphanedManifest())
 	case errors.Is(err, engine.ErrNotDatabase):
-		return exitUsage, fmt.Sprintf("kvctl db put or load makes a database in an empty or new directory; is --db %s right?", a.db)
+		return exitUsage, fmt.Sprintf("check the path in --db %s; kvctl db put or load creates a database in a new or empty directory", a.db)
 	case errors.Is(err, engine.ErrInvalidArgument), errors.Is(err, engine.ErrExists):
 		return exitUsage, ""
 	case errors.Is(err, engine.ErrUnsupported):
 		return exitUnavailable, "read it with RocksDB's own tools"
 	case errors.Is(err, engine.ErrNoSpace):
-		return exitUnavailable, "free space on the device and run the command again; nothing that was stored is lost"
+		return exitUnavailable, "free some disk space and run the command again; no stored data was lost"
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, syscall.EISDIR):
 		return exitUsage, ""
 	case errors.Is(err, fs.ErrPermission):
-		return exitUnavailable, "run as the owner of the files, or change their mode"
+		return exitUnavailable, "run kvctl as the owner of the files, or change their permissions"
 	}
 	return exitUnavailable, ""
 }
 
-// lostCurrent returns the name of the newest manifest of a directory that holds tables or logs
-// but no CURRENT, which is what is left of a database; else "".
-func (a *app) lostCurrent() string {
+// orphanedManifest detects a database that has lost its CURRENT file. If the directory has tables
+// or WAL files but no CURRENT, it returns the name of the newest manifest. Otherwise it returns "".
+func (a *app) orphanedManifest() string {
 	entries, err := os.ReadDir(a.db)
 	if err != nil {
 		return ""
 	}
 	newest, files := "", false
-	for _, e := range entries { // by name, so the numbers of manifests go up
+	for _, e := range entries { // sorted by name, so the newest manifest comes last
 		switch name := e.Name(); {
 		case name == "CURRENT":
 			return ""
@@ -131,7 +132,7 @@ func (a *app) lostCurrent() string {
 		}
 	}
 	if !files {
-		return "" // a crash while the database was being made leaves a manifest alone
+		return "" // a crash while creating a database can leave only a manifest
 	}
 	return newest
 }

@@ -13,21 +13,21 @@ import (
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
-// ingested is the result of an ingest.
-type ingested struct {
-	Op      string          `json:"op"`
-	Tables  int             `json:"tables"`
-	Linked  int             `json:"linked"` // of these, those that share their bytes with the given files
-	Bytes   int64           `json:"bytes"`  // sizes of the tables
-	Elapsed float64         `json:"seconds"`
-	Writes  *inspect.Writes `json:"writes,omitempty"`
+// ingestResult is the result of kvctl db ingest.
+type ingestResult struct {
+	Op      string              `json:"op"`
+	Tables  int                 `json:"tables"`
+	Linked  int                 `json:"linked"` // tables that are hard links to the input files
+	Bytes   int64               `json:"bytes"`  // total size of the tables
+	Elapsed float64             `json:"seconds"`
+	Writes  *inspect.WriteStats `json:"writes,omitempty"`
 }
 
-// WriteText writes the result and the bytes written by cause.
-func (r *ingested) WriteText(w io.Writer, s inspect.Style) {
-	fmt.Fprintf(w, "ingested %d tables of %s\n", r.Tables, cli.Bytes(r.Bytes))
+// WriteText implements inspect.Report.
+func (r *ingestResult) WriteText(w io.Writer, s inspect.Style) {
+	fmt.Fprintf(w, "ingested %d tables, %s\n", r.Tables, cli.Bytes(r.Bytes))
 	if r.Linked > 0 {
-		fmt.Fprintf(w, "%d of them share their bytes with the given files: remove or rename these, but do not write into them\n", r.Linked)
+		fmt.Fprintf(w, "hard-linked %d of the input files: you may remove or rename them, but do not modify them\n", r.Linked)
 	}
 	if r.Writes != nil {
 		r.Writes.WriteText(w, s)
@@ -35,21 +35,22 @@ func (r *ingested) WriteText(w io.Writer, s inspect.Style) {
 }
 
 func (a *app) ingestCommand() *cobra.Command {
-	cmd := a.command("ingest FILE...", "take in table files as they are",
-		"Takes sorted tables (.sst) in as one write, all or none, newer than what is there; where they\noverlap, the later one is the newer. Tables for other databases are linked, any other table is\nrewritten. The database is made where it is not there.", -1,
+	cmd := a.command("ingest FILE...", "add table files to the database",
+		"Adds sorted tables (.sst) as one atomic write that overrides existing data. If the tables\noverlap, the later argument wins. Tables from engine.TableWriter or RocksDB's SstFileWriter\nare hard-linked or copied, and other tables are rewritten. Creates the database if needed.", -1,
 		func(ctx context.Context, args []string) error {
-			result := &ingested{Op: "ingest"}
-			opts := a.options()
+			result := &ingestResult{Op: "ingest"}
+			opts := a.engineOptions()
 			opts.Events = &engine.Events{Ingested: func(i engine.IngestInfo) {
 				result.Tables, result.Linked, result.Bytes, result.Elapsed = i.Tables, i.Linked, i.Bytes, i.Duration.Seconds()
 			}}
-			err := a.writingWith(opts, true, func(db *engine.DB) error {
-				stop := context.AfterFunc(ctx, func() { _ = db.Close() }) // which ends the ingest
+			err := a.withDBOptions(opts, true, func(db *engine.DB) error {
+				// Closing the database cancels the ingest.
+				stop := context.AfterFunc(ctx, func() { _ = db.Close() })
 				defer stop()
 				err := db.Ingest(args...)
-				result.Writes = inspect.WritesOf(db.Metrics().WriteStats)
+				result.Writes = inspect.NewWriteStats(db.Metrics().WriteStats)
 				if errors.Is(err, engine.ErrCorruption) {
-					return &statusError{code: exitCorruption, err: err, try: "kvctl sst verify FILE says what is wrong with a table; nothing was taken in"}
+					return &statusError{code: exitCorruption, err: err, suggestion: "run kvctl sst verify FILE to locate the damage; no table was ingested"}
 				}
 				return err
 			})

@@ -27,7 +27,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// eachFixture unpacks every archive and runs test on it.
+// eachFixture runs test on a fresh copy of every RocksDB fixture. expect is the fixture's content
+// in the format of kvctl db scan --hex.
 func eachFixture(t *testing.T, test func(t *testing.T, dir, expect string)) {
 	t.Helper()
 	files := testenv.RocksDBArchives(t, "*")
@@ -72,9 +73,9 @@ func unpack(t *testing.T, archive, root string) {
 	}
 }
 
-// state is everything about the files of a directory that a reader must leave as it is: name,
-// size, mode, time of the last change, and a hash of the bytes.
-func state(t *testing.T, dir string) (lines []string) {
+// dirState lists the name, size, mode, modification time and hash of every file in dir. A reader
+// must not change any of them.
+func dirState(t *testing.T, dir string) (lines []string) {
 	t.Helper()
 	own, err := os.Stat(dir)
 	require.NoError(t, err)
@@ -91,8 +92,8 @@ func state(t *testing.T, dir string) (lines []string) {
 	return lines
 }
 
-// agree compares two scans and shows the first line that differs.
-func agree(t *testing.T, want, got string) {
+// requireSameScan compares two scan outputs and reports the first line that differs.
+func requireSameScan(t *testing.T, want, got string) {
 	t.Helper()
 	if want == got {
 		return
@@ -106,7 +107,7 @@ func agree(t *testing.T, want, got string) {
 
 func TestReadsRocksDB(t *testing.T) {
 	eachFixture(t, func(t *testing.T, dir, expect string) {
-		before := state(t, dir)
+		before := dirState(t, dir)
 		ok := func(args ...string) string {
 			t.Helper()
 			stdout, stderr, code := kvctl(t, args...)
@@ -114,14 +115,14 @@ func TestReadsRocksDB(t *testing.T) {
 			require.Empty(t, stderr)
 			return stdout
 		}
-		agree(t, expect, ok("db", "scan", "--db", dir, "--hex"))
-		agree(t, reversed(expect), ok("db", "scan", "--db", dir, "--hex", "--reverse"))
+		requireSameScan(t, expect, ok("db", "scan", "--db", dir, "--hex"))
+		requireSameScan(t, reversed(expect), ok("db", "scan", "--db", dir, "--hex", "--reverse"))
 		require.Equal(t, fmt.Sprintln(strings.Count(expect, "\n")), ok("db", "scan", "--db", dir, "--count"))
 		require.Contains(t, ok("db", "check", "--db", dir), "ok: ")
 		require.Contains(t, ok("db", "info", "--db", dir), "compaction_style = ")
-		getSome(t, dir, expect)
-		filesAgree(t, dir)
-		require.Equal(t, before, state(t, dir), "reading changed the directory")
+		checkSampledGets(t, dir, expect)
+		checkFiles(t, dir)
+		require.Equal(t, before, dirState(t, dir), "reading changed the directory")
 	})
 }
 
@@ -134,8 +135,8 @@ func reversed(text string) string {
 	return b.String()
 }
 
-// getSome gets some keys one by one.
-func getSome(t *testing.T, dir, expect string) {
+// checkSampledGets checks kvctl db get for about five of the expected keys.
+func checkSampledGets(t *testing.T, dir, expect string) {
 	t.Helper()
 	lines := strings.Split(strings.TrimSpace(expect), "\n")
 	for i := 0; i < len(lines); i += 1 + len(lines)/5 {
@@ -146,9 +147,9 @@ func getSome(t *testing.T, dir, expect string) {
 	}
 }
 
-// filesAgree dumps and verifies every file, and compares the tree that the manifest's edits
-// lead to with the tree of the open database.
-func filesAgree(t *testing.T, dir string) {
+// checkFiles checks that the manifest dump and the open database list the same tables. It also
+// dumps and verifies every table, and dumps every WAL file.
+func checkFiles(t *testing.T, dir string) {
 	t.Helper()
 	var tree struct{ Tables []inspect.TableMeta }
 	stdout, stderr, code := kvctl(t, "db", "lsm", "--db", dir, "--tables", "-o", "json")
@@ -179,69 +180,69 @@ func filesAgree(t *testing.T, dir string) {
 	}
 }
 
-// TestReadsReadOnlyDirectory scans, as a user who may not write there, directories that forbid
-// writing, each beside a second reader.
+// TestReadsReadOnlyDirectory scans each fixture as a user without write permission, while a second
+// reader has it open.
 func TestReadsReadOnlyDirectory(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("skipped: another user's rights are tried on Linux only")
+		t.Skip("running as another user is only tested on Linux")
 	}
-	bin := filepath.Join(t.TempDir(), "kvctl") // under this name the test binary is kvctl
+	bin := filepath.Join(t.TempDir(), "kvctl") // under this name, the test binary runs main
 	self, err := os.ReadFile(os.Args[0])
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(bin, self, 0o755))
-	passable(t, bin)
+	makeTraversable(t, bin)
 	eachFixture(t, func(t *testing.T, dir, expect string) {
-		passable(t, dir)
+		makeTraversable(t, dir)
 		entries, err := os.ReadDir(dir)
 		require.NoError(t, err)
 		for _, e := range entries {
 			require.NoError(t, os.Chmod(filepath.Join(dir, e.Name()), 0o444))
 		}
 		require.NoError(t, os.Chmod(dir, 0o555))
-		defer os.Chmod(dir, 0o755) // for the removal
-		before := state(t, dir)
+		defer os.Chmod(dir, 0o755) // so that cleanup can remove it
+		before := dirState(t, dir)
 
 		other, err := engine.OpenReadOnly(dir, nil)
 		require.NoError(t, err)
 		it := other.NewIterator(nil)
 		require.True(t, it.First())
 		cmd := exec.Command(bin, "db", "scan", "--db", dir, "--hex")
-		if os.Getuid() == 0 { // whom no mode stops
-			const nobody = 65534
-			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
+		if os.Getuid() == 0 { // root ignores file permissions
+			const unprivilegedID = 65534
+			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: unprivilegedID, Gid: unprivilegedID}}
 		}
 		var stderr bytes.Buffer
 		cmd.Stderr = &stderr
 		out, err := cmd.Output()
 		require.NoError(t, err, stderr.String())
-		agree(t, expect, string(out))
+		requireSameScan(t, expect, string(out))
 		n := 1
 		for it.Next() {
 			n++
 		}
 		require.NoError(t, it.Err())
-		require.Equal(t, strings.Count(expect, "\n"), n, "the reader beside it")
+		require.Equal(t, strings.Count(expect, "\n"), n, "keys seen by the concurrent reader")
 		require.NoError(t, it.Close())
 		require.NoError(t, other.Close())
-		require.Equal(t, before, state(t, dir))
+		require.Equal(t, before, dirState(t, dir))
 	})
 }
 
-// passable lets every user go through the temporary directories above path.
-func passable(t *testing.T, path string) {
+// makeTraversable lets every user enter the temporary directories above path.
+func makeTraversable(t *testing.T, path string) {
 	t.Helper()
 	for dir := filepath.Dir(path); dir != filepath.Clean(os.TempDir()) && dir != "/"; dir = filepath.Dir(dir) {
 		require.NoError(t, os.Chmod(dir, 0o755))
 	}
 }
 
-// TestWritesToRocksDB opens each database for writing, changes 1,000 keys, opens it again, and
-// compares our scan with RocksDB's own.
+// TestWritesToRocksDB applies 1,000 writes to each fixture, and then checks that kvctl and
+// RocksDB's ldb scan the same data.
 func TestWritesToRocksDB(t *testing.T) {
 	ldb := testenv.Tool(t, "ldb")
 	eachFixture(t, func(t *testing.T, dir, expect string) {
 		model := parseScan(t, expect)
-		change(t, dir, model)
+		applyRandomWrites(t, dir, model)
 		compare := func(when string) {
 			t.Helper()
 			stdout, stderr, code := kvctl(t, "db", "scan", "--db", dir, "--hex")
@@ -252,7 +253,7 @@ func TestWritesToRocksDB(t *testing.T) {
 					require.Equal(t, model[key], value, "%s: %s", when, key)
 				}
 			}
-			agree(t, stdout, ldbScan(t, ldb, dir))
+			requireSameScan(t, stdout, ldbScan(t, ldb, dir))
 		}
 		compare("after the writes")
 		db, err := engine.Open(dir, nil)
@@ -278,14 +279,15 @@ func parseScan(t *testing.T, text string) map[string]string {
 	return out
 }
 
-// change makes 1,000 writes to the database and to the model, over two openings.
-func change(t *testing.T, dir string, model map[string]string) {
+// applyRandomWrites applies 1,000 writes to the database and to model. It reopens the database
+// partway through.
+func applyRandomWrites(t *testing.T, dir string, model map[string]string) {
 	t.Helper()
 	keys := make([]string, 0, len(model))
 	for k := range model {
 		keys = append(keys, k)
 	}
-	// Map order is random; which key is drawn is not what is tested, but a failure must repeat.
+	// Sort the keys so that a failure is reproducible.
 	slices.Sort(keys)
 	rng := rand.New(rand.NewPCG(7, uint64(len(keys))))
 	draw := func() string { return keys[rng.IntN(len(keys))] }
@@ -327,7 +329,7 @@ func change(t *testing.T, dir string, model map[string]string) {
 	require.NoError(t, db.Close())
 }
 
-// ldbScan returns RocksDB's own scan in our form.
+// ldbScan returns the output of ldb scan, converted to the format of kvctl db scan --hex.
 func ldbScan(t *testing.T, ldb, dir string) string {
 	t.Helper()
 	cmd := exec.Command(ldb, "--db="+dir, "scan", "--hex")

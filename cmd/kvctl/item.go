@@ -11,33 +11,34 @@ import (
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
-// place is a node that counted.
-type place struct {
-	Node string `json:"node"`
-	For  string `json:"for,omitempty"` // the node that it stands in for
+// ack identifies a node whose response counted towards a quorum.
+type ack struct {
+	Node        string `json:"node"`
+	FallbackFor string `json:"fallback_for,omitempty"` // unreachable replica that Node substituted for
 }
 
-func placesOf(of []client.Ack) []place {
-	places := []place{}
+func acksOf(of []client.Ack) []ack {
+	acks := []ack{}
 	for _, p := range of {
-		places = append(places, place{p.Node, p.FallbackFor})
+		acks = append(acks, ack{p.Node, p.FallbackFor})
 	}
-	return places
+	return acks
 }
 
-// sibling is one of the concurrent values of a key.
+// sibling is one version of a key.
 type sibling struct {
 	inspect.Value
 	Deleted bool       `json:"deleted,omitempty"`
-	Dot     string     `json:"dot"`  // NODE.BIRTH:COUNTER of its write
-	Past    string     `json:"past"` // what its writer had seen
+	Dot     string     `json:"dot"`  // identifies the write, as NODE.ACTOR_EPOCH:COUNTER
+	Past    string     `json:"past"` // causal context of the write
 	Written time.Time  `json:"written"`
 	Expires *time.Time `json:"expires,omitempty"`
 	OpID    string     `json:"op_id,omitempty"`
 }
 
-// siblingOf shows s, which is as it is now in seen.
-func siblingOf(s, seen distrib.Sibling) *sibling {
+// siblingOf converts s for output. current is the same sibling after expiry has been applied, so an
+// expired value is reported as deleted.
+func siblingOf(s, current distrib.Sibling) *sibling {
 	v := &sibling{Dot: s.Dot.String(), Past: s.Past.Clock.String(), Written: time.UnixMilli(int64(s.Value.Time >> 16)).UTC()}
 	if s.Op != (distrib.OpID{}) {
 		v.OpID = fmt.Sprintf("%x", s.Op[:])
@@ -46,44 +47,45 @@ func siblingOf(s, seen distrib.Sibling) *sibling {
 		at := time.UnixMilli(s.Value.Expires).UTC()
 		v.Expires = &at
 	}
-	if v.Deleted = seen.Value.Deleted; !v.Deleted {
+	if v.Deleted = current.Value.Deleted; !v.Deleted {
 		v.Value = inspect.NewValue(s.Value.Data)
 	}
 	return v
 }
 
-// WriteText writes the value and its clock on a line.
+// WriteText writes the value and its version metadata on one line.
 func (s *sibling) WriteText(w io.Writer, style inspect.Style) {
-	what := "deleted"
+	value := "deleted"
 	if !s.Deleted {
-		what = "value " + style.Bytes(s.Value.Bytes())
+		value = "value " + style.Bytes(s.Value.Bytes())
 	}
-	fmt.Fprintf(w, "%s\tdot %s\tpast %s\twritten %s", what, s.Dot, s.Past, s.Written.Format(time.RFC3339))
+	fmt.Fprintf(w, "%s\tdot %s\tpast %s\twritten %s", value, s.Dot, s.Past, s.Written.Format(time.RFC3339))
 	if s.Expires != nil {
 		fmt.Fprintf(w, "\texpires %s", s.Expires.Format(time.RFC3339))
 	}
 	fmt.Fprintln(w)
 }
 
-// item is a key, and what was read of it.
+// item is the result of reading one key from a cluster.
 type item struct {
 	inspect.Key
-	inspect.Value            // where there is one
-	Found         bool       `json:"found"`
-	Siblings      []*sibling `json:"siblings,omitempty"`
-	Context       []byte     `json:"context,omitempty"`
-	Answered      []place    `json:"answered,omitempty"`
-	Repaired      bool       `json:"repaired,omitempty"`
-	Linearizable  bool       `json:"linearizable,omitempty"`
-	Strays        int        `json:"strays,omitempty"`
-	Error         string     `json:"error,omitempty"` // of a key of a batch
+	inspect.Value             // absent unless the key has one value or a resolver picked one
+	Found          bool       `json:"found"`
+	Siblings       []*sibling `json:"siblings,omitempty"`
+	Context        []byte     `json:"context,omitempty"`
+	Answered       []ack      `json:"answered,omitempty"`
+	Repaired       bool       `json:"repaired,omitempty"`
+	Linearizable   bool       `json:"linearizable,omitempty"`
+	UnmergedWrites int        `json:"unmerged_writes,omitempty"`
+	Error          string     `json:"error,omitempty"` // set if this key of a batch failed
 }
 
-// itemOf is an item for people and programs. The clocks of a value that stands alone are left out unless all is set.
+// itemOf converts i for output. It includes the siblings if all is set, if several values are live,
+// or if a resolver was applied.
 func itemOf(i *client.Item, all bool) *item {
-	v := &item{Key: inspect.NewKey(i.Key), Found: i.Found(), Context: i.Context, Repaired: i.Repaired, Linearizable: i.Linearizable, Strays: i.UnmergedWrites}
+	v := &item{Key: inspect.NewKey(i.Key), Found: i.Found(), Context: i.Context, Repaired: i.Repaired, Linearizable: i.Linearizable, UnmergedWrites: i.UnmergedWrites}
 	if len(i.Answered) > 0 {
-		v.Answered = placesOf(i.Answered)
+		v.Answered = acksOf(i.Answered)
 	}
 	if value, err := i.Value(); err == nil {
 		v.Value = inspect.NewValue(value)
@@ -95,21 +97,22 @@ func itemOf(i *client.Item, all bool) *item {
 }
 
 func siblingsOf(i *client.Item) (list []*sibling) {
-	seen := i.CurrentSiblings()
+	current := i.CurrentSiblings()
 	for n, s := range i.Siblings {
-		list = append(list, siblingOf(s, seen[n]))
+		list = append(list, siblingOf(s, current[n]))
 	}
 	return list
 }
 
-// WriteText writes the key and its value, or all of its values with their clocks.
+// WriteText writes the key and its value on one line, or one line per sibling if there is no single
+// value.
 func (i *item) WriteText(w io.Writer, style inspect.Style) {
 	switch {
 	case i.Error != "":
 		fmt.Fprintf(w, "%s\terror: %s\n", style.Bytes(i.Key.Bytes()), i.Error)
 	case !i.Found:
 		fmt.Fprintf(w, "%s\tnot found\n", style.Bytes(i.Key.Bytes()))
-	case !i.Value.None():
+	case !i.Value.IsAbsent():
 		sep := "\t"
 		if style.Hex {
 			sep = " "
@@ -123,47 +126,48 @@ func (i *item) WriteText(w io.Writer, style inspect.Style) {
 	}
 }
 
-// acknowledged is the result of a write, for programs: people get silence.
-type acknowledged struct {
+// putResult is the result of a put or delete in a cluster.
+type putResult struct {
 	Op string `json:"op"`
 	inspect.Key
-	OK           bool    `json:"ok"`
-	Siblings     int     `json:"siblings"`
-	Context      []byte  `json:"context,omitempty"`
-	Acknowledged []place `json:"acknowledged,omitempty"`
-	OpID         string  `json:"op_id,omitempty"`
-	Linearizable bool    `json:"linearizable,omitempty"`
-	Strays       int     `json:"strays,omitempty"`
-	Error        string  `json:"error,omitempty"` // of a key of a batch
+	OK             bool   `json:"ok"`
+	Siblings       int    `json:"siblings"`
+	Context        []byte `json:"context,omitempty"`
+	Acknowledged   []ack  `json:"acknowledged,omitempty"`
+	OpID           string `json:"op_id,omitempty"`
+	Linearizable   bool   `json:"linearizable,omitempty"`
+	UnmergedWrites int    `json:"unmerged_writes,omitempty"`
+	Error          string `json:"error,omitempty"` // set if this key of a batch failed
 }
 
-func acknowledgedOf(op string, key []byte, p *client.Put) *acknowledged {
-	return &acknowledged{Op: op, Key: inspect.NewKey(key), OK: true, Siblings: p.Siblings, Context: p.Context,
-		Acknowledged: placesOf(p.Acknowledged), OpID: fmt.Sprintf("%x", p.OpID[:]), Linearizable: p.Linearizable, Strays: p.UnmergedWrites}
+func putResultOf(op string, key []byte, p *client.Put) *putResult {
+	return &putResult{Op: op, Key: inspect.NewKey(key), OK: true, Siblings: p.Siblings, Context: p.Context,
+		Acknowledged: acksOf(p.Acknowledged), OpID: fmt.Sprintf("%x", p.OpID[:]), Linearizable: p.Linearizable, UnmergedWrites: p.UnmergedWrites}
 }
 
-// WriteText writes nothing but an error.
-func (s *acknowledged) WriteText(w io.Writer, style inspect.Style) {
+// WriteText writes nothing unless the write failed.
+func (s *putResult) WriteText(w io.Writer, style inspect.Style) {
 	if s.Error != "" {
 		fmt.Fprintf(w, "%s\terror: %s\n", style.Bytes(s.Key.Bytes()), s.Error)
 	}
 }
 
-// swapped is the result of a compare-and-swap, for programs: people get silence.
-type swapped struct {
-	written
-	Mismatch string `json:"mismatch,omitempty"` // why not ok
-	Current  *item  `json:"current"`            // what is there now
+// casResult is the result of a compare-and-swap in a cluster. It has no text output.
+type casResult struct {
+	writeResult
+	Mismatch string `json:"mismatch,omitempty"` // reason that the condition failed
+	Current  *item  `json:"current"`            // state of the key after the operation
 	OpID     string `json:"op_id"`
 }
 
-// names joins places for people. Of a linearizable operation none is known.
-func names(places []client.Ack) string {
-	if len(places) == 0 {
-		return "a majority of the key's nodes"
+// describeAcks lists the nodes in acks for --trace. Linearizable operations do not report their
+// nodes, so acks is empty for them.
+func describeAcks(acks []client.Ack) string {
+	if len(acks) == 0 {
+		return "a majority of the replicas"
 	}
 	var all []string
-	for _, p := range places {
+	for _, p := range acks {
 		all = append(all, p.String())
 	}
 	return strings.Join(all, ", ")

@@ -16,18 +16,18 @@ import (
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
-// loaded is the result of a load.
-type loaded struct {
-	Op      string          `json:"op"`
-	File    string          `json:"file"`
-	Pairs   int64           `json:"pairs"`
-	Bytes   int64           `json:"bytes"` // of keys and values
-	Elapsed float64         `json:"seconds"`
-	Writes  *inspect.Writes `json:"writes,omitempty"`
+// loadResult is the result of kvctl db load.
+type loadResult struct {
+	Op      string              `json:"op"`
+	File    string              `json:"file"`
+	Pairs   int64               `json:"pairs"`
+	Bytes   int64               `json:"bytes"` // total size of the keys and values
+	Elapsed float64             `json:"seconds"`
+	Writes  *inspect.WriteStats `json:"writes,omitempty"`
 }
 
-// WriteText writes the result and the bytes written by cause.
-func (l *loaded) WriteText(w io.Writer, s inspect.Style) {
+// WriteText implements inspect.Report.
+func (l *loadResult) WriteText(w io.Writer, s inspect.Style) {
 	fmt.Fprintf(w, "loaded %s pairs, %s, in %s\n", cli.Count(l.Pairs), cli.Bytes(l.Bytes), cli.Seconds(time.Duration(l.Elapsed*float64(time.Second))))
 	if l.Writes != nil {
 		l.Writes.WriteText(w, s)
@@ -36,12 +36,13 @@ func (l *loaded) WriteText(w io.Writer, s inspect.Style) {
 
 func (a *app) loadCommand() *cobra.Command {
 	var w writeFlags
-	cmd := a.command("load FILE.jsonl[.zst]", "store every pair of a file",
-		`A line of the file is {"key": "..", "value": ".."}, or key64 and value64 for bytes
-in base64; other fields are ignored. A name that ends in .zst is decompressed. The
-database is made where it is not there. Everything is on the device when the
-command is done, whatever --sync says; a load that is stopped has stored a
-beginning of the file.`, 1,
+	cmd := a.command("load FILE.jsonl[.zst]", "load key-value pairs from a JSON Lines file",
+		`Each line is an object such as {"key": "..", "value": ".."}. Binary data goes into
+key64 and value64 as base64. Other fields are ignored. A file whose name ends in .zst
+is decompressed. Creates the database if needed.
+
+When the command succeeds, all pairs are durable regardless of --sync. If it fails or
+is interrupted, the database contains a prefix of the file.`, 1,
 		func(ctx context.Context, args []string) error {
 			opts, err := w.options()
 			if err != nil {
@@ -55,13 +56,13 @@ beginning of the file.`, 1,
 				return err
 			}
 			defer src.Close()
-			result := &loaded{Op: "load", File: args[0]}
+			result := &loadResult{Op: "load", File: args[0]}
 			bar := cli.NewProgress(a.stderr, "load", "pairs", 0)
 			defer bar.Finish()
-			err = a.writing(true, func(db *engine.DB) error { return a.load(ctx, db, src, opts, bar, result) })
+			err = a.withDB(true, func(db *engine.DB) error { return a.load(ctx, db, src, opts, bar, result) })
 			bar.Finish()
 			if err != nil {
-				fmt.Fprintf(a.stderr, "%s pairs were stored before this:\n", cli.Count(result.Pairs))
+				fmt.Fprintf(a.stderr, "load stopped; pairs stored so far: %s\n", cli.Count(result.Pairs))
 				return err
 			}
 			return a.printer(false).Report(result)
@@ -73,16 +74,16 @@ beginning of the file.`, 1,
 	return cmd
 }
 
-// A batch of a load ends at the first of these.
+// load applies a batch as soon as it reaches either limit.
 const (
 	loadBatchPairs = 1000
 	loadBatchBytes = 1 << 20
 )
 
-func (a *app) load(ctx context.Context, db *engine.DB, src dataset.Source, opts *engine.WriteOptions, bar *cli.Progress, result *loaded) error {
+func (a *app) load(ctx context.Context, db *engine.DB, src dataset.Source, opts *engine.WriteOptions, bar *cli.Progress, result *loadResult) error {
 	start := time.Now()
 	b := db.NewBatch()
-	pairs, bytes := int64(0), int64(0) // in b
+	pairs, bytes := int64(0), int64(0) // contents of b
 	apply := func() error {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -123,15 +124,15 @@ func (a *app) load(ctx context.Context, db *engine.DB, src dataset.Source, opts 
 		return err
 	}
 	result.Elapsed = time.Since(start).Seconds()
-	result.Writes = inspect.WritesOf(db.Metrics().WriteStats)
+	result.Writes = inspect.NewWriteStats(db.Metrics().WriteStats)
 	return nil
 }
 
-// inputError is for a data set that is not one: the file could be read.
+// inputError marks an error from the data set as a usage error, unless it is an I/O error.
 func inputError(err error) error {
 	var path *fs.PathError
 	if errors.As(err, &path) {
 		return err
 	}
-	return &statusError{code: exitUsage, err: err, try: "mend the line and load the file again: loading a pair twice does no harm"}
+	return &statusError{code: exitUsage, err: err, suggestion: "fix the line and load the file again; pairs that are already stored are overwritten"}
 }

@@ -19,23 +19,24 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-var update = flag.Bool("update", false, "write what the commands print into the scripts")
+var update = flag.Bool("update", false, "update the expected output in testdata/script")
 
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"kvctl": main})
 }
 
-// TestScripts runs testdata/script. $WORK/tiny is a database whose bytes never change. Beside
-// testscript's own there are the commands
+// TestScripts runs the scripts in testdata/script. Each script starts with a copy of a fixed
+// database in $WORK/tiny. These commands are available in addition to testscript's own:
 //
-//	code N kvctl ARGS..    run and want the exit code N
-//	keep VAR REGEXP        set $VAR to what the first group matches in the last stdout
-//	hold DIR               open the database for writing, until the script ends
-//	flip FILE OFFSET       flip a bit of a byte; a negative offset counts from the end
-//	cut FILE N             take N bytes off the end
-//	table FILE K=V..       make a table for any database
-//	cluster [CERTS]        start a cluster of three nodes; $E is its endpoints
-//	down [n1..]            nodes that the others cannot reach from now on
+//	code N kvctl ARGS..   run a command and expect the exit code N
+//	keep VAR REGEXP       set $VAR to the first group that REGEXP matches in the last stdout
+//	hold DIR              keep a database open for writing until the script ends
+//	flip FILE OFFSET      flip one bit of a byte; a negative offset counts from the end
+//	cut FILE N            remove the last N bytes
+//	table FILE K=V..      write an external table
+//	cluster N [CERTS]     start N real nodes and set $E to their addresses
+//	down [NODE..]         stop these nodes of the cluster and restart all others
+//	fakecluster           start three fake nodes and set $FAKE to their addresses
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir:           "testdata/script",
@@ -105,18 +106,18 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// kvctl runs one command line in this process and returns what it printed.
+// kvctl runs one command line in this process and returns its output and exit code.
 func kvctl(t *testing.T, args ...string) (stdout, stderr string, code int) {
 	t.Helper()
 	dir := t.TempDir()
 	out, err := os.Create(filepath.Join(dir, "stdout"))
 	require.NoError(t, err)
 	defer out.Close()
-	talk, err := os.Create(filepath.Join(dir, "stderr"))
+	errOut, err := os.Create(filepath.Join(dir, "stderr"))
 	require.NoError(t, err)
-	defer talk.Close()
-	code = (&app{stdout: out, stderr: talk}).run(context.Background(), args)
-	return readAll(t, out), readAll(t, talk), code
+	defer errOut.Close()
+	code = (&app{stdout: out, stderr: errOut}).run(context.Background(), args)
+	return readAll(t, out), readAll(t, errOut), code
 }
 
 func readAll(t *testing.T, f *os.File) string {
@@ -126,36 +127,36 @@ func readAll(t *testing.T, f *os.File) string {
 	return string(bytes.Clone(b))
 }
 
-func TestOutcomeOfAWrite(t *testing.T) {
-	failed, closing := errors.New("write failed"), errors.New("close failed")
+func TestWriteOutcome(t *testing.T) {
+	failed, closeErr := errors.New("write failed"), errors.New("close failed")
 	a := &app{db: "dir"}
 	code := func(err error) int {
 		if err == nil {
 			return exitOK
 		}
-		c, _ := a.judge(err)
+		c, _ := a.classify(err)
 		return c
 	}
-	require.Equal(t, exitOK, code(closed(nil, nil)))
-	require.Equal(t, exitUnavailable, code(closed(failed, nil)), "close undid it: it is not there")
-	require.Equal(t, exitUnavailable, code(closed(nil, closing)))
-	require.Equal(t, exitUnknown, code(closed(failed, closing)))
-	require.ErrorContains(t, closed(failed, closing), "outcome UNKNOWN")
-	require.ErrorIs(t, closed(failed, closing), failed)
-	require.Equal(t, exitUsage, code(closed(engine.ErrInvalidArgument, closing)), "nothing was written")
-	require.Equal(t, failed, closed(failed, engine.ErrClosed))
+	require.Equal(t, exitOK, code(joinCloseError(nil, nil)))
+	require.Equal(t, exitUnavailable, code(joinCloseError(failed, nil)), "after a successful Close, the write has definitely failed")
+	require.Equal(t, exitUnavailable, code(joinCloseError(nil, closeErr)))
+	require.Equal(t, exitUnknown, code(joinCloseError(failed, closeErr)))
+	require.ErrorContains(t, joinCloseError(failed, closeErr), "outcome UNKNOWN")
+	require.ErrorIs(t, joinCloseError(failed, closeErr), failed)
+	require.Equal(t, exitUsage, code(joinCloseError(engine.ErrInvalidArgument, closeErr)), "an invalid write never reaches the WAL")
+	require.Equal(t, failed, joinCloseError(failed, engine.ErrClosed))
 }
 
 func TestInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	dir := t.TempDir()
-	talk, err := os.Create(filepath.Join(dir, "stderr"))
+	errOut, err := os.Create(filepath.Join(dir, "stderr"))
 	require.NoError(t, err)
-	defer talk.Close()
+	defer errOut.Close()
 	file := filepath.Join(dir, "pairs.jsonl")
 	require.NoError(t, os.WriteFile(file, []byte(`{"key":"a","value":"b"}`), 0o644))
-	a := &app{stdout: talk, stderr: talk}
+	a := &app{stdout: errOut, stderr: errOut}
 	require.Equal(t, exitInterrupted, a.run(ctx, []string{"db", "load", "--db", filepath.Join(dir, "db"), file}))
-	require.Contains(t, readAll(t, talk), "interrupted")
+	require.Contains(t, readAll(t, errOut), "interrupted")
 }

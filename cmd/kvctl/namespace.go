@@ -12,7 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
-// namespace is one of a cluster.
+// namespace describes a namespace and its settings.
 type namespace struct {
 	Name     string `json:"name"`
 	Resolver string `json:"resolver"`
@@ -23,51 +23,51 @@ func namespaceOf(m *api.Namespace) *namespace {
 	return &namespace{m.GetName(), m.GetResolver(), m.GetPromote()}
 }
 
-// WriteText writes the name and the settings on a line.
+// WriteText writes the name and the settings on one line.
 func (n *namespace) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "%s\tresolver %s\tpromote %s\n", n.Name, n.Resolver, n.Promote)
 }
 
 func (a *app) namespaceCommand() *cobra.Command {
-	group := a.group("namespace", "make and list the namespaces of a cluster",
-		"A namespace is a set of keys apart from all others: --namespace chooses one.")
+	group := a.group("namespace", "create and list namespaces",
+		"A namespace is a separate key space with its own settings. Select one with --namespace.")
 	group.AddCommand(a.namespaceCreateCommand(), a.namespaceListCommand())
 	return group
 }
 
 func (a *app) namespaceCreateCommand() *cobra.Command {
 	var resolver, promote string
-	cmd := a.command("create NAME", "make a namespace",
-		"It cannot be changed or removed. To make it again, with the same settings, is no error.", 1,
+	cmd := a.command("create NAME", "create a namespace",
+		"A namespace cannot be changed or removed. Creating it again with the same settings succeeds.", 1,
 		func(ctx context.Context, args []string) error {
 			if _, err := distrib.NewNamespace(args[0], resolver, distrib.Promote(promote)); err != nil {
 				return usagef("namespace create: %w", err)
 			}
-			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+			return a.withClusterAPI(ctx, func(c api.ClusterClient, node string) error {
 				ctx, cancel := context.WithTimeout(ctx, a.conn.timeout)
 				defer cancel()
 				m, err := c.CreateNamespace(ctx, &api.Namespace{Name: args[0], Resolver: resolver, Promote: promote})
 				if err != nil {
-					return called("namespace create", node, err)
+					return wrapCallError("namespace create", node, err)
 				}
 				return a.printer(false).Report(namespaceOf(m))
 			})
 		})
-	cmd.Flags().StringVar(&resolver, "resolver", "none", "what readers make of concurrent values: none, last-write-wins, set-union, max")
-	cmd.Flags().StringVar(&promote, "promote", string(distrib.PromoteOnDemand), "when a key becomes linearizable: on-demand, never, always")
+	cmd.Flags().StringVar(&resolver, "resolver", "none", "how readers merge siblings: none, last-write-wins, set-union or max")
+	cmd.Flags().StringVar(&promote, "promote", string(distrib.PromoteOnDemand), "when a key becomes linearizable: on-demand, never or always")
 	return cmd
 }
 
 func (a *app) namespaceListCommand() *cobra.Command {
-	return a.command("list", "print the namespaces", "Prints a line for each, with its settings.", 0,
+	return a.command("list", "list the namespaces", "Prints one line per namespace, with its settings.", 0,
 		func(ctx context.Context, _ []string) error {
-			return a.onlineCluster(ctx, func(c api.ClusterClient, node string) error {
+			return a.withClusterAPI(ctx, func(c api.ClusterClient, node string) error {
 				m, err := c.Ring(ctx, &api.RingRequest{})
 				if err != nil {
-					return called("namespace list", node, err)
+					return wrapCallError("namespace list", node, err)
 				}
 				p := a.printer(false)
-				p.Begin("namespaces")
+				p.BeginList("namespaces")
 				for _, n := range m.GetNamespaces() {
 					if err := p.Item(namespaceOf(n)); err != nil {
 						return err

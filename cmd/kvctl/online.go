@@ -20,7 +20,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 )
 
-// connection is what the commands that ask a cluster have in common.
+// connection holds the global flags that select a cluster and configure the client.
 type connection struct {
 	endpoints     []string
 	namespace     string
@@ -29,21 +29,21 @@ type connection struct {
 }
 
 func (c *connection) bind(f *pflag.FlagSet) {
-	f.StringSliceVar(&c.endpoints, "endpoint", nil, "nodes of the cluster to ask, host:port; one that answers names the others")
-	f.StringVar(&c.namespace, "namespace", "", "namespace of the keys of a cluster (default: none)")
-	f.StringVar(&c.ca, "ca", "", "certificate of the cluster's CA; without it nothing is encrypted")
-	f.StringVar(&c.cert, "cert", "", "certificate to show to nodes")
-	f.StringVar(&c.key, "key", "", "private key of --cert")
-	f.DurationVar(&c.timeout, "timeout", 5*time.Second, "how long an operation of a cluster may take")
+	f.StringSliceVar(&c.endpoints, "endpoint", nil, "comma-separated host:port addresses of cluster nodes; one reachable node is enough")
+	f.StringVar(&c.namespace, "namespace", "", "namespace for cluster keys (default: none)")
+	f.StringVar(&c.ca, "ca", "", "certificate file of the cluster's CA; without it, TLS is off")
+	f.StringVar(&c.cert, "cert", "", "client certificate file")
+	f.StringVar(&c.key, "key", "", "private key file for --cert")
+	f.DurationVar(&c.timeout, "timeout", 5*time.Second, "timeout for connecting to a cluster and for each operation on a key")
 }
 
-// credentials returns those of TLS, or nil for none.
+// credentials returns the TLS credentials, or nil if no TLS flag is set.
 func (c *connection) credentials() (credentials.TransportCredentials, error) {
 	if c.ca == "" && c.cert == "" && c.key == "" {
 		return nil, nil
 	}
 	if c.ca == "" || c.cert == "" || c.key == "" {
-		return nil, usagef("--ca, --cert and --key belong together: kvctl cert create-client makes the files")
+		return nil, usagef("--ca, --cert and --key must be given together; kvctl cert create-client creates a certificate and key")
 	}
 	security, err := certs.Load(certs.Files{CA: c.ca, Cert: c.cert, Key: c.key})
 	if err != nil {
@@ -52,13 +52,13 @@ func (c *connection) credentials() (credentials.TransportCredentials, error) {
 	return security.Client(), nil
 }
 
-// online connects to the cluster and hands the client to do.
-func (a *app) online(ctx context.Context, do func(c *client.Client) error) error {
+// withClient connects to the cluster, calls do and closes the client.
+func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) error {
 	if len(a.conn.endpoints) == 0 {
-		return usagef("--endpoint is missing: want host:port of a node, or several with commas")
+		return usagef("--endpoint is missing: want the host:port of a node, or a comma-separated list")
 	}
 	if a.conn.timeout <= 0 {
-		return usagef("--timeout %s: want more than 0", a.conn.timeout)
+		return usagef("--timeout %s: want a positive duration", a.conn.timeout)
 	}
 	for _, e := range a.conn.endpoints {
 		if host, port, err := net.SplitHostPort(e); err != nil || host == "" || port == "" {
@@ -74,39 +74,40 @@ func (a *app) online(ctx context.Context, do func(c *client.Client) error) error
 		return err
 	}
 	if err != nil {
-		return &statusError{code: exitUnavailable, err: err, try: "is the cluster running, and --endpoint the gRPC address of one of its nodes?"}
+		return &statusError{code: exitUnavailable, err: err, suggestion: "check that the cluster is running and that --endpoint is the gRPC address of a node"}
 	}
 	defer c.Close()
 	return do(c)
 }
 
-// typed is what to type for a key, in a command that is suggested.
-func (a *app) typed(arg string) string {
+// keyArgs returns the arguments that select the key arg in a suggested command, including
+// --namespace if it is set.
+func (a *app) keyArgs(arg string) string {
 	if a.conn.namespace == "" {
 		return arg
 	}
 	return "--namespace " + a.conn.namespace + " " + arg
 }
 
-// levelFlags say how many nodes must answer.
+// levelFlags are the flags that select the consistency level.
 type levelFlags struct {
 	consistency string
 	nodes       int
 	strict      bool
 }
 
-// bind adds the flags; of reads or of writes.
+// bind adds the flags to cmd. It adds --write if write is set, and --read otherwise.
 func (l *levelFlags) bind(cmd *cobra.Command, write bool) {
 	f := cmd.Flags()
-	f.StringVar(&l.consistency, "consistency", client.Quorum.String(), "how many of the key's N nodes must answer: one, quorum, all, linearizable")
+	f.StringVar(&l.consistency, "consistency", client.Quorum.String(), "consistency level: one, quorum, all or linearizable")
 	if write {
-		f.IntVarP(&l.nodes, "write", "w", 0, "how many nodes must have stored it, in place of --consistency")
+		f.IntVarP(&l.nodes, "write", "w", 0, "number of nodes that must acknowledge the write (W), instead of --consistency")
 		cmd.MarkFlagsMutuallyExclusive("write", "consistency")
 	} else {
-		f.IntVarP(&l.nodes, "read", "r", 0, "how many nodes must answer, in place of --consistency")
+		f.IntVarP(&l.nodes, "read", "r", 0, "number of nodes that must answer (R), instead of --consistency")
 		cmd.MarkFlagsMutuallyExclusive("read", "consistency")
 	}
-	f.BoolVar(&l.strict, "strict", false, "only the key's own nodes count; else the next ones stand in for those that do not answer")
+	f.BoolVar(&l.strict, "strict", false, "count only the key's replicas, not fallback nodes")
 	_ = cmd.RegisterFlagCompletionFunc("consistency", cobra.FixedCompletions([]string{"one", "quorum", "all", "linearizable"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
@@ -116,40 +117,42 @@ func (l *levelFlags) level() (client.Level, error) {
 		return client.Level{}, usagef("--%w", err)
 	}
 	if l.nodes < 0 {
-		return client.Level{}, usagef("%d nodes with -r or -w: want 1 to N", l.nodes)
+		return client.Level{}, usagef("-r or -w is %d: want a number from 1 to the replication factor", l.nodes)
 	}
 	return client.Level{Consistency: c, Nodes: l.nodes, Strict: l.strict}, nil
 }
 
-func opFlag(f *pflag.FlagSet, to *string, what string) { f.StringVar(to, "op", "", what) }
+func opFlag(f *pflag.FlagSet, to *string, usage string) { f.StringVar(to, "op", "", usage) }
 
-// parseOp reads the name of an operation: 32 hexadecimal digits. An empty one is zero.
+// parseOp parses an operation ID of 32 hexadecimal digits. It returns the zero ID if s is empty.
 func parseOp(s string) (op distrib.OpID, err error) {
 	if s == "" {
 		return op, nil
 	}
 	if b, err := hex.DecodeString(s); err != nil || len(b) != len(op) {
-		return op, usagef("--op %q: want %d hexadecimal digits, as a put prints with -o json", s, 2*len(op))
+		return op, usagef("--op %q: want an operation ID of %d hexadecimal digits", s, 2*len(op))
 	} else {
 		copy(op[:], b)
 	}
 	return op, nil
 }
 
-// judgeOnline returns the exit code of an error of a cluster, and what to try; code 0: it is none.
-func (a *app) judgeOnline(err error) (code int, try string) {
+// classifyClusterError is like classify for errors from a cluster. It returns exitOK for any other
+// error.
+func (a *app) classifyClusterError(err error) (code int, suggestion string) {
 	var e *client.Error
 	if errors.As(err, &e) {
-		try = e.Suggestion
+		suggestion = e.Suggestion
 		switch {
 		case e.Outcome == client.Unknown:
 			code = exitUnknown
-			if !strings.Contains(try, "kvctl") {
-				way := ""
+			// Prefer the node's suggestion if it is already a kvctl command.
+			if !strings.Contains(suggestion, "kvctl") {
+				consistency := ""
 				if e.Linearizable {
-					way = " --consistency linearizable"
+					consistency = " --consistency linearizable"
 				}
-				try = fmt.Sprintf("kvctl resolve %s --op %x%s tells whether it happened; with the same --op it can be written again", a.typed(fmt.Sprintf("%q", e.Key)), e.OpID[:], way)
+				suggestion = fmt.Sprintf("kvctl resolve %s --op %x%s to find out whether the write was applied, or retry it with the same --op", a.keyArgs(fmt.Sprintf("%q", e.Key)), e.OpID[:], consistency)
 			}
 		case errors.Is(e, client.ErrMismatch):
 			code = exitNotFound
@@ -158,7 +161,7 @@ func (a *app) judgeOnline(err error) (code int, try string) {
 		default:
 			code = exitUnavailable
 		}
-		return code, try
+		return code, suggestion
 	}
 	var s interface{ GRPCStatus() *status.Status }
 	if !errors.As(err, &s) {
@@ -171,12 +174,13 @@ func (a *app) judgeOnline(err error) (code int, try string) {
 	return exitUnavailable, "kvctl cluster status"
 }
 
-// called names the call that failed, without what is only of gRPC.
-func called(what, node string, err error) error {
+// wrapCallError adds the operation and the node to an RPC error, and strips the gRPC boilerplate
+// from its message.
+func wrapCallError(op, node string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return &callError{fmt.Sprintf("%s: node %s: %s", what, node, client.SimplifyRPCError(err)), err}
+	return &callError{fmt.Sprintf("%s: node %s: %s", op, node, client.SimplifyRPCError(err)), err}
 }
 
 type callError struct {

@@ -19,18 +19,18 @@ import (
 func (a *app) getCommand() *cobra.Command {
 	raw := false
 	cmd := a.command("get KEY", "print the value of a key",
-		`Prints the value as it is and a newline. A terminal gets binary values escaped.
-Exits with 1 where the key is not there.`, 1,
+		`Prints the value followed by a newline. Escapes a binary value if stdout is a terminal.
+Exits with 1 if the key is not found.`, 1,
 		func(_ context.Context, args []string) error {
-			key, err := a.key(args[0])
+			key, err := a.parseKey(args[0])
 			if err != nil {
 				return err
 			}
-			return a.reading(func(db *engine.DB) error {
+			return a.withReadOnlyDB(func(db *engine.DB) error {
 				v, err := db.Get(key)
 				if errors.Is(err, engine.ErrNotFound) {
 					return &statusError{code: exitNotFound, err: fmt.Errorf("get %q: not found in %s", key, a.db),
-						try: fmt.Sprintf("kvctl db explain --db %s %s", a.db, args[0])}
+						suggestion: fmt.Sprintf("kvctl db explain --db %s %s", a.db, args[0])}
 				}
 				if err != nil {
 					return err
@@ -40,7 +40,7 @@ Exits with 1 where the key is not there.`, 1,
 		})
 	a.dbFlag(cmd)
 	a.hexFlag(cmd.Flags())
-	cmd.Flags().BoolVar(&raw, "raw", false, "print exactly the bytes of the value, without a newline")
+	cmd.Flags().BoolVar(&raw, "raw", false, "print only the bytes of the value, without a newline")
 	return cmd
 }
 
@@ -62,14 +62,14 @@ func (a *app) printValue(key, value []byte, raw bool) error {
 	return err
 }
 
-// printable reports whether b does a terminal no harm.
+// printable reports whether b is safe to print to a terminal without escaping.
 func printable(b []byte) bool {
 	return utf8.Valid(b) && !bytes.ContainsFunc(b, func(r rune) bool {
 		return unicode.IsControl(r) && r != '\n' && r != '\t' && r != '\r'
 	})
 }
 
-// scanFlags are what bounds a scan.
+// scanFlags are the flags of kvctl db scan.
 type scanFlags struct {
 	from, to, prefix         string
 	limit                    int64
@@ -78,27 +78,27 @@ type scanFlags struct {
 
 func (a *app) scanCommand() *cobra.Command {
 	var s scanFlags
-	cmd := a.command("scan", "print keys and values in order",
-		`Prints a line for each key: escaped key, tab, escaped value. With --hex a line is
-hexkey hexvalue. -o jsonl prints what kvctl db load reads. A backslash is printed
-doubled, newline, tab and carriage return as \n, \t, \r, other bytes that are not
-printable UTF-8 as \xNN.`, 0,
+	cmd := a.command("scan", "list keys and values in key order",
+		`Prints one line per key: the escaped key, a tab and the escaped value. Escaping doubles
+backslashes, writes newline, tab and carriage return as \n, \t and \r, and writes other
+bytes that are not printable UTF-8 as \xNN. With --hex, prints the key and the value in
+hex, separated by a space. kvctl db load can read the output of -o jsonl.`, 0,
 		func(ctx context.Context, _ []string) error {
 			opts, err := a.iterOptions(s)
 			if err != nil {
 				return err
 			}
-			return a.reading(func(db *engine.DB) error { return a.scan(ctx, db, s, opts) })
+			return a.withReadOnlyDB(func(db *engine.DB) error { return a.scan(ctx, db, s, opts) })
 		})
 	a.dbFlag(cmd)
 	a.hexFlag(cmd.Flags())
 	f := cmd.Flags()
-	f.StringVar(&s.from, "from", "", "first key (default: the first there is)")
-	f.StringVar(&s.to, "to", "", "key to stop before (default: none)")
-	f.StringVar(&s.prefix, "prefix", "", "only keys that begin with this")
-	f.Int64Var(&s.limit, "limit", 0, "print at most this many (0: all)")
-	f.BoolVar(&s.reverse, "reverse", false, "from the last key to the first")
-	f.BoolVar(&s.keysOnly, "keys-only", false, "print no values, and do not read large ones")
+	f.StringVar(&s.from, "from", "", "start at this key (inclusive)")
+	f.StringVar(&s.to, "to", "", "stop at this key (exclusive)")
+	f.StringVar(&s.prefix, "prefix", "", "print only keys with this prefix")
+	f.Int64Var(&s.limit, "limit", 0, "print at most this many keys (0: no limit)")
+	f.BoolVar(&s.reverse, "reverse", false, "scan in descending key order")
+	f.BoolVar(&s.keysOnly, "keys-only", false, "print only the keys, without reading blob files")
 	f.BoolVar(&s.count, "count", false, "print only the number of keys")
 	cmd.MarkFlagsMutuallyExclusive("prefix", "from")
 	cmd.MarkFlagsMutuallyExclusive("prefix", "to")
@@ -107,11 +107,11 @@ printable UTF-8 as \xNN.`, 0,
 
 func (a *app) iterOptions(s scanFlags) (*engine.IterOptions, error) {
 	if s.limit < 0 {
-		return nil, usagef("--limit %d: want 0 (all) or more", s.limit)
+		return nil, usagef("--limit %d: want a positive number, or 0 for no limit", s.limit)
 	}
 	opts := &engine.IterOptions{}
 	if s.prefix != "" {
-		p, err := a.bytes("--prefix", s.prefix)
+		p, err := a.parseBytes("--prefix", s.prefix)
 		if err != nil {
 			return nil, err
 		}
@@ -124,7 +124,7 @@ func (a *app) iterOptions(s scanFlags) (*engine.IterOptions, error) {
 		if bound.text == "" {
 			continue
 		}
-		b, err := a.bytes(bound.name, bound.text)
+		b, err := a.parseBytes(bound.name, bound.text)
 		if err != nil {
 			return nil, err
 		}
@@ -134,13 +134,13 @@ func (a *app) iterOptions(s scanFlags) (*engine.IterOptions, error) {
 	return opts, nil
 }
 
-// counted is the result of scan --count.
-type counted struct {
+// countResult is the result of a scan with --count.
+type countResult struct {
 	Count int64 `json:"count"`
 }
 
-// WriteText writes the number.
-func (c counted) WriteText(w io.Writer, _ inspect.Style) { fmt.Fprintln(w, c.Count) }
+// WriteText implements inspect.Report.
+func (c countResult) WriteText(w io.Writer, _ inspect.Style) { fmt.Fprintln(w, c.Count) }
 
 func (a *app) scan(ctx context.Context, db *engine.DB, s scanFlags, opts *engine.IterOptions) error {
 	it := db.NewIterator(opts)
@@ -151,7 +151,7 @@ func (a *app) scan(ctx context.Context, db *engine.DB, s scanFlags, opts *engine
 	}
 	p := a.printer(true)
 	if !s.count {
-		p.Begin("pairs")
+		p.BeginList("pairs")
 	}
 	n := int64(0)
 	var err error
@@ -167,16 +167,16 @@ func (a *app) scan(ctx context.Context, db *engine.DB, s scanFlags, opts *engine
 		err = it.Err()
 	}
 	if s.count && err == nil {
-		return p.Report(counted{n})
+		return p.Report(countResult{n})
 	}
 	return p.Close(err)
 }
 
 func (a *app) infoCommand() *cobra.Command {
-	cmd := a.command("info", "print what the database is and holds",
-		"Prints the database's id, sequence numbers, space, memory and files, and what\nRocksDB's OPTIONS file says where there is one.", 0,
+	cmd := a.command("info", "print a summary of the database",
+		"Prints the database ID, sequence numbers, disk and memory usage, and file counts. If RocksDB\nhas left an OPTIONS file, also prints its main settings.", 0,
 		func(context.Context, []string) error {
-			return a.reading(func(db *engine.DB) error {
+			return a.withReadOnlyDB(func(db *engine.DB) error {
 				info, err := inspect.InfoOf(db, a.db)
 				if err != nil {
 					return err
@@ -190,10 +190,10 @@ func (a *app) infoCommand() *cobra.Command {
 
 func (a *app) lsmCommand() *cobra.Command {
 	tables := false
-	cmd := a.command("lsm", "print the levels of the tree",
-		"Prints tables, size, sorted runs and score of each level; above 1 a level wants\ncompaction. Then what was written over the life of the directory, and why.", 0,
+	cmd := a.command("lsm", "print the levels of the LSM tree",
+		"Prints the tables, size, sorted runs and score of each level. A level with a score above 1\nneeds compaction. Also prints the cumulative bytes written, by cause.", 0,
 		func(context.Context, []string) error {
-			return a.reading(func(db *engine.DB) error {
+			return a.withReadOnlyDB(func(db *engine.DB) error {
 				tree, err := inspect.TreeOf(db, a.db, tables)
 				if err != nil {
 					return err
@@ -208,11 +208,11 @@ func (a *app) lsmCommand() *cobra.Command {
 }
 
 func (a *app) checkCommand() *cobra.Command {
-	cmd := a.command("check", "read every byte and verify it",
-		"Verifies checksums, order, counts and filters of every table and blob file, the\nmanifest's rules, and that the logs can be replayed. Changes nothing.", 0,
+	cmd := a.command("check", "check the database for corruption",
+		"Reads every table and blob file, and verifies checksums, key order, entry counts and filters.\nAlso checks the manifest and replays the WAL in memory. Does not modify any file.", 0,
 		func(ctx context.Context, _ []string) error {
 			bar := cli.NewProgress(a.stderr, "check", "files", 0)
-			report, err := inspect.CheckDir(ctx, a.db, a.options(), func(_ string, done, total int) {
+			report, err := inspect.CheckDir(ctx, a.db, a.engineOptions(), func(_ string, done, total int) {
 				bar.Add(1)
 				bar.At(int64(done), int64(total))
 			})
@@ -224,8 +224,8 @@ func (a *app) checkCommand() *cobra.Command {
 				return err
 			}
 			if err := report.Err(); err != nil {
-				code, _ := a.judge(err)
-				return &statusError{code: code, err: err, try: "restore the files named from a checkpoint or a backup"}
+				code, _ := a.classify(err)
+				return &statusError{code: code, err: err, suggestion: "restore the damaged files from a checkpoint or a backup"}
 			}
 			return nil
 		})
@@ -234,14 +234,14 @@ func (a *app) checkCommand() *cobra.Command {
 }
 
 func (a *app) explainCommand() *cobra.Command {
-	cmd := a.command("explain KEY", "say where a key lies and which place answers for it",
-		"Prints every place that may hold the key, newest first; > marks the one that\ndecides. Exits with 0 where the key is not there, too.", 1,
+	cmd := a.command("explain KEY", "show how a read of a key is resolved",
+		"Lists every memtable and table that may contain the key, newest first. The one that determines\nthe result is marked with >. Exits with 0 even if the key is not found.", 1,
 		func(_ context.Context, args []string) error {
-			key, err := a.key(args[0])
+			key, err := a.parseKey(args[0])
 			if err != nil {
 				return err
 			}
-			return a.reading(func(db *engine.DB) error {
+			return a.withReadOnlyDB(func(db *engine.DB) error {
 				x, err := inspect.ExplainKey(db, key)
 				if err != nil {
 					return err

@@ -10,7 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// Key is a user key in a report: Plain where it is UTF-8, else Base64.
+// Key is a user key in a report. It sets Plain if the key is valid UTF-8, and Base64 otherwise.
 type Key struct {
 	Plain  *string `json:"key,omitempty"`
 	Base64 []byte  `json:"key64,omitempty"`
@@ -18,14 +18,15 @@ type Key struct {
 
 // NewKey copies b into a Key.
 func NewKey(b []byte) Key {
-	plain, raw := split(b)
+	plain, raw := plainOrRaw(b)
 	return Key{plain, raw}
 }
 
 // Bytes returns the key's bytes.
-func (k Key) Bytes() []byte { return join(k.Plain, k.Base64) }
+func (k Key) Bytes() []byte { return bytesOf(k.Plain, k.Base64) }
 
-// Value is a value in a report: Plain where it is UTF-8, else Base64.
+// Value is a value in a report. It sets Plain if the value is valid UTF-8, and Base64 otherwise.
+// The zero Value represents the absence of a value.
 type Value struct {
 	Plain  *string `json:"value,omitempty"`
 	Base64 []byte  `json:"value64,omitempty"`
@@ -33,17 +34,17 @@ type Value struct {
 
 // NewValue copies b into a Value.
 func NewValue(b []byte) Value {
-	plain, raw := split(b)
+	plain, raw := plainOrRaw(b)
 	return Value{plain, raw}
 }
 
-// Bytes returns the value's bytes; nil for the zero Value, which stands for no value.
-func (v Value) Bytes() []byte { return join(v.Plain, v.Base64) }
+// Bytes returns the value's bytes, or nil for the zero Value.
+func (v Value) Bytes() []byte { return bytesOf(v.Plain, v.Base64) }
 
-// None reports whether v is the zero Value: an empty value is not.
-func (v Value) None() bool { return v.Plain == nil && v.Base64 == nil }
+// IsAbsent reports whether v is the zero Value. An empty value is not absent.
+func (v Value) IsAbsent() bool { return v.Plain == nil && v.Base64 == nil }
 
-func split(b []byte) (plain *string, raw []byte) {
+func plainOrRaw(b []byte) (plain *string, raw []byte) {
 	s := string(b)
 	if utf8.ValidString(s) {
 		return &s, nil
@@ -51,19 +52,20 @@ func split(b []byte) (plain *string, raw []byte) {
 	return nil, []byte(s)
 }
 
-func join(plain *string, raw []byte) []byte {
+func bytesOf(plain *string, raw []byte) []byte {
 	if plain != nil {
 		return []byte(*plain)
 	}
 	return raw
 }
 
-// Bound is an internal key: an edge of a table.
+// Bound is the smallest or largest internal key of a table.
 type Bound struct {
 	Key
 	Seq  uint64 `json:"seq"`
 	Kind string `json:"kind"`
-	// Exclusive is true for the end of a range tombstone: the table holds nothing at the key.
+	// Exclusive is true if the bound is the end key of a range tombstone, which the table does not
+	// cover.
 	Exclusive bool `json:"exclusive,omitempty"`
 }
 
@@ -78,9 +80,9 @@ func (b Bound) text(s Style) string {
 	return fmt.Sprintf("%s#%d,%s", s.Bytes(b.Bytes()), b.Seq, b.Kind)
 }
 
-// Escape returns b as one line of printable text. Printable UTF-8 stands for itself; a
-// backslash is doubled; newline, tab and carriage return are \n, \t, \r; every other byte is
-// \xNN. Different bytes give different texts.
+// Escape returns b as one line of printable text. It keeps printable UTF-8, doubles backslashes,
+// and writes newline, tab and carriage return as \n, \t and \r. It writes every other byte as \xNN.
+// The encoding is reversible.
 func Escape(b []byte) string {
 	var out strings.Builder
 	for len(b) > 0 {
@@ -106,7 +108,7 @@ func Escape(b []byte) string {
 	return out.String()
 }
 
-// Bytes formats a key as the style says.
+// Bytes formats b as hex if s.Hex is set, and with Escape otherwise.
 func (s Style) Bytes(b []byte) string {
 	if s.Hex {
 		return hex.EncodeToString(b)
@@ -114,18 +116,18 @@ func (s Style) Bytes(b []byte) string {
 	return Escape(b)
 }
 
-// shortValue is how many bytes of a value are shown unless Style.Full is set.
-const shortValue = 64
+// maxShownValueBytes is the length at which values are truncated unless Style.Full is set.
+const maxShownValueBytes = 64
 
-// value formats a value, cut unless the style wants all of it.
+// value formats a value like Bytes, but truncates it unless s.Full is set.
 func (s Style) value(b []byte) string {
-	if s.Full || len(b) <= shortValue {
+	if s.Full || len(b) <= maxShownValueBytes {
 		return s.Bytes(b)
 	}
-	cut := shortValue
-	for i := range utf8.UTFMax { // keep a character whole
-		if utf8.RuneStart(b[shortValue-i]) {
-			cut = shortValue - i
+	cut := maxShownValueBytes
+	for i := range utf8.UTFMax { // do not split a UTF-8 sequence
+		if utf8.RuneStart(b[maxShownValueBytes-i]) {
+			cut = maxShownValueBytes - i
 			break
 		}
 	}

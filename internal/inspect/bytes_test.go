@@ -28,7 +28,7 @@ func TestEscape(t *testing.T) {
 	}
 }
 
-// unescape reads what Escape wrote: nothing is lost.
+// unescape is the inverse of Escape.
 func unescape(t require.TestingT, s string) []byte {
 	var out []byte
 	for len(s) > 0 {
@@ -58,7 +58,7 @@ func unescape(t require.TestingT, s string) []byte {
 	return out
 }
 
-func TestEscapeLosesNothing(t *testing.T) {
+func TestEscapeRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := drawBytes(t)
 		text := Escape(b)
@@ -68,7 +68,7 @@ func TestEscapeLosesNothing(t *testing.T) {
 	})
 }
 
-// drawBytes draws text, bytes, or both.
+// drawBytes draws either valid UTF-8, or valid UTF-8 followed by arbitrary bytes.
 func drawBytes(t *rapid.T) []byte {
 	if rapid.Bool().Draw(t, "text") {
 		return []byte(rapid.String().Draw(t, "string"))
@@ -76,11 +76,11 @@ func drawBytes(t *rapid.T) []byte {
 	return append([]byte(rapid.String().Draw(t, "head")), rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(t, "tail")...)
 }
 
-func TestPairThroughJSON(t *testing.T) {
+func TestPairJSONRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key, value := drawBytes(t), drawBytes(t)
 		var out bytes.Buffer
-		p := NewPrinter(&out, Lines, Style{})
+		p := NewPrinter(&out, JSONLines, Style{})
 		require.NoError(t, p.Report(NewPair(key, value)))
 		var back Pair
 		require.NoError(t, json.Unmarshal(out.Bytes(), &back))
@@ -100,12 +100,12 @@ func TestNoValueIsNotEmptyValue(t *testing.T) {
 	require.JSONEq(t, `{"key":"k","value":""}`, string(empty))
 }
 
-func TestLongValuesAreCut(t *testing.T) {
+func TestLongValuesAreTruncated(t *testing.T) {
 	long := bytes.Repeat([]byte("é"), 100)
 	require.Equal(t, strings.Repeat("é", 32)+"… (200 bytes)", Style{}.value(long))
 	require.Equal(t, strings.Repeat("é", 100), Style{Full: true}.value(long))
 	odd := append([]byte("x"), long...)
-	require.Equal(t, "x"+strings.Repeat("é", 31)+"… (201 bytes)", Style{}.value(odd), "a character is kept whole")
+	require.Equal(t, "x"+strings.Repeat("é", 31)+"… (201 bytes)", Style{}.value(odd), "truncation must not split a UTF-8 sequence")
 	binary := bytes.Repeat([]byte{0x80}, 70)
 	require.Equal(t, strings.Repeat(`\x80`, 64)+"… (70 bytes)", Style{}.value(binary))
 	require.Equal(t, strings.Repeat("80", 64)+"… (70 bytes)", Style{Hex: true}.value(binary))

@@ -8,22 +8,22 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// Check is what reading every byte of a database has shown.
+// Check is the result of checking a database for corruption.
 type Check struct {
 	OK       bool     `json:"ok"`
 	Tables   int      `json:"tables"`
 	Blobs    int      `json:"blob_files"`
-	Entries  uint64   `json:"entries"` // in tables
-	Bytes    int64    `json:"bytes"`   // read
+	Entries  uint64   `json:"entries"` // entries in tables
+	Bytes    int64    `json:"bytes"`   // bytes read
 	Replayed int      `json:"replayed_entries"`
 	Problems []string `json:"problems"`
 
 	problems []error
 }
 
-// CheckDir checks the database in dir and changes nothing. progress, where not nil, hears of
-// each file that is done. The error says why the check could not be made; what it found wrong
-// is in the report and from Err.
+// CheckDir checks the database in dir without modifying it. If progress is not nil, CheckDir calls
+// it after each file. An error means that the check could not be completed. Problems that the check
+// finds are listed in the report and returned by Check.Err.
 func CheckDir(ctx context.Context, dir string, opts *engine.Options, progress func(file string, done, total int)) (*Check, error) {
 	r, err := engine.CheckWith(ctx, dir, opts, progress)
 	if err != nil {
@@ -39,8 +39,8 @@ func CheckDir(ctx context.Context, dir string, opts *engine.Options, progress fu
 	return out, nil
 }
 
-// Err returns nil where all is well, else an error that is engine.ErrCorruption, or what kept a
-// file from being read.
+// Err returns nil if the check found no problems. Otherwise the error wraps every problem. A
+// problem is either an engine.ErrCorruption or the error that prevented reading a file.
 func (c *Check) Err() error {
 	switch len(c.problems) {
 	case 0:
@@ -48,26 +48,26 @@ func (c *Check) Err() error {
 	case 1:
 		return c.problems[0]
 	}
-	return &problems{c.problems}
+	return &multiError{c.problems}
 }
 
-// problems is more than one problem.
-type problems struct{ all []error }
+// multiError wraps several errors. Its message includes only the first.
+type multiError struct{ all []error }
 
-func (p *problems) Error() string {
-	return fmt.Sprintf("%d problems, the first: %v", len(p.all), p.all[0])
+func (p *multiError) Error() string {
+	return fmt.Sprintf("found %d problems, the first is: %v", len(p.all), p.all[0])
 }
 
-func (p *problems) Unwrap() []error { return p.all }
+func (p *multiError) Unwrap() []error { return p.all }
 
-// WriteText writes the verdict and each problem.
+// WriteText writes a summary line and then one line per problem.
 func (c *Check) WriteText(w io.Writer, s Style) {
 	verdict := "ok"
 	if !c.OK {
 		verdict = s.problem("DAMAGED")
 	}
-	fmt.Fprintf(w, "%s: %d tables, %d blob files, %s read, %d entries, %d entries only in logs\n",
-		verdict, c.Tables, c.Blobs, size(c.Bytes), c.Entries, c.Replayed)
+	fmt.Fprintf(w, "%s: %d tables, %d blob files, %s read, %d entries in tables, %d entries in the WAL\n",
+		verdict, c.Tables, c.Blobs, formatSize(c.Bytes), c.Entries, c.Replayed)
 	for _, p := range c.Problems {
 		fmt.Fprintf(w, "  %s\n", s.problem(p))
 	}

@@ -1,20 +1,21 @@
-// Package inspect looks into databases and their files and says what is there, for people and
-// for programs: what kvctl shows.
+// Package inspect describes databases and their files: tables, write-ahead logs and manifests. It
+// produces the reports that kvctl prints.
 //
 //	t, err := inspect.OpenTable("data/000012.sst")
+//	if err != nil { ... }
 //	defer t.Close()
 //	report, err := t.Describe(false)
-//	p := inspect.NewPrinter(os.Stdout, inspect.Text, inspect.Style{})
-//	err = p.Report(report)
-//	err = p.Flush()
+//	if err != nil { ... }
+//	err = inspect.NewPrinter(os.Stdout, inspect.Text, inspect.Style{}).Report(report)
 //
-// Whatever it finds is a plain value: a Report, which a Printer prints as text, as JSON or as
-// JSON lines. The names in the JSON are a contract: fields are added, never renamed. Keys and
-// values stand in "key" and "value" where they are UTF-8, else in base64 in "key64" and
-// "value64". Sizes are bytes, sequence numbers and counts plain numbers, times RFC 3339 in UTC.
+// Each result is a plain value that implements Report. A Printer writes reports as text, JSON or
+// JSON Lines. Scripts depend on the JSON field names, so add fields instead of renaming them. Keys
+// and values appear in "key" and "value" if they are valid UTF-8, and otherwise as base64 in
+// "key64" and "value64". Sizes are in bytes, and times are RFC 3339 in UTC.
 //
-// Nothing here writes to a file or makes one, except through a *engine.DB that the caller
-// opened for writing. Errors are the engine's: errors.Is(err, engine.ErrCorruption) and
-// engine.ErrUnsupported tell what a caller branches on. A Printer, a TableFile and the dump
-// functions belong to one goroutine each; a Report that was returned does not change.
+// The package never creates or modifies a file. Use errors.Is with engine.ErrCorruption and
+// engine.ErrUnsupported to classify its errors.
+//
+// A Printer or TableFile is not safe for concurrent use. The package does not modify a report after
+// returning it.
 package inspect

@@ -11,13 +11,14 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// Pair is a live key and its value: what a scan prints. As a JSON line it can be loaded again.
+// Pair is a key and its value, as printed by a scan. Its JSON form is the input format of kvctl db
+// load.
 type Pair struct {
 	Key
 	Value
 }
 
-// NewPair copies key and value. A nil value gives a pair without one.
+// NewPair copies key and value into a Pair. If value is nil, the pair has no value.
 func NewPair(key, value []byte) *Pair {
 	p := &Pair{Key: NewKey(key)}
 	if value != nil {
@@ -26,37 +27,37 @@ func NewPair(key, value []byte) *Pair {
 	return p
 }
 
-// WriteText writes the pair as one line: escaped key, tab, escaped value; with Style.Hex both in
-// hex and a space between; a pair without a value is its key alone. Values are never cut.
+// WriteText writes the escaped key, a tab and the escaped value on one line. With Style.Hex it
+// writes both in hex, separated by a space. It omits an absent value and never truncates one.
 func (p *Pair) WriteText(w io.Writer, s Style) {
 	between := "\t"
 	if s.Hex {
 		between = " "
 	}
 	line := s.Bytes(p.Key.Bytes())
-	if !p.Value.None() {
+	if !p.Value.IsAbsent() {
 		line += between + s.Bytes(p.Value.Bytes())
 	}
 	io.WriteString(w, line+"\n")
 }
 
-// Entry is one stored version of a key, as a table or a log holds it.
+// Entry is one version of a key, as stored in a table or a WAL record.
 type Entry struct {
 	Key
 	Seq  uint64 `json:"seq"`
-	Kind string `json:"kind"` // SET, DEL, ENTITY (a value that expires), BLOBINDEX, RANGEDEL, ...
+	Kind string `json:"kind"` // SET, DEL, ENTITY (a value with a TTL), BLOBINDEX, RANGEDEL, ...
 	Value
-	// Expires is when the value becomes absent.
+	// Expires is the expiry time of a value with a TTL.
 	Expires *time.Time `json:"expires,omitempty"`
-	// Blob says where the value lies, for a BLOBINDEX.
+	// Blob is the location of the value of a BLOBINDEX entry.
 	Blob *BlobRef `json:"blob,omitempty"`
-	// To is the exclusive end of a RANGEDEL, which begins at Key.
+	// To is the exclusive end key of a RANGEDEL entry. Key is its start.
 	To *Key `json:"to,omitempty"`
-	// Problem says why the value could not be understood; Value then holds it as stored.
+	// Problem is set if the value could not be decoded. Value then holds the stored bytes.
 	Problem string `json:"problem,omitempty"`
 }
 
-// BlobRef is the place of a value in a blob file.
+// BlobRef is the location of a value in a blob file.
 type BlobRef struct {
 	File        uint64 `json:"file"`
 	Offset      uint64 `json:"offset"`
@@ -64,7 +65,7 @@ type BlobRef struct {
 	Compression string `json:"compression"`
 }
 
-// newEntry copies an entry and takes its value apart.
+// newEntry copies an entry and decodes its value according to its kind.
 func newEntry(k ikey.Key, value []byte) *Entry {
 	e := &Entry{Key: NewKey(k.User), Seq: k.Seq(), Kind: k.Kind().String()}
 	switch k.Kind() {
@@ -73,7 +74,7 @@ func newEntry(k ikey.Key, value []byte) *Entry {
 		to := NewKey(value)
 		e.To = &to
 	case ikey.KindEntity:
-		e.entity(value)
+		e.decodeEntity(value)
 	case ikey.KindBlobIndex:
 		idx, err := blob.DecodeIndex(value)
 		if err != nil {
@@ -87,7 +88,7 @@ func newEntry(k ikey.Key, value []byte) *Entry {
 	return e
 }
 
-func (e *Entry) entity(value []byte) {
+func (e *Entry) decodeEntity(value []byte) {
 	x, err := entity.Decode(value)
 	if err != nil {
 		e.Value, e.Problem = NewValue(value), err.Error()
@@ -114,7 +115,7 @@ func (e *Entry) text(s Style) string {
 	if e.Blob != nil {
 		fmt.Fprintf(&b, " => %06d.blob at %d, %d bytes, %s", e.Blob.File, e.Blob.Offset, e.Blob.Size, e.Blob.Compression)
 	}
-	if !e.Value.None() {
+	if !e.Value.IsAbsent() {
 		fmt.Fprintf(&b, " => %s", s.value(e.Value.Bytes()))
 	}
 	if e.Expires != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// fileError gives an error of a file the engine's sentinel that callers branch on.
+// fileError adds an engine sentinel, kind, to the chain of err without changing its message.
 type fileError struct {
 	err, kind error
 }
@@ -19,8 +19,8 @@ type fileError struct {
 func (e *fileError) Error() string   { return e.err.Error() }
 func (e *fileError) Unwrap() []error { return []error{e.err, e.kind} }
 
-// classify returns err with engine.ErrCorruption or engine.ErrUnsupported in its chain where
-// bad bytes or a missing feature caused it.
+// classify adds engine.ErrCorruption or engine.ErrUnsupported to the chain of an error from a file
+// format package, if one of them applies.
 func classify(err error) error {
 	if err == nil || errors.Is(err, engine.ErrCorruption) || errors.Is(err, engine.ErrUnsupported) {
 		return err

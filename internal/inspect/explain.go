@@ -7,26 +7,26 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// Explanation says where a key lies and which place answers for it.
+// Explanation describes how the engine resolves a read of one key.
 type Explanation struct {
 	Key
-	Seq    uint64 `json:"seq"` // the sequence number read at
+	Seq    uint64 `json:"seq"` // sequence number of the read
 	Found  bool   `json:"found"`
-	Bytes  int    `json:"bytes"` // of the value
+	Bytes  int    `json:"bytes"` // size of the value
 	Answer string `json:"answer"`
 	Steps  []Step `json:"steps"` // newest first
 }
 
-// Step is one place that may hold the key.
+// Step describes one memtable or table that may contain the key.
 type Step struct {
 	Source            string `json:"source"`
-	Filter            string `json:"filter,omitempty"`  // "no": it rules the key out; "maybe"
-	Entry             string `json:"entry,omitempty"`   // the newest version there
-	RangeTombstoneSeq uint64 `json:"covered,omitempty"` // sequence number of the newest range tombstone over the key
-	Decisive          bool   `json:"decides"`           // the answer comes from here
+	Filter            string `json:"filter,omitempty"`              // Bloom filter result, "no" or "maybe"
+	Entry             string `json:"entry,omitempty"`               // newest visible entry for the key
+	RangeTombstoneSeq uint64 `json:"range_tombstone_seq,omitempty"` // newest range tombstone that covers the key
+	Decisive          bool   `json:"decisive"`                      // this step determines the result
 }
 
-// ExplainKey asks db how it answers a read of key.
+// ExplainKey returns the result of db.Explain as a report.
 func ExplainKey(db *engine.DB, key []byte) (*Explanation, error) {
 	x, err := db.Explain(key)
 	if err != nil {
@@ -39,11 +39,11 @@ func ExplainKey(db *engine.DB, key []byte) (*Explanation, error) {
 	return out, nil
 }
 
-// WriteText writes a line for each place; > marks the one that decides.
+// WriteText writes one line per step and marks the decisive step with ">".
 func (x *Explanation) WriteText(w io.Writer, s Style) {
 	fmt.Fprintf(w, "%s: %s, read at sequence number %d\n", s.heading(s.Bytes(x.Key.Bytes())), x.Answer, x.Seq)
 	g := s.newGrid(0, 1, 2, 3)
-	g.Row("", "place", "filter", "newest entry")
+	g.Row("", "source", "filter", "newest entry")
 	for _, step := range x.Steps {
 		mark, entry := "", step.Entry
 		if step.Decisive {
@@ -55,7 +55,7 @@ func (x *Explanation) WriteText(w io.Writer, s Style) {
 		case entry == "":
 			entry = "-"
 		case step.RangeTombstoneSeq != 0:
-			entry += fmt.Sprintf(", under range tombstone #%d", step.RangeTombstoneSeq)
+			entry += fmt.Sprintf(", covered by range tombstone #%d", step.RangeTombstoneSeq)
 		}
 		filter := step.Filter
 		if filter == "" {

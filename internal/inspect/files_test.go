@@ -24,13 +24,13 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	tinyUpper = tiny + "/000008.sst"
-	tinyLower = tiny + "/000006.sst"
-	tinyLog   = tiny + "/000007.log"
-	tinyTree  = tiny + "/MANIFEST-000001"
+	tinyL0Table  = tiny + "/000008.sst"
+	tinyLog      = tiny + "/000007.log"
+	tinyManifest = tiny + "/MANIFEST-000001"
 )
 
-// damaged writes a copy of a file, changed, under the same name, and returns its path.
+// damaged writes a copy of a file, modified by change, to a temporary directory. It returns the
+// path of the copy, which has the same base name.
 func damaged(t *testing.T, path string, change func([]byte) []byte) string {
 	t.Helper()
 	b, err := os.ReadFile(path)
@@ -48,7 +48,7 @@ func flip(at int) func([]byte) []byte {
 }
 
 func TestTableEntries(t *testing.T) {
-	tab, err := inspect.OpenTable(tinyUpper)
+	tab, err := inspect.OpenTable(tinyL0Table)
 	require.NoError(t, err)
 	defer tab.Close()
 	show := func(r inspect.Range) string {
@@ -80,15 +80,15 @@ stale#12,ENTITY => has expired (expires 2026-01-02T04:04:05.000Z)
 	require.True(t, d.Filter.Used)
 }
 
-// TestEveryFlippedByteOfATable flips a bit in each byte in turn: whatever is not noticed must
-// not have changed what the table says.
-func TestEveryFlippedByteOfATable(t *testing.T) {
-	b, err := os.ReadFile(tinyUpper)
+// TestVerifyDetectsBitFlips flips one bit in each byte of a table in turn. Either VerifyTable must
+// fail or the entries must be unchanged.
+func TestVerifyDetectsBitFlips(t *testing.T) {
+	b, err := os.ReadFile(tinyL0Table)
 	require.NoError(t, err)
-	want := entriesOf(t, tinyUpper)
-	noticed := 0
+	want := entriesOf(t, tinyL0Table)
+	detected := 0
 	for at := range b {
-		path := damaged(t, tinyUpper, flip(at))
+		path := damaged(t, tinyL0Table, flip(at))
 		check, err := inspect.VerifyTable(t.Context(), path)
 		require.NotNil(t, check)
 		require.Equal(t, err == nil, check.OK)
@@ -96,12 +96,12 @@ func TestEveryFlippedByteOfATable(t *testing.T) {
 			require.Equal(t, want, entriesOf(t, path), "byte %#x", at)
 			continue
 		}
-		noticed++
+		detected++
 		require.True(t, errors.Is(err, engine.ErrCorruption) || errors.Is(err, engine.ErrUnsupported), "byte %#x: %v", at, err)
 		require.Equal(t, err.Error(), check.Problem)
 	}
-	// The padding of the footer's handles has no checksum.
-	require.Greater(t, noticed, len(b)-40)
+	// No checksum covers the padding after the block handles in the footer.
+	require.Greater(t, detected, len(b)-40)
 }
 
 func entriesOf(t *testing.T, path string) string {
@@ -122,9 +122,9 @@ func TestNotATable(t *testing.T) {
 	require.ErrorIs(t, err, engine.ErrCorruption)
 	_, err = inspect.OpenTable(filepath.Join(t.TempDir(), "000001.sst"))
 	require.ErrorIs(t, err, os.ErrNotExist)
-	_, err = inspect.OpenTable(damaged(t, tinyUpper, func([]byte) []byte { return nil }))
+	_, err = inspect.OpenTable(damaged(t, tinyL0Table, func([]byte) []byte { return nil }))
 	require.ErrorIs(t, err, engine.ErrCorruption)
-	newer := damaged(t, tinyUpper, func(b []byte) []byte {
+	newer := damaged(t, tinyL0Table, func(b []byte) []byte {
 		b[len(b)-12] = 7 // format_version
 		return b
 	})
@@ -152,7 +152,7 @@ func TestLogRecords(t *testing.T) {
 	for _, r := range recs {
 		types += r.Type + ";"
 	}
-	require.Equal(t, "log header;filler;batch;filler;batch;", types)
+	require.Equal(t, "log header;padding;batch;padding;batch;", types)
 	require.Equal(t, inspect.EndClean, sum.State)
 	require.EqualValues(t, 7, sum.Number)
 	require.EqualValues(t, 13, sum.FirstSeq)
@@ -162,7 +162,7 @@ func TestLogRecords(t *testing.T) {
 	require.Len(t, ops, 3)
 	require.Equal(t, "DEL", ops[1].Kind)
 	require.EqualValues(t, 14, ops[1].Seq)
-	require.False(t, ops[2].Value.None(), "an empty value is a value")
+	require.False(t, ops[2].Value.IsAbsent(), "an empty value must not be reported as absent")
 
 	renamed := filepath.Join(t.TempDir(), "copy.bin")
 	b, err := os.ReadFile(tinyLog)
@@ -170,7 +170,7 @@ func TestLogRecords(t *testing.T) {
 	require.NoError(t, os.WriteFile(renamed, b, 0o644))
 	again, _, err := dumpLog(t, renamed)
 	require.NoError(t, err)
-	require.EqualValues(t, 7, again.Number, "a file of another name says its number itself")
+	require.EqualValues(t, 7, again.Number, "the log number of a renamed file must come from its first record")
 	require.Equal(t, sum.Ops, again.Ops)
 }
 
@@ -192,7 +192,7 @@ func TestTornLog(t *testing.T) {
 	require.Equal(t, inspect.EndClean, sum.State)
 }
 
-// logOf writes a log of plain records, as RocksDB frames them.
+// logOf writes a WAL file in RocksDB's non-recyclable record format and returns its path.
 func logOf(t *testing.T, recs ...[]byte) string {
 	t.Helper()
 	var b bytes.Buffer
@@ -222,14 +222,14 @@ func TestCorruptAndUnsupportedBatches(t *testing.T) {
 	require.NotErrorIs(t, err, engine.ErrCorruption)
 	require.ErrorContains(t, err, `merge of key "m"`)
 	require.Equal(t, inspect.EndClean, sum.State)
-	require.Len(t, recs[1].Ops, 1, "what comes before is shown")
+	require.Len(t, recs[1].Ops, 1, "operations before the unsupported one must be reported")
 	require.Contains(t, recs[1].Problem, "merge")
 
 	sum, recs, err = dumpLog(t, logOf(t, newBatch(1, 3, set), newBatch(4, 1, set)))
 	require.ErrorIs(t, err, engine.ErrCorruption)
 	require.ErrorContains(t, err, "000009.log: record at 0x0: write batch: header counts 3 ops, found 1")
 	require.Equal(t, inspect.EndCorrupt, sum.State)
-	require.Len(t, recs, 2, "the records after are shown too")
+	require.Len(t, recs, 2, "records after the corrupt one must be reported")
 
 	del := batch.Op{Kind: ikey.KindRangeDelete, Key: []byte("a"), Value: []byte("b")}
 	note := batch.Op{Kind: ikey.KindLogData, Value: []byte("a note")}
@@ -252,13 +252,13 @@ func dumpManifest(t *testing.T, path string) (*inspect.Manifest, []*inspect.Edit
 	return sum, edits, err
 }
 
-// TestManifestAgreesWithRecovery: the tool's fold of the edits is the engine's. The tests of
-// kvctl do the same for RocksDB's databases.
+// TestManifestAgreesWithRecovery checks that DumpManifest and the engine's recovery build the same
+// tree from a manifest. kvctl's tests check the same for databases that RocksDB wrote.
 func TestManifestAgreesWithRecovery(t *testing.T) {
 	set, err := manifest.Recover(vfs.OS(nil), tiny, manifest.Options{})
 	require.NoError(t, err)
 	defer set.Close()
-	sum, _, err := dumpManifest(t, tinyTree)
+	sum, _, err := dumpManifest(t, tinyManifest)
 	require.NoError(t, err)
 	require.Equal(t, set.DBID(), sum.DBID)
 	require.Equal(t, set.LastSeq(), sum.LastSeq)
@@ -296,7 +296,7 @@ func table(num uint64, lo, hi string) *manifest.Table {
 		Smallest: ikey.Make([]byte(lo), num, ikey.KindSet), Largest: ikey.Make([]byte(hi), num, ikey.KindSet)}
 }
 
-func TestManifestThatBreaksTheRules(t *testing.T) {
+func TestInvalidManifest(t *testing.T) {
 	add := func(level int, tables ...*manifest.Table) *manifest.Edit {
 		e := &manifest.Edit{}
 		for _, x := range tables {
@@ -308,11 +308,11 @@ func TestManifestThatBreaksTheRules(t *testing.T) {
 	require.ErrorIs(t, err, engine.ErrCorruption)
 	require.ErrorContains(t, err, "does not end before")
 	require.Equal(t, inspect.EndCorrupt, sum.State)
-	require.Len(t, sum.Tables, 2, "the tree is shown all the same")
+	require.Len(t, sum.Tables, 2, "an invalid tree must still be reported")
 
 	_, _, err = dumpManifest(t, manifestOf(t, &manifest.Edit{Deleted: []manifest.DeletedTable{{Level: 2, Num: 9}}}))
 	require.ErrorIs(t, err, engine.ErrCorruption)
-	require.ErrorContains(t, err, "table 000009 is deleted from level 2, where it is not")
+	require.ErrorContains(t, err, "an edit deletes table 000009 from level 2, which does not contain it")
 
 	_, _, err = dumpManifest(t, manifestOf(t, &manifest.Edit{BlobGarbage: []manifest.BlobGarbage{{Num: 4, Count: 1, Bytes: 1}}}))
 	require.ErrorIs(t, err, engine.ErrCorruption)
@@ -324,13 +324,13 @@ func TestManifestThatBreaksTheRules(t *testing.T) {
 	sum, edits, err := dumpManifest(t, manifestOf(t, &manifest.Edit{ColumnFamily: 3, Added: add(0, table(5, "a", "m")).Added}))
 	require.NoError(t, err)
 	require.EqualValues(t, 3, edits[0].ColumnFamily)
-	require.Empty(t, sum.Tables, "another column family's table is not in the tree")
+	require.Empty(t, sum.Tables, "tables of other column families must not be in the tree")
 }
 
 func TestTornAndCorruptManifest(t *testing.T) {
-	b, err := os.ReadFile(tinyTree)
+	b, err := os.ReadFile(tinyManifest)
 	require.NoError(t, err)
-	sum, _, err := dumpManifest(t, damaged(t, tinyTree, func(b []byte) []byte { return b[:len(b)-1] }))
+	sum, _, err := dumpManifest(t, damaged(t, tinyManifest, func(b []byte) []byte { return b[:len(b)-1] }))
 	require.NoError(t, err)
 	require.Equal(t, inspect.EndTorn, sum.State)
 	require.Equal(t, 4, sum.Edits)
@@ -338,13 +338,13 @@ func TestTornAndCorruptManifest(t *testing.T) {
 	sum.WriteText(&text, inspect.Style{})
 	require.Contains(t, text.String(), "torn tail at ")
 
-	sum, _, err = dumpManifest(t, damaged(t, tinyTree, flip(0x55)))
+	sum, _, err = dumpManifest(t, damaged(t, tinyManifest, flip(0x55)))
 	require.ErrorIs(t, err, engine.ErrCorruption)
-	require.Equal(t, 1, sum.Edits, "what comes before the damage is shown")
+	require.Equal(t, 1, sum.Edits, "edits before the damage must be reported")
 	require.Less(t, 0x55, len(b))
 }
 
-func TestBlobsInTheTree(t *testing.T) {
+func TestManifestBlobFiles(t *testing.T) {
 	with := table(7, "a", "c")
 	with.OldestBlob = 4
 	path := manifestOf(t,
@@ -353,7 +353,7 @@ func TestBlobsInTheTree(t *testing.T) {
 		&manifest.Edit{BlobGarbage: []manifest.BlobGarbage{{Num: 4, Count: 1, Bytes: 40}, {Num: 5, Count: 1, Bytes: 40}}})
 	sum, edits, err := dumpManifest(t, path)
 	require.NoError(t, err)
-	require.Len(t, sum.Blobs, 1, "3 lies before every table's first, 5 is all garbage")
+	require.Len(t, sum.Blobs, 1, "file 3 is older than every referenced blob file, and file 5 is all garbage")
 	require.Equal(t, "000004.blob  2 values, 80 B, garbage 1 values, 40 B", blobText(t, sum))
 	require.Len(t, edits[1].BlobGarbage, 2)
 }

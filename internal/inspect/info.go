@@ -17,56 +17,59 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Info describes a database directory as a whole.
+// Info summarizes a database directory.
 type Info struct {
-	DBID        string         `json:"db_id"`
-	Manifest    string         `json:"manifest"`
-	VisibleSeq  uint64         `json:"visible_seq"`  // the sequence number that new reads see
-	ManifestSeq uint64         `json:"manifest_seq"` // the one the manifest knows; beyond it are the logs
-	LogNum      uint64         `json:"log_number"`   // the oldest log that is still needed
-	Levels      int            `json:"levels"`       // that hold tables
-	Tables      int            `json:"tables"`
-	Entries     uint64         `json:"entries"` // in tables, old versions and tombstones included
-	Deletions   uint64         `json:"deletions"`
-	BlobFiles   int            `json:"blob_files"`
-	Space       Space          `json:"space"`
-	Memory      Memory         `json:"memory"`
-	Files       map[string]int `json:"files"`              // number, by type
-	Lifetime    *Lifetime      `json:"lifetime,omitempty"` // what was written; missing where nobody kept it
-	Options     *Options       `json:"options,omitempty"`
+	DBID       string `json:"db_id"`
+	Manifest   string `json:"manifest"`
+	VisibleSeq uint64 `json:"visible_seq"` // sequence number that new reads see
+	// Last sequence number in the manifest; later writes are in the WAL.
+	ManifestSeq uint64 `json:"manifest_seq"`
+	LogNum      uint64 `json:"log_number"` // oldest WAL segment that is still needed
+	Levels      int    `json:"levels"`     // number of non-empty levels
+	Tables      int    `json:"tables"`
+	// Entries in tables, including old versions and tombstones.
+	Entries   uint64         `json:"entries"`
+	Deletions uint64         `json:"deletions"`
+	BlobFiles int            `json:"blob_files"`
+	Space     Space          `json:"space"`
+	Memory    Memory         `json:"memory"`
+	Files     map[string]int `json:"files"` // number of files of each type
+	// Nil if the directory has no usable statistics.
+	CumulativeWrites *CumulativeWriteStats `json:"cumulative_writes,omitempty"`
+	Options          *Options              `json:"options,omitempty"`
 }
 
-// Space says what the directory takes on the device, in bytes.
+// Space is the disk usage of a database, in bytes.
 type Space struct {
 	Tables int64 `json:"tables"`
 	Blobs  int64 `json:"blobs"`
 	Logs   int64 `json:"logs"`
-	Total  int64 `json:"total"` // with the manifest
+	Total  int64 `json:"total"` // includes the manifest
 }
 
-// Memory says what an open database holds in memory, in bytes.
+// Memory is the memory usage of an open database, in bytes.
 type Memory struct {
 	Memtables     int64 `json:"memtables"`
-	MemtableLimit int64 `json:"memtable_limit"` // of one memtable
+	MemtableLimit int64 `json:"memtable_limit"` // size limit of one memtable
 	Cache         int64 `json:"cache"`
 	CachePinned   int64 `json:"cache_pinned"` // indexes and filters of open tables
 	CacheCapacity int64 `json:"cache_capacity"`
 }
 
-// Options is what the newest OPTIONS file of RocksDB says, where there is one: this engine
-// writes none.
+// Options holds selected settings from RocksDB's newest OPTIONS file. Cambium does not write such
+// files.
 type Options struct {
 	File   string            `json:"file"`
 	Values map[string]string `json:"values"`
 }
 
-// shownOptions are the options that decide how RocksDB uses the directory.
+// shownOptions are the RocksDB options that affect the files in the directory.
 var shownOptions = []string{
 	"rocksdb_version", "comparator", "compaction_style", "compression", "bottommost_compression", "num_levels",
 	"merge_operator", "prefix_extractor", "enable_blob_files", "write_buffer_size", "filter_policy", "format_version", "checksum", "block_size",
 }
 
-// InfoOf describes the database that db has open on dir.
+// InfoOf describes db, which must be open on dir.
 func InfoOf(db *engine.DB, dir string) (*Info, error) {
 	m := db.Metrics()
 	out := &Info{
@@ -74,7 +77,7 @@ func InfoOf(db *engine.DB, dir string) (*Info, error) {
 		Space: Space{Tables: m.Space.Tables, Blobs: m.Space.Blobs, Logs: m.Space.Logs, Total: m.Space.Disk},
 		Memory: Memory{Memtables: m.Memtables.ActiveBytes + m.Memtables.SealedBytes, MemtableLimit: m.Memtables.Limit,
 			Cache: m.Cache.Bytes, CachePinned: m.Cache.PinnedBytes, CacheCapacity: m.Cache.Capacity},
-		Lifetime: LifetimeOf(m.CumulativeWriteStats),
+		CumulativeWrites: newCumulativeWriteStats(m.CumulativeWriteStats),
 	}
 	for _, l := range m.Levels {
 		if out.Tables += l.Tables; l.Tables > 0 {
@@ -96,11 +99,11 @@ func InfoOf(db *engine.DB, dir string) (*Info, error) {
 		out.Entries += x.Entries
 		out.Deletions += x.Deletions
 	}
-	return out, out.files(dir)
+	return out, out.scanDir(dir)
 }
 
-// files counts the files of dir and reads the newest OPTIONS file.
-func (x *Info) files(dir string) error {
+// scanDir counts the files in dir by type and reads the newest OPTIONS file.
+func (x *Info) scanDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
@@ -123,7 +126,7 @@ func (x *Info) files(dir string) error {
 	return err
 }
 
-// readOptions picks the options that matter here out of an OPTIONS file: lines of name=value.
+// readOptions extracts shownOptions from the name=value lines of an OPTIONS file.
 func readOptions(path string) (*Options, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -142,23 +145,23 @@ func readOptions(path string) (*Options, error) {
 	return out, sc.Err()
 }
 
-// WriteText writes a fact on a line.
+// WriteText writes one labeled line per property.
 func (x *Info) WriteText(w io.Writer, s Style) {
-	l := list{w, 16}
+	l := fieldList{w, 16}
 	fmt.Fprintln(w, s.heading("database "+x.DBID))
-	l.line("manifest", "%s, sequence number %d, logs from %06d.log", x.Manifest, x.ManifestSeq, x.LogNum)
+	l.line("manifest", "%s, sequence number %d, WAL from %06d.log", x.Manifest, x.ManifestSeq, x.LogNum)
 	l.line("sequence number", "%d", x.VisibleSeq)
 	l.line("tables", "%d on %d levels, %d entries, %d of them deletions", x.Tables, x.Levels, x.Entries, x.Deletions)
 	if x.BlobFiles > 0 {
 		l.line("blob files", "%d", x.BlobFiles)
 	}
-	l.line("space", "%s: tables %s, blob files %s, logs %s", size(x.Space.Total), size(x.Space.Tables), size(x.Space.Blobs), size(x.Space.Logs))
-	l.line("memory", "memtables %s (limit of one %s), cache %s of %s, %s of it pinned",
-		size(x.Memory.Memtables), size(x.Memory.MemtableLimit), size(x.Memory.Cache), size(x.Memory.CacheCapacity), size(x.Memory.CachePinned))
-	if t := x.Lifetime; t != nil {
-		written := fmt.Sprintf("%s since %s, %.2f for each byte accepted", size(t.Total), t.Since.Format(time.RFC3339), t.WriteAmplification)
+	l.line("space", "%s: tables %s, blob files %s, WAL %s", formatSize(x.Space.Total), formatSize(x.Space.Tables), formatSize(x.Space.Blobs), formatSize(x.Space.Logs))
+	l.line("memory", "memtables %s (limit %s each), cache %s of %s, %s of it pinned",
+		formatSize(x.Memory.Memtables), formatSize(x.Memory.MemtableLimit), formatSize(x.Memory.Cache), formatSize(x.Memory.CacheCapacity), formatSize(x.Memory.CachePinned))
+	if t := x.CumulativeWrites; t != nil {
+		written := fmt.Sprintf("%s since %s, write amplification %.2f", formatSize(t.Total), t.Since.Format(time.RFC3339), t.WriteAmplification)
 		if t.Gaps > 0 {
-			written += ", " + t.gaps() + " in the count"
+			written += ", " + t.gapsText() + " in the statistics"
 		}
 		l.line("written", "%s", written)
 	}
@@ -166,13 +169,13 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 	if x.Options == nil {
 		return
 	}
-	l.line("options", "%s, as RocksDB left it", x.Options.File)
+	l.line("options", "%s, written by RocksDB", x.Options.File)
 	for _, name := range slices.Sorted(maps.Keys(x.Options.Values)) {
 		fmt.Fprintf(w, "    %s = %s\n", name, x.Options.Values[name])
 	}
 }
 
-// Exists reports whether dir holds a database, of whatever state: the file CURRENT.
+// Exists reports whether dir has a CURRENT file. It does not check that the database is intact.
 func Exists(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, filename.Base(filename.Current, 0)))
 	return err == nil

@@ -17,60 +17,66 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// The types of a LogRecord.
+// Values of LogRecord.Type.
 const (
-	RecordBatch  = "batch"      // writes
-	RecordFiller = "filler"     // fills up a page of the log; readers skip it
-	RecordHeader = "log header" // the first record of a log of ours: how the log before ended
-	RecordIngest = "ingest"     // tables were ingested and took sequence numbers
+	recordBatch   = "batch"      // a batch of writes
+	recordPadding = "padding"    // fills the rest of a page; recovery skips it
+	recordHeader  = "log header" // first record of a Cambium WAL segment; describes the previous one
+	recordIngest  = "ingest"     // marks the sequence numbers used by ingested tables
 )
 
 // LogRecord is one record of a write-ahead log.
 type LogRecord struct {
 	Offset int64   `json:"offset"`
-	Bytes  int     `json:"bytes"` // of the payload
+	Bytes  int     `json:"bytes"` // size of the payload
 	Type   string  `json:"type"`
-	Seq    uint64  `json:"seq"`   // of the first op; of the next batch where Count is 0
-	Count  uint32  `json:"count"` // ops that take a sequence number
+	Seq    uint64  `json:"seq"`   // of the first operation, or of the next batch if Count is 0
+	Count  uint32  `json:"count"` // operations that consume a sequence number
 	Ops    []Entry `json:"ops,omitempty"`
-	// SyncedTo is the offset below which a filler says that the log was on the device.
+	// SyncedTo is the sync mark of a padding record. The file was durable up to this offset when
+	// the record was written.
 	SyncedTo *int64 `json:"synced_to,omitempty"`
-	// PrevLog and PrevLastSeq are what a log header says about the log before.
+	// PrevLog and PrevLastSeq are set for a log header. They are the number and the last sequence
+	// number of the previous WAL segment.
 	PrevLog     *uint64 `json:"prev_log,omitempty"`
 	PrevLastSeq *uint64 `json:"prev_last_seq,omitempty"`
-	// IngestedTo is the last sequence number that ingested tables have taken.
+	// IngestedTo is set for an ingest record. It is the last sequence number of the ingested
+	// tables.
 	IngestedTo *uint64 `json:"ingested_to,omitempty"`
-	// Problem says what in the record is damaged or not supported; Ops holds what comes before.
+	// Problem is set if the record is corrupt or unsupported. Ops then holds the operations that
+	// precede the problem.
 	Problem string `json:"problem,omitempty"`
 }
 
-// The ends of a Log.
+// Values of Log.State and Manifest.State.
 const (
-	EndClean   = "clean"   // the writer closed it, or nothing follows the last record
-	EndTorn    = "torn"    // a record is not whole, as a crash leaves it
-	EndCorrupt = "corrupt" // what had been synced is damaged
+	EndClean   = "clean"   // no damaged record follows the last intact one
+	EndTorn    = "torn"    // the last record is incomplete, which is normal after a crash
+	EndCorrupt = "corrupt" // the file is damaged in a way that a crash does not explain
 )
 
-// Log sums up a write-ahead log.
+// Log summarizes a write-ahead log file.
 type Log struct {
-	File     string `json:"file"`
-	Size     int64  `json:"size"`
-	Number   uint64 `json:"number"`
-	Records  int    `json:"records"`
-	Batches  int    `json:"batches"`
-	Fillers  int    `json:"fillers"`
-	Ops      uint64 `json:"ops"`
-	FirstSeq uint64 `json:"first_seq"` // 0 where there is no op
-	LastSeq  uint64 `json:"last_seq"`
-	SyncedTo int64  `json:"synced_to"` // the highest mark of a filler
-	End      int64  `json:"end"`       // where the last good record ends
-	State    string `json:"state"`
-	Reason   string `json:"reason,omitempty"` // why the state is not clean
+	File           string `json:"file"`
+	Size           int64  `json:"size"`
+	Number         uint64 `json:"number"`
+	Records        int    `json:"records"`
+	Batches        int    `json:"batches"`
+	PaddingRecords int    `json:"padding_records"`
+	Ops            uint64 `json:"ops"`
+	FirstSeq       uint64 `json:"first_seq"` // 0 if there are no operations
+	LastSeq        uint64 `json:"last_seq"`
+	SyncedTo       int64  `json:"synced_to"` // highest sync mark in a padding record
+	End            int64  `json:"end"`       // offset just after the last intact record
+	State          string `json:"state"`
+	Reason         string `json:"reason,omitempty"` // set unless State is EndClean
 }
 
-// DumpLog calls visit for each record of the log file at path, in order, and stops at its first
-// error. The summary stands even where the log is damaged, which is also the error; a torn tail
-// is none.
+// DumpLog calls visit for each record of the WAL file at path, in order. It stops if visit returns
+// an error.
+//
+// If the file is corrupt or has an unsupported record, DumpLog returns both a summary and an error.
+// A torn tail is not an error. The summary is nil only if the file cannot be opened.
 func DumpLog(path string, visit func(*LogRecord) error) (*Log, error) {
 	fs := vfs.OS(nil)
 	info, err := fs.Stat(path)
@@ -93,7 +99,7 @@ func DumpLog(path string, visit func(*LogRecord) error) (*Log, error) {
 		rec, off, err := r.Next()
 		if err != nil {
 			sum.End, sum.SyncedTo = r.End(), r.SyncedTo()
-			return sum, errors.Join(sum.ended(err), problem)
+			return sum, errors.Join(sum.setEndState(err), problem)
 		}
 		lr, err := newLogRecord(rec, off)
 		if err != nil && problem == nil {
@@ -109,8 +115,9 @@ func DumpLog(path string, visit func(*LogRecord) error) (*Log, error) {
 	}
 }
 
-// ended records how the log ended and returns the error, nil for ends that a crash may leave.
-func (l *Log) ended(err error) error {
+// setEndState sets the state from the error that ended reading. It returns nil for the end of the
+// file or a torn tail, and the classified error otherwise.
+func (l *Log) setEndState(err error) error {
 	var torn *wal.TornError
 	switch {
 	case err == io.EOF:
@@ -133,8 +140,8 @@ func recordError(path string, off int64, err error) error {
 	return &fileError{fmt.Errorf("corruption: %s: record at %#x: %w", path, off, err), engine.ErrCorruption}
 }
 
-// logNumber returns the number of the log: its name's, or for a file of another name what its
-// first record says.
+// logNumber returns the number of a WAL file. It takes the number from the file name, or from the
+// first record if the file has been renamed.
 func logNumber(fs vfs.FS, path string) (uint64, error) {
 	if t, num, ok := filename.Parse(filepath.Base(path)); ok && t == filename.Log {
 		return num, nil
@@ -155,18 +162,18 @@ func logNumber(fs vfs.FS, path string) (uint64, error) {
 	digits, _, _ := strings.Cut(filepath.Base(path), ".")
 	num, err := strconv.ParseUint(digits, 10, 64)
 	if err != nil {
-		return 0, nil // records without a log number do not need it
+		return 0, nil // only recyclable records need the number
 	}
 	return num, nil
 }
 
-// newLogRecord takes a record apart. The error says what in it is not understood; the record
-// then holds what comes before.
+// newLogRecord decodes a WAL record. After an error, the result holds the operations that were
+// decoded before it.
 func newLogRecord(rec []byte, off int64) (*LogRecord, error) {
-	lr := &LogRecord{Offset: off, Bytes: len(rec), Type: RecordBatch}
+	lr := &LogRecord{Offset: off, Bytes: len(rec), Type: recordBatch}
 	lr.Seq, lr.Count, _ = batch.Header(rec)
 	if batch.IsPadding(rec) {
-		lr.Type = RecordFiller
+		lr.Type = recordPadding
 		if to, ok := batch.ParseSyncMark(rec); ok {
 			lr.SyncedTo = &to
 		}
@@ -189,11 +196,11 @@ func newLogRecord(rec []byte, off int64) (*LogRecord, error) {
 		}
 		if op.Kind == ikey.KindLogData {
 			if h, ok := batch.ParseLogHeader(op.Value); ok && lr.Count == 0 {
-				lr.Type, lr.PrevLog, lr.PrevLastSeq = RecordHeader, &h.PrevLog, &h.PrevLastSeq
+				lr.Type, lr.PrevLog, lr.PrevLastSeq = recordHeader, &h.PrevLog, &h.PrevLastSeq
 				continue
 			}
 			if last, ok := batch.ParseIngestMark(op.Value); ok && lr.Count == 0 {
-				lr.Type, lr.IngestedTo = RecordIngest, &last
+				lr.Type, lr.IngestedTo = recordIngest, &last
 				continue
 			}
 			lr.Ops = append(lr.Ops, Entry{Seq: seq, Kind: op.Kind.String(), Value: NewValue(op.Value)})
@@ -207,9 +214,9 @@ func newLogRecord(rec []byte, off int64) (*LogRecord, error) {
 func (l *Log) add(r *LogRecord) {
 	l.Records++
 	switch r.Type {
-	case RecordFiller:
-		l.Fillers++
-	case RecordBatch:
+	case recordPadding:
+		l.PaddingRecords++
+	case recordBatch:
 		l.Batches++
 	}
 	if r.Count > 0 {
@@ -221,22 +228,22 @@ func (l *Log) add(r *LogRecord) {
 	}
 }
 
-// WriteText writes a line for the record and one for each op.
+// WriteText writes one line for the record and one for each operation.
 func (r *LogRecord) WriteText(w io.Writer, s Style) {
-	what := fmt.Sprintf("seq %d, %d ops", r.Seq, r.Count)
+	summary := fmt.Sprintf("seq %d, %d ops", r.Seq, r.Count)
 	switch {
-	case r.Type == RecordFiller && r.SyncedTo != nil:
-		what = fmt.Sprintf("filler, synced to %#x", *r.SyncedTo)
-	case r.Type == RecordFiller:
-		what = "filler"
+	case r.Type == recordPadding && r.SyncedTo != nil:
+		summary = fmt.Sprintf("padding, synced to %#x", *r.SyncedTo)
+	case r.Type == recordPadding:
+		summary = "padding"
 	case r.IngestedTo != nil:
-		what = fmt.Sprintf("tables ingested, up to seq %d", *r.IngestedTo)
+		summary = fmt.Sprintf("tables ingested, up to seq %d", *r.IngestedTo)
 	case r.PrevLog != nil && *r.PrevLog == 0:
-		what = "log header, no log before"
+		summary = "log header, no previous log"
 	case r.PrevLog != nil:
-		what = fmt.Sprintf("log header, log %d before it ends at seq %d", *r.PrevLog, *r.PrevLastSeq)
+		summary = fmt.Sprintf("log header, previous log %d ends at seq %d", *r.PrevLog, *r.PrevLastSeq)
 	}
-	fmt.Fprintf(w, "%#08x  %6d bytes  %s\n", r.Offset, r.Bytes, what)
+	fmt.Fprintf(w, "%#08x  %6d bytes  %s\n", r.Offset, r.Bytes, summary)
 	for i := range r.Ops {
 		op := &r.Ops[i]
 		if op.Kind == ikey.KindLogData.String() {
@@ -250,19 +257,19 @@ func (r *LogRecord) WriteText(w io.Writer, s Style) {
 	}
 }
 
-// WriteText writes the summary.
+// WriteText implements Report.
 func (l *Log) WriteText(w io.Writer, s Style) {
-	fmt.Fprintf(w, "%s: log %d, %s, %d records (%d batches, %d fillers), %d ops",
-		s.heading(l.File), l.Number, size(l.Size), l.Records, l.Batches, l.Fillers, l.Ops)
+	fmt.Fprintf(w, "%s: log %d, %s, %d records (%d batches, %d padding), %d ops",
+		s.heading(l.File), l.Number, formatSize(l.Size), l.Records, l.Batches, l.PaddingRecords, l.Ops)
 	if l.Ops > 0 {
 		fmt.Fprintf(w, ", seq %d to %d", l.FirstSeq, l.LastSeq)
 	}
 	fmt.Fprintln(w)
 	switch l.State {
 	case EndClean:
-		fmt.Fprintf(w, "ends well at %#x\n", l.End)
+		fmt.Fprintf(w, "clean end at %#x\n", l.End)
 	case EndTorn:
-		fmt.Fprintf(w, "%s %s (a crash leaves this; the records before are good)\n", s.problem("torn tail"), l.Reason)
+		fmt.Fprintf(w, "%s %s (normal after a crash; the earlier records are intact)\n", s.problem("torn tail"), l.Reason)
 	default:
 		fmt.Fprintf(w, "%s\n", s.problem(l.Reason))
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// TableMeta is what the tree knows about a table.
+// TableMeta is the manifest's metadata for a table.
 type TableMeta struct {
 	Level       int        `json:"level"`
 	Num         uint64     `json:"num"`
@@ -36,12 +36,12 @@ func newTableMeta(level int, t *manifest.Table) TableMeta {
 	return TableMeta{
 		Level: level, Num: t.Num, File: filename.Base(filename.Table, t.Num), Size: t.Size,
 		Smallest: newBound(t.Smallest), Largest: newBound(t.Largest), SmallestSeq: t.SmallestSeq, LargestSeq: t.LargestSeq,
-		OldestBlob: t.OldestBlob, Created: seconds(t.CreationTime), Marked: t.MarkedForCompaction,
+		OldestBlob: t.OldestBlob, Created: unixTime(t.CreationTime), Marked: t.MarkedForCompaction,
 	}
 }
 
 func (t *TableMeta) text(s Style) string {
-	text := fmt.Sprintf("%s  %s  %s .. %s  seq %d..%d", t.File, size(t.Size), t.Smallest.text(s), t.Largest.text(s), t.SmallestSeq, t.LargestSeq)
+	text := fmt.Sprintf("%s  %s  %s .. %s  seq %d..%d", t.File, formatSize(t.Size), t.Smallest.text(s), t.Largest.text(s), t.SmallestSeq, t.LargestSeq)
 	if t.OldestBlob != 0 {
 		text += fmt.Sprintf("  blob files from %06d", t.OldestBlob)
 	}
@@ -51,7 +51,7 @@ func (t *TableMeta) text(s Style) string {
 	return text
 }
 
-// BlobMeta is what the tree knows about a blob file.
+// BlobMeta is the manifest's metadata for a blob file.
 type BlobMeta struct {
 	Num          uint64 `json:"num"`
 	File         string `json:"file"`
@@ -65,7 +65,7 @@ func newBlobMeta(b *manifest.Blob) BlobMeta {
 	return BlobMeta{b.Num, filename.Base(filename.Blob, b.Num), b.Count, b.Bytes, b.GarbageCount, b.GarbageBytes}
 }
 
-// Edit is one record of a manifest. What it does not mention is absent.
+// Edit is one record of a manifest. Fields that the record does not set are nil or zero.
 type Edit struct {
 	Offset        int64       `json:"offset"`
 	DBID          string      `json:"db_id,omitempty"`
@@ -79,11 +79,11 @@ type Edit struct {
 	DeletedTables []TableRef  `json:"deleted,omitempty"`
 	AddedTables   []TableMeta `json:"added,omitempty"`
 	AddedBlobs    []BlobMeta  `json:"added_blobs,omitempty"`
-	BlobGarbage   []BlobMeta  `json:"blob_garbage,omitempty"` // only num, file and garbage are set
-	Other         []string    `json:"other,omitempty"`        // the rest, a fact each
+	BlobGarbage   []BlobMeta  `json:"blob_garbage,omitempty"` // Values and Bytes are not set
+	Other         []string    `json:"other,omitempty"`        // all other fields, one string each
 }
 
-// TableRef names a table on a level.
+// TableRef identifies a table by level and file number.
 type TableRef struct {
 	Level int    `json:"level"`
 	Num   uint64 `json:"num"`
@@ -115,7 +115,7 @@ func newEdit(e *manifest.Edit, offset int64) *Edit {
 	return out
 }
 
-// WriteText writes a line for the record and one for each fact.
+// WriteText writes a heading and then one line per field.
 func (e *Edit) WriteText(w io.Writer, s Style) {
 	fmt.Fprintln(w, s.heading(fmt.Sprintf("edit at %#x", e.Offset)))
 	if e.DBID != "" {
@@ -145,17 +145,17 @@ func (e *Edit) WriteText(w io.Writer, s Style) {
 		fmt.Fprintf(w, "  + L%d %s\n", e.AddedTables[i].Level, e.AddedTables[i].text(s))
 	}
 	for _, b := range e.AddedBlobs {
-		fmt.Fprintf(w, "  + %s  %d values, %s\n", b.File, b.Values, size(b.Bytes))
+		fmt.Fprintf(w, "  + %s  %d values, %s\n", b.File, b.Values, formatSize(b.Bytes))
 	}
 	for _, b := range e.BlobGarbage {
-		fmt.Fprintf(w, "  garbage in %s: %d values, %s\n", b.File, b.Garbage, size(b.GarbageBytes))
+		fmt.Fprintf(w, "  garbage in %s: %d values, %s\n", b.File, b.Garbage, formatSize(b.GarbageBytes))
 	}
 	for _, line := range e.Other {
 		fmt.Fprintf(w, "  %s\n", line)
 	}
 }
 
-// Manifest sums up a manifest: the tree that its edits lead to.
+// Manifest summarizes a manifest file and the LSM tree that results from its edits.
 type Manifest struct {
 	File         string      `json:"file"`
 	Size         int64       `json:"size"`
@@ -168,13 +168,15 @@ type Manifest struct {
 	LastSeq      uint64      `json:"last_seq"`
 	Tables       []TableMeta `json:"tables"`
 	Blobs        []BlobMeta  `json:"blobs"`
-	State        string      `json:"state"` // as a Log's
+	State        string      `json:"state"` // EndClean, EndTorn or EndCorrupt
 	Reason       string      `json:"reason,omitempty"`
 }
 
-// DumpManifest calls visit for each edit of the manifest file at path, in order, and stops at
-// its first error. The summary stands even where the manifest is damaged or leads to a tree
-// that breaks the rules, which is also the error; a torn tail is none.
+// DumpManifest calls visit for each edit of the manifest file at path, in order. It stops if visit
+// returns an error.
+//
+// If the file is corrupt or its edits produce an invalid tree, DumpManifest returns both a summary
+// and an error. A torn tail is not an error.
 func DumpManifest(path string, visit func(*Edit) error) (*Manifest, error) {
 	fs := vfs.OS(nil)
 	info, err := fs.Stat(path)
@@ -182,11 +184,11 @@ func DumpManifest(path string, visit func(*Edit) error) (*Manifest, error) {
 		return nil, err
 	}
 	sum := &Manifest{File: filepath.Base(path), Size: info.Size(), State: EndClean}
-	tree := newFold()
+	tree := newVersionBuilder()
 	var visitErr error
 	err = manifest.Read(fs, path, func(e *manifest.Edit, offset int64) error {
 		sum.add(e)
-		tree.add(e)
+		tree.apply(e)
 		visitErr = visit(newEdit(e, offset))
 		return visitErr
 	})
@@ -213,7 +215,7 @@ func DumpManifest(path string, visit func(*Edit) error) (*Manifest, error) {
 	return sum, err
 }
 
-// treeError is for edits that can be read and lead to a tree that cannot be.
+// treeError returns the error for a manifest whose edits are readable but produce an invalid tree.
 func treeError(path string, err error) error {
 	if isUnsupported(err) {
 		return classify(fmt.Errorf("%s: %w", path, err))
@@ -260,8 +262,8 @@ func blobsOf(v *manifest.Version) []BlobMeta {
 
 // WriteText writes the summary and the final tree.
 func (m *Manifest) WriteText(w io.Writer, s Style) {
-	fmt.Fprintf(w, "%s: %s, %d edits\n", s.heading(m.File), size(m.Size), m.Edits)
-	l := list{w, 15}
+	fmt.Fprintf(w, "%s: %s, %d edits\n", s.heading(m.File), formatSize(m.Size), m.Edits)
+	l := fieldList{w, 15}
 	if m.DBID != "" {
 		l.line("db_id", "%s", m.DBID)
 	}
@@ -278,12 +280,12 @@ func (m *Manifest) WriteText(w io.Writer, s Style) {
 	}
 	switch m.State {
 	case EndTorn:
-		fmt.Fprintf(w, "%s %s (a crash leaves this; the edits before are good)\n", s.problem("torn tail"), m.Reason)
+		fmt.Fprintf(w, "%s %s (normal after a crash; the earlier edits are intact)\n", s.problem("torn tail"), m.Reason)
 	case EndCorrupt:
 		fmt.Fprintln(w, s.problem(m.Reason))
 	}
 }
 
 func (b BlobMeta) text() string {
-	return fmt.Sprintf("%s  %d values, %s, garbage %d values, %s", b.File, b.Values, size(b.Bytes), b.Garbage, size(b.GarbageBytes))
+	return fmt.Sprintf("%s  %d values, %s, garbage %d values, %s", b.File, b.Values, formatSize(b.Bytes), b.Garbage, formatSize(b.GarbageBytes))
 }

@@ -8,31 +8,31 @@ import (
 	"io"
 )
 
-// Format says how a Printer writes.
+// Format is the output format of a Printer.
 type Format string
 
-// The formats.
+// The output formats.
 const (
-	Text  Format = "table" // for people
-	JSON  Format = "json"  // one indented document
-	Lines Format = "jsonl" // one JSON object a line
+	Text      Format = "table" // human-readable text
+	JSON      Format = "json"  // one indented document
+	JSONLines Format = "jsonl" // one JSON object per line
 )
 
-// ParseFormat reads the name of a format.
+// ParseFormat returns the format with the given name.
 func ParseFormat(s string) (Format, error) {
 	switch f := Format(s); f {
-	case Text, JSON, Lines:
+	case Text, JSON, JSONLines:
 		return f, nil
 	}
-	return "", fmt.Errorf("output format %q: want %s, %s or %s", s, Text, JSON, Lines)
+	return "", fmt.Errorf("output format %q: want %s, %s or %s", s, Text, JSON, JSONLines)
 }
 
-// Style says how reports look as text. The zero value is escaped text without colour, long
-// values cut.
+// Style controls text output. The zero value escapes keys and values, truncates long values and
+// uses no color.
 type Style struct {
-	Hex   bool // keys and values in lowercase hex
-	Full  bool // values whole, however long
-	Color bool // headings in bold, problems in red
+	Hex   bool // print keys and values in lowercase hex
+	Full  bool // do not truncate long values
+	Color bool // print headings in bold and problems in red
 }
 
 func (s Style) paint(code, text string) string {
@@ -45,33 +45,36 @@ func (s Style) paint(code, text string) string {
 func (s Style) heading(text string) string { return s.paint("1", text) }
 func (s Style) problem(text string) string { return s.paint("31", text) }
 
-// Report is something that was found. Its exported fields are its JSON.
+// Report is a result that a Printer can write. Its JSON form is produced by encoding/json.
 type Report interface {
-	// WriteText writes the report for people. Errors of w are w's to keep.
+	// WriteText writes the report as human-readable text. It ignores write errors, so w must record
+	// them.
 	WriteText(w io.Writer, s Style)
 }
 
-// Printer writes reports in one format. Write errors are kept and come from Flush.
+// Printer writes one document in one format. Either call Report once, or build the document from
+// Field and list calls and then call Close. Output is buffered, and Report or Close returns the
+// first write error.
 //
-// As JSON a document is one object: what Report wrote, or the members that Part and Begin name.
-// As JSON lines Report writes its object on one line, Part an object with one member, and every
-// Item its own object.
+// In the JSON format, the document is one object, and Field and BeginList add its fields. In the
+// JSON Lines format, each call to Report, Field or Item writes one line, and Field wraps its report
+// in an object with a single field.
 type Printer struct {
-	w       *bufio.Writer
-	format  Format
-	style   Style
-	members int // of the document
-	items   int // of the list
-	inList  bool
-	err     error // a value that is no JSON
+	w      *bufio.Writer
+	format Format
+	style  Style
+	fields int // fields written to the JSON document
+	items  int // items written to the current list
+	inList bool
+	err    error // first JSON encoding error
 }
 
-// NewPrinter writes to w.
+// NewPrinter returns a Printer that writes to w.
 func NewPrinter(w io.Writer, format Format, style Style) *Printer {
 	return &Printer{w: bufio.NewWriterSize(w, 64<<10), format: format, style: style}
 }
 
-// Report writes a document that is one report.
+// Report writes r as the whole document and flushes the output.
 func (p *Printer) Report(r Report) error {
 	switch p.format {
 	case Text:
@@ -79,38 +82,38 @@ func (p *Printer) Report(r Report) error {
 	case JSON:
 		p.encode(r, "", "  ")
 		p.w.WriteByte('\n')
-	case Lines:
+	case JSONLines:
 		p.encode(r, "", "")
 		p.w.WriteByte('\n')
 	}
-	return p.Flush()
+	return p.flush()
 }
 
-// Part writes one member of a document.
-func (p *Printer) Part(name string, r Report) {
+// Field writes r as a named field of the document.
+func (p *Printer) Field(name string, r Report) {
 	switch p.format {
 	case Text:
 		r.WriteText(p.w, p.style)
 	case JSON:
-		p.member(name)
+		p.beginField(name)
 		p.encode(r, "  ", "  ")
-	case Lines:
+	case JSONLines:
 		fmt.Fprintf(p.w, "{%q:", name)
 		p.encode(r, "", "")
 		p.w.WriteString("}\n")
 	}
 }
 
-// Begin starts a member that is a list.
-func (p *Printer) Begin(name string) {
+// BeginList starts a named field whose value is a list.
+func (p *Printer) BeginList(name string) {
 	p.items, p.inList = 0, true
 	if p.format == JSON {
-		p.member(name)
+		p.beginField(name)
 		p.w.WriteByte('[')
 	}
 }
 
-// Item writes one element of the list.
+// Item appends r to the current list. It returns an error if JSON encoding has failed.
 func (p *Printer) Item(r Report) error {
 	switch p.format {
 	case Text:
@@ -121,7 +124,7 @@ func (p *Printer) Item(r Report) error {
 		}
 		p.w.WriteString("\n    ")
 		p.encode(r, "", "")
-	case Lines:
+	case JSONLines:
 		p.encode(r, "", "")
 		p.w.WriteByte('\n')
 	}
@@ -129,8 +132,8 @@ func (p *Printer) Item(r Report) error {
 	return p.err
 }
 
-// End ends the list.
-func (p *Printer) End() {
+// EndList ends the current list, if there is one.
+func (p *Printer) EndList() {
 	if p.format == JSON && p.inList {
 		if p.items > 0 {
 			p.w.WriteString("\n  ")
@@ -140,43 +143,44 @@ func (p *Printer) End() {
 	p.inList = false
 }
 
-// Close ends a document of several members and flushes. With an error, which is then part of a
-// JSON document and returned, it ends an open list too.
+// Close ends any open list and the document, and flushes the output. If err is not nil, Close
+// returns it, and in the JSON format also writes it as the field "error". Otherwise Close returns
+// the first write or encoding error.
 func (p *Printer) Close(err error) error {
-	p.End()
+	p.EndList()
 	if p.format == JSON {
 		if err != nil {
-			p.member("error")
+			p.beginField("error")
 			b, _ := json.Marshal(err.Error())
 			p.w.Write(b)
 		}
-		if p.members == 0 {
+		if p.fields == 0 {
 			p.w.WriteByte('{')
 		}
 		p.w.WriteString("\n}\n")
 	}
-	if e := p.Flush(); err == nil {
+	if e := p.flush(); err == nil {
 		err = e
 	}
 	return err
 }
 
-// Flush hands everything written so far to the underlying writer and returns the first error.
-func (p *Printer) Flush() error {
+// flush writes the buffered output and returns any write or encoding error.
+func (p *Printer) flush() error {
 	if err := p.w.Flush(); err != nil {
 		return err
 	}
 	return p.err
 }
 
-func (p *Printer) member(name string) {
-	if p.members == 0 {
+func (p *Printer) beginField(name string) {
+	if p.fields == 0 {
 		p.w.WriteByte('{')
 	} else {
 		p.w.WriteByte(',')
 	}
 	fmt.Fprintf(p.w, "\n  %q: ", name)
-	p.members++
+	p.fields++
 }
 
 func (p *Printer) encode(v any, prefix, indent string) {

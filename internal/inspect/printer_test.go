@@ -12,19 +12,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// scene prints a document with a part, a list of n pairs and another part.
-func scene(t *testing.T, f Format, n int, failure error) string {
+// printDocument prints a field, a list of n pairs and another field. If failure is not nil, it
+// closes the document with that error while the list is open.
+func printDocument(t *testing.T, f Format, n int, failure error) string {
 	t.Helper()
 	var out bytes.Buffer
 	p := NewPrinter(&out, f, Style{})
-	p.Part("head", &Writes{Rows: []WriteRow{}})
-	p.Begin("pairs")
+	p.Field("head", &WriteStats{Rows: []WriteStatsRow{}})
+	p.BeginList("pairs")
 	for i := range n {
 		require.NoError(t, p.Item(NewPair([]byte{'a' + byte(i)}, []byte("<&>"))))
 	}
 	if failure == nil {
-		p.End()
-		p.Part("tail", &Explanation{Key: NewKey([]byte("k"))})
+		p.EndList()
+		p.Field("tail", &Explanation{Key: NewKey([]byte("k"))})
 	}
 	require.Equal(t, failure, p.Close(failure))
 	return out.String()
@@ -51,30 +52,30 @@ func TestPrinterDocuments(t *testing.T) {
     "steps": null
   }
 }
-`, scene(t, JSON, 2, nil))
+`, printDocument(t, JSON, 2, nil))
 	require.Equal(t, `{"head":{"user_bytes":0,"total_bytes":0,"write_amplification":0,"rows":[]}}
 {"key":"a","value":"<&>"}
 {"tail":{"key":"k","seq":0,"found":false,"bytes":0,"answer":"","steps":null}}
-`, scene(t, Lines, 1, nil))
-	require.Contains(t, scene(t, Text, 2, nil), "\na\t<&>\nb\t<&>\n")
+`, printDocument(t, JSONLines, 1, nil))
+	require.Contains(t, printDocument(t, Text, 2, nil), "\na\t<&>\nb\t<&>\n")
 }
 
 func TestPrinterAlwaysWritesJSON(t *testing.T) {
 	for n := range 3 {
 		for _, failure := range []error{nil, errors.New(`read "x" failed`)} {
 			var doc map[string]any
-			text := scene(t, JSON, n, failure)
+			text := printDocument(t, JSON, n, failure)
 			require.NoError(t, json.Unmarshal([]byte(text), &doc), text)
 			require.Len(t, doc["pairs"], n)
 			require.Equal(t, failure != nil, doc["error"] != nil)
-			for _, line := range strings.Split(strings.TrimSpace(scene(t, Lines, n, failure)), "\n") {
+			for _, line := range strings.Split(strings.TrimSpace(printDocument(t, JSONLines, n, failure)), "\n") {
 				require.True(t, json.Valid([]byte(line)), line)
 			}
 		}
 	}
 	var out bytes.Buffer
 	p := NewPrinter(&out, JSON, Style{})
-	p.Begin("pairs")
+	p.BeginList("pairs")
 	require.NoError(t, p.Close(nil))
 	require.JSONEq(t, `{"pairs":[]}`, out.String())
 	out.Reset()
@@ -92,17 +93,17 @@ func (w *brokenWriter) Write(p []byte) (int, error) {
 }
 
 func TestPrinterKeepsErrors(t *testing.T) {
-	for _, f := range []Format{Text, JSON, Lines} {
+	for _, f := range []Format{Text, JSON, JSONLines} {
 		p := NewPrinter(&brokenWriter{left: 100_000}, f, Style{})
-		p.Begin("pairs")
+		p.BeginList("pairs")
 		for range 3 {
-			_ = p.Item(NewPair([]byte("k"), make([]byte, 64<<10))) // the error is kept for Close
+			_ = p.Item(NewPair([]byte("k"), make([]byte, 64<<10))) // Close reports the write error
 		}
 		require.ErrorIs(t, p.Close(nil), io.ErrClosedPipe, f)
 	}
 	var out bytes.Buffer
 	p := NewPrinter(&out, JSON, Style{})
-	require.Error(t, p.Report(&Writes{WriteAmplification: math.NaN()}), "a value that is no JSON")
+	require.Error(t, p.Report(&WriteStats{WriteAmplification: math.NaN()}), "NaN cannot be encoded as JSON")
 }
 
 func TestParseFormat(t *testing.T) {
@@ -115,11 +116,11 @@ func TestParseFormat(t *testing.T) {
 	require.EqualError(t, err, `output format "xml": want table, json or jsonl`)
 }
 
-func TestSize(t *testing.T) {
+func TestFormatSize(t *testing.T) {
 	for n, want := range map[int64]string{
 		0: "0 B", 10<<10 - 1: "10239 B", 10 << 10: "10.0 KiB", 1 << 20: "1.0 MiB", 3 << 40: "3.0 TiB",
 	} {
-		require.Equal(t, want, size(n))
+		require.Equal(t, want, formatSize(n))
 	}
 }
 

@@ -25,67 +25,68 @@ type Table struct {
 	Size          int64            `json:"size"`
 	FormatVersion uint32           `json:"format_version"`
 	Checksum      string           `json:"checksum"`
-	Metaindex     Place            `json:"metaindex"`
+	Metaindex     BlockHandle      `json:"metaindex"`
 	Index         Index            `json:"index"`
 	Filter        Filter           `json:"filter"`
 	MetaBlocks    []MetaBlock      `json:"meta_blocks"`
 	Data          Data             `json:"data"`
-	GlobalSeq     *uint64          `json:"global_seq,omitempty"` // of an ingested table
+	GlobalSeq     *uint64          `json:"global_seq,omitempty"` // set for an ingested table
 	Properties    Properties       `json:"properties"`
 	RangeDels     []RangeTombstone `json:"range_tombstones"`
 	Blocks        []Block          `json:"blocks,omitempty"`
-	Problem       string           `json:"problem,omitempty"` // why Data and Blocks end early
+	Problem       string           `json:"problem,omitempty"` // if set, Data and Blocks are incomplete
 }
 
-// Place is where a block's payload lies in its file.
-type Place struct {
+// BlockHandle is the location of a block's payload in a table file.
+type BlockHandle struct {
 	Offset uint64 `json:"offset"`
 	Size   uint64 `json:"size"`
 }
 
-func newPlace(h block.Handle) Place { return Place{h.Offset, h.Size} }
+func newBlockHandle(h block.Handle) BlockHandle { return BlockHandle{h.Offset, h.Size} }
 
-// String formats the place for people.
-func (p Place) String() string { return fmt.Sprintf("%d bytes at %#x", p.Size, p.Offset) }
+// String implements fmt.Stringer.
+func (p BlockHandle) String() string { return fmt.Sprintf("%d bytes at %#x", p.Size, p.Offset) }
 
 // Index describes a table's index.
 type Index struct {
-	Place
+	BlockHandle
 	Type       string `json:"type"`
 	Partitions int    `json:"partitions"`
-	UserKeys   bool   `json:"user_keys"` // its keys carry no sequence numbers
-	Delta      bool   `json:"delta"`     // its handles are delta-encoded
+	UserKeys   bool   `json:"user_keys"` // index keys have no sequence numbers
+	Delta      bool   `json:"delta"`     // block handles are delta-encoded
 }
 
 // Filter describes a table's filter.
 type Filter struct {
-	Kind        string `json:"kind"` // "none" where there is none
+	Kind        string `json:"kind"` // "none" if the table has no filter
 	Bytes       int    `json:"bytes"`
 	Partitioned bool   `json:"partitioned"`
-	Used        bool   `json:"used"` // false: never asked, since it is unknown or not about whole keys
+	Used        bool   `json:"used"` // false if the filter is of an unknown kind or covers only prefixes
 }
 
-// MetaBlock is a block that the metaindex names.
+// MetaBlock is a block that is listed in the metaindex.
 type MetaBlock struct {
 	Name string `json:"name"`
-	Place
+	BlockHandle
 }
 
-// Data sums up the data blocks.
+// Data summarizes the data blocks.
 type Data struct {
 	Blocks        int            `json:"blocks"`
-	Bytes         uint64         `json:"bytes"` // payloads
+	Bytes         uint64         `json:"bytes"` // total size of the payloads
 	ByCompression map[string]int `json:"by_compression"`
 }
 
-// Block is one data block, as the index sees it.
+// Block describes one data block.
 type Block struct {
-	Place
+	BlockHandle
 	Compression string `json:"compression"`
-	Separator   Key    `json:"separator"` // at or above every key of the block
+	Separator   Key    `json:"separator"` // greater than or equal to every key in the block
 }
 
-// RangeTombstone deletes what is older than each of Seqs in [From, To).
+// RangeTombstone is a fragment of one or more range deletions. Each sequence number in Seqs deletes
+// the older entries in [From, To).
 type RangeTombstone struct {
 	From Key      `json:"from"`
 	To   Key      `json:"to"`
@@ -105,9 +106,9 @@ func seqText(seqs []uint64) string {
 	return strings.Join(parts, " ")
 }
 
-// Properties is what a table says about itself. Fields that it does not state are zero.
+// Properties is the content of a table's properties block. Missing properties are zero.
 type Properties struct {
-	Entries        uint64            `json:"entries"` // range tombstones included
+	Entries        uint64            `json:"entries"` // includes range tombstones
 	Deletions      uint64            `json:"deletions"`
 	RangeDeletions uint64            `json:"range_deletions"`
 	MergeOperands  uint64            `json:"merge_operands"`
@@ -130,7 +131,7 @@ type Properties struct {
 	ExpiryCount    uint64            `json:"expiring_entries"`
 	ExpiryMin      *time.Time        `json:"first_expiry,omitempty"`
 	ExpiryMax      *time.Time        `json:"last_expiry,omitempty"`
-	Other          map[string]string `json:"other,omitempty"` // escaped
+	Other          map[string]string `json:"other,omitempty"` // values are escaped with Escape
 }
 
 func newProperties(p sstable.Properties) Properties {
@@ -140,10 +141,10 @@ func newProperties(p sstable.Properties) Properties {
 		DataBytes: p.DataSize, IndexBytes: p.IndexSize, FilterBytes: p.FilterSize,
 		Compression: p.Compression, Comparator: p.Comparator, FilterPolicy: p.FilterPolicy, MergeOperator: p.MergeOperator,
 		PrefixExtract: p.PrefixExtractor, ColumnFamily: p.ColumnFamilyName, DBID: p.DBID, SessionID: p.SessionID,
-		OriginalFile: p.OriginalFile, Created: seconds(p.FileCreationTime), ExpiryCount: p.ExpiryCount,
+		OriginalFile: p.OriginalFile, Created: unixTime(p.FileCreationTime), ExpiryCount: p.ExpiryCount,
 	}
 	if out.Created == nil {
-		out.Created = seconds(p.CreationTime)
+		out.Created = unixTime(p.CreationTime)
 	}
 	if p.ExpiryCount > 0 {
 		lo, hi := time.UnixMilli(int64(p.ExpiryMin)).UTC(), time.UnixMilli(int64(p.ExpiryMax)).UTC()
@@ -158,8 +159,8 @@ func newProperties(p sstable.Properties) Properties {
 	return out
 }
 
-// seconds returns a time for Unix seconds, nil for 0.
-func seconds(n uint64) *time.Time {
+// unixTime converts Unix seconds to a UTC time. It returns nil if n is 0 or implausibly large.
+func unixTime(n uint64) *time.Time {
 	if n == 0 || n > 1<<40 {
 		return nil
 	}
@@ -173,7 +174,7 @@ type TableFile struct {
 	r    *sstable.Reader
 }
 
-// OpenTable opens the table in the file at path. The caller must Close it.
+// OpenTable opens the table file at path. The caller must close it.
 func OpenTable(path string) (*TableFile, error) {
 	f, err := vfs.OS(nil).Open(path, vfs.Direct)
 	if err != nil {
@@ -192,15 +193,15 @@ func (t *TableFile) Close() error { return t.r.Close() }
 
 var indexTypes = map[uint32]string{0: "binary search", 1: "hash", 2: "partitioned", 3: "binary search with first keys"}
 
-// Describe reads everything but the entries. With blocks the report lists every data block. The
-// report stands even where a data block is damaged, which is also the error.
+// Describe returns the table's metadata. If blocks is set, the report lists every data block. If a
+// data block is damaged, Describe returns both a partial report and an error.
 func (t *TableFile) Describe(blocks bool) (*Table, error) {
 	l, err := t.r.Layout(0)
 	p := t.r.Properties()
 	out := &Table{
 		File: l.File, Size: l.Size, FormatVersion: l.FormatVersion, Checksum: l.Checksum.String(),
-		Metaindex:  newPlace(l.Metaindex),
-		Index:      Index{Place: newPlace(l.Index), Type: indexTypes[p.IndexType], Partitions: l.Partitions, UserKeys: p.IndexKeyIsUserKey, Delta: p.IndexValueIsDelta},
+		Metaindex:  newBlockHandle(l.Metaindex),
+		Index:      Index{BlockHandle: newBlockHandle(l.Index), Type: indexTypes[p.IndexType], Partitions: l.Partitions, UserKeys: p.IndexKeyIsUserKey, Delta: p.IndexValueIsDelta},
 		Filter:     Filter{Kind: l.Filter.Description, Bytes: l.Filter.Bytes, Partitioned: l.Filter.Partitioned, Used: l.Filter.Present && l.Filter.Known},
 		Data:       Data{ByCompression: map[string]int{}},
 		Properties: newProperties(p),
@@ -213,14 +214,14 @@ func (t *TableFile) Describe(blocks bool) (*Table, error) {
 		out.GlobalSeq = &l.GlobalSeq
 	}
 	for _, m := range l.Meta {
-		out.MetaBlocks = append(out.MetaBlocks, MetaBlock{m.Name, newPlace(m.Handle)})
+		out.MetaBlocks = append(out.MetaBlocks, MetaBlock{m.Name, newBlockHandle(m.Handle)})
 	}
 	for _, b := range l.Blocks {
 		out.Data.Blocks++
 		out.Data.Bytes += b.Handle.Size
 		out.Data.ByCompression[b.Compression.String()]++
 		if blocks {
-			out.Blocks = append(out.Blocks, Block{newPlace(b.Handle), b.Compression.String(), NewKey(b.Separator)})
+			out.Blocks = append(out.Blocks, Block{newBlockHandle(b.Handle), b.Compression.String(), NewKey(b.Separator)})
 		}
 	}
 	for _, s := range t.r.RangeDels() {
@@ -229,14 +230,14 @@ func (t *TableFile) Describe(blocks bool) (*Table, error) {
 	return out, classify(err)
 }
 
-// Range bounds what a dump shows. The zero value is everything.
+// Range selects entries of a table. The zero value selects all of them.
 type Range struct {
-	From, To []byte // user keys in [From, To); nil is open
-	Limit    int    // entries; 0 is all
+	From, To []byte // user keys in [From, To); nil means unbounded
+	Limit    int    // maximum number of entries; 0 means no limit
 }
 
-// Entries calls visit for the point entries of the range in order, and stops at its first
-// error. Range tombstones are in Describe's report.
+// Entries calls visit for each point entry in r, in order. It stops if visit returns an error. Use
+// Describe to get the range tombstones.
 func (t *TableFile) Entries(r Range, visit func(*Entry) error) error {
 	it := t.r.NewIterator(sstable.IterOptions{Compaction: true})
 	defer it.Close()
@@ -259,21 +260,22 @@ func (t *TableFile) Entries(r Range, visit func(*Entry) error) error {
 	return classify(it.Err())
 }
 
-// TableCheck is what reading every byte of a table has shown.
+// TableCheck is the result of verifying a table file.
 type TableCheck struct {
 	File       string `json:"file"`
 	OK         bool   `json:"ok"`
-	Problem    string `json:"problem,omitempty"` // the first one
+	Problem    string `json:"problem,omitempty"` // first problem found
 	Size       int64  `json:"size"`
 	Blocks     uint64 `json:"blocks"`  // data blocks read
-	Entries    uint64 `json:"entries"` // range tombstones included
+	Entries    uint64 `json:"entries"` // includes range tombstones
 	Deletions  uint64 `json:"deletions"`
 	RangeDels  uint64 `json:"range_deletions"`
-	FilterKeys uint64 `json:"filter_keys"` // keys that the filter was asked about
+	FilterKeys uint64 `json:"filter_keys"` // keys that were checked against the filter
 }
 
-// VerifyTable checks checksums, order, counts and the filter of the table file at path. The
-// report stands even where the table is damaged, which is also the error.
+// VerifyTable reads the whole table file at path and checks its checksums, key order, entry counts
+// and filter. It always returns a report, and also returns an error if the table is damaged or
+// unreadable.
 func VerifyTable(ctx context.Context, path string) (*TableCheck, error) {
 	out := &TableCheck{File: filepath.Base(path)}
 	t, err := OpenTable(path)
@@ -292,24 +294,24 @@ func VerifyTable(ctx context.Context, path string) (*TableCheck, error) {
 	return out, nil
 }
 
-// WriteText writes the check as one line.
+// WriteText writes the result on one line.
 func (c *TableCheck) WriteText(w io.Writer, s Style) {
 	state := "ok"
 	if !c.OK {
 		state = s.problem("DAMAGED")
 	}
 	fmt.Fprintf(w, "%s: %s, %s, %d blocks, %d entries (%d deletions, %d of them ranges), %d keys found by the filter\n",
-		c.File, state, size(c.Size), c.Blocks, c.Entries, c.Deletions, c.RangeDels, c.FilterKeys)
+		c.File, state, formatSize(c.Size), c.Blocks, c.Entries, c.Deletions, c.RangeDels, c.FilterKeys)
 }
 
-// WriteText writes the report, a fact on a line.
+// WriteText writes one labeled line per property.
 func (t *Table) WriteText(w io.Writer, s Style) {
 	fmt.Fprintln(w, s.heading(t.File))
-	l := list{w, 16}
-	l.line("size", "%s", size(t.Size))
+	l := fieldList{w, 16}
+	l.line("size", "%s", formatSize(t.Size))
 	l.line("format_version", "%d, checksum %s", t.FormatVersion, t.Checksum)
 	l.line("metaindex", "%v", t.Metaindex)
-	index := fmt.Sprintf("%v, %s", t.Index.Place, t.Index.Type)
+	index := fmt.Sprintf("%v, %s", t.Index.BlockHandle, t.Index.Type)
 	if t.Index.Partitions > 0 {
 		index += fmt.Sprintf(" (%d partitions)", t.Index.Partitions)
 	}
@@ -322,18 +324,18 @@ func (t *Table) WriteText(w io.Writer, s Style) {
 	l.line("index", "%s", index)
 	filter := t.Filter.Kind
 	if filter != "none" {
-		filter += fmt.Sprintf(", %s", size(t.Filter.Bytes))
+		filter += fmt.Sprintf(", %s", formatSize(t.Filter.Bytes))
 		if !t.Filter.Used {
 			filter += ", not used"
 		}
 	}
 	l.line("filter", "%s", filter)
-	l.line("data", "%d blocks, %s: %s", t.Data.Blocks, size(t.Data.Bytes), countText(t.Data.ByCompression))
+	l.line("data", "%d blocks, %s: %s", t.Data.Blocks, formatSize(t.Data.Bytes), countText(t.Data.ByCompression))
 	if t.Problem != "" {
-		l.line("then", "%s", s.problem(t.Problem))
+		l.line("error", "%s", s.problem(t.Problem))
 	}
 	for _, m := range t.MetaBlocks {
-		l.line("meta block", "%s, %v", m.Name, m.Place)
+		l.line("meta block", "%s, %v", m.Name, m.BlockHandle)
 	}
 	if t.GlobalSeq != nil {
 		l.line("ingested", "every entry has sequence number %d", *t.GlobalSeq)
@@ -354,13 +356,13 @@ func (t *Table) WriteText(w io.Writer, s Style) {
 	}
 }
 
-func (p *Properties) writeText(l list) {
+func (p *Properties) writeText(l fieldList) {
 	l.line("entries", "%d, %d deletions, %d of them ranges", p.Entries, p.Deletions, p.RangeDeletions)
 	if p.MergeOperands > 0 {
 		l.line("merge operands", "%d", p.MergeOperands)
 	}
-	l.line("raw", "%s keys, %s values", size(p.RawKeyBytes), size(p.RawValueBytes))
-	l.line("stored", "%s data, %s index, %s filter", size(p.DataBytes), size(p.IndexBytes), size(p.FilterBytes))
+	l.line("raw", "%s keys, %s values", formatSize(p.RawKeyBytes), formatSize(p.RawValueBytes))
+	l.line("stored", "%s data, %s index, %s filter", formatSize(p.DataBytes), formatSize(p.IndexBytes), formatSize(p.FilterBytes))
 	for _, f := range []struct{ name, value string }{
 		{"compression", p.Compression}, {"comparator", p.Comparator}, {"filter policy", p.FilterPolicy},
 		{"merge operator", p.MergeOperator}, {"prefix extractor", p.PrefixExtract}, {"column family", p.ColumnFamily},
@@ -384,7 +386,7 @@ func (p *Properties) writeText(l list) {
 	}
 }
 
-// countText formats counts in the order of their names: "3 snappy, 1 zstd".
+// countText formats counts sorted by name, for example "3 snappy, 1 zstd".
 func countText(counts map[string]int) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(counts)) {

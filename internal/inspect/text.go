@@ -8,25 +8,25 @@ import (
 	"github.com/cambiumdb/cambium/internal/cli"
 )
 
-// newGrid returns a grid whose first row is a heading in this style.
+// newGrid returns a grid whose first row is styled as a heading.
 func (s Style) newGrid(left ...int) *cli.Grid {
 	g := cli.NewGrid(left...)
 	g.Heading = s.heading
 	return g
 }
 
-// list prints names and what they stand for.
-type list struct {
+// fieldList prints labeled lines whose labels are padded to a fixed width.
+type fieldList struct {
 	w     io.Writer
 	width int
 }
 
-func (l list) line(name, format string, args ...any) {
+func (l fieldList) line(name, format string, args ...any) {
 	fmt.Fprintf(l.w, "  %-*s  %s\n", l.width, name, fmt.Sprintf(format, args...))
 }
 
-// size prints a number of bytes for people, and exactly below 10 KiB.
-func size[T int | int64 | uint64](n T) string {
+// formatSize formats a byte count. Unlike cli.Bytes, it prints counts below 10 KiB exactly.
+func formatSize[T int | int64 | uint64](n T) string {
 	f := float64(n)
 	for _, u := range []struct {
 		name  string

@@ -12,12 +12,12 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// testdata/tiny is a database of a few keys whose bytes never change, times and ids included:
-// what is printed of it can be compared as a whole, and a later engine must still read it. It
-// has a table on the last level, one on level 0, and a log with the newest writes.
+// tiny is a small committed database. Its bytes, including times and IDs, are fixed, so tests can
+// compare complete outputs. It also checks that new versions of the engine can read old files. It
+// has one table in the last level, one in L0, and a WAL file with the newest writes.
 const tiny = "testdata/tiny"
 
-var remake = flag.Bool("remake-tiny", false, "make testdata/tiny anew; what is printed of it changes then")
+var remake = flag.Bool("remake-tiny", false, "regenerate testdata/tiny, which changes the expected output of other tests")
 
 type fixedClock time.Time
 
@@ -25,7 +25,7 @@ func (c fixedClock) Now() time.Time { return time.Time(c) }
 
 func TestRemakeTiny(t *testing.T) {
 	if !*remake {
-		t.Log("testdata/tiny stays as it is: -remake-tiny makes it anew")
+		t.Log("pass -remake-tiny to regenerate testdata/tiny")
 		return
 	}
 	require.NoError(t, os.RemoveAll(tiny))
@@ -41,7 +41,7 @@ func TestRemakeTiny(t *testing.T) {
 	put("gone", "was here", nil)
 	put("\xff\x00\x01", "\x00binary\xfe", nil)
 	require.NoError(t, db.Compact(nil, nil))
-	defer db.NewSnapshot().Close() // keeps what is deleted next from being compacted at once
+	defer db.NewSnapshot().Close() // prevents an immediate compaction of the deletions below
 	put("b", "new b", nil)
 	require.NoError(t, db.Delete([]byte("c"), nil))
 	require.NoError(t, db.DeleteRange([]byte("g"), []byte("h"), nil))

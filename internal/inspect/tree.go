@@ -11,14 +11,16 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Tree is the shape of a database's tree.
+// Tree describes the LSM tree of a database.
 type Tree struct {
 	Levels []Level     `json:"levels"`
 	Tables []TreeTable `json:"tables,omitempty"`
 	Blobs  []BlobMeta  `json:"blobs"`
-	// Writes is what the database wrote since it was opened, by cause; empty for a reader.
-	Writes   *Writes   `json:"writes,omitempty"`
-	Lifetime *Lifetime `json:"lifetime,omitempty"` // missing where nobody kept it
+	// Writes counts the bytes written since the database was opened. It is nil for a read-only
+	// database.
+	Writes *WriteStats `json:"writes,omitempty"`
+	// Nil if the directory has no usable statistics.
+	CumulativeWrites *CumulativeWriteStats `json:"cumulative_writes,omitempty"`
 }
 
 // Level is one level of the tree.
@@ -26,25 +28,25 @@ type Level struct {
 	Level  int     `json:"level"`
 	Tables int     `json:"tables"`
 	Bytes  int64   `json:"bytes"`
-	Runs   int     `json:"runs"`  // sorted runs: every table of L0 is one, a deeper level is one or none
-	Score  float64 `json:"score"` // above 1 it wants compaction
+	Runs   int     `json:"runs"`  // sorted runs: one per table in L0, at most one in other levels
+	Score  float64 `json:"score"` // above 1, the level needs compaction
 }
 
-// TreeTable is a table in the tree and what its properties say.
+// TreeTable is a table's manifest metadata together with some of its properties.
 type TreeTable struct {
 	TableMeta
 	Entries        uint64 `json:"entries"`
 	Deletions      uint64 `json:"deletions"`
 	RangeDeletions uint64 `json:"range_deletions"`
 	Compression    string `json:"compression"`
-	Problem        string `json:"problem,omitempty"` // why the properties could not be read
+	Problem        string `json:"problem,omitempty"` // set if the properties could not be read
 }
 
-// TreeOf describes the tree of db, which is open on dir. With tables it lists each of them and
-// opens it for what its properties say.
+// TreeOf describes the LSM tree of db, which must be open on dir. If tables is set, it also opens
+// and lists every table.
 func TreeOf(db *engine.DB, dir string, tables bool) (*Tree, error) {
 	m := db.Metrics()
-	out := &Tree{Blobs: []BlobMeta{}, Writes: WritesOf(m.WriteStats), Lifetime: LifetimeOf(m.CumulativeWriteStats)}
+	out := &Tree{Blobs: []BlobMeta{}, Writes: NewWriteStats(m.WriteStats), CumulativeWrites: newCumulativeWriteStats(m.CumulativeWriteStats)}
 	for _, l := range m.Levels {
 		out.Levels = append(out.Levels, Level{Level: l.Level, Tables: l.Tables, Bytes: l.Bytes, Runs: l.Runs, Score: l.Score})
 	}
@@ -78,7 +80,8 @@ func treeTable(dir string, meta TableMeta) TreeTable {
 	return out
 }
 
-// WriteText writes a line for each level that holds anything, and the totals.
+// WriteText writes the non-empty levels and their totals, followed by any blob files, tables and
+// write statistics.
 func (t *Tree) WriteText(w io.Writer, s Style) {
 	g := s.newGrid(0)
 	g.Row("level", "tables", "size", "runs", "score")
@@ -86,17 +89,17 @@ func (t *Tree) WriteText(w io.Writer, s Style) {
 	for _, l := range t.Levels {
 		tables, runs, bytes = tables+l.Tables, runs+l.Runs, bytes+l.Bytes
 		if l.Tables > 0 {
-			g.Row(fmt.Sprintf("L%d", l.Level), l.Tables, size(l.Bytes), l.Runs, fmt.Sprintf("%.2f", l.Score))
+			g.Row(fmt.Sprintf("L%d", l.Level), l.Tables, formatSize(l.Bytes), l.Runs, fmt.Sprintf("%.2f", l.Score))
 		}
 	}
-	g.Row("all", tables, size(bytes), runs, "")
+	g.Row("all", tables, formatSize(bytes), runs, "")
 	g.Print(w)
 	if len(t.Blobs) > 0 {
 		fmt.Fprintln(w)
 		g := s.newGrid(0)
-		g.Row("blob file", "values", "size", "garbage", "")
+		g.Row("blob file", "values", "size", "garbage values", "garbage size")
 		for _, b := range t.Blobs {
-			g.Row(b.File, b.Values, size(b.Bytes), b.Garbage, size(b.GarbageBytes))
+			g.Row(b.File, b.Values, formatSize(b.Bytes), b.Garbage, formatSize(b.GarbageBytes))
 		}
 		g.Print(w)
 	}
@@ -108,9 +111,9 @@ func (t *Tree) WriteText(w io.Writer, s Style) {
 		fmt.Fprintln(w)
 		t.Writes.WriteText(w, s)
 	}
-	if t.Lifetime != nil {
+	if t.CumulativeWrites != nil {
 		fmt.Fprintln(w)
-		t.Lifetime.WriteText(w, s)
+		t.CumulativeWrites.WriteText(w, s)
 	}
 }
 
@@ -123,7 +126,7 @@ func (t *Tree) writeTables(w io.Writer, s Style) {
 		if x.Problem != "" {
 			keys += "  " + x.Problem
 		}
-		g.Row(fmt.Sprintf("L%d", x.Level), x.File, size(x.Size), x.Entries, x.Deletions, x.SmallestSeq, x.LargestSeq, x.Compression, keys)
+		g.Row(fmt.Sprintf("L%d", x.Level), x.File, formatSize(x.Size), x.Entries, x.Deletions, x.SmallestSeq, x.LargestSeq, x.Compression, keys)
 	}
 	g.Print(w)
 }

@@ -7,33 +7,34 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// fold applies edits of the default column family without judging them: a tool shows what is
-// there.
-type fold struct {
+// versionBuilder applies the manifest edits of the default column family. Unlike the engine's
+// recovery, it records an invalid edit as a problem and continues, so that a damaged manifest can
+// still be shown.
+type versionBuilder struct {
 	levels   [manifest.NumLevels]map[uint64]*manifest.Table
 	blobs    map[uint64]*manifest.Blob
 	problems []error
 }
 
-func newFold() *fold {
-	f := &fold{blobs: map[uint64]*manifest.Blob{}}
+func newVersionBuilder() *versionBuilder {
+	f := &versionBuilder{blobs: map[uint64]*manifest.Blob{}}
 	for i := range f.levels {
 		f.levels[i] = map[uint64]*manifest.Table{}
 	}
 	return f
 }
 
-func (f *fold) problem(format string, args ...any) {
+func (f *versionBuilder) addProblem(format string, args ...any) {
 	f.problems = append(f.problems, fmt.Errorf(format, args...))
 }
 
-func (f *fold) add(e *manifest.Edit) {
+func (f *versionBuilder) apply(e *manifest.Edit) {
 	if e.ColumnFamily != 0 {
 		return
 	}
 	for _, d := range e.Deleted {
 		if d.Level < 0 || d.Level >= len(f.levels) || f.levels[d.Level][d.Num] == nil {
-			f.problem("table %06d is deleted from level %d, where it is not", d.Num, d.Level)
+			f.addProblem("an edit deletes table %06d from level %d, which does not contain it", d.Num, d.Level)
 			continue
 		}
 		delete(f.levels[d.Level], d.Num)
@@ -41,7 +42,7 @@ func (f *fold) add(e *manifest.Edit) {
 	for _, a := range e.Added {
 		if a.Level < 0 || a.Level >= len(f.levels) {
 			f.problems = append(f.problems, &manifest.UnsupportedError{
-				Feature: fmt.Sprintf("table %06d on level %d; there are %d levels (num_levels)", a.Table.Num, a.Level, len(f.levels))})
+				Feature: fmt.Sprintf("table %06d is on level %d, but only %d levels are supported (num_levels)", a.Table.Num, a.Level, len(f.levels))})
 			continue
 		}
 		f.levels[a.Level][a.Table.Num] = a.Table
@@ -52,7 +53,7 @@ func (f *fold) add(e *manifest.Edit) {
 	for _, g := range e.BlobGarbage {
 		b := f.blobs[g.Num]
 		if b == nil {
-			f.problem("garbage in blob file %06d, which is not there", g.Num)
+			f.addProblem("an edit records garbage for blob file %06d, which is not in the manifest", g.Num)
 			continue
 		}
 		b.GarbageCount += g.Count
@@ -60,9 +61,10 @@ func (f *fold) add(e *manifest.Edit) {
 	}
 }
 
-// version returns the tree. As in RocksDB a blob file has left it when no table refers to it or
-// to one before it, or when it is all garbage and no table begins with it.
-func (f *fold) version() *manifest.Version {
+// version returns the tree after all edits. As in RocksDB, it drops a blob file in two cases: the
+// file is older than every table's oldest blob file, or it is entirely garbage and is not the
+// oldest blob file of any table.
+func (f *versionBuilder) version() *manifest.Version {
 	var levels [manifest.NumLevels][]*manifest.Table
 	first := map[uint64]bool{}
 	oldest := uint64(math.MaxUint64)

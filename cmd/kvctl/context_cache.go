@@ -11,15 +11,17 @@ import (
 	"strings"
 )
 
-// contexts remembers what was read last of each key of a cluster, so that a put of a shell replaces what a get showed:
-// a file for each key, which holds the context, in a directory for each set of endpoints and namespace.
-type contexts struct{ dir string }
+// contextCache stores the causal context of the last read or write of each key, so that a later
+// kvctl process can replace the versions that an earlier one saw. It uses one file per key, in one
+// directory per set of endpoints and namespace. Several processes may use it concurrently.
+type contextCache struct{ dir string }
 
-// keptContexts is how many are remembered, about: those that were not used for the longest time go.
-const keptContexts = 1000
+// maxCachedContexts is the number of contexts per directory above which the oldest are evicted.
+const maxCachedContexts = 1000
 
-// contextsOf returns those of a namespace at a set of endpoints.
-func contextsOf(endpoints []string, namespace string) (*contexts, error) {
+// newContextCache returns the cache for a set of endpoints and a namespace. The order of the
+// endpoints does not matter.
+func newContextCache(endpoints []string, namespace string) (*contextCache, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return nil, err
@@ -29,7 +31,7 @@ func contextsOf(endpoints []string, namespace string) (*contexts, error) {
 	if namespace != "" {
 		set = append(set, namespace)
 	}
-	return &contexts{filepath.Join(cache, "cambium", "contexts", digest([]byte(strings.Join(set, ","))))}, nil
+	return &contextCache{filepath.Join(cache, "cambium", "contexts", digest([]byte(strings.Join(set, ","))))}, nil
 }
 
 func digest(b []byte) string {
@@ -37,8 +39,8 @@ func digest(b []byte) string {
 	return fmt.Sprintf("%x", sum[:16])
 }
 
-// get returns what is remembered of a key, nil: nothing.
-func (c *contexts) get(key []byte) ([]byte, error) {
+// get returns the cached context of key, or nil if there is none.
+func (c *contextCache) get(key []byte) ([]byte, error) {
 	b, err := os.ReadFile(filepath.Join(c.dir, digest(key)))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -46,8 +48,8 @@ func (c *contexts) get(key []byte) ([]byte, error) {
 	return b, err
 }
 
-// set remembers a context of a key. None is forgotten.
-func (c *contexts) set(key, token []byte) error {
+// set caches token as the context of key. An empty token removes the entry.
+func (c *contextCache) set(key, token []byte) error {
 	name := filepath.Join(c.dir, digest(key))
 	if len(token) == 0 {
 		if err := os.Remove(name); !errors.Is(err, fs.ErrNotExist) {
@@ -64,7 +66,7 @@ func (c *contexts) set(key, token []byte) error {
 	}
 	_, err = f.Write(token)
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), name) // whole, for those that read meanwhile
+		err = os.Rename(f.Name(), name) // concurrent readers never see a partial file
 	}
 	if err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
@@ -72,15 +74,15 @@ func (c *contexts) set(key, token []byte) error {
 	return c.prune()
 }
 
-// prune forgets a tenth of all where there are too many.
-func (c *contexts) prune() error {
+// prune evicts the least recently written tenth of the entries if the cache is over its limit.
+func (c *contextCache) prune() error {
 	entries, err := os.ReadDir(c.dir)
-	if err != nil || len(entries) <= keptContexts {
+	if err != nil || len(entries) <= maxCachedContexts {
 		return err
 	}
 	files := make([]fs.FileInfo, 0, len(entries))
 	for _, e := range entries {
-		if info, err := e.Info(); err == nil { // else another has removed it
+		if info, err := e.Info(); err == nil { // another process may have removed the file
 			files = append(files, info)
 		}
 	}

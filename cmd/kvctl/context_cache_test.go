@@ -10,13 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestContexts(t *testing.T) {
+func TestContextCache(t *testing.T) {
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
-	c, err := contextsOf([]string{"b:1", "a:1"}, "")
+	c, err := newContextCache([]string{"b:1", "a:1"}, "")
 	require.NoError(t, err)
-	same, err := contextsOf([]string{"a:1", "b:1"}, "")
+	same, err := newContextCache([]string{"a:1", "b:1"}, "")
 	require.NoError(t, err)
-	other, err := contextsOf([]string{"a:1"}, "")
+	other, err := newContextCache([]string{"a:1"}, "")
 	require.NoError(t, err)
 	key := []byte("../k")
 	got, err := c.get(key)
@@ -37,11 +37,11 @@ func TestContexts(t *testing.T) {
 	require.NoError(t, err)
 	require.Nil(t, got)
 
-	// Those that were not used for the longest time go when there are too many.
-	long := time.Now().Add(-time.Hour)
-	for i := range keptContexts {
+	// Exceeding the limit evicts the oldest entries.
+	hourAgo := time.Now().Add(-time.Hour)
+	for i := range maxCachedContexts {
 		require.NoError(t, c.set(fmt.Appendf(nil, "k%d", i), []byte("x")))
-		require.NoError(t, os.Chtimes(filepath.Join(c.dir, digest(fmt.Appendf(nil, "k%d", i))), long, long.Add(time.Duration(i)*time.Second)))
+		require.NoError(t, os.Chtimes(filepath.Join(c.dir, digest(fmt.Appendf(nil, "k%d", i))), hourAgo, hourAgo.Add(time.Duration(i)*time.Second)))
 	}
 	require.NoError(t, c.set(key, []byte("x")))
 	for name, want := range map[string]string{"k0": "", "k99": "", "k200": "x", "../k": "x"} {

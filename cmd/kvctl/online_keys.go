@@ -1,0 +1,440 @@
+package main
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/internal/inspect"
+)
+
+// contextFlags are the flags that select the causal context of a command.
+type contextFlags struct {
+	context   string // --context
+	noContext bool
+}
+
+func (m *contextFlags) bind(f *pflag.FlagSet, write bool) {
+	f.BoolVar(&m.noContext, "no-context", false, "do not use or update the cached causal context of the key")
+	if write {
+		f.StringVar(&m.context, "context", "", "causal context from get -o json, to use instead of the cached one")
+	}
+}
+
+// loadContext returns the causal context for a write of key, from --context or from the cache.
+func (a *app) loadContext(m *contextFlags, key []byte) ([]byte, error) {
+	if m.context != "" {
+		token, err := base64.StdEncoding.DecodeString(m.context)
+		if err != nil {
+			return nil, usagef("--context %q: want base64, as printed by get -o json", m.context)
+		}
+		return token, nil
+	}
+	if m.noContext {
+		return nil, nil
+	}
+	cache, err := newContextCache(a.conn.endpoints, a.conn.namespace)
+	if err != nil {
+		return nil, nil // there is no cache directory; saveContext prints the warning
+	}
+	return cache.get(key)
+}
+
+// saveContext caches the context of key for its next write. A failure only causes a warning,
+// because the operation itself has succeeded.
+func (a *app) saveContext(m *contextFlags, key, token []byte) {
+	if m.noContext {
+		return
+	}
+	cache, err := newContextCache(a.conn.endpoints, a.conn.namespace)
+	if err == nil {
+		err = cache.set(key, token)
+	}
+	if err != nil {
+		fmt.Fprintf(a.stderr, "warning: cannot cache the causal context, so the next write may create a sibling: %s\n", err)
+	}
+}
+
+// printTrace prints the line that --trace requests, if trace is set.
+func (a *app) printTrace(trace bool, c *client.Client, key []byte, since time.Time, detail string) {
+	if trace {
+		owners, _ := c.Where(key)
+		fmt.Fprintf(a.stderr, "trace: %s; replicas %s; %s\n", detail, joinNames(owners), time.Since(since).Round(10*time.Microsecond))
+	}
+}
+
+func (a *app) onlineGetCommand() *cobra.Command {
+	var l levelFlags
+	var m contextFlags
+	var raw, repair, trace bool
+	cmd := a.command("get KEY", "read a key from a cluster",
+		`Prints the value followed by a newline. If the key has several siblings (concurrent
+values), prints each with its version metadata. The next put or del replaces all of
+them. Exits with 1 if the key is not found.`, 1,
+		func(ctx context.Context, args []string) error {
+			key, err := a.parseKey(args[0])
+			if err != nil {
+				return err
+			}
+			level, err := l.level()
+			if err != nil {
+				return err
+			}
+			return a.withClient(ctx, func(c *client.Client) error {
+				start := time.Now()
+				got, err := c.Get(ctx, key, client.GetOptions{Level: level, Repair: repair})
+				if err != nil {
+					return err
+				}
+				a.saveContext(&m, key, got.Context)
+				detail := "answered by " + describeAcks(got.Answered)
+				if got.Repaired {
+					detail += " (at least one was stale)"
+				}
+				a.printTrace(trace, c, key, start, detail)
+				a.warnUnmergedWrites(got.UnmergedWrites)
+				if got.Linearizable && !c.IsLinearizable(level) {
+					fmt.Fprintf(a.stderr, "%s is a linearizable key, so this read may be stale; use --consistency linearizable to read the latest value\n", args[0])
+				}
+				return a.printItem(args[0], got, raw)
+			})
+		})
+	a.hexFlag(cmd.Flags())
+	l.bind(cmd, false)
+	m.bind(cmd.Flags(), false)
+	cmd.Flags().BoolVar(&raw, "raw", false, "print only the bytes of the value, without a newline")
+	cmd.Flags().BoolVar(&repair, "repair", false, "wait until read repair has updated the stale replicas")
+	traceFlag(cmd.Flags(), &trace)
+	return cmd
+}
+
+// warnUnmergedWrites prints a warning if an operation found n > 0 unmerged writes. See
+// client.Item.UnmergedWrites.
+func (a *app) warnUnmergedWrites(n int) {
+	if n > 0 {
+		fmt.Fprintf(a.stderr, "warning: found %d eventually consistent writes on replicas that did not yet know that the key is linearizable; they become siblings\n", n)
+	}
+}
+
+// warnSiblings prints a warning if a write left key with so many siblings that it is approaching
+// the limit.
+func (a *app) warnSiblings(key []byte, n int) {
+	if n >= distrib.SiblingWarningThreshold {
+		fmt.Fprintf(a.stderr, "warning: %q has %d siblings, and puts are rejected at %d; a client is probably writing the key without reading it first\n", key, n, distrib.MaxSiblings)
+	}
+}
+
+func traceFlag(f *pflag.FlagSet, to *bool) {
+	f.BoolVar(to, "trace", false, "print the nodes involved and the latency to stderr")
+}
+
+// printItem prints the result of a get. arg is the key as it appeared on the command line.
+func (a *app) printItem(arg string, got *client.Item, raw bool) error {
+	live := got.Live()
+	value, err := got.Value()
+	if got.Resolved() {
+		fmt.Fprintf(a.stderr, "%d siblings were merged by the namespace's resolver; use -o json to see them all\n", len(got.Siblings))
+	}
+	if a.format != inspect.Text && !raw {
+		if err := a.printer(true).Report(itemOf(got, true)); err != nil {
+			return err
+		}
+	}
+	switch {
+	case !got.Found():
+		return &statusError{code: exitNotFound, err: fmt.Errorf("get %q: not found", got.Key)}
+	case a.format != inspect.Text && !raw:
+		return nil
+	case err == nil:
+		return a.printValue(got.Key, value, raw)
+	case raw:
+		return &statusError{code: exitUsage, err: fmt.Errorf("get %q: the key has %d siblings, but --raw can print only one value", got.Key, len(live)), suggestion: "kvctl get " + a.keyArgs(arg)}
+	}
+	for _, s := range siblingsOf(got) {
+		s.WriteText(a.stdout, inspect.Style{Hex: a.hex, Full: true})
+	}
+	fmt.Fprintf(a.stderr, "the key has %d siblings (concurrent values); the next kvctl put or del replaces them all\n", len(live))
+	return nil
+}
+
+// putFlags are the flags of put, del and batch put.
+type putFlags struct {
+	levelFlags
+	contextFlags
+	op    string
+	ttl   time.Duration
+	trace bool
+	flags *pflag.FlagSet // distinguishes --ttl 0 from an absent flag
+}
+
+func (w *putFlags) bind(cmd *cobra.Command, ttl bool) {
+	w.flags = cmd.Flags()
+	w.levelFlags.bind(cmd, true)
+	w.contextFlags.bind(w.flags, true)
+	opFlag(w.flags, &w.op, retryOpUsage)
+	traceFlag(w.flags, &w.trace)
+	if ttl {
+		w.flags.DurationVar(&w.ttl, "ttl", 0, ttlUsage)
+	}
+}
+
+// putOptions validates the flags and returns the options for a put of key.
+func (a *app) putOptions(w *putFlags, key []byte) (o client.PutOptions, err error) {
+	if o.Level, err = w.level(); err != nil {
+		return o, err
+	}
+	if w.flags.Changed("ttl") && w.ttl <= 0 {
+		return o, usagef("--ttl %v: want a positive duration; omit --ttl for a value that never expires", w.ttl)
+	}
+	o.TTL = w.ttl
+	if o.OpID, err = parseOp(w.op); err != nil {
+		return o, err
+	}
+	o.Retried = w.op != ""
+	o.Context, err = a.loadContext(&w.contextFlags, key)
+	return o, err
+}
+
+func (a *app) onlinePutCommand() *cobra.Command {
+	var w putFlags
+	cmd := a.command("put KEY VALUE", "write a key to a cluster",
+		`Replaces the versions that the last kvctl get or put of this key saw. kvctl caches
+that causal context between runs. A value that another client has written since then
+is kept as a sibling.
+
+With --consistency linearizable, the put instead fails with exit code 1 if the key has
+been written since then. Without a cached context, it overwrites the key.`, 2,
+		func(ctx context.Context, args []string) error {
+			key, value, err := a.parsePair(args[0], args[1])
+			if err != nil {
+				return err
+			}
+			o, err := a.putOptions(&w, key)
+			if err != nil {
+				return err
+			}
+			return a.writeOnline(ctx, &w, "put", key, func(c *client.Client) (*client.Put, error) { return c.Put(ctx, key, value, o) })
+		})
+	a.hexFlag(cmd.Flags())
+	w.bind(cmd, true)
+	return cmd
+}
+
+func (a *app) onlineDelCommand() *cobra.Command {
+	var w putFlags
+	cmd := a.command("del KEY", "delete a key from a cluster",
+		`Deletes the versions that the last kvctl get or put of this key saw. Any other version
+is kept, so run kvctl get first. Succeeds even if the key does not exist.
+
+With --consistency linearizable, the delete instead fails with exit code 1 if the key
+has been written since then. Without a cached context, it deletes every version.`, 1,
+		func(ctx context.Context, args []string) error {
+			key, err := a.parseKey(args[0])
+			if err != nil {
+				return err
+			}
+			o, err := a.putOptions(&w, key)
+			if err != nil {
+				return err
+			}
+			return a.writeOnline(ctx, &w, "del", key, func(c *client.Client) (*client.Put, error) {
+				return c.Delete(ctx, key, client.DeleteOptions{Level: o.Level, Context: o.Context, OpID: o.OpID, Retried: o.Retried})
+			})
+		})
+	a.hexFlag(cmd.Flags())
+	w.bind(cmd, false)
+	return cmd
+}
+
+// writeOnline runs a put or delete, caches the new context and prints the result.
+func (a *app) writeOnline(ctx context.Context, w *putFlags, op string, key []byte, do func(c *client.Client) (*client.Put, error)) error {
+	return a.withClient(ctx, func(c *client.Client) error {
+		start := time.Now()
+		p, err := do(c)
+		if err != nil {
+			return err
+		}
+		a.saveContext(&w.contextFlags, key, p.Context)
+		a.printTrace(w.trace, c, key, start, fmt.Sprintf("stored by %s; op id %x", describeAcks(p.Acknowledged), p.OpID[:]))
+		a.warnUnmergedWrites(p.UnmergedWrites)
+		a.warnSiblings(key, p.Siblings)
+		if p.Siblings > 1 {
+			fmt.Fprintf(a.stderr, "the key now has %d siblings (concurrent values); run kvctl get to see them, then kvctl put to replace them all\n", p.Siblings)
+		}
+		return a.printer(false).Report(putResultOf(op, key, p))
+	})
+}
+
+// casFlags are the flags of kvctl cas.
+type casFlags struct {
+	old, context, op          string
+	absent, remove, noContext bool
+	ttl                       time.Duration
+}
+
+// casCondition returns the condition that --absent, --context or --old specifies.
+func (a *app) casCondition(w *casFlags) (e client.Expected, err error) {
+	switch {
+	case w.absent:
+		e.Absent = true
+	case w.context != "":
+		e.Context, err = a.loadContext(&contextFlags{context: w.context}, nil)
+	default:
+		e.Value, err = a.parseBytes("--old", w.old)
+	}
+	return e, err
+}
+
+func (a *app) onlineCasCommand() *cobra.Command {
+	var w casFlags
+	cmd := a.command("cas KEY (NEW | --delete) (--old OLD | --absent | --context T)", "compare-and-swap a key in a cluster",
+		`Sets KEY to NEW, or deletes it with --delete, if the condition holds. The condition is
+that the value is OLD (--old), that the key has no value (--absent), or that the key has
+not been written since the get that returned the context T (--context). If the condition
+fails, prints the current state of the key and exits with 1.
+
+The operation is linearizable, and makes the key linearizable permanently.`, -1,
+		func(ctx context.Context, args []string) error {
+			if len(args) == 2 == w.remove || len(args) > 2 {
+				return usagef("got %d arguments, want KEY NEW, or KEY with --delete", len(args))
+			}
+			key, err := a.parseKey(args[0])
+			if err != nil {
+				return err
+			}
+			expected, err := a.casCondition(&w)
+			if err != nil {
+				return err
+			}
+			o := client.SwapOptions{TTL: w.ttl, Retried: w.op != ""}
+			if o.OpID, err = parseOp(w.op); err != nil {
+				return err
+			}
+			do := func(c *client.Client) (*client.Swap, error) { return c.DeleteIf(ctx, key, expected, o) }
+			if !w.remove {
+				value, err := a.parseBytes("NEW", args[1])
+				if err != nil {
+					return err
+				}
+				do = func(c *client.Client) (*client.Swap, error) { return c.CompareAndSwap(ctx, key, expected, value, o) }
+			}
+			return a.withClient(ctx, func(c *client.Client) error {
+				s, err := do(c)
+				if err != nil {
+					return err
+				}
+				a.saveContext(&contextFlags{noContext: w.noContext}, key, s.Current.Context)
+				return a.printSwap(args[0], s)
+			})
+		})
+	a.hexFlag(cmd.Flags())
+	f := cmd.Flags()
+	opFlag(f, &w.op, retryOpUsage)
+	f.DurationVar(&w.ttl, "ttl", 0, ttlUsage)
+	f.StringVar(&w.old, "old", "", "expected value; '' expects an empty value, not an absent key")
+	f.BoolVar(&w.absent, "absent", false, "expect the key to have no value")
+	f.StringVar(&w.context, "context", "", "expect no write since the get -o json that printed this causal context")
+	f.BoolVar(&w.remove, "delete", false, "delete the key instead of writing a value")
+	f.BoolVar(&w.noContext, "no-context", false, "do not update the cached causal context of the key")
+	cmd.MarkFlagsOneRequired("old", "absent", "context")
+	cmd.MarkFlagsMutuallyExclusive("old", "absent", "context")
+	cmd.MarkFlagsMutuallyExclusive("delete", "ttl")
+	return cmd
+}
+
+// printSwap prints the result of a compare-and-swap, and returns an error if the condition failed.
+// arg is the key as it appeared on the command line.
+func (a *app) printSwap(arg string, s *client.Swap) error {
+	a.warnUnmergedWrites(s.Current.UnmergedWrites)
+	r := &casResult{writeResult: writeResult{"cas", inspect.NewKey(s.Current.Key), s.Swapped}, Current: itemOf(s.Current, true), OpID: fmt.Sprintf("%x", s.OpID[:])}
+	if !s.Swapped {
+		r.Mismatch = s.Mismatch.Error()
+	}
+	if err := a.printer(false).Report(r); err != nil || s.Swapped {
+		return err
+	}
+	return &statusError{code: exitNotFound, err: fmt.Errorf("cas %q: condition failed: %s", s.Current.Key, describeCurrent(s.Current)), suggestion: "kvctl get " + a.keyArgs(arg) + " --consistency linearizable"}
+}
+
+// describeCurrent summarizes the current state of a key for an error message.
+func describeCurrent(i *client.Item) string {
+	const shown = 64
+	switch live := i.Live(); {
+	case len(live) == 0:
+		return "the key has no value"
+	case len(live) > 1:
+		return fmt.Sprintf("the key has %d siblings", len(live))
+	case len(live[0].Data) > shown:
+		return fmt.Sprintf("the current value is %q..", live[0].Data[:shown])
+	default:
+		return fmt.Sprintf("the current value is %q", live[0].Data)
+	}
+}
+
+// opStatusResult is the result of kvctl resolve.
+type opStatusResult struct {
+	inspect.Key
+	OpID     string `json:"op_id"`
+	Status   string `json:"status"` // COMMITTED, ABORTED, NOT_SEEN or HISTORY_EXPIRED
+	Answered []ack  `json:"answered"`
+}
+
+// WriteText writes only the status.
+func (f *opStatusResult) WriteText(w io.Writer, _ inspect.Style) { fmt.Fprintln(w, f.Status) }
+
+func (a *app) resolveCommand() *cobra.Command {
+	var op, consistency string
+	cmd := a.command("resolve KEY --op ID", "find out whether a write with an unknown outcome was applied",
+		`Prints one of:
+
+  COMMITTED        the write was applied (exit code 0)
+  ABORTED          the write was not applied and never will be (exit code 1)
+  NOT_SEEN         no node that answered has seen it, but it may still arrive (exit code 1)
+  HISTORY_EXPIRED  the key has had too many later writes to tell (exit code 4)
+
+Pass --consistency linearizable if the write was linearizable. On a linearizable key,
+resolve aborts a write that has not been applied yet. Other keys never report ABORTED.`, 1,
+		func(ctx context.Context, args []string) error {
+			key, err := a.parseKey(args[0])
+			if err != nil {
+				return err
+			}
+			id, err := parseOp(op)
+			if err != nil {
+				return err
+			}
+			level, err := client.ParseConsistency(consistency)
+			if err != nil {
+				return usagef("--%w", err)
+			}
+			return a.withClient(ctx, func(c *client.Client) error {
+				f, answered, err := c.OpStatus(ctx, key, id, client.OpStatusOptions{Linearizable: level == client.Linearizable})
+				if err != nil {
+					return err
+				}
+				err = a.printer(false).Report(&opStatusResult{inspect.NewKey(key), fmt.Sprintf("%x", id[:]), f.String(), acksOf(answered)})
+				switch {
+				case err != nil || f == client.Committed:
+					return err
+				case f == client.Aborted:
+					return &statusError{code: exitNotFound, err: fmt.Errorf("resolve %q: the write was not applied and never will be", key), suggestion: "repeat the write without --op, or with a new operation ID"}
+				case f == client.NotSeen:
+					return &statusError{code: exitNotFound, err: fmt.Errorf("resolve %q: none of the nodes that answered has seen the write; it may still be applied", key),
+						suggestion: fmt.Sprintf("retry the write with --op %x, which applies it at most once", id[:])}
+				}
+				return &statusError{code: exitUnknown, err: fmt.Errorf("resolve %q: the key has had too many later writes to tell whether this one was applied", key), suggestion: "kvctl get " + a.keyArgs(args[0])}
+			})
+		})
+	a.hexFlag(cmd.Flags())
+	opFlag(cmd.Flags(), &op, "operation ID from the error message of the write")
+	cmd.Flags().StringVar(&consistency, "consistency", client.Quorum.String(), "consistency level of the original write; required if it was linearizable")
+	_ = cmd.MarkFlagRequired("op")
+	return cmd
+}
