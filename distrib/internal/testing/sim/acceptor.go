@@ -17,45 +17,45 @@ import (
 
 var _ core.RegisterTransport = transport{}
 
-// StartStep implements core.Registers.
+// StartStep implements core.RegisterTransport.
 func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte, done func(reply []byte, err error)) {
-	request = bytes.Clone(request) // it may arrive after done was called
-	t.p.askLater(deadline, to, "step", t.p.w.copies(), t.p.admitted(func(q *process, tell func(any, error)) { q.startStep(key, request, tell) }), func(reply any, err error) {
+	request = bytes.Clone(request) // the request may arrive after done has been called
+	t.p.sendAsync(deadline, to, "step", t.p.w.copies(), t.p.withAdmission(func(q *process, reply func(any, error)) { q.startStep(key, request, reply) }), func(reply any, err error) {
 		b, _ := reply.([]byte)
 		done(b, err)
 	})
 }
 
-// StartLearn implements core.Registers.
-func (t transport) StartLearn(deadline time.Time, to uint64, decisions []byte, done func(behind []byte, err error)) {
+// StartLearn implements core.RegisterTransport.
+func (t transport) StartLearn(deadline time.Time, to uint64, decisions []byte, done func(lagging []byte, err error)) {
 	decisions = bytes.Clone(decisions)
-	t.p.ask(deadline, to, "learn", func(q *process) (any, error) { return q.learn(decisions) }, func(behind any, err error) {
-		b, _ := behind.([]byte)
+	t.p.send(deadline, to, "learn", func(q *process) (any, error) { return q.learn(decisions) }, func(lagging any, err error) {
+		b, _ := lagging.([]byte)
 		done(b, err)
 	})
 }
 
-// StartOperate implements core.Registers.
+// StartOperate implements core.RegisterTransport.
 func (t transport) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func(result []byte, err error)) {
 	left := deadline.Sub(t.p.now())
-	t.p.askLater(deadline, to, "operate", 1, t.p.admitted(func(q *process, tell func(any, error)) {
-		q.linear.StartForwarded(q.now().Add(left), key, operation, func(result []byte, err error) { tell(result, err) })
+	t.p.sendAsync(deadline, to, "operate", 1, t.p.withAdmission(func(q *process, reply func(any, error)) {
+		q.linear.StartForwarded(q.now().Add(left), key, operation, func(result []byte, err error) { reply(result, err) })
 	}), func(result any, err error) {
 		b, _ := result.([]byte)
 		done(b, err)
 	})
 }
 
-// startStep takes a step as an acceptor, as node's handler does.
+// startStep handles an acceptor request. It mirrors the StartStep handler in package node.
 func (p *process) startStep(key, request []byte, done func(reply any, err error)) {
-	v, release := p.mover.View()
+	v, release := p.rebalancer.View()
 	reply, durable, err := p.step(v, key, request)
 	if err != nil || durable {
 		release()
 		done(reply, err)
 		return
 	}
-	p.settle(func(err error) {
+	p.syncAsync(func(err error) {
 		release()
 		done(reply, err)
 	})
@@ -66,8 +66,8 @@ func (p *process) step(v *ring.View, key, request []byte) (reply []byte, durable
 	if err != nil {
 		return nil, false, err
 	}
-	if err := p.hybrid.Observe(q.Ballot.Time); err != nil {
-		p.w.stats.Ahead++
+	if err := p.hlc.Observe(q.Ballot.Time); err != nil {
+		p.w.stats.FutureBallots++
 		return nil, false, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
 	if p.registers.Lost() {
@@ -80,7 +80,7 @@ func (p *process) step(v *ring.View, key, request []byte) (reply []byte, durable
 	return register.AppendReply(nil, &r), durable, nil
 }
 
-// learn learns as an acceptor what is decided, as node's handler does.
+// learn applies decided values. It mirrors the Learn handler in package node.
 func (p *process) learn(decisions []byte) ([]byte, error) {
 	list, err := register.DecodeDecisions(decisions)
 	if err != nil {
@@ -89,35 +89,36 @@ func (p *process) learn(decisions []byte) ([]byte, error) {
 	if p.registers.Lost() {
 		return nil, replica.ErrRegisterRebuilding
 	}
-	behind, err := p.data.Learn(list)
+	lagging, err := p.data.Learn(list)
 	if err != nil {
 		return nil, err
 	}
-	return register.AppendLagging(nil, behind), nil
+	return register.AppendLagging(nil, lagging), nil
 }
 
-// restore has a process that has lost its store take part in registers, as node.restoreRegisters does.
-func (p *process) restore() {
+// restoreRegisters retries until a process that lost its store has copied its registers back. It
+// mirrors Node.restoreRegisters.
+func (p *process) restoreRegisters() {
 	if p.registers.RejoinEpoch() == 0 {
 		return
 	}
 	var err error
-	p.begin(func(ctx context.Context) { err = p.tryRestore(ctx) }, func() {
+	p.spawn(func(ctx context.Context) { err = p.tryRestoreRegisters(ctx) }, func() {
 		if err != nil {
 			p.w.trace("not restored", p.n.id, 0, err)
-			p.after(p.w.between(100*time.Millisecond, time.Second), p.restore)
+			p.after(p.w.between(100*time.Millisecond, time.Second), p.restoreRegisters)
 		}
 	})
 }
 
-// tryRestore is node.restore.
-func (p *process) tryRestore(ctx context.Context) error {
+// tryRestoreRegisters mirrors Node.tryRestoreRegisters.
+func (p *process) tryRestoreRegisters(ctx context.Context) error {
 	if p.registers.Lost() {
 		if err := p.rejoin(ctx); err != nil {
 			return err
 		}
 	}
-	own, _ := p.stretches(antientropy.TokenRange{Last: everywhere})
+	own, _ := p.segments(antientropy.TokenRange{Last: maxToken})
 	fenced := map[uint64]error{}
 	for _, s := range own {
 		if err := p.copyRegisters(ctx, s, fenced); err != nil {
@@ -130,10 +131,10 @@ func (p *process) tryRestore(ctx context.Context) error {
 	return nil
 }
 
-// rejoin begins an epoch, as node.rejoin does.
+// rejoin starts a new epoch and records it as the rejoin epoch. It mirrors Node.rejoin.
 func (p *process) rejoin(ctx context.Context) error {
 	if !p.joined {
-		err := p.change(ctx, func(t *core.Topology) *core.Topology {
+		err := p.updateTopology(ctx, func(t *core.Topology) *core.Topology {
 			next := *t
 			next.Epoch++
 			return &next
@@ -145,7 +146,7 @@ func (p *process) rejoin(ctx context.Context) error {
 	return p.registers.Rejoin(p.topology.Epoch)
 }
 
-// copyRegisters is node.copyRegisters.
+// copyRegisters mirrors Node.copyRegisters.
 func (p *process) copyRegisters(ctx context.Context, s ring.Segment, fenced map[uint64]error) error {
 	var missing error
 	left := min(len(s.Nodes)-len(s.Nodes)/2, len(s.Nodes)-1)
@@ -155,11 +156,11 @@ func (p *process) copyRegisters(ctx context.Context, s ring.Segment, fenced map[
 		}
 		err, asked := fenced[id]
 		if !asked {
-			err = p.fencedOff(ctx, id)
+			err = p.checkFenced(ctx, id)
 			fenced[id] = err
 		}
 		if err == nil {
-			err = antientropy.CopyRegisters(ctx, background{p}, id, s.First.Hi, s.Last.Hi, nil, func(key, state []byte) error {
+			err = antientropy.CopyRegisters(ctx, taskTransport{p}, id, s.First.Hi, s.Last.Hi, nil, func(key, state []byte) error {
 				_, err := p.data.Adopt(key, state)
 				return err
 			})
@@ -176,11 +177,12 @@ func (p *process) copyRegisters(ctx context.Context, s ring.Segment, fenced map[
 	return nil
 }
 
-// fencedOff says why another node may still take requests of before this one came back, as node.fencedOff does.
-func (p *process) fencedOff(ctx context.Context, id uint64) error {
-	r, err := p.askStage(ctx, core.Member{ID: id}, &api.StageRequest{Epoch: p.topology.Epoch})
+// checkFenced returns an error if node id may still be executing requests from before this node
+// rejoined. It mirrors Node.checkFenced.
+func (p *process) checkFenced(ctx context.Context, id uint64) error {
+	r, err := p.queryStage(ctx, core.Member{ID: id}, &api.StageRequest{Epoch: p.topology.Epoch})
 	if err == nil && r.OldestEpoch < p.registers.RejoinEpoch() {
-		err = fmt.Errorf("node %d has operations of epoch %d under way", id, r.OldestEpoch)
+		err = fmt.Errorf("node %d is still running operations from epoch %d", id, r.OldestEpoch)
 	}
 	return err
 }

@@ -12,25 +12,27 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// wakeHints has hints handed over at once.
+// wakeHints starts hint delivery, unless it is running already or a clean-up task is running.
 func (p *process) wakeHints() {
-	if !p.handing.running() && !(cleans(p.part) && p.working.running()) {
-		p.handing = p.begin(p.handOver, nil)
+	if !p.hintTask.running() && !(isCleanUp(p.stageTaskID) && p.stageTask.running()) {
+		p.hintTask = p.spawn(p.deliverHints, nil)
 	}
 }
 
-// handOver gives nodes that are back what was kept for them, as node.handOver does.
-func (p *process) handOver(ctx context.Context) {
+// deliverHints delivers hints to their targets, skipping members that are down. It mirrors
+// Node.deliverHints.
+func (p *process) deliverHints(ctx context.Context) {
 	for _, k := range p.hints.Backlogs() {
-		if p.n.opinion[k.Target] == core.Down && !p.gone(k.Target) {
+		if p.n.peerStatus[k.Target] == core.Down && !p.isRemoved(k.Target) {
 			continue
 		}
 		deliver := func(ctx context.Context, key []byte, record core.Record) error {
-			return p.mover.DeliverHint(ctx, k.Target, key, record)
+			return p.rebalancer.DeliverHint(ctx, k.Target, key, record)
 		}
-		_, _ = p.hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error { // it goes on another time
+		// A later call retries on failure.
+		_, _ = p.hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error {
 			if mutants.Enabled(mutants.DropUndeliveredHint) {
-				p.begin(func(ctx context.Context) { _ = deliver(ctx, key, record) }, nil)
+				p.spawn(func(ctx context.Context) { _ = deliver(ctx, key, record) }, nil)
 				return nil
 			}
 			return deliver(ctx, key, record)
@@ -38,24 +40,25 @@ func (p *process) handOver(ctx context.Context) {
 	}
 }
 
-// pieceTokens is how many tokens are compared at a time, as in distrib/node.
-const pieceTokens = uint64(1) << 58
+// repairChunkTokens is the width of the token range repaired at a time, as in package node.
+const repairChunkTokens = uint64(1) << 58
 
-// keepComparing compares now and then, and often where the process's reads wait for it.
-func (p *process) keepComparing() {
-	p.begin(p.compareDirty, func() {
+// repairLoop repairs dirty slots periodically, and more often while the process is rebuilding.
+func (p *process) repairLoop() {
+	p.spawn(p.repairDirty, func() {
 		wait := time.Second
-		if p.refill != recovery.RebuildNone {
+		if p.rebuild != recovery.RebuildNone {
 			wait /= 10
 		}
-		p.after(wait, p.keepComparing)
+		p.after(wait, p.repairLoop)
 	})
 }
 
-// compareDirty compares what may differ with the others that hold it, as node.compareDirty does.
-func (p *process) compareDirty(ctx context.Context) {
-	began, enough := p.refill, true
-	if began == recovery.RebuildFromAll && !p.known() {
+// repairDirty repairs all dirty slots, and ends a rebuild if that succeeds. It mirrors
+// Node.repairDirty.
+func (p *process) repairDirty(ctx context.Context) {
+	mode, enough := p.rebuild, true
+	if mode == recovery.RebuildFromAll && !p.epochPropagated() {
 		return
 	}
 	for next, more := uint64(0), true; more; {
@@ -63,75 +66,78 @@ func (p *process) compareDirty(ctx context.Context) {
 		if !ok {
 			break
 		}
-		s.Last = min(s.Last, s.First|(pieceTokens-1))
+		s.Last = min(s.Last, s.First|(repairChunkTokens-1))
 		p.dirty.BeginRepair(s)
-		all, own := p.compare(ctx, s, began)
+		all, own := p.repairRange(ctx, s, mode)
 		mustNot(p.dirty.EndRepair(all, s))
 		enough = enough && own
 		next = s.Last + 1
 		more = next != 0 && ctx.Err() == nil
 	}
 	if p.dirty.Count() == 0 {
-		p.w.history.compared(p.w, p.n)
+		p.w.history.repaired(p.w, p.n)
 	}
-	if began != recovery.RebuildNone && enough && ctx.Err() == nil {
+	if mode != recovery.RebuildNone && enough && ctx.Err() == nil {
 		p.w.trace("refilled", p.n.id, 0)
-		p.refill = recovery.RebuildNone
-		mustNot(recovery.MarkRebuild(p.store, p.refill))
+		p.rebuild = recovery.RebuildNone
+		mustNot(recovery.MarkRebuild(p.store, p.rebuild))
 	}
 }
 
-// known reports whether all know the topology of this process, as node.known does.
-func (p *process) known() bool {
+// epochPropagated reports whether all other nodes have moved on to this process's epoch. It mirrors
+// Node.epochPropagated.
+func (p *process) epochPropagated() bool {
 	for _, o := range p.w.nodes {
-		if o != p.n && !p.gone(o.id) && o.told < p.topology.Epoch {
+		if o != p.n && !p.isRemoved(o.id) && o.gossipedEpoch < p.topology.Epoch {
 			return false
 		}
 	}
 	return true
 }
 
-// compare compares slots, as node.compare does.
-func (p *process) compare(ctx context.Context, s antientropy.TokenRange, mode recovery.Rebuild) (all, own bool) {
-	_, release := p.mover.View()
+// repairRange mirrors Node.repairRange.
+func (p *process) repairRange(ctx context.Context, s antientropy.TokenRange, mode recovery.Rebuild) (all, own bool) {
+	_, release := p.rebalancer.View()
 	defer release()
-	mine, others := p.stretches(s)
-	all, some, err := p.compareStretches(ctx, s, mine, mode == recovery.RebuildFromLive)
+	mine, others := p.segments(s)
+	all, some, err := p.repairSegments(ctx, s, mine, mode == recovery.RebuildFromLive)
 	if err != nil {
 		return false, false
 	}
 	own = all || mode == recovery.RebuildFromLive && some
-	rest, _, err := p.compareStretches(ctx, s, others, false)
+	rest, _, err := p.repairSegments(ctx, s, others, false)
 	return all && rest && err == nil, own
 }
 
-// stretches are those of slots: what the node holds, and what others do. Where no key lies, nothing differs.
-func (p *process) stretches(s antientropy.TokenRange) (own, others []ring.Segment) {
-	for _, stretch := range p.w.stretches(p.topology) {
+// segments returns the ring segments that overlap s, split by whether this node owns them. It omits
+// segments that contain no key, since those cannot differ.
+func (p *process) segments(s antientropy.TokenRange) (own, others []ring.Segment) {
+	for _, segment := range p.w.keySegments(p.topology) {
 		switch {
-		case max(s.First, stretch.First.Hi) > min(s.Last, stretch.Last.Hi):
-		case slices.Contains(stretch.Nodes, p.n.id):
-			own = append(own, stretch)
+		case max(s.First, segment.First.Hi) > min(s.Last, segment.Last.Hi):
+		case slices.Contains(segment.Nodes, p.n.id):
+			own = append(own, segment)
 		default:
-			others = append(others, stretch)
+			others = append(others, segment)
 		}
 	}
 	return own, others
 }
 
-// compareStretches compares slots within stretches, as node.compareStretches does.
-func (p *process) compareStretches(ctx context.Context, s antientropy.TokenRange, list []ring.Segment, partly bool) (all, some bool, err error) {
+// repairSegments repairs the parts of s that lie in the given segments. It mirrors
+// Node.repairSegments.
+func (p *process) repairSegments(ctx context.Context, s antientropy.TokenRange, list []ring.Segment, partial bool) (all, some bool, err error) {
 	all, some = true, true
-	for _, stretch := range list {
-		nodes := slices.DeleteFunc(slices.Clone(stretch.Nodes), func(id uint64) bool { return p.n.opinion[id] == core.Down })
-		if len(nodes) < len(stretch.Nodes) {
+	for _, segment := range list {
+		nodes := slices.DeleteFunc(slices.Clone(segment.Nodes), func(id uint64) bool { return p.n.peerStatus[id] == core.Down })
+		if len(nodes) < len(segment.Nodes) {
 			all, some = false, some && len(nodes) > 1
-			if !partly || len(nodes) < 2 {
+			if !partial || len(nodes) < 2 {
 				continue
 			}
 		}
-		first, last := max(s.First, stretch.First.Hi), min(s.Last, stretch.Last.Hi)
-		if _, err := antientropy.Exchange(ctx, background{p}, nodes, first, last, antientropy.Options{Serial: true}); err != nil {
+		first, last := max(s.First, segment.First.Hi), min(s.Last, segment.Last.Hi)
+		if _, err := antientropy.Exchange(ctx, taskTransport{p}, nodes, first, last, antientropy.Options{Serial: true}); err != nil {
 			return false, false, err
 		}
 	}

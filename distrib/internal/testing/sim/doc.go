@@ -1,45 +1,70 @@
-// Package sim runs a cluster of the store's own parts on one goroutine, in virtual time, by one seed: the same seed
-// does the same twice.
+// Package sim is a deterministic simulator for a cluster. It runs production components one event
+// at a time, in virtual time, and derives every random choice from one seed. The same seed always
+// produces the same run.
 //
 //	r := sim.Run(sim.Options{Seed: 4711})
-//	r.Violations // none
-//	r.Trace      // a hash of all that happened
+//	r.Violations // empty unless the run found a bug
+//	r.Trace      // a hash of all events
 //
-//	go test ./distrib/internal/testing/sim -run Seed -seed 4711 -v     # one seed, with what happened
-//	make sim SEEDS=100000                             # many
+// From the command line:
 //
-// # What runs
+//	go test ./distrib/internal/testing/sim -run 'TestSeed$' -seed 4711 -v  # one seed, traced
+//	make sim SEEDS=100000                                                  # many seeds
 //
-// Real: the coordinator with its reads, writes, hedges and repairs, replicas, hints, dirty slots and their comparison,
-// clocks, the ring, and how a node judges the store that it finds (distrib/internal/recovery).
+// Calls to Run are independent and may run concurrently.
 //
-// For linearizable operations the coordinator's proposers, replica.Step and recovery.Registers. A third of the seeds have none; else keys
-// are for them, for them and eventual ones beside, or are counters.
+// # Production code under test
 //
-// In a third of the seeds an operator has nodes join, leave, take each other's place or get another weight, up to three at once, and takes
-// dead ones out, under load and all faults. Plans, stages, views, what is refused by epoch, the part of each node in a change and who drives
-// it are distrib/internal/topology's. There keys are only read for some seconds now and then, so that what was written before must have moved.
+// The simulator runs the real coordinators (reads, writes, hedging, read repair and Paxos
+// proposers), replicas and acceptors, hints, dirty slots and anti-entropy, clocks, the ring,
+// package topology and package recovery.
 //
-// With Options.Reaps, in each fourth seed of make sim, keys stay deleted for some seconds, and one round of reaping follows the other: once a tombstone is reaped no disk may hold
-// what it has overwritten, and no node be given that.
+// It does not run package node. The code that mirrors it is in node.go (startup and request
+// handlers), background.go (hinted handoff and repair) and acceptor.go (restoring registers).
+// Background work that blocks on replies runs as tasks, one at a time; see task.go.
 //
-// Modelled: the network, where requests and answers are late, lost, carried out twice (but operations handed on) and cut in single directions;
-// disks, which lose what was not synced when a node crashes; pauses, after which a node handles all that waited;
-// clocks that are up to 20 s ahead or behind, drift and jump, and in each seventh seed leap by minutes, one after the other; directories that are gone or come back as they were before the last start; each node's opinion of the others, which lags
-// behind and may be wrong; the metadata, which is away at times, and of which nodes hear late: they start from the topology that they have
-// on disk, or that others tell. What distrib/node does with its parts is done here as it is there: how a node finds its cluster, when hints are handed
-// over, when what may differ is compared (background.go), and how registers are restored (acceptor.go). Such work waits for answers; it is a task
-// (task.go), of which one runs at a time.
+// # Workloads
 //
-// # What is checked
+//   - A third of the seeds use only eventual operations. The others also have linearizable keys,
+//     counters, and keys that receive both kinds of operation.
+//   - In a third of the seeds, an operator adds, removes, replaces and reweights nodes, up to three
+//     per change, and removes dead nodes. Load and faults continue meanwhile. Keys are periodically
+//     read-only for some seconds, so that new writes cannot hide a failed transfer.
+//   - With Options.Reaps, which the tests set for every fourth seed, keys stay deleted for some
+//     seconds and reaping rounds run back to back.
 //
-// The history of the clients by check.Eventual: no acknowledged write is lost, none that was overwritten comes back.
-// Besides: a read of owners sees what enough owners had acknowledged before it began, whoever these were then, but for what a crash under per-second took
-// from one, and for what a node holds that does not know that it was taken out as dead; no dot names two writes; in
-// the end all nodes of a key hold the same, nobody owes anybody anything, no change of the topology stands still, and what others hold, or
-// held when they left, the owners know.
+// No value has a TTL.
 //
-// Linearizable keys are judged by check.Linearizable, together with the eventual writes beside: one that was acknowledged must
-// have come to light before a last read. A few histories with many such writes take longer than is waited for: Stats.Undecided.
-// make sim judges these again at its end, for 30 s. Time in which the process is stopped does not count. No value has a time to live.
+// # Modeled faults
+//
+//   - The network delays, drops and duplicates messages, and cuts links in one direction or both.
+//     It never duplicates a forwarded linearizable operation.
+//   - A crash loses some or all unsynced writes. A node's directory can also be wiped, or restored
+//     from a copy taken before an earlier start.
+//   - A paused node handles all queued events when it resumes.
+//   - Clocks drift, jump, and are up to 20 s off. In every seventh seed, all clocks also jump
+//     forward by minutes, one node after another.
+//   - Failure detectors lag and can be wrong.
+//   - The metadata store has outages, and nodes learn of its changes late. A node can start from
+//     its cached topology or from a peer's.
+//
+// # Checks
+//
+//   - No acknowledged write is lost and no overwritten write is resurrected (check.Eventual).
+//   - A read from owners returns every write that enough owners had acknowledged before the read
+//     started, even if ownership has changed since. There are two exceptions: writes that a crash
+//     lost under per-second syncing, and data read from a node that does not know that it was
+//     removed as dead.
+//   - No dot identifies two different writes.
+//   - When reads switch to new owners, those owners have all earlier acknowledged writes and
+//     decided register values.
+//   - Once a tombstone is reaped, no disk has, and no node receives, a version that it overwrote.
+//   - At the end, the owners of each key agree, no hints or dirty slots remain, no topology change
+//     is stuck, and the owners have every version that other nodes have or had when they left.
+//   - Linearizable keys are linearizable, including the eventual writes to them (check.Mixed). An
+//     acknowledged eventual write must surface before the final read.
+//
+// The linearizability search can time out on a history with many eventual writes. Stats.Undecided
+// counts those keys, and TestSeeds checks them again at the end with a timeout of 30 s. Time during
+// which the test process is suspended does not count.
 package sim

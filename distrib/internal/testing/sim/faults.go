@@ -10,61 +10,62 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// fault is a kind of trouble.
+// fault is a kind of injected fault.
 type fault uint8
 
 const (
-	crash   fault = iota // what was not synced is lost, all or in part
-	restart              // nothing is lost
+	crash   fault = iota // the node loses some or all unsynced writes
+	restart              // the node stops and loses nothing
 	pause
-	isolate // nothing goes from a node to others, nor from them to it
-	deaf    // nothing comes to it from others
-	mute    // nothing goes from it to others
-	link    // nothing goes from it to one other
-	wrong   // it is wrong about another
-	skew    // its clock jumps
-	wipe    // it starts again without its directory
-	restore // it starts again with its directory as of before an earlier start
-	outage  // the metadata does not answer
-	faults
+	isolate     // messages to and from the node are dropped
+	cutInbound  // messages to the node are dropped
+	cutOutbound // messages from the node are dropped
+	cutLink     // messages from the node to one peer are dropped
+	wrongStatus // the node's failure detector reports a random status for one peer
+	skew        // the node's clock jumps
+	wipe        // the node restarts with an empty directory
+	restore     // the node restarts with a copy of its directory from before an earlier start
+	outage      // the metadata store is unavailable
+	numFaults
 )
 
-var faultNames = [faults]string{"crash", "restart", "pause", "isolate", "deaf", "mute", "link", "wrong", "skew", "wipe", "restore", "outage"}
+var faultNames = [numFaults]string{"crash", "restart", "pause", "isolate", "deaf", "mute", "link", "wrong", "skew", "wipe", "restore", "outage"}
 
-// maxAhead is how far a node's clock is ahead or behind at most.
-const maxAhead = 20 * time.Second
+// maxClockOffset is the largest offset of a node's clock, in either direction.
+const maxClockOffset = 20 * time.Second
 
-// trouble brings a fault about, again and again until the load ends.
-func (w *world) trouble() {
-	w.after(w.between(50*time.Millisecond, w.calm), func() {
+// injectFaults injects random faults until the load ends.
+func (w *world) injectFaults() {
+	w.after(w.between(50*time.Millisecond, w.maxFaultGap), func() {
 		if w.healing {
 			return
 		}
-		w.bring(w.kinds[w.rng.IntN(len(w.kinds))], w.victim())
-		w.trouble()
+		w.inject(w.faultKinds[w.rng.IntN(len(w.faultKinds))], w.victim())
+		w.injectFaults()
 	})
 }
 
-// leap has all clocks leap by more than a minute, again and again until the load ends: promises grow old, and registers forget. One follows the
-// other within a second, and so long the ballots of the first are refused.
-func (w *world) leap() {
+// jumpClocks repeatedly moves all clocks forward by more than a minute, until the load ends. That
+// ages Paxos promises and expires register history. The nodes jump within a second of each other,
+// and during that second the others reject the ballots of those that jumped first.
+func (w *world) jumpClocks() {
 	w.after(w.between(time.Second, 5*time.Second), func() {
 		if w.healing {
 			return
 		}
 		by := w.between(time.Minute, 3*time.Minute)
-		w.leapt += by
+		w.clockJumps += by
 		w.trace("leap", 0, 0, by)
 		for _, n := range w.nodes {
-			w.after(w.between(0, time.Second), func() { n.leapt += by })
+			w.after(w.between(0, time.Second), func() { n.clockJumps += by })
 		}
-		w.leap()
+		w.jumpClocks()
 	})
 }
 
-// victim is a node that is to have trouble: while the topology changes often one to which something moves.
+// victim picks the node for a fault. During a topology change it favors joining nodes.
 func (w *world) victim() *node {
-	here := w.here()
+	here := w.presentNodes()
 	if c := w.meta.topology.Change; c != nil && w.chance(500) {
 		here = slices.DeleteFunc(here, func(n *node) bool {
 			return !slices.ContainsFunc(c.Next, func(m core.Member) bool { return m.ID == n.id }) ||
@@ -72,120 +73,123 @@ func (w *world) victim() *node {
 		})
 	}
 	if len(here) == 0 {
-		here = w.here()
+		here = w.presentNodes()
 	}
 	return here[w.rng.IntN(len(here))]
 }
 
-func (w *world) bring(f fault, n *node) {
-	lasts := w.between(50*time.Millisecond, w.lasts)
+func (w *world) inject(f fault, n *node) {
+	duration := w.between(50*time.Millisecond, w.maxFaultTime)
 	peer := w.nodes[w.rng.IntN(len(w.nodes))]
 	if f <= restart || f == wipe || f == restore {
-		// One that loses its disk must be the only one that is not whole, until it is again.
-		if n.process == nil || w.now < w.mayCrash || f >= wipe && !w.allWhole() || f == restore && len(n.copies) < 2 {
+		// A node may lose its disk only while all nodes are healthy.
+		if n.process == nil || w.now < w.nextCrashAllowed || f >= wipe && !w.allHealthy() || f == restore && len(n.backups) < 2 {
 			return
 		}
 		if w.sync != core.SyncNow {
 			if n.process.paused {
-				return // what it has not synced may be older than a second: docs/cluster.md promises no more
+				// Its unsynced writes may be more than a second old, and losing those is outside
+				// the documented guarantee.
+				return
 			}
-			w.mayCrash = w.now + 1500*time.Millisecond
+			w.nextCrashAllowed = w.now + 1500*time.Millisecond
 		}
 	}
-	w.trace(faultNames[f], n.id, peer.id, lasts)
+	w.trace(faultNames[f], n.id, peer.id, duration)
 	w.stats.Faults[f]++
 	switch f {
 	case crash:
-		w.die(n, w.rng.IntN(n.store.Unsynced()+1)*w.rng.IntN(2), lasts)
+		w.crashNode(n, w.rng.IntN(n.store.Unsynced()+1)*w.rng.IntN(2), duration)
 	case restart:
-		w.end(n, lasts)
+		w.restartNode(n, duration)
 	case pause:
-		w.halt(n, lasts)
-	case isolate, deaf, mute:
+		w.pauseNode(n, duration)
+	case isolate, cutInbound, cutOutbound:
 		for _, o := range w.nodes {
-			w.sever(o, n, f != mute, lasts)
-			w.sever(n, o, f != deaf, lasts)
+			w.partition(o, n, f != cutOutbound, duration)
+			w.partition(n, o, f != cutInbound, duration)
 		}
-		w.cut[n.id][store] = f != deaf
-		w.after(lasts, func() { w.cut[n.id][store] = false })
-	case link:
-		w.sever(n, peer, true, lasts)
-	case wrong:
+		w.cut[n.id][metaID] = f != cutInbound
+		w.after(duration, func() { w.cut[n.id][metaID] = false })
+	case cutLink:
+		w.partition(n, peer, true, duration)
+	case wrongStatus:
 		if n != peer {
-			n.think(peer.id, core.Liveness(w.rng.IntN(3)))
-			w.opine(n, peer)
+			n.setPeerStatus(peer.id, core.Liveness(w.rng.IntN(3)))
+			w.updatePeerStatus(n, peer)
 		}
 	case skew:
-		n.ahead = w.between(-maxAhead, maxAhead)
+		n.clockOffset = w.between(-maxClockOffset, maxClockOffset)
 	case wipe:
-		w.die(n, 0, lasts)
-		n.store, n.cached, n.copies = storetest.NewMem(), nil, nil
+		w.crashNode(n, 0, duration)
+		n.store, n.cached, n.backups = storetest.NewMem(), nil, nil
 		n.wiped = w.now
 	case restore:
-		w.die(n, 0, lasts)
-		old := n.copies[w.rng.IntN(len(n.copies)-1)]
+		w.crashNode(n, 0, duration)
+		old := n.backups[w.rng.IntN(len(n.backups)-1)]
 		n.store, n.cached = old.store.Crash(0), old.cached
 		n.wiped = w.now
 	case outage:
-		w.setAway(true)
-		w.after(lasts, func() { w.setAway(false) })
+		w.setMetaDown(true)
+		w.after(duration, func() { w.setMetaDown(false) })
 	}
 }
 
-func (w *world) die(n *node, keep int, lasts time.Duration) {
+func (w *world) crashNode(n *node, keep int, duration time.Duration) {
 	n.kill(keep)
-	w.after(lasts, n.start)
+	w.after(duration, n.start)
 }
 
-// end ends a process in order, where nothing is under way; else it is killed, and all is synced.
-func (w *world) end(n *node, lasts time.Duration) {
+// restartNode stops a node without losing any write, and starts it again after duration. The
+// shutdown is marked clean only if no operation is in flight.
+func (w *world) restartNode(n *node, duration time.Duration) {
 	load := n.process.coordinator.Load()
 	idle := load.Operations+load.Background+load.Repairs == 0
-	w.die(n, n.store.Unsynced(), lasts)
+	w.crashNode(n, n.store.Unsynced(), duration)
 	if idle {
 		mustNot(recovery.MarkClean(n.store, "now"))
 	}
 }
 
-func (w *world) halt(n *node, lasts time.Duration) {
+func (w *world) pauseNode(n *node, duration time.Duration) {
 	p := n.process
 	if p == nil || p.paused {
 		return
 	}
 	p.paused = true
-	w.changed(n)
-	w.after(lasts, func() {
+	w.notifyStateChange(n)
+	w.after(duration, func() {
 		if p.paused && !p.dead {
 			w.trace("goes on", n.id, uint64(len(p.queue)))
 			p.resume()
-			w.changed(n)
+			w.notifyStateChange(n)
 		}
 	})
 }
 
-// sever cuts what goes from one node to another.
-func (w *world) sever(from, to *node, really bool, lasts time.Duration) {
-	if !really || from == to || w.cut[from.id][to.id] {
+// partition drops the messages from one node to another for the given duration, if enabled is true.
+func (w *world) partition(from, to *node, enabled bool, duration time.Duration) {
+	if !enabled || from == to || w.cut[from.id][to.id] {
 		return
 	}
 	w.cut[from.id][to.id] = true
-	w.opine(from, to)
-	w.opine(to, from)
-	w.after(lasts, func() {
+	w.updatePeerStatus(from, to)
+	w.updatePeerStatus(to, from)
+	w.after(duration, func() {
 		w.cut[from.id][to.id] = false
-		w.opine(from, to)
-		w.opine(to, from)
+		w.updatePeerStatus(from, to)
+		w.updatePeerStatus(to, from)
 	})
 }
 
-// changed has others learn of a node's state.
-func (w *world) changed(n *node) {
+// notifyStateChange makes the failure detectors of all other nodes reevaluate n.
+func (w *world) notifyStateChange(n *node) {
 	for _, o := range w.nodes {
-		w.opine(o, n)
+		w.updatePeerStatus(o, n)
 	}
 }
 
-// heal ends all faults, and the load.
+// heal ends the load and all faults.
 func (w *world) heal() {
 	w.healing = true
 	for _, n := range w.nodes {
@@ -195,46 +199,46 @@ func (w *world) heal() {
 		if n.process != nil && n.process.paused {
 			n.process.resume()
 		}
-		if n.process == nil && !n.gone {
+		if n.process == nil && !n.left {
 			n.start()
 		}
 	}
-	w.setAway(false)
+	w.setMetaDown(false)
 	for _, n := range w.nodes {
-		w.changed(n)
+		w.notifyStateChange(n)
 	}
 }
 
-// owed is what nodes still owe each other.
-func (w *world) owed() string {
+// pendingWork returns the first reason why the cluster is not quiescent, or "" if it is.
+func (w *world) pendingWork() string {
 	for _, c := range w.clients {
 		if c.busy {
-			return "a client waits"
+			return "a client is waiting for a reply"
 		}
 	}
 	if t := w.meta.topology; t.Change != nil || topology.IsReaping(t) {
-		return "the topology changes"
+		return "a topology change or a reaping round is in progress"
 	}
-	here := w.here()
+	here := w.presentNodes()
 	for _, n := range here {
-		if !n.whole() {
-			return n.name() + " is not whole"
+		if !n.healthy() {
+			return n.name() + " is stopped, paused or rebuilding"
 		}
 		p := n.process
 		load := p.coordinator.Load()
 		switch {
 		case load.Operations+load.Background+load.Repairs > 0:
-			return n.name() + " has not ended all operations"
+			return n.name() + " has operations in flight"
 		case len(p.hints.Backlogs()) > 0:
-			return n.name() + " keeps hints"
+			return n.name() + " has undelivered hints"
 		case p.dirty.Count() > 0:
 			return n.name() + " has dirty slots"
 		case p.left || p.topology.Epoch < w.meta.topology.Epoch:
-			return n.name() + " does not know the last topology"
-		case !p.idle:
-			return n.name() + " has not done its part in a change"
-		case slices.ContainsFunc(here, func(o *node) bool { return n.opinion[o.id] != core.Up && o != n }):
-			return n.name() + " thinks that others are down"
+			return n.name() + " does not have the latest topology"
+		case !p.stageDone:
+			return n.name() + " has not finished its stage task"
+		case slices.ContainsFunc(here, func(o *node) bool { return n.peerStatus[o.id] != core.Up && o != n }):
+			return n.name() + " does not consider all peers up"
 		}
 	}
 	return ""

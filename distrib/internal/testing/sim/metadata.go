@@ -14,23 +14,24 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// metadata is the store of the topology, which is away at times. Of what changes there nodes hear late.
+// metadata is the simulated metadata store. It has outages, and nodes learn of its changes after a
+// delay.
 type metadata struct {
 	*meta.Memory
-	topology *core.Topology // the last one
-	view     *ring.View     // by that
-	away     bool
+	topology *core.Topology // the latest topology
+	view     *ring.View     // the view of that topology
+	down     bool
 }
 
-// store is the place of the metadata in world.cut.
-const store = 0
+// metaID is the index of the metadata store in scenario.cut.
+const metaID = 0
 
-func (w *world) setAway(away bool) {
-	w.meta.away = away
+func (w *world) setMetaDown(away bool) {
+	w.meta.down = away
 	w.meta.SetDown(away)
 }
 
-// change replaces the topology by what next makes of it; nil: nothing is to change.
+// change replaces the topology with the result of next, unless that is nil.
 func (w *world) change(next func(t *core.Topology) *core.Topology) error {
 	t, revision, err := w.meta.Load(context.Background())
 	if err != nil {
@@ -43,7 +44,7 @@ func (w *world) change(next func(t *core.Topology) *core.Topology) error {
 	return err
 }
 
-// update replaces the topology of a revision. Nodes hear of it by and by.
+// update stores t if the store is still at revision, and schedules the nodes' notifications.
 func (w *world) update(t *core.Topology, revision int64) (int64, error) {
 	revision, err := w.meta.Update(context.Background(), t, revision)
 	if err != nil {
@@ -58,24 +59,24 @@ func (w *world) update(t *core.Topology, revision int64) (int64, error) {
 	if w.trace("epoch", t.Epoch, 0); t.Change != nil {
 		w.trace("change", t.Epoch, t.Change.Driver, t.Change.Descriptions, t.Change.Stage)
 		if t.Change.StageEpoch == t.Epoch {
-			w.stage(t)
+			w.onStage(t)
 		}
 	}
 	for _, n := range w.nodes {
-		n.hear()
+		n.watchTopology()
 	}
 	return revision, nil
 }
 
-// hear has a node learn of the last topology, as node.watched does.
-func (n *node) hear() {
+// watchTopology delivers the latest topology to the node after a delay. It mirrors Node.onTopology.
+func (n *node) watchTopology() {
 	w := n.w
-	w.after(w.between(time.Millisecond, w.lag), func() {
+	w.after(w.between(time.Millisecond, w.maxWatchLag), func() {
 		p := n.process
 		switch {
 		case p == nil || p.topology.Epoch >= w.meta.topology.Epoch || p.left:
-		case w.meta.away || w.cut[n.id][store]:
-			n.hear()
+		case w.meta.down || w.cut[n.id][metaID]:
+			n.watchTopology()
 		default:
 			t := w.meta.topology
 			p.do(func() {
@@ -86,36 +87,37 @@ func (n *node) hear() {
 	})
 }
 
-// saw takes the epoch of another node: where that is higher, it is asked for its topology, as node.meet does.
-func (p *process) saw(from *node, epoch uint64) {
-	if epoch <= p.topology.Epoch || p.asking {
+// onPeerEpoch fetches a peer's topology if the peer's epoch is newer. It mirrors
+// Node.syncWithPeers.
+func (p *process) onPeerEpoch(from *node, epoch uint64) {
+	if epoch <= p.topology.Epoch || p.refreshing {
 		return
 	}
-	p.asking = true
+	p.refreshing = true
 	p.after(p.w.between(time.Millisecond, time.Second), func() {
-		p.asking = false
+		p.refreshing = false
 		if q := from.process; q != nil && !q.paused && !p.w.cut[p.n.id][from.id] && !p.w.cut[from.id][p.n.id] {
 			p.adopt(q.topology)
 		}
 	})
 }
 
-// adopt takes a topology on, as node.setView does.
+// adopt installs a topology. It mirrors Node.setView.
 func (p *process) adopt(t *core.Topology) {
-	mustNot(p.mover.Adopt(t))
+	mustNot(p.rebalancer.Adopt(t))
 	if p.topology.Epoch < t.Epoch {
 		p.topology = t
 	}
-	p.after(0, p.work)
-	if p.gone(p.n.id) && !p.left { // its operator stops it
+	p.after(0, p.refreshStageTask)
+	if p.isRemoved(p.n.id) && !p.left { // the operator stops a node that has left
 		p.left = true
 		p.w.trace("left", p.n.id, 0)
 		p.after(p.w.between(time.Second, 10*time.Second), func() { p.n.leave() })
 	}
 }
 
-// gone reports whether a node is not of the cluster, as the process has it.
-func (p *process) gone(id uint64) bool {
+// isRemoved reports whether a node is absent from this process's topology.
+func (p *process) isRemoved(id uint64) bool {
 	t := p.topology
 	list := slices.Concat(t.Members, t.Joining)
 	if t.Change != nil {
@@ -124,25 +126,25 @@ func (p *process) gone(id uint64) bool {
 	return !slices.ContainsFunc(list, func(m core.Member) bool { return m.ID == id })
 }
 
-// fromMeta is the metadata as tasks of a process reach it.
-type fromMeta struct{ p *process }
+// metaClient is the metadata store as seen by the tasks of one process, over the faulty network.
+type metaClient struct{ p *process }
 
-var _ core.MetaStore = fromMeta{}
+var _ core.MetaStore = metaClient{}
 
-// reach has the metadata do something. Where no answer comes that may have been done.
-func (m fromMeta) reach(ctx context.Context, do func() error) (err error) {
+// call runs do on the metadata store. After a timeout, do may or may not have run.
+func (m metaClient) call(ctx context.Context, do func() error) (err error) {
 	p, w := m.p, m.p.w
 	ended := await(ctx, func(answered func()) {
 		silent := func() {
-			err = errSilent
+			err = errTimeout
 			p.after(2*time.Second, answered)
 		}
-		if w.lost(p.n.id, store) {
+		if w.lost(p.n.id, metaID) {
 			silent()
 			return
 		}
 		w.after(w.delay(), func() {
-			if err = do(); w.lost(p.n.id, store) {
+			if err = do(); w.lost(p.n.id, metaID) {
 				silent()
 				return
 			}
@@ -153,8 +155,8 @@ func (m fromMeta) reach(ctx context.Context, do func() error) (err error) {
 }
 
 // Load implements core.MetaStore.
-func (m fromMeta) Load(ctx context.Context) (t *core.Topology, revision int64, err error) {
-	err = m.reach(ctx, func() (err error) {
+func (m metaClient) Load(ctx context.Context) (t *core.Topology, revision int64, err error) {
+	err = m.call(ctx, func() (err error) {
 		t, revision, err = m.p.w.meta.Load(context.Background())
 		return err
 	})
@@ -162,29 +164,30 @@ func (m fromMeta) Load(ctx context.Context) (t *core.Topology, revision int64, e
 }
 
 // Update implements core.MetaStore.
-func (m fromMeta) Update(ctx context.Context, t *core.Topology, revision int64) (to int64, err error) {
-	err = m.reach(ctx, func() (err error) {
+func (m metaClient) Update(ctx context.Context, t *core.Topology, revision int64) (to int64, err error) {
+	err = m.call(ctx, func() (err error) {
 		to, err = m.p.w.update(t, revision)
 		return err
 	})
 	return to, err
 }
 
-// Watch implements core.MetaStore: node.hear does.
-func (fromMeta) Watch(context.Context, func(*core.Topology, int64)) {}
+// Watch implements core.MetaStore. It does nothing, because node.watchTopology delivers the
+// changes.
+func (metaClient) Watch(context.Context, func(*core.Topology, int64)) {}
 
 // Close implements core.MetaStore.
-func (fromMeta) Close() error { return nil }
+func (metaClient) Close() error { return nil }
 
-// change is node.change.
-func (p *process) change(ctx context.Context, next func(t *core.Topology) *core.Topology) error {
+// updateTopology mirrors Node.updateTopology.
+func (p *process) updateTopology(ctx context.Context, next func(t *core.Topology) *core.Topology) error {
 	for {
-		t, revision, err := fromMeta{p}.Load(ctx)
+		t, revision, err := metaClient{p}.Load(ctx)
 		if err != nil {
 			return err
 		}
 		to := next(t)
-		if _, err = (fromMeta{p}).Update(ctx, to, revision); err == nil {
+		if _, err = (metaClient{p}).Update(ctx, to, revision); err == nil {
 			p.adopt(to)
 			return nil
 		}
@@ -194,12 +197,12 @@ func (p *process) change(ctx context.Context, next func(t *core.Topology) *core.
 	}
 }
 
-// askStage is node.askStage.
-func (p *process) askStage(ctx context.Context, m core.Member, r *api.StageRequest) (answer *api.StageResponse, err error) {
+// queryStage mirrors Node.queryStage.
+func (p *process) queryStage(ctx context.Context, m core.Member, r *api.StageRequest) (answer *api.StageResponse, err error) {
 	ended := await(ctx, func(answered func()) {
-		p.askLater(p.now().Add(2*time.Second), m.ID, "stage", 1, func(q *process, tell func(any, error)) {
-			q.saw(p.n, r.Epoch)
-			tell(q.mover.Stage(context.Background(), r))
+		p.sendAsync(p.now().Add(2*time.Second), m.ID, "stage", 1, func(q *process, reply func(any, error)) {
+			q.onPeerEpoch(p.n, r.Epoch)
+			reply(q.rebalancer.Stage(context.Background(), r))
 		}, func(reply any, e error) {
 			answer, _ = reply.(*api.StageResponse)
 			err = e

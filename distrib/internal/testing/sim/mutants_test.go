@@ -36,10 +36,10 @@ func TestMutants(t *testing.T) {
 					t.Logf("found by seed %d: %s", seed, r.Violations[0])
 					return
 				}
-				if mutant == mutants.ForgetOverwrittenOps && r.Stats.Twice > 0 {
+				if mutant == mutants.ForgetOverwrittenOps && r.Stats.Resurfaced > 0 {
 					mutants.Enable(mutants.None)
-					require.Zero(t, Run(Options{Seed: seed}).Stats.Twice, "seed %d without the mutant: a late duplicate must not resurrect an overwritten version", seed)
-					t.Logf("found by seed %d: %d late duplicates resurrected an overwritten version", seed, r.Stats.Twice)
+					require.Zero(t, Run(Options{Seed: seed}).Stats.Resurfaced, "seed %d without the mutant: a late duplicate must not resurrect an overwritten version", seed)
+					t.Logf("found by seed %d: %d late duplicates resurrected an overwritten version", seed, r.Stats.Resurfaced)
 					return
 				}
 			}
@@ -50,8 +50,8 @@ func TestMutants(t *testing.T) {
 
 // favorReaping adjusts a scenario so that tombstone reaping rounds complete and have tombstones to
 // remove. In most random scenarios no round completes.
-func favorReaping(s *scene) {
-	s.reaps, s.changes, s.load = true, false, 20*time.Second
-	s.slow, s.lag = min(s.slow, 5*time.Millisecond), min(s.lag, 2*time.Second)
-	clear(s.uses)
+func favorReaping(s *scenario) {
+	s.reaps, s.changes, s.loadDuration = true, false, 20*time.Second
+	s.maxDelay, s.maxWatchLag = min(s.maxDelay, 5*time.Millisecond), min(s.maxWatchLag, 2*time.Second)
+	clear(s.modes)
 }

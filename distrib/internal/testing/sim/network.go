@@ -11,18 +11,18 @@ import (
 )
 
 var (
-	errBroken = errors.New("the connection broke: it may have been carried out")
-	errSilent = fmt.Errorf("it may have been carried out: %w", context.DeadlineExceeded)
+	errBroken  = errors.New("connection broken; the request may have been executed")
+	errTimeout = fmt.Errorf("the request may have been executed: %w", context.DeadlineExceeded)
 )
 
-// call is a request of one process to another.
+// call is a request from one process to another.
 type call struct {
 	from  *process
 	done  func(reply any, err error)
 	ended bool
 }
 
-// end brings an answer, or why there is none, in d.
+// end completes the call after delay d, unless it has completed by then.
 func (c *call) end(d time.Duration, reply any, err error) {
 	c.from.after(d, func() {
 		if !c.ended {
@@ -32,59 +32,61 @@ func (c *call) end(d time.Duration, reply any, err error) {
 	})
 }
 
-// delay is how long a message takes.
+// delay returns a random network delay for one message.
 func (w *world) delay() time.Duration {
-	if !w.healing && w.chance(w.late) {
+	if !w.healing && w.chance(w.lateRate) {
 		return w.between(10*time.Millisecond, 4*time.Second)
 	}
-	return w.between(100*time.Microsecond, w.slow)
+	return w.between(100*time.Microsecond, w.maxDelay)
 }
 
 func (w *world) lost(from, to uint64) bool {
-	return w.cut[from][to] || !w.healing && w.chance(w.loss)
+	return w.cut[from][to] || !w.healing && w.chance(w.lossRate)
 }
 
-// ask sends a request. A node that does not run refuses the connection; what was on its way to one that dies ends with
-// that connection; what is cut or lost is not heard of until the deadline.
-func (p *process) ask(deadline time.Time, to uint64, what string, handle func(q *process) (any, error), done func(any, error)) {
-	p.askLater(deadline, to, what, p.w.copies(), p.admitted(func(q *process, tell func(any, error)) { tell(handle(q)) }), done)
+// send sends a request that the receiver handles synchronously. A stopped node refuses the
+// connection, and a node that dies breaks it. If the request or the reply is dropped, the call
+// fails at its deadline.
+func (p *process) send(deadline time.Time, to uint64, label string, handle func(q *process) (any, error), done func(any, error)) {
+	p.sendAsync(deadline, to, label, p.w.copies(), p.withAdmission(func(q *process, reply func(any, error)) { reply(handle(q)) }), done)
 }
 
-// copies is how many times a request comes.
+// copies returns how many times the network delivers a request.
 func (w *world) copies() int {
-	if w.chance(w.twice) {
+	if w.chance(w.duplicateRate) {
 		return 2
 	}
 	return 1
 }
 
-// admitted has a request let in by whom it comes to, as transport.Server does.
-func (p *process) admitted(handle func(q *process, tell func(any, error))) func(q *process, tell func(any, error)) {
-	epoch := p.mover.OldestEpoch()
-	return func(q *process, tell func(any, error)) {
+// withAdmission wraps handle in the receiver's epoch check, as transport.Server does.
+func (p *process) withAdmission(handle func(q *process, reply func(any, error))) func(q *process, reply func(any, error)) {
+	epoch := p.rebalancer.OldestEpoch()
+	return func(q *process, reply func(any, error)) {
 		if q == p {
-			handle(q, tell)
+			handle(q, reply)
 			return
 		}
-		q.saw(p.n, epoch)
-		release, err := q.mover.Admit(p.n.id, epoch)
+		q.onPeerEpoch(p.n, epoch)
+		release, err := q.rebalancer.Admit(p.n.id, epoch)
 		if err != nil {
-			tell(nil, err)
+			reply(nil, err)
 			return
 		}
-		handle(q, func(reply any, err error) {
+		handle(q, func(result any, err error) {
 			release()
-			tell(reply, err)
+			reply(result, err)
 		})
 	}
 }
 
-// askLater is ask where the answer takes its time, and the request comes so many times.
-func (p *process) askLater(deadline time.Time, to uint64, what string, copies int, handle func(q *process, tell func(any, error)), done func(any, error)) {
+// sendAsync is like send, but the handler may reply later, and the request is delivered copies
+// times.
+func (p *process) sendAsync(deadline time.Time, to uint64, label string, copies int, handle func(q *process, reply func(any, error)), done func(any, error)) {
 	w, n := p.w, p.w.nodes[to-1]
 	c := &call{from: p, done: done}
-	c.end(deadline.Sub(p.now())+w.between(0, 5*time.Millisecond), nil, errSilent)
-	w.trace(what, p.n.id, to)
+	c.end(deadline.Sub(p.now())+w.between(0, 5*time.Millisecond), nil, errTimeout)
+	w.trace(label, p.n.id, to)
 	switch q := n.process; {
 	case w.lost(p.n.id, to):
 		w.trace("lost", p.n.id, to)
@@ -92,17 +94,17 @@ func (p *process) askLater(deadline time.Time, to uint64, what string, copies in
 		if !w.lost(to, p.n.id) {
 			c.end(w.delay(), nil, core.ErrUnreachable)
 		}
-	case !w.healing && w.chance(w.refuse):
-		c.end(w.delay(), nil, fmt.Errorf("by chance: %w", core.ErrOverloaded))
+	case !w.healing && w.chance(w.refuseRate):
+		c.end(w.delay(), nil, fmt.Errorf("injected rejection: %w", core.ErrOverloaded))
 	default:
-		q.calls = append(open(q.calls), c)
+		q.calls = append(pruneCalls(q.calls), c)
 		for range copies {
 			q.after(w.delay(), func() {
-				handle(q, func(reply any, err error) {
-					w.trace("did "+what, to, p.n.id, err)
+				handle(q, func(result any, err error) {
+					w.trace("did "+label, to, p.n.id, err)
 					if !w.lost(to, p.n.id) {
-						p.saw(n, q.mover.OldestEpoch())
-						c.end(w.delay(), reply, err)
+						p.onPeerEpoch(n, q.rebalancer.OldestEpoch())
+						c.end(w.delay(), result, err)
 					}
 				})
 			})
@@ -110,25 +112,25 @@ func (p *process) askLater(deadline time.Time, to uint64, what string, copies in
 	}
 }
 
-// open leaves calls out that have ended, now and then.
-func open(calls []*call) []*call {
+// pruneCalls removes the completed calls from a list once it has grown long.
+func pruneCalls(calls []*call) []*call {
 	if len(calls) < 64 {
 		return calls
 	}
 	return slices.DeleteFunc(calls, func(c *call) bool { return c.ended || c.from.dead })
 }
 
-// transport is that of a coordinator.
+// transport is the network as seen by the coordinator of one process.
 type transport struct{ p *process }
 
 var _ core.AsyncTransport = transport{}
 
 func (t transport) StartPut(deadline time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {
-	sent := t.p.sent()
-	r = new(*r) // a copy of it may arrive behind the answer
+	sent := t.p.sendTime()
+	r = new(*r) // a duplicate may arrive after the reply
 	r.Value.Data = slices.Clone(r.Value.Data)
-	t.p.ask(deadline, to, "put", func(q *process) (any, error) {
-		defer q.wrote(t.p.n.id, sent, r.Key)
+	t.p.send(deadline, to, "put", func(q *process) (any, error) {
+		defer q.onWrite(t.p.n.id, sent, r.Key)
 		return q.put(r)
 	}, func(reply any, err error) {
 		x, _ := reply.(*core.PutReply)
@@ -137,28 +139,29 @@ func (t transport) StartPut(deadline time.Time, to uint64, r *core.PutRequest, d
 }
 
 func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(error)) {
-	sent := t.p.sent()
-	r = new(*r) // a copy of it may arrive behind the answer
+	sent := t.p.sendTime()
+	r = new(*r) // a duplicate may arrive after the reply
 	r.Record = slices.Clone(r.Record)
 	for i := range r.Record {
 		r.Record[i].Value.Data = slices.Clone(r.Record[i].Value.Data)
 	}
-	t.p.askLater(deadline, to, "merge", t.p.w.copies(), t.p.admitted(func(q *process, tell func(any, error)) {
+	t.p.sendAsync(deadline, to, "merge", t.p.w.copies(), t.p.withAdmission(func(q *process, reply func(any, error)) {
 		q.startMerge(r, func(err error) {
-			q.wrote(t.p.n.id, sent, r.Key)
-			tell(nil, err)
+			q.onWrite(t.p.n.id, sent, r.Key)
+			reply(nil, err)
 		})
 	}), func(_ any, err error) { done(err) })
 }
 
 func (t transport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {
-	t.p.ask(deadline, to, "read", func(q *process) (any, error) { return q.read(r) }, func(reply any, err error) {
+	t.p.send(deadline, to, "read", func(q *process) (any, error) { return q.read(r) }, func(reply any, err error) {
 		x, _ := reply.(*core.ReadReply)
 		done(x, err)
 	})
 }
 
-// The methods that wait are for the own node only: Go has them called by an event.
+// The coordinator uses the blocking methods only for its own node, through Options.Go, which runs
+// them as events.
 
 func (t transport) Put(_ context.Context, _ uint64, r *core.PutRequest) (*core.PutReply, error) {
 	t.p.w.trace("own put", t.p.n.id, r.HintFor)
@@ -174,12 +177,12 @@ func (t transport) Read(_ context.Context, _ uint64, r *core.ReadRequest) (*core
 	return t.p.read(r)
 }
 
-var errNot = errors.New("the simulator does not scan")
+var errNoScans = errors.New("the simulator does not support scans")
 
 func (t transport) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	return nil, errNot
+	return nil, errNoScans
 }
 
 func (t transport) Keys(context.Context, uint64, *core.KeysRequest) ([]core.KeyDots, error) {
-	return nil, errNot
+	return nil, errNoScans
 }

@@ -23,43 +23,43 @@ import (
 )
 
 const (
-	patience = 500 * time.Millisecond // of coordinators
-	goOn     = 3 * time.Second        // of requests for which nobody waits
+	replicaTimeout    = 500 * time.Millisecond // the coordinator's Options.ReplicaTimeout
+	backgroundTimeout = 3 * time.Second        // the coordinator's Options.BackgroundTimeout
 )
 
-// node is a member: its disk, and while it runs its process.
+// node is a simulated machine: a disk, and a process while the node is running.
 type node struct {
-	w       *world
-	id      uint64
-	store   *storetest.Mem
-	cached  *core.Topology // the last one that came from the metadata, on its disk too
-	copies  []disk         // one from before each start but the last
-	process *process       // nil: it does not run
-	starts  int            // attempts to start that were begun
-	gone    bool           // it has left the cluster, and was stopped
-	died    time.Duration  // when its last process ended
-	wiped   time.Duration  // when its directory was last lost, or brought back old
-	out     uint64         // the epoch that began to take it out as dead, when what only it holds was lost; 0: none
-	told    uint64         // the oldest epoch under which something goes on there, as others hear
-	ahead   time.Duration  // its clock, when the run begins
-	leapt   time.Duration  // by how much its clock has since, as all do
-	drift   int64          // of its clock, in millionths
-	// opinion is what it thinks of others.
-	opinion map[uint64]core.Liveness
+	w             *world
+	id            uint64
+	store         *storetest.Mem
+	cached        *core.Topology // last topology from the metadata store, cached on disk
+	backups       []disk         // a copy of the disk from before each start
+	process       *process       // nil while the node is stopped
+	starts        int            // incremented to cancel a pending start
+	left          bool           // the node has left the cluster and was stopped
+	died          time.Duration  // when its last process ended
+	wiped         time.Duration  // when its directory was last wiped or restored
+	removedEpoch  uint64         // first epoch of the change that removed it as dead, or 0
+	gossipedEpoch uint64         // its oldest epoch in use, as last gossiped
+	clockOffset   time.Duration  // offset of its clock from virtual time
+	clockJumps    time.Duration  // sum of the cluster-wide jumps applied to its clock
+	drift         int64          // clock drift in parts per million
+	// peerStatus is the output of the node's failure detector.
+	peerStatus map[uint64]core.Liveness
 }
 
-// disk is a copy of a node's.
+// disk is a copy of a node's directory.
 type disk struct {
 	store  *storetest.Mem
 	cached *core.Topology
 }
 
-// add makes a node, which does not run yet.
+// add creates a node without starting it.
 func (w *world) add() *node {
-	n := &node{w: w, id: uint64(len(w.nodes)) + 1, leapt: w.leapt, store: storetest.NewMem(), opinion: map[uint64]core.Liveness{}}
+	n := &node{w: w, id: uint64(len(w.nodes)) + 1, clockJumps: w.clockJumps, store: storetest.NewMem(), peerStatus: map[uint64]core.Liveness{}}
 	w.nodes = append(w.nodes, n)
-	if slices.Contains(w.kinds, skew) {
-		n.ahead, n.drift = w.between(-maxAhead, maxAhead), int64(w.rng.IntN(1001)-500)
+	if slices.Contains(w.faultKinds, skew) {
+		n.clockOffset, n.drift = w.between(-maxClockOffset, maxClockOffset), int64(w.rng.IntN(1001)-500)
 	}
 	for len(w.cut) <= len(w.nodes) {
 		w.cut = append(w.cut, nil)
@@ -72,43 +72,45 @@ func (w *world) add() *node {
 
 func (n *node) name() string { return fmt.Sprintf("n%d", n.id) }
 
-// clock is what the node's clock shows, since epoch. The other way about its timers are right: they are short.
+// clock returns the node's wall clock as an offset from startTime. Timers ignore drift, because
+// they are short.
 func (n *node) clock(now time.Duration) time.Duration {
-	return n.ahead + n.leapt + now + now/1_000_000*time.Duration(n.drift)
+	return n.clockOffset + n.clockJumps + now + now/1_000_000*time.Duration(n.drift)
 }
 
-// process is one life of a node.
+// process is one incarnation of a node.
 type process struct {
 	w           *world
 	n           *node
 	dead        bool
 	paused      bool
-	queue       []func() // what a paused process will do
-	calls       []*call  // that it was asked
+	queue       []func() // events deferred by a pause
+	calls       []*call  // incoming requests
 	tasks       []*task
-	handing     *task  // hands over hints
-	working     *task  // does the node's part in a change of the topology
-	part        string // which that is
-	idle        bool   // it is done
-	asking      bool   // for a newer topology
-	left        bool   // the node is not of the cluster any more
-	joined      bool   // it is new there
+	hintTask    *task  // delivers hints
+	stageTask   *task  // runs the Rebalancer's stage task
+	stageTaskID string // ID of that task
+	stageDone   bool   // the stage task has finished
+	refreshing  bool   // a newer topology is being fetched from a peer
+	left        bool   // the node is no longer in the topology
+	joined      bool   // the node joined the cluster at this start
 	store       *storetest.Mem
-	births      *replica.ActorEpochs
-	hybrid      *hlc.Clock
+	actorEpochs *replica.ActorEpochs
+	hlc         *hlc.Clock
 	data        *replica.Replica
 	hints       *hint.Hints
 	dirty       *antientropy.DirtySet
-	compared    antientropy.RepairTracker
+	repairs     antientropy.RepairTracker
 	coordinator *quorum.Coordinator
 	linear      *linear.Coordinator
-	refill      recovery.Rebuild
+	rebuild     recovery.Rebuild
 	registers   *recovery.Registers
-	mover       *topology.Rebalancer
+	rebalancer  *topology.Rebalancer
 	topology    *core.Topology
 }
 
-// after has f called in d, if the process lives then, and once it goes on where it is paused.
+// after schedules f to run after d. The call is dropped if the process has died, and deferred while
+// the process is paused.
 func (p *process) after(d time.Duration, f func()) { p.w.schedule(d, p, f) }
 
 func (p *process) do(f func()) {
@@ -121,7 +123,7 @@ func (p *process) do(f func()) {
 	}
 }
 
-// resume ends a pause: what has waited happens in its order.
+// resume ends a pause and runs the deferred events in order.
 func (p *process) resume() {
 	p.paused = false
 	for len(p.queue) > 0 && !p.dead {
@@ -131,7 +133,8 @@ func (p *process) resume() {
 	}
 }
 
-// start begins a life of the node, again and again until somebody knows of its last one, as node.begin does.
+// start starts a new incarnation. It retries until a peer or the metadata store can report the
+// previous one. It mirrors Node.startIncarnation.
 func (n *node) start() {
 	n.starts++
 	mine := n.starts
@@ -140,38 +143,39 @@ func (n *node) start() {
 		if n.process != nil || n.starts != mine {
 			return
 		}
-		if !n.begin() {
+		if !n.tryStart() {
 			n.w.after(200*time.Millisecond, try)
 		}
 	}
 	n.w.after(n.w.between(time.Millisecond, 100*time.Millisecond), try)
 }
 
-// begin finds the cluster, judges the disk by what others know, and starts a process on it. ok: one of them answered.
-func (n *node) begin() (ok bool) {
+// tryStart finds the cluster, checks the disk against the cluster's records, and starts a process.
+// It returns false if the start must be retried because too little of the cluster is reachable.
+func (n *node) tryStart() (ok bool) {
 	w, t := n.w, n.cached
-	var told []*node
+	var reachable []*node
 	for _, o := range w.nodes {
 		if o == n || o.process == nil || o.process.paused || w.cut[n.id][o.id] || w.cut[o.id][n.id] {
 			continue
 		}
-		told = append(told, o)
+		reachable = append(reachable, o)
 		if t == nil || o.process.topology.Epoch > t.Epoch {
 			t = o.process.topology
 		}
 	}
-	up := !w.meta.away && !w.cut[n.id][store]
+	up := !w.meta.down && !w.cut[n.id][metaID]
 	if up {
 		t = w.meta.topology
 	}
 	found := must(recovery.Inspect(n.store))
-	if t == nil || !up && len(told) == 0 {
+	if t == nil || !up && len(reachable) == 0 {
 		return false
 	}
 	joined := false
 	i := slices.IndexFunc(slices.Concat(t.Members, t.Joining), func(m core.Member) bool { return m.ID == n.id })
 	switch {
-	case i < 0 && n.id < t.NextID: // it has left, and its operator did not get to stop it
+	case i < 0 && n.id < t.NextID: // the node left the cluster while it was stopped
 		n.leave()
 		return true
 	case i < 0 && !up:
@@ -181,31 +185,31 @@ func (n *node) begin() (ok bool) {
 		t, joined = w.meta.topology, true
 		i = len(t.Members) + len(t.Joining) - 1
 	}
-	run := slices.Concat(t.Members, t.Joining)[i].Incarnation
-	for _, o := range told {
-		run = max(run, must(recovery.PeerIncarnation(o.store, n.id)))
+	incarnation := slices.Concat(t.Members, t.Joining)[i].Incarnation
+	for _, o := range reachable {
+		incarnation = max(incarnation, must(recovery.PeerIncarnation(o.store, n.id)))
 	}
-	verdict := must(recovery.Decide(found, n.name(), recovery.ClusterInfo{ClusterID: "c", ID: n.id, Incarnation: run, HasPeers: true, ReapFloor: topology.ReapFloor(t)}))
-	n.copies = append(n.copies, disk{n.store.Crash(n.store.Unsynced()), n.cached})
-	if verdict.MoveAside {
+	decision := must(recovery.Decide(found, n.name(), recovery.ClusterInfo{ClusterID: "c", ID: n.id, Incarnation: incarnation, HasPeers: true, ReapFloor: topology.ReapFloor(t)}))
+	n.backups = append(n.backups, disk{n.store.Crash(n.store.Unsynced()), n.cached})
+	if decision.MoveAside {
 		n.store = storetest.NewMem()
 	}
-	mustNot(recovery.MarkStarted(n.store, recovery.Identity{ClusterID: "c", ID: n.id, Name: n.name()}, verdict.Rebuild, w.sync))
-	births := must(n.births(run))
+	mustNot(recovery.MarkStarted(n.store, recovery.Identity{ClusterID: "c", ID: n.id, Name: n.name()}, decision.Rebuild, w.sync))
+	epochs := must(n.nextIncarnation(incarnation))
 	if up {
-		n.publish(births.Incarnation())
+		n.publishStart(epochs.Incarnation())
 		t = w.meta.topology
 		n.cached = t
 	}
-	for _, o := range told {
-		mustNot(recovery.RecordPeerIncarnation(o.store, n.id, births.Incarnation()))
+	for _, o := range reachable {
+		mustNot(recovery.RecordPeerIncarnation(o.store, n.id, epochs.Incarnation()))
 	}
-	w.trace("start", n.id, births.Incarnation(), verdict, t.Epoch)
-	n.wire(births, verdict, t, joined)
+	w.trace("start", n.id, epochs.Incarnation(), decision, t.Epoch)
+	n.startComponents(epochs, decision, t, joined)
 	return true
 }
 
-func (n *node) births(known uint64) (*replica.ActorEpochs, error) {
+func (n *node) nextIncarnation(known uint64) (*replica.ActorEpochs, error) {
 	if mutants.Enabled(mutants.ReuseActorEpochs) {
 		known = 0
 		mustNot(n.store.Apply([]core.Op{{Key: append([]byte{byte(core.SpaceMeta)}, "run"...), Delete: true}}, core.SyncNow))
@@ -213,73 +217,74 @@ func (n *node) births(known uint64) (*replica.ActorEpochs, error) {
 	return replica.NextIncarnation(n.store, known)
 }
 
-// wire makes the parts of a process as node.work does, and starts what goes on in the background.
-func (n *node) wire(births *replica.ActorEpochs, verdict recovery.Decision, t *core.Topology, joined bool) {
+// startComponents creates a process and starts its background work. It mirrors
+// Node.startComponents.
+func (n *node) startComponents(epochs *replica.ActorEpochs, decision recovery.Decision, t *core.Topology, joined bool) {
 	w := n.w
 	if mutants.Enabled(mutants.LoseAcceptorState) {
 		mustNot(n.store.DeleteRange([]byte{byte(core.SpaceRegister)}, []byte{byte(core.SpaceRegister) + 1}, core.SyncNow))
 	}
-	p := &process{w: w, n: n, births: births, refill: verdict.Rebuild, topology: t, joined: joined, store: n.store}
-	p.hybrid = hlc.New(p.now)
+	p := &process{w: w, n: n, actorEpochs: epochs, rebuild: decision.Rebuild, topology: t, joined: joined, store: n.store}
+	p.hlc = hlc.New(p.now)
 	p.registers = must(recovery.OpenRegisters(n.store))
-	p.data = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: n.id, ActorEpochs: births})
-	p.hints = must(hint.Open(hint.Options{Store: n.store, Node: n.id, ActorEpochs: births}))
+	p.data = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: n.id, ActorEpochs: epochs})
+	p.hints = must(hint.Open(hint.Options{Store: n.store, Node: n.id, ActorEpochs: epochs}))
 	p.dirty = must(antientropy.OpenDirty(n.store, func() time.Time { return time.Unix(0, int64(w.now)) }))
-	if verdict.Dirty {
-		own, _ := p.stretches(antientropy.TokenRange{Last: math.MaxUint64})
+	if decision.Dirty {
+		own, _ := p.segments(antientropy.TokenRange{Last: math.MaxUint64})
 		for _, s := range own {
 			mustNot(p.dirty.MarkRange(antientropy.TokenRange{First: s.First.Hi, Last: s.Last.Hi}))
 		}
 	}
-	p.mover = must(topology.New(topology.Options{
-		Self: n.id, Store: n.store, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: fromMeta{p}, Transport: background{p},
-		Liveness: func(id uint64) core.Liveness { return n.opinion[id] }, QueryStage: p.askStage, PersistEpoch: p.registers.RaiseFence,
-		Rebuilt: func() bool { return p.refill == recovery.RebuildNone && p.registers.RejoinEpoch() == 0 }, Rate: math.MaxInt64, Serial: true,
-		ReapAfter: reapAfter, Now: p.now, OnReap: p.reaped,
+	p.rebalancer = must(topology.New(topology.Options{
+		Self: n.id, Store: n.store, Replica: p.data, Hints: p.hints, Dirty: p.dirty, Meta: metaClient{p}, Transport: taskTransport{p},
+		Liveness: func(id uint64) core.Liveness { return n.peerStatus[id] }, QueryStage: p.queryStage, PersistEpoch: p.registers.RaiseFence,
+		Rebuilt: func() bool { return p.rebuild == recovery.RebuildNone && p.registers.RejoinEpoch() == 0 }, Rate: math.MaxInt64, Serial: true,
+		ReapAfter: reapAfter, Now: p.now, OnReap: p.onReap,
 	}))
-	mustNot(p.mover.Adopt(t))
+	mustNot(p.rebalancer.Adopt(t))
 	rt := coordinator.NewRuntime(coordinator.Options{
-		Self: n.id, View: p.mover.View, CanServe: p.mover.CanServe, Transport: transport{p}, Liveness: func(id uint64) core.Liveness { return n.opinion[id] },
-		ReplicaTimeout: patience, BackgroundTimeout: goOn, MarkDirty: p.unfinished,
+		Self: n.id, View: p.rebalancer.View, CanServe: p.rebalancer.CanServe, Transport: transport{p}, Liveness: func(id uint64) core.Liveness { return n.peerStatus[id] },
+		ReplicaTimeout: replicaTimeout, BackgroundTimeout: backgroundTimeout, MarkDirty: p.markDirty,
 		Clock: clock{p}, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) },
 	})
-	p.linear = linear.New(rt, linear.Options{Registers: transport{p}, Incarnation: births.Incarnation(), HLC: p.hybrid})
-	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.settle, CanAcceptWrites: p.mover.CanAcceptWrites, AsyncLocalCalls: w.chance(500)})
+	p.linear = linear.New(rt, linear.Options{Registers: transport{p}, Incarnation: epochs.Incarnation(), HLC: p.hlc})
+	p.coordinator = quorum.New(rt, quorum.Options{Linear: p.linear, SyncAsync: p.syncAsync, CanAcceptWrites: p.rebalancer.CanAcceptWrites, AsyncLocalCalls: w.chance(500)})
 	n.process = p
 	for _, o := range w.nodes {
 		if o != n {
-			n.opinion[o.id] = core.Up
-			w.opine(n, o)
-			w.opine(o, n)
+			n.peerStatus[o.id] = core.Up
+			w.updatePeerStatus(n, o)
+			w.updatePeerStatus(o, n)
 		}
 	}
-	n.hear()
+	n.watchTopology()
 	p.every(time.Second, p.wakeHints)
-	p.every(time.Second, func() { n.told = p.mover.OldestEpoch() })
-	p.every(time.Second, p.spread)
-	p.after(w.between(0, 100*time.Millisecond), p.restore)
-	p.after(w.between(time.Millisecond, 100*time.Millisecond), p.keepComparing)
-	p.after(w.between(0, 100*time.Millisecond), p.work)
-	p.after(w.between(0, 250*time.Millisecond), p.drive)
+	p.every(time.Second, func() { n.gossipedEpoch = p.rebalancer.OldestEpoch() })
+	p.every(time.Second, p.gossipIncarnations)
+	p.after(w.between(0, 100*time.Millisecond), p.restoreRegisters)
+	p.after(w.between(time.Millisecond, 100*time.Millisecond), p.repairLoop)
+	p.after(w.between(0, 100*time.Millisecond), p.refreshStageTask)
+	p.after(w.between(0, 250*time.Millisecond), p.driveLoop)
 	if w.reaps {
-		p.after(reapAfter, p.reap)
+		p.after(reapAfter, p.reapLoop)
 	}
 	p.every(900*time.Millisecond, func() { mustNot(p.store.Apply(nil, core.SyncNow)) })
 }
 
-// leave ends the node for good.
+// leave stops the node permanently.
 func (n *node) leave() {
-	n.gone = true
+	n.left = true
 	n.w.stats.Left++
 	n.kill(n.store.Unsynced())
 }
 
-// publish tells the metadata of a start, unless it knows.
-func (n *node) publish(run uint64) {
+// publishStart records the node's incarnation in the metadata store, unless it is there already.
+func (n *node) publishStart(incarnation uint64) {
 	m := n.member()
-	m.Incarnation = run
+	m.Incarnation = incarnation
 	if _, changed := topology.RecordStart(n.w.meta.topology, m); !changed {
-		return // as nearly always: the stored one need not be decoded
+		return // the common case; avoids decoding the stored topology
 	}
 	mustNot(n.w.change(func(t *core.Topology) *core.Topology {
 		if next, changed := topology.RecordStart(t, m); changed {
@@ -289,20 +294,21 @@ func (n *node) publish(run uint64) {
 	}))
 }
 
-// spread hears of the starts of others, as node.meet does, and tells the metadata of the own one, as node.publish does.
-func (p *process) spread() {
+// gossipIncarnations records the incarnations of reachable peers and publishes this node's own. It
+// mirrors Node.syncWithPeers and Node.publishStart.
+func (p *process) gossipIncarnations() {
 	w := p.w
 	for _, o := range w.nodes {
 		if q := o.process; q != nil && q != p && !q.paused && !w.cut[o.id][p.n.id] {
-			mustNot(recovery.RecordPeerIncarnation(p.store, o.id, q.births.Incarnation()))
+			mustNot(recovery.RecordPeerIncarnation(p.store, o.id, q.actorEpochs.Incarnation()))
 		}
 	}
-	if !w.meta.away && !w.cut[p.n.id][store] {
-		p.n.publish(p.births.Incarnation())
+	if !w.meta.down && !w.cut[p.n.id][metaID] {
+		p.n.publishStart(p.actorEpochs.Incarnation())
 	}
 }
 
-// every calls f now and then, at least once in a period.
+// every calls f at random intervals of at most period.
 func (p *process) every(period time.Duration, f func()) {
 	p.after(p.w.between(period/2, period), func() {
 		f()
@@ -310,10 +316,10 @@ func (p *process) every(period time.Duration, f func()) {
 	})
 }
 
-// kill ends the process. Of what its disk had not synced, the first keep changes are left.
+// kill ends the process. The first keep of the disk's unsynced changes survive.
 func (n *node) kill(keep int) {
 	p := n.process
-	n.starts++ // an attempt to start that is under way ends
+	n.starts++ // cancels a pending start
 	n.store, n.died = n.store.Crash(keep), n.w.now
 	n.w.history.crashed(n.w, n)
 	if p == nil {
@@ -329,56 +335,57 @@ func (n *node) kill(keep int) {
 		}
 	}
 	for _, o := range n.w.nodes {
-		n.w.opine(o, n)
+		n.w.updatePeerStatus(o, n)
 	}
 }
 
-// opine has a node change its opinion of another as it learns of it.
-func (w *world) opine(n, of *node) {
+// updatePeerStatus makes the failure detector of n reevaluate a peer after a delay.
+func (w *world) updatePeerStatus(n, of *node) {
 	if n == of {
 		return
 	}
 	w.after(w.between(100*time.Millisecond, 2500*time.Millisecond), func() {
-		is := core.Up
+		status := core.Up
 		if p := of.process; p == nil || p.paused || w.cut[n.id][of.id] || w.cut[of.id][n.id] {
-			is = []core.Liveness{core.Suspect, core.Down, core.Down}[w.rng.IntN(3)]
+			status = []core.Liveness{core.Suspect, core.Down, core.Down}[w.rng.IntN(3)]
 		}
-		n.think(of.id, is)
-		if is == core.Suspect {
-			w.opine(n, of)
+		n.setPeerStatus(of.id, status)
+		if status == core.Suspect {
+			w.updatePeerStatus(n, of)
 		}
 	})
 }
 
-// think sets an opinion. Who is back gets what was kept for him.
-func (n *node) think(of uint64, is core.Liveness) {
-	if n.opinion[of] == is {
+// setPeerStatus sets the status of a peer. A change triggers hint delivery, in case the peer is
+// back.
+func (n *node) setPeerStatus(of uint64, status core.Liveness) {
+	if n.peerStatus[of] == status {
 		return
 	}
-	n.w.trace("thinks", n.id, of, is)
-	n.opinion[of] = is
+	n.w.trace("thinks", n.id, of, status)
+	n.peerStatus[of] = status
 	if p := n.process; p != nil {
 		p.after(0, p.wakeHints)
 	}
 }
 
-// sent is when this process sends what it sends now.
-func (p *process) sent() core.NodeTime {
-	return core.NodeTime{Incarnation: p.births.Incarnation(), Uptime: p.w.now}
+// sendTime returns the send time for a request that this process sends now.
+func (p *process) sendTime() core.NodeTime {
+	return core.NodeTime{Incarnation: p.actorEpochs.Incarnation(), Uptime: p.w.now}
 }
 
-// unfinished notes that the nodes of a key may differ.
-func (p *process) unfinished(key []byte) { mustNot(p.dirty.Mark(ring.TokenOf(key).Hi)) }
+// markDirty records that the replicas of a key may differ.
+func (p *process) markDirty(key []byte) { mustNot(p.dirty.Mark(ring.TokenOf(key).Hi)) }
 
-// wrote takes that a write of another node is done, as node.wrote does.
-func (p *process) wrote(from uint64, sent core.NodeTime, key []byte) {
-	if p.compared.MayHaveMissed(from, sent, key) {
+// onWrite is called after a peer's write has been applied. It mirrors Node.onWrite.
+func (p *process) onWrite(from uint64, sent core.NodeTime, key []byte) {
+	if p.repairs.MayHaveMissed(from, sent, key) {
 		p.w.trace("late", p.n.id, from)
-		p.unfinished(key)
+		p.markDirty(key)
 	}
 }
 
-// The methods that follow carry out requests, as node's handler does.
+// The following methods mirror the request handlers in package node.
 
 func (p *process) put(r *core.PutRequest) (*core.PutReply, error) {
 	sync := r.Sync
@@ -386,14 +393,14 @@ func (p *process) put(r *core.PutRequest) (*core.PutReply, error) {
 		sync = core.SyncLater
 	}
 	if r.HintFor != 0 {
-		if err := p.mover.CanAcceptWrites(); err != nil {
+		if err := p.rebalancer.CanAcceptWrites(); err != nil {
 			return nil, err
 		}
 		q := *r
 		q.Sync = sync
 		reply, err := p.hints.Put(&q)
 		if err == nil {
-			p.w.history.minted(r, reply)
+			p.w.history.recordPut(r, reply)
 		}
 		return reply, err
 	}
@@ -402,7 +409,7 @@ func (p *process) put(r *core.PutRequest) (*core.PutReply, error) {
 		return nil, err
 	}
 	reply := &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}
-	p.w.history.minted(r, reply)
+	p.w.history.recordPut(r, reply)
 	return reply, nil
 }
 
@@ -415,17 +422,17 @@ func (p *process) startMerge(r *core.MergeRequest, done func(error)) {
 		done(err)
 		return
 	}
-	p.settle(done)
+	p.syncAsync(done)
 }
 
 func (p *process) merge(r *core.MergeRequest, sync core.Sync) error {
-	p.w.history.zombies(p.n, r.Key, r.Record)
+	p.w.history.checkNoZombies(p.n, r.Key, r.Record)
 	q := *r
 	if q.Sync = sync; mutants.Enabled(mutants.AckWithoutSync) {
 		q.Sync = core.SyncLater
 	}
 	if r.HintFor != 0 {
-		if err := p.mover.CanAcceptWrites(); err != nil {
+		if err := p.rebalancer.CanAcceptWrites(); err != nil {
 			return err
 		}
 		return p.hints.Merge(&q)
@@ -440,8 +447,8 @@ func (p *process) read(r *core.ReadRequest) (*core.ReadReply, error) {
 	switch {
 	case r.HintFor != 0:
 		record, err = p.hints.Read(r)
-	case p.refill != recovery.RebuildNone && !r.AllowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild):
-		return nil, fmt.Errorf("node %s is being refilled: %w", p.n.name(), core.ErrRefused)
+	case p.rebuild != recovery.RebuildNone && !r.AllowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild):
+		return nil, fmt.Errorf("node %s is rebuilding: %w", p.n.name(), core.ErrRefused)
 	default:
 		held, err := p.data.Get(r.Key)
 		if r.Digest {
@@ -455,15 +462,16 @@ func (p *process) read(r *core.ReadRequest) (*core.ReadReply, error) {
 	return &core.ReadReply{Record: record}, err
 }
 
-// settle makes what was stored durable soon, unless the node crashes right before: then others may have what it has not.
-func (p *process) settle(done func(error)) {
+// syncAsync syncs the store after a delay. The node sometimes crashes just before the sync, so that
+// its peers may have writes that it has lost.
+func (p *process) syncAsync(done func(error)) {
 	w := p.w
-	p.after(w.between(0, w.device), func() {
+	p.after(w.between(0, w.maxSyncTime), func() {
 		switch {
-		case !w.healing && w.chance(2) && slices.Contains(w.kinds, crash):
+		case !w.healing && w.chance(2) && slices.Contains(w.faultKinds, crash):
 			w.trace("crash", p.n.id, 0)
 			w.stats.Faults[crash]++
-			w.die(p.n, 0, w.between(50*time.Millisecond, w.lasts))
+			w.crashNode(p.n, 0, w.between(50*time.Millisecond, w.maxFaultTime))
 		case mutants.Enabled(mutants.AckWithoutSync):
 			done(nil)
 		default:
@@ -472,7 +480,7 @@ func (p *process) settle(done func(error)) {
 	})
 }
 
-// owners are the nodes of a key.
+// owners returns the owners of a key in the latest topology.
 func (w *world) owners(key []byte) (list []*node) {
 	for _, s := range w.meta.view.Replicas(ring.TokenOf(key)) {
 		list = append(list, w.nodes[s.Node-1])
@@ -480,28 +488,28 @@ func (w *world) owners(key []byte) (list []*node) {
 	return list
 }
 
-// here are the nodes that have not left.
-func (w *world) here() []*node {
-	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.gone })
+// presentNodes returns the nodes that have not left the cluster.
+func (w *world) presentNodes() []*node {
+	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.left })
 }
 
-// view is where keys lie for what begins now.
+// view returns the view that a new operation would use.
 func (p *process) view() *ring.View {
-	v, release := p.mover.View()
+	v, release := p.rebalancer.View()
 	release()
 	return v
 }
 
-// whole reports whether a node runs and its reads count.
-func (n *node) whole() bool {
-	return n.process != nil && !n.process.paused && n.process.refill == recovery.RebuildNone && n.process.registers.RejoinEpoch() == 0
+// healthy reports whether the node is running, is not paused, and has finished any rebuild.
+func (n *node) healthy() bool {
+	return n.process != nil && !n.process.paused && n.process.rebuild == recovery.RebuildNone && n.process.registers.RejoinEpoch() == 0
 }
 
-func (w *world) allWhole() bool {
-	return !slices.ContainsFunc(w.here(), func(n *node) bool { return !n.whole() })
+func (w *world) allHealthy() bool {
+	return !slices.ContainsFunc(w.presentNodes(), func(n *node) bool { return !n.healthy() })
 }
 
-// must and mustNot are for what cannot fail: the store is in memory.
+// must and mustNot panic on an error. They wrap calls that cannot fail on an in-memory store.
 func must[T any](v T, err error) T {
 	mustNot(err)
 	return v

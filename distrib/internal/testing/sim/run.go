@@ -18,75 +18,78 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Options of a run.
+// Options configures a run.
 type Options struct {
 	Seed  uint64
-	Reaps bool      // keys stay deleted for a while, and are reaped
-	Log   io.Writer // hears all that happens; nil: nobody does
-	// CheckTimeout is how long the history of a key is judged, in real time, until it counts as undecided; 0 is a second.
+	Reaps bool      // enables reaping, and keeps keys deleted long enough for it
+	Log   io.Writer // if set, receives a line for each traced event
+	// CheckTimeout limits the real time spent on the linearizability check of one key, after which
+	// the key counts as undecided. The default is one second.
 	CheckTimeout time.Duration
 
-	adjust func(*scene) // changes what the seed has made; nil: nothing does
+	adjust func(*scenario) // if set, modifies the scenario that the seed generated
 }
 
-// Stats count what a run did.
+// Stats counts the events of a run.
 type Stats struct {
-	Gets, Got, Writes, Acked int
-	Faults                   [faults]int
-	Twice                    int // writes that came back since their second dot was late
-	Different                int // keys of which nodes did not hold the same when they owed each other nothing
-	Unnoted                  int // of these, those of writes with two dots, of which nobody would have known
+	Gets, GetsOK, Writes, Acked int
+	Faults                      [numFaults]int
+	Resurfaced                  int // overwritten writes that came back under a second dot
+	Divergent                   int // keys whose replicas differed at quiescence, before the full repair
+	Unmarked                    int // divergent keys left unmarked because a write had two dots
 
-	LinearGets, LinearWrites, LinearDone int // linearizable operations; done are those that were answered
-	Uncommitted                          int // of these, were told what others were about to write
-	Carried                              int // eventual writes that a register has carried out
-	Ahead                                int // ballots that were refused for their time
-	Undecided                            int // keys of which the checker did not find out whether they were linearizable
+	LinearGets, LinearWrites, LinearDone int // linearizable operations started, and those that completed
+	Uncommitted                          int // linearizable operations that returned an uncommitted value
+	RoutedToRegister                     int // eventual writes that a register executed
+	FutureBallots                        int // ballots rejected for being too far in the future
+	Undecided                            int // keys whose linearizability check timed out
 
-	Changes, Aborted, Dead, Left int // changes of the topology that were begun, of these aborted, of these for a dead node; nodes that have left
-	Reaped                       int // records, at each node
+	// Topology changes that were started, that were aborted, and that removed a dead node, and the
+	// number of nodes that left.
+	Changes, Aborted, Dead, Left int
+	Reaped                       int // records reaped, counted once per node
 }
 
-// Result is what a run has shown.
+// Result is the outcome of a run.
 type Result struct {
-	Trace      uint64 // a hash of all that happened
+	Trace      uint64 // hash of all traced events
 	Events     uint64
-	Lasted     time.Duration // of virtual time
+	Duration   time.Duration // virtual time
 	Stats      Stats
 	Violations []string
-	Pages      map[string][]byte // porcupine's, in HTML, of each key that was not linearizable
+	Pages      map[string][]byte // porcupine's HTML visualization of each non-linearizable key
 }
 
-// scene is what a seed makes of a cluster, its load and its faults.
-type scene struct {
-	keys     [][]byte
-	tokens   []ring.Token // of keys
-	uses     map[string]use
-	sync     core.Sync
-	slow     time.Duration // the usual delay at most
-	device   time.Duration // a sync takes at most so long
-	late     int           // messages of 1000 that take much longer
-	loss     int           // that are lost
-	twice    int           // that are carried out twice
-	refuse   int           // that are refused
-	think    time.Duration // of clients at most
-	calm     time.Duration // between faults at most
-	lasts    time.Duration // of a fault at most
-	load     time.Duration
-	kinds    []fault
-	cut      [][]bool      // from, to; 0 is the metadata
-	lag      time.Duration // until a node hears of a topology at most
-	changes  bool          // nodes come and go
-	reaps    bool
-	strands  bool // connections of clients break, and their tries come late
-	leaps    bool // clocks leap by minutes
-	mayCrash time.Duration
+// scenario holds the workload and fault parameters that a seed generates.
+type scenario struct {
+	keys             [][]byte
+	tokens           []ring.Token // token of each key
+	modes            map[string]keyMode
+	sync             core.Sync
+	maxDelay         time.Duration // upper bound on the normal network delay
+	maxSyncTime      time.Duration // upper bound on the duration of a sync
+	lateRate         int           // messages per 1000 that are delayed much longer
+	lossRate         int           // messages per 1000 that are dropped
+	duplicateRate    int           // requests per 1000 that are delivered twice
+	refuseRate       int           // requests per 1000 that are rejected as overloaded
+	maxThinkTime     time.Duration // upper bound on a client's pause between operations
+	maxFaultGap      time.Duration // upper bound on the time between faults
+	maxFaultTime     time.Duration // upper bound on the duration of a fault
+	loadDuration     time.Duration
+	faultKinds       []fault
+	cut              [][]bool      // cut links, indexed by sender and receiver; see metaID
+	maxWatchLag      time.Duration // upper bound on the time until a node learns of a topology
+	changes          bool          // an operator changes the topology
+	reaps            bool
+	lateAttempts     bool // client connections break, and their attempts execute late
+	jumps            bool // clocks jump by minutes
+	nextCrashAllowed time.Duration
 }
 
-// Run runs one seed.
+// Run simulates one seed and checks the result.
 func Run(o Options) *Result {
 	w := newWorld(o)
-	w.patience = cmp.Or(o.CheckTimeout, time.Second)
+	w.checkTimeout = cmp.Or(o.CheckTimeout, time.Second)
 	for _, n := range w.nodes {
 		n.start()
 	}
@@ -94,21 +97,21 @@ func Run(o Options) *Result {
 	for _, c := range w.clients {
 		c.next()
 	}
-	w.trouble()
-	if w.leaps {
-		w.leap()
+	w.injectFaults()
+	if w.jumps {
+		w.jumpClocks()
 	}
 	if w.changes {
-		w.operate()
+		w.operatorLoop()
 	}
-	w.run(w.now + w.load)
+	w.run(w.now + w.loadDuration)
 	w.heal()
-	w.settle()
-	violations := w.judge()
-	r := &Result{Lasted: w.now, Violations: violations, Pages: w.history.pages}
+	w.converge()
+	violations := w.checkFinalState()
+	r := &Result{Duration: w.now, Violations: violations, Pages: w.history.pages}
 	for _, n := range w.nodes {
 		if n.process != nil {
-			n.kill(0) // coroutines end
+			n.kill(0) // ends the goroutines of its tasks
 		}
 	}
 	r.Trace, r.Events, r.Stats = w.hash.Sum64(), w.count, w.stats
@@ -116,102 +119,105 @@ func Run(o Options) *Result {
 }
 
 func newWorld(o Options) *world {
-	w := &world{rng: rand.New(rand.NewPCG(o.Seed, 0x5eed)), hash: xxh3.New(), log: o.Log, held: map[uint64][]ring.Segment{}}
+	w := &world{rng: rand.New(rand.NewPCG(o.Seed, 0x5eed)), hash: xxh3.New(), log: o.Log, segmentCache: map[uint64][]ring.Segment{}}
 	w.meta.Memory = meta.NewMemory()
 	r := w.rng
 	pick := func(list ...int) int { return list[r.IntN(len(list))] }
 	nodes, clients, keys := pick(3, 3, 4, 5, 5), uint64(1+r.IntN(6)), 1+r.IntN(8)
-	w.scene = scene{
-		slow: time.Duration(pick(1, 5, 5, 30)) * time.Millisecond, late: pick(0, 0, 5, 30), loss: pick(0, 0, 5, 30), twice: pick(0, 0, 10), refuse: pick(0, 0, 10),
-		device: time.Duration(pick(1, 1, 20, 200)) * time.Millisecond,
-		think:  time.Duration(pick(5, 20, 100)) * time.Millisecond, calm: time.Duration(pick(300, 1500, 4000)) * time.Millisecond,
-		lasts: time.Duration(pick(1000, 3000, 8000)) * time.Millisecond, load: time.Duration(pick(5, 10, 20)) * time.Second,
-		lag: time.Duration(pick(50, 2000, 2000, 8000)) * time.Millisecond, changes: r.IntN(3) == 0,
-		reaps: o.Reaps, strands: o.Seed%4 == 1, leaps: o.Seed%7 == 3,
+	w.scenario = scenario{
+		maxDelay: time.Duration(pick(1, 5, 5, 30)) * time.Millisecond, lateRate: pick(0, 0, 5, 30), lossRate: pick(0, 0, 5, 30), duplicateRate: pick(0, 0, 10), refuseRate: pick(0, 0, 10),
+		maxSyncTime:  time.Duration(pick(1, 1, 20, 200)) * time.Millisecond,
+		maxThinkTime: time.Duration(pick(5, 20, 100)) * time.Millisecond, maxFaultGap: time.Duration(pick(300, 1500, 4000)) * time.Millisecond,
+		maxFaultTime: time.Duration(pick(1000, 3000, 8000)) * time.Millisecond, loadDuration: time.Duration(pick(5, 10, 20)) * time.Second,
+		maxWatchLag: time.Duration(pick(50, 2000, 2000, 8000)) * time.Millisecond, changes: r.IntN(3) == 0,
+		reaps: o.Reaps, lateAttempts: o.Seed%4 == 1, jumps: o.Seed%7 == 3,
 	}
 	if r.IntN(4) == 0 {
 		w.sync = core.SyncSoon
 	}
-	for f := range faults {
+	for f := range numFaults {
 		if r.IntN(2) == 0 {
-			w.kinds = append(w.kinds, f)
+			w.faultKinds = append(w.faultKinds, f)
 		}
 	}
-	if len(w.kinds) == 0 {
-		w.kinds = []fault{crash, pause}
+	if len(w.faultKinds) == 0 {
+		w.faultKinds = []fault{crash, pause}
 	}
-	w.found(nodes)
-	w.uses = map[string]use{}
-	first := use(r.IntN(3)) // a third of the seeds: no key is linearizable
+	w.bootstrap(nodes)
+	w.modes = map[string]keyMode{}
+	first := keyMode(r.IntN(3)) // 0 means that no key is linearizable
 	for i := range keys {
 		w.keys = append(w.keys, fmt.Appendf(nil, "key%d", i))
 		w.tokens = append(w.tokens, ring.TokenOf(w.keys[i]))
 		if first > 0 {
-			w.uses[string(w.keys[i])] = use((i + int(first)) % int(uses))
+			w.modes[string(w.keys[i])] = keyMode((i + int(first)) % int(numKeyModes))
 		}
 	}
 	for id := range clients {
-		w.clients = append(w.clients, &client{w: w, id: id + 1, seen: map[string]*seen{}})
+		w.clients = append(w.clients, &client{w: w, id: id + 1, lastRead: map[string]*readResult{}})
 	}
 	if o.adjust != nil {
-		o.adjust(&w.scene)
+		o.adjust(&w.scenario)
 	}
 	return w
 }
 
-// durable reports whether no fault of this scene makes so many disks lose what they have acknowledged.
+// durable reports whether a write that the given number of disks acknowledged survives every fault
+// in this scenario.
 func (w *world) durable(disks int) bool {
-	return disks > 1 || w.sync == core.SyncNow && !w.changes && !slices.Contains(w.kinds, wipe) && !slices.Contains(w.kinds, restore)
+	return disks > 1 || w.sync == core.SyncNow && !w.changes && !slices.Contains(w.faultKinds, wipe) && !slices.Contains(w.faultKinds, restore)
 }
 
-// settle lets nodes give each other what they owe, and linearizable keys be read once more, then has all be compared, as kvctl
-// repair does.
-func (w *world) settle() {
-	w.await()
-	w.stats.Different = len(w.different())
-	if w.stats.Different > 0 && w.owed() == "" && !w.mayForget() {
-		for _, d := range w.different() {
-			if w.uses[d.key] != eventual { // what a register has decided may reach a replica's record late
+// converge waits for hints and repairs to finish, and checks that the replicas agree. It then runs
+// the final linearizable reads and a full repair, like kvctl repair.
+func (w *world) converge() {
+	w.awaitQuiescence()
+	w.stats.Divergent = len(w.divergentKeys())
+	if w.stats.Divergent > 0 && w.pendingWork() == "" && !w.mayHaveLostRepairs() {
+		for _, d := range w.divergentKeys() {
+			if w.modes[d.key] != eventual { // a decided value may reach a replica's record late
 				continue
 			}
-			if d.twice {
-				w.stats.Unnoted++
+			if d.duplicated {
+				w.stats.Unmarked++
 			} else {
-				w.history.violation(w, "different though nothing is owed: %s", d)
+				w.history.violation(w, "replicas differ although no hint or dirty slot remains: %s", d)
 			}
 		}
 	}
-	w.finish()
+	w.finalReads()
 	for _, n := range w.nodes {
 		if n.process != nil {
 			mustNot(n.process.dirty.MarkAll())
 		}
 	}
-	w.await()
+	w.awaitQuiescence()
 }
 
-// mayForget reports whether a process may have ended with work that nobody else knows of: an operation whose coordinator is
-// none of the key's nodes, or hints whose disk was lost, or whose node was taken out as dead. Then keys may differ until all is compared.
-func (w *world) mayForget() bool {
+// mayHaveLostRepairs reports whether a fault may have destroyed the only record of an incomplete
+// write. That happens if a coordinator that is not an owner dies, or if hints are lost with a disk
+// or with a dead node. Replicas may then differ until a full repair.
+func (w *world) mayHaveLostRepairs() bool {
 	return w.stats.Faults[crash]+w.stats.Faults[restart]+w.stats.Faults[wipe]+w.stats.Faults[restore]+w.stats.Dead > 0
 }
 
-func (w *world) await() {
-	for end := w.now + 2*time.Minute; w.owed() != "" && w.now < end; {
+func (w *world) awaitQuiescence() {
+	for end := w.now + 2*time.Minute; w.pendingWork() != "" && w.now < end; {
 		w.run(w.now + 500*time.Millisecond)
 	}
 }
 
-// difference is a key of which two nodes hold different versions. twice: one is of a write that has more than one dot.
+// difference describes a key whose versions differ between two owners. The duplicated field is true
+// if one of the versions is a write that has more than one dot.
 type difference struct {
-	key, what string
-	twice     bool
+	key, message string
+	duplicated   bool
 }
 
-func (d difference) String() string { return d.what }
+func (d difference) String() string { return d.message }
 
-// different are keys of which nodes hold different versions.
-func (w *world) different() (list []difference) {
+// divergentKeys returns the differences between the owners of each key.
+func (w *world) divergentKeys() (list []difference) {
 	for _, key := range w.keys {
 		var first core.Record
 		for i, n := range w.owners(key) {
@@ -219,9 +225,9 @@ func (w *world) different() (list []difference) {
 			if i == 0 {
 				first = record
 			} else if !slices.Equal(vclock.Dots(first), vclock.Dots(record)) {
-				d := difference{string(key), fmt.Sprintf("%s: %s holds %s, %s %s", key, w.owners(key)[0].name(), describe(first), n.name(), describe(record)), false}
+				d := difference{string(key), fmt.Sprintf("%s: %s has %s, but %s has %s", key, w.owners(key)[0].name(), recordString(first), n.name(), recordString(record)), false}
 				for _, v := range slices.Concat(first, record) {
-					d.twice = d.twice || w.history.twice[v.Op]
+					d.duplicated = d.duplicated || w.history.duplicated[v.Op]
 				}
 				list = append(list, d)
 			}
@@ -237,45 +243,45 @@ func (n *node) data(key []byte) (core.Record, error) {
 	return n.process.data.Read(key)
 }
 
-// kept is what the owners of a key hold.
-func (w *world) kept(key []byte) (all core.Record) {
+// mergedRecord returns the merge of the owners' records for a key.
+func (w *world) mergedRecord(key []byte) (all core.Record) {
 	for _, n := range w.owners(key) {
 		all = vclock.Merge(all, must(n.data(key)))
 	}
 	return all
 }
 
-// judge says what was wrong.
-func (w *world) judge() []string {
+// checkFinalState runs the end-of-run checks and returns all violations.
+func (w *world) checkFinalState() []string {
 	h := &w.history
-	if owed := w.owed(); owed != "" {
-		h.violation(w, "not healed: %s", owed)
-		return h.wrong
+	if pending := w.pendingWork(); pending != "" {
+		h.violation(w, "the cluster did not become quiescent: %s", pending)
+		return h.violations
 	}
-	for _, d := range w.different() {
-		h.violation(w, "different: %s", d)
+	for _, d := range w.divergentKeys() {
+		h.violation(w, "replicas differ after a full repair: %s", d)
 	}
-	w.stranded()
-	h.linearizable(w)
+	w.checkNoStrandedData()
+	h.checkLinearizable(w)
 	final := check.Final{}
 	h.Reaped = check.Final{}
 	for _, key := range w.keys {
-		if w.uses[string(key)] != eventual {
+		if w.modes[string(key)] != eventual {
 			continue
 		}
 		h.Reaped[string(key)] = opsOf(h.of(string(key)).reaped)
-		all := w.kept(key)
-		h.names(w, string(key), all)
+		all := w.mergedRecord(key)
+		h.checkVersions(w, string(key), all)
 		for _, v := range all {
 			final[string(key)] = append(final[string(key)], v.Op)
 		}
 	}
 	for _, v := range check.Eventual(h.History, final) {
-		if h.twice[v.Op] && strings.HasPrefix(v.Message, "resurrected") {
-			w.stats.Twice++
+		if h.duplicated[v.Op] && strings.HasPrefix(v.Message, "resurrected") {
+			w.stats.Resurfaced++
 			continue
 		}
-		h.violation(w, "%s: write %s: %s", v.Key, short(v.Op), v.Message)
+		h.violation(w, "%s: write %s: %s", v.Key, shortOp(v.Op), v.Message)
 	}
-	return h.wrong
+	return h.violations
 }

@@ -11,92 +11,104 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var update = flag.Bool("update", false, "write docs/consistency.md")
+var update = flag.Bool("update", false, "regenerate "+tableFile)
 
-// promise is a row of docs/consistency.md. tests are PACKAGE TEST, below distrib.
-type promise struct{ operation, consistency, fault, get, tests string }
+// guarantee is a row of the table. The tests field is a comma-separated list of "PACKAGE TEST".
+type guarantee struct{ operation, consistency, fault, result, tests string }
 
 const (
 	simSeeds = "sim TestSeeds"
 	simBoth  = "sim TestSeeds, sim TestMutants"
+
+	// tableFile is the generated document, relative to the repository root. The links in it are
+	// relative to its directory.
+	tableFile   = "docs/consistency.md"
+	concepts    = "cluster.md"
+	limitations = "cluster.md#what-is-known-to-be-missing"
+
+	repoRoot = "../../../.."
+
+	statusAnswers = "The write committed, or it is aborted and will never take effect. HISTORY_EXPIRED means that the key has changed too often since to tell."
 )
 
-var promises = []promise{
-	{"delete, time to live", "ONE, QUORUM, ALL", "any", "the key is removed once nothing that it has overwritten is left anywhere; not while a node is down", simBoth + ", node TestReaping"},
-	{"put, delete", "ONE, QUORUM, ALL", "none", "once acknowledged it is there, a sibling, or overwritten by who had seen it", "sim TestSeeds, chaos TestChaos"},
-	{"get", "strict QUORUM after strict QUORUM", "none", "what was acknowledged before it began", simSeeds},
-	{"get", "QUORUM", "a write under way", "it or what was before, and a later get may give the earlier again: QUORUM is not linearizable", simSeeds},
-	{"put, get", "QUORUM", "one node killed, paused or cut off", "they go on; hints are handed over", "chaos TestChaos"},
-	{"put", "QUORUM", "partition", "a side with too few nodes for QUORUM writes at ONE; both values come back as siblings", "chaos TestBothSidesOfAPartition"},
-	{"put", "any", "the answer is lost", "UNKNOWN; the same operation id makes no second sibling, [unless it comes very late](cluster.md#what-is-known-to-be-missing)", simBoth},
-	{"get, put, delete", "linearizable", "none, crash, pause, cuts, clocks that are wrong", "one order of all, each between its begin and its end", simBoth + ", chaos TestChaos"},
-	{"any", "linearizable", "a minority", "FAILED at once, naming who is reachable", "linear TestOperateInMinority, chaos TestMinority"},
-	{"any", "linearizable", "the first owner is killed or hangs", "another node carries it out", "linear TestFirstOwnerKilled, linear TestFirstOwnerHangs"},
-	{"get", "linearizable", "a write ended UNKNOWN", "it is shown for good or not at all: finished first where it may have been decided", "sim TestMutants, register TestScopes"},
-	{"compare and swap, failed", "linearizable", "any", "ordered like a get; shows nothing that is not decided", "sim TestMutants, register TestScopes"},
-	{"put, compare and swap, delete", "linearizable", "the answer is lost", "UNKNOWN; tried again with its operation id and [`since`](cluster.md#what-is-known-to-be-missing) it is done once", simBoth},
-	{"put, delete with a context", "linearizable", "others have written since", "FAILED as MISMATCH, with what is there; without a context it replaces whatever is there", "service TestLinearizable"},
-	{"compare and swap", "linearizable", "the key has siblings", "SIBLINGS by value; by context it replaces them all", "service TestCompareAndSwap"},
-	{"any", "linearizable", "time to live, clocks that differ", "it has expired once the register has decided so, and then for all", "service TestLinearizableTTL, client TestDecided"},
-	{"put, compare and swap, delete", "linearizable", "the client tries at several nodes", "it failed, or did not swap, only if no try can do it any more", "client TestConditions"},
-	{"update of the Go client", "linearizable", "other writers", "each counts; the function that makes the value may be called with what another is about to write, and is again where that fails", "service TestClientLinearizable, chaos TestCounter"},
-	{"resolve", "linearizable", "after UNKNOWN", "it happened; or it did not, and never will; or HISTORY_EXPIRED: so much was changed since that nobody knows", simBoth},
-	{"compare and swap increments", "linearizable", "crash, pause, cuts", "each counts once", "sim TestSeeds, chaos TestCounter"},
-	{"put", "eventual, key linearizable", "a replica that does not know it", "a sibling that the next linearizable operation shows; never dropped", simBoth},
-	{"put, delete", "eventual, key linearizable", "none, crash, pause, cuts", "one order with the linearizable operations: without context it replaces all, with one what that has seen", "sim TestSeeds, quorum TestEventualPutOfLinearizableKey"},
-	{"put, delete", "eventual, key linearizable", "a minority that knows it", "FAILED as LINEARIZABLE_KEY, naming who is reachable", "quorum TestEventualPutOfLinearizableKeyInMinority"},
-	{"put", "eventual, key linearizable", "a slow replica stores it late", "it is done once; where the register cannot be asked it is UNKNOWN", "quorum TestEventualPutHalfKnown"},
-	{"get", "eventual, key linearizable", "any", "what was decided, and what was written by who did not know; it may be stale, and says so", "sim TestSeeds, quorum TestEventualGetOfLinearizableKey"},
-	{"resolve", "eventual, key linearizable", "after UNKNOWN", "it happened; or it did not, and never will; or HISTORY_EXPIRED: so much was changed since that nobody knows", "quorum TestResolveOfLinearizableKey, register TestScripts"},
-	{"any", "linearizable", "a node has lost its directory, or got an old one back", "it answers for registers once it has copied them", "register TestReplacedNodeForgetsAcceptedValue, sim TestMutants, register TestMutants, chaos TestDisks"},
-	{"put, get, delete", "any", "nodes join, leave and are replaced", "they go on; what was acknowledged before, the new owners have when reads begin to ask them", simBoth + ", chaos TestTopology"},
-	{"register", "linearizable", "its owners change", "carried over before the new owners count", simBoth + ", register TestScopes, register TestMutants, chaos TestLinearTopology"},
-	{"any", "any", "a new owner loses its directory before it counts", "it is given all again, registers too", "sim TestSeeds, topology TestLossAfterStream"},
-	{"any", "any", "a node that is taken out as dead comes back meanwhile", "it serves nobody, also not at ONE", "topology TestDeadIsBack"},
-	{"any", "any", "the metadata does not answer", "operations go on, and nodes start from the topology that they have on disk; no change of it", "sim TestSeeds, chaos TestMetadataDown"},
+var guarantees = []guarantee{
+	{"delete, TTL", "ONE, QUORUM, ALL", "any", "The key is removed once no version that it overwrote remains anywhere. Nothing is removed while a node is down.", simBoth + ", node TestReaping"},
+	{"put, delete", "ONE, QUORUM, ALL", "none", "An acknowledged write is the value, is a sibling, or was overwritten by a client that had read it.", "sim TestSeeds, chaos TestChaos"},
+	{"get", "strict QUORUM after strict QUORUM", "none", "The get sees every write that was acknowledged before it started.", simSeeds},
+	{"get", "QUORUM", "concurrent write", "The get returns the new or the old value, and a later get may return the old value again. QUORUM is not linearizable.", simSeeds},
+	{"put, get", "QUORUM", "one node killed, paused or partitioned", "Operations continue, and hints are delivered when the node is back.", "chaos TestChaos"},
+	{"put", "QUORUM", "partition", "A side with too few nodes for QUORUM can write at ONE. Writes from both sides become siblings.", "chaos TestBothSidesOfAPartition"},
+	{"put", "any", "lost reply", "The outcome is UNKNOWN. A retry with the same operation ID creates no second sibling, [unless it arrives very late](" + limitations + ").", simBoth},
+	{"get, put, delete", "linearizable", "none, crash, pause, partition, clock skew", "All operations are totally ordered, and each takes effect between its start and its end.", simBoth + ", chaos TestChaos"},
+	{"any", "linearizable", "only a minority is reachable", "The operation fails immediately with FAILED, and the error names the reachable nodes.", "linear TestOperateInMinority, chaos TestMinority"},
+	{"any", "linearizable", "the first owner is killed or hangs", "Another node executes the operation.", "linear TestFirstOwnerKilled, linear TestFirstOwnerHangs"},
+	{"get", "linearizable", "a write ended as UNKNOWN", "Once a get has returned the write, it stays committed. A get first completes a write that may have been decided.", "sim TestMutants, register TestScopes"},
+	{"failed compare-and-swap", "linearizable", "any", "It is ordered like a get, and returns only decided values.", "sim TestMutants, register TestScopes"},
+	{"put, compare-and-swap, delete", "linearizable", "lost reply", "The outcome is UNKNOWN. A retry with the same operation ID and [`since`](" + limitations + ") takes effect at most once.", simBoth},
+	{"put, delete with a context", "linearizable", "another client has written since the read", "It fails with MISMATCH and returns the current value. Without a context, it replaces any value.", "service TestLinearizable"},
+	{"compare-and-swap", "linearizable", "the key has siblings", "A swap by value fails with SIBLINGS. A swap by context replaces all siblings.", "service TestCompareAndSwap"},
+	{"any", "linearizable", "TTL with clock skew", "A value expires when the register decides that it has, and is then expired for all clients.", "service TestLinearizableTTL, client TestDecided"},
+	{"put, compare-and-swap, delete", "linearizable", "the client retries on several nodes", "The client reports a failure or a mismatch only if no attempt can still take effect.", "client TestConditions"},
+	{"Update in the Go client", "linearizable", "concurrent writers", "Every update takes effect. The callback runs again after a conflict. If the caller opts in, the callback may see a value that has not committed yet.", "service TestClientLinearizable, chaos TestCounter"},
+	{"operation status", "linearizable", "after UNKNOWN", statusAnswers, simBoth},
+	{"compare-and-swap increments", "linearizable", "crash, pause, partition", "Each increment takes effect once.", "sim TestSeeds, chaos TestCounter"},
+	{"put", "eventual, on a linearizable key", "a replica does not know that the key is linearizable", "The write becomes a sibling, which the next linearizable operation returns. It is never dropped.", simBoth},
+	{"put, delete", "eventual, on a linearizable key", "none, crash, pause, partition", "The write is ordered with the linearizable operations. It replaces the versions in its context, or all versions if it has no context.", "sim TestSeeds, quorum TestEventualPutOfLinearizableKey"},
+	{"put, delete", "eventual, on a linearizable key", "only a minority is reachable, and it knows that the key is linearizable", "It fails with LINEARIZABLE_KEY, and the error names the reachable nodes.", "quorum TestEventualPutOfLinearizableKeyInMinority"},
+	{"put", "eventual, on a linearizable key", "a slow replica stores the write late", "The write takes effect once. If the register is unreachable, the outcome is UNKNOWN.", "quorum TestEventualPutHalfKnown"},
+	{"get", "eventual, on a linearizable key", "any", "The get returns decided values, and eventual writes that the register has not merged yet. The result may be stale and is flagged as such.", "sim TestSeeds, quorum TestEventualGetOfLinearizableKey"},
+	{"operation status", "eventual, on a linearizable key", "after UNKNOWN", statusAnswers, "quorum TestResolveOfLinearizableKey, register TestScripts"},
+	{"any", "linearizable", "a node lost its directory or was restored from an old copy", "The node takes part in Paxos again only after it has copied its registers from its peers.", "register TestReplacedNodeForgetsAcceptedValue, sim TestMutants, register TestMutants, chaos TestDisks"},
+	{"put, get, delete", "any", "nodes join, leave or are replaced", "Operations continue. The new owners have all earlier acknowledged writes before reads switch to them.", simBoth + ", chaos TestTopology"},
+	{"any", "linearizable", "the key's owners change", "The register is copied to the new owners before they take over.", simBoth + ", register TestScopes, register TestMutants, chaos TestLinearTopology"},
+	{"any", "any", "a new owner loses its directory before reads switch to it", "It copies all records and registers again.", "sim TestSeeds, topology TestLossAfterStream"},
+	{"any", "any", "a node comes back while it is being removed as dead", "The node serves no clients, even at ONE.", "topology TestRemovedDeadNodeReturns"},
+	{"any", "any", "the metadata store is unavailable", "Operations continue, and nodes start from their cached topology. The topology cannot change.", "sim TestSeeds, chaos TestMetadataDown"},
 }
 
-const consistencyHead = `# What you get: operation, consistency, fault
+const tableHeader = "# Consistency guarantees\n\n" +
+	"This file is generated from `distrib/internal/testing/sim/table_test.go` by\n" +
+	"`go test ./distrib/internal/testing/sim -run TestTable -update`. `make test` checks that it is\n" +
+	"up to date and that the tests it names exist. For the concepts, see [the cluster guide](" + concepts + ").\n\n" +
+	"| operation | consistency | fault | guarantee | tested by |\n" +
+	"|---|---|---|---|---|\n"
 
-` + "`go test ./distrib/internal/testing/sim -run TestTable -update`" + ` writes this file from the table in distrib/internal/testing/sim/table_test.go; ` + "`make test`" + ` checks it, and that the tests exist.
-[cluster.md](cluster.md) has the promises in words.
-
-| operation | consistency | fault | you get | shown by |
-|---|---|---|---|---|
-`
-
-// TestTable keeps docs/consistency.md as the table is, and wants each test to exist.
+// TestTable checks that tableFile matches the guarantees above, and that each named test exists.
 func TestTable(t *testing.T) {
+	file := filepath.Join(repoRoot, tableFile)
 	var b strings.Builder
-	b.WriteString(consistencyHead)
-	for _, p := range promises {
+	b.WriteString(tableHeader)
+	for _, g := range guarantees {
 		var links []string
-		for name := range strings.SplitSeq(p.tests, ", ") {
+		for name := range strings.SplitSeq(g.tests, ", ") {
 			pkg, test, _ := strings.Cut(name, " ")
-			links = append(links, fmt.Sprintf("[%s.%s](../distrib/%s/%s)", pkg, test, pkg, fileOf(t, pkg, test)))
+			link, err := filepath.Rel(filepath.Dir(file), fileOf(t, pkg, test))
+			require.NoError(t, err)
+			links = append(links, fmt.Sprintf("[%s.%s](%s)", pkg, test, filepath.ToSlash(link)))
 		}
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", p.operation, p.consistency, p.fault, p.get, strings.Join(links, ", "))
+		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", g.operation, g.consistency, g.fault, g.result, strings.Join(links, ", "))
 	}
-	const file = "../../docs/consistency.md"
 	if *update {
 		require.NoError(t, os.WriteFile(file, []byte(b.String()), 0o666))
 	}
-	is, err := os.ReadFile(file)
+	got, err := os.ReadFile(file)
 	require.NoError(t, err)
-	require.Equal(t, b.String(), string(is), "run it with -update")
+	require.Equal(t, b.String(), string(got), "%s is out of date; rerun this test with -update", tableFile)
 }
 
-// fileOf is the file that has a test.
+// fileOf returns the path of the file that defines a test in the named package under distrib.
 func fileOf(t *testing.T, pkg, test string) string {
-	files, err := filepath.Glob("../" + pkg + "/*_test.go")
-	require.NoError(t, err)
-	for _, f := range files {
-		text, err := os.ReadFile(f)
+	for _, parent := range []string{"distrib", "distrib/internal", "distrib/internal/testing"} {
+		files, err := filepath.Glob(filepath.Join(repoRoot, parent, pkg, "*_test.go"))
 		require.NoError(t, err)
-		if strings.Contains(string(text), "\nfunc "+test+"(t *testing.T)") {
-			return filepath.Base(f)
+		for _, f := range files {
+			text, err := os.ReadFile(f)
+			require.NoError(t, err)
+			if strings.Contains(string(text), "\nfunc "+test+"(t *testing.T)") {
+				return f
+			}
 		}
 	}
-	t.Fatalf("there is no %s in distrib/%s", test, pkg)
+	t.Fatalf("package %s has no test %s", pkg, test)
 	return ""
 }

@@ -12,41 +12,44 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// task is work in the background of a process, written as it is in distrib/node: it waits for answers. It has goroutines, of which
-// one runs at a time, and only while the events wait for it.
+// task is background work of a process, written in the blocking style of package node. It runs on
+// its own goroutine like a coroutine: the event loop waits while the task runs, so execution stays
+// deterministic.
 type task struct {
 	p      *process
 	ctx    context.Context
 	cancel context.CancelFunc
 	then   func()
-	waits  chan func(answered func()) // begins what the task waits for; closed: it has ended
-	goOn   chan struct{}
+	// Receives the function that starts each blocking call; closed when the task ends.
+	waits  chan func(answered func())
+	resume chan struct{}
 	turns  int
 	ended  bool
 }
 
 type taskKey struct{}
 
-// begin starts a task. then, unless it is nil, is called when it has ended, if nobody has stopped it.
-func (p *process) begin(f func(ctx context.Context), then func()) *task {
-	t := &task{p: p, then: then, waits: make(chan func(func())), goOn: make(chan struct{})}
+// spawn starts f as a task. If then is not nil, it is called when f returns, unless the task was
+// stopped.
+func (p *process) spawn(f func(ctx context.Context), then func()) *task {
+	t := &task{p: p, then: then, waits: make(chan func(func())), resume: make(chan struct{})}
 	ctx, cancel := context.WithCancel(context.Background())
 	t.ctx, t.cancel = context.WithValue(ctx, taskKey{}, t), cancel
 	p.tasks = append(p.tasks, t)
 	go func() {
 		defer close(t.waits)
-		<-t.goOn
+		<-t.resume
 		f(t.ctx)
 	}()
 	t.step()
 	return t
 }
 
-// step lets the task run until it waits again, or has ended.
+// step runs the task until it blocks again or ends.
 func (t *task) step() {
 	t.turns++
 	turn := t.turns
-	t.goOn <- struct{}{}
+	t.resume <- struct{}{}
 	begin, waits := <-t.waits
 	if !waits {
 		t.end()
@@ -68,42 +71,44 @@ func (t *task) end() {
 	t.p.tasks = slices.DeleteFunc(t.p.tasks, func(o *task) bool { return o == t })
 }
 
-// running reports whether there is a task that has not ended.
+// running reports whether t is not nil and has not ended.
 func (t *task) running() bool { return t != nil && !t.ended }
 
-// stop ends the task: it gets no more answers.
+// stop cancels the task and waits for it to exit. Later replies are ignored.
 func (t *task) stop() {
 	if !t.running() {
 		return
 	}
 	t.end()
-	t.goOn <- struct{}{}
+	t.resume <- struct{}{}
 	<-t.waits
 }
 
-// await lets the events go on until what begin starts is answered. An error says that the task is to end.
+// await calls begin on the event loop, and blocks the task until answered is called. An error means
+// that the task was stopped and must return.
 func await(ctx context.Context, begin func(answered func())) error {
 	t := ctx.Value(taskKey{}).(*task)
-	if err := ctx.Err(); errors.Is(err, context.Canceled) { // a deadline would be one of the real time
+	if err := ctx.Err(); errors.Is(err, context.Canceled) { // ignore deadlines, which are in real time
 		return err
 	}
 	t.waits <- begin
-	<-t.goOn
+	<-t.resume
 	return t.ctx.Err()
 }
 
-// background is the transport of tasks.
-type background struct{ p *process }
+// taskTransport is the blocking transport that tasks use.
+type taskTransport struct{ p *process }
 
-var _ core.Transport = background{}
+var _ core.Transport = taskTransport{}
 
-// askAs asks another process for a task, or does itself what it is asked.
-func askAs[T any](ctx context.Context, p *process, to uint64, what string, handle func(q *process) (T, error)) (reply T, err error) {
+// callFromTask sends a request from a task and waits for the reply. A request to the task's own
+// node runs directly.
+func callFromTask[T any](ctx context.Context, p *process, to uint64, label string, handle func(q *process) (T, error)) (reply T, err error) {
 	if to == p.n.id {
 		return handle(p)
 	}
 	ended := await(ctx, func(answered func()) {
-		p.ask(p.now().Add(2*time.Second), to, what, func(q *process) (any, error) { return handle(q) }, func(r any, e error) {
+		p.send(p.now().Add(2*time.Second), to, label, func(q *process) (any, error) { return handle(q) }, func(r any, e error) {
 			reply, _ = r.(T)
 			err = e
 			answered()
@@ -112,11 +117,11 @@ func askAs[T any](ctx context.Context, p *process, to uint64, what string, handl
 	return reply, cmp.Or(ended, err)
 }
 
-func (b background) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
-	return askAs(ctx, b.p, to, "put", func(q *process) (*core.PutReply, error) { return q.put(r) })
+func (b taskTransport) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
+	return callFromTask(ctx, b.p, to, "put", func(q *process) (*core.PutReply, error) { return q.put(r) })
 }
 
-func (b background) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (b taskTransport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
 	var err error
 	ended := await(ctx, func(answered func()) {
 		done := func(e error) {
@@ -132,33 +137,34 @@ func (b background) Merge(ctx context.Context, to uint64, r *core.MergeRequest) 
 	return cmp.Or(ended, err)
 }
 
-func (b background) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
-	return askAs(ctx, b.p, to, "read", func(q *process) (*core.ReadReply, error) { return q.read(r) })
+func (b taskTransport) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
+	return callFromTask(ctx, b.p, to, "read", func(q *process) (*core.ReadReply, error) { return q.read(r) })
 }
 
-// RangeHashes implements core.Transport. Where no key lies nobody is asked, as with Keys.
-func (b background) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+// RangeHashes implements core.Transport. Like Keys, it sends no request for a range that contains
+// no key.
+func (b taskTransport) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	if b.p.w.empty(r.First, r.Last) {
 		return nil, nil
 	}
-	sent := b.p.sent()
-	return askAs(ctx, b.p, to, "parts", func(q *process) ([]core.RangeHash, error) {
-		q.compared.RecordRepair(b.p.n.id, sent, r.First, r.Last)
+	sent := b.p.sendTime()
+	return callFromTask(ctx, b.p, to, "parts", func(q *process) ([]core.RangeHash, error) {
+		q.repairs.RecordRepair(b.p.n.id, sent, r.First, r.Last)
 		return q.data.RangeHashes(r)
 	})
 }
 
-func (b background) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+func (b taskTransport) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
 	if b.p.w.empty(r.First, r.Last) {
 		return nil, nil
 	}
-	return askAs(ctx, b.p, to, "keys", func(q *process) ([]core.KeyDots, error) { return q.data.Keys(r) })
+	return callFromTask(ctx, b.p, to, "keys", func(q *process) ([]core.KeyDots, error) { return q.data.Keys(r) })
 }
 
-// empty reports whether no key has a token of a range.
+// empty reports whether the token range contains none of the scenario's keys.
 func (w *world) empty(first, last uint64) bool {
 	return !slices.ContainsFunc(w.tokens, func(t ring.Token) bool { return first <= t.Hi && t.Hi <= last })
 }
 
-// everywhere is all tokens.
-const everywhere = math.MaxUint64
+// maxToken is the largest value of the high 64 bits of a token.
+const maxToken = math.MaxUint64

@@ -11,11 +11,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// weight of nodes: so low that a node has few tokens, and rings are quickly made.
+// weight is the weight of each node. It is low so that nodes have few tokens and rings are cheap to
+// build.
 const weight = ring.MinWeight
 
-// found makes the topology with which a run begins: of so many members.
-func (w *world) found(members int) {
+// bootstrap creates the initial topology with the given number of members.
+func (w *world) bootstrap(members int) {
 	t := topology.Bootstrap("c", nil, ring.DefaultReplicas, nil, w.add().member())
 	for range members - 1 {
 		t = topology.AddNode(t, w.add().member())
@@ -28,20 +29,21 @@ func (n *node) member() core.Member {
 	return core.Member{ID: n.id, Name: n.name(), Weight: weight}
 }
 
-// operate has an operator change who is in the cluster, again and again until the load ends.
-func (w *world) operate() {
+// operatorLoop simulates an operator that changes the membership until the load ends.
+func (w *world) operatorLoop() {
 	w.after(w.between(50*time.Millisecond, 2*time.Second), func() {
 		if w.healing {
 			return
 		}
-		if !w.meta.away {
+		if !w.meta.down {
 			w.plan()
 		}
-		w.operate()
+		w.operatorLoop()
 	})
 }
 
-// plan has a node join, begins a change, or seldom aborts the one under way.
+// plan starts a new node and commits a change. If a change is in progress, plan occasionally aborts
+// it instead.
 func (w *world) plan() {
 	t := w.meta.topology
 	if t.Change != nil {
@@ -52,35 +54,36 @@ func (w *world) plan() {
 		return
 	}
 	if len(t.Members)+len(t.Joining) < 7 && int(t.NextID) == len(w.nodes)+1 {
-		w.add().start() // one of the next plans takes it in
+		w.add().start() // a later plan makes it a member
 	}
-	wishes, dead := w.wishes(t), w.dead()
+	changes, dead := w.randomChanges(t), w.removableDeadNode()
 	if dead != nil {
-		wishes = []topology.Change{{Kind: topology.Leave, Node: dead.name()}}
+		changes = []topology.Change{{Kind: topology.Leave, Node: dead.name()}}
 	}
-	p, err := topology.NewPlan(t, wishes, func(id uint64) bool { return dead != nil && dead.id == id })
+	p, err := topology.NewPlan(t, changes, func(id uint64) bool { return dead != nil && dead.id == id })
 	if err != nil {
 		return
 	}
 	if dead != nil {
-		dead.out = t.Epoch + 1
+		dead.removedEpoch = t.Epoch + 1
 		w.stats.Dead++
 	}
-	owner := t.Members[w.rng.IntN(len(t.Members))].ID
+	driver := t.Members[w.rng.IntN(len(t.Members))].ID
 	w.stats.Changes++
-	mustNot(w.change(func(*core.Topology) *core.Topology { return p.Commit(owner) }))
+	mustNot(w.change(func(*core.Topology) *core.Topology { return p.Commit(driver) }))
 }
 
-// dead is a member that is to be taken out without its help, since it seems to be down. What only it has is lost, so all others must be
-// whole, and have synced what they hold.
-func (w *world) dead() *node {
+// removableDeadNode returns a member that appears to be down and can be removed as dead, or nil.
+// Data stored only on that node is lost, so all other members must be healthy and must sync every
+// write.
+func (w *world) removableDeadNode() *node {
 	if w.sync != core.SyncNow || len(w.meta.topology.Members) <= ring.DefaultReplicas {
 		return nil
 	}
 	var down *node
 	for _, m := range w.meta.topology.Members {
 		switch n := w.nodes[m.ID-1]; {
-		case n.whole() && !w.cut[n.id][store]:
+		case n.healthy() && !w.cut[n.id][metaID]:
 		case down != nil:
 			return nil
 		default:
@@ -90,8 +93,8 @@ func (w *world) dead() *node {
 	return down
 }
 
-// wishes are up to three changes that are made at once.
-func (w *world) wishes(t *core.Topology) (list []topology.Change) {
+// randomChanges returns up to three changes for one plan.
+func (w *world) randomChanges(t *core.Topology) (list []topology.Change) {
 	members, joining := slices.Clone(t.Members), slices.Clone(t.Joining)
 	one := func(list *[]core.Member) string {
 		i := w.rng.IntN(len(*list))
@@ -118,57 +121,58 @@ func (w *world) wishes(t *core.Topology) (list []topology.Change) {
 	return list
 }
 
-// work has the mover do the node's part in a change, as its Run does.
-func (p *process) work() {
-	part := p.mover.TaskID()
-	if part == p.part {
+// refreshStageTask restarts the stage task if its ID has changed, as Rebalancer.Run does.
+func (p *process) refreshStageTask() {
+	part := p.rebalancer.TaskID()
+	if part == p.stageTaskID {
 		return
 	}
-	p.working.stop()
-	p.part, p.idle = part, false
-	p.carryOut(part)
+	p.stageTask.stop()
+	p.stageTaskID, p.stageDone = part, false
+	p.runStageTask(part)
 }
 
-// carryOut does a part until that is done, or there is another.
-func (p *process) carryOut(part string) {
-	if part != p.part || part != p.mover.TaskID() {
+// runStageTask retries a stage task until it succeeds or is replaced.
+func (p *process) runStageTask(part string) {
+	if part != p.stageTaskID || part != p.rebalancer.TaskID() {
 		return
 	}
-	if cleans(part) {
-		p.handing.stop()
+	if isCleanUp(part) {
+		p.hintTask.stop()
 	}
 	var err error
-	p.working = p.begin(func(ctx context.Context) { err = p.mover.RunTask(ctx) }, func() {
-		if p.idle = err == nil; !p.idle {
+	p.stageTask = p.spawn(func(ctx context.Context) { err = p.rebalancer.RunTask(ctx) }, func() {
+		if p.stageDone = err == nil; !p.stageDone {
 			p.w.trace("waits", p.n.id, 0, part, err)
-			p.after(p.w.between(100*time.Millisecond, time.Second), func() { p.carryOut(part) })
+			p.after(p.w.between(100*time.Millisecond, time.Second), func() { p.runStageTask(part) })
 		}
 	})
 }
 
-// cleans reports whether a part is that of the last stage, in which the mover of a node that leaves hands over what that keeps for others:
-// hint.Drain lets one in at a time.
-func cleans(part string) bool { return strings.HasSuffix(part, string(core.StageCleanUp)) }
+// isCleanUp reports whether a task ID belongs to the clean-up stage. In that stage a leaving node's
+// Rebalancer delivers hints, and it must not overlap with hintTask, because Hints.Drain allows only
+// one caller at a time.
+func isCleanUp(part string) bool { return strings.HasSuffix(part, string(core.StageCleanUp)) }
 
-// drive has the mover bring changes from stage to stage, as its Run does.
-func (p *process) drive() {
+// driveLoop advances topology changes, as Rebalancer.Run does.
+func (p *process) driveLoop() {
 	if p.topology.Change == nil {
-		p.after(250*time.Millisecond, p.drive)
+		p.after(250*time.Millisecond, p.driveLoop)
 		return
 	}
-	p.begin(func(ctx context.Context) {
-		if err := p.mover.DriveChange(ctx); err != nil {
+	p.spawn(func(ctx context.Context) {
+		if err := p.rebalancer.DriveChange(ctx); err != nil {
 			p.w.trace("not driven", p.n.id, 0, err)
 		}
 	}, func() {
-		p.work()
-		p.after(250*time.Millisecond, p.drive)
+		p.refreshStageTask()
+		p.after(250*time.Millisecond, p.driveLoop)
 	})
 }
 
-// stretches are those of a topology in which a key lies.
-func (w *world) stretches(t *core.Topology) (list []ring.Segment) {
-	if list, ok := w.held[t.Epoch]; ok {
+// keySegments returns the ring segments of t that contain one of the scenario's keys.
+func (w *world) keySegments(t *core.Topology) (list []ring.Segment) {
+	if list, ok := w.segmentCache[t.Epoch]; ok {
 		return list
 	}
 	for _, s := range must(topology.ViewOf(t)).ReadRing().Segments() {
@@ -176,6 +180,6 @@ func (w *world) stretches(t *core.Topology) (list []ring.Segment) {
 			list = append(list, s)
 		}
 	}
-	w.held[t.Epoch] = list
+	w.segmentCache[t.Epoch] = list
 	return list
 }

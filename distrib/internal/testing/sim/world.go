@@ -13,48 +13,49 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// epoch is when all runs begin.
-var epoch = time.Unix(1_600_000_000, 0)
+// startTime is the wall-clock time at which every run begins.
+var startTime = time.Unix(1_600_000_000, 0)
 
-// world is time, what is to happen, and the nodes.
+// world is the state of one run: the virtual clock, the event queue, the nodes and the clients.
 type world struct {
-	scene
-	rng    *rand.Rand
-	now    time.Duration // since epoch
-	leapt  time.Duration // by how much all clocks have, or are about to
-	events events
-	count  uint64 // of events so far
-	hash   *xxh3.Hasher
-	log    io.Writer
-	meta   metadata
-	moving moving
-	held   map[uint64][]ring.Segment // of topologies, by epoch, those in which a key lies
+	scenario
+	rng          *rand.Rand
+	now          time.Duration // virtual time since startTime
+	clockJumps   time.Duration // sum of the cluster-wide clock jumps, including one in progress
+	events       events
+	count        uint64 // events scheduled so far
+	hash         *xxh3.Hasher
+	log          io.Writer
+	meta         metadata
+	rebalance    rebalanceState
+	segmentCache map[uint64][]ring.Segment // results of keySegments, by epoch
 
-	nodes   []*node // by number, those that have left too
+	nodes   []*node // indexed by ID minus one; includes nodes that have left
 	clients []*client
 	history history
 	healing bool
 	stats   Stats
 
-	patience time.Duration // of the checker
+	checkTimeout time.Duration // see Options.CheckTimeout
 }
 
-// event is something that happens at a time. Of one time, what was planned first happens first.
+// event is a scheduled function call. Events with the same time run in the order in which they were
+// scheduled.
 type event struct {
 	at    time.Duration
 	order uint64
-	p     *process // that does it; nil: none
+	p     *process // the process that runs f, or nil
 	f     func()
 }
 
 func (e *event) before(o *event) bool { return e.at < o.at || e.at == o.at && e.order < o.order }
 
-// events are a heap. container/heap would allocate twice for each.
+// events is a min-heap. It avoids container/heap, which would allocate twice per event.
 type events []event
 
 func (e *events) push(x event) {
 	*e = append(*e, x)
-	e.rise(len(*e)-1, x)
+	e.siftUp(len(*e)-1, x)
 }
 
 func (e *events) pop() event {
@@ -66,14 +67,14 @@ func (e *events) pop() event {
 		}
 		h[hole], hole = h[child], child
 	}
-	e.rise(hole, h[last])
+	e.siftUp(hole, h[last])
 	h[last] = event{}
 	*e = h[:last]
 	return first
 }
 
-// rise puts x into a hole, or as far above it as it belongs.
-func (e *events) rise(hole int, x event) {
+// siftUp moves the hole up the heap until x fits, and stores x there.
+func (e *events) siftUp(hole int, x event) {
 	h := *e
 	for ; hole > 0 && x.before(&h[(hole-1)/2]); hole = (hole - 1) / 2 {
 		h[hole] = h[(hole-1)/2]
@@ -81,7 +82,7 @@ func (e *events) rise(hole int, x event) {
 	h[hole] = x
 }
 
-// after plans f.
+// after schedules f to run after d.
 func (w *world) after(d time.Duration, f func()) { w.schedule(d, nil, f) }
 
 func (w *world) schedule(d time.Duration, p *process, f func()) {
@@ -89,7 +90,7 @@ func (w *world) schedule(d time.Duration, p *process, f func()) {
 	w.events.push(event{w.now + max(d, 0), w.count, p, f})
 }
 
-// run lets happen what is planned until a time, or until nothing is.
+// run executes the events scheduled up to the given time, and advances the clock to that time.
 func (w *world) run(until time.Duration) {
 	for len(w.events) > 0 && w.events[0].at <= until {
 		e := w.events.pop()
@@ -103,36 +104,37 @@ func (w *world) run(until time.Duration) {
 	w.now = until
 }
 
-// between is a random duration.
+// between returns a random duration in [low, high).
 func (w *world) between(low, high time.Duration) time.Duration {
 	return low + time.Duration(w.rng.Int64N(int64(high-low)))
 }
 
-// chance is true so many times of 1000.
-func (w *world) chance(of1000 int) bool { return w.rng.IntN(1000) < of1000 }
+// chance returns true with probability perMille/1000.
+func (w *world) chance(perMille int) bool { return w.rng.IntN(1000) < perMille }
 
-// trace notes what happens: a and b are nodes, or clients, that it is about.
-func (w *world) trace(what string, a, b uint64, details ...any) {
+// trace adds an event to the trace hash and to the log. The arguments a and b usually identify the
+// nodes or the client involved. The time, the label, a and b are hashed, and the details are not.
+func (w *world) trace(label string, a, b uint64, details ...any) {
 	var head [24]byte
 	binary.LittleEndian.PutUint64(head[:], uint64(w.now))
 	binary.LittleEndian.PutUint64(head[8:], a)
 	binary.LittleEndian.PutUint64(head[16:], b)
-	_, _ = w.hash.Write(head[:]) // a hash takes all
-	_, _ = w.hash.WriteString(what)
+	_, _ = w.hash.Write(head[:]) // writing to a hash cannot fail
+	_, _ = w.hash.WriteString(label)
 	if w.log == nil {
 		return
 	}
-	fmt.Fprintf(w.log, "%9.3f %-14s %d %d", float64(w.now)/float64(time.Millisecond), what, a, b)
+	fmt.Fprintf(w.log, "%9.3f %-14s %d %d", float64(w.now)/float64(time.Millisecond), label, a, b)
 	for _, d := range details {
 		fmt.Fprintf(w.log, " %v", d)
 	}
 	fmt.Fprintln(w.log)
 }
 
-// now is the time by the clock of the node.
-func (p *process) now() time.Time { return epoch.Add(p.n.clock(p.w.now)) }
+// now returns the time on the node's wall clock.
+func (p *process) now() time.Time { return startTime.Add(p.n.clock(p.w.now)) }
 
-// clock is the time of a process.
+// clock implements coordinator.Clock for a process.
 type clock struct{ p *process }
 
 var _ coordinator.Clock = clock{}
@@ -145,7 +147,7 @@ func (c clock) AfterFunc(d time.Duration, f func()) coordinator.Timer {
 	return t
 }
 
-// timer calls f once, for the last Reset.
+// timer implements coordinator.Timer. Only the latest Reset fires.
 type timer struct {
 	p      *process
 	f      func()
