@@ -105,7 +105,7 @@ func (p *process) restoreRegisters() {
 	var err error
 	p.spawn(func(ctx context.Context) { err = p.tryRestoreRegisters(ctx) }, func() {
 		if err != nil {
-			p.w.trace("not restored", p.n.id, 0, err)
+			p.w.trace("restore failed", p.n.id, 0, err)
 			p.after(p.w.between(100*time.Millisecond, time.Second), p.restoreRegisters)
 		}
 	})

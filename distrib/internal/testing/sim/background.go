@@ -78,7 +78,7 @@ func (p *process) repairDirty(ctx context.Context) {
 		p.w.history.repaired(p.w, p.n)
 	}
 	if mode != recovery.RebuildNone && enough && ctx.Err() == nil {
-		p.w.trace("refilled", p.n.id, 0)
+		p.w.trace("rebuilt", p.n.id, 0)
 		p.rebuild = recovery.RebuildNone
 		mustNot(recovery.MarkRebuild(p.store, p.rebuild))
 	}

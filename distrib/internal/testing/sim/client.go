@@ -161,7 +161,7 @@ func (c *client) read(key []byte, then func(*readResult)) {
 				s.values = append(s.values, v.Value.Data)
 			}
 		}
-		w.trace("got", c.id, p.n.id, recordString(r.Record), r.Acks)
+		w.trace("get done", c.id, p.n.id, recordString(r.Record), r.Acks)
 		w.history.read(p.n, key, began, view, r, s.ops)
 		w.stats.GetsOK++
 		c.lastRead[string(key)] = s
@@ -227,7 +227,7 @@ func (c *client) onWriteAttempt(x *writeOp, r *quorum.WriteResult, err error) {
 			w.stats.RoutedToRegister++
 		}
 	case x.attemptsLeft > 0:
-		w.trace("again", c.id, 0, shortOp(x.Op), err)
+		w.trace("retry", c.id, 0, shortOp(x.Op), err)
 		x.o.Retried = x.uncertain
 		w.after(w.between(0, 50*time.Millisecond), func() { c.attemptWrite(x) })
 		return
@@ -236,7 +236,7 @@ func (c *client) onWriteAttempt(x *writeOp, r *quorum.WriteResult, err error) {
 	default:
 		x.Outcome = check.Failed
 	}
-	w.trace("written", c.id, uint64(x.Outcome), shortOp(x.Op), err)
+	w.trace("write done", c.id, uint64(x.Outcome), shortOp(x.Op), err)
 	w.history.end(w, x)
 	c.next()
 }

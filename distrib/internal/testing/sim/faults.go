@@ -29,7 +29,7 @@ const (
 	numFaults
 )
 
-var faultNames = [numFaults]string{"crash", "restart", "pause", "isolate", "deaf", "mute", "link", "wrong", "skew", "wipe", "restore", "outage"}
+var faultNames = [numFaults]string{"crash", "restart", "pause", "isolate", "cut inbound", "cut outbound", "cut link", "wrong status", "skew", "wipe", "restore", "outage"}
 
 // maxClockOffset is the largest offset of a node's clock, in either direction.
 const maxClockOffset = 20 * time.Second
@@ -55,7 +55,7 @@ func (w *world) jumpClocks() {
 		}
 		by := w.between(time.Minute, 3*time.Minute)
 		w.clockJumps += by
-		w.trace("leap", 0, 0, by)
+		w.trace("clock jump", 0, 0, by)
 		for _, n := range w.nodes {
 			w.after(w.between(0, time.Second), func() { n.clockJumps += by })
 		}
@@ -160,7 +160,7 @@ func (w *world) pauseNode(n *node, duration time.Duration) {
 	w.notifyStateChange(n)
 	w.after(duration, func() {
 		if p.paused && !p.dead {
-			w.trace("goes on", n.id, uint64(len(p.queue)))
+			w.trace("resume", n.id, uint64(len(p.queue)))
 			p.resume()
 			w.notifyStateChange(n)
 		}

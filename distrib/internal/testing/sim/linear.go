@@ -184,7 +184,7 @@ func (c *client) attempt(x *linearOp) {
 		return
 	}
 	x.op.Retried = x.uncertain
-	w.trace([...]string{"linear get", "linear put", "resolve"}[x.op.Kind], c.id, p.n.id, x.Key, shortOp(x.op.ID), x.op.If, shortOps(x.Read), x.op.Value.Deleted)
+	w.trace([...]string{"linear get", "linear put", "op status"}[x.op.Kind], c.id, p.n.id, x.Key, shortOp(x.op.ID), x.op.If, shortOps(x.Read), x.op.Value.Deleted)
 	if w.lateAttempts && x.op.Kind == register.Put && x.op.If == register.Always && w.chance(200) {
 		c.delayAttempt(x, p)
 		return
@@ -199,7 +199,7 @@ func (c *client) attempt(x *linearOp) {
 func (c *client) delayAttempt(x *linearOp, p *process) {
 	w, op := c.w, x.op
 	p.after(w.between(50*time.Millisecond, 2*time.Second), func() {
-		w.trace("late try", c.id, p.n.id, shortOp(op.ID))
+		w.trace("late attempt", c.id, p.n.id, shortOp(op.ID))
 		cancel := p.linear.StartOperate(x.key, op, func(*linear.Result, error) {})
 		p.after(2*time.Second, func() { cancel(context.DeadlineExceeded) })
 	})
@@ -225,7 +225,7 @@ func (c *client) onAttempt(x *linearOp, r *linear.Result, err error) {
 	x.uncertain = x.uncertain || !definitelyFailed(err)
 	switch {
 	case x.attemptsLeft > 0:
-		w.trace("again", c.id, 0, shortOp(x.op.ID), err)
+		w.trace("retry", c.id, 0, shortOp(x.op.ID), err)
 		w.after(w.between(0, 50*time.Millisecond), func() { c.attempt(x) })
 	case x.uncertain && x.op.Kind == register.Put && w.chance(700):
 		c.queryStatus(x)
@@ -246,7 +246,7 @@ func (c *client) queryStatus(x *linearOp) {
 // onResult handles a successful reply to an attempt.
 func (c *client) onResult(x *linearOp, r *linear.Result) {
 	w := c.w
-	w.trace("answered", c.id, uint64(r.Verdict), shortOp(x.op.ID), recordString(r.Record), r.UnmergedWrites)
+	w.trace("linear result", c.id, uint64(r.Verdict), shortOp(x.op.ID), recordString(r.Record), r.UnmergedWrites)
 	if r.Verdict == register.Uncommitted {
 		w.stats.Uncommitted++
 		c.swapUncommitted(x, r.Record)
@@ -295,7 +295,7 @@ func (c *client) complete(x *linearOp, outcome check.Outcome, err error) {
 	case outcome == check.Unknown:
 		c.sequence = core.Sequence{}
 	}
-	w.trace("ended", c.id, uint64(outcome), shortOp(x.op.ID), err)
+	w.trace("linear done", c.id, uint64(outcome), shortOp(x.op.ID), err)
 	w.history.recordStep(x.Step)
 	if outcome == check.OK {
 		w.stats.LinearDone++

@@ -89,7 +89,7 @@ func (p *process) sendAsync(deadline time.Time, to uint64, label string, copies 
 	w.trace(label, p.n.id, to)
 	switch q := n.process; {
 	case w.lost(p.n.id, to):
-		w.trace("lost", p.n.id, to)
+		w.trace("dropped", p.n.id, to)
 	case q == nil:
 		if !w.lost(to, p.n.id) {
 			c.end(w.delay(), nil, core.ErrUnreachable)
@@ -101,7 +101,7 @@ func (p *process) sendAsync(deadline time.Time, to uint64, label string, copies 
 		for range copies {
 			q.after(w.delay(), func() {
 				handle(q, func(result any, err error) {
-					w.trace("did "+label, to, p.n.id, err)
+					w.trace("handled "+label, to, p.n.id, err)
 					if !w.lost(to, p.n.id) {
 						p.onPeerEpoch(n, q.rebalancer.OldestEpoch())
 						c.end(w.delay(), result, err)
@@ -164,12 +164,12 @@ func (t transport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest,
 // them as events.
 
 func (t transport) Put(_ context.Context, _ uint64, r *core.PutRequest) (*core.PutReply, error) {
-	t.p.w.trace("own put", t.p.n.id, r.HintFor)
+	t.p.w.trace("local put", t.p.n.id, r.HintFor)
 	return t.p.put(r)
 }
 
 func (t transport) Merge(_ context.Context, _ uint64, r *core.MergeRequest) error {
-	t.p.w.trace("own merge", t.p.n.id, r.HintFor)
+	t.p.w.trace("local merge", t.p.n.id, r.HintFor)
 	return t.p.merge(r, r.Sync)
 }
 

@@ -362,7 +362,7 @@ func (n *node) setPeerStatus(of uint64, status core.Liveness) {
 	if n.peerStatus[of] == status {
 		return
 	}
-	n.w.trace("thinks", n.id, of, status)
+	n.w.trace("peer status", n.id, of, status)
 	n.peerStatus[of] = status
 	if p := n.process; p != nil {
 		p.after(0, p.wakeHints)
@@ -380,7 +380,7 @@ func (p *process) markDirty(key []byte) { mustNot(p.dirty.Mark(ring.TokenOf(key)
 // onWrite is called after a peer's write has been applied. It mirrors Node.onWrite.
 func (p *process) onWrite(from uint64, sent core.NodeTime, key []byte) {
 	if p.repairs.MayHaveMissed(from, sent, key) {
-		p.w.trace("late", p.n.id, from)
+		p.w.trace("late write", p.n.id, from)
 		p.markDirty(key)
 	}
 }

@@ -148,7 +148,7 @@ func (b taskTransport) RangeHashes(ctx context.Context, to uint64, r *core.Range
 		return nil, nil
 	}
 	sent := b.p.sendTime()
-	return callFromTask(ctx, b.p, to, "parts", func(q *process) ([]core.RangeHash, error) {
+	return callFromTask(ctx, b.p, to, "hashes", func(q *process) ([]core.RangeHash, error) {
 		q.repairs.RecordRepair(b.p.n.id, sent, r.First, r.Last)
 		return q.data.RangeHashes(r)
 	})

@@ -143,7 +143,7 @@ func (p *process) runStageTask(part string) {
 	var err error
 	p.stageTask = p.spawn(func(ctx context.Context) { err = p.rebalancer.RunTask(ctx) }, func() {
 		if p.stageDone = err == nil; !p.stageDone {
-			p.w.trace("waits", p.n.id, 0, part, err)
+			p.w.trace("task blocked", p.n.id, 0, part, err)
 			p.after(p.w.between(100*time.Millisecond, time.Second), func() { p.runStageTask(part) })
 		}
 	})
@@ -162,7 +162,7 @@ func (p *process) driveLoop() {
 	}
 	p.spawn(func(ctx context.Context) {
 		if err := p.rebalancer.DriveChange(ctx); err != nil {
-			p.w.trace("not driven", p.n.id, 0, err)
+			p.w.trace("drive failed", p.n.id, 0, err)
 		}
 	}, func() {
 		p.refreshStageTask()
