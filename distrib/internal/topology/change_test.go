@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -216,7 +217,7 @@ func TestAbort(t *testing.T) {
 		require.Empty(t, held)
 		c.meta.SetDown(true)
 		_, err = c.node(1).rebalancer.Commit(t.Context(), &api.CommitRequest{Id: p.Id})
-		require.ErrorContains(t, err, "does not answer: changes of the topology are refused")
+		require.ErrorContains(t, err, meta.ErrDown.Error())
 		c.meta.SetDown(false)
 	})
 }
