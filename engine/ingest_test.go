@@ -341,7 +341,7 @@ func TestIngestRejects(t *testing.T) {
 		"missing.sst": {os.ErrNotExist, "missing.sst"},
 		"folder":      {engine.ErrInvalidArgument, "ingest into db: folder: not a regular file: pass the paths of table files"},
 		"db/CURRENT":  {engine.ErrInvalidArgument, "ingest into db: db/CURRENT: the file is inside the database directory: pass a file from outside it"},
-		"short":       {engine.ErrCorruption, "ingest into db: short: corruption: short at 0x0: 8 bytes are no table"},
+		"short":       {engine.ErrCorruption, "ingest into db: short: corruption: short at 0x0: file of 8 bytes is too short to be a table"},
 	} {
 		err := db.Ingest(good, path)
 		require.ErrorIs(t, err, want.kind, path)

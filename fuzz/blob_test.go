@@ -14,7 +14,7 @@ import (
 
 const blobName = "000012.blob"
 
-// newBlob writes a file with a record for each value, under keys of two bytes.
+// newBlob writes a blob file with one record per value, under two-byte keys.
 func newBlob(t testing.TB, values [][]byte, c block.Compression) ([]byte, []blob.Index) {
 	m := vfs.NewMem()
 	w := blob.NewWriter(create(t, m, blobName), blob.WriterOptions{FileNum: 12, Compression: c})
@@ -37,7 +37,7 @@ func FuzzBlob(f *testing.F) {
 		f.Add(b[:len(b)-blob.FooterLen-3])
 	}
 	for _, b := range fixtures(f, ".blob", 1<<20) {
-		f.Add(b[:4000]) // as if its writer had been killed
+		f.Add(b[:4000]) // as if the writer had crashed
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		exerciseBlob(t, b)
@@ -46,7 +46,8 @@ func FuzzBlob(f *testing.F) {
 	})
 }
 
-// withChecksums puts the checksums of a blob file right, as far as its records can be followed.
+// withChecksums returns a copy of a blob file with valid checksums, as far as its record lengths
+// can be followed.
 func withChecksums(file []byte) []byte {
 	b := bytes.Clone(file)
 	sum := func(p []byte) uint32 { return block.Checksum(block.ChecksumCRC32C, p) }
@@ -79,10 +80,10 @@ func exerciseBlob(t *testing.T, b []byte) {
 	size := 0
 	end, err := r.Iterate(func(rec blob.Record) error {
 		if size += blob.RecordHeaderLen + len(rec.Key) + len(rec.Stored); size > len(b) {
-			t.Fatalf("%d bytes of records in %d bytes", size, len(b))
+			t.Fatalf("read %d bytes of records from a file of %d bytes", size, len(b))
 		}
 		if records++; records > 20 {
-			return nil // enough of them
+			return nil // read only the first values
 		}
 		v, err := r.Get(rec.Key, rec.Index)
 		if err != nil {
@@ -90,7 +91,7 @@ func exerciseBlob(t *testing.T, b []byte) {
 		}
 		w, err2 := r.Value(nil, rec)
 		if (err == nil) != (err2 == nil) {
-			t.Fatalf("get: %v, value: %v", err, err2)
+			t.Fatalf("Get and Value disagree: %v and %v", err, err2)
 		}
 		equal(t, v, w, "value")
 		return nil
@@ -99,14 +100,14 @@ func exerciseBlob(t *testing.T, b []byte) {
 		requireTypedError(t, err, blobName, unsupported)
 	}
 	if end > int64(len(b)) {
-		t.Fatalf("records end at %d of %d", end, len(b))
+		t.Fatalf("records end at offset %d in a file of %d bytes", end, len(b))
 	}
 	if _, err := r.Verify(context.Background(), nil); err != nil {
 		requireTypedError(t, err, blobName, unsupported)
 	}
 	perValue := min(block.MaxSize, uint64(len(b)+64)*(1<<16))
 	if n := allocated() - before; n > 16*mib+(4*records+2)*(perValue+mib) {
-		t.Fatalf("allocated %d bytes for %d records of %d bytes", n, records, len(b))
+		t.Fatalf("allocated %d bytes for %d records in a file of %d bytes", n, records, len(b))
 	}
 	must(t, r.Close())
 }
@@ -142,7 +143,7 @@ func FuzzBlobIndex(f *testing.F) {
 			y, err := blob.DecodeIndex(x.Encode(nil))
 			must(t, err)
 			if x != y {
-				t.Fatalf("%v, then %v", x, y)
+				t.Fatalf("index %v became %v after re-encoding", x, y)
 			}
 			r, err := blob.Open(newFile(blobName, file), blob.ReaderOptions{FileNum: 12})
 			must(t, err)
@@ -165,9 +166,9 @@ func FuzzDeadSet(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		before := allocated()
 		d, rest, err := blob.DecodeDeadSet(b)
-		// A stretch may cover every group of units, which is two bytes and a few pointers each.
+		// A single range can fill all 65,536 containers of the bitmap, and each costs a few words.
 		if n := allocated() - before; n > 64<<20 {
-			t.Fatalf("%d bytes made %d", len(b), n)
+			t.Fatalf("decoding %d bytes allocated %d bytes", len(b), n)
 		}
 		if err != nil {
 			return
@@ -178,15 +179,15 @@ func FuzzDeadSet(f *testing.F) {
 		files, err := sidecar.DecodeGarbageMap("f", sidecar.EncodeGarbageMap(state, []sidecar.BlobGarbage{{Num: 7, Dead: d}}), state)
 		must(t, err)
 		if len(files) != 1 || !bytes.Equal(files[0].Dead.Encode(nil), d.Encode(nil)) {
-			t.Fatalf("%x is lost in a file", d.Encode(nil))
+			t.Fatalf("set %x changed in a round trip through CAMBIUM-DEAD", d.Encode(nil))
 		}
 		if len(none) > 0 || len(rest) > len(b) || !bytes.Equal(again.Encode(nil), d.Encode(nil)) {
-			t.Fatalf("%x is read as %x", d.Encode(nil), again.Encode(nil))
+			t.Fatalf("set %x became %x after re-encoding", d.Encode(nil), again.Encode(nil))
 		}
 		end := int64(0)
 		for off, n := range d.Holes(vfs.HoleUnit, nil) {
 			if off < end || n <= 0 || off%vfs.HoleUnit != 0 || n%vfs.HoleUnit != 0 {
-				t.Fatalf("a hole of %d bytes at %d behind %d", n, off, end)
+				t.Fatalf("invalid hole of %d bytes at offset %d; the previous hole ended at %d", n, off, end)
 			}
 			end = off + n
 		}

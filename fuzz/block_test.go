@@ -41,7 +41,7 @@ func exerciseBlock(t *testing.T, b, key []byte) {
 	for ok := it.First(); ok; ok = it.Next() {
 		size += len(it.Value())
 		if steps++; steps > len(b) || size > len(b) {
-			t.Fatalf("%d entries with %d bytes of values in %d bytes", steps, size, len(b))
+			t.Fatalf("read %d entries with %d bytes of values from a block of %d bytes", steps, size, len(b))
 		}
 	}
 	check()
@@ -67,7 +67,7 @@ func exerciseRawBlock(t *testing.T, b []byte) {
 	}
 	for steps := 0; it.Next(); steps++ {
 		if steps > len(b) || len(it.Value()) > len(b) {
-			t.Fatalf("%d entries in %d bytes", steps, len(b))
+			t.Fatalf("read %d entries from a block of %d bytes", steps, len(b))
 		}
 	}
 	if err := it.Err(); err != nil {
@@ -75,7 +75,7 @@ func exerciseRawBlock(t *testing.T, b []byte) {
 	}
 }
 
-// blockRoundTrip builds a block of keys cut from b and reads it back.
+// blockRoundTrip builds a block from keys derived from b, and reads it back.
 func blockRoundTrip(t *testing.T, b []byte, hashed bool) {
 	keys := sortedKeys(b)
 	w := block.NewDataBuilder(1+len(b)%20, hashed)
@@ -92,13 +92,13 @@ func blockRoundTrip(t *testing.T, b []byte, hashed bool) {
 	}
 	must(t, it.Err())
 	if i != len(keys) {
-		t.Fatalf("%d of %d entries", i, len(keys))
+		t.Fatalf("read %d of %d entries", i, len(keys))
 	}
 	for _, k := range keys {
 		if !it.SeekForGet(k, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSet)) {
-			t.Fatalf("key %x is not found", k)
+			t.Fatalf("key %x was not found", k)
 		}
-		equal(t, k, it.Key().User, "sought key")
+		equal(t, k, it.Key().User, "key after the seek")
 	}
 }
 

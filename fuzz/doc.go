@@ -1,19 +1,21 @@
-// Package fuzz holds the fuzz targets of every decoder that meets bytes from a disk: tables and
-// their blocks, index, filter and properties, log records, batches, manifest edits, blob files
-// and entities.
+// Package fuzz contains the fuzz targets for the engine's on-disk formats: tables and their blocks,
+// indexes, filters and properties, WAL records, batches, manifest edits, blob files, entities, zstd
+// frames and the CAMBIUM-* files.
 //
-//	go test ./fuzz                                        # the seeds
+//	go test ./fuzz # runs only the seed inputs
 //	go test -run '^$' -fuzz '^FuzzTable$' -fuzzminimizetime 10x ./fuzz
 //
-// Without -fuzzminimizetime the tool spends up to a minute on shortening each input that reaches
-// new code, which for files of some kilobytes is nearly all of the time.
+// Without -fuzzminimizetime, the fuzzer spends up to a minute minimizing each input that reaches
+// new code. For inputs of several kilobytes, that takes nearly all of its time.
 //
-// Each target has two parts. The first gives the bytes to the decoder as they are and, where
-// checksums would stop it at once, with checksums put right or switched off; whatever the
-// bytes, there is no panic, the error is a typed one, and the memory allocated is bounded by the
-// size of the input (see bounded). The second makes something valid from the bytes with our own
-// writer and wants it back.
+// Most targets have two parts:
 //
-// Seeds come from our own writers, and from the files that RocksDB wrote in
-// testdata/rocksdb.
+//  1. The target passes the input to the decoder. If checksums would reject it immediately, the
+//     target also passes a copy with corrected or disabled checksums. The decoder must not panic,
+//     must return only its documented error types, and must allocate no more than a bound that
+//     depends on the input size (see requireAllocLimit).
+//  2. The target derives valid data from the input, encodes it, and checks that it decodes to the
+//     same data.
+//
+// The seed inputs come from Cambium's writers and from the RocksDB databases in testdata/rocksdb.
 package fuzz

@@ -21,7 +21,7 @@ func FuzzEntity(f *testing.F) {
 				return
 			}
 			if len(e.Value) > len(b) {
-				t.Fatalf("value of %d bytes in %d", len(e.Value), len(b))
+				t.Fatalf("decoded a value of %d bytes from %d bytes", len(e.Value), len(b))
 			}
 			e.Expired(0)
 		})

@@ -21,13 +21,14 @@ import (
 
 const mib = 1 << 20
 
-// requireAllocLimit runs fn and fails when it allocated more than limit bytes of the Go heap.
+// requireAllocLimit runs fn and fails the test if it allocates more than limit bytes on the Go
+// heap.
 func requireAllocLimit(t *testing.T, limit uint64, fn func()) {
 	t.Helper()
 	before := allocated()
 	fn()
 	if n := allocated() - before; n > limit {
-		t.Fatalf("allocated %d bytes, the bound is %d", n, limit)
+		t.Fatalf("allocated %d bytes, want at most %d", n, limit)
 	}
 }
 
@@ -37,8 +38,8 @@ func allocated() uint64 {
 	return s[0].Value.Uint64()
 }
 
-// requireTypedError fails unless err is of a kind that the readers promise for bad bytes: a corrupt.Error
-// that names file, or one of the errors that as recognises.
+// requireTypedError fails the test unless err is a corrupt.Error that names file, or one of the
+// functions in as accepts it.
 func requireTypedError(t *testing.T, err error, file string, as ...func(error) bool) {
 	t.Helper()
 	if ce, ok := corrupt.As(err); ok {
@@ -52,16 +53,16 @@ func requireTypedError(t *testing.T, err error, file string, as ...func(error) b
 			return
 		}
 	}
-	t.Fatalf("error of an unexpected kind: %T %v", err, err)
+	t.Fatalf("error has an unexpected type: %T %v", err, err)
 }
 
-// is recognises errors with a T in their chain.
+// is reports whether err has a T in its chain.
 func is[T error](err error) bool {
 	var target T
 	return errors.As(err, &target)
 }
 
-// bytesFile is a read-only vfs.File over a slice.
+// bytesFile is a read-only vfs.File backed by a slice.
 type bytesFile struct {
 	*bytes.Reader
 	name string
@@ -85,7 +86,7 @@ func (f *bytesFile) Alignment() int                     { return 4096 }
 
 var _ vfs.File = (*bytesFile)(nil)
 
-// create makes a file in m and returns a writer of it.
+// create creates a file in m and returns a writer for it.
 func create(t testing.TB, m *vfs.Mem, name string) *vfs.SequentialWriter {
 	t.Helper()
 	f, err := m.Create(name, vfs.Buffered)
@@ -93,7 +94,7 @@ func create(t testing.TB, m *vfs.Mem, name string) *vfs.SequentialWriter {
 	return vfs.NewSequentialWriter(f, vfs.WriterOptions{BufferBytes: 4096})
 }
 
-// store puts b into a file of m.
+// store writes b to a file in m.
 func store(t testing.TB, m *vfs.Mem, name string, b []byte) {
 	t.Helper()
 	w := create(t, m, name)
@@ -102,7 +103,7 @@ func store(t testing.TB, m *vfs.Mem, name string, b []byte) {
 	must(t, w.Finish())
 }
 
-// load returns the bytes of a file of m.
+// load returns the contents of a file in m.
 func load(t testing.TB, m *vfs.Mem, name string) []byte {
 	t.Helper()
 	f, err := m.Open(name, vfs.Buffered)
@@ -129,7 +130,7 @@ func equal(t testing.TB, want, got []byte, name string) {
 	}
 }
 
-// chunks cuts b into pieces whose lengths b itself says: something for a writer to write.
+// chunks splits b into slices with one-byte length prefixes, which serve as input for a writer.
 func chunks(b []byte) (out [][]byte) {
 	for len(b) > 0 {
 		n := min(int(b[0]), len(b)-1)
@@ -139,15 +140,15 @@ func chunks(b []byte) (out [][]byte) {
 	return out
 }
 
-// sortedKeys is chunks in order, without doubles and empty ones.
+// sortedKeys returns the nonempty chunks of b, sorted and without duplicates.
 func sortedKeys(b []byte) [][]byte {
 	keys := slices.DeleteFunc(chunks(b), func(k []byte) bool { return len(k) == 0 })
 	slices.SortFunc(keys, bytes.Compare)
 	return slices.CompactFunc(keys, bytes.Equal)
 }
 
-// fixtures returns the files of RocksDB's databases whose names end in suffix and that have at
-// most limit bytes.
+// fixtures returns the files in the RocksDB fixtures that have at most limit bytes and whose names
+// start or end with suffix.
 func fixtures(f *testing.F, suffix string, limit int64) (files [][]byte) {
 	archives := testenv.RocksDBArchives(f, "*")
 	for _, name := range archives {

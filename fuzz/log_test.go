@@ -16,7 +16,7 @@ import (
 
 const logName = "000009.log"
 
-// frame makes a log file of recs.
+// frame returns a log file that contains recs.
 func frame(recs [][]byte, recyclable bool) (file []byte) {
 	for _, r := range recs {
 		file = record.AppendRecord(file, len(file)%record.BlockSize, 9, recyclable, r)
@@ -84,11 +84,11 @@ func readRecords(t *testing.T, b []byte, r *record.Reader) {
 			break
 		}
 		if total += len(rec) + 7; total > len(b) || r.End() > int64(len(b)) || r.Offset() >= r.End() {
-			t.Fatalf("%d bytes of records up to [%d,%d) in %d bytes", total, r.Offset(), r.End(), len(b))
+			t.Fatalf("read %d bytes of records, the last at [%d,%d), from a file of %d bytes", total, r.Offset(), r.End(), len(b))
 		}
 	}
 	if _, err := r.Next(); err == nil {
-		t.Fatal("an error did not stay")
+		t.Fatal("the error must be sticky")
 	}
 }
 
@@ -97,7 +97,7 @@ func FuzzLog(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m := vfs.NewMem()
 		store(t, m, logName, b)
-		// What stands in frames may be longer than the file. Their own bound has a target of its own.
+		// Decompressed records may be longer than the file. FuzzFrames checks their size limit.
 		compressed := len(b) > 6 && b[6] == 9
 		requireAllocLimit(t, 8*mib+uint64(len(b))*8, func() {
 			r, err := wal.OpenReader(m, logName, 9)
@@ -112,7 +112,7 @@ func FuzzLog(f *testing.F) {
 					break
 				}
 				if !compressed && off+int64(len(rec)) > int64(len(b)) {
-					t.Fatalf("record of %d bytes at %d of %d", len(rec), off, len(b))
+					t.Fatalf("record of %d bytes at offset %d exceeds the file of %d bytes", len(rec), off, len(b))
 				}
 				exerciseBatch(t, rec)
 			}
@@ -121,7 +121,7 @@ func FuzzLog(f *testing.F) {
 	})
 }
 
-// FuzzFrames: frames of compressed bytes, as logs hold them.
+// FuzzFrames decompresses sequences of zstd frames, which is how a compressed WAL stores records.
 func FuzzFrames(f *testing.F) {
 	small := bytes.Repeat([]byte("cambium "), 100)
 	packed, err := zstd.Compress(nil, small, 1, nil)
@@ -136,7 +136,7 @@ func FuzzFrames(f *testing.F) {
 		requireAllocLimit(t, 16*mib+uint64(len(b))*8, func() {
 			out, err := zstd.DecompressFrames(nil, b, limit)
 			if err == nil && len(out) > limit {
-				t.Fatalf("%d bytes, more than %d", len(out), limit)
+				t.Fatalf("decompressed %d bytes, but the limit is %d", len(out), limit)
 			}
 		})
 		out, err := zstd.DecompressFrames([]byte("before"), zstd.AppendStored(nil, b), len(b))
@@ -163,14 +163,14 @@ func FuzzBatch(f *testing.F) {
 	})
 }
 
-// exerciseBatch reads rep, and writes and reads again what it holds.
+// exerciseBatch decodes rep. If that succeeds, it checks that the ops survive a round trip.
 func exerciseBatch(t *testing.T, rep []byte) {
 	batch.ParseSyncMark(rep)
 	batch.IsPadding(rep)
 	ops, seq, count, err := readOps(t, rep)
 	if err != nil {
 		if !is[*batch.UnsupportedError](err) && errors.Is(err, io.EOF) {
-			t.Fatalf("bad bytes taken for an end: %v", err)
+			t.Fatalf("malformed batch was reported as EOF: %v", err)
 		}
 		return
 	}
@@ -187,11 +187,11 @@ func exerciseBatch(t *testing.T, rep []byte) {
 	ops2, seq2, count2, err := readOps(t, again)
 	must(t, err)
 	if seq2 != seq || count2 != count || len(ops2) != len(ops) {
-		t.Fatalf("seq %d count %d ops %d, then %d %d %d", seq, count, len(ops), seq2, count2, len(ops2))
+		t.Fatalf("seq %d, count %d and %d ops became %d, %d and %d after re-encoding", seq, count, len(ops), seq2, count2, len(ops2))
 	}
 	for i := range ops {
 		if ops[i].Kind != ops2[i].Kind {
-			t.Fatalf("op %d: %v, then %v", i, ops[i].Kind, ops2[i].Kind)
+			t.Fatalf("op %d: kind %v became %v after re-encoding", i, ops[i].Kind, ops2[i].Kind)
 		}
 		equal(t, ops[i].Key, ops2[i].Key, "key")
 		equal(t, ops[i].Value, ops2[i].Value, "value")
@@ -210,7 +210,7 @@ func readOps(t *testing.T, rep []byte) (ops []batch.Op, seq uint64, count uint32
 			return ops, r.Seq(), r.Count(), err
 		}
 		if size += 1 + len(op.Key) + len(op.Value); size > len(rep) {
-			t.Fatalf("%d bytes of ops in %d bytes", size, len(rep))
+			t.Fatalf("read %d bytes of ops from a batch of %d bytes", size, len(rep))
 		}
 		ops = append(ops, op)
 	}

@@ -47,7 +47,7 @@ func FuzzManifestEdit(f *testing.F) {
 			once := e.Encode(nil)
 			var e2 manifest.Edit
 			must(t, e2.Decode(once))
-			equal(t, once, e2.Encode(nil), "encoded again")
+			equal(t, once, e2.Encode(nil), "second encoding")
 		})
 		recoverManifest(t, base, b)
 	})
@@ -55,7 +55,7 @@ func FuzzManifestEdit(f *testing.F) {
 
 const dir = "db"
 
-// newManifest returns the bytes of the manifest of a new database.
+// newManifest returns the manifest of a new database.
 func newManifest(f *testing.F) []byte {
 	m := vfs.NewMem()
 	must(f, m.MkdirAll(dir))
@@ -66,7 +66,7 @@ func newManifest(f *testing.F) []byte {
 	return load(f, m, filename.Path(dir, filename.Manifest, num))
 }
 
-// recoverManifest reads a manifest in which the record b follows those of base.
+// recoverManifest appends b as a record to the manifest base, and recovers from the result.
 func recoverManifest(t *testing.T, base, b []byte) {
 	m := vfs.NewMem()
 	must(t, m.MkdirAll(dir))

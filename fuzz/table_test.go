@@ -16,10 +16,10 @@ import (
 const (
 	tableName = "000007.sst"
 	footerLen = 53
-	maxSteps  = 2000 // an index may name one block many times
+	maxSteps  = 2000 // a corrupt index may refer to one block many times
 )
 
-// newTable writes a table of one entry for each key.
+// newTable writes a table with one entry per key.
 func newTable(t testing.TB, keys [][]byte, o sstable.WriterOptions) []byte {
 	m := vfs.NewMem()
 	w := sstable.NewWriter(create(t, m, tableName), o)
@@ -38,8 +38,8 @@ func seedKeys(n int) (keys [][]byte) {
 	return keys
 }
 
-// withoutChecksums returns the table with its footer saying that there are no checksums, so that
-// changed bytes reach the decoders.
+// withoutChecksums returns a copy of table whose footer disables checksums, so that mutated bytes
+// reach the decoders.
 func withoutChecksums(table []byte) []byte {
 	b := bytes.Clone(table)
 	if len(b) >= footerLen {
@@ -80,8 +80,8 @@ func rangeDelTable(f *testing.F) []byte {
 	return load(f, m, tableName)
 }
 
-// exerciseTable opens b as a table and reads it in every way. Each block read may decompress to
-// what its format can reach at most.
+// exerciseTable opens b as a table and runs every read path. Its allocation limit lets each block
+// expand by the largest possible compression ratio.
 func exerciseTable(t *testing.T, b []byte) {
 	before := allocated()
 	var counters sstable.Counters
@@ -95,7 +95,7 @@ func exerciseTable(t *testing.T, b []byte) {
 	reads := counters.BlockReads.Load() + 2
 	perRead := min(block.MaxSize, uint64(len(b)+64)*(1<<16)) + 4*mib
 	if n := allocated() - before; n > 32*mib+reads*perRead {
-		t.Fatalf("allocated %d bytes in %d block reads of a file of %d", n, reads, len(b))
+		t.Fatalf("allocated %d bytes in %d block reads from a file of %d bytes", n, reads, len(b))
 	}
 }
 
@@ -140,16 +140,17 @@ func walkTable(t *testing.T, r *sstable.Reader) {
 	_ = r.Properties()
 	_, err := r.Layout(100)
 	fail(err)
-	if steps < maxSteps/4 { // an index of thousands of entries on one block takes too long
+	if steps < maxSteps/4 { // too slow if thousands of index entries refer to one block
 		_, err = r.Verify(context.Background())
 		fail(err)
 	}
 }
 
-// tableBlocks of a table that assemble puts together; nil parts are sound ones.
+// tableBlocks holds the uncompressed blocks for assemble. A nil filter is omitted, and any other
+// nil block is replaced by a valid one.
 type tableBlocks struct{ data, index, filter, properties []byte }
 
-// assemble makes a table without checksums from its uncompressed blocks.
+// assemble builds a table without checksums from p.
 func assemble(p tableBlocks) []byte {
 	key := ikey.Make([]byte("key"), 5, ikey.KindSet).Encode(nil)
 	if p.data == nil {
@@ -187,7 +188,7 @@ func assemble(p tableBlocks) []byte {
 	return append(out, binary.LittleEndian.AppendUint64(foot, 0x88e241b785f4cff7)...)
 }
 
-// properties is the least that a table must say about itself.
+// properties returns a minimal valid properties block.
 func properties(userKeys bool) []byte {
 	b := block.NewBuilder(1 << 30)
 	one := []byte{1}
@@ -232,7 +233,7 @@ func FuzzFilter(f *testing.F) {
 			v, ok, err := r.Get(k, ikey.MaxSeq)
 			must(t, err)
 			if !may || !ok {
-				t.Fatalf("key %x is lost: filter %v, get %v", k, may, ok)
+				t.Fatalf("key %x was not found: MayContain %v, Get %v", k, may, ok)
 			}
 			v.Release()
 		}
@@ -289,7 +290,7 @@ func exerciseIndex(t *testing.T, b []byte, format uint8) {
 	for ok := it.First(); ok; ok = it.Next() {
 		_, _ = it.UserKey(), it.FirstKey()
 		if steps++; steps > len(b) {
-			t.Fatalf("more than %d entries in %d bytes", steps, len(b))
+			t.Fatalf("read more than %d entries from a block of %d bytes", steps, len(b))
 		}
 	}
 	check()
@@ -304,8 +305,7 @@ func exerciseIndex(t *testing.T, b []byte, format uint8) {
 	}
 }
 
-// TestAssemble: what the targets put together is a table, and a checksum that is switched off
-// is not looked at.
+// TestAssemble checks that assemble and withoutChecksums produce readable tables.
 func TestAssemble(t *testing.T) {
 	for _, b := range [][]byte{assemble(tableBlocks{}), withoutChecksums(newTable(t, [][]byte{[]byte("key")}, sstable.WriterOptions{}))} {
 		r, err := sstable.Open(newFile(tableName, b), sstable.ReaderOptions{})

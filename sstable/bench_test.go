@@ -14,7 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// nullFile takes writes and forgets them.
+// nullFile discards writes.
 type nullFile struct{ bytesFile }
 
 func (f *nullFile) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
@@ -22,7 +22,7 @@ func (f *nullFile) Truncate(int64) error                   { return nil }
 func (f *nullFile) Preallocate(int64) error                { return nil }
 func (f *nullFile) Sync() error                            { return nil }
 
-// memoryFile takes writes and keeps them.
+// memoryFile stores writes in memory.
 type memoryFile struct{ nullFile }
 
 func (f *memoryFile) WriteAt(p []byte, off int64) (int, error) {
@@ -34,7 +34,7 @@ func (f *memoryFile) WriteAt(p []byte, off int64) (int, error) {
 
 func (f *memoryFile) Truncate(n int64) error { f.data = f.data[:n]; return nil }
 
-// benchValues are values of 1000 bytes that compress to about a half.
+// benchValues returns values of 1000 bytes that compress about 2:1.
 func benchValues() [][]byte {
 	rnd := rand.New(rand.NewPCG(5, 5))
 	out := make([][]byte, 64)

@@ -12,8 +12,9 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// craftTable builds a table block by block, right or wrong, from lines "separator: key key ...". Keys
-// and separators are written user#seq. A line "--" ends a partition of the index.
+// craftTable builds a table block by block, without validating it. Each line of text has the form
+// "separator: key key ..." and describes one data block. Keys and separators are written as
+// user#seq. A line "--" ends an index partition.
 func craftTable(t *testing.T, text string, edit func(*Properties)) []byte {
 	t.Helper()
 	var file []byte
@@ -76,26 +77,26 @@ func parseKey(t *testing.T, s string) ikey.Key {
 	return ikey.Make([]byte(user), n, ikey.KindSet)
 }
 
-// TestVerifyDetectsInconsistencies shows what Verify says about tables whose checksums are right and whose
-// contents are not.
+// TestVerifyDetectsInconsistencies verifies tables that have valid checksums but inconsistent
+// contents.
 func TestVerifyDetectsInconsistencies(t *testing.T) {
 	for _, c := range []struct {
 		name, table string
 		edit        func(*Properties)
 		want        string
 	}{
-		{"sound", "b#9: a#3 b#9\n d#1: c#4 d#1", nil, ""},
-		{"sound, one user key in two blocks", "a#3: a#9 a#3\n a#1: a#2 a#1", nil, ""},
-		{"order in a block", "b#9: b#9 a#3", nil, `"a"#3,SET after "b"#9,SET`},
+		{"valid", "b#9: a#3 b#9\n d#1: c#4 d#1", nil, ""},
+		{"valid, one user key in two blocks", "a#3: a#9 a#3\n a#1: a#2 a#1", nil, ""},
+		{"order in a block", "b#9: b#9 a#3", nil, `out of order: "a"#3,SET after "b"#9,SET`},
 		{"order between blocks", "b#2: a#1 b#2\n b#5: b#5", nil, `"b"#5,SET after "b"#2,SET`},
-		{"twice", "b#2: a#1 a#1 b#2", nil, `"a"#1,SET after "a"#1,SET`},
-		{"above its separator", "a#1: a#1 b#1\n d#1: c#1 d#1", nil, `last key "b"#1,SET lies above the block's separator "a"`},
-		{"below the separator before", "m#1: a#1 b#1\n z#1: c#1 d#1", nil, `first key "c"#1,SET lies below the separator "m" of the block before`},
-		{"entries", "b#2: a#1 b#2", func(p *Properties) { p.NumEntries = 7 }, "rocksdb.num.entries says 7, found 2"},
-		{"deletions", "b#2: a#1 b#2", func(p *Properties) { p.NumDeletions = 1 }, "rocksdb.deleted.keys says 1, found 0"},
-		{"blocks", "b#2: a#1 b#2", func(p *Properties) { p.NumDataBlocks = 2 }, "rocksdb.num.data.blocks says 2, found 1"},
-		{"ranges", "b#2: a#1 b#2", func(p *Properties) { p.NumRangeDeletions = 1 }, "rocksdb.num.range-deletions says 1, found 0"},
-		{"empty block", "b#2: a#1 b#2\n c#1:", nil, "data block without entries"},
+		{"duplicate key", "b#2: a#1 a#1 b#2", nil, `"a"#1,SET after "a"#1,SET`},
+		{"above its separator", "a#1: a#1 b#1\n d#1: c#1 d#1", nil, `last key "b"#1,SET is greater than the block's separator "a"`},
+		{"below the separator before", "m#1: a#1 b#1\n z#1: c#1 d#1", nil, `first key "c"#1,SET does not sort after the previous block's separator "m"`},
+		{"entries", "b#2: a#1 b#2", func(p *Properties) { p.NumEntries = 7 }, "rocksdb.num.entries is 7, but the table contains 2"},
+		{"deletions", "b#2: a#1 b#2", func(p *Properties) { p.NumDeletions = 1 }, "rocksdb.deleted.keys is 1, but the table contains 0"},
+		{"blocks", "b#2: a#1 b#2", func(p *Properties) { p.NumDataBlocks = 2 }, "rocksdb.num.data.blocks is 2, but the table contains 1"},
+		{"ranges", "b#2: a#1 b#2", func(p *Properties) { p.NumRangeDeletions = 1 }, "rocksdb.num.range-deletions is 1, but the table contains 0"},
+		{"empty block", "b#2: a#1 b#2\n c#1:", nil, "data block has no entries"},
 	} {
 		r, err := Open(&bytesFile{data: craftTable(t, c.table, c.edit)}, ReaderOptions{})
 		require.NoError(t, err, c.name)
@@ -109,7 +110,7 @@ func TestVerifyDetectsInconsistencies(t *testing.T) {
 	}
 }
 
-// TestVerifyCancellation hears the context.
+// TestVerifyCancellation checks that Verify returns the error of a canceled context.
 func TestVerifyCancellation(t *testing.T) {
 	r, err := Open(&bytesFile{data: craftTable(t, "a#1: a#1", nil)}, ReaderOptions{})
 	require.NoError(t, err)
@@ -120,8 +121,8 @@ func TestVerifyCancellation(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// TestLooseSeparators looks keys up where a separator names the user key that starts the next
-// block, or partition: legal, though no writer known does it.
+// TestLooseSeparators looks up keys in tables in which a separator has the same user key as the
+// start of the next block or partition. The format allows this, although no known writer does it.
 func TestLooseSeparators(t *testing.T) {
 	for _, table := range []string{
 		"k#9: a#1 b#1\n z#1: k#5 k#3 m#1",
@@ -150,16 +151,16 @@ func TestLooseSeparators(t *testing.T) {
 	}
 }
 
-// TestOpenRejectsProperties shows what Open says about sound tables that it cannot use.
+// TestOpenRejectsProperties checks the errors for unsupported or inconsistent properties.
 func TestOpenRejectsProperties(t *testing.T) {
 	for want, edit := range map[string]func(*Properties){
-		"unsupported: comparator rocksdb.ReverseBytewiseComparator":               func(p *Properties) { p.Comparator = "rocksdb.ReverseBytewiseComparator" },
-		"unsupported: index type 4":                                               func(p *Properties) { p.IndexType = 4 },
-		"rocksdb.external_sst_file.global_seqno in a table that is not external":  func(p *Properties) { p.User = map[string]string{propGlobalSeq: strings.Repeat("\x00", 8)} },
-		"global sequence number 72057594037927936":                                func(p *Properties) { p.ExternalVersion, p.GlobalSeq = 2, ikey.MaxSeq+1 },
-		"global sequence number 5, manifest says 6":                               func(p *Properties) { p.ExternalVersion, p.GlobalSeq = 2, 5 },
-		"property rocksdb.external_sst_file.version of 2 bytes: 0102":             func(p *Properties) { p.User = map[string]string{propExternalVersion: "\x01\x02"} },
-		"external table of version 1 with rocksdb.external_sst_file.global_seqno": func(p *Properties) { p.ExternalVersion = 1 },
+		"unsupported: comparator rocksdb.ReverseBytewiseComparator":                             func(p *Properties) { p.Comparator = "rocksdb.ReverseBytewiseComparator" },
+		"unsupported: index type 4":                                                             func(p *Properties) { p.IndexType = 4 },
+		"rocksdb.external_sst_file.global_seqno is set, but the table is not an external table": func(p *Properties) { p.User = map[string]string{propGlobalSeq: strings.Repeat("\x00", 8)} },
+		"global sequence number 72057594037927936":                                              func(p *Properties) { p.ExternalVersion, p.GlobalSeq = 2, ikey.MaxSeq+1 },
+		"global sequence number 5 does not match the manifest's 6":                              func(p *Properties) { p.ExternalVersion, p.GlobalSeq = 2, 5 },
+		"property rocksdb.external_sst_file.version has an invalid value of 2 bytes: 0102":      func(p *Properties) { p.User = map[string]string{propExternalVersion: "\x01\x02"} },
+		"external table of version 1 must not have rocksdb.external_sst_file.global_seqno":      func(p *Properties) { p.ExternalVersion = 1 },
 	} {
 		data := craftTable(t, "a#1: a#1", edit)
 		o := ReaderOptions{}
@@ -171,19 +172,19 @@ func TestOpenRejectsProperties(t *testing.T) {
 	}
 }
 
-// TestPropertyOrder refuses names that do not ascend.
+// TestPropertyOrder checks that unsorted and malformed properties are rejected.
 func TestPropertyOrder(t *testing.T) {
 	b := block.NewBuilder(1)
 	b.Add([]byte("b"), nil)
 	b.Add([]byte("a"), nil)
 	_, err := decodeProperties(b.Finish(), block.Origin{File: "f", Offset: 5})
-	require.EqualError(t, err, `corruption: f at 0x5: property "a" after "b"`)
+	require.EqualError(t, err, `corruption: f at 0x5: properties are out of order: "a" after "b"`)
 	b.Reset()
 	b.Add([]byte(propNumEntries), []byte{0x80})
 	_, err = decodeProperties(b.Finish(), block.Origin{File: "f"})
-	require.ErrorContains(t, err, "property rocksdb.num.entries is no number: 80")
+	require.ErrorContains(t, err, "property rocksdb.num.entries is not a valid varint: 80")
 	b.Reset()
 	b.Add([]byte(propIndexType), binary.LittleEndian.AppendUint16(nil, 1))
 	_, err = decodeProperties(b.Finish(), block.Origin{File: "f"})
-	require.ErrorContains(t, err, "property rocksdb.block.based.table.index.type of 2 bytes: 0100")
+	require.ErrorContains(t, err, "property rocksdb.block.based.table.index.type has an invalid value of 2 bytes: 0100")
 }

@@ -1,35 +1,56 @@
 // Package sstable writes and reads immutable sorted tables in RocksDB's block-based format.
 //
+// The package is importable but carries no compatibility promise: its API may change in any
+// release. Applications should use package engine.
+//
 //	w := sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), sstable.WriterOptions{
 //		Compression: block.Zstd, BitsPerKey: 10,
 //	})
-//	w.Add(ikey.Make([]byte("k"), 7, ikey.KindSet), []byte("v"))
-//	info, err := w.Finish()                      // durable but for its name
+//	err := w.Add(ikey.Make([]byte("k"), 7, ikey.KindSet), []byte("v"))
+//	info, err := w.Finish() // syncs the file, but not its directory
 //
 //	r, err := sstable.Open(f, sstable.ReaderOptions{Cache: c, FileNum: 12})
 //	v, ok, err := r.Get([]byte("k"), ikey.MaxSeq)
-//	defer v.Release()                            // v.Bytes lies in a pinned block
+//	defer v.Release() // v.Bytes points into a pinned block
 //
-// A Writer belongs to one goroutine. A Reader may be used by any number; each iterator belongs
-// to one.
+// A Reader is safe for concurrent use, except for Close. Writers and iterators are not.
 //
-// # Bytes
+// # Format
 //
-// A table is a run of blocks (package block), each at its own offset, then a footer:
+// The format is defined in RocksDB's table/format.cc and table/block_based. A table is a sequence
+// of blocks, which package block describes, followed by a footer. Writer emits them in this order:
 //
-//	data blocks   entries: encoded internal key -> value
-//	filter        bloom filter over user keys
-//	index         separator -> handle of a data block
-//	range_del     start‖(seq, 0x0F) -> end, where there are any
-//	properties    name -> value: Properties
-//	metaindex     name -> handle of filter, range_del, properties, dictionary
-//	footer        checksum type, handles of metaindex and index, version, magic
+//	data blocks  encoded internal key -> value
+//	filter       bloom filter over the user keys (optional)
+//	index        separator -> handle of a data block
+//	range_del    internal key (start, seq, 0x0F) -> end key (only if there are range tombstones)
+//	properties   name -> value; see Properties
+//	metaindex    name -> handle of the filter, properties or range_del block
+//	footer       53 bytes
 //
-// The Writer makes format version 5 with CRC32C checksums, which every RocksDB from 6.6 on
-// reads. The Reader takes versions 2 to 6, all checksum types, all compressions that RocksDB
-// writes by default, one-level and partitioned indexes with or without first keys, and the
-// built-in bloom filters; a filter of another kind is not asked. Any other version or a
-// foreign comparator is an UnsupportedError; bytes that break the format are a corrupt.Error;
-// an error of the file is neither. Source of the format: RocksDB, table/format.cc and
-// table/block_based.
+// The footer locates the other blocks. Fixed-width integers are little-endian.
+//
+//	size  field
+//	   1  checksum type
+//	  40  handles of the metaindex and the index, padded with zeros
+//	   4  format version
+//	   8  magic number 0x88e241b785f4cff7
+//
+// In format version 6, the 40 bytes instead hold the bytes 3e 00 7a 00, a checksum of the footer,
+// the base of the context checksums and the size of the metaindex (each a fixed32), and zeros. The
+// metaindex then directly precedes the footer and also locates the index.
+//
+// Writer produces format version 5 with CRC-32C checksums, which RocksDB 6.6 and later can read.
+// Reader supports:
+//
+//   - format versions 2 to 6, with every checksum type
+//   - the compression types in package block, with or without a dictionary
+//   - single-level and partitioned indexes, with or without first keys
+//   - the built-in bloom and ribbon filters (it ignores any other filter)
+//
+// # Errors
+//
+// Another format version, table type or comparator produces an *UnsupportedError. Data that
+// violates the format produces a corrupt.Error. An I/O error is neither, and wraps the file's
+// error.
 package sstable

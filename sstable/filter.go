@@ -9,37 +9,37 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// filterKind is the sort of filter that a block's last bytes announce.
+// filterKind is the type of a filter, as identified by the last bytes of its block.
 type filterKind uint8
 
 const (
-	filterNone   filterKind = iota // unknown or broken: everything may be there
+	filterNone   filterKind = iota // unknown or malformed; matches every key
 	filterFast                     // FastLocalBloom, format version 5
-	filterLegacy                   // bloom of format versions 2 to 4
+	filterLegacy                   // bloom filter of format versions 2 to 4
 	filterRibbon
 )
 
-// filterMetaLen is the number of bytes behind the bits of every built-in filter.
+// filterMetaLen is the length of the metadata at the end of every built-in filter.
 const filterMetaLen = 5
 
-// filter answers whether a user key may be in the table. Bytes:
+// filter tests whether a table may contain a user key. The bloom filters consist of cache lines:
 //
-//	fast:   line(64 bytes)*  0xFF 0x00 probes(1) 0x00 0x00
-//	legacy: line(64 bytes)*  probes(1) lines(fixed32)
-//	ribbon: see type ribbon
+//	fast   = line (64 bytes)*, 0xFF, 0x00, number of probes (1 byte), 0x00, 0x00
+//	legacy = line (usually 64 bytes)*, number of probes (1 byte), number of lines (fixed32)
 //
-// Source: RocksDB table/block_based/filter_policy.cc, util/bloom_impl.h.
+// The ribbon type describes the third format. See RocksDB's table/block_based/filter_policy.cc and
+// util/bloom_impl.h.
 type filter struct {
 	kind     filterKind
 	bits     []byte
 	lines    uint32
-	lineBits uint // log2 of a legacy filter's line in bytes
+	lineBits uint // log2 of a legacy filter's line size in bytes
 	probes   int
 	ribbon   ribbon
 }
 
-// parseFilter reads the block of a filter. What it does not know gives filterNone, which
-// never says no.
+// parseFilter decodes a filter block. An unknown or malformed filter becomes filterNone, which
+// matches every key.
 func parseFilter(b []byte) filter {
 	n := len(b) - filterMetaLen
 	if n <= 0 {
@@ -77,7 +77,7 @@ func parseFast(data, meta []byte) filter {
 	return filter{kind: filterFast, bits: data, lines: uint32(len(data) >> 6), probes: probes}
 }
 
-// mayContain reports false only when user was certainly never added.
+// mayContain returns false only if user was not added to the filter.
 func (f *filter) mayContain(user []byte) bool {
 	switch f.kind {
 	case filterFast:
@@ -137,9 +137,9 @@ func (f *filter) String() string {
 	return "unknown"
 }
 
-// filterBuilder gathers the hashes of a table's user keys.
+// filterBuilder collects the hashes of a table's user keys and builds a FastLocalBloom filter.
 type filterBuilder struct {
-	millibits int // bits per key times 1000; 0 = no filter
+	millibits int // bits per key times 1000, or 0 for no filter
 	hashes    []uint64
 }
 
@@ -150,7 +150,7 @@ func newFilterBuilder(bitsPerKey float64) filterBuilder {
 	return filterBuilder{millibits: int(min(max(bitsPerKey, 1), 100)*1000 + 0.5)}
 }
 
-// add notes user; calls with equal keys must follow one another.
+// add adds a user key. It removes duplicates only if they are consecutive.
 func (b *filterBuilder) add(user []byte) {
 	if b.millibits == 0 {
 		return
@@ -162,7 +162,7 @@ func (b *filterBuilder) add(user []byte) {
 	b.hashes = append(b.hashes, h)
 }
 
-// size is the length of the finished block in bytes.
+// size returns the length of the finished block.
 func (b *filterBuilder) size() int {
 	if b.millibits == 0 || len(b.hashes) == 0 {
 		return 0
@@ -171,7 +171,8 @@ func (b *filterBuilder) size() int {
 	return int((min(raw, 0xffffffc0)+63)&^63) + filterMetaLen
 }
 
-// finish returns the filter block, with room for a trailer; nil when there are no keys.
+// finish returns the filter block, with spare capacity for a trailer. It returns nil if there are
+// no keys.
 func (b *filterBuilder) finish() []byte {
 	n := b.size()
 	if n == 0 {
@@ -195,7 +196,7 @@ func (b *filterBuilder) finish() []byte {
 	return out
 }
 
-// probesFor is RocksDB's choice for lines of 64 bytes (util/bloom_impl.h).
+// probesFor returns the number of probes that RocksDB uses for 64-byte lines (util/bloom_impl.h).
 func probesFor(millibits int) int {
 	for i, limit := range [...]int{2080, 3580, 5100, 6640, 8300, 10070, 11720, 14001, 16050, 18300, 22001, 25501} {
 		if millibits <= limit {

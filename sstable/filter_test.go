@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// TestFilterHash pins values of Hash64 that RocksDB states in util/hash_test.cc.
+// TestFilterHash checks values of Hash64 from RocksDB's util/hash_test.cc.
 func TestFilterHash(t *testing.T) {
 	for in, want := range map[string]uint64{
 		"":                         5999572062939766020,
@@ -31,7 +31,7 @@ func TestFilterHash(t *testing.T) {
 	}
 }
 
-// longKeys has a key of every length that takes another path through the hash.
+// longKeys returns keys whose lengths cover every code path of the hash.
 func longKeys() [][]byte {
 	var keys [][]byte
 	for n := 1; n < 700; n++ {
@@ -51,7 +51,8 @@ func patternKey(n int) []byte {
 	return k
 }
 
-// TestFilterHashLong pins the hash of keys of every length, as TestFilterLikeRocksDB proves it.
+// TestFilterHashLong guards the hashes of longKeys against changes. TestFilterLikeRocksDB shows
+// that they match RocksDB's.
 func TestFilterHashLong(t *testing.T) {
 	sum := uint64(0)
 	for _, k := range longKeys() {
@@ -60,8 +61,8 @@ func TestFilterHashLong(t *testing.T) {
 	require.Equal(t, uint64(0xd8bd7f5cf9eedd7c), sum)
 }
 
-// TestFilterLikeRocksDB lets RocksDB build a filter over keys of every length and expects ours
-// to be the same to the bit.
+// TestFilterLikeRocksDB has RocksDB build a filter over longKeys, and requires filterBuilder to
+// produce identical bytes.
 func TestFilterLikeRocksDB(t *testing.T) {
 	ldb := testenv.Tool(t, "ldb")
 	dir := t.TempDir()
@@ -94,7 +95,7 @@ func TestFilterLikeRocksDB(t *testing.T) {
 	}
 }
 
-// requireSameFilter rebuilds the table's filter from its keys.
+// requireSameFilter rebuilds the table's filter from its keys and compares the bytes.
 func requireSameFilter(t *testing.T, r *Reader, bitsPerKey float64) {
 	t.Helper()
 	require.Equal(t, filterFast, r.filter.kind)
@@ -105,11 +106,12 @@ func requireSameFilter(t *testing.T, r *Reader, bitsPerKey float64) {
 	require.Equal(t, hex.EncodeToString(r.filterBlock.Bytes()), hex.EncodeToString(b.finish()))
 }
 
-// TestFilterRate measures false positives: about what RocksDB promises, and no false negative.
+// TestFilterRate checks that there are no false negatives, and that the false positive rate is
+// close to the one that RocksDB documents.
 func TestFilterRate(t *testing.T) {
 	for _, c := range []struct {
 		bits  float64
-		limit int // of 10,000
+		limit int // false positives per 10,000 lookups
 	}{{4, 1800}, {10, 140}, {16, 25}} {
 		b := newFilterBuilder(c.bits)
 		for i := range 20000 {
@@ -128,7 +130,7 @@ func TestFilterRate(t *testing.T) {
 	}
 }
 
-// TestFilterUnknown never trusts a filter it cannot read.
+// TestFilterUnknown checks that an unknown or malformed filter matches every key.
 func TestFilterUnknown(t *testing.T) {
 	for _, meta := range []string{"", "00", "ff0006", "ff01060000", "ff00000000", "ff00e60000", "ff00060001",
 		"fd00000000", "0600000000", "0003000000", "06ffffffff", "0601000000"} {
@@ -141,7 +143,7 @@ func TestFilterUnknown(t *testing.T) {
 	}
 }
 
-// TestWholeKeyFilteringOff ignores a filter over prefixes only.
+// TestWholeKeyFilteringOff checks that a filter over prefixes only is ignored.
 func TestWholeKeyFilteringOff(t *testing.T) {
 	p := Properties{Comparator: comparatorName}
 	q, err := decodeProperties(p.encode(), block.Origin{})
@@ -154,7 +156,7 @@ func TestWholeKeyFilteringOff(t *testing.T) {
 	require.True(t, may)
 }
 
-// TestFilterCounters shows what the counters say after lookups of present and absent keys.
+// TestFilterCounters checks the counters after lookups of present and absent keys.
 func TestFilterCounters(t *testing.T) {
 	c := numbered(2000, 10)
 	var n Counters

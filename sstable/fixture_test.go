@@ -12,12 +12,12 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// TestFixtures reads every table that RocksDB 7.8 wrote, in each way there is.
+// TestFixtures reads every table in the RocksDB 7.8 fixtures through every read path.
 func TestFixtures(t *testing.T) {
 	tables := fixtures(t)
 	c := cache.New(32 << 20)
 	defer c.Close()
-	defer func() { require.Zero(t, c.Metrics().PinnedBytes, "every block was released") }()
+	defer func() { require.Zero(t, c.Metrics().PinnedBytes, "every block must be released") }()
 	names := make([]string, 0, len(tables))
 	for n := range tables {
 		names = append(names, n)
@@ -50,7 +50,7 @@ func TestFixtures(t *testing.T) {
 			walkBack(t, r, all)
 			getAll(t, r, all)
 			pinned := int64(len(r.index.Bytes()))
-			require.LessOrEqual(t, pinned, c.Metrics().PinnedBytes, "index and filter stay")
+			require.LessOrEqual(t, pinned, c.Metrics().PinnedBytes, "the index must stay pinned")
 		})
 	}
 }
@@ -69,7 +69,8 @@ func walkBack(t *testing.T, r *Reader, all []pair) {
 	require.Zero(t, i)
 }
 
-// getAll looks up every version of every key, the newest version, and absent keys between.
+// getAll looks up every version of every key, each key's newest version, and absent keys between
+// them.
 func getAll(t *testing.T, r *Reader, all []pair) {
 	t.Helper()
 	look := func(user []byte, seq uint64, want *pair) {
@@ -92,7 +93,7 @@ func getAll(t *testing.T, r *Reader, all []pair) {
 	}
 }
 
-// requireFilterRejects expects the filter to know most absent keys.
+// requireFilterRejects requires the filter to reject most absent keys.
 func requireFilterRejects(t *testing.T, r *Reader) {
 	t.Helper()
 	positives := 0

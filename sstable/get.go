@@ -9,14 +9,14 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// Value is an entry that Get found. Bytes lie in a pinned block and are valid until Release.
+// Value is an entry found by Get. Bytes points into a pinned block and is valid until Release.
 type Value struct {
 	Trailer ikey.Trailer
 	Bytes   []byte
 	block   *cache.Handle
 }
 
-// Release unpins the block that holds the value. The zero Value needs none.
+// Release unpins the block that holds the value. It does nothing for the zero Value.
 func (v *Value) Release() {
 	if v.block != nil {
 		v.block.Release()
@@ -24,7 +24,7 @@ func (v *Value) Release() {
 	}
 }
 
-// getState is what one Get needs; pooled, so that a Get allocates nothing.
+// getState holds the iterators of one Get. It is pooled so that Get does not allocate.
 type getState struct {
 	index indexCursor
 	data  block.Iter
@@ -32,8 +32,8 @@ type getState struct {
 
 var getStates = sync.Pool{New: func() any { return new(getState) }}
 
-// Get returns the newest point entry of user with a sequence number of at most seq; ok is false
-// when there is none. Range tombstones are not looked at. The caller releases the value.
+// Get returns the newest point entry for user whose sequence number is at most seq. ok is false if
+// there is none. Get ignores range tombstones. The caller must release the value.
 func (r *Reader) Get(user []byte, seq uint64) (v Value, ok bool, err error) {
 	filtered := r.filterBlock != nil
 	if filtered {
@@ -53,7 +53,8 @@ func (r *Reader) Get(user []byte, seq uint64) (v Value, ok bool, err error) {
 	return v, ok, err
 }
 
-// MayContain asks the filter; true means that only a read can tell.
+// MayContain checks the table's filter. It returns false only if the table has no point entry for
+// user.
 func (r *Reader) MayContain(user []byte) (bool, error) {
 	if r.filterBlock == nil {
 		return true, nil
@@ -75,7 +76,7 @@ func (r *Reader) mayContain(user []byte, seq uint64) (bool, error) {
 	return may, err
 }
 
-// partitionMayContain finds the partition of the filter that covers user and asks it.
+// partitionMayContain checks the filter partition that covers user.
 func (r *Reader) partitionMayContain(user []byte, t ikey.Trailer) (bool, error) {
 	g := getStates.Get().(*getState)
 	defer getStates.Put(g)
@@ -85,7 +86,7 @@ func (r *Reader) partitionMayContain(user []byte, t ikey.Trailer) (bool, error) 
 		return false, err
 	}
 	if !it.SeekGE(user, t) && it.Err() == nil {
-		it.Last() // as RocksDB does: the last partition answers for everything behind it
+		it.Last() // as in RocksDB, the last partition covers all larger keys
 	}
 	if !it.Valid() {
 		return true, it.Err()
@@ -99,7 +100,7 @@ func (r *Reader) partitionMayContain(user []byte, t ikey.Trailer) (bool, error) 
 	return f.mayContain(user), nil
 }
 
-// get finds the first entry at or after (user, t) and keeps it if it is one of user.
+// get finds the first entry at or after the key (user, t), and returns it if its user key is user.
 func (g *getState) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, error) {
 	if err := g.index.init(r); err != nil {
 		return Value{}, false, err
@@ -122,7 +123,7 @@ func (g *getState) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, err
 			b.Release()
 			return Value{}, false, nil
 		}
-		// The entry may start the next block, if this one's separator has the same user key.
+		// If this block's separator has the same user key, the entry may start the next block.
 		more := g.data.Err() == nil && bytes.Equal(g.index.userKey(), user)
 		b.Release()
 		if err := g.data.Err(); err != nil || !more {
@@ -132,7 +133,8 @@ func (g *getState) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, err
 	return Value{}, false, g.index.err()
 }
 
-// initData points it at an uncompressed data block.
+// initData initializes it over an uncompressed data block, and applies the table's global sequence
+// number.
 func (r *Reader) initData(it *block.Iter, data []byte, h block.Handle) error {
 	if err := it.Init(data, r.src.Origin(h)); err != nil {
 		return err

@@ -18,7 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// fixtures returns the contents of every table in the fixture archives by "archive/file".
+// fixtures returns the contents of every table in the fixture archives, keyed by "archive/file".
 func fixtures(t testing.TB) map[string][]byte {
 	t.Helper()
 	archives := testenv.RocksDBArchives(t, "*")
@@ -46,7 +46,7 @@ func fixtures(t testing.TB) map[string][]byte {
 	return tables
 }
 
-// openBytes opens a table that is given as bytes.
+// openBytes opens a table from its bytes.
 func openBytes(t testing.TB, name string, data []byte, o ReaderOptions) (*Reader, error) {
 	t.Helper()
 	fs := vfs.NewMem()
@@ -84,7 +84,7 @@ func collect(t testing.TB, it iterator.Iterator) []pair {
 	return out
 }
 
-// tableOf writes c into a file system of its own.
+// tableOf writes c to a table in a new in-memory file system.
 func tableOf(t testing.TB, c content, o WriterOptions) (vfs.FS, string) {
 	t.Helper()
 	fs := vfs.NewMem()

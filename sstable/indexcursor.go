@@ -6,13 +6,13 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// indexCursor walks the handles of a table's data blocks, over one level of index or two. The
-// zero value is ready for init.
+// indexCursor iterates over the handles of a table's data blocks, in a single-level or a
+// partitioned index. Call init before using it.
 type indexCursor struct {
 	r        *Reader
 	top      block.IndexIter
-	part     block.IndexIter // of a partitioned index
-	partRef  *cache.Handle   // pins part's block
+	part     block.IndexIter // current partition, if twoLevel is set
+	partRef  *cache.Handle   // pins the block that part reads
 	twoLevel bool
 	loadErr  error
 }
@@ -23,7 +23,7 @@ func (c *indexCursor) init(r *Reader) error {
 	return c.top.Init(r.index.Bytes(), r.topFormat(), r.indexOrigin)
 }
 
-// reset unpins everything.
+// reset unpins the current partition and detaches the cursor from its Reader.
 func (c *indexCursor) reset() {
 	c.unload()
 	c.top.Reset()
@@ -38,7 +38,7 @@ func (c *indexCursor) unload() {
 	}
 }
 
-// load opens the partition that top is on.
+// load opens the partition at which top is positioned.
 func (c *indexCursor) load() bool {
 	c.unload()
 	if !c.top.Valid() {
@@ -68,7 +68,7 @@ func (c *indexCursor) err() error {
 	return c.part.Err()
 }
 
-// leaf is the iterator that has the handles of data blocks.
+// leaf returns the iterator whose handles refer to data blocks.
 func (c *indexCursor) leaf() *block.IndexIter {
 	if c.twoLevel {
 		return &c.part
@@ -79,7 +79,7 @@ func (c *indexCursor) leaf() *block.IndexIter {
 func (c *indexCursor) handle() block.Handle { return c.leaf().Handle() }
 func (c *indexCursor) userKey() []byte      { return c.leaf().UserKey() }
 
-// seekGE moves to the first block whose separator is at or after (user, t).
+// seekGE moves to the first block whose separator is at or after the key (user, t).
 func (c *indexCursor) seekGE(user []byte, t ikey.Trailer) bool {
 	c.loadErr = nil
 	ok := c.top.SeekGE(user, t)
@@ -139,7 +139,8 @@ func (c *indexCursor) prev() bool {
 
 func (c *indexCursor) nextPart() bool { return c.forward(c.top.Next()) }
 
-// forward enters the first partition from top on that is not empty.
+// forward moves to the first entry of the first nonempty partition at or after top. ok indicates
+// whether top is valid.
 func (c *indexCursor) forward(ok bool) bool {
 	for ; ok; ok = c.top.Next() {
 		if !c.load() {
@@ -156,7 +157,8 @@ func (c *indexCursor) forward(ok bool) bool {
 	return false
 }
 
-// backward enters the last partition from top back that is not empty.
+// backward moves to the last entry of the last nonempty partition at or before top. ok indicates
+// whether top is valid.
 func (c *indexCursor) backward(ok bool) bool {
 	for ; ok; ok = c.top.Prev() {
 		if !c.load() {

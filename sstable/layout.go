@@ -4,12 +4,10 @@ import (
 	"bytes"
 
 	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// Layout is a table taken apart, for people.
+// Layout describes the physical structure of a table, for inspection tools.
 type Layout struct {
 	File          string
 	Size          int64
@@ -17,21 +15,18 @@ type Layout struct {
 	Checksum      block.ChecksumType
 	Metaindex     block.Handle
 	Index         block.Handle
-	Meta          []MetaBlock // in the order of their names
-	Blocks        []BlockInfo // data blocks in order
-	Partitions    int         // of the index; 0 = it has one level
+	Meta          []MetaBlock // sorted by name
+	Blocks        []BlockInfo // data blocks in key order
+	Partitions    int         // index partitions that Blocks spans; 0 for a single-level index
 	Filter        FilterInfo
-	RangeDels     int    // spans
-	GlobalSeq     uint64 // of an ingested table
+	GlobalSeq     uint64 // valid if Ingested is set
 	Ingested      bool
 }
 
-// BlockInfo is a data block as the index sees it.
+// BlockInfo describes a data block.
 type BlockInfo struct {
 	Handle      block.Handle
-	Separator   []byte       // user key at or after the block's last
-	Trailer     ikey.Trailer // of the separator, 0 where the index holds user keys
-	FirstKey    []byte       // encoded, where the index holds it
+	Separator   []byte // user key at or after the block's last key
 	Compression block.Compression
 }
 
@@ -39,13 +34,14 @@ type BlockInfo struct {
 type FilterInfo struct {
 	Present     bool
 	Partitioned bool
-	Known       bool // false = never asked
+	Known       bool // false if the filter's format is unknown, so it matches every key
 	Bytes       int
 	Description string
 }
 
-// Layout reads the index and the trailer of every data block; it leaves the cache alone. At most
-// limit blocks are listed; 0 is all.
+// Layout returns the table's structure. It reads and verifies each listed data block to find its
+// compression type, without adding it to the cache. It lists at most limit blocks, or all of them
+// if limit is 0.
 func (r *Reader) Layout(limit int) (Layout, error) {
 	l := Layout{
 		File:          r.src.Name,
@@ -55,7 +51,6 @@ func (r *Reader) Layout(limit int) (Layout, error) {
 		Metaindex:     r.footer.metaindex,
 		Index:         r.footer.index,
 		Meta:          append([]MetaBlock(nil), r.meta...),
-		RangeDels:     len(r.rangeDels),
 		Ingested:      r.globalSeqPlusOne != 0,
 		Filter:        r.filterInfo(),
 	}
@@ -77,11 +72,7 @@ func (r *Reader) Layout(limit int) (Layout, error) {
 			part = c.top.Handle()
 			l.Partitions++
 		}
-		info := BlockInfo{Handle: c.handle(), FirstKey: bytes.Clone(c.leaf().FirstKey())}
-		info.Separator = bytes.Clone(c.userKey())
-		if k, ok := ikey.Decode(c.leaf().Key()); ok && !r.format.UserKeys {
-			info.Trailer = k.Trailer
-		}
+		info := BlockInfo{Handle: c.handle(), Separator: bytes.Clone(c.userKey())}
 		typ, err := r.src.CompressionOf(info.Handle, &ra)
 		if err != nil {
 			return l, err
@@ -92,9 +83,11 @@ func (r *Reader) Layout(limit int) (Layout, error) {
 	return l, c.err()
 }
 
-// SampleSizes calls fn, in order, for stretches of the table of about every bytes: with a user key that
-// is not below the stretch's entries and below those after it, or the key that both share, and with
-// the bytes on disk. It reads the index only. fn must not keep user.
+// SampleSizes divides the table into consecutive groups of data blocks of about every bytes, and
+// calls fn for each group in order. It passes the separator of the group's last block and the
+// group's size on disk. The separator is at or after the group's user keys. It is before those of
+// later groups, unless a user key spans both groups. SampleSizes reads only the index. fn must not
+// retain user.
 func (r *Reader) SampleSizes(every int64, fn func(user []byte, bytes int64)) error {
 	var c indexCursor
 	defer c.reset()
@@ -139,37 +132,4 @@ func (r *Reader) filterInfo() FilterInfo {
 	f := parseFilter(b.Bytes())
 	info.Known, info.Description = f.kind != filterNone, "partitions of "+f.String()
 	return info
-}
-
-// BlockEntries returns an iterator over one data block, for dumps: the entries come from h
-// alone.
-func (r *Reader) BlockEntries(h block.Handle) (iterator.Iterator, error) {
-	b, err := r.src.Read(h, block.ReadOptions{NoFill: true, Data: true})
-	if err != nil {
-		return nil, err
-	}
-	it := &blockEntries{ref: b}
-	if err := r.initData(&it.Iter, b.Bytes(), h); err != nil {
-		b.Release()
-		return nil, err
-	}
-	return it, nil
-}
-
-// blockEntries is an iterator over a pinned block.
-type blockEntries struct {
-	block.Iter
-	ref *cache.Handle
-}
-
-func (b *blockEntries) SeekGE(k ikey.Key) bool { return b.Iter.SeekGE(k.User, k.Trailer) }
-func (b *blockEntries) SeekLT(k ikey.Key) bool { return b.Iter.SeekLT(k.User, k.Trailer) }
-
-func (b *blockEntries) Close() error {
-	if b.ref != nil {
-		b.Iter.Reset()
-		b.ref.Release()
-		b.ref = nil
-	}
-	return nil
 }

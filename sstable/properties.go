@@ -9,16 +9,16 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// Properties is what a table says about itself: the block rocksdb.properties. Fields that the
-// table does not state are zero. Sizes are in bytes, times in Unix seconds.
+// Properties holds the contents of a table's rocksdb.properties block. A property that the table
+// omits is zero. Sizes are in bytes, and times are in Unix seconds.
 type Properties struct {
 	NumEntries        uint64 // point entries and range tombstones
-	NumDeletions      uint64 // of these, tombstones of both kinds
+	NumDeletions      uint64 // point tombstones and range tombstones
 	NumMergeOperands  uint64
 	NumRangeDeletions uint64
-	RawKeySize        uint64 // of encoded internal keys
+	RawKeySize        uint64 // total length of the encoded internal keys
 	RawValueSize      uint64
-	DataSize          uint64 // data blocks with trailers
+	DataSize          uint64 // size of the data blocks, including trailers
 	IndexSize         uint64
 	indexPartitions   uint64
 	topLevelIndexSize uint64
@@ -31,12 +31,12 @@ type Properties struct {
 	CreationTime      uint64
 	oldestKeyTime     uint64
 	FileCreationTime  uint64
-	OriginalFile      uint64 // file number that the table was written under
+	OriginalFile      uint64 // file number under which the table was first written
 
 	IndexType             uint32 // 0 binary search, 1 hash (read as 0), 2 partitioned, 3 with first keys
 	IndexKeyIsUserKey     bool
 	IndexValueIsDelta     bool
-	wholeKeyFiltering     bool // false = the filter says nothing about whole keys
+	wholeKeyFiltering     bool // if false, the filter holds only prefixes; true if omitted
 	prefixFiltering       bool
 	Compression           string
 	compressionOptions    string
@@ -48,25 +48,26 @@ type Properties struct {
 	propertyCollectors    string
 	DBID, SessionID, host string
 
-	// ExternalVersion is above 0 in a table that was made for ingestion; GlobalSeq is the
-	// sequence number that the table itself gives to all its entries then.
+	// ExternalVersion is positive if the table was written for ingestion. GlobalSeq, if not zero,
+	// is then the sequence number of all its entries.
 	ExternalVersion uint32
 	GlobalSeq       uint64
 
-	// ExpiryCount entries carry an expiry, between ExpiryMin and ExpiryMax, in Unix
-	// milliseconds. Only tables of ours say so: see Writer.NoteExpiry.
+	// ExpiryCount is the number of entries with an expiry time. ExpiryMin and ExpiryMax are the
+	// earliest and the latest of those times, in Unix milliseconds. Only Cambium writes these
+	// properties (see Writer.RecordExpiry).
 	ExpiryCount, ExpiryMin, ExpiryMax uint64
-	// Hidden entries lie behind a newer one of the same key: snapshots may have needed them. Only
-	// tables of ours say so.
+	// Hidden is the number of entries that are shadowed by a newer entry for the same user key in
+	// this table, and were kept for snapshots. Only Cambium writes this property.
 	Hidden uint64
 
-	// User holds every property that is not named above, as stored.
+	// User holds the raw values of all other properties.
 	User map[string]string
 
-	present map[string]bool // names that the block had; nil in a Properties of a Writer
+	present map[string]bool // names in the decoded block; nil in a Writer
 }
 
-// Names of properties with a special encoding or meaning.
+// These are the stored names of the properties that the code refers to individually.
 const (
 	propIndexType       = "rocksdb.block.based.table.index.type"
 	propWholeKey        = "rocksdb.block.based.table.whole.key.filtering"
@@ -86,7 +87,7 @@ const (
 	propHidden      = "cambium.hidden.count"
 )
 
-// numberFields maps the varint64 properties to their fields.
+// numberFields maps the names of the varint64 properties to their fields.
 func (p *Properties) numberFields() map[string]*uint64 {
 	return map[string]*uint64{
 		propNumEntries:                 &p.NumEntries,
@@ -112,7 +113,7 @@ func (p *Properties) numberFields() map[string]*uint64 {
 	}
 }
 
-// stringFields maps the string properties to their fields.
+// stringFields maps the names of the string properties to their fields.
 func (p *Properties) stringFields() map[string]*string {
 	return map[string]*string{
 		"rocksdb.compression":               &p.Compression,
@@ -129,10 +130,10 @@ func (p *Properties) stringFields() map[string]*string {
 	}
 }
 
-// has reports whether the table states the property name.
+// has reports whether the table has a property with the given name.
 func (p *Properties) has(name string) bool { return p.present[name] }
 
-// encode builds the properties block: strictly ascending keys, one restart.
+// encode builds the properties block, which has sorted keys and a single restart point.
 func (p *Properties) encode() []byte {
 	all := maps.Clone(p.User)
 	if all == nil {
@@ -184,7 +185,7 @@ func bit(b bool) uint64 {
 	return 0
 }
 
-// decodeProperties reads a properties block.
+// decodeProperties decodes a properties block.
 func decodeProperties(data []byte, origin block.Origin) (Properties, error) {
 	p := Properties{wholeKeyFiltering: true, prefixFiltering: true, present: map[string]bool{}}
 	numbers, texts := p.numberFields(), p.stringFields()
@@ -196,14 +197,14 @@ func decodeProperties(data []byte, origin block.Origin) (Properties, error) {
 	for it.Next() {
 		name, v := string(it.Key()), it.Value()
 		if name <= last && len(p.present) > 0 {
-			return Properties{}, origin.Errorf("property %q after %q", name, last)
+			return Properties{}, origin.Errorf("properties are out of order: %q after %q", name, last)
 		}
 		last = name
 		p.present[name] = true
 		if field := numbers[name]; field != nil {
 			n, used := binary.Uvarint(v)
 			if used <= 0 {
-				return Properties{}, origin.Errorf("property %s is no number: %x", name, v)
+				return Properties{}, origin.Errorf("property %s is not a valid varint: %x", name, v)
 			}
 			*field = n
 			continue
@@ -219,9 +220,11 @@ func decodeProperties(data []byte, origin block.Origin) (Properties, error) {
 	return p, it.Err()
 }
 
-// decodeSpecial reads the properties that are neither a varint64 nor a plain string of ours.
+// decodeSpecial decodes a property that is in neither numberFields nor stringFields.
 func (p *Properties) decodeSpecial(name string, v []byte, origin block.Origin) error {
-	bad := func() error { return origin.Errorf("property %s of %d bytes: %x", name, len(v), v[:min(len(v), 16)]) }
+	bad := func() error {
+		return origin.Errorf("property %s has an invalid value of %d bytes: %x", name, len(v), v[:min(len(v), 16)])
+	}
 	switch name {
 	case propIndexType, propExternalVersion:
 		if len(v) != 4 {

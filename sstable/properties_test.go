@@ -10,7 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// TestExpiry shows the expiry properties.
+// TestExpiry checks the expiry properties.
 func TestExpiry(t *testing.T) {
 	fs := vfs.NewMem()
 	f, err := fs.Create("t.sst", vfs.Buffered)
@@ -28,7 +28,7 @@ func TestExpiry(t *testing.T) {
 	require.Equal(t, []uint64{3, 300, 900}, []uint64{p.ExpiryCount, p.ExpiryMin, p.ExpiryMax})
 }
 
-// TestHidden shows what a table says of versions that only snapshots see.
+// TestHidden checks the count of shadowed versions, and that Verify detects a wrong count.
 func TestHidden(t *testing.T) {
 	fs := vfs.NewMem()
 	f, err := fs.Create("t.sst", vfs.Buffered)
@@ -49,5 +49,5 @@ func TestHidden(t *testing.T) {
 	require.NoError(t, err)
 	r.props.Hidden = 2
 	_, err = r.Verify(context.Background())
-	require.ErrorContains(t, err, "cambium.hidden.count says 2, found 3")
+	require.ErrorContains(t, err, "cambium.hidden.count is 2, but the table contains 3")
 }

@@ -14,59 +14,59 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// Counters counts what reading tables costs. One Counters may serve many readers.
+// Counters counts block reads and filter checks. Many Readers may share one Counters.
 type Counters struct {
 	block.Counters
-	FilterChecks         atomic.Uint64 // filters asked
-	FilterNegatives      atomic.Uint64 // that said: certainly not here
-	FilterFalsePositives atomic.Uint64 // that said maybe, and the key was not there
+	FilterChecks         atomic.Uint64 // lookups that checked a filter
+	FilterNegatives      atomic.Uint64 // lookups that the filter ruled out
+	FilterFalsePositives atomic.Uint64 // lookups that passed the filter but found no entry
 }
 
-// ReaderOptions adjusts Open. The zero value reads a table by itself, without a cache.
+// ReaderOptions configures Open. The zero value reads a table without a cache.
 type ReaderOptions struct {
-	// Cache holds blocks of the table; FileNum names the table in it. No two tables may share
-	// a number.
+	// Cache holds the table's blocks. FileNum identifies the table in the cache and must be unique.
 	Cache   *cache.Cache
 	FileNum uint64
-	// Name is how errors call the file; "" is its own name.
+	// Name is the file name to use in errors. The default is the file's base name.
 	Name string
-	// Counters is where costs are counted; nil is nowhere.
+	// Counters, if not nil, counts reads and filter checks.
 	Counters *Counters
-	// LargestSeq is the largest sequence number that the manifest gives for the table, 0 when
-	// it is not known. An ingested table may carry its sequence number nowhere else.
+	// LargestSeq is the table's largest sequence number according to the manifest, or 0 if it is
+	// unknown. For an ingested table, the manifest may be the only record of its sequence number.
 	LargestSeq uint64
 }
 
-// Reader reads one table. All methods but Close may be called by several goroutines.
+// Reader reads one table. All methods except Close are safe for concurrent use.
 type Reader struct {
 	src              *block.Source
 	opts             ReaderOptions
 	counters         *Counters     // never nil
-	uncounted        *block.Source // src for compactions, whose reads Counters does not count
+	uncounted        *block.Source // copy of src without counters, for compaction reads
 	footer           footer
 	props            Properties
 	meta             []MetaBlock
-	globalSeqPlusOne uint64 // sequence number + 1 of an ingested table; 0 = none
+	globalSeqPlusOne uint64 // 1 + the sequence number of an ingested table, or 0
 
-	index       *cache.Handle // pinned; the top of a partitioned index
+	index       *cache.Handle // pinned; the top level if the index is partitioned
 	indexOrigin block.Origin
 	format      block.IndexFormat
 
-	filterBlock       *cache.Handle // pinned; nil = none
+	filterBlock       *cache.Handle // pinned; nil if there is no usable filter
 	filterOrigin      block.Origin
 	filter            filter
 	partitionedFilter bool // filterBlock is an index of filter partitions
 
-	dataEnd   int64 // data blocks lie below this offset
+	dataEnd   int64 // all data blocks end at or before this offset
 	rangeDels rangedel.List
 }
 
-// tailSize is how much of a file of size bytes Open reads first: footer, properties, index and
-// filter of a usual table.
+// tailSize returns the number of bytes that Open first reads from the end of a file of the given
+// size. For a typical table, they include the footer, properties, index and filter.
 func tailSize(size int64) int { return int(min(8<<10+size/32, 512<<10, size)) }
 
-// Open reads footer, properties, index, filter and range tombstones of the table in f, which
-// it takes over, and keeps index and filter in memory until Close. After an error f is closed.
+// Open reads the footer, properties, index, filter and range tombstones of the table in f. The
+// index and the filter stay in memory until Close. Open takes ownership of f, and closes it on
+// failure.
 func Open(f vfs.File, opts ReaderOptions) (*Reader, error) {
 	r := &Reader{opts: opts, counters: opts.Counters}
 	if r.counters == nil {
@@ -74,7 +74,7 @@ func Open(f vfs.File, opts ReaderOptions) (*Reader, error) {
 	}
 	if err := r.open(f); err != nil {
 		r.release()
-		_ = f.Close() // the first error is the one to report
+		_ = f.Close() // report the original error instead
 		return nil, err
 	}
 	return r, nil
@@ -91,7 +91,7 @@ func (r *Reader) open(f vfs.File) error {
 	}
 	r.src.Cache, r.src.FileNum, r.src.Counters = r.opts.Cache, r.opts.FileNum, &r.counters.Counters
 	if size < footerLen {
-		return corrupt.Errorf(r.src.Name, 0, "%d bytes are no table", size)
+		return corrupt.Errorf(r.src.Name, 0, "file of %d bytes is too short to be a table", size)
 	}
 	var tail block.Readahead
 	defer tail.Close()
@@ -128,7 +128,8 @@ func (r *Reader) open(f vfs.File) error {
 	return nil
 }
 
-// readTail reads a meta block, from the tail where it lies there.
+// readTail reads a meta block, using tail if it contains the block. Only high-priority blocks are
+// added to the cache.
 func (r *Reader) readTail(tail *block.Readahead, h block.Handle, p cache.Priority) (*cache.Handle, error) {
 	o := block.ReadOptions{Priority: p, NoFill: p != cache.High}
 	if tail.Contains(h) {
@@ -137,7 +138,7 @@ func (r *Reader) readTail(tail *block.Readahead, h block.Handle, p cache.Priorit
 	return r.src.Read(h, o)
 }
 
-// MetaBlock is a block that the metaindex names.
+// MetaBlock is an entry of the metaindex.
 type MetaBlock struct {
 	Name   string
 	Handle block.Handle
@@ -158,7 +159,7 @@ func (r *Reader) readMeta(tail *block.Readahead) error {
 	for it.Next() {
 		h, n := block.DecodeHandle(it.Value())
 		if n == 0 {
-			return origin.Errorf("metaindex: bad handle for %q", it.Key())
+			return origin.Errorf("metaindex has an invalid handle for %q", it.Key())
 		}
 		r.meta = append(r.meta, MetaBlock{Name: string(it.Key()), Handle: h})
 		r.dataEnd = min(r.dataEnd, int64(min(h.Offset, math.MaxInt64)))
@@ -169,7 +170,7 @@ func (r *Reader) readMeta(tail *block.Readahead) error {
 	if r.footer.version >= contextVersion {
 		h, ok := r.findMeta(metaIndex)
 		if !ok {
-			return origin.Errorf("metaindex: no %s", metaIndex)
+			return origin.Errorf("metaindex has no entry for %s", metaIndex)
 		}
 		r.footer.index = h
 	}
@@ -189,7 +190,7 @@ func (r *Reader) findMeta(name string) (block.Handle, bool) {
 func (r *Reader) readProperties(tail *block.Readahead) error {
 	h, ok := r.findMeta(metaProperties)
 	if !ok {
-		return corrupt.Errorf(r.src.Name, int64(r.footer.metaindex.Offset), "table has no properties")
+		return corrupt.Errorf(r.src.Name, int64(r.footer.metaindex.Offset), "table has no properties block")
 	}
 	var own block.Readahead
 	defer own.Close()
@@ -218,9 +219,9 @@ func (r *Reader) readProperties(tail *block.Readahead) error {
 	return r.applyGlobalSeq(r.src.Origin(h))
 }
 
-// propertyBlock reads the block of properties. RocksDB may write the sequence number of a table that
-// it ingests over the 0 there and leave the checksum as it was (7.8 does so by default); then the
-// block must be right with the 0.
+// propertyBlock reads the properties block. When RocksDB ingests a table, it may overwrite the
+// global sequence number in place without updating the checksum, and version 7.8 does so by
+// default. If the checksum fails, propertyBlock therefore retries with that number reset to 0.
 func (r *Reader) propertyBlock(ra *block.Readahead, h block.Handle) ([]byte, error) {
 	var scratch []byte
 	data, err := r.src.ReadUncached(h, ra, &scratch)
@@ -244,25 +245,25 @@ func (r *Reader) propertyBlock(ra *block.Readahead, h block.Handle) ([]byte, err
 	return patched, nil
 }
 
-// Index types that are read apart.
+// These index types need special handling.
 const (
 	indexPartitioned = 2
 	indexFirstKey    = 3
 )
 
-// applyGlobalSeq finds the sequence number of an ingested table (RocksDB
-// block_based_table_reader.cc, GetGlobalSequenceNumber).
+// applyGlobalSeq determines the sequence number of an ingested table. It follows
+// GetGlobalSequenceNumber in RocksDB's block_based_table_reader.cc.
 func (r *Reader) applyGlobalSeq(origin block.Origin) error {
 	p := &r.props
 	if p.ExternalVersion == 0 {
 		if p.has(propGlobalSeq) {
-			return origin.Errorf("%s in a table that is not external", propGlobalSeq)
+			return origin.Errorf("%s is set, but the table is not an external table", propGlobalSeq)
 		}
 		return nil
 	}
 	if p.ExternalVersion == 1 {
 		if p.has(propGlobalSeq) {
-			return origin.Errorf("external table of version 1 with %s", propGlobalSeq)
+			return origin.Errorf("an external table of version 1 must not have %s", propGlobalSeq)
 		}
 		return nil
 	}
@@ -272,11 +273,11 @@ func (r *Reader) applyGlobalSeq(origin block.Origin) error {
 			seq = want
 		}
 		if seq != want {
-			return origin.Errorf("global sequence number %d, manifest says %d", seq, want)
+			return origin.Errorf("global sequence number %d does not match the manifest's %d", seq, want)
 		}
 	}
 	if seq > ikey.MaxSeq {
-		return origin.Errorf("global sequence number %d", seq)
+		return origin.Errorf("global sequence number %d overflows 56 bits", seq)
 	}
 	r.globalSeqPlusOne = seq + 1
 	return nil
@@ -296,8 +297,8 @@ func (r *Reader) readDict(tail *block.Readahead) error {
 	return nil
 }
 
-// readFilter pins the filter. One that says nothing about whole keys, or that this package
-// does not know, is left alone.
+// readFilter reads and pins the filter. It ignores a filter that holds only prefixes, or that is
+// not one of RocksDB's built-in filters.
 func (r *Reader) readFilter(tail *block.Readahead) error {
 	if !r.props.wholeKeyFiltering {
 		return nil
@@ -322,7 +323,7 @@ func (r *Reader) readFilter(tail *block.Readahead) error {
 	return nil
 }
 
-// filterFormat is how the index of filter partitions is encoded.
+// filterFormat returns the encoding of the index of filter partitions.
 func (r *Reader) filterFormat() block.IndexFormat {
 	return block.IndexFormat{UserKeys: r.format.UserKeys, DeltaValue: r.format.DeltaValue}
 }
@@ -338,14 +339,14 @@ func (r *Reader) readIndex(tail *block.Readahead) error {
 		return err
 	}
 	if r.props.IndexType == indexPartitioned && it.First() {
-		// The partitions lie before the top.
+		// The partitions are stored before the top-level index.
 		r.dataEnd = min(r.dataEnd, int64(min(it.Handle().Offset, math.MaxInt64)))
 	}
 	return it.Err()
 }
 
-// topFormat is how the block that the footer names is encoded; only the lowest level of an
-// index holds first keys.
+// topFormat returns the encoding of the top-level index block. Only the lowest level of an index
+// stores first keys.
 func (r *Reader) topFormat() block.IndexFormat {
 	f := r.format
 	f.FirstKey = f.FirstKey && r.props.IndexType != indexPartitioned
@@ -370,7 +371,7 @@ func (r *Reader) readRangeDels(tail *block.Readahead) error {
 	return nil
 }
 
-// decodeRangeDels reads the block of range tombstones; the result owns its bytes.
+// decodeRangeDels decodes the block of range tombstones. The result does not alias data.
 func (r *Reader) decodeRangeDels(data []byte, origin block.Origin) ([]rangedel.Tombstone, error) {
 	data = append([]byte(nil), data...)
 	var it block.RawIter
@@ -381,7 +382,7 @@ func (r *Reader) decodeRangeDels(data []byte, origin block.Origin) ([]rangedel.T
 	for it.Next() {
 		k, ok := ikey.Decode(it.Key())
 		if !ok || k.Kind() != ikey.KindRangeDelete {
-			return nil, origin.Errorf("range tombstone with key %x", it.Key())
+			return nil, origin.Errorf("range tombstone has an invalid key %x", it.Key())
 		}
 		seq := k.Seq()
 		if r.globalSeqPlusOne != 0 {
@@ -392,30 +393,18 @@ func (r *Reader) decodeRangeDels(data []byte, origin block.Origin) ([]rangedel.T
 	return ts, it.Err()
 }
 
-// RangeDels returns the table's range tombstones, not truncated to its bounds. It reads
-// nothing; the list must not be changed.
+// RangeDels returns the table's range tombstones, which are not truncated to the table's bounds. It
+// does no I/O. The caller must not modify the list.
 func (r *Reader) RangeDels() rangedel.List { return r.rangeDels }
 
-// FormatVersion is RocksDB's version of the table's format, from 2 to 6.
+// FormatVersion returns the table's RocksDB format version, from 2 to 6.
 func (r *Reader) FormatVersion() uint32 { return r.footer.version }
 
-// Properties returns what the table says about itself.
+// Properties returns the table's properties.
 func (r *Reader) Properties() Properties { return r.props }
 
-// Size is the size of the file in bytes.
+// Size returns the size of the file in bytes.
 func (r *Reader) Size() int64 { return r.src.Size }
-
-// Name is the file's name without its directory, or ReaderOptions.Name.
-func (r *Reader) Name() string { return r.src.Name }
-
-// MemoryBytes is the memory that the reader keeps pinned: index and filter.
-func (r *Reader) MemoryBytes() int64 {
-	n := len(r.index.Bytes())
-	if r.filterBlock != nil {
-		n += len(r.filterBlock.Bytes())
-	}
-	return int64(n)
-}
 
 func (r *Reader) release() {
 	if r.index != nil {
@@ -428,8 +417,9 @@ func (r *Reader) release() {
 	}
 }
 
-// Close releases index and filter and closes the file. No iterator and no Get may be under way;
-// values that are not released yet stay valid. Blocks in the cache stay there.
+// Close unpins the index and the filter, and closes the file. The caller must first close all
+// iterators and wait for all calls to return. Unreleased values stay valid, and cached blocks stay
+// in the cache.
 func (r *Reader) Close() error {
 	r.release()
 	return r.src.File.Close()

@@ -12,8 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// TestReuse copies a table whose blocks an iterator told of: none is compressed again, and the copy
-// is the original byte for byte.
+// TestReuse copies a table using the compressed blocks that IterOptions.OnBlock reported. No block
+// may be compressed again, and the copy must be identical to the original.
 func TestReuse(t *testing.T) {
 	fs := vfs.NewMem()
 	o := WriterOptions{Compression: block.Zstd, BitsPerKey: 10}
@@ -49,7 +49,7 @@ func TestReuse(t *testing.T) {
 	require.Equal(t, len(stored), asked)
 	require.True(t, bytes.Equal(fileBytes(t, fs, "from"), fileBytes(t, fs, "to")))
 
-	// What it gives is what is written.
+	// The writer stores the payload from Reuse without checking it.
 	o.Reuse = func(raw []byte) ([]byte, bool) { return stored[string(raw)][1:], true }
 	writeTable(t, fs, "wrong", c, o)
 	wrong := openFile(t, fs, "wrong", ReaderOptions{})
@@ -58,7 +58,7 @@ func TestReuse(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestEndBlock ends a block where it is half full, and not before.
+// TestEndBlock checks that EndBlock ends a block only if it is at least half full.
 func TestEndBlock(t *testing.T) {
 	for entries, blocks := range map[int]int{10: 1, 15: 1, 22: 2, 30: 2} {
 		fs := vfs.NewMem()

@@ -5,25 +5,27 @@ import (
 	"math/bits"
 )
 
-// ribbonBlock is the number of slots that share columns, and the width of a coefficient row.
+// ribbonBlock is the number of slots in a block of the solution, and the width in bits of a
+// coefficient row.
 const ribbonBlock = 128
 
-// ribbon is RocksDB's Standard128Ribbon filter: a banded linear system over GF(2) whose
-// solution is stored by columns. Bytes:
+// ribbon holds the parameters of RocksDB's Standard128Ribbon filter. The filter is the solution of
+// a banded linear system over GF(2), stored column by column:
 //
-//	segment(16 bytes)*  0xFE seed(1) blocks(uint24)
+//	segment (16 bytes)*, 0xFE, seed (1 byte), number of blocks (3 bytes)
 //
-// Each block of 128 slots owns upper segments, the first few (below upperStart) one fewer. A key
-// is in when for each column the parity of its coefficients over the solution equals the bit
-// of its fingerprint. Source: RocksDB util/ribbon_impl.h, util/ribbon_alg.h.
+// Each block of 128 slots has one segment per column. The blocks before upperStart have upper-1
+// columns, and the others have upper. A key matches if, for every column, the parity of the
+// solution bits that its coefficients select equals the corresponding bit of its fingerprint. See
+// RocksDB's util/ribbon_impl.h and util/ribbon_alg.h.
 type ribbon struct {
 	seed       uint64
 	starts     uint64
-	upper      uint64 // columns of the blocks from upperStart on
+	upper      uint64 // number of columns in the blocks from upperStart on
 	upperStart uint64
 }
 
-// parseRibbon reads a ribbon filter; data are its segments.
+// parseRibbon decodes a ribbon filter from its segments and its metadata.
 func parseRibbon(data, meta []byte) filter {
 	blocks := uint64(meta[2]) | uint64(meta[3])<<8 | uint64(meta[4])<<16
 	segments := uint64(len(data)) / 16
@@ -44,7 +46,7 @@ func parseRibbon(data, meta []byte) filter {
 	return filter{kind: filterRibbon, bits: data, ribbon: r}
 }
 
-// ribbonMayContain answers for the hash h of a user key.
+// ribbonMayContain reports whether the filter matches a user key with hash h.
 func (f *filter) ribbonMayContain(h uint64) bool {
 	r := &f.ribbon
 	h = (h ^ r.seed) * 0x6193d459236a3a0d
@@ -72,7 +74,8 @@ func (f *filter) ribbonMayContain(h uint64) bool {
 	return true
 }
 
-// shift128 spreads the row hi‖lo over two blocks, n bits into the first.
+// shift128 shifts the 128-bit row (hi, lo) by n bits, and returns the parts that fall into two
+// adjacent blocks.
 func shift128(hi, lo uint64, n uint) (left, right [2]uint64) {
 	if n < 64 {
 		return [2]uint64{lo << n, hi<<n | lo>>(64-n)}, [2]uint64{hi >> (64 - n), 0}
@@ -81,7 +84,7 @@ func shift128(hi, lo uint64, n uint) (left, right [2]uint64) {
 	return [2]uint64{0, lo << n}, [2]uint64{hi<<n | lo>>(64-n), hi >> (64 - n)}
 }
 
-// parity is the parity of the bits of the segment at the start of b that row selects.
+// parity returns the parity of the bits that row selects in the segment at the start of b.
 func parity(b []byte, row [2]uint64) uint32 {
 	x := binary.LittleEndian.Uint64(b)&row[0] ^ binary.LittleEndian.Uint64(b[8:])&row[1]
 	return uint32(bits.OnesCount64(x) & 1)

@@ -9,25 +9,27 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// IterOptions adjusts an iterator over a table.
+// IterOptions configures an iterator over a table.
 type IterOptions struct {
-	// Compaction reads 1 MiB at a time into a buffer of the iterator, past the cache.
+	// Compaction bypasses the cache and reads 1 MiB at a time into a private buffer. These reads
+	// are not included in Counters.
 	Compaction bool
-	// NoFill leaves the cache as it is; blocks that are in it are used.
+	// NoFill uses cached blocks, but does not add blocks to the cache.
 	NoFill bool
-	// Lower and Upper are where the caller will stop; nil is open. They only bound reading
-	// ahead: the iterator itself is not bounded. It keeps no reference to them.
+	// Lower and Upper are the bounds of the caller's scan, and nil means unbounded. They are only
+	// hints, and the iterator still returns keys outside them. Currently only Upper has an effect,
+	// which is to limit readahead. The iterator does not retain either slice.
 	Lower, Upper []byte
-	// OnBlock, when not nil, hears of each block that Compaction reads, when the iterator comes to
-	// its first entry. What it gets is valid during the call.
+	// OnBlock, if not nil, is called when a Compaction iterator moves forward to the first entry of
+	// a data block. The argument is valid only during the call.
 	OnBlock func(b Block)
 }
 
 // Block is a data block of a table.
 type Block struct {
-	First  ikey.Key          // of its entries
-	Raw    []byte            // what it holds
-	Stored block.StoredBlock // and how it is stored
+	First  ikey.Key          // key of the first entry
+	Raw    []byte            // uncompressed contents
+	Stored block.StoredBlock // form in which the block is stored
 }
 
 // tableIter implements iterator.Iterator over one table. Its working state is pooled.
@@ -37,29 +39,29 @@ type tableIter struct {
 	edge edge
 }
 
-// edge says where an iterator without an entry stands.
+// edge records which end an exhausted iterator ran off.
 type edge uint8
 
 const (
-	edgeNone  edge = iota // on an entry, or not positioned
-	edgeEnd               // behind the last entry
-	edgeStart             // before the first
+	edgeNone  edge = iota // at an entry, or not positioned
+	edgeEnd               // after the last entry
+	edgeStart             // before the first entry
 )
 
-// iterState is the pooled part of an iterator: its buffers survive it.
+// iterState is the pooled part of an iterator, which lets later iterators reuse its buffers.
 type iterState struct {
 	r         *Reader
 	opts      IterOptions
 	index     indexCursor
 	data      block.Iter
-	blk       *cache.Handle // pins data's block, unless that is private
+	blk       *cache.Handle // pins the current block; nil with IterOptions.Compaction
 	readahead block.Readahead
 	scratch   []byte
-	raw       []byte // the current block, where that is private, for OnBlock
+	raw       []byte // current block with IterOptions.Compaction, for OnBlock
 	stored    block.StoredBlock
 }
 
-// maxKeptScratch bounds the buffer that a pooled iterator keeps, in bytes.
+// maxKeptScratch is the largest scratch buffer, in bytes, that a pooled iterState keeps.
 const maxKeptScratch = 1 << 20
 
 var iterStates = sync.Pool{New: func() any { return new(iterState) }}
@@ -84,7 +86,7 @@ func (r *Reader) NewIterator(o IterOptions) iterator.Iterator {
 	return it
 }
 
-// open makes the block that the index is on current.
+// open loads the data block at which the index is positioned.
 func (it *tableIter) open() bool {
 	it.closeBlock()
 	h := it.index.handle()
@@ -119,7 +121,7 @@ func (s *iterState) closeBlock() {
 	}
 }
 
-// start begins an absolute positioning call.
+// start resets the iterator for First, Last or a seek. It returns false if the iterator is closed.
 func (it *tableIter) start() bool {
 	if it.iterState == nil {
 		return false
@@ -129,8 +131,8 @@ func (it *tableIter) start() bool {
 	return true
 }
 
-// fail takes over an error of the index or the block, and says where the iterator ends up
-// otherwise.
+// exhausted records any error of the index or the data block. If there is none, it records that the
+// iterator ran off edge e. It always returns false.
 func (it *tableIter) exhausted(e edge) bool {
 	if it.err == nil {
 		if it.err = it.index.err(); it.err == nil {
@@ -143,7 +145,8 @@ func (it *tableIter) exhausted(e edge) bool {
 	return false
 }
 
-// forward enters the first entry of the blocks from the index's place on.
+// forward moves to the first entry of the first nonempty block at or after the index position. ok
+// indicates whether the index is valid.
 func (it *tableIter) forward(ok bool) bool {
 	for ; ok; ok = it.index.next() {
 		if !it.open() {
@@ -163,7 +166,8 @@ func (it *tableIter) forward(ok bool) bool {
 	return it.exhausted(edgeEnd)
 }
 
-// backward enters the last entry of the blocks from the index's place back.
+// backward moves to the last entry of the last nonempty block at or before the index position. ok
+// indicates whether the index is valid.
 func (it *tableIter) backward(ok bool) bool {
 	for ; ok; ok = it.index.prev() {
 		if !it.open() {
@@ -250,7 +254,7 @@ func (it *tableIter) Next() bool {
 	return it.err == nil && it.edge == edgeStart && it.First()
 }
 
-// Prev moves to the entry before.
+// Prev moves to the previous entry.
 func (it *tableIter) Prev() bool {
 	if it.iterState == nil {
 		return false
@@ -267,19 +271,19 @@ func (it *tableIter) Prev() bool {
 	return it.err == nil && it.edge == edgeEnd && it.Last()
 }
 
-// Valid reports whether the iterator is on an entry.
+// Valid reports whether the iterator is at an entry.
 func (it *tableIter) Valid() bool { return it.iterState != nil && it.data.Valid() }
 
-// Key is the current key.
+// Key returns the current key.
 func (it *tableIter) Key() ikey.Key { return it.data.Key() }
 
-// Value is the current value.
+// Value returns the current value.
 func (it *tableIter) Value() []byte { return it.data.Value() }
 
-// Err is what stopped the iterator, nil at the end of the table.
+// Err returns the error that stopped the iterator, if any.
 func (it *tableIter) Err() error { return it.err }
 
-// Close unpins the block and gives the buffers back. A second Close does nothing.
+// Close unpins the current block and returns the buffers to their pools. Further calls do nothing.
 func (it *tableIter) Close() error {
 	s := it.iterState
 	if s == nil {

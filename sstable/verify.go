@@ -10,25 +10,30 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// VerifyStats is what Verify saw.
+// VerifyStats counts the data that Verify checked.
 type VerifyStats struct {
 	Blocks     uint64 // data blocks
-	Bytes      uint64 // their bytes on disk
+	Bytes      uint64 // size of the data blocks on disk
 	Entries    uint64 // point entries and range tombstones
-	Deletions  uint64 // of these, tombstones of both kinds
+	Deletions  uint64 // point tombstones and range tombstones
 	RangeDels  uint64
-	FilterKeys uint64 // user keys that the filter was asked about
+	FilterKeys uint64 // user keys checked against the filter
 }
 
-// Verify reads every block of the table past the cache and checks checksums, the order of
-// entries, that every block lies between its separators, the counts in the properties, and that
-// the filter finds every key. It returns the first thing wrong.
+// Verify reads the data and meta blocks of the table, bypassing the cache, and returns the first
+// problem that it finds. It checks that
+//
+//   - all checksums match,
+//   - the entries are in order,
+//   - each data block lies between its separators,
+//   - the counts in the properties are correct, and
+//   - the filter matches every key.
 func (r *Reader) Verify(ctx context.Context) (VerifyStats, error) {
 	return r.VerifyEach(ctx, func(ikey.Key, []byte) error { return nil })
 }
 
-// VerifyEach does as Verify and calls each for every point entry, in order, stopping at its first
-// error. Key and value are valid during the call.
+// VerifyEach is like Verify, but also calls each for every point entry, in order. It stops at the
+// first error from each. The key and the value are valid only during the call.
 func (r *Reader) VerifyEach(ctx context.Context, each func(key ikey.Key, value []byte) error) (VerifyStats, error) {
 	v := verifier{r: r, each: each}
 	defer v.readahead.Close()
@@ -58,7 +63,7 @@ func (r *Reader) VerifyEach(ctx context.Context, each func(key ikey.Key, value [
 	return v.stats, v.checkCounts()
 }
 
-// verifyMeta checks the checksum of every block that the metaindex names, and of the index.
+// verifyMeta verifies the checksums of the index, the metaindex and every meta block.
 func (r *Reader) verifyMeta() error {
 	var ra block.Readahead
 	var scratch []byte
@@ -84,13 +89,13 @@ type verifier struct {
 	data      block.Iter
 	readahead block.Readahead
 	scratch   []byte
-	last      ikey.Key // greatest entry so far, own memory
-	sep       []byte   // separator of the block before
+	last      ikey.Key // copy of the previous key
+	sep       []byte   // separator of the previous block
 	stats     VerifyStats
-	hidden    uint64 // entries behind a newer one of the same key
+	hidden    uint64 // entries shadowed by a newer one for the same user key
 }
 
-// checkBlock checks one data block against the index entry that leads to it.
+// checkBlock checks one data block and its index entry.
 func (v *verifier) checkBlock(h block.Handle) error {
 	data, err := v.r.src.ReadUncached(h, &v.readahead, &v.scratch)
 	if err != nil {
@@ -111,7 +116,7 @@ func (v *verifier) checkBlock(h block.Handle) error {
 			}
 		}
 		if v.stats.Entries > 0 && ikey.Compare(v.last, k) >= 0 {
-			return origin.Errorf("%v after %v", k, v.last)
+			return origin.Errorf("keys are out of order: %v after %v", k, v.last)
 		}
 		if err := v.checkEntry(k, origin); err != nil {
 			return err
@@ -125,27 +130,28 @@ func (v *verifier) checkBlock(h block.Handle) error {
 		return err
 	}
 	if n == 0 {
-		return origin.Errorf("data block without entries")
+		return origin.Errorf("data block has no entries")
 	}
 	if bytes.Compare(v.last.User, v.index.userKey()) > 0 {
-		return origin.Errorf("last key %v lies above the block's separator %q", v.last, v.index.userKey())
+		return origin.Errorf("last key %v is greater than the block's separator %q", v.last, v.index.userKey())
 	}
 	v.sep = append(v.sep[:0], v.index.userKey()...)
 	return nil
 }
 
-// checkFirstKey checks the first key of a block against the separator before it.
+// checkFirstKey checks a block's first key against the previous separator, and against the first
+// key in the index if there is one.
 func (v *verifier) checkFirstKey(k ikey.Key, origin block.Origin) error {
 	if v.stats.Blocks == 1 {
 		return nil
 	}
 	c := bytes.Compare(k.User, v.sep)
 	if c < 0 || (c == 0 && v.r.format.UserKeys) {
-		return origin.Errorf("first key %v lies below the separator %q of the block before", k, v.sep)
+		return origin.Errorf("first key %v does not sort after the previous block's separator %q", k, v.sep)
 	}
 	if fk := v.index.leaf().FirstKey(); fk != nil {
 		if want, ok := ikey.Decode(fk); !ok || !bytes.Equal(want.User, k.User) {
-			return origin.Errorf("first key %v, index says %x", k, fk)
+			return origin.Errorf("first key is %v, but the index has %x", k, fk)
 		}
 	}
 	return nil
@@ -162,7 +168,7 @@ func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 		v.stats.Deletions++
 	case ikey.KindSet, ikey.KindMerge, ikey.KindBlobIndex, ikey.KindEntity:
 	default:
-		return origin.Errorf("%v is no point entry", k)
+		return origin.Errorf("data block contains %v, which is not a point entry", k)
 	}
 	v.last.User = append(v.last.User[:0], k.User...)
 	v.last.Trailer = k.Trailer
@@ -180,12 +186,12 @@ func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 	}
 	v.stats.FilterKeys++
 	if !may {
-		return corrupt.Errorf(v.r.src.Name, v.r.filterOrigin.Offset, "filter does not know %v", k)
+		return corrupt.Errorf(v.r.src.Name, v.r.filterOrigin.Offset, "filter has a false negative for %v", k)
 	}
 	return nil
 }
 
-// countRangeDels counts the range tombstones as stored.
+// countRangeDels counts the range tombstones as stored, before fragmentation.
 func (v *verifier) countRangeDels() error {
 	h, ok := v.r.findMeta(metaRangeDel)
 	if !ok {
@@ -205,7 +211,7 @@ func (v *verifier) countRangeDels() error {
 	return err
 }
 
-// checkCounts compares what was seen with what the properties state.
+// checkCounts compares the observed counts with the table's properties.
 func (v *verifier) checkCounts() error {
 	p, s := &v.r.props, &v.stats
 	for _, c := range []struct {
@@ -220,7 +226,7 @@ func (v *verifier) checkCounts() error {
 	} {
 		if p.has(c.name) && c.want != c.got {
 			h, _ := v.r.findMeta(metaProperties)
-			return v.r.src.Origin(h).Errorf("%s says %d, found %d", c.name, c.want, c.got)
+			return v.r.src.Origin(h).Errorf("property %s is %d, but the table contains %d", c.name, c.want, c.got)
 		}
 	}
 	return nil

@@ -12,41 +12,43 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// WriterOptions says how a table is written. The zero value gives an uncompressed table without
-// a filter in blocks of 4 KiB.
+// WriterOptions configures a Writer. The zero value produces an uncompressed table with 4 KiB
+// blocks and no filter.
 type WriterOptions struct {
-	// BlockSize is the size in bytes at which a data block ends, before compression; 0 is 4096.
-	// Larger blocks compress better and cost more to read for one entry.
+	// BlockSize is the target size of a data block in bytes, before compression. The default is
+	// 4096. Larger blocks compress better, but make point lookups more expensive.
 	BlockSize int
-	// RestartInterval is the number of entries between whole keys in a data block; 0 is 16.
+	// RestartInterval is the number of entries between restart points in a data block. The default
+	// is 16.
 	RestartInterval int
-	// Compression of data blocks. A block that does not shrink by an eighth stays as it is.
+	// Compression applies to data blocks. A block is stored uncompressed unless compression saves
+	// more than an eighth of its size.
 	Compression block.Compression
-	// CompressionLevel in the compressor's own scale; 0 is its default.
-	CompressionLevel int
-	// BitsPerKey of the bloom filter; 0 is no filter. 10 gives about 1 % false positives.
+	// BitsPerKey sizes the bloom filter, and 0 disables it. 10 gives about 1% false positives.
 	BitsPerKey float64
-	// HashIndex adds RocksDB's hash index to data blocks: point lookups in a block cost one
-	// probe, each entry about one and a third bytes.
+	// HashIndex adds RocksDB's hash index to data blocks. It replaces the binary search of a point
+	// lookup with one probe, and costs about 1.33 bytes per entry.
 	HashIndex bool
-	// External makes a table that any database can take in (RocksDB's external table of version
-	// 2): no user key comes twice and every sequence number is 0; the database that takes it in
-	// gives all entries one of its own.
+	// External produces a table for ingestion (RocksDB's external table, version 2). Each user key
+	// may occur only once, and every sequence number must be 0. The ingesting database assigns one
+	// sequence number to all entries.
 	External bool
-	// Reuse, when not nil, is asked before a data block is compressed: it may know what raw
-	// becomes in Compression, for instance since it was read so.
+	// Reuse, if not nil, is called before a data block is compressed. If it returns true, the
+	// Writer stores payload instead of compressing raw. payload must be raw compressed with
+	// Compression, for example as read from an input table.
 	Reuse func(raw []byte) (payload []byte, ok bool)
 
-	// Keep, when not nil, is told each data block, uncompressed, and where in the file it is.
+	// OnBlock, if not nil, is called with the offset and the uncompressed contents of each data
+	// block that is written. raw is valid only during the call.
 	OnBlock func(offset uint64, raw []byte)
 
-	// What the properties record.
+	// These fields are stored in the table's properties.
 	DBID, sessionID string
 	FileNumber      uint64
 	CreationTime    uint64 // Unix seconds
 	UserProperties  map[string]string
 
-	checksum block.ChecksumType // for tests; 0 is CRC32C
+	checksum block.ChecksumType // set by tests; the default is CRC32C
 }
 
 func (o WriterOptions) withDefaults() WriterOptions {
@@ -62,8 +64,8 @@ func (o WriterOptions) withDefaults() WriterOptions {
 	return o
 }
 
-// Info describes a finished table. Smallest and Largest cover range tombstones too: Largest is
-// an exclusive bound where the end of one reaches past the last entry.
+// Info describes a finished table. Smallest and Largest include the range tombstones. Largest is an
+// exclusive bound if a range tombstone ends after the last point entry.
 type Info struct {
 	Size                    uint64
 	Smallest, Largest       ikey.Key
@@ -72,12 +74,12 @@ type Info struct {
 }
 
 var (
-	errFinished = errors.New("table is finished")
+	errFinished = errors.New("table writer has already been finished or aborted")
 	errEmpty    = errors.New("table has no entries")
 )
 
-// Writer makes one table from entries in ascending order. It belongs to one goroutine. Its
-// first error sticks; then, or whenever the table is not wanted, Abort ends it.
+// Writer writes one table from entries in ascending order. It is not safe for concurrent use. Its
+// first error is sticky. After an error, or to discard the table, the caller must call Abort.
 type Writer struct {
 	out  *vfs.SequentialWriter
 	opts WriterOptions
@@ -88,20 +90,20 @@ type Writer struct {
 	ranges *block.Builder
 	index  block.IndexBuilder
 	filter filterBuilder
-	comp   []byte // scratch: the compressed block
-	key    []byte // scratch: the encoded key
-	last   []byte // last key of the block that waits for its index entry
+	comp   []byte // buffer for a compressed block
+	key    []byte // buffer for an encoded key
+	last   []byte // last key of the most recently written data block
 
 	pending    block.Handle
 	hasPending bool
-	hasLast    bool // data.LastKey or last holds the last point key
+	hasLast    bool // a point entry has been added, so lastKey is valid
 
 	info      Info
 	props     Properties
 	rangeLast []byte
 }
 
-// NewWriter returns a writer of a table into w, which it takes over.
+// NewWriter returns a Writer that writes a table to w. It takes ownership of w.
 func NewWriter(w *vfs.SequentialWriter, opts WriterOptions) *Writer {
 	opts = opts.withDefaults()
 	wr := &Writer{
@@ -113,13 +115,13 @@ func NewWriter(w *vfs.SequentialWriter, opts WriterOptions) *Writer {
 	}
 	wr.info.SmallestSeq = ikey.MaxSeq
 	if !opts.Compression.Writable() {
-		wr.err = fmt.Errorf("write table: %v cannot be written", opts.Compression)
+		wr.err = fmt.Errorf("write table: writing %v is not supported", opts.Compression)
 	}
 	return wr
 }
 
-// Add appends an entry; key must sort after the one before. It copies key and value. A
-// range deletion goes to AddRangeDelete.
+// Add appends a point entry, copying key and value. key must sort after the previous one. Use
+// AddRangeDelete for range tombstones.
 func (w *Writer) Add(key ikey.Key, value []byte) error {
 	if w.err != nil {
 		return w.err
@@ -156,10 +158,11 @@ func (w *Writer) Add(key ikey.Key, value []byte) error {
 	return nil
 }
 
-// checkPoint refuses a key that may not follow the last one.
+// checkPoint rejects a key that is not a point key or is out of order. It also counts shadowed
+// entries.
 func (w *Writer) checkPoint(key ikey.Key) error {
 	if k := key.Kind(); k == ikey.KindRangeDelete || k == ikey.KindSeek {
-		return fmt.Errorf("write table: %v is no point entry", key)
+		return fmt.Errorf("write table: %v is not a point entry", key)
 	}
 	if err := w.checkSeq(key); err != nil {
 		return err
@@ -180,10 +183,10 @@ func (w *Writer) checkPoint(key ikey.Key) error {
 	return nil
 }
 
-// checkSeq refuses a sequence number in a table that gets its number where it is taken in.
+// checkSeq rejects a nonzero sequence number in an external table.
 func (w *Writer) checkSeq(key ikey.Key) error {
 	if w.opts.External && key.Seq() != 0 {
-		return fmt.Errorf("write table: %v in an external table, whose sequence numbers are 0", key)
+		return fmt.Errorf("write table: key %v must have sequence number 0 in an external table", key)
 	}
 	return nil
 }
@@ -195,8 +198,9 @@ func (w *Writer) lastKey() []byte {
 	return w.data.LastKey()
 }
 
-// blockIsFull decides whether an entry of n bytes goes to a new block: at BlockSize, nearly
-// there when it would exceed it by then, and always when the entry fills a block by itself.
+// blockIsFull reports whether an entry of n bytes should start a new data block. That is the case
+// if the current block has reached BlockSize, if the entry alone reaches it, or if the block is
+// over 90% full and the entry would overflow it.
 func (w *Writer) blockIsFull(n int) bool {
 	if w.data.Empty() {
 		return false
@@ -208,7 +212,7 @@ func (w *Writer) blockIsFull(n int) bool {
 	return size+n > limit && size*10 > limit*9
 }
 
-// EndBlock ends the data block before the next entry, unless it is not even half full.
+// EndBlock ends the current data block if it is at least half full.
 func (w *Writer) EndBlock() error {
 	if w.err != nil || w.data.Empty() || 2*w.data.EstimatedSize() < w.opts.BlockSize {
 		return w.err
@@ -219,8 +223,9 @@ func (w *Writer) EndBlock() error {
 	return nil
 }
 
-// AddRangeDelete appends a range tombstone over [start, end) at seq. Tombstones come in order
-// of start, then of descending seq, and may come at any time before Finish.
+// AddRangeDelete appends a range tombstone for [start, end) with sequence number seq. Tombstones
+// must be added in order of ascending start, then descending seq. They may be interleaved with
+// point entries in any way.
 func (w *Writer) AddRangeDelete(start, end []byte, seq uint64) error {
 	if w.err != nil {
 		return w.err
@@ -230,7 +235,7 @@ func (w *Writer) AddRangeDelete(start, end []byte, seq uint64) error {
 		return w.fail(err)
 	}
 	if bytes.Compare(start, end) >= 0 {
-		return w.fail(fmt.Errorf("write table: %v ends at %q", key, end))
+		return w.fail(fmt.Errorf("write table: range tombstone %v is empty, because it ends at %q", key, end))
 	}
 	if prev, ok := ikey.Decode(w.rangeLast); ok && ikey.Compare(prev, key) > 0 {
 		return w.fail(fmt.Errorf("write table: %v does not sort after %v", key, prev))
@@ -248,7 +253,8 @@ func (w *Writer) AddRangeDelete(start, end []byte, seq uint64) error {
 	return nil
 }
 
-// RecordExpiry records that an entry of the table expires at ms, in Unix milliseconds.
+// RecordExpiry updates the table's expiry properties for an entry that expires at ms, in Unix
+// milliseconds.
 func (w *Writer) RecordExpiry(ms uint64) {
 	p := &w.props
 	if p.ExpiryCount == 0 {
@@ -259,8 +265,7 @@ func (w *Writer) RecordExpiry(ms uint64) {
 	p.ExpiryMax = max(p.ExpiryMax, ms)
 }
 
-// SetUserProperty adds a property to those of WriterOptions.UserProperties. It may be called until
-// Finish.
+// SetUserProperty adds or replaces a user property. It may be called at any time before Finish.
 func (w *Writer) SetUserProperty(name, value string) {
 	w.opts.UserProperties = maps.Clone(w.opts.UserProperties)
 	if w.opts.UserProperties == nil {
@@ -269,10 +274,10 @@ func (w *Writer) SetUserProperty(name, value string) {
 	w.opts.UserProperties[name] = value
 }
 
-// Entries is the number of entries added so far, range tombstones included.
+// Entries returns the number of entries added so far, including range tombstones.
 func (w *Writer) Entries() uint64 { return w.props.NumEntries }
 
-// EstimatedSize is about the size in bytes that the file would have if it ended now.
+// EstimatedSize returns the approximate size of the file if it were finished now.
 func (w *Writer) EstimatedSize() uint64 {
 	n := int(w.out.Offset()) + w.data.EstimatedSize() + w.index.EstimatedSize() +
 		w.filter.size() + w.ranges.EstimatedSize()
@@ -309,7 +314,8 @@ func (w *Writer) updateLargest(key ikey.Key) {
 	}
 }
 
-// flushBlock writes the data block and leaves its index entry to the next key.
+// flushBlock writes the current data block. Its index entry is added later, because the separator
+// depends on the next key.
 func (w *Writer) flushBlock() error {
 	if w.data.Empty() {
 		return nil
@@ -329,7 +335,7 @@ func (w *Writer) flushBlock() error {
 	return nil
 }
 
-// writeCompressed writes a data block, compressed where that saves at least an eighth.
+// writeCompressed writes a data block, compressed if that saves more than an eighth of its size.
 func (w *Writer) writeCompressed(raw []byte) (block.Handle, error) {
 	if w.opts.Compression == block.None {
 		return w.writeBlock(raw, block.None)
@@ -339,7 +345,7 @@ func (w *Writer) writeCompressed(raw []byte) (block.Handle, error) {
 			return w.writeBlock(payload, w.opts.Compression)
 		}
 	}
-	out, err := block.Compress(w.comp[:0], raw, w.opts.Compression, w.opts.CompressionLevel, nil)
+	out, err := block.Compress(w.comp[:0], raw, w.opts.Compression, 0, nil)
 	if err != nil {
 		return block.Handle{}, fmt.Errorf("write table: %w", err)
 	}
@@ -350,15 +356,15 @@ func (w *Writer) writeCompressed(raw []byte) (block.Handle, error) {
 	return w.writeBlock(out, w.opts.Compression)
 }
 
-// writeBlock writes payload, which is of the form typ, and its trailer.
+// writeBlock writes payload, which is already compressed with typ, and its trailer.
 func (w *Writer) writeBlock(payload []byte, typ block.Compression) (block.Handle, error) {
 	h := block.Handle{Offset: uint64(w.out.Offset()), Size: uint64(len(payload))}
 	_, err := w.out.Write(block.AppendTrailer(payload, typ, w.opts.checksum))
 	return h, err
 }
 
-// Finish writes the rest of the table, makes it durable and closes the file. The name of the
-// file is the caller's to make durable. A table without entries is an error.
+// Finish writes the rest of the table, and syncs and closes the file. The caller must sync the
+// directory. Finish fails if the table has no entries.
 func (w *Writer) Finish() (Info, error) {
 	if w.err == nil && w.done {
 		w.err = errFinished
@@ -381,7 +387,7 @@ func (w *Writer) Finish() (Info, error) {
 	return w.info, nil
 }
 
-// writeTail writes the last data block, the meta blocks in one run and the footer.
+// writeTail writes the last data block, the meta blocks and the footer.
 func (w *Writer) writeTail() error {
 	if k, ok := ikey.Decode(w.lastKey()); ok && w.hasLast {
 		w.updateLargest(k)
@@ -436,15 +442,15 @@ func (w *Writer) writeTail() error {
 	return err
 }
 
-// finishProperties fills in what does not follow from the entries.
+// finishProperties sets the properties that do not depend on the entries.
 func (w *Writer) finishProperties() {
 	p, o := &w.props, &w.opts
 	p.IndexValueIsDelta = true
 	p.wholeKeyFiltering = true
 	p.Compression = o.Compression.String()
-	p.compressionOptions = fmt.Sprintf("window_bits=-14; level=%d; strategy=0; max_dict_bytes=0; "+
-		"zstd_max_train_bytes=0; enabled=0; max_dict_buffer_bytes=0; use_zstd_dict_trainer=1; ",
-		rocksLevel(o.CompressionLevel))
+	// Level 32767 is kDefaultCompressionLevel in RocksDB.
+	p.compressionOptions = "window_bits=-14; level=32767; strategy=0; max_dict_bytes=0; " +
+		"zstd_max_train_bytes=0; enabled=0; max_dict_buffer_bytes=0; use_zstd_dict_trainer=1; "
 	p.Comparator = comparatorName
 	p.MergeOperator, p.PrefixExtractor = "nullptr", "nullptr"
 	p.ColumnFamilyName = "default"
@@ -454,25 +460,20 @@ func (w *Writer) finishProperties() {
 	p.User = maps.Clone(o.UserProperties)
 	if o.External {
 		p.ExternalVersion = ExternalVersion
-		p.columnFamilyID, p.ColumnFamilyName = unknownColumnFamily, "" // any may take it in
+		// Any column family may ingest the table.
+		p.columnFamilyID, p.ColumnFamilyName = unknownColumnFamily, ""
 	}
 }
 
-// ExternalVersion is what Properties.ExternalVersion is in a table of WriterOptions.External.
+// ExternalVersion is the value of Properties.ExternalVersion in a table written with
+// WriterOptions.External.
 const ExternalVersion = 2
 
-// unknownColumnFamily is RocksDB's number for none in particular (include/rocksdb/table_properties.h).
+// unknownColumnFamily is RocksDB's ID for an unspecified column family
+// (include/rocksdb/table_properties.h).
 const unknownColumnFamily = 1<<31 - 1
 
-// rocksLevel is how RocksDB writes a default level: kDefaultCompressionLevel.
-func rocksLevel(level int) int {
-	if level == 0 {
-		return 32767
-	}
-	return level
-}
-
-// Names in the metaindex.
+// These are the stored names of the meta blocks and of the comparator.
 const (
 	metaFullFilter = "fullfilter.rocksdb.BuiltinBloomFilter"
 	metaPartFilter = "partitionedfilter.rocksdb.BuiltinBloomFilter"
@@ -488,7 +489,8 @@ func addMeta(b *block.Builder, name string, h block.Handle) {
 	b.Add([]byte(name), h.Encode(make([]byte, 0, 2*binary.MaxVarintLen64)))
 }
 
-// Abort closes the file and leaves it to the caller to remove. After Finish it does nothing.
+// Abort closes the file without finishing it. The caller must remove the file. After a successful
+// Finish, Abort does nothing.
 func (w *Writer) Abort() error {
 	if w.err == nil {
 		w.err = errFinished

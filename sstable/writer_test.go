@@ -26,13 +26,13 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// content is what a test table holds.
+// content is the model of a test table.
 type content struct {
 	points []pair
 	ranges []rangedel.Tombstone
 }
 
-// writeTable writes c into fs and returns the file's bytes.
+// writeTable writes c to a table in fs, and checks the Writer's entry count and size estimate.
 func writeTable(t require.TestingT, fs vfs.FS, name string, c content, o WriterOptions) Info {
 	f, err := fs.Create(name, vfs.Buffered)
 	require.NoError(t, err)
@@ -52,7 +52,8 @@ func writeTable(t require.TestingT, fs vfs.FS, name string, c content, o WriterO
 		last = len(c.points[n-1].val)
 	}
 	require.GreaterOrEqual(t, estimate, info.Size-min(info.Size, info.Size/4+2000))
-	require.LessOrEqual(t, estimate, info.Size+info.Size/4+uint64(o.BlockSize+last)) // the last block counts uncompressed
+	// The estimate counts the last block uncompressed.
+	require.LessOrEqual(t, estimate, info.Size+info.Size/4+uint64(o.BlockSize+last))
 	return info
 }
 
@@ -64,7 +65,7 @@ func openFile(t require.TestingT, fs vfs.FS, name string, o ReaderOptions) *Read
 	return r
 }
 
-// drawContent makes sorted entries with several versions of some keys.
+// drawContent draws sorted entries, with several versions of some keys.
 func drawContent(t *rapid.T) content {
 	user := rapid.OneOf(
 		rapid.SliceOfN(rapid.SampledFrom([]byte("ab\x00\xff")), 0, 6),
@@ -95,7 +96,7 @@ func drawContent(t *rapid.T) content {
 	return c
 }
 
-// get is the model's answer: the newest entry of user visible at seq.
+// get returns the model's newest entry for user that is visible at seq.
 func (c content) get(user []byte, seq uint64) (pair, bool) {
 	for _, p := range c.points {
 		if bytes.Equal(p.key.User, user) && p.key.Seq() <= seq {
@@ -105,8 +106,7 @@ func (c content) get(user []byte, seq uint64) (pair, bool) {
 	return pair{}, false
 }
 
-// TestRoundTrip writes random tables in every combination of options and compares the reader
-// with the model.
+// TestRoundTrip writes random tables with random options and compares the reader with the model.
 func TestRoundTrip(t *testing.T) {
 	c := cache.New(8 << 20)
 	defer c.Close()
@@ -195,7 +195,7 @@ func checkReader(t *rapid.T, c content, r *Reader) {
 	randomWalk(t, c, r)
 }
 
-// randomWalk moves an iterator at random beside an index into the model.
+// randomWalk moves an iterator at random and compares it with a position in the model.
 func randomWalk(t *rapid.T, c content, r *Reader) {
 	it := r.NewIterator(IterOptions{
 		Compaction: rapid.Bool().Draw(t, "compaction"),
@@ -203,7 +203,7 @@ func randomWalk(t *rapid.T, c content, r *Reader) {
 		Upper:      rapid.SampledFrom([][]byte{nil, {}, []byte("b")}).Draw(t, "upper"),
 	})
 	defer it.Close()
-	at, ok := -2, false // -2 = not positioned yet
+	at, ok := -2, false // -2 means not positioned yet
 	n := len(c.points)
 	steps := rapid.IntRange(1, 40).Draw(t, "steps")
 	for range steps {
@@ -257,7 +257,8 @@ func drawTarget(t *rapid.T, c content) ikey.Key {
 	return ikey.Seek(rapid.SliceOfN(rapid.SampledFrom([]byte("ab\x00\xff")), 0, 4).Draw(t, "seek"), seq)
 }
 
-// numbered makes n entries k000000.. with values of size bytes that compress to a half.
+// numbered returns n entries with keys key000000, key000001, ... and values of size bytes that
+// compress 2:1.
 func numbered(n, size int) content {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	var c content
@@ -271,7 +272,7 @@ func numbered(n, size int) content {
 	return c
 }
 
-// TestSstDump lets RocksDB's own tool read what the writer makes.
+// TestSstDump reads the Writer's tables with RocksDB's sst_dump.
 func TestSstDump(t *testing.T) {
 	tool := testenv.Tool(t, "sst_dump")
 	c := numbered(1000, 200)
@@ -351,7 +352,7 @@ func sstDump(t *testing.T, tool string, c content, o WriterOptions) {
 	}
 }
 
-// entryLines are the lines of sst_dump that show an entry.
+// entryLines returns the lines of sst_dump's output that show an entry.
 func entryLines(out string) []string {
 	var lines []string
 	for l := range strings.Lines(out) {
@@ -362,7 +363,7 @@ func entryLines(out string) []string {
 	return lines
 }
 
-// TestOrder refuses entries that do not ascend, and keeps the error.
+// TestOrder checks that an out-of-order key is rejected, and that the error is sticky.
 func TestOrder(t *testing.T) {
 	fs := vfs.NewMem()
 	f, err := fs.Create("t.sst", vfs.Buffered)
@@ -377,7 +378,7 @@ func TestOrder(t *testing.T) {
 	require.NoError(t, w.Abort())
 }
 
-// TestGlobalSeq reads an ingested table: its entries get the manifest's sequence number.
+// TestGlobalSeq checks that the entries of an ingested table get the manifest's sequence number.
 func TestGlobalSeq(t *testing.T) {
 	fs := vfs.NewMem()
 	c := content{}
@@ -405,8 +406,8 @@ func TestGlobalSeq(t *testing.T) {
 	require.Equal(t, byte(43), it.Key().User[0])
 }
 
-// TestPatchedGlobalSeq reads a table into whose properties RocksDB has written the sequence number
-// without a new checksum, and finds damage beside it all the same.
+// TestPatchedGlobalSeq reads a table whose global sequence number was overwritten in place without
+// a new checksum, as RocksDB does. Other corruption in the properties must still be detected.
 func TestPatchedGlobalSeq(t *testing.T) {
 	fs := vfs.NewMem()
 	writeTable(t, fs, "t.sst", content{points: []pair{{ikey.Make([]byte("k"), 0, ikey.KindSet), "v"}}}, WriterOptions{External: true})
@@ -418,7 +419,7 @@ func TestPatchedGlobalSeq(t *testing.T) {
 	_, err = f.ReadAt(data, 0)
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	name := []byte("global_seqno") // the end of a key that shares its start with the one before
+	name := []byte("global_seqno") // only this suffix is stored, because of prefix compression
 	at := bytes.Index(data, name) + len(name)
 	require.Zero(t, binary.LittleEndian.Uint64(data[at:]))
 	binary.LittleEndian.PutUint64(data[at:], 77)
@@ -436,13 +437,13 @@ func TestPatchedGlobalSeq(t *testing.T) {
 		require.NoError(t, r.Close())
 	}
 	_, err = openBytes(t, "t.sst", data, ReaderOptions{LargestSeq: 78})
-	require.ErrorContains(t, err, "global sequence number 77, manifest says 78")
+	require.ErrorContains(t, err, "global sequence number 77 does not match the manifest's 78")
 	data[at-len(name)] ^= 1
 	_, err = openBytes(t, "t.sst", data, ReaderOptions{})
 	require.ErrorContains(t, err, "crc32c want")
 }
 
-// TestExternal shows what a table for other databases says of itself, and what it refuses.
+// TestExternal checks the properties of an external table, and the entries that it rejects.
 func TestExternal(t *testing.T) {
 	begin := func() (*vfs.Mem, *Writer) {
 		fs := vfs.NewMem()
@@ -465,12 +466,12 @@ func TestExternal(t *testing.T) {
 	require.NoError(t, r.Close())
 
 	for name, do := range map[string]func(w *Writer) error{
-		"a key twice": func(w *Writer) error {
+		"duplicate user key": func(w *Writer) error {
 			require.NoError(t, w.Add(ikey.Make([]byte("a"), 0, ikey.KindSet), nil))
 			return w.Add(ikey.Make([]byte("a"), 0, ikey.KindDelete), nil)
 		},
-		"a sequence number": func(w *Writer) error { return w.Add(ikey.Make([]byte("a"), 1, ikey.KindSet), nil) },
-		"a sequence number of a range": func(w *Writer) error {
+		"nonzero sequence number": func(w *Writer) error { return w.Add(ikey.Make([]byte("a"), 1, ikey.KindSet), nil) },
+		"range tombstone with a nonzero sequence number": func(w *Writer) error {
 			return w.AddRangeDelete([]byte("a"), []byte("b"), 1)
 		},
 	} {
@@ -480,7 +481,7 @@ func TestExternal(t *testing.T) {
 	}
 }
 
-// TestDirect writes and reads through direct I/O where the machine's temporary directory has it.
+// TestDirect writes and reads a table with direct I/O, if the temporary directory supports it.
 func TestDirect(t *testing.T) {
 	dir := t.TempDir()
 	fs := vfs.OS(nil)
@@ -503,13 +504,13 @@ func TestDirect(t *testing.T) {
 	require.NoError(t, r.Close())
 }
 
-// TestReadahead counts device reads: a scan needs few, a lookup one.
+// TestReadahead checks that a scan needs few reads and that a lookup needs one.
 func TestReadahead(t *testing.T) {
 	fs, name := tableOf(t, numbered(4000, 1000), WriterOptions{BitsPerKey: 10})
 	var n Counters
 	r := openFile(t, fs, name, ReaderOptions{Counters: &n})
 	defer r.Close()
-	require.Equal(t, uint64(1), n.DeviceReads.Load(), "one read opens a table")
+	require.Equal(t, uint64(1), n.DeviceReads.Load(), "Open must need only one read")
 	reads := func(f func()) uint64 {
 		before := n.DeviceReads.Load()
 		f()
@@ -529,7 +530,7 @@ func TestReadahead(t *testing.T) {
 	}))
 }
 
-// TestNoAllocations holds lookups and steps in cached blocks to no allocation at all.
+// TestNoAllocations checks that lookups and iterator steps in cached blocks do not allocate.
 func TestNoAllocations(t *testing.T) {
 	limit := 0.1
 	if invariants.Enabled {
@@ -554,7 +555,7 @@ func TestNoAllocations(t *testing.T) {
 	require.LessOrEqual(t, testing.AllocsPerRun(1000, func() { it.Prev() }), limit)
 }
 
-// warmCache brings every block into the cache.
+// warmCache loads every block into the cache.
 func warmCache(it iterator.Iterator) {
 	for ok := it.First(); ok; ok = it.Next() {
 		_ = it.Key()

@@ -5,8 +5,8 @@ import (
 	"math/bits"
 )
 
-// The constants of xxHash (https://github.com/Cyan4973/xxHash). prime64c is the preview's
-// value, which the final XXH3 changed.
+// These are the constants of xxHash (https://github.com/Cyan4973/xxHash). prime64c has the value
+// from the XXH3 preview, which the final XXH3 changed.
 const (
 	prime32a uint64 = 0x9e3779b1
 	prime32b uint64 = 0x85ebca77
@@ -34,7 +34,7 @@ var xxSecret = [192]byte{
 	0x45, 0xcb, 0x3a, 0x8f, 0x95, 0x16, 0x04, 0x28, 0xaf, 0xd7, 0xfb, 0xca, 0xbb, 0x4b, 0x40, 0x7e,
 }
 
-// secret64 is the secret's 64-bit word at byte i.
+// secret64 returns the 64-bit word at byte i of the secret.
 func secret64(i int) uint64 { return binary.LittleEndian.Uint64(xxSecret[i : i+8]) }
 
 var (
@@ -43,8 +43,8 @@ var (
 	secret0x = uint64(binary.LittleEndian.Uint32(xxSecret[:]))
 )
 
-// filterHash is RocksDB's Hash64 with seed 0: the preview of XXH3 that RocksDB froze as XXPH3
-// (util/xxph3.h). Bloom filters on disk depend on every bit of it.
+// filterHash is RocksDB's Hash64 with seed 0. That is a preview version of XXH3, which RocksDB
+// froze as XXPH3 (util/xxph3.h). Stored filters depend on its exact output.
 func filterHash(b []byte) uint64 {
 	n := uint64(len(b))
 	switch {
@@ -76,13 +76,13 @@ func avalanche(h uint64) uint64 {
 	return h ^ h>>32
 }
 
-// fold multiplies to 128 bits and xors the halves.
+// fold returns the XOR of the two halves of the 128-bit product of a and b.
 func fold(a, b uint64) uint64 {
 	hi, lo := bits.Mul64(a, b)
 	return hi ^ lo
 }
 
-// mix16 mixes 16 bytes of input at i with the secret at s.
+// mix16 mixes the 16 bytes at b[i:] with the secret at offset s.
 func mix16(b []byte, i, s int) uint64 {
 	lo := binary.LittleEndian.Uint64(b[i:]) ^ secret64(s)
 	hi := binary.LittleEndian.Uint64(b[i+8:]) ^ secret64(s+8)
@@ -117,7 +117,7 @@ func hash129to240(b []byte) uint64 {
 	return avalanche(acc + mix16(b, n-16, 136-17))
 }
 
-// Sizes of the long form, in bytes.
+// These constants divide the input of hashLong into 64-byte stripes and rows of stripes.
 const (
 	stripeLen  = 64
 	stripesRow = (192 - stripeLen) / 8
@@ -150,7 +150,8 @@ func hashLong(b []byte) uint64 {
 	return avalanche(h)
 }
 
-// accumulate adds a stripe; unlike the final XXH3 it does not swap neighbouring lanes.
+// accumulate adds a stripe to the accumulators. Unlike the final XXH3, it does not swap adjacent
+// lanes.
 func accumulate(acc *[8]uint64, b []byte, s int) {
 	b = b[:stripeLen]
 	for i := range acc {

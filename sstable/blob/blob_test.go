@@ -3,6 +3,7 @@ package blob
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -19,7 +20,7 @@ import (
 
 var compressions = []block.Compression{block.None, block.Snappy, block.Zlib, block.LZ4, block.LZ4HC, block.Zstd}
 
-// pair is a record that a test writes.
+// pair is the key and value of a test record.
 type pair struct{ key, value []byte }
 
 func randomPairs(rng *rand.Rand, n, maxValue int) []pair {
@@ -34,7 +35,7 @@ func randomPairs(rng *rand.Rand, n, maxValue int) []pair {
 	return ps
 }
 
-// writeBlob makes a file of ps and returns its indexes.
+// writeBlob writes ps to a blob file and returns their indexes.
 func writeBlob(t require.TestingT, m vfs.FS, name string, o WriterOptions, ps []pair) ([]Index, Info) {
 	f, err := m.Create(name, vfs.Direct)
 	require.NoError(t, err)
@@ -58,7 +59,7 @@ func openBlob(t require.TestingT, m vfs.FS, name string, o ReaderOptions) *Reade
 	return r
 }
 
-// putFile stores data as it is.
+// putFile writes data to a file verbatim.
 func putFile(t require.TestingT, m vfs.FS, name string, data []byte) {
 	f, err := m.Create(name, vfs.Buffered)
 	require.NoError(t, err)
@@ -86,8 +87,8 @@ func TestReadsRocksDB(t *testing.T) {
 	for name, data := range fx.blobs {
 		putFile(t, m, name, data)
 		r := openBlob(t, m, name, ReaderOptions{FileNum: 7})
-		require.True(t, r.Closed())
-		require.Equal(t, block.Zstd, r.Compression())
+		require.True(t, r.hasFooter)
+		require.Equal(t, block.Zstd, r.compression)
 		var got []pair
 		end, err := r.Iterate(func(rec Record) error {
 			v, err := r.Value(nil, rec)
@@ -103,7 +104,7 @@ func TestReadsRocksDB(t *testing.T) {
 		})
 		require.NoError(t, err)
 		require.EqualValues(t, len(data)-FooterLen, end)
-		require.EqualValues(t, r.Count(), len(got))
+		require.EqualValues(t, r.count, len(got))
 		st, err := r.Verify(context.Background(), nil)
 		require.NoError(t, err)
 		require.EqualValues(t, len(data)-HeaderLen-FooterLen, st.Bytes)
@@ -116,13 +117,14 @@ func TestReadsRocksDB(t *testing.T) {
 	t.Logf("%d records, %d of them live values of %d keys", records, live, len(fx.live))
 }
 
-// requireSameFraming writes the records of RocksDB's file with our Writer and wants its bytes.
+// requireSameFraming rewrites the records of a RocksDB blob file with Writer, and requires
+// identical bytes.
 func requireSameFraming(t *testing.T, name string, data []byte, m vfs.FS) {
 	r := openBlob(t, m, name, ReaderOptions{})
 	defer r.Close()
 	f, err := m.Create("copy.blob", vfs.Direct)
 	require.NoError(t, err)
-	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), WriterOptions{Compression: r.Compression()})
+	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), WriterOptions{Compression: r.compression})
 	_, err = r.Iterate(func(rec Record) error {
 		x, err := w.AddStored(rec.Key, rec.Stored)
 		require.Equal(t, rec.Index, x)
@@ -132,7 +134,7 @@ func requireSameFraming(t *testing.T, name string, data []byte, m vfs.FS) {
 	info, err := w.Finish()
 	require.NoError(t, err)
 	require.EqualValues(t, len(data), info.Size)
-	require.True(t, bytes.Equal(data, fileBytes(t, m, "copy.blob")), "%s differs when written by us", name)
+	require.True(t, bytes.Equal(data, fileBytes(t, m, "copy.blob")), "the rewritten copy of %s differs from the original", name)
 }
 
 func TestRoundTrip(t *testing.T) {
@@ -199,7 +201,7 @@ func TestIndexEncoding(t *testing.T) {
 			Compression: block.Compression(rapid.Byte().Draw(t, "compression")),
 		}
 		b := x.Encode([]byte("prefix"))[6:]
-		require.LessOrEqual(t, len(b), MaxIndexLen)
+		require.LessOrEqual(t, len(b), 2+3*binary.MaxVarintLen64)
 		y, err := DecodeIndex(b)
 		require.NoError(t, err)
 		require.Equal(t, x, y)
@@ -241,8 +243,8 @@ func TestUnsupportedFeatures(t *testing.T) {
 	}
 }
 
-// TestEveryByteFlipped flips each byte of a small file: what is read afterwards is an
-// error or what was written.
+// TestEveryByteFlipped corrupts each byte of a small file in turn. Every read must fail or return
+// the original value.
 func TestEveryByteFlipped(t *testing.T) {
 	m := vfs.NewMem()
 	ps := randomPairs(rand.New(rand.NewPCG(3, 3)), 4, 60)
@@ -263,7 +265,7 @@ func TestEveryByteFlipped(t *testing.T) {
 		requireFileError(t, err, "bad.blob")
 		for i, p := range ps {
 			if v, err := r.Get(p.key, xs[i]); err == nil {
-				require.True(t, bytes.Equal(p.value, v), "byte %d: a wrong value", at)
+				require.True(t, bytes.Equal(p.value, v), "byte %d: Get returned a wrong value", at)
 			} else {
 				requireFileError(t, err, "bad.blob")
 			}
@@ -272,7 +274,7 @@ func TestEveryByteFlipped(t *testing.T) {
 	}
 }
 
-// requireFileError wants an error that names the file.
+// requireFileError requires a corruption or unsupported-feature error that names the file.
 func requireFileError(t require.TestingT, err error, file string) {
 	var u *UnsupportedError
 	if errors.As(err, &u) {
@@ -284,7 +286,8 @@ func requireFileError(t require.TestingT, err error, file string) {
 	require.Equal(t, file, ce.File)
 }
 
-// TestTruncatedFile cuts a file at every length: the walk yields exactly the whole records.
+// TestTruncatedFile truncates a file at every length, as a crash of the writer would. Iterate must
+// return exactly the complete records.
 func TestTruncatedFile(t *testing.T) {
 	m := vfs.NewMem()
 	ps := randomPairs(rand.New(rand.NewPCG(4, 4)), 5, 40)
@@ -294,7 +297,7 @@ func TestTruncatedFile(t *testing.T) {
 		for _, zeros := range []int{0, 100} {
 			putFile(t, m, "cut.blob", append(bytes.Clone(good[:n]), make([]byte, zeros)...))
 			r := openBlob(t, m, "cut.blob", ReaderOptions{FileNum: 1})
-			require.False(t, r.Closed())
+			require.False(t, r.hasFooter)
 			whole := 0
 			for whole < len(xs) && int(xs[whole].Offset+xs[whole].Size) <= n {
 				whole++
@@ -306,10 +309,10 @@ func TestTruncatedFile(t *testing.T) {
 				return nil
 			})
 			require.NoError(t, err)
-			// A value of zeros may be completed by the zeros behind the cut.
-			require.GreaterOrEqual(t, seen, whole, "cut at %d", n)
+			// The appended zeros may complete a record that ends in zeros.
+			require.GreaterOrEqual(t, seen, whole, "truncated to %d bytes", n)
 			if zeros == 0 {
-				require.Equal(t, whole, seen, "cut at %d", n)
+				require.Equal(t, whole, seen, "truncated to %d bytes", n)
 			}
 			require.LessOrEqual(t, end, int64(n+zeros))
 			_, err = r.Verify(context.Background(), nil)
@@ -330,14 +333,14 @@ func TestWrongIndexes(t *testing.T) {
 	xs, info := writeBlob(t, m, "1.blob", WriterOptions{FileNum: 1, Compression: block.Snappy}, ps)
 	r := openBlob(t, m, "1.blob", ReaderOptions{FileNum: 1})
 	for name, change := range map[string]func(*Index){
-		"offset 0":        func(x *Index) { x.Offset = 0 },
-		"offset far":      func(x *Index) { x.Offset = 1 << 63 },
-		"offset end":      func(x *Index) { x.Offset = info.Size },
-		"size huge":       func(x *Index) { x.Size = ^uint64(0) },
-		"size one more":   func(x *Index) { x.Size++ },
-		"size one less":   func(x *Index) { x.Size-- },
-		"compression":     func(x *Index) { x.Compression = block.Zstd },
-		"another's value": func(x *Index) { *x = xs[0] },
+		"offset 0":             func(x *Index) { x.Offset = 0 },
+		"offset far":           func(x *Index) { x.Offset = 1 << 63 },
+		"offset end":           func(x *Index) { x.Offset = info.Size },
+		"size huge":            func(x *Index) { x.Size = ^uint64(0) },
+		"size one more":        func(x *Index) { x.Size++ },
+		"size one less":        func(x *Index) { x.Size-- },
+		"compression":          func(x *Index) { x.Compression = block.Zstd },
+		"index of another key": func(x *Index) { *x = xs[0] },
 	} {
 		x := xs[1]
 		change(&x)
@@ -348,11 +351,11 @@ func TestWrongIndexes(t *testing.T) {
 	x := xs[1]
 	x.File = 2
 	_, err := r.Get(ps[1].key, x)
-	require.ErrorContains(t, err, "number 1, the index names 2")
+	require.ErrorContains(t, err, "number 1, but the index refers to file 2")
 }
 
-// TestReadErrors injects an error into each read: it comes back as itself, never as corruption
-// and never as the end of the file.
+// TestReadErrors fails each read in turn. The caller must see the I/O error, not corruption or the
+// end of the file.
 func TestReadErrors(t *testing.T) {
 	m := vfs.NewMem()
 	ps := randomPairs(rand.New(rand.NewPCG(6, 6)), 3000, 1000)
@@ -399,9 +402,9 @@ func TestWriterErrorIsSticky(t *testing.T) {
 	require.NoError(t, err)
 	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), WriterOptions{Compression: block.BZip2})
 	_, err = w.Add([]byte("k"), []byte("v"))
-	require.ErrorContains(t, err, "BZip2 cannot be written")
+	require.ErrorContains(t, err, "writing BZip2 is not supported")
 	_, err = w.Finish()
-	require.ErrorContains(t, err, "BZip2 cannot be written")
+	require.ErrorContains(t, err, "writing BZip2 is not supported")
 
 	f, err = m.Create("2.blob", vfs.Direct)
 	require.NoError(t, err)

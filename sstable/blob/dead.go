@@ -8,29 +8,30 @@ import (
 	"github.com/RoaringBitmap/roaring/v2"
 )
 
-// unitBytes is the grain of Dead and Live. A record has at least a header and a byte of key, 33
-// bytes, so a live one touches three units or more: a single unit between two dead ones is the
-// seam of two dead records.
+// unitBytes is the granularity of DeadSet and LiveSet. A record has at least 33 bytes (a header and
+// one byte of key), so a live record touches at least three units. A single unmarked unit between
+// two dead units must therefore be the boundary between two dead records.
 const unitBytes = 16
 
-// maxUnits bounds what is remembered of a file: records behind 64 GiB count as live.
+// maxUnits limits the tracked part of a file to 64 GiB. Records beyond that count as live.
 const maxUnits = 1 << 32
 
-// DeadSet is the part of one blob file whose records no table refers to any more. It only grows, so
-// every union of what is known of a file is right, if maybe less than all. The zero value is
-// empty. It belongs to one goroutine at a time.
+// DeadSet is a set of dead records in one blob file. A record is dead if no table refers to it any
+// more. Dead records never become live again, so any union of DeadSets for a file is correct,
+// although it may be incomplete. The zero value is empty. A DeadSet is not safe for concurrent use.
 type DeadSet struct {
-	units roaring.Bitmap // those that lie wholly inside dead records
+	units roaring.Bitmap // units that lie entirely inside a dead record
 }
 
-// Add notes that no table refers any more to the record of a key of keyLen bytes that x points to.
+// Add marks the record that x refers to as dead. keyLen is the length of the record's key.
 func (d *DeadSet) Add(keyLen int, x Index) {
 	if start, end, ok := recordBounds(keyLen, x); ok {
 		d.units.AddRange((start+unitBytes-1)/unitBytes, min(end/unitBytes, maxUnits))
 	}
 }
 
-// recordBounds are the ends of a record in its file; ok is false where x points outside of it.
+// recordBounds returns the byte range of the record that x refers to. ok is false if no file can
+// contain that range.
 func recordBounds(keyLen int, x Index) (start, end uint64, ok bool) {
 	before := uint64(RecordHeaderLen + keyLen)
 	if x.Offset < HeaderLen+before || x.Offset+x.Size < x.Offset {
@@ -39,20 +40,21 @@ func recordBounds(keyLen int, x Index) (start, end uint64, ok bool) {
 	return x.Offset - before, x.Offset + x.Size, true
 }
 
-// Union adds what o knows. A nil o knows nothing.
+// Union adds the records in o, which may be nil.
 func (d *DeadSet) Union(o *DeadSet) {
 	if o != nil {
 		d.units.Or(&o.units)
 	}
 }
 
-// Clone returns a copy of its own.
+// Clone returns an independent copy of d.
 func (d *DeadSet) Clone() *DeadSet { return &DeadSet{units: *d.units.Clone()} }
 
-// Empty reports whether nothing is dead.
+// Empty reports whether d is nil or contains no records.
 func (d *DeadSet) Empty() bool { return d == nil || d.units.IsEmpty() }
 
-// runs yields the dead stretches in ascending order, in units, the seams between them included.
+// runs yields the maximal dead ranges in ascending order, in units. A range includes the single
+// units at the boundaries between adjacent dead records.
 func (d *DeadSet) runs() iter.Seq2[uint64, uint64] {
 	return func(yield func(from, end uint64) bool) {
 		var from, end uint64
@@ -74,9 +76,9 @@ func (d *DeadSet) runs() iter.Seq2[uint64, uint64] {
 	}
 }
 
-// Holes yields, in ascending order, the offset and the length of every stretch of whole pages, of
-// page bytes, in which everything is dead. With since it yields only those that are larger than
-// they would be without what since adds, or may be.
+// Holes yields the offset and length of each range of whole pages that holds only dead records, in
+// ascending order. page is the page size in bytes. If since is not nil, Holes yields only the
+// ranges that the records in since may have created or extended.
 func (d *DeadSet) Holes(page int64, since *DeadSet) iter.Seq2[int64, int64] {
 	return func(yield func(off, n int64) bool) {
 		for from, end := range d.runs() {
@@ -92,7 +94,7 @@ func (d *DeadSet) Holes(page int64, since *DeadSet) iter.Seq2[int64, int64] {
 	}
 }
 
-// HoleBytes is the sum of all Holes.
+// HoleBytes returns the total length of all holes.
 func (d *DeadSet) HoleBytes(page int64) (sum int64) {
 	for _, n := range d.Holes(page, nil) {
 		sum += n
@@ -100,9 +102,9 @@ func (d *DeadSet) HoleBytes(page int64) (sum int64) {
 	return sum
 }
 
-// skipper returns a function for a walk through the file. For the offset at of a record, which only
-// grows from call to call, it tells at which unit a dead record there is known to have ended, with
-// every dead one behind it; ok is false where the record is not dead. stop ends the walk.
+// skipper returns a function that skips dead records during a sequential scan. The caller passes it
+// increasing record offsets. If the record at offset at is dead, next returns true and the end of
+// its dead range, rounded down to a unit. The caller must call stop after the scan.
 func (d *DeadSet) skipper() (next func(at int64) (end int64, ok bool), stop func()) {
 	run, stop := iter.Pull2(d.runs())
 	from, end, more := run()
@@ -115,8 +117,9 @@ func (d *DeadSet) skipper() (next func(at int64) (end int64, ok bool), stop func
 	}, stop
 }
 
-// Encode appends d for DecodeDead: the number of its stretches, and for each how many units lie
-// between it and the one before and how many it has, all varints.
+// Encode appends the encoding of d to dst. It consists of varints: the number of dead ranges and
+// then, for each range, its distance from the end of the previous range and its length. Both are in
+// units of 16 bytes.
 func (d *DeadSet) Encode(dst []byte) []byte {
 	n := 0
 	for range d.runs() {
@@ -132,7 +135,7 @@ func (d *DeadSet) Encode(dst []byte) []byte {
 	return dst
 }
 
-// DecodeDeadSet reads what Encode wrote and returns the bytes behind it.
+// DecodeDeadSet decodes a DeadSet from the start of b and returns the remaining bytes.
 func DecodeDeadSet(b []byte) (*DeadSet, []byte, error) {
 	d := &DeadSet{}
 	n, rest, ok := uvarint(b)
@@ -146,13 +149,13 @@ func DecodeDeadSet(b []byte) (*DeadSet, []byte, error) {
 			break
 		}
 		if length == 0 || gap > maxUnits-last || length > maxUnits-last-gap {
-			return nil, nil, errors.New("dead records: a stretch behind the end of every file")
+			return nil, nil, errors.New("dead record set: a range is empty or ends beyond 64 GiB")
 		}
 		d.units.AddRange(last+gap, last+gap+length)
 		last += gap + length
 	}
 	if !ok {
-		return nil, nil, errors.New("dead records: the bytes end too early")
+		return nil, nil, errors.New("dead record set is truncated")
 	}
 	return d, rest, nil
 }
@@ -165,13 +168,13 @@ func uvarint(b []byte) (v uint64, rest []byte, ok bool) {
 	return v, b[n:], true
 }
 
-// LiveSet is the part of one blob file to which tables refer. The zero value is empty.
+// LiveSet is a set of records in one blob file that tables refer to. The zero value is empty.
 type LiveSet struct {
-	Count, Bytes uint64         // of the records added, counted as Info counts them
-	units        roaring.Bitmap // those that a live record touches
+	Count, Bytes uint64         // totals of the added records, as in Info
+	units        roaring.Bitmap // units that overlap a live record
 }
 
-// Add notes a reference to the record of a key of keyLen bytes that x points to.
+// Add marks the record that x refers to as live. keyLen is the length of the record's key.
 func (l *LiveSet) Add(keyLen int, x Index) {
 	l.Count++
 	l.Bytes += uint64(RecordHeaderLen+keyLen) + x.Size
@@ -180,7 +183,8 @@ func (l *LiveSet) Add(keyLen int, x Index) {
 	}
 }
 
-// Complement is what is dead once every reference to a file has been added. end is where its records end.
+// Complement returns all records that are not in l. The caller must first add every reference to
+// the file. end is the end of the file's records (see Reader.End).
 func (l *LiveSet) Complement(end int64) *DeadSet {
 	d := &DeadSet{}
 	if from, to := uint64((HeaderLen+unitBytes-1)/unitBytes), min(uint64(end)/unitBytes, maxUnits); from < to {

@@ -13,15 +13,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// deadCase is a file of which some records are dead, as the compactions that met them said and
-// as the references that are left say.
+// deadCase is a blob file with some dead records, and the two ways of computing their set.
 type deadCase struct {
 	m         *vfs.Mem
 	records   []pair
 	xs        []Index
 	dead      []bool
-	fromDrops *DeadSet // by the records that died
-	fromRefs  *DeadSet // by those that live
+	fromDrops *DeadSet // built from the dead records, as compactions do
+	fromRefs  *DeadSet // built as the complement of the live records
 }
 
 func drawDead(t *rapid.T) deadCase {
@@ -46,7 +45,7 @@ func drawDead(t *rapid.T) deadCase {
 	return c
 }
 
-// holes returns the pages that may be given back.
+// holes returns the offsets of the pages that d allows to be punched.
 func (c deadCase) holes(d *DeadSet) map[int64]bool {
 	pages := map[int64]bool{}
 	for off, n := range d.Holes(vfs.HoleUnit, nil) {
@@ -57,8 +56,7 @@ func (c deadCase) holes(d *DeadSet) map[int64]bool {
 	return pages
 }
 
-// TestHolesMatchDeadPages compares the holes with a map of the file byte by byte, whichever way
-// the dead records became known.
+// TestHolesMatchDeadPages compares the holes of both sets with a byte-level map of the file.
 func TestHolesMatchDeadPages(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := drawDead(t)
@@ -79,7 +77,8 @@ func TestHolesMatchDeadPages(t *testing.T) {
 		require.Equal(t, want, c.holes(c.fromRefs))
 		require.EqualValues(t, len(want)*vfs.HoleUnit, c.fromDrops.HoleBytes(vfs.HoleUnit))
 
-		// In two steps, in any order: what the second adds holds every page that is new.
+		// Add the records in two random steps. The holes since the second step must include every
+		// newly dead page.
 		first, second := &DeadSet{}, &DeadSet{}
 		for i, x := range c.xs {
 			if c.dead[i] {
@@ -90,7 +89,7 @@ func TestHolesMatchDeadPages(t *testing.T) {
 		all := first.Clone()
 		all.Union(second)
 		require.Equal(t, want, c.holes(all))
-		require.Equal(t, had, c.holes(first), "a clone is its own")
+		require.Equal(t, had, c.holes(first), "modifying a clone must not change the original")
 		for off, n := range all.Holes(vfs.HoleUnit, second) {
 			for ; n > 0; off, n = off+vfs.HoleUnit, n-vfs.HoleUnit {
 				had[off] = true
@@ -100,8 +99,8 @@ func TestHolesMatchDeadPages(t *testing.T) {
 	})
 }
 
-// TestVerifyPassesOverHoles: with every dead page given back, the records that live are verified,
-// all of them and no other, and a damaged one is found.
+// TestVerifySkipsHoles punches every dead page. Verify must then check exactly the live records,
+// and must detect corruption in one of them.
 func TestVerifySkipsHoles(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := drawDead(t)
@@ -140,9 +139,9 @@ func TestVerifySkipsHoles(t *testing.T) {
 	})
 }
 
-// TestVerifyBehindDeadRecordsOfEveryLength: wherever a dead stretch ends, the walk goes on at the
-// record behind it, also where the units are so many that roaring keeps a map of bits, of which
-// its NextAbsentValue reads the seam of two words as a gap (v2.30.0).
+// TestVerifyResumesAfterDeadRecords checks that Verify finds the next live record after a dead
+// range of any length. It includes ranges that roaring stores in a bitmap container, for which
+// NextAbsentValue in roaring v2.30.0 reports a false gap at word boundaries.
 func TestVerifyResumesAfterDeadRecords(t *testing.T) {
 	for n := range 1100 {
 		c := deadCase{m: vfs.NewMem(), fromDrops: &DeadSet{}}
@@ -155,7 +154,7 @@ func TestVerifyResumesAfterDeadRecords(t *testing.T) {
 		}
 		r := openBlob(t, c.m, "1.blob", ReaderOptions{FileNum: 1})
 		st, err := r.Verify(context.Background(), c.fromDrops)
-		require.NoError(t, err, "behind %d bytes", n)
+		require.NoError(t, err, "after a dead value of %d bytes", n)
 		require.EqualValues(t, 3, st.Records)
 		require.NoError(t, r.Close())
 	}
@@ -182,7 +181,7 @@ func TestDeadSetEncoding(t *testing.T) {
 	require.True(t, (*DeadSet)(nil).Empty())
 }
 
-// TestDeadOfBadIndexes: an index that points outside every file kills nothing.
+// TestDeadSetIgnoresInvalidIndexes checks that an out-of-range index marks nothing as dead or live.
 func TestDeadSetIgnoresInvalidIndexes(t *testing.T) {
 	var d DeadSet
 	var l LiveSet

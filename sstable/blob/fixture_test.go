@@ -17,13 +17,13 @@ import (
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// fixture is a database that RocksDB 7.8.3 wrote: its blob files by name and its live keys.
+// fixture holds the blob files, by name, and the live keys of a database that RocksDB 7.8.3 wrote.
 type fixture struct {
 	blobs map[string][]byte
 	live  map[string]string
 }
 
-// readFixture unpacks the database with blob files that RocksDB wrote.
+// readFixture unpacks the RocksDB fixture that has blob files.
 func readFixture(t *testing.T) *fixture {
 	f, err := os.Open(testenv.RocksDBArchives(t, "blob")[0])
 	require.NoError(t, err)
@@ -50,7 +50,7 @@ func readFixture(t *testing.T) *fixture {
 	}
 }
 
-// parseExpect reads lines "hexkey hexvalue".
+// parseExpect parses lines of the form "hexkey hexvalue".
 func parseExpect(t *testing.T, data []byte) map[string]string {
 	live := map[string]string{}
 	sc := bufio.NewScanner(bytes.NewReader(data))

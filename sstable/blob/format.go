@@ -1,34 +1,57 @@
-// Package blob reads and writes RocksDB's integrated blob files: large values apart from the
-// tables, which keep a 20-odd byte index instead (kind 0x11).
+// Package blob reads and writes RocksDB's integrated blob files, which store large values outside
+// the tables. In place of such a value, a table stores a small Index (kind 0x11).
 //
-//	w, err := blob.NewWriter(sw, blob.WriterOptions{FileNum: 16, Compression: block.Zstd})
-//	idx, err := w.Add(key, value)      // idx.Encode(nil) goes into the table
+// The package is importable but carries no compatibility promise: its API may change in any
+// release. Applications should use package engine.
+//
+//	w := blob.NewWriter(sw, blob.WriterOptions{FileNum: 16, Compression: block.Zstd})
+//	idx, err := w.Add(key, value) // store idx.Encode(nil) in the table
 //	info, err := w.Finish()
 //	...
 //	r, err := blob.Open(f, blob.ReaderOptions{FileNum: 16, Cache: c})
 //	value, err := r.Get(key, idx)
 //
-// A Reader may be used by several goroutines; a Writer belongs to one.
+// DeadSet and LiveSet track which records of a file are still referenced, so that the engine can
+// punch holes over the others.
+//
+// A Reader is safe for concurrent use. Writer, DeadSet and LiveSet are not.
 //
 // # Format
 //
-// From db/blob/blob_log_format.h and blob_index.h of RocksDB 7.8; fixed-width integers are
-// little-endian, CRCs are CRC-32C rotated and offset as in tables ("masked").
+// The format is defined in db/blob/blob_log_format.h and db/blob/blob_index.h of RocksDB 7.8.
+// Fixed-width integers are little-endian. Checksums are masked CRC-32Cs, as in tables.
 //
-//	file   = header record* footer
-//	header = magic fixed32 0x00248f37, version fixed32 1, column family fixed32,
-//	         flags byte (bit 0: TTL), compression byte, expiration range 2 x fixed64  (30 bytes)
-//	record = key length fixed64, value length fixed64, expiration fixed64,
-//	         CRC of these fixed32, CRC of key and value fixed32                       (32 bytes)
-//	         key, value in the file's compression
-//	footer = magic fixed32, record count fixed64, expiration range 2 x fixed64,
-//	         CRC of these fixed32                                                     (32 bytes)
-//	index  = type byte 1, file varint64, offset of the value varint64, size of the value
-//	         varint64, compression byte
+//	file = header, record*, footer
 //
-// Every value of a file is in the compression that the header names, even one that grew. A
-// file whose writer was killed has no footer and may end inside a record. Files and indexes
-// with a TTL are those of another, older BlobDB and are refused.
+//	header (30 bytes)
+//	  4  magic number 0x00248f37
+//	  4  version 1
+//	  4  column family ID
+//	  1  flags; bit 0 means that the file has TTLs
+//	  1  compression type
+//	 16  expiration range
+//
+//	record (32 bytes, the key and the value)
+//	  8  key length
+//	  8  length of the compressed value
+//	  8  expiration
+//	  4  checksum of the three fields above
+//	  4  checksum of the key and the compressed value
+//	  n  key
+//	  m  compressed value
+//
+//	footer (32 bytes)
+//	  4  magic number
+//	  8  number of records
+//	 16  expiration range
+//	  4  checksum of the three fields above
+//
+//	index = type 1 (1 byte), file number, value offset, value size (each a varint64),
+//	        compression type (1 byte)
+//
+// Every value uses the compression type in the header, even if compression made it larger. If the
+// writer crashed, the file has no footer and may end in a partial record. Files and indexes with
+// TTLs belong to RocksDB's older, stacked BlobDB and are not supported.
 package blob
 
 import (
@@ -41,15 +64,12 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// Sizes in bytes of the fixed parts of a file.
+// These are the lengths in bytes of the fixed parts of a file.
 const (
 	HeaderLen       = 30
 	RecordHeaderLen = 32
 	FooterLen       = 32
 )
-
-// MaxIndexLen is the largest size in bytes of an encoded Index.
-const MaxIndexLen = 2 + 3*binary.MaxVarintLen64
 
 const (
 	magic   = 0x00248f37
@@ -61,13 +81,13 @@ const (
 	indexBlobTTL    = 2
 )
 
-// UnsupportedError is returned for well-formed bytes that use a feature we do not read.
+// UnsupportedError reports a well-formed blob file or index that uses an unsupported feature.
 type UnsupportedError struct {
-	file    string // base name; "" for an index
+	file    string // base name of the file, or empty for an index
 	feature string
 }
 
-// Error names the feature.
+// Error returns a message that names the feature.
 func (e *UnsupportedError) Error() string {
 	if e.file == "" {
 		return "blob index: " + e.feature + " is not supported"
@@ -75,19 +95,19 @@ func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("blob file %s: %s is not supported", e.file, e.feature)
 }
 
-// Index says where a value is. Offset is that of the value's first byte, Size its stored
-// length, both in bytes.
+// Index locates a value in a blob file. File is the file number, Offset is the offset of the
+// value's first byte, and Size is the value's stored length.
 type Index struct {
 	File, Offset, Size uint64
 	Compression        block.Compression
 }
 
-// String is for dumps.
+// String formats the index for dumps.
 func (x Index) String() string {
 	return fmt.Sprintf("blob %06d [%#x,+%d] %v", x.File, x.Offset, x.Size, x.Compression)
 }
 
-// Encode appends the index as a table stores it.
+// Encode appends the index to dst in the form that a table stores.
 func (x Index) Encode(dst []byte) []byte {
 	dst = append(dst, indexBlob)
 	dst = binary.AppendUvarint(dst, x.File)
@@ -96,11 +116,11 @@ func (x Index) Encode(dst []byte) []byte {
 	return append(dst, byte(x.Compression))
 }
 
-// DecodeIndex reads what Encode wrote. The kinds with a TTL give an *UnsupportedError; the
-// caller adds to any other error where the bytes were found.
+// DecodeIndex decodes an index. Index types with a TTL produce an *UnsupportedError. The errors do
+// not name a file or a key, so the caller should add that context.
 func DecodeIndex(b []byte) (x Index, err error) {
 	if len(b) == 0 {
-		return x, errors.New("blob index: no bytes")
+		return x, errors.New("blob index is empty")
 	}
 	switch b[0] {
 	case indexBlob:
@@ -115,7 +135,7 @@ func DecodeIndex(b []byte) (x Index, err error) {
 	for _, f := range []*uint64{&x.File, &x.Offset, &x.Size} {
 		v, n := binary.Uvarint(rest)
 		if n <= 0 {
-			return Index{}, fmt.Errorf("blob index: bad number at byte %d of %d", len(b)-len(rest), len(b))
+			return Index{}, fmt.Errorf("blob index: invalid varint at byte %d of %d", len(b)-len(rest), len(b))
 		}
 		*f, rest = v, rest[n:]
 	}
@@ -128,7 +148,7 @@ func DecodeIndex(b []byte) (x Index, err error) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// checksum is the masked CRC of the concatenated parts.
+// checksum returns the masked CRC-32C of the concatenation of parts.
 func checksum(parts ...[]byte) uint32 {
 	c := uint32(0)
 	for _, p := range parts {
@@ -137,7 +157,7 @@ func checksum(parts ...[]byte) uint32 {
 	return mask(c)
 }
 
-// mask is how a CRC is stored.
+// mask converts a CRC to its stored form.
 func mask(crc uint32) uint32 { return bits.RotateLeft32(crc, 17) + 0xa282ead8 }
 
 func encodeHeader(c block.Compression) []byte {
@@ -148,11 +168,11 @@ func encodeHeader(c block.Compression) []byte {
 	return append(b, make([]byte, 16)...)
 }
 
-// decodeHeader returns the compression of the file's values. An UnsupportedError lacks the
-// file's name.
+// decodeHeader returns the compression type of the file's values. The caller must add the file name
+// to an UnsupportedError.
 func decodeHeader(b []byte) (block.Compression, error) {
 	if m := binary.LittleEndian.Uint32(b); m != magic {
-		return 0, fmt.Errorf("blob header: magic want %08x got %08x", magic, m)
+		return 0, fmt.Errorf("blob file header has a wrong magic number: want %08x got %08x", magic, m)
 	}
 	if v := binary.LittleEndian.Uint32(b[4:]); v != version {
 		return 0, &UnsupportedError{feature: fmt.Sprintf("version %d", v)}
@@ -179,14 +199,14 @@ func encodeFooter(count uint64) []byte {
 	return binary.LittleEndian.AppendUint32(b, checksum(b))
 }
 
-// decodeFooter returns the record count; ok is false where b is no footer at all.
+// decodeFooter returns the record count. ok is false if b does not start with the magic number.
 func decodeFooter(b []byte) (count uint64, ok bool, err error) {
 	if binary.LittleEndian.Uint32(b) != magic {
 		return 0, false, nil
 	}
 	want, got := binary.LittleEndian.Uint32(b[28:]), checksum(b[:28])
 	if want != got {
-		return 0, true, fmt.Errorf("blob footer: crc32c want %08x got %08x", want, got)
+		return 0, true, fmt.Errorf("checksum mismatch in blob footer: crc32c want %08x got %08x", want, got)
 	}
 	return binary.LittleEndian.Uint64(b[4:]), true, nil
 }
@@ -209,7 +229,7 @@ func appendRecordHeader(dst, key, stored []byte) []byte {
 func decodeRecordHeader(b []byte) (h recordHeader, err error) {
 	want, got := binary.LittleEndian.Uint32(b[24:]), checksum(b[:24])
 	if want != got {
-		return h, fmt.Errorf("blob record header: crc32c want %08x got %08x", want, got)
+		return h, fmt.Errorf("checksum mismatch in blob record header: crc32c want %08x got %08x", want, got)
 	}
 	h.keyLen = binary.LittleEndian.Uint64(b)
 	h.valueLen = binary.LittleEndian.Uint64(b[8:])
@@ -220,12 +240,12 @@ func decodeRecordHeader(b []byte) (h recordHeader, err error) {
 	return h, nil
 }
 
-// check compares the CRC of key and value with the header's.
+// check verifies key and stored against the checksum in the header.
 func (h recordHeader) check(key, stored []byte) error { return h.compare(checksum(key, stored)) }
 
 func (h recordHeader) compare(got uint32) error {
 	if got != h.blobCRC {
-		return fmt.Errorf("blob record of %d+%d bytes: crc32c want %08x got %08x", h.keyLen, h.valueLen, h.blobCRC, got)
+		return fmt.Errorf("checksum mismatch in blob record (%d-byte key, %d-byte value): crc32c want %08x got %08x", h.keyLen, h.valueLen, h.blobCRC, got)
 	}
 	return nil
 }

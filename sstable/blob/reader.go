@@ -12,29 +12,30 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// ReaderOptions says how a file is opened.
+// ReaderOptions configures Open.
 type ReaderOptions struct {
-	// Cache keeps uncompressed values; nil reads each from the file.
+	// Cache holds uncompressed values. If it is nil, every value is read from the file.
 	Cache *cache.Cache
-	// FileNum is the number that the indexes of this file carry; it names the file in Cache.
+	// FileNum is the file's number, which its indexes must match. It also identifies the file in
+	// Cache.
 	FileNum uint64
-	// Counters, when set, counts what reading costs.
+	// Counters, if not nil, counts reads and cache hits.
 	Counters *block.Counters
 }
 
-// Reader reads one file.
+// Reader reads one blob file.
 type Reader struct {
 	file        vfs.File
 	name        string // base name, for errors
 	opts        ReaderOptions
 	size        int64
 	compression block.Compression
-	hasFooter   bool   // has a footer
-	count       uint64 // records, from the footer
+	hasFooter   bool   // the writer finished the file
+	count       uint64 // number of records according to the footer
 }
 
-// Open takes over f, also when it fails, and reads its header and footer. A file without a
-// footer, whose writer was killed, can be read too: see Closed.
+// Open reads the header and the footer of f. It takes ownership of f, and closes it on failure.
+// Open accepts a file that has no footer because its writer crashed.
 func Open(f vfs.File, o ReaderOptions) (*Reader, error) {
 	r := &Reader{file: f, name: path.Base(f.Name()), opts: o}
 	if err := r.open(); err != nil {
@@ -48,7 +49,7 @@ func (r *Reader) open() (err error) {
 		return err
 	}
 	if r.size < HeaderLen {
-		return corrupt.Errorf(r.name, 0, "blob file of %d bytes, the header has %d", r.size, HeaderLen)
+		return corrupt.Errorf(r.name, 0, "blob file of %d bytes is too short for its %d-byte header", r.size, HeaderLen)
 	}
 	var b [max(HeaderLen, FooterLen)]byte
 	if err := r.read(b[:HeaderLen], 0); err != nil {
@@ -70,7 +71,8 @@ func (r *Reader) open() (err error) {
 	return nil
 }
 
-// wrapError turns the cause of a failed decode into the error that callers see.
+// wrapError adds the file name to a decoding error. Any cause other than an unsupported feature
+// becomes a corruption error at off.
 func (r *Reader) wrapError(off int64, cause error) error {
 	var u *UnsupportedError
 	if errors.As(cause, &u) {
@@ -79,22 +81,11 @@ func (r *Reader) wrapError(off int64, cause error) error {
 	return corrupt.Errorf(r.name, off, "%w", cause)
 }
 
-// Close closes the file. Values read before stay valid.
+// Close closes the file. Values that were already read stay valid.
 func (r *Reader) Close() error { return r.file.Close() }
 
-// Closed reports whether the file has a footer: its writer finished it.
-func (r *Reader) Closed() bool { return r.hasFooter }
-
-// Count is the number of records by the footer; 0 for a file without one.
-func (r *Reader) Count() uint64 { return r.count }
-
-// Size is the file's length in bytes.
-func (r *Reader) Size() int64 { return r.size }
-
-// Compression is how all values of the file are stored.
-func (r *Reader) Compression() block.Compression { return r.compression }
-
-// End is where the records end at the latest.
+// End returns the offset of the footer, or the file size if there is no footer. No record extends
+// beyond it.
 func (r *Reader) End() int64 {
 	if r.hasFooter {
 		return r.size - FooterLen
@@ -110,9 +101,9 @@ func (r *Reader) read(p []byte, off int64) error {
 	return vfs.ReadFullAt(r.file, p, off)
 }
 
-// Get returns the value that x points to, uncompressed; the caller owns it. The record must be
-// that of key and both its CRCs must be right, unless the value comes from the cache, where it
-// was checked when it was put there. A failed check gives a corrupt.Error.
+// Get returns a copy of the uncompressed value that x refers to. It returns a corrupt.Error if the
+// record does not belong to key or fails a checksum. A cached value was verified when it was first
+// read, and is not verified again.
 func (r *Reader) Get(key []byte, x Index) ([]byte, error) {
 	h, err := r.Read(key, x, block.ReadOptions{})
 	if err != nil {
@@ -122,8 +113,8 @@ func (r *Reader) Get(key []byte, x Index) ([]byte, error) {
 	return bytes.Clone(h.Bytes()), nil
 }
 
-// Read is Get without the copy: the value is pinned in the cache and the caller releases it.
-// Of o only Priority and NoFill matter.
+// Read is like Get, but returns the value without copying it. The value is pinned until the caller
+// releases it. Read uses only o.Priority and o.NoFill.
 func (r *Reader) Read(key []byte, x Index, o block.ReadOptions) (*cache.Handle, error) {
 	if err := r.checkIndex(key, x); err != nil {
 		return nil, err
@@ -145,20 +136,20 @@ func (r *Reader) Read(key []byte, x Index, o block.ReadOptions) (*cache.Handle, 
 	return h, nil
 }
 
-// checkIndex refuses an index that cannot be one of this file, before anything is read or
-// allocated for it.
+// checkIndex rejects an index that cannot belong to this file, before any read or allocation
+// depends on it.
 func (r *Reader) checkIndex(key []byte, x Index) error {
 	end := uint64(r.End())
 	start := uint64(HeaderLen + RecordHeaderLen + len(key))
 	switch {
 	case x.File != r.opts.FileNum:
-		return fmt.Errorf("blob file %s has number %d, the index names %d", r.name, r.opts.FileNum, x.File)
+		return fmt.Errorf("blob file %s has number %d, but the index refers to file %d", r.name, r.opts.FileNum, x.File)
 	case x.Offset < start || x.Offset > end || x.Size > end-x.Offset:
-		return corrupt.Errorf(r.name, -1, "index [%#x,+%d] lies outside the records [%#x,%#x)", x.Offset, x.Size, start, end)
+		return corrupt.Errorf(r.name, -1, "blob index [%#x,+%d] lies outside the file's records [%#x,%#x)", x.Offset, x.Size, start, end)
 	case x.Size > block.MaxSize:
-		return corrupt.Errorf(r.name, int64(x.Offset), "value of %d bytes exceeds %d", x.Size, block.MaxSize)
+		return corrupt.Errorf(r.name, int64(x.Offset), "blob value of %d bytes exceeds the limit of %d", x.Size, block.MaxSize)
 	case x.Compression != r.compression:
-		return corrupt.Errorf(r.name, int64(x.Offset), "index says %v, the file's header %v", x.Compression, r.compression)
+		return corrupt.Errorf(r.name, int64(x.Offset), "blob index has compression type %v, but the file header has %v", x.Compression, r.compression)
 	}
 	return nil
 }
@@ -193,29 +184,30 @@ func (r *Reader) countRecord(n uint64) {
 	}
 }
 
-// decompress returns the value of the record at offset at.
+// decompress returns the uncompressed form of stored. at is the record's offset, for errors.
 func (r *Reader) decompress(stored []byte, at int64) (*cache.Handle, error) {
 	size, body, err := block.DecompressedSize(stored, r.compression)
 	if err != nil {
-		return nil, r.wrapError(at, fmt.Errorf("blob record: %w", err))
+		return nil, r.wrapError(at, fmt.Errorf("decompress blob value: %w", err))
 	}
 	h := r.opts.Cache.Alloc(size)
 	if err := block.Decompress(h.Bytes(), body, r.compression, nil); err != nil {
 		h.Release()
-		return nil, r.wrapError(at, fmt.Errorf("blob record: %w", err))
+		return nil, r.wrapError(at, fmt.Errorf("decompress blob value: %w", err))
 	}
 	return h, nil
 }
 
-// truncateKey shortens a key for an error.
+// truncateKey shortens a key for an error message.
 func truncateKey(key []byte) []byte { return key[:min(len(key), 64)] }
 
-// span is a stretch of the file in a pooled buffer.
+// span holds a range of the file in a pooled buffer.
 type span struct{ bytes, buf []byte }
 
 func (s span) release() { vfs.PutBuffer(s.buf) }
 
-// readSpan reads n bytes at off with one read call; a direct file gets a read with aligned ends.
+// readSpan reads n bytes at off with a single call. For direct I/O, it extends the read to aligned
+// offsets.
 func (r *Reader) readSpan(off int64, n int) (span, error) {
 	start, end := off, off+int64(n)
 	if r.file.Direct() {
@@ -232,7 +224,7 @@ func (r *Reader) readSpan(off int64, n int) (span, error) {
 	got, err := r.file.ReadAt(s.buf, start)
 	if got < skip+n {
 		s.release()
-		return span{}, fmt.Errorf("read %s at %d: %d of %d bytes: %w", r.file.Name(), off, max(got-skip, 0), n, shortReadError(err))
+		return span{}, fmt.Errorf("read %s at offset %d: got %d of %d bytes: %w", r.file.Name(), off, max(got-skip, 0), n, shortReadError(err))
 	}
 	s.bytes = s.buf[skip : skip+n]
 	return s, nil

@@ -10,28 +10,28 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// scanBytes is how much of the file a walk reads at once.
+// scanBytes is the size of each read in a sequential scan.
 const scanBytes = 1 << 20
 
-// Record is one record of a file as Iterate meets it. Its slices are valid until the callback
+// Record is a record that Iterate passes to its callback. Its slices are valid until the callback
 // returns.
 type Record struct {
 	Key    []byte
-	Stored []byte // the value in the file's compression
-	Index  Index  // what a table holds for it
+	Stored []byte // the value, still compressed
+	Index  Index  // the index that refers to this record
 }
 
-// Iterate calls fn for every record in the order of the file, after checking its CRCs, and
-// stops at the first error of fn. It returns the offset behind the last record.
+// Iterate verifies each record's checksums and calls fn for it, in file order. It stops at the
+// first error from fn. It returns the offset just after the last record that it processed.
 //
-// In a file with a footer every damage is a corrupt.Error, a wrong count too. In one without
-// footer the first record that is incomplete or damaged is where the writer was killed: the
-// walk ends there without an error and the offset says where.
+// If the file has a footer, any damage or a wrong record count produces a corrupt.Error. If it has
+// none, Iterate assumes that the writer crashed at the first incomplete or damaged record. It then
+// returns that record's offset and no error.
 func (r *Reader) Iterate(fn func(rec Record) error) (end int64, err error) {
 	return r.iterate(&DeadSet{}, fn)
 }
 
-// iterate is Iterate over the records that are not dead.
+// iterate is like Iterate, but skips the records in dead.
 func (r *Reader) iterate(dead *DeadSet, fn func(rec Record) error) (end int64, err error) {
 	w := window{r: r}
 	defer w.release()
@@ -59,13 +59,14 @@ func (r *Reader) iterate(dead *DeadSet, fn func(rec Record) error) (end int64, e
 		count++
 	}
 	if r.hasFooter && count != r.count && dead.Empty() {
-		return at, corrupt.Errorf(r.name, r.End(), "blob footer counts %d records, the file has %d", r.count, count)
+		return at, corrupt.Errorf(r.name, r.End(), "blob footer counts %d records, but the file has %d", r.count, count)
 	}
 	return at, nil
 }
 
-// findRecordStart returns the offset of the first record that begins in the unit at near, behind dead
-// ones: the header's checksum tells where. Where the rest is too short for a record it is the end.
+// findRecordStart returns the offset of the live record that follows a dead range. The record
+// starts within the unit at offset near, and findRecordStart identifies it by its header checksum.
+// If less than a unit remains, it returns the end of the records.
 func (r *Reader) findRecordStart(w *window, near int64) (at int64, err error) {
 	if r.End()-near < unitBytes {
 		return r.End(), nil
@@ -80,14 +81,14 @@ func (r *Reader) findRecordStart(w *window, near int64) (at int64, err error) {
 			return near + int64(i), nil
 		}
 	}
-	return 0, corrupt.Errorf(r.name, near, "no blob record begins here, where a live one should")
+	return 0, corrupt.Errorf(r.name, near, "expected a live blob record after a range of dead records, but found no valid header")
 }
 
-// readRecord reads and checks the record at offset at.
+// readRecord reads and verifies the record at offset at.
 func (r *Reader) readRecord(w *window, at int64) (rec Record, err error) {
 	remaining := uint64(r.End() - at)
 	if remaining < RecordHeaderLen {
-		return rec, corrupt.Errorf(r.name, at, "blob record header: %d bytes left of %d", remaining, RecordHeaderLen)
+		return rec, corrupt.Errorf(r.name, at, "blob record header is truncated to %d of %d bytes", remaining, RecordHeaderLen)
 	}
 	b, err := w.get(at, RecordHeaderLen)
 	if err != nil {
@@ -99,10 +100,10 @@ func (r *Reader) readRecord(w *window, at int64) (rec Record, err error) {
 	}
 	remaining -= RecordHeaderLen
 	if head.keyLen > remaining || head.valueLen > remaining-head.keyLen {
-		return rec, corrupt.Errorf(r.name, at, "blob record of %d+%d bytes, %d are left", head.keyLen, head.valueLen, remaining)
+		return rec, corrupt.Errorf(r.name, at, "blob record has a %d-byte key and a %d-byte value, but only %d bytes remain", head.keyLen, head.valueLen, remaining)
 	}
 	if head.keyLen > block.MaxSize || head.valueLen > block.MaxSize {
-		return rec, corrupt.Errorf(r.name, at, "blob record of %d+%d bytes exceeds %d", head.keyLen, head.valueLen, block.MaxSize)
+		return rec, corrupt.Errorf(r.name, at, "blob record with a %d-byte key and a %d-byte value exceeds the limit of %d", head.keyLen, head.valueLen, block.MaxSize)
 	}
 	if b, err = w.get(at+RecordHeaderLen, int(head.keyLen+head.valueLen)); err != nil {
 		return rec, err
@@ -125,28 +126,28 @@ func (r *Reader) Value(dst []byte, rec Record) ([]byte, error) {
 	at := int64(rec.Index.Offset) - int64(len(rec.Key)) - RecordHeaderLen
 	size, body, err := block.DecompressedSize(rec.Stored, r.compression)
 	if err != nil {
-		return dst, r.wrapError(at, fmt.Errorf("blob record: %w", err))
+		return dst, r.wrapError(at, fmt.Errorf("decompress blob value: %w", err))
 	}
 	n := len(dst)
 	if cap(dst)-n < size {
 		dst = append(make([]byte, 0, n+size), dst...)
 	}
 	if err := block.Decompress(dst[n:n+size], body, r.compression, nil); err != nil {
-		return dst[:n], r.wrapError(at, fmt.Errorf("blob record: %w", err))
+		return dst[:n], r.wrapError(at, fmt.Errorf("decompress blob value: %w", err))
 	}
 	return dst[:n+size], nil
 }
 
-// VerifyStats is what Verify saw.
+// VerifyStats counts the data that Verify checked.
 type VerifyStats struct {
 	Records    uint64
-	Bytes      uint64 // of records, with headers and keys
-	ValueBytes uint64 // of values, uncompressed
+	Bytes      uint64 // size of the records, including headers and keys
+	ValueBytes uint64 // uncompressed size of the values
 }
 
-// Verify reads the whole file: header, every record with its CRCs and its compression, and the
-// footer, whose absence is an error here. It passes over what is dead, which may have been given
-// back: dead is then all that is dead, or nil.
+// Verify reads every record, verifies its checksums and decompresses its value. It also requires
+// the file to have a footer. Verify skips the records in dead, whose pages may have been punched.
+// dead must be nil or contain all of the file's dead records.
 func (r *Reader) Verify(ctx context.Context, dead *DeadSet) (st VerifyStats, err error) {
 	var buf []byte
 	if dead == nil {
@@ -167,19 +168,19 @@ func (r *Reader) Verify(ctx context.Context, dead *DeadSet) (st VerifyStats, err
 		return nil
 	})
 	if err == nil && !r.hasFooter {
-		err = corrupt.Errorf(r.name, end, "blob file has no footer; whole records end here")
+		err = corrupt.Errorf(r.name, end, "blob file has no footer; the last complete record ends at this offset")
 	}
 	return st, err
 }
 
-// window is a stretch of the file that moves forward.
+// window buffers a range of the file for a sequential scan.
 type window struct {
 	r   *Reader
 	s   span
 	off int64
 }
 
-// get returns n bytes at off, valid until the next call.
+// get returns the n bytes at off. The result is valid until the next call.
 func (w *window) get(off int64, n int) ([]byte, error) {
 	if off < w.off || off+int64(n) > w.off+int64(len(w.s.bytes)) {
 		w.release()
@@ -200,7 +201,8 @@ func (w *window) release() {
 	w.s, w.off = span{}, 0
 }
 
-// shortReadError is the cause of a short read: the end of the file is unexpected here.
+// shortReadError returns the error to report for a short read, with nil and io.EOF converted to
+// io.ErrUnexpectedEOF.
 func shortReadError(err error) error {
 	if err == nil || errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF

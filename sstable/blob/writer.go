@@ -8,58 +8,56 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// WriterOptions says what file a Writer makes.
+// WriterOptions configures a Writer.
 type WriterOptions struct {
-	// FileNum is the file's number, which its indexes carry.
+	// FileNum is the file's number, which is stored in the returned indexes.
 	FileNum uint64
-	// Compression holds for all values of the file; the zero value stores them as they are.
+	// Compression applies to every value in the file. The zero value means no compression.
 	Compression block.Compression
-	// Level is the compression's level; 0 is its default.
-	Level int
 }
 
 // Info describes a finished file.
 type Info struct {
-	Count uint64 // records
-	Bytes uint64 // of the records with headers and keys: what the manifest calls total blob bytes
-	Size  uint64 // of the file
+	Count uint64 // number of records
+	Bytes uint64 // size of the records, including headers and keys; the manifest's total blob bytes
+	Size  uint64 // size of the file
 }
 
-// Writer makes one blob file. The first error stays: every later call returns it.
+// Writer writes one blob file. Its first write error is sticky, and every later call returns it.
 type Writer struct {
 	w     *vfs.SequentialWriter
 	opts  WriterOptions
 	info  Info
-	head  []byte // a record's header and key
-	value []byte // a compressed value
+	head  []byte // buffer for a record's header and key
+	value []byte // buffer for a compressed value
 	err   error
 }
 
-var errFinished = errors.New("blob writer is finished")
+var errFinished = errors.New("blob writer has already been finished or aborted")
 
-// NewWriter starts a file on w, which it takes over: Finish or Abort closes it.
+// NewWriter starts a blob file on w and takes ownership of w. Finish or Abort closes it.
 func NewWriter(w *vfs.SequentialWriter, o WriterOptions) *Writer {
 	b := &Writer{w: w, opts: o}
 	if !o.Compression.Writable() {
-		b.err = fmt.Errorf("blob writer: %v cannot be written", o.Compression)
+		b.err = fmt.Errorf("blob writer: writing %v is not supported", o.Compression)
 		return b
 	}
 	b.write(encodeHeader(o.Compression))
 	return b
 }
 
-// Add appends a record and returns where its value went. Both slices stay the caller's. Keys
-// may come in any order; values may have up to block.MaxSize bytes.
+// Add appends a record and returns its index. It does not retain key or value. Keys may be added in
+// any order. A value may have up to block.MaxSize bytes.
 func (b *Writer) Add(key, value []byte) (Index, error) {
 	if b.err != nil {
 		return Index{}, b.err
 	}
 	if len(value) > block.MaxSize {
-		return Index{}, fmt.Errorf("blob writer: a value of %d bytes exceeds %d", len(value), block.MaxSize)
+		return Index{}, fmt.Errorf("blob writer: value of %d bytes exceeds the limit of %d", len(value), block.MaxSize)
 	}
 	stored := value
 	if b.opts.Compression != block.None {
-		out, err := block.Compress(b.value[:0], value, b.opts.Compression, b.opts.Level, nil)
+		out, err := block.Compress(b.value[:0], value, b.opts.Compression, 0, nil)
 		if err != nil {
 			return Index{}, fmt.Errorf("blob writer: %w", err)
 		}
@@ -68,7 +66,8 @@ func (b *Writer) Add(key, value []byte) (Index, error) {
 	return b.AddStored(key, stored)
 }
 
-// AddStored appends a record whose value is in the file's compression already.
+// AddStored is like Add, but for a value that is already compressed with the file's compression
+// type.
 func (b *Writer) AddStored(key, stored []byte) (Index, error) {
 	if b.err != nil {
 		return Index{}, b.err
@@ -93,17 +92,14 @@ func (b *Writer) AddStored(key, stored []byte) (Index, error) {
 	return x, nil
 }
 
-// maxKeptBuffer bounds the compression buffer that a Writer keeps from one value to the next.
+// maxKeptBuffer is the largest compression buffer that a Writer keeps between values.
 const maxKeptBuffer = 1 << 20
 
-// EstimatedSize is the size of the file in bytes if it were finished now.
+// EstimatedSize returns the size that the file would have if it were finished now.
 func (b *Writer) EstimatedSize() uint64 { return uint64(b.w.Offset()) + FooterLen }
 
-// Count is the number of records so far.
-func (b *Writer) Count() uint64 { return b.info.Count }
-
-// Finish writes the footer, syncs and closes the file. After an error the file is closed too
-// and of no use.
+// Finish writes the footer, and syncs and closes the file. If it fails, the file is also closed,
+// and the caller must discard it.
 func (b *Writer) Finish() (Info, error) {
 	if b.err == nil {
 		b.write(encodeFooter(b.info.Count))
@@ -121,7 +117,7 @@ func (b *Writer) Finish() (Info, error) {
 	return b.info, nil
 }
 
-// Abort closes the file and leaves it to the caller to remove it.
+// Abort closes the file without finishing it. The caller must remove the file.
 func (b *Writer) Abort() error {
 	b.err = errFinished
 	return b.w.Abort()

@@ -1,39 +1,48 @@
-// Package block knows the physical blocks of RocksDB's block-based tables: handles, the
-// trailer with its checksum, compression, the encodings of data, index and meta blocks, and
-// reading a block through the block cache.
+// Package block implements the blocks of RocksDB's block-based tables. It builds and iterates over
+// data, index and meta blocks, compresses and checksums them, and reads them through the block
+// cache.
+//
+// The package is importable but carries no compatibility promise: its API may change in any
+// release. Applications should use package engine.
 //
 //	b := block.NewDataBuilder(16, false)
 //	b.Add(key, value)
-//	raw := b.Finish()                                  // uncompressed block
-//	phys, typ := comp.Compress(nil, raw)               // maybe compressed
-//	phys = block.AppendTrailer(phys, typ, block.ChecksumCRC32C)
+//	payload, err := block.Compress(nil, b.Finish(), block.Zstd, 0, nil)
+//	stored := block.AppendTrailer(payload, block.Zstd, block.ChecksumCRC32C)
 //
-//	h, err := src.Read(handle, block.ReadOptions{})    // cached, verified, decompressed
+//	h, err := src.Read(handle, block.ReadOptions{Data: true}) // verified, decompressed and cached
 //	defer h.Release()
 //	var it block.Iter
-//	it.Init(h.Bytes(), origin)
+//	err = it.Init(h.Bytes(), src.Origin(handle))
 //
-// # Bytes
+// Builders, iterators and Readahead are not safe for concurrent use. Source, Dict and the package's
+// functions are.
 //
-// A block on disk is its payload followed by a trailer of five bytes: the compression type and
-// a fixed32 checksum over payload and type. A Handle counts the payload only. Except for
-// snappy, whose format carries its own length, a compressed payload starts with the varint32
-// length of the uncompressed block.
+// # Format
 //
-// An uncompressed data, index or meta block is
+// The format is defined in RocksDB's table/block_based and table/format.cc. Fixed-width integers
+// are little-endian.
 //
-//	entry*  restart*(fixed32)  [hash index]  footer(fixed32)
-//	entry = shared(varint32) unshared(varint32) vlen(varint32) key suffix, value
-//	hash index = bucket*(uint8) count(uint16)     restart number; 255 empty, 254 collision
-//	footer = number of restarts, its highest bit set when a hash index is present
+//	stored block = payload, compression type (1 byte), checksum (fixed32)
 //
-// shared counts the bytes taken over from the previous key; it is 0 at a restart. In an index
-// block with delta-encoded values an entry has no vlen, its value is a Handle (two varint64)
-// where shared is 0, else the zig-zag varint64 by which its size differs from that of the block
-// before it, which it follows directly. Source: RocksDB table/block_based and table/format.cc.
+// The checksum covers the payload and the compression type. A Handle's size counts only the
+// payload. A compressed payload starts with the uncompressed length as a varint32, except for
+// Snappy, whose own format includes the length.
 //
-// Builders and iterators belong to one goroutine; a Source, a Dict and a Compressor's pools
-// may be shared.
+// An uncompressed data, index or meta block has this layout:
+//
+//	block      = entry*, restart point (fixed32)*, optional hash index, footer (fixed32)
+//	entry      = shared, unshared, value length (each a varint32), key suffix, value
+//	hash index = bucket (1 byte)*, number of buckets (fixed16)
+//	footer     = number of restart points; the top bit is set if there is a hash index
+//
+// Keys are prefix-compressed. An entry reuses the first shared bytes of the previous key and stores
+// the unshared rest. A restart point is the offset of an entry that stores its whole key. A bucket
+// holds the number of a restart point, or 255 if it is empty, or 254 after a collision.
+//
+// In an index block with delta-encoded values, entries have no value length. If shared is 0, the
+// value is a Handle (two varint64s). Otherwise the block directly follows the previous one in the
+// file, and the value is the difference between their sizes as a zigzag varint64.
 package block
 
 import (
@@ -44,30 +53,27 @@ import (
 // TrailerLen is the number of bytes that follow a block's payload in the file.
 const TrailerLen = 5
 
-// MaxSize is the largest uncompressed block, in bytes, that is read. A larger one is refused
-// as corrupt: a block holds at least one entry, and values end at 64 MiB.
+// MaxSize is the size limit for an uncompressed block, in bytes. Readers report a larger block as
+// corrupt. The limit leaves ample room for the largest value, which is 64 MiB.
 const MaxSize = 256 << 20
 
-// Handle is the place of a block's payload in its file, in bytes. Size excludes the trailer.
+// Handle is the location of a block's payload in its file, in bytes. Size excludes the trailer.
 type Handle struct{ Offset, Size uint64 }
 
-// MaxHandleLen is the length of the longest encoded Handle in bytes.
-const MaxHandleLen = 2 * binary.MaxVarintLen64
-
-// Encode appends two varint64, offset and size, to dst.
+// Encode appends the offset and the size to dst as varint64s.
 func (h Handle) Encode(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, h.Offset)
 	return binary.AppendUvarint(dst, h.Size)
 }
 
-// End is the offset of the first byte behind the block's trailer.
+// End returns the offset of the first byte after the block's trailer.
 func (h Handle) End() uint64 { return h.Offset + h.Size + TrailerLen }
 
 // String formats the handle as [offset,+size].
 func (h Handle) String() string { return fmt.Sprintf("[%#x,+%d]", h.Offset, h.Size) }
 
-// DecodeHandle reads a handle from the start of b; n is the number of bytes used, 0 when b
-// holds no handle.
+// DecodeHandle decodes a handle from the start of b and returns the number of bytes consumed. n is
+// 0 if b does not start with a valid handle.
 func DecodeHandle(b []byte) (h Handle, n int) {
 	off, n1 := binary.Uvarint(b)
 	if n1 <= 0 {
@@ -80,8 +86,8 @@ func DecodeHandle(b []byte) (h Handle, n int) {
 	return Handle{Offset: off, Size: size}, n1 + n2
 }
 
-// uvarint32 reads a varint32 at b[i:]; next is 0 when there is none. One-byte lengths are the
-// common case and cost one comparison.
+// uvarint32 decodes the varint32 at b[i:] and returns the index after it, or 0 if it is invalid. It
+// has a fast path for one-byte values, which are the common case.
 func uvarint32(b []byte, i int) (v uint32, next int) {
 	if i < len(b) && b[i] < 0x80 {
 		return uint32(b[i]), i + 1

@@ -5,10 +5,11 @@ import (
 	"math"
 )
 
-// hashIndexBit marks, in a block's footer word, that a hash index precedes it.
+// hashIndexBit is set in a block's footer if the block has a hash index.
 const hashIndexBit = 1 << 31
 
-// Limits of a data block's hash index (table/block_based/data_block_hash_index.h).
+// These are the parameters of a data block's hash index
+// (table/block_based/data_block_hash_index.h).
 const (
 	hashMaxRestarts = 253
 	hashMaxBlock    = 64 << 10
@@ -18,11 +19,11 @@ const (
 	hashSeed        = 397
 )
 
-// Builder makes an uncompressed data or meta block from keys in ascending order.
+// Builder builds an uncompressed data or meta block from keys in ascending order.
 type Builder struct {
 	interval   int
 	hashed     bool
-	trailerLen int // bytes of a key that the hash index leaves out
+	trailerLen int // length of the key suffix that the hash index ignores
 
 	buf          []byte
 	restarts     []uint32
@@ -30,7 +31,7 @@ type Builder struct {
 	entries      int
 	last         []byte
 	hashes       []hashEntry
-	hashDisabled bool // the hash index cannot be made for this block
+	hashDisabled bool // this block is too large for a hash index
 }
 
 type hashEntry struct {
@@ -38,23 +39,22 @@ type hashEntry struct {
 	restart uint8
 }
 
-// NewBuilder returns a builder that stores a whole key every interval entries. Its keys are
-// opaque bytes.
+// NewBuilder returns a Builder for opaque keys, with a restart point every interval entries.
 func NewBuilder(interval int) *Builder {
 	b := &Builder{interval: max(interval, 1)}
 	b.Reset()
 	return b
 }
 
-// NewDataBuilder returns a builder for a data block, whose keys are encoded internal keys;
-// with hashed it adds RocksDB's hash index over user keys where the block allows one.
+// NewDataBuilder returns a Builder for a data block, whose keys are encoded internal keys. If
+// hashed is true, blocks that are small enough get RocksDB's hash index over their user keys.
 func NewDataBuilder(interval int, hashed bool) *Builder {
 	b := &Builder{interval: max(interval, 1), hashed: hashed, trailerLen: 8}
 	b.Reset()
 	return b
 }
 
-// Reset forgets the block's entries and keeps its memory.
+// Reset empties the block and keeps its buffers.
 func (b *Builder) Reset() {
 	b.buf = b.buf[:0]
 	b.restarts = append(b.restarts[:0], 0)
@@ -67,13 +67,10 @@ func (b *Builder) Reset() {
 // Empty reports whether no entry was added since Reset.
 func (b *Builder) Empty() bool { return b.entries == 0 }
 
-// Entries is the number of entries added since Reset.
-func (b *Builder) Entries() int { return b.entries }
-
-// LastKey is the key added last; it is valid until the next Add or Reset.
+// LastKey returns the most recently added key, which is valid until the next Add or Reset.
 func (b *Builder) LastKey() []byte { return b.last }
 
-// EstimatedSize is the length in bytes that Finish would give now.
+// EstimatedSize returns the approximate length of the block if it were finished now.
 func (b *Builder) EstimatedSize() int {
 	n := len(b.buf) + 4*len(b.restarts) + 4
 	if b.hashed && !b.hashDisabled {
@@ -82,7 +79,8 @@ func (b *Builder) EstimatedSize() int {
 	return n
 }
 
-// Add appends an entry. Keys must ascend; the caller checks. It copies both slices.
+// Add appends an entry, copying key and value. Keys must be added in ascending order, which Add
+// does not check.
 func (b *Builder) Add(key, value []byte) {
 	shared := 0
 	switch {
@@ -112,7 +110,7 @@ func appendLens(dst []byte, shared, unshared, vlen int) []byte {
 	return binary.AppendUvarint(dst, uint64(vlen))
 }
 
-// sharedPrefix is the length of the longest common prefix of a and b.
+// sharedPrefix returns the length of the longest common prefix of a and b.
 func sharedPrefix(a, b []byte) int {
 	n := min(len(a), len(b))
 	i := 0
@@ -127,23 +125,23 @@ func sharedPrefix(a, b []byte) int {
 	return i
 }
 
-// hashKey notes the user key for the hash index. Only the kinds that a point lookup resolves
-// by the first entry it meets may be indexed, and that is all kinds we write.
+// hashKey adds the user key to the hash index. The index is valid only for kinds for which a point
+// lookup can stop at the first matching entry. That holds for every kind that the engine writes.
 func (b *Builder) hashKey(key []byte) {
 	r := len(b.restarts) - 1
 	if r >= hashMaxRestarts || len(b.buf) > hashMaxBlock {
 		b.hashDisabled = true
 		return
 	}
-	h := rocksHash(key[:len(key)-b.trailerLen], hashSeed)
+	h := RocksHash(key[:len(key)-b.trailerLen], hashSeed)
 	if n := len(b.hashes); n > 0 && b.hashes[n-1] == (hashEntry{h, uint8(r)}) {
 		return
 	}
 	b.hashes = append(b.hashes, hashEntry{h, uint8(r)})
 }
 
-// Finish appends the restarts, the hash index and the footer, and returns the block. It is
-// valid until the next Add or Reset; the caller may append a trailer to it.
+// Finish appends the restart points, the hash index and the footer, and returns the block. The
+// result is valid until the next Add or Reset. The caller may append a trailer to it.
 func (b *Builder) Finish() []byte {
 	for _, r := range b.restarts {
 		b.buf = binary.LittleEndian.AppendUint32(b.buf, r)
@@ -159,7 +157,8 @@ func (b *Builder) Finish() []byte {
 	return b.buf
 }
 
-// buckets is RocksDB's bucket count: entries over utilization, made odd.
+// buckets returns the number of hash buckets, computed as in RocksDB, or 0 if there would be too
+// many.
 func (b *Builder) buckets() int {
 	n := int(float64(len(b.hashes))/hashUtilization) | 1
 	if n > math.MaxUint16 {
@@ -187,9 +186,9 @@ func (b *Builder) appendHashIndex(buckets int) {
 	b.buf = binary.LittleEndian.AppendUint16(b.buf, uint16(buckets))
 }
 
-// rocksHash is RocksDB's 32-bit hash (util/hash.cc, a variant of murmur whose last bytes are
-// taken as signed).
-func rocksHash(data []byte, seed uint32) uint32 {
+// RocksHash is RocksDB's 32-bit hash (util/hash.cc), a variant of MurmurHash that treats the
+// trailing bytes as signed. The hash index and legacy bloom filters use it.
+func RocksHash(data []byte, seed uint32) uint32 {
 	const m uint32 = 0xc6a4a793
 	h := seed ^ uint32(len(data))*m
 	for ; len(data) >= 4; data = data[4:] {
@@ -211,6 +210,3 @@ func rocksHash(data []byte, seed uint32) uint32 {
 	}
 	return h
 }
-
-// RocksHash is RocksDB's 32-bit hash of data. Legacy bloom filters use it too.
-func RocksHash(data []byte, seed uint32) uint32 { return rocksHash(data, seed) }

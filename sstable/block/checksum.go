@@ -10,10 +10,11 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// ChecksumType is the footer byte that says how a table's blocks are checked.
+// ChecksumType identifies the checksum algorithm of a table's blocks. It is stored in the table's
+// footer.
 type ChecksumType uint8
 
-// The checksum types of RocksDB (include/rocksdb/table.h).
+// These are RocksDB's checksum types (include/rocksdb/table.h).
 const (
 	ChecksumNone     ChecksumType = 0
 	ChecksumCRC32C   ChecksumType = 1
@@ -22,7 +23,7 @@ const (
 	ChecksumXXH3     ChecksumType = 4
 )
 
-// String returns the name that errors and dumps print.
+// String returns the algorithm's name.
 func (t ChecksumType) String() string {
 	switch t {
 	case ChecksumNone:
@@ -39,16 +40,16 @@ func (t ChecksumType) String() string {
 	return fmt.Sprintf("checksum(%d)", uint8(t))
 }
 
-// Known reports whether t is a type that Checksum computes.
+// Known reports whether Checksum supports t.
 func (t ChecksumType) Known() bool { return t <= ChecksumXXH3 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// lastByteMul spreads the compression type over an XXH3 checksum, which leaves the type byte
-// out of the hashed bytes (table/format.cc, ModifyChecksumForLastByte).
+// lastByteMul mixes the compression type into an XXH3 checksum, because the hash itself covers only
+// the payload (ModifyChecksumForLastByte in table/format.cc).
 const lastByteMul = 0x6b9083d9
 
-// Checksum returns the stored form of the checksum of a block: b is the payload followed by
+// Checksum returns a block's checksum as it is stored in the trailer. b is the payload followed by
 // the compression type byte.
 func Checksum(t ChecksumType, b []byte) uint32 {
 	switch t {
@@ -69,14 +70,16 @@ func Checksum(t ChecksumType, b []byte) uint32 {
 	return 0
 }
 
-// AppendTrailer appends to payload, which is in the form typ, the type byte and the checksum.
+// AppendTrailer appends the compression type and the checksum to payload, which must already be
+// compressed with typ.
 func AppendTrailer(payload []byte, typ Compression, t ChecksumType) []byte {
 	payload = append(payload, byte(typ))
 	return binary.LittleEndian.AppendUint32(payload, Checksum(t, payload))
 }
 
-// ContextModifier is what format version 6 adds to the checksum of a block at offset, so that
-// a block that lands in the wrong place or file is noticed. base 0 means none.
+// ContextModifier returns the value that format version 6 adds to the checksum of a block at
+// offset. It detects a block that was written to the wrong offset or file. base comes from the
+// table's footer, and 0 disables the modifier.
 func ContextModifier(base uint32, offset uint64) uint32 {
 	if base == 0 {
 		return 0

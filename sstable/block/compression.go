@@ -16,10 +16,11 @@ import (
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
-// Compression is the type byte of a block's trailer.
+// Compression identifies a compression algorithm. It is stored in each block's trailer.
 type Compression uint8
 
-// RocksDB's compression types (include/rocksdb/compression_type.h). BZip2 is read only.
+// These are RocksDB's compression types (include/rocksdb/compression_type.h). BZip2 can be read but
+// not written.
 const (
 	None   Compression = 0
 	Snappy Compression = 1
@@ -51,7 +52,7 @@ func (c Compression) String() string {
 	return fmt.Sprintf("Compression(%d)", uint8(c))
 }
 
-// Writable reports whether Compress makes this type.
+// Writable reports whether Compress supports c.
 func (c Compression) Writable() bool {
 	switch c {
 	case None, Snappy, Zlib, LZ4, LZ4HC, Zstd:
@@ -60,8 +61,8 @@ func (c Compression) Writable() bool {
 	return false
 }
 
-// maxRatio bounds uncompressed/compressed size for each type, so that a short block cannot
-// ask for a large buffer. Each is above what the format can reach.
+// maxRatio returns an upper bound on the compression ratio of c. It keeps a short, corrupt block
+// from causing a large allocation.
 func (c Compression) maxRatio() uint64 {
 	switch c {
 	case Snappy:
@@ -76,14 +77,15 @@ func (c Compression) maxRatio() uint64 {
 	return 1
 }
 
-var errTooShort = errors.New("compressed bytes end early")
+var errTooShort = errors.New("compressed data is truncated")
 
-// Compress appends to dst the compressed form of src, as it stands in a block or a blob
-// record: the varint32 length of src first, except for snappy. level 0 is the type's default;
-// dict may be nil and is honoured for Zstd and Zlib only. The result can be longer than src.
+// Compress appends the compressed form of src to dst, in the format of a block payload or a blob
+// value. Except with None and Snappy, it starts with the length of src as a varint32. Level 0
+// selects the algorithm's default. dict may be nil, and only Zstd and Zlib use it. The result can
+// be longer than src.
 func Compress(dst, src []byte, c Compression, level int, dict *Dict) ([]byte, error) {
 	if uint64(len(src)) > MaxSize {
-		return dst, fmt.Errorf("compress: %d bytes exceed %d", len(src), MaxSize)
+		return dst, fmt.Errorf("compress: input of %d bytes exceeds the limit of %d", len(src), MaxSize)
 	}
 	if c != None && c != Snappy {
 		dst = binary.AppendUvarint(dst, uint64(len(src)))
@@ -104,18 +106,19 @@ func Compress(dst, src []byte, c Compression, level int, dict *Dict) ([]byte, er
 	case Zstd:
 		return zstd.Compress(dst, src, level, dict)
 	}
-	return dst, fmt.Errorf("compress: %v cannot be written", c)
+	return dst, fmt.Errorf("compress: writing %v is not supported", c)
 }
 
-// MaxCompressedLen is how much room Compress takes at most behind dst for n bytes.
+// MaxCompressedLen returns the spare capacity that dst needs for Compress to compress n bytes
+// without reallocating.
 func MaxCompressedLen(n int, c Compression) int {
 	if c == Snappy {
 		return snappy.MaxEncodedLen(n)
 	}
-	return n + n/128 + 128 // more than the bounds of the others, with the length in front
+	return n + n/128 + 128 // exceeds each other algorithm's bound plus the length prefix
 }
 
-// grow makes room for n more bytes behind dst.
+// grow returns dst with spare capacity for at least n bytes.
 func grow(dst []byte, n int) []byte {
 	if cap(dst)-len(dst) >= n {
 		return dst
@@ -125,8 +128,9 @@ func grow(dst []byte, n int) []byte {
 	return out
 }
 
-// DecompressedSize returns the number of bytes that Decompress needs, and the bytes of src
-// behind the length. It refuses lengths above MaxSize or beyond what the format can expand to.
+// DecompressedSize returns the uncompressed length of src, and the part of src to pass to
+// Decompress. It rejects a length that exceeds MaxSize or that the algorithm cannot produce from so
+// few bytes.
 func DecompressedSize(src []byte, c Compression) (size int, body []byte, err error) {
 	var n uint64
 	switch c {
@@ -148,16 +152,16 @@ func DecompressedSize(src []byte, c Compression) (size int, body []byte, err err
 		return 0, nil, fmt.Errorf("unknown compression type %d", uint8(c))
 	}
 	if stated, ok := zstd.ContentSize(body); c == Zstd && ok && stated != n {
-		return 0, nil, fmt.Errorf("ZSTD length %d, its frame says %d", n, stated)
+		return 0, nil, fmt.Errorf("ZSTD length prefix is %d, but the frame header declares %d bytes", n, stated)
 	}
 	if n > MaxSize || n > (uint64(len(src))+64)*c.maxRatio() {
-		return 0, nil, fmt.Errorf("%v length %d is impossible for %d bytes", c, n, len(src))
+		return 0, nil, fmt.Errorf("%v: an uncompressed length of %d is impossible for %d compressed bytes", c, n, len(src))
 	}
 	return int(n), body, nil
 }
 
-// Decompress fills dst, whose length is the one that DecompressedSize gave, from body.
-// Anything but exactly that many bytes is an error. It keeps neither slice.
+// Decompress decompresses body into dst, which must have the length that DecompressedSize returned.
+// It fails unless the data fills dst exactly. It retains neither slice.
 func Decompress(dst, body []byte, c Compression, dict *Dict) error {
 	dst = dst[:len(dst):len(dst)]
 	n := 0
@@ -166,14 +170,14 @@ func Decompress(dst, body []byte, c Compression, dict *Dict) error {
 	case None:
 		n = copy(dst, body)
 		if n < len(body) {
-			err = errors.New("longer than its size")
+			err = errors.New("data is longer than the buffer")
 		}
 	case Snappy:
 		var out []byte
 		out, err = snappy.Decode(dst, body)
 		n = len(out)
 		if err == nil && n > 0 && (n != len(dst) || &out[0] != &dst[0]) {
-			err = fmt.Errorf("length %d, want %d", n, len(dst))
+			err = fmt.Errorf("decompressed to %d bytes, want %d", n, len(dst))
 		}
 	case Zlib:
 		n, err = inflate(dst, body, dict)
@@ -186,7 +190,7 @@ func Decompress(dst, body []byte, c Compression, dict *Dict) error {
 		}
 		buf := dst
 		if len(buf) == 0 {
-			buf = make([]byte, 1) // the decoder takes no nil buffer
+			buf = make([]byte, 1) // the decoder does not accept a nil buffer
 		}
 		n, err = lz4.UncompressBlockWithDict(body, buf, dict.Bytes())
 	case Zstd:
@@ -198,25 +202,25 @@ func Decompress(dst, body []byte, c Compression, dict *Dict) error {
 		return fmt.Errorf("%v: %w", c, err)
 	}
 	if n != len(dst) {
-		return fmt.Errorf("%v: length %d, want %d", c, n, len(dst))
+		return fmt.Errorf("%v: decompressed to %d bytes, want %d", c, n, len(dst))
 	}
 	return nil
 }
 
-// readExactly fills dst from r and insists that r ends there.
+// readExactly fills dst from r, and fails if r has more data.
 func readExactly(dst []byte, r io.Reader) (int, error) {
 	n, err := io.ReadFull(r, dst)
 	if err != nil {
-		return n, fmt.Errorf("after %d of %d bytes: %w", n, len(dst), err)
+		return n, fmt.Errorf("decompressed only %d of %d bytes: %w", n, len(dst), err)
 	}
 	var one [1]byte
 	if m, err := r.Read(one[:]); m > 0 || (err != nil && err != io.EOF) {
-		return n, fmt.Errorf("more than %d bytes (%v)", len(dst), err)
+		return n, fmt.Errorf("stream does not end after the expected %d bytes (%v)", len(dst), err)
 	}
 	return n, nil
 }
 
-// inflater is a pooled raw-deflate reader.
+// inflater is a pooled reader of raw DEFLATE streams.
 type inflater struct {
 	src bytes.Reader
 	r   io.ReadCloser
@@ -240,7 +244,7 @@ func inflate(dst, body []byte, dict *Dict) (int, error) {
 	return n, err
 }
 
-// sliceWriter collects what a streaming compressor writes.
+// sliceWriter is an io.Writer that appends to a slice.
 type sliceWriter struct{ b []byte }
 
 func (w *sliceWriter) Write(p []byte) (int, error) {
@@ -261,7 +265,7 @@ func deflate(dst, src []byte, level int, dict *Dict) ([]byte, error) {
 		level = flate.DefaultCompression
 	}
 	if level < flate.HuffmanOnly || level > flate.BestCompression {
-		return dst, fmt.Errorf("zlib level %d is outside [-2,9]", level)
+		return dst, fmt.Errorf("zlib compression level is %d, want -2 to 9", level)
 	}
 	if dict != nil {
 		out := sliceWriter{b: dst}
@@ -302,7 +306,8 @@ var (
 	lz4High = sync.Pool{New: func() any { return new(lz4.CompressorHC) }}
 )
 
-// lz4Compress appends a block of src; level 0 is the fast form, 1 to 9 the HC levels.
+// lz4Compress appends src to dst as an LZ4 block. Level 0 selects the fast compressor, and levels 1
+// to 9 select LZ4HC.
 func lz4Compress(dst, src []byte, level int) ([]byte, error) {
 	start := len(dst)
 	dst = grow(dst, lz4.CompressBlockBound(len(src)))
@@ -320,7 +325,7 @@ func lz4Compress(dst, src []byte, level int) ([]byte, error) {
 		lz4High.Put(c)
 	}
 	if err == nil && n == 0 && len(src) > 0 {
-		err = errors.New("lz4: no block")
+		err = errors.New("lz4: the compressor produced no output")
 	}
 	return dst[:start+n], err
 }

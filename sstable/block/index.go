@@ -6,23 +6,25 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// IndexBuilder collects a handle for each data block under a separator: a key at or after the
-// block's last and before the next block's first. It stores user keys, and falls back to
-// internal keys for the whole index when two neighbouring blocks share a user key.
+// IndexBuilder builds an index block, which maps a separator to the handle of each data block. A
+// separator is greater than or equal to its block's last key, and less than the next block's first
+// key. Separators are user keys. If two adjacent blocks share a user key, the whole index uses
+// internal keys instead.
 type IndexBuilder struct {
 	entries      []indexEntry
 	keys         []byte // separators, encoded as internal keys
 	internalKeys bool
-	userLen      int // bytes of user keys
+	userLen      int // total length of the separators' user keys
 }
 
 type indexEntry struct {
-	end    int // of the separator in keys
+	end    int // end of the separator in IndexBuilder.keys
 	handle Handle
 }
 
-// Add appends the block at h, whose last key is last; next is the first key of the block
-// behind it, nil at the end of the table. It copies the keys.
+// Add appends an entry for the data block at h. last is that block's last key. next is the first
+// key of the following block, or nil at the end of the table. Both are encoded internal keys, and
+// Add does not retain them.
 func (b *IndexBuilder) Add(last []byte, next []byte, h Handle) {
 	n := len(last) - ikey.TrailerLen
 	start := len(b.keys)
@@ -46,10 +48,7 @@ func (b *IndexBuilder) Add(last []byte, next []byte, h Handle) {
 	b.entries = append(b.entries, indexEntry{end: len(b.keys), handle: h})
 }
 
-// Len is the number of handles.
-func (b *IndexBuilder) Len() int { return len(b.entries) }
-
-// EstimatedSize is about the length in bytes of the finished block.
+// EstimatedSize returns the approximate length of the finished block.
 func (b *IndexBuilder) EstimatedSize() int {
 	n := b.userLen + 13*len(b.entries) + 8
 	if b.internalKeys {
@@ -58,8 +57,8 @@ func (b *IndexBuilder) EstimatedSize() int {
 	return n
 }
 
-// Finish appends the index block to dst: value-delta-encoded, each entry a restart (and so with
-// its full handle). userKeys tells whether the keys are user keys.
+// Finish appends the index block to dst, and reports whether its separators are user keys. The
+// block uses the delta-encoded format, but every entry is a restart point and so has a full handle.
 func (b *IndexBuilder) Finish(dst []byte) (out []byte, userKeys bool) {
 	cut := ikey.TrailerLen
 	if b.internalKeys {

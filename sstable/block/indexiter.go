@@ -7,14 +7,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// IndexFormat says how an index block is encoded; table properties hold it.
+// IndexFormat describes the encoding of an index block, as recorded in the table's properties.
 type IndexFormat struct {
 	UserKeys   bool // rocksdb.index.key.is.user.key
 	DeltaValue bool // rocksdb.index.value.is.delta.encoded
-	FirstKey   bool // index type 3: the first internal key of the block follows the handle
+	FirstKey   bool // index type 3: each handle is followed by the block's first key
 }
 
-// IndexIter walks an index block: separators and handles. The zero value is ready for Init.
+// IndexIter iterates over the separators and handles in an index block. Call Init before using it.
 type IndexIter struct {
 	layout
 	format    IndexFormat
@@ -26,7 +26,8 @@ type IndexIter struct {
 	err       error
 }
 
-// Init points the iterator at data, which must stay unchanged until the next Init or Reset.
+// Init prepares the iterator to read the block in data. The caller must not modify data until the
+// next Init or Reset.
 func (i *IndexIter) Init(data []byte, f IndexFormat, origin Origin) error {
 	i.Reset()
 	i.format = f
@@ -37,19 +38,19 @@ func (i *IndexIter) Init(data []byte, f IndexFormat, origin Origin) error {
 	return i.err
 }
 
-// Reset drops the block and keeps the buffers.
+// Reset drops the reference to the block and keeps the buffers.
 func (i *IndexIter) Reset() {
 	*i = IndexIter{key: i.key[:0]}
 }
 
-// Valid reports whether the iterator is on an entry.
+// Valid reports whether the iterator is at an entry.
 func (i *IndexIter) Valid() bool { return i.valid }
 
-// Key is the separator as stored: a user key or an encoded internal key. It is valid until
-// the iterator moves.
+// Key returns the separator as stored, which is a user key or an encoded internal key. It is valid
+// until the iterator moves.
 func (i *IndexIter) Key() []byte { return i.key }
 
-// UserKey is the separator's user key.
+// UserKey returns the separator's user key.
 func (i *IndexIter) UserKey() []byte {
 	if i.format.UserKeys {
 		return i.key
@@ -57,13 +58,14 @@ func (i *IndexIter) UserKey() []byte {
 	return i.key[:len(i.key)-ikey.TrailerLen]
 }
 
-// Handle is the block that the current entry points to.
+// Handle returns the handle in the current entry.
 func (i *IndexIter) Handle() Handle { return i.handle }
 
-// FirstKey is the encoded first key of that block where the format stores it, else nil.
+// FirstKey returns the encoded first key of the block that Handle refers to, or nil if the index
+// does not store first keys.
 func (i *IndexIter) FirstKey() []byte { return i.firstKey }
 
-// Err is the corruption that stopped the iterator, if any.
+// Err returns the corruption error that stopped the iterator, if any.
 func (i *IndexIter) Err() error { return i.err }
 
 func (i *IndexIter) fail(format string, args ...any) bool {
@@ -79,7 +81,8 @@ func (i *IndexIter) exhaust() bool {
 	return false
 }
 
-// header decodes the lengths at off: the key's place and where its value starts.
+// header decodes the lengths of the entry at off. It returns the length of the shared prefix, and
+// the offsets of the key suffix and the value.
 func (i *IndexIter) header(off int) (shared, keyAt, valAt int, ok bool) {
 	if !i.format.DeltaValue {
 		e, ok := i.entryAt(off)
@@ -100,30 +103,30 @@ func (i *IndexIter) header(off int) (shared, keyAt, valAt int, ok bool) {
 	return int(s), n, n + int(u), true
 }
 
-// load makes the entry at off current; key and handle are those of the entry before it,
-// unless off is a restart.
+// load moves to the entry at off. Unless off is a restart point, i.key and i.handle must belong to
+// the previous entry.
 func (i *IndexIter) load(off int) bool {
 	shared, keyAt, valAt, ok := i.header(off)
 	if !ok || shared > len(i.key) {
-		return i.fail("bad entry at byte %d of %d", off, i.end)
+		return i.fail("invalid entry at byte %d of %d", off, i.end)
 	}
 	i.key = append(i.key[:shared], i.data[keyAt:valAt]...)
 	if !i.format.UserKeys && len(i.key) < ikey.TrailerLen {
-		return i.fail("key of %d bytes at byte %d", len(i.key), off)
+		return i.fail("key of %d bytes at byte %d is too short for an internal key", len(i.key), off)
 	}
 	v := i.data[valAt:i.end]
 	used := 0
 	if i.format.DeltaValue && shared > 0 {
 		delta, n := binary.Varint(v)
 		if n <= 0 {
-			return i.fail("bad handle at byte %d", valAt)
+			return i.fail("invalid block handle at byte %d", valAt)
 		}
 		i.handle = Handle{Offset: i.handle.End(), Size: i.handle.Size + uint64(delta)}
 		used = n
 	} else {
 		h, n := DecodeHandle(v)
 		if n == 0 {
-			return i.fail("bad handle at byte %d", valAt)
+			return i.fail("invalid block handle at byte %d", valAt)
 		}
 		i.handle, used = h, n
 	}
@@ -131,7 +134,7 @@ func (i *IndexIter) load(off int) bool {
 	if i.format.FirstKey {
 		l, n := uvarint32(v, used)
 		if n == 0 || uint64(l) > uint64(len(v)-n) || l < ikey.TrailerLen {
-			return i.fail("bad first key at byte %d", valAt+used)
+			return i.fail("invalid first key at byte %d", valAt+used)
 		}
 		i.firstKey = v[n : n+int(l)]
 		used = n + int(l)
@@ -173,7 +176,7 @@ func (i *IndexIter) Last() bool {
 	return i.loadBefore(i.end)
 }
 
-// Prev moves to the entry before.
+// Prev moves to the previous entry.
 func (i *IndexIter) Prev() bool {
 	if !i.valid {
 		return false
@@ -181,38 +184,38 @@ func (i *IndexIter) Prev() bool {
 	return i.loadBefore(i.off)
 }
 
-// loadBefore makes the entry that ends at off current.
+// loadBefore moves to the entry that ends at off.
 func (i *IndexIter) loadBefore(off int) bool {
 	if off == 0 {
 		return i.exhaust()
 	}
 	r := i.restartBefore(off)
 	if r < 0 {
-		return i.fail("no restart before byte %d", off)
+		return i.fail("no restart point before byte %d", off)
 	}
 	for ok := i.loadRestart(r); ok; ok = i.load(i.next) {
 		if i.next == off {
 			return true
 		}
 		if i.next > off {
-			return i.fail("entry at byte %d runs over byte %d", i.off, off)
+			return i.fail("entry at byte %d overlaps the entry at byte %d", i.off, off)
 		}
 	}
 	return false
 }
 
-// SeekGE moves to the first entry whose separator is at or after (user, t): the only block
-// that can hold the first entry at or after it.
+// SeekGE moves to the first entry whose separator is at or after the key (user, t). Earlier blocks
+// contain only smaller keys.
 func (i *IndexIter) SeekGE(user []byte, t ikey.Trailer) bool {
 	if i.err != nil || i.end == 0 {
 		return i.exhaust()
 	}
-	lo, hi := 0, i.restarts // restarts below lo are below the target, from hi on they are not
+	lo, hi := 0, i.restarts // restart keys before lo are less than the target; those from hi on are not
 	for lo < hi {
 		mid := int(uint(lo+hi) >> 1)
 		shared, keyAt, valAt, ok := i.header(i.restart(mid))
 		if !ok || shared != 0 || (!i.format.UserKeys && valAt-keyAt < ikey.TrailerLen) {
-			return i.fail("bad entry at restart %d, byte %d of %d", mid, i.restart(mid), i.end)
+			return i.fail("invalid entry at restart point %d, byte %d of %d", mid, i.restart(mid), i.end)
 		}
 		if i.less(i.data[keyAt:valAt], user, t) {
 			lo = mid + 1
@@ -223,7 +226,7 @@ func (i *IndexIter) SeekGE(user []byte, t ikey.Trailer) bool {
 	if lo == 0 {
 		return i.loadRestart(0)
 	}
-	// The entry may lie inside the run of restart lo-1, unless that run is a single entry.
+	// The entry may be in restart interval lo-1, unless that interval has only one entry.
 	end := i.end
 	if lo < i.restarts {
 		end = i.restart(lo)
@@ -245,7 +248,8 @@ func (i *IndexIter) SeekGE(user []byte, t ikey.Trailer) bool {
 	return false
 }
 
-// isSingleEntry reports whether the run that starts at off is one entry, which ends at end.
+// isSingleEntry reports whether the restart interval [off, end) contains exactly one entry. It may
+// return false negatives.
 func (i *IndexIter) isSingleEntry(off, end int) bool {
 	shared, _, valAt, ok := i.header(off)
 	if !ok || shared != 0 || i.format.FirstKey {

@@ -7,32 +7,34 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// Iter walks a data block, whose keys are encoded internal keys. The zero value is ready for
-// Init; reusing one Iter for many blocks allocates nothing once its buffers have grown.
+// Iter iterates over a data block, whose keys are encoded internal keys. Call Init before using it.
+// An Iter can be reused for many blocks, and stops allocating once its buffers have grown.
 //
-// It follows iterator.Iterator, except that an exhausted Iter does not turn round.
+// It behaves like an iterator.Iterator, except that Next and Prev both return false once it is
+// exhausted.
 type Iter struct {
 	layout
-	off, next        int // of the current entry; off == end when exhausted
+	off, next        int // offsets of the current and the next entry; off == end if exhausted
 	buf              []byte
 	val              []byte
 	key              ikey.Key
 	valid            bool
-	globalSeqPlusOne uint64 // sequence number + 1 that replaces each entry's; 0 = none
+	globalSeqPlusOne uint64 // 1 + the argument of SetGlobalSeq, or 0
 	err              error
 
-	// cached caches the entries before off, back to their restart, for Prev.
+	// cached holds the decoded entries from the preceding restart point up to off, so that Prev
+	// does not have to decode them again. cachedKeys holds their keys.
 	cached     []cachedEntry
 	cachedKeys []byte
 }
 
 type cachedEntry struct {
 	off, valAt, next int
-	keyEnd           int // in runKeys; the key starts where the one before ends
+	keyEnd           int // end of the key in cachedKeys; it starts at the previous keyEnd
 }
 
-// Init points the iterator at data, which must stay unchanged until the next Init or Reset.
-// The iterator is not positioned.
+// Init prepares the iterator to read the block in data, without positioning it. The caller must not
+// modify data until the next Init or Reset.
 func (i *Iter) Init(data []byte, origin Origin) error {
 	i.Reset()
 	i.err = i.parse(data, origin)
@@ -42,10 +44,11 @@ func (i *Iter) Init(data []byte, origin Origin) error {
 	return i.err
 }
 
-// SetGlobalSeq makes every key carry seq: the table was ingested.
+// SetGlobalSeq overrides the sequence number of every key, as an ingested table requires. Init and
+// Reset clear the override.
 func (i *Iter) SetGlobalSeq(seq uint64) { i.globalSeqPlusOne = seq + 1 }
 
-// Reset drops the block and keeps the buffers.
+// Reset drops the reference to the block and keeps the buffers.
 func (i *Iter) Reset() {
 	i.layout = layout{}
 	i.off, i.next = 0, 0
@@ -54,16 +57,16 @@ func (i *Iter) Reset() {
 	i.cached, i.cachedKeys = i.cached[:0], i.cachedKeys[:0]
 }
 
-// Valid reports whether the iterator is on an entry.
+// Valid reports whether the iterator is at an entry.
 func (i *Iter) Valid() bool { return i.valid }
 
-// Key is the current key; it is valid until the iterator moves.
+// Key returns the current key, which is valid until the iterator moves.
 func (i *Iter) Key() ikey.Key { return i.key }
 
-// Value is the current value; it aliases the block.
+// Value returns the current value, which aliases the block.
 func (i *Iter) Value() []byte { return i.val }
 
-// Err is the corruption that stopped the iterator, if any.
+// Err returns the corruption error that stopped the iterator, if any.
 func (i *Iter) Err() error { return i.err }
 
 func (i *Iter) fail(format string, args ...any) bool {
@@ -79,25 +82,25 @@ func (i *Iter) exhaust() bool {
 	return false
 }
 
-// load makes the entry at off current. buf must hold the key of the entry before it, unless
-// off is a restart.
+// load moves to the entry at off. Unless off is a restart point, i.buf must hold the key of the
+// previous entry.
 func (i *Iter) load(off int) bool {
 	e, ok := i.entryAt(off)
 	if !ok {
-		return i.fail("bad entry at byte %d of %d", off, i.end)
+		return i.fail("invalid entry at byte %d of %d", off, i.end)
 	}
 	if e.shared > len(i.buf) {
-		return i.fail("entry at byte %d shares %d bytes with a key of %d", off, e.shared, len(i.buf))
+		return i.fail("entry at byte %d shares a prefix of %d bytes, but the previous key has only %d", off, e.shared, len(i.buf))
 	}
 	i.buf = append(i.buf[:e.shared], i.data[e.keyAt:e.valAt]...)
 	return i.set(off, e.valAt, e.next)
 }
 
-// set makes the entry with key buf current.
+// set positions the iterator at an entry whose key is already in i.buf.
 func (i *Iter) set(off, valAt, next int) bool {
 	n := len(i.buf) - ikey.TrailerLen
 	if n < 0 {
-		return i.fail("key of %d bytes at byte %d", len(i.buf), off)
+		return i.fail("key of %d bytes at byte %d is too short for an internal key", len(i.buf), off)
 	}
 	t := ikey.Trailer(binary.LittleEndian.Uint64(i.buf[n:]))
 	if i.globalSeqPlusOne != 0 {
@@ -109,7 +112,7 @@ func (i *Iter) set(off, valAt, next int) bool {
 	return true
 }
 
-// loadRestart makes the entry at restart r current.
+// loadRestart moves to the entry at restart point r.
 func (i *Iter) loadRestart(r int) bool {
 	i.cached = i.cached[:0]
 	i.buf = i.buf[:0]
@@ -146,7 +149,7 @@ func (i *Iter) Last() bool {
 	return i.loadBefore(i.end)
 }
 
-// Prev moves to the entry before.
+// Prev moves to the previous entry.
 func (i *Iter) Prev() bool {
 	if !i.valid {
 		return false
@@ -154,7 +157,7 @@ func (i *Iter) Prev() bool {
 	return i.loadBefore(i.off)
 }
 
-// loadBefore makes the entry that ends at off current.
+// loadBefore moves to the entry that ends at off.
 func (i *Iter) loadBefore(off int) bool {
 	if off == 0 {
 		return i.exhaust()
@@ -173,20 +176,20 @@ func (i *Iter) loadBefore(off int) bool {
 	return i.set(e.off, e.valAt, e.next)
 }
 
-// fillCache decodes the entries from the restart below off up to off.
+// fillCache decodes the entries between the last restart point before off and off into i.cached.
 func (i *Iter) fillCache(off int) bool {
 	i.cached, i.cachedKeys = i.cached[:0], i.cachedKeys[:0]
 	r := i.restartBefore(off)
 	if r < 0 {
-		return i.fail("no restart before byte %d", off)
+		return i.fail("no restart point before byte %d", off)
 	}
-	prev := 0 // start in runKeys of the key before
+	prev := 0 // start of the previous key in cachedKeys
 	for at := i.restart(r); at != off; {
 		e, ok := i.entryAt(at)
 		have := len(i.cachedKeys) - prev
 		if !ok || e.next > off || e.shared > have {
 			i.cached = i.cached[:0]
-			return i.fail("bad entry at byte %d of %d", at, i.end)
+			return i.fail("invalid entry at byte %d of %d", at, i.end)
 		}
 		start := len(i.cachedKeys)
 		i.cachedKeys = append(i.cachedKeys, i.cachedKeys[prev:prev+e.shared]...)
@@ -197,7 +200,7 @@ func (i *Iter) fillCache(off int) bool {
 	return true
 }
 
-// SeekGE moves to the first entry at or after (user, t).
+// SeekGE moves to the first entry at or after the key (user, t).
 func (i *Iter) SeekGE(user []byte, t ikey.Trailer) bool {
 	if i.err != nil || i.end == 0 {
 		return i.exhaust()
@@ -209,7 +212,7 @@ func (i *Iter) SeekGE(user []byte, t ikey.Trailer) bool {
 	return i.scan(r, user, t)
 }
 
-// SeekLT moves to the last entry before (user, t).
+// SeekLT moves to the last entry before the key (user, t).
 func (i *Iter) SeekLT(user []byte, t ikey.Trailer) bool {
 	if !i.SeekGE(user, t) {
 		if i.err != nil {
@@ -220,8 +223,9 @@ func (i *Iter) SeekLT(user []byte, t ikey.Trailer) bool {
 	return i.loadBefore(i.off)
 }
 
-// SeekForGet is SeekGE for a point lookup: where the block has a hash index that knows the user
-// key is absent, it is exhausted at once.
+// SeekForGet is like SeekGE, but uses the block's hash index if there is one. It is only for point
+// lookups. If the block does not contain user, the iterator may be exhausted or at any other user
+// key.
 func (i *Iter) SeekForGet(user []byte, t ikey.Trailer) bool {
 	if i.buckets == 0 || i.err != nil {
 		return i.SeekGE(user, t)
@@ -232,13 +236,14 @@ func (i *Iter) SeekForGet(user []byte, t ikey.Trailer) bool {
 	case b == hashEmpty:
 		return i.exhaust()
 	case int(b) >= i.restarts:
-		return i.fail("hash index points at restart %d of %d", b, i.restarts)
+		return i.fail("hash index refers to restart point %d, but the block has only %d", b, i.restarts)
 	default:
 		return i.scan(int(b), user, t)
 	}
 }
 
-// searchRestart returns the last restart whose key is below the target, or 0.
+// searchRestart returns the last restart point whose key is less than the target, or 0 if there is
+// none.
 func (i *Iter) searchRestart(user []byte, t ikey.Trailer) (int, bool) {
 	lo, hi := 0, i.restarts-1 // the answer is in [lo, hi]
 	for lo < hi {
@@ -246,7 +251,7 @@ func (i *Iter) searchRestart(user []byte, t ikey.Trailer) (int, bool) {
 		k, ok := i.restartKey(mid)
 		n := len(k) - ikey.TrailerLen
 		if !ok || n < 0 {
-			return 0, i.fail("bad entry at restart %d, byte %d of %d", mid, i.restart(mid), i.end)
+			return 0, i.fail("invalid entry at restart point %d, byte %d of %d", mid, i.restart(mid), i.end)
 		}
 		kt := ikey.Trailer(binary.LittleEndian.Uint64(k[n:]))
 		if i.globalSeqPlusOne != 0 {
@@ -261,7 +266,7 @@ func (i *Iter) searchRestart(user []byte, t ikey.Trailer) (int, bool) {
 	return lo, true
 }
 
-// scan walks from restart r to the first entry at or after the target.
+// scan searches linearly from restart point r for the first entry at or after the target.
 func (i *Iter) scan(r int, user []byte, t ikey.Trailer) bool {
 	for ok := i.loadRestart(r); ok; {
 		switch c := bytes.Compare(i.key.User, user); {

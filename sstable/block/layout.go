@@ -8,70 +8,70 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// Origin says where a block came from, for errors.
+// Origin is the location of a block, for use in error messages.
 type Origin struct {
 	File   string
 	Offset int64
 }
 
-// Errorf makes a corrupt.Error for the block.
+// Errorf returns a corrupt.Error for the block's file and offset.
 func (o Origin) Errorf(format string, args ...any) error {
 	return corrupt.Errorf(o.File, o.Offset, format, args...)
 }
 
-// layout is the split of an uncompressed block into entries, restarts and hash index.
+// layout locates the entries, the restart points and the hash index in an uncompressed block.
 type layout struct {
 	data     []byte // the whole block
-	end      int    // of the entries, and start of the restarts
-	restarts int    // their number, at least 1
+	end      int    // end of the entries and start of the restart points
+	restarts int    // number of restart points; at least 1 if there are entries
 	hashAt   int    // start of the hash index's buckets
-	buckets  int    // 0 = no hash index
+	buckets  int    // number of hash buckets, or 0 without a hash index
 	origin   Origin
 }
 
-// parse splits data. It reads nothing outside data whatever the bytes are.
+// parse computes the layout of data, and checks that every section lies within it.
 func (l *layout) parse(data []byte, origin Origin) error {
 	*l = layout{data: data, origin: origin}
 	if len(data) < 4 {
-		return origin.Errorf("block of %d bytes has no footer", len(data))
+		return origin.Errorf("block of %d bytes is too short for its footer", len(data))
 	}
 	word := binary.LittleEndian.Uint32(data[len(data)-4:])
 	n, limit := int64(word), int64(len(data)-4)
 	if word&hashIndexBit != 0 && len(data) <= hashMaxBlock {
 		n = int64(word &^ hashIndexBit)
 		if limit < 2 {
-			return origin.Errorf("block of %d bytes has no room for its hash index", len(data))
+			return origin.Errorf("block of %d bytes is too short for its hash index", len(data))
 		}
 		l.buckets = int(binary.LittleEndian.Uint16(data[limit-2:]))
 		limit -= 2 + int64(l.buckets)
 		l.hashAt = int(limit)
 		if limit < 0 || l.buckets == 0 {
-			return origin.Errorf("hash index of %d buckets in a block of %d bytes", l.buckets, len(data))
+			return origin.Errorf("invalid hash index of %d buckets in a block of %d bytes", l.buckets, len(data))
 		}
 	}
 	if n*4 > limit {
-		return origin.Errorf("%d restarts in a block of %d bytes", n, len(data))
+		return origin.Errorf("%d restart points do not fit in a block of %d bytes", n, len(data))
 	}
 	l.restarts = int(n)
 	l.end = int(limit - n*4)
 	if n == 0 && l.end > 0 {
-		return origin.Errorf("no restart for %d bytes of entries", l.end)
+		return origin.Errorf("block has %d bytes of entries but no restart point", l.end)
 	}
 	return nil
 }
 
-// restart returns the offset of restart i; it may lie anywhere.
+// restart returns the offset stored in restart point i, without validating it.
 func (l *layout) restart(i int) int {
 	return int(binary.LittleEndian.Uint32(l.data[l.end+4*i:]))
 }
 
-// entry is one decoded entry header; key suffix and value are data[keyAt:keyAt+unshared] and
+// entry is a decoded entry header. The key suffix is data[keyAt:valAt], and the value is
 // data[valAt:next].
 type entry struct {
 	shared, keyAt, valAt, next int
 }
 
-// entryAt decodes the entry at off. ok is false when it does not lie inside the entries.
+// entryAt decodes the entry at off. ok is false unless it lies entirely within the block's entries.
 func (l *layout) entryAt(off int) (e entry, ok bool) {
 	d := l.data[:l.end]
 	if off < 0 || off >= len(d) {
@@ -100,7 +100,7 @@ func (l *layout) entryAt(off int) (e entry, ok bool) {
 	return entry{shared: int(shared), keyAt: i, valAt: valAt, next: valAt + int(vlen)}, true
 }
 
-// restartKey returns the whole key at restart i, aliasing the block.
+// restartKey returns the key at restart point i. The key aliases the block.
 func (l *layout) restartKey(i int) ([]byte, bool) {
 	e, ok := l.entryAt(l.restart(i))
 	if !ok || e.shared != 0 {
@@ -109,7 +109,8 @@ func (l *layout) restartKey(i int) ([]byte, bool) {
 	return l.data[e.keyAt:e.valAt], true
 }
 
-// restartBefore returns the last restart whose offset is below off, or -1.
+// restartBefore returns the last restart point whose offset is less than off, or -1 if there is
+// none.
 func (l *layout) restartBefore(off int) int {
 	lo, hi := 0, l.restarts
 	for lo < hi {
@@ -123,12 +124,12 @@ func (l *layout) restartBefore(off int) int {
 	return lo - 1
 }
 
-// bucket looks user up in the hash index.
+// bucket returns the contents of the hash bucket for user.
 func (l *layout) bucket(user []byte) uint8 {
-	return l.data[l.hashAt+int(rocksHash(user, hashSeed)%uint32(l.buckets))]
+	return l.data[l.hashAt+int(RocksHash(user, hashSeed)%uint32(l.buckets))]
 }
 
-// less reports whether the encoded key b sorts before (user, trailer).
+// less reports whether the key (b, trailer) sorts before the key (user, target).
 func less(b []byte, trailer ikey.Trailer, user []byte, target ikey.Trailer) bool {
 	if c := bytes.Compare(b, user); c != 0 {
 		return c < 0

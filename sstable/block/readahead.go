@@ -4,39 +4,40 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Sizes of what a Readahead reads at once, in bytes.
+// These are readahead sizes in bytes.
 const (
-	// CompactionReadahead suits a walk that will read the whole file.
+	// CompactionReadahead is the size for a scan that reads the whole file.
 	CompactionReadahead = 1 << 20
-	// minReadahead is the first size of a scan whose blocks follow one another.
+	// minReadahead is the initial size of adaptive readahead.
 	minReadahead = 16 << 10
-	// maxReadahead ends the doubling for such a scan.
+	// maxReadahead is the size at which adaptive readahead stops doubling.
 	maxReadahead = 256 << 10
 )
 
-// Readahead is a stretch of a file in a buffer of its own, from which blocks in sequence are
-// cut. The zero value reads each block alone until Sequential asks for more. It belongs to one
-// goroutine and one Source; Close gives its buffer back to the pool.
+// Readahead buffers a range of a file, so that consecutive blocks need only one read. The zero
+// value reads one block at a time, and SetSize or SetAdaptive enables readahead. A Readahead must
+// be used with only one Source, and is not safe for concurrent use. The caller must Close it to
+// release the buffer.
 type Readahead struct {
 	buf  []byte // holds file bytes [off, off+len(buf))
 	off  int64
-	size int // bytes to read at once; 0 = the block alone
-	// Limit, when above 0, ends the stretches: reading ahead stops there.
+	size int // minimum size of a read; 0 reads only the requested block
+	// Limit, if positive, is the file offset at which readahead stops.
 	Limit int64
 
 	adaptive   bool
-	nextOffset uint64 // offset that follows the block read last
-	streak     int    // blocks read in sequence
+	nextOffset uint64 // end of the most recently requested block
+	streak     int    // number of consecutive sequential requests
 }
 
-// SetSize makes every read fetch size bytes at least.
+// SetSize makes every read fetch at least size bytes, up to Limit or the end of the file.
 func (r *Readahead) SetSize(size int) { r.size, r.adaptive = size, false }
 
-// SetAdaptive makes the reads grow from MinReadahead to MaxReadahead while blocks follow one
-// another, and starts again after a jump.
+// SetAdaptive makes the read size double from 16 KiB to 256 KiB while the blocks passed to Observe
+// are sequential. Any other access resets the size.
 func (r *Readahead) SetAdaptive() { r.size, r.adaptive = 0, true }
 
-// Close gives the buffer back. The Readahead may be used again.
+// Close returns the buffer to its pool. The Readahead may be used again afterward.
 func (r *Readahead) Close() {
 	r.release()
 	r.streak, r.nextOffset = 0, 0
@@ -52,8 +53,9 @@ func (r *Readahead) release() {
 	}
 }
 
-// note follows the sequence of blocks of an adaptive scan, cached ones too.
-func (r *Readahead) note(h Handle) {
+// Observe records a request for the block at h, so that adaptive readahead can detect sequential
+// access. The caller must also report blocks that it finds in the cache.
+func (r *Readahead) Observe(h Handle) {
 	switch {
 	case !r.adaptive:
 	case h.Offset == r.nextOffset && h.Offset != 0:
@@ -64,10 +66,7 @@ func (r *Readahead) note(h Handle) {
 	r.nextOffset = h.End()
 }
 
-// Observe tells an adaptive Readahead that the block at h was wanted.
-func (r *Readahead) Observe(h Handle) { r.note(h) }
-
-// grow chooses the size of the next read of an adaptive scan.
+// grow increases the size of adaptive readahead if recent requests were sequential.
 func (r *Readahead) grow() {
 	if !r.adaptive || r.streak < 2 {
 		return
@@ -75,16 +74,16 @@ func (r *Readahead) grow() {
 	r.size = min(max(2*r.size, minReadahead), maxReadahead)
 }
 
-// Load reads the stretch [off, off+n) so that the blocks in it need no further read.
+// Load reads [off, off+n) into the buffer, so that the blocks in that range need no further I/O.
 func (r *Readahead) Load(s *Source, off int64, n int) error { return r.fill(s, off, n) }
 
-// Contains reports whether the block at h lies in the stretch read last.
+// Contains reports whether the block at h is in the buffer.
 func (r *Readahead) Contains(h Handle) bool {
 	end := h.End()
 	return h.Offset >= uint64(r.off) && end > h.Offset && end <= uint64(r.off)+uint64(len(r.buf))
 }
 
-// Bytes returns n bytes at off of the stretch read last, nil when they are not all in it.
+// Bytes returns the n bytes at file offset off, or nil unless they are all in the buffer.
 func (r *Readahead) Bytes(off int64, n int) []byte {
 	if off < r.off || off+int64(n) > r.off+int64(len(r.buf)) {
 		return nil
@@ -93,7 +92,8 @@ func (r *Readahead) Bytes(off int64, n int) []byte {
 	return r.buf[at : at+n]
 }
 
-// readPhysical returns payload and trailer of the block at h; they are valid until the next call.
+// readPhysical returns the payload and the trailer of the block at h. The result is valid until the
+// next read.
 func (r *Readahead) readPhysical(s *Source, h Handle) ([]byte, error) {
 	if err := s.checkHandle(h); err != nil {
 		return nil, err
@@ -113,7 +113,7 @@ func (r *Readahead) readPhysical(s *Source, h Handle) ([]byte, error) {
 	return r.buf[at : at+need], nil
 }
 
-// fill reads the stretch that starts at off.
+// fill replaces the buffer with at least need bytes from file offset off, plus readahead.
 func (r *Readahead) fill(s *Source, off int64, need int) error {
 	r.release()
 	end := off + int64(need)

@@ -14,51 +14,52 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Counters counts what reading blocks costs. Its fields may be read at any time.
+// Counters counts block reads. Its fields may be read concurrently with updates.
 type Counters struct {
-	BlockReads  atomic.Uint64 // blocks that were not in the cache
-	BlockBytes  atomic.Uint64 // their bytes on disk, trailers included
-	CacheHits   atomic.Uint64 // blocks that were
-	DeviceReads atomic.Uint64 // read calls
-	DeviceBytes atomic.Uint64 // bytes these asked for, readahead and alignment included
+	BlockReads  atomic.Uint64 // blocks read from the file rather than the cache
+	BlockBytes  atomic.Uint64 // size of those blocks on disk, including trailers
+	CacheHits   atomic.Uint64 // blocks found in the cache
+	DeviceReads atomic.Uint64 // read calls on the file
+	DeviceBytes atomic.Uint64 // bytes requested by them, including readahead and alignment
 }
 
-// Source reads the blocks of one file. Its fields do not change once it is in use; all
-// methods may then be called by several goroutines.
+// Source reads the blocks of one file. Its fields must not change after its first use. Its methods
+// are safe for concurrent use.
 type Source struct {
 	File vfs.File
-	Name string // the file's name as errors show it
-	Size int64  // of the file in bytes
-	// Cache may be nil. FileNum names the file in it, so no two files may share one.
+	Name string // file name for error messages
+	Size int64  // file size in bytes
+	// Cache may be nil. FileNum identifies the file in the cache and must be unique.
 	Cache       *cache.Cache
 	FileNum     uint64
 	Checksum    ChecksumType
-	ContextBase uint32 // format version 6: see ContextModifier
-	Dict        *Dict  // of data blocks; nil = none
+	ContextBase uint32 // for format version 6; see ContextModifier
+	Dict        *Dict  // dictionary for data blocks; may be nil
 	Counters    *Counters
 }
 
-// ReadOptions says how one block is read.
+// ReadOptions configures a call to Source.Read.
 type ReadOptions struct {
 	Priority  cache.Priority
-	NoFill    bool       // leave the cache as it is; a block in it is used all the same
-	Data      bool       // a data block: the dictionary applies
-	Readahead *Readahead // nil = read the block alone
+	NoFill    bool       // look the block up in the cache, but do not add it
+	Data      bool       // the block is a data block, so Source.Dict applies
+	Readahead *Readahead // if nil, only the block itself is read
 }
 
-// NewSource returns a source for f of size bytes, without cache or checksums; the caller sets
-// the other fields.
+// NewSource returns a Source for the file f of the given size, with no cache and no checksum
+// verification. The caller sets the remaining fields before using it.
 func NewSource(f vfs.File, size int64) *Source {
 	return &Source{File: f, Name: path.Base(f.Name()), Size: size}
 }
 
-// Origin is where the block at h lies.
+// Origin returns the location of the block at h.
 func (s *Source) Origin(h Handle) Origin {
 	return Origin{File: s.Name, Offset: int64(h.Offset)}
 }
 
-// Read returns the uncompressed block at h, pinned; the caller releases it. Bytes that fail
-// their check give a corrupt.Error, a failed read gives the file's error.
+// Read returns the uncompressed block at h. The block is pinned until the caller releases it. A
+// block that fails its checksum or cannot be decompressed produces a corrupt.Error. A failed read
+// produces an error that wraps the file's error.
 func (s *Source) Read(h Handle, o ReadOptions) (*cache.Handle, error) {
 	key := cache.Key{File: s.FileNum, Offset: h.Offset}
 	if b := s.Cache.Get(key); b != nil {
@@ -84,12 +85,12 @@ func (s *Source) Read(h Handle, o ReadOptions) (*cache.Handle, error) {
 	payload := phys[:h.Size]
 	size, body, err := DecompressedSize(payload, typ)
 	if err != nil {
-		return nil, s.corrupt(h, "block: %w", err)
+		return nil, s.corrupt(h, "decompress block: %w", err)
 	}
 	b := s.Cache.Alloc(size)
 	if err := Decompress(b.Bytes(), body, typ, s.dict(o.Data)); err != nil {
 		b.Release()
-		return nil, s.corrupt(h, "block: %w", err)
+		return nil, s.corrupt(h, "decompress block: %w", err)
 	}
 	if !o.NoFill {
 		s.Cache.Insert(key, b, o.Priority)
@@ -97,21 +98,21 @@ func (s *Source) Read(h Handle, o ReadOptions) (*cache.Handle, error) {
 	return b, nil
 }
 
-// ReadUncached returns the uncompressed data block at h without touching the cache. The bytes
-// are in ra or in *scratch and are valid until the next call with either.
+// ReadUncached returns the uncompressed block at h, bypassing the cache. The result aliases ra or
+// *scratch, and is valid until either is used again.
 func (s *Source) ReadUncached(h Handle, ra *Readahead, scratch *[]byte) ([]byte, error) {
 	raw, _, err := s.ReadStored(h, ra, scratch)
 	return raw, err
 }
 
-// StoredBlock is a block as it lies in a file.
+// StoredBlock is a block in the form in which it is stored in a file.
 type StoredBlock struct {
 	Payload     []byte
 	Compression Compression
-	NeedsDict   bool // it cannot be read without the file's dictionary
+	NeedsDict   bool // decompressing the payload requires the file's dictionary
 }
 
-// ReadStored is ReadPrivate that also returns what is stored, which is in ra.
+// ReadStored is like ReadUncached, but also returns the block's stored form, which aliases ra.
 func (s *Source) ReadStored(h Handle, ra *Readahead, scratch *[]byte) (raw []byte, stored StoredBlock, err error) {
 	phys, err := ra.readPhysical(s, h)
 	if err != nil {
@@ -128,20 +129,21 @@ func (s *Source) ReadStored(h Handle, ra *Readahead, scratch *[]byte) (raw []byt
 	}
 	size, body, err := DecompressedSize(payload, typ)
 	if err != nil {
-		return nil, stored, s.corrupt(h, "block: %w", err)
+		return nil, stored, s.corrupt(h, "decompress block: %w", err)
 	}
 	if cap(*scratch) < size {
 		*scratch = make([]byte, size)
 	}
 	dst := (*scratch)[:size]
 	if err := Decompress(dst, body, typ, s.dict(true)); err != nil {
-		return nil, stored, s.corrupt(h, "block: %w", err)
+		return nil, stored, s.corrupt(h, "decompress block: %w", err)
 	}
 	return dst, stored, nil
 }
 
-// ReadPatched returns a copy of the uncompressed block at h, part of which somebody has overwritten
-// without a new checksum: it must be right once restore has undone that in another copy.
+// ReadPatched reads an uncompressed block that was modified in place without updating its checksum.
+// restore must undo the modification on a copy of the payload, and that copy must match the
+// checksum. ReadPatched returns a copy of the modified payload.
 func (s *Source) ReadPatched(h Handle, ra *Readahead, restore func(payload []byte)) ([]byte, error) {
 	phys, err := ra.readPhysical(s, h)
 	if err != nil {
@@ -154,7 +156,7 @@ func (s *Source) ReadPatched(h Handle, ra *Readahead, restore func(payload []byt
 		return nil, err
 	}
 	if typ != None {
-		return nil, s.corrupt(h, "block is compressed")
+		return nil, s.corrupt(h, "block was modified in place, but it is compressed")
 	}
 	return bytes.Clone(phys[:h.Size]), nil
 }
@@ -170,19 +172,20 @@ func (s *Source) corrupt(h Handle, format string, args ...any) error {
 	return corrupt.Errorf(s.Name, int64(h.Offset), format, args...)
 }
 
-// checkHandle reports whether h lies inside the file and is of a size that can be read.
+// checkHandle returns a corruption error if h extends outside the file or exceeds MaxSize.
 func (s *Source) checkHandle(h Handle) error {
 	size := uint64(max(s.Size, 0))
 	switch {
 	case h.Size > MaxSize:
-		return s.corrupt(h, "block of %d bytes exceeds %d", h.Size, MaxSize)
+		return s.corrupt(h, "block of %d bytes exceeds the limit of %d", h.Size, MaxSize)
 	case size < TrailerLen || h.Offset > size-TrailerLen || h.Size > size-TrailerLen-h.Offset:
-		return s.corrupt(h, "block of %d bytes lies outside the file of %d", h.Size, s.Size)
+		return s.corrupt(h, "block of %d bytes lies outside the file, which has %d bytes", h.Size, s.Size)
 	}
 	return nil
 }
 
-// verify checks the trailer of phys, the payload and trailer of the block at h.
+// verify checks the checksum of phys, which is the payload and trailer of the block at h, and
+// returns the block's compression type.
 func (s *Source) verify(h Handle, phys []byte) (Compression, error) {
 	n := len(phys) - 4
 	typ := Compression(phys[n-1])
@@ -192,13 +195,13 @@ func (s *Source) verify(h Handle, phys []byte) (Compression, error) {
 	want := binary.LittleEndian.Uint32(phys[n:])
 	got := Checksum(s.Checksum, phys[:n]) + ContextModifier(s.ContextBase, h.Offset)
 	if want != got {
-		return 0, s.corrupt(h, "block of %d bytes: %v want %08x got %08x", h.Size, s.Checksum, want, got)
+		return 0, s.corrupt(h, "checksum mismatch in block of %d bytes: %v want %08x got %08x", h.Size, s.Checksum, want, got)
 	}
 	return typ, nil
 }
 
-// readAt reads at least need and at most len(p) bytes of the file at off, which is aligned
-// where the file wants that; it returns how many it read.
+// readAt reads between need and len(p) bytes at off and returns the number read. For direct I/O,
+// the caller must align p and off.
 func (s *Source) readAt(p []byte, off int64, need int) (int, error) {
 	if s.Counters != nil {
 		s.Counters.DeviceReads.Add(1)
@@ -211,10 +214,10 @@ func (s *Source) readAt(p []byte, off int64, need int) (int, error) {
 	if err == nil || errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
-	return n, fmt.Errorf("read %s at %d: %d of %d bytes: %w", s.File.Name(), off, n, need, err)
+	return n, fmt.Errorf("read %s at offset %d: got %d of %d bytes: %w", s.File.Name(), off, n, need, err)
 }
 
-// CompressionOf reads and checks the block at h and returns the type it is stored in.
+// CompressionOf reads and verifies the block at h, and returns its compression type.
 func (s *Source) CompressionOf(h Handle, ra *Readahead) (Compression, error) {
 	phys, err := ra.readPhysical(s, h)
 	if err != nil {

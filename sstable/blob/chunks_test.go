@@ -14,20 +14,20 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// largePairs are records around one piece and of several, at offsets of every kind.
+// largePairs returns records of about one chunk and of several chunks, at varied alignments.
 func largePairs() (ps []pair) {
 	rng := rand.NewChaCha8([32]byte{1})
 	for i, n := range []int{7, chunkBytes - 50, 3*chunkBytes + 13, chunkBytes, 100, chunkBytes - RecordHeaderLen - 5, 2 * chunkBytes, 10 << 20} {
 		v := make([]byte, n)
 		_, _ = rng.Read(v)
-		copy(v[n/2:], make([]byte, n/2)) // half of it compresses
+		copy(v[n/2:], make([]byte, n/2)) // make half of the value compressible
 		ps = append(ps, pair{fmt.Appendf(nil, "key%02d", i), v})
 	}
-	return append(ps, pair{bytes.Repeat([]byte("k"), 2*chunkBytes), []byte("behind a key of two pieces")})
+	return append(ps, pair{bytes.Repeat([]byte("k"), 2*chunkBytes), []byte("the key spans two chunks")})
 }
 
-// TestPieces: what is larger than a piece is read and copied like anything else, and the copy of a
-// file has its bytes.
+// TestLargeRecords reads and copies records larger than a chunk. The copied file must be identical
+// to the original.
 func TestLargeRecords(t *testing.T) {
 	for _, c := range []block.Compression{block.None, block.Snappy, block.Zstd} {
 		m := vfs.NewMem()
@@ -55,8 +55,8 @@ func TestLargeRecords(t *testing.T) {
 	}
 }
 
-// TestDamagedPieces: a byte that is wrong anywhere in a record of several pieces is found by Get and by
-// Copy, whose file is of no use then.
+// TestLargeRecordCorruption corrupts each part of a record that has several chunks. Get and Copy
+// must detect it, and Finish must fail after the failed Copy.
 func TestLargeRecordCorruption(t *testing.T) {
 	m := vfs.NewMem()
 	ps := largePairs()
@@ -82,8 +82,8 @@ func TestLargeRecordCorruption(t *testing.T) {
 	}
 }
 
-// TestLargeValuesAreHeldOnce: reading a value of 10 MiB into the cache, or copying it, takes little
-// of Go's memory.
+// TestLargeValueAllocations checks that reading a 10 MiB value into the cache, or copying it,
+// allocates little on the Go heap.
 func TestLargeValueAllocations(t *testing.T) {
 	m := vfs.NewMem()
 	ps := largePairs()
@@ -113,5 +113,5 @@ func TestLargeValueAllocations(t *testing.T) {
 		require.NoError(t, err)
 	})
 	require.NoError(t, w.Abort())
-	require.Less(t, taken, uint64(10<<20+6<<20), "the file system's own copy, and some buffers")
+	require.Less(t, taken, uint64(10<<20+6<<20), "only the in-memory file and a few buffers may be allocated")
 }

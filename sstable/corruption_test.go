@@ -19,8 +19,8 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// bytesFile is a read-only file over a slice. Read number failAt, counted from 1, fails with
-// errDevice.
+// bytesFile is a read-only file backed by a slice. The read with number failAt, counting from 1,
+// fails with errDevice.
 type bytesFile struct {
 	vfs.File
 	data   []byte
@@ -29,7 +29,7 @@ type bytesFile struct {
 	closed int
 }
 
-var errDevice = errors.New("device says no")
+var errDevice = errors.New("injected read error")
 
 func (f *bytesFile) ReadAt(p []byte, off int64) (int, error) {
 	f.reads++
@@ -65,7 +65,7 @@ func fileBytes(t testing.TB, fs vfs.FS, name string) []byte {
 	return b
 }
 
-// smallTable is a table with every kind of block.
+// smallTable returns a small table that has every kind of block, and its content.
 func smallTable(t testing.TB, comp block.Compression) ([]byte, content) {
 	t.Helper()
 	c := numbered(40, 30)
@@ -75,8 +75,8 @@ func smallTable(t testing.TB, comp block.Compression) ([]byte, content) {
 	return fileBytes(t, fs, name), c
 }
 
-// readEverything asks a reader everything and returns the first error; answers that differ from c fail
-// the test unless c is nil.
+// readEverything reads r through every method and returns the first error. If c is not nil, a
+// result that differs from c fails the test.
 func readEverything(t testing.TB, r *Reader, c *content) error {
 	if _, err := r.Verify(context.Background()); err != nil {
 		return err
@@ -119,8 +119,8 @@ func readEverything(t testing.TB, r *Reader, c *content) error {
 	return nil
 }
 
-// TestEveryByteFlipped damages each byte of a table in turn: an error that names the file, or
-// the same answers.
+// TestEveryByteFlipped corrupts each byte of a table in turn. The reader must return an error that
+// names the file, or the original data.
 func TestEveryByteFlipped(t *testing.T) {
 	for _, comp := range []block.Compression{block.None, block.Snappy, block.Zstd} {
 		data, c := smallTable(t, comp)
@@ -148,12 +148,13 @@ func TestEveryByteFlipped(t *testing.T) {
 				}
 			}
 		}
-		// Only the footer is not under a checksum: padding, and numbers with a second reading.
+		// Only the footer has no checksum. Changes to its padding, and changes that produce another
+		// valid value, go undetected.
 		require.Less(t, silent, 2*footerLen)
 	}
 }
 
-// TestCorruptionMessage pins how damage is reported.
+// TestCorruptionMessage checks the text of a checksum error.
 func TestCorruptionMessage(t *testing.T) {
 	data, _ := smallTable(t, block.None)
 	data[10] ^= 0xff
@@ -161,13 +162,13 @@ func TestCorruptionMessage(t *testing.T) {
 	require.NoError(t, err)
 	defer r.Close()
 	_, _, err = r.Get([]byte("key000000"), ikey.MaxSeq)
-	require.Regexp(t, `^corruption: 000123.sst at 0x0: block of \d+ bytes: crc32c want [0-9a-f]{8} got [0-9a-f]{8}$`, err.Error())
+	require.Regexp(t, `^corruption: 000123.sst at 0x0: checksum mismatch in block of \d+ bytes: crc32c want [0-9a-f]{8} got [0-9a-f]{8}$`, err.Error())
 	_, err = r.Verify(context.Background())
 	require.ErrorContains(t, err, "crc32c")
 }
 
-// TestGarbageWithoutChecksums feeds the parsers damage that no checksum catches: whatever they
-// answer, they end and touch nothing outside their blocks.
+// TestGarbageWithoutChecksums corrupts tables whose checksums are disabled. The decoders may return
+// anything, but they must terminate and must not panic.
 func TestGarbageWithoutChecksums(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(7, 8))
 	for _, comp := range []block.Compression{block.None, block.Snappy, block.Zlib, block.LZ4, block.Zstd} {
@@ -183,7 +184,7 @@ func TestGarbageWithoutChecksums(t *testing.T) {
 	}
 }
 
-// exerciseTable drives every read path over bytes that may be anything.
+// exerciseTable runs every read path over arbitrary bytes.
 func exerciseTable(t testing.TB, data []byte) {
 	r, err := Open(&bytesFile{data: data}, ReaderOptions{})
 	if err != nil {
@@ -209,7 +210,7 @@ func exerciseTable(t testing.TB, data []byte) {
 	}
 }
 
-// FuzzTable is abuse under the fuzzer's hand.
+// FuzzTable runs exerciseTable on fuzzed tables.
 func FuzzTable(f *testing.F) {
 	for _, comp := range []block.Compression{block.None, block.Snappy, block.LZ4, block.Zstd} {
 		data, _ := smallTable(f, comp)
@@ -221,8 +222,8 @@ func FuzzTable(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) { exerciseTable(t, data) })
 }
 
-// TestEveryReadFails makes each read fail once: the error comes through as it is, and nothing
-// is taken for the end of the table.
+// TestEveryReadFails fails one read at a time. The caller must see the I/O error, not corruption or
+// the end of the table.
 func TestEveryReadFails(t *testing.T) {
 	data, c := bigTable(t)
 	probe := func(failAt int) (reads int, err error) {
@@ -247,7 +248,7 @@ func TestEveryReadFails(t *testing.T) {
 	}
 }
 
-// bigTable is a table of several stretches of reading ahead.
+// bigTable returns a table that is larger than the readahead buffer, and its content.
 func bigTable(t testing.TB) ([]byte, content) {
 	t.Helper()
 	c := numbered(150, 8000)
@@ -255,7 +256,7 @@ func bigTable(t testing.TB) ([]byte, content) {
 	return fileBytes(t, fs, name), c
 }
 
-// TestIteratorErrorIsSticky shows what an iterator says after a failed read.
+// TestIteratorErrorIsSticky checks that an iterator reports a read error until it is repositioned.
 func TestIteratorErrorIsSticky(t *testing.T) {
 	data, _ := bigTable(t)
 	f := &bytesFile{data: data}
@@ -279,7 +280,7 @@ func TestIteratorErrorIsSticky(t *testing.T) {
 	require.NoError(t, it.Err())
 }
 
-// TestTruncated opens every prefix of a table: none is taken for a table.
+// TestTruncated checks that Open rejects every proper prefix of a table.
 func TestTruncated(t *testing.T) {
 	data, _ := smallTable(t, block.None)
 	for n := range data {
@@ -288,7 +289,7 @@ func TestTruncated(t *testing.T) {
 	}
 }
 
-// TestFooters shows what is refused by name.
+// TestFooters checks which format versions Open accepts, and the errors for invalid footers.
 func TestFooters(t *testing.T) {
 	data, _ := smallTable(t, block.None)
 	open := func(edit func(foot []byte)) error {
@@ -305,15 +306,15 @@ func TestFooters(t *testing.T) {
 	}
 	for _, version := range []uint32{0, 1, 7, 8, 1 << 31} {
 		err := open(func(b []byte) { binary.LittleEndian.PutUint32(b[41:], version) })
-		require.EqualError(t, err, fmt.Sprintf("000123.sst: unsupported: format_version %d (2 to 6 are read)", version))
+		require.EqualError(t, err, fmt.Sprintf("000123.sst: unsupported: format_version %d (supported versions are 2 to 6)", version))
 	}
 	require.ErrorContains(t, open(func(b []byte) { binary.LittleEndian.PutUint64(b[45:], legacyMagic) }), "LevelDB table")
-	require.ErrorContains(t, open(func(b []byte) { b[50]++ }), "table magic want 88e241b785f4cff7")
+	require.ErrorContains(t, open(func(b []byte) { b[50]++ }), "wrong table magic number: want 88e241b785f4cff7")
 	require.ErrorContains(t, open(func(b []byte) { b[0] = 5 }), "unknown checksum type 5")
 	require.ErrorContains(t, open(func(b []byte) { binary.LittleEndian.PutUint32(b[41:], 6) }), "extended magic")
 }
 
-// toVersion6 rewrites a table of ours as format version 6 with context checksums.
+// toVersion6 converts a table from Writer to format version 6, which has context checksums.
 func toVersion6(t testing.TB, data []byte, context uint32) []byte {
 	t.Helper()
 	r, err := Open(&bytesFile{data: data}, ReaderOptions{})
@@ -360,7 +361,8 @@ func toVersion6(t testing.TB, data []byte, context uint32) []byte {
 	return append(out, foot...)
 }
 
-// TestVersion6 reads context checksums, and finds a block that stands in another's place.
+// TestVersion6 reads a table with context checksums, and checks that corruption of any footer byte
+// is detected.
 func TestVersion6(t *testing.T) {
 	data, c := smallTable(t, block.Snappy)
 	data = toVersion6(t, data, 0xfeedbeef)

@@ -9,13 +9,14 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// chunkBytes is how much of a record is in memory at once beside what becomes of it. A record up to
-// that size is read with one call.
+// chunkBytes is the size of the chunks in which a large record is read, which bounds the read
+// buffer. A record of up to this size takes a single read.
 const chunkBytes = 1 << 20
 
-// readChunks calls fn with the record of key that x points to, piece by piece from its header on: the
-// first piece holds header and key. fn may keep no piece. What it has been given is good only when
-// pieces returns nil, since the checksum comes at the end. The caller has checked x.
+// readChunks calls fn with consecutive chunks of the record for key that x refers to. The first
+// chunk includes the record header and the key. fn must not retain a chunk. The checksum is
+// verified only after the last chunk, so the data is valid only if readChunks returns nil. The
+// caller must have called checkIndex.
 func (r *Reader) readChunks(key []byte, x Index, fn func(chunk []byte) error) error {
 	prefixLen := RecordHeaderLen + len(key)
 	at := int64(x.Offset) - int64(prefixLen)
@@ -25,7 +26,7 @@ func (r *Reader) readChunks(key []byte, x Index, fn func(chunk []byte) error) er
 	n := prefixLen + int(x.Size)
 	for pos := 0; pos < n; {
 		end := n
-		if n > chunkBytes { // aligned ends, so that no page is read twice
+		if n > chunkBytes { // end chunks at aligned offsets, so that no page is read twice
 			end = min(n, max(prefixLen, int((at+int64(pos))/chunkBytes*chunkBytes+chunkBytes-at)))
 		}
 		s, err := r.readSpan(at+int64(pos), end-pos)
@@ -54,25 +55,25 @@ func (r *Reader) readChunks(key []byte, x Index, fn func(chunk []byte) error) er
 	return nil
 }
 
-// checkRecordPrefix returns the header of a record that begins with b, after checking that the record is that
-// of key and x.
+// checkRecordPrefix decodes the record header at the start of b, and checks that the record matches
+// key and x.
 func (r *Reader) checkRecordPrefix(b, key []byte, x Index, at int64) (recordHeader, error) {
 	head, err := decodeRecordHeader(b)
 	if err != nil {
 		return head, r.wrapError(at, err)
 	}
 	if head.keyLen != uint64(len(key)) || head.valueLen != x.Size {
-		return head, corrupt.Errorf(r.name, at, "blob record of %d+%d bytes, the index wants %d+%d",
+		return head, corrupt.Errorf(r.name, at, "blob record has a %d-byte key and a %d-byte value, but the index expects %d and %d bytes",
 			head.keyLen, head.valueLen, len(key), x.Size)
 	}
 	if got := b[RecordHeaderLen : RecordHeaderLen+len(key)]; !bytes.Equal(got, key) {
-		return head, corrupt.Errorf(r.name, at, "blob record of key %q, the index is that of %q", truncateKey(got), truncateKey(key))
+		return head, corrupt.Errorf(r.name, at, "blob record has key %q, but the index belongs to key %q", truncateKey(got), truncateKey(key))
 	}
 	return head, nil
 }
 
-// loadChunked is load of a record that does not fit one piece: a value that is stored as it is goes
-// straight to where it stays, a compressed one is in memory beside what it becomes for a moment.
+// loadChunked is load for a record larger than one chunk. It copies an uncompressed value directly
+// into its final buffer. A compressed value is briefly in memory in both forms.
 func (r *Reader) loadChunked(key []byte, x Index) (*cache.Handle, error) {
 	stored := r.opts.Cache.Alloc(int(x.Size))
 	used, skip := 0, RecordHeaderLen+len(key)
@@ -92,8 +93,9 @@ func (r *Reader) loadChunked(key []byte, x Index) (*cache.Handle, error) {
 	return r.decompress(stored.Bytes(), int64(x.Offset)-int64(len(key))-RecordHeaderLen)
 }
 
-// Copy appends the record of key that x points to in r, as it is stored there, and returns its new
-// index. The file has r's compression. No more than a piece of it is in memory.
+// Copy appends the record for key that x refers to in r, without recompressing it, and returns its
+// new index. The Writer must have the same compression type as r. Copy holds only one chunk of the
+// record in memory at a time.
 func (b *Writer) Copy(r *Reader, key []byte, x Index) (Index, error) {
 	if b.err != nil {
 		return Index{}, b.err

@@ -8,8 +8,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/sidecar"
 )
 
-// FuzzWriteStats decodes files, and the same behind a first line that fits: what is accepted says the
-// same when it is encoded and read again.
+// FuzzWriteStats decodes the input both as a whole file and as the body after a valid header line.
+// Accepted statistics must survive another round trip unchanged.
 func FuzzWriteStats(f *testing.F) {
 	file, err := sidecar.WriteStats{DBID: "id", Manifest: 5, Closed: true, UserBytes: 10,
 		Rows: []sidecar.WriteStatsRow{{Cause: "wal", Level: -1, Bytes: 20}, {Cause: "compaction", Level: 6, Reason: "size", Bytes: 30}}}.Encode()
@@ -32,7 +32,7 @@ func FuzzWriteStats(f *testing.F) {
 				must(t, err)
 				twice, err := again.Encode()
 				must(t, err)
-				equal(t, once, twice, "encoded again")
+				equal(t, once, twice, "second encoding")
 			})
 		}
 	})

@@ -18,8 +18,8 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// TestRocksDBOptions lets RocksDB write tables under options that no fixture has and reads
-// them in every way.
+// TestRocksDBOptions has RocksDB write tables with options that the fixtures do not cover, and
+// reads them through every read path.
 func TestRocksDBOptions(t *testing.T) {
 	ldb := testenv.Tool(t, "ldb")
 	base := filepath.Join(t.TempDir(), "base")
@@ -115,7 +115,7 @@ func setOptions(t *testing.T, db, options string) {
 	require.NoError(t, os.WriteFile(files[0], []byte(text), 0o644))
 }
 
-// requireOptionsApplied checks that the options reached the table.
+// requireOptionsApplied checks that the options took effect in the table.
 func requireOptionsApplied(t *testing.T, r *Reader, options string) {
 	t.Helper()
 	p := r.Properties()
