@@ -1,24 +1,24 @@
-// Package filename knows the names of the files in a database directory, which are RocksDB's
-// (file/filename.cc), and the one way to publish a small file so that a crash leaves either
-// the old or the new one.
+// Package filename builds and parses the names of the files in a database directory, and atomically
+// replaces small files such as CURRENT.
 //
 //	p := filename.Path(dir, filename.Table, 7)      // dir/000007.sst
 //	t, num, ok := filename.Parse("MANIFEST-000005") // Manifest, 5, true
 //	err := filename.SetCurrent(fs, dir, 5)          // CURRENT = "MANIFEST-000005\n"
 //	num, err := filename.ReadCurrent(fs, dir)
 //
-// The names:
+// These names are the same as in RocksDB (file/filename.cc):
 //
 //	%06d.sst  %06d.blob  %06d.log  %06d.dbtmp  MANIFEST-%06d  OPTIONS-%06d
 //	CURRENT  IDENTITY  LOCK  LOG  LOG.old.%d
-//	CAMBIUM-LEDGER  CAMBIUM-DEAD
 //
-// Numbers come from one counter, the manifest's next file number. RocksDB removes files whose
-// names it can parse and that no manifest mentions; the last two of these names, which are
-// ours alone, mean nothing to it, so it leaves those files where they are.
+// All file numbers come from one counter, which the manifest stores. CURRENT contains the name of
+// the active manifest followed by a newline.
 //
-// All functions are pure except Publish, SetCurrent and ReadCurrent; those may run beside each
-// other as long as no two publish the same name.
+// Cambium adds CAMBIUM-LEDGER and CAMBIUM-DEAD. RocksDB deletes unreferenced files only if it
+// recognizes their names, so it leaves these two alone.
+//
+// All functions are safe for concurrent use, but two calls must not replace the same file at the
+// same time.
 package filename
 
 import (
@@ -27,24 +27,24 @@ import (
 	"strings"
 )
 
-// Type says what a file is for.
+// Type is the kind of a file in a database directory.
 type Type uint8
 
-// The types of files in a database directory. Types up to Temp carry a number in their name.
+// The file types. Table through Temp have a file number in their name.
 const (
-	Unknown    Type = iota // not a name of ours or RocksDB's
+	Unknown    Type = iota // not a Cambium or RocksDB file name
 	Table                  // %06d.sst: a sorted table
-	Blob                   // %06d.blob: separated large values
-	Log                    // %06d.log: write-ahead log
-	Manifest               // MANIFEST-%06d: edits of the tree
-	Options                // OPTIONS-%06d: RocksDB's options; never written or removed by us
-	Temp                   // %06d.dbtmp: a file on its way to be published
-	Current                // CURRENT: names the manifest
-	Identity               // IDENTITY: the database's id
-	LockFile               // LOCK: held while a process has the database open for writing
-	InfoLog                // LOG, LOG.old.N: RocksDB's text log; N is a time and not a file number
-	WriteStats             // CAMBIUM-LEDGER: what was written over the life of the directory
-	GarbageMap             // CAMBIUM-DEAD: which records of blob files nobody refers to
+	Blob                   // %06d.blob: large values, stored apart from their keys
+	Log                    // %06d.log: a WAL segment
+	Manifest               // MANIFEST-%06d: the log of version edits
+	Options                // OPTIONS-%06d: RocksDB's options; Cambium only reads it
+	Temp                   // %06d.dbtmp: a temporary file that will be renamed
+	Current                // CURRENT: the name of the active manifest
+	Identity               // IDENTITY: the database ID
+	LockFile               // LOCK: locked while the database is open for writing
+	InfoLog                // LOG, LOG.old.N: RocksDB's text log; N is a timestamp
+	WriteStats             // CAMBIUM-LEDGER: cumulative write statistics
+	GarbageMap             // CAMBIUM-DEAD: the map of dead records in blob files
 )
 
 var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead"}
@@ -59,9 +59,9 @@ func (t Type) String() string {
 
 const oldInfoLog = "LOG.old."
 
-// Base returns the name of file num of type t inside its directory. Types without a number
-// ignore num, except InfoLog, where 0 is the present log and any other number an older one.
-// Unknown has no name: it gives the empty string.
+// Base returns the base name of the file with the given type and number. Types without a file
+// number ignore num, except that for InfoLog, 0 selects LOG and any other number selects LOG.old.N.
+// For Unknown, Base returns the empty string.
 func Base(t Type, num uint64) string {
 	switch t {
 	case Table:
@@ -105,9 +105,9 @@ func join(dir, base string) string {
 	return dir + "/" + base
 }
 
-// Parse tells what a name inside a database directory stands for. ok is true only when
-// Base(t, num) gives back exactly base, so that a file is never opened or removed under
-// another name than the one that was listed ("7.sst" is no table of ours).
+// Parse returns the type and number of a file from its base name. It accepts only canonical names,
+// for which Base(t, num) equals base, and so rejects "7.sst". A caller that rebuilds the name
+// therefore always opens or removes the file that it listed.
 func Parse(base string) (t Type, num uint64, ok bool) {
 	t, digits := split(base)
 	if digits != "" {
@@ -122,8 +122,8 @@ func Parse(base string) (t Type, num uint64, ok bool) {
 	return t, num, true
 }
 
-// split guesses the type from the fixed part of the name and returns the rest, which should
-// be digits.
+// split infers the type from the fixed part of a name and returns the rest, without checking that
+// it consists of digits.
 func split(base string) (t Type, digits string) {
 	switch base {
 	case "CURRENT":

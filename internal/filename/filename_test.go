@@ -55,7 +55,7 @@ func TestPath(t *testing.T) {
 	require.Equal(t, "000007.sst", Path("", Table, 7))
 }
 
-// A name that Parse accepts may be removed by RocksDB and by us, under exactly that name.
+// Files whose names Parse accepts may be deleted as obsolete, so it must reject near misses.
 func TestParseRejects(t *testing.T) {
 	for _, base := range []string{
 		"", ".", "..", "sst", ".sst", "7.sst", "0000007.sst", "+00007.sst", "-00007.sst", " 000007.sst", "000007.SST", "000007.sst ",
@@ -64,7 +64,7 @@ func TestParseRejects(t *testing.T) {
 		"archive", "cambium-ledger", "CAMBIUM-LEDGER.1", "db/000007.sst",
 	} {
 		typ, num, ok := Parse(base)
-		require.False(t, ok, "%q is %s %d", base, typ, num)
+		require.False(t, ok, "%q parsed as %s %d", base, typ, num)
 		require.Equal(t, Unknown, typ)
 	}
 }
@@ -106,8 +106,8 @@ func TestBadCurrent(t *testing.T) {
 	}
 }
 
-// Wherever the power fails, CURRENT names the old manifest or the new one, and it is the new
-// one once SetCurrent has returned.
+// After a power failure at any point, CURRENT must name the old or the new manifest. Once
+// SetCurrent has returned, it must name the new one.
 func TestPublishCrash(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -116,7 +116,7 @@ func TestPublishCrash(t *testing.T) {
 		var crashed []*vfs.Mem
 		mem.SetSyncHook(func(string, string) { crashed = append(crashed, mem.Crash(rng)) })
 		require.NoError(t, SetCurrent(mem, "db", 6))
-		require.Len(t, crashed, 4, "before and after the file's sync and the directory's")
+		require.Len(t, crashed, 4, "expected a crash before and after each of Sync and SyncDir")
 		for i, after := range crashed {
 			num, err := ReadCurrent(after, "db")
 			require.NoError(t, err, "seed %d point %d", seed, i)
@@ -128,8 +128,7 @@ func TestPublishCrash(t *testing.T) {
 	}
 }
 
-// An error at any operation leaves the old content readable or the new one, and no temporary
-// file unless it could not be removed.
+// An error in any operation must leave the old or the new contents, and no temporary file.
 func TestPublishErrors(t *testing.T) {
 	count := vfs.NewFault(newDir(t))
 	calls := count.Add(vfs.Rule{Ops: vfs.OpChange | vfs.OpClose})
@@ -156,7 +155,7 @@ func TestPublishErrors(t *testing.T) {
 	require.NoError(t, SetCurrent(fault, "db", 5))
 	fault.Add(vfs.Fail(vfs.OpRead, 0))
 	_, err := ReadCurrent(fault, "db")
-	require.ErrorIs(t, err, vfs.ErrInjected, "an I/O error is not an empty file")
+	require.ErrorIs(t, err, vfs.ErrInjected, "a read error must not be treated as an empty file")
 	require.False(t, errors.Is(err, fs.ErrNotExist))
 }
 

@@ -10,23 +10,24 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Publish makes dir/base hold exactly content, so that a crash at any moment leaves either
-// what was there before (maybe nothing) or all of content: it writes and syncs the temporary
-// file tmpNum, renames it over base and syncs the directory. After an error either content
-// may be there; the temporary file is removed where that is still possible. No other file may
-// use tmpNum at the same time.
+// Publish atomically and durably replaces the contents of dir/base. It writes and syncs a temporary
+// file with the number tmpNum, renames it to base, and syncs the directory. No other temporary file
+// may use tmpNum at the same time.
+//
+// After a crash or an error, the file has either all of content or its previous state, which may be
+// that it does not exist. On error, Publish tries to remove the temporary file.
 func Publish(fs vfs.FS, dir, base string, tmpNum uint64, content []byte) error {
 	tmp := Path(dir, Temp, tmpNum)
 	if err := writeSynced(fs, tmp, content); err != nil {
 		fs.Remove(tmp)
-		return fmt.Errorf("publish %s: %w", base, err)
+		return fmt.Errorf("replace %s: %w", base, err)
 	}
 	if err := fs.Rename(tmp, join(dir, base)); err != nil {
 		fs.Remove(tmp)
-		return fmt.Errorf("publish %s: %w", base, err)
+		return fmt.Errorf("replace %s: %w", base, err)
 	}
 	if err := fs.SyncDir(dir); err != nil {
-		return fmt.Errorf("publish %s: %w", base, err)
+		return fmt.Errorf("replace %s: %w", base, err)
 	}
 	return nil
 }
@@ -47,15 +48,14 @@ func writeSynced(fs vfs.FS, name string, content []byte) error {
 	return f.Close()
 }
 
-// SetCurrent publishes CURRENT so that it names the manifest of that number. The manifest
-// itself must be durable before.
+// SetCurrent atomically points CURRENT to the given manifest, which must already be durable.
 func SetCurrent(fs vfs.FS, dir string, manifestNum uint64) error {
 	return Publish(fs, dir, Base(Current, 0), manifestNum, []byte(Base(Manifest, manifestNum)+"\n"))
 }
 
-// ReadCurrent returns the number of the manifest that CURRENT names. A directory without
-// CURRENT gives an error that is fs.ErrNotExist; bytes that are not a manifest's name and a
-// newline give a corrupt.Error.
+// ReadCurrent returns the number of the manifest that CURRENT points to. If CURRENT is missing, the
+// error matches fs.ErrNotExist. If it does not contain a manifest name and a newline, the error is
+// a *corrupt.Error.
 func ReadCurrent(fs vfs.FS, dir string) (manifestNum uint64, err error) {
 	p := Path(dir, Current, 0)
 	content, err := readSmall(fs, p)
@@ -70,7 +70,7 @@ func ReadCurrent(fs vfs.FS, dir string) (manifestNum uint64, err error) {
 	return num, nil
 }
 
-// maxCurrentBytes bounds what readSmall reads; the longest legal CURRENT is 30 bytes.
+// maxCurrentBytes limits how much readSmall reads. The longest valid CURRENT is 30 bytes.
 const maxCurrentBytes = 256
 
 func readSmall(fs vfs.FS, name string) (string, error) {

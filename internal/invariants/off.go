@@ -2,5 +2,5 @@
 
 package invariants
 
-// Enabled is false in release builds.
+// Enabled reports whether expensive self-checks are on. It is false in this build.
 const Enabled = false

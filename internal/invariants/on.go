@@ -2,5 +2,6 @@
 
 package invariants
 
-// Enabled is true in builds with the tag "invariants" and under the race detector.
+// Enabled reports whether expensive self-checks are on. It is true in builds with the "invariants"
+// tag or the race detector.
 const Enabled = true

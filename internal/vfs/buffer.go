@@ -6,13 +6,13 @@ import (
 	"unsafe"
 )
 
-// bufferAlign is the address alignment of every buffer of this package: a memory page, which
-// every device takes.
+// bufferAlign is the address alignment of all buffers from this package. It is the size of a memory
+// page, which is sufficient for direct I/O on any device.
 const bufferAlign = 4096
 
-// The size classes of the pool are the powers of two from 4 KiB to 4 MiB. The small ones live in
-// sync.Pools, which the garbage collector empties. The large ones live in free lists that keep
-// at most largeIdleBytes for each class, so that a burst of big reads does not stay resident.
+// The buffer pool has one size class for each power of two from 4 KiB to 4 MiB. Small classes use a
+// sync.Pool, which the garbage collector drains. Large classes use free lists limited to
+// largeIdleBytes each, so that the memory of a burst of large reads does not stay resident.
 const (
 	minClassBits    = 12
 	firstLargeClass = 17
@@ -33,13 +33,13 @@ func makeLargeLists() [maxClassBits - firstLargeClass + 1]chan *byte {
 	return lists
 }
 
-// AlignedBuffer returns n zero bytes whose address is a multiple of BufferAlign. The caller
-// owns them; they are not pooled.
+// AlignedBuffer allocates a zeroed buffer of n bytes that is aligned for direct I/O. The buffer
+// does not come from the pool.
 func AlignedBuffer(n int) []byte {
 	if n == 0 {
 		return nil
 	}
-	// The runtime gives pages to large objects, so the second allocation is the rare case.
+	// The runtime page-aligns large objects, so the second allocation is rarely needed.
 	b := make([]byte, n)
 	if addressOf(b)&(bufferAlign-1) == 0 {
 		return b
@@ -52,8 +52,8 @@ func AlignedBuffer(n int) []byte {
 	return b[skip : skip+n : skip+n]
 }
 
-// GetBuffer returns an aligned buffer of n bytes, whose content is undefined, from the pool. Its
-// owner may give it back with PutBuffer, once, when nothing refers to it any more.
+// GetBuffer returns a pooled buffer of n bytes that is aligned for direct I/O. Its contents are
+// undefined. The caller may pass it to PutBuffer once, after its last use.
 func GetBuffer(n int) []byte {
 	class, ok := classOf(n)
 	if !ok {
@@ -74,9 +74,9 @@ func GetBuffer(n int) []byte {
 	}
 }
 
-// PutBuffer gives a buffer of GetBuffer back. Its length may have changed, its start and its
-// capacity not; a buffer that the pool has not made, or that it has no room for, is left to the
-// garbage collector.
+// PutBuffer returns a buffer from GetBuffer to the pool. The caller may have changed its length,
+// but not its start or capacity. If the buffer has the wrong capacity or alignment, or the pool is
+// full, PutBuffer leaves it to the garbage collector.
 func PutBuffer(b []byte) {
 	class, ok := classOf(cap(b))
 	if !ok || cap(b) != 1<<class {
@@ -96,8 +96,8 @@ func PutBuffer(b []byte) {
 	}
 }
 
-// classOf returns the logarithm of the smallest size class that holds n bytes, and false for
-// nothing and for more than the largest class.
+// classOf returns log2 of the smallest size class that holds n bytes. It returns false if n is not
+// positive or exceeds the largest class.
 func classOf(n int) (class int, ok bool) {
 	if n <= 0 || n > 1<<maxClassBits {
 		return 0, false
@@ -105,13 +105,12 @@ func classOf(n int) (class int, ok bool) {
 	return max(bits.Len(uint(n-1)), minClassBits), true
 }
 
-// addressOf returns where b starts in memory. b has a capacity.
+// addressOf returns the address of b's first byte. b must have a nonzero capacity.
 func addressOf(b []byte) uintptr {
 	return uintptr(unsafe.Pointer(unsafe.SliceData(b)))
 }
 
-// isAligned reports whether a transfer of p at off may go to a direct file of that alignment as
-// it is.
+// isAligned reports whether p and off satisfy the given direct I/O alignment.
 func isAligned(alignment int, p []byte, off int64) bool {
 	unit := uint64(alignment)
 	return (uint64(off)|uint64(len(p)))&(unit-1) == 0 &&

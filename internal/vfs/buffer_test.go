@@ -18,13 +18,13 @@ func TestAlignedBuffer(t *testing.T) {
 
 func TestGetBuffer(t *testing.T) {
 	for _, n := range []int{0, 1, 4096, 4097, 65536, 65537, 131072, 1 << 20, 4 << 20, 4<<20 + 1} {
-		for range 3 { // the second one may come from the pool
+		for range 3 { // later iterations may reuse a pooled buffer
 			b := GetBuffer(n)
 			require.Len(t, b, n)
 			if n > 0 {
 				require.Zero(t, addressOf(b)%bufferAlign, "%d bytes", n)
 			}
-			require.Less(t, cap(b), max(2*n, 4097), "no more than the next class")
+			require.Less(t, cap(b), max(2*n, 4097), "capacity must not exceed the next size class")
 			for i := range b {
 				b[i] = 1
 			}
@@ -40,9 +40,9 @@ func TestPutBufferAcceptsOnlyPoolBuffers(t *testing.T) {
 	}
 	PutBuffer(nil)
 	PutBuffer(make([]byte, 100))
-	PutBuffer(AlignedBuffer(1<<firstLargeClass + 4096)) // no class
+	PutBuffer(AlignedBuffer(1<<firstLargeClass + 4096)) // not the size of a class
 	foreign := AlignedBuffer(1<<firstLargeClass + 4096)[512:]
-	PutBuffer(foreign[: 1<<firstLargeClass : 1<<firstLargeClass]) // a class, but not aligned
+	PutBuffer(foreign[: 1<<firstLargeClass : 1<<firstLargeClass]) // the size of a class, but misaligned
 	require.Empty(t, list)
 
 	b := GetBuffer(1 << firstLargeClass)
@@ -51,7 +51,7 @@ func TestPutBufferAcceptsOnlyPoolBuffers(t *testing.T) {
 	again := GetBuffer(1<<firstLargeClass - 5)
 	require.Equal(t, addressOf(b), addressOf(again))
 
-	for range 100 { // the idle bytes stay bounded
+	for range 100 { // the free list must stay within its limit
 		PutBuffer(AlignedBuffer(1 << firstLargeClass))
 	}
 	require.Len(t, list, largeIdleBytes>>firstLargeClass)

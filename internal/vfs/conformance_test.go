@@ -16,16 +16,16 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// place is a file system under test and an empty directory of it.
-type place struct {
+// testDir is an initially empty directory on the file system under test.
+type testDir struct {
 	vfs.FS
 	dir string
 }
 
-func (p place) at(name string) string { return path.Join(p.dir, name) }
+func (p testDir) at(name string) string { return path.Join(p.dir, name) }
 
-// write makes a synced file with that content through the writer.
-func (p place) write(t *testing.T, name string, mode vfs.Mode, content []byte) {
+// write creates and syncs a file using a SequentialWriter.
+func (p testDir) write(t *testing.T, name string, mode vfs.Mode, content []byte) {
 	t.Helper()
 	f, err := p.Create(p.at(name), mode)
 	require.NoError(t, err)
@@ -35,8 +35,8 @@ func (p place) write(t *testing.T, name string, mode vfs.Mode, content []byte) {
 	require.NoError(t, w.Finish())
 }
 
-// read returns the whole content of a file.
-func (p place) read(t *testing.T, name string, mode vfs.Mode) []byte {
+// read returns the contents of a file.
+func (p testDir) read(t *testing.T, name string, mode vfs.Mode) []byte {
 	t.Helper()
 	f, err := p.Open(p.at(name), mode)
 	require.NoError(t, err)
@@ -48,7 +48,7 @@ func (p place) read(t *testing.T, name string, mode vfs.Mode) []byte {
 	return content
 }
 
-// pattern returns n bytes in which a shift or a swap shows.
+// pattern returns n bytes of test data in which shifted or swapped ranges are detectable.
 func pattern(n int) []byte {
 	p := make([]byte, n)
 	for i := range p {
@@ -62,13 +62,13 @@ func modes(t *testing.T, run func(t *testing.T, mode vfs.Mode)) {
 	t.Run("direct", func(t *testing.T) { run(t, vfs.Direct) })
 }
 
-// RunConformance checks what every FS promises. open returns a fresh file system, or a fresh
-// directory of it.
+// RunConformance tests the behavior that every FS must have. open must return a file system and an
+// empty directory on it.
 func RunConformance(t *testing.T, open func(t *testing.T) (f vfs.FS, dir string)) {
-	run := func(name string, test func(t *testing.T, p place)) {
+	run := func(name string, test func(t *testing.T, p testDir)) {
 		t.Run(name, func(t *testing.T) {
 			f, dir := open(t)
-			test(t, place{f, dir})
+			test(t, testDir{f, dir})
 		})
 	}
 	run("content", conformContent)
@@ -76,7 +76,7 @@ func RunConformance(t *testing.T, open func(t *testing.T) (f vfs.FS, dir string)
 	run("sizes", conformSizes)
 	run("preallocate", conformPreallocate)
 	run("holes", conformHoles)
-	run("modes of opening", conformOpening)
+	run("open modes", conformOpening)
 	run("names", conformNames)
 	run("directories", conformDirectories)
 	run("removed while open", conformRemovedOpen)
@@ -84,10 +84,10 @@ func RunConformance(t *testing.T, open func(t *testing.T) (f vfs.FS, dir string)
 	run("lock", conformLock)
 	run("errors name the path", conformErrors)
 	run("closed", conformClosed)
-	run("many files at once", conformConcurrent)
+	run("concurrent use", conformConcurrent)
 }
 
-func conformContent(t *testing.T, p place) {
+func conformContent(t *testing.T, p testDir) {
 	modes(t, func(t *testing.T, mode vfs.Mode) {
 		for _, n := range []int{0, 1, 511, 512, 4095, 4096, 4097, 70000} {
 			name := fmt.Sprintf("f%d", n)
@@ -102,13 +102,13 @@ func conformContent(t *testing.T, p place) {
 	})
 }
 
-func conformDirect(t *testing.T, p place) {
+func conformDirect(t *testing.T, p testDir) {
 	f, err := p.Create(p.at("f"), vfs.Direct)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, f.Close()) }()
 	unit := f.Alignment()
 	require.GreaterOrEqual(t, unit, 512)
-	require.Zero(t, unit&(unit-1), "alignment %d is a power of two", unit)
+	require.Zero(t, unit&(unit-1), "alignment %d must be a power of two", unit)
 
 	buf := vfs.AlignedBuffer(4 * unit)
 	copy(buf, pattern(len(buf)))
@@ -121,10 +121,10 @@ func conformDirect(t *testing.T, p place) {
 	n, err = f.ReadAt(got, 0)
 	require.Equal(t, io.EOF, err)
 	require.Equal(t, 6*unit, n)
-	require.Equal(t, make([]byte, 2*unit), got[:2*unit], "the gap reads as zero")
+	require.Equal(t, make([]byte, 2*unit), got[:2*unit], "the unwritten range must read as zeros")
 	require.Equal(t, buf, got[2*unit:n])
 
-	// A length that is no multiple of the unit: an aligned read stops at the end.
+	// If the size is unaligned, an aligned read stops at the end of the file.
 	require.NoError(t, f.Truncate(int64(3*unit+7)))
 	clear(got)
 	n, err = f.ReadAt(got, int64(2*unit))
@@ -136,7 +136,7 @@ func conformDirect(t *testing.T, p place) {
 	require.Zero(t, n)
 }
 
-func conformSizes(t *testing.T, p place) {
+func conformSizes(t *testing.T, p testDir) {
 	modes(t, func(t *testing.T, mode vfs.Mode) {
 		p.write(t, "f", mode, pattern(10000))
 		f, err := p.OpenReadWrite(p.at("f"), mode)
@@ -151,7 +151,7 @@ func conformSizes(t *testing.T, p place) {
 			if size > before {
 				grown := make([]byte, size-before)
 				require.NoError(t, vfs.ReadFullAt(f, grown, before))
-				require.Equal(t, make([]byte, size-before), grown, "growth reads as zero")
+				require.Equal(t, make([]byte, size-before), grown, "the extended range must read as zeros")
 			}
 		}
 		require.Error(t, f.Truncate(-1))
@@ -161,7 +161,7 @@ func conformSizes(t *testing.T, p place) {
 	})
 }
 
-func conformPreallocate(t *testing.T, p place) {
+func conformPreallocate(t *testing.T, p testDir) {
 	modes(t, func(t *testing.T, mode vfs.Mode) {
 		p.write(t, "f", mode, pattern(5000))
 		f, err := p.OpenReadWrite(p.at("f"), mode)
@@ -170,7 +170,7 @@ func conformPreallocate(t *testing.T, p place) {
 		require.NoError(t, f.Preallocate(100))
 		size, err := f.Size()
 		require.NoError(t, err)
-		require.EqualValues(t, 5000, size, "a longer file keeps its length")
+		require.EqualValues(t, 5000, size, "Preallocate must not shrink the file")
 		require.NoError(t, f.Preallocate(100000))
 		size, err = f.Size()
 		require.NoError(t, err)
@@ -180,14 +180,14 @@ func conformPreallocate(t *testing.T, p place) {
 	})
 }
 
-func conformHoles(t *testing.T, p place) {
+func conformHoles(t *testing.T, p testDir) {
 	modes(t, func(t *testing.T, mode vfs.Mode) {
 		const size = 20*vfs.HoleUnit + 100
 		p.write(t, "f", mode, pattern(size))
 		usage := func() (allocated int64, links int) {
 			info, err := p.Stat(p.at("f"))
 			require.NoError(t, err)
-			require.EqualValues(t, size, info.Size(), "the length stays")
+			require.EqualValues(t, size, info.Size(), "punching holes must not change the size")
 			return vfs.Allocated(info), vfs.Links(info)
 		}
 		full, links := usage()
@@ -197,8 +197,8 @@ func conformHoles(t *testing.T, p place) {
 		f, err := p.OpenReadWrite(p.at("f"), mode)
 		require.NoError(t, err)
 		require.NoError(t, f.PunchHole(2*vfs.HoleUnit, 10*vfs.HoleUnit))
-		require.NoError(t, f.PunchHole(4*vfs.HoleUnit, vfs.HoleUnit), "where there is a hole")
-		require.NoError(t, f.PunchHole(20*vfs.HoleUnit, vfs.HoleUnit), "the last unit, which is not whole")
+		require.NoError(t, f.PunchHole(4*vfs.HoleUnit, vfs.HoleUnit), "punch inside an existing hole")
+		require.NoError(t, f.PunchHole(20*vfs.HoleUnit, vfs.HoleUnit), "punch the last, partial block")
 		for _, bad := range [][2]int64{{1, vfs.HoleUnit}, {0, 100}, {0, 0}, {-vfs.HoleUnit, vfs.HoleUnit}} {
 			require.Error(t, f.PunchHole(bad[0], bad[1]))
 		}
@@ -208,10 +208,10 @@ func conformHoles(t *testing.T, p place) {
 		clear(want[20*vfs.HoleUnit:])
 		require.Equal(t, want, p.read(t, "f", mode))
 		now, _ := usage()
-		require.LessOrEqual(t, now, full-10*vfs.HoleUnit, "the space is given back")
+		require.LessOrEqual(t, now, full-10*vfs.HoleUnit, "the hole's space must be freed")
 
 		_, err = f.WriteAt(vfs.AlignedBuffer(vfs.HoleUnit), 3*vfs.HoleUnit)
-		require.NoError(t, err, "a hole may be written again")
+		require.NoError(t, err, "write into a hole")
 		require.NoError(t, f.Close())
 		require.NoError(t, p.Link(p.at("f"), p.at("g")))
 		_, links = usage()
@@ -220,12 +220,12 @@ func conformHoles(t *testing.T, p place) {
 
 		f, err = p.Open(p.at("f"), mode)
 		require.NoError(t, err)
-		require.Error(t, f.PunchHole(0, vfs.HoleUnit), "opened for reading")
+		require.Error(t, f.PunchHole(0, vfs.HoleUnit), "the file is read-only")
 		require.NoError(t, f.Close())
 	})
 }
 
-func conformOpening(t *testing.T, p place) {
+func conformOpening(t *testing.T, p testDir) {
 	modes(t, func(t *testing.T, mode vfs.Mode) {
 		for _, open := range []func(string, vfs.Mode) (vfs.File, error){p.Open, p.OpenReadWrite} {
 			_, err := open(p.at("missing"), mode)
@@ -237,7 +237,7 @@ func conformOpening(t *testing.T, p place) {
 		require.NoError(t, err)
 		require.Equal(t, p.at("f"), f.Name())
 		_, err = f.WriteAt(vfs.AlignedBuffer(4096), 0)
-		require.Error(t, err, "opened for reading")
+		require.Error(t, err, "the file is read-only")
 		require.NoError(t, f.Close())
 		require.Equal(t, pattern(8192), p.read(t, "f", mode))
 
@@ -252,17 +252,17 @@ func conformOpening(t *testing.T, p place) {
 		require.NoError(t, err)
 		size, err := f.Size()
 		require.NoError(t, err)
-		require.Zero(t, size, "Create truncates")
+		require.Zero(t, size, "Create must truncate an existing file")
 		require.NoError(t, f.Close())
 	})
 }
 
-func conformNames(t *testing.T, p place) {
+func conformNames(t *testing.T, p testDir) {
 	p.write(t, "a", vfs.Buffered, []byte("a"))
 	p.write(t, "b", vfs.Buffered, []byte("b"))
 
 	require.NoError(t, p.Rename(p.at("a"), p.at("c")))
-	require.NoError(t, p.Rename(p.at("c"), p.at("b")), "a rename replaces")
+	require.NoError(t, p.Rename(p.at("c"), p.at("b")), "rename over an existing file")
 	require.Equal(t, "a", string(p.read(t, "b", vfs.Buffered)))
 	require.ErrorIs(t, p.Rename(p.at("a"), p.at("d")), fs.ErrNotExist)
 	require.ErrorIs(t, p.Rename(p.at("b"), p.at("missing/b")), fs.ErrNotExist)
@@ -270,10 +270,10 @@ func conformNames(t *testing.T, p place) {
 	require.NoError(t, p.Link(p.at("b"), p.at("l")))
 	require.ErrorIs(t, p.Link(p.at("b"), p.at("l")), fs.ErrExist)
 	require.ErrorIs(t, p.Link(p.at("missing"), p.at("m")), fs.ErrNotExist)
-	require.NoError(t, p.Rename(p.at("b"), p.at("l")), "two names of one file: nothing happens")
+	require.NoError(t, p.Rename(p.at("b"), p.at("l")), "rename between two links to the same file must be a no-op")
 	require.NoError(t, p.Remove(p.at("b")))
 	require.ErrorIs(t, p.Remove(p.at("b")), fs.ErrNotExist)
-	require.Equal(t, "a", string(p.read(t, "l", vfs.Buffered)), "a link outlives the first name")
+	require.Equal(t, "a", string(p.read(t, "l", vfs.Buffered)), "a hard link must survive removal of the original name")
 
 	names, err := p.List(p.dir)
 	require.NoError(t, err)
@@ -281,7 +281,7 @@ func conformNames(t *testing.T, p place) {
 	require.NoError(t, p.SyncDir(p.dir))
 }
 
-func conformDirectories(t *testing.T, p place) {
+func conformDirectories(t *testing.T, p testDir) {
 	require.NoError(t, p.MkdirAll(p.at("x/y/z")))
 	require.NoError(t, p.MkdirAll(p.at("x/y/z")))
 	for _, name := range []string{"20", "1", "3"} {
@@ -295,9 +295,9 @@ func conformDirectories(t *testing.T, p place) {
 	require.True(t, info.IsDir())
 	require.Equal(t, "z", info.Name())
 
-	require.Error(t, p.Remove(p.at("x/y")), "not empty")
+	require.Error(t, p.Remove(p.at("x/y")), "the directory is not empty")
 	require.NoError(t, p.Remove(p.at("x/y/z")))
-	require.Error(t, p.MkdirAll(p.at("x/y/1")), "a file is in the way")
+	require.Error(t, p.MkdirAll(p.at("x/y/1")), "the path is an existing file")
 	_, err = p.List(p.at("missing"))
 	require.ErrorIs(t, err, fs.ErrNotExist)
 	_, err = p.Stat(p.at("missing"))
@@ -313,7 +313,7 @@ func conformDirectories(t *testing.T, p place) {
 	require.Positive(t, free)
 }
 
-func conformRemovedOpen(t *testing.T, p place) {
+func conformRemovedOpen(t *testing.T, p testDir) {
 	p.write(t, "f", vfs.Direct, pattern(9000))
 	f, err := p.Open(p.at("f"), vfs.Direct)
 	require.NoError(t, err)
@@ -325,7 +325,7 @@ func conformRemovedOpen(t *testing.T, p place) {
 	require.NoError(t, f.Close())
 }
 
-func conformRemoveInSteps(t *testing.T, p place) {
+func conformRemoveInSteps(t *testing.T, p testDir) {
 	steps := 0
 	remove := func(name string) error {
 		steps = 0
@@ -341,7 +341,7 @@ func conformRemoveInSteps(t *testing.T, p place) {
 	require.NoError(t, p.Link(p.at("b"), p.at("c")))
 	require.NoError(t, remove("b"))
 	require.Zero(t, steps)
-	require.Equal(t, large, p.read(t, "c", vfs.Direct), "what another name leads to stays")
+	require.Equal(t, large, p.read(t, "c", vfs.Direct), "a file with another hard link must not be truncated")
 
 	reader, err := p.Open(p.at("c"), vfs.Buffered)
 	require.NoError(t, err)
@@ -349,7 +349,7 @@ func conformRemoveInSteps(t *testing.T, p place) {
 	require.Zero(t, steps)
 	got := make([]byte, len(large))
 	require.NoError(t, vfs.ReadFullAt(reader, got, 0))
-	require.Equal(t, large, got, "who has it open reads on")
+	require.Equal(t, large, got, "a file with an open reader must not be truncated")
 	require.NoError(t, reader.Close())
 
 	p.write(t, "d", vfs.Direct, pattern(vfs.RemoveStep))
@@ -360,7 +360,7 @@ func conformRemoveInSteps(t *testing.T, p place) {
 	require.Empty(t, names)
 }
 
-func conformLock(t *testing.T, p place) {
+func conformLock(t *testing.T, p testDir) {
 	lock, err := p.Lock(p.at("LOCK"))
 	require.NoError(t, err)
 	_, err = p.Lock(p.at("LOCK"))
@@ -376,7 +376,7 @@ func conformLock(t *testing.T, p place) {
 	require.ErrorIs(t, err, fs.ErrNotExist)
 }
 
-func conformErrors(t *testing.T, p place) {
+func conformErrors(t *testing.T, p testDir) {
 	missing := p.at("no/such")
 	_, openErr := p.Open(missing, vfs.Direct)
 	_, createErr := p.Create(missing, vfs.Direct)
@@ -392,7 +392,7 @@ func conformErrors(t *testing.T, p place) {
 	}
 }
 
-func conformClosed(t *testing.T, p place) {
+func conformClosed(t *testing.T, p testDir) {
 	modes(t, func(t *testing.T, mode vfs.Mode) {
 		f, err := p.Create(p.at("f"), mode)
 		require.NoError(t, err)
@@ -410,7 +410,7 @@ func conformClosed(t *testing.T, p place) {
 	})
 }
 
-func conformConcurrent(t *testing.T, p place) {
+func conformConcurrent(t *testing.T, p testDir) {
 	errs := make(chan error)
 	const workers = 4
 	for i := range workers {
@@ -421,8 +421,8 @@ func conformConcurrent(t *testing.T, p place) {
 	}
 }
 
-// churn writes, reads beside the writer, renames, lists and removes.
-func churn(p place, id string) error {
+// churn reads a file concurrently with a writer, then renames, lists and removes it.
+func churn(p testDir, id string) error {
 	f, err := p.Create(p.at(id+".tmp"), vfs.Direct)
 	if err != nil {
 		return err
@@ -473,7 +473,7 @@ func TestConformance(t *testing.T) {
 			return m, "/"
 		})
 	})
-	t.Run("mem without direct", func(t *testing.T) {
+	t.Run("mem without direct I/O", func(t *testing.T) {
 		RunConformance(t, func(*testing.T) (vfs.FS, string) {
 			m := vfs.NewMem()
 			m.SetDirect(0)
@@ -483,7 +483,7 @@ func TestConformance(t *testing.T) {
 	t.Run("fault over os", func(t *testing.T) { RunConformance(t, faulty(onDisk)) })
 	t.Run("fault over mem", func(t *testing.T) { RunConformance(t, faulty(inMemory)) })
 	if _, err := os.Stat("/dev/shm"); err == nil {
-		t.Run("os in memory", func(t *testing.T) {
+		t.Run("os on tmpfs", func(t *testing.T) {
 			RunConformance(t, func(t *testing.T) (vfs.FS, string) {
 				dir, err := os.MkdirTemp("/dev/shm", "vfs")
 				require.NoError(t, err)

@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// ErrInjected is in the chain of the errors of a Rule that names no other.
+// ErrInjected is the default error for injected failures.
 var ErrInjected = errors.New("injected fault")
 
-// Op is a set of kinds of operations on files.
+// Op is a bit set of file system operations.
 type Op uint32
 
-// The kinds of operations. OpOpen is Open and OpenReadWrite; OpStat is Stat, Size and Free.
+// The operations. OpOpen covers Open and OpenReadWrite. OpStat covers Stat, Size and Free.
 const (
 	OpCreate Op = 1 << iota
 	OpOpen
@@ -34,73 +34,81 @@ const (
 	OpStat
 	OpMkdir
 	OpClose
-	// OpAny is every kind.
+	// OpAny is the set of all operations.
 	OpAny Op = 1<<iota - 1
-	// OpChange is every kind that changes what is on the device.
+	// OpChange is the set of operations that modify the disk.
 	OpChange = OpCreate | OpWrite | OpSync | OpSyncDir | OpRename | OpRemove | OpLink |
 		OpTruncate | OpPreallocate | OpPunchHole | OpMkdir
 )
 
-// Rule says which calls go wrong, and how. A rule that neither fails nor delays only counts.
+// Rule selects calls and specifies the fault to inject into them. A rule without Err, Short or
+// Delay only counts the matching calls.
 type Rule struct {
-	// Ops are the kinds of calls that match; 0 is OpAny.
+	// Ops is the set of operations to match. Zero means OpAny.
 	Ops Op
-	// Path is a pattern of path.Match for the whole path or for its last element; "" is every
-	// path. Of Rename and Link the new name counts.
+	// Path is a path.Match pattern that must match the full path or its last element. An empty
+	// pattern matches every path. Rename and Link are matched on the new name.
 	Path string
-	// Match, if set, must hold too. It must not call the Fault.
+	// Match, if non-nil, is an additional condition. It must not call methods of the Fault.
 	Match func(op Op, name string) bool
-	// Skip is how many matching calls go well before the rule acts.
+	// Skip is the number of matching calls to let through before the rule fires.
 	Skip int
-	// Forever lets the rule act on every matching call after those, not only on the first.
+	// Forever makes the rule fire on every matching call after the skipped ones. By default a rule
+	// fires once.
 	Forever bool
 
-	// Err is returned, with the operation and the path, in place of the call; io.EOF as it is.
+	// Err is the error that the call returns, wrapped with the operation and the path. Reads and
+	// writes return io.EOF unwrapped.
 	Err error
-	// Short lets a read or a write move the first half of its bytes, in whole aligned units of
-	// a direct file, before it fails.
+	// Short makes a read or write transfer the first half of its bytes and then fail with Err, or
+	// with ErrInjected if Err is nil. For direct I/O, the half is rounded down to the file's
+	// alignment.
 	Short bool
-	// Delay is slept before the call.
+	// Delay is the time to sleep before the call.
 	Delay time.Duration
 }
 
-// Fail is a Rule that fails with ErrInjected once, at the matching call after skip others.
+// Fail returns a Rule that lets skip matching calls through and fails the next one with
+// ErrInjected.
 func Fail(ops Op, skip int) Rule { return Rule{Ops: ops, Skip: skip, Err: ErrInjected} }
 
-// Fault passes calls to another FS and lets some go wrong. A call that fails does not reach the
-// other FS, but for the half of a Short one. Close fails after it has closed.
+// Fault is an FS that wraps another FS and injects errors and delays according to a list of rules.
+// A failed call does not reach the wrapped FS, with two exceptions: a Short read or write transfers
+// half of its bytes, and Close always closes the file.
+//
+// This example counts the WAL writes and syncs of a workload, then fails each of them in turn:
 //
 //	fault := vfs.NewFault(vfs.NewMem())
-//	count := fault.Add(vfs.Rule{Ops: vfs.OpWrite | vfs.OpSync, Path: "*.log"}) // counts
+//	count := fault.Add(vfs.Rule{Ops: vfs.OpWrite | vfs.OpSync, Path: "*.log"})
 //	work(fault)
-//	for n := range count.Calls() { // the same work, an error at every write and sync in turn
+//	for n := range count.Calls() {
 //		fault := vfs.NewFault(vfs.NewMem())
 //		fault.Add(vfs.Rule{Ops: vfs.OpWrite | vfs.OpSync, Path: "*.log", Skip: n, Err: vfs.ErrNoSpace})
 //		work(fault)
 //	}
 //
-// The first rule that acts on a call decides it; all that match count it. A Fault may be used by
-// several goroutines.
+// Every matching rule counts a call, but only the first rule that is due fires. A Fault is safe for
+// concurrent use.
 type Fault struct {
 	inner FS
 
-	mu      sync.Mutex // guards the rest
+	mu      sync.Mutex // guards the fields below
 	rules   []*Injection
 	sleep   func(time.Duration)
 	resyncs int
 }
 
-// NewFault returns an FS that passes everything to inner until rules are added.
+// NewFault returns a Fault that wraps inner and has no rules.
 func NewFault(inner FS) *Fault { return &Fault{inner: inner, sleep: time.Sleep} }
 
-// SetSleep replaces time.Sleep for delays.
+// SetSleep sets the function that implements Rule.Delay. The default is time.Sleep.
 func (f *Fault) SetSleep(sleep func(time.Duration)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.sleep = sleep
 }
 
-// Injection is a Rule at work.
+// Injection is a Rule that has been added to a Fault, together with its counters.
 type Injection struct {
 	fault *Fault
 	rule  Rule
@@ -108,10 +116,10 @@ type Injection struct {
 	hits  int // guarded by fault.mu
 }
 
-// Add puts a rule behind the ones that are there.
+// Add appends a rule to the list. It panics if r.Path is not a valid pattern.
 func (f *Fault) Add(r Rule) *Injection {
 	if _, err := path.Match(r.Path, ""); err != nil {
-		panic(fmt.Sprintf("vfs: rule with the bad pattern %q", r.Path))
+		panic(fmt.Sprintf("vfs: invalid path pattern %q in fault rule", r.Path))
 	}
 	if r.Ops == 0 {
 		r.Ops = OpAny
@@ -130,29 +138,29 @@ func (f *Fault) Clear() {
 	f.rules = nil
 }
 
-// Resyncs returns how often Sync was called on an open file whose Sync had failed before: the
-// durability contract forbids it.
+// Resyncs returns the number of Sync calls on a handle after an earlier Sync on it had failed. The
+// durability contract forbids such calls, so tests expect zero.
 func (f *Fault) Resyncs() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.resyncs
 }
 
-// Calls returns how many calls matched.
+// Calls returns the number of calls that matched the rule.
 func (i *Injection) Calls() int {
 	i.fault.mu.Lock()
 	defer i.fault.mu.Unlock()
 	return i.calls
 }
 
-// Hits returns how many calls the rule acted on.
+// Hits returns the number of calls on which the rule fired.
 func (i *Injection) Hits() int {
 	i.fault.mu.Lock()
 	defer i.fault.mu.Unlock()
 	return i.hits
 }
 
-// Remove ends the rule.
+// Remove removes the rule from its Fault.
 func (i *Injection) Remove() {
 	i.fault.mu.Lock()
 	defer i.fault.mu.Unlock()
@@ -169,7 +177,7 @@ func (r *Rule) matches(op Op, name string) bool {
 		return false
 	}
 	if r.Path != "" {
-		whole, _ := path.Match(r.Path, name) // Add has checked the pattern
+		whole, _ := path.Match(r.Path, name) // Add validated the pattern
 		last, _ := path.Match(r.Path, path.Base(name))
 		if !whole && !last {
 			return false
@@ -178,7 +186,8 @@ func (r *Rule) matches(op Op, name string) bool {
 	return r.Match == nil || r.Match(op, name)
 }
 
-// selectRule counts a call and returns the rule that acts on it, or nil, after its delay.
+// selectRule counts a call against all matching rules and returns the rule that fires, or nil. It
+// sleeps for that rule's delay before it returns.
 func (f *Fault) selectRule(op Op, name string) *Rule {
 	f.mu.Lock()
 	var acting *Rule
@@ -201,12 +210,12 @@ func (f *Fault) selectRule(op Op, name string) *Rule {
 	return acting
 }
 
-// check returns the error that a call must give, or nil.
+// check applies the rules to a call and returns the error to inject, or nil.
 func (f *Fault) check(op Op, verb, name string) error {
 	return f.selectRule(op, name).failure(verb, name)
 }
 
-// failure returns the error of the rule; a nil rule has none.
+// failure returns the error that the rule injects. It returns nil if r is nil or only delays.
 func (r *Rule) failure(verb, name string) error {
 	if r == nil || (r.Err == nil && !r.Short) {
 		return nil

@@ -13,7 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// everyOperation calls each operation once and returns the error of each.
+// everyOperation performs every kind of operation and returns their errors.
 func everyOperation(f vfs.FS) map[vfs.Op]error {
 	buf := vfs.AlignedBuffer(4096)
 	errs := map[vfs.Op]error{}
@@ -52,8 +52,8 @@ func everyOperation(f vfs.FS) map[vfs.Op]error {
 	return errs
 }
 
-// TestFaultEveryOperation fails each kind alone: that kind returns the error, and no other does
-// but where it needs the one that failed.
+// TestFaultEveryOperation injects an error into one kind of operation at a time, and checks that no
+// other kind returns that error.
 func TestFaultEveryOperation(t *testing.T) {
 	for op, err := range everyOperation(vfs.NewFault(vfs.NewMem())) {
 		require.NoError(t, err, "%b", op)
@@ -68,7 +68,7 @@ func TestFaultEveryOperation(t *testing.T) {
 		require.Equal(t, rule.Calls(), rule.Hits())
 		for other, err := range errs {
 			if other != op {
-				require.NotErrorIs(t, err, vfs.ErrNoSpace, "%b while %b fails", other, op)
+				require.NotErrorIs(t, err, vfs.ErrNoSpace, "operation %b returned the error injected into %b", other, op)
 			}
 		}
 		require.Equal(t, op != vfs.OpMkdir && op != vfs.OpCreate, errs[vfs.OpOpen] == nil || op == vfs.OpOpen)
@@ -88,7 +88,7 @@ func TestFaultMatching(t *testing.T) {
 	steps := []struct {
 		rule vfs.Rule
 		name string
-		want []bool // whether each of the calls fails
+		want []bool // whether each successive call fails
 	}{
 		{vfs.Fail(vfs.OpCreate, 0), "f", []bool{true, false, false}},
 		{vfs.Fail(vfs.OpCreate, 2), "f", []bool{false, false, true, false}},
@@ -134,7 +134,7 @@ func TestFaultDelay(t *testing.T) {
 	fault.Add(vfs.Rule{Ops: vfs.OpList, Delay: time.Hour, Forever: true, Skip: 1})
 	for range 3 {
 		_, err := fault.List("/")
-		require.NoError(t, err, "late is not wrong")
+		require.NoError(t, err, "a delay must not cause an error")
 	}
 	require.Equal(t, []time.Duration{time.Hour, time.Hour}, slept)
 }
@@ -148,7 +148,7 @@ func TestFaultShort(t *testing.T) {
 		copy(content, pattern(len(content)))
 		half := len(content) / 2
 		if f.Direct() {
-			half = 4096 // whole units
+			half = 4096 // rounded down to the alignment
 		}
 		fault.Add(vfs.Rule{Ops: vfs.OpWrite, Short: true})
 		n, err := f.WriteAt(content, 0)
@@ -156,20 +156,20 @@ func TestFaultShort(t *testing.T) {
 		require.Equal(t, half, n)
 		size, err := f.Size()
 		require.NoError(t, err)
-		require.EqualValues(t, half, size, "that half was written")
+		require.EqualValues(t, half, size, "the first half must be written")
 		_, err = f.WriteAt(content, 0)
 		require.NoError(t, err)
 
 		fault.Add(vfs.Rule{Ops: vfs.OpRead, Short: true, Err: io.EOF})
 		got := vfs.AlignedBuffer(len(content))
 		n, err = f.ReadAt(got, 0)
-		require.Equal(t, io.EOF, err, "bare, as readers compare it")
+		require.Equal(t, io.EOF, err, "io.EOF must not be wrapped")
 		require.Equal(t, content[:half], got[:n])
 		require.NoError(t, f.Close())
 	})
 }
 
-func TestFaultSyncDoesNotReachTheDevice(t *testing.T) {
+func TestFailedSyncIsNotDurable(t *testing.T) {
 	m := vfs.NewMem()
 	fault := vfs.NewFault(m)
 	f, err := fault.Create("f", vfs.Buffered)
@@ -180,16 +180,16 @@ func TestFaultSyncDoesNotReachTheDevice(t *testing.T) {
 	fault.Add(vfs.Fail(vfs.OpSync, 0))
 	require.ErrorIs(t, f.Sync(), vfs.ErrInjected)
 	require.Zero(t, fault.Resyncs())
-	require.Empty(t, place{m.CrashLoseUnsynced(), "/"}.read(t, "f", vfs.Buffered))
+	require.Empty(t, testDir{m.CrashLoseUnsynced(), "/"}.read(t, "f", vfs.Buffered))
 	require.NoError(t, f.Sync())
 	require.Equal(t, 1, fault.Resyncs(), "Sync after a failed Sync")
 	g, err := fault.Open("f", vfs.Buffered)
 	require.NoError(t, err)
 	require.NoError(t, g.Sync())
-	require.Equal(t, 1, fault.Resyncs(), "another open file")
+	require.Equal(t, 1, fault.Resyncs(), "a Sync on a different handle must not count")
 	require.NoError(t, g.Close())
 
 	fault.Add(vfs.Fail(vfs.OpClose, 0))
 	require.ErrorIs(t, f.Close(), vfs.ErrInjected)
-	require.ErrorIs(t, f.Close(), fs.ErrClosed, "it was closed all the same")
+	require.ErrorIs(t, f.Close(), fs.ErrClosed, "the failed Close must still close the file")
 }

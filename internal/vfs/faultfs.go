@@ -6,7 +6,7 @@ import (
 	"io/fs"
 )
 
-// Create makes or truncates a file.
+// Create implements FS.
 func (f *Fault) Create(name string, mode Mode) (File, error) {
 	if err := f.check(OpCreate, "create", name); err != nil {
 		return nil, err
@@ -14,7 +14,7 @@ func (f *Fault) Create(name string, mode Mode) (File, error) {
 	return f.wrap(f.inner.Create(name, mode))
 }
 
-// Open opens a file for reading.
+// Open implements FS.
 func (f *Fault) Open(name string, mode Mode) (File, error) {
 	if err := f.check(OpOpen, "open", name); err != nil {
 		return nil, err
@@ -22,7 +22,7 @@ func (f *Fault) Open(name string, mode Mode) (File, error) {
 	return f.wrap(f.inner.Open(name, mode))
 }
 
-// OpenReadWrite opens a file for reading and writing.
+// OpenReadWrite implements FS.
 func (f *Fault) OpenReadWrite(name string, mode Mode) (File, error) {
 	if err := f.check(OpOpen, "open", name); err != nil {
 		return nil, err
@@ -37,7 +37,7 @@ func (f *Fault) wrap(file File, err error) (File, error) {
 	return &faultFile{File: file, fault: f}, nil
 }
 
-// Remove removes a file.
+// Remove implements FS.
 func (f *Fault) Remove(name string) error {
 	if err := f.check(OpRemove, "remove", name); err != nil {
 		return err
@@ -45,7 +45,7 @@ func (f *Fault) Remove(name string) error {
 	return f.inner.Remove(name)
 }
 
-// Rename gives a file another name.
+// Rename implements FS.
 func (f *Fault) Rename(oldName, newName string) error {
 	if err := f.check(OpRename, "rename", newName); err != nil {
 		return err
@@ -53,7 +53,7 @@ func (f *Fault) Rename(oldName, newName string) error {
 	return f.inner.Rename(oldName, newName)
 }
 
-// Link gives a file a second name.
+// Link implements FS.
 func (f *Fault) Link(oldName, newName string) error {
 	if err := f.check(OpLink, "link", newName); err != nil {
 		return err
@@ -61,7 +61,7 @@ func (f *Fault) Link(oldName, newName string) error {
 	return f.inner.Link(oldName, newName)
 }
 
-// MkdirAll makes a directory and its parents.
+// MkdirAll implements FS.
 func (f *Fault) MkdirAll(dir string) error {
 	if err := f.check(OpMkdir, "mkdir", dir); err != nil {
 		return err
@@ -69,7 +69,7 @@ func (f *Fault) MkdirAll(dir string) error {
 	return f.inner.MkdirAll(dir)
 }
 
-// List returns the names in dir.
+// List implements FS.
 func (f *Fault) List(dir string) ([]string, error) {
 	if err := f.check(OpList, "list", dir); err != nil {
 		return nil, err
@@ -77,7 +77,7 @@ func (f *Fault) List(dir string) ([]string, error) {
 	return f.inner.List(dir)
 }
 
-// Stat describes a file or directory.
+// Stat implements FS.
 func (f *Fault) Stat(name string) (fs.FileInfo, error) {
 	if err := f.check(OpStat, "stat", name); err != nil {
 		return nil, err
@@ -85,7 +85,7 @@ func (f *Fault) Stat(name string) (fs.FileInfo, error) {
 	return f.inner.Stat(name)
 }
 
-// SyncDir makes the names in dir durable.
+// SyncDir implements FS.
 func (f *Fault) SyncDir(dir string) error {
 	if err := f.check(OpSyncDir, "syncdir", dir); err != nil {
 		return err
@@ -93,7 +93,7 @@ func (f *Fault) SyncDir(dir string) error {
 	return f.inner.SyncDir(dir)
 }
 
-// Lock takes an exclusive lock.
+// Lock implements FS.
 func (f *Fault) Lock(name string) (Lock, error) {
 	if err := f.check(OpLock, "lock", name); err != nil {
 		return nil, err
@@ -101,7 +101,7 @@ func (f *Fault) Lock(name string) (Lock, error) {
 	return f.inner.Lock(name)
 }
 
-// Free returns the bytes that may still be written.
+// Free implements FS.
 func (f *Fault) Free(dir string) (int64, error) {
 	if err := f.check(OpStat, "free", dir); err != nil {
 		return 0, err
@@ -109,7 +109,8 @@ func (f *Fault) Free(dir string) (int64, error) {
 	return f.inner.Free(dir)
 }
 
-// faultFile is an open file of a Fault. Name, Direct and Alignment are the inner file's.
+// faultFile is a file opened through a Fault. Methods that cannot fail go straight to the embedded
+// File.
 type faultFile struct {
 	File
 	fault      *Fault
@@ -131,7 +132,8 @@ func (f *faultFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.transfer(OpWrite, "write", f.File.WriteAt, p, off)
 }
 
-// transfer moves p, or half of it, or nothing.
+// transfer performs a read or write by calling do. If a rule fails the call, transfer passes half
+// of p to do (for a Short rule) or does not call it.
 func (f *faultFile) transfer(op Op, verb string, do func([]byte, int64) (int, error), p []byte, off int64) (int, error) {
 	rule := f.fault.selectRule(op, f.Name())
 	err := rule.failure(verb, f.Name())
@@ -139,7 +141,7 @@ func (f *faultFile) transfer(op Op, verb string, do func([]byte, int64) (int, er
 		return do(p, off)
 	}
 	if errors.Is(err, io.EOF) {
-		err = io.EOF // readers compare it with ==
+		err = io.EOF // callers compare io.EOF with ==, so it must not be wrapped
 	}
 	if !rule.Short {
 		return 0, err

@@ -14,35 +14,36 @@ import (
 	"time"
 )
 
-// Mem is a file system in memory that can lose power. It remembers what Sync and SyncDir have
-// made durable, and what was done since; Crash returns a file system that holds the former and
-// a part of the latter, as the durability contract of this package allows.
+// Mem is an in-memory FS that can simulate a power failure. It tracks which changes Sync and
+// SyncDir have made durable. Crash returns a copy that has all durable changes and a random subset
+// of the others, as the package's durability contract allows.
 //
 //	m := vfs.NewMem()
-//	... run a database on m ...
+//	// Run a database on m.
 //	after := m.Crash(rand.New(rand.NewPCG(seed, 0)))
-//	... open the database on after, and check it ...
+//	// Open the database on after and check it.
 //
-// Paths are cleaned first and are all below one root, which always exists and is durable, so
-// "db", "/db" and "./db" are one directory. Files opened Direct refuse misaligned transfers as
-// a device does. A Mem may be used by several goroutines, and goes on after Crash as if nothing
-// had happened.
+// Mem cleans paths and resolves them from a root directory that always exists and is durable, so
+// "db", "/db" and "./db" are the same directory. Like a real disk, it rejects misaligned direct
+// I/O.
+//
+// A Mem is safe for concurrent use. Crash does not affect the original.
 type Mem struct {
-	mu           sync.RWMutex // guards everything below, and every node
+	mu           sync.RWMutex // guards the fields below and all nodes
 	root         *memNode
-	dirOps       []*dirOp // of names, not yet durable, oldest first
+	dirOps       []*dirOp // unsynced directory operations, oldest first
 	locked       map[*memNode]bool
 	hook         func(op, name string)
-	capacity     int64 // bytes; below 0 is no bound
-	used         int64 // bytes in pages that hold or reserve something
+	capacity     int64 // in bytes; negative means unlimited
+	used         int64 // bytes in written or preallocated pages
 	alignment    int
 	direct       bool
 	strict       bool
 	holePunching bool
 }
 
-// NewMem returns an empty file system with no bound, whose direct files are strict and aligned
-// to 4096 bytes.
+// NewMem returns an empty file system of unlimited capacity. Direct I/O on it must be aligned to
+// 4096 bytes.
 func NewMem() *Mem {
 	return &Mem{
 		root: newDir(), locked: map[*memNode]bool{},
@@ -50,23 +51,23 @@ func NewMem() *Mem {
 	}
 }
 
-// SetCapacity bounds the bytes that files may take, in whole pages; below 0 is no bound. A
-// write that does not fit keeps what fits and returns ErrNoSpace.
+// SetCapacity limits the total size of all files, counted in whole pages. A negative value means
+// unlimited. A write that exceeds the limit stores the part that fits and returns ErrNoSpace.
 func (m *Mem) SetCapacity(bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.capacity = bytes
 }
 
-// SetStrictAlignment chooses whether a misaligned transfer of a direct file is an error. It is, at first.
+// SetStrictAlignment sets whether misaligned direct I/O fails. The default is true.
 func (m *Mem) SetStrictAlignment(strict bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.strict = strict
 }
 
-// SetDirect chooses what files opened Direct from now on are: direct with that alignment, a
-// power of two, or, with 0, Buffered as on a file system that refuses O_DIRECT.
+// SetDirect sets the alignment, a power of two, of files that are later opened as Direct. Zero
+// simulates a file system without O_DIRECT, on which all files are buffered.
 func (m *Mem) SetDirect(alignment int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -76,16 +77,16 @@ func (m *Mem) SetDirect(alignment int) {
 	}
 }
 
-// SetSyncHook has fn called around each sync: with op "sync" before and "synced" after a
-// File.Sync, with "syncdir" and "syncdir done" around a SyncDir. The hook may call Crash, which
-// is how a test crashes at every sync point. nil ends the calls.
+// SetSyncHook sets a function to call before and after each sync. op is "sync" before and "synced"
+// after a File.Sync, and "syncdir" before and "syncdir done" after a SyncDir. The hook may call
+// Crash, so a test can simulate a crash at every sync point. A nil fn removes the hook.
 func (m *Mem) SetSyncHook(fn func(op, name string)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.hook = fn
 }
 
-// SetHolePunching chooses whether PunchHole works. It does, at first.
+// SetHolePunching sets whether PunchHole is supported. The default is true.
 func (m *Mem) SetHolePunching(supported bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -101,7 +102,7 @@ func (m *Mem) callHook(op, name string) {
 	}
 }
 
-// find returns the node of a path, or nil.
+// find returns the node at a path, or nil if there is none.
 func (m *Mem) find(name string) *memNode {
 	node := m.root
 	for part := range strings.SplitSeq(path.Clean("/" + name)[1:], "/") {
@@ -115,7 +116,7 @@ func (m *Mem) find(name string) *memNode {
 	return node
 }
 
-// parent returns the directory that holds the last element of a path, and that element.
+// parent returns the parent directory of a path and the path's last element.
 func (m *Mem) parent(name string) (dir *memNode, base string, err error) {
 	dirName, base := path.Split(path.Clean("/" + name))
 	dir = m.find(dirName)
@@ -137,7 +138,7 @@ func pathError(op, name string, err error) error {
 	return &fs.PathError{Op: op, Path: name, Err: err}
 }
 
-// Create makes or truncates a file.
+// Create implements FS.
 func (m *Mem) Create(name string, mode Mode) (File, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -158,12 +159,12 @@ func (m *Mem) Create(name string, mode Mode) (File, error) {
 	return m.openNode(name, node, mode, true), nil
 }
 
-// Open opens a file for reading.
+// Open implements FS.
 func (m *Mem) Open(name string, mode Mode) (File, error) {
 	return m.openExisting(name, mode, false)
 }
 
-// OpenReadWrite opens a file for reading and writing.
+// OpenReadWrite implements FS.
 func (m *Mem) OpenReadWrite(name string, mode Mode) (File, error) {
 	return m.openExisting(name, mode, true)
 }
@@ -190,7 +191,7 @@ func (m *Mem) openNode(name string, node *memNode, mode Mode, writable bool) Fil
 	return f
 }
 
-// Remove removes a file, or a directory that is empty.
+// Remove implements FS.
 func (m *Mem) Remove(name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -209,8 +210,8 @@ func (m *Mem) Remove(name string) error {
 	return nil
 }
 
-// Rename gives a file or directory another name, in place of a file that has it. A crash keeps
-// both sides of it or none; SyncDir of either directory makes both durable.
+// Rename implements FS. It can also rename a directory. A crash keeps or loses the rename as a
+// whole, and a SyncDir of either the old or the new directory makes it durable.
 func (m *Mem) Rename(oldName, newName string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -241,7 +242,7 @@ func (m *Mem) rename(oldName, newName string) error {
 	return nil
 }
 
-// Link gives a file a second name.
+// Link implements FS.
 func (m *Mem) Link(oldName, newName string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -268,7 +269,7 @@ func linkError(op, oldName, newName string, err error) error {
 	return fmt.Errorf("%s %s to %s: %w", op, oldName, newName, err)
 }
 
-// MkdirAll makes a directory and its parents.
+// MkdirAll implements FS.
 func (m *Mem) MkdirAll(dir string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -290,7 +291,7 @@ func (m *Mem) MkdirAll(dir string) error {
 	return nil
 }
 
-// directory returns the node of a path that must be a directory.
+// directory returns the node at dir, or an error if it is not a directory.
 func (m *Mem) directory(op, dir string) (*memNode, error) {
 	node := m.find(dir)
 	if node == nil {
@@ -302,7 +303,7 @@ func (m *Mem) directory(op, dir string) (*memNode, error) {
 	return node, nil
 }
 
-// List returns the names in dir, sorted.
+// List implements FS.
 func (m *Mem) List(dir string) ([]string, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -317,7 +318,7 @@ func sortedNames(entries map[string]*memNode) []string {
 	return slices.Sorted(maps.Keys(entries))
 }
 
-// Stat describes a file or directory. Its time of modification is always zero.
+// Stat implements FS. The modification time is always zero.
 func (m *Mem) Stat(name string) (fs.FileInfo, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -332,8 +333,7 @@ func (m *Mem) Stat(name string) (fs.FileInfo, error) {
 	return info, nil
 }
 
-// SyncDir makes the names in dir durable. A rename between two directories becomes durable
-// with either.
+// SyncDir implements FS. It also makes renames into and out of dir durable.
 func (m *Mem) SyncDir(dir string) error {
 	m.callHook("syncdir", dir)
 	if err := m.syncDir(dir); err != nil {
@@ -354,7 +354,7 @@ func (m *Mem) syncDir(dir string) error {
 	return nil
 }
 
-// Lock takes an exclusive lock on a file.
+// Lock implements FS.
 func (m *Mem) Lock(name string) (Lock, error) {
 	f, err := m.OpenReadWrite(name, Buffered)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -383,7 +383,7 @@ func (l *memLock) Close() error {
 	return l.file.Close()
 }
 
-// Free returns the bytes that fit below the capacity.
+// Free implements FS. It returns the unused part of the capacity.
 func (m *Mem) Free(dir string) (int64, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -400,7 +400,7 @@ func (m *Mem) freeBytes() int64 {
 	return max(m.capacity-m.used, 0)
 }
 
-// memInfo is the fs.FileInfo of a Mem.
+// memInfo implements fs.FileInfo for Mem.
 type memInfo struct {
 	name            string
 	size, allocated int64

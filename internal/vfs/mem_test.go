@@ -14,7 +14,7 @@ import (
 )
 
 func TestMemPaths(t *testing.T) {
-	p := place{vfs.NewMem(), "/"}
+	p := testDir{vfs.NewMem(), "/"}
 	require.NoError(t, p.MkdirAll("a/b"))
 	p.write(t, "a/b/f", vfs.Buffered, []byte("x"))
 	for _, name := range []string{"a/b/f", "/a/b/f", "./a//b/../b/f", "/../a/b/f"} {
@@ -26,13 +26,13 @@ func TestMemPaths(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []string{"a"}, names)
 	}
-	require.Error(t, p.Rename("/a", "/a/b/c"), "a directory into itself")
+	require.Error(t, p.Rename("/a", "/a/b/c"), "move a directory into itself")
 	require.NoError(t, p.Rename("/a", "/z"))
 	require.Equal(t, "x", string(p.read(t, "z/b/f", vfs.Buffered)))
 	_, err := p.Create("/", vfs.Buffered)
 	require.Error(t, err)
 	_, err = p.Create("/z/b/f/g", vfs.Buffered)
-	require.Error(t, err, "a file is no directory")
+	require.Error(t, err, "the parent is a file")
 }
 
 func TestMemStrictDirect(t *testing.T) {
@@ -57,7 +57,7 @@ func TestMemStrictDirect(t *testing.T) {
 	}
 	size, err := f.Size()
 	require.NoError(t, err)
-	require.Zero(t, size, "nothing was written")
+	require.Zero(t, size, "misaligned writes must not change the file")
 	_, err = f.WriteAt(buf[512:1536], 1024)
 	require.NoError(t, err)
 	m.SetStrictAlignment(false)
@@ -78,17 +78,17 @@ func TestMemCapacity(t *testing.T) {
 	n, err := f.WriteAt(make([]byte, 4096*4+1), 0)
 	require.NoError(t, err)
 	require.Equal(t, 4096*4+1, n)
-	require.EqualValues(t, 5*4096, free(), "whole pages")
+	require.EqualValues(t, 5*4096, free(), "space is counted in whole pages")
 	require.NoError(t, f.Preallocate(8*4096))
 	require.EqualValues(t, 2*4096, free())
 	n, err = f.WriteAt(make([]byte, 4096*6), 7*4096)
 	require.ErrorIs(t, err, vfs.ErrNoSpace)
-	require.Equal(t, 3*4096, n, "what fits is written")
+	require.Equal(t, 3*4096, n, "the part that fits must be written")
 	size, err := f.Size()
 	require.NoError(t, err)
 	require.EqualValues(t, 10*4096, size)
 	_, err = f.WriteAt(make([]byte, 100), 5000)
-	require.NoError(t, err, "space that is there already")
+	require.NoError(t, err, "overwriting allocated pages needs no free space")
 
 	g, err := m.Create("g", vfs.Buffered)
 	require.NoError(t, err)
@@ -97,14 +97,14 @@ func TestMemCapacity(t *testing.T) {
 	require.EqualValues(t, 8*4096, free())
 	require.NoError(t, g.Preallocate(4096))
 	require.NoError(t, m.Remove("f"))
-	require.EqualValues(t, 7*4096, free(), "open files keep their space")
+	require.EqualValues(t, 7*4096, free(), "a removed file must keep its space while it is open")
 	require.NoError(t, f.Close())
 	require.EqualValues(t, 9*4096, free())
 	require.NoError(t, m.Rename("g", "h"))
 	require.EqualValues(t, 9*4096, free())
 	again, err := m.Create("h", vfs.Buffered)
 	require.NoError(t, err)
-	require.EqualValues(t, 10*4096, free(), "Create gives back what the file held")
+	require.EqualValues(t, 10*4096, free(), "Create must free the space of the file that it truncates")
 	require.NoError(t, again.Preallocate(1))
 	require.NoError(t, again.Close())
 
@@ -115,11 +115,11 @@ func TestMemCapacity(t *testing.T) {
 	require.NoError(t, g.Close())
 }
 
-// crashes returns what a test's scene looks like after every kind of crash, as a set of texts.
-func crashes(m *vfs.Mem, look func(*vfs.Mem) string) []string {
-	seen := map[string]bool{look(m.CrashKeepAll()): true, look(m.CrashLoseUnsynced()): true}
+// crashes simulates many crashes of m and returns the distinct results of inspect, sorted.
+func crashes(m *vfs.Mem, inspect func(*vfs.Mem) string) []string {
+	seen := map[string]bool{inspect(m.CrashKeepAll()): true, inspect(m.CrashLoseUnsynced()): true}
 	for seed := range uint64(300) {
-		seen[look(m.Crash(rand.New(rand.NewPCG(seed, 1))))] = true
+		seen[inspect(m.Crash(rand.New(rand.NewPCG(seed, 1))))] = true
 	}
 	var texts []string
 	for text := range seen {
@@ -129,7 +129,8 @@ func crashes(m *vfs.Mem, look func(*vfs.Mem) string) []string {
 	return texts
 }
 
-// tree shows the names of a directory and the first byte of each page of a file, "." for zero.
+// tree returns a function that describes the root directory. It prints each file's name and the
+// first byte of each of its pages, with "." for zero.
 func tree(t *testing.T) func(*vfs.Mem) string {
 	return func(m *vfs.Mem) string {
 		names, err := m.List("/")
@@ -137,13 +138,13 @@ func tree(t *testing.T) func(*vfs.Mem) string {
 		var b strings.Builder
 		for _, name := range names {
 			b.WriteString(name + "=")
-			content := string(place{m, "/"}.read(t, name, vfs.Buffered))
+			content := string(testDir{m, "/"}.read(t, name, vfs.Buffered))
 			for len(content) > 0 {
 				page := content[:min(len(content), 4096)]
 				content = content[len(page):]
 				letter := strings.ReplaceAll(page[:1], "\x00", ".")
 				if strings.Trim(page, page[:1]) != "" {
-					letter = "?" + letter // torn
+					letter = "?" + letter // torn page
 				}
 				b.WriteString(letter)
 			}
@@ -153,7 +154,7 @@ func tree(t *testing.T) func(*vfs.Mem) string {
 	}
 }
 
-// put writes pages that hold one letter each.
+// put writes one page for each letter, filled with that letter, starting at page index at.
 func put(t *testing.T, f vfs.File, at int, letters string) {
 	t.Helper()
 	for i, letter := range letters {
@@ -166,7 +167,7 @@ func put(t *testing.T, f vfs.File, at int, letters string) {
 	}
 }
 
-func TestMemCrashScenes(t *testing.T) {
+func TestMemCrashOutcomes(t *testing.T) {
 	create := func(t *testing.T, m *vfs.Mem, name, letters string) vfs.File {
 		f, err := m.Create(name, vfs.Direct)
 		require.NoError(t, err)
@@ -179,18 +180,18 @@ func TestMemCrashScenes(t *testing.T) {
 		require.NoError(t, m.SyncDir("/"))
 		return f
 	}
-	scenes := []struct {
+	cases := []struct {
 		name string
-		play func(t *testing.T, m *vfs.Mem)
-		want []string // every result that is possible
+		run  func(t *testing.T, m *vfs.Mem)
+		want []string // all possible states after a crash
 	}{
-		{"synced file and name stay", func(t *testing.T, m *vfs.Mem) {
+		{"file and directory synced", func(t *testing.T, m *vfs.Mem) {
 			durable(t, m, "f", "ab")
 		}, []string{"f=ab"}},
-		{"synced file without its name", func(t *testing.T, m *vfs.Mem) {
+		{"file synced but directory not", func(t *testing.T, m *vfs.Mem) {
 			require.NoError(t, create(t, m, "f", "ab").Sync())
 		}, []string{"", "f=ab"}},
-		{"name without the bytes", func(t *testing.T, m *vfs.Mem) {
+		{"directory synced but file not", func(t *testing.T, m *vfs.Mem) {
 			create(t, m, "f", "ab")
 			require.NoError(t, m.SyncDir("/"))
 		}, []string{"f=", "f=.", "f=..", "f=.b", "f=a", "f=a.", "f=ab"}},
@@ -211,21 +212,21 @@ func TestMemCrashScenes(t *testing.T) {
 			require.NoError(t, m.SyncDir("/"))
 			put(t, f, 0, "ab")
 		}, []string{"f=..", "f=.b", "f=a.", "f=ab"}},
-		{"cut and not synced", func(t *testing.T, m *vfs.Mem) {
+		{"truncated and not synced", func(t *testing.T, m *vfs.Mem) {
 			f := durable(t, m, "f", "abc")
 			require.NoError(t, f.Truncate(4096))
 		}, []string{"f=a", "f=abc"}},
-		{"cut and synced", func(t *testing.T, m *vfs.Mem) {
+		{"truncated and synced", func(t *testing.T, m *vfs.Mem) {
 			f := durable(t, m, "f", "abc")
 			require.NoError(t, f.Truncate(4096))
 			require.NoError(t, f.Sync())
 		}, []string{"f=a"}},
-		{"cut and grown again", func(t *testing.T, m *vfs.Mem) {
+		{"truncated and extended again", func(t *testing.T, m *vfs.Mem) {
 			f := durable(t, m, "f", "a")
 			require.NoError(t, f.Truncate(0))
 			require.NoError(t, f.Truncate(4096))
 		}, []string{"f=", "f=.", "f=a"}},
-		{"rename in place of another", func(t *testing.T, m *vfs.Mem) {
+		{"rename over an existing file", func(t *testing.T, m *vfs.Mem) {
 			durable(t, m, "f", "a")
 			durable(t, m, "tmp", "b")
 			require.NoError(t, m.Rename("tmp", "f"))
@@ -235,7 +236,7 @@ func TestMemCrashScenes(t *testing.T) {
 			require.NoError(t, create(t, m, "tmp", "b").Sync())
 			require.NoError(t, m.Rename("tmp", "f"))
 		}, []string{"f=a", "f=a tmp=b", "f=b"}},
-		{"a name moved away and made again", func(t *testing.T, m *vfs.Mem) {
+		{"renamed and old name reused", func(t *testing.T, m *vfs.Mem) {
 			durable(t, m, "f", "a")
 			require.NoError(t, m.Rename("f", "g"))
 			require.NoError(t, create(t, m, "f", "b").Sync())
@@ -244,11 +245,11 @@ func TestMemCrashScenes(t *testing.T) {
 			durable(t, m, "f", "a")
 			require.NoError(t, m.Remove("f"))
 		}, []string{"", "f=a"}},
-		{"two names independently", func(t *testing.T, m *vfs.Mem) {
+		{"two independent creations", func(t *testing.T, m *vfs.Mem) {
 			require.NoError(t, create(t, m, "f", "a").Sync())
 			require.NoError(t, create(t, m, "g", "b").Sync())
 		}, []string{"", "f=a", "f=a g=b", "g=b"}},
-		{"links share their bytes", func(t *testing.T, m *vfs.Mem) {
+		{"hard links share contents", func(t *testing.T, m *vfs.Mem) {
 			f := durable(t, m, "f", "a")
 			require.NoError(t, m.Link("f", "g"))
 			require.NoError(t, m.SyncDir("/"))
@@ -259,24 +260,24 @@ func TestMemCrashScenes(t *testing.T) {
 			create(t, m, "f", "b")
 		}, []string{"f=", "f=.", "f=a", "f=b"}},
 	}
-	for _, scene := range scenes {
-		t.Run(scene.name, func(t *testing.T) {
+	for _, c := range cases {
+		t.Run(c.name, func(t *testing.T) {
 			m := vfs.NewMem()
-			scene.play(t, m)
+			c.run(t, m)
 			now := tree(t)(m)
-			require.Equal(t, scene.want, crashes(m, tree(t)))
-			require.Equal(t, now, tree(t)(m.CrashKeepAll()), "a killed process loses nothing")
-			require.Equal(t, now, tree(t)(m), "a crash does not touch the file system itself")
+			require.Equal(t, c.want, crashes(m, tree(t)))
+			require.Equal(t, now, tree(t)(m.CrashKeepAll()), "CrashKeepAll must lose nothing")
+			require.Equal(t, now, tree(t)(m), "Crash must not modify the original")
 			again := m.Crash(rand.New(rand.NewPCG(5, 5)))
-			require.Equal(t, tree(t)(again), tree(t)(m.Crash(rand.New(rand.NewPCG(5, 5)))), "by seed")
-			require.Equal(t, []string{tree(t)(again)}, crashes(again, tree(t)), "what survived is durable")
+			require.Equal(t, tree(t)(again), tree(t)(m.Crash(rand.New(rand.NewPCG(5, 5)))), "the same seed must give the same result")
+			require.Equal(t, []string{tree(t)(again)}, crashes(again, tree(t)), "the state after a crash must be durable")
 		})
 	}
 }
 
-// TestMemCrashOfManyLengths grows a file far more often than lengths are remembered: the durable
-// length stays among them.
-func TestMemCrashOfManyLengths(t *testing.T) {
+// TestMemCrashAfterManyResizes extends a file far more than maxSizes times and checks that a crash
+// can still revert it to its durable size.
+func TestMemCrashAfterManyResizes(t *testing.T) {
 	m := vfs.NewMem()
 	f, err := m.Create("f", vfs.Buffered)
 	require.NoError(t, err)
@@ -288,9 +289,9 @@ func TestMemCrashOfManyLengths(t *testing.T) {
 		_, err := f.WriteAt([]byte("x"), 7+i)
 		require.NoError(t, err)
 	}
-	require.Equal(t, "durable", string(place{m.CrashLoseUnsynced(), "/"}.read(t, "f", vfs.Buffered)))
+	require.Equal(t, "durable", string(testDir{m.CrashLoseUnsynced(), "/"}.read(t, "f", vfs.Buffered)))
 	sizes := crashes(m, func(m *vfs.Mem) string {
-		return fmt.Sprintf("%03d", len(place{m, "/"}.read(t, "f", vfs.Buffered)))
+		return fmt.Sprintf("%03d", len(testDir{m, "/"}.read(t, "f", vfs.Buffered)))
 	})
 	require.Equal(t, "007", sizes[0])
 	require.Equal(t, "507", sizes[len(sizes)-1])
@@ -300,16 +301,17 @@ func TestMemCrashOfManyLengths(t *testing.T) {
 func TestMemCrashDirectories(t *testing.T) {
 	m := vfs.NewMem()
 	require.NoError(t, m.MkdirAll("a/b"))
-	p := place{m, "/a/b"}
+	p := testDir{m, "/a/b"}
 	p.write(t, "f", vfs.Direct, []byte("x"))
 	require.NoError(t, m.SyncDir("a/b"))
 	require.NoError(t, m.SyncDir("a"))
 	_, err := m.CrashLoseUnsynced().Stat("a")
-	require.Error(t, err, "the topmost name was not synced")
+	require.Error(t, err, "the root directory was not synced")
 	require.NoError(t, m.SyncDir("/"))
-	require.Equal(t, "x", string(place{m.CrashLoseUnsynced(), "/a/b"}.read(t, "f", vfs.Direct)))
+	require.Equal(t, "x", string(testDir{m.CrashLoseUnsynced(), "/a/b"}.read(t, "f", vfs.Direct)))
 
-	// A rename between directories is one change, durable with either; so is what it builds on.
+	// A rename between directories is one operation. Syncing either directory makes it durable,
+	// along with the earlier operations that it depends on.
 	require.NoError(t, m.Rename("a/b/f", "a/g"))
 	require.NoError(t, m.SyncDir("a"))
 	after := m.CrashLoseUnsynced()
@@ -318,7 +320,7 @@ func TestMemCrashDirectories(t *testing.T) {
 	_, err = after.Stat("a/b/f")
 	require.Error(t, err)
 
-	place{m, "/"}.write(t, "a/b/h", vfs.Direct, []byte("y"))
+	testDir{m, "/"}.write(t, "a/b/h", vfs.Direct, []byte("y"))
 	require.NoError(t, m.Rename("a/b/h", "a/h"))
 	require.NoError(t, m.SyncDir("a"))
 	for seed := range uint64(20) {
@@ -326,25 +328,25 @@ func TestMemCrashDirectories(t *testing.T) {
 		_, err = after.Stat("a/h")
 		require.NoError(t, err)
 		_, err = after.Stat("a/b/h")
-		require.Error(t, err, "the creation does not come back after the rename")
+		require.Error(t, err, "the old name must not reappear after a durable rename")
 	}
 }
 
-// TestMemLocksEndWithTheCrash takes the lock of a process that is gone.
-func TestMemLocksEndWithTheCrash(t *testing.T) {
+// TestMemCrashReleasesLocks checks that a lock held before a crash can be acquired after it.
+func TestMemCrashReleasesLocks(t *testing.T) {
 	m := vfs.NewMem()
 	lock, err := m.Lock("LOCK")
 	require.NoError(t, err)
 	after := m.CrashKeepAll()
 	other, err := after.Lock("LOCK")
 	require.NoError(t, err)
-	require.NoError(t, lock.Close(), "the old process ends")
+	require.NoError(t, lock.Close(), "release the lock taken before the crash")
 	_, err = after.Lock("LOCK")
 	require.ErrorIs(t, err, vfs.ErrLocked)
 	require.NoError(t, other.Close())
 }
 
-// publish replaces the file CURRENT, leaving out the steps that are named.
+// publish replaces the file CURRENT. It skips the step named by without ("sync" or "syncdir").
 func publish(m *vfs.Mem, content, without string) error {
 	f, err := m.Create("tmp", vfs.Buffered)
 	if err != nil {
@@ -367,23 +369,24 @@ func publish(m *vfs.Mem, content, without string) error {
 	return m.SyncDir("/")
 }
 
-// TestMemCrashAtEverySyncPoint shows the use of the hook: a careful publication shows the old or
-// the new content at each crash and the new one at the end, and a careless one is caught.
+// TestMemCrashAtEverySyncPoint uses the sync hook to crash during an atomic file replacement. A
+// correct replacement always leaves the old or the new contents, and the new contents once it has
+// finished. The crashes must expose a missing Sync or SyncDir.
 func TestMemCrashAtEverySyncPoint(t *testing.T) {
 	outcomes := func(without string) []string {
 		m := vfs.NewMem()
 		require.NoError(t, publish(m, "old", ""))
 		seen := map[string]bool{}
-		look := func(when string) {
+		inspect := func(when string) {
 			for seed := range uint64(50) {
 				after := m.Crash(rand.New(rand.NewPCG(seed, 2)))
-				seen[when+":"+string(place{after, "/"}.read(t, "CURRENT", vfs.Buffered))] = true
+				seen[when+":"+string(testDir{after, "/"}.read(t, "CURRENT", vfs.Buffered))] = true
 			}
 		}
-		m.SetSyncHook(func(op, name string) { look("during") })
+		m.SetSyncHook(func(op, name string) { inspect("during") })
 		require.NoError(t, publish(m, "new", without))
 		m.SetSyncHook(nil)
-		look("after")
+		inspect("after")
 		var list []string
 		for s := range seen {
 			list = append(list, s)
@@ -392,7 +395,7 @@ func TestMemCrashAtEverySyncPoint(t *testing.T) {
 		return list
 	}
 	require.Equal(t, []string{"after:new", "during:new", "during:old"}, outcomes(""))
-	require.Contains(t, outcomes("sync"), "after:", "an empty CURRENT")
+	require.Contains(t, outcomes("sync"), "after:", "skipping Sync must be able to leave CURRENT empty")
 	require.Contains(t, outcomes("syncdir"), "after:old")
 }
 
@@ -400,7 +403,7 @@ func TestMemSyncHook(t *testing.T) {
 	m := vfs.NewMem()
 	var calls []string
 	m.SetSyncHook(func(op, name string) { calls = append(calls, fmt.Sprint(op, " ", name)) })
-	place{m, "/"}.write(t, "f", vfs.Direct, nil)
+	testDir{m, "/"}.write(t, "f", vfs.Direct, nil)
 	require.NoError(t, m.SyncDir("/"))
 	require.Error(t, m.SyncDir("/missing"))
 	require.Equal(t, []string{"sync /f", "synced /f", "syncdir /", "syncdir done /", "syncdir /missing"}, calls)
@@ -408,7 +411,7 @@ func TestMemSyncHook(t *testing.T) {
 
 func TestMemConcurrentCrash(t *testing.T) {
 	m := vfs.NewMem()
-	p := place{m, "/"}
+	p := testDir{m, "/"}
 	done := make(chan error)
 	for i := range 3 {
 		go func() { done <- churn(p, fmt.Sprint(i)) }()
@@ -424,12 +427,12 @@ func TestMemConcurrentCrash(t *testing.T) {
 	}
 }
 
-// TestMemHoles: a hole gives room back at once, a crash may bring the bytes back until it is
-// synced, and where the file system has no holes the error says so and nothing has changed.
+// TestMemHoles checks that a hole frees space immediately and that a crash can undo it until it is
+// synced. If hole punching is disabled, PunchHole must fail and change nothing.
 func TestMemHoles(t *testing.T) {
 	m := vfs.NewMem()
 	m.SetCapacity(8 * vfs.HoleUnit)
-	p := place{m, "/"}
+	p := testDir{m, "/"}
 	p.write(t, "f", vfs.Direct, pattern(8*vfs.HoleUnit))
 	f, err := m.OpenReadWrite("f", vfs.Direct)
 	require.NoError(t, err)
@@ -444,10 +447,10 @@ func TestMemHoles(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 4*vfs.HoleUnit, free)
 	require.NoError(t, m.SyncDir("/"))
-	require.Equal(t, pattern(8*vfs.HoleUnit), place{m.CrashLoseUnsynced(), "/"}.read(t, "f", vfs.Direct))
+	require.Equal(t, pattern(8*vfs.HoleUnit), testDir{m.CrashLoseUnsynced(), "/"}.read(t, "f", vfs.Direct))
 	require.NoError(t, f.Sync())
 	want := pattern(8 * vfs.HoleUnit)
 	clear(want[:4*vfs.HoleUnit])
-	require.Equal(t, want, place{m.CrashLoseUnsynced(), "/"}.read(t, "f", vfs.Direct))
+	require.Equal(t, want, testDir{m.CrashLoseUnsynced(), "/"}.read(t, "f", vfs.Direct))
 	require.NoError(t, f.Close())
 }

@@ -2,27 +2,28 @@ package vfs
 
 import "math/rand/v2"
 
-// Crash returns the file system as it is found after a power cut now. Of what was not synced,
-// each page of a file, each length and each change of a name survives or not by itself, with a
-// likelihood that is drawn too, so that nearly all and nearly nothing happen as well. The same
-// state and the same random numbers give the same result. Locks are free.
+// Crash returns a copy of the file system as it could be after a power failure. Each unsynced page,
+// file size and directory operation survives independently. The survival probability is itself
+// random, so some crashes keep almost everything and others almost nothing. The result is
+// determined by the file system's state and rng. No locks are held in the copy.
 func (m *Mem) Crash(rng *rand.Rand) *Mem {
 	probability := []float64{0, 0.1, 0.5, 0.9, 1, rng.Float64()}[rng.IntN(6)]
 	return m.crash(func() bool { return rng.Float64() < probability }, rng)
 }
 
-// CrashKeepAll returns the file system as it is found after the process was killed: everything
-// that was written, synced or not. All of it is durable in the result.
+// CrashKeepAll returns a copy of the file system as it would be after the process is killed. All
+// changes survive, whether synced or not, and are durable in the copy.
 func (m *Mem) CrashKeepAll() *Mem {
 	return m.crash(func() bool { return true }, nil)
 }
 
-// CrashLoseUnsynced returns the file system with nothing but what was synced.
+// CrashLoseUnsynced returns a copy of the file system that has only the synced changes.
 func (m *Mem) CrashLoseUnsynced() *Mem {
 	return m.crash(func() bool { return false }, nil)
 }
 
-// crash builds the file system that is left when survive decides about each unsynced thing.
+// crash returns a copy of the file system, calling survive to decide whether to keep each unsynced
+// change.
 func (m *Mem) crash(survive func() bool, rng *rand.Rand) *Mem {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -41,16 +42,17 @@ func (m *Mem) crash(survive func() bool, rng *rand.Rand) *Mem {
 	return after
 }
 
-// crashBuilder copies what a crash leaves.
+// crashBuilder builds the tree of nodes that survives a crash.
 type crashBuilder struct {
 	survive func() bool
 	rng     *rand.Rand
 	copies  map[*memNode]*memNode
-	entries map[*memNode]map[string]*memNode // durable names with the changes that survived
-	lost    map[entryKey]bool                // names of which a change did not survive
+	// For each directory, its durable entries plus the surviving operations.
+	entries map[*memNode]map[string]*memNode
+	lost    map[entryKey]bool // entries for which an operation was lost
 }
 
-// entriesOf returns the names that are left of a directory of the old file system.
+// entriesOf returns the surviving entries of a directory in the original file system.
 func (c *crashBuilder) entriesOf(dir *memNode) map[string]*memNode {
 	names := c.entries[dir]
 	if names == nil {
@@ -63,8 +65,9 @@ func (c *crashBuilder) entriesOf(dir *memNode) map[string]*memNode {
 	return names
 }
 
-// replayOp lets a change survive or not. One that builds upon a lost change of the same name is
-// lost as well, as a journal keeps their order.
+// replayOp decides whether an unsynced directory operation survives, and applies it if so. A
+// journaling file system keeps operations on one name in order, so an operation is always lost if
+// an earlier one on the same name was lost.
 func (c *crashBuilder) replayOp(op *dirOp) {
 	survives := c.survive()
 	for _, s := range op.updates {
@@ -82,7 +85,7 @@ func (c *crashBuilder) replayOp(op *dirOp) {
 	}
 }
 
-// copyOf returns the durable copy of a node and of all below it.
+// copyOf returns a fully durable copy of the surviving state of a node and its descendants.
 func (c *crashBuilder) copyOf(node *memNode) *memNode {
 	if done := c.copies[node]; done != nil {
 		done.links++

@@ -12,30 +12,32 @@ import (
 
 const pageSize = 4096
 
-// page is never written again once a memData holds it, so a crash can share it.
+// page is one page of a file. It is immutable once stored in a memData, so the copies made by Crash
+// can share it.
 type page [pageSize]byte
 
-// zeroPage is space that is reserved and holds nothing.
+// zeroPage represents a page that is preallocated but not yet written.
 var zeroPage page
 
-// maxVersions bounds how many earlier contents of one page are remembered.
+// maxVersions limits the number of earlier versions that are kept of one page.
 const maxVersions = 4
 
-// maxSizes bounds how many earlier lengths of one file are remembered.
+// maxSizes limits the number of earlier sizes that are kept of one file.
 const maxSizes = 32
 
-// memData is the content of a file, and what a crash may make of it.
+// memData holds a file's contents and the earlier states to which a crash may revert them.
 type memData struct {
-	pages []*page // as many as size needs; nil is a hole
+	pages []*page // covers size bytes; a nil page is a hole
 	size  int64
-	// history holds, for each page that was written since the last sync, what it held: the
-	// durable content first, then later ones.
+	// history holds the earlier versions of each page that was written since the last sync, oldest
+	// first. The first version is the durable one.
 	history map[int][]*page
-	// sizes are the lengths since the last sync; the first one is durable. Empty means size.
+	// sizes lists the sizes that the file has had since the last sync, starting with the durable
+	// one. It is empty if the size has not changed.
 	sizes []int64
 }
 
-// allocated returns the bytes of the pages that hold or reserve something.
+// allocated returns the total size of the written and preallocated pages.
 func (d *memData) allocated() int64 {
 	var n int64
 	for _, p := range d.pages {
@@ -46,7 +48,7 @@ func (d *memData) allocated() int64 {
 	return n
 }
 
-// set replaces page i and returns the bytes that this allocated or, below 0, gave back.
+// set replaces page i and returns the change in allocated bytes.
 func (d *memData) set(i int, p *page) int64 {
 	d.extend(i + 1)
 	old := d.pages[i]
@@ -79,7 +81,7 @@ func (d *memData) resize(size int64) {
 	if len(d.sizes) == 0 {
 		d.sizes = append(d.sizes, d.size)
 	}
-	if len(d.sizes) == maxSizes { // thin them out; the durable one stays
+	if len(d.sizes) == maxSizes { // drop every other size, but keep the durable one
 		kept := d.sizes[:1]
 		for i := 2; i < len(d.sizes); i += 2 {
 			kept = append(kept, d.sizes[i])
@@ -91,7 +93,7 @@ func (d *memData) resize(size int64) {
 	d.extend(pagesFor(size))
 }
 
-// extend appends holes up to n pages.
+// extend appends holes until there are at least n pages.
 func (d *memData) extend(n int) {
 	if more := n - len(d.pages); more > 0 {
 		d.pages = append(d.pages, make([]*page, more)...)
@@ -100,8 +102,8 @@ func (d *memData) extend(n int) {
 
 func pagesFor(size int64) int { return int(roundUp(size, pageSize) / pageSize) }
 
-// write puts p at off, as far as room bytes of new pages allow, and returns how many bytes that
-// were and how much room they took.
+// write stores p at off, allocating at most free bytes of new pages. It returns the number of bytes
+// written and the number allocated.
 func (d *memData) write(p []byte, off, free int64) (n int, allocated int64) {
 	for n < len(p) {
 		at := off + int64(n)
@@ -138,7 +140,7 @@ func (d *memData) read(p []byte, off int64) int {
 	return len(p)
 }
 
-// truncate sets the length and returns the change of the bytes allocated.
+// truncate sets the size and returns the change in allocated bytes.
 func (d *memData) truncate(size int64) (delta int64) {
 	for i := len(d.pages) - 1; int64(i)*pageSize >= size && i >= 0; i-- {
 		if d.pages[i] != nil {
@@ -148,16 +150,17 @@ func (d *memData) truncate(size int64) (delta int64) {
 	d.pages = d.pages[:min(len(d.pages), pagesFor(size))]
 	if in := size % pageSize; in != 0 && size < d.size {
 		if i := int(size / pageSize); i < len(d.pages) && d.pages[i] != nil {
-			cut := *d.pages[i]
-			clear(cut[in:])
-			d.set(i, &cut)
+			trimmed := *d.pages[i]
+			clear(trimmed[in:])
+			d.set(i, &trimmed)
 		}
 	}
 	d.resize(size)
 	return delta
 }
 
-// preallocate reserves the holes below size, as far as room allows.
+// preallocate allocates the holes in [0, size) and extends the file to size. It stops and returns
+// false if that takes more than free bytes.
 func (d *memData) preallocate(size, free int64) (allocated int64, ok bool) {
 	for i := 0; int64(i)*pageSize < size; i++ {
 		if i < len(d.pages) && d.pages[i] != nil {
@@ -172,7 +175,7 @@ func (d *memData) preallocate(size, free int64) (allocated int64, ok bool) {
 	return allocated, true
 }
 
-// punch makes pages [first, end) holes and returns the change of the bytes allocated.
+// punch turns pages [first, end) into holes and returns the change in allocated bytes.
 func (d *memData) punch(first, end int) (delta int64) {
 	for i := first; i < min(end, len(d.pages)); i++ {
 		if d.pages[i] != nil {
@@ -182,11 +185,12 @@ func (d *memData) punch(first, end int) (delta int64) {
 	return delta
 }
 
-// sync makes the content durable.
+// sync makes the current contents durable by discarding the history.
 func (d *memData) sync() { d.history, d.sizes = nil, nil }
 
-// crash returns what is left: of the lengths since the last sync one, and of each page that was
-// written since one of its contents. survive decides for each whether the latest is kept.
+// crash returns the contents after a crash. For the size and for each unsynced page, survive
+// decides whether the latest version is kept. If not, rng picks an earlier version, or the durable
+// version is used if rng is nil.
 func (d *memData) crash(survive func() bool, rng *rand.Rand) memData {
 	size := d.size
 	if len(d.sizes) > 0 && !survive() {
@@ -201,9 +205,9 @@ func (d *memData) crash(survive func() bool, rng *rand.Rand) memData {
 	for i := range d.history {
 		dirty = append(dirty, i)
 	}
-	slices.Sort(dirty) // the same random numbers meet the same pages
+	slices.Sort(dirty) // a fixed order makes the result reproducible from the seed
 	for _, i := range dirty {
-		// A page that was cut off was not written: only its earlier contents can come back.
+		// If the truncation of a page was lost, the page must revert to an earlier version.
 		if i >= len(after.pages) || (i < len(d.pages) && survive()) {
 			continue
 		}
@@ -214,15 +218,15 @@ func (d *memData) crash(survive func() bool, rng *rand.Rand) memData {
 	}
 	if in := size % pageSize; in != 0 {
 		if last := len(after.pages) - 1; after.pages[last] != nil {
-			cut := *after.pages[last]
-			clear(cut[in:])
-			after.pages[last] = &cut
+			trimmed := *after.pages[last]
+			clear(trimmed[in:])
+			after.pages[last] = &trimmed
 		}
 	}
 	return after
 }
 
-// memFile is an open file of a Mem. mem.mu guards its node and closed.
+// memFile is an open file of a Mem. mem.mu guards the node and the closed flag.
 type memFile struct {
 	mem       *Mem
 	node      *memNode
@@ -243,18 +247,18 @@ func (f *memFile) Size() (int64, error) {
 	return f.node.data.size, f.check("stat", false)
 }
 
-// check tells why an operation cannot be done on the file as it is.
+// check returns an error if the file is closed, or if write is set and the file is read-only.
 func (f *memFile) check(op string, write bool) error {
 	if f.closed {
 		return pathError(op, f.name, fs.ErrClosed)
 	}
 	if write && !f.writable {
-		return pathError(op, f.name, fmt.Errorf("opened for reading: %w", syscall.EBADF))
+		return pathError(op, f.name, fmt.Errorf("file is open read-only: %w", syscall.EBADF))
 	}
 	return nil
 }
 
-// checkTransfer tells why a device would refuse to move p.
+// checkTransfer is like check, but also validates the offset and the direct I/O alignment.
 func (f *memFile) checkTransfer(op string, write bool, p []byte, off int64) error {
 	if err := f.check(op, write); err != nil {
 		return err
@@ -263,7 +267,7 @@ func (f *memFile) checkTransfer(op string, write bool, p []byte, off int64) erro
 		return pathError(op, f.name, fmt.Errorf("negative offset %d: %w", off, fs.ErrInvalid))
 	}
 	if f.direct && f.mem.strict && len(p) > 0 && !isAligned(f.alignment, p, off) {
-		return pathError(op, f.name, fmt.Errorf("%d bytes at %d from address %#x are not aligned to %d: %w",
+		return pathError(op, f.name, fmt.Errorf("direct I/O of %d bytes at offset %d with buffer address %#x is not aligned to %d: %w",
 			len(p), off, addressOf(p), f.alignment, syscall.EINVAL))
 	}
 	return nil
@@ -291,7 +295,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	n, allocated := f.node.data.write(p, off, f.mem.freeBytes())
 	f.mem.used += allocated
 	if n < len(p) {
-		return n, pathError("write", f.name, fmt.Errorf("%d of %d bytes: %w", n, len(p), ErrNoSpace))
+		return n, pathError("write", f.name, fmt.Errorf("wrote %d of %d bytes: %w", n, len(p), ErrNoSpace))
 	}
 	return n, nil
 }
@@ -318,7 +322,7 @@ func (f *memFile) Preallocate(size int64) error {
 	allocated, ok := f.node.data.preallocate(size, f.mem.freeBytes())
 	f.mem.used += allocated
 	if !ok {
-		return pathError("preallocate", f.name, fmt.Errorf("%d bytes: %w", size, ErrNoSpace))
+		return pathError("preallocate", f.name, fmt.Errorf("cannot reserve %d bytes: %w", size, ErrNoSpace))
 	}
 	return nil
 }

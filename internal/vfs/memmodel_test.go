@@ -14,12 +14,12 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// fileModel is what the durability contract says about one file, in pages of one letter.
+// fileModel models the durability contract for one file. Each page is represented by one letter.
 type fileModel struct {
 	now     []byte
 	durable []byte
-	letters map[int]map[byte]bool // what each page may hold after a crash
-	sizes   map[int]bool          // how many pages the file may have
+	letters map[int]map[byte]bool // possible contents of each page after a crash
+	sizes   map[int]bool          // possible sizes after a crash, in pages
 }
 
 func newFileModel() *fileModel {
@@ -77,11 +77,11 @@ func (f *fileModel) allows(pages []byte) bool {
 	return true
 }
 
-// dirModel is what the contract says about the names of one directory.
+// dirModel models the durability contract for the entries of one directory.
 type dirModel struct {
 	now     map[string]*fileModel
 	durable map[string]*fileModel
-	may     map[string]map[*fileModel]bool // nil is no file
+	may     map[string]map[*fileModel]bool // possible targets of each name after a crash; nil means absent
 }
 
 func (d *dirModel) set(name string, f *fileModel) {
@@ -101,7 +101,8 @@ func (d *dirModel) sync() {
 	d.may = map[string]map[*fileModel]bool{}
 }
 
-// allows reports whether a crash may leave the name with these pages, nil for no file.
+// allows reports whether a crash may leave a file with this name and these pages. Nil pages mean
+// that the file does not exist.
 func (d *dirModel) allows(name string, pages []byte) bool {
 	candidates := d.may[name]
 	if candidates == nil {
@@ -117,7 +118,7 @@ func (d *dirModel) allows(name string, pages []byte) bool {
 
 var modelNames = []string{"a", "b", "c", "d"}
 
-// pagesOf returns the letters of a file, nil where there is none.
+// pagesOf returns the letter of each page of a file, or nil if the file does not exist.
 func pagesOf(t require.TestingT, m *vfs.Mem, name string) []byte {
 	f, err := m.Open(name, vfs.Direct)
 	if err != nil {
@@ -130,15 +131,15 @@ func pagesOf(t require.TestingT, m *vfs.Mem, name string) []byte {
 	page := vfs.AlignedBuffer(4096)
 	for off := int64(0); off < size; off += 4096 {
 		require.NoError(t, vfs.ReadFullAt(f, page, off))
-		require.Equal(t, bytes.Repeat(page[:1], 4096), page, "pages are whole")
+		require.Equal(t, bytes.Repeat(page[:1], 4096), page, "a page must not be torn")
 		pages = append(pages, page[0])
 	}
 	require.NoError(t, f.Close())
 	return pages
 }
 
-// TestMemCrashModel does random work and compares the file system after crashes with a model
-// that knows only the durability contract.
+// TestMemCrashModel performs random operations and checks the states after simulated crashes
+// against a model of the durability contract.
 func TestMemCrashModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := vfs.NewMem()
@@ -268,7 +269,7 @@ func checkCrashes(t *rapid.T, m *vfs.Mem, dir *dirModel) {
 		after := m.Crash(rand.New(rand.NewPCG(seed, rapid.Uint64().Draw(t, "seed"))))
 		for _, name := range modelNames {
 			pages := pagesOf(t, after, name)
-			require.True(t, dir.allows(name, pages), fmt.Sprintf("%s may not hold %v", name, pages))
+			require.True(t, dir.allows(name, pages), fmt.Sprintf("the model does not allow %s to contain %v after a crash", name, pages))
 		}
 	}
 }

@@ -2,30 +2,31 @@ package vfs
 
 import "slices"
 
-// memNode is a file or a directory, whatever names lead to it.
+// memNode is a file or a directory, like an inode.
 type memNode struct {
-	entries map[string]*memNode // of a directory; nil for a file
-	durable map[string]*memNode // what SyncDir has kept of entries
-	data    memData             // of a file
-	links   int                 // names that lead to a file
-	opens   int                 // File values that are open
+	entries map[string]*memNode // the directory's entries; nil for a file
+	durable map[string]*memNode // the entries as of the last SyncDir
+	data    memData             // the file's contents
+	links   int                 // number of hard links
+	opens   int                 // number of open handles
 }
 
 func newDir() *memNode {
 	return &memNode{entries: map[string]*memNode{}, durable: map[string]*memNode{}}
 }
 
-// dirOp is one unsynced operation on names. A crash keeps all of it or nothing.
+// dirOp is an unsynced directory operation, such as a rename. A crash keeps either all of its
+// updates or none.
 type dirOp struct{ updates []entryUpdate }
 
-// entryUpdate makes name in dir lead to node, or to nothing when that is nil.
+// entryUpdate points the entry called name in dir to node. A nil node removes the entry.
 type entryUpdate struct {
 	dir  *memNode
 	name string
 	node *memNode
 }
 
-// entryKey is a name in a directory.
+// entryKey identifies a directory entry.
 type entryKey struct {
 	dir  *memNode
 	name string
@@ -33,7 +34,7 @@ type entryKey struct {
 
 func (s entryUpdate) key() entryKey { return entryKey{s.dir, s.name} }
 
-// apply makes a change to the names and remembers it as not durable.
+// apply performs a directory operation and records it as unsynced.
 func (m *Mem) apply(sets ...entryUpdate) {
 	for _, s := range sets {
 		if old := s.dir.entries[s.name]; old != nil {
@@ -50,17 +51,17 @@ func (m *Mem) apply(sets ...entryUpdate) {
 	m.dirOps = append(m.dirOps, &dirOp{sets})
 }
 
-// freeIfUnused gives back the space of a file that has neither name nor user. Its bytes stay
-// for the crash that forgets the removal.
+// freeIfUnused releases the capacity used by a file that has no links and no open handles. The
+// contents are kept, because a crash may undo the removal.
 func (m *Mem) freeIfUnused(n *memNode) {
 	if n.entries == nil && n.links == 0 && n.opens == 0 {
 		m.used -= n.data.allocated()
 	}
 }
 
-// commitOpsFor returns a function that tells, oldest first, whether a change becomes durable with
-// dir, and then makes it so: the changes in dir, and the earlier ones of the same names that
-// these build upon.
+// commitOpsFor returns a function to call on each unsynced operation, oldest first. If a sync of
+// dir covers the operation, the function commits it and returns true. A sync covers the operations
+// in dir and the earlier operations on the same entries, on which they depend.
 func (m *Mem) commitOpsFor(dir *memNode) func(*dirOp) bool {
 	names := map[entryKey]bool{}
 	needed := map[*dirOp]bool{}
@@ -80,7 +81,7 @@ func (m *Mem) commitOpsFor(dir *memNode) func(*dirOp) bool {
 	}
 }
 
-// commit makes a change durable.
+// commit makes the operation durable.
 func (c *dirOp) commit() {
 	for _, s := range c.updates {
 		if s.node == nil {

@@ -15,11 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// defaultAlignment is what direct I/O is tried with where the kernel does not say.
+// defaultAlignment is the direct I/O alignment to assume if the kernel does not report one.
 const defaultAlignment = 4096
 
-// OS returns the operating system's files. The logger hears once when a file system refuses
-// O_DIRECT and files are opened Buffered instead; nil is silence.
+// OS returns the operating system's file system. It logs one warning to logger if it has to fall
+// back from direct to buffered I/O, and one if directories cannot be synced. logger may be nil.
 func OS(logger *slog.Logger) FS {
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
@@ -29,8 +29,8 @@ func OS(logger *slog.Logger) FS {
 
 type osFS struct {
 	logger          *slog.Logger
-	warnDirectOnce  sync.Once // the line about O_DIRECT
-	warnSyncDirOnce sync.Once // the line about directories that cannot be synced
+	warnDirectOnce  sync.Once // the warning that O_DIRECT is unsupported
+	warnSyncDirOnce sync.Once // the warning that directories cannot be synced
 }
 
 func (o *osFS) Create(name string, mode Mode) (File, error) {
@@ -59,8 +59,8 @@ func (o *osFS) open(name string, flag int, mode Mode) (File, error) {
 	return &osFile{file: f, alignment: defaultAlignment}, nil
 }
 
-// openDirect opens the file for direct I/O. It returns nil and no error where the file system
-// does not do it.
+// openDirect opens a file for direct I/O. It returns nil, nil if the file system does not support
+// direct I/O.
 func (o *osFS) openDirect(name string, flag int) (File, error) {
 	f, err := directio.OpenFile(name, flag, 0o644)
 	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
@@ -72,7 +72,7 @@ func (o *osFS) openDirect(name string, flag int) (File, error) {
 	}
 	alignment, err := directAlignment(f)
 	if err != nil {
-		_ = f.Close() // nothing was written through it
+		_ = f.Close() // nothing has been written
 		o.warnNoDirectIO(name, err)
 		return nil, nil
 	}
@@ -81,7 +81,7 @@ func (o *osFS) openDirect(name string, flag int) (File, error) {
 
 func (o *osFS) warnNoDirectIO(name string, err error) {
 	o.warnDirectOnce.Do(func() {
-		o.logger.Warn("direct I/O refused; files go through the page cache", "file", name, "err", err)
+		o.logger.Warn("direct I/O is not available; falling back to buffered I/O", "file", name, "err", err)
 	})
 }
 
@@ -89,7 +89,7 @@ func (o *osFS) Remove(name string) error { return osError(os.Remove(name)) }
 
 func (o *osFS) Rename(oldName, newName string) error { return osError(os.Rename(oldName, newName)) }
 
-// Link does not use os.Link, which on Linux links a symbolic link itself.
+// Link avoids os.Link, which on Linux does not follow a symbolic link in oldName.
 func (o *osFS) Link(oldName, newName string) error {
 	err := unix.Linkat(unix.AT_FDCWD, oldName, unix.AT_FDCWD, newName, unix.AT_SYMLINK_FOLLOW)
 	for err == unix.EINTR {
@@ -109,7 +109,7 @@ func (o *osFS) List(dir string) ([]string, error) {
 		return nil, osError(err)
 	}
 	names, err := d.Readdirnames(-1)
-	_ = d.Close() // it was only read
+	_ = d.Close() // read-only, so Close cannot lose data
 	if err != nil {
 		return nil, osError(err)
 	}
@@ -122,18 +122,18 @@ func (o *osFS) Stat(name string) (fs.FileInfo, error) {
 	return info, osError(err)
 }
 
-// SyncDir opens, syncs and closes the directory. A file system that has no such operation says
-// EINVAL; there is nothing else to call, so this is logged once and no error.
+// SyncDir opens and fsyncs the directory. Some file systems do not support this and return EINVAL.
+// There is no alternative on those, so SyncDir logs one warning and reports success.
 func (o *osFS) SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
 		return osError(err)
 	}
 	err = d.Sync()
-	_ = d.Close() // it was only read
+	_ = d.Close() // read-only, so Close cannot lose data
 	if errors.Is(err, syscall.EINVAL) {
 		o.warnSyncDirOnce.Do(func() {
-			o.logger.Warn("the file system cannot sync directories", "dir", dir, "err", err)
+			o.logger.Warn("the file system cannot sync directories; a power failure may undo file creations and renames", "dir", dir, "err", err)
 		})
 		return nil
 	}
@@ -146,9 +146,9 @@ func (o *osFS) Lock(name string) (Lock, error) {
 		return nil, osError(err)
 	}
 	if err := lockFile(f); err != nil {
-		_ = f.Close() // no lock is held through it
+		_ = f.Close() // the lock was not acquired
 		if errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.EACCES) {
-			return nil, &fs.PathError{Op: "lock", Path: name, Err: fmt.Errorf("%w: another holder has it (%w)", ErrLocked, err)}
+			return nil, &fs.PathError{Op: "lock", Path: name, Err: fmt.Errorf("%w by another process or handle (%w)", ErrLocked, err)}
 		}
 		return nil, &fs.PathError{Op: "lock", Path: name, Err: err}
 	}
@@ -163,8 +163,8 @@ func (o *osFS) Free(dir string) (int64, error) {
 	return n, nil
 }
 
-// osFile is an open file of the operating system. os.File brings the loops over EINTR and short
-// transfers, and makes a late call after Close an error instead of a call on someone's file.
+// osFile implements File on top of os.File, which retries on EINTR and short transfers. os.File
+// also makes a call after Close fail, instead of using a descriptor that may have been reused.
 type osFile struct {
 	file      *os.File
 	direct    bool
@@ -187,8 +187,9 @@ func (f *osFile) Size() (int64, error) {
 func (f *osFile) ReadAt(p []byte, off int64) (int, error) {
 	n, err := f.file.ReadAt(p, off)
 	for f.direct && n < len(p) && errors.Is(err, syscall.EINVAL) && n%f.alignment != 0 {
-		// A short read that ended inside a unit, and the kernel refused to go on from there.
-		// That is the end of the file, or else the rest is read again from the unit's start.
+		// A short read stopped at an unaligned offset, and the kernel rejected the attempt to
+		// continue from there. Unless that is the end of the file, retry from the preceding aligned
+		// offset.
 		size, sizeErr := f.Size()
 		if sizeErr != nil {
 			return n, sizeErr
@@ -225,7 +226,7 @@ func (f *osFile) Preallocate(size int64) error {
 	return f.wrapError("preallocate", err)
 }
 
-// extend makes the file at least size bytes long without reserving anything.
+// extend grows the file to at least size bytes without reserving disk space.
 func (f *osFile) extend(size int64) error {
 	current, err := f.Size()
 	if err != nil || current >= size {
@@ -241,7 +242,7 @@ func (f *osFile) PunchHole(off, n int64) error {
 	return f.wrapError("punch hole", f.control(func(fd int) error { return punchHole(fd, off, n) }))
 }
 
-var errBadHole = fmt.Errorf("ends are not multiples of %d: %w", HoleUnit, fs.ErrInvalid)
+var errBadHole = fmt.Errorf("offset and length must be multiples of %d, and the length must be positive: %w", HoleUnit, fs.ErrInvalid)
 
 func validHole(off, n int64) bool {
 	return off >= 0 && n > 0 && off%HoleUnit == 0 && n%HoleUnit == 0
@@ -258,7 +259,7 @@ func (f *osFile) IsLastReference() bool {
 
 func (f *osFile) Sync() error { return dataSync(f) }
 
-// control runs fn on the descriptor, again while a signal interrupts it.
+// control calls fn with the file descriptor, and retries while fn returns EINTR.
 func (f *osFile) control(fn func(fd int) error) error {
 	conn, err := f.file.SyscallConn()
 	if err != nil {
@@ -272,12 +273,12 @@ func (f *osFile) control(fn func(fd int) error) error {
 		}
 	})
 	if err != nil {
-		return fs.ErrClosed // the one reason for it, in the words of another package
+		return fs.ErrClosed // Control fails only if the file is closed, but uses an internal error
 	}
 	return fnErr
 }
 
-// wrapError adds the operation and the path to a bare error of the kernel.
+// wrapError adds the operation and the path to a system call error.
 func (f *osFile) wrapError(op string, err error) error {
 	if err == nil {
 		return nil
@@ -285,15 +286,15 @@ func (f *osFile) wrapError(op string, err error) error {
 	return osError(&fs.PathError{Op: op, Path: f.Name(), Err: err})
 }
 
-// noSpaceError is an error of the kernel about a full device or quota.
+// noSpaceError wraps ENOSPC or EDQUOT so that it matches ErrNoSpace.
 type noSpaceError struct{ err error }
 
 func (e *noSpaceError) Error() string        { return e.err.Error() }
 func (e *noSpaceError) Unwrap() error        { return e.err }
 func (e *noSpaceError) Is(target error) bool { return target == ErrNoSpace }
 
-// osError puts ErrNoSpace into the chain where it belongs. The os package has already named
-// the operation and the path.
+// osError makes an error for a full disk or an exhausted quota match ErrNoSpace. It does not change
+// the message, which already names the operation and the path.
 func osError(err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return &noSpaceError{err}

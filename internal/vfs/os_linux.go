@@ -9,30 +9,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// directAlignment returns the unit of direct I/O on f, or an error where it has none. Kernels
-// from 6.1 tell (statx); on others, and on file systems that do not tell, a read is tried.
+// directAlignment returns the direct I/O alignment of f, or an error if f does not support direct
+// I/O. Linux 6.1 and later report it through statx. If the kernel or the file system does not,
+// directAlignment probes with reads.
 func directAlignment(f *os.File) (int, error) {
 	var stx unix.Statx_t
 	err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_DIOALIGN, &stx)
 	if err == nil && stx.Mask&unix.STATX_DIOALIGN != 0 {
 		if stx.Dio_offset_align == 0 {
-			return 0, errors.New("the file system has no direct I/O for this file")
+			return 0, errors.New("the file system does not support direct I/O on this file")
 		}
 		unit := max(stx.Dio_offset_align, stx.Dio_mem_align, 512)
 		if unit&(unit-1) != 0 || unit > 1<<20 || stx.Dio_mem_align > bufferAlign {
-			return 0, fmt.Errorf("unusable direct I/O alignment: offsets %d, memory %d",
+			return 0, fmt.Errorf("unsupported direct I/O alignment: %d bytes for offsets, %d bytes for buffers",
 				stx.Dio_offset_align, stx.Dio_mem_align)
 		}
 		return int(unit), nil
 	}
 	if inMemory(int(f.Fd())) {
-		return 0, errors.New("the file system is in memory")
+		return 0, errors.New("the file is on tmpfs or ramfs")
 	}
 	return probeAlignment(f)
 }
 
-// inMemory reports whether the descriptor is on tmpfs or ramfs. These accept O_DIRECT since
-// Linux 6.6 and copy from the page cache all the same.
+// inMemory reports whether fd is on tmpfs or ramfs. Since Linux 6.6 these accept O_DIRECT, but
+// still copy from the page cache.
 func inMemory(fd int) bool {
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(fd, &st); err != nil {
@@ -41,8 +42,9 @@ func inMemory(fd int) bool {
 	return st.Type == unix.TMPFS_MAGIC || st.Type == unix.RAMFS_MAGIC
 }
 
-// probeAlignment reads with 512 and then 4096 bytes. An empty file accepts every alignment, so it
-// gets the larger one.
+// probeAlignment finds the direct I/O alignment by trying reads aligned to 512 and then to 4096
+// bytes. A read past the end of the file succeeds with any alignment, so a file of at most 512
+// bytes is assumed to need 4096.
 func probeAlignment(f *os.File) (int, error) {
 	info, err := f.Stat()
 	if err != nil {
@@ -51,7 +53,7 @@ func probeAlignment(f *os.File) (int, error) {
 	buf := GetBuffer(2 * defaultAlignment)
 	defer PutBuffer(buf)
 	if info.Size() > 512 {
-		// The address and the offset are multiples of 512 and of nothing more.
+		// The address and the offset are multiples of 512, but not of 1024.
 		if _, err := f.ReadAt(buf[512:1024], 512); err == nil || err == io.EOF {
 			return 512, nil
 		}
@@ -69,7 +71,8 @@ func allocate(fd int, size int64) error {
 	return unix.Fallocate(fd, 0, 0, size)
 }
 
-// checkOnlyOpener returns an error where anybody else has the file open: the kernel gives a lease for writing only to the one who has.
+// checkOnlyOpener returns an error if the file is open through any other handle. It briefly takes a
+// write lease, which the kernel grants only to the sole opener of a file.
 func checkOnlyOpener(fd int) error {
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETLEASE, unix.F_WRLCK); err != nil {
 		return err
@@ -78,10 +81,11 @@ func checkOnlyOpener(fd int) error {
 	return err
 }
 
-// punchHole keeps the length. The kernel's EOPNOTSUPP is an errors.ErrUnsupported.
+// punchHole deallocates a range without changing the file's size. The kernel's EOPNOTSUPP already
+// matches errors.ErrUnsupported.
 func punchHole(fd int, off, n int64) error {
 	err := unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, n)
-	if err == unix.ENODEV { // a device or a pipe
+	if err == unix.ENODEV { // not a regular file
 		return errors.ErrUnsupported
 	}
 	return err
@@ -89,8 +93,9 @@ func punchHole(fd int, off, n int64) error {
 
 func dataSync(f *osFile) error { return f.wrapError("fdatasync", f.control(unix.Fdatasync)) }
 
-// lockFile takes a lock that belongs to this open file, so a second one in this process is
-// refused, and that excludes RocksDB, whose tools lock the same byte range with F_SETLK.
+// lockFile takes an open file description lock. Unlike a classic POSIX record lock, it also
+// excludes a second lock in the same process. It conflicts with the F_SETLK lock that RocksDB takes
+// on the same file. If the kernel lacks such locks, lockFile falls back to flock.
 func lockFile(f *os.File) error {
 	whole := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart}
 	err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &whole)

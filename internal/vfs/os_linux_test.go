@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestLockExcludesRecordLocks asks as RocksDB does, with a record lock of the process.
+// TestLockExcludesRecordLocks checks that Lock conflicts with the F_SETLK lock that RocksDB uses.
 func TestLockExcludesRecordLocks(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "LOCK")
 	lock, err := OS(nil).Lock(name)
@@ -33,18 +33,18 @@ func TestLockExcludesRecordLocks(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestProbeAlignment compares the trial with what the kernel tells.
+// TestProbeAlignment compares the probed alignment with the one that the kernel reports.
 func TestProbeAlignment(t *testing.T) {
 	for _, size := range []int{0, 100, 10000} {
 		name := filepath.Join(t.TempDir(), "f")
 		require.NoError(t, os.WriteFile(name, make([]byte, size), 0o600))
 		f, err := directio.OpenFile(name, os.O_RDONLY, 0)
 		if err != nil {
-			t.Skip("no direct I/O here: ", err)
+			t.Skip("direct I/O is not available: ", err)
 		}
 		reported, err := directAlignment(f)
 		if err != nil {
-			t.Skip("no direct I/O here: ", err)
+			t.Skip("direct I/O is not available: ", err)
 		}
 		probed, err := probeAlignment(f)
 		require.NoError(t, err)

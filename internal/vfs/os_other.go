@@ -9,22 +9,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// directAlignment: the systems other than Linux do not tell, and take a page.
+// directAlignment assumes page alignment, because these systems do not report the requirement.
 func directAlignment(*os.File) (int, error) { return defaultAlignment, nil }
 
-// allocate is left to a plain extension of the file.
+// allocate is unsupported, so Preallocate only extends the file.
 func allocate(int, int64) error { return errors.ErrUnsupported }
 
-// punchHole is left undone.
 func punchHole(int, int64, int64) error { return errors.ErrUnsupported }
 
-// onlyOpenHere cannot tell.
 func checkOnlyOpener(int) error { return errors.ErrUnsupported }
 
-// dataSync is os.File's, which on Darwin asks the device too.
+// dataSync uses os.File.Sync, which on Darwin also flushes the disk's write cache.
 func dataSync(f *osFile) error { return osError(f.file.Sync()) }
 
-// lockFile takes a lock that belongs to this open file.
+// lockFile uses flock, which also excludes a second lock in the same process.
 func lockFile(f *os.File) error {
 	return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 }

@@ -13,11 +13,11 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// TestOSFallsBackOnce opens files on a file system in memory: they are buffered, and the log
-// says so in one line.
+// TestOSFallsBackOnce requests direct I/O on tmpfs. The files must fall back to buffered I/O with a
+// single warning.
 func TestOSFallsBackOnce(t *testing.T) {
 	if _, err := os.Stat("/dev/shm"); err != nil {
-		t.Skip("no tmpfs to refuse O_DIRECT")
+		t.Skip("this test needs tmpfs at /dev/shm")
 	}
 	dir, err := os.MkdirTemp("/dev/shm", "vfs")
 	require.NoError(t, err)
@@ -33,10 +33,10 @@ func TestOSFallsBackOnce(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, file.Close())
 	}
-	require.Equal(t, 1, strings.Count(log.String(), "direct I/O refused"), log.String())
+	require.Equal(t, 1, strings.Count(log.String(), "direct I/O is not available"), log.String())
 }
 
-// TestOSNoSpace writes to a device that is always full.
+// TestOSNoSpace checks that ENOSPC from /dev/full matches ErrNoSpace.
 func TestOSNoSpace(t *testing.T) {
 	f, err := vfs.OS(nil).OpenReadWrite("/dev/full", vfs.Buffered)
 	if err != nil {
@@ -48,7 +48,7 @@ func TestOSNoSpace(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestOSPreallocateReserves looks at the blocks of the file, which only the system knows.
+// TestOSPreallocateReserves checks a preallocated file's disk usage before and after Finish.
 func TestOSPreallocateReserves(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "f")
 	file, err := vfs.OS(nil).Create(name, vfs.Direct)
@@ -59,5 +59,5 @@ func TestOSPreallocateReserves(t *testing.T) {
 	require.NoError(t, w.Flush())
 	require.GreaterOrEqual(t, blocks(t, name), int64(10000))
 	require.NoError(t, w.Finish())
-	require.Less(t, blocks(t, name), int64(1<<20), "what was not used is given back")
+	require.Less(t, blocks(t, name), int64(1<<20), "Finish must free the unused preallocated space")
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// blocks returns the bytes that a file takes on the device.
+// blocks returns the disk space in bytes that a file uses.
 func blocks(t *testing.T, name string) int64 {
 	info, err := os.Stat(name)
 	require.NoError(t, err)
 	return info.Sys().(*syscall.Stat_t).Blocks * 512
 }
 
-// TestLinkThroughSymlink links the file that a symbolic link leads to, not the link.
+// TestLinkThroughSymlink checks that Link follows a symbolic link instead of linking to it.
 func TestLinkThroughSymlink(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(dir+"/file", []byte("bytes"), 0o644))

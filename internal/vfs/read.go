@@ -6,15 +6,15 @@ import (
 	"io"
 )
 
-// bounceBytes bounds the buffer that a misaligned direct read goes through.
+// bounceBytes is the maximum size of the bounce buffer used for misaligned direct reads.
 const bounceBytes = 1 << 20
 
-// ReadFullAt reads exactly len(p) bytes of f at off. Any offset, length and buffer will do: on a
-// direct file a misaligned read goes through a pooled aligned buffer of at most 1 MiB, and an
-// aligned one, like every read of a buffered file, goes straight into p.
+// ReadFullAt reads exactly len(p) bytes from f at off. Neither p nor off has to be aligned. A
+// misaligned read of a direct file is copied through a pooled, aligned buffer of at most 1 MiB. All
+// other reads go straight into p.
 //
-// Where the file ends before off+len(p) the error has io.ErrUnexpectedEOF in its chain. After an
-// error p holds nothing that a caller may use.
+// If the file ends before off+len(p), the error matches io.ErrUnexpectedEOF. After any error, the
+// contents of p are undefined.
 func ReadFullAt(f File, p []byte, off int64) error {
 	if len(p) == 0 {
 		return nil
@@ -52,10 +52,10 @@ func readBounced(f File, p []byte, off int64) error {
 	return nil
 }
 
-// shortRead is the error for a read at off that gave got of want bytes.
+// shortRead returns the error for a read at off that returned fewer bytes than requested.
 func shortRead(f File, want int, off int64, got int, err error) error {
 	if err == nil || errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
-	return fmt.Errorf("read %s at %d: %d of %d bytes: %w", f.Name(), off, got, want, err)
+	return fmt.Errorf("read %s at offset %d: got %d of %d bytes: %w", f.Name(), off, got, want, err)
 }

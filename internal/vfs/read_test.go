@@ -11,25 +11,26 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// everyKind runs a test on files of the system, of memory with the units 512 and 4096, and
-// without direct I/O.
-func everyKind(t *testing.T, run func(t *testing.T, p place)) {
-	t.Run("os", func(t *testing.T) { run(t, place{vfs.OS(nil), t.TempDir()}) })
+// forEachFS runs a test on the OS file system, on a Mem without direct I/O, and on Mems with
+// several direct I/O alignments.
+func forEachFS(t *testing.T, run func(t *testing.T, p testDir)) {
+	t.Run("os", func(t *testing.T) { run(t, testDir{vfs.OS(nil), t.TempDir()}) })
 	for _, unit := range []int{0, 512, 4096, 16384} {
 		t.Run(fmt.Sprintf("mem %d", unit), func(t *testing.T) {
 			m := vfs.NewMem()
 			m.SetDirect(unit)
-			run(t, place{m, "/"})
+			run(t, testDir{m, "/"})
 		})
 	}
 }
 
-// TestReadFullAtAnywhere reads around every boundary, into every kind of buffer.
+// TestReadFullAtAnywhere reads ranges that start and end around alignment boundaries, into aligned
+// and misaligned buffers.
 func TestReadFullAtAnywhere(t *testing.T) {
 	const size = 20000
 	whole := pattern(size)
 	edges := []int{0, 1, 7, 511, 512, 513, 4095, 4096, 4097, 8191, 8192, 12289, 16384, 19999, 20000}
-	everyKind(t, func(t *testing.T, p place) {
+	forEachFS(t, func(t *testing.T, p testDir) {
 		p.write(t, "f", vfs.Direct, whole)
 		f, err := p.Open(p.at("f"), vfs.Direct)
 		require.NoError(t, err)
@@ -42,7 +43,7 @@ func TestReadFullAtAnywhere(t *testing.T) {
 				for _, shift := range []int{0, 1, 512} {
 					got := vfs.AlignedBuffer(size + shift + 1)[shift:][:end-off]
 					require.NoError(t, vfs.ReadFullAt(f, got, int64(off)))
-					require.Equal(t, whole[off:end], got, "[%d, %d) to an address of %d", off, end, shift)
+					require.Equal(t, whole[off:end], got, "range [%d, %d), buffer shifted by %d", off, end, shift)
 				}
 			}
 		}
@@ -50,7 +51,7 @@ func TestReadFullAtAnywhere(t *testing.T) {
 }
 
 func TestReadFullAtPastTheEnd(t *testing.T) {
-	everyKind(t, func(t *testing.T, p place) {
+	forEachFS(t, func(t *testing.T, p testDir) {
 		for _, size := range []int{0, 1, 4096, 5000, 8192} {
 			p.write(t, "f", vfs.Direct, pattern(size))
 			f, err := p.Open(p.at("f"), vfs.Direct)
@@ -64,7 +65,7 @@ func TestReadFullAtPastTheEnd(t *testing.T) {
 						continue
 					}
 					err := vfs.ReadFullAt(f, vfs.AlignedBuffer(n), int64(off))
-					require.ErrorIs(t, err, io.ErrUnexpectedEOF, "%d bytes at %d of %d", n, off, size)
+					require.ErrorIs(t, err, io.ErrUnexpectedEOF, "%d bytes at offset %d, file size %d", n, off, size)
 					require.NotErrorIs(t, err, io.EOF)
 					require.ErrorContains(t, err, p.at("f"))
 				}
@@ -76,10 +77,10 @@ func TestReadFullAtPastTheEnd(t *testing.T) {
 	})
 }
 
-// TestReadFullAtLarge crosses the bounce buffer several times.
+// TestReadFullAtLarge reads several times the size of the bounce buffer.
 func TestReadFullAtLarge(t *testing.T) {
 	whole := pattern(5<<20 + 123)
-	everyKind(t, func(t *testing.T, p place) {
+	forEachFS(t, func(t *testing.T, p testDir) {
 		p.write(t, "f", vfs.Direct, whole)
 		f, err := p.Open(p.at("f"), vfs.Direct)
 		require.NoError(t, err)
@@ -91,11 +92,12 @@ func TestReadFullAtLarge(t *testing.T) {
 	})
 }
 
-// TestReadFullAtShort gives half of what was asked for, of a pool full of old bytes.
+// TestReadFullAtShort checks that a short read fails and does not expose stale bytes from a pooled
+// buffer.
 func TestReadFullAtShort(t *testing.T) {
 	for _, failure := range []error{io.EOF, vfs.ErrInjected} {
 		fault := vfs.NewFault(vfs.NewMem())
-		p := place{fault, "/"}
+		p := testDir{fault, "/"}
 		p.write(t, "f", vfs.Direct, pattern(30000))
 		f, err := p.Open("/f", vfs.Direct)
 		require.NoError(t, err)
@@ -113,7 +115,7 @@ func TestReadFullAtShort(t *testing.T) {
 				want = io.ErrUnexpectedEOF
 			}
 			require.ErrorIs(t, err, want)
-			require.False(t, bytes.Contains(got, []byte{0xee, 0xee}), "old bytes of the pool")
+			require.False(t, bytes.Contains(got, []byte{0xee, 0xee}), "stale bytes from the pool reached the caller")
 			require.Equal(t, 1, rule.Hits())
 			fault.Clear()
 		}

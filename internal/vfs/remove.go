@@ -2,21 +2,22 @@ package vfs
 
 import "time"
 
-// RemoveStep is how many bytes RemoveInSteps gives back at once.
+// RemoveStep is the number of bytes that RemoveInSteps frees in one step.
 const RemoveStep = 2 << 20
 
-// RemoveInSteps removes a file, and gives its space back step by step where nobody else can read it any more. rest is called between
-// two steps, with how long the first of them took.
+// RemoveInSteps removes a file and frees its space gradually by truncating it. After each
+// truncation it calls pause with the time that the truncation took. If the file has other hard
+// links or open handles, RemoveInSteps only removes the name.
 //
-// A file system with the option discard tells the device what is free, and a device has nothing else done meanwhile: all that reads and
-// writes waits for the whole file where it is removed at once.
+// A file system mounted with the discard option sends freed blocks to the disk, which may serve no
+// other requests in the meantime. Freeing a large file at once would stall all reads and writes.
 func RemoveInSteps(fsys FS, name string, pause func(took time.Duration)) error {
 	f, openErr := fsys.OpenReadWrite(name, Buffered)
 	err := fsys.Remove(name)
 	if openErr != nil {
 		return err
 	}
-	defer func() { _ = f.Close() }() // what is left of it goes with it
+	defer func() { _ = f.Close() }() // frees the rest of the file
 	size, sizeErr := f.Size()
 	if err != nil || sizeErr != nil || size <= RemoveStep || !f.IsLastReference() {
 		return err

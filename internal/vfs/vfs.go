@@ -1,26 +1,34 @@
-// Package vfs is the only door to files: the operating system's with direct I/O, an in-memory
-// file system that can crash, and a fault injector, behind one contract.
+// Package vfs is the file system interface through which the engine does all file I/O. It has three
+// implementations: OS uses the operating system and supports direct I/O, Mem is an in-memory file
+// system that simulates crashes, and Fault wraps another FS to inject errors and delays.
 //
 //	fs := vfs.OS(nil)
 //	f, err := fs.Create("db/000004.sst", vfs.Direct)
 //	w := vfs.NewSequentialWriter(f, vfs.WriterOptions{})
-//	w.Write(p)          // buffered; whole aligned chunks go to the device
-//	err = w.Finish()    // tail written, truncated to the logical size, synced
+//	w.Write(p)       // buffers p and writes full, aligned chunks
+//	err = w.Finish() // writes the tail, truncates the padding, syncs and closes
 //	err = fs.SyncDir("db")
+//
+// Package engine exports FS, File, Lock and Mode through type aliases, so they are public API.
 //
 // # Durability contract
 //
-// Bytes written are durable only after File.Sync returns nil; without it a crash may keep any
-// subset of the pages written since the last Sync, whole or zero. The size of a file is made
-// durable by Sync too. A name made, renamed or removed is durable only after SyncDir of its
-// directory; without it a crash may keep or lose each such change by itself. After Sync has
-// failed once the state of every page written since the last good Sync is unknown, and Sync
-// must not be called on that file again.
+// Callers may rely on these rules and no others:
 //
-// A hole is like bytes written: until Sync a crash may keep or lose each of its pages, which
-// then read as zero or as before. Bytes outside the hole are never touched.
+//   - Written data and the file's size are durable only after File.Sync returns nil. A crash may
+//     keep any subset of the pages written since the last Sync. Each page is kept or lost as a
+//     whole, and a lost page reads as its earlier contents or as zeros.
+//   - Creating, renaming or removing a file is durable only after FS.SyncDir of its directory
+//     returns nil. Until then, a crash may keep or lose each such change independently.
+//   - If Sync fails, the state of every page written since the last successful Sync is unknown. The
+//     caller must not call Sync on that file again.
+//   - Punching a hole counts as a write. Until the next Sync, a crash may leave each page of the
+//     hole either zeroed or unchanged. Bytes outside the hole are never affected.
 //
-// An FS may be used by several goroutines. A File allows concurrent ReadAt beside one writer.
+// # Concurrency
+//
+// An FS is safe for concurrent use. A File allows any number of ReadAt calls concurrently with one
+// writer.
 package vfs
 
 import (
@@ -29,69 +37,84 @@ import (
 	"io/fs"
 )
 
-// Mode chooses how a file's bytes travel.
+// Mode selects buffered or direct I/O for a file.
 type Mode uint8
 
 const (
-	// Buffered goes through the kernel's page cache: small files, or where O_DIRECT is refused.
+	// Buffered reads and writes through the kernel's page cache. It suits small files, and is the
+	// fallback if direct I/O is unavailable.
 	Buffered Mode = iota
-	// Direct asks for O_DIRECT. Offsets, lengths and buffers of ReadAt and WriteAt must be
-	// multiples of the file's Alignment when File.Direct reports true; ReadFullAt and
-	// SequentialWriter do that for the caller. Where the file system refuses O_DIRECT the file
-	// is opened Buffered instead, and this is said once in the log.
+	// Direct requests O_DIRECT. If File.Direct then returns true, the offsets, lengths and buffer
+	// addresses passed to ReadAt and WriteAt must be aligned; see File.Alignment. ReadFullAt and
+	// SequentialWriter handle the alignment for the caller. If the file system does not support
+	// O_DIRECT, the file is opened as Buffered instead.
 	Direct
 )
 
-// HoleUnit is what the ends of a hole are aligned to: the block of most file systems. One with
-// larger blocks gives back the whole ones inside the hole.
+// HoleUnit is the alignment in bytes that File.PunchHole requires. It is the block size of most
+// file systems. A file system with larger blocks frees only the blocks that lie entirely within the
+// hole.
 const HoleUnit = 4096
 
-// ErrNoSpace is in the chain of every error that a full device or quota caused.
+// ErrNoSpace matches (using errors.Is) every error caused by a full disk or an exhausted quota.
 var ErrNoSpace = errors.New("no space left on device")
 
-// ErrLocked is in the chain of the error that Lock returns when another holder has the file.
+// ErrLocked matches (using errors.Is) the error that FS.Lock returns if the file is already locked.
 var ErrLocked = errors.New("locked")
 
-// File is an open file. ReadAt and WriteAt follow io.ReaderAt and io.WriterAt: a short count
-// comes with an error, io.EOF at the end of the file only.
+// File is an open file. It allows any number of ReadAt calls concurrently with one writer.
+//
+// ReadAt and WriteAt follow io.ReaderAt and io.WriterAt: a short count always comes with an error.
+// ReadAt returns io.EOF only at the end of the file.
 type File interface {
 	io.ReaderAt
 	io.WriterAt
 	io.Closer
 
-	// Name is the path that the file was opened with.
+	// Name returns the path that the file was opened with.
 	Name() string
-	// Size is the current length in bytes.
+	// Size returns the current size of the file in bytes.
 	Size() (int64, error)
-	// Truncate sets the length in bytes. Direct files take any length.
+	// Truncate sets the size of the file in bytes. The size need not be aligned, even for direct
+	// I/O.
 	Truncate(size int64) error
-	// Preallocate reserves space for [0, size) and extends the length to size where it is
-	// shorter; the new bytes read as zero. File systems that cannot reserve only extend.
+	// Preallocate reserves disk space for [0, size). If the file is shorter than size, Preallocate
+	// extends it with zeros. A file system that cannot reserve space only extends the file.
 	Preallocate(size int64) error
-	// PunchHole gives the space of [off, off+n) back: the bytes read as zero, and the length
-	// stays. Both are multiples of HoleUnit and lie within the file, rounded up to HoleUnit.
-	// Where the file system cannot do it, errors.ErrUnsupported is in the chain and nothing has
-	// changed. Every name of the file sees the hole: see Links.
+	// PunchHole frees the disk space of [off, off+n). The range then reads as zeros, and the file's
+	// size does not change. off and n must be multiples of HoleUnit (4096), n must be positive, and
+	// the range must lie within the file's size rounded up to HoleUnit. The hole is visible through
+	// every hard link to the file.
+	//
+	// If the file system cannot punch holes, PunchHole changes nothing and returns an error that
+	// matches errors.ErrUnsupported.
 	PunchHole(off, n int64) error
-	// IsLastReference reports whether no name leads to the file any more and nobody else has it open, this process or another:
-	// then nobody will miss its bytes. Where the system does not tell it is false.
+	// IsLastReference reports whether this handle is the only remaining way to reach the file: all
+	// of its hard links have been removed, and no other handle in any process has it open. If so,
+	// the caller can truncate the file without affecting a reader. An implementation that cannot
+	// determine this must return false.
 	IsLastReference() bool
-	// Sync makes the bytes and the length durable (fdatasync).
+	// Sync makes the file's contents and size durable, like fdatasync. After Sync has returned an
+	// error, the caller must not call it again.
 	Sync() error
-	// Direct reports whether reads and writes must be aligned.
+	// Direct reports whether the file uses direct I/O, in which case reads and writes must be
+	// aligned.
 	Direct() bool
-	// Alignment is the unit in bytes for offsets and lengths of direct I/O, a power of two, at
-	// least 512, and for the addresses of buffers, which need no more than BufferAlign; for
-	// buffered files it is 4096 and only advice. It is what the device can do, often 512; a
-	// file system writes in blocks of 4096.
+	// Alignment returns the required alignment in bytes of offsets and lengths for direct I/O. It
+	// is a power of two and at least 512. Buffer addresses must be aligned to the smaller of this
+	// value and 4096. The value is the device's minimum, often 512, even if the file system writes
+	// 4096-byte blocks.
+	//
+	// For a buffered file, Alignment returns 4096, which is only a hint.
 	Alignment() int
 }
 
-// Lock is held until Close.
+// Lock is an exclusive lock on a file. Close releases it.
 type Lock interface{ io.Closer }
 
-// Allocated returns the bytes that a file takes on the device, which holes make less than its
-// size. info comes from an FS; where the system does not tell it is the size.
+// Allocated returns the disk space in bytes that a file uses, which is less than its size if the
+// file has holes. info must come from FS.Stat. If the file system does not report the space,
+// Allocated returns the file's size.
 func Allocated(info fs.FileInfo) int64 {
 	if n, _, ok := usage(info); ok {
 		return n
@@ -99,7 +122,7 @@ func Allocated(info fs.FileInfo) int64 {
 	return info.Size()
 }
 
-// Links returns how many names a file has, 0 where the system does not tell.
+// Links returns the number of hard links to a file, or 0 if the file system does not report it.
 func Links(info fs.FileInfo) int {
 	_, n, _ := usage(info)
 	return n
@@ -112,33 +135,38 @@ func usage(info fs.FileInfo) (allocated int64, links int, ok bool) {
 	return osUsage(info)
 }
 
-// FS makes and finds files. Paths are slash-separated and not cleaned. Errors satisfy
-// errors.Is with fs.ErrNotExist, fs.ErrExist, fs.ErrPermission and ErrNoSpace where these
-// apply, and name the operation and the path.
+// FS is a file system. It is safe for concurrent use.
+//
+// Paths are slash-separated, and callers do not necessarily clean them. An error names the
+// operation and the path. It matches fs.ErrNotExist, fs.ErrExist, fs.ErrPermission or ErrNoSpace
+// (using errors.Is) if that condition applies.
 type FS interface {
-	// Create makes or truncates a file for reading and writing.
+	// Create creates a file, or truncates an existing one, and opens it for reading and writing.
 	Create(name string, mode Mode) (File, error)
-	// Open opens an existing file for reading only.
+	// Open opens an existing file read-only.
 	Open(name string, mode Mode) (File, error)
-	// OpenReadWrite opens an existing file for reading and writing and keeps its bytes:
-	// recycled logs, repair.
+	// OpenReadWrite opens an existing file for reading and writing without truncating it, for
+	// example to recycle a WAL file.
 	OpenReadWrite(name string, mode Mode) (File, error)
+	// Remove removes a file or an empty directory. Open handles to a removed file stay usable.
 	Remove(name string) error
+	// Rename atomically renames a file, replacing any existing file called newName.
 	Rename(oldName, newName string) error
-	// Link makes a hard link to the file that oldName leads to, be it through symbolic links;
-	// where the file system has none it returns an error.
+	// Link creates newName as a hard link to oldName, following symbolic links in oldName. It
+	// returns an error if newName exists or the file system does not support hard links.
 	Link(oldName, newName string) error
-	// MkdirAll makes a directory and its parents; an existing one is no error.
+	// MkdirAll creates a directory and any missing parents. It returns nil if the directory already
+	// exists.
 	MkdirAll(dir string) error
-	// List returns the names (not paths) in dir, sorted.
+	// List returns the base names of the entries in dir, sorted.
 	List(dir string) ([]string, error)
-	// Stat describes a file or directory; Allocated and Links tell more of it.
+	// Stat returns information about a file or directory. See also Allocated and Links.
 	Stat(name string) (fs.FileInfo, error)
-	// SyncDir makes the names in dir durable.
+	// SyncDir makes all earlier creations, renames and removals in dir durable.
 	SyncDir(dir string) error
-	// Lock takes an exclusive lock on name, making the file where missing. A lock held by
-	// another process, or by this one, gives ErrLocked.
+	// Lock takes an exclusive lock on a file, creating the file if necessary. It does not wait. If
+	// any process, including this one, already holds the lock, the error matches ErrLocked.
 	Lock(name string) (Lock, error)
-	// Free returns the bytes that may still be written under dir.
+	// Free returns the number of bytes available on the file system that contains dir.
 	Free(dir string) (int64, error)
 }

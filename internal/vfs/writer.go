@@ -5,56 +5,56 @@ import (
 	"fmt"
 )
 
-// writeUnit is the least unit in which a SequentialWriter cuts a direct file: a block of the
-// file system, so that the kernel need not read or serialise anything for a part of one.
+// writeUnit is the minimum alignment of a SequentialWriter's direct writes. Writing whole file
+// system blocks saves the kernel from reading a block first or serializing writes to it.
 const writeUnit = 4096
 
-var errWriterDone = errors.New("writer is finished")
+var errWriterDone = errors.New("the writer has already been finished or aborted")
 
-// WriterOptions adjusts a SequentialWriter. The zero value works.
+// WriterOptions configures a SequentialWriter. The zero value selects the defaults.
 type WriterOptions struct {
-	// BufferBytes is the size of one write to the device; 0 is 1 MiB. A writer holds up to two
-	// buffers of this size.
+	// BufferBytes is the size of each write to the file. The default is 1 MiB. A writer holds up to
+	// two buffers of this size.
 	BufferBytes int
-	// Preallocate reserves this many bytes before the first write; Finish gives back what was
-	// not used. It is advice: where it fails the writer goes on without.
+	// Preallocate is the number of bytes to reserve before the first write. Finish frees the unused
+	// part. The writer ignores a failure to preallocate.
 	Preallocate int64
-	// OnWrite hears how many bytes each write gave to the device, padding included. Calls come
-	// one after another, but not always from the goroutine that calls Write.
+	// OnWrite, if non-nil, is called after each write to the file with the number of bytes written,
+	// including padding. Calls never overlap, but may come from a background goroutine.
 	OnWrite func(n int)
-	// BytesPerSync, when above 0, syncs the file each time that many bytes were written, so
-	// that Finish does not wait for all of them.
+	// BytesPerSync, if positive, makes the writer sync the file each time it has written that many
+	// bytes. This shortens the final sync in Finish.
 	BytesPerSync int64
 }
 
-// SequentialWriter fills a new file from its start to its end. Bytes gather in an aligned buffer
-// and go to the device in whole chunks while the next chunk fills. It has one user at a time;
-// Finish or Abort must be called, and closes the file.
+// SequentialWriter writes a new file from start to end. It uses two aligned buffers, writing one in
+// the background while the caller fills the other. The caller must end with Finish or Abort, both
+// of which close the file. A SequentialWriter is not safe for concurrent use.
 //
-// The first error stays: every later call returns it. Until Finish returns nil the file may
-// hold any part of what was written, may be longer, and is not durable.
+// Errors are sticky: after the first one, every later call returns it. Until Finish returns nil,
+// the file is not durable, may hold any part of the data, and may be longer than the data.
 type SequentialWriter struct {
 	file File
 	opts WriterOptions
-	unit int64 // device writes are multiples of this
+	unit int64 // alignment of writes to the file
 
-	buf   []byte // filling; its first byte belongs at start
+	buf   []byte // the buffer being filled; buf[0] goes to file offset start
 	used  int
 	start int64
-	spare []byte // the other buffer, while nothing is in flight
+	spare []byte // the other buffer; reusable once no write is in flight
 	err   error
 	done  bool
 
-	inFlight bool       // a chunk is being written in the background
-	result   chan error // its result, and then the fields below are the caller's again
+	inFlight bool       // a background write is running
+	result   chan error // result of the background write, which owns the fields below until then
 
-	written  int64 // bytes given to the device
-	unsynced int64 // of these, since the last sync
+	written  int64 // bytes written to the file, including padding
+	unsynced int64 // bytes written since the last sync
 	started  bool
 }
 
-// NewSequentialWriter returns a writer that takes over f, which is new or whose bytes are of no
-// interest, and writes from offset 0.
+// NewSequentialWriter returns a writer that takes ownership of f and writes from offset 0,
+// overwriting any existing contents.
 func NewSequentialWriter(f File, o WriterOptions) *SequentialWriter {
 	if o.BufferBytes <= 0 {
 		o.BufferBytes = 1 << 20
@@ -67,7 +67,7 @@ func NewSequentialWriter(f File, o WriterOptions) *SequentialWriter {
 	return &SequentialWriter{file: f, opts: o, unit: unit}
 }
 
-// Write adds p and keeps no reference to it. The count is len(p) unless there is an error.
+// Write appends p to the file and does not retain it. It returns len(p) unless there is an error.
 func (w *SequentialWriter) Write(p []byte) (int, error) {
 	if w.err != nil {
 		return 0, w.err
@@ -89,11 +89,11 @@ func (w *SequentialWriter) Write(p []byte) (int, error) {
 	return total, nil
 }
 
-// Offset returns how many bytes were added: the size of the file after Finish.
+// Offset returns the number of bytes appended so far, which is the file's size after Finish.
 func (w *SequentialWriter) Offset() int64 { return w.start + int64(w.used) }
 
-// Flush gives the device what a direct file allows, that is all but the last incomplete 4 KiB;
-// of a buffered file it writes everything. It waits for the writes and does not sync.
+// Flush writes the buffered data and waits for the write, but does not sync. With direct I/O, a
+// final partial block (usually less than 4 KiB) stays in the buffer.
 func (w *SequentialWriter) Flush() error {
 	if w.err != nil {
 		return w.err
@@ -106,8 +106,8 @@ func (w *SequentialWriter) Flush() error {
 	return w.waitForWrite()
 }
 
-// Finish writes what is left, cuts the file to Offset bytes, syncs and closes it. The name of
-// the file is durable only after SyncDir. After an error the file is closed too.
+// Finish writes the remaining data, truncates the file to Offset bytes, syncs it and closes it. It
+// closes the file even if it fails. The file's directory entry is durable only after FS.SyncDir.
 func (w *SequentialWriter) Finish() error {
 	if w.done {
 		return w.err
@@ -120,18 +120,19 @@ func (w *SequentialWriter) Finish() error {
 	return err
 }
 
-// Abort closes the file and leaves it to the caller to remove it. After Finish it does nothing.
+// Abort closes the file without syncing it. The caller should remove the file. After Finish, Abort
+// does nothing.
 func (w *SequentialWriter) Abort() error {
 	if w.done {
 		return nil
 	}
-	_ = w.waitForWrite() // what was being written no longer matters
+	_ = w.waitForWrite() // the file is being discarded, so a write error is irrelevant
 	err := w.file.Close()
 	w.release(nil)
 	return err
 }
 
-// writeTailAndSync is Finish before the file is closed.
+// writeTailAndSync writes the last chunk, truncates padding and preallocated space, and syncs.
 func (w *SequentialWriter) writeTailAndSync() error {
 	if err := w.waitForWrite(); err != nil {
 		return err
@@ -152,7 +153,7 @@ func (w *SequentialWriter) writeTailAndSync() error {
 	return w.setErr(w.file.Sync())
 }
 
-// release ends the writer: its buffers go back and later calls fail.
+// release returns the buffers to the pool and makes all later writes fail.
 func (w *SequentialWriter) release(err error) {
 	w.start, w.used = w.Offset(), 0
 	PutBuffer(w.buf)
@@ -163,8 +164,8 @@ func (w *SequentialWriter) release(err error) {
 	}
 }
 
-// startWrite starts writing the first n bytes of the buffer in the background, after the chunk
-// before them has landed, and moves the rest to the start of the other buffer.
+// startWrite waits for the previous background write, then starts writing the first n bytes of the
+// buffer. It switches to the other buffer and copies the remaining bytes to its start.
 func (w *SequentialWriter) startWrite(n int) error {
 	if err := w.waitForWrite(); err != nil {
 		return err
@@ -176,7 +177,7 @@ func (w *SequentialWriter) startWrite(n int) error {
 	chunk, off := w.buf, w.start
 	w.used = copy(next, chunk[n:w.used])
 	w.start += int64(n)
-	w.buf, w.spare = next, chunk // the chunk is spare once it has landed
+	w.buf, w.spare = next, chunk // chunk is not reused until its write completes
 	if w.result == nil {
 		w.result = make(chan error, 1)
 	}
@@ -185,7 +186,7 @@ func (w *SequentialWriter) startWrite(n int) error {
 	return nil
 }
 
-// waitForWrite waits for the chunk in the background, if there is one.
+// waitForWrite waits for the background write, if any, and returns the sticky error.
 func (w *SequentialWriter) waitForWrite() error {
 	if w.inFlight {
 		w.inFlight = false
@@ -194,12 +195,12 @@ func (w *SequentialWriter) waitForWrite() error {
 	return w.err
 }
 
-// writeChunk gives one chunk to the device.
+// writeChunk writes p to the file, and syncs if BytesPerSync requires it.
 func (w *SequentialWriter) writeChunk(p []byte, off int64) error {
 	if !w.started {
 		w.started = true
 		if w.opts.Preallocate > 0 {
-			_ = w.file.Preallocate(w.opts.Preallocate) // advice; the write tells about no space
+			_ = w.file.Preallocate(w.opts.Preallocate) // only a hint; the write will report a full disk
 		}
 	}
 	n, err := w.file.WriteAt(p, off)
@@ -218,7 +219,7 @@ func (w *SequentialWriter) writeChunk(p []byte, off int64) error {
 	return nil
 }
 
-// setErr keeps the first error.
+// setErr records err if it is the first error, and returns the first error.
 func (w *SequentialWriter) setErr(err error) error {
 	if w.err == nil {
 		w.err = err

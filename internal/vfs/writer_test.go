@@ -14,18 +14,18 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// TestWriterSizes writes files of odd sizes in odd pieces through small buffers.
+// TestWriterSizes combines unaligned file sizes and write sizes with a small buffer.
 func TestWriterSizes(t *testing.T) {
-	everyKind(t, func(t *testing.T, p place) {
+	forEachFS(t, func(t *testing.T, p testDir) {
 		for _, size := range []int{0, 1, 4095, 4096, 4097, 8192, 12287, 16384, 50001} {
 			for _, piece := range []int{1000, 4096, 60000} {
 				for _, preallocate := range []int64{0, 10000, 1 << 20} {
-					var given int64
+					var written int64
 					f, err := p.Create(p.at("f"), vfs.Direct)
 					require.NoError(t, err)
 					w := vfs.NewSequentialWriter(f, vfs.WriterOptions{
 						BufferBytes: 8000, Preallocate: preallocate,
-						OnWrite: func(n int) { given += int64(n) },
+						OnWrite: func(n int) { written += int64(n) },
 					})
 					content := pattern(size)
 					for rest := content; len(rest) > 0; {
@@ -36,9 +36,9 @@ func TestWriterSizes(t *testing.T) {
 					}
 					require.NoError(t, w.Finish())
 					require.EqualValues(t, size, w.Offset())
-					require.GreaterOrEqual(t, given, int64(size))
-					require.Less(t, given, int64(size+max(4096, f.Alignment())))
-					require.Equal(t, content, p.read(t, "f", vfs.Direct), "%d bytes by %d", size, piece)
+					require.GreaterOrEqual(t, written, int64(size))
+					require.Less(t, written, int64(size+max(4096, f.Alignment())))
+					require.Equal(t, content, p.read(t, "f", vfs.Direct), "%d bytes in writes of %d", size, piece)
 				}
 			}
 		}
@@ -47,11 +47,11 @@ func TestWriterSizes(t *testing.T) {
 
 func TestWriterFlush(t *testing.T) {
 	modes(t, func(t *testing.T, mode vfs.Mode) {
-		p := place{vfs.NewMem(), "/"}
+		p := testDir{vfs.NewMem(), "/"}
 		f, err := p.Create("/f", mode)
 		require.NoError(t, err)
 		w := vfs.NewSequentialWriter(f, vfs.WriterOptions{BufferBytes: 16384})
-		require.NoError(t, w.Flush(), "nothing to do")
+		require.NoError(t, w.Flush(), "flush an empty buffer")
 		content := pattern(30000)
 		for i := 0; i < len(content); i += 1000 {
 			_, err := w.Write(content[i:][:1000])
@@ -73,14 +73,14 @@ func TestWriterFlush(t *testing.T) {
 
 func TestWriterIsDurableAfterFinish(t *testing.T) {
 	m := vfs.NewMem()
-	p := place{m, "/"}
+	p := testDir{m, "/"}
 	p.write(t, "f", vfs.Direct, pattern(70001))
 	require.NoError(t, m.SyncDir("/"))
-	after := place{m.CrashLoseUnsynced(), "/"}
+	after := testDir{m.CrashLoseUnsynced(), "/"}
 	require.Equal(t, pattern(70001), after.read(t, "f", vfs.Direct))
 }
 
-func TestWriterSyncsOnTheWay(t *testing.T) {
+func TestWriterBytesPerSync(t *testing.T) {
 	m := vfs.NewMem()
 	var syncs atomic.Int32
 	m.SetSyncHook(func(op, _ string) {
@@ -99,7 +99,7 @@ func TestWriterSyncsOnTheWay(t *testing.T) {
 	require.EqualValues(t, 26, syncs.Load())
 }
 
-func TestWriterAfterItsEnd(t *testing.T) {
+func TestWriterAfterFinishOrAbort(t *testing.T) {
 	m := vfs.NewMem()
 	end := map[string]func(*vfs.SequentialWriter) error{
 		"finish": (*vfs.SequentialWriter).Finish,
@@ -118,26 +118,26 @@ func TestWriterAfterItsEnd(t *testing.T) {
 		require.Error(t, w.Flush())
 		require.Error(t, w.Finish())
 		require.NoError(t, w.Abort())
-		require.Error(t, f.Close(), "the writer has closed the file")
+		require.Error(t, f.Close(), "the writer must have closed the file")
 	}
 }
 
-// TestWriterPadsWithZeros looks at the tail as a crash before the truncation leaves it.
+// TestWriterPadsWithZeros fails the final truncation and checks that the padding is all zeros.
 func TestWriterPadsWithZeros(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
 	fault.Add(vfs.Fail(vfs.OpTruncate, 0))
 	f, err := fault.Create("/f", vfs.Direct)
 	require.NoError(t, err)
 	w := vfs.NewSequentialWriter(f, vfs.WriterOptions{BufferBytes: 8192})
-	content := pattern(3*8192 + 100) // so that the last buffer has been full before
+	content := pattern(3*8192 + 100) // the last chunk reuses a buffer that holds old data
 	_, err = w.Write(content)
 	require.NoError(t, err)
 	require.ErrorIs(t, w.Finish(), vfs.ErrInjected)
-	require.Equal(t, append(content, make([]byte, 4096-100)...), place{fault, "/"}.read(t, "f", vfs.Direct))
+	require.Equal(t, append(content, make([]byte, 4096-100)...), testDir{fault, "/"}.read(t, "f", vfs.Direct))
 }
 
-// TestWriterErrors fails each call to the device in turn: the error is the first one for ever,
-// the file is closed, and Sync is not tried again.
+// TestWriterErrors fails each file operation in turn. The first error must be sticky, the file must
+// be closed, and a failed Sync must not be retried.
 func TestWriterErrors(t *testing.T) {
 	const kinds = vfs.OpWrite | vfs.OpSync | vfs.OpTruncate | vfs.OpClose
 	attempt := func(fault *vfs.Fault) error {
@@ -147,7 +147,7 @@ func TestWriterErrors(t *testing.T) {
 		for range 10 {
 			if n, err := w.Write(pattern(2500)); err != nil {
 				require.Less(t, n, 2500)
-				require.Equal(t, err, w.Flush(), "the error stays")
+				require.Equal(t, err, w.Flush(), "the error must be sticky")
 				break
 			}
 		}
@@ -158,14 +158,14 @@ func TestWriterErrors(t *testing.T) {
 			require.Equal(t, err, again)
 		}
 		require.NoError(t, w.Abort())
-		require.Error(t, f.Close(), "the writer has closed the file")
+		require.Error(t, f.Close(), "the writer must have closed the file")
 		return err
 	}
 	fault := vfs.NewFault(vfs.NewMem())
 	count := fault.Add(vfs.Rule{Ops: kinds})
 	require.NoError(t, attempt(fault))
 	require.Greater(t, count.Calls(), 10)
-	for n := range count.Calls() - 1 { // the last call is the Close of the test
+	for n := range count.Calls() - 1 { // the last call is the test's own Close
 		for _, short := range []bool{false, true} {
 			fault := vfs.NewFault(vfs.NewMem())
 			fault.Add(vfs.Rule{Ops: kinds, Skip: n, Err: vfs.ErrNoSpace, Short: short})
@@ -175,7 +175,7 @@ func TestWriterErrors(t *testing.T) {
 	}
 	fault = vfs.NewFault(vfs.NewMem())
 	fault.Add(vfs.Rule{Ops: vfs.OpPreallocate, Err: vfs.ErrNoSpace})
-	require.NoError(t, attempt(fault), "preallocation is advice")
+	require.NoError(t, attempt(fault), "a failure to preallocate must be ignored")
 }
 
 func TestWriterAbortWhileWriting(t *testing.T) {
@@ -186,7 +186,7 @@ func TestWriterAbortWhileWriting(t *testing.T) {
 	f, err := fault.Create("f", vfs.Direct)
 	require.NoError(t, err)
 	w := vfs.NewSequentialWriter(f, vfs.WriterOptions{BufferBytes: 4096})
-	_, err = w.Write(pattern(5000)) // the first chunk is at the gate; Write does not wait for it
+	_, err = w.Write(pattern(5000)) // returns while the write of the first chunk is blocked
 	require.NoError(t, err)
 	close(gate)
 	require.NoError(t, w.Abort())
