@@ -9,18 +9,18 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// builder makes a new version from an old one and edits. The same code builds the version of
-// one edit and, at recovery, of a whole manifest.
+// builder applies edits to a base version to produce a new version. Apply uses it for a single
+// edit, and Recover for all edits in a manifest.
 type builder struct {
 	base           *Version
-	basePlacements map[uint64]placement // lazily: the tables of base
-	tables         map[uint64]placement // tables that the edits touched
-	blobs          map[uint64]*Blob     // blob files that the edits touched
+	basePlacements map[uint64]placement // the tables of base; filled on first use
+	tables         map[uint64]placement // tables that the edits added, moved or deleted
+	blobs          map[uint64]*Blob     // blob files that the edits added or changed
 }
 
-// placement is where a table is after the edits.
+// placement is a table and the level that it is on.
 type placement struct {
-	level int // offTree = nowhere
+	level int // noLevel if the table is not in the tree
 	table *Table
 }
 
@@ -30,7 +30,8 @@ func newBuilder(base *Version) *builder {
 	return &builder{base: base, tables: make(map[uint64]placement), blobs: make(map[uint64]*Blob)}
 }
 
-// apply adds an edit, in RocksDB's order: blob files, garbage, deletions, additions.
+// apply applies an edit in the same order as RocksDB: new blob files, blob garbage, deleted tables,
+// added tables.
 func (b *builder) apply(e *Edit) error {
 	for i := range e.BlobsAdded {
 		if err := b.addBlob(e.BlobsAdded[i]); err != nil {
@@ -45,16 +46,16 @@ func (b *builder) apply(e *Edit) error {
 	for _, d := range e.Deleted {
 		p := b.find(d.Num)
 		if p.level != d.Level || d.Level == noLevel {
-			return fmt.Errorf("delete table %06d from level %d: it is %s", d.Num, d.Level, describeLevel(p.level))
+			return fmt.Errorf("cannot delete table %06d from level %d: it is %s", d.Num, d.Level, describeLevel(p.level))
 		}
 		b.tables[d.Num] = placement{level: noLevel}
 	}
 	for _, a := range e.Added {
 		if a.Table == nil || a.Level < 0 || a.Table.Num > maxFileNum {
-			return fmt.Errorf("add table %v to level %d: not a table, a level or a number", a.Table, a.Level)
+			return fmt.Errorf("cannot add table %v to level %d: invalid table, level or file number", a.Table, a.Level)
 		}
 		if p := b.find(a.Table.Num); p.level != noLevel {
-			return fmt.Errorf("add table %06d to level %d: it is %s", a.Table.Num, a.Level, describeLevel(p.level))
+			return fmt.Errorf("cannot add table %06d to level %d: it is already %s", a.Table.Num, a.Level, describeLevel(p.level))
 		}
 		b.shareRefs(a.Table)
 		b.tables[a.Table.Num] = placement{a.Level, a.Table}
@@ -62,8 +63,9 @@ func (b *builder) apply(e *Edit) error {
 	return nil
 }
 
-// shareRefs lets a table that moves be counted with the one of the same file that is in the
-// tree, be it the same Table or another.
+// shareRefs sets up the reference count of an added table. If the table is moving from another
+// level, it shares the count of the base version's Table for that file, which may be a different
+// object.
 func (b *builder) shareRefs(t *Table) {
 	if old, ok := b.basePlacements[t.Num]; ok {
 		if old.table != t {
@@ -81,7 +83,7 @@ func describeLevel(level int) string {
 	return fmt.Sprintf("on level %d", level)
 }
 
-// find returns where a table is now.
+// find returns a table's placement after the edits applied so far.
 func (b *builder) find(num uint64) placement {
 	if p, touched := b.tables[num]; touched {
 		return p
@@ -100,8 +102,8 @@ func (b *builder) find(num uint64) placement {
 	return placement{level: noLevel}
 }
 
-// mutableBlob returns a copy of the blob file's state that belongs to the builder, nil if there is
-// no such file.
+// mutableBlob returns the builder's private copy of a blob file's metadata, or nil if the file does
+// not exist.
 func (b *builder) mutableBlob(num uint64) *Blob {
 	if own := b.blobs[num]; own != nil {
 		return own
@@ -117,13 +119,13 @@ func (b *builder) mutableBlob(num uint64) *Blob {
 
 func (b *builder) addBlob(add Blob) error {
 	if add.Num > maxFileNum {
-		return fmt.Errorf("add blob file %d: not a file number", add.Num)
+		return fmt.Errorf("cannot add blob file %d: file number is out of range", add.Num)
 	}
 	if b.blobs[add.Num] != nil || b.base.Blobs[add.Num] != nil {
-		return fmt.Errorf("add blob file %06d: it is there already", add.Num)
+		return fmt.Errorf("cannot add blob file %06d: it already exists", add.Num)
 	}
 	if add.GarbageCount != 0 || add.GarbageBytes != 0 {
-		return fmt.Errorf("add blob file %06d with garbage: garbage takes its own entry", add.Num)
+		return fmt.Errorf("cannot add blob file %06d with garbage: record the garbage in Edit.BlobGarbage", add.Num)
 	}
 	add.refs = new(atomic.Int32)
 	b.blobs[add.Num] = &add
@@ -133,25 +135,26 @@ func (b *builder) addBlob(add Blob) error {
 func (b *builder) addGarbage(g BlobGarbage) error {
 	own := b.mutableBlob(g.Num)
 	if own == nil {
-		return fmt.Errorf("garbage in blob file %06d: no such file", g.Num)
+		return fmt.Errorf("cannot record garbage in blob file %06d: it is not in the tree", g.Num)
 	}
 	if g.Count > own.Count-own.GarbageCount || g.Bytes > own.Bytes-own.GarbageBytes {
-		return fmt.Errorf("garbage of %d values, %d bytes overflows %s", g.Count, g.Bytes, own)
+		return fmt.Errorf("new garbage of %d values and %d bytes exceeds the live part of %s", g.Count, g.Bytes, own)
 	}
 	own.GarbageCount += g.Count
 	own.GarbageBytes += g.Bytes
 	return nil
 }
 
-// build returns the new version, checked, without references, and the blob files that left the
-// tree, by number. The error is an *UnsupportedError for tables on levels that we do not have.
+// build validates and returns the new version, which has no references yet. It also returns the
+// blob files that the version no longer includes, in no particular order. If a table is on a level
+// beyond NumLevels, the error is an *UnsupportedError.
 func (b *builder) build() (v *Version, removed []*Blob, err error) {
 	v = &Version{}
 	var added [NumLevels][]*Table
 	var touched [NumLevels]bool
 	for num, p := range b.tables {
 		if p.level >= NumLevels {
-			return nil, nil, unsupported("level %d of table %06d; there are %d levels (num_levels)", p.level, num, NumLevels)
+			return nil, nil, unsupported("table %06d is on level %d, but there are only %d levels (num_levels)", num, p.level, NumLevels)
 		}
 		if p.level != noLevel {
 			added[p.level] = append(added[p.level], p.table)
@@ -176,7 +179,7 @@ func (b *builder) build() (v *Version, removed []*Blob, err error) {
 	return v, removed, nil
 }
 
-// buildLevel merges what stays of a level with what is new.
+// buildLevel merges the remaining tables of a level with the added ones.
 func (b *builder) buildLevel(level int, old, added []*Table) []*Table {
 	out := make([]*Table, 0, len(old)+len(added))
 	for _, t := range old {
@@ -187,7 +190,7 @@ func (b *builder) buildLevel(level int, old, added []*Table) []*Table {
 	if len(added) == 0 {
 		return out
 	}
-	if level == 0 { // few tables, and a new one can change the rule of their order
+	if level == 0 { // L0 is small, and a new table can change its sort key (see newestFirst)
 		out = append(out, added...)
 		sortTables(0, out)
 		return out
@@ -203,9 +206,9 @@ func (b *builder) buildLevel(level int, old, added []*Table) []*Table {
 	return append(out, kept...)
 }
 
-// buildBlobs fills v.Blobs by RocksDB's rule: a blob file stays while a table names it as its
-// oldest, or while it holds live values and is not older than every file so named. It returns
-// those that left.
+// buildBlobs fills in v.Blobs and returns the blob files that it dropped. It follows RocksDB's
+// rule. A blob file is kept if it is the OldestBlob of some table. It is also kept if it has live
+// values and is not older than every table's OldestBlob.
 func (b *builder) buildBlobs(v *Version) (removed []*Blob) {
 	if len(b.base.Blobs) == 0 && len(b.blobs) == 0 {
 		return nil
@@ -235,7 +238,8 @@ func (b *builder) buildBlobs(v *Version) (removed []*Blob) {
 	return removed
 }
 
-// checkAgainstRebuild makes the same version without any cleverness and compares.
+// checkAgainstRebuild rebuilds every level with a full sort and panics if the result differs from
+// v.
 func (b *builder) checkAgainstRebuild(v *Version) {
 	var levels [NumLevels][]*Table
 	for level, tables := range b.base.Levels {
@@ -252,6 +256,6 @@ func (b *builder) checkAgainstRebuild(v *Version) {
 	}
 	for level, tables := range levels {
 		sortTables(level, tables)
-		invariants.Check(slices.Equal(tables, v.Levels[level]), "level %d: built %v, from scratch %v", level, v.Levels[level], tables)
+		invariants.Check(slices.Equal(tables, v.Levels[level]), "level %d: incremental build gave %v, full rebuild gave %v", level, v.Levels[level], tables)
 	}
 }

@@ -1,34 +1,29 @@
 package manifest
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Check returns an error where the version breaks a rule without which reads could be wrong or
-// RocksDB would refuse to open the directory (its force_consistency_checks,
-// db/version_builder.cc):
+// Check verifies the invariants that reads depend on and that RocksDB checks when it opens a
+// database (force_consistency_checks in db/version_builder.cc):
 //
-//   - no table is in two places, and none has its bounds the wrong way round
-//   - level 0 runs from new to old, without two tables whose sequence numbers interleave
-//   - on other levels each table ends before the next one begins
-//   - no blob file is entirely garbage or has more garbage than values
+//   - Each table appears once, and its smallest key and sequence number do not exceed its largest.
+//   - L0 is ordered from newest to oldest, and the sequence numbers of its tables do not
+//     interleave.
+//   - On the other levels, each table ends before the next one starts.
+//   - Every blob file has at least one live value, and no more garbage bytes than total bytes.
 func (v *Version) Check() error {
 	seen := make(map[uint64]int)
 	for level, tables := range v.Levels {
 		for _, t := range tables {
 			if other, twice := seen[t.Num]; twice {
-				return fmt.Errorf("table %06d is on level %d and on level %d", t.Num, other, level)
+				return fmt.Errorf("table %06d is on both level %d and level %d", t.Num, other, level)
 			}
 			seen[t.Num] = level
 			if ikey.Compare(t.Smallest, t.Largest) > 0 || t.SmallestSeq > t.LargestSeq {
-				return fmt.Errorf("level %d: %s has its bounds the wrong way round", level, t)
+				return fmt.Errorf("level %d: table %s has a lower bound above its upper bound", level, t)
 			}
 		}
 	}
@@ -39,7 +34,7 @@ func (v *Version) Check() error {
 		tables := v.Levels[level]
 		for i := 1; i < len(tables); i++ {
 			if a, b := tables[i-1], tables[i]; ikey.Compare(a.Largest, b.Smallest) >= 0 {
-				return fmt.Errorf("level %d: %s does not end before %s", level, a, b)
+				return fmt.Errorf("level %d: tables overlap: %s does not end before %s starts", level, a, b)
 			}
 		}
 	}
@@ -52,7 +47,7 @@ func checkLevel0(tables []*Table) error {
 	for i := 1; i < len(tables); i++ {
 		newer, older := tables[i-1], tables[i]
 		if order(newer, older) >= 0 {
-			return fmt.Errorf("level 0: %s is not newer than %s", newer, older)
+			return fmt.Errorf("level 0: tables are out of order: %s is not newer than %s", newer, older)
 		}
 		if ranked && newer.epoch() > older.epoch() {
 			continue
@@ -64,9 +59,9 @@ func checkLevel0(tables []*Table) error {
 	return nil
 }
 
-// checkSeqOrder decides whether two neighbours of level 0 hold separate ranges of sequence numbers,
-// by the rule of RocksDB 7.8. A table with one sequence number for all may have been ingested
-// inside the range of an older one.
+// checkSeqOrder checks the sequence numbers of two adjacent L0 tables, using the rule of RocksDB
+// 7.8. A table with a single sequence number may have been ingested, so that number may fall within
+// the other table's range.
 func checkSeqOrder(newer, older *Table) error {
 	if s := older.SmallestSeq; s == older.LargestSeq {
 		if s < newer.LargestSeq || s == 0 {
@@ -75,45 +70,16 @@ func checkSeqOrder(newer, older *Table) error {
 	} else if newer.SmallestSeq > older.SmallestSeq {
 		return nil
 	}
-	return fmt.Errorf("level 0: sequence numbers interleave: %s, %s", newer, older)
+	return fmt.Errorf("level 0: the sequence numbers of two tables interleave: %s, %s", newer, older)
 }
 
 func (v *Version) checkBlobs() error {
 	for num, b := range v.Blobs {
 		switch {
 		case num != b.Num:
-			return fmt.Errorf("blob file %06d is listed as %06d", b.Num, num)
+			return fmt.Errorf("blob file %06d is indexed under the wrong number %06d", b.Num, num)
 		case b.GarbageCount >= b.Count || b.GarbageBytes > b.Bytes:
-			return fmt.Errorf("nothing but garbage in %s", b)
-		}
-	}
-	return nil
-}
-
-// CheckFiles returns an error unless every table is in dir with the size that the version has
-// for it and every blob file is there; a missing or short one is a *corrupt.Error. It opens
-// none of them.
-func (v *Version) CheckFiles(fsys vfs.FS, dir string) error {
-	for level, tables := range v.Levels {
-		for _, t := range tables {
-			name := filename.Path(dir, filename.Table, t.Num)
-			info, err := fsys.Stat(name)
-			switch {
-			case errors.Is(err, fs.ErrNotExist):
-				return &corrupt.Error{File: name, Offset: -1, Err: fmt.Errorf("missing table of level %d: %w", level, err)}
-			case err != nil:
-				return err
-			case info.Size() != int64(t.Size):
-				return corrupt.Errorf(name, -1, "has %d bytes, the manifest says %d", info.Size(), t.Size)
-			}
-		}
-	}
-	for num := range v.Blobs {
-		name := filename.Path(dir, filename.Blob, num)
-		if _, err := fsys.Stat(name); errors.Is(err, fs.ErrNotExist) {
-			return &corrupt.Error{File: name, Offset: -1, Err: fmt.Errorf("missing blob file: %w", err)}
-		} else if err != nil {
-			return err
+			return fmt.Errorf("blob file is still in the tree but has no live data: %s", b)
 		}
 	}
 	return nil

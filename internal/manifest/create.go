@@ -12,10 +12,12 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Create makes a new database in dir, which exists: IDENTITY, a manifest with an empty tree,
-// and last CURRENT. A crash before that leaves a directory in which Create works again. A
-// directory with a CURRENT gives fs.ErrExist; one with tables, blob files or logs and none is
-// somebody's damaged database and is left alone.
+// Create initializes a new database in the existing directory dir. It writes IDENTITY, a manifest
+// with an empty tree, and finally CURRENT. After a crash before the last step, Create can be called
+// again.
+//
+// If dir already has a CURRENT file, the error matches fs.ErrExist. If dir has tables, blob files
+// or WAL files but no CURRENT, it holds a damaged database, and Create fails without changing it.
 func Create(fsys vfs.FS, dir string, opts Options) (*Set, error) {
 	if err := checkCreatable(fsys, dir); err != nil {
 		return nil, fmt.Errorf("create database: %w", err)
@@ -41,18 +43,19 @@ func checkCreatable(fsys vfs.FS, dir string) error {
 	for _, name := range names {
 		switch t, _, _ := filename.Parse(name); t {
 		case filename.Current:
-			return fmt.Errorf("%s is there: %w", filename.Path(dir, t, 0), fs.ErrExist)
+			return fmt.Errorf("%s already exists: %w", filename.Path(dir, t, 0), fs.ErrExist)
 		case filename.Table, filename.Blob, filename.Log:
-			return fmt.Errorf("%s holds %s but no CURRENT: a database that lost it, and not a new directory", dir, name)
+			return fmt.Errorf("%s contains %s but no CURRENT file, so it may be a damaged database; restore CURRENT or use an empty directory", dir, name)
 		}
 	}
 	return nil
 }
 
-// identityLimit bounds what is read of IDENTITY; the id is 36 bytes.
+// identityLimit limits how much of IDENTITY is read. A generated ID is 36 bytes.
 const identityLimit = 4096
 
-// readIdentity takes the database's id from IDENTITY where the manifest has none.
+// readIdentity reads the IDENTITY file, if there is one. It uses the file's ID if the manifest has
+// none, and records whether the two agree.
 func (s *Set) readIdentity() error {
 	f, err := s.fs.Open(filename.Path(s.dir, filename.Identity, 0), vfs.Buffered)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -74,8 +77,8 @@ func (s *Set) readIdentity() error {
 	return nil
 }
 
-// publishIdentity makes the file IDENTITY where it is missing or says something else than the
-// manifest.
+// publishIdentity writes the IDENTITY file if it is missing or disagrees with the manifest. It
+// generates an ID if the database has none.
 func (s *Set) publishIdentity() error {
 	if s.identityCurrent {
 		return nil

@@ -10,11 +10,11 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// decoder is what is left of a record. The first field that does not fit makes it bad, after
-// which every read gives zero: a caller checks once at the end of a field.
+// decoder reads fields from a record. After the first malformed or truncated field, every read
+// returns zero, so callers can check for an error once after several reads.
 type decoder struct {
 	b        []byte
-	badField string // what did not fit; "" = all well
+	badField string // name of the first field that failed to decode; empty if none
 }
 
 func (in *decoder) fail(field string) {
@@ -43,7 +43,8 @@ func (in *decoder) varint32(field string) uint32 {
 	return uint32(v)
 }
 
-// level reads a level. Levels that we do not have are refused only where a table stays on one.
+// level reads a level number. It accepts levels beyond NumLevels, which are an error only if a
+// table is still on one after the last edit.
 func (in *decoder) level(field string) int {
 	const most = 1 << 20
 	v := in.varint(field)
@@ -54,7 +55,7 @@ func (in *decoder) level(field string) int {
 	return int(v)
 }
 
-// bytes reads a length and that many bytes, which alias the record.
+// bytes reads a length-prefixed byte string. The result aliases the record.
 func (in *decoder) bytes(field string) []byte {
 	n := in.varint(field)
 	if n > uint64(len(in.b)) {
@@ -75,16 +76,17 @@ func (in *decoder) key(field string) ikey.Key {
 	return k.Clone()
 }
 
-// decodeUvarint decodes a custom field that is one varint.
+// decodeUvarint decodes the value of a custom field that holds one varint.
 func decodeUvarint(value []byte) (v uint64, ok bool) {
 	v, n := binary.Uvarint(value)
 	return v, n > 0
 }
 
-// Decode replaces the edit by the one that rec holds. It keeps no reference to rec. Edits of
-// other column families decode; Recover decides about them. The error is an *UnsupportedError
-// for what is known and not supported, and plain for bytes that are no edit; the edit is then
-// incomplete.
+// Decode overwrites e with the edit encoded in rec, and does not retain rec. It accepts edits for
+// any column family; Recover decides whether they are supported.
+//
+// Decode returns an *UnsupportedError for a known but unsupported feature, and another error for a
+// malformed record. After an error, e is incomplete.
 func (e *Edit) Decode(rec []byte) error {
 	*e = Edit{}
 	in := &decoder{b: rec}
@@ -96,10 +98,10 @@ func (e *Edit) Decode(rec []byte) error {
 			err = e.decodeField(in, tag)
 		}
 		if in.badField != "" {
-			err = errors.New("bad " + in.badField)
+			err = errors.New("truncated or invalid " + in.badField)
 		}
 		if err != nil {
-			return fmt.Errorf("edit of %d bytes, field %d at byte %d: %w", len(rec), tag, at, err)
+			return fmt.Errorf("decode version edit of %d bytes: tag %d at byte %d: %w", len(rec), tag, at, err)
 		}
 	}
 	return nil
@@ -131,7 +133,7 @@ func (e *Edit) decodeField(in *decoder, tag uint32) error {
 		d.Num = in.varint("deleted number")
 		e.Deleted = append(e.Deleted, d)
 	case tagNewFile:
-		return unsupported("a table without sequence numbers in the manifest (LevelDB, or RocksDB before 2.7)")
+		return unsupported("table entry without sequence numbers (written by LevelDB or by RocksDB before 2.7)")
 	case tagNewFile2, tagNewFile3, tagNewFile4:
 		return e.decodeTable(in, tag)
 	case tagBlobAdded, tagOldBlobAdded:
@@ -149,7 +151,7 @@ func (e *Edit) decodeField(in *decoder, tag uint32) error {
 	return nil
 }
 
-// decodeOther reads what says whose edit it is, and fields that may be skipped.
+// decodeOther decodes the column family, atomic group and ignorable fields.
 func (e *Edit) decodeOther(in *decoder, tag uint32) error {
 	switch tag {
 	case tagColumnFamily:
@@ -199,8 +201,8 @@ func (e *Edit) decodeTable(in *decoder, tag uint32) error {
 	return nil
 }
 
-// dropEmptyChecksum drops the two fields by which RocksDB says that a table has no file
-// checksum; encoding makes them anew.
+// dropEmptyChecksum removes the two placeholder fields that RocksDB writes for a table without a
+// file checksum. Encode writes them again.
 func dropEmptyChecksum(extra []Field) []Field {
 	none := func(f Field) bool {
 		return f.Tag == fieldChecksum && len(f.Value) == 0 || f.Tag == fieldChecksumFunc && string(f.Value) == unknownChecksumMethod
@@ -218,11 +220,10 @@ func dropEmptyChecksum(extra []Field) []Field {
 }
 
 func unsupportedPath(table uint64, path uint32) error {
-	return unsupported("table %06d in path %d of db_paths or cf_paths", table, path)
+	return unsupported("table %06d is stored outside the database directory, in path %d of db_paths or cf_paths", table, path)
 }
 
-// decodeCustom takes one custom field of NewFile4 into t, or into the edit where it belongs
-// there.
+// decodeCustom stores one NewFile4 custom field in t, or in e if the field describes the edit.
 func (e *Edit) decodeCustom(t *Table, f Field) error {
 	ok := true
 	switch f.Tag {
@@ -245,12 +246,12 @@ func (e *Edit) decodeCustom(t *Table, f Field) error {
 		}
 	default:
 		if f.Tag&customMustUnderstand != 0 {
-			return unsupported("custom field %d of table %06d, which a reader must understand", f.Tag, t.Num)
+			return unsupported("unknown mandatory custom field %d of table %06d", f.Tag, t.Num)
 		}
 		t.Extra = append(t.Extra, Field{Tag: f.Tag, Value: bytes.Clone(f.Value)})
 	}
 	if !ok {
-		return fmt.Errorf("custom field %d of table %06d has bad value %x", f.Tag, t.Num, f.Value)
+		return fmt.Errorf("custom field %d of table %06d has the invalid value %x", f.Tag, t.Num, f.Value)
 	}
 	return nil
 }
@@ -262,7 +263,7 @@ func (e *Edit) decodeBlob(in *decoder) error {
 	b.ChecksumValue = string(in.bytes("blob checksum"))
 	err := customFields(in, blobCustomEnd, func(f Field) error {
 		if f.Tag&customMustUnderstand != 0 {
-			return unsupported("custom field %d of blob file %06d, which a reader must understand", f.Tag, b.Num)
+			return unsupported("unknown mandatory custom field %d of blob file %06d", f.Tag, b.Num)
 		}
 		b.Extra = append(b.Extra, Field{Tag: f.Tag, Value: bytes.Clone(f.Value)})
 		return nil
@@ -277,10 +278,10 @@ func (e *Edit) decodeBlob(in *decoder) error {
 func (e *Edit) decodeWAL(in *decoder, tag uint32) error {
 	inner := in
 	if tag == tagWALAdded2 || tag == tagWALDeleted2 {
-		inner = &decoder{b: in.bytes("log field")}
+		inner = &decoder{b: in.bytes("WAL field")}
 	}
 	if tag == tagWALDeleted || tag == tagWALDeleted2 {
-		e.WALDeletion = inner.varint("log deletion")
+		e.WALDeletion = inner.varint("WAL deletion")
 	} else {
 		e.WALAdditions = append(e.WALAdditions, inner.walAddition())
 	}
@@ -291,22 +292,22 @@ func (e *Edit) decodeWAL(in *decoder, tag uint32) error {
 }
 
 func (in *decoder) walAddition() WALAddition {
-	w := WALAddition{Num: in.varint("log number")}
+	w := WALAddition{Num: in.varint("WAL number")}
 	for in.badField == "" {
-		switch in.varint32("log field tag") {
+		switch in.varint32("WAL field tag") {
 		case walCustomEnd:
 			return w
 		case walCustomSyncedBytes:
-			w.Synced, w.SyncedBytes = true, in.varint("log size")
+			w.Synced, w.SyncedBytes = true, in.varint("WAL size")
 		default:
-			in.fail("log field tag")
+			in.fail("WAL field tag")
 		}
 	}
 	return w
 }
 
-// customFields reads {tag, string} pairs up to the tag end and hands each to take, whose field
-// aliases the record.
+// customFields reads {tag, string} pairs until it reaches the tag end, and calls visit for each.
+// The field's value aliases the record.
 func customFields(in *decoder, end uint32, visit func(Field) error) error {
 	for in.badField == "" {
 		tag := in.varint32("custom field tag")

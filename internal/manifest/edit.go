@@ -5,85 +5,87 @@ import (
 	"strings"
 )
 
-// Edit is the difference between two versions, one record of a manifest. The zero Edit changes
-// nothing; nil pointers and empty slices mean "not mentioned".
+// Edit is the difference between two versions, and is stored as one manifest record. Nil pointers
+// and empty slices are not encoded, so the zero Edit changes nothing.
 type Edit struct {
 	DBID       string
 	Comparator *string
 
-	LogNum       *uint64 // logs below are not needed by the default column family
-	PrevLogNum   *uint64 // obsolete in RocksDB, always 0
-	NextFileNum  *uint64 // every number at or above is free; Set.Apply fills it
-	LastSeq      *uint64 // newest sequence number; never goes back; Set.Apply fills it
-	MinLogToKeep *uint64 // logs below may be removed
+	LogNum       *uint64 // the default column family does not need WALs below this number
+	PrevLogNum   *uint64 // obsolete in RocksDB; always 0
+	NextFileNum  *uint64 // the lowest unused file number; set by Set.Apply
+	LastSeq      *uint64 // the highest sequence number; never decreases; set by Set.Apply
+	MinLogToKeep *uint64 // WALs below this number may be deleted
 
-	// LogExists, beside LogNum, promises that the log of that number was durable before the
-	// edit was written, and that it stays until a later edit moves LogNum on. A reader that does
-	// not find it knows that the manifest has lost later edits.
+	// LogExists accompanies LogNum. It asserts that this WAL file was durable before the edit was
+	// written, and will be kept until a later edit advances LogNum. If recovery cannot find the
+	// file, the manifest must have lost later edits.
 	LogExists bool
 
 	Deleted []DeletedTable
 	Added   []AddedTable
 
-	BlobsAdded  []Blob // garbage counts are not encoded here: see BlobGarbage
+	BlobsAdded  []Blob // the garbage counts are not encoded; use BlobGarbage
 	BlobGarbage []BlobGarbage
 
 	CompactCursors []CompactCursor
 
-	// WALAdditions and WalDeletion track logs for RocksDB's track_and_verify_wals_in_manifest.
-	// RocksDB looks at nothing else in an edit that has one of them. WalDeletion n means that
-	// logs below n are gone; 0 = not mentioned.
+	// WALAdditions and WALDeletion implement RocksDB's track_and_verify_wals_in_manifest. RocksDB
+	// ignores all other fields of an edit that has either one. A nonzero WALDeletion means that the
+	// WALs below that number have been deleted.
 	WALAdditions []WALAddition
 	WALDeletion  uint64
 
-	ColumnFamily     uint32  // the one that the edit is about; 0 = default
-	ColumnFamilyAdd  *string // its name, where the edit creates it
+	ColumnFamily     uint32  // the column family that the edit applies to; 0 is the default
+	ColumnFamilyAdd  *string // if non-nil, the edit creates the column family with this name
 	ColumnFamilyDrop bool
 	MaxColumnFamily  *uint32
 
-	// InAtomicGroup marks one of several edits that take effect together; Remaining of them
-	// follow.
+	// InAtomicGroup marks the edit as part of a group that takes effect atomically. Remaining is
+	// the number of edits that follow it in the group.
 	InAtomicGroup bool
 	Remaining     uint32
 
 	FullHistoryTSLow []byte
 
-	// Ignored holds fields that a reader may ignore and this one does not know.
+	// Ignored holds the unknown fields whose tags mark them as safe to ignore.
 	Ignored []Field
 }
 
-// DeletedTable takes a table off a level.
+// DeletedTable removes a table from a level.
 type DeletedTable struct {
 	Level int
 	Num   uint64
 }
 
-// AddedTable puts a table on a level.
+// AddedTable adds a table to a level.
 type AddedTable struct {
 	Level int
 	Table *Table
 }
 
-// BlobGarbage says that Count values of Bytes bytes in a blob file lost their last reference.
+// BlobGarbage records that Count more values in blob file Num, totaling Bytes, are no longer
+// referenced.
 type BlobGarbage struct {
 	Num, Count, Bytes uint64
 }
 
-// CompactCursor is where RocksDB's round-robin compaction goes on in a level. It is a hint that
-// we do not keep.
+// CompactCursor is the key at which RocksDB's round-robin compaction resumes on a level. It is only
+// a hint, and Cambium does not copy it into new manifests.
 type CompactCursor struct {
 	Level int
 	Key   []byte // encoded internal key
 }
 
-// WALAddition says that a log exists, or that its first SyncedBytes are durable.
+// WALAddition records that a WAL file exists and, optionally, that its first SyncedBytes bytes are
+// durable.
 type WALAddition struct {
 	Num         uint64
-	Synced      bool // SyncedBytes is given
+	Synced      bool // whether SyncedBytes is set
 	SyncedBytes uint64
 }
 
-// String formats the edit for people, one fact on a line.
+// String returns a human-readable form of the edit, with one field per line.
 func (e *Edit) String() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }

@@ -14,7 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// anyEdit draws an edit with any mix of fields.
+// anyEdit generates an edit with a random combination of fields.
 func anyEdit(t *rapid.T) *Edit {
 	num := rapid.Uint64()
 	small := rapid.Uint64Range(0, 300)
@@ -99,7 +99,7 @@ func TestEditRoundTrip(t *testing.T) {
 	})
 }
 
-// Bytes that are no edit give an error; nothing panics or takes memory beyond the input's size.
+// Decode must not panic or allocate excessively on truncated or corrupted records.
 func TestDecodeDamaged(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	rapid.Check(t, func(t *rapid.T) {
@@ -107,7 +107,7 @@ func TestDecodeDamaged(t *testing.T) {
 		var e Edit
 		for n := range rec {
 			if e.Decode(rec[:n]) == nil {
-				require.True(t, bytes.Equal(rec[:n], e.Encode(nil)), "a prefix that decodes ends between two fields")
+				require.True(t, bytes.Equal(rec[:n], e.Encode(nil)), "a prefix may decode only if it ends at a field boundary")
 			}
 		}
 		for range 20 {
@@ -123,9 +123,10 @@ func TestDecodeDamaged(t *testing.T) {
 	})
 }
 
-// fields builds a record by hand: numbers become varints, strings length and bytes, raw stays.
+// raw is a byte string that fields copies without a length prefix.
 type raw []byte
 
+// fields builds a record by hand. It encodes ints as varints and strings with a length prefix.
 func fields(parts ...any) (rec []byte) {
 	for _, p := range parts {
 		switch p := p.(type) {
@@ -156,7 +157,7 @@ func TestDecodeRocksDBVariants(t *testing.T) {
 		{"empty", nil, ""},
 		{"NewFile2", fields(100, 2, 9, 1234, a, b, 3, 7), `add L2 000009["a"#7,SET .. "b"#3,SET] 1234 bytes seq 3..7`},
 		{"NewFile3", fields(102, 2, 9, 0, 1234, a, b, 3, 7), `add L2 000009["a"#7,SET .. "b"#3,SET] 1234 bytes seq 3..7`},
-		{"NewFile4 of a later RocksDB", fields(103, 0, 9, 1234, a, b, 3, 7, 12, "0123456789abcdef", 13, "\x05", 15, "\x10", 2, "\x01", 65, "\x00", 4, "\x0c", 1),
+		{"NewFile4 from a newer RocksDB", fields(103, 0, 9, 1234, a, b, 3, 7, 12, "0123456789abcdef", 13, "\x05", 15, "\x10", 2, "\x01", 65, "\x00", 4, "\x0c", 1),
 			`add L0 000009["a"#7,SET .. "b"#3,SET] 1234 bytes seq 3..7 blob>=000012 marked field12=30313233343536373839616263646566 field13=05 field15=10`},
 		{"min_log_to_keep inside NewFile4", fields(103, 0, 9, 1234, a, b, 3, 7, 3, "\x08\x00\x00\x00\x00\x00\x00\x00", 1),
 			"min_log_to_keep 8\n" + `add L0 000009["a"#7,SET .. "b"#3,SET] 1234 bytes seq 3..7`},
@@ -168,9 +169,9 @@ func TestDecodeRocksDBVariants(t *testing.T) {
 		{"logs, old tags", fields(8196, 4, 2, 4096, 1, 8197, 4), "log_synced 000004 4096 bytes\nlogs_deleted_below 000004"},
 		{"logs", fields(8199, string(fields(4, 1)), 8199, string(fields(4, 2, 4096, 1)), 8200, string(fields(4))),
 			"log_added 000004\nlog_synced 000004 4096 bytes\nlogs_deleted_below 000004"},
-		{"to be skipped", fields(8201, "\x01", 12345|8192, ""), "ignored field8201=01\nignored field12345="},
+		{"ignorable fields", fields(8201, "\x01", 12345|8192, ""), "ignored field8201=01\nignored field12345="},
 		{"column family", fields(200, 3, 201, "meta", 203, 3), "column_family 3\ncolumn_family_add \"meta\"\nmax_column_family 3"},
-		{"drop in a group", fields(200, 3, 202, 300, 2), "column_family 3\ncolumn_family_drop\natomic_group 2 more"},
+		{"column family drop in an atomic group", fields(200, 3, 202, 300, 2), "column_family 3\ncolumn_family_drop\natomic_group 2 more"},
 		{"cursor", fields(5, 2, a), "compact_cursor L2 610107000000000000"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -190,45 +191,45 @@ func TestDecodeErrors(t *testing.T) {
 		return fields(append([]any{103, 0, 9, 1234, a, b, 3, 7}, custom...)...)
 	}
 	for _, c := range []struct {
-		name    string
-		rec     []byte
-		foreign bool
-		want    string
+		name        string
+		rec         []byte
+		unsupported bool
+		want        string
 	}{
-		{"unknown tag", fields(11, 4), false, "field 11 at byte 0: unknown tag"},
-		{"unknown tag of two bytes", fields(4, 9, 4096, "x"), false, "field 4096 at byte 2: unknown tag"},
+		{"unknown tag", fields(11, 4), false, "tag 11 at byte 0: unknown tag"},
+		{"unknown two-byte tag", fields(4, 9, 4096, "x"), false, "tag 4096 at byte 2: unknown tag"},
 		{"tag zero", fields(0), false, "unknown tag"},
-		{"number cut off", fields(4, raw{0x80}), false, "bad last_seq"},
-		{"number too long", fields(4, raw("\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01")), false, "bad last_seq"},
-		{"tag above 32 bits", fields(1<<40 | 8192), false, "bad tag"},
-		{"length beyond the record", fields(1, 1<<40), false, "bad comparator"},
-		{"key shorter than a trailer", fields(103, 0, 9, 1234, "short", b, 3, 7, 1), false, "bad smallest key"},
-		{"cursor key", fields(5, 1, "short"), false, "bad compact_cursor key"},
-		{"level", fields(6, 1<<30, 4), false, "bad deleted level"},
-		{"custom fields without end", table(5, "\x01"), false, "bad custom field tag"},
-		{"custom field cut off", table(5, raw{9, 1}), false, "bad custom field value"},
-		{"creation time", table(6, "", 1), false, "custom field 6 of table 000009 has bad value"},
+		{"truncated varint", fields(4, raw{0x80}), false, "invalid last_seq"},
+		{"overlong varint", fields(4, raw("\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01")), false, "invalid last_seq"},
+		{"tag above 32 bits", fields(1<<40 | 8192), false, "invalid tag"},
+		{"length beyond the record", fields(1, 1<<40), false, "invalid comparator"},
+		{"key shorter than a trailer", fields(103, 0, 9, 1234, "short", b, 3, 7, 1), false, "invalid smallest key"},
+		{"cursor key", fields(5, 1, "short"), false, "invalid compact_cursor key"},
+		{"level", fields(6, 1<<30, 4), false, "invalid deleted level"},
+		{"custom fields without a terminator", table(5, "\x01"), false, "invalid custom field tag"},
+		{"truncated custom field", table(5, raw{9, 1}), false, "invalid custom field value"},
+		{"creation time", table(6, "", 1), false, "custom field 6 of table 000009 has the invalid value"},
 		{"marked", table(2, "xx", 1), false, "custom field 2 of table 000009"},
 		{"min_log_to_keep", table(3, "short", 1), false, "custom field 3 of table 000009"},
 		{"path length", table(65, "", 1), false, "custom field 65 of table 000009"},
-		{"log field", fields(8196, 4, 3, 1, 1), false, "bad log field tag"},
-		{"log field inside", fields(8199, string(fields(4))), false, "bad log field tag"},
+		{"WAL field", fields(8196, 4, 3, 1, 1), false, "invalid WAL field tag"},
+		{"wrapped WAL field", fields(8199, string(fields(4))), false, "invalid WAL field tag"},
 		{"NewFile", fields(7, 0, 9, 1234, a, b), true, "LevelDB"},
 		{"path", table(65, "\x02", 1), true, "path 2 of db_paths"},
 		{"path of NewFile3", fields(102, 0, 9, 1, 1234, a, b, 3, 7), true, "path 1 of db_paths"},
-		{"must understand", table(66, "", 1), true, "custom field 66 of table 000009"},
-		{"must understand, blob", fields(400, 5, 1, 1, "", "", 64, "", 0), true, "custom field 64 of blob file 000005"},
+		{"mandatory table field", table(66, "", 1), true, "custom field 66 of table 000009"},
+		{"mandatory blob field", fields(400, 5, 1, 1, "", "", 64, "", 0), true, "custom field 64 of blob file 000005"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var e Edit
 			err := e.Decode(c.rec)
 			require.ErrorContains(t, err, c.want)
-			var foreign *UnsupportedError
-			if c.foreign {
-				require.ErrorAs(t, err, &foreign)
-				require.NotEmpty(t, foreign.Feature)
+			var unsupportedErr *UnsupportedError
+			if c.unsupported {
+				require.ErrorAs(t, err, &unsupportedErr)
+				require.NotEmpty(t, unsupportedErr.Feature)
 			} else {
-				require.NotErrorAs(t, err, &foreign)
+				require.NotErrorAs(t, err, &unsupportedErr)
 			}
 		})
 	}

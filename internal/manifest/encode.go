@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 )
 
-// Tags of an edit's fields.
+// Field tags of an edit. The package comment describes their values.
 const (
 	tagComparator       = 1
 	tagLogNum           = 2
@@ -25,7 +25,7 @@ const (
 	tagInAtomicGroup    = 300
 	tagBlobAdded        = 400
 	tagBlobGarbage      = 401
-	tagIgnorable        = 1 << 13 // bit of the tags that a reader may skip
+	tagIgnorable        = 1 << 13 // set in tags that a reader may skip
 	tagDBID             = 8193
 	tagOldBlobAdded     = 8194
 	tagOldBlobGarbage   = 8195
@@ -34,10 +34,10 @@ const (
 	tagFullHistoryTSLow = 8198
 	tagWALAdded2        = 8199
 	tagWALDeleted2      = 8200
-	tagLogExists        = tagIgnorable | 1<<11 // ours; RocksDB skips it
+	tagLogExists        = tagIgnorable | 1<<11 // a Cambium extension that RocksDB skips
 )
 
-// Tags of NewFile4's custom fields. Those that only Extra carries are beside Table.
+// Tags of custom fields. The tags of the fields kept in Table.Extra are in table.go.
 const (
 	customEnd             = 1
 	customMarked          = 2
@@ -50,7 +50,7 @@ const (
 	blobCustomEnd         = 0
 	walCustomEnd          = 1
 	walCustomSyncedBytes  = 2
-	unknownChecksumMethod = "Unknown" // what RocksDB writes for a table without a file checksum
+	unknownChecksumMethod = "Unknown" // RocksDB's name for "no file checksum"
 )
 
 func appendVarint(dst []byte, v uint64) []byte { return binary.AppendUvarint(dst, v) }
@@ -65,14 +65,14 @@ func appendField[T []byte | string](dst []byte, tag uint64, b T) []byte {
 	return appendBytes(appendVarint(dst, tag), b)
 }
 
-// appendVarintField writes a custom field whose bytes are one varint.
+// appendVarintField appends a length-prefixed field whose value is one varint.
 func appendVarintField(dst []byte, tag, v uint64) []byte {
 	var buf [binary.MaxVarintLen64]byte
 	return appendField(dst, tag, buf[:binary.PutUvarint(buf[:], v)])
 }
 
-// Encode appends the edit's record to dst and returns it. Fields come in the order in which
-// RocksDB 7.8 writes them.
+// Encode appends the encoded edit to dst and returns the extended slice. It writes the fields in
+// the same order as RocksDB 7.8.
 func (e *Edit) Encode(dst []byte) []byte {
 	if e.DBID != "" {
 		dst = appendField(dst, tagDBID, e.DBID)

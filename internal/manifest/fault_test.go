@@ -11,15 +11,15 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// scenario is what the crash and error tests do: create a tree, change it, recover it, change it
-// again, over several manifests. after is called with the tree that each step asked for, before
-// the step and once it has succeeded.
+// scenario is the workload of the crash and error tests. It creates a tree, applies edits, reopens
+// it and applies more, and tracks which trees a recovery may find.
 type scenario struct {
 	fs    vfs.FS
 	opts  Options
-	steps int // that succeeded
-	want  string
-	next  string // what the step under way asks for; "" = none
+	steps int // number of successful edits
+	// want is the tree after the last successful step.
+	want string
+	next string // the tree that the step in progress will produce; empty between steps
 }
 
 var scenarioEdits = []string{
@@ -28,7 +28,7 @@ var scenarioEdits = []string{
 	"del L0 101\ndel L0 104\ndel L1 102\nadd L1 105:a#1..c#29\nadd L1 106:d#1..z#19\ngarbage 103 count=3",
 }
 
-// run makes the steps until one fails.
+// run executes the scenario until it ends or a step fails.
 func (h *scenario) run(t *testing.T) (err error) {
 	var s *Set
 	h.next = "empty\n"
@@ -38,7 +38,7 @@ func (h *scenario) run(t *testing.T) (err error) {
 	h.want, h.next = "empty\n", ""
 	for i, changes := range scenarioEdits {
 		e := edit(t, changes)
-		if i == 3 { // a process ends and another begins
+		if i == 3 { // simulate a restart
 			if err := s.Close(); err != nil {
 				return err
 			}
@@ -56,7 +56,7 @@ func (h *scenario) run(t *testing.T) (err error) {
 	return s.Close()
 }
 
-// predictTree draws what the tree will be.
+// predictTree returns the formatted tree that applying e would produce.
 func predictTree(t *testing.T, s *Set, e *Edit) string {
 	v := s.Current()
 	defer v.Unref()
@@ -67,8 +67,8 @@ func predictTree(t *testing.T, s *Set, e *Edit) string {
 	return formatVersion(next)
 }
 
-// Whenever the power fails, what is recovered is the tree before the edit under way or after
-// it; and once Apply has returned, after it. Then the database can go on.
+// After a power failure during an Apply, recovery must find the tree from before or after that
+// edit. Once Apply has returned, it must find the latter. The recovered Set must accept new edits.
 func TestCrashAtEverySync(t *testing.T) {
 	for seed := range uint64(60) {
 		rng := rand.New(rand.NewPCG(seed, 3))
@@ -90,7 +90,7 @@ func TestCrashAtEverySync(t *testing.T) {
 func checkCrashed(t *testing.T, crashed *vfs.Mem, h *scenario, where string) {
 	s, err := Recover(crashed, "db", Options{})
 	if err != nil {
-		// Before Create has returned there may be no database, and Create must work again.
+		// A crash during Create may leave no database. Create must then succeed.
 		require.Empty(t, h.want, "%s: %v", where, err)
 		s, err = Create(crashed, "db", Options{})
 		require.NoError(t, err, where)
@@ -106,8 +106,8 @@ func checkCrashed(t *testing.T, crashed *vfs.Mem, h *scenario, where string) {
 	require.Equal(t, want, currentTree(reopen(t, crashed.CrashLoseUnsynced())), where)
 }
 
-// An error at any operation is returned, the tree in memory stays, and the next Apply works: in
-// a new manifest, with the files of the failed edit kept until then.
+// An error in any file operation must be returned, and must leave a directory that recovers to the
+// tree from before or after the failed edit.
 func TestErrorAtEveryOperation(t *testing.T) {
 	count := vfs.NewFault(newDir(t))
 	calls := count.Add(vfs.Rule{})
@@ -122,21 +122,21 @@ func TestErrorAtEveryOperation(t *testing.T) {
 			err := h.run(t)
 			require.Zero(t, fault.Resyncs(), "call %d", n)
 			if err == nil {
-				continue // closing a file that was only read
+				continue // errors from closing a read-only file are ignored
 			}
 			require.ErrorIs(t, err, vfs.ErrNoSpace, "call %d", n)
 			checkCrashed(t, mem.CrashKeepAll(), h, fmt.Sprintf("killed after an error at call %d", n))
-			checkCrashed(t, mem.CrashLoseUnsynced(), h, fmt.Sprintf("power cut after an error at call %d", n))
+			checkCrashed(t, mem.CrashLoseUnsynced(), h, fmt.Sprintf("power failure after an error at call %d", n))
 		}
 	}
 }
 
-// After an append or a sync that failed nothing more is appended to that manifest.
+// After a failed append or sync, the Set must start a new manifest.
 func TestRotateAfterFailedApply(t *testing.T) {
 	for name, rule := range map[string]vfs.Rule{
-		"append":            {Ops: vfs.OpWrite, Path: "MANIFEST-*", Err: vfs.ErrNoSpace},
-		"half of an append": {Ops: vfs.OpWrite, Path: "MANIFEST-*", Err: vfs.ErrNoSpace, Short: true},
-		"sync":              {Ops: vfs.OpSync, Path: "MANIFEST-*", Err: vfs.ErrNoSpace},
+		"append":       {Ops: vfs.OpWrite, Path: "MANIFEST-*", Err: vfs.ErrNoSpace},
+		"short append": {Ops: vfs.OpWrite, Path: "MANIFEST-*", Err: vfs.ErrNoSpace, Short: true},
+		"sync":         {Ops: vfs.OpSync, Path: "MANIFEST-*", Err: vfs.ErrNoSpace},
 	} {
 		t.Run(name, func(t *testing.T) {
 			mem := newDir(t)
@@ -151,7 +151,7 @@ func TestRotateAfterFailedApply(t *testing.T) {
 			require.Equal(t, 1, injected.Hits())
 			require.Equal(t, "L0  5:a#7..c#9\n", currentTree(s))
 
-			// A crash now may bring the failed edit back, so its files must not go yet.
+			// The failed edit may reappear after a crash, so its files must be kept.
 			tables, blobs := live(s)
 			require.Equal(t, []uint64{5, 6, 8}, tables)
 			require.Equal(t, []uint64{7}, blobs)
@@ -163,7 +163,7 @@ func TestRotateAfterFailedApply(t *testing.T) {
 			again := edit(t, "add L1 9:x#1..y#1")
 			again.Added = append(again.Added, failed.Added[1])
 			require.NoError(t, s.Apply(again))
-			require.Equal(t, []uint64{6, 7}, obsolete, "8 is in the tree now")
+			require.Equal(t, []uint64{6, 7}, obsolete, "table 8 was added again and must not be obsolete")
 			require.NotEqual(t, first, s.ManifestNum())
 			old, err = s.ObsoleteManifests()
 			require.NoError(t, err)
@@ -182,8 +182,8 @@ func live(s *Set) (tables, blobs []uint64) {
 	return tables, blobs
 }
 
-// While a new manifest cannot be made every Apply fails, the old state stays, and no file of a
-// half-made manifest is left behind.
+// While a new manifest cannot be written, every Apply must fail, keep the old state and leave no
+// partial files.
 func TestRotationFailure(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{})
@@ -203,19 +203,19 @@ func TestRotationFailure(t *testing.T) {
 	require.Equal(t, "empty\n", currentTree(reopen(t, mem)))
 }
 
-// When CURRENT may name either manifest both are kept.
+// If CURRENT may point to either the old or the new manifest, both must be kept.
 func TestCurrentInDoubt(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{})
 	require.NoError(t, s.Close())
 	fault := vfs.NewFault(mem)
 	s = reopen(t, fault)
-	fault.Add(vfs.Rule{Ops: vfs.OpSyncDir, Skip: 1, Err: vfs.ErrNoSpace}) // the one behind the rename
+	fault.Add(vfs.Rule{Ops: vfs.OpSyncDir, Skip: 1, Err: vfs.ErrNoSpace}) // the sync after CURRENT is renamed
 	require.ErrorIs(t, s.Apply(edit(t, "add L0 5:a#7..c#9")), vfs.ErrNoSpace)
 	require.True(t, s.InDoubt())
 	require.Equal(t, "empty\n", currentTree(s))
-	require.Equal(t, "L0  5:a#7..c#9\n", currentTree(reopen(t, mem)), "the rename went through")
-	require.Equal(t, "empty\n", currentTree(reopen(t, mem.CrashLoseUnsynced())), "and can be lost")
+	require.Equal(t, "L0  5:a#7..c#9\n", currentTree(reopen(t, mem)), "the rename of CURRENT is visible")
+	require.Equal(t, "empty\n", currentTree(reopen(t, mem.CrashLoseUnsynced())), "a power failure can undo the rename of CURRENT")
 	old, err := s.ObsoleteManifests()
 	require.NoError(t, err)
 	require.Empty(t, old)
@@ -231,7 +231,7 @@ func TestCurrentInDoubt(t *testing.T) {
 	}
 	require.Equal(t, "empty\n", currentTree(reopen(t, mem)))
 
-	// A Set that is closed says nothing: the manifests may be those of another one.
+	// A closed Set must report no obsolete manifests, because they may belong to another Set.
 	require.NoError(t, s.Close())
 	next := reopen(t, mem)
 	require.NoError(t, next.Apply(&Edit{}))

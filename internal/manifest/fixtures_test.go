@@ -9,14 +9,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/record"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 const fixtures = "testdata/rocksdb-7.8"
 
-// fixture returns a file system that holds the manifest, CURRENT and IDENTITY which RocksDB
-// 7.8.3 wrote, beside empty tables, blob files and logs of the right size.
+// fixture returns a file system with a manifest, CURRENT and IDENTITY written by RocksDB 7.8.3. The
+// tables, blob files and WALs are zero-filled placeholders of the right size.
 func fixture(t *testing.T, name string) *vfs.Mem {
 	mem := vfs.NewMem()
 	require.NoError(t, mem.MkdirAll("db"))
@@ -59,7 +60,7 @@ func eachFixture(t *testing.T, test func(t *testing.T, mem *vfs.Mem)) {
 	}
 }
 
-// Every edit that RocksDB wrote decodes and encodes to the same bytes.
+// Every edit written by RocksDB must decode, and encode again to the same bytes.
 func TestFixtureEdits(t *testing.T) {
 	eachFixture(t, func(t *testing.T, mem *vfs.Mem) {
 		name := manifestPath(t, mem)
@@ -97,8 +98,8 @@ func rawRecords(t *testing.T, mem *vfs.Mem, name string) (recs [][]byte) {
 	return recs
 }
 
-// Every tree that RocksDB left is recovered, with all its files, and nothing is written. Its
-// first edit goes to a new manifest that holds the same tree.
+// Recover must load every RocksDB fixture with all its files, without writing anything. The first
+// Apply must then start a new manifest that describes the same tree.
 func TestFixtureRecover(t *testing.T) {
 	eachFixture(t, func(t *testing.T, mem *vfs.Mem) {
 		readOnly := vfs.NewFault(mem)
@@ -109,7 +110,7 @@ func TestFixtureRecover(t *testing.T) {
 		require.NoError(t, err)
 		v := s.Current()
 		require.NoError(t, v.Check())
-		require.NoError(t, v.CheckFiles(mem, "db"))
+		checkFilesExist(t, v, mem)
 		require.EqualValues(t, 5, s.ManifestNum())
 		require.Len(t, s.DBID(), 36)
 		checkFilesAllKnown(t, s, before)
@@ -138,8 +139,23 @@ func TestFixtureRecover(t *testing.T) {
 	})
 }
 
-// checkFilesAllKnown asserts that the directory's tables and blob files are those of the tree,
-// and that new numbers are above all of them.
+// checkFilesExist checks that all files of v exist, and that each table has its recorded size.
+func checkFilesExist(t *testing.T, v *Version, mem *vfs.Mem) {
+	for _, tables := range v.Levels {
+		for _, table := range tables {
+			info, err := mem.Stat(filename.Path("db", filename.Table, table.Num))
+			require.NoError(t, err)
+			require.EqualValues(t, table.Size, info.Size(), "size of table %06d", table.Num)
+		}
+	}
+	for num := range v.Blobs {
+		_, err := mem.Stat(filename.Path("db", filename.Blob, num))
+		require.NoError(t, err)
+	}
+}
+
+// checkFilesAllKnown checks that the live files are exactly the tables and blob files in names, and
+// that the next file number is not in use.
 func checkFilesAllKnown(t *testing.T, s *Set, names []string) {
 	var want, got []string
 	for _, name := range names {

@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// ldb runs RocksDB's tool. Where it is missing the test is skipped, but fails under CI.
+// ldb runs RocksDB's ldb tool and returns its output. testenv.Tool handles a missing tool.
 func ldb(t *testing.T, args ...string) string {
 	path := testenv.Tool(t, "ldb")
 	out, err := exec.Command(path, args...).CombinedOutput()
@@ -23,8 +23,8 @@ func ldb(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// RocksDB reads in our manifests what we wrote: the first one, one of many edits, and one that
-// begins with a whole state, of our own tree and of each of its own.
+// RocksDB must be able to read Cambium's manifests, both the initial one after several edits and a
+// rotated one that starts with a snapshot.
 func TestLdbReadsOurManifests(t *testing.T) {
 	dir := t.TempDir()
 	fs := vfs.OS(nil)
@@ -55,7 +55,7 @@ func TestLdbReadsRewrittenFixtures(t *testing.T) {
 	})
 }
 
-// exportFile copies a file to the operating system's file system and returns the directory.
+// exportFile copies a file from mem to a temporary directory on disk and returns the directory.
 func exportFile(t *testing.T, mem *vfs.Mem, name string) string {
 	dir := t.TempDir()
 	f, err := mem.Open("db/"+name, vfs.Buffered)
@@ -71,7 +71,7 @@ func exportFile(t *testing.T, mem *vfs.Mem, name string) string {
 
 var ldbTable = regexp.MustCompile(`^ (\d+):(\d+)\[(\d+) \.\. (\d+)\]`)
 
-// checkLdbDump compares the tree at the end of ldb's dump with the Set's.
+// checkLdbDump checks that the final tree in ldb's dump matches the Set's current version.
 func checkLdbDump(t *testing.T, path string, s *Set) {
 	t.Helper()
 	v := s.Current()

@@ -7,13 +7,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// obsoleteFiles lists tables and blob files by number.
+// obsoleteFiles lists the tables and blob files that no live version references any more.
 type obsoleteFiles struct {
 	tables, blobs []uint64
-	retired       bool // they come from a version that has gone
+	retired       bool // a version lost its last reference
 }
 
-// report hands the files to OnObsolete and calls OnRetire. No lock may be held.
+// report calls the OnObsolete and OnRetire callbacks. The caller must not hold any of the Set's
+// locks.
 func (n obsoleteFiles) report(s *Set) {
 	if s.closed.Load() {
 		return
@@ -28,13 +29,14 @@ func (n obsoleteFiles) report(s *Set) {
 	}
 }
 
-// inDoubtFiles holds the files that failed edits add. They may be in effect after a crash, so their
-// files must stay until a new manifest has taken the place of the doubtful one.
+// inDoubtFiles holds the files added by edits whose write failed. Such an edit may have reached the
+// disk and may reappear after a crash, so its files must be kept until a new manifest has replaced
+// the old one.
 type inDoubtFiles struct {
 	tables, blobs map[uint64]struct{}
 }
 
-// markInDoubt remembers the files of an edit that could not be written for certain.
+// markInDoubt records the files added by an edit whose write failed.
 func (s *Set) markInDoubt(e *Edit) {
 	s.liveMu.Lock()
 	defer s.liveMu.Unlock()
@@ -49,15 +51,16 @@ func (s *Set) markInDoubt(e *Edit) {
 	}
 }
 
-// resolveInDoubt returns what failed edits added and no live version holds, now that a version
-// is durable in a manifest without doubt. The caller holds liveMu.
+// resolveInDoubt clears the in-doubt files after a successful write to a new manifest. It returns
+// the ones that no live version references. The caller must hold liveMu.
 func (s *Set) resolveInDoubt() (orphans obsoleteFiles) {
 	if s.inDoubt == nil {
 		return obsoleteFiles{}
 	}
 	tables, blobs := s.inDoubt.tables, s.inDoubt.blobs
 	s.inDoubt = nil
-	// A failed edit may have moved a table that live versions hold: the last of them reports it.
+	// A failed edit may have moved a table that live versions still reference. That table is
+	// reported when the last of those versions is released.
 	for v := range s.live {
 		for _, level := range v.Levels {
 			for _, t := range level {
@@ -71,7 +74,7 @@ func (s *Set) resolveInDoubt() (orphans obsoleteFiles) {
 	return obsoleteFiles{tables: slices.Collect(maps.Keys(tables)), blobs: slices.Collect(maps.Keys(blobs))}
 }
 
-// addLiveVersion makes v a live version of the Set with one reference, the Set's own.
+// addLiveVersion registers v as a live version with one reference, which the Set owns.
 func (s *Set) addLiveVersion(v *Version) {
 	v.set = s
 	v.refs.Store(1)
@@ -90,8 +93,8 @@ func (s *Set) addLiveVersion(v *Version) {
 	s.liveMu.Unlock()
 }
 
-// OldestGeneration is the lowest generation of a version that somebody holds. What no version from a
-// generation on refers to is free once Oldest has reached it.
+// OldestGeneration returns the lowest generation among the live versions. Data that generation g
+// and all later versions no longer reference can be reclaimed once the result is at least g.
 func (s *Set) OldestGeneration() uint64 {
 	s.liveMu.Lock()
 	defer s.liveMu.Unlock()
@@ -102,8 +105,8 @@ func (s *Set) OldestGeneration() uint64 {
 	return oldest
 }
 
-// install makes v the current version in place of old and returns the files that this leaves
-// without a reader. The caller holds mu.
+// install replaces the current version old with v and returns the files that become obsolete. The
+// caller must hold mu.
 func (s *Set) install(v, old *Version) (obsolete obsoleteFiles) {
 	s.addLiveVersion(v)
 	s.liveMu.Lock()
@@ -119,11 +122,11 @@ func (s *Set) install(v, old *Version) (obsolete obsoleteFiles) {
 	return obsolete
 }
 
-// retire takes a version whose last reference is gone out of the live ones.
+// retire releases a version that has lost its last reference, and runs the callbacks.
 func (s *Set) retire(v *Version) { s.release(v).report(s) }
 
-// release drops a dead version's hold on its files and returns those that no other version
-// holds.
+// release removes v from the live versions and drops its file references. It returns the files that
+// no other version references.
 func (s *Set) release(v *Version) (obsolete obsoleteFiles) {
 	obsolete.retired = true
 	s.liveMu.Lock()
@@ -132,7 +135,7 @@ func (s *Set) release(v *Version) (obsolete obsoleteFiles) {
 	for _, tables := range v.Levels {
 		for _, t := range tables {
 			n := t.refs.Add(-1)
-			invariants.Check(n >= 0, "table %06d is held by %d versions", t.Num, n)
+			invariants.Check(n >= 0, "table %06d has the negative reference count %d", t.Num, n)
 			if n == 0 {
 				obsolete.tables = append(obsolete.tables, t.Num)
 			}
@@ -140,7 +143,7 @@ func (s *Set) release(v *Version) (obsolete obsoleteFiles) {
 	}
 	for num, b := range v.Blobs {
 		n := b.refs.Add(-1)
-		invariants.Check(n >= 0, "blob file %06d is held by %d versions", num, n)
+		invariants.Check(n >= 0, "blob file %06d has the negative reference count %d", num, n)
 		if n == 0 {
 			obsolete.blobs = append(obsolete.blobs, num)
 		}
@@ -148,9 +151,10 @@ func (s *Set) release(v *Version) (obsolete obsoleteFiles) {
 	return obsolete
 }
 
-// Live calls fn once with the numbers of the files that must not be removed, both slices
-// ascending: those of all live versions, and those of edits that failed in Apply and may be in
-// effect after a crash. Files that are being written for a later edit are the caller's to know.
+// Live calls fn once with the sorted numbers of the tables and blob files that must not be deleted.
+// These are the files of all live versions, and the files of failed edits that may reappear after a
+// crash. Files that are still being written for a future edit are not included, so the caller must
+// track those itself.
 func (s *Set) Live(fn func(tables, blobs []uint64)) {
 	tables, blobs := make(map[uint64]struct{}), make(map[uint64]struct{})
 	s.liveMu.Lock()

@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// A file is reported once, when the last version that names it goes.
+// A file must be reported as obsolete once, when the last version that references it is released.
 func TestObsolete(t *testing.T) {
 	var log []string
 	s := create(t, newDir(t), Options{OnObsolete: func(tables, blobs []uint64) { log = append(log, fmt.Sprint(tables, blobs)) }})
@@ -20,7 +20,7 @@ func TestObsolete(t *testing.T) {
 	require.NoError(t, s.Apply(edit(t, "garbage 6 count=1")))
 	between := s.Current()
 	require.NoError(t, s.Apply(edit(t, "del L0 5", "del L1 7", "add L2 7:a#1..c#2", "garbage 6 count=1")))
-	require.Empty(t, log, "two versions still hold 5 and 6")
+	require.Empty(t, log, "two versions still reference files 5 and 6")
 	require.EqualValues(t, 0, held.Blobs[6].GarbageCount)
 	require.EqualValues(t, 1, between.Blobs[6].GarbageCount)
 	held.Unref()
@@ -29,12 +29,12 @@ func TestObsolete(t *testing.T) {
 	between.Unref()
 	require.Empty(t, log)
 	between.Unref()
-	require.Equal(t, []string{"[5] [6]"}, log, "7 has moved and stays")
+	require.Equal(t, []string{"[5] [6]"}, log, "table 7 was moved and must not be obsolete")
 	require.NoError(t, s.Apply(edit(t, "del L2 7")))
-	require.Equal(t, []string{"[5] [6]", "[7] []"}, log, "without a reader, within Apply")
+	require.Equal(t, []string{"[5] [6]", "[7] []"}, log, "with no readers, Apply itself must report the file")
 }
 
-// Every version has a number of its own, and OnRetire tells when the oldest has gone.
+// Generations must increase, and OnRetire must be called when a version is released.
 func TestGenerations(t *testing.T) {
 	var s *Set
 	var log []uint64
@@ -44,7 +44,7 @@ func TestGenerations(t *testing.T) {
 	require.NoError(t, s.Apply(edit(t, "add L0 5:a#7..c#9")))
 	between := s.Current()
 	require.NoError(t, s.Apply(&Edit{}))
-	require.Empty(t, log, "both are held")
+	require.Empty(t, log, "both old versions are still referenced")
 	between.Unref()
 	require.Equal(t, []uint64{first}, log)
 	held.Unref()
@@ -53,13 +53,13 @@ func TestGenerations(t *testing.T) {
 	require.Greater(t, v.Generation(), between.Generation())
 	v.Unref()
 	require.NoError(t, s.Apply(&Edit{}))
-	require.Equal(t, v.Generation()+1, log[2], "within Apply")
+	require.Equal(t, v.Generation()+1, log[2], "Apply itself must call OnRetire")
 	require.NoError(t, s.Close())
 	require.Len(t, log, 3)
 	require.Zero(t, NewVersion([NumLevels][]*Table{}, nil).Generation())
 }
 
-// Closing gives nothing up: the files belong to the database.
+// No file may be reported as obsolete during or after Close.
 func TestCloseKeepsFiles(t *testing.T) {
 	var log []string
 	s := create(t, newDir(t), Options{OnObsolete: func(tables, blobs []uint64) { log = append(log, fmt.Sprint(tables, blobs)) }})
@@ -74,7 +74,7 @@ func TestCloseKeepsFiles(t *testing.T) {
 	require.Empty(t, log)
 }
 
-// The hook may use the Set: no lock is held while it runs.
+// OnObsolete runs without locks held, so it may call methods of the Set.
 func TestHookUsesSet(t *testing.T) {
 	var s *Set
 	calls := 0
@@ -94,7 +94,7 @@ func TestHookUsesSet(t *testing.T) {
 
 func TestUnrefTooOftenPanics(t *testing.T) {
 	if !invariants.Enabled {
-		t.Log("checked in invariant builds only")
+		t.Log("skipped: this check exists only in builds with invariants")
 		return
 	}
 	s := create(t, newDir(t), Options{})
@@ -105,7 +105,8 @@ func TestUnrefTooOftenPanics(t *testing.T) {
 	require.Panics(t, v.Ref)
 }
 
-// A Set against a plain map: adds, moves, deletions, readers that hold old versions, reopens.
+// TestSetModel compares a Set with a simple map while tables are added, moved and deleted, readers
+// hold old versions, and the Set is reopened.
 func TestSetModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		mem := newDir(t)
@@ -117,7 +118,7 @@ func TestSetModel(t *testing.T) {
 		rt.Repeat(map[string]func(*rapid.T){
 			"apply": func(t *rapid.T) { require.NoError(t, s.Apply(m.change(t, s))) },
 			"hold":  func(*rapid.T) { m.held = append(m.held, s.Current()) },
-			"let go": func(t *rapid.T) {
+			"release": func(t *rapid.T) {
 				if len(m.held) > 0 {
 					i := rapid.IntRange(0, len(m.held)-1).Draw(t, "which")
 					v := m.held[i]
@@ -137,24 +138,24 @@ func TestSetModel(t *testing.T) {
 }
 
 type model struct {
-	tables   map[uint64]int // level of each
+	tables   map[uint64]int // maps table numbers to levels
 	held     []*Version
 	reported map[uint64]bool
 }
 
-// change draws an edit that fits and makes it in the model.
+// change generates a valid edit and applies it to the model.
 func (m *model) change(t *rapid.T, s *Set) *Edit {
 	e := &Edit{}
 	v := s.Current()
 	defer v.Unref()
 	for level, tables := range v.Levels {
 		for _, table := range tables {
-			switch rapid.IntRange(0, 5).Draw(t, "fate") {
+			switch rapid.IntRange(0, 5).Draw(t, "action") {
 			case 0:
 				e.Deleted = append(e.Deleted, DeletedTable{level, table.Num})
 				delete(m.tables, table.Num)
 			case 1:
-				to := 1 + int(table.Num)%6 // a number's own place on each level: never an overlap
+				to := 1 + int(table.Num)%6 // each table has a distinct key, so tables never overlap
 				e.Deleted = append(e.Deleted, DeletedTable{level, table.Num})
 				e.Added = append(e.Added, AddedTable{to, table})
 				m.tables[table.Num] = to
@@ -188,7 +189,7 @@ func (m *model) check(t *rapid.T, s *Set) {
 		for _, tables := range v.Levels {
 			for _, table := range tables {
 				want[table.Num] = true
-				require.False(t, m.reported[table.Num], "table %d is held", table.Num)
+				require.False(t, m.reported[table.Num], "table %d was reported obsolete while referenced", table.Num)
 			}
 		}
 	}
@@ -203,7 +204,7 @@ func (m *model) check(t *rapid.T, s *Set) {
 func (m *model) obsolete(t *rapid.T) func(tables, blobs []uint64) {
 	return func(tables, _ []uint64) {
 		for _, num := range tables {
-			require.False(t, m.reported[num], "table %d twice", num)
+			require.False(t, m.reported[num], "table %d was reported obsolete twice", num)
 			m.reported[num] = true
 		}
 	}

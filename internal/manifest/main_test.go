@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestMain fixes the seed of the property tests: -rapid.seed=N tries another one.
+// TestMain fixes the seed of the property tests. Pass -rapid.seed=N to use another one.
 func TestMain(m *testing.M) {
 	flag.Set("rapid.seed", "1")
 	flag.Set("rapid.nofailfile", "true")

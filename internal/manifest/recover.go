@@ -15,11 +15,12 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Recover reads the tree of an existing database, RocksDB's or ours. It writes nothing and
-// makes no file, nor does the Set until the first Apply, which begins a new manifest. A
-// directory without CURRENT gives fs.ErrNotExist, damage a *corrupt.Error, and what we do not
-// support an *UnsupportedError. A record that a crash has torn at the end is as if never
-// written.
+// Recover loads the tree of an existing database that was written by Cambium or RocksDB. It ignores
+// a torn record at the end of the manifest. Neither Recover nor the Set writes anything until the
+// first Apply, which starts a new manifest.
+//
+// If dir has no CURRENT file, the error matches fs.ErrNotExist. A damaged manifest results in a
+// *corrupt.Error, and an unsupported feature in an *UnsupportedError.
 func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	num, err := filename.ReadCurrent(fs, dir)
 	if err != nil {
@@ -38,7 +39,7 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	}
 	s := newSet(fs, dir, opts, v)
 	if torn != nil {
-		s.opts.Logger.Warn("manifest ends in a torn record, which is ignored", "file", name, "offset", torn.Offset, "reason", torn.Reason)
+		s.opts.Logger.Warn("ignoring a torn record at the end of the manifest; this is expected after a crash", "file", name, "offset", torn.Offset, "reason", torn.Reason)
 	}
 	s.manifestNum.Store(num)
 	s.MarkFileNumUsed(num)
@@ -52,7 +53,7 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	return s, nil
 }
 
-// initFromReplay fills the Set's numbers from the replayed manifest.
+// initFromReplay initializes the Set's ID and counters from the replayed manifest.
 func (s *Set) initFromReplay(r *replay) {
 	s.dbID = r.dbID
 	s.maxCF = r.maxCF
@@ -75,8 +76,8 @@ func (s *Set) initFromReplay(r *replay) {
 	}
 }
 
-// markExistingFileNums keeps numbers from coming again that files bear which no edit mentions: what a
-// crash left behind.
+// markExistingFileNums advances the file number counter past every file in the directory. A crash
+// can leave files that no edit mentions, and their numbers must not be reused.
 func (s *Set) markExistingFileNums() error {
 	names, err := s.fs.List(s.dir)
 	if err != nil {
@@ -90,9 +91,11 @@ func (s *Set) markExistingFileNums() error {
 	return nil
 }
 
-// Read calls visit for each edit of a manifest file, in order, with the offset at which its
-// record starts. It stops with visit's first error. A record that a crash has torn at the end
-// gives a *record.TornError, damage a *corrupt.Error; both come after the edits before.
+// Read calls visit for each edit in a manifest file, in order, with the offset of the edit's
+// record. It stops at the first error from visit.
+//
+// Read returns a *record.TornError if the last record is torn, and a *corrupt.Error if the file is
+// damaged. In both cases it first visits all preceding edits.
 func Read(fs vfs.FS, name string, visit func(e *Edit, offset int64) error) error {
 	f, err := fs.Open(name, vfs.Buffered)
 	if err != nil {
@@ -126,7 +129,8 @@ func Read(fs vfs.FS, name string, visit func(e *Edit, offset int64) error) error
 	}
 }
 
-// wrapEditError makes err a *corrupt.Error of that place, unless it is an *UnsupportedError.
+// wrapEditError adds the file name to an *UnsupportedError, and converts any other error to a
+// *corrupt.Error at the given offset.
 func wrapEditError(name string, offset int64, err error) error {
 	var unsupportedErr *UnsupportedError
 	if errors.As(err, &unsupportedErr) {
@@ -135,26 +139,27 @@ func wrapEditError(name string, offset int64, err error) error {
 	return &corrupt.Error{File: name, Offset: offset, Err: err}
 }
 
-// replay folds the edits of one manifest.
+// replay accumulates the state described by the edits of one manifest.
 type replay struct {
 	name string
 	b    *builder
 
 	dbID                      string
-	logNum, nextFile, lastSeq *uint64 // nil = not seen
-	logExists                 bool    // said by the last edit with a log number
+	logNum, nextFile, lastSeq *uint64 // nil until an edit sets them
+	logExists                 bool    // from the last edit that had a log number
 	prevLog, minLog           uint64
 	maxCF                     uint32
-	families                  map[uint32]string // column families beside the default one
-	wals                      map[uint64]bool   // logs that RocksDB tracks
-	group                     []*Edit           // of an atomic group that is not complete
+	families                  map[uint32]string // names of the non-default column families, by ID
+	wals                      map[uint64]bool   // WALs that RocksDB tracks in the manifest
+	group                     []*Edit           // edits of the current, incomplete atomic group
 }
 
 func newReplay(name string) *replay {
 	return &replay{name: name, b: newBuilder(&Version{}), families: make(map[uint32]string), wals: make(map[uint64]bool)}
 }
 
-// addEdit takes the next edit, and those of an atomic group when the last one has come.
+// addEdit applies the next edit. It buffers the edits of an atomic group until the last one
+// arrives.
 func (r *replay) addEdit(e *Edit, offset int64) error {
 	if err := r.collect(e); err != nil {
 		return wrapEditError(r.name, offset, err)
@@ -171,11 +176,11 @@ func (r *replay) addEdit(e *Edit, offset int64) error {
 	return nil
 }
 
-// collect appends the edit to the group that it belongs to: often of one.
+// collect appends e to the current group. An edit outside an atomic group forms a group by itself.
 func (r *replay) collect(e *Edit) error {
 	if n := len(r.group); n > 0 {
 		if want := r.group[n-1].Remaining - 1; !e.InAtomicGroup || e.Remaining != want {
-			return fmt.Errorf("an atomic group of edits is interrupted with %d to come", want+1)
+			return fmt.Errorf("atomic group of edits is incomplete: expected %d more", want+1)
 		}
 	}
 	r.group = append(r.group, e)
@@ -188,7 +193,7 @@ func (r *replay) apply(e *Edit) error {
 		return err
 	}
 	if e.Comparator != nil && *e.Comparator != comparatorName {
-		return unsupported("comparator %q; keys must be ordered by %q", *e.Comparator, comparatorName)
+		return unsupported("comparator %q; the only supported comparator is %q", *e.Comparator, comparatorName)
 	}
 	for _, w := range e.WALAdditions {
 		r.wals[w.Num] = true
@@ -205,7 +210,7 @@ func (r *replay) apply(e *Edit) error {
 	return r.b.apply(e)
 }
 
-// applyCounters takes what concerns the whole database, whatever the column family.
+// applyCounters applies the database-wide fields, which an edit of any column family can set.
 func (r *replay) applyCounters(e *Edit) {
 	if e.DBID != "" {
 		r.dbID = e.DBID
@@ -224,14 +229,14 @@ func (r *replay) applyCounters(e *Edit) {
 	r.maxCF = max(r.maxCF, e.ColumnFamily)
 }
 
-// keepMax raises *to to from, where from is given.
+// keepMax sets *to to from if from is non-nil and either *to is nil or from is greater.
 func keepMax(to **uint64, from *uint64) {
 	if from != nil && (*to == nil || **to < *from) {
 		*to = from
 	}
 }
 
-// applyColumnFamily follows which column families exist.
+// applyColumnFamily tracks the creation and removal of column families.
 func (r *replay) applyColumnFamily(e *Edit) error {
 	id := e.ColumnFamily
 	name, exists := r.families[id]
@@ -242,16 +247,16 @@ func (r *replay) applyColumnFamily(e *Edit) error {
 	case e.ColumnFamilyAdd != nil:
 		r.families[id] = *e.ColumnFamilyAdd
 	case !exists:
-		return fmt.Errorf("edit of column family %d, which does not exist", id)
+		return fmt.Errorf("edit refers to column family %d, which does not exist", id)
 	case e.ColumnFamilyDrop && id == 0:
-		return errors.New("the default column family is dropped")
+		return errors.New("edit drops the default column family")
 	case e.ColumnFamilyDrop:
 		delete(r.families, id)
 	}
 	return nil
 }
 
-// walsEnd returns the number above every tracked log, 0 where there is none.
+// walsEnd returns one more than the highest tracked WAL number, or 0 if no WAL is tracked.
 func (r *replay) walsEnd() (end uint64) {
 	for num := range r.wals {
 		end = max(end, num+1)
@@ -259,7 +264,7 @@ func (r *replay) walsEnd() (end uint64) {
 	return end
 }
 
-// finish returns the version that the manifest describes, once everything needed was there.
+// finish validates the accumulated state and returns the version that it describes.
 func (r *replay) finish() (*Version, error) {
 	var missing []string
 	for _, need := range [...]struct {
@@ -271,16 +276,16 @@ func (r *replay) finish() (*Version, error) {
 		}
 	}
 	if len(missing) > 0 {
-		return nil, corrupt.Errorf(r.name, -1, "no %s in the manifest", strings.Join(missing, ", "))
+		return nil, corrupt.Errorf(r.name, -1, "manifest lacks required fields: %s", strings.Join(missing, ", "))
 	}
 	if *r.lastSeq > ikey.MaxSeq {
-		return nil, corrupt.Errorf(r.name, -1, "last sequence number %d is above %d", *r.lastSeq, ikey.MaxSeq)
+		return nil, corrupt.Errorf(r.name, -1, "last sequence number %d exceeds the maximum of %d", *r.lastSeq, ikey.MaxSeq)
 	}
 	if high := max(*r.logNum, *r.nextFile, r.prevLog, r.minLog); high > maxFileNum {
-		return nil, corrupt.Errorf(r.name, -1, "file number %d is above %d", high, maxFileNum)
+		return nil, corrupt.Errorf(r.name, -1, "file number %d exceeds the maximum of %d", high, maxFileNum)
 	}
 	if len(r.families) > 0 {
-		return nil, fmt.Errorf("%s: %w", r.name, unsupported("column families %s beside the default one", r.familyNames()))
+		return nil, fmt.Errorf("%s: %w", r.name, unsupported("column families other than the default: %s", r.familyNames()))
 	}
 	v, _, err := r.b.build()
 	if err != nil {

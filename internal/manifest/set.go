@@ -12,63 +12,65 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// errClosed is in the chain of the error that Apply returns after Close.
+// errClosed is wrapped by the error that Apply returns after Close.
 var errClosed = errors.New("manifest is closed")
 
-// Options adjusts a Set. The zero value works.
+// Options configures a Set. The zero value selects the defaults.
 type Options struct {
-	// DBID identifies a new database; empty = a random UUID.
+	// DBID is the ID that Create gives a new database. The default is a random UUID.
 	DBID string
-	// Logger is told of new manifests and of torn tails; nil = nobody.
+	// Logger, if non-nil, receives messages about new manifests and torn records.
 	Logger *slog.Logger
-	// OnWrite is told, after each write, how many bytes went to the device.
+	// OnWrite, if non-nil, is called after each write with the number of bytes written.
 	OnWrite func(bytes int64)
-	// OnObsolete is told once of the files that no live version names any more, both slices
-	// ascending. It runs in the goroutine whose Unref or Apply let go of them, with no lock of
-	// the Set held, and never after Close.
+	// OnObsolete, if non-nil, is called with the sorted numbers of the files that no live version
+	// references any more. Each file is reported once. It runs in the goroutine whose Unref or
+	// Apply dropped the last reference, without any of the Set's locks held. It is not called after
+	// Close.
 	OnObsolete func(tables, blobs []uint64)
-	// OnRetire is told that a version has lost its last reference, so that Oldest may have risen.
-	// It runs where OnObsolete does, after it.
+	// OnRetire, if non-nil, is called when a version loses its last reference, which may advance
+	// OldestGeneration. It runs after OnObsolete and under the same conditions.
 	OnRetire func()
-	// MaxBytes is the length at which Apply begins a new manifest, unless the state with which
-	// it began takes more than half of that; 0 = 64 MiB.
+	// MaxBytes is the manifest size at which Apply starts a new manifest. If twice the size of the
+	// manifest's initial snapshot is larger, that is the limit instead. The default is 64 MiB.
 	MaxBytes int64
 }
 
 const defaultMaxBytes = 64 << 20
 
-// Set is the tree of one database directory over time. Current, NewFileNum and the other
-// methods that return numbers take no lock and wait for no I/O.
+// Set holds the live versions of one database and persists edits in its manifest. It is safe for
+// concurrent use. Current, NewFileNum and the counter accessors neither lock nor wait for I/O.
 type Set struct {
 	fs   vfs.FS
 	dir  string
 	opts Options
 
 	current     atomic.Pointer[Version]
-	nextFile    atomic.Uint64 // the next free file number
+	nextFile    atomic.Uint64 // the lowest unused file number
 	lastSeq     atomic.Uint64
 	logNum      atomic.Uint64
 	minLog      atomic.Uint64
 	manifestNum atomic.Uint64
-	logExists   atomic.Bool // the last LogNum came with Edit.LogExists
+	logExists   atomic.Bool // Edit.LogExists of the last edit that set LogNum
 	closed      atomic.Bool
 
-	// mu serialises Apply and Close, with their I/O. It is taken before liveMu.
+	// mu serializes Apply and Close and is held during their I/O. It must be acquired before
+	// liveMu.
 	mu              sync.Mutex
-	out             *writer // nil = the next Apply begins a new manifest
+	out             *writer // nil if the next Apply must start a new manifest
 	dbID            string
-	identityCurrent bool   // the file IDENTITY says dbID
-	maxCF           uint32 // highest id of a column family that ever was; RocksDB gives none twice
-	walsEnd         uint64 // RocksDB tracked logs below; 0 = none
+	identityCurrent bool   // the IDENTITY file contains dbID
+	maxCF           uint32 // highest column family ID ever used; RocksDB never reuses one
+	walsEnd         uint64 // RocksDB tracked WALs below this number; 0 if it tracked none
 
-	// liveMu guards the files that must not be removed. Nothing waits under it.
+	// liveMu guards the fields below. It is never held during I/O.
 	liveMu   sync.Mutex
 	live     map[*Version]struct{}
-	versions uint64        // installed so far
-	inDoubt  *inDoubtFiles // nil = no failed edit can be in effect after a crash
+	versions uint64        // number of versions installed so far
+	inDoubt  *inDoubtFiles // nil unless a failed edit may reappear after a crash
 }
 
-// newSet returns a Set whose current version is v, which has no references yet.
+// newSet returns a Set whose current version is v. v must not have any references yet.
 func newSet(fs vfs.FS, dir string, opts Options, v *Version) *Set {
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
@@ -83,48 +85,47 @@ func newSet(fs vfs.FS, dir string, opts Options, v *Version) *Set {
 	return s
 }
 
-// Current returns the newest version, referenced: the caller must Unref it.
+// Current returns the newest version with a new reference. The caller must call Unref.
 func (s *Set) Current() *Version {
 	for {
-		// The Set holds a reference to its current version, so none left means that another
-		// one has been installed since the load.
+		// The Set holds a reference to its current version. If tryRef fails, a newer version was
+		// installed after the load, so try again.
 		if v := s.current.Load(); v.tryRef() {
 			return v
 		}
 	}
 }
 
-// NewFileNum returns a file number that was never returned before in this database. After a
-// crash a number that no edit has made durable may come again, unless a file bears it.
+// NewFileNum allocates a file number. A number is reused only after a crash, and only if no durable
+// edit covers it and no file in the directory has it.
 func (s *Set) NewFileNum() uint64 { return s.nextFile.Add(1) - 1 }
 
-// MarkFileNumUsed keeps NewFileNum from returning num or anything below.
+// MarkFileNumUsed ensures that NewFileNum returns only numbers greater than num.
 func (s *Set) MarkFileNumUsed(num uint64) { storeMax(&s.nextFile, num+1) }
 
-// LogNum is the lowest number of a log that a recovery replays.
+// LogNum returns the number of the oldest WAL that recovery must replay.
 func (s *Set) LogNum() uint64 { return s.logNum.Load() }
 
-// LogExists reports whether the log LogNum must be there: see Edit.LogExists.
+// LogExists reports whether the WAL numbered LogNum must exist. See Edit.LogExists.
 func (s *Set) LogExists() bool { return s.logExists.Load() }
 
-// MinLogToKeep is the lowest number of a log that must not be removed, as the last edit that
-// spoke of it said; 0 where none did. RocksDB replays the logs that are at or above both this
-// and LogNum.
+// MinLogToKeep returns the number of the oldest WAL that must not be deleted, or 0 if no edit has
+// set it. RocksDB replays the WALs that are at or above both this number and LogNum.
 func (s *Set) MinLogToKeep() uint64 { return s.minLog.Load() }
 
-// LastSeq is the newest sequence number that is known here.
+// LastSeq returns the highest sequence number recorded by an edit or by SetLastSeq.
 func (s *Set) LastSeq() uint64 { return s.lastSeq.Load() }
 
-// SetLastSeq tells the newest sequence number; a lower one than before is ignored. The next
-// Apply makes it durable.
+// SetLastSeq raises the last sequence number to seq, and ignores a lower value. The next Apply
+// makes it durable.
 func (s *Set) SetLastSeq(seq uint64) { storeMax(&s.lastSeq, seq) }
 
-// ManifestNum is the number of the manifest that CURRENT names. After an Apply that failed it
-// may be another one until the next Apply succeeds.
+// ManifestNum returns the number of the manifest that CURRENT points to. After a failed Apply,
+// CURRENT may point to a different manifest until an Apply succeeds.
 func (s *Set) ManifestNum() uint64 { return s.manifestNum.Load() }
 
-// DBID identifies the database. It is empty only where a foreign database has none and no Apply
-// has made one.
+// DBID returns the database ID. It is empty only for a RocksDB database without an ID, until the
+// first Apply generates one.
 func (s *Set) DBID() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -140,14 +141,15 @@ func storeMax(a *atomic.Uint64, to uint64) {
 	}
 }
 
-// Apply makes the edit durable and then installs the version that follows from it. It fills
-// the edit's NextFileNum and LastSeq. The tables that the edit adds belong to the Set from then
-// on; their files must be durable before.
+// Apply writes the edit durably to the manifest and then installs the resulting version. It sets
+// e.NextFileNum and e.LastSeq. The files that the edit adds must already be durable, and the Set
+// takes ownership of their Table values.
 //
-// An edit that does not fit the tree is refused and nothing is written. After any other error
-// the tree in memory is as before, but whether the edit is in effect after a crash is not
-// known: the files that it adds stay among those of Live until a later Apply succeeds, which
-// hands them to OnObsolete unless it adds them itself. That Apply begins a new manifest.
+// If the edit is inconsistent with the current version, Apply rejects it and writes nothing.
+//
+// After any other error, the current version is unchanged, but the edit is in doubt: it may or may
+// not reappear after a crash. Live keeps reporting the files that it added. The next successful
+// Apply starts a new manifest and passes those files to OnObsolete, unless it adds them itself.
 func (s *Set) Apply(e *Edit) error {
 	obsolete, err := s.apply(e)
 	obsolete.report(s)
@@ -166,7 +168,7 @@ func (s *Set) apply(e *Edit) (obsolete obsoleteFiles, err error) {
 	if err := s.validateEdit(e); err != nil {
 		return obsoleteFiles{}, err
 	}
-	old := s.current.Load() // mu keeps it current, so it needs no reference
+	old := s.current.Load() // no reference is needed, because mu prevents its replacement
 	b := newBuilder(old)
 	if err := b.apply(e); err != nil {
 		return obsoleteFiles{}, err
@@ -190,31 +192,33 @@ func (s *Set) apply(e *Edit) (obsolete obsoleteFiles, err error) {
 	return s.install(v, old), nil
 }
 
-// validateEdit refuses edits that this package does not write or that would go back in time.
+// validateEdit rejects edits that use unsupported features, change the database ID, lower the log
+// number or exceed the maximum sequence number.
 func (s *Set) validateEdit(e *Edit) error {
 	switch {
 	case e.ColumnFamily != 0 || e.ColumnFamilyAdd != nil || e.ColumnFamilyDrop:
 		return unsupported("column families")
 	case len(e.WALAdditions) > 0 || e.WALDeletion != 0:
-		return unsupported("tracked logs")
+		return unsupported("WAL tracking in the manifest")
 	case e.InAtomicGroup:
-		return unsupported("atomic groups in Apply: one edit is atomic")
+		return unsupported("atomic groups in Apply; combine the changes into one edit")
 	case e.Comparator != nil && *e.Comparator != comparatorName:
 		return unsupported("comparator %q", *e.Comparator)
 	case e.DBID != "" && e.DBID != s.dbID:
-		return fmt.Errorf("edit changes the database id from %s to %s", s.dbID, e.DBID)
+		return fmt.Errorf("edit changes the database ID from %s to %s", s.dbID, e.DBID)
 	case e.LogNum != nil && *e.LogNum < s.logNum.Load():
-		return fmt.Errorf("edit sets the log number back from %d to %d", s.logNum.Load(), *e.LogNum)
+		return fmt.Errorf("edit lowers the log number from %d to %d", s.logNum.Load(), *e.LogNum)
 	}
 	for _, a := range e.Added {
 		if a.Table != nil && a.Table.LargestSeq > ikey.MaxSeq {
-			return fmt.Errorf("sequence number %d of table %06d is above %d", a.Table.LargestSeq, a.Table.Num, ikey.MaxSeq)
+			return fmt.Errorf("sequence number %d of table %06d exceeds the maximum of %d", a.Table.LargestSeq, a.Table.Num, ikey.MaxSeq)
 		}
 	}
 	return nil
 }
 
-// fillCounters puts into the edit what every edit carries.
+// fillCounters advances the Set's counters past the numbers that e uses, and stores the results in
+// e.LastSeq and e.NextFileNum.
 func (s *Set) fillCounters(e *Edit) {
 	for _, a := range e.Added {
 		s.MarkFileNumUsed(a.Table.Num)
@@ -236,8 +240,8 @@ func (s *Set) fillCounters(e *Edit) {
 	e.NextFileNum = ptr(s.nextFile.Load())
 }
 
-// withRemovedBlobsAsGarbage returns the edit with the rest of every blob file that leaves the tree
-// declared garbage, so that each version of RocksDB agrees that the file is gone.
+// withRemovedBlobsAsGarbage returns a copy of e that marks the remaining values of each removed
+// blob file as garbage. Some RocksDB releases drop a blob file only once all of it is garbage.
 func withRemovedBlobsAsGarbage(e *Edit, removed []*Blob) *Edit {
 	out := *e
 	out.BlobGarbage = append([]BlobGarbage(nil), e.BlobGarbage...)
@@ -249,8 +253,8 @@ func withRemovedBlobsAsGarbage(e *Edit, removed []*Blob) *Edit {
 	return &out
 }
 
-// write makes the edit durable, in a new manifest where there is none to append to. After an
-// error there is none.
+// write appends the edit to the manifest and syncs it. It starts a new manifest if none is open or
+// the open one is full. After an error it closes the file, so that the next write starts a new one.
 func (s *Set) write(e *Edit) error {
 	if s.out != nil && s.out.full(s.opts.MaxBytes) {
 		s.closeWriter()
@@ -275,17 +279,17 @@ func (s *Set) closeWriter() {
 	}
 }
 
-// InDoubt reports whether an Apply has failed so that its edit may be in effect after a crash.
-// The next Apply that succeeds, be its edit empty, settles that.
+// InDoubt reports whether the edit of a failed Apply may reappear after a crash. The next
+// successful Apply resolves this, even if its edit is empty.
 func (s *Set) InDoubt() bool {
 	s.liveMu.Lock()
 	defer s.liveMu.Unlock()
 	return s.inDoubt != nil
 }
 
-// ObsoleteManifests returns the numbers of the manifests in the directory that CURRENT does not
-// name, ascending. It returns none while that is in doubt because an Apply failed, and none
-// after Close: the directory may be another Set's by then.
+// ObsoleteManifests returns the numbers of the manifest files that CURRENT does not point to, in
+// ascending order. It returns none while InDoubt is true, because CURRENT is then uncertain. It
+// also returns none after Close, because another Set may have opened the directory.
 func (s *Set) ObsoleteManifests() ([]uint64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -305,8 +309,8 @@ func (s *Set) ObsoleteManifests() ([]uint64, error) {
 	return nums, nil
 }
 
-// Close ends writing. Versions stay readable; files are not reported obsolete any more. A
-// second call does nothing.
+// Close closes the manifest file. Existing versions remain readable, but OnObsolete is no longer
+// called. Further calls to Close do nothing.
 func (s *Set) Close() error {
 	s.closed.Store(true)
 	s.mu.Lock()

@@ -35,7 +35,7 @@ func reopen(t *testing.T, fs vfs.FS) *Set {
 	return s
 }
 
-// currentTree draws the current version.
+// currentTree formats the current version.
 func currentTree(s *Set) string {
 	v := s.Current()
 	defer v.Unref()
@@ -95,7 +95,7 @@ func TestCreateRejectsDatabaseWithoutCurrent(t *testing.T) {
 	require.ErrorIs(t, err, fs.ErrNotExist)
 }
 
-// What an edit says must not go back, and nothing is written where it does not fit.
+// Apply must reject an invalid edit without writing anything.
 func TestApplyRejectsInvalidEdits(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{})
@@ -108,16 +108,16 @@ func TestApplyRejectsInvalidEdits(t *testing.T) {
 		"not in the tree":         edit(t, "del L1 6"),
 		"does not end before":     edit(t, "add L1 6:b#1..d#2"),
 		"from 9 to 8":             edit(t, "log 8"),
-		"not a table":             {Added: []AddedTable{{Level: 1}}},
+		"invalid table":           {Added: []AddedTable{{Level: 1}}},
 		"level -1":                {Added: []AddedTable{{Level: -1, Table: &Table{Num: 7}}}},
 		"sequence number":         edit(t, "add L0 6:a#1..b#2 seq=1-72057594037927936"),
 		"comparator":              {Comparator: &reverse},
 		"column families":         {ColumnFamily: 2},
-		"tracked logs":            {WALDeletion: 2},
+		"WAL tracking":            {WALDeletion: 2},
 		"atomic groups":           {InAtomicGroup: true},
-		"database id":             {DBID: "other"},
+		"database ID":             {DBID: "other"},
 		"blob file 4611686018427": {BlobsAdded: []Blob{{Num: 1 << 62, Count: 1}}},
-		"garbage takes its own":   {BlobsAdded: []Blob{{Num: 8, Count: 1, GarbageCount: 1}}},
+		"record the garbage in":   {BlobsAdded: []Blob{{Num: 8, Count: 1, GarbageCount: 1}}},
 	} {
 		require.ErrorContains(t, s.Apply(e), want)
 	}
@@ -128,7 +128,7 @@ func TestApplyRejectsInvalidEdits(t *testing.T) {
 	require.NoError(t, s.Apply(edit(t, "add L1 6:d#7..e#9")))
 }
 
-// The sequence number and the next file number of every record are those of the edit or above.
+// The LastSeq and NextFileNum of every record must cover the numbers that its edit uses.
 func TestEditsCarryNumbers(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{})
@@ -161,7 +161,8 @@ func TestRotateAtSizeLimit(t *testing.T) {
 			require.NoError(t, mem.Remove(filename.Path("db", filename.Manifest, num)))
 		}
 	}
-	// The state alone outgrows the limit, so only doubling it makes a new one.
+	// Once the snapshot alone exceeds the limit, the manifest rotates only when it has doubled in
+	// size.
 	require.Greater(t, len(manifests), 3)
 	require.Less(t, len(manifests), 15)
 	want := currentTree(s)
@@ -169,8 +170,8 @@ func TestRotateAtSizeLimit(t *testing.T) {
 	require.Equal(t, 200, strings.Count(want, ".."))
 }
 
-// Fields of a foreign table that we do not understand outlive a roll of the manifest, as do the
-// highest column family id and the mark that logs are tracked no longer.
+// Rotation must preserve a table's unknown custom fields and the highest column family ID. The
+// first rotation must also end RocksDB's WAL tracking.
 func TestRotateKeepsUnknownFields(t *testing.T) {
 	mem := newDir(t)
 	table := fields(103, 3, 9, 1234, key("a", 7), key("b", 3), 3, 7, 7, "sum", 8, "Func", 12, "0123456789abcdef", 13, "\x05", 9, "\x02", 1)
@@ -192,10 +193,10 @@ func TestRotateKeepsUnknownFields(t *testing.T) {
 	require.NoError(t, s.Apply(&Edit{}))
 	all = nil
 	require.NoError(t, Read(mem, filename.Path("db", filename.Manifest, s.ManifestNum()), func(e *Edit, _ int64) error { all = append(all, e); return nil }))
-	require.Len(t, all, 2, "logs are closed once")
+	require.Len(t, all, 2, "the WAL deletion record must be written only once")
 }
 
-// writeManifest makes MANIFEST-000005 of the records and lets CURRENT name it.
+// writeManifest writes the records to MANIFEST-000005 and points CURRENT to it.
 func writeManifest(t *testing.T, fs vfs.FS, records ...[]byte) {
 	w, err := newWriter(fs, "db/MANIFEST-000005", nil)
 	require.NoError(t, err)
@@ -213,48 +214,48 @@ func TestRecoverHandwrittenManifests(t *testing.T) {
 		return fields(append([]any{103, level, num, 100, key(lo, 7), key(hi, 3), 3, 7, 1}, more...)...)
 	}
 	for _, c := range []struct {
-		name    string
-		records [][]byte
-		want    string // the tree, or what the error says
-		foreign bool
-		bad     bool
+		name        string
+		records     [][]byte
+		want        string // the expected tree, or a substring of the expected error
+		unsupported bool
+		bad         bool
 	}{
-		{"nothing at all", nil, "no log_number, next_file, last_seq in the manifest", false, true},
-		{"no last_seq", [][]byte{fields(2, 4, 3, 10)}, "no last_seq in the manifest", false, true},
-		{"numbers in several edits", [][]byte{fields(2, 4), fields(3, 10), fields(4, 8)}, "empty\n", false, false},
+		{"empty manifest", nil, "required fields: log_number, next_file, last_seq", false, true},
+		{"no last_seq", [][]byte{fields(2, 4, 3, 10)}, "required fields: last_seq", false, true},
+		{"counters in separate edits", [][]byte{fields(2, 4), fields(3, 10), fields(4, 8)}, "empty\n", false, false},
 		{"comparator", [][]byte{ok, fields(1, comparatorName)}, "empty\n", false, false},
 		{"other comparator", [][]byte{fields(1, "rocksdb.ReverseBytewiseComparator"), ok}, `comparator "rocksdb.ReverseBytewiseComparator"`, true, false},
-		{"column families", [][]byte{ok, fields(200, 2, 201, "meta"), fields(200, 1, 201, "a b")}, `column families "a b", "meta" beside the default one`, true, false},
+		{"column families", [][]byte{ok, fields(200, 2, 201, "meta"), fields(200, 1, 201, "a b")}, `column families other than the default: "a b", "meta"`, true, false},
 		{"column family dropped", [][]byte{ok, fields(200, 1, 201, "meta", 1, "other"), table(0, 9, "a", "b", 200, 1), fields(200, 1, 202)}, "empty\n", false, false},
 		{"column family added twice", [][]byte{ok, fields(200, 1, 201, "a"), fields(200, 1, 201, "b")}, "column family 1 is added twice", false, true},
 		{"unknown column family", [][]byte{ok, fields(200, 1)}, "column family 1, which does not exist", false, true},
-		{"default column family dropped", [][]byte{ok, fields(202)}, "default column family is dropped", false, true},
-		{"a group", [][]byte{ok, table(1, 7, "a", "b", 300, 1), table(1, 8, "c", "d", 300, 0)}, "L1  7:a#7..b#3  8:c#7..d#3\n", false, false},
-		{"a group of one", [][]byte{ok, table(1, 7, "a", "b", 300, 0)}, "L1  7:a#7..b#3\n", false, false},
-		{"a group without its end", [][]byte{ok, table(1, 6, "a", "b"), table(1, 7, "c", "d", 300, 1)}, "L1  6:a#7..b#3\n", false, false},
-		{"a group with a stranger", [][]byte{ok, table(1, 7, "a", "b", 300, 1), table(1, 8, "c", "d")}, "interrupted with 1 to come", false, true},
-		{"a group that jumps", [][]byte{ok, table(1, 7, "a", "b", 300, 2), table(1, 8, "c", "d", 300, 0)}, "interrupted with 2 to come", false, true},
-		{"level 7, for a while", [][]byte{ok, table(7, 9, "a", "b"), fields(6, 7, 9)}, "empty\n", false, false},
-		{"level 7", [][]byte{ok, table(7, 9, "a", "b")}, "level 7 of table 000009", true, false},
+		{"default column family dropped", [][]byte{ok, fields(202)}, "drops the default column family", false, true},
+		{"atomic group", [][]byte{ok, table(1, 7, "a", "b", 300, 1), table(1, 8, "c", "d", 300, 0)}, "L1  7:a#7..b#3  8:c#7..d#3\n", false, false},
+		{"atomic group of one edit", [][]byte{ok, table(1, 7, "a", "b", 300, 0)}, "L1  7:a#7..b#3\n", false, false},
+		{"unfinished atomic group", [][]byte{ok, table(1, 6, "a", "b"), table(1, 7, "c", "d", 300, 1)}, "L1  6:a#7..b#3\n", false, false},
+		{"atomic group interrupted by another edit", [][]byte{ok, table(1, 7, "a", "b", 300, 1), table(1, 8, "c", "d")}, "incomplete: expected 1 more", false, true},
+		{"atomic group with a gap", [][]byte{ok, table(1, 7, "a", "b", 300, 2), table(1, 8, "c", "d", 300, 0)}, "incomplete: expected 2 more", false, true},
+		{"table temporarily on level 7", [][]byte{ok, table(7, 9, "a", "b"), fields(6, 7, 9)}, "empty\n", false, false},
+		{"level 7", [][]byte{ok, table(7, 9, "a", "b")}, "table 000009 is on level 7", true, false},
 		{"overlap", [][]byte{ok, table(1, 8, "a", "c"), table(1, 9, "b", "d")}, "does not end before", false, true},
-		{"overlap, for a while", [][]byte{ok, table(1, 8, "a", "c"), table(1, 9, "b", "d"), fields(6, 1, 8)}, "L1  9:b#7..d#3\n", false, false},
+		{"temporary overlap", [][]byte{ok, table(1, 8, "a", "c"), table(1, 9, "b", "d"), fields(6, 1, 8)}, "L1  9:b#7..d#3\n", false, false},
 		{"deleted twice", [][]byte{ok, table(1, 8, "a", "c"), fields(6, 1, 8, 6, 1, 8)}, "not in the tree", false, true},
 		{"moved", [][]byte{ok, table(1, 8, "a", "c"), table(2, 8, "a", "c", 6, 1, 8)}, "L2  8:a#7..c#3\n", false, false},
-		{"no edit", [][]byte{ok, []byte("junk")}, "unknown tag", false, true},
+		{"malformed record", [][]byte{ok, []byte("junk")}, "unknown tag", false, true},
 		{"last_seq too high", [][]byte{fields(2, 4, 3, 10, 4, 1<<56)}, "last sequence number", false, true},
 		{"file number too high", [][]byte{fields(2, 4, 3, 1<<62, 4, 1)}, "file number", false, true},
-		{"table number too high", [][]byte{ok, table(1, 1<<62, "a", "c")}, "not a table, a level or a number", false, true},
-		{"last_seq and log number that go back", [][]byte{ok, fields(2, 3, 3, 9, 4, 7)}, "empty\n", false, false},
+		{"table number too high", [][]byte{ok, table(1, 1<<62, "a", "c")}, "invalid table, level or file number", false, true},
+		{"decreasing last_seq and log number", [][]byte{ok, fields(2, 3, 3, 9, 4, 7)}, "empty\n", false, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			mem := newDir(t)
 			writeManifest(t, mem, c.records...)
 			s, err := Recover(mem, "db", Options{})
 			_, bad := corrupt.As(err)
-			var foreign *UnsupportedError
+			var unsupportedErr *UnsupportedError
 			require.Equal(t, c.bad, bad, "%v", err)
-			require.Equal(t, c.foreign, errors.As(err, &foreign), "%v", err)
-			if c.bad || c.foreign {
+			require.Equal(t, c.unsupported, errors.As(err, &unsupportedErr), "%v", err)
+			if c.bad || c.unsupported {
 				require.ErrorContains(t, err, c.want)
 				require.ErrorContains(t, err, "MANIFEST-000005")
 				return
@@ -269,8 +270,8 @@ func TestRecoverHandwrittenManifests(t *testing.T) {
 	}
 }
 
-// Cut anywhere, the manifest gives a state that once was; damaged before its last record, it
-// gives corruption and nothing else.
+// A manifest truncated at any offset must recover to an earlier state. Damage before the last
+// record must be reported as corruption.
 func TestTornAndDamaged(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{})
@@ -302,7 +303,7 @@ func TestTornAndDamaged(t *testing.T) {
 			_, bad := corrupt.As(err)
 			require.True(t, bad, "byte %d: %v", at, err)
 		} else {
-			require.NoError(t, err, "byte %d of the last record: as torn", at)
+			require.NoError(t, err, "damage at byte %d of the last record must be treated as a torn write", at)
 			require.True(t, states[currentTree(got)])
 		}
 	}
@@ -318,14 +319,15 @@ func TestTornAndDamaged(t *testing.T) {
 			var torn *record.TornError
 			require.ErrorAs(t, err, &torn)
 			require.Equal(t, starts[len(starts)-1], torn.Offset)
-			require.NoError(t, got.Apply(&Edit{}), "the torn file is left behind")
+			require.NoError(t, got.Apply(&Edit{}), "Apply must start a new manifest after a torn one")
 			require.NotEqual(t, s.ManifestNum(), got.ManifestNum())
 			require.NoError(t, filename.SetCurrent(mem, "db", 1))
 		}
 	}
 }
 
-// IDENTITY is made again where it is lost, and follows the manifest where they differ.
+// IDENTITY must be rewritten if it is missing. If it disagrees with the manifest, the manifest
+// wins.
 func TestIdentity(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{})
@@ -354,7 +356,8 @@ func TestIdentity(t *testing.T) {
 	require.Equal(t, "theirs", reopen(t, mem).DBID())
 }
 
-// Writers, readers and number givers at once. Run with -race.
+// TestConcurrent applies edits, reads versions and allocates numbers concurrently. Run it with
+// -race.
 func TestConcurrent(t *testing.T) {
 	mem := newDir(t)
 	var mu sync.Mutex
@@ -428,15 +431,15 @@ func TestConcurrent(t *testing.T) {
 	require.Equal(t, currentTree(s), currentTree(reopen(t, mem)))
 }
 
-// RocksDB 7.8 keeps a blob file until all of it is garbage. One that leaves our tree because no
-// table names it any more is declared so in the same edit.
+// RocksDB 7.8 keeps a blob file until all of it is garbage. An edit that removes the last reference
+// to a blob file must therefore mark its remaining values as garbage.
 func TestRemovedBlobFileIsMarkedGarbage(t *testing.T) {
 	mem := newDir(t)
 	s := create(t, mem, Options{})
 	require.NoError(t, s.Apply(edit(t, "blob 8 count=5", "add L0 9:c#10..z#19 blob=8", "garbage 8 count=2")))
 	e := edit(t, "del L0 9")
 	require.NoError(t, s.Apply(e))
-	require.Empty(t, e.BlobGarbage, "the caller's edit is not changed")
+	require.Empty(t, e.BlobGarbage, "Apply must not add the garbage to the caller's edit")
 	var last *Edit
 	require.NoError(t, Read(mem, "db/MANIFEST-000001", func(e *Edit, _ int64) error { last = e; return nil }))
 	require.Equal(t, []BlobGarbage{{Num: 8, Count: 3, Bytes: 30}}, last.BlobGarbage)
@@ -444,7 +447,7 @@ func TestRemovedBlobFileIsMarkedGarbage(t *testing.T) {
 	require.Equal(t, "empty\n", currentTree(reopen(t, mem)))
 }
 
-// Files that a crash left behind keep their numbers to themselves.
+// The numbers of files left over from a crash must not be reused.
 func TestLeftoverFileNumbersAreNotReused(t *testing.T) {
 	mem := newDir(t)
 	require.NoError(t, create(t, mem, Options{}).Close())

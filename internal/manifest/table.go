@@ -10,57 +10,59 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// Table is what the tree knows about one sorted table. Versions share it by pointer, so
-// nothing in it changes once it is in a version.
+// Table is the metadata of one sorted table. Versions share it by pointer, so it must not be
+// modified once it is in a version.
 type Table struct {
 	Num  uint64 // file number
-	Size uint64 // of the file, in bytes
+	Size uint64 // file size in bytes
 
-	// Smallest and Largest bound every entry, range tombstones included. A Largest with
-	// ikey.RangeDelSentinel is exclusive.
+	// Smallest and Largest bound all entries, including range tombstones. Largest is exclusive if
+	// its trailer is ikey.RangeDelSentinel.
 	Smallest, Largest ikey.Key
 	// SmallestSeq and LargestSeq bound the sequence numbers of the entries.
 	SmallestSeq, LargestSeq uint64
 
-	// OldestBlob is the lowest number of a blob file that an entry refers to; 0 = none.
+	// OldestBlob is the lowest-numbered blob file that the table references, or 0 if there is none.
 	OldestBlob uint64
-	// OldestAncestorTime and CreationTime are Unix seconds; 0 = unknown.
+	// OldestAncestorTime and CreationTime are in Unix seconds, or 0 if unknown.
 	OldestAncestorTime, CreationTime uint64
-	// MarkedForCompaction asks for a rewrite at the next opportunity.
+	// MarkedForCompaction requests that the table be compacted at the next opportunity.
 	MarkedForCompaction bool
 
-	// Extra holds the fields of a foreign writer verbatim, in their order.
+	// Extra preserves the other custom fields that RocksDB wrote, in their original order.
 	Extra []Field
 
-	// Stats comes from the table's properties and is not in the manifest. The engine sets it
-	// before other goroutines can see the table: before Set.Apply, or right after Recover.
+	// Stats comes from the table's properties and is not stored in the manifest. The engine sets it
+	// before other goroutines can see the table, either before Set.Apply or right after Recover.
 	Stats TableStats
 
-	refs *atomic.Int32 // live versions that hold the file; shared by all Tables of one file
+	refs *atomic.Int32 // number of live versions that include the file; shared by all its Tables
 }
 
-// TableStats summarises what a table holds.
+// TableStats summarizes the contents of a table.
 type TableStats struct {
 	Entries      uint64 // all entries, tombstones included
 	Deletes      uint64 // point tombstones
 	RangeDeletes uint64
-	Hidden       uint64 // entries behind a newer one of the same key, which snapshots may need
-	// Expiring entries have an expiry, between MinExpiry and MaxExpiry, in Unix milliseconds.
+	Hidden       uint64 // entries shadowed by a newer one for the same key, kept for snapshots
+	// Expiring is the number of entries with a TTL. MinExpiry and MaxExpiry bound their expiry
+	// times, in Unix milliseconds.
 	Expiring, MinExpiry, MaxExpiry uint64
-	// BlobRefs says how much of which blob files the entries refer to, in ascending order of
-	// file. It is of use only where BlobRefsKnown: tables of RocksDB do not tell.
+	// BlobRefs lists the table's references to each blob file, sorted by file number. It is valid
+	// only if BlobRefsKnown is set. Tables written by RocksDB do not record it.
 	BlobRefs      []BlobRef
 	BlobRefsKnown bool
-	// Known tells whether the other fields have been filled.
+	// Known reports whether the other fields have been set.
 	Known bool
 }
 
-// BlobRef is the part of a blob file that one table refers to. Bytes are counted as Blob counts
-// them: header, key and value of each record.
+// BlobRef counts the values in blob file Num that one table references. As in Blob, Bytes includes
+// the header, key and value of each record.
 type BlobRef struct {
 	Num, Count, Bytes uint64
 }
 
+// Tags of the NewFile4 custom fields that are kept in Table.Extra.
 const (
 	fieldChecksum     = 7
 	fieldChecksumFunc = 8
@@ -68,8 +70,8 @@ const (
 	fieldEpoch        = 13
 )
 
-// epoch returns the age rank that RocksDB from 7.10 on gives to a table: in level 0 a higher
-// one is newer. 0 = not given.
+// epoch returns the table's epoch number, or 0 if it has none. RocksDB 7.10 and later use epoch
+// numbers to order L0, where a higher number means a newer table.
 func (t *Table) epoch() uint64 {
 	for _, f := range t.Extra {
 		if f.Tag == fieldEpoch {
@@ -80,18 +82,19 @@ func (t *Table) epoch() uint64 {
 	return 0
 }
 
-// Contains reports whether user lies within the table's bounds.
+// Contains reports whether a user key lies within the table's bounds.
 func (t *Table) Contains(user []byte) bool {
 	return bytes.Compare(t.Smallest.User, user) <= 0 && !t.endsBefore(user)
 }
 
-// endsBefore reports whether every key of the table is below user.
+// endsBefore reports whether all keys in the table are less than the user key.
 func (t *Table) endsBefore(user []byte) bool {
 	c := bytes.Compare(t.Largest.User, user)
 	return c < 0 || c == 0 && t.Largest.IsExclusiveBound()
 }
 
-// Overlaps reports whether the table's bounds meet [lo, hi], both inclusive; nil is open.
+// Overlaps reports whether the table overlaps the inclusive user key range [lo, hi]. A nil bound is
+// unbounded.
 func (t *Table) Overlaps(lo, hi []byte) bool {
 	if lo != nil && t.endsBefore(lo) {
 		return false
@@ -99,7 +102,7 @@ func (t *Table) Overlaps(lo, hi []byte) bool {
 	return hi == nil || bytes.Compare(t.Smallest.User, hi) <= 0
 }
 
-// String formats the table for people: 000007[a#9,SET .. c#7,SET] 1234 bytes seq 7..9.
+// String returns a human-readable summary of the table's number, bounds, size and sequence numbers.
 func (t *Table) String() string {
 	if t == nil {
 		return "no table"
@@ -115,24 +118,24 @@ func (t *Table) String() string {
 	return b.String()
 }
 
-// Blob is what the tree knows about one blob file. A garbage edit makes a new Blob for the new
-// version; the old version keeps the old one.
+// Blob is the metadata of one blob file. It is immutable once it is in a version, so an edit that
+// adds garbage creates a new Blob for the new version.
 type Blob struct {
 	Num uint64 // file number
-	// Count and Bytes are the values ever written and the size of their records (header, key
-	// and value).
+	// Count is the number of values written to the file. Bytes is the total size of their records,
+	// including headers and keys.
 	Count, Bytes uint64
-	// GarbageCount and GarbageBytes are the part of them to which no table refers.
+	// GarbageCount and GarbageBytes measure the values that no table references.
 	GarbageCount, GarbageBytes uint64
-	// ChecksumMethod and ChecksumValue are a foreign writer's file checksum; empty = none.
+	// ChecksumMethod and ChecksumValue hold the file checksum that RocksDB recorded, if any.
 	ChecksumMethod, ChecksumValue string
-	// Extra holds the fields of a foreign writer verbatim, in their order.
+	// Extra preserves the custom fields that RocksDB wrote, in their original order.
 	Extra []Field
 
-	refs *atomic.Int32 // shared by all states of one file
+	refs *atomic.Int32 // number of live versions that include the file; shared by all its Blobs
 }
 
-// String formats the blob file for people.
+// String returns a human-readable summary of the blob file.
 func (b *Blob) String() string {
 	return fmt.Sprintf("%06d.blob %d values %d bytes, garbage %d values %d bytes", b.Num, b.Count, b.Bytes, b.GarbageCount, b.GarbageBytes)
 }

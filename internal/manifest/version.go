@@ -13,25 +13,27 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// Version is one immutable state of the tree. A version of a Set keeps the files that it names
-// from being reported obsolete until its last Unref; one made by NewVersion belongs to no Set
-// and its references count nothing.
+// Version is an immutable state of the tree. While a version from a Set has references, its files
+// are not reported as obsolete. A version from NewVersion belongs to no Set, and its Ref and Unref
+// do nothing.
 type Version struct {
-	// Levels holds level 0 newest first and the others by Smallest, disjoint.
+	// Levels holds the tables of each level. L0 is ordered from newest to oldest. On the other
+	// levels, tables are disjoint and sorted by Smallest.
 	Levels [NumLevels][]*Table
 	// Blobs holds the blob files by number.
 	Blobs map[uint64]*Blob
 
-	set        *Set // nil = not counted
+	set        *Set // nil if the version is not reference-counted
 	refs       atomic.Int32
-	generation uint64 // 1, 2, ... in the order in which a Set installed them
+	generation uint64 // position in the Set's install order, starting at 1
 }
 
-// Generation is higher than that of every version which the Set had before. It is 0 outside a Set.
+// Generation returns a number that increases with each version that the Set installs. It is 0 for a
+// version that belongs to no Set.
 func (v *Version) Generation() uint64 { return v.generation }
 
-// NewVersion returns a version outside any Set that holds the given tables, in any order, and
-// blob files: the state of a test, or of a tool. It keeps the slices and sorts them.
+// NewVersion returns a standalone version with the given tables and blob files, for use in tests
+// and tools. It sorts the level slices in place and retains them.
 func NewVersion(levels [NumLevels][]*Table, blobs []*Blob) *Version {
 	v := &Version{Levels: levels, Blobs: make(map[uint64]*Blob, len(blobs))}
 	for level, tables := range v.Levels {
@@ -43,16 +45,16 @@ func NewVersion(levels [NumLevels][]*Table, blobs []*Blob) *Version {
 	return v
 }
 
-// Ref adds a reference. The caller must hold one already.
+// Ref adds a reference. The caller must already hold one.
 func (v *Version) Ref() {
 	if v.set == nil {
 		return
 	}
 	n := v.refs.Add(1)
-	invariants.Check(n > 1, "version referenced after its last Unref: %d references", n)
+	invariants.Check(n > 1, "Version.Ref called after the last Unref: reference count is %d", n)
 }
 
-// tryRef adds a reference unless the last one is gone.
+// tryRef adds a reference and returns true, unless the count has already dropped to zero.
 func (v *Version) tryRef() bool {
 	for {
 		n := v.refs.Load()
@@ -65,29 +67,31 @@ func (v *Version) tryRef() bool {
 	}
 }
 
-// Unref drops a reference. When it was the last one, files that no other live version names
-// are handed to Options.OnObsolete before Unref returns.
+// Unref drops a reference. The last Unref passes the files that no other live version references to
+// Options.OnObsolete before it returns.
 func (v *Version) Unref() {
 	if v.set == nil {
 		return
 	}
 	n := v.refs.Add(-1)
-	invariants.Check(n >= 0, "version unreferenced too often: %d references", n)
+	invariants.Check(n >= 0, "Version.Unref called too often: reference count is %d", n)
 	if n == 0 {
 		v.set.retire(v)
 	}
 }
 
-// Find returns the tables of a level whose bounds hold user, in the level's order. On the
-// levels from 1 on it costs a binary search and no memory; there a user key may lie in several
-// adjacent tables (RocksDB cuts tables between two versions of a key), the newest in the first.
-// The result must not be changed.
+// Find returns the tables on a level whose bounds contain the user key, in the level's order. The
+// caller must not modify the result.
+//
+// On L1 and deeper, Find is a binary search and does not allocate. It can still return several
+// adjacent tables, because RocksDB may split the versions of one key across tables. The first table
+// then has the newest version.
 func (v *Version) Find(level int, user []byte) []*Table {
 	return v.Overlaps(level, user, user)
 }
 
-// Overlaps returns the tables of a level whose bounds meet [lo, hi], both inclusive, nil being
-// open, in the level's order. The result must not be changed.
+// Overlaps returns the tables on a level that overlap the inclusive user key range [lo, hi], in the
+// level's order. A nil bound is unbounded. The caller must not modify the result.
 func (v *Version) Overlaps(level int, lo, hi []byte) []*Table {
 	tables := v.Levels[level]
 	if level == 0 {
@@ -104,7 +108,7 @@ func (v *Version) Overlaps(level int, lo, hi []byte) []*Table {
 	return tables[first:end:end]
 }
 
-// overlapsUnsorted returns the given slice where all its tables overlap.
+// overlapsUnsorted is Overlaps for L0. It avoids an allocation if all tables overlap the range.
 func overlapsUnsorted(tables []*Table, lo, hi []byte) []*Table {
 	misses := func(t *Table) bool { return !t.Overlaps(lo, hi) }
 	if !slices.ContainsFunc(tables, misses) {
@@ -119,7 +123,7 @@ func overlapsUnsorted(tables []*Table, lo, hi []byte) []*Table {
 	return hit
 }
 
-// LevelBytes returns the size in bytes of a level's tables.
+// LevelBytes returns the total size of the tables on a level.
 func (v *Version) LevelBytes(level int) int64 {
 	var sum int64
 	for _, t := range v.Levels[level] {
@@ -128,7 +132,7 @@ func (v *Version) LevelBytes(level int) int64 {
 	return sum
 }
 
-// String draws the version for people: a line for each table and blob file.
+// String returns a human-readable listing with one line per table and blob file.
 func (v *Version) String() string {
 	var b strings.Builder
 	for level, tables := range v.Levels {
@@ -151,7 +155,7 @@ func (v *Version) blobNums() []uint64 {
 	return nums
 }
 
-// sortTables puts a level's tables into its order.
+// sortTables sorts tables into the order that the level requires.
 func sortTables(level int, tables []*Table) {
 	if level > 0 {
 		slices.SortFunc(tables, bySmallest)
@@ -167,8 +171,8 @@ func bySmallest(a, b *Table) int {
 	return cmp.Compare(a.Num, b.Num)
 }
 
-// newestFirst returns the order of level 0: by RocksDB's epoch numbers where every table has
-// one, else by sequence numbers.
+// newestFirst returns the comparison function for L0. It compares epoch numbers if every table has
+// one, and sequence numbers otherwise.
 func newestFirst(tables []*Table) func(a, b *Table) int {
 	if allHaveEpochs(tables) {
 		return func(a, b *Table) int {
@@ -185,7 +189,7 @@ func allHaveEpochs(tables []*Table) bool {
 	return len(tables) > 0 && !slices.ContainsFunc(tables, func(t *Table) bool { return t.epoch() == 0 })
 }
 
-// newerSeq orders the table with newer sequence numbers first, as RocksDB 7.8 does.
+// newerSeq orders tables by descending sequence numbers, as RocksDB 7.8 does.
 func newerSeq(a, b *Table) int {
 	if c := cmp.Compare(b.LargestSeq, a.LargestSeq); c != 0 {
 		return c

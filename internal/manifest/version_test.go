@@ -14,7 +14,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// The scripts in testdata/version draw trees, edits and questions about them.
+// TestVersionScripts runs the scripts in testdata/version, which define trees, edit them and query
+// them.
 func TestVersionScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/version", func(t *testing.T, path string) {
 		v := &Version{}
@@ -26,7 +27,7 @@ func TestVersionScripts(t *testing.T) {
 
 func runScript(t *testing.T, d *datadriven.TestData, v **Version) string {
 	switch d.Cmd {
-	case "define": // the tables as given, in any order, checked or not
+	case "define": // tables in any order, without validation
 		e, err := parseLevels(d.Input)
 		if err != nil {
 			return err.Error() + "\n"
@@ -48,17 +49,17 @@ func runScript(t *testing.T, d *datadriven.TestData, v **Version) string {
 		}
 		b := newBuilder(*v)
 		if err := b.apply(e); err != nil {
-			return fmt.Sprintf("refused: %v\n", err)
+			return fmt.Sprintf("rejected: %v\n", err)
 		}
 		next, gone, err := b.build()
 		if err != nil {
-			return fmt.Sprintf("refused: %v\n", err)
+			return fmt.Sprintf("rejected: %v\n", err)
 		}
 		*v = next
 		out := formatVersion(next)
 		slices.SortFunc(gone, func(a, b *Blob) int { return int(a.Num) - int(b.Num) })
 		for _, blob := range gone {
-			out += fmt.Sprintf("blob %d left\n", blob.Num)
+			out += fmt.Sprintf("blob %d removed\n", blob.Num)
 		}
 		return out
 	case "check":
@@ -68,13 +69,13 @@ func runScript(t *testing.T, d *datadriven.TestData, v **Version) string {
 		return "ok\n"
 	case "find":
 		return eachLine(d.Input, func(key string) string { return key + ": " + search(*v, []byte(key), []byte(key)) })
-	case "overlaps": // "lo hi" on a line, "-" for an open end
+	case "overlaps": // one "lo hi" pair per line; "-" is unbounded
 		return eachLine(d.Input, func(line string) string {
 			lo, hi, _ := strings.Cut(line, " ")
 			return line + ": " + search(*v, bound(lo), bound(hi))
 		})
 	}
-	t.Fatalf("no command %q", d.Cmd)
+	t.Fatalf("unknown command %q", d.Cmd)
 	return ""
 }
 
@@ -106,7 +107,8 @@ func eachLine(input string, answer func(string) string) string {
 	return b.String()
 }
 
-// parseLevels reads "L1  TABLE   TABLE" lines, tables two spaces or more apart, and "blob" lines.
+// parseLevels parses "blob" lines and lines of the form "L1  TABLE  TABLE", in which at least two
+// spaces separate the tables.
 func parseLevels(input string) (*Edit, error) {
 	var changes strings.Builder
 	for line := range strings.Lines(input) {
@@ -125,7 +127,7 @@ func parseLevels(input string) (*Edit, error) {
 	return parseEdit(changes.String())
 }
 
-// Find and Overlaps agree with looking at every table.
+// Find and Overlaps must agree with a linear scan of the tables.
 func TestFindModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		tables := disjointTables(t)
@@ -137,8 +139,8 @@ func TestFindModel(t *testing.T) {
 		for _, b := range [][2][]byte{{lo, lo}, {lo, hi}, {nil, hi}, {lo, nil}, {nil, nil}} {
 			var want []*Table
 			for _, table := range tables {
-				// A table holds what lies between its bounds: compare as internal keys.
-				last := ikey.Key{User: b[1]} // sorts behind all keys of that user key
+				// The model compares the table's bounds as internal keys.
+				last := ikey.Key{User: b[1]} // sorts after all other versions of this user key
 				below := b[0] != nil && ikey.Compare(table.Largest, ikey.Seek(b[0], ikey.MaxSeq)) < 0
 				if exclusive := table.Largest.IsExclusiveBound() && bytes.Equal(table.Largest.User, b[0]); exclusive {
 					below = b[0] != nil
@@ -162,7 +164,7 @@ func anyUser(t *rapid.T) []byte {
 	return rapid.SliceOfN(rapid.ByteRange('a', 'd'), 0, 2).Draw(t, "user")
 }
 
-// disjointTables draws the tables of one level, often with a user key in two of them.
+// disjointTables generates the tables of one level. Adjacent tables often share a user key.
 func disjointTables(t *rapid.T) (tables []*Table) {
 	n := 2 * rapid.IntRange(0, 6).Draw(t, "tables")
 	keys := make([]ikey.Key, n)
@@ -201,7 +203,7 @@ func TestLevelBytes(t *testing.T) {
 	v := NewVersion([NumLevels][]*Table{0: {e.Added[0].Table, e.Added[1].Table}}, nil)
 	require.EqualValues(t, 100, v.LevelBytes(0))
 	require.Zero(t, v.LevelBytes(6))
-	v.Ref() // a version of no Set counts nothing
+	v.Ref() // no effect on a version outside a Set
 	v.Unref()
 	v.Unref()
 }

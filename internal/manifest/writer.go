@@ -8,13 +8,13 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// writer appends edits to one new manifest file. After an error it must not be used again.
+// writer appends edits to a new manifest file. It must not be used after an error.
 type writer struct {
 	f            vfs.File
 	records      *record.Writer
 	onWrite      func(bytes int64)
 	size         int64
-	snapshotSize int64 // part of size: the state at the file's start
+	snapshotSize int64 // size of the file at the end of the initial snapshot
 	buf          []byte
 }
 
@@ -28,7 +28,7 @@ func newWriter(fs vfs.FS, name string, onWrite func(bytes int64)) (*writer, erro
 	return w, nil
 }
 
-// Write is what the record framing calls, once for each record.
+// Write implements io.Writer for the record writer, which calls it once per record.
 func (w *writer) Write(p []byte) (int, error) {
 	n, err := w.f.WriteAt(p, w.size)
 	w.size += int64(n)
@@ -47,19 +47,21 @@ func (w *writer) sync() error { return w.f.Sync() }
 
 func (w *writer) close() error { return w.f.Close() }
 
-// full reports whether it is time for a new manifest of at most limit bytes.
+// full reports whether the manifest should be rotated. See Options.MaxBytes.
 func (w *writer) full(limit int64) bool { return w.size >= max(limit, 2*w.snapshotSize) }
 
-// rotate makes a new manifest that holds the current state and the edit (nil = none), syncs it
-// and lets CURRENT name it. Edits go there from then on. After an error CURRENT names the old
-// manifest, or either one if it was CURRENT that could not be published.
+// rotate writes a new manifest with a snapshot of the current state, followed by e if it is
+// non-nil. It syncs the file, points CURRENT to it and directs later edits to it.
+//
+// If writing the manifest fails, CURRENT is unchanged. If updating CURRENT fails, it may point to
+// either manifest.
 func (s *Set) rotate(e *Edit) error {
 	num := s.NewFileNum()
 	name := filename.Path(s.dir, filename.Manifest, num)
 	w, err := s.createManifest(name, e)
 	if err != nil {
 		s.fs.Remove(name)
-		return fmt.Errorf("begin manifest %06d: %w", num, err)
+		return fmt.Errorf("create manifest %06d: %w", num, err)
 	}
 	if err := filename.SetCurrent(s.fs, s.dir, num); err != nil {
 		w.close()
@@ -68,12 +70,13 @@ func (s *Set) rotate(e *Edit) error {
 	s.reportWrite(int64(len(filename.Base(filename.Manifest, num)) + 1))
 	s.out = w
 	s.walsEnd = 0
-	s.opts.Logger.Info("new manifest", "number", num, "replaces", s.manifestNum.Load(), "bytes", w.size)
+	s.opts.Logger.Info("created a new manifest", "number", num, "replaces", s.manifestNum.Load(), "bytes", w.size)
 	s.manifestNum.Store(num)
 	return nil
 }
 
-// createManifest returns the writer of a manifest that is durable, its name included.
+// createManifest writes a new manifest, makes its contents and its directory entry durable, and
+// returns its writer.
 func (s *Set) createManifest(name string, e *Edit) (*writer, error) {
 	if err := s.publishIdentity(); err != nil {
 		return nil, err
@@ -91,7 +94,8 @@ func (s *Set) createManifest(name string, e *Edit) (*writer, error) {
 
 func (s *Set) writeSnapshot(w *writer, e *Edit) error {
 	if s.walsEnd > 0 {
-		// RocksDB looks at nothing else in such a record.
+		// End RocksDB's WAL tracking. This needs a record of its own, because RocksDB ignores the
+		// other fields of an edit that deletes WALs.
 		if err := w.append(&Edit{WALDeletion: s.walsEnd}); err != nil {
 			return err
 		}
@@ -109,11 +113,11 @@ func (s *Set) writeSnapshot(w *writer, e *Edit) error {
 	if err := w.sync(); err != nil {
 		return err
 	}
-	// The name must be durable before CURRENT can be.
+	// The directory entry must be durable before CURRENT points to it.
 	return s.fs.SyncDir(s.dir)
 }
 
-// snapshot returns the edit that makes the current version from nothing.
+// snapshot returns an edit that recreates the current state from an empty tree.
 func (s *Set) snapshot() *Edit {
 	e := &Edit{
 		DBID:        s.dbID,

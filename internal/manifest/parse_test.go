@@ -10,9 +10,10 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// parseTable reads "12:a#9..c#7", the notation of the scripts: number, bounds, sequence
-// numbers. A "!" behind the second bound makes it exclusive, and " size=", " seq=lo-hi",
-// " blob=", " epoch=" may follow. Without seq= the bounds' numbers are taken.
+// parseTable parses the test scripts' notation for a table. For example, "12:a#9..c#7" is table 12
+// with keys from a (sequence number 9) to c (sequence number 7). A "!" after the upper bound makes
+// it exclusive. The options size=N, seq=LO-HI, blob=N and epoch=N may follow. Without seq, the
+// range of sequence numbers comes from the bounds.
 func parseTable(s string) (*Table, error) {
 	words := strings.Fields(s)
 	t := &Table{Size: 100}
@@ -25,7 +26,7 @@ func parseTable(s string) (*Table, error) {
 	}
 	lo, hi, ok := strings.Cut(bounds, "..")
 	if !ok {
-		return nil, fmt.Errorf("no .. in %q", s)
+		return nil, fmt.Errorf("missing .. between the bounds in %q", s)
 	}
 	var err error
 	if t.Smallest, err = parseKey(lo); err != nil {
@@ -47,7 +48,7 @@ func parseTable(s string) (*Table, error) {
 		case scan(w, "epoch=%d", &epoch):
 			t.Extra = []Field{{Tag: fieldEpoch, Value: []byte{epoch}}}
 		default:
-			return nil, fmt.Errorf("what is %q in %q?", w, s)
+			return nil, fmt.Errorf("unknown option %q in %q", w, s)
 		}
 	}
 	return t, nil
@@ -67,7 +68,7 @@ func parseKey(s string) (ikey.Key, error) {
 	return ikey.Make([]byte(user), seq, ikey.KindSet), nil
 }
 
-// formatTable is the inverse of parseTable, without what is 100 bytes anyway.
+// formatTable formats a table's number and bounds in the notation of parseTable.
 func formatTable(t *Table) string {
 	end := fmt.Sprintf("%s#%d", t.Largest.User, t.Largest.Seq())
 	if t.Largest.IsExclusiveBound() {
@@ -84,7 +85,7 @@ func formatTables(tables []*Table) string {
 	return strings.Join(words, "  ")
 }
 
-// formatVersion shows a version as the scripts do: a line for each level that is not empty.
+// formatVersion formats a version with one line per non-empty level and one per blob file.
 func formatVersion(v *Version) string {
 	var b strings.Builder
 	for level, tables := range v.Levels {
@@ -102,8 +103,8 @@ func formatVersion(v *Version) string {
 	return b.String()
 }
 
-// parseEdit reads one change a line: "add L1 TABLE", "del L1 NUM", "blob NUM count=N",
-// "garbage NUM count=N", "log NUM", "seq N". Each blob is 10 bytes.
+// parseEdit parses one change per line: "add L1 TABLE", "del L1 NUM", "blob NUM count=N", "garbage
+// NUM count=N", "log NUM" or "seq N". Each blob value takes 10 bytes.
 func parseEdit(input string) (*Edit, error) {
 	e := &Edit{}
 	for line := range strings.Lines(input) {
@@ -128,13 +129,13 @@ func parseEdit(input string) (*Edit, error) {
 			}
 			e.Added = append(e.Added, AddedTable{level, t})
 		default:
-			return nil, fmt.Errorf("what is %q?", line)
+			return nil, fmt.Errorf("unknown change %q", line)
 		}
 	}
 	return e, nil
 }
 
-// edit is parseEdit for changes that a test gives, one an argument.
+// edit calls parseEdit with one change per argument, and fails the test on error.
 func edit(t *testing.T, changes ...string) *Edit {
 	t.Helper()
 	e, err := parseEdit(strings.Join(changes, "\n"))
