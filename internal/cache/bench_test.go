@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// BenchmarkHit gets and releases blocks that are all cached, from every core.
+// BenchmarkHit measures parallel Get and Release of cached blocks.
 func BenchmarkHit(b *testing.B) {
 	c := New(64 << 20)
 	defer c.Close()
@@ -25,7 +25,7 @@ func BenchmarkHit(b *testing.B) {
 	})
 }
 
-// BenchmarkHitOne gets one block from every core: the worst contention.
+// BenchmarkHitOne measures worst-case contention, with all goroutines reading the same block.
 func BenchmarkHitOne(b *testing.B) {
 	c := New(64 << 20)
 	defer c.Close()
@@ -37,7 +37,7 @@ func BenchmarkHitOne(b *testing.B) {
 	})
 }
 
-// BenchmarkMiss inserts blocks into a full cache: an eviction each.
+// BenchmarkMiss measures inserts into a full cache, each of which causes an eviction.
 func BenchmarkMiss(b *testing.B) {
 	for name, sizes := range map[string][]int{"one": {blockSize}, "mixed": {4000, 4100, 4700, 5200, 900, 16000}} {
 		b.Run(name, func(b *testing.B) {

@@ -1,37 +1,46 @@
-// Package cache keeps immutable blocks of table and blob files in memory that the garbage
-// collector does not see, under one bound.
+// Package cache is the block cache. It holds immutable blocks of tables and blob files, up to a
+// fixed capacity, in memory outside the Go heap.
 //
 //	c := cache.New(256 << 20)
-//	h := c.Get(cache.Key{File: 12, Offset: 4096})
+//	key := cache.Key{File: 12, Offset: 4096}
+//	h := c.Get(key)
 //	if h == nil {
-//		h = c.Alloc(n)                             // fill h.Bytes(), then share it
-//		c.Insert(cache.Key{File: 12, Offset: 4096}, h, cache.Normal)
+//		h = c.Alloc(n)
+//		read(h.Bytes())
+//		c.Insert(key, h, cache.Normal)
 //	}
 //	use(h.Bytes())
 //	h.Release()
 //
 // # Memory
 //
-// Buffers are slots of slabs, one slab for one size class; a class wastes at most an eighth
-// of a buffer of 128 bytes or more. Buffers over 32 KiB have a mapping of their own. Capacity
-// counts what is mapped, not what is used, so it bounds what the process holds. When room is
-// wanted and one class has a slab's worth of free slots, the live blocks of its emptiest slab
-// move together and the slab goes back to the operating system: a change of block sizes pins
-// no memory. Only pinned buffers can hold memory above the capacity.
+// A slab allocator provides the buffers. Each slab is a memory mapping divided into slots of one
+// size class. For a buffer of at least 128 bytes, rounding up to a class adds at most an eighth of
+// its size. A buffer larger than 32 KiB gets its own mapping.
 //
-// # Policy
+// The capacity limits mapped bytes, including free slots, so it bounds the memory that the cache
+// really occupies. Only pinned buffers can push the total above the capacity.
 //
-// Each shard runs S3-FIFO (Yang et al., SOSP 2023): new blocks wait in a small queue and reach
-// the main queue when they are read again there, or when they come back soon after they left.
-// Blocks inserted with Low wait in a queue of their own that is emptied first; blocks inserted
-// with High go only when nothing else is left. What is offered is kept as Low, and displaces nothing.
+// If the cache needs memory and a class has at least a slab's worth of free slots, the cache can
+// compact that class. It moves the blocks out of the emptiest slab and unmaps the slab. Memory
+// therefore moves between classes when block sizes change.
+//
+// # Eviction
+//
+// Each shard uses S3-FIFO (Yang et al., SOSP 2023). A new block enters a small queue. It moves to
+// the main queue if it is read again while there, or if it is inserted again soon after its
+// eviction.
+//
+// Two more queues implement priorities. Low blocks are evicted before all others, and High blocks
+// only if no other block can be evicted.
 //
 // # Concurrency
 //
-// All methods may be called by several goroutines. A nil *Cache is valid: Get misses, Alloc
-// gives buffers of the Go heap. In builds with invariants every buffer is of the Go heap and is
-// overwritten when it is freed, so that a use after Release shows. Lock order: a shard, then a
-// size class.
+// All methods are safe for concurrent use. A shard's mutex must be acquired before a size class's
+// mutex.
+//
+// A nil *Cache is valid: Get always misses, and Alloc uses the Go heap. In builds with invariants,
+// all buffers come from the Go heap and are poisoned when freed, which exposes a use after Release.
 package cache
 
 import (
@@ -43,58 +52,59 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// Key names a block: the number of its file and its offset there. A key always names the
-// same bytes; file numbers are never used again.
+// Key identifies a block by its file number and its offset in the file. A key must always refer to
+// the same bytes, so file numbers must not be reused.
 type Key struct{ File, Offset uint64 }
 
-// Priority says how a block competes for memory.
+// Priority determines how soon a block is evicted.
 type Priority uint8
 
 const (
 	// Normal is for blocks read by point lookups.
 	Normal Priority = iota
-	// Low is for blocks that a scan or a compaction reads: they displace only each other
-	// until they are read a second time.
+	// Low is for blocks read by scans and compactions. They are evicted first, unless a second read
+	// promotes them to Normal.
 	Low
-	// High is for index and filter blocks: evicted when nothing else can be.
+	// High is for index and filter blocks. They are evicted only if no other block can be.
 	High
 )
 
 const (
 	maxShards    = 64
-	shardMinSize = 512 << 10 // a shard with less capacity than this decides badly
+	shardMinSize = 512 << 10 // smaller shards have too few blocks to make good eviction choices
 	pinStripes   = 16
 )
 
-// Cache is a bounded set of blocks. Make one with New.
+// Cache is a block cache. Use New to create one.
 type Cache struct {
 	capacity  atomic.Int64
 	closed    atomic.Bool
 	arena     arena
 	shards    []shard
-	nextShard atomic.Uint32 // shard where the next eviction starts
-	stripe    atomic.Uint32 // stripe of the next allocation
+	nextShard atomic.Uint32 // the shard at which the next eviction starts
+	stripe    atomic.Uint32 // selects the pin counter for the next allocation
 	pins      [pinStripes]pinCount
 }
 
-// pinCount is padded to a cache line: hits on different stripes do not meet.
+// pinCount is one stripe of the counter of pinned bytes. It is padded to a cache line to avoid
+// false sharing.
 type pinCount struct {
 	bytes atomic.Int64
 	_     [56]byte
 }
 
-// Metrics is a reading of the counters. Bytes is the memory mapped; PinnedBytes the part of it
-// in buffers that somebody holds: zero when every handle was released.
+// Metrics is a snapshot of the cache's counters. Bytes is the memory that the cache has mapped.
+// PinnedBytes is the part of it in pinned buffers, and is zero once all handles have been released.
 type Metrics struct {
 	Capacity, Bytes, PinnedBytes int64
 	Entries                      int64
 	Hits, Misses, Evictions      uint64
 }
 
-// New makes a cache that holds at most capacity bytes.
+// New returns a cache with the given capacity in bytes.
 func New(capacity int64) *Cache { return newCache(capacity, invariants.Enabled) }
 
-// newCache is New with a choice of the Go heap for all buffers.
+// newCache is like New. If onHeap is set, all buffers come from the Go heap.
 func newCache(capacity int64, onHeap bool) *Cache {
 	c := &Cache{}
 	c.capacity.Store(max(capacity, 0))
@@ -106,13 +116,14 @@ func newCache(capacity int64, onHeap bool) *Cache {
 	return c
 }
 
-// UseHugePages has slabs lie side by side from now on, in huge pages where the system has them, unless the cache is small.
+// UseHugePages makes the cache allocate future slabs contiguously and request transparent huge
+// pages for them. It has no effect if the current capacity is less than 32 MiB.
 func (c *Cache) UseHugePages() {
 	c.arena.useExtents.Store(c.capacity.Load() >= minHugePageCapacity)
 }
 
-// shardCount returns a power of two: enough shards that procs goroutines seldom meet, few
-// enough that each still has blocks to choose from.
+// shardCount returns a power of two that is large enough to keep lock contention among procs
+// goroutines low, but leaves each shard at least shardMinSize bytes.
 func shardCount(capacity int64, procs int) int {
 	n := min(int64(8*procs), capacity/shardMinSize, maxShards)
 	if n < 1 {
@@ -121,8 +132,8 @@ func shardCount(capacity int64, procs int) int {
 	return 1 << (bits.Len64(uint64(n)) - 1)
 }
 
-// hash spreads k over 64 bits: the low ones choose the shard, the middle ones the bucket, the
-// high ones are the fingerprint.
+// hash returns a 64-bit hash of k. The low bits select the shard, the middle bits select the
+// bucket, and the high 32 bits are the fingerprint in the ghost table.
 func (k Key) hash() uint64 {
 	x := k.File*0x9e3779b97f4a7c15 ^ bits.RotateLeft64(k.Offset*0xc2b2ae3d27d4eb4f, 32)
 	x ^= x >> 32
@@ -132,7 +143,8 @@ func (k Key) hash() uint64 {
 
 func (c *Cache) shardOf(hash uint64) *shard { return &c.shards[hash&uint64(len(c.shards)-1)] }
 
-// Get returns the block of k pinned, or nil. The caller releases it.
+// Get returns a pinned handle to the block, or nil if it is not cached. The caller must release the
+// handle.
 func (c *Cache) Get(k Key) *Handle {
 	if c == nil {
 		return nil
@@ -155,24 +167,14 @@ func (c *Cache) Get(k Key) *Handle {
 	return h
 }
 
-// contains reports whether k is cached; it counts as no use of the block.
-func (c *Cache) contains(k Key) bool {
-	if c == nil {
-		return false
-	}
-	hash := k.hash()
-	s := c.shardOf(hash)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.find(k, hash) != nil
-}
-
-// LargeBytes is the length from which a buffer for one value is better taken from Alloc than from the Go heap:
-// there it would be garbage afterwards, and the collector lets the heap double before it runs.
+// LargeBytes is the size from which a temporary buffer for a value should come from Alloc instead
+// of the Go heap. On the heap it would stay resident as garbage until the next GC cycle, which by
+// default starts only when the heap has doubled.
 const LargeBytes = 1 << 20
 
-// Alloc returns a pinned buffer of n bytes with unspecified content, known to nobody else.
-// It evicts to stay under the capacity and exceeds it only when all the rest is pinned.
+// Alloc returns a pinned, private buffer of n bytes with undefined contents. The caller must
+// release it. Alloc evicts blocks to stay within the capacity, and exceeds the capacity only if all
+// remaining memory is pinned.
 func (c *Cache) Alloc(n int) *Handle {
 	if c == nil {
 		h := &Handle{buf: make([]byte, n)}
@@ -193,8 +195,9 @@ func (c *Cache) newHandle() *Handle {
 	return &Handle{cache: c, pins: &c.pins[c.stripe.Add(1)%pinStripes].bytes}
 }
 
-// Prepopulate keeps a copy of the block of k, which nobody has asked for, as if it had been read with Low, if there is room for it that nothing
-// else has. It reports whether it does.
+// Prepopulate caches a copy of a block that has not been read yet, with Low priority. It never
+// evicts other blocks. It returns false if there is no free space, the block is larger than 32 KiB,
+// or the cache is closed.
 func (c *Cache) Prepopulate(k Key, b []byte) bool {
 	if c == nil || c.closed.Load() || len(b) > maxClassSize {
 		return false
@@ -210,15 +213,15 @@ func (c *Cache) Prepopulate(k Key, b []byte) bool {
 	return true
 }
 
-// Insert shares h as the block of k; the caller's pin stays. From now on nobody may write to
-// the buffer. When k is cached already that block stays, and h lives as long as its pins.
-// The caller must be the only holder of h.
+// Insert publishes the buffer h from Alloc as the block k. The caller must be the only holder of h,
+// must not modify the buffer afterwards, and must still release it. If k is already cached, the
+// existing block stays and h is freed on release.
 func (c *Cache) Insert(k Key, h *Handle, p Priority) {
 	if c == nil || h.cache != c || c.closed.Load() {
 		return
 	}
 	if invariants.Enabled {
-		invariants.Check(!h.cached(), "block %v inserted twice", k)
+		invariants.Check(!h.cached(), "cache: handle for block %v was already inserted", k)
 	}
 	h.key, h.hash = k, k.hash()
 	s := c.shardOf(h.hash)
@@ -226,7 +229,7 @@ func (c *Cache) Insert(k Key, h *Handle, p Priority) {
 	defer s.mu.Unlock()
 	if old := s.find(k, h.hash); old != nil {
 		if invariants.Enabled {
-			invariants.Check(bytes.Equal(old.buf, h.buf), "two contents for block %v", k)
+			invariants.Check(bytes.Equal(old.buf, h.buf), "cache: block %v was inserted with different contents", k)
 		}
 		return
 	}
@@ -234,7 +237,7 @@ func (c *Cache) Insert(k Key, h *Handle, p Priority) {
 	h.state.Add(cachedBit)
 }
 
-// EvictFile drops the blocks of a file that is gone. Pinned ones live until they are released.
+// EvictFile removes all blocks of a file. Pinned blocks stay valid until they are released.
 func (c *Cache) EvictFile(file uint64) {
 	if c == nil {
 		return
@@ -248,7 +251,7 @@ func (c *Cache) EvictFile(file uint64) {
 	}
 }
 
-// Resize changes the capacity and evicts down to it.
+// Resize sets the capacity and evicts unpinned blocks until the cache fits.
 func (c *Cache) Resize(capacity int64) {
 	if c == nil {
 		return
@@ -257,7 +260,7 @@ func (c *Cache) Resize(capacity int64) {
 	c.trim()
 }
 
-// Metrics reads the counters.
+// Metrics returns the current counters.
 func (c *Cache) Metrics() Metrics {
 	if c == nil {
 		return Metrics{}
@@ -278,8 +281,8 @@ func (c *Cache) Metrics() Metrics {
 	return m
 }
 
-// Close drops every block and gives all memory back. Buffers still pinned stay valid and
-// their memory goes with their last Release. Get misses and Insert does nothing afterwards.
+// Close removes all blocks and unmaps their memory. Pinned buffers stay valid and are freed when
+// they are released. After Close, Get always misses and Insert does nothing.
 func (c *Cache) Close() {
 	if c == nil {
 		return
@@ -297,7 +300,7 @@ func (c *Cache) Close() {
 	c.arena.releaseExtent()
 }
 
-// freeChain frees the handles linked through chain.
+// freeChain frees a list of handles linked through their chain fields.
 func (c *Cache) freeChain(h *Handle) {
 	for h != nil {
 		next := h.chain

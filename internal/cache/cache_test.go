@@ -13,17 +13,17 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// stride is the distance of the bytes that fill writes and right checks.
+// stride is the distance between the bytes that fill writes and hasPattern checks.
 const stride = 31
 
-// fill writes bytes that follow from k.
+// fill writes a pattern derived from k.
 func fill(b []byte, k Key) {
 	for i := 0; i < len(b); i += stride {
 		b[i] = byte(k.File*31 + k.Offset*7 + uint64(i))
 	}
 }
 
-// hasPattern reports whether b is what fill wrote.
+// hasPattern reports whether b has the pattern that fill writes for k.
 func hasPattern(b []byte, k Key) bool {
 	for i := 0; i < len(b); i += stride {
 		if b[i] != byte(k.File*31+k.Offset*7+uint64(i)) {
@@ -33,7 +33,7 @@ func hasPattern(b []byte, k Key) bool {
 	return true
 }
 
-// read gets k, or makes it with n bytes as a reader of tables does.
+// read simulates a table reader. It gets the block k, and on a miss inserts one of n bytes.
 func read(t require.TestingT, c *Cache, k Key, n int, p Priority) (hit bool) {
 	h := c.Get(k)
 	hit = h != nil
@@ -43,13 +43,25 @@ func read(t require.TestingT, c *Cache, k Key, n int, p Priority) (hit bool) {
 		c.Insert(k, h, p)
 	}
 	if !hasPattern(h.Bytes(), k) {
-		require.Fail(t, "wrong bytes", "%v", k)
+		require.Fail(t, "block has the wrong contents", "%v", k)
 	}
 	h.Release()
 	return hit
 }
 
-// forEachAllocator runs test with buffers in slabs and with buffers of the Go heap.
+// contains reports whether k is cached, without counting as an access.
+func (c *Cache) contains(k Key) bool {
+	if c == nil {
+		return false
+	}
+	hash := k.hash()
+	s := c.shardOf(hash)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.find(k, hash) != nil
+}
+
+// forEachAllocator runs test once with mapped slabs and once with heap buffers.
 func forEachAllocator(t *testing.T, test func(t *testing.T, onHeap bool)) {
 	for _, onHeap := range []bool{false, true} {
 		t.Run(fmt.Sprintf("onHeap=%v", onHeap), func(t *testing.T) { test(t, onHeap) })
@@ -85,7 +97,7 @@ func TestNilCache(t *testing.T) {
 	h := c.Alloc(10)
 	require.Len(t, h.Bytes(), 10)
 	c.Insert(Key{1, 1}, h, Normal)
-	h.Retain()
+	h.pin()
 	h.Release()
 	h.Release()
 	require.Panics(t, h.Release)
@@ -116,13 +128,13 @@ func TestSizeClassesWasteAtMostAnEighth(t *testing.T) {
 	}
 }
 
-// TestModel drives the cache with one goroutine against a map of what may be in it.
+// TestModel runs random operations in one goroutine, and checks contents and accounting after each.
 func TestModel(t *testing.T) {
 	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		rapid.Check(t, func(t *rapid.T) {
 			capacity := rapid.SampledFrom([]int64{0, 64 << 10, 600 << 10, 3 << 20}).Draw(t, "capacity")
 			c := newCache(capacity, onHeap)
-			inserted := map[Key]int{} // length of what Get may return
+			inserted := map[Key]int{} // size of each block that has been inserted
 			var pins []*Handle
 			keyOf := map[*Handle]Key{}
 			uncached := map[*Handle]bool{}
@@ -175,7 +187,7 @@ func TestModel(t *testing.T) {
 					list = append(list, h)
 				}
 				pinnedMapped := checkAccounting(t, c, list)
-				require.LessOrEqual(t, c.Metrics().Bytes, capacity+pinnedMapped, "over the capacity without a pin to blame")
+				require.LessOrEqual(t, c.Metrics().Bytes, capacity+pinnedMapped, "the cache exceeds its capacity by more than the pinned memory")
 			}
 			for len(pins) > 0 {
 				drop(0)
@@ -189,7 +201,7 @@ func TestModel(t *testing.T) {
 	})
 }
 
-// TestConcurrentUse has eight readers over a key space larger than the cache, while files are
+// TestConcurrentUse runs eight readers on more blocks than fit in the cache, while files are
 // evicted and the capacity changes.
 func TestConcurrentUse(t *testing.T) {
 	forEachAllocator(t, func(t *testing.T, onHeap bool) {
@@ -217,7 +229,7 @@ func TestConcurrentUse(t *testing.T) {
 						c.Insert(k, h, Priority(rng.IntN(3)))
 					}
 					if len(h.Bytes()) != n || !hasPattern(h.Bytes(), k) {
-						t.Errorf("wrong bytes for %v", k)
+						t.Errorf("block %v has the wrong contents", k)
 						return
 					}
 					held = append(held, h)
@@ -251,7 +263,8 @@ func TestConcurrentUse(t *testing.T) {
 	})
 }
 
-// TestFreedBufferIsPoisoned is what poisoning is for.
+// TestFreedBufferIsPoisoned checks that a use after Release is detectable in builds with
+// invariants.
 func TestFreedBufferIsPoisoned(t *testing.T) {
 	if !invariants.Enabled {
 		t.Log("skipped: buffers are poisoned in builds with invariants only")
@@ -278,7 +291,7 @@ func TestReleaseTooOftenPanics(t *testing.T) {
 	require.Panics(t, h.Release)
 }
 
-// TestPinnedOutlivesClose: a reader that still holds a block when the cache goes keeps it.
+// TestPinnedOutlivesClose checks that a pinned block stays valid after EvictFile and Close.
 func TestPinnedOutlivesClose(t *testing.T) {
 	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		c := newCache(1<<20, onHeap)
@@ -298,7 +311,8 @@ func TestPinnedOutlivesClose(t *testing.T) {
 	})
 }
 
-// TestOffer: what nobody asked for is kept while there is room that nothing else has, displaces nothing, and goes first.
+// TestPrepopulate checks that Prepopulate uses only free space, and that ordinary inserts can
+// displace its blocks.
 func TestPrepopulate(t *testing.T) {
 	c := newCache(1<<20, false)
 	defer c.Close()
@@ -330,7 +344,7 @@ func TestPrepopulate(t *testing.T) {
 		h.Release()
 	}
 	clear(block)
-	require.False(t, c.Prepopulate(Key{2, 0}, block), "it would displace what is there")
+	require.False(t, c.Prepopulate(Key{2, 0}, block), "Prepopulate must fail when the cache is full")
 	for i := range uint64(50) {
 		read(Key{3, i})
 	}

@@ -6,44 +6,42 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// cachedBit in a handle's state says that the cache knows the block; the bits below count pins.
+// cachedBit is set in Handle.state while the block is in the cache. The lower bits count pins.
 const cachedBit = int64(1) << 32
 
-// Handle is a pin on a buffer. Get and Alloc return it pinned once; each Retain needs one more
-// Release. A Handle must not be used after its last Release.
+// Handle is a reference to a buffer. Get and Alloc return a pinned handle, and the buffer stays
+// valid until the matching Release. The caller must not use the handle after that.
 type Handle struct {
 	buf   []byte
-	state atomic.Int64 // cachedBit + number of pins; the buffer is freed when both are gone
+	state atomic.Int64 // cachedBit plus the pin count; the buffer is freed at zero
 	pins  *atomic.Int64
-	cache *Cache // nil: the buffer is the garbage collector's
+	cache *Cache // nil if the buffer came from a nil Cache and is garbage-collected
 
-	// Where the buffer lies; changes only under the shard's mutex while nothing pins it.
-	slab    *slab // nil: a mapping of its own in own
+	// The buffer's location. Slab compaction changes it, but only while it holds the shard's mutex
+	// and the block is not pinned.
+	slab    *slab // nil if the buffer has its own mapping
 	slot    int
 	mapping region
-	size    int64 // bytes that the buffer takes from the capacity
+	size    int64 // bytes charged against the capacity
 
-	// Set by Insert, then guarded by the shard's mutex.
+	// Insert sets these fields. The shard's mutex guards them afterwards.
 	key          Key
 	hash         uint64
-	chain        *Handle // next in the hash bucket
-	newer, older *Handle // neighbours in the queue
+	chain        *Handle // next handle in the hash bucket
+	newer, older *Handle // neighbors in the eviction queue
 	fileNext     *Handle
 	filePrev     *Handle
 	queue        queueID
 	freq         uint8
 }
 
-// Bytes is the buffer. It may be written only between Alloc and Insert.
+// Bytes returns the buffer. The caller may modify it only between Alloc and Insert.
 func (h *Handle) Bytes() []byte {
 	if invariants.Enabled {
-		invariants.Check(h.state.Load()&(cachedBit-1) > 0, "Bytes of a released block %v", h.key)
+		invariants.Check(h.state.Load()&(cachedBit-1) > 0, "cache: Bytes called on the released block %v", h.key)
 	}
 	return h.buf
 }
-
-// Retain adds a pin; the caller holds one already.
-func (h *Handle) Retain() { h.pin() }
 
 func (h *Handle) pin() {
 	if h.state.Add(1)&(cachedBit-1) == 1 && h.pins != nil {
@@ -51,9 +49,10 @@ func (h *Handle) pin() {
 	}
 }
 
-// Release drops a pin. One Release too many panics: the memory may be someone else's by then.
+// Release unpins the buffer. It panics if the buffer is not pinned, because the memory may already
+// have been reused.
 func (h *Handle) Release() {
-	size := h.size // may be written again once the pin is gone
+	size := h.size // read it first, because compaction may write it once the pin is dropped
 	state := h.state.Add(-1)
 	if state < 0 || state&(cachedBit-1) == cachedBit-1 {
 		panic("cache: block released more often than it was pinned")
@@ -77,10 +76,11 @@ func (h *Handle) Release() {
 
 func (h *Handle) cached() bool { return h.state.Load()&cachedBit != 0 }
 
-// pinned reports whether someone outside the cache holds the block.
+// pinned reports whether any caller holds a reference to the buffer.
 func (h *Handle) pinned() bool { return h.state.Load()&(cachedBit-1) != 0 }
 
-// free gives the buffer back. The one who brought the state to zero calls it.
+// free returns the buffer's memory to the arena. The goroutine that lowered state to zero must call
+// it.
 func (h *Handle) free() {
 	a := &h.cache.arena
 	if h.slab == nil {

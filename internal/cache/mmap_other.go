@@ -4,6 +4,8 @@ package cache
 
 import "errors"
 
-func mapMemory(int) ([]byte, error) { return nil, errors.New("no anonymous mappings here") }
+func mapMemory(int) ([]byte, error) {
+	return nil, errors.New("anonymous memory mappings are not supported on this platform")
+}
 
 func unmapMemory([]byte) {}

@@ -16,7 +16,7 @@ func mapMemory(n int) ([]byte, error) {
 	return unsafe.Slice((*byte)(p), n), nil
 }
 
-// unmapMemory gives whole pages back that mapMemory has mapped, or a part of them.
+// unmapMemory unmaps b, which must be a page-aligned part of a mapping from mapMemory.
 func unmapMemory(b []byte) {
 	if err := unix.MunmapPtr(unsafe.Pointer(unsafe.SliceData(b)), uintptr(len(b))); err != nil {
 		panic("cache: munmap: " + err.Error())

@@ -9,7 +9,7 @@ import (
 
 const blockSize = 4096
 
-// hitRate reads keys of file 1 at random and returns the share that was cached.
+// hitRate reads random blocks of file 1 and returns the fraction of hits.
 func hitRate(t *testing.T, c *Cache, rng *rand.Rand, keys uint64, reads int) float64 {
 	hits := 0
 	for range reads {
@@ -20,8 +20,8 @@ func hitRate(t *testing.T, c *Cache, rng *rand.Rand, keys uint64, reads int) flo
 	return float64(hits) / float64(reads)
 }
 
-// TestHotSetSurvivesScan: a hot set of half the cache stays while a scan of ten times the cache
-// goes through, with the priority of scans and with that of point reads.
+// TestHotSetSurvivesScan checks that a hot set of half the capacity survives a scan of ten times
+// the capacity, whether the scan has Low or Normal priority.
 func TestHotSetSurvivesScan(t *testing.T) {
 	for name, p := range map[string]Priority{"low": Low, "normal": Normal} {
 		t.Run(name, func(t *testing.T) {
@@ -45,8 +45,8 @@ func TestHotSetSurvivesScan(t *testing.T) {
 	}
 }
 
-// TestScanUsesIdleMemory: Low blocks may fill memory that nobody else wants, and come back
-// when they are read again.
+// TestScanUsesIdleMemory checks that Low blocks can use free memory and are promoted by a second
+// read.
 func TestScanUsesIdleMemory(t *testing.T) {
 	c := New(4 << 20)
 	defer c.Close()
@@ -56,7 +56,7 @@ func TestScanUsesIdleMemory(t *testing.T) {
 		}
 	}
 	require.EqualValues(t, 256, c.Metrics().Hits)
-	// Read twice, they are ordinary blocks: the next scan does not displace them at once.
+	// The blocks have been read twice, so another scan should leave most of them cached.
 	for i := range uint64(4096) {
 		read(t, c, Key{2, i}, blockSize, Low)
 	}
@@ -69,8 +69,8 @@ func TestScanUsesIdleMemory(t *testing.T) {
 	require.Greater(t, kept, 200)
 }
 
-// TestHighGoesLast: index and filter blocks stay while data fills the cache many times over, and
-// go when only they are left.
+// TestHighPriorityIsEvictedLast checks that High blocks survive heavy churn of Normal blocks, but
+// can be evicted when nothing else is left.
 func TestHighPriorityIsEvictedLast(t *testing.T) {
 	c := New(2 << 20)
 	defer c.Close()
@@ -87,8 +87,8 @@ func TestHighPriorityIsEvictedLast(t *testing.T) {
 	require.Zero(t, c.Metrics().Entries)
 }
 
-// TestReturningBlocksAreKept: blocks of a loop somewhat larger than the cache are remembered
-// after they left and reach the main queue.
+// TestReturningBlocksAreKept loops over slightly more blocks than fit. The ghost table must admit
+// some of them to the main queue, where they produce hits.
 func TestReturningBlocksAreKept(t *testing.T) {
 	c := New(1024 * blockSize)
 	defer c.Close()
@@ -104,7 +104,7 @@ func TestReturningBlocksAreKept(t *testing.T) {
 	require.Greater(t, c.Metrics().Hits-before, uint64(200))
 }
 
-// TestZipf compares with the share of reads that the best static choice would serve.
+// TestZipf compares the hit rate with that of an ideal cache that holds the most popular blocks.
 func TestZipf(t *testing.T) {
 	const blocks, keys = 1024, 16 * 1024
 	c := New(blocks * blockSize)
@@ -128,8 +128,8 @@ func TestZipf(t *testing.T) {
 	require.Greater(t, float64(hits), 0.9*float64(ideal), "%d hits, %d ideal of %d", hits, ideal, reads)
 }
 
-// TestShiftOfBlockSizes: memory moves to the sizes in use; the cache fills with each size in
-// turn although blocks of the sizes before are spread over every slab.
+// TestShiftOfBlockSizes checks that memory moves between size classes. Each new block size must
+// fill most of the cache, although blocks of earlier sizes are spread over all slabs.
 func TestShiftOfBlockSizes(t *testing.T) {
 	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		const capacity = 4 << 20
@@ -153,8 +153,8 @@ func TestShiftOfBlockSizes(t *testing.T) {
 	})
 }
 
-// TestCompactionMovesBlocks: one block of each slab stays when the others go; another size gets
-// their memory, and no block is evicted for it.
+// TestCompactionMovesBlocks leaves one block in each slab and then inserts blocks of another size.
+// Compaction must make room without evicting anything.
 func TestCompactionMovesBlocks(t *testing.T) {
 	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		const capacity = 4 << 20
@@ -168,7 +168,7 @@ func TestCompactionMovesBlocks(t *testing.T) {
 		}
 		require.Zero(t, c.Metrics().Evictions)
 		c.EvictFile(2)
-		require.EqualValues(t, capacity, c.Metrics().Bytes, "every slab has a block left")
+		require.EqualValues(t, capacity, c.Metrics().Bytes, "every slab should still hold one block")
 		for i := range uint64(capacity / 2 / 10240) {
 			read(t, c, Key{3, i}, 10240, Normal)
 		}
@@ -181,7 +181,7 @@ func TestCompactionMovesBlocks(t *testing.T) {
 	})
 }
 
-// TestMemoryGoesBack: an emptied cache keeps at most one slab for each class that was used.
+// TestEmptySlabsAreUnmapped checks that an emptied cache keeps at most one slab per used class.
 func TestEmptySlabsAreUnmapped(t *testing.T) {
 	c := New(16 << 20)
 	defer c.Close()
@@ -193,7 +193,8 @@ func TestEmptySlabsAreUnmapped(t *testing.T) {
 	require.LessOrEqual(t, c.Metrics().Bytes, int64(64<<10))
 }
 
-// TestHugePages: slabs side by side hold what they are given, whatever sizes come and go, and all goes back.
+// TestHugePages checks contents and accounting with extents as block sizes change. Close must unmap
+// the unused rest of the extent and leave pinned buffers valid.
 func TestHugePages(t *testing.T) {
 	const capacity = minHugePageCapacity
 	c := newCache(capacity, false)
@@ -216,8 +217,8 @@ func TestHugePages(t *testing.T) {
 	require.Zero(t, c.Metrics().PinnedBytes)
 }
 
-// TestExceedsOnlyForPins: what does not fit because of pins is allocated all the same, and
-// given back when the pins go.
+// TestExceedsOnlyForPins checks that allocations exceed the capacity if everything is pinned, and
+// that the excess is freed when the pins are released.
 func TestExceedsOnlyForPins(t *testing.T) {
 	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		const capacity = 1 << 20
@@ -242,7 +243,8 @@ func TestExceedsOnlyForPins(t *testing.T) {
 	})
 }
 
-// TestEmptySlabsStay: in huge pages, until blocks of another size or a smaller capacity need their room.
+// TestHugePagesKeepEmptySlabs checks that with huge pages, empty slabs stay mapped until another
+// size class or a smaller capacity needs their memory.
 func TestHugePagesKeepEmptySlabs(t *testing.T) {
 	c := newCache(minHugePageCapacity, false)
 	defer c.Close()

@@ -2,15 +2,15 @@ package cache
 
 import "math"
 
-// maxCompactCandidates is the number of slabs of a class that compact looks at: pinned blocks make
-// some of them unmovable.
+// maxCompactCandidates is the number of slabs that one compaction tries to evacuate. It may need
+// several attempts, because a pinned block cannot be moved.
 const maxCompactCandidates = 8
 
-// slackDivisor is the part 1/slack of its slots that a class may leave free before it is compacted
-// rather than another block evicted.
+// slackDivisor sets the fragmentation that a class may have before compaction is preferred to
+// eviction. The threshold is one slab plus 1/slackDivisor of the class's slots.
 const slackDivisor = 16
 
-// allocSlot gives h a slot for n bytes.
+// allocSlot assigns h a slot for n bytes, reclaiming memory if necessary.
 func (c *Cache) allocSlot(h *Handle, n int) {
 	a := &c.arena
 	cl := &a.classes[classOf(n)]
@@ -20,14 +20,14 @@ func (c *Cache) allocSlot(h *Handle, n int) {
 			return
 		}
 		if !c.reclaim() {
-			a.mapped.Add(cl.slabBytes) // everything is pinned: exceed
+			a.mapped.Add(cl.slabBytes) // everything is pinned, so exceed the capacity
 			cl.addSlab(a, h, n)
 			return
 		}
 	}
 }
 
-// allocNoEvict gives h a slot for n bytes if one can be had without an eviction.
+// allocNoEvict assigns h a slot for n bytes, or returns false if that would require an eviction.
 func (c *Cache) allocNoEvict(h *Handle, n int) bool {
 	a := &c.arena
 	cl := &a.classes[classOf(n)]
@@ -43,7 +43,7 @@ func (c *Cache) allocNoEvict(h *Handle, n int) bool {
 	return true
 }
 
-// allocLarge gives h a mapping of its own.
+// allocLarge assigns h its own mapping of at least n bytes.
 func (c *Cache) allocLarge(h *Handle, n int) {
 	a := &c.arena
 	h.size = (int64(n) + pageSize - 1) &^ (pageSize - 1)
@@ -61,19 +61,26 @@ func (c *Cache) allocLarge(h *Handle, n int) {
 	h.buf = h.mapping.b[:n:n]
 }
 
-// trim evicts until the memory held fits the capacity or only pinned memory is left.
+// trim reclaims memory until the cache is within its capacity or only pinned memory remains.
 func (c *Cache) trim() {
 	for c.arena.mapped.Load() > c.capacity.Load() && c.reclaim() {
 	}
 }
 
-// reclaim makes one step towards free memory, the cheapest first: an empty slab, a slab's
-// worth of scattered slots, a block. It reports false when all that is left is pinned.
+// reclaim takes one step toward freeing memory, and returns false if everything left is pinned. It
+// uses the first of these that works:
+//
+//  1. Unmap an empty slab.
+//  2. Compact a heavily fragmented class.
+//  3. Evict a block that does not have High priority.
+//  4. Compact any class with a slab's worth of free slots.
+//  5. Evict a block with High priority.
 func (c *Cache) reclaim() bool {
 	return c.arena.dropEmptySlab() || c.compactFragmented() || c.evict(false) || c.compact(math.MaxInt) || c.evict(true)
 }
 
-// evict drops one block, going round the shards.
+// evict evicts one block, visiting the shards round-robin. It considers High blocks only if high is
+// set.
 func (c *Cache) evict(high bool) bool {
 	start := int(c.nextShard.Add(1))
 	for i := range c.shards {
@@ -89,7 +96,8 @@ func (c *Cache) evict(high bool) bool {
 	return false
 }
 
-// compactFragmented is compact where it does not cost evictions soon after.
+// compactFragmented compacts a class only if enough slots stay free that the next allocations will
+// not have to evict.
 func (c *Cache) compactFragmented() bool {
 	if !c.arena.fragmented.Load() {
 		return false
@@ -102,8 +110,9 @@ func (c *Cache) compactFragmented() bool {
 	return true
 }
 
-// compact empties one slab of the class with the most free bytes by moving its blocks into
-// other slabs of the class, and unmaps it. Only classes count that are scattered(share).
+// compact frees one slab by moving its blocks to other slabs of the same class. Among the classes
+// for which isFragmented(divisor) is true, it picks the one with the most free bytes. It reports
+// whether it freed a slab.
 func (c *Cache) compact(divisor int) bool {
 	var best *class
 	var bestFree int64
@@ -131,8 +140,8 @@ func (c *Cache) compact(divisor int) bool {
 	return false
 }
 
-// takeEmptiest takes the slab with the fewest blocks out of the bins; empty puts it back. A slab
-// that could not be emptied goes to the end of its bin, so that the next call gets another.
+// takeEmptiest removes a slab from the emptiest bin of partly used slabs and marks it as
+// evacuating. It returns nil if there is none. The caller must pass the slab to evacuate.
 func (cl *class) takeEmptiest() *slab {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
@@ -148,7 +157,9 @@ func (cl *class) takeEmptiest() *slab {
 	return nil
 }
 
-// evacuate moves the blocks of s away and unmaps it; with a pinned block in it, it goes back.
+// evacuate moves all blocks out of s, unmaps it and returns true. If a block cannot be moved,
+// evacuate puts s at the end of its bin, so that the next attempt picks another slab, and returns
+// false.
 func (c *Cache) evacuate(s *slab) bool {
 	cl := s.class
 	cl.mu.Lock()
@@ -193,8 +204,9 @@ func (cl *class) moveLast(s *slab) {
 	last.next, s.prev = s, last
 }
 
-// move copies the block of h out of slab s. It reports whether h no longer stands in the way:
-// moved, or gone by itself.
+// move relocates the block h from s to another slab of the same class. It returns true if it moved
+// the block or the block has already been released for freeing. It returns false if the block is
+// pinned or no slot is free.
 func (c *Cache) move(h *Handle, s *slab) bool {
 	if !h.cached() {
 		return h.state.Load() == 0
@@ -202,7 +214,7 @@ func (c *Cache) move(h *Handle, s *slab) bool {
 	sh := c.shardOf(h.hash)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	if h.state.Load() != cachedBit { // pinned, or evicted and about to be freed
+	if h.state.Load() != cachedBit { // pinned, or just evicted
 		return h.state.Load() == 0
 	}
 	buf, slot := h.buf, h.slot

@@ -4,7 +4,7 @@ import "sync"
 
 const (
 	maxFreq           = 3
-	smallQueueDivisor = 10 // the small queue keeps 1/smallShare of the bytes of small and main
+	smallQueueDivisor = 10 // target: the small queue holds 1/10 of the bytes in the small and main queues
 )
 
 type queueID uint8
@@ -17,13 +17,13 @@ const (
 	numQueues
 )
 
-// shard is a part of the key space: a chained hash table of blocks and the four queues that
-// they wait in.
+// shard is one partition of the cache. It has a chained hash table of blocks and four eviction
+// queues.
 type shard struct {
-	mu      sync.Mutex // guards all below
+	mu      sync.Mutex // guards the fields below
 	buckets []*Handle
 	entries int
-	files   map[uint64]*Handle // first block of each file, linked through fileNext
+	files   map[uint64]*Handle // head of each file's list of blocks, linked through fileNext
 	queue   [numQueues]fifo
 	ghosts  ghostTable
 
@@ -50,7 +50,7 @@ func (s *shard) find(k Key, hash uint64) *Handle {
 	return nil
 }
 
-// insert links h, whose key is not in the shard.
+// insert adds h to the hash table, its file's list and a queue. Its key must not be in the shard.
 func (s *shard) insert(h *Handle, p Priority) {
 	if s.entries >= len(s.buckets) {
 		s.grow()
@@ -98,7 +98,8 @@ func (s *shard) grow() {
 	}
 }
 
-// remove unlinks h everywhere. It reports whether nothing pins h, so that the caller frees it.
+// remove takes h out of the shard. It returns true if h is not pinned, in which case the caller
+// must free it.
 func (s *shard) remove(h *Handle) bool {
 	b := s.bucket(h.hash)
 	for *b != h {
@@ -123,7 +124,8 @@ func (s *shard) remove(h *Handle) bool {
 	return h.state.Add(-cachedBit) == 0
 }
 
-// removeFile unlinks the blocks of a file and returns the unpinned ones as a chain.
+// removeFile removes all blocks of a file. It returns the unpinned ones, linked through chain, for
+// the caller to free.
 func (s *shard) removeFile(file uint64) (freed *Handle) {
 	for h := s.files[file]; h != nil; h = s.files[file] {
 		if s.remove(h) {
@@ -133,7 +135,7 @@ func (s *shard) removeFile(file uint64) (freed *Handle) {
 	return freed
 }
 
-// removeAll is removeFile for every file.
+// removeAll is like removeFile, but for all files.
 func (s *shard) removeAll() (freed *Handle) {
 	for q := range s.queue {
 		for h := s.queue[q].oldest; h != nil; h = s.queue[q].oldest {
@@ -145,10 +147,10 @@ func (s *shard) removeAll() (freed *Handle) {
 	return freed
 }
 
-// evict unlinks and returns the block that is worth least, nil when all are pinned. The
-// blocks of high priority are considered only when high is true.
+// evict removes and returns the S3-FIFO victim, or nil if all candidates are pinned. It considers
+// High blocks only if high is set.
 func (s *shard) evict(high bool) *Handle {
-	var pinnedSeen [numQueues]int // pinned blocks met, by queue
+	var pinnedSeen [numQueues]int // number of times a pinned block was skipped, per queue
 	for {
 		q := s.victimQueue(&pinnedSeen, high)
 		if q == numQueues {
@@ -179,8 +181,9 @@ func (s *shard) evict(high bool) *Handle {
 	}
 }
 
-// victimQueue chooses the queue to evict from, queues for none. A queue in which only pinned
-// blocks are left is passed over: after maxFreq+1 rounds every other block would have gone.
+// victimQueue returns the queue to evict from, or numQueues if there is none. It skips a queue once
+// evict has seen enough pinned blocks to have gone around it more than maxFreq+1 times. By then,
+// any unpinned block in the queue would have been evicted or promoted.
 func (s *shard) victimQueue(pinnedSeen *[numQueues]int, high bool) queueID {
 	eligible := func(q queueID) bool {
 		n := s.queue[q].n
@@ -205,7 +208,7 @@ func (s *shard) requeue(h *Handle, to queueID) {
 	s.push(to, h)
 }
 
-// fifo is a queue of blocks.
+// fifo is a doubly linked queue of blocks.
 type fifo struct {
 	oldest, newest *Handle
 	n              int
@@ -240,8 +243,10 @@ func (f *fifo) unlink(h *Handle) {
 	f.bytes -= h.size
 }
 
-// ghostTable remembers the fingerprints of blocks that left the small queue, in a table where a
-// new one overwrites: {fingerprint 32 bits, number of the departure 32 bits}.
+// ghostTable is the ghost queue of S3-FIFO. It remembers the blocks that were recently evicted from
+// the small queue. The table is direct-mapped, so a collision overwrites the older entry. Each
+// entry has a fingerprint in its upper 32 bits and the eviction's sequence number in its lower 32
+// bits.
 type ghostTable struct {
 	table []uint64
 	clock uint32
@@ -251,7 +256,7 @@ func (g *ghostTable) resize(n int) {
 	old := g.table
 	g.table = make([]uint64, n)
 	for i, e := range old {
-		if e != 0 { // the index has one bit more now; either place may be asked
+		if e != 0 { // the new index bit is unknown, so copy the entry to both slots
 			g.table[i], g.table[i+len(old)] = e, e
 		}
 	}
@@ -264,7 +269,7 @@ func (g *ghostTable) add(hash uint64) {
 	*g.slot(hash) = hash&^0xffffffff | uint64(g.clock)
 }
 
-// has reports whether the block left within the last n departures (at least 8).
+// has reports whether the block was among the last max(n, 8) blocks added.
 func (g *ghostTable) has(hash uint64, n int) bool {
 	e := *g.slot(hash)
 	return e>>32 == hash>>32 && g.clock-uint32(e) <= uint32(max(n, 8)) && e != 0

@@ -12,16 +12,17 @@ const (
 	pageSize     = 4096
 	minClassSize = 128
 	maxClassSize = 32 << 10
-	classCount   = 8*8 + 1 // eight steps for each doubling from minClassSize to maxClassSize
+	classCount   = 8*8 + 1 // eight classes per doubling from minClassSize to maxClassSize
 
 	minSlab = 16 << 10
 	maxSlab = 4 << 20
 
 	extentBytes         = 64 << 20
-	minHugePageCapacity = 32 << 20 // of capacity: a huge page of which little is used is a small part of that
+	minHugePageCapacity = 32 << 20 // in a smaller cache, a partly used huge page would waste too much
 )
 
-// classOf returns the smallest class that holds n bytes, n <= maxClassSize.
+// classOf returns the index of the smallest class that holds n bytes. n must not exceed
+// maxClassSize.
 func classOf(n int) int {
 	if n <= minClassSize {
 		return 0
@@ -30,21 +31,22 @@ func classOf(n int) int {
 	return (k-7)*8 + (n-1)>>(k-3) - 7
 }
 
-// classSize is the slot size of class i in bytes.
+// classSize returns the slot size of class i in bytes.
 func classSize(i int) int { return (8 + i%8) << (i/8 + 4) }
 
-// arena is all memory of a cache.
+// arena manages the memory of a cache. For huge pages, it carves slabs out of large mappings called
+// extents.
 type arena struct {
-	mapped     atomic.Int64 // bytes mapped or about to be
-	emptySlabs atomic.Int64 // empty slabs that wait for use
+	mapped     atomic.Int64 // bytes that are mapped, or reserved for a mapping
+	emptySlabs atomic.Int64 // number of empty slabs kept for reuse
 	fragmented atomic.Bool  // some class may be worth compacting
-	onHeap     bool         // slots are of the Go heap; slabs only keep the books
+	onHeap     bool         // buffers come from the Go heap, and slabs only do the accounting
 	classes    [classCount]class
 
-	useExtents atomic.Bool // slabs lie side by side in tracts
+	useExtents atomic.Bool // allocate slabs from extents
 
-	mu     sync.Mutex // guards rest
-	extent []byte     // of the last tract: nobody has written to it, so that it has no memory
+	mu     sync.Mutex // guards extent
+	extent []byte     // unused rest of the newest extent; untouched, so not resident
 }
 
 func (a *arena) init(capacity int64, onHeap bool) {
@@ -58,7 +60,7 @@ func (a *arena) init(capacity int64, onHeap bool) {
 	}
 }
 
-// reserve takes n bytes when they fit into limit.
+// reserve adds n to the mapped bytes and returns true, unless the total would exceed limit.
 func (a *arena) reserve(n, limit int64) bool {
 	for {
 		held := a.mapped.Load()
@@ -71,32 +73,32 @@ func (a *arena) reserve(n, limit int64) bool {
 	}
 }
 
-// fullBins is the number of bins for slabs with free slots, by how full they are: bin 0 holds
-// the empty ones, bin fullBins the full ones.
+// Slabs are grouped into bins by occupancy. Bin 0 holds the empty slabs, bin fullBins holds the
+// full ones, and the bins in between hold the partly used ones.
 const fullBins = 8
 
-// class is the slabs of one slot size.
+// class holds the slabs of one slot size.
 type class struct {
 	size, slots int
 	slabBytes   int64
 
 	mu          sync.Mutex          // guards bins, free, total and all slabs of the class
-	bins        [fullBins + 1]*slab // lists through slab.next
-	free, total int                 // slots, without those of a slab that is being emptied
+	bins        [fullBins + 1]*slab // lists of slabs, linked through slab.next
+	free, total int                 // slot counts, excluding slabs that are being evacuated
 }
 
-// slab is one mapping cut into slots.
+// slab is a memory region divided into equal slots.
 type slab struct {
 	class      *class
 	mem        region
-	freeSlots  []uint16  // free slots
-	owners     []*Handle // who has each slot
+	freeSlots  []uint16  // indexes of the free slots
+	owners     []*Handle // the handle that occupies each slot, or nil
 	bin        int
 	prev, next *slab
-	evacuating bool // takes no new owners, is in no bin
+	evacuating bool // the slab is being compacted, so it is in no bin and gets no new blocks
 }
 
-// region is memory from the operating system, or from the heap where that refused.
+// region is an anonymous memory mapping, or a Go heap allocation if mmap failed.
 type region struct {
 	b      []byte
 	mapped bool
@@ -109,7 +111,7 @@ func newRegion(n int64) region {
 	return region{b: make([]byte, n)}
 }
 
-// newSlab returns n bytes for a slab.
+// newSlab allocates n bytes of memory for a slab.
 func (a *arena) newSlab(n int64) region {
 	if b := a.allocFromExtent(n); b != nil {
 		return region{b, true}
@@ -117,8 +119,9 @@ func (a *arena) newSlab(n int64) region {
 	return newRegion(n)
 }
 
-// allocFromExtent returns n bytes next to those of the slab before, so that the system can put them into the same huge page; nil: slabs
-// lie anywhere.
+// allocFromExtent returns the next n bytes of the current extent, mapping a new extent if
+// necessary. Adjacent slabs can then share a huge page. It returns nil if extents are disabled or
+// mmap fails.
 func (a *arena) allocFromExtent(n int64) []byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -139,7 +142,7 @@ func (a *arena) allocFromExtent(n int64) []byte {
 	return slab
 }
 
-// releaseExtent gives back what no slab has taken. Slabs lie anywhere from now on.
+// releaseExtent unmaps the unused rest of the current extent and disables extents.
 func (a *arena) releaseExtent() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -162,7 +165,7 @@ func (r region) unmap() {
 
 func (s *slab) live() int { return len(s.owners) - len(s.freeSlots) }
 
-// wantBin is the bin that the slab belongs into.
+// wantBin returns the bin that matches the slab's current occupancy.
 func (s *slab) wantBin() int {
 	live := s.live()
 	switch {
@@ -202,7 +205,8 @@ func (cl *class) rebin(s *slab) {
 	}
 }
 
-// allocSlot gives h a slot for n bytes from a slab that has one, the fullest first.
+// allocSlot assigns h a slot for n bytes from an existing slab, preferring fuller slabs. It returns
+// false if no slot is free.
 func (cl *class) allocSlot(a *arena, h *Handle, n int) bool {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
@@ -218,7 +222,8 @@ func (cl *class) allocSlot(a *arena, h *Handle, n int) bool {
 	return false
 }
 
-// addSlab makes a slab, whose bytes are reserved, and gives h a slot of it.
+// addSlab creates a slab and assigns h one of its slots. The caller must have reserved the slab's
+// bytes.
 func (cl *class) addSlab(a *arena, h *Handle, n int) {
 	s := &slab{class: cl, owners: make([]*Handle, cl.slots), freeSlots: make([]uint16, cl.slots)}
 	if !a.onHeap {
@@ -235,7 +240,7 @@ func (cl *class) addSlab(a *arena, h *Handle, n int) {
 	cl.assignSlot(a, s, h, n)
 }
 
-// assignSlot gives h a vacant slot of s.
+// assignSlot assigns h a free slot of s. The caller must hold cl.mu.
 func (cl *class) assignSlot(a *arena, s *slab, h *Handle, n int) {
 	slot := int(s.freeSlots[len(s.freeSlots)-1])
 	s.freeSlots = s.freeSlots[:len(s.freeSlots)-1]
@@ -250,9 +255,12 @@ func (cl *class) assignSlot(a *arena, s *slab, h *Handle, n int) {
 	}
 }
 
-// freeSlot takes the slot of h back. The first empty slab of a class stays for the next
-// allocation, further ones go to the operating system. Those of tracts stay until their room is needed: a compaction
-// empties hundreds, which the next flushes fill again, and to give one back splits a huge page.
+// freeSlot frees the slot of h. A class keeps one empty slab for the next allocation and unmaps any
+// others.
+//
+// With extents, the class keeps all empty slabs until their memory is needed. An LSM compaction can
+// empty hundreds of slabs that the next flushes fill again, and unmapping a slab splits its huge
+// page.
 func (cl *class) freeSlot(a *arena, h *Handle) {
 	buf := h.buf
 	if a.onHeap {
@@ -265,7 +273,8 @@ func (cl *class) freeSlot(a *arena, h *Handle) {
 	a.drop(toDrop)
 }
 
-// freeSlotLocked frees a slot and returns its slab when that is to be dropped.
+// freeSlotLocked frees a slot and returns its slab if the caller must drop it. The caller must hold
+// cl.mu.
 func (cl *class) freeSlotLocked(a *arena, s *slab, slot int) (toDrop *slab) {
 	s.owners[slot] = nil
 	s.freeSlots = append(s.freeSlots, uint16(slot))
@@ -287,19 +296,20 @@ func (cl *class) freeSlotLocked(a *arena, s *slab, slot int) (toDrop *slab) {
 	return nil
 }
 
-// isFragmented reports whether the class can lose a slab and keep total/share slots free.
+// isFragmented reports whether the class would still have total/divisor free slots after losing one
+// slab's worth.
 func (cl *class) isFragmented(divisor int) bool {
 	return cl.free >= cl.slots+cl.total/divisor
 }
 
-// removeSlab takes s out of the class.
+// removeSlab removes s from its bin and from the slot counts.
 func (cl *class) removeSlab(s *slab) {
 	cl.unlink(s)
 	cl.free -= len(s.freeSlots)
 	cl.total -= len(s.owners)
 }
 
-// drop unmaps a slab that its class forgot.
+// drop unmaps a slab that has been removed from its class. s may be nil.
 func (a *arena) drop(s *slab) {
 	if s == nil {
 		return

@@ -4,9 +4,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// checkAccounting recomputes what a quiet cache derives from its parts and compares. It returns the
-// bytes of slabs and mappings that a pinned buffer holds; loose are the pinned handles that
-// were never inserted or no longer are.
+// checkAccounting recomputes the counters of an idle cache from its data structures and compares
+// them with the stored values. uncached lists the pinned handles that are not in the cache. It
+// returns the total size of the slabs and mappings that contain a pinned buffer.
 func checkAccounting(t require.TestingT, c *Cache, uncached []*Handle) (pinnedMapped int64) {
 	var mapped, emptySlabs int64
 	for i := range c.arena.classes {
