@@ -74,7 +74,7 @@ func TestConfigCommands(t *testing.T) {
 	for _, command := range [][]string{{"config", "validate"}, {"start"}} {
 		_, stderr, code = kvnode(t, append(command, "--name", "n1", "--dir", "d", "--tls-ca=ca.crt", "--tls-cert=n1.crt", "--tls-key=n1.key")...)
 		require.Equal(t, exitUsage, code)
-		require.Contains(t, stderr, "kvnode: CA ca.crt does not exist")
+		require.Contains(t, stderr, "kvnode: CA ca.crt: file does not exist")
 	}
 	_, stderr, code = kvnode(t, "start", "--name", "n1", "--dir", "d", "--listen", "10.0.0.1:7800")
 	require.Equal(t, exitUsage, code)

@@ -1,33 +1,47 @@
-// Package certs is who may speak with a node: mutual TLS 1.3 between nodes and with clients, and the certificates for
-// it.
+// Package certs provides mutual TLS 1.3 for connections between Cambium nodes and from clients to
+// nodes. It also creates and inspects the certificates.
 //
-//	security, err := certs.Load(certs.Files{CA: "ca.crt", Cert: "node-n1.crt", Key: "node-n1.key"})
-//	server := grpc.NewServer(grpc.Creds(security.Server()))
-//	transport.Register(certs.RequireNode(server)) // of the peer service: no client comes in there
-//	conn, err := grpc.NewClient("db2:7000", grpc.WithTransportCredentials(security.Client()))
-//	role, name := certs.PeerOf(ctx) // in a handler
+// A client program loads its certificate and passes the credentials to package client:
+//
+//	security, err := certs.Load(certs.Files{
+//		CA: "ca.crt", Cert: "client-app.crt", Key: "client-app.key",
+//	})
+//	creds := security.Client() // for client.Options.Credentials
+//
+// A gRPC server uses Security.Server. It can restrict a service to nodes with RequireNode, and its
+// handlers can identify the caller with PeerOf.
 //
 // # Certificates
 //
-// One certificate authority (CA) stands for one cluster: who has a certificate of it may come in. A certificate says
-// whose it is in a URI among its subject's alternative names:
+// Each cluster has its own certificate authority (CA), and any node or client certificate signed by
+// that CA grants access to the cluster. A certificate states its owner's role and name in a URI
+// subject alternative name:
 //
-//	cambium://node/NAME     a node; also holds the hosts under which it is reached, and the name NodeHost
-//	cambium://client/NAME   a program that reads and writes; no host may be shown with it, and no node called by it
+//	cambium://node/NAME    a node
+//	cambium://client/NAME  a program that reads and writes data
 //
-// A certificate without such a URI, or with two, is refused. CreateCA, CreateNode and CreateClient make them with ECDSA
-// keys on P-256.
+// A certificate must have exactly one such URI. A node certificate also lists the node's host names
+// and IP addresses, and the name NodeHost. A client certificate cannot act as a server or call
+// services that are restricted to nodes. CreateCA, CreateNode and CreateClient generate ECDSA P-256
+// keys.
 //
 // # Renewal
 //
-// The files are looked at before a handshake, at most once a second, and read anew when one of them is another.
-// Connections that stand are not cut. What cannot be used, such as a key that does not fit its certificate while the
-// two are being replaced, changes nothing but the log. The file of the CA may hold several: so one is replaced by
-// another without a moment in which nodes refuse each other.
+// To renew a certificate, replace its files. Before a handshake, and at most once per second, a
+// Security checks whether the files have changed and reloads them. Established connections are not
+// affected. If the new files are unusable, for example because the certificate has been replaced
+// but its key not yet, the Security logs a warning and keeps the previous ones.
 //
-// There are no revocation lists. To shut out a certificate before it ends, replace the CA.
+// The CA file may contain several CAs. To rotate the CA without downtime, add the new CA
+// everywhere, replace all certificates, and then remove the old CA.
+// Restart the nodes one at a time after each change to the CA file, because their embedded etcd
+// reads it only at startup.
 //
-// All methods may be called by many goroutines at once.
+// Revocation lists are not supported. To revoke a certificate before it expires, rotate the CA.
+//
+// # Concurrency
+//
+// All functions and methods are safe for concurrent use.
 package certs
 
 import (
@@ -41,44 +55,51 @@ import (
 	"time"
 )
 
-// Files are where the certificates lie, PEM. All three are required.
+// Files names the PEM files to load. CA, Cert and Key are all required.
 type Files struct {
-	CA   string // one or more certificates of certificate authorities
-	Cert string // a certificate of one of them, and those between, if any
-	Key  string // the private key of Cert
+	CA   string // certificates of one or more trusted CAs
+	Cert string // the node or client certificate, followed by any intermediates
+	Key  string // the private key for Cert
 
-	Logger *slog.Logger // gets renewals, what was wrong with new files, and who was refused; nil: none
+	// Logger, if non-nil, receives messages about reloads, unusable files and rejected connections.
+	Logger *slog.Logger
 }
 
-// reloadInterval is how long the files are believed to be the same.
+// reloadInterval is the minimum time between checks for changed files.
 const reloadInterval = time.Second
 
-// Security is a certificate with its key, and the CAs to trust, kept as the files are.
+// Security holds a certificate, its private key and the trusted CAs, and reloads them when their
+// files change. Use Load to create one. It has no background goroutine and does not need to be
+// closed.
 type Security struct {
 	files Files
 	log   *slog.Logger
 	now   func() time.Time
 
 	current   atomic.Pointer[material]
-	lastCheck atomic.Int64 // when the files were looked at, in nanoseconds
+	lastCheck atomic.Int64 // time of the last check for changes, in Unix nanoseconds
 
-	mu    sync.Mutex // guards stamps
-	stats fileStats  // of the files that were read last, whether they could be used or not
+	mu    sync.Mutex // guards stats
+	stats fileStats  // from the last attempt to load the files, even if it failed
 
 	rejectionLog
 }
 
-// material is what a set of files holds. It does not change.
+// material is the parsed and validated contents of the files. It is immutable.
 type material struct {
 	roots   *x509.CertPool
 	cert    tls.Certificate
 	role    Role
 	name    string
-	expires time.Time   // when the certificate ends
-	server  *tls.Config // for connections that begin now
+	expires time.Time   // expiry of the certificate
+	server  *tls.Config // configuration for new incoming connections
 }
 
-// Load reads the files. The error names the file, what is wrong with it, and what to try.
+// Load reads and validates the files. It fails unless the key matches the certificate, and the
+// certificate is a node or client certificate that is currently valid and signed by one of the CAs.
+// The error names the file and the problem. If a file is missing, it matches fs.ErrNotExist.
+//
+// Load logs a warning if the key file is accessible to other users.
 func Load(files Files) (*Security, error) { return load(files, time.Now) }
 
 func load(files Files, now func() time.Time) (*Security, error) {
@@ -93,34 +114,36 @@ func load(files Files, now func() time.Time) (*Security, error) {
 		return nil, err
 	}
 	if info, err := os.Stat(files.Key); err == nil && info.Mode().Perm()&0o077 != 0 {
-		s.log.Warn("others may read the private key: chmod 600", "file", files.Key, "mode", fmt.Sprintf("%04o", info.Mode().Perm()))
+		s.log.Warn("the private key is accessible to other users; restrict it with chmod 600", "file", files.Key, "mode", fmt.Sprintf("%04o", info.Mode().Perm()))
 	}
 	s.current.Store(m)
 	s.lastCheck.Store(now().UnixNano())
 	return s, nil
 }
 
-// Identity returns whose certificate it is.
+// Identity returns the role and name in the current certificate.
 func (s *Security) Identity() (Role, string) {
 	m := s.material()
 	return m.role, m.name
 }
 
-// Files returns where the certificates lie, for what reads them itself.
+// Files returns the Files that were passed to Load, for components that read the files themselves.
 func (s *Security) Files() Files { return s.files }
 
-// Expires returns when the certificate ends.
+// Expires returns the expiry time of the current certificate.
 func (s *Security) Expires() time.Time { return s.material().expires }
 
-// CheckNode returns an error unless the certificate is that of the node.
+// CheckNode returns an error unless the current certificate belongs to the node with the given
+// name.
 func (s *Security) CheckNode(name string) error {
 	if role, own := s.Identity(); role != Node || own != name {
-		return fmt.Errorf("certificate %s is that of %s %s, this is node %s: kvctl cert create-node %s makes one", s.files.Cert, role, own, name, name)
+		return fmt.Errorf("certificate %s belongs to %s %s, but this is node %s; create one with kvctl cert create-node %s", s.files.Cert, role, own, name, name)
 	}
 	return nil
 }
 
-// material returns what the files hold, as far as they can be used.
+// material returns the most recent usable contents of the files. It first checks for changes if
+// reloadInterval has passed.
 func (s *Security) material() *material {
 	now, lastCheck := s.now().UnixNano(), s.lastCheck.Load()
 	if now-lastCheck >= int64(reloadInterval) && s.lastCheck.CompareAndSwap(lastCheck, now) {
@@ -129,25 +152,26 @@ func (s *Security) material() *material {
 	return s.current.Load()
 }
 
-// reloadIfChanged reads the files anew where one is another.
+// reloadIfChanged reloads the files if any of them has changed.
 func (s *Security) reloadIfChanged() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	stats := statFiles(s.files) // before they are read: what changes meanwhile is seen next time
+	stats := statFiles(s.files) // stat before reading, so that the next check sees a concurrent change
 	if stats.equal(s.stats) {
 		return
 	}
 	s.stats = stats
 	m, err := read(s.files, s.now)
 	if err != nil {
-		s.log.Warn("new certificates cannot be used: those read before are kept", "error", err, "expires", s.current.Load().expires)
+		s.log.Warn("cannot load the changed TLS files; keeping the previous certificates", "error", err, "expires", s.current.Load().expires)
 		return
 	}
 	s.current.Store(m)
-	s.log.Info("certificates were read anew", "file", s.files.Cert, "role", m.role, "name", m.name, "expires", m.expires)
+	s.log.Info("reloaded the TLS certificates", "file", s.files.Cert, "role", m.role, "name", m.name, "expires", m.expires)
 }
 
-// fileStats say which files they are; nil for one that is not there.
+// fileStats holds the metadata of the CA, certificate and key files, to detect changes. An entry is
+// nil if os.Stat failed.
 type fileStats [3]os.FileInfo
 
 func statFiles(files Files) (s fileStats) {

@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// clock is a time that tests move.
+// clock is a fake clock that tests advance manually.
 type clock struct {
 	mu  sync.Mutex
 	now time.Time
@@ -36,7 +36,7 @@ func (c *clock) advance(d time.Duration) {
 	c.now = c.now.Add(d)
 }
 
-// logs collects what is logged.
+// logs is a log buffer that is safe for concurrent use.
 type logs struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -56,7 +56,7 @@ func (l *logs) String() string {
 
 func (l *logs) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
 
-// authority is a CA in a directory of its own.
+// authority is a test CA in its own temporary directory.
 type authority struct {
 	t *testing.T
 	Options
@@ -74,7 +74,7 @@ func (a *authority) file(name string) string { return filepath.Join(a.CADir, nam
 
 func (a *authority) files(p Pair) Files { return Files{CA: a.file("ca.crt"), Cert: p.Cert, Key: p.Key} }
 
-// node makes a certificate for loopback, in a directory of its own.
+// node creates a node certificate for the loopback address in a new temporary directory.
 func (a *authority) node(name string) Files {
 	a.t.Helper()
 	o := a.Options
@@ -124,22 +124,22 @@ func TestLoad(t *testing.T) {
 	require.Equal(t, Node, role)
 	require.Equal(t, "n1", name)
 	require.NoError(t, s.CheckNode("n1"))
-	require.ErrorContains(t, s.CheckNode("n2"), "is that of node n1, this is node n2: kvctl cert create-node n2")
+	require.ErrorContains(t, s.CheckNode("n2"), "belongs to node n1, but this is node n2; create one with kvctl cert create-node n2")
 	require.WithinDuration(t, time.Now().Add(DefaultLeafValidity), s.Expires(), time.Hour)
 	require.Empty(t, log.String())
 
 	c, err := Load(a.client("app"))
 	require.NoError(t, err)
-	require.ErrorContains(t, c.CheckNode("app"), "is that of client app, this is node app")
+	require.ErrorContains(t, c.CheckNode("app"), "belongs to client app, but this is node app")
 
 	require.NoError(t, os.Chmod(files.Key, 0o644))
 	_, err = Load(files)
 	require.NoError(t, err)
-	require.Contains(t, log.String(), "others may read the private key")
+	require.Contains(t, log.String(), "the private key is accessible to other users")
 	require.Contains(t, log.String(), "mode=0644")
 }
 
-// TestLoadRefuses: the error names the file, what is wrong, and what to try.
+// TestLoadErrors checks that each error names the file and the problem.
 func TestLoadErrors(t *testing.T) {
 	now := newClock()
 	a, other := newAuthority(t, now.Now), newAuthority(t, now.Now)
@@ -160,23 +160,23 @@ func TestLoadErrors(t *testing.T) {
 		at    time.Duration
 		want  []string
 	}{
-		{"no files", Files{}, 0, []string{"no file of the CA is named", "go together"}},
-		{"no key", Files{CA: n1.CA, Cert: n1.Cert}, 0, []string{"no file of the private key is named"}},
-		{"missing CA", Files{CA: dir + "/nowhere", Cert: n1.Cert, Key: n1.Key}, 0, []string{"CA " + dir + "/nowhere does not exist", "kvctl cert create-ca"}},
-		{"missing key", Files{CA: n1.CA, Cert: n1.Cert, Key: dir + "/nowhere"}, 0, []string{"private key " + dir + "/nowhere does not exist"}},
-		{"directory", Files{CA: dir, Cert: n1.Cert, Key: n1.Key}, 0, []string{"CA " + dir + " is no regular file"}},
-		{"large", Files{CA: large, Cert: n1.Cert, Key: n1.Key}, 0, []string{"CA " + large + " has 1048577 bytes, the limit is 1048576"}},
-		{"text", Files{CA: n1.CA, Cert: text, Key: n1.Key}, 0, []string{"certificate " + text + " holds no certificate"}},
-		{"garbage", Files{CA: n1.CA, Cert: garbage, Key: n1.Key}, 0, []string{"certificate " + garbage + ": block 1: "}},
-		{"key is text", Files{CA: n1.CA, Cert: n1.Cert, Key: text}, 0, []string{"private key " + text + " holds none"}},
-		{"certificate and key in one", Files{CA: n1.CA, Cert: both, Key: n1.Key}, 0, []string{"certificate " + both + " holds a private key"}},
-		{"no CA", Files{CA: n1.Cert, Cert: n1.Cert, Key: n1.Key}, 0, []string{"CA " + n1.Cert, `"n1" is not that of a CA`}},
-		{"CA's own", Files{CA: n1.CA, Cert: n1.CA, Key: a.file("ca.key")}, 0, []string{"certificate " + n1.CA, "neither a node's nor a client's"}},
-		{"another's key", Files{CA: n1.CA, Cert: n1.Cert, Key: n2.Key}, 0, []string{"private key " + n2.Key + " does not go with certificate " + n1.Cert}},
-		{"another CA", Files{CA: a.file("ca.crt"), Cert: foreign.Cert, Key: foreign.Key}, 0, []string{"certificate " + foreign.Cert + " of node n1, issued by \"cambium CA ", "does not pass with CA " + n1.CA, "unknown authority"}},
+		{"no files", Files{}, 0, []string{"no CA file is configured", "TLS needs a CA, a certificate and a private key"}},
+		{"no key", Files{CA: n1.CA, Cert: n1.Cert}, 0, []string{"no private key file is configured"}},
+		{"missing CA", Files{CA: dir + "/nowhere", Cert: n1.Cert, Key: n1.Key}, 0, []string{"CA " + dir + "/nowhere: file does not exist", "kvctl cert create-ca"}},
+		{"missing key", Files{CA: n1.CA, Cert: n1.Cert, Key: dir + "/nowhere"}, 0, []string{"private key " + dir + "/nowhere: file does not exist"}},
+		{"directory", Files{CA: dir, Cert: n1.Cert, Key: n1.Key}, 0, []string{"CA " + dir + " is not a regular file"}},
+		{"large", Files{CA: large, Cert: n1.Cert, Key: n1.Key}, 0, []string{"CA " + large + " is 1048577 bytes, the limit is 1048576"}},
+		{"text", Files{CA: n1.CA, Cert: text, Key: n1.Key}, 0, []string{"certificate " + text + " has no PEM block of type CERTIFICATE"}},
+		{"garbage", Files{CA: n1.CA, Cert: garbage, Key: n1.Key}, 0, []string{"certificate " + garbage + ": PEM block 1: "}},
+		{"key is text", Files{CA: n1.CA, Cert: n1.Cert, Key: text}, 0, []string{"private key " + text + " has no PEM block of type PRIVATE KEY"}},
+		{"certificate and key in one", Files{CA: n1.CA, Cert: both, Key: n1.Key}, 0, []string{"certificate " + both + " contains a private key"}},
+		{"leaf used as CA", Files{CA: n1.Cert, Cert: n1.Cert, Key: n1.Key}, 0, []string{"CA " + n1.Cert, `"n1" is not a CA certificate`}},
+		{"CA used as leaf", Files{CA: n1.CA, Cert: n1.CA, Key: a.file("ca.key")}, 0, []string{"certificate " + n1.CA, "not a node or client certificate"}},
+		{"mismatched key", Files{CA: n1.CA, Cert: n1.Cert, Key: n2.Key}, 0, []string{"private key " + n2.Key + " does not match certificate " + n1.Cert}},
+		{"another CA", Files{CA: a.file("ca.crt"), Cert: foreign.Cert, Key: foreign.Key}, 0, []string{"certificate " + foreign.Cert + " of node n1, issued by \"cambium CA ", "cannot be verified with CA " + n1.CA, "unknown authority"}},
 		{"expired", brief, 49 * time.Hour, []string{"certificate " + brief.Cert + " of node n3 expired on ", " UTC, 2 days ago", "kvctl cert create-node n3"}},
 		{"expired client", app, DefaultLeafValidity + time.Minute, []string{"of client app expired on ", ", 1m", "s ago", "kvctl cert create-client app"}},
-		{"not yet", n1, -25 * time.Hour, []string{"CA " + n1.CA + " is valid from ", "is the clock of this machine right?"}},
+		{"not yet valid", n1, -25 * time.Hour, []string{"CA " + n1.CA + " is not valid until ", "check this machine's clock"}},
 		{"CA expired", n1, DefaultCAValidity + time.Hour, []string{"CA " + n1.CA + " expired on "}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -190,7 +190,7 @@ func TestLoadErrors(t *testing.T) {
 	}
 }
 
-// A CA that has ended may stay in the file beside the one that replaces it.
+// An expired CA may remain in the file together with its replacement.
 func TestTwoAuthorities(t *testing.T) {
 	now := newClock()
 	old := &authority{t: t, Options: Options{CADir: t.TempDir(), Validity: time.Hour, Now: now.Now}}
@@ -215,18 +215,18 @@ func TestRenewal(t *testing.T) {
 
 	next := a.node("n2")
 	write(t, files.Cert, content(t, next.Cert))
-	require.Equal(t, "n1", name(), "the files are looked at once a second")
+	require.Equal(t, "n1", name(), "the files must not be checked again within a second")
 	now.advance(reloadInterval)
-	require.Equal(t, "n1", name(), "the key does not fit yet")
-	require.Equal(t, 1, strings.Count(log.String(), "new certificates cannot be used"))
-	require.Contains(t, log.String(), "does not go with certificate")
+	require.Equal(t, "n1", name(), "the key does not match the new certificate yet")
+	require.Equal(t, 1, strings.Count(log.String(), "cannot load the changed TLS files"))
+	require.Contains(t, log.String(), "does not match certificate")
 	now.advance(reloadInterval)
 	require.Equal(t, "n1", name())
-	require.Equal(t, 1, strings.Count(log.String(), "new certificates cannot be used"), "said once for these files")
+	require.Equal(t, 1, strings.Count(log.String(), "cannot load the changed TLS files"), "the warning must not repeat for unchanged files")
 	write(t, files.Key, content(t, next.Key))
 	now.advance(reloadInterval)
 	require.Equal(t, "n2", name())
-	require.Contains(t, log.String(), "certificates were read anew")
+	require.Contains(t, log.String(), "reloaded the TLS certificates")
 
 	require.NoError(t, os.Remove(files.Key))
 	now.advance(reloadInterval)

@@ -22,21 +22,29 @@ import (
 	"time"
 )
 
-// How long certificates are valid unless Options say otherwise.
+// The default values of Options.Validity for a CA and for a node or client certificate.
 const (
 	DefaultCAValidity   = 10 * 365 * 24 * time.Hour
 	DefaultLeafValidity = 365 * 24 * time.Hour
 )
 
-// backdate is how long before its making a certificate is valid, for clocks that are behind.
+// backdate is how far NotBefore is set in the past, to tolerate clocks that are behind.
 const backdate = time.Hour
 
-// Options of a certificate to be made.
+// Options configures CreateCA, CreateNode and CreateClient.
 type Options struct {
-	CADir    string        // the directory of ca.crt and ca.key; CreateCA makes them there
-	OutDir   string        // where a node's or client's files go; "": CA
-	Validity time.Duration // 0: ValidCA or ValidLeaf; it never outlives its CA
-	Now      func() time.Time
+	// CADir is the directory of ca.crt and ca.key. CreateCA writes them there, and the other
+	// functions read them.
+	CADir string
+	// OutDir is the directory for a new node or client certificate and its key. It is created if
+	// necessary. The default is CADir.
+	OutDir string
+	// Validity is the lifetime of the certificate, at least one minute. The default is
+	// DefaultCAValidity or DefaultLeafValidity. It is shortened if the certificate would outlive
+	// its CA.
+	Validity time.Duration
+	// Now returns the current time. The default is time.Now.
+	Now func() time.Time
 }
 
 func (o Options) withDefaults(valid time.Duration) Options {
@@ -52,14 +60,17 @@ func (o Options) withDefaults(valid time.Duration) Options {
 	return o
 }
 
-// Pair are the files of a certificate that was made.
+// Pair holds the paths of a newly created certificate and its private key.
 type Pair struct {
 	Cert string `json:"cert"`
 	Key  string `json:"key"`
 }
 
-// CreateCA makes ca.crt and ca.key in the directory Options.CA, which is made too. Files that exist stay as they are.
-// The key belongs on no node: who has it can make certificates for everything.
+// CreateCA creates a self-signed CA and writes it to ca.crt and ca.key in o.CADir, creating the
+// directory if necessary. It never overwrites a file. If either file exists, the error matches
+// fs.ErrExist.
+//
+// Do not copy ca.key to the nodes. It can sign a certificate for any node or client.
 func CreateCA(o Options) (Pair, error) {
 	o = o.withDefaults(DefaultCAValidity)
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -72,7 +83,8 @@ func CreateCA(o Options) (Pair, error) {
 	}
 	hash := sha256.Sum256(public)
 	template := &x509.Certificate{
-		Subject:               pkix.Name{CommonName: fmt.Sprintf("cambium CA %x", hash[:4])}, // two of them can be told apart
+		// The hash distinguishes CAs in messages.
+		Subject:               pkix.Name{CommonName: fmt.Sprintf("cambium CA %x", hash[:4])},
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		IsCA:                  true,
 		BasicConstraintsValid: true,
@@ -85,20 +97,26 @@ func CreateCA(o Options) (Pair, error) {
 	return pair, nil
 }
 
-// CreateNode makes node-NAME.crt and node-NAME.key: the certificate of a node that is reached under hosts, which are IP
-// addresses and names of DNS.
+// CreateNode creates a node certificate signed by the CA in o.CADir, and writes it to node-NAME.crt
+// and node-NAME.key in o.OutDir. name must satisfy CheckName. hosts must list at least one of the
+// IP addresses or DNS names by which the node is reached, without ports. A DNS name may start with
+// "*.".
+//
+// CreateNode never overwrites a file. If either file exists, the error matches fs.ErrExist. If the
+// CA is missing, it matches fs.ErrNotExist.
 func CreateNode(o Options, name string, hosts []string) (Pair, error) {
 	template := &x509.Certificate{
 		DNSNames:    []string{NodeHost},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
 	if err := addHosts(template, hosts); err != nil {
-		return Pair{}, fmt.Errorf("create certificate of node %s: %w", name, err)
+		return Pair{}, fmt.Errorf("create certificate for node %s: %w", name, err)
 	}
 	return createLeaf(o, Node, name, template)
 }
 
-// CreateClient makes client-NAME.crt and client-NAME.key.
+// CreateClient creates a client certificate and writes it to client-NAME.crt and client-NAME.key in
+// o.OutDir. It is otherwise like CreateNode.
 func CreateClient(o Options, name string) (Pair, error) {
 	return createLeaf(o, Client, name, &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 }
@@ -112,29 +130,29 @@ func createLeaf(o Options, role Role, name string, template *x509.Certificate) (
 		pair, err = createSigned(o, role.String()+"-"+name, template)
 	}
 	if err != nil {
-		return Pair{}, fmt.Errorf("create certificate of %s %s: %w", role, name, err)
+		return Pair{}, fmt.Errorf("create certificate for %s %s: %w", role, name, err)
 	}
 	return pair, nil
 }
 
-// createSigned makes a certificate of the CA in o.CA.
+// createSigned generates a key and a certificate signed by the CA in o.CADir.
 func createSigned(o Options, base string, template *x509.Certificate) (Pair, error) {
 	certFile, keyFile := filepath.Join(o.CADir, "ca.crt"), filepath.Join(o.CADir, "ca.key")
 	for _, f := range []string{certFile, keyFile} {
 		if _, err := os.Stat(f); errors.Is(err, fs.ErrNotExist) {
-			return Pair{}, fmt.Errorf("%w: kvctl cert create-ca --ca-dir %s makes a CA", err, o.CADir)
+			return Pair{}, fmt.Errorf("%w; create a CA with kvctl cert create-ca --ca-dir %s", err, o.CADir)
 		}
 	}
 	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err != nil {
-		return Pair{}, fmt.Errorf("CA %s and its key %s: %w", certFile, keyFile, err)
+		return Pair{}, fmt.Errorf("load CA %s with key %s: %w", certFile, keyFile, err)
 	}
 	ca := pair.Leaf
 	if err := checkValidity(ca, o.Now()); err != nil {
-		return Pair{}, fmt.Errorf("CA %s %w: kvctl cert create-ca makes another", certFile, err)
+		return Pair{}, fmt.Errorf("CA %s %w; create a new CA with kvctl cert create-ca", certFile, err)
 	}
 	if !ca.IsCA {
-		return Pair{}, fmt.Errorf("CA %s: the certificate of %q is not that of a CA", certFile, ca.Subject.CommonName)
+		return Pair{}, fmt.Errorf("CA %s: %q is not a CA certificate", certFile, ca.Subject.CommonName)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -143,10 +161,10 @@ func createSigned(o Options, base string, template *x509.Certificate) (Pair, err
 	return create(o.OutDir, base, o, template, ca, key, pair.PrivateKey)
 }
 
-// create signs the template and writes both files, or none.
+// create signs the template and writes the key and the certificate. On error, it leaves neither.
 func create(dir, base string, o Options, template, parent *x509.Certificate, key *ecdsa.PrivateKey, signer any) (Pair, error) {
 	if o.Validity < time.Minute {
-		return Pair{}, fmt.Errorf("valid for %s, want a minute or more", o.Validity)
+		return Pair{}, fmt.Errorf("validity is %s, want at least one minute", o.Validity)
 	}
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
@@ -174,16 +192,16 @@ func create(dir, base string, o Options, template, parent *x509.Certificate, key
 		return Pair{}, err
 	}
 	if err := writeNew(pair.Cert, "CERTIFICATE", der, 0o644); err != nil {
-		return Pair{}, errors.Join(err, os.Remove(pair.Key)) // it is the key of nothing
+		return Pair{}, errors.Join(err, os.Remove(pair.Key)) // the key is useless without its certificate
 	}
 	return pair, nil
 }
 
-// writeNew writes a file that does not exist yet.
+// writeNew writes one PEM block to a new file and syncs it. It fails if the file exists.
 func writeNew(name, kind string, content []byte, mode fs.FileMode) error {
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%w: no file is replaced: write elsewhere with --out, or move it away", err)
+		return fmt.Errorf("%w; move it away or use another directory, because existing files are never overwritten", err)
 	}
 	if err != nil {
 		return err
@@ -202,7 +220,7 @@ var hostPattern = regexp.MustCompile(`^(\*\.)?([A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0
 
 func addHosts(to *x509.Certificate, hosts []string) error {
 	if len(hosts) == 0 {
-		return errors.New("no host is named: want the IP addresses and names under which others reach the node, as --host db1,10.0.0.1")
+		return errors.New("no hosts given: list the IP addresses and DNS names by which the node is reached, for example --host db1,10.0.0.1")
 	}
 	for _, host := range hosts {
 		ip := net.ParseIP(strings.TrimSuffix(strings.TrimPrefix(host, "["), "]"))
@@ -218,5 +236,6 @@ func addHosts(to *x509.Certificate, hosts []string) error {
 	return nil
 }
 
-// onlyDigits tells what is meant to be an IP address: no name ends so.
+// onlyDigits reports whether label is numeric. A DNS name cannot end with such a label, so the host
+// is probably a mistyped IP address.
 func onlyDigits(label string) bool { return strings.Trim(label, "0123456789") == "" }

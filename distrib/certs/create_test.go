@@ -46,16 +46,16 @@ func TestCreate(t *testing.T) {
 	require.Equal(t, "ca", infos[0].Role)
 	require.Equal(t, i.Issuer, infos[0].Name)
 	_, err = Inspect(n1.Key, time.Now())
-	require.ErrorContains(t, err, "holds a private key")
+	require.ErrorContains(t, err, "contains a private key")
 }
 
-// What exists stays as it is, to the byte, and no half of a pair is left.
+// Existing files must not be modified, and a failure must not leave a key without its certificate.
 func TestCreateNeverReplaces(t *testing.T) {
 	a := newAuthority(t, nil)
 	before := content(t, a.file("ca.key"))
 	_, err := CreateCA(a.Options)
 	require.ErrorIs(t, err, fs.ErrExist)
-	require.ErrorContains(t, err, "no file is replaced")
+	require.ErrorContains(t, err, "never overwritten")
 	require.Equal(t, before, content(t, a.file("ca.key")))
 
 	write(t, a.file("client-app.crt"), []byte("mine"))
@@ -69,7 +69,7 @@ func TestCreateErrors(t *testing.T) {
 	now := newClock()
 	a := newAuthority(t, now.Now)
 	long := strings.Repeat("n", maxNameLen+1)
-	for name, want := range map[string]string{"": "is empty", long: "64 bytes, the limit is 63", "a/b": "want letters", "../x": "want letters", "-a": "want letters", "ä": "want letters", "n1\n": "want letters"} {
+	for name, want := range map[string]string{"": "is empty", long: "64 bytes, the limit is 63", "a/b": "invalid name", "../x": "invalid name", "-a": "invalid name", "ä": "invalid name", "n1\n": "invalid name"} {
 		_, err := CreateClient(a.Options, name)
 		require.ErrorContains(t, err, want, "%q", name)
 	}
@@ -78,11 +78,11 @@ func TestCreateErrors(t *testing.T) {
 		require.ErrorContains(t, err, "want an IP address or a name, without a port", "%q", host)
 	}
 	_, err := CreateNode(a.Options, "n1", nil)
-	require.ErrorContains(t, err, "no host is named")
+	require.ErrorContains(t, err, "no hosts given")
 	brief := a.Options
 	brief.Validity = time.Second
 	_, err = CreateClient(brief, "app")
-	require.ErrorContains(t, err, "valid for 1s, want a minute or more")
+	require.ErrorContains(t, err, "validity is 1s, want at least one minute")
 
 	long20 := a.Options
 	long20.Validity = 2 * DefaultCAValidity
@@ -92,12 +92,12 @@ func TestCreateErrors(t *testing.T) {
 	require.NoError(t, err)
 	leaf, err := Inspect(p.Cert, now.Now())
 	require.NoError(t, err)
-	require.Equal(t, ca[0].Until, leaf[0].Until, "no certificate outlives its CA")
+	require.Equal(t, ca[0].Until, leaf[0].Until, "a certificate must not outlive its CA")
 
 	now.advance(DefaultCAValidity + time.Hour)
 	_, err = CreateClient(a.Options, "late")
 	require.ErrorContains(t, err, "ca.crt expired on ")
 	entries, err := os.ReadDir(a.CADir)
 	require.NoError(t, err)
-	require.Len(t, entries, 4, "what was refused left nothing")
+	require.Len(t, entries, 4, "failed calls must not leave files")
 }

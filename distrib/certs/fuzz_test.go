@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// FuzzLoad: whatever the files hold, either all can be used or the error names one of them.
+// FuzzLoad checks that arbitrary file contents either load as an unexpired certificate or produce
+// an error that names one of the files.
 func FuzzLoad(f *testing.F) {
 	dir := f.TempDir()
 	o := Options{CADir: dir}
@@ -36,9 +37,9 @@ func FuzzLoad(f *testing.F) {
 		m, err := parseMaterial(files, ca, cert, key, time.Now)
 		switch {
 		case err != nil && !strings.Contains(err.Error(), "dir/"):
-			t.Errorf("no file is named: %v", err)
+			t.Errorf("the error does not name a file: %v", err)
 		case err == nil && m.expires.Before(time.Now()):
-			t.Errorf("it has expired: %s", m.expires)
+			t.Errorf("accepted a certificate that expired at %s", m.expires)
 		}
 	})
 }

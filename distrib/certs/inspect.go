@@ -6,20 +6,25 @@ import (
 	"time"
 )
 
-// Info is what a certificate says, for people.
+// Info is a human-readable summary of a certificate. From and Until bound its validity period, in
+// UTC. Hosts lists its DNS names and IP addresses, sorted and without NodeHost. Serial is in
+// hexadecimal.
 type Info struct {
-	File    string    `json:"file"`
-	Role    string    `json:"role"` // ca, node, client, or other
-	Name    string    `json:"name"`
-	Hosts   []string  `json:"hosts,omitempty"`
-	Issuer  string    `json:"issuer"`
-	Serial  string    `json:"serial"`
-	From    time.Time `json:"from"`
-	Until   time.Time `json:"until"`
-	Problem string    `json:"problem,omitempty"` // why nobody accepts it now
+	File   string    `json:"file"`
+	Role   string    `json:"role"` // "ca", "node", "client" or "other"
+	Name   string    `json:"name"`
+	Hosts  []string  `json:"hosts,omitempty"`
+	Issuer string    `json:"issuer"`
+	Serial string    `json:"serial"`
+	From   time.Time `json:"from"`
+	Until  time.Time `json:"until"`
+	// Why peers would reject it; empty if Inspect found no reason.
+	Problem string `json:"problem,omitempty"`
 }
 
-// Inspect returns what the certificates of a file say at that time.
+// Inspect returns a summary of each certificate in a PEM file. It sets Info.Problem if a
+// certificate is not valid at the time now, or is not a CA, node or client certificate. It does not
+// verify signatures. It returns an error if the file has no certificate or contains a private key.
 func Inspect(file string, now time.Time) (infos []Info, err error) {
 	b, err := readFile("certificate", file)
 	if err != nil {

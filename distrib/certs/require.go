@@ -9,8 +9,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// RequireNode returns a registrar whose services only nodes may call: others get PERMISSION_DENIED. Services that are
-// registered without it are as fast as before.
+// RequireNode wraps a registrar so that only nodes can call the services registered through it. All
+// other callers get PERMISSION_DENIED. The server must use the credentials from Security.Server.
+// Services registered directly with the server are not affected.
 func RequireNode(to grpc.ServiceRegistrar) grpc.ServiceRegistrar { return nodesOnly{to} }
 
 type nodesOnly struct{ to grpc.ServiceRegistrar }
@@ -45,5 +46,5 @@ func checkCaller(ctx context.Context, service string) error {
 	if role == Node {
 		return nil
 	}
-	return status.Errorf(codes.PermissionDenied, "%s is for nodes, and the certificate of this connection is that of %s %q: a node's is made with kvctl cert create-node", service, role, name)
+	return status.Errorf(codes.PermissionDenied, "only nodes may call %s, but the caller is %s %q; use a certificate from kvctl cert create-node", service, role, name)
 }

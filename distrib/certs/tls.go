@@ -17,8 +17,10 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// ServerTLS is for a listener that is not gRPC's, as of HTTP: it lets in who has a certificate of the CA, in
-// any role. A Security with a client's certificate has no use for it: nobody believes it to be a server.
+// ServerTLS returns a TLS configuration for a server that does not use gRPC, such as an HTTP
+// server. It accepts any node or client certificate signed by a trusted CA, and uses reloaded files
+// for new connections. s must hold a node certificate, because peers do not accept a client
+// certificate from a server.
 func (s *Security) ServerTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -34,7 +36,7 @@ func serverConfig(m *material, now func() time.Time) *tls.Config {
 		ClientAuth:             tls.RequireAndVerifyClientCert,
 		ClientCAs:              m.roots,
 		NextProtos:             []string{"h2", "http/1.1"},
-		SessionTicketsDisabled: true, // who comes back is checked like who comes
+		SessionTicketsDisabled: true, // resumption would skip certificate verification
 		Time:                   now,
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			_, _, err := identify(cs.PeerCertificates[0])
@@ -43,8 +45,11 @@ func serverConfig(m *material, now func() time.Time) *tls.Config {
 	}
 }
 
-// ClientTLS is for a client of HTTP or of an etcd that has certificates of the CA: it wants the host that was called
-// in the server's certificate, and no role. Its own certificate follows the files; the CAs are those of now.
+// ClientTLS returns a TLS configuration for a client that does not use gRPC credentials, such as an
+// HTTP or etcd client. It verifies the server's certificate and host name, but not its role.
+//
+// The configuration picks up a renewed client certificate. Its trusted CAs are fixed at the time of
+// the call, so call ClientTLS again after rotating the CA.
 func (s *Security) ClientTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -56,13 +61,15 @@ func (s *Security) ClientTLS() *tls.Config {
 	}
 }
 
-// Client returns the credentials of who calls nodes: only a node answers, at the host that was called.
+// Client returns gRPC credentials for connecting to nodes. The server must present a node
+// certificate that is signed by a trusted CA and valid for the dialed host. Each new connection
+// uses the current certificate and CAs.
 func (s *Security) Client() credentials.TransportCredentials {
 	return &clientCredentials{TransportCredentials: credentials.NewTLS(s.ClientTLS()), security: s}
 }
 
 type clientCredentials struct {
-	credentials.TransportCredentials // says what it is
+	credentials.TransportCredentials // provides the methods other than ClientHandshake and Clone
 	security                         *Security
 }
 
@@ -74,7 +81,7 @@ func (c *clientCredentials) ClientHandshake(ctx context.Context, authority strin
 	var unverified *tls.CertificateVerificationError
 	if errors.As(err, &unverified) {
 		leaf := unverified.UnverifiedCertificates[0]
-		err = fmt.Errorf("certificate of %q, issued by %q: %w%s", leaf.Subject.CommonName, leaf.Issuer.CommonName, unverified.Err, c.security.verifyHint(unverified.Err, leaf))
+		err = fmt.Errorf("server certificate %q, issued by %q: %w%s", leaf.Subject.CommonName, leaf.Issuer.CommonName, unverified.Err, c.security.verifyHint(unverified.Err, leaf))
 	}
 	return conn, info, err
 }
@@ -84,32 +91,35 @@ func (c *clientCredentials) Clone() credentials.TransportCredentials {
 	return &clientCredentials{TransportCredentials: c.TransportCredentials.Clone(), security: c.security}
 }
 
-// checkNodeRole returns why a server is none of ours.
+// checkNodeRole returns an error unless leaf is a node certificate.
 func checkNodeRole(leaf *x509.Certificate) error {
 	role, name, err := identify(leaf)
 	if err == nil && role != Node {
-		err = fmt.Errorf("the certificate is that of %s %s, no node", role, name)
+		err = fmt.Errorf("the server's certificate belongs to %s %s, not to a node", role, name)
 	}
 	return err
 }
 
-// verifyHint says what to try where a server's certificate does not pass.
+// verifyHint returns advice to append to an error from verifying a server's certificate, or an
+// empty string.
 func (s *Security) verifyHint(err error, leaf *x509.Certificate) string {
 	var unknown x509.UnknownAuthorityError
 	var host x509.HostnameError
 	var invalid x509.CertificateInvalidError
 	switch {
 	case errors.As(err, &unknown):
-		return fmt.Sprintf(": it is not of a CA in %s: give both sides the ca.crt of one cluster", s.files.CA)
+		return fmt.Sprintf("; it is not signed by a CA in %s, so check that both sides use the same cluster's ca.crt", s.files.CA)
 	case errors.As(err, &host):
-		return ": call it by one of these hosts, or make it a certificate for this one: kvctl cert create-node --host"
+		return "; connect using a host that the certificate lists, or reissue it with kvctl cert create-node --host"
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return fmt.Sprintf(": it is valid from %s to %s: renew it, or set the clock right", leaf.NotBefore.UTC().Format(time.RFC3339), leaf.NotAfter.UTC().Format(time.RFC3339))
+		return fmt.Sprintf("; it is valid from %s to %s, so renew it or check this machine's clock", leaf.NotBefore.UTC().Format(time.RFC3339), leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
 	return ""
 }
 
-// Server returns the credentials of a gRPC server that is called by nodes and clients.
+// Server returns credentials for a gRPC server. They accept any node or client certificate signed
+// by a trusted CA, and log rejected connections at most once per second. s must hold a node
+// certificate.
 func (s *Security) Server() credentials.TransportCredentials {
 	return &serverCredentials{TransportCredentials: credentials.NewTLS(s.ServerTLS()), security: s}
 }
@@ -119,7 +129,8 @@ type serverCredentials struct {
 	security *Security
 }
 
-// AuthInfo is what is known of who called.
+// AuthInfo is the credentials.AuthInfo of a connection accepted with Security.Server. Role and Name
+// come from the caller's verified certificate.
 type AuthInfo struct {
 	credentials.TLSInfo
 	Role Role
@@ -143,8 +154,9 @@ func (c *serverCredentials) Clone() credentials.TransportCredentials {
 	return &serverCredentials{TransportCredentials: c.TransportCredentials.Clone(), security: c.security}
 }
 
-// PeerOf returns who calls, in a handler of a gRPC server with the credentials of Security.Server; of another
-// it returns Anonymous.
+// PeerOf returns the role and name of the caller, given the context of a gRPC handler. If the
+// server does not use the credentials from Security.Server, PeerOf returns Anonymous and an empty
+// name.
 func PeerOf(ctx context.Context) (Role, string) {
 	if p, ok := peer.FromContext(ctx); ok {
 		if info, ok := p.AuthInfo.(AuthInfo); ok {
@@ -154,17 +166,18 @@ func PeerOf(ctx context.Context) (Role, string) {
 	return Anonymous, ""
 }
 
-// rejectionLog tells the log who was refused, at most once a second: a stranger must not fill it.
+// rejectionLog logs failed handshakes at most once per second, so that an unauthenticated peer
+// cannot flood the log.
 type rejectionLog struct {
 	log *slog.Logger
 
-	mu         sync.Mutex // guards what follows
+	mu         sync.Mutex // guards the fields below
 	lastLogged time.Time
-	suppressed int // since then
+	suppressed int // rejections since lastLogged that were not logged
 }
 
 func (r *rejectionLog) logRejection(from net.Addr, now time.Time, err error) {
-	if errors.Is(err, io.EOF) { // only looked whether somebody listens
+	if errors.Is(err, io.EOF) { // the peer closed without a handshake, as a port probe does
 		return
 	}
 	r.mu.Lock()
@@ -173,6 +186,6 @@ func (r *rejectionLog) logRejection(from net.Addr, now time.Time, err error) {
 		r.suppressed++
 		return
 	}
-	r.log.Warn("refused a connection", "from", from.String(), "reason", strings.TrimPrefix(err.Error(), "tls: "), "untold", r.suppressed)
+	r.log.Warn("rejected a TLS connection", "from", from.String(), "reason", strings.TrimPrefix(err.Error(), "tls: "), "suppressed", r.suppressed)
 	r.lastLogged, r.suppressed = now, 0
 }

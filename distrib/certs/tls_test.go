@@ -25,7 +25,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// identityServer answers with the caller's identity, as an error, which has room for it.
+// identityServer returns the caller's role and name. It puts them in an error message, because the
+// health response has no suitable field.
 type identityServer struct {
 	grpc_health_v1.UnimplementedHealthServer
 }
@@ -40,7 +41,7 @@ func (identityServer) Watch(_ *grpc_health_v1.HealthCheckRequest, stream grpc.Se
 	return status.Errorf(codes.AlreadyExists, "%s %s", role, name)
 }
 
-// serve starts a server on loopback and returns its port.
+// serve starts a server on the loopback address and returns its port.
 func serve(t *testing.T, creds credentials.TransportCredentials, guard bool) (port string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -61,7 +62,8 @@ func serve(t *testing.T, creds credentials.TransportCredentials, guard bool) (po
 	return port
 }
 
-// dial calls a server of this machine by the host in address.
+// dial connects to the port of address on the loopback interface, but verifies the server against
+// the host in address.
 func dial(t *testing.T, address string, creds credentials.TransportCredentials) grpc_health_v1.HealthClient {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(creds), grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
@@ -73,14 +75,15 @@ func dial(t *testing.T, address string, creds credentials.TransportCredentials) 
 	return grpc_health_v1.NewHealthClient(conn)
 }
 
-// callCheck returns what the server answered, or how it failed.
+// callCheck calls Check and returns the status code and message.
 func callCheck(t *testing.T, c grpc_health_v1.HealthClient) (code codes.Code, message string) {
 	_, err := c.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
 	return status.Code(err), status.Convert(err).Message()
 }
 
-// TestStrangers: who comes in, and what is told of who does not: to a client that refuses, and to the server's log. What
-// the server sends before it hangs up may not arrive.
+// TestHandshakeOutcomes checks which callers are accepted, and the client's error and the server's
+// log for the others. The server's TLS alert may be lost when it closes the connection, so the
+// client's error is not checked in most cases in which the server rejects the caller.
 func TestHandshakeOutcomes(t *testing.T) {
 	now := newClock()
 	a, other := newAuthority(t, now.Now), newAuthority(t, now.Now)
@@ -102,17 +105,17 @@ func TestHandshakeOutcomes(t *testing.T) {
 	}{
 		{"a node", mustLoad(t, a.node("n2"), now.Now).Client(), "127.0.0.1", codes.AlreadyExists, "node n2", ""},
 		{"a client", mustLoad(t, a.client("app"), now.Now).Client(), "localhost", codes.AlreadyExists, "client app", ""},
-		{"wrong host", mustLoad(t, a.client("app"), now.Now).Client(), "127.0.0.2", codes.Unavailable, "call it by one of these hosts", "bad certificate"},
-		{"unknown CA", mustLoad(t, other.client("app"), now.Now).Client(), "127.0.0.1", codes.Unavailable, "give both sides the ca.crt of one cluster", "bad certificate"},
-		{"a stranger that trusts anybody", credentials.NewTLS(insecureClientConfig(t, other.client("app"))), "127.0.0.1", codes.Unavailable, "", "unknown authority"},
+		{"wrong host", mustLoad(t, a.client("app"), now.Now).Client(), "127.0.0.2", codes.Unavailable, "connect using a host that the certificate lists", "bad certificate"},
+		{"unknown CA", mustLoad(t, other.client("app"), now.Now).Client(), "127.0.0.1", codes.Unavailable, "both sides use the same cluster's ca.crt", "bad certificate"},
+		{"client from another CA that skips verification", credentials.NewTLS(insecureClientConfig(t, other.client("app"))), "127.0.0.1", codes.Unavailable, "", "unknown authority"},
 		{"no certificate", credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}), "127.0.0.1", codes.Unavailable, "", "client didn't provide a certificate"},
 		{"expired", credentials.NewTLS(expired), "127.0.0.1", codes.Unavailable, "", "certificate has expired"},
 		{"TLS 1.2", credentials.NewTLS(&tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}), "127.0.0.1", codes.Unavailable, "protocol version not supported", "client offered only unsupported versions"},
 		{"no TLS", insecure.NewCredentials(), "127.0.0.1", codes.Unavailable, "", "first record does not look like a TLS handshake"},
-		{"the CA itself", credentials.NewTLS(insecureClientConfig(t, Files{Cert: a.file("ca.crt"), Key: a.file("ca.key")})), "127.0.0.1", codes.Unavailable, "", "neither a node's nor a client's"},
+		{"the CA itself", credentials.NewTLS(insecureClientConfig(t, Files{Cert: a.file("ca.crt"), Key: a.file("ca.key")})), "127.0.0.1", codes.Unavailable, "", "not a node or client certificate"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			now.advance(2 * time.Second) // the log takes a refusal a second
+			now.advance(2 * time.Second) // rejections are logged at most once per second
 			if c.name == "expired" {
 				now.advance(2 * time.Hour)
 			}
@@ -125,13 +128,13 @@ func TestHandshakeOutcomes(t *testing.T) {
 				require.Empty(t, logged())
 				return
 			}
-			require.Eventually(t, func() bool { return strings.Contains(logged(), "refused a connection") }, 10*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return strings.Contains(logged(), "rejected a TLS connection") }, 10*time.Second, time.Millisecond)
 			require.Contains(t, logged(), c.logged)
 		})
 	}
 }
 
-// insecureClientConfig is a client that does not look whom it calls.
+// insecureClientConfig presents the certificate in files and does not verify the server.
 func insecureClientConfig(t *testing.T, files Files) *tls.Config {
 	t.Helper()
 	cert, err := tls.LoadX509KeyPair(files.Cert, files.Key)
@@ -139,14 +142,14 @@ func insecureClientConfig(t *testing.T, files Files) *tls.Config {
 	return &tls.Config{InsecureSkipVerify: true, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil }}
 }
 
-// A client's certificate does not make a server, though it is of the CA; nor does one of a server that is no node,
-// which an operator's own CA may have made.
+// A client must reject a server whose certificate is signed by the right CA but is not a node
+// certificate. An operator's own CA may issue such certificates.
 func TestOnlyNodesServe(t *testing.T) {
 	a := newAuthority(t, nil)
 	o := a.Options
 	other, err := createSigned(o.withDefaults(DefaultLeafValidity), "web", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
 	require.NoError(t, err)
-	own, err := createLeaf(o, Client, "cunning", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	own, err := createLeaf(o, Client, "impostor", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	require.NoError(t, err)
 	for _, c := range []struct {
 		files Files
@@ -154,7 +157,7 @@ func TestOnlyNodesServe(t *testing.T) {
 	}{
 		{a.client("app"), "certificate is not valid for any names"},
 		{a.files(own), "certificate specifies an incompatible key usage"},
-		{a.files(other), "is neither a node's nor a client's"},
+		{a.files(other), "is not a node or client certificate"},
 	} {
 		port := serve(t, credentials.NewTLS(serverConfigFor(t, c.files)), false)
 		code, message := callCheck(t, dial(t, "localhost:"+port, mustLoad(t, a.node("n1"), time.Now).Client()))
@@ -190,7 +193,7 @@ func TestRequireNode(t *testing.T) {
 	app := dial(t, "127.0.0.1:"+port, mustLoad(t, a.client("app"), time.Now).Client())
 	code, message = callCheck(t, app)
 	require.Equal(t, codes.PermissionDenied, code)
-	require.Equal(t, `grpc.health.v1.Health is for nodes, and the certificate of this connection is that of client "app": a node's is made with kvctl cert create-node`, message)
+	require.Equal(t, `only nodes may call grpc.health.v1.Health, but the caller is client "app"; use a certificate from kvctl cert create-node`, message)
 	require.Equal(t, codes.PermissionDenied, status.Code(watch(app)))
 }
 
@@ -229,8 +232,8 @@ func TestHTTP(t *testing.T) {
 	require.ErrorContains(t, err, "certificate signed by unknown authority")
 }
 
-// TestRenewalUnderLoad: while the certificates of both sides and then the CA are replaced, and broken files lie there
-// between, no call fails, neither of connections that stand nor of new ones.
+// TestRenewalUnderLoad repeatedly replaces the certificates of both sides and switches to a new CA,
+// with invalid files in between. No call may fail, on either existing or new connections.
 func TestRenewalUnderLoad(t *testing.T) {
 	a, next := newAuthority(t, nil), newAuthority(t, nil)
 	now := newClock()
@@ -272,7 +275,8 @@ func TestRenewalUnderLoad(t *testing.T) {
 		if i >= 6 {
 			from = next
 		}
-		from.Validity = DefaultLeafValidity - time.Duration(i+1)*time.Hour // so that they can be told apart
+		// A distinct expiry identifies each certificate.
+		from.Validity = DefaultLeafValidity - time.Duration(i+1)*time.Hour
 		for _, pair := range [][2]Files{{files, from.node("n1")}, {app, from.client("app")}} {
 			write(t, pair[0].Cert, []byte("half"))
 			now.advance(reloadInterval)
@@ -287,5 +291,5 @@ func TestRenewalUnderLoad(t *testing.T) {
 	}
 	close(stop)
 	calls.Wait()
-	require.Len(t, seen, 13, "each was used")
+	require.Len(t, seen, 13, "the server must have loaded every certificate")
 }

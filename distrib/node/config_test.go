@@ -108,8 +108,8 @@ func TestLoadConfigErrors(t *testing.T) {
 		{"etcd: https://a:1/x", `c.yaml:1: etcd is "https://a:1/x": want host:port, http://host:port or https://host:port`},
 		{"insecure: yes", `c.yaml:1: insecure is "yes": want true or false`},
 		{"log: {level: loud}", `c.yaml:1: log.level is "loud": want debug, info, warn or error`},
-		{"name: a b", `c.yaml:1: name is "a b": the name "a b": want letters, digits, and . _ - between them`},
-		{"zone: " + strings.Repeat("z", 64), `the name has 64 bytes, the limit is 63`},
+		{"name: a b", `c.yaml:1: name is "a b": invalid name "a b": use letters, digits, '.', '_' and '-', and start and end with a letter or digit`},
+		{"zone: " + strings.Repeat("z", 64), `name is 64 bytes, the limit is 63`},
 		{"name: n1\nname: n2", `c.yaml: invalid YAML: [2:1] mapping key "name" already defined at [1:1]`},
 		{"name: [", "c.yaml: invalid YAML: "},
 		{"- name", "c.yaml:1: the file must be a mapping of key: value pairs"},
@@ -219,7 +219,7 @@ func TestLoadCertificates(t *testing.T) {
 	require.NotNil(t, s)
 	c.Name = "n2"
 	_, err = c.loadCertificates()
-	require.ErrorContains(t, err, "is that of node n1, this is node n2")
+	require.ErrorContains(t, err, "belongs to node n1, but this is node n2")
 }
 
 // FuzzConfigFile checks that no file causes a panic, and that every parse error names the file.

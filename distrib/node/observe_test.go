@@ -87,7 +87,7 @@ func TestTLS(t *testing.T) {
 	defer foreignConn.Close()
 	_, err = api.NewKVClient(foreignConn).Get(t.Context(), &api.GetRequest{Key: []byte("k")})
 	require.Equal(t, codes.Unavailable, status.Code(err))
-	require.ErrorContains(t, err, "give both sides the ca.crt of one cluster")
+	require.ErrorContains(t, err, "both sides use the same cluster's ca.crt")
 }
 
 func TestAdvertisedAddr(t *testing.T) {

@@ -43,7 +43,7 @@ func TestCallerMustMatchCertificate(t *testing.T) {
 	}{
 		{load(certs.CreateNode(o, "n1", hosts)), ""},
 		{load(certs.CreateNode(o, "n3", hosts)), `caller claims to be node "n1" but presented the certificate of node "n3"`},
-		{load(certs.CreateClient(o, "n1")), `is for nodes, and the certificate of this connection is that of client "n1"`},
+		{load(certs.CreateClient(o, "n1")), `but the caller is client "n1"; use a certificate from kvctl cert create-node`},
 	} {
 		client := NewClient(ClientOptions{Self: func() Identity { return Identity{"c", 1, "n1", 1} }, Local: &echo{}, Credentials: c.as.Client(),
 			Addr: func(n uint64) (string, bool) { return listener.Addr().String(), n == 2 }, Name: func(uint64) string { return "n2" }})
