@@ -33,9 +33,8 @@
 // but its key not yet, the Security logs a warning and keeps the previous ones.
 //
 // The CA file may contain several CAs. To rotate the CA without downtime, add the new CA
-// everywhere, replace all certificates, and then remove the old CA.
-// Restart the nodes one at a time after each change to the CA file, because their embedded etcd
-// reads it only at startup.
+// everywhere, replace all certificates, and then remove the old CA. Restart the nodes one at a time
+// after each change to the CA file, because their embedded etcd reads it only at startup.
 //
 // Revocation lists are not supported. To revoke a certificate before it expires, rotate the CA.
 //
