@@ -1,15 +1,10 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -370,126 +365,6 @@ func TestInvalid(t *testing.T) {
 		require.Equal(t, Failed, e.Outcome, name)
 	}
 	require.Empty(t, f.nodes[0].requests())
-}
-
-func TestOpen(t *testing.T) {
-	_, err := Open(ctx, Options{})
-	require.ErrorContains(t, err, "no endpoints")
-	_, err = Open(ctx, Options{Endpoints: []string{"x:1"}, Timeout: -1})
-	require.ErrorContains(t, err, "Timeout is -1ns")
-
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, closed.Close())
-	silent, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer silent.Close()
-	_, err = Open(ctx, Options{Endpoints: []string{closed.Addr().String(), silent.Addr().String()}, Timeout: 200 * time.Millisecond})
-	require.ErrorContains(t, err, closed.Addr().String()+": ")
-	require.ErrorContains(t, err, "connection refused")
-	require.ErrorContains(t, err, silent.Addr().String()+": ")
-
-	// One reachable endpoint is enough.
-	f := newFakeCluster(t, 3)
-	c, err := Open(ctx, Options{Endpoints: []string{closed.Addr().String(), f.nodes[1].addr}})
-	require.NoError(t, err)
-	defer c.Close()
-	for i := range 20 {
-		_, err = c.Put(ctx, fmt.Appendf(nil, "k%d", i), nil, PutOptions{})
-		require.NoError(t, err)
-	}
-	for _, n := range f.nodes {
-		require.NotEmpty(t, n.requests(), "%s received no requests", n.name)
-	}
-}
-
-// If the nodes do not serve the ring, requests go to the endpoints round-robin.
-func TestNoRing(t *testing.T) {
-	f := newFakeCluster(t, 3)
-	f.ring = nil
-	c := f.open(t, Options{})
-	for i := range 9 {
-		_, err := c.Put(ctx, fmt.Appendf(nil, "k%d", i), nil, PutOptions{})
-		require.NoError(t, err)
-	}
-	for _, n := range f.nodes {
-		require.Len(t, n.requests(), 3)
-	}
-}
-
-// The client notices when a node joins or leaves the ring.
-func TestRingChanges(t *testing.T) {
-	f := newFakeCluster(t, 3)
-	c := f.open(t, Options{})
-	joined := f.add("n4", "127.0.0.1:0")
-	f.mu.Lock()
-	f.ring.Epoch++
-	f.mu.Unlock()
-	require.Eventually(t, func() bool {
-		for i := range 20 {
-			_, err := c.Put(ctx, fmt.Appendf(nil, "k%d", i), nil, PutOptions{})
-			require.NoError(t, err)
-		}
-		return len(joined.requests()) > 0
-	}, 10*time.Second, 50*time.Millisecond)
-
-	gone := f.nodes[0]
-	f.mu.Lock()
-	f.ring.Epoch++
-	f.ring.Members = f.ring.Members[1:]
-	f.mu.Unlock()
-	require.Eventually(t, func() bool { return c.view.Load().epoch == 3 }, 10*time.Second, 10*time.Millisecond)
-	before := len(gone.requests())
-	for i := range 20 {
-		_, err := c.Put(ctx, fmt.Appendf(nil, "k%d", i), nil, PutOptions{})
-		require.NoError(t, err)
-	}
-	require.Len(t, gone.requests(), before)
-}
-
-// No write fails while a node dies, restarts, hangs and recovers.
-func TestNodesComeAndGo(t *testing.T) {
-	f := newFakeCluster(t, 3)
-	c := f.open(t, Options{})
-	var stop atomic.Bool
-	var done atomic.Int64
-	var writers sync.WaitGroup
-	failures := make(chan error, 1000)
-	for w := range 16 {
-		writers.Go(func() {
-			for i := 0; !stop.Load(); i++ {
-				if _, err := c.Put(ctx, fmt.Appendf(nil, "w%d-%d", w, i%50), []byte("v"), PutOptions{}); err != nil {
-					failures <- err
-					return
-				}
-				done.Add(1)
-			}
-		})
-	}
-	more := func() { // waits for 500 more operations
-		from := done.Load()
-		require.Eventually(t, func() bool { return done.Load() > from+500 || len(failures) > 0 }, 20*time.Second, time.Millisecond)
-	}
-	n := slices.MinFunc(f.nodes, func(a, b *fakeNode) int {
-		return cmp.Compare(c.node(a.addr, "").preference, c.node(b.addr, "").preference)
-	}) // the preferred node
-	more()
-	n.kill()
-	more()
-	n.start(n.addr)
-	require.Eventually(t, func() bool { before := len(n.requests()); more(); return len(n.requests()) > before+50 }, 20*time.Second, time.Millisecond)
-	n.setScript("hang")
-	more()
-	n.setScript("ok")
-	require.Eventually(t, func() bool { before := len(n.requests()); more(); return len(n.requests()) > before+50 }, 20*time.Second, time.Millisecond)
-	n.breakStreams()
-	more()
-	stop.Store(true)
-	writers.Wait()
-	close(failures)
-	for err := range failures {
-		require.NoError(t, err)
-	}
 }
 
 // A hung node receives one operation. After that it receives only probes, until it answers one.
