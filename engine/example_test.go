@@ -163,7 +163,7 @@ func ExampleWriteOptions_ttl() {
 	}
 	time.Sleep(10 * time.Millisecond)
 
-	// An expired value is absent at once. Its space is reclaimed later, in the background.
+	// An expired value is absent immediately. Its space is reclaimed later, in the background.
 	for key, value := range db.All(nil) {
 		fmt.Printf("%s=%s\n", key, value)
 	}

@@ -49,7 +49,7 @@ type File = vfs.File
 // FileLock is a lock returned by FS.Lock. Its only method is Close, which releases the lock.
 type FileLock = vfs.Lock
 
-// IOMode tells an FS whether to open a file for buffered or for direct I/O.
+// IOMode selects whether an FS opens a file for buffered or for direct I/O.
 type IOMode = vfs.Mode
 
 const (

@@ -64,7 +64,7 @@ type WALMetrics struct {
 
 // StallMetrics describes how long writes were delayed, and why. A cause is one of:
 //
-//   - "memtables": flushes were behind
+//   - "memtables": flushes could not keep up
 //   - "l0files": there were too many sorted runs
 //   - "debt": compactions had too many bytes left to rewrite, or too much space to reclaim
 //   - "log": the disk could not keep up with the WAL

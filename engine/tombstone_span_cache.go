@@ -23,7 +23,7 @@ type emptySpan struct {
 	lower, upper []byte
 	seq          uint64
 	now          int64
-	// Validated is set once cacheEmptySpan has ruled out puts between seq and the insertion of the
+	// validated is set once cacheEmptySpan has ruled out puts between seq and the insertion of the
 	// span into the cache. Readers ignore the span until then.
 	validated atomic.Bool
 }

@@ -18,7 +18,7 @@ import (
 // A PerWrite commit takes these steps:
 //
 //  1. Append copies the record into the current segment's queue.
-//  2. Commit returns at once if the record is already durable. If an in-flight group covers the
+//  2. Commit returns immediately if the record is already durable. If an in-flight group covers the
 //     record, Commit waits for that group. Otherwise it joins the pending group, or creates it and
 //     becomes its leader.
 //  3. The leader waits for the write stage and for a free sync slot. More commits join the group

@@ -47,7 +47,8 @@ func (c *clusterClock) now(now time.Duration) distrib.Timestamp {
 	return at
 }
 
-// observeNodeTime records that the wall clock of node read at when Client.now was now.
+// observeNodeTime records that the wall clock of node showed the time at. The argument now is the
+// result of Client.now at that moment.
 func (c *clusterClock) observeNodeTime(node string, at time.Time, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

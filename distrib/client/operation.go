@@ -316,7 +316,8 @@ func (o *operation) onHedgeTimer(now time.Duration) step {
 	}
 	next := o.retry.onHedgeTimer(free)
 	if next.action == actionWait && now < o.hedgeAt {
-		// There was no token. Check again at hedgeAt, when the hedged attempt may be free.
+		// The retry throttler had no token. Check again at hedgeAt, when a hedged attempt may not
+		// need one.
 		o.checkAt = o.hedgeAt
 		return next
 	}

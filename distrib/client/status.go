@@ -19,9 +19,9 @@ const (
 	NotSeen OpStatus = iota
 	// Committed means that the write was applied. It may have been overwritten since.
 	Committed
-	// HistoryExpired means that the cluster can no longer tell. The key has had too many writes
-	// since, or the client that issued the write learned its outcome and has moved on. Read the
-	// key and decide from its value.
+	// HistoryExpired means that the cluster can no longer determine whether the write was applied.
+	// The key has had too many writes since, or the client that issued the write learned its
+	// outcome and has moved on. Read the key and decide from its value.
 	HistoryExpired
 	// Aborted means that the write was not applied and never will be. Only linearizable keys
 	// report this status.

@@ -120,7 +120,8 @@ func asidePath(dir string, incarnation uint64) string {
 func (n *Node) metaDir() string { return filepath.Join(n.cfg.Dir, "meta") }
 
 // isStale reports whether the node's directory is an old copy. That is the case if any peer knows
-// of a later incarnation of this node, or of a reaping that the store has missed.
+// of a later incarnation of this node, or of a round of tombstone reaping that the store has
+// missed.
 func (n *Node) isStale(replies []*helloReply) bool {
 	return slices.ContainsFunc(replies, func(h *helloReply) bool {
 		return n.stored.IsStale(recovery.ClusterInfo{Incarnation: h.KnownIncarnation, ReapFloor: h.ReapFloor})
@@ -164,7 +165,7 @@ const unconfirmedEtcdWait = 500 * time.Millisecond
 
 // discover queries the nodes at addrs and returns their replies. If the node has no cached
 // topology, discover retries until a peer supplies one. If the node has an etcd member, discover
-// also waits up to staleCheckTimeout for the peers to tell whether its directory is stale.
+// also waits up to staleCheckTimeout for the peers to report whether its directory is stale.
 func (n *Node) discover(ctx context.Context, last *core.Topology, addrs []string) ([]*helloReply, error) {
 	cluster := ""
 	if n.stored.Identity != nil {

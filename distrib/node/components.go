@@ -35,8 +35,8 @@ type components struct {
 	service     *service.Server
 }
 
-// lazyServices holds gRPC services that must be registered before the components behind them exist.
-// The server's interceptors reject calls to them until the node is ready.
+// lazyServices holds gRPC services that must be registered before the components that implement
+// them exist. The server's interceptors reject calls to them until the node is ready.
 type lazyServices struct {
 	kv   struct{ api.KVServer }
 	peer *transport.Server

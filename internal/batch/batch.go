@@ -53,8 +53,8 @@ import (
 // HeaderLen is the length of the batch header, which holds the sequence number and the count.
 const HeaderLen = 12
 
-// These tags occur only in batches. The other tags are ikey.Kind values. A tagCF tag is followed by
-// a column family ID.
+// These tags occur only in batches. The other tags are ikey.Kind values. Each tagCF* tag is
+// followed by a column family ID.
 const (
 	tagCFDelete       = 0x04
 	tagCFSet          = 0x05

@@ -386,8 +386,8 @@ func TestDirtyDuringRepair(t *testing.T) {
 	requireCount(2)
 }
 
-// TestRecentMarkSurvivesRepair checks that a marked slot stays dirty for one to two
-// inFlightWindows, however often it is repaired. An in-flight write could arrive after the first
+// TestRecentMarkSurvivesRepair checks that a marked slot stays dirty for between one and two times
+// inFlightWindow, however often it is repaired. An in-flight write could arrive after the first
 // repair.
 func TestRecentMarkSurvivesRepair(t *testing.T) {
 	now := time.Unix(0, 0)

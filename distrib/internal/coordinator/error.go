@@ -8,7 +8,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// Outcome tells whether an operation took effect.
+// Outcome states whether an operation took effect.
 type Outcome uint8
 
 // The possible outcomes. Unknown must sort after Failed, because callers combine outcomes with max.

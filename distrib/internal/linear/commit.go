@@ -8,7 +8,7 @@ import (
 
 // commitDelay is the longest delay before the owners are told of a decision. During it, the
 // decision may be piggybacked on the key's next request or batched with those of other keys.
-// Eventual reads may be stale until then.
+// Eventually consistent reads may be stale until then.
 const commitDelay = 20 * time.Millisecond
 
 // scheduleCommit adds kp to the next batch of commits.

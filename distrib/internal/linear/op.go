@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Result is the result of an operation that the register has executed. Verdict tells whether a
+// Result is the result of an operation that the register has executed. Verdict reports whether a
 // write was applied. The caller must not modify Record.
 type Result struct {
 	register.Result
@@ -63,7 +63,7 @@ func (c *Coordinator) StartAdmitted(key []byte, op register.Operation, done func
 	return c.startOperate(key, op, fromQuorum, done)
 }
 
-// origin tells where an operation came from.
+// origin identifies where an operation came from.
 type origin uint8
 
 const (

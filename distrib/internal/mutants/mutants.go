@@ -46,7 +46,7 @@ const (
 	HideUnmergedWrites
 	// OpStatus reports Aborted without cancelling the write.
 	AbortWithoutCancel
-	// A node that lost its store acts as an acceptor at once.
+	// A node that lost its store acts as an acceptor immediately.
 	SkipRegisterRebuild
 	// A delayed write is applied after its client has moved on.
 	ApplySupersededOp

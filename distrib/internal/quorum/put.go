@@ -235,7 +235,7 @@ type putOp struct {
 	routedErr    *coordinator.Error // the register operation's error
 }
 
-// putMode tells which limit a put counts against.
+// putMode determines which limit a put counts against.
 type putMode uint8
 
 const (

@@ -14,7 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// OpStatus tells whether an earlier write took effect.
+// OpStatus reports whether an earlier write took effect.
 type OpStatus uint8
 
 // The possible statuses of a write.

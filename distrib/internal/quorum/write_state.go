@@ -46,8 +46,8 @@ type writeState struct {
 	diverged        bool // a kindReconcile request failed
 }
 
-// newWriteState returns the state of a put that succeeds when need slots are filled. retried tells
-// whether an earlier attempt may have stored the write.
+// newWriteState returns the state of a put that succeeds when need slots are filled. retried
+// reports whether an earlier attempt may have stored the write.
 func newWriteState(k candidates, need jointCount, retried bool) writeState {
 	return writeState{quorumTracker: newQuorumTracker(k, need), retried: retried}
 }

@@ -16,7 +16,7 @@ import (
 type call struct {
 	server *Server
 	ctx    context.Context
-	// Done is called once, when response is complete, possibly before the starting method returns.
+	// done is called once, when response is complete, possibly before the starting method returns.
 	// It must not block.
 	done func()
 

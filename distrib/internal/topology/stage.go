@@ -26,7 +26,7 @@ type nodeReport struct {
 	Ranges, TotalRanges int   // finished and total incoming ranges
 	Keys                int   // keys received, or tombstones marked when reaping
 	Bytes               int64 // size of the received keys and their values
-	// Problem says why the task is blocked, or why the node could not be queried.
+	// Problem describes why the task is blocked, or why the node could not be queried.
 	Problem string
 }
 

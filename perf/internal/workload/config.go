@@ -225,6 +225,7 @@ func (r Rate) String() string {
 // Cambium is the name of Cambium's engine in Config.Engine.
 const Cambium = "cambium"
 
+// SplitList splits a comma-separated list. It trims spaces around items and omits empty ones.
 func SplitList(s string) []string {
 	var out []string
 	for _, name := range strings.Split(s, ",") {

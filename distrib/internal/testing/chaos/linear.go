@@ -31,7 +31,7 @@ type linearClient struct {
 	*baseClient
 	lastRead map[string]*readResult // latest read of each key
 	steps    []check.Step
-	opByDot  map[keyDot]distrib.OpID // the write behind each version that was read
+	opByDot  map[keyDot]distrib.OpID // the write that created each version that was read
 }
 
 // keyDot identifies a version of a key.
