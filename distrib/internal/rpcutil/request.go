@@ -2,6 +2,7 @@ package rpcutil
 
 import (
 	"errors"
+	"fmt"
 	"iter"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -24,6 +25,9 @@ const (
 // A decoded request can be a hundred times larger than its encoding. Decoding one request at a time
 // lets the server apply its limits before it has allocated memory for the whole batch.
 func EachRequest(message []byte, visit func(request []byte) error) error {
+	if err := checkNesting(message, maxNesting); err != nil {
+		return err
+	}
 	op, batch := onlyOp(message)
 	if op == 0 {
 		// Protobuf allows several ops: the last one wins, and repeated ones are merged. Leave
@@ -51,6 +55,37 @@ func EachRequest(message []byte, visit func(request []byte) error) error {
 		}
 		if err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// maxNesting bounds the depth of batches within batches. A valid request has at most one level.
+const maxNesting = 16
+
+var errTooDeep = fmt.Errorf("batches are nested more than %d levels deep", maxNesting)
+
+// checkNesting returns an error if the encoded api.SessionRequest is malformed or holds more than
+// levels nested batches. The generated decoder recurses without a limit, so a deeply nested request
+// would overflow the stack and end the process.
+func checkNesting(request []byte, levels int) error {
+	for op, err := range fields(request) {
+		if err != nil {
+			return err
+		}
+		if op.number != fieldBatch {
+			continue
+		}
+		if levels == 0 {
+			return errTooDeep
+		}
+		for f, err := range fields(op.body) {
+			if err == nil && f.number == fieldRequests {
+				err = checkNesting(f.body, levels-1)
+			}
+			if err != nil {
+				return err
+			}
 		}
 	}
 	return nil

@@ -1,6 +1,7 @@
 package rpcutil
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
@@ -32,7 +33,7 @@ func FuzzEachRequest(f *testing.F) {
 			return q.UnmarshalVT(b)
 		})
 		whole := new(api.SessionRequest)
-		if whole.UnmarshalVT(message) != nil || proto.Unmarshal(message, new(api.SessionRequest)) != nil {
+		if errors.Is(err, errTooDeep) || whole.UnmarshalVT(message) != nil || proto.Unmarshal(message, new(api.SessionRequest)) != nil {
 			return
 		}
 		require.NoError(t, err)
@@ -50,5 +51,16 @@ func FuzzEachRequest(f *testing.F) {
 func TestEachRequestRejectsMalformedInput(t *testing.T) {
 	for name, message := range map[string]string{"truncated": "\x42\x05\x0a", "truncated inside the batch": "\x42\x02\x0a\x05", "varint instead of a request": "\x42\x02\x08\x01", "varint instead of a batch": "\x40\x01"} {
 		require.Error(t, EachRequest([]byte(message), func([]byte) error { return nil }), name)
+	}
+}
+
+func TestDeepNestingIsRejected(t *testing.T) {
+	request := &api.SessionRequest{}
+	for depth := 1; depth <= maxNesting+1; depth++ {
+		request = &api.SessionRequest{Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: []*api.SessionRequest{request}}}}
+		message, err := request.MarshalVT()
+		require.NoError(t, err)
+		err = EachRequest(message, func([]byte) error { return nil })
+		require.Equal(t, depth > maxNesting, err != nil, "depth %d: %v", depth, err)
 	}
 }
