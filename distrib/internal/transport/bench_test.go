@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -28,7 +29,7 @@ func BenchmarkPut(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	g, addr := grpc.NewServer(), listener.Addr().String()
+	g, addr := grpc.NewServer(grpc.ForceServerCodecV2(ServerCodec(encoding.GetCodecV2("proto")))), listener.Addr().String()
 	server := NewServer(ServerOptions{Self: func() Identity { return Identity{"c", 2, "n2", 1} }, Handler: &echo{}})
 	server.Register(g)
 	api.RegisterKVServer(g, unary{})

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"sync"
 
-	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -17,8 +16,6 @@ import (
 type codec struct{}
 
 const codecName = "cambium-peer"
-
-func init() { encoding.RegisterCodecV2(codec{}) }
 
 // Name implements encoding.CodecV2.
 func (codec) Name() string { return codecName }

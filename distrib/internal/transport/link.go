@@ -71,7 +71,7 @@ func (c *Client) connect(to uint64, name, addr string) (*link, error) {
 	}
 	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(c.ctx, c.opts.Self().metadata(to)))
 	timer := time.AfterFunc(connectTimeout, cancel)
-	stream, err := conn.NewStream(ctx, &peer.Peer_ServiceDesc.Streams[0], peer.Peer_Exchange_FullMethodName, grpc.CallContentSubtype(codecName))
+	stream, err := conn.NewStream(ctx, &peer.Peer_ServiceDesc.Streams[0], peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(codec{}))
 	if err == nil {
 		var md metadata.MD
 		// Rejected; RecvMsg returns the reason.

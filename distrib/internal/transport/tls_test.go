@@ -27,7 +27,7 @@ func TestCallerMustMatchCertificate(t *testing.T) {
 	server := NewServer(ServerOptions{Self: func() Identity { return Identity{"c", 2, "n2", 1} }, Handler: &echo{}})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	s := grpc.NewServer(grpc.Creds(load(certs.CreateNode(o, "n2", hosts)).Server()))
+	s := grpc.NewServer(grpc.ForceServerCodecV2(codec{}), grpc.Creds(load(certs.CreateNode(o, "n2", hosts)).Server()))
 	server.Register(certs.RequireNode(s))
 	done := make(chan error)
 	go func() { done <- s.Serve(listener) }()

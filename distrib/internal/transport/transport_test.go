@@ -118,7 +118,7 @@ func (p *pair) start() {
 	listener, err := net.Listen("tcp", p.addr)
 	require.NoError(p.t, err)
 	p.addr = listener.Addr().String()
-	p.server, p.grpc = NewServer(p.opts), grpc.NewServer(buffers.ServerOption())
+	p.server, p.grpc = NewServer(p.opts), grpc.NewServer(grpc.ForceServerCodecV2(codec{}), buffers.ServerOption())
 	p.server.Register(p.grpc)
 	go p.grpc.Serve(listener)
 }
