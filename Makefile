@@ -1,22 +1,28 @@
-# Everything a newcomer needs: `make run` and `make test`. `make help` lists the rest.
+# Start with `make run` and `make test`. `make help` lists the other targets.
 
 GO          ?= go
 STATICCHECK ?= honnef.co/go/tools/cmd/staticcheck@v0.7.0
 FUZZTIME    ?= 30s
 SEEDS       ?= 10000
 FROM        ?= 1
-DATASET     ?= ../shared/data/real/debian-packages.jsonl.zst
-# Packages that take longest go first. lint has vetted them.
+# A file of JSON lines for `make load`. If it is empty, a data set is generated.
+DATASET     ?=
+
+# The pattern "work" matches the packages of all modules in go.work. The slowest packages are listed
+# first so that they start first. The vet target has already run go vet.
 TEST        := $(GO) test -vet=off -timeout 20m
-LONGEST     := ./distrib/internal/testing/chaos ./engine ./internal/tidy ./distrib/node
-# One goroutine has no races, and the nodes of chaos are processes that are built without the detector.
+SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distrib/internal/meta ./internal/tidy
+# The race detector skips single-threaded packages, and chaos, whose nodes are separate programs.
 RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs ./compaction \
-  $$($(GO) list ./distrib/... | grep -vE '/distrib/(api|chaos|check|register|ring|sim|vclock)$$')
+  $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|sim|vclock)$$')
+SIM         := ./distrib/internal/testing/sim
 
 .DEFAULT_GOAL := help
+# The steps of a tier each use every core, so they run one after another.
+.NOTPARALLEL:
 
 .PHONY: help
-help: ## this list
+help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: check-tools
@@ -24,83 +30,94 @@ check-tools:
 	@.ci/tools build
 
 .PHONY: build
-build: check-tools ## bin/kvnode, bin/kvctl and bin/kvbench
+build: check-tools ## build bin/kvnode, bin/kvctl and bin/kvbench
 	$(GO) build -buildvcs=auto -o bin/ ./cmd/...
 
 .PHONY: run
-run: build ## a cluster of three nodes: a shell to play with, or without a terminal a guided tour
+run: build ## start a three-node cluster with a shell (without a terminal, a guided tour)
 	@bin/kvnode demo
 
 .PHONY: load
-load: build ## load a real data set, read it back, verify it, print the write-amplification report
-	@if [ -f "$(DATASET)" ]; then bin/kvbench load --verify "$(DATASET)"; \
-	else echo "$(DATASET) is not here: generating a data set instead"; bin/kvbench load --verify --generate 60000; fi
+load: build ## load and verify a data set, and print the write-amplification report
+	bin/kvbench load --verify $(if $(DATASET),"$(DATASET)",--generate 60000)
 
 .PHONY: test
-test: ## everything a change must not break
+test: check-tools vet ## the five-minute tier: every package; needs only Go and a C compiler
+	$(TEST) -short $(SLOWEST) work
+
+.PHONY: test-all
+test-all: test staticcheck test-long mutants race nocgo fuzz-short peers-test ## make test and the slow checks; CI runs this
+
+.PHONY: acceptance
+acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
 	@.ci/tools test
-	$(MAKE) lint unit mutants race nocgo fuzz-short peers-test
+	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 $(SLOWEST) work
+	$(MAKE) sim SEEDS=2000
 
-.PHONY: lint
-lint: ## gofmt, go vet, staticcheck
-	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "not gofmt-ed:"; echo "$$out"; exit 1; fi
-	$(GO) vet ./...
-	$(GO) run $(STATICCHECK) ./...
+.PHONY: vet
+vet: ## run gofmt and go vet
+	@out=$$(gofmt -l .); if [ -n "$$out" ]; then echo "run gofmt -w on these files:"; echo "$$out"; exit 1; fi
+	$(GO) vet work
 
-.PHONY: unit
-unit: ## unit, script, model, crash and interchange tests
-	$(TEST) $(LONGEST) ./...
+.PHONY: staticcheck
+staticcheck: ## run staticcheck
+	$(GO) run $(STATICCHECK) ./... ./cmd/... ./distrib/... ./perf/...
+
+.PHONY: test-long
+test-long: ## run the tests at full size, with chaos, RocksDB interchange and the README blocks
+	@.ci/tools test
+	$(TEST) $(SLOWEST) work
+
+.PHONY: mutants
+mutants: ## enable known bugs one at a time and check that the tests catch each
+	$(GO) vet -tags mutants $(SIM) ./distrib/internal/register ./distrib/internal/mutants
+	$(GO) test -count=1 -tags mutants $(SIM) ./distrib/internal/register -run Mutants -v
 
 .PHONY: race
-race: ## the concurrent packages under the race detector, in short; soak has the long form
+race: ## run the concurrent packages under the race detector
 	@if [ "$$($(GO) env CGO_ENABLED)" = 0 ]; then echo "skipped: the race detector needs cgo and a C compiler"; \
 	else set -x; $(TEST) -race -short $(RACE); fi
 
+.PHONY: nocgo
+nocgo: ## build and test without cgo
+	CGO_ENABLED=0 $(GO) build work
+	CGO_ENABLED=0 $(TEST) -short ./engine ./sstable/... ./internal/zstd
+
+.PHONY: fuzz-short
+fuzz-short: ## run each fuzz target for 5 s
+	FUZZTIME=5s .ci/fuzz
+
+.PHONY: fuzz
+fuzz: ## run each fuzz target for FUZZTIME (30s)
+	FUZZTIME=$(FUZZTIME) .ci/fuzz
+
 .PHONY: peers
-peers: ## bin/kvbench-peers and bin/etcd-peer: Pebble, Badger, RocksDB, etcd and Redis beside this
+peers: ## build bin/kvbench-peers and bin/etcd-peer, to compare with Pebble, Badger, RocksDB, etcd and Redis
 	@.ci/tools peers
 	cd perf/peers && $(GO) build $$(../../.ci/tools peers-tags) -o ../../bin/kvbench-peers ./kvbench-peers
 	cd perf/peers && $(GO) build -o ../../bin/etcd-peer ./etcd-peer
 
 .PHONY: peers-test
-peers-test: ## RocksDB's library reads what we write, and we what it writes
+peers-test: ## test the adapters of the other engines, and interchange with RocksDB's library
 	@.ci/tools peers
-	cd perf/peers && $(GO) vet $$(../../.ci/tools peers-tags) ./... && $(GO) test -vet=off $$(../../.ci/tools peers-tags) -timeout 10m ./...
-
-.PHONY: nocgo
-nocgo: ## build and test without a C compiler
-	CGO_ENABLED=0 $(GO) build ./...
-	CGO_ENABLED=0 $(TEST) -short ./engine ./sstable/... ./internal/zstd
-
-.PHONY: fuzz-short
-fuzz-short: ## each fuzz target for 5 s
-	FUZZTIME=5s .ci/fuzz
-
-.PHONY: fuzz
-fuzz: ## each fuzz target for FUZZTIME (30s)
-	FUZZTIME=$(FUZZTIME) .ci/fuzz
+	cd perf/peers && $(GO) vet $$(../../.ci/tools peers-tags) ./... && $(TEST) $$(../../.ci/tools peers-tags) ./...
 
 .PHONY: soak
-soak: ## crash, model and race tests for a long time, real nodes that fail, and docs/soak.md; STEPS="chaos-3 topology" for some of it
+soak: ## run long fault tests and write docs/results/soak.md; STEPS="chaos-3 topology" selects steps
 	.ci/soak $(STEPS)
 
 .PHONY: sim
-sim: ## SEEDS simulated clusters from seed FROM on; it prints the next seed, and how to repeat one that fails
-	$(GO) test -count=1 -timeout 0 ./distrib/internal/testing/sim -run 'TestSeeds$$' -from $(FROM) -seeds $(SEEDS) -v
-
-.PHONY: mutants
-mutants: ## enable each known bug in turn and check that the simulator or the model checker finds it
-	$(GO) vet -tags mutants ./distrib/internal/testing/sim ./distrib/internal/register ./distrib/internal/mutants
-	$(GO) test -count=1 -tags mutants ./distrib/internal/testing/sim ./distrib/internal/register -run Mutants -v
+sim: ## simulate SEEDS clusters, starting at seed FROM
+	$(GO) test -count=1 -timeout 0 $(SIM) -run 'TestSeeds$$' -from $(FROM) -seeds $(SEEDS) -v
 
 .PHONY: bench
-bench: build peers ## measure beside the peers and write docs/benchmarks.md; STEPS="deep ycsb" for some of it (takes an hour)
+bench: build peers ## run the benchmarks (an hour) and write docs/results/benchmarks.md; STEPS="deep ycsb" selects steps
 	.ci/bench $(STEPS)
 
 .PHONY: microbench
-microbench: ## benchmarks of single packages
+microbench: ## run the benchmarks of single packages
 	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/cache ./compaction ./distrib/internal/ring
 
 .PHONY: memtable-bench
-memtable-bench: ## the memtable beside Pebble's arenaskl, on one and two cores
+memtable-bench: ## compare the memtable with Pebble's arenaskl on one and two cores
 	.ci/memtable-bench

@@ -10,131 +10,226 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// allowed is the architecture: what each package may import of ours, lowest first. A package
-// may import what stands in its line and nothing else. Groups are spelled out below.
+// allowed lists the Cambium packages that each package may import, from the lowest layer up.
 var allowed = map[string][]string{
-	// 0: depend on nothing
-	"internal/corrupt":         {},
-	"internal/invariants":      {},
-	"internal/ikey":            {},
-	"internal/vfs":             {},
-	"internal/entity":          {},
-	"internal/tidy":            {},
-	"internal/grid":            {},
-	"internal/zstd":            {},
-	"internal/proc":            {},
-	"distrib/internal/gather":  {},
-	"distrib/internal/buffers": {"internal/invariants"},
-	"internal/freeport":        {},
-	"distrib/internal/workers": {},
-	"distrib/internal/mutants": {},
-	"distrib/internal/decode":  {},
-	"internal/hugepages":       {},
-	"internal/cache":           {"internal/hugepages", "internal/invariants"},
-	"internal/filename":        {"internal/corrupt", "internal/vfs"},
-	"internal/ledgerfile":      {"internal/corrupt"},
-	"internal/batch":           {"internal/ikey"},
+	// The engine module.
+	"fuzz":                {},
+	"internal/cli":        {},
+	"internal/corrupt":    {},
+	"internal/entity":     {},
+	"internal/freeport":   {},
+	"internal/hugepages":  {},
+	"internal/ikey":       {},
+	"internal/invariants": {},
+	"internal/proc":       {},
+	"internal/splitmix":   {},
+	"internal/sysinfo":    {},
+	"internal/testenv":    {},
+	"internal/tidy":       {},
+	"internal/vfs":        {},
+	"internal/zstd":       {},
+	"internal/batch":      {"internal/ikey"},
+	"internal/cache":      {"internal/hugepages", "internal/invariants"},
+	"internal/dataset":    {"internal/cli", "internal/splitmix"},
+	"internal/filename":   {"internal/corrupt", "internal/vfs"},
+	"internal/iterator":   {"internal/ikey"},
+	"internal/rangedel":   {"internal/ikey"},
+	"internal/record":     {"internal/corrupt"},
+	"internal/results":    {"internal/cli", "internal/sysinfo"},
+	"internal/manifest": {
+		"internal/corrupt", "internal/filename", "internal/ikey", "internal/invariants",
+		"internal/record", "internal/vfs",
+	},
+	"memtable": {
+		"internal/hugepages", "internal/ikey", "internal/invariants", "internal/iterator",
+		"internal/rangedel",
+	},
+	"sstable/block": {"internal/cache", "internal/corrupt", "internal/ikey", "internal/vfs", "internal/zstd"},
+	"wal":           {"internal/corrupt", "internal/record", "internal/vfs", "internal/zstd"},
+	"sstable": {
+		"internal/cache", "internal/corrupt", "internal/ikey", "internal/iterator", "internal/rangedel",
+		"internal/vfs", "sstable/block",
+	},
+	"sstable/blob": {"internal/cache", "internal/corrupt", "internal/vfs", "sstable/block"},
+	"compaction": {
+		"internal/cache", "internal/entity", "internal/filename", "internal/ikey",
+		"internal/invariants", "internal/iterator", "internal/manifest", "internal/rangedel",
+		"internal/vfs", "sstable", "sstable/blob", "sstable/block",
+	},
+	"internal/sidecar": {"internal/corrupt", "sstable/blob"},
+	"engine": {
+		"compaction", "internal/batch", "internal/cache", "internal/corrupt", "internal/entity",
+		"internal/filename", "internal/ikey", "internal/invariants", "internal/iterator",
+		"internal/manifest", "internal/rangedel", "internal/record", "internal/sidecar",
+		"internal/sysinfo", "internal/vfs", "memtable", "sstable", "sstable/blob", "sstable/block",
+		"wal",
+	},
+	"internal/inspect": {
+		"engine", "internal/batch", "internal/cli", "internal/corrupt", "internal/entity",
+		"internal/filename", "internal/ikey", "internal/manifest", "internal/record", "internal/vfs",
+		"sstable", "sstable/blob", "sstable/block", "wal",
+	},
 
-	// 1: contracts and framings that several parts share
-	"internal/rangedel": {"internal/ikey", "internal/invariants"},
-	"internal/iterator": {"internal/ikey", "internal/invariants"},
-	"internal/record":   {"internal/corrupt"},
-	"sstable/block":     {"internal/cache", "internal/corrupt", "internal/ikey", "internal/invariants", "internal/vfs", "internal/zstd"},
-
-	// 2: the parts of the engine; none knows another, but for tables and their blocks
-	"memtable":          {"internal/hugepages", "internal/ikey", "internal/invariants", "internal/iterator", "internal/rangedel"},
-	"wal":               {"internal/corrupt", "internal/invariants", "internal/record", "internal/vfs", "internal/zstd"},
-	"sstable":           {"internal/cache", "internal/corrupt", "internal/entity", "internal/ikey", "internal/invariants", "internal/iterator", "internal/rangedel", "internal/vfs", "sstable/block"},
-	"sstable/blob":      {"internal/cache", "internal/corrupt", "internal/invariants", "internal/vfs", "sstable/block"},
-	"internal/deadfile": {"internal/corrupt", "sstable/blob"},
-	"internal/manifest": {"internal/corrupt", "internal/filename", "internal/ikey", "internal/invariants", "internal/record", "internal/vfs"},
-
-	// 3
-	"compaction": {"internal/cache", "internal/corrupt", "internal/entity", "internal/filename", "internal/ikey", "internal/invariants", "internal/iterator",
-		"internal/manifest", "internal/rangedel", "internal/vfs", "sstable", "sstable/blob", "sstable/block"},
-
-	// 4
-	"engine":           belowEngine,
-	"internal/inspect": append([]string{"engine", "internal/grid"}, belowEngine...),
-
-	// distribution: knows the engine only through distrib.Store
-	"distrib/internal/vclock":            {"distrib/internal/mutants"},
-	"distrib":                            {"distrib/internal/vclock", "distrib/internal/decode"},
-	"distrib/internal/testing/storetest": {"distrib"},
-	"distrib/api":                        {"distrib/internal/buffers"},
-	"distrib/certs":                      {},
-	"distrib/config":                     {"distrib", "distrib/certs", "distrib/internal/vclock"},
-	"distrib/internal/observe":           {"distrib", "distrib/internal/vclock"},
-	"distrib/internal/ring":              {"distrib", "distrib/internal/vclock"},
-	"distrib/internal/gossip":            {"distrib", "distrib/internal/vclock"},
-	"distrib/internal/meta":              {"distrib", "distrib/internal/vclock", "internal/freeport"},
-	"distrib/internal/hint":              {"distrib", "distrib/internal/replica", "distrib/internal/ring", "distrib/internal/vclock"},
-	"distrib/merkle":                     {"distrib", "distrib/internal/vclock"},
-	"distrib/internal/transport":         {"distrib", "distrib/api", "distrib/certs", "distrib/internal/transport/peer", "distrib/internal/vclock", "distrib/internal/buffers", "distrib/internal/decode", "distrib/internal/gather", "distrib/internal/workers"},
-
+	// The distrib module. Only distrib/node uses the engine.
+	"distrib/api":                     {},
+	"distrib/certs":                   {},
+	"distrib/internal/decode":         {},
+	"distrib/internal/gather":         {},
+	"distrib/internal/mutants":        {},
+	"distrib/internal/ring":           {},
 	"distrib/internal/transport/peer": {},
+	"distrib/internal/workers":        {},
+	"distrib/internal/buffers":        {"internal/invariants"},
+	"distrib/internal/peerstats":      {"distrib/internal/ring"},
+	"distrib/internal/vclock":         {"distrib/internal/mutants"},
+	"distrib":                         {"distrib/internal/vclock"},
+	"distrib/internal/rpcutil":        {"distrib/api", "distrib/internal/buffers"},
+	"distrib/internal/core":           {"distrib", "distrib/internal/decode", "distrib/internal/vclock"},
+	"distrib/internal/testing/check":  {"distrib"},
+	"distrib/client": {
+		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/core",
+		"distrib/internal/gather", "distrib/internal/ring", "distrib/internal/rpcutil",
+		"distrib/internal/vclock",
+	},
+	"distrib/internal/antientropy": {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/vclock"},
+	"distrib/internal/coordinator": {"distrib", "distrib/internal/core", "distrib/internal/peerstats", "distrib/internal/ring"},
+	"distrib/internal/gossip":      {"distrib/internal/core"},
+	"distrib/internal/hlc":         {"distrib", "distrib/internal/core"},
+	"distrib/internal/meta":        {"distrib/internal/core", "internal/freeport"},
+	"distrib/internal/observe":     {"distrib/internal/core"},
+	"distrib/internal/register": {
+		"distrib", "distrib/internal/core", "distrib/internal/decode", "distrib/internal/mutants",
+		"distrib/internal/ring", "distrib/internal/vclock",
+	},
+	"distrib/internal/testing/storetest": {"distrib", "distrib/internal/core"},
+	"distrib/internal/transport": {
+		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",
+		"distrib/internal/decode", "distrib/internal/gather", "distrib/internal/transport/peer",
+		"distrib/internal/vclock", "distrib/internal/workers",
+	},
+	"distrib/internal/linear": {
+		"distrib", "distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/hlc",
+		"distrib/internal/peerstats", "distrib/internal/register", "distrib/internal/ring",
+		"distrib/internal/vclock",
+	},
+	"distrib/internal/replica": {
+		"distrib", "distrib/internal/core", "distrib/internal/gather", "distrib/internal/register",
+		"distrib/internal/ring", "distrib/internal/vclock",
+	},
+	"distrib/internal/testing/chaos": {
+		"distrib", "distrib/api", "distrib/client", "distrib/internal/core", "distrib/internal/meta",
+		"distrib/internal/testing/check", "distrib/internal/vclock", "internal/freeport",
+		"internal/proc", "internal/vfs",
+	},
+	"distrib/internal/hint": {"distrib/internal/core", "distrib/internal/replica", "distrib/internal/ring"},
+	"distrib/internal/quorum": {
+		"distrib", "distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/linear",
+		"distrib/internal/mutants", "distrib/internal/peerstats", "distrib/internal/register",
+		"distrib/internal/ring", "distrib/internal/vclock",
+	},
+	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/mutants", "distrib/internal/replica"},
+	"distrib/internal/service": {
+		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/coordinator",
+		"distrib/internal/core", "distrib/internal/gather", "distrib/internal/hlc",
+		"distrib/internal/linear", "distrib/internal/observe", "distrib/internal/quorum",
+		"distrib/internal/register", "distrib/internal/ring", "distrib/internal/rpcutil",
+		"distrib/internal/vclock", "distrib/internal/workers",
+	},
+	"distrib/internal/topology": {
+		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/core",
+		"distrib/internal/hint", "distrib/internal/meta", "distrib/internal/mutants",
+		"distrib/internal/replica", "distrib/internal/ring",
+	},
+	"distrib/internal/testing/sim": {
+		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/coordinator",
+		"distrib/internal/core", "distrib/internal/hint", "distrib/internal/hlc",
+		"distrib/internal/linear", "distrib/internal/meta", "distrib/internal/mutants",
+		"distrib/internal/quorum", "distrib/internal/recovery", "distrib/internal/register",
+		"distrib/internal/replica", "distrib/internal/ring", "distrib/internal/testing/check",
+		"distrib/internal/testing/storetest", "distrib/internal/topology", "distrib/internal/vclock",
+	},
+	"distrib/node": {
+		"distrib", "distrib/api", "distrib/certs", "distrib/internal/antientropy",
+		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gossip",
+		"distrib/internal/hint", "distrib/internal/hlc", "distrib/internal/linear",
+		"distrib/internal/meta", "distrib/internal/observe", "distrib/internal/quorum",
+		"distrib/internal/recovery", "distrib/internal/register", "distrib/internal/replica",
+		"distrib/internal/ring", "distrib/internal/rpcutil", "distrib/internal/service",
+		"distrib/internal/topology", "distrib/internal/transport", "distrib/internal/vclock", "engine",
+		"internal/cli",
+	},
 
-	"distrib/internal/register":      {"distrib", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/mutants", "distrib/internal/decode"},
-	"distrib/internal/coordinator":   append([]string{"distrib/internal/hlc", "distrib/internal/register", "distrib/internal/mutants"}, distribValues...),
-	"distrib/internal/replica":       {"distrib", "distrib/internal/register", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/mutants", "distrib/internal/gather"},
-	"distrib/internal/hlc":           {"distrib"},
-	"distrib/internal/recovery":      {"distrib", "distrib/internal/replica", "distrib/internal/vclock", "distrib/internal/mutants"},
-	"distrib/internal/service":       {"distrib", "distrib/api", "distrib/internal/observe", "distrib/internal/vclock", "distrib/internal/ring", "distrib/internal/coordinator", "distrib/internal/hlc", "distrib/internal/register", "distrib/internal/buffers", "distrib/internal/gather", "internal/invariants", "distrib/internal/workers"},
-	"distrib/client":                 {"distrib", "distrib/api", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/buffers", "distrib/internal/gather"},
-	"distrib/internal/antientropy":   append([]string{"distrib/internal/replica"}, distribValues...),
-	"distrib/internal/topology":      append([]string{"distrib/internal/antientropy", "distrib/internal/replica", "distrib/internal/mutants"}, distribValues...),
-	"distrib/node":                   append([]string{"distrib/certs", "distrib/internal/observe", "distrib/internal/recovery", "distrib/internal/service"}, distribParts...),
-	"cmd/kvnode/internal/demo":       {"distrib/api", "internal/freeport", "internal/proc"},
-	"distrib/internal/testing/check": {"distrib", "distrib/internal/vclock"},
-	"distrib/internal/testing/chaos": {"distrib", "distrib/api", "distrib/internal/testing/check", "distrib/client", "distrib/internal/meta", "distrib/internal/vclock", "internal/freeport", "internal/proc", "internal/vfs"},
-	"distrib/internal/testing/sim":   append([]string{"distrib/internal/testing/check", "distrib/internal/recovery", "distrib/internal/testing/storetest", "distrib/internal/mutants"}, distribParts...),
-	"distrib/local":                  {"distrib", "distrib/internal/vclock", "engine"},
+	// The benchmark modules.
+	"perf/peers/etcd-peer":   {},
+	"perf/internal/host":     {"internal/cli", "internal/sysinfo"},
+	"perf/internal/workload": {"internal/cli", "internal/splitmix"},
+	"perf/internal/report":   {"internal/cli", "internal/results", "perf/internal/host", "perf/internal/workload"},
+	"perf/internal/model":    {"perf/internal/report", "perf/internal/workload"},
+	"perf/internal/loadgen": {
+		"distrib", "distrib/client", "internal/proc", "perf/internal/report", "perf/internal/workload",
+	},
+	"perf/internal/adapter": {"engine", "internal/cli", "perf/internal/report", "perf/internal/workload"},
+	"perf/internal/fake":    {"perf/internal/adapter", "perf/internal/report", "perf/internal/workload"},
+	"perf/internal/runner": {
+		"internal/cli", "internal/dataset", "internal/sysinfo", "perf/internal/adapter",
+		"perf/internal/host", "perf/internal/model", "perf/internal/report", "perf/internal/workload",
+	},
+	"perf/peers": {
+		"internal/cli", "internal/sysinfo", "perf/internal/adapter", "perf/internal/loadgen",
+		"perf/internal/report", "perf/internal/workload",
+	},
+	"perf/internal/scenario": {
+		"internal/cli", "internal/splitmix", "perf/internal/adapter", "perf/internal/host",
+		"perf/internal/report", "perf/internal/runner", "perf/internal/workload",
+	},
+	"perf/internal/child": {
+		"engine", "internal/cli", "internal/dataset", "perf/internal/adapter", "perf/internal/host",
+		"perf/internal/report", "perf/internal/runner", "perf/internal/scenario",
+		"perf/internal/workload",
+	},
+	"perf": {
+		"internal/cli", "perf/internal/adapter", "perf/internal/child", "perf/internal/host",
+		"perf/internal/report", "perf/internal/runner", "perf/internal/scenario",
+		"perf/internal/workload",
+	},
+	"perf/cluster": {
+		"distrib/api", "internal/cli", "internal/freeport", "internal/proc", "internal/results",
+		"perf/internal/child", "perf/internal/host", "perf/internal/loadgen", "perf/internal/report",
+		"perf/internal/workload",
+	},
+	"perf/peers/kvbench-peers": {"perf/internal/child", "perf/internal/loadgen", "perf/internal/workload", "perf/peers"},
 
-	// 5 and 6: wiring
-	"perf":         {"engine", "internal/grid"},
-	"perf/cluster": {"distrib", "distrib/api", "distrib/client", "internal/freeport", "internal/grid", "internal/hugepages", "internal/proc", "perf"},
-	"cmd/kvnode":   append([]string{"internal/hugepages"}, commands...), // the memory of a process is its own affair
-	"cmd/kvctl":    commands,
-	"cmd/kvbench":  commands,
-	"fuzz":         append([]string{"engine", "internal/inspect", "perf"}, belowEngine...),
+	// The commands.
+	"cmd/kvnode/internal/demo": {"distrib/api", "internal/freeport", "internal/proc"},
+	"cmd/kvctl": {
+		"distrib", "distrib/api", "distrib/certs", "distrib/client", "engine", "internal/cli",
+		"internal/dataset", "internal/inspect",
+	},
+	"cmd/kvnode":  {"cmd/kvnode/internal/demo", "distrib/node", "engine", "internal/cli"},
+	"cmd/kvbench": {"engine", "internal/cli", "perf", "perf/cluster"},
 }
 
-var belowEngine = []string{
-	"internal/batch", "internal/cache", "internal/corrupt", "internal/entity", "internal/filename", "internal/ikey", "internal/invariants",
-	"internal/deadfile", "internal/hugepages", "internal/iterator", "internal/ledgerfile", "internal/manifest", "internal/rangedel", "internal/record", "internal/vfs", "internal/zstd",
-	"memtable", "wal", "sstable", "sstable/block", "sstable/blob", "compaction",
-}
-
-var distribValues = []string{
-	"distrib", "distrib/api", "distrib/internal/vclock", "distrib/internal/ring", "distrib/internal/gossip", "distrib/internal/meta", "distrib/internal/hint", "distrib/merkle", "distrib/internal/transport",
-}
-
-var distribParts = append([]string{
-	"distrib/internal/antientropy", "distrib/client", "distrib/internal/coordinator", "distrib/internal/hlc", "distrib/internal/register", "distrib/internal/replica", "distrib/internal/topology",
-}, distribValues...)
-
-// Commands hold no logic and reach nothing below these.
-var commands = []string{"engine", "internal/inspect", "distrib", "distrib/api", "distrib/certs", "distrib/config", "distrib/node", "distrib/local", "distrib/client", "cmd/kvnode/internal/demo", "perf", "perf/cluster"}
-
-// upward are the imports of packages from above that the tests of a package may have.
-var upward = map[string][]string{
-	"engine": {"perf"}, // its workloads and its data set
-}
-
-// forbidden are imports of the standard library, subpackages included, that would make a pure
-// package impure or tie a decision to the network.
+// forbidden lists standard library packages, with their subpackages, that a package must not
+// import. They would make a pure package depend on time or concurrency, or on the network.
 var forbidden = map[string][]string{
 	"distrib/internal/vclock":      {"time", "sync", "net"},
 	"distrib/internal/ring":        {"time", "sync", "net"},
-	"distrib/merkle":               {"time", "sync", "net"},
 	"distrib/internal/coordinator": {"net"},
+	"distrib/internal/quorum":      {"net"},
+	"distrib/internal/linear":      {"net"},
 	"distrib/internal/replica":     {"net"},
 	"engine":                       {"net"},
 	"compaction":                   {"net"},
 }
 
-// badImports returns what breaks the table. Tests are bound less tightly: they may import
-// anything that does not stand above their package.
+// testExceptions lists the higher packages that a package's tests may import.
+var testExceptions = map[string][]string{
+	// The benchmarks of both coordinators share a fake transport.
+	"distrib/internal/coordinator": {"distrib/internal/linear", "distrib/internal/quorum"},
+}
+
+// badImports describes the imports that violate the tables. A test may import any package that
+// does not itself depend on the package under test.
 func badImports(files []*source) (problems []string) {
 	for _, f := range files {
 		may, known := allowed[f.pkg]
@@ -144,10 +239,10 @@ func badImports(files []*source) (problems []string) {
 		}
 		for _, imp := range f.localImports() {
 			switch {
-			case imp == f.pkg: // an external test of its own package
-			case f.test && slices.Contains(upward[f.pkg], imp):
+			case imp == f.pkg: // an external test imports the package under test
+			case f.test && slices.Contains(testExceptions[f.pkg], imp):
 			case f.test && slices.Contains(below(imp), f.pkg):
-				problems = append(problems, fmt.Sprintf("%s imports %s, which stands above %s", f.name, imp, f.pkg))
+				problems = append(problems, fmt.Sprintf("%s imports %s, which depends on %s", f.name, imp, f.pkg))
 			case !f.test && !slices.Contains(may, imp):
 				problems = append(problems, fmt.Sprintf("%s imports %s: %s may import %v", f.name, imp, f.pkg, may))
 			}
@@ -158,7 +253,7 @@ func badImports(files []*source) (problems []string) {
 		for _, imp := range f.imports() {
 			for _, no := range forbidden[f.pkg] {
 				if imp == no || strings.HasPrefix(imp, no+"/") {
-					problems = append(problems, fmt.Sprintf("%s imports %s, which %s never does", f.name, imp, f.pkg))
+					problems = append(problems, fmt.Sprintf("%s imports %s, which is forbidden in %s", f.name, imp, f.pkg))
 				}
 			}
 		}
@@ -166,11 +261,12 @@ func badImports(files []*source) (problems []string) {
 	return problems
 }
 
-// below returns everything that a package can reach by the table.
+// below returns the packages that pkg may import, directly or indirectly.
 func below(pkg string) (all []string) {
 	for _, imp := range allowed[pkg] {
-		all = append(all, imp)
-		all = append(all, below(imp)...)
+		if !slices.Contains(all, imp) {
+			all = append(append(all, imp), below(imp)...)
+		}
 	}
 	slices.Sort(all)
 	return slices.Compact(all)
@@ -178,7 +274,7 @@ func below(pkg string) (all []string) {
 
 func TestImports(t *testing.T) { report(t, badImports(repository(t))) }
 
-// The table itself has no circle and names only packages that have a line.
+// TestTable checks that the table has no cycle and an entry for every package that it mentions.
 func TestTable(t *testing.T) {
 	const done, open = 2, 1
 	state := map[string]int{}
@@ -187,7 +283,7 @@ func TestTable(t *testing.T) {
 		if state[pkg] == done {
 			return
 		}
-		require.NotEqual(t, open, state[pkg], "a circle: %v", append(from, pkg))
+		require.NotEqual(t, open, state[pkg], "import cycle: %v", append(from, pkg))
 		state[pkg] = open
 		require.Contains(t, allowed, pkg, "named by %v", from)
 		for _, imp := range allowed[pkg] {
@@ -207,15 +303,14 @@ func TestImportRule(t *testing.T) {
 		{"memtable/x.go", `import "` + module + `/wal"`, "memtable/x.go imports wal"},
 		{"sstable/x.go", `import b "` + module + `/sstable/block"`, ""},
 		{"sstable/block/x.go", `import "` + module + `/sstable"`, "sstable/block/x.go imports sstable"},
-		{"sstable/block/x_test.go", `import "` + module + `/sstable"`, "which stands above sstable/block"},
+		{"sstable/block/x_test.go", `import "` + module + `/sstable"`, "which depends on sstable/block"},
 		{"wal/x_test.go", `import "` + module + `/memtable"`, ""},
 		{"wal/x_test.go", `import "` + module + `/wal"`, ""},
-		{"internal/vfs/x_test.go", `import "` + module + `/engine"`, "which stands above internal/vfs"},
-		{"engine/x_test.go", `import "` + module + `/perf"`, ""},
+		{"internal/vfs/x_test.go", `import "` + module + `/engine"`, "which depends on internal/vfs"},
 		{"engine/x.go", `import "` + module + `/perf"`, "engine/x.go imports perf"},
-		{"perf/x.go", `import "` + module + `/internal/vfs"`, "perf may import [engine internal/grid]"},
+		{"perf/x.go", `import "` + module + `/internal/vfs"`, "perf may import"},
 		{"cmd/kvctl/x.go", `import "` + module + `/sstable"`, "cmd/kvctl may import"},
-		{"engine/x.go", `import "net/http"`, "engine never does"},
+		{"engine/x.go", `import "net/http"`, "forbidden in engine"},
 		{"engine/x.go", `import "network"`, ""},
 		{"util/x.go", ``, `package "util" is not in the table`},
 		{"x.go", ``, `package "" is not in the table`},
