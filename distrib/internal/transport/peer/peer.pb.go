@@ -26,7 +26,7 @@ const (
 // Batch is a group of requests or replies that are sent together.
 type Batch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The epoch of the sender's topology.
+	// The oldest epoch that is still in use on the sender.
 	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The requests or replies, in the frame format that package transport documents.
 	Frames        []byte `protobuf:"bytes,2,opt,name=frames,proto3" json:"frames,omitempty"`
