@@ -164,7 +164,7 @@ func TestDocs(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, problems)
 
-	b, err := os.ReadFile("../../../docs/operations.md")
+	b, err := os.ReadFile("../../../docs/operating/monitoring.md")
 	require.NoError(t, err)
 	for _, row := range regexp.MustCompile("(?m)^\\| `cambium_.*$").FindAllString(string(b), -1) {
 		require.True(t, want[row], "this row matches no metric:\n%s", row)

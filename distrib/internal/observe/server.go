@@ -8,7 +8,7 @@
 //	operations.Done(observe.Get, observe.Quorum, observe.OK, latency) // after each operation
 //
 // The package depends on no node component. It reads all values through the callbacks in Sources.
-// TestDocs checks that the operations documentation lists every metric.
+// TestDocs checks that docs/operating/monitoring.md lists every metric.
 //
 // All methods are safe for concurrent use.
 package observe
