@@ -22,9 +22,9 @@ const (
 
 	// tableFile is the generated document, relative to the repository root. The links in it are
 	// relative to its directory.
-	tableFile   = "docs/consistency.md"
-	concepts    = "cluster.md"
-	limitations = "cluster.md#what-is-known-to-be-missing"
+	tableFile   = "docs/cluster/consistency.md"
+	concepts    = "concepts.md"
+	limitations = "limitations.md"
 
 	repoRoot = "../../../.."
 
