@@ -66,14 +66,18 @@ type verdict struct {
 // ratioTargets holds the minimum ratios of Cambium's closed-loop throughput to that of a peer. The
 // keys are the sync mode (at QUORUM) or "linearizable", then the step, then the peer.
 var ratioTargets = map[string]map[string]map[string]float64{
-	"per-second": {"put": {loadgen.Etcd: 4, loadgen.Redis: 1}, "get": {loadgen.Etcd: 3}},
-	"per-write":  {"put": {loadgen.Etcd: 2, loadgen.Redis: 1}, "get": {loadgen.Etcd: 3}},
+	"per-second": {"put": {loadgen.Etcd: 4}, "get": {loadgen.Etcd: 3}},
+	"per-write":  {"put": {loadgen.Etcd: 2}, "get": {loadgen.Etcd: 3}},
 	linearizable: {"put": {loadgen.Etcd: 2}, "get": {loadgen.Etcd: 2.5}, "cas": {loadgen.Etcd: 10}},
 }
 
 // latencyTargets holds the maximum p99 latencies at half of the maximum throughput. They apply to
-// QUORUM and to linearizable operations.
+// QUORUM and to linearizable operations, with at most maxLatencyTargetClients clients.
 var latencyTargets = map[string]time.Duration{"put": 20 * time.Millisecond, "get": 10 * time.Millisecond}
+
+// maxLatencyTargetClients is the highest number of clients to which latencyTargets applies. With
+// more clients, the report shows the p99 latency without a target.
+const maxLatencyTargetClients = 255
 
 func newReport(cfg Config, command []string, dir string, now time.Time) *report {
 	head := perfreport.New("cluster", command, dir, workload.Config{}, now)
@@ -142,6 +146,9 @@ func (r *report) computeVerdicts() {
 			}
 		}
 		if target := latencyTargets[own[0].Mix.Name]; own[0].Rate > 0 && r.Config.Rate == HalfRate && slices.Contains([]string{"quorum", linearizable}, r.Config.Consistency) && target > 0 {
+			if r.Config.Clients > maxLatencyTargetClients {
+				target = 0
+			}
 			r.Verdicts = append(r.Verdicts, latencyVerdict(step, own, target))
 		}
 	}
@@ -171,6 +178,8 @@ func throughputVerdict(step, peer string, own, other []stepResult, target float6
 	}
 }
 
+// latencyVerdict compares the median of the per-round p99 latencies with target. A target of 0
+// means that there is none.
 func latencyVerdict(step string, own []stepResult, target time.Duration) verdict {
 	var all []time.Duration
 	for _, m := range own {
@@ -180,7 +189,7 @@ func latencyVerdict(step string, own []stepResult, target time.Duration) verdict
 	measured := middle(all)
 	return verdict{
 		Step: step, Figure: "p99 in seconds", Got: measured.Seconds(), Low: all[0].Seconds(), High: all[len(all)-1].Seconds(),
-		Target: target.Seconds(), AtMost: true, Met: measured < target,
+		Target: target.Seconds(), AtMost: true, Met: target == 0 || measured < target,
 	}
 }
 

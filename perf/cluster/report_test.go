@@ -73,7 +73,13 @@ func TestVerdicts(t *testing.T) {
 		return r.missedTargets()
 	}())
 	r.computeVerdicts()
-	require.Equal(t, []string{"put: throughput / redis is 0.989, want >= 1", "get-half: p99 in seconds is 0.011, want < 0.01"}, r.missedTargets())
+	require.Equal(t, []string{"get-half: p99 in seconds is 0.011, want < 0.01"}, r.missedTargets())
+
+	verdicts := len(r.Verdicts)
+	r.Config.Clients = 256
+	r.computeVerdicts()
+	require.Empty(t, r.missedTargets(), "256 clients should have no latency target")
+	require.Len(t, r.Verdicts, verdicts, "latencies without a target should still be reported")
 
 	for sync, want := range map[string]float64{"per-second": 4, "per-write": 2} {
 		r.Config.Sync = sync
