@@ -15,7 +15,7 @@ import (
 // TestDocsMatchCommands checks that the kvbench reference mentions every command, flag and
 // scenario, and no flag that does not exist.
 func TestDocsMatchCommands(t *testing.T) {
-	b, err := os.ReadFile("../../docs/kvbench.md")
+	b, err := os.ReadFile("../../docs/reference/kvbench.md")
 	require.NoError(t, err)
 	text := string(b)
 	parsed := false
@@ -27,13 +27,13 @@ func TestDocsMatchCommands(t *testing.T) {
 		require.Contains(t, text, "kvbench "+cmd.Name())
 		visit(cmd, func(f *pflag.Flag) {
 			if !flags[f.Name] {
-				require.Contains(t, text, "`--"+f.Name, "docs/kvbench.md does not mention --%s of %s", f.Name, cmd.Name())
+				require.Contains(t, text, "`--"+f.Name, "docs/reference/kvbench.md does not mention --%s of %s", f.Name, cmd.Name())
 			}
 			flags[f.Name] = true
 		})
 	}
 	for _, m := range regexp.MustCompile(`--([a-z][a-z-]+)`).FindAllStringSubmatch(text, -1) {
-		require.True(t, flags[m[1]], "docs/kvbench.md names --%s, which no command has", m[1])
+		require.True(t, flags[m[1]], "docs/reference/kvbench.md names --%s, which no command has", m[1])
 	}
 	for _, s := range perf.ScenarioHelp() {
 		require.Contains(t, text, "| "+s.Name+" |")
