@@ -52,6 +52,7 @@ test-all: test staticcheck test-long mutants race nocgo fuzz-short peers-test ##
 acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
 	@.ci/tools test
 	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 $(SLOWEST) work
+	CAMBIUM_ACCEPTANCE=1 $(MAKE) race
 	$(MAKE) sim SEEDS=2000
 
 .PHONY: vet

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // deepOptions returns the options of an engine that flushes merged memtables of 4 MiB each into one
@@ -71,6 +73,7 @@ func predicted(p Policy, s workloadShape) float64 {
 // bounds. It runs deepShape at a tenth of its size, which gives a tree of the same depth with
 // smaller tables.
 func TestShapes(t *testing.T) {
+	testenv.Slow(t)
 	for _, c := range []struct {
 		name                    string
 		merged                  int

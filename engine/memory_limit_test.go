@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 const (
@@ -48,6 +49,7 @@ func TestMemoryBudget(t *testing.T) {
 // The child process may use only 64 MiB more than its MemoryBudget of 256 MiB, although the
 // callers' own buffers take 80 MiB.
 func TestLargeValuesUnderTheBudget(t *testing.T) {
+	testenv.Slow(t)
 	if dir := os.Getenv(memoryDir); dir != "" {
 		largeValuesChild(t, dir)
 		return

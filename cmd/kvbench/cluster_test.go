@@ -12,11 +12,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestCluster runs the real binaries with three nodes, one of which is killed and restarted. No
 // acknowledged write may be lost, and no process or file may remain afterwards.
 func TestCluster(t *testing.T) {
+	testenv.Slow(t)
 	bin, tmp, profiles := t.TempDir(), t.TempDir(), t.TempDir()
 	build := exec.Command("go", "build", "-o", bin+string(filepath.Separator), ".", "../kvnode")
 	out, err := build.CombinedOutput()

@@ -16,12 +16,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestRebuildNeedsAPeer checks that a crashed node cannot finish its rebuild while all other
 // replicas are down. The rebuild completes when one returns, and the ranges stay dirty until the
 // last one does.
 func TestRebuildNeedsAPeer(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.crash("n2")

@@ -19,6 +19,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // etcdMemberFile is the stored name of the file that marks a directory as an etcd member.
@@ -152,6 +153,7 @@ const longTimeout = 30 * time.Second
 // TestStaleCopyStartsWithOthers starts all nodes at once, one of them from an old copy. That node
 // must move its etcd directory aside before using it, and rejoin etcd as a new member.
 func TestStaleCopyStartsWithOthers(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := clusterWithStaleCopy(t, longTimeout)
 	c.startAll()
@@ -161,6 +163,7 @@ func TestStaleCopyStartsWithOthers(t *testing.T) {
 // TestStaleCopyStartsFirst starts the old copy before the other nodes. It must move its etcd
 // directory aside once they appear.
 func TestStaleCopyStartsFirst(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := clusterWithStaleCopy(t, time.Nanosecond)
 	var member struct{ ClientURL string }
@@ -223,6 +226,7 @@ func (c *testCluster) requireMovedAside() {
 // TestEtcdDataMissing deletes the first node's etcd data. As the only node it must fail with a
 // clear error. With other members alive it must rejoin etcd.
 func TestEtcdDataMissing(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	n := c.nodes["n1"]
@@ -252,6 +256,7 @@ func TestEtcdDataMissing(t *testing.T) {
 // every peer learns its incarnation through gossip. Any peer can then report it if the node returns
 // without its directory.
 func TestIncarnationIsGossiped(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	n2, n3 := c.nodes["n2"], *c.nodes["n3"].self.Load()

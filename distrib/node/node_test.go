@@ -25,6 +25,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestMain runs several clusters in parallel, because they mostly wait. It retries the goroutine
@@ -346,6 +347,7 @@ func TestLostData(t *testing.T) {
 // TestCrashesAtStart wipes a node and crashes it at each write of its startup. The next start must
 // always succeed and know that it needs a full rebuild.
 func TestCrashesAtStart(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newTestCluster(t, 2)
 	c.put("n1", "a", "1", nil)
@@ -374,6 +376,7 @@ func TestCrashesAtStart(t *testing.T) {
 // TestEtcdSurvivesFirstNode checks that etcd grows to three members, so that a fourth node can join
 // after the first node has crashed.
 func TestEtcdSurvivesFirstNode(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.eventually("etcd has three members", func() bool { return len(c.nodes["n2"].view().topology.MetadataEndpoints) == 3 })
@@ -390,6 +393,7 @@ func TestEtcdSurvivesFirstNode(t *testing.T) {
 // TestWithoutMetadata checks that existing nodes restart from their cached topology while etcd is
 // down, and that a new node cannot join.
 func TestWithoutMetadata(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	etcd, err := meta.StartEmbedded(t.Context(), meta.EmbeddedOptions{Dir: t.TempDir(), Name: "etcd"})
 	require.NoError(t, err)

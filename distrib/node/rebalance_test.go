@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func (c *testCluster) cluster(name string) api.ClusterClient {
@@ -62,6 +63,7 @@ func (c *testCluster) change(at, other string, changes ...*api.Change) (p *api.P
 // TestJoinAndLeave adds a fourth node and then removes the first, with reads and writes in between.
 // One node crashes during the second rebalance.
 func TestJoinAndLeave(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	const keys = 100
@@ -112,6 +114,7 @@ func TestJoinAndLeave(t *testing.T) {
 
 // TestAbort starts a join that waits for a crashed node, and aborts it through a different node.
 func TestAbort(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.put("n1", "k", "v", nil)

@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // operate runs one linearizable operation on a node.
@@ -87,6 +88,7 @@ func TestRegisters(t *testing.T) {
 // other becomes unreachable. The two reachable nodes form a majority without the value, and must
 // not report the key as absent.
 func TestReplacedNodeForgetsNothing(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.awaitRegisters()

@@ -20,6 +20,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func dial(t *testing.T, addr string) *grpc.ClientConn {
@@ -99,6 +100,7 @@ func TestReflection(t *testing.T) {
 // engines, and checks that one more byte is rejected. It does not run in parallel, because a get
 // waits only two seconds for a replica.
 func TestLargestValue(t *testing.T) {
+	testenv.Slow(t)
 	length := 10 << 20
 	// Under the race detector, 10 MiB stall the process until the nodes consider each other down.
 	if testing.Short() {

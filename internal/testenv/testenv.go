@@ -14,10 +14,11 @@ import (
 	"testing"
 )
 
-// Slow skips the test in short mode, which keeps it out of make test.
+// Slow skips the test in short mode, which keeps it out of make test. The exception is make
+// acceptance, which runs slow tests under the race detector in short mode.
 func Slow(t testing.TB) {
 	t.Helper()
-	if testing.Short() {
+	if testing.Short() && !isAcceptance() {
 		t.Skip("slow test: runs in make test-all")
 	}
 }
@@ -25,14 +26,12 @@ func Slow(t testing.TB) {
 // Acceptance skips the test unless make acceptance is running it.
 func Acceptance(t testing.TB) {
 	t.Helper()
-	if !IsAcceptance() {
+	if !isAcceptance() {
 		t.Skip("acceptance test: runs in make acceptance")
 	}
 }
 
-// IsAcceptance reports whether make acceptance is running the test. Randomized tests use it to
-// choose their largest size.
-func IsAcceptance() bool { return os.Getenv("CAMBIUM_ACCEPTANCE") != "" }
+func isAcceptance() bool { return os.Getenv("CAMBIUM_ACCEPTANCE") != "" }
 
 // Tool returns the path of an external program. It skips the test in short mode, and calls Missing
 // if the program is not installed.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/gossip"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestMain checks for leaked goroutines. It retries the check, because memberlist's Shutdown does
@@ -132,6 +133,7 @@ func TestStateSpreads(t *testing.T) {
 }
 
 func TestNodeRestart(t *testing.T) {
+	testenv.Slow(t)
 	nodes := startThree(t)
 	require.NoError(t, nodes[3].Close())
 	awaitLiveness(t, nodes[1], 3, core.Down)
@@ -150,6 +152,7 @@ func TestNodeRestart(t *testing.T) {
 // TestPartition isolates node 3 by dropping its traffic at the other two nodes, then heals the
 // partition.
 func TestPartition(t *testing.T) {
+	testenv.Slow(t)
 	nodes := startThree(t)
 	nodes[1].cuts.set("n3", "n3")
 	nodes[2].cuts.set("n3", "n3")

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestMain checks for leaked goroutines. It retries the check, because connections between etcd
@@ -43,6 +44,7 @@ func open(t *testing.T, options Options) *Store {
 // TestFirstMemberAndClient runs a member on one node and only a client on another. The member stops
 // and restarts.
 func TestFirstMemberAndClient(t *testing.T) {
+	testenv.Slow(t)
 	dir := t.TempDir()
 	creator, err := Open(t.Context(), Options{Dir: dir, Name: "a"})
 	require.NoError(t, err)

@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/client/pkg/v3/types"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func TestDesiredMembers(t *testing.T) {
@@ -72,6 +74,7 @@ func TestNextStep(t *testing.T) {
 // TestMembersMove grows etcd from one member to three, then removes the first member. The stored
 // topology must survive.
 func TestMembersMove(t *testing.T) {
+	testenv.Slow(t)
 	a := open(t, Options{Dir: t.TempDir(), Name: "a"})
 	_, err := a.Update(t.Context(), topology(1), 0)
 	require.NoError(t, err)
@@ -175,6 +178,7 @@ func (p *pair) failAfter(step int) (was func() bool) {
 // TestStatusOfRemovedMember checks that a node survives the panic that etcd raises when a removed
 // member receives a Status request.
 func TestStatusOfRemovedMember(t *testing.T) {
+	testenv.Slow(t)
 	p := newPair(t)
 	p.reconcileUntil(true, true)
 	list, err := p.a.listPeers(t.Context())
@@ -221,6 +225,7 @@ func TestCrashWhileJoining(t *testing.T) {
 // TestCrashWhileLeaving crashes a node after each step of leaving etcd. The node must restart,
 // finish leaving, and be able to join again.
 func TestCrashWhileLeaving(t *testing.T) {
+	testenv.Slow(t)
 	p := newPair(t)
 	for step := 1; step <= 4; step++ {
 		p.reconcileUntil(true, step == 1) // a voter the first time, and a learner afterwards

@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 var long = flag.Bool("long", false, "also explore delayed replies in every scope; takes hours and gigabytes of memory")
@@ -101,9 +102,7 @@ var scopes = []struct {
 
 // TestScopes explores all states of each scope. Use -v to see the state counts.
 func TestScopes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow under the race detector, and single-threaded")
-	}
+	testenv.Acceptance(t)
 	defer debug.SetGCPercent(debug.SetGCPercent(1000))
 	limit, total := 2_000_000, 0
 	for _, s := range scopes {

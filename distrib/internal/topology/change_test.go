@@ -20,6 +20,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // preload writes keys that the tests do not overwrite.
@@ -249,6 +250,7 @@ func TestMovesAreThrottled(t *testing.T) {
 //   - every key ends up on its owners;
 //   - the amount of data moved matches the plan.
 func TestNothingIsLost(t *testing.T) {
+	testenv.Slow(t)
 	seeds := uint64(3)
 	if testing.Short() {
 		seeds = 1

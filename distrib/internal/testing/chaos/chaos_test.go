@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -74,6 +76,7 @@ func TestChaos(t *testing.T) {
 // TestDisks is a brief version of the soak steps wipe and linear-wipe. It erases one directory and
 // restores one from an outdated backup.
 func TestDisks(t *testing.T) {
+	testenv.Acceptance(t)
 	o := options(t, 3, 500, 1)
 	o.Clients, o.Linear = 3, 3
 	r, err := Run(t.Context(), o, Plan(2, 3, []Kind{Wipe, Restore}, 4*time.Second))
@@ -83,6 +86,7 @@ func TestDisks(t *testing.T) {
 // TestTopology is a brief version of the soak step topology, with one kill in each of three
 // changes.
 func TestTopology(t *testing.T) {
+	testenv.Acceptance(t)
 	o, list := options(t, 3, 4000, 1), Changes(1, 1, false)
 	o.useStableDataSize()
 	r, err := RunChanges(t.Context(), o, list)
@@ -113,6 +117,7 @@ func TestCounter(t *testing.T) {
 
 // TestMetadataDown is a brief version of the soak step metadata.
 func TestMetadataDown(t *testing.T) {
+	testenv.Acceptance(t)
 	o, e := options(t, 3, 500, 1), newEtcd(t)
 	o.Etcd = e.endpoints
 	r, err := RunOutages(t.Context(), o, []Outage{
