@@ -113,10 +113,14 @@ func (c *Client) link(ctx context.Context, to uint64) (*link, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r.link != nil {
+	switch {
+	case r.link != nil:
 		return r.link, nil
+	case r.lastErr != nil:
+		return nil, r.lastErr
 	}
-	return nil, r.lastErr
+	// The attempt succeeded, but its link broke and another caller has started the next attempt.
+	return nil, fmt.Errorf("node %s: connection lost before the request was sent: %w", c.opts.Name(to), core.ErrUnreachable)
 }
 
 // startConnect starts a connection attempt, unless one is in progress. The caller must hold c.mu.
