@@ -83,7 +83,7 @@ func TestSeeds(t *testing.T) {
 		t.Logf("%d seeds, after rechecking the undecided ones: %v; %v", *manySeeds, &many, time.Since(began).Round(time.Second))
 	}
 	if len(many.undecided) > 0 {
-		t.Logf("seeds with an undecided key: %v\nto check one for longer: go test ./distrib/internal/testing/sim -run 'TestSeed$' -seed N -check-timeout 2m", many.undecidedSeeds())
+		t.Errorf("seeds with an undecided key: %v\nto check one for longer: go test ./distrib/internal/testing/sim -run 'TestSeed$' -seed N -check-timeout 2m", many.undecidedSeeds())
 	}
 	require.NotZero(t, many.sum.Acked)
 	require.NotZero(t, many.sum.LinearDone)
