@@ -12,7 +12,8 @@ import (
 )
 
 var (
-	linked = regexp.MustCompile(`\]\(([^)#]+)[^)]*\)`)
+	codeBlock = regexp.MustCompile("(?ms)^```.*?^```")
+	linked    = regexp.MustCompile(`\]\(([^)#]+)[^)]*\)`)
 	// quotedPath matches a path from the root of the repository in backticks.
 	quotedPath = regexp.MustCompile("`((?:cmd|compaction|distrib|docs|engine|fuzz|internal|memtable|perf|sstable|wal)/[\\w./-]+)`")
 )
@@ -20,6 +21,7 @@ var (
 // deadPaths describes the links and quoted paths in a document that do not resolve. dir is the
 // document's directory.
 func deadPaths(dir, text string) (problems []string) {
+	text = codeBlock.ReplaceAllString(text, "")
 	gone := func(path string) bool {
 		_, err := os.Stat(path)
 		return err != nil
