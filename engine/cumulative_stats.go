@@ -86,7 +86,7 @@ func (db *DB) readStatsFile() (sidecar.WriteStats, error) {
 	}
 	c, err := sidecar.DecodeWriteStats(path, b)
 	if err == nil && c.DBID != db.set.DBID() {
-		return sidecar.WriteStats{}, fmt.Errorf("%s belongs to database %s", path, c.DBID)
+		return sidecar.WriteStats{}, fmt.Errorf("statistics file %s belongs to database %s", path, c.DBID)
 	}
 	return c, err
 }

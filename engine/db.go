@@ -108,7 +108,7 @@ func (bg *background) err() error {
 
 // Close cancels background work, syncs the WAL, and releases the database's files, memory and
 // directory lock. If it returns nil, every acknowledged write is durable, whatever its sync policy.
-// Close releases everything even if it returns an error.
+// Close releases these resources even if it returns an error.
 //
 // Close may be called concurrently with other methods, which then either complete or return
 // ErrClosed. A second Close returns ErrClosed.

@@ -25,8 +25,9 @@ func (s *sequencePool) stripe(key []byte) *[]core.Sequence {
 	return &s.free[crc32.ChecksumIEEE(key)%sequenceStripes]
 }
 
-// get takes the most recently used sequence of key's stripe, or creates one. With LIFO order,
-// writers that take turns on a key share one sequence.
+// get takes the most recently used operation ID sequence from key's stripe, or creates one. Writers
+// that take turns on a key then share a sequence, which keeps the key's deduplication history
+// short.
 func (s *sequencePool) get(key []byte) core.Sequence {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -242,7 +242,7 @@ func (f *osFile) PunchHole(off, n int64) error {
 	return f.wrapError("punch hole", f.control(func(fd int) error { return punchHole(fd, off, n) }))
 }
 
-var errBadHole = fmt.Errorf("offset and length must be multiples of %d, and the length must be positive: %w", HoleUnit, fs.ErrInvalid)
+var errBadHole = fmt.Errorf("offset must not be negative, length must be positive, and both must be multiples of %d: %w", HoleUnit, fs.ErrInvalid)
 
 func validHole(off, n int64) bool {
 	return off >= 0 && n > 0 && off%HoleUnit == 0 && n%HoleUnit == 0

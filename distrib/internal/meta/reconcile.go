@@ -31,7 +31,7 @@ type peer struct {
 	learner   bool
 }
 
-// step is one change to the etcd membership.
+// step is the next action that a node takes to reconcile the etcd membership or its own member.
 type step struct {
 	kind stepKind
 	id   uint64 // ID of the member to change

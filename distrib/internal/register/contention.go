@@ -41,9 +41,10 @@ func (p *Proposer) ReleaseFailed(now distrib.Timestamp) (e Effects) {
 	return e
 }
 
-// allArrivedDuringAccept reports whether the round, which changes nothing, consists only of
-// conditional writes that arrived during the previous write and lost to it. The winner is likely to
-// write again soon. That write's round can answer them, which saves a Query.
+// allArrivedDuringAccept reports whether the round, which changes nothing, consists only of failed
+// conditional puts that arrived while an Accept was in flight and whose clients are likely to
+// retry. Another write is then likely to follow soon. Its round can answer them, which saves a
+// Query.
 func (p *Proposer) allArrivedDuringAccept() bool {
 	return !slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.duringAccept || !w.likelyToRetry() })
 }

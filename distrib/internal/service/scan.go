@@ -17,7 +17,7 @@ import (
 const pageKeys, pageBytes = 256, 1 << 20
 
 // errLimitReached stops a scan that has found the requested number of keys.
-var errLimitReached = errors.New("scan limit reached")
+var errLimitReached = errors.New("scan found the requested number of keys")
 
 // Scan implements api.KVServer. The default timeout does not apply, so a scan continues for as long
 // as the client reads pages.

@@ -177,7 +177,7 @@ func (t transport) Read(_ context.Context, _ uint64, r *core.ReadRequest) (*core
 	return t.p.read(r)
 }
 
-var errNoScans = errors.New("the simulator does not support scans")
+var errNoScans = errors.New("the simulator does not support RangeHashes or Keys requests")
 
 func (t transport) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	return nil, errNoScans
