@@ -12,6 +12,8 @@ DATASET     ?=
 # first so that they start first. The vet target has already run go vet.
 TEST        := $(GO) test -vet=off -timeout 20m
 SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distrib/internal/meta ./internal/tidy
+# These packages have tests that short mode skips or shrinks. make test runs the others in full.
+LONG         = $$(grep -rlE 'testing\.Short|testenv\.(Slow|Tool)' --include='*_test.go' --exclude-dir=peers . | xargs -n 1 dirname | sort -u)
 # The race detector skips single-threaded packages, and chaos, whose nodes are separate programs.
 RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs ./compaction \
   $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|sim|vclock)$$')
@@ -67,7 +69,7 @@ staticcheck: ## run staticcheck
 .PHONY: test-long
 test-long: ## run the tests at full size, with chaos, RocksDB interchange and the README blocks
 	@.ci/tools test
-	$(TEST) $(SLOWEST) work
+	$(TEST) $(SLOWEST) $(LONG)
 
 .PHONY: mutants
 mutants: ## enable known bugs one at a time and check that the tests catch each

@@ -20,7 +20,7 @@ import (
 // TestBurst writes faster than a slow disk can sustain, in synctest's virtual time. Each write must
 // wait only briefly, throughput must stay steady, and Metrics must report the longest wait.
 func TestBurst(t *testing.T) {
-	testenv.Slow(t)
+	testenv.Acceptance(t)
 	for _, policy := range []engine.Compaction{engine.Leveled, engine.Tiered, engine.LazyLeveled} {
 		for _, writeLatency := range []time.Duration{20 * time.Millisecond, 200 * time.Millisecond} {
 			t.Run(fmt.Sprintf("%s/%s per write", policy, writeLatency), func(t *testing.T) {

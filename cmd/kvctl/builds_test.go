@@ -16,6 +16,7 @@ import (
 // TestBuildsReadEachOther checks that the cgo build (libzstd) and the pure Go build can each read
 // and compact the zstd tables that the other wrote.
 func TestBuildsReadEachOther(t *testing.T) {
+	testenv.Acceptance(t)
 	testenv.Tool(t, "cc")
 	bin := t.TempDir()
 	for _, cgo := range []string{"0", "1"} {

@@ -97,6 +97,7 @@ func TestTopology(t *testing.T) {
 // TestLinearTopology is a brief version of the soak step linear-topology, with one kill in each of
 // three changes.
 func TestLinearTopology(t *testing.T) {
+	testenv.Acceptance(t)
 	o := options(t, 3, 40, 2)
 	o.Clients, o.Linear = 2, 4
 	list := Changes(2, 1, false)
