@@ -150,7 +150,7 @@ func sortedKeys(b []byte) [][]byte {
 // fixtures returns the files in the RocksDB fixtures that have at most limit bytes and whose names
 // start or end with suffix.
 func fixtures(f *testing.F, suffix string, limit int64) (files [][]byte) {
-	archives := testenv.RocksDBArchives(f, "*")
+	archives := testenv.RocksDBArchives(f, "7.8/*")
 	for _, name := range archives {
 		in, err := os.Open(name)
 		must(f, err)

@@ -21,7 +21,7 @@ import (
 // fixtures returns the contents of every table in the fixture archives, keyed by "archive/file".
 func fixtures(t testing.TB) map[string][]byte {
 	t.Helper()
-	archives := testenv.RocksDBArchives(t, "*")
+	archives := testenv.RocksDBArchives(t, "7.8/*")
 	tables := map[string][]byte{}
 	for _, a := range archives {
 		packed, err := os.ReadFile(a)

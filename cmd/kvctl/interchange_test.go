@@ -1,14 +1,12 @@
 package main
 
 import (
-	"archive/tar"
 	"bufio"
 	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -19,7 +17,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/klauspost/compress/zstd"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
@@ -31,45 +28,16 @@ import (
 // in the format of kvctl db scan --hex.
 func eachFixture(t *testing.T, test func(t *testing.T, dir, expect string)) {
 	t.Helper()
-	files := testenv.RocksDBArchives(t, "*")
+	files := testenv.RocksDBArchives(t, "7.8/*")
 	require.Len(t, files, 12)
 	for _, file := range files {
 		name := strings.TrimSuffix(filepath.Base(file), ".tar.zst")
 		t.Run(name, func(t *testing.T) {
-			root := t.TempDir()
-			unpack(t, file, root)
-			expect, err := os.ReadFile(filepath.Join(root, name, "expect.txt"))
+			root := testenv.Unpack(t, file)
+			expect, err := os.ReadFile(filepath.Join(root, "expect.txt"))
 			require.NoError(t, err)
-			test(t, filepath.Join(root, name, "db"), string(expect))
+			test(t, filepath.Join(root, "db"), string(expect))
 		})
-	}
-}
-
-func unpack(t *testing.T, archive, root string) {
-	t.Helper()
-	f, err := os.Open(archive)
-	require.NoError(t, err)
-	defer f.Close()
-	z, err := zstd.NewReader(f)
-	require.NoError(t, err)
-	defer z.Close()
-	r := tar.NewReader(z)
-	for {
-		h, err := r.Next()
-		if err == io.EOF {
-			return
-		}
-		require.NoError(t, err)
-		require.True(t, filepath.IsLocal(h.Name), h.Name)
-		path := filepath.Join(root, h.Name)
-		if h.Typeflag == tar.TypeDir {
-			require.NoError(t, os.MkdirAll(path, 0o755))
-			continue
-		}
-		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
-		content, err := io.ReadAll(r)
-		require.NoError(t, err)
-		require.NoError(t, os.WriteFile(path, content, 0o644))
 	}
 }
 

@@ -10,7 +10,6 @@ package testenv
 import (
 	"os"
 	"os/exec"
-	"path/filepath"
 	"testing"
 )
 
@@ -54,25 +53,4 @@ func Missing(t testing.TB, prerequisite string) {
 		t.Fatalf("missing prerequisite: %s", prerequisite)
 	}
 	t.Skipf("missing prerequisite: %s", prerequisite)
-}
-
-// RocksDBArchives returns the paths of the archives in testdata/rocksdb/7.8 whose names, without
-// the extension, match pattern. The README in testdata/rocksdb describes their contents.
-func RocksDBArchives(t testing.TB, pattern string) []string {
-	t.Helper()
-	dir, err := os.Getwd()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		paths, err := filepath.Glob(filepath.Join(dir, "testdata", "rocksdb", "7.8", pattern+".tar.zst"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if len(paths) > 0 {
-			return paths
-		}
-	}
-	Missing(t, "testdata/rocksdb, which is only part of a clone of the repository")
-	return nil
 }

@@ -25,7 +25,7 @@ type fixture struct {
 
 // readFixture unpacks the RocksDB fixture that has blob files.
 func readFixture(t *testing.T) *fixture {
-	f, err := os.Open(testenv.RocksDBArchives(t, "blob")[0])
+	f, err := os.Open(testenv.RocksDBArchives(t, "7.8/blob")[0])
 	require.NoError(t, err)
 	defer f.Close()
 	z, err := zstd.NewReader(f)

@@ -1,0 +1,92 @@
+package testenv
+
+import (
+	"archive/tar"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+const archiveExt = ".tar.zst"
+
+// RocksDBArchives returns the paths of the archives in testdata/rocksdb that match pattern, such as
+// "7.8/*" or "11.8/blob". The pattern omits the extension. The README in testdata/rocksdb describes
+// the archives.
+func RocksDBArchives(t testing.TB, pattern string) []string {
+	t.Helper()
+	dir, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		paths, err := filepath.Glob(filepath.Join(dir, "testdata", "rocksdb", pattern+archiveExt))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(paths) > 0 {
+			return paths
+		}
+	}
+	Missing(t, "testdata/rocksdb/"+pattern+", which is only part of a clone of the repository")
+	return nil
+}
+
+// Unpack extracts an archive from RocksDBArchives into a temporary directory. It returns the
+// directory that contains db and expect.txt.
+func Unpack(t testing.TB, archive string) string {
+	t.Helper()
+	root := t.TempDir()
+	if err := extract(archive, root); err != nil {
+		t.Fatalf("unpack %s: %v", archive, err)
+	}
+	return filepath.Join(root, strings.TrimSuffix(filepath.Base(archive), archiveExt))
+}
+
+func extract(archive, root string) error {
+	f, err := os.Open(archive)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	z, err := zstd.NewReader(f, zstd.WithDecoderConcurrency(1))
+	if err != nil {
+		return err
+	}
+	defer z.Close()
+	for r := tar.NewReader(z); ; {
+		h, err := r.Next()
+		if err == io.EOF {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if !filepath.IsLocal(h.Name) {
+			return fmt.Errorf("member %q is outside the archive's directory", h.Name)
+		}
+		if h.Typeflag == tar.TypeDir {
+			err = os.MkdirAll(filepath.Join(root, h.Name), 0o755)
+		} else {
+			err = extractFile(filepath.Join(root, h.Name), r)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func extractFile(path string, r io.Reader) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	content, err := io.ReadAll(r)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, content, 0o644)
+}
