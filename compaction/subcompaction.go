@@ -100,7 +100,8 @@ func chooseSplitKeys(samples []sizeSample, n int, grandparents []*manifest.Table
 	add := func(cut []byte) {
 		pos := at(cut)
 		fresh := len(cuts) == 0 || bytes.Compare(cuts[len(cuts)-1], cut) < 0
-		if fresh && pos > 0 && pos < before[len(samples)] {
+		// No key sorts before the empty key, and as a nil upper bound it would mean "unbounded".
+		if fresh && len(cut) > 0 && pos > 0 && pos < before[len(samples)] {
 			cuts = append(cuts, cut)
 		}
 	}

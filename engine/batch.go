@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -9,8 +10,16 @@ import (
 	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/internal/entity"
 	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/wal"
 )
+
+// MaxBatchBytes is the limit on Batch.Size: 1.25 GiB, which is enough for a value of
+// LimitValueBytes. A batch is also limited to 2^27 operations. The limits are the same on every
+// machine and with all options. A batch goes into one memtable, so a batch that is larger than
+// Options.MemtableSize makes the database exceed Options.MemoryBudget until it is flushed.
+const MaxBatchBytes = 1<<30 + 1<<28
+
+// maxBatchOps keeps a batch of tiny operations within the 16 GiB that a memtable can address.
+const maxBatchOps = 1 << 27
 
 // Batch is a sequence of writes that DB.Apply commits atomically: readers and crash recovery see
 // all of them or none. If several operations affect the same key, the last one wins.
@@ -18,13 +27,12 @@ import (
 // The methods copy their arguments, so the caller may reuse the slices. They do not return errors.
 // Instead the batch keeps the first error, and Apply returns it and writes nothing.
 //
-// The encoded size of a batch is limited to a quarter of Options.MemoryBudget or to twice
-// Options.MaxValueBytes plus 1 MiB, whichever is larger, and is always below 1 GiB. A Batch is not
-// safe for concurrent use.
+// A batch holds at most MaxBatchBytes. It is not safe for concurrent use.
 type Batch struct {
 	db            *DB
 	rep           []byte // RocksDB WriteBatch encoding, including the header
 	count         uint32 // number of operations in rep
+	openRanges    uint32 // range deletions in rep that have no end; see closeOpenRanges
 	userBytes     int64  // key and value bytes, for WriteStats.UserBytes
 	err           error
 	scratch       []byte
@@ -44,7 +52,7 @@ func (db *DB) NewBatch() *Batch {
 // Reset empties the batch and clears its error. It keeps the buffer for reuse.
 func (b *Batch) Reset() {
 	b.rep = append(b.rep[:0], make([]byte, batch.HeaderLen)...)
-	b.count, b.userBytes, b.err = 0, 0, nil
+	b.count, b.openRanges, b.userBytes, b.err = 0, 0, 0, nil
 }
 
 // Grow reserves room for the given number of additional operations, whose keys and values add up to
@@ -58,6 +66,9 @@ func (b *Batch) Len() int { return int(b.count) }
 
 // Size returns the encoded size of the batch in bytes.
 func (b *Batch) Size() int { return len(b.rep) }
+
+// Err returns the error of the first invalid operation, or nil if there was none.
+func (b *Batch) Err() error { return b.err }
 
 // Put adds an operation that sets key to value. The value does not expire.
 func (b *Batch) Put(key, value []byte) {
@@ -79,6 +90,27 @@ func (b *Batch) PutTTL(key, value []byte, ttl time.Duration) {
 	}
 	b.putExpiring(key, value, expiryMillis(b.db.opts.Clock.Now(), ttl))
 }
+
+// PutExpiring adds an operation that sets key to a value that expires at the given time, rounded
+// down to a whole millisecond. The zero time means that the value does not expire. A time that has
+// passed is valid, and the operation then has the effect of Delete. A time after the year 9999 is
+// invalid.
+func (b *Batch) PutExpiring(key, value []byte, at time.Time) {
+	switch {
+	case at.IsZero():
+		b.Put(key, value)
+	case !b.check("put", key, value):
+	case at.Unix() > maxExpirySeconds:
+		b.fail(errorf(ErrInvalidArgument, "put %s: the expiry time is after the year 9999: pass the zero time for a value that does not expire", quoteKey(key)))
+	case at.Unix() < 0:
+		b.putExpiring(key, value, 0) // table properties hold expiry times as unsigned numbers
+	default:
+		b.putExpiring(key, value, at.UnixMilli())
+	}
+}
+
+// maxExpirySeconds is the last second that RFC 3339 can express, in Unix time.
+const maxExpirySeconds = 253402300799
 
 // expiryMillis returns the first Unix millisecond at which a value written at now with the given
 // ttl has expired.
@@ -106,32 +138,49 @@ func (b *Batch) Delete(key []byte) {
 	}
 }
 
-// DeleteRange adds an operation that removes every key in [lo, hi). Both bounds must be valid keys,
-// and lo must be less than hi.
+// DeleteRange adds an operation that removes every key in [lo, hi). The bounds are as for
+// DB.DeleteRange. An empty range adds nothing to the batch.
 func (b *Batch) DeleteRange(lo, hi []byte) {
-	if !b.check("delete range", lo, nil) || !b.check("delete range", hi, nil) {
-		return
-	}
-	if err := checkRange("delete range", lo, hi); err != nil {
+	const op = "delete range"
+	empty, err := checkRange(op, lo, hi)
+	if err = cmp.Or(b.db.opts.checkKey(op, lo), b.db.opts.checkKey(op, hi), err); err != nil {
 		b.fail(err)
 		return
 	}
+	if empty || !b.checkRoom(len(lo)+len(hi)) {
+		return
+	}
 	b.add(ikey.KindRangeDelete, lo, hi)
+	if hi == nil {
+		b.openRanges++
+	}
 }
 
+// check reports whether an operation with key and value may be added, and records the error if not.
 func (b *Batch) check(op string, key, value []byte) bool {
 	err := b.db.opts.checkKey(op, key)
 	if err == nil {
 		err = b.db.opts.checkValue(op, key, value)
 	}
-	if limit := b.db.opts.maxBatchBytes(); err == nil && int64(len(b.rep)+len(key)+len(value)) > limit {
-		err = errorf(ErrInvalidArgument, "%s %s: the batch would exceed its limit of %d bytes (Options.MemoryBudget is %d): split it into smaller batches",
-			op, quoteKey(key), limit, b.db.opts.MemoryBudget)
-	}
 	if err != nil {
 		b.fail(err)
+		return false
 	}
-	return err == nil
+	return b.checkRoom(len(key) + len(value))
+}
+
+// checkRoom is like check, for the limits of the batch. n is the length of the key and the value.
+func (b *Batch) checkRoom(n int) bool {
+	const framing = 64 // more than the encoding adds to an operation, including an expiry time
+	if n+framing > MaxBatchBytes-len(b.rep) || b.count == maxBatchOps {
+		b.fail(errBatchTooLarge())
+		return false
+	}
+	return true
+}
+
+func errBatchTooLarge() error {
+	return errorf(ErrInvalidArgument, "the batch would exceed its limit of %d bytes or %d operations: split it into smaller batches", MaxBatchBytes, maxBatchOps)
 }
 
 // fail records err as the batch's error unless there already is one. It adds the position of the
@@ -149,11 +198,4 @@ func (b *Batch) add(kind ikey.Kind, key, value []byte) {
 	b.rep = batch.AppendOp(b.rep, kind, key, value)
 	b.count++
 	b.userBytes += int64(len(key) + len(value))
-}
-
-// maxBatchBytes returns the size limit of one batch: a quarter of the memory budget, but enough for
-// two values of the maximum size. The limit leaves 1 KiB below wal.MaxRecord because Batch.check
-// does not count the framing of the last operation.
-func (o *Options) maxBatchBytes() int64 {
-	return min(max(o.MemoryBudget/4, 2*int64(o.MaxValueBytes)+1<<20), wal.MaxRecord-1<<10)
 }

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -55,15 +54,16 @@ import (
 
 // commit is one batch on its way through the write path.
 type commit struct {
-	rep       []byte // encoded batch
-	count     uint32
-	userBytes int64
-	policy    wal.Policy
-	waitStart time.Time // when the write began to wait; zero if it has not waited
-	cas       *casCheck // nil for unconditional writes
+	rep        []byte // encoded batch
+	count      uint32
+	openRanges uint32 // range deletions in rep that have no end
+	userBytes  int64
+	policy     wal.Policy
+	waitStart  time.Time // when the write began to wait; zero if it has not waited
+	cas        *casCheck // nil for unconditional writes
 
 	err      error
-	conflict bool // the compare-and-swap found a newer write and must read again
+	rejected error // why the leader skipped this commit without failing its group
 	// wake receives true if this commit must become the leader, and false when it is finished.
 	wake chan bool
 }
@@ -130,7 +130,7 @@ func (q *commitQueue) init(lastSeq uint64) {
 }
 
 // commit runs c through the write path. It returns when c is visible, has failed, or has been
-// skipped because of a compare-and-swap conflict.
+// rejected.
 func (db *DB) commit(c *commit) error {
 	q := &db.queue
 	q.mu.Lock()
@@ -221,8 +221,13 @@ func (db *DB) stageGroup(g *group, staged int) int {
 	g.log = db.wal
 	for i, m := range g.members[staged:] {
 		if m.cas != nil && db.writtenSince(m.cas.key, m.cas.readSeq) {
-			m.conflict = true
+			m.rejected = errConflict
 			continue
+		}
+		if m.openRanges > 0 {
+			if m.rep, m.rejected = db.closeOpenRanges(m); m.rejected != nil {
+				continue
+			}
 		}
 		batch.SetHeader(m.rep, q.lastSeq+1, m.count)
 		pos, err := g.log.Append(m.rep, m.policy)
@@ -237,9 +242,8 @@ func (db *DB) stageGroup(g *group, staged int) int {
 		if m.policy < g.policy {
 			g.policy = m.policy
 		}
-		if _, err := addBatch(db.mem, m.rep, q.lastSeq+1, &db.spanCache); err != nil {
-			panic(fmt.Sprintf("engine: cannot decode a batch that it just encoded: %v", err))
-		}
+		_, err = addBatch(db.mem, m.rep, q.lastSeq+1, &db.spanCache)
+		mustDecode(err)
 		q.lastSeq += uint64(m.count)
 		db.writeStats.addUser(m.userBytes)
 	}
@@ -400,7 +404,7 @@ func (db *DB) newCommit(b *Batch, policy wal.Policy) *commit {
 	if c == nil {
 		c = &commit{wake: make(chan bool, 1)}
 	}
-	*c = commit{rep: b.rep, count: b.count, userBytes: b.userBytes, policy: policy, waitStart: b.waitStart, wake: c.wake}
+	*c = commit{rep: b.rep, count: b.count, openRanges: b.openRanges, userBytes: b.userBytes, policy: policy, waitStart: b.waitStart, wake: c.wake}
 	return c
 }
 

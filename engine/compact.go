@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -71,7 +72,7 @@ func (db *DB) claimWorkers(plan *compaction.Plan) int {
 // compactionWorker runs j and then schedules more work.
 func (db *DB) compactionWorker(j compactionJob) {
 	defer db.workers.Done()
-	err := db.runPlan(j)
+	err := db.runPlan(db.ctx, j)
 	db.compactionDone(j.plan, err)
 	db.mu.Lock()
 	db.background.compacting -= j.workers
@@ -120,7 +121,7 @@ func (db *DB) backgroundDone(last *error, err error) {
 }
 
 // runPlan runs a compaction and installs its result. It releases the job's reservation and version.
-func (db *DB) runPlan(j compactionJob) (err error) {
+func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 	plan := j.plan
 	defer j.version.Unref()
 	defer db.reservations.Release(plan)
@@ -133,7 +134,7 @@ func (db *DB) runPlan(j compactionJob) (err error) {
 	env := db.compactionEnv(j.version)
 	env.Subcompactions, env.Limiter = j.workers, db.newCompactionLimiter(plan, task)
 	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
-	res, err := compaction.Run(db.ctx, env, plan)
+	res, err := compaction.Run(ctx, env, plan)
 	if err != nil {
 		return classify(err)
 	}
@@ -273,15 +274,42 @@ func (db *DB) tableBytesWritten(level int, reason string, n int64) {
 //
 // Compact blocks until it is done. Reads and writes may continue meanwhile. Most programs never
 // need to call it, because the database compacts itself in the background.
-func (db *DB) Compact(lo, hi []byte) error {
-	if lo != nil && hi != nil {
-		if err := checkRange("compact", lo, hi); err != nil {
-			return err
-		}
+func (db *DB) Compact(lo, hi []byte) error { return db.CompactContext(context.Background(), lo, hi) }
+
+// CompactContext is like Compact, but stops and returns ctx.Err() when ctx is done. The levels that
+// it has finished stay compacted, and its unfinished output is removed. Cancellation is not a
+// background error, and the database keeps working.
+func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
+	if db.readOnly {
+		return db.readOnlyError("compact")
 	}
-	if err := db.Flush(); err != nil {
+	if db.closed.Load() {
+		return ErrClosed
+	}
+	if empty, err := checkRange("compact", lo, hi); empty || err != nil {
 		return err
 	}
+	work, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(db.ctx, cancel)()
+	err := db.compactRange(work, lo, hi)
+	switch {
+	case err == nil:
+		return nil
+	case db.closed.Load():
+		return ErrClosed
+	case ctx.Err() != nil:
+		return ctx.Err()
+	}
+	return err
+}
+
+// compactRange implements CompactContext. ctx must be cancelled when Close begins.
+func (db *DB) compactRange(ctx context.Context, lo, hi []byte) error {
+	if err := db.flush(ctx, true); err != nil {
+		return err
+	}
+	defer db.wakeWhenDone(ctx)()
 	db.mu.Lock()
 	db.background.manual++
 	db.mu.Unlock()
@@ -292,7 +320,7 @@ func (db *DB) Compact(lo, hi []byte) error {
 		db.schedule()
 	}()
 	for level := 0; level < manifest.NumLevels; level++ {
-		final, err := db.compactLevel(lo, hi, level)
+		final, err := db.compactLevel(ctx, lo, hi, level)
 		if err != nil {
 			return fmt.Errorf("compact %s: %w", db.dir, err)
 		}
@@ -305,12 +333,13 @@ func (db *DB) Compact(lo, hi []byte) error {
 
 // compactLevel compacts the tables of one level that overlap [lo, hi), first waiting for any
 // conflicting compactions. final reports that the range has reached its last level.
-func (db *DB) compactLevel(lo, hi []byte, level int) (final bool, err error) {
+func (db *DB) compactLevel(ctx context.Context, lo, hi []byte, level int) (final bool, err error) {
 	for {
 		db.mu.Lock()
-		if db.ctx.Err() != nil { // checked under mu, so that no worker starts after Close waits
+		// Checked under mu, so that no worker starts after Close waits.
+		if err := cmp.Or(db.ctx.Err(), ctx.Err()); err != nil {
 			db.mu.Unlock()
-			return false, ErrClosed
+			return false, err
 		}
 		version := db.set.Current()
 		plan := compaction.Manual(version, lo, hi, level)
@@ -330,7 +359,7 @@ func (db *DB) compactLevel(lo, hi []byte, level int) (final bool, err error) {
 		extra := db.claimWorkers(plan)
 		db.workers.Add(1)
 		db.mu.Unlock()
-		err := db.runPlan(compactionJob{version, plan, 1 + extra})
+		err := db.runPlan(ctx, compactionJob{version, plan, 1 + extra})
 		if err == nil { // errors go to the caller only
 			db.compactionDone(plan, nil)
 		}
@@ -351,15 +380,10 @@ func (db *DB) compactLevel(lo, hi []byte, level int) (final bool, err error) {
 // returns that error, and the database keeps retrying. On a read-only database it returns nil
 // immediately.
 func (db *DB) WaitIdle(ctx context.Context) error {
-	if db.readOnly {
+	if db.readOnly && !db.closed.Load() {
 		return nil
 	}
-	stop := context.AfterFunc(ctx, func() {
-		db.mu.Lock()
-		db.changed.Broadcast()
-		db.mu.Unlock()
-	})
-	defer stop()
+	defer db.wakeWhenDone(ctx)()
 	defer db.requestFlush(true)()
 	db.mu.Lock()
 	defer db.mu.Unlock()

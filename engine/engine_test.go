@@ -151,24 +151,19 @@ func TestBadInput(t *testing.T) {
 	huge := make([]byte, engine.DefaultMaxValueBytes+1)
 	before := db.Metrics().VisibleSeq
 	for name, err := range map[string]error{
-		"empty key":       db.Put(nil, []byte("v"), nil),
 		"long key":        db.Put(long, nil, nil),
 		"long value":      db.Put([]byte("k"), huge, nil),
-		"delete empty":    db.Delete(nil, nil),
 		"range reversed":  db.DeleteRange([]byte("b"), []byte("a"), nil),
-		"range open":      db.DeleteRange([]byte("b"), nil, nil),
+		"range to empty":  db.DeleteRange([]byte("b"), []byte{}, nil),
 		"negative ttl":    db.Put([]byte("k"), nil, &engine.WriteOptions{TTL: -1}),
 		"bad sync":        db.Put([]byte("k"), nil, &engine.WriteOptions{Sync: 99}),
-		"get empty":       second(db.Get(nil)),
-		"multiget empty":  second(db.MultiGet([][]byte{{}})),
-		"cas empty":       second(db.CompareAndSwap(nil, nil, nil, nil)),
 		"compact reverse": db.Compact([]byte("b"), []byte("a")),
 	} {
 		require.ErrorIs(t, err, engine.ErrInvalidArgument, name)
 	}
 	b := db.NewBatch()
 	b.Put([]byte("good"), []byte("v"))
-	b.Put(nil, []byte("v"))
+	b.Put(long, []byte("v"))
 	err := db.Apply(b, nil)
 	require.ErrorIs(t, err, engine.ErrInvalidArgument)
 	require.Contains(t, err.Error(), "batch operation 2")

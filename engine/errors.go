@@ -15,12 +15,12 @@ var (
 	// ErrNotFound means that the key has no value: it was never written, was deleted, or has
 	// expired.
 	ErrNotFound = errors.New("not found")
-	// ErrClosed means that the DB, Iterator or TableWriter has been closed.
+	// ErrClosed means that the DB, Snapshot, Iterator or TableWriter has been closed.
 	ErrClosed = errors.New("database is closed")
 	// ErrReadOnly means that the operation would modify a database opened with OpenReadOnly.
 	ErrReadOnly = errors.New("database is read-only")
-	// ErrInvalidArgument means that an argument or option is invalid, such as an empty key, an
-	// oversized value or a reversed range. Nothing was written.
+	// ErrInvalidArgument means that an argument or option is invalid, such as an oversized key
+	// or value, or a reversed range. Nothing was written.
 	ErrInvalidArgument = errors.New("invalid argument")
 	// ErrExists means that Options.ErrorIfExists is set and the directory already contains a
 	// database.
@@ -82,11 +82,8 @@ func classify(err error) error {
 	return err
 }
 
-// checkKey returns ErrInvalidArgument if key is empty or too long to be written.
+// checkKey returns ErrInvalidArgument if key is too long to be written.
 func (o *Options) checkKey(op string, key []byte) error {
-	if len(key) == 0 {
-		return errorf(ErrInvalidArgument, "%s: key is empty: keys are 1 to %d bytes", op, o.MaxKeyBytes)
-	}
 	if len(key) > o.MaxKeyBytes {
 		return errorf(ErrInvalidArgument, "%s %s: key is %d bytes, the limit is %d: raise Options.MaxKeyBytes (to at most %d) or shorten the key",
 			op, quoteKey(key), len(key), o.MaxKeyBytes, LimitKeyBytes)
@@ -102,11 +99,17 @@ func (o *Options) checkValue(op string, key, value []byte) error {
 	return nil
 }
 
-func checkRange(op string, lo, hi []byte) error {
-	if bytes.Compare(lo, hi) >= 0 {
-		return errorf(ErrInvalidArgument, "%s [%s, %s): the start key must be less than the end key", op, quoteKey(lo), quoteKey(hi))
+// checkRange reports whether [lo, hi) is empty, and returns ErrInvalidArgument if it is reversed. A
+// nil hi means that the range has no end.
+func checkRange(op string, lo, hi []byte) (empty bool, err error) {
+	if hi == nil {
+		return false, nil
 	}
-	return nil
+	c := bytes.Compare(lo, hi)
+	if c > 0 {
+		return false, errorf(ErrInvalidArgument, "%s [%s, %s): the range is reversed: the start key must be less than the end key", op, quoteKey(lo), quoteKey(hi))
+	}
+	return c == 0, nil
 }
 
 // quoteKey quotes key for use in a message, truncating it if it is long.

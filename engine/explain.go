@@ -39,9 +39,6 @@ type ExplainStep struct {
 // Explain reports which memtables and tables contain key and which of them determines the result of
 // a Get. Unlike Get, it continues through the older ones. A missing key is not an error.
 func (db *DB) Explain(key []byte) (*Explanation, error) {
-	if len(key) == 0 {
-		return nil, errorf(ErrInvalidArgument, "explain: key is empty")
-	}
 	rs, readSeq, err := db.loadReadStateAndSeq()
 	if err != nil {
 		return nil, err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
@@ -20,17 +21,19 @@ import (
 // Flush writes the memtables to L0 tables. It returns when every write that returned before the
 // call is in a durable table.
 //
-// Flush is not needed for durability. To make earlier unsynced writes durable, it is cheaper to
-// Apply an empty batch with SyncPerWrite. If Flush returns an I/O error, the database keeps
-// retrying in the background.
-func (db *DB) Flush() error { return db.flush(true) }
+// Flush is not needed for durability. To make earlier unsynced writes durable, Sync is cheaper. If
+// Flush returns an I/O error, the database keeps retrying in the background.
+func (db *DB) Flush() error { return db.flush(context.Background(), true) }
 
-// flush implements Flush. If urgent is true, the flush is not paced.
-func (db *DB) flush(urgent bool) error {
+// flush implements Flush. If urgent is true, the flush is not paced. If ctx is done first, flush
+// stops waiting and returns ctx.Err().
+func (db *DB) flush(ctx context.Context, urgent bool) error {
 	if db.readOnly {
 		return db.readOnlyError("flush")
 	}
-	db.queue.stageMu.Lock()
+	if err := lockContext(ctx, &db.queue.stageMu); err != nil { // a stalled write holds it
+		return err
+	}
 	if db.closed.Load() {
 		db.queue.stageMu.Unlock()
 		return ErrClosed
@@ -44,7 +47,39 @@ func (db *DB) flush(urgent bool) error {
 	upTo := db.queue.lastSeq
 	db.queue.stageMu.Unlock()
 
-	return db.waitFlushed(upTo, urgent, func() error { return nil })
+	defer db.wakeWhenDone(ctx)()
+	return db.waitFlushed(upTo, urgent, ctx.Err)
+}
+
+// lockContext locks mu, unless ctx is done first.
+func lockContext(ctx context.Context, mu *sync.Mutex) error {
+	if err := ctx.Err(); err != nil || mu.TryLock() {
+		return err
+	}
+	locked := make(chan struct{})
+	go func() {
+		mu.Lock()
+		select {
+		case locked <- struct{}{}:
+		case <-ctx.Done():
+			mu.Unlock()
+		}
+	}()
+	select {
+	case <-locked:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// wakeWhenDone signals db.changed when ctx is done, unless stop has been called.
+func (db *DB) wakeWhenDone(ctx context.Context) (stop func() bool) {
+	return context.AfterFunc(ctx, func() {
+		db.mu.Lock()
+		db.changed.Broadcast()
+		db.mu.Unlock()
+	})
 }
 
 // waitFlushed blocks until the immutable memtables up to sequence number upTo are flushed. It

@@ -2,51 +2,124 @@ package engine
 
 import (
 	"errors"
-	"fmt"
+	"time"
 
-	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/entity"
 	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/sstable/blob"
-	"github.com/cambiumdb/cambium/sstable/block"
 )
 
 // Get returns the value of key. The result is a copy that the caller owns, and is empty but not nil
 // for an empty value.
 //
-// Get returns ErrNotFound if the key does not exist or has expired, and ErrInvalidArgument if key
-// is empty. It sees every write that returned before the call.
-func (db *DB) Get(key []byte) ([]byte, error) {
-	var out []byte
-	err := db.View(key, func(v []byte) error {
-		out = append(make([]byte, 0, len(v)), v...)
-		return nil
-	})
-	return out, err
-}
+// Get returns ErrNotFound if the key does not exist or has expired. It sees every write that
+// returned before the call.
+func (db *DB) Get(key []byte) ([]byte, error) { return reader{db: db}.get(key) }
 
 // View is like Get, but passes the value to fn without copying it. The slice is valid only until fn
 // returns, and fn must not modify it.
 //
 // View returns fn's error. If the key has no value, View returns ErrNotFound without calling fn.
 func (db *DB) View(key []byte, fn func(value []byte) error) error {
-	if len(key) == 0 {
-		return errorf(ErrInvalidArgument, "get: key is empty")
+	return reader{db: db}.view(key, fn)
+}
+
+// Has reports whether key has a value that has not expired. It does not read blob files.
+func (db *DB) Has(key []byte) (bool, error) { return reader{db: db}.has(key) }
+
+// ValueSize returns the length of the value that Get would return, or ErrNotFound.
+//
+// It does not read a value from a blob file. If such a value is compressed, ValueSize reads the
+// header of its record. The exception is a compressed value that RocksDB or an earlier version of
+// this package stored, which ValueSize has to read in full.
+func (db *DB) ValueSize(key []byte) (int, error) { return reader{db: db}.valueSize(key) }
+
+// Expiry returns the time at which the value of key expires, in whole milliseconds, or the zero
+// time if it does not expire. It returns ErrNotFound if the key does not exist or has expired. It
+// does not read blob files.
+func (db *DB) Expiry(key []byte) (time.Time, error) { return reader{db: db}.expiry(key) }
+
+// reader implements the reads that DB and Snapshot have in common.
+type reader struct {
+	db   *DB
+	snap *Snapshot // nil to read the current state
+}
+
+// begin returns the read state and the sequence number of one read. The caller must unref the read
+// state.
+func (r reader) begin() (rs *readState, readSeq uint64, err error) {
+	if r.snap == nil {
+		return r.db.loadReadStateAndSeq()
 	}
-	rs, readSeq, err := db.loadReadStateAndSeq()
+	if r.snap.db != r.db {
+		return nil, 0, errorf(ErrInvalidArgument, "iterator: the snapshot belongs to another database")
+	}
+	if rs, err = r.db.loadReadState(); err != nil {
+		return nil, 0, err
+	}
+	// If the snapshot is still open now, no flush or compaction that led to rs dropped its data.
+	if r.snap.closed.Load() {
+		rs.unref()
+		return nil, 0, errSnapshotClosed
+	}
+	return rs, r.snap.seq, nil
+}
+
+// find calls fn with the stored value of key, or returns ErrNotFound.
+func (r reader) find(key []byte, fn func(storedValue) error) error {
+	rs, readSeq, err := r.begin()
 	if err != nil {
 		return err
 	}
 	defer rs.unref()
-	return db.getAt(rs, key, readSeq, 0, fn)
+	return r.db.findAt(rs, key, readSeq, 0, fn)
 }
 
-// getAt looks up key in rs as of readSeq and calls fn with the value. now is the time in Unix
-// milliseconds for checking expiry. If now is 0, getAt reads the clock only when it needs to.
+func (r reader) view(key []byte, fn func([]byte) error) error {
+	return r.find(key, func(v storedValue) error { return r.db.readValue(key, v, fn) })
+}
+
+func (r reader) get(key []byte) (out []byte, err error) {
+	err = r.view(key, func(v []byte) error {
+		out = append(make([]byte, 0, len(v)), v...)
+		return nil
+	})
+	return out, err
+}
+
+func (r reader) has(key []byte) (bool, error) {
+	err := r.find(key, func(storedValue) error { return nil })
+	if errors.Is(err, ErrNotFound) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+func (r reader) valueSize(key []byte) (size int, err error) {
+	err = r.find(key, func(v storedValue) (err error) {
+		size, err = r.db.valueSize(key, v)
+		return err
+	})
+	return size, err
+}
+
+func (r reader) expiry(key []byte) (at time.Time, err error) {
+	err = r.find(key, func(v storedValue) error {
+		at = v.expiry()
+		return nil
+	})
+	return at, err
+}
+
+// getAt is like findAt, but calls fn with the user's value.
+func (db *DB) getAt(rs *readState, key []byte, readSeq uint64, now int64, fn func([]byte) error) error {
+	return db.findAt(rs, key, readSeq, now, func(v storedValue) error { return db.readValue(key, v, fn) })
+}
+
+// findAt looks up key in rs as of readSeq and calls fn with the stored value. now is the time in
+// Unix milliseconds for checking expiry. If now is 0, findAt reads the clock only when it needs to.
 //
 // The memtables and tables are searched newest first. For any one key their sequence numbers
 // descend in that order, so the first entry or covering range tombstone determines the result.
-func (db *DB) getAt(rs *readState, key []byte, readSeq uint64, now int64, fn func([]byte) error) error {
+func (db *DB) findAt(rs *readState, key []byte, readSeq uint64, now int64, fn func(storedValue) error) error {
 	db.reads.gets.Add(1)
 	if done, err := db.getFromMemtable(rs.mem, key, readSeq, now, fn); done {
 		return err
@@ -76,7 +149,7 @@ func (db *DB) getAt(rs *readState, key []byte, readSeq uint64, now int64, fn fun
 	return ErrNotFound
 }
 
-func (db *DB) getFromMemtable(m *memTable, key []byte, readSeq uint64, now int64, fn func([]byte) error) (done bool, err error) {
+func (db *DB) getFromMemtable(m *memTable, key []byte, readSeq uint64, now int64, fn func(storedValue) error) (done bool, err error) {
 	t, value, ok := m.Get(key, readSeq)
 	if tombstoneSeq, covered := m.Cover(key, readSeq); covered && (!ok || tombstoneSeq > t.Seq()) {
 		return true, ErrNotFound
@@ -84,10 +157,10 @@ func (db *DB) getFromMemtable(m *memTable, key []byte, readSeq uint64, now int64
 	if !ok {
 		return false, nil
 	}
-	return true, db.readValue(key, t, value, now, fn)
+	return true, db.visitEntry(key, t, value, now, fn)
 }
 
-func (db *DB) getFromTable(r *table, key []byte, readSeq uint64, now int64, fn func([]byte) error) (done bool, err error) {
+func (db *DB) getFromTable(r *table, key []byte, readSeq uint64, now int64, fn func(storedValue) error) (done bool, err error) {
 	db.reads.tablesProbed.Add(1)
 	value, ok, err := r.Get(key, readSeq)
 	if err != nil {
@@ -105,76 +178,22 @@ func (db *DB) getFromTable(r *table, key []byte, readSeq uint64, now int64, fn f
 		return false, nil
 	}
 	defer value.Release()
-	return true, db.readValue(key, value.Trailer, value.Bytes, now, fn)
+	return true, db.visitEntry(key, value.Trailer, value.Bytes, now, fn)
 }
 
-// readValue calls fn with the user's value for an entry. It follows a blob reference and unwraps
-// the entity that carries a TTL. It returns ErrNotFound for a tombstone or an expired value.
-func (db *DB) readValue(key []byte, t ikey.Trailer, value []byte, now int64, fn func([]byte) error) error {
-	switch t.Kind() {
-	case ikey.KindSet:
-		return fn(value)
-	case ikey.KindDelete, ikey.KindSingleDelete:
+// visitEntry calls fn with the stored value of an entry. It returns ErrNotFound for a tombstone or
+// an expired value.
+func (db *DB) visitEntry(key []byte, t ikey.Trailer, value []byte, now int64, fn func(storedValue) error) error {
+	var v storedValue
+	ok, err := v.decode(key, t, value)
+	if err != nil {
+		return err
+	}
+	if v.expires && now == 0 {
+		now = db.opts.Clock.Now().UnixMilli()
+	}
+	if !ok || v.expired(now) {
 		return ErrNotFound
-	case ikey.KindEntity:
-		e, err := decodeEntity(key, value)
-		if err != nil {
-			return err
-		}
-		if now == 0 {
-			now = db.opts.Clock.Now().UnixMilli()
-		}
-		if e.Expired(now) {
-			return ErrNotFound
-		}
-		return fn(e.Value)
-	case ikey.KindBlobIndex:
-		v, err := db.readBlob(key, value, db.shouldCacheBlob)
-		if err != nil {
-			return err
-		}
-		defer v.Release()
-		return fn(v.Bytes())
 	}
-	return unsupportedKind(key, t)
-}
-
-func decodeEntity(key, value []byte) (entity.Entity, error) {
-	e, err := entity.Decode(value)
-	if err != nil {
-		return e, &opError{msg: fmt.Sprintf("key %s: %v", quoteKey(key), err), kind: ErrCorruption, err: err}
-	}
-	return e, nil
-}
-
-// readBlob returns the value that a blob reference points to. The caller must release the handle.
-// keep decides whether the value is added to the block cache.
-func (db *DB) readBlob(key, ref []byte, keep func(blob.Index) bool) (*cache.Handle, error) {
-	idx, err := blob.DecodeIndex(ref)
-	if err != nil {
-		return nil, fmt.Errorf("key %s: %w", quoteKey(key), classify(err))
-	}
-	r, err := db.tables.blob(idx.File)
-	if err != nil {
-		return nil, err
-	}
-	v, err := r.Read(key, idx, block.ReadOptions{NoFill: !keep(idx)})
-	if err = classify(err); errors.Is(err, ErrCorruption) && db.manifestChanged() {
-		return nil, fmt.Errorf("key %s: cannot read its value, which a writer may have reclaimed since %s was opened read-only: reopen the database: %v", quoteKey(key), db.dir, err)
-	}
-	return v, err
-}
-
-// shouldCacheBlob reports whether a blob value read by Get should be cached. Very large values are
-// not, because they would evict too many other blocks.
-func (db *DB) shouldCacheBlob(idx blob.Index) bool { return idx.Size <= uint64(db.budget.cache/256) }
-
-// noFillCache is the caching policy of iterators, which never cache blob values.
-func noFillCache(blob.Index) bool { return false }
-
-func unsupportedKind(key []byte, t ikey.Trailer) error {
-	if t.Kind() == ikey.KindMerge {
-		return errorf(ErrUnsupported, "key %s has a merge operand: merge operators are not supported; resolve the merges with RocksDB first", quoteKey(key))
-	}
-	return errorf(ErrUnsupported, "key %s has an entry of unsupported kind %v", quoteKey(key), t.Kind())
+	return fn(v)
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"iter"
+	"time"
 
 	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -17,7 +18,8 @@ import (
 // the database.
 type IterOptions struct {
 	// Lower and Upper restrict the iterator to the keys in [Lower, Upper). A nil bound leaves that
-	// end open. The iterator copies both slices.
+	// end open. An Upper that is empty but not nil is the empty key, so it selects nothing. The
+	// iterator copies both slices.
 	Lower, Upper []byte
 	// Snapshot, if not nil, is the state to read. It must be an open snapshot of the same DB. By
 	// default the iterator reads the state at the time it is created.
@@ -63,11 +65,12 @@ type Iterator struct {
 	merged    iterator.Iterator
 	rangeDels rangedel.List
 
-	state iterState
-	key   []byte // current user key
-	value []byte
-	buf   []byte // copy of the value during backward iteration
-	err   error
+	state  iterState
+	key    []byte      // current user key; never nil
+	stored storedValue // current value as stored
+	value  []byte
+	buf    []byte // copy of the value during backward iteration
+	err    error
 
 	skipRun   skipRun
 	target    []byte        // copy of the last seek target
@@ -98,22 +101,13 @@ func (db *DB) NewIterator(opts *IterOptions) *Iterator {
 		lower:    bytes.Clone(opts.Lower),
 		upper:    bytes.Clone(opts.Upper),
 		keysOnly: opts.KeysOnly,
+		key:      []byte{},
 		now:      db.opts.Clock.Now().UnixMilli(),
 	}
-	if opts.Upper != nil && it.upper == nil {
-		it.upper = []byte{}
-	}
-	if opts.Snapshot != nil && opts.Snapshot.db != db {
-		it.err = errorf(ErrInvalidArgument, "iterator: the snapshot belongs to another database")
-		return it
-	}
-	if it.readState, it.readSeq, it.err = db.loadReadStateAndSeq(); it.err != nil {
+	if it.readState, it.readSeq, it.err = (reader{db, opts.Snapshot}).begin(); it.err != nil {
 		return it
 	}
 	rs := it.readState
-	if opts.Snapshot != nil {
-		it.readSeq = opts.Snapshot.seq
-	}
 	db.openIterators.Add(1)
 	it.merged, it.rangeDels, it.err = db.newMergingIterator(rs, it.lower, it.upper)
 	return it
@@ -318,8 +312,8 @@ func (it *Iterator) Prev() bool {
 // Valid reports whether the iterator is positioned on a key.
 func (it *Iterator) Valid() bool { return it.state == atEntry || it.state == beforeEntry }
 
-// Key returns the current key, or nil if the iterator is not on a key. The caller must not modify
-// the slice, which is valid only until the iterator is moved or closed.
+// Key returns the current key. It returns nil only if the iterator is not on a key. The caller must
+// not modify the slice, which is valid only until the iterator is moved or closed.
 func (it *Iterator) Key() []byte {
 	if !it.Valid() {
 		return nil
@@ -327,7 +321,7 @@ func (it *Iterator) Key() []byte {
 	return it.key
 }
 
-// Value returns the current value. It returns nil if the iterator is not on a key or if
+// Value returns the current value. It returns nil only if the iterator is not on a key or if
 // IterOptions.KeysOnly is set. The caller must not modify the slice, which is valid only until the
 // iterator is moved or closed.
 func (it *Iterator) Value() []byte {
@@ -337,14 +331,43 @@ func (it *Iterator) Value() []byte {
 	return it.value
 }
 
+// ValueSize returns the length of the current value, or 0 if the iterator is not on a key. It also
+// works with IterOptions.KeysOnly, and then costs the same as DB.ValueSize. If that read fails,
+// ValueSize returns -1 and stops the iterator with the error.
+func (it *Iterator) ValueSize() int {
+	if !it.Valid() || !it.keysOnly {
+		return len(it.Value())
+	}
+	size, err := it.db.valueSize(it.key, it.stored)
+	if err != nil {
+		it.fail(err)
+		return -1
+	}
+	return size
+}
+
+// Expiry returns the time at which the current value expires. It returns the zero time if the value
+// does not expire or the iterator is not on a key.
+func (it *Iterator) Expiry() time.Time {
+	if !it.Valid() {
+		return time.Time{}
+	}
+	return it.stored.expiry()
+}
+
 // Err returns the error that stopped the iterator, or nil if there was none. Reaching the end of
-// the range is not an error. Errors are permanent, so a retry needs a new iterator. After a
-// successful Close, Err returns ErrClosed.
+// the range is not an error, and neither is Close. Errors are permanent, so a retry needs a new
+// iterator. An attempt to move a closed iterator fails with ErrClosed.
 func (it *Iterator) Err() error { return it.err }
 
+var errIteratorClosed = errorf(ErrClosed, "iterator is closed")
+
 // Close releases the iterator's resources and returns the error that stopped it, if any. Calling
-// Close again is safe, and returns the same error or ErrClosed.
+// Close again is safe, and returns the same result.
 func (it *Iterator) Close() error {
+	if it.err == errIteratorClosed {
+		return nil
+	}
 	if it.readState == nil {
 		return it.err
 	}
@@ -359,17 +382,16 @@ func (it *Iterator) Close() error {
 	it.readState = nil
 	it.state = unset
 	it.db.openIterators.Add(-1)
-	if it.err == nil {
-		it.err = ErrClosed
-		return nil
-	}
 	return it.err
 }
 
 // ready clears the position before a seek and reports whether the iterator is usable.
 func (it *Iterator) ready() bool {
 	it.state = unset
-	return it.merged != nil && it.err == nil
+	if it.readState == nil && it.err == nil {
+		it.err = errIteratorClosed
+	}
+	return it.err == nil
 }
 
 // fail stops the iterator with err and returns false.
@@ -497,29 +519,18 @@ func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
 			return false, nil
 		}
 	}
-	switch k.Kind() {
-	case ikey.KindDelete, ikey.KindSingleDelete:
-		return false, nil
-	case ikey.KindSet:
-	case ikey.KindEntity:
-		e, err := decodeEntity(k.User, value)
-		if err != nil || e.Expired(it.now) {
-			return false, err
-		}
-		value = e.Value
-	case ikey.KindBlobIndex:
-		if it.keysOnly {
-			return true, nil
-		}
-		if it.blobValue, err = it.db.readBlob(k.User, value, noFillCache); err != nil {
-			return false, err
-		}
-		value = it.blobValue.Bytes()
-	default:
-		return false, unsupportedKind(k.User, k.Trailer)
+	if ok, err := it.stored.decode(k.User, k.Trailer, value); !ok || it.stored.expired(it.now) {
+		return false, err
 	}
-	if !it.keysOnly {
-		it.value = value
+	switch {
+	case it.keysOnly:
+	case it.stored.inBlob:
+		if it.blobValue, err = it.db.readBlob(k.User, it.stored.bytes, noFillCache); err != nil {
+			return false, err
+		}
+		it.value = nonNil(it.blobValue.Bytes())
+	default:
+		it.value = it.stored.bytes
 	}
 	return true, nil
 }

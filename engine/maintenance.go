@@ -32,7 +32,7 @@ func (db *DB) maintenanceLoop() {
 		}
 		switch {
 		case idle == idleTicks && db.flushWouldReclaimSpace():
-			_ = db.flush(false) // the flusher reports its own errors
+			_ = db.flush(db.ctx, false) // the flusher reports its own errors
 		case idle == trimTicks:
 			db.trimWAL()
 		}

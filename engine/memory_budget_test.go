@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/entity"
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/sstable/block"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -71,16 +72,13 @@ func TestResizeBlockCache(t *testing.T) {
 	requireCapacity(1)
 }
 
-// TestBatchFitsWALRecord checks that the largest allowed batch fits in a WAL record under any
-// budget.
-func TestBatchFitsWALRecord(t *testing.T) {
-	framing := int64(batch.OpLen(ikey.KindEntity, 1<<16, 1<<26)-1<<16-1<<26) + int64(len(entity.Encode(nil, nil, 1<<62)))
-	for _, budget := range []int64{8 << 20, 1 << 30, 4 << 30, 1 << 40} {
-		o, err := (&Options{MemoryBudget: budget, MaxKeyBytes: 64 << 10, MaxValueBytes: 64 << 20}).withDefaults()
-		require.NoError(t, err)
-		require.LessOrEqual(t, o.maxBatchBytes()+framing, int64(wal.MaxRecord), "%d", budget)
-		require.Greater(t, o.maxBatchBytes(), int64(2*o.MaxValueBytes))
-	}
+// TestSizeLimitsAgree checks that the largest operation fits in a batch and in a table block, and
+// that the largest batch fits in a WAL record.
+func TestSizeLimitsAgree(t *testing.T) {
+	op := batch.OpLen(ikey.KindEntity, LimitKeyBytes, entity.EncodedLen(LimitValueBytes))
+	require.Less(t, op+1<<10, MaxBatchBytes)
+	require.Less(t, op+1<<10, block.MaxSize)
+	require.Less(t, MaxBatchBytes, wal.MaxRecord)
 }
 
 // TestPrepopulateCache checks that the output of flushes and compactions is served from the cache

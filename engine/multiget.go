@@ -12,15 +12,12 @@ import (
 // The caller owns the returned slices.
 //
 // MultiGet looks the keys up in sorted order and uses up to 16 goroutines, so that disk reads
-// overlap. It returns ErrInvalidArgument if any key is empty. If it returns an error, the values
-// are incomplete and should be ignored.
-func (db *DB) MultiGet(keys [][]byte) ([][]byte, error) {
-	for i, k := range keys {
-		if len(k) == 0 {
-			return nil, errorf(ErrInvalidArgument, "multiget: key %d of %d is empty", i+1, len(keys))
-		}
-	}
-	rs, readSeq, err := db.loadReadStateAndSeq()
+// overlap. If it returns an error, the values are incomplete and should be ignored.
+func (db *DB) MultiGet(keys [][]byte) ([][]byte, error) { return reader{db: db}.multiGet(keys) }
+
+func (r reader) multiGet(keys [][]byte) ([][]byte, error) {
+	db := r.db
+	rs, readSeq, err := r.begin()
 	if err != nil {
 		return nil, err
 	}

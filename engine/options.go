@@ -243,7 +243,7 @@ const (
 	// LimitKeyBytes is the highest allowed Options.MaxKeyBytes.
 	LimitKeyBytes = 64 << 10
 	// LimitValueBytes is the highest allowed Options.MaxValueBytes.
-	LimitValueBytes = 64 << 20
+	LimitValueBytes = 1 << 30
 	// DefaultMemtableSize is the default of Options.MemtableSize.
 	DefaultMemtableSize = 64 << 20
 	// DefaultMinBlobSize is the default of Options.MinBlobSize.

@@ -26,11 +26,11 @@ import (
 //  1. Reference the current readState (loadReadStateAndSeq). This keeps its memtables and files
 //     alive until the read ends.
 //  2. Load visibleSeq, or use the sequence number of the snapshot.
-//  3. A point lookup (getAt) searches the memtables and tables from newest to oldest, and stops at
+//  3. A point lookup (findAt) searches the memtables and tables from newest to oldest, and stops at
 //     the first visible entry or range tombstone for its key. An Iterator merges all of them and
 //     takes the newest visible entry of each key.
-//  4. Interpret the entry (readValue, Iterator.loadEntry). A tombstone or an expired value means
-//     that the key is absent. A blob reference is followed into its blob file.
+//  4. Interpret the entry (storedValue.decode). A tombstone or an expired value means that the
+//     key is absent. A blob reference is followed into its blob file.
 //  5. Release the readState. Files that no version refers to any more are then deleted in the
 //     background.
 //

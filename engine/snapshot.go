@@ -3,10 +3,12 @@ package engine
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 )
 
-// Snapshot is a consistent, read-only view of the database at one point in time. Read from it with
-// Get, or pass it in IterOptions.Snapshot. It is safe for concurrent use.
+// Snapshot is a consistent, read-only view of the database at one point in time. Its read methods
+// are those of DB. It is safe for concurrent use.
 //
 // While a snapshot is open, compactions keep the overwritten and deleted values that it can see, so
 // a long-lived snapshot costs disk space. A snapshot does not extend TTLs, and does not survive
@@ -14,8 +16,10 @@ import (
 type Snapshot struct {
 	db     *DB
 	seq    uint64
-	closed sync.Once
+	closed atomic.Bool // set before seq is removed from DB.snaps
 }
+
+var errSnapshotClosed = errorf(ErrClosed, "snapshot is closed")
 
 // NewSnapshot returns a snapshot that sees every write that returned before the call. The caller
 // must Close it. If the database is closed, reads from the snapshot return ErrClosed.
@@ -32,38 +36,52 @@ func (db *DB) NewSnapshot() *Snapshot {
 func (s *Snapshot) Seq() uint64 { return s.seq }
 
 // Close releases the snapshot, which allows compactions to drop the data that only it could see.
-// The caller must not read from the snapshot afterwards. Close always returns nil and may be called
-// more than once.
+// Later reads return ErrClosed, and a concurrent read either completes or returns ErrClosed.
+// Iterators that were created earlier keep working. Close always returns nil and may be called more
+// than once.
 func (s *Snapshot) Close() error {
-	s.closed.Do(func() {
-		snaps := &s.db.snaps
-		snaps.mu.Lock()
-		if i, ok := slices.BinarySearch(snaps.seqs, s.seq); ok {
-			snaps.seqs = slices.Delete(snaps.seqs, i, i+1)
-		}
-		snaps.mu.Unlock()
-		s.db.schedule()
-	})
+	if s.closed.Swap(true) {
+		return nil
+	}
+	snaps := &s.db.snaps
+	snaps.mu.Lock()
+	if i, ok := slices.BinarySearch(snaps.seqs, s.seq); ok {
+		snaps.seqs = slices.Delete(snaps.seqs, i, i+1)
+	}
+	snaps.mu.Unlock()
+	s.db.schedule()
 	return nil
 }
 
 // Get is like DB.Get, but returns the value that key had when the snapshot was created. It returns
 // ErrNotFound if that value has expired since.
-func (s *Snapshot) Get(key []byte) ([]byte, error) {
-	if len(key) == 0 {
-		return nil, errorf(ErrInvalidArgument, "get: key is empty")
+func (s *Snapshot) Get(key []byte) ([]byte, error) { return reader{s.db, s}.get(key) }
+
+// View is like DB.View, but reads from the snapshot.
+func (s *Snapshot) View(key []byte, fn func(value []byte) error) error {
+	return reader{s.db, s}.view(key, fn)
+}
+
+// MultiGet is like DB.MultiGet, but reads from the snapshot.
+func (s *Snapshot) MultiGet(keys [][]byte) ([][]byte, error) { return reader{s.db, s}.multiGet(keys) }
+
+// Has is like DB.Has, but reads from the snapshot.
+func (s *Snapshot) Has(key []byte) (bool, error) { return reader{s.db, s}.has(key) }
+
+// ValueSize is like DB.ValueSize, but reads from the snapshot.
+func (s *Snapshot) ValueSize(key []byte) (int, error) { return reader{s.db, s}.valueSize(key) }
+
+// Expiry is like DB.Expiry, but reads from the snapshot.
+func (s *Snapshot) Expiry(key []byte) (time.Time, error) { return reader{s.db, s}.expiry(key) }
+
+// NewIterator is like DB.NewIterator, but reads from the snapshot. It ignores opts.Snapshot.
+func (s *Snapshot) NewIterator(opts *IterOptions) *Iterator {
+	var o IterOptions
+	if opts != nil {
+		o = *opts
 	}
-	rs, err := s.db.loadReadState()
-	if err != nil {
-		return nil, err
-	}
-	defer rs.unref()
-	var out []byte
-	err = s.db.getAt(rs, key, s.seq, 0, func(value []byte) error {
-		out = append(make([]byte, 0, len(value)), value...)
-		return nil
-	})
-	return out, err
+	o.Snapshot = s
+	return s.db.NewIterator(&o)
 }
 
 // snapshots holds the sequence numbers of the open snapshots.

@@ -69,6 +69,9 @@ func (w *TableWriter) Delete(key []byte) error { return w.add("delete", ikey.Kin
 // DeleteRange adds a range tombstone for [lo, hi). It deletes the keys that the database has in
 // that range when the table is ingested, but not the keys that this table puts there. Ranges must
 // be added in ascending order of lo, independently of the order of Put and Delete.
+//
+// The bounds are as for DB.DeleteRange, except that hi must not be nil: a table cannot express a
+// range without an end.
 func (w *TableWriter) DeleteRange(lo, hi []byte) error {
 	if w.err != nil {
 		return w.err
@@ -77,8 +80,14 @@ func (w *TableWriter) DeleteRange(lo, hi []byte) error {
 	if err == nil {
 		err = w.opts.checkKey("delete range", hi)
 	}
+	if err == nil && hi == nil {
+		err = errorf(ErrInvalidArgument, "delete range from %s: a range in a table needs an end key: pass one, or use DB.DeleteRange", quoteKey(lo))
+	}
 	if err == nil {
-		err = checkRange("delete range", lo, hi)
+		var empty bool
+		if empty, err = checkRange("delete range", lo, hi); empty {
+			return nil
+		}
 	}
 	if err == nil && bytes.Compare(lo, w.lastLo) < 0 {
 		err = errorf(ErrInvalidArgument, "delete range [%s, %s): the start key is less than the previous start key %s: add ranges in ascending order", quoteKey(lo), quoteKey(hi), quoteKey(w.lastLo))

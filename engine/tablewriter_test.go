@@ -58,12 +58,11 @@ func TestTableWriterKeepsExistingFile(t *testing.T) {
 	for name, misuse := range map[string]func(w *engine.TableWriter) error{
 		"descending":    func(w *engine.TableWriter) error { return w.Put([]byte("a"), nil) },
 		"duplicate key": func(w *engine.TableWriter) error { return w.Delete([]byte("k")) },
-		"empty key":     func(w *engine.TableWriter) error { return w.Put(nil, nil) },
 		"long value": func(w *engine.TableWriter) error {
 			return w.Put([]byte("z"), make([]byte, engine.DefaultMaxValueBytes+1))
 		},
-		"empty range":      func(w *engine.TableWriter) error { return w.DeleteRange([]byte("b"), []byte("b")) },
-		"empty start":      func(w *engine.TableWriter) error { return w.DeleteRange(nil, []byte("b")) },
+		"reversed range":   func(w *engine.TableWriter) error { return w.DeleteRange([]byte("c"), []byte("b")) },
+		"open range":       func(w *engine.TableWriter) error { return w.DeleteRange([]byte("c"), nil) },
 		"descending range": func(w *engine.TableWriter) error { return w.DeleteRange([]byte("a"), []byte("b")) },
 	} {
 		w, err := engine.NewTableWriter("t.sst", &engine.Options{FS: fs})

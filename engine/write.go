@@ -16,14 +16,14 @@ import (
 )
 
 // Put sets key to value, replacing any previous value and TTL. opts may be nil. Put does not retain
-// key or value. A nil value is stored as an empty one.
+// key or value. A nil key is the empty key, and a nil value is stored as an empty one.
 //
 // When Put returns nil, the write is visible to all later reads and is as durable as its Sync
 // policy promises. Put blocks while flushes or compactions are too far behind.
 //
-// Put returns ErrInvalidArgument if key is empty, or if key or value exceeds its limit in Options.
-// It may also return ErrStalled, ErrNoSpace, ErrReadOnly, ErrClosed or an I/O error. See the
-// package documentation for the effect of a failed write.
+// Put returns ErrInvalidArgument if key or value exceeds its limit in Options. It may also return
+// ErrStalled, ErrNoSpace, ErrReadOnly, ErrClosed or an I/O error. See the package
+// documentation for the effect of a failed write.
 func (db *DB) Put(key, value []byte, opts *WriteOptions) error {
 	b := db.getBatchFor(key, value)
 	defer releaseBatch(b)
@@ -41,8 +41,12 @@ func (db *DB) Delete(key []byte, opts *WriteOptions) error {
 }
 
 // DeleteRange atomically removes every key in [lo, hi). It writes a single range tombstone, however
-// many keys there are. Both bounds must be valid keys, and lo must be less than hi. opts may be
-// nil. Durability and errors are as for Put.
+// many keys there are. opts may be nil. Durability and errors are as for Put.
+//
+// A nil lo means from the first key, and a nil hi means through the last key, so
+// DeleteRange(nil, nil, opts) removes everything. A hi that is empty but not nil is the empty key,
+// which sorts before all others. If lo equals a non-nil hi, the range is empty and nothing is
+// written. If lo is greater, DeleteRange returns ErrInvalidArgument.
 func (db *DB) DeleteRange(lo, hi []byte, opts *WriteOptions) error {
 	b := db.getBatch()
 	defer releaseBatch(b)
@@ -57,7 +61,7 @@ func (db *DB) DeleteRange(lo, hi []byte, opts *WriteOptions) error {
 // Apply does not retain b, so the caller may Reset and reuse it afterwards.
 //
 // Applying an empty batch writes nothing, but makes all earlier writes as durable as the sync
-// policy promises. With SyncPerWrite, this is the way to sync the WAL.
+// policy promises.
 func (db *DB) Apply(b *Batch, opts *WriteOptions) error {
 	if b.db != db {
 		return errorf(ErrInvalidArgument, "apply: the batch was created by another database's NewBatch")
@@ -66,6 +70,14 @@ func (db *DB) Apply(b *Batch, opts *WriteOptions) error {
 		return errorf(ErrInvalidArgument, "apply: WriteOptions.TTL is %v, but must be zero for a batch: use Batch.PutTTL", opts.TTL)
 	}
 	return db.apply(b, opts, nil)
+}
+
+// Sync makes every write that returned before the call durable, whatever its sync policy was. It
+// returns ErrReadOnly, ErrClosed, or the error that kept the WAL from being synced.
+func (db *DB) Sync() error {
+	b := db.getBatch()
+	defer releaseBatch(b)
+	return db.apply(b, &WriteOptions{Sync: SyncPerWrite}, nil)
 }
 
 // CompareAndSwap sets key to new if its current value equals old, and reports whether it did. The
@@ -156,8 +168,8 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, cas *casCheck) error {
 	c := db.newCommit(b, policy)
 	c.cas = cas
 	err := db.commit(c)
-	if err == nil && c.conflict {
-		err = errConflict
+	if err == nil {
+		err = c.rejected
 	}
 	db.freeCommit(c)
 	if err != nil && !errors.Is(err, errConflict) && !errors.Is(err, ErrClosed) {
@@ -173,6 +185,9 @@ func (db *DB) syncWAL(policy wal.Policy) error {
 	log := db.wal
 	db.mu.Unlock()
 	if err := log.Commit(log.End(), policy); err != nil {
+		if errors.Is(err, wal.ErrClosed) && db.closed.Load() {
+			return ErrClosed
+		}
 		return fmt.Errorf("sync the WAL of %s: %w", db.dir, err)
 	}
 	return nil

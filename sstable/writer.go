@@ -279,9 +279,8 @@ func (w *Writer) Entries() uint64 { return w.props.NumEntries }
 
 // EstimatedSize returns the approximate size of the file if it were finished now.
 func (w *Writer) EstimatedSize() uint64 {
-	n := int(w.out.Offset()) + w.data.EstimatedSize() + w.index.EstimatedSize() +
-		w.filter.size() + w.ranges.EstimatedSize()
-	return uint64(n)
+	n := w.data.EstimatedSize() + w.index.EstimatedSize() + w.filter.size() + w.ranges.EstimatedSize()
+	return uint64(w.out.Offset()) + uint64(n)
 }
 
 func (w *Writer) fail(err error) error {
@@ -366,9 +365,6 @@ func (w *Writer) writeBlock(payload []byte, typ block.Compression) (block.Handle
 // Finish writes the rest of the table, and syncs and closes the file. The caller must sync the
 // directory. Finish fails if the table has no entries.
 func (w *Writer) Finish() (Info, error) {
-	if w.err == nil && w.done {
-		w.err = errFinished
-	}
 	if w.err == nil && w.props.NumEntries == 0 {
 		w.err = fmt.Errorf("write table: %w", errEmpty)
 	}
@@ -383,7 +379,7 @@ func (w *Writer) Finish() (Info, error) {
 	if err := w.out.Finish(); err != nil {
 		return Info{}, w.fail(err)
 	}
-	w.info.Properties = w.props
+	w.info.Properties, w.err = w.props, errFinished
 	return w.info, nil
 }
 

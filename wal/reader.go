@@ -100,7 +100,7 @@ func (r *Reader) decode(rec []byte) ([]byte, error) {
 
 // MaxRecord is the maximum decompressed length of a record that a Reader accepts, in bytes. Callers
 // must not append longer records to a compressed log.
-const MaxRecord = 1 << 30
+const MaxRecord = 1<<30 + 1<<29
 
 func (r *Reader) observeSyncMark(rec []byte) {
 	if r.ParseSyncMark == nil {

@@ -87,6 +87,9 @@ func (v *Version) Unref() {
 // adjacent tables, because RocksDB may split the versions of one key across tables. The first table
 // then has the newest version.
 func (v *Version) Find(level int, user []byte) []*Table {
+	if user == nil {
+		user = []byte{} // the empty key, not an open bound
+	}
 	return v.Overlaps(level, user, user)
 }
 

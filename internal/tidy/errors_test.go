@@ -184,13 +184,9 @@ func change(t *testing.T, name string, edit func(b []byte) []byte) {
 func badArguments(t *testing.T, check checkFunc) {
 	dir := t.TempDir()
 	db := open(t, dir, &engine.Options{MemoryBudget: engine.MinMemoryBudget})
-	other := open(t, t.TempDir(), nil)
+	other := open(t, t.TempDir(), &engine.Options{MaxKeyBytes: engine.LimitKeyBytes})
 	long, huge := bytes.Repeat([]byte("k"), engine.DefaultMaxKeyBytes+1), make([]byte, engine.DefaultMaxValueBytes+1)
 	k, v := []byte("k"), []byte("v")
-	check("empty key", db.Put(nil, v, nil))
-	check("get of an empty key", second(db.Get(nil)))
-	check("multiget of an empty key", second(db.MultiGet([][]byte{k, nil})))
-	check("explain", second(db.Explain(nil)))
 	check("long key", db.Put(long, v, nil))
 	check("long value", db.Put(k, huge, nil))
 	check("ttl", db.Put(k, v, &engine.WriteOptions{TTL: -1}))
@@ -199,13 +195,17 @@ func badArguments(t *testing.T, check checkFunc) {
 	check("sync", db.Put(k, v, &engine.WriteOptions{Sync: 99}))
 	b := db.NewBatch()
 	b.Put(k, v)
-	b.Put(nil, v)
+	b.Put(long, v)
 	check("batch", db.Apply(b, nil))
 	b.Reset()
-	for range 3 {
-		b.Put(k, huge[1:])
+	b.PutExpiring(k, v, time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC))
+	check("expiry", db.Apply(b, nil))
+	b = other.NewBatch()
+	b.Put(bytes.Repeat([]byte{0xff}, engine.LimitKeyBytes), v)
+	for range engine.MaxBatchBytes / engine.LimitKeyBytes {
+		b.DeleteRange(k, nil) // gets an end key that is longer than the key above
 	}
-	check("large batch", db.Apply(b, nil))
+	check("large batch", other.Apply(b, nil))
 	check("foreign batch", db.Apply(other.NewBatch(), nil))
 	check("batch with ttl", db.Apply(db.NewBatch(), &engine.WriteOptions{TTL: time.Second}))
 	snap := other.NewSnapshot()
@@ -220,7 +220,12 @@ func badArguments(t *testing.T, check checkFunc) {
 	ctx, cancel := context.WithDeadline(context.Background(), time.Unix(1, 0))
 	defer cancel()
 	check("deadline", db.WaitIdle(ctx))
-	require.NoError(t, errors.Join(snap.Close(), other.Close(), db.Close()))
+	it = snap.NewIterator(nil)
+	require.NoError(t, errors.Join(it.Close(), snap.Close()))
+	check("closed snapshot", second(snap.Get(k)))
+	it.First()
+	check("closed iterator", it.Err())
+	require.NoError(t, errors.Join(other.Close(), db.Close()))
 	check("closed", db.Put(k, v, nil))
 	check("read after Close", second(db.Get(k)))
 }
@@ -237,8 +242,8 @@ func tableFile(t *testing.T) (path string) {
 
 func badTables(t *testing.T, check checkFunc) {
 	for name, do := range map[string]func(w *engine.TableWriter) error{
-		"empty key": func(w *engine.TableWriter) error { return w.Put(nil, nil) },
-		"same key":  func(w *engine.TableWriter) error { return errors.Join(w.Put([]byte("k"), nil), w.Delete([]byte("k"))) },
+		"open range": func(w *engine.TableWriter) error { return w.DeleteRange(nil, nil) },
+		"same key":   func(w *engine.TableWriter) error { return errors.Join(w.Put([]byte("k"), nil), w.Delete([]byte("k"))) },
 		"lower range": func(w *engine.TableWriter) error {
 			return errors.Join(w.DeleteRange([]byte("b"), []byte("c")), w.DeleteRange([]byte("a"), []byte("c")))
 		},

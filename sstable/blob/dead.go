@@ -8,9 +8,9 @@ import (
 	"github.com/RoaringBitmap/roaring/v2"
 )
 
-// unitBytes is the granularity of DeadSet and LiveSet. A record has at least 33 bytes (a header and
-// one byte of key), so a live record touches at least three units. A single unmarked unit between
-// two dead units must therefore be the boundary between two dead records.
+// unitBytes is the granularity of DeadSet and LiveSet. A record has at least 32 bytes (its header),
+// so a live record touches at least two units. A single unmarked unit between two dead units
+// must therefore be the boundary between two dead records.
 const unitBytes = 16
 
 // maxUnits limits the tracked part of a file to 64 GiB. Records beyond that count as live.

@@ -34,7 +34,7 @@
 //	record (32 bytes, the key and the value)
 //	  8  key length
 //	  8  length of the compressed value
-//	  8  expiration
+//	  8  expiration; see below
 //	  4  checksum of the three fields above
 //	  4  checksum of the key and the compressed value
 //	  n  key
@@ -52,6 +52,10 @@
 // Every value uses the compression type in the header, even if compression made it larger. If the
 // writer crashed, the file has no footer and may end in a partial record. Files and indexes with
 // TTLs belong to RocksDB's older, stacked BlobDB and are not supported.
+//
+// RocksDB writes 0 as a record's expiration, and ignores the field in a file without TTLs. For a
+// compressed value, this package stores the uncompressed length there (4 bytes), followed by the
+// tag "size". The header's checksum then vouches for the length without a read of the value.
 package blob
 
 import (
@@ -75,6 +79,7 @@ const (
 	magic   = 0x00248f37
 	version = 1
 	flagTTL = 1
+	sizeTag = 0x657a6973 // "size"
 
 	indexInlinedTTL = 0
 	indexBlob       = 1
@@ -215,13 +220,20 @@ func decodeFooter(b []byte) (count uint64, ok bool, err error) {
 type recordHeader struct {
 	keyLen, valueLen uint64
 	blobCRC          uint32
+	size             uint32 // uncompressed length of the value; valid only if hasSize is set
+	hasSize          bool
 }
 
-func appendRecordHeader(dst, key, stored []byte) []byte {
+// appendRecordHeader appends the header of a record whose value is compressed with c.
+func appendRecordHeader(dst, key, stored []byte, c block.Compression) []byte {
+	var expiration uint64
+	if size, _, err := block.DecompressedSize(stored, c); c != block.None && err == nil {
+		expiration = sizeTag<<32 | uint64(size)
+	}
 	n := len(dst)
 	dst = binary.LittleEndian.AppendUint64(dst, uint64(len(key)))
 	dst = binary.LittleEndian.AppendUint64(dst, uint64(len(stored)))
-	dst = binary.LittleEndian.AppendUint64(dst, 0)
+	dst = binary.LittleEndian.AppendUint64(dst, expiration)
 	dst = binary.LittleEndian.AppendUint32(dst, checksum(dst[n:]))
 	return binary.LittleEndian.AppendUint32(dst, checksum(key, stored))
 }
@@ -234,7 +246,10 @@ func decodeRecordHeader(b []byte) (h recordHeader, err error) {
 	h.keyLen = binary.LittleEndian.Uint64(b)
 	h.valueLen = binary.LittleEndian.Uint64(b[8:])
 	h.blobCRC = binary.LittleEndian.Uint32(b[28:])
-	if e := binary.LittleEndian.Uint64(b[16:]); e != 0 {
+	switch e := binary.LittleEndian.Uint64(b[16:]); {
+	case e>>32 == sizeTag && uint32(e) <= block.MaxSize:
+		h.size, h.hasSize = uint32(e), true
+	case e != 0:
 		return h, &UnsupportedError{feature: fmt.Sprintf("a record that expires at %d", e)}
 	}
 	return h, nil

@@ -136,6 +136,34 @@ func (r *Reader) Read(key []byte, x Index, o block.ReadOptions) (*cache.Handle, 
 	return h, nil
 }
 
+// ValueSize returns the uncompressed length of the value that x refers to. It reads only the
+// record's header and key, unless the header lacks the length, as in files that RocksDB wrote.
+func (r *Reader) ValueSize(key []byte, x Index) (int, error) {
+	if err := r.checkIndex(key, x); err != nil {
+		return 0, err
+	}
+	prefixLen := RecordHeaderLen + len(key)
+	at := int64(x.Offset) - int64(prefixLen)
+	s, err := r.readSpan(at, prefixLen)
+	if err != nil {
+		return 0, err
+	}
+	head, err := r.checkRecordPrefix(s.bytes, key, x, at)
+	s.release()
+	if err != nil {
+		return 0, err
+	}
+	if head.hasSize {
+		return int(head.size), nil
+	}
+	h, err := r.Read(key, x, block.ReadOptions{NoFill: true})
+	if err != nil {
+		return 0, err
+	}
+	defer h.Release()
+	return len(h.Bytes()), nil
+}
+
 // checkIndex rejects an index that cannot belong to this file, before any read or allocation
 // depends on it.
 func (r *Reader) checkIndex(key []byte, x Index) error {

@@ -72,7 +72,7 @@ func (b *Writer) AddStored(key, stored []byte) (Index, error) {
 	if b.err != nil {
 		return Index{}, b.err
 	}
-	b.head = append(appendRecordHeader(b.head[:0], key, stored), key...)
+	b.head = append(appendRecordHeader(b.head[:0], key, stored, b.opts.Compression), key...)
 	b.write(b.head)
 	x := Index{
 		File:        b.opts.FileNum,

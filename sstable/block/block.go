@@ -54,8 +54,8 @@ import (
 const TrailerLen = 5
 
 // MaxSize is the size limit for an uncompressed block, in bytes. Readers report a larger block as
-// corrupt. The limit leaves ample room for the largest value, which is 64 MiB.
-const MaxSize = 256 << 20
+// corrupt. The limit leaves ample room for the largest value, which is 1 GiB.
+const MaxSize = 1<<30 + 1<<28
 
 // Handle is the location of a block's payload in its file, in bytes. Size excludes the trailer.
 type Handle struct{ Offset, Size uint64 }

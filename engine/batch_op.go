@@ -1,0 +1,102 @@
+package engine
+
+import (
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/cambiumdb/cambium/internal/batch"
+	"github.com/cambiumdb/cambium/internal/ikey"
+)
+
+// BatchOpKind is the type of an operation in a Batch.
+type BatchOpKind uint8
+
+const (
+	// BatchPut is an operation added by Put, PutTTL or PutExpiring.
+	BatchPut BatchOpKind = iota + 1
+	// BatchDelete is an operation added by Delete.
+	BatchDelete
+	// BatchDeleteRange is an operation added by DeleteRange.
+	BatchDeleteRange
+)
+
+// String returns "put", "delete" or "delete range".
+func (k BatchOpKind) String() string {
+	switch k {
+	case BatchPut:
+		return "put"
+	case BatchDelete:
+		return "delete"
+	case BatchDeleteRange:
+		return "delete range"
+	}
+	return fmt.Sprintf("BatchOpKind(%d)", uint8(k))
+}
+
+// BatchOp is one operation of a Batch; see Batch.All.
+type BatchOp struct {
+	Kind BatchOpKind
+	// Key is the key, or the start of a deleted range. It is never nil.
+	Key []byte
+	// Value is the value of a put, in which case it is never nil.
+	Value []byte
+	// End is the exclusive end of a deleted range, or nil if the range has no end.
+	End []byte
+	// Expiry is the time at which the value of a put expires, or the zero time if it does not.
+	Expiry time.Time
+}
+
+// All returns the operations of the batch in the order in which they were added. It omits empty
+// ranges and the operations that were rejected; see Err. The slices point into the batch. The
+// caller must not modify them, and they are valid until the next Reset.
+//
+// Calling PutExpiring(op.Key, op.Value, op.Expiry), Delete(op.Key) or DeleteRange(op.Key, op.End)
+// for each operation copies the batch into another.
+func (b *Batch) All() iter.Seq[BatchOp] {
+	return func(yield func(BatchOp) bool) {
+		for op := range batchOps(b.rep, b.count) {
+			out := BatchOp{Key: op.Key}
+			switch op.Kind {
+			case ikey.KindDelete:
+				out.Kind = BatchDelete
+			case ikey.KindRangeDelete:
+				if out.Kind = BatchDeleteRange; len(op.Value) > 0 {
+					out.End = op.Value
+				}
+			default:
+				var v storedValue
+				_, err := v.decode(op.Key, ikey.MakeTrailer(0, op.Kind), op.Value)
+				mustDecode(err)
+				out.Kind, out.Value, out.Expiry = BatchPut, v.bytes, v.expiry()
+			}
+			if !yield(out) {
+				return
+			}
+		}
+	}
+}
+
+// batchOps returns the count operations that a Batch has encoded in rep. It overwrites the header
+// of rep, which has no meaning before a commit.
+func batchOps(rep []byte, count uint32) iter.Seq[batch.Op] {
+	return func(yield func(batch.Op) bool) {
+		batch.SetHeader(rep, 0, count)
+		r, err := batch.NewReader(rep)
+		mustDecode(err)
+		for {
+			op, ok, err := r.Next()
+			mustDecode(err)
+			if !ok || !yield(op) {
+				return
+			}
+		}
+	}
+}
+
+// mustDecode panics if decoding the contents of a Batch has failed.
+func mustDecode(err error) {
+	if err != nil {
+		panic(fmt.Sprintf("engine: cannot decode a batch that it just encoded: %v", err))
+	}
+}

@@ -1,0 +1,140 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/internal/entity"
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/sstable/blob"
+	"github.com/cambiumdb/cambium/sstable/block"
+)
+
+// storedValue is a value as a memtable or a table holds it. Every read path decodes entries into
+// this form, so that all of them agree.
+type storedValue struct {
+	bytes        []byte // the user's value, or a blob reference if inBlob is set; never nil
+	inBlob       bool
+	expires      bool
+	expiryMillis int64 // Unix milliseconds; valid only if expires is set
+}
+
+// decode sets v from an entry, and returns false if the entry is a tombstone. v then aliases value.
+// decode reads no blob file and does not check the expiry time.
+func (v *storedValue) decode(key []byte, t ikey.Trailer, value []byte) (ok bool, err error) {
+	v.inBlob, v.expires = false, false
+	switch t.Kind() {
+	case ikey.KindSet:
+	case ikey.KindDelete, ikey.KindSingleDelete:
+		return false, nil
+	case ikey.KindEntity:
+		e, err := decodeEntity(key, value)
+		if err != nil {
+			return false, err
+		}
+		value, v.expires, v.expiryMillis = e.Value, e.HasExpiry, e.ExpiryMillis
+	case ikey.KindBlobIndex:
+		v.inBlob = true
+	default:
+		return false, unsupportedKind(key, t)
+	}
+	v.bytes = nonNil(value)
+	return true, nil
+}
+
+// expired reports whether v has expired at now, in Unix milliseconds.
+func (v *storedValue) expired(now int64) bool { return v.expires && now >= v.expiryMillis }
+
+// expiry returns the time at which v expires, or the zero time if it does not.
+func (v *storedValue) expiry() time.Time {
+	if !v.expires {
+		return time.Time{}
+	}
+	return time.UnixMilli(v.expiryMillis)
+}
+
+// nonNil returns b, or an empty slice if b is nil. In results, nil means "absent".
+func nonNil(b []byte) []byte {
+	if b == nil {
+		return []byte{}
+	}
+	return b
+}
+
+func decodeEntity(key, value []byte) (entity.Entity, error) {
+	e, err := entity.Decode(value)
+	if err != nil {
+		return e, &opError{msg: fmt.Sprintf("key %s: %v", quoteKey(key), err), kind: ErrCorruption, err: err}
+	}
+	return e, nil
+}
+
+// readValue calls fn with the user's value, which it reads from a blob file if necessary.
+func (db *DB) readValue(key []byte, v storedValue, fn func([]byte) error) error {
+	if !v.inBlob {
+		return fn(v.bytes)
+	}
+	h, err := db.readBlob(key, v.bytes, db.shouldCacheBlob)
+	if err != nil {
+		return err
+	}
+	defer h.Release()
+	return fn(nonNil(h.Bytes()))
+}
+
+// valueSize returns the length of the user's value.
+func (db *DB) valueSize(key []byte, v storedValue) (size int, err error) {
+	if !v.inBlob {
+		return len(v.bytes), nil
+	}
+	if idx, err := blob.DecodeIndex(v.bytes); err == nil && idx.Compression == block.None && idx.Size <= block.MaxSize {
+		return int(idx.Size), nil
+	}
+	err = db.withBlob(key, v.bytes, func(r *blob.Reader, idx blob.Index) (err error) {
+		size, err = r.ValueSize(key, idx)
+		return err
+	})
+	return size, err
+}
+
+// readBlob returns the value that a blob reference points to. The caller must release the handle.
+// keep decides whether the value is added to the block cache.
+func (db *DB) readBlob(key, ref []byte, keep func(blob.Index) bool) (h *cache.Handle, err error) {
+	err = db.withBlob(key, ref, func(r *blob.Reader, idx blob.Index) (err error) {
+		h, err = r.Read(key, idx, block.ReadOptions{NoFill: !keep(idx)})
+		return err
+	})
+	return h, err
+}
+
+// withBlob calls read with the file and the location that a blob reference points to.
+func (db *DB) withBlob(key, ref []byte, read func(*blob.Reader, blob.Index) error) error {
+	idx, err := blob.DecodeIndex(ref)
+	if err != nil {
+		return fmt.Errorf("key %s: %w", quoteKey(key), classify(err))
+	}
+	r, err := db.tables.blob(idx.File)
+	if err != nil {
+		return err
+	}
+	if err = classify(read(r, idx)); errors.Is(err, ErrCorruption) && db.manifestChanged() {
+		return fmt.Errorf("key %s: cannot read its value, which a writer may have reclaimed since %s was opened read-only: reopen the database: %v", quoteKey(key), db.dir, err)
+	}
+	return err
+}
+
+// shouldCacheBlob reports whether a blob value read by Get should be cached. Very large values are
+// not, because they would evict too many other blocks.
+func (db *DB) shouldCacheBlob(idx blob.Index) bool { return idx.Size <= uint64(db.budget.cache/256) }
+
+// noFillCache is the caching policy of iterators, which never cache blob values.
+func noFillCache(blob.Index) bool { return false }
+
+func unsupportedKind(key []byte, t ikey.Trailer) error {
+	if t.Kind() == ikey.KindMerge {
+		return errorf(ErrUnsupported, "key %s has a merge operand: merge operators are not supported; resolve the merges with RocksDB first", quoteKey(key))
+	}
+	return errorf(ErrUnsupported, "key %s has an entry of unsupported kind %v", quoteKey(key), t.Kind())
+}
