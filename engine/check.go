@@ -93,13 +93,14 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 	for level, tables := range rs.version.Levels {
 		for _, t := range tables {
 			name := filename.Base(filename.Table, t.Num)
-			tr, err := db.tables.get(t)
+			tr, err := db.tables.acquire(t)
 			if err != nil {
 				problem(err)
 				step(name)
 				continue
 			}
 			stats, err := tr.Verify(ctx)
+			tr.release()
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}

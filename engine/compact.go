@@ -186,11 +186,11 @@ func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 		Dir:        db.dir,
 		NewFileNum: db.set.NewFileNum,
 		OpenTable: func(t *manifest.Table) (*sstable.Reader, func(), error) {
-			r, err := db.tables.get(t)
+			r, err := db.tables.acquire(t)
 			if err != nil {
 				return nil, nil, err
 			}
-			return r.Reader, func() {}, nil
+			return r.Reader, r.release, nil
 		},
 		OpenBlob: func(num uint64) (*blob.Reader, func(), error) {
 			r, err := db.tables.blob(num)
@@ -239,8 +239,7 @@ func (o *Options) tableOptions(level, last int) sstable.WriterOptions {
 func targetFileBytes(memtable int64) int64 { return min(64<<20, max(1<<20, memtable/2)) }
 
 // blobFileBytes returns the target size of a blob file. It starts at the size of a memtable and
-// grows with the total size of the blob files, which limits their number because all of them are
-// kept open.
+// grows with the total size of the blob files, which limits their number.
 func blobFileBytes(v *manifest.Version, memtable int64) int64 {
 	var total uint64
 	for _, b := range v.Blobs {

@@ -70,10 +70,11 @@ func (db *DB) Explain(key []byte) (*Explanation, error) {
 	}
 	for level := range rs.version.Levels {
 		for _, t := range rs.version.Find(level, key) {
-			r, err := db.tables.get(t)
+			r, err := db.tables.acquire(t)
 			if err != nil {
 				return nil, err
 			}
+			defer r.release()
 			filter := "maybe"
 			if may, err := r.MayContain(key); err != nil {
 				return nil, classify(err)

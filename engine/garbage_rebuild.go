@@ -102,11 +102,10 @@ func mayRefer(t *manifest.Table, nums map[uint64]bool) bool {
 
 // addReferences adds the blob references in t to live. It ignores files that are not keys of live.
 func (db *DB) addReferences(ctx context.Context, t *manifest.Table, live map[uint64]*blob.LiveSet) error {
-	r, err := db.tables.get(t)
+	it, err := db.tables.newIterator(t, sstable.IterOptions{Compaction: true})
 	if err != nil {
 		return err
 	}
-	it := r.NewIterator(sstable.IterOptions{Compaction: true})
 	defer it.Close()
 	entries := 0
 	for ok := it.First(); ok; ok = it.Next() {

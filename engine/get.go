@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
 // Get returns the value of key. The result is a copy that the caller owns, and is empty but not nil
@@ -129,6 +130,7 @@ func (db *DB) findAt(rs *readState, key []byte, readSeq uint64, now int64, fn fu
 			return err
 		}
 	}
+	probed := int64(0)
 	for level := range rs.version.Levels {
 		if len(rs.version.Levels[level]) == 0 {
 			continue
@@ -137,15 +139,14 @@ func (db *DB) findAt(rs *readState, key []byte, readSeq uint64, now int64, fn fu
 			if t.SmallestSeq > readSeq {
 				continue
 			}
-			r, err := db.tables.get(t)
-			if err != nil {
-				return err
-			}
-			if done, err := db.getFromTable(r, key, readSeq, now, fn); done {
+			probed++
+			if done, err := db.getFromTable(t, key, readSeq, now, fn); done {
+				db.reads.tablesProbed.Add(probed)
 				return err
 			}
 		}
 	}
+	db.reads.tablesProbed.Add(probed)
 	return ErrNotFound
 }
 
@@ -160,9 +161,13 @@ func (db *DB) getFromMemtable(m *memTable, key []byte, readSeq uint64, now int64
 	return true, db.visitEntry(key, t, value, now, fn)
 }
 
-func (db *DB) getFromTable(r *table, key []byte, readSeq uint64, now int64, fn func(storedValue) error) (done bool, err error) {
-	db.reads.tablesProbed.Add(1)
+func (db *DB) getFromTable(t *manifest.Table, key []byte, readSeq uint64, now int64, fn func(storedValue) error) (done bool, err error) {
+	r, err := db.tables.acquire(t)
+	if err != nil {
+		return true, err
+	}
 	value, ok, err := r.Get(key, readSeq)
+	r.release() // the value and the range tombstones outlive the reader
 	if err != nil {
 		return true, classify(err)
 	}

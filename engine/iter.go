@@ -160,11 +160,11 @@ func (db *DB) newMergingIterator(rs *readState, lower, upper []byte) (iterator.I
 		overlapping := rs.version.Overlaps(level, lower, upper)
 		if level == 0 {
 			for _, t := range overlapping {
-				r, err := db.tables.get(t)
+				it, err := db.tables.newIterator(t, scanOptions(lower, upper))
 				if err != nil {
 					return fail(err)
 				}
-				sources = append(sources, r.NewIterator(scanOptions(lower, upper)))
+				sources = append(sources, it)
 			}
 		} else if len(overlapping) > 0 {
 			sources = append(sources, db.levelIterator(overlapping, lower, upper))
@@ -204,15 +204,12 @@ func (db *DB) tableRangeDels(rs *readState) ([]rangedel.List, error) {
 	var lists []rangedel.List
 	for _, level := range rs.version.Levels {
 		for _, t := range level {
-			if t.Stats.Known && t.Stats.RangeDeletes == 0 {
-				continue
-			}
-			r, err := db.tables.get(t)
+			list, err := db.tables.rangeDels(t)
 			if err != nil {
 				return nil, err // not cached, so the next call retries
 			}
-			if len(r.rangeDels) > 0 {
-				lists = append(lists, r.rangeDels)
+			if len(list) > 0 {
+				lists = append(lists, list)
 			}
 		}
 	}
@@ -546,10 +543,6 @@ func (db *DB) levelIterator(ts []*manifest.Table, lower, upper []byte) iterator.
 	return iterator.NewConcat(len(ts),
 		func(i int) (ikey.Key, ikey.Key) { return ts[i].Smallest, ts[i].Largest },
 		func(i int) (iterator.Iterator, error) {
-			r, err := db.tables.get(ts[i])
-			if err != nil {
-				return nil, err
-			}
-			return r.NewIterator(scanOptions(lower, upper)), nil
+			return db.tables.newIterator(ts[i], scanOptions(lower, upper))
 		})
 }

@@ -54,11 +54,11 @@ func Open(dir string, opts *Options) (*DB, error) {
 // does not contain a database. Methods that would write return ErrReadOnly.
 //
 // Any number of readers may open a directory, even while a writer has it open. A reader sees the
-// writes that had reached the files when it was opened, and never sees later ones. It keeps all
-// tables and blob files open, so the writer's deletion of files does not affect it. However, the
-// writer may reclaim the space of an overwritten or deleted value inside a blob file. Reading that
-// value then fails with an error that asks the caller to reopen the database. For a view that stays
-// valid, open a Checkpoint instead.
+// writes that had reached the files when it was opened, and never sees later ones. It keeps up to
+// Options.MaxOpenFiles tables and blob files open, and is not affected if the writer deletes those.
+// However, the writer may delete a file that is not open, or reclaim the space of an overwritten or
+// deleted value inside a blob file. A read that needs that data fails with an error that asks the
+// caller to reopen the database. For a view that stays valid, open a Checkpoint instead.
 func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 	for attempt := 1; ; attempt++ {
 		db, err := newDB(dir, opts, true)
@@ -114,7 +114,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	if o.HugePages {
 		db.cache.UseHugePages()
 	}
-	db.tables = newTableCache(db.fs, dir, db.cache)
+	db.initTableCache()
 	db.queue.init(0)
 	db.largeWrites = semaphore.NewWeighted(db.budget.largeWrites)
 	return db, nil
@@ -492,10 +492,11 @@ func missingFile(err error, name string) error {
 // loadTableStats fills in t.Stats from the table's properties. No other goroutine may be using t
 // yet.
 func (db *DB) loadTableStats(t *manifest.Table) error {
-	r, err := db.tables.get(t)
+	r, err := db.tables.acquire(t)
 	if err != nil {
 		return err
 	}
+	defer r.release()
 	t.Stats = tableStats(r.Properties(), t.OldestBlob)
 	return nil
 }

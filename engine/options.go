@@ -165,6 +165,12 @@ type Options struct {
 	// 128 MiB and fit in the budget. Larger memtables lower write amplification and lengthen
 	// recovery after a crash.
 	MemtableSize int64
+	// MaxOpenFiles limits the file descriptors for reading tables and blob files. It also limits
+	// the tables whose index and filter stay in memory, apart from those that iterators and
+	// compactions are reading. Other files are reopened on demand, which costs an extra read. The
+	// WAL, the manifest and the files being written need about 10 more descriptors. The default is
+	// a quarter of the process's limit (RLIMIT_NOFILE), but at most 4096.
+	MaxOpenFiles int
 	// MaxKeyBytes is the length limit for keys in writes. The default is DefaultMaxKeyBytes and the
 	// maximum is LimitKeyBytes. Long keys make table indexes larger.
 	MaxKeyBytes int
@@ -287,6 +293,12 @@ func (o *Options) withDefaults() (Options, error) {
 		r.MemtableSize = DefaultMemtableSize
 	}
 	r.MemtableSize = max(64<<10, min(r.MemtableSize, r.MemoryBudget/4))
+	if r.MaxOpenFiles == 0 {
+		r.MaxOpenFiles = defaultMaxOpenFiles()
+	}
+	if r.MaxOpenFiles < 0 {
+		return r, badOption("MaxOpenFiles", r.MaxOpenFiles, "a positive number, or 0 for the default")
+	}
 	if r.MaxKeyBytes == 0 {
 		r.MaxKeyBytes = DefaultMaxKeyBytes
 	}

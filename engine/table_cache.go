@@ -1,73 +1,202 @@
 package engine
 
 import (
+	"container/list"
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"sync"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/filecache"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// table is an open sstable and its range tombstones, truncated to the table's bounds.
-type table struct {
-	*sstable.Reader
-	rangeDels rangedel.List
-}
-
-// tableCache opens tables and blob files on first use and keeps them open. A caller must hold a
-// reference to a version that contains the file. The file is closed only after all such versions
-// are released, so it needs no reference count of its own.
+// tableCache opens tables and blob files on demand. A caller must hold a reference to a version
+// that contains the file. Options.MaxOpenFiles bounds two resources separately:
+//
+//   - File descriptors, for tables and blob files together. A reader needs one only while it reads
+//     from the disk, so this bound is strict. See package filecache.
+//   - Table readers, each of which pins an index and a filter in the block cache. They are evicted
+//     by the CLOCK algorithm, so that a hit takes no lock. An evicted reader stays alive until its
+//     last user releases it. A blob reader is only a few words, and is never evicted.
 type tableCache struct {
-	fs       vfs.FS
+	files    *filecache.Cache
 	dir      string
 	cache    *cache.Cache
 	counters sstable.Counters
+	limit    int
+	readOnly bool
+	// superseded reports whether another DB may have deleted files that this one refers to.
+	superseded func() bool
 
-	open  sync.Map // file number -> *slot[*table]
-	blobs sync.Map // file number -> *slot[*blob.Reader]
+	tables sync.Map // file number -> *slot[table]
+	blobs  sync.Map // file number -> *slot[blob.Reader]
+	infos  sync.Map // file number -> fs.FileInfo when it was first opened; only if readOnly
+
+	mu    sync.Mutex // guards clock; acquired after slot.mu
+	clock list.List  // the *table of each slot that has one, next eviction candidate first
 }
 
-// slot holds the reader of one file, once it has been opened.
+// table is a reference-counted sstable reader.
+type table struct {
+	*sstable.Reader
+	rangeDels rangedel.List // truncated to the table's bounds; stays valid after release
+	release   func()        // drops one reference
+
+	refs    atomic.Int32 // never rises again once it reaches 0; the cache holds one
+	used    atomic.Bool  // acquired since the clock last passed it
+	slot    *slot[table]
+	element *list.Element // position in tableCache.clock
+}
+
+// slot holds the reader of one file, if it is open.
 type slot[T any] struct {
-	mu    sync.Mutex // held while opening
-	ready atomic.Pointer[T]
+	ready   atomic.Pointer[T]
+	mu      sync.Mutex // held while opening; guards damaged
+	damaged error      // the corruption that prevents opening the file, or nil
 }
 
-func newTableCache(fs vfs.FS, dir string, c *cache.Cache) *tableCache {
-	return &tableCache{fs: fs, dir: dir, cache: c}
-}
-
-// get returns the reader for t, opening it if needed. It is safe for concurrent use.
-func (ts *tableCache) get(t *manifest.Table) (*table, error) {
-	v, ok := ts.open.Load(t.Num)
+func slotOf[T any](m *sync.Map, num uint64) *slot[T] {
+	v, ok := m.Load(num)
 	if !ok {
-		v, _ = ts.open.LoadOrStore(t.Num, new(slot[table]))
+		v, _ = m.LoadOrStore(num, new(slot[T]))
 	}
-	s := v.(*slot[table])
-	if r := s.ready.Load(); r != nil {
+	return v.(*slot[T])
+}
+
+// open returns the result of fn. If fn reports corruption twice in a row, open returns that error
+// from then on. The caller must hold s.mu.
+func (s *slot[T]) open(fn func() (*T, error)) (*T, error) {
+	if s.damaged != nil {
+		return nil, s.damaged
+	}
+	r, err := fn()
+	if errors.Is(err, ErrCorruption) {
+		if r, err = fn(); errors.Is(err, ErrCorruption) {
+			s.damaged = err
+		}
+	}
+	return r, err
+}
+
+// defaultMaxOpenFiles leaves most descriptors to the application and to its other databases.
+func defaultMaxOpenFiles() int {
+	const most = 4096
+	if limit := sysinfo.OpenFileLimit(); limit > 0 {
+		return max(1, min(most, limit/4))
+	}
+	return most
+}
+
+// initTableCache creates db.tables. It also routes db.fs through the file cache, which gives up
+// descriptors if the process runs out of them.
+func (db *DB) initTableCache() {
+	files := filecache.New(db.fs, db.opts.MaxOpenFiles)
+	db.fs = files
+	db.tables = &tableCache{files: files, dir: db.dir, cache: db.cache, limit: db.opts.MaxOpenFiles, readOnly: db.readOnly,
+		superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
+}
+
+// acquire returns the reader for t, opening it if needed. The caller must release it.
+func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
+	s := slotOf[table](&ts.tables, t.Num)
+	if r := s.ready.Load(); r != nil && r.tryRef() {
 		return r, nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r := s.ready.Load(); r != nil {
+	if r := s.ready.Load(); r != nil && r.tryRef() {
 		return r, nil
 	}
-	r, err := ts.openTable(t)
+	r, err := s.open(func() (*table, error) {
+		r, err := ts.openTable(t)
+		return r, classify(err)
+	})
 	if err != nil {
-		return nil, fmt.Errorf("open table %s: %w", filename.Base(filename.Table, t.Num), classify(err))
+		return nil, fmt.Errorf("open table %s: %w", filename.Base(filename.Table, t.Num), err)
 	}
-	s.ready.Store(r)
+	r.slot = s
+	r.refs.Store(2)
+	r.release = func() {
+		if r.refs.Add(-1) == 0 {
+			r.Close()
+		}
+	}
+	if evicted := ts.insert(r); evicted != nil {
+		evicted.release()
+	}
 	return r, nil
 }
 
+func (r *table) tryRef() bool {
+	for n := r.refs.Load(); n > 0; n = r.refs.Load() {
+		if r.refs.CompareAndSwap(n, n+1) {
+			if !r.used.Load() {
+				r.used.Store(true)
+			}
+			return true
+		}
+	}
+	return false
+}
+
+// insert publishes r. If the cache is full, it evicts another reader, which the caller must
+// release.
+func (ts *tableCache) insert(r *table) (evicted *table) {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	if n := ts.clock.Len(); n >= ts.limit {
+		for ; n > 0 && ts.clock.Front().Value.(*table).used.Swap(false); n-- {
+			ts.clock.MoveToBack(ts.clock.Front())
+		}
+		evicted = ts.clock.Remove(ts.clock.Front()).(*table)
+		evicted.slot.ready.Store(nil)
+	}
+	r.element = ts.clock.PushBack(r)
+	r.slot.ready.Store(r)
+	return evicted
+}
+
+// newIterator returns an iterator over t that keeps the reader alive until it is closed.
+func (ts *tableCache) newIterator(t *manifest.Table, o sstable.IterOptions) (iterator.Iterator, error) {
+	r, err := ts.acquire(t)
+	if err != nil {
+		return nil, err
+	}
+	o.OnClose = r.release
+	return r.NewIterator(o), nil
+}
+
+// rangeDels returns the range tombstones of t, truncated to its bounds. It returns none for a table
+// that is too damaged to open. That is safe because every read within the table's bounds fails.
+func (ts *tableCache) rangeDels(t *manifest.Table) (rangedel.List, error) {
+	if t.Stats.Known && t.Stats.RangeDeletes == 0 {
+		return nil, nil
+	}
+	r, err := ts.acquire(t)
+	if errors.Is(err, ErrCorruption) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer r.release()
+	return r.rangeDels, nil
+}
+
 func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
-	f, err := ts.fs.Open(filename.Path(ts.dir, filename.Table, t.Num), vfs.Direct)
+	f, err := ts.openFile(filename.Table, t.Num)
 	if err != nil {
 		return nil, err
 	}
@@ -89,11 +218,7 @@ func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 
 // blob returns the reader for blob file num, opening it if needed.
 func (ts *tableCache) blob(num uint64) (*blob.Reader, error) {
-	v, ok := ts.blobs.Load(num)
-	if !ok {
-		v, _ = ts.blobs.LoadOrStore(num, new(slot[blob.Reader]))
-	}
-	s := v.(*slot[blob.Reader])
+	s := slotOf[blob.Reader](&ts.blobs, num)
 	if r := s.ready.Load(); r != nil {
 		return r, nil
 	}
@@ -102,23 +227,75 @@ func (ts *tableCache) blob(num uint64) (*blob.Reader, error) {
 	if r := s.ready.Load(); r != nil {
 		return r, nil
 	}
-	f, err := ts.fs.Open(filename.Path(ts.dir, filename.Blob, num), vfs.Direct)
+	r, err := s.open(func() (*blob.Reader, error) {
+		f, err := ts.openFile(filename.Blob, num)
+		if err != nil {
+			return nil, classify(err)
+		}
+		r, err := blob.Open(f, blob.ReaderOptions{Cache: ts.cache, FileNum: num, Counters: &ts.counters.Counters})
+		return r, classify(err)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("open blob file %s: %w", filename.Base(filename.Blob, num), err)
-	}
-	r, err := blob.Open(f, blob.ReaderOptions{Cache: ts.cache, FileNum: num, Counters: &ts.counters.Counters})
-	if err != nil {
-		return nil, fmt.Errorf("open blob file %s: %w", filename.Base(filename.Blob, num), classify(err))
 	}
 	s.ready.Store(r)
 	return r, nil
 }
 
+// errSuperseded means that a file is gone because a writer has changed the database since this DB
+// was opened read-only or closed.
+var errSuperseded = errors.New("a writer has deleted or replaced the file: reopen the database")
+
+// openFile opens a table or a blob file through the file cache.
+func (ts *tableCache) openFile(kind filename.Type, num uint64) (vfs.File, error) {
+	path := filename.Path(ts.dir, kind, num)
+	return ts.files.Add(func() (vfs.File, error) {
+		f, err := ts.files.Open(path, vfs.Direct)
+		if err == nil && ts.readOnly {
+			if err = ts.checkSameFile(kind, num); err != nil {
+				_ = f.Close() // report the original error instead
+			}
+		}
+		switch {
+		case errors.Is(err, fs.ErrNotExist) && ts.superseded():
+			return nil, fmt.Errorf("%s: %w", path, errSuperseded)
+		case errors.Is(err, fs.ErrNotExist):
+			return nil, corrupt.Errorf(filename.Base(kind, num), -1, "file is missing: %w", err)
+		case err != nil:
+			return nil, err
+		}
+		return f, nil
+	})
+}
+
+// checkSameFile returns errSuperseded if a file is not the one that was first opened under its
+// name. A writer never reuses a number, but a read-only DB holds no lock, so the whole database may
+// have been replaced. Hole punching changes the modification time of a blob file.
+func (ts *tableCache) checkSameFile(kind filename.Type, num uint64) error {
+	path := filename.Path(ts.dir, kind, num)
+	now, err := ts.files.Stat(path)
+	if err != nil {
+		return err
+	}
+	v, _ := ts.infos.LoadOrStore(num, now)
+	was := v.(fs.FileInfo)
+	if was.Size() == now.Size() && (was.ModTime().Equal(now.ModTime()) || kind == filename.Blob && os.SameFile(was, now)) {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", path, errSuperseded)
+}
+
 // drop closes a file that no version refers to and evicts its blocks from the cache.
 func (ts *tableCache) drop(num uint64) {
-	if v, ok := ts.open.LoadAndDelete(num); ok {
-		if r := v.(*slot[table]).ready.Load(); r != nil {
-			r.Close()
+	if v, ok := ts.tables.LoadAndDelete(num); ok {
+		ts.mu.Lock()
+		r := v.(*slot[table]).ready.Swap(nil)
+		if r != nil {
+			ts.clock.Remove(r.element)
+		}
+		ts.mu.Unlock()
+		if r != nil {
+			r.release()
 		}
 	}
 	if v, ok := ts.blobs.LoadAndDelete(num); ok {
@@ -131,7 +308,7 @@ func (ts *tableCache) drop(num uint64) {
 
 // close closes all files. There must be no readers left.
 func (ts *tableCache) close() {
-	ts.open.Range(func(num, _ any) bool { ts.drop(num.(uint64)); return true })
+	ts.tables.Range(func(num, _ any) bool { ts.drop(num.(uint64)); return true })
 	ts.blobs.Range(func(num, _ any) bool { ts.drop(num.(uint64)); return true })
 }
 

@@ -23,6 +23,8 @@ type IterOptions struct {
 	// OnBlock, if not nil, is called when a Compaction iterator moves forward to the first entry of
 	// a data block. The argument is valid only during the call.
 	OnBlock func(b Block)
+	// OnClose, if not nil, is called once the iterator is closed and no longer uses the Reader.
+	OnClose func()
 }
 
 // Block is a data block of a table.
@@ -293,6 +295,9 @@ func (it *tableIter) Close() error {
 	s.closeBlock()
 	s.index.reset()
 	s.readahead.Close()
+	if s.opts.OnClose != nil {
+		s.opts.OnClose()
+	}
 	s.r, s.opts, s.raw, s.stored = nil, IterOptions{}, nil, block.StoredBlock{}
 	if cap(s.scratch) > maxKeptScratch {
 		s.scratch = nil

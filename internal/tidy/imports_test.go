@@ -31,6 +31,7 @@ var allowed = map[string][]string{
 	"internal/batch":      {"internal/ikey"},
 	"internal/cache":      {"internal/hugepages", "internal/invariants"},
 	"internal/dataset":    {"internal/cli", "internal/splitmix"},
+	"internal/filecache":  {"internal/corrupt", "internal/vfs"},
 	"internal/filename":   {"internal/corrupt", "internal/vfs"},
 	"internal/iterator":   {"internal/ikey"},
 	"internal/rangedel":   {"internal/ikey"},
@@ -59,6 +60,7 @@ var allowed = map[string][]string{
 	"internal/sidecar": {"internal/corrupt", "sstable/blob"},
 	"engine": {
 		"compaction", "internal/batch", "internal/cache", "internal/corrupt", "internal/entity",
+		"internal/filecache",
 		"internal/filename", "internal/ikey", "internal/invariants", "internal/iterator",
 		"internal/manifest", "internal/rangedel", "internal/record", "internal/sidecar",
 		"internal/sysinfo", "internal/vfs", "memtable", "sstable", "sstable/blob", "sstable/block",
