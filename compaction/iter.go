@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/entity"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/rangedel"
@@ -86,9 +87,9 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 	case ikey.KindSingleDelete:
 		kind = ikey.KindDelete
 	case ikey.KindMerge:
-		return out, nil, false, fmt.Errorf("key %q at sequence %d is a merge operand: merge operators are not supported", key.User, seq)
+		return out, nil, false, corrupt.Unsupportedf("key %q at sequence %d is a merge operand: merge operators are not supported", key.User, seq)
 	default:
-		return out, nil, false, fmt.Errorf("key %q at sequence %d has unsupported kind %s", key.User, seq, key.Kind())
+		return out, nil, false, corrupt.Unsupportedf("key %q at sequence %d has unsupported kind %s", key.User, seq, key.Kind())
 	}
 
 	s.expires = false

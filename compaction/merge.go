@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/cambiumdb/cambium/internal/entity"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/invariants"
 	"github.com/cambiumdb/cambium/internal/iterator"
@@ -108,7 +109,15 @@ func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) er
 		}
 		m.iter.startKey(key.User)
 	}
-	out, outValue, keep, err := m.iter.next(key, value)
+	var out ikey.Key
+	var outValue []byte
+	var keep bool
+	var err error
+	if key.Kind() == ikey.KindEntity && !entity.IsInline(value) {
+		out, outValue, keep, err = m.nextWithBlobColumns(key, value)
+	} else {
+		out, outValue, keep, err = m.iter.next(key, value)
+	}
 	if err != nil {
 		return err
 	}
@@ -156,13 +165,21 @@ func (m *merge) splitBefore(ctx context.Context, user []byte, end bool) error {
 	}
 }
 
-// countGarbage records that the blob referenced by an entry has become garbage. Like a blob file's
-// total size, the count includes the record's header, key and value.
+// countGarbage records that the blobs referenced by an entry have become garbage.
 func (m *merge) countGarbage(key ikey.Key, value []byte) error {
-	idx, err := blob.DecodeIndex(value)
+	refs, err := blob.References(make([]blob.Index, 0, 1), key.Kind(), value)
 	if err != nil {
 		return fmt.Errorf("key %q at sequence %d: %w", key.User, key.Seq(), err)
 	}
+	for _, idx := range refs {
+		m.addGarbage(key, idx)
+	}
+	return nil
+}
+
+// addGarbage counts one blob as garbage. Like a blob file's total size, the count includes the
+// record's header, key and value.
+func (m *merge) addGarbage(key ikey.Key, idx blob.Index) {
 	g := m.garbage[idx.File]
 	if g == nil {
 		if g = (&blobGarbage{BlobGarbage: manifest.BlobGarbage{Num: idx.File}}); ShouldPunchHoles(m.env.blobFile(idx.File)) {
@@ -178,7 +195,6 @@ func (m *merge) countGarbage(key ikey.Key, value []byte) error {
 	if g.dead != nil {
 		g.dead.Add(len(key.User), idx)
 	}
-	return nil
 }
 
 // blobFile returns the metadata of blob file num, or nil if env.Version does not contain it.

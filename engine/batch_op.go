@@ -66,7 +66,7 @@ func (b *Batch) All() iter.Seq[BatchOp] {
 				}
 			default:
 				var v storedValue
-				_, err := v.decode(op.Key, ikey.MakeTrailer(0, op.Kind), op.Value)
+				_, err := v.decode(nil, op.Key, ikey.MakeTrailer(0, op.Kind), op.Value)
 				mustDecode(err)
 				out.Kind, out.Value, out.Expiry = BatchPut, v.bytes, v.expiry()
 			}

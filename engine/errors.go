@@ -76,7 +76,7 @@ func classify(err error) error {
 	if _, ok := corrupt.As(err); ok {
 		return &opError{msg: err.Error(), kind: ErrCorruption, err: err}
 	}
-	if isUnsupported(err) {
+	if errors.Is(err, corrupt.ErrUnsupported) {
 		return &opError{msg: err.Error(), kind: ErrUnsupported, err: err}
 	}
 	return err

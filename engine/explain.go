@@ -113,6 +113,9 @@ func describeEntry(t ikey.Trailer, value []byte) string {
 		if e, err := entity.Decode(value); err == nil && e.HasExpiry {
 			s += fmt.Sprintf(", %d bytes, expires at Unix millisecond %d", len(e.Value), e.ExpiryMillis)
 		}
+		if refs, _ := blob.References(nil, t.Kind(), value); len(refs) > 0 {
+			s += fmt.Sprintf(", %d columns in blob files", len(refs))
+		}
 	case ikey.KindBlobIndex:
 		if idx, err := blob.DecodeIndex(value); err == nil {
 			s += fmt.Sprintf(", %d bytes at %s+%d", idx.Size, filename.Base(filename.Blob, idx.File), idx.Offset)

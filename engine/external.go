@@ -94,15 +94,12 @@ func (db *DB) isOwnDir(dir string) bool {
 	return errA == nil && errB == nil && os.SameFile(a, b)
 }
 
-// maxRocksDBFormatVersion is the newest table format version that RocksDB 7.8 can read.
-const maxRocksDBFormatVersion = 5
-
 // usableUnchanged reports whether a table can be ingested without rewriting. It must be an external
 // table, which takes the sequence number of all its entries from the manifest, and RocksDB 7.8 must
 // be able to read it.
 func usableUnchanged(r *sstable.Reader) bool {
 	p := r.Properties()
-	return p.ExternalVersion == sstable.ExternalVersion && p.GlobalSeq == 0 && r.FormatVersion() <= maxRocksDBFormatVersion
+	return p.ExternalVersion == sstable.ExternalVersion && p.GlobalSeq == 0 && r.Portable()
 }
 
 // linkAndVerify links or copies the file name to the path to, and verifies all of the result. It
@@ -199,14 +196,15 @@ func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer)
 
 // checkIngestEntry returns an error for an entry that would make reads or compactions fail.
 func checkIngestEntry(key ikey.Key, value []byte) error {
+	if err := checkNoBlobs(key.User, key.Kind(), value, "cannot be ingested: rewrite the table with its values inline"); err != nil {
+		return err
+	}
 	switch key.Kind() {
 	case ikey.KindSet, ikey.KindDelete, ikey.KindSingleDelete:
 		return nil
 	case ikey.KindEntity:
 		_, err := decodeEntity(key.User, value)
 		return err
-	case ikey.KindBlobIndex:
-		return errorf(ErrUnsupported, "key %s refers to a blob file, which cannot be ingested: rewrite the table with its values inline", quoteKey(key.User))
 	}
 	return unsupportedKind(key.User, key.Trailer)
 }

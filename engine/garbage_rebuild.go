@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
@@ -108,20 +107,19 @@ func (db *DB) addReferences(ctx context.Context, t *manifest.Table, live map[uin
 	}
 	defer it.Close()
 	entries := 0
+	var refs []blob.Index
 	for ok := it.First(); ok; ok = it.Next() {
 		if entries++; entries%1024 == 0 && ctx.Err() != nil {
 			return ctx.Err()
 		}
 		key := it.Key()
-		if key.Kind() != ikey.KindBlobIndex {
-			continue
+		if refs, err = blob.References(refs[:0], key.Kind(), it.Value()); err != nil {
+			return entryError(key.User, err)
 		}
-		idx, err := blob.DecodeIndex(it.Value())
-		if err != nil {
-			return fmt.Errorf("key %s at sequence %d: %w", quoteKey(key.User), key.Seq(), err)
-		}
-		if l := live[idx.File]; l != nil {
-			l.Add(len(key.User), idx)
+		for _, idx := range refs {
+			if l := live[idx.File]; l != nil {
+				l.Add(len(key.User), idx)
+			}
 		}
 	}
 	return it.Err()

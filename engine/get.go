@@ -23,7 +23,8 @@ func (db *DB) View(key []byte, fn func(value []byte) error) error {
 	return reader{db: db}.view(key, fn)
 }
 
-// Has reports whether key has a value that has not expired. It does not read blob files.
+// Has reports whether key has a value that has not expired. It does not read the value from a blob
+// file.
 func (db *DB) Has(key []byte) (bool, error) { return reader{db: db}.has(key) }
 
 // ValueSize returns the length of the value that Get would return, or ErrNotFound.
@@ -35,7 +36,7 @@ func (db *DB) ValueSize(key []byte) (int, error) { return reader{db: db}.valueSi
 
 // Expiry returns the time at which the value of key expires, in whole milliseconds, or the zero
 // time if it does not expire. It returns ErrNotFound if the key does not exist or has expired. It
-// does not read blob files.
+// does not read the value from a blob file.
 func (db *DB) Expiry(key []byte) (time.Time, error) { return reader{db: db}.expiry(key) }
 
 // reader implements the reads that DB and Snapshot have in common.
@@ -190,7 +191,7 @@ func (db *DB) getFromTable(t *manifest.Table, key []byte, readSeq uint64, now in
 // an expired value.
 func (db *DB) visitEntry(key []byte, t ikey.Trailer, value []byte, now int64, fn func(storedValue) error) error {
 	var v storedValue
-	ok, err := v.decode(key, t, value)
+	ok, err := v.decode(db, key, t, value)
 	if err != nil {
 		return err
 	}

@@ -516,7 +516,7 @@ func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
 			return false, nil
 		}
 	}
-	if ok, err := it.stored.decode(k.User, k.Trailer, value); !ok || it.stored.expired(it.now) {
+	if ok, err := it.stored.decode(it.db, k.User, k.Trailer, value); !ok || it.stored.expired(it.now) {
 		return false, err
 	}
 	switch {

@@ -2,18 +2,13 @@ package engine
 
 import (
 	"bufio"
-	"errors"
 	"io"
 	"strconv"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/record"
 	"github.com/cambiumdb/cambium/internal/vfs"
-	"github.com/cambiumdb/cambium/sstable"
-	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
 // checkOptionsFile reads the newest OPTIONS file that RocksDB left in dir, if there is one. It
@@ -96,18 +91,6 @@ func sameDir(walDir, dir string) bool {
 		return s[strings.LastIndexByte(s, '/')+1:]
 	}
 	return base(walDir) == base(dir)
-}
-
-// isUnsupported reports whether err is a lower package's error for an unsupported feature.
-func isUnsupported(err error) bool {
-	var (
-		b *batch.UnsupportedError
-		m *manifest.UnsupportedError
-		r *record.UnsupportedError
-		t *sstable.UnsupportedError
-		v *blob.UnsupportedError
-	)
-	return errors.As(err, &b) || errors.As(err, &m) || errors.As(err, &r) || errors.As(err, &t) || errors.As(err, &v)
 }
 
 // readSmall returns the contents of a file, up to 1 MiB.

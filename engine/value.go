@@ -22,15 +22,21 @@ type storedValue struct {
 }
 
 // decode sets v from an entry, and returns false if the entry is a tombstone. v then aliases value.
-// decode reads no blob file and does not check the expiry time.
-func (v *storedValue) decode(key []byte, t ikey.Trailer, value []byte) (ok bool, err error) {
+// decode does not check the expiry time. It reads a blob file only if RocksDB has moved that time
+// there.
+func (v *storedValue) decode(db *DB, key []byte, t ikey.Trailer, value []byte) (ok bool, err error) {
 	v.inBlob, v.expires = false, false
 	switch t.Kind() {
 	case ikey.KindSet:
 	case ikey.KindDelete, ikey.KindSingleDelete:
 		return false, nil
 	case ikey.KindEntity:
-		e, err := decodeEntity(key, value)
+		var e entity.Entity
+		if entity.IsInline(value) {
+			e, err = decodeEntity(key, value)
+		} else {
+			e, v.inBlob, err = db.decodeBlobEntity(key, value)
+		}
 		if err != nil {
 			return false, err
 		}
@@ -61,14 +67,6 @@ func nonNil(b []byte) []byte {
 		return []byte{}
 	}
 	return b
-}
-
-func decodeEntity(key, value []byte) (entity.Entity, error) {
-	e, err := entity.Decode(value)
-	if err != nil {
-		return e, &opError{msg: fmt.Sprintf("key %s: %v", quoteKey(key), err), kind: ErrCorruption, err: err}
-	}
-	return e, nil
 }
 
 // readValue calls fn with the user's value, which it reads from a blob file if necessary.
@@ -113,7 +111,7 @@ func (db *DB) readBlob(key, ref []byte, keep func(blob.Index) bool) (h *cache.Ha
 func (db *DB) withBlob(key, ref []byte, read func(*blob.Reader, blob.Index) error) error {
 	idx, err := blob.DecodeIndex(ref)
 	if err != nil {
-		return fmt.Errorf("key %s: %w", quoteKey(key), classify(err))
+		return entryError(key, err)
 	}
 	r, err := db.tables.blob(idx.File)
 	if err != nil {

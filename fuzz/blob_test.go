@@ -69,7 +69,7 @@ func withChecksums(file []byte) []byte {
 }
 
 func exerciseBlob(t *testing.T, b []byte) {
-	unsupported := is[*blob.UnsupportedError]
+	unsupported := isUnsupported
 	records := uint64(0)
 	before := allocated()
 	r, err := blob.Open(newFile("db/"+blobName, b), blob.ReaderOptions{FileNum: 12})

@@ -62,6 +62,8 @@ func is[T error](err error) bool {
 	return errors.As(err, &target)
 }
 
+func isUnsupported(err error) bool { return errors.Is(err, corrupt.ErrUnsupported) }
+
 // bytesFile is a read-only vfs.File backed by a slice.
 type bytesFile struct {
 	*bytes.Reader

@@ -87,7 +87,7 @@ func exerciseTable(t *testing.T, b []byte) {
 	var counters sstable.Counters
 	r, err := sstable.Open(newFile("db/"+tableName, b), sstable.ReaderOptions{Counters: &counters})
 	if err != nil {
-		requireTypedError(t, err, tableName, is[*sstable.UnsupportedError])
+		requireTypedError(t, err, tableName, isUnsupported)
 	} else {
 		walkTable(t, r)
 		must(t, r.Close())
@@ -102,7 +102,7 @@ func exerciseTable(t *testing.T, b []byte) {
 func walkTable(t *testing.T, r *sstable.Reader) {
 	fail := func(err error) {
 		if err != nil {
-			requireTypedError(t, err, tableName, is[*sstable.UnsupportedError])
+			requireTypedError(t, err, tableName, isUnsupported)
 		}
 	}
 	var keys [][]byte

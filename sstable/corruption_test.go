@@ -140,12 +140,9 @@ func TestEveryByteFlipped(t *testing.T) {
 					silent++
 					continue
 				}
-				var unsupported *UnsupportedError
-				if ce, ok := corrupt.As(err); ok {
-					require.Equal(t, "000123.sst", ce.File)
-				} else {
-					require.ErrorAs(t, err, &unsupported, "byte %#x: %v", at, err)
-				}
+				ce, ok := corrupt.As(err)
+				require.True(t, ok, "byte %#x: %v", at, err)
+				require.Equal(t, "000123.sst", ce.File)
 			}
 		}
 		// Only the footer has no checksum. Changes to its padding, and changes that produce another
@@ -304,14 +301,19 @@ func TestFooters(t *testing.T) {
 	for _, version := range []uint32{2, 3, 4, 5} {
 		require.NoError(t, open(func(b []byte) { binary.LittleEndian.PutUint32(b[41:], version) }))
 	}
-	for _, version := range []uint32{0, 1, 7, 8, 1 << 31} {
+	for _, version := range []uint32{8, 9, 99} {
 		err := open(func(b []byte) { binary.LittleEndian.PutUint32(b[41:], version) })
-		require.EqualError(t, err, fmt.Sprintf("000123.sst: unsupported: format_version %d (supported versions are 2 to 6)", version))
+		require.EqualError(t, err, fmt.Sprintf("000123.sst: unsupported: format_version %d (supported versions are 2 to 7)", version))
+	}
+	for i := range 8 * footerLen {
+		if err := open(func(b []byte) { b[i/8] ^= 1 << (i % 8) }); err != nil {
+			require.ErrorAs(t, err, new(*corrupt.Error), "bit %d", i)
+		}
 	}
 	require.ErrorContains(t, open(func(b []byte) { binary.LittleEndian.PutUint64(b[45:], legacyMagic) }), "LevelDB table")
 	require.ErrorContains(t, open(func(b []byte) { b[50]++ }), "wrong table magic number: want 88e241b785f4cff7")
-	require.ErrorContains(t, open(func(b []byte) { b[0] = 5 }), "unknown checksum type 5")
-	require.ErrorContains(t, open(func(b []byte) { binary.LittleEndian.PutUint32(b[41:], 6) }), "extended magic")
+	require.ErrorContains(t, open(func(b []byte) { b[0] = 5 }), "checksum type 5, but the table uses crc32c")
+	require.ErrorContains(t, open(func(b []byte) { binary.LittleEndian.PutUint32(b[41:], 6) }), "does not match the footer's layout")
 }
 
 // toVersion6 converts a table from Writer to format version 6, which has context checksums.

@@ -36,21 +36,23 @@
 //	   4  format version
 //	   8  magic number 0x88e241b785f4cff7
 //
-// In format version 6, the 40 bytes instead hold the bytes 3e 00 7a 00, a checksum of the footer,
-// the base of the context checksums and the size of the metaindex (each a fixed32), and zeros. The
-// metaindex then directly precedes the footer and also locates the index.
+// From format version 6 on, the 40 bytes instead hold the bytes 3e 00 7a 00, a checksum of the
+// footer, the base of the context checksums and the size of the metaindex (each a fixed32), and
+// zeros. The metaindex then directly precedes the footer and also locates the index. Version 7
+// differs from 6 only in the property rocksdb.compression, which names a compression manager.
 //
 // Writer produces format version 5 with CRC-32C checksums, which RocksDB 6.6 and later can read.
 // Reader supports:
 //
-//   - format versions 2 to 6, with every checksum type
+//   - format versions 2 to 7, with every checksum type
 //   - the compression types in package block, with or without a dictionary
 //   - single-level and partitioned indexes, with or without first keys
 //   - the built-in bloom and ribbon filters (it ignores any other filter)
+//   - separated keys and values, TimedPut entries and embedded blobs, all read as plain values
 //
 // # Errors
 //
-// Another format version, table type or comparator produces an *UnsupportedError. Data that
-// violates the format produces a corrupt.Error. An I/O error is neither, and wraps the file's
-// error.
+// An intact table with any other feature produces an error that names the feature and matches
+// corrupt.ErrUnsupported. Data that violates the format produces a corrupt.Error. An I/O error is
+// neither, and wraps the file's error.
 package sstable

@@ -2,7 +2,8 @@ package sstable
 
 import (
 	"encoding/binary"
-	"fmt"
+	"math"
+	"math/bits"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/sstable/block"
@@ -14,24 +15,17 @@ const (
 	magic          = 0x88e241b785f4cff7
 	legacyMagic    = 0xdb4775248b80fb57
 	plainMagic     = 0x8242229663bf9564
+	oldPlainMagic  = 0x4f3418eb7a8f13b8
 	cuckooMagic    = 0x926789d0c5f17873
 	minVersion     = 2
-	maxVersion     = 6
+	maxVersion     = 7
 	writeVersion   = 5
 	contextVersion = 6 // first version whose checksums depend on the block's offset
+	managerVersion = 7 // first version that names a compression manager
 )
 
-// extendedMagic follows the checksum type in a footer of format version 6.
+// extendedMagic follows the checksum type in a footer of format version 6 or later.
 var extendedMagic = [4]byte{0x3e, 0x00, 0x7a, 0x00}
-
-// UnsupportedError reports a table that uses a format or feature that this package cannot read. It
-// does not imply that the table is corrupt.
-type UnsupportedError struct{ file, feature string }
-
-// Error returns a message that names the file and the feature.
-func (e *UnsupportedError) Error() string {
-	return fmt.Sprintf("%s: unsupported: %s", e.file, e.feature)
-}
 
 // footer is the decoded last 53 bytes of a table. The package comment describes the layout.
 type footer struct {
@@ -52,28 +46,29 @@ func (f footer) encode() []byte {
 	return binary.LittleEndian.AppendUint64(b, magic)
 }
 
-// decodeFooter decodes the footer b, which starts at file offset off.
+// decodeFooter decodes the footer b, which starts at file offset off. It leaves two checks that
+// need other parts of the file to the Reader: that of version 1, and that of the checksum type.
 func decodeFooter(file string, b []byte, off int64) (footer, error) {
 	switch m := binary.LittleEndian.Uint64(b[footerLen-8:]); m {
 	case magic:
 	case legacyMagic:
-		return footer{}, &UnsupportedError{file, "LevelDB table (format_version 0)"}
-	case plainMagic:
-		return footer{}, &UnsupportedError{file, "plain table"}
+		return footer{}, unsupported(file, "LevelDB table (format_version 0)")
+	case plainMagic, oldPlainMagic:
+		return footer{}, unsupported(file, "plain table")
 	case cuckooMagic:
-		return footer{}, &UnsupportedError{file, "cuckoo table"}
+		return footer{}, unsupported(file, "cuckoo table")
 	default:
 		return footer{}, corrupt.Errorf(file, off+footerLen-8, "wrong table magic number: want %016x got %016x", uint64(magic), m)
 	}
 	f := footer{version: binary.LittleEndian.Uint32(b[footerLen-12:]), checksum: block.ChecksumType(b[0])}
-	if f.version < minVersion || f.version > maxVersion {
-		return footer{}, &UnsupportedError{file, fmt.Sprintf("format_version %d (supported versions are 2 to 6)", f.version)}
-	}
-	if !f.checksum.Known() {
-		return footer{}, corrupt.Errorf(file, off, "unknown checksum type %d", b[0])
-	}
-	if f.version >= contextVersion {
+	if f.version >= contextVersion && [4]byte(b[1:5]) == extendedMagic {
 		return f, f.decodeContext(file, b, off)
+	}
+	if f.version == 0 || f.version >= contextVersion {
+		if f.version <= maxVersion || isDamagedVersion(f.version) {
+			return footer{}, corrupt.Errorf(file, off, "format_version %d does not match the footer's layout", f.version)
+		}
+		return footer{}, unsupportedVersion(file, f.version)
 	}
 	h := b[1 : 1+footerHandles]
 	var n, m int
@@ -86,32 +81,62 @@ func decodeFooter(file string, b []byte, off int64) (footer, error) {
 	return f, nil
 }
 
-// decodeContext decodes the fields that are specific to format version 6.
-func (f *footer) decodeContext(file string, b []byte, off int64) error {
-	if [4]byte(b[1:5]) != extendedMagic {
-		return corrupt.Errorf(file, off+1, "wrong extended magic number in footer: want %x got %x", extendedMagic, b[1:5])
+// isDamagedVersion reports whether an unknown version in a footer without a checksum is more likely
+// to be damage than a future format. It is if it is far too large, or if one flipped bit explains
+// it.
+func isDamagedVersion(version uint32) bool {
+	for known := uint32(minVersion); known < contextVersion; known++ {
+		if bits.OnesCount32(version^known) == 1 {
+			return true
+		}
 	}
+	return version > math.MaxInt8
+}
+
+// decodeContext decodes the fields of format version 6 and later. It verifies the footer's checksum
+// first, so that it does not mistake damage for an unknown feature.
+func (f *footer) decodeContext(file string, b []byte, off int64) error {
 	stored := binary.LittleEndian.Uint32(b[5:])
 	f.context = binary.LittleEndian.Uint32(b[9:])
 	size := uint64(binary.LittleEndian.Uint32(b[13:]))
 	if f.context == 0 {
 		return corrupt.Errorf(file, off+9, "footer has a context checksum base of zero")
 	}
-	if f.checksum != block.ChecksumNone {
-		var c [footerLen]byte
-		copy(c[:], b)
+	if f.checksum.Known() && f.checksum != block.ChecksumNone {
+		c := [footerLen]byte(b)
 		clear(c[5:9])
-		got := block.Checksum(f.checksum, c[:]) + block.ContextModifier(f.context, uint64(off))
-		if got != stored {
+		if got := block.Checksum(f.checksum, c[:]) + block.ContextModifier(f.context, uint64(off)); got != stored {
 			return corrupt.Errorf(file, off, "checksum mismatch in footer: %v want %08x got %08x", f.checksum, stored, got)
 		}
 	}
+	if f.version > maxVersion {
+		return unsupportedVersion(file, f.version)
+	}
 	if binary.LittleEndian.Uint64(b[33:]) != 0 {
-		return &UnsupportedError{file, "footer uses reserved bytes, so it is from a newer RocksDB"}
+		return unsupported(file, "reserved bytes in the footer, which a newer RocksDB has used")
 	}
 	if uint64(off) < size+block.TrailerLen {
 		return corrupt.Errorf(file, off+13, "metaindex of %d bytes does not fit before the footer at offset %d", size, off)
 	}
 	f.metaindex = block.Handle{Offset: uint64(off) - block.TrailerLen - size, Size: size}
 	return nil
+}
+
+// checkChecksumType returns an error if the footer's checksum type is unknown. The type is damaged,
+// rather than new, if the metaindex has a valid checksum of a known type.
+func (r *Reader) checkChecksumType(tail *block.Readahead) error {
+	if r.footer.checksum.Known() {
+		return nil
+	}
+	src := *r.src
+	for src.Checksum = block.ChecksumCRC32C; src.Checksum.Known(); src.Checksum++ {
+		_, err := src.CompressionOf(r.footer.metaindex, tail)
+		if err == nil {
+			return corrupt.Errorf(src.Name, src.Size-footerLen, "footer has checksum type %d, but the table uses %v", uint8(r.footer.checksum), src.Checksum)
+		}
+		if _, mismatch := corrupt.As(err); !mismatch {
+			return err
+		}
+	}
+	return unsupported(src.Name, "checksum type %d", uint8(r.footer.checksum))
 }

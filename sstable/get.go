@@ -50,6 +50,14 @@ func (r *Reader) Get(user []byte, seq uint64) (v Value, ok bool, err error) {
 	if filtered && !ok && err == nil {
 		r.counters.FilterFalsePositives.Add(1)
 	}
+	if ok && r.embedded {
+		key, value, err := r.inlineEmbedded(ikey.Key{Trailer: v.Trailer}, v.Bytes)
+		if err != nil {
+			v.Release()
+			return Value{}, false, err
+		}
+		v.Trailer, v.Bytes = key.Trailer, value
+	}
 	return v, ok, err
 }
 

@@ -2,7 +2,6 @@ package sstable
 
 import (
 	"bytes"
-	"fmt"
 	"math"
 	"sync/atomic"
 
@@ -46,6 +45,7 @@ type Reader struct {
 	props            Properties
 	meta             []MetaBlock
 	globalSeqPlusOne uint64 // 1 + the sequence number of an ingested table, or 0
+	embedded         bool   // the table has embedded blobs; see inlineEmbedded
 
 	index       *cache.Handle // pinned; the top level if the index is partitioned
 	indexOrigin block.Origin
@@ -104,6 +104,9 @@ func (r *Reader) open(f vfs.File) error {
 		return err
 	}
 	r.src.Checksum, r.src.ContextBase = r.footer.checksum, r.footer.context
+	if err := r.checkChecksumType(&tail); err != nil {
+		return err
+	}
 	if err := r.readMeta(&tail); err != nil {
 		return err
 	}
@@ -205,11 +208,9 @@ func (r *Reader) readProperties(tail *block.Readahead) error {
 		return err
 	}
 	p := &r.props
-	if p.Comparator != "" && p.Comparator != comparatorName {
-		return &UnsupportedError{r.src.Name, "comparator " + p.Comparator}
-	}
-	if p.IndexType > 3 {
-		return &UnsupportedError{r.src.Name, fmt.Sprintf("index type %d", p.IndexType)}
+	r.embedded = p.has(propEmbeddedBlobs)
+	if err := r.checkFeatures(); err != nil {
+		return err
 	}
 	r.format = block.IndexFormat{
 		UserKeys:   p.IndexKeyIsUserKey,
@@ -397,7 +398,7 @@ func (r *Reader) decodeRangeDels(data []byte, origin block.Origin) ([]rangedel.T
 // does no I/O. The caller must not modify the list.
 func (r *Reader) RangeDels() rangedel.List { return r.rangeDels }
 
-// FormatVersion returns the table's RocksDB format version, from 2 to 6.
+// FormatVersion returns the table's RocksDB format version, from 2 to 7.
 func (r *Reader) FormatVersion() uint32 { return r.footer.version }
 
 // Properties returns the table's properties.

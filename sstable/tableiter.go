@@ -85,6 +85,9 @@ func (r *Reader) NewIterator(o IterOptions) iterator.Iterator {
 		s.readahead.Limit = min(s.readahead.Limit, int64(s.index.handle().End()))
 	}
 	s.opts.Lower, s.opts.Upper = nil, nil
+	if r.embedded {
+		return &embeddedIter{tableIter: it}
+	}
 	return it
 }
 

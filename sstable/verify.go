@@ -121,7 +121,13 @@ func (v *verifier) checkBlock(h block.Handle) error {
 		if err := v.checkEntry(k, origin); err != nil {
 			return err
 		}
-		if err := v.each(k, v.data.Value()); err != nil {
+		value := v.data.Value()
+		if v.r.embedded {
+			if k, value, err = v.r.inlineEmbedded(k, value); err != nil {
+				return err
+			}
+		}
+		if err := v.each(k, value); err != nil {
 			return err
 		}
 		n++
@@ -167,8 +173,10 @@ func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 	case ikey.KindDelete, ikey.KindSingleDelete:
 		v.stats.Deletions++
 	case ikey.KindSet, ikey.KindMerge, ikey.KindBlobIndex, ikey.KindEntity:
-	default:
+	case ikey.KindRangeDelete, ikey.KindLogData:
 		return origin.Errorf("data block contains %v, which is not a point entry", k)
+	default:
+		return unsupported(origin.File, "entry kind %v of key %q", k.Kind(), k.User)
 	}
 	v.last.User = append(v.last.User[:0], k.User...)
 	v.last.Trailer = k.Trailer
@@ -214,6 +222,11 @@ func (v *verifier) countRangeDels() error {
 // checkCounts compares the observed counts with the table's properties.
 func (v *verifier) checkCounts() error {
 	p, s := &v.r.props, &v.stats
+	blocks := p.NumDataBlocks
+	if _, ok := v.r.findMeta(metaDict); ok {
+		// RocksDB 11 does not count the blocks that it buffers to train a dictionary.
+		blocks = max(blocks, s.Blocks)
+	}
 	for _, c := range []struct {
 		name      string
 		want, got uint64
@@ -222,7 +235,7 @@ func (v *verifier) checkCounts() error {
 		{propNumDeletions, p.NumDeletions, s.Deletions},
 		{propNumRangeDels, p.NumRangeDeletions, s.RangeDels},
 		{propHidden, p.Hidden, v.hidden},
-		{propNumBlocks, p.NumDataBlocks, s.Blocks},
+		{propNumBlocks, blocks, s.Blocks},
 	} {
 		if p.has(c.name) && c.want != c.got {
 			h, _ := v.r.findMeta(metaProperties)

@@ -45,8 +45,10 @@ package batch
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 
+	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
@@ -72,7 +74,6 @@ const (
 	tagDeleteWithTS   = 0x14
 	tagCommitWithTS   = 0x15
 	tagCFEntity       = 0x17
-	tagTimedPut       = 0x18
 	tagCFTimedPut     = 0x19
 )
 
@@ -173,6 +174,9 @@ func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("unsupported in a write batch: %s of key %q", e.feature, e.key)
 }
 
+// Unwrap returns corrupt.ErrUnsupported.
+func (e *UnsupportedError) Unwrap() error { return corrupt.ErrUnsupported }
+
 // Reader iterates over the ops of a batch.
 type Reader struct {
 	rest   []byte
@@ -215,7 +219,7 @@ func (r *Reader) Count() uint32 { return r.count }
 // Next returns the next op, including LogData but skipping Noop. It returns false at the end of the
 // batch or after an error. A count that does not match the ops is an error, and an unsupported
 // feature is an *UnsupportedError. Next strips the ID of the default column family, and it returns
-// SingleDelete as Delete.
+// SingleDelete as Delete and TimedPut as Set.
 func (r *Reader) Next() (op Op, ok bool, err error) {
 	for !r.done {
 		if len(r.rest) == 0 {
@@ -269,12 +273,19 @@ func (r *Reader) readOp(tag byte) (Op, error) {
 	case ikey.KindDelete, ikey.KindSingleDelete:
 		key, err := r.bytes()
 		return Op{Kind: ikey.KindDelete, Key: key}, err
-	case ikey.KindSet, ikey.KindRangeDelete, ikey.KindBlobIndex, ikey.KindEntity:
+	case ikey.KindSet, ikey.KindRangeDelete, ikey.KindBlobIndex, ikey.KindEntity, ikey.KindTimedSet:
 		key, err := r.bytes()
 		if err != nil {
 			return Op{}, err
 		}
 		value, err := r.bytes()
+		if err == nil && kind == ikey.KindTimedSet {
+			var ok bool
+			if value, ok = ikey.TimedValue(value); !ok {
+				err = errors.New("TimedPut has no time")
+			}
+			kind = ikey.KindSet
+		}
 		return Op{Kind: kind, Key: key, Value: value}, err
 	case ikey.KindMerge:
 		key, err := r.bytes()
@@ -283,10 +294,7 @@ func (r *Reader) readOp(tag byte) (Op, error) {
 		}
 		return Op{}, &UnsupportedError{feature: "merge", key: key}
 	}
-	if feature := unsupportedFeature(tag); feature != "" {
-		return Op{}, &UnsupportedError{feature: feature}
-	}
-	return Op{}, fmt.Errorf("unknown tag 0x%02x", tag)
+	return Op{}, &UnsupportedError{feature: unsupportedFeature(tag)}
 }
 
 // kindWithoutCF maps a tag that has a column family ID to the corresponding kind.
@@ -307,7 +315,7 @@ func kindWithoutCF(tag byte) ikey.Kind {
 	case tagCFEntity:
 		return ikey.KindEntity
 	}
-	return tagTimedPut
+	return ikey.KindTimedSet
 }
 
 func unsupportedFeature(tag byte) string {
@@ -316,10 +324,8 @@ func unsupportedFeature(tag byte) string {
 		return "two-phase commit marker"
 	case tagDeleteWithTS, tagCommitWithTS:
 		return "user-defined timestamp"
-	case tagTimedPut:
-		return "TimedPut"
 	}
-	return ""
+	return fmt.Sprintf("tag 0x%02x", tag)
 }
 
 func (r *Reader) skip(n int) { r.rest, r.offset = r.rest[n:], r.offset+n }

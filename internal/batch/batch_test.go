@@ -161,13 +161,22 @@ func TestUnsupportedFeatures(t *testing.T) {
 		`merge of key "c"`:        "\x06\x00\x01c\x01v",
 		"two-phase commit marker": "\x09",
 		"user-defined timestamp":  "\x14\x01k",
-		"TimedPut":                "\x18\x01k\x01v",
+		"tag 0x7f":                "\x7f",
 	} {
 		_, err := ops(append(header(1, 1), body...))
 		var u *UnsupportedError
 		require.ErrorAs(t, err, &u)
 		require.Contains(t, err.Error(), feature)
 	}
+}
+
+func TestTimedPutIsSet(t *testing.T) {
+	list, err := ops(append(header(1, 2), "\x18\x01k\x09v12345678\x19\x00\x01l\x0812345678"...))
+	require.NoError(t, err)
+	require.Equal(t, []Op{
+		{Kind: ikey.KindSet, Key: []byte("k"), Value: []byte("v")},
+		{Kind: ikey.KindSet, Key: []byte("l"), Value: []byte{}},
+	}, list)
 }
 
 func TestNoopIsSkipped(t *testing.T) {
@@ -181,7 +190,7 @@ func TestMalformed(t *testing.T) {
 		"short header":  {"123", "3 bytes are too short"},
 		"seq too big":   {"\x00\x00\x00\x00\x00\x00\x00\x01\x01\x00\x00\x00", "overflows 56 bits"},
 		"seq overflows": {"\xff\xff\xff\xff\xff\xff\xff\x00\x01\x00\x00\x00", "overflows 56 bits"},
-		"unknown tag":   {string(header(1, 1)) + "\x7f", "unknown tag 0x7f"},
+		"no time":       {string(header(1, 1)) + "\x18\x01k\x01v", "TimedPut has no time"},
 		"huge length":   {string(header(1, 1)) + "\x01\xff\xff\xff\xff\x0fk", "operand of 4294967295 bytes at byte 18 exceeds the 1 remaining bytes"},
 		"bad varint":    {string(header(1, 1)) + "\x01\xff\xff\xff\xff\xff\xff", "invalid varint32"},
 		"truncated":     {string(header(1, 1)) + "\x01\x01", "operand of 1 bytes"},
@@ -201,7 +210,7 @@ func TestReaderErrorIsSticky(t *testing.T) {
 	for range 3 {
 		_, ok, err := r.Next()
 		require.False(t, ok)
-		require.ErrorContains(t, err, "unknown tag")
+		require.ErrorContains(t, err, "tag 0x7f")
 	}
 }
 

@@ -1,4 +1,5 @@
-// Package corrupt defines the error type for data that violates its on-disk format.
+// Package corrupt defines the errors for stored data that cannot be read: Error if the data
+// violates its format, and ErrUnsupported if it uses an unknown feature.
 //
 //	return corrupt.Errorf(name, off, "checksum mismatch: crc32c want %08x got %08x", want, got)
 //	...

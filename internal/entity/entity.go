@@ -12,13 +12,21 @@
 //
 // The format is defined in RocksDB's db/wide/wide_column_serialization.h.
 //
-//	entity = version (varint32, always 1), column count (varint32), column*, value*
+//	entity = version 1 (varint32), column count (varint32), column*, value*
 //	column = name length (varint32), name, value length (varint32)
 //
 // The columns are sorted by name, and the values follow in the same order. The default column has
 // an empty name. The expiry column is named "cambium.expiry" and holds Unix milliseconds as a
 // little-endian fixed64. Columns that other programs wrote are preserved, because compaction copies
 // an entity without re-encoding it.
+//
+// RocksDB 11 writes version 2 if it has moved a column to a blob file. That can be any column,
+// including the expiry time. Cambium never writes version 2, and Inline converts it to version 1.
+//
+//	entity = version 2, column count, lengths of the three sections after the types (5 varint32s),
+//	         type (1 byte)*, name length (varint32)*, value length (varint32)*, name*, value*
+//
+// The type is 0x01 for an inline value, and 0x11 for a blob index.
 package entity
 
 import (
@@ -26,18 +34,23 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+
+	"github.com/cambiumdb/cambium/internal/corrupt"
 )
 
 // expiryColumn is the stored name of the column that holds the expiry time.
 const expiryColumn = "cambium.expiry"
 
-const version = 1
+const (
+	inlineVersion = 1
+	blobVersion   = 2
+)
 
-// ErrMalformed is wrapped by every error that Decode returns.
+// ErrMalformed is wrapped by every error for an entity that violates the format.
 var ErrMalformed = errors.New("malformed wide-column entity")
 
-// Entity is a decoded entity. Value aliases the encoded bytes, and is nil only if the entity has no
-// default column.
+// Entity is a decoded entity. Value may alias the encoded bytes, and is nil only if the entity has
+// no default column.
 type Entity struct {
 	Value        []byte
 	ExpiryMillis int64 // Unix milliseconds; valid only if HasExpiry is set
@@ -63,7 +76,7 @@ func uvarintLen(x uint64) int {
 // Encode appends an entity to dst that holds value and expires at expiryMillis, in Unix
 // milliseconds.
 func Encode(dst, value []byte, expiryMillis int64) []byte {
-	dst = append(dst, version, 2)
+	dst = append(dst, inlineVersion, 2)
 	dst = append(dst, 0) // the default column's empty name
 	dst = binary.AppendUvarint(dst, uint64(len(value)))
 	dst = append(dst, byte(len(expiryColumn)))
@@ -73,17 +86,19 @@ func Encode(dst, value []byte, expiryMillis int64) []byte {
 	return binary.LittleEndian.AppendUint64(dst, uint64(expiryMillis))
 }
 
-// Decode decodes an entity written by Encode or by RocksDB. It does not allocate unless it fails.
-func Decode(b []byte) (Entity, error) {
-	var e Entity
-	ver, rest, err := uvarint32(b, "version")
-	if err != nil {
-		return e, err
+// Decode decodes an entity written by Encode or by RocksDB. It does not allocate for version 1.
+// An unknown version produces an error that matches corrupt.ErrUnsupported. So does a column in a
+// blob file, which the caller must first resolve with Inline.
+func Decode(b []byte) (e Entity, err error) {
+	if !IsInline(b) {
+		b, err = Inline(b, AllColumns, func([]byte) ([]byte, error) {
+			return nil, corrupt.Unsupportedf("a wide column in a blob file")
+		})
+		if err != nil {
+			return e, err
+		}
 	}
-	if ver != version {
-		return e, fmt.Errorf("%w: version %d, want %d", ErrMalformed, ver, version)
-	}
-	n, rest, err := uvarint32(rest, "column count")
+	n, rest, err := uvarint32(b[1:], "column count")
 	if err != nil {
 		return e, err
 	}
@@ -103,25 +118,32 @@ func Decode(b []byte) (Entity, error) {
 			return e, err
 		}
 		if i > 0 && bytes.Compare(prev, name) >= 0 {
-			return e, fmt.Errorf("%w: columns %q and %q are out of order", ErrMalformed, prev, name)
+			return e, orderError(prev, name)
 		}
 		prev = name
 		if size > uint64(len(values)) {
 			return e, fmt.Errorf("%w: column %q has length %d, but only %d bytes remain", ErrMalformed, name, size, len(values))
 		}
-		v := values[:size:size]
-		values = values[size:]
-		switch {
-		case len(name) == 0:
-			e.Value = v
-		case string(name) == expiryColumn:
-			if size != 8 {
-				return e, fmt.Errorf("%w: %s holds %d bytes, want 8", ErrMalformed, expiryColumn, size)
-			}
-			e.ExpiryMillis, e.HasExpiry = int64(binary.LittleEndian.Uint64(v)), true
+		if err := e.SetColumn(name, values[:size:size]); err != nil {
+			return e, err
 		}
+		values = values[size:]
 	}
 	return e, nil
+}
+
+// SetColumn stores the default column or the expiry column in e, and ignores any other column.
+func (e *Entity) SetColumn(name, value []byte) error {
+	switch {
+	case len(name) == 0:
+		e.Value = value
+	case string(name) == expiryColumn:
+		if len(value) != 8 {
+			return fmt.Errorf("%w: %s holds %d bytes, want 8", ErrMalformed, expiryColumn, len(value))
+		}
+		e.ExpiryMillis, e.HasExpiry = int64(binary.LittleEndian.Uint64(value)), true
+	}
+	return nil
 }
 
 func column(b []byte) (name []byte, size uint64, rest []byte, err error) {
@@ -129,10 +151,9 @@ func column(b []byte) (name []byte, size uint64, rest []byte, err error) {
 	if err != nil {
 		return nil, 0, nil, err
 	}
-	if n > uint64(len(rest)) {
-		return nil, 0, nil, fmt.Errorf("%w: column name has length %d, but only %d bytes remain", ErrMalformed, n, len(rest))
+	if name, rest, err = take(rest, n, "column name"); err != nil {
+		return nil, 0, nil, err
 	}
-	name, rest = rest[:n], rest[n:]
 	size, rest, err = uvarint32(rest, "column size")
 	return name, size, rest, err
 }

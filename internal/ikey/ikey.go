@@ -39,6 +39,7 @@ const (
 	KindRangeDelete  Kind = 0x0F // the key is the start, the value is the exclusive end
 	KindBlobIndex    Kind = 0x11 // the value is a reference into a blob file
 	KindEntity       Kind = 0x16 // the value is a wide-column entity; used for TTLs
+	KindTimedSet     Kind = 0x18 // RocksDB's TimedPut; read as KindSet, see TimedValue
 
 	// KindSeek is the largest kind. A key of this kind sorts before every entry with the same user
 	// key and sequence number. It is never stored.
@@ -69,6 +70,16 @@ func (k Kind) String() string {
 		return "ENTITY"
 	}
 	return fmt.Sprintf("KIND(0x%02x)", uint8(k))
+}
+
+// TimedValue returns the user's value in an entry of kind KindTimedSet. It drops the last 8 bytes,
+// which RocksDB uses only to choose a storage tier. ok is false if b is too short.
+func TimedValue(b []byte) (value []byte, ok bool) {
+	n := len(b) - 8
+	if n < 0 {
+		return nil, false
+	}
+	return b[:n:n], true
 }
 
 // MaxSeq is the largest sequence number, which has 56 bits. A read at MaxSeq sees every entry.

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/entity"
@@ -51,6 +53,8 @@ type Entry struct {
 	Expires *time.Time `json:"expires,omitempty"`
 	// Blob is the location of the value of a BLOBINDEX entry.
 	Blob *BlobRef `json:"blob,omitempty"`
+	// BlobColumns maps the name of each column of an ENTITY that is in a blob file to its location.
+	BlobColumns map[string]*BlobRef `json:"blob_columns,omitempty"`
 	// To is the exclusive end key of a RANGEDEL entry. Key is its start.
 	To *Key `json:"to,omitempty"`
 	// Problem is set if the value could not be decoded. Value then holds the stored bytes.
@@ -76,20 +80,57 @@ func newEntry(k ikey.Key, value []byte) *Entry {
 	case ikey.KindEntity:
 		e.decodeEntity(value)
 	case ikey.KindBlobIndex:
-		idx, err := blob.DecodeIndex(value)
-		if err != nil {
+		var err error
+		if e.Blob, err = newBlobRef(value); err != nil {
 			e.Value, e.Problem = NewValue(value), err.Error()
-			break
 		}
-		e.Blob = &BlobRef{File: idx.File, Offset: idx.Offset, Size: idx.Size, Compression: idx.Compression.String()}
 	default:
 		e.Value = NewValue(value)
 	}
 	return e
 }
 
+func newBlobRef(index []byte) (*BlobRef, error) {
+	idx, err := blob.DecodeIndex(index)
+	if err != nil {
+		return nil, err
+	}
+	return &BlobRef{File: idx.File, Offset: idx.Offset, Size: idx.Size, Compression: idx.Compression.String()}, nil
+}
+
+// String describes the location.
+func (r *BlobRef) String() string {
+	return fmt.Sprintf("%06d.blob at %d, %d bytes, %s", r.File, r.Offset, r.Size, r.Compression)
+}
+
+// decodeBlobColumns fills in BlobColumns, and returns the entity without those columns.
+func (e *Entry) decodeBlobColumns(value []byte) (entity.Entity, error) {
+	columns, err := entity.Columns(value)
+	if err != nil {
+		return entity.Entity{}, err
+	}
+	var x entity.Entity
+	e.BlobColumns = map[string]*BlobRef{}
+	for _, c := range columns {
+		if c.InBlob {
+			e.BlobColumns[string(c.Name)], err = newBlobRef(c.Value)
+		} else {
+			err = x.SetColumn(c.Name, c.Value)
+		}
+		if err != nil {
+			e.BlobColumns = nil
+			return x, err
+		}
+	}
+	return x, nil
+}
+
 func (e *Entry) decodeEntity(value []byte) {
-	x, err := entity.Decode(value)
+	decode := entity.Decode
+	if !entity.IsInline(value) {
+		decode = e.decodeBlobColumns
+	}
+	x, err := decode(value)
 	if err != nil {
 		e.Value, e.Problem = NewValue(value), err.Error()
 		return
@@ -113,10 +154,13 @@ func (e *Entry) text(s Style) string {
 		fmt.Fprintf(&b, " .. %s (exclusive)", s.Bytes(e.To.Bytes()))
 	}
 	if e.Blob != nil {
-		fmt.Fprintf(&b, " => %06d.blob at %d, %d bytes, %s", e.Blob.File, e.Blob.Offset, e.Blob.Size, e.Blob.Compression)
+		fmt.Fprintf(&b, " => %v", e.Blob)
 	}
 	if !e.Value.IsAbsent() {
 		fmt.Fprintf(&b, " => %s", s.value(e.Value.Bytes()))
+	}
+	for _, name := range slices.Sorted(maps.Keys(e.BlobColumns)) {
+		fmt.Fprintf(&b, " (column %q in %v)", name, e.BlobColumns[name])
 	}
 	if e.Expires != nil {
 		fmt.Fprintf(&b, " (expires %s)", e.Expires.Format(timeFormat))

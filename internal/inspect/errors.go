@@ -4,11 +4,7 @@ import (
 	"errors"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/record"
-	"github.com/cambiumdb/cambium/sstable"
 )
 
 // fileError adds an engine sentinel, kind, to the chain of err without changing its message.
@@ -34,12 +30,4 @@ func classify(err error) error {
 	return err
 }
 
-func isUnsupported(err error) bool {
-	var (
-		b *batch.UnsupportedError
-		m *manifest.UnsupportedError
-		r *record.UnsupportedError
-		t *sstable.UnsupportedError
-	)
-	return errors.As(err, &b) || errors.As(err, &m) || errors.As(err, &r) || errors.As(err, &t)
-}
+func isUnsupported(err error) bool { return errors.Is(err, corrupt.ErrUnsupported) }

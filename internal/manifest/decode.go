@@ -85,8 +85,8 @@ func decodeUvarint(value []byte) (v uint64, ok bool) {
 // Decode overwrites e with the edit encoded in rec, and does not retain rec. It accepts edits for
 // any column family; Recover decides whether they are supported.
 //
-// Decode returns an *UnsupportedError for a known but unsupported feature, and another error for a
-// malformed record. After an error, e is incomplete.
+// Decode returns an *UnsupportedError for an unknown tag or an unsupported feature, and another
+// error for a malformed record. After an error, e is incomplete.
 func (e *Edit) Decode(rec []byte) error {
 	*e = Edit{}
 	in := &decoder{b: rec}
@@ -142,7 +142,7 @@ func (e *Edit) decodeField(in *decoder, tag uint32) error {
 		g := BlobGarbage{Num: in.varint("blob garbage number")}
 		g.Count, g.Bytes = in.varint("blob garbage count"), in.varint("blob garbage bytes")
 		e.BlobGarbage = append(e.BlobGarbage, g)
-		return customFields(in, blobCustomEnd, func(Field) error { return nil })
+		return customFields(in, blobCustomEnd, func(f Field) error { return checkBlobField(g.Num, f) })
 	case tagWALAdded, tagWALAdded2, tagWALDeleted, tagWALDeleted2:
 		return e.decodeWAL(in, tag)
 	default:
@@ -172,7 +172,7 @@ func (e *Edit) decodeOther(in *decoder, tag uint32) error {
 		e.LogExists = true
 	default:
 		if tag&tagIgnorable == 0 {
-			return errors.New("unknown tag")
+			return unsupported("manifest tag %d", tag)
 		}
 		e.Ignored = append(e.Ignored, Field{Tag: tag, Value: bytes.Clone(in.bytes("skipped field"))})
 	}
@@ -262,16 +262,20 @@ func (e *Edit) decodeBlob(in *decoder) error {
 	b.ChecksumMethod = string(in.bytes("blob checksum method"))
 	b.ChecksumValue = string(in.bytes("blob checksum"))
 	err := customFields(in, blobCustomEnd, func(f Field) error {
-		if f.Tag&customMustUnderstand != 0 {
-			return unsupported("unknown mandatory custom field %d of blob file %06d", f.Tag, b.Num)
-		}
 		b.Extra = append(b.Extra, Field{Tag: f.Tag, Value: bytes.Clone(f.Value)})
-		return nil
+		return checkBlobField(b.Num, f)
 	})
 	if err != nil {
 		return err
 	}
 	e.BlobsAdded = append(e.BlobsAdded, b)
+	return nil
+}
+
+func checkBlobField(num uint64, f Field) error {
+	if f.Tag&customMustUnderstand != 0 {
+		return unsupported("unknown mandatory custom field %d of blob file %06d", f.Tag, num)
+	}
 	return nil
 }
 
@@ -283,7 +287,11 @@ func (e *Edit) decodeWAL(in *decoder, tag uint32) error {
 	if tag == tagWALDeleted || tag == tagWALDeleted2 {
 		e.WALDeletion = inner.varint("WAL deletion")
 	} else {
-		e.WALAdditions = append(e.WALAdditions, inner.walAddition())
+		w, err := inner.walAddition()
+		if err != nil {
+			return err
+		}
+		e.WALAdditions = append(e.WALAdditions, w)
 	}
 	if inner.badField != "" {
 		in.fail(inner.badField)
@@ -291,19 +299,18 @@ func (e *Edit) decodeWAL(in *decoder, tag uint32) error {
 	return nil
 }
 
-func (in *decoder) walAddition() WALAddition {
+func (in *decoder) walAddition() (WALAddition, error) {
 	w := WALAddition{Num: in.varint("WAL number")}
-	for in.badField == "" {
-		switch in.varint32("WAL field tag") {
-		case walCustomEnd:
-			return w
-		case walCustomSyncedBytes:
+	for {
+		switch tag := in.varint32("WAL field tag"); {
+		case tag == walCustomEnd || in.badField != "":
+			return w, nil
+		case tag == walCustomSyncedBytes:
 			w.Synced, w.SyncedBytes = true, in.varint("WAL size")
 		default:
-			in.fail("WAL field tag")
+			return w, unsupported("field %d of tracked WAL %06d", tag, w.Num)
 		}
 	}
-	return w
 }
 
 // customFields reads {tag, string} pairs until it reaches the tag end, and calls visit for each.

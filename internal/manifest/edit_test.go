@@ -196,9 +196,9 @@ func TestDecodeErrors(t *testing.T) {
 		unsupported bool
 		want        string
 	}{
-		{"unknown tag", fields(11, 4), false, "tag 11 at byte 0: unknown tag"},
-		{"unknown two-byte tag", fields(4, 9, 4096, "x"), false, "tag 4096 at byte 2: unknown tag"},
-		{"tag zero", fields(0), false, "unknown tag"},
+		{"unknown tag", fields(11, 4), true, "manifest tag 11"},
+		{"unknown two-byte tag", fields(4, 9, 4096, "x"), true, "manifest tag 4096"},
+		{"tag zero", fields(0), true, "manifest tag 0"},
 		{"truncated varint", fields(4, raw{0x80}), false, "invalid last_seq"},
 		{"overlong varint", fields(4, raw("\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01")), false, "invalid last_seq"},
 		{"tag above 32 bits", fields(1<<40 | 8192), false, "invalid tag"},
@@ -212,7 +212,7 @@ func TestDecodeErrors(t *testing.T) {
 		{"marked", table(2, "xx", 1), false, "custom field 2 of table 000009"},
 		{"min_log_to_keep", table(3, "short", 1), false, "custom field 3 of table 000009"},
 		{"path length", table(65, "", 1), false, "custom field 65 of table 000009"},
-		{"WAL field", fields(8196, 4, 3, 1, 1), false, "invalid WAL field tag"},
+		{"WAL field", fields(8196, 4, 3, 1, 1), true, "field 3 of tracked WAL"},
 		{"wrapped WAL field", fields(8199, string(fields(4))), false, "invalid WAL field tag"},
 		{"NewFile", fields(7, 0, 9, 1234, a, b), true, "LevelDB"},
 		{"path", table(65, "\x02", 1), true, "path 2 of db_paths"},

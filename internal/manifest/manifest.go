@@ -56,7 +56,7 @@
 //	10240  log_exists           empty s; a Cambium extension, see Edit.LogExists
 //
 // An unknown tag with bit 13 (8192) set has a single s as its value, which Decode stores in
-// Edit.Ignored. Any other unknown tag is corruption.
+// Edit.Ignored. Any other unknown tag is unsupported.
 //
 // The custom fields of NewFile4 are:
 //
@@ -82,6 +82,8 @@ package manifest
 import (
 	"fmt"
 	"strings"
+
+	"github.com/cambiumdb/cambium/internal/corrupt"
 )
 
 // NumLevels is the number of levels in the tree. It is RocksDB's default, which RocksDB's tools
@@ -103,6 +105,9 @@ type UnsupportedError struct {
 
 // Error implements the error interface.
 func (e *UnsupportedError) Error() string { return "not supported: " + e.Feature }
+
+// Unwrap returns corrupt.ErrUnsupported.
+func (e *UnsupportedError) Unwrap() error { return corrupt.ErrUnsupported }
 
 func unsupported(format string, args ...any) error {
 	return &UnsupportedError{Feature: fmt.Sprintf(format, args...)}

@@ -121,22 +121,12 @@ func Read(fs vfs.FS, name string, visit func(e *Edit, offset int64) error) error
 		}
 		e := &Edit{}
 		if err := e.Decode(rec); err != nil {
-			return wrapEditError(name, r.Offset(), err)
+			return corrupt.Wrap(name, r.Offset(), err)
 		}
 		if err := visit(e, r.Offset()); err != nil {
 			return err
 		}
 	}
-}
-
-// wrapEditError adds the file name to an *UnsupportedError, and converts any other error to a
-// *corrupt.Error at the given offset.
-func wrapEditError(name string, offset int64, err error) error {
-	var unsupportedErr *UnsupportedError
-	if errors.As(err, &unsupportedErr) {
-		return fmt.Errorf("%s: %w", name, err)
-	}
-	return &corrupt.Error{File: name, Offset: offset, Err: err}
 }
 
 // replay accumulates the state described by the edits of one manifest.
@@ -162,14 +152,14 @@ func newReplay(name string) *replay {
 // arrives.
 func (r *replay) addEdit(e *Edit, offset int64) error {
 	if err := r.collect(e); err != nil {
-		return wrapEditError(r.name, offset, err)
+		return corrupt.Wrap(r.name, offset, err)
 	}
 	if e.InAtomicGroup && e.Remaining > 0 {
 		return nil
 	}
 	for _, e := range r.group {
 		if err := r.apply(e); err != nil {
-			return wrapEditError(r.name, offset, err)
+			return corrupt.Wrap(r.name, offset, err)
 		}
 	}
 	r.group = nil
@@ -289,7 +279,7 @@ func (r *replay) finish() (*Version, error) {
 	}
 	v, _, err := r.b.build()
 	if err != nil {
-		return nil, wrapEditError(r.name, -1, err)
+		return nil, corrupt.Wrap(r.name, -1, err)
 	}
 	return v, nil
 }

@@ -241,7 +241,7 @@ func TestRecoverHandwrittenManifests(t *testing.T) {
 		{"temporary overlap", [][]byte{ok, table(1, 8, "a", "c"), table(1, 9, "b", "d"), fields(6, 1, 8)}, "L1  9:b#7..d#3\n", false, false},
 		{"deleted twice", [][]byte{ok, table(1, 8, "a", "c"), fields(6, 1, 8, 6, 1, 8)}, "not in the tree", false, true},
 		{"moved", [][]byte{ok, table(1, 8, "a", "c"), table(2, 8, "a", "c", 6, 1, 8)}, "L2  8:a#7..c#3\n", false, false},
-		{"malformed record", [][]byte{ok, []byte("junk")}, "unknown tag", false, true},
+		{"malformed record", [][]byte{ok, []byte("gunk")}, "truncated or invalid", false, true},
 		{"last_seq too high", [][]byte{fields(2, 4, 3, 10, 4, 1<<56)}, "last sequence number", false, true},
 		{"file number too high", [][]byte{fields(2, 4, 3, 1<<62, 4, 1)}, "file number", false, true},
 		{"table number too high", [][]byte{ok, table(1, 1<<62, "a", "c")}, "invalid table, level or file number", false, true},

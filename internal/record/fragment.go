@@ -7,15 +7,16 @@ import (
 
 // fragment is a decoded physical record. payload aliases the block.
 type fragment struct {
-	typ     byte
-	logNum  uint32 // set only for recyclable fragments
-	payload []byte
-	size    int    // length of the header and the payload
-	problem string // set if the state is fragmentBad
+	typ      byte
+	numbered bool   // see recyclable
+	logNum   uint32 // set only for recyclable fragments
+	payload  []byte
+	size     int    // length of the header and the payload
+	problem  string // set if the state is fragmentBad
 }
 
 // recyclable reports whether the header has a log number.
-func (f fragment) recyclable() bool { return hasLogNum(f.typ) }
+func (f fragment) recyclable() bool { return f.numbered }
 
 // legacyType returns the fragment's type, with a recyclable type mapped to its legacy equivalent.
 func (f fragment) legacyType() byte {
@@ -27,6 +28,14 @@ func (f fragment) legacyType() byte {
 
 func hasLogNum(typ byte) bool {
 	return typ > recyclableOffset && typ <= recyclableOffset+typeLast || typ == typeRecyclableTimestampSize || typ == typeRecyclablePredecessor
+}
+
+// hasUnknownRecyclableType reports whether b starts with an intact fragment of an unknown type that
+// has a recyclable header. RocksDB reserves the odd types for such fragments, but it reads the ones
+// that it does not know with a legacy header, so both forms are accepted.
+func hasUnknownRecyclableType(b []byte, length int) bool {
+	size := RecyclableHeaderLen + length
+	return b[6] > typeRecyclableTimestampSize && b[6]&1 == 1 && size <= len(b) && binary.LittleEndian.Uint32(b) == checksum(b[6:size])
 }
 
 // parseFragment decodes the fragment at the start of b. b must be nonempty and must extend to the
@@ -43,6 +52,7 @@ func parseFragment(b []byte, logNum uint32) (fragment, fragmentState) {
 	if f.typ == typeZero && length == 0 {
 		return f, fragmentZero
 	}
+	f.numbered = hasLogNum(f.typ) || hasUnknownRecyclableType(b, length)
 	header := legacyHeaderLen
 	if f.recyclable() {
 		header = RecyclableHeaderLen
@@ -54,7 +64,7 @@ func parseFragment(b []byte, logNum uint32) (fragment, fragmentState) {
 	}
 	f.size = header + length
 	switch {
-	case f.typ == typeZero || f.typ > typeRecyclableTimestampSize && f.typ < typeIgnorable:
+	case f.typ == typeZero:
 		f.problem = fmt.Sprintf("unknown fragment type %d", f.typ)
 		return f, fragmentBad
 	case f.size > len(b):

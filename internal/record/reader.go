@@ -35,6 +35,9 @@ func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("%s at %#x: unsupported: %s", e.File, e.Offset, e.Feature)
 }
 
+// Unwrap returns corrupt.ErrUnsupported.
+func (e *UnsupportedError) Unwrap() error { return corrupt.ErrUnsupported }
+
 // Reader reads the records of a file in the legacy or the recyclable format.
 type Reader struct {
 	r        io.Reader
@@ -226,6 +229,8 @@ func (r *Reader) handleMetadata(f fragment, at int64) (skip bool, err error) {
 		return false, &UnsupportedError{File: r.name, Offset: at, Feature: fmt.Sprintf("record compression type %d (wal_compression)", int32(kind))}
 	case f.typ == typeTimestampSize || f.typ == typeRecyclableTimestampSize:
 		return false, &UnsupportedError{File: r.name, Offset: at, Feature: "user-defined timestamps"}
+	case f.typ > typeRecyclableTimestampSize:
+		return false, &UnsupportedError{File: r.name, Offset: at, Feature: fmt.Sprintf("log record type %d", f.typ)}
 	}
 	return false, nil
 }

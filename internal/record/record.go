@@ -26,6 +26,7 @@
 //	5 to 8   the same with a recyclable header
 //	9        compression type of the records
 //	10, 11   sizes of user-defined timestamps (not supported)
+//	12...    unknown (not supported)
 //	128...   may be skipped
 //
 // Integers are little-endian. The checksum is a masked CRC-32C of all bytes after the length field.

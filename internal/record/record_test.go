@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -296,10 +297,17 @@ func TestOtherTypes(t *testing.T) {
 		require.Equal(t, io.EOF, err)
 		require.Len(t, recs, 1)
 	})
-	t.Run("unknown types are corruption", func(t *testing.T) {
-		_, err := readAll(t, append(fragmentOf(77, 0, nil), full...), 0)
-		_, ok := corrupt.As(err)
-		require.True(t, ok, "%v", err)
+	t.Run("unknown types are unsupported only if intact", func(t *testing.T) {
+		numbered := []byte{0, 0, 0, 0, 1, 0, 13, 0, 0, 0, 0, 'x'}
+		binary.LittleEndian.PutUint32(numbered, checksum(numbered[6:]))
+		for _, f := range [][]byte{fragmentOf(12, 0, nil), fragmentOf(77, 0, []byte("x")), numbered} {
+			_, err := readAll(t, slices.Concat(f, full), 0)
+			require.ErrorIs(t, err, corrupt.ErrUnsupported)
+			require.ErrorContains(t, err, fmt.Sprint("record type ", f[6]))
+			f[0]++
+			_, err = readAll(t, slices.Concat(f, full), 0)
+			require.ErrorAs(t, err, new(*corrupt.Error))
+		}
 	})
 	t.Run("an empty First before a Full is accepted", func(t *testing.T) {
 		recs, err := readAll(t, append(fragmentOf(typeFirst, 0, nil), full...), 0)

@@ -223,7 +223,7 @@ func TestUnsupportedFeatures(t *testing.T) {
 	require.ErrorAs(t, err, &u)
 	require.ErrorContains(t, err, "TTL")
 	_, err = DecodeIndex([]byte{9, 1, 1, 1, 0})
-	require.False(t, errors.As(err, &u))
+	require.ErrorIs(t, err, corrupt.ErrUnsupported)
 
 	m := vfs.NewMem()
 	_, _ = writeBlob(t, m, "2.blob", WriterOptions{}, nil)

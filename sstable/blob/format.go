@@ -65,6 +65,7 @@ import (
 	"hash/crc32"
 	"math/bits"
 
+	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
@@ -100,6 +101,9 @@ func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("blob file %s: %s is not supported", e.file, e.feature)
 }
 
+// Unwrap returns corrupt.ErrUnsupported.
+func (e *UnsupportedError) Unwrap() error { return corrupt.ErrUnsupported }
+
 // Index locates a value in a blob file. File is the file number, Offset is the offset of the
 // value's first byte, and Size is the value's stored length.
 type Index struct {
@@ -121,8 +125,8 @@ func (x Index) Encode(dst []byte) []byte {
 	return append(dst, byte(x.Compression))
 }
 
-// DecodeIndex decodes an index. Index types with a TTL produce an *UnsupportedError. The errors do
-// not name a file or a key, so the caller should add that context.
+// DecodeIndex decodes an index. Any other type of index produces an *UnsupportedError. The errors
+// do not name a file or a key, so the caller should add that context.
 func DecodeIndex(b []byte) (x Index, err error) {
 	if len(b) == 0 {
 		return x, errors.New("blob index is empty")
@@ -134,7 +138,7 @@ func DecodeIndex(b []byte) (x Index, err error) {
 	case indexBlobTTL:
 		return x, &UnsupportedError{feature: "kind 2, a value with a TTL,"}
 	default:
-		return x, fmt.Errorf("blob index: unknown kind %d", b[0])
+		return x, &UnsupportedError{feature: fmt.Sprintf("kind %d", b[0])}
 	}
 	rest := b[1:]
 	for _, f := range []*uint64{&x.File, &x.Offset, &x.Size} {

@@ -78,7 +78,7 @@ func (r *Reader) wrapError(off int64, cause error) error {
 	if errors.As(cause, &u) {
 		return &UnsupportedError{file: r.name, feature: u.feature}
 	}
-	return corrupt.Errorf(r.name, off, "%w", cause)
+	return corrupt.Errorf(r.name, off, "%v", cause)
 }
 
 // Close closes the file. Values that were already read stay valid.
@@ -178,6 +178,10 @@ func (r *Reader) checkIndex(key []byte, x Index) error {
 		return corrupt.Errorf(r.name, int64(x.Offset), "blob value of %d bytes exceeds the limit of %d", x.Size, block.MaxSize)
 	case x.Compression != r.compression:
 		return corrupt.Errorf(r.name, int64(x.Offset), "blob index has compression type %v, but the file header has %v", x.Compression, r.compression)
+	}
+	// The header has no checksum, so only an index that agrees with it proves the type intact.
+	if err := r.compression.CheckReadable(); err != nil {
+		return corrupt.Wrap(r.name, 0, err)
 	}
 	return nil
 }

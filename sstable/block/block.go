@@ -34,11 +34,16 @@
 //	block      = entry*, restart point (fixed32)*, optional hash index, footer (fixed32)
 //	entry      = shared, unshared, value length (each a varint32), key suffix, value
 //	hash index = bucket (1 byte)*, number of buckets (fixed16)
-//	footer     = number of restart points; the top bit is set if there is a hash index
+//	footer     = number of restart points (28 bits) and flags
 //
 // Keys are prefix-compressed. An entry reuses the first shared bytes of the previous key and stores
 // the unshared rest. A restart point is the offset of an entry that stores its whole key. A bucket
 // holds the number of a restart point, or 255 if it is empty, or 254 after a collision.
+//
+// The flags are bit 31 for a hash index, bit 29 for uniformly distributed keys, and bit 28 for
+// separated keys and values. With bit 28, entries omit their values, which follow the last entry.
+// An entry at a restart point then has a fourth varint32, the offset of its value among the values.
+// A fixed32 before the footer holds the offset of the first value. Builder never uses that layout.
 //
 // In an index block with delta-encoded values, entries have no value length. If shared is 0, the
 // value is a Handle (two varint64s). Otherwise the block directly follows the previous one in the

@@ -77,7 +77,7 @@ func TestCompressRoundTrip(t *testing.T) {
 	_, err := Compress(nil, nil, BZip2, 0, nil)
 	require.EqualError(t, err, "compress: writing BZip2 is not supported")
 	_, _, err = DecompressedSize([]byte{1, 2}, 6)
-	require.EqualError(t, err, "unknown compression type 6")
+	require.EqualError(t, err, "unsupported: compression type Xpress")
 }
 
 // TestMaxCompressedLen checks that incompressible input fits in MaxCompressedLen bytes.

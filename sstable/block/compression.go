@@ -13,6 +13,7 @@ import (
 	"github.com/klauspost/compress/snappy"
 	"github.com/pierrec/lz4/v4"
 
+	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
@@ -28,7 +29,10 @@ const (
 	BZip2  Compression = 3
 	LZ4    Compression = 4
 	LZ4HC  Compression = 5
+	xpress Compression = 6 // available only on Windows
 	Zstd   Compression = 7
+
+	firstCustom Compression = 0x80 // types from here on belong to an application's own algorithms
 )
 
 // String returns the name that RocksDB stores in the property rocksdb.compression.
@@ -59,6 +63,19 @@ func (c Compression) Writable() bool {
 		return true
 	}
 	return false
+}
+
+// CheckReadable returns an error that matches corrupt.ErrUnsupported unless Decompress supports c.
+func (c Compression) CheckReadable() error {
+	switch {
+	case c.Writable() || c == BZip2:
+		return nil
+	case c == xpress:
+		return corrupt.Unsupportedf("compression type Xpress")
+	case c >= firstCustom:
+		return corrupt.Unsupportedf("custom compression type %#x", uint8(c))
+	}
+	return corrupt.Unsupportedf("compression type %d", uint8(c))
 }
 
 // maxRatio returns an upper bound on the compression ratio of c. It keeps a short, corrupt block
@@ -149,7 +166,7 @@ func DecompressedSize(src []byte, c Compression) (size int, body []byte, err err
 		}
 		n, body = uint64(v), src[next:]
 	default:
-		return 0, nil, fmt.Errorf("unknown compression type %d", uint8(c))
+		return 0, nil, c.CheckReadable()
 	}
 	if stated, ok := zstd.ContentSize(body); c == Zstd && ok && stated != n {
 		return 0, nil, fmt.Errorf("ZSTD length prefix is %d, but the frame header declares %d bytes", n, stated)
@@ -196,7 +213,7 @@ func Decompress(dst, body []byte, c Compression, dict *Dict) error {
 	case Zstd:
 		n, err = zstd.Decompress(dst, body, dict)
 	default:
-		return fmt.Errorf("unknown compression type %d", uint8(c))
+		return c.CheckReadable()
 	}
 	if err != nil {
 		return fmt.Errorf("%v: %w", c, err)

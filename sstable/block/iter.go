@@ -11,7 +11,7 @@ import (
 // An Iter can be reused for many blocks, and stops allocating once its buffers have grown.
 //
 // It behaves like an iterator.Iterator, except that Next and Prev both return false once it is
-// exhausted.
+// exhausted. It returns an entry of kind ikey.KindTimedSet as a plain value.
 type Iter struct {
 	layout
 	off, next        int // offsets of the current and the next entry; off == end if exhausted
@@ -63,7 +63,7 @@ func (i *Iter) Valid() bool { return i.valid }
 // Key returns the current key, which is valid until the iterator moves.
 func (i *Iter) Key() ikey.Key { return i.key }
 
-// Value returns the current value, which aliases the block.
+// Value returns the current value, which stays valid as long as the block does.
 func (i *Iter) Value() []byte { return i.val }
 
 // Err returns the corruption error that stopped the iterator, if any.
@@ -106,8 +106,15 @@ func (i *Iter) set(off, valAt, next int) bool {
 	if i.globalSeqPlusOne != 0 {
 		t = ikey.MakeTrailer(i.globalSeqPlusOne-1, t.Kind())
 	}
-	i.key = ikey.Key{User: i.buf[:n:n], Trailer: t}
 	i.val = i.data[valAt:next:next]
+	if t.Kind() == ikey.KindTimedSet {
+		var ok bool
+		if i.val, ok = ikey.TimedValue(i.val); !ok {
+			return i.fail("TimedPut entry at byte %d has no time", off)
+		}
+		t = ikey.MakeTrailer(t.Seq(), ikey.KindSet)
+	}
+	i.key = ikey.Key{User: i.buf[:n:n], Trailer: t}
 	i.off, i.next, i.valid = off, next, true
 	return true
 }

@@ -19,6 +19,14 @@ func (o Origin) Errorf(format string, args ...any) error {
 	return corrupt.Errorf(o.File, o.Offset, format, args...)
 }
 
+// These are the parts of a block's footer besides hashIndexBit. Bit 29 means that the keys are
+// uniformly distributed. It is only a hint for searching, so readers ignore it.
+const (
+	restartCountMask = 1<<28 - 1
+	separatedBit     = 1 << 28 // all keys precede all values
+	reservedBit      = 1 << 30
+)
+
 // layout locates the entries, the restart points and the hash index in an uncompressed block.
 type layout struct {
 	data     []byte // the whole block
@@ -36,9 +44,18 @@ func (l *layout) parse(data []byte, origin Origin) error {
 		return origin.Errorf("block of %d bytes is too short for its footer", len(data))
 	}
 	word := binary.LittleEndian.Uint32(data[len(data)-4:])
-	n, limit := int64(word), int64(len(data)-4)
-	if word&hashIndexBit != 0 && len(data) <= hashMaxBlock {
-		n = int64(word &^ hashIndexBit)
+	n, limit := int64(word&restartCountMask), int64(len(data)-4)
+	if word&reservedBit != 0 {
+		return corrupt.Wrap(origin.File, origin.Offset, corrupt.Unsupportedf("block footer flag %#x", reservedBit))
+	}
+	var valuesAt uint32
+	if word&separatedBit != 0 {
+		if limit -= 4; limit < 0 {
+			return origin.Errorf("block of %d bytes is too short for its footer", len(data))
+		}
+		valuesAt = binary.LittleEndian.Uint32(data[limit:])
+	}
+	if word&hashIndexBit != 0 {
 		if limit < 2 {
 			return origin.Errorf("block of %d bytes is too short for its hash index", len(data))
 		}
@@ -56,6 +73,9 @@ func (l *layout) parse(data []byte, origin Origin) error {
 	l.end = int(limit - n*4)
 	if n == 0 && l.end > 0 {
 		return origin.Errorf("block has %d bytes of entries but no restart point", l.end)
+	}
+	if word&separatedBit != 0 {
+		return l.interleave(valuesAt)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ type Source struct {
 	Cache       *cache.Cache
 	FileNum     uint64
 	Checksum    ChecksumType
-	ContextBase uint32 // for format version 6; see ContextModifier
+	ContextBase uint32 // from format version 6 on; see ContextModifier
 	Dict        *Dict  // dictionary for data blocks; may be nil
 	Counters    *Counters
 }
@@ -58,8 +58,8 @@ func (s *Source) Origin(h Handle) Origin {
 }
 
 // Read returns the uncompressed block at h. The block is pinned until the caller releases it. A
-// block that fails its checksum or cannot be decompressed produces a corrupt.Error. A failed read
-// produces an error that wraps the file's error.
+// block that fails its checksum or cannot be decompressed produces a corrupt.Error, unless its
+// compression type is unsupported. A failed read produces an error that wraps the file's error.
 func (s *Source) Read(h Handle, o ReadOptions) (*cache.Handle, error) {
 	key := cache.Key{File: s.FileNum, Offset: h.Offset}
 	if b := s.Cache.Get(key); b != nil {
@@ -85,12 +85,12 @@ func (s *Source) Read(h Handle, o ReadOptions) (*cache.Handle, error) {
 	payload := phys[:h.Size]
 	size, body, err := DecompressedSize(payload, typ)
 	if err != nil {
-		return nil, s.corrupt(h, "decompress block: %w", err)
+		return nil, s.decompressError(h, err)
 	}
 	b := s.Cache.Alloc(size)
 	if err := Decompress(b.Bytes(), body, typ, s.dict(o.Data)); err != nil {
 		b.Release()
-		return nil, s.corrupt(h, "decompress block: %w", err)
+		return nil, s.decompressError(h, err)
 	}
 	if !o.NoFill {
 		s.Cache.Insert(key, b, o.Priority)
@@ -129,14 +129,14 @@ func (s *Source) ReadStored(h Handle, ra *Readahead, scratch *[]byte) (raw []byt
 	}
 	size, body, err := DecompressedSize(payload, typ)
 	if err != nil {
-		return nil, stored, s.corrupt(h, "decompress block: %w", err)
+		return nil, stored, s.decompressError(h, err)
 	}
 	if cap(*scratch) < size {
 		*scratch = make([]byte, size)
 	}
 	dst := (*scratch)[:size]
 	if err := Decompress(dst, body, typ, s.dict(true)); err != nil {
-		return nil, stored, s.corrupt(h, "decompress block: %w", err)
+		return nil, stored, s.decompressError(h, err)
 	}
 	return dst, stored, nil
 }
@@ -170,6 +170,10 @@ func (s *Source) dict(data bool) *Dict {
 
 func (s *Source) corrupt(h Handle, format string, args ...any) error {
 	return corrupt.Errorf(s.Name, int64(h.Offset), format, args...)
+}
+
+func (s *Source) decompressError(h Handle, err error) error {
+	return corrupt.Wrap(s.Name, int64(h.Offset), fmt.Errorf("decompress block: %w", err))
 }
 
 // checkHandle returns a corruption error if h extends outside the file or exceeds MaxSize.

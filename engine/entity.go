@@ -1,0 +1,67 @@
+package engine
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/entity"
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/sstable/blob"
+)
+
+// decodeEntity decodes an entity that has no columns in blob files.
+func decodeEntity(key, value []byte) (entity.Entity, error) {
+	e, err := entity.Decode(value)
+	if err != nil {
+		return e, entryError(key, err)
+	}
+	return e, nil
+}
+
+// decodeBlobEntity decodes an entity whose columns RocksDB may have moved to blob files. It reads
+// only the expiry time from there. If inBlob is true, e.Value is a blob reference.
+func (db *DB) decodeBlobEntity(key, value []byte) (e entity.Entity, inBlob bool, err error) {
+	columns, err := entity.Columns(value)
+	if err != nil {
+		return e, false, entryError(key, err)
+	}
+	expiry, err := entity.Inline(value, entity.ExpiryOnly, func(ref []byte) ([]byte, error) {
+		h, err := db.readBlob(key, ref, db.shouldCacheBlob)
+		if err != nil {
+			return nil, err
+		}
+		defer h.Release()
+		return bytes.Clone(h.Bytes()), nil
+	})
+	if err != nil {
+		return e, false, err
+	}
+	if e, err = decodeEntity(key, expiry); err == nil && len(columns) > 0 && len(columns[0].Name) == 0 {
+		e.Value, inBlob = columns[0].Value, columns[0].InBlob
+	}
+	return e, inBlob, err
+}
+
+// entryError converts an error from decoding the value of key to ErrUnsupported or ErrCorruption.
+func entryError(key []byte, err error) error {
+	kind := ErrCorruption
+	if errors.Is(err, corrupt.ErrUnsupported) {
+		kind = ErrUnsupported
+	}
+	return &opError{msg: fmt.Sprintf("key %s: %v", quoteKey(key), err), kind: kind, err: err}
+}
+
+// checkNoBlobs returns ErrUnsupported if an entry from a WAL or an external table refers to a blob
+// file. The manifest would not know of the reference, so the file could be deleted while in use.
+func checkNoBlobs(key []byte, kind ikey.Kind, value []byte, advice string) error {
+	refs, err := blob.References(nil, kind, value)
+	if err != nil {
+		return entryError(key, err)
+	}
+	if len(refs) > 0 {
+		return errorf(ErrUnsupported, "key %s refers to a blob file, which %s", quoteKey(key), advice)
+	}
+	return nil
+}
