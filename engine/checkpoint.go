@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"path"
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -23,51 +22,62 @@ import (
 //
 // The checkpoint is built in dir + ".partial" and renamed when it is durable, so a crash never
 // leaves an incomplete dir. The next Checkpoint to the same dir removes a leftover partial
-// directory. Checkpoint returns ErrInvalidArgument if dir is not empty, and ErrReadOnly if the
-// database is read-only.
+// directory. Checkpoint returns ErrInvalidArgument if dir is not empty, ErrLocked if the partial
+// directory is in use, and ErrReadOnly if the database is read-only.
+//
+// A relative dir is resolved from the working directory at the time of the call.
 func (db *DB) Checkpoint(dir string) error {
 	if err := db.checkpoint(dir); err != nil {
+		if db.closed.Load() && errors.Is(err, fs.ErrClosed) {
+			err = ErrClosed
+		}
 		return fmt.Errorf("checkpoint %s to %s: %w", db.dir, dir, err)
 	}
 	return nil
 }
 
 func (db *DB) checkpoint(dir string) (err error) {
+	callerFS, release := db.callerFS()
+	defer release()
 	if err := db.Flush(); err != nil {
 		return err
 	}
-	if err := db.checkEmptyDir(dir); err != nil {
+	if err := checkEmptyDir(callerFS, dir); err != nil {
 		return err
 	}
+	parent, err := bindDir(callerFS, parentDir(dir), false)
+	if err != nil {
+		return err
+	}
+	defer parent.Close()
 	// Build the checkpoint under another name, so that a crash leaves nothing that looks complete.
 	partial := strings.TrimRight(dir, "/") + ".partial"
-	if err := db.removePartialCheckpoint(partial); err != nil {
+	lock, err := claimPartialCheckpoint(parent, partial)
+	if err != nil {
 		return err
 	}
-	if err := makeDir(db.fs, partial); err != nil {
-		return explainPermission(err, partial)
-	}
+	defer lock.Close()
 	defer func() {
 		if err != nil {
-			db.removeDir(partial)
+			removeDir(parent, partial)
 		}
 	}()
-	if err := db.fillCheckpoint(partial); err != nil {
+	if err := db.fillCheckpoint(parent, partial); err != nil {
 		return err
 	}
-	if err := db.fs.SyncDir(partial); err != nil {
+	if err := parent.SyncDir(partial); err != nil {
 		return err
 	}
-	_ = db.fs.Remove(dir) // dir may exist as an empty directory
-	if err := db.fs.Rename(partial, dir); err != nil {
+	_ = parent.Remove(dir) // dir may exist as an empty directory
+	if err := parent.Rename(partial, dir); err != nil {
 		return err
 	}
-	return db.fs.SyncDir(path.Dir(strings.TrimRight(dir, "/")))
+	return parent.SyncDir(parentDir(dir))
 }
 
 // checkEmptyDir returns an error if dir exists and is not empty.
-func (db *DB) checkEmptyDir(dir string) error {
-	names, err := db.fs.List(dir)
+func checkEmptyDir(fsys vfs.FS, dir string) error {
+	names, err := fsys.List(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
@@ -79,45 +89,57 @@ func (db *DB) checkEmptyDir(dir string) error {
 	return nil
 }
 
-// removePartialCheckpoint removes the directory left by an interrupted checkpoint. It returns an
-// error and removes nothing if the directory contains a file that is not a database file.
-func (db *DB) removePartialCheckpoint(partial string) error {
-	names, err := db.fs.List(partial)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+// claimPartialCheckpoint creates and locks the directory partial, and removes the files of an
+// interrupted checkpoint from it. The lock protects a running checkpoint, or an open database with
+// that name. If the directory contains a file that is not a database file, nothing is changed.
+func claimPartialCheckpoint(fsys vfs.FS, partial string) (vfs.Lock, error) {
+	if err := fsys.MkdirAll(partial); err != nil {
+		return nil, explainPermission(err, partial)
 	}
+	names, err := fsys.List(partial)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, n := range names {
 		if _, _, ok := filename.Parse(n); !ok {
-			return errorf(ErrInvalidArgument, "%s contains %s, which is not part of a checkpoint: remove it or choose another directory", partial, n)
+			return nil, errorf(ErrInvalidArgument, "%s contains %s, which is not part of a checkpoint: remove it or choose another directory", partial, n)
 		}
 	}
-	db.removeDir(partial)
-	return nil
+	lock, err := fsys.Lock(filename.Path(partial, filename.LockFile, 0))
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range names {
+		if n == filename.Base(filename.LockFile, 0) {
+			continue
+		}
+		if err := fsys.Remove(partial + "/" + n); err != nil {
+			return nil, errors.Join(err, lock.Close())
+		}
+	}
+	return lock, nil
 }
 
 // removeDir removes dir and the files in it, ignoring errors.
-func (db *DB) removeDir(dir string) {
-	names, err := db.fs.List(dir)
+func removeDir(fsys vfs.FS, dir string) {
+	names, err := fsys.List(dir)
 	for _, n := range names {
-		_ = db.fs.Remove(dir + "/" + n)
+		_ = fsys.Remove(dir + "/" + n)
 	}
 	if err == nil {
-		_ = db.fs.Remove(dir)
+		_ = fsys.Remove(dir)
 	}
 }
 
 // fillCheckpoint creates a database with the contents of the current version in the empty directory
-// dir.
-func (db *DB) fillCheckpoint(dir string) error {
+// dir of fsys.
+func (db *DB) fillCheckpoint(fsys vfs.FS, dir string) error {
 	// Load the version before the sequence number. That guarantees that no entry in the version's
 	// tables is newer than lastSeq.
 	version := db.set.Current()
 	defer version.Unref()
 	lastSeq := db.visibleSeq.Load()
-	set, err := manifest.Create(db.fs, dir, manifest.Options{Logger: db.log})
+	set, err := manifest.Create(fsys, dir, manifest.Options{Logger: db.log})
 	if err != nil {
 		return err
 	}
@@ -127,7 +149,7 @@ func (db *DB) fillCheckpoint(dir string) error {
 		for _, t := range tables {
 			edit.Added = append(edit.Added, manifest.AddedTable{Level: level, Table: copyOfTable(t)})
 			highest = max(highest, t.Num)
-			if err := db.linkOrCopyTo(dir, filename.Table, t.Num); err != nil {
+			if err := db.linkOrCopyTo(fsys, dir, filename.Table, t.Num); err != nil {
 				return errors.Join(err, set.Close())
 			}
 		}
@@ -138,7 +160,7 @@ func (db *DB) fillCheckpoint(dir string) error {
 			edit.BlobGarbage = append(edit.BlobGarbage, manifest.BlobGarbage{Num: num, Count: b.GarbageCount, Bytes: b.GarbageBytes})
 		}
 		highest = max(highest, num)
-		if err := db.linkOrCopyTo(dir, filename.Blob, num); err != nil {
+		if err := db.linkOrCopyTo(fsys, dir, filename.Blob, num); err != nil {
 			return errors.Join(err, set.Close())
 		}
 	}
@@ -160,19 +182,20 @@ func copyOfTable(t *manifest.Table) *manifest.Table {
 	}
 }
 
-func (db *DB) linkOrCopyTo(dir string, kind filename.Type, num uint64) error {
-	_, err := db.linkOrCopy(filename.Path(db.dir, kind, num), filename.Path(dir, kind, num), nil)
+func (db *DB) linkOrCopyTo(fsys vfs.FS, dir string, kind filename.Type, num uint64) error {
+	_, err := db.linkOrCopy(db.fs, filename.Path(db.dir, kind, num), fsys, filename.Path(dir, kind, num), nil)
 	return err
 }
 
-// linkOrCopy hard-links from to the path to, or copies the file if linking fails. It syncs a copy,
-// but the caller must sync the directory. If onWrite is not nil, it is called with the number of
-// bytes in each write. A copy stops with ErrClosed when the database is closed.
-func (db *DB) linkOrCopy(from, to string, onWrite func(n int)) (linked bool, err error) {
-	if db.fs.Link(from, to) == nil {
+// linkOrCopy hard-links the file from in src to the new name to in dst, or copies the file if
+// linking fails. It syncs a copy, but the caller must sync the directory. If onWrite is not nil, it
+// is called with the number of bytes in each write. A copy stops with ErrClosed when the database
+// is closed.
+func (db *DB) linkOrCopy(src vfs.FS, from string, dst vfs.FS, to string, onWrite func(n int)) (linked bool, err error) {
+	if vfs.Link(src, from, dst, to) == nil {
 		return true, nil
 	}
-	in, err := db.fs.Open(from, vfs.Buffered)
+	in, err := src.Open(from, vfs.Buffered)
 	if err != nil {
 		return false, err
 	}
@@ -181,7 +204,7 @@ func (db *DB) linkOrCopy(from, to string, onWrite func(n int)) (linked bool, err
 	if err != nil {
 		return false, err
 	}
-	out, err := db.fs.Create(to, vfs.Direct)
+	out, err := dst.Create(to, vfs.Direct)
 	if err != nil {
 		return false, err
 	}

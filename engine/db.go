@@ -22,7 +22,8 @@ type DB struct {
 	dir      string
 	opts     Options
 	budget   memoryBudget
-	fs       vfs.FS
+	fs       *vfs.Dir     // opts.FS, bound to dir; for a caller's paths, use callerFS
+	dirRefs  atomic.Int32 // see unrefDir
 	log      *slog.Logger
 	readOnly bool
 	lock     vfs.Lock
@@ -119,6 +120,7 @@ func (db *DB) Close() error {
 	if db.closed.Swap(true) {
 		return ErrClosed
 	}
+	defer db.unrefDir()
 	db.cancel()
 	db.mu.Lock()
 	db.changed.Broadcast()
@@ -171,6 +173,7 @@ func (db *DB) releaseFiles() {
 		db.released.Do(func() {
 			db.tables.close()
 			db.cache.Close()
+			db.unrefDir()
 		})
 	}
 }

@@ -3,7 +3,8 @@ package engine
 import (
 	"bytes"
 	"context"
-	"os"
+	"errors"
+	"io/fs"
 	"path"
 
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -21,10 +22,10 @@ type externalTable struct {
 	linked    bool            // the file is a hard link to the caller's file
 }
 
-// importTable brings the table file name into the database directory. It links or copies a table
-// that is usable unchanged, and rewrites any other.
-func (db *DB) importTable(ctx context.Context, name string) (_ *externalTable, err error) {
-	src, err := db.openExternal(name)
+// importTable brings the table file name of fsys into the database directory. It links or copies a
+// table that is usable unchanged, and rewrites any other.
+func (db *DB) importTable(ctx context.Context, fsys vfs.FS, name string) (_ *externalTable, err error) {
+	src, err := db.openExternal(fsys, name)
 	if err != nil {
 		return nil, err
 	}
@@ -33,12 +34,12 @@ func (db *DB) importTable(ctx context.Context, name string) (_ *externalTable, e
 	num := db.set.NewFileNum()
 	to := filename.Path(db.dir, filename.Table, num)
 	defer func() {
-		if err != nil {
+		if err != nil && !errors.Is(err, fs.ErrExist) {
 			_ = db.fs.Remove(to) // the file may not exist yet
 		}
 	}()
 	if usableUnchanged(src) {
-		e.linked, err = db.linkAndVerify(ctx, name, to)
+		e.linked, err = db.linkAndVerify(ctx, fsys, name, to)
 	} else {
 		err = db.rewriteExternal(ctx, src, to, num)
 	}
@@ -53,24 +54,24 @@ func (db *DB) importTable(ctx context.Context, name string) (_ *externalTable, e
 
 // openExternal opens a table file named by the caller of Ingest. The file must be a regular file
 // outside the database directory.
-func (db *DB) openExternal(name string) (*sstable.Reader, error) {
-	info, err := db.fs.Stat(name)
+func (db *DB) openExternal(fsys vfs.FS, name string) (*sstable.Reader, error) {
+	info, err := fsys.Stat(name)
 	if err != nil {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() {
 		return nil, errorf(ErrInvalidArgument, "not a regular file: pass the paths of table files")
 	}
-	if db.isOwnDir(path.Dir(path.Clean(name))) {
+	if db.isOwnDir(fsys, parentDir(name)) {
 		return nil, errorf(ErrInvalidArgument, "the file is inside the database directory: pass a file from outside it")
 	}
-	return db.openSupported(name, name)
+	return openSupported(fsys, name, name)
 }
 
 // openSupported opens the table at filePath and rejects it if it uses unsupported features. Errors
 // refer to the table by the base of name.
-func (db *DB) openSupported(filePath, name string) (*sstable.Reader, error) {
-	f, err := db.fs.Open(filePath, vfs.Direct)
+func openSupported(fsys vfs.FS, filePath, name string) (*sstable.Reader, error) {
+	f, err := fsys.Open(filePath, vfs.Direct)
 	if err != nil {
 		return nil, err
 	}
@@ -85,13 +86,14 @@ func (db *DB) openSupported(filePath, name string) (*sstable.Reader, error) {
 	return r, nil
 }
 
-func (db *DB) isOwnDir(dir string) bool {
-	if dir == path.Clean(db.dir) {
-		return true
-	}
-	a, errA := db.fs.Stat(dir)
+// isOwnDir reports whether dir in fsys is the database directory.
+func (db *DB) isOwnDir(fsys vfs.FS, dir string) bool {
+	a, errA := fsys.Stat(dir)
 	b, errB := db.fs.Stat(db.dir)
-	return errA == nil && errB == nil && os.SameFile(a, b)
+	if errA != nil || errB != nil || !vfs.SameFile(b, b) { // only the paths can be compared
+		return path.Clean(dir) == path.Clean(db.dir)
+	}
+	return vfs.SameFile(a, b)
 }
 
 // usableUnchanged reports whether a table can be ingested without rewriting. It must be an external
@@ -104,12 +106,12 @@ func usableUnchanged(r *sstable.Reader) bool {
 
 // linkAndVerify links or copies the file name to the path to, and verifies all of the result. It
 // checks the destination because another process may have replaced the source since it was opened.
-func (db *DB) linkAndVerify(ctx context.Context, name, to string) (linked bool, err error) {
-	linked, err = db.linkOrCopy(name, to, db.ingestWriteCounter("copy"))
+func (db *DB) linkAndVerify(ctx context.Context, fsys vfs.FS, name, to string) (linked bool, err error) {
+	linked, err = db.linkOrCopy(fsys, name, db.fs, to, db.ingestWriteCounter("copy"))
 	if err != nil {
 		return linked, err
 	}
-	r, err := db.openSupported(to, name)
+	r, err := openSupported(db.fs, to, name)
 	if err != nil {
 		return linked, err
 	}

@@ -18,7 +18,8 @@ import (
 )
 
 // Ingest adds table files to the database without passing their entries through the WAL or the
-// memtable. The files may come from TableWriter or from RocksDB.
+// memtable. The files may come from TableWriter or from RocksDB. Relative paths are resolved from
+// the working directory at the time of the call.
 //
 // The call acts as one atomic write: readers and crash recovery see all of the tables or none. When
 // Ingest returns nil, the tables and all earlier writes are durable. The ingested entries override
@@ -75,12 +76,14 @@ func (db *DB) importTables(paths []string) ([]*externalTable, error) {
 	if err := db.recoverManifestWrite(); err != nil {
 		return nil, err
 	}
+	callerFS, release := db.callerFS()
+	defer release()
 	tables := make([]*externalTable, len(paths))
 	g, ctx := errgroup.WithContext(db.ctx)
 	g.SetLimit(db.opts.CompactionThreads)
 	for i, name := range paths {
 		g.Go(func() (err error) {
-			if tables[i], err = db.importTable(ctx, name); err != nil {
+			if tables[i], err = db.importTable(ctx, callerFS, name); err != nil {
 				err = fmt.Errorf("%s: %w", name, err)
 			}
 			return err

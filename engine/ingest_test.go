@@ -359,6 +359,7 @@ func TestIngestRejects(t *testing.T) {
 
 func writeFile(t testing.TB, fs vfs.FS, name string, data []byte) {
 	t.Helper()
+	_ = fs.Remove(name) // an earlier call may have created it
 	f, err := fs.Create(name, vfs.Buffered)
 	require.NoError(t, err)
 	_, err = f.WriteAt(data, 0)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,9 +18,9 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/internal/filecache"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -32,6 +31,9 @@ import (
 //
 // Open recovers from a crash automatically, by replaying the WAL and flushing its contents to
 // tables. It can also open a database written by RocksDB.
+//
+// The DB stays bound to the directory that dir refers to now, even if the process later changes its
+// working directory, or the directory, a parent or a symbolic link is renamed or replaced.
 //
 // Only one DB may have a directory open for writing, in this or any other process; a second Open
 // returns ErrLocked. Open also returns ErrNotDatabase if dir contains unrelated files, ErrExists if
@@ -103,10 +105,17 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
+	// All I/O goes through the file cache, which gives up descriptors if the process runs out.
+	files := filecache.New(o.FS, o.MaxOpenFiles)
+	bound, err := bindDir(files, dir, readOnly)
+	if err != nil {
+		return nil, err
+	}
 	db := &DB{
-		dir: dir, opts: o, budget: newMemoryBudget(o), fs: o.FS, log: o.Logger, readOnly: readOnly,
+		dir: dir, opts: o, budget: newMemoryBudget(o), fs: bound, log: o.Logger, readOnly: readOnly,
 		writeStats: newWriteCounters(), reservations: new(compaction.Reservations),
 	}
+	db.dirRefs.Store(2)
 	db.throughput, db.limiter = newThroughput(), newRateLimiter(time.Now())
 	db.changed = sync.NewCond(&db.mu)
 	db.ctx, db.cancel = context.WithCancel(context.Background())
@@ -114,7 +123,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	if o.HugePages {
 		db.cache.UseHugePages()
 	}
-	db.initTableCache()
+	db.initTableCache(files)
 	db.queue.init(0)
 	db.largeWrites = semaphore.NewWeighted(db.budget.largeWrites)
 	return db, nil
@@ -122,6 +131,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 
 // abortOpen releases everything that a failed open has acquired.
 func (db *DB) abortOpen() {
+	defer db.unrefDir()
 	db.closed.Store(true)
 	db.cancel()
 	db.workers.Wait()
@@ -146,9 +156,6 @@ func (db *DB) abortOpen() {
 }
 
 func (db *DB) open() error {
-	if err := makeDir(db.fs, db.dir); err != nil {
-		return explainPermission(err, db.dir)
-	}
 	if err := db.lockDir(); err != nil {
 		return err
 	}
@@ -209,29 +216,6 @@ func (db *DB) open() error {
 	return db.start(flushed, names)
 }
 
-// makeDir creates dir and any missing parents, and makes the new directory entries durable.
-func makeDir(fsys vfs.FS, dir string) error {
-	var parents []string
-	for d := path.Clean(dir); ; d = path.Dir(d) {
-		if _, err := fsys.Stat(d); !errors.Is(err, fs.ErrNotExist) {
-			break
-		}
-		parents = append(parents, path.Dir(d))
-		if d == path.Dir(d) {
-			break
-		}
-	}
-	if err := fsys.MkdirAll(dir); err != nil {
-		return err
-	}
-	for _, d := range parents {
-		if err := fsys.SyncDir(d); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // start finishes Open. It creates a new WAL and records it in one manifest edit together with the
 // tables that recovery flushed. It then removes orphaned files and starts the background work.
 func (db *DB) start(flushed []*manifest.Edit, names []string) error {
@@ -275,9 +259,6 @@ func addFlushed(edit, flushed *manifest.Edit) {
 func (db *DB) openReadOnly() error {
 	names, err := db.fs.List(db.dir)
 	if err != nil {
-		if errors.Is(err, fs.ErrNotExist) {
-			return errorf(ErrNotDatabase, "%s does not exist: check the path, or create the database with engine.Open", db.dir)
-		}
 		return explainUnreadable(err, db.dir)
 	}
 	exists, err := isDatabaseDir(db.dir, names)

@@ -103,13 +103,15 @@ func readSmall(fs vfs.FS, path string) ([]byte, error) {
 	return io.ReadAll(io.NewSectionReader(f, 0, 1<<20))
 }
 
-// writeSmall replaces the contents of a file. The write is neither atomic nor synced.
+// writeSmall replaces the contents of an existing file. The write is neither atomic nor synced.
 func writeSmall(fs vfs.FS, path string, content []byte) error {
-	f, err := fs.Create(path, vfs.Buffered)
+	f, err := fs.OpenReadWrite(path, vfs.Buffered)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(content, 0)
+	if _, err = f.WriteAt(content, 0); err == nil {
+		err = f.Truncate(int64(len(content)))
+	}
 	if e := f.Close(); err == nil {
 		err = e
 	}

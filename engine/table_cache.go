@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"sync"
 	"sync/atomic"
 
@@ -32,6 +31,7 @@ import (
 //     last user releases it. A blob reader is only a few words, and is never evicted.
 type tableCache struct {
 	files    *filecache.Cache
+	fs       vfs.FS // files, bound to dir
 	dir      string
 	cache    *cache.Cache
 	counters sstable.Counters
@@ -99,12 +99,9 @@ func defaultMaxOpenFiles() int {
 	return most
 }
 
-// initTableCache creates db.tables. It also routes db.fs through the file cache, which gives up
-// descriptors if the process runs out of them.
-func (db *DB) initTableCache() {
-	files := filecache.New(db.fs, db.opts.MaxOpenFiles)
-	db.fs = files
-	db.tables = &tableCache{files: files, dir: db.dir, cache: db.cache, limit: db.opts.MaxOpenFiles, readOnly: db.readOnly,
+// initTableCache creates db.tables. files must be the file system on which db.fs is bound.
+func (db *DB) initTableCache(files *filecache.Cache) {
+	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, limit: db.opts.MaxOpenFiles, readOnly: db.readOnly,
 		superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
 }
 
@@ -250,7 +247,7 @@ var errSuperseded = errors.New("a writer has deleted or replaced the file: reope
 func (ts *tableCache) openFile(kind filename.Type, num uint64) (vfs.File, error) {
 	path := filename.Path(ts.dir, kind, num)
 	return ts.files.Add(func() (vfs.File, error) {
-		f, err := ts.files.Open(path, vfs.Direct)
+		f, err := ts.fs.Open(path, vfs.Direct)
 		if err == nil && ts.readOnly {
 			if err = ts.checkSameFile(kind, num); err != nil {
 				_ = f.Close() // report the original error instead
@@ -273,13 +270,13 @@ func (ts *tableCache) openFile(kind filename.Type, num uint64) (vfs.File, error)
 // have been replaced. Hole punching changes the modification time of a blob file.
 func (ts *tableCache) checkSameFile(kind filename.Type, num uint64) error {
 	path := filename.Path(ts.dir, kind, num)
-	now, err := ts.files.Stat(path)
+	now, err := ts.fs.Stat(path)
 	if err != nil {
 		return err
 	}
 	v, _ := ts.infos.LoadOrStore(num, now)
 	was := v.(fs.FileInfo)
-	if was.Size() == now.Size() && (was.ModTime().Equal(now.ModTime()) || kind == filename.Blob && os.SameFile(was, now)) {
+	if was.Size() == now.Size() && (was.ModTime().Equal(now.ModTime()) || kind == filename.Blob && vfs.SameFile(was, now)) {
 		return nil
 	}
 	return fmt.Errorf("%s: %w", path, errSuperseded)

@@ -2,8 +2,9 @@ package engine
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
-	"path"
+	"io/fs"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -25,6 +26,7 @@ import (
 // TableWriter uses two 1 MiB buffers, plus about 10 bytes per key for the filter and the index. It
 // is not safe for concurrent use.
 type TableWriter struct {
+	fs      *vfs.Dir // opts.FS, bound to the directory of path
 	path    string
 	partial string // temporary name, which Close renames to path
 	opts    Options
@@ -38,7 +40,12 @@ type TableWriter struct {
 }
 
 // NewTableWriter starts a table that Close will store at path, replacing any existing file. Until
-// then the data goes to path + ".partial". The caller must call Close or Abort.
+// then the data goes to path + ".partial". If that name is taken, by another writer or after a
+// crash, the file is left alone and a number is appended to the name. The caller must call Close or
+// Abort.
+//
+// The table goes to the directory that path refers to now, even if that is later renamed or the
+// process changes its working directory.
 //
 // opts may be nil. Only its fields FS, Compression, MaxKeyBytes and MaxValueBytes affect the table.
 func NewTableWriter(path string, opts *Options) (*TableWriter, error) {
@@ -46,9 +53,13 @@ func NewTableWriter(path string, opts *Options) (*TableWriter, error) {
 	if err != nil {
 		return nil, fmt.Errorf("write table %s: %w", path, err)
 	}
-	w := &TableWriter{path: path, partial: path + ".partial", opts: o}
-	f, err := o.FS.Create(w.partial, vfs.Direct)
+	w := &TableWriter{path: path, opts: o}
+	if w.fs, err = vfs.Bind(o.FS, parentDir(path)); err != nil {
+		return nil, fmt.Errorf("write table %s: %w", path, err)
+	}
+	f, err := w.createPartial()
 	if err != nil {
+		w.fs.Close()
 		return nil, fmt.Errorf("write table %s: %w", path, err)
 	}
 	// Ingested tables usually end up in the last level.
@@ -56,6 +67,21 @@ func NewTableWriter(path string, opts *Options) (*TableWriter, error) {
 	table.External = true
 	w.w = sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), table)
 	return w, nil
+}
+
+// maxPartialFiles limits the temporary names that createPartial tries.
+const maxPartialFiles = 1000
+
+// createPartial creates the temporary file under the first name that is free.
+func (w *TableWriter) createPartial() (vfs.File, error) {
+	w.partial = w.path + ".partial"
+	for n := 2; ; n++ {
+		f, err := w.fs.Create(w.partial, vfs.Direct)
+		if !errors.Is(err, fs.ErrExist) || n > maxPartialFiles {
+			return f, err
+		}
+		w.partial = fmt.Sprintf("%s.partial%d", w.path, n)
+	}
 }
 
 // Put adds key with the given value. It returns ErrInvalidArgument unless key is greater than the
@@ -147,10 +173,10 @@ func (w *TableWriter) publish() error {
 	if _, err := w.w.Finish(); err != nil {
 		return err
 	}
-	if err := w.opts.FS.Rename(w.partial, w.path); err != nil {
+	if err := w.fs.Rename(w.partial, w.path); err != nil {
 		return err
 	}
-	return w.opts.FS.SyncDir(path.Dir(w.path))
+	return w.fs.SyncDir(parentDir(w.path))
 }
 
 // Abort discards the table and removes its temporary file. It does nothing after Close.
@@ -158,14 +184,15 @@ func (w *TableWriter) Abort() {
 	if w.w == nil {
 		return
 	}
-	_ = w.w.Abort()                 // the file is removed anyway
-	_ = w.opts.FS.Remove(w.partial) // it may be gone already after an error
+	_ = w.w.Abort()            // the file is removed anyway
+	_ = w.fs.Remove(w.partial) // it may be gone already after an error
 	w.finish()
 }
 
 // finish makes all later calls fail.
 func (w *TableWriter) finish() {
 	w.w = nil
+	w.fs.Close()
 	if w.err == nil {
 		w.err = errorf(ErrClosed, "write table %s: the writer has already been closed or aborted", w.path)
 	}

@@ -91,6 +91,7 @@ var _ vfs.File = (*bytesFile)(nil)
 // create creates a file in m and returns a writer for it.
 func create(t testing.TB, m *vfs.Mem, name string) *vfs.SequentialWriter {
 	t.Helper()
+	_ = m.Remove(name) // an earlier call may have created it
 	f, err := m.Create(name, vfs.Buffered)
 	must(t, err)
 	return vfs.NewSequentialWriter(f, vfs.WriterOptions{BufferBytes: 4096})

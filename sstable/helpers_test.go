@@ -56,6 +56,7 @@ func openBytes(t testing.TB, name string, data []byte, o ReaderOptions) (*Reader
 func memFile(t testing.TB, fs vfs.FS, name string, data []byte) vfs.File {
 	t.Helper()
 	name = filepath.Base(name)
+	_ = fs.Remove(name) // an earlier call may have created it
 	f, err := fs.Create(name, vfs.Buffered)
 	require.NoError(t, err)
 	_, err = f.WriteAt(data, 0)

@@ -34,6 +34,7 @@ type content struct {
 
 // writeTable writes c to a table in fs, and checks the Writer's entry count and size estimate.
 func writeTable(t require.TestingT, fs vfs.FS, name string, c content, o WriterOptions) Info {
+	_ = fs.Remove(name) // an earlier call may have created it
 	f, err := fs.Create(name, vfs.Buffered)
 	require.NoError(t, err)
 	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), o)

@@ -142,7 +142,7 @@ func (l *Log) makeFile(s *segment, old *recycledFile) (err error) {
 	var f vfs.File
 	if old == nil {
 		f, err = l.opts.FS.Create(s.path, vfs.Direct)
-	} else if err = l.opts.FS.Rename(old.path, s.path); err == nil {
+	} else if err = renameToNew(l.opts.FS, old.path, s.path); err == nil {
 		f, err = l.opts.FS.OpenReadWrite(s.path, vfs.Direct)
 	}
 	if err != nil {
@@ -167,6 +167,19 @@ func (l *Log) makeFile(s *segment, old *recycledFile) (err error) {
 	}
 	s.file = f
 	return nil
+}
+
+// renameToNew renames a file, unless newName exists. The directory's lock keeps other writers from
+// creating that name in between.
+func renameToNew(fsys vfs.FS, oldName, newName string) error {
+	_, err := fsys.Stat(newName)
+	if err == nil {
+		return &fs.PathError{Op: "create", Path: newName, Err: fs.ErrExist}
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return fsys.Rename(oldName, newName)
 }
 
 // Limits on the size of one preallocation step, in bytes.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
@@ -11,15 +12,17 @@ import (
 )
 
 // Publish atomically and durably replaces the contents of dir/base. It writes and syncs a temporary
-// file with the number tmpNum, renames it to base, and syncs the directory. No other temporary file
-// may use tmpNum at the same time.
+// file with the number tmpNum, renames it to base, and syncs the directory. If a file with that
+// number exists, Publish fails and leaves it alone.
 //
 // After a crash or an error, the file has either all of content or its previous state, which may be
 // that it does not exist. On error, Publish tries to remove the temporary file.
 func Publish(fs vfs.FS, dir, base string, tmpNum uint64, content []byte) error {
 	tmp := Path(dir, Temp, tmpNum)
 	if err := writeSynced(fs, tmp, content); err != nil {
-		fs.Remove(tmp)
+		if !errors.Is(err, os.ErrExist) { // otherwise the file is not ours
+			fs.Remove(tmp)
+		}
 		return fmt.Errorf("replace %s: %w", base, err)
 	}
 	if err := fs.Rename(tmp, join(dir, base)); err != nil {

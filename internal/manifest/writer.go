@@ -60,7 +60,6 @@ func (s *Set) rotate(e *Edit) error {
 	name := filename.Path(s.dir, filename.Manifest, num)
 	w, err := s.createManifest(name, e)
 	if err != nil {
-		s.fs.Remove(name)
 		return fmt.Errorf("create manifest %06d: %w", num, err)
 	}
 	if err := filename.SetCurrent(s.fs, s.dir, num); err != nil {
@@ -87,6 +86,7 @@ func (s *Set) createManifest(name string, e *Edit) (*writer, error) {
 	}
 	if err := s.writeSnapshot(w, e); err != nil {
 		w.close()
+		s.fs.Remove(name)
 		return nil, err
 	}
 	return w, nil

@@ -24,9 +24,10 @@ type testDir struct {
 
 func (p testDir) at(name string) string { return path.Join(p.dir, name) }
 
-// write creates and syncs a file using a SequentialWriter.
+// write creates or replaces a file using a SequentialWriter.
 func (p testDir) write(t *testing.T, name string, mode vfs.Mode, content []byte) {
 	t.Helper()
+	_ = p.Remove(p.at(name))
 	f, err := p.Create(p.at(name), mode)
 	require.NoError(t, err)
 	w := vfs.NewSequentialWriter(f, vfs.WriterOptions{})
@@ -248,12 +249,9 @@ func conformOpening(t *testing.T, p testDir) {
 		require.NoError(t, f.Close())
 		require.Equal(t, append(pattern(4096), make([]byte, 4096)...), p.read(t, "f", mode))
 
-		f, err = p.Create(p.at("f"), mode)
-		require.NoError(t, err)
-		size, err := f.Size()
-		require.NoError(t, err)
-		require.Zero(t, size, "Create must truncate an existing file")
-		require.NoError(t, f.Close())
+		_, err = p.Create(p.at("f"), mode)
+		require.ErrorIs(t, err, fs.ErrExist)
+		require.Len(t, p.read(t, "f", mode), 8192, "Create must not truncate an existing file")
 	})
 }
 
@@ -407,6 +405,7 @@ func conformClosed(t *testing.T, p testDir) {
 			require.ErrorIs(t, err, fs.ErrClosed)
 			require.ErrorContains(t, err, p.at("f"))
 		}
+		require.NoError(t, p.Remove(p.at("f")))
 	})
 }
 
@@ -480,6 +479,24 @@ func TestConformance(t *testing.T) {
 			return m, "/"
 		})
 	})
+	t.Run("volatile mem", func(t *testing.T) {
+		RunConformance(t, func(*testing.T) (vfs.FS, string) { return vfs.NewVolatileMem(), "/" })
+	})
+	// After the rename, only the binding makes the old path work.
+	boundAndRenamed := func(open func(*testing.T) (vfs.FS, string)) func(*testing.T) (vfs.FS, string) {
+		return func(t *testing.T) (vfs.FS, string) {
+			f, root := open(t)
+			dir := path.Join(root, "old")
+			require.NoError(t, f.MkdirAll(dir))
+			bound, err := vfs.Bind(f, dir)
+			require.NoError(t, err)
+			t.Cleanup(bound.Close)
+			require.NoError(t, f.Rename(dir, path.Join(root, "new")))
+			return bound, dir
+		}
+	}
+	t.Run("bound os", func(t *testing.T) { RunConformance(t, boundAndRenamed(faulty(onDisk))) })
+	t.Run("bound mem", func(t *testing.T) { RunConformance(t, boundAndRenamed(inMemory)) })
 	t.Run("fault over os", func(t *testing.T) { RunConformance(t, faulty(onDisk)) })
 	t.Run("fault over mem", func(t *testing.T) { RunConformance(t, faulty(inMemory)) })
 	if _, err := os.Stat("/dev/shm"); err == nil {

@@ -3,7 +3,6 @@ package vfs
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"path"
 	"sync"
 	"time"
@@ -189,6 +188,7 @@ func (r *Rule) matches(op Op, name string) bool {
 // selectRule counts a call against all matching rules and returns the rule that fires, or nil. It
 // sleeps for that rule's delay before it returns.
 func (f *Fault) selectRule(op Op, name string) *Rule {
+	name = unmarked(name)
 	f.mu.Lock()
 	var acting *Rule
 	for _, i := range f.rules {
@@ -224,5 +224,5 @@ func (r *Rule) failure(verb, name string) error {
 	if err == nil {
 		err = ErrInjected
 	}
-	return &fs.PathError{Op: verb, Path: name, Err: err}
+	return pathError(verb, name, err)
 }

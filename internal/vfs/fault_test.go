@@ -76,11 +76,13 @@ func TestFaultEveryOperation(t *testing.T) {
 }
 
 func TestFaultMatching(t *testing.T) {
-	fault := vfs.NewFault(vfs.NewMem())
+	mem := vfs.NewMem()
+	fault := vfs.NewFault(mem)
 	try := func(name string) error {
 		f, err := fault.Create(name, vfs.Buffered)
 		if err == nil {
 			require.NoError(t, f.Close())
+			require.NoError(t, mem.Remove(name))
 		}
 		return err
 	}

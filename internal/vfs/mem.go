@@ -2,7 +2,6 @@ package vfs
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"math"
@@ -11,7 +10,6 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 )
 
 // Mem is an in-memory FS that can simulate a power failure. It tracks which changes Sync and
@@ -31,6 +29,8 @@ import (
 type Mem struct {
 	mu           sync.RWMutex // guards the fields below and all nodes
 	root         *memNode
+	pins         pinTable[*memNode]
+	volatile     bool     // keep no state for Crash
 	dirOps       []*dirOp // unsynced directory operations, oldest first
 	locked       map[*memNode]bool
 	hook         func(op, name string)
@@ -49,6 +49,14 @@ func NewMem() *Mem {
 		root: newDir(), locked: map[*memNode]bool{},
 		capacity: -1, alignment: pageSize, direct: true, strict: true, holePunching: true,
 	}
+}
+
+// NewVolatileMem returns an empty file system that holds only the current contents of its files,
+// and has no direct I/O. The caller must not simulate crashes on it.
+func NewVolatileMem() *Mem {
+	m := NewMem()
+	m.volatile, m.direct = true, false
+	return m
 }
 
 // SetCapacity limits the total size of all files, counted in whole pages. A negative value means
@@ -98,19 +106,29 @@ func (m *Mem) callHook(op, name string) {
 	hook := m.hook
 	m.mu.RUnlock()
 	if hook != nil {
-		hook(op, name)
+		hook(op, unmarked(name))
 	}
 }
 
+// start returns the directory from which name is resolved, and the clean, rooted path within it.
+// The directory is nil if it is pinned and has been removed.
+func (m *Mem) start(name string) (dir *memNode, rel string) {
+	dir, rel = m.pins.lookup(name)
+	if dir == nil || dir == m.root {
+		dir = m.root
+	} else if dir.links == 0 {
+		dir = nil
+	}
+	return dir, path.Clean("/" + rel)
+}
+
 // find returns the node at a path, or nil if there is none.
-func (m *Mem) find(name string) *memNode {
-	node := m.root
-	for part := range strings.SplitSeq(path.Clean("/" + name)[1:], "/") {
-		if part == "" {
-			continue
-		}
-		if node = node.entries[part]; node == nil {
-			return nil
+func (m *Mem) find(name string) *memNode { return walk(m.start(name)) }
+
+func walk(node *memNode, rel string) *memNode {
+	for part := range strings.SplitSeq(rel, "/") {
+		if part != "" && node != nil {
+			node = node.entries[part]
 		}
 	}
 	return node
@@ -118,8 +136,9 @@ func (m *Mem) find(name string) *memNode {
 
 // parent returns the parent directory of a path and the path's last element.
 func (m *Mem) parent(name string) (dir *memNode, base string, err error) {
-	dirName, base := path.Split(path.Clean("/" + name))
-	dir = m.find(dirName)
+	dir, rel := m.start(name)
+	dirName, base := path.Split(rel)
+	dir = walk(dir, dirName)
 	switch {
 	case base == "":
 		return nil, "", fs.ErrInvalid
@@ -131,32 +150,28 @@ func (m *Mem) parent(name string) (dir *memNode, base string, err error) {
 	return dir, base, nil
 }
 
-func pathError(op, name string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return &fs.PathError{Op: op, Path: name, Err: err}
-}
-
 // Create implements FS.
 func (m *Mem) Create(name string, mode Mode) (File, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	dir, base, err := m.parent(name)
+	node, err := m.create(name)
 	if err != nil {
 		return nil, pathError("create", name, err)
 	}
-	node := dir.entries[base]
-	switch {
-	case node == nil:
-		node = &memNode{}
-		m.apply(entryUpdate{dir, base, node})
-	case node.entries != nil:
-		return nil, pathError("create", name, syscall.EISDIR)
-	default:
-		m.used += node.data.truncate(0)
-	}
 	return m.openNode(name, node, mode, true), nil
+}
+
+func (m *Mem) create(name string) (*memNode, error) {
+	dir, base, err := m.parent(name)
+	if err != nil {
+		return nil, err
+	}
+	if dir.entries[base] != nil {
+		return nil, fs.ErrExist
+	}
+	node := &memNode{data: memData{volatile: m.volatile}}
+	m.apply(entryUpdate{dir, base, node})
+	return node, nil
 }
 
 // Open implements FS.
@@ -182,9 +197,9 @@ func (m *Mem) openExisting(name string, mode Mode, writable bool) (File, error) 
 	return m.openNode(name, node, mode, writable), nil
 }
 
-func (m *Mem) openNode(name string, node *memNode, mode Mode, writable bool) File {
+func (m *Mem) openNode(name string, node *memNode, mode Mode, writable bool) *memFile {
 	node.opens++
-	f := &memFile{mem: m, node: node, name: name, writable: writable, alignment: pageSize}
+	f := &memFile{mem: m, node: node, name: unmarked(name), writable: writable, alignment: pageSize}
 	if mode == Direct && m.direct {
 		f.direct, f.alignment = true, m.alignment
 	}
@@ -233,7 +248,7 @@ func (m *Mem) rename(oldName, newName string) error {
 		return fs.ErrNotExist
 	case node == target:
 		return nil
-	case node.entries != nil && strings.HasPrefix(path.Clean("/"+newName), path.Clean("/"+oldName)+"/"):
+	case node.contains(newDir):
 		return fs.ErrInvalid
 	case target != nil && (target.entries != nil || node.entries != nil):
 		return fs.ErrExist
@@ -262,19 +277,15 @@ func (m *Mem) Link(oldName, newName string) error {
 	return linkError("link", oldName, newName, err)
 }
 
-func linkError(op, oldName, newName string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("%s %s to %s: %w", op, oldName, newName, err)
-}
-
 // MkdirAll implements FS.
 func (m *Mem) MkdirAll(dir string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	node := m.root
-	for part := range strings.SplitSeq(path.Clean("/" + dir)[1:], "/") {
+	node, rel := m.start(dir)
+	if node == nil {
+		return pathError("mkdir", dir, fs.ErrNotExist)
+	}
+	for part := range strings.SplitSeq(rel, "/") {
 		if part == "" {
 			continue
 		}
@@ -326,7 +337,14 @@ func (m *Mem) Stat(name string) (fs.FileInfo, error) {
 	if node == nil {
 		return nil, pathError("stat", name, fs.ErrNotExist)
 	}
-	info := memInfo{name: path.Base(name), size: node.data.size, mode: 0o644, allocated: node.data.allocated(), links: node.links}
+	info := &fileInfo{
+		name: path.Base(unmarked(name)), size: node.data.size, mode: 0o644,
+		sys: memStat{node: node, allocated: node.data.allocated(), links: node.links},
+		pin: func() (string, func(), error) {
+			marker, unpin := m.pins.add(name, node)
+			return marker, unpin, nil
+		},
+	}
 	if node.entries != nil {
 		info.mode = fs.ModeDir | 0o755
 	}
@@ -356,31 +374,32 @@ func (m *Mem) syncDir(dir string) error {
 
 // Lock implements FS.
 func (m *Mem) Lock(name string) (Lock, error) {
-	f, err := m.OpenReadWrite(name, Buffered)
-	if errors.Is(err, fs.ErrNotExist) {
-		f, err = m.Create(name, Buffered)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	node, err := m.create(name)
+	if errors.Is(err, fs.ErrExist) {
+		node, err = m.find(name), nil
+	}
+	if m.locked[node] {
+		err = ErrLocked
 	}
 	if err != nil {
-		return nil, err
+		return nil, pathError("lock", name, err)
 	}
-	file := f.(*memFile)
-	m.mu.Lock()
-	held := m.locked[file.node]
-	m.locked[file.node] = true
-	m.mu.Unlock()
-	if held {
-		return nil, errors.Join(pathError("lock", name, ErrLocked), f.Close())
-	}
-	return &memLock{file: file}, nil
+	m.locked[node] = true
+	return &memLock{file: m.openNode(name, node, Buffered, true)}, nil
 }
 
 type memLock struct{ file *memFile }
 
 func (l *memLock) Close() error {
+	if err := l.file.Close(); err != nil {
+		return err // closed before, so the lock may have another holder by now
+	}
 	l.file.mem.mu.Lock()
+	defer l.file.mem.mu.Unlock()
 	delete(l.file.mem.locked, l.file.node)
-	l.file.mem.mu.Unlock()
-	return l.file.Close()
+	return nil
 }
 
 // Free implements FS. It returns the unused part of the capacity.
@@ -399,18 +418,3 @@ func (m *Mem) freeBytes() int64 {
 	}
 	return max(m.capacity-m.used, 0)
 }
-
-// memInfo implements fs.FileInfo for Mem.
-type memInfo struct {
-	name            string
-	size, allocated int64
-	links           int
-	mode            fs.FileMode
-}
-
-func (i memInfo) Name() string       { return i.name }
-func (i memInfo) Size() int64        { return i.size }
-func (i memInfo) Mode() fs.FileMode  { return i.mode }
-func (i memInfo) ModTime() time.Time { return time.Time{} }
-func (i memInfo) IsDir() bool        { return i.mode.IsDir() }
-func (i memInfo) Sys() any           { return nil }

@@ -102,9 +102,10 @@ func TestMemCapacity(t *testing.T) {
 	require.EqualValues(t, 9*4096, free())
 	require.NoError(t, m.Rename("g", "h"))
 	require.EqualValues(t, 9*4096, free())
-	again, err := m.Create("h", vfs.Buffered)
+	again, err := m.OpenReadWrite("h", vfs.Buffered)
 	require.NoError(t, err)
-	require.EqualValues(t, 10*4096, free(), "Create must free the space of the file that it truncates")
+	require.NoError(t, again.Truncate(0))
+	require.EqualValues(t, 10*4096, free())
 	require.NoError(t, again.Preallocate(1))
 	require.NoError(t, again.Close())
 
@@ -255,9 +256,10 @@ func TestMemCrashOutcomes(t *testing.T) {
 			require.NoError(t, m.SyncDir("/"))
 			put(t, f, 0, "b")
 		}, []string{"f=a g=a", "f=b g=b"}},
-		{"created over a synced file", func(t *testing.T, m *vfs.Mem) {
-			durable(t, m, "f", "a")
-			create(t, m, "f", "b")
+		{"truncated and written again", func(t *testing.T, m *vfs.Mem) {
+			f := durable(t, m, "f", "a")
+			require.NoError(t, f.Truncate(0))
+			put(t, f, 0, "b")
 		}, []string{"f=", "f=.", "f=a", "f=b"}},
 	}
 	for _, c := range cases {

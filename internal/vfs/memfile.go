@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -12,12 +13,22 @@ import (
 
 const pageSize = 4096
 
-// page is one page of a file. It is immutable once stored in a memData, so the copies made by Crash
-// can share it.
-type page [pageSize]byte
+// page is one page of a file, without its trailing zeros, so that preallocated space and padding
+// take no memory. A nil page is a hole. A page is immutable once stored in a memData, so the copies
+// made by Crash can share it.
+type page []byte
 
-// zeroPage represents a page that is preallocated but not yet written.
-var zeroPage page
+// newPage returns a page with a copy of content.
+func newPage(content []byte) page {
+	n := len(content)
+	for n >= 8 && binary.LittleEndian.Uint64(content[n-8:]) == 0 {
+		n -= 8
+	}
+	return append(page{}, content[:n]...)
+}
+
+// cut returns p with zeros from offset n on.
+func (p page) cut(n int64) page { return p[:min(int64(len(p)), n)] }
 
 // maxVersions limits the number of earlier versions that are kept of one page.
 const maxVersions = 4
@@ -27,14 +38,16 @@ const maxSizes = 32
 
 // memData holds a file's contents and the earlier states to which a crash may revert them.
 type memData struct {
-	pages []*page // covers size bytes; a nil page is a hole
+	pages []page // covers size bytes; a nil page is a hole
 	size  int64
 	// history holds the earlier versions of each page that was written since the last sync, oldest
 	// first. The first version is the durable one.
-	history map[int][]*page
+	history map[int][]page
 	// sizes lists the sizes that the file has had since the last sync, starting with the durable
 	// one. It is empty if the size has not changed.
 	sizes []int64
+	// volatile turns off history and sizes.
+	volatile bool
 }
 
 // allocated returns the total size of the written and preallocated pages.
@@ -49,10 +62,12 @@ func (d *memData) allocated() int64 {
 }
 
 // set replaces page i and returns the change in allocated bytes.
-func (d *memData) set(i int, p *page) int64 {
+func (d *memData) set(i int, p page) int64 {
 	d.extend(i + 1)
 	old := d.pages[i]
-	d.recordHistory(i, old)
+	if !d.volatile {
+		d.recordHistory(i, old)
+	}
 	d.pages[i] = p
 	switch {
 	case old == nil && p != nil:
@@ -63,9 +78,9 @@ func (d *memData) set(i int, p *page) int64 {
 	return 0
 }
 
-func (d *memData) recordHistory(i int, old *page) {
+func (d *memData) recordHistory(i int, old page) {
 	if d.history == nil {
-		d.history = map[int][]*page{}
+		d.history = map[int][]page{}
 	}
 	versions := d.history[i]
 	if len(versions) == maxVersions {
@@ -75,9 +90,14 @@ func (d *memData) recordHistory(i int, old *page) {
 }
 
 func (d *memData) resize(size int64) {
-	if size == d.size {
-		return
+	if size != d.size && !d.volatile {
+		d.recordSize(size)
 	}
+	d.size = size
+	d.extend(pagesFor(size))
+}
+
+func (d *memData) recordSize(size int64) {
 	if len(d.sizes) == 0 {
 		d.sizes = append(d.sizes, d.size)
 	}
@@ -89,14 +109,12 @@ func (d *memData) resize(size int64) {
 		d.sizes = kept
 	}
 	d.sizes = append(d.sizes, size)
-	d.size = size
-	d.extend(pagesFor(size))
 }
 
 // extend appends holes until there are at least n pages.
 func (d *memData) extend(n int) {
 	if more := n - len(d.pages); more > 0 {
-		d.pages = append(d.pages, make([]*page, more)...)
+		d.pages = append(d.pages, make([]page, more)...)
 	}
 }
 
@@ -108,14 +126,14 @@ func (d *memData) write(p []byte, off, free int64) (n int, allocated int64) {
 	for n < len(p) {
 		at := off + int64(n)
 		i, in := int(at/pageSize), int(at%pageSize)
-		fresh := new(page)
+		var fresh [pageSize]byte
 		if i < len(d.pages) && d.pages[i] != nil {
-			*fresh = *d.pages[i]
+			copy(fresh[:], d.pages[i])
 		} else if allocated+pageSize > free {
 			break
 		}
 		n += copy(fresh[in:], p[n:])
-		allocated += d.set(i, fresh)
+		allocated += d.set(i, newPage(fresh[:]))
 	}
 	if n > 0 {
 		d.resize(max(d.size, off+int64(n)))
@@ -131,11 +149,10 @@ func (d *memData) read(p []byte, off int64) int {
 	for n := 0; n < len(p); {
 		at := off + int64(n)
 		i, in := int(at/pageSize), int(at%pageSize)
-		from := &zeroPage
-		if i < len(d.pages) && d.pages[i] != nil {
-			from = d.pages[i]
-		}
-		n += copy(p[n:], from[in:])
+		to := p[n:min(len(p), n+pageSize-in)]
+		from := d.pages[i]
+		clear(to[copy(to, from[min(in, len(from)):]):])
+		n += len(to)
 	}
 	return len(p)
 }
@@ -150,9 +167,7 @@ func (d *memData) truncate(size int64) (delta int64) {
 	d.pages = d.pages[:min(len(d.pages), pagesFor(size))]
 	if in := size % pageSize; in != 0 && size < d.size {
 		if i := int(size / pageSize); i < len(d.pages) && d.pages[i] != nil {
-			trimmed := *d.pages[i]
-			clear(trimmed[in:])
-			d.set(i, &trimmed)
+			d.set(i, d.pages[i].cut(in))
 		}
 	}
 	d.resize(size)
@@ -169,7 +184,7 @@ func (d *memData) preallocate(size, free int64) (allocated int64, ok bool) {
 		if allocated+pageSize > free {
 			return allocated, false
 		}
-		allocated += d.set(i, &zeroPage)
+		allocated += d.set(i, page{})
 	}
 	d.resize(max(d.size, size))
 	return allocated, true
@@ -199,7 +214,7 @@ func (d *memData) crash(survive func() bool, rng *rand.Rand) memData {
 			size = d.sizes[rng.IntN(len(d.sizes))]
 		}
 	}
-	after := memData{size: size, pages: make([]*page, pagesFor(size))}
+	after := memData{size: size, pages: make([]page, pagesFor(size))}
 	copy(after.pages, d.pages)
 	dirty := make([]int, 0, len(d.history))
 	for i := range d.history {
@@ -217,11 +232,8 @@ func (d *memData) crash(survive func() bool, rng *rand.Rand) memData {
 		}
 	}
 	if in := size % pageSize; in != 0 {
-		if last := len(after.pages) - 1; after.pages[last] != nil {
-			trimmed := *after.pages[last]
-			clear(trimmed[in:])
-			after.pages[last] = &trimmed
-		}
+		last := len(after.pages) - 1
+		after.pages[last] = after.pages[last].cut(in)
 	}
 	return after
 }

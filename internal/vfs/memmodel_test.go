@@ -3,6 +3,7 @@ package vfs_test
 import (
 	"bytes"
 	"fmt"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -160,13 +161,13 @@ func TestMemCrashModel(t *testing.T) {
 			"create": func(t *rapid.T) {
 				n := name.Draw(t, "name")
 				f, err := m.Create(n, vfs.Direct)
+				if dir.now[n] != nil {
+					require.ErrorIs(t, err, fs.ErrExist)
+					return
+				}
 				require.NoError(t, err)
 				require.NoError(t, f.Close())
-				if old := dir.now[n]; old != nil {
-					old.resize(0)
-				} else {
-					dir.set(n, newFileModel())
-				}
+				dir.set(n, newFileModel())
 			},
 			"write": func(t *rapid.T) {
 				f, model := existing(t)

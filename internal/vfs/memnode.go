@@ -15,6 +15,16 @@ func newDir() *memNode {
 	return &memNode{entries: map[string]*memNode{}, durable: map[string]*memNode{}}
 }
 
+// contains reports whether dir is n or lies below it.
+func (n *memNode) contains(dir *memNode) bool {
+	for _, child := range n.entries {
+		if child.contains(dir) {
+			return true
+		}
+	}
+	return n == dir
+}
+
 // dirOp is an unsynced directory operation, such as a rename. A crash keeps either all of its
 // updates or none.
 type dirOp struct{ updates []entryUpdate }
@@ -48,7 +58,9 @@ func (m *Mem) apply(sets ...entryUpdate) {
 		s.dir.entries[s.name] = s.node
 		s.node.links++
 	}
-	m.dirOps = append(m.dirOps, &dirOp{sets})
+	if !m.volatile {
+		m.dirOps = append(m.dirOps, &dirOp{sets})
+	}
 }
 
 // freeIfUnused releases the capacity used by a file that has no links and no open handles. The

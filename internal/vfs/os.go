@@ -1,22 +1,25 @@
 package vfs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"os"
+	"path"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/ncw/directio"
 	"golang.org/x/sys/unix"
 )
 
 // defaultAlignment is the direct I/O alignment to assume if the kernel does not report one.
-const defaultAlignment = 4096
+const defaultAlignment = directio.BlockSize
 
 // OS returns the operating system's file system. It logs one warning to logger if it has to fall
 // back from direct to buffered I/O, and one if directories cannot be synced. logger may be nil.
@@ -27,14 +30,41 @@ func OS(logger *slog.Logger) FS {
 	return &osFS{logger: logger}
 }
 
+// osFS resolves every path with one of the *at system calls, starting from the descriptor of a
+// pinned directory or from the working directory. It does not use os.Root, which rejects symbolic
+// links that lead out of the directory.
 type osFS struct {
 	logger          *slog.Logger
+	pins            pinTable[*os.File]
 	warnDirectOnce  sync.Once // the warning that O_DIRECT is unsupported
 	warnSyncDirOnce sync.Once // the warning that directories cannot be synced
 }
 
+// at calls fn with a directory descriptor and the equivalent of name relative to it. It retries
+// while fn returns EINTR.
+func (o *osFS) at(name string, fn func(dir int, rel string) error) error {
+	dir, rel := o.pins.lookup(name)
+	if dir == nil {
+		return retryInterrupted(func() error { return fn(unix.AT_FDCWD, rel) })
+	}
+	return control(dir, func(fd int) error { return fn(fd, rel) })
+}
+
+// openFile is like os.OpenFile. No program that the process starts inherits the descriptor.
+func (o *osFS) openFile(name string, flag int) (*os.File, error) {
+	var fd int
+	err := o.at(name, func(dir int, rel string) (err error) {
+		fd, err = unix.Openat(dir, rel, flag|unix.O_CLOEXEC, 0o644)
+		return err
+	})
+	if err != nil {
+		return nil, osError(pathError("open", name, err))
+	}
+	return os.NewFile(uintptr(fd), unmarked(name)), nil
+}
+
 func (o *osFS) Create(name string, mode Mode) (File, error) {
-	return o.open(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, mode)
+	return o.open(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
 }
 
 func (o *osFS) Open(name string, mode Mode) (File, error) {
@@ -51,10 +81,12 @@ func (o *osFS) open(name string, flag int, mode Mode) (File, error) {
 		if f != nil || err != nil {
 			return f, err
 		}
+		// The attempt may have created the file. It would have failed if the file had existed.
+		flag &^= os.O_EXCL
 	}
-	f, err := os.OpenFile(name, flag, 0o644)
+	f, err := o.openFile(name, flag)
 	if err != nil {
-		return nil, osError(err)
+		return nil, err
 	}
 	return &osFile{file: f, alignment: defaultAlignment}, nil
 }
@@ -62,13 +94,13 @@ func (o *osFS) open(name string, flag int, mode Mode) (File, error) {
 // openDirect opens a file for direct I/O. It returns nil, nil if the file system does not support
 // direct I/O.
 func (o *osFS) openDirect(name string, flag int) (File, error) {
-	f, err := directio.OpenFile(name, flag, 0o644)
+	f, err := o.openFile(name, flag|directFlag)
 	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
 		o.warnNoDirectIO(name, err)
 		return nil, nil
 	}
 	if err != nil {
-		return nil, osError(err)
+		return nil, err
 	}
 	alignment, err := directAlignment(f)
 	if err != nil {
@@ -81,32 +113,71 @@ func (o *osFS) openDirect(name string, flag int) (File, error) {
 
 func (o *osFS) warnNoDirectIO(name string, err error) {
 	o.warnDirectOnce.Do(func() {
-		o.logger.Warn("direct I/O is not available; falling back to buffered I/O", "file", name, "err", err)
+		o.logger.Warn("direct I/O is not available; falling back to buffered I/O", "file", unmarked(name), "err", err)
 	})
 }
 
-func (o *osFS) Remove(name string) error { return osError(os.Remove(name)) }
-
-func (o *osFS) Rename(oldName, newName string) error { return osError(os.Rename(oldName, newName)) }
-
-// Link avoids os.Link, which on Linux does not follow a symbolic link in oldName.
-func (o *osFS) Link(oldName, newName string) error {
-	err := unix.Linkat(unix.AT_FDCWD, oldName, unix.AT_FDCWD, newName, unix.AT_SYMLINK_FOLLOW)
-	for err == unix.EINTR {
-		err = unix.Linkat(unix.AT_FDCWD, oldName, unix.AT_FDCWD, newName, unix.AT_SYMLINK_FOLLOW)
-	}
-	if err != nil {
-		return osError(&os.LinkError{Op: "link", Old: oldName, New: newName, Err: err})
-	}
-	return nil
+func (o *osFS) Remove(name string) error {
+	return osError(pathError("remove", name, o.at(name, func(dir int, rel string) error {
+		err := unix.Unlinkat(dir, rel, 0)
+		if err == unix.EISDIR || err == unix.EPERM { // systems differ in their error for a directory
+			if dirErr := unix.Unlinkat(dir, rel, unix.AT_REMOVEDIR); dirErr != unix.ENOTDIR {
+				return dirErr
+			}
+		}
+		return err
+	})))
 }
 
-func (o *osFS) MkdirAll(dir string) error { return osError(os.MkdirAll(dir, 0o755)) }
+func (o *osFS) Rename(oldName, newName string) error {
+	return o.atBoth("rename", oldName, newName, unix.Renameat)
+}
+
+func (o *osFS) Link(oldName, newName string) error {
+	return o.atBoth("link", oldName, newName, func(oldDir int, oldRel string, newDir int, newRel string) error {
+		return unix.Linkat(oldDir, oldRel, newDir, newRel, unix.AT_SYMLINK_FOLLOW)
+	})
+}
+
+// atBoth is like at, for an operation on two paths.
+func (o *osFS) atBoth(op, oldName, newName string, fn func(int, string, int, string) error) error {
+	err := o.at(oldName, func(oldDir int, oldRel string) error {
+		return o.at(newName, func(newDir int, newRel string) error { return fn(oldDir, oldRel, newDir, newRel) })
+	})
+	return osError(linkError(op, oldName, newName, err))
+}
+
+func (o *osFS) MkdirAll(name string) error {
+	return osError(pathError("mkdir", name, o.at(name, mkdirAll)))
+}
+
+func mkdirAll(dir int, rel string) error {
+	isDir := func() bool {
+		var st unix.Stat_t
+		return unix.Fstatat(dir, rel, &st, 0) == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR
+	}
+	if isDir() {
+		return nil
+	}
+	if parent, _ := path.Split(strings.TrimRight(rel, "/")); parent != "" {
+		if err := mkdirAll(dir, parent); err != nil {
+			return err
+		}
+	}
+	err := unix.Mkdirat(dir, rel, 0o755)
+	switch {
+	case err != unix.EEXIST:
+		return err
+	case isDir(): // another process was faster
+		return nil
+	}
+	return unix.ENOTDIR
+}
 
 func (o *osFS) List(dir string) ([]string, error) {
-	d, err := os.Open(dir)
+	d, err := o.openFile(dir, os.O_RDONLY|unix.O_DIRECTORY)
 	if err != nil {
-		return nil, osError(err)
+		return nil, err
 	}
 	names, err := d.Readdirnames(-1)
 	_ = d.Close() // read-only, so Close cannot lose data
@@ -118,22 +189,53 @@ func (o *osFS) List(dir string) ([]string, error) {
 }
 
 func (o *osFS) Stat(name string) (fs.FileInfo, error) {
-	info, err := os.Stat(name)
-	return info, osError(err)
+	var st unix.Stat_t
+	if err := o.at(name, func(dir int, rel string) error { return unix.Fstatat(dir, rel, &st, 0) }); err != nil {
+		return nil, osError(pathError("stat", name, err))
+	}
+	info := &fileInfo{
+		name: path.Base(unmarked(name)), size: st.Size, mode: fs.FileMode(st.Mode) & fs.ModePerm,
+		modTime: time.Unix(st.Mtim.Unix()),
+		sys: &syscall.Stat_t{
+			Dev: st.Dev, Ino: st.Ino, Nlink: st.Nlink, Mode: st.Mode, Uid: st.Uid, Gid: st.Gid,
+			Size: st.Size, Blocks: st.Blocks, Blksize: st.Blksize,
+		},
+		pin: func() (string, func(), error) { return o.pin(name) },
+	}
+	switch st.Mode & unix.S_IFMT {
+	case unix.S_IFREG:
+	case unix.S_IFDIR:
+		info.mode |= fs.ModeDir
+	default:
+		info.mode |= fs.ModeIrregular
+	}
+	return info, nil
+}
+
+func (o *osFS) pin(name string) (marker string, unpin func(), err error) {
+	dir, err := o.openFile(name, searchFlag|unix.O_DIRECTORY)
+	if err != nil {
+		return "", nil, err
+	}
+	marker, remove := o.pins.add(name, dir)
+	return marker, func() {
+		remove()
+		_ = dir.Close() // read-only, so Close cannot lose data
+	}, nil
 }
 
 // SyncDir opens and fsyncs the directory. Some file systems do not support this and return EINVAL.
 // There is no alternative on those, so SyncDir logs one warning and reports success.
 func (o *osFS) SyncDir(dir string) error {
-	d, err := os.Open(dir)
+	d, err := o.openFile(dir, os.O_RDONLY|unix.O_DIRECTORY)
 	if err != nil {
-		return osError(err)
+		return err
 	}
 	err = d.Sync()
 	_ = d.Close() // read-only, so Close cannot lose data
 	if errors.Is(err, syscall.EINVAL) {
 		o.warnSyncDirOnce.Do(func() {
-			o.logger.Warn("the file system cannot sync directories; a power failure may undo file creations and renames", "dir", dir, "err", err)
+			o.logger.Warn("the file system cannot sync directories; a power failure may undo file creations and renames", "dir", d.Name(), "err", err)
 		})
 		return nil
 	}
@@ -141,163 +243,41 @@ func (o *osFS) SyncDir(dir string) error {
 }
 
 func (o *osFS) Lock(name string) (Lock, error) {
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o644)
+	f, err := o.openFile(name, os.O_RDWR|os.O_CREATE)
 	if err != nil {
-		return nil, osError(err)
+		return nil, err
 	}
-	if err := lockFile(f); err != nil {
+	if err := control(f, lockFile); err != nil {
 		_ = f.Close() // the lock was not acquired
 		if errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.EACCES) {
-			return nil, &fs.PathError{Op: "lock", Path: name, Err: fmt.Errorf("%w by another process or handle (%w)", ErrLocked, err)}
+			err = fmt.Errorf("%w by another process or handle (%w)", ErrLocked, err)
 		}
-		return nil, &fs.PathError{Op: "lock", Path: name, Err: err}
+		return nil, pathError("lock", name, err)
 	}
-	return f, nil
+	return osLock{f}, nil
 }
 
-func (o *osFS) Free(dir string) (int64, error) {
-	n, err := freeBytes(dir)
-	if err != nil {
-		return 0, &fs.PathError{Op: "statfs", Path: dir, Err: err}
-	}
-	return n, nil
+// osLock is a lock on an open file description.
+type osLock struct{ file *os.File }
+
+// Close unlocks the file before it closes it. Closing alone is not enough, because a child process
+// shares the description, and so the lock, between its fork and its exec.
+func (l osLock) Close() error {
+	err := pathError("unlock", l.file.Name(), control(l.file, unlockFile))
+	return cmp.Or(err, l.file.Close())
 }
 
-// osFile implements File on top of os.File, which retries on EINTR and short transfers. os.File
-// also makes a call after Close fail, instead of using a descriptor that may have been reused.
-type osFile struct {
-	file      *os.File
-	direct    bool
-	alignment int
-}
-
-func (f *osFile) Name() string   { return f.file.Name() }
-func (f *osFile) Direct() bool   { return f.direct }
-func (f *osFile) Alignment() int { return f.alignment }
-func (f *osFile) Close() error   { return osError(f.file.Close()) }
-
-func (f *osFile) Size() (int64, error) {
-	info, err := f.file.Stat()
-	if err != nil {
-		return 0, osError(err)
-	}
-	return info.Size(), nil
-}
-
-func (f *osFile) ReadAt(p []byte, off int64) (int, error) {
-	n, err := f.file.ReadAt(p, off)
-	for f.direct && n < len(p) && errors.Is(err, syscall.EINVAL) && n%f.alignment != 0 {
-		// A short read stopped at an unaligned offset, and the kernel rejected the attempt to
-		// continue from there. Unless that is the end of the file, retry from the preceding aligned
-		// offset.
-		size, sizeErr := f.Size()
-		if sizeErr != nil {
-			return n, sizeErr
+func (o *osFS) Free(dir string) (n int64, err error) {
+	d, rel := o.pins.lookup(dir)
+	if d == nil || rel != "./" { // a pinned directory needs no further descriptor
+		if d, err = o.openFile(dir, searchFlag); err != nil {
+			return 0, err
 		}
-		if off+int64(n) >= size {
-			return n, io.EOF
-		}
-		whole := n - n%f.alignment
-		var more int
-		more, err = f.file.ReadAt(p[whole:], off+int64(whole))
-		if whole+more <= n {
-			break
-		}
-		n = whole + more
+		defer d.Close()
 	}
-	if err == io.EOF {
-		return n, io.EOF
+	var st unix.Statfs_t
+	if err := control(d, func(fd int) error { return unix.Fstatfs(fd, &st) }); err != nil {
+		return 0, pathError("statfs", dir, err)
 	}
-	return n, osError(err)
-}
-
-func (f *osFile) WriteAt(p []byte, off int64) (int, error) {
-	n, err := f.file.WriteAt(p, off)
-	return n, osError(err)
-}
-
-func (f *osFile) Truncate(size int64) error { return osError(f.file.Truncate(size)) }
-
-func (f *osFile) Preallocate(size int64) error {
-	err := f.control(func(fd int) error { return allocate(fd, size) })
-	if errors.Is(err, errors.ErrUnsupported) {
-		return f.extend(size)
-	}
-	return f.wrapError("preallocate", err)
-}
-
-// extend grows the file to at least size bytes without reserving disk space.
-func (f *osFile) extend(size int64) error {
-	current, err := f.Size()
-	if err != nil || current >= size {
-		return err
-	}
-	return f.Truncate(size)
-}
-
-func (f *osFile) PunchHole(off, n int64) error {
-	if !validHole(off, n) {
-		return f.wrapError("punch hole", errBadHole)
-	}
-	return f.wrapError("punch hole", f.control(func(fd int) error { return punchHole(fd, off, n) }))
-}
-
-var errBadHole = fmt.Errorf("offset must not be negative, length must be positive, and both must be multiples of %d: %w", HoleUnit, fs.ErrInvalid)
-
-func validHole(off, n int64) bool {
-	return off >= 0 && n > 0 && off%HoleUnit == 0 && n%HoleUnit == 0
-}
-
-func (f *osFile) IsLastReference() bool {
-	info, err := f.file.Stat()
-	if err != nil {
-		return false
-	}
-	_, links, known := osUsage(info)
-	return known && links == 0 && f.control(checkOnlyOpener) == nil
-}
-
-func (f *osFile) Sync() error { return dataSync(f) }
-
-// control calls fn with the file descriptor, and retries while fn returns EINTR.
-func (f *osFile) control(fn func(fd int) error) error {
-	conn, err := f.file.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var fnErr error
-	err = conn.Control(func(fd uintptr) {
-		fnErr = fn(int(fd))
-		for fnErr == syscall.EINTR {
-			fnErr = fn(int(fd))
-		}
-	})
-	if err != nil {
-		return fs.ErrClosed // Control fails only if the file is closed, but uses an internal error
-	}
-	return fnErr
-}
-
-// wrapError adds the operation and the path to a system call error.
-func (f *osFile) wrapError(op string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return osError(&fs.PathError{Op: op, Path: f.Name(), Err: err})
-}
-
-// noSpaceError wraps ENOSPC or EDQUOT so that it matches ErrNoSpace.
-type noSpaceError struct{ err error }
-
-func (e *noSpaceError) Error() string        { return e.err.Error() }
-func (e *noSpaceError) Unwrap() error        { return e.err }
-func (e *noSpaceError) Is(target error) bool { return target == ErrNoSpace }
-
-// osError makes an error for a full disk or an exhausted quota match ErrNoSpace. It does not change
-// the message, which already names the operation and the path.
-func osError(err error) error {
-	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return &noSpaceError{err}
-	}
-	return err
+	return max(freeBytes(&st), 0), nil // the BSDs count the use of root's reserve as negative
 }

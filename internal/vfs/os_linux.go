@@ -9,6 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+const (
+	directFlag = unix.O_DIRECT
+	// searchFlag opens a directory only to resolve paths from it, which needs no read permission.
+	searchFlag = unix.O_PATH
+)
+
 // directAlignment returns the direct I/O alignment of f, or an error if f does not support direct
 // I/O. Linux 6.1 and later report it through statx. If the kernel or the file system does not,
 // directAlignment probes with reads.
@@ -39,7 +45,7 @@ func inMemory(fd int) bool {
 	if err := unix.Fstatfs(fd, &st); err != nil {
 		return false
 	}
-	return st.Type == unix.TMPFS_MAGIC || st.Type == unix.RAMFS_MAGIC
+	return uint32(st.Type) == unix.TMPFS_MAGIC || uint32(st.Type) == unix.RAMFS_MAGIC
 }
 
 // probeAlignment finds the direct I/O alignment by trying reads aligned to 512 and then to 4096
@@ -91,24 +97,22 @@ func punchHole(fd int, off, n int64) error {
 	return err
 }
 
-func dataSync(f *osFile) error { return f.wrapError("fdatasync", f.control(unix.Fdatasync)) }
+func dataSync(f *osFile) error { return f.wrapError("fdatasync", control(f.file, unix.Fdatasync)) }
 
 // lockFile takes an open file description lock. Unlike a classic POSIX record lock, it also
 // excludes a second lock in the same process. It conflicts with the F_SETLK lock that RocksDB takes
-// on the same file. If the kernel lacks such locks, lockFile falls back to flock.
-func lockFile(f *os.File) error {
-	whole := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart}
-	err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &whole)
+// on the same file. Kernels before 3.15 lack such locks, so there lockFile falls back to flock,
+// which does not exclude RocksDB.
+func lockFile(fd int) error { return setLock(fd, unix.F_WRLCK, unix.LOCK_EX|unix.LOCK_NB) }
+
+func unlockFile(fd int) error { return setLock(fd, unix.F_UNLCK, unix.LOCK_UN) }
+
+func setLock(fd int, lockType int16, flockHow int) error {
+	err := unix.FcntlFlock(uintptr(fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: lockType, Whence: io.SeekStart})
 	if err == unix.EINVAL || err == unix.ENOSYS {
-		return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		return unix.Flock(fd, flockHow)
 	}
 	return err
 }
 
-func freeBytes(dir string) (int64, error) {
-	var st unix.Statfs_t
-	if err := unix.Statfs(dir, &st); err != nil {
-		return 0, err
-	}
-	return int64(st.Bavail) * st.Frsize, nil
-}
+func freeBytes(st *unix.Statfs_t) int64 { return int64(st.Bavail) * int64(st.Frsize) }

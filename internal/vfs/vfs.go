@@ -9,7 +9,11 @@
 //	err = w.Finish() // writes the tail, truncates the padding, syncs and closes
 //	err = fs.SyncDir("db")
 //
-// Package engine exports FS, File, Lock and Mode through type aliases, so they are public API.
+// Bind ties an FS to a directory, so that paths keep their meaning when the directory is renamed.
+//
+// FS, File, Lock and Mode are public API. Package engine declares the three interfaces again, with
+// the contract of each method, so that users can read it. Both declarations are aliases of
+// interface literals and therefore denote the same types.
 //
 // # Durability contract
 //
@@ -35,6 +39,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"os"
 )
 
 // Mode selects buffered or direct I/O for a file.
@@ -62,111 +67,53 @@ var ErrNoSpace = errors.New("no space left on device")
 // ErrLocked matches (using errors.Is) the error that FS.Lock returns if the file is already locked.
 var ErrLocked = errors.New("locked")
 
-// File is an open file. It allows any number of ReadAt calls concurrently with one writer.
-//
-// ReadAt and WriteAt follow io.ReaderAt and io.WriterAt: a short count always comes with an error.
-// ReadAt returns io.EOF only at the end of the file.
-type File interface {
+// File is an open file. See engine.File for the contract.
+type File = interface {
 	io.ReaderAt
 	io.WriterAt
 	io.Closer
-
-	// Name returns the path that the file was opened with.
 	Name() string
-	// Size returns the current size of the file in bytes.
 	Size() (int64, error)
-	// Truncate sets the size of the file in bytes. The size need not be aligned, even for direct
-	// I/O.
 	Truncate(size int64) error
-	// Preallocate reserves disk space for [0, size). If the file is shorter than size, Preallocate
-	// extends it with zeros. A file system that cannot reserve space only extends the file.
 	Preallocate(size int64) error
-	// PunchHole frees the disk space of [off, off+n). The range then reads as zeros, and the file's
-	// size does not change. off and n must be multiples of HoleUnit (4096), n must be positive, and
-	// the range must lie within the file's size rounded up to HoleUnit. The hole is visible through
-	// every hard link to the file.
-	//
-	// If the file system cannot punch holes, PunchHole changes nothing and returns an error that
-	// matches errors.ErrUnsupported.
 	PunchHole(off, n int64) error
-	// IsLastReference reports whether this handle is the only remaining way to reach the file: all
-	// of its hard links have been removed, and no other handle in any process has it open. If so,
-	// the caller can truncate the file without affecting a reader. An implementation that cannot
-	// determine this must return false.
 	IsLastReference() bool
-	// Sync makes the file's contents and size durable, like fdatasync. After Sync has returned an
-	// error, the caller must not call it again.
 	Sync() error
-	// Direct reports whether the file uses direct I/O, in which case reads and writes must be
-	// aligned.
 	Direct() bool
-	// Alignment returns the required alignment in bytes of offsets and lengths for direct I/O. It
-	// is a power of two and at least 512. Buffer addresses must be aligned to the smaller of this
-	// value and 4096. The value is the device's minimum, often 512, even if the file system writes
-	// 4096-byte blocks.
-	//
-	// For a buffered file, Alignment returns 4096, which is only a hint.
 	Alignment() int
 }
 
 // Lock is an exclusive lock on a file. Close releases it.
-type Lock interface{ io.Closer }
+type Lock = interface{ io.Closer }
 
-// Allocated returns the disk space in bytes that a file uses, which is less than its size if the
-// file has holes. info must come from FS.Stat. If the file system does not report the space,
-// Allocated returns the file's size.
-func Allocated(info fs.FileInfo) int64 {
-	if n, _, ok := usage(info); ok {
-		return n
-	}
-	return info.Size()
-}
-
-// Links returns the number of hard links to a file, or 0 if the file system does not report it.
-func Links(info fs.FileInfo) int {
-	_, n, _ := usage(info)
-	return n
-}
-
-func usage(info fs.FileInfo) (allocated int64, links int, ok bool) {
-	if m, is := info.(memInfo); is {
-		return m.allocated, m.links, true
-	}
-	return osUsage(info)
-}
-
-// FS is a file system. It is safe for concurrent use.
-//
-// Paths are slash-separated, and callers do not necessarily clean them. An error names the
-// operation and the path. It matches fs.ErrNotExist, fs.ErrExist, fs.ErrPermission or ErrNoSpace
-// (using errors.Is) if that condition applies.
-type FS interface {
-	// Create creates a file, or truncates an existing one, and opens it for reading and writing.
+// FS is a file system. See engine.FS for the contract.
+type FS = interface {
 	Create(name string, mode Mode) (File, error)
-	// Open opens an existing file read-only.
 	Open(name string, mode Mode) (File, error)
-	// OpenReadWrite opens an existing file for reading and writing without truncating it, for
-	// example to recycle a WAL file.
 	OpenReadWrite(name string, mode Mode) (File, error)
-	// Remove removes a file or an empty directory. Open handles to a removed file stay usable.
 	Remove(name string) error
-	// Rename atomically renames a file, replacing any existing file called newName.
 	Rename(oldName, newName string) error
-	// Link creates newName as a hard link to oldName, following symbolic links in oldName. It
-	// returns an error if newName exists or the file system does not support hard links.
 	Link(oldName, newName string) error
-	// MkdirAll creates a directory and any missing parents. It returns nil if the directory already
-	// exists.
 	MkdirAll(dir string) error
-	// List returns the base names of the entries in dir, sorted.
 	List(dir string) ([]string, error)
-	// Stat returns information about a file or directory. See also Allocated and Links.
 	Stat(name string) (fs.FileInfo, error)
-	// SyncDir makes all earlier creations, renames and removals in dir durable.
 	SyncDir(dir string) error
-	// Lock takes an exclusive lock on a file, creating the file if necessary. It does not wait. If
-	// any process, including this one, already holds the lock, the error matches ErrLocked.
 	Lock(name string) (Lock, error)
-	// Free returns the number of bytes available on the file system that contains dir.
 	Free(dir string) (int64, error)
+}
+
+// pathError adds the operation and the path to err, unless err is nil.
+func pathError(op, name string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &fs.PathError{Op: op, Path: unmarked(name), Err: err}
+}
+
+// linkError is like pathError, for an operation on two paths.
+func linkError(op, oldName, newName string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &os.LinkError{Op: op, Old: unmarked(oldName), New: unmarked(newName), Err: err}
 }

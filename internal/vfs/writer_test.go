@@ -39,6 +39,7 @@ func TestWriterSizes(t *testing.T) {
 					require.GreaterOrEqual(t, written, int64(size))
 					require.Less(t, written, int64(size+max(4096, f.Alignment())))
 					require.Equal(t, content, p.read(t, "f", vfs.Direct), "%d bytes in writes of %d", size, piece)
+					require.NoError(t, p.Remove(p.at("f")))
 				}
 			}
 		}

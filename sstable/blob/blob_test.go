@@ -37,6 +37,7 @@ func randomPairs(rng *rand.Rand, n, maxValue int) []pair {
 
 // writeBlob writes ps to a blob file and returns their indexes.
 func writeBlob(t require.TestingT, m vfs.FS, name string, o WriterOptions, ps []pair) ([]Index, Info) {
+	_ = m.Remove(name) // an earlier call may have created it
 	f, err := m.Create(name, vfs.Direct)
 	require.NoError(t, err)
 	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), o)
@@ -61,6 +62,7 @@ func openBlob(t require.TestingT, m vfs.FS, name string, o ReaderOptions) *Reade
 
 // putFile writes data to a file verbatim.
 func putFile(t require.TestingT, m vfs.FS, name string, data []byte) {
+	_ = m.Remove(name) // an earlier call may have created it
 	f, err := m.Create(name, vfs.Buffered)
 	require.NoError(t, err)
 	w := vfs.NewSequentialWriter(f, vfs.WriterOptions{})
@@ -122,6 +124,7 @@ func TestReadsRocksDB(t *testing.T) {
 func requireSameFraming(t *testing.T, name string, data []byte, m vfs.FS) {
 	r := openBlob(t, m, name, ReaderOptions{})
 	defer r.Close()
+	_ = m.Remove("copy.blob") // an earlier call may have created it
 	f, err := m.Create("copy.blob", vfs.Direct)
 	require.NoError(t, err)
 	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), WriterOptions{Compression: r.compression})

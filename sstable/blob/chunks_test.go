@@ -71,6 +71,7 @@ func TestLargeRecordCorruption(t *testing.T) {
 		r := openBlob(t, m, "3.blob", ReaderOptions{FileNum: 1})
 		_, err := r.Get(p.key, x)
 		requireFileError(t, err, "3.blob")
+		_ = m.Remove("4.blob") // the previous iteration created it
 		f, err := m.Create("4.blob", vfs.Direct)
 		require.NoError(t, err)
 		w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), WriterOptions{FileNum: 2})

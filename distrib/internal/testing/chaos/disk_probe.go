@@ -2,6 +2,7 @@ package chaos
 
 import (
 	"errors"
+	"os"
 	"path/filepath"
 	"sync"
 	"time"
@@ -33,7 +34,9 @@ type diskProbe struct {
 
 // startDiskProbe starts probing the disk that holds dir. It measures times from start.
 func startDiskProbe(dir string, start time.Time) (*diskProbe, error) {
-	f, err := vfs.OS(nil).Create(filepath.Join(dir, "device"), vfs.Direct)
+	name := filepath.Join(dir, "device")
+	_ = os.Remove(name) // an earlier run may have left it
+	f, err := vfs.OS(nil).Create(name, vfs.Direct)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,77 @@
+package engine
+
+import (
+	"errors"
+	"io/fs"
+	"path"
+	"strings"
+
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// bindDir returns fsys bound to the database directory. Unless readOnly is set, it creates the
+// directory if necessary.
+func bindDir(fsys vfs.FS, dir string, readOnly bool) (*vfs.Dir, error) {
+	if !readOnly {
+		if err := makeDir(fsys, dir); err != nil {
+			return nil, explainPermission(err, dir)
+		}
+	}
+	bound, err := vfs.Bind(fsys, dir)
+	if readOnly && errors.Is(err, fs.ErrNotExist) {
+		return nil, errorf(ErrNotDatabase, "%s does not exist: check the path, or create the database with engine.Open", dir)
+	}
+	return bound, explainUnreadable(err, dir)
+}
+
+// unrefDir drops one of the two references to the bound directory. Close holds one, and the open
+// files hold the other, because a reader that outlives Close may still have to open a table.
+func (db *DB) unrefDir() {
+	if db.dirRefs.Add(-1) == 0 {
+		db.fs.Close()
+	}
+}
+
+// callerFS returns the file system for paths that the caller of a method has passed. A relative
+// path keeps referring to the present working directory until release is called.
+func (db *DB) callerFS() (_ vfs.FS, release func()) {
+	bound, err := vfs.Bind(db.tables.files, ".")
+	if err != nil {
+		// Absolute paths work without a usable working directory, and relative ones will fail.
+		return db.tables.files, func() {}
+	}
+	return bound, bound.Close
+}
+
+// parentDir returns the directory that contains name. Unlike path.Dir it keeps ".." elements, whose
+// meaning depends on symbolic links.
+func parentDir(name string) string {
+	dir, _ := path.Split(strings.TrimRight(name, "/"))
+	switch trimmed := strings.TrimRight(dir, "/"); {
+	case trimmed != "":
+		return trimmed
+	case path.IsAbs(name):
+		return "/"
+	}
+	return "."
+}
+
+// makeDir creates dir and any missing parents, and makes the new directory entries durable.
+func makeDir(fsys vfs.FS, dir string) error {
+	var parents []string
+	for d := dir; d != parentDir(d); d = parentDir(d) {
+		if _, err := fsys.Stat(d); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		parents = append(parents, parentDir(d))
+	}
+	if err := fsys.MkdirAll(dir); err != nil {
+		return err
+	}
+	for _, d := range parents {
+		if err := fsys.SyncDir(d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
