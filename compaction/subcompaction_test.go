@@ -153,3 +153,10 @@ func TestSubcompactionFailure(t *testing.T) {
 	require.Equal(t, names, left)
 	tr.check()
 }
+
+// TestEmptyKeyIsNoSplitKey covers inputs whose bytes mostly belong to the empty key. A nil split
+// key would leave the first subcompaction without an upper bound.
+func TestEmptyKeyIsNoSplitKey(t *testing.T) {
+	samples := []sizeSample{{nil, 100}, {[]byte("a"), 1}}
+	require.Empty(t, chooseSplitKeys(samples, 2, nil, false))
+}

@@ -17,7 +17,7 @@
 //
 // # Keys and values
 //
-// Keys and values are arbitrary bytes, and keys are sorted bytewise. A key must not be empty. By
+// Keys and values are arbitrary bytes, and keys are sorted bytewise. Both may be empty. By
 // default keys may be up to 1 KiB long and values up to 10 MiB; [Options] can raise both limits.
 //
 // Writes copy their arguments, so the caller may reuse the slices afterwards. Get and MultiGet

@@ -2,7 +2,6 @@ package engine_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -57,20 +56,28 @@ func TestOneSyncForEachGroup(t *testing.T) {
 	t.Logf("16 writers, 1600 synced writes: %d syncs, at most %d writes per sync", syncs, after.MaxGroup)
 }
 
-// TestEmptyBatchSyncs checks that an empty batch with SyncPerWrite makes earlier unsynced writes
+// TestSync checks that Sync, and an empty batch with SyncPerWrite, make earlier unsynced writes
 // durable.
-func TestEmptyBatchSyncs(t *testing.T) {
-	mem := vfs.NewMem()
-	db := open(t, "db", &engine.Options{FS: mem})
-	defer db.Close()
-	require.NoError(t, db.Put([]byte("k"), []byte("v"), &engine.WriteOptions{Sync: engine.SyncNone}))
-	require.NoError(t, db.Apply(db.NewBatch(), &engine.WriteOptions{Sync: engine.SyncNone}))
-	require.NoError(t, db.Apply(db.NewBatch(), &engine.WriteOptions{Sync: engine.SyncPerWrite}))
-	after := open(t, "db", &engine.Options{FS: mem.Crash(rand.New(rand.NewPCG(1, 1)))})
-	defer after.Close()
-	got, err := after.Get([]byte("k"))
-	require.NoError(t, err)
-	require.Equal(t, "v", string(got))
+func TestSync(t *testing.T) {
+	for _, policy := range []engine.Sync{engine.SyncNone, engine.SyncPerSecond} {
+		mem := vfs.NewMem()
+		fault := vfs.NewFault(mem)
+		db := open(t, "db", &engine.Options{FS: fault, Sync: policy})
+		emptyBatch := func() error { return db.Apply(db.NewBatch(), &engine.WriteOptions{Sync: engine.SyncPerWrite}) }
+		for i, sync := range []func() error{db.Sync, emptyBatch} {
+			want := fmt.Sprintf("k=%d", i)
+			put(t, db, want)
+			require.NoError(t, sync())
+			after := open(t, "db", &engine.Options{FS: mem.CrashLoseUnsynced()})
+			require.Equal(t, want, content(t, after, nil))
+			require.NoError(t, after.Close())
+		}
+		fault.Add(vfs.Rule{Ops: vfs.OpSync, Err: vfs.ErrInjected, Forever: true})
+		put(t, db, "k=unsynced")
+		require.ErrorIs(t, db.Sync(), vfs.ErrInjected)
+		fault.Clear()
+		require.NoError(t, db.Close())
+	}
 }
 
 // TestDisableWALAndL0Compression checks that the option stops compressible values from being

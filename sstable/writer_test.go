@@ -562,3 +562,15 @@ func warmCache(it iterator.Iterator) {
 		_ = it.Key()
 	}
 }
+
+func TestAddAfterFinish(t *testing.T) {
+	f, err := vfs.NewMem().Create("t.sst", vfs.Direct)
+	require.NoError(t, err)
+	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), WriterOptions{})
+	require.NoError(t, w.Add(ikey.Make(nil, 1, ikey.KindSet), nil))
+	_, err = w.Finish()
+	require.NoError(t, err)
+	require.ErrorIs(t, w.Add(ikey.Make([]byte("a"), 1, ikey.KindSet), nil), errFinished)
+	require.ErrorIs(t, w.AddRangeDelete(nil, []byte("a"), 1), errFinished)
+	require.NoError(t, w.Abort())
+}

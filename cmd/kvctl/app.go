@@ -86,7 +86,7 @@ func (a *app) rootCommand() *cobra.Command {
 	_ = root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{string(inspect.Text), string(inspect.JSON), string(inspect.JSONLines)}, cobra.ShellCompDirectiveNoFileComp))
 
 	db := a.group("db", "read and write a local database directory", "")
-	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.casCommand(), a.scanCommand(),
+	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.deleteRangeCommand(), a.casCommand(), a.scanCommand(),
 		a.infoCommand(), a.lsmCommand(), a.checkCommand(), a.explainCommand(), a.compactCommand(), a.checkpointCommand())
 	sst := a.group("sst", "inspect a table file (.sst)", "")
 	sst.AddCommand(a.sstDumpCommand(), a.sstVerifyCommand())
@@ -191,7 +191,8 @@ func (a *app) printer(full bool) *inspect.Printer {
 	})
 }
 
-// parseKey decodes a key argument. It rejects an empty key.
+// parseKey decodes a key argument for a cluster. Unlike a local database, a cluster has no empty
+// key.
 func (a *app) parseKey(arg string) ([]byte, error) {
 	key, err := a.parseBytes("KEY", arg)
 	if err == nil && len(key) == 0 {
@@ -221,6 +222,13 @@ func (a *app) engineOptions() *engine.Options {
 	}
 	h := slog.NewTextHandler(a.stderr, &slog.HandlerOptions{Level: slog.LevelDebug})
 	return &engine.Options{Logger: slog.New(h)}
+}
+
+// highestLimits is like engineOptions, but accepts every key and value that a database can hold.
+func (a *app) highestLimits() *engine.Options {
+	o := a.engineOptions()
+	o.MaxKeyBytes, o.MaxValueBytes = engine.LimitKeyBytes, engine.LimitValueBytes
+	return o
 }
 
 // withReadOnlyDB opens the database read-only, calls do and closes the database.

@@ -21,7 +21,8 @@ type loadResult struct {
 	Op      string              `json:"op"`
 	File    string              `json:"file"`
 	Pairs   int64               `json:"pairs"`
-	Bytes   int64               `json:"bytes"` // total size of the keys and values
+	Bytes   int64               `json:"bytes"`             // total size of the keys and values
+	Expired int64               `json:"expired,omitempty"` // pairs whose expiry time had passed
 	Elapsed float64             `json:"seconds"`
 	Writes  *inspect.WriteStats `json:"writes,omitempty"`
 }
@@ -29,6 +30,9 @@ type loadResult struct {
 // WriteText implements inspect.Report.
 func (l *loadResult) WriteText(w io.Writer, s inspect.Style) {
 	fmt.Fprintf(w, "loaded %s pairs, %s, in %s\n", cli.Count(l.Pairs), cli.Bytes(l.Bytes), cli.Seconds(time.Duration(l.Elapsed*float64(time.Second))))
+	if l.Expired > 0 {
+		fmt.Fprintf(w, "%s of them had already expired; those keys are absent\n", cli.Count(l.Expired))
+	}
 	if l.Writes != nil {
 		l.Writes.WriteText(w, s)
 	}
@@ -38,8 +42,9 @@ func (a *app) loadCommand() *cobra.Command {
 	var w writeFlags
 	cmd := a.command("load FILE.jsonl[.zst]", "load key-value pairs from a JSON Lines file",
 		`Each line is an object such as {"key": "..", "value": ".."}. Binary data goes into
-key64 and value64 as base64. Other fields are ignored. A file whose name ends in .zst
-is decompressed. Creates the database if needed.
+key64 and value64 as base64. The optional field expires is an RFC 3339 time, and a pair
+that has already expired leaves its key absent. Other fields are ignored. A file whose
+name ends in .zst is decompressed. Creates the database if needed.
 
 When the command succeeds, all pairs are durable regardless of --sync. If it fails or
 is interrupted, the database contains a prefix of the file.`, 1,
@@ -59,7 +64,7 @@ is interrupted, the database contains a prefix of the file.`, 1,
 			result := &loadResult{Op: "load", File: args[0]}
 			bar := cli.NewProgress(a.stderr, "load", "pairs", 0)
 			defer bar.Finish()
-			err = a.withDB(true, func(db *engine.DB) error { return a.load(ctx, db, src, opts, bar, result) })
+			err = a.withDBOptions(a.highestLimits(), true, func(db *engine.DB) error { return a.load(ctx, db, src, opts, bar, result) })
 			bar.Finish()
 			if err != nil {
 				fmt.Fprintf(a.stderr, "load stopped; pairs stored so far: %s\n", cli.Count(result.Pairs))
@@ -109,7 +114,10 @@ func (a *app) load(ctx context.Context, db *engine.DB, src dataset.Source, opts 
 			}
 			return inputError(err)
 		}
-		b.Put(p.Key, p.Value)
+		b.PutExpiring(p.Key, p.Value, p.Expires)
+		if !p.Expires.IsZero() && !p.Expires.After(time.Now()) {
+			result.Expired++
+		}
 		pairs, bytes = pairs+1, bytes+int64(len(p.Key)+len(p.Value))
 		if pairs == loadBatchPairs || bytes >= loadBatchBytes {
 			if err := apply(); err != nil {

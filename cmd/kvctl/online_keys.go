@@ -153,7 +153,7 @@ func (a *app) printItem(arg string, got *client.Item, raw bool) error {
 	case a.format != inspect.Text && !raw:
 		return nil
 	case err == nil:
-		return a.printValue(got.Key, value, raw)
+		return a.printValue(got.Key, value, time.Time{}, raw)
 	case raw:
 		return &statusError{code: exitUsage, err: fmt.Errorf("get %q: the key has %d siblings, but --raw can print only one value", got.Key, len(live)), suggestion: "kvctl get " + a.keyArgs(arg)}
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -22,12 +23,16 @@ func (a *app) getCommand() *cobra.Command {
 		`Prints the value followed by a newline. Escapes a binary value if stdout is a terminal.
 Exits with 1 if the key is not found.`, 1,
 		func(_ context.Context, args []string) error {
-			key, err := a.parseKey(args[0])
+			key, err := a.parseBytes("KEY", args[0])
 			if err != nil {
 				return err
 			}
 			return a.withReadOnlyDB(func(db *engine.DB) error {
+				var expires time.Time
 				v, err := db.Get(key)
+				if err == nil && a.format != inspect.Text {
+					expires, err = db.Expiry(key)
+				}
 				if errors.Is(err, engine.ErrNotFound) {
 					return &statusError{code: exitNotFound, err: fmt.Errorf("get %q: not found in %s", key, a.db),
 						suggestion: fmt.Sprintf("kvctl db explain --db %s %s", a.db, args[0])}
@@ -35,7 +40,7 @@ Exits with 1 if the key is not found.`, 1,
 				if err != nil {
 					return err
 				}
-				return a.printValue(key, v, raw)
+				return a.printValue(key, v, expires, raw)
 			})
 		})
 	a.dbFlag(cmd)
@@ -44,13 +49,13 @@ Exits with 1 if the key is not found.`, 1,
 	return cmd
 }
 
-func (a *app) printValue(key, value []byte, raw bool) error {
+func (a *app) printValue(key, value []byte, expires time.Time, raw bool) error {
 	switch {
 	case raw:
 		_, err := a.stdout.Write(value)
 		return err
 	case a.format != inspect.Text:
-		return a.printer(true).Report(inspect.NewPair(key, value))
+		return a.printer(true).Report(inspect.NewPair(key, value, expires))
 	case a.hex:
 		_, err := fmt.Fprintf(a.stdout, "%x\n", value)
 		return err
@@ -82,7 +87,8 @@ func (a *app) scanCommand() *cobra.Command {
 		`Prints one line per key: the escaped key, a tab and the escaped value. Escaping doubles
 backslashes, writes newline, tab and carriage return as \n, \t and \r, and writes other
 bytes that are not printable UTF-8 as \xNN. With --hex, prints the key and the value in
-hex, separated by a space. kvctl db load can read the output of -o jsonl.`, 0,
+hex, separated by a space. kvctl db load can read the output of -o jsonl, which includes
+expiry times.`, 0,
 		func(ctx context.Context, _ []string) error {
 			opts, err := a.iterOptions(s)
 			if err != nil {
@@ -157,7 +163,7 @@ func (a *app) scan(ctx context.Context, db *engine.DB, s scanFlags, opts *engine
 	var err error
 	for ok := first(); ok && err == nil && (s.limit == 0 || n < s.limit); ok = next() {
 		if n++; !s.count {
-			err = p.Item(inspect.NewPair(it.Key(), it.Value()))
+			err = p.Item(inspect.NewPair(it.Key(), it.Value(), it.Expiry()))
 		}
 		if n%1024 == 0 && err == nil {
 			err = ctx.Err()
@@ -237,7 +243,7 @@ func (a *app) explainCommand() *cobra.Command {
 	cmd := a.command("explain KEY", "show how a read of a key is resolved",
 		"Lists every memtable and table that may contain the key, newest first. The one that determines\nthe result is marked with >. Exits with 0 even if the key is not found.", 1,
 		func(_ context.Context, args []string) error {
-			key, err := a.parseKey(args[0])
+			key, err := a.parseBytes("KEY", args[0])
 			if err != nil {
 				return err
 			}

@@ -127,7 +127,7 @@ func (a *app) putCommand() *cobra.Command {
 }
 
 func (a *app) parsePair(k, v string) (key, value []byte, err error) {
-	if key, err = a.parseKey(k); err != nil {
+	if key, err = a.parseBytes("KEY", k); err != nil {
 		return nil, nil, err
 	}
 	value, err = a.parseBytes("VALUE", v)
@@ -138,7 +138,7 @@ func (a *app) delCommand() *cobra.Command {
 	var w writeFlags
 	cmd := a.command("del KEY", "delete a key", "Deletes KEY. Succeeds even if the key does not exist.", 1,
 		func(_ context.Context, args []string) error {
-			key, err := a.parseKey(args[0])
+			key, err := a.parseBytes("KEY", args[0])
 			if err != nil {
 				return err
 			}
@@ -146,7 +146,7 @@ func (a *app) delCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := a.withDB(false, func(db *engine.DB) error { return db.Delete(key, opts) }); err != nil {
+			if err := a.withDBOptions(a.highestLimits(), false, func(db *engine.DB) error { return db.Delete(key, opts) }); err != nil {
 				return err
 			}
 			return a.printer(false).Report(&writeResult{"del", inspect.NewKey(key), true})
@@ -245,12 +245,9 @@ func (a *app) compactCommand() *cobra.Command {
 			}
 			result := &maintenanceResult{Op: "compact"}
 			err = a.withDB(false, func(db *engine.DB) error {
-				// An interrupt closes the database, which cancels the compaction.
-				stop := context.AfterFunc(ctx, func() { _ = db.Close() })
-				defer stop()
 				start := time.Now()
 				result.Before = storedBytes(db)
-				err := db.Compact(bounds.Lower, bounds.Upper)
+				err := db.CompactContext(ctx, bounds.Lower, bounds.Upper)
 				result.After, result.Elapsed = storedBytes(db), time.Since(start).Seconds()
 				result.Writes = inspect.NewWriteStats(db.Metrics().WriteStats)
 				return err

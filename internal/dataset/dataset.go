@@ -21,16 +21,21 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"strings"
 	"sync/atomic"
+	"time"
 	"unicode/utf8"
 
 	"github.com/cambiumdb/cambium/internal/cli"
 )
 
 // Pair is a key and its value. The caller owns both slices.
-type Pair struct{ Key, Value []byte }
+type Pair struct {
+	Key, Value []byte
+	Expires    time.Time // zero if the value does not expire
+}
 
 // Source is a stream of pairs that are read from a file or generated.
 type Source interface {
@@ -41,14 +46,14 @@ type Source interface {
 	Close() error
 }
 
-// maxLine is the maximum length of a line. It fits the largest value that the engine accepts, in
-// base64, together with its key.
-const maxLine = 128 << 20
+// maxLine is the maximum length of a line. It fits the largest value that the engine accepts, even
+// if JSON needs six characters for each byte.
+const maxLine = min(7<<30, math.MaxInt)
 
 // Open opens a data set file with one JSON object per line: {"key": "..", "value": ".."}. Binary
-// data goes into the base64 fields key64 and value64 instead. Other fields and blank lines are
-// ignored. A file whose name ends in .zst is decompressed as it is read. Errors from Next name the
-// file and the line.
+// data goes into the base64 fields key64 and value64 instead. The optional field expires holds an
+// RFC 3339 time. Other fields and blank lines are ignored. A file whose name ends in .zst is
+// decompressed as it is read. Errors from Next name the file and the line.
 func Open(path string) (Source, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -137,10 +142,11 @@ func parsePair(line []byte) (Pair, error) {
 		return Pair{}, errors.New("not UTF-8: give bytes as base64 in key64 and value64")
 	}
 	var fields struct {
-		Key     *string `json:"key"`
-		Key64   *[]byte `json:"key64"`
-		Value   *string `json:"value"`
-		Value64 *[]byte `json:"value64"`
+		Key     *string   `json:"key"`
+		Key64   *[]byte   `json:"key64"`
+		Value   *string   `json:"value"`
+		Value64 *[]byte   `json:"value64"`
+		Expires time.Time `json:"expires"`
 	}
 	if err := json.Unmarshal(line, &fields); err != nil {
 		return Pair{}, fmt.Errorf("want {\"key\": .., \"value\": ..}: %w", err)
@@ -149,11 +155,8 @@ func parsePair(line []byte) (Pair, error) {
 	if err != nil {
 		return Pair{}, err
 	}
-	if len(key) == 0 {
-		return Pair{}, errors.New("the key is empty")
-	}
 	value, err := textOrBase64("value", fields.Value, fields.Value64, line)
-	return Pair{Key: key, Value: value}, err
+	return Pair{Key: key, Value: value, Expires: fields.Expires}, err
 }
 
 // textOrBase64 returns the content of the field name or of its base64 variant. Exactly one of the

@@ -51,9 +51,9 @@ func TestOpen(t *testing.T) {
 		pairs, err := readAll(s)
 		require.NoError(t, err)
 		require.Equal(t, []Pair{
-			{[]byte("a"), []byte("one")},
-			{[]byte{0, 255}, []byte{}},
-			{[]byte("ü�"), []byte("😀 �")},
+			{Key: []byte("a"), Value: []byte("one")},
+			{Key: []byte{0, 255}, Value: []byte{}},
+			{Key: []byte("ü�"), Value: []byte("😀 �")},
 		}, pairs)
 		done, total := s.Position()
 		require.Equal(t, total, done)
@@ -66,7 +66,7 @@ func TestOpenErrorsNameFileAndLine(t *testing.T) {
 		{`{"key": "a"}`, `has neither "value" nor "value64"`},
 		{`{"value": "a"}`, `has neither "key" nor "key64"`},
 		{`{"key": "a", "key64": "YQ==", "value": ""}`, `has both "key" and "key64"`},
-		{`{"key": "", "value": ""}`, "the key is empty"},
+		{`{"key": "", "value": "", "expires": "soon"}`, "parsing time"},
 		{`{"key64": "?", "value": ""}`, "illegal base64"},
 		{`{"key": 1, "value": ""}`, "cannot unmarshal number"},
 		{`{"key": "a", "value": "b"} x`, "invalid character 'x'"},

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
@@ -81,7 +82,7 @@ func TestPairJSONRoundTrip(t *testing.T) {
 		key, value := drawBytes(t), drawBytes(t)
 		var out bytes.Buffer
 		p := NewPrinter(&out, JSONLines, Style{})
-		require.NoError(t, p.Report(NewPair(key, value)))
+		require.NoError(t, p.Report(NewPair(key, value, time.Time{})))
 		var back Pair
 		require.NoError(t, json.Unmarshal(out.Bytes(), &back))
 		require.Equal(t, string(key), string(back.Key.Bytes()))
@@ -92,10 +93,10 @@ func TestPairJSONRoundTrip(t *testing.T) {
 }
 
 func TestNoValueIsNotEmptyValue(t *testing.T) {
-	none, err := json.Marshal(NewPair([]byte("k"), nil))
+	none, err := json.Marshal(NewPair([]byte("k"), nil, time.Time{}))
 	require.NoError(t, err)
 	require.JSONEq(t, `{"key":"k"}`, string(none))
-	empty, err := json.Marshal(NewPair([]byte("k"), []byte{}))
+	empty, err := json.Marshal(NewPair([]byte("k"), []byte{}, time.Time{}))
 	require.NoError(t, err)
 	require.JSONEq(t, `{"key":"k","value":""}`, string(empty))
 }

@@ -18,11 +18,13 @@ import (
 type Pair struct {
 	Key
 	Value
+	Expires time.Time `json:"expires,omitzero"` // omitted from text output
 }
 
-// NewPair copies key and value into a Pair. If value is nil, the pair has no value.
-func NewPair(key, value []byte) *Pair {
-	p := &Pair{Key: NewKey(key)}
+// NewPair copies key and value into a Pair. If value is nil, the pair has no value. expires is zero
+// if the value does not expire.
+func NewPair(key, value []byte, expires time.Time) *Pair {
+	p := &Pair{Key: NewKey(key), Expires: expires.UTC()}
 	if value != nil {
 		p.Value = NewValue(value)
 	}

@@ -8,6 +8,7 @@ import (
 	"math"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -21,7 +22,7 @@ func printDocument(t *testing.T, f Format, n int, failure error) string {
 	p.Field("head", &WriteStats{Rows: []WriteStatsRow{}})
 	p.BeginList("pairs")
 	for i := range n {
-		require.NoError(t, p.Item(NewPair([]byte{'a' + byte(i)}, []byte("<&>"))))
+		require.NoError(t, p.Item(NewPair([]byte{'a' + byte(i)}, []byte("<&>"), time.Time{})))
 	}
 	if failure == nil {
 		p.EndList()
@@ -97,7 +98,7 @@ func TestPrinterKeepsErrors(t *testing.T) {
 		p := NewPrinter(&brokenWriter{left: 100_000}, f, Style{})
 		p.BeginList("pairs")
 		for range 3 {
-			_ = p.Item(NewPair([]byte("k"), make([]byte, 64<<10))) // Close reports the write error
+			_ = p.Item(NewPair([]byte("k"), make([]byte, 64<<10), time.Time{})) // Close reports the write error
 		}
 		require.ErrorIs(t, p.Close(nil), io.ErrClosedPipe, f)
 	}

@@ -1,0 +1,129 @@
+package engine_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"time"
+
+	"github.com/cambiumdb/cambium/engine"
+)
+
+func ExampleDB_Sync() {
+	db, err := engine.Open("db", &engine.Options{FS: engine.NewMemFS(), Sync: engine.SyncNone})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+
+	// Write without waiting for the disk, and then make all the writes durable with one fsync.
+	for i := range 100 {
+		if err := db.Put(fmt.Appendf(nil, "event:%03d", i), nil, nil); err != nil {
+			log.Fatal(err)
+		}
+	}
+	fmt.Println(db.Sync())
+	// Output: <nil>
+}
+
+func ExampleDB_ValueSize() {
+	db, err := engine.Open("db", &engine.Options{FS: engine.NewMemFS()})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+
+	b := db.NewBatch()
+	b.PutExpiring([]byte("photo"), make([]byte, 50_000), time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC))
+	if err := db.Apply(b, nil); err != nil {
+		log.Fatal(err)
+	}
+
+	has, err1 := db.Has([]byte("photo"))
+	size, err2 := db.ValueSize([]byte("photo"))
+	expiry, err3 := db.Expiry([]byte("photo"))
+	if err := errors.Join(err1, err2, err3); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(has, size, expiry.UTC())
+	// Output: true 50000 2200-01-01 00:00:00 +0000 UTC
+}
+
+func ExampleDB_DeleteRange() {
+	db, err := engine.Open("db", &engine.Options{FS: engine.NewMemFS()})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+
+	b := db.NewBatch()
+	for _, key := range []string{"a", "b", "c", "d"} {
+		b.Put([]byte(key), nil)
+	}
+	err = errors.Join(
+		db.Apply(b, nil),
+		db.DeleteRange(nil, []byte("b"), nil), // every key before b
+		db.DeleteRange([]byte("c"), nil, nil), // c and every key after it
+	)
+	if err != nil {
+		log.Fatal(err)
+	}
+	for key := range db.All(nil) {
+		fmt.Printf("%s\n", key)
+	}
+	// Output: b
+}
+
+func ExampleBatch_All() {
+	db, err := engine.Open("db", &engine.Options{FS: engine.NewMemFS()})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+
+	b := db.NewBatch()
+	b.Put([]byte("order:7"), []byte("shipped"))
+	b.Delete([]byte("pending:7"))
+
+	// Copy the operations into another batch, which could belong to another database.
+	replay := db.NewBatch()
+	for op := range b.All() {
+		fmt.Printf("%v %s\n", op.Kind, op.Key)
+		switch op.Kind {
+		case engine.BatchPut:
+			replay.PutExpiring(op.Key, op.Value, op.Expiry)
+		case engine.BatchDelete:
+			replay.Delete(op.Key)
+		case engine.BatchDeleteRange:
+			replay.DeleteRange(op.Key, op.End)
+		}
+	}
+	if err := db.Apply(replay, nil); err != nil {
+		log.Fatal(err)
+	}
+	// Output:
+	// put order:7
+	// delete pending:7
+}
+
+func ExampleDB_CompactContext() {
+	db, err := engine.Open("db", &engine.Options{FS: engine.NewMemFS()})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+
+	// Compact for at most an hour.
+	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
+	defer cancel()
+	switch err := db.CompactContext(ctx, nil, nil); {
+	case err == nil:
+		fmt.Println("compacted")
+	case errors.Is(err, context.DeadlineExceeded):
+		fmt.Println("out of time")
+	default:
+		log.Fatal(err)
+	}
+	// Output: compacted
+}
