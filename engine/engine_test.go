@@ -263,13 +263,6 @@ func TestOpenRejectsDirectory(t *testing.T) {
 	_, err = engine.OpenReadOnly(t.TempDir()+"/missing", nil)
 	require.ErrorIs(t, err, engine.ErrNotDatabase)
 	fs := vfs.NewMem()
-	require.NoError(t, fs.MkdirAll("docs"))
-	f, err := fs.Create("docs/letter.txt", vfs.Buffered)
-	require.NoError(t, err)
-	require.NoError(t, f.Close())
-	_, err = engine.Open("docs", small(fs))
-	require.ErrorIs(t, err, engine.ErrNotDatabase)
-	require.Contains(t, err.Error(), "letter.txt")
 	opts := small(fs)
 	opts.ErrorIfExists = true
 	db := open(t, "db", opts)

@@ -25,11 +25,11 @@ var (
 	// ErrExists means that Options.ErrorIfExists is set and the directory already contains a
 	// database.
 	ErrExists = errors.New("database already exists")
-	// ErrNotDatabase means that the directory contains files but no database. OpenReadOnly also
-	// returns it if the directory is empty or does not exist.
+	// ErrNotDatabase means that OpenReadOnly found no database in the directory, or no directory.
 	ErrNotDatabase = errors.New("not a database directory")
-	// ErrUnsupported means that a database or table uses a RocksDB feature that this engine does
-	// not implement. The message names the feature.
+	// ErrUnsupported means that a directory belongs to another storage engine, or that a database
+	// or table uses a RocksDB feature that this engine does not implement. The message names the
+	// owner or the feature.
 	ErrUnsupported = errors.New("unsupported by this engine")
 	// ErrNoSpace means that the disk is full or a quota is exhausted. Reads keep working, and
 	// writes resume automatically once space is available.

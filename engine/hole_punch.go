@@ -43,7 +43,7 @@ type blobPunchState struct {
 	ready        *blob.DeadSet // dead records that are safe to punch
 	unsynced     bool          // holes were punched since the database was opened
 	punchedBytes int64         // file size minus allocated size, as last measured
-	punchFailed  bool          // the last attempt hit an error or a hard-linked file
+	punchFailed  bool          // the last attempt hit an error, a hard link or a file checksum
 	reclaimed    compaction.Holes
 }
 
@@ -236,11 +236,20 @@ func (db *DB) punchReady(shouldYield func() bool) (more bool) {
 
 // punchFile punches the ready records of one blob file.
 func (db *DB) punchFile(num uint64) error {
+	v := db.set.Current()
+	b := v.Blobs[num]
+	v.Unref()
 	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	f := h.files[num]
 	if f == nil {
+		return nil
+	}
+	if b != nil && b.ChecksumValue != "" {
+		// RocksDB verifies its recorded checksum of the whole file, for example during a backup.
+		f.punchFailed = true
+		h.recount(num)
 		return nil
 	}
 	all := f.punched.Clone()

@@ -36,9 +36,12 @@ import (
 // working directory, or the directory, a parent or a symbolic link is renamed or replaced.
 //
 // Only one DB may have a directory open for writing, in this or any other process; a second Open
-// returns ErrLocked. Open also returns ErrNotDatabase if dir contains unrelated files, ErrExists if
-// Options.ErrorIfExists applies, ErrInvalidArgument for an invalid option, ErrUnsupported for an
-// unsupported RocksDB feature, and ErrCorruption if a file is missing or damaged.
+// returns ErrLocked. Open also returns ErrExists if Options.ErrorIfExists applies,
+// ErrInvalidArgument for an invalid option, and ErrCorruption if a file is missing or damaged.
+//
+// If dir belongs to another storage engine or uses an unsupported RocksDB feature, Open returns
+// ErrUnsupported and has neither changed nor created a file. Files that belong to no database, such
+// as lost+found, are ignored.
 func Open(dir string, opts *Options) (*DB, error) {
 	db, err := newDB(dir, opts, false)
 	if err != nil {
@@ -156,14 +159,18 @@ func (db *DB) abortOpen() {
 }
 
 func (db *DB) open() error {
+	if err := db.probeIfNeverLocked(); err != nil {
+		return err
+	}
 	if err := db.lockDir(); err != nil {
 		return err
 	}
-	names, err := db.fs.List(db.dir)
+	dir, err := listDirectory(db.fs, db.dir)
 	if err != nil {
 		return err
 	}
-	exists, err := isDatabaseDir(db.dir, names)
+	names := dir.names
+	exists, err := dir.holdsDatabase()
 	if err != nil {
 		return err
 	}
@@ -178,10 +185,7 @@ func (db *DB) open() error {
 		db.loadCumulativeStats(false)
 		return db.start(nil, names)
 	}
-	if err := checkOptionsFile(db.fs, db.dir, names); err != nil {
-		return err
-	}
-	if db.set, err = manifest.Recover(db.fs, db.dir, db.manifestOptions()); err != nil {
+	if err := db.loadManifest(dir, true); err != nil {
 		return err
 	}
 	db.loadCumulativeStats(true)
@@ -199,6 +203,7 @@ func (db *DB) open() error {
 		flushed = append(flushed, edit)
 		return db.newMemTable(0), nil
 	}}
+	r.beforeFull = sync.OnceValue(func() error { return db.checkWAL(dir, true) })
 	if err := r.run(names); err != nil {
 		if r.mem != nil { // nil if flushing a full memtable failed
 			r.mem.Unref()
@@ -219,6 +224,7 @@ func (db *DB) open() error {
 // start finishes Open. It creates a new WAL and records it in one manifest edit together with the
 // tables that recovery flushed. It then removes orphaned files and starts the background work.
 func (db *DB) start(flushed []*manifest.Edit, names []string) error {
+	db.writeLockNote()
 	db.startCumulativeStats()
 	edit := &manifest.Edit{}
 	for _, e := range flushed {
@@ -257,24 +263,22 @@ func addFlushed(edit, flushed *manifest.Edit) {
 }
 
 func (db *DB) openReadOnly() error {
-	names, err := db.fs.List(db.dir)
+	dir, err := listDirectory(db.fs, db.dir)
 	if err != nil {
 		return explainUnreadable(err, db.dir)
 	}
-	exists, err := isDatabaseDir(db.dir, names)
+	names := dir.names
+	exists, err := dir.holdsDatabase()
 	if err != nil {
 		return err
 	}
 	if !exists {
 		return errorf(ErrNotDatabase, "%s holds no database: check the path, or create one with engine.Open", db.dir)
 	}
-	if err := checkOptionsFile(db.fs, db.dir, names); err != nil {
-		return err
-	}
 	if db.openedManifest, err = db.manifestState(); err != nil {
 		return err
 	}
-	if db.set, err = manifest.Recover(db.fs, db.dir, db.manifestOptions()); err != nil {
+	if err := db.loadManifest(dir, false); err != nil {
 		return err
 	}
 	db.loadCumulativeStats(true)
@@ -360,8 +364,7 @@ func (db *DB) walOptions() wal.Options {
 	}
 }
 
-// lockDir locks the directory. It writes the process ID into the lock file, so that another Open
-// can name the holder in its error.
+// lockDir locks the directory. It does not change an existing lock file.
 func (db *DB) lockDir() error {
 	path := filename.Path(db.dir, filename.LockFile, 0)
 	lock, err := db.fs.Lock(path)
@@ -376,35 +379,16 @@ func (db *DB) lockDir() error {
 		return explainPermission(err, db.dir)
 	}
 	db.lock = lock
-	note := fmt.Sprintf("pid %d (%s, since %s)\n", os.Getpid(), filepath.Base(os.Args[0]), time.Now().Format("15:04"))
-	if err := writeSmall(db.fs, path, []byte(note)); err != nil {
-		return explainPermission(err, db.dir)
-	}
 	return nil
 }
 
-// isDatabaseDir reports whether names, the contents of dir, make up a database. It returns
-// ErrNotDatabase if there is no database but there are other files, so that Open never creates a
-// database among unrelated files.
-func isDatabaseDir(dir string, names []string) (bool, error) {
-	var foreign []string
-	for _, n := range names {
-		t, _, ok := filename.Parse(n)
-		switch {
-		case ok && t == filename.Current:
-			return true, nil
-		case ok && (t == filename.LockFile || t == filename.InfoLog || t == filename.Identity || t == filename.Temp || t == filename.WriteStats || t == filename.GarbageMap):
-		case ok && t == filename.Manifest:
-			// A crash during the creation of a database can leave a manifest without CURRENT.
-		default:
-			foreign = append(foreign, n)
-		}
+// writeLockNote writes the process ID into the lock file, so that another Open can name the holder
+// in its error. The note is not worth failing for, least of all on a full disk.
+func (db *DB) writeLockNote() {
+	note := fmt.Sprintf("pid %d (%s, since %s)\n", os.Getpid(), filepath.Base(os.Args[0]), time.Now().Format("15:04"))
+	if err := writeSmall(db.fs, filename.Path(db.dir, filename.LockFile, 0), []byte(note)); err != nil {
+		db.log.Warn("cannot write the process ID to the lock file", "err", err)
 	}
-	if len(foreign) > 0 {
-		return false, errorf(ErrNotDatabase, "%s has no CURRENT but holds %d other files (%s, ...): it is not a database; choose an empty or new directory",
-			dir, len(foreign), foreign[0])
-	}
-	return false, nil
 }
 
 // explainPermission adds advice to err if it means that dir is not writable.

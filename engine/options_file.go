@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bufio"
 	"io"
 	"strconv"
 	"strings"
@@ -11,86 +10,104 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// checkOptionsFile reads the newest OPTIONS file that RocksDB left in dir, if there is one. It
-// returns ErrUnsupported for a setting that this engine cannot honor. The engine never modifies
-// OPTIONS files.
-func checkOptionsFile(fs vfs.FS, dir string, names []string) error {
-	newest, found := uint64(0), false
-	for _, n := range names {
-		if t, num, ok := filename.Parse(n); ok && t == filename.Options && num >= newest {
-			newest, found = num, true
-		}
-	}
-	if !found {
-		return nil
-	}
-	path := filename.Path(dir, filename.Options, newest)
-	b, err := readSmall(fs, path)
-	if err != nil {
-		return err
-	}
-	refuse := func(desc, advice string) error {
-		return errorf(ErrUnsupported, "%s: %s: %s", filename.Base(filename.Options, newest), desc, advice)
-	}
-	section := ""
-	sc := bufio.NewScanner(strings.NewReader(string(b)))
-	sc.Buffer(nil, 1<<20)
-	for sc.Scan() {
-		line := strings.TrimSpace(sc.Text())
-		if strings.HasPrefix(line, "[") {
-			section = line
-			if name, ok := strings.CutPrefix(line, `[CFOptions "`); ok && name != `default"]` {
-				return refuse(`column family "`+strings.TrimSuffix(name, "]"), "only the default column family is supported; export the others with RocksDB")
-			}
-			continue
-		}
-		key, value, ok := strings.Cut(line, "=")
-		if !ok {
-			continue
-		}
-		inCF := strings.HasPrefix(section, "[CFOptions")
-		switch {
-		case inCF && key == "merge_operator" && !isNull(value) && !strings.Contains(value, ldbMergeOperator):
-			return refuse("merge operator "+value, "merge operators are not supported; resolve the merges with RocksDB first")
-		case inCF && key == "comparator" && value != bytewiseComparator:
-			return refuse("comparator "+value, "only "+bytewiseComparator+" is supported")
-		case inCF && key == "prefix_extractor" && !isNull(value):
-			return refuse("prefix extractor "+value, "prefix extractors are not supported, because this engine does not write prefix filters; remove the option with RocksDB")
-		case inCF && key == "compaction_style" && value != "kCompactionStyleLevel" && value != "kCompactionStyleUniversal":
-			return refuse("compaction style "+value, "only level and universal are supported")
-		case inCF && key == "num_levels":
-			if n, err := strconv.Atoi(value); err == nil && n != manifest.NumLevels {
-				return refuse("num_levels "+value, "only "+strconv.Itoa(manifest.NumLevels)+" is supported; set it with RocksDB")
-			}
-		case inCF && key == "cf_paths" && strings.Trim(value, "{}") != "":
-			return refuse("cf_paths "+value, "tables must be in the database directory")
-		case section == "[DBOptions]" && key == "wal_dir" && value != "" && strings.TrimSuffix(value, "/") != strings.TrimSuffix(dir, "/") && value != ".":
-			if !sameDir(value, dir) {
-				return refuse("wal_dir "+value, "WAL files must be in the database directory")
-			}
-		case section == "[DBOptions]" && key == "db_paths" && strings.Trim(value, "{}") != "":
-			return refuse("db_paths "+value, "tables must be in the database directory")
-		}
-	}
-	return sc.Err()
+// optionsFile holds the settings in one of RocksDB's OPTIONS files. The engine never modifies these
+// files.
+type optionsFile struct {
+	name     string
+	values   map[string]string // of the database and its default column family; unset ones are absent
+	families []string          // the other column families, quoted
 }
 
-// ldbMergeOperator is tolerated because RocksDB's ldb tool records it in every database that it
-// writes to, even if no merge is ever done. Tables and WALs that contain merge operands are
-// rejected regardless of the OPTIONS file.
-const ldbMergeOperator = "StringAppendOperator"
-
-func isNull(value string) bool { return value == "" || value == "nullptr" || value == "{}" }
-
-// sameDir reports whether RocksDB's wal_dir setting refers to the database directory. It compares
-// only the last path elements, because the setting keeps the original path when a database is
-// moved.
-func sameDir(walDir, dir string) bool {
-	base := func(s string) string {
-		s = strings.TrimRight(s, "/")
-		return s[strings.LastIndexByte(s, '/')+1:]
+func (d *directory) readOptions(num uint64) (*optionsFile, error) {
+	b, err := readSmall(d.fs, filename.Path(d.path, filename.Options, num))
+	if err != nil {
+		return nil, err
 	}
-	return base(walDir) == base(dir)
+	o := &optionsFile{name: filename.Base(filename.Options, num), values: map[string]string{}}
+	skip := false
+	for line := range strings.Lines(string(b)) {
+		line = strings.TrimSpace(line)
+		if strings.HasPrefix(line, "[") {
+			family, isFamily := strings.CutPrefix(strings.TrimSuffix(line, "]"), "[CFOptions ")
+			if skip = isFamily && family != `"default"`; skip {
+				o.families = append(o.families, family)
+			}
+		} else if key, value, _ := strings.Cut(line, "="); !skip && value != "nullptr" && strings.Trim(value, "{}") != "" {
+			o.values[key] = optionUnescaper.Replace(value)
+		}
+	}
+	return o, nil
+}
+
+var optionUnescaper = strings.NewReplacer(`\\`, `\`, `\:`, ":", `\#`, "#")
+
+// owner returns the program that wrote the file and the setting that gives it away. It returns an
+// empty owner for plain RocksDB.
+func (o *optionsFile) owner() (owner, setting string) {
+	if o.values["pebble_version"] != "" {
+		return "Pebble", "pebble_version"
+	}
+	for _, key := range []string{"compaction_filter_factory", "compaction_filter", "merge_operator", "table_factory"} {
+		switch v := o.values[key]; {
+		case namesDBWithTTL(v):
+			return "RocksDB's DBWithTTL", key
+		case strings.Contains(v, "BlobIndexCompactionFilter"):
+			return "RocksDB's stacked BlobDB", key
+		case strings.Contains(v, "Titan"):
+			return "Titan", key
+		}
+	}
+	return "", ""
+}
+
+// namesDBWithTTL reports whether s names the compaction filter or the merge operator of DBWithTTL.
+// That wrapper appends the time of the write to each value. Nothing tells such a value from one
+// that a program wrote without the wrapper, so the engine does not try to remove the suffix.
+func namesDBWithTTL(s string) bool {
+	return strings.Contains(s, "TtlCompactionFilter") || strings.Contains(s, "TtlMergeOperator") || strings.Contains(s, " By TTL")
+}
+
+func (o *optionsFile) refuse(setting, advice string) error {
+	return errorf(ErrUnsupported, "%s: %s: %s", o.name, setting, advice)
+}
+
+// checkReadable returns ErrUnsupported for a setting that prevents correct reads. A merge operator
+// does not, because tables and WALs with merge operands are refused whatever the settings.
+func (o *optionsFile) checkReadable() error {
+	if len(o.families) > 0 {
+		return o.refuse("column family "+o.families[0], "only the default column family is supported; export the others with RocksDB")
+	}
+	if v := o.values["comparator"]; v != "" && v != bytewiseComparator {
+		return o.refuse("comparator "+v, "only "+bytewiseComparator+" is supported")
+	}
+	for _, key := range []string{"db_paths", "cf_paths"} {
+		if v := o.values[key]; v != "" {
+			return o.refuse(key+" "+v, "tables must be in the database directory")
+		}
+	}
+	return nil
+}
+
+// checkWritable returns ErrUnsupported for a setting under which RocksDB could not use the tree
+// that this engine writes. A prefix extractor is safe: our tables record that they have none, and
+// RocksDB then does not look for prefixes in their filters.
+func (o *optionsFile) checkWritable() error {
+	for _, rule := range []struct {
+		key  string
+		safe func(v string) bool
+	}{
+		{"compaction_style", func(v string) bool { return v == "kCompactionStyleLevel" || v == "kCompactionStyleUniversal" }},
+		{"num_levels", func(v string) bool { n, _ := strconv.Atoi(v); return n >= manifest.NumLevels }},
+		{"table_factory", func(v string) bool { return strings.Contains(v, "BlockBasedTable") }},
+		// These two reserve the last level for ingested tables.
+		{"allow_ingest_behind", func(v string) bool { return v == "false" }},
+		{"cf_allow_ingest_behind", func(v string) bool { return v == "false" }},
+	} {
+		if v := o.values[rule.key]; v != "" && !rule.safe(v) {
+			return o.refuse(rule.key+" "+v, "RocksDB could not use this engine's writes with that setting; open the database read-only")
+		}
+	}
+	return nil
 }
 
 // readSmall returns the contents of a file, up to 1 MiB.

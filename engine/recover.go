@@ -25,6 +25,10 @@ type walReplayer struct {
 	mem     *memTable
 	lastSeq uint64 // highest sequence number in the manifest or the WAL so far
 
+	// beforeFull, if not nil, is called before onFull. An error ends the replay.
+	beforeFull func() error
+	adapter    batchAdapter
+
 	minLog       uint64            // lowest segment number that is still needed
 	torn         error             // the torn tail of an earlier segment, or nil
 	logSeq       uint64            // last sequence number that the WAL so far accounts for
@@ -37,6 +41,7 @@ func (r *walReplayer) run(names []string) error {
 	r.lastSeq = r.db.set.LastSeq()
 	r.logSeq = r.lastSeq
 	r.lastSeqByLog = map[uint64]uint64{}
+	r.adapter = batchAdapter{maxFamily: r.db.set.MaxColumnFamily(), writable: !r.db.readOnly}
 	// At least 1, since 0 in a header means no previous segment.
 	r.minLog = max(1, r.db.set.LogNum(), r.db.set.MinLogToKeep())
 	var logs []uint64
@@ -119,16 +124,26 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 		}
 		r.torn = nil
 	}
-	n, err := addBatch(r.mem, rec, seq, nil)
-	if err != nil {
+	var err error
+	if _, ours := r.lastSeqByLog[num]; !ours {
+		if rec, seq, err = r.adapter.adapt(rec); err != nil {
+			return err
+		}
+	}
+	if _, err := addBatch(r.mem, rec, seq, nil); err != nil {
 		return err
 	}
 	r.records++
-	if n > 0 {
-		r.advance(num, seq+n-1)
+	if count > 0 {
+		r.advance(num, seq+uint64(count)-1)
 	}
 	r.mem.lastSeq = r.lastSeq
 	if r.mem.Bytes() >= r.db.budget.flushBytes() {
+		if r.beforeFull != nil {
+			if err := r.beforeFull(); err != nil {
+				return err
+			}
+		}
 		if r.mem, err = r.onFull(r.mem); err != nil {
 			return err
 		}

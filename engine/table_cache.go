@@ -318,6 +318,9 @@ func checkSupported(p sstable.Properties) error {
 	if p.ColumnFamilyName != "" && p.ColumnFamilyName != "default" {
 		return errorf(ErrUnsupported, "table belongs to column family %q, only \"default\" is supported", p.ColumnFamilyName)
 	}
+	if namesDBWithTTL(p.MergeOperator) {
+		return errorf(ErrUnsupported, "table was written by RocksDB's DBWithTTL, which appends a timestamp to each value")
+	}
 	if p.NumMergeOperands > 0 {
 		return errorf(ErrUnsupported, "table has %d merge operands for operator %q: merge operators are not supported; resolve the merges with RocksDB first", p.NumMergeOperands, p.MergeOperator)
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"regexp"
 	"strings"
 	"syscall"
@@ -95,14 +94,12 @@ func (a *app) classify(err error) (code int, suggestion string) {
 			return exitCorruption, "restore the file from a checkpoint or a backup"
 		}
 		return exitCorruption, fmt.Sprintf("kvctl db check --db %s lists every problem; restore the damaged files from a checkpoint or a backup", a.db)
-	case errors.Is(err, engine.ErrNotDatabase) && a.orphanedManifest() != "":
-		return exitUsage, fmt.Sprintf("the CURRENT file is missing: copy %s, write %s and a newline to CURRENT in the copy, then run kvctl db check on the copy", a.db, a.orphanedManifest())
 	case errors.Is(err, engine.ErrNotDatabase):
 		return exitUsage, fmt.Sprintf("check the path in --db %s; kvctl db put or load creates a database in a new or empty directory", a.db)
 	case errors.Is(err, engine.ErrInvalidArgument), errors.Is(err, engine.ErrExists):
 		return exitUsage, ""
 	case errors.Is(err, engine.ErrUnsupported):
-		return exitUnavailable, "read it with RocksDB's own tools"
+		return exitUnavailable, "use the tools of the program that wrote it"
 	case errors.Is(err, engine.ErrNoSpace):
 		return exitUnavailable, "free some disk space and run the command again; no stored data was lost"
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, syscall.EISDIR):
@@ -111,28 +108,4 @@ func (a *app) classify(err error) (code int, suggestion string) {
 		return exitUnavailable, "run kvctl as the owner of the files, or change their permissions"
 	}
 	return exitUnavailable, ""
-}
-
-// orphanedManifest detects a database that has lost its CURRENT file. If the directory has tables
-// or WAL files but no CURRENT, it returns the name of the newest manifest. Otherwise it returns "".
-func (a *app) orphanedManifest() string {
-	entries, err := os.ReadDir(a.db)
-	if err != nil {
-		return ""
-	}
-	newest, files := "", false
-	for _, e := range entries { // sorted by name, so the newest manifest comes last
-		switch name := e.Name(); {
-		case name == "CURRENT":
-			return ""
-		case strings.HasPrefix(name, "MANIFEST-"):
-			newest = name
-		case strings.HasSuffix(name, ".sst"), strings.HasSuffix(name, ".log"):
-			files = true
-		}
-	}
-	if !files {
-		return "" // a crash while creating a database can leave only a manifest
-	}
-	return newest
 }

@@ -33,8 +33,12 @@ func (a *app) withDB(create bool, do func(db *engine.DB) error) error {
 
 func (a *app) withDBOptions(opts *engine.Options, create bool, do func(db *engine.DB) error) error {
 	if !create && !inspect.Exists(a.db) {
-		return &statusError{code: exitUsage, err: fmt.Errorf("open %s: %w: the CURRENT file is missing", a.db, engine.ErrNotDatabase),
-			suggestion: "check the path in --db; kvctl db put or load creates a database"}
+		// Let the engine tell an empty directory from a damaged or a foreign one.
+		db, err := engine.OpenReadOnly(a.db, opts)
+		if err != nil {
+			return err
+		}
+		db.Close()
 	}
 	db, err := engine.Open(a.db, opts)
 	if err != nil {

@@ -30,7 +30,7 @@
 //	0x16  Entity        key, entity  0x17
 //
 // The tags in the last column are followed by a varint32 column family ID and then the operands.
-// Only ID 0, the default column family, is supported.
+// Only ID 0, the default column family, is supported. WithoutFamilies removes the ops of others.
 //
 // Every op except LogData and Noop is included in the count and consumes one sequence number,
 // starting with the number in the header. A batch that contains only LogData has a count of 0 and
@@ -186,6 +186,8 @@ type Reader struct {
 	seen   uint32
 	err    error // returned by every call to Next once done is set
 	done   bool
+
+	dropped uint32 // column families 1 to dropped no longer exist; see WithoutFamilies
 }
 
 // NewReader returns a Reader for rep. The caller must not modify rep while the Reader or one of its
@@ -260,6 +262,9 @@ func (r *Reader) readOp(tag byte) (Op, error) {
 		cf, err := r.uvarint32()
 		if err != nil {
 			return Op{}, fmt.Errorf("column family id: %w", err)
+		}
+		if cf != 0 && cf <= r.dropped {
+			return Op{Kind: kindDropped}, r.skipOperands(kindWithoutCF(tag))
 		}
 		if cf != 0 {
 			return Op{}, &UnsupportedError{feature: fmt.Sprintf("column family %d", cf)}

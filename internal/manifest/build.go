@@ -16,6 +16,9 @@ type builder struct {
 	basePlacements map[uint64]placement // the tables of base; filled on first use
 	tables         map[uint64]placement // tables that the edits added, moved or deleted
 	blobs          map[uint64]*Blob     // blob files that the edits added or changed
+
+	deepestLevel int      // see foldLevels
+	spilled      []*Table // see foldLevels
 }
 
 // placement is a table and the level that it is on.
@@ -169,11 +172,14 @@ func (b *builder) build() (v *Version, removed []*Blob, err error) {
 			v.Levels[level] = b.buildLevel(level, old, added[level])
 		}
 	}
+	if v.spilled = len(b.spilled); v.spilled > 0 {
+		v.Levels[0] = append(v.Levels[0], b.spilled...)
+	}
 	removed = b.buildBlobs(v)
 	if err := v.Check(); err != nil {
 		return nil, nil, err
 	}
-	if invariants.Enabled {
+	if invariants.Enabled && v.spilled == 0 {
 		b.checkAgainstRebuild(v)
 	}
 	return v, removed, nil

@@ -27,7 +27,7 @@ func (v *Version) Check() error {
 			}
 		}
 	}
-	if err := checkLevel0(v.Levels[0]); err != nil {
+	if err := checkLevel0(v.Levels[0][:len(v.Levels[0])-v.spilled]); err != nil {
 		return err
 	}
 	for level := 1; level < NumLevels; level++ {

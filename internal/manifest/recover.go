@@ -19,6 +19,8 @@ import (
 // a torn record at the end of the manifest. Neither Recover nor the Set writes anything until the
 // first Apply, which starts a new manifest.
 //
+// A tree with tables beyond the last level is renumbered to fit, and the Set then rejects edits.
+//
 // If dir has no CURRENT file, the error matches fs.ErrNotExist. A damaged manifest results in a
 // *corrupt.Error, and an unsupported feature in an *UnsupportedError.
 func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
@@ -57,6 +59,7 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 func (s *Set) initFromReplay(r *replay) {
 	s.dbID = r.dbID
 	s.maxCF = r.maxCF
+	s.deepestLevel = r.b.deepestLevel
 	s.walsEnd = r.walsEnd()
 	s.logNum.Store(*r.logNum)
 	s.logExists.Store(r.logExists)
@@ -277,6 +280,7 @@ func (r *replay) finish() (*Version, error) {
 	if len(r.families) > 0 {
 		return nil, fmt.Errorf("%s: %w", r.name, unsupported("column families other than the default: %s", r.familyNames()))
 	}
+	r.b.foldLevels()
 	v, _, err := r.b.build()
 	if err != nil {
 		return nil, corrupt.Wrap(r.name, -1, err)

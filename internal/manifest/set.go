@@ -45,6 +45,8 @@ type Set struct {
 	dir  string
 	opts Options
 
+	deepestLevel int // the manifest's deepest level, if Recover had to fold the levels; otherwise 0
+
 	current     atomic.Pointer[Version]
 	nextFile    atomic.Uint64 // the lowest unused file number
 	lastSeq     atomic.Uint64
@@ -196,6 +198,8 @@ func (s *Set) apply(e *Edit) (obsolete obsoleteFiles, err error) {
 // number or exceed the maximum sequence number.
 func (s *Set) validateEdit(e *Edit) error {
 	switch {
+	case s.deepestLevel != 0:
+		return s.CheckWritable()
 	case e.ColumnFamily != 0 || e.ColumnFamilyAdd != nil || e.ColumnFamilyDrop:
 		return unsupported("column families")
 	case len(e.WALAdditions) > 0 || e.WALDeletion != 0:

@@ -236,7 +236,6 @@ func TestRecoverHandwrittenManifests(t *testing.T) {
 		{"atomic group interrupted by another edit", [][]byte{ok, table(1, 7, "a", "b", 300, 1), table(1, 8, "c", "d")}, "incomplete: expected 1 more", false, true},
 		{"atomic group with a gap", [][]byte{ok, table(1, 7, "a", "b", 300, 2), table(1, 8, "c", "d", 300, 0)}, "incomplete: expected 2 more", false, true},
 		{"table temporarily on level 7", [][]byte{ok, table(7, 9, "a", "b"), fields(6, 7, 9)}, "empty\n", false, false},
-		{"level 7", [][]byte{ok, table(7, 9, "a", "b")}, "table 000009 is on level 7", true, false},
 		{"overlap", [][]byte{ok, table(1, 8, "a", "c"), table(1, 9, "b", "d")}, "does not end before", false, true},
 		{"temporary overlap", [][]byte{ok, table(1, 8, "a", "c"), table(1, 9, "b", "d"), fields(6, 1, 8)}, "L1  9:b#7..d#3\n", false, false},
 		{"deleted twice", [][]byte{ok, table(1, 8, "a", "c"), fields(6, 1, 8, 6, 1, 8)}, "not in the tree", false, true},

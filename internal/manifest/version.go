@@ -26,6 +26,7 @@ type Version struct {
 	set        *Set // nil if the version is not reference-counted
 	refs       atomic.Int32
 	generation uint64 // position in the Set's install order, starting at 1
+	spilled    int    // tables at the end of L0 that the manifest has on other levels; see foldLevels
 }
 
 // Generation returns a number that increases with each version that the Set installs. It is 0 for a

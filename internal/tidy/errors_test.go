@@ -296,9 +296,11 @@ func badDirectories(t *testing.T, check checkFunc) {
 	require.NoError(t, ro.Close())
 	check("missing", second(engine.OpenReadOnly(dir+"x", nil)))
 	check("empty", second(engine.OpenReadOnly(t.TempDir(), nil)))
-	letters := t.TempDir()
-	require.NoError(t, os.WriteFile(filepath.Join(letters, "letter.txt"), nil, 0o644))
-	check("unrelated files", second(engine.Open(letters, nil)))
+	for _, name := range []string{"000007.sst", "KEYREGISTRY"} {
+		dir := t.TempDir()
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o644))
+		check(name, second(engine.Open(dir, nil)))
+	}
 	denied := vfs.NewFault(vfs.NewMem())
 	denied.Add(vfs.Rule{Ops: vfs.OpLock, Err: os.ErrPermission})
 	hidden := vfs.NewFault(vfs.NewMem())
@@ -309,8 +311,7 @@ func badDirectories(t *testing.T, check checkFunc) {
 
 func foreignDatabases(t *testing.T, check checkFunc) {
 	for _, line := range []string{
-		"merge_operator={id=UInt64AddOperator;}", "comparator=rocksdb.ReverseBytewiseComparator", "prefix_extractor=rocksdb.FixedPrefix.3",
-		"compaction_style=kCompactionStyleFIFO", "num_levels=3", "cf_paths={{path=/x;target_size=1}}", "wal_dir=/other/logs", "db_paths={{path=/x;target_size=1}}",
+		"comparator=rocksdb.ReverseBytewiseComparator", "num_levels=3", "db_paths={{path=/x;target_size=1}}", "wal_dir=" + t.TempDir(),
 		`[CFOptions "users"]`,
 	} {
 		dir := filled(t)

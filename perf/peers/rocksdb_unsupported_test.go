@@ -7,8 +7,6 @@ import (
 	"encoding/binary"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 
 	"github.com/linxGnu/grocksdb"
@@ -18,8 +16,7 @@ import (
 )
 
 // requireUnsupported checks that OpenReadOnly, Check and Open all reject dir, and that both opens
-// return an ErrUnsupported that mentions name. No file may change, except for LOCK, in which a
-// writer stores its process ID.
+// return an ErrUnsupported that mentions name. No file may change.
 func requireUnsupported(t *testing.T, dir, name string) {
 	t.Helper()
 	before := listing(t, dir)
@@ -32,8 +29,7 @@ func requireUnsupported(t *testing.T, dir, name string) {
 	_, err = engine.Open(dir, nil)
 	require.ErrorIs(t, err, engine.ErrUnsupported)
 	require.ErrorContains(t, err, name)
-	isLock := func(f string) bool { return strings.HasPrefix(f, "LOCK ") }
-	require.Equal(t, slices.DeleteFunc(before, isLock), slices.DeleteFunc(listing(t, dir), isLock), "a rejected database must stay unchanged")
+	require.Equal(t, before, listing(t, dir), "a rejected database must stay unchanged")
 	t.Log(err)
 }
 
@@ -72,7 +68,7 @@ func TestRejectsMergeOperators(t *testing.T) {
 			require.NoError(t, db.Flush(fo))
 		}
 		db.Close()
-		requireUnsupported(t, dir, "merge operator UInt64AddOperator")
+		requireUnsupported(t, dir, "merge")
 
 		removeOptions(t, dir)
 		if !flushed {

@@ -1,0 +1,213 @@
+package engine
+
+import (
+	"errors"
+	"io/fs"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// directory is the listing of a directory that may hold a database. Its methods only read.
+type directory struct {
+	fs    vfs.FS
+	path  string
+	names []string
+	nums  map[filename.Type][]uint64 // numbers of the database files of each type, ascending
+}
+
+func listDirectory(fsys vfs.FS, dir string) (*directory, error) {
+	names, err := fsys.List(dir)
+	if err != nil {
+		return nil, err
+	}
+	d := &directory{fs: fsys, path: dir, names: names, nums: map[filename.Type][]uint64{}}
+	for _, n := range names {
+		if t, num, ok := filename.Parse(n); ok {
+			d.nums[t] = append(d.nums[t], num)
+		}
+	}
+	for _, nums := range d.nums {
+		slices.Sort(nums)
+	}
+	return d, nil
+}
+
+// has reports whether the directory has a file of any of the given types.
+func (d *directory) has(types ...filename.Type) bool {
+	return slices.ContainsFunc(types, func(t filename.Type) bool { return len(d.nums[t]) > 0 })
+}
+
+// newest returns the highest number among the files of type t, or 0 if there is no such file.
+func (d *directory) newest(t filename.Type) uint64 {
+	if nums := d.nums[t]; len(nums) > 0 {
+		return nums[len(nums)-1]
+	}
+	return 0
+}
+
+// holdsDatabase reports whether the directory holds a database of Cambium or RocksDB. If it returns
+// false and no error, a database can be created there; files with unrelated names do not count.
+//
+// It returns ErrUnsupported if the directory belongs to another program, and ErrCorruption if it
+// has the files of a database but no CURRENT.
+func (d *directory) holdsDatabase() (bool, error) {
+	if err := d.checkOwner(); err != nil {
+		return false, err
+	}
+	if d.has(filename.Current) {
+		return true, nil
+	}
+	lost := d.has(filename.Table, filename.Blob, filename.Log, filename.Options)
+	if !lost && d.has(filename.Manifest) {
+		// A crash during the creation of a database can leave a manifest, but one without data.
+		err := d.readManifest(func(e *manifest.Edit) { lost = lost || len(e.Added) > 0 })
+		if err != nil {
+			return false, err
+		}
+	}
+	if lost {
+		return false, errorf(ErrCorruption, "corruption: %s has the files of a database but no CURRENT: rebuild it with kvctl db repair, or restore it from a backup", d.path)
+	}
+	return false, nil
+}
+
+// foreignNames are the file names that identify another storage engine.
+var foreignNames = []struct {
+	owner   string
+	pattern *regexp.Regexp
+}{
+	{"Pebble", regexp.MustCompile(`^marker\.(manifest|format-version)\.\d+\.`)},
+	{"LevelDB or goleveldb", regexp.MustCompile(`^\d{6,}\.ldb$`)},
+	{"Badger", regexp.MustCompile(`^(KEYREGISTRY|\d{6,}\.vlog)$`)},
+}
+
+func foreignOwner(owner, evidence string) error {
+	return errorf(ErrUnsupported, "the directory belongs to %s (%s): use that program's own tools, or choose another directory", owner, evidence)
+}
+
+// checkOwner returns ErrUnsupported if the directory belongs to another storage engine, or is only
+// one part of a RocksDB database or backup. It does not need CURRENT or an intact manifest.
+func (d *directory) checkOwner() error {
+	for _, n := range d.names {
+		if _, _, ours := filename.Parse(n); ours {
+			continue
+		}
+		for _, f := range foreignNames {
+			if f.pattern.MatchString(n) {
+				return foreignOwner(f.owner, "it has "+n)
+			}
+		}
+		if owner := d.ownerOfEntry(n); owner != "" {
+			return foreignOwner(owner, "it has "+n)
+		}
+	}
+	if d.has(filename.Options) {
+		return d.checkOptionsOwner()
+	}
+	switch {
+	case d.has(filename.Identity, filename.WriteStats):
+	case d.has(filename.Manifest):
+		return d.checkNotLevelDB()
+	case d.has(filename.Log) && !d.has(filename.Current, filename.Table, filename.Blob):
+		return foreignOwner("another database as its wal_dir", "it has WAL files and nothing else of a database")
+	}
+	return nil
+}
+
+// ownerOfEntry looks inside the file or subdirectory name, and returns the program that it
+// identifies, if any. An entry that cannot be read counts as unrelated.
+func (d *directory) ownerOfEntry(name string) string {
+	p := path.Join(d.path, name)
+	if owner, ok := map[string]string{"blob_dir": "RocksDB's stacked BlobDB", "titandb": "Titan"}[name]; ok {
+		if sub, err := listDirectory(d.fs, p); err == nil && sub.has(filename.Blob) {
+			return owner
+		}
+	}
+	if d.has(filename.Current) {
+		return "" // the remaining kinds have no CURRENT, so they can only be bystanders here
+	}
+	if name == "private" && slices.Contains(d.names, "meta") {
+		return "RocksDB's BackupEngine"
+	}
+	if info, err := d.fs.Stat(p); err != nil || !info.Mode().IsRegular() {
+		return ""
+	}
+	f, err := d.fs.Open(p, vfs.Buffered)
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+	var head [20]byte
+	_, _ = f.ReadAt(head[:], 0) // a short file leaves zeros, which match no magic number
+	switch {
+	case name == "MANIFEST" && string(head[:4]) == "Bdgr":
+		return "Badger"
+	case string(head[16:]) == "\xed\xda\x0c\xed":
+		return "bbolt"
+	}
+	return ""
+}
+
+// checkNotLevelDB examines a directory that has a manifest but neither IDENTITY nor OPTIONS. The
+// manifest is LevelDB's unless it has a field that LevelDB never writes.
+func (d *directory) checkNotLevelDB() error {
+	levelDB, ours := false, false
+	err := d.readManifest(func(e *manifest.Edit) {
+		levelDB = levelDB || e.Comparator != nil
+		ours = ours || e.DBID != "" || len(e.Added) > 0 || e.MinLogToKeep != nil || e.MaxColumnFamily != nil
+	})
+	if err == nil && levelDB && !ours {
+		return foreignOwner("LevelDB or goleveldb", "it has LevelDB's manifest and no IDENTITY")
+	}
+	return err
+}
+
+// readManifest calls visit for the intact edits of the newest manifest. It returns only I/O errors,
+// and leaves damage for recovery to report.
+func (d *directory) readManifest(visit func(*manifest.Edit)) error {
+	name := filename.Path(d.path, filename.Manifest, d.newest(filename.Manifest))
+	err := manifest.Read(d.fs, name, func(e *manifest.Edit, _ int64) error {
+		visit(e)
+		return nil
+	})
+	if isDamage(err) || errors.Is(classify(err), ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
+// checkOptionsOwner looks for other owners in all OPTIONS files. An older file counts too, because
+// one visit by a tool that lacks the owner's settings adds a newer file and converts no data.
+func (d *directory) checkOptionsOwner() error {
+	for _, num := range d.nums[filename.Options] {
+		o, err := d.readOptions(num)
+		if errors.Is(err, fs.ErrNotExist) { // a running RocksDB has replaced it
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if owner, setting := o.owner(); owner != "" {
+			return foreignOwner(owner, o.name+" sets "+setting)
+		}
+	}
+	return nil
+}
+
+// checkNotInBackup returns ErrUnsupported if dir is private/N of a BackupEngine directory. It looks
+// like a database, but the backup records the checksum of each file.
+func checkNotInBackup(fsys vfs.FS, dir string) error {
+	parent, id := path.Split(absolute(dir))
+	if root, ok := strings.CutSuffix(parent, "/private/"); ok {
+		if _, err := fsys.Stat(path.Join(root, "meta", id)); err == nil {
+			return foreignOwner("RocksDB's BackupEngine", "it is part of backup "+id)
+		}
+	}
+	return nil
+}
