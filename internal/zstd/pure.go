@@ -30,13 +30,14 @@ var (
 	decoder    = sync.OnceValues(func() (*zstd.Decoder, error) { return newDecoder(nil) })
 )
 
-// maxSize limits the memory that a decoder uses for one input.
-const maxSize = 256 << 20
+// maxWindow limits the history that a frame can make a decoder keep. The output is limited by the
+// caller instead, because a block or a blob value may be much larger.
+const maxWindow = 256 << 20
 
 func newDecoder(d *Dict) (*zstd.Decoder, error) {
 	opts := []zstd.DOption{
 		zstd.WithDecoderConcurrency(0),
-		zstd.WithDecoderMaxMemory(maxSize),
+		zstd.WithDecoderMaxWindow(maxWindow),
 		zstd.WithDecodeAllCapLimit(true),
 	}
 	switch {
@@ -145,7 +146,7 @@ func (d *Dict) decoder() (*zstd.Decoder, error) {
 // decompressStream appends the decompressed contents of src to dst. It fails if they exceed limit
 // bytes.
 func decompressStream(dst, src []byte, limit int) ([]byte, error) {
-	dec, err := zstd.NewReader(bytes.NewReader(src), zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxSize))
+	dec, err := zstd.NewReader(bytes.NewReader(src), zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxWindow))
 	if err != nil {
 		return dst, err
 	}
