@@ -3,7 +3,6 @@
 package memtable
 
 import (
-	"fmt"
 	"sync"
 	"unsafe"
 
@@ -15,8 +14,11 @@ import (
 // chunkShift sets the chunk size to 32 MiB of address space. A page becomes resident on first use.
 const chunkShift = 22
 
-// chunk is a private mapping outside the Go heap.
-type chunk []byte
+// chunk is a private mapping outside the Go heap, or part of the heap if mmap failed.
+type chunk struct {
+	b      []byte
+	mapped bool
+}
 
 // chunkPool holds freed chunks of chunkLen bytes for later memtables. Reusing a resident page is
 // worthwhile because faulting in and zeroing a new page costs more than filling it. Pooled chunks
@@ -32,11 +34,10 @@ var chunkPool struct {
 // fill.
 const maxPooledChunks = 4
 
-// newChunk returns a chunk of n bytes. The bytes are zero unless dirty is true. Like the Go
-// runtime, newChunk panics if the process runs out of address space.
+// newChunk returns a chunk of n bytes. The bytes are zero unless dirty is true.
 func newChunk(n int) (c chunk, dirty bool) {
 	if n == chunkLen {
-		if c := takePooledChunk(); c != nil {
+		if c := takePooledChunk(); c.mapped {
 			return c, true
 		}
 	}
@@ -48,7 +49,7 @@ func takePooledChunk() chunk {
 	defer chunkPool.Unlock()
 	n := len(chunkPool.chunks)
 	if n == 0 {
-		return nil
+		return chunk{}
 	}
 	c := chunkPool.chunks[n-1]
 	chunkPool.chunks = chunkPool.chunks[:n-1]
@@ -58,7 +59,7 @@ func takePooledChunk() chunk {
 // poolChunk adds c to the pool and reports whether it did. It rejects c if the pool is full, if c
 // is not of the standard size, or if madvise fails.
 func poolChunk(c chunk) bool {
-	if len(c) != chunkLen || unix.Madvise(c, unix.MADV_FREE) != nil {
+	if len(c.b) != chunkLen || unix.Madvise(c.b, unix.MADV_FREE) != nil {
 		return false
 	}
 	chunkPool.Lock()
@@ -70,24 +71,26 @@ func poolChunk(c chunk) bool {
 	return true
 }
 
-// mapChunk maps n zeroed bytes.
+// mapChunk maps n zeroed bytes. If that fails, as it does at vm.max_map_count, it uses the Go heap.
 func mapChunk(n int) chunk {
 	b, err := unix.Mmap(-1, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
 	if err != nil {
-		panic(fmt.Sprintf("memtable: mmap of %d bytes failed: %v", n, err))
+		return chunk{b: make([]byte, n)}
 	}
 	hugepages.Prefer(b)
-	return b
+	return chunk{b: b, mapped: true}
 }
 
-func (c chunk) base() unsafe.Pointer { return unsafe.Pointer(unsafe.SliceData(c)) }
+func (c chunk) base() unsafe.Pointer { return unsafe.Pointer(unsafe.SliceData(c.b)) }
 
 func (c chunk) free() {
-	if poolChunk(c) {
+	if !c.mapped || poolChunk(c) {
 		return
 	}
-	if err := unix.Munmap(c); err != nil {
-		panic(fmt.Sprintf("memtable: munmap of %d bytes failed: %v", len(c), err))
+	// The kernel merges adjacent mappings, so munmap may have to split one, which fails at
+	// vm.max_map_count. The pages can still be freed, and only address space is lost.
+	if unix.Munmap(c.b) != nil {
+		_ = unix.Madvise(c.b, unix.MADV_DONTNEED)
 	}
 }
 

@@ -14,15 +14,16 @@
 //
 // # Memory
 //
-// A slab allocator provides the buffers. Each slab is a memory mapping divided into slots of one
-// size class. For a buffer of at least 128 bytes, rounding up to a class adds at most an eighth of
-// its size. A buffer larger than 32 KiB gets its own mapping.
+// A slab allocator provides the buffers. Each slab is a run of pages divided into slots of one size
+// class. For a buffer of at least 128 bytes, rounding up to a class adds at most an eighth of its
+// size. A buffer larger than 32 KiB gets its own run of pages. All runs come from large mappings,
+// whose number does not depend on the number of blocks. If mmap fails, the cache uses the Go heap.
 //
-// The capacity limits mapped bytes, including free slots, so it bounds the memory that the cache
-// really occupies. Only pinned buffers can push the total above the capacity.
+// The capacity limits the bytes in those runs, including free slots, so it bounds the memory that
+// the cache really occupies. Only pinned buffers can push the total above the capacity.
 //
 // If the cache needs memory and a class has at least a slab's worth of free slots, the cache can
-// compact that class. It moves the blocks out of the emptiest slab and unmaps the slab. Memory
+// compact that class. It moves the blocks out of the emptiest slab and frees the slab. Memory
 // therefore moves between classes when block sizes change.
 //
 // # Eviction
@@ -93,7 +94,7 @@ type pinCount struct {
 	_     [56]byte
 }
 
-// Metrics is a snapshot of the cache's counters. Bytes is the memory that the cache has mapped.
+// Metrics is a snapshot of the cache's counters. Bytes is the memory that the cache occupies.
 // PinnedBytes is the part of it in pinned buffers, and is zero once all handles have been released.
 type Metrics struct {
 	Capacity, Bytes, PinnedBytes int64
@@ -116,10 +117,13 @@ func newCache(capacity int64, onHeap bool) *Cache {
 	return c
 }
 
-// UseHugePages makes the cache allocate future slabs contiguously and request transparent huge
-// pages for them. It has no effect if the current capacity is less than 32 MiB.
+// UseHugePages makes the cache request transparent huge pages for its slabs. It has no effect if
+// the current capacity is less than 32 MiB.
 func (c *Cache) UseHugePages() {
-	c.arena.useExtents.Store(c.capacity.Load() >= minHugePageCapacity)
+	if c.capacity.Load() >= minHugePageCapacity {
+		c.arena.slabPages.useHugePages()
+		c.arena.hugePages.Store(true)
+	}
 }
 
 // shardCount returns a power of two that is large enough to keep lock contention among procs
@@ -297,7 +301,6 @@ func (c *Cache) Close() {
 		c.freeChain(freed)
 	}
 	c.trim()
-	c.arena.releaseExtent()
 }
 
 // freeChain frees a list of handles linked through their chain fields.

@@ -122,7 +122,7 @@ func TestSizeClassesWasteAtMostAnEighth(t *testing.T) {
 		for i := range a.classes {
 			cl := &a.classes[i]
 			tail := cl.slabBytes - int64(cl.slots*cl.size)
-			require.Less(t, tail, int64(min(cl.size, pageSize)))
+			require.Less(t, tail, min(int64(cl.size), pageSize))
 			require.LessOrEqual(t, cl.slots, 1<<16)
 		}
 	}

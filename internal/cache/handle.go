@@ -19,10 +19,10 @@ type Handle struct {
 
 	// The buffer's location. Slab compaction changes it, but only while it holds the shard's mutex
 	// and the block is not pinned.
-	slab    *slab // nil if the buffer has its own mapping
-	slot    int
-	mapping region
-	size    int64 // bytes charged against the capacity
+	slab  *slab // nil if the buffer has its own pages
+	slot  int
+	pages region
+	size  int64 // bytes charged against the capacity
 
 	// Insert sets these fields. The shard's mutex guards them afterwards.
 	key          Key
@@ -84,12 +84,12 @@ func (h *Handle) pinned() bool { return h.state.Load()&(cachedBit-1) != 0 }
 func (h *Handle) free() {
 	a := &h.cache.arena
 	if h.slab == nil {
-		buf, own := h.buf, h.mapping
-		h.buf, h.mapping = nil, region{}
+		buf, own := h.buf, h.pages
+		h.buf, h.pages = nil, region{}
 		if a.onHeap {
 			poison(buf)
 		}
-		own.unmap()
+		own.free()
 		a.mapped.Add(-h.size)
 		return
 	}

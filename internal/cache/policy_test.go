@@ -193,8 +193,8 @@ func TestEmptySlabsAreUnmapped(t *testing.T) {
 	require.LessOrEqual(t, c.Metrics().Bytes, int64(64<<10))
 }
 
-// TestHugePages checks contents and accounting with extents as block sizes change. Close must unmap
-// the unused rest of the extent and leave pinned buffers valid.
+// TestHugePages checks contents and accounting with huge pages as block sizes change. Close must
+// leave pinned buffers valid, and no extent may remain once they are released.
 func TestHugePages(t *testing.T) {
 	const capacity = minHugePageCapacity
 	c := newCache(capacity, false)
@@ -207,14 +207,14 @@ func TestHugePages(t *testing.T) {
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
 		checkAccounting(t, c, nil)
 	}
-	require.NotEmpty(t, c.arena.extent)
+	require.True(t, c.arena.hugePages.Load())
 	pinned := c.Alloc(4096)
 	c.Close()
-	require.Empty(t, c.arena.extent)
 	fill(pinned.Bytes(), Key{1, 1})
 	require.True(t, hasPattern(pinned.Bytes(), Key{1, 1}))
 	pinned.Release()
 	require.Zero(t, c.Metrics().PinnedBytes)
+	require.Nil(t, c.arena.slabPages.findRun(1))
 }
 
 // TestExceedsOnlyForPins checks that allocations exceed the capacity if everything is pinned, and

@@ -43,10 +43,10 @@ func (c *Cache) allocNoEvict(h *Handle, n int) bool {
 	return true
 }
 
-// allocLarge assigns h its own mapping of at least n bytes.
+// allocLarge assigns h its own run of pages with at least n bytes.
 func (c *Cache) allocLarge(h *Handle, n int) {
 	a := &c.arena
-	h.size = (int64(n) + pageSize - 1) &^ (pageSize - 1)
+	h.size = roundToPages(int64(n))
 	for !a.reserve(h.size, c.capacity.Load()) {
 		if !c.reclaim() {
 			a.mapped.Add(h.size)
@@ -57,8 +57,8 @@ func (c *Cache) allocLarge(h *Handle, n int) {
 		h.buf = make([]byte, n)
 		return
 	}
-	h.mapping = newRegion(h.size)
-	h.buf = h.mapping.b[:n:n]
+	h.pages = a.largePages.alloc(int(h.size))
+	h.buf = h.pages.b[:n:n]
 }
 
 // trim reclaims memory until the cache is within its capacity or only pinned memory remains.
@@ -70,7 +70,7 @@ func (c *Cache) trim() {
 // reclaim takes one step toward freeing memory, and returns false if everything left is pinned. It
 // uses the first of these that works:
 //
-//  1. Unmap an empty slab.
+//  1. Free an empty slab.
 //  2. Compact a heavily fragmented class.
 //  3. Evict a block that does not have High priority.
 //  4. Compact any class with a slab's worth of free slots.
@@ -157,7 +157,7 @@ func (cl *class) takeEmptiest() *slab {
 	return nil
 }
 
-// evacuate moves all blocks out of s, unmaps it and returns true. If a block cannot be moved,
+// evacuate moves all blocks out of s, frees it and returns true. If a block cannot be moved,
 // evacuate puts s at the end of its bin, so that the next attempt picks another slab, and returns
 // false.
 func (c *Cache) evacuate(s *slab) bool {

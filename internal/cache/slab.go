@@ -4,12 +4,9 @@ import (
 	"math/bits"
 	"sync"
 	"sync/atomic"
-
-	"github.com/cambiumdb/cambium/internal/hugepages"
 )
 
 const (
-	pageSize     = 4096
 	minClassSize = 128
 	maxClassSize = 32 << 10
 	classCount   = 8*8 + 1 // eight classes per doubling from minClassSize to maxClassSize
@@ -17,7 +14,6 @@ const (
 	minSlab = 16 << 10
 	maxSlab = 4 << 20
 
-	extentBytes         = 64 << 20
 	minHugePageCapacity = 32 << 20 // in a smaller cache, a partly used huge page would waste too much
 )
 
@@ -34,28 +30,28 @@ func classOf(n int) int {
 // classSize returns the slot size of class i in bytes.
 func classSize(i int) int { return (8 + i%8) << (i/8 + 4) }
 
-// arena manages the memory of a cache. For huge pages, it carves slabs out of large mappings called
-// extents.
+// arena manages the memory of a cache.
 type arena struct {
-	mapped     atomic.Int64 // bytes that are mapped, or reserved for a mapping
+	mapped     atomic.Int64 // bytes in slabs and large buffers, or reserved for them
 	emptySlabs atomic.Int64 // number of empty slabs kept for reuse
 	fragmented atomic.Bool  // some class may be worth compacting
 	onHeap     bool         // buffers come from the Go heap, and slabs only do the accounting
 	classes    [classCount]class
 
-	useExtents atomic.Bool // allocate slabs from extents
-
-	mu     sync.Mutex // guards extent
-	extent []byte     // unused rest of the newest extent; untouched, so not resident
+	// Large buffers have their own pool, because freeing them would split the slabs' huge pages.
+	slabPages, largePages pagePool
+	hugePages             atomic.Bool // slabPages uses huge pages
 }
 
 func (a *arena) init(capacity int64, onHeap bool) {
 	a.onHeap = onHeap
+	a.slabPages.init(capacity)
+	a.largePages.init(capacity)
 	target := min(max(capacity/1024, minSlab), maxSlab)
 	for i := range a.classes {
 		cl := &a.classes[i]
 		cl.size = classSize(i)
-		cl.slabBytes = (int64(max(int(target)/cl.size, 4))*int64(cl.size) + pageSize - 1) &^ (pageSize - 1)
+		cl.slabBytes = roundToPages(int64(max(int(target)/cl.size, 4) * cl.size))
 		cl.slots = int(cl.slabBytes) / cl.size
 	}
 }
@@ -96,71 +92,6 @@ type slab struct {
 	bin        int
 	prev, next *slab
 	evacuating bool // the slab is being compacted, so it is in no bin and gets no new blocks
-}
-
-// region is an anonymous memory mapping, or a Go heap allocation if mmap failed.
-type region struct {
-	b      []byte
-	mapped bool
-}
-
-func newRegion(n int64) region {
-	if b, err := mapMemory(int(n)); err == nil {
-		return region{b, true}
-	}
-	return region{b: make([]byte, n)}
-}
-
-// newSlab allocates n bytes of memory for a slab.
-func (a *arena) newSlab(n int64) region {
-	if b := a.allocFromExtent(n); b != nil {
-		return region{b, true}
-	}
-	return newRegion(n)
-}
-
-// allocFromExtent returns the next n bytes of the current extent, mapping a new extent if
-// necessary. Adjacent slabs can then share a huge page. It returns nil if extents are disabled or
-// mmap fails.
-func (a *arena) allocFromExtent(n int64) []byte {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if !a.useExtents.Load() {
-		return nil
-	}
-	if int64(len(a.extent)) < n {
-		extent, err := mapMemory(extentBytes)
-		if err != nil {
-			return nil
-		}
-		hugepages.Prefer(extent)
-		a.unmapExtent()
-		a.extent = extent
-	}
-	slab := a.extent[:n:n]
-	a.extent = a.extent[n:]
-	return slab
-}
-
-// releaseExtent unmaps the unused rest of the current extent and disables extents.
-func (a *arena) releaseExtent() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.unmapExtent()
-	a.useExtents.Store(false)
-}
-
-func (a *arena) unmapExtent() {
-	if len(a.extent) > 0 {
-		unmapMemory(a.extent)
-	}
-	a.extent = nil
-}
-
-func (r region) unmap() {
-	if r.mapped {
-		unmapMemory(r.b)
-	}
 }
 
 func (s *slab) live() int { return len(s.owners) - len(s.freeSlots) }
@@ -227,7 +158,7 @@ func (cl *class) allocSlot(a *arena, h *Handle, n int) bool {
 func (cl *class) addSlab(a *arena, h *Handle, n int) {
 	s := &slab{class: cl, owners: make([]*Handle, cl.slots), freeSlots: make([]uint16, cl.slots)}
 	if !a.onHeap {
-		s.mem = a.newSlab(cl.slabBytes)
+		s.mem = a.slabPages.alloc(int(cl.slabBytes))
 	}
 	for i := range s.freeSlots {
 		s.freeSlots[i] = uint16(cl.slots - 1 - i)
@@ -255,11 +186,11 @@ func (cl *class) assignSlot(a *arena, s *slab, h *Handle, n int) {
 	}
 }
 
-// freeSlot frees the slot of h. A class keeps one empty slab for the next allocation and unmaps any
+// freeSlot frees the slot of h. A class keeps one empty slab for the next allocation and frees any
 // others.
 //
-// With extents, the class keeps all empty slabs until their memory is needed. An LSM compaction can
-// empty hundreds of slabs that the next flushes fill again, and unmapping a slab splits its huge
+// With huge pages, the class keeps all empty slabs until their memory is needed. An LSM compaction
+// can empty hundreds of slabs that the next flushes fill again, and freeing a slab splits its huge
 // page.
 func (cl *class) freeSlot(a *arena, h *Handle) {
 	buf := h.buf
@@ -282,7 +213,7 @@ func (cl *class) freeSlotLocked(a *arena, s *slab, slot int) (toDrop *slab) {
 		return nil
 	}
 	cl.free++
-	if s.live() == 0 && cl.bins[0] != nil && !a.useExtents.Load() {
+	if s.live() == 0 && cl.bins[0] != nil && !a.hugePages.Load() {
 		cl.removeSlab(s)
 		return s
 	}
@@ -309,16 +240,16 @@ func (cl *class) removeSlab(s *slab) {
 	cl.total -= len(s.owners)
 }
 
-// drop unmaps a slab that has been removed from its class. s may be nil.
+// drop frees a slab that has been removed from its class. s may be nil.
 func (a *arena) drop(s *slab) {
 	if s == nil {
 		return
 	}
-	s.mem.unmap()
+	s.mem.free()
 	a.mapped.Add(-s.class.slabBytes)
 }
 
-// dropEmptySlab unmaps one empty slab and reports whether there was one.
+// dropEmptySlab frees one empty slab and reports whether there was one.
 func (a *arena) dropEmptySlab() bool {
 	if a.emptySlabs.Load() == 0 {
 		return false

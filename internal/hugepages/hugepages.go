@@ -5,5 +5,5 @@
 //	hugepages.Prefer(b)
 //
 // The request is only advice. If huge pages are unavailable, the mapping works with ordinary pages.
-// Prefer is safe for concurrent use.
+// The functions are safe for concurrent use.
 package hugepages

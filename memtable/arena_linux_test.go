@@ -1,0 +1,44 @@
+//go:build linux && !race && (amd64 || arm64)
+
+package memtable
+
+import (
+	"os"
+	"os/exec"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+// TestChunksAtMappingLimit uses up the mappings of a child process. It then frees a chunk whose
+// mapping would have to be split, and allocates another.
+func TestChunksAtMappingLimit(t *testing.T) {
+	testenv.Slow(t)
+	const inChild = "CAMBIUM_TEST_MAPPING_LIMIT"
+	if os.Getenv(inChild) == "" {
+		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), inChild+"=1")
+		out, err := child.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		return
+	}
+	const n = minChunkLen
+	chunks := []chunk{mapChunk(n), mapChunk(n), mapChunk(n)}
+	for i := 0; ; i++ {
+		// Mappings with different protections cannot be merged.
+		if _, err := unix.MmapPtr(-1, 0, nil, 1, i%2*unix.PROT_READ, unix.MAP_ANON|unix.MAP_PRIVATE); err != nil {
+			break
+		}
+		if i > 1<<21 {
+			t.Skip("vm.max_map_count is too high for this test")
+		}
+	}
+	chunks[1].free()
+	c, _ := newChunk(n)
+	require.False(t, c.mapped)
+	require.Equal(t, make([]byte, n), c.b)
+	c.free()
+}
