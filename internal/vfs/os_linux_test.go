@@ -65,3 +65,43 @@ func TestOSError(t *testing.T) {
 	require.NoError(t, osError(nil))
 	require.False(t, errors.Is(osError(syscall.EIO), ErrNoSpace))
 }
+
+// TestLockIsFreeAfterClose duplicates the lock's descriptor, as a fork does, and keeps the copy.
+func TestLockIsFreeAfterClose(t *testing.T) {
+	name := filepath.Join(t.TempDir(), "LOCK")
+	lock, err := OS(nil).Lock(name)
+	require.NoError(t, err)
+	fd := lock.(osLock).file.Fd()
+	flags, err := unix.FcntlInt(fd, unix.F_GETFD, 0)
+	require.NoError(t, err)
+	require.Equal(t, unix.FD_CLOEXEC, flags, "a started program must not inherit the descriptor")
+	inChild, err := unix.Dup(int(fd))
+	require.NoError(t, err)
+	defer unix.Close(inChild)
+	require.NoError(t, lock.Close())
+
+	next, err := OS(nil).Lock(name)
+	require.NoError(t, err)
+	require.Error(t, lock.Close())
+	_, err = OS(nil).Lock(name)
+	require.ErrorIs(t, err, ErrLocked, "a second Close must not release the next holder's lock")
+	require.NoError(t, next.Close())
+}
+
+// TestDirReleasesItsDescriptor closes a Dir during a call.
+func TestDirReleasesItsDescriptor(t *testing.T) {
+	fsys, dir := OS(nil).(*osFS), t.TempDir()
+	d, err := Bind(fsys, dir)
+	require.NoError(t, err)
+	name, err := d.enter(dir)
+	require.NoError(t, err)
+	pinned, _ := fsys.pins.lookup(name)
+	d.Close()
+	_, err = d.Stat(dir)
+	require.ErrorIs(t, err, fs.ErrClosed)
+	_, err = pinned.Stat()
+	require.NoError(t, err, "the call in flight still needs the descriptor")
+	d.leave()
+	require.ErrorIs(t, pinned.Close(), fs.ErrClosed)
+	require.Empty(t, fsys.pins.dirs)
+}
