@@ -13,7 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// foreignFS stands for an FS that a user wrote from scratch. The engine cannot see the FS behind it.
+// foreignFS stands for an FS that a user wrote from scratch. It hides the FS behind it.
 type foreignFS struct{ engine.FS }
 
 func (f foreignFS) Stat(name string) (fs.FileInfo, error) {
@@ -62,8 +62,8 @@ func TestEverythingUsesOptionsFS(t *testing.T) {
 	require.Empty(t, names)
 }
 
-// TestMemFSHoldsOnlyTheData checks that the WAL's preallocation and padding take no memory, and that
-// removed files are freed. Every synced write pads the WAL to 4 KiB.
+// TestMemFSHoldsOnlyTheData checks that the WAL's preallocation and padding take no memory, and
+// that removed files are freed. Every synced write pads the WAL to 4 KiB.
 func TestMemFSHoldsOnlyTheData(t *testing.T) {
 	heap := func() int64 {
 		var m runtime.MemStats

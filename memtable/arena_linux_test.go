@@ -5,7 +5,9 @@ package memtable
 import (
 	"os"
 	"os/exec"
+	"runtime"
 	"testing"
+	"unsafe"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
@@ -27,17 +29,26 @@ func TestChunksAtMappingLimit(t *testing.T) {
 	}
 	const n = minChunkLen
 	chunks := []chunk{mapChunk(n), mapChunk(n), mapChunk(n)}
+	// The runtime needs mappings to grow the heap, so leave it some free space.
+	runtime.KeepAlive(make([]byte, 16<<20))
+	runtime.GC()
+	var spare [64]unsafe.Pointer
 	for i := 0; ; i++ {
 		// Mappings with different protections cannot be merged.
-		if _, err := unix.MmapPtr(-1, 0, nil, 1, i%2*unix.PROT_READ, unix.MAP_ANON|unix.MAP_PRIVATE); err != nil {
+		p, err := unix.MmapPtr(-1, 0, nil, 1, i%2*unix.PROT_READ, unix.MAP_ANON|unix.MAP_PRIVATE)
+		if err != nil {
 			break
 		}
+		spare[i%len(spare)] = p
 		if i > 1<<21 {
 			t.Skip("vm.max_map_count is too high for this test")
 		}
 	}
 	chunks[1].free()
 	c, _ := newChunk(n)
+	for _, p := range spare {
+		_ = unix.MunmapPtr(p, 1)
+	}
 	require.False(t, c.mapped)
 	require.Equal(t, make([]byte, n), c.b)
 	c.free()

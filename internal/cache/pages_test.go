@@ -43,13 +43,12 @@ func TestPagePool(t *testing.T) {
 		var p pagePool
 		p.init(0)
 		p.hugePages, p.extentBytes = huge, 256*int(pageSize)
-		extents, onHeap := 0, 0
+		onHeap := 0
 		p.mmap = func(n int) ([]byte, error) {
 			if rng.IntN(2) == 0 {
 				onHeap++
 				return nil, syscall.ENOMEM
 			}
-			extents++
 			return mapMemory(n)
 		}
 		type tagged struct {
@@ -77,7 +76,14 @@ func TestPagePool(t *testing.T) {
 			live = append(live, r)
 		}
 		require.Positive(t, onHeap)
-		require.LessOrEqual(t, extents, 7, "the live runs fill less than four extents")
+		extents, used := map[*extent]bool{}, 0
+		for _, r := range live {
+			if r.extent != nil {
+				extents[r.extent] = true
+				used += len(r.b)
+			}
+		}
+		require.Less(t, len(extents)*p.extentBytes, 2*used, "the extents must be at least half full")
 		large := p.alloc(p.extentBytes + int(pageSize))
 		large.b[len(large.b)-1] = 1
 		large.free()
