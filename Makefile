@@ -13,7 +13,7 @@ DATASET     ?=
 TEST        := $(GO) test -vet=off -timeout 20m
 SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distrib/internal/meta ./internal/tidy
 # These packages have tests that short mode skips or shrinks. make test runs the others in full.
-LONG         = $$(grep -rlE 'testing\.Short|testenv\.(Slow|Tool)' --include='*_test.go' --exclude-dir=peers . | xargs -n 1 dirname | sort -u)
+LONG         = $$(grep -rlE 'testing\.Short|testenv\.(Slow|Tool|EachRocksDB|UseCurrentRocksDB)' --include='*_test.go' --exclude-dir=peers . | xargs -n 1 dirname | sort -u)
 # The race detector skips single-threaded packages, and chaos, whose nodes are separate programs.
 RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs ./compaction \
   $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|sim|vclock)$$')

@@ -216,8 +216,9 @@ func TestSnapshotsKeepMovedValues(t *testing.T) {
 
 // TestRocksDBAndBlobFiles checks that RocksDB can read this engine's blob files, including
 // relocated values, and that the garbage counts stay correct after RocksDB writes and compacts.
-func TestRocksDBAndBlobFiles(t *testing.T) {
-	testenv.Tool(t, "ldb")
+func TestRocksDBAndBlobFiles(t *testing.T) { testenv.EachRocksDB(t, testRocksDBAndBlobFiles) }
+
+func testRocksDBAndBlobFiles(t *testing.T) {
 	dir := t.TempDir()
 	o := blobOptions(nil)
 	rng := rand.New(rand.NewPCG(3, 4))
@@ -288,8 +289,9 @@ func TestCheckFindsWrongCounts(t *testing.T) {
 }
 
 // TestRocksDBBlobGC checks that this engine garbage-collects RocksDB's blob files, and vice versa.
-func TestRocksDBBlobGC(t *testing.T) {
-	testenv.Tool(t, "ldb")
+func TestRocksDBBlobGC(t *testing.T) { testenv.EachRocksDB(t, testRocksDBBlobGC) }
+
+func testRocksDBBlobGC(t *testing.T) {
 	dir := t.TempDir()
 	var pairs bytes.Buffer
 	for k := range 300 {

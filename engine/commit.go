@@ -268,13 +268,10 @@ func addBatch(m *memTable, rep []byte, seq uint64, b *tombstoneSpanCache) (n uin
 		case ikey.KindRangeDelete:
 			m.AddRangeDelete(op.Key, op.Value, seq+n)
 		default:
+			m.Add(ikey.Make(op.Key, seq+n, op.Kind), op.Value)
 			if op.Kind != ikey.KindSet {
-				if err := checkNoBlobs(op.Key, op.Kind, op.Value, "is not supported in a WAL (enable_blob_direct_write or the stacked BlobDB): flush the database with RocksDB first"); err != nil {
-					return n, err
-				}
 				m.deletesAndTTLs.Add(1)
 			}
-			m.Add(ikey.Make(op.Key, seq+n, op.Kind), op.Value)
 			if op.Kind != ikey.KindDelete {
 				b.invalidate(op.Key)
 			}

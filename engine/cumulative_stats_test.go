@@ -336,7 +336,9 @@ func TestReadOnlyKeepsStatsFile(t *testing.T) {
 
 // TestRocksDBKeepsStatsFile writes, compacts and checks with ldb. The statistics file must be
 // unchanged, and the next Open must count a gap.
-func TestRocksDBKeepsStatsFile(t *testing.T) {
+func TestRocksDBKeepsStatsFile(t *testing.T) { testenv.EachRocksDB(t, testRocksDBKeepsStatsFile) }
+
+func testRocksDBKeepsStatsFile(t *testing.T) {
 	ldb := testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	db := open(t, dir, engine.FlushOften(engine.Options{MemtableSize: 64 << 10}))

@@ -1,6 +1,6 @@
 // Package engine is an embedded, ordered, crash-safe key-value store. It is a log-structured merge
 // (LSM) tree in one directory, and uses RocksDB's file formats. RocksDB and its tools can open a
-// database written by this package, and this package can open those of RocksDB 7.8.
+// database written by this package, and this package can open those of RocksDB 7.8 to 11.8.
 //
 //	db, err := engine.Open("data", nil)
 //	if err != nil { ... }

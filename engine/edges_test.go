@@ -187,8 +187,9 @@ func TestEdgeKeysAndEmptyValues(t *testing.T) {
 
 // TestRocksDBReadsEdges checks that RocksDB reads the empty key, open-ended ranges and blob records
 // that carry their length, and that this engine reads them after RocksDB has rewritten them.
-func TestRocksDBReadsEdges(t *testing.T) {
-	testenv.Tool(t, "ldb")
+func TestRocksDBReadsEdges(t *testing.T) { testenv.EachRocksDB(t, testRocksDBReadsEdges) }
+
+func testRocksDBReadsEdges(t *testing.T) {
 	dir := t.TempDir()
 	db := open(t, dir, &engine.Options{MinBlobSize: 300})
 	large := bytes.Repeat([]byte("compressible"), 100)

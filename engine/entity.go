@@ -53,15 +53,12 @@ func entryError(key []byte, err error) error {
 	return &opError{msg: fmt.Sprintf("key %s: %v", quoteKey(key), err), kind: kind, err: err}
 }
 
-// checkNoBlobs returns ErrUnsupported if an entry from a WAL or an external table refers to a blob
-// file. The manifest would not know of the reference, so the file could be deleted while in use.
-func checkNoBlobs(key []byte, kind ikey.Kind, value []byte, advice string) error {
+// refersToBlobs reports whether an entry refers to a blob file. Such an entry must not come from a
+// WAL or an external table, because the manifest would not know of the reference.
+func refersToBlobs(key []byte, kind ikey.Kind, value []byte) (bool, error) {
 	refs, err := blob.References(nil, kind, value)
 	if err != nil {
-		return entryError(key, err)
+		return false, entryError(key, err)
 	}
-	if len(refs) > 0 {
-		return errorf(ErrUnsupported, "key %s refers to a blob file, which %s", quoteKey(key), advice)
-	}
-	return nil
+	return len(refs) > 0, nil
 }

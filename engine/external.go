@@ -198,8 +198,10 @@ func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer)
 
 // checkIngestEntry returns an error for an entry that would make reads or compactions fail.
 func checkIngestEntry(key ikey.Key, value []byte) error {
-	if err := checkNoBlobs(key.User, key.Kind(), value, "cannot be ingested: rewrite the table with its values inline"); err != nil {
+	if refers, err := refersToBlobs(key.User, key.Kind(), value); err != nil {
 		return err
+	} else if refers {
+		return errorf(ErrUnsupported, "key %s refers to a blob file, which cannot be ingested: rewrite the table with its values inline", quoteKey(key.User))
 	}
 	switch key.Kind() {
 	case ikey.KindSet, ikey.KindDelete, ikey.KindSingleDelete:

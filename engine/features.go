@@ -10,7 +10,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -174,7 +173,9 @@ func (a *batchAdapter) adapt(rec []byte) (adapted []byte, seq uint64, err error)
 		return nil, 0, err
 	}
 	for op, ok, _ := r.Next(); ok; op, ok, _ = r.Next() { // WithoutFamilies has checked the encoding
-		if op.Kind == ikey.KindBlobIndex {
+		if refers, err := refersToBlobs(op.Key, op.Kind, op.Value); err != nil {
+			return nil, 0, err
+		} else if refers {
 			return nil, 0, errorf(ErrUnsupported, "unsupported in a write batch: blob reference of key %s (stacked BlobDB, Titan or enable_blob_direct_write)", quoteKey(op.Key))
 		}
 	}

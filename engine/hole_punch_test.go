@@ -504,8 +504,9 @@ func TestReadOnlyReadsPunchedValue(t *testing.T) {
 
 // TestRocksDBReadsAroundHoles checks that RocksDB can read blob files with holes, and that the
 // garbage map is rebuilt after RocksDB has written to the database.
-func TestRocksDBReadsAroundHoles(t *testing.T) {
-	testenv.Tool(t, "ldb")
+func TestRocksDBReadsAroundHoles(t *testing.T) { testenv.EachRocksDB(t, testRocksDBReadsAroundHoles) }
+
+func testRocksDBReadsAroundHoles(t *testing.T) {
 	dir := t.TempDir()
 	o := blobOptions(nil)
 	logger, rebuilt := watchRebuilds()

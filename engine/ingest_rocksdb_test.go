@@ -43,7 +43,10 @@ func numberedPairs(format string, n int) (pairs []string) {
 // other writes. RocksDB must then be able to read the database, both with unflushed writes and
 // after a compaction, and to write to it.
 func TestRocksDBReadsIngestedTables(t *testing.T) {
-	testenv.Tool(t, "ldb")
+	testenv.EachRocksDB(t, testRocksDBReadsIngestedTables)
+}
+
+func testRocksDBReadsIngestedTables(t *testing.T) {
 	dir, from := t.TempDir(), t.TempDir()
 	db := open(t, dir, &engine.Options{MemtableSize: 64 << 10})
 	put(t, db, strings.Join(numberedPairs("k%04d=before%d", 500), " "))
@@ -76,8 +79,9 @@ func TestRocksDBReadsIngestedTables(t *testing.T) {
 
 // TestRocksDBIngestsOurTable has RocksDB ingest a table from TableWriter that overlaps its existing
 // keys, and then opens the result.
-func TestRocksDBIngestsOurTable(t *testing.T) {
-	testenv.Tool(t, "ldb")
+func TestRocksDBIngestsOurTable(t *testing.T) { testenv.EachRocksDB(t, testRocksDBIngestsOurTable) }
+
+func testRocksDBIngestsOurTable(t *testing.T) {
 	dir, from := t.TempDir(), t.TempDir()
 	for _, p := range []string{"a=1", "b=1", "c=1", "d=1"} {
 		k, v, _ := strings.Cut(p, "=")
@@ -85,7 +89,7 @@ func TestRocksDBIngestsOurTable(t *testing.T) {
 	}
 	table := makeTable(t, vfs.OS(nil), filepath.Join(from, "t.sst"), "-b c=2 e=2")
 	run(t, "ldb", "--db="+dir, "ingest_extern_sst", table)
-	require.Equal(t, "a : 1\nc : 2\nd : 1\ne : 2\n", run(t, "ldb", "--db="+dir, "scan"))
+	require.Equal(t, "a : 1\nc : 2\nd : 1\ne : 2\n", strings.ReplaceAll(run(t, "ldb", "--db="+dir, "scan"), "==>", ":"))
 	db := open(t, dir, nil)
 	require.Equal(t, "a=1 c=2 d=1 e=2", content(t, db, nil))
 	require.NoError(t, db.Ingest(makeTable(t, vfs.OS(nil), filepath.Join(from, "u.sst"), "d=3")))

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // compareWithRocksDB checks that ldb and sst_dump accept the directory, and that "ldb scan" returns
@@ -33,7 +34,11 @@ func compareWithRocksDB(t *testing.T, dir string) (keys int) {
 		keys++
 	}
 	require.NoError(t, db.Close())
-	theirs := run(t, "ldb", "--db="+dir, "scan", "--hex")
+	var scan strings.Builder
+	for _, p := range testenv.LDBScan(t, dir) {
+		fmt.Fprintf(&scan, "0x%X : 0x%X\n", p.Key, p.Columns[""])
+	}
+	theirs := scan.String()
 	if ours.String() != theirs {
 		a, b := strings.Split(ours.String(), "\n"), strings.Split(theirs, "\n")
 		for i := range min(len(a), len(b)) {

@@ -252,6 +252,10 @@ func TestUnrelatedFilesAreIgnored(t *testing.T) {
 // TestRocksDBReadsWritesUnderItsSettings writes to databases with settings that this engine does
 // not implement but that do not conflict with its writes.
 func TestRocksDBReadsWritesUnderItsSettings(t *testing.T) {
+	testenv.EachRocksDB(t, testRocksDBReadsWritesUnderItsSettings)
+}
+
+func testRocksDBReadsWritesUnderItsSettings(t *testing.T) {
 	ldb := testenv.Tool(t, "ldb")
 	dir := t.TempDir()
 	run(t, ldb, "--db="+dir, "--create_if_missing", "--bloom_bits=10", "--fix_prefix_len=3", "put", "key0", "theirs")
@@ -269,7 +273,7 @@ func TestRocksDBReadsWritesUnderItsSettings(t *testing.T) {
 	require.NoError(t, db.Compact(nil, nil))
 	require.NoError(t, db.Close())
 	require.Equal(t, "ours\n", run(t, ldb, "--db="+dir, "get", "key1"))
-	require.Equal(t, "key0 : theirs\nkey1 : ours\n", run(t, ldb, "--db="+dir, "scan", "--from=key"))
+	require.Equal(t, "key0 : theirs\nkey1 : ours\n", strings.ReplaceAll(run(t, ldb, "--db="+dir, "scan", "--from=key"), "==>", ":"))
 }
 
 func TestWritesToDroppedFamiliesAreSkipped(t *testing.T) {

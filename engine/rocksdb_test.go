@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -31,9 +32,20 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// rocksDir is the environment variable for the child process that fills a database and is then
-// killed.
-const rocksDir = "CAMBIUM_TEST_ROCKS_DIR"
+// These environment variables are for the child process that fills a database and is then killed.
+const (
+	rocksDir   = "CAMBIUM_TEST_ROCKS_DIR"
+	rocksPairs = "CAMBIUM_TEST_ROCKS_PAIRS"
+)
+
+// pairLimit returns the number of pairs to load. Outside make acceptance, only the run against
+// RocksDB 7.8 loads the whole data set, because each run is slow.
+func pairLimit(t *testing.T) int {
+	if strings.HasSuffix(t.Name(), "/7.8") || os.Getenv("CAMBIUM_ACCEPTANCE") != "" {
+		return 1 << 30
+	}
+	return 6000
+}
 
 // realPairs calls fn with up to limit pairs from the real data set, or from a generated one if the
 // real one is not available.
@@ -106,11 +118,12 @@ func fillForRocksDB(db *engine.DB, limit int) (origin string, err error) {
 	return origin, db.Put([]byte("zz last"), []byte("per write"), nil)
 }
 
-func TestRocksDBReadsUsAfterClose(t *testing.T) {
-	testenv.Tool(t, "ldb")
+func TestRocksDBReadsUsAfterClose(t *testing.T) { testenv.EachRocksDB(t, testRocksDBReadsUsAfterClose) }
+
+func testRocksDBReadsUsAfterClose(t *testing.T) {
 	dir := t.TempDir()
 	db := open(t, dir, &engine.Options{MemtableSize: 8 << 20})
-	origin, err := fillForRocksDB(db, 1<<30)
+	origin, err := fillForRocksDB(db, pairLimit(t))
 	require.NoError(t, err)
 	require.NoError(t, db.Close())
 	t.Logf("loaded %s", origin)
@@ -149,15 +162,19 @@ func TestRocksDBReadsUsAfterKill(t *testing.T) {
 	if dir := os.Getenv(rocksDir); dir != "" {
 		db, err := engine.Open(dir, &engine.Options{MemoryBudget: 1 << 30, MemtableSize: 256 << 20})
 		if err == nil {
-			_, err = fillForRocksDB(db, 1<<30)
+			limit, _ := strconv.Atoi(os.Getenv(rocksPairs))
+			_, err = fillForRocksDB(db, limit)
 		}
 		fmt.Println("filled", err)
 		select {} // wait to be killed, with nothing flushed
 	}
-	testenv.Tool(t, "ldb")
+	testenv.EachRocksDB(t, testRocksDBReadsUsAfterKill)
+}
+
+func testRocksDBReadsUsAfterKill(t *testing.T) {
 	dir := t.TempDir()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestRocksDBReadsUsAfterKill$")
-	cmd.Env = append(os.Environ(), rocksDir+"="+dir)
+	cmd.Env = append(os.Environ(), rocksDir+"="+dir, fmt.Sprint(rocksPairs, "=", pairLimit(t)))
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
@@ -235,11 +252,11 @@ func rocksDBWritesToIt(t *testing.T, dir string) {
 	compareWithRocksDB(t, dir)
 }
 
-var dumped = regexp.MustCompile(`(PUT|DELETE|DELETE_RANGE)\(0\) : 0x([0-9A-F]+)`)
+var dumped = regexp.MustCompile(`(PUT|DELETE|DELETE_RANGE|PUT_ENTITY)\(0\) : 0x([0-9A-F]+)`)
 
 // compareLogDump checks that "ldb dump_wal" prints the same operations as this engine's WAL reader.
-// The comparison ends at the first batch with a wide-column entity, which RocksDB 7.8.3 can recover
-// but cannot print.
+// With RocksDB 7.8, the comparison ends at the first batch with a wide-column entity, which that
+// version can recover but cannot print.
 func compareLogDump(t *testing.T, dir string) {
 	t.Helper()
 	logs, err := filepath.Glob(dir + "/*.log")
@@ -249,20 +266,24 @@ func compareLogDump(t *testing.T, dir string) {
 	var stdout, stderr bytes.Buffer
 	cmd := exec.Command("ldb", "dump_wal", "--walfile="+logs[0], "--print_value")
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	require.Error(t, cmd.Run())
-	require.Contains(t, stderr.String(), "PutEntityCF not implemented")
+	stopped := cmd.Run() != nil
+	if stopped {
+		require.Contains(t, stderr.String(), "PutEntityCF not implemented")
+	}
 	var theirs []string
 	for _, m := range dumped.FindAllStringSubmatch(stdout.String(), -1) {
 		theirs = append(theirs, m[1]+" "+m[2])
 	}
-	require.Greater(t, len(theirs), 20000)
+	require.Greater(t, len(theirs), min(20000, pairLimit(t)))
 	var ours []string
-	for len(ours) < len(theirs) {
+	for len(records) > 0 && (!stopped || len(ours) < len(theirs)) {
 		ours, records = append(ours, records[0]...), records[1:]
 	}
 	require.Equal(t, ours, theirs)
-	require.True(t, slices.ContainsFunc(records[0], func(op string) bool { return strings.HasPrefix(op, "PUT_ENTITY ") }), "%q", records[0])
-	t.Logf("ldb dump_wal agrees on the %d operations before the first value with a TTL", len(theirs))
+	if stopped {
+		require.True(t, slices.ContainsFunc(records[0], func(op string) bool { return strings.HasPrefix(op, "PUT_ENTITY ") }), "%q", records[0])
+	}
+	t.Logf("ldb dump_wal agrees on %d operations", len(theirs))
 }
 
 // logOps returns the operations in each record of a WAL segment, named as in "ldb dump_wal".

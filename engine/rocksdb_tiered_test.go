@@ -13,7 +13,8 @@ import (
 )
 
 // TestRocksDBOpensEveryStage writes under the tiered policies and takes checkpoints while
-// compactions run. ldb must be able to open and scan each one.
+// compactions run. ldb must be able to open and scan each one. To save time, RocksDB 11.8 reads only
+// every fourth.
 func TestRocksDBOpensEveryStage(t *testing.T) {
 	testenv.Tool(t, "ldb")
 	for _, policy := range []engine.Compaction{engine.Tiered, engine.LazyLeveled} {
@@ -41,7 +42,12 @@ func TestRocksDBOpensEveryStage(t *testing.T) {
 				}
 				at := filepath.Join(dir, fmt.Sprintf("stage%d", stage))
 				require.NoError(t, db.Checkpoint(at))
-				require.Equal(t, len(written), compareWithRocksDB(t, at), "stage %d", stage)
+				compare := func(t *testing.T) { require.Equal(t, len(written), compareWithRocksDB(t, at), "stage %d", stage) }
+				if stage%4 == 3 {
+					testenv.EachRocksDB(t, compare)
+				} else {
+					compare(t)
+				}
 			}
 			require.GreaterOrEqual(t, deepest, 2, "the tree never had several runs below L0")
 			require.NoError(t, db.Close())

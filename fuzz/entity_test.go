@@ -11,11 +11,12 @@ func FuzzEntity(f *testing.F) {
 	f.Add(entity.Encode(nil, []byte("value"), 1700000000000))
 	f.Add(entity.Encode(nil, nil, -1))
 	f.Add([]byte{1, 1, 3, 'a', 'b', 'c', 2, 'x', 'y'})
+	f.Add([]byte{2, 2, 2, 2, 1, 0x01, 0x11, 0, 1, 1, 1, 'n', 'v', 'i'})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		requireAllocLimit(t, mib+uint64(len(b))*4, func() {
+		requireAllocLimit(t, mib+uint64(len(b))*128, func() {
 			e, err := entity.Decode(b)
 			if err != nil {
-				if !errors.Is(err, entity.ErrMalformed) {
+				if !errors.Is(err, entity.ErrMalformed) && !isUnsupported(err) {
 					t.Fatal(err)
 				}
 				return

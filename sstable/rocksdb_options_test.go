@@ -20,7 +20,9 @@ import (
 
 // TestRocksDBOptions has RocksDB write tables with options that the fixtures do not cover, and
 // reads them through every read path.
-func TestRocksDBOptions(t *testing.T) {
+func TestRocksDBOptions(t *testing.T) { testenv.EachRocksDB(t, testRocksDBOptions) }
+
+func testRocksDBOptions(t *testing.T) {
 	ldb := testenv.Tool(t, "ldb")
 	base := filepath.Join(t.TempDir(), "base")
 	out, err := exec.Command(ldb, "--db="+base, "--create_if_missing", "put", "a", "b").CombinedOutput()
@@ -42,17 +44,20 @@ func TestRocksDBOptions(t *testing.T) {
 		"compression=kZlibCompression max_dict_bytes=4096",
 		"compression=kLZ4Compression max_dict_bytes=4096",
 	} {
-		t.Run(strings.ReplaceAll(options, " ", ","), func(t *testing.T) { testRocksDBOptions(t, ldb, base, options) })
+		t.Run(strings.ReplaceAll(options, " ", ","), func(t *testing.T) { readTablesWithOptions(t, ldb, base, options) })
 	}
 }
 
-func testRocksDBOptions(t *testing.T, ldb, base, options string) {
+func readTablesWithOptions(t *testing.T, ldb, base, options string) {
 	db := filepath.Join(t.TempDir(), "db")
 	require.NoError(t, os.CopyFS(db, os.DirFS(base)))
 	run := func(stdin string, args ...string) {
 		cmd := exec.Command(ldb, append([]string{"--db=" + db}, args...)...)
 		cmd.Stdin = strings.NewReader(stdin)
 		out, err := cmd.CombinedOutput()
+		if bytes.Contains(out, []byte("BZip2 is not linked")) {
+			t.Skip("this build of RocksDB has no bzip2")
+		}
 		require.NoError(t, err, "%s", out)
 	}
 	setOptions(t, db, options)

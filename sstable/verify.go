@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/entity"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
@@ -172,7 +173,13 @@ func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 	switch k.Kind() {
 	case ikey.KindDelete, ikey.KindSingleDelete:
 		v.stats.Deletions++
-	case ikey.KindSet, ikey.KindMerge, ikey.KindBlobIndex, ikey.KindEntity:
+	case ikey.KindSet, ikey.KindMerge, ikey.KindBlobIndex:
+	case ikey.KindEntity:
+		if value := v.data.Value(); len(value) > 0 && !entity.IsInline(value) {
+			if _, err := entity.Columns(value); err != nil {
+				return corrupt.Wrap(origin.File, origin.Offset, fmt.Errorf("key %q: %w", k.User, err))
+			}
+		}
 	case ikey.KindRangeDelete, ikey.KindLogData:
 		return origin.Errorf("data block contains %v, which is not a point entry", k)
 	default:
@@ -222,11 +229,8 @@ func (v *verifier) countRangeDels() error {
 // checkCounts compares the observed counts with the table's properties.
 func (v *verifier) checkCounts() error {
 	p, s := &v.r.props, &v.stats
-	blocks := p.NumDataBlocks
-	if _, ok := v.r.findMeta(metaDict); ok {
-		// RocksDB 11 does not count the blocks that it buffers to train a dictionary.
-		blocks = max(blocks, s.Blocks)
-	}
+	// RocksDB 11 does not count the blocks that it buffers while it samples them for a dictionary.
+	blocks := max(p.NumDataBlocks, s.Blocks)
 	for _, c := range []struct {
 		name      string
 		want, got uint64

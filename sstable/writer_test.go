@@ -274,7 +274,9 @@ func numbered(n, size int) content {
 }
 
 // TestSstDump reads the Writer's tables with RocksDB's sst_dump.
-func TestSstDump(t *testing.T) {
+func TestSstDump(t *testing.T) { testenv.EachRocksDB(t, testSstDump) }
+
+func testSstDump(t *testing.T) {
 	tool := testenv.Tool(t, "sst_dump")
 	c := numbered(1000, 200)
 	c.points[10].key = ikey.Make(c.points[10].key.User, 11, ikey.KindDelete)

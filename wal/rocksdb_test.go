@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -26,8 +27,11 @@ func ldb(t *testing.T, args ...string) string {
 	tool := testenv.Tool(t, "ldb")
 	out, err := exec.Command(tool, args...).CombinedOutput()
 	require.NoError(t, err, "ldb %v: %s", args, out)
-	return string(out)
+	return familyNotice.ReplaceAllString(string(out), "")
 }
+
+// familyNotice is a line that dump_wal of RocksDB 11.8 prints for any WAL outside a database.
+var familyNotice = regexp.MustCompile(`(?m)^\(Column family id: .*\n?`)
 
 // rocksOptions returns the options for a log in a real directory.
 func rocksOptions(dir string) Options {
@@ -65,7 +69,9 @@ func upTo(first, last uint64) (seqs []uint64) {
 
 // TestRocksDBReadsEveryGap checks that RocksDB skips padding records and reads every record after
 // them. It covers every gap size, every page of a block and every offset near the end of a block.
-func TestRocksDBReadsEveryGap(t *testing.T) {
+func TestRocksDBReadsEveryGap(t *testing.T) { testenv.EachRocksDB(t, testRocksDBReadsEveryGap) }
+
+func testRocksDBReadsEveryGap(t *testing.T) {
 	dir := t.TempDir()
 	l := newManualLog(t, rocksOptions(dir), 7)
 	seq := uint64(0)
@@ -108,7 +114,9 @@ func TestRocksDBReadsEveryGap(t *testing.T) {
 
 // TestRocksDBReadsLongRecords checks that RocksDB reads compressible and incompressible records
 // that span many blocks, with small mergeable records between them.
-func TestRocksDBReadsLongRecords(t *testing.T) {
+func TestRocksDBReadsLongRecords(t *testing.T) { testenv.EachRocksDB(t, testRocksDBReadsLongRecords) }
+
+func testRocksDBReadsLongRecords(t *testing.T) {
 	dir := t.TempDir()
 	l := newManualLog(t, rocksOptions(dir), 7)
 	want := map[uint64]int{} // sequence number of the first operation -> record length
@@ -149,7 +157,9 @@ func TestRocksDBReadsLongRecords(t *testing.T) {
 
 // TestRocksDBReadsPieceEnds checks that RocksDB reads a long record whose zstd frame ends at each
 // of the last 40 offsets of a block.
-func TestRocksDBReadsPieceEnds(t *testing.T) {
+func TestRocksDBReadsPieceEnds(t *testing.T) { testenv.EachRocksDB(t, testRocksDBReadsPieceEnds) }
+
+func testRocksDBReadsPieceEnds(t *testing.T) {
 	for shift := range 40 {
 		dir := t.TempDir()
 		l := newManualLog(t, rocksOptions(dir), 7)
@@ -169,7 +179,9 @@ func TestRocksDBReadsPieceEnds(t *testing.T) {
 // TestRocksDBReadsRecycled checks that RocksDB reads unfinished segments of various lengths in
 // recycled, preallocated files. RocksDB may report the stale data after the last record as
 // corruption, but it must return every record.
-func TestRocksDBReadsRecycled(t *testing.T) {
+func TestRocksDBReadsRecycled(t *testing.T) { testenv.EachRocksDB(t, testRocksDBReadsRecycled) }
+
+func testRocksDBReadsRecycled(t *testing.T) {
 	for n := 1; n <= 12; n++ {
 		dir := t.TempDir()
 		opts := rocksOptions(dir)
@@ -201,7 +213,9 @@ func TestRocksDBReadsRecycled(t *testing.T) {
 
 // TestRocksDBRecovers writes log segments into a database that ldb created, and checks that RocksDB
 // recovers from them after a process crash and after a clean close.
-func TestRocksDBRecovers(t *testing.T) {
+func TestRocksDBRecovers(t *testing.T) { testenv.EachRocksDB(t, testRocksDBRecovers) }
+
+func testRocksDBRecovers(t *testing.T) {
 	dir := t.TempDir()
 	ldb(t, "--db="+dir, "--create_if_missing", "put", "a", "b")
 	opts := rocksOptions(dir)
@@ -261,7 +275,9 @@ func TestRocksDBRecovers(t *testing.T) {
 }
 
 // TestReadsRocksDBsLog reads a log that RocksDB wrote in the legacy (non-recyclable) format.
-func TestReadsRocksDBsLog(t *testing.T) {
+func TestReadsRocksDBsLog(t *testing.T) { testenv.EachRocksDB(t, testReadsRocksDBsLog) }
+
+func testReadsRocksDBsLog(t *testing.T) {
 	dir := t.TempDir()
 	ldb(t, "--db="+dir, "--create_if_missing", "put", "a", "b")
 	logs, err := filepath.Glob(filepath.Join(dir, "*.log"))

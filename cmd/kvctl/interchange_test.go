@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -41,22 +42,20 @@ func eachFixture(t *testing.T, test func(t *testing.T, dir, expect string)) {
 	}
 }
 
-// dirState lists the name, size, mode, modification time and hash of every file in dir. A reader
-// must not change any of them.
+// dirState lists the name, mode and modification time of everything in and below dir, and the hash
+// of every file. A reader must not change any of them.
 func dirState(t *testing.T, dir string) (lines []string) {
 	t.Helper()
-	own, err := os.Stat(dir)
-	require.NoError(t, err)
-	lines = append(lines, fmt.Sprintf(". %v %v", own.Mode(), own.ModTime()))
-	entries, err := os.ReadDir(dir)
-	require.NoError(t, err)
-	for _, e := range entries {
-		info, err := e.Info()
-		require.NoError(t, err)
-		b, err := os.ReadFile(filepath.Join(dir, e.Name()))
-		require.NoError(t, err)
-		lines = append(lines, fmt.Sprintf("%s %d %v %v %x", e.Name(), info.Size(), info.Mode(), info.ModTime(), sha256.Sum256(b)))
-	}
+	require.NoError(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+		var b []byte
+		if err == nil && !info.IsDir() {
+			b, err = os.ReadFile(path)
+		}
+		if err == nil {
+			lines = append(lines, fmt.Sprintf("%s %v %v %x", path, info.Mode(), info.ModTime(), sha256.Sum256(b)))
+		}
+		return err
+	}))
 	return lines
 }
 
@@ -106,7 +105,7 @@ func reversed(text string) string {
 // checkSampledGets checks kvctl db get for about five of the expected keys.
 func checkSampledGets(t *testing.T, dir, expect string) {
 	t.Helper()
-	lines := strings.Split(strings.TrimSpace(expect), "\n")
+	lines := strings.Split(strings.TrimSuffix(expect, "\n"), "\n")
 	for i := 0; i < len(lines); i += 1 + len(lines)/5 {
 		key, value, _ := strings.Cut(lines[i], " ")
 		stdout, stderr, code := kvctl(t, "db", "get", "--db", dir, "--hex", key)
@@ -206,31 +205,42 @@ func makeTraversable(t *testing.T, path string) {
 
 // TestWritesToRocksDB applies 1,000 writes to each fixture, and then checks that kvctl and
 // RocksDB's ldb scan the same data.
-func TestWritesToRocksDB(t *testing.T) {
-	ldb := testenv.Tool(t, "ldb")
+func TestWritesToRocksDB(t *testing.T) { testenv.EachRocksDB(t, testWritesToRocksDB) }
+
+func testWritesToRocksDB(t *testing.T) {
 	eachFixture(t, func(t *testing.T, dir, expect string) {
-		model := parseScan(t, expect)
-		applyRandomWrites(t, dir, model)
-		compare := func(when string) {
-			t.Helper()
-			stdout, stderr, code := kvctl(t, "db", "scan", "--db", dir, "--hex")
-			require.Equal(t, 0, code, stderr)
-			require.Equal(t, len(model), strings.Count(stdout, "\n"), when)
-			for key, value := range parseScan(t, stdout) {
-				if model[key] != value {
-					require.Equal(t, model[key], value, "%s: %s", when, key)
-				}
-			}
-			requireSameScan(t, stdout, ldbScan(t, ldb, dir))
+		if strings.HasSuffix(t.Name(), "/11.8/restart1-bz2-delta") {
+			t.Skip("conda-forge's build of RocksDB has no bzip2")
 		}
-		compare("after the writes")
-		db, err := engine.Open(dir, nil)
-		require.NoError(t, err)
-		require.NoError(t, db.Compact(nil, nil))
-		require.NoError(t, db.Close())
-		compare("after a compaction")
-		require.NoError(t, engine.Check(dir))
+		writeAndCompare(t, dir, expect, func(scan string) { requireSameScan(t, scan, ldbScan(t, dir)) })
 	})
+}
+
+// writeAndCompare applies 1,000 writes to a database whose content is expect, and then compacts it.
+// After each step it checks kvctl's scan against a model, and passes that scan to check.
+func writeAndCompare(t *testing.T, dir, expect string, check func(scan string)) {
+	t.Helper()
+	model := parseScan(t, expect)
+	applyRandomWrites(t, dir, model)
+	compare := func(when string) {
+		t.Helper()
+		stdout, stderr, code := kvctl(t, "db", "scan", "--db", dir, "--hex")
+		require.Equal(t, 0, code, stderr)
+		require.Equal(t, len(model), strings.Count(stdout, "\n"), when)
+		for key, value := range parseScan(t, stdout) {
+			if want, ok := model[key]; !ok || want != value {
+				require.Failf(t, "wrong pair", "%s: %s is %q, want %q (present: %v)", when, key, value, want, ok)
+			}
+		}
+		check(stdout)
+	}
+	compare("after the writes")
+	db, err := engine.Open(dir, nil)
+	require.NoError(t, err)
+	require.NoError(t, db.Compact(nil, nil))
+	require.NoError(t, db.Close())
+	compare("after a compaction")
+	require.NoError(t, engine.Check(dir))
 }
 
 func parseScan(t *testing.T, text string) map[string]string {
@@ -253,7 +263,9 @@ func applyRandomWrites(t *testing.T, dir string, model map[string]string) {
 	t.Helper()
 	keys := make([]string, 0, len(model))
 	for k := range model {
-		keys = append(keys, k)
+		if len(k) < 1000 { // RocksDB allows longer keys than the default Options do
+			keys = append(keys, k)
+		}
 	}
 	// Sort the keys so that a failure is reproducible.
 	slices.Sort(keys)
@@ -298,21 +310,11 @@ func applyRandomWrites(t *testing.T, dir string, model map[string]string) {
 }
 
 // ldbScan returns the output of ldb scan, converted to the format of kvctl db scan --hex.
-func ldbScan(t *testing.T, ldb, dir string) string {
+func ldbScan(t *testing.T, dir string) string {
 	t.Helper()
-	cmd := exec.Command(ldb, "--db="+dir, "scan", "--hex")
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	require.NoError(t, cmd.Run(), "%s", stderr.String())
-	require.NotContains(t, stderr.String(), "Corruption")
 	var b strings.Builder
-	sc := bufio.NewScanner(&stdout)
-	sc.Buffer(nil, 64<<20)
-	for sc.Scan() {
-		key, value, ok := strings.Cut(sc.Text(), " : ")
-		require.True(t, ok, "%s\n%s", sc.Text(), stderr.String())
-		b.WriteString(strings.ToLower(strings.TrimPrefix(key, "0x") + " " + strings.TrimPrefix(value, "0x") + "\n"))
+	for _, p := range testenv.LDBScan(t, dir) {
+		fmt.Fprintf(&b, "%x %x\n", p.Key, p.Columns[""])
 	}
-	require.NoError(t, sc.Err())
 	return b.String()
 }

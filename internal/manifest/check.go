@@ -11,7 +11,7 @@ import (
 //
 //   - Each table appears once, and its smallest key and sequence number do not exceed its largest.
 //   - L0 is ordered from newest to oldest, and the sequence numbers of its tables do not
-//     interleave.
+//     interleave, unless epoch numbers give the order.
 //   - On the other levels, each table ends before the next one starts.
 //   - Every blob file has at least one live value, and no more garbage bytes than total bytes.
 func (v *Version) Check() error {
@@ -49,7 +49,8 @@ func checkLevel0(tables []*Table) error {
 		if order(newer, older) >= 0 {
 			return fmt.Errorf("level 0: tables are out of order: %s is not newer than %s", newer, older)
 		}
-		if ranked && newer.epoch() > older.epoch() {
+		disjoint := newer.endsBefore(older.Smallest.User) || older.endsBefore(newer.Smallest.User)
+		if ranked && (newer.epoch() > older.epoch() || disjoint) {
 			continue
 		}
 		if err := checkSeqOrder(newer, older); err != nil {

@@ -25,7 +25,9 @@ func ldb(t *testing.T, args ...string) string {
 
 // RocksDB must be able to read Cambium's manifests, both the initial one after several edits and a
 // rotated one that starts with a snapshot.
-func TestLdbReadsOurManifests(t *testing.T) {
+func TestLdbReadsOurManifests(t *testing.T) { testenv.EachRocksDB(t, testLdbReadsOurManifests) }
+
+func testLdbReadsOurManifests(t *testing.T) {
 	dir := t.TempDir()
 	fs := vfs.OS(nil)
 	s, err := Create(fs, dir, Options{DBID: "11111111-2222-4333-8444-555555555555"})
@@ -46,6 +48,8 @@ func TestLdbReadsOurManifests(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
+// This test uses only RocksDB 7.8. The manifest_dump of 11.8 prints an empty tree if tables overlap
+// in L0 and have no epoch numbers, even for the original manifests.
 func TestLdbReadsRewrittenFixtures(t *testing.T) {
 	eachFixture(t, func(t *testing.T, mem *vfs.Mem) {
 		s := reopen(t, mem)

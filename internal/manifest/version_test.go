@@ -207,3 +207,16 @@ func TestLevelBytes(t *testing.T) {
 	v.Unref()
 	v.Unref()
 }
+
+// RocksDB gives L0 tables the same epoch number only if their keys are disjoint. Their sequence
+// numbers may then interleave.
+func TestL0TablesWithOneEpoch(t *testing.T) {
+	build := func(second string) error {
+		b := newBuilder(&Version{})
+		require.NoError(t, b.apply(edit(t, "add L0 7:a#1..c#9 epoch=3", second)))
+		_, _, err := b.build()
+		return err
+	}
+	require.NoError(t, build("add L0 8:d#2..f#8 epoch=3"))
+	require.ErrorContains(t, build("add L0 8:b#2..f#8 epoch=3"), "interleave")
+}
