@@ -164,8 +164,8 @@ func TestIngestRewritesNewLayouts(t *testing.T) {
 }
 
 // TestLDBPut alternates between Cambium and ldb on a database with TTLs and blobs, as in
-// docs/engine/format.md. ldb flushes the WAL into tables of its own format, and its last compactions
-// move every value to a blob file. Values and expiry times must survive.
+// docs/engine/format.md. ldb flushes the WAL into tables of its own format, and its last
+// compactions move every value to a blob file. Values and expiry times must survive.
 func TestLDBPut(t *testing.T) { testenv.EachRocksDB(t, testLDBPut) }
 
 func testLDBPut(t *testing.T) {

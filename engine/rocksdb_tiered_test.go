@@ -13,8 +13,8 @@ import (
 )
 
 // TestRocksDBOpensEveryStage writes under the tiered policies and takes checkpoints while
-// compactions run. ldb must be able to open and scan each one. To save time, RocksDB 11.8 reads only
-// every fourth.
+// compactions run. ldb must be able to open and scan each one. To save time, RocksDB 11.8 reads
+// only every fourth.
 func TestRocksDBOpensEveryStage(t *testing.T) {
 	testenv.Tool(t, "ldb")
 	for _, policy := range []engine.Compaction{engine.Tiered, engine.LazyLeveled} {

@@ -76,8 +76,8 @@ func fileContents(t *testing.T, dir string) map[string]string {
 	return all
 }
 
-// TestUnknownBlockContents puts a feature from a future RocksDB into a data block, where Open cannot
-// see it. Every operation that reads the block must name the feature.
+// TestUnknownBlockContents puts a feature from a future RocksDB into a data block, where Open
+// cannot see it. Every operation that reads the block must name the feature.
 func TestUnknownBlockContents(t *testing.T) {
 	// The block starts with three lengths, the key "k", its 8-byte trailer and the entity. The
 	// argument of edit ends with the compression type.

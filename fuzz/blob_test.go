@@ -149,7 +149,7 @@ func FuzzBlobIndex(f *testing.F) {
 			must(t, err)
 			x.File = 12
 			if _, err := r.Get([]byte{0, 0}, x); err != nil {
-				requireTypedError(t, err, blobName)
+				requireTypedError(t, err, blobName, isUnsupported)
 			}
 			must(t, r.Close())
 		})

@@ -16,6 +16,8 @@ func FuzzBlock(f *testing.F) {
 		}
 		f.Add(bytes.Clone(b.Finish()), []byte("key0042"))
 	}
+	const separated = "\x00\x09\x01\x00a\x01\x00\x00\x00\x00\x00\x00\x00" + "v" + "\x00\x00\x00\x00\x0d\x00\x00\x00\x01\x00\x00\x10"
+	f.Add([]byte(separated), []byte("a"))
 	f.Fuzz(func(t *testing.T, b, key []byte) {
 		requireAllocLimit(t, 4*mib+uint64(len(b))*16, func() {
 			exerciseBlock(t, b, key)
@@ -29,12 +31,12 @@ func FuzzBlock(f *testing.F) {
 func exerciseBlock(t *testing.T, b, key []byte) {
 	var it block.Iter
 	if err := it.Init(b, block.Origin{File: tableName}); err != nil {
-		requireTypedError(t, err, tableName)
+		requireTypedError(t, err, tableName, isUnsupported)
 		return
 	}
 	check := func() {
 		if err := it.Err(); err != nil {
-			requireTypedError(t, err, tableName)
+			requireTypedError(t, err, tableName, isUnsupported)
 		}
 	}
 	steps, size := 0, 0
@@ -62,7 +64,7 @@ func exerciseBlock(t *testing.T, b, key []byte) {
 func exerciseRawBlock(t *testing.T, b []byte) {
 	var it block.RawIter
 	if err := it.Init(b, block.Origin{File: tableName}); err != nil {
-		requireTypedError(t, err, tableName)
+		requireTypedError(t, err, tableName, isUnsupported)
 		return
 	}
 	for steps := 0; it.Next(); steps++ {
@@ -71,7 +73,7 @@ func exerciseRawBlock(t *testing.T, b []byte) {
 		}
 	}
 	if err := it.Err(); err != nil {
-		requireTypedError(t, err, tableName)
+		requireTypedError(t, err, tableName, isUnsupported)
 	}
 }
 

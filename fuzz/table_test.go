@@ -278,12 +278,12 @@ func exerciseIndex(t *testing.T, b []byte, format uint8) {
 	var it block.IndexIter
 	f := block.IndexFormat{UserKeys: format&1 != 0, DeltaValue: format&2 != 0, FirstKey: format&4 != 0}
 	if err := it.Init(b, f, block.Origin{File: tableName}); err != nil {
-		requireTypedError(t, err, tableName)
+		requireTypedError(t, err, tableName, isUnsupported)
 		return
 	}
 	check := func() {
 		if err := it.Err(); err != nil {
-			requireTypedError(t, err, tableName)
+			requireTypedError(t, err, tableName, isUnsupported)
 		}
 	}
 	steps := 0
