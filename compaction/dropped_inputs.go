@@ -20,7 +20,7 @@ type droppedInputs struct {
 // findDroppedInputs returns the inputs of plan that need not be read. It examines them from oldest
 // to newest, because dropping an older table can allow a newer table that overlaps it to be dropped
 // too.
-func findDroppedInputs(env *Env, plan *Plan, elision *tombstoneElision, tombstones rangedel.List) droppedInputs {
+func findDroppedInputs(env *Env, plan *Plan, elision *tombstoneElision, tombstones *rangedel.Set) droppedInputs {
 	u := droppedInputs{tables: make(map[uint64]bool)}
 	var read []keyRange
 	for _, input := range slices.Backward(plan.Inputs) {
@@ -49,25 +49,18 @@ func findDroppedInputs(env *Env, plan *Plan, elision *tombstoneElision, tombston
 //
 // It returns false if t has its own range tombstones, or if t references blob files, whose garbage
 // can only be counted by reading t.
-func coveredByRangeDels(t *manifest.Table, tombstones rangedel.List, snapshots []uint64) bool {
+func coveredByRangeDels(t *manifest.Table, tombstones *rangedel.Set, snapshots []uint64) bool {
 	if !t.Stats.Known || t.Stats.RangeDeletes > 0 || t.OldestBlob != 0 {
 		return false
 	}
-	at := t.Smallest.User
-	for i := tombstones.Find(at); i < len(tombstones); i++ {
-		span := tombstones[i]
-		if bytes.Compare(span.Start, at) > 0 {
+	maxSeq := stripeEnd(snapshots, stripeOf(snapshots, t.SmallestSeq))
+	for at := t.Smallest.User; bytes.Compare(at, t.Largest.User) <= 0; {
+		var ok bool
+		if _, at, ok = tombstones.Extent(at, t.LargestSeq+1, maxSeq); !ok {
 			return false
-		}
-		stripe := stripeOf(snapshots, t.SmallestSeq)
-		if !slices.ContainsFunc(span.Seqs, func(seq uint64) bool { return seq > t.LargestSeq && stripeOf(snapshots, seq) == stripe }) {
-			return false
-		}
-		if at = span.End; bytes.Compare(at, t.Largest.User) > 0 {
-			return true
 		}
 	}
-	return false
+	return true
 }
 
 // hasNoLiveEntries reports whether every entry in t is a point tombstone or has expired. If no

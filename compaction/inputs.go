@@ -15,7 +15,7 @@ import (
 type inputs struct {
 	env        *Env
 	plan       *Plan
-	tombstones rangedel.List // range tombstones of all tables, truncated to each table's bounds
+	tombstones *rangedel.Set // range tombstones of all tables, truncated to each table's bounds
 	skipped    droppedInputs
 
 	mu       sync.Mutex        // guards the fields below
@@ -25,17 +25,17 @@ type inputs struct {
 
 func newInputs(env *Env, plan *Plan, elision *tombstoneElision) (*inputs, error) {
 	in := &inputs{env: env, plan: plan, expected: make(map[uint64]uint64)}
-	var lists []rangedel.List
+	var all rangedel.List
 	for _, input := range plan.Inputs {
 		for _, t := range input.Tables {
 			list, err := in.rangeDels(t)
 			if err != nil {
 				return nil, err
 			}
-			lists = append(lists, list)
+			all = append(all, list...)
 		}
 	}
-	in.tombstones = rangedel.Merge(lists...)
+	in.tombstones = rangedel.NewSet(all)
 	in.skipped = findDroppedInputs(env, plan, elision, in.tombstones)
 	return in, nil
 }

@@ -1,7 +1,6 @@
 package compaction
 
 import (
-	"bytes"
 	"fmt"
 	"slices"
 
@@ -52,28 +51,25 @@ func (d Dropped) plus(o Dropped) Dropped {
 type compactionIter struct {
 	snapshots  []uint64               // in ascending order
 	nowMillis  uint64                 // current time, for TTL expiry
-	tombstones rangedel.List          // range tombstones of all inputs
+	tombstones *rangedel.Set          // range tombstones of all inputs
 	bottommost func(user []byte) bool // reports that no older version exists outside the merge
 	level      int                    // output level
 
 	dropped Dropped
 
-	span     int      // index of the first span in tombstones that ends after the current key
-	covering []uint64 // sequence numbers of that span, newest first, if it covers the key
-	stripe   int      // stripe of the key's previous version, or -1 before the first
-	expiry   int64    // expiry time of the entry that next last kept; valid if expires is true
-	expires  bool
+	user      []byte          // current key
+	region    rangedel.Region // newest tombstone around user; valid if hasRegion is true
+	hasRegion bool
+	stripe    int   // stripe of the key's previous version, or -1 before the first
+	expiry    int64 // expiry time of the entry that next last kept; valid if expires is true
+	expires   bool
 }
 
-// startKey advances to a new user key, which must be greater than the previous one.
+// startKey advances to a new user key, which must stay valid until the next call.
 func (s *compactionIter) startKey(user []byte) {
-	s.stripe = -1
-	s.covering = nil
-	for s.span < len(s.tombstones) && bytes.Compare(s.tombstones[s.span].End, user) <= 0 {
-		s.span++
-	}
-	if s.span < len(s.tombstones) && bytes.Compare(s.tombstones[s.span].Start, user) <= 0 {
-		s.covering = s.tombstones[s.span].Seqs
+	s.user, s.stripe = user, -1
+	if s.tombstones != nil && !(s.hasRegion && s.region.Contains(user)) {
+		s.region, s.hasRegion = s.tombstones.Region(user, ikey.MaxSeq), true
 	}
 }
 
@@ -99,7 +95,7 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 		return out, nil, false, nil
 	}
 	s.stripe = stripe
-	if s.covered(seq, stripe) {
+	if tombstoneSeq, ok := s.cover(stripeEnd(s.snapshots, stripe)); ok && tombstoneSeq > seq {
 		s.dropped.RangeDeleted++
 		return out, nil, false, nil
 	}
@@ -124,24 +120,18 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 			return out, nil, false, nil
 		}
 	}
-	if kind != ikey.KindDelete && s.level > 0 && stripe == 0 && len(s.covering) == 0 && s.bottommost(key.User) {
+	if kind != ikey.KindDelete && s.level > 0 && stripe == 0 && !s.region.Covered && s.bottommost(key.User) {
 		seq = 0 // not in L0, whose tables are ordered by sequence number
 	}
 	return ikey.Key{User: key.User, Trailer: ikey.MakeTrailer(seq, kind)}, value, true, nil
 }
 
-// covered reports whether stripe has a range tombstone that covers the current key and is newer
-// than seq.
-func (s *compactionIter) covered(seq uint64, stripe int) bool {
-	for _, t := range s.covering {
-		if t <= seq {
-			return false
-		}
-		if stripe == len(s.snapshots) || t <= s.snapshots[stripe] {
-			return true
-		}
+// cover is rangedel.Set.Cover for the current key.
+func (s *compactionIter) cover(at uint64) (seq uint64, ok bool) {
+	if s.region.Seq <= at {
+		return s.region.Seq, s.region.Covered
 	}
-	return false
+	return s.tombstones.Cover(s.user, at)
 }
 
 // stripeOf returns the snapshot stripe of seq. It is the index of the oldest snapshot that sees
@@ -154,34 +144,10 @@ func stripeOf(snapshots []uint64, seq uint64) int {
 	return i
 }
 
-// compactRangeDels returns the range tombstones that a merge must keep. In each span, it keeps only
-// the newest tombstone of each stripe. It drops the tombstones of the oldest stripe if bottommost
-// reports that no older data exists under the span outside the merge. That is safe because the same
-// merge drops the input entries that these tombstones cover.
-func compactRangeDels(in rangedel.List, snapshots []uint64, bottommost func(start, end []byte) bool) rangedel.List {
-	var out rangedel.List
-	for _, span := range in {
-		seqs := make([]uint64, 0, len(span.Seqs))
-		last := -1
-		for _, seq := range span.Seqs {
-			stripe := stripeOf(snapshots, seq)
-			if stripe == last {
-				continue
-			}
-			last = stripe
-			if stripe == 0 && bottommost(span.Start, span.End) {
-				continue
-			}
-			seqs = append(seqs, seq)
-		}
-		if len(seqs) == 0 {
-			continue
-		}
-		if n := len(out); n > 0 && bytes.Equal(out[n-1].End, span.Start) && slices.Equal(out[n-1].Seqs, seqs) {
-			out[n-1].End = span.End
-			continue
-		}
-		out = append(out, rangedel.Span{Start: span.Start, End: span.End, Seqs: seqs})
+// stripeEnd returns the highest sequence number in stripe.
+func stripeEnd(snapshots []uint64, stripe int) uint64 {
+	if stripe == len(snapshots) {
+		return ikey.MaxSeq
 	}
-	return out
+	return snapshots[stripe]
 }

@@ -107,7 +107,7 @@ func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) er
 		if err := m.splitBefore(ctx, key.User, false); err != nil {
 			return err
 		}
-		m.iter.startKey(key.User)
+		m.iter.startKey(m.last)
 	}
 	var out ikey.Key
 	var outValue []byte
@@ -134,6 +134,9 @@ func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) er
 	}
 	if err := m.outputs.add(out, outValue); err != nil {
 		return err
+	}
+	if seq, ok := m.iter.cover(out.Seq()); ok {
+		m.outputs.noteSurvivor(seq)
 	}
 	if m.iter.expires {
 		m.outputs.noteExpiry(m.iter.expiry)

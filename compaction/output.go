@@ -2,6 +2,7 @@ package compaction
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -27,6 +28,7 @@ type output struct {
 	entries    uint64       // point entries added
 	deletes    uint64
 	rangeDels  uint64
+	hidingSeq  uint64 // see HidingSeq
 	expiring   uint64
 	minExpiry  int64
 	maxExpiry  int64
@@ -106,6 +108,10 @@ func (o *outputWriter) noteExpiry(millis int64) {
 	c.w.RecordExpiry(uint64(millis))
 }
 
+// noteSurvivor records that the range tombstone with sequence number seq covers the key of the most
+// recently added entry, but does not delete the entry.
+func (o *outputWriter) noteSurvivor(seq uint64) { o.cur.hidingSeq = max(o.cur.hidingSeq, seq+1) }
+
 // size returns the estimated size of the current table, or 0 if no table is open.
 func (o *outputWriter) size() int64 {
 	if o.cur == nil {
@@ -148,13 +154,14 @@ func (o *outputWriter) finish(ctx context.Context, tombstones rangedel.List) err
 	if c == nil {
 		return nil
 	}
-	for _, span := range tombstones {
-		for _, seq := range span.Seqs {
-			if err := c.w.AddRangeDelete(span.Start, span.End, seq); err != nil {
-				return fmt.Errorf("write %s: %w", c.path, err)
-			}
-			c.rangeDels++
+	for _, t := range tombstones {
+		if err := c.w.AddRangeDelete(t.Start, t.End, t.Seq); err != nil {
+			return fmt.Errorf("write %s: %w", c.path, err)
 		}
+		c.rangeDels++
+	}
+	if c.rangeDels > 0 {
+		c.w.SetUserProperty(propertyHidingSeq, string(binary.AppendUvarint(nil, c.hidingSeq)))
 	}
 	var refs []manifest.BlobRef
 	for _, num := range slices.Sorted(maps.Keys(c.blobRefs)) {

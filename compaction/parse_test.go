@@ -109,7 +109,7 @@ func parseTable(t *testing.T, num uint64, word string) *manifest.Table {
 var spanForm = regexp.MustCompile(`^\[(\w+),(\w+)\)#([\d,]+)$`)
 
 // parseTombstones parses range tombstones such as "[a,c)#9,7 [c,f)#9".
-func parseTombstones(t *testing.T, text string) rangedel.List {
+func parseTombstones(t *testing.T, text string) *rangedel.Set {
 	t.Helper()
 	var ts []rangedel.Tombstone
 	for _, word := range strings.Fields(text) {
@@ -121,7 +121,7 @@ func parseTombstones(t *testing.T, text string) rangedel.List {
 			ts = append(ts, rangedel.Tombstone{Start: []byte(m[1]), End: []byte(m[2]), Seq: mustUint(t, seq)})
 		}
 	}
-	return rangedel.Fragment(ts)
+	return rangedel.NewSet(ts)
 }
 
 func mustUint(t *testing.T, s string) uint64 {

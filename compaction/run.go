@@ -178,13 +178,14 @@ func buildResult(env *Env, merges []*merge, skipped Dropped, verify func(read ui
 // env.MinBlobSize bytes go to blob files. Entries that no reader can see are dropped, and the
 // result is nil if nothing remains. As with Run, the outputs are durable when Flush returns.
 func Flush(ctx context.Context, env *Env, iter iterator.Iterator, rd rangedel.List) (*Result, error) {
+	tombstones := rangedel.NewSet(rd)
 	m := &merge{
 		env: env,
 		iter: compactionIter{
-			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: rd,
+			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: tombstones,
 			bottommost: func([]byte) bool { return false },
 		},
-		spans:   compactRangeDels(rd, env.Snapshots, func(_, _ []byte) bool { return false }),
+		spans:   compactRangeDels(tombstones, env.Snapshots, func(_, _ []byte) bool { return false }),
 		outputs: outputWriter{env: env, reason: ReasonFlush, ancestorTime: env.NowMillis / 1000},
 		blobs:   valueSeparator{env: env, reason: ReasonFlush},
 	}

@@ -65,7 +65,7 @@ func subcompactionTree(t *testing.T) *tree {
 
 // entriesOf returns all point entries and range tombstones of a level.
 func entriesOf(t *testing.T, tr *tree, level int) (points []string, spans rangedel.List) {
-	var lists []rangedel.List
+	var all rangedel.List
 	for _, table := range tr.v.Levels[level] {
 		r, release, err := tr.openTable(table)
 		require.NoError(t, err)
@@ -75,10 +75,11 @@ func entriesOf(t *testing.T, tr *tree, level int) (points []string, spans ranged
 		}
 		require.NoError(t, it.Err())
 		require.NoError(t, it.Close())
-		lists = append(lists, r.RangeDels())
+		all = append(all, r.RangeDels()...)
 		release()
 	}
-	return points, rangedel.Merge(lists...)
+	// Join the pieces of the tombstones that were split across tables.
+	return points, compactRangeDels(rangedel.NewSet(all), tr.snapshots, func(_, _ []byte) bool { return false })
 }
 
 // TestSubcompactionsGiveSameOutput checks that a plan produces the same entries for any number of

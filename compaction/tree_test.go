@@ -118,7 +118,7 @@ func (tr *tree) deleteRange(start, end string) {
 // flush writes the pending entries to L0.
 func (tr *tree) flush() (*Result, error) {
 	sort.SliceStable(tr.pending, func(i, j int) bool { return ikey.Compare(tr.pending[i].Key, tr.pending[j].Key) < 0 })
-	r, err := Flush(context.Background(), tr.env(), iterator.NewSlice(tr.pending), rangedel.Fragment(tr.pendingRD))
+	r, err := Flush(context.Background(), tr.env(), iterator.NewSlice(tr.pending), tr.pendingRD)
 	if err != nil {
 		return nil, err
 	}
@@ -252,7 +252,7 @@ func (tr *tree) check() {
 		value []byte
 	}
 	entries := map[string][]stored{}
-	var tombstones []rangedel.List
+	var tombstones rangedel.List
 	var order []*manifest.Table
 	for _, level := range tr.v.Levels {
 		order = append(order, level...)
@@ -263,8 +263,9 @@ func (tr *tree) check() {
 		require.NoError(tr.t, err)
 		_, err = r.Verify(context.Background())
 		require.NoError(tr.t, err, "table %s", t)
-		tombstones = append(tombstones, r.RangeDels().TruncateToBounds(t.Smallest, t.Largest))
-		require.Equal(tr.t, tombstones[len(tombstones)-1].String(), r.RangeDels().String(), "range tombstones must lie within their table's bounds")
+		tombstones = append(tombstones, r.RangeDels()...)
+		own := rangedel.NewSet(r.RangeDels())
+		require.Equal(tr.t, r.RangeDels().TruncateToBounds(t.Smallest, t.Largest).String(), r.RangeDels().String(), "range tombstones must lie within their table's bounds")
 		it := r.NewIterator(sstable.IterOptions{})
 		for ok := it.First(); ok; ok = it.Next() {
 			user, seq := string(it.Key().User), it.Key().Seq()
@@ -272,6 +273,9 @@ func (tr *tree) check() {
 				require.Less(tr.t, seq, above, "%s is stored below an older version of the same key", it.Key())
 			}
 			oldestSeen[user] = seq
+			if survived, ok := own.Cover(it.Key().User, seq); ok {
+				require.Less(tr.t, survived, HidingSeq(r.Properties()), "a reader would skip %s", it.Key())
+			}
 			entries[user] = append(entries[user], stored{seq, it.Key().Kind(), bytes.Clone(it.Value())})
 			require.True(tr.t, seq >= t.SmallestSeq && seq <= t.LargestSeq)
 		}
@@ -279,7 +283,7 @@ func (tr *tree) check() {
 		require.NoError(tr.t, it.Close())
 		release()
 	}
-	deleted := rangedel.Merge(tombstones...)
+	deleted := rangedel.NewSet(tombstones)
 
 	readTree := func(user string, at uint64) (string, bool) {
 		cover, covered := deleted.Cover([]byte(user), at)

@@ -320,7 +320,7 @@ func hasNewerEntry(m *memTable, key []byte, readSeq uint64) bool {
 	if t, _, ok := m.Get(key, ikey.MaxSeq); ok && t.Seq() > readSeq {
 		return true
 	}
-	seq, ok := m.Cover(key, ikey.MaxSeq)
+	seq, ok := m.RangeDels().Cover(key, ikey.MaxSeq)
 	return ok && seq > readSeq
 }
 

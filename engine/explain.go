@@ -46,7 +46,7 @@ func (db *DB) Explain(key []byte) (*Explanation, error) {
 	defer rs.unref()
 	x := &Explanation{Key: key, Seq: readSeq}
 	decided := false
-	add := func(source, filter string, t ikey.Trailer, value []byte, ok bool, dels rangedel.List) {
+	add := func(source, filter string, t ikey.Trailer, value []byte, ok bool, dels *rangedel.Set) {
 		s := ExplainStep{Source: source, Filter: filter}
 		if ok {
 			s.Entry = describeEntry(t, value)

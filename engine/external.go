@@ -6,10 +6,12 @@ import (
 	"errors"
 	"io/fs"
 	"path"
+	"slices"
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable"
 )
@@ -167,7 +169,7 @@ func (db *DB) rewriteExternal(ctx context.Context, src *sstable.Reader, to strin
 
 // rewriteEntries adds the visible point entries of src to w, with sequence number 0.
 func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer) error {
-	ranges := src.RangeDels()
+	ranges := rangedel.NewSet(src.RangeDels())
 	var last []byte
 	read := uint64(0)
 	_, err := src.VerifyEach(ctx, func(key ikey.Key, value []byte) error {
@@ -258,7 +260,8 @@ func tableBounds(r *sstable.Reader) (smallest, largest ikey.Key, err error) {
 		return smallest, largest, nil
 	}
 	lo := ikey.Make(ranges[0].Start, 0, ikey.KindRangeDelete)
-	hi := ikey.Key{User: ranges[len(ranges)-1].End, Trailer: ikey.RangeDelSentinel}
+	last := slices.MaxFunc(ranges, func(a, b rangedel.Tombstone) int { return bytes.Compare(a.End, b.End) })
+	hi := ikey.Key{User: last.End, Trailer: ikey.RangeDelSentinel}
 	if !points || ikey.Compare(lo, smallest) < 0 {
 		smallest = lo.Clone()
 	}

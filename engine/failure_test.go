@@ -214,17 +214,21 @@ func TestRetriesLeaveNoFiles(t *testing.T) {
 func TestIteratorsAfterAReadError(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
 	db := open(t, "db", small(fault))
-	s := db.NewSnapshot() // keeps the tombstone from being compacted away
-	require.NoError(t, db.DeleteRange([]byte("a"), []byte("b"), nil))
 	require.NoError(t, db.Put([]byte("k"), []byte("v"), nil))
 	require.NoError(t, db.Flush())
+	s := db.NewSnapshot() // keeps the tombstone from being compacted away
+	require.NoError(t, db.DeleteRange([]byte("a"), []byte("x"), nil))
+	require.NoError(t, db.Flush())
+	require.NoError(t, db.WaitIdle(context.Background()))
+	_, err := s.Get([]byte("k")) // opens only the older table
+	require.NoError(t, err)
 	fault.Add(vfs.Rule{Ops: vfs.OpOpen, Path: "*.sst", Err: vfs.ErrInjected})
-	// The range overlaps no table, but the iterator loads the range tombstones of all tables.
-	it := db.NewIterator(engine.Prefix([]byte("x")))
+	// The iterator finds the key, but cannot load the tombstone that deletes it.
+	it := db.NewIterator(nil)
 	require.False(t, it.First())
 	require.ErrorIs(t, it.Err(), vfs.ErrInjected)
 	it.Close()
-	it = db.NewIterator(engine.Prefix([]byte("x")))
+	it = db.NewIterator(nil)
 	require.False(t, it.First())
 	require.NoError(t, it.Err())
 	require.NoError(t, it.Close())

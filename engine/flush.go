@@ -255,9 +255,9 @@ func (db *DB) writeL0Table(ctx context.Context, task *task, ms ...*memTable) (*c
 	version := db.set.Current()
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
-	lists := make([]rangedel.List, len(ms))
+	var rangeDels rangedel.List
 	for i, m := range ms {
-		its[i], lists[i] = m.NewIterator(), m.RangeDels()
+		its[i], rangeDels = m.NewIterator(), append(rangeDels, m.RangeDels().List()...)
 	}
 	it := its[0]
 	if len(its) > 1 {
@@ -269,7 +269,7 @@ func (db *DB) writeL0Table(ctx context.Context, task *task, ms ...*memTable) (*c
 		env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 		env.Limiter = &flushLimiter{newPacer(db, task)}
 	}
-	res, err := compaction.Flush(ctx, env, it, mergeRangeDels(lists))
+	res, err := compaction.Flush(ctx, env, it, rangeDels)
 	if err != nil || res == nil {
 		return &compaction.Result{}, err
 	}

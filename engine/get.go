@@ -153,7 +153,7 @@ func (db *DB) findAt(rs *readState, key []byte, readSeq uint64, now int64, fn fu
 
 func (db *DB) getFromMemtable(m *memTable, key []byte, readSeq uint64, now int64, fn func(storedValue) error) (done bool, err error) {
 	t, value, ok := m.Get(key, readSeq)
-	if tombstoneSeq, covered := m.Cover(key, readSeq); covered && (!ok || tombstoneSeq > t.Seq()) {
+	if tombstoneSeq, covered := m.RangeDels().Cover(key, readSeq); covered && (!ok || tombstoneSeq > t.Seq()) {
 		return true, ErrNotFound
 	}
 	if !ok {
@@ -172,7 +172,7 @@ func (db *DB) getFromTable(t *manifest.Table, key []byte, readSeq uint64, now in
 	if err != nil {
 		return true, classify(err)
 	}
-	if len(r.rangeDels) > 0 {
+	if r.rangeDels != nil {
 		if tombstoneSeq, covered := r.rangeDels.Cover(key, readSeq); covered && (!ok || tombstoneSeq > value.Trailer.Seq()) {
 			if ok {
 				value.Release()

@@ -269,7 +269,7 @@ func (m *memTable) overlaps(t *manifest.Table) bool {
 	if it.SeekGE(ikey.Seek(t.Smallest.User, ikey.MaxSeq)) && t.Contains(it.Key().User) {
 		return true
 	}
-	for _, span := range m.RangeDels() {
+	for _, span := range m.RangeDels().List() {
 		if t.Overlaps(span.Start, span.End) {
 			return true
 		}

@@ -9,9 +9,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/iterator"
-	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/rangedel"
-	"github.com/cambiumdb/cambium/sstable"
 )
 
 // IterOptions configures an iterator. A nil *IterOptions selects all keys in the current state of
@@ -62,8 +59,8 @@ type Iterator struct {
 	lower, upper []byte
 	keysOnly     bool
 
-	merged    iterator.Iterator
-	rangeDels rangedel.List
+	merged    *iterator.Merging // one input for each sorted run, newest first
+	rangeDels []rangeDelCursor  // one for each sorted run that may have range tombstones
 
 	state  iterState
 	key    []byte      // current user key; never nil
@@ -107,9 +104,8 @@ func (db *DB) NewIterator(opts *IterOptions) *Iterator {
 	if it.readState, it.readSeq, it.err = (reader{db, opts.Snapshot}).begin(); it.err != nil {
 		return it
 	}
-	rs := it.readState
 	db.openIterators.Add(1)
-	it.merged, it.rangeDels, it.err = db.newMergingIterator(rs, it.lower, it.upper)
+	it.merged = iterator.NewMerging(it.openRuns()...)
 	return it
 }
 
@@ -139,83 +135,6 @@ func (db *DB) All(opts *IterOptions) iter.Seq2[[]byte, []byte] {
 			*opts.Err = err
 		}
 	}
-}
-
-// newMergingIterator returns an iterator over all memtables and tables of rs that may contain keys
-// in [lower, upper), and the merged range tombstones of rs.
-func (db *DB) newMergingIterator(rs *readState, lower, upper []byte) (iterator.Iterator, rangedel.List, error) {
-	sources := []iterator.Iterator{rs.mem.NewIterator()}
-	lists := []rangedel.List{rs.mem.RangeDels()}
-	for _, m := range rs.immutable {
-		sources = append(sources, m.NewIterator())
-		lists = append(lists, m.RangeDels())
-	}
-	fail := func(err error) (iterator.Iterator, rangedel.List, error) {
-		for _, s := range sources {
-			s.Close()
-		}
-		return nil, nil, err
-	}
-	for level := range rs.version.Levels {
-		overlapping := rs.version.Overlaps(level, lower, upper)
-		if level == 0 {
-			for _, t := range overlapping {
-				it, err := db.tables.newIterator(t, scanOptions(lower, upper))
-				if err != nil {
-					return fail(err)
-				}
-				sources = append(sources, it)
-			}
-		} else if len(overlapping) > 0 {
-			sources = append(sources, db.levelIterator(overlapping, lower, upper))
-		}
-	}
-	ranges, err := db.tableRangeDels(rs)
-	if err != nil {
-		return fail(err)
-	}
-	lists = append(lists, ranges...)
-	return iterator.NewMerging(sources...), mergeRangeDels(lists), nil
-}
-
-// mergeRangeDels merges lists, with a fast path for the common case that all of them are empty.
-func mergeRangeDels(lists []rangedel.List) rangedel.List {
-	n := 0
-	for _, l := range lists {
-		n += len(l)
-	}
-	if n == 0 {
-		return nil
-	}
-	return rangedel.Merge(lists...)
-}
-
-// tableRangeDels returns one list of range tombstones for each table of rs that has any. The result
-// is cached in rs. The first call may have to open tables.
-func (db *DB) tableRangeDels(rs *readState) ([]rangedel.List, error) {
-	if rs.rangeKnown.Load() {
-		return rs.rangeDels, nil
-	}
-	rs.rangeMu.Lock()
-	defer rs.rangeMu.Unlock()
-	if rs.rangeKnown.Load() {
-		return rs.rangeDels, nil
-	}
-	var lists []rangedel.List
-	for _, level := range rs.version.Levels {
-		for _, t := range level {
-			list, err := db.tables.rangeDels(t)
-			if err != nil {
-				return nil, err // not cached, so the next call retries
-			}
-			if len(list) > 0 {
-				lists = append(lists, list)
-			}
-		}
-	}
-	rs.rangeDels = lists
-	rs.rangeKnown.Store(true)
-	return lists, nil
 }
 
 // First moves to the first key in the range and reports whether there is one.
@@ -280,14 +199,7 @@ func (it *Iterator) Next() bool {
 	case pastEnd:
 		return false
 	case beforeEntry:
-		// merged is before the current key. Seek to the key's oldest possible entry and step past
-		// it.
-		if !it.merged.SeekGE(ikey.Make(it.key, 0, 0)) {
-			return it.forward(false)
-		}
-		if !bytes.Equal(it.merged.Key().User, it.key) {
-			return it.forward(true)
-		}
+		return it.forward(it.merged.SeekGE(it.afterKey()))
 	}
 	return it.forward(it.nextUserKey())
 }
@@ -401,101 +313,68 @@ func (it *Iterator) fail(err error) bool {
 // forward moves to the first live key at or after the merged iterator's position. ok is whether the
 // merged iterator is on an entry.
 func (it *Iterator) forward(ok bool) bool {
-	it.skipRun.deadKeys, it.skipRun.skipped = 0, nil
+	it.skipRun.reset()
 	for ok {
 		k := it.merged.Key()
 		if it.upper != nil && bytes.Compare(k.User, it.upper) >= 0 {
-			it.endSkipRun(it.upper)
-			it.state = pastEnd
-			return false
-		}
-		if k.Seq() > it.readSeq {
-			ok = it.merged.Next()
-			continue
+			break
 		}
 		it.key = append(it.key[:0], k.User...)
-		live, err := it.loadEntry(k, it.merged.Value())
-		if err != nil {
-			return it.fail(err)
-		}
-		if live {
-			it.endSkipRun(it.key)
-			it.state = atEntry
-			return true
-		}
-		ok = it.skipDeadKey()
-	}
-	if err := it.merged.Err(); err != nil {
-		return it.fail(err)
-	}
-	it.endSkipRun(append(it.key, 0))
-	it.state = pastEnd
-	return false
-}
-
-// stepsBeforeSeek is the number of versions of one key that nextUserKey steps over before it
-// switches to a seek.
-const stepsBeforeSeek = 8
-
-// nextUserKey advances the merged iterator from an entry of the current key to the first entry of
-// the next key.
-func (it *Iterator) nextUserKey() bool {
-	for steps := 0; it.merged.Next(); steps++ {
-		if !bytes.Equal(it.merged.Key().User, it.key) {
-			return true
-		}
-		if steps == stepsBeforeSeek {
-			if !it.merged.SeekGE(ikey.Make(it.key, 0, 0)) {
-				return false
+		if k.Seq() <= it.readSeq || it.skipNewerVersions() {
+			live, err := it.loadEntry(it.merged.Key(), it.merged.Value())
+			if err != nil {
+				return it.fail(err)
 			}
-			if !bytes.Equal(it.merged.Key().User, it.key) {
-				return true
+			if live {
+				return it.stop(atEntry)
 			}
+			it.nextUserKey()
 		}
+		ok = it.skipDeadKeys(true)
 	}
-	return false
+	return it.stop(pastEnd)
 }
 
 // backward moves to the last live key at or before the merged iterator's position, and leaves the
 // merged iterator before all entries of that key. ok is whether the merged iterator is on an entry.
 func (it *Iterator) backward(ok bool) bool {
+	it.skipRun.reset()
 	for ok {
-		it.key = append(it.key[:0], it.merged.Key().User...)
-		if it.lower != nil && bytes.Compare(it.key, it.lower) < 0 {
-			it.state = beforeStart
-			return false
+		k := it.merged.Key()
+		if it.lower != nil && bytes.Compare(k.User, it.lower) < 0 {
+			break
 		}
-		// Going backward, a key's versions arrive oldest first, so the last visible one is the
-		// newest.
-		var newest ikey.Key
-		found := false
-		for ok && bytes.Equal(it.merged.Key().User, it.key) {
-			if k := it.merged.Key(); k.Seq() <= it.readSeq {
-				newest, found = ikey.Key{User: it.key, Trailer: k.Trailer}, true
-				it.buf = append(it.buf[:0], it.merged.Value()...)
-			}
-			ok = it.merged.Prev()
-		}
+		it.key = append(it.key[:0], k.User...)
+		newest, found := it.prevUserKey()
 		if err := it.merged.Err(); err != nil {
 			return it.fail(err)
 		}
-		if !found {
-			continue
+		if found {
+			live, err := it.loadEntry(ikey.Key{User: it.key, Trailer: newest}, it.buf)
+			if err != nil {
+				return it.fail(err)
+			}
+			if live {
+				return it.stop(beforeEntry)
+			}
 		}
-		live, err := it.loadEntry(newest, it.buf)
-		if err != nil {
-			return it.fail(err)
-		}
-		if live {
-			it.state = beforeEntry
-			return true
-		}
+		ok = it.skipDeadKeys(false)
+	}
+	return it.stop(beforeStart)
+}
+
+// stop ends a move in the given state, unless an error has occurred, and reports whether the
+// iterator is on a key.
+func (it *Iterator) stop(state iterState) bool {
+	if it.err != nil {
+		return false
 	}
 	if err := it.merged.Err(); err != nil {
 		return it.fail(err)
 	}
-	it.state = beforeStart
-	return false
+	it.endSkipRun()
+	it.state = state
+	return it.Valid()
 }
 
 // releaseValue clears the current value and releases its buffer.
@@ -511,9 +390,9 @@ func (it *Iterator) releaseValue() {
 // it.value.
 func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
 	it.releaseValue()
-	if len(it.rangeDels) > 0 {
-		if seq, ok := it.rangeDels.Cover(k.User, it.readSeq); ok && seq > k.Seq() {
-			return false, nil
+	for i := range it.rangeDels {
+		if r, err := it.rangeDels[i].seek(it, k.User); err != nil || r.Seq > k.Seq() {
+			return false, err
 		}
 	}
 	if ok, err := it.stored.decode(it.db, k.User, k.Trailer, value); !ok || it.stored.expired(it.now) {
@@ -530,19 +409,4 @@ func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
 		it.value = it.stored.bytes
 	}
 	return true, nil
-}
-
-// scanOptions returns the table iterator options for a scan of [lower, upper).
-func scanOptions(lower, upper []byte) sstable.IterOptions {
-	return sstable.IterOptions{Lower: lower, Upper: upper}
-}
-
-// levelIterator returns an iterator over the sorted, disjoint tables ts. It opens each table only
-// when it reaches it.
-func (db *DB) levelIterator(ts []*manifest.Table, lower, upper []byte) iterator.Iterator {
-	return iterator.NewConcat(len(ts),
-		func(i int) (ikey.Key, ikey.Key) { return ts[i].Smallest, ts[i].Largest },
-		func(i int) (iterator.Iterator, error) {
-			return db.tables.newIterator(ts[i], scanOptions(lower, upper))
-		})
 }

@@ -83,7 +83,7 @@ func (db *DB) flushWouldReclaimSpace() bool {
 		deletesAndTTLs += n
 		all += bytes
 		reclaimable += bytes * n / float64(max(1, m.Count()))
-		ranges += len(m.RangeDels())
+		ranges += m.RangeDels().Len()
 	}
 	var entries, bytes uint64 // totals over the tables; bytes includes live blob values
 	for _, level := range rs.version.Levels {

@@ -50,8 +50,8 @@ type tuning struct {
 	maxPerFlush int64
 	// maintenanceInterval is the period of maintenanceLoop. The default is 1 s.
 	maintenanceInterval time.Duration
-	// skipsBeforeLookup is the number of dead keys that a scan steps over before it consults the
-	// tombstone span cache. The default is 8.
+	// skipsBeforeLookup is the number of dead keys, or of versions of one key, that a scan steps
+	// over before it tries to seek. The default is 8.
 	skipsBeforeLookup int
 }
 

@@ -6,7 +6,6 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/memtable"
 )
 
@@ -68,9 +67,8 @@ type readState struct {
 
 	refs atomic.Int64 // never rises again once it reaches 0
 
-	rangeMu    sync.Mutex // held while computing the next two fields
-	rangeDels  []rangedel.List
-	rangeKnown atomic.Bool
+	rangeDelOnce   sync.Once // guards rangeDelLevels
+	rangeDelLevels [manifest.NumLevels][]*manifest.Table
 }
 
 // newReadState returns a read state with one reference, which belongs to the caller. It adds a

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filecache"
@@ -51,7 +52,8 @@ type tableCache struct {
 // table is a reference-counted sstable reader.
 type table struct {
 	*sstable.Reader
-	rangeDels rangedel.List // truncated to the table's bounds; stays valid after release
+	rangeDels *rangedel.Set // truncated to the table's bounds; stays valid after release
+	hidingSeq uint64        // see compaction.HidingSeq
 	release   func()        // drops one reference
 
 	refs    atomic.Int32 // never rises again once it reaches 0; the cache holds one
@@ -175,23 +177,6 @@ func (ts *tableCache) newIterator(t *manifest.Table, o sstable.IterOptions) (ite
 	return r.NewIterator(o), nil
 }
 
-// rangeDels returns the range tombstones of t, truncated to its bounds. It returns none for a table
-// that is too damaged to open. That is safe because every read within the table's bounds fails.
-func (ts *tableCache) rangeDels(t *manifest.Table) (rangedel.List, error) {
-	if t.Stats.Known && t.Stats.RangeDeletes == 0 {
-		return nil, nil
-	}
-	r, err := ts.acquire(t)
-	if errors.Is(err, ErrCorruption) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	defer r.release()
-	return r.rangeDels, nil
-}
-
 func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 	f, err := ts.openFile(filename.Table, t.Num)
 	if err != nil {
@@ -208,7 +193,8 @@ func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 	}
 	out := &table{Reader: r}
 	if p.NumRangeDeletions > 0 {
-		out.rangeDels = r.RangeDels().TruncateToBounds(t.Smallest, t.Largest)
+		out.rangeDels = rangedel.NewSet(r.RangeDels().TruncateToBounds(t.Smallest, t.Largest))
+		out.hidingSeq = compaction.HidingSeq(p)
 	}
 	return out, nil
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"sync"
@@ -148,8 +149,8 @@ func TestEmptySpanInvalidation(t *testing.T) {
 	}
 }
 
-// TestStaleEmptySpan checks that an old iterator does not cache a span that a later write has
-// filled.
+// TestStaleEmptySpan checks that the span that an old iterator finds does not apply to newer
+// readers if a later write has filled it.
 func TestStaleEmptySpan(t *testing.T) {
 	for name, action := range map[string]func(db *DB) error{
 		"active memtable": func(db *DB) error { return db.Put(item(50), []byte("v"), nil) },
@@ -216,24 +217,24 @@ func TestEmptySpanGrows(t *testing.T) {
 		for i := range db.spanCache.spans {
 			if s := db.spanCache.spans[i].Load(); s != nil {
 				require.True(t, s.validated.Load())
-				ranges = append(ranges, fmt.Sprintf("%s..%s", s.lower[4:], s.upper[4:]))
+				ranges = append(ranges, fmt.Sprintf("%s..%s", s.lower[4:], bytes.TrimSuffix(s.upper[4:], []byte{0})))
 			}
 		}
 		return ranges
 	}
 	drop(100, 200)
 	require.Equal(t, 100, scan())
-	require.Equal(t, []string{"000100..000200"}, cached())
+	require.Equal(t, []string{"000100..000199"}, cached())
 	drop(200, 250)
 	drop(80, 100)
 	scan()
-	require.Equal(t, []string{"000080..000250"}, cached())
+	require.Equal(t, []string{"000080..000249"}, cached())
 	drop(400, 500)
 	scan()
-	require.Equal(t, []string{"000080..000250", "000400..000500"}, cached())
+	require.Equal(t, []string{"000080..000249", "000400..000499"}, cached())
 	drop(250, 400)
 	scan()
-	require.Equal(t, []string{"000080..000400", "000400..000500"}, cached())
+	require.Equal(t, []string{"000080..000400", "000400..000499"}, cached())
 	require.Less(t, scan(), 5)
 	for i := range 12 { // more spans than the cache holds
 		drop(520+i*40, 540+i*40)

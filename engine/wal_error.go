@@ -191,11 +191,9 @@ func (db *DB) copyUpTo(m *memTable, visible uint64) *memTable {
 			out.Add(k, it.Value())
 		}
 	}
-	for _, span := range m.RangeDels() {
-		for _, seq := range span.Seqs {
-			if seq <= visible {
-				out.AddRangeDelete(span.Start, span.End, seq)
-			}
+	for _, t := range m.RangeDels().List() {
+		if t.Seq <= visible {
+			out.AddRangeDelete(t.Start, t.End, t.Seq)
 		}
 	}
 	out.lastSeq = visible

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/block"
@@ -136,7 +137,7 @@ func walkTable(t *testing.T, r *sstable.Reader) {
 		v.Release()
 	}
 	fail(it.Close())
-	r.RangeDels().Cover([]byte("c"), ikey.MaxSeq)
+	rangedel.NewSet(r.RangeDels()).Cover([]byte("c"), ikey.MaxSeq)
 	_ = r.Properties()
 	_, err := r.Layout(100)
 	fail(err)

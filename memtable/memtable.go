@@ -58,12 +58,10 @@
 package memtable
 
 import (
-	"bytes"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/invariants"
-	"github.com/cambiumdb/cambium/internal/rangedel"
 )
 
 // Options configures a new memtable.
@@ -104,6 +102,7 @@ func New(opts Options) *Memtable {
 // Add avoids a tree search if entries arrive in sorted or nearly sorted order, or if the entry is a
 // new version of an existing user key.
 func (m *Memtable) Add(key ikey.Key, value []byte) {
+	m.ranges.noteEntry(key)
 	p := makeProbe(key)
 	off, n := m.newNode(&p, value)
 	hash := hashOf(p.user)
@@ -124,11 +123,6 @@ func (m *Memtable) indexNode(off uint32, p *probe, pl insertPos, hash uint64) {
 		older = pl.succ
 	}
 	m.index.put(hash, off, older)
-}
-
-// AddRangeDelete adds a range tombstone that covers [start, end). It copies both keys.
-func (m *Memtable) AddRangeDelete(start, end []byte, seq uint64) {
-	m.ranges.add(rangedel.Tombstone{Start: bytes.Clone(start), End: bytes.Clone(end), Seq: seq})
 }
 
 // maxVersionSteps limits how many versions of one user key a list walk steps over before it falls
@@ -172,18 +166,6 @@ func (m *Memtable) Get(user []byte, seq uint64) (t ikey.Trailer, value []byte, o
 	return n.trailer, m.value(n), true
 }
 
-// RangeDels returns the range tombstones as a fragmented list. The list is immutable and remains
-// valid after the memtable is freed. RangeDels rebuilds the list only if tombstones were added
-// since it was last built.
-func (m *Memtable) RangeDels() rangedel.List { return m.ranges.list() }
-
-// Cover returns the highest sequence number, no greater than at, of any range tombstone that covers
-// user. It is equivalent to RangeDels().Cover, but does not rebuild the list, which would be
-// expensive when range deletions and reads alternate.
-func (m *Memtable) Cover(user []byte, at uint64) (seq uint64, ok bool) {
-	return m.ranges.cover(user, at)
-}
-
 // Bytes returns the memory used by the entries, the hash index, large values and range tombstones.
 // Up to 4 MiB more may be resident, because the pages at both ends of the arena's free space are
 // only partly used.
@@ -192,7 +174,7 @@ func (m *Memtable) Bytes() int64 {
 }
 
 // Count returns the number of entries and range tombstones.
-func (m *Memtable) Count() int { return int(m.count.Load()) + m.ranges.count() }
+func (m *Memtable) Count() int { return int(m.count.Load()) + m.RangeDels().Len() }
 
 // Empty reports whether the memtable has no entries and no range tombstones.
 func (m *Memtable) Empty() bool { return m.Count() == 0 }

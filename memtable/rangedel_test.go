@@ -1,6 +1,7 @@
 package memtable
 
 import (
+	"bytes"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -9,52 +10,54 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 )
 
+// TestRangeDelsModel adds entries and tombstones in any order of sequence numbers. No tombstone
+// from HidingSeq on may cover an entry that it does not delete.
 func TestRangeDelsModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
 		defer m.Unref()
 		require.Nil(t, m.RangeDels())
-		var all []rangedel.Tombstone
-		n := rapid.IntRange(0, 150).Draw(t, "n")
-		for i := range n {
-			key := rapid.SliceOfN(rapid.SampledFrom([]byte("abc")), 0, 2)
-			start, end, seq := key.Draw(t, "start"), key.Draw(t, "end"), rapid.Uint64Range(0, 9).Draw(t, "seq")
-			all = append(all, rangedel.Tombstone{Start: append([]byte{}, start...), End: append([]byte{}, end...), Seq: seq})
+		var all rangedel.List
+		var entries []ikey.Key
+		key := rapid.SliceOfN(rapid.SampledFrom([]byte("abc")), 0, 2)
+		for i := range rapid.Uint64Range(0, 30).Draw(t, "n") {
+			start, end, seq := key.Draw(t, "start"), key.Draw(t, "end"), i+rapid.Uint64Range(0, 3).Draw(t, "seq")
+			if bytes.Compare(start, end) >= 0 {
+				entries = append(entries, ikey.Make(start, seq, ikey.KindSet))
+				m.Add(entries[len(entries)-1], nil)
+				continue
+			}
+			all = append(all, rangedel.Tombstone{Start: bytes.Clone(start), End: bytes.Clone(end), Seq: seq})
 			m.AddRangeDelete(start, end, seq)
 			clear(start) // AddRangeDelete must have copied the keys
 			clear(end)
-			if i%10 == 0 {
-				user, at := key.Draw(t, "user"), rapid.Uint64Range(0, 10).Draw(t, "at")
-				want, wantOK := rangedel.Fragment(all).Cover(user, at)
-				seq, ok := m.Cover(user, at)
-				require.Equal(t, wantOK, ok)
-				require.Equal(t, want, seq)
-			}
-			if i%37 == 0 {
-				require.Equal(t, rangedel.Fragment(all).String(), m.RangeDels().String())
+		}
+		require.Equal(t, len(all)+len(entries), m.Count())
+		want := rangedel.NewSet(all)
+		require.Equal(t, want.List().String(), m.RangeDels().List().String())
+		for _, k := range entries {
+			if seq, ok := want.Cover(k.User, k.Seq()); ok {
+				require.Less(t, seq, m.HidingSeq())
 			}
 		}
-		require.Equal(t, n, m.Count())
-		require.Equal(t, rangedel.Fragment(all).String(), m.RangeDels().String())
 	})
 }
 
-// TestRangeDelsUnchanged checks that RangeDels caches its list, and that a later tombstone does not
-// modify a list that was already returned.
-func TestRangeDelsUnchanged(t *testing.T) {
+func TestHidingSeq(t *testing.T) {
 	m := New(Options{})
 	defer m.Unref()
-	m.AddRangeDelete([]byte("a"), []byte("b"), 1)
-	require.False(t, m.Empty())
-	require.Positive(t, m.Bytes())
-	first := m.RangeDels()
-	require.Zero(t, testing.AllocsPerRun(10, func() { m.RangeDels() }))
-	m.AddRangeDelete([]byte("c"), []byte("d"), 2)
-	require.Equal(t, "[a,b)#1", first.String())
-	require.Equal(t, "[a,b)#1 [c,d)#2", m.RangeDels().String())
+	m.Add(ikey.Make([]byte("b"), 1, ikey.KindSet), nil)
+	before := m.Bytes()
+	m.AddRangeDelete([]byte("a"), []byte("c"), 2)
+	require.Greater(t, m.Bytes(), before)
+	m.Add(ikey.Make([]byte("c"), 3, ikey.KindSet), nil)
+	require.Zero(t, m.HidingSeq(), "an entry outside the range does not matter")
+	m.Add(ikey.Make([]byte("a"), 4, ikey.KindSet), nil)
+	require.Equal(t, uint64(3), m.HidingSeq())
 }
 
 // TestConcurrentRangeDels checks that concurrent readers see every tombstone whose AddRangeDelete
@@ -77,9 +80,6 @@ func TestConcurrentRangeDels(t *testing.T) {
 					continue
 				}
 				user := key(i % was)
-				if _, ok := m.Cover(user, uint64(n)); !ok {
-					t.Errorf("Cover finds no tombstone for %s although %d had been added", user, was)
-				}
 				if _, ok := m.RangeDels().Cover(user, uint64(n)); !ok {
 					t.Errorf("RangeDels has no tombstone for %s although %d had been added", user, was)
 				}

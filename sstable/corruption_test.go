@@ -105,7 +105,7 @@ func readEverything(t testing.TB, r *Reader, c *content) error {
 	if c == nil {
 		return nil
 	}
-	require.Equal(t, rangedel.Fragment(c.ranges).String(), r.RangeDels().String())
+	require.Equal(t, rangedel.List(c.ranges).String(), r.RangeDels().String())
 	for _, p := range c.points {
 		v, ok, err := r.Get(p.key.User, ikey.MaxSeq)
 		if err != nil {

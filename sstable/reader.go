@@ -3,6 +3,7 @@ package sstable
 import (
 	"bytes"
 	"math"
+	"slices"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/internal/cache"
@@ -368,7 +369,8 @@ func (r *Reader) readRangeDels(tail *block.Readahead) error {
 	if err != nil {
 		return err
 	}
-	r.rangeDels = rangedel.Fragment(ts)
+	r.rangeDels = slices.DeleteFunc(ts, rangedel.Tombstone.Empty)
+	r.rangeDels.Sort()
 	return nil
 }
 
@@ -394,8 +396,8 @@ func (r *Reader) decodeRangeDels(data []byte, origin block.Origin) ([]rangedel.T
 	return ts, it.Err()
 }
 
-// RangeDels returns the table's range tombstones, which are not truncated to the table's bounds. It
-// does no I/O. The caller must not modify the list.
+// RangeDels returns the table's range tombstones, sorted. They may overlap, and they are not
+// truncated to the table's bounds. RangeDels does no I/O. The caller must not modify the list.
 func (r *Reader) RangeDels() rangedel.List { return r.rangeDels }
 
 // FormatVersion returns the table's RocksDB format version, from 2 to 7.

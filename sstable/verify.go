@@ -206,7 +206,7 @@ func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 	return nil
 }
 
-// countRangeDels counts the range tombstones as stored, before fragmentation.
+// countRangeDels counts the range tombstones as stored, including empty ones.
 func (v *verifier) countRangeDels() error {
 	h, ok := v.r.findMeta(metaRangeDel)
 	if !ok {

@@ -172,7 +172,7 @@ func checkInfo(t *rapid.T, c content, info Info) {
 func checkReader(t *rapid.T, c content, r *Reader) {
 	_, err := r.Verify(context.Background())
 	require.NoError(t, err)
-	require.Equal(t, rangedel.Fragment(c.ranges).String(), r.RangeDels().String())
+	require.Equal(t, rangedel.List(c.ranges).String(), r.RangeDels().String())
 	require.Equal(t, "property", r.Properties().User["a.user"])
 	for _, p := range c.points {
 		for _, seq := range []uint64{p.key.Seq(), p.key.Seq() + 1, ikey.MaxSeq} {

@@ -85,8 +85,8 @@ type Block struct {
 	Separator   Key    `json:"separator"` // greater than or equal to every key in the block
 }
 
-// RangeTombstone is a fragment of one or more range deletions. Each sequence number in Seqs deletes
-// the older entries in [From, To).
+// RangeTombstone is one or more range deletions with the same bounds. Each sequence number in Seqs
+// deletes the older entries in [From, To). The ranges of a table may overlap.
 type RangeTombstone struct {
 	From Key      `json:"from"`
 	To   Key      `json:"to"`
@@ -224,8 +224,13 @@ func (t *TableFile) Describe(blocks bool) (*Table, error) {
 			out.Blocks = append(out.Blocks, Block{newBlockHandle(b.Handle), b.Compression.String(), NewKey(b.Separator)})
 		}
 	}
-	for _, s := range t.r.RangeDels() {
-		out.RangeDels = append(out.RangeDels, RangeTombstone{NewKey(s.Start), NewKey(s.End), slices.Clone(s.Seqs)})
+	ranges := t.r.RangeDels()
+	for i, s := range ranges {
+		if i == 0 || !bytes.Equal(s.Start, ranges[i-1].Start) || !bytes.Equal(s.End, ranges[i-1].End) {
+			out.RangeDels = append(out.RangeDels, RangeTombstone{From: NewKey(s.Start), To: NewKey(s.End)})
+		}
+		last := &out.RangeDels[len(out.RangeDels)-1]
+		last.Seqs = append(last.Seqs, s.Seq)
 	}
 	return out, classify(err)
 }

@@ -96,6 +96,37 @@ func TestMergingModel(t *testing.T) {
 	})
 }
 
+// TestMergingSkip checks that Skip discards exactly the entries on the way to its target, and only
+// those of the selected inputs.
+func TestMergingSkip(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		from, target, backward := rapid.IntRange(0, 4).Draw(t, "from"), drawKey(t), rapid.Bool().Draw(t, "backward")
+		var inputs []Iterator
+		var want, got []Entry
+		for i := range rapid.IntRange(0, 5).Draw(t, "inputs") {
+			entries := drawEntries(t, i)
+			inputs = append(inputs, NewSlice(entries))
+			for _, e := range entries {
+				if i < from || (ikey.Compare(e.Key, target) < 0) == backward {
+					want = append(want, e)
+				}
+			}
+		}
+		slices.SortStableFunc(want, func(a, b Entry) int { return ikey.Compare(a.Key, b.Key) })
+		it := NewMerging(inputs...)
+		start, step := it.First, it.Next
+		if backward {
+			start, step = it.Last, it.Prev
+			slices.Reverse(want)
+		}
+		start()
+		for ok := it.Skip(from, target); ok; ok = step() {
+			got = append(got, Entry{it.Key(), it.Value()})
+		}
+		require.Equal(t, want, got)
+	})
+}
+
 // drawParts splits a sorted list into the parts of a concatenation. Some parts are empty, and some
 // have bounds wider than their entries.
 func drawParts(t *rapid.T) (entries []Entry, parts [][]Entry, smallest, largest []ikey.Key) {

@@ -8,10 +8,10 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// mergingIter iterates over the union of its inputs. Moving forward, it returns entries with equal
+// Merging iterates over the union of its inputs. Moving forward, it returns entries with equal
 // keys in the order of the inputs, which by convention is newest first. Moving backward, it returns
 // them in the opposite order. An error in any input stops the iteration.
-type mergingIter struct {
+type Merging struct {
 	inputs []mergeInput
 	heap   []*mergeInput // inputs that are at an entry; heap[0] has the current entry
 	// runnerUp is the child of heap[0] that comes first, or nil if it is unknown. While one input
@@ -41,41 +41,65 @@ type mergeInput struct {
 // NewMerging returns an iterator over the union of its. Entries with equal keys are returned in the
 // order of its. Closing the result closes all inputs. An input may gain entries during the
 // iteration, as a memtable does, and the result still stays in order.
-func NewMerging(its ...Iterator) Iterator {
-	if len(its) == 1 {
-		return its[0]
-	}
-	m := &mergingIter{inputs: make([]mergeInput, len(its)), heap: make([]*mergeInput, 0, len(its))}
+func NewMerging(its ...Iterator) *Merging {
+	m := &Merging{inputs: make([]mergeInput, len(its)), heap: make([]*mergeInput, 0, len(its))}
 	for i, it := range its {
 		m.inputs[i] = mergeInput{it: it, index: i}
 	}
 	return m
 }
 
-func (m *mergingIter) First() bool {
+// First moves to the first entry.
+func (m *Merging) First() bool {
 	return m.position(forward, func(in *mergeInput) bool { return in.it.First() })
 }
 
-func (m *mergingIter) Last() bool {
+// Last moves to the last entry.
+func (m *Merging) Last() bool {
 	return m.position(backward, func(in *mergeInput) bool { return in.it.Last() })
 }
 
-func (m *mergingIter) SeekGE(target ikey.Key) bool {
+// SeekGE moves to the first entry at or after target.
+func (m *Merging) SeekGE(target ikey.Key) bool {
 	return m.position(forward, func(in *mergeInput) bool { return in.it.SeekGE(target) })
 }
 
-func (m *mergingIter) SeekLT(target ikey.Key) bool {
+// SeekLT moves to the last entry before target.
+func (m *Merging) SeekLT(target ikey.Key) bool {
 	return m.position(backward, func(in *mergeInput) bool { return in.it.SeekLT(target) })
 }
 
+// Skip continues in the current direction, but discards the entries on the way to target from the
+// inputs with index from or higher. Moving forward it discards the entries before target, and
+// moving backward those at or after target. It seeks only the inputs that have such an entry, and
+// reports whether the iterator is at an entry. A seek or a change of direction may return discarded
+// entries again. target must not alias the current key.
+func (m *Merging) Skip(from int, target ikey.Key) bool {
+	kept := m.heap[:0]
+	for _, in := range m.heap {
+		if in.index >= from && (ikey.Compare(in.key, target) < 0) == (m.dir == forward) {
+			if !in.seek(target, m.dir) {
+				if err := in.it.Err(); err != nil {
+					return m.fail(err)
+				}
+				continue
+			}
+			in.load()
+		}
+		kept = append(kept, in)
+	}
+	m.heap = kept
+	return m.heapify()
+}
+
 // position clears the error, calls move on every input and rebuilds the heap for direction dir.
-func (m *mergingIter) position(dir direction, move func(*mergeInput) bool) bool {
+func (m *Merging) position(dir direction, move func(*mergeInput) bool) bool {
 	m.err = nil
 	return m.rebuild(dir, move)
 }
 
-func (m *mergingIter) rebuild(dir direction, move func(*mergeInput) bool) bool {
-	m.heap, m.runnerUp, m.dir = m.heap[:0], nil, dir
+func (m *Merging) rebuild(dir direction, move func(*mergeInput) bool) bool {
+	m.heap, m.dir = m.heap[:0], dir
 	for i := range m.inputs {
 		in := &m.inputs[i]
 		if move(in) {
@@ -85,13 +109,20 @@ func (m *mergingIter) rebuild(dir direction, move func(*mergeInput) bool) bool {
 			return m.fail(err)
 		}
 	}
+	return m.heapify()
+}
+
+// heapify orders the heap and reports whether it has an input.
+func (m *Merging) heapify() bool {
+	m.runnerUp = nil
 	for i := len(m.heap)/2 - 1; i >= 0; i-- {
 		m.siftDown(i)
 	}
 	return len(m.heap) > 0
 }
 
-func (m *mergingIter) Next() bool {
+// Next moves to the next entry.
+func (m *Merging) Next() bool {
 	switch m.dir {
 	case forward:
 		return m.step()
@@ -101,7 +132,8 @@ func (m *mergingIter) Next() bool {
 	return false
 }
 
-func (m *mergingIter) Prev() bool {
+// Prev moves to the previous entry.
+func (m *Merging) Prev() bool {
 	switch m.dir {
 	case backward:
 		return m.step()
@@ -112,7 +144,7 @@ func (m *mergingIter) Prev() bool {
 }
 
 // step moves one entry in the current direction.
-func (m *mergingIter) step() bool {
+func (m *Merging) step() bool {
 	if len(m.heap) == 0 {
 		return false
 	}
@@ -125,7 +157,7 @@ func (m *mergingIter) step() bool {
 	}
 	if ok {
 		top.load()
-		if m.runnerUp == nil || m.before(m.runnerUp, top) {
+		if len(m.heap) > 1 && (m.runnerUp == nil || m.before(m.runnerUp, top)) {
 			m.siftTop()
 		}
 		return true
@@ -143,7 +175,7 @@ func (m *mergingIter) step() bool {
 // switchDirection reverses the direction and moves one entry. Every other input is at its first
 // entry beyond the current one in the old direction, so one step in the new direction normally
 // positions it. If an entry was inserted in between, that input needs a seek.
-func (m *mergingIter) switchDirection(dir direction) bool {
+func (m *Merging) switchDirection(dir direction) bool {
 	if len(m.heap) == 0 {
 		// All inputs are exhausted, and the Iterator contract lets them reverse from there.
 		return m.rebuild(dir, func(in *mergeInput) bool { return in.move(dir) })
@@ -181,6 +213,11 @@ func (in *mergeInput) seekPast(cur *mergeInput, dir direction) bool {
 	if in.index < cur.index {
 		target = successor(target)
 	}
+	return in.seek(target, dir)
+}
+
+// seek calls SeekGE or SeekLT, depending on dir.
+func (in *mergeInput) seek(target ikey.Key, dir direction) bool {
 	if dir == forward {
 		return in.it.SeekGE(target)
 	}
@@ -195,21 +232,25 @@ func successor(k ikey.Key) ikey.Key {
 	return ikey.Key{User: append(bytes.Clone(k.User), 0), Trailer: ^ikey.Trailer(0)}
 }
 
-func (m *mergingIter) fail(err error) bool {
+func (m *Merging) fail(err error) bool {
 	m.err, m.heap, m.runnerUp, m.dir = err, m.heap[:0], nil, unpositioned
 	return false
 }
 
-func (m *mergingIter) Valid() bool { return len(m.heap) > 0 }
+// Valid reports whether the iterator is at an entry.
+func (m *Merging) Valid() bool { return len(m.heap) > 0 }
 
-func (m *mergingIter) Key() ikey.Key { return m.heap[0].key }
+// Key returns the current key.
+func (m *Merging) Key() ikey.Key { return m.heap[0].key }
 
-func (m *mergingIter) Value() []byte { return m.heap[0].it.Value() }
+// Value returns the current value.
+func (m *Merging) Value() []byte { return m.heap[0].it.Value() }
 
-func (m *mergingIter) Err() error { return m.err }
+// Err returns the error that stopped the iterator, if any.
+func (m *Merging) Err() error { return m.err }
 
 // Close closes every input and returns their joined errors.
-func (m *mergingIter) Close() error {
+func (m *Merging) Close() error {
 	var errs []error
 	for i := range m.inputs {
 		if err := m.inputs[i].it.Close(); err != nil {
@@ -252,7 +293,7 @@ func less(a, b *mergeInput) bool {
 }
 
 // before reports whether a comes before b in the current direction.
-func (m *mergingIter) before(a, b *mergeInput) bool {
+func (m *Merging) before(a, b *mergeInput) bool {
 	if m.dir == forward {
 		return less(a, b)
 	}
@@ -260,7 +301,7 @@ func (m *mergingIter) before(a, b *mergeInput) bool {
 }
 
 // siftTop restores the heap after its top has changed, and updates runnerUp.
-func (m *mergingIter) siftTop() {
+func (m *Merging) siftTop() {
 	m.siftDown(0)
 	switch len(m.heap) {
 	case 0, 1:
@@ -276,7 +317,7 @@ func (m *mergingIter) siftTop() {
 }
 
 // siftDown moves heap[i] down until the heap order is restored.
-func (m *mergingIter) siftDown(i int) {
+func (m *Merging) siftDown(i int) {
 	h := m.heap
 	if i >= len(h) {
 		return

@@ -1,20 +1,24 @@
-// Package rangedel represents range tombstones in fragmented form, as sorted and disjoint spans of
-// user keys. Each span lists the sequence numbers of all tombstones that cover it.
+// Package rangedel represents range tombstones. A tombstone deletes the entries in [Start, End)
+// whose sequence numbers are lower than its own.
 //
-//	l := rangedel.Fragment([]rangedel.Tombstone{
+// A List holds tombstones as a table stores them. A Set indexes them for reads at any sequence
+// number:
+//
+//	s := rangedel.NewSet(rangedel.List{
 //		{Start: []byte("a"), End: []byte("m"), Seq: 7},
 //		{Start: []byte("g"), End: []byte("z"), Seq: 9},
-//	})                                 // [a,g)#7 [g,m)#9,7 [m,z)#9
-//	seq, ok := l.Cover([]byte("h"), 8) // 7, true, because a read at 8 does not see #9
+//	})
+//	seq, ok := s.Cover([]byte("h"), 8) // 7, true, because a read at 8 does not see #9
 //
-// A tombstone deletes the entries in [Start, End) whose sequence numbers are lower than its own.
+// Neither form splits tombstones at each other's bounds, as RocksDB and Pebble do, because n
+// overlapping tombstones would then need on the order of n² fragments.
 //
-// A List and the memory that it refers to are immutable, so a List is safe for concurrent use.
-// Results share memory with their arguments.
+// A Set is immutable and safe for concurrent use. Results share their keys with the arguments.
 package rangedel
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -28,32 +32,16 @@ type Tombstone struct {
 	Seq        uint64
 }
 
-// Span is a range [Start, End) and the sequence numbers of the tombstones that cover all of it.
-// Seqs is strictly descending.
-type Span struct {
-	Start, End []byte
-	Seqs       []uint64
-}
+// Empty reports whether t covers no key.
+func (t Tombstone) Empty() bool { return bytes.Compare(t.Start, t.End) >= 0 }
 
-// String formats the span as [a,c)#9,7.
-func (s Span) String() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "[%s,%s)#", s.Start, s.End)
-	for i, seq := range s.Seqs {
-		if i > 0 {
-			b.WriteByte(',')
-		}
-		fmt.Fprintf(&b, "%d", seq)
-	}
-	return b.String()
-}
+// String formats the tombstone as [a,c)#9.
+func (t Tombstone) String() string { return fmt.Sprintf("[%s,%s)#%d", t.Start, t.End, t.Seq) }
 
-// List is a set of tombstones in canonical form. Its spans are sorted, disjoint and nonempty, and
-// adjacent spans with the same sequence numbers are joined. Two lists for the same deletions
-// therefore have equal spans. A nil List is empty.
-type List []Span
+// List is a sequence of tombstones, which may overlap.
+type List []Tombstone
 
-// String formats the spans, separated by spaces.
+// String formats the tombstones, separated by spaces.
 func (l List) String() string {
 	parts := make([]string, len(l))
 	for i := range l {
@@ -62,77 +50,31 @@ func (l List) String() string {
 	return strings.Join(parts, " ")
 }
 
-// Find returns the index of the first span that ends after user, or len(l) if there is none. That
-// span contains user only if it also starts at or before user.
-func (l List) Find(user []byte) int {
-	lo, hi := 0, len(l)
-	for lo < hi {
-		mid := int(uint(lo+hi) >> 1)
-		if bytes.Compare(l[mid].End, user) > 0 {
-			hi = mid
-		} else {
-			lo = mid + 1
-		}
-	}
-	return lo
+// Sort sorts l in place into the order of a table: ascending start, then descending sequence
+// number.
+func (l List) Sort() {
+	slices.SortStableFunc(l, func(a, b Tombstone) int {
+		return cmp.Or(bytes.Compare(a.Start, b.Start), cmp.Compare(b.Seq, a.Seq))
+	})
 }
 
-// Cover returns the sequence number of the newest tombstone that covers user and is visible to a
-// read at sequence number at. For that read, the entries for user with a lower sequence number are
-// deleted. ok is false if there is no such tombstone.
-func (l List) Cover(user []byte, at uint64) (seq uint64, ok bool) {
-	i := l.Find(user)
-	if i == len(l) || bytes.Compare(l[i].Start, user) > 0 {
-		return 0, false
-	}
-	return l[i].cover(at)
-}
-
-// cover returns the span's largest sequence number that is less than or equal to at.
-func (s Span) cover(at uint64) (seq uint64, ok bool) {
-	lo, hi := 0, len(s.Seqs)
-	for lo < hi {
-		mid := int(uint(lo+hi) >> 1)
-		if s.Seqs[mid] <= at {
-			hi = mid
-		} else {
-			lo = mid + 1
-		}
-	}
-	if lo == len(s.Seqs) {
-		return 0, false
-	}
-	return s.Seqs[lo], true
-}
-
-// Truncate returns the part of the list within [lo, hi). A nil hi means no upper bound, and a nil
-// or empty lo means no lower bound. Otherwise the result is empty if lo >= hi.
+// Truncate returns the parts of the tombstones within [lo, hi) as a new, sorted list. A nil hi
+// means no upper bound.
 func (l List) Truncate(lo, hi []byte) List {
-	if hi != nil && bytes.Compare(lo, hi) >= 0 {
-		return nil
+	var out List
+	for _, t := range l {
+		if bytes.Compare(t.Start, lo) < 0 {
+			t.Start = lo
+		}
+		if hi != nil && bytes.Compare(t.End, hi) > 0 {
+			t.End = hi
+		}
+		if !t.Empty() {
+			out = append(out, t)
+		}
 	}
-	first := l.Find(lo)
-	last := len(l)
-	if hi != nil {
-		last, _ = slices.BinarySearchFunc(l, hi, func(s Span, hi []byte) int { return bytes.Compare(s.Start, hi) })
-	}
-	if first >= last {
-		return nil
-	}
-	cut := l[first:last:last]
-	cutLo := bytes.Compare(cut[0].Start, lo) < 0
-	cutHi := hi != nil && bytes.Compare(cut[len(cut)-1].End, hi) > 0
-	if !cutLo && !cutHi {
-		return cut
-	}
-	cut = slices.Clone(cut)
-	if cutLo {
-		cut[0].Start = lo
-	}
-	if cutHi {
-		cut[len(cut)-1].End = hi
-	}
-	return cut
+	out.Sort()
+	return out
 }
 
 // TruncateToBounds returns the part of a table's tombstones within the table's bounds. Only that
@@ -140,22 +82,40 @@ func (l List) Truncate(lo, hi []byte) List {
 // The user key of largest stays covered unless largest is an exclusive bound
 // (ikey.RangeDelSentinel).
 func (l List) TruncateToBounds(smallest, largest ikey.Key) List {
-	hi := largest.User
-	if !largest.IsExclusiveBound() {
-		hi = append(bytes.Clone(hi), 0)
-	}
-	if hi == nil {
-		return nil
-	}
-	return l.Truncate(smallest.User, hi)
+	return l.Truncate(smallest.User, EndOf(largest))
 }
 
-// appendSpan appends s and preserves the canonical form. s must not start before the end of the
-// last span.
-func (l List) appendSpan(s Span) List {
-	if n := len(l); n > 0 && bytes.Equal(l[n-1].End, s.Start) && slices.Equal(l[n-1].Seqs, s.Seqs) {
-		l[n-1].End = s.End
-		return l
+// EndOf returns the smallest user key after a table whose largest key is largest. The result is not
+// nil.
+func EndOf(largest ikey.Key) []byte {
+	end := append(make([]byte, 0, len(largest.User)+1), largest.User...)
+	if largest.IsExclusiveBound() {
+		return end
 	}
-	return append(l, s)
+	return append(end, 0)
+}
+
+// Region is a key range [Start, End) in which the newest visible tombstone has the same sequence
+// number for every key, or in which no key has one. A scan repeats its lookup only when it leaves
+// the region. A nil End means no upper bound, so the zero Region is the whole key space, uncovered.
+type Region struct {
+	Start, End []byte
+	Covered    bool
+	Seq        uint64 // 0 unless Covered
+}
+
+// Contains reports whether user lies in the region.
+func (r *Region) Contains(user []byte) bool {
+	return (r.End == nil || bytes.Compare(user, r.End) < 0) && bytes.Compare(r.Start, user) <= 0
+}
+
+// Intersect narrows r to the keys that are also in o, and keeps the newer of their tombstones.
+func (r *Region) Intersect(o Region) {
+	if bytes.Compare(o.Start, r.Start) > 0 {
+		r.Start = o.Start
+	}
+	if o.End != nil && (r.End == nil || bytes.Compare(o.End, r.End) < 0) {
+		r.End = o.End
+	}
+	r.Covered, r.Seq = r.Covered || o.Covered, max(r.Seq, o.Seq)
 }

@@ -2,14 +2,14 @@ package rangedel
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/binary"
 	"fmt"
+	"math/rand/v2"
 	"runtime"
 	"slices"
-	"strconv"
-	"strings"
 	"testing"
 
-	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
@@ -31,253 +31,187 @@ var universe = func() (keys [][]byte) {
 	return keys
 }()
 
-// flatModel holds, for each key in universe, the sequence numbers of the tombstones that cover it.
-type flatModel []map[uint64]bool
+// flatCover is the model of Set.Cover, restricted to the sequence numbers from minSeq on.
+func flatCover(l List, user []byte, minSeq, at uint64) (seq uint64, ok bool) {
+	for _, t := range l {
+		if minSeq <= t.Seq && t.Seq <= at && bytes.Compare(t.Start, user) <= 0 && bytes.Compare(user, t.End) < 0 {
+			seq, ok = max(seq, t.Seq), true
+		}
+	}
+	return seq, ok
+}
 
-func newFlatModel(ts []Tombstone) flatModel {
-	f := make(flatModel, len(universe))
-	for i, k := range universe {
-		f[i] = map[uint64]bool{}
-		for _, t := range ts {
-			if bytes.Compare(t.Start, k) <= 0 && bytes.Compare(k, t.End) < 0 {
-				f[i][t.Seq] = true
+// maxTestSeq is the highest sequence number in the model tests.
+const maxTestSeq = 15
+
+// checkSet compares every query of s with the flat list l. minSeq is the lower limit for the
+// queries that take one.
+func checkSet(t *testing.T, l List, s *Set, minSeq uint64) {
+	for at := range uint64(maxTestSeq + 1) {
+		check := func(ok bool, op string, user []byte) {
+			if !ok {
+				t.Fatalf("%s is wrong for %q in [%d, %d] of %q", op, user, minSeq, at, l)
+			}
+		}
+		flat := s.Flatten(minSeq, at)
+		for i, f := range flat {
+			check(!f.Empty() && (i == 0 || bytes.Compare(flat[i-1].End, f.Start) <= 0), "the order of Flatten", f.Start)
+		}
+		var seqs []uint64
+		var covered, coveredFromMin []bool
+		for _, user := range universe {
+			seq, ok := flatCover(l, user, 0, at)
+			seqs, covered = append(seqs, seq), append(covered, ok)
+			got, gotOK := s.Cover(user, at)
+			check(got == seq && gotOK == ok, "Cover", user)
+			seq, ok = flatCover(l, user, minSeq, at)
+			coveredFromMin = append(coveredFromMin, ok)
+			got, gotOK = flatCover(flat, user, 0, ikey.MaxSeq)
+			check(got == seq && gotOK == ok, "Flatten", user)
+		}
+		for i, user := range universe {
+			region := s.Region(user, at)
+			check(region.Contains(user), "Region", user)
+			start, end, ok := s.Extent(user, minSeq, at)
+			extent := Region{Start: start, End: end}
+			check(ok == coveredFromMin[i] && extent.Contains(user), "Extent", user)
+			for j, other := range universe {
+				check(!region.Contains(other) || region.Seq == seqs[j] && region.Covered == covered[j], "Region", user)
+				check(!ok || !extent.Contains(other) || coveredFromMin[j], "Extent", user)
 			}
 		}
 	}
-	return f
 }
 
-// keep returns a copy of the model that covers only the keys for which in returns true.
-func (f flatModel) keep(in func(key []byte) bool) flatModel {
-	g := slices.Clone(f)
-	for i, k := range universe {
-		if !in(k) {
-			g[i] = nil
-		}
+// checkBytes derives tombstones from b, and checks the sets that NewSet and Add build from them.
+func checkBytes(t *testing.T, b []byte) {
+	var l List
+	for ; len(b) >= 3 && len(l) < 40; b = b[3:] {
+		start := int(b[0]) % len(universe)
+		end := (start + int(b[1])%(2+int(b[1])/16)) % len(universe) // mostly short, sometimes empty
+		l = append(l, Tombstone{Start: universe[start], End: universe[end], Seq: uint64(b[2] % (maxTestSeq + 1))})
 	}
-	return g
-}
+	minSeq := uint64(len(l) % 7)
+	before := l.String()
+	checkSet(t, l, NewSet(l), minSeq)
+	require.Equal(t, before, l.String(), "NewSet must not modify its argument")
 
-type failer interface {
-	require.TestingT
-	Helper()
-}
-
-func requireCanonical(t failer, l List) {
-	t.Helper()
-	for i, s := range l {
-		require.Negative(t, bytes.Compare(s.Start, s.End), "%v", l)
-		require.NotEmpty(t, s.Seqs)
-		for j := 1; j < len(s.Seqs); j++ {
-			require.Greater(t, s.Seqs[j-1], s.Seqs[j], "%v", l)
-		}
-		if i > 0 {
-			c := bytes.Compare(l[i-1].End, s.Start)
-			require.LessOrEqual(t, c, 0, "%v", l)
-			require.False(t, c == 0 && slices.Equal(l[i-1].Seqs, s.Seqs), "%v", l)
-		}
+	if len(l)%4 != 0 { // otherwise Add has to rebuild the set
+		slices.SortFunc(l, func(a, b Tombstone) int { return cmp.Compare(a.Seq, b.Seq) })
 	}
+	sets := []*Set{nil}
+	for i, tombstone := range l {
+		sets = append(sets, sets[i].Add(tombstone))
+	}
+	checkSet(t, l, sets[len(l)], minSeq)
+	checkSet(t, l[:len(l)/2], sets[len(l)/2], minSeq) // later additions must not affect it
 }
 
-func requireMatchesModel(t failer, f flatModel, l List) {
-	t.Helper()
-	requireCanonical(t, l)
-	for i, k := range universe {
-		for at := uint64(0); at <= 10; at++ {
-			want, ok := uint64(0), false
-			for s := range f[i] {
-				if s <= at && (!ok || s > want) {
-					want, ok = s, true
-				}
-			}
-			got, gotOK := l.Cover(k, at)
-			require.Equal(t, ok, gotOK, "%q at %d in %v", k, at, l)
-			require.Equal(t, want, got, "%q at %d in %v", k, at, l)
-		}
-		n := l.Find(k)
-		require.True(t, n == len(l) || bytes.Compare(l[n].End, k) > 0)
-		require.True(t, n == 0 || bytes.Compare(l[n-1].End, k) <= 0)
+func TestSetModel(t *testing.T) {
+	r := rand.NewChaCha8([32]byte{})
+	for i := range 120 {
+		b := make([]byte, i)
+		_, _ = r.Read(b) // never fails
+		checkBytes(t, b)
 	}
 }
 
-func drawTombstones(t *rapid.T) []Tombstone {
-	return rapid.SliceOfN(rapid.Custom(func(t *rapid.T) Tombstone {
-		return Tombstone{
-			Start: rapid.SampledFrom(universe).Draw(t, "start"),
-			End:   rapid.SampledFrom(universe).Draw(t, "end"),
-			Seq:   rapid.Uint64Range(0, 9).Draw(t, "seq"),
-		}
-	}), 0, 12).Draw(t, "tombstones")
-}
-
-func TestFragmentModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		ts := drawTombstones(t)
-		before := slices.Clone(ts)
-		l := Fragment(ts)
-		require.Equal(t, before, ts, "Fragment must not modify its argument")
-		requireMatchesModel(t, newFlatModel(ts), l)
-	})
-}
-
-func TestMergeModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		var all []Tombstone
-		var lists []List
-		var texts []string
-		for range rapid.IntRange(0, 5).Draw(t, "lists") {
-			ts := drawTombstones(t)
-			all = append(all, ts...)
-			lists = append(lists, Fragment(ts))
-			texts = append(texts, lists[len(lists)-1].String())
-		}
-		merged := Merge(lists...)
-		requireMatchesModel(t, newFlatModel(all), merged)
-		require.Equal(t, Fragment(all).String(), merged.String(), "equal sets must have the same canonical form")
-		for i := range lists {
-			require.Equal(t, texts[i], lists[i].String(), "Merge must not modify its arguments")
-		}
-	})
+func FuzzSet(f *testing.F) {
+	f.Add([]byte{0, 5, 1, 3, 9, 2, 3, 7, 2, 1, 1, 0})
+	f.Add([]byte{20, 1, 1, 0, 20, 5, 4, 9, 5, 9, 14, 5})
+	f.Fuzz(checkBytes)
 }
 
 func TestTruncateModel(t *testing.T) {
+	key := rapid.SampledFrom(universe)
+	tombstone := rapid.Custom(func(t *rapid.T) Tombstone {
+		return Tombstone{Start: key.Draw(t, "start"), End: key.Draw(t, "end"), Seq: rapid.Uint64Range(0, 5).Draw(t, "seq")}
+	})
 	rapid.Check(t, func(t *rapid.T) {
-		ts := drawTombstones(t)
-		l := Fragment(ts)
-		text := l.String()
-		lo, hi := rapid.SampledFrom(universe).Draw(t, "lo"), rapid.SampledFrom(universe).Draw(t, "hi")
-		if rapid.Bool().Draw(t, "unboundedBelow") {
-			lo = nil
+		l := List(rapid.SliceOfN(tombstone, 0, 12).Draw(t, "tombstones"))
+		before := l.String()
+		lo, hi := key.Draw(t, "lo"), key.Draw(t, "hi")
+		var got List
+		lastCompare := -1 // highest result of comparing a kept key with hi
+		switch rapid.IntRange(0, 2).Draw(t, "upper bound") {
+		case 0:
+			got = l.TruncateToBounds(ikey.Make(lo, 3, ikey.KindSet), ikey.Key{User: hi, Trailer: ikey.RangeDelSentinel})
+		case 1:
+			got, lastCompare = l.TruncateToBounds(ikey.Make(lo, 3, ikey.KindSet), ikey.Make(hi, 3, ikey.KindSet)), 0
+		case 2:
+			got, lastCompare = l.Truncate(lo, nil), 1
 		}
-		if rapid.Bool().Draw(t, "unboundedAbove") {
-			hi = nil
+		require.Equal(t, before, l.String(), "Truncate must not modify the list")
+		require.False(t, slices.ContainsFunc(got, Tombstone.Empty))
+		require.True(t, slices.IsSortedFunc(got, func(a, b Tombstone) int {
+			return ikey.Compare(ikey.Seek(a.Start, a.Seq), ikey.Seek(b.Start, b.Seq))
+		}))
+		for _, user := range universe {
+			for seq := range uint64(6) {
+				_, want := flatCover(l, user, seq, seq)
+				_, ok := flatCover(got, user, seq, seq)
+				if ok != (want && bytes.Compare(user, lo) >= 0 && bytes.Compare(user, hi) <= lastCompare) {
+					t.Fatalf("%q at %d in %q", user, seq, got)
+				}
+			}
 		}
-		requireMatchesModel(t, newFlatModel(ts).keep(func(k []byte) bool {
-			return bytes.Compare(k, lo) >= 0 && (hi == nil || bytes.Compare(k, hi) < 0)
-		}), l.Truncate(lo, hi))
-		require.Equal(t, text, l.String(), "Truncate must not modify the list")
 	})
 }
 
-func TestTruncateToBoundsModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		ts := drawTombstones(t)
-		smallest := ikey.Make(rapid.SampledFrom(universe).Draw(t, "smallest"), 3, ikey.KindSet)
-		largest := ikey.Make(rapid.SampledFrom(universe).Draw(t, "largest"), 3, ikey.KindSet)
-		exclusive := rapid.Bool().Draw(t, "exclusive")
-		if exclusive {
-			largest.Trailer = ikey.RangeDelSentinel
-		}
-		requireMatchesModel(t, newFlatModel(ts).keep(func(k []byte) bool {
-			c := bytes.Compare(k, largest.User)
-			return bytes.Compare(k, smallest.User) >= 0 && (c < 0 || c == 0 && !exclusive)
-		}), Fragment(ts).TruncateToBounds(smallest, largest))
-	})
-}
-
-// FuzzFragment derives tombstones and truncation bounds from the input, and checks all operations
-// against the model.
-func FuzzFragment(f *testing.F) {
-	f.Add([]byte{0, 5, 1, 3, 9, 2, 3, 7, 2, 1, 1, 0})
-	f.Add([]byte{20, 1, 1, 0, 20, 5, 4, 9, 5, 9, 14, 5})
-	f.Fuzz(func(t *testing.T, b []byte) {
-		if len(b) > 96 {
-			b = b[:96]
-		}
-		key := func(c byte) []byte { return universe[int(c)%len(universe)] }
-		var ts []Tombstone
-		for ; len(b) >= 5; b = b[3:] {
-			ts = append(ts, Tombstone{Start: key(b[0]), End: key(b[1]), Seq: uint64(b[2] % 10)})
-		}
-		lo, hi := []byte(nil), []byte(nil)
-		if len(b) >= 2 {
-			lo, hi = key(b[0]), key(b[1])
-		}
-		l := Fragment(ts)
-		requireMatchesModel(t, newFlatModel(ts), l)
-		half := len(ts) / 2
-		require.Equal(t, l.String(), Merge(Fragment(ts[half:]), Fragment(ts[:half])).String())
-		requireMatchesModel(t, newFlatModel(ts).keep(func(k []byte) bool {
-			return bytes.Compare(k, lo) >= 0 && (hi == nil || bytes.Compare(k, hi) < 0)
-		}), l.Truncate(lo, hi))
-	})
-}
-
-// TestSharedSequenceNumbers checks that tombstones with a common start or end need only linear
-// memory, although their spans list n, n-1, ... sequence numbers.
-func TestSharedSequenceNumbers(t *testing.T) {
-	const n = 20000
-	var sameStart, sameEnd []Tombstone
-	for i := range n {
-		k := fmt.Appendf(nil, "q%06d", i+1)
-		sameStart = append(sameStart, Tombstone{Start: []byte("q"), End: k, Seq: uint64(i)})
-		sameEnd = append(sameEnd, Tombstone{Start: k, End: []byte("r"), Seq: uint64(i)})
-	}
-	for name, ts := range map[string][]Tombstone{"same start": sameStart, "same end": sameEnd} {
+// TestSetCost checks that no pattern of overlaps makes a set large or its lookups long.
+func TestSetCost(t *testing.T) {
+	const n, logN = 1<<12 - 1, 12
+	r := rand.New(rand.NewPCG(1, 1))
+	key := func(i int) []byte { return binary.BigEndian.AppendUint32(nil, uint32(i)) }
+	for name, bounds := range map[string]func(i int) (start, end int){
+		"identical": func(int) (int, int) { return 0, 1 },
+		"growing":   func(i int) (int, int) { return n - i, n + i + 1 },
+		"shrinking": func(i int) (int, int) { return i, 2*n - i },
+		"staggered": func(i int) (int, int) { return i, i + n/2 },
+		"adjacent":  func(i int) (int, int) { return i, i + 1 },
+		"random":    func(int) (int, int) { return r.IntN(n), n + r.IntN(n) },
+	} {
 		t.Run(name, func(t *testing.T) {
+			l := make(List, n)
+			for i := range l {
+				start, end := bounds(i)
+				l[i] = Tombstone{Start: key(start), End: key(end), Seq: uint64(i)}
+			}
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			l := Fragment(ts)
+			var s *Set
+			for _, tombstone := range l {
+				s = s.Add(tombstone)
+			}
 			runtime.ReadMemStats(&after)
-			require.Len(t, l, n)
-			require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(n*1000))
+			require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(n*(600+64*logN)))
+			require.Less(t, s.Bytes(), int64(n*(150+20*logN)))
+			for at := range uint64(n) {
+				if blocks := len(slices.Collect(s.blocks(at))); blocks > logN {
+					t.Fatalf("a lookup at %d searches %d blocks", at, blocks)
+				}
+			}
+			flat := s.Flatten(0, n)
+			require.Less(t, len(flat), 2*n)
+
+			// None of the patterns leaves a gap, so one extent spans all tombstones of a table.
+			start, end, _ := NewSet(l).Extent(l[n/2].Start, 0, n)
+			require.Equal(t, [][]byte{flat[0].Start, flat[len(flat)-1].End}, [][]byte{start, end})
 		})
 	}
 }
 
-// TestScript runs the examples in testdata/rangedel.
-func TestScript(t *testing.T) {
-	lists := map[string]List{}
-	datadriven.RunTest(t, "testdata/rangedel", func(t *testing.T, d *datadriven.TestData) string {
-		var name, lo, hi, largest string
-		d.MaybeScanArgs(t, "name", &name)
-		d.MaybeScanArgs(t, "lo", &lo)
-		d.MaybeScanArgs(t, "hi", &hi)
-		switch d.Cmd {
-		case "fragment":
-			lists[name] = Fragment(parse(t, d.Input))
-			return lists[name].String() + "\n"
-		case "merge":
-			var in []List
-			for _, n := range strings.Fields(d.Input) {
-				in = append(in, lists[n])
-			}
-			return Merge(in...).String() + "\n"
-		case "truncate":
-			return lists[name].Truncate([]byte(lo), []byte(hi)).String() + "\n"
-		case "bounds":
-			d.ScanArgs(t, "largest", &largest)
-			k := ikey.Make([]byte(largest), 1, ikey.KindSet)
-			if d.HasArg("exclusive") {
-				k.Trailer = ikey.RangeDelSentinel
-			}
-			return fmt.Sprintf("%q\n", lists[name].TruncateToBounds(ikey.Make([]byte(lo), 1, ikey.KindSet), k).String())
-		case "cover":
-			var b strings.Builder
-			for line := range strings.Lines(d.Input) {
-				user, at, _ := strings.Cut(strings.TrimSpace(line), "@")
-				n, err := strconv.ParseUint(at, 10, 64)
-				require.NoError(t, err)
-				if seq, ok := lists[name].Cover([]byte(user), n); ok {
-					fmt.Fprintf(&b, "%s@%d: #%d\n", user, n, seq)
-				} else {
-					fmt.Fprintf(&b, "%s@%d: not covered\n", user, n)
-				}
-			}
-			return b.String()
-		}
-		return "unknown command"
+func ExampleSet() {
+	s := NewSet(List{
+		{Start: []byte("a"), End: []byte("m"), Seq: 7},
+		{Start: []byte("g"), End: []byte("z"), Seq: 9},
+		{Start: []byte("c"), End: []byte("h"), Seq: 7},
 	})
-}
-
-// parse reads lines such as "a-f#7".
-func parse(t *testing.T, text string) (ts []Tombstone) {
-	for _, f := range strings.Fields(text) {
-		span, seq, _ := strings.Cut(f, "#")
-		start, end, _ := strings.Cut(span, "-")
-		n, err := strconv.ParseUint(seq, 10, 64)
-		require.NoError(t, err)
-		ts = append(ts, Tombstone{Start: []byte(start), End: []byte(end), Seq: n})
-	}
-	return ts
+	fmt.Println(s.Cover([]byte("h"), 8))
+	fmt.Println(s.Flatten(0, 8))
+	fmt.Println(s.Flatten(0, 9))
+	// Output:
+	// 7 true
+	// [a,m)#7
+	// [a,g)#7 [g,z)#9
 }

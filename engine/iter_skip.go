@@ -1,0 +1,193 @@
+package engine
+
+import (
+	"bytes"
+
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/invariants"
+	"github.com/cambiumdb/cambium/internal/iterator"
+)
+
+// How an iterator passes the entries that it does not return.
+//
+// A step is much cheaper than a seek, and most stretches of such entries are short. The iterator
+// therefore steps over the first few (tuning.skipsBeforeLookup), and then seeks past the rest:
+//
+//  1. Past the versions of one key that are too new or too old.
+//  2. Past a range tombstone, in every sorted run that is older than the tombstone's run. For any
+//     one key, those runs hold only older entries. The tombstone's own run is included if it has no
+//     newer entry in the range.
+//  3. Past a span in which an earlier scan found no live key (tombstoneSpanCache). This covers
+//     point tombstones and expired values, which have to be read once.
+
+// onKey reports whether the merged iterator is on an entry of the current key.
+func (it *Iterator) onKey() bool {
+	return it.merged.Valid() && bytes.Equal(it.merged.Key().User, it.key)
+}
+
+// afterKey returns a seek target between the entries of the current key and those of the next key.
+func (it *Iterator) afterKey() ikey.Key {
+	it.target = append(it.copyTarget(it.key), 0)
+	return ikey.Seek(it.target, ikey.MaxSeq)
+}
+
+// nextUserKey advances the merged iterator from an entry of the current key to the first entry of
+// the next key.
+func (it *Iterator) nextUserKey() bool {
+	for steps := 1; it.merged.Next(); steps++ {
+		if !bytes.Equal(it.merged.Key().User, it.key) {
+			return true
+		}
+		if steps == it.db.opts.tuning.skipsBeforeLookup {
+			return it.merged.Skip(0, it.afterKey())
+		}
+	}
+	return false
+}
+
+// skipNewerVersions advances the merged iterator past the entries of the current key that are too
+// new for the reader. It reports whether the key has a visible entry.
+func (it *Iterator) skipNewerVersions() bool {
+	for steps := 0; it.onKey(); steps++ {
+		switch {
+		case it.merged.Key().Seq() <= it.readSeq:
+			return true
+		case steps < it.db.opts.tuning.skipsBeforeLookup:
+			it.merged.Next()
+		default:
+			it.merged.Skip(0, ikey.Seek(it.key, it.readSeq))
+		}
+	}
+	return false
+}
+
+// backwardStepFactor multiplies the number of versions that prevUserKey steps over, because its
+// alternative is two seeks in every sorted run.
+const backwardStepFactor = 4
+
+// prevUserKey moves the merged iterator from the oldest entry of the current key to before the key.
+// It returns the trailer of the newest visible entry, if there is one, and copies its value to
+// it.buf. The caller must check the merged iterator for an error.
+func (it *Iterator) prevUserKey() (newest ikey.Trailer, found bool) {
+	// The versions arrive oldest first, so the last visible one is the newest.
+	for range backwardStepFactor * it.db.opts.tuning.skipsBeforeLookup {
+		if k := it.merged.Key(); k.Seq() <= it.readSeq {
+			newest, found, it.buf = k.Trailer, true, append(it.buf[:0], it.merged.Value()...)
+		}
+		if it.merged.Prev(); !it.onKey() {
+			return newest, found
+		}
+	}
+	it.merged.SeekGE(ikey.Seek(it.key, it.readSeq))
+	if found = it.onKey(); found {
+		newest, it.buf = it.merged.Key().Trailer, append(it.buf[:0], it.merged.Value()...)
+	}
+	if it.merged.Err() == nil { // another seek would clear the error
+		it.merged.SeekLT(ikey.Seek(it.key, ikey.MaxSeq))
+	}
+	return newest, found
+}
+
+// skipRun tracks the consecutive dead keys that an iterator has stepped over. A key is dead if it
+// is deleted, has expired or has no visible entry.
+type skipRun struct {
+	first, last []byte     // the first and the last dead key, in the direction of travel
+	deadKeys    int        // number of dead keys stepped over
+	skipped     *emptySpan // cached span jumped over, or nil; a second jump starts a new run
+}
+
+func (w *skipRun) reset() { w.deadKeys, w.skipped = 0, nil }
+
+// skipDeadKeys is called when the current key is dead and the merged iterator has moved past it.
+// Every skipsBeforeLookup calls, it seeks past the following entries that are known to be dead too.
+// It reports whether the merged iterator is on an entry. It may set it.err.
+func (it *Iterator) skipDeadKeys(forward bool) bool {
+	w := &it.skipRun
+	if w.deadKeys++; w.deadKeys == 1 {
+		w.first = append(w.first[:0], it.key...)
+	}
+	w.last = append(w.last[:0], it.key...)
+	if w.deadKeys%it.db.opts.tuning.skipsBeforeLookup != 0 || !it.merged.Valid() {
+		return it.merged.Valid()
+	}
+	if s := it.db.spanCache.find(it.key, it.readSeq, it.now); s != nil {
+		if w.skipped != nil {
+			it.endSkipRun()
+			w.deadKeys, w.first = 1, append(w.first[:0], it.key...)
+		}
+		w.skipped = s
+		if invariants.Enabled {
+			it.checkEmptySpan(s)
+		}
+		return it.skipRange(0, s.lower, s.upper, forward)
+	}
+	for i := range it.rangeDels {
+		c := &it.rangeDels[i]
+		region, err := c.seek(it, it.key)
+		if err != nil {
+			return it.fail(err)
+		}
+		if !region.Covered {
+			continue
+		}
+		if start, end, ok := c.set.Extent(it.key, 0, it.readSeq); ok {
+			it.skipRange(c.run+1, start, end, forward)
+		}
+		if start, end, ok := c.set.Extent(it.key, c.hidingSeq, it.readSeq); ok {
+			it.skipRange(c.run, start, end, forward)
+		}
+	}
+	return it.merged.Valid()
+}
+
+// skipRange moves the given sorted run and all older ones out of [start, end), which contains the
+// current key.
+func (it *Iterator) skipRange(run int, start, end []byte, forward bool) bool {
+	if forward {
+		return it.merged.Skip(run, ikey.Seek(end, ikey.MaxSeq))
+	}
+	return it.merged.Skip(run, ikey.Seek(start, ikey.MaxSeq))
+}
+
+const (
+	// A run of dead keys is cached only if it has at least minSpanFactor * skipsBeforeLookup keys.
+	minSpanFactor = 8
+	// validationFactor limits the memtable entries that are read to validate a span, for each key
+	// that the scan stepped over. The scan may have passed many more entries with a seek.
+	validationFactor = 64
+)
+
+// endSkipRun ends the current run of dead keys, and caches it if it was long enough.
+func (it *Iterator) endSkipRun() {
+	w := &it.skipRun
+	if w.deadKeys < minSpanFactor*it.db.opts.tuning.skipsBeforeLookup {
+		return
+	}
+	lo, hi := w.first, w.last
+	if bytes.Compare(lo, hi) > 0 {
+		lo, hi = hi, lo
+	}
+	s := &emptySpan{lower: bytes.Clone(lo), upper: append(bytes.Clone(hi), 0), seq: it.readSeq, now: it.now}
+	if w.skipped != nil && w.skipped.contains(lo) {
+		s.lower = w.skipped.lower
+	}
+	if w.skipped != nil && w.skipped.contains(hi) {
+		s.upper = w.skipped.upper
+	}
+	it.db.cacheEmptySpan(s, w.skipped, validationFactor*min(w.deadKeys, 1<<24))
+}
+
+// checkEmptySpan panics if s contains a live key. Only builds with invariant checks call it.
+func (it *Iterator) checkEmptySpan(s *emptySpan) {
+	check := Iterator{db: it.db, readState: it.readState, readSeq: it.readSeq, now: it.now, keysOnly: true}
+	check.merged = iterator.NewMerging(check.openRuns()...)
+	defer check.merged.Close()
+	check.merged.SeekGE(ikey.Seek(s.lower, ikey.MaxSeq))
+	for check.merged.Valid() && s.contains(check.merged.Key().User) {
+		if check.key = append(check.key[:0], check.merged.Key().User...); check.skipNewerVersions() {
+			live, _ := check.loadEntry(check.merged.Key(), check.merged.Value())
+			invariants.Check(!live, "key %q is live at sequence number %d, but lies in the span %q..%q that was cached as empty at %d", check.key, it.readSeq, s.lower, s.upper, s.seq)
+			check.nextUserKey()
+		}
+	}
+}

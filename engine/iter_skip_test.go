@@ -1,0 +1,417 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/iterator"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// moveCounter counts the steps and seeks of an iterator. It fails from move number failAt on, if
+// that is not 0.
+type moveCounter struct {
+	iterator.Iterator
+	moves  *int
+	failAt int
+	err    error
+}
+
+var errMove = errors.New("injected iterator error")
+
+func (c *moveCounter) count(ok bool) bool {
+	if *c.moves++; *c.moves == c.failAt {
+		c.err = errMove
+		return false
+	}
+	c.err = nil
+	return ok
+}
+
+func (c *moveCounter) First() bool            { return c.count(c.Iterator.First()) }
+func (c *moveCounter) Last() bool             { return c.count(c.Iterator.Last()) }
+func (c *moveCounter) Next() bool             { return c.count(c.Iterator.Next()) }
+func (c *moveCounter) Prev() bool             { return c.count(c.Iterator.Prev()) }
+func (c *moveCounter) SeekGE(k ikey.Key) bool { return c.count(c.Iterator.SeekGE(k)) }
+func (c *moveCounter) SeekLT(k ikey.Key) bool { return c.count(c.Iterator.SeekLT(k)) }
+func (c *moveCounter) Err() error             { return errors.Join(c.err, c.Iterator.Err()) }
+
+// countedScan returns the keys of a full scan in ascending order, and the number of steps and seeks
+// that the scan made in all sorted runs. Move number failAt fails.
+func countedScan(db *DB, snap *Snapshot, backward bool, failAt int) (pairs []string, moves int, err error) {
+	it := db.NewIterator(&IterOptions{Snapshot: snap})
+	it.merged.Close()
+	it.rangeDels = nil
+	runs := it.openRuns()
+	for i := range runs {
+		runs[i] = &moveCounter{Iterator: runs[i], moves: &moves, failAt: failAt}
+	}
+	it.merged = iterator.NewMerging(runs...)
+	step := it.Next
+	if backward {
+		step = it.Prev
+	}
+	for step() {
+		pairs = append(pairs, fmt.Sprintf("%s=%s", it.Key(), it.Value()))
+	}
+	if backward {
+		slices.Reverse(pairs)
+	}
+	return pairs, moves, it.Close()
+}
+
+// skipDB is a database with shorthands for writing many entries.
+type skipDB struct {
+	*DB
+	t *testing.T
+}
+
+func openSkipDB(t *testing.T, o Options) skipDB {
+	if o.FS == nil {
+		o.FS = vfs.NewMem()
+	}
+	o.Sync, o.Compression = SyncNone, NoCompression
+	db, err := Open("db", &o)
+	require.NoError(t, err)
+	t.Cleanup(func() { db.Close() })
+	return skipDB{db, t}
+}
+
+// each applies one batch, to which add contributes for each i in [0, n).
+func (db skipDB) each(n int, add func(b *Batch, i int)) {
+	b := db.NewBatch()
+	for i := range n {
+		add(b, i)
+	}
+	require.NoError(db.t, db.Apply(b, nil))
+}
+
+func (db skipDB) put(key, value string) {
+	require.NoError(db.t, db.Put([]byte(key), []byte(value), nil))
+}
+
+func (db skipDB) flushIf(flush bool) {
+	if flush {
+		require.NoError(db.t, db.Flush())
+	}
+}
+
+func (db skipDB) snapshot() *Snapshot {
+	s := db.NewSnapshot()
+	db.t.Cleanup(func() { s.Close() })
+	return s
+}
+
+// requireCheapScans checks the result of a scan in each direction, and that it makes few moves. An
+// error in any of those moves must be reported.
+func (db skipDB) requireCheapScans(snap *Snapshot, want ...string) {
+	db.t.Helper()
+	for _, backward := range []bool{false, true} {
+		db.spanCache.clear()
+		got, moves, err := countedScan(db.DB, snap, backward, 0)
+		require.NoError(db.t, err)
+		require.Equal(db.t, want, got)
+		require.Less(db.t, moves, 120, "backward: %v", backward)
+		for failAt := 1; failAt <= moves; failAt++ {
+			db.spanCache.clear()
+			got, made, err := countedScan(db.DB, snap, backward, failAt)
+			require.Subset(db.t, want, got)
+			require.Equal(db.t, made >= failAt, errors.Is(err, errMove), "move %d, backward: %v", failAt, backward)
+		}
+	}
+}
+
+// TestScanSeeksPastRangeTombstones places the deleted keys and the tombstones in the same or in
+// different memtables and tables.
+func TestScanSeeksPastRangeTombstones(t *testing.T) {
+	const n = 1000
+	for name, bounds := range map[string]func(i int) (start, end int){
+		"identical": func(int) (int, int) { return 0, n },
+		"adjacent":  func(i int) (int, int) { return i, i + 1 },
+		"shrinking": func(i int) (int, int) { return i / 2, n - i/2 },
+	} {
+		for _, flush := range [][2]bool{{false, false}, {true, false}, {false, true}, {true, true}} {
+			t.Run(fmt.Sprint(name, flush), func(t *testing.T) {
+				db := openSkipDB(t, Options{})
+				db.each(n, func(b *Batch, i int) { b.Put(item(i), nil) })
+				db.snapshot() // keeps the keys and the tombstones in the tables
+				db.flushIf(flush[0])
+				db.each(n, func(b *Batch, i int) {
+					start, end := bounds(i)
+					b.DeleteRange(item(start), item(end))
+				})
+				db.put("a", "1")
+				db.put("z", "1")
+				snap := db.snapshot()
+				db.put("z", "2")
+				db.flushIf(flush[1])
+				db.requireCheapScans(nil, "a=1", "z=2")
+				db.requireCheapScans(snap, "a=1", "z=1")
+			})
+		}
+	}
+}
+
+func TestScanSeeksPastVersions(t *testing.T) {
+	for _, flush := range []bool{false, true} {
+		db := openSkipDB(t, Options{})
+		db.put("a", "")
+		db.put("z", "")
+		snaps := []*Snapshot{db.snapshot()}
+		for i := range 500 {
+			db.put("hot", fmt.Sprint(i))
+			snaps = append(snaps, db.snapshot()) // keeps the version in the table
+		}
+		db.flushIf(flush)
+		db.requireCheapScans(nil, "a=", "hot=499", "z=")
+		db.requireCheapScans(snaps[0], "a=", "z=")
+		db.requireCheapScans(snaps[1], "a=", "hot=0", "z=")
+		db.requireCheapScans(snaps[250], "a=", "hot=249", "z=")
+	}
+}
+
+// TestScanRemembersDeadKeys covers the dead keys that no range tombstone lets a scan seek past.
+// Only the first scan may step over them.
+func TestScanRemembersDeadKeys(t *testing.T) {
+	const n = 1000
+	for name, kill := range map[string]func(db skipDB) *Snapshot{
+		"point tombstones": func(db skipDB) *Snapshot {
+			db.each(n, func(b *Batch, i int) { b.Delete(item(i)) })
+			return nil
+		},
+		"a put into the range": func(db skipDB) *Snapshot {
+			require.NoError(t, db.DeleteRange(item(0), item(n), nil))
+			db.put(string(item(7)), "")
+			require.NoError(t, db.Delete(item(7), nil))
+			return nil
+		},
+		"a snapshot of keys that were rewritten": func(db skipDB) *Snapshot {
+			db.each(n, func(b *Batch, i int) { b.Delete(item(i)) })
+			defer db.flushIf(true)
+			defer db.each(2*n, func(b *Batch, i int) { b.Put(item(i), nil) })
+			return db.snapshot()
+		},
+	} {
+		for _, backward := range []bool{false, true} {
+			db := openSkipDB(t, Options{})
+			db.put("a", "")
+			db.each(n, func(b *Batch, i int) { b.Put(item(i), nil) })
+			db.snapshot()
+			snap := kill(db)
+			for scan := range 3 {
+				got, moves, err := countedScan(db.DB, snap, backward != (scan == 2), 0)
+				require.NoError(t, err)
+				require.Equal(t, []string{"a="}, got)
+				require.Equal(t, scan > 0, moves < 50, "%s: scan %d made %d moves", name, scan, moves)
+				db.put("a", "")
+			}
+		}
+	}
+}
+
+// allocated returns the bytes that the process allocates while fn runs.
+func allocated(fn func()) uint64 {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	fn()
+	runtime.ReadMemStats(&after)
+	return after.TotalAlloc - before.TotalAlloc
+}
+
+// TestOverlappingRangeDeletesCost takes overlapping range deletes through their life, with a read
+// and a snapshot after each one. Splitting them at each other's bounds would allocate at least
+// 8*n bytes for each.
+func TestOverlappingRangeDeletesCost(t *testing.T) {
+	const n = 4000
+	fs := vfs.NewMem()
+	r := rand.New(rand.NewPCG(1, 1))
+	db := openSkipDB(t, Options{FS: fs})
+	linear := func(step string, fn func()) {
+		require.Less(t, allocated(fn)/n, uint64(6000), "bytes for each tombstone to %s", step)
+	}
+	seek := func() {
+		it := db.NewIterator(nil)
+		if it.SeekGE(item(r.IntN(n))); it.Close() != nil {
+			t.Fatal(it.Err())
+		}
+	}
+	write := func() {
+		for range n {
+			require.NoError(t, db.DeleteRange(item(r.IntN(n)), item(n+r.IntN(n)), nil))
+			db.snapshot()
+			seek()
+		}
+	}
+	db.put(string(item(2*n)), "")
+	linear("write", write)
+	require.Greater(t, db.mem.Bytes(), int64(100*n), "tombstones count toward the memtable's size")
+	linear("flush", func() { db.flushIf(true) })
+	linear("write over a table", write)
+	linear("flush and compact", func() { require.NoError(t, db.Compact(nil, nil)) })
+	write()
+	require.NoError(t, db.Close())
+	for _, readOnly := range []bool{true, false} {
+		open := Open
+		if readOnly {
+			open = OpenReadOnly
+		}
+		linear("replay", func() {
+			var err error
+			db.DB, err = open("db", &Options{FS: fs})
+			require.NoError(t, err)
+			seek()
+		})
+		require.NoError(t, db.Close())
+	}
+}
+
+// TestSeekOpensFewTables checks that a seek loads only the range tombstones around its result.
+func TestSeekOpensFewTables(t *testing.T) {
+	fs := &openCounter{FS: vfs.NewMem()}
+	db := openSkipDB(t, Options{FS: fs})
+	db.snapshot()
+	var paths []string
+	for i := range 30 {
+		paths = append(paths, fmt.Sprint("table", i))
+		w, err := NewTableWriter(paths[i], &Options{FS: fs})
+		require.NoError(t, err)
+		require.NoError(t, w.DeleteRange(item(2*i), item(2*i+1)))
+		if i%10 == 9 {
+			require.NoError(t, w.Put(item(2*i), nil))
+		}
+		require.NoError(t, w.Close())
+	}
+	require.NoError(t, db.Ingest(paths...))
+	require.NoError(t, db.Close())
+	ro, err := OpenReadOnly("db", &Options{FS: fs})
+	require.NoError(t, err)
+	defer ro.Close()
+	it := ro.NewIterator(nil)
+	defer it.Close()
+	for _, level := range it.readState.version.Levels {
+		for _, table := range level {
+			ro.tables.drop(table.Num)
+		}
+	}
+	fs.opens.Store(0)
+	require.True(t, it.First())
+	require.Equal(t, item(18), it.Key())
+	require.Equal(t, int32(1), fs.opens.Load())
+}
+
+type openCounter struct {
+	vfs.FS
+	opens atomic.Int32
+}
+
+func (fs *openCounter) Open(name string, mode vfs.Mode) (vfs.File, error) {
+	fs.opens.Add(1)
+	return fs.FS.Open(name, mode)
+}
+
+// TestSkippingModel compares iterators with a flat model, over histories with long stretches of
+// deleted keys and of versions.
+func TestSkippingModel(t *testing.T) {
+	seeds := uint64(48)
+	if testing.Short() {
+		seeds = 6
+	}
+	for seed := range seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { runSkippingModel(t, seed) })
+	}
+}
+
+func runSkippingModel(t *testing.T, seed uint64) {
+	const keys = 200
+	r := rand.New(rand.NewPCG(seed, 1))
+	o := Options{MemoryBudget: MinMemoryBudget, MemtableSize: 64 << 10, MinBlobSize: -1}
+	o.tuning.skipsBeforeLookup = []int{1, 2, 8}[seed%3]
+	db := openSkipDB(t, o)
+	type view struct {
+		snap  *Snapshot
+		state map[string]string
+	}
+	state := map[string]string{}
+	views := []view{{nil, state}}
+	for op := range 120 {
+		lo := r.IntN(keys)
+		n := 1 + r.IntN(1+r.IntN(keys-lo))
+		deleteRange := func(lo, hi int) {
+			for i := lo; i < hi; i++ {
+				delete(state, string(item(i)))
+			}
+		}
+		switch choice := r.IntN(20); {
+		case choice < 5: // many keys, or many versions of one key
+			stride := min(choice, 1)
+			db.each(n, func(b *Batch, i int) {
+				key, value := item(lo+i*stride), fmt.Sprintf("%0*d", 1+int(seed%2)*500, op*keys+i)
+				b.Put(key, []byte(value))
+				state[string(key)] = value
+			})
+		case choice < 9:
+			require.NoError(t, db.DeleteRange(item(lo), item(lo+n), nil))
+			deleteRange(lo, lo+n)
+		case choice < 11:
+			db.each(n, func(b *Batch, i int) { b.DeleteRange(item(lo+i), item(lo+i+1)) })
+			deleteRange(lo, lo+n)
+		case choice < 13:
+			db.each(n, func(b *Batch, i int) { b.Delete(item(lo + i)) })
+			deleteRange(lo, lo+n)
+		case choice < 15:
+			views = append(views, view{db.snapshot(), maps.Clone(state)})
+		case choice < 17:
+			db.flushIf(true)
+		case choice < 18:
+			require.NoError(t, db.Compact(item(lo), item(lo+n)))
+		default:
+			w, err := NewTableWriter(fmt.Sprint("table", op), &Options{FS: db.fs})
+			require.NoError(t, err)
+			key := item(lo + r.IntN(n+1))
+			require.NoError(t, errors.Join(w.DeleteRange(item(lo), item(lo+n)), w.Put(key, []byte("ingested")), w.Close(), db.Ingest(fmt.Sprint("table", op))))
+			deleteRange(lo, lo+n)
+			state[string(key)] = "ingested"
+		}
+		for _, v := range []view{views[0], views[r.IntN(len(views))]} {
+			checkRandomMoves(t, r, db.NewIterator(&IterOptions{Snapshot: v.snap}), v.state, keys)
+		}
+	}
+}
+
+// checkRandomMoves seeks to random keys below item(keys), steps in both directions, and closes it.
+func checkRandomMoves(t *testing.T, r *rand.Rand, it *Iterator, state map[string]string, keys int) {
+	live := slices.Sorted(maps.Keys(state))
+	for range 4 {
+		target := item(r.IntN(keys))
+		at, _ := slices.BinarySearch(live, string(target))
+		if r.IntN(2) == 0 {
+			it.SeekGE(target)
+		} else {
+			it.SeekLT(target)
+			at--
+		}
+		for step, forward := 0, false; step < 30; step++ {
+			valid := at >= 0 && at < len(live)
+			if it.Valid() != valid || valid && (string(it.Key()) != live[at] || string(it.Value()) != state[live[at]]) {
+				t.Fatalf("step %d from %s: on key %q (error %v), want index %d of %q", step, target, it.Key(), it.Err(), at, live)
+			}
+			if forward = forward != (r.IntN(12) == 0 || !valid); forward {
+				it.Next()
+				at = min(at+1, len(live))
+			} else {
+				it.Prev()
+				at = max(at-1, -1)
+			}
+		}
+	}
+	require.NoError(t, it.Close())
+}

@@ -1,0 +1,220 @@
+package rangedel
+
+import (
+	"bytes"
+	"cmp"
+	"iter"
+	"slices"
+	"sort"
+	"unsafe"
+)
+
+// Set is an index of range tombstones. A nil *Set is empty. For n tombstones it uses O(n log n)
+// memory however they overlap, and a lookup at any sequence number takes O(log² n) comparisons.
+//
+// The tombstones are kept in order of sequence number, so a read sees a prefix of them. Over that
+// order lies a Fenwick tree. Node i summarizes a block of tombstones that ends with tombstone i,
+// and whose length is the largest power of two that divides i+1:
+//
+//	tombstone  0  1  2  3  4  5  6
+//	           -     -     -     -
+//	           ----        ----
+//	           ----------
+//
+// The summary is the block's skyline (skyline.go), which maps each key to the newest tombstone of
+// the block that covers it. Every prefix consists of at most log n blocks. A lookup searches their
+// skylines, newest first, and stops at the first hit. Adding a tombstone appends one node and
+// changes no other, so the earlier Set remains valid.
+type Set struct {
+	nodes      []node
+	start, end []byte // bounds of all tombstones
+	bytes      int64  // size of the keys and skylines
+}
+
+// node is a tombstone and the skyline of the block that ends with it.
+type node struct {
+	Tombstone
+	first   int // index of the block's first tombstone
+	skyline []fragment
+}
+
+// NewSet returns the set of the tombstones in l, or nil if all are empty. It retains their keys.
+func NewSet(l List) *Set {
+	l = slices.DeleteFunc(slices.Clone(l), Tombstone.Empty)
+	if len(l) == 0 {
+		return nil
+	}
+	slices.SortStableFunc(l, func(a, b Tombstone) int { return cmp.Compare(a.Seq, b.Seq) })
+	s := &Set{nodes: make([]node, 0, len(l))}
+	for i, t := range l {
+		// The last block spans everything, so a read that sees all tombstones needs one search.
+		s.push(t, i == len(l)-1)
+	}
+	return s
+}
+
+// Add returns a set that also contains t, and retains t's keys. s remains valid for readers, but
+// the caller must not add to it again. Add takes amortized O(log n) time, unless t is older than a
+// tombstone in s, in which case it rebuilds the set.
+func (s *Set) Add(t Tombstone) *Set {
+	if t.Empty() {
+		return s
+	}
+	if s == nil || t.Seq < s.MaxSeq() {
+		return NewSet(append(s.List(), t))
+	}
+	next := *s
+	next.push(t, false)
+	return &next
+}
+
+// push appends the node for t. Its block absorbs each preceding block that is no longer than
+// itself, or every preceding block if all is true.
+func (s *Set) push(t Tombstone, all bool) {
+	i := len(s.nodes)
+	if i == 0 || bytes.Compare(t.Start, s.start) < 0 {
+		s.start = t.Start
+	}
+	if bytes.Compare(t.End, s.end) > 0 {
+		s.end = t.End
+	}
+	s.nodes = append(s.nodes, node{Tombstone: t, first: i, skyline: []fragment{wholeFragment(i)}})
+	n := &s.nodes[i]
+	for n.first > 0 {
+		older := &s.nodes[n.first-1]
+		if !all && n.first-older.first > i+1-n.first {
+			break
+		}
+		n.first, n.skyline = older.first, s.overlay(n.skyline, older.skyline)
+	}
+	if len(n.skyline) < cap(n.skyline)/2 {
+		n.skyline = slices.Clone(n.skyline)
+	}
+	s.bytes += int64(len(t.Start)+len(t.End)) + int64(cap(n.skyline))*int64(unsafe.Sizeof(fragment{}))
+}
+
+// Len returns the number of tombstones.
+func (s *Set) Len() int {
+	if s == nil {
+		return 0
+	}
+	return len(s.nodes)
+}
+
+// Bytes returns the heap memory that the set uses, including the keys.
+func (s *Set) Bytes() int64 {
+	if s == nil {
+		return 0
+	}
+	return s.bytes + int64(cap(s.nodes))*int64(unsafe.Sizeof(node{}))
+}
+
+// MaxSeq returns the sequence number of the newest tombstone. The set must not be empty.
+func (s *Set) MaxSeq() uint64 { return s.nodes[len(s.nodes)-1].Seq }
+
+// List returns the tombstones as a new list, oldest first.
+func (s *Set) List() List {
+	l := make(List, s.Len())
+	for i := range l {
+		l[i] = s.nodes[i].Tombstone
+	}
+	return l
+}
+
+// visible returns the number of tombstones that a read at sequence number at sees.
+func (s *Set) visible(at uint64) int {
+	if s == nil || s.MaxSeq() <= at {
+		return s.Len()
+	}
+	return sort.Search(len(s.nodes), func(i int) bool { return s.nodes[i].Seq > at })
+}
+
+// blocks yields the nodes whose blocks make up the tombstones visible at at, newest first.
+func (s *Set) blocks(at uint64) iter.Seq[*node] {
+	return func(yield func(*node) bool) {
+		for i := s.visible(at); i > 0 && yield(&s.nodes[i-1]); {
+			i = s.nodes[i-1].first
+		}
+	}
+}
+
+// Cover returns the sequence number of the newest tombstone that covers user and is visible to a
+// read at sequence number at. For that read, the entries for user with a lower sequence number are
+// deleted. ok is false if there is no such tombstone.
+func (s *Set) Cover(user []byte, at uint64) (seq uint64, ok bool) {
+	if s == nil || bytes.Compare(user, s.end) >= 0 || bytes.Compare(user, s.start) < 0 {
+		return 0, false
+	}
+	for n := range s.blocks(at) {
+		if i, found := s.find(n.skyline, user); found {
+			return s.seq(n.skyline[i]), true
+		}
+	}
+	return 0, false
+}
+
+// Region returns the result of Cover, together with a range around user in which Cover has that
+// result.
+func (s *Set) Region(user []byte, at uint64) Region {
+	var r Region
+	for n := range s.blocks(at) {
+		i, found := s.find(n.skyline, user)
+		if found {
+			f := n.skyline[i]
+			r.Intersect(Region{Start: s.key(f.start), End: s.key(f.end), Covered: true, Seq: s.seq(f)})
+			break
+		}
+		var gap Region
+		if i > 0 {
+			gap.Start = s.key(n.skyline[i-1].end)
+		}
+		if i < len(n.skyline) {
+			gap.End = s.key(n.skyline[i].start)
+		}
+		r.Intersect(gap)
+	}
+	return r
+}
+
+// Extent returns a range [start, end) around user in which every key is covered by a tombstone with
+// a sequence number in [minSeq, maxSeq]. ok is false if user is not. The range may consist of many
+// tombstones, but it is not always the largest such range.
+func (s *Set) Extent(user []byte, minSeq, maxSeq uint64) (start, end []byte, ok bool) {
+	for n := range s.blocks(maxSeq) {
+		if n.Seq < minSeq {
+			break
+		}
+		i, found := s.find(n.skyline, user)
+		if !found || s.seq(n.skyline[i]) < minSeq {
+			continue
+		}
+		first, last := i, i
+		if s.nodes[n.first].Seq >= minSeq { // every fragment of the block qualifies
+			first, last = contiguous(n.skyline, i)
+		}
+		if lo := s.key(n.skyline[first].start); !ok || bytes.Compare(lo, start) < 0 {
+			start = lo
+		}
+		if hi := s.key(n.skyline[last].end); bytes.Compare(hi, end) > 0 {
+			end = hi
+		}
+		ok = true
+	}
+	return start, end, ok
+}
+
+// Flatten considers the tombstones with sequence numbers in [minSeq, maxSeq], and returns the parts
+// of them that no newer one among them covers. The result is sorted and disjoint, and less than
+// twice as long as the number of those tombstones.
+func (s *Set) Flatten(minSeq, maxSeq uint64) List {
+	first := 0
+	if minSeq > 0 {
+		first = s.visible(minSeq - 1)
+	}
+	skyline := s.skylineOf(first, s.visible(maxSeq))
+	l := make(List, len(skyline))
+	for i, f := range skyline {
+		l[i] = Tombstone{Start: s.key(f.start), End: s.key(f.end), Seq: s.seq(f)}
+	}
+	return l
+}
