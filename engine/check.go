@@ -9,7 +9,9 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
 // CheckReport is the result of CheckWith.
@@ -19,6 +21,9 @@ type CheckReport struct {
 	Entries         uint64 // entries in tables
 	Bytes           int64  // total size of the verified files
 	ReplayedEntries int    // entries that exist only in the WAL
+	// DroppedTails lists the torn tails that recovery ignores. They are not Problems, because a
+	// crash can leave them.
+	DroppedTails []DroppedTail
 	// Problems has one error for each problem found. It is empty if the database is intact.
 	Problems []error
 }
@@ -69,7 +74,7 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 		return nil, err
 	}
 	defer rs.unref()
-	r := &CheckReport{ReplayedEntries: rs.mem.Count()}
+	r := &CheckReport{ReplayedEntries: rs.mem.Count(), DroppedTails: db.droppedTails}
 	for _, m := range rs.immutable {
 		r.ReplayedEntries += m.Count()
 	}
@@ -99,7 +104,7 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 				step(name)
 				continue
 			}
-			stats, err := tr.Verify(ctx)
+			stats, err := tr.VerifyEach(ctx, db.checkBlobIndex)
 			tr.release()
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
@@ -133,6 +138,23 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 		step(name)
 	}
 	return r, nil
+}
+
+// checkBlobIndex verifies that an entry's blob reference, if it is one, fits its blob file. This
+// detects damage to the file's header, which has no checksum.
+func (db *DB) checkBlobIndex(key ikey.Key, value []byte) error {
+	if key.Kind() != ikey.KindBlobIndex {
+		return nil
+	}
+	idx, err := blob.DecodeIndex(value)
+	if err != nil {
+		return fmt.Errorf("key %s: %w", quoteKey(key.User), err)
+	}
+	r, err := db.tables.blob(idx.File)
+	if err != nil {
+		return missingFile(err, filename.Base(filename.Blob, idx.File))
+	}
+	return r.CheckIndex(key.User, idx)
 }
 
 // punchableBlobFiles returns the blob files that may have holes: those with garbage whose records

@@ -168,7 +168,10 @@ func (db *DB) fillCheckpoint(fsys vfs.FS, dir string) error {
 	set.SetLastSeq(lastSeq)
 	log := set.NewFileNum() // above every file number, so there is no WAL to replay
 	edit.LogNum = &log
-	return errors.Join(set.Apply(edit), set.Close())
+	if err := errors.Join(set.Apply(edit), set.Close()); err != nil {
+		return err
+	}
+	return writeCloseRecord(fsys, dir, set, 0, 0)
 }
 
 // copyOfTable copies t's metadata for use in another manifest, because a manifest.Table cannot be

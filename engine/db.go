@@ -73,6 +73,7 @@ type DB struct {
 	obsolete       obsoleteFiles
 	puncher        holePuncher
 	openedManifest manifestState // the manifest that a read-only database was opened from
+	droppedTails   []DroppedTail // constant after Open
 }
 
 // readCounters counts point reads.
@@ -109,7 +110,8 @@ func (bg *background) err() error {
 
 // Close cancels background work, syncs the WAL, and releases the database's files, memory and
 // directory lock. If it returns nil, every acknowledged write is durable, whatever its sync policy.
-// Close releases these resources even if it returns an error.
+// It has then also recorded where the WAL and the manifest end, so that the next open reports any
+// damage to them as ErrCorruption. Close releases the resources even if it returns an error.
 //
 // Close may be called concurrently with other methods, which then either complete or return
 // ErrClosed. A second Close returns ErrClosed.
@@ -153,6 +155,9 @@ func (db *DB) Close() error {
 		err = e
 	}
 	if !db.readOnly {
+		if err == nil {
+			err = db.recordClose()
+		}
 		db.saveGarbageMap(version)
 		db.saveCumulativeStats(true)
 	}

@@ -50,7 +50,8 @@
 // # Files
 //
 // The directory contains CURRENT, LOCK, MANIFEST-*, the WAL (*.log), tables (*.sst) and blob files
-// (*.blob) in the formats of RocksDB 7.8. RocksDB ignores the two additional files: CAMBIUM-LEDGER
-// holds the [CumulativeWriteStats], and CAMBIUM-DEAD lists the garbage in blob files while the
-// database is closed. Do not copy the directory of an open database; use [DB.Checkpoint].
+// (*.blob) in the formats of RocksDB 7.8. RocksDB ignores the additional files: CAMBIUM-LEDGER
+// holds the [CumulativeWriteStats], CAMBIUM-DEAD lists the garbage in blob files while the database
+// is closed, and CAMBIUM-CLOSED records a clean close. Do not copy the directory of an open
+// database; use [DB.Checkpoint].
 package engine

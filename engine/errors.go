@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/vfs"
@@ -73,7 +74,8 @@ func classify(err error) error {
 	if err == nil || errors.Is(err, ErrCorruption) || errors.Is(err, ErrUnsupported) {
 		return err
 	}
-	if _, ok := corrupt.As(err); ok {
+	// An unexpected end of file means that a file is shorter than its metadata says.
+	if _, ok := corrupt.As(err); ok || errors.Is(err, io.ErrUnexpectedEOF) {
 		return &opError{msg: err.Error(), kind: ErrCorruption, err: err}
 	}
 	if errors.Is(err, corrupt.ErrUnsupported) {

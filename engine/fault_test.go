@@ -140,8 +140,9 @@ func TestErrorWhileOpening(t *testing.T) {
 		injection := fault.Add(vfs.Fail(ops, n))
 		db, err := engine.Open("db", small(fault))
 		if err == nil {
-			require.NoError(t, db.Close())
-		} else {
+			err = db.Close()
+		}
+		if err != nil {
 			refused++
 			require.ErrorIs(t, err, vfs.ErrInjected)
 			require.NotErrorIs(t, err, engine.ErrCorruption, "an I/O error is not corruption")

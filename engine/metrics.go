@@ -18,6 +18,8 @@ type Metrics struct {
 	VisibleSeq           uint64 // sequence number of the last write that reads can see
 	Snapshots            int    // number of open snapshots
 	Iterators            int    // number of open iterators
+	// DroppedTails lists the ends of WAL segments and of the manifest that this open ignored.
+	DroppedTails []DroppedTail
 }
 
 // LevelMetrics describes one level of the LSM tree.

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -21,6 +22,7 @@ func (db *DB) Metrics() Metrics {
 	}
 	defer rs.unref()
 	m.VisibleSeq = db.visibleSeq.Load()
+	m.DroppedTails = slices.Clone(db.droppedTails)
 	m.Levels = db.levelMetrics(rs.version)
 	m.Memtables = MemtableMetrics{ActiveBytes: rs.mem.Bytes(), Sealed: len(rs.immutable), Limit: db.budget.memtable,
 		FlushBytes: db.budget.flushBytes()}

@@ -45,6 +45,9 @@ func (m Metrics) String() string {
 		bg.Flushes, bg.Compactions, bg.Moves, seconds(bg.Duration), bg.Running, size(bg.Debt))
 	line("written", "%s since Open", m.WriteStats.summary())
 	line("", "%s over all opens, with %d gaps", m.CumulativeWriteStats.summary(), m.CumulativeWriteStats.Gaps)
+	for _, t := range m.DroppedTails {
+		line("recovery", "%s", t)
+	}
 	s := m.Stalls
 	line("stalls", "%d, %s in total, longest %s, timeout %s", s.Count, seconds(s.Total), seconds(s.Longest), seconds(s.MaxStall))
 	for _, cause := range slices.Sorted(maps.Keys(s.ByCause)) {

@@ -30,7 +30,8 @@ import (
 // database.
 //
 // Open recovers from a crash automatically, by replaying the WAL and flushing its contents to
-// tables. It can also open a database written by RocksDB.
+// tables. Metrics.DroppedTails lists any incomplete records that it ignored. Open can also open a
+// database written by RocksDB.
 //
 // The DB stays bound to the directory that dir refers to now, even if the process later changes its
 // working directory, or the directory, a parent or a symbolic link is renamed or replaced.
@@ -65,6 +66,7 @@ func Open(dir string, opts *Options) (*DB, error) {
 // deleted value inside a blob file. A read that needs that data fails with an error that asks the
 // caller to reopen the database. For a view that stays valid, open a Checkpoint instead.
 func OpenReadOnly(dir string, opts *Options) (*DB, error) {
+	previous := "" // the error of the previous attempt
 	for attempt := 1; ; attempt++ {
 		db, err := newDB(dir, opts, true)
 		if err != nil {
@@ -78,10 +80,14 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 		after := db.dirFingerprint()
 		db.abortOpen()
 		// A concurrent writer can make the database look corrupt, by replacing or truncating files
-		// or by editing the manifest after it was read. Retry if the directory has changed.
-		if attempt == maxReadOnlyAttempts || slices.Equal(before, after) {
-			return nil, fmt.Errorf("open %s: %w", dir, classify(err))
+		// or by editing the manifest after it was read. Retry if the directory has changed. Appends
+		// to a preallocated WAL do not show there, so corruption must also be seen twice.
+		err = classify(err)
+		confirmed := !errors.Is(err, ErrCorruption) || err.Error() == previous
+		if attempt == maxReadOnlyAttempts || confirmed && slices.Equal(before, after) {
+			return nil, fmt.Errorf("open %s: %w", dir, err)
 		}
+		previous = err.Error()
 	}
 }
 
@@ -188,13 +194,17 @@ func (db *DB) open() error {
 	if err := db.loadManifest(dir, true); err != nil {
 		return err
 	}
+	closed, err := db.loadCloseRecord(names)
+	if err != nil {
+		return err
+	}
 	db.loadCumulativeStats(true)
 	if err := db.openTables(); err != nil {
 		return err
 	}
 	db.loadGarbageMap()
 	var flushed []*manifest.Edit
-	r := &walReplayer{db: db, onFull: func(m *memTable) (*memTable, error) {
+	r := &walReplayer{db: db, closed: closed, onFull: func(m *memTable) (*memTable, error) {
 		db.startCumulativeStats()
 		edit, err := db.flushRecovered(m)
 		if err != nil {
@@ -226,6 +236,9 @@ func (db *DB) open() error {
 func (db *DB) start(flushed []*manifest.Edit, names []string) error {
 	db.writeLockNote()
 	db.startCumulativeStats()
+	if err := db.keepDamagedLogs(); err != nil {
+		return err
+	}
 	edit := &manifest.Edit{}
 	for _, e := range flushed {
 		addFlushed(edit, e)
@@ -246,6 +259,7 @@ func (db *DB) start(flushed []*manifest.Edit, names []string) error {
 		return err
 	}
 	db.policy = db.newPolicy()
+	db.reserveCloseRecord()
 	db.removeOrphans(names)
 	db.resizeBlockCache(false)
 	db.workers.Add(1)
@@ -281,12 +295,16 @@ func (db *DB) openReadOnly() error {
 	if err := db.loadManifest(dir, false); err != nil {
 		return err
 	}
+	closed, err := db.loadCloseRecord(names)
+	if err != nil {
+		return err
+	}
 	db.loadCumulativeStats(true)
 	if err := db.openTables(); err != nil {
 		return err
 	}
 	var replayed []*memTable // oldest first
-	r := &walReplayer{db: db, onFull: func(m *memTable) (*memTable, error) {
+	r := &walReplayer{db: db, closed: closed, onFull: func(m *memTable) (*memTable, error) {
 		replayed = append(replayed, m)
 		return db.newMemTable(0), nil
 	}}
@@ -321,6 +339,9 @@ func (db *DB) manifestState() (s manifestState, err error) {
 		return s, err
 	}
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Manifest, s.num))
+	if errors.Is(err, fs.ErrNotExist) {
+		return s, nil // manifest.Recover reports this as corruption
+	}
 	if err != nil {
 		return s, err
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/batch"
+	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/record"
@@ -307,6 +308,7 @@ func rewriteManifest(t *testing.T, dir string, change func(e *manifest.Edit)) {
 	}
 	change(e)
 	writeFiles(t, dir, map[string]string{fmt.Sprintf("MANIFEST-%06d", set.ManifestNum()): legacyLog(e.Encode(nil))})
+	require.NoError(t, os.RemoveAll(filename.Path(dir, filename.CloseRecord, 0))) // it describes the old contents
 }
 
 func TestMoreThanSevenLevels(t *testing.T) {

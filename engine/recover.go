@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -19,6 +20,8 @@ import (
 // A crash cannot cause earlier damage, or a segment that does not continue where the previous one
 // ended, so both are reported as corruption. Sequence numbers are compared only between segments,
 // because the manifest's last sequence number may be far ahead of the first unflushed write.
+//
+// After a clean close, the close record states where the last segment ends.
 type walReplayer struct {
 	db      *DB
 	onFull  func(*memTable) (*memTable, error) // takes over a full memtable and returns an empty one
@@ -29,15 +32,17 @@ type walReplayer struct {
 	beforeFull func() error
 	adapter    batchAdapter
 
-	minLog       uint64            // lowest segment number that is still needed
-	torn         error             // the torn tail of an earlier segment, or nil
-	logSeq       uint64            // last sequence number that the WAL so far accounts for
-	lastSeqByLog map[uint64]uint64 // final logSeq of each segment that has this engine's header
+	closed       sidecar.CloseRecord // zero unless the database was closed cleanly
+	minLog       uint64              // lowest segment number that is still needed
+	torn         error               // the torn tail of an earlier segment, or nil
+	logSeq       uint64              // last sequence number that the WAL so far accounts for
+	lastSeqByLog map[uint64]uint64   // final logSeq of each segment that has this engine's header
 	records      int
 }
 
 func (r *walReplayer) run(names []string) error {
 	r.mem = r.db.newMemTable(0)
+	r.db.dropTail(r.db.set.TornTail())
 	r.lastSeq = r.db.set.LastSeq()
 	r.logSeq = r.lastSeq
 	r.lastSeqByLog = map[uint64]uint64{}
@@ -54,6 +59,9 @@ func (r *walReplayer) run(names []string) error {
 	if first := r.db.set.LogNum(); r.db.set.LogExists() && !slices.Contains(logs, first) {
 		return errorf(ErrCorruption, "corruption: %s refers to %s, which is missing: either the WAL file was deleted or the manifest has lost its last edits; restore the directory from a backup or checkpoint",
 			filename.Base(filename.Manifest, r.db.set.ManifestNum()), filename.Base(filename.Log, first))
+	}
+	if last := r.closed.Log; last >= r.minLog && !slices.Contains(logs, last) {
+		return errorf(ErrCorruption, "corruption: %s is missing, but the database was closed with it: repair or restore the directory", filename.Base(filename.Log, last))
 	}
 	for _, num := range logs {
 		if err := r.replayLog(num); err != nil {
@@ -74,6 +82,9 @@ func (r *walReplayer) replayLog(num uint64) error {
 	}
 	defer rd.Close()
 	rd.ParseSyncMark = batch.ParseSyncMark
+	if num == r.closed.Log {
+		rd.ExpectSynced(int64(r.closed.LogBytes))
+	}
 	for {
 		rec, off, err := rd.Next()
 		if err == io.EOF {
@@ -81,7 +92,7 @@ func (r *walReplayer) replayLog(num uint64) error {
 		}
 		var torn *wal.TornError
 		if errors.As(err, &torn) {
-			r.db.log.Warn("WAL has a torn tail, which is normal after a crash; ignoring the tail", "file", torn.File, "offset", torn.Offset, "reason", torn.Reason)
+			r.db.dropTail(torn)
 			r.torn = err
 			return nil
 		}

@@ -386,6 +386,14 @@ func (l *Log) End() Position {
 	return l.current().end()
 }
 
+// Tail returns the number of the last segment and the length of its file in bytes. The caller may
+// use it only after Close has returned nil.
+func (l *Log) Tail() (segment uint64, bytes int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.current().num, l.current().tail
+}
+
 // SyncAll makes all records appended before the call durable.
 func (l *Log) SyncAll() error {
 	l.mu.Lock()

@@ -2,7 +2,6 @@ package wal
 
 import (
 	"errors"
-	"fmt"
 	"io"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
@@ -118,46 +117,54 @@ func (r *Reader) classify(err error) error {
 	if err != io.EOF && !errors.As(err, &torn) {
 		return err
 	}
-	bad, reason, stale := r.end, "missing record", r.rec.MayBeStale()
-	bad += int64(record.TrailerLen(int(bad%record.BlockSize), r.rec.Recyclable()))
-	if torn != nil {
-		bad, reason = torn.Offset, torn.Reason
+	stale := r.rec.MayBeStale()
+	tail := torn
+	if tail == nil {
+		end := r.end + int64(record.TrailerLen(int(r.end%record.BlockSize), r.rec.Recyclable()))
+		tail = &TornError{File: r.name, Offset: end, Reason: "missing record"}
 	}
-	follows := int64(-1)
+	if tail.Intact, err = r.scanRest(); err != nil {
+		return err
+	}
+	tail.End = max(tail.End, r.rec.Extent())
+	switch {
+	case tail.Offset < r.synced:
+		return corrupt.Errorf(r.name, tail.Offset, "%s, but everything below %#x had been synced", tail.Reason, r.synced)
+	case r.rec.Extent() > tail.Offset: // at least one intact fragment is dropped
+		return tail
+	case torn == nil || stale && r.rec.Recyclable() && tail.Offset%minPage == 0:
+		return io.EOF
+	}
+	return tail
+}
+
+// scanRest reads the records that follow damage, observes their sync marks and returns their
+// number.
+func (r *Reader) scanRest() (intact int, err error) {
 	for {
-		// Resume only at page boundaries, where the records after a sync and the first fragment of
-		// each block start. At any other offset, bytes that look like a record could be part of a
-		// value.
-		found, err := r.rec.Resync(minPage)
-		if err != nil {
-			return err
+		if found, err := r.rec.Resync(1); !found {
+			return intact, err
 		}
-		if !found {
-			break
-		}
-		for {
+		// Trust sync marks only from a page boundary on, where the records after a sync start. At
+		// any other offset, bytes that look like a record could be part of a value.
+		for trusted := false; ; intact++ {
 			rec, err := r.rec.Next()
 			if err != nil {
 				break // if this was an I/O error, Resync reports it
 			}
-			if follows < 0 {
-				follows = r.rec.Offset()
+			if trusted = trusted || r.rec.Offset()%minPage == 0; !trusted {
+				continue
 			}
 			if rec, err = r.decode(rec); err == nil {
 				r.observeSyncMark(rec)
 			}
 		}
 	}
-	switch {
-	case bad < r.synced:
-		return corrupt.Errorf(r.name, bad, "%s, but everything below %#x had been synced", reason, r.synced)
-	case follows >= 0:
-		return &TornError{File: r.name, Offset: bad, Reason: fmt.Sprintf("%s, but an intact record follows at offset %#x", reason, follows)}
-	case torn == nil || stale && r.rec.Recyclable() && bad%minPage == 0:
-		return io.EOF
-	}
-	return torn
 }
+
+// ExpectSynced declares that the first n bytes of the segment are known to have been durable, as a
+// sync mark does. The caller must call it before Next.
+func (r *Reader) ExpectSynced(n int64) { r.synced = n }
 
 // End returns the end offset of the last record that Next returned successfully.
 func (r *Reader) End() int64 { return r.end }

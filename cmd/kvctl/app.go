@@ -237,9 +237,21 @@ func (a *app) withReadOnlyDB(do func(db *engine.DB) error) error {
 	if err != nil {
 		return err
 	}
+	a.warnDroppedTails(db)
 	err = do(db)
 	if e := db.Close(); err == nil {
 		err = e
 	}
 	return err
+}
+
+// warnDroppedTails prints a warning for each torn tail that opening db ignored.
+func (a *app) warnDroppedTails(db *engine.DB) {
+	for _, t := range db.Metrics().DroppedTails {
+		a.warnDroppedTail(t)
+	}
+}
+
+func (a *app) warnDroppedTail(t engine.DroppedTail) {
+	fmt.Fprintf(a.stderr, "warning: %s; this is expected only after a crash or beside a running writer\n", t)
 }

@@ -160,3 +160,28 @@ func TestInterrupted(t *testing.T) {
 	require.Equal(t, exitInterrupted, a.run(ctx, []string{"db", "load", "--db", filepath.Join(dir, "db"), file}))
 	require.Contains(t, readAll(t, errOut), "interrupted")
 }
+
+// TestDroppedTailIsReported cuts the WAL of a closed database, and then of a crashed one.
+func TestDroppedTailIsReported(t *testing.T) {
+	dir := t.TempDir()
+	_, _, code := kvctl(t, "db", "put", "--db", dir, "--sync", "none", "k", "v")
+	require.Equal(t, exitOK, code)
+	logs, err := filepath.Glob(dir + "/*.log")
+	require.NoError(t, err)
+	info, err := os.Stat(logs[0])
+	require.NoError(t, err)
+	require.NoError(t, os.Truncate(logs[0], info.Size()-1))
+	_, stderr, _ := kvctl(t, "db", "check", "--db", dir)
+	require.Contains(t, stderr, "corruption")
+
+	require.NoError(t, os.Remove(dir+"/CAMBIUM-CLOSED"))
+	report := filepath.Base(logs[0]) + ": dropped a tail of"
+	for _, args := range [][]string{{"check"}, {"info"}, {"scan"}, {"put", "k", "v"}} {
+		stdout, stderr, code := kvctl(t, append([]string{"db", args[0], "--db", dir}, args[1:]...)...)
+		require.Equal(t, exitOK, code, args)
+		require.Contains(t, stderr, "warning: "+report, args)
+		if args[0] == "check" || args[0] == "info" {
+			require.Contains(t, stdout, report, args)
+		}
+	}
+}

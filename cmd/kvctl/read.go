@@ -226,6 +226,9 @@ func (a *app) checkCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			for _, t := range report.DroppedTails {
+				a.warnDroppedTail(engine.DroppedTail(t))
+			}
 			if err := a.printer(true).Report(report); err != nil {
 				return err
 			}

@@ -44,6 +44,7 @@ func (a *app) withDBOptions(opts *engine.Options, create bool, do func(db *engin
 	if err != nil {
 		return err
 	}
+	a.warnDroppedTails(db)
 	err = do(db)
 	return joinCloseError(err, db.Close())
 }

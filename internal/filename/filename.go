@@ -14,8 +14,8 @@
 // All file numbers come from one counter, which the manifest stores. CURRENT contains the name of
 // the active manifest followed by a newline.
 //
-// Cambium adds CAMBIUM-LEDGER and CAMBIUM-DEAD. RocksDB deletes unreferenced files only if it
-// recognizes their names, so it leaves these two alone.
+// Cambium adds CAMBIUM-LEDGER, CAMBIUM-DEAD and CAMBIUM-CLOSED. RocksDB deletes unreferenced files
+// only if it recognizes their names, so it leaves these alone.
 //
 // All functions are safe for concurrent use, but two calls must not replace the same file at the
 // same time.
@@ -32,22 +32,27 @@ type Type uint8
 
 // The file types. Table through Temp have a file number in their name.
 const (
-	Unknown    Type = iota // not a Cambium or RocksDB file name
-	Table                  // %06d.sst: a sorted table
-	Blob                   // %06d.blob: large values, stored apart from their keys
-	Log                    // %06d.log: a WAL segment
-	Manifest               // MANIFEST-%06d: the log of version edits
-	Options                // OPTIONS-%06d: RocksDB's options; Cambium only reads it
-	Temp                   // %06d.dbtmp: a temporary file that will be renamed
-	Current                // CURRENT: the name of the active manifest
-	Identity               // IDENTITY: the database ID
-	LockFile               // LOCK: locked while the database is open for writing
-	InfoLog                // LOG, LOG.old.N: RocksDB's text log; N is a timestamp
-	WriteStats             // CAMBIUM-LEDGER: cumulative write statistics
-	GarbageMap             // CAMBIUM-DEAD: the map of dead records in blob files
+	Unknown     Type = iota // not a Cambium or RocksDB file name
+	Table                   // %06d.sst: a sorted table
+	Blob                    // %06d.blob: large values, stored apart from their keys
+	Log                     // %06d.log: a WAL segment
+	Manifest                // MANIFEST-%06d: the log of version edits
+	Options                 // OPTIONS-%06d: RocksDB's options; Cambium only reads it
+	Temp                    // %06d.dbtmp: a temporary file that will be renamed
+	Current                 // CURRENT: the name of the active manifest
+	Identity                // IDENTITY: the database ID
+	LockFile                // LOCK: locked while the database is open for writing
+	InfoLog                 // LOG, LOG.old.N: RocksDB's text log; N is a timestamp
+	WriteStats              // CAMBIUM-LEDGER: cumulative write statistics
+	GarbageMap              // CAMBIUM-DEAD: the map of dead records in blob files
+	CloseRecord             // CAMBIUM-CLOSED: the lengths of the manifest and the WAL at a clean close
 )
 
-var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead"}
+// LostDir is the subdirectory that holds damaged files, which are never deleted. RocksDB's repair
+// uses the same name.
+const LostDir = "lost"
+
+var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead", "closed"}
 
 // String returns the lower-case name of the type.
 func (t Type) String() string {
@@ -91,6 +96,8 @@ func Base(t Type, num uint64) string {
 		return "CAMBIUM-LEDGER"
 	case GarbageMap:
 		return "CAMBIUM-DEAD"
+	case CloseRecord:
+		return "CAMBIUM-CLOSED"
 	}
 	return ""
 }
@@ -138,6 +145,8 @@ func split(base string) (t Type, digits string) {
 		return WriteStats, ""
 	case "CAMBIUM-DEAD":
 		return GarbageMap, ""
+	case "CAMBIUM-CLOSED":
+		return CloseRecord, ""
 	}
 	for _, p := range [...]struct {
 		prefix string

@@ -34,6 +34,7 @@ var names = []struct {
 	{"LOG.old.1795422945", InfoLog, 1795422945},
 	{"CAMBIUM-LEDGER", WriteStats, 0},
 	{"CAMBIUM-DEAD", GarbageMap, 0},
+	{"CAMBIUM-CLOSED", CloseRecord, 0},
 }
 
 func TestNames(t *testing.T) {

@@ -10,13 +10,14 @@ import (
 
 // Check is the result of checking a database for corruption.
 type Check struct {
-	OK       bool     `json:"ok"`
-	Tables   int      `json:"tables"`
-	Blobs    int      `json:"blob_files"`
-	Entries  uint64   `json:"entries"` // entries in tables
-	Bytes    int64    `json:"bytes"`   // bytes read
-	Replayed int      `json:"replayed_entries"`
-	Problems []string `json:"problems"`
+	OK           bool          `json:"ok"`
+	Tables       int           `json:"tables"`
+	Blobs        int           `json:"blob_files"`
+	Entries      uint64        `json:"entries"` // entries in tables
+	Bytes        int64         `json:"bytes"`   // bytes read
+	Replayed     int           `json:"replayed_entries"`
+	Problems     []string      `json:"problems"`
+	DroppedTails []DroppedTail `json:"dropped_tails,omitempty"`
 
 	problems []error
 }
@@ -31,7 +32,7 @@ func CheckDir(ctx context.Context, dir string, opts *engine.Options, progress fu
 	}
 	out := &Check{
 		OK: len(r.Problems) == 0, Tables: r.Tables, Blobs: r.Blobs, Entries: r.Entries, Bytes: r.Bytes,
-		Replayed: r.ReplayedEntries, Problems: []string{}, problems: r.Problems,
+		Replayed: r.ReplayedEntries, Problems: []string{}, problems: r.Problems, DroppedTails: droppedTails(r.DroppedTails),
 	}
 	for _, p := range r.Problems {
 		out.Problems = append(out.Problems, p.Error())
@@ -60,7 +61,7 @@ func (p *multiError) Error() string {
 
 func (p *multiError) Unwrap() []error { return p.all }
 
-// WriteText writes a summary line and then one line per problem.
+// WriteText writes a summary line and then one line per problem and per dropped tail.
 func (c *Check) WriteText(w io.Writer, s Style) {
 	verdict := "ok"
 	if !c.OK {
@@ -71,4 +72,24 @@ func (c *Check) WriteText(w io.Writer, s Style) {
 	for _, p := range c.Problems {
 		fmt.Fprintf(w, "  %s\n", s.problem(p))
 	}
+	for _, t := range c.DroppedTails {
+		fmt.Fprintf(w, "  %s\n", engine.DroppedTail(t))
+	}
+}
+
+// DroppedTail is an engine.DroppedTail with the field names of kvctl's JSON output.
+type DroppedTail struct {
+	File          string `json:"file"`
+	Offset        int64  `json:"offset"`
+	Bytes         int64  `json:"bytes"`
+	Reason        string `json:"reason"`
+	IntactRecords int    `json:"intact_records"`
+	KeptAs        string `json:"kept_as,omitempty"`
+}
+
+func droppedTails(tails []engine.DroppedTail) (out []DroppedTail) {
+	for _, t := range tails {
+		out = append(out, DroppedTail(t))
+	}
+	return out
 }

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -28,12 +29,14 @@ type Info struct {
 	Levels      int    `json:"levels"`     // number of non-empty levels
 	Tables      int    `json:"tables"`
 	// Entries in tables, including old versions and tombstones.
-	Entries   uint64         `json:"entries"`
-	Deletions uint64         `json:"deletions"`
-	BlobFiles int            `json:"blob_files"`
-	Space     Space          `json:"space"`
-	Memory    Memory         `json:"memory"`
-	Files     map[string]int `json:"files"` // number of files of each type
+	Entries      uint64         `json:"entries"`
+	Deletions    uint64         `json:"deletions"`
+	BlobFiles    int            `json:"blob_files"`
+	Space        Space          `json:"space"`
+	Memory       Memory         `json:"memory"`
+	Files        map[string]int `json:"files"` // number of files of each type
+	DroppedTails []DroppedTail  `json:"dropped_tails,omitempty"`
+	Lost         []string       `json:"lost,omitempty"` // damaged files that were kept aside
 	// Nil if the directory has no usable statistics.
 	CumulativeWrites *CumulativeWriteStats `json:"cumulative_writes,omitempty"`
 	Options          *Options              `json:"options,omitempty"`
@@ -73,7 +76,7 @@ var shownOptions = []string{
 func InfoOf(db *engine.DB, dir string) (*Info, error) {
 	m := db.Metrics()
 	out := &Info{
-		VisibleSeq: m.VisibleSeq, Files: map[string]int{},
+		VisibleSeq: m.VisibleSeq, Files: map[string]int{}, DroppedTails: droppedTails(m.DroppedTails),
 		Space: Space{Tables: m.Space.Tables, Blobs: m.Space.Blobs, Logs: m.Space.Logs, Total: m.Space.Disk},
 		Memory: Memory{Memtables: m.Memtables.ActiveBytes + m.Memtables.SealedBytes, MemtableLimit: m.Memtables.Limit,
 			Cache: m.Cache.Bytes, CachePinned: m.Cache.PinnedBytes, CacheCapacity: m.Cache.Capacity},
@@ -102,7 +105,8 @@ func InfoOf(db *engine.DB, dir string) (*Info, error) {
 	return out, out.scanDir(dir)
 }
 
-// scanDir counts the files in dir by type and reads the newest OPTIONS file.
+// scanDir counts the files in dir by type, lists the lost directory and reads the newest OPTIONS
+// file.
 func (x *Info) scanDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -110,6 +114,12 @@ func (x *Info) scanDir(dir string) error {
 	}
 	newest, found := uint64(0), false
 	for _, e := range entries {
+		if e.Name() == filename.LostDir && e.IsDir() {
+			if x.Lost, err = fs.Glob(os.DirFS(dir), filename.LostDir+"/*"); err != nil {
+				return err
+			}
+			continue
+		}
 		t, num, ok := filename.Parse(e.Name())
 		if !ok {
 			t = filename.Unknown
@@ -166,6 +176,12 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 		l.line("written", "%s", written)
 	}
 	l.line("files", "%s", countText(x.Files))
+	for _, t := range x.DroppedTails {
+		l.line("torn tail", "%s", engine.DroppedTail(t))
+	}
+	if len(x.Lost) > 0 {
+		l.line("kept aside", "%s", strings.Join(x.Lost, ", "))
+	}
 	if x.Options == nil {
 		return
 	}
@@ -175,8 +191,12 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 	}
 }
 
-// Exists reports whether dir has a CURRENT file. It does not check that the database is intact.
+// Exists reports whether dir has a CURRENT file or a manifest. It does not check that the database
+// is intact.
 func Exists(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, filename.Base(filename.Current, 0)))
-	return err == nil
+	entries, _ := os.ReadDir(dir)
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		t, _, _ := filename.Parse(e.Name())
+		return t == filename.Current || t == filename.Manifest
+	})
 }

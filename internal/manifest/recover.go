@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	iofs "io/fs"
 	"slices"
 	"strings"
 
@@ -16,13 +17,13 @@ import (
 )
 
 // Recover loads the tree of an existing database that was written by Cambium or RocksDB. It ignores
-// a torn record at the end of the manifest. Neither Recover nor the Set writes anything until the
-// first Apply, which starts a new manifest.
+// a torn record at the end of the manifest; see Set.TornTail. Neither Recover nor the Set writes
+// anything until the first Apply, which starts a new manifest.
 //
 // A tree with tables beyond the last level is renumbered to fit, and the Set then rejects edits.
 //
-// If dir has no CURRENT file, the error matches fs.ErrNotExist. A damaged manifest results in a
-// *corrupt.Error, and an unsupported feature in an *UnsupportedError.
+// If dir has no CURRENT file, the error matches fs.ErrNotExist. A damaged or missing manifest
+// results in a *corrupt.Error, and an unsupported feature in an *UnsupportedError.
 func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	num, err := filename.ReadCurrent(fs, dir)
 	if err != nil {
@@ -31,6 +32,9 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	name := filename.Path(dir, filename.Manifest, num)
 	r := newReplay(name)
 	err = Read(fs, name, r.addEdit)
+	if errors.Is(err, iofs.ErrNotExist) {
+		return nil, corrupt.Errorf(filename.Path(dir, filename.Current, 0), -1, "it names %s, which is missing", filename.Base(filename.Manifest, num))
+	}
 	var torn *record.TornError
 	if err != nil && !errors.As(err, &torn) {
 		return nil, err
@@ -40,9 +44,7 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 		return nil, err
 	}
 	s := newSet(fs, dir, opts, v)
-	if torn != nil {
-		s.opts.Logger.Warn("ignoring a torn record at the end of the manifest; this is expected after a crash", "file", name, "offset", torn.Offset, "reason", torn.Reason)
-	}
+	s.torn, s.edits = torn, r.edits
 	s.manifestNum.Store(num)
 	s.MarkFileNumUsed(num)
 	s.initFromReplay(r)
@@ -109,7 +111,7 @@ func Read(fs vfs.FS, name string, visit func(e *Edit, offset int64) error) error
 	if err != nil {
 		return fmt.Errorf("read manifest: %w", err)
 	}
-	r := record.NewReader(bufio.NewReaderSize(io.NewSectionReader(f, 0, size), record.BlockSize), name, 0)
+	r := record.NewReader(bufio.NewReaderSize(vfs.NewReader(f, size), record.BlockSize), name, 0)
 	for {
 		rec, err := r.Next()
 		if err == io.EOF {
@@ -134,8 +136,9 @@ func Read(fs vfs.FS, name string, visit func(e *Edit, offset int64) error) error
 
 // replay accumulates the state described by the edits of one manifest.
 type replay struct {
-	name string
-	b    *builder
+	name  string
+	b     *builder
+	edits uint64 // number of records read
 
 	dbID                      string
 	logNum, nextFile, lastSeq *uint64 // nil until an edit sets them
@@ -154,6 +157,7 @@ func newReplay(name string) *replay {
 // addEdit applies the next edit. It buffers the edits of an atomic group until the last one
 // arrives.
 func (r *replay) addEdit(e *Edit, offset int64) error {
+	r.edits++
 	if err := r.collect(e); err != nil {
 		return corrupt.Wrap(r.name, offset, err)
 	}

@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/record"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -19,7 +21,7 @@ var errClosed = errors.New("manifest is closed")
 type Options struct {
 	// DBID is the ID that Create gives a new database. The default is a random UUID.
 	DBID string
-	// Logger, if non-nil, receives messages about new manifests and torn records.
+	// Logger, if non-nil, receives messages about new manifests.
 	Logger *slog.Logger
 	// OnWrite, if non-nil, is called after each write with the number of bytes written.
 	OnWrite func(bytes int64)
@@ -44,6 +46,7 @@ type Set struct {
 	fs   vfs.FS
 	dir  string
 	opts Options
+	torn *record.TornError // see TornTail
 
 	deepestLevel int // the manifest's deepest level, if Recover had to fold the levels; otherwise 0
 
@@ -60,6 +63,7 @@ type Set struct {
 	// liveMu.
 	mu              sync.Mutex
 	out             *writer // nil if the next Apply must start a new manifest
+	edits           uint64  // see Edits
 	dbID            string
 	identityCurrent bool   // the IDENTITY file contains dbID
 	maxCF           uint32 // highest column family ID ever used; RocksDB never reuses one
@@ -125,6 +129,16 @@ func (s *Set) SetLastSeq(seq uint64) { storeMax(&s.lastSeq, seq) }
 // ManifestNum returns the number of the manifest that CURRENT points to. After a failed Apply,
 // CURRENT may point to a different manifest until an Apply succeeds.
 func (s *Set) ManifestNum() uint64 { return s.manifestNum.Load() }
+
+// Edits returns the number of edits that are known to be durable in the manifest ManifestNum.
+func (s *Set) Edits() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.edits
+}
+
+// TornTail returns the torn record at the end of the manifest that Recover ignored, or nil.
+func (s *Set) TornTail() *record.TornError { return s.torn }
 
 // DBID returns the database ID. It is empty only for a RocksDB database without an ID, until the
 // first Apply generates one.
@@ -272,8 +286,10 @@ func (s *Set) write(e *Edit) error {
 	}
 	if err != nil {
 		s.closeWriter()
+		return err
 	}
-	return err
+	s.edits = s.out.edits
+	return nil
 }
 
 func (s *Set) closeWriter() {
@@ -310,6 +326,7 @@ func (s *Set) ObsoleteManifests() ([]uint64, error) {
 			nums = append(nums, num)
 		}
 	}
+	slices.Sort(nums) // names sort differently once numbers have more than six digits
 	return nums, nil
 }
 

@@ -457,3 +457,20 @@ func TestLeftoverFileNumbersAreNotReused(t *testing.T) {
 	}
 	require.EqualValues(t, 601, reopen(t, mem).NewFileNum())
 }
+
+func TestObsoleteManifestsAreInNumericOrder(t *testing.T) {
+	mem := vfs.NewMem()
+	require.NoError(t, mem.MkdirAll("db"))
+	s, err := Create(mem, "db", Options{})
+	require.NoError(t, err)
+	defer s.Close()
+	want := []uint64{999_999, 1_000_000}
+	for _, num := range want {
+		f, err := mem.Create(filename.Path("db", filename.Manifest, num), vfs.Buffered)
+		require.NoError(t, err)
+		require.NoError(t, f.Close())
+	}
+	got, err := s.ObsoleteManifests()
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+}

@@ -14,7 +14,8 @@ type writer struct {
 	records      *record.Writer
 	onWrite      func(bytes int64)
 	size         int64
-	snapshotSize int64 // size of the file at the end of the initial snapshot
+	edits        uint64 // number of records appended
+	snapshotSize int64  // size of the file at the end of the initial snapshot
 	buf          []byte
 }
 
@@ -40,6 +41,7 @@ func (w *writer) Write(p []byte) (int, error) {
 
 func (w *writer) append(e *Edit) error {
 	w.buf = e.Encode(w.buf[:0])
+	w.edits++
 	return w.records.Write(w.buf)
 }
 
@@ -67,7 +69,7 @@ func (s *Set) rotate(e *Edit) error {
 		return err
 	}
 	s.reportWrite(int64(len(filename.Base(filename.Manifest, num)) + 1))
-	s.out = w
+	s.out, s.edits = w, w.edits
 	s.walsEnd = 0
 	s.opts.Logger.Info("created a new manifest", "number", num, "replaces", s.manifestNum.Load(), "bytes", w.size)
 	s.manifestNum.Store(num)

@@ -26,6 +26,9 @@ func (f fragment) legacyType() byte {
 	return f.typ
 }
 
+// partOfRecord reports whether the fragment holds record data rather than metadata.
+func (f fragment) partOfRecord() bool { return f.legacyType() <= typeLast }
+
 func hasLogNum(typ byte) bool {
 	return typ > recyclableOffset && typ <= recyclableOffset+typeLast || typ == typeRecyclableTimestampSize || typ == typeRecyclablePredecessor
 }

@@ -15,6 +15,8 @@ import (
 type TornError struct {
 	File   string
 	Offset int64 // start of the damaged record
+	End    int64 // end of the last byte that is recognizably part of a record
+	Intact int   // number of intact records after the damage; set only by package wal
 	Reason string
 }
 
@@ -53,6 +55,7 @@ type Reader struct {
 
 	rec           []byte // buffer for a record that has several fragments
 	start, end    int64  // file offsets of the last record returned
+	extent        int64  // see Extent
 	sawRecyclable bool   // see Recyclable
 	zstd          bool   // see Compressed
 	mayBeStale    bool   // see MayBeStale
@@ -111,6 +114,7 @@ func (r *Reader) classifyEnd(torn *TornError) error {
 	case found:
 		return corrupt.Errorf(r.name, bad, "%s, but an intact record follows at %#x", reason, r.blockOffset+int64(r.pos))
 	case torn != nil:
+		torn.End = max(torn.End, r.extent)
 		return torn
 	}
 	return io.EOF
@@ -123,6 +127,10 @@ func (r *Reader) Offset() int64 { return r.start }
 // the intact prefix read so far.
 func (r *Reader) End() int64 { return r.end }
 
+// Extent returns the file offset just after the last intact fragment of this log that Next or
+// Resync has passed, even if its record is incomplete.
+func (r *Reader) Extent() int64 { return r.extent }
+
 // Recyclable reports whether the Reader has seen a recyclable fragment with any log number.
 func (r *Reader) Recyclable() bool { return r.sawRecyclable }
 
@@ -131,9 +139,9 @@ func (r *Reader) Recyclable() bool { return r.sawRecyclable }
 func (r *Reader) Compressed() bool { return r.zstd }
 
 // MayBeStale reports whether the bytes at which Next failed may be left over from a recycled file's
-// previous use. It is true if no record was in progress, and the bytes have a nonzero type but are
-// not a recyclable header with this log's number. A log that pads its pages ends with such bytes in
-// a recycled file.
+// previous use. It is true if no record was in progress, and the bytes are neither zeros nor a
+// recyclable header with this log's number. A log that pads its pages ends with such bytes in a
+// recycled file.
 func (r *Reader) MayBeStale() bool { return r.mayBeStale }
 
 // next reads fragments until it has a complete record.
@@ -188,7 +196,7 @@ func (r *Reader) next() ([]byte, error) {
 // stopError returns the error for a fragment at offset at whose state is not fragmentOK. If started
 // is true, the fragment interrupts a record that began at offset start.
 func (r *Reader) stopError(s fragmentState, f fragment, at, start int64, started bool) error {
-	r.mayBeStale = !started && f.typ != 0 && !(f.recyclable() && f.logNum == r.logNum)
+	r.mayBeStale = !started && f.size > 0 && !(f.recyclable() && f.logNum == r.logNum)
 	if s == fragmentStale {
 		r.pos += f.size
 	}
@@ -198,14 +206,16 @@ func (r *Reader) stopError(s fragmentState, f fragment, at, start int64, started
 		}
 		return io.EOF
 	}
+	err := r.torn(at, "%s", f.problem)
 	if started {
-		return r.torn(start, "invalid fragment at %#x: %s", at, f.problem)
+		err = r.torn(start, "invalid fragment at %#x: %s", at, f.problem)
 	}
-	return r.torn(at, "%s", f.problem)
+	err.End = at + int64(min(max(f.size, RecyclableHeaderLen), len(r.block)-r.pos))
+	return err
 }
 
-func (r *Reader) torn(at int64, format string, args ...any) error {
-	return &TornError{File: r.name, Offset: at, Reason: fmt.Sprintf(format, args...)}
+func (r *Reader) torn(at int64, format string, args ...any) *TornError {
+	return &TornError{File: r.name, Offset: at, End: r.extent, Reason: fmt.Sprintf(format, args...)}
 }
 
 // handleMetadata processes the fragment types that are not part of a record. skip is true if f is
@@ -268,6 +278,9 @@ func (r *Reader) peekFragment() (fragment, fragmentState, error) {
 		if f.recyclable() && (s == fragmentOK || s == fragmentStale) {
 			r.sawRecyclable = true
 		}
+		if s == fragmentOK && f.partOfRecord() {
+			r.extent = r.blockOffset + int64(r.pos+f.size)
+		}
 		return f, s, nil
 	}
 }
@@ -294,8 +307,12 @@ func (r *Reader) nextBlock() error {
 }
 
 // scanBudget limits the bytes that Resync checksums per block. It is far more than accidental
-// header matches need, but it keeps a crafted file from making Resync slow.
-const scanBudget = 64 * BlockSize
+// header matches need, but it keeps a crafted file from making Resync slow. The limit does not
+// apply at multiples of pageSize, where the WAL starts records after a sync.
+const (
+	scanBudget = 64 * BlockSize
+	pageSize   = 4096
+)
 
 // Resync searches for the next intact fragment that starts a record of this log. The caller may use
 // it after Next has returned io.EOF or reported damage. If Resync finds a record, Next continues
@@ -318,7 +335,7 @@ func (r *Reader) Resync(align int) (found bool, err error) {
 				continue
 			}
 			size := int(binary.LittleEndian.Uint16(b[4:]))
-			if size > len(b) || budget < size {
+			if size > len(b) || budget < size && r.pos%pageSize != 0 {
 				continue
 			}
 			budget -= size + legacyHeaderLen
@@ -335,5 +352,12 @@ func (r *Reader) Resync(align int) (found bool, err error) {
 			return false, err
 		}
 		budget = scanBudget
+		if len(r.block) == 0 {
+			continue
+		}
+		// The search skips Middle and Last fragments, but they count for Extent.
+		if f, s := parseFragment(r.block, r.logNum); s == fragmentOK && f.partOfRecord() && f.recyclable() == r.sawRecyclable {
+			r.extent = r.blockOffset + int64(f.size)
+		}
 	}
 }

@@ -1,5 +1,5 @@
-// Package sidecar encodes and decodes the two files that Cambium adds to a RocksDB database
-// directory. RocksDB ignores both.
+// Package sidecar encodes and decodes the files that Cambium adds to a RocksDB database directory.
+// RocksDB ignores them.
 //
 // CAMBIUM-LEDGER holds the number of bytes written over the life of the directory, by cause.
 //
@@ -13,6 +13,12 @@
 //	b := sidecar.EncodeGarbageMap(state, files)
 //	files, err := sidecar.DecodeGarbageMap("data/CAMBIUM-DEAD", b, state)
 //
+// CAMBIUM-CLOSED holds the lengths of the manifest and the WAL at the last clean close, so that
+// recovery can tell damage from a torn tail. It holds zeros while the database is open.
+//
+//	b := sidecar.CloseRecord{DBID: id, Manifest: 5, Edits: 9, Log: 7, LogBytes: n}.Encode()
+//	closed, err := sidecar.DecodeCloseRecord("data/CAMBIUM-CLOSED", b)
+//
 // The functions do no I/O and keep no state.
 //
 // # Format of CAMBIUM-LEDGER
@@ -23,6 +29,16 @@
 //
 // The padding makes the file's length equal to the space that it takes on disk, and to the bytes
 // that the kernel counts for writing it.
+//
+// # Format of CAMBIUM-CLOSED
+//
+//	"cambium-closed 1\n"
+//	manifest number, number of edits, WAL number, WAL length, length of the database ID
+//	database ID
+//	CRC-32C of all preceding bytes
+//	zeros up to 4096 bytes
+//
+// The checksum is a little-endian fixed32, and the other numbers are little-endian fixed64.
 //
 // # Format of CAMBIUM-DEAD
 //

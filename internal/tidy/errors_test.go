@@ -361,7 +361,19 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 		"missing log":   func(dir string) { require.NoError(t, os.Remove(only(t, dir, "*.log"))) },
 		"bad footer":    func(dir string) { change(t, only(t, dir, "*.sst"), func(b []byte) []byte { b[len(b)-1]++; return b }) },
 		"bad CURRENT":   func(dir string) { change(t, dir+"/CURRENT", func([]byte) []byte { return []byte("x") }) },
-		"bad manifest":  func(dir string) { change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte { b[10]++; return b }) },
+		"no manifest":   func(dir string) { require.NoError(t, os.Remove(only(t, dir, "MANIFEST-*"))) },
+		"cut manifest":  func(dir string) { change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte { return b[:len(b)-1] }) },
+		"old manifest": func(dir string) {
+			require.NoError(t, os.Link(only(t, dir, "MANIFEST-*"), dir+"/MANIFEST-000000"))
+			change(t, dir+"/CURRENT", func([]byte) []byte { return []byte("MANIFEST-000000\n") })
+		},
+		"missing last log": func(dir string) {
+			db := open(t, dir, &engine.Options{MemtableSize: 64 << 10})
+			require.NoError(t, errors.Join(db.Put([]byte("a"), make([]byte, 70_000), nil), db.Put([]byte("b"), nil, nil), db.Close()))
+			logs, _ := filepath.Glob(dir + "/*.log")
+			require.NoError(t, os.Remove(logs[len(logs)-1]))
+		},
+		"bad manifest": func(dir string) { change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte { b[10]++; return b }) },
 	} {
 		dir := filled(t)
 		damage(dir)
@@ -417,6 +429,10 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 }
 
 func failingDevices(t *testing.T, check checkFunc) {
+	unrecorded := vfs.NewFault(vfs.NewMem())
+	unrecorded.Add(vfs.Rule{Ops: vfs.OpSync, Path: "CAMBIUM-CLOSED", Err: errors.New("input/output error")})
+	check("close", open(t, "data", &engine.Options{FS: unrecorded}).Close())
+
 	hangs := vfs.NewFault(vfs.NewMem())
 	back := make(chan struct{})
 	hangs.SetSleep(func(time.Duration) { <-back })

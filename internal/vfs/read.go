@@ -32,6 +32,19 @@ func ReadFullAt(f File, p []byte, off int64) error {
 	return readBounced(f, p, off)
 }
 
+// NewReader returns a reader of the first size bytes of f. Unlike an io.SectionReader on f, it does
+// not take a short read for the end of the data, but fails as ReadFullAt does.
+func NewReader(f File, size int64) io.Reader { return io.NewSectionReader(fullReader{f}, 0, size) }
+
+type fullReader struct{ f File }
+
+func (r fullReader) ReadAt(p []byte, off int64) (int, error) {
+	if err := ReadFullAt(r.f, p, off); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
 // readBounced reads p through an aligned buffer.
 func readBounced(f File, p []byte, off int64) error {
 	unit := int64(f.Alignment())

@@ -240,7 +240,7 @@ func TestUnsupportedFeatures(t *testing.T) {
 		f, err := m.Open("3.blob", vfs.Buffered)
 		require.NoError(t, err)
 		_, err = Open(f, ReaderOptions{})
-		require.ErrorAs(t, err, &u, "byte %d", c.at)
+		require.ErrorAs(t, err, new(*corrupt.Error), "the header has no checksum, so byte %d may be damaged", c.at)
 		require.ErrorContains(t, err, c.want)
 		require.ErrorContains(t, err, "3.blob")
 	}

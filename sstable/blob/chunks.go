@@ -16,7 +16,7 @@ const chunkBytes = 1 << 20
 // readChunks calls fn with consecutive chunks of the record for key that x refers to. The first
 // chunk includes the record header and the key. fn must not retain a chunk. The checksum is
 // verified only after the last chunk, so the data is valid only if readChunks returns nil. The
-// caller must have called checkIndex.
+// caller must have called CheckIndex.
 func (r *Reader) readChunks(key []byte, x Index, fn func(chunk []byte) error) error {
 	prefixLen := RecordHeaderLen + len(key)
 	at := int64(x.Offset) - int64(prefixLen)
@@ -100,7 +100,7 @@ func (b *Writer) Copy(r *Reader, key []byte, x Index) (Index, error) {
 	if b.err != nil {
 		return Index{}, b.err
 	}
-	if b.err = r.checkIndex(key, x); b.err != nil {
+	if b.err = r.CheckIndex(key, x); b.err != nil {
 		return Index{}, b.err
 	}
 	at := b.w.Offset()

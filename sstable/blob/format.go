@@ -79,7 +79,6 @@ const (
 const (
 	magic   = 0x00248f37
 	version = 1
-	flagTTL = 1
 	sizeTag = 0x657a6973 // "size"
 
 	indexInlinedTTL = 0
@@ -177,26 +176,24 @@ func encodeHeader(c block.Compression) []byte {
 	return append(b, make([]byte, 16)...)
 }
 
-// decodeHeader returns the compression type of the file's values. The caller must add the file name
-// to an UnsupportedError.
+// decodeHeader returns the compression type of the file's values. The header has no checksum, but
+// its other fields are the same in every blob file of a default column family. As in RocksDB, any
+// other value is therefore corruption.
 func decodeHeader(b []byte) (block.Compression, error) {
 	if m := binary.LittleEndian.Uint32(b); m != magic {
 		return 0, fmt.Errorf("blob file header has a wrong magic number: want %08x got %08x", magic, m)
 	}
 	if v := binary.LittleEndian.Uint32(b[4:]); v != version {
-		return 0, &UnsupportedError{feature: fmt.Sprintf("version %d", v)}
+		return 0, fmt.Errorf("blob file header has version %d, want %d", v, version)
 	}
 	if cf := binary.LittleEndian.Uint32(b[8:]); cf != 0 {
-		return 0, &UnsupportedError{feature: fmt.Sprintf("column family %d", cf)}
-	}
-	if b[12]&flagTTL != 0 {
-		return 0, &UnsupportedError{feature: "a file with TTL"}
+		return 0, fmt.Errorf("blob file header has column family %d, want 0", cf)
 	}
 	if b[12] != 0 {
-		return 0, &UnsupportedError{feature: fmt.Sprintf("flags %#x", b[12])}
+		return 0, fmt.Errorf("blob file header has TTL flags %#x, want none", b[12])
 	}
 	if lo, hi := binary.LittleEndian.Uint64(b[14:]), binary.LittleEndian.Uint64(b[22:]); lo != 0 || hi != 0 {
-		return 0, &UnsupportedError{feature: fmt.Sprintf("an expiration range of %d to %d", lo, hi)}
+		return 0, fmt.Errorf("blob file header has an expiration range of %d to %d, want none", lo, hi)
 	}
 	return block.Compression(b[13]), nil
 }

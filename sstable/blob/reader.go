@@ -116,7 +116,7 @@ func (r *Reader) Get(key []byte, x Index) ([]byte, error) {
 // Read is like Get, but returns the value without copying it. The value is pinned until the caller
 // releases it. Read uses only o.Priority and o.NoFill.
 func (r *Reader) Read(key []byte, x Index, o block.ReadOptions) (*cache.Handle, error) {
-	if err := r.checkIndex(key, x); err != nil {
+	if err := r.CheckIndex(key, x); err != nil {
 		return nil, err
 	}
 	ck := cache.Key{File: r.opts.FileNum, Offset: x.Offset}
@@ -139,7 +139,7 @@ func (r *Reader) Read(key []byte, x Index, o block.ReadOptions) (*cache.Handle, 
 // ValueSize returns the uncompressed length of the value that x refers to. It reads only the
 // record's header and key, unless the header lacks the length, as in files that RocksDB wrote.
 func (r *Reader) ValueSize(key []byte, x Index) (int, error) {
-	if err := r.checkIndex(key, x); err != nil {
+	if err := r.CheckIndex(key, x); err != nil {
 		return 0, err
 	}
 	prefixLen := RecordHeaderLen + len(key)
@@ -164,9 +164,9 @@ func (r *Reader) ValueSize(key []byte, x Index) (int, error) {
 	return len(h.Bytes()), nil
 }
 
-// checkIndex rejects an index that cannot belong to this file, before any read or allocation
-// depends on it.
-func (r *Reader) checkIndex(key []byte, x Index) error {
+// CheckIndex returns an error if x cannot refer to a value of key in this file. It does no I/O.
+// Read calls it before any read or allocation depends on x.
+func (r *Reader) CheckIndex(key []byte, x Index) error {
 	end := uint64(r.End())
 	start := uint64(HeaderLen + RecordHeaderLen + len(key))
 	switch {

@@ -1,0 +1,98 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/record"
+)
+
+// DroppedTail describes an incomplete or damaged end of a WAL segment or of the manifest, which was
+// ignored when the database was opened. A crash leaves such a tail if it interrupts a write. A
+// read-only open also sees one if a running writer has written only part of a record.
+//
+// After a clean Close, the same damage is ErrCorruption instead. Preallocated zeros and the old
+// contents of a recycled segment are not a dropped tail.
+type DroppedTail struct {
+	File   string // base name of the file
+	Offset int64  // start of the first record that was dropped
+	Bytes  int64  // distance from Offset to the end of the last recognizable record
+	Reason string // the damage at Offset
+	// IntactRecords is the number of intact WAL records after the damage. They were dropped too,
+	// because the database must hold a prefix of the commit order.
+	IntactRecords int
+	// KeptAs is the path, relative to the database directory, under which Open has kept a WAL
+	// segment that has IntactRecords. The engine never deletes that file. KeptAs is empty for a
+	// read-only database.
+	KeptAs string
+}
+
+// String describes the tail in one line.
+func (t DroppedTail) String() string {
+	s := fmt.Sprintf("%s: dropped a tail of %d bytes at offset %d (%s)", t.File, t.Bytes, t.Offset, t.Reason)
+	if t.IntactRecords > 0 {
+		s += fmt.Sprintf(", including %d intact records", t.IntactRecords)
+	}
+	if t.KeptAs != "" {
+		s += "; the file is kept as " + t.KeptAs
+	}
+	return s
+}
+
+// dropTail records and logs that recovery ignores a torn tail. It does nothing if torn is nil.
+func (db *DB) dropTail(torn *record.TornError) {
+	if torn == nil {
+		return
+	}
+	t := DroppedTail{File: path.Base(torn.File), Offset: torn.Offset, Bytes: torn.End - torn.Offset, Reason: torn.Reason, IntactRecords: torn.Intact}
+	db.droppedTails = append(db.droppedTails, t)
+	db.log.Warn("ignoring a torn tail, which is normal after a crash",
+		"file", t.File, "offset", t.Offset, "bytes", t.Bytes, "intact_records", t.IntactRecords, "reason", t.Reason)
+}
+
+// keepDamagedLogs links each WAL segment with intact records past its damage into the lost
+// directory. It must run before the manifest edit that makes those segments obsolete.
+func (db *DB) keepDamagedLogs() error {
+	for i := range db.droppedTails {
+		t := &db.droppedTails[i]
+		if t.IntactRecords == 0 {
+			continue
+		}
+		name, err := db.linkIntoLost(t.File)
+		if err != nil {
+			return fmt.Errorf("keep the damaged %s in %s: %w", t.File, filename.LostDir, err)
+		}
+		t.KeptAs = path.Join(filename.LostDir, name)
+		db.log.Warn("kept a WAL segment that has intact records after its damage", "file", t.File, "as", t.KeptAs)
+	}
+	return nil
+}
+
+// linkIntoLost durably links or copies a file of the database into the lost directory. It returns
+// the name there, which has a numeric suffix if base is taken.
+func (db *DB) linkIntoLost(base string) (name string, err error) {
+	lost := path.Join(db.dir, filename.LostDir)
+	if err := db.fs.MkdirAll(lost); err != nil {
+		return "", err
+	}
+	name = base
+	for n := 1; ; n++ {
+		if _, err := db.fs.Stat(path.Join(lost, name)); errors.Is(err, fs.ErrNotExist) {
+			break
+		} else if err != nil {
+			return "", err
+		}
+		name = fmt.Sprintf("%s.%d", base, n)
+	}
+	if _, err := db.linkOrCopy(db.fs, path.Join(db.dir, base), db.fs, path.Join(lost, name), nil); err != nil {
+		_ = db.fs.Remove(path.Join(lost, name)) // a partial copy, if it exists
+		return "", err
+	}
+	if err := db.fs.SyncDir(lost); err != nil {
+		return "", err
+	}
+	return name, db.fs.SyncDir(db.dir)
+}
