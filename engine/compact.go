@@ -64,7 +64,7 @@ type compactionJob struct {
 // it claimed. The caller must hold db.mu.
 func (db *DB) claimWorkers(plan *compaction.Plan) int {
 	bg := &db.background
-	n := min(db.opts.CompactionThreads-bg.compacting, plan.MaxSubcompactions(targetFileBytes(db.budget.memtable))-1)
+	n := min(db.opts.CompactionThreads-bg.compacting, plan.MaxSubcompactions(db.targetFileBytes())-1)
 	bg.compacting += max(0, n)
 	return max(0, n)
 }
@@ -201,7 +201,7 @@ func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 			o.DBID = db.set.DBID()
 			return o
 		},
-		TargetFileBytes:  targetFileBytes(db.budget.memtable),
+		TargetFileBytes:  db.targetFileBytes(),
 		MinBlobSize:      max(0, db.opts.MinBlobSize),
 		BlobCompression:  db.opts.Compression.blobCompression(),
 		BlobFileBytes:    blobFileBytes(version, db.budget.memtable),
@@ -236,7 +236,9 @@ func (o *Options) tableOptions(level, last int) sstable.WriterOptions {
 
 // targetFileBytes returns the target size of a compaction's output tables. Half a memtable keeps
 // compactions small, and the bounds keep the number of files reasonable.
-func targetFileBytes(memtable int64) int64 { return min(64<<20, max(1<<20, memtable/2)) }
+func (db *DB) targetFileBytes() int64 {
+	return min(64<<20, max(1<<20, db.budget.memtable/2)) >> db.opts.tuning.shrinkBits
+}
 
 // blobFileBytes returns the target size of a blob file. It starts at the size of a memtable and
 // grows with the total size of the blob files, which limits their number.
@@ -447,8 +449,8 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 // write amplification as it saves in the levels below.
 func (db *DB) compactionOptions() compaction.Options {
 	return compaction.Options{
-		BaseBytes:       max(4<<20, db.budget.flushBytes()*5/4),
-		TargetFileBytes: targetFileBytes(db.budget.memtable),
+		BaseBytes:       max(4<<20, db.budget.flushBytes()*5/4) >> db.opts.tuning.shrinkBits,
+		TargetFileBytes: db.targetFileBytes(),
 	}
 }
 

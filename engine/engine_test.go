@@ -33,6 +33,24 @@ func open(t testing.TB, dir string, opts *engine.Options) *engine.DB {
 	return db
 }
 
+// testClock is a clock that advances only when the test says so.
+type testClock struct {
+	mu  sync.Mutex
+	now time.Time
+}
+
+func (c *testClock) Now() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.now
+}
+
+func (c *testClock) advance(d time.Duration) {
+	c.mu.Lock()
+	c.now = c.now.Add(d)
+	c.mu.Unlock()
+}
+
 func TestBasicUse(t *testing.T) {
 	dir := t.TempDir()
 	db := open(t, dir, nil)

@@ -61,3 +61,6 @@ func (db *DB) FindDead() (map[uint64]*blob.DeadSet, error) {
 
 // FastMaintenance shortens the maintenance interval, so that tests do not wait for seconds.
 func (o *Options) FastMaintenance() { o.tuning.maintenanceInterval = 20 * time.Millisecond }
+
+// ShrinkTree divides the target sizes of tables and levels by 2^bits.
+func (o *Options) ShrinkTree(bits int) { o.tuning.shrinkBits = bits }

@@ -48,6 +48,9 @@ type tuning struct {
 	// maxPerFlush limits the number of memtables that are collected for one flush, since a read has
 	// to search each of them. The default is 16.
 	maxPerFlush int64
+	// shrinkBits divides the target sizes of tables and levels by 2^shrinkBits, so that little data
+	// makes a deep tree. The default is 0.
+	shrinkBits int
 	// maintenanceInterval is the period of maintenanceLoop. The default is 1 s.
 	maintenanceInterval time.Duration
 	// skipsBeforeLookup is the number of dead keys, or of versions of one key, that a scan steps
