@@ -21,6 +21,7 @@ var allowed = map[string][]string{
 	"internal/hugepages":  {},
 	"internal/ikey":       {},
 	"internal/invariants": {},
+	"internal/mutants":    {},
 	"internal/proc":       {},
 	"internal/splitmix":   {},
 	"internal/sysinfo":    {},
@@ -77,13 +78,12 @@ var allowed = map[string][]string{
 	"distrib/certs":                   {},
 	"distrib/internal/decode":         {},
 	"distrib/internal/gather":         {},
-	"distrib/internal/mutants":        {},
 	"distrib/internal/ring":           {},
 	"distrib/internal/transport/peer": {},
 	"distrib/internal/workers":        {},
 	"distrib/internal/buffers":        {"internal/invariants"},
 	"distrib/internal/peerstats":      {"distrib/internal/ring"},
-	"distrib/internal/vclock":         {"distrib/internal/mutants"},
+	"distrib/internal/vclock":         {},
 	"distrib":                         {"distrib/internal/vclock"},
 	"distrib/internal/rpcutil":        {"distrib/api", "distrib/internal/buffers"},
 	"distrib/internal/core":           {"distrib", "distrib/internal/decode", "distrib/internal/vclock"},
@@ -100,7 +100,7 @@ var allowed = map[string][]string{
 	"distrib/internal/meta":        {"distrib/internal/core", "internal/freeport"},
 	"distrib/internal/observe":     {"distrib/internal/core"},
 	"distrib/internal/register": {
-		"distrib", "distrib/internal/core", "distrib/internal/decode", "distrib/internal/mutants",
+		"distrib", "distrib/internal/core", "distrib/internal/decode",
 		"distrib/internal/ring", "distrib/internal/vclock",
 	},
 	"distrib/internal/testing/storetest": {"distrib", "distrib/internal/core"},
@@ -126,10 +126,10 @@ var allowed = map[string][]string{
 	"distrib/internal/hint": {"distrib/internal/core", "distrib/internal/replica", "distrib/internal/ring"},
 	"distrib/internal/quorum": {
 		"distrib", "distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/linear",
-		"distrib/internal/mutants", "distrib/internal/peerstats", "distrib/internal/register",
+		"distrib/internal/peerstats", "distrib/internal/register",
 		"distrib/internal/ring", "distrib/internal/vclock",
 	},
-	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/mutants", "distrib/internal/replica"},
+	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
 	"distrib/internal/service": {
 		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/coordinator",
 		"distrib/internal/core", "distrib/internal/gather", "distrib/internal/hlc",
@@ -139,13 +139,13 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/topology": {
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/core",
-		"distrib/internal/hint", "distrib/internal/meta", "distrib/internal/mutants",
+		"distrib/internal/hint", "distrib/internal/meta",
 		"distrib/internal/replica", "distrib/internal/ring",
 	},
 	"distrib/internal/testing/sim": {
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/coordinator",
 		"distrib/internal/core", "distrib/internal/hint", "distrib/internal/hlc",
-		"distrib/internal/linear", "distrib/internal/meta", "distrib/internal/mutants",
+		"distrib/internal/linear", "distrib/internal/meta",
 		"distrib/internal/quorum", "distrib/internal/recovery", "distrib/internal/register",
 		"distrib/internal/replica", "distrib/internal/ring", "distrib/internal/testing/check",
 		"distrib/internal/testing/storetest", "distrib/internal/topology", "distrib/internal/vclock",
@@ -242,6 +242,7 @@ func badImports(files []*source) (problems []string) {
 		for _, imp := range f.localImports() {
 			switch {
 			case imp == f.pkg: // an external test imports the package under test
+			case imp == "internal/mutants": // any package may contain a mutant
 			case f.test && slices.Contains(testExceptions[f.pkg], imp):
 			case f.test && slices.Contains(below(imp), f.pkg):
 				problems = append(problems, fmt.Sprintf("%s imports %s, which depends on %s", f.name, imp, f.pkg))

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // replyKind classifies the result of a write request.

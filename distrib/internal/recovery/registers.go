@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // Registers persists whether a node may act as a Paxos acceptor, and its epoch fence. The safety

@@ -2,8 +2,8 @@ package register
 
 import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // State is an acceptor's durable state for one key. The zero value is the state of a key for which

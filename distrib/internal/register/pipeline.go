@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // canPipeline reports whether o may receive the verdict Uncommitted.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // maxOpsPerRound is the maximum number of queued operations that one round applies.

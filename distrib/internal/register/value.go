@@ -5,8 +5,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // The stages of a reaping round, which the package comment explains. The strings are stored in the

@@ -11,8 +11,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // Op is the ID of a client operation. The zero value means that there is no ID.

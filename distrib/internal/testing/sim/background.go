@@ -7,9 +7,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // wakeHints starts hint delivery, unless it is running already or a clean-up task is running.

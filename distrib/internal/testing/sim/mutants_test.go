@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // TestMutants enables each mutant in turn and requires the simulator to detect it.
