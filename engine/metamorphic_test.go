@@ -258,8 +258,8 @@ func (s *subject) closeHandles() (err error) {
 	return err
 }
 
-// scanAll describes every entry that opts selects, in ascending order whichever way it scans.
-func scanAll(db *engine.DB, opts *engine.IterOptions, backward bool) (string, error) {
+// describeScan describes every entry that opts selects, in ascending order whichever way it scans.
+func describeScan(db *engine.DB, opts *engine.IterOptions, backward bool) (string, error) {
 	it := db.NewIterator(opts)
 	step := it.Next
 	if backward {
@@ -303,11 +303,11 @@ func (s *subject) restart() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	readOnly, err := scanAll(reader, nil, true)
+	readOnly, err := describeScan(reader, nil, true)
 	if err := errors.Join(err, reader.Close(), s.open()); err != nil {
 		return "", err
 	}
-	contents, err := scanAll(s.db, nil, false)
+	contents, err := describeScan(s.db, nil, false)
 	if contents != readOnly {
 		return contents + "differs from the read-only open:\n" + readOnly, err
 	}
