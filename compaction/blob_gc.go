@@ -31,9 +31,9 @@ const (
 	// references more.
 	maxRelocateBytes = 1 << 30
 	// A blob file is sparse if less than sparseLiveRatio of its original size is live. Hole
-	// punching leaves such files behind. They use little space, but each needs an open file. They
-	// are collected once there are at least minSparseFiles and they make up more than a quarter of
-	// all blob files.
+	// punching leaves such files behind. They use little space, but each needs an inode and
+	// metadata. They are collected once there are at least minSparseFiles and they make up more
+	// than a quarter of all blob files.
 	sparseLiveRatio = 1.0 / 16
 	minSparseFiles  = 16
 )

@@ -17,8 +17,8 @@
 //	}
 //
 // There are three policies: NewLeveled, NewTiered and NewLazyLeveled. PickDeleteOnly,
-// PickSpaceReclaim, PickBlobGC and Manual make plans that are independent of the policy. The
-// scripts in testdata show examples of each.
+// PickSpaceReclaim, PickBlobGC, PickSmallFiles and Manual make plans that are independent of the
+// policy. The scripts in testdata show examples. Damage describes a tree with corrupt files.
 //
 // # Errors
 //
@@ -89,6 +89,10 @@ type Options struct {
 	// TargetFileBytes is the target size of an output table. Smaller tables allow smaller
 	// compactions, but there are more files. The default is 32 MiB.
 	TargetFileBytes int64
+	// SmallFileBytes is the size below which PickSmallFiles merges tables and blob files. It must
+	// be at most Env.BlobFileBytes and a sixteenth of TargetFileBytes. The default is 1/64 of the
+	// latter.
+	SmallFileBytes int64
 	// MaxRuns is the number of sorted runs that the tiered and lazy leveled policies allow,
 	// counting each L0 table as a run. The tree can exceed it while compactions are running. A
 	// higher value reduces write amplification, but point reads must check more tables. See
@@ -113,6 +117,9 @@ func (o Options) withDefaults() Options {
 	if o.TargetFileBytes <= 0 {
 		o.TargetFileBytes = 32 << 20
 	}
+	if o.SmallFileBytes <= 0 {
+		o.SmallFileBytes = o.TargetFileBytes / 64
+	}
 	return o
 }
 
@@ -133,6 +140,8 @@ const (
 	ReasonExpired    = "expired"    // a table holds expired values, or has no live entries
 	ReasonMarked     = "marked"     // RocksDB marked the table for compaction
 	ReasonBlobGC     = "values"     // blob files hold, or may hold, too much garbage
+	ReasonSmallFiles = "small"      // there are many small tables or blob files
+	ReasonDamage     = "damage"     // a damaged table is being moved down, isolated or dropped
 	ReasonFlush      = "flush"      // a memtable flush; never set in a Plan
 )
 
@@ -155,6 +164,9 @@ type Plan struct {
 	// TrivialMove is true if the inputs, which are all in one level, move to Output without being
 	// rewritten.
 	TrivialMove bool
+	// DropIfDeleted is true if the only input is a damaged table. Run removes it without reading it
+	// if newer range tombstones hide it from every reader, and otherwise returns a nil Result.
+	DropIfDeleted bool
 	// Final is true for the last step of a manual compaction. No deeper level holds data.
 	Final bool
 }
@@ -236,6 +248,9 @@ type Env struct {
 	NowMillis uint64 // current Unix time in milliseconds, for TTL expiry
 	// Version is the version from which the plan was picked. The caller holds a reference to it.
 	Version *manifest.Version
+	// Damage holds the files that are known to be damaged. Outputs end at the bounds of such
+	// tables.
+	Damage Damage
 	// OnTableWrite, if not nil, is called with the number of bytes written to table files. It may
 	// be called several times per output, and also for outputs that are later discarded.
 	OnTableWrite func(level int, reason string, bytes int64)

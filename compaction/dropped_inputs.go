@@ -1,7 +1,6 @@
 package compaction
 
 import (
-	"bytes"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -50,11 +49,13 @@ func findDroppedInputs(env *Env, plan *Plan, elision *tombstoneElision, tombston
 // It returns false if t has its own range tombstones, or if t references blob files, whose garbage
 // can only be counted by reading t.
 func coveredByRangeDels(t *manifest.Table, tombstones *rangedel.Set, snapshots []uint64) bool {
-	if !t.Stats.Known || t.Stats.RangeDeletes > 0 || t.OldestBlob != 0 {
-		return false
-	}
+	return t.Stats.Known && t.Stats.RangeDeletes == 0 && t.OldestBlob == 0 && deletedForAllReaders(t, tombstones, snapshots)
+}
+
+// deletedForAllReaders is coveredByRangeDels without the conditions on the statistics of t.
+func deletedForAllReaders(t *manifest.Table, tombstones *rangedel.Set, snapshots []uint64) bool {
 	maxSeq := stripeEnd(snapshots, stripeOf(snapshots, t.SmallestSeq))
-	for at := t.Smallest.User; bytes.Compare(at, t.Largest.User) <= 0; {
+	for at := t.Smallest.User; !rangeOf(t).endsBefore(at); {
 		var ok bool
 		if _, at, ok = tombstones.Extent(at, t.LargestSeq+1, maxSeq); !ok {
 			return false

@@ -3,6 +3,7 @@ package compaction
 import (
 	"bytes"
 	"fmt"
+	"iter"
 	"slices"
 	"sort"
 
@@ -40,6 +41,21 @@ func (r keyRange) endsBefore(user []byte) bool {
 	}
 	c := bytes.Compare(r.hi, user)
 	return c < 0 || c == 0 && r.hiExclusive
+}
+
+// end returns the smallest user key that is greater than every key in r. r must have an upper
+// bound.
+func (r keyRange) end() []byte {
+	if r.hiExclusive {
+		return r.hi
+	}
+	return append(slices.Clip(r.hi), 0)
+}
+
+// straddles reports whether r has keys on both sides of one of cuts. A cut belongs to the side
+// after it.
+func (r keyRange) straddles(cuts [][]byte) bool {
+	return slices.ContainsFunc(cuts, func(cut []byte) bool { return bytes.Compare(r.lo, cut) < 0 && !r.endsBefore(cut) })
 }
 
 func (r keyRange) overlaps(o keyRange) bool { return !r.endsBefore(o.lo) && !o.endsBefore(r.lo) }
@@ -97,6 +113,19 @@ func cleanCut(level []*manifest.Table, i, j int) (int, int) {
 		j++
 	}
 	return i, j
+}
+
+// cleanGroups yields the tables of a sorted level in the smallest groups that cleanCut allows.
+func cleanGroups(level []*manifest.Table) iter.Seq[[]*manifest.Table] {
+	return func(yield func([]*manifest.Table) bool) {
+		for i := 0; i < len(level); {
+			_, j := cleanCut(level, i, i+1)
+			if !yield(level[i:j]) {
+				return
+			}
+			i = j
+		}
+	}
 }
 
 // overlappingL0 returns the L0 tables that overlap r, directly or transitively, newest first.

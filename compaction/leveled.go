@@ -25,16 +25,19 @@ const (
 // level, which is the deepest level that keeps the ratio between adjacent levels within
 // Options.Ratio. Most data is therefore in one level, at any database size. A non-empty level above
 // the base level is compacted down until it is empty.
-type leveled struct{ o Options }
+type leveled struct {
+	o      Options
+	damage Damage // nil except within aroundDamage
+}
 
 // NewLeveled returns the leveled policy.
-func NewLeveled(o Options) Policy { return &leveled{o.withDefaults()} }
+func NewLeveled(o Options) Policy { return &leveled{o: o.withDefaults()} }
 
 // shape holds the current and target sizes of the levels.
 type shape struct {
 	base  int // output level for L0: the first level that is non-empty or has a target
 	files [manifest.NumLevels]int
-	bytes [manifest.NumLevels]int64
+	bytes [manifest.NumLevels]int64 // without stuck tables
 	// target is the size above which a level needs compaction. It is 0 for a level that should be
 	// empty, and math.MaxInt64 for the bottom level.
 	target [manifest.NumLevels]int64
@@ -45,36 +48,39 @@ func (l *leveled) shapeOf(v *manifest.Version) shape {
 	for level, tables := range v.Levels {
 		s.files[level], s.bytes[level] = len(tables), totalBytes(tables)
 	}
-	largest := slices.Max(s.bytes[1:])
+	l.raiseTargets(&s, bottom, slices.Max(s.bytes[1:]))
+	s.target[bottom] = math.MaxInt64
+	for level := 1; level < bottom && l.damage != nil; level++ {
+		// Stuck tables stay where they are, so they are the last level for their keys.
+		stuck := l.damage.stuckBytes(v, level)
+		s.bytes[level] -= stuck
+		l.raiseTargets(&s, level, stuck)
+		if l.damage.hasAny(v.Levels[level+1]) {
+			s.target[level] = max(s.target[level], l.o.BaseBytes)
+		}
+	}
+	s.base = s.next(0)
+	return s
+}
 
-	// Use the fewest levels between the base and the bottom that Ratio allows. Use one fewer if
+// raiseTargets gives the levels above last the target sizes that lead up to lastBytes, unless their
+// targets are higher already.
+func (l *leveled) raiseTargets(s *shape, last int, lastBytes int64) {
+	// Use the fewest levels between the base and the last one that Ratio allows. Use one fewer if
 	// adjacent levels would be too similar in size to justify the extra rewrite.
-	growth := float64(largest) / float64(l.o.BaseBytes)
+	growth := float64(lastBytes) / float64(l.o.BaseBytes)
 	steps := 0
-	for steps < bottom-1 && growth > math.Pow(float64(l.o.Ratio), float64(steps)) {
+	for steps < last-1 && growth > math.Pow(float64(l.o.Ratio), float64(steps)) {
 		steps++
 	}
 	if steps > 0 && math.Pow(growth, 1/float64(steps)) < minLevelRatio {
 		steps--
 	}
-	want := bottom - steps
-	s.base = want
-	for level := 1; level < want; level++ {
-		if s.files[level] > 0 {
-			s.base = level
-			break
-		}
+	size := float64(l.o.BaseBytes)
+	for level := last - steps; level < last; level++ {
+		s.target[level] = max(s.target[level], int64(size))
+		size *= math.Pow(growth, 1/float64(steps))
 	}
-	size, step := float64(l.o.BaseBytes), 1.0
-	if steps > 0 {
-		step = math.Pow(growth, 1/float64(steps))
-	}
-	for level := want; level < bottom; level++ {
-		s.target[level] = int64(size)
-		size *= step
-	}
-	s.target[bottom] = math.MaxInt64
-	return s
 }
 
 // next returns the output level for a compaction of level. It is the first deeper level that is
@@ -215,7 +221,9 @@ func (l *leveled) pickSize(v *manifest.Version, s *shape, level int, busy *Reser
 		plan := planTrivialMove(v, Input{level, tables[i:j]}, s.next(level), ReasonSize, l.o.TargetFileBytes)
 		if plan == nil {
 			plan = newPlan(v, Input{level, tables[i:j]}, s.next(level), ReasonSize)
-			expandInputs(v, plan, level, i, j, maxInputFiles*l.o.TargetFileBytes)
+			if !l.damage.hasAny(tables) {
+				expandInputs(v, plan, level, i, j, maxInputFiles*l.o.TargetFileBytes)
+			}
 		}
 		if busy.canReserve(plan) {
 			return plan

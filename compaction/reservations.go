@@ -17,6 +17,8 @@ import (
 type Reservations struct {
 	mu   sync.Mutex // guards held; no other mutex is acquired while it is held
 	held []reservation
+
+	damage Damage // see Avoiding
 }
 
 type reservation struct {
@@ -52,6 +54,9 @@ func (r reservation) in(level int) keyRange {
 }
 
 func (r reservation) conflicts(o reservation) bool {
+	if r.plan.DropIfDeleted && o.plan.DropIfDeleted {
+		return true // see blobRefsOfDamaged
+	}
 	for level := max(r.from, o.from); level <= min(r.through, o.through); level++ {
 		if r.in(level).overlaps(o.in(level)) {
 			return true
@@ -160,10 +165,33 @@ func (p *Plan) rangesThrough(level int) []keyRange {
 	return out
 }
 
-// canReserve reports whether Reserve would currently succeed for plan. r may be nil.
+// Avoiding returns a snapshot of r for the functions that pick plans. With it, they also pick no
+// plan that reads a file in d. r may be nil.
+func (r *Reservations) Avoiding(d Damage) *Reservations {
+	out := &Reservations{}
+	if r != nil {
+		out = r.Clone()
+	}
+	out.damage = d
+	return out
+}
+
+// avoided returns the argument of the call to Avoiding that returned r, if any. r may be nil.
+func (r *Reservations) avoided() Damage {
+	if r == nil {
+		return nil
+	}
+	return r.damage
+}
+
+// canReserve reports whether Reserve would currently succeed for plan, and plan reads no table that
+// r avoids. r may be nil.
 func (r *Reservations) canReserve(plan *Plan) bool {
 	if r == nil {
 		return true
+	}
+	if r.damage.Blocks(plan) {
+		return false
 	}
 	want := reservationOf(plan)
 	r.mu.Lock()
@@ -176,10 +204,13 @@ func (r *Reservations) canReserve(plan *Plan) bool {
 	return true
 }
 
-// isReserved reports whether a reservation in level overlaps t. r may be nil.
+// isReserved reports whether a reservation in level overlaps t, or r avoids t. r may be nil.
 func (r *Reservations) isReserved(level int, t *manifest.Table) bool {
 	if r == nil {
 		return false
+	}
+	if r.damage.has(t) {
+		return true
 	}
 	keys := rangeOf(t)
 	r.mu.Lock()

@@ -26,6 +26,9 @@ func Run(ctx context.Context, env *Env, plan *Plan) (*Result, error) {
 	if plan.TrivialMove {
 		return trivialMove(plan), nil
 	}
+	if plan.DropIfDeleted {
+		return dropIfDeleted(env, plan)
+	}
 	result, err := run(ctx, env, plan)
 	if err != nil {
 		return nil, fmt.Errorf("compaction %s (%s): %w", plan, plan.Reason, err)
@@ -79,6 +82,10 @@ func run(ctx context.Context, env *Env, plan *Plan) (_ *Result, err error) {
 func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 	env, plan := in.env, in.plan
 	elision := newTombstoneElision(env.Version, plan) // has a cursor, so it cannot be shared
+	var splitter *outputSplitter                      // in L0, each table would be another sorted run
+	if plan.Output > 0 {
+		splitter = newOutputSplitter(plan, env.targetFileBytes()).restrictTo(keys, env.Damage.boundaries(env.Version))
+	}
 	return &merge{
 		env: env,
 		iter: compactionIter{
@@ -89,7 +96,7 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 		spans:    spans,
 		lower:    keys.lo,
 		upper:    keys.hi,
-		splitter: newOutputSplitter(plan, env.targetFileBytes()).restrictTo(keys),
+		splitter: splitter,
 		outputs:  outputWriter{env: env, level: plan.Output, reason: plan.Reason, ancestorTime: plan.ancestorTime(), reuse: newBlockReuser(env.WriterOptions(plan.Output).Compression)},
 		blobs:    valueSeparator{env: env, reason: plan.Reason, relocateFrom: plan.RelocateBlobs},
 	}

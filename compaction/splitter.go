@@ -10,6 +10,7 @@ import (
 // outputSplitter decides at which user keys a merge starts a new output table. It receives the user
 // keys in order and never splits the versions of one key. An output ends:
 //
+//   - at the bounds of a damaged table;
 //   - at the target size, or at twice the target size if the plan sets Align;
 //   - at the start of a grandparent, if the output has reached three quarters of the target size,
 //     because shared boundaries make later compactions cheaper; or
@@ -21,6 +22,7 @@ type outputSplitter struct {
 	targetBytes  int64
 	maxBytes     int64 // size at which an output ends even without a grandparent boundary
 	maxOverlap   int64
+	cuts         [][]byte // remaining keys at which an output must end, in ascending order
 
 	at      int   // first grandparent that starts after the last key
 	overlap int64 // bytes of grandparents that the current output overlaps
@@ -35,8 +37,14 @@ func newOutputSplitter(plan *Plan, targetBytes int64) *outputSplitter {
 	return c
 }
 
-// restrictTo makes c ignore the grandparents that do not overlap keys, and returns c.
-func (c *outputSplitter) restrictTo(keys keyRange) *outputSplitter {
+// restrictTo makes c ignore the grandparents that do not overlap keys, and split at those of the
+// ascending cuts that lie within keys. It returns c.
+func (c *outputSplitter) restrictTo(keys keyRange, cuts [][]byte) *outputSplitter {
+	for i := range cuts {
+		if keys.straddles(cuts[i : i+1]) {
+			c.cuts = append(c.cuts, cuts[i])
+		}
+	}
 	var in []*manifest.Table
 	for _, g := range c.grandparents {
 		if rangeOf(g).overlaps(keys) {
@@ -54,6 +62,17 @@ func (c *outputSplitter) restrictTo(keys keyRange) *outputSplitter {
 // outputBytes is the size of the current output, or 0 if it is empty. If the merge has no more
 // keys, end is true and user is ignored.
 func (c *outputSplitter) next(user []byte, end bool, outputBytes int64) (cut []byte, ok bool) {
+	if len(c.cuts) == 0 || !end && bytes.Compare(c.cuts[0], user) > 0 {
+		return c.nextBySize(user, end, outputBytes)
+	}
+	if cut, ok = c.nextBySize(c.cuts[0], false, 0); !ok {
+		cut, c.cuts = c.cuts[0], c.cuts[1:]
+	}
+	return cut, true
+}
+
+// nextBySize is like next, but ignores c.cuts.
+func (c *outputSplitter) nextBySize(user []byte, end bool, outputBytes int64) (cut []byte, ok bool) {
 	aligned := false
 	for c.at < len(c.grandparents) {
 		g := c.grandparents[c.at]

@@ -3,15 +3,12 @@ package engine
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
 // CheckReport is the result of CheckWith.
@@ -48,7 +45,8 @@ func Check(dir string) error {
 //
 // Corruption is reported in CheckReport.Problems, even if it prevents opening the database. An
 // error means that the check could not be completed. If a concurrent writer changes the database
-// during a check that finds problems, CheckWith starts over, for up to 20 attempts.
+// during a check that finds problems, CheckWith starts over, for up to 20 attempts. It skips the
+// files that the writer deletes meanwhile. DB.Verify is more reliable beside a busy writer.
 func CheckWith(ctx context.Context, dir string, opts *Options, progress func(file string, done, total int)) (*CheckReport, error) {
 	for attempt := 1; ; attempt++ {
 		db, err := OpenReadOnly(dir, opts)
@@ -59,7 +57,8 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 			return nil, err
 		}
 		r, err := db.check(ctx, progress)
-		retry := err == nil && len(r.Problems) > 0 && attempt < maxReadOnlyAttempts && db.manifestChanged()
+		suspect := errors.Is(err, errSuperseded) || err == nil && len(r.Problems) > 0
+		retry := suspect && attempt < maxReadOnlyAttempts && db.manifestChanged()
 		db.Close()
 		if !retry {
 			return r, err
@@ -69,92 +68,15 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 
 // check verifies the files of db, which is open read-only.
 func (db *DB) check(ctx context.Context, progress func(file string, done, total int)) (*CheckReport, error) {
-	rs, _, err := db.loadReadStateAndSeq()
-	if err != nil {
+	v := db.newVerifier(ctx, -1)
+	v.progress, v.report.DroppedTails = progress, db.droppedTails
+	for _, m := range append([]*memTable{db.mem}, db.immutable...) {
+		v.report.ReplayedEntries += m.Count()
+	}
+	if err := v.verifyFiles(); err != nil {
 		return nil, err
 	}
-	defer rs.unref()
-	r := &CheckReport{ReplayedEntries: rs.mem.Count(), DroppedTails: db.droppedTails}
-	for _, m := range rs.immutable {
-		r.ReplayedEntries += m.Count()
-	}
-	problem := func(err error) {
-		if err != nil {
-			r.Problems = append(r.Problems, classify(err))
-		}
-	}
-	problem(rs.version.Check())
-	problem(checkReferences(rs.version))
-	total := len(rs.version.Blobs)
-	for _, level := range rs.version.Levels {
-		total += len(level)
-	}
-	done := 0
-	step := func(name string) {
-		if done++; progress != nil {
-			progress(name, done, total)
-		}
-	}
-	for level, tables := range rs.version.Levels {
-		for _, t := range tables {
-			name := filename.Base(filename.Table, t.Num)
-			tr, err := db.tables.acquire(t)
-			if err != nil {
-				problem(err)
-				step(name)
-				continue
-			}
-			stats, err := tr.VerifyEach(ctx, db.checkBlobIndex)
-			tr.release()
-			if ctx.Err() != nil {
-				return nil, ctx.Err()
-			}
-			if err != nil {
-				problem(fmt.Errorf("level %d: %w", level, err))
-			}
-			r.Tables++
-			r.Entries += stats.Entries
-			r.Bytes += int64(t.Size)
-			step(name)
-		}
-	}
-	dead, _, err := db.findDeadRecords(ctx, rs.version, punchableBlobFiles(rs.version))
-	if ctx.Err() != nil {
-		return nil, ctx.Err()
-	}
-	problem(err)
-	for num, b := range rs.version.Blobs {
-		name := filename.Base(filename.Blob, num)
-		br, err := db.tables.blob(num)
-		if err == nil {
-			_, err = br.Verify(ctx, dead[num])
-		}
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
-		}
-		problem(err)
-		r.Blobs++
-		r.Bytes += int64(b.Bytes)
-		step(name)
-	}
-	return r, nil
-}
-
-// checkBlobIndex verifies that an entry's blob reference, if it is one, fits its blob file. This
-// detects damage to the file's header, which has no checksum.
-func (db *DB) checkBlobIndex(key ikey.Key, value []byte) error {
-	if key.Kind() != ikey.KindBlobIndex {
-		return nil
-	}
-	idx, err := blob.DecodeIndex(value)
-	if err != nil {
-		return fmt.Errorf("key %s: %w", quoteKey(key.User), err)
-	}
-	r, err := db.tables.blob(idx.File)
-	if err != nil {
-		return missingFile(err, filename.Base(filename.Blob, idx.File))
-	}
-	return r.CheckIndex(key.User, idx)
+	return &v.report, nil
 }
 
 // punchableBlobFiles returns the blob files that may have holes: those with garbage whose records

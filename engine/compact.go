@@ -58,6 +58,7 @@ type compactionJob struct {
 	version *manifest.Version
 	plan    *compaction.Plan
 	workers int
+	unpaced bool // ignore the rate limit
 }
 
 // claimWorkers claims as many idle workers as plan can use for subcompactions, and returns how many
@@ -73,6 +74,12 @@ func (db *DB) claimWorkers(plan *compaction.Plan) int {
 func (db *DB) compactionWorker(j compactionJob) {
 	defer db.workers.Done()
 	err := db.runPlan(db.ctx, j)
+	if db.reportCorruption(err) { // no plan reads that file again, so there is nothing to retry
+		if f := db.opts.Events.BackgroundError; f != nil {
+			f(err)
+		}
+		err = nil
+	}
 	db.compactionDone(j.plan, err)
 	db.mu.Lock()
 	db.background.compacting -= j.workers
@@ -131,12 +138,21 @@ func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 		return err
 	}
 	start := time.Now()
+	first := plan.Inputs[0].Tables[0]
+	attempt := db.dropAttempt(j.version, first) // before compactionEnv collects the snapshots
 	env := db.compactionEnv(j.version)
-	env.Subcompactions, env.Limiter = j.workers, db.newCompactionLimiter(plan, task)
+	if env.Subcompactions = j.workers; !j.unpaced {
+		env.Limiter = db.newCompactionLimiter(plan, task)
+	}
 	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 	res, err := compaction.Run(ctx, env, plan)
 	if err != nil {
+		db.reportCorruption(err) // while the reservation keeps the plan from being picked again
 		return classify(err)
+	}
+	if res == nil {
+		db.damage.recordDrop(first.Num, attempt)
+		return nil
 	}
 	if err := db.fillStats(res.Edit); err != nil {
 		db.removeOutputs(res.Edit)
@@ -210,6 +226,7 @@ func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 		Snapshots:        db.snapshotSeqs(),
 		NowMillis:        db.nowMillis(),
 		Version:          version,
+		Damage:           db.damage.set(),
 		OnTableWrite:     db.tableBytesWritten,
 		OnBlobWrite:      func(reason string, n int64) { db.writeStats.add("blob", -1, reason, n) },
 		Logger:           db.log,
@@ -275,6 +292,8 @@ func (db *DB) tableBytesWritten(level int, reason string, n int64) {
 //
 // Compact blocks until it is done. Reads and writes may continue meanwhile. Most programs never
 // need to call it, because the database compacts itself in the background.
+//
+// If a table in the range is damaged, Compact compacts all the others and returns ErrCorruption.
 func (db *DB) Compact(lo, hi []byte) error { return db.CompactContext(context.Background(), lo, hi) }
 
 // CompactContext is like Compact, but stops and returns ctx.Err() when ctx is done. The levels that
@@ -320,34 +339,52 @@ func (db *DB) compactRange(ctx context.Context, lo, hi []byte) error {
 		db.mu.Unlock()
 		db.schedule()
 	}()
-	for level := 0; level < manifest.NumLevels; level++ {
-		final, err := db.compactLevel(ctx, lo, hi, level)
-		if err != nil {
-			return fmt.Errorf("compact %s: %w", db.dir, err)
+	if err := db.compactLevels(ctx, lo, hi); err != nil {
+		return fmt.Errorf("compact %s: %w", db.dir, err)
+	}
+	return nil
+}
+
+// compactLevels compacts the tables that overlap [lo, hi), from L0 down to their last level.
+func (db *DB) compactLevels(ctx context.Context, lo, hi []byte) error {
+	if err := db.recheckDamage(ctx, lo, hi); err != nil {
+		return err
+	}
+	for level := range manifest.NumLevels {
+		blocked := false
+		plan, err := db.runManual(ctx, func(v *manifest.Version) *compaction.Plan {
+			plan := compaction.Manual(v, lo, hi, level)
+			if blocked = plan != nil && db.damage.set().Blocks(plan); blocked {
+				return nil
+			}
+			return plan
+		})
+		if blocked || db.reportCorruption(err) {
+			return db.compactAroundDamage(ctx, lo, hi)
 		}
-		if final {
-			break
+		if err != nil || plan != nil && plan.Final {
+			return err
 		}
 	}
 	return nil
 }
 
-// compactLevel compacts the tables of one level that overlap [lo, hi), first waiting for any
-// conflicting compactions. final reports that the range has reached its last level.
-func (db *DB) compactLevel(ctx context.Context, lo, hi []byte, level int) (final bool, err error) {
+// runManual runs the plan that pick returns, if any, first waiting for conflicting compactions. It
+// calls pick with db.mu held, and again after each wait.
+func (db *DB) runManual(ctx context.Context, pick func(*manifest.Version) *compaction.Plan) (*compaction.Plan, error) {
 	for {
 		db.mu.Lock()
 		// Checked under mu, so that no worker starts after Close waits.
 		if err := cmp.Or(db.ctx.Err(), ctx.Err()); err != nil {
 			db.mu.Unlock()
-			return false, err
+			return nil, err
 		}
 		version := db.set.Current()
-		plan := compaction.Manual(version, lo, hi, level)
+		plan := pick(version)
 		if plan == nil {
 			db.mu.Unlock()
 			version.Unref()
-			return false, nil
+			return nil, nil
 		}
 		if !db.reservations.Reserve(plan) {
 			version.Unref()
@@ -360,7 +397,7 @@ func (db *DB) compactLevel(ctx context.Context, lo, hi []byte, level int) (final
 		extra := db.claimWorkers(plan)
 		db.workers.Add(1)
 		db.mu.Unlock()
-		err := db.runPlan(ctx, compactionJob{version, plan, 1 + extra})
+		err := db.runPlan(ctx, compactionJob{version: version, plan: plan, workers: 1 + extra})
 		if err == nil { // errors go to the caller only
 			db.compactionDone(plan, nil)
 		}
@@ -369,7 +406,7 @@ func (db *DB) compactLevel(ctx context.Context, lo, hi []byte, level int) (final
 		db.background.compacting -= extra
 		db.changed.Broadcast()
 		db.mu.Unlock()
-		return plan.Final, err
+		return plan, err
 	}
 }
 
@@ -378,7 +415,8 @@ func (db *DB) compactLevel(ctx context.Context, lo, hi []byte, level int) (final
 // for that.
 //
 // WaitIdle returns ctx.Err() if ctx is done first. If the last flush or compaction failed, it
-// returns that error, and the database keeps retrying. On a read-only database it returns nil
+// returns that error, and the database keeps retrying. A damaged file is not such an error, because
+// compactions continue without it. On a read-only database it returns nil
 // immediately.
 func (db *DB) WaitIdle(ctx context.Context) error {
 	if db.readOnly && !db.closed.Load() {
@@ -413,24 +451,32 @@ func (db *DB) workDue() bool {
 	return db.pickCompaction(version, nil) != nil
 }
 
-// pickCompaction returns the most urgent plan that does not conflict with busy, or nil. In order of
-// priority, it considers delete-only compactions, urgent blob garbage collection, the policy's
-// plan, other blob garbage collection, and compactions that only reclaim space.
+// pickCompaction returns the most urgent plan that does not conflict with busy and reads no damaged
+// file, or nil. In order of priority, it considers delete-only compactions, urgent blob garbage
+// collection, the policy's plan, other blob garbage collection, compactions that only reclaim
+// space, and merges of small files. The caller must hold db.mu.
 func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
-	if plan := compaction.PickDeleteOnly(version, busy, db.nowMillis()); plan != nil {
-		return plan
-	}
-	reclaimed, rebuilding := db.puncher.reclaimedBytes(), db.puncher.rebuilding.Load()
-	if !rebuilding && compaction.BlobGCUrgent(version, reclaimed) {
-		if plan := compaction.PickBlobGC(version, reclaimed, busy, db.compactionOptions()); plan != nil {
+	damage := db.damage.set()
+	if damage != nil {
+		busy = busy.Avoiding(damage)
+		if plan := db.pickDrop(version, busy); plan != nil {
 			return plan
 		}
 	}
-	if plan := db.policy.Pick(version, busy); plan != nil {
+	if plan := compaction.PickDeleteOnly(version, busy, db.nowMillis()); plan != nil {
+		return plan
+	}
+	blobs, reclaimed, rebuilding := damage.BlobView(version), db.puncher.reclaimedBytes(), db.puncher.rebuilding.Load()
+	if !rebuilding && compaction.BlobGCUrgent(blobs, reclaimed) {
+		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, db.compactionOptions()); plan != nil {
+			return plan
+		}
+	}
+	if plan := db.policyFor(version, db.tablesOnlySeq()).Pick(version, busy); plan != nil {
 		return plan
 	}
 	if !rebuilding {
-		if plan := compaction.PickBlobGC(version, reclaimed, busy, db.compactionOptions()); plan != nil {
+		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, db.compactionOptions()); plan != nil {
 			return plan
 		}
 	}
@@ -441,7 +487,10 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 	}
 	db.snaps.mu.Unlock()
 	now := compaction.PickContext{NowMillis: db.nowMillis(), OldestSnapshot: oldest}
-	return compaction.PickSpaceReclaim(version, busy, now, db.compactionOptions())
+	if plan := compaction.PickSpaceReclaim(version, busy, now, db.compactionOptions()); plan != nil {
+		return plan
+	}
+	return compaction.PickSmallFiles(version, busy, db.compactionOptions())
 }
 
 // compactionOptions sizes the LSM tree by the bytes in one flush. The base level is only slightly
@@ -451,6 +500,7 @@ func (db *DB) compactionOptions() compaction.Options {
 	return compaction.Options{
 		BaseBytes:       max(4<<20, db.budget.flushBytes()*5/4) >> db.opts.tuning.shrinkBits,
 		TargetFileBytes: db.targetFileBytes(),
+		SmallFileBytes:  db.smallFileBytes(),
 	}
 }
 

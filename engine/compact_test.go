@@ -44,14 +44,14 @@ func TestFailedCompactionRemovesOutputs(t *testing.T) {
 
 	version := db.set.Current()
 	plan := compaction.Manual(version, nil, nil, 0)
-	require.ErrorContains(t, db.runPlan(db.ctx, compactionJob{version, plan, 1}), "no reservation")
+	require.ErrorContains(t, db.runPlan(db.ctx, compactionJob{version: version, plan: plan, workers: 1}), "no reservation")
 	require.Equal(t, before, dataFiles(t, mem))
 
 	version = db.set.Current()
 	plan = compaction.Manual(version, nil, nil, 0)
 	require.True(t, db.reservations.Reserve(plan))
 	fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "MANIFEST-*", Err: vfs.ErrInjected})
-	require.ErrorIs(t, db.runPlan(db.ctx, compactionJob{version, plan, 1}), vfs.ErrInjected)
+	require.ErrorIs(t, db.runPlan(db.ctx, compactionJob{version: version, plan: plan, workers: 1}), vfs.ErrInjected)
 	require.True(t, db.set.InDoubt())
 	require.Greater(t, len(dataFiles(t, mem)), len(before), "the outputs must be kept while the edit may survive a crash")
 	fault.Clear()

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -62,9 +63,11 @@ type DB struct {
 	walErrors  walErrorHandler
 	reads      readCounters
 	spanCache  tombstoneSpanCache
+	damage     damagedFiles
 
 	openIterators  atomic.Int64
 	liveReadStates atomic.Int64
+	oldReadStates  oldReadStates
 	released       sync.Once
 	closed         atomic.Bool
 	ctx            context.Context // cancelled when Close begins
@@ -119,6 +122,7 @@ func (bg *background) err() error {
 // The caller should close iterators and snapshots first. An iterator that is still open remains
 // usable, and keeps the block cache and the open files alive until it is closed.
 func (db *DB) Close() error {
+	damageErr := db.replaceDamagedLogs()
 	if db.closed.Swap(true) {
 		return ErrClosed
 	}
@@ -168,7 +172,7 @@ func (db *DB) Close() error {
 			err = e
 		}
 	}
-	return err
+	return cmp.Or(err, damageErr)
 }
 
 // releaseFiles closes the open files and frees the block cache if the database is closed and has no

@@ -18,8 +18,13 @@ type Events struct {
 	// StallInfo.Ended set when the wait is over. Waits for the WAL are reported only in Metrics.
 	Stalled func(StallInfo)
 	// BackgroundError is called each time a flush, a compaction or the replacement of a failed WAL
-	// returns an error. The database retries the work automatically.
+	// returns an error. The database retries the work automatically, unless the cause is a damaged
+	// file.
 	BackgroundError func(error)
+	// Corruption is called once for each damaged file that Open, a read, a compaction or Verify
+	// finds. The database keeps serving all other data and accepts all writes. After the next Open,
+	// the file is reported again when it is next met.
+	Corruption func(CorruptionInfo)
 }
 
 // FlushInfo describes one flush.
@@ -44,6 +49,8 @@ type CompactionInfo struct {
 	//   - "expired": a table held expired values
 	//   - "marked": RocksDB had marked a table for compaction
 	//   - "values": blob files held too much garbage
+	//   - "small": there were many small tables or blob files
+	//   - "damage": a damaged table was moved out of the way of newer data, or dropped
 	Reason       string
 	FromLevel    int // highest level of the inputs, that is, the one with the lowest number
 	ToLevel      int // level of the outputs

@@ -41,6 +41,7 @@ func (db *DB) rebuildGarbageMap() {
 			db.log.Warn("tables and manifest disagree on the live values in these blob files; not punching holes in them", "files", mismatched)
 		}
 	case db.ctx.Err() == nil:
+		db.reportCorruption(err)
 		db.log.Warn("cannot rebuild the map of dead blob records", "err", err)
 	}
 	db.versionRetired() // before clearing the flag, so that WaitIdle waits for the punching

@@ -165,12 +165,12 @@ func (db *DB) getFromMemtable(m *memTable, key []byte, readSeq uint64, now int64
 func (db *DB) getFromTable(t *manifest.Table, key []byte, readSeq uint64, now int64, fn func(storedValue) error) (done bool, err error) {
 	r, err := db.tables.acquire(t)
 	if err != nil {
-		return true, err
+		return true, db.readError(err)
 	}
 	value, ok, err := r.Get(key, readSeq)
 	r.release() // the value and the range tombstones outlive the reader
 	if err != nil {
-		return true, classify(err)
+		return true, db.readError(err)
 	}
 	if r.rangeDels != nil {
 		if tombstoneSeq, covered := r.rangeDels.Cover(key, readSeq); covered && (!ok || tombstoneSeq > value.Trailer.Seq()) {

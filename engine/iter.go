@@ -306,7 +306,7 @@ func (it *Iterator) ready() bool {
 // fail stops the iterator with err and returns false.
 func (it *Iterator) fail(err error) bool {
 	it.state = unset
-	it.err = classify(err)
+	it.err = it.db.readError(err)
 	return false
 }
 

@@ -14,12 +14,16 @@ type Metrics struct {
 	Stalls               StallMetrics
 	Reads                ReadMetrics
 	Space                SpaceMetrics
+	Pinned               PinnedMetrics
 	Compaction           CompactionMetrics
 	VisibleSeq           uint64 // sequence number of the last write that reads can see
 	Snapshots            int    // number of open snapshots
 	Iterators            int    // number of open iterators
 	// DroppedTails lists the ends of WAL segments and of the manifest that this open ignored.
 	DroppedTails []DroppedTail
+	OpenFiles    int // descriptors of tables and blob files; see Options.MaxOpenFiles
+	// Corruptions lists the damaged files that have been found since Open and are still in use.
+	Corruptions []CorruptionInfo
 }
 
 // LevelMetrics describes one level of the LSM tree.
@@ -96,10 +100,11 @@ type ReadMetrics struct {
 
 // SpaceMetrics describes disk usage, in bytes.
 type SpaceMetrics struct {
-	Tables int64 // tables in the current version of the LSM tree
-	Blobs  int64 // blob files, not counting punched holes
-	Logs   int64 // WAL segments, including preallocated and recycled space
-	Disk   int64 // the sum of the above, plus the manifest
+	Tables      int64 // tables in the current version of the LSM tree
+	OtherTables int64 // tables that are pinned, wait for deletion or are being written
+	Blobs       int64 // all blob files, not counting punched holes
+	Logs        int64 // WAL segments, including preallocated and recycled space
+	Disk        int64 // the sum of the above, plus the manifest
 }
 
 // CompactionMetrics counts flushes and compactions.

@@ -36,6 +36,9 @@ func (db *DB) Metrics() Metrics {
 	m.CumulativeWriteStats = db.cumulativeStats.current(m.WriteStats)
 	m.Reads = db.readMetrics()
 	m.Space = db.space(rs.version)
+	m.Pinned = db.pinnedMetrics(rs)
+	m.Corruptions = db.corruptions(rs.version)
+	m.OpenFiles = db.tables.files.Len()
 	log := db.walState()
 	m.WAL = log.metrics
 	m.Stalls = db.stall.metrics(log)
@@ -68,7 +71,7 @@ func (db *DB) levelMetrics(v *manifest.Version) []LevelMetrics {
 			out[i].Runs = len(tables)
 		}
 	}
-	for _, s := range db.policy.Scores(v) {
+	for _, s := range db.policyFor(v, 0).Scores(v) {
 		if s.Level < len(out) {
 			out[s.Level].Score = s.Score
 		}
@@ -113,12 +116,14 @@ func (db *DB) currentWAL() *wal.Log {
 	return db.wal
 }
 
-// space returns the disk usage. Table sizes come from version, and the sizes of blob files, WAL
-// segments and manifests from the file system.
+// space returns the disk usage. The sizes of live tables come from version, and all others from the
+// file system.
 func (db *DB) space(version *manifest.Version) SpaceMetrics {
 	var s SpaceMetrics
-	for level := range version.Levels {
-		s.Tables += version.LevelBytes(level)
+	live := make(map[uint64]bool)
+	for _, t := range slices.Concat(version.Levels[:]...) {
+		s.Tables += int64(t.Size)
+		live[t.Num] = true
 	}
 	names, err := db.fs.List(db.dir)
 	if err != nil {
@@ -127,7 +132,7 @@ func (db *DB) space(version *manifest.Version) SpaceMetrics {
 	var manifestBytes int64
 	for _, n := range names {
 		t, num, ok := filename.Parse(n)
-		if !ok || (t != filename.Log && t != filename.Blob && t != filename.Manifest) {
+		if !ok || (t != filename.Log && t != filename.Blob && t != filename.Manifest && t != filename.Table) || t == filename.Table && live[num] {
 			continue
 		}
 		info, err := db.fs.Stat(filename.Path(db.dir, t, num))
@@ -137,12 +142,14 @@ func (db *DB) space(version *manifest.Version) SpaceMetrics {
 		switch t {
 		case filename.Log:
 			s.Logs += info.Size()
+		case filename.Table:
+			s.OtherTables += info.Size()
 		case filename.Blob:
 			s.Blobs += vfs.Allocated(info) // excludes holes
 		case filename.Manifest:
 			manifestBytes += info.Size()
 		}
 	}
-	s.Disk = s.Tables + s.Blobs + s.Logs + manifestBytes
+	s.Disk = s.Tables + s.OtherTables + s.Blobs + s.Logs + manifestBytes
 	return s
 }

@@ -27,6 +27,12 @@ func (m Metrics) String() string {
 	size, seconds := formatSize, func(d time.Duration) string { return d.Round(time.Millisecond).String() }
 	line("space", "%s: tables %s, blob files %s, WAL %s",
 		size(m.Space.Disk), size(m.Space.Tables), size(m.Space.Blobs), size(m.Space.Logs))
+	if m.Space.OtherTables > 0 {
+		line("", "%s in obsolete or unfinished tables", size(m.Space.OtherTables))
+	}
+	for _, c := range m.Corruptions {
+		line("damaged", "%s", c)
+	}
 	mem := m.Memtables
 	line("memtables", "active %s of %s, %d sealed with %s, flush at %s",
 		size(mem.ActiveBytes), size(mem.Limit), mem.Sealed, size(mem.SealedBytes), size(mem.FlushBytes))
@@ -40,6 +46,11 @@ func (m Metrics) String() string {
 	line("reads", "%d gets, %d tables probed, %s in %d blocks from disk", r.Gets, r.TablesProbed, size(r.BlockBytes), r.BlockReads)
 	line("filters", "%d checks, %d negatives, %d false positives", r.FilterChecks, r.FilterNegatives, r.FilterFalsePositives)
 	line("readers", "%d snapshots, %d iterators, sequence number %d", m.Snapshots, m.Iterators, m.VisibleSeq)
+	if p := m.Pinned; p != (PinnedMetrics{}) {
+		line("pinned", "files %s and memtables %s for up to %s, about %s for snapshots of up to %s",
+			size(p.FileBytes), size(p.MemtableBytes), seconds(p.Age), size(p.SnapshotBytes), seconds(p.SnapshotAge))
+	}
+	line("open files", "%d", m.OpenFiles)
 	bg := m.Compaction
 	line("background", "%d flushes, %d compactions and %d moves in %s, %d running, debt %s",
 		bg.Flushes, bg.Compactions, bg.Moves, seconds(bg.Duration), bg.Running, size(bg.Debt))

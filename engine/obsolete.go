@@ -121,6 +121,7 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 			if err := vfs.RemoveInSteps(db.fs, filename.Path(db.dir, f.kind, f.num), o.pause); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				db.log.Warn("cannot remove an obsolete file", "file", filename.Base(f.kind, f.num), "err", err)
 			}
+			db.damage.update(f.num, nil)
 			if f.kind == filename.Blob {
 				db.puncher.forget(f.num)
 			}

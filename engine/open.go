@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/cambiumdb/cambium/compaction"
@@ -38,7 +37,9 @@ import (
 //
 // Only one DB may have a directory open for writing, in this or any other process; a second Open
 // returns ErrLocked. Open also returns ErrExists if Options.ErrorIfExists applies,
-// ErrInvalidArgument for an invalid option, and ErrCorruption if a file is missing or damaged.
+// ErrInvalidArgument for an invalid option, and ErrCorruption if a file is missing or truncated, or
+// the manifest or the WAL is damaged. Damage within some tables or blob files fails only the reads
+// that need them; see Events.Corruption.
 //
 // If dir belongs to another storage engine or uses an unsupported RocksDB feature, Open returns
 // ErrUnsupported and has neither changed nor created a file. Files that belong to no database, such
@@ -265,6 +266,7 @@ func (db *DB) start(flushed []*manifest.Edit, names []string) error {
 	db.workers.Add(1)
 	go db.maintenanceLoop()
 	db.startHolePunching()
+	db.compactSmallFiles()
 	db.schedule()
 	return nil
 }
@@ -426,45 +428,6 @@ func explainUnreadable(err error, dir string) error {
 		return fmt.Errorf("%w: make %s and its files readable for this user", err, dir)
 	}
 	return err
-}
-
-// openTables opens every table and blob file of the current version, so that a missing, truncated
-// or unsupported file fails Open rather than a later read. It also loads the table statistics that
-// compactions and iterators use.
-func (db *DB) openTables() error {
-	version := db.set.Current()
-	defer version.Unref()
-	var g errgroup.Group
-	g.SetLimit(8)
-	for _, level := range version.Levels {
-		for _, t := range level {
-			g.Go(func() error {
-				path := filename.Path(db.dir, filename.Table, t.Num)
-				info, err := db.fs.Stat(path)
-				if err != nil {
-					return missingFile(err, filename.Base(filename.Table, t.Num))
-				}
-				if uint64(info.Size()) != t.Size {
-					return errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d: restore it from a backup or checkpoint",
-						filename.Base(filename.Table, t.Num), info.Size(), t.Size)
-				}
-				return db.loadTableStats(t)
-			})
-		}
-	}
-	for num := range version.Blobs {
-		g.Go(func() error {
-			if _, err := db.tables.blob(num); err != nil {
-				return missingFile(err, filename.Base(filename.Blob, num))
-			}
-			info, err := db.fs.Stat(filename.Path(db.dir, filename.Blob, num))
-			if err == nil {
-				db.puncher.recordAllocation(num, info)
-			}
-			return err
-		})
-	}
-	return g.Wait()
 }
 
 func missingFile(err error, name string) error {

@@ -196,6 +196,9 @@ type Options struct {
 	// writes little, and otherwise the limit is high enough to reduce the backlog. A lower rate
 	// leaves more disk bandwidth for reads, but delays writes if compactions cannot keep up.
 	CompactionRate int64
+	// VerifyRate limits the bytes per second that one call of Verify reads. The default is 64
+	// MiB/s, and a negative number removes the limit. Check is never limited.
+	VerifyRate int64
 	// PaceCompactions pauses compactions for up to three quarters of the time while the database is
 	// serving reads or writes. The pauses shrink as the backlog grows. Flushes are always paced
 	// this way. The option lowers tail latency if the engine shares its CPUs with other work, but
@@ -218,8 +221,8 @@ type Options struct {
 	// Logger receives messages about recovery, background errors and other events. By default
 	// nothing is logged.
 	Logger *slog.Logger
-	// Events, if not nil, holds callbacks for flushes, compactions, ingests, stalls and background
-	// errors.
+	// Events, if not nil, holds callbacks for flushes, compactions, ingests, stalls, background
+	// errors and damaged files.
 	Events *Events
 	// Clock determines when values expire. The default is the system clock.
 	Clock Clock
@@ -257,8 +260,9 @@ const (
 	// MinMemoryBudget is the lowest allowed Options.MemoryBudget.
 	MinMemoryBudget = 8 << 20
 	// DefaultMaxStall is the default of Options.MaxStall.
-	DefaultMaxStall  = time.Minute
-	maxDefaultBudget = 1 << 30
+	DefaultMaxStall   = time.Minute
+	maxDefaultBudget  = 1 << 30
+	defaultVerifyRate = 64 << 20
 )
 
 // withDefaults returns a copy of o with the defaults filled in, or an error that names the first
@@ -322,6 +326,9 @@ func (o *Options) withDefaults() (Options, error) {
 	}
 	if r.CompactionRate < 0 {
 		return r, badOption("CompactionRate", r.CompactionRate, "a positive number of bytes per second, or 0 to adapt to the load")
+	}
+	if r.VerifyRate == 0 {
+		r.VerifyRate = defaultVerifyRate
 	}
 	if r.MaxStall == 0 {
 		r.MaxStall = DefaultMaxStall

@@ -101,6 +101,7 @@ func (rs *readState) unref() {
 	if rs.refs.Add(-1) != 0 {
 		return
 	}
+	rs.db.oldReadStates.remove(rs)
 	rs.mem.Unref()
 	for _, m := range rs.immutable {
 		m.Unref()
@@ -115,7 +116,8 @@ func (rs *readState) unref() {
 // garbage collection.
 func (rs *readState) debt() int64 {
 	rs.debtOnce.Do(func() {
-		rs.debtBytes = rs.db.policy.Debt(rs.version) + compaction.BlobGCDebt(rs.version, rs.db.puncher.reclaimedBytes())
+		db, v := rs.db, rs.version
+		rs.debtBytes = db.policyFor(v, 0).Debt(v) + compaction.BlobGCDebt(db.damage.set().BlobView(v), db.puncher.reclaimedBytes())
 	})
 	return rs.debtBytes
 }
@@ -167,6 +169,7 @@ func (db *DB) installReadState() {
 	defer version.Unref()
 	old := db.readState.Swap(db.newReadState(db.mem, append([]*memTable(nil), db.immutable...), version))
 	if old != nil {
+		db.oldReadStates.add(old)
 		old.unref()
 	}
 }

@@ -29,6 +29,10 @@ func (db *DB) NewSnapshot() *Snapshot {
 	s := &Snapshot{db: db, seq: db.visibleSeq.Load()}
 	i, _ := slices.BinarySearch(db.snaps.seqs, s.seq)
 	db.snaps.seqs = slices.Insert(db.snaps.seqs, i, s.seq)
+	if db.snaps.created == nil {
+		db.snaps.created = make(map[*Snapshot]time.Time)
+	}
+	db.snaps.created[s] = time.Now()
 	return s
 }
 
@@ -48,6 +52,7 @@ func (s *Snapshot) Close() error {
 	if i, ok := slices.BinarySearch(snaps.seqs, s.seq); ok {
 		snaps.seqs = slices.Delete(snaps.seqs, i, i+1)
 	}
+	delete(snaps.created, s)
 	snaps.mu.Unlock()
 	s.db.schedule()
 	return nil
@@ -86,8 +91,9 @@ func (s *Snapshot) NewIterator(opts *IterOptions) *Iterator {
 
 // snapshots holds the sequence numbers of the open snapshots.
 type snapshots struct {
-	mu   sync.Mutex // guards seqs
-	seqs []uint64   // ascending; may contain duplicates
+	mu      sync.Mutex // guards the fields below
+	seqs    []uint64   // ascending; may contain duplicates
+	created map[*Snapshot]time.Time
 }
 
 // snapshotSeqs returns the sequence numbers of the open snapshots and visibleSeq, in ascending

@@ -177,6 +177,12 @@ func (db *DB) writeController(rs *readState) (p writeController) {
 	p.drainRate = db.throughput.drain.rate(now)
 	db.throughput.mu.Unlock()
 
+	if d := db.damage.set(); len(d.Tables(rs.version)) > 0 {
+		// Compactions cannot reduce the runs or the space that the damage holds in place.
+		limits := Leveled.runLimits()
+		p.runBacklog = fraction(float64(len(d.NewestL0(rs.version)))+flushProgress, float64(limits.slow), float64(limits.stop))
+		return p
+	}
 	limits := db.opts.Compaction.runLimits()
 	p.runBacklog = fraction(float64(limits.count(rs.version))+flushProgress, float64(limits.slow), float64(limits.stop))
 	if db.opts.Compaction != Leveled {

@@ -227,28 +227,32 @@ func (ts *tableCache) blob(num uint64) (*blob.Reader, error) {
 
 // errSuperseded means that a file is gone because a writer has changed the database since this DB
 // was opened read-only or closed.
-var errSuperseded = errors.New("a writer has deleted or replaced the file: reopen the database")
+var errSuperseded = errors.New("a writer has deleted or changed the file: reopen the database")
 
 // openFile opens a table or a blob file through the file cache.
 func (ts *tableCache) openFile(kind filename.Type, num uint64) (vfs.File, error) {
+	return ts.files.Add(func() (vfs.File, error) { return ts.openDescriptor(ts.fs, kind, num) })
+}
+
+// openDescriptor opens a table or a blob file in fsys. It returns errSuperseded or a corrupt.Error
+// if the file is gone.
+func (ts *tableCache) openDescriptor(fsys vfs.FS, kind filename.Type, num uint64) (vfs.File, error) {
 	path := filename.Path(ts.dir, kind, num)
-	return ts.files.Add(func() (vfs.File, error) {
-		f, err := ts.fs.Open(path, vfs.Direct)
-		if err == nil && ts.readOnly {
-			if err = ts.checkSameFile(kind, num); err != nil {
-				_ = f.Close() // report the original error instead
-			}
+	f, err := fsys.Open(path, vfs.Direct)
+	if err == nil && ts.readOnly {
+		if err = ts.checkSameFile(kind, num); err != nil {
+			_ = f.Close() // report the original error instead
 		}
-		switch {
-		case errors.Is(err, fs.ErrNotExist) && ts.superseded():
-			return nil, fmt.Errorf("%s: %w", path, errSuperseded)
-		case errors.Is(err, fs.ErrNotExist):
-			return nil, corrupt.Errorf(filename.Base(kind, num), -1, "file is missing: %w", err)
-		case err != nil:
-			return nil, err
-		}
-		return f, nil
-	})
+	}
+	switch {
+	case errors.Is(err, fs.ErrNotExist) && ts.superseded():
+		return nil, fmt.Errorf("%s: %w", path, errSuperseded)
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, corrupt.Errorf(filename.Base(kind, num), -1, "file is missing: %w", err)
+	case err != nil:
+		return nil, err
+	}
+	return f, nil
 }
 
 // checkSameFile returns errSuperseded if a file is not the one that was first opened under its

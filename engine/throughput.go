@@ -104,15 +104,15 @@ func (p *throughput) beginFlush(bytes int64, entries uint64) *task {
 	return p.flushing
 }
 
-// beginCompaction starts a task for plan. Only the bytes that plan moves out of L0 count, converted
-// to memtable bytes.
+// beginCompaction starts a task for plan. Only the bytes that plan moves out of L0 or merges
+// within it count, converted to memtable bytes.
 func (p *throughput) beginCompaction(plan *compaction.Plan) *task {
 	var l0 float64
 	var entries uint64
 	for _, in := range plan.Inputs {
 		for _, t := range in.Tables {
 			entries += t.Stats.Entries
-			if in.Level == 0 && plan.Output > 0 {
+			if in.Level == 0 && (plan.Output > 0 || len(in.Tables) > 1) {
 				l0 += float64(t.Size)
 			}
 		}

@@ -115,12 +115,12 @@ func (db *DB) withBlob(key, ref []byte, read func(*blob.Reader, blob.Index) erro
 	}
 	r, err := db.tables.blob(idx.File)
 	if err != nil {
-		return err
+		return db.readError(err)
 	}
 	if err = classify(read(r, idx)); errors.Is(err, ErrCorruption) && db.manifestChanged() {
 		return fmt.Errorf("key %s: cannot read its value, which a writer may have reclaimed since %s was opened read-only: reopen the database: %v", quoteKey(key), db.dir, err)
 	}
-	return err
+	return db.readError(err)
 }
 
 // shouldCacheBlob reports whether a blob value read by Get should be cached. Very large values are

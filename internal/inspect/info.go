@@ -36,7 +36,9 @@ type Info struct {
 	Memory       Memory         `json:"memory"`
 	Files        map[string]int `json:"files"` // number of files of each type
 	DroppedTails []DroppedTail  `json:"dropped_tails,omitempty"`
-	Lost         []string       `json:"lost,omitempty"` // damaged files that were kept aside
+	// Descriptions of the files that are too damaged to open.
+	Damaged []string `json:"damaged,omitempty"`
+	Lost    []string `json:"lost,omitempty"` // damaged files that were kept aside
 	// Nil if the directory has no usable statistics.
 	CumulativeWrites *CumulativeWriteStats `json:"cumulative_writes,omitempty"`
 	Options          *Options              `json:"options,omitempty"`
@@ -47,7 +49,9 @@ type Space struct {
 	Tables int64 `json:"tables"`
 	Blobs  int64 `json:"blobs"`
 	Logs   int64 `json:"logs"`
-	Total  int64 `json:"total"` // includes the manifest
+	// Tables that are not in the tree: a writer is creating them, or its iterators still use them.
+	OtherTables int64 `json:"other_tables,omitempty"`
+	Total       int64 `json:"total"` // includes the manifest
 }
 
 // Memory is the memory usage of an open database, in bytes.
@@ -77,10 +81,13 @@ func InfoOf(db *engine.DB, dir string) (*Info, error) {
 	m := db.Metrics()
 	out := &Info{
 		VisibleSeq: m.VisibleSeq, Files: map[string]int{}, DroppedTails: droppedTails(m.DroppedTails),
-		Space: Space{Tables: m.Space.Tables, Blobs: m.Space.Blobs, Logs: m.Space.Logs, Total: m.Space.Disk},
+		Space: Space{Tables: m.Space.Tables, Blobs: m.Space.Blobs, Logs: m.Space.Logs, OtherTables: m.Space.OtherTables, Total: m.Space.Disk},
 		Memory: Memory{Memtables: m.Memtables.ActiveBytes + m.Memtables.SealedBytes, MemtableLimit: m.Memtables.Limit,
 			Cache: m.Cache.Bytes, CachePinned: m.Cache.PinnedBytes, CacheCapacity: m.Cache.Capacity},
 		CumulativeWrites: newCumulativeWriteStats(m.CumulativeWriteStats),
+	}
+	for _, c := range m.Corruptions {
+		out.Damaged = append(out.Damaged, c.String())
 	}
 	for _, l := range m.Levels {
 		if out.Tables += l.Tables; l.Tables > 0 {
@@ -166,6 +173,9 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 		l.line("blob files", "%d", x.BlobFiles)
 	}
 	l.line("space", "%s: tables %s, blob files %s, WAL %s", formatSize(x.Space.Total), formatSize(x.Space.Tables), formatSize(x.Space.Blobs), formatSize(x.Space.Logs))
+	if x.Space.OtherTables > 0 {
+		l.line("other tables", "%s, pinned by a writer's iterators, obsolete or unfinished", formatSize(x.Space.OtherTables))
+	}
 	l.line("memory", "memtables %s (limit %s each), cache %s of %s, %s of it pinned",
 		formatSize(x.Memory.Memtables), formatSize(x.Memory.MemtableLimit), formatSize(x.Memory.Cache), formatSize(x.Memory.CacheCapacity), formatSize(x.Memory.CachePinned))
 	if t := x.CumulativeWrites; t != nil {
@@ -176,6 +186,9 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 		l.line("written", "%s", written)
 	}
 	l.line("files", "%s", countText(x.Files))
+	for _, d := range x.Damaged {
+		l.line("damaged", "%s", d)
+	}
 	for _, t := range x.DroppedTails {
 		l.line("torn tail", "%s", engine.DroppedTail(t))
 	}

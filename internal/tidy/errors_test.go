@@ -95,6 +95,7 @@ func TestErrorsAreDocumented(t *testing.T) {
 	badDirectories(t, check)
 	foreignDatabases(t, check)
 	damagedDatabases(t, check)
+	damagedOpenDatabases(t, check)
 	failingDevices(t, check)
 	for _, r := range rows {
 		if !r.matched {

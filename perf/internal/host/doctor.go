@@ -170,7 +170,7 @@ func (d *Diagnosis) limits() {
 	c := Check{Name: "open files", Status: "ok", Number: float64(files), Value: cli.Count(files) + " allowed"}
 	if files < 4096 {
 		c.Status = "warn"
-		c.Advice = "large databases keep a few thousand tables open: raise the limit with ulimit -n 65536"
+		c.Advice = "large databases are faster with a few thousand open tables: raise the limit with ulimit -n 65536"
 	}
 	d.add(c)
 }

@@ -1,0 +1,321 @@
+package engine
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/rangedel"
+)
+
+// Damaged files.
+//
+//  1. Open, a read, a compaction or Verify meets corruption and calls reportCorruption, which
+//     records the file and reports it once.
+//  2. The file stays in the LSM tree, and reads use it as before. A read that needs the damaged
+//     part therefore fails instead of finding an older value.
+//  3. No compaction reads the file again. While a table is damaged, compaction.NewAroundDamage
+//     replaces the configured policy and keeps newer data compacting above the table.
+//  4. The file is deleted without being read, once range tombstones cover the table or no table
+//     refers to the blob file any more.
+//
+// The record is not stored. After the next Open, the first access finds the damage again, unless
+// the file has been restored. Verify and Compact withdraw the record of a file that reads correctly
+// again, because the fault may have been in the memory or a cable.
+
+// CorruptionInfo describes a damaged file.
+type CorruptionInfo struct {
+	File string // name within the database directory, for example "000012.sst"
+	// Lower and Upper bound the keys whose reads may fail, as the range [Lower, Upper). For a table
+	// this is its whole key range, and for a blob file that of the tables that refer to it. Most
+	// keys in the range usually remain readable. After DeleteRange(Lower, Upper), compactions
+	// delete the file as soon as no snapshot needs it. A nil Upper leaves the range open. Both are
+	// nil for a manifest or a WAL segment. The caller must not modify the slices.
+	Lower, Upper []byte
+	// Err is the first error that was met in the file. It matches ErrCorruption.
+	Err error `json:"-"`
+}
+
+// String returns the file, its key range and the error.
+func (c CorruptionInfo) String() string {
+	if c.Lower == nil {
+		return fmt.Sprintf("%s: %v", c.File, c.Err)
+	}
+	return fmt.Sprintf("%s with the keys [%s, %s): %v", c.File, quoteKey(c.Lower), quoteKey(c.Upper), c.Err)
+}
+
+// damagedFiles records the files in which corruption has been found.
+type damagedFiles struct {
+	nums atomic.Pointer[compaction.Damage] // the keys of files; replaced under mu
+
+	mu    sync.Mutex // guards files and their fields
+	files map[uint64]*damagedFile
+}
+
+type damagedFile struct {
+	info     CorruptionInfo
+	kind     filename.Type
+	lastDrop dropAttempt
+}
+
+// dropAttempt holds the state that decides whether range tombstones allow dropping a table.
+type dropAttempt struct {
+	generation uint64 // of the version
+	snapshot   uint64 // the oldest snapshot that can see the table
+}
+
+// set returns the numbers of the damaged files, or nil if there are none.
+func (d *damagedFiles) set() compaction.Damage {
+	if p := d.nums.Load(); p != nil {
+		return *p
+	}
+	return nil
+}
+
+// update replaces the record of file num with f, which may be nil. It does nothing and returns
+// false if the file is already recorded, or already absent.
+func (d *damagedFiles) update(num uint64, f *damagedFile) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if (d.files[num] == nil) == (f == nil) {
+		return false
+	}
+	if d.files == nil {
+		d.files = make(map[uint64]*damagedFile)
+	}
+	if d.files[num] = f; f == nil {
+		delete(d.files, num)
+	}
+	var nums compaction.Damage
+	for num := range d.files {
+		if nums == nil {
+			nums = make(compaction.Damage)
+		}
+		nums[num] = true
+	}
+	d.nums.Store(&nums)
+	return true
+}
+
+// reportCorruption records and reports the file in which err found corruption, unless that has been
+// done before. It returns false if err is another kind of error or names no file that the database
+// needs. The caller must not hold db.mu.
+func (db *DB) reportCorruption(err error) bool {
+	ce, ok := corrupt.As(err)
+	if !ok || db.closed.Load() {
+		return false
+	}
+	kind, num, ok := filename.Parse(path.Base(ce.File))
+	if ok && kind == filename.Current {
+		kind, num = filename.Manifest, db.set.ManifestNum() // a new manifest also replaces CURRENT
+	}
+	if !ok || db.damage.set()[num] {
+		return ok
+	}
+	version := db.set.Current() // delays the file's deletion, which removes the record
+	defer version.Unref()
+	if !db.needsFile(version, kind, num) {
+		return false
+	}
+	info := CorruptionInfo{File: path.Base(ce.File), Err: classify(ce)}
+	info.Lower, info.Upper = db.keyRangeOf(version, kind, num)
+	if !db.damage.update(num, &damagedFile{info: info, kind: kind}) {
+		return true
+	}
+	db.log.Error("found a damaged file; the rest of the database keeps working; repair or restore the database, or delete the key range",
+		"file", info.File, "lower", quoteKey(info.Lower), "upper", quoteKey(info.Upper), "err", info.Err)
+	if f := db.opts.Events.Corruption; f != nil {
+		f(info)
+	}
+	if db.readState.Load() != nil { // otherwise Open is still running, and schedules later
+		db.schedule()
+	}
+	return true
+}
+
+// readError reports any corruption in err, which a read has met, and returns the error for the
+// caller. err may be nil.
+func (db *DB) readError(err error) error {
+	if err != nil {
+		db.reportCorruption(err)
+	}
+	return classify(err)
+}
+
+// needsFile reports whether a file is part of the database. version must be the current one.
+func (db *DB) needsFile(version *manifest.Version, kind filename.Type, num uint64) bool {
+	switch kind {
+	case filename.Table:
+		return findTable(version, num) != nil
+	case filename.Blob:
+		return version.Blobs[num] != nil
+	case filename.Manifest:
+		return num == db.set.ManifestNum()
+	}
+	return kind == filename.Log && num >= db.set.LogNum()
+}
+
+// findTable returns the table of v with the given file number, or nil.
+func findTable(v *manifest.Version, num uint64) *manifest.Table {
+	for _, tables := range v.Levels {
+		if i := slices.IndexFunc(tables, func(t *manifest.Table) bool { return t.Num == num }); i >= 0 {
+			return tables[i]
+		}
+	}
+	return nil
+}
+
+// keyRangeOf returns the bounds for the CorruptionInfo of a file.
+func (db *DB) keyRangeOf(v *manifest.Version, kind filename.Type, num uint64) (lower, upper []byte) {
+	blobs := map[uint64]bool{num: true}
+	for _, t := range slices.Concat(v.Levels[:]...) {
+		if t.Num != num && (kind != filename.Blob || !mayRefer(t, blobs)) {
+			continue
+		}
+		if lower == nil || bytes.Compare(t.Smallest.User, lower) < 0 {
+			lower = append([]byte{}, t.Smallest.User...)
+		}
+		if end := rangedel.EndOf(t.Largest); bytes.Compare(end, upper) > 0 {
+			upper = bytes.Clone(end)
+		}
+	}
+	if len(upper) > db.opts.MaxKeyBytes { // DeleteRange would reject it
+		upper = Prefix(upper[:db.opts.MaxKeyBytes]).Upper
+	}
+	return lower, upper
+}
+
+// corruptions returns the records of the damaged files that the database still needs, ordered by
+// file number. version must be the current one.
+func (db *DB) corruptions(version *manifest.Version) (out []CorruptionInfo) {
+	d := &db.damage
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, num := range slices.Sorted(maps.Keys(d.files)) {
+		if f := d.files[num]; db.needsFile(version, f.kind, num) {
+			out = append(out, f.info)
+		}
+	}
+	return out
+}
+
+// replaceDamagedLogs runs at the start of Close. If Verify has found damage in the manifest or the
+// WAL, it writes their contents anew from memory, because the next Open could not read them.
+func (db *DB) replaceDamagedLogs() (err error) {
+	if db.readOnly || db.damage.set() == nil || db.closed.Load() {
+		return nil
+	}
+	for num := range db.damage.set() {
+		if num == db.set.ManifestNum() {
+			err = errors.Join(err, db.set.Rewrite())
+		} else if slices.Contains(db.currentWAL().Segments(), num) {
+			err = errors.Join(err, db.Flush())
+		}
+	}
+	return err
+}
+
+// policyFor returns the policy that compacts version. No memtable may hold a sequence number up to
+// flushedSeq, which matters only for Pick.
+func (db *DB) policyFor(version *manifest.Version, flushedSeq uint64) compaction.Policy {
+	if d := db.damage.set(); len(d.Tables(version)) > 0 {
+		return compaction.NewAroundDamage(db.compactionOptions(), d, flushedSeq)
+	}
+	return db.policy
+}
+
+// tablesOnlySeq returns a sequence number up to which no memtable holds or will hold an entry. The
+// caller must hold db.mu.
+func (db *DB) tablesOnlySeq() uint64 {
+	if len(db.immutable) == 0 && db.mem.Empty() {
+		return max(db.flushedSeq, db.ingestedSeq)
+	}
+	return db.flushedSeq
+}
+
+// pickDrop returns a plan that tries to drop a damaged table, or nil. It skips a table if nothing
+// has changed since the last attempt.
+func (db *DB) pickDrop(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
+	d := &db.damage
+	return d.set().PickDrop(version, busy, func(t *manifest.Table) bool {
+		now := db.dropAttempt(version, t)
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return d.files[t.Num] == nil || d.files[t.Num].lastDrop == now
+	})
+}
+
+func (db *DB) dropAttempt(version *manifest.Version, t *manifest.Table) dropAttempt {
+	a := dropAttempt{generation: version.Generation(), snapshot: ikey.MaxSeq}
+	db.snaps.mu.Lock()
+	defer db.snaps.mu.Unlock()
+	if i, _ := slices.BinarySearch(db.snaps.seqs, t.SmallestSeq); i < len(db.snaps.seqs) {
+		a.snapshot = db.snaps.seqs[i]
+	}
+	return a
+}
+
+// recordDrop records that table num could not be dropped.
+func (d *damagedFiles) recordDrop(num uint64, a dropAttempt) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if f := d.files[num]; f != nil {
+		f.lastDrop = a
+	}
+}
+
+// compactAroundDamage takes over from compactRange when a damaged table is in the way. It drops the
+// damaged tables that have been deleted and compacts all other tables as far as they can go. It
+// returns ErrCorruption if a damaged table remains in [lo, hi).
+func (db *DB) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
+	for level, from, plans := 0, lo, 0; level < manifest.NumLevels; {
+		var resume []byte
+		plan, err := db.runManual(ctx, func(v *manifest.Version) (plan *compaction.Plan) {
+			if plan = db.pickDrop(v, nil); plan == nil && (level > 0 || plans < maxManualL0Plans) {
+				plan, resume = db.damage.set().Manual(v, from, hi, level)
+			}
+			return plan
+		})
+		switch {
+		case db.reportCorruption(err): // the next plan avoids that file too
+		case err != nil:
+			return err
+		case plan == nil:
+			level, from = level+1, lo
+		case plan.DropIfDeleted:
+			if db.hasLeftTree(plan.Inputs[0].Tables[0]) {
+				level, from, plans = 0, lo, 0 // the tables on top of it can move now
+			}
+		default:
+			from, plans = resume, plans+1
+		}
+	}
+	version := db.set.Current()
+	defer version.Unref()
+	for _, c := range db.corruptions(version) {
+		if kind, _, _ := filename.Parse(c.File); kind == filename.Table && (hi == nil || bytes.Compare(c.Lower, hi) < 0) && (c.Upper == nil || bytes.Compare(lo, c.Upper) < 0) {
+			return fmt.Errorf("skipped the damaged table with the keys [%s, %s): %w", quoteKey(c.Lower), quoteKey(c.Upper), c.Err)
+		}
+	}
+	return nil
+}
+
+// maxManualL0Plans keeps compactAroundDamage from following concurrent flushes forever.
+const maxManualL0Plans = 2 * manifest.NumLevels
+
+func (db *DB) hasLeftTree(t *manifest.Table) bool {
+	version := db.set.Current()
+	defer version.Unref()
+	return findTable(version, t.Num) == nil
+}

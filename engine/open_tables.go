@@ -1,0 +1,88 @@
+package engine
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
+// openTables opens every table and blob file of the current version, so that a missing, truncated
+// or unsupported file fails Open rather than a later read. It also loads the table statistics that
+// compactions and iterators use.
+//
+// A file that is too damaged to open is only reported, so that the others stay available. But if no
+// table can be opened, the cause may be a foreign format, and Open fails before it writes anything.
+func (db *DB) openTables() error {
+	version := db.set.Current()
+	defer version.Unref()
+	tables, blobs := slices.Concat(version.Levels[:]...), slices.Sorted(maps.Keys(version.Blobs))
+	damage := make([]error, len(tables)+len(blobs))
+	var g errgroup.Group
+	g.SetLimit(8)
+	for i, t := range tables {
+		g.Go(func() (err error) {
+			damage[i], err = db.checkTableAtOpen(t)
+			return err
+		})
+	}
+	for i, num := range blobs {
+		g.Go(func() (err error) {
+			damage[len(tables)+i], err = db.checkBlobAtOpen(num)
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	if len(tables) > 0 && !slices.Contains(damage[:len(tables)], nil) {
+		return damage[0]
+	}
+	for _, err := range damage {
+		db.reportCorruption(err)
+	}
+	return nil
+}
+
+// checkTableAtOpen loads the statistics of t. damage is the corruption that prevented that, and err
+// is any error that must fail Open.
+func (db *DB) checkTableAtOpen(t *manifest.Table) (damage, err error) {
+	name := filename.Base(filename.Table, t.Num)
+	info, err := db.fs.Stat(filename.Path(db.dir, filename.Table, t.Num))
+	if err != nil {
+		return nil, missingFile(err, name)
+	}
+	if uint64(info.Size()) != t.Size {
+		return nil, errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d: restore it from a backup or checkpoint", name, info.Size(), t.Size)
+	}
+	if err = db.loadTableStats(t); !isDamagedFile(err) {
+		return nil, err
+	}
+	// The table cache keeps failing every read of t, so t needs no real statistics.
+	t.Stats = manifest.TableStats{Known: true, BlobRefsKnown: t.OldestBlob == 0}
+	return err, nil
+}
+
+// checkBlobAtOpen is like checkTableAtOpen, for a blob file.
+func (db *DB) checkBlobAtOpen(num uint64) (damage, err error) {
+	if _, damage = db.tables.blob(num); damage != nil && !isDamagedFile(damage) {
+		return nil, missingFile(damage, filename.Base(filename.Blob, num))
+	}
+	info, err := db.fs.Stat(filename.Path(db.dir, filename.Blob, num))
+	if err == nil {
+		db.puncher.recordAllocation(num, info)
+	}
+	return damage, err
+}
+
+// isDamagedFile reports whether err is corruption inside a file that exists.
+func isDamagedFile(err error) bool {
+	_, ok := corrupt.As(err)
+	return ok && !errors.Is(err, fs.ErrNotExist)
+}

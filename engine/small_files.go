@@ -1,0 +1,64 @@
+package engine
+
+import (
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
+// smallFileBytes returns the size below which tables and blob files are merged. It is far below the
+// size of a flush, so that a sequential load is not rewritten.
+func (db *DB) smallFileBytes() int64 {
+	target := db.targetFileBytes()
+	return max(target/64, min(target/16, 64<<10, db.budget.memtable/4))
+}
+
+// crowdedL0 is the number of L0 tables from which Open compacts before it returns.
+const crowdedL0 = 8
+
+// compactSmallFiles runs a bounded amount of cheap compactions during Open. Each Open adds a table
+// with the replayed writes. A program that closes the database after a few writes leaves no time
+// for background compactions, so its files would otherwise pile up.
+func (db *DB) compactSmallFiles() {
+	pauseBackground := func(n int) {
+		db.mu.Lock()
+		defer db.mu.Unlock()
+		db.background.manualWaiters += n
+	}
+	pauseBackground(1)
+	defer pauseBackground(-1)
+	o := db.compactionOptions()
+	for budget := o.TargetFileBytes; budget > 0; {
+		db.mu.Lock()
+		version := db.set.Current()
+		plan := db.pickCheapCompaction(version, o)
+		reserved := plan != nil && db.reservations.Reserve(plan)
+		db.mu.Unlock()
+		if !reserved {
+			version.Unref()
+			return
+		}
+		if budget -= o.SmallFileBytes; !plan.TrivialMove {
+			budget -= plan.Bytes()
+		}
+		if err := db.runPlan(db.ctx, compactionJob{version: version, plan: plan, workers: 1, unpaced: true}); err != nil && !db.reportCorruption(err) {
+			return // a background compaction will retry and report the error
+		}
+	}
+}
+
+// pickCheapCompaction returns a plan that reduces the number of files and reads at most about one
+// table's worth of data, or nil. The caller must hold db.mu.
+func (db *DB) pickCheapCompaction(version *manifest.Version, o compaction.Options) *compaction.Plan {
+	damage := db.damage.set()
+	busy := db.reservations.Avoiding(damage)
+	if len(version.Levels[0]) >= crowdedL0 {
+		plan := db.policyFor(version, db.flushedSeq).Pick(version, busy)
+		if plan != nil && !plan.TrivialMove && plan.Bytes() > o.TargetFileBytes {
+			plan = compaction.PickIntraL0(version, damage, db.flushedSeq, o)
+		}
+		if plan != nil {
+			return plan
+		}
+	}
+	return compaction.PickSmallFiles(version, busy, o)
+}
