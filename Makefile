@@ -17,6 +17,9 @@ LONG         = $$(grep -rlE 'testing\.Short|testenv\.(Slow|Tool|EachRocksDB|UseC
 # The race detector skips single-threaded packages, and chaos, whose nodes are separate programs.
 RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs ./compaction \
   $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|sim|vclock)$$')
+PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
+# Package engine and the packages of this module that it uses.
+PORTABLE     = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
 SIM         := ./distrib/internal/testing/sim
 
 .DEFAULT_GOAL := help
@@ -48,7 +51,7 @@ test: check-tools vet ## the five-minute tier: every package; needs only Go and 
 	$(TEST) -short $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test staticcheck test-long mutants race nocgo fuzz-short peers-test ## make test and the slow checks; CI runs this
+test-all: test staticcheck test-long mutants race nocgo portability fuzz-short peers-test ## make test and the slow checks; CI runs this
 
 .PHONY: acceptance
 acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
@@ -82,9 +85,15 @@ race: ## run the concurrent packages under the race detector
 	else set -x; $(TEST) -race -short $(RACE); fi
 
 .PHONY: nocgo
-nocgo: ## build and test without cgo
+nocgo: ## build every module without cgo; portability tests the engine without it
 	CGO_ENABLED=0 $(GO) build work
-	CGO_ENABLED=0 $(TEST) -short ./engine ./sstable/... ./internal/zstd
+
+.PHONY: portability
+portability: ## build the engine module for every platform, and test it as linux/386
+	@set -e; for p in $(PLATFORMS); do echo "building for $$p"; CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build ./...; done
+	@if [ "$$($(GO) env GOHOSTOS)/$$($(GO) env GOHOSTARCH)" = linux/amd64 ]; then arch=386; \
+	else echo "this machine cannot run linux/386; testing natively without cgo"; arch=; fi; \
+	set -x; CGO_ENABLED=0 GOARCH=$$arch $(TEST) -short $(PORTABLE)
 
 .PHONY: fuzz-short
 fuzz-short: ## run each fuzz target for 5 s

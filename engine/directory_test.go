@@ -221,3 +221,37 @@ func TestCheckpointSparesOpenDatabase(t *testing.T) {
 	require.NoError(t, db.Close())
 	requireStored(t, "db.partial", mem, "k=v")
 }
+
+// TestDirectoryIsReleased checks that no descriptor outlives the handles and their iterators.
+func TestDirectoryIsReleased(t *testing.T) {
+	dir := t.TempDir()
+	descriptors := func() (open []string) {
+		links, _ := filepath.Glob("/proc/self/fd/*")
+		if len(links) == 0 {
+			t.Skip("this test needs /proc")
+		}
+		for _, link := range links {
+			if target, _ := os.Readlink(link); strings.HasPrefix(target, dir) {
+				open = append(open, target)
+			}
+		}
+		return open
+	}
+	t.Chdir(dir)
+	opts := small(nil)
+	opts.MaxOpenFiles = 1
+	db := open(t, "db", opts)
+	require.NoError(t, db.Ingest(makeTable(t, nil, "1.sst", "a=1"), makeTable(t, nil, "2.sst", "b=2")))
+	require.NoError(t, db.Checkpoint("copy"))
+	requireStored(t, "copy", nil, "a=1 b=2")
+	_, err := engine.Open("db", opts)
+	require.ErrorIs(t, err, engine.ErrLocked)
+	var keys string
+	for key := range db.All(nil) {
+		keys += string(key)
+		_ = db.Close()
+		require.Contains(t, descriptors(), dir+"/db", "the iterator may have to open more tables")
+	}
+	require.Equal(t, "ab", keys)
+	require.Empty(t, descriptors())
+}

@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"math"
+	"math/bits"
 	"runtime"
 	"sync"
 	"time"
@@ -8,8 +10,9 @@ import (
 	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
-// availableMemory returns the bytes of memory that this process may use: the smaller of the
-// machine's memory and its cgroup limits. If the machine's memory is unknown, it assumes 2 GiB.
+// availableMemory returns the bytes of memory that this process may use: the smallest of the
+// machine's memory, its cgroup limits and addressableMemory. If the machine's memory is unknown, it
+// assumes 2 GiB.
 func availableMemory() int64 {
 	memory, _ := sysinfo.Memory()
 	if memory == 0 {
@@ -18,7 +21,16 @@ func availableMemory() int64 {
 	if limit, _ := sysinfo.CgroupMemoryLimit(); limit > 0 {
 		memory = min(memory, limit)
 	}
-	return memory
+	return min(memory, addressableMemory())
+}
+
+// addressableMemory returns the highest usable memory budget. A 32-bit process has 2 to 4 GiB of
+// address space, which also has to hold the application and the Go heap's garbage.
+func addressableMemory() int64 {
+	if bits.UintSize == 32 {
+		return 1 << 30
+	}
+	return math.MaxInt64
 }
 
 func defaultCompactionThreads() int { return max(1, min(4, runtime.GOMAXPROCS(0)/2)) }

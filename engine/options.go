@@ -150,7 +150,8 @@ type Options struct {
 	// MemoryBudget is the memory in bytes shared by the memtables, the block cache (including table
 	// indexes and filters), iterators and compaction buffers. Memtables and the cache are allocated
 	// outside the Go heap. The minimum is MinMemoryBudget. The default is a quarter of the
-	// machine's memory or of the cgroup limit, whichever is lower, but at most 1 GiB.
+	// machine's memory or of the cgroup limit, whichever is lower, but at most 1 GiB. On a 32-bit
+	// system the default is at most 256 MiB, and a budget above 1 GiB is reduced to that.
 	MemoryBudget int64
 	// HugePages backs the block cache with 2 MiB pages if the system supports them. Memtables
 	// request huge pages regardless. The option lowers tail latency on systems that monitor page
@@ -287,6 +288,7 @@ func (o *Options) withDefaults() (Options, error) {
 	if r.MemoryBudget == 0 {
 		r.MemoryBudget = min(maxDefaultBudget, max(MinMemoryBudget, availableMemory()/4))
 	}
+	r.MemoryBudget = min(r.MemoryBudget, addressableMemory())
 	if r.MemoryBudget < MinMemoryBudget {
 		return r, badOption("MemoryBudget", r.MemoryBudget, fmt.Sprintf("at least %d bytes (8 MiB)", MinMemoryBudget))
 	}

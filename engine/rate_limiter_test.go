@@ -40,7 +40,7 @@ func TestCompactionLimit(t *testing.T) {
 func TestLimiterFollowsTheLoad(t *testing.T) {
 	now := time.Unix(0, 0)
 	l := newRateLimiter(now)
-	require.Zero(t, l.take(1<<40, false, now), "there must be no limit before the first write")
+	require.Zero(t, l.take(math.MaxInt, false, now), "there must be no limit before the first write")
 	user := int64(0)
 	for range 50 {
 		now = now.Add(sampleInterval)

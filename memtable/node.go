@@ -100,7 +100,7 @@ func inlineLen(n uint32) uintptr {
 // newNode allocates and fills a node, but does not link it.
 func (m *Memtable) newNode(p *probe, value []byte) (off uint32, n *node) {
 	// An unconditional Check would heap-allocate its arguments on every call.
-	if len(p.user) > math.MaxUint32 || len(value) > math.MaxUint32 {
+	if uint64(len(p.user)) > math.MaxUint32 || uint64(len(value)) > math.MaxUint32 {
 		invariants.Check(false, "memtable: entry too large: key has %d bytes and value has %d, but each must be under 4 GiB", len(p.user), len(value))
 	}
 	keySpace := inlineLen(uint32(len(p.user)))

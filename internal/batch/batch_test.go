@@ -230,7 +230,7 @@ func TestPaddingSizes(t *testing.T) {
 		to, ok := ParseSyncMark(rep)
 		require.Equal(t, size >= HeaderLen+2+syncMarkLen, ok, "size %d", size)
 		if ok {
-			require.EqualValues(t, 1<<40, to)
+			require.Equal(t, int64(1<<40), to)
 		}
 	}
 	require.Panics(t, func() { AppendPadding(nil, MinPadding-1, 0, nil) })

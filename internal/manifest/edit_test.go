@@ -132,6 +132,8 @@ func fields(parts ...any) (rec []byte) {
 		switch p := p.(type) {
 		case int:
 			rec = binary.AppendUvarint(rec, uint64(p))
+		case uint64:
+			rec = binary.AppendUvarint(rec, p)
 		case string:
 			rec = append(binary.AppendUvarint(rec, uint64(len(p))), p...)
 		case raw:
@@ -201,8 +203,8 @@ func TestDecodeErrors(t *testing.T) {
 		{"tag zero", fields(0), true, "manifest tag 0"},
 		{"truncated varint", fields(4, raw{0x80}), false, "invalid last_seq"},
 		{"overlong varint", fields(4, raw("\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01")), false, "invalid last_seq"},
-		{"tag above 32 bits", fields(1<<40 | 8192), false, "invalid tag"},
-		{"length beyond the record", fields(1, 1<<40), false, "invalid comparator"},
+		{"tag above 32 bits", fields(uint64(1<<40 | 8192)), false, "invalid tag"},
+		{"length beyond the record", fields(1, uint64(1<<40)), false, "invalid comparator"},
 		{"key shorter than a trailer", fields(103, 0, 9, 1234, "short", b, 3, 7, 1), false, "invalid smallest key"},
 		{"cursor key", fields(5, 1, "short"), false, "invalid compact_cursor key"},
 		{"level", fields(6, 1<<30, 4), false, "invalid deleted level"},

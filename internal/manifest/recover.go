@@ -279,7 +279,7 @@ func (r *replay) finish() (*Version, error) {
 		return nil, corrupt.Errorf(r.name, -1, "last sequence number %d exceeds the maximum of %d", *r.lastSeq, ikey.MaxSeq)
 	}
 	if high := max(*r.logNum, *r.nextFile, r.prevLog, r.minLog); high > maxFileNum {
-		return nil, corrupt.Errorf(r.name, -1, "file number %d exceeds the maximum of %d", high, maxFileNum)
+		return nil, corrupt.Errorf(r.name, -1, "file number %d exceeds the maximum of %d", high, uint64(maxFileNum))
 	}
 	if len(r.families) > 0 {
 		return nil, fmt.Errorf("%s: %w", r.name, unsupported("column families other than the default: %s", r.familyNames()))

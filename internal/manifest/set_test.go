@@ -210,7 +210,7 @@ func writeManifest(t *testing.T, fs vfs.FS, records ...[]byte) {
 
 func TestRecoverHandwrittenManifests(t *testing.T) {
 	ok := fields(2, 4, 3, 10, 4, 8)
-	table := func(level, num int, lo, hi string, more ...any) []byte {
+	table := func(level int, num uint64, lo, hi string, more ...any) []byte {
 		return fields(append([]any{103, level, num, 100, key(lo, 7), key(hi, 3), 3, 7, 1}, more...)...)
 	}
 	for _, c := range []struct {
@@ -241,8 +241,8 @@ func TestRecoverHandwrittenManifests(t *testing.T) {
 		{"deleted twice", [][]byte{ok, table(1, 8, "a", "c"), fields(6, 1, 8, 6, 1, 8)}, "not in the tree", false, true},
 		{"moved", [][]byte{ok, table(1, 8, "a", "c"), table(2, 8, "a", "c", 6, 1, 8)}, "L2  8:a#7..c#3\n", false, false},
 		{"malformed record", [][]byte{ok, []byte("gunk")}, "truncated or invalid", false, true},
-		{"last_seq too high", [][]byte{fields(2, 4, 3, 10, 4, 1<<56)}, "last sequence number", false, true},
-		{"file number too high", [][]byte{fields(2, 4, 3, 1<<62, 4, 1)}, "file number", false, true},
+		{"last_seq too high", [][]byte{fields(2, 4, 3, 10, 4, uint64(1<<56))}, "last sequence number", false, true},
+		{"file number too high", [][]byte{fields(2, 4, 3, uint64(1<<62), 4, 1)}, "file number", false, true},
 		{"table number too high", [][]byte{ok, table(1, 1<<62, "a", "c")}, "invalid table, level or file number", false, true},
 		{"decreasing last_seq and log number", [][]byte{ok, fields(2, 3, 3, 9, 4, 7)}, "empty\n", false, false},
 	} {

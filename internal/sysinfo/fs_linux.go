@@ -8,7 +8,7 @@ import (
 )
 
 // fileSystemNames maps the magic numbers of statfs(2) to names.
-var fileSystemNames = map[int64]string{
+var fileSystemNames = map[uint32]string{
 	unix.EXT4_SUPER_MAGIC:      "ext4",
 	unix.XFS_SUPER_MAGIC:       "xfs",
 	unix.BTRFS_SUPER_MAGIC:     "btrfs",
@@ -30,9 +30,9 @@ func FileSystem(dir string) (name string, free int64, err error) {
 	if err := unix.Statfs(dir, &st); err != nil {
 		return "", 0, &os.PathError{Op: "statfs", Path: dir, Err: err}
 	}
-	name, ok := fileSystemNames[int64(st.Type)]
+	name, ok := fileSystemNames[uint32(st.Type)]
 	if !ok {
-		name = "0x" + strconv.FormatInt(int64(st.Type), 16)
+		name = "0x" + strconv.FormatUint(uint64(uint32(st.Type)), 16)
 	}
-	return name, int64(st.Bavail) * int64(st.Bsize), nil
+	return name, int64(st.Bavail) * int64(st.Frsize), nil
 }

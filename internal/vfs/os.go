@@ -14,12 +14,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ncw/directio"
 	"golang.org/x/sys/unix"
 )
-
-// defaultAlignment is the direct I/O alignment to assume if the kernel does not report one.
-const defaultAlignment = directio.BlockSize
 
 // OS returns the operating system's file system. It logs one warning to logger if it has to fall
 // back from direct to buffered I/O, and one if directories cannot be synced. logger may be nil.
@@ -198,7 +194,7 @@ func (o *osFS) Stat(name string) (fs.FileInfo, error) {
 		modTime: time.Unix(st.Mtim.Unix()),
 		sys: &syscall.Stat_t{
 			Dev: st.Dev, Ino: st.Ino, Nlink: st.Nlink, Mode: st.Mode, Uid: st.Uid, Gid: st.Gid,
-			Size: st.Size, Blocks: st.Blocks, Blksize: st.Blksize,
+			Size: st.Size, Blocks: st.Blocks,
 		},
 		pin: func() (string, func(), error) { return o.pin(name) },
 	}

@@ -9,7 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const searchFlag = os.O_RDONLY
+const (
+	defaultAlignment = 4096
+	searchFlag       = os.O_RDONLY // these systems have no O_PATH in common
+)
 
 // allocate is unsupported, so Preallocate only extends the file.
 func allocate(int, int64) error { return errors.ErrUnsupported }

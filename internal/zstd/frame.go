@@ -146,7 +146,7 @@ func DecompressFrames(dst, src []byte, limit int) (out []byte, err error) {
 			return dst, errTooLong(limit)
 		}
 		// An implausibly large size must not drive the allocation.
-		if !h.hasSize || h.size > uint64(trustedSize+64*len(frame)) {
+		if !h.hasSize || h.size > trustedSize+64*uint64(len(frame)) {
 			if dst, err = decompressStream(dst, frame, left); err != nil {
 				return dst, err
 			}

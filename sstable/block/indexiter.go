@@ -100,7 +100,7 @@ func (i *IndexIter) header(off int) (shared, keyAt, valAt int, ok bool) {
 	if n == 0 || uint64(u) > uint64(len(d)-n) {
 		return 0, 0, 0, false
 	}
-	return int(s), n, n + int(u), true
+	return toInt(s), n, n + int(u), true
 }
 
 // load moves to the entry at off. Unless off is a restart point, i.key and i.handle must belong to

@@ -3,6 +3,7 @@ package block
 import (
 	"bytes"
 	"encoding/binary"
+	"math"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -82,8 +83,12 @@ func (l *layout) parse(data []byte, origin Origin) error {
 
 // restart returns the offset stored in restart point i, without validating it.
 func (l *layout) restart(i int) int {
-	return int(binary.LittleEndian.Uint32(l.data[l.end+4*i:]))
+	return toInt(binary.LittleEndian.Uint32(l.data[l.end+4*i:]))
 }
+
+// toInt converts an unvalidated offset or length. On a 32-bit system, a value that does not fit
+// must not become negative, because it would then pass checks against an upper bound.
+func toInt(v uint32) int { return int(min(uint(v), math.MaxInt)) }
 
 // entry is a decoded entry header. The key suffix is data[keyAt:valAt], and the value is
 // data[valAt:next].
@@ -117,7 +122,7 @@ func (l *layout) entryAt(off int) (e entry, ok bool) {
 		return entry{}, false
 	}
 	valAt := i + int(unshared)
-	return entry{shared: int(shared), keyAt: i, valAt: valAt, next: valAt + int(vlen)}, true
+	return entry{shared: toInt(shared), keyAt: i, valAt: valAt, next: valAt + int(vlen)}, true
 }
 
 // restartKey returns the key at restart point i. The key aliases the block.
