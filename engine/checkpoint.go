@@ -84,9 +84,13 @@ func checkEmptyDir(fsys vfs.FS, dir string) error {
 	case err != nil:
 		return err
 	case len(names) > 0:
-		return errorf(ErrInvalidArgument, "%s is not empty (%s, ...): choose a new directory or remove this one", dir, names[0])
+		return errNotEmpty(dir, names[0])
 	}
 	return nil
+}
+
+func errNotEmpty(dir, entry string) error {
+	return errorf(ErrInvalidArgument, "%s is not empty (%s, ...): choose a new directory or remove this one", dir, entry)
 }
 
 // claimPartialCheckpoint creates and locks the directory partial, and removes the files of an
@@ -134,60 +138,44 @@ func removeDir(fsys vfs.FS, dir string) {
 // fillCheckpoint creates a database with the contents of the current version in the empty directory
 // dir of fsys.
 func (db *DB) fillCheckpoint(fsys vfs.FS, dir string) error {
-	// Load the version before the sequence number. That guarantees that no entry in the version's
-	// tables is newer than lastSeq.
 	version := db.set.Current()
 	defer version.Unref()
-	lastSeq := db.visibleSeq.Load()
-	set, err := manifest.Create(fsys, dir, manifest.Options{Logger: db.log})
+	state := db.stateOf(version)
+	for _, name := range stateFiles(state) {
+		if _, err := db.linkOrCopy(db.fs, filename.Join(db.dir, name), fsys, dir+"/"+name, nil); err != nil {
+			return err
+		}
+	}
+	return installState(fsys, dir, state)
+}
+
+// stateOf returns the edit that creates an independent database with the files of version.
+func (db *DB) stateOf(version *manifest.Version) *manifest.Edit {
+	// The sequence number is loaded after the version, so no entry in the version is newer. An
+	// ingest advances it only after its edit, which Install allows for.
+	state, lastSeq := version.Snapshot(), db.visibleSeq.Load()
+	state.LastSeq = &lastSeq
+	return state
+}
+
+// installState turns dir, which holds the synced files of state, into a cleanly closed database.
+func installState(fsys vfs.FS, dir string, state *manifest.Edit) error {
+	set, err := manifest.Install(fsys, dir, state)
 	if err != nil {
-		return err
-	}
-	edit := &manifest.Edit{}
-	highest := uint64(0)
-	for level, tables := range version.Levels {
-		for _, t := range tables {
-			edit.Added = append(edit.Added, manifest.AddedTable{Level: level, Table: copyOfTable(t)})
-			highest = max(highest, t.Num)
-			if err := db.linkOrCopyTo(fsys, dir, filename.Table, t.Num); err != nil {
-				return errors.Join(err, set.Close())
-			}
-		}
-	}
-	for num, b := range version.Blobs {
-		edit.BlobsAdded = append(edit.BlobsAdded, manifest.Blob{Num: num, Count: b.Count, Bytes: b.Bytes, ChecksumMethod: b.ChecksumMethod, ChecksumValue: b.ChecksumValue})
-		if b.GarbageCount > 0 {
-			edit.BlobGarbage = append(edit.BlobGarbage, manifest.BlobGarbage{Num: num, Count: b.GarbageCount, Bytes: b.GarbageBytes})
-		}
-		highest = max(highest, num)
-		if err := db.linkOrCopyTo(fsys, dir, filename.Blob, num); err != nil {
-			return errors.Join(err, set.Close())
-		}
-	}
-	set.MarkFileNumUsed(highest)
-	set.SetLastSeq(lastSeq)
-	log := set.NewFileNum() // above every file number, so there is no WAL to replay
-	edit.LogNum = &log
-	if err := errors.Join(set.Apply(edit), set.Close()); err != nil {
 		return err
 	}
 	return writeCloseRecord(fsys, dir, set, 0, 0)
 }
 
-// copyOfTable copies t's metadata for use in another manifest, because a manifest.Table cannot be
-// shared between two.
-func copyOfTable(t *manifest.Table) *manifest.Table {
-	return &manifest.Table{
-		Num: t.Num, Size: t.Size, Smallest: t.Smallest, Largest: t.Largest,
-		SmallestSeq: t.SmallestSeq, LargestSeq: t.LargestSeq, OldestBlob: t.OldestBlob,
-		OldestAncestorTime: t.OldestAncestorTime, CreationTime: t.CreationTime,
-		MarkedForCompaction: t.MarkedForCompaction, Extra: t.Extra, Stats: t.Stats,
+// stateFiles returns the base names of the tables and blob files that state adds.
+func stateFiles(state *manifest.Edit) (names []string) {
+	for _, a := range state.Added {
+		names = append(names, filename.Base(filename.Table, a.Table.Num))
 	}
-}
-
-func (db *DB) linkOrCopyTo(fsys vfs.FS, dir string, kind filename.Type, num uint64) error {
-	_, err := db.linkOrCopy(db.fs, filename.Path(db.dir, kind, num), fsys, filename.Path(dir, kind, num), nil)
-	return err
+	for i := range state.BlobsAdded {
+		names = append(names, filename.Base(filename.Blob, state.BlobsAdded[i].Num))
+	}
+	return names
 }
 
 // linkOrCopy hard-links the file from in src to the new name to in dst, or copies the file if

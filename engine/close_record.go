@@ -33,6 +33,28 @@ import (
 // directory.
 func (db *DB) loadCloseRecord(names []string) (sidecar.CloseRecord, error) {
 	var none sidecar.CloseRecord
+	c, err := db.readCloseRecord()
+	if err != nil {
+		return none, err
+	}
+	closed := filename.Base(filename.Manifest, c.Manifest)
+	if c.DBID != db.set.DBID() || !slices.Contains(names, closed) {
+		return none, nil
+	}
+	switch num := db.set.ManifestNum(); {
+	case num < c.Manifest:
+		return none, errorf(ErrCorruption, "corruption: CURRENT names %s, but the database was closed with the newer %s: write that name to CURRENT",
+			filename.Base(filename.Manifest, num), closed)
+	case num == c.Manifest && db.set.Edits() < c.Edits:
+		return none, errorf(ErrCorruption, "corruption: %s has %d intact edits, but had %d when the database was closed: run kvctl db repair, or restore a backup",
+			closed, db.set.Edits(), c.Edits)
+	}
+	return c, nil
+}
+
+// readCloseRecord returns the contents of CAMBIUM-CLOSED, or the zero record if the file is missing
+// or damaged.
+func (db *DB) readCloseRecord() (none sidecar.CloseRecord, _ error) {
 	path := filename.Path(db.dir, filename.CloseRecord, 0)
 	b, err := readSmall(db.fs, path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -45,18 +67,6 @@ func (db *DB) loadCloseRecord(names []string) (sidecar.CloseRecord, error) {
 	if err != nil {
 		db.log.Warn("cannot tell whether the database was closed cleanly; recovering as after a crash", "err", err)
 		return none, nil
-	}
-	closed := filename.Base(filename.Manifest, c.Manifest)
-	if c.DBID != db.set.DBID() || !slices.Contains(names, closed) {
-		return none, nil
-	}
-	switch num := db.set.ManifestNum(); {
-	case num < c.Manifest:
-		return none, errorf(ErrCorruption, "corruption: CURRENT names %s, but the database was closed with the newer %s: write that name to CURRENT",
-			filename.Base(filename.Manifest, num), closed)
-	case num == c.Manifest && db.set.Edits() < c.Edits:
-		return none, errorf(ErrCorruption, "corruption: %s has %d intact edits, but had %d when the database was closed: repair or restore the directory",
-			closed, db.set.Edits(), c.Edits)
 	}
 	return c, nil
 }

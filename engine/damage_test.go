@@ -210,6 +210,9 @@ func TestDamageAfterClose(t *testing.T) {
 				for _, name := range filesLike(t, mem, dir, pattern) {
 					for _, d := range structuralDamage(t, mem, name) {
 						image := mem.CrashLoseUnsynced()
+						if path.Base(name) == mirrorName { // its contents are never synced
+							image = mem.CrashKeepAll()
+						}
 						if _, err := image.Stat(name); err != nil || path.Base(name) == "LOCK" {
 							continue // never synced
 						}
@@ -231,6 +234,7 @@ func TestLostLastEdit(t *testing.T) {
 	putRandom(t, db, want, "k", 3, 10)
 	require.NoError(t, db.Checkpoint("copy"))
 	require.NoError(t, db.Close())
+	require.NoError(t, open(t, "copy", small(mem)).Close()) // a checkpoint itself has only one edit
 
 	name := filesLike(t, mem, "copy", "MANIFEST-*")[0]
 	image := mem.CrashKeepAll()

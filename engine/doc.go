@@ -12,7 +12,7 @@
 //
 // The package also provides atomic batches ([Batch]), range deletes ([DB.DeleteRange]), snapshots
 // ([Snapshot]), expiring values ([WriteOptions]), compare-and-swap ([DB.CompareAndSwap]), online
-// backups ([DB.Checkpoint]) and bulk loading ([TableWriter]). It does not support column families,
+// backups ([DB.Backup]) and bulk loading ([TableWriter]). It does not support column families,
 // merge operators or custom comparators.
 //
 // # Keys and values
@@ -52,6 +52,6 @@
 // The directory contains CURRENT, LOCK, MANIFEST-*, the WAL (*.log), tables (*.sst) and blob files
 // (*.blob) in the formats of RocksDB 7.8. RocksDB ignores the additional files: CAMBIUM-LEDGER
 // holds the [CumulativeWriteStats], CAMBIUM-DEAD lists the garbage in blob files while the database
-// is closed, and CAMBIUM-CLOSED records a clean close. Do not copy the directory of an open
-// database; use [DB.Checkpoint].
+// is closed, CAMBIUM-CLOSED records a clean close, and CAMBIUM-MIRROR is a copy of the manifest for
+// [Repair]. Do not copy the directory of an open database; use [DB.Backup] or [DB.Checkpoint].
 package engine

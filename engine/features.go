@@ -67,7 +67,12 @@ func (db *DB) probe() error {
 
 // loadManifest sets db.set. It returns ErrUnsupported if the database cannot be read correctly or,
 // if writable is true, if a write would harm the RocksDB that owns it.
-func (db *DB) loadManifest(dir *directory, writable bool) (err error) {
+func (db *DB) loadManifest(dir *directory, writable bool) error {
+	return db.loadSet(dir, writable, func() (*manifest.Set, error) { return manifest.Recover(db.fs, db.dir, db.manifestOptions()) })
+}
+
+// loadSet is like loadManifest, but takes db.set from load.
+func (db *DB) loadSet(dir *directory, writable bool, load func() (*manifest.Set, error)) (err error) {
 	o := &optionsFile{}
 	if dir.has(filename.Options) {
 		if o, err = dir.readOptions(dir.newest(filename.Options)); err != nil {
@@ -77,7 +82,7 @@ func (db *DB) loadManifest(dir *directory, writable bool) (err error) {
 	if err := o.checkReadable(); err != nil {
 		return err
 	}
-	if db.set, err = manifest.Recover(db.fs, db.dir, db.manifestOptions()); err != nil {
+	if db.set, err = load(); err != nil {
 		return err
 	}
 	if err := db.checkWALDir(dir, o, writable); err != nil {

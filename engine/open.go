@@ -433,7 +433,7 @@ func explainUnreadable(err error, dir string) error {
 func missingFile(err error, name string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return &opError{kind: ErrCorruption, err: err,
-			msg: fmt.Sprintf("corruption: %s is missing, but the manifest refers to it: restore it from a backup or checkpoint", name)}
+			msg: fmt.Sprintf("corruption: %s is missing, but the manifest refers to it: run kvctl db repair, or restore a backup", name)}
 	}
 	return err
 }

@@ -59,7 +59,7 @@ func (db *DB) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 		return nil, missingFile(err, name)
 	}
 	if uint64(info.Size()) != t.Size {
-		return nil, errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d: restore it from a backup or checkpoint", name, info.Size(), t.Size)
+		return nil, errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d: run kvctl db repair, or restore a backup", name, info.Size(), t.Size)
 	}
 	if err = db.loadTableStats(t); !isDamagedFile(err) {
 		return nil, err

@@ -63,6 +63,9 @@ func (d *directory) holdsDatabase() (bool, error) {
 	if d.has(filename.Current) {
 		return true, nil
 	}
+	if isUnfinishedRestore(d.names) {
+		return false, errorf(ErrNotDatabase, "%s holds an unfinished restore: run kvctl db restore again", d.path)
+	}
 	lost := d.has(filename.Table, filename.Blob, filename.Log, filename.Options)
 	if !lost && d.has(filename.Manifest) {
 		// A crash during the creation of a database can leave a manifest, but one without data.

@@ -57,11 +57,11 @@ func (r *walReplayer) run(names []string) error {
 	}
 	slices.Sort(logs)
 	if first := r.db.set.LogNum(); r.db.set.LogExists() && !slices.Contains(logs, first) {
-		return errorf(ErrCorruption, "corruption: %s refers to %s, which is missing: either the WAL file was deleted or the manifest has lost its last edits; restore the directory from a backup or checkpoint",
+		return errorf(ErrCorruption, "corruption: %s refers to %s, which is missing: either the WAL file was deleted or the manifest has lost its last edits; run kvctl db repair, or restore a backup",
 			filename.Base(filename.Manifest, r.db.set.ManifestNum()), filename.Base(filename.Log, first))
 	}
 	if last := r.closed.Log; last >= r.minLog && !slices.Contains(logs, last) {
-		return errorf(ErrCorruption, "corruption: %s is missing, but the database was closed with it: repair or restore the directory", filename.Base(filename.Log, last))
+		return errorf(ErrCorruption, "corruption: %s is missing, but the database was closed with it: run kvctl db repair, or restore a backup", filename.Base(filename.Log, last))
 	}
 	for _, num := range logs {
 		if err := r.replayLog(num); err != nil {
@@ -115,7 +115,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	if h, ok := batch.ParseLogHeader(payload); ok {
 		last, replayed := r.lastSeqByLog[h.PrevLog]
 		if !replayed && h.PrevLog >= r.minLog {
-			return errorf(ErrCorruption, "corruption: the previous WAL segment %s is missing or empty: restore the directory from a backup or checkpoint",
+			return errorf(ErrCorruption, "corruption: the previous WAL segment %s is missing or empty: run kvctl db repair, or restore a backup",
 				filename.Base(filename.Log, h.PrevLog))
 		}
 		if replayed && last != h.PrevLastSeq {
@@ -167,7 +167,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 // marker is written after the manifest edit, so the manifest must already cover last.
 func (r *walReplayer) replayIngestMark(num, last uint64) error {
 	if known := r.db.set.LastSeq(); last > known {
-		return errorf(ErrCorruption, "corruption: tables were ingested up to sequence number %d, but %s ends at %d: the manifest has lost its last edits; restore the directory from a backup or checkpoint",
+		return errorf(ErrCorruption, "corruption: tables were ingested up to sequence number %d, but %s ends at %d: the manifest has lost its last edits; run kvctl db repair, or restore a backup",
 			last, filename.Base(filename.Manifest, r.db.set.ManifestNum()), known)
 	}
 	r.advance(num, last)

@@ -406,6 +406,9 @@ func (r *Reader) FormatVersion() uint32 { return r.footer.version }
 // Properties returns the table's properties.
 func (r *Reader) Properties() Properties { return r.props }
 
+// File returns the table's file, for copying it. The caller must not close it.
+func (r *Reader) File() vfs.File { return r.src.File }
+
 // Size returns the size of the file in bytes.
 func (r *Reader) Size() int64 { return r.src.Size }
 

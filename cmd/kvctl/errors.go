@@ -93,7 +93,7 @@ func (a *app) classify(err error) (code int, suggestion string) {
 		if a.db == "" {
 			return exitCorruption, "restore the file from a checkpoint or a backup"
 		}
-		return exitCorruption, fmt.Sprintf("kvctl db check --db %s lists every problem; restore the damaged files from a checkpoint or a backup", a.db)
+		return exitCorruption, fmt.Sprintf("kvctl db check --db %s lists every problem; %s", a.db, a.repairSuggestion())
 	case errors.Is(err, engine.ErrNotDatabase):
 		return exitUsage, fmt.Sprintf("check the path in --db %s; kvctl db put or load creates a database in a new or empty directory", a.db)
 	case errors.Is(err, engine.ErrInvalidArgument), errors.Is(err, engine.ErrExists):

@@ -234,7 +234,7 @@ func (a *app) checkCommand() *cobra.Command {
 			}
 			if err := report.Err(); err != nil {
 				code, _ := a.classify(err)
-				return &statusError{code: code, err: err, suggestion: "restore the damaged files from a checkpoint or a backup"}
+				return &statusError{code: code, err: err, suggestion: a.repairSuggestion()}
 			}
 			return nil
 		})

@@ -14,8 +14,8 @@
 // All file numbers come from one counter, which the manifest stores. CURRENT contains the name of
 // the active manifest followed by a newline.
 //
-// Cambium adds CAMBIUM-LEDGER, CAMBIUM-DEAD and CAMBIUM-CLOSED. RocksDB deletes unreferenced files
-// only if it recognizes their names, so it leaves these alone.
+// Cambium adds CAMBIUM-LEDGER, CAMBIUM-DEAD, CAMBIUM-CLOSED and CAMBIUM-MIRROR. RocksDB deletes
+// unreferenced files only if it recognizes their names, so it leaves these alone.
 //
 // All functions are safe for concurrent use, but two calls must not replace the same file at the
 // same time.
@@ -46,13 +46,14 @@ const (
 	WriteStats              // CAMBIUM-LEDGER: cumulative write statistics
 	GarbageMap              // CAMBIUM-DEAD: the map of dead records in blob files
 	CloseRecord             // CAMBIUM-CLOSED: the lengths of the manifest and the WAL at a clean close
+	Mirror                  // CAMBIUM-MIRROR: a copy of the active manifest, for repairs
 )
 
 // LostDir is the subdirectory that holds damaged files, which are never deleted. RocksDB's repair
 // uses the same name.
 const LostDir = "lost"
 
-var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead", "closed"}
+var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead", "closed", "mirror"}
 
 // String returns the lower-case name of the type.
 func (t Type) String() string {
@@ -98,14 +99,17 @@ func Base(t Type, num uint64) string {
 		return "CAMBIUM-DEAD"
 	case CloseRecord:
 		return "CAMBIUM-CLOSED"
+	case Mirror:
+		return "CAMBIUM-MIRROR"
 	}
 	return ""
 }
 
 // Path returns the path of file num of type t in dir.
-func Path(dir string, t Type, num uint64) string { return join(dir, Base(t, num)) }
+func Path(dir string, t Type, num uint64) string { return Join(dir, Base(t, num)) }
 
-func join(dir, base string) string {
+// Join returns the path of the file base in dir. Unlike path.Join, it does not clean dir.
+func Join(dir, base string) string {
 	if dir == "" || strings.HasSuffix(dir, "/") {
 		return dir + base
 	}
@@ -147,6 +151,8 @@ func split(base string) (t Type, digits string) {
 		return GarbageMap, ""
 	case "CAMBIUM-CLOSED":
 		return CloseRecord, ""
+	case "CAMBIUM-MIRROR":
+		return Mirror, ""
 	}
 	for _, p := range [...]struct {
 		prefix string

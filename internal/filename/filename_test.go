@@ -35,6 +35,7 @@ var names = []struct {
 	{"CAMBIUM-LEDGER", WriteStats, 0},
 	{"CAMBIUM-DEAD", GarbageMap, 0},
 	{"CAMBIUM-CLOSED", CloseRecord, 0},
+	{"CAMBIUM-MIRROR", Mirror, 0},
 }
 
 func TestNames(t *testing.T) {

@@ -25,7 +25,7 @@ func Publish(fs vfs.FS, dir, base string, tmpNum uint64, content []byte) error {
 		}
 		return fmt.Errorf("replace %s: %w", base, err)
 	}
-	if err := fs.Rename(tmp, join(dir, base)); err != nil {
+	if err := fs.Rename(tmp, Join(dir, base)); err != nil {
 		fs.Remove(tmp)
 		return fmt.Errorf("replace %s: %w", base, err)
 	}

@@ -48,10 +48,7 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	s.manifestNum.Store(num)
 	s.MarkFileNumUsed(num)
 	s.initFromReplay(r)
-	if err := s.markExistingFileNums(); err != nil {
-		return nil, err
-	}
-	if err := s.readIdentity(); err != nil {
+	if err := s.readDirectory(); err != nil {
 		return nil, err
 	}
 	return s, nil

@@ -289,6 +289,7 @@ func (s *Set) write(e *Edit) error {
 		return err
 	}
 	s.edits = s.out.edits
+	s.updateMirror()
 	return nil
 }
 

@@ -46,7 +46,7 @@ func TestCreateAndRecover(t *testing.T) {
 	mem := newDir(t)
 	var written int64
 	s := create(t, mem, Options{DBID: "an-id", OnWrite: func(n int64) { written += n }})
-	require.Equal(t, []string{"CURRENT", "IDENTITY", "MANIFEST-000001"}, listing(t, mem))
+	require.Equal(t, []string{"CAMBIUM-MIRROR", "CURRENT", "IDENTITY", "MANIFEST-000001"}, listing(t, mem))
 	require.Equal(t, "an-id", s.DBID())
 	require.Equal(t, "empty\n", currentTree(s))
 	require.EqualValues(t, 1, s.ManifestNum())

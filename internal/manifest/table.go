@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -80,6 +81,12 @@ func (t *Table) epoch() uint64 {
 		}
 	}
 	return 0
+}
+
+// OrderFields returns the fields of Extra that position the table in L0. A table that takes its
+// place needs them, whereas the other fields describe only this file.
+func (t *Table) OrderFields() []Field {
+	return slices.DeleteFunc(slices.Clone(t.Extra), func(f Field) bool { return f.Tag != fieldEpoch })
 }
 
 // Contains reports whether a user key lies within the table's bounds.

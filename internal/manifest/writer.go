@@ -17,6 +17,8 @@ type writer struct {
 	edits        uint64 // number of records appended
 	snapshotSize int64  // size of the file at the end of the initial snapshot
 	buf          []byte
+	mirror       vfs.File // nil if there is none; see mirror.go
+	unmirrored   []byte   // the bytes written since the last updateMirror
 }
 
 func newWriter(fs vfs.FS, name string, onWrite func(bytes int64)) (*writer, error) {
@@ -33,6 +35,7 @@ func newWriter(fs vfs.FS, name string, onWrite func(bytes int64)) (*writer, erro
 func (w *writer) Write(p []byte) (int, error) {
 	n, err := w.f.WriteAt(p, w.size)
 	w.size += int64(n)
+	w.unmirrored = append(w.unmirrored, p[:n]...)
 	if w.onWrite != nil && n > 0 {
 		w.onWrite(int64(n))
 	}
@@ -47,7 +50,10 @@ func (w *writer) append(e *Edit) error {
 
 func (w *writer) sync() error { return w.f.Sync() }
 
-func (w *writer) close() error { return w.f.Close() }
+func (w *writer) close() error {
+	w.closeMirror()
+	return w.f.Close()
+}
 
 // full reports whether the manifest should be rotated. See Options.MaxBytes.
 func (w *writer) full(limit int64) bool { return w.size >= max(limit, 2*w.snapshotSize) }
@@ -70,6 +76,7 @@ func (s *Set) rotate(e *Edit) error {
 	}
 	s.reportWrite(int64(len(filename.Base(filename.Manifest, num)) + 1))
 	s.out, s.edits = w, w.edits
+	s.startMirror()
 	s.walsEnd = 0
 	s.opts.Logger.Info("created a new manifest", "number", num, "replaces", s.manifestNum.Load(), "bytes", w.size)
 	s.manifestNum.Store(num)
@@ -136,19 +143,8 @@ func (s *Set) snapshot() *Edit {
 	if s.maxCF > 0 {
 		e.MaxColumnFamily = ptr(s.maxCF)
 	}
-	v := s.current.Load()
-	for level, tables := range v.Levels {
-		for _, t := range tables {
-			e.Added = append(e.Added, AddedTable{Level: level, Table: t})
-		}
-	}
-	for _, num := range v.blobNums() {
-		b := *v.Blobs[num]
-		if b.GarbageCount > 0 || b.GarbageBytes > 0 {
-			e.BlobGarbage = append(e.BlobGarbage, BlobGarbage{Num: num, Count: b.GarbageCount, Bytes: b.GarbageBytes})
-		}
-		e.BlobsAdded = append(e.BlobsAdded, b)
-	}
+	files := s.current.Load().Snapshot()
+	e.Added, e.BlobsAdded, e.BlobGarbage = files.Added, files.BlobsAdded, files.BlobGarbage
 	return e
 }
 

@@ -19,6 +19,8 @@
 //	b := sidecar.CloseRecord{DBID: id, Manifest: 5, Edits: 9, Log: 7, LogBytes: n}.Encode()
 //	closed, err := sidecar.DecodeCloseRecord("data/CAMBIUM-CLOSED", b)
 //
+// EncodeJSON and DecodeJSON frame the catalogs of backups and the reports of repairs.
+//
 // The functions do no I/O and keep no state.
 //
 // # Format of CAMBIUM-LEDGER

@@ -97,6 +97,7 @@ func TestErrorsAreDocumented(t *testing.T) {
 	damagedDatabases(t, check)
 	damagedOpenDatabases(t, check)
 	failingDevices(t, check)
+	backupsAndRepairs(t, check)
 	for _, r := range rows {
 		if !r.matched {
 			t.Errorf("docs/reference/errors.md: no case in this test produces: %s", r.shape)

@@ -84,6 +84,9 @@ func (r *Reader) wrapError(off int64, cause error) error {
 // Close closes the file. Values that were already read stay valid.
 func (r *Reader) Close() error { return r.file.Close() }
 
+// File returns the file, for copying it. The caller must not close it.
+func (r *Reader) File() vfs.File { return r.file }
+
 // End returns the offset of the footer, or the file size if there is no footer. No record extends
 // beyond it.
 func (r *Reader) End() int64 {

@@ -54,8 +54,7 @@ const lastByteMul = 0x6b9083d9
 func Checksum(t ChecksumType, b []byte) uint32 {
 	switch t {
 	case ChecksumCRC32C:
-		c := crc32.Checksum(b, castagnoli)
-		return bits.RotateLeft32(c, 17) + 0xa282ead8
+		return MaskCRC(crc32.Checksum(b, castagnoli))
 	case ChecksumXXHash32:
 		return xxh32(b)
 	case ChecksumXXHash64:
@@ -69,6 +68,9 @@ func Checksum(t ChecksumType, b []byte) uint32 {
 	}
 	return 0
 }
+
+// MaskCRC converts a CRC-32C to the form in which it is stored.
+func MaskCRC(crc uint32) uint32 { return bits.RotateLeft32(crc, 17) + 0xa282ead8 }
 
 // AppendTrailer appends the compression type and the checksum to payload, which must already be
 // compressed with typ.

@@ -1,0 +1,269 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/sstable"
+	"github.com/cambiumdb/cambium/sstable/blob"
+)
+
+// BackupInfo describes one backup in a backup directory.
+type BackupInfo struct {
+	ID         int       // one more than the highest ID in the directory when the backup was made
+	Time       time.Time // when the backup's state was taken
+	Source     string    // absolute path of the database
+	DatabaseID string    // a restored database gets a new ID
+	Files      int       // number of tables and blob files
+	Bytes      int64     // their total size
+	// CopiedBytes is the total size of those files that the directory did not have already.
+	CopiedBytes int64
+	// Err is set only by ListBackups, if the backup's catalog is damaged. All other fields except
+	// ID are then zero.
+	Err error `json:"-"`
+}
+
+// Backup adds a backup of the database to the directory dir, which it creates if necessary. The
+// backup contains every write that returned before the call. Reads and writes may continue during
+// the call. A writable database is flushed first, and a read-only one is not modified.
+//
+// A backup directory holds any number of backups, of one or several databases. They share their
+// unchanged files, so Backup copies only new ones. It still reads every file of the database, to
+// compare it with the existing copy. It never uses hard links. It verifies the checksums of each
+// new copy, and returns ErrCorruption rather than back up damaged data.
+//
+// If Backup fails, is cancelled or crashes, the earlier backups stay valid, and the next call
+// reuses the files that were complete. Backup waits while another call is writing to dir. It
+// returns ErrInvalidArgument if dir contains anything other than backups.
+func (db *DB) Backup(ctx context.Context, dir string) (BackupInfo, error) {
+	info, err := db.backup(ctx, dir)
+	if err != nil {
+		if db.closed.Load() {
+			err = ErrClosed
+		}
+		return BackupInfo{}, fmt.Errorf("back up %s to %s: %w", db.dir, dir, classify(err))
+	}
+	return info, nil
+}
+
+func (db *DB) backup(ctx context.Context, dir string) (BackupInfo, error) {
+	if db.closed.Load() {
+		return BackupInfo{}, ErrClosed
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(db.ctx, cancel)()
+	callerFS, release := db.callerFS()
+	defer release()
+	d, err := lockBackupDir(ctx, callerFS, dir, true, db.log)
+	if err != nil {
+		return BackupInfo{}, err
+	}
+	defer d.close()
+	return (&backupWriter{ctx: ctx, dir: d, stored: map[storedKey]backupFile{}}).write(db)
+}
+
+// Backup adds a backup of the database in dbDir to backupDir, as DB.Backup does. opts may be nil.
+// The database may be closed, or open in another process. Backup does not modify it, and includes
+// the writes that are only in its WAL.
+//
+// If the other process reclaims data before it has been copied, Backup opens the database again
+// and continues with the newer state, for up to 20 attempts.
+func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (BackupInfo, error) {
+	w := &backupWriter{ctx: ctx, stored: map[storedKey]backupFile{}}
+	for attempt := 1; ; attempt++ {
+		db, err := OpenReadOnly(dbDir, opts)
+		if err != nil {
+			return BackupInfo{}, err
+		}
+		if w.dir == nil {
+			if w.dir, err = lockBackupDir(ctx, db.opts.FS, backupDir, true, db.log); err == nil {
+				defer w.dir.close()
+			}
+		}
+		var info BackupInfo
+		if err == nil {
+			info, err = w.write(db)
+		}
+		err = classify(err)
+		retry := (errors.Is(err, ErrCorruption) || errors.Is(err, errSuperseded)) && attempt < maxReadOnlyAttempts && db.manifestChanged()
+		db.Close()
+		if err == nil {
+			return info, nil
+		}
+		if !retry {
+			return BackupInfo{}, fmt.Errorf("back up %s to %s: %w", dbDir, backupDir, err)
+		}
+	}
+}
+
+// backupWriter adds one backup to a locked backup directory.
+type backupWriter struct {
+	ctx context.Context
+	dir *backupDir
+	// stored holds the verified copies of the database's files, so that another attempt need not
+	// read them again. A copy of a blob file stays valid for later versions, which need less of it.
+	stored map[storedKey]backupFile
+}
+
+type storedKey struct {
+	dbID string
+	num  uint64
+}
+
+func (w *backupWriter) write(db *DB) (BackupInfo, error) {
+	if err := db.set.CheckWritable(); err != nil {
+		return BackupInfo{}, err // a new manifest could not describe the tree
+	}
+	if !db.readOnly {
+		if err := db.Flush(); err != nil {
+			return BackupInfo{}, err
+		}
+	}
+	rs, _, err := db.loadReadStateAndSeq()
+	if err != nil {
+		return BackupInfo{}, err
+	}
+	defer rs.unref()
+	state := db.stateOf(rs.version)
+	c := &backupCatalog{BackupInfo: BackupInfo{Time: db.opts.Clock.Now().UTC(), Source: absolute(db.dir), DatabaseID: db.set.DBID()}}
+	if err := w.storeVersion(db, rs.version, c); err != nil {
+		return BackupInfo{}, err
+	}
+	if db.readOnly {
+		for _, m := range slices.Backward(append([]*memTable{rs.mem}, rs.immutable...)) {
+			if err := w.storeMemtable(db, m, state, c); err != nil {
+				return BackupInfo{}, err
+			}
+		}
+	}
+	c.Tree = state.Encode(nil)
+	if err := w.dir.addCatalog(c); err != nil {
+		return BackupInfo{}, err
+	}
+	return c.BackupInfo, nil
+}
+
+// storeVersion stores the files of v and adds them to c. It reads through the descriptors of the
+// table cache, which outlast the deletion of a file by a writer in another process.
+func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalog) error {
+	once := func(num uint64, store func() (backupFile, error)) (err error) {
+		key := storedKey{c.DatabaseID, num}
+		f, ok := w.stored[key]
+		if !ok {
+			if f, err = store(); err != nil {
+				return err
+			}
+			w.stored[key] = f
+		}
+		c.add(f)
+		return nil
+	}
+	punchable := punchableBlobFiles(v)
+	for num := range punchable {
+		if _, ok := w.stored[storedKey{c.DatabaseID, num}]; ok {
+			delete(punchable, num)
+		}
+	}
+	for _, t := range slices.Concat(v.Levels[:]...) {
+		err := once(t.Num, func() (backupFile, error) {
+			r, err := db.tables.acquire(t)
+			if err != nil {
+				return backupFile{}, err
+			}
+			defer r.release()
+			return w.storeTable(r.File(), t)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	dead, _, err := db.findDeadRecords(w.ctx, v, punchable)
+	if err != nil {
+		return err
+	}
+	// Go on after a failure. If a writer has caused it, the next attempt has less left to do.
+	var failed error
+	for _, b := range v.Snapshot().BlobsAdded {
+		err := once(b.Num, func() (backupFile, error) {
+			r, err := db.tables.blob(b.Num)
+			if err != nil {
+				return backupFile{}, err
+			}
+			return w.storeBlob(r.File(), &b, dead[b.Num])
+		})
+		if err != nil && !db.manifestChanged() {
+			return err
+		}
+		if failed == nil {
+			failed = err
+		}
+	}
+	return failed
+}
+
+// storeMemtable stores the entries of m as an L0 table, and adds that table to state and to c.
+func (w *backupWriter) storeMemtable(db *DB, m *memTable, state *manifest.Edit, c *backupCatalog) error {
+	// The table must have the same name and bytes each time, so that backups can share it.
+	env := db.standaloneEnv(0)
+	env.FS, env.Dir, env.NowMillis, env.MinBlobSize = w.dir.fs, w.dir.path(backupTempDir), 0, 0
+	num := uint64(1)
+	for _, f := range c.Contents {
+		_, used, _ := filename.Parse(f.Name)
+		num = max(num, used+1)
+	}
+	env.NewFileNum = func() uint64 { return num }
+	it := m.NewIterator()
+	defer it.Close()
+	res, err := compaction.Flush(w.ctx, env, it, m.RangeDels().List())
+	if err != nil || res == nil {
+		return err
+	}
+	name := filename.Path(env.Dir, filename.Table, num)
+	defer func() { _ = env.FS.Remove(name) }() // the next backup would remove it too
+	f, err := env.FS.Open(name, vfs.Direct)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	stored, err := w.storeTable(f, res.Tables[0])
+	c.add(stored)
+	addFlushed(state, res.Edit)
+	return err
+}
+
+func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupFile, error) {
+	name := filename.Base(filename.Table, t.Num)
+	return w.dir.store(w.ctx, src, name, int64(t.Size), false, func(f vfs.File) error {
+		r, err := sstable.Open(f, sstable.ReaderOptions{Name: name, LargestSeq: t.LargestSeq})
+		if err != nil {
+			return err
+		}
+		defer r.Close()
+		_, err = r.Verify(w.ctx)
+		return err
+	})
+}
+
+// storeBlob stores a blob file. If the file may have holes, dead must hold its dead records.
+func (w *backupWriter) storeBlob(src vfs.File, b *manifest.Blob, dead *blob.DeadSet) (backupFile, error) {
+	name, size := filename.Base(filename.Blob, b.Num), blob.HeaderLen+int64(b.Bytes)+blob.FooterLen
+	return w.dir.store(w.ctx, src, name, size, dead != nil, func(f vfs.File) error {
+		r, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num})
+		if err != nil {
+			return err
+		}
+		defer r.Close()
+		if _, err = r.Verify(w.ctx, dead); err != nil {
+			return fmt.Errorf("%s: %w", name, err) // the error names only the copy
+		}
+		return nil
+	})
+}

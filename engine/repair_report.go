@@ -1,0 +1,156 @@
+package engine
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"slices"
+
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/sidecar"
+)
+
+// RepairReport is the result of Repair. It is the zero value if the database was intact.
+type RepairReport struct {
+	// Problems describes the damage that was found.
+	Problems []string
+	// Ranges covers every key that the damage may have affected. The ranges are sorted by Start and
+	// may overlap. If there are none, the repair has lost nothing.
+	Ranges []LostRange
+	// Moved lists the files that were moved to the subdirectory "lost". A file gets a numeric
+	// suffix there if its name is taken.
+	Moved []string
+	// SavedAs is the path of a JSON copy of this report, relative to the database directory. It is
+	// empty after a dry run.
+	SavedAs string `json:"-"`
+}
+
+// LostRange is a range of keys [Start, End) in which a key may be missing, may have an older value,
+// or may have reappeared although it was deleted. A nil Start or End is unbounded, as in
+// IterOptions. The range of a single key k ends at k followed by a zero byte.
+type LostRange struct {
+	Start, End []byte
+	File       string // the damaged or missing file
+	Reason     string
+}
+
+// Contains reports whether key lies in the range.
+func (l LostRange) Contains(key []byte) bool {
+	return bytes.Compare(l.Start, key) <= 0 && (l.End == nil || bytes.Compare(key, l.End) < 0)
+}
+
+// These are the values of LostRange.Reason.
+const (
+	lostTable     = "the table is missing or has been replaced"
+	lostBlocks    = "table blocks are unreadable"
+	lostRangeDels = "the table's range deletions are unreadable, so deleted keys may reappear"
+	lostValue     = "the value is unreadable, so the key was deleted"
+	lostWrites    = "WAL records are unreadable, and their keys are unknown"
+	lostPlace     = "the manifest has lost the edit that would show whether this table is live"
+	lostTree      = "the tree was guessed from the files, so obsolete or missing tables go unnoticed"
+	lostReport    = "the report of an interrupted repair is unreadable"
+)
+
+// maxLostRanges is the number of ranges above which neighbors from the same file are joined. It
+// bounds the memory that the loss of a large blob file takes.
+const maxLostRanges = 1 << 16
+
+func (r *repairer) problem(err error) { r.report.Problems = append(r.report.Problems, err.Error()) }
+
+// addRange reports [start, end) as affected, unless it is empty.
+func (r *repairer) addRange(start, end []byte, file, reason string) {
+	if end != nil && bytes.Compare(start, end) >= 0 {
+		return
+	}
+	r.report.Ranges = append(r.report.Ranges, LostRange{Start: bytes.Clone(start), End: bytes.Clone(end), File: file, Reason: reason})
+	if len(r.report.Ranges) > max(maxLostRanges, r.rangeLimit) {
+		r.report.Ranges = joinNeighbors(r.report.Ranges)
+		r.rangeLimit = len(r.report.Ranges) * 3 / 2
+	}
+}
+
+// joinNeighbors replaces pairs of consecutive ranges that have the same cause by one range that
+// covers both. It reuses the slice.
+func joinNeighbors(ranges []LostRange) []LostRange {
+	cause := func(a, b LostRange) int { return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Reason, b.Reason)) }
+	slices.SortFunc(ranges, func(a, b LostRange) int { return cmp.Or(cause(a, b), bytes.Compare(a.Start, b.Start)) })
+	out := ranges[:0]
+	for i := 0; i < len(ranges); i++ {
+		l := ranges[i]
+		if i+1 < len(ranges) && cause(l, ranges[i+1]) == 0 {
+			i++
+			if end := ranges[i].End; end == nil || !l.Contains(end) {
+				l.End = end
+			}
+		}
+		out = append(out, l)
+	}
+	return out
+}
+
+// pendingReport is the name in the lost directory of a report that no caller has received yet.
+const pendingReport = "REPAIR-PENDING"
+
+func (r *repairer) lostPath(name string) string {
+	return filename.Join(r.db.dir, path.Join(filename.LostDir, name))
+}
+
+// addPendingReport merges the report of an interrupted repair into r.report, and sorts the result.
+func (r *repairer) addPendingReport() (found bool, err error) {
+	b, err := readAll(r.db.fs, r.lostPath(pendingReport))
+	if found = err == nil; !found && !errors.Is(err, fs.ErrNotExist) {
+		return false, err
+	}
+	var earlier RepairReport
+	if found {
+		if err := sidecar.DecodeJSON(pendingReport, reportFormat, b, &earlier); err != nil {
+			r.problem(err)
+			r.addRange(nil, nil, pendingReport, lostReport)
+		}
+	}
+	p := &r.report
+	p.Problems = slices.Compact(slices.Sorted(slices.Values(append(p.Problems, earlier.Problems...))))
+	p.Moved = slices.Compact(slices.Sorted(slices.Values(append(p.Moved, earlier.Moved...))))
+	p.Ranges = append(p.Ranges, earlier.Ranges...)
+	order := func(a, b LostRange) int {
+		return cmp.Or(bytes.Compare(a.Start, b.Start), bytes.Compare(a.End, b.End), cmp.Compare(a.File, b.File), cmp.Compare(a.Reason, b.Reason))
+	}
+	slices.SortFunc(p.Ranges, order)
+	p.Ranges = slices.CompactFunc(p.Ranges, func(a, b LostRange) bool { return order(a, b) == 0 })
+	return found, nil
+}
+
+const reportFormat = "cambium-repair 1"
+
+// savePendingReport makes r.report durable.
+func (r *repairer) savePendingReport() error {
+	b, err := sidecar.EncodeJSON(reportFormat, r.report)
+	if err != nil {
+		return err
+	}
+	lost := r.lostPath("")
+	if err := r.db.fs.MkdirAll(lost); err != nil {
+		return err
+	}
+	if err := r.db.fs.SyncDir(r.db.dir); err != nil {
+		return err
+	}
+	_ = r.db.fs.Remove(filename.Path(lost, filename.Temp, 0)) // left by an interrupted repair
+	return filename.Publish(r.db.fs, lost, pendingReport, 0, b)
+}
+
+// finishReport gives the pending report its final name. The rename is the last operation of a
+// repair and is not synced, so that no failure can follow it. After a crash, the next repair may
+// therefore return the report again.
+func (r *repairer) finishReport() error {
+	num, err := filename.ReadCurrent(r.db.fs, r.db.dir)
+	if err != nil {
+		return err
+	}
+	name := fmt.Sprintf("REPAIR-%06d", num)
+	r.report.SavedAs = path.Join(filename.LostDir, name)
+	return r.db.fs.Rename(r.lostPath(pendingReport), r.lostPath(name))
+}

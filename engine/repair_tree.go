@@ -1,0 +1,241 @@
+package engine
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"slices"
+
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/sidecar"
+)
+
+// loadTree sets r.tree to the newest state that a manifest or the mirror describes, and judges
+// whether that state is the last one. It returns the state's Set.
+func (r *repairer) loadTree() (*manifest.Set, error) {
+	db := r.db
+	closed, err := db.readCloseRecord()
+	if err != nil {
+		return nil, err
+	}
+	if err := r.loadManifests(closed); err != nil {
+		return nil, err
+	}
+	r.complete = r.tree.Set != nil && r.tree.Damage == nil
+	if name := filename.Base(filename.Mirror, 0); r.dir.has(filename.Mirror) {
+		mirror, err := manifest.Salvage(db.fs, db.dir, name)
+		if err != nil {
+			return nil, err
+		}
+		// A mirror is stale if RocksDB or an older Cambium has started another manifest.
+		same := mirror.Set != nil && r.tree.Set != nil && mirror.FirstFileNum == r.tree.FirstFileNum && mirror.State.DBID == r.tree.State.DBID
+		switch {
+		case same && mirror.Set.Edits() == r.tree.Set.Edits():
+			r.confirmed = r.complete
+		case same && mirror.Set.Edits() > r.tree.Set.Edits():
+			if r.complete {
+				r.lostEdits()
+			}
+			fallthrough
+		case mirror.Set != nil && (r.tree.Set == nil || r.treeIsStale && mirror.FirstFileNum > r.tree.FirstFileNum):
+			r.tree, r.treeFile, r.complete = mirror, name, false
+		}
+	}
+	if r.tree.Set == nil {
+		r.tree = &manifest.Salvaged{State: &manifest.Edit{}}
+		return manifest.Empty(db.fs, db.dir)
+	}
+	r.lastSeq = r.tree.Set.LastSeq()
+	r.applyCloseRecord(closed)
+	return r.tree.Set, nil
+}
+
+// loadManifests sets r.tree from the manifest that CURRENT names. If that is unreadable, it uses
+// the newest readable one.
+func (r *repairer) loadManifests(closed sidecar.CloseRecord) error {
+	db, current := r.db, filename.Base(filename.Current, 0)
+	nums := slices.Clone(r.dir.nums[filename.Manifest])
+	slices.Reverse(nums)
+	num, err := filename.ReadCurrent(db.fs, db.dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		r.problem(errors.New("CURRENT is missing"))
+	case isRepairable(err):
+		r.problem(err)
+		r.setAside(current)
+	case err != nil:
+		return err
+	case !slices.Contains(nums, num):
+		r.problem(errors.New("CURRENT names " + filename.Base(filename.Manifest, num) + ", which is missing"))
+	case num < closed.Manifest && slices.Contains(nums, closed.Manifest):
+		r.problem(errors.New("CURRENT names an older manifest than the one that was closed"))
+		r.setAside(current)
+	default:
+		nums = slices.Insert(slices.DeleteFunc(nums, func(n uint64) bool { return n == num }), 0, num)
+	}
+	r.tree, r.treeFile = &manifest.Salvaged{}, filename.Base(filename.Manifest, num)
+	if num == 0 {
+		r.treeFile = current
+	}
+	for _, n := range nums {
+		name := filename.Base(filename.Manifest, n)
+		s, err := manifest.Salvage(db.fs, db.dir, name)
+		if err != nil {
+			return err
+		}
+		if s.Damage != nil {
+			r.problem(s.Damage)
+			r.setAside(name)
+		}
+		if s.Set != nil {
+			r.tree, r.treeFile, r.treeIsStale = s, name, n != num
+			break
+		}
+	}
+	return nil
+}
+
+// lostEdits reports that the manifest ends too early, although none of its records is damaged.
+func (r *repairer) lostEdits() {
+	r.problem(errors.New(r.treeFile + " has lost its last edits"))
+	r.setAside(r.treeFile)
+	r.complete = false
+}
+
+// mirrorIsAhead reports whether the mirror has committed edits that the manifest lacks, and all of
+// their files exist. After a crash, Check takes such a loss for an interrupted write.
+func (r *repairer) mirrorIsAhead() bool {
+	return r.treeFile == filename.Base(filename.Mirror, 0) && !slices.ContainsFunc(stateFiles(r.tree.State), func(name string) bool { return !r.exists(name) })
+}
+
+// applyCloseRecord uses the record of a clean close as evidence, if it belongs to r.tree.
+func (r *repairer) applyCloseRecord(c sidecar.CloseRecord) {
+	set := r.tree.Set
+	if c.DBID != set.DBID() {
+		return
+	}
+	if c.Log >= set.LogNum() {
+		r.closed = c
+	}
+	// Any writer that has opened the database since has left a file with a higher number.
+	highest := max(r.dir.newest(filename.Table), r.dir.newest(filename.Log), r.dir.newest(filename.Options))
+	reopened := highest >= *r.tree.State.NextFileNum && highest > c.Log
+	switch {
+	case c.Manifest+1 != r.tree.FirstFileNum && c.Manifest+2 != r.tree.FirstFileNum:
+		// The record is about another manifest. Only a new IDENTITY file takes a number between.
+	case c.Edits > set.Edits() && r.complete:
+		r.lostEdits()
+	case c.Edits == set.Edits() && !reopened:
+		r.complete, r.confirmed = true, true
+	}
+}
+
+// chooseTables fills r.tables with the tables of r.tree, and with those other tables that a lost
+// edit may have added. It verifies all of them.
+func (r *repairer) chooseTables(walDamaged bool) error {
+	known := map[uint64]bool{}
+	var missing []*manifest.Table
+	for _, a := range r.tree.State.Added {
+		t := &repairTable{Table: a.Table, level: a.Level, rank: a.Table.Num}
+		present, err := r.verifyKnownTable(t)
+		if err != nil {
+			return err
+		}
+		if present {
+			r.tables, known[t.Num] = append(r.tables, t), true
+			continue
+		}
+		missing = append(missing, t.Table)
+	}
+	unknown := slices.DeleteFunc(slices.Clone(r.dir.nums[filename.Table]), func(num uint64) bool { return known[num] })
+	if r.guessing = r.mustGuess(walDamaged, unknown); r.guessing {
+		r.merging = true
+		r.addRange(nil, nil, r.treeFile, lostTree)
+	}
+	for _, t := range missing {
+		r.addRange(t.Smallest.User, rangedel.EndOf(t.Largest), filename.Base(filename.Table, t.Num), lostTable)
+	}
+	if r.confirmed {
+		return nil // the other tables are obsolete or were never committed
+	}
+	for _, num := range unknown {
+		name := filename.Base(filename.Table, num)
+		r.setAside(name)
+		t, err := r.verifyUnknownTable(num)
+		if err != nil {
+			return err
+		}
+		if t == nil || !r.mayBeLive(t, missing) {
+			continue
+		}
+		r.tables, r.merging = append(r.tables, t), true
+		if !r.guessing {
+			r.addRange(t.Smallest.User, rangedel.EndOf(t.Largest), name, lostPlace)
+		}
+	}
+	return nil
+}
+
+// mustGuess reports whether r.tree may have lost edits that flushed WAL records. Those records can
+// be in any unknown table, or in one that has been lost too.
+func (r *repairer) mustGuess(walDamaged bool, unknown []uint64) bool {
+	set := r.tree.Set
+	switch {
+	case set == nil:
+		return true
+	case r.confirmed:
+		return false
+	case set.LogExists():
+		return walDamaged
+	}
+	// RocksDB's WAL does not show whether it is complete, and not all of its writes are logged.
+	if r.complete {
+		return r.treeIsStale && slices.Max(append(unknown, 0)) >= r.tree.FirstFileNum
+	}
+	logs := r.dir.nums[filename.Log]
+	walMoved := !slices.Contains(logs, set.LogNum()) && r.dir.newest(filename.Log) > set.LogNum()
+	return walDamaged || walMoved || len(unknown) > 0
+}
+
+// mayBeLive reports whether a table that is not in r.tree may hold data that r.tree lacks. missing
+// lists the tables of r.tree that do not exist.
+func (r *repairer) mayBeLive(t *repairTable, missing []*manifest.Table) bool {
+	replaces := func(m *manifest.Table) bool { return m.Overlaps(t.Smallest.User, t.Largest.User) }
+	switch {
+	case r.tree.Deleted[t.Num]:
+		return false
+	case r.guessing || slices.ContainsFunc(missing, replaces):
+		return true
+	}
+	// An ingest is not in the WAL. Its table may have been compacted since.
+	return !r.complete && (t.unknownSeq && t.Num >= r.tree.FirstFileNum || t.Num >= *r.tree.State.NextFileNum)
+}
+
+// guessIngestSeqs assigns sequence numbers to the ingested tables that only a lost edit had one
+// for. Such a table is newer than the entries of all tables with lower file numbers. If its ingest
+// had to flush the memtable, it is also newer than that flush, and an unused number follows it.
+func (r *repairer) guessIngestSeqs() {
+	slices.SortFunc(r.tables, func(a, b *repairTable) int { return cmp.Compare(a.Num, b.Num) })
+	user := func(seq uint64) int {
+		return slices.IndexFunc(r.tables, func(t *repairTable) bool {
+			return !t.unknownSeq && 0 < t.SmallestSeq && t.SmallestSeq <= seq && seq <= t.LargestSeq
+		})
+	}
+	var older uint64
+	for _, t := range r.tables {
+		if t.unknownSeq {
+			seq := older + 1
+			if i := user(seq); i >= 0 {
+				if next := r.tables[i].LargestSeq + 1; next <= r.lastSeq && user(next) < 0 {
+					seq = next
+				}
+			}
+			(&externalTable{table: t.Table}).setSeq(seq)
+			t.unknownSeq = false
+		}
+		older = max(older, t.LargestSeq)
+	}
+	r.lastSeq = max(r.lastSeq, older)
+}

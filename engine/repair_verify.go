@@ -1,0 +1,286 @@
+package engine
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/sstable"
+	"github.com/cambiumdb/cambium/sstable/blob"
+)
+
+// repairTable is a table of the repaired tree, or one whose entries will be in it.
+type repairTable struct {
+	*manifest.Table
+	level      int
+	rank       uint64 // decides between entries with the same key and sequence number; higher wins
+	damaged    bool
+	unknownSeq bool // the table was ingested, and no manifest has its sequence number
+	refs       map[uint64]manifest.BlobRef
+}
+
+// repairBlob is a blob file that a table refers to.
+type repairBlob struct {
+	manifest.Blob
+	live    blob.LiveSet
+	damaged bool
+	key     []byte // with index, the first reference to the file
+	index   blob.Index
+}
+
+// tableContents summarizes the readable entries of a table file.
+type tableContents struct {
+	points     manifest.Table // the file's size, and the bounds of its point entries
+	entries    uint64
+	rangeDels  rangedel.List
+	properties sstable.Properties
+	refs       map[uint64]manifest.BlobRef
+	damage     error
+}
+
+// verifyKnownTable reads a table of r.tree. present is false if the file is missing or holds
+// another table.
+func (r *repairer) verifyKnownTable(t *repairTable) (present bool, err error) {
+	name := filename.Base(filename.Table, t.Num)
+	c, err := r.readTable(t.Table, true)
+	if errors.Is(err, fs.ErrNotExist) {
+		r.problem(errors.New(name + " is missing"))
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	p := &c.points
+	outside := c.entries > 0 && (!t.Contains(p.Smallest.User) || !t.Contains(p.Largest.User) || p.LargestSeq > t.LargestSeq)
+	if outside || c.damage == nil && p.Size != t.Size {
+		r.problem(errors.New(name + " is not the table that the manifest describes"))
+		r.setAside(name)
+		return false, nil
+	}
+	t.refs, t.damaged = c.refs, c.damage != nil
+	if t.damaged {
+		r.problem(c.damage)
+		r.setAside(name)
+	}
+	return true, nil
+}
+
+// verifyUnknownTable reads a table that is not in r.tree, and derives its metadata. It returns nil
+// if the table is of no use. A damaged table is normally one that a crash left unfinished.
+func (r *repairer) verifyUnknownTable(num uint64) (*repairTable, error) {
+	c, err := r.readTable(&manifest.Table{Num: num}, r.guessing)
+	if err != nil {
+		return nil, err
+	}
+	if c.damage != nil && r.guessing {
+		r.problem(c.damage)
+	}
+	for _, d := range c.rangeDels {
+		c.include(ikey.Make(d.Start, d.Seq, ikey.KindRangeDelete), ikey.Key{User: d.End, Trailer: ikey.RangeDelSentinel})
+	}
+	if c.entries == 0 || c.damage != nil && !r.guessing {
+		return nil, nil
+	}
+	t := &repairTable{Table: &c.points, rank: num, damaged: c.damage != nil, refs: c.refs}
+	t.unknownSeq = c.properties.ExternalVersion > 0 && t.LargestSeq == 0
+	return t, nil
+}
+
+// readTable verifies a table file. If the file is damaged and salvage is true, the result describes
+// its readable entries.
+func (r *repairer) readTable(t *manifest.Table, salvage bool) (*tableContents, error) {
+	c := &tableContents{points: manifest.Table{Num: t.Num}}
+	note := func(key ikey.Key, value []byte) error { return r.noteEntry(c, key, value) }
+	tr, err := r.openTable(t)
+	if err == nil {
+		defer tr.Close()
+		c.points.Size, c.rangeDels, c.properties = uint64(tr.Size()), tr.RangeDels(), tr.Properties()
+		if err = checkSupported(c.properties); err == nil {
+			_, err = tr.VerifyEach(r.ctx, note)
+		}
+	}
+	if isRepairable(err) {
+		*c, err = tableContents{points: manifest.Table{Num: t.Num}, damage: err}, nil
+	}
+	if c.damage != nil && salvage {
+		err = r.salvageTable(t.Num, func(s *sstable.Salvaged) error {
+			c.rangeDels, c.properties = s.RangeDels, s.Properties
+			if err := checkSupported(c.properties); err != nil {
+				return err
+			}
+			return s.Each(note)
+		})
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", filename.Base(filename.Table, t.Num), err)
+	}
+	return c, nil
+}
+
+// openTable opens a table outside the table cache, so that no block comes from the block cache.
+func (r *repairer) openTable(t *manifest.Table) (*sstable.Reader, error) {
+	f, err := r.db.fs.Open(filename.Path(r.db.dir, filename.Table, t.Num), vfs.Direct)
+	if err != nil {
+		return nil, err
+	}
+	return sstable.Open(f, sstable.ReaderOptions{LargestSeq: t.LargestSeq})
+}
+
+// salvageTable calls fn with the readable parts of a damaged table.
+func (r *repairer) salvageTable(num uint64, fn func(*sstable.Salvaged) error) error {
+	f, err := r.db.fs.Open(filename.Path(r.db.dir, filename.Table, num), vfs.Direct)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	s, err := sstable.Salvage(f)
+	if err != nil {
+		return err
+	}
+	return fn(s)
+}
+
+// noteEntry adds a point entry to c, and marks the blob records that it refers to as live.
+func (r *repairer) noteEntry(c *tableContents, key ikey.Key, value []byte) error {
+	if c.entries%1024 == 0 && r.ctx.Err() != nil {
+		return r.ctx.Err()
+	}
+	switch key.Kind() {
+	case ikey.KindSet, ikey.KindDelete, ikey.KindSingleDelete, ikey.KindEntity, ikey.KindBlobIndex:
+	default:
+		return unsupportedKind(key.User, key.Trailer)
+	}
+	c.include(key, key)
+	indexes, err := blob.References(nil, key.Kind(), value)
+	if err != nil {
+		return fmt.Errorf("key %s: %w", quoteKey(key.User), err)
+	}
+	for _, x := range indexes {
+		if r.blobs[x.File] == nil {
+			r.blobs[x.File] = &repairBlob{Blob: manifest.Blob{Num: x.File}, key: bytes.Clone(key.User), index: x}
+		}
+		r.blobs[x.File].live.Add(len(key.User), x)
+		addBlobRef(&c.refs, manifest.BlobRef{Num: x.File, Count: 1, Bytes: uint64(blob.RecordHeaderLen+len(key.User)) + x.Size})
+	}
+	return nil
+}
+
+// include widens the bounds to an entry that reaches from lo to hi.
+func (c *tableContents) include(lo, hi ikey.Key) {
+	t := &c.points
+	if c.entries++; c.entries == 1 {
+		t.Smallest, t.Largest, t.SmallestSeq = lo.Clone(), hi.Clone(), lo.Seq()
+	}
+	if ikey.Compare(lo, t.Smallest) < 0 {
+		t.Smallest = lo.Clone()
+	}
+	if ikey.Compare(hi, t.Largest) > 0 {
+		t.Largest = ikey.Key{User: append(t.Largest.User[:0], hi.User...), Trailer: hi.Trailer}
+	}
+	t.SmallestSeq, t.LargestSeq = min(t.SmallestSeq, lo.Seq()), max(t.LargestSeq, lo.Seq())
+}
+
+func addBlobRef(refs *map[uint64]manifest.BlobRef, ref manifest.BlobRef) {
+	if *refs == nil {
+		*refs = make(map[uint64]manifest.BlobRef)
+	}
+	was := (*refs)[ref.Num]
+	(*refs)[ref.Num] = manifest.BlobRef{Num: ref.Num, Count: was.Count + ref.Count, Bytes: was.Bytes + ref.Bytes}
+}
+
+// blobRefs returns the references from all of r.tables to each blob file.
+func (r *repairer) blobRefs() (refs map[uint64]manifest.BlobRef) {
+	for _, t := range r.tables {
+		for _, ref := range t.refs {
+			addBlobRef(&refs, ref)
+		}
+	}
+	return refs
+}
+
+// verifyBlobs verifies the blob files that r.tables refer to.
+func (r *repairer) verifyBlobs() error {
+	known := map[uint64]manifest.Blob{}
+	for _, b := range r.tree.State.BlobsAdded {
+		known[b.Num] = b
+	}
+	for _, num := range slices.Sorted(maps.Keys(r.blobRefs())) {
+		b, name := r.blobs[num], filename.Base(filename.Blob, num)
+		if k, ok := known[num]; ok {
+			b.Blob = k
+		}
+		switch err := r.verifyBlob(b); {
+		case errors.Is(err, fs.ErrNotExist):
+			r.problem(errors.New(name + " is missing"))
+		case isRepairable(err):
+			r.problem(err)
+			r.setAside(name)
+		case err != nil:
+			return err
+		default:
+			continue
+		}
+		b.damaged = true
+	}
+	return nil
+}
+
+// verifyBlob applies the same checks as Check. It fills in the totals if no manifest has them.
+func (r *repairer) verifyBlob(b *repairBlob) error {
+	f, err := r.db.fs.Open(filename.Path(r.db.dir, filename.Blob, b.Num), vfs.Direct)
+	if err != nil {
+		return err
+	}
+	br, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num})
+	if err != nil {
+		return err
+	}
+	defer br.Close()
+	info := br.Info()
+	if b.Count == 0 {
+		b.Count, b.Bytes = info.Count, info.Bytes
+	}
+	if b.Count != info.Count || b.Bytes != info.Bytes {
+		return errorf(ErrCorruption, "corruption: %s does not end with the %d values and %d bytes that the manifest counts",
+			filename.Base(filename.Blob, b.Num), b.Count, b.Bytes)
+	}
+	// No checksum covers the compression type in the header, but a read compares it with the index.
+	if _, err := br.Get(b.key, b.index); err != nil {
+		return err
+	}
+	var dead *blob.DeadSet
+	if compaction.ShouldPunchHoles(&b.Blob) {
+		dead = b.live.Complement(br.End())
+	}
+	_, err = br.Verify(r.ctx, dead)
+	return err
+}
+
+// setAsideUnusedBlobs keeps the blob files whose references have been lost, because their records
+// hold keys and values. The next Open would delete them.
+func (r *repairer) setAsideUnusedBlobs() {
+	refs := r.blobRefs()
+	for _, num := range r.dir.nums[filename.Blob] {
+		inTree := slices.ContainsFunc(r.tree.State.BlobsAdded, func(b manifest.Blob) bool { return b.Num == num })
+		if _, used := refs[num]; !used && (inTree || !r.confirmed) {
+			r.setAside(filename.Base(filename.Blob, num))
+		}
+	}
+}
+
+// maxKey returns the greater of two keys.
+func maxKey(a, b []byte) []byte {
+	if bytes.Compare(a, b) > 0 {
+		return a
+	}
+	return b
+}
