@@ -99,6 +99,9 @@ func relativeTo(dir, name string) (rel string, ok bool) {
 	cut := func(dir, name string) (string, bool) {
 		rest, found := strings.CutPrefix(name, dir)
 		rel := strings.TrimLeft(rest, "/")
+		for strings.HasPrefix(rel, "./") { // such as the marker of a Dir that wraps this one
+			rel = strings.TrimLeft(rel[1:], "/")
+		}
 		return rel, found && (rest == "" || rest[0] == '/') && (rel == "" || filepath.IsLocal(rel))
 	}
 	if rel, ok := cut(dir, name); ok {
