@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/sstable"
@@ -123,12 +122,13 @@ func scanBlobRefs(env *Env, t *manifest.Table, fn func(manifest.BlobRef)) error 
 	}
 	it := r.NewIterator(sstable.IterOptions{Compaction: true, OnClose: release})
 	defer it.Close()
+	var refs []blob.Index
 	for ok := it.First(); ok; ok = it.Next() {
-		if key := it.Key(); key.Kind() == ikey.KindBlobIndex {
-			idx, err := blob.DecodeIndex(it.Value())
-			if err != nil {
-				return fmt.Errorf("key %q at sequence %d: %w", key.User, key.Seq(), err)
-			}
+		key := it.Key()
+		if refs, err = blob.References(refs[:0], key.Kind(), it.Value()); err != nil {
+			return fmt.Errorf("key %q at sequence %d: %w", key.User, key.Seq(), err)
+		}
+		for _, idx := range refs {
 			fn(manifest.BlobRef{Num: idx.File, Count: 1, Bytes: recordBytes(key, idx)})
 		}
 	}

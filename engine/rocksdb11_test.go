@@ -75,21 +75,13 @@ func requireExpected(t *testing.T, expect string, all map[string]timedValue) {
 // times. Hole punching must spare the live columns, and compaction must keep them.
 func TestBlobColumns(t *testing.T) {
 	const expiry = 9_000_000_000_000
-	root, expect := unpackRocksDB11(t, "blob-columns")
-	fs := vfs.NewMem()
-	require.NoError(t, fs.MkdirAll("db"))
-	files, err := os.ReadDir(root + "/db")
-	require.NoError(t, err)
-	for _, file := range files {
-		b, err := os.ReadFile(filepath.Join(root, "db", file.Name()))
-		require.NoError(t, err)
-		writeNewFile(t, fs, "db/"+file.Name(), b)
-	}
+	fs, expect := blobColumnsInMemory(t, false)
 	clock := &testClock{now: time.UnixMilli(expiry - 1)}
 	o := &engine.Options{FS: fs, Clock: clock}
 	db := open(t, "db", o)
 	waitIdle(t, db)
 	require.Positive(t, requireHoles(t, "db", fs, db))
+	require.NoError(t, db.Verify(t.Context()))
 	all := timedContent(t, db)
 	requireExpected(t, expect, all)
 	require.EqualValues(t, expiry, all["key100004"].expiry)
@@ -114,12 +106,43 @@ func TestBlobColumns(t *testing.T) {
 	requireClean(t, "db", o)
 }
 
-func writeNewFile(t *testing.T, fs vfs.FS, name string, content []byte) {
-	f, err := fs.Create(name, vfs.Buffered)
+// TestDroppedTableSparesBlobColumns deletes all keys of a damaged table from RocksDB. The engine
+// must infer that table's blob references from the other table, whose references are all columns.
+func TestDroppedTableSparesBlobColumns(t *testing.T) {
+	fs, expect := blobColumnsInMemory(t, true)
+	o := &engine.Options{FS: fs}
+	db := open(t, "db", o)
+	require.ErrorIs(t, db.Verify(t.Context()), engine.ErrCorruption)
+	require.NoError(t, db.DeleteRange(nil, []byte("key100004"), nil))
+	require.NoError(t, db.Flush())
+	waitIdle(t, db)
+	require.NoError(t, db.Verify(t.Context()))
+	requireExpected(t, strings.SplitAfterN(expect, "\n", 5)[4], timedContent(t, db))
+	require.NoError(t, db.Close())
+	requireClean(t, "db", o)
+}
+
+// blobColumnsInMemory copies the archive blob-columns to the directory "db" of a new file system.
+// If damaged is true, it flips a bit in the newest table, which holds the first four keys.
+func blobColumnsInMemory(t *testing.T, damaged bool) (fs *vfs.Mem, expect string) {
+	root, expect := unpackRocksDB11(t, "blob-columns")
+	fs = vfs.NewMem()
+	require.NoError(t, fs.MkdirAll("db"))
+	files, err := os.ReadDir(root + "/db")
 	require.NoError(t, err)
-	_, err = f.WriteAt(content, 0)
-	require.NoError(t, err)
-	require.NoError(t, f.Close())
+	for _, file := range slices.Backward(files) {
+		b, err := os.ReadFile(filepath.Join(root, "db", file.Name()))
+		require.NoError(t, err)
+		if damaged && strings.HasSuffix(file.Name(), ".sst") {
+			b[0], damaged = b[0]^1, false
+		}
+		f, err := fs.Create("db/"+file.Name(), vfs.Buffered)
+		require.NoError(t, err)
+		_, err = f.WriteAt(b, 0)
+		require.NoError(t, err)
+		require.NoError(t, f.Close())
+	}
+	return fs, expect
 }
 
 // TestCompactionKeepsColumns checks that RocksDB sees the same columns before and after Cambium

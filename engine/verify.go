@@ -206,16 +206,23 @@ func (v *verifier) verifyTable(version *manifest.Version, t *manifest.Table) err
 	})
 }
 
-// checkEntry checks that a blob reference in table name fits its blob file, whose header has no
-// checksum. It also adds the reference to v.live.
+// checkEntry checks the blob references of an entry in table name.
 func (v *verifier) checkEntry(version *manifest.Version, name string, key ikey.Key, value []byte) error {
-	if key.Kind() != ikey.KindBlobIndex {
-		return nil
-	}
-	idx, err := blob.DecodeIndex(value)
+	refs, err := blob.References(make([]blob.Index, 0, 1), key.Kind(), value)
 	if err != nil {
-		return corrupt.Errorf(name, -1, "key %s: %w", quoteKey(key.User), err)
+		return corrupt.Wrap(name, -1, fmt.Errorf("key %s: %w", quoteKey(key.User), err))
 	}
+	for _, idx := range refs {
+		if err := v.checkReference(version, name, key, idx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkReference checks that a blob reference in table name fits its blob file, whose header has no
+// checksum. It also adds the reference to v.live.
+func (v *verifier) checkReference(version *manifest.Version, name string, key ikey.Key, idx blob.Index) error {
 	if version.Blobs[idx.File] == nil {
 		return corrupt.Errorf(name, -1, "key %s refers to %s, which is not in the manifest", quoteKey(key.User), filename.Base(filename.Blob, idx.File))
 	}
