@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand"
+	"path"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -300,4 +302,52 @@ func TestFileLostWhileOpen(t *testing.T) {
 		_, err = engine.Open("db", f.opts)
 		require.ErrorIs(t, err, engine.ErrCorruption)
 	}
+}
+
+// badSectorFS fails the reads of one file that touch the bytes [from, to).
+type badSectorFS struct {
+	vfs.FS
+	name     string
+	from, to int64
+}
+
+type badSectorFile struct {
+	vfs.File
+	fs badSectorFS
+}
+
+func (b badSectorFS) Open(name string, mode vfs.Mode) (vfs.File, error) {
+	f, err := b.FS.Open(name, mode)
+	if err != nil || path.Base(name) != b.name {
+		return f, err
+	}
+	return badSectorFile{f, b}, nil
+}
+
+func (f badSectorFile) ReadAt(p []byte, off int64) (int, error) {
+	if off < f.fs.to && off+int64(len(p)) > f.fs.from {
+		return 0, syscall.EIO
+	}
+	return f.File.ReadAt(p, off)
+}
+
+// TestBadSector checks that EIO in a part of a table is damage, but EIO in all of it is not.
+func TestBadSector(t *testing.T) {
+	f := newDamageFixture(t, engine.Leveled)
+	f.flush(0, 1, 280)
+	require.NoError(t, f.Compact(nil, nil))
+	name, _ := f.newest()
+	f.reopen(func() { f.opts.FS = badSectorFS{f.fs, name, 40_000, 40_001} })
+	for range 10 {
+		f.flush(0, 399, 20)
+	}
+	f.reported(name)
+	require.InDelta(t, 30, len(f.unreadable()), 25)
+	require.ErrorIs(t, f.Verify(t.Context()), engine.ErrCorruption)
+
+	require.NoError(t, f.Close())
+	f.opts.FS = badSectorFS{f.fs, name, 0, 1 << 30}
+	_, err := engine.Open("db", f.opts)
+	require.ErrorIs(t, err, syscall.EIO)
+	require.NotErrorIs(t, err, engine.ErrCorruption)
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -51,7 +52,7 @@ func (o *oldReadStates) remove(rs *readState) {
 
 // pinnedMetrics measures the data that older read states hold and current does not.
 func (db *DB) pinnedMetrics(current *readState) (m PinnedMetrics) {
-	m.FileBytes, m.MemtableBytes, m.Age = db.oldReadStates.beyond(current)
+	m.FileBytes, m.MemtableBytes, m.Age = db.heldByOldStates(current)
 	db.snaps.mu.Lock()
 	open := len(db.snaps.created)
 	for _, at := range db.snaps.created {
@@ -64,71 +65,68 @@ func (db *DB) pinnedMetrics(current *readState) (m PinnedMetrics) {
 	return m
 }
 
-// beyond returns the sizes of the files and memtables that the registered states have in addition
-// to those of current, and the age of the oldest state that has any.
-func (o *oldReadStates) beyond(current *readState) (fileBytes, memtableBytes int64, age time.Duration) {
+// oldReadState is a copy of the facts about a read state that stay valid after its last unref.
+type oldReadState struct {
+	version   *manifest.Version
+	memtables map[*memTable]int64 // memory in bytes
+	age       time.Duration
+}
+
+// before returns the registered states whose version is older than v. Only a manifest edit makes
+// files and memtables obsolete, so no other state holds any.
+func (o *oldReadStates) before(v *manifest.Version) (out []oldReadState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.replacedAt) == 0 {
+	for rs, at := range o.replacedAt {
+		if rs.version.Generation() < v.Generation() {
+			s := oldReadState{rs.version, map[*memTable]int64{rs.mem: rs.mem.Bytes()}, time.Since(at)}
+			for _, m := range rs.immutable {
+				s.memtables[m] = m.Bytes()
+			}
+			out = append(out, s)
+		}
+	}
+	return out
+}
+
+// heldByOldStates returns the sizes of the files and memtables that older read states have in
+// addition to those of current, and the age of the oldest state that has any.
+func (db *DB) heldByOldStates(current *readState) (fileBytes, memtableBytes int64, age time.Duration) {
+	states := db.oldReadStates.before(current.version)
+	if len(states) == 0 {
 		return 0, 0, 0
 	}
-	liveFiles, liveMemtables := current.contents()
-	files, memtables := make(map[uint64]int64), make(map[*memTable]int64)
-	for rs, at := range o.replacedAt {
-		if rs.version.Generation() >= current.version.Generation() {
-			continue // only an edit makes files and memtables obsolete
-		}
-		pins := false
-		sizes, mems := rs.contents()
-		for num, size := range sizes {
-			if _, live := liveFiles[num]; live {
-				size = unpunchedSince(rs.version.Blobs[num], current.version.Blobs[num])
-			}
-			files[num], pins = max(files[num], size), pins || size > 0
-		}
-		for m := range mems {
-			if !liveMemtables[m] {
-				memtables[m], pins = m.Bytes(), true
+	live, reclaimed := make(map[uint64]bool), db.puncher.reclaimedBytes()
+	for _, t := range slices.Concat(current.version.Levels[:]...) {
+		live[t.Num] = true
+	}
+	held := make(map[any]int64) // by file number or memtable, since several states may share one
+	for _, s := range states {
+		hold := func(id any, bytes int64, total *int64) {
+			if bytes > 0 {
+				*total += max(0, bytes-held[id])
+				held[id], age = max(held[id], bytes), max(age, s.age)
 			}
 		}
-		if pins {
-			age = max(age, time.Since(at))
+		for _, t := range slices.Concat(s.version.Levels[:]...) {
+			if !live[t.Num] {
+				hold(t.Num, int64(t.Size), &fileBytes)
+			}
 		}
-	}
-	for _, n := range files {
-		fileBytes += n
-	}
-	for _, n := range memtables {
-		memtableBytes += n
+		for num, b := range s.version.Blobs {
+			if now := current.version.Blobs[num]; now == nil {
+				hold(num, int64(b.Bytes)-int64(reclaimed[num].Punched), &fileBytes)
+			} else if compaction.ShouldPunchHoles(now) {
+				hold(num, int64(now.GarbageBytes-b.GarbageBytes), &fileBytes)
+			}
+		}
+		for m, bytes := range s.memtables {
+			if m != current.mem && !slices.Contains(current.immutable, m) {
+				hold(m, bytes, &memtableBytes)
+			}
+		}
 	}
 	return fileBytes, memtableBytes, age
-}
-
-// contents returns the disk space of each file of rs by number, and its memtables.
-func (rs *readState) contents() (files map[uint64]int64, memtables map[*memTable]bool) {
-	files, memtables = make(map[uint64]int64), map[*memTable]bool{rs.mem: true}
-	for _, m := range rs.immutable {
-		memtables[m] = true
-	}
-	for _, tables := range rs.version.Levels {
-		for _, t := range tables {
-			files[t.Num] = int64(t.Size)
-		}
-	}
-	reclaimed := rs.db.puncher.reclaimedBytes()
-	for num, b := range rs.version.Blobs {
-		files[num] = int64(b.Bytes - min(b.Bytes, reclaimed[num].Punched))
-	}
-	return files, memtables
-}
-
-// unpunchedSince returns the bytes that hole punching would free in a blob file if its older state
-// was not referenced. Both states are nil for a table.
-func unpunchedSince(older, now *manifest.Blob) int64 {
-	if !compaction.ShouldPunchHoles(now) {
-		return 0
-	}
-	return int64(now.GarbageBytes - older.GarbageBytes)
 }
 
 // hiddenBytes estimates the size of the entries that a newer entry in the same table shadows.

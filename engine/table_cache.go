@@ -252,7 +252,7 @@ func (ts *tableCache) openDescriptor(fsys vfs.FS, kind filename.Type, num uint64
 	case err != nil:
 		return nil, err
 	}
-	return f, nil
+	return sectorFile{f, filename.Base(kind, num)}, nil
 }
 
 // checkSameFile returns errSuperseded if a file is not the one that was first opened under its

@@ -26,7 +26,7 @@ import (
 // tables and blob files, because OpenReadOnly has read the others.
 //
 // Verify returns nil if it finds no damage. Otherwise it returns one error for each damaged file,
-// combined with errors.Join; they match ErrCorruption unless the disk failed to read the file.
+// combined with errors.Join; they match ErrCorruption unless the whole disk seems to fail.
 // Damaged files are also reported through Events.Corruption and Metrics. If the manifest or the WAL
 // is damaged, Close writes it anew from memory.
 //

@@ -1,0 +1,37 @@
+package engine
+
+import (
+	"errors"
+	"syscall"
+
+	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// sectorFile is a table or blob file that reports an unreadable sector as corruption. A disk with
+// such a sector, and a file system whose own checksum fails, return EIO for that part of the file
+// forever. A compaction that kept retrying it would eventually block all writes.
+type sectorFile struct {
+	vfs.File
+	name string
+}
+
+// ReadAt leaves EIO an ordinary I/O error if a second attempt succeeds, or if the rest of the file
+// is unreadable too, because the device may then recover.
+func (f sectorFile) ReadAt(p []byte, off int64) (int, error) {
+	n, err := f.File.ReadAt(p, off)
+	if !errors.Is(err, syscall.EIO) || !f.partlyReadable() {
+		return n, err
+	}
+	if _, again := f.File.ReadAt(p, off); errors.Is(again, syscall.EIO) && f.partlyReadable() {
+		err = corrupt.Errorf(f.name, off, "%d bytes include an unreadable sector: %w", len(p), err)
+	}
+	return 0, err
+}
+
+// partlyReadable reports whether the first or the last byte of the file can be read.
+func (f sectorFile) partlyReadable() bool {
+	var b [1]byte
+	size, err := f.Size()
+	return err == nil && (vfs.ReadFullAt(f.File, b[:], 0) == nil || vfs.ReadFullAt(f.File, b[:], size-1) == nil)
+}
