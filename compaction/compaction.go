@@ -169,6 +169,8 @@ type Plan struct {
 	DropIfDeleted bool
 	// Final is true for the last step of a manual compaction. No deeper level holds data.
 	Final bool
+
+	newer []Input // for a purge, the newer tables that overlap the input
 }
 
 // Input is the set of tables that a plan takes from one level.

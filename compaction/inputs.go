@@ -16,6 +16,7 @@ type inputs struct {
 	env        *Env
 	plan       *Plan
 	tombstones *rangedel.Set // range tombstones of all tables, truncated to each table's bounds
+	hiding     *rangedel.Set // tombstones, and for a purge also those of the newer tables
 	skipped    droppedInputs
 
 	mu       sync.Mutex        // guards the fields below
@@ -36,7 +37,14 @@ func newInputs(env *Env, plan *Plan, elision *tombstoneElision) (*inputs, error)
 		}
 	}
 	in.tombstones = rangedel.NewSet(all)
-	in.skipped = findDroppedInputs(env, plan, elision, in.tombstones)
+	newer, err := in.newerRangeDels()
+	if err != nil {
+		return nil, err
+	}
+	if in.hiding = in.tombstones; len(newer) > 0 {
+		in.hiding = rangedel.NewSet(append(newer, all...))
+	}
+	in.skipped = findDroppedInputs(env, plan, elision, in.hiding)
 	return in, nil
 }
 

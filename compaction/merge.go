@@ -23,6 +23,7 @@ type merge struct {
 	splitter *outputSplitter // nil if there is only one output
 	outputs  outputWriter
 	blobs    valueSeparator
+	purger   *purger // nil unless the plan is from Purge
 
 	entries        uint64 // point entries read
 	lower          []byte // start of the current output's key range; nil if unbounded
@@ -108,6 +109,11 @@ func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) er
 			return err
 		}
 		m.iter.startKey(m.last)
+	}
+	if m.purger != nil {
+		if err := m.purger.prepare(&m.iter, key); err != nil {
+			return err
+		}
 	}
 	var out ikey.Key
 	var outValue []byte

@@ -86,10 +86,10 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 	if plan.Output > 0 {
 		splitter = newOutputSplitter(plan, env.targetFileBytes()).restrictTo(keys, env.Damage.boundaries(env.Version))
 	}
-	return &merge{
+	m := &merge{
 		env: env,
 		iter: compactionIter{
-			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: in.tombstones,
+			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: in.hiding,
 			bottommost: func(user []byte) bool { return !elision.mayHaveOlderKey(user) },
 			level:      plan.Output,
 		},
@@ -100,12 +100,15 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 		outputs:  outputWriter{env: env, level: plan.Output, reason: plan.Reason, ancestorTime: plan.ancestorTime(), reuse: newBlockReuser(env.WriterOptions(plan.Output).Compression)},
 		blobs:    valueSeparator{env: env, reason: plan.Reason, relocateFrom: plan.RelocateBlobs},
 	}
+	m.purger = newPurger(in, &m.iter)
+	return m
 }
 
 // read opens the inputs that overlap keys and runs the merge over them.
 func (m *merge) read(ctx context.Context, in *inputs, keys keyRange) error {
 	r := &inputReader{in: in, keys: keys, reuse: m.outputs.reuse}
 	defer r.close() // for error paths; close is idempotent
+	defer m.purger.close()
 	it, err := r.open()
 	if err != nil {
 		return err

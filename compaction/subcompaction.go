@@ -19,7 +19,7 @@ const (
 // MaxSubcompactions returns the largest number of subcompactions that is useful for the plan, given
 // the size of its inputs. It is at least 1.
 func (p *Plan) MaxSubcompactions(targetFileBytes int64) int {
-	if p.TrivialMove || p.DropIfDeleted || p.Output == 0 || p.Reason == ReasonSmallFiles {
+	if p.TrivialMove || p.Reason == ReasonPurge || p.DropIfDeleted || p.Output == 0 || p.Reason == ReasonSmallFiles {
 		return 1
 	}
 	return int(max(1, p.Bytes()/(minSubcompactionFiles*targetFileBytes)))

@@ -79,7 +79,7 @@ func (db *DB) reserveCloseRecord() {
 	err := db.fs.Remove(path)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		var f vfs.File
-		if f, err = db.fs.Create(path, vfs.Buffered); err == nil {
+		if f, err = db.reserve.Create(path, vfs.Buffered); err == nil {
 			_, err = f.WriteAt(make([]byte, sidecar.CloseRecordLen), 0)
 			err = errors.Join(err, f.Close())
 		}
@@ -94,7 +94,7 @@ func (db *DB) reserveCloseRecord() {
 // recordClose writes the close record. The WAL must have been closed without an error.
 func (db *DB) recordClose() error {
 	log, logBytes := db.wal.Tail()
-	if err := writeCloseRecord(db.fs, db.dir, db.set, log, logBytes); err != nil {
+	if err := writeCloseRecord(db.reserve, db.dir, db.set, log, logBytes); err != nil {
 		return fmt.Errorf("close %s: all writes are durable, but the next open will recover as after a crash: %w", db.dir, err)
 	}
 	db.writeStats.add("manifest", -1, "", sidecar.CloseRecordLen)

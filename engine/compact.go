@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -33,7 +34,7 @@ func (db *DB) schedule() {
 	var due []compactionJob
 	for bg.compacting < db.opts.CompactionThreads && bg.manualWaiters == 0 && !time.Now().Before(bg.retryAt) {
 		version := db.set.Current()
-		plan := db.pickCompaction(version, db.reservations)
+		plan := db.pickFitting(version, db.reservations)
 		if plan == nil || !db.reservations.Reserve(plan) {
 			version.Unref()
 			if plan == nil && bg.compacting == 0 {
@@ -42,7 +43,7 @@ func (db *DB) schedule() {
 			break
 		}
 		bg.compacting++
-		due = append(due, compactionJob{version: version, plan: plan, workers: 1})
+		due = append(due, compactionJob{version: version, plan: plan, workers: 1, space: db.claimSpace(version, plan)})
 	}
 	for _, j := range due {
 		j.workers += db.claimWorkers(j.plan)
@@ -58,7 +59,8 @@ type compactionJob struct {
 	version *manifest.Version
 	plan    *compaction.Plan
 	workers int
-	unpaced bool // ignore the rate limit
+	unpaced bool  // ignore the rate limit
+	space   int64 // bytes of diskSpace.claimed that runPlan gives back
 }
 
 // claimWorkers claims as many idle workers as plan can use for subcompactions, and returns how many
@@ -79,6 +81,9 @@ func (db *DB) compactionWorker(j compactionJob) {
 			f(err)
 		}
 		err = nil
+	}
+	if errors.Is(err, ErrNoSpace) {
+		db.measureSpace(0, false) // refills the reserve from the discarded output
 	}
 	db.compactionDone(j.plan, err)
 	db.mu.Lock()
@@ -130,6 +135,7 @@ func (db *DB) backgroundDone(last *error, err error) {
 // runPlan runs a compaction and installs its result. It releases the job's reservation and version.
 func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 	plan := j.plan
+	defer db.disk.claimed.Add(-j.space) // after the inputs are queued for deletion
 	defer j.version.Unref()
 	defer db.reservations.Release(plan)
 	task := db.throughput.beginCompaction(plan)
@@ -198,7 +204,7 @@ func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 	last := lastLevel(version)
 	return &compaction.Env{
-		FS:         db.fs,
+		FS:         db.reserve,
 		Dir:        db.dir,
 		NewFileNum: db.set.NewFileNum,
 		OpenTable: func(t *manifest.Table) (*sstable.Reader, func(), error) {
@@ -217,10 +223,10 @@ func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 			o.DBID = db.set.DBID()
 			return o
 		},
-		TargetFileBytes:  db.targetFileBytes(),
+		TargetFileBytes:  db.disk.limitFile(db.targetFileBytes()),
 		MinBlobSize:      max(0, db.opts.MinBlobSize),
 		BlobCompression:  db.opts.Compression.blobCompression(),
-		BlobFileBytes:    blobFileBytes(version, db.budget.memtable),
+		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),
 		Cache:            db.cache,
 		PrepopulateCache: db.prepopulateCache,
 		Snapshots:        db.snapshotSeqs(),
@@ -290,6 +296,9 @@ func (db *DB) tableBytesWritten(level int, reason string, n int64) {
 // open snapshot still needs. A nil bound leaves that end of the range open, so Compact(nil, nil)
 // compacts the whole database.
 //
+// If the disk has no room for the merged tables, Compact reclaims the space by rewriting one table
+// at a time, and may leave the tables in their levels.
+//
 // Compact blocks until it is done. Reads and writes may continue meanwhile. Most programs never
 // need to call it, because the database compacts itself in the background.
 //
@@ -339,7 +348,7 @@ func (db *DB) compactRange(ctx context.Context, lo, hi []byte) error {
 		db.mu.Unlock()
 		db.schedule()
 	}()
-	if err := db.compactLevels(ctx, lo, hi); err != nil {
+	if err := db.compactOrPurge(ctx, lo, hi); err != nil {
 		return fmt.Errorf("compact %s: %w", db.dir, err)
 	}
 	return nil
@@ -386,6 +395,11 @@ func (db *DB) runManual(ctx context.Context, pick func(*manifest.Version) *compa
 			version.Unref()
 			return nil, nil
 		}
+		if need := db.spaceNeeded(version, plan); plan.Reason != compaction.ReasonPurge && need > max(0, db.disk.room.Load()) {
+			db.mu.Unlock()
+			version.Unref()
+			return nil, errNoRoom
+		}
 		if !db.reservations.Reserve(plan) {
 			version.Unref()
 			db.background.manualWaiters++
@@ -397,7 +411,7 @@ func (db *DB) runManual(ctx context.Context, pick func(*manifest.Version) *compa
 		extra := db.claimWorkers(plan)
 		db.workers.Add(1)
 		db.mu.Unlock()
-		err := db.runPlan(ctx, compactionJob{version: version, plan: plan, workers: 1 + extra})
+		err := db.runPlan(ctx, compactionJob{version: version, plan: plan, workers: 1 + extra, space: db.claimSpace(version, plan)})
 		if err == nil { // errors go to the caller only
 			db.compactionDone(plan, nil)
 		}
@@ -424,6 +438,7 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 	}
 	defer db.wakeWhenDone(ctx)()
 	defer db.requestFlush(true)()
+	defer db.measureSpace(0, true)
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for {
@@ -437,7 +452,7 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 		if err := bg.err(); err != nil {
 			return fmt.Errorf("wait idle %s: %w", db.dir, err)
 		}
-		if !bg.flushing && bg.compacting == 0 && bg.manual == 0 && len(db.immutable) == 0 && !db.workDue() && !db.obsolete.busy() && !db.puncher.rebuilding.Load() {
+		if !bg.flushing && bg.compacting == 0 && bg.manual == 0 && !db.disk.purges.running && len(db.immutable) == 0 && !db.workDue() && !db.obsolete.busy() && !db.puncher.rebuilding.Load() {
 			return nil
 		}
 		db.changed.Wait()
@@ -448,7 +463,7 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 func (db *DB) workDue() bool {
 	version := db.set.Current()
 	defer version.Unref()
-	return db.pickCompaction(version, nil) != nil
+	return db.pickFitting(version, nil) != nil
 }
 
 // pickCompaction returns the most urgent plan that does not conflict with busy and reads no damaged

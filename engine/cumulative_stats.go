@@ -160,7 +160,7 @@ func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error
 			return 0, err
 		}
 	}
-	if err := filename.Publish(db.fs, db.dir, filename.Base(filename.WriteStats, 0), db.set.NewFileNum(), b); err != nil {
+	if err := filename.Publish(db.reserve, db.dir, filename.Base(filename.WriteStats, 0), db.set.NewFileNum(), b); err != nil {
 		return 0, err
 	}
 	l.savedMu.Lock()

@@ -25,6 +25,7 @@ type DB struct {
 	budget   memoryBudget
 	fs       *vfs.Dir     // opts.FS, bound to dir; for a caller's paths, use callerFS
 	dirRefs  atomic.Int32 // see unrefDir
+	reserve  *reserveFS   // fs, for the files whose writes may use the reserved disk space
 	log      *slog.Logger
 	readOnly bool
 	lock     vfs.Lock
@@ -61,6 +62,7 @@ type DB struct {
 	limiter    *rateLimiter
 	throughput throughput
 	walErrors  walErrorHandler
+	disk       diskSpace
 	reads      readCounters
 	spanCache  tombstoneSpanCache
 	damage     damagedFiles
@@ -149,6 +151,7 @@ func (db *DB) Close() error {
 			db.queue.stageMu.Unlock()
 		}
 	}
+	reserve := db.reserveAtRest()
 	if rs := db.readState.Swap(nil); rs != nil {
 		rs.unref()
 	}
@@ -164,6 +167,9 @@ func (db *DB) Close() error {
 		}
 		db.saveGarbageMap(version)
 		db.saveCumulativeStats(true)
+		if reserve > 0 {
+			db.reserve.resize(reserve, true)
+		}
 	}
 	version.Unref()
 	db.releaseFiles()

@@ -75,7 +75,7 @@ func (db *DB) keepDamagedLogs() error {
 // the name there, which has a numeric suffix if base is taken.
 func (db *DB) linkIntoLost(base string) (name string, err error) {
 	lost := path.Join(db.dir, filename.LostDir)
-	if err := db.fs.MkdirAll(lost); err != nil {
+	if err := db.reserve.MkdirAll(lost); err != nil {
 		return "", err
 	}
 	name = base

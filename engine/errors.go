@@ -32,8 +32,8 @@ var (
 	// or table uses a RocksDB feature that this engine does not implement. The message names the
 	// owner or the feature.
 	ErrUnsupported = errors.New("unsupported by this engine")
-	// ErrNoSpace means that the disk is full or a quota is exhausted. Reads keep working, and
-	// writes resume automatically once space is available.
+	// ErrNoSpace means that the disk is full or a quota is exhausted. Reads, deletes and Compact
+	// keep working, and other writes resume automatically once space is available.
 	ErrNoSpace = vfs.ErrNoSpace
 	// ErrStalled means that a write timed out after Options.MaxStall because flushes or compactions
 	// are not keeping up. Nothing was written, and the caller may retry.

@@ -48,6 +48,7 @@ type CompactionInfo struct {
 	//   - "snapshot": a table held versions that only closed snapshots needed
 	//   - "expired": a table held expired values
 	//   - "marked": RocksDB had marked a table for compaction
+	//   - "purge": the disk had no room for a merge, so a table was rewritten without its garbage
 	//   - "values": blob files held too much garbage
 	//   - "small": there were many small tables or blob files
 	//   - "damage": a damaged table was moved out of the way of newer data, or dropped

@@ -64,3 +64,6 @@ func (o *Options) FastMaintenance() { o.tuning.maintenanceInterval = 20 * time.M
 
 // ShrinkTree divides the target sizes of tables and levels by 2^bits.
 func (o *Options) ShrinkTree(bits int) { o.tuning.shrinkBits = bits }
+
+// Purge rewrites every table that has garbage, as on a full disk.
+func (db *DB) Purge() error { return db.purge(db.ctx, nil, nil, 0) }

@@ -68,7 +68,7 @@ func (db *DB) probe() error {
 // loadManifest sets db.set. It returns ErrUnsupported if the database cannot be read correctly or,
 // if writable is true, if a write would harm the RocksDB that owns it.
 func (db *DB) loadManifest(dir *directory, writable bool) error {
-	return db.loadSet(dir, writable, func() (*manifest.Set, error) { return manifest.Recover(db.fs, db.dir, db.manifestOptions()) })
+	return db.loadSet(dir, writable, func() (*manifest.Set, error) { return manifest.Recover(db.reserve, db.dir, db.manifestOptions()) })
 }
 
 // loadSet is like loadManifest, but takes db.set from load.

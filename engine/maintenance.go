@@ -15,6 +15,7 @@ const (
 //   - save the cumulative write statistics;
 //   - flush the memtables of an idle database, if that lets compactions reclaim space;
 //   - free the preallocated WAL space of an idle database;
+//   - resize the reserve, and purge tables if the disk is full;
 //   - schedule compactions for values that have expired.
 func (db *DB) maintenanceLoop() {
 	defer db.workers.Done()
@@ -30,6 +31,7 @@ func (db *DB) maintenanceLoop() {
 		} else {
 			idle++
 		}
+		db.tendSpace(idle >= idleTicks)
 		switch {
 		case idle == idleTicks && db.flushWouldReclaimSpace():
 			_ = db.flush(db.ctx, false) // the flusher reports its own errors

@@ -104,6 +104,7 @@ type SpaceMetrics struct {
 	OtherTables int64 // tables that are pinned, wait for deletion or are being written
 	Blobs       int64 // all blob files, not counting punched holes
 	Logs        int64 // WAL segments, including preallocated and recycled space
+	Reserve     int64 // space that is held so that deletes and recovery work on a full disk
 	Disk        int64 // the sum of the above, plus the manifest
 }
 

@@ -141,7 +141,7 @@ func (db *DB) space(version *manifest.Version) SpaceMetrics {
 		}
 		switch t {
 		case filename.Log:
-			s.Logs += info.Size()
+			s.Logs += min(info.Size(), vfs.Allocated(info)) // sparse on a nearly full disk
 		case filename.Table:
 			s.OtherTables += info.Size()
 		case filename.Blob:
@@ -150,6 +150,7 @@ func (db *DB) space(version *manifest.Version) SpaceMetrics {
 			manifestBytes += info.Size()
 		}
 	}
-	s.Disk = s.Tables + s.OtherTables + s.Blobs + s.Logs + manifestBytes
+	s.Reserve = db.reserve.held()
+	s.Disk = s.Tables + s.OtherTables + s.Blobs + s.Logs + s.Reserve + manifestBytes
 	return s
 }

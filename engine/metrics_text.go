@@ -30,6 +30,9 @@ func (m Metrics) String() string {
 	if m.Space.OtherTables > 0 {
 		line("", "%s in obsolete or unfinished tables", size(m.Space.OtherTables))
 	}
+	if m.Space.Reserve > 0 {
+		line("", "%s in reserve for a full disk", size(m.Space.Reserve))
+	}
 	for _, c := range m.Corruptions {
 		line("damaged", "%s", c)
 	}

@@ -134,6 +134,7 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 			o.punchDue = true
 			o.mu.Unlock()
 		}
+		db.spaceFreed()
 	}
 	manifests, err := db.set.ObsoleteManifests()
 	if err != nil {

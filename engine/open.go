@@ -126,6 +126,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		writeStats: newWriteCounters(), reservations: new(compaction.Reservations),
 	}
 	db.dirRefs.Store(2)
+	db.reserve = &reserveFS{FS: db.fs, dir: dir}
 	db.throughput, db.limiter = newThroughput(), newRateLimiter(time.Now())
 	db.changed = sync.NewCond(&db.mu)
 	db.ctx, db.cancel = context.WithCancel(context.Background())
@@ -185,7 +186,7 @@ func (db *DB) open() error {
 		return errorf(ErrExists, "%s already contains a database and Options.ErrorIfExists is set", db.dir)
 	}
 	if !exists {
-		db.set, err = manifest.Create(db.fs, db.dir, db.manifestOptions())
+		db.set, err = manifest.Create(db.reserve, db.dir, db.manifestOptions())
 		if err != nil {
 			return explainPermission(err, db.dir)
 		}
@@ -205,8 +206,12 @@ func (db *DB) open() error {
 	}
 	db.loadGarbageMap()
 	var flushed []*manifest.Edit
-	r := &walReplayer{db: db, closed: closed, onFull: func(m *memTable) (*memTable, error) {
+	beginWrites := sync.OnceFunc(func() {
+		db.removeOrphansEarly(dir)
 		db.startCumulativeStats()
+	})
+	r := &walReplayer{db: db, closed: closed, onFull: func(m *memTable) (*memTable, error) {
+		beginWrites()
 		edit, err := db.flushRecovered(m)
 		if err != nil {
 			return nil, err
@@ -229,6 +234,7 @@ func (db *DB) open() error {
 	r.mem.Unref()
 	db.queue.init(r.lastSeq)
 	db.visibleSeq.Store(r.lastSeq)
+	beginWrites()
 	return db.start(flushed, names)
 }
 
@@ -261,6 +267,7 @@ func (db *DB) start(flushed []*manifest.Edit, names []string) error {
 	}
 	db.policy = db.newPolicy()
 	db.reserveCloseRecord()
+	db.measureSpace(0, true)
 	db.removeOrphans(names)
 	db.resizeBlockCache(false)
 	db.workers.Add(1)
@@ -372,10 +379,11 @@ func (db *DB) manifestOptions() manifest.Options {
 
 func (db *DB) walOptions() wal.Options {
 	return wal.Options{
-		FS: db.fs, Dir: db.dir,
+		FS: db.reserve, Dir: db.dir,
 		FileName:     func(num uint64) string { return filename.Base(filename.Log, num) },
 		SegmentBytes: db.budget.memtable + db.budget.memtable/8,
 		MaxRecycled:  2,
+		SkipZeroing:  db.reserve.tight.Load,
 		Remove:       func(name string) error { return db.obsolete.addWAL(db, name) },
 		Padding:      batch.Padding,
 		MinPadding:   batch.MinPadding,
@@ -409,7 +417,7 @@ func (db *DB) lockDir() error {
 // in its error. The note is not worth failing for, least of all on a full disk.
 func (db *DB) writeLockNote() {
 	note := fmt.Sprintf("pid %d (%s, since %s)\n", os.Getpid(), filepath.Base(os.Args[0]), time.Now().Format("15:04"))
-	if err := writeSmall(db.fs, filename.Path(db.dir, filename.LockFile, 0), []byte(note)); err != nil {
+	if err := writeSmall(db.reserve, filename.Path(db.dir, filename.LockFile, 0), []byte(note)); err != nil {
 		db.log.Warn("cannot write the process ID to the lock file", "err", err)
 	}
 }

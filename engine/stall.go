@@ -145,6 +145,7 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	}
 	defer rs.unref()
 	p := db.writeController(rs)
+	db.relaxBackpressure(&p)
 	limit, cause = p.rate()
 	if !db.fits(rs.mem, n) && len(rs.immutable) >= db.budget.maxImmutable {
 		limit, cause = 0, stallMemtables

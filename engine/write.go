@@ -165,9 +165,16 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, cas *casCheck) error {
 	if b.count == 0 {
 		return db.syncWAL(policy)
 	}
+	measured, err := db.admit(b, policy)
+	if err != nil {
+		return fmt.Errorf("write to %s: %w", db.dir, err)
+	}
+	if measured > 0 {
+		defer db.disk.admitted.Add(-measured)
+	}
 	c := db.newCommit(b, policy)
 	c.cas = cas
-	err := db.commit(c)
+	err = db.commit(c)
 	if err == nil {
 		err = c.rejected
 	}

@@ -231,6 +231,7 @@ func (l *Log) write(s *segment, to int64, zeroNext bool) error {
 		}
 	}
 	pieces, from, initialized := s.pieces(to), s.written, s.initialized
+	zeroNext = zeroNext && (l.opts.SkipZeroing == nil || !l.opts.SkipZeroing())
 	var allocated, n, zeroed int64
 	var writes uint64
 	l.mu.Unlock()

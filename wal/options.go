@@ -66,6 +66,10 @@ type Options struct {
 	// commits benefit, so the log keeps a file only if a Commit waited for it to be synced.
 	MaxRecycled int
 
+	// SkipZeroing, if not nil, reports that the log must not zero blocks ahead of its records,
+	// because disk space is scarce.
+	SkipZeroing func() bool
+
 	// Remove removes an obsolete file, either immediately or later. The default is FS.Remove.
 	Remove func(path string) error
 

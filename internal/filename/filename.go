@@ -14,7 +14,7 @@
 // All file numbers come from one counter, which the manifest stores. CURRENT contains the name of
 // the active manifest followed by a newline.
 //
-// Cambium adds CAMBIUM-LEDGER, CAMBIUM-DEAD, CAMBIUM-CLOSED and CAMBIUM-MIRROR. RocksDB deletes
+// Cambium adds the files whose names start with "CAMBIUM-", which Type lists. RocksDB deletes
 // unreferenced files only if it recognizes their names, so it leaves these alone.
 //
 // All functions are safe for concurrent use, but two calls must not replace the same file at the
@@ -47,13 +47,14 @@ const (
 	GarbageMap              // CAMBIUM-DEAD: the map of dead records in blob files
 	CloseRecord             // CAMBIUM-CLOSED: the lengths of the manifest and the WAL at a clean close
 	Mirror                  // CAMBIUM-MIRROR: a copy of the active manifest, for repairs
+	Reserve                 // CAMBIUM-RESERVE: zeros that hold disk space for deletes and recovery
 )
 
 // LostDir is the subdirectory that holds damaged files, which are never deleted. RocksDB's repair
 // uses the same name.
 const LostDir = "lost"
 
-var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead", "closed", "mirror"}
+var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve"}
 
 // String returns the lower-case name of the type.
 func (t Type) String() string {
@@ -95,6 +96,8 @@ func Base(t Type, num uint64) string {
 		return oldInfoLog + strconv.FormatUint(num, 10)
 	case WriteStats:
 		return "CAMBIUM-LEDGER"
+	case Reserve:
+		return "CAMBIUM-RESERVE"
 	case GarbageMap:
 		return "CAMBIUM-DEAD"
 	case CloseRecord:
@@ -147,6 +150,8 @@ func split(base string) (t Type, digits string) {
 		return InfoLog, ""
 	case "CAMBIUM-LEDGER":
 		return WriteStats, ""
+	case "CAMBIUM-RESERVE":
+		return Reserve, ""
 	case "CAMBIUM-DEAD":
 		return GarbageMap, ""
 	case "CAMBIUM-CLOSED":

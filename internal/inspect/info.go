@@ -51,6 +51,7 @@ type Space struct {
 	Logs   int64 `json:"logs"`
 	// Tables that are not in the tree: a writer is creating them, or its iterators still use them.
 	OtherTables int64 `json:"other_tables,omitempty"`
+	Reserve     int64 `json:"reserve,omitempty"`
 	Total       int64 `json:"total"` // includes the manifest
 }
 
@@ -81,7 +82,7 @@ func InfoOf(db *engine.DB, dir string) (*Info, error) {
 	m := db.Metrics()
 	out := &Info{
 		VisibleSeq: m.VisibleSeq, Files: map[string]int{}, DroppedTails: droppedTails(m.DroppedTails),
-		Space: Space{Tables: m.Space.Tables, Blobs: m.Space.Blobs, Logs: m.Space.Logs, OtherTables: m.Space.OtherTables, Total: m.Space.Disk},
+		Space: Space{Tables: m.Space.Tables, Blobs: m.Space.Blobs, Logs: m.Space.Logs, OtherTables: m.Space.OtherTables, Reserve: m.Space.Reserve, Total: m.Space.Disk},
 		Memory: Memory{Memtables: m.Memtables.ActiveBytes + m.Memtables.SealedBytes, MemtableLimit: m.Memtables.Limit,
 			Cache: m.Cache.Bytes, CachePinned: m.Cache.PinnedBytes, CacheCapacity: m.Cache.Capacity},
 		CumulativeWrites: newCumulativeWriteStats(m.CumulativeWriteStats),
@@ -175,6 +176,9 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 	l.line("space", "%s: tables %s, blob files %s, WAL %s", formatSize(x.Space.Total), formatSize(x.Space.Tables), formatSize(x.Space.Blobs), formatSize(x.Space.Logs))
 	if x.Space.OtherTables > 0 {
 		l.line("other tables", "%s, pinned by a writer's iterators, obsolete or unfinished", formatSize(x.Space.OtherTables))
+	}
+	if x.Space.Reserve > 0 {
+		l.line("reserve", "%s of that space, for deletes on a full disk", formatSize(x.Space.Reserve))
 	}
 	l.line("memory", "memtables %s (limit %s each), cache %s of %s, %s of it pinned",
 		formatSize(x.Memory.Memtables), formatSize(x.Memory.MemtableLimit), formatSize(x.Memory.Cache), formatSize(x.Memory.CacheCapacity), formatSize(x.Memory.CachePinned))

@@ -1,0 +1,295 @@
+package engine_test
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+const volumeBytes = 5 << 20
+
+// volume is a database on a small disk, and a model of its contents.
+type volume struct {
+	t          *testing.T
+	mem        *vfs.Mem
+	opts       engine.Options
+	db         *engine.DB
+	valueBytes int
+	live       []bool // by key number
+	hogs       int
+}
+
+func newVolume(t *testing.T, valueBytes int, opts engine.Options) *volume {
+	v := &volume{t: t, mem: vfs.NewMem(), opts: opts, valueBytes: valueBytes}
+	v.open()
+	t.Cleanup(func() { v.db.Close() })
+	return v
+}
+
+func (v *volume) open() {
+	v.mem.SetCapacity(volumeBytes)
+	v.opts.FS, v.opts.MemoryBudget = v.mem, engine.MinMemoryBudget
+	v.db = open(v.t, "db", &v.opts)
+}
+
+// key spreads consecutive numbers over the key space, so that all tables overlap.
+func (v *volume) key(i int) []byte { return fmt.Appendf(nil, "%08x", uint32(i)*2654435761) }
+
+func (v *volume) value(i int) []byte {
+	b := make([]byte, v.valueBytes)
+	_, _ = rand.NewChaCha8([32]byte{byte(i), byte(i >> 8), byte(i >> 16)}).Read(b) // never fails
+	return b
+}
+
+// fill adds keys until there are limit bytes more or the disk is full. It returns the bytes added.
+func (v *volume) fill(limit int) (added int) {
+	n := max(1, 32<<10/(v.valueBytes+32))
+	for ; added < limit; added += n * v.valueBytes {
+		b := v.db.NewBatch()
+		for i := range n {
+			b.Put(v.key(len(v.live)+i), v.value(len(v.live)+i))
+		}
+		if err := v.db.Apply(b, nil); err != nil {
+			require.ErrorIs(v.t, err, engine.ErrNoSpace)
+			break
+		}
+		for range n {
+			v.live = append(v.live, true)
+		}
+	}
+	return added
+}
+
+// hog lets another program take all the free space.
+func (v *volume) hog() {
+	v.hogs++
+	f, err := v.mem.Create(fmt.Sprint("hog", v.hogs), vfs.Buffered)
+	require.NoError(v.t, err)
+	require.ErrorIs(v.t, f.Preallocate(volumeBytes+1), vfs.ErrNoSpace)
+	require.NoError(v.t, f.Close())
+}
+
+// deleteEvery deletes every stride-th live key, perBatch keys at a time.
+func (v *volume) deleteEvery(stride, perBatch int) {
+	b, seen := v.db.NewBatch(), 0
+	for i, live := range v.live {
+		if !live {
+			continue
+		}
+		if seen++; seen%stride == 0 {
+			b.Delete(v.key(i))
+			if v.live[i] = false; seen/stride%perBatch == 0 {
+				require.NoError(v.t, v.db.Apply(b, nil))
+				b.Reset()
+			}
+		}
+	}
+	require.NoError(v.t, v.db.Apply(b, nil))
+}
+
+func (v *volume) check() {
+	want, got := map[string]string{}, map[string]string{}
+	for i, live := range v.live {
+		if live {
+			want[string(v.key(i))] = string(v.value(i))
+		}
+	}
+	for k, value := range v.db.All(nil) {
+		got[string(k)] = string(value)
+	}
+	require.True(v.t, maps.Equal(want, got), "the database has %d keys, want %d", len(got), len(want))
+}
+
+// TestEmptyFullVolume fills a disk and deletes evenly spread keys, so that no file becomes obsolete
+// and no merge fits. The space must come back nevertheless.
+func TestEmptyFullVolume(t *testing.T) {
+	for _, c := range []struct {
+		name                 string
+		valueBytes, perBatch int
+		opts                 engine.Options
+		tier                 func(testing.TB)
+	}{
+		{"blobs", 2000, 100, engine.Options{MinBlobSize: 500, MemtableSize: 256 << 10}, func(testing.TB) {}},
+		{"single deletes", 4000, 1, engine.Options{}, testenv.Slow},
+		{"punched blobs", 20_000, 1, engine.Options{Sync: engine.SyncNone}, testenv.Slow},
+		{"tiered", 1000, 100, engine.Options{Compaction: engine.Tiered, MemtableSize: 64 << 10}, testenv.Slow},
+		{"tiny values", 8, 1000, engine.Options{Sync: engine.SyncPerSecond}, testenv.Acceptance},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			c.tier(t)
+			v := newVolume(t, c.valueBytes, c.opts)
+			capacity := v.fill(volumeBytes)
+			require.Greater(t, v.db.Metrics().Space.Disk-v.db.Metrics().Space.Reserve, int64(volumeBytes/2))
+			v.deleteEvery(2, c.perBatch)
+			require.NoError(t, v.db.Compact(nil, nil))
+			v.check()
+			require.Greater(t, v.fill(volumeBytes), capacity/4)
+
+			require.NoError(t, v.db.Close())
+			v.hog()
+			v.open()
+			v.deleteEvery(1, c.perBatch)
+			require.Greater(t, v.fill(volumeBytes), capacity/2, "without a call of Compact")
+			v.check()
+		})
+	}
+}
+
+// TestOtherProgramFillsVolume takes every free byte before each step, also across crashes.
+func TestOtherProgramFillsVolume(t *testing.T) {
+	v := newVolume(t, 1000, engine.Options{})
+	v.fill(volumeBytes / 3)
+	for round := range 6 {
+		v.hog()
+		v.deleteEvery(20, 10)
+		v.hog()
+		if round%2 == 0 {
+			require.NoError(t, v.db.Close())
+		} else {
+			crashed := v.mem.CrashKeepAll()
+			v.db.Close()
+			v.mem = crashed
+			v.mem.SetCapacity(volumeBytes)
+		}
+		v.hog()
+		v.open()
+		v.check()
+	}
+	v.hog()
+	require.Less(t, v.fill(volumeBytes), volumeBytes/4)
+	require.NoError(t, v.db.DeleteRange(nil, nil, nil))
+	clear(v.live)
+	v.hog()
+	require.NoError(t, v.db.Compact(nil, nil))
+	require.Less(t, v.db.Metrics().Space.Tables, int64(4096))
+
+	for i := range v.hogs {
+		require.NoError(t, v.mem.Remove(fmt.Sprint("hog", i+1)))
+	}
+	require.Greater(t, v.fill(volumeBytes), volumeBytes/2)
+	v.check()
+}
+
+// TestOpenAfterCrashInRewrite leaves the reserve's space in a table that no manifest refers to.
+func TestOpenAfterCrashInRewrite(t *testing.T) {
+	v := newVolume(t, 1000, engine.Options{})
+	v.fill(200 << 10)
+	require.NoError(t, v.db.Close())
+	v.hog()
+	require.NoError(t, v.mem.Rename("db/CAMBIUM-RESERVE", "db/000099.sst"))
+	v.open()
+	v.check()
+}
+
+func TestPurgeKeepsSnapshots(t *testing.T) {
+	v := newVolume(t, 1000, engine.Options{})
+	v.fill(volumeBytes)
+	v.deleteEvery(3, 100)
+	snap, atSnapshot := v.db.NewSnapshot(), slices.Clone(v.live)
+	defer snap.Close()
+	v.deleteEvery(2, 100)
+	require.NoError(t, v.db.DeleteRange(v.key(0), append(v.key(0), 0), nil))
+	v.live[0] = false
+	before := v.db.Metrics().Space.Tables
+	require.NoError(t, v.db.Compact(nil, nil))
+	require.Less(t, v.db.Metrics().Space.Tables, before*3/4)
+	v.check()
+	for i, live := range atSnapshot {
+		_, err := snap.Get(v.key(i))
+		require.Equal(t, live, err == nil, "key %d: %v", i, err)
+	}
+}
+
+// TestPurgeChangesNoResult purges random trees, and compares every snapshot with a model. Without
+// snapshots, a purge must leave nothing of deleted keys, not even their tombstones.
+func TestPurgeChangesNoResult(t *testing.T) {
+	for seed := range uint64(6) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		opts := small(vfs.NewMem())
+		opts.Sync, opts.Compaction = engine.SyncNone, []engine.Compaction{engine.Leveled, engine.Tiered}[seed%2]
+		db := open(t, "db", opts)
+		now := map[string]string{}
+		views := map[*engine.Snapshot]map[string]string{nil: now}
+		key := func(i int) []byte { return fmt.Appendf(nil, "%03d", i) }
+		for step := range 600 {
+			switch op, k := rng.IntN(100), rng.IntN(60); {
+			case op < 55:
+				now[string(key(k))] = strings.Repeat(fmt.Sprint(step), 1+200*rng.IntN(2))
+				require.NoError(t, db.Put(key(k), []byte(now[string(key(k))]), nil))
+			case op < 85:
+				delete(now, string(key(k)))
+				require.NoError(t, db.Delete(key(k), nil))
+			case op < 88:
+				for i := range 5 {
+					delete(now, string(key(k+i)))
+				}
+				require.NoError(t, db.DeleteRange(key(k), key(k+5), nil))
+			case op < 90:
+				views[db.NewSnapshot()] = maps.Clone(now)
+			case op < 97:
+				require.NoError(t, db.Flush())
+			default:
+				require.NoError(t, db.Purge())
+				for snap, want := range views {
+					got := map[string]string{}
+					for k, v := range db.All(&engine.IterOptions{Snapshot: snap}) {
+						got[string(k)] = string(v)
+					}
+					require.Equal(t, want, got, "seed %d, step %d", seed, step)
+				}
+			}
+		}
+		for snap := range views {
+			if snap != nil {
+				require.NoError(t, snap.Close())
+			}
+		}
+		flushAndWait(t, db)
+		require.NoError(t, db.Purge())
+		waitIdle(t, db)
+		var entries uint64
+		db.CurrentVersion(func(v *manifest.Version) {
+			for _, table := range slices.Concat(v.Levels[:]...) {
+				entries += table.Stats.Entries - table.Stats.RangeDeletes
+			}
+		})
+		require.EqualValues(t, len(now), entries, "seed %d", seed)
+		require.NoError(t, db.Close())
+		report, err := engine.CheckWith(context.Background(), "db", opts, nil)
+		require.NoError(t, err)
+		require.Empty(t, report.Problems)
+	}
+}
+
+func TestReserveIsSmall(t *testing.T) {
+	mem := vfs.NewMem()
+	db := open(t, "db", small(mem))
+	require.NoError(t, db.Put([]byte("k"), []byte("v"), nil))
+	require.Zero(t, db.Metrics().Space.Reserve, "a file system without a limit needs no reserve")
+	require.NoError(t, db.Close())
+
+	mem.SetCapacity(1 << 40)
+	db = open(t, "db", &engine.Options{FS: mem})
+	defer db.Close()
+	for i := range 100 {
+		require.NoError(t, db.Put(fmt.Append(nil, i), make([]byte, 30_000), nil))
+	}
+	require.Greater(t, db.Metrics().Space.Reserve, int64(3_000_000), "room to flush the memtable")
+	require.NoError(t, db.Checkpoint("copy"))
+	require.NoError(t, db.WaitIdle(context.Background()))
+	require.Less(t, db.Metrics().Space.Reserve, int64(600<<10))
+	names, err := mem.List("copy")
+	require.NoError(t, err)
+	require.NotContains(t, names, "CAMBIUM-RESERVE")
+}

@@ -1,0 +1,247 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
+// purgeState schedules purges, which reclaim space when compactions do not fit on the disk. A purge
+// reads the whole tree, so it is repeated only if there may be new garbage.
+type purgeState struct {
+	running   bool
+	notBefore time.Time // end of the pause after the last purge
+
+	// The last purge started from this state with this minimum ratio, and may have skipped files.
+	last       purgeInputs
+	minRatio   float64
+	incomplete bool
+}
+
+// purgeInputs is the part of a database's state that determines which entries are garbage.
+type purgeInputs struct {
+	lastSeq, oldestSnapshot uint64
+	snapshots               int
+}
+
+const (
+	// A background purge rewrites a table if more than this share of it is garbage. The share is
+	// lower once puts no longer fit, and zero for a waiting delete and for Compact.
+	starvedPurgeRatio = 1.0 / 8
+	shortPurgeRatio   = 1.0 / 64
+	// minBlobGarbage is the garbage, relative to the live values, that a purge leaves in a blob file.
+	minBlobGarbage = 1.0 / 16
+	// purgePauseFactor is the pause between two purges, as a multiple of the duration of the first.
+	purgePauseFactor = 9
+)
+
+// startPurge starts a background purge if it may free space, and reports whether one is running. If
+// a write is waiting and there may be new garbage, it does not observe the pause between purges.
+func (db *DB) startPurge(minRatio float64, waiting bool) bool {
+	seqs := db.snapshotSeqs()
+	now := purgeInputs{lastSeq: seqs[len(seqs)-1], oldestSnapshot: seqs[0], snapshots: len(seqs)}
+	expiring := db.hasExpiringValues()
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	p := &db.disk.purges
+	changed := now != p.last || minRatio < p.minRatio
+	due := waiting && changed || (changed || expiring || p.incomplete) && !time.Now().Before(p.notBefore)
+	if p.running || !due || db.ctx.Err() != nil { // checked under mu, so that no worker starts after Close waits
+		return p.running
+	}
+	p.running, p.last, p.minRatio = true, now, minRatio
+	db.workers.Go(func() {
+		start := time.Now()
+		db.freeWAL(1)
+		err := db.purge(db.ctx, nil, nil, minRatio)
+		db.mu.Lock()
+		first := err != nil && !p.incomplete && db.ctx.Err() == nil
+		p.running, p.incomplete = false, err != nil
+		p.notBefore = time.Now().Add(max(backgroundRetry, purgePauseFactor*time.Since(start)))
+		db.changed.Broadcast()
+		db.mu.Unlock()
+		if first {
+			db.log.Warn("cannot reclaim all the space of deleted data", "err", err)
+		}
+		db.schedule()
+	})
+	return true
+}
+
+// compactOrPurge is the part of Compact after the flush. If the disk is full or a merge does not
+// fit, it purges [lo, hi] first. If the merges still do not fit, the space is reclaimed anyway.
+func (db *DB) compactOrPurge(ctx context.Context, lo, hi []byte) error {
+	db.measureSpace(0, false)
+	defer db.measureSpace(0, true)
+	if !db.disk.short.Load() {
+		if err := db.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) || db.disk.room.Load() == unlimited {
+			return err
+		}
+	}
+	db.freeWAL(1)
+	purgeErr := db.purge(ctx, lo, hi, 0)
+	db.settledRoom(ctx)
+	if err := db.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) {
+		return err
+	}
+	return purgeErr
+}
+
+// errNoRoom means that the output of a compaction or a purge might not fit on the disk.
+var errNoRoom = errorf(ErrNoSpace, "too little space to rewrite a file; close iterators and snapshots, delete more keys, or free disk space: no space left on device")
+
+// purge reclaims space one file at a time. It rewrites the tables that overlap [lo, hi] and have
+// more than minRatio of garbage, and then collects the garbage in blob files.
+func (db *DB) purge(ctx context.Context, lo, hi []byte, minRatio float64) error {
+	_, err := db.purgeOnce(ctx, lo, hi, minRatio)
+	if !errors.Is(err, ErrNoSpace) {
+		return err
+	}
+	// Try again with the space that was freed, and without competing with compactions for it.
+	defer db.pauseCompactions(ctx)()
+	for progress := true; progress && errors.Is(err, ErrNoSpace); {
+		progress, err = db.purgeOnce(ctx, lo, hi, minRatio)
+	}
+	return err
+}
+
+// pauseCompactions waits for the running background compactions, and keeps new ones from starting
+// until the caller calls resume.
+func (db *DB) pauseCompactions(ctx context.Context) (resume func()) {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	db.background.manualWaiters++
+	for db.background.compacting > 0 && ctx.Err() == nil {
+		db.changed.Wait()
+	}
+	return func() {
+		db.mu.Lock()
+		defer db.mu.Unlock()
+		db.background.manualWaiters--
+	}
+}
+
+// purgeOnce makes one pass over the files, and reports whether it rewrote any. It continues after a
+// file that is damaged or does not fit, and returns that error at the end.
+func (db *DB) purgeOnce(ctx context.Context, lo, hi []byte, minRatio float64) (progress bool, err error) {
+	note := func(done bool, e error) (stop bool) {
+		progress = progress || done
+		if e != nil {
+			err = e
+		}
+		return e != nil && !errors.Is(e, ErrNoSpace) && !errors.Is(e, ErrCorruption)
+	}
+	// Go from old to new, so that a tombstone has nothing left to hide when its turn comes.
+	for level := manifest.NumLevels - 1; level >= 0; level-- {
+		v := db.set.Current()
+		tables := v.Overlaps(level, lo, hi)
+		v.Unref() // a reference would keep the purged tables on the disk
+		for _, t := range slices.Backward(tables) {
+			if note(db.purgeTable(ctx, level, t, minRatio)) {
+				return progress, err
+			}
+		}
+	}
+	for more := true; more; {
+		var e error
+		if more, e = db.purgeBlobs(ctx); note(more, e) {
+			break
+		}
+	}
+	return progress, err
+}
+
+// purgeTable rewrites t if more than minRatio of it is garbage, and reports whether it did.
+func (db *DB) purgeTable(ctx context.Context, level int, t *manifest.Table, minRatio float64) (bool, error) {
+	v := db.set.Current()
+	plan := compaction.Purge(v, level, t)
+	if plan == nil {
+		v.Unref()
+		return false, nil
+	}
+	ratio, err := compaction.GarbageRatio(ctx, db.compactionEnv(v), plan)
+	v.Unref()
+	if err != nil || ratio <= minRatio {
+		return false, classify(err)
+	}
+	if need := withMargin(int64((1 - ratio) * float64(plan.Bytes()))); need > 0 && need > db.settledRoom(ctx) {
+		return false, errNoRoom
+	}
+	err = db.rewrite(ctx, level, t, nil)
+	return err == nil, err
+}
+
+// rewrite purges t and relocates its values in the given blob files.
+func (db *DB) rewrite(ctx context.Context, level int, t *manifest.Table, relocate map[uint64]bool) error {
+	_, err := db.runManual(ctx, func(v *manifest.Version) *compaction.Plan {
+		plan := compaction.Purge(v, level, t)
+		if plan != nil {
+			plan.RelocateBlobs = relocate
+		}
+		return plan
+	})
+	db.waitForRemovals(ctx)
+	return err
+}
+
+// settledRoom waits for pending deletions, and returns the bytes that a purge may then write. That
+// is more than other compactions may, so that a purge still fits when deletes reach needs.purge.
+func (db *DB) settledRoom(ctx context.Context) int64 {
+	db.waitForRemovals(ctx)
+	db.measureSpace(0, false)
+	return min(db.disk.room.Load(), unlimited/2) + metadataBytes - db.disk.claimed.Load()
+}
+
+// purgeBlobs frees as many blob files with garbage as there is room to copy the live values of. It
+// reports whether it freed any.
+func (db *DB) purgeBlobs(ctx context.Context) (bool, error) {
+	room := db.settledRoom(ctx)
+	v := db.set.Current()
+	levels, blobs := v.Levels, v.Blobs
+	v.Unref()
+	holes := db.puncher.reclaimedBytes()
+	live := func(b *manifest.Blob) int64 { return int64(b.Bytes - b.GarbageBytes) }
+	candidates := slices.DeleteFunc(slices.Collect(maps.Values(blobs)), func(b *manifest.Blob) bool {
+		return float64(b.GarbageBytes)-float64(holes[b.Num].Punched) <= minBlobGarbage*float64(live(b))
+	})
+	if len(candidates) == 0 {
+		return false, nil
+	}
+	slices.SortFunc(candidates, func(a, b *manifest.Blob) int { return cmp.Compare(live(a), live(b)) })
+	relocate, need := map[uint64]bool{}, int64(0)
+	for _, tables := range levels {
+		for _, t := range tables {
+			if t.OldestBlob != 0 {
+				need = max(need, int64(t.Size))
+			}
+		}
+	}
+	for _, b := range candidates {
+		if need += live(b); withMargin(need) <= room {
+			relocate[b.Num] = true
+		}
+	}
+	if len(relocate) == 0 {
+		return false, errNoRoom
+	}
+	for level, tables := range levels {
+		for _, t := range tables {
+			refers := slices.ContainsFunc(t.Stats.BlobRefs, func(r manifest.BlobRef) bool { return relocate[r.Num] })
+			if refers || t.OldestBlob != 0 && !t.Stats.BlobRefsKnown {
+				if err := db.rewrite(ctx, level, t, relocate); err != nil {
+					return false, err
+				}
+			}
+		}
+	}
+	v = db.set.Current()
+	defer v.Unref()
+	// A concurrent compaction may have moved some references out of reach.
+	return slices.ContainsFunc(candidates, func(b *manifest.Blob) bool { return v.Blobs[b.Num] == nil }), nil
+}

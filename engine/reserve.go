@@ -1,0 +1,193 @@
+package engine
+
+import (
+	"errors"
+	"io/fs"
+	"math"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// unlimited is the free space of a file system without a limit, such as NewMemFS. The engine keeps
+// no reserve there.
+const unlimited = math.MaxInt64
+
+// reserveFS is the file system for the WAL, the manifest, flushes and compactions. It holds disk
+// space in the file CAMBIUM-RESERVE, where no other program can take it. When a write finds the
+// disk full, reserveFS shortens that file by just enough and repeats the write.
+type reserveFS struct {
+	vfs.FS
+	dir string
+
+	// credit is the number of bytes that may be written before the space must be measured again.
+	credit atomic.Int64
+	// tight is true if space is too scarce to preallocate or zero the WAL ahead of its records.
+	tight atomic.Bool
+
+	mu sync.Mutex // held while the reserve file is measured or resized
+}
+
+// drawSlack is released in addition to the length of a failed write, for the file system's own use.
+const drawSlack = 32 << 10
+
+func (r *reserveFS) path() string { return filename.Path(r.dir, filename.Reserve, 0) }
+
+// free returns the free space outside the reserve. If that is unknown, it returns unlimited.
+func (r *reserveFS) free() int64 {
+	n, err := r.FS.Free(r.dir)
+	if err != nil {
+		return unlimited
+	}
+	return n
+}
+
+// held returns the space in the reserve file. It is less than the file's size if the file system
+// cannot preallocate, or if a copy has made the file sparse.
+func (r *reserveFS) held() int64 {
+	info, err := r.Stat(r.path())
+	if err != nil {
+		return 0
+	}
+	return min(info.Size(), vfs.Allocated(info))
+}
+
+// resize brings the reserve as close to target bytes as the disk allows, but reduces it only if
+// shrink is true. It returns the size of the reserve, and that size plus the free space.
+func (r *reserveFS) resize(target int64, shrink bool) (held, available int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	held, free := r.held(), r.free()
+	free = min(free, unlimited/2) // avoids an overflow
+	target = min(target, held+free) / vfs.HoleUnit * vfs.HoleUnit
+	if target == held || target < held && !shrink {
+		return held, held + free
+	}
+	f, err := r.FS.OpenReadWrite(r.path(), vfs.Buffered)
+	if errors.Is(err, fs.ErrNotExist) {
+		f, err = r.FS.Create(r.path(), vfs.Buffered)
+	}
+	if err != nil {
+		return held, held + free // without the file, puts still stop early enough
+	}
+	defer f.Close()
+	if target < held {
+		_ = f.Truncate(target) // a reserve that stays too large does no harm
+		return r.held(), held + free
+	}
+	if !errors.Is(f.Preallocate(target), ErrNoSpace) {
+		return r.held(), held + free
+	}
+	// A quota or another writer keeps us from using the space that is reported as free.
+	for step := (target - held) / 2; step >= drawSlack; step /= 2 {
+		if f.Preallocate(held+step) == nil {
+			held += step
+		}
+	}
+	held = r.held()
+	return held, held
+}
+
+// draw releases space for a write of n bytes if err means that the disk is full. It reports whether
+// the caller should try again.
+func (r *reserveFS) draw(err error, n int) bool {
+	if err == nil || !errors.Is(err, ErrNoSpace) {
+		return false
+	}
+	r.credit.Store(0)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	f, err := r.FS.OpenReadWrite(r.path(), vfs.Buffered)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	r.tight.Store(true)
+	size, err := f.Size()
+	return err == nil && size > 0 && f.Truncate(max(0, size-int64(n)-drawSlack)) == nil
+}
+
+// changeDir runs op, which adds a directory entry. It tries only twice, because the reserve cannot
+// provide inodes.
+func (r *reserveFS) changeDir(op func() error) error {
+	if err := op(); !r.draw(err, 0) {
+		return err
+	}
+	return op()
+}
+
+// Create implements vfs.FS.
+func (r *reserveFS) Create(name string, mode vfs.Mode) (f vfs.File, err error) {
+	err = r.changeDir(func() error { f, err = r.FS.Create(name, mode); return err })
+	return r.wrap(f, err)
+}
+
+// OpenReadWrite implements vfs.FS.
+func (r *reserveFS) OpenReadWrite(name string, mode vfs.Mode) (vfs.File, error) {
+	return r.wrap(r.FS.OpenReadWrite(name, mode))
+}
+
+// Rename implements vfs.FS.
+func (r *reserveFS) Rename(oldName, newName string) error {
+	return r.changeDir(func() error { return r.FS.Rename(oldName, newName) })
+}
+
+// MkdirAll implements vfs.FS.
+func (r *reserveFS) MkdirAll(dir string) error {
+	return r.changeDir(func() error { return r.FS.MkdirAll(dir) })
+}
+
+func (r *reserveFS) wrap(f vfs.File, err error) (vfs.File, error) {
+	if err != nil {
+		return nil, err
+	}
+	return &reserveUser{File: f, reserve: r}, nil
+}
+
+// reserveUser is a file whose writes may draw on the reserve.
+type reserveUser struct {
+	vfs.File
+	reserve *reserveFS
+}
+
+// WriteAt implements vfs.File.
+func (f *reserveUser) WriteAt(p []byte, off int64) (int, error) {
+	for {
+		if n, err := f.File.WriteAt(p, off); !f.reserve.draw(err, len(p)-n) {
+			return n, err
+		}
+	}
+}
+
+// Sync implements vfs.File. Some file systems report a full disk only here. A failed sync must not
+// be repeated, so Sync releases space for the caller's next attempt with a new file.
+func (f *reserveUser) Sync() error {
+	err := f.File.Sync()
+	if errors.Is(err, ErrNoSpace) {
+		size, _ := f.Size()
+		f.reserve.draw(err, int(min(size, math.MaxInt32)))
+	}
+	return err
+}
+
+// Preallocate implements vfs.File. If space is scarce, it only extends the file.
+func (f *reserveUser) Preallocate(size int64) error {
+	before, err := f.Size()
+	if err != nil {
+		return err
+	}
+	if !f.reserve.tight.Load() {
+		err := f.File.Preallocate(size)
+		if !errors.Is(err, ErrNoSpace) || f.reserve.free() == unlimited {
+			return err
+		}
+		f.reserve.tight.Store(true)
+		f.reserve.credit.Store(0)
+		if err := f.Truncate(before); err != nil { // frees any part that was allocated
+			return err
+		}
+	}
+	return f.Truncate(max(before, size))
+}
