@@ -57,20 +57,26 @@ type compactionIter struct {
 
 	dropped Dropped
 
-	user      []byte          // current key
-	region    rangedel.Region // newest tombstone around user; valid if hasRegion is true
-	hasRegion bool
-	stripe    int   // stripe of the key's previous version, or -1 before the first
-	expiry    int64 // expiry time of the entry that next last kept; valid if expires is true
-	expires   bool
+	cursor   *rangedel.Cursor // over tombstones; created on first use
+	user     []byte           // current key
+	covered  bool             // a range tombstone covers user
+	coverSeq uint64           // newest such tombstone
+	stripe   int              // stripe of the key's previous version, or -1 before the first
+	expiry   int64            // expiry time of the entry that next last kept; valid if expires is true
+	expires  bool
 }
 
 // startKey advances to a new user key, which must stay valid until the next call.
 func (s *compactionIter) startKey(user []byte) {
 	s.user, s.stripe = user, -1
-	if s.tombstones != nil && !(s.hasRegion && s.region.Contains(user)) {
-		s.region, s.hasRegion = s.tombstones.Region(user, ikey.MaxSeq), true
+	if s.tombstones == nil {
+		return
 	}
+	if s.cursor == nil {
+		s.cursor = new(rangedel.Cursor)
+		s.cursor.Reset(s.tombstones, ikey.MaxSeq)
+	}
+	s.coverSeq, s.covered = s.cursor.Cover(user)
 }
 
 // next processes one version of the current key. If keep is true, the caller must write out and
@@ -120,7 +126,7 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 			return out, nil, false, nil
 		}
 	}
-	if kind != ikey.KindDelete && s.level > 0 && stripe == 0 && !s.region.Covered && s.bottommost(key.User) {
+	if kind != ikey.KindDelete && s.level > 0 && stripe == 0 && !s.covered && s.bottommost(key.User) {
 		seq = 0 // not in L0, whose tables are ordered by sequence number
 	}
 	return ikey.Key{User: key.User, Trailer: ikey.MakeTrailer(seq, kind)}, value, true, nil
@@ -128,8 +134,8 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 
 // cover is rangedel.Set.Cover for the current key.
 func (s *compactionIter) cover(at uint64) (seq uint64, ok bool) {
-	if s.region.Seq <= at {
-		return s.region.Seq, s.region.Covered
+	if s.coverSeq <= at {
+		return s.coverSeq, s.covered
 	}
 	return s.tombstones.Cover(s.user, at)
 }

@@ -325,6 +325,10 @@ func (it *Iterator) forward(ok bool) bool {
 			if err != nil {
 				return it.fail(err)
 			}
+			if live && it.skipRun.deadKeys == 0 { // the common case
+				it.state = atEntry
+				return true
+			}
 			if live {
 				return it.stop(atEntry)
 			}
@@ -391,7 +395,7 @@ func (it *Iterator) releaseValue() {
 func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
 	it.releaseValue()
 	for i := range it.rangeDels {
-		if r, err := it.rangeDels[i].seek(it, k.User); err != nil || r.Seq > k.Seq() {
+		if seq, _, err := it.rangeDels[i].cover(it, k.User); err != nil || seq > k.Seq() {
 			return false, err
 		}
 	}

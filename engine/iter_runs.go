@@ -19,7 +19,9 @@ func (it *Iterator) openRuns() []iterator.Iterator {
 	runs := make([]iterator.Iterator, 0, 1+len(rs.immutable)+len(rs.version.Levels[0])+manifest.NumLevels)
 	addMemtable := func(m *memTable) {
 		if set := m.RangeDels(); set != nil {
-			it.rangeDels = append(it.rangeDels, rangeDelCursor{run: len(runs), set: set, hidingSeq: m.HidingSeq()})
+			c := rangeDelCursor{run: len(runs), loaded: true}
+			c.use(set, m.HidingSeq(), it.readSeq)
+			it.rangeDels = append(it.rangeDels, c)
 		}
 		runs = append(runs, m.NewIterator())
 	}
@@ -78,61 +80,82 @@ func (rs *readState) tablesWithRangeDels(level int) []*manifest.Table {
 	return rs.rangeDelLevels[level]
 }
 
-// rangeDelCursor looks up keys in the range tombstones of one sorted run. It remembers the region
-// around the last key, so a scan usually needs two comparisons for each key.
+// rangeDelCursor looks up keys in the range tombstones of one sorted run.
 type rangeDelCursor struct {
 	run    int               // index of the run among the inputs of Iterator.merged
 	tables []*manifest.Table // the run's tables that may have range tombstones; nil for a memtable
 
-	// set holds the tombstones of the memtable, or of the table that covers region. From hidingSeq
-	// on, they are newer than all entries that this memtable or table has in their ranges.
+	// If loaded is true, set has the run's tombstones within keys. They are those of one memtable
+	// or table, and hidingSeq is its HidingSeq.
+	loaded    bool
+	keys      rangedel.Range
 	set       *rangedel.Set
 	hidingSeq uint64
-
-	region     rangedel.Region
-	positioned bool // region is valid
+	cursor    rangedel.Cursor // over set
 }
 
-// seek returns the region around key for the reader it.
-func (c *rangeDelCursor) seek(it *Iterator, key []byte) (*rangedel.Region, error) {
-	if c.positioned && c.region.Contains(key) {
-		return &c.region, nil
-	}
-	var err error
-	if c.tables == nil {
-		c.region = c.set.Region(key, it.readSeq)
-	} else {
-		c.region, err = c.searchTables(it, key)
-	}
-	c.positioned = err == nil
-	return &c.region, err
+func (c *rangeDelCursor) use(set *rangedel.Set, hidingSeq, readSeq uint64) {
+	c.set, c.hidingSeq = set, hidingSeq
+	c.cursor.Reset(set, readSeq)
 }
 
-// searchTables returns the region around key. It opens only the tables whose bounds contain key.
-// There can be several if RocksDB split the versions of key across tables.
-func (c *rangeDelCursor) searchTables(it *Iterator, key []byte) (region rangedel.Region, err error) {
+// cover is rangedel.Set.Cover for the run, as the reader it sees it.
+func (c *rangeDelCursor) cover(it *Iterator, key []byte) (seq uint64, ok bool, err error) {
+	if !c.loaded || !c.keys.Contains(key) {
+		err = c.load(it, key)
+		if c.loaded = err == nil; err != nil {
+			return 0, false, err
+		}
+	}
+	seq, ok = c.cursor.Cover(key)
+	return seq, ok, nil
+}
+
+// load loads the tombstones around key. It opens only the tables whose bounds contain key.
+func (c *rangeDelCursor) load(it *Iterator, key []byte) error {
 	ts := c.tables
-	i := sort.Search(len(ts), func(i int) bool { return bytes.Compare(ts[i].Smallest.User, key) > 0 })
-	if i < len(ts) {
-		region.End = ts[i].Smallest.User
+	end := sort.Search(len(ts), func(i int) bool { return bytes.Compare(ts[i].Smallest.User, key) > 0 })
+	first := end
+	for first > 0 && ts[first-1].Contains(key) {
+		first--
 	}
-	for i--; i >= 0 && ts[i].Contains(key); i-- {
-		if ts[i].SmallestSeq > it.readSeq {
-			continue
-		}
-		t, err := it.db.tables.acquire(ts[i])
+	if end-first > 1 {
+		return c.loadSharedKey(it, key, ts[first:end])
+	}
+	c.keys = rangedel.Range{}
+	c.use(nil, 0, it.readSeq)
+	if first > 0 {
+		c.keys.Start = rangedel.EndOf(ts[first-1].Largest)
+	}
+	if end < len(ts) {
+		c.keys.End = ts[end].Smallest.User
+	}
+	if first == end || ts[first].SmallestSeq > it.readSeq {
+		return nil
+	}
+	t, err := it.db.tables.acquire(ts[first])
+	if err != nil {
+		return err
+	}
+	defer t.release()
+	c.use(t.rangeDels, t.hidingSeq, it.readSeq)
+	return nil
+}
+
+// loadSharedKey loads the tombstones for a key whose versions RocksDB split across the tables ts.
+func (c *rangeDelCursor) loadSharedKey(it *Iterator, key []byte, ts []*manifest.Table) error {
+	c.keys = rangedel.Range{Start: bytes.Clone(key), End: append(bytes.Clone(key), 0)}
+	var covering rangedel.List
+	for _, meta := range ts {
+		t, err := it.db.tables.acquire(meta)
 		if err != nil {
-			return region, err
+			return err
 		}
-		r := t.rangeDels.Region(key, it.readSeq)
-		if r.Covered {
-			c.set, c.hidingSeq = t.rangeDels, t.hidingSeq
+		if seq, ok := t.rangeDels.Cover(key, it.readSeq); ok {
+			covering = append(covering, rangedel.Tombstone{Start: c.keys.Start, End: c.keys.End, Seq: seq})
 		}
 		t.release()
-		region.Intersect(r)
 	}
-	if i >= 0 {
-		region.Intersect(rangedel.Region{Start: rangedel.EndOf(ts[i].Largest)})
-	}
-	return region, nil
+	c.use(rangedel.NewSet(covering), ikey.MaxSeq+1, it.readSeq)
+	return nil
 }

@@ -123,11 +123,11 @@ func (it *Iterator) skipDeadKeys(forward bool) bool {
 	}
 	for i := range it.rangeDels {
 		c := &it.rangeDels[i]
-		region, err := c.seek(it, it.key)
+		_, covered, err := c.cover(it, it.key)
 		if err != nil {
 			return it.fail(err)
 		}
-		if !region.Covered {
+		if !covered {
 			continue
 		}
 		if start, end, ok := c.set.Extent(it.key, 0, it.readSeq); ok {

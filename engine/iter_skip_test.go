@@ -14,6 +14,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/iterator"
+	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -316,6 +317,41 @@ type openCounter struct {
 func (fs *openCounter) Open(name string, mode vfs.Mode) (vfs.File, error) {
 	fs.opens.Add(1)
 	return fs.FS.Open(name, mode)
+}
+
+// TestRangeDelCursorAtTableBounds checks a level in which adjacent tables share a user key, as old
+// versions of RocksDB wrote them. Only the first table covers that key.
+func TestRangeDelCursorAtTableBounds(t *testing.T) {
+	db := openSkipDB(t, Options{})
+	db.snapshot()
+	for _, bounds := range []string{"az", "xz"} {
+		require.NoError(t, db.DeleteRange([]byte(bounds[:1]), []byte(bounds[1:]), nil))
+		db.flushIf(true)
+	}
+	it := db.NewIterator(nil)
+	defer it.Close()
+	tables := slices.Concat(it.readState.version.Levels[:]...)
+	require.Len(t, tables, 2)
+	narrowed := func(t *manifest.Table, smallest, largest ikey.Key) *manifest.Table {
+		db.tables.drop(t.Num)
+		return &manifest.Table{Num: t.Num, Size: t.Size, Smallest: smallest, Largest: largest}
+	}
+	m := []byte("m")
+	c := rangeDelCursor{tables: []*manifest.Table{
+		narrowed(tables[1], tables[1].Smallest, ikey.Make(m, 9, ikey.KindSet)),
+		narrowed(tables[0], ikey.Make(m, 8, ikey.KindSet), tables[0].Largest),
+	}}
+	want := map[string]uint64{"a": 1, "m": 1, "x": 2}
+	keys := []string{"", "a", "m", "m\x00", "x", "z"}
+	for _, from := range keys {
+		for _, to := range keys {
+			for _, key := range []string{from, to} {
+				seq, _, err := c.cover(it, []byte(key))
+				require.NoError(t, err)
+				require.Equal(t, want[key], seq, "%q, then %q", from, to)
+			}
+		}
+	}
 }
 
 // TestSkippingModel compares iterators with a flat model, over histories with long stretches of

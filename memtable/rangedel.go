@@ -15,14 +15,22 @@ type rangeTombstones struct {
 	aboveEntries uint64        // above the sequence number of every entry; used only by the writer
 }
 
+// maxSearchedTombstones is the largest number of tombstones that noteEntry searches. A longer
+// search would cost more than the insertion itself.
+const maxSearchedTombstones = 256
+
 // noteEntry keeps hidingSeq above every tombstone that covers the new entry's key but does not
 // delete the entry.
 func (r *rangeTombstones) noteEntry(key ikey.Key) {
 	r.aboveEntries = max(r.aboveEntries, key.Seq()+1)
-	if s := r.set.Load(); s != nil && s.MaxSeq() >= r.hidingSeq.Load() {
-		if seq, ok := s.Cover(key.User, key.Seq()); ok {
-			r.stopHiding(seq)
-		}
+	s := r.set.Load()
+	if s == nil || s.MaxSeq() < r.hidingSeq.Load() || !s.MayCover(key.User) {
+		return
+	}
+	if s.Len() > maxSearchedTombstones {
+		r.stopHiding(s.MaxSeq())
+	} else if seq, ok := s.Cover(key.User, key.Seq()); ok {
+		r.stopHiding(seq)
 	}
 }
 

@@ -58,6 +58,13 @@ func TestHidingSeq(t *testing.T) {
 	require.Zero(t, m.HidingSeq(), "an entry outside the range does not matter")
 	m.Add(ikey.Make([]byte("a"), 4, ikey.KindSet), nil)
 	require.Equal(t, uint64(3), m.HidingSeq())
+	for i := range uint64(maxSearchedTombstones) {
+		m.AddRangeDelete([]byte("a"), []byte("c"), 10+i)
+	}
+	m.Add(ikey.Make([]byte("c"), 1000, ikey.KindSet), nil)
+	require.Equal(t, uint64(3), m.HidingSeq())
+	m.Add(ikey.Make([]byte("b"), 1001, ikey.KindSet), nil)
+	require.Greater(t, m.HidingSeq(), m.RangeDels().MaxSeq())
 }
 
 // TestConcurrentRangeDels checks that concurrent readers see every tombstone whose AddRangeDelete

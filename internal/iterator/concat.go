@@ -66,7 +66,7 @@ func (c *concatIter) Next() bool {
 	case c.index < 0:
 		return c.openPart(0) && c.skipForward(c.cur.First())
 	}
-	return c.skipForward(c.cur.Next())
+	return c.cur.Next() || c.skipForward(false)
 }
 
 func (c *concatIter) Prev() bool {
@@ -76,7 +76,7 @@ func (c *concatIter) Prev() bool {
 	case c.index >= c.n:
 		return c.openPart(c.n-1) && c.skipBackward(c.cur.Last())
 	}
-	return c.skipBackward(c.cur.Prev())
+	return c.cur.Prev() || c.skipBackward(false)
 }
 
 // skipForward advances to the first entry of the next nonempty part if the current part is

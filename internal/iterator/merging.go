@@ -122,41 +122,29 @@ func (m *Merging) heapify() bool {
 }
 
 // Next moves to the next entry.
-func (m *Merging) Next() bool {
-	switch m.dir {
-	case forward:
-		return m.step()
-	case backward:
-		return m.switchDirection(forward)
-	}
-	return false
-}
+func (m *Merging) Next() bool { return m.step(forward) }
 
 // Prev moves to the previous entry.
-func (m *Merging) Prev() bool {
-	switch m.dir {
-	case backward:
-		return m.step()
-	case forward:
-		return m.switchDirection(backward)
-	}
-	return false
-}
+func (m *Merging) Prev() bool { return m.step(backward) }
 
-// step moves one entry in the current direction.
-func (m *Merging) step() bool {
+// step moves one entry in direction dir.
+func (m *Merging) step(dir direction) bool {
+	if dir != m.dir {
+		return m.dir != unpositioned && m.switchDirection(dir)
+	}
 	if len(m.heap) == 0 {
 		return false
 	}
 	top := m.heap[0]
 	var ok bool
-	if m.dir == forward {
+	if dir == forward {
 		ok = top.it.Next()
 	} else {
 		ok = top.it.Prev()
 	}
 	if ok {
-		top.load()
+		top.key = top.it.Key() // load, inlined
+		top.prefix = keyPrefix(top.key.User)
 		if len(m.heap) > 1 && (m.runnerUp == nil || m.before(m.runnerUp, top)) {
 			m.siftTop()
 		}

@@ -95,27 +95,21 @@ func EndOf(largest ikey.Key) []byte {
 	return append(end, 0)
 }
 
-// Region is a key range [Start, End) in which the newest visible tombstone has the same sequence
-// number for every key, or in which no key has one. A scan repeats its lookup only when it leaves
-// the region. A nil End means no upper bound, so the zero Region is the whole key space, uncovered.
-type Region struct {
-	Start, End []byte
-	Covered    bool
-	Seq        uint64 // 0 unless Covered
-}
+// Range is the key range [Start, End). A nil End means no upper bound, so the zero Range contains
+// every key.
+type Range struct{ Start, End []byte }
 
-// Contains reports whether user lies in the region.
-func (r *Region) Contains(user []byte) bool {
+// Contains reports whether user lies in the range.
+func (r *Range) Contains(user []byte) bool {
 	return (r.End == nil || bytes.Compare(user, r.End) < 0) && bytes.Compare(r.Start, user) <= 0
 }
 
-// Intersect narrows r to the keys that are also in o, and keeps the newer of their tombstones.
-func (r *Region) Intersect(o Region) {
-	if bytes.Compare(o.Start, r.Start) > 0 {
-		r.Start = o.Start
+// narrow restricts r to the keys in [start, end). A nil end means no upper bound.
+func (r *Range) narrow(start, end []byte) {
+	if len(start) > 0 && bytes.Compare(start, r.Start) > 0 {
+		r.Start = start
 	}
-	if o.End != nil && (r.End == nil || bytes.Compare(o.End, r.End) < 0) {
-		r.End = o.End
+	if end != nil && (r.End == nil || bytes.Compare(end, r.End) < 0) {
+		r.End = end
 	}
-	r.Covered, r.Seq = r.Covered || o.Covered, max(r.Seq, o.Seq)
 }

@@ -69,14 +69,20 @@ func checkSet(t *testing.T, l List, s *Set, minSeq uint64) {
 			got, gotOK = flatCover(flat, user, 0, ikey.MaxSeq)
 			check(got == seq && gotOK == ok, "Flatten", user)
 		}
+		var c Cursor
+		c.Reset(s, at)
+		for _, stride := range []int{1, len(universe) - 1, 2, 8} { // forward, backward and in jumps
+			for step := range universe {
+				i := step * stride % len(universe)
+				seq, ok := c.Cover(universe[i])
+				check(seq == seqs[i] && ok == covered[i], "Cursor", universe[i])
+			}
+		}
 		for i, user := range universe {
-			region := s.Region(user, at)
-			check(region.Contains(user), "Region", user)
 			start, end, ok := s.Extent(user, minSeq, at)
-			extent := Region{Start: start, End: end}
+			extent := Range{Start: start, End: end}
 			check(ok == coveredFromMin[i] && extent.Contains(user), "Extent", user)
 			for j, other := range universe {
-				check(!region.Contains(other) || region.Seq == seqs[j] && region.Covered == covered[j], "Region", user)
 				check(!ok || !extent.Contains(other) || coveredFromMin[j], "Extent", user)
 			}
 		}

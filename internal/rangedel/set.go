@@ -138,42 +138,24 @@ func (s *Set) blocks(at uint64) iter.Seq[*node] {
 	}
 }
 
+// MayCover reports whether user lies between the first start and the last end of the tombstones.
+func (s *Set) MayCover(user []byte) bool {
+	return s != nil && bytes.Compare(user, s.end) < 0 && bytes.Compare(user, s.start) >= 0
+}
+
 // Cover returns the sequence number of the newest tombstone that covers user and is visible to a
 // read at sequence number at. For that read, the entries for user with a lower sequence number are
 // deleted. ok is false if there is no such tombstone.
 func (s *Set) Cover(user []byte, at uint64) (seq uint64, ok bool) {
-	if s == nil || bytes.Compare(user, s.end) >= 0 || bytes.Compare(user, s.start) < 0 {
+	if !s.MayCover(user) {
 		return 0, false
 	}
 	for n := range s.blocks(at) {
-		if i, found := s.find(n.skyline, user); found {
+		if i := s.find(n.skyline, user); s.contains(n.skyline, i, user) {
 			return s.seq(n.skyline[i]), true
 		}
 	}
 	return 0, false
-}
-
-// Region returns the result of Cover, together with a range around user in which Cover has that
-// result.
-func (s *Set) Region(user []byte, at uint64) Region {
-	var r Region
-	for n := range s.blocks(at) {
-		i, found := s.find(n.skyline, user)
-		if found {
-			f := n.skyline[i]
-			r.Intersect(Region{Start: s.key(f.start), End: s.key(f.end), Covered: true, Seq: s.seq(f)})
-			break
-		}
-		var gap Region
-		if i > 0 {
-			gap.Start = s.key(n.skyline[i-1].end)
-		}
-		if i < len(n.skyline) {
-			gap.End = s.key(n.skyline[i].start)
-		}
-		r.Intersect(gap)
-	}
-	return r
 }
 
 // Extent returns a range [start, end) around user in which every key is covered by a tombstone with
@@ -184,8 +166,8 @@ func (s *Set) Extent(user []byte, minSeq, maxSeq uint64) (start, end []byte, ok 
 		if n.Seq < minSeq {
 			break
 		}
-		i, found := s.find(n.skyline, user)
-		if !found || s.seq(n.skyline[i]) < minSeq {
+		i := s.find(n.skyline, user)
+		if !s.contains(n.skyline, i, user) || s.seq(n.skyline[i]) < minSeq {
 			continue
 		}
 		first, last := i, i
