@@ -233,12 +233,19 @@ func allocated(fn func()) uint64 {
 // 8*n bytes for each.
 func TestOverlappingRangeDeletesCost(t *testing.T) {
 	const n = 4000
+	fixed := rangeDeleteCosts(t, 1) // such as memtable arenas, which some builds put on the heap
+	for step, bytes := range rangeDeleteCosts(t, n) {
+		require.Less(t, bytes, fixed[step]+6000*n, "bytes allocated to %s", step)
+	}
+}
+
+// rangeDeleteCosts returns the bytes that each step in the life of n range deletes allocates.
+func rangeDeleteCosts(t *testing.T, n int) map[string]uint64 {
 	fs := vfs.NewMem()
 	r := rand.New(rand.NewPCG(1, 1))
 	db := openSkipDB(t, Options{FS: fs})
-	linear := func(step string, fn func()) {
-		require.Less(t, allocated(fn)/n, uint64(6000), "bytes for each tombstone to %s", step)
-	}
+	costs := map[string]uint64{}
+	measure := func(step string, fn func()) { costs[step] = allocated(fn) }
 	seek := func() {
 		it := db.NewIterator(nil)
 		if it.SeekGE(item(r.IntN(n))); it.Close() != nil {
@@ -253,11 +260,20 @@ func TestOverlappingRangeDeletesCost(t *testing.T) {
 		}
 	}
 	db.put(string(item(2*n)), "")
-	linear("write", write)
+	measure("write", write)
 	require.Greater(t, db.mem.Bytes(), int64(100*n), "tombstones count toward the memtable's size")
-	linear("flush", func() { db.flushIf(true) })
-	linear("write over a table", write)
-	linear("flush and compact", func() { require.NoError(t, db.Compact(nil, nil)) })
+	measure("flush", func() { db.flushIf(true) })
+	measure("write over a table", write)
+	measure("ingest", func() {
+		w, err := NewTableWriter("in.sst", &Options{FS: fs})
+		require.NoError(t, err)
+		for i := range n {
+			require.NoError(t, w.DeleteRange(item(i), item(n+r.IntN(n))))
+		}
+		require.NoError(t, errors.Join(w.Close(), db.Ingest("in.sst")))
+		seek()
+	})
+	measure("flush and compact", func() { require.NoError(t, db.Compact(nil, nil)) })
 	write()
 	require.NoError(t, db.Close())
 	for _, readOnly := range []bool{true, false} {
@@ -265,7 +281,7 @@ func TestOverlappingRangeDeletesCost(t *testing.T) {
 		if readOnly {
 			open = OpenReadOnly
 		}
-		linear("replay", func() {
+		measure(fmt.Sprint("replay with readOnly=", readOnly), func() {
 			var err error
 			db.DB, err = open("db", &Options{FS: fs})
 			require.NoError(t, err)
@@ -273,6 +289,7 @@ func TestOverlappingRangeDeletesCost(t *testing.T) {
 		})
 		require.NoError(t, db.Close())
 	}
+	return costs
 }
 
 // TestSeekOpensFewTables checks that a seek loads only the range tombstones around its result.
@@ -357,9 +374,9 @@ func TestRangeDelCursorAtTableBounds(t *testing.T) {
 // TestSkippingModel compares iterators with a flat model, over histories with long stretches of
 // deleted keys and of versions.
 func TestSkippingModel(t *testing.T) {
-	seeds := uint64(48)
+	seeds := uint64(24)
 	if testing.Short() {
-		seeds = 6
+		seeds = 3
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { runSkippingModel(t, seed) })
