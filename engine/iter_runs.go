@@ -60,7 +60,7 @@ func (it *Iterator) newTablesIterator(ts []*manifest.Table) iterator.Iterator {
 			if s := &ts[i].Stats; ts[i].SmallestSeq > it.readSeq || s.Known && s.RangeDeletes > 0 && s.RangeDeletes == s.Entries {
 				return iterator.NewSlice(nil), nil
 			}
-			return it.db.tables.newIterator(ts[i], sstable.IterOptions{Lower: it.lower, Upper: it.upper})
+			return it.db.tables.newIterator(ts[i], sstable.IterOptions{Upper: it.upper})
 		})
 }
 

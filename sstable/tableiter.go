@@ -16,10 +16,9 @@ type IterOptions struct {
 	Compaction bool
 	// NoFill uses cached blocks, but does not add blocks to the cache.
 	NoFill bool
-	// Lower and Upper are the bounds of the caller's scan, and nil means unbounded. They are only
-	// hints, and the iterator still returns keys outside them. Currently only Upper has an effect,
-	// which is to limit readahead. The iterator does not retain either slice.
-	Lower, Upper []byte
+	// Upper, if not nil, is the end of the caller's scan. It only limits readahead, and the
+	// iterator still returns keys beyond it. The iterator does not retain the slice.
+	Upper []byte
 	// OnBlock, if not nil, is called when a Compaction iterator moves forward to the first entry of
 	// a data block. The argument is valid only during the call.
 	OnBlock func(b Block)
@@ -84,7 +83,7 @@ func (r *Reader) NewIterator(o IterOptions) iterator.Iterator {
 	if o.Upper != nil && !s.index.twoLevel && s.index.seekGE(o.Upper, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek)) {
 		s.readahead.Limit = min(s.readahead.Limit, int64(s.index.handle().End()))
 	}
-	s.opts.Lower, s.opts.Upper = nil, nil
+	s.opts.Upper = nil
 	if r.embedded {
 		return &embeddedIter{tableIter: it}
 	}
