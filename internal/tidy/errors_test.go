@@ -267,7 +267,7 @@ func badTables(t *testing.T, check checkFunc) {
 	table := tableFile(t)
 	change(t, table, func(b []byte) []byte { b[5]++; return b })
 	check("damaged table", db.Ingest(table))
-	change(t, table, func(b []byte) []byte { binary.LittleEndian.PutUint32(b[len(b)-12:], 7); return b })
+	change(t, table, func(b []byte) []byte { binary.LittleEndian.PutUint32(b[len(b)-12:], 8); return b })
 	check("foreign table", db.Ingest(table))
 	require.NoError(t, db.Close())
 
@@ -343,7 +343,7 @@ func foreignDatabases(t *testing.T, check checkFunc) {
 
 	dir = filled(t)
 	change(t, only(t, dir, "*.sst"), func(b []byte) []byte {
-		binary.LittleEndian.PutUint32(b[len(b)-12:], 7) // the format version in the footer
+		binary.LittleEndian.PutUint32(b[len(b)-12:], 8) // the format version in the footer
 		return b
 	})
 	check("format version", second(engine.Open(dir, nil)))
