@@ -8,7 +8,7 @@ import (
 // smallFileBytes returns the size below which tables and blob files are merged. It is far below the
 // size of a flush, so that a sequential load is not rewritten.
 func (db *DB) smallFileBytes() int64 {
-	target := db.targetFileBytes()
+	target := db.disk.limitFile(db.targetFileBytes()) // a merge must not produce small files again
 	return max(target/64, min(target/16, 64<<10, db.budget.memtable/4))
 }
 
@@ -31,7 +31,7 @@ func (db *DB) compactSmallFiles() {
 		db.mu.Lock()
 		version := db.set.Current()
 		plan := db.pickCheapCompaction(version, o)
-		reserved := plan != nil && db.reservations.Reserve(plan)
+		reserved := plan != nil && db.spaceNeeded(version, plan) <= max(0, db.disk.room.Load()) && db.reservations.Reserve(plan)
 		db.mu.Unlock()
 		if !reserved {
 			version.Unref()
