@@ -31,7 +31,7 @@ func (db *DB) Checkpoint(dir string) error {
 		if db.closed.Load() && errors.Is(err, fs.ErrClosed) {
 			err = ErrClosed
 		}
-		return fmt.Errorf("checkpoint %s to %s: %w", db.dir, dir, err)
+		return fmt.Errorf("checkpoint %s to %s: %w", db.dir, dir, classify(err))
 	}
 	return nil
 }
@@ -201,11 +201,12 @@ func (db *DB) linkOrCopy(src vfs.FS, from string, dst vfs.FS, to string, onWrite
 	}
 	w := vfs.NewSequentialWriter(out, vfs.WriterOptions{Preallocate: size, OnWrite: onWrite})
 	const chunk = 4 << 20
+	r := vfs.NewReader(in, size)
 	for off := int64(0); off < size; off += chunk {
 		if db.ctx.Err() != nil {
 			err = ErrClosed
 		} else {
-			_, err = io.Copy(w, io.NewSectionReader(in, off, min(chunk, size-off)))
+			_, err = io.CopyN(w, r, min(chunk, size-off))
 		}
 		if err != nil {
 			w.Abort()

@@ -91,7 +91,7 @@ func (db *DB) compactionWorker(j compactionJob) {
 	db.changed.Broadcast()
 	db.mu.Unlock()
 	if err != nil {
-		db.sleep(backgroundRetry)
+		db.sleep(db.opts.tuning.retryDelay)
 	}
 	db.schedule()
 }
@@ -117,7 +117,7 @@ func (db *DB) backgroundDone(last *error, err error) {
 	first := err != nil && *last == nil
 	*last = err
 	if err != nil {
-		bg.retryAt = time.Now().Add(backgroundRetry)
+		bg.retryAt = time.Now().Add(db.opts.tuning.retryDelay)
 	}
 	db.changed.Broadcast()
 	db.mu.Unlock()

@@ -135,8 +135,8 @@ func structuralDamage(t testing.TB, fsys vfs.FS, name string) []fileDamage {
 	return all
 }
 
-// scanAll returns the contents of db, or the error that ended the scan.
-func scanAll(db *engine.DB) (map[string]string, error) {
+// scanContents returns the contents of db, or the error that ended the scan.
+func scanContents(db *engine.DB) (map[string]string, error) {
 	got := map[string]string{}
 	it := db.NewIterator(nil)
 	defer it.Close()
@@ -158,7 +158,7 @@ func requireIntactOrCorrupt(t testing.TB, opts *engine.Options, dir string, want
 	var got map[string]string
 	db, err := engine.Open(dir, opts)
 	if err == nil {
-		got, err = scanAll(db)
+		got, err = scanContents(db)
 		require.NoError(t, db.Close(), "%v", desc)
 	}
 	if err == nil {

@@ -56,22 +56,28 @@ func parentDir(name string) string {
 	return "."
 }
 
-// makeDir creates dir and any missing parents, and makes the new directory entries durable.
-func makeDir(fsys vfs.FS, dir string) error {
-	var parents []string
+// makeDir creates dir and any missing parents, and makes the new directory entries durable. If that
+// fails, it removes them, because a later call would assume that they are durable.
+func makeDir(fsys vfs.FS, dir string) (err error) {
+	var missing []string // deepest first
 	for d := dir; d != parentDir(d); d = parentDir(d) {
-		if _, err := fsys.Stat(d); !errors.Is(err, fs.ErrNotExist) {
+		if _, err := fsys.Stat(d); err == nil {
 			break
-		}
-		parents = append(parents, parentDir(d))
-	}
-	if err := fsys.MkdirAll(dir); err != nil {
-		return err
-	}
-	for _, d := range parents {
-		if err := fsys.SyncDir(d); err != nil {
+		} else if !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
+		missing = append(missing, d)
 	}
-	return nil
+	err = fsys.MkdirAll(dir)
+	for _, d := range missing {
+		if err == nil {
+			err = fsys.SyncDir(parentDir(d))
+		}
+	}
+	if err != nil {
+		for _, d := range missing {
+			_ = fsys.Remove(d) // fails if another process has started to use the directory
+		}
+	}
+	return err
 }

@@ -67,3 +67,6 @@ func (o *Options) ShrinkTree(bits int) { o.tuning.shrinkBits = bits }
 
 // Purge rewrites every table that has garbage, as on a full disk.
 func (db *DB) Purge() error { return db.purge(db.ctx, nil, nil, 0) }
+
+// FastRetries shortens the delay before failed background work is retried.
+func (o *Options) FastRetries() { o.tuning.retryDelay = 500 * time.Microsecond }

@@ -68,7 +68,14 @@ func (db *DB) probe() error {
 // loadManifest sets db.set. It returns ErrUnsupported if the database cannot be read correctly or,
 // if writable is true, if a write would harm the RocksDB that owns it.
 func (db *DB) loadManifest(dir *directory, writable bool) error {
-	return db.loadSet(dir, writable, func() (*manifest.Set, error) { return manifest.Recover(db.reserve, db.dir, db.manifestOptions()) })
+	return db.loadSet(dir, writable, func() (*manifest.Set, error) {
+		set, err := manifest.Recover(db.reserve, db.dir, db.manifestOptions())
+		if err != nil || set.TornTail() == nil {
+			return set, err
+		}
+		set.Close()
+		return manifest.Recover(db.reserve, db.dir, db.manifestOptions()) // confirm the damage, as replayLog does
+	})
 }
 
 // loadSet is like loadManifest, but takes db.set from load.

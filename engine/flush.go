@@ -185,12 +185,9 @@ func (db *DB) flushLoop() {
 			continue
 		}
 		db.flushDone(err)
-		db.sleep(backgroundRetry)
+		db.sleep(db.opts.tuning.retryDelay)
 	}
 }
-
-// backgroundRetry is the delay before failed background work is retried.
-const backgroundRetry = 200 * time.Millisecond
 
 // flushMemtables writes ms as one L0 table and installs it. ms must be the oldest immutable
 // memtables, ordered newest first.

@@ -87,7 +87,7 @@ func (db *DB) garbageFileState() (s sidecar.ManifestState, err error) {
 		return s, err
 	}
 	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
-	_, err = io.Copy(sum, io.NewSectionReader(f, 0, size))
+	_, err = io.Copy(sum, vfs.NewReader(f, size))
 	s.ManifestBytes, s.ManifestCRC = uint64(size), sum.Sum32()
 	return s, err
 }

@@ -1,11 +1,8 @@
 package engine_test
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -14,78 +11,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
-
-// ingestFixture returns a database with keys in a table and in the memtable, and two table files
-// that overlap some of those keys.
-func ingestFixture(t *testing.T) (mem *vfs.Mem, fault *vfs.Fault, db *engine.DB, paths []string) {
-	mem = vfs.NewMem()
-	fault = vfs.NewFault(mem)
-	paths = []string{makeTable(t, mem, "one.sst", "b=2 m=2"), makeTable(t, mem, "two.sst", "-c..e m=3")}
-	opts := small(fault)
-	opts.CompactionThreads = 2 // imports the two tables concurrently
-	db = open(t, "db", opts)
-	put(t, db, "a=1 b=1 c=1")
-	require.NoError(t, db.Flush())
-	put(t, db, "d=1 z=1")
-	return mem, fault, db, paths
-}
-
-const (
-	beforeIngest = "a=1 b=1 c=1 d=1 z=1"
-	afterIngest  = "a=1 b=2 m=3 z=1"
-)
-
-// TestIngestErrorAtEachCall fails each file operation of an ingest in turn, either once or
-// permanently. After an error, none of the tables may be visible, either immediately or after a
-// later write and a crash. Their files must be removed, and a retry must succeed.
-func TestIngestErrorAtEachCall(t *testing.T) {
-	for _, forever := range []bool{false, true} {
-		failed := 0
-		for n := 0; ; n++ {
-			mem, fault, db, paths := ingestFixture(t)
-			rule := vfs.Fail(vfs.OpChange|vfs.OpOpen|vfs.OpRead|vfs.OpStat, n)
-			rule.Forever = forever
-			// A failed removal does not fail the ingest.
-			rule.Match = func(op vfs.Op, _ string) bool { return op != vfs.OpRemove }
-			injection := fault.Add(rule)
-			err := db.Ingest(paths...)
-			hit := injection.Hits() > 0
-			desc := fmt.Sprintf("call %d, forever %v: %v", n, forever, err)
-			want := afterIngest
-			if err != nil {
-				require.ErrorIs(t, err, vfs.ErrInjected, desc)
-				require.ErrorContains(t, err, "ingest into db: ", desc)
-				want = beforeIngest
-				failed++
-			}
-			injection.Remove()
-			require.Equal(t, want, content(t, db, nil), desc)
-			crashed := mem.CrashLoseUnsynced()
-
-			require.Eventually(t, func() bool { return db.Put([]byte("y"), []byte("1"), nil) == nil }, time.Minute, time.Millisecond, desc)
-			wantLater := strings.Replace(want, "z=1", "y=1 z=1", 1)
-			require.Equal(t, wantLater, content(t, db, nil), desc)
-			require.Eventually(t, func() bool { return db.WaitIdle(t.Context()) == nil }, time.Minute, time.Millisecond, desc)
-			requireOnlyTreeFiles(t, mem, db, desc)
-			later := mem.CrashLoseUnsynced()
-			if err != nil {
-				require.NoError(t, db.Ingest(paths...), desc)
-				require.Equal(t, "a=1 b=2 m=3 y=1 z=1", content(t, db, nil), desc)
-			}
-			require.NoError(t, db.Close(), desc)
-
-			// Until the next write succeeds, a crash may bring back the failed ingest, but only in
-			// full.
-			requireReopens(t, crashed, desc, want, afterIngest)
-			requireReopens(t, later, desc, wantLater)
-			if !hit {
-				break
-			}
-		}
-		require.Greater(t, failed, 15)
-		t.Logf("%d failed ingests, forever %v", failed, forever)
-	}
-}
 
 // requireReopens opens a crash image and checks that it matches one of contents.
 func requireReopens(t *testing.T, mem *vfs.Mem, desc string, contents ...string) {

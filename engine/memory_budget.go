@@ -68,6 +68,8 @@ type tuning struct {
 	// skipsBeforeLookup is the number of dead keys, or of versions of one key, that a scan steps
 	// over before it tries to seek. The default is 8.
 	skipsBeforeLookup int
+	// retryDelay is the delay before failed background work is retried. The default is 200 ms.
+	retryDelay time.Duration
 }
 
 func (t tuning) withDefaults() tuning {
@@ -76,6 +78,9 @@ func (t tuning) withDefaults() tuning {
 	}
 	if t.maintenanceInterval == 0 {
 		t.maintenanceInterval = time.Second
+	}
+	if t.retryDelay == 0 {
+		t.retryDelay = 200 * time.Millisecond
 	}
 	if t.skipsBeforeLookup == 0 {
 		t.skipsBeforeLookup = 8

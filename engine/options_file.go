@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"io"
 	"strconv"
 	"strings"
 
@@ -111,14 +110,7 @@ func (o *optionsFile) checkWritable() error {
 }
 
 // readSmall returns the contents of a file, up to 1 MiB.
-func readSmall(fs vfs.FS, path string) ([]byte, error) {
-	f, err := fs.Open(path, vfs.Buffered)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return io.ReadAll(io.NewSectionReader(f, 0, 1<<20))
-}
+func readSmall(fs vfs.FS, path string) ([]byte, error) { return vfs.ReadFile(fs, path, 1<<20) }
 
 // writeSmall replaces the contents of an existing file. The write is neither atomic nor synced.
 func writeSmall(fs vfs.FS, path string, content []byte) error {

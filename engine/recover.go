@@ -74,8 +74,24 @@ func (r *walReplayer) run(names []string) error {
 	return nil
 }
 
-// replayLog replays one WAL segment.
+// replayLog replays one WAL segment. Dropping a tail cannot be undone, so it reads a torn segment a
+// second time, in case the damage was in the read rather than on the disk.
 func (r *walReplayer) replayLog(num uint64) error {
+	var torn *wal.TornError
+	err := r.replayFrom(num, 0)
+	if errors.As(err, &torn) {
+		err = r.replayFrom(num, torn.Offset)
+	}
+	if !errors.As(err, &torn) {
+		return err
+	}
+	r.db.dropTail(torn)
+	r.torn = err
+	return nil
+}
+
+// replayFrom replays the records of a segment that start at or after the offset start.
+func (r *walReplayer) replayFrom(num uint64, start int64) error {
 	rd, err := wal.OpenReader(r.db.fs, filename.Path(r.db.dir, filename.Log, num), num)
 	if err != nil {
 		return err
@@ -90,14 +106,11 @@ func (r *walReplayer) replayLog(num uint64) error {
 		if err == io.EOF {
 			return nil
 		}
-		var torn *wal.TornError
-		if errors.As(err, &torn) {
-			r.db.dropTail(torn)
-			r.torn = err
-			return nil
-		}
 		if err != nil {
 			return err
+		}
+		if off < start {
+			continue
 		}
 		if err := r.replayRecord(num, rec); err != nil {
 			return fmt.Errorf("record at %#x: %w", off, err)

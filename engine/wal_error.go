@@ -88,7 +88,7 @@ func (db *DB) resumeLoop(done chan struct{}) {
 		}
 		h.mu.Unlock()
 		db.flushDone(fmt.Errorf("replace the failed WAL: %w", err))
-		db.sleep(backgroundRetry)
+		db.sleep(db.opts.tuning.retryDelay)
 	}
 }
 

@@ -3,7 +3,6 @@ package filename
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
 
@@ -61,11 +60,11 @@ func SetCurrent(fs vfs.FS, dir string, manifestNum uint64) error {
 // a *corrupt.Error.
 func ReadCurrent(fs vfs.FS, dir string) (manifestNum uint64, err error) {
 	p := Path(dir, Current, 0)
-	content, err := readSmall(fs, p)
+	content, err := vfs.ReadFile(fs, p, maxCurrentBytes)
 	if err != nil {
 		return 0, fmt.Errorf("read CURRENT: %w", err)
 	}
-	base, found := strings.CutSuffix(content, "\n")
+	base, found := strings.CutSuffix(string(content), "\n")
 	t, num, ok := Parse(base)
 	if !found || !ok || t != Manifest {
 		return 0, corrupt.Errorf(p, 0, "want \"MANIFEST-NNNNNN\\n\", got %q", content)
@@ -73,19 +72,5 @@ func ReadCurrent(fs vfs.FS, dir string) (manifestNum uint64, err error) {
 	return num, nil
 }
 
-// maxCurrentBytes limits how much readSmall reads. The longest valid CURRENT is 30 bytes.
+// maxCurrentBytes limits how much ReadCurrent reads. The longest valid CURRENT is 30 bytes.
 const maxCurrentBytes = 256
-
-func readSmall(fs vfs.FS, name string) (string, error) {
-	f, err := fs.Open(name, vfs.Buffered)
-	if err != nil {
-		return "", err
-	}
-	defer f.Close()
-	var buf [maxCurrentBytes]byte
-	n, err := f.ReadAt(buf[:], 0)
-	if err != nil && !errors.Is(err, io.EOF) {
-		return "", err
-	}
-	return string(buf[:n]), nil
-}

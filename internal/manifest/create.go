@@ -4,7 +4,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"strings"
 
@@ -57,15 +56,10 @@ const identityLimit = 4096
 // readIdentity reads the IDENTITY file, if there is one. It uses the file's ID if the manifest has
 // none, and records whether the two agree.
 func (s *Set) readIdentity() error {
-	f, err := s.fs.Open(filename.Path(s.dir, filename.Identity, 0), vfs.Buffered)
+	content, err := vfs.ReadFile(s.fs, filename.Path(s.dir, filename.Identity, 0), identityLimit)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err != nil {
-		return fmt.Errorf("read IDENTITY: %w", err)
-	}
-	defer f.Close()
-	content, err := io.ReadAll(io.NewSectionReader(f, 0, identityLimit))
 	if err != nil {
 		return fmt.Errorf("read IDENTITY: %w", err)
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"strings"
 	"sync"
 	"time"
 )
@@ -40,8 +41,21 @@ const (
 		OpTruncate | OpPreallocate | OpPunchHole | OpMkdir
 )
 
-// Rule selects calls and specifies the fault to inject into them. A rule without Err, Short or
-// Delay only counts the matching calls.
+var opNames = strings.Fields("create open read write sync syncdir rename remove link truncate preallocate punch lock list stat mkdir close")
+
+// String returns the names of the operations, separated by "|".
+func (o Op) String() string {
+	var names []string
+	for i, name := range opNames {
+		if o&(1<<i) != 0 {
+			names = append(names, name)
+		}
+	}
+	return strings.Join(names, "|")
+}
+
+// Rule selects calls and specifies the fault to inject into them. A rule without Err, Short,
+// Corrupt or Delay only counts the matching calls.
 type Rule struct {
 	// Ops is the set of operations to match. Zero means OpAny.
 	Ops Op
@@ -61,8 +75,11 @@ type Rule struct {
 	Err error
 	// Short makes a read or write transfer the first half of its bytes and then fail with Err, or
 	// with ErrInjected if Err is nil. For direct I/O, the half is rounded down to the file's
-	// alignment.
+	// alignment. A read fills the rest of the buffer with garbage.
 	Short bool
+	// Corrupt, if non-nil, changes the bytes that a read returns or a write stores. The call
+	// succeeds, and the buffer of a write is not changed.
+	Corrupt func(p []byte)
 	// Delay is the time to sleep before the call.
 	Delay time.Duration
 }
@@ -197,7 +214,7 @@ func (f *Fault) selectRule(op Op, name string) *Rule {
 		}
 		i.calls++
 		due := i.calls == i.rule.Skip+1 || (i.rule.Forever && i.calls > i.rule.Skip)
-		if acting == nil && due && (i.rule.Err != nil || i.rule.Short || i.rule.Delay > 0) {
+		if acting == nil && due && (i.rule.Err != nil || i.rule.Short || i.rule.Corrupt != nil || i.rule.Delay > 0) {
 			i.hits++
 			acting = &i.rule
 		}

@@ -137,8 +137,19 @@ func (f *faultFile) WriteAt(p []byte, off int64) (int, error) {
 func (f *faultFile) transfer(op Op, verb string, do func([]byte, int64) (int, error), p []byte, off int64) (int, error) {
 	rule := f.fault.selectRule(op, f.Name())
 	err := rule.failure(verb, f.Name())
-	if err == nil {
+	switch {
+	case err != nil:
+	case rule == nil || rule.Corrupt == nil:
 		return do(p, off)
+	case op == OpWrite:
+		damaged := AlignedBuffer(len(p))
+		copy(damaged, p)
+		rule.Corrupt(damaged)
+		return do(damaged, off)
+	default:
+		n, err := do(p, off)
+		rule.Corrupt(p[:n])
+		return n, err
 	}
 	if errors.Is(err, io.EOF) {
 		err = io.EOF // callers compare io.EOF with ==, so it must not be wrapped
@@ -151,6 +162,11 @@ func (f *faultFile) transfer(op Op, verb string, do func([]byte, int64) (int, er
 		half = int(roundDown(int64(half), int64(f.Alignment())))
 	}
 	n, doErr := do(p[:half], off)
+	if op == OpRead {
+		for i := n; i < len(p); i++ {
+			p[i] = 0xa5
+		}
+	}
 	if doErr != nil {
 		return n, doErr
 	}

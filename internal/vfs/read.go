@@ -36,6 +36,24 @@ func ReadFullAt(f File, p []byte, off int64) error {
 // not take a short read for the end of the data, but fails as ReadFullAt does.
 func NewReader(f File, size int64) io.Reader { return io.NewSectionReader(fullReader{f}, 0, size) }
 
+// ReadFile returns the contents of a file, up to limit bytes.
+func ReadFile(fsys FS, name string, limit int64) ([]byte, error) {
+	f, err := fsys.Open(name, Buffered)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	size, err := f.Size()
+	if err != nil {
+		return nil, err
+	}
+	b := make([]byte, min(size, limit))
+	if err := ReadFullAt(f, b, 0); err != nil {
+		return nil, err
+	}
+	return b, nil
+}
+
 type fullReader struct{ f File }
 
 func (r fullReader) ReadAt(p []byte, off int64) (int, error) {

@@ -1,0 +1,263 @@
+package engine_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// stage is a part of the fault campaign's workload, under one configuration.
+type stage struct {
+	name     string
+	start    startingPoint
+	readOnly bool
+	// buffered selects the second configuration, which has buffered I/O, no compression, tiered
+	// compaction and a table cache that is too small.
+	buffered bool
+	script   func(tr *trial) // runs between Open and Close
+}
+
+// startingPoint is a directory, and the contents of its database after each write so far.
+type startingPoint struct {
+	files   *vfs.Mem // nil if there is no database yet
+	history []keyValues
+	crashed bool
+}
+
+func (s *stage) String() string {
+	if s.buffered {
+		return s.name + ", buffered"
+	}
+	return s.name
+}
+
+func (s *stage) options(fsys vfs.FS) *engine.Options {
+	o := small(fsys)
+	o.FastRetries()
+	o.VerifyRate = -1
+	if s.buffered {
+		o.Compression, o.Compaction, o.MaxOpenFiles = engine.NoCompression, engine.Tiered, 2
+	}
+	return o
+}
+
+// campaignStages prepares the starting points and returns all stages.
+func campaignStages(t *testing.T) (all []*stage) {
+	for _, buffered := range []bool{false, true} {
+		empty := startingPoint{history: []keyValues{{}}}
+		closed, crashed, flushed := prepareStartingPoints(t, &stage{start: empty, buffered: buffered})
+		for _, s := range []*stage{
+			{name: "create", start: empty, script: (*trial).writeEveryWay},
+			{name: "reopen", start: closed, script: func(tr *trial) { tr.put("k05", 20, unsynced) }},
+			{name: "recover", start: crashed, script: func(tr *trial) { tr.put("k05", 20, nil) }},
+			{name: "read", start: closed, readOnly: true, script: (*trial).readEveryWay},
+			{name: "flush", start: empty, script: (*trial).flushAndRecycle},
+			{name: "compact", start: flushed, script: (*trial).compact},
+			{name: "ingest", start: flushed, script: (*trial).ingest},
+			{name: "copy", start: flushed, script: (*trial).copy},
+			{name: "verify", start: flushed, script: (*trial).verify},
+			{name: "check", start: flushed, readOnly: true, script: (*trial).check},
+		} {
+			s.buffered = buffered
+			all = append(all, s)
+		}
+	}
+	return all
+}
+
+// prepareStartingPoints builds a database with tables on two levels, blob files with holes and two
+// WAL segments. It returns it closed, crashed with a torn tail, and closed before the last writes.
+func prepareStartingPoints(t *testing.T, st *stage) (closed, crashed, flushed startingPoint) {
+	tr := newTrial(t, faultSite{stage: st}, 0)
+	save := func() startingPoint { return startingPoint{files: tr.mem.CrashKeepAll(), history: tr.history} }
+	tr.open()
+	for i := range 4 {
+		tr.put(fmt.Sprint("large", i), 17_000, unsynced)
+	}
+	tr.flush()
+	for i := range 40 {
+		tr.put(fmt.Sprintf("k%02d", i), 250, unsynced)
+	}
+	tr.put("large0", 10, unsynced)
+	tr.ok("Compact", tr.db.Compact(nil, nil))
+	tr.put("k01", 400, unsynced)
+	tr.put("large1", 0, unsynced)
+	tr.deleteRange("k10", "k15")
+	tr.flush()
+	tr.ok("WaitIdle", tr.db.WaitIdle(t.Context()))
+	tr.ok("Close", tr.db.Close())
+	flushed = save()
+
+	tr.open()
+	tr.ok("WaitIdle", tr.db.WaitIdle(t.Context())) // for the deletion of the old WAL
+	tr.put("filler", 66_000, nil)                  // fills a memtable and its WAL segment
+	tr.put("k02", 30, nil)
+	tr.write("Delete", true, func(kv keyValues) { delete(kv, "filler") }, func() error { return tr.db.Delete([]byte("filler"), nil) })
+	tr.put("k03", 400, nil)
+	crashed = save()
+	crashed.crashed = true
+	tr.put("k04", 30, nil)
+	torn := save().files
+	tr.put("k06", 3000, unsynced)
+	tr.ok("Close", tr.db.Close())
+
+	// Tear the write of k04, and leave its padding record intact.
+	logs := filesLike(t, torn, "db", "*.log")
+	require.Len(t, logs, 2)
+	at := recordOffsets(t, torn, logs[1])
+	fileDamage{logs[1], at[len(at)-2] + 20, 1}.apply(t, torn)
+	crashed.files = torn
+	return save(), crashed, flushed
+}
+
+var unsynced = &engine.WriteOptions{Sync: engine.SyncNone}
+
+// value returns a value that no earlier write has used. A quarter of it is random.
+func (tr *trial) value(size int) string {
+	b := make([]byte, size)
+	_, _ = rand.NewChaCha8([32]byte{byte(len(tr.history)), byte(len(tr.inDoubt))}).Read(b[:(size+3)/4]) // never fails
+	return string(b)
+}
+
+func (tr *trial) put(key string, size int, opts *engine.WriteOptions) {
+	v := tr.value(size)
+	tr.write("Put", opts == nil, func(kv keyValues) { kv[key] = v }, func() error { return tr.db.Put([]byte(key), []byte(v), opts) })
+}
+
+func deleteKeys(kv keyValues, lo, hi string) {
+	maps.DeleteFunc(kv, func(k, _ string) bool { return lo <= k && k < hi })
+}
+
+func (tr *trial) deleteRange(lo, hi string) {
+	tr.write("DeleteRange", false, func(kv keyValues) { deleteKeys(kv, lo, hi) }, func() error {
+		return tr.db.DeleteRange([]byte(lo), []byte(hi), unsynced)
+	})
+}
+
+func (tr *trial) flush() { tr.synced("Flush", tr.db.Flush()) }
+
+// swap replaces the value of key, which makes the write path read it.
+func (tr *trial) swap(key string) {
+	var old []byte
+	if v, ok := tr.want()[key]; ok {
+		old = []byte(v)
+	}
+	tr.write("CompareAndSwap", true, func(kv keyValues) { kv[key] = "swapped" }, func() error {
+		swapped, err := tr.db.CompareAndSwap([]byte(key), old, []byte("swapped"), nil)
+		require.Equal(tr.t, err == nil, swapped, tr.name)
+		return err
+	})
+}
+
+func (tr *trial) writeEveryWay() {
+	tr.put("a", 10, nil)
+	tr.put("b", 400, unsynced)
+	tr.put("c", 10, &engine.WriteOptions{Sync: engine.SyncPerSecond, TTL: time.Hour})
+	tr.synced("Sync", tr.db.Sync())
+	b := tr.db.NewBatch()
+	b.Delete([]byte("a"))
+	b.Put([]byte("d"), []byte("1"))
+	b.PutTTL([]byte("e"), []byte("2"), time.Hour)
+	tr.write("Apply", true, func(kv keyValues) { delete(kv, "a"); kv["d"], kv["e"] = "1", "2" }, func() error { return tr.db.Apply(b, nil) })
+	tr.swap("b")
+	tr.deleteRange("d", "e")
+	tr.put("f", 5000, unsynced)
+}
+
+// flushAndRecycle flushes twice, so that the third WAL segment reuses the file of the first.
+func (tr *trial) flushAndRecycle() {
+	tr.put("a", 5000, nil)
+	tr.put("b", 10, unsynced)
+	tr.flush()
+	tr.put("a", 10, nil)
+	tr.flush()
+	tr.put("c", 10, nil)
+}
+
+func (tr *trial) compact() {
+	tr.swap("k20")
+	snapshot, then := tr.db.NewSnapshot(), tr.want()
+	tr.put("large2", 10, unsynced)
+	tr.deleteRange("k30", "k35")
+	tr.synced("Compact", tr.db.Compact(nil, nil))
+	tr.scan(snapshot.NewIterator(nil), then, true)
+	require.NoError(tr.t, snapshot.Close(), tr.name)
+	tr.synced("Compact", tr.db.Compact([]byte("large"), nil))
+	tr.ok("WaitIdle", tr.db.WaitIdle(tr.t.Context()))
+}
+
+func (tr *trial) ingest() {
+	tr.put("k21", 10, unsynced) // overlaps the table, so Ingest has to flush
+	w, err := engine.NewTableWriter("external.sst", tr.options(tr.fault))
+	if !tr.ok("NewTableWriter", err) {
+		return
+	}
+	defer w.Abort()
+	if !tr.ok("TableWriter", errors.Join(w.Put([]byte("k20"), []byte("new")), w.DeleteRange([]byte("k21"), []byte("k23")), w.Close())) {
+		return
+	}
+	tr.write("Ingest", true, func(kv keyValues) { kv["k20"] = "new"; deleteKeys(kv, "k21", "k23") }, func() error { return tr.db.Ingest("external.sst") })
+	tr.put("k22", 10, unsynced)
+}
+
+func (tr *trial) copy() {
+	tr.put("k07", 10, unsynced)
+	if tr.site.stage.buffered { // make Checkpoint copy the files
+		tr.fault.Add(vfs.Rule{Ops: vfs.OpLink, Forever: true, Err: errors.ErrUnsupported})
+	}
+	if tr.synced("Checkpoint", tr.db.Checkpoint("checkpoint")) {
+		tr.copies["checkpoint"] = tr.want()
+	}
+}
+
+func (tr *trial) verify() {
+	tr.put("k08", 10, nil)
+	tr.ok("Verify", tr.db.Verify(tr.t.Context()))
+}
+
+func (tr *trial) check() {
+	report, err := engine.CheckWith(tr.t.Context(), "db", tr.options(tr.fault), nil)
+	if tr.ok("CheckWith", err) {
+		for _, problem := range report.Problems {
+			tr.ok("CheckWith", problem)
+		}
+	}
+}
+
+func (tr *trial) readEveryWay() {
+	db, want := tr.db, tr.want()
+	// Each call has keys of its own, so that it does not find their blocks in the cache.
+	expect := func(call, key string, err error, right func(value string) bool) {
+		value, exists := want[key]
+		if notFound := errors.Is(err, engine.ErrNotFound); notFound && exists || !notFound && tr.ok(call, err) && !(exists && right(value)) {
+			tr.t.Fatalf("%s: %s of %s has a wrong result (error: %v)", tr.name, call, key, err)
+		}
+	}
+	for _, key := range []string{"k00", "k01", "k12", "absent"} {
+		got, err := db.Get([]byte(key))
+		expect("Get", key, err, func(v string) bool { return v == string(got) })
+	}
+	var viewed string
+	err := db.View([]byte("large2"), func(v []byte) error { viewed = string(v); return nil })
+	expect("View", "large2", err, func(v string) bool { return v == viewed })
+	size, err := db.ValueSize([]byte("large3"))
+	expect("ValueSize", "large3", err, func(v string) bool { return len(v) == size })
+	has, err := db.Has([]byte("k20"))
+	expect("Has", "k20", err, func(string) bool { return has })
+	expiry, err := db.Expiry([]byte("k39"))
+	expect("Expiry", "k39", err, func(string) bool { return expiry.IsZero() })
+	x, err := db.Explain([]byte("large3"))
+	expect("Explain", "large3", err, func(v string) bool { return x.Found && x.Size == len(v) })
+	values, err := db.MultiGet([][]byte{[]byte("k30"), []byte("k11")})
+	expect("MultiGet", "k30", err, func(v string) bool { return v == string(values[0]) && values[1] == nil })
+	tr.scan(db.NewIterator(nil), want, tr.site.stage.buffered)
+	tr.scan(db.NewIterator(nil), want, !tr.site.stage.buffered)
+}
