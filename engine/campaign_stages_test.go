@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -19,10 +20,12 @@ type stage struct {
 	name     string
 	start    startingPoint
 	readOnly bool
+	offline  bool // the script runs on the closed database, and checks its own results
 	// buffered selects the second configuration, which has buffered I/O, no compression, tiered
-	// compaction and a table cache that is too small.
+	// compaction, a table cache that is too small, and a finite disk, on which the engine keeps a
+	// reserve.
 	buffered bool
-	script   func(tr *trial) // runs between Open and Close
+	script   func(tr *trial) // runs between Open and Close, unless offline is set
 }
 
 // startingPoint is a directory, and the contents of its database after each write so far.
@@ -64,7 +67,10 @@ func campaignStages(t *testing.T) (all []*stage) {
 			{name: "ingest", start: flushed, script: (*trial).ingest},
 			{name: "copy", start: flushed, script: (*trial).copy},
 			{name: "verify", start: flushed, script: (*trial).verify},
-			{name: "check", start: flushed, readOnly: true, script: (*trial).check},
+			{name: "backup", start: flushed, script: (*trial).backUp},
+			{name: "check", start: closed, offline: true, script: (*trial).check},
+			{name: "restore", start: withBackup(t, flushed), offline: true, script: (*trial).restore},
+			{name: "repair", start: withDamage(t, closed), offline: true, script: (*trial).repair},
 		} {
 			s.buffered = buffered
 			all = append(all, s)
@@ -116,6 +122,22 @@ func prepareStartingPoints(t *testing.T, st *stage) (closed, crashed, flushed st
 	fileDamage{logs[1], at[len(at)-2] + 20, 1}.apply(t, torn)
 	crashed.files = torn
 	return save(), crashed, flushed
+}
+
+// withBackup returns p with a backup of its database in the directory "backups".
+func withBackup(t *testing.T, p startingPoint) startingPoint {
+	p.files = p.files.CrashKeepAll()
+	_, err := engine.Backup(t.Context(), "db", "backups", small(p.files))
+	require.NoError(t, err)
+	return p
+}
+
+// withDamage returns p without its manifest, and with a damaged block in its oldest table.
+func withDamage(t *testing.T, p startingPoint) startingPoint {
+	p.files = p.files.CrashKeepAll()
+	fileDamage{filesLike(t, p.files, "db", "MANIFEST-*")[0], -1, 0}.apply(t, p.files)
+	fileDamage{filesLike(t, p.files, "db", "*.sst")[0], 10, 1}.apply(t, p.files)
+	return p
 }
 
 var unsynced = &engine.WriteOptions{Sync: engine.SyncNone}
@@ -221,6 +243,65 @@ func (tr *trial) copy() {
 func (tr *trial) verify() {
 	tr.put("k08", 10, nil)
 	tr.ok("Verify", tr.db.Verify(tr.t.Context()))
+}
+
+func (tr *trial) backUp() {
+	tr.put("k09", 10, unsynced)
+	if _, err := tr.db.Backup(tr.t.Context(), "backups"); tr.synced("Backup", err) {
+		tr.checkRestore(tr.mem.CrashLoseUnsynced())
+	}
+}
+
+// checkRestore restores the newest backup in files, and checks that it is current.
+func (tr *trial) checkRestore(files *vfs.Mem) {
+	if _, err := engine.Restore(tr.t.Context(), "backups", 0, "restored", tr.options(files)); err == nil {
+		tr.checkCopy(files, "restored", tr.want())
+	} else if !tr.damaged() || !errors.Is(err, engine.ErrCorruption) {
+		tr.t.Fatalf("%s: cannot restore a successful backup: %v", tr.name, err)
+	}
+}
+
+func (tr *trial) restore() {
+	ctx, opts := tr.t.Context(), tr.options(tr.fault)
+	tr.ok("VerifyBackup", engine.VerifyBackup(ctx, "backups", 0, opts))
+	_, err := engine.Restore(ctx, "backups", 0, "restored", opts)
+	_, missing := tr.mem.Stat("restored/CURRENT")
+	switch {
+	case tr.ok("Restore", err):
+		tr.checkCopy(tr.mem.CrashLoseUnsynced(), "restored", tr.want())
+	case missing == nil: // a failed restore leaves either the whole database or none
+		tr.checkCopy(tr.mem, "restored", tr.want())
+	default:
+		tr.checkRestore(tr.mem)
+	}
+}
+
+// repair checks that only keys in the reported ranges are wrong, even if it takes two attempts.
+func (tr *trial) repair() {
+	report, err := engine.Repair("db", tr.options(tr.fault))
+	if !tr.ok("Repair", err) {
+		tr.healed = true
+		if report, err = engine.Repair("db", tr.options(tr.mem)); !tr.ok("the second Repair", err) {
+			return
+		}
+	}
+	tr.healed = true
+	db, err := engine.OpenReadOnly("db", tr.options(tr.mem.CrashLoseUnsynced()))
+	if !tr.ok("Open after Repair", err) {
+		return
+	}
+	defer db.Close()
+	got, err := scanContents(db)
+	want := maps.Clone(tr.want())
+	for _, kv := range []keyValues{got, want} {
+		maps.DeleteFunc(kv, func(k, _ string) bool {
+			return slices.ContainsFunc(report.Ranges, func(r engine.LostRange) bool { return r.Contains([]byte(k)) })
+		})
+	}
+	if tr.ok("a scan after Repair", err) && !maps.Equal(want, got) {
+		tr.t.Fatalf("%s: keys outside the reported ranges have changed: %s", tr.name, difference(want, got))
+	}
+	require.True(tr.t, len(want) > 0 || tr.injected(), "%s: the ranges cover everything", tr.name)
 }
 
 func (tr *trial) check() {

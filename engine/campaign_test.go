@@ -34,9 +34,8 @@ var (
 //  3. Each trial (campaign_trial_test.go) runs one stage with one fault, and checks every result
 //     against a model. It then checks the directory after a crash and after Close.
 //
-// The trials are grouped by stage, operation, file type and kind of fault. The short form
-// tries each group once. A long run reaches every operation, and repeats it with other random
-// choices.
+// Similar trials form a group, and the short form tries each group once. A long run reaches every
+// operation, and repeats it with other random choices.
 func TestFaultCampaign(t *testing.T) {
 	c := &campaign{outcomes: map[string]map[string]int{}}
 	c.plan(t)
@@ -104,6 +103,19 @@ func (s faultSite) String() string {
 	return fmt.Sprintf("%v: %s at %v %d of %s", s.stage, s.kind.name, s.op, s.skip, s.file)
 }
 
+// group returns the name of the site's group. Groups are finest for transfers and syncs of the
+// files that hold data, where a mishandled fault is most likely to lose some.
+func (s faultSite) group() string {
+	holdsData := slices.Contains([]string{"log", "manifest", "table", "blob", "other.sst", "other.copy"}, s.file)
+	switch {
+	case s.kind.lasting:
+		return fmt.Sprint(s.kind.name, s.stage.name, s.op == vfs.OpRead, s.op == vfs.OpSync)
+	case s.op == vfs.OpSyncDir || holdsData && s.op&^(opTransfer|vfs.OpSync) == 0 && s.kind.err != vfs.ErrNoSpace:
+		return fmt.Sprint(s.kind.name, s.stage.name, s.op, s.file)
+	}
+	return fmt.Sprint(s.kind.name, s.op, s.file)
+}
+
 // fileType returns the type of a database file, and the extension of any other file.
 func fileType(name string) string {
 	if t, _, ok := filename.Parse(path.Base(name)); ok {
@@ -135,16 +147,7 @@ type campaign struct {
 // plan runs each stage without a fault, and derives the fault sites from its file operations.
 func (c *campaign) plan(t *testing.T) {
 	groups, cuts := map[string][]faultSite{}, 0
-	add := func(s faultSite) {
-		key := fmt.Sprint(s.stage.name, s.kind.name, s.op, s.file)
-		switch {
-		case s.kind.burst:
-			key = fmt.Sprint(s.stage.name, s.kind.name)
-		case s.op&^(opTransfer|vfs.OpSync) != 0 || s.kind.lasting || s.kind.err == vfs.ErrNoSpace:
-			key = fmt.Sprint(s.stage.name, s.kind.name, s.op) // these depend less on the file
-		}
-		groups[key] = append(groups[key], s)
-	}
+	add := func(s faultSite) { groups[s.group()] = append(groups[s.group()], s) }
 	for _, st := range campaignStages(t) {
 		calls, n := rehearse(t, st)
 		cuts += n

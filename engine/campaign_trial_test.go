@@ -36,7 +36,7 @@ type trial struct {
 	outcome  string      // how the fault was first reported
 
 	db     *engine.DB
-	copies map[string]keyValues // the directories of finished checkpoints and restores
+	copies map[string]keyValues // the directories of finished checkpoints
 
 	mu      sync.Mutex  // guards the fields below against the hook that cuts the power
 	history []keyValues // the contents after each acknowledged write
@@ -55,6 +55,7 @@ func newTrial(t *testing.T, site faultSite, number int) *trial {
 		tr.mem = start.files.CrashKeepAll()
 	} else if site.stage.buffered {
 		tr.mem.SetDirect(0)
+		tr.mem.SetCapacity(8 << 20)
 	}
 	tr.fault = vfs.NewFault(tr.mem)
 	return tr
@@ -75,6 +76,9 @@ func rehearse(t *testing.T, st *stage) (calls []faultSite, powerFailures int) {
 	var crashes []crashedState
 	rng := rand.New(rand.NewPCG(0, 2))
 	tr.mem.SetSyncHook(func(op, _ string) {
+		if st.offline {
+			return
+		}
 		if op == "synced" {
 			crashes = tr.appendCrash(crashes, (*vfs.Mem).CrashLoseUnsynced)
 		} else if op == "syncdir" || !testing.Short() {
@@ -215,6 +219,13 @@ func (tr *trial) run() {
 		panic(tr.name + " hangs")
 	})
 	defer hang.Stop()
+	defer func() {
+		require.Zero(tr.t, tr.fault.Resyncs(), "%s: a file was synced again after its sync had failed", tr.name)
+	}()
+	if tr.site.stage.offline {
+		tr.site.stage.script(tr)
+		return
+	}
 	if !tr.open() {
 		tr.checkCrash(tr.appendCrash(nil, (*vfs.Mem).CrashKeepAll)[0])
 		return
@@ -229,9 +240,6 @@ func (tr *trial) run() {
 	beforeClose := tr.injected()
 	crashes := tr.appendCrash(nil, crash)
 	clean := tr.ok("Close", tr.db.Close())
-	if n := tr.fault.Resyncs(); n > 0 {
-		tr.t.Fatalf("%s: %d syncs of a file whose sync had failed", tr.name, n)
-	}
 	tr.healed = true
 	if beforeClose {
 		tr.checkCrash(crashes[0])
@@ -321,18 +329,7 @@ func (tr *trial) checkCrash(c crashedState) {
 func (tr *trial) checkClosed(files *vfs.Mem, probe bool) {
 	tr.copies["db"] = tr.want()
 	for dir, want := range tr.copies {
-		// A copy keeps a bit that was flipped when its source was read.
-		if tr.damaged() || dir != "db" && tr.injected() && tr.site.kind.err == nil {
-			if requireIntactOrCorrupt(tr.t, tr.options(files.CrashKeepAll()), dir, want, tr.name) {
-				tr.report("ErrCorruption")
-			}
-			continue
-		}
-		db, err := engine.OpenReadOnly(dir, tr.options(files))
-		tr.ok("Open of the closed "+dir, err)
-		tr.scan(db.NewIterator(nil), want, false)
-		require.Empty(tr.t, db.Metrics().DroppedTails, tr.name)
-		require.NoError(tr.t, db.Close(), tr.name)
+		tr.checkCopy(files, dir, want)
 	}
 	if probe && !tr.damaged() {
 		logs := filesLike(tr.t, files, "db", "*.log")
@@ -344,6 +341,24 @@ func (tr *trial) checkClosed(files *vfs.Mem, probe bool) {
 		}
 		require.ErrorIs(tr.t, err, engine.ErrCorruption, "%s: Close succeeded, but was not recorded", tr.name)
 	}
+}
+
+// checkCopy checks the closed database in dir of files, which the fault does not reach.
+func (tr *trial) checkCopy(files *vfs.Mem, dir string, want keyValues) {
+	// A checkpoint that copies a file keeps a bit that was flipped in the read.
+	if tr.damaged() || dir == "checkpoint" && tr.injected() && tr.site.kind.err == nil {
+		if requireIntactOrCorrupt(tr.t, tr.options(files.CrashKeepAll()), dir, want, tr.name) {
+			tr.report("ErrCorruption")
+		}
+		return
+	}
+	db, err := engine.OpenReadOnly(dir, tr.options(files))
+	require.NoError(tr.t, err, tr.name)
+	defer db.Close()
+	got, err := scanContents(db)
+	require.NoError(tr.t, err, tr.name)
+	require.Empty(tr.t, difference(want, got), "%s: %s", tr.name, dir)
+	require.Empty(tr.t, db.Metrics().DroppedTails, tr.name)
 }
 
 // scan reads all of it and closes it. Even if the scan fails, the entries before the error must be

@@ -145,7 +145,8 @@ func (db *DB) Close() error {
 		db.workers.Wait()
 		if db.wal != nil {
 			db.queue.stageMu.Lock()
-			if err = db.wal.Close(); err != nil {
+			// The handler also has a cause if a failed ingest could not be rolled back yet.
+			if err = cmp.Or(db.wal.Close(), db.walErrors.cause()); err != nil {
 				err = db.flushAfterWALError(err)
 			}
 			db.queue.stageMu.Unlock()

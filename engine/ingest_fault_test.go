@@ -3,6 +3,7 @@ package engine_test
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -97,4 +98,19 @@ func TestIngestBetweenLogs(t *testing.T) {
 	put(t, db, "a=1 b=1")
 	require.Equal(t, "a=1 b=1 c=1 x=1", content(t, db, nil))
 	require.NoError(t, db.Close())
+}
+
+// TestCloseRollsBackFailedIngest closes the database while the edit of a failed ingest is still in
+// the manifest. A successful Close must not leave it there.
+func TestCloseRollsBackFailedIngest(t *testing.T) {
+	mem := vfs.NewMem()
+	fault := vfs.NewFault(mem)
+	db := open(t, "db", small(fault))
+	syncs := fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "MANIFEST-*", Forever: true, Err: vfs.ErrInjected})
+	require.ErrorIs(t, db.Ingest(makeTable(t, mem, "one.sst", "a=1")), vfs.ErrInjected)
+	// The ingest, its rollback and the first retry have failed.
+	require.Eventually(t, func() bool { return syncs.Hits() >= 3 }, time.Minute, time.Millisecond)
+	syncs.Remove()
+	require.NoError(t, db.Close())
+	requireReopens(t, mem, "after Close", "")
 }

@@ -63,7 +63,7 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 		db.mu.Lock()
 		first := err != nil && !p.incomplete && db.ctx.Err() == nil
 		p.running, p.incomplete = false, err != nil
-		p.notBefore = time.Now().Add(max(backgroundRetry, purgePauseFactor*time.Since(start)))
+		p.notBefore = time.Now().Add(max(db.opts.tuning.retryDelay, purgePauseFactor*time.Since(start)))
 		db.changed.Broadcast()
 		db.mu.Unlock()
 		if first {
