@@ -389,7 +389,7 @@ func (g *generator) maintain() {
 	case n == 0:
 		name, run = "Sync", (*engine.DB).Sync
 	case n == 1:
-		name, run = "Verify", func(db *engine.DB) error { return nil /*VERIFY*/ }
+		name, run = "Verify", func(db *engine.DB) error { return db.Verify(context.Background()) }
 	case n < 4:
 		name, run = "WaitIdle", func(db *engine.DB) error { return db.WaitIdle(context.Background()) }
 	case n < 7 && !bytes.Equal(lo, hi) && (hi == nil || len(hi) > 0):

@@ -144,6 +144,7 @@ func (s *subject) chooseOptions() {
 		MinBlobSize:                pick[int64](s.rng, -1, 0, 1, 100),
 		CompactionThreads:          pick(s.rng, 1, 4),
 		MaxOpenFiles:               pick(s.rng, 0, 2, 10),
+		VerifyRate:                 -1,
 	})
 	o.ShrinkTree(pick(s.rng, 0, 6, 9, 12))
 	if s.config.adjust != nil {
@@ -331,6 +332,41 @@ func (s *subject) switchToCheckpoint() error {
 	return errors.Join(s.db.Checkpoint(s.dir), s.db.Close())
 }
 
-func (s *subject) switchToBackup() error { return s.db.Close() }
+// switchToBackup adds a backup to the earlier ones and restores it.
+func (s *subject) switchToBackup() error {
+	backups := path.Join(s.root, "backups")
+	_, err := s.db.Backup(context.Background(), backups)
+	if err := errors.Join(err, s.db.Close()); err != nil {
+		return err
+	}
+	s.dir = s.newPath("restored")
+	_, err = engine.Restore(context.Background(), backups, 0, s.dir, s.options)
+	return err
+}
 
-func (s *subject) rebuildManifest() error { return s.db.Close() }
+// rebuildManifest closes the database, removes its manifest and repairs it. Repair may be unable to
+// order some tables, but must then report their keys. In that case the history continues with the
+// files from before the damage.
+func (s *subject) rebuildManifest() error {
+	mem, ok := s.fs.(*vfs.Mem)
+	if err := s.db.Close(); err != nil || !ok {
+		return err
+	}
+	damaged := mem.CrashKeepAll()
+	names, err := damaged.List(s.dir)
+	for _, name := range names {
+		if strings.HasPrefix(name, "MANIFEST-") {
+			err = errors.Join(err, damaged.Remove(path.Join(s.dir, name)))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	options := *s.options
+	options.FS = damaged
+	report, err := engine.Repair(s.dir, &options)
+	if err == nil && len(report.Ranges) == 0 {
+		s.fs = damaged
+	}
+	return err
+}
