@@ -7,6 +7,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/entity"
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 )
 
@@ -96,7 +97,7 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 
 	s.expires = false
 	stripe := stripeOf(s.snapshots, seq)
-	if stripe == s.stripe {
+	if stripe == s.stripe || s.stripe >= 0 && mutants.Enabled(mutants.DropSnapshotVersions) {
 		s.dropped.Shadowed++
 		return out, nil, false, nil
 	}
@@ -121,7 +122,7 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 
 	if kind == ikey.KindDelete {
 		value = nil
-		if stripe == 0 && s.bottommost(key.User) {
+		if stripe == 0 && s.bottommost(key.User) || key.Kind() == ikey.KindEntity && mutants.Enabled(mutants.DropExpiredValue) {
 			*reason++
 			return out, nil, false, nil
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/invariants"
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -65,7 +66,7 @@ func (m *merge) run(ctx context.Context, it iterator.Iterator) error {
 			return err
 		}
 	}
-	if err := it.Err(); err != nil {
+	if err := it.Err(); err != nil && !mutants.Enabled(mutants.SkipUnreadableBlocks) {
 		return err
 	}
 	if err := m.splitBefore(ctx, nil, true); err != nil {

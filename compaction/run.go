@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -153,7 +154,7 @@ func buildResult(env *Env, merges []*merge, skipped Dropped, verify func(read ui
 	if r.In != r.Out+r.Dropped.Total() {
 		return nil, fmt.Errorf("entry counts do not add up: read %d, but wrote %d and dropped %d (%+v)", r.In, r.Out, r.Dropped.Total(), r.Dropped)
 	}
-	if len(r.Tables) > 0 {
+	if len(r.Tables) > 0 && !mutants.Enabled(mutants.SkipTableDirSync) {
 		if err := env.FS.SyncDir(env.Dir); err != nil {
 			return nil, err
 		}

@@ -5,6 +5,7 @@ import (
 	"sort"
 
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // tombstoneElision tracks the tables that may hold older entries than the inputs of a plan. A
@@ -76,6 +77,9 @@ func (b *tombstoneElision) mayHaveOlderKey(user []byte) bool {
 		}
 	}
 	for i := range b.levels {
+		if i == len(b.levels)-1 && mutants.Enabled(mutants.DropTombstoneAboveLastLevel) {
+			break
+		}
 		l := &b.levels[i]
 		for l.at < len(l.tables) && rangeOf(l.tables[l.at]).endsBefore(user) {
 			l.at++

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -38,7 +39,7 @@ func (db *DB) loadCloseRecord(names []string) (sidecar.CloseRecord, error) {
 		return none, err
 	}
 	closed := filename.Base(filename.Manifest, c.Manifest)
-	if c.DBID != db.set.DBID() || !slices.Contains(names, closed) {
+	if c.DBID != db.set.DBID() || !slices.Contains(names, closed) || mutants.Enabled(mutants.IgnoreCleanClose) {
 		return none, nil
 	}
 	switch num := db.set.ManifestNum(); {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // Get returns the value of key. The result is a copy that the caller owns, and is empty but not nil
@@ -58,7 +59,7 @@ func (r reader) begin() (rs *readState, readSeq uint64, err error) {
 		return nil, 0, err
 	}
 	// If the snapshot is still open now, no flush or compaction that led to rs dropped its data.
-	if r.snap.closed.Load() {
+	if r.snap.closed.Load() && !mutants.Enabled(mutants.ReadClosedSnapshot) {
 		rs.unref()
 		return nil, 0, errSnapshotClosed
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/sstable"
 )
@@ -95,6 +96,9 @@ type rangeDelCursor struct {
 }
 
 func (c *rangeDelCursor) use(set *rangedel.Set, hidingSeq, readSeq uint64) {
+	if mutants.Enabled(mutants.SeekPastNewerWrites) {
+		hidingSeq = 0
+	}
 	c.set, c.hidingSeq = set, hidingSeq
 	c.cursor.Reset(set, readSeq)
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // Open-ended range deletions.
@@ -47,7 +48,7 @@ func (db *DB) closeOpenRanges(c *commit) ([]byte, error) {
 // endKeyLen returns the length of the shortest run of 0xff bytes that is greater than key.
 func endKeyLen(key []byte) int {
 	n := 0
-	for n < len(key) && key[n] == 0xff {
+	for n < len(key) && key[n] == 0xff && !mutants.Enabled(mutants.EndOpenRangeEarly) {
 		n++
 	}
 	return n + 1

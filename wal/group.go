@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -178,7 +179,10 @@ func (l *Log) syncGroup(g *group, s *segment, file vfs.File, err error) error {
 	needed := err == nil && file != nil && g.end.After(l.synced)
 	if needed {
 		l.mu.Unlock()
-		if err = file.Sync(); err != nil {
+		if err = file.Sync(); err != nil && mutants.Enabled(mutants.RetryFailedSync) {
+			err = file.Sync()
+		}
+		if err != nil {
 			err = fmt.Errorf("sync log %s: %w", s.path, err)
 		}
 		l.mu.Lock()

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/record"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -155,7 +156,7 @@ func (l *Log) makeFile(s *segment, old *recycledFile) (err error) {
 		s.allocated = minSize
 		err = f.Preallocate(s.allocated)
 	}
-	if err == nil {
+	if err == nil && !mutants.Enabled(mutants.SkipLogDirSync) {
 		err = l.opts.FS.SyncDir(l.opts.Dir)
 	}
 	if err != nil {

@@ -72,33 +72,89 @@ const (
 // the model checker in package register finds it immediately.
 const TrustDuplicateRejection = NumSimulated
 
+// Mutants of the engine's logic. Its metamorphic test detects them.
+const (
+	// DropTombstoneAboveLastLevel drops a tombstone without checking the last level for an older
+	// value (badger#2143).
+	DropTombstoneAboveLastLevel Mutant = TrustDuplicateRejection + 1 + iota
+	// DropRangeTombstoneEarly drops a range tombstone although older data lies below it.
+	DropRangeTombstoneEarly
+	// DropExpiredValue drops an expired value without leaving a tombstone, which uncovers an older
+	// value.
+	DropExpiredValue
+	// DropSnapshotVersions keeps only the newest version of a key, whatever snapshots are open.
+	DropSnapshotVersions
+	// ReadClosedSnapshot answers reads through a closed snapshot.
+	ReadClosedSnapshot
+	// SeekPastNewerWrites makes an iterator skip a deleted range together with later writes to it.
+	SeekPastNewerWrites
+	// EndOpenRangeEarly ends an open-ended range deletion before the keys that start with 0xff.
+	EndOpenRangeEarly
+)
+
+// Mutants of the engine's fault handling. Its fault campaign detects them.
+const (
+	// SkipUnreadableBlocks ends a compaction at a read error and installs its output (cosmos-
+	// db#149).
+	SkipUnreadableBlocks Mutant = EndOpenRangeEarly + 1 + iota
+	// EndLogAtReadError takes an I/O error for the end of a WAL or manifest (RocksDB 8.7 release
+	// notes).
+	EndLogAtReadError
+	// IgnoreCleanClose takes damage after a clean close for a torn tail.
+	IgnoreCleanClose
+	// RetryFailedSync repeats a failed fsync of the WAL, although the kernel has dropped the pages.
+	RetryFailedSync
+	// SkipLogDirSync does not sync the directory after creating a WAL segment.
+	SkipLogDirSync
+	// SkipTableDirSync does not sync the directory before the manifest refers to a new table.
+	SkipTableDirSync
+	// SkipBlockChecksum uses a table block that fails its checksum.
+	SkipBlockChecksum
+	// Count is the number of mutants, plus one for None.
+	Count
+)
+
 // String returns the name of the mutant's constant.
 func (m Mutant) String() string {
 	return [...]string{
-		None:                    "None",
-		ReuseActorEpochs:        "ReuseActorEpochs",
-		DropUndeliveredHint:     "DropUndeliveredHint",
-		ReadDuringRebuild:       "ReadDuringRebuild",
-		AckWithoutSync:          "AckWithoutSync",
-		CountEmptyFallback:      "CountEmptyFallback",
-		IgnoreDigestMismatch:    "IgnoreDigestMismatch",
-		ForgetOverwrittenOps:    "ForgetOverwrittenOps",
-		FailAmbiguousPut:        "FailAmbiguousPut",
-		ReadUndecidedValue:      "ReadUndecidedValue",
-		UseFirstAccepted:        "UseFirstAccepted",
-		ReadFromOneReplica:      "ReadFromOneReplica",
-		FailAmbiguousProposal:   "FailAmbiguousProposal",
-		LoseAcceptorState:       "LoseAcceptorState",
-		AcceptBelowPromise:      "AcceptBelowPromise",
-		SkipHistory:             "SkipHistory",
-		HideUnmergedWrites:      "HideUnmergedWrites",
-		AbortWithoutCancel:      "AbortWithoutCancel",
-		SkipRegisterRebuild:     "SkipRegisterRebuild",
-		ApplySupersededOp:       "ApplySupersededOp",
-		SkipPreemptCount:        "SkipPreemptCount",
-		ReadUncommitted:         "ReadUncommitted",
-		SkipRangeTransfer:       "SkipRangeTransfer",
-		ReapTombstonesEarly:     "ReapTombstonesEarly",
-		TrustDuplicateRejection: "TrustDuplicateRejection",
+		None:                        "None",
+		ReuseActorEpochs:            "ReuseActorEpochs",
+		DropUndeliveredHint:         "DropUndeliveredHint",
+		ReadDuringRebuild:           "ReadDuringRebuild",
+		AckWithoutSync:              "AckWithoutSync",
+		CountEmptyFallback:          "CountEmptyFallback",
+		IgnoreDigestMismatch:        "IgnoreDigestMismatch",
+		ForgetOverwrittenOps:        "ForgetOverwrittenOps",
+		FailAmbiguousPut:            "FailAmbiguousPut",
+		ReadUndecidedValue:          "ReadUndecidedValue",
+		UseFirstAccepted:            "UseFirstAccepted",
+		ReadFromOneReplica:          "ReadFromOneReplica",
+		FailAmbiguousProposal:       "FailAmbiguousProposal",
+		LoseAcceptorState:           "LoseAcceptorState",
+		AcceptBelowPromise:          "AcceptBelowPromise",
+		SkipHistory:                 "SkipHistory",
+		HideUnmergedWrites:          "HideUnmergedWrites",
+		AbortWithoutCancel:          "AbortWithoutCancel",
+		SkipRegisterRebuild:         "SkipRegisterRebuild",
+		ApplySupersededOp:           "ApplySupersededOp",
+		SkipPreemptCount:            "SkipPreemptCount",
+		ReadUncommitted:             "ReadUncommitted",
+		SkipRangeTransfer:           "SkipRangeTransfer",
+		ReapTombstonesEarly:         "ReapTombstonesEarly",
+		TrustDuplicateRejection:     "TrustDuplicateRejection",
+		DropTombstoneAboveLastLevel: "DropTombstoneAboveLastLevel",
+		DropRangeTombstoneEarly:     "DropRangeTombstoneEarly",
+		DropExpiredValue:            "DropExpiredValue",
+		DropSnapshotVersions:        "DropSnapshotVersions",
+		ReadClosedSnapshot:          "ReadClosedSnapshot",
+		SeekPastNewerWrites:         "SeekPastNewerWrites",
+		EndOpenRangeEarly:           "EndOpenRangeEarly",
+		SkipUnreadableBlocks:        "SkipUnreadableBlocks",
+		EndLogAtReadError:           "EndLogAtReadError",
+		IgnoreCleanClose:            "IgnoreCleanClose",
+		RetryFailedSync:             "RetryFailedSync",
+		SkipLogDirSync:              "SkipLogDirSync",
+		SkipTableDirSync:            "SkipTableDirSync",
+		SkipBlockChecksum:           "SkipBlockChecksum",
 	}[m]
 }

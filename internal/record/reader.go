@@ -8,6 +8,7 @@ import (
 	"math"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // TornError reports an incomplete or damaged record at the end of a file, which is the result of a
@@ -294,7 +295,7 @@ func (r *Reader) nextBlock() error {
 		r.block = make([]byte, BlockSize)
 	}
 	n, err := io.ReadFull(r.r, r.block[:BlockSize])
-	if err == io.EOF || err == io.ErrUnexpectedEOF {
+	if err == io.EOF || err == io.ErrUnexpectedEOF || err != nil && mutants.Enabled(mutants.EndLogAtReadError) {
 		r.lastBlock = true
 	} else if err != nil {
 		r.readErr = fmt.Errorf("read %s at %#x: %w", r.name, r.blockOffset+BlockSize, err)

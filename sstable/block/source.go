@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -200,7 +201,7 @@ func (s *Source) verify(h Handle, phys []byte) (Compression, error) {
 		return typ, nil
 	}
 	got := Checksum(s.Checksum, phys[:n]) + ContextModifier(s.ContextBase, h.Offset)
-	if want != got {
+	if want != got && !mutants.Enabled(mutants.SkipBlockChecksum) {
 		return 0, s.corrupt(h, "checksum mismatch in block of %d bytes: %v want %08x got %08x", h.Size, s.Checksum, want, got)
 	}
 	return typ, nil
