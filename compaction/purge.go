@@ -167,8 +167,8 @@ func (in *inputs) newerRangeDels() (all rangedel.List, err error) {
 	return all, nil
 }
 
-// prepare must be called for each entry, after iter.startKey and before iter.next. It leaves iter in
-// the state that it would have after merging the newer tables' versions of the key.
+// prepare must be called for each entry, after iter.startKey and before iter.next. It leaves iter
+// in the state that it would have after merging the newer tables' versions of the key.
 func (p *purger) prepare(iter *compactionIter, key ikey.Key) (err error) {
 	if p.it == nil {
 		if p.it, err = p.newer.open(); err != nil {

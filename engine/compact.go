@@ -60,7 +60,7 @@ type compactionJob struct {
 	plan    *compaction.Plan
 	workers int
 	unpaced bool  // ignore the rate limit
-	space   int64 // bytes of diskSpace.claimed that runPlan gives back
+	space   int64 // result of claimSpace
 }
 
 // claimWorkers claims as many idle workers as plan can use for subcompactions, and returns how many
@@ -135,7 +135,8 @@ func (db *DB) backgroundDone(last *error, err error) {
 // runPlan runs a compaction and installs its result. It releases the job's reservation and version.
 func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 	plan := j.plan
-	defer db.disk.claimed.Add(-j.space) // after the inputs are queued for deletion
+	wrote, endClaim := db.disk.useClaim(j.space)
+	defer endClaim() // after the inputs are queued for deletion
 	defer j.version.Unref()
 	defer db.reservations.Release(plan)
 	task := db.throughput.beginCompaction(plan)
@@ -147,6 +148,9 @@ func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 	first := plan.Inputs[0].Tables[0]
 	attempt := db.dropAttempt(j.version, first) // before compactionEnv collects the snapshots
 	env := db.compactionEnv(j.version)
+	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite
+	env.OnTableWrite = func(level int, reason string, n int64) { wrote(n); onTable(level, reason, n) }
+	env.OnBlobWrite = func(reason string, n int64) { wrote(n); onBlob(reason, n) }
 	if env.Subcompactions = j.workers; !j.unpaced {
 		env.Limiter = db.newCompactionLimiter(plan, task)
 	}

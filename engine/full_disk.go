@@ -55,7 +55,7 @@ const (
 type spaceNeeds struct {
 	unflushed int64 // the memtables, which bound the size of their flush
 	rewrite   int64 // the largest rewrite that a purge may need
-	manifest  int64 // a new manifest
+	manifest  int64 // a new manifest and its mirror
 	stored    int64 // all tables and live blob values
 }
 
@@ -74,7 +74,7 @@ func newSpaceNeeds(rs *readState, free int64) (n spaceNeeds) {
 	for _, level := range rs.version.Levels {
 		for _, t := range level {
 			n.stored += int64(t.Size)
-			n.manifest += int64(128 + t.Smallest.Len() + t.Largest.Len())
+			n.manifest += 2 * int64(64+t.Smallest.Len()+t.Largest.Len())
 			largestTable = max(largestTable, int64(t.Size))
 		}
 	}
@@ -99,6 +99,7 @@ type diskSpace struct {
 	short     atomic.Bool  // the available space is near or below needs.put
 	starved   atomic.Bool  // a compaction is due, but does not fit
 	claimed   atomic.Int64 // bytes of room that running compactions may use
+	unwritten atomic.Int64 // the part of claimed that they have not written yet
 	admitted  atomic.Int64 // bytes of measured writes that have not reached the memtable yet
 	mark      atomic.Int64 // space above needs.flush at which deletes wait next; 0 for needs.purge
 
@@ -107,8 +108,8 @@ type diskSpace struct {
 }
 
 // measureSpace resizes the reserve, but reduces it only if shrink is true. It returns the available
-// space and the needs as they would be after a write of n bytes. The available space is unlimited
-// if there is no limit or db is closed.
+// space and the needs as they would be after the running compactions and a write of n bytes. The
+// available space is unlimited if there is no limit or db is closed.
 func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNeeds) {
 	r, s := db.reserve, &db.disk
 	rs, err := db.loadReadState()
@@ -116,6 +117,10 @@ func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNe
 		return unlimited, after
 	}
 	defer rs.unref()
+	backlog := int64(0) // bytes that the WAL has accepted but not written
+	if log := db.currentWAL(); log != nil {
+		backlog = log.Metrics().Backlog
+	}
 	free := r.free()
 	if free == unlimited {
 		r.credit.Store(minGrowthBytes)
@@ -135,16 +140,20 @@ func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNe
 	if !shrink {
 		target += max(minGrowthBytes, needs.unflushed/4)
 	}
-	held, available := r.resize(target, shrink)
-	// Each byte of a write goes to the WAL and also raises the thresholds.
-	spare := available - needs.put()
-	r.credit.Store(min(max(held, target)-needs.put(), (spare-n)/2) / 9 * 8)
-	r.tight.Store(spare < tightBytes)
-	s.room.Store(available - needs.flush() - metadataBytes)
+	held, available := r.resize(target+backlog, shrink)
+	held, available = held-backlog, available-backlog
 	// Small files keep the reserve from taking a large share of a small volume.
-	s.fileLimit.Store(max(512<<10, available/16+needs.stored/16))
+	fileLimit := max(512<<10, available/16+needs.stored/16)
+	s.fileLimit.Store(fileLimit)
+	// Each byte of a write goes to the WAL and also raises the thresholds.
+	spare, unwritten := available-needs.put(), s.unwritten.Load()
+	credit := min(max(held, target)-needs.put(), (spare-unwritten-n)/2, max(fileLimit-needs.unflushed, minGrowthBytes)) / 9 * 8
+	r.credit.Store(credit)
+	r.tight.Store(spare-unwritten < tightBytes)
+	// Leave some space for the writes that arrive during a compaction.
+	s.room.Store(available - needs.flush() - metadataBytes - max(0, 2*credit, spare/4))
 	s.short.Store(spare < minGrowthBytes)
-	return available - n, after
+	return available - unwritten - n, after
 }
 
 // reserveAtRest returns the size of the reserve for a database that is being closed, or 0 if it has
@@ -227,13 +236,17 @@ func (db *DB) makeSpace(n int64, rep []byte) error {
 	if available, needs = db.measureSpace(n, false); enough() {
 		return nil
 	}
-	// Deletes that resumed at the first free byte would outrun the purge, and take the room it needs.
+	// Deletes that resumed at the first free byte would outrun the purge and take its room.
 	deadline := time.Now().Add(db.opts.MaxStall)
-	for busy := true; busy && available < needs.put() && time.Now().Before(deadline); {
-		if busy = db.startPurge(minRatio, true) || s.claimed.Load() > 0 || db.obsolete.busy(); busy {
-			db.sleep(recheckInterval)
+	busy := func() bool {
+		return db.startPurge(minRatio, true) || s.claimed.Load() > 0 || s.admitted.Load() > 0 || db.obsolete.busy()
+	}
+	for available < needs.put() && time.Now().Before(deadline) {
+		wasBusy := busy()
+		if available, needs = db.measureSpace(n, false); !wasBusy && !busy() {
+			break // nothing was about to free space during the measurement
 		}
-		available, needs = db.measureSpace(n, false)
+		db.sleep(recheckInterval)
 	}
 	switch {
 	case !deletes && !enough():
@@ -327,11 +340,28 @@ func (db *DB) spaceNeeded(v *manifest.Version, plan *compaction.Plan) int64 {
 	return withMargin(plan.SpaceNeeded(v, db.nowMillis()))
 }
 
-// claimSpace keeps other compactions from counting on the room for plan, and returns its size.
+// claimSpace keeps writes and other compactions from counting on the room for plan. The caller must
+// pass the result to useClaim.
 func (db *DB) claimSpace(v *manifest.Version, plan *compaction.Plan) int64 {
 	need := db.spaceNeeded(v, plan)
 	db.disk.claimed.Add(need)
+	db.disk.unwritten.Add(need)
+	db.reserve.credit.Store(0)
 	return need
+}
+
+// useClaim returns a function to call with the size of each write of a compaction that has claimed
+// the given bytes, and one that ends the claim.
+func (s *diskSpace) useClaim(bytes int64) (wrote func(n int64), release func()) {
+	var total atomic.Int64
+	wrote = func(n int64) {
+		sum := total.Add(n)
+		s.unwritten.Add(min(sum-n, bytes) - min(sum, bytes))
+	}
+	return wrote, func() {
+		wrote(bytes)
+		s.claimed.Add(-bytes)
+	}
 }
 
 // maxOversizedPlans is the number of plans that pickFitting skips before it gives up.

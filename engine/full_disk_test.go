@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -178,6 +179,28 @@ func TestOtherProgramFillsVolume(t *testing.T) {
 		require.NoError(t, v.mem.Remove(fmt.Sprint("hog", i+1)))
 	}
 	require.Greater(t, v.fill(volumeBytes), volumeBytes/2)
+	v.check()
+}
+
+// TestOverwritesOnSmallVolume writes several times the size of the disk from concurrent writers.
+// The live data fits, so no put may fail, although no merge of the whole tree fits.
+func TestOverwritesOnSmallVolume(t *testing.T) {
+	testenv.Slow(t)
+	v := newVolume(t, 4000, engine.Options{Sync: engine.SyncNone, MinBlobSize: -1})
+	v.fill(volumeBytes / 2)
+	const writers = 4
+	var g errgroup.Group
+	for w := range writers {
+		g.Go(func() error {
+			for n := w; n < 4*len(v.live); n += writers {
+				if err := v.db.Put(v.key(n%len(v.live)), v.value(n%len(v.live)), nil); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	require.NoError(t, g.Wait())
 	v.check()
 }
 

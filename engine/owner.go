@@ -138,6 +138,9 @@ func (d *directory) ownerOfEntry(name string) string {
 	if name == "private" && slices.Contains(d.names, "meta") {
 		return "RocksDB's BackupEngine"
 	}
+	if name == backupFilesDir {
+		return "kvctl db backup"
+	}
 	if info, err := d.fs.Stat(p); err != nil || !info.Mode().IsRegular() {
 		return ""
 	}

@@ -35,7 +35,7 @@ const (
 	// lower once puts no longer fit, and zero for a waiting delete and for Compact.
 	starvedPurgeRatio = 1.0 / 8
 	shortPurgeRatio   = 1.0 / 64
-	// minBlobGarbage is the garbage, relative to the live values, that a purge leaves in a blob file.
+	// minBlobGarbage is the garbage per live byte that a purge leaves in a blob file.
 	minBlobGarbage = 1.0 / 16
 	// purgePauseFactor is the pause between two purges, as a multiple of the duration of the first.
 	purgePauseFactor = 9

@@ -101,7 +101,7 @@ func (a *app) classify(err error) (code int, suggestion string) {
 	case errors.Is(err, engine.ErrUnsupported):
 		return exitUnavailable, "use the tools of the program that wrote it"
 	case errors.Is(err, engine.ErrNoSpace):
-		return exitUnavailable, "free some disk space and run the command again; no stored data was lost"
+		return exitUnavailable, "delete keys or free some disk space, and run the command again; no stored data was lost"
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, syscall.EISDIR):
 		return exitUsage, ""
 	case errors.Is(err, fs.ErrPermission):
