@@ -92,7 +92,7 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 	case ikey.KindMerge:
 		return out, nil, false, corrupt.Unsupportedf("key %q at sequence %d is a merge operand: merge operators are not supported", key.User, seq)
 	default:
-		return out, nil, false, corrupt.Unsupportedf("key %q at sequence %d has unsupported kind %s", key.User, seq, key.Kind())
+		return out, nil, false, corrupt.Unsupportedf("key %q at sequence %d has kind %s", key.User, seq, key.Kind())
 	}
 
 	s.expires = false

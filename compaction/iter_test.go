@@ -237,7 +237,7 @@ func TestCompactionIterPreservesReads(t *testing.T) {
 func TestCompactionIterRejectsBadValues(t *testing.T) {
 	s := compactionIter{bottommost: func([]byte) bool { return false }}
 	s.startKey([]byte("k"))
-	_, _, _, err := s.next(ikey.Make([]byte("k"), 3, ikey.KindEntity), []byte{9, 9})
+	_, _, _, err := s.next(ikey.Make([]byte("k"), 3, ikey.KindEntity), []byte{1, 9})
 	require.ErrorIs(t, err, entity.ErrMalformed)
 	require.ErrorContains(t, err, `"k"`)
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/entity"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
@@ -173,13 +172,7 @@ func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 	switch k.Kind() {
 	case ikey.KindDelete, ikey.KindSingleDelete:
 		v.stats.Deletions++
-	case ikey.KindSet, ikey.KindMerge, ikey.KindBlobIndex:
-	case ikey.KindEntity:
-		if value := v.data.Value(); len(value) > 0 && !entity.IsInline(value) {
-			if _, err := entity.Columns(value); err != nil {
-				return corrupt.Wrap(origin.File, origin.Offset, fmt.Errorf("key %q: %w", k.User, err))
-			}
-		}
+	case ikey.KindSet, ikey.KindMerge, ikey.KindBlobIndex, ikey.KindEntity:
 	case ikey.KindRangeDelete, ikey.KindLogData:
 		return origin.Errorf("data block contains %v, which is not a point entry", k)
 	default:

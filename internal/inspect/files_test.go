@@ -125,12 +125,12 @@ func TestNotATable(t *testing.T) {
 	_, err = inspect.OpenTable(damaged(t, tinyL0Table, func([]byte) []byte { return nil }))
 	require.ErrorIs(t, err, engine.ErrCorruption)
 	newer := damaged(t, tinyL0Table, func(b []byte) []byte {
-		b[len(b)-12] = 7 // format_version
+		b[len(b)-12] = 8 // format_version
 		return b
 	})
 	_, err = inspect.OpenTable(newer)
 	require.ErrorIs(t, err, engine.ErrUnsupported)
-	require.ErrorContains(t, err, "format_version 7")
+	require.ErrorContains(t, err, "format_version 8")
 }
 
 func dumpLog(t *testing.T, path string) (*inspect.Log, []inspect.LogRecord, error) {
