@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"maps"
 	"slices"
+	"syscall"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -190,8 +191,10 @@ func (r *repairer) check() ([]error, error) {
 // isRepairable reports whether err is about the contents of a file. A read that ends early counts
 // as an I/O error, because a repair reads only within the size that the file has.
 func isRepairable(err error) bool {
-	_, damaged := corrupt.As(err)
-	return damaged || errors.Is(err, ErrCorruption) && !errors.Is(err, io.ErrUnexpectedEOF)
+	if _, damaged := corrupt.As(err); damaged {
+		return !errors.Is(err, syscall.EIO) // another tool may still be able to read a bad sector
+	}
+	return errors.Is(err, ErrCorruption) && !errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // salvage computes the repaired tree and writes its new files.

@@ -8,9 +8,9 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -159,6 +159,80 @@ func TestRepairWithoutManifest(t *testing.T) {
 			o.requireRepair(t, fs)
 		}
 	})
+}
+
+// TestRepairMergesInSlices guesses a tree that is larger than one table.
+func TestRepairMergesInSlices(t *testing.T) {
+	testenv.Acceptance(t)
+	o := newOutage(t, 5, dataset.Generate(20_000, 5))
+	removeAll(t, o.closed, "MANIFEST-*", mirrorName)
+	require.NoError(t, second(engine.Repair("db", o.options(o.closed))))
+	require.Greater(t, len(matching(t, o.closed, "db", "*.sst")), 1)
+	o.requireCovered(t, o.closed, "db", nil)
+}
+
+// TestRepairAfterPowerFailure cuts the power during flushes, compactions and ingests, which leaves
+// obsolete and unfinished files and a mirror that lags. It then destroys the manifest. The repair
+// must report each key whose result differs from that of a normal recovery.
+func TestRepairAfterPowerFailure(t *testing.T) {
+	seeds, step := 1, 9*shortStep(5)
+	if os.Getenv("CAMBIUM_ACCEPTANCE") != "" {
+		seeds, step = 8, 1
+	}
+	for seed := range uint64(seeds) {
+		mem, rng := vfs.NewMem(), rand.New(rand.NewPCG(seed, 0))
+		var mu sync.Mutex
+		var images []*vfs.Mem
+		db := open(t, "db", small(mem))
+		syncs, crashRNG := 0, rand.New(rand.NewPCG(seed, 1))
+		mem.SetSyncHook(func(string, string) {
+			mu.Lock()
+			defer mu.Unlock()
+			if syncs++; syncs%step == 0 {
+				images = append(images, mem.Crash(crashRNG))
+			}
+		})
+		pin := db.NewIterator(nil)
+		for i := range 60 {
+			key := string(rune('a' + rng.IntN(8)))
+			switch op := rng.IntN(12); op {
+			case 0:
+				require.NoError(t, db.Compact(nil, nil))
+			case 1, 2:
+				require.NoError(t, db.Flush())
+			case 3:
+				require.NoError(t, db.Ingest(makeTable(t, mem, fmt.Sprint(i, ".sst"), fmt.Sprintf("%s=ingested%d", key, i))))
+			case 4, 5:
+				require.NoError(t, db.DeleteRange([]byte(key), []byte{key[0] + 1 + byte(op%2)}, nil))
+			case 6:
+				require.NoError(t, pin.Close())
+				pin = db.NewIterator(nil)
+			default:
+				put(t, db, key+"="+strings.Repeat(fmt.Sprint(i), 1+400*(op%2)))
+			}
+		}
+		require.NoError(t, errors.Join(pin.Close(), db.Close()))
+		bounded := 0
+		for i, fs := range images {
+			want := allPairs(t, "db", small(fs))
+			harmFile(t, fs, manifestName(t, fs), rng, harms[[]string{"remove", "flip", "truncate"}[i%3]])
+			report, err := engine.Repair("db", small(fs))
+			require.NoError(t, err, "seed %d, image %d", seed, i)
+			got := allPairs(t, "db", small(fs))
+			for _, key := range strings.Fields("a b c d e f g h") {
+				covered := slices.ContainsFunc(report.Ranges, func(l engine.LostRange) bool { return l.Contains([]byte(key)) })
+				// If only the edit of an ingest is cut off, and the power failure has taken its
+				// mark in the WAL and its copy in the mirror, the files are those of an
+				// interrupted ingest.
+				interrupted := i%3 > 0 && len(report.Problems) == 0 && strings.HasPrefix(want[key], "ingested")
+				require.True(t, covered || interrupted || got[key] == want[key], "seed %d, image %d, key %s: %q", seed, i, key, *report)
+			}
+			if !slices.ContainsFunc(report.Ranges, isAllKeys) {
+				bounded++
+			}
+		}
+		t.Logf("seed %d: %d of %d repairs had bounded ranges", seed, bounded, len(images))
+	}
 }
 
 // TestRepairObsoleteFiles brings back files that hold a deleted key, and then loses the manifest.
@@ -436,51 +510,5 @@ func TestRepairRefusals(t *testing.T) {
 		_, err := engine.Repair("db", small(fs))
 		require.True(t, errors.Is(err, engine.ErrUnsupported) || errors.Is(err, engine.ErrNotDatabase), "%s: %v", name, err)
 		require.Equal(t, before, filesIn(t, fs, "db"))
-	}
-}
-
-func TestRocksDBOpensRepairedDatabase(t *testing.T) {
-	testenv.Tool(t, "ldb")
-	o := newOutage(t, 4, dataset.Generate(80, 4))
-	for _, guess := range []bool{false, true} {
-		fs := o.closed.CrashKeepAll()
-		for name := range o.tables {
-			harmFile(t, fs, "db/"+name, nil, func(_ *rand.Rand, b []byte) []byte { return b[:len(b)-1] })
-		}
-		harmFile(t, fs, "db/"+o.pick("*.blob"), o.rng, harms["flip"])
-		harmFile(t, fs, "db/"+o.pick("*.log"), o.rng, harms["truncate"])
-		if guess {
-			removeAll(t, fs, "MANIFEST-*", mirrorName)
-		}
-		dir := onDisk(t, fs, "db")
-		_, err := engine.Repair(dir, nil)
-		require.NoError(t, err)
-		// RocksDB does not know TTLs, so only its view of the structure is comparable.
-		run(t, "ldb", "--db="+dir, "checkconsistency")
-		run(t, "ldb", "--db="+dir, "compact")
-		require.NoError(t, engine.Check(dir))
-	}
-}
-
-// TestRepairRocksDB rebuilds the manifests of databases that RocksDB wrote.
-func TestRepairRocksDB(t *testing.T) {
-	testenv.Acceptance(t)
-	for _, archive := range testenv.RocksDBArchives(t, "*") {
-		t.Run(filepath.Base(archive), func(t *testing.T) {
-			dir := filepath.Join(testenv.Unpack(t, archive), "db")
-			want := allPairs(t, dir, nil)
-			require.NoError(t, os.Remove(filepath.Join(dir, "CURRENT")))
-			report, err := engine.Repair(dir, nil)
-			require.NoError(t, err)
-			require.Empty(t, report.Ranges)
-			require.True(t, maps.Equal(want, allPairs(t, dir, nil)))
-
-			for _, name := range append(matching(t, vfs.OS(nil), dir, "MANIFEST-*"), mirrorName) {
-				require.NoError(t, os.Remove(filepath.Join(dir, name)))
-			}
-			_, err = engine.Repair(dir, nil)
-			require.NoError(t, err)
-			require.True(t, maps.Equal(want, allPairs(t, dir, nil)))
-		})
 	}
 }

@@ -91,6 +91,11 @@ func (r *repairer) verifyUnknownTable(num uint64) (*repairTable, error) {
 		return nil, nil
 	}
 	t := &repairTable{Table: &c.points, rank: num, damaged: c.damage != nil, refs: c.refs}
+	for file := range t.refs {
+		if !r.exists(filename.Base(filename.Blob, file)) {
+			t.rank = 0 // the table is obsolete or uncommitted, so prefer another copy of its entries
+		}
+	}
 	t.unknownSeq = c.properties.ExternalVersion > 0 && t.LargestSeq == 0
 	return t, nil
 }
@@ -166,6 +171,7 @@ func (r *repairer) noteEntry(c *tableContents, key ikey.Key, value []byte) error
 	}
 	for _, x := range indexes {
 		if r.blobs[x.File] == nil {
+			r.db.set.MarkFileNumUsed(x.File) // a new file must not take the place of a missing one
 			r.blobs[x.File] = &repairBlob{Blob: manifest.Blob{Num: x.File}, key: bytes.Clone(key.User), index: x}
 		}
 		r.blobs[x.File].live.Add(len(key.User), x)

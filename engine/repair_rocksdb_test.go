@@ -1,0 +1,109 @@
+package engine_test
+
+import (
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/dataset"
+	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+func TestRocksDBOpensRepairedDatabase(t *testing.T) {
+	testenv.EachRocksDB(t, func(t *testing.T) {
+		o := newOutage(t, 4, dataset.Generate(80, 4))
+		for _, guess := range []bool{false, true} {
+			fs := o.closed.CrashKeepAll()
+			for name := range o.tables {
+				harmFile(t, fs, "db/"+name, nil, func(_ *rand.Rand, b []byte) []byte { return b[:len(b)-1] })
+			}
+			harmFile(t, fs, "db/"+o.pick("*.blob"), o.rng, harms["flip"])
+			harmFile(t, fs, "db/"+o.pick("*.log"), o.rng, harms["truncate"])
+			if guess {
+				removeAll(t, fs, "MANIFEST-*", mirrorName)
+			}
+			dir, opts := onDisk(t, fs, "db"), o.options(nil)
+			_, err := engine.Repair(dir, opts)
+			require.NoError(t, err)
+			want := allPairs(t, dir, opts)
+			run(t, "ldb", "--db="+dir, "compact")
+			require.NoError(t, engine.Check(dir))
+			require.True(t, maps.Equal(want, allPairs(t, dir, opts)), "RocksDB sees other contents")
+		}
+	})
+}
+
+// TestRepairAndBackUpRocksDB damages, repairs and restores the databases that RocksDB wrote.
+func TestRepairAndBackUpRocksDB(t *testing.T) {
+	testenv.Acceptance(t)
+	for _, archive := range testenv.RocksDBArchives(t, "*/*") {
+		t.Run(filepath.Base(filepath.Dir(archive))+"/"+filepath.Base(archive), func(t *testing.T) {
+			dir, disk, base := filepath.Join(testenv.Unpack(t, archive), "db"), vfs.OS(nil), vfs.NewMem()
+			if _, err := os.Stat(dir); err != nil {
+				t.Skip("the archive has no single database directory")
+			}
+			files := filesIn(t, disk, dir)
+			for name, content := range files {
+				require.NoError(t, base.MkdirAll(path.Dir("db/"+name)))
+				writeFile(t, base, "db/"+name, []byte(content))
+			}
+			report, err := engine.Repair("db", &engine.Options{FS: base})
+			require.True(t, maps.Equal(files, filesIn(t, base, "db")), "an undamaged directory was changed")
+			if errors.Is(err, engine.ErrUnsupported) {
+				return
+			}
+			require.NoError(t, err)
+			require.Zero(t, *report)
+			opts := &engine.Options{FS: base}
+			want := allPairs(t, "db", opts)
+			require.NoError(t, second(engine.Backup(t.Context(), "db", "backups", opts)))
+			require.True(t, maps.Equal(want, restored(t, base, 0)))
+
+			rng := rand.New(rand.NewPCG(1, 0))
+			names := slices.Sorted(maps.Keys(files))
+			for _, c := range []struct{ pattern, how string }{
+				{"CURRENT", "remove"}, {"MANIFEST-*", "remove"}, {"MANIFEST-*", "flip"},
+				{"*.sst", "flip"}, {"*.sst", "flip end"}, {"*.sst", "truncate"}, {"*.blob", "flip"},
+			} {
+				i := slices.IndexFunc(names, func(name string) bool { ok, _ := path.Match(c.pattern, name); return ok })
+				if i < 0 {
+					continue
+				}
+				opts.FS = base.CrashKeepAll()
+				harmFile(t, opts.FS, "db/"+names[i], rng, harms[c.how])
+				report, err := engine.Repair("db", opts)
+				// Only the manifest shows that a family was dropped, and Open refuses the other
+				// database.
+				if name := filepath.Base(archive); strings.HasPrefix(name, "x-dropped-family.") && c.pattern == "MANIFEST-*" || strings.HasPrefix(name, "x-write-prepared.") {
+					require.ErrorIs(t, err, engine.ErrUnsupported, c)
+					continue
+				}
+				require.NoError(t, err, c)
+				got, wrong := allPairs(t, "db", opts), 0
+				for _, key := range slices.Concat(slices.Collect(maps.Keys(want)), slices.Collect(maps.Keys(got))) {
+					if got[key] != want[key] {
+						wrong++
+						if !slices.ContainsFunc(report.Ranges, func(l engine.LostRange) bool { return l.Contains([]byte(key)) }) {
+							t.Errorf("%v: key %q lies in no range", c, key)
+							break
+						}
+					}
+				}
+				if c.how == "remove" {
+					require.Zero(t, wrong, c)
+					require.Equal(t, c.pattern == "CURRENT", len(report.Ranges) == 0, c)
+				}
+			}
+		})
+	}
+}
