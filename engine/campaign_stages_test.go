@@ -60,7 +60,7 @@ func campaignStages(t *testing.T) (all []*stage) {
 		for _, s := range []*stage{
 			{name: "create", start: empty, script: (*trial).writeEveryWay},
 			{name: "reopen", start: closed, script: func(tr *trial) { tr.put("k05", 20, unsynced) }},
-			{name: "recover", start: crashed, script: func(tr *trial) { tr.put("k05", 20, nil) }},
+			{name: "recover", start: crashed, script: (*trial).afterRecovery},
 			{name: "read", start: closed, readOnly: true, script: (*trial).readEveryWay},
 			{name: "flush", start: empty, script: (*trial).flushAndRecycle},
 			{name: "compact", start: flushed, script: (*trial).compact},
@@ -194,6 +194,14 @@ func (tr *trial) writeEveryWay() {
 	tr.put("f", 5000, unsynced)
 }
 
+// afterRecovery checks that the torn WAL segment was kept, unless a flip has changed its damage.
+func (tr *trial) afterRecovery() {
+	if !tr.injected() || tr.site.kind.err != nil {
+		require.NotEmpty(tr.t, filesLike(tr.t, tr.mem.CrashLoseUnsynced(), "db/lost", "*.log"), tr.name)
+	}
+	tr.put("k05", 20, nil)
+}
+
 // flushAndRecycle flushes twice, so that the third WAL segment reuses the file of the first.
 func (tr *trial) flushAndRecycle() {
 	tr.put("a", 5000, nil)
@@ -217,17 +225,24 @@ func (tr *trial) compact() {
 }
 
 func (tr *trial) ingest() {
-	tr.put("k21", 10, unsynced) // overlaps the table, so Ingest has to flush
-	w, err := engine.NewTableWriter("external.sst", tr.options(tr.fault))
+	tr.put("k21", 10, unsynced)
+	tr.ingestTable("x")  // overlaps nothing
+	tr.ingestTable("k2") // overlaps the memtable, so Ingest has to flush
+	tr.put("k22", 10, unsynced)
+}
+
+// ingestTable sets the key prefix+"0" and deletes the next two.
+func (tr *trial) ingestTable(prefix string) {
+	name, key, lo, hi := prefix+".sst", prefix+"0", prefix+"1", prefix+"3"
+	w, err := engine.NewTableWriter(name, tr.options(tr.fault))
 	if !tr.ok("NewTableWriter", err) {
 		return
 	}
 	defer w.Abort()
-	if !tr.ok("TableWriter", errors.Join(w.Put([]byte("k20"), []byte("new")), w.DeleteRange([]byte("k21"), []byte("k23")), w.Close())) {
+	if !tr.ok("TableWriter", errors.Join(w.Put([]byte(key), []byte("new")), w.DeleteRange([]byte(lo), []byte(hi)), w.Close())) {
 		return
 	}
-	tr.write("Ingest", true, func(kv keyValues) { kv["k20"] = "new"; deleteKeys(kv, "k21", "k23") }, func() error { return tr.db.Ingest("external.sst") })
-	tr.put("k22", 10, unsynced)
+	tr.write("Ingest", true, func(kv keyValues) { kv[key] = "new"; deleteKeys(kv, lo, hi) }, func() error { return tr.db.Ingest(name) })
 }
 
 func (tr *trial) copy() {

@@ -1,7 +1,7 @@
 package engine_test
 
 import (
-	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -73,15 +73,26 @@ func rehearse(t *testing.T, st *stage) (calls []faultSite, powerFailures int) {
 		calls = append(calls, call)
 		return false
 	}})
+	var hook sync.Mutex // guards crashes and rng
 	var crashes []crashedState
 	rng := rand.New(rand.NewPCG(0, 2))
 	tr.mem.SetSyncHook(func(op, _ string) {
 		if st.offline {
 			return
 		}
+		hook.Lock()
+		defer hook.Unlock()
+		// Open changes the most directory entries, and their order matters.
+		for i := 0; op == "syncdir" && (st.name == "reopen" || !testing.Short()); i++ {
+			c := tr.appendCrash(nil, func(m *vfs.Mem) *vfs.Mem { return m.CrashLoseOne(i) })[0]
+			if c.files == nil {
+				break
+			}
+			crashes = append(crashes, c)
+		}
 		if op == "synced" {
 			crashes = tr.appendCrash(crashes, (*vfs.Mem).CrashLoseUnsynced)
-		} else if op == "syncdir" || !testing.Short() {
+		} else if !testing.Short() {
 			crashes = tr.appendCrash(crashes, func(m *vfs.Mem) *vfs.Mem { return m.Crash(rng) })
 		}
 	})
@@ -90,9 +101,7 @@ func rehearse(t *testing.T, st *stage) (calls []faultSite, powerFailures int) {
 		tr.checkCrash(c)
 	}
 	// Background work makes the order of the calls vary.
-	slices.SortStableFunc(calls, func(a, b faultSite) int {
-		return bytes.Compare(fmt.Append(nil, a.op, a.file), fmt.Append(nil, b.op, b.file))
-	})
+	slices.SortStableFunc(calls, func(a, b faultSite) int { return cmp.Or(cmp.Compare(a.op, b.op), cmp.Compare(a.file, b.file)) })
 	return calls, len(crashes)
 }
 
@@ -325,15 +334,15 @@ func (tr *trial) checkCrash(c crashedState) {
 }
 
 // checkClosed checks the files that a successful Close has made durable. If probe is true, it also
-// checks that the close was recorded, by cutting off the end of the WAL.
+// checks that the close was recorded, by cutting off the end of the WAL or the manifest.
 func (tr *trial) checkClosed(files *vfs.Mem, probe bool) {
 	tr.copies["db"] = tr.want()
 	for dir, want := range tr.copies {
 		tr.checkCopy(files, dir, want)
 	}
 	if probe && !tr.damaged() {
-		logs := filesLike(tr.t, files, "db", "*.log")
-		last := logs[len(logs)-1]
+		names := filesLike(tr.t, files, "db", []string{"*.log", "MANIFEST-*"}[tr.rng.IntN(2)])
+		last := names[len(names)-1]
 		fileDamage{last, int64(len(contentsOf(tr.t, files, last))) - 1, 0}.apply(tr.t, files)
 		db, err := engine.OpenReadOnly("db", tr.options(files))
 		if err == nil {

@@ -421,3 +421,23 @@ func TestNoDroppedTail(t *testing.T) {
 		require.NoError(t, db.Close())
 	}
 }
+
+// TestFlipInReadDropsNothing flips a bit in the last write and in the last edit of a crashed
+// database, but only in the first read of each file.
+func TestFlipInReadDropsNothing(t *testing.T) {
+	mem := vfs.NewMem()
+	db := open(t, "db", small(mem))
+	put(t, db, "a=1 b=2")
+	crashed := mem.CrashLoseUnsynced()
+	require.NoError(t, db.Close())
+	for pattern, fromEnd := range map[string]int{"*.log": 2, "MANIFEST-*": 1} { // the WAL ends in padding
+		at := recordOffsets(t, crashed, filesLike(t, crashed, "db", pattern)[0])
+		fault := vfs.NewFault(crashed.CrashKeepAll())
+		flip := fault.Add(vfs.Rule{Ops: vfs.OpRead, Path: pattern, Corrupt: func(p []byte) { p[at[len(at)-fromEnd]] ^= 1 }})
+		db := open(t, "db", small(fault))
+		require.Equal(t, 1, flip.Hits())
+		require.Empty(t, db.Metrics().DroppedTails)
+		require.Equal(t, "a=1 b=2", content(t, db, nil))
+		require.NoError(t, db.Close())
+	}
+}

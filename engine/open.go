@@ -186,8 +186,8 @@ func (db *DB) open() error {
 		return errorf(ErrExists, "%s already contains a database and Options.ErrorIfExists is set", db.dir)
 	}
 	if !exists {
-		// The caller may have made the directory without syncing it. The parent need not be readable
-		// or on a file system that can be synced, so an error does not count.
+		// The caller may have made the directory without syncing it. The parent need not be
+		// readable or on a file system that can be synced, so an error does not count.
 		_ = db.opts.FS.SyncDir(parentDir(db.dir))
 		db.set, err = manifest.Create(db.reserve, db.dir, db.manifestOptions())
 		if err != nil {

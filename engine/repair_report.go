@@ -146,6 +146,10 @@ func (r *repairer) savePendingReport() error {
 // repair and is not synced, so that no failure can follow it. After a crash, the next repair may
 // therefore return the report again.
 func (r *repairer) finishReport() error {
+	// An interrupted repair may have replaced CURRENT without making that durable.
+	if err := r.db.fs.SyncDir(r.db.dir); err != nil {
+		return err
+	}
 	num, err := filename.ReadCurrent(r.db.fs, r.db.dir)
 	if err != nil {
 		return err

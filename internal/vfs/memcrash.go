@@ -22,6 +22,19 @@ func (m *Mem) CrashLoseUnsynced() *Mem {
 	return m.crash(func() bool { return false }, nil)
 }
 
+// CrashLoseOne returns a copy of the file system that has all changes except for unsynced directory
+// operation number i, and later ones on the same name. It returns nil if there are not that many.
+func (m *Mem) CrashLoseOne(i int) *Mem {
+	m.mu.RLock()
+	n := len(m.dirOps)
+	m.mu.RUnlock()
+	if i >= n {
+		return nil
+	}
+	calls := 0 // crash decides on the directory operations first
+	return m.crash(func() bool { calls++; return calls != i+1 }, nil)
+}
+
 // crash returns a copy of the file system, calling survive to decide whether to keep each unsynced
 // change.
 func (m *Mem) crash(survive func() bool, rng *rand.Rand) *Mem {
