@@ -31,8 +31,8 @@ func (db *DB) Put(key, value []byte, opts *WriteOptions) error {
 	return db.apply(b, opts, nil)
 }
 
-// Delete removes key. It is not an error if the key does not exist. opts may be nil. Durability and
-// errors are as for Put.
+// Delete removes key, even on a full disk. It is not an error if the key does not exist. opts may
+// be nil. Durability and errors are as for Put.
 func (db *DB) Delete(key []byte, opts *WriteOptions) error {
 	b := db.getBatch()
 	defer releaseBatch(b)
