@@ -296,7 +296,9 @@ func (tr *trial) heal() {
 			requireOnlyTreeFiles(tr.t, tr.mem, tr.db, tr.name)
 		}
 	}
-	tr.healed = true
+	// A blob file's header has no checksum and is read once. A flip in that read makes the file's
+	// values fail with ErrCorruption until the database is reopened.
+	tr.healed = tr.healed || tr.site.kind.err != nil || tr.site.file != "blob"
 	tr.scan(tr.db.NewIterator(nil), tr.want(), false)
 }
 

@@ -441,3 +441,27 @@ func TestFlipInReadDropsNothing(t *testing.T) {
 		require.NoError(t, db.Close())
 	}
 }
+
+// TestLostEditOfOpen loses the edit that a crashed Open had committed, when only one of the two WAL
+// segments that it made obsolete has been deleted. Replay must not skip the other one's writes.
+func TestLostEditOfOpen(t *testing.T) {
+	mem, want := vfs.NewMem(), map[string]string{}
+	db := open(t, "db", small(mem))
+	putRandom(t, db, want, "first", 1, 70_000) // fills a WAL segment
+	putRandom(t, db, want, "second", 1, 10)
+	require.NoError(t, db.Close())
+	fault := vfs.NewFault(mem)
+	fault.Add(vfs.Rule{Ops: vfs.OpRemove, Path: path.Base(filesLike(t, mem, "db", "*.log")[0]), Forever: true, Err: vfs.ErrInjected})
+	db = open(t, "db", small(fault))
+	putRandom(t, db, want, "third", 1, 10)
+	require.NoError(t, db.WaitIdle(t.Context()))
+	image := mem.CrashKeepAll()
+	require.NoError(t, db.Close())
+
+	name := filesLike(t, image, "db", "MANIFEST-*")[0]
+	fileDamage{name, recordOffsets(t, image, name)[1], 0}.apply(t, image)
+	require.True(t, requireIntactOrCorrupt(t, small(image), "db", want, name))
+	_, err := engine.Repair("db", small(image))
+	require.NoError(t, err)
+	require.False(t, requireIntactOrCorrupt(t, small(image), "db", want, "repaired"))
+}

@@ -35,6 +35,7 @@ type walReplayer struct {
 	closed       sidecar.CloseRecord // zero unless the database was closed cleanly
 	minLog       uint64              // lowest segment number that is still needed
 	torn         error               // the torn tail of an earlier segment, or nil
+	gap          bool                // the current WAL starts later than the manifest and earlier WALs end
 	logSeq       uint64              // last sequence number that the WAL so far accounts for
 	lastSeqByLog map[uint64]uint64   // final logSeq of each segment that has this engine's header
 	records      int
@@ -134,6 +135,11 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 		if replayed && last != h.PrevLastSeq {
 			return errorf(ErrCorruption, "corruption: WAL segment %d ends at sequence number %d, but the header of the next segment expects %d", h.PrevLog, last, h.PrevLastSeq)
 		}
+		if h.PrevLog == 0 {
+			// Open and resume start a new WAL, but write to it only after a manifest edit has made
+			// the earlier ones obsolete. Writes after a gap therefore prove that this edit was lost.
+			r.gap = num > r.minLog && seq-1 > r.logSeq
+		}
 		r.torn = nil // any torn tail of the previous segment came after its last record
 		r.logSeq = seq - 1
 		r.lastSeqByLog[num] = r.logSeq
@@ -141,6 +147,10 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	}
 	if last, ok := batch.ParseIngestMark(payload); ok {
 		return r.replayIngestMark(num, last)
+	}
+	if count > 0 && r.gap {
+		return errorf(ErrCorruption, "corruption: writes are missing before sequence number %d, because %s has lost its last edits: repair or restore the directory",
+			seq, filename.Base(filename.Manifest, r.db.set.ManifestNum()))
 	}
 	if count > 0 && r.torn != nil {
 		if seq != r.logSeq+1 {

@@ -47,7 +47,9 @@ func (r *repairer) rewriteTables() error {
 	return nil
 }
 
-func (r *repairer) blobIsDamaged(num uint64) bool { return r.blobs[num].damaged }
+// blobIsDamaged reports whether the values in a blob file must be copied. That includes a file that
+// was never verified, because its references were in a block that was unreadable at the time.
+func (r *repairer) blobIsDamaged(num uint64) bool { return r.blobs[num] == nil || r.blobs[num].damaged }
 
 // rewriteTable writes the readable entries of t to a new table that can take its place, and reports
 // the others. It returns nil if there are no readable entries.

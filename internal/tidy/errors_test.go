@@ -370,6 +370,16 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 			require.NoError(t, os.Link(only(t, dir, "MANIFEST-*"), dir+"/MANIFEST-000000"))
 			change(t, dir+"/CURRENT", func([]byte) []byte { return []byte("MANIFEST-000000\n") })
 		},
+		"newer log": func(dir string) {
+			later := filepath.Join(t.TempDir(), "data")
+			require.NoError(t, os.CopyFS(later, os.DirFS(dir)))
+			for range 2 {
+				db := open(t, later, nil)
+				require.NoError(t, errors.Join(db.Put([]byte("k"), nil, nil), db.Close()))
+			}
+			log := only(t, later, "*.log")
+			require.NoError(t, os.Rename(log, filepath.Join(dir, filepath.Base(log))))
+		},
 		"missing last log": func(dir string) {
 			db := open(t, dir, &engine.Options{MemtableSize: 64 << 10})
 			require.NoError(t, errors.Join(db.Put([]byte("a"), make([]byte, 70_000), nil), db.Put([]byte("b"), nil, nil), db.Close()))
