@@ -84,7 +84,7 @@ func TestBlobColumns(t *testing.T) {
 	require.NoError(t, db.Verify(t.Context()))
 	all := timedContent(t, db)
 	requireExpected(t, expect, all)
-	require.EqualValues(t, expiry, all["key100004"].expiry)
+	require.EqualValues(t, int64(expiry), all["key100004"].expiry)
 	require.Zero(t, all["key100002"].expiry)
 	require.NoError(t, db.Close())
 	requireClean(t, "db", o)
