@@ -120,7 +120,7 @@ func TestReadsRocksDB(t *testing.T) {
 }
 
 // requireSameFraming rewrites the records of a RocksDB blob file with Writer, and requires
-// identical bytes.
+// identical bytes, except that the header of a compressed record must gain the value's length.
 func requireSameFraming(t *testing.T, name string, data []byte, m vfs.FS) {
 	r := openBlob(t, m, name, ReaderOptions{})
 	defer r.Close()
@@ -128,7 +128,16 @@ func requireSameFraming(t *testing.T, name string, data []byte, m vfs.FS) {
 	f, err := m.Create("copy.blob", vfs.Direct)
 	require.NoError(t, err)
 	w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), WriterOptions{Compression: r.compression})
+	data = bytes.Clone(data)
 	_, err = r.Iterate(func(rec Record) error {
+		if r.compression != block.None {
+			value, err := r.Value(nil, rec)
+			require.NoError(t, err)
+			head := data[rec.Index.Offset-uint64(RecordHeaderLen+len(rec.Key)):]
+			binary.LittleEndian.PutUint32(head[16:], uint32(len(value)))
+			copy(head[20:], "size")
+			binary.LittleEndian.PutUint32(head[24:], checksum(head[:24]))
+		}
 		x, err := w.AddStored(rec.Key, rec.Stored)
 		require.Equal(t, rec.Index, x)
 		return err

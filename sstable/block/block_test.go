@@ -204,7 +204,7 @@ func TestCheckHandle(t *testing.T) {
 		{Offset: 1 << 63, Size: 1}:                  "outside the file",
 		{Offset: 1<<64 - 1, Size: 10}:               "outside the file",
 		{Size: MaxSize + 1}:                         "exceeds the limit of 1342177280",
-		{Size: 1<<64 - 1}:                           "exceeds the limit of 268435456",
+		{Size: 1<<64 - 1}:                           "exceeds the limit of 1342177280",
 	} {
 		require.ErrorContains(t, s.checkHandle(h), want)
 	}
