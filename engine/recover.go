@@ -137,7 +137,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 		}
 		if h.PrevLog == 0 {
 			// Open and resume start a new WAL, but write to it only after a manifest edit has made
-			// the earlier ones obsolete. Writes after a gap therefore prove that this edit was lost.
+			// the earlier ones obsolete. Writes after a gap prove that this edit was lost.
 			r.gap = num > r.minLog && seq-1 > r.logSeq
 		}
 		r.torn = nil // any torn tail of the previous segment came after its last record
