@@ -45,6 +45,7 @@ func withoutChecksums(table []byte) []byte {
 	b := bytes.Clone(table)
 	if len(b) >= footerLen {
 		b[len(b)-footerLen] = byte(block.ChecksumNone)
+		clear(b[max(0, len(b)-footerLen-4) : len(b)-footerLen]) // the metaindex's checksum
 	}
 	return b
 }

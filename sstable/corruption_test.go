@@ -170,7 +170,7 @@ func TestGarbageWithoutChecksums(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(7, 8))
 	for _, comp := range []block.Compression{block.None, block.Snappy, block.Zlib, block.LZ4, block.Zstd} {
 		data, _ := smallTable(t, comp)
-		data[len(data)-footerLen] = byte(block.ChecksumNone)
+		data = withoutChecksums(t, data)
 		for range 700 {
 			bad := append([]byte(nil), data...)
 			for range 1 + rnd.IntN(4) {
@@ -179,6 +179,17 @@ func TestGarbageWithoutChecksums(t *testing.T) {
 			exerciseTable(t, bad)
 		}
 	}
+}
+
+// withoutChecksums returns a readable copy of table whose footer disables checksums.
+func withoutChecksums(t testing.TB, table []byte) []byte {
+	b, foot := append([]byte(nil), table...), len(table)-footerLen
+	b[foot] = byte(block.ChecksumNone)
+	clear(b[foot-4 : foot]) // a valid checksum of the metaindex would show that the footer is damaged
+	r, err := Open(&bytesFile{data: b}, ReaderOptions{})
+	require.NoError(t, err)
+	require.NoError(t, r.Close())
+	return b
 }
 
 // exerciseTable runs every read path over arbitrary bytes.
@@ -212,9 +223,7 @@ func FuzzTable(f *testing.F) {
 	for _, comp := range []block.Compression{block.None, block.Snappy, block.LZ4, block.Zstd} {
 		data, _ := smallTable(f, comp)
 		f.Add(data)
-		data = append([]byte(nil), data...)
-		data[len(data)-footerLen] = byte(block.ChecksumNone)
-		f.Add(data)
+		f.Add(withoutChecksums(f, data))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) { exerciseTable(t, data) })
 }

@@ -135,9 +135,7 @@ func TestDamagedVersion7Footer(t *testing.T) {
 	for i := range 8 * footerLen {
 		foot[i/8] ^= 1 << (i % 8)
 		_, err := Open(&bytesFile{data: data}, ReaderOptions{})
-		if block.ChecksumType(foot[0]) != block.ChecksumNone {
-			require.ErrorAs(t, err, new(*corrupt.Error), "bit %d", i)
-		}
+		require.ErrorAs(t, err, new(*corrupt.Error), "bit %d", i)
 		foot[i/8] ^= 1 << (i % 8)
 	}
 }

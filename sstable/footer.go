@@ -122,10 +122,10 @@ func (f *footer) decodeContext(file string, b []byte, off int64) error {
 	return nil
 }
 
-// checkChecksumType returns an error if the footer's checksum type is unknown. The type is damaged,
-// rather than new, if the metaindex has a valid checksum of a known type.
+// checkChecksumType returns an error if the footer's checksum type is unknown or damaged. An
+// unknown type, or "none", is damaged if the metaindex has a valid checksum of another type.
 func (r *Reader) checkChecksumType(tail *block.Readahead) error {
-	if r.footer.checksum.Known() {
+	if r.footer.checksum.Known() && r.footer.checksum != block.ChecksumNone {
 		return nil
 	}
 	src := *r.src
@@ -137,6 +137,9 @@ func (r *Reader) checkChecksumType(tail *block.Readahead) error {
 		if _, mismatch := corrupt.As(err); !mismatch {
 			return err
 		}
+	}
+	if r.footer.checksum == block.ChecksumNone {
+		return nil
 	}
 	return unsupported(src.Name, "checksum type %d", uint8(r.footer.checksum))
 }

@@ -194,12 +194,10 @@ func (s *Source) checkHandle(h Handle) error {
 func (s *Source) verify(h Handle, phys []byte) (Compression, error) {
 	n := len(phys) - 4
 	typ := Compression(phys[n-1])
-	want := binary.LittleEndian.Uint32(phys[n:])
-	// A table without checksums stores zeros. Any other value shows that the checksum type in the
-	// footer is damaged.
-	if s.Checksum == ChecksumNone && want == 0 {
+	if s.Checksum == ChecksumNone {
 		return typ, nil
 	}
+	want := binary.LittleEndian.Uint32(phys[n:])
 	got := Checksum(s.Checksum, phys[:n]) + ContextModifier(s.ContextBase, h.Offset)
 	if want != got && !mutants.Enabled(mutants.SkipBlockChecksum) {
 		return 0, s.corrupt(h, "checksum mismatch in block of %d bytes: %v want %08x got %08x", h.Size, s.Checksum, want, got)
