@@ -16,7 +16,7 @@ type inputs struct {
 	env        *Env
 	plan       *Plan
 	tombstones *rangedel.Set // range tombstones of all tables, truncated to each table's bounds
-	hiding     *rangedel.Set // tombstones, and for a purge also those of the newer tables
+	covering   *rangedel.Set // the same, plus those of the newer tables if the plan is a purge
 	skipped    droppedInputs
 
 	mu       sync.Mutex        // guards the fields below
@@ -41,10 +41,10 @@ func newInputs(env *Env, plan *Plan, elision *tombstoneElision) (*inputs, error)
 	if err != nil {
 		return nil, err
 	}
-	if in.hiding = in.tombstones; len(newer) > 0 {
-		in.hiding = rangedel.NewSet(append(newer, all...))
+	if in.covering = in.tombstones; len(newer) > 0 {
+		in.covering = rangedel.NewSet(append(newer, all...))
 	}
-	in.skipped = findDroppedInputs(env, plan, elision, in.hiding)
+	in.skipped = findDroppedInputs(env, plan, elision, in.covering)
 	return in, nil
 }
 

@@ -90,7 +90,7 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 	m := &merge{
 		env: env,
 		iter: compactionIter{
-			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: in.hiding,
+			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: in.covering,
 			bottommost: func(user []byte) bool { return !elision.mayHaveOlderKey(user) },
 			level:      plan.Output,
 		},

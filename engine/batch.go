@@ -147,7 +147,7 @@ func (b *Batch) DeleteRange(lo, hi []byte) {
 		b.fail(err)
 		return
 	}
-	if empty || !b.checkRoom(len(lo)+len(hi)) {
+	if empty || !b.checkCapacity(len(lo)+len(hi)) {
 		return
 	}
 	b.add(ikey.KindRangeDelete, lo, hi)
@@ -166,11 +166,12 @@ func (b *Batch) check(op string, key, value []byte) bool {
 		b.fail(err)
 		return false
 	}
-	return b.checkRoom(len(key) + len(value))
+	return b.checkCapacity(len(key) + len(value))
 }
 
-// checkRoom is like check, for the limits of the batch. n is the length of the key and the value.
-func (b *Batch) checkRoom(n int) bool {
+// checkCapacity is like check, for the limits of the batch. n is the length of the key and the
+// value.
+func (b *Batch) checkCapacity(n int) bool {
 	const framing = 64 // more than the encoding adds to an operation, including an expiry time
 	if n+framing > MaxBatchBytes-len(b.rep) || b.count == maxBatchOps {
 		b.fail(errBatchTooLarge())

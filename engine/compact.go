@@ -399,10 +399,10 @@ func (db *DB) runManual(ctx context.Context, pick func(*manifest.Version) *compa
 			version.Unref()
 			return nil, nil
 		}
-		if need := db.spaceNeeded(version, plan); plan.Reason != compaction.ReasonPurge && need > max(0, db.disk.room.Load()) {
+		if need := db.spaceNeeded(version, plan); plan.Reason != compaction.ReasonPurge && need > max(0, db.disk.compactionBudget.Load()) {
 			db.mu.Unlock()
 			version.Unref()
-			return nil, errNoRoom
+			return nil, errNoSpaceToRewrite
 		}
 		if !db.reservations.Reserve(plan) {
 			version.Unref()
@@ -485,7 +485,7 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 	if plan := compaction.PickDeleteOnly(version, busy, db.nowMillis()); plan != nil {
 		return plan
 	}
-	blobs, reclaimed, rebuilding := damage.BlobView(version), db.puncher.reclaimedBytes(), db.puncher.rebuilding.Load()
+	blobs, reclaimed, rebuilding := damage.CollectableBlobs(version), db.puncher.reclaimedBytes(), db.puncher.rebuilding.Load()
 	if !rebuilding && compaction.BlobGCUrgent(blobs, reclaimed) {
 		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, db.compactionOptions()); plan != nil {
 			return plan

@@ -330,7 +330,7 @@ func TestHardLinkedCopy(t *testing.T) {
 	require.False(t, requireIntactOrCorrupt(t, small(mem), "copy", nil, "copy"))
 }
 
-// TestDroppedTail damages the files of a crashed database where no sync mark vouches for them.
+// TestDroppedTail damages the files of a crashed database past their last sync mark.
 func TestDroppedTail(t *testing.T) {
 	mem, want := vfs.NewMem(), map[string]string{}
 	opts := small(mem)

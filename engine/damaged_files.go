@@ -211,7 +211,7 @@ func (db *DB) corruptions(version *manifest.Version) (out []CorruptionInfo) {
 }
 
 // replaceDamagedLogs runs at the start of Close. If Verify has found damage in the manifest or the
-// WAL, it writes their contents anew from memory, because the next Open could not read them.
+// WAL, it rewrites their contents from memory, because the next Open could not read them.
 func (db *DB) replaceDamagedLogs() (err error) {
 	if db.readOnly || db.damage.set() == nil || db.closed.Load() {
 		return nil

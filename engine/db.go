@@ -152,7 +152,7 @@ func (db *DB) Close() error {
 			db.queue.stageMu.Unlock()
 		}
 	}
-	reserve := db.reserveAtRest()
+	reserve := db.reserveSizeAtClose()
 	if rs := db.readState.Swap(nil); rs != nil {
 		rs.unref()
 	}

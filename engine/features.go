@@ -68,7 +68,7 @@ func (db *DB) probe() error {
 // loadManifest sets db.set. It returns ErrUnsupported if the database cannot be read correctly or,
 // if writable is true, if a write would harm the RocksDB that owns it.
 func (db *DB) loadManifest(dir *directory, writable bool) error {
-	return db.loadSet(dir, writable, func() (*manifest.Set, error) {
+	return db.loadManifestWith(dir, writable, func() (*manifest.Set, error) {
 		set, err := manifest.Recover(db.reserve, db.dir, db.manifestOptions())
 		if err != nil || set.TornTail() == nil {
 			return set, err
@@ -78,8 +78,8 @@ func (db *DB) loadManifest(dir *directory, writable bool) error {
 	})
 }
 
-// loadSet is like loadManifest, but takes db.set from load.
-func (db *DB) loadSet(dir *directory, writable bool, load func() (*manifest.Set, error)) (err error) {
+// loadManifestWith is like loadManifest, but takes db.set from load.
+func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*manifest.Set, error)) (err error) {
 	o := &optionsFile{}
 	if dir.has(filename.Options) {
 		if o, err = dir.readOptions(dir.newest(filename.Options)); err != nil {

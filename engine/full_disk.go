@@ -23,35 +23,40 @@ import (
 // reserveFS), and compares the available space, which is the reserve plus the free space, with
 // three thresholds (see spaceNeeds):
 //
-//  1. A put that would go below needs.put waits for a flush, which frees the WAL, and for a purge
-//     (see purge.go). If they free too little, it is rejected. Deletes continue.
-//  2. Below needs.purge, the largest table could no longer be rewritten. The delete that reaches
-//     this threshold waits in the same way, but then continues.
-//  3. Below needs.flush, the memtables could no longer be flushed, by this DB or by the next Open.
-//     Only range deletes, which can free whole tables, may use half of its margin.
+//  1. needs.put: a put that would go below it waits for a flush, which frees the WAL, and for a
+//     purge (see compaction.Purge). If they free too little, the put is rejected. Deletes continue.
+//  2. needs.purge: below it, the largest table could no longer be rewritten. The delete that
+//     reaches this threshold waits in the same way, but then continues.
+//  3. needs.flush: below it, neither this DB nor the next Open could flush the memtables, so
+//     deletes are rejected too. Range deletes can free whole tables, and may therefore go
+//     metadataBytes/2 lower.
 //
-// A compaction starts only if its whole output fits. If a plan does not, the database is starved,
-// and purges reclaim the space instead. There is no state to leave when space returns: the next
-// write measures it and refills the reserve.
+// Measuring the space takes system calls. Each measurement therefore grants a write budget
+// (reserveFS.writeBudget), and only the write that exhausts it measures again.
+//
+// A compaction starts only if its whole output fits in diskSpace.compactionBudget. If it does not,
+// purges reclaim the space instead. The database has no read-only mode to leave when space returns.
+// The next write measures the space and refills the reserve.
 
 const (
 	// metadataBytes covers small files and the rounding of file sizes to blocks.
 	metadataBytes = 128 << 10
 	// deleteBytes is the space for deletes between two purges.
 	deleteBytes = 256 << 10
-	// minGrowthBytes is the least number of bytes by which the reserve stays ahead of the puts.
+	// minGrowthBytes is the minimum by which an active database enlarges the reserve beyond
+	// needs.put, so that not every put has to resize the file.
 	minGrowthBytes = 256 << 10
 	// maxPurgeBytes limits the part of the reserve that is held for rewriting files.
 	maxPurgeBytes = 512 << 20
 	// With roomyBytes of free space, the reserve holds at most 1/32 of the database for rewrites.
-	roomyBytes = 2 << 30
+	ampleFreeBytes = 2 << 30
 	// With less than tightBytes to spare, the WAL is not preallocated.
-	tightBytes = 32 << 20
+	lowSpaceBytes = 32 << 20
 	// entryBytes bounds the space that a memtable or a table adds to an operation of a batch.
 	entryBytes = 64
 )
 
-// spaceNeeds holds the sizes, in bytes, from which the thresholds for the available space follow.
+// spaceNeeds holds the sizes, in bytes, that determine the three thresholds.
 type spaceNeeds struct {
 	unflushed int64 // the memtables, which bound the size of their flush
 	rewrite   int64 // the largest rewrite that a purge may need
@@ -83,7 +88,7 @@ func newSpaceNeeds(rs *readState, free int64) (n spaceNeeds) {
 		n.manifest += 64
 		largestBlob = max(largestBlob, int64(b.Bytes-b.GarbageBytes))
 	}
-	if n.rewrite = min(largestTable+largestBlob, maxPurgeBytes); free >= roomyBytes {
+	if n.rewrite = min(largestTable+largestBlob, maxPurgeBytes); free >= ampleFreeBytes {
 		n.rewrite = min(n.rewrite, n.stored/32)
 	}
 	return n
@@ -94,14 +99,17 @@ func withMargin(bytes int64) int64 { return bytes + bytes/8 }
 
 // diskSpace holds the results of the last measurement, and the state of purges.
 type diskSpace struct {
-	room      atomic.Int64 // bytes that compactions may write; unlimited if there is no limit
-	fileLimit atomic.Int64 // size that new files should not exceed; 0 if there is no limit
-	short     atomic.Bool  // the available space is near or below needs.put
-	starved   atomic.Bool  // a compaction is due, but does not fit
-	claimed   atomic.Int64 // bytes of room that running compactions may use
-	unwritten atomic.Int64 // the part of claimed that they have not written yet
-	admitted  atomic.Int64 // bytes of measured writes that have not reached the memtable yet
-	mark      atomic.Int64 // space above needs.flush at which deletes wait next; 0 for needs.purge
+	compactionBudget  atomic.Int64 // bytes that compactions may write, or unlimited
+	fileLimit         atomic.Int64 // size that new files should not exceed; 0 if there is no limit
+	nearlyFull        atomic.Bool  // the available space is near or below needs.put
+	compactionBlocked atomic.Bool  // a compaction is due, but does not fit
+	claimed           atomic.Int64 // the part of compactionBudget that running compactions may use
+	unwritten         atomic.Int64 // the part of claimed that they have not written yet
+	admitted          atomic.Int64 // bytes of measured writes that have not reached the memtable yet
+
+	// deleteThreshold is set when a purge has failed to get back above needs.purge. Deletes then
+	// wait again only at needs.flush plus this many bytes. If it is 0, they wait at needs.purge.
+	deleteThreshold atomic.Int64
 
 	flushMu sync.Mutex // held by the writer that is freeing the WAL
 	purges  purgeState // guarded by DB.mu
@@ -123,11 +131,11 @@ func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNe
 	}
 	free := r.free()
 	if free == unlimited {
-		r.credit.Store(minGrowthBytes)
-		r.tight.Store(false)
-		s.room.Store(unlimited)
+		r.writeBudget.Store(minGrowthBytes)
+		r.lowSpace.Store(false)
+		s.compactionBudget.Store(unlimited)
 		s.fileLimit.Store(0)
-		s.short.Store(false)
+		s.nearlyFull.Store(false)
 		return unlimited, after
 	}
 	needs := newSpaceNeeds(rs, free)
@@ -145,20 +153,21 @@ func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNe
 	// Small files keep the reserve from taking a large share of a small volume.
 	fileLimit := max(512<<10, available/16+needs.stored/16)
 	s.fileLimit.Store(fileLimit)
-	// Each byte of a write goes to the WAL and also raises the thresholds.
+	// Each byte of a write goes to the WAL and also raises the thresholds, so the writes get half
+	// of the spare space. The factor 8/9 is the inverse of withMargin.
 	spare, unwritten := available-needs.put(), s.unwritten.Load()
-	credit := min(max(held, target)-needs.put(), (spare-unwritten-n)/2, max(fileLimit-needs.unflushed, minGrowthBytes)) / 9 * 8
-	r.credit.Store(credit)
-	r.tight.Store(spare-unwritten < tightBytes)
+	writeBudget := min(max(held, target)-needs.put(), (spare-unwritten-n)/2, max(fileLimit-needs.unflushed, minGrowthBytes)) / 9 * 8
+	r.writeBudget.Store(writeBudget)
+	r.lowSpace.Store(spare-unwritten < lowSpaceBytes)
 	// Leave some space for the writes that arrive during a compaction.
-	s.room.Store(available - needs.flush() - metadataBytes - max(0, 2*credit, spare/4))
-	s.short.Store(spare < minGrowthBytes)
+	s.compactionBudget.Store(available - needs.flush() - metadataBytes - max(0, 2*writeBudget, spare/4))
+	s.nearlyFull.Store(spare < minGrowthBytes)
 	return available - unwritten - n, after
 }
 
-// reserveAtRest returns the size of the reserve for a database that is being closed, or 0 if it has
-// none.
-func (db *DB) reserveAtRest() int64 {
+// reserveSizeAtClose returns the size of the reserve for a database that is being closed, or 0 if
+// it has none.
+func (db *DB) reserveSizeAtClose() int64 {
 	if db.readOnly {
 		return 0
 	}
@@ -187,17 +196,18 @@ func (s *diskSpace) limitFile(bytes int64) int64 {
 	return bytes
 }
 
-// admit returns ErrNoSpace unless the disk has room for b. Otherwise the caller must subtract
-// measured from diskSpace.admitted once b is committed.
+// admit returns ErrNoSpace if b does not fit on the disk. If b has exhausted the write budget,
+// admit adds its size to diskSpace.admitted and returns that size. The caller must subtract it
+// again once b is committed.
 func (db *DB) admit(b *Batch, policy wal.Policy) (measured int64, err error) {
 	cost := int64(len(b.rep)) + entryBytes*int64(b.count)
 	if policy == wal.PerWrite {
 		cost += 4096 // each sync pads the WAL to a page
 	}
-	if db.reserve.credit.Add(-cost) >= 0 {
+	if db.reserve.writeBudget.Add(-cost) >= 0 {
 		return 0, nil
 	}
-	// Compared with a table, the batch lacks only the trailers and the filter.
+	// Estimate the size of b as a table, which adds a trailer and filter bits to each operation.
 	n := int64(len(b.rep)) + 12*int64(b.count) + 4096
 	available, needs := db.measureSpace(n, false)
 	if available < needs.put() || needs.unflushed > db.disk.limitFile(needs.unflushed) {
@@ -205,7 +215,7 @@ func (db *DB) admit(b *Batch, policy wal.Policy) (measured int64, err error) {
 			return 0, err
 		}
 	} else {
-		db.disk.mark.Store(0)
+		db.disk.deleteThreshold.Store(0)
 	}
 	db.disk.admitted.Add(n)
 	return n, nil
@@ -215,17 +225,17 @@ func (db *DB) admit(b *Batch, policy wal.Policy) (measured int64, err error) {
 // ErrNoSpace if the batch must be rejected.
 func (db *DB) makeSpace(n int64, rep []byte) error {
 	s := &db.disk
-	lastResort := onlyOps(rep, ikey.KindRangeDelete)
+	rangeDeletes := onlyOps(rep, ikey.KindRangeDelete)
 	deletes := onlyOps(rep, ikey.KindRangeDelete, ikey.KindDelete)
 	available, needs := db.measureSpace(n, false)
 	enough := func() bool {
 		if !deletes {
 			return available >= needs.put()
 		}
-		mark := s.mark.Load()
-		return available >= needs.purge() || mark > 0 && available >= needs.flush()+mark
+		threshold := s.deleteThreshold.Load()
+		return available >= needs.purge() || threshold > 0 && available >= needs.flush()+threshold
 	}
-	minFlush, minRatio := int64(64<<10), shortPurgeRatio
+	minFlush, minRatio := int64(64<<10), nearlyFullPurgeRatio
 	if deletes {
 		minFlush, minRatio = 1, 0
 	}
@@ -236,7 +246,8 @@ func (db *DB) makeSpace(n int64, rep []byte) error {
 	if available, needs = db.measureSpace(n, false); enough() {
 		return nil
 	}
-	// Deletes that resumed at the first free byte would outrun the purge and take its room.
+	// Deletes also wait for needs.put. If they resumed as soon as any space was free, they would
+	// use up the space that the purge needs for its next table.
 	deadline := time.Now().Add(db.opts.MaxStall)
 	busy := func() bool {
 		return db.startPurge(minRatio, true) || s.claimed.Load() > 0 || s.admitted.Load() > 0 || db.obsolete.busy()
@@ -251,11 +262,11 @@ func (db *DB) makeSpace(n int64, rep []byte) error {
 	switch {
 	case !deletes && !enough():
 		return errorf(ErrNoSpace, "the remaining %d bytes are reserved for deletes; delete keys or free disk space: no space left on device", available+n)
-	case available < needs.flush() && !(lastResort && available >= needs.flush()-metadataBytes/2):
+	case available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2):
 		return errorf(ErrNoSpace, "the deletes need %d bytes, but only %d remain; delete fewer keys at a time, or free disk space: no space left on device", needs.flush()+n, available+n)
 	}
-	if s.mark.Store(0); available < needs.purge() { // another purge is futile until more keys are deleted
-		s.mark.Store(max(1, available-needs.flush()-metadataBytes/2))
+	if s.deleteThreshold.Store(0); available < needs.purge() { // another purge is futile until more keys are deleted
+		s.deleteThreshold.Store(max(1, available-needs.flush()-metadataBytes/2))
 	}
 	return nil
 }
@@ -302,30 +313,30 @@ func (db *DB) waitForRemovals(ctx context.Context) {
 
 // spaceFreed moves the space of deleted files into the reserve before another program can take it.
 func (db *DB) spaceFreed() {
-	if db.reserve.tight.Load() || db.disk.starved.Load() {
+	if db.reserve.lowSpace.Load() || db.disk.compactionBlocked.Load() {
 		db.measureSpace(0, false)
 		db.schedule()
 	}
 }
 
-// tendSpace is the periodic check of the disk. An idle database gives up the part of its reserve
+// checkSpace is the periodic check of the disk. An idle database releases the part of its reserve
 // that it does not need.
-func (db *DB) tendSpace(idle bool) {
+func (db *DB) checkSpace(idle bool) {
 	db.measureSpace(0, idle)
-	if db.disk.starved.Load() {
+	if db.disk.compactionBlocked.Load() {
 		db.schedule()
 	}
-	if db.disk.short.Load() {
-		db.startPurge(shortPurgeRatio, false)
-	} else if db.disk.starved.Load() {
-		db.startPurge(starvedPurgeRatio, false)
+	if db.disk.nearlyFull.Load() {
+		db.startPurge(nearlyFullPurgeRatio, false)
+	} else if db.disk.compactionBlocked.Load() {
+		db.startPurge(blockedPurgeRatio, false)
 	}
 }
 
-// relaxBackpressure removes from p the backlog that compactions have no space to work off. It would
-// otherwise block the deletes that make that space.
+// relaxBackpressure makes p ignore the compaction backlog while compactions do not fit on the disk.
+// That backlog would otherwise stall the deletes that free space.
 func (db *DB) relaxBackpressure(p *writeController) {
-	if !db.disk.starved.Load() {
+	if !db.disk.compactionBlocked.Load() {
 		return
 	}
 	db.mu.Lock()
@@ -335,18 +346,18 @@ func (db *DB) relaxBackpressure(p *writeController) {
 	}
 }
 
-// spaceNeeded returns the room that plan needs.
+// spaceNeeded returns the disk space that plan needs for its outputs.
 func (db *DB) spaceNeeded(v *manifest.Version, plan *compaction.Plan) int64 {
 	return withMargin(plan.SpaceNeeded(v, db.nowMillis()))
 }
 
-// claimSpace keeps writes and other compactions from counting on the room for plan. The caller must
-// pass the result to useClaim.
+// claimSpace sets aside the disk space for plan, so that writes and other compactions do not use
+// it. The caller must pass the result to useClaim.
 func (db *DB) claimSpace(v *manifest.Version, plan *compaction.Plan) int64 {
 	need := db.spaceNeeded(v, plan)
 	db.disk.claimed.Add(need)
 	db.disk.unwritten.Add(need)
-	db.reserve.credit.Store(0)
+	db.reserve.writeBudget.Store(0)
 	return need
 }
 
@@ -371,20 +382,20 @@ const maxOversizedPlans = 8
 // caller must hold db.mu.
 func (db *DB) pickFitting(v *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
 	s := &db.disk
-	room := s.room.Load()
-	// A quota shows only as a failed write.
-	starved := room != unlimited && errors.Is(db.background.compactErr, ErrNoSpace)
-	defer func() { s.starved.Store(starved) }()
+	budget := s.compactionBudget.Load()
+	// The free space does not reflect a quota, so a failed compaction is the only sign of one.
+	blocked := budget != unlimited && errors.Is(db.background.compactErr, ErrNoSpace)
+	defer func() { s.compactionBlocked.Store(blocked) }()
 	for range maxOversizedPlans {
 		plan := db.pickCompaction(v, busy)
-		if plan == nil || room == unlimited {
+		if plan == nil || budget == unlimited {
 			return plan
 		}
 		need := db.spaceNeeded(v, plan)
-		if need == 0 || need <= room-s.claimed.Load() {
+		if need == 0 || need <= budget-s.claimed.Load() {
 			return plan
 		}
-		starved = starved || need > room
+		blocked = blocked || need > budget
 		if busy == nil {
 			busy = new(compaction.Reservations)
 		}

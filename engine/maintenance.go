@@ -31,7 +31,7 @@ func (db *DB) maintenanceLoop() {
 		} else {
 			idle++
 		}
-		db.tendSpace(idle >= idleTicks)
+		db.checkSpace(idle >= idleTicks)
 		switch {
 		case idle == idleTicks && db.flushWouldReclaimSpace():
 			_ = db.flush(db.ctx, false) // the flusher reports its own errors

@@ -386,7 +386,7 @@ func (db *DB) walOptions() wal.Options {
 		FileName:     func(num uint64) string { return filename.Base(filename.Log, num) },
 		SegmentBytes: db.budget.memtable + db.budget.memtable/8,
 		MaxRecycled:  2,
-		SkipZeroing:  db.reserve.tight.Load,
+		SkipZeroing:  db.reserve.lowSpace.Load,
 		Remove:       func(name string) error { return db.obsolete.addWAL(db, name) },
 		Padding:      batch.Padding,
 		MinPadding:   batch.MinPadding,

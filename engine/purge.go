@@ -18,10 +18,10 @@ type purgeState struct {
 	running   bool
 	notBefore time.Time // end of the pause after the last purge
 
-	// The last purge started from this state with this minimum ratio, and may have skipped files.
+	// These describe the last purge.
 	last       purgeInputs
 	minRatio   float64
-	incomplete bool
+	incomplete bool // it failed or skipped a file
 }
 
 // purgeInputs is the part of a database's state that determines which entries are garbage.
@@ -33,8 +33,8 @@ type purgeInputs struct {
 const (
 	// A background purge rewrites a table if more than this share of it is garbage. The share is
 	// lower once puts no longer fit, and zero for a waiting delete and for Compact.
-	starvedPurgeRatio = 1.0 / 8
-	shortPurgeRatio   = 1.0 / 64
+	blockedPurgeRatio    = 1.0 / 8
+	nearlyFullPurgeRatio = 1.0 / 64
 	// minBlobGarbage is the garbage per live byte that a purge leaves in a blob file.
 	minBlobGarbage = 1.0 / 16
 	// purgePauseFactor is the pause between two purges, as a multiple of the duration of the first.
@@ -75,26 +75,27 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 }
 
 // compactOrPurge is the part of Compact after the flush. If the disk is full or a merge does not
-// fit, it purges [lo, hi] first. If the merges still do not fit, the space is reclaimed anyway.
+// fit, it purges [lo, hi] first. It is not an error if the merges still do not fit, because the
+// purge has reclaimed the space.
 func (db *DB) compactOrPurge(ctx context.Context, lo, hi []byte) error {
 	db.measureSpace(0, false)
 	defer db.measureSpace(0, true)
-	if !db.disk.short.Load() {
-		if err := db.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) || db.disk.room.Load() == unlimited {
+	if !db.disk.nearlyFull.Load() {
+		if err := db.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) || db.disk.compactionBudget.Load() == unlimited {
 			return err
 		}
 	}
 	db.freeWAL(1)
 	purgeErr := db.purge(ctx, lo, hi, 0)
-	db.settledRoom(ctx)
+	db.purgeBudget(ctx) // waits for the freed space and updates compactionBudget
 	if err := db.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) {
 		return err
 	}
 	return purgeErr
 }
 
-// errNoRoom means that the output of a compaction or a purge might not fit on the disk.
-var errNoRoom = errorf(ErrNoSpace, "too little space to rewrite a file; close iterators and snapshots, delete more keys, or free disk space: no space left on device")
+// errNoSpaceToRewrite means that the output of a compaction or a purge might not fit on the disk.
+var errNoSpaceToRewrite = errorf(ErrNoSpace, "too little space to rewrite a file; close iterators and snapshots, delete more keys, or free disk space: no space left on device")
 
 // purge reclaims space one file at a time. It rewrites the tables that overlap [lo, hi] and have
 // more than minRatio of garbage, and then collects the garbage in blob files.
@@ -137,7 +138,7 @@ func (db *DB) purgeOnce(ctx context.Context, lo, hi []byte, minRatio float64) (p
 		}
 		return e != nil && !errors.Is(e, ErrNoSpace) && !errors.Is(e, ErrCorruption)
 	}
-	// Go from old to new, so that a tombstone has nothing left to hide when its turn comes.
+	// Go from old to new. A tombstone can be dropped only after the entries that it deletes.
 	for level := manifest.NumLevels - 1; level >= 0; level-- {
 		v := db.set.Current()
 		tables := v.Overlaps(level, lo, hi)
@@ -170,15 +171,15 @@ func (db *DB) purgeTable(ctx context.Context, level int, t *manifest.Table, minR
 	if err != nil || ratio <= minRatio {
 		return false, classify(err)
 	}
-	if need := withMargin(int64((1 - ratio) * float64(plan.Bytes()))); need > 0 && need > db.settledRoom(ctx) {
-		return false, errNoRoom
+	if need := withMargin(int64((1 - ratio) * float64(plan.Bytes()))); need > 0 && need > db.purgeBudget(ctx) {
+		return false, errNoSpaceToRewrite
 	}
-	err = db.rewrite(ctx, level, t, nil)
+	err = db.runPurge(ctx, level, t, nil)
 	return err == nil, err
 }
 
-// rewrite purges t and relocates its values in the given blob files.
-func (db *DB) rewrite(ctx context.Context, level int, t *manifest.Table, relocate map[uint64]bool) error {
+// runPurge purges t and relocates its values in the given blob files.
+func (db *DB) runPurge(ctx context.Context, level int, t *manifest.Table, relocate map[uint64]bool) error {
 	_, err := db.runManual(ctx, func(v *manifest.Version) *compaction.Plan {
 		plan := compaction.Purge(v, level, t)
 		if plan != nil {
@@ -190,18 +191,19 @@ func (db *DB) rewrite(ctx context.Context, level int, t *manifest.Table, relocat
 	return err
 }
 
-// settledRoom waits for pending deletions, and returns the bytes that a purge may then write. That
-// is more than other compactions may, so that a purge still fits when deletes reach needs.purge.
-func (db *DB) settledRoom(ctx context.Context) int64 {
+// purgeBudget waits for pending deletions, and returns the bytes that a purge may then write. The
+// result exceeds the budget of other compactions by metadataBytes, so that a purge still fits when
+// deletes reach needs.purge.
+func (db *DB) purgeBudget(ctx context.Context) int64 {
 	db.waitForRemovals(ctx)
 	db.measureSpace(0, false)
-	return min(db.disk.room.Load(), unlimited/2) + metadataBytes - db.disk.claimed.Load()
+	return min(db.disk.compactionBudget.Load(), unlimited/2) + metadataBytes - db.disk.claimed.Load()
 }
 
-// purgeBlobs frees as many blob files with garbage as there is room to copy the live values of. It
-// reports whether it freed any.
+// purgeBlobs frees as many blob files with garbage as it can, by copying their live values into the
+// available space. It reports whether it freed any.
 func (db *DB) purgeBlobs(ctx context.Context) (bool, error) {
-	room := db.settledRoom(ctx)
+	budget := db.purgeBudget(ctx)
 	v := db.set.Current()
 	levels, blobs := v.Levels, v.Blobs
 	v.Unref()
@@ -223,18 +225,18 @@ func (db *DB) purgeBlobs(ctx context.Context) (bool, error) {
 		}
 	}
 	for _, b := range candidates {
-		if need += live(b); withMargin(need) <= room {
+		if need += live(b); withMargin(need) <= budget {
 			relocate[b.Num] = true
 		}
 	}
 	if len(relocate) == 0 {
-		return false, errNoRoom
+		return false, errNoSpaceToRewrite
 	}
 	for level, tables := range levels {
 		for _, t := range tables {
 			refers := slices.ContainsFunc(t.Stats.BlobRefs, func(r manifest.BlobRef) bool { return relocate[r.Num] })
 			if refers || t.OldestBlob != 0 && !t.Stats.BlobRefsKnown {
-				if err := db.rewrite(ctx, level, t, relocate); err != nil {
+				if err := db.runPurge(ctx, level, t, relocate); err != nil {
 					return false, err
 				}
 			}
@@ -242,6 +244,6 @@ func (db *DB) purgeBlobs(ctx context.Context) (bool, error) {
 	}
 	v = db.set.Current()
 	defer v.Unref()
-	// A concurrent compaction may have moved some references out of reach.
+	// A concurrent compaction may have moved some references to tables that were not rewritten.
 	return slices.ContainsFunc(candidates, func(b *manifest.Blob) bool { return v.Blobs[b.Num] == nil }), nil
 }

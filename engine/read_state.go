@@ -117,7 +117,7 @@ func (rs *readState) unref() {
 func (rs *readState) debt() int64 {
 	rs.debtOnce.Do(func() {
 		db, v := rs.db, rs.version
-		rs.debtBytes = db.policyFor(v, 0).Debt(v) + compaction.BlobGCDebt(db.damage.set().BlobView(v), db.puncher.reclaimedBytes())
+		rs.debtBytes = db.policyFor(v, 0).Debt(v) + compaction.BlobGCDebt(db.damage.set().CollectableBlobs(v), db.puncher.reclaimedBytes())
 	})
 	return rs.debtBytes
 }

@@ -134,7 +134,7 @@ func (r *repairer) run() (_ *RepairReport, err error) {
 	} else if err == nil && !exists {
 		return nil, errorf(ErrNotDatabase, "%s holds no database: check the path", r.db.dir)
 	}
-	if err := r.db.loadSet(r.dir, true, r.loadTree); err != nil {
+	if err := r.db.loadManifestWith(r.dir, true, r.loadTree); err != nil {
 		return nil, err
 	}
 	problems, err := r.check()
@@ -267,7 +267,7 @@ func (r *repairer) keepEvidence() error {
 	return r.savePendingReport()
 }
 
-// newState returns the repaired tree, with the garbage of each blob file counted anew.
+// newState returns the repaired tree, with the garbage of each blob file recounted.
 func (r *repairer) newState() *manifest.Edit {
 	state := *r.tree.State
 	next := r.db.set.NewFileNum()

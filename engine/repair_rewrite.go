@@ -279,14 +279,14 @@ type callbackIter struct {
 	err   error
 }
 
-var errIterClosed = errors.New("the iterator was closed")
+var errStopEmitting = errors.New("the iterator was closed")
 
 func newCallbackIter(produce func(emit func(ikey.Key, []byte) error) error) *callbackIter {
 	it := &callbackIter{}
 	it.next, it.stop = iter.Pull2(func(yield func(ikey.Key, []byte) bool) {
 		it.err = produce(func(key ikey.Key, value []byte) error {
 			if !yield(key, value) {
-				return errIterClosed
+				return errStopEmitting
 			}
 			return nil
 		})

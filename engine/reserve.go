@@ -22,16 +22,18 @@ type reserveFS struct {
 	vfs.FS
 	dir string
 
-	// credit is the number of bytes that may be written before the space must be measured again.
-	credit atomic.Int64
-	// tight is true if space is too scarce to preallocate or zero the WAL ahead of its records.
-	tight atomic.Bool
+	// writeBudget is the number of bytes that may be written before the space must be measured
+	// again.
+	writeBudget atomic.Int64
+	// lowSpace is true if space is too scarce to preallocate or zero the WAL ahead of its records.
+	lowSpace atomic.Bool
 
 	mu sync.Mutex // held while the reserve file is measured or resized
 }
 
-// drawSlack is released in addition to the length of a failed write, for the file system's own use.
-const drawSlack = 32 << 10
+// releaseSlack is released in addition to the length of a failed write, for the file system's own
+// use.
+const releaseSlack = 32 << 10
 
 func (r *reserveFS) path() string { return filename.Path(r.dir, filename.Reserve, 0) }
 
@@ -80,8 +82,8 @@ func (r *reserveFS) resize(target int64, shrink bool) (held, available int64) {
 	if !errors.Is(f.Preallocate(target), ErrNoSpace) {
 		return r.held(), held + free
 	}
-	// A quota or another writer keeps us from using the space that is reported as free.
-	for step := (target - held) / 2; step >= drawSlack; step /= 2 {
+	// A quota or another writer makes some of the free space unusable. Search for the limit.
+	for step := (target - held) / 2; step >= releaseSlack; step /= 2 {
 		if f.Preallocate(held+step) == nil {
 			held += step
 		}
@@ -90,13 +92,13 @@ func (r *reserveFS) resize(target int64, shrink bool) (held, available int64) {
 	return held, held
 }
 
-// draw releases space for a write of n bytes if err means that the disk is full. It reports whether
-// the caller should try again.
-func (r *reserveFS) draw(err error, n int) bool {
+// releaseFor releases space for a write of n bytes if err means that the disk is full. It reports
+// whether the caller should try again.
+func (r *reserveFS) releaseFor(err error, n int) bool {
 	if err == nil || !errors.Is(err, ErrNoSpace) {
 		return false
 	}
-	r.credit.Store(0)
+	r.writeBudget.Store(0)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f, err := r.FS.OpenReadWrite(r.path(), vfs.Buffered)
@@ -104,15 +106,15 @@ func (r *reserveFS) draw(err error, n int) bool {
 		return false
 	}
 	defer f.Close()
-	r.tight.Store(true)
+	r.lowSpace.Store(true)
 	size, err := f.Size()
-	return err == nil && size > 0 && f.Truncate(max(0, size-int64(n)-drawSlack)) == nil
+	return err == nil && size > 0 && f.Truncate(max(0, size-int64(n)-releaseSlack)) == nil
 }
 
 // changeDir runs op, which adds a directory entry. It tries only twice, because the reserve cannot
 // provide inodes.
 func (r *reserveFS) changeDir(op func() error) error {
-	if err := op(); !r.draw(err, 0) {
+	if err := op(); !r.releaseFor(err, 0) {
 		return err
 	}
 	return op()
@@ -143,19 +145,19 @@ func (r *reserveFS) wrap(f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &reserveUser{File: f, reserve: r}, nil
+	return &reserveBackedFile{File: f, reserve: r}, nil
 }
 
-// reserveUser is a file whose writes may draw on the reserve.
-type reserveUser struct {
+// reserveBackedFile is a file whose writes may use the reserve.
+type reserveBackedFile struct {
 	vfs.File
 	reserve *reserveFS
 }
 
 // WriteAt implements vfs.File.
-func (f *reserveUser) WriteAt(p []byte, off int64) (int, error) {
+func (f *reserveBackedFile) WriteAt(p []byte, off int64) (int, error) {
 	for {
-		if n, err := f.File.WriteAt(p, off); !f.reserve.draw(err, len(p)-n) {
+		if n, err := f.File.WriteAt(p, off); !f.reserve.releaseFor(err, len(p)-n) {
 			return n, err
 		}
 	}
@@ -163,28 +165,28 @@ func (f *reserveUser) WriteAt(p []byte, off int64) (int, error) {
 
 // Sync implements vfs.File. Some file systems report a full disk only here. A failed sync must not
 // be repeated, so Sync releases space for the caller's next attempt with a new file.
-func (f *reserveUser) Sync() error {
+func (f *reserveBackedFile) Sync() error {
 	err := f.File.Sync()
 	if errors.Is(err, ErrNoSpace) {
 		size, _ := f.Size()
-		f.reserve.draw(err, int(min(size, math.MaxInt32)))
+		f.reserve.releaseFor(err, int(min(size, math.MaxInt32)))
 	}
 	return err
 }
 
 // Preallocate implements vfs.File. If space is scarce, it only extends the file.
-func (f *reserveUser) Preallocate(size int64) error {
+func (f *reserveBackedFile) Preallocate(size int64) error {
 	before, err := f.Size()
 	if err != nil {
 		return err
 	}
-	if !f.reserve.tight.Load() {
+	if !f.reserve.lowSpace.Load() {
 		err := f.File.Preallocate(size)
 		if !errors.Is(err, ErrNoSpace) || f.reserve.free() == unlimited {
 			return err
 		}
-		f.reserve.tight.Store(true)
-		f.reserve.credit.Store(0)
+		f.reserve.lowSpace.Store(true)
+		f.reserve.writeBudget.Store(0)
 		if err := f.Truncate(before); err != nil { // frees any part that was allocated
 			return err
 		}

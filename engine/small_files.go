@@ -31,7 +31,7 @@ func (db *DB) compactSmallFiles() {
 		db.mu.Lock()
 		version := db.set.Current()
 		plan := db.pickCheapCompaction(version, o)
-		reserved := plan != nil && db.spaceNeeded(version, plan) <= max(0, db.disk.room.Load()) && db.reservations.Reserve(plan)
+		reserved := plan != nil && db.spaceNeeded(version, plan) <= max(0, db.disk.compactionBudget.Load()) && db.reservations.Reserve(plan)
 		db.mu.Unlock()
 		if !reserved {
 			version.Unref()

@@ -28,13 +28,15 @@ func (r *rangeTombstones) noteEntry(key ikey.Key) {
 		return
 	}
 	if s.Len() > maxSearchedTombstones {
-		r.stopHiding(s.MaxSeq())
+		r.raiseHidingSeq(s.MaxSeq())
 	} else if seq, ok := s.Cover(key.User, key.Seq()); ok {
-		r.stopHiding(seq)
+		r.raiseHidingSeq(seq)
 	}
 }
 
-func (r *rangeTombstones) stopHiding(seq uint64) { r.hidingSeq.Store(max(r.hidingSeq.Load(), seq+1)) }
+func (r *rangeTombstones) raiseHidingSeq(seq uint64) {
+	r.hidingSeq.Store(max(r.hidingSeq.Load(), seq+1))
+}
 
 // bytes returns the memory that the tombstones cost. They are on the Go heap, which the garbage
 // collector lets double between cycles.
@@ -46,7 +48,7 @@ func (r *rangeTombstones) bytes() int64 { return 2 * r.set.Load().Bytes() }
 func (m *Memtable) AddRangeDelete(start, end []byte, seq uint64) {
 	r := &m.ranges
 	if seq < r.aboveEntries {
-		r.stopHiding(seq)
+		r.raiseHidingSeq(seq)
 	}
 	r.set.Store(r.set.Load().Add(rangedel.Tombstone{Start: bytes.Clone(start), End: bytes.Clone(end), Seq: seq}))
 }

@@ -38,7 +38,7 @@ type Cache struct {
 	changed sync.Cond  // on mu; signaled when a read or an open ends
 	lru     list.List  // the files that have a descriptor, least recently used first
 	opening int        // descriptors that are being opened
-	starved int        // calls of closeOne; each may be holding up one of those opens
+	waiting int        // calls of closeOne; each may be holding up one of those opens
 }
 
 // New returns a Cache that keeps at most limit files of fsys open. limit must be positive.
@@ -89,13 +89,13 @@ func (c *Cache) takeIdle() vfs.File {
 // false if the cache has none.
 func (c *Cache) closeOne() bool {
 	c.mu.Lock()
-	c.starved++
+	c.waiting++
 	c.changed.Broadcast()
 	fd := c.takeIdle()
-	for ; fd == nil && (c.lru.Len() > 0 || c.opening > c.starved); fd = c.takeIdle() {
+	for ; fd == nil && (c.lru.Len() > 0 || c.opening > c.waiting); fd = c.takeIdle() {
 		c.changed.Wait()
 	}
-	c.starved--
+	c.waiting--
 	c.changed.Broadcast()
 	c.mu.Unlock()
 	if fd != nil {

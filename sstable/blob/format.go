@@ -55,7 +55,8 @@
 //
 // RocksDB writes 0 as a record's expiration, and ignores the field in a file without TTLs. For a
 // compressed value, this package stores the uncompressed length there (4 bytes), followed by the
-// tag "size". The header's checksum then vouches for the length without a read of the value.
+// tag "size". The header's checksum covers the length, so a reader can trust it without reading the
+// value.
 package blob
 
 import (
