@@ -74,23 +74,23 @@ func (p *aroundDamage) pickSink(v *manifest.Version, s *shape, busy *Reservation
 	return nil
 }
 
-// sink returns a plan that moves the damaged tables of in down, or that clears their way. It
-// returns nil if they cannot go any deeper.
+// sink returns a plan that moves the damaged tables of in down, or that first compacts the tables
+// directly below them. It returns nil if they cannot go any deeper.
 func (p *aroundDamage) sink(v *manifest.Version, in Input, busy *Reservations) *Plan {
 	keys, next := rangeOfAll(in.Tables), in.Level+1
-	ways := []Input{in}
+	candidates := []Input{in}
 	if below := overlappingIn(v, next, keys); len(below) > 0 {
-		ways = nil
+		candidates = nil
 		for group := range cleanGroups(below) {
 			if next == bottom || p.damage.stuck(v, next, group) {
 				return nil
 			}
-			ways = append(ways, Input{next, group})
+			candidates = append(candidates, Input{next, group})
 		}
 	}
-	for _, way := range ways {
-		output := max(way.Level+1, deepestFreeLevel(v, way.Level, rangeOfAll(way.Tables)))
-		if plan := planMoveOrMerge(v, way, output); busy.canReserve(plan) {
+	for _, c := range candidates {
+		output := max(c.Level+1, deepestFreeLevel(v, c.Level, rangeOfAll(c.Tables)))
+		if plan := planMoveOrMerge(v, c, output); busy.canReserve(plan) {
 			return plan
 		}
 	}

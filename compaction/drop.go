@@ -12,8 +12,8 @@ import (
 )
 
 // PickDrop returns a plan with DropIfDeleted for a damaged table that newer range tombstones may
-// cover, or nil. Only Run can tell whether they do, so the caller must remember the tables that it
-// has tried in vain and make tried return true for them.
+// cover, or nil. Only Run can tell whether they do, so the caller must remember the tables that Run
+// could not drop and make tried return true for them.
 func (d Damage) PickDrop(v *manifest.Version, busy *Reservations, tried func(*manifest.Table) bool) *Plan {
 	if len(d) == 0 {
 		return nil
@@ -45,7 +45,7 @@ func (d Damage) newerRangeDelTables(v *manifest.Version, level int, t *manifest.
 	return out
 }
 
-// dropIfDeleted runs a plan with DropIfDeleted. The table's own range tombstones may go with it,
+// dropIfDeleted runs a plan with DropIfDeleted. The table's own range tombstones are dropped too,
 // because the newer ones cover everything that they do.
 func dropIfDeleted(env *Env, plan *Plan) (*Result, error) {
 	level, t := plan.Inputs[0].Level, plan.Inputs[0].Tables[0]

@@ -32,10 +32,10 @@ func compactRangeDels(in *rangedel.Set, snapshots []uint64, bottommost func(star
 // table.
 const propertyHidingSeq = "cambium.range-del.hiding-seq"
 
-// HidingSeq returns a sequence number from which on each range tombstone of a table is newer than
-// all entries that the table holds in its range. Such entries exist only for older snapshots, and a
-// reader that sees the tombstone can seek past them. If the table does not record the number, the
-// result is above every sequence number.
+// HidingSeq returns the hiding sequence number of a table. A range tombstone of the table with at
+// least this sequence number hides all of the table's own entries in its range, so a reader that
+// sees the tombstone can seek past them. Such entries exist only for older snapshots. If the table
+// does not record the number, the result is above every sequence number.
 func HidingSeq(p sstable.Properties) uint64 {
 	seq, n := binary.Uvarint([]byte(p.User[propertyHidingSeq]))
 	if n <= 0 || p.ExternalVersion != 0 {

@@ -189,7 +189,8 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 	if err != nil {
 		return err
 	}
-	// Go on after a failure. If a writer has caused it, the next attempt has less left to do.
+	// Continue after a failure that a concurrent writer may have caused, so that the retry has
+	// fewer files to copy.
 	var failed error
 	for _, b := range v.Snapshot().BlobsAdded {
 		err := once(b.Num, func() (backupFile, error) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"math"
 	"path"
 	"slices"
 	"strconv"
@@ -214,7 +215,7 @@ func (d *backupDir) readCatalog(id int) (*backupCatalog, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, err := readAll(d.fs, d.path(catalogName(id)))
+	b, err := vfs.ReadFile(d.fs, d.path(catalogName(id)), math.MaxInt64)
 	if err != nil {
 		return nil, err
 	}

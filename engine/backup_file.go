@@ -42,7 +42,7 @@ func (d *backupDir) store(ctx context.Context, src vfs.File, name string, size i
 	if actual, err := src.Size(); err != nil {
 		return backupFile{}, err
 	} else if actual != size {
-		return backupFile{}, errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d", name, actual, size)
+		return backupFile{}, wrongFileSize(name, actual, size)
 	}
 	i, _ := slices.BinarySearch(d.files, name+".")
 	for ; i < len(d.files) && strings.HasPrefix(d.files[i], name+"."); i++ {
@@ -185,18 +185,3 @@ func copySparse(ctx context.Context, src vfs.File, size int64, fsys vfs.FS, name
 }
 
 func allZero(b []byte) bool { return len(b) == 0 || b[0] == 0 && bytes.Equal(b[1:], b[:len(b)-1]) }
-
-// readAll returns the contents of a file.
-func readAll(fsys vfs.FS, name string) ([]byte, error) {
-	f, err := fsys.Open(name, vfs.Buffered)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	size, err := f.Size()
-	if err != nil {
-		return nil, err
-	}
-	b := make([]byte, size)
-	return b, vfs.ReadFullAt(f, b, 0)
-}

@@ -46,7 +46,8 @@ func Check(dir string) error {
 // Corruption is reported in CheckReport.Problems, even if it prevents opening the database. An
 // error means that the check could not be completed. If a concurrent writer changes the database
 // during a check that finds problems, CheckWith starts over, for up to 20 attempts. It skips the
-// files that the writer deletes meanwhile. DB.Verify is more reliable beside a busy writer.
+// files that the writer deletes meanwhile. DB.Verify is more reliable while the database is being
+// written.
 func CheckWith(ctx context.Context, dir string, opts *Options, progress func(file string, done, total int)) (*CheckReport, error) {
 	for attempt := 1; ; attempt++ {
 		db, err := OpenReadOnly(dir, opts)

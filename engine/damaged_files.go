@@ -31,8 +31,8 @@ import (
 //     refers to the blob file any more.
 //
 // The record is not stored. After the next Open, the first access finds the damage again, unless
-// the file has been restored. Verify and Compact withdraw the record of a file that reads correctly
-// again, because the fault may have been in the memory or a cable.
+// the file has been restored. Verify and Compact remove the record of a file that reads correctly
+// again, because the fault may have been transient, for example in RAM.
 
 // CorruptionInfo describes a damaged file.
 type CorruptionInfo struct {
@@ -57,7 +57,7 @@ func (c CorruptionInfo) String() string {
 
 // damagedFiles records the files in which corruption has been found.
 type damagedFiles struct {
-	nums atomic.Pointer[compaction.Damage] // the keys of files; replaced under mu
+	nums atomic.Pointer[compaction.Damage] // the file numbers in files; replaced under mu
 
 	mu    sync.Mutex // guards files and their fields
 	files map[uint64]*damagedFile
@@ -123,7 +123,7 @@ func (db *DB) reportCorruption(err error) bool {
 	if !ok || db.damage.set()[num] {
 		return ok
 	}
-	version := db.set.Current() // delays the file's deletion, which removes the record
+	version := db.set.Current() // the file's deletion removes the record, so it must wait
 	defer version.Unref()
 	if !db.needsFile(version, kind, num) {
 		return false

@@ -52,6 +52,7 @@
 // The directory contains CURRENT, LOCK, MANIFEST-*, the WAL (*.log), tables (*.sst) and blob files
 // (*.blob) in the formats of RocksDB 7.8. RocksDB ignores the additional files: CAMBIUM-LEDGER
 // holds the [CumulativeWriteStats], CAMBIUM-DEAD lists the garbage in blob files while the database
-// is closed, CAMBIUM-CLOSED records a clean close, and CAMBIUM-MIRROR is a copy of the manifest for
-// [Repair]. Do not copy the directory of an open database; use [DB.Backup] or [DB.Checkpoint].
+// is closed, CAMBIUM-CLOSED records a clean close, CAMBIUM-RESERVE holds disk space for deletes and
+// recovery, and CAMBIUM-MIRROR is a copy of the manifest for [Repair]. Do not copy the directory of
+// an open database; use [DB.Backup] or [DB.Checkpoint].
 package engine

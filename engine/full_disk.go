@@ -48,7 +48,8 @@ const (
 	minGrowthBytes = 256 << 10
 	// maxPurgeBytes limits the part of the reserve that is held for rewriting files.
 	maxPurgeBytes = 512 << 20
-	// With roomyBytes of free space, the reserve holds at most 1/32 of the database for rewrites.
+	// With at least ampleFreeBytes free, the reserve holds at most 1/32 of the database for
+	// rewrites.
 	ampleFreeBytes = 2 << 30
 	// With less than tightBytes to spare, the WAL is not preallocated.
 	lowSpaceBytes = 32 << 20
@@ -415,12 +416,7 @@ func (db *DB) removeOrphansEarly(dir *directory) {
 	}
 	v := db.set.Current()
 	defer v.Unref()
-	live := map[uint64]bool{}
-	for _, level := range v.Levels {
-		for _, t := range level {
-			live[t.Num] = true
-		}
-	}
+	live := tableNums(v)
 	var orphans []string
 	for _, kind := range []filename.Type{filename.Table, filename.Blob} {
 		for _, num := range dir.nums[kind] {

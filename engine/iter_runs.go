@@ -103,7 +103,7 @@ func (c *rangeDelCursor) use(set *rangedel.Set, hidingSeq, readSeq uint64) {
 	c.cursor.Reset(set, readSeq)
 }
 
-// cover is rangedel.Set.Cover for the run, as the reader it sees it.
+// cover is rangedel.Set.Cover for the run, at the iterator's sequence number.
 func (c *rangeDelCursor) cover(it *Iterator, key []byte) (seq uint64, ok bool, err error) {
 	if !c.loaded || !c.keys.Contains(key) {
 		err = c.load(it, key)

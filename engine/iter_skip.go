@@ -10,8 +10,9 @@ import (
 
 // How an iterator passes the entries that it does not return.
 //
-// A step is much cheaper than a seek, and most stretches of such entries are short. The iterator
-// therefore steps over the first few (tuning.skipsBeforeLookup), and then seeks past the rest:
+// A step is much cheaper than a seek, and there are usually only a few such entries in a row. The
+// iterator therefore steps over the first few (tuning.skipsBeforeLookup), and then seeks past the
+// rest:
 //
 //  1. Past the versions of one key that are too new or too old.
 //  2. Past a range tombstone, in every sorted run that is older than the tombstone's run. For any

@@ -59,7 +59,7 @@ func (db *DB) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 		return nil, missingFile(err, name)
 	}
 	if uint64(info.Size()) != t.Size {
-		return nil, errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d: run kvctl db repair, or restore a backup", name, info.Size(), t.Size)
+		return nil, wrongFileSize(name, info.Size(), int64(t.Size))
 	}
 	if err = db.loadTableStats(t); !isDamagedFile(err) {
 		return nil, err
@@ -67,6 +67,11 @@ func (db *DB) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 	// The table cache keeps failing every read of t, so t needs no real statistics.
 	t.Stats = manifest.TableStats{Known: true, BlobRefsKnown: t.OldestBlob == 0}
 	return err, nil
+}
+
+// wrongFileSize returns the error for a table or blob file whose size differs from the manifest's.
+func wrongFileSize(name string, actual, want int64) error {
+	return errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d: run kvctl db repair, or restore a backup", name, actual, want)
 }
 
 // checkBlobAtOpen is like checkTableAtOpen, for a blob file.

@@ -40,7 +40,7 @@ func (d *directory) readOptions(num uint64) (*optionsFile, error) {
 
 var optionUnescaper = strings.NewReplacer(`\\`, `\`, `\:`, ":", `\#`, "#")
 
-// owner returns the program that wrote the file and the setting that gives it away. It returns an
+// owner returns the program that wrote the file and the setting that identifies it. It returns an
 // empty owner for plain RocksDB.
 func (o *optionsFile) owner() (owner, setting string) {
 	if o.values["pebble_version"] != "" {
@@ -60,8 +60,9 @@ func (o *optionsFile) owner() (owner, setting string) {
 }
 
 // namesDBWithTTL reports whether s names the compaction filter or the merge operator of DBWithTTL.
-// That wrapper appends the time of the write to each value. Nothing tells such a value from one
-// that a program wrote without the wrapper, so the engine does not try to remove the suffix.
+// That wrapper appends the time of the write to each value. Such a value cannot be distinguished
+// from one that a program wrote without the wrapper, so the engine does not try to remove the
+// suffix.
 func namesDBWithTTL(s string) bool {
 	return strings.Contains(s, "TtlCompactionFilter") || strings.Contains(s, "TtlMergeOperator") || strings.Contains(s, " By TTL")
 }

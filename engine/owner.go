@@ -133,7 +133,7 @@ func (d *directory) ownerOfEntry(name string) string {
 		}
 	}
 	if d.has(filename.Current) {
-		return "" // the remaining kinds have no CURRENT, so they can only be bystanders here
+		return "" // the owners below write no CURRENT, so this directory is not theirs
 	}
 	if name == "private" && slices.Contains(d.names, "meta") {
 		return "RocksDB's BackupEngine"

@@ -15,10 +15,11 @@ type PinnedMetrics struct {
 	// FileBytes is the disk space that only open iterators and running reads need: obsolete tables
 	// and blob files, and dead values that cannot be punched out of live blob files yet.
 	FileBytes int64
-	// MemtableBytes is the memory of the flushed memtables that they keep alive. It comes on top of
-	// Options.MemoryBudget.
+	// MemtableBytes is the memory of the flushed memtables that open iterators and running reads
+	// keep alive. It is in addition to Options.MemoryBudget.
 	MemtableBytes int64
-	// Age is the time for which the oldest of them has been keeping such files or memtables alive.
+	// Age is the time for which the oldest iterator or read has been keeping such files or
+	// memtables alive.
 	Age time.Duration
 	// SnapshotBytes estimates the disk space of the old versions that flushes and compactions have
 	// kept for snapshots. It is part of SpaceMetrics.Tables and Blobs, and 0 without open
@@ -96,10 +97,7 @@ func (db *DB) heldByOldStates(current *readState) (fileBytes, memtableBytes int6
 	if len(states) == 0 {
 		return 0, 0, 0
 	}
-	live, reclaimed := make(map[uint64]bool), db.puncher.reclaimedBytes()
-	for _, t := range slices.Concat(current.version.Levels[:]...) {
-		live[t.Num] = true
-	}
+	live, reclaimed := tableNums(current.version), db.puncher.reclaimedBytes()
 	held := make(map[any]int64) // by file number or memtable, since several states may share one
 	for _, s := range states {
 		hold := func(id any, bytes int64, total *int64) {
@@ -127,6 +125,17 @@ func (db *DB) heldByOldStates(current *readState) (fileBytes, memtableBytes int6
 		}
 	}
 	return fileBytes, memtableBytes, age
+}
+
+// tableNums returns the set of the file numbers of the tables in v.
+func tableNums(v *manifest.Version) map[uint64]bool {
+	nums := make(map[uint64]bool)
+	for _, tables := range v.Levels {
+		for _, t := range tables {
+			nums[t.Num] = true
+		}
+	}
+	return nums
 }
 
 // hiddenBytes estimates the size of the entries that a newer entry in the same table shadows.

@@ -149,7 +149,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 		return r.replayIngestMark(num, last)
 	}
 	if count > 0 && r.gap {
-		return errorf(ErrCorruption, "corruption: writes are missing before sequence number %d, because %s has lost its last edits: repair or restore the directory",
+		return errorf(ErrCorruption, "corruption: writes are missing before sequence number %d, because %s has lost its last edits: run kvctl db repair, or restore a backup",
 			seq, filename.Base(filename.Manifest, r.db.set.ManifestNum()))
 	}
 	if count > 0 && r.torn != nil {
@@ -186,7 +186,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	return nil
 }
 
-// replayIngestMark handles the marker of an ingest that used sequence numbers up to last. The
+// replayIngestMark handles the mark of an ingest that used sequence numbers up to last. The
 // marker is written after the manifest edit, so the manifest must already cover last.
 func (r *walReplayer) replayIngestMark(num, last uint64) error {
 	if known := r.db.set.LastSeq(); last > known {
@@ -207,7 +207,7 @@ func (r *walReplayer) advance(num, seq uint64) {
 }
 
 // logData returns the payload of a record that has no counted operations and starts with a LogData
-// entry, such as a segment header or an ingest marker. It returns nil for any other record.
+// entry, such as a segment header or an ingest mark. It returns nil for any other record.
 func logData(rec []byte) []byte {
 	if _, count, _ := batch.Header(rec); count != 0 {
 		return nil

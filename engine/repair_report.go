@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"path"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/sidecar"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // RepairReport is the result of Repair. It is the zero value if the database was intact.
@@ -100,7 +102,7 @@ func (r *repairer) lostPath(name string) string {
 
 // addPendingReport merges the report of an interrupted repair into r.report, and sorts the result.
 func (r *repairer) addPendingReport() (found bool, err error) {
-	b, err := readAll(r.db.fs, r.lostPath(pendingReport))
+	b, err := vfs.ReadFile(r.db.fs, r.lostPath(pendingReport), math.MaxInt64)
 	if found = err == nil; !found && !errors.Is(err, fs.ErrNotExist) {
 		return false, err
 	}

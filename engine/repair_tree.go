@@ -124,7 +124,8 @@ func (r *repairer) applyCloseRecord(c sidecar.CloseRecord) {
 	reopened := highest >= *r.tree.State.NextFileNum && highest > c.Log
 	switch {
 	case c.Manifest+1 != r.tree.FirstFileNum && c.Manifest+2 != r.tree.FirstFileNum:
-		// The record is about another manifest. Only a new IDENTITY file takes a number between.
+		// The record is about another manifest. A manifest's FirstFileNum is its own number plus 1,
+		// or plus 2 if a new IDENTITY file took a number in between.
 	case c.Edits > set.Edits() && r.complete:
 		r.lostEdits()
 	case c.Edits == set.Edits() && !reopened:
@@ -213,12 +214,12 @@ func (r *repairer) mayBeLive(t *repairTable, missing []*manifest.Table) bool {
 	return !r.complete && (t.unknownSeq && t.Num >= r.tree.FirstFileNum || t.Num >= *r.tree.State.NextFileNum)
 }
 
-// guessIngestSeqs assigns sequence numbers to the ingested tables that only a lost edit had one
-// for. Such a table is newer than the entries of all tables with lower file numbers. If its ingest
+// guessIngestSeqs assigns sequence numbers to the ingested tables whose number was only in a lost
+// edit. Such a table is newer than the entries of all tables with lower file numbers. If its ingest
 // had to flush the memtable, it is also newer than that flush, and an unused number follows it.
 func (r *repairer) guessIngestSeqs() {
 	slices.SortFunc(r.tables, func(a, b *repairTable) int { return cmp.Compare(a.Num, b.Num) })
-	user := func(seq uint64) int {
+	tableWithSeq := func(seq uint64) int {
 		return slices.IndexFunc(r.tables, func(t *repairTable) bool {
 			return !t.unknownSeq && 0 < t.SmallestSeq && t.SmallestSeq <= seq && seq <= t.LargestSeq
 		})
@@ -227,8 +228,8 @@ func (r *repairer) guessIngestSeqs() {
 	for _, t := range r.tables {
 		if t.unknownSeq {
 			seq := older + 1
-			if i := user(seq); i >= 0 {
-				if next := r.tables[i].LargestSeq + 1; next <= r.lastSeq && user(next) < 0 {
+			if i := tableWithSeq(seq); i >= 0 {
+				if next := r.tables[i].LargestSeq + 1; next <= r.lastSeq && tableWithSeq(next) < 0 {
 					seq = next
 				}
 			}

@@ -179,7 +179,7 @@ func (db *DB) writeController(rs *readState) (p writeController) {
 	db.throughput.mu.Unlock()
 
 	if d := db.damage.set(); len(d.Tables(rs.version)) > 0 {
-		// Compactions cannot reduce the runs or the space that the damage holds in place.
+		// Count only the L0 tables above the damage, because compactions cannot reduce the rest.
 		limits := Leveled.runLimits()
 		p.runBacklog = fraction(float64(len(d.NewestL0(rs.version)))+flushProgress, float64(limits.slow), float64(limits.stop))
 		return p

@@ -154,7 +154,7 @@ func (db *DB) blobsWithUnknownHoles(version *manifest.Version) map[uint64]bool {
 }
 
 // verifyFile opens a file and passes it to check, which must close it. It skips the file if it is
-// obsolete. If the file is intact and cached returns nil, it withdraws any record of damage.
+// obsolete. If the file is intact and cached returns nil, it removes any record of damage.
 func (v *verifier) verifyFile(version *manifest.Version, kind filename.Type, num uint64, check func(vfs.File) error, cached func() error) error {
 	name := filename.Base(kind, num)
 	f, err := vfs.File(nil), errSuperseded

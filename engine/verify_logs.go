@@ -13,9 +13,10 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// verifyLogs checks the manifest and the WAL beside their writers. It reads each only as far as it
-// was durable at the start, so a write in progress cannot look like damage. It ignores an error in
-// a file that has been replaced meanwhile, because that file may have been truncated or recycled.
+// verifyLogs checks the manifest and the WAL while they are being written. It reads each only as
+// far as it was durable at the start, so a write in progress cannot look like damage. It ignores an
+// error in a file that has been replaced meanwhile, because that file may have been truncated or
+// recycled.
 func (v *verifier) verifyLogs() error {
 	return v.withVersion(func(*manifest.Version) error {
 		v.verifyManifest()
@@ -72,10 +73,10 @@ func (v *verifier) verifyWAL() {
 		case err != io.EOF && !errors.As(err, &torn):
 		case i+1 < len(segments):
 			if next, _ := v.scanWAL(segments[i+1], 0); next <= seq {
-				continue // if the next segment is unreadable, its own turn reports that
+				continue // if the next segment is unreadable, the next iteration reports that
 			}
 		case target == ingested:
-			return // the marker of an ingest follows its publication
+			return // an ingest becomes visible before its ingest mark is written
 		}
 		if num >= db.set.LogNum() && db.walErrors.cause() == nil {
 			name := filename.Base(filename.Log, num)

@@ -57,7 +57,7 @@ func (m *Memtable) AddRangeDelete(start, end []byte, seq uint64) {
 // after the memtable is freed.
 func (m *Memtable) RangeDels() *rangedel.Set { return m.ranges.set.Load() }
 
-// HidingSeq returns a sequence number from which on each range tombstone is newer than all entries
-// that the memtable holds in its range. A reader that sees such a tombstone can seek past the
-// range. The result accounts for every Add that returned before the call.
+// HidingSeq returns the hiding sequence number. A range tombstone with at least this sequence
+// number hides all of the memtable's entries in its range, so a reader that sees the tombstone can
+// seek past them. The result accounts for every Add that returned before the call.
 func (m *Memtable) HidingSeq() uint64 { return m.ranges.hidingSeq.Load() }

@@ -38,7 +38,7 @@ type Cache struct {
 	changed sync.Cond  // on mu; signaled when a read or an open ends
 	lru     list.List  // the files that have a descriptor, least recently used first
 	opening int        // descriptors that are being opened
-	waiting int        // calls of closeOne; each may be holding up one of those opens
+	waiting int        // running calls of closeOne; one of those opens may be waiting for each
 }
 
 // New returns a Cache that keeps at most limit files of fsys open. limit must be positive.

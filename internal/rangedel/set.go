@@ -129,7 +129,8 @@ func (s *Set) visible(at uint64) int {
 	return sort.Search(len(s.nodes), func(i int) bool { return s.nodes[i].Seq > at })
 }
 
-// blocks yields the nodes whose blocks make up the tombstones visible at at, newest first.
+// blocks yields the nodes whose blocks make up the tombstones that a read at sequence number at
+// sees, newest first.
 func (s *Set) blocks(at uint64) iter.Seq[*node] {
 	return func(yield func(*node) bool) {
 		for i := s.visible(at); i > 0 && yield(&s.nodes[i-1]); {
