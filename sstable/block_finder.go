@@ -25,7 +25,7 @@ const (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // guessChecksum sets the checksum type of a table whose footer is damaged to the one that the first
-// block has. It tries the defaults of RocksDB and of Cambium, and settles for the latter.
+// block has. It tries the defaults of RocksDB and of Cambium, and falls back to Cambium's.
 func (f *blockFinder) guessChecksum() error {
 	var context uint32
 	if f.src.Size >= footerLen {

@@ -82,8 +82,8 @@ func decodeFooter(file string, b []byte, off int64) (footer, error) {
 }
 
 // isDamagedVersion reports whether an unknown version in a footer without a checksum is more likely
-// to be damage than a future format. It is if it is far too large, or if one flipped bit explains
-// it.
+// to be damage than a future format. That is the case if the version is far too large, or if one
+// flipped bit explains it.
 func isDamagedVersion(version uint32) bool {
 	for known := uint32(minVersion); known < contextVersion; known++ {
 		if bits.OnesCount32(version^known) == 1 {

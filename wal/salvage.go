@@ -8,7 +8,7 @@ import (
 )
 
 // NextIntact is like Next, but skips over damage instead of reporting it. skipped is true if
-// anything other than zeros or stale records preceded the result. It is also valid if err is
+// anything other than zeros or stale records preceded the result. skipped is also valid if err is
 // io.EOF, which is the only error apart from a failed read or an unsupported feature.
 //
 // Bytes inside a damaged record can look like records. The caller must not mix calls to Next and

@@ -254,5 +254,5 @@ func (a *app) warnDroppedTails(db *engine.DB) {
 }
 
 func (a *app) warnDroppedTail(t engine.DroppedTail) {
-	fmt.Fprintf(a.stderr, "warning: %s; this is expected only after a crash or beside a running writer\n", t)
+	fmt.Fprintf(a.stderr, "warning: %s; this is expected only after a crash or while another process is writing\n", t)
 }
