@@ -63,6 +63,9 @@ func (d *directory) holdsDatabase() (bool, error) {
 	if d.has(filename.Current) {
 		return true, nil
 	}
+	if slices.Contains(d.names, backupFilesDir) {
+		return false, errorf(ErrNotDatabase, "%s holds backups, not a database: create a database from one with kvctl db restore", d.path)
+	}
 	if isUnfinishedRestore(d.names) {
 		return false, errorf(ErrNotDatabase, "%s holds an unfinished restore: run kvctl db restore again", d.path)
 	}
@@ -137,9 +140,6 @@ func (d *directory) ownerOfEntry(name string) string {
 	}
 	if name == "private" && slices.Contains(d.names, "meta") {
 		return "RocksDB's BackupEngine"
-	}
-	if name == backupFilesDir {
-		return "kvctl db backup"
 	}
 	if info, err := d.fs.Stat(p); err != nil || !info.Mode().IsRegular() {
 		return ""

@@ -125,11 +125,12 @@ func TestOtherEnginesAreRefused(t *testing.T) {
 		{"Badger", map[string]string{"MANIFEST": "Bdgr\x00\x00\x00\x08"}},
 		{"bbolt", map[string]string{"my.db": strings.Repeat("\x00", 16) + "\xed\xda\x0c\xed\x02"}},
 		{"BackupEngine", map[string]string{"meta/1": "", "private/1/": ""}},
-		{"kvctl db backup", map[string]string{"backup-000001": "", "backup-files/": ""}},
 		{"wal_dir", map[string]string{"000003.log": put, "archive/": ""}},
 	} {
 		requireRefused(t, writeFiles(t, t.TempDir(), c.files), false, engine.ErrUnsupported, c.owner)
 	}
+	backups := writeFiles(t, t.TempDir(), map[string]string{"backup-000001": "", "backup-files/": ""})
+	requireRefused(t, backups, false, engine.ErrNotDatabase, "holds backups")
 }
 
 func TestRocksDBWrappersAreRefused(t *testing.T) {

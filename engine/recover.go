@@ -59,7 +59,7 @@ func (r *walReplayer) run(names []string) error {
 	slices.Sort(logs)
 	if first := r.db.set.LogNum(); r.db.set.LogExists() && !slices.Contains(logs, first) {
 		return errorf(ErrCorruption, "corruption: %s refers to %s, which is missing: either the WAL file was deleted or the manifest has lost its last edits; run kvctl db repair, or restore a backup",
-			filename.Base(filename.Manifest, r.db.set.ManifestNum()), filename.Base(filename.Log, first))
+			r.manifestName(), filename.Base(filename.Log, first))
 	}
 	if last := r.closed.Log; last >= r.minLog && !slices.Contains(logs, last) {
 		return errorf(ErrCorruption, "corruption: %s is missing, but the database was closed with it: run kvctl db repair, or restore a backup", filename.Base(filename.Log, last))
@@ -150,7 +150,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	}
 	if count > 0 && r.gap {
 		return errorf(ErrCorruption, "corruption: writes are missing before sequence number %d, because %s has lost its last edits: run kvctl db repair, or restore a backup",
-			seq, filename.Base(filename.Manifest, r.db.set.ManifestNum()))
+			seq, r.manifestName())
 	}
 	if count > 0 && r.torn != nil {
 		if seq != r.logSeq+1 {
@@ -191,7 +191,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 func (r *walReplayer) replayIngestMark(num, last uint64) error {
 	if known := r.db.set.LastSeq(); last > known {
 		return errorf(ErrCorruption, "corruption: tables were ingested up to sequence number %d, but %s ends at %d: the manifest has lost its last edits; run kvctl db repair, or restore a backup",
-			last, filename.Base(filename.Manifest, r.db.set.ManifestNum()), known)
+			last, r.manifestName(), known)
 	}
 	r.advance(num, last)
 	return nil
@@ -236,4 +236,12 @@ func (db *DB) flushRecovered(m *memTable) (*manifest.Edit, error) {
 		return &manifest.Edit{}, nil
 	}
 	return res.Edit, nil
+}
+
+// manifestName names the source of the tree in messages. A repair may have no manifest file.
+func (r *walReplayer) manifestName() string {
+	if num := r.db.set.ManifestNum(); num != 0 {
+		return filename.Base(filename.Manifest, num)
+	}
+	return "the manifest"
 }

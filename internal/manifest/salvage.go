@@ -13,7 +13,7 @@ import (
 // Salvaged is the state that the intact records at the start of a manifest describe.
 type Salvaged struct {
 	// Set has that state. It is nil if the records do not describe a valid tree, and the other
-	// fields except Damage are then zero.
+	// fields except Damage are then zero. Its ManifestNum is 0 if it was read from the mirror.
 	Set *Set
 	// State recreates the state from an empty tree. See Install.
 	State *Edit
@@ -63,6 +63,9 @@ func Salvage(fs vfs.FS, dir, base string) (*Salvaged, error) {
 	}
 	s := newSet(fs, dir, Options{}, v)
 	s.edits = r.edits
+	if t, num, ok := filename.Parse(base); ok && t == filename.Manifest {
+		s.manifestNum.Store(num)
+	}
 	s.initFromReplay(r)
 	out.Set, out.State = s, s.snapshot()
 	return out, s.readDirectory()

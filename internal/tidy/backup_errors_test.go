@@ -14,6 +14,7 @@ func backupsAndRepairs(t *testing.T, check checkFunc) {
 	check("repair of nothing", second(engine.Repair(target, nil)))
 	check("backup into a database", second(engine.Backup(ctx, dir, dir, nil)))
 	require.NoError(t, second(engine.Backup(ctx, dir, backups, nil)))
+	check("open of backups", second(engine.Open(backups, nil)))
 	check("unknown backup", second(engine.Restore(ctx, backups, 2, target, nil)))
 	check("restore over a database", second(engine.Restore(ctx, backups, 0, dir, nil)))
 	change(t, only(t, dir, "*.sst"), func(b []byte) []byte { b[5]++; return b })
