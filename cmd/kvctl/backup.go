@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 
 	"github.com/spf13/cobra"
@@ -13,14 +14,14 @@ import (
 const damagedBackupSuggestion = "kvctl db backup verify lists the damaged backups; pick an intact one with --id"
 
 func (a *app) backupCommand() *cobra.Command {
-	cmd := a.command("backup DIR", "add an incremental backup to a backup directory",
-		"Adds a backup of the database to DIR, and copies only the files that DIR does not have yet. The\n"+
-			"database may be open in another process, and is not modified. An interrupted backup does not\n"+
-			"affect earlier ones, and the next one resumes it.", 1,
+	cmd := a.command("backup BACKUPS", "add an incremental backup to a backup directory",
+		"Adds a backup of the database to the directory BACKUPS, and copies only the files that BACKUPS\n"+
+			"does not have yet. The database may be open in another process, and is not modified. An\n"+
+			"interrupted backup does not affect earlier ones, and the next one resumes it.", 1,
 		func(ctx context.Context, args []string) error {
 			info, err := engine.Backup(ctx, a.db, args[0], a.backupOptions())
 			if err != nil {
-				return err
+				return suggestForFullTarget(err, args[0])
 			}
 			return a.printer(false).Report(inspect.NewBackup("created", info))
 		})
@@ -36,8 +37,17 @@ func (a *app) backupOptions() *engine.Options {
 	opts := a.engineOptions()
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.NewTextHandler(a.stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		opts.FS = engine.NewOSFS(nil) // as in other commands, its warnings need --verbose
 	}
 	return opts
+}
+
+// suggestForFullTarget replaces the usual next step for a full disk, which is to delete keys.
+func suggestForFullTarget(err error, target string) error {
+	if errors.Is(err, engine.ErrNoSpace) {
+		return &statusError{code: exitUnavailable, err: err, suggestion: "free some space on the disk of " + target + ", and run the command again"}
+	}
+	return err
 }
 
 // backupDirCommand returns a command whose only argument is a backup directory. If id is not nil,
@@ -54,20 +64,20 @@ func (a *app) backupDirCommand(use, short, long string, id *int, idUsage string,
 }
 
 func (a *app) backupListCommand() *cobra.Command {
-	return a.backupDirCommand("list DIR", "list the backups in a backup directory", "", nil, "",
+	return a.backupDirCommand("list BACKUPS", "list the backups in a backup directory", "", nil, "",
 		func(_ context.Context, dir string) error {
 			infos, err := engine.ListBackups(dir, a.engineOptions())
 			if err != nil {
 				return err
 			}
-			return a.printer(false).Report(inspect.NewBackupList(infos))
+			return inspect.PrintBackups(a.printer(false), infos)
 		})
 }
 
 func (a *app) backupVerifyCommand() *cobra.Command {
 	var id int
-	return a.backupDirCommand("verify DIR", "check backups for corruption",
-		"Reads every file of the backups in DIR and compares it with its checksum.", &id, "verify only this backup (default: all)",
+	return a.backupDirCommand("verify BACKUPS", "check backups for corruption",
+		"Reads every file of the backups in BACKUPS and compares it with its checksum.", &id, "verify only this backup (default: all)",
 		func(ctx context.Context, dir string) error {
 			report, err := inspect.VerifyBackups(ctx, dir, id, a.engineOptions())
 			if err != nil {
@@ -83,8 +93,8 @@ func (a *app) backupVerifyCommand() *cobra.Command {
 func (a *app) backupPruneCommand() *cobra.Command {
 	var id, keep int
 	var cmd *cobra.Command
-	cmd = a.backupDirCommand("prune DIR", "delete old backups",
-		"Deletes backups from DIR, and then the files that no remaining backup needs.", &id, "delete this backup",
+	cmd = a.backupDirCommand("prune BACKUPS", "delete old backups",
+		"Deletes backups from BACKUPS, and then the files that no remaining backup needs.", &id, "delete this backup",
 		func(ctx context.Context, dir string) (err error) {
 			deleted := []int{id}
 			if cmd.Flags().Changed("id") {
@@ -105,13 +115,13 @@ func (a *app) backupPruneCommand() *cobra.Command {
 
 func (a *app) restoreCommand() *cobra.Command {
 	var id int
-	cmd := a.backupDirCommand("restore DIR", "create a database from a backup",
-		"Copies a backup in DIR to the directory given by --db, which must be empty or not exist. Verifies\n"+
-			"each file as it copies it. After an interruption, run the same command again.", &id, "restore this backup (default: the newest)",
+	cmd := a.backupDirCommand("restore BACKUPS", "create a database from a backup",
+		"Copies a backup in BACKUPS to the directory given by --db, which must be empty or not exist.\n"+
+			"Verifies each file as it copies it. After an interruption, run the same command again.", &id, "restore this backup (default: the newest)",
 		func(ctx context.Context, dir string) error {
 			info, err := engine.Restore(ctx, dir, id, a.db, a.engineOptions())
 			if err != nil {
-				return err
+				return suggestForFullTarget(err, a.db)
 			}
 			return a.printer(false).Report(inspect.NewBackup("restored", info))
 		})

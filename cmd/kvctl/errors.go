@@ -91,9 +91,11 @@ func (a *app) classify(err error) (code int, suggestion string) {
 		return exitLocked, "kvctl db get, scan, info, lsm, check and explain work without the lock"
 	case errors.Is(err, engine.ErrCorruption):
 		if a.db == "" {
-			return exitCorruption, "restore the file from a checkpoint or a backup"
+			return exitCorruption, "kvctl db repair --db DIR --dry-run, with the directory of the file, shows the keys that a repair would lose"
 		}
-		return exitCorruption, fmt.Sprintf("kvctl db check --db %s lists every problem; %s", a.db, a.repairSuggestion())
+		return exitCorruption, a.repairSuggestion()
+	case errors.Is(err, engine.ErrNotDatabase) && strings.Contains(err.Error(), "kvctl db restore"):
+		return exitUsage, "" // the message has the next step
 	case errors.Is(err, engine.ErrNotDatabase):
 		return exitUsage, fmt.Sprintf("check the path in --db %s; kvctl db put or load creates a database in a new or empty directory", a.db)
 	case errors.Is(err, engine.ErrInvalidArgument), errors.Is(err, engine.ErrExists):

@@ -21,6 +21,9 @@ func (a *app) dbRepairCommand() *cobra.Command {
 			"with 0 if the repair is possible.", 0,
 		func(ctx context.Context, _ []string) error {
 			report, err := engine.RepairWith(ctx, a.db, a.engineOptions(), opts)
+			if errors.Is(err, engine.ErrLocked) {
+				return &statusError{code: exitLocked, err: err, suggestion: "stop that process first, even for a dry run; kvctl db check works without the lock"}
+			}
 			if err != nil {
 				return suggestForCorruption(err, "copy the directory to another disk and repair the copy, or restore a backup")
 			}
@@ -34,7 +37,7 @@ func (a *app) dbRepairCommand() *cobra.Command {
 
 // repairSuggestion returns the next step for a damaged database.
 func (a *app) repairSuggestion() string {
-	return fmt.Sprintf("kvctl db repair --db %s --dry-run shows the keys that a repair would lose", a.db)
+	return fmt.Sprintf("kvctl db repair --db %s --dry-run lists the damage and the keys that a repair would lose", a.db)
 }
 
 // suggestForCorruption replaces the usual next step for a corruption error, unless it has

@@ -149,7 +149,7 @@ func parsePair(line []byte) (Pair, error) {
 		Expires time.Time `json:"expires"`
 	}
 	if err := json.Unmarshal(line, &fields); err != nil {
-		return Pair{}, fmt.Errorf("want {\"key\": .., \"value\": ..}: %w", err)
+		return Pair{}, fmt.Errorf("want one object {\"key\": .., \"value\": ..} per line: %w", err)
 	}
 	key, err := textOrBase64("key", fields.Key, fields.Key64, line)
 	if err != nil {

@@ -41,32 +41,22 @@ func (b *Backup) WriteText(w io.Writer, s Style) {
 		fmt.Fprintf(w, "%s: %s\n", name, s.problem(b.Problem))
 		return
 	}
-	fmt.Fprintf(w, "%s of %s at %s: %d files, %s (%s new)\n",
+	fmt.Fprintf(w, "%s of %s at %s: %d files, %s (the backup added %s)\n",
 		name, b.Source, b.Time.Format(time.RFC3339), b.Files, formatSize(b.Bytes), formatSize(b.CopiedBytes))
 }
 
-// BackupList holds the backups in a directory, oldest first.
-type BackupList struct {
-	Backups []*Backup `json:"backups"`
-}
-
-// NewBackupList converts the result of engine.ListBackups.
-func NewBackupList(infos []engine.BackupInfo) *BackupList {
-	l := &BackupList{Backups: []*Backup{}}
+// PrintBackups prints the result of engine.ListBackups as a list, and closes p.
+func PrintBackups(p *Printer, infos []engine.BackupInfo) error {
+	if len(infos) == 0 && p.format == Text {
+		fmt.Fprintln(p.w, "no backups")
+	}
+	p.BeginList("backups")
 	for _, info := range infos {
-		l.Backups = append(l.Backups, NewBackup("", info))
+		if err := p.Item(NewBackup("", info)); err != nil {
+			return p.Close(err)
+		}
 	}
-	return l
-}
-
-// WriteText writes one line per backup.
-func (l *BackupList) WriteText(w io.Writer, s Style) {
-	if len(l.Backups) == 0 {
-		fmt.Fprintln(w, "no backups")
-	}
-	for _, b := range l.Backups {
-		b.WriteText(w, s)
-	}
+	return p.Close(nil)
 }
 
 // PrunedBackups lists the IDs of the backups that were deleted.

@@ -67,8 +67,12 @@ func (c *Check) WriteText(w io.Writer, s Style) {
 	if !c.OK {
 		verdict = s.problem("DAMAGED")
 	}
-	fmt.Fprintf(w, "%s: %d tables, %d blob files, %s read, %d entries in tables, %d entries in the WAL\n",
-		verdict, c.Tables, c.Blobs, formatSize(c.Bytes), c.Entries, c.Replayed)
+	if !c.OK && c.Tables+c.Blobs == 0 {
+		fmt.Fprintf(w, "%s: no table or blob file could be checked, so there may be more problems\n", verdict)
+	} else {
+		fmt.Fprintf(w, "%s: %d tables, %d blob files, %s read, %d entries in tables, %d entries in the WAL\n",
+			verdict, c.Tables, c.Blobs, formatSize(c.Bytes), c.Entries, c.Replayed)
+	}
 	for _, p := range c.Problems {
 		fmt.Fprintf(w, "  %s\n", s.problem(p))
 	}
