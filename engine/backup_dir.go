@@ -278,6 +278,9 @@ func (d *backupDir) infos() (infos []BackupInfo, _ error) {
 // dir, and returns the IDs of the deleted ones. keep must be positive, and opts may be nil. It also
 // removes the files that no remaining backup needs, including those of an interrupted backup.
 //
+// Backups are of the same database if both their DatabaseID and their Source are equal, because a
+// copy of a database directory keeps the ID.
+//
 // PruneBackups may be interrupted at any point. It returns ErrCorruption and deletes nothing if a
 // catalog is damaged; remove that backup with DeleteBackup.
 func PruneBackups(ctx context.Context, dir string, keep int, opts *Options) (deleted []int, err error) {
@@ -285,12 +288,13 @@ func PruneBackups(ctx context.Context, dir string, keep int, opts *Options) (del
 		return nil, errorf(ErrInvalidArgument, "prune %s: cannot keep %d backups: keep at least 1", dir, keep)
 	}
 	err = deleteBackups(ctx, dir, opts, func(_ *backupDir, infos []BackupInfo) ([]int, error) {
-		newer := map[string]int{}
+		newer := map[[2]string]int{}
 		for _, info := range slices.Backward(infos) {
 			if info.Err != nil {
 				return nil, info.Err
 			}
-			if newer[info.DatabaseID]++; newer[info.DatabaseID] > keep {
+			database := [2]string{info.DatabaseID, info.Source}
+			if newer[database]++; newer[database] > keep {
 				deleted = slices.Insert(deleted, 0, info.ID)
 			}
 		}

@@ -241,6 +241,16 @@ func TestPruneBackups(t *testing.T) {
 	require.True(t, maps.Equal(before, filesIn(t, base, "backups")))
 }
 
+// TestPruneKeepsBackupsOfCopies uses a copy of a database directory, which has the same ID.
+func TestPruneKeepsBackupsOfCopies(t *testing.T) {
+	mem, _, _ := backedUp(t)
+	require.NoError(t, mem.Rename("db", "copy"))
+	require.NoError(t, second(engine.Backup(t.Context(), "copy", "backups", small(mem))))
+	deleted, err := engine.PruneBackups(t.Context(), "backups", 1, small(mem))
+	require.NoError(t, err)
+	require.Empty(t, deleted)
+}
+
 func TestBackupArguments(t *testing.T) {
 	mem, _, _ := backedUp(t)
 	ctx, opts, before := t.Context(), small(mem), filesIn(t, mem, "db")

@@ -35,3 +35,25 @@ func (f sectorFile) partlyReadable() bool {
 	size, err := f.Size()
 	return err == nil && (vfs.ReadFullAt(f.File, b[:], 0) == nil || vfs.ReadFullAt(f.File, b[:], size-1) == nil)
 }
+
+// zeroFillFile reads the pages with an unreadable sector as zeros. Their checksums then fail, but a
+// large read still returns the blocks around them.
+type zeroFillFile struct{ sectorFile }
+
+func (f zeroFillFile) ReadAt(p []byte, off int64) (int, error) {
+	if n, err := f.sectorFile.ReadAt(p, off); !isDamagedFile(err) {
+		return n, err
+	}
+	page := int64(max(vfs.HoleUnit, f.Alignment()))
+	for done := 0; done < len(p); {
+		at := off + int64(done)
+		part := p[done:min(len(p), done+int(page-at%page))]
+		if n, err := f.sectorFile.ReadAt(part, at); isDamagedFile(err) {
+			clear(part)
+		} else if err != nil {
+			return done + n, err
+		}
+		done += len(part)
+	}
+	return len(p), nil
+}

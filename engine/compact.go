@@ -157,8 +157,11 @@ func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 	res, err := compaction.Run(ctx, env, plan)
 	if err != nil {
-		db.reportCorruption(err) // while the reservation keeps the plan from being picked again
-		return classify(err)
+		// The reservation keeps the plan from being picked again until the file is recorded.
+		if err = classify(err); !db.reportCorruption(err) && errors.Is(err, ErrUnsupported) {
+			db.reportUnsupported(ctx, j.version, plan)
+		}
+		return err
 	}
 	if res == nil {
 		db.damage.recordDrop(first.Num, attempt)

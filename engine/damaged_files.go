@@ -43,7 +43,8 @@ type CorruptionInfo struct {
 	// delete the file as soon as no snapshot needs it. A nil Upper leaves the range open. Both are
 	// nil for a manifest or a WAL segment. The caller must not modify the slices.
 	Lower, Upper []byte
-	// Err is the first error that was met in the file. It matches ErrCorruption.
+	// Err is the first error that was met in the file. It matches ErrCorruption, or ErrUnsupported
+	// if the file is an intact table that compactions cannot read.
 	Err error `json:"-"`
 }
 
@@ -113,10 +114,15 @@ func (d *damagedFiles) update(num uint64, f *damagedFile) bool {
 // needs. The caller must not hold db.mu.
 func (db *DB) reportCorruption(err error) bool {
 	ce, ok := corrupt.As(err)
-	if !ok || db.closed.Load() {
+	return ok && db.reportUnreadable(path.Base(ce.File), ce)
+}
+
+// reportUnreadable is like reportCorruption, for the file name and any permanent error in it.
+func (db *DB) reportUnreadable(name string, err error) bool {
+	if db.closed.Load() {
 		return false
 	}
-	kind, num, ok := filename.Parse(path.Base(ce.File))
+	kind, num, ok := filename.Parse(name)
 	if ok && kind == filename.Current {
 		kind, num = filename.Manifest, db.set.ManifestNum() // a new manifest also replaces CURRENT
 	}
@@ -128,13 +134,16 @@ func (db *DB) reportCorruption(err error) bool {
 	if !db.needsFile(version, kind, num) {
 		return false
 	}
-	info := CorruptionInfo{File: path.Base(ce.File), Err: classify(ce)}
+	info := CorruptionInfo{File: name, Err: classify(err)}
 	info.Lower, info.Upper = db.keyRangeOf(version, kind, num)
 	if !db.damage.update(num, &damagedFile{info: info, kind: kind}) {
 		return true
 	}
-	db.log.Error("found a damaged file; the rest of the database keeps working; repair or restore the database, or delete the key range",
-		"file", info.File, "lower", quoteKey(info.Lower), "upper", quoteKey(info.Upper), "err", info.Err)
+	msg := "found a damaged file; the rest of the database keeps working; repair or restore the database, or delete the key range"
+	if !errors.Is(info.Err, ErrCorruption) {
+		msg = "found a table with an unsupported feature; the rest of the database keeps working; rewrite the table with RocksDB, or delete the key range"
+	}
+	db.log.Error(msg, "file", info.File, "lower", quoteKey(info.Lower), "upper", quoteKey(info.Upper), "err", info.Err)
 	if f := db.opts.Events.Corruption; f != nil {
 		f(info)
 	}
@@ -142,6 +151,23 @@ func (db *DB) reportCorruption(err error) bool {
 		db.schedule()
 	}
 	return true
+}
+
+// reportUnsupported runs after plan has failed with ErrUnsupported, which need not name a file. It
+// finds the input tables with such a feature in a data block, where Open cannot see it. It records
+// them like damaged ones, because a retry would fail too.
+func (db *DB) reportUnsupported(ctx context.Context, version *manifest.Version, plan *compaction.Plan) {
+	for _, in := range plan.Inputs {
+		for _, t := range in.Tables {
+			v := db.newVerifier(ctx, -1)
+			if v.verifyTable(version, t) != nil {
+				return
+			}
+			if err := errors.Join(v.report.Problems...); errors.Is(err, ErrUnsupported) {
+				db.reportUnreadable(filename.Base(filename.Table, t.Num), err)
+			}
+		}
+	}
 }
 
 // readError reports any corruption in err, which a read has met, and returns the error for the

@@ -409,11 +409,9 @@ func (db *DB) pickFitting(v *manifest.Version, busy *compaction.Reservations) *c
 }
 
 // removeOrphansEarly deletes the output of interrupted flushes and compactions before recovery
-// writes anything, if the disk is nearly full. That output may be holding the reserve's space.
+// writes anything. On a nearly full disk, that output may be holding the reserve's space. The
+// caller must have checked the whole WAL against the manifest.
 func (db *DB) removeOrphansEarly(dir *directory) {
-	if db.reserve.free() >= db.opts.MemoryBudget {
-		return
-	}
 	v := db.set.Current()
 	defer v.Unref()
 	live := tableNums(v)

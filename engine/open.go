@@ -209,8 +209,11 @@ func (db *DB) open() error {
 	}
 	db.loadGarbageMap()
 	var flushed []*manifest.Edit
+	nearlyFull := db.reserve.free() < db.opts.MemoryBudget
 	beginWrites := sync.OnceFunc(func() {
-		db.removeOrphansEarly(dir)
+		if nearlyFull {
+			db.removeOrphansEarly(dir)
+		}
 		db.startCumulativeStats()
 	})
 	r := &walReplayer{db: db, closed: closed, onFull: func(m *memTable) (*memTable, error) {
@@ -222,7 +225,13 @@ func (db *DB) open() error {
 		flushed = append(flushed, edit)
 		return db.newMemTable(0), nil
 	}}
-	r.beforeFull = sync.OnceValue(func() error { return db.checkWAL(dir, true) })
+	r.beforeFull = sync.OnceValue(func() (err error) {
+		// The rest of the WAL may show that the manifest has lost the edit of a supposed orphan.
+		if err = db.checkWAL(dir, true); err == nil && nearlyFull {
+			_, err = db.trialReplay(names, closed)
+		}
+		return err
+	})
 	if err := r.run(names); err != nil {
 		if r.mem != nil { // nil if flushing a full memtable failed
 			r.mem.Unref()

@@ -92,7 +92,8 @@ func (db *DB) checkTablesAreHere(dir *directory) error {
 	defer v.Unref()
 	for _, level := range v.Levels {
 		for _, t := range level {
-			if dir.has(filename.Options) && !dir.has(filename.Table) {
+			// A mirror shows that Cambium has used the directory, so the tables used to be here.
+			if dir.has(filename.Options) && !dir.has(filename.Table, filename.Mirror) {
 				return refuse("all tables in RocksDB's manifest are elsewhere or lost")
 			}
 			if t.OldestBlob != 0 && v.Blobs[t.OldestBlob] == nil {

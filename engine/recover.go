@@ -75,6 +75,21 @@ func (r *walReplayer) run(names []string) error {
 	return nil
 }
 
+// trialReplay replays the WAL and discards the writes. It returns the tails that a real replay
+// would drop, or the error that it would meet.
+func (db *DB) trialReplay(names []string, closed sidecar.CloseRecord) ([]DroppedTail, error) {
+	earlier := db.droppedTails
+	db.droppedTails = nil
+	defer func() { db.droppedTails = earlier }()
+	r := &walReplayer{db: db, closed: closed, onFull: func(m *memTable) (*memTable, error) {
+		m.Unref()
+		return db.newMemTable(0), nil
+	}}
+	err := r.run(names)
+	r.mem.Unref()
+	return db.droppedTails, err
+}
+
 // replayLog replays one WAL segment. Dropping a tail cannot be undone, so it reads a torn segment a
 // second time, in case the damage was in the read rather than on the disk.
 func (r *walReplayer) replayLog(num uint64) error {

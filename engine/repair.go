@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"maps"
 	"slices"
-	"syscall"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -32,7 +31,8 @@ import (
 // to a damaged blob file. If it has to guess the tree, it needs space for a copy of all tables.
 //
 // Like Open, Repair returns ErrLocked or ErrUnsupported. It returns ErrNotDatabase if dir has no
-// trace of a database. It never treats an I/O error as damage, but returns it.
+// trace of a database. An unreadable sector in a table or blob file is damage, as it is for an
+// open database. Repair returns any other I/O error.
 func Repair(dir string, opts *Options) (*RepairReport, error) {
 	return RepairWith(context.Background(), dir, opts, RepairOptions{})
 }
@@ -191,10 +191,8 @@ func (r *repairer) check() ([]error, error) {
 // isRepairable reports whether err is about the contents of a file. A read that ends early counts
 // as an I/O error, because a repair reads only within the size that the file has.
 func isRepairable(err error) bool {
-	if _, damaged := corrupt.As(err); damaged {
-		return !errors.Is(err, syscall.EIO) // another tool may still be able to read a bad sector
-	}
-	return errors.Is(err, ErrCorruption) && !errors.Is(err, io.ErrUnexpectedEOF)
+	_, damaged := corrupt.As(err)
+	return damaged || errors.Is(err, ErrCorruption) && !errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // salvage computes the repaired tree and writes its new files.

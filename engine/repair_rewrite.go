@@ -121,7 +121,7 @@ func (r *repairer) resolveBlobs(key ikey.Key, value []byte) (ikey.Kind, []byte, 
 			return nil, err
 		}
 		file = x.File
-		f, err := r.db.fs.Open(filename.Path(r.db.dir, filename.Blob, file), vfs.Buffered)
+		f, err := r.openFile(filename.Blob, file, vfs.Buffered)
 		if err != nil {
 			return nil, err
 		}

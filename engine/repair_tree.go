@@ -94,7 +94,33 @@ func (r *repairer) loadManifests(closed sidecar.CloseRecord) error {
 			break
 		}
 	}
+	return r.preferNewestManifest()
+}
+
+// preferNewestManifest handles a CURRENT and a manifest that were put back from an older copy. If
+// r.tree lacks files, it switches to the newest manifest, provided that this one lacks none.
+func (r *repairer) preferNewestManifest() error {
+	name := filename.Base(filename.Manifest, r.dir.newest(filename.Manifest))
+	if r.tree.Set == nil || r.treeIsStale || r.treeFile == name || r.hasFilesOf(r.tree) {
+		return nil
+	}
+	s, err := manifest.Salvage(r.db.fs, r.db.dir, name)
+	if err != nil || s.Set == nil || s.Damage != nil || s.Set.DBID() != r.tree.Set.DBID() || !r.hasFilesOf(s) {
+		return err
+	}
+	r.problem(errors.New("CURRENT names " + r.treeFile + ", but the files belong to the newer " + name))
+	r.setAside(r.treeFile)
+	r.tree, r.treeFile, r.treeIsStale = s, name, true
 	return nil
+}
+
+// hasFilesOf reports whether the tables, the blob files and the first WAL segment of s exist.
+func (r *repairer) hasFilesOf(s *manifest.Salvaged) bool {
+	names := stateFiles(s.State)
+	if s.Set.LogExists() {
+		names = append(names, filename.Base(filename.Log, s.Set.LogNum()))
+	}
+	return !slices.ContainsFunc(names, func(name string) bool { return !r.exists(name) })
 }
 
 // lostEdits reports that the manifest ends too early, although none of its records is damaged.

@@ -131,9 +131,15 @@ func (r *repairer) readTable(t *manifest.Table, salvage bool) (*tableContents, e
 	return c, nil
 }
 
+// openFile opens a table or a blob file.
+func (r *repairer) openFile(kind filename.Type, num uint64, mode vfs.Mode) (sectorFile, error) {
+	f, err := r.db.fs.Open(filename.Path(r.db.dir, kind, num), mode)
+	return sectorFile{f, filename.Base(kind, num)}, err
+}
+
 // openTable opens a table outside the table cache, so that no block comes from the block cache.
 func (r *repairer) openTable(t *manifest.Table) (*sstable.Reader, error) {
-	f, err := r.db.fs.Open(filename.Path(r.db.dir, filename.Table, t.Num), vfs.Direct)
+	f, err := r.openFile(filename.Table, t.Num, vfs.Direct)
 	if err != nil {
 		return nil, err
 	}
@@ -142,12 +148,12 @@ func (r *repairer) openTable(t *manifest.Table) (*sstable.Reader, error) {
 
 // salvageTable calls fn with the readable parts of a damaged table.
 func (r *repairer) salvageTable(num uint64, fn func(*sstable.Salvaged) error) error {
-	f, err := r.db.fs.Open(filename.Path(r.db.dir, filename.Table, num), vfs.Direct)
+	f, err := r.openFile(filename.Table, num, vfs.Direct)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	s, err := sstable.Salvage(f)
+	s, err := sstable.Salvage(zeroFillFile{f})
 	if err != nil {
 		return err
 	}
@@ -242,7 +248,7 @@ func (r *repairer) verifyBlobs() error {
 
 // verifyBlob applies the same checks as Check. It fills in the totals if no manifest has them.
 func (r *repairer) verifyBlob(b *repairBlob) error {
-	f, err := r.db.fs.Open(filename.Path(r.db.dir, filename.Blob, b.Num), vfs.Direct)
+	f, err := r.openFile(filename.Blob, b.Num, vfs.Direct)
 	if err != nil {
 		return err
 	}

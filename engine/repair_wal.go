@@ -19,16 +19,11 @@ func (r *repairer) checkWAL() error {
 	if err := db.checkWAL(r.dir, true); err != nil || r.tree.Set == nil {
 		return err
 	}
-	replayer := &walReplayer{db: db, closed: r.closed, onFull: func(m *memTable) (*memTable, error) {
-		m.Unref()
-		return db.newMemTable(0), nil
-	}}
-	err := replayer.run(r.dir.names)
-	replayer.mem.Unref()
+	tails, err := db.trialReplay(r.dir.names, r.closed)
 	if err != nil {
 		return err
 	}
-	return recordsAfterDamage(db.droppedTails)
+	return recordsAfterDamage(tails)
 }
 
 // recordsAfterDamage returns ErrCorruption if recovery drops intact records.

@@ -115,6 +115,15 @@ func TestUnknownBlockContents(t *testing.T) {
 			requireUnknownFeature(t, it.Close(), feature)
 			put(t, db, "a=1 z=1")
 			requireUnknownFeature(t, db.Compact(nil, nil), feature)
+
+			// Later compactions work around the table instead of retrying it.
+			reports := db.Metrics().Corruptions
+			require.Len(t, reports, 1)
+			requireUnknownFeature(t, reports[0].Err, feature)
+			for range 8 {
+				put(t, db, "a=2 z=2")
+				flushAndWait(t, db)
+			}
 		})
 	}
 }
