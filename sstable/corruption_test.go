@@ -181,6 +181,19 @@ func TestGarbageWithoutChecksums(t *testing.T) {
 	}
 }
 
+// TestZerosUpToFooter zeroes a sector that ends at each offset in the footer.
+func TestZerosUpToFooter(t *testing.T) {
+	data, _ := smallTable(t, block.None)
+	for end := len(data) - footerLen + 1; end <= len(data); end++ {
+		bad := append([]byte(nil), data...)
+		clear(bad[end-512 : end])
+		bad[0] = 0xb1 // an unknown compression type, if it is taken for a block trailer
+		_, err := Open(&bytesFile{data: bad}, ReaderOptions{})
+		_, damaged := corrupt.As(err)
+		require.True(t, damaged, "zeros up to %d: %v", end, err)
+	}
+}
+
 // withoutChecksums returns a readable copy of table whose footer disables checksums.
 func withoutChecksums(t testing.TB, table []byte) []byte {
 	b, foot := append([]byte(nil), table...), len(table)-footerLen

@@ -72,7 +72,9 @@ func decodeFooter(file string, b []byte, off int64) (footer, error) {
 	}
 	h := b[1 : 1+footerHandles]
 	var n, m int
-	if f.metaindex, n = block.DecodeHandle(h); n == 0 {
+	// The properties precede the metaindex. Offset 0 comes from a zeroed sector that ends in the
+	// footer, and that has also turned the checksums off.
+	if f.metaindex, n = block.DecodeHandle(h); n == 0 || f.metaindex.Offset == 0 {
 		return footer{}, corrupt.Errorf(file, off+1, "footer has an invalid metaindex handle")
 	}
 	if f.index, m = block.DecodeHandle(h[n:]); m == 0 {
