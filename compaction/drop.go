@@ -68,7 +68,7 @@ func dropIfDeleted(env *Env, plan *Plan) (*Result, error) {
 	edit := &manifest.Edit{Deleted: []manifest.DeletedTable{{Level: level, Num: t.Num}}}
 	for _, r := range garbage {
 		if env.blobFile(r.Num) != nil {
-			edit.BlobGarbage = append(edit.BlobGarbage, manifest.BlobGarbage{Num: r.Num, Count: r.Count, Bytes: r.Bytes})
+			edit.BlobGarbage = append(edit.BlobGarbage, manifest.BlobGarbage(r))
 		}
 	}
 	return &Result{Edit: edit}, nil
