@@ -221,3 +221,22 @@ func ExampleSet() {
 	// [a,m)#7
 	// [a,g)#7 [g,z)#9
 }
+
+// TestNewSetDefersTree checks that reads of all tombstones, or of none, need only linear memory.
+func TestNewSetDefersTree(t *testing.T) {
+	const n = 1000
+	key := func(i int) []byte { return []byte{byte(i >> 8), byte(i)} }
+	l := make(List, n)
+	for i := range l {
+		l[i] = Tombstone{Start: key(i), End: key(2*n - i), Seq: uint64(i + 1)}
+	}
+	s := NewSet(l)
+	require.Len(t, s.Flatten(0, n), 2*n-1)
+	_, ok := s.Cover(key(n), 0)
+	require.False(t, ok)
+	for _, node := range s.nodes[:n-1] {
+		require.Nil(t, node.skyline)
+	}
+	seq, _ := s.Cover(key(n), n/2)
+	require.EqualValues(t, n/2, seq)
+}

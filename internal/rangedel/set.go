@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 	"sort"
+	"sync"
 	"unsafe"
 )
 
@@ -25,10 +26,14 @@ import (
 // the block that covers it. Every prefix consists of at most log n blocks. A lookup searches their
 // skylines, newest first, and stops at the first hit. Adding a tombstone appends one node and
 // changes no other, so the earlier Set remains valid.
+//
+// Most reads of a table see all of its tombstones. NewSet therefore builds only one skyline of all
+// of them, in O(n) memory. The first read that sees only some of them builds the other nodes.
 type Set struct {
 	nodes      []node
 	start, end []byte // bounds of all tombstones
 	bytes      int64  // size of the keys and skylines
+	buildTree  func() // if not nil, must be called before any block but the last is used
 }
 
 // node is a tombstone and the skyline of the block that ends with it.
@@ -46,10 +51,17 @@ func NewSet(l List) *Set {
 	}
 	slices.SortStableFunc(l, func(a, b Tombstone) int { return cmp.Compare(a.Seq, b.Seq) })
 	s := &Set{nodes: make([]node, 0, len(l))}
-	for i, t := range l {
-		// The last block spans everything, so a read that sees all tombstones needs one search.
-		s.push(t, i == len(l)-1)
+	for _, t := range l {
+		s.push(t)
 	}
+	last := &s.nodes[len(l)-1]
+	last.first, last.skyline = 0, s.skylineOf(0, len(l))
+	s.bytes += last.skylineBytes()
+	s.buildTree = sync.OnceFunc(func() {
+		for i := range len(s.nodes) - 1 {
+			s.buildBlock(i)
+		}
+	})
 	return s
 }
 
@@ -63,14 +75,19 @@ func (s *Set) Add(t Tombstone) *Set {
 	if s == nil || t.Seq < s.MaxSeq() {
 		return NewSet(append(s.List(), t))
 	}
+	if s.buildTree != nil {
+		s.buildTree()
+	}
 	next := *s
-	next.push(t, false)
+	next.buildTree = nil
+	next.push(t)
+	next.buildBlock(s.Len())
+	next.bytes += next.nodes[s.Len()].skylineBytes()
 	return &next
 }
 
-// push appends the node for t. Its block absorbs each preceding block that is no longer than
-// itself, or every preceding block if all is true.
-func (s *Set) push(t Tombstone, all bool) {
+// push appends a node for t, which has no skyline yet.
+func (s *Set) push(t Tombstone) {
 	i := len(s.nodes)
 	if i == 0 || bytes.Compare(t.Start, s.start) < 0 {
 		s.start = t.Start
@@ -78,11 +95,18 @@ func (s *Set) push(t Tombstone, all bool) {
 	if bytes.Compare(t.End, s.end) > 0 {
 		s.end = t.End
 	}
-	s.nodes = append(s.nodes, node{Tombstone: t, first: i, skyline: []fragment{wholeFragment(i)}})
+	s.nodes = append(s.nodes, node{Tombstone: t, first: i})
+	s.bytes += int64(len(t.Start) + len(t.End))
+}
+
+// buildBlock computes the block of node i, which absorbs each preceding block that is no longer
+// than itself.
+func (s *Set) buildBlock(i int) {
 	n := &s.nodes[i]
+	n.skyline = []fragment{wholeFragment(i)}
 	for n.first > 0 {
 		older := &s.nodes[n.first-1]
-		if !all && n.first-older.first > i+1-n.first {
+		if n.first-older.first > i+1-n.first {
 			break
 		}
 		n.first, n.skyline = older.first, s.overlay(n.skyline, older.skyline)
@@ -90,8 +114,9 @@ func (s *Set) push(t Tombstone, all bool) {
 	if len(n.skyline) < cap(n.skyline)/2 {
 		n.skyline = slices.Clone(n.skyline)
 	}
-	s.bytes += int64(len(t.Start)+len(t.End)) + int64(cap(n.skyline))*int64(unsafe.Sizeof(fragment{}))
 }
+
+func (n *node) skylineBytes() int64 { return int64(cap(n.skyline)) * int64(unsafe.Sizeof(fragment{})) }
 
 // Len returns the number of tombstones.
 func (s *Set) Len() int {
@@ -101,7 +126,8 @@ func (s *Set) Len() int {
 	return len(s.nodes)
 }
 
-// Bytes returns the heap memory that the set uses, including the keys.
+// Bytes returns the heap memory that the set uses, including the keys. It excludes the skylines
+// that NewSet has deferred.
 func (s *Set) Bytes() int64 {
 	if s == nil {
 		return 0
@@ -121,12 +147,17 @@ func (s *Set) List() List {
 	return l
 }
 
-// visible returns the number of tombstones that a read at sequence number at sees.
+// visible returns the number of tombstones that a read at sequence number at sees, and builds the
+// blocks that such a read needs.
 func (s *Set) visible(at uint64) int {
 	if s == nil || s.MaxSeq() <= at {
 		return s.Len()
 	}
-	return sort.Search(len(s.nodes), func(i int) bool { return s.nodes[i].Seq > at })
+	n := sort.Search(len(s.nodes), func(i int) bool { return s.nodes[i].Seq > at })
+	if n > 0 && s.buildTree != nil {
+		s.buildTree()
+	}
+	return n
 }
 
 // blocks yields the nodes whose blocks make up the tombstones that a read at sequence number at

@@ -57,10 +57,10 @@ func (s *Set) skylineOf(first, end int) []fragment {
 	switch {
 	case first >= end:
 		return nil
-	case s.nodes[end-1].first == first:
-		return s.nodes[end-1].skyline
 	case first == end-1:
 		return []fragment{wholeFragment(first)}
+	case s.nodes[end-1].first == first:
+		return s.nodes[end-1].skyline
 	}
 	mid := first + (end-first)/2
 	return s.overlay(s.skylineOf(mid, end), s.skylineOf(first, mid))
