@@ -117,8 +117,12 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	}
 	// All I/O goes through the file cache, which gives up descriptors if the process runs out.
 	files := filecache.New(o.FS, o.MaxOpenFiles)
+	if opts == nil || opts.FS == nil && opts.MaxOpenFiles == 0 {
+		files.Join(&sharedFiles, sharedFilesLimit())
+	}
 	bound, err := bindDir(files, dir, readOnly)
 	if err != nil {
+		files.Leave()
 		return nil, err
 	}
 	db := &DB{

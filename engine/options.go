@@ -170,7 +170,8 @@ type Options struct {
 	// the tables whose index and filter stay in memory, apart from those that iterators and
 	// compactions are reading. Other files are reopened on demand, which costs an extra read. The
 	// WAL, the manifest and the files being written need about 10 more descriptors. The default is
-	// a quarter of the process's limit (RLIMIT_NOFILE), but at most 4096.
+	// a quarter of the process's limit (RLIMIT_NOFILE), but at most 4096. Databases that use this
+	// default and the default FS share that quarter.
 	MaxOpenFiles int
 	// MaxKeyBytes is the length limit for keys in writes. The default is DefaultMaxKeyBytes and the
 	// maximum is LimitKeyBytes. Long keys make table indexes larger.

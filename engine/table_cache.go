@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"sync"
 	"sync/atomic"
 
@@ -92,14 +93,19 @@ func (s *slot[T]) open(fn func() (*T, error)) (*T, error) {
 	return r, err
 }
 
-// defaultMaxOpenFiles leaves most descriptors to the application and to its other databases.
-func defaultMaxOpenFiles() int {
-	const most = 4096
+// sharedFiles holds the file caches of the databases with the default FS and MaxOpenFiles. It is
+// global because the limit on descriptors applies to the whole process.
+var sharedFiles filecache.Group
+
+// sharedFilesLimit leaves most descriptors to the application.
+func sharedFilesLimit() int {
 	if limit := sysinfo.OpenFileLimit(); limit > 0 {
-		return max(1, min(most, limit/4))
+		return max(1, limit/4)
 	}
-	return most
+	return math.MaxInt
 }
+
+func defaultMaxOpenFiles() int { return min(4096, sharedFilesLimit()) }
 
 // initTableCache creates db.tables. files must be the file system on which db.fs is bound.
 func (db *DB) initTableCache(files *filecache.Cache) {
@@ -297,6 +303,7 @@ func (ts *tableCache) drop(num uint64) {
 func (ts *tableCache) close() {
 	ts.tables.Range(func(num, _ any) bool { ts.drop(num.(uint64)); return true })
 	ts.blobs.Range(func(num, _ any) bool { ts.drop(num.(uint64)); return true })
+	ts.files.Leave()
 }
 
 // checkSupported returns ErrUnsupported if a table's properties show a feature that this engine

@@ -17,6 +17,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"math"
 	"sync"
 	"syscall"
 
@@ -32,7 +33,9 @@ import (
 // own descriptors one at a time and retries.
 type Cache struct {
 	vfs.FS
-	limit int
+	limit      int
+	group      *Group // an empty group of its own, unless Join was called
+	groupLimit int64
 
 	mu      sync.Mutex // guards the fields below and the mutable fields of every file
 	changed sync.Cond  // on mu; signaled when a read or an open ends
@@ -43,7 +46,7 @@ type Cache struct {
 
 // New returns a Cache that keeps at most limit files of fsys open. limit must be positive.
 func New(fsys vfs.FS, limit int) *Cache {
-	c := &Cache{FS: fsys, limit: limit}
+	c := &Cache{FS: fsys, limit: limit, group: new(Group), groupLimit: math.MaxInt64}
 	c.changed.L = &c.mu
 	return c
 }
@@ -74,13 +77,22 @@ func (c *Cache) Add(open func() (vfs.File, error)) (vfs.File, error) {
 	return f, nil
 }
 
-// takeIdle detaches and returns the least recently used descriptor that no read is using, or nil.
-// The caller must hold c.mu, and must close the descriptor.
-func (c *Cache) takeIdle() vfs.File {
+// oldestIdle returns the least recently used file whose descriptor no read is using, or nil. The
+// caller must hold c.mu.
+func (c *Cache) oldestIdle() *file {
 	for e := c.lru.Front(); e != nil; e = e.Next() {
 		if f := e.Value.(*file); f.readers == 0 {
-			return f.detach()
+			return f
 		}
+	}
+	return nil
+}
+
+// takeIdle detaches and returns the descriptor of oldestIdle, or nil. The caller must hold c.mu,
+// and must close the descriptor.
+func (c *Cache) takeIdle() vfs.File {
+	if f := c.oldestIdle(); f != nil {
+		return f.detach()
 	}
 	return nil
 }
@@ -104,11 +116,12 @@ func (c *Cache) closeOne() bool {
 	return fd != nil
 }
 
-// retry calls op until it no longer fails for lack of descriptors or c has none left to give up.
+// retry calls op until it no longer fails for lack of descriptors, or neither c nor its group has
+// one left to give up.
 func retry[T any](c *Cache, op func() (T, error)) (T, error) {
 	for {
 		v, err := op()
-		if !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) || !c.closeOne() {
+		if !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) || !c.group.closeIdle() && !c.closeOne() {
 			return v, err
 		}
 	}
@@ -212,6 +225,8 @@ func (f *file) reopen(victim vfs.File) error {
 	c.mu.Unlock()
 	if victim != nil {
 		_ = victim.Close() // read-only, so Close cannot lose data
+	} else if c.group.descriptors.Load() >= c.groupLimit {
+		c.group.closeIdle()
 	}
 	fd, err := f.open()
 	c.mu.Lock()
@@ -219,6 +234,7 @@ func (f *file) reopen(victim vfs.File) error {
 	c.opening--
 	if err == nil {
 		f.fd, f.element = fd, c.lru.PushBack(f)
+		c.group.descriptors.Add(1)
 	}
 	c.changed.Broadcast()
 	return err
@@ -236,6 +252,7 @@ func (f *file) detach() vfs.File {
 	fd := f.fd
 	if fd != nil {
 		f.cache.lru.Remove(f.element)
+		f.cache.group.descriptors.Add(-1)
 		f.fd, f.element = nil, nil
 	}
 	return fd
