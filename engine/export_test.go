@@ -70,3 +70,9 @@ func (db *DB) Purge() error { return db.purge(db.ctx, nil, nil, 0) }
 
 // FastRetries shortens the delay before failed background work is retried.
 func (o *Options) FastRetries() { o.tuning.retryDelay = 500 * time.Microsecond }
+
+// Admit reserves disk space for b as Apply does, and leaves the write in flight.
+func (db *DB) Admit(b *Batch) error {
+	_, err := db.admit(b, db.opts.Sync.policy())
+	return err
+}

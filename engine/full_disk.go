@@ -55,6 +55,9 @@ const (
 	lowSpaceBytes = 32 << 20
 	// entryBytes bounds the space that a memtable or a table adds to an operation of a batch.
 	entryBytes = 64
+	// minTrackedBytes is the size from which a batch within the write budget counts as admitted.
+	// The margins cover smaller ones, which spares them the atomic operations.
+	minTrackedBytes = 1 << 10
 )
 
 // spaceNeeds holds the sizes, in bytes, that determine the three thresholds.
@@ -106,29 +109,31 @@ type diskSpace struct {
 	compactionBlocked atomic.Bool  // a compaction is due, but does not fit
 	claimed           atomic.Int64 // the part of compactionBudget that running compactions may use
 	unwritten         atomic.Int64 // the part of claimed that they have not written yet
-	admitted          atomic.Int64 // bytes of measured writes that have not reached the memtable yet
+	admitted          atomic.Int64 // bytes of admitted writes that have not reached the memtable yet
 
 	// deleteThreshold is set when a purge has failed to get back above needs.purge. Deletes then
 	// wait again only at needs.flush plus this many bytes. If it is 0, they wait at needs.purge.
 	deleteThreshold atomic.Int64
 
+	admitMu sync.Mutex // held from a write's last measurement until it is added to admitted
 	flushMu sync.Mutex // held by the writer that is freeing the WAL
 	purges  purgeState // guarded by DB.mu
 }
 
 // measureSpace resizes the reserve, but reduces it only if shrink is true. It returns the available
-// space and the needs as they would be after the running compactions and a write of n bytes. The
-// available space is unlimited if there is no limit or db is closed.
+// space and the needs as they would be after the running compactions, the admitted writes and a
+// write of n bytes. The available space is unlimited if there is no limit or db is closed.
 func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNeeds) {
 	r, s := db.reserve, &db.disk
+	admitted := s.admitted.Load() // first, so that a write that commits meanwhile is not missed
 	rs, err := db.loadReadState()
 	if err != nil {
 		return unlimited, after
 	}
 	defer rs.unref()
-	backlog := int64(0) // bytes that the WAL has accepted but not written
+	backlog := admitted // bytes that the WAL has yet to write
 	if log := db.currentWAL(); log != nil {
-		backlog = log.Metrics().Backlog
+		backlog += log.Metrics().Backlog
 	}
 	free := r.free()
 	if free == unlimited {
@@ -140,7 +145,7 @@ func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNe
 		return unlimited, after
 	}
 	needs := newSpaceNeeds(rs, free)
-	needs.unflushed += s.admitted.Load()
+	needs.unflushed += admitted
 	after = needs
 	if after.unflushed += n; n == 0 || r.held()+free-n >= after.put() {
 		needs = after // otherwise the write will be rejected, and must not affect the others
@@ -197,79 +202,96 @@ func (s *diskSpace) limitFile(bytes int64) int64 {
 	return bytes
 }
 
-// admit returns ErrNoSpace if b does not fit on the disk. If b has exhausted the write budget,
-// admit adds its size to diskSpace.admitted and returns that size. The caller must subtract it
-// again once b is committed.
-func (db *DB) admit(b *Batch, policy wal.Policy) (measured int64, err error) {
-	cost := int64(len(b.rep)) + entryBytes*int64(b.count)
+// admit returns ErrNoSpace if b does not fit on the disk. Otherwise the caller must subtract
+// admitted from diskSpace.admitted once b is committed.
+func (db *DB) admit(b *Batch, policy wal.Policy) (admitted int64, err error) {
+	size := int64(len(b.rep))
+	cost := size + entryBytes*int64(b.count)
 	if policy == wal.PerWrite {
 		cost += 4096 // each sync pads the WAL to a page
 	}
 	if db.reserve.writeBudget.Add(-cost) >= 0 {
-		return 0, nil
+		if size < minTrackedBytes {
+			return 0, nil
+		}
+		db.disk.admitted.Add(size) // the next measurement renews the budget
+		return size, nil
 	}
 	// Estimate the size of b as a table, which adds a trailer and filter bits to each operation.
-	n := int64(len(b.rep)) + 12*int64(b.count) + 4096
-	available, needs := db.measureSpace(n, false)
-	if available < needs.put() || needs.unflushed > db.disk.limitFile(needs.unflushed) {
-		if err := db.makeSpace(n, b.rep); err != nil {
-			return 0, err
-		}
-	} else {
+	n := size + 12*int64(b.count) + 4096
+	if db.admitIf(n, func(available int64, needs spaceNeeds) bool {
+		return available >= needs.put() && needs.unflushed <= db.disk.limitFile(needs.unflushed)
+	}) {
 		db.disk.deleteThreshold.Store(0)
+	} else if err := db.makeSpace(n, b.rep); err != nil {
+		return 0, err
 	}
-	db.disk.admitted.Add(n)
 	return n, nil
 }
 
-// makeSpace tries to free n bytes for the batch rep, for up to Options.MaxStall. It returns
-// ErrNoSpace if the batch must be rejected.
-func (db *DB) makeSpace(n int64, rep []byte) error {
+// admitIf measures the space for a write of n bytes, and admits the write if fits returns true. The
+// two steps are atomic, so that concurrent writes do not count on the same space.
+func (db *DB) admitIf(n int64, fits func(available int64, needs spaceNeeds) bool) bool {
+	db.disk.admitMu.Lock()
+	defer db.disk.admitMu.Unlock()
+	if !fits(db.measureSpace(n, false)) {
+		return false
+	}
+	db.disk.admitted.Add(n)
+	return true
+}
+
+// makeSpace tries to free n bytes for the batch rep, for up to Options.MaxStall. It either admits
+// the batch or returns ErrNoSpace.
+func (db *DB) makeSpace(n int64, rep []byte) (err error) {
 	s := &db.disk
 	rangeDeletes := onlyOps(rep, ikey.KindRangeDelete)
 	deletes := onlyOps(rep, ikey.KindRangeDelete, ikey.KindDelete)
-	available, needs := db.measureSpace(n, false)
-	enough := func() bool {
-		if !deletes {
-			return available >= needs.put()
-		}
-		threshold := s.deleteThreshold.Load()
-		return available >= needs.purge() || threshold > 0 && available >= needs.flush()+threshold
-	}
-	minFlush, minRatio := int64(64<<10), nearlyFullPurgeRatio
+	fitsPut := func(available int64, needs spaceNeeds) bool { return available >= needs.put() }
+	enough, minFlush, minRatio := fitsPut, int64(64<<10), nearlyFullPurgeRatio
 	if deletes {
 		minFlush, minRatio = 1, 0
-	}
-	if deletes && enough() {
-		return nil
+		enough = func(available int64, needs spaceNeeds) bool {
+			threshold := s.deleteThreshold.Load()
+			return available >= needs.purge() || threshold > 0 && available >= needs.flush()+threshold
+		}
+		if db.admitIf(n, enough) {
+			return nil
+		}
 	}
 	db.freeWAL(minFlush)
-	if available, needs = db.measureSpace(n, false); enough() {
+	if db.admitIf(n, enough) {
 		return nil
 	}
 	// Deletes also wait for needs.put. If they resumed as soon as any space was free, they would
 	// use up the space that the purge needs for its next table.
-	deadline := time.Now().Add(db.opts.MaxStall)
 	busy := func() bool {
 		return db.startPurge(minRatio, true) || s.claimed.Load() > 0 || s.admitted.Load() > 0 || db.obsolete.busy()
 	}
-	for available < needs.put() && time.Now().Before(deadline) {
+	for deadline := time.Now().Add(db.opts.MaxStall); time.Now().Before(deadline); db.sleep(recheckInterval) {
 		wasBusy := busy()
-		if available, needs = db.measureSpace(n, false); !wasBusy && !busy() {
+		if db.admitIf(n, fitsPut) {
+			s.deleteThreshold.Store(0)
+			return nil
+		}
+		if !wasBusy && !busy() {
 			break // nothing was about to free space during the measurement
 		}
-		db.sleep(recheckInterval)
 	}
-	switch {
-	case !deletes && !enough():
-		return errorf(ErrNoSpace, "the remaining %d bytes are reserved for deletes; delete keys or free disk space: no space left on device", available+n)
-	case available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2):
-		return errorf(ErrNoSpace, "the deletes need %d bytes, but only %d remain; delete fewer keys at a time, or free disk space: no space left on device", needs.flush()+n, available+n)
-	}
-	if s.deleteThreshold.Store(0); available < needs.purge() { // another purge is futile until more keys are deleted
-		s.deleteThreshold.Store(max(1, available-needs.flush()-metadataBytes/2))
-	}
-	return nil
+	db.admitIf(n, func(available int64, needs spaceNeeds) bool {
+		switch {
+		case !deletes && available < needs.put():
+			err = errorf(ErrNoSpace, "the remaining %d bytes are reserved for deletes; delete keys or free disk space: no space left on device", available+n)
+		case available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2):
+			err = errorf(ErrNoSpace, "the deletes need %d bytes, but only %d remain; delete fewer keys at a time, or free disk space: no space left on device", needs.flush()+n, available+n)
+		case available < needs.purge(): // another purge is futile until more keys are deleted
+			s.deleteThreshold.Store(max(1, available-needs.flush()-metadataBytes/2))
+		default:
+			s.deleteThreshold.Store(0)
+		}
+		return err == nil
+	})
+	return err
 }
 
 // onlyOps reports whether all operations in the batch rep are of the given kinds.

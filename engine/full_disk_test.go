@@ -7,7 +7,10 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
@@ -144,6 +147,28 @@ func TestEmptyFullVolume(t *testing.T) {
 			require.Greater(t, v.fill(volumeBytes), capacity/2, "without a call of Compact")
 			v.check()
 		})
+	}
+}
+
+// TestWritesInFlightFit checks that concurrent writers are not promised the same space. Each write
+// needs room in the WAL and for its flush, or else not even Open could flush it.
+func TestWritesInFlightFit(t *testing.T) {
+	for _, valueBytes := range []int{30_000, 400_000} {
+		v := newVolume(t, valueBytes, engine.Options{MaxStall: time.Millisecond})
+		var admitted atomic.Int64
+		var writers sync.WaitGroup
+		for range 4 {
+			writers.Go(func() {
+				b := v.db.NewBatch()
+				b.Put(v.key(0), v.value(0))
+				for admitted.Load() < volumeBytes && v.db.Admit(b) == nil {
+					admitted.Add(int64(valueBytes))
+				}
+			})
+		}
+		writers.Wait()
+		require.Greater(t, admitted.Load(), int64(volumeBytes/4))
+		require.Less(t, admitted.Load(), int64(volumeBytes/2))
 	}
 }
 

@@ -165,12 +165,12 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, cas *casCheck) error {
 	if b.count == 0 {
 		return db.syncWAL(policy)
 	}
-	measured, err := db.admit(b, policy)
+	admitted, err := db.admit(b, policy)
 	if err != nil {
 		return fmt.Errorf("write to %s: %w", db.dir, err)
 	}
-	if measured > 0 {
-		defer db.disk.admitted.Add(-measured)
+	if admitted > 0 {
+		defer db.disk.admitted.Add(-admitted)
 	}
 	c := db.newCommit(b, policy)
 	c.cas = cas
