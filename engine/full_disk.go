@@ -26,7 +26,8 @@ import (
 //  1. needs.put: a put that would go below it waits for a flush, which frees the WAL, and for a
 //     purge (see compaction.Purge). If they free too little, the put is rejected. Deletes continue.
 //  2. needs.purge: below it, the largest table could no longer be rewritten. The delete that
-//     reaches this threshold waits in the same way, but then continues.
+//     reaches this threshold waits in the same way, but then continues, unless strandsGarbage
+//     applies.
 //  3. needs.flush: below it, neither this DB nor the next Open could flush the memtables, so
 //     deletes are rejected too. Range deletes can free whole tables, and may therefore go
 //     metadataBytes/2 lower.
@@ -282,6 +283,8 @@ func (db *DB) makeSpace(n int64, rep []byte) (err error) {
 		switch {
 		case !deletes && available < needs.put():
 			err = errorf(ErrNoSpace, "the remaining %d bytes are reserved for deletes; delete keys or free disk space: no space left on device", available+n)
+		case !rangeDeletes && db.strandsGarbage(n, available, needs):
+			err = errorf(ErrNoSpace, "open snapshots or iterators keep deleted data on the disk, and the remaining %d bytes are needed to reclaim it; close them or free disk space: no space left on device", available+n)
 		case available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2):
 			err = errorf(ErrNoSpace, "the deletes need %d bytes, but only %d remain; delete fewer keys at a time, or free disk space: no space left on device", needs.flush()+n, available+n)
 		case available < needs.purge(): // another purge is futile until more keys are deleted
@@ -292,6 +295,30 @@ func (db *DB) makeSpace(n int64, rep []byte) (err error) {
 		return err == nil
 	})
 	return err
+}
+
+// strandsGarbage reports whether point deletes of n bytes would take the space for the purge that
+// must follow them. That can happen while snapshots or iterators keep the deleted data on the disk.
+// Without that space, closing them would free nothing. available and needs are from measureSpace.
+func (db *DB) strandsGarbage(n, available int64, needs spaceNeeds) bool {
+	if !db.snaps.any() && db.openIterators.Load() == 0 {
+		return false
+	}
+	rs, err := db.loadReadState()
+	if err != nil {
+		return false
+	}
+	defer rs.unref()
+	var puts, deletes float64
+	for _, t := range slices.Concat(rs.version.Levels[:]...) {
+		puts += float64(t.Stats.Entries - t.Stats.Deletes)
+		deletes += float64(t.Stats.Deletes)
+	}
+	// A purge copies only the entries that are still live.
+	needs.rewrite = int64(float64(needs.rewrite) * max(0, 1-deletes/max(1, puts)))
+	pinned, _, _ := db.heldByOldStates(rs)
+	spare := available + pinned - needs.purge()
+	return spare < 0 && spare+n >= -metadataBytes // any lower, and the purge does not fit anyway
 }
 
 // onlyOps reports whether all operations in the batch rep are of the given kinds.

@@ -150,6 +150,32 @@ func TestEmptyFullVolume(t *testing.T) {
 	}
 }
 
+// TestDeletesUnderSnapshot writes tombstones that cannot free anything until the disk has no room
+// for more. Closing the snapshot must make the space come back.
+func TestDeletesUnderSnapshot(t *testing.T) {
+	testenv.Slow(t)
+	v := newVolume(t, 1000, engine.Options{Compression: engine.NoCompression})
+	capacity := v.fill(volumeBytes)
+	snapshot := v.db.NewSnapshot()
+	for i := 0; ; i++ {
+		b := v.db.NewBatch()
+		b.Delete(v.key(i)) // few values become garbage, so every rewrite is large
+		for j := range 32 {
+			b.Delete(append(v.key(i), v.value(i*32+j)...))
+		}
+		if err := v.db.Apply(b, nil); err != nil {
+			require.ErrorIs(t, err, engine.ErrNoSpace)
+			require.ErrorContains(t, err, "open snapshots")
+			break
+		}
+		v.live[i] = false
+	}
+	require.NoError(t, snapshot.Close())
+	v.deleteEvery(1, 100)
+	require.Greater(t, v.fill(volumeBytes), capacity/2)
+	v.check()
+}
+
 // TestWritesInFlightFit checks that concurrent writers are not promised the same space. Each write
 // needs room in the WAL and for its flush, or else not even Open could flush it.
 func TestWritesInFlightFit(t *testing.T) {

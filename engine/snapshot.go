@@ -96,6 +96,13 @@ type snapshots struct {
 	created map[*Snapshot]time.Time
 }
 
+// any reports whether a snapshot is open.
+func (s *snapshots) any() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.seqs) > 0
+}
+
 // snapshotSeqs returns the sequence numbers of the open snapshots and visibleSeq, in ascending
 // order. Flushes and compactions must preserve the data visible at each of them.
 func (db *DB) snapshotSeqs() []uint64 {
