@@ -280,12 +280,13 @@ func (db *DB) makeSpace(n int64, rep []byte) (err error) {
 		}
 	}
 	db.admitIf(n, func(available int64, needs spaceNeeds) bool {
+		cannotFlush := available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2)
 		switch {
 		case !deletes && available < needs.put():
 			err = errorf(ErrNoSpace, "the remaining %d bytes are reserved for deletes; delete keys or free disk space: no space left on device", available+n)
-		case !rangeDeletes && db.strandsGarbage(n, available, needs):
+		case !rangeDeletes && db.hasReaders() && (cannotFlush || db.strandsGarbage(n, available, needs)):
 			err = errorf(ErrNoSpace, "open snapshots or iterators keep deleted data on the disk, and the remaining %d bytes are needed to reclaim it; close them or free disk space: no space left on device", available+n)
-		case available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2):
+		case cannotFlush:
 			err = errorf(ErrNoSpace, "the deletes need %d bytes, but only %d remain; delete fewer keys at a time, or free disk space: no space left on device", needs.flush()+n, available+n)
 		case available < needs.purge(): // another purge is futile until more keys are deleted
 			s.deleteThreshold.Store(max(1, available-needs.flush()-metadataBytes/2))
@@ -297,13 +298,13 @@ func (db *DB) makeSpace(n int64, rep []byte) (err error) {
 	return err
 }
 
+// hasReaders reports whether any snapshot or iterator is open.
+func (db *DB) hasReaders() bool { return db.snaps.any() || db.openIterators.Load() > 0 }
+
 // strandsGarbage reports whether point deletes of n bytes would take the space for the purge that
 // must follow them. That can happen while snapshots or iterators keep the deleted data on the disk.
 // Without that space, closing them would free nothing. available and needs are from measureSpace.
 func (db *DB) strandsGarbage(n, available int64, needs spaceNeeds) bool {
-	if !db.snaps.any() && db.openIterators.Load() == 0 {
-		return false
-	}
 	rs, err := db.loadReadState()
 	if err != nil {
 		return false
