@@ -13,13 +13,15 @@ DATASET     ?=
 TEST        := $(GO) test -vet=off -timeout 20m
 SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distrib/internal/meta ./internal/tidy
 # These packages have tests that short mode skips or shrinks. make test runs the others in full.
-LONG         = $$(grep -rlE 'testing\.Short|testenv\.(Slow|Tool|EachRocksDB|UseCurrentRocksDB)' --include='*_test.go' --exclude-dir=peers . | xargs -n 1 dirname | sort -u)
+LONG         = $$(grep -rlE 'testing\.Short|testenv\.(Slow|Size|Tool|EachRocksDB|UseCurrentRocksDB)' --include='*_test.go' --exclude-dir=peers . | xargs -n 1 dirname | sort -u)
 # The race detector skips single-threaded packages, and chaos, whose nodes are separate programs.
 RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs ./compaction \
   $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|sim|vclock)$$')
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
 # Package engine and the packages of this module that it uses.
-PORTABLE     = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
+ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
+# The packages that portability tests. make acceptance adds the others in ENGINE.
+PORTABLE    ?= ./engine ./memtable ./sstable/... ./internal/vfs ./internal/zstd
 SIM         := ./distrib/internal/testing/sim
 
 .DEFAULT_GOAL := help
@@ -58,6 +60,7 @@ acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
 	@.ci/tools test
 	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 $(SLOWEST) work
 	CAMBIUM_ACCEPTANCE=1 $(MAKE) race
+	$(MAKE) portability PORTABLE="$$(echo $(ENGINE))"
 	$(MAKE) sim SEEDS=2000
 
 .PHONY: vet
@@ -89,8 +92,8 @@ nocgo: ## build every module without cgo; portability tests the engine without i
 	CGO_ENABLED=0 $(GO) build work
 
 .PHONY: portability
-portability: ## build the engine module for every platform, and test it as linux/386
-	@set -e; for p in $(PLATFORMS); do echo "building for $$p"; CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build ./...; done
+portability: ## build the engine for every platform, and test it as linux/386
+	@set -e; for p in $(PLATFORMS); do echo "building for $$p"; CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build ./engine; done
 	@if [ "$$($(GO) env GOHOSTOS)/$$($(GO) env GOHOSTARCH)" = linux/amd64 ]; then arch=386; \
 	else echo "this machine cannot run linux/386; testing natively without cgo"; arch=; fi; \
 	set -x; CGO_ENABLED=0 GOARCH=$$arch $(TEST) -short $(PORTABLE)

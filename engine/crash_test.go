@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -31,10 +32,7 @@ type crashImage struct {
 func TestCrashAtEverySyncPoint(t *testing.T) {
 	for _, policy := range []engine.Sync{engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone} {
 		t.Run(policy.String(), func(t *testing.T) {
-			seeds := 3
-			if testing.Short() {
-				seeds = 1
-			}
+			seeds := testenv.Size(1, 1, 3)
 			points := 0
 			for seed := range seeds {
 				points += crashScript(t, policy, uint64(seed))

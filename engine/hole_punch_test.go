@@ -310,10 +310,7 @@ func TestHolePunchErrors(t *testing.T) {
 // TestCrashNeverPunchesLiveValue simulates a power failure at every sync. Whichever holes survive,
 // each key must have its last acknowledged value or a newer one.
 func TestCrashNeverPunchesLiveValue(t *testing.T) {
-	seeds := 3
-	if testing.Short() {
-		seeds = 1
-	}
+	seeds := testenv.Size(1, 1, 3)
 	images, holes := 0, int64(0)
 	for seed := range seeds {
 		n, h := crashHoles(t, uint64(seed))

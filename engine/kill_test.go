@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // killDir and killCase are the environment variables that TestKillAtRandomMoments sets for its
@@ -58,10 +59,7 @@ func TestKillAtRandomMoments(t *testing.T) {
 		killChild(dir, n)
 		return
 	}
-	kills := 200
-	if testing.Short() {
-		kills = 15
-	}
+	kills := testenv.Size(15, 60, 200)
 	if os.Getenv("CAMBIUM_SOAK") != "" {
 		kills = 2000
 	}

@@ -37,10 +37,7 @@ func TestMemoryBudget(t *testing.T) {
 		memoryChild(t, dir)
 		return
 	}
-	keys := 600_000
-	if testing.Short() {
-		keys = 100_000
-	}
+	keys := testenv.Size(100_000, 300_000, 600_000)
 	peak := peakOfChild(t, memoryLimit, fmt.Sprintf("CAMBIUM_TEST_MEMORY_KEYS=%d", keys))
 	t.Logf("%d keys x 1000 B loaded and read, budget %d MiB: peak resident %d MiB", keys, memoryBudget>>20, peak>>20)
 }

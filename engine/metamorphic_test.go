@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -34,27 +35,9 @@ const historyLength = 1000
 //
 // A seed determines the history and the configurations, but not the timing of background work.
 func TestMetamorphic(t *testing.T) {
-	histories := 8
-	if testing.Short() {
-		histories = 3
-	}
-	if *numHistories > 0 {
-		histories = *numHistories
-	}
-	runHistories(t, *firstHistory, histories)
-}
-
-func TestMetamorphicMillionOperations(t *testing.T) {
-	testenv.Acceptance(t)
-	if testing.Short() {
-		t.Skip("too slow for the race detector")
-	}
-	runHistories(t, 1000, 1_000_000/historyLength/len(configurations))
-}
-
-func runHistories(t *testing.T, firstSeed uint64, histories int) {
+	histories := cmp.Or(*numHistories, testenv.Size(2, 4, 1_000_000/historyLength/len(configurations)))
 	operations := 0
-	for seed := firstSeed; seed < firstSeed+uint64(histories); seed++ {
+	for seed := *firstHistory; seed < *firstHistory+uint64(histories); seed++ {
 		history := generateHistory(seed, historyLength)
 		for i, config := range configurations {
 			ok := t.Run(fmt.Sprintf("%d/%s", seed, config.name), func(t *testing.T) {

@@ -38,14 +38,8 @@ const (
 	rocksPairs = "CAMBIUM_TEST_ROCKS_PAIRS"
 )
 
-// pairLimit returns the number of pairs to load. Outside make acceptance, only the run against
-// RocksDB 7.8 loads the whole data set, because each run is slow.
-func pairLimit(t *testing.T) int {
-	if strings.HasSuffix(t.Name(), "/7.8") || os.Getenv("CAMBIUM_ACCEPTANCE") != "" {
-		return 1 << 30
-	}
-	return 6000
-}
+// pairLimit returns the number of pairs that the interchange tests load.
+func pairLimit() int { return testenv.Size(6000, 6000, 1<<30) }
 
 // realPairs calls fn with up to limit pairs from the real data set, or from a generated one if the
 // real one is not available.
@@ -123,7 +117,7 @@ func TestRocksDBReadsUsAfterClose(t *testing.T) { testenv.EachRocksDB(t, testRoc
 func testRocksDBReadsUsAfterClose(t *testing.T) {
 	dir := t.TempDir()
 	db := open(t, dir, &engine.Options{MemtableSize: 8 << 20})
-	origin, err := fillForRocksDB(db, pairLimit(t))
+	origin, err := fillForRocksDB(db, pairLimit())
 	require.NoError(t, err)
 	require.NoError(t, db.Close())
 	t.Logf("loaded %s", origin)
@@ -174,7 +168,7 @@ func TestRocksDBReadsUsAfterKill(t *testing.T) {
 func testRocksDBReadsUsAfterKill(t *testing.T) {
 	dir := t.TempDir()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestRocksDBReadsUsAfterKill$")
-	cmd.Env = append(os.Environ(), rocksDir+"="+dir, fmt.Sprint(rocksPairs, "=", pairLimit(t)))
+	cmd.Env = append(os.Environ(), rocksDir+"="+dir, fmt.Sprint(rocksPairs, "=", pairLimit()))
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
@@ -274,7 +268,7 @@ func compareLogDump(t *testing.T, dir string) {
 	for _, m := range dumped.FindAllStringSubmatch(stdout.String(), -1) {
 		theirs = append(theirs, m[1]+" "+m[2])
 	}
-	require.Greater(t, len(theirs), min(20000, pairLimit(t)))
+	require.Greater(t, len(theirs), min(20000, pairLimit()))
 	var ours []string
 	for len(records) > 0 && (!stopped || len(ours) < len(theirs)) {
 		ours, records = append(ours, records[0]...), records[1:]

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/record"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -234,9 +235,9 @@ func TestCrashAtEverySync(t *testing.T) {
 	for name, policies := range crashPolicies {
 		t.Run(name, func(t *testing.T) {
 			checks, torn, lossy := 0, 0, 0
-			seeds := rounds(12)
+			seeds := rounds(uint64(testenv.Size(6, 6, 12)))
 			if name == "per-write" {
-				seeds = rounds(4) // this policy syncs, and is therefore checked, at every step
+				seeds /= 3 // this policy syncs, and is therefore checked, at every step
 			}
 			for seed := range seeds {
 				w := newCrashModel(seed, policies...)

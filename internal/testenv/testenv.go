@@ -30,6 +30,18 @@ func Acceptance(t testing.TB) {
 	}
 }
 
+// Size returns the size of a test's workload for the tier that is running: short in make test and
+// under the race detector, long in make test-all, and acceptance in make acceptance.
+func Size(short, long, acceptance int) int {
+	switch {
+	case testing.Short():
+		return short
+	case isAcceptance():
+		return acceptance
+	}
+	return long
+}
+
 func isAcceptance() bool { return os.Getenv("CAMBIUM_ACCEPTANCE") != "" }
 
 // Tool returns the path of an external program. It skips the test in short mode, and calls Missing
