@@ -76,3 +76,10 @@ func (db *DB) Admit(b *Batch) error {
 	_, err := db.admit(b, db.opts.Sync.policy())
 	return err
 }
+
+// CompactIsWaiting reports whether a call of Compact is waiting for another compaction.
+func (db *DB) CompactIsWaiting() bool {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	return db.background.manualWaiters > 0
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"testing"
 
@@ -157,9 +158,9 @@ func TestCompactContextStopsWaiting(t *testing.T) {
 		done := make(chan error)
 		go func() { done <- db.Compact(nil, nil) }()
 		<-first.reached
-		running := db.Metrics().Compaction.Running
 		cancelCompaction(t, db, func() {
-			for db.Metrics().Compaction.Running <= running {
+			for !db.CompactIsWaiting() {
+				runtime.Gosched()
 			}
 		})
 		first.release()
