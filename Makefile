@@ -22,6 +22,8 @@ PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbs
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
 # The packages that portability tests. make acceptance adds the others in ENGINE.
 PORTABLE    ?= ./engine ./memtable ./sstable/... ./internal/vfs ./internal/zstd
+# These tests have one client and take minutes under the race detector. make acceptance runs them.
+RACE_SKIP   ?= ^Test(Metamorphic|FaultCampaign|CrashAtEverySyncPoint|CrashNeverPunchesLiveValue|MemoryBudget|Switching|ErrorAtEveryCall)$$
 SIM         := ./distrib/internal/testing/sim
 
 .DEFAULT_GOAL := help
@@ -59,7 +61,7 @@ test-all: test staticcheck test-long mutants race nocgo portability fuzz-short p
 acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
 	@.ci/tools test
 	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 $(SLOWEST) work
-	CAMBIUM_ACCEPTANCE=1 $(MAKE) race
+	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP=
 	$(MAKE) portability PORTABLE="$$(echo $(ENGINE))"
 	$(MAKE) sim SEEDS=2000
 
@@ -85,7 +87,7 @@ mutants: ## enable known bugs one at a time and check that the tests catch each
 .PHONY: race
 race: ## run the concurrent packages under the race detector
 	@if [ "$$($(GO) env CGO_ENABLED)" = 0 ]; then echo "skipped: the race detector needs cgo and a C compiler"; \
-	else set -x; $(TEST) -race -short $(RACE); fi
+	else set -x; $(TEST) -race -short -skip '$(RACE_SKIP)' $(RACE); fi
 
 .PHONY: nocgo
 nocgo: ## build every module without cgo; portability tests the engine without it
