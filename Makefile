@@ -21,7 +21,7 @@ PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbs
 # Package engine and the packages of this module that it uses.
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
 # The packages that portability tests. make acceptance adds the others in ENGINE.
-PORTABLE    ?= ./engine ./memtable ./sstable/... ./internal/vfs ./internal/zstd
+PORTABLE    ?= ./memtable ./sstable/... ./internal/vfs ./internal/zstd
 # These tests have one client and take minutes under the race detector. make acceptance runs them.
 RACE_SKIP   ?= ^Test(Metamorphic|FaultCampaign|CrashAtEverySyncPoint|CrashNeverPunchesLiveValue|MemoryBudget|Switching|ErrorAtEveryCall)$$
 SIM         := ./distrib/internal/testing/sim

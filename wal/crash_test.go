@@ -237,7 +237,7 @@ func TestCrashAtEverySync(t *testing.T) {
 			checks, torn, lossy := 0, 0, 0
 			seeds := rounds(uint64(testenv.Size(6, 6, 12)))
 			if name == "per-write" {
-				seeds /= 3 // this policy syncs, and is therefore checked, at every step
+				seeds = max(1, seeds/3) // this policy syncs, and is therefore checked, at every step
 			}
 			for seed := range seeds {
 				w := newCrashModel(seed, policies...)
