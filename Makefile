@@ -20,10 +20,10 @@ RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./intern
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
 # Package engine and the packages of this module that it uses.
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
-# The packages that portability tests. make acceptance adds the others in ENGINE.
+# The packages that portability tests. make acceptance tests all of ENGINE.
 PORTABLE    ?= ./memtable ./sstable/... ./internal/vfs ./internal/zstd
-# These tests have one client and take minutes under the race detector. make acceptance runs them.
-RACE_SKIP   ?= ^Test(Metamorphic|FaultCampaign|CrashAtEverySyncPoint|CrashNeverPunchesLiveValue|MemoryBudget|Switching|ErrorAtEveryCall)$$
+# These tests take minutes under the race detector. Only make acceptance runs them that way.
+RACE_SKIP   ?= ^Test(Metamorphic|FaultCampaign|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching)$$
 SIM         := ./distrib/internal/testing/sim
 
 .DEFAULT_GOAL := help
