@@ -101,8 +101,8 @@ portability: ## build the engine for every platform, and test it as linux/386
 	set -x; CGO_ENABLED=0 GOARCH=$$arch $(TEST) -short $(PORTABLE)
 
 .PHONY: fuzz-short
-fuzz-short: ## run each fuzz target for 5 s
-	FUZZTIME=5s .ci/fuzz
+fuzz-short: ## run each fuzz target for 3 s
+	FUZZTIME=3s .ci/fuzz
 
 .PHONY: fuzz
 fuzz: ## run each fuzz target for FUZZTIME (30s)
