@@ -24,3 +24,20 @@ func FindAttempt(r Record, op distrib.OpID, since, at distrib.Timestamp, retried
 	}
 	return i, state
 }
+
+// sinceTolerance is the assumed limit on the difference between the Since of two writes that begin
+// at the same moment.
+const sinceTolerance = 1000 * Millisecond
+
+// BeganLater reports whether the write of v evidently began after a write with the given since. An
+// overwrite must not replace such a version. It may be a delayed attempt of a write that was
+// acknowledged by other nodes before v began.
+//
+// now is the cluster's time. A version from the future has its Since from a wrong clock, and does
+// not count as later.
+func BeganLater(v *distrib.Sibling, since, now distrib.Timestamp) bool {
+	return v.Since > uint64(since+sinceTolerance) && v.Since <= uint64(now+sinceTolerance/2)
+}
+
+// EndOfTime is an argument for BeganLater with which no version is from the future.
+const EndOfTime = distrib.Timestamp(1) << 63

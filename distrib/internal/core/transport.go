@@ -101,7 +101,7 @@ type PutRequest struct {
 	// replaces the siblings that have expired by then.
 	Now int64
 	// Overwrite means that the client gave no context, so the write is never refused for siblings.
-	// At the sibling limit it replaces the node's whole record.
+	// At the sibling limit it replaces all of the node's versions that did not begin later.
 	Overwrite bool
 	// PartialPast means that too few owners contributed to Past. The write also replaces the node's
 	// versions whose Since is not after its own.

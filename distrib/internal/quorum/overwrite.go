@@ -47,6 +47,8 @@ import (
 //     Two overwrites therefore cannot erase each other.
 //   - If an attempt consults a majority, its past has no version that was written after a majority
 //     acknowledged another attempt. A delayed attempt therefore replaces no newer data.
+//   - An attempt can miss another one that fewer owners acknowledged. No attempt therefore replaces
+//     a version that evidently began later (core.BeganLater). Its outcome is Unknown instead.
 //   - If fewer than W owners answer the read, the put does not count the silent ones. It then
 //     succeeds only with a fallback, which its result names.
 
@@ -134,21 +136,22 @@ func (p *putOp) useRead(purpose readPurpose, g *getOp) (sends []writeRequest, ne
 	}
 	record := g.state.record
 	state := p.findOp(record)
+	needsPast := state == vclock.OpNew && p.opts.Overwrite && purpose != readHistory
 	switch {
 	case g.state.linearizable: // the register has its own history
-		if state == vclock.OpNew && p.opts.Overwrite && purpose != readHistory {
+		if needsPast {
 			p.past = p.pastOfOverwrite(g) // its majority may lack an unmerged write that W owners show
 		}
 		p.state.endRead(nil)
 		p.state.linearizable = true
 		return nil, 0, false
-	case state == vclock.OpForgotten:
+	case state == vclock.OpForgotten, needsPast && p.wouldReplaceLater(g):
 		p.state.endRead(nil)
 		p.state.historyExpired = true
 		return nil, 0, false
 	case state == vclock.OpApplied && purpose != readValues:
 		return nil, readValues, true
-	case state == vclock.OpNew && p.opts.Overwrite && purpose != readHistory:
+	case needsPast:
 		p.past = p.pastOfOverwrite(g)
 		if p.readMajority(g) && len(g.result.Stale) > 0 {
 			return nil, readHistory, true
@@ -237,27 +240,30 @@ func mayBeReaped(floor ring.Floor, o *WriteOptions, at distrib.Timestamp) bool {
 	return o.Retried || o.Since != 0 && floor.Time < at
 }
 
-// sinceTolerance is the assumed limit on the difference between the Since of two writes that begin
-// at the same moment.
-const sinceTolerance = 1000 * core.Millisecond
+// sparesLater reports whether an overwrite with the read g keeps all later versions as siblings. It
+// does if its result will name a fallback, and it has not heard from a majority.
+func (p *putOp) sparesLater(g *getOp) bool { return p.readTooFew(g) && !p.readMajority(g) }
+
+// wouldReplaceLater reports whether the read g of an overwrite has found a version that began
+// later and that the overwrite would replace.
+func (p *putOp) wouldReplaceLater(g *getOp) bool {
+	since := cmp.Or(p.opts.Since, p.value.Time)
+	arrived := cmp.Or(distrib.Timestamp(p.opts.Now)*core.Millisecond, p.value.Time)
+	now := arrived + distrib.Timestamp(p.c.Clock.Now().Sub(p.began).Milliseconds())*core.Millisecond
+	return !p.sparesLater(g) && slices.ContainsFunc(g.state.record, func(v distrib.Sibling) bool { return core.BeganLater(&v, since, now) })
+}
 
 // pastOfOverwrite returns the versions that an overwrite replaces, given its read g.
-//
-// A read of less than a majority cannot show that this is a delayed attempt of a write that has
-// been acknowledged already. The overwrite then spares the versions that are evidently newer.
 func (p *putOp) pastOfOverwrite(g *getOp) vclock.CausalContext {
-	limit := cmp.Or(p.opts.Since, p.value.Time)
-	switch {
-	case p.readMajority(g):
-		offered := slices.Clone(p.record)
-		for i := range offered {
-			offered[i].Op = distrib.OpID{} // a version must not remember its own operation
-		}
-		return vclock.ContextWith(p.opts.Context, vclock.Merge(g.state.record, offered))
-	case !p.readTooFew(g):
-		limit += sinceTolerance
+	if p.sparesLater(g) {
+		since := uint64(cmp.Or(p.opts.Since, p.value.Time))
+		return vclock.Extend(p.opts.Context, g.state.record, func(v *distrib.Sibling) bool { return v.Since <= since })
 	}
-	return vclock.Extend(p.opts.Context, g.state.record, func(v *distrib.Sibling) bool { return v.Since <= uint64(limit) })
+	offered := slices.Clone(p.record)
+	for i := range offered {
+		offered[i].Op = distrib.OpID{} // a version must not remember its own operation
+	}
+	return vclock.ContextWith(p.opts.Context, vclock.Merge(g.state.record, offered))
 }
 
 // noteSilentOwners adds to p.silent the owners that made the read g fail, and records their states

@@ -336,3 +336,70 @@ func TestCanceledOverwrite(t *testing.T) {
 		require.Empty(t, c.visible(key))
 	})
 }
+
+// TestDelayedOverwriteKeepsNewerValue acknowledges an overwrite on one side of a partition. Another
+// attempt then arrives on the other side, where no node can know that it is a duplicate.
+func TestDelayedOverwriteKeepsNewerValue(t *testing.T) {
+	const second = 1000 * core.Millisecond
+	for _, by := range []uint64{2, 4} { // an owner reserves a dot, and another node reads first
+		for _, retried := range []bool{false, true} {
+			for _, w := range []int{1, 2} {
+				synctest.Test(t, func(t *testing.T) {
+					c := newCluster(t, 1)
+					key := c.ownedBy(1, 2, 3)
+					put := func(by uint64, text string, arrival distrib.Timestamp, o WriteOptions) error {
+						o.Overwrite, o.Now = true, arrival.Millis()
+						_, err := c.server(by).Put(t.Context(), key, value(text), o)
+						c.wait()
+						return err
+					}
+					attempt := WriteOptions{W: w, Op: distrib.OpID{1}, Since: 10 * second, Retried: !retried}
+					c.down[2], c.down[3], c.down[4] = true, true, true
+					require.NoError(t, put(1, "old", 10*second, attempt))
+					c.down[1], c.down[2], c.down[3], c.down[4], c.down[5] = true, false, false, false, true
+					require.NoError(t, put(3, "new", 12*second, WriteOptions{Since: 12 * second}))
+					attempt.Retried = retried
+					require.ErrorIs(t, put(by, "old", 13*second, attempt), core.ErrHistoryExpired)
+					c.heal()
+					require.ElementsMatch(t, []string{"old", "new"}, strings.Fields(c.visible(key)),
+						"coordinator %d, retried %v, W=%d", by, retried, w)
+				})
+			}
+		}
+	}
+}
+
+// TestOverwriteReplacesVersionFromFuture checks that a version from a clock that was ahead does not
+// count as newer.
+func TestOverwriteReplacesVersionFromFuture(t *testing.T) {
+	for w := 1; w <= 3; w++ {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, 1)
+			key := c.ownedBy(1, 2, 3)
+			for _, millis := range []distrib.Timestamp{12_000, 10_000} {
+				o := WriteOptions{W: w, Overwrite: true, Since: millis * core.Millisecond, Now: int64(millis)}
+				_, err := c.server(1).Put(t.Context(), key, value(fmt.Sprint(uint64(millis))), o)
+				require.NoError(t, err)
+				c.wait()
+			}
+			require.Equal(t, "10000", c.visible(key), "W=%d", w)
+		})
+	}
+}
+
+// TestDelayedOverwriteOfLinearizableKey is like TestDelayedOverwriteKeepsNewerValue, but the newer
+// value is in a register.
+func TestDelayedOverwriteOfLinearizableKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		attempt := WriteOptions{Overwrite: true, Op: distrib.OpID{1}, Since: distrib.TimestampOf(time.Now())}
+		time.Sleep(2 * time.Second)
+		c.promote("k", "new")
+		_, err := c.server(5).Put(t.Context(), []byte("k"), value("old"), attempt)
+		var e *coordinator.Error
+		require.ErrorAs(t, err, &e)
+		require.Equal(t, coordinator.Unknown, e.Outcome)
+		require.Equal(t, "new", texts(c.readRegister("k").Record))
+		c.wait()
+	})
+}

@@ -121,9 +121,9 @@ func (c *Coordinator) StartPut(ctx context.Context, key []byte, value distrib.Va
 		p.detachCaller()
 		done(p.callerResult())
 	}
-	now := c.Clock.Now()
+	p.began = c.Clock.Now()
 	p.mu.Lock()
-	p.advance(now, p.state.start(), true)
+	p.advance(p.began, p.state.start(), true)
 	return p.cancel
 }
 
@@ -239,6 +239,7 @@ type putOp struct {
 	key         []byte
 	bytes       int // size of the key and value
 	opts        WriteOptions
+	began       time.Time
 
 	// Guarded by mu.
 	state    writeState

@@ -204,7 +204,7 @@ func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, chan
 		return HistoryExpired, false
 	case v.knowsOp(o.ID):
 		return AlreadyApplied, false
-	case o.Retried && v.mayHaveEvicted(o), v.tooOldToApply(o), v.superseded(o.ID), v.recordMayHaveForgotten(o):
+	case o.Retried && v.mayHaveEvicted(o), v.tooOldToApply(o), v.superseded(o.ID), v.recordMayHaveForgotten(o), v.wouldReplaceLater(o, at):
 		return HistoryExpired, false
 	}
 	if verdict := v.checkCondition(o); verdict != Done {
@@ -250,6 +250,13 @@ func (v *Value) recordMayHaveForgotten(o *Operation) bool {
 	}
 	_, state := vclock.FindOp(v.Record, o.ID, uint64(o.Since), o.Retried)
 	return state == vclock.OpForgotten
+}
+
+// wouldReplaceLater reports whether o is an eventual overwrite that began before one of v's
+// versions. A minority of the replicas may have acknowledged another attempt of it by then.
+func (v *Value) wouldReplaceLater(o *Operation, now distrib.Timestamp) bool {
+	return o.Eventual && o.If == Always && o.Since != 0 &&
+		slices.ContainsFunc(v.Record, func(s distrib.Sibling) bool { return core.BeganLater(&s, o.Since, now) })
 }
 
 // tooOldToApply reports whether v may have evicted a history entry in which another attempt applied

@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -35,6 +36,11 @@ func WriteOf(r *core.PutRequest) Write {
 func (p *Write) version() distrib.Sibling {
 	// If Since is unknown, the time of this attempt is an upper bound on the Since of earlier ones.
 	return distrib.Sibling{Op: p.Op, Since: uint64(cmp.Or(p.Since, p.Value.Time)), Retried: p.Retried && p.Op != distrib.OpID{}, Value: p.Value}
+}
+
+// mayPrecede reports whether p began before the write of v, unless v comes from a wrong clock.
+func (p *Write) mayPrecede(v *distrib.Sibling) bool {
+	return core.BeganLater(v, cmp.Or(p.Since, p.Value.Time), core.EndOfTime)
 }
 
 // uncheckedRetry reports whether any evicted operation may be an earlier attempt of p.
@@ -98,7 +104,8 @@ func (r *Replica) put(key []byte, p *Write) (w PutResult, err error) {
 	}
 	switch w.Siblings, err = core.CheckSiblings(h.Record, s.Past); {
 	case err != nil && p.Overwrite:
-		w.Siblings, s.Past = 1, vclock.Extend(s.Past, h.Record, func(*distrib.Sibling) bool { return true })
+		s.Past = vclock.Extend(s.Past, h.Record, func(v *distrib.Sibling) bool { return !p.mayPrecede(v) })
+		w.Siblings = 1 + len(slices.DeleteFunc(vclock.Dots(h.Record), s.Past.Contains))
 	case err != nil:
 		return PutResult{}, err
 	}

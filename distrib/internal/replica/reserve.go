@@ -19,8 +19,8 @@ import (
 // it has merged the version, or one that overwrites it, into this replica, or has given up. release
 // does not block.
 //
-// Reserve returns core.ErrConflict if the key is linearizable or if the operation may have been
-// applied already.
+// Reserve returns core.ErrConflict if the key is linearizable, if the operation may have been
+// applied already, or if the record has a version that seems to have begun later.
 func (r *Replica) Reserve(key []byte, w Write) (version distrib.Sibling, release func(), err error) {
 	defer r.lock(key).Unlock()
 	h, err := r.readHead(r.headKey(key))
@@ -32,6 +32,9 @@ func (r *Replica) Reserve(key []byte, w Write) (version distrib.Sibling, release
 		h.Record = vclock.Merge(h.Record, core.Record{latest})
 	}
 	if _, state := core.FindAttempt(h.Record, w.Op, w.Since, w.Value.Time, w.Retried); h.Linearizable || state != vclock.OpNew {
+		return version, nil, core.ErrConflict
+	}
+	if slices.ContainsFunc(h.Record, func(v distrib.Sibling) bool { return w.mayPrecede(&v) }) {
 		return version, nil, core.ErrConflict
 	}
 	version = w.version()
