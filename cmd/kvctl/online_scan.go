@@ -85,7 +85,7 @@ func (a *app) scanOnline(ctx context.Context, c *client.Client, o client.ScanOpt
 	}
 	n, withSiblings := int64(0), 0
 	err := c.Scan(ctx, o, func(i *client.Item) error {
-		if !i.Found() && !o.KeysOnly { // the resolver chose a delete
+		if !i.Found() { // the resolver chose a delete
 			return nil
 		}
 		if len(i.Live()) > 1 {

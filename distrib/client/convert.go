@@ -30,7 +30,10 @@ func (c *Client) itemFromProto(key []byte, m *api.GetResponse) *Item {
 }
 
 func (c *Client) scanEntryFromProto(m *api.ScanEntry) *Item {
-	return &Item{Key: m.GetKey(), Siblings: siblingsFromProto(m.GetSiblings()), Context: m.GetContext(), resolver: c.namespace.DefaultResolver()}
+	return &Item{
+		Key: m.GetKey(), Siblings: siblingsFromProto(m.GetSiblings()), Context: m.GetContext(),
+		resolver: c.namespace.DefaultResolver(), keyOnly: len(m.GetContext()) == 0,
+	}
 }
 
 func (c *Client) swapFromProto(key []byte, m *api.CompareAndSwapResponse, id distrib.OpID) *Swap {

@@ -167,7 +167,9 @@ func ExampleClient_Scan() {
 
 	var keys []string
 	check(c.Scan(ctx, client.ScanOptions{Prefix: []byte("tag/"), KeysOnly: true}, func(item *client.Item) error {
-		keys = append(keys, string(item.Key))
+		if item.Found() {
+			keys = append(keys, string(item.Key))
+		}
 		return nil
 	}))
 	slices.Sort(keys)

@@ -66,6 +66,7 @@ type Item struct {
 
 	resolver    distrib.Resolver // the namespace's default resolver, or nil
 	uncommitted bool             // the value is from writes that are still in flight and may fail
+	keyOnly     bool             // a scan has found a live value and omitted it
 }
 
 // CurrentSiblings returns a copy of Siblings. The cluster has already replaced the values that had
@@ -86,7 +87,7 @@ func (i *Item) Live() []distrib.Value {
 // Found reports whether the key has a live value. If the namespace has a resolver and it picks a
 // tombstone over the live values, Found returns false.
 func (i *Item) Found() bool {
-	return len(i.Live()) > 0 && !(i.Resolved() && i.resolver(i.CurrentSiblings()).Deleted)
+	return i.keyOnly || len(i.Live()) > 0 && !(i.Resolved() && i.resolver(i.CurrentSiblings()).Deleted)
 }
 
 // Resolved reports whether Value and Found apply the namespace's resolver. They do so if the

@@ -31,7 +31,8 @@ type ScanOptions struct {
 	Level Level
 	// Limit is the maximum number of keys to visit. Zero means no limit.
 	Limit int
-	// KeysOnly leaves Item.Siblings and Item.Context empty, so only Item.Key is meaningful.
+	// KeysOnly leaves Item.Siblings and Item.Context empty, so only Item.Key and Item.Found are
+	// meaningful.
 	KeysOnly bool
 }
 
