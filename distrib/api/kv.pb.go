@@ -2509,7 +2509,8 @@ type Failure struct {
 	//   - TOO_MANY_SIBLINGS: the key has 100 siblings, and the write's context covers none of them.
 	//     Read the key and pass its context, or write without a context.
 	//   - HISTORY_EXPIRED: another attempt of the write may have been applied, and the key has had
-	//     too many writes since to tell, or may have been reaped. This attempt was not applied.
+	//     too many writes since to tell, or may have been reaped. For a write without a context, one
+	//     write that began over a second after its since is too many. This attempt was not applied.
 	//   - TOO_LARGE: the response, or the siblings of a linearizable key, would exceed a size limit.
 	//   - INVALID_ARGUMENT: the request is malformed.
 	//

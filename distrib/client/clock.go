@@ -17,7 +17,7 @@ const maxAhead = time.Minute
 // It uses two sources: the time that a node reports with the ring and when a session opens, and the
 // timestamps of values that the client has read. The second source matters because a node's hybrid
 // clock can be ahead of every wall clock after a crash. A node reports only a time that it has
-// checked against its peers, so the latest report replaces all earlier ones.
+// checked against its peers, so the latest report overrides all earlier ones.
 //
 // Elapsed time is added only to the reported time. A node advances its hybrid clock to any
 // timestamp that a client sends. If the client also advanced the timestamps of values, the nodes
@@ -48,12 +48,19 @@ func (c *clusterClock) since(now time.Duration, linearizable bool) distrib.Times
 }
 
 // observeNodeTime records the time that a node has reported, in Unix milliseconds, unless it is 0.
-// The argument now is the result of Client.now when the report arrived.
-func (c *clusterClock) observeNodeTime(millis int64, now time.Duration) {
+// The arguments sent and now are the results of Client.now at the request and at the response.
+//
+// The estimate changes only as far as the report contradicts it. A slow response would otherwise
+// set it back, and the client's next write would seem to be older than its previous one.
+func (c *clusterClock) observeNodeTime(millis int64, sent, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if millis != 0 {
-		c.origin = time.UnixMilli(millis).Add(-now)
+	switch reported := time.UnixMilli(millis); {
+	case millis == 0:
+	case c.origin.Add(now).Before(reported):
+		c.origin = reported.Add(-now)
+	case c.origin.Add(sent).After(reported):
+		c.origin = reported.Add(-sent)
 	}
 }
 

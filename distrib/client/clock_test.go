@@ -17,9 +17,9 @@ func TestClock(t *testing.T) {
 	}
 	var c clusterClock
 	require.Zero(t, c.since(time.Hour, true), "no node has reported its clock")
-	c.observeNodeTime(1000_000, time.Second)
+	c.observeNodeTime(1000_000, time.Second, time.Second)
 	require.Equal(t, at(1009), c.since(10*time.Second, true))
-	c.observeNodeTime(1030_000, time.Second)
+	c.observeNodeTime(1030_000, time.Second, time.Second)
 	require.Equal(t, at(1030), c.since(time.Second, true), "the latest report wins")
 
 	// Values have timestamps ahead of all wall clocks. The estimate must not advance from there.
@@ -35,7 +35,10 @@ func TestClock(t *testing.T) {
 	c.observeSiblings(written(at(1031)))
 	require.Equal(t, at(1031)+1, c.since(time.Second, true), "it does not hide later ones")
 
-	c.observeNodeTime(100_000, 0)
-	c.observeNodeTime(0, 0)
+	c.observeNodeTime(100_000, 0, 0)
+	c.observeNodeTime(0, 0, 0)
 	require.Equal(t, at(100), c.since(0, true), "the estimate follows a clock that has been set back")
+
+	c.observeNodeTime(110_000, 9*time.Second, 15*time.Second)
+	require.Equal(t, at(115), c.since(15*time.Second, false), "a slow response does not set the estimate back")
 }

@@ -39,10 +39,10 @@ var (
 	// ErrAborted means that the write was not applied and that its operation ID can no longer be
 	// used, because OpStatus or another attempt aborted it. Issue the write again with a new ID.
 	ErrAborted = errors.New("the operation was aborted and will not be applied")
-	// ErrHistoryExpired means that a retried write cannot be deduplicated, because the key has
-	// had too many writes since the first attempt or may have been reaped. Read the key to see its
-	// current state.
-	ErrHistoryExpired = errors.New("cannot tell whether the operation was applied: the key has had too many later writes, or may have been reaped")
+	// ErrHistoryExpired means that a retried or delayed write cannot be deduplicated, because the
+	// key has changed too much since the first attempt or may have been reaped. Read the key to see
+	// its current state.
+	ErrHistoryExpired = errors.New("cannot tell whether the operation was applied: the key has changed too much since, or may have been reaped")
 	// ErrLinearizableKey means that an eventually consistent operation failed because the key is
 	// linearizable and a majority of its replicas could not be reached. A write to such a key needs
 	// that majority, and so does a quorum read that finds a write in progress.

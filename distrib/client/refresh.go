@@ -47,7 +47,7 @@ func (c *Client) discover(ctx context.Context) error {
 			}
 			v, err := c.newView(a.ring)
 			if err == nil {
-				c.clock.observeNodeTime(a.ring.GetTimeMs(), c.now())
+				c.clock.observeNodeTime(a.ring.GetTimeMs(), 0, c.now())
 				c.setView(v)
 				return nil
 			}
@@ -136,6 +136,7 @@ func (c *Client) refreshOnce(turn int) {
 func (c *Client) refreshFrom(n *node, v *view) bool {
 	ctx, cancel := context.WithTimeout(c.ctx, ringTimeout)
 	defer cancel()
+	sent := c.now()
 	m, err := n.fetchRing(ctx, v.epoch)
 	switch {
 	case err != nil:
@@ -144,7 +145,7 @@ func (c *Client) refreshFrom(n *node, v *view) bool {
 		// The address now belongs to another cluster, or the node has not seen the latest change.
 		return false
 	}
-	c.clock.observeNodeTime(m.GetTimeMs(), c.now())
+	c.clock.observeNodeTime(m.GetTimeMs(), sent, c.now())
 	if m.GetEpoch() == v.epoch && v.ring != nil {
 		return true
 	}

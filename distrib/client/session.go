@@ -230,12 +230,13 @@ func (s *session) dequeue() (batch []*api.SessionRequest) {
 // run opens the stream, starts the reader, and sends requests until the session ends.
 func (s *session) run(conn *grpc.ClientConn) {
 	defer s.cancel()
+	opened := s.node.client.now()
 	stream, err := api.NewKVClient(conn).Session(s.ctx, grpc.ForceCodecV2(rpcutil.Codec{}))
 	if err != nil {
 		s.end(err)
 		return
 	}
-	s.node.client.goroutines.Go(func() { s.end(s.read(stream)) })
+	s.node.client.goroutines.Go(func() { s.end(s.read(stream, opened)) })
 	s.mu.Lock()
 	if s.open = s.broken == nil; s.open {
 		s.node.onSessionOpened()
@@ -250,11 +251,12 @@ func (s *session) run(conn *grpc.ClientConn) {
 	}
 }
 
-// read delivers responses until the stream fails, and returns the error.
-func (s *session) read(stream api.KV_SessionClient) error {
+// read delivers responses until the stream fails, and returns the error. opened is the result of
+// Client.now before the stream was requested.
+func (s *session) read(stream api.KV_SessionClient, opened time.Duration) error {
 	if header, err := stream.Header(); err == nil {
 		if at, err := strconv.ParseInt(strings.Join(header.Get(api.TimeHeader), ""), 10, 64); err == nil {
-			s.node.client.clock.observeNodeTime(at, s.node.client.now())
+			s.node.client.clock.observeNodeTime(at, opened, s.node.client.now())
 		}
 	}
 	chunks := chunkAssembler{}
