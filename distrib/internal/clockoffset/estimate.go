@@ -25,6 +25,8 @@ type interval struct{ low, high origin }
 // distance returns the smallest possible difference between o and a point in i.
 func (i interval) distance(o origin) time.Duration { return max(i.low-o, o-i.high, 0) }
 
+func (i interval) width() time.Duration { return i.high - i.low }
+
 // sample is the measurement of one peer's clock.
 type sample struct {
 	node       uint64
@@ -91,7 +93,7 @@ func (e *estimator) add(s sample, own origin, now time.Duration) {
 		e.samples[i] = s
 	}
 	if clocks := e.clocks(own, now); len(clocks) > 1 {
-		if m := median(clocks); m.high-m.low <= e.maxOffset {
+		if m := median(clocks); m.width() <= e.maxOffset {
 			e.remembered, e.checkedUntil = &m, now+memoryTTL
 		}
 	}
@@ -126,10 +128,19 @@ func (e *estimator) judge(own origin, now time.Duration) verdict {
 	case v.peers == 0 && e.remembered != nil:
 		votes[0] = *e.remembered
 	}
-	// A TTL is started by one reading and judged by another, so each gets half of the tolerance.
-	near := func(o origin) origin { return min(max(own, o-e.maxOffset/2), o+e.maxOffset/2) }
 	v.median = median(votes)
-	v.earliest, v.latest = near(v.median.low), near(v.median.high)
+	// Slow round trips must not displace a recent precise measurement, unless they contradict it.
+	if r := e.remembered; v.median.width() > e.maxOffset && r != nil && now < e.checkedUntil && v.median.distance(r.low) <= e.maxOffset {
+		v.median = *r
+	}
+	// A TTL is started by one reading and judged by another, so each gets half of the tolerance.
+	half := e.maxOffset / 2
+	near := func(i interval) origin { return min(max(own, i.high-half), i.low+half) } // to all of i
+	if m := v.median; m.width() <= e.maxOffset {
+		v.earliest, v.latest = near(m), near(m)
+	} else { // no time is certain to be close, so err towards a later expiry
+		v.earliest, v.latest = near(interval{m.low, m.low}), near(interval{m.high, m.high})
+	}
 	return v
 }
 

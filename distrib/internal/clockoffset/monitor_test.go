@@ -178,6 +178,23 @@ func TestSingleNode(t *testing.T) {
 	require.NoError(t, errorOf(c.monitors[0].Checked()))
 }
 
+// TestSlowProbes checks that the uncertainty of a measurement does not add to the tolerance.
+func TestSlowProbes(t *testing.T) {
+	for _, offset := range []time.Duration{490 * time.Millisecond, -490 * time.Millisecond} {
+		c := newCluster(0, 0, offset)
+		c.out, c.back = 200*time.Millisecond, 200*time.Millisecond
+		c.run(time.Second)
+		c.requireAccurate(t, 0, 1, 2)
+
+		c.setCut(true, 2, 0, 1) // the precise samples expire
+		c.run(2 * sampleTTL)
+		c.setCut(false, 2, 0, 1)
+		c.out, c.back = 900*time.Millisecond, 900*time.Millisecond
+		c.run(2 * time.Second)
+		c.requireAccurate(t, 0, 1, 2)
+	}
+}
+
 func TestSampleIsBounded(t *testing.T) {
 	c := newCluster(make([]time.Duration, 20)...)
 	c.monitors[0].Poll()

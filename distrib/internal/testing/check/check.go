@@ -23,13 +23,12 @@ import (
 type History struct {
 	Steps    []Step // in any order
 	Replicas int    // N, the number of owners of each key
-	// ClockError is how much earlier or later than its TTL a value may expire, in the unit of the
-	// steps' times. 0 means that the clocks were arbitrary, so that a value with a TTL may expire
-	// at any time.
+	// ClockError is how much earlier or later than by the good clocks a value may expire, in the
+	// unit of the steps' times. 0 means that the clocks were arbitrary, so that a value with a TTL
+	// may expire at any time.
 	ClockError int64
-	// ProbeDelay is the longest round trip with which a node measures its clock. A node that is
-	// unsure of the time lets a value live, so expiry may be later by that much.
-	ProbeDelay int64
+	// GoodSkew is the largest difference between the readings of two good clocks.
+	GoodSkew int64
 	// LastWriteWins reports whether a key is in a last-write-wins namespace. It may be nil.
 	LastWriteWins func(key string) bool
 }

@@ -115,6 +115,9 @@ func parseOption(t *testing.T, s *Step, option string) {
 		s.Covers = func(op distrib.OpID) bool { return slices.Contains(opIDs(strings.Split(value, ",")), op) }
 	case name == "ttl":
 		s.TTL = parseInt(t, value)
+	case name == "expires":
+		from, by, _ := strings.Cut(value, "-")
+		s.ExpiresFrom, s.ExpiresBy = parseInt(t, from), parseInt(t, by)
 	case name == "lost":
 		s.Lost = append(s.Lost, parseInt(t, value))
 	case name == "version":

@@ -127,7 +127,7 @@ func (k *keyHistory) ownHorizon(w *write) int64 {
 	case k.lastWriteWins && (k.ClockError == 0 || w.WrongClock || w.TiedClocks):
 		return never
 	case k.lastWriteWins:
-		return fixed + 2*k.ClockError + k.ProbeDelay
+		return fixed + 2*(k.ClockError+k.GoodSkew)
 	case w.If == CausalMerge:
 		return 0
 	}
@@ -184,16 +184,22 @@ func (k *keyHistory) earliestExpiry(w *write) int64 {
 	case k.ClockError == 0 || w.WrongClock:
 		return w.Call
 	}
-	return max(w.Call, w.Call+w.TTL-k.ClockError)
+	return max(w.Call, cmp.Or(w.ExpiresFrom, w.Call+w.TTL-k.GoodSkew)-k.ClockError)
 }
 
 // latestExpiry returns the time after which the value of w must be expired. Each attempt starts the
-// TTL again, so the time is known only if the write's one attempt was acknowledged.
+// TTL again. An attempt without a response may execute at any later time, so the limit for such a
+// write is known only from ExpiresBy.
 func (k *keyHistory) latestExpiry(w *write) int64 {
-	if w.TTL == 0 || k.ClockError == 0 || w.WrongClock || w.TiedClocks || w.Outcome != OK || w.Retried {
+	switch {
+	case w.TTL == 0 || k.ClockError == 0 || w.WrongClock || w.TiedClocks:
+		return never
+	case w.ExpiresBy != 0:
+		return w.ExpiresBy + k.ClockError
+	case w.Outcome != OK || w.Retried:
 		return never
 	}
-	return w.Return + w.TTL + k.ClockError + k.ProbeDelay
+	return w.Return + w.TTL + k.GoodSkew + k.ClockError
 }
 
 // report records a violation, unless there already is one for the same write.

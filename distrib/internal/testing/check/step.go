@@ -89,10 +89,13 @@ type Step struct {
 	Lost []int64
 	// AllLost means that this happened to every node that acknowledged it, including fallbacks.
 	AllLost bool
-	// WrongClock means that the coordinator's clock was wrong and its skew could not be measured.
+	// ExpiresFrom and ExpiresBy, if not 0, are the first and the last time at which a good clock
+	// reaches the expiry that any attempt of this write would get from a good clock.
+	ExpiresFrom, ExpiresBy int64
+	// WrongClock means that the coordinator used its wrong clock because no peer had answered it.
 	WrongClock bool
-	// TiedClocks means that a wrong and a good clock could reach only each other, so that no node
-	// could tell which was right. A value then lives until the earlier clock has passed its expiry.
+	// TiedClocks means that the answers left a node in doubt about the time, because they were too
+	// slow or because no clocks formed a majority. A value may then expire late, but not early.
 	TiedClocks bool
 	// Covers, if not nil, reports whether the context in the response includes a write, or whether
 	// that write was reaped.

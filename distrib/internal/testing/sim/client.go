@@ -92,6 +92,9 @@ func (c *client) attempt(x *operation) {
 	q := x.request()
 	p.after(delay, func() {
 		w.trace("execute", c.id, p.n.id, shortOp(x.Op))
+		if q.GetOpStatus() == nil {
+			x.executedAt = append(x.executedAt, w.now)
+		}
 		if w.noteClock(x, p); x.onExecute != nil {
 			x.onExecute(p)
 		}

@@ -1,12 +1,8 @@
 package sim
 
 import (
-	"errors"
 	"math"
 	"time"
-
-	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 )
 
 // clockMode determines the clock faults of a scenario.
@@ -23,8 +19,6 @@ const (
 const (
 	maxGoodOffset = 30 * time.Millisecond
 	maxDrift      = 100 // in parts per million
-	// maxGoodSkew bounds the difference between two good clocks, including drift and rounding.
-	maxGoodSkew = 100 * time.Millisecond
 )
 
 func (w *world) goodClockOffset() time.Duration { return w.between(-maxGoodOffset, maxGoodOffset) }
@@ -54,11 +48,11 @@ func (w *world) disturbClocks() {
 
 // disturbClock makes a node's clock alternate between wrong and good until the load ends.
 func (w *world) disturbClock(n *node, wrong bool) {
-	if n.clockOffset = w.goodClockOffset(); w.healing {
+	if n.setClockOffset(w.goodClockOffset()); w.healing {
 		return
 	}
 	if wrong {
-		n.clockOffset = w.wrongClockOffset()
+		n.setClockOffset(w.wrongClockOffset())
 	}
 	w.trace("clock offset", n.id, 0, n.clockOffset)
 	longest := 6 * time.Second
@@ -83,34 +77,4 @@ func (w *world) jumpClocks() {
 		}
 		w.jumpClocks()
 	})
-}
-
-// expiryBounds returns the values of check.History.ClockError and ProbeDelay.
-func (w *world) expiryBounds() (clockError, probeDelay int64) {
-	switch w.clocks {
-	case goodClocks:
-		return int64(maxGoodSkew), 0
-	case oneWrongClock:
-		return int64(clockoffset.DefaultMaxOffset + maxGoodSkew), int64(clockoffset.ProbeTimeout)
-	}
-	return 0, 0
-}
-
-// noteClock marks an operation that p is executing if the skew of a wrong clock cannot be measured.
-// That excuses only an operation at ONE. Any other hears from a peer, and so can measure it.
-// It also marks the operation if two clocks are tied.
-func (w *world) noteClock(x *operation, p *process) {
-	switch now, err := p.Time.Now(); {
-	case errors.Is(err, clockoffset.ErrSkewed):
-		w.stats.Skewed++
-	case p.n == w.wrongNode && err == nil && !now.Checked && x.level.Consistency == api.Consistency_ONE:
-		x.WrongClock = true
-	}
-	for _, n := range w.nodes {
-		// Any node may be the proposer of a linearizable operation.
-		if q := n.process; w.wrongNode != nil && q != nil && (q == p || w.modes[x.Key] != eventual) {
-			now, err := q.Time.Now()
-			x.TiedClocks = x.TiedClocks || err == nil && now.Latest.Sub(now.Earliest) > clockoffset.DefaultMaxOffset
-		}
-	}
 }

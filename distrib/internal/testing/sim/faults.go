@@ -183,7 +183,7 @@ func (w *world) heal() {
 		for i := range w.cut[n.id] {
 			w.cut[n.id][i] = false
 		}
-		n.clockOffset = w.goodClockOffset()
+		n.setClockOffset(w.goodClockOffset())
 		if n.process != nil && n.process.paused {
 			n.process.resume()
 		}

@@ -120,8 +120,9 @@ func dotOf(s *api.Sibling) vclock.Dot {
 // verify checks the clients' history.
 func (h *history) verify(w *world) {
 	all := check.History{Replicas: numOwners, LastWriteWins: isLastWriteWins}
-	all.ClockError, all.ProbeDelay = w.expiryBounds()
+	w.setClockBounds(&all)
 	for _, x := range h.operations {
+		x.addExpiry(w)
 		if x.writes() && x.Outcome == check.OK && x.Eventual {
 			h.of(x.Key).writes[x.Op].addExceptions(w)
 		}

@@ -36,6 +36,9 @@ type node struct {
 	clockOffset  time.Duration  // offset of its clock from virtual time
 	clockJumps   time.Duration  // sum of the cluster-wide jumps applied to its clock
 	drift        int64          // clock drift in parts per million
+	// The last times at which the node used a wrong time because no peer had answered it, and
+	// because the answers left it in doubt. See checkTime.
+	isolatedAt, inDoubtAt time.Duration
 	// peerStatus is the output of the node's failure detector.
 	peerStatus map[uint64]core.Liveness
 }
@@ -72,9 +75,10 @@ func (n *node) clock(now time.Duration) time.Duration {
 // process is one run of a node's server.
 type process struct {
 	*server.Server
-	w      *world
-	n      *node
-	gossip gossip
+	w        *world
+	n        *node
+	gossip   gossip
+	evidence clockEvidence
 
 	dead     bool
 	paused   bool

@@ -31,9 +31,10 @@ type operation struct {
 	allowUncommitted bool
 
 	attemptsLeft int
-	uncertain    bool           // some attempt may have been executed, or may still be
-	askStatus    bool           // the remaining attempts are status queries
-	onExecute    func(*process) // if set, called when an attempt reaches its coordinator
+	uncertain    bool            // some attempt may have been executed, or may still be
+	askStatus    bool            // the remaining attempts are status queries
+	onExecute    func(*process)  // if set, called when an attempt reaches its coordinator
+	executedAt   []time.Duration // when each attempt other than a status query reached its coordinator
 	then         func(*response)
 }
 

@@ -25,10 +25,11 @@ type Stats struct {
 	LinearDone    int // successful linearizable operations
 	Faults        [numFaults]int
 
-	// The verified exceptions to the rules. See exceptions.go.
+	// The verified exceptions to the rules. See exceptions.go and expiry.go.
 	Lost         int // acknowledged writes of which a copy was lost with a disk or in a crash
 	ReplacedLate int // writes that a delayed attempt of an older overwrite replaced
 	Duplicates   int // overwritten writes that came back as a second copy
+	Unmeasured   int // operations during which a node could not measure its clock and used a wrong time
 
 	Refused          int // attempts that were refused for siblings
 	Uncommitted      int // linearizable operations that returned an uncommitted value

@@ -65,13 +65,23 @@ func (t transport) sendTime() core.NodeTime {
 
 // StartClock bypasses the receiver's admission, as in package transport.
 func (t transport) StartClock(deadline time.Time, to uint64, done func(core.ClockReply, error)) {
-	t.p.deliver(deadline, to, "clock", 1, func(q *process, reply func(any, error)) {
+	p, w := t.p, t.p.w
+	sent := w.now
+	var facts probe
+	p.deliver(deadline, to, "clock", 1, func(q *process, reply func(any, error)) {
 		if !q.serving {
 			reply(nil, core.ErrUnreachable)
 			return
 		}
+		facts = q.answerProbe(sent)
 		reply(q.Time.Answer(), nil)
-	}, typed(done))
+	}, typed(func(r core.ClockReply, err error) {
+		w.checkTime(p)
+		if done(r, err); err == nil {
+			p.recordProbe(facts)
+		}
+		w.checkTime(p)
+	}))
 }
 
 func (t transport) StartPut(deadline time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {

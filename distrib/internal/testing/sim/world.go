@@ -36,9 +36,13 @@ type world struct {
 	reapsAgain bool                         // reaping rounds may start although the cluster is healing
 	stats      Stats
 
-	burst         burst
-	wrongNode     *node         // the node with the wrong clock, if there is only one
-	lastAttemptAt time.Duration // when the last delayed attempt of a write executes
+	burst       burst
+	wrongNode   *node // the node with the wrong clock, if there is only one
+	goodOffsets *span // see goodRange
+	// slowProbes means that a node has left the range of the good clocks after a slow probe.
+	slowProbes        bool
+	wrongTimeReported bool          // checkTime reports only its first violation
+	lastAttemptAt     time.Duration // when the last delayed attempt of a write executes
 }
 
 // event is a scheduled function call. Events with the same time run in the order in which they were
