@@ -135,9 +135,9 @@ func (p *putOp) cancel(cause error) {
 		p.decidePut(p.state.failureOutcome(), cause)
 	}
 	p.cancelCause = cause
-	abandon := p.cancelRouted
+	routed := p.cancelRouted
 	p.unlock()
-	if abandon != nil {
+	for _, abandon := range routed {
 		abandon(cause)
 	}
 }
@@ -258,10 +258,10 @@ type putOp struct {
 	partialPast, historyChecked bool     // as in core.PutRequest
 
 	// These fields are used only if the key is linearizable.
-	routed       bool               // the put was passed to the register
-	cancelRouted func(cause error)  // cancels the register operation; nil until it has started
-	cancelCause  error              // set by cancel, which may run before cancelRouted is set
-	routedErr    *coordinator.Error // the register operation's error
+	routed       bool                // the put was passed to the register
+	cancelRouted []func(cause error) // cancel the register operations that have started
+	cancelCause  error               // set by cancel, which may run before cancelRouted is set
+	routedErr    *coordinator.Error  // the register operation's error
 }
 
 // putMode determines which limit a put counts against.

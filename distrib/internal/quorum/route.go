@@ -3,7 +3,9 @@ package quorum
 import (
 	"errors"
 	"fmt"
+	"slices"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
@@ -26,9 +28,54 @@ func (p *putOp) registerOperation() *register.Operation {
 
 // routeToRegister executes a put of a linearizable key through the key's register.
 func (p *putOp) routeToRegister(op *register.Operation) {
-	abandon := p.c.opts.Linear.StartAdmitted(p.key, *op, p.handleRegisterResult)
+	p.startRouted(*op, func(r *linear.Result, err error) {
+		p.mu.Lock()
+		hasVersion := len(p.record) > 0
+		p.mu.Unlock()
+		if !hasVersion || !errors.Is(err, linear.ErrHistoryExpired) {
+			p.handleRegisterResult(r, err)
+			return
+		}
+		p.c.Go(func() { p.findInRegister(err) })
+	})
+}
+
+// findInRegister resolves a put that got a dot just before its key became linearizable. The
+// register may have merged and overwritten that version, and forgotten its operation since. It
+// never forgets a dot. If the dot does not show that the put was applied, the put ends with
+// expired.
+func (p *putOp) findInRegister(expired error) {
+	p.startRouted(register.Operation{Kind: register.Get}, func(r *linear.Result, err error) {
+		p.mu.Lock()
+		applied := err == nil && p.isAppliedIn(r.Record)
+		p.mu.Unlock()
+		if !applied {
+			p.handleRegisterResult(nil, expired)
+			return
+		}
+		p.handleRegisterResult(&linear.Result{Result: register.Result{Verdict: register.AlreadyApplied, Record: r.Record}}, nil)
+	})
+}
+
+// isAppliedIn reports whether record has or has overwritten all that the put replicates. An
+// overwrite must also have left no sibling, unless its own past covers a majority of the owners;
+// see core.HasConcurrent. The caller must hold p.mu.
+func (p *putOp) isAppliedIn(record core.Record) bool {
+	covers := func(r core.Record) bool {
+		return !slices.ContainsFunc(p.record, func(v distrib.Sibling) bool { return !vclock.Covers(r, v.Dot) })
+	}
+	w, n := p.readQuorum()
+	if !p.opts.Overwrite || p.state.hasDot && !p.opts.Retried && len(p.silent) == 0 && w > n/2 {
+		return covers(record)
+	}
+	return covers(record) && !slices.ContainsFunc(vclock.Visible(record), func(v distrib.Sibling) bool { return !covers(core.Record{v}) })
+}
+
+// startRouted starts a register operation that ends if the put is canceled.
+func (p *putOp) startRouted(op register.Operation, done func(*linear.Result, error)) {
+	abandon := p.c.opts.Linear.StartAdmitted(p.key, op, done)
 	p.mu.Lock()
-	p.cancelRouted = abandon
+	p.cancelRouted = append(p.cancelRouted, abandon)
 	cause := p.cancelCause
 	p.mu.Unlock()
 	if cause != nil {

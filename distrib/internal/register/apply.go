@@ -133,8 +133,8 @@ type Result struct {
 	// Record is the key's record after the operation.
 	Record core.Record
 	// Version is the key's version after the operation. For the verdict AlreadyApplied it is the
-	// version that the write created. Only OpStatus and CausalMerge report 0 if the history no
-	// longer shows it. For the verdict Uncommitted it is 0.
+	// version that the write created. Only OpStatus and eventual writes report 0 if the history
+	// no longer shows it. For the verdict Uncommitted it is 0.
 	Version uint64
 	// UnmergedWrites is the number of eventual writes that this operation found on replicas that
 	// did not yet know the key was linearizable. After a Get they are siblings in Record. After any
@@ -159,7 +159,8 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 		}
 		if ops[i].Kind == Put {
 			// A caller may use the version as a fencing token, so success without one is no answer.
-			if verdict == AlreadyApplied && r.Version == 0 && ops[i].If != CausalMerge {
+			// The caller of an eventual write expects none.
+			if verdict == AlreadyApplied && r.Version == 0 && ops[i].If != CausalMerge && !ops[i].Eventual {
 				r.Verdict = HistoryExpired
 			}
 			switch r.Verdict {

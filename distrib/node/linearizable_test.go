@@ -1,0 +1,98 @@
+package node
+
+import (
+	"bytes"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+var (
+	linearizable      = client.Level{Consistency: client.Linearizable}
+	linearizableProto = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
+)
+
+// TestLargeRegisters checks that a register holds values up to the largest size, and that every
+// node refuses a key whose siblings do not fit in one.
+func TestLargeRegisters(t *testing.T) {
+	testenv.Acceptance(t)
+	c := &testCluster{adjust: func(o *Config) { o.hooks.openStore = nil }} // the real storage engine
+	c.init(t, 3)
+	c.awaitRegisters()
+	ctx, kv := t.Context(), c.client()
+	for i, size := range []int{4 << 20, 7 << 20, distrib.MaxValueBytes, distrib.MaxValueBytes - 1} {
+		value := bytes.Repeat([]byte{byte(size >> 20)}, size)
+		began := time.Now() // the gRPC stub does not retry, so it hides no timeout
+		_, err := c.kv(fmt.Sprintf("n%d", 1+i%3)).Put(ctx, &api.PutRequest{Key: []byte("large"), Value: value, Level: linearizableProto})
+		require.NoError(t, err, "%d bytes", size)
+		t.Logf("a put of %d bytes took %v", size, time.Since(began))
+		item, err := kv.Get(ctx, []byte("large"), client.GetOptions{Level: linearizable})
+		require.NoError(t, err)
+		require.True(t, len(item.Siblings) == 1 && bytes.Equal(value, item.Siblings[0].Value.Data), "%d bytes", size)
+	}
+
+	key := []byte("siblings")
+	var record core.Record
+	for i := range uint64(7) {
+		dot := vclock.Dot{Actor: vclock.Actor{Node: 9 + i}, Counter: 1}
+		record = append(record, distrib.Sibling{Dot: dot, Value: distrib.Value{Data: make([]byte, distrib.MaxValueBytes)}})
+	}
+	for _, n := range c.nodes {
+		_, err := n.server.Data.Merge(key, record, core.SyncNow)
+		require.NoError(t, err)
+	}
+	_, err := kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{})
+	require.ErrorIs(t, err, client.ErrTooLarge)
+	require.ErrorContains(t, err, "outcome FAILED")
+	for name := range c.nodes {
+		_, err := c.kv(name).Get(ctx, &api.GetRequest{Key: key, Level: linearizableProto})
+		require.ErrorContains(t, err, "overwrite or delete the key without a context", name)
+	}
+	_, err = kv.Put(ctx, key, []byte("small"), client.PutOptions{Level: linearizable})
+	require.NoError(t, err)
+	require.Equal(t, []string{"small"}, c.values("n2", string(key)))
+}
+
+// TestPutsDuringPromotion has plain puts race with the first compare-and-swap of each key. All of
+// them must succeed on a healthy cluster.
+func TestPutsDuringPromotion(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	c.awaitRegisters()
+	ctx, kv := t.Context(), c.client()
+	nodes := []api.KVClient{c.kv("n1"), c.kv("n2"), c.kv("n3")}
+	for i := range 100 {
+		key := fmt.Appendf(nil, "key%d", i)
+		var writers sync.WaitGroup
+		for w := range 16 {
+			writers.Go(func() {
+				for j := range 4 {
+					var err error
+					if i%2 == 0 {
+						_, err = kv.Put(ctx, key, []byte("plain"), client.PutOptions{})
+					} else { // the client would send all puts of a key to one node
+						_, err = nodes[w%3].Put(ctx, &api.PutRequest{Key: key, Value: []byte("plain")})
+					}
+					assert.NoError(t, err)
+					if w == 0 && j == i%3 {
+						_, err := kv.PutIfAbsent(ctx, key, []byte("swap"), client.SwapOptions{})
+						assert.NoError(t, err)
+					}
+				}
+			})
+		}
+		writers.Wait()
+	}
+}
