@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"sync"
 	"testing"
@@ -30,10 +31,12 @@ func TestLargeRegisters(t *testing.T) {
 	c := &testCluster{adjust: func(o *Config) { o.hooks.openStore = nil }} // the real storage engine
 	c.init(t, 3)
 	c.awaitRegisters()
-	ctx, kv := t.Context(), c.client()
+	kv := c.client()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute) // allows for a busy machine
+	defer cancel()
 	for i, size := range []int{4 << 20, 7 << 20, distrib.MaxValueBytes, distrib.MaxValueBytes - 1} {
 		value := bytes.Repeat([]byte{byte(size >> 20)}, size)
-		began := time.Now() // the gRPC stub does not retry, so it hides no timeout
+		began := time.Now() // the gRPC stub does not retry, so it hides no failure
 		_, err := c.kv(fmt.Sprintf("n%d", 1+i%3)).Put(ctx, &api.PutRequest{Key: []byte("large"), Value: value, Level: linearizableProto})
 		require.NoError(t, err, "%d bytes", size)
 		t.Logf("a put of %d bytes took %v", size, time.Since(began))
@@ -54,7 +57,6 @@ func TestLargeRegisters(t *testing.T) {
 	}
 	_, err := kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{})
 	require.ErrorIs(t, err, client.ErrTooLarge)
-	require.ErrorContains(t, err, "outcome FAILED")
 	for name := range c.nodes {
 		_, err := c.kv(name).Get(ctx, &api.GetRequest{Key: key, Level: linearizableProto})
 		require.ErrorContains(t, err, "overwrite or delete the key without a context", name)

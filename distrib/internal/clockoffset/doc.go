@@ -21,8 +21,8 @@
 // The cluster's time is the median of the node's own clock and the sampled peers' clocks. It is an
 // interval too. The node uses its own clock if that is certain to be close to the median, and
 // otherwise the nearest time that is. If the interval is wider than MaxOffset, there is no such
-// time. The node then uses the last narrow interval if that is less than a minute old. Otherwise the
-// offset cannot be measured, and values may expire late, but not early.
+// time. The node then uses the last narrow interval if that is less than a minute old. Otherwise
+// the offset cannot be measured, and values may expire late, but not early.
 //
 // Whenever the interval is narrow, the node remembers the cluster's time. The number of peers that
 // have answered recently determines the rest:

@@ -5,18 +5,21 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
+
+// maxClockOffset is the default of kvnode's --max-clock-offset.
+const maxClockOffset = 500 * time.Millisecond
 
 // checkHistory checks the operations of all clients. It excuses nothing: no step is marked as lost,
 // duplicated or judged by a wrong clock. For each key whose history is not linearizable, it writes
 // an HTML visualization to dir.
 func (r *Report) checkHistory(l *load, dir string) error {
-	h := check.History{Replicas: ring.DefaultReplicas, ClockError: int64(clockoffset.DefaultMaxOffset), GoodSkew: int64(2 * goodClockOffset)}
+	h := check.History{Replicas: ring.DefaultReplicas, ClockError: int64(maxClockOffset), GoodSkew: int64(2 * goodClockOffset)}
 	steps := 0
 	for _, u := range l.clients {
 		steps += len(u.steps)
