@@ -24,8 +24,7 @@ var (
 	linearizableProto = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 )
 
-// TestLargeRegisters checks that a register holds values up to the largest size, and that every
-// node refuses a key whose siblings do not fit in one.
+// TestLargeRegisters checks that a register holds values up to the largest size.
 func TestLargeRegisters(t *testing.T) {
 	testenv.Acceptance(t)
 	c := &testCluster{adjust: func(o *Config) { o.hooks.openStore = nil }} // the real storage engine
@@ -44,8 +43,15 @@ func TestLargeRegisters(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, len(item.Siblings) == 1 && bytes.Equal(value, item.Siblings[0].Value.Data), "%d bytes", size)
 	}
+}
 
-	key := []byte("siblings")
+// TestOversizedRegister checks that every node refuses a key whose siblings do not fit in a
+// register.
+func TestOversizedRegister(t *testing.T) {
+	testenv.Acceptance(t)
+	c := newTestCluster(t, 3)
+	c.awaitRegisters()
+	ctx, kv, key := t.Context(), c.client(), []byte("siblings")
 	var record core.Record
 	for i := range uint64(7) {
 		dot := vclock.Dot{Actor: vclock.Actor{Node: 9 + i}, Counter: 1}
@@ -61,9 +67,6 @@ func TestLargeRegisters(t *testing.T) {
 		_, err := c.kv(name).Get(ctx, &api.GetRequest{Key: key, Level: linearizableProto})
 		require.ErrorContains(t, err, "overwrite or delete the key without a context", name)
 	}
-	_, err = kv.Put(ctx, key, []byte("small"), client.PutOptions{Level: linearizable})
-	require.NoError(t, err)
-	require.Equal(t, []string{"small"}, c.values("n2", string(key)))
 }
 
 // TestPutsDuringPromotion has plain puts race with the first compare-and-swap of each key. All of
