@@ -51,8 +51,8 @@ func (a *app) run(ctx context.Context, args []string) int {
 const longHelp = `kvctl inspects and modifies local Cambium databases, and operates Cambium clusters.
 
 The commands db, sst, wal, manifest and cert work on local files. The commands get,
-put, del, cas, batch, load, scan, where, resolve, hints, repair, cluster and
-namespace connect to the cluster given by --endpoint.
+put, del, cas, batch, load, scan, where, resolve, hints, repair, doctor, cluster
+and namespace connect to the cluster given by --endpoint.
 
 Results go to stdout, in the format selected by -o. Errors, warnings and progress go
 to stderr. Set NO_COLOR to disable color.
@@ -66,6 +66,8 @@ Exit codes
   4    the outcome of a write is unknown; read the key or run kvctl resolve
   5    data corruption
   6    another process has the database open for writing
+  7    kvctl doctor found warnings, but no critical problem
+  8    kvctl doctor found a critical problem
   130  interrupted`
 
 // Help texts of flags that several commands have.
@@ -98,7 +100,7 @@ func (a *app) rootCommand() *cobra.Command {
 	root.AddCommand(db, sst, wal, manifest, a.certCommand())
 	root.AddCommand(a.onlineGetCommand(), a.onlinePutCommand(), a.onlineDelCommand(), a.onlineCasCommand(),
 		a.batchCommand(), a.onlineLoadCommand(), a.onlineScanCommand(), a.whereCommand(), a.resolveCommand(),
-		a.hintsCommand(), a.repairCommand(), a.clusterCommand(), a.namespaceCommand())
+		a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand())
 	return root
 }
 

@@ -33,7 +33,7 @@ func (a *app) withClusterAPI(ctx context.Context, do func(ctx context.Context, c
 func (a *app) clusterCommand() *cobra.Command {
 	cluster := a.group("cluster", "show and change the membership of a cluster",
 		"A topology change is first planned and then committed. The cluster then rebalances in the\nbackground while it serves reads and writes. kvctl cluster status shows the progress.")
-	cluster.AddCommand(a.statusCommand(), a.ringCommand(), a.planCommand(), a.commitCommand(), a.abortCommand())
+	cluster.AddCommand(a.statusCommand(), a.ringCommand(), a.planCommand(), a.commitCommand(), a.abortCommand(), a.finalizeUpgradeCommand())
 	cluster.AddCommand(a.changeCommands()...)
 	return cluster
 }

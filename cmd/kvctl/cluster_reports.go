@@ -86,6 +86,8 @@ type clusterStatus struct {
 	Dirty      uint64          `json:"dirty_slots"`
 	Hints      []hintStats     `json:"hints"`
 	Change     *topologyChange `json:"change,omitempty"`
+	Version    uint32          `json:"cluster_version"`
+	Problems   []problem       `json:"problems"`
 }
 
 // memberState is the state of a member, as seen by the reporting node.
@@ -99,6 +101,10 @@ type memberState struct {
 	Hints  uint64      `json:"hint_bytes"`
 	Share  float64     `json:"share"`           // fraction of all keys that the member stores
 	Clock  *clockState `json:"clock,omitempty"` // nil if it has not been measured
+	// Health is "ok", or the highest severity among the member's warnings and critical problems.
+	Health   string `json:"health"`
+	Release  string `json:"release,omitempty"`
+	Versions string `json:"versions,omitempty"` // the compatibility window
 }
 
 // clockState compares a member's clock with that of the reporting node.
@@ -141,9 +147,11 @@ type topologyChange struct {
 
 func statusOf(m *api.StatusResponse) *clusterStatus {
 	s := &clusterStatus{Ring: ringOf(m.GetRing()), ReportedBy: m.GetSelf().GetName(), Members: []memberState{}, Metadata: m.GetMetadata(), Dirty: m.GetDirtySlots(), Hints: []hintStats{}}
+	s.Version, s.Problems = m.GetClusterVersion(), problemsOf(m)
 	for _, x := range m.GetMembers() {
 		s.Members = append(s.Members, memberState{x.GetMember().GetName(), x.GetState(), timeOf(x.GetSinceMs()), x.GetReason(), x.GetEpoch(),
-			x.GetDataBytes(), x.GetHintBytes(), x.GetShare(), clockStateOf(x.GetClock())})
+			x.GetDataBytes(), x.GetHintBytes(), x.GetShare(), clockStateOf(x.GetClock()),
+			healthOf(s.Problems, x.GetMember().GetName()), x.GetRelease(), x.GetVersions()})
 	}
 	for _, h := range m.GetHints() {
 		s.Hints = append(s.Hints, hintStatsOf(h))
@@ -157,12 +165,13 @@ func statusOf(m *api.StatusResponse) *clusterStatus {
 // WriteText implements inspect.Report.
 func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "cluster %s, epoch %d, as seen by %s; metadata %s; %d of 65536 slots need repair\n", s.Ring.ClusterID, s.Ring.Epoch, s.ReportedBy, s.Metadata, s.Dirty)
-	rows := [][]string{{"name", "state", "since", "share", "data", "hints", "epoch", "clock offset", "reason"}}
+	rows := [][]string{{"name", "state", "since", "share", "data", "hints", "epoch", "clock offset", "release", "versions", "health", "reason"}}
 	for _, m := range s.Members {
 		rows = append(rows, []string{m.Name, m.State, timeText(m.Since), fmt.Sprintf("%.1f %%", 100*m.Share), cli.Bytes(int64(m.Data)), cli.Bytes(int64(m.Hints)),
-			fmt.Sprint(m.Epoch), m.Clock.text(), orDash(m.Reason)})
+			fmt.Sprint(m.Epoch), m.Clock.text(), orDash(m.Release), orDash(m.Versions), m.Health, orDash(m.Reason)})
 	}
 	cli.PrintRows(w, rows)
+	fmt.Fprintf(w, "cluster version %d\n", s.Version)
 	if len(s.Hints) > 0 {
 		fmt.Fprintln(w)
 		(&hintsReport{s.Hints}).WriteText(w, inspect.Style{})
@@ -172,6 +181,12 @@ func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 			cli.Bytes(int64(c.Moved)), cli.Bytes(int64(c.Planned)), c.Keys)
 		if len(c.Waiting) > 0 {
 			fmt.Fprintf(w, "waiting for %s\n", strings.Join(c.Waiting, ", "))
+		}
+	}
+	if urgent := slices.DeleteFunc(slices.Clone(s.Problems), problem.isNotice); len(urgent) > 0 {
+		fmt.Fprintln(w, "\nproblems (kvctl doctor shows the remedies):")
+		for _, p := range urgent {
+			fmt.Fprintln(w, p.summary())
 		}
 	}
 }

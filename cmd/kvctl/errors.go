@@ -21,6 +21,8 @@ const (
 	exitUnknown     = 4
 	exitCorruption  = 5
 	exitLocked      = 6
+	exitWarning     = 7
+	exitCritical    = 8
 	exitInterrupted = 130
 )
 

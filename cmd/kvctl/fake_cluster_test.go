@@ -84,11 +84,15 @@ func (n *fakeNode) Ring(context.Context, *api.RingRequest) (*api.RingResponse, e
 func (n *fakeNode) Status(ctx context.Context, _ *api.StatusRequest) (*api.StatusResponse, error) {
 	ring, err := n.Ring(ctx, nil)
 	s := &api.StatusResponse{
-		Ring: ring, Self: n.self, Metadata: "reachable", DirtySlots: 7,
+		Ring: ring, Self: n.self, Metadata: "reachable", DirtySlots: 7, ClusterVersion: 11,
+		Problems: []*api.Problem{
+			{Kind: "node_down", Severity: "warning", Node: "n3", Detail: "the node is down", Remedy: "start it"},
+			{Kind: "mixed_versions", Severity: "notice", Detail: "an earlier release runs on n1", Remedy: "finish the upgrade"},
+		},
 		Members: []*api.MemberState{
 			{State: "up", SinceMs: 60_000},
 			{State: "up", Clock: &api.ClockState{OffsetUs: 45_000_400, UncertaintyUs: 250, Skewed: true}},
-			{State: "down", SinceMs: 60_000, Reason: "3 probes failed"},
+			{State: "down", SinceMs: 60_000, Reason: "3 probes failed", Release: "1.2.0", Versions: "11-12"},
 		},
 		Hints: []*api.HintStats{
 			{Node: "n1", Target: "n3", Bytes: 2048, OldestMs: 1_000, State: "waiting", Stored: 9, Delivered: 4, Rejected: 2},

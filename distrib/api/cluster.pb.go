@@ -37,7 +37,9 @@ type HelloRequest struct {
 	// the call is only a query.
 	Started bool `protobuf:"varint,3,opt,name=started,proto3" json:"started,omitempty"`
 	// The epoch of the topology that the caller uses, or 0 if it has none yet.
-	KnownEpoch    uint64 `protobuf:"varint,4,opt,name=known_epoch,json=knownEpoch,proto3" json:"known_epoch,omitempty"`
+	KnownEpoch uint64 `protobuf:"varint,4,opt,name=known_epoch,json=knownEpoch,proto3" json:"known_epoch,omitempty"`
+	// The caller's compatibility window, such as "11-12". It must include the cluster version.
+	Versions      string `protobuf:"bytes,30,opt,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,6 +102,13 @@ func (x *HelloRequest) GetKnownEpoch() uint64 {
 	return 0
 }
 
+func (x *HelloRequest) GetVersions() string {
+	if x != nil {
+		return x.Versions
+	}
+	return ""
+}
+
 type HelloResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The callee.
@@ -119,7 +128,9 @@ type HelloResponse struct {
 	Gossip string `protobuf:"bytes,7,opt,name=gossip,proto3" json:"gossip,omitempty"`
 	// A store that never reached this epoch predates the last reaping of tombstones, and could bring
 	// deleted values back.
-	ReapFloor     uint64 `protobuf:"varint,8,opt,name=reap_floor,json=reapFloor,proto3" json:"reap_floor,omitempty"`
+	ReapFloor uint64 `protobuf:"varint,8,opt,name=reap_floor,json=reapFloor,proto3" json:"reap_floor,omitempty"`
+	// The callee's compatibility window.
+	Versions      string `protobuf:"bytes,30,opt,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -208,6 +219,13 @@ func (x *HelloResponse) GetReapFloor() uint64 {
 		return x.ReapFloor
 	}
 	return 0
+}
+
+func (x *HelloResponse) GetVersions() string {
+	if x != nil {
+		return x.Versions
+	}
+	return ""
 }
 
 type StageRequest struct {
@@ -789,8 +807,12 @@ type StatusResponse struct {
 	Transition *TransitionStatus `protobuf:"bytes,7,opt,name=transition,proto3" json:"transition,omitempty"`
 	// This node's max-clock-offset setting, in milliseconds.
 	MaxClockOffsetMs uint64 `protobuf:"varint,8,opt,name=max_clock_offset_ms,json=maxClockOffsetMs,proto3" json:"max_clock_offset_ms,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The problems of the cluster and of all reachable nodes, the most severe first.
+	Problems []*Problem `protobuf:"bytes,30,rep,name=problems,proto3" json:"problems,omitempty"`
+	// The version of the stored formats, which every node must support.
+	ClusterVersion uint32 `protobuf:"varint,31,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -879,6 +901,102 @@ func (x *StatusResponse) GetMaxClockOffsetMs() uint64 {
 	return 0
 }
 
+func (x *StatusResponse) GetProblems() []*Problem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetClusterVersion() uint32 {
+	if x != nil {
+		return x.ClusterVersion
+	}
+	return 0
+}
+
+// Problem is one thing that is wrong with a node or with the cluster.
+type Problem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For example "disk_full". Later releases may add kinds.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// "notice", "warning" or "critical".
+	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
+	// The name of the affected node, or empty if the problem concerns the whole cluster.
+	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	// The facts. They may be shortened if the affected node is not the one that responds.
+	Detail string `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"`
+	// The operator's next step.
+	Remedy        string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Problem) Reset() {
+	*x = Problem{}
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Problem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Problem) ProtoMessage() {}
+
+func (x *Problem) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Problem.ProtoReflect.Descriptor instead.
+func (*Problem) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Problem) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Problem) GetSeverity() string {
+	if x != nil {
+		return x.Severity
+	}
+	return ""
+}
+
+func (x *Problem) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *Problem) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *Problem) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
 // MemberState is the health of a member, as the responding node sees it.
 type MemberState struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -899,14 +1017,18 @@ type MemberState struct {
 	Share float64 `protobuf:"fixed64,8,opt,name=share,proto3" json:"share,omitempty"`
 	// The member's clock. It is absent if the responding node has no recent measurement. In a large
 	// cluster, each node measures only some of the others.
-	Clock         *ClockState `protobuf:"bytes,9,opt,name=clock,proto3" json:"clock,omitempty"`
+	Clock *ClockState `protobuf:"bytes,9,opt,name=clock,proto3" json:"clock,omitempty"`
+	// The member's release, as last gossiped, or empty.
+	Release string `protobuf:"bytes,30,opt,name=release,proto3" json:"release,omitempty"`
+	// The member's compatibility window, such as "11" or "11-12", or empty if it is unknown.
+	Versions      string `protobuf:"bytes,31,opt,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MemberState) Reset() {
 	*x = MemberState{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -918,7 +1040,7 @@ func (x *MemberState) String() string {
 func (*MemberState) ProtoMessage() {}
 
 func (x *MemberState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -931,7 +1053,7 @@ func (x *MemberState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberState.ProtoReflect.Descriptor instead.
 func (*MemberState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MemberState) GetMember() *Member {
@@ -997,6 +1119,20 @@ func (x *MemberState) GetClock() *ClockState {
 	return nil
 }
 
+func (x *MemberState) GetRelease() string {
+	if x != nil {
+		return x.Release
+	}
+	return ""
+}
+
+func (x *MemberState) GetVersions() string {
+	if x != nil {
+		return x.Versions
+	}
+	return ""
+}
+
 // ClockState compares a member's wall clock with that of the responding node.
 type ClockState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1013,7 +1149,7 @@ type ClockState struct {
 
 func (x *ClockState) Reset() {
 	*x = ClockState{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1161,7 @@ func (x *ClockState) String() string {
 func (*ClockState) ProtoMessage() {}
 
 func (x *ClockState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1174,7 @@ func (x *ClockState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockState.ProtoReflect.Descriptor instead.
 func (*ClockState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ClockState) GetOffsetUs() int64 {
@@ -1083,7 +1219,7 @@ type TransitionStatus struct {
 
 func (x *TransitionStatus) Reset() {
 	*x = TransitionStatus{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1231,7 @@ func (x *TransitionStatus) String() string {
 func (*TransitionStatus) ProtoMessage() {}
 
 func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1244,7 @@ func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransitionStatus.ProtoReflect.Descriptor instead.
 func (*TransitionStatus) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TransitionStatus) GetId() string {
@@ -1177,7 +1313,7 @@ type WhereRequest struct {
 
 func (x *WhereRequest) Reset() {
 	*x = WhereRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1189,7 +1325,7 @@ func (x *WhereRequest) String() string {
 func (*WhereRequest) ProtoMessage() {}
 
 func (x *WhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1202,7 +1338,7 @@ func (x *WhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereRequest.ProtoReflect.Descriptor instead.
 func (*WhereRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WhereRequest) GetKey() []byte {
@@ -1233,7 +1369,7 @@ type WhereResponse struct {
 
 func (x *WhereResponse) Reset() {
 	*x = WhereResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1245,7 +1381,7 @@ func (x *WhereResponse) String() string {
 func (*WhereResponse) ProtoMessage() {}
 
 func (x *WhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1258,7 +1394,7 @@ func (x *WhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereResponse.ProtoReflect.Descriptor instead.
 func (*WhereResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WhereResponse) GetToken() uint64 {
@@ -1290,7 +1426,7 @@ type HintsRequest struct {
 
 func (x *HintsRequest) Reset() {
 	*x = HintsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1302,7 +1438,7 @@ func (x *HintsRequest) String() string {
 func (*HintsRequest) ProtoMessage() {}
 
 func (x *HintsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1315,7 +1451,7 @@ func (x *HintsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsRequest.ProtoReflect.Descriptor instead.
 func (*HintsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 type HintsResponse struct {
@@ -1327,7 +1463,7 @@ type HintsResponse struct {
 
 func (x *HintsResponse) Reset() {
 	*x = HintsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1475,7 @@ func (x *HintsResponse) String() string {
 func (*HintsResponse) ProtoMessage() {}
 
 func (x *HintsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1488,7 @@ func (x *HintsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsResponse.ProtoReflect.Descriptor instead.
 func (*HintsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HintsResponse) GetHints() []*HintStats {
@@ -1389,7 +1525,7 @@ type HintStats struct {
 
 func (x *HintStats) Reset() {
 	*x = HintStats{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1537,7 @@ func (x *HintStats) String() string {
 func (*HintStats) ProtoMessage() {}
 
 func (x *HintStats) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1550,7 @@ func (x *HintStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintStats.ProtoReflect.Descriptor instead.
 func (*HintStats) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HintStats) GetNode() string {
@@ -1483,7 +1619,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1495,7 +1631,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1508,7 +1644,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RepairRequest) GetAll() bool {
@@ -1538,7 +1674,7 @@ type RepairProgress struct {
 
 func (x *RepairProgress) Reset() {
 	*x = RepairProgress{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1550,7 +1686,7 @@ func (x *RepairProgress) String() string {
 func (*RepairProgress) ProtoMessage() {}
 
 func (x *RepairProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1563,7 +1699,7 @@ func (x *RepairProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairProgress.ProtoReflect.Descriptor instead.
 func (*RepairProgress) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RepairProgress) GetRanges() uint64 {
@@ -1625,7 +1761,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1637,7 +1773,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1650,7 +1786,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Change) GetKind() string {
@@ -1690,7 +1826,7 @@ type PlanRequest struct {
 
 func (x *PlanRequest) Reset() {
 	*x = PlanRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1702,7 +1838,7 @@ func (x *PlanRequest) String() string {
 func (*PlanRequest) ProtoMessage() {}
 
 func (x *PlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1715,7 +1851,7 @@ func (x *PlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRequest.ProtoReflect.Descriptor instead.
 func (*PlanRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlanRequest) GetChanges() []*Change {
@@ -1746,7 +1882,7 @@ type PlanResponse struct {
 
 func (x *PlanResponse) Reset() {
 	*x = PlanResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1894,7 @@ func (x *PlanResponse) String() string {
 func (*PlanResponse) ProtoMessage() {}
 
 func (x *PlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1907,7 @@ func (x *PlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanResponse.ProtoReflect.Descriptor instead.
 func (*PlanResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlanResponse) GetId() string {
@@ -1836,7 +1972,7 @@ type PlannedMove struct {
 
 func (x *PlannedMove) Reset() {
 	*x = PlannedMove{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1848,7 +1984,7 @@ func (x *PlannedMove) String() string {
 func (*PlannedMove) ProtoMessage() {}
 
 func (x *PlannedMove) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1861,7 +1997,7 @@ func (x *PlannedMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedMove.ProtoReflect.Descriptor instead.
 func (*PlannedMove) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PlannedMove) GetFrom() string {
@@ -1902,7 +2038,7 @@ type CommitRequest struct {
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1914,7 +2050,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1927,7 +2063,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CommitRequest) GetId() string {
@@ -1947,7 +2083,7 @@ type CommitResponse struct {
 
 func (x *CommitResponse) Reset() {
 	*x = CommitResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +2095,7 @@ func (x *CommitResponse) String() string {
 func (*CommitResponse) ProtoMessage() {}
 
 func (x *CommitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1972,7 +2108,7 @@ func (x *CommitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
 func (*CommitResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CommitResponse) GetEpoch() uint64 {
@@ -1992,7 +2128,7 @@ type AbortRequest struct {
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2004,7 +2140,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2017,7 +2153,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AbortRequest) GetId() string {
@@ -2037,7 +2173,7 @@ type AbortResponse struct {
 
 func (x *AbortResponse) Reset() {
 	*x = AbortResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2049,7 +2185,7 @@ func (x *AbortResponse) String() string {
 func (*AbortResponse) ProtoMessage() {}
 
 func (x *AbortResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2062,12 +2198,101 @@ func (x *AbortResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortResponse.ProtoReflect.Descriptor instead.
 func (*AbortResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AbortResponse) GetEpoch() uint64 {
 	if x != nil {
 		return x.Epoch
+	}
+	return 0
+}
+
+type FinalizeUpgradeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinalizeUpgradeRequest) Reset() {
+	*x = FinalizeUpgradeRequest{}
+	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinalizeUpgradeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinalizeUpgradeRequest) ProtoMessage() {}
+
+func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
+func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{29}
+}
+
+type FinalizeUpgradeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The cluster version before and after the call. They are equal if there was nothing to finalize.
+	PreviousVersion uint32 `protobuf:"varint,1,opt,name=previous_version,json=previousVersion,proto3" json:"previous_version,omitempty"`
+	Version         uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *FinalizeUpgradeResponse) Reset() {
+	*x = FinalizeUpgradeResponse{}
+	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinalizeUpgradeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinalizeUpgradeResponse) ProtoMessage() {}
+
+func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
+func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *FinalizeUpgradeResponse) GetPreviousVersion() uint32 {
+	if x != nil {
+		return x.PreviousVersion
+	}
+	return 0
+}
+
+func (x *FinalizeUpgradeResponse) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
 	}
 	return 0
 }
@@ -2089,7 +2314,7 @@ type FaultsRequest struct {
 
 func (x *FaultsRequest) Reset() {
 	*x = FaultsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2326,7 @@ func (x *FaultsRequest) String() string {
 func (*FaultsRequest) ProtoMessage() {}
 
 func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2339,7 @@ func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsRequest.ProtoReflect.Descriptor instead.
 func (*FaultsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FaultsRequest) GetDropTo() []string {
@@ -2153,7 +2378,7 @@ type FaultsResponse struct {
 
 func (x *FaultsResponse) Reset() {
 	*x = FaultsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2165,7 +2390,7 @@ func (x *FaultsResponse) String() string {
 func (*FaultsResponse) ProtoMessage() {}
 
 func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2178,7 +2403,7 @@ func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsResponse.ProtoReflect.Descriptor instead.
 func (*FaultsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 var File_cambium_v1_cluster_proto protoreflect.FileDescriptor
@@ -2186,14 +2411,15 @@ var File_cambium_v1_cluster_proto protoreflect.FileDescriptor
 const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x18cambium/v1/cluster.proto\x12\n" +
-	"cambium.v1\"\x90\x01\n" +
+	"cambium.v1\"\xac\x01\n" +
 	"\fHelloRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12&\n" +
 	"\x04self\x18\x02 \x01(\v2\x12.cambium.v1.MemberR\x04self\x12\x18\n" +
 	"\astarted\x18\x03 \x01(\bR\astarted\x12\x1f\n" +
 	"\vknown_epoch\x18\x04 \x01(\x04R\n" +
-	"knownEpoch\"\x85\x02\n" +
+	"knownEpoch\x12\x1a\n" +
+	"\bversions\x18\x1e \x01(\tR\bversions\"\xa1\x02\n" +
 	"\rHelloResponse\x12&\n" +
 	"\x04self\x18\x01 \x01(\v2\x12.cambium.v1.MemberR\x04self\x12\x19\n" +
 	"\bknown_id\x18\x02 \x01(\x04R\aknownId\x12+\n" +
@@ -2204,7 +2430,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x04etcd\x18\x06 \x03(\tR\x04etcd\x12\x16\n" +
 	"\x06gossip\x18\a \x01(\tR\x06gossip\x12\x1d\n" +
 	"\n" +
-	"reap_floor\x18\b \x01(\x04R\treapFloor\"C\n" +
+	"reap_floor\x18\b \x01(\x04R\treapFloor\x12\x1a\n" +
+	"\bversions\x18\x1e \x01(\tR\bversions\"C\n" +
 	"\fStageRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -2251,7 +2478,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bresolver\x18\x02 \x01(\tR\bresolver\x12\x18\n" +
 	"\apromote\x18\x03 \x01(\tR\apromote\"\x0f\n" +
-	"\rStatusRequest\"\xf0\x02\n" +
+	"\rStatusRequest\"\xca\x03\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x04ring\x18\x01 \x01(\v2\x18.cambium.v1.RingResponseR\x04ring\x12&\n" +
 	"\x04self\x18\x02 \x01(\v2\x12.cambium.v1.MemberR\x04self\x121\n" +
@@ -2263,7 +2490,15 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"transition\x18\a \x01(\v2\x1c.cambium.v1.TransitionStatusR\n" +
 	"transition\x12-\n" +
-	"\x13max_clock_offset_ms\x18\b \x01(\x04R\x10maxClockOffsetMs\"\x9a\x02\n" +
+	"\x13max_clock_offset_ms\x18\b \x01(\x04R\x10maxClockOffsetMs\x12/\n" +
+	"\bproblems\x18\x1e \x03(\v2\x13.cambium.v1.ProblemR\bproblems\x12'\n" +
+	"\x0fcluster_version\x18\x1f \x01(\rR\x0eclusterVersion\"}\n" +
+	"\aProblem\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +
+	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12\x16\n" +
+	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x16\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xd0\x02\n" +
 	"\vMemberState\x12*\n" +
 	"\x06member\x18\x01 \x01(\v2\x12.cambium.v1.MemberR\x06member\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x19\n" +
@@ -2275,7 +2510,9 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"hint_bytes\x18\a \x01(\x04R\thintBytes\x12\x14\n" +
 	"\x05share\x18\b \x01(\x01R\x05share\x12,\n" +
-	"\x05clock\x18\t \x01(\v2\x16.cambium.v1.ClockStateR\x05clock\"h\n" +
+	"\x05clock\x18\t \x01(\v2\x16.cambium.v1.ClockStateR\x05clock\x12\x18\n" +
+	"\arelease\x18\x1e \x01(\tR\arelease\x12\x1a\n" +
+	"\bversions\x18\x1f \x01(\tR\bversions\"h\n" +
 	"\n" +
 	"ClockState\x12\x1b\n" +
 	"\toffset_us\x18\x01 \x01(\x12R\boffsetUs\x12%\n" +
@@ -2347,14 +2584,18 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\fAbortRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"%\n" +
 	"\rAbortResponse\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\xa1\x01\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\x18\n" +
+	"\x16FinalizeUpgradeRequest\"^\n" +
+	"\x17FinalizeUpgradeResponse\x12)\n" +
+	"\x10previous_version\x18\x01 \x01(\rR\x0fpreviousVersion\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\rR\aversion\"\xa1\x01\n" +
 	"\rFaultsRequest\x12\x17\n" +
 	"\adrop_to\x18\x01 \x03(\tR\x06dropTo\x12\x1b\n" +
 	"\tdrop_from\x18\x02 \x03(\tR\bdropFrom\x12\x19\n" +
 	"\bdelay_ms\x18\x03 \x01(\rR\adelayMs\x12+\n" +
 	"\x0fclock_offset_ms\x18\x04 \x01(\x12H\x00R\rclockOffsetMs\x88\x01\x01B\x12\n" +
 	"\x10_clock_offset_ms\"\x10\n" +
-	"\x0eFaultsResponse2\xbf\x04\n" +
+	"\x0eFaultsResponse2\x9b\x05\n" +
 	"\aCluster\x129\n" +
 	"\x04Ring\x12\x17.cambium.v1.RingRequest\x1a\x18.cambium.v1.RingResponse\x12?\n" +
 	"\x06Status\x12\x19.cambium.v1.StatusRequest\x1a\x1a.cambium.v1.StatusResponse\x12<\n" +
@@ -2363,7 +2604,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x06Repair\x12\x19.cambium.v1.RepairRequest\x1a\x1a.cambium.v1.RepairProgress0\x01\x129\n" +
 	"\x04Plan\x12\x17.cambium.v1.PlanRequest\x1a\x18.cambium.v1.PlanResponse\x12?\n" +
 	"\x06Commit\x12\x19.cambium.v1.CommitRequest\x1a\x1a.cambium.v1.CommitResponse\x12<\n" +
-	"\x05Abort\x12\x18.cambium.v1.AbortRequest\x1a\x19.cambium.v1.AbortResponse\x12?\n" +
+	"\x05Abort\x12\x18.cambium.v1.AbortRequest\x1a\x19.cambium.v1.AbortResponse\x12Z\n" +
+	"\x0fFinalizeUpgrade\x12\".cambium.v1.FinalizeUpgradeRequest\x1a#.cambium.v1.FinalizeUpgradeResponse\x12?\n" +
 	"\x0fCreateNamespace\x12\x15.cambium.v1.Namespace\x1a\x15.cambium.v1.Namespace2F\n" +
 	"\x06Faults\x12<\n" +
 	"\x03Set\x12\x19.cambium.v1.FaultsRequest\x1a\x1a.cambium.v1.FaultsResponse2\x88\x01\n" +
@@ -2384,38 +2626,41 @@ func file_cambium_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cambium_v1_cluster_proto_rawDescData
 }
 
-var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_cambium_v1_cluster_proto_goTypes = []any{
-	(*HelloRequest)(nil),     // 0: cambium.v1.HelloRequest
-	(*HelloResponse)(nil),    // 1: cambium.v1.HelloResponse
-	(*StageRequest)(nil),     // 2: cambium.v1.StageRequest
-	(*StageResponse)(nil),    // 3: cambium.v1.StageResponse
-	(*Member)(nil),           // 4: cambium.v1.Member
-	(*RingRequest)(nil),      // 5: cambium.v1.RingRequest
-	(*RingResponse)(nil),     // 6: cambium.v1.RingResponse
-	(*Namespace)(nil),        // 7: cambium.v1.Namespace
-	(*StatusRequest)(nil),    // 8: cambium.v1.StatusRequest
-	(*StatusResponse)(nil),   // 9: cambium.v1.StatusResponse
-	(*MemberState)(nil),      // 10: cambium.v1.MemberState
-	(*ClockState)(nil),       // 11: cambium.v1.ClockState
-	(*TransitionStatus)(nil), // 12: cambium.v1.TransitionStatus
-	(*WhereRequest)(nil),     // 13: cambium.v1.WhereRequest
-	(*WhereResponse)(nil),    // 14: cambium.v1.WhereResponse
-	(*HintsRequest)(nil),     // 15: cambium.v1.HintsRequest
-	(*HintsResponse)(nil),    // 16: cambium.v1.HintsResponse
-	(*HintStats)(nil),        // 17: cambium.v1.HintStats
-	(*RepairRequest)(nil),    // 18: cambium.v1.RepairRequest
-	(*RepairProgress)(nil),   // 19: cambium.v1.RepairProgress
-	(*Change)(nil),           // 20: cambium.v1.Change
-	(*PlanRequest)(nil),      // 21: cambium.v1.PlanRequest
-	(*PlanResponse)(nil),     // 22: cambium.v1.PlanResponse
-	(*PlannedMove)(nil),      // 23: cambium.v1.PlannedMove
-	(*CommitRequest)(nil),    // 24: cambium.v1.CommitRequest
-	(*CommitResponse)(nil),   // 25: cambium.v1.CommitResponse
-	(*AbortRequest)(nil),     // 26: cambium.v1.AbortRequest
-	(*AbortResponse)(nil),    // 27: cambium.v1.AbortResponse
-	(*FaultsRequest)(nil),    // 28: cambium.v1.FaultsRequest
-	(*FaultsResponse)(nil),   // 29: cambium.v1.FaultsResponse
+	(*HelloRequest)(nil),            // 0: cambium.v1.HelloRequest
+	(*HelloResponse)(nil),           // 1: cambium.v1.HelloResponse
+	(*StageRequest)(nil),            // 2: cambium.v1.StageRequest
+	(*StageResponse)(nil),           // 3: cambium.v1.StageResponse
+	(*Member)(nil),                  // 4: cambium.v1.Member
+	(*RingRequest)(nil),             // 5: cambium.v1.RingRequest
+	(*RingResponse)(nil),            // 6: cambium.v1.RingResponse
+	(*Namespace)(nil),               // 7: cambium.v1.Namespace
+	(*StatusRequest)(nil),           // 8: cambium.v1.StatusRequest
+	(*StatusResponse)(nil),          // 9: cambium.v1.StatusResponse
+	(*Problem)(nil),                 // 10: cambium.v1.Problem
+	(*MemberState)(nil),             // 11: cambium.v1.MemberState
+	(*ClockState)(nil),              // 12: cambium.v1.ClockState
+	(*TransitionStatus)(nil),        // 13: cambium.v1.TransitionStatus
+	(*WhereRequest)(nil),            // 14: cambium.v1.WhereRequest
+	(*WhereResponse)(nil),           // 15: cambium.v1.WhereResponse
+	(*HintsRequest)(nil),            // 16: cambium.v1.HintsRequest
+	(*HintsResponse)(nil),           // 17: cambium.v1.HintsResponse
+	(*HintStats)(nil),               // 18: cambium.v1.HintStats
+	(*RepairRequest)(nil),           // 19: cambium.v1.RepairRequest
+	(*RepairProgress)(nil),          // 20: cambium.v1.RepairProgress
+	(*Change)(nil),                  // 21: cambium.v1.Change
+	(*PlanRequest)(nil),             // 22: cambium.v1.PlanRequest
+	(*PlanResponse)(nil),            // 23: cambium.v1.PlanResponse
+	(*PlannedMove)(nil),             // 24: cambium.v1.PlannedMove
+	(*CommitRequest)(nil),           // 25: cambium.v1.CommitRequest
+	(*CommitResponse)(nil),          // 26: cambium.v1.CommitResponse
+	(*AbortRequest)(nil),            // 27: cambium.v1.AbortRequest
+	(*AbortResponse)(nil),           // 28: cambium.v1.AbortResponse
+	(*FinalizeUpgradeRequest)(nil),  // 29: cambium.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 30: cambium.v1.FinalizeUpgradeResponse
+	(*FaultsRequest)(nil),           // 31: cambium.v1.FaultsRequest
+	(*FaultsResponse)(nil),          // 32: cambium.v1.FaultsResponse
 }
 var file_cambium_v1_cluster_proto_depIdxs = []int32{
 	4,  // 0: cambium.v1.HelloRequest.self:type_name -> cambium.v1.Member
@@ -2425,45 +2670,48 @@ var file_cambium_v1_cluster_proto_depIdxs = []int32{
 	7,  // 4: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
 	6,  // 5: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
 	4,  // 6: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
-	10, // 7: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
-	17, // 8: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
-	12, // 9: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
-	4,  // 10: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
-	11, // 11: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
-	4,  // 12: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
-	4,  // 13: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
-	17, // 14: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
-	20, // 15: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
-	23, // 16: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
-	5,  // 17: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
-	8,  // 18: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
-	13, // 19: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
-	15, // 20: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
-	18, // 21: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
-	21, // 22: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
-	24, // 23: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
-	26, // 24: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
-	7,  // 25: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
-	28, // 26: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
-	0,  // 27: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
-	2,  // 28: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
-	6,  // 29: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
-	9,  // 30: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
-	14, // 31: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
-	16, // 32: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
-	19, // 33: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
-	22, // 34: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
-	25, // 35: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
-	27, // 36: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
-	7,  // 37: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
-	29, // 38: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
-	1,  // 39: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
-	3,  // 40: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
-	29, // [29:41] is the sub-list for method output_type
-	17, // [17:29] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	11, // 7: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
+	18, // 8: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
+	13, // 9: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
+	10, // 10: cambium.v1.StatusResponse.problems:type_name -> cambium.v1.Problem
+	4,  // 11: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
+	12, // 12: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
+	4,  // 13: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
+	4,  // 14: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
+	18, // 15: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
+	21, // 16: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
+	24, // 17: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
+	5,  // 18: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
+	8,  // 19: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
+	14, // 20: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
+	16, // 21: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
+	19, // 22: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
+	22, // 23: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
+	25, // 24: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
+	27, // 25: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
+	29, // 26: cambium.v1.Cluster.FinalizeUpgrade:input_type -> cambium.v1.FinalizeUpgradeRequest
+	7,  // 27: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
+	31, // 28: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
+	0,  // 29: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
+	2,  // 30: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
+	6,  // 31: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
+	9,  // 32: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
+	15, // 33: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
+	17, // 34: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
+	20, // 35: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
+	23, // 36: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
+	26, // 37: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
+	28, // 38: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
+	30, // 39: cambium.v1.Cluster.FinalizeUpgrade:output_type -> cambium.v1.FinalizeUpgradeResponse
+	7,  // 40: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
+	32, // 41: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
+	1,  // 42: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
+	3,  // 43: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
+	31, // [31:44] is the sub-list for method output_type
+	18, // [18:31] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_cambium_v1_cluster_proto_init() }
@@ -2471,14 +2719,14 @@ func file_cambium_v1_cluster_proto_init() {
 	if File_cambium_v1_cluster_proto != nil {
 		return
 	}
-	file_cambium_v1_cluster_proto_msgTypes[28].OneofWrappers = []any{}
+	file_cambium_v1_cluster_proto_msgTypes[31].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_cluster_proto_rawDesc), len(file_cambium_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   30,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

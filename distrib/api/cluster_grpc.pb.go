@@ -33,6 +33,7 @@ const (
 	Cluster_Plan_FullMethodName            = "/cambium.v1.Cluster/Plan"
 	Cluster_Commit_FullMethodName          = "/cambium.v1.Cluster/Commit"
 	Cluster_Abort_FullMethodName           = "/cambium.v1.Cluster/Abort"
+	Cluster_FinalizeUpgrade_FullMethodName = "/cambium.v1.Cluster/FinalizeUpgrade"
 	Cluster_CreateNamespace_FullMethodName = "/cambium.v1.Cluster/CreateNamespace"
 )
 
@@ -60,6 +61,9 @@ type ClusterClient interface {
 	Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*CommitResponse, error)
 	// Abort cancels the rebalance in progress. That is possible until reads switch to the new owners.
 	Abort(ctx context.Context, in *AbortRequest, opts ...grpc.CallOption) (*AbortResponse, error)
+	// FinalizeUpgrade raises the cluster version to the highest one that all nodes support. Nodes can
+	// then no longer be rolled back. It fails unless every node responds.
+	FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*FinalizeUpgradeResponse, error)
 	// CreateNamespace creates a namespace, which can never be changed or removed. Repeating the call
 	// with the same settings succeeds. It waits up to 2 seconds for the reachable nodes to learn
 	// about the namespace. Ring lists the existing namespaces.
@@ -163,6 +167,16 @@ func (c *clusterClient) Abort(ctx context.Context, in *AbortRequest, opts ...grp
 	return out, nil
 }
 
+func (c *clusterClient) FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*FinalizeUpgradeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FinalizeUpgradeResponse)
+	err := c.cc.Invoke(ctx, Cluster_FinalizeUpgrade_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterClient) CreateNamespace(ctx context.Context, in *Namespace, opts ...grpc.CallOption) (*Namespace, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Namespace)
@@ -197,6 +211,9 @@ type ClusterServer interface {
 	Commit(context.Context, *CommitRequest) (*CommitResponse, error)
 	// Abort cancels the rebalance in progress. That is possible until reads switch to the new owners.
 	Abort(context.Context, *AbortRequest) (*AbortResponse, error)
+	// FinalizeUpgrade raises the cluster version to the highest one that all nodes support. Nodes can
+	// then no longer be rolled back. It fails unless every node responds.
+	FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*FinalizeUpgradeResponse, error)
 	// CreateNamespace creates a namespace, which can never be changed or removed. Repeating the call
 	// with the same settings succeeds. It waits up to 2 seconds for the reachable nodes to learn
 	// about the namespace. Ring lists the existing namespaces.
@@ -234,6 +251,9 @@ func (UnimplementedClusterServer) Commit(context.Context, *CommitRequest) (*Comm
 }
 func (UnimplementedClusterServer) Abort(context.Context, *AbortRequest) (*AbortResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Abort not implemented")
+}
+func (UnimplementedClusterServer) FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*FinalizeUpgradeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FinalizeUpgrade not implemented")
 }
 func (UnimplementedClusterServer) CreateNamespace(context.Context, *Namespace) (*Namespace, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateNamespace not implemented")
@@ -396,6 +416,24 @@ func _Cluster_Abort_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_FinalizeUpgrade_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FinalizeUpgradeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).FinalizeUpgrade(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_FinalizeUpgrade_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).FinalizeUpgrade(ctx, req.(*FinalizeUpgradeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Cluster_CreateNamespace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(Namespace)
 	if err := dec(in); err != nil {
@@ -448,6 +486,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Abort",
 			Handler:    _Cluster_Abort_Handler,
+		},
+		{
+			MethodName: "FinalizeUpgrade",
+			Handler:    _Cluster_FinalizeUpgrade_Handler,
 		},
 		{
 			MethodName: "CreateNamespace",

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // TestRepairWithNodeDown checks that a manual repair fails, and leaves the ranges dirty, while a
@@ -110,14 +111,14 @@ func TestStoreOutlivesHandlers(t *testing.T) {
 			defer conn.Close()
 			h.blocking.Store(true)
 			go func() {
-				_, _ = api.NewMembershipClient(conn).Hello(t.Context(), &api.HelloRequest{Self: &api.Member{Name: "n1"}})
+				_, _ = api.NewMembershipClient(conn).Hello(t.Context(), &api.HelloRequest{Self: &api.Member{Name: "n1"}, Versions: version.Supported().String()})
 			}()
 			<-h.entered
 			h.blocking.Store(false)
 			ended := make(chan error, 1)
 			go func() { ended <- end(n) }()
 			c.eventually("the gRPC server stops", func() bool {
-				_, err := api.NewMembershipClient(conn).Hello(t.Context(), &api.HelloRequest{})
+				_, err := api.NewMembershipClient(conn).Hello(t.Context(), &api.HelloRequest{Versions: version.Supported().String()})
 				return err != nil
 			})
 			select {

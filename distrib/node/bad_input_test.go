@@ -8,7 +8,6 @@ import (
 	"math"
 	"net"
 	"path/filepath"
-	"strconv"
 	"testing"
 	"time"
 
@@ -23,9 +22,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/transport"
 	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // TestForeignNodesAreRejected checks the errors for a node of another cluster and for a duplicate
@@ -245,7 +244,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	fenced.Epoch, fenced.Fence = fenced.Epoch+100, 1
 	require.NoError(t, n.server.Rebalancer.Adopt(&fenced))
 	const put, fragment = 1, 34 // frame kinds
-	protocol := strconv.Itoa(transport.Protocol)
+	protocol := version.Supported().String()
 	for _, test := range []struct {
 		name, cluster, number, run, to, protocol string
 		send                                     []byte
@@ -254,8 +253,8 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		failure                                  string // expected in a response frame
 	}{
 		{name: "cluster", cluster: "other", want: `belongs to cluster "other", but this node belongs to "` + n.ClusterID() + `"`, code: codes.FailedPrecondition},
-		{name: "no handshake", cluster: "-", number: "-", to: "-", protocol: "-", want: `node "n9" uses peer protocol "", but this node uses ` + protocol + `; run the same version on both`, code: codes.FailedPrecondition},
-		{name: "protocol", protocol: "1", want: `node "n9" uses peer protocol "1", but this node uses ` + protocol, code: codes.FailedPrecondition},
+		{name: "no handshake", cluster: "-", number: "-", to: "-", protocol: "-", want: `node "n9" speaks peer protocol 0, but this node speaks ` + protocol, code: codes.FailedPrecondition},
+		{name: "protocol", protocol: "1", want: `node "n9" speaks peer protocol 1, but this node speaks ` + protocol, code: codes.FailedPrecondition},
 		{name: "other node", to: "7", want: `node "n9" tried to reach node 7, but this is node 1 (n1)`, code: codes.FailedPrecondition},
 		{name: "number", number: "0", want: `node "n9" sent the invalid node ID "0", want a positive integer`, code: codes.FailedPrecondition},
 		{name: "run", run: "x", want: `node "n9" sent the invalid incarnation "x", want an integer`, code: codes.FailedPrecondition},

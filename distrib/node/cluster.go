@@ -11,7 +11,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
-	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
 )
@@ -79,16 +78,12 @@ func (s clusterServer) Status(ctx context.Context, _ *api.StatusRequest) (*api.S
 		response.Members = append(response.Members, state)
 	}
 	s.addClocks(response)
+	s.addHealth(response)
 	return response, nil
 }
 
 func (s clusterServer) ownState(state *api.MemberState) {
 	state.State, state.SinceMs, state.Epoch, state.DataBytes = "up", s.startTime.UnixMilli(), s.view().Topology.Epoch, uint64(s.store.DiskBytes())
-	if s.server.RebuildState() != recovery.RebuildNone {
-		state.Reason = "rebuilding from other replicas; not serving reads yet"
-	} else if !s.server.Rebuilt() {
-		state.Reason = "copying Paxos state from other replicas; not counting towards QUORUM reads yet"
-	}
 	for _, k := range s.server.Hints.Backlogs() {
 		state.HintBytes += uint64(k.Bytes)
 	}
@@ -104,7 +99,7 @@ func stateToAPI(state *api.MemberState, g core.Peer) {
 func (s clusterServer) metadataStatus(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if _, _, err := s.meta.store.Load(ctx); err != nil {
+	if err := s.probeMetadata(ctx); err != nil {
 		return err.Error()
 	}
 	return "reachable"

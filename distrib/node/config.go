@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/observe"
 )
 
 // Config configures a node. Name and Dir are required. The zero value of every other field selects
@@ -111,7 +112,8 @@ type Config struct {
 	// connect can then read and write all data.
 	Insecure bool
 
-	// Logger receives the node's log. If it is nil, the log is discarded.
+	// Logger receives the node's log. If it is nil, the log is discarded. The node writes each
+	// message at most ten times a minute.
 	Logger *slog.Logger
 
 	// Only LoadConfig sets these fields.
@@ -122,6 +124,9 @@ type Config struct {
 
 	// security holds the certificates that resolve loaded from TLS. It is nil without TLS.
 	security *certs.Security
+
+	// logLimiter is the limit that resolve applied to Logger.
+	logLimiter *observe.LogLimiter
 
 	hooks testHooks
 }
@@ -223,6 +228,8 @@ func (c Config) validated() (Config, error) {
 
 // resolve returns the validated configuration with everything filled in that a running node needs.
 func (c Config) resolve() (Config, error) {
+	c.logLimiter = &observe.LogLimiter{}
+	c.Logger = c.logLimiter.Wrap(c.withDefaults().Logger)
 	c, err := c.validated()
 	if err != nil {
 		return c, err
@@ -234,6 +241,7 @@ func (c Config) resolve() (Config, error) {
 	}
 	if c.hooks.openStore == nil {
 		opts := c.engineOptions()
+		opts.Logger = c.Logger
 		c.hooks.openStore = func(dir string) (store, error) { return openEngineStore(dir, opts) }
 	}
 	if c.hooks.staleCheckTimeout == 0 {

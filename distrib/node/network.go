@@ -24,7 +24,7 @@ func (n network) Hello(ctx context.Context, addr string, r *api.HelloRequest) (*
 		return nil, err
 	}
 	defer conn.Close()
-	return api.NewMembershipClient(conn).Hello(ctx, r)
+	return n.hello(ctx, api.NewMembershipClient(conn), r)
 }
 
 func (n network) Stage(ctx context.Context, addr string, r *api.StageRequest) (*api.StageResponse, error) {
@@ -52,7 +52,7 @@ func (n network) Transport() server.Transport {
 	s := n.server
 	c := transport.NewClient(transport.ClientOptions{
 		Self: n.identity, Local: s, Addr: n.addrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
-		Faults: &n.faults, Credentials: n.cfg.credentials(),
+		Faults: &n.faults, Credentials: n.cfg.credentials(), Versions: n.peerVersions,
 	})
 	n.onClose(func() error { c.Close(); return n.conns.close() })
 	return c
@@ -63,12 +63,12 @@ func (n network) Transport() server.Transport {
 func (n *Node) registerServices() {
 	s := n.server
 	n.peers = transport.NewServer(transport.ServerOptions{
-		Self: n.identity, Handler: s, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
+		Self: n.identity, Versions: n.peerVersions, Handler: s, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
 		Admit:         func(from, epoch uint64) (func(), error) { return s.Rebalancer.Admit(from, epoch) },
 		OnRangeHashes: s.OnRangeHashes, OnWrite: s.OnWrite, OnLearn: s.OnLearn, Clock: s.Time.Answer, Faults: &n.faults,
 	})
 	n.peers.Register(n.nodesOnly())
-	api.RegisterMembershipServer(n.nodesOnly(), s)
+	api.RegisterMembershipServer(n.nodesOnly(), membershipServer{s, n})
 	api.RegisterKVServer(n.grpc, &n.kv)
 	api.RegisterClusterServer(n.grpc, clusterServer{Node: n})
 }

@@ -33,6 +33,7 @@
 //
 // # Files
 //
+//	DIR/VERSION       the version of the stored formats
 //	DIR/data          the storage engine's directory
 //	DIR/meta          the embedded etcd member, if the node runs one
 //	DIR/topology      the latest topology, so that the node can start without etcd
@@ -63,6 +64,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
@@ -82,6 +84,11 @@ type Node struct {
 
 	listenHost string // the IP address that Config.Listen resolved to
 	httpAddr   string
+
+	versionFile *meta.VersionFile
+	refused     sync.Map // member ID to the version.Window with which it last failed to start
+	storage     atomic.Pointer[storageSample]
+	lastProbe   atomic.Pointer[metadataProbe]
 
 	registry   *prometheus.Registry
 	operations *observe.Operations
@@ -112,14 +119,16 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, startTime: time.Now()}
 	n.faults.SetClockOffset(cfg.clockOffset)
-	for _, step := range []func(context.Context) error{n.openStore, n.startHTTP, n.listen, n.startServer} {
+	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.startHTTP, n.listen, n.startServer} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, err), n.close())
 		}
 	}
 	n.ready.Store(true)
+	n.server.GossipState()
 	n.server.AwaitClock(ctx)
 	n.server.AwaitRebuild(ctx)
+	n.server.GossipState()
 	n.updateHealth(ctx)
 	n.server.Every(nil, n.updateHealth)
 	v := n.view()
@@ -138,20 +147,10 @@ func (n *Node) Addr() string { return n.server.Self().Addr }
 // ClusterID returns the ID of the node's cluster.
 func (n *Node) ClusterID() string { return n.view().Topology.ClusterID }
 
-// Ready returns nil while the node serves clients. It returns an error while the node is starting
-// or shutting down, and while its clock is wrong (see [Config.MaxClockOffset]). The /readyz
-// endpoint reports the same.
-func (n *Node) Ready() error {
-	if !n.ready.Load() {
-		return errors.New("the node is starting or shutting down")
-	}
-	return n.clockError()
-}
-
-// updateHealth passes the result of Ready to the gRPC health service.
+// updateHealth passes the result of /readyz?scope=node to the gRPC health service.
 func (n *Node) updateHealth(context.Context) {
 	state := healthpb.HealthCheckResponse_SERVING
-	if n.Ready() != nil {
+	if !n.serves() {
 		state = healthpb.HealthCheckResponse_NOT_SERVING
 	}
 	n.health.SetServingStatus("", state)
@@ -208,14 +207,13 @@ func (n *Node) replaceStore(incarnation uint64) (server.Store, error) {
 // options returns the options of the node's server, which other nodes reach at addr.
 func (n *Node) options(addr string) server.Options {
 	c := &n.cfg
-	n.meta.n = n
 	// Every overwrite stores its local copy through Go. A pool saves growing a stack each time.
 	pool := workers.New(math.MaxInt, func(f func()) { f() })
 	n.onClose(func() error { pool.Close(); return nil })
 	return server.Options{
 		Self:  core.Member{Name: c.Name, Addr: addr, HTTP: n.httpAddr, Zone: c.Zone, Weight: c.Weight},
 		Store: n.store, ReplaceStore: n.replaceStore, Metadata: &n.meta, Network: network{n},
-		Now: n.faults.Now, Logger: c.Logger, Operations: n.operations,
+		Now: n.faults.Now, Logger: c.Logger, Operations: n.operations, Describe: n.describe, OnVersion: n.versionFile.Raise,
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
 		ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset, StaleCheckTimeout: c.hooks.staleCheckTimeout,
@@ -234,7 +232,10 @@ func (n *Node) startServer(ctx context.Context) error {
 	}
 	n.onClose(func() error { s.StopBackground(); return nil })
 	n.kv.KVServer = s.Service
+	n.sampleStorage(ctx)
 	n.registerMetrics()
+	s.Every(nil, n.sampleStorage)
+	s.Every(nil, n.monitorMetadata)
 	s.Every(nil, func(ctx context.Context) {
 		n.conns.prune(s.View())
 		if !s.HasLeft() {

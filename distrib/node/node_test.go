@@ -25,6 +25,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
+	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
@@ -62,6 +63,10 @@ type memStore struct {
 
 func (memStore) Close() error     { return nil }
 func (memStore) DiskBytes() int64 { return 1 }
+
+func (memStore) Stats() (engine.Metrics, *writeFailure) {
+	return engine.Metrics{Space: engine.SpaceMetrics{Disk: 1}}, nil
+}
 
 func (m memStore) Apply(ops []core.Op, sync core.Sync) error {
 	if m.left != nil && m.left.Add(-1) < 0 {

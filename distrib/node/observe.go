@@ -28,7 +28,7 @@ func (n *Node) startHTTP(context.Context) error {
 	if n.cfg.security != nil {
 		config = n.cfg.security.ServerTLS()
 	}
-	s, err := observe.Start(observe.Options{Listen: n.cfg.HTTP, TLS: config, Registry: n.registry, Ready: n.Ready, Logger: n.cfg.Logger})
+	s, err := observe.Start(observe.Options{Listen: n.cfg.HTTP, TLS: config, Registry: n.registry, Problems: n.localProblems, Logger: n.cfg.Logger})
 	if err != nil {
 		return err
 	}
@@ -85,7 +85,9 @@ func (n *Node) registerMetrics() {
 			}
 			return counts
 		},
-		StoreBytes:           func() int64 { return n.store.DiskBytes() },
+		Storage:              func() observe.Storage { return n.storage.Load().metrics() },
+		Health:               n.healthMetrics,
+		SuppressedLogs:       n.cfg.logLimiter.Suppressed,
 		RejectedPeerRequests: n.peers.Rejected,
 		Load:                 func() observe.Load { return observe.Load(n.server.Quorum.Load()) },
 	}

@@ -14,6 +14,8 @@ import (
 type store interface {
 	server.Store
 	io.Closer
+	// Stats returns the engine's metrics, and the latest failed write or nil.
+	Stats() (engine.Metrics, *writeFailure)
 }
 
 // engineOptions returns the options of the node's storage engine.
@@ -34,6 +36,7 @@ func (c *Config) engineOptions() engine.Options {
 type engineStore struct {
 	db      *engine.DB
 	batches sync.Pool // of *engine.Batch
+	writes  writeMonitor
 }
 
 func openEngineStore(dir string, opts engine.Options) (store, error) {
@@ -49,6 +52,11 @@ func (s *engineStore) Close() error { return s.db.Close() }
 
 // DiskBytes implements store.
 func (s *engineStore) DiskBytes() int64 { return s.db.Metrics().Space.Disk }
+
+// Stats implements store.
+func (s *engineStore) Stats() (engine.Metrics, *writeFailure) {
+	return s.db.Metrics(), s.writes.last.Load()
+}
 
 // maxPooledBatchBytes is the size of the largest batch that is reused.
 const maxPooledBatchBytes = 1 << 20
@@ -92,7 +100,7 @@ func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
 			b.Put(op.Key, op.Value)
 		}
 	}
-	return s.db.Apply(b, writeOptions[when])
+	return s.writes.observe(s.db.Apply(b, writeOptions[when]))
 }
 
 // Scan implements core.Store.
@@ -113,5 +121,5 @@ func (s *engineStore) Scan(lower, upper []byte, visit func(key, value []byte) er
 
 // DeleteRange implements core.Store.
 func (s *engineStore) DeleteRange(lower, upper []byte, when core.Sync) error {
-	return s.db.DeleteRange(lower, upper, writeOptions[when])
+	return s.writes.observe(s.db.DeleteRange(lower, upper, writeOptions[when]))
 }

@@ -36,3 +36,13 @@ func FileSystem(dir string) (name string, free int64, err error) {
 	}
 	return name, int64(st.Bavail) * int64(st.Frsize), nil
 }
+
+// DiskSpace returns the bytes that are available to unprivileged users on the file system that
+// contains dir, and its size.
+func DiskSpace(dir string) (free, total int64, err error) {
+	var st unix.Statfs_t
+	if err := unix.Statfs(dir, &st); err != nil {
+		return 0, 0, &os.PathError{Op: "statfs", Path: dir, Err: err}
+	}
+	return int64(st.Bavail) * int64(st.Frsize), int64(st.Blocks) * int64(st.Frsize), nil
+}

@@ -2,7 +2,10 @@
 
 package sysinfo
 
-import "os"
+import (
+	"errors"
+	"os"
+)
 
 // FileSystem checks that dir exists. On this system it reports the type "unknown" and practically
 // unlimited free space.
@@ -12,3 +15,6 @@ func FileSystem(dir string) (name string, free int64, err error) {
 	}
 	return "unknown", 1 << 62, nil
 }
+
+// DiskSpace is not supported on this system.
+func DiskSpace(string) (free, total int64, err error) { return 0, 0, errors.ErrUnsupported }

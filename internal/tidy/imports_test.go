@@ -81,12 +81,14 @@ var allowed = map[string][]string{
 	"distrib/internal/ring":           {"distrib"},
 	"distrib/internal/transport/peer": {},
 	"distrib/internal/workers":        {},
+	"distrib/internal/version":        {},
 	"distrib/internal/buffers":        {"internal/invariants"},
 	"distrib/internal/peerstats":      {"distrib/internal/ring"},
 	"distrib/internal/vclock":         {},
 	"distrib":                         {"distrib/internal/vclock"},
 	"distrib/internal/rpcutil":        {"distrib/api", "distrib/internal/buffers"},
-	"distrib/internal/core":           {"distrib", "distrib/internal/decode", "distrib/internal/ring", "distrib/internal/vclock"},
+	"distrib/internal/core":           {"distrib", "distrib/internal/decode", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/version"},
+	"distrib/internal/health":         {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/version"},
 	"distrib/internal/testing/check":  {"distrib"},
 	"distrib/client": {
 		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/core",
@@ -102,10 +104,10 @@ var allowed = map[string][]string{
 		"distrib", "distrib/internal/core", "distrib/internal/peerstats", "distrib/internal/ring",
 		"distrib/internal/sched",
 	},
-	"distrib/internal/gossip":  {"distrib/internal/core"},
+	"distrib/internal/gossip":  {"distrib/internal/core", "distrib/internal/version"},
 	"distrib/internal/hlc":     {"distrib", "distrib/internal/core"},
-	"distrib/internal/meta":    {"distrib/internal/core", "internal/freeport"},
-	"distrib/internal/observe": {"distrib/internal/core"},
+	"distrib/internal/meta":    {"distrib/internal/core", "distrib/internal/version", "internal/freeport"},
+	"distrib/internal/observe": {"distrib/internal/core", "distrib/internal/health", "distrib/internal/version"},
 	"distrib/internal/register": {
 		"distrib", "distrib/internal/core", "distrib/internal/decode",
 		"distrib/internal/ring", "distrib/internal/vclock",
@@ -115,6 +117,7 @@ var allowed = map[string][]string{
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",
 		"distrib/internal/decode", "distrib/internal/gather", "distrib/internal/transport/peer",
 		"distrib/internal/vclock", "distrib/internal/workers",
+		"distrib/internal/version",
 	},
 	"distrib/internal/linear": {
 		"distrib/internal/clockoffset",
@@ -153,6 +156,7 @@ var allowed = map[string][]string{
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",
 		"distrib/internal/core", "distrib/internal/hint", "distrib/internal/replica",
 		"distrib/internal/ring", "distrib/internal/sched",
+		"distrib/internal/version",
 	},
 	"distrib/internal/server": {
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",
@@ -161,6 +165,7 @@ var allowed = map[string][]string{
 		"distrib/internal/quorum", "distrib/internal/recovery", "distrib/internal/register",
 		"distrib/internal/replica", "distrib/internal/ring", "distrib/internal/sched",
 		"distrib/internal/service", "distrib/internal/topology", "distrib/internal/vclock",
+		"distrib/internal/version",
 	},
 	"distrib/internal/sched": {},
 	"distrib/internal/testing/sim": {
@@ -177,6 +182,7 @@ var allowed = map[string][]string{
 		"distrib/internal/recovery", "distrib/internal/replica", "distrib/internal/ring",
 		"distrib/internal/rpcutil", "distrib/internal/server", "distrib/internal/service",
 		"distrib/internal/transport", "distrib/internal/workers", "engine", "internal/cli",
+		"distrib/internal/health", "distrib/internal/version", "internal/sysinfo",
 	},
 
 	// The benchmark modules.

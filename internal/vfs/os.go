@@ -109,7 +109,7 @@ func (o *osFS) openDirect(name string, flag int) (File, error) {
 
 func (o *osFS) warnNoDirectIO(name string, err error) {
 	o.warnDirectOnce.Do(func() {
-		o.logger.Warn("direct I/O is not available; falling back to buffered I/O", "file", unmarked(name), "err", err)
+		o.logger.Info("direct I/O is not available; falling back to buffered I/O", "file", unmarked(name), "err", err)
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // Member describes a node of the cluster.
@@ -27,6 +28,7 @@ type Member struct {
 type Topology struct {
 	ClusterID string // chosen by the node that bootstraps the cluster
 	Secret    []byte // key that encrypts gossip; never sent to clients
+	Version   uint32 `json:",omitempty"` // see ClusterVersion
 	Epoch     uint64
 	Replicas  int // the replication factor N
 	VNodes    int
@@ -48,6 +50,9 @@ type Topology struct {
 	// Namespaces are never changed or removed.
 	Namespaces Namespaces `json:",omitempty"`
 }
+
+// ClusterVersion returns the version of the formats that the nodes store. See package version.
+func (t *Topology) ClusterVersion() uint32 { return max(t.Version, version.First) }
 
 // Change is a rebalance, which moves ranges to new owners. Each of its stages starts a new epoch.
 type Change struct {
@@ -125,7 +130,12 @@ type NodeState struct {
 	Incarnation uint64 // increases with each start of the node
 	DataBytes   uint64
 	HintBytes   uint64
+	Release     string // for display
+	Problems    string // from health.Encode; at most MaxProblemBytes
 }
+
+// MaxProblemBytes is the space for NodeState.Problems in a gossip message.
+const MaxProblemBytes = 380
 
 // Peer is the local view of another node.
 type Peer struct {
@@ -133,6 +143,8 @@ type Peer struct {
 	Name  string
 	Addr  string // gossip address
 	State NodeState
+	// Versions is the peer's compatibility window. It is zero until the peer has gossiped.
+	Versions version.Window
 	PeerStatus
 }
 

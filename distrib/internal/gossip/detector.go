@@ -102,7 +102,7 @@ func (o *failureDetector) markAlive(m core.Peer, now time.Time) {
 			// The peer has just joined, so earlier failures are irrelevant.
 			w.failures, w.lastRequest = 0, time.Time{}
 		}
-		w.Name, w.Addr, w.State, w.goneReason = m.Name, m.Addr, m.State, ""
+		w.Name, w.Addr, w.State, w.Versions, w.goneReason = m.Name, m.Addr, m.State, m.Versions, ""
 	})
 }
 

@@ -37,6 +37,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // Faults injects network partitions for tests. Its methods report whether to drop the traffic to or
@@ -202,7 +203,7 @@ type delegate struct{ *Gossip }
 func (d delegate) NodeMeta(limit int) []byte {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return appendMeta(nil, d.opts.Node, d.state)
+	return appendMeta(nil, core.Peer{Node: d.opts.Node, State: d.state, Versions: version.Supported()})
 }
 
 func (delegate) NotifyMsg([]byte)                {}
@@ -217,23 +218,28 @@ func (e events) NotifyJoin(n *memberlist.Node)   { e.update(n) }
 func (e events) NotifyUpdate(n *memberlist.Node) { e.update(n) }
 
 func (e events) update(n *memberlist.Node) {
-	if node, state, err := parseMeta(n.Meta); err == nil {
-		e.detector.markAlive(core.Peer{Node: node, Name: n.Name, Addr: n.Address(), State: state}, time.Now())
+	if p, err := parseMeta(n.Meta); err == nil {
+		p.Name, p.Addr = n.Name, n.Address()
+		e.detector.markAlive(p, time.Now())
 	}
 }
 
 func (e events) NotifyLeave(n *memberlist.Node) {
-	if node, _, err := parseMeta(n.Meta); err == nil {
-		e.detector.markGone(node, "it left or does not respond to probes", time.Now()) // memberlist reports both alike
+	if p, err := parseMeta(n.Meta); err == nil {
+		e.detector.markGone(p.Node, "it left or does not respond to probes", time.Now()) // memberlist reports both alike
 	}
 }
 
-// aliveFilter rejects peers whose metadata is invalid or claims this node's ID.
+// aliveFilter rejects peers whose metadata is invalid or claims this node's ID, and peers that
+// share no version with this node.
 type aliveFilter struct{ *Gossip }
 
 func (a aliveFilter) NotifyAlive(n *memberlist.Node) error {
-	node, _, err := parseMeta(n.Meta)
-	if err == nil && node == a.opts.Node && n.Name != a.opts.Name {
+	p, err := parseMeta(n.Meta)
+	if err == nil {
+		_, err = version.Supported().Negotiate(n.Name, p.Versions)
+	}
+	if err == nil && p.Node == a.opts.Node && n.Name != a.opts.Name {
 		err = errors.New("it claims this node's ID")
 	}
 	if err != nil {

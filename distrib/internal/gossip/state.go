@@ -5,37 +5,58 @@ import (
 	"errors"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // metaVersion is the first byte of a node's metadata, which must fit in memberlist.MetaMaxSize.
-const metaVersion = 1
+// Releases of any version must be able to read each other's window, so fields are only appended.
+const metaVersion = 2
 
-// appendMeta appends a node's metadata: the version byte, then node ID, epoch, incarnation, data
-// bytes and hint bytes as uvarints.
-func appendMeta(dst []byte, node uint64, s core.NodeState) []byte {
+// maxReleaseBytes limits the length of core.NodeState.Release.
+const maxReleaseBytes = 48
+
+// appendMeta appends the metadata of p: the version byte, then node ID, epoch, incarnation, data
+// bytes and hint bytes as uvarints, then the compatibility window, the release and the problems as
+// strings, each preceded by its length.
+func appendMeta(dst []byte, p core.Peer) []byte {
+	s := p.State
 	dst = append(dst, metaVersion)
-	for _, n := range []uint64{node, s.Epoch, s.Incarnation, s.DataBytes, s.HintBytes} {
+	for _, n := range []uint64{p.Node, s.Epoch, s.Incarnation, s.DataBytes, s.HintBytes} {
 		dst = binary.AppendUvarint(dst, n)
+	}
+	for _, text := range []string{p.Versions.String(), s.Release[:min(len(s.Release), maxReleaseBytes)], s.Problems[:min(len(s.Problems), core.MaxProblemBytes)]} {
+		dst = append(binary.AppendUvarint(dst, uint64(len(text))), text...)
 	}
 	return dst
 }
 
+var errTruncated = errors.New("gossip metadata is truncated")
+
 // parseMeta decodes the output of appendMeta. It ignores trailing bytes, which a newer version may
 // add.
-func parseMeta(b []byte) (node uint64, s core.NodeState, err error) {
+func parseMeta(b []byte) (p core.Peer, err error) {
 	if len(b) == 0 || b[0] != metaVersion {
-		return 0, core.NodeState{}, errors.New("gossip metadata has an unsupported version: run the same Cambium version on all nodes")
+		return core.Peer{}, errors.New("gossip metadata is from a release outside the compatibility window")
 	}
 	b = b[1:]
-	for _, n := range []*uint64{&node, &s.Epoch, &s.Incarnation, &s.DataBytes, &s.HintBytes} {
+	s, window := &p.State, ""
+	for _, n := range []*uint64{&p.Node, &s.Epoch, &s.Incarnation, &s.DataBytes, &s.HintBytes} {
 		v, size := binary.Uvarint(b)
 		if size <= 0 {
-			return 0, core.NodeState{}, errors.New("gossip metadata is truncated")
+			return core.Peer{}, errTruncated
 		}
 		*n, b = v, b[size:]
 	}
-	if node == 0 {
-		return 0, core.NodeState{}, errors.New("gossip metadata has the invalid node ID 0")
+	for _, text := range []*string{&window, &s.Release, &s.Problems} {
+		n, size := binary.Uvarint(b)
+		if size <= 0 || n > uint64(len(b)-size) {
+			return core.Peer{}, errTruncated
+		}
+		*text, b = string(b[size:][:n]), b[size:][n:]
 	}
-	return node, s, nil
+	if p.Node == 0 {
+		return core.Peer{}, errors.New("gossip metadata has the invalid node ID 0")
+	}
+	p.Versions = version.Parse(window)
+	return p, nil
 }

@@ -67,6 +67,16 @@ func ReadCached(path string) *core.Topology {
 	return nil
 }
 
+// cachedVersion returns the version of the topology in the cache file at path, even if this release
+// cannot decode the rest. It returns 0 if the file is missing or unreadable, or has no version.
+func cachedVersion(path string) uint32 {
+	var file struct{ Topology struct{ Version uint32 } }
+	if b, err := os.ReadFile(path); err != nil || unmarshalChecked(b, &file) != nil {
+		return 0
+	}
+	return file.Topology.Version
+}
+
 // Stale returns the error that the underlying store gave to the most recent Load. It returns nil if
 // that Load reached the store.
 func (c *Cache) Stale() error {
@@ -149,11 +159,16 @@ func encodeCacheFile(s cacheFile) []byte {
 	return append(fmt.Appendf(nil, "%08x\n", crc32.Checksum(b, castagnoli)), b...)
 }
 
-func decodeCacheFile(b []byte) (s cacheFile, err error) {
+// unmarshalChecked verifies the checksum of a cache file and decodes its JSON.
+func unmarshalChecked(b []byte, to any) error {
 	if len(b) < 9 || string(b[:9]) != fmt.Sprintf("%08x\n", crc32.Checksum(b[9:], castagnoli)) {
-		return s, errors.New("checksum mismatch")
+		return errors.New("checksum mismatch")
 	}
-	if err = json.Unmarshal(b[9:], &s); err == nil && (s.Topology == nil || s.Revision <= 0) {
+	return json.Unmarshal(b[9:], to)
+}
+
+func decodeCacheFile(b []byte) (s cacheFile, err error) {
+	if err = unmarshalChecked(b, &s); err == nil && (s.Topology == nil || s.Revision <= 0) {
 		err = errors.New("the file contains no topology")
 	}
 	return s, err

@@ -24,6 +24,7 @@ import (
 	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // maxTopologyBytes limits the encoded topology. etcd accepts at most 1.5 MiB per request.
@@ -127,7 +128,12 @@ func encode(t *core.Topology) ([]byte, error) {
 	return b, err
 }
 
+// decode refuses a topology of a later version, whose new fields an update would drop.
 func decode(b []byte) (*core.Topology, error) {
+	var head struct{ Version uint32 }
+	if json.Unmarshal(b, &head) == nil && head.Version > version.Supported().Max {
+		return nil, version.Supported().Check("the cluster's metadata", head.Version)
+	}
 	t := new(core.Topology)
 	if err := json.Unmarshal(b, t); err != nil {
 		return nil, fmt.Errorf("decode the stored topology (%d bytes): %w", len(b), err)

@@ -2,7 +2,6 @@ package observe
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -19,14 +18,29 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/health"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fullRegistry returns a registry that has every metric.
 func fullRegistry() (*prometheus.Registry, *Operations) {
+	r := clusterRegistry()
+	Register(r, Sources{
+		Storage: func() Storage {
+			return Storage{DiskTotal: 9, FileBytes: map[string]int64{"wal": 1}, StallTime: map[string]time.Duration{"debt": time.Second / 2}, Levels: []LevelSize{{}, {Bytes: 8}}}
+		},
+		Health: func() Health {
+			return Health{Problems: []health.Problem{health.New(health.DiskFull, "full")}, LastRepair: time.Now().Add(-time.Hour)}
+		},
+		SuppressedLogs: func() uint64 { return 3 },
+	})
+	return r, NewOperations(r)
+}
+
+// clusterRegistry returns a registry with the metrics about requests and peers.
+func clusterRegistry() *prometheus.Registry {
 	r := prometheus.NewRegistry()
-	operations := NewOperations(r)
 	Register(r, Sources{
 		Hints: func() []Hints {
 			return []Hints{{Target: "n2", Bytes: 700, Oldest: 90 * time.Second, Stored: 9, Delivered: 4, Rejected: 2}, {Target: "n3", Bytes: 1}}
@@ -34,7 +48,6 @@ func fullRegistry() (*prometheus.Registry, *Operations) {
 		DirtySlots:           func() int { return 12 },
 		Epoch:                func() uint64 { return 7 },
 		Members:              func() map[core.Liveness]int { return map[core.Liveness]int{core.Up: 2, core.Down: 1} },
-		StoreBytes:           func() int64 { return 1 << 30 },
 		RejectedPeerRequests: func() uint64 { return 6 },
 		Load: func() Load {
 			return Load{Operations: 3, Background: 4, Repairs: 1, Bytes: 300, BackgroundBytes: 400, Hedged: 9}
@@ -44,14 +57,31 @@ func fullRegistry() (*prometheus.Registry, *Operations) {
 		},
 		CertificateExpiry: func() time.Time { return time.Unix(1_800_000_000, 0) },
 	})
-	return r, operations
+	return r
+}
+
+func scrape(r *prometheus.Registry) string {
+	response := httptest.NewRecorder()
+	newHandler(Options{Registry: r}).ServeHTTP(response, httptest.NewRequest("GET", "/metrics", nil))
+	return response.Body.String()
+}
+
+func TestHealthAndStorageMetrics(t *testing.T) {
+	r, operations := fullRegistry()
+	operations.Found(1)
+	operations.Found(3)
+	metrics := scrape(r)
+	for _, want := range []string{
+		`problems{kind="disk_full",severity="critical"} 1`, `problems{kind="node_down",severity="warning"} 0`, "ready 0",
+		"repair_age_seconds 36", "backup_age_seconds +Inf", `read_siblings_bucket{le="2"} 1`, `read_siblings_bucket{le="4"} 2`,
+		`engine_write_stall_seconds_total{cause="debt"} 0.5`, `engine_write_stall_seconds_total{cause="log"} 0`, `engine_level_bytes{level="1"} 8`,
+	} {
+		require.Contains(t, metrics, "\ncambium_"+want)
+	}
 }
 
 func TestMetrics(t *testing.T) {
-	r, _ := fullRegistry()
-	response := httptest.NewRecorder()
-	newHandler(Options{Registry: r}).ServeHTTP(response, httptest.NewRequest("GET", "/metrics", nil))
-	metrics, _, _ := strings.Cut(response.Body.String(), "# HELP promhttp")
+	metrics, _, _ := strings.Cut(scrape(clusterRegistry()), "# HELP promhttp")
 	require.Equal(t, strings.TrimPrefix(`
 # HELP cambium_background_writes Acknowledged writes that are still being sent to their remaining replicas.
 # TYPE cambium_background_writes gauge
@@ -119,9 +149,6 @@ cambium_reads_hedged_total 9
 # HELP cambium_ring_epoch Epoch of this node's current topology.
 # TYPE cambium_ring_epoch gauge
 cambium_ring_epoch 7
-# HELP cambium_store_bytes Disk space used by this node's store.
-# TYPE cambium_store_bytes gauge
-cambium_store_bytes 1.073741824e+09
 `, "\n"), metrics)
 
 	empty := prometheus.NewRegistry()
@@ -204,10 +231,10 @@ func get(t *testing.T, url string) (code int, body string) {
 }
 
 func TestServer(t *testing.T) {
-	var notReady error
+	var problems []health.Problem
 	registry := NewRegistry()
 	Register(registry, Sources{Epoch: func() uint64 { return 7 }})
-	s, err := Start(Options{Listen: "127.0.0.1:0", Registry: registry, Ready: func() error { return notReady }})
+	s, err := Start(Options{Listen: "127.0.0.1:0", Registry: registry, Problems: func() []health.Problem { return problems }})
 	require.NoError(t, err)
 	url := "http://" + s.Addr()
 
@@ -218,7 +245,9 @@ func TestServer(t *testing.T) {
 	}{
 		{"/", 200, "/readyz"},
 		{"/livez", 200, "ok\n"},
+		{"/healthz", 200, "ok\n"},
 		{"/readyz", 200, "ok\n"},
+		{"/readyz?scope=nod", 400, "want scope=node"},
 		{"/metrics", 200, "\ncambium_ring_epoch 7\n"},
 		{"/metrics", 200, "\ngo_goroutines "},
 		{"/metrics", 200, "\nprocess_resident_memory_bytes "},
@@ -231,10 +260,13 @@ func TestServer(t *testing.T) {
 		require.Equal(t, c.code, code, c.path)
 		require.Contains(t, body, c.want, c.path)
 	}
-	notReady = errors.New("the node is joining")
+	problems = []health.Problem{health.New(health.DiskLow, "little space"), health.New(health.QuorumLost, "n2 is down")}
 	code, body := get(t, url+"/readyz")
 	require.Equal(t, 503, code)
-	require.Equal(t, "the node is joining\n", body)
+	require.Equal(t, "not ready\ncritical quorum_lost: n2 is down\nwarning disk_low: little space\n", body)
+	code, body = get(t, url+"/readyz?scope=node")
+	require.Equal(t, 200, code)
+	require.Equal(t, "degraded\nwarning disk_low: little space\n", body)
 	code, _ = get(t, url+"/livez")
 	require.Equal(t, 200, code)
 

@@ -64,20 +64,29 @@ func (o Outcome) String() string { return outcomes[o] }
 // Operations records the count and latency of client operations.
 type Operations struct {
 	durations *prometheus.HistogramVec
+	siblings  prometheus.Histogram
 	// observers caches the histograms in use, so that a lookup neither locks nor allocates.
 	observers [len(kinds)][len(levels)][len(outcomes)]atomic.Pointer[prometheus.Observer]
 }
 
-// NewOperations creates an Operations and adds its histogram to registry.
+// NewOperations creates an Operations and adds its histograms to registry.
 func NewOperations(registry *prometheus.Registry) *Operations {
 	o := &Operations{durations: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "cambium_operation_duration_seconds",
 		Help:    "Latency of client operations, from arrival to response.",
 		Buckets: prometheus.ExponentialBuckets(100e-6, 2, 17), // up to 6.6 s; the default deadline is 5 s
 	}, []string{"operation", "consistency", "outcome"})}
-	registry.MustRegister(o.durations)
+	o.siblings = prometheus.NewHistogram(prometheus.HistogramOpts{
+		Name:    "cambium_read_siblings",
+		Help:    "Number of siblings of each key that a get has found.",
+		Buckets: prometheus.ExponentialBuckets(1, 2, 7), // up to 64; a key has at most 100
+	})
+	registry.MustRegister(o.durations, o.siblings)
 	return o
 }
+
+// Found records that a get has returned a key with the given number of siblings.
+func (o *Operations) Found(siblings int) { o.siblings.Observe(float64(siblings)) }
 
 // Done records a finished operation. It allocates only the first time that it sees a combination of
 // labels.

@@ -3,9 +3,11 @@
 //	registry := observe.NewRegistry()
 //	operations := observe.NewOperations(registry)
 //	observe.Register(registry, observe.Sources{Epoch: epoch, DirtySlots: dirty})
-//	server, err := observe.Start(observe.Options{Listen: addr, Registry: registry, Ready: ready})
+//	server, err := observe.Start(observe.Options{Listen: addr, Registry: registry, Problems: problems})
 //	defer server.Close(ctx)
 //	operations.Done(observe.Get, observe.Quorum, observe.OK, latency) // after each operation
+//
+// The package also limits the rate of log messages (see LogLimiter).
 //
 // The package depends on no node component. It reads all values through the callbacks in Sources.
 // TestDocs checks that docs/operating/monitoring.md lists every metric.
@@ -27,6 +29,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/cambiumdb/cambium/distrib/internal/health"
 )
 
 // NewRegistry returns a registry with the metrics of the Go runtime and of the process.
@@ -41,10 +45,10 @@ type Options struct {
 	Listen   string      // host:port; port 0 picks a free port
 	TLS      *tls.Config // if nil, the server uses plain HTTP
 	Registry *prometheus.Registry
-	// Ready returns an error if the node is not serving clients. It must not block. If Ready is
-	// nil, the node is always reported as ready.
-	Ready  func() error
-	Logger *slog.Logger // receives connection errors; may be nil
+	// Problems returns the problems that decide /readyz. It must not block. If Problems is nil, the
+	// node is always reported as ready.
+	Problems func() []health.Problem
+	Logger   *slog.Logger // receives connection errors; may be nil
 }
 
 // Server is a node's HTTP server.
@@ -103,11 +107,32 @@ func (s *Server) Close(ctx context.Context) error {
 
 const index = `cambium node
 
-/livez         200 while the process is running
-/readyz        200 while the node serves clients; otherwise 503 with the reason
-/metrics       Prometheus metrics
-/debug/pprof/  Go profiles
+/livez, /healthz    200 while the process is running
+/readyz             200 while the node can serve clients; otherwise 503 with the reasons
+/readyz?scope=node  the same, but ignoring problems that all nodes share
+/metrics            Prometheus metrics
+/debug/pprof/       Go profiles
 `
+
+// readiness returns the response of /readyz: a verdict, and then one line per relevant problem.
+func readiness(problems []health.Problem, scope string) (code int, body string) {
+	if scope != "" && scope != "node" {
+		return http.StatusBadRequest, "unknown scope: want scope=node or no scope\n"
+	}
+	ready, problems := health.Readiness(problems, scope == "node")
+	switch {
+	case !ready:
+		code, body = http.StatusServiceUnavailable, "not ready\n"
+	case len(problems) > 0:
+		code, body = http.StatusOK, "degraded\n"
+	default:
+		code, body = http.StatusOK, "ok\n"
+	}
+	for _, p := range problems {
+		body += p.String() + "\n"
+	}
+	return code, body
+}
 
 // newHandler returns the handler for all of a Server's endpoints.
 func newHandler(o Options) http.Handler {
@@ -118,15 +143,16 @@ func newHandler(o Options) http.Handler {
 		fmt.Fprint(w, body)
 	}
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) { text(w, http.StatusOK, index) })
-	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { text(w, http.StatusOK, "ok\n") })
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if o.Ready != nil {
-			if err := o.Ready(); err != nil {
-				text(w, http.StatusServiceUnavailable, err.Error()+"\n")
-				return
-			}
+	for _, pattern := range []string{"GET /livez", "GET /healthz"} {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) { text(w, http.StatusOK, "ok\n") })
+	}
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
+		var problems []health.Problem
+		if o.Problems != nil {
+			problems = o.Problems()
 		}
-		text(w, http.StatusOK, "ok\n")
+		code, body := readiness(problems, r.URL.Query().Get("scope"))
+		text(w, code, body)
 	})
 	if o.Registry != nil {
 		mux.Handle("GET /metrics", promhttp.HandlerFor(o.Registry, promhttp.HandlerOpts{

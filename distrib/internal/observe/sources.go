@@ -15,7 +15,10 @@ type Sources struct {
 	DirtySlots func() int // number of token ranges that need repair
 	Epoch      func() uint64
 	Members    func() map[core.Liveness]int // node count by local liveness, including this node
-	StoreBytes func() int64                 // disk space used by the store
+	Storage    func() Storage
+	Health     func() Health
+	// Cumulative count of log records that the rate limit has dropped.
+	SuppressedLogs func() uint64
 	// Cumulative count of peer requests rejected because of overload.
 	RejectedPeerRequests func() uint64
 	Load                 func() Load
@@ -74,7 +77,7 @@ var (
 	dirty           = desc("dirty_slots", "Token ranges whose replicas may differ and are waiting for repair.")
 	epoch           = desc("ring_epoch", "Epoch of this node's current topology.")
 	members         = desc("members", "Number of nodes in each liveness state, as seen by this node.", "state")
-	stored          = desc("store_bytes", "Disk space used by this node's store.")
+	suppressedLogs  = desc("log_messages_suppressed_total", "Log messages that were dropped because they repeated too often.")
 	peerRejected    = desc("peer_requests_rejected_total", "Requests from other nodes that were rejected because the queue was full.")
 	operations      = desc("operations_in_progress", "In-flight client operations.")
 	bytes           = desc("operations_in_progress_bytes", "Bytes of keys and values in in-flight client operations.")
@@ -89,15 +92,28 @@ var (
 	certificate     = desc("certificate_expiry_timestamp_seconds", "Expiry time of this node's certificate, in seconds since the Unix epoch.")
 )
 
-// Describe implements prometheus.Collector.
-func (f collector) Describe(to chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{
-		hintBytes, hintAge, hintsStored, hintsDelivered, hintsRejected, dirty, epoch, members, stored, peerRejected,
-		operations, bytes, background, backgroundBytes, repairs, hedged,
-		clockOffset, clockError, clockLimit, clockSkewed, certificate,
-	} {
-		to <- d
+// Describe implements prometheus.Collector. It describes nothing, because the set of metrics
+// depends on the sources.
+func (collector) Describe(chan<- *prometheus.Desc) {}
+
+// sink receives the values of one scrape.
+type sink chan<- prometheus.Metric
+
+func (s sink) gauge(d *prometheus.Desc, v float64, labels ...string) {
+	s <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+}
+
+func (s sink) counter(d *prometheus.Desc, v float64, labels ...string) {
+	s <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, v, labels...)
+}
+
+// flag exports a condition as 1 or 0.
+func (s sink) flag(d *prometheus.Desc, set bool) {
+	v := 0.0
+	if set {
+		v = 1
 	}
+	s.gauge(d, v)
 }
 
 // states holds the values of the "state" label of cambium_members. A state with no nodes is
@@ -105,13 +121,10 @@ func (f collector) Describe(to chan<- *prometheus.Desc) {
 var states = map[core.Liveness]string{core.Up: "up", core.Suspect: "suspect", core.Down: "down"}
 
 // Collect implements prometheus.Collector.
-func (f collector) Collect(to chan<- prometheus.Metric) {
-	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
-		to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
-	}
-	count := func(d *prometheus.Desc, n int64, labels ...string) {
-		to <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), labels...)
-	}
+func (f collector) Collect(metrics chan<- prometheus.Metric) {
+	to := sink(metrics)
+	gauge := to.gauge
+	count := func(d *prometheus.Desc, n int64, labels ...string) { to.counter(d, float64(n), labels...) }
 	s := f.sources
 	if s.Hints != nil {
 		for _, h := range s.Hints() {
@@ -136,8 +149,14 @@ func (f collector) Collect(to chan<- prometheus.Metric) {
 			gauge(members, float64(counts[state]), name)
 		}
 	}
-	if s.StoreBytes != nil {
-		gauge(stored, float64(s.StoreBytes()))
+	if s.Storage != nil {
+		s.Storage().collect(to)
+	}
+	if s.Health != nil {
+		s.Health().collect(to)
+	}
+	if s.SuppressedLogs != nil {
+		to.counter(suppressedLogs, float64(s.SuppressedLogs()))
 	}
 	if s.RejectedPeerRequests != nil {
 		count(peerRejected, int64(s.RejectedPeerRequests()))
@@ -152,11 +171,8 @@ func (f collector) Collect(to chan<- prometheus.Metric) {
 		count(hedged, l.Hedged)
 	}
 	if s.Clock != nil {
-		c, skewed := s.Clock(), 0.0
-		if c.Skewed {
-			skewed = 1
-		}
-		gauge(clockSkewed, skewed)
+		c := s.Clock()
+		to.flag(clockSkewed, c.Skewed)
 		gauge(clockLimit, c.MaxOffset.Seconds())
 		for _, p := range c.Peers {
 			gauge(clockOffset, p.Offset.Seconds(), p.Name)

@@ -76,6 +76,9 @@ func (s *Server) publishStart(ctx context.Context) {
 	}
 }
 
+// GossipState makes the node gossip its state now, instead of at the next tick.
+func (s *Server) GossipState() { sched.Notify(s.topologyWake) }
+
 // syncWithPeers gossips this node's state. If a peer has a newer topology or is missing from
 // gossip, it also contacts the peers directly to fetch the topology and reconnect gossip.
 func (s *Server) syncWithPeers(ctx context.Context) {
@@ -83,6 +86,9 @@ func (s *Server) syncWithPeers(ctx context.Context) {
 	state := core.NodeState{Epoch: s.Rebalancer.OldestEpoch(), Incarnation: s.Self().Incarnation, DataBytes: uint64(s.Store().DiskBytes())}
 	for _, k := range s.Hints.Backlogs() {
 		state.HintBytes += uint64(k.Bytes)
+	}
+	if s.opts.Describe != nil {
+		s.opts.Describe(&state)
 	}
 	s.Gossip.SetState(state)
 	s.pruneRemovedNodes(v)

@@ -29,6 +29,11 @@ type Options struct {
 	Logger    *slog.Logger    // optional
 	// Operations, if not nil, records the number and the latency of client operations.
 	Operations *observe.Operations
+	// Describe, if not nil, adds the release and the problems to the state that the node gossips.
+	Describe func(*core.NodeState)
+	// OnVersion, if not nil, is called with the cluster version of each topology before the node
+	// adopts it. It must durably record the version in the node's directory.
+	OnVersion func(uint32) error
 
 	// These settings are documented in node.Config.
 	Dir                 string // only for error messages

@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // findCluster opens the metadata store and sets the node's first view. It prefers the topology in
@@ -62,6 +63,8 @@ func (s *Server) findCluster(ctx context.Context) error {
 	switch {
 	case err != nil && best == nil:
 		return err
+	case errors.Is(s.opts.Metadata.Stale(), version.ErrIncompatible):
+		return s.opts.Metadata.Stale()
 	case err != nil, s.opts.Metadata.Stale() != nil: // the other nodes may have a newer topology than the cache file
 		return s.setView(best, 0)
 	// The only etcd member was restored from an old copy.
@@ -147,7 +150,7 @@ func (s *Server) discover(ctx context.Context, last *core.Topology, addrs []stri
 	deadline := s.sched.Now().Add(s.opts.StaleCheckTimeout)
 	for attempt := 0; len(addrs) > 0; attempt++ {
 		list, failed := s.helloAll(ctx, addrs, cluster, false)
-		if isClusterMismatch(failed) {
+		if isClusterMismatch(failed) || last == nil && errors.Is(failed, version.ErrIncompatible) {
 			return nil, failed
 		}
 		waiting := fmt.Sprintf("waiting for a node of the cluster at %v", addrs)

@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // View is an immutable snapshot of the membership. Operations pin their key placement through the
@@ -42,6 +43,9 @@ func (s *Server) View() *View { return s.view.Load() }
 
 // setView adopts t, unless the node already has a newer topology.
 func (s *Server) setView(t *core.Topology, revision int64) error {
+	if err := s.adoptVersion(t); err != nil {
+		return err
+	}
 	if s.started.Load() {
 		if err := s.Rebalancer.Adopt(t); err != nil {
 			return err
@@ -56,6 +60,15 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 			return nil
 		}
 	}
+}
+
+// adoptVersion checks that this release supports the cluster version of t, and records it.
+func (s *Server) adoptVersion(t *core.Topology) error {
+	err := version.Supported().Check("cluster "+t.ClusterID, t.ClusterVersion())
+	if err == nil && s.opts.OnVersion != nil {
+		err = s.opts.OnVersion(t.ClusterVersion())
+	}
+	return err
 }
 
 // ReadRing returns the ring whose owners currently serve reads.

@@ -75,6 +75,9 @@ func (c *call) getResponse(r core.Record, seen vclock.CausalContext, now int64) 
 
 // finishGet ends a successful get.
 func (c *call) finishGet(g *api.GetResponse) {
+	if o := c.server.opts.Operations; o != nil && len(g.Siblings) > 0 {
+		o.Found(len(g.Siblings))
+	}
 	c.response.Result = &api.SessionResponse_Get{Get: g}
 	c.done()
 }

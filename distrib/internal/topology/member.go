@@ -5,6 +5,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // Bootstrap returns the first topology of a new cluster, whose only member is m.
@@ -12,7 +13,7 @@ func Bootstrap(cluster string, secret []byte, replicas int, metadata []string, m
 	m.ID = 1
 	return &core.Topology{
 		ClusterID: cluster, Secret: secret, Epoch: 1, Replicas: replicas, VNodes: ring.DefaultVNodes, NextID: 2,
-		Members: []core.Member{m}, MetadataEndpoints: metadata,
+		Members: []core.Member{m}, MetadataEndpoints: metadata, Version: version.Supported().Min,
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // ClientOptions configures a Client. Self, Local and Addr are required.
@@ -22,6 +23,7 @@ type ClientOptions struct {
 	Name        func(node uint64) string         // for errors and faults; defaults to the ID in decimal
 	Epoch       func() uint64                    // see ServerOptions, also for OnPeerEpoch
 	OnPeerEpoch func(uint64)
+	Versions    func() version.Window // see ServerOptions
 	Faults      *Faults
 	// Credentials secures the connections. The default is plaintext.
 	Credentials credentials.TransportCredentials
@@ -55,6 +57,9 @@ type route struct {
 func NewClient(opts ClientOptions) *Client {
 	if opts.Name == nil {
 		opts.Name = func(node uint64) string { return strconv.FormatUint(node, 10) }
+	}
+	if opts.Versions == nil {
+		opts.Versions = version.Supported
 	}
 	if opts.Epoch == nil {
 		opts.Epoch = func() uint64 { return 0 }

@@ -5,12 +5,14 @@ import (
 	"strconv"
 
 	"google.golang.org/grpc/metadata"
+
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // The gRPC metadata keys that both sides send when a stream opens. The strings are part of the wire
 // format.
 const (
-	keyProtocol    = "cambium-protocol"
+	keyProtocol    = "cambium-protocol" // the client's window, or the server's choice from it
 	keyCluster     = "cambium-cluster"
 	keyNode        = "cambium-node"
 	keyName        = "cambium-name"
@@ -18,25 +20,30 @@ const (
 	keyTo          = "cambium-to" // ID of the intended recipient
 )
 
-func (i Identity) metadata(to uint64) metadata.MD {
+func (i Identity) metadata(to uint64, protocol version.Window) metadata.MD {
 	return metadata.Pairs(
-		keyProtocol, strconv.Itoa(Protocol), keyCluster, i.ClusterID,
+		keyProtocol, protocol.String(), keyCluster, i.ClusterID,
 		keyNode, strconv.FormatUint(i.Node, 10), keyName, i.Name, keyIncarnation, strconv.FormatUint(i.Incarnation, 10), keyTo, strconv.FormatUint(to, 10),
 	)
+}
+
+// single returns the value of a key that occurs once in md, and otherwise "".
+func single(md metadata.MD, key string) string {
+	if v := md.Get(key); len(v) == 1 {
+		return v[0]
+	}
+	return ""
+}
+
+// negotiate returns the protocol version for a stream whose other side has sent md.
+func negotiate(own version.Window, md metadata.MD) (uint32, error) {
+	return own.Negotiate(single(md, keyName), version.Parse(single(md, keyProtocol)))
 }
 
 // checkPeer validates a caller's handshake against this node's identity i, and returns the caller's
 // identity.
 func (i Identity) checkPeer(md metadata.MD) (from Identity, err error) {
-	get := func(key string) string {
-		if v := md.Get(key); len(v) == 1 {
-			return v[0]
-		}
-		return ""
-	}
-	if p := get(keyProtocol); p != strconv.Itoa(Protocol) {
-		return from, fmt.Errorf("node %q uses peer protocol %q, but this node uses %d; run the same version on both", get(keyName), p, Protocol)
-	}
+	get := func(key string) string { return single(md, key) }
 	if c := get(keyCluster); c != i.ClusterID {
 		return from, fmt.Errorf("node %q belongs to cluster %q, but this node belongs to %q; one of them was given an address in the other cluster", get(keyName), c, i.ClusterID)
 	}

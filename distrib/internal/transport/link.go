@@ -23,6 +23,7 @@ import (
 type link struct {
 	to           uint64
 	name         string
+	protocol     uint32 // the negotiated version, which decides the frames that may be sent
 	client       *Client
 	conn         *grpc.ClientConn
 	stream       grpc.ClientStream
@@ -69,7 +70,8 @@ func (c *Client) connect(to uint64, name, addr string) (*link, error) {
 	if err != nil {
 		return nil, refused(err)
 	}
-	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(c.ctx, c.opts.Self().metadata(to)))
+	offer, protocol := c.opts.Versions(), uint32(0)
+	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(c.ctx, c.opts.Self().metadata(to, offer)))
 	timer := time.AfterFunc(connectTimeout, cancel)
 	stream, err := conn.NewStream(ctx, &peer.Peer_ServiceDesc.Streams[0], peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(codec{}))
 	if err == nil {
@@ -79,6 +81,8 @@ func (c *Client) connect(to uint64, name, addr string) (*link, error) {
 			if err = stream.RecvMsg(&inBatch{}); err == nil || err == io.EOF {
 				err = errors.New("the server is not a Cambium node")
 			}
+		} else if err == nil {
+			protocol, err = negotiate(offer, md)
 		}
 	}
 	if !timer.Stop() && err == nil {
@@ -89,7 +93,7 @@ func (c *Client) connect(to uint64, name, addr string) (*link, error) {
 		_ = conn.Close() // the connection carries no calls
 		return nil, refused(err)
 	}
-	l := &link{to: to, name: name, client: c, conn: conn, stream: stream, cancel: cancel, opened: time.Now(),
+	l := &link{to: to, name: name, protocol: protocol, client: c, conn: conn, stream: stream, cancel: cancel, opened: time.Now(),
 		closed: make(chan struct{}), pending: map[uint64]*pendingCall{}}
 	l.sender = newSender(func(b *outBatch) error { return stream.SendMsg(b) }, c.opts.Epoch)
 	c.running.Go(func() { l.close(l.sender.run()) })

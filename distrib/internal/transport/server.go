@@ -16,11 +16,13 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // ServerOptions configures a Server. Self and Handler are required.
 type ServerOptions struct {
 	Self        func() Identity
+	Versions    func() version.Window // acceptable protocol versions; default version.Supported
 	Handler     Handler
 	Epoch       func() uint64 // returns this node's oldest epoch in use, which every message carries
 	OnPeerEpoch func(uint64)  // called when the epoch in a peer's messages changes
@@ -55,6 +57,9 @@ type Server struct {
 
 // NewServer returns a Server. It may be closed before or after the gRPC server is stopped.
 func NewServer(opts ServerOptions) *Server {
+	if opts.Versions == nil {
+		opts.Versions = version.Supported
+	}
 	if opts.Epoch == nil {
 		opts.Epoch = func() uint64 { return 0 }
 	}
@@ -104,6 +109,10 @@ type serverLink struct {
 // Exchange implements peer.PeerServer.
 func (s *Server) Exchange(stream peer.Peer_ExchangeServer) error {
 	md, _ := metadata.FromIncomingContext(stream.Context())
+	protocol, err := negotiate(s.opts.Versions(), md)
+	if err != nil {
+		return status.Error(codes.FailedPrecondition, err.Error())
+	}
 	self := s.opts.Self()
 	from, err := self.checkPeer(md)
 	if err != nil {
@@ -128,7 +137,7 @@ func (s *Server) Exchange(stream peer.Peer_ExchangeServer) error {
 		s.mu.Unlock()
 		s.running.Done()
 	}()
-	if err := stream.SendHeader(self.metadata(from.Node)); err != nil {
+	if err := stream.SendHeader(self.metadata(from.Node, version.Window{Min: protocol, Max: protocol})); err != nil {
 		s.running.Done()
 		return err
 	}

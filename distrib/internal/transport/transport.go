@@ -24,6 +24,10 @@
 //
 // # Wire format
 //
+// A stream opens with a handshake in gRPC metadata. The client offers its window of protocol
+// versions, and the server answers with the highest one that both support, or refuses the stream.
+// All versions so far have the same frames.
+//
 // A Batch message (see peer.proto) contains a sequence of frames. The length is big-endian and
 // counts the bytes that follow it. The id and arg fields are uvarints.
 //
@@ -85,10 +89,6 @@ type Identity struct {
 	Name        string
 	Incarnation uint64 // counts the starts of the node
 }
-
-// Protocol is the version of the peer protocol. Nodes with different versions refuse each other's
-// streams.
-const Protocol = 10
 
 // WindowBytes is the flow-control window of a peer stream. The gRPC server must be configured with
 // the same value. The window is static because gRPC's dynamic sizing sends a ping per round trip,

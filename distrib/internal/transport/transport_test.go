@@ -19,6 +19,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // echo is a Handler that derives each reply from the request. If do is set, it supplies the error.
@@ -243,8 +244,33 @@ func TestHandshakeRefuses(t *testing.T) {
 			require.ErrorContains(t, err, want)
 		})
 	}
-	_, err := Identity{"c", 2, "n2", 1}.checkPeer(nil)
-	require.ErrorContains(t, err, "protocol")
+}
+
+func TestNegotiation(t *testing.T) {
+	for _, c := range []struct {
+		client, server string
+		want           uint32 // 0 if the stream is refused
+	}{
+		{"11", "11-12", 11}, {"11-12", "11", 11}, {"11-12", "11-12", 12}, {"12-13", "11-12", 12},
+		{"11", "12-13", 0}, {"12-13", "11", 0}, {"10", "11", 0},
+	} {
+		t.Run(c.client+" to "+c.server, func(t *testing.T) {
+			p := newPair(t, &echo{}, func(client *ClientOptions, server *ServerOptions) {
+				client.Versions = func() version.Window { return version.Parse(c.client) }
+				server.Versions = func() version.Window { return version.Parse(c.server) }
+			})
+			_, err := p.put(t.Context(), "k", "v")
+			if c.want == 0 {
+				require.ErrorIs(t, err, core.ErrRefused)
+				require.ErrorContains(t, err, `node "n1" speaks peer protocol `+c.client+", but this node speaks "+c.server)
+				return
+			}
+			require.NoError(t, err)
+			p.client.mu.Lock()
+			defer p.client.mu.Unlock()
+			require.Equal(t, c.want, p.client.routes[2].link.protocol)
+		})
+	}
 }
 
 func TestCutLinksAreSilent(t *testing.T) {

@@ -1,0 +1,132 @@
+package health
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
+)
+
+// Cluster is one node's knowledge of its cluster.
+type Cluster struct {
+	Topology       *core.Topology
+	Ring           *ring.Ring // the ring that serves reads
+	Nodes          []Node     // the members and the joining nodes
+	Now            time.Time
+	MaxClockOffset time.Duration
+}
+
+// Node is the state of one node in a Cluster.
+type Node struct {
+	ID   uint64
+	Name string
+	core.PeerStatus
+	Release     string
+	Versions    version.Window // zero if unknown
+	Refused     bool           // the node tried to start with a release outside the window
+	ClockOffset time.Duration  // the least possible distance between its clock and the local one
+	Problems    []Problem      // as reported by the node itself
+}
+
+// SetPeer fills in the gossiped state of another node. The last report of a node that is down is
+// outdated, so SetPeer ignores it.
+func (n *Node) SetPeer(p core.Peer) {
+	n.PeerStatus, n.Release, n.Versions = p.PeerStatus, p.State.Release, p.Versions
+	switch {
+	case p.Liveness == core.Down:
+	case p.State.Incarnation == 0:
+		n.Problems = []Problem{New(NotServing, "the node has not reported its state yet").On(n.Name)}
+	default:
+		n.Problems = Decode(n.Name, p.State.Problems)
+	}
+}
+
+func (n *Node) has(kinds ...Kind) bool {
+	return slices.ContainsFunc(n.Problems, func(p Problem) bool { return slices.Contains(kinds, p.Kind) })
+}
+
+// rebuildGrace is the time after a node's start in which its rebuild does not count against
+// quorums. A new node's rebuild is often over before the gossip about it has arrived.
+const rebuildGrace = 5 * time.Second
+
+// Problems returns the problems that follow from the state of several nodes. It does not repeat
+// those in Node.Problems.
+func (c Cluster) Problems() (list []Problem) {
+	t := c.Topology
+	windows := map[string]version.Window{}
+	for _, n := range c.Nodes {
+		switch {
+		case n.Refused:
+			list = append(list, New(IncompatibleVersion, "the node's release supports versions %s, but the cluster has version %d", n.Versions, t.ClusterVersion()).On(n.Name))
+		case n.Liveness == core.Down:
+			list = append(list, New(NodeDown, "the node is down: %s", n.Reason).On(n.Name))
+		case n.ClockOffset > c.MaxClockOffset && !n.has(ClockSkewed):
+			list = append(list, New(ClockOffset, "the node's clock is at least %s away from the reporting node's", n.ClockOffset.Round(time.Millisecond)).On(n.Name))
+		}
+		if !n.Refused && n.Versions != (version.Window{}) {
+			windows[n.Name] = n.Versions
+		}
+	}
+	if share, causes := c.WithoutQuorum(); share > 0 {
+		list = append(list, New(QuorumLost, "%.3g %% of the keys lack a quorum of their replicas: %s", 100*share, strings.Join(causes, ", ")))
+	}
+	if len(windows) > 0 {
+		if v, lagging := version.Common(windows); len(lagging) > 0 {
+			list = append(list, New(MixedVersions, "an earlier release runs on %s", strings.Join(lagging, ", ")))
+		} else if v > t.ClusterVersion() && len(windows) == len(c.Nodes) {
+			list = append(list, New(UpgradeUnfinalized, "all nodes support version %d, but the cluster has version %d", v, t.ClusterVersion()))
+		}
+	}
+	for _, m := range t.Joining {
+		if t.Change == nil || !slices.ContainsFunc(t.Change.Next, func(next core.Member) bool { return next.ID == m.ID }) {
+			list = append(list, New(NodeNotAdded, "the node stores no keys until a plan adds it").On(m.Name))
+		}
+	}
+	if len(t.Members) < t.Replicas {
+		list = append(list, New(TooFewNodes, "the replication factor is %d, but each key has only %d of its replicas", t.Replicas, len(t.Members)))
+	}
+	return list
+}
+
+// WithoutQuorum returns the fraction of all keys for which no majority of the replicas can read, or
+// no majority can write. It also describes the members that are the cause.
+func (c Cluster) WithoutQuorum() (share float64, causes []string) {
+	noReads, noWrites := map[uint64]bool{}, map[uint64]bool{}
+	for _, n := range c.Nodes {
+		down := n.Liveness == core.Down
+		cannotRead, cannotWrite := n.has(Rebuilding) && c.Now.Sub(n.Since) > rebuildGrace, n.has(DiskFull, StoreFailing)
+		switch {
+		case !slices.ContainsFunc(c.Ring.Nodes(), func(r ring.Node) bool { return r.ID == n.ID }):
+			continue
+		case down:
+			causes = append(causes, n.Name+" is down")
+		case cannotWrite:
+			causes = append(causes, n.Name+" cannot write")
+		case cannotRead:
+			causes = append(causes, n.Name+" is rebuilding")
+		}
+		noReads[n.ID], noWrites[n.ID] = down || cannotRead, down || cannotWrite
+	}
+	if len(causes) == 0 {
+		return 0, nil
+	}
+	for r, replicas := range c.Ring.Ranges() {
+		readers, writers := 0, 0
+		for _, i := range replicas {
+			id := c.Ring.Node(i).ID
+			if !noReads[id] {
+				readers++
+			}
+			if !noWrites[id] {
+				writers++
+			}
+		}
+		if min(readers, writers) <= len(replicas)/2 {
+			share += r.Share()
+		}
+	}
+	return min(share, 1), causes
+}

@@ -1,0 +1,88 @@
+package health
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
+)
+
+// healthy returns a cluster of nodes n1 to nN with three replicas.
+func healthy(t *testing.T, size int) *Cluster {
+	c := &Cluster{Topology: &core.Topology{Replicas: 3}, Now: time.Now(), MaxClockOffset: time.Second}
+	var nodes []ring.Node
+	for id := range uint64(size) {
+		name := fmt.Sprintf("n%d", id+1)
+		nodes = append(nodes, ring.Node{ID: id + 1, Name: name})
+		c.Topology.Members = append(c.Topology.Members, core.Member{ID: id + 1, Name: name})
+		c.Nodes = append(c.Nodes, Node{ID: id + 1, Name: name, Versions: version.Window{Min: version.First, Max: version.First}})
+	}
+	var err error
+	c.Ring, err = ring.New(ring.Options{Replicas: 3, VNodes: ring.DefaultVNodes}, nodes)
+	require.NoError(t, err)
+	return c
+}
+
+func TestClusterProblems(t *testing.T) {
+	next := version.Window{Min: version.First, Max: version.First + 1}
+	report := func(n *Node, k Kind) { n.Problems = append(n.Problems, New(k, "detail")) }
+	for name, test := range map[string]struct {
+		change func(c *Cluster, n []Node)
+		want   []string
+	}{
+		"healthy":  {func(*Cluster, []Node) {}, nil},
+		"one down": {func(_ *Cluster, n []Node) { n[1].Liveness = core.Down }, []string{"node_down n2"}},
+		"suspects": {func(_ *Cluster, n []Node) { n[1].Liveness, n[2].Liveness = core.Suspect, core.Suspect }, nil},
+		"down and full": {
+			func(_ *Cluster, n []Node) { n[1].Liveness = core.Down; report(&n[2], DiskFull) },
+			[]string{"node_down n2", "quorum_lost "},
+		},
+		"full and rebuilding": {func(_ *Cluster, n []Node) { report(&n[1], Rebuilding); report(&n[2], DiskFull) }, nil},
+		"two rebuilding":      {func(_ *Cluster, n []Node) { report(&n[1], Rebuilding); report(&n[2], Rebuilding) }, []string{"quorum_lost "}},
+		"two just started": {func(c *Cluster, n []Node) {
+			report(&n[1], Rebuilding)
+			report(&n[2], Rebuilding)
+			n[2].Since = c.Now
+		}, nil},
+		"clock":    {func(_ *Cluster, n []Node) { n[2].ClockOffset = time.Minute }, []string{"clock_offset n3"}},
+		"mixed":    {func(_ *Cluster, n []Node) { n[0].Versions = next }, []string{"mixed_versions "}},
+		"upgraded": {func(_ *Cluster, n []Node) { n[0].Versions, n[1].Versions, n[2].Versions = next, next, next }, []string{"upgrade_unfinalized "}},
+		"refused":  {func(_ *Cluster, n []Node) { n[0].Liveness, n[0].Refused = core.Down, true }, []string{"incompatible_version n1"}},
+		"joining":  {func(c *Cluster, _ []Node) { c.Topology.Joining = []core.Member{{ID: 4, Name: "n4"}} }, []string{"node_not_added n4"}},
+		"small":    {func(c *Cluster, _ []Node) { c.Topology.Replicas = 5 }, []string{"too_few_nodes "}},
+	} {
+		c := healthy(t, 3)
+		test.change(c, c.Nodes)
+		var got []string
+		for _, p := range c.Problems() {
+			got = append(got, string(p.Kind)+" "+p.Node)
+		}
+		require.Equal(t, test.want, got, name)
+	}
+}
+
+// TestWithoutQuorum stops two of five nodes. Of the ten possible sets of replicas, three have both.
+func TestWithoutQuorum(t *testing.T) {
+	c := healthy(t, 5)
+	c.Nodes[0].Liveness, c.Nodes[3].Liveness = core.Down, core.Down
+	share, causes := c.WithoutQuorum()
+	require.InDelta(t, 0.3, share, 0.1)
+	require.Equal(t, []string{"n1 is down", "n4 is down"}, causes)
+}
+
+func TestSetPeer(t *testing.T) {
+	p := core.Peer{State: core.NodeState{Incarnation: 1, Problems: Encode([]Problem{New(DiskFull, "detail")}, 100)}}
+	up, down, silent := Node{Name: "n2"}, Node{}, Node{}
+	up.SetPeer(p)
+	require.Equal(t, []Problem{New(DiskFull, "detail").On("n2")}, up.Problems)
+	p.Liveness = core.Down
+	down.SetPeer(p)
+	require.Empty(t, down.Problems)
+	silent.SetPeer(core.Peer{})
+	require.True(t, silent.has(NotServing))
+}

@@ -1,0 +1,98 @@
+package health
+
+import (
+	"maps"
+	"slices"
+)
+
+// Kind identifies a type of problem. The strings appear in metrics, gossip and JSON output, and
+// must not change.
+type Kind string
+
+// The kinds of problem. docs/operating/monitoring.md says when each is reported.
+const (
+	NotServing          Kind = "not_serving"
+	ClockSkewed         Kind = "clock_skewed"
+	DiskFull            Kind = "disk_full"
+	StoreFailing        Kind = "store_failing"
+	Corruption          Kind = "corruption"
+	RangesLost          Kind = "ranges_lost"
+	CertificateExpired  Kind = "certificate_expired"
+	QuorumLost          Kind = "quorum_lost"
+	MetadataUnavailable Kind = "metadata_unavailable"
+	Rebuilding          Kind = "rebuilding"
+	DiskLow             Kind = "disk_low"
+	WriteStall          Kind = "write_stall"
+	NodeDown            Kind = "node_down"
+	IncompatibleVersion Kind = "incompatible_version"
+	ClockOffset         Kind = "clock_offset"
+	HintsOld            Kind = "hints_old"
+	RepairOverdue       Kind = "repair_overdue"
+	ChangeBlocked       Kind = "change_blocked"
+	CertificateExpiring Kind = "certificate_expiring"
+	BackupOld           Kind = "backup_old"
+	MixedVersions       Kind = "mixed_versions"
+	UpgradeUnfinalized  Kind = "upgrade_unfinalized"
+	NodeNotAdded        Kind = "node_not_added"
+	TooFewNodes         Kind = "too_few_nodes"
+)
+
+// scope says which readiness checks report a kind of problem.
+type scope uint8
+
+const (
+	scopeNone    scope = iota // the problem does not affect the node's requests
+	scopeNode                 // another node would serve the requests better
+	scopeCluster              // all nodes are affected alike
+)
+
+func runbook(section string) string { return " (docs/operating/runbook.md#" + section + ")" }
+
+const renewCertificate = "replace the node's certificate files, which it reloads without a restart (docs/operating/deploy.md#renew-certificates)"
+
+var kinds = map[Kind]struct {
+	severity Severity
+	scope    scope
+	remedy   string
+}{
+	NotServing:         {Critical, scopeNode, "wait for the node to start; if it does not, its log says what it is waiting for"},
+	ClockSkewed:        {Critical, scopeNode, "correct the machine's clock; the node resumes without a restart" + runbook("wrong-clock")},
+	DiskFull:           {Critical, scopeNode, "grow the volume or delete other files on it, but nothing in the node's directory; writes resume without a restart" + runbook("full-disk")},
+	StoreFailing:       {Critical, scopeNode, "check the disk and the kernel log, and replace the disk if it is failing" + runbook("replaced-disk")},
+	Corruption:         {Critical, scopeNode, "keep the other replicas running while the node rebuilds the damaged data, and check the disk" + runbook("corrupt-file")},
+	RangesLost:         {Critical, scopeNode, "bring back a node that has the data; if none is left, restore a backup or accept the loss" + runbook("restore")},
+	CertificateExpired: {Critical, scopeNode, renewCertificate},
+	QuorumLost:         {Critical, scopeCluster, "bring back or repair the named nodes; if they are gone for good, recover the cluster" + runbook("lost-etcd-quorum")},
+
+	MetadataUnavailable: {Warning, scopeCluster, "start a majority of the etcd members; if they are gone for good, recover the cluster" + runbook("lost-etcd-quorum")},
+	Rebuilding:          {Warning, scopeNode, "keep all other nodes running until the rebuild has finished" + runbook("replaced-disk")},
+	DiskLow:             {Warning, scopeNode, "grow the volume or add nodes before the disk is full" + runbook("full-disk")},
+	WriteStall:          {Warning, scopeNode, "reduce the write load, use a faster disk or add nodes (docs/operating/deploy.md#tuning)"},
+	NodeDown:            {Warning, scopeNone, "start the node or repair its network; if the machine is gone, replace it with kvctl cluster replace" + runbook("dead-node")},
+	IncompatibleVersion: {Warning, scopeNone, "start the node with a release that supports the cluster version" + runbook("upgrade")},
+	ClockOffset:         {Warning, scopeNone, "check time synchronization on both machines" + runbook("wrong-clock")},
+	HintsOld:            {Warning, scopeNone, "bring the target node back, and restart no other node until kvctl hints shows no backlog" + runbook("dead-node")},
+	RepairOverdue:       {Warning, scopeNone, "run kvctl repair --all and read its errors"},
+	ChangeBlocked:       {Warning, scopeNone, "remove the cause, or cancel the change with kvctl cluster abort"},
+	CertificateExpiring: {Warning, scopeNone, renewCertificate},
+
+	BackupOld:          {Notice, scopeNone, "run kvctl backup create regularly" + runbook("restore")},
+	MixedVersions:      {Notice, scopeNone, "finish the upgrade or the rollback, one node at a time" + runbook("upgrade")},
+	UpgradeUnfinalized: {Notice, scopeNone, "once you no longer need to roll back, run kvctl cluster finalize-upgrade" + runbook("upgrade")},
+	NodeNotAdded:       {Notice, scopeNone, "add the node with kvctl cluster join or kvctl cluster replace"},
+	TooFewNodes:        {Notice, scopeNone, "start more nodes with --join"},
+}
+
+// Kinds returns all kinds that this release knows, sorted.
+func Kinds() []Kind { return slices.Sorted(maps.Keys(kinds)) }
+
+// Severity returns the severity of problems of this kind.
+func (k Kind) Severity() Severity { return kinds[k].severity }
+
+// Remedy returns the operator's next step.
+func (k Kind) Remedy() string {
+	if info, ok := kinds[k]; ok {
+		return info.remedy
+	}
+	return "run kvctl doctor against the affected node, which runs a later release"
+}

@@ -1,0 +1,210 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/health"
+	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
+)
+
+// The thresholds of problems. docs/operating/monitoring.md repeats them.
+const (
+	oldHintAge        = 10 * time.Second
+	certificateMargin = 30 * 24 * time.Hour
+)
+
+// Ready returns nil while the node can serve clients. Otherwise the error lists the critical
+// problems: the node is starting or shutting down, its clock is wrong, its disk is full or failing,
+// its data is damaged, or it cannot reach a quorum for some keys. The /readyz endpoint reports the
+// same.
+func (n *Node) Ready() error {
+	var errs []error
+	_, problems := health.Readiness(n.localProblems(), false)
+	for _, p := range problems {
+		if p.Severity == health.Critical {
+			errs = append(errs, errors.New(p.String()))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// serves is like Ready, but ignores the problems that all nodes share.
+func (n *Node) serves() bool {
+	ready, _ := health.Readiness(n.ownProblems(), true)
+	return ready
+}
+
+// localProblems returns the node's own problems and those of the cluster as the node sees it.
+func (n *Node) localProblems() []health.Problem {
+	if !n.ready.Load() {
+		return n.ownProblems()
+	}
+	return append(n.ownProblems(), n.clusterState().Problems()...)
+}
+
+// ownProblems returns the problems that only this node can detect. It never blocks on the disk or
+// the network, and may be called at any time.
+func (n *Node) ownProblems() (list []health.Problem) {
+	add := func(kind health.Kind, format string, args ...any) {
+		list = append(list, health.New(kind, format, args...).On(n.cfg.Name))
+	}
+	if !n.ready.Load() {
+		add(health.NotServing, "the node is starting or shutting down")
+		return list
+	}
+	s := n.server
+	if s.View().IsRemoved(s.Self().ID) {
+		add(health.NotServing, "the node has left the cluster and can be stopped")
+		return list
+	}
+	for _, p := range n.storage.Load().problems(time.Now()) {
+		list = append(list, p.On(n.cfg.Name))
+	}
+	if err := n.clockError(); err != nil {
+		add(health.ClockSkewed, "%v", err)
+	}
+	if err := n.metadataError(); err != nil {
+		add(health.MetadataUnavailable, "%v", err)
+	}
+	if s.RebuildState() != recovery.RebuildNone {
+		add(health.Rebuilding, "rebuilding from other replicas; not serving reads yet")
+	} else if !s.Rebuilt() {
+		add(health.Rebuilding, "copying Paxos state from other replicas; not counting towards QUORUM reads yet")
+	}
+	var targets []string
+	for _, k := range s.Hints.Backlogs() {
+		if time.Since(k.Oldest) > oldHintAge {
+			targets = append(targets, s.NameOf(k.Target))
+		}
+	}
+	if len(targets) > 0 {
+		add(health.HintsOld, "the node holds undelivered writes for %s", strings.Join(targets, ", "))
+	}
+	if c := s.View().Topology.Change; c != nil {
+		if r, err := s.Rebalancer.Stage(context.Background(), nil); err == nil && r.Problem != "" {
+			add(health.ChangeBlocked, "change %s: %s", c.ID, r.Problem)
+		}
+	}
+	if n.cfg.security != nil {
+		switch at := n.cfg.security.Expires(); {
+		case time.Until(at) <= 0:
+			add(health.CertificateExpired, "the certificate expired at %s", at.UTC().Format(time.RFC3339))
+		case time.Until(at) < certificateMargin:
+			add(health.CertificateExpiring, "the certificate expires at %s", at.UTC().Format(time.RFC3339))
+		}
+	}
+	return list
+}
+
+// describe completes the state that the node gossips.
+func (n *Node) describe(s *core.NodeState) {
+	s.Release, s.Problems = release(), health.Encode(n.ownProblems(), core.MaxProblemBytes)
+}
+
+// clusterState returns what this node knows about all nodes.
+func (n *Node) clusterState() health.Cluster {
+	s := n.server
+	t, peers, offsets := s.View().Topology, s.Gossip.Members(), s.Time.Offsets()
+	c := health.Cluster{Topology: t, Ring: s.ReadRing(), Now: time.Now(), MaxClockOffset: s.Time.MaxOffset()}
+	for _, m := range slices.Concat(t.Members, t.Joining) {
+		node := health.Node{ID: m.ID, Name: m.Name, PeerStatus: core.PeerStatus{Liveness: core.Down, Reason: "not seen in gossip yet"}}
+		if m.ID == s.Self().ID {
+			node.PeerStatus = core.PeerStatus{Liveness: core.Up, Since: n.startTime}
+			node.Release, node.Versions, node.Problems = release(), version.Supported(), n.ownProblems()
+		} else if i := slices.IndexFunc(peers, func(p core.Peer) bool { return p.Node == m.ID }); i >= 0 {
+			node.SetPeer(peers[i])
+		}
+		if w, ok := n.refused.Load(m.ID); ok && node.Liveness == core.Down {
+			node.Release, node.Versions, node.Refused = "", w.(version.Window), true
+		}
+		for _, o := range offsets {
+			if o.Node == m.ID {
+				node.ClockOffset = max(0, o.Ahead.Abs()-o.Uncertainty)
+			}
+		}
+		c.Nodes = append(c.Nodes, node)
+	}
+	return c
+}
+
+// addHealth adds the problems and the versions of all nodes to r.
+func (n *Node) addHealth(r *api.StatusResponse) {
+	c := n.clusterState()
+	r.ClusterVersion = c.Topology.ClusterVersion()
+	problems := c.Problems()
+	for _, node := range c.Nodes {
+		problems = append(problems, node.Problems...)
+	}
+	if n.view().IsRemoved(n.server.Self().ID) { // then it is not among c.Nodes
+		problems = append(problems, n.ownProblems()...)
+	}
+	health.Sort(problems)
+	for _, p := range problems {
+		r.Problems = append(r.Problems, &api.Problem{Kind: string(p.Kind), Severity: p.Severity.String(), Node: p.Node, Detail: p.Detail, Remedy: p.Kind.Remedy()})
+	}
+	for _, node := range c.Nodes {
+		for _, m := range r.Members {
+			if m.Member.Id != node.ID {
+				continue
+			}
+			if m.Release = node.Release; node.Versions != (version.Window{}) {
+				m.Versions = node.Versions.String()
+			}
+			if _, relevant := health.Readiness(node.Problems, true); m.Reason == "" && len(relevant) > 0 {
+				m.Reason = relevant[0].Detail
+			}
+		}
+	}
+}
+
+// healthMetrics returns the values of the metrics about health.
+func (n *Node) healthMetrics() observe.Health {
+	c := n.clusterState()
+	h := observe.Health{
+		Problems: n.localProblems(), MetadataReachable: n.metadataError() == nil,
+		Release: release(), ClusterVersion: c.Topology.ClusterVersion(),
+	}
+	h.WithoutQuorum, _ = c.WithoutQuorum()
+	return h
+}
+
+// metadataProbeInterval is the time between two checks of a metadata store that responds.
+const metadataProbeInterval = 3 * time.Second
+
+// metadataProbe is the result of a read from the metadata store.
+type metadataProbe struct {
+	at  time.Time
+	err error
+}
+
+// probeMetadata reads from the metadata store, which succeeds only if etcd has a quorum.
+func (n *Node) probeMetadata(ctx context.Context) error {
+	_, _, err := n.meta.store.Load(ctx)
+	if !errors.Is(ctx.Err(), context.Canceled) {
+		n.lastProbe.Store(&metadataProbe{time.Now(), err})
+	}
+	return err
+}
+
+// monitorMetadata is the background duty that keeps metadataError current.
+func (n *Node) monitorMetadata(ctx context.Context) {
+	if p := n.lastProbe.Load(); !n.server.HasLeft() && (p == nil || p.err != nil || time.Since(p.at) >= metadataProbeInterval) {
+		_ = n.probeMetadata(ctx) // the result is in lastProbe
+	}
+}
+
+// metadataError returns the error of the latest probe of the metadata store.
+func (n *Node) metadataError() error {
+	if p := n.lastProbe.Load(); p != nil {
+		return p.err
+	}
+	return nil
+}

@@ -1,0 +1,132 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/health"
+	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
+)
+
+// The thresholds of storage problems. docs/operating/monitoring.md repeats them.
+const (
+	// fullDiskBytes is the free space below which a disk counts as full even if no write has failed
+	// yet. The engine keeps its own reserve, which is not part of the free space.
+	fullDiskBytes = 1 << 20
+	// writeFailureMemory is how long a failed write counts as a problem. A later success does not
+	// end that time, because small writes still fit on a disk that rejects large ones.
+	writeFailureMemory = 5 * time.Second
+	// hungDiskTimeout is how long a sample may take before the disk counts as failing.
+	hungDiskTimeout = 30 * time.Second
+)
+
+// writeFailure is a failed write to the store.
+type writeFailure struct {
+	at  time.Time
+	err error
+}
+
+// writeMonitor remembers the latest failed write.
+type writeMonitor struct{ last atomic.Pointer[writeFailure] }
+
+// observe records err if it is the fault of the store, and returns it.
+func (m *writeMonitor) observe(err error) error {
+	if err != nil && !errors.Is(err, engine.ErrInvalidArgument) && !errors.Is(err, engine.ErrClosed) {
+		m.last.Store(&writeFailure{time.Now(), err})
+	}
+	return err
+}
+
+// storageSample is the state of the store and its disk at one time. Health checks and metrics read
+// the latest sample, so that they respond even if the disk does not.
+type storageSample struct {
+	at          time.Time
+	engine      engine.Metrics
+	failure     *writeFailure // the latest one, or nil
+	free, total int64         // bytes of the file system; 0 if unknown
+}
+
+// sampleStorage is the background duty that updates Node.storage. It logs the start and the end of
+// a full or failing disk.
+func (n *Node) sampleStorage(context.Context) {
+	s := &storageSample{}
+	s.engine, s.failure = n.store.Stats()
+	s.free, s.total, _ = sysinfo.DiskSpace(n.dataDir()) // unknown after an error
+	s.at = time.Now()
+	var before []health.Problem
+	if last := n.storage.Swap(s); last != nil {
+		before = last.problems(last.at)
+	}
+	after := s.problems(s.at)
+	for kind, text := range map[health.Kind]string{health.DiskFull: "the disk is full", health.StoreFailing: "the store fails to write"} {
+		is := func(p health.Problem) bool { return p.Kind == kind }
+		switch i, was := slices.IndexFunc(after, is), slices.ContainsFunc(before, is); {
+		case i >= 0 && !was:
+			n.cfg.Logger.Error(text, "detail", after[i].Detail, "try", kind.Remedy())
+		case i < 0 && was:
+			n.cfg.Logger.Info("a storage problem has ended", "kind", kind)
+		}
+	}
+}
+
+// problems returns the problems that s shows at time now.
+func (s *storageSample) problems(now time.Time) (list []health.Problem) {
+	add := func(kind health.Kind, format string, args ...any) {
+		list = append(list, health.New(kind, format, args...))
+	}
+	var failure error
+	if s.failure != nil && s.at.Sub(s.failure.at) < writeFailureMemory {
+		failure = s.failure.err
+	}
+	switch known := s.total > 0; {
+	case errors.Is(failure, engine.ErrNoSpace), known && s.free < fullDiskBytes:
+		add(health.DiskFull, "the disk is full: %s of %s are free, and writes fail with no space left on device", cli.Bytes(s.free), cli.Bytes(s.total))
+	// A node that uses a small part of a large, shared disk is not about to fill it.
+	case known && s.free < s.total/10 && s.free < s.engine.Space.Disk+1<<30:
+		add(health.DiskLow, "only %s of %s are free", cli.Bytes(s.free), cli.Bytes(s.total))
+	}
+	switch {
+	case now.Sub(s.at) > hungDiskTimeout:
+		add(health.StoreFailing, "the disk has not responded for %s", now.Sub(s.at).Round(time.Second))
+	case errors.Is(failure, engine.ErrStalled):
+		add(health.WriteStall, "%v", failure)
+	case failure != nil && !errors.Is(failure, engine.ErrNoSpace):
+		add(health.StoreFailing, "writes fail: %v", failure)
+	}
+	var files []string
+	for _, c := range s.engine.Corruptions {
+		files = append(files, c.File)
+	}
+	if len(files) > 0 {
+		add(health.Corruption, "corrupt files: %s", strings.Join(files, ", "))
+	}
+	return list
+}
+
+// metrics returns the values of the storage metrics.
+func (s *storageSample) metrics() observe.Storage {
+	m := &s.engine
+	o := observe.Storage{
+		Bytes: m.Space.Disk, DiskFree: s.free, DiskTotal: s.total,
+		FileBytes: map[string]int64{"tables": m.Space.Tables + m.Space.OtherTables, "blobs": m.Space.Blobs, "wal": m.Space.Logs, "reserve": m.Space.Reserve},
+		Stalls:    m.Stalls.Count, StallTime: m.Stalls.ByCause, Stalled: m.Stalls.CurrentCause != "",
+		Debt: m.Compaction.Debt, Compactions: m.Compaction.Compactions, Flushes: m.Compaction.Flushes,
+		UserBytes: m.WriteStats.UserBytes, WrittenBytes: map[string]int64{}, WriteAmplification: m.WriteStats.WriteAmplification(),
+		MemtableBytes: m.Memtables.ActiveBytes + m.Memtables.SealedBytes, CacheBytes: m.Cache.Bytes, CacheCapacity: m.Cache.Capacity,
+		CacheHits: m.Cache.Hits, CacheMisses: m.Cache.Misses, WALSyncs: m.WAL.Syncs, CorruptFiles: len(m.Corruptions),
+	}
+	for _, r := range m.WriteStats.Rows {
+		o.WrittenBytes[r.Cause] += r.Bytes
+	}
+	for _, l := range m.Levels {
+		o.Levels = append(o.Levels, observe.LevelSize{Bytes: l.Bytes, Tables: l.Tables})
+	}
+	return o
+}

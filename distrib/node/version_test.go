@@ -1,0 +1,84 @@
+package node
+
+import (
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
+)
+
+// listing describes every file under dir, with its size and modification time.
+func listing(t *testing.T, dir string) (files []string) {
+	require.NoError(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+		if err == nil {
+			files = append(files, fmt.Sprint(path, info.Size(), info.ModTime()))
+		}
+		return err
+	}))
+	return files
+}
+
+func TestVersions(t *testing.T) {
+	t.Parallel()
+	own := version.Supported()
+	later := version.Window{Min: own.Max + 1, Max: own.Max + 2}
+	c := newTestCluster(t, 1)
+	n := c.nodes["n1"]
+
+	for _, versions := range []string{"", later.String()} {
+		_, err := membershipServer{n.server, n}.Hello(t.Context(), &api.HelloRequest{Self: &api.Member{Name: "n2"}, Versions: versions})
+		require.Equal(t, codes.OutOfRange, status.Code(err), versions)
+	}
+	c.stop("n1")
+
+	dir := filepath.Join(c.dir, "n1")
+	versionFile, cacheFile := filepath.Join(dir, "VERSION"), filepath.Join(dir, "topology")
+	laterCache := fmt.Sprintf(`{"Topology":{"Version":%d,"Members":"in another form"}}`, later.Min)
+	for _, test := range []struct{ file, content, want string }{
+		{versionFile, fmt.Sprintln(later.Min), "run a later release"},
+		{versionFile, fmt.Sprintln(own.Min - 1), ""}, // the cached topology shows that this is outdated
+		{versionFile, "garbage", ""},
+		{cacheFile, fmt.Sprintf("%08x\n%s", crc32.Checksum([]byte(laterCache), crc32.MakeTable(crc32.Castagnoli)), laterCache), "run a later release"},
+	} {
+		original, err := os.ReadFile(test.file)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(test.file, []byte(test.content), 0o600))
+		if test.want == "" {
+			require.NoError(t, (&Node{cfg: c.config("n1")}).checkDirectory(t.Context()))
+		} else {
+			before := listing(t, dir)
+			_, err = c.tryStart(c.config("n1"))
+			require.ErrorIs(t, err, version.ErrIncompatible)
+			require.ErrorContains(t, err, test.want)
+			require.Equal(t, before, listing(t, dir))
+		}
+		require.NoError(t, os.WriteFile(test.file, original, 0o600))
+	}
+
+	require.NoError(t, os.Remove(versionFile)) // as in a directory from before the first window
+	n = c.start("n1")
+	b, err := os.ReadFile(versionFile)
+	require.NoError(t, err)
+	require.Equal(t, fmt.Sprintln(own.Min), string(b))
+
+	// Later nodes finalize an upgrade while this one is cut off.
+	topology, revision, err := n.meta.store.Load(t.Context())
+	require.NoError(t, err)
+	topology.Version, topology.Epoch = later.Min, topology.Epoch+1
+	_, err = n.meta.store.Update(t.Context(), topology, revision)
+	require.NoError(t, err)
+	_, err = clusterServer{Node: n}.CreateNamespace(t.Context(), &api.Namespace{Name: "new"})
+	require.ErrorContains(t, err, "incompatible version: the cluster's metadata")
+	c.stop("n1")
+	_, err = c.tryStart(c.config("n1"))
+	require.ErrorIs(t, err, version.ErrIncompatible)
+}
