@@ -112,6 +112,7 @@ var allowed = map[string][]string{
 		"distrib", "distrib/internal/core", "distrib/internal/decode",
 		"distrib/internal/ring", "distrib/internal/vclock",
 	},
+	"distrib/internal/testing/runbook":   {},
 	"distrib/internal/testing/storetest": {"distrib", "distrib/internal/core"},
 	"distrib/internal/transport": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -76,8 +77,13 @@ func (c *cluster) add(ctx context.Context) error {
 	if err := c.start(ctx, n); err != nil {
 		return err
 	}
+	return n.dial(insecure.NewCredentials())
+}
+
+// dial creates the connection to the node.
+func (n *node) dial(creds credentials.TransportCredentials) (err error) {
 	quick := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}
-	n.conn, err = grpc.NewClient("passthrough:///"+n.addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
+	n.conn, err = grpc.NewClient("passthrough:///"+n.addr, grpc.WithTransportCredentials(creds),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: quick, MinConnectTimeout: time.Second}))
 	return err
 }
@@ -232,8 +238,13 @@ func (n *node) status(ctx context.Context) (*api.StatusResponse, error) {
 }
 
 // close kills all nodes and closes the connections to them.
-func (c *cluster) close() (err error) {
+func (c *cluster) close() error {
 	c.supervisor.Close()
+	return c.disconnect()
+}
+
+// disconnect closes the connections to the nodes.
+func (c *cluster) disconnect() (err error) {
 	for _, n := range slices.Concat(c.nodes, c.gone) {
 		if n.conn != nil {
 			err = errors.Join(err, n.conn.Close())

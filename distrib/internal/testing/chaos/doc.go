@@ -7,7 +7,8 @@
 //	fmt.Print(report) // report.Violations and report.Divergent must be empty
 //
 // RunChanges adds and removes nodes, and kills a node at chosen stages of each change. RunOutages
-// stops the metadata store. RunCounter has many clients contend for one key.
+// stops the metadata store. RunCounter has many clients contend for one key. StartWorkload runs
+// the same clients and checks against a cluster whose processes the caller manages.
 //
 // By default the nodes sync once a second, like kvnode, so a killed node loses the eventual writes
 // of its last second. Even so, no loss is excused: another node has each such write, and the next

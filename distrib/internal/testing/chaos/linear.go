@@ -61,7 +61,11 @@ func (c *linearClient) run(ctx context.Context) {
 // version of the write is the holder's fencing token.
 func (c *linearClient) lock(key string) {
 	s := c.write(key, linearWrite{condition: check.IfAbsent, ttl: lockTTL})
-	if s.Outcome == check.OK && !s.Mismatch && c.random.IntN(4) > 0 {
+	if s.Outcome != check.OK || s.Mismatch {
+		return
+	}
+	c.locks.Add(1)
+	if c.random.IntN(4) > 0 {
 		c.write(key, linearWrite{condition: check.IfWritten, read: &readResult{values: []distrib.OpID{s.Op}}, remove: true})
 	}
 }

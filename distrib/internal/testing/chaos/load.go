@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -29,6 +30,8 @@ type load struct {
 	linear   []*linearClient
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
+
+	writes, locks atomic.Int64 // acknowledged eventual writes and granted locks so far
 }
 
 // baseClient holds the state common to all kinds of client. Other goroutines may read it only after
@@ -59,14 +62,14 @@ type failure struct {
 }
 
 // startLoad opens the clients, writes every key once and starts the workload.
-func startLoad(ctx context.Context, o Options, endpoints []string) (*load, error) {
+func startLoad(ctx context.Context, o Options, connect client.Options) (*load, error) {
 	ctx, stop := context.WithCancel(ctx)
 	l := &load{start: time.Now(), stop: stop}
 	for i := range o.Keys {
 		l.keys = append(l.keys, fmt.Sprintf("key%d", i))
 	}
 	for i := range o.Clients + o.Linear {
-		c, err := client.Open(ctx, client.Options{Endpoints: endpoints})
+		c, err := client.Open(ctx, connect)
 		if err != nil {
 			stop()
 			l.close()
@@ -181,6 +184,7 @@ func (u *baseClient) writeEventual(key string, read *readResult, remove bool) bo
 	if err == nil {
 		s.Eventual, s.Owners, s.Version = !put.Linearizable, countOwners(put.Acknowledged), put.Version
 		s.Fallback = s.Owners <= ring.DefaultReplicas/2
+		u.writes.Add(1)
 	}
 	u.end(s)
 	return u.recordFailure(begun, err)

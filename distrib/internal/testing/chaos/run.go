@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/cambiumdb/cambium/distrib/client"
 )
 
 // Window kinds that are not the name of a Kind.
@@ -58,8 +60,7 @@ func Run(ctx context.Context, o Options, plan []Fault) (*Report, error) {
 	})
 }
 
-// run starts the cluster and the load, calls scenario, and checks the results.
-func (o Options) run(ctx context.Context, scenario func(context.Context, *run) error) (report *Report, err error) {
+func (o *Options) setDefaults() {
 	if o.Clients == 0 {
 		o.Clients = 6
 	}
@@ -75,6 +76,11 @@ func (o Options) run(ctx context.Context, scenario func(context.Context, *run) e
 	if o.Logf == nil {
 		o.Logf = func(string, ...any) {}
 	}
+}
+
+// run starts the cluster and the load, calls scenario, and checks the results.
+func (o Options) run(ctx context.Context, scenario func(context.Context, *run) error) (report *Report, err error) {
+	o.setDefaults()
 	c, err := startCluster(ctx, &o)
 	if err != nil {
 		return nil, err
@@ -84,7 +90,7 @@ func (o Options) run(ctx context.Context, scenario func(context.Context, *run) e
 	if err := r.waitFor(ctx, c.recovered); err != nil {
 		return nil, fmt.Errorf("wait for the cluster to start: %w", err)
 	}
-	if r.load, err = startLoad(ctx, o, c.addresses()); err != nil {
+	if r.load, err = startLoad(ctx, o, client.Options{Endpoints: c.addresses()}); err != nil {
 		return nil, err
 	}
 	d, err := startDiskProbe(o.Dir, r.load.start)
