@@ -46,7 +46,7 @@ func TestLargeRegisters(t *testing.T) {
 }
 
 // TestOversizedRegister checks that every node refuses a key whose siblings do not fit in a
-// register.
+// register, and that the overwrite which the error suggests repairs the key.
 func TestOversizedRegister(t *testing.T) {
 	testenv.Acceptance(t)
 	c := newTestCluster(t, 3)
@@ -67,6 +67,12 @@ func TestOversizedRegister(t *testing.T) {
 		_, err := c.kv(name).Get(ctx, &api.GetRequest{Key: key, Level: linearizableProto})
 		require.ErrorContains(t, err, "overwrite or delete the key without a context", name)
 	}
+	// The proposer reads all siblings, which can exceed the replica timeout on a busy machine.
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		_, err := kv.Put(ctx, key, []byte("small"), client.PutOptions{Level: linearizable})
+		assert.NoError(t, err)
+	}, 2*time.Minute, time.Second)
+	require.Equal(t, []string{"small"}, c.values("n2", string(key)))
 }
 
 // TestPutsDuringPromotion has plain puts race with the first compare-and-swap of each key. All of
