@@ -143,6 +143,10 @@
 // expiry and each unmerged write. It depends on no clock. The history stores the version of each
 // write, so a retry gets the version of its own write and never that of a later one.
 //
+// A forced recovery or a restore may continue from a value that is not the latest. It therefore
+// raises the floor (ring.Floor) above every version that can have been issued, and the next round
+// of each register raises the value's version to Floor.Minimum.
+//
 // # Reaping
 //
 // A register is dead if all of its versions are deleted or expired, or if it holds only promises or

@@ -93,3 +93,14 @@ func (v *Value) raiseIfAbsent(f ring.Floor, results []Result) {
 		}
 	}
 }
+
+// raiseToMinimum raises the version and the dot counter of a value that predates a forced recovery,
+// and reports whether it did. The lost owners may have decided later values, whose versions and
+// dots must not be issued again.
+func (v *Value) raiseToMinimum(f ring.Floor) bool {
+	if v.Version >= f.Minimum {
+		return false
+	}
+	v.Version, v.LastCounter = f.Minimum, max(v.LastCounter, f.Minimum)
+	return true
+}

@@ -104,8 +104,9 @@ func (p *Proposer) applyRound(now distrib.Timestamp) (next Value, results []Resu
 	p.absorbed = p.base.countNew(unmerged)
 	base := p.base
 	base.floor = p.group.Floor.Version
+	raised := base.raiseToMinimum(p.group.Floor)
 	next, results, changed = Apply(absorb(base, now, unmerged), now, ops)
-	return next, results, changed || len(unmerged) > 0
+	return next, results, changed || raised || len(unmerged) > 0
 }
 
 // propose starts the accept phase for next, at a ballot that a quorum has promised. It fails the

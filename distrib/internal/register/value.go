@@ -208,7 +208,15 @@ func (v *Value) actor() vclock.Actor { return vclock.Actor{ActorEpoch: v.ActorEp
 // replicas. The value contains the siblings of all records. at is the ballot at which it will be
 // proposed, and f is the floor of that ballot's epoch.
 func Promote(f ring.Floor, at Ballot, records ...core.Record) Value {
-	return absorb(emptyValue(f), at.Time, records...)
+	v := absorb(emptyValue(f), at.Time, records...)
+	// A live version with a register's dot shows that the register was not reaped, but was lost or
+	// has been restored. A write must not overwrite that version unless its context covers it.
+	if slices.ContainsFunc(v.Record, func(s distrib.Sibling) bool {
+		return s.Dot.Actor == v.actor() && s.Dot.Counter < f.Minimum && !s.Value.Deleted && !s.Value.Expired(f.Time.Millis())
+	}) {
+		v.ReapedCounter = 0
+	}
+	return v
 }
 
 // unmergedWrites returns the versions in a replica's record that v does not know. They are eventual

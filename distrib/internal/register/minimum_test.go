@@ -1,0 +1,51 @@
+package register
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+var recoveredFloor = ring.Floor{Version: 1000, Absent: 1000, Minimum: 1000}
+
+// runAlone runs an operation against a key's only owner, after a forced recovery.
+func runAlone(t *testing.T, s *State, data core.Record, o Operation) Result {
+	p := NewProposer(1, 1, Group{Epoch: 9, Replicas: []ring.Replica{{Node: 1, Configs: ring.Outgoing}}, Floor: recoveredFloor}, s.Promised.Time)
+	e := p.Submit(5, o)
+	for len(e.Results) == 0 {
+		require.Len(t, e.Sends, 1)
+		step := s.Step(9, e.Sends[0].Request, data)
+		*s = step.State
+		e = p.HandleReply(5, 1, &step.Reply)
+	}
+	return e.Results[0]
+}
+
+// The surviving owner has missed the last write. Neither that write's version nor its dot may be
+// issued again.
+func TestRecoveryRaisesVersionsAndDots(t *testing.T) {
+	survived := applied(emptyValue(ring.Floor{}), put(1, "a"))
+	lost := applied(survived, put(2, "b"))
+	s := State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: survived}
+
+	require.EqualValues(t, 1000, runAlone(t, &s, nil, get(3)).Version)
+	require.EqualValues(t, 1000, s.Value.Version, "reads that skip the proposal must see the raised version too")
+	require.EqualValues(t, 1001, runAlone(t, &s, nil, put(4, "c")).Version)
+
+	stale := put(5, "d")
+	stale.If, stale.Context = IfContextDescends, vclock.Context(lost.Record)
+	require.Equal(t, Mismatch, runAlone(t, &s, nil, stale).Verdict)
+}
+
+// A record may outlive its register. A concurrent write must then become its sibling.
+func TestRecoveredRecordIsNotTreatedAsReaped(t *testing.T) {
+	concurrent := put(2, "b")
+	concurrent.If = CausalMerge
+	r := runAlone(t, new(State), applied(emptyValue(ring.Floor{}), put(1, "a")).Record, concurrent)
+	require.Len(t, r.Record, 2)
+	require.Greater(t, r.Version, recoveredFloor.Version)
+}

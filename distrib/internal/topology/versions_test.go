@@ -1,0 +1,26 @@
+package topology
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+)
+
+func TestRaiseVersions(t *testing.T) {
+	raise := func(now time.Time, atLeast uint64) uint64 {
+		next := RaiseVersions(&core.Topology{Epoch: 4}, now, atLeast)
+		f := next.Reaping.Floor
+		require.Equal(t, []uint64{5, f.Version, f.Version}, []uint64{next.Epoch, f.Absent, f.Minimum})
+		return f.Version
+	}
+	const writesInAMinute = 60 * 500_000
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	first := raise(now, 7)
+	require.Less(t, first, uint64(1<<53), "a version must survive as a JSON number")
+	require.Greater(t, raise(now.Add(time.Minute), 7), first+writesInAMinute, "the same backup is restored again")
+	require.Greater(t, raise(now.AddDate(-1, 0, 0), first), first+writesInAMinute, "the clock is behind")
+	require.Greater(t, raise(time.Unix(0, 0), 0), uint64(writesInAMinute), "the clock is not set")
+}
