@@ -54,6 +54,9 @@ func cmdCluster(ts *testscript.TestScript, _ bool, args []string) {
 	for i, addr := range addrs {
 		name := fmt.Sprintf("n%d", i+1)
 		cfg := node.Config{Name: name, Dir: filepath.Join(dir, name), Listen: addr, Join: addrs[:i], Memory: 64 << 20}
+		if i == 0 {
+			cfg.BootstrapExpect, cfg.BootstrapWait = 1, -1
+		}
 		if len(args) > 1 {
 			file := func(name string) string { return ts.MkAbs(filepath.Join(args[1], name)) }
 			cfg.TLS = certs.Files{CA: file("ca.crt"), Cert: file("node-" + name + ".crt"), Key: file("node-" + name + ".key")}

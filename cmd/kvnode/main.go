@@ -2,7 +2,7 @@
 // implements the node.
 //
 //	kvnode demo
-//	kvnode start --name n1 --dir data/n1 --listen 127.0.0.1:7800
+//	kvnode start --name n1 --dir data/n1 --listen 127.0.0.1:7800 --bootstrap-expect 1
 //	kvnode start --name n2 --dir data/n2 --listen 127.0.0.1:7810 --join 127.0.0.1:7800
 //
 // Exit codes:

@@ -18,16 +18,18 @@ const drainTimeout = 15 * time.Second
 func startCommand() *cobra.Command {
 	withParent := false
 	c := &cobra.Command{
-		Use:   "start --name NAME --dir DIR --listen HOST:PORT [--join HOST:PORT,..]",
+		Use:   "start --name NAME --dir DIR --listen HOST:PORT [--join HOST:PORT,..] [--bootstrap-expect N]",
 		Short: "run a node until SIGTERM",
 		Long: `Runs a node until it receives SIGTERM or an interrupt, and then lets in-flight
 requests finish.
 
-Without --join, a node with an empty directory creates a new cluster. With --join,
-it joins the cluster of the nodes at those addresses. A restarted node finds its
-cluster through its directory. Settings can also come from a file or from the
-environment; kvnode config init lists them all. When the node is ready, it prints
-one line to standard output:
+To create a cluster, start N nodes with the same --join list and with
+--bootstrap-expect N, or a single node with --bootstrap-expect 1. A node that finds
+an existing cluster joins it instead, and a restarted node finds its cluster
+through its directory. An empty node with neither flag refuses to start.
+
+Settings can also come from a file or from the environment; kvnode config init
+lists them all. When the node is ready, it prints one line to standard output:
 
   ready name=n1 grpc=127.0.0.1:7800 http=127.0.0.1:7801 cluster=5e0f..`,
 		Args: cobra.NoArgs,

@@ -26,7 +26,7 @@ func endpoints() []string {
 		var err error
 		sharedNode.dir, err = os.MkdirTemp("", "cambium")
 		check(err)
-		sharedNode.Node, err = node.Start(context.Background(), node.Config{Name: "n1", Dir: sharedNode.dir, Listen: "127.0.0.1:0"})
+		sharedNode.Node, err = node.Start(context.Background(), node.Config{Name: "n1", Dir: sharedNode.dir, Listen: "127.0.0.1:0", BootstrapExpect: 1})
 		check(err)
 	}
 	return []string{sharedNode.Addr()}

@@ -41,9 +41,20 @@ type Config struct {
 	// host of Listen.
 	Gossip string
 
-	// Join lists the gRPC addresses of some nodes of the cluster to join. If Join and Dir are both
-	// empty, the node creates a new cluster. A node that restarts finds its cluster through Dir.
+	// Join lists the gRPC addresses of some nodes of the cluster, and may include this node's own. A
+	// node that restarts finds its cluster through Dir, and needs Join only if all other nodes have
+	// new addresses. A node with an empty Dir needs Join, BootstrapExpect or both.
 	Join []string
+	// BootstrapExpect allows the creation of a cluster once this many nodes with empty directories
+	// have met, and every address in Join has answered as empty. Give all nodes the same Join and
+	// BootstrapExpect, and start them concurrently. 1 creates a cluster with only this node. A node
+	// that finds an existing cluster joins it, so the setting can stay in place.
+	BootstrapExpect int
+	// BootstrapWait is how long a node waits before it creates a cluster on its own. If the node has
+	// lost its directory, the other nodes of its cluster contact it in that time, and it rejoins
+	// them. The default is 2 seconds. A negative value disables the wait, and so does port 0 in
+	// Listen.
+	BootstrapWait time.Duration
 	// Etcd lists the endpoints of an external etcd cluster that stores the cluster metadata. By
 	// default the nodes run an embedded etcd cluster.
 	Etcd []string
@@ -239,6 +250,9 @@ func (c Config) resolve() (Config, error) {
 			return c, fmt.Errorf("node %s: %w", c.Name, err)
 		}
 	}
+	if _, port, _ := parseHostPort(c.Listen); port == 0 { // no earlier cluster knows this address
+		c.BootstrapWait = -1
+	}
 	if c.hooks.openStore == nil {
 		opts := c.engineOptions()
 		opts.Logger = c.Logger
@@ -263,6 +277,9 @@ func (c *Config) checkConsistency() (problems []error) {
 	}
 	if host, _, _ := net.SplitHostPort(c.Listen); c.Advertise == "" && (host == "" || net.ParseIP(host).IsUnspecified()) {
 		add("listen is the wildcard address %s: set advertise to the address at which other nodes reach this one", c.Listen)
+	}
+	if c.BootstrapExpect > 1 && len(c.Join) == 0 {
+		add("bootstrap-expect is %d, but join is empty: set join to the addresses of the nodes, or set bootstrap-expect to 1", c.BootstrapExpect)
 	}
 	if c.MetaClientPort != 0 && c.MetaClientPort == c.MetaPeerPort {
 		add("meta.client-port and meta.peer-port are both %d: use two different ports", c.MetaPeerPort)

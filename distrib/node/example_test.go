@@ -22,7 +22,7 @@ func Example() {
 	}
 	defer os.RemoveAll(dir)
 
-	n, err := node.Start(ctx, node.Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0"})
+	n, err := node.Start(ctx, node.Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", BootstrapExpect: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -57,7 +57,7 @@ func ExampleStart_join() {
 	}
 	defer os.RemoveAll(dir)
 
-	n1, err := node.Start(ctx, node.Config{Name: "n1", Dir: dir + "/n1", Listen: "127.0.0.1:0"})
+	n1, err := node.Start(ctx, node.Config{Name: "n1", Dir: dir + "/n1", Listen: "127.0.0.1:0", BootstrapExpect: 1})
 	if err != nil {
 		log.Fatal(err)
 	}

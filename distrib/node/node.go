@@ -1,16 +1,16 @@
 // Package node runs a Cambium cluster node inside a Go program. The kvnode command is a thin
 // wrapper around it.
 //
-//	n, err := node.Start(ctx, node.Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:7800"})
+//	n, err := node.Start(ctx, node.Config{Name: "n1", Dir: dir, BootstrapExpect: 1})
 //	if err != nil {
 //		return err
 //	}
 //	defer n.Close(ctx)
 //
-// The first node creates a cluster, and further nodes join it through [Config.Join]. Each node
-// opens and closes its own storage engine. To read and write, connect to [Node.Addr] with package
-// client. To accept kvnode's flags, environment variables and configuration file, use [AddFlags]
-// and [LoadConfig].
+// [Config.BootstrapExpect] creates a cluster, and further nodes join it through [Config.Join]. Each
+// node opens and closes its own storage engine. To read and write, connect to [Node.Addr] with
+// package client. To accept kvnode's flags, environment variables and configuration file, use
+// [AddFlags] and [LoadConfig].
 //
 // All methods of [Node] are safe for concurrent use. A process may run several nodes, each with its
 // own directory and ports.
@@ -21,7 +21,7 @@
 //
 //  1. It opens the store and starts listening.
 //  2. It finds the cluster's topology in the metadata store, on other nodes or in its own
-//     directory. If there is none, it creates a cluster.
+//     directory. If there is none, it waits for the expected nodes and creates a cluster.
 //  3. It registers the node in the topology.
 //  4. It starts a new incarnation, a number that no earlier start of this node has used. The
 //     metadata store and the other nodes remember it.
@@ -215,6 +215,7 @@ func (n *Node) options(addr string) server.Options {
 		Store: n.store, ReplaceStore: n.replaceStore, Metadata: &n.meta, Network: network{n},
 		Now: n.faults.Now, Logger: c.Logger, Operations: n.operations, Describe: n.describe, OnVersion: n.versionFile.Raise,
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
+		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
 		ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset, StaleCheckTimeout: c.hooks.staleCheckTimeout,
 		Coordinator: coordinator.Options{

@@ -165,6 +165,9 @@ func (c *testCluster) config(name string) Config {
 			o.Join = append(o.Join, addr)
 		}
 	}
+	if len(c.addrs) == 0 {
+		o.BootstrapExpect = 1
+	}
 	if c.adjust != nil {
 		c.adjust(&o)
 	}

@@ -39,6 +39,7 @@ func (s setting) envName() string {
 const (
 	minWeight, maxWeight = 1.0 / 16, 16
 	maxReplicas          = 7
+	maxBootstrapExpect   = 1000
 	minMemory            = 64 << 20
 	minHintBytes         = 1 << 20
 	minHintRate          = 64 << 10
@@ -62,8 +63,12 @@ var settings = []setting{
 		func(c *Config) *string { return &c.HTTP }, optional(checkListenAddr)),
 	addressSetting("gossip", "", "IP address and port for gossip, UDP and TCP (default: a free port on the listen host)",
 		func(c *Config) *string { return &c.Gossip }, optional(checkIPAddr)),
-	listSetting("join", "gRPC addresses of some nodes of the cluster to join; without them, a node with an empty directory creates a new cluster",
+	listSetting("join", "gRPC addresses of some nodes of the cluster; all nodes can have the same list",
 		func(c *Config) *[]string { return &c.Join }, checkDialAddr),
+	{"bootstrap-expect", "number", "0", "create a cluster once this many empty nodes have met and every join address has answered as empty; 1 starts a single node, and 0 never creates a cluster",
+		setBootstrapExpect, func(c *Config) string { return strconv.Itoa(c.BootstrapExpect) }},
+	pauseSetting("bootstrap-wait", 2*time.Second, time.Hour, "how long an empty node waits for its former cluster to contact it before it creates a cluster on its own; 0s disables the wait",
+		func(c *Config) *time.Duration { return &c.BootstrapWait }),
 	listSetting("etcd", "endpoints of an external etcd for the cluster metadata (default: the nodes run an embedded etcd)",
 		func(c *Config) *[]string { return &c.Etcd }, checkEtcdEndpoint),
 	stringSetting("zone", "", "failure domain of the node, such as a rack; the replicas of a key are placed in different zones",
@@ -74,8 +79,8 @@ var settings = []setting{
 		func(c *Config) *int { return &c.Replicas }, maxReplicas),
 	{"sync", "string", "per-second", "when replicas fsync a write: per-write (before acknowledging it) or per-second",
 		setSync, func(c *Config) string { return c.Sync.String() }},
-	{"sync-spacing", "duration", replica.DefaultSyncIntervalLimit.String(), "longest pause that a busy node leaves between fsyncs so that more writes share each one, at most 1s; 0s disables the pause",
-		setSyncSpacing, getSyncSpacing},
+	pauseSetting("sync-spacing", replica.DefaultSyncIntervalLimit, time.Second, "longest pause that a busy node leaves between fsyncs so that more writes share each one, at most 1s; 0s disables the pause",
+		func(c *Config) *time.Duration { return &c.SyncSpacing }),
 	sizeSetting("memory", "0", "memory budget of the storage engine, at least 64MiB; 0 means a quarter of the machine's memory, at most 1GiB",
 		func(c *Config) *int64 { return &c.Memory }, minMemory),
 	boolSetting("engine.huge-pages", false, "back the block cache with transparent huge pages (Linux only)",
@@ -255,18 +260,26 @@ func setSync(c *Config, text string) error {
 	return errors.New("want per-write or per-second")
 }
 
-// setSyncSpacing stores "0s" as a negative duration, because a zero field selects the default.
-func setSyncSpacing(c *Config, text string) error {
-	d, err := time.ParseDuration(text)
-	if err != nil || d < 0 || d > time.Second {
-		return errors.New("want a duration from 0s to 1s, such as 3ms")
-	}
-	c.SyncSpacing = cmp.Or(d, -1)
-	return nil
+// pauseSetting returns a setting for a duration from 0 to limit. It stores "0s" as a negative
+// duration, because a zero field selects the default.
+func pauseSetting(key string, defaultValue, limit time.Duration, help string, field func(*Config) *time.Duration) setting {
+	return setting{key, "duration", defaultValue.String(), help, func(c *Config, text string) error {
+		d, err := time.ParseDuration(text)
+		if err != nil || d < 0 || d > limit {
+			return fmt.Errorf("want a duration from 0s to %v, such as %v", limit, defaultValue)
+		}
+		*field(c) = cmp.Or(d, -1)
+		return nil
+	}, func(c *Config) string { return max(0, cmp.Or(*field(c), defaultValue)).String() }}
 }
 
-func getSyncSpacing(c *Config) string {
-	return max(0, cmp.Or(c.SyncSpacing, replica.DefaultSyncIntervalLimit)).String()
+func setBootstrapExpect(c *Config, text string) error {
+	n, err := strconv.Atoi(text)
+	if err != nil || n < 0 || n > maxBootstrapExpect {
+		return fmt.Errorf("want the number of nodes of the new cluster, at most %d", maxBootstrapExpect)
+	}
+	c.BootstrapExpect = n
+	return nil
 }
 
 func setLogLevel(c *Config, text string) error {

@@ -70,6 +70,8 @@ func (s *servers) addCambium(cfg Config) error {
 		args := []string{"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--sync", cfg.Sync}
 		if i > 0 {
 			args = append(args, "--join", addrs[0])
+		} else {
+			args = append(args, "--bootstrap-expect", "1", "--bootstrap-wait", "0s")
 		}
 		s.add(name, addrs[i], proc.Command{Path: kvnode, Args: args})
 	}

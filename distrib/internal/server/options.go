@@ -38,6 +38,8 @@ type Options struct {
 	// These settings are documented in node.Config.
 	Dir                 string // only for error messages
 	Join                []string
+	BootstrapExpect     int
+	BootstrapWait       time.Duration
 	Replicas            int
 	ExternalEtcd        bool
 	Sync                core.Sync

@@ -163,6 +163,8 @@ func (c *localCluster) launch(ctx context.Context, m *member) (err error) {
 	}
 	if len(join) > 0 {
 		args = append(args, "--join", strings.Join(join, ","))
+	} else {
+		args = append(args, "--bootstrap-expect", "1", "--bootstrap-wait", "0s")
 	}
 	if err := m.server.Start(ctx, proc.Command{Path: c.opts.Executable, Args: args}); err != nil {
 		return err

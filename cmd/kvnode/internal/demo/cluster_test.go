@@ -48,6 +48,8 @@ func runFakeNode() {
 	args := goflag.NewFlagSet("start", goflag.ExitOnError)
 	name, dir, listen, http := args.String("name", "", ""), args.String("dir", "", ""), args.String("listen", "", ""), args.String("http", "", "")
 	args.String("join", "", "")
+	args.Int("bootstrap-expect", 0, "")
+	args.Duration("bootstrap-wait", 0, "")
 	args.Bool("allow-faults", false, "")
 	args.Bool("with-parent", false, "")
 	_ = args.Parse(os.Args[2:])
@@ -142,7 +144,7 @@ func TestLocalCluster(t *testing.T) {
 	p, err := startFakes(t, ProcessOptions{Dir: dir, Count: 3})
 	require.NoError(t, err)
 	first := p.List()
-	require.Regexp(t, "^start --name n1 --dir "+dir+`/n1 --listen 127\.0\.0\.1:\d+ --http 127\.0\.0\.1:\d+ --allow-faults --with-parent$`, content(t, dir, "n1", "args"))
+	require.Regexp(t, "^start --name n1 --dir "+dir+`/n1 --listen 127\.0\.0\.1:\d+ --http 127\.0\.0\.1:\d+ --allow-faults --with-parent --bootstrap-expect 1 --bootstrap-wait 0s$`, content(t, dir, "n1", "args"))
 	require.Contains(t, content(t, dir, "n3", "args"), "--join "+first[0].GRPC+","+first[1].GRPC)
 	require.Contains(t, content(t, dir, "n2.log"), "starting\nready name=n2")
 

@@ -115,6 +115,8 @@ func (c *cluster) start(ctx context.Context, n *node) error {
 	}
 	if len(join) > 0 {
 		args = append(args, "--join", strings.Join(join, ","))
+	} else {
+		args = append(args, "--bootstrap-expect", "1", "--bootstrap-wait", "0s")
 	}
 	if len(c.etcd) > 0 {
 		args = append(args, "--etcd", strings.Join(c.etcd, ","))
