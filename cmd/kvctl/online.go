@@ -24,6 +24,7 @@ import (
 // connection holds the global flags that select a cluster and configure the client.
 type connection struct {
 	endpoints     []string
+	clusterID     string
 	namespace     string
 	ca, cert, key string
 	timeout       time.Duration
@@ -31,6 +32,7 @@ type connection struct {
 
 func (c *connection) bind(f *pflag.FlagSet) {
 	f.StringSliceVar(&c.endpoints, "endpoint", nil, "comma-separated host:port addresses of cluster nodes; one reachable node is enough")
+	f.StringVar(&c.clusterID, "cluster-id", "", "refuse nodes of any other cluster (default: the cluster of the first endpoint that answers)")
 	f.StringVar(&c.namespace, "namespace", "", "namespace for cluster keys (default: none)")
 	f.StringVar(&c.ca, "ca", "", "certificate file of the cluster's CA; without it, TLS is off")
 	f.StringVar(&c.cert, "cert", "", "client certificate file")
@@ -70,7 +72,7 @@ func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) e
 	if err != nil {
 		return err
 	}
-	c, err := client.Open(ctx, client.Options{Endpoints: a.conn.endpoints, Credentials: creds, Timeout: a.conn.timeout, Namespace: a.conn.namespace})
+	c, err := client.Open(ctx, client.Options{Endpoints: a.conn.endpoints, ClusterID: a.conn.clusterID, Credentials: creds, Timeout: a.conn.timeout, Namespace: a.conn.namespace})
 	if errors.Is(err, client.ErrInvalid) {
 		return err
 	}

@@ -38,6 +38,13 @@ type HelloRequest struct {
 	Started bool `protobuf:"varint,3,opt,name=started,proto3" json:"started,omitempty"`
 	// The epoch of the topology that the caller uses, or 0 if it has none yet.
 	KnownEpoch uint64 `protobuf:"varint,4,opt,name=known_epoch,json=knownEpoch,proto3" json:"known_epoch,omitempty"`
+	// The current URLs of the caller's embedded etcd member, if it has one.
+	EtcdPeerUrl   string `protobuf:"bytes,5,opt,name=etcd_peer_url,json=etcdPeerUrl,proto3" json:"etcd_peer_url,omitempty"`
+	EtcdClientUrl string `protobuf:"bytes,6,opt,name=etcd_client_url,json=etcdClientUrl,proto3" json:"etcd_client_url,omitempty"`
+	// The name of the member that the caller expects at this address, if any.
+	Callee string `protobuf:"bytes,7,opt,name=callee,proto3" json:"callee,omitempty"`
+	// The name of the node that should create the cluster, if the caller has voted for one.
+	Vote string `protobuf:"bytes,8,opt,name=vote,proto3" json:"vote,omitempty"`
 	// The caller's compatibility window, such as "11-12". It must include the cluster version.
 	Versions      string `protobuf:"bytes,30,opt,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -102,6 +109,34 @@ func (x *HelloRequest) GetKnownEpoch() uint64 {
 	return 0
 }
 
+func (x *HelloRequest) GetEtcdPeerUrl() string {
+	if x != nil {
+		return x.EtcdPeerUrl
+	}
+	return ""
+}
+
+func (x *HelloRequest) GetEtcdClientUrl() string {
+	if x != nil {
+		return x.EtcdClientUrl
+	}
+	return ""
+}
+
+func (x *HelloRequest) GetCallee() string {
+	if x != nil {
+		return x.Callee
+	}
+	return ""
+}
+
+func (x *HelloRequest) GetVote() string {
+	if x != nil {
+		return x.Vote
+	}
+	return ""
+}
+
 func (x *HelloRequest) GetVersions() string {
 	if x != nil {
 		return x.Versions
@@ -129,6 +164,15 @@ type HelloResponse struct {
 	// A store that never reached this epoch predates the last reaping of tombstones, and could bring
 	// deleted values back.
 	ReapFloor uint64 `protobuf:"varint,8,opt,name=reap_floor,json=reapFloor,proto3" json:"reap_floor,omitempty"`
+	// The current URLs of the callee's embedded etcd member, if it has one.
+	EtcdPeerUrl   string `protobuf:"bytes,9,opt,name=etcd_peer_url,json=etcdPeerUrl,proto3" json:"etcd_peer_url,omitempty"`
+	EtcdClientUrl string `protobuf:"bytes,10,opt,name=etcd_client_url,json=etcdClientUrl,proto3" json:"etcd_client_url,omitempty"`
+	// Empty only if the callee's directory is empty and it has not found a cluster yet.
+	ClusterId string `protobuf:"bytes,11,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The callee's bootstrap-expect setting.
+	BootstrapExpect uint32 `protobuf:"varint,12,opt,name=bootstrap_expect,json=bootstrapExpect,proto3" json:"bootstrap_expect,omitempty"`
+	// The gRPC addresses that other nodes have reported to the callee, and that its topology lacks.
+	Moved []string `protobuf:"bytes,13,rep,name=moved,proto3" json:"moved,omitempty"`
 	// The callee's compatibility window.
 	Versions      string `protobuf:"bytes,30,opt,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -219,6 +263,41 @@ func (x *HelloResponse) GetReapFloor() uint64 {
 		return x.ReapFloor
 	}
 	return 0
+}
+
+func (x *HelloResponse) GetEtcdPeerUrl() string {
+	if x != nil {
+		return x.EtcdPeerUrl
+	}
+	return ""
+}
+
+func (x *HelloResponse) GetEtcdClientUrl() string {
+	if x != nil {
+		return x.EtcdClientUrl
+	}
+	return ""
+}
+
+func (x *HelloResponse) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *HelloResponse) GetBootstrapExpect() uint32 {
+	if x != nil {
+		return x.BootstrapExpect
+	}
+	return 0
+}
+
+func (x *HelloResponse) GetMoved() []string {
+	if x != nil {
+		return x.Moved
+	}
+	return nil
 }
 
 func (x *HelloResponse) GetVersions() string {
@@ -2411,15 +2490,19 @@ var File_cambium_v1_cluster_proto protoreflect.FileDescriptor
 const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x18cambium/v1/cluster.proto\x12\n" +
-	"cambium.v1\"\xac\x01\n" +
+	"cambium.v1\"\xa4\x02\n" +
 	"\fHelloRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12&\n" +
 	"\x04self\x18\x02 \x01(\v2\x12.cambium.v1.MemberR\x04self\x12\x18\n" +
 	"\astarted\x18\x03 \x01(\bR\astarted\x12\x1f\n" +
 	"\vknown_epoch\x18\x04 \x01(\x04R\n" +
-	"knownEpoch\x12\x1a\n" +
-	"\bversions\x18\x1e \x01(\tR\bversions\"\xa1\x02\n" +
+	"knownEpoch\x12\"\n" +
+	"\retcd_peer_url\x18\x05 \x01(\tR\vetcdPeerUrl\x12&\n" +
+	"\x0fetcd_client_url\x18\x06 \x01(\tR\retcdClientUrl\x12\x16\n" +
+	"\x06callee\x18\a \x01(\tR\x06callee\x12\x12\n" +
+	"\x04vote\x18\b \x01(\tR\x04vote\x12\x1a\n" +
+	"\bversions\x18\x1e \x01(\tR\bversions\"\xcd\x03\n" +
 	"\rHelloResponse\x12&\n" +
 	"\x04self\x18\x01 \x01(\v2\x12.cambium.v1.MemberR\x04self\x12\x19\n" +
 	"\bknown_id\x18\x02 \x01(\x04R\aknownId\x12+\n" +
@@ -2430,7 +2513,14 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x04etcd\x18\x06 \x03(\tR\x04etcd\x12\x16\n" +
 	"\x06gossip\x18\a \x01(\tR\x06gossip\x12\x1d\n" +
 	"\n" +
-	"reap_floor\x18\b \x01(\x04R\treapFloor\x12\x1a\n" +
+	"reap_floor\x18\b \x01(\x04R\treapFloor\x12\"\n" +
+	"\retcd_peer_url\x18\t \x01(\tR\vetcdPeerUrl\x12&\n" +
+	"\x0fetcd_client_url\x18\n" +
+	" \x01(\tR\retcdClientUrl\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\v \x01(\tR\tclusterId\x12)\n" +
+	"\x10bootstrap_expect\x18\f \x01(\rR\x0fbootstrapExpect\x12\x14\n" +
+	"\x05moved\x18\r \x03(\tR\x05moved\x12\x1a\n" +
 	"\bversions\x18\x1e \x01(\tR\bversions\"C\n" +
 	"\fStageRequest\x12\x1d\n" +
 	"\n" +

@@ -20,3 +20,8 @@ const (
 // TimeHeader is the name of the response header of a session that holds the cluster's time, in
 // decimal milliseconds since the Unix epoch. A node with a skewed or unchecked clock omits it.
 const TimeHeader = "cambium-time"
+
+// ClusterHeader is the name of an optional request header that holds a cluster ID, as in
+// RingResponse. A node of another cluster rejects the call with UNAVAILABLE. Send it to be safe
+// from a node that has taken over the address of a member.
+const ClusterHeader = "cambium-cluster"

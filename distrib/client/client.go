@@ -22,6 +22,10 @@ type Options struct {
 	// Endpoints lists nodes of the cluster as host:port. One reachable node is enough, because
 	// the client learns about the others from it.
 	Endpoints []string
+	// ClusterID is the ID of the cluster, as kvctl cluster status prints it. If it is empty, the
+	// client adopts the ID of the first endpoint that answers. Either way, a node of any other
+	// cluster counts as down for the life of the client.
+	ClusterID string
 	// Namespace is the namespace of all keys that this client reads and writes. If it is empty,
 	// the client uses the keys outside any namespace. If the namespace does not exist, Open
 	// returns an error that matches ErrInvalid.

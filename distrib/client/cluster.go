@@ -13,6 +13,27 @@ import (
 // not modify the result.
 func (c *Client) Members() []*api.Member { return c.view.Load().members }
 
+// ClusterID returns the ID of the cluster that the client is bound to. See Options.ClusterID.
+func (c *Client) ClusterID() string {
+	if v := c.view.Load(); v != nil && v.clusterID != "" {
+		return v.clusterID
+	}
+	return c.opts.ClusterID
+}
+
+// clusterHeader attaches the client's cluster ID to every call, so that a node of another cluster
+// rejects the call without executing it. It implements credentials.PerRPCCredentials.
+type clusterHeader struct{ client *Client }
+
+func (h clusterHeader) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	if id := h.client.ClusterID(); id != "" {
+		return map[string]string{api.ClusterHeader: id}, nil
+	}
+	return nil, nil
+}
+
+func (clusterHeader) RequireTransportSecurity() bool { return false }
+
 // Where returns the names of the replicas of key, and of the nodes that would act as their
 // fallbacks, both in ring order. It uses the cached ring and sends no request. If the servers do
 // not provide a ring, it returns the addresses of all endpoints as owners.

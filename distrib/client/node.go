@@ -3,6 +3,7 @@ package client
 import (
 	"bytes"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 )
 
@@ -113,6 +115,7 @@ func (n *node) dial(redial bool) (*grpc.ClientConn, error) {
 	b := backoff.DefaultConfig
 	b.BaseDelay, b.MaxDelay = minBackoff, maxBackoff
 	conn, err := grpc.NewClient("passthrough:///"+n.addr,
+		grpc.WithAuthority(n.authority()), grpc.WithPerRPCCredentials(clusterHeader{n.client}),
 		buffers.DialOption(),
 		grpc.WithContextDialer(n.client.opts.dial),
 		grpc.WithTransportCredentials(n.client.opts.Credentials),
@@ -125,6 +128,18 @@ func (n *node) dial(redial bool) (*grpc.ClientConn, error) {
 	}
 	n.conn = conn
 	return conn, nil
+}
+
+// authority returns the host that the node's certificate must be valid for, or "" for the host of
+// its address. A node that the client found in the ring may have moved since its certificate was
+// issued, so any node certificate is accepted from it.
+func (n *node) authority() string {
+	o := &n.client.opts
+	//lint:ignore SA1019 gRPC still refuses an authority that differs from this field.
+	if info := o.Credentials.Info(); info.SecurityProtocol == "tls" && info.ServerName == "" && !slices.Contains(o.Endpoints, n.addr) {
+		return certs.NodeHost
+	}
+	return ""
 }
 
 // currentSession returns the node's session. If there is none, it starts opening one. During the

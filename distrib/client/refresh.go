@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -124,20 +125,26 @@ func (c *Client) refreshOnce(turn int) {
 			if healthy != (n.state.Load() != stateDown && !n.suspect.Load()) {
 				continue
 			}
-			if c.refreshFrom(n, v) {
+			if c.refreshFrom(n, v, v.epoch) {
 				return
 			}
 		}
 	}
+	// All nodes may have moved. While their etcd has no quorum, the epoch does not show that.
+	for _, addr := range c.opts.Endpoints {
+		if n := c.node(addr, ""); !slices.Contains(v.nodes, n) && c.refreshFrom(n, v, 0) {
+			return
+		}
+	}
 }
 
-// refreshFrom fetches the ring from n and installs it if it is newer than v. It reports whether the
-// ring was at least as new as v.
-func (c *Client) refreshFrom(n *node, v *view) bool {
+// refreshFrom fetches the ring from n and installs it, unless it is older than v or has the epoch
+// known. It reports whether the ring was at least as new as v.
+func (c *Client) refreshFrom(n *node, v *view, known uint64) bool {
 	ctx, cancel := context.WithTimeout(c.ctx, ringTimeout)
 	defer cancel()
 	sent := c.now()
-	m, err := n.fetchRing(ctx, v.epoch)
+	m, err := n.fetchRing(ctx, known)
 	switch {
 	case err != nil:
 		return status.Code(err) == codes.Unimplemented && v.ring == nil
@@ -146,7 +153,7 @@ func (c *Client) refreshFrom(n *node, v *view) bool {
 		return false
 	}
 	c.clock.observeNodeTime(m.GetTimeMs(), sent, c.now())
-	if m.GetEpoch() == v.epoch && v.ring != nil {
+	if m.GetEpoch() == known && v.ring != nil {
 		return true
 	}
 	next, err := c.newView(m)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/internal/freeport"
 )
@@ -36,7 +37,7 @@ func TestEtcdAdvertiseHost(t *testing.T) {
 	ports := freePorts(t, c.host, 2)
 	c.adjust = func(o *Config) { o.Advertise, o.MetaClientPort, o.MetaPeerPort = outside+":1", ports[0], ports[1] }
 	n := c.start("n1")
-	require.Equal(t, []string{fmt.Sprintf("http://%s:%d", outside, ports[0])}, n.view().Topology.MetadataEndpoints)
+	require.Regexp(t, fmt.Sprintf(`^\[http://n1\.\w+@%s:%d\]$`, outside, ports[0]), fmt.Sprint(n.view().Topology.MetadataEndpoints))
 	for _, port := range ports {
 		conn, err := net.Dial("tcp", net.JoinHostPort(c.host, fmt.Sprint(port)))
 		require.NoError(t, err)
@@ -59,7 +60,7 @@ func TestEtcdMemberRejoinsOnSamePorts(t *testing.T) {
 	dir := filepath.Join(c.dir, "n3", "meta")
 	isMember := func() bool {
 		at := c.nodes["n1"].view().Topology.MetadataEndpoints
-		return meta.HasMember(dir) && len(at) == 3 && slices.Contains(at, fmt.Sprintf("http://%s:%d", c.host, ports[0]))
+		return meta.HasMember(dir) && len(at) == 3 && slices.Contains(at, c.nodes["n3"].meta.Member().ClientURL)
 	}
 	c.start("n3")
 	c.eventually("n3 is an etcd member", isMember)
@@ -71,4 +72,33 @@ func TestEtcdMemberRejoinsOnSamePorts(t *testing.T) {
 	require.NoError(t, err)
 	defer own.Close()
 	c.eventually("n3's member is a voter", func() bool { _, _, err := own.Load(t.Context()); return err == nil })
+}
+
+// TestWildcardListen starts two nodes that listen on all addresses and have no advertise setting.
+func TestWildcardListen(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 0)
+	c.useTLS() // other machines can reach these nodes
+	secure := c.adjust
+	for name, listen := range map[string]string{"n1": ":0", "n2": "0.0.0.0:0"} {
+		c.adjust = func(o *Config) { secure(o); o.Listen = listen }
+		host, _, err := net.SplitHostPort(c.start(name).Addr())
+		require.NoError(t, err)
+		require.False(t, isWildcard(host))
+	}
+	c.eventually("the nodes gossip", func() bool { return len(c.nodes["n1"].server.Gossip.Members()) == 1 })
+}
+
+// useTLS gives the nodes that start from now on certificates for the host localhost only.
+func (c *testCluster) useTLS() {
+	ca := certs.Options{CADir: c.t.TempDir()}
+	root, err := certs.CreateCA(ca)
+	require.NoError(c.t, err)
+	files := map[string]certs.Files{}
+	for _, name := range []string{"n1", "n2", "n3"} {
+		p, err := certs.CreateNode(ca, name, []string{"localhost"})
+		require.NoError(c.t, err)
+		files[name] = certs.Files{CA: root.Cert, Cert: p.Cert, Key: p.Key}
+	}
+	c.adjust = func(o *Config) { o.TLS = files[o.Name] }
 }

@@ -27,21 +27,21 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
-// TestForeignNodesAreRejected checks the errors for a node of another cluster and for a duplicate
-// name.
+// TestForeignNodesAreRejected checks that a node stays in its cluster if Join leads to another, and
+// the error for a duplicate name.
 func TestForeignNodesAreRejected(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	other := newTestCluster(t, 1)
+	id := other.nodes["n1"].ClusterID()
 	other.stop("n1")
-	o := other.config("n1")
-	o.Join = []string{c.addrs["n1"]}
-	_, err := c.tryStart(o)
-	require.ErrorContains(t, err, "belongs to cluster")
+	other.adjust = func(o *Config) { o.Join, o.hooks.staleCheckTimeout = []string{c.addrs["n1"]}, time.Nanosecond }
+	require.Equal(t, id, other.start("n1").ClusterID())
+	require.Len(t, c.nodes["n1"].view().Members, 1)
 
-	o = c.config("n1")
+	o := c.config("n1")
 	o.Dir, o.Listen, o.Join = filepath.Join(c.dir, "another"), "127.0.0.1:0", []string{c.addrs["n1"]}
-	_, err = c.tryStart(o)
+	_, err := c.tryStart(o)
 	require.ErrorContains(t, err, "node n1 is already running at "+c.addrs["n1"])
 }
 
@@ -52,7 +52,6 @@ func TestPlaintextOnlyOnLoopback(t *testing.T) {
 		want string
 		set  func(*Config)
 	}{
-		{"listen is the wildcard address 0.0.0.0:0: set advertise", func(o *Config) { o.Listen = "0.0.0.0:0" }},
 		{"listen is 0.0.0.0:0, " + refused, func(o *Config) { o.Listen, o.Advertise = "0.0.0.0:0", "127.0.0.1:1" }},
 		{"listen is 203.0.113.1:1, " + refused, func(o *Config) { o.Listen = "203.0.113.1:1" }},
 		{"listen is db1:1, " + refused, func(o *Config) { o.Listen = "db1:1" }},
@@ -252,7 +251,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		want                                     string // expected in the stream's status
 		failure                                  string // expected in a response frame
 	}{
-		{name: "cluster", cluster: "other", want: `belongs to cluster "other", but this node belongs to "` + n.ClusterID() + `"`, code: codes.FailedPrecondition},
+		{name: "cluster", cluster: "other", want: "belongs to cluster " + n.ClusterID() + ", not to cluster other", code: codes.Unavailable},
 		{name: "no handshake", cluster: "-", number: "-", to: "-", protocol: "-", want: `node "n9" speaks peer protocol 0, but this node speaks ` + protocol, code: codes.FailedPrecondition},
 		{name: "protocol", protocol: "1", want: `node "n9" speaks peer protocol 1, but this node speaks ` + protocol, code: codes.FailedPrecondition},
 		{name: "other node", to: "7", want: `node "n9" tried to reach node 7, but this is node 1 (n1)`, code: codes.FailedPrecondition},

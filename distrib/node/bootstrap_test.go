@@ -52,7 +52,7 @@ func TestStaleCopyStartsFirst(t *testing.T) {
 		ended <- err
 	}()
 	c.eventually("n3's etcd member is listening", func() bool {
-		conn, err := net.Dial("tcp", strings.TrimPrefix(member.ClientURL, "http://"))
+		conn, err := net.Dial("tcp", member.ClientURL[strings.Index(member.ClientURL, "@")+1:])
 		if err == nil {
 			err = conn.Close()
 		}

@@ -25,6 +25,11 @@ type clusterServer struct {
 // Ring implements api.ClusterServer.
 func (s clusterServer) Ring(_ context.Context, r *api.RingRequest) (*api.RingResponse, error) {
 	response := ringToAPI(s.view().Topology, r.KnownEpoch)
+	for _, m := range response.Members { // the topology lags while etcd is unavailable
+		if addr, ok := s.server.AddrOf(m.Id); ok {
+			m.Addr = addr
+		}
+	}
 	if now, err := s.server.Time.Checked(); err == nil {
 		response.TimeMs = now.Earliest.UnixMilli()
 	}

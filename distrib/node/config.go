@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -32,7 +33,8 @@ type Config struct {
 	// port. The default is 127.0.0.1:7800.
 	Listen string
 	// Advertise is the host:port at which clients and other nodes reach the gRPC server. The
-	// default is the listen address. Advertise is required if Listen is a wildcard address.
+	// default is the listen address. If that is a wildcard, the default is the IP address that the
+	// machine uses to reach the nodes in Join, or else that of its default route.
 	Advertise string
 	// HTTP is the host:port that serves health checks, metrics and profiles. Port 0 picks a free
 	// port. If HTTP is empty, the node runs no HTTP server.
@@ -41,26 +43,25 @@ type Config struct {
 	// host of Listen.
 	Gossip string
 
-	// Join lists the gRPC addresses of some nodes of the cluster, and may include this node's own. A
-	// node that restarts finds its cluster through Dir, and needs Join only if all other nodes have
-	// new addresses. A node with an empty Dir needs Join, BootstrapExpect or both.
+	// Join lists the gRPC addresses of some nodes of the cluster, and may include this node's own.
+	// A node that restarts finds its cluster through Dir, and needs Join only if all other nodes
+	// have new addresses. A node with an empty Dir needs Join, BootstrapExpect or both.
 	Join []string
 	// BootstrapExpect allows the creation of a cluster once this many nodes with empty directories
 	// have met, and every address in Join has answered as empty. Give all nodes the same Join and
 	// BootstrapExpect, and start them concurrently. 1 creates a cluster with only this node. A node
 	// that finds an existing cluster joins it, so the setting can stay in place.
 	BootstrapExpect int
-	// BootstrapWait is how long a node waits before it creates a cluster on its own. If the node has
-	// lost its directory, the other nodes of its cluster contact it in that time, and it rejoins
-	// them. The default is 2 seconds. A negative value disables the wait, and so does port 0 in
-	// Listen.
+	// BootstrapWait is how long a node waits before it creates a cluster. If the node has lost its
+	// directory, the other nodes of its cluster contact it in that time, and it rejoins them. The
+	// default is 3 seconds. A negative value disables the wait, and so does port 0 in Listen.
 	BootstrapWait time.Duration
 	// Etcd lists the endpoints of an external etcd cluster that stores the cluster metadata. By
 	// default the nodes run an embedded etcd cluster.
 	Etcd []string
 	// MetaClientPort and MetaPeerPort are the client and peer ports of the node's embedded etcd
 	// member. The member listens on the host of Listen and advertises the host of Advertise. Port 0
-	// picks a free port. An existing member keeps the ports that it was created with.
+	// picks a free port.
 	MetaClientPort, MetaPeerPort int
 
 	// Zone is the node's failure domain, such as a rack. The replicas of a key are placed in
@@ -245,11 +246,6 @@ func (c Config) resolve() (Config, error) {
 	if err != nil {
 		return c, err
 	}
-	if c.Gossip == "" {
-		if c.Gossip, err = defaultGossipAddr(c.Listen); err != nil {
-			return c, fmt.Errorf("node %s: %w", c.Name, err)
-		}
-	}
 	if _, port, _ := parseHostPort(c.Listen); port == 0 { // no earlier cluster knows this address
 		c.BootstrapWait = -1
 	}
@@ -274,9 +270,6 @@ func (c *Config) checkConsistency() (problems []error) {
 		if required.value == "" {
 			add("%[1]s is required: set --%[1]s, CAMBIUM_%[2]s, or %[1]s in the configuration", required.key, strings.ToUpper(required.key))
 		}
-	}
-	if host, _, _ := net.SplitHostPort(c.Listen); c.Advertise == "" && (host == "" || net.ParseIP(host).IsUnspecified()) {
-		add("listen is the wildcard address %s: set advertise to the address at which other nodes reach this one", c.Listen)
 	}
 	if c.BootstrapExpect > 1 && len(c.Join) == 0 {
 		add("bootstrap-expect is %d, but join is empty: set join to the addresses of the nodes, or set bootstrap-expect to 1", c.BootstrapExpect)
@@ -338,22 +331,26 @@ func (c *Config) loadCertificates() (*certs.Security, error) {
 	return s, s.CheckNode(c.Name)
 }
 
-// defaultGossipAddr returns an IP address of the host in listen, with port 0.
-func defaultGossipAddr(listen string) (string, error) {
-	host, _, _ := net.SplitHostPort(listen) // already validated
-	addr, err := net.ResolveIPAddr("ip", host)
-	if err != nil {
-		return "", fmt.Errorf("resolve the listen host for gossip: %w", err)
-	}
-	return net.JoinHostPort(addr.String(), "0"), nil
-}
-
 // credentials returns the gRPC credentials for connections to other nodes.
 func (c *Config) credentials() credentials.TransportCredentials {
 	if c.security == nil {
 		return insecure.NewCredentials()
 	}
-	return c.security.Client()
+	return anyNode{c.security.Client()}
+}
+
+// anyNode verifies that the server is a node of the cluster, whatever its host. A node can
+// therefore move to an address that its certificate does not list.
+type anyNode struct {
+	credentials.TransportCredentials
+}
+
+func (c anyNode) ClientHandshake(ctx context.Context, _ string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return c.TransportCredentials.ClientHandshake(ctx, certs.NodeHost, raw)
+}
+
+func (c anyNode) Clone() credentials.TransportCredentials {
+	return anyNode{c.TransportCredentials.Clone()}
 }
 
 // metaTLS returns the TLS files for etcd.

@@ -63,7 +63,7 @@ tls: {ca: ca.crt, cert: n1.crt}
 	c.origins, c.Logger = nil, nil
 	require.Equal(t, Config{
 		Name: "n1", Dir: "/data", Listen: "10.0.0.1:7800", Join: []string{"10.0.0.2:7800", "10.0.0.3:7800"},
-		Etcd: []string{"10.0.0.9:2379", "https://10.0.0.8:2379"}, Weight: 4, Replicas: 3, BootstrapWait: 2 * time.Second, Sync: SyncPerWrite, SyncSpacing: 3 * time.Millisecond, Memory: 512 << 20, HintBytes: 2 << 30, HintRate: 64 << 20, ReapAfter: 6 * time.Hour, MaxClockOffset: 500 * time.Millisecond, MaxOperations: 100, MaxOperationBytes: 256 << 20,
+		Etcd: []string{"10.0.0.9:2379", "https://10.0.0.8:2379"}, Weight: 4, Replicas: 3, BootstrapWait: 3 * time.Second, Sync: SyncPerWrite, SyncSpacing: 3 * time.Millisecond, Memory: 512 << 20, HintBytes: 2 << 30, HintRate: 64 << 20, ReapAfter: 6 * time.Hour, MaxClockOffset: 500 * time.Millisecond, MaxOperations: 100, MaxOperationBytes: 256 << 20,
 		TLS: certs.Files{CA: "ca.crt", Cert: "n1.crt", Key: "n1.key"}, allowFaults: true, logLevel: slog.LevelInfo,
 	}, c)
 }
@@ -117,7 +117,8 @@ func TestLoadConfigErrors(t *testing.T) {
 		{"name: &a n1\ndir: *a", "c.yaml:1: name must be a plain string value"},
 		{"name: !!binary bjE=", "c.yaml:1: name must be a plain string value"},
 		{"dir: d", "name is required: set --name, CAMBIUM_NAME, or name in the configuration"},
-		{"name: n\ndir: d\nlisten: :7800\ninsecure: true", "listen is the wildcard address :7800: set advertise to the address at which other nodes reach this one"},
+		{"name: n\ndir: d\nbootstrap-expect: 3", "bootstrap-expect is 3, but join is empty"},
+		{"bootstrap-expect: -1", "want the number of nodes of the new cluster"},
 		{"name: n\ndir: d\ntls: {ca: a}", `tls.ca is "a", tls.cert is "" and tls.key is "": set all three or none`},
 		{"name: n\ndir: d\ninsecure: true\ntls: {ca: a, cert: b, key: c}", `insecure is true and tls.ca is a: remove one of the two settings`},
 		{"name: n\ndir: d\nclock-offset: 2", `clock-offset is "2": want a duration such as -1500ms`},

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
@@ -21,13 +22,19 @@ type metaClient struct {
 
 func (m *metaClient) cachePath() string { return filepath.Join(m.n.cfg.Dir, "topology") }
 
-func (m *metaClient) Open(ctx context.Context, seeds []string) (err error) {
+func (m *metaClient) options() meta.Options {
 	n := m.n
-	o := meta.Options{Dir: n.metaDir(), Name: n.cfg.Name, Seeds: seeds, External: n.cfg.Etcd, TLS: n.cfg.metaTLS(), Logger: n.cfg.Logger}
-	o.Address = meta.Address{ListenHost: n.listenHost, ClientPort: n.cfg.MetaClientPort, PeerPort: n.cfg.MetaPeerPort}
-	if o.Address.Host, _, err = net.SplitHostPort(n.Addr()); err != nil {
-		return err
+	host, _, _ := net.SplitHostPort(n.Addr()) // already validated
+	return meta.Options{
+		Dir: n.metaDir(), Name: n.cfg.Name, External: n.cfg.Etcd, TLS: n.cfg.metaTLS(), Logger: n.cfg.Logger,
+		Address:  meta.Address{ListenHost: n.listenHost, Host: host, ClientPort: n.cfg.MetaClientPort, PeerPort: n.cfg.MetaPeerPort},
+		Reported: n.server.EtcdMembers,
 	}
+}
+
+func (m *metaClient) Open(ctx context.Context, cluster string, seeds []string) (err error) {
+	n, o := m.n, m.options()
+	o.ClusterID, o.Seeds = cluster, seeds
 	if m.store, err = meta.Open(ctx, o); err != nil {
 		return err
 	}
@@ -41,6 +48,8 @@ func (m *metaClient) Cached() *core.Topology { return meta.ReadCached(m.cachePat
 func (m *metaClient) Endpoints() []string { return m.store.Endpoints() }
 
 func (m *metaClient) HasMember() bool { return meta.HasMember(m.n.metaDir()) }
+
+func (m *metaClient) Member() core.EtcdMember { return meta.OwnMember(m.options()) }
 
 func (m *metaClient) MoveAside(incarnation uint64) error {
 	to := asidePath(m.n.metaDir(), incarnation)
@@ -77,6 +86,26 @@ func (n *Node) reconcileEtcd(ctx context.Context) {
 	}
 	if err != nil && ctx.Err() == nil {
 		n.cfg.Logger.Debug("failed to reconcile etcd membership", "error", err)
+	}
+}
+
+// etcdGrowthTimeout limits how long awaitEtcdMembers waits, in case a founding member has died.
+const etcdGrowthTimeout = 20 * time.Second
+
+// awaitEtcdMembers delays the end of a founding member's start until etcd has three voters. Until
+// then, the metadata depends on the disk of the node that created the cluster.
+func (n *Node) awaitEtcdMembers(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, etcdGrowthTimeout)
+	defer cancel()
+	for ctx.Err() == nil && n.server.IsFounder() && len(n.cfg.Etcd) == 0 {
+		if t := n.view().Topology; len(t.Members) < 3 || len(t.MetadataEndpoints) >= 3 {
+			return
+		}
+		select {
+		case n.reconcileWake <- struct{}{}:
+			time.Sleep(100 * time.Millisecond)
+		case <-ctx.Done():
+		}
 	}
 }
 

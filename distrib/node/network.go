@@ -37,8 +37,9 @@ func (n network) Stage(ctx context.Context, addr string, r *api.StageRequest) (*
 
 func (n network) StartGossip(seeds []string, onChange func()) (server.Gossip, error) {
 	t := n.view().Topology
+	bind, ip := n.gossipAddrs(context.Background())
 	g, err := gossip.Start(gossip.Options{
-		ClusterID: t.ClusterID, Node: n.server.Self().ID, Name: n.cfg.Name, Bind: n.cfg.Gossip, Seeds: seeds, Key: t.Secret,
+		ClusterID: t.ClusterID, Node: n.server.Self().ID, Name: n.cfg.Name, Bind: bind, AdvertiseIP: ip, Seeds: seeds, Key: t.Secret,
 		Faults: &n.faults, Logger: n.cfg.Logger, OnChange: func(uint64, core.Liveness) { onChange() },
 	})
 	if err != nil {
@@ -51,7 +52,7 @@ func (n network) StartGossip(seeds []string, onChange func()) (server.Gossip, er
 func (n network) Transport() server.Transport {
 	s := n.server
 	c := transport.NewClient(transport.ClientOptions{
-		Self: n.identity, Local: s, Addr: n.addrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
+		Self: n.identity, Local: s, Addr: s.AddrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
 		Faults: &n.faults, Credentials: n.cfg.credentials(), Versions: n.peerVersions,
 	})
 	n.onClose(func() error { c.Close(); return n.conns.close() })
@@ -84,11 +85,6 @@ func (n *Node) nodesOnly() grpc.ServiceRegistrar {
 		return n.grpc
 	}
 	return certs.RequireNode(n.grpc)
-}
-
-func (n *Node) addrOf(id uint64) (string, bool) {
-	m, ok := n.view().Members[id]
-	return m.Addr, ok
 }
 
 // connPool holds gRPC connections to other nodes, for calls that do not use the peer transport.

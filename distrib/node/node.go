@@ -59,6 +59,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -85,10 +86,11 @@ type Node struct {
 	listenHost string // the IP address that Config.Listen resolved to
 	httpAddr   string
 
-	versionFile *meta.VersionFile
-	refused     sync.Map // member ID to the version.Window with which it last failed to start
-	storage     atomic.Pointer[storageSample]
-	lastProbe   atomic.Pointer[metadataProbe]
+	versionFile   *meta.VersionFile
+	refused       sync.Map // member ID to the version.Window with which it last failed to start
+	storage       atomic.Pointer[storageSample]
+	lastProbe     atomic.Pointer[metadataProbe]
+	reconcileWake chan struct{} // triggers reconcileEtcd ahead of its interval
 
 	registry   *prometheus.Registry
 	operations *observe.Operations
@@ -117,7 +119,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, startTime: time.Now()}
+	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1)}
 	n.faults.SetClockOffset(cfg.clockOffset)
 	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.startHTTP, n.listen, n.startServer} {
 		if err := step(ctx); err != nil {
@@ -129,6 +131,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n.server.AwaitClock(ctx)
 	n.server.AwaitRebuild(ctx)
 	n.server.GossipState()
+	n.awaitEtcdMembers(ctx)
 	n.updateHealth(ctx)
 	n.server.Every(nil, n.updateHealth)
 	v := n.view()
@@ -237,7 +240,7 @@ func (n *Node) startServer(ctx context.Context) error {
 	n.registerMetrics()
 	s.Every(nil, n.sampleStorage)
 	s.Every(nil, n.monitorMetadata)
-	s.Every(nil, func(ctx context.Context) {
+	s.Every(n.reconcileWake, func(ctx context.Context) {
 		n.conns.prune(s.View())
 		if !s.HasLeft() {
 			n.reconcileEtcd(ctx)
@@ -247,13 +250,13 @@ func (n *Node) startServer(ctx context.Context) error {
 }
 
 // listen starts the gRPC server. Until the node is ready, only earlyServices accept calls.
-func (n *Node) listen(context.Context) error {
+func (n *Node) listen(ctx context.Context) error {
 	l, err := net.Listen("tcp", n.cfg.Listen)
 	if err != nil {
 		return err
 	}
 	n.listenHost, _, _ = net.SplitHostPort(l.Addr().String()) // a listener's address always has a port
-	n.server = server.New(n.options(cmp.Or(n.cfg.Advertise, l.Addr().String())))
+	n.server = server.New(n.options(cmp.Or(n.cfg.Advertise, n.cfg.advertised(ctx, l.Addr().String()))))
 	n.grpc = grpc.NewServer(n.serverOptions()...)
 	n.health = health.NewServer()
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
@@ -281,13 +284,13 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 		grpc.StaticStreamWindowSize(transport.WindowBytes), grpc.StaticConnWindowSize(transport.WindowBytes),
 		grpc.WaitForHandlers(true), // handlers must return before the store is closed
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, r any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-			if err := n.checkReady(info.FullMethod); err != nil {
+			if err := n.checkReady(ctx, info.FullMethod); err != nil {
 				return nil, err
 			}
 			return next(ctx, r)
 		}),
 		grpc.ChainStreamInterceptor(func(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-			if err := n.checkReady(info.FullMethod); err != nil {
+			if err := n.checkReady(stream.Context(), info.FullMethod); err != nil {
 				return err
 			}
 			return next(srv, stream)
@@ -302,12 +305,18 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 // earlyServices lists the method prefixes that are served before the node is ready.
 var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Faults/", "/grpc."}
 
-// checkReady rejects a call to any other service while the node is not ready.
-func (n *Node) checkReady(method string) error {
-	if n.ready.Load() || slices.ContainsFunc(earlyServices, func(p string) bool { return len(method) > len(p) && method[:len(p)] == p }) {
+// checkReady rejects a call to any other service while the node is not ready, or if the caller
+// expects another cluster.
+func (n *Node) checkReady(ctx context.Context, method string) error {
+	switch want := metadata.ValueFromIncomingContext(ctx, api.ClusterHeader); {
+	case slices.ContainsFunc(earlyServices, func(p string) bool { return len(method) > len(p) && method[:len(p)] == p }):
 		return nil
+	case !n.ready.Load():
+		return service.NotReady(n.cfg.Name)
+	case len(want) > 0 && want[0] != n.ClusterID():
+		return service.WrongCluster(n.cfg.Name, n.ClusterID(), want[0])
 	}
-	return service.NotReady(n.cfg.Name)
+	return nil
 }
 
 // Close stops the node. It rejects new requests, waits for in-flight work, notifies the other nodes

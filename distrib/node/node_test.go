@@ -151,7 +151,7 @@ func (c *testCluster) init(t *testing.T, n int) {
 
 func (c *testCluster) config(name string) Config {
 	o := Config{
-		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", Etcd: c.etcd, Sync: SyncPerWrite, allowFaults: true,
+		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", Etcd: c.etcd, Sync: SyncPerWrite, BootstrapWait: -1, allowFaults: true,
 		hooks: testHooks{openStore: c.disks.open, staleCheckTimeout: c.staleCheckTimeout},
 	}
 	if testing.Verbose() {
@@ -165,7 +165,7 @@ func (c *testCluster) config(name string) Config {
 			o.Join = append(o.Join, addr)
 		}
 	}
-	if len(c.addrs) == 0 {
+	if len(o.Join) == 0 {
 		o.BootstrapExpect = 1
 	}
 	if c.adjust != nil {

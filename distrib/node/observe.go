@@ -1,10 +1,8 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
-	"net"
 	"slices"
 	"time"
 
@@ -18,7 +16,7 @@ const httpShutdownTimeout = time.Second
 
 // startHTTP creates the metrics registry and, if configured, starts the HTTP server. The server
 // also runs while the node is starting and draining.
-func (n *Node) startHTTP(context.Context) error {
+func (n *Node) startHTTP(ctx context.Context) error {
 	n.registry = observe.NewRegistry()
 	n.operations = observe.NewOperations(n.registry)
 	if n.cfg.HTTP == "" {
@@ -37,21 +35,8 @@ func (n *Node) startHTTP(context.Context) error {
 		defer cancel()
 		return s.Close(ctx)
 	})
-	n.httpAddr = advertisedAddr(s.Addr(), cmp.Or(n.cfg.Advertise, n.cfg.Listen))
+	n.httpAddr = n.cfg.advertised(ctx, s.Addr())
 	return nil
-}
-
-// advertisedAddr returns the address at which other machines reach a listener on addr. If addr has
-// a wildcard host, it substitutes the host of advertised.
-func advertisedAddr(addr, advertised string) string {
-	host, port, err := net.SplitHostPort(addr)
-	if err != nil || !net.ParseIP(host).IsUnspecified() {
-		return addr
-	}
-	if host, _, err = net.SplitHostPort(advertised); err != nil {
-		return addr
-	}
-	return net.JoinHostPort(host, port)
 }
 
 // HTTPAddr returns the advertised host:port of the node's HTTP server, or "" if it has none.

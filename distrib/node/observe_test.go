@@ -96,6 +96,6 @@ func TestAdvertisedAddr(t *testing.T) {
 		{"0.0.0.0:1", "10.0.0.1:7800", "10.0.0.1:1"},
 		{"[::]:1", "db1:7800", "db1:1"},
 	} {
-		require.Equal(t, c[2], advertisedAddr(c[0], c[1]))
+		require.Equal(t, c[2], (&Config{Advertise: c[1]}).advertised(t.Context(), c[0]))
 	}
 }

@@ -57,7 +57,7 @@ var settings = []setting{
 		func(c *Config) *string { return &c.Dir }, nil),
 	addressSetting("listen", "127.0.0.1:7800", "gRPC address for clients and other nodes; port 0 picks a free port",
 		func(c *Config) *string { return &c.Listen }, checkListenAddr),
-	addressSetting("advertise", "", "gRPC address at which clients and other nodes reach this node (default: the listen address)",
+	addressSetting("advertise", "", "gRPC address at which clients and other nodes reach this node (default: the listen address, or an address of this machine if that is a wildcard)",
 		func(c *Config) *string { return &c.Advertise }, optional(checkDialAddr)),
 	addressSetting("http", "", "HTTP address for health checks, metrics and profiles; port 0 picks a free port (default: disabled)",
 		func(c *Config) *string { return &c.HTTP }, optional(checkListenAddr)),
@@ -67,7 +67,7 @@ var settings = []setting{
 		func(c *Config) *[]string { return &c.Join }, checkDialAddr),
 	{"bootstrap-expect", "number", "0", "create a cluster once this many empty nodes have met and every join address has answered as empty; 1 starts a single node, and 0 never creates a cluster",
 		setBootstrapExpect, func(c *Config) string { return strconv.Itoa(c.BootstrapExpect) }},
-	pauseSetting("bootstrap-wait", 2*time.Second, time.Hour, "how long an empty node waits for its former cluster to contact it before it creates a cluster on its own; 0s disables the wait",
+	pauseSetting("bootstrap-wait", 3*time.Second, time.Hour, "how long an empty node waits for its former cluster to contact it before it creates a new one; 0s disables the wait",
 		func(c *Config) *time.Duration { return &c.BootstrapWait }),
 	listSetting("etcd", "endpoints of an external etcd for the cluster metadata (default: the nodes run an embedded etcd)",
 		func(c *Config) *[]string { return &c.Etcd }, checkEtcdEndpoint),
@@ -325,7 +325,7 @@ func checkDialAddr(text string) error {
 	switch {
 	case err != nil:
 		return err
-	case host == "" || net.ParseIP(host).IsUnspecified():
+	case isWildcard(host):
 		return errors.New("want a specific host, not a wildcard address")
 	case port == 0:
 		return errors.New("invalid port 0, want 1 to 65535")

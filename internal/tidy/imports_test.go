@@ -91,7 +91,7 @@ var allowed = map[string][]string{
 	"distrib/internal/health":         {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/version"},
 	"distrib/internal/testing/check":  {"distrib"},
 	"distrib/client": {
-		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/core",
+		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",
 		"distrib/internal/gather", "distrib/internal/ring", "distrib/internal/rpcutil",
 		"distrib/internal/vclock",
 	},

@@ -54,6 +54,12 @@ type Topology struct {
 // ClusterVersion returns the version of the formats that the nodes store. See package version.
 func (t *Topology) ClusterVersion() uint32 { return max(t.Version, version.First) }
 
+// EtcdMember describes a node's member of the embedded etcd cluster.
+type EtcdMember struct {
+	ClusterID          string // ID of the Cambium cluster; set only for a node's own member
+	PeerURL, ClientURL string
+}
+
 // Change is a rebalance, which moves ranges to new owners. Each of its stages starts a new epoch.
 type Change struct {
 	ID         string

@@ -49,14 +49,15 @@ type Faults interface {
 
 // Options configures a Gossip. ClusterID, Node, Name and Bind are required.
 type Options struct {
-	ClusterID string // messages from other clusters are ignored
-	Node      uint64
-	Name      string
-	Bind      string   // IP:port for UDP and TCP; port 0 picks a free port
-	Seeds     []string // gossip addresses of some other nodes
-	Key       []byte   // AES-GCM key of 16, 24 or 32 bytes, shared by all nodes
-	Faults    Faults   // may be nil
-	Logger    *slog.Logger
+	ClusterID   string // messages from other clusters are ignored
+	Node        uint64
+	Name        string
+	Bind        string   // IP:port for UDP and TCP; port 0 picks a free port
+	AdvertiseIP string   // the address of this node if Bind is a wildcard
+	Seeds       []string // gossip addresses of some other nodes
+	Key         []byte   // AES-GCM key of 16, 24 or 32 bytes, shared by all nodes
+	Faults      Faults   // may be nil
+	Logger      *slog.Logger
 	// OnChange is called when a peer's liveness changes. If the change is caused only by old
 	// request outcomes expiring, the call happens on the next query for that peer. OnChange must
 	// not call methods of the Gossip.
@@ -107,6 +108,7 @@ func (g *Gossip) config() (*memberlist.Config, error) {
 	c := memberlist.DefaultLANConfig()
 	c.Name, c.Label, c.SecretKey = g.opts.Name, g.opts.ClusterID, g.opts.Key
 	c.BindAddr, c.BindPort, c.AdvertisePort = host, port, port
+	c.AdvertiseAddr = g.opts.AdvertiseIP
 	c.GossipNodes = 2
 	c.EnableCompression = false // it would allocate 64 KiB for each packet of about 100 bytes
 	c.GossipInterval = 100 * time.Millisecond

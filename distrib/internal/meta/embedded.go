@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/url"
+	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -16,6 +17,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // TLS names the PEM files for etcd connections. The certificate and key are reloaded for each
@@ -23,15 +26,16 @@ import (
 type TLS struct {
 	CA, Cert, Key string
 	// Host is a host name that every node's certificate contains. Members reject certificates
-	// without it, so that a client certificate from the same CA cannot modify the topology. An
-	// external etcd need not have it. If Host is empty, any certificate from the CA is accepted.
+	// without it, so that a client certificate from the same CA cannot modify the topology. It is
+	// verified instead of the dialed host, so that a member can move. An external etcd need not
+	// have it. If Host is empty, any certificate from the CA is accepted.
 	Host string
 }
 
 func (t TLS) info() transport.TLSInfo {
 	info := transport.TLSInfo{TrustedCAFile: t.CA, CertFile: t.Cert, KeyFile: t.Key, ClientCertAuth: t.CA != ""}
 	if t.Host != "" {
-		info.AllowedHostnames = []string{t.Host}
+		info.AllowedHostnames, info.ServerName = []string{t.Host}, t.Host
 		info.SkipClientSANVerify = true // otherwise etcd requires the caller's source IP in its certificate
 	}
 	return info
@@ -50,20 +54,24 @@ type EmbeddedOptions struct {
 	Name    string // unique among the members
 	Address Address
 	TLS     TLS
-	Logger  *slog.Logger // receives warnings and errors; may be nil
+	Logger  *slog.Logger // may be nil
+	// ClusterID and Reported are optional. See Options.
+	ClusterID string
+	Reported  func() []core.EtcdMember
 }
 
 // Embedded is an etcd member running in this process.
 type Embedded struct {
-	client binding
-	etcd   *embed.Etcd
-	quiet  *atomic.Bool // set during Close to suppress etcd's log
-	once   sync.Once    // makes Close idempotent
+	client      binding
+	etcd        *embed.Etcd
+	quiet       *atomic.Bool // set during Close to suppress etcd's log
+	once        sync.Once    // makes Close idempotent
+	redirecting sync.WaitGroup
 }
 
 // StartEmbedded starts a member and waits until it is ready or ctx is done. A restarted member is
 // not ready until it reaches a quorum. If ctx is done first, StartEmbedded still returns the
-// member.
+// member, unless it was to create a new etcd cluster.
 //
 // StartEmbedded fails if the member has run before and its data is missing. Such a member would
 // reuse its identity without remembering its Raft votes and log.
@@ -76,35 +84,57 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 	if err != nil {
 		return nil, fmt.Errorf("start etcd member %s in %s: %w", options.Name, options.Dir, err)
 	}
-	clientPort, clientErr := s.bind(s.ClientURL, options)
-	peerPort, peerErr := s.bind(s.PeerURL, options)
-	if err := errors.Join(clientErr, peerErr); err != nil {
-		return nil, err
+	// A first member that crashed in its first start has stored nothing, and its Raft log may lack
+	// the entry that makes it a voter.
+	creating := s.Join == "" && !s.Served
+	if creating {
+		if err := os.RemoveAll(filepath.Join(options.Dir, etcdDataDir)); err != nil {
+			return nil, err
+		}
 	}
-	if !clientPort.matchesOptions(options, options.Address.ClientPort) || !peerPort.matchesOptions(options, options.Address.PeerPort) {
-		options.Logger.Warn("etcd member keeps the URLs that it was created with, although the settings specify a different host, port or TLS mode",
-			"client", s.ClientURL, "peer", s.PeerURL, "listen", clientPort.listen.Hostname())
-	}
-	quiet := new(atomic.Bool)
-	etcd, err := startEtcd(etcdConfig(options, s, clientPort, peerPort, quiet))
-	if err == nil && !s.Served {
-		s.Served = true
-		if err = writeMemberConfig(filepath.Join(options.Dir, memberFile), s); err != nil {
-			etcd.Close()
+	e := &Embedded{client: options.Address.bind(s.ClientURL), quiet: new(atomic.Bool)}
+	if e.etcd, err = startEtcd(etcdConfig(options, s, e.client, options.Address.bind(s.PeerURL), e.quiet)); err == nil {
+		if err = e.awaitReady(ctx, options, s, creating); err != nil {
+			err = errors.Join(err, e.Close())
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("start etcd member %s at %s and %s: %w", s.Name, s.ClientURL, s.PeerURL, err)
+		return nil, fmt.Errorf("start etcd member %s in %s: %w", s.Name, options.Dir, err)
+	}
+	return e, nil
+}
+
+// awaitReady completes the start of a member, and records that it has run.
+func (e *Embedded) awaitReady(ctx context.Context, options EmbeddedOptions, s memberConfig, creating bool) error {
+	server := e.etcd.Server
+	raft, err := raftTransport(server)
+	if err != nil {
+		return err
+	}
+	e.redirecting.Go(func() { redirectPeers(server, raft, options) })
+	markServed := func() error {
+		s.Served = true
+		return writeMemberConfig(filepath.Join(options.Dir, memberFile), s)
+	}
+	if !s.Served && !creating {
+		if err := markServed(); err != nil {
+			return err
+		}
 	}
 	select {
-	case <-etcd.Server.ReadyNotify():
-	case <-etcd.Server.StopNotify():
-		etcd.Close()
-		return nil, fmt.Errorf("etcd member %s in %s stopped during startup: either it was removed from the etcd cluster, or the log shows the cause", s.Name, options.Dir)
+	case <-server.ReadyNotify():
+		if creating {
+			return markServed()
+		}
+	case <-server.StopNotify():
+		return errors.New("it stopped during startup: either it was removed from the etcd cluster, or the log shows the cause")
 	case <-ctx.Done():
-		options.Logger.Warn("etcd member is waiting for a quorum", "name", s.Name)
+		if creating {
+			return context.Cause(ctx)
+		}
+		options.Logger.Info("etcd member is waiting for a quorum", "name", s.Name)
 	}
-	return &Embedded{client: clientPort, etcd: etcd, quiet: quiet}, nil
+	return nil
 }
 
 // startEtcd calls embed.StartEtcd and converts a panic or a fatal log entry into an error, so that
@@ -151,6 +181,7 @@ func (e *Embedded) Close() error {
 			e.etcd.Server.HardStop()
 		}
 		e.etcd.Close()
+		e.redirecting.Wait()
 	})
 	return nil
 }
@@ -186,7 +217,8 @@ func etcdConfig(options EmbeddedOptions, s memberConfig, clientPort, peerPort bi
 	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zapLogger(options.Logger, quiet))
 	c.LogLevel = "warn"
 	c.EnableGRPCGateway = false
-	c.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.UnaryInterceptor(recoverPanic)}
+	c.GRPCAdditionalServerOptions = append(clusterID(options.ClusterID).serverOptions(), grpc.UnaryInterceptor(recoverPanic))
+	c.MaxLearners = 2 // see stepPromotePair
 	// Changes are rare, and a busy machine must not lose its leader.
 	c.TickMs, c.ElectionMs = 250, 2500
 	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 50 // both keep values in memory

@@ -28,10 +28,12 @@ type EtcdOptions struct {
 	TLS       *tls.Config   // if nil, connections are plaintext
 	Prefix    string        // key prefix; default "cambium"
 	Timeout   time.Duration // limit for each operation; default 2 s
-	Follow    bool          // switch to the MetadataEndpoints of each topology read, as members move
 	Logger    *slog.Logger  // may be nil
 
 	dial []grpc.DialOption
+	// locate is set for an embedded etcd, and maps a member's stored URL to its current one. The
+	// client then also follows the MetadataEndpoints of the topologies that it reads.
+	locate func(stored string) string
 }
 
 // Etcd is a core.MetaStore backed by etcd. The topology is the value of the key PREFIX/topology,
@@ -44,10 +46,22 @@ type Etcd struct {
 	key     string
 	client  *clientv3.Client
 
-	mu sync.Mutex // serializes updates of the client's endpoints
+	mu       sync.Mutex // guards the fields below, and serializes updates of the client's endpoints
+	stored   []string   // the client's endpoints before locate
+	followed []string   // the MetadataEndpoints that were read last
 }
 
 var _ core.MetaStore = (*Etcd)(nil)
+
+func (o EtcdOptions) located(stored []string) []string {
+	list := slices.Clone(stored)
+	for i := range list {
+		if o.locate != nil {
+			list[i] = o.locate(list[i])
+		}
+	}
+	return list
+}
 
 // DialEtcd creates a client without waiting for a connection. If etcd is unreachable, the first
 // operation fails.
@@ -65,7 +79,7 @@ func DialEtcd(options EtcdOptions) (*Etcd, error) {
 		options.Logger = slog.New(slog.DiscardHandler)
 	}
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints:            options.Endpoints,
+		Endpoints:            options.located(options.Endpoints),
 		TLS:                  options.TLS,
 		DialOptions:          options.dial,
 		DialKeepAliveTime:    10 * time.Second,
@@ -75,7 +89,7 @@ func DialEtcd(options EtcdOptions) (*Etcd, error) {
 	if err != nil {
 		return nil, fmt.Errorf("dial etcd at %s: %w", strings.Join(options.Endpoints, ", "), err)
 	}
-	return &Etcd{options: options, key: options.Prefix + "/topology", client: client}, nil
+	return &Etcd{options: options, key: options.Prefix + "/topology", client: client, stored: options.Endpoints}, nil
 }
 
 // Endpoints returns the endpoints that the client currently uses.
@@ -181,18 +195,48 @@ func (e *Etcd) Close() error {
 	return nil
 }
 
-// decodeAndFollow decodes a stored topology. With Follow, it also switches the client to the
-// topology's endpoints.
+// decodeAndFollow decodes a stored topology. If it lists other members of the embedded etcd than
+// the previous one, the client switches to them.
 func (e *Etcd) decodeAndFollow(kv *mvccpb.KeyValue) (*core.Topology, error) {
 	t, err := decode(kv.Value)
-	if err == nil && e.options.Follow && len(t.MetadataEndpoints) > 0 {
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		if !slices.Equal(t.MetadataEndpoints, e.client.Endpoints()) {
-			e.client.SetEndpoints(t.MetadataEndpoints...)
-		}
+	if err == nil && e.options.locate != nil && len(t.MetadataEndpoints) > 0 {
+		e.changeEndpoints(func(stored []string) []string {
+			if slices.Equal(t.MetadataEndpoints, e.followed) {
+				return stored
+			}
+			e.followed = slices.Clone(t.MetadataEndpoints)
+			return e.followed
+		})
 	}
 	return t, err
+}
+
+// changeEndpoints points the client at the current URLs of the members that change returns. change
+// runs with e.mu held.
+func (e *Etcd) changeEndpoints(change func(stored []string) []string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.stored = change(e.stored)
+	if current := e.options.located(e.stored); !slices.Equal(current, e.client.Endpoints()) {
+		e.client.SetEndpoints(current...)
+	}
+}
+
+func (e *Etcd) setEndpoints(list []string) {
+	e.changeEndpoints(func([]string) []string { return list })
+}
+
+// dropEndpoint makes the client stop using a member. It returns false and does nothing if the
+// client knows no other.
+func (e *Etcd) dropEndpoint(memberURL string) (dropped bool) {
+	e.changeEndpoints(func(stored []string) []string {
+		others := without(stored, memberURL)
+		if dropped = len(others) > 0; dropped {
+			return others
+		}
+		return stored
+	})
+	return dropped
 }
 
 // diagnose wraps err in core.ErrMetaDown and adds the state of each endpoint. It returns err

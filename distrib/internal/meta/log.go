@@ -11,7 +11,9 @@ import (
 )
 
 // zapLogger returns a zap logger that forwards etcd's warnings and errors to an slog.Logger. It
-// rate-limits each message, because etcd logs every failed attempt while a peer is down.
+// rate-limits each message, because etcd logs every failed attempt while a peer is down. Warnings
+// get the debug level: etcd issues dozens in a healthy start, and the node itself reports an etcd
+// that is unavailable.
 //
 // A fatal entry ends only the calling goroutine, not the process. A member that cannot write its
 // WAL is lost, but the node can still serve its data.
@@ -45,8 +47,9 @@ func (c slogCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zap
 }
 
 func (c slogCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
-	level := slog.LevelWarn
-	if entry.Level > zapcore.WarnLevel {
+	level := slog.LevelDebug
+	// A new member logs this error if it has applied no write yet, and retries.
+	if entry.Level > zapcore.WarnLevel && entry.Message != "failed to update storage version" {
 		level = slog.LevelError
 	}
 	c.to.Log(context.Background(), level, "etcd: "+entry.Message, attributes(fields)...)

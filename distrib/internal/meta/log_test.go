@@ -15,13 +15,13 @@ import (
 func TestLog(t *testing.T) {
 	var out bytes.Buffer
 	quiet := new(atomic.Bool)
-	l := zapLogger(slog.New(slog.NewTextHandler(&out, nil)), quiet)
+	l := zapLogger(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})), quiet)
 	for range 100 {
 		l.Warn("no answer", zap.String("from", "n2"))
 		l.Info("informational message")
 	}
 	l.Error("no space is left")
-	require.Equal(t, maxRepeatsPerMinute, strings.Count(out.String(), `level=WARN msg="etcd: no answer" from=n2`))
+	require.Equal(t, maxRepeatsPerMinute, strings.Count(out.String(), `level=DEBUG msg="etcd: no answer" from=n2`))
 	require.Equal(t, maxRepeatsPerMinute+1, strings.Count(out.String(), "\n"))
 	require.Contains(t, out.String(), `level=ERROR msg="etcd: no space is left"`)
 	quiet.Store(true)

@@ -6,13 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"go.etcd.io/etcd/server/v3/storage/wal"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // A node joins and leaves the embedded etcd cluster in steps. Each step is durable before the next
@@ -36,10 +37,10 @@ const (
 // memberConfig is the configuration that a member must restart with. It is stored as JSON, so the
 // field names must not change.
 type memberConfig struct {
-	Name, ClientURL, PeerURL string
-	ListenHost               string // first listen host, if it differed from the host in the URLs
-	Join                     string // initial cluster as NAME=PEERURL,...; empty for the first member
-	Served                   bool   // the member has started before, so its data must exist
+	Name, ClusterID    string
+	ClientURL, PeerURL string // as of the last start
+	Join               string // initial cluster as NAME=PEERURL,...; empty for the first member
+	Served             bool   // the member has started before, so its data must exist
 }
 
 // errDataMissing means that a member has started before, but its etcd data directory is gone.
@@ -53,45 +54,56 @@ func HasMember(dir string) bool {
 	return err == nil
 }
 
+// OwnMember returns the member in o.Dir with the URLs that it has under the settings in o, even if
+// it has not started yet. It returns the zero value if there is no member.
+func OwnMember(o Options) core.EtcdMember {
+	t, err := readMemberConfig(filepath.Join(o.Dir, memberFile))
+	if err != nil {
+		return core.EtcdMember{}
+	}
+	t = t.relocated(o.embedded())
+	return core.EtcdMember{ClusterID: t.ClusterID, PeerURL: t.PeerURL, ClientURL: t.ClientURL}
+}
+
 // hasData reports whether dir contains an etcd WAL.
 func hasData(dir string) bool { return wal.Exist(filepath.Join(dir, etcdDataDir, "member", "wal")) }
 
 // dataLost reports whether the member has started before but has no data in dir.
 func (t memberConfig) dataLost(dir string) bool { return t.Served && !hasData(dir) }
 
-// loadOrCreateMember reads the member file in options.Dir, or creates it from options.
+// loadOrCreateMember reads the member file in options.Dir, or creates it. It updates the member's
+// URLs from options.
 func loadOrCreateMember(options EmbeddedOptions) (t memberConfig, err error) {
 	path := filepath.Join(options.Dir, memberFile)
 	t, err = readMemberConfig(path)
-	switch {
-	case err == nil && t.Name != options.Name:
-		return t, fmt.Errorf("the directory belongs to member %s", t.Name)
-	case err == nil && t.dataLost(options.Dir):
-		return t, errDataMissing
-	case !errors.Is(err, fs.ErrNotExist):
-		return t, err
-	case hasData(options.Dir):
+	switch missing := errors.Is(err, fs.ErrNotExist); {
+	case missing && hasData(options.Dir):
 		return t, fmt.Errorf("%s contains etcd data, but the member file next to it is missing", filepath.Join(options.Dir, etcdDataDir))
-	}
-	if t, err = newMemberConfig(options); err != nil {
+	case missing:
+		t = newMemberConfig(options)
+	case err != nil:
 		return t, err
+	case t.Name != options.Name:
+		return t, fmt.Errorf("the directory belongs to member %s", t.Name)
+	case t.dataLost(options.Dir):
+		return t, errDataMissing
 	}
-	return t, writeMemberConfig(path, t)
+	return saveWithFreePorts(path, t, options)
 }
 
-// newMemberConfig returns the configuration of a new member and chooses its ports.
-func newMemberConfig(options EmbeddedOptions) (t memberConfig, err error) {
-	a := options.Address
-	ports, err := a.freePorts()
-	if err != nil {
-		return t, err
+// newMemberConfig returns the configuration of a new member, which has no address yet.
+func newMemberConfig(options EmbeddedOptions) memberConfig {
+	u := newMemberURL(options.Name)
+	return memberConfig{Name: options.Name, ClusterID: options.ClusterID, ClientURL: u, PeerURL: u}
+}
+
+// saveWithFreePorts gives t the URLs at which it can start, and writes it to path if they changed.
+func saveWithFreePorts(path string, t memberConfig, options EmbeddedOptions) (memberConfig, error) {
+	moved, err := t.withFreePorts(options)
+	if err != nil || moved == t {
+		return moved, err
 	}
-	at := func(port string) string { return options.TLS.scheme() + "://" + net.JoinHostPort(a.Host, port) }
-	t = memberConfig{Name: options.Name, ClientURL: at(ports[0]), PeerURL: at(ports[1])}
-	if a.ListenHost != a.Host {
-		t.ListenHost = a.ListenHost
-	}
-	return t, nil
+	return moved, writeMemberConfig(path, moved)
 }
 
 func readMemberConfig(path string) (t memberConfig, err error) {
@@ -124,7 +136,7 @@ func (s *Store) localState() (localMember, error) {
 		t, err := readMemberConfig(filepath.Join(s.options.Dir, file))
 		if err == nil {
 			return localMember{
-				peerURL: t.PeerURL, added: file == memberFile, dataLost: t.dataLost(s.options.Dir),
+				peerURL: t.relocated(s.options.embedded()).PeerURL, added: file == memberFile, dataLost: t.dataLost(s.options.Dir),
 				running: s.member != nil && !s.member.stopped(),
 			}, nil
 		}
@@ -158,7 +170,7 @@ func (s *Store) runSteps(steps ...func() error) error {
 // starts the member. It persists the member's URLs before adding it, so that a crash cannot leave
 // etcd with a member that will never start.
 func (s *Store) startLearner(ctx context.Context) error {
-	o, path := s.embeddedOptions(), filepath.Join(s.options.Dir, pendingMemberFile)
+	o, path := s.options.embedded(), filepath.Join(s.options.Dir, pendingMemberFile)
 	var t memberConfig
 	steps := []func() error{
 		func() (err error) { t, err = loadOrCreatePending(path, o); return err },
@@ -170,9 +182,23 @@ func (s *Store) startLearner(ctx context.Context) error {
 		},
 	}
 	if HasMember(o.Dir) {
-		steps = nil
+		steps = []func() error{func() error { return s.refreshJoin(ctx) }}
 	}
 	return s.runSteps(append(steps, func() error { return s.startMember(ctx, o) })...)
+}
+
+// refreshJoin updates the initial cluster of a member that has not started yet. etcd rejects it if
+// another member has been added or has moved in the meantime.
+func (s *Store) refreshJoin(ctx context.Context) error {
+	path := filepath.Join(s.options.Dir, memberFile)
+	t, err := readMemberConfig(path)
+	if err != nil || t.Served {
+		return err
+	}
+	if t.Join, err = s.addLearner(ctx, t); err != nil {
+		return err
+	}
+	return writeMemberConfig(path, t)
 }
 
 // startMember starts the node's member. It first closes the previous one, if any.
@@ -192,11 +218,12 @@ func (s *Store) startMember(ctx context.Context, o EmbeddedOptions) error {
 func loadOrCreatePending(path string, o EmbeddedOptions) (memberConfig, error) {
 	t, err := readMemberConfig(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		if t, err = newMemberConfig(o); err == nil {
-			err = writeMemberConfig(path, t)
-		}
+		t, err = newMemberConfig(o), nil
 	}
-	return t, err
+	if err != nil {
+		return t, err
+	}
+	return saveWithFreePorts(path, t, o)
 }
 
 // addLearner adds t to the etcd cluster as a learner, unless it is already a member. It returns the
@@ -206,7 +233,7 @@ func (s *Store) addLearner(ctx context.Context, t memberConfig) (join string, er
 	if err != nil {
 		return "", err
 	}
-	if !slices.ContainsFunc(peers, func(h peer) bool { return h.peerURL == t.PeerURL }) {
+	if !slices.ContainsFunc(peers, func(h peer) bool { return sameMember(h.peerURL, t.PeerURL) }) {
 		r, err := s.client.MemberAddAsLearner(ctx, []string{t.PeerURL})
 		if err != nil {
 			return "", err
@@ -218,9 +245,6 @@ func (s *Store) addLearner(ctx context.Context, t memberConfig) (join string, er
 	}
 	var cluster []string
 	for _, h := range peers {
-		if h.peerURL == t.PeerURL {
-			h.name = t.Name
-		}
 		cluster = append(cluster, h.name+"="+h.peerURL)
 	}
 	return strings.Join(cluster, ","), nil
@@ -229,9 +253,7 @@ func (s *Store) addLearner(ctx context.Context, t memberConfig) (join string, er
 // removeSelf removes the node's own member from the etcd cluster and deletes its files.
 func (s *Store) removeSelf(ctx context.Context, id uint64) error {
 	if t, err := readMemberConfig(filepath.Join(s.options.Dir, memberFile)); err == nil {
-		if others := without(s.client.Endpoints(), t.ClientURL); len(others) > 0 {
-			s.client.SetEndpoints(others...)
-		}
+		s.dropEndpoint(t.ClientURL)
 	}
 	return s.runSteps(func() error { _, err := s.client.MemberRemove(ctx, id); return err }, s.cleanUp)
 }
@@ -250,11 +272,9 @@ func (s *Store) MoveAside(to string) error {
 	if err != nil {
 		return err
 	}
-	others := without(s.client.Endpoints(), t.ClientURL)
-	if len(others) == 0 {
+	if !s.dropEndpoint(t.ClientURL) {
 		return nil
 	}
-	s.client.SetEndpoints(others...)
 	return errors.Join(s.closeMember(), os.Rename(s.options.Dir, to), syncDir(filepath.Dir(to)))
 }
 
@@ -272,10 +292,6 @@ func (s *Store) cleanUp() error {
 // removeData deletes etcd's data directory.
 func (s *Store) removeData() error {
 	return errors.Join(os.RemoveAll(filepath.Join(s.options.Dir, etcdDataDir)), syncDir(s.options.Dir))
-}
-
-func without(list []string, one string) []string {
-	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return s == one })
 }
 
 func syncDir(path string) error {

@@ -11,7 +11,7 @@
 // etcd is either external or embedded in the nodes. An embedded etcd runs on one node, or on three
 // once the cluster has that many. Each node calls Store.Reconcile periodically to add or remove its
 // own member. A member's directory contains a JSON file with its name, URLs and initial cluster,
-// and etcd's data directory. See member.go.
+// and etcd's data directory. See member.go, and redirect.go for how a member changes its address.
 //
 // All types are safe for concurrent use, except that calls to Reconcile, MoveAside, Endpoints and
 // Close on one Store must not overlap.

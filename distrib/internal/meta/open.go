@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
@@ -33,6 +34,19 @@ type Options struct {
 	Prefix   string        // see EtcdOptions
 	Timeout  time.Duration // see EtcdOptions
 	Logger   *slog.Logger  // may be nil
+	// ClusterID, if set, keeps the client and the node's member from talking to the embedded etcd
+	// of another cluster.
+	ClusterID string
+	// Reported, if not nil, returns the current URLs of other members, as their nodes have reported
+	// them. They take precedence over Seeds and over the URLs that etcd has stored.
+	Reported func() []core.EtcdMember
+}
+
+func (o Options) embedded() EmbeddedOptions {
+	return EmbeddedOptions{
+		Dir: o.Dir, Name: o.Name, Address: o.Address.withDefaults(), TLS: o.TLS, Logger: o.Logger,
+		ClusterID: o.ClusterID, Reported: o.Reported,
+	}
 }
 
 // Store is a node's etcd client together with the embedded member that the node may run.
@@ -47,20 +61,22 @@ type Store struct {
 var _ core.MetaStore = (*Store)(nil)
 
 // Open connects to the metadata store. If the node runs a member, Open waits until the member is
-// ready, ctx is done or 5 s have passed.
+// ready or ctx is done. It waits at most 5 s for a member that has run before.
 //
 // The member may fail to start, for example because it was removed from the etcd cluster. Open
 // still succeeds if Seeds lists other members, and Reconcile repairs the membership later.
 func Open(ctx context.Context, options Options) (*Store, error) {
-	options.Address = options.Address.withDefaults()
 	if options.Logger == nil {
 		options.Logger = slog.New(slog.DiscardHandler)
 	}
 	s := &Store{options: options}
 	endpoints := options.External
 	var err error
-	switch {
+	switch own := OwnMember(options).ClusterID; {
 	case len(endpoints) > 0:
+	case own != "" && own != options.ClusterID:
+		return nil, fmt.Errorf("%s holds the metadata of cluster %s, not of cluster %s: to move a node to another cluster, start it with an empty directory",
+			options.Dir, own, options.ClusterID)
 	case HasMember(options.Dir) || len(options.Seeds) == 0:
 		if endpoints, err = s.startOwnMember(ctx); err != nil {
 			return nil, err
@@ -98,25 +114,21 @@ func (s *Store) closeMember() error {
 
 // startOwnMember starts the node's member and returns the endpoints that the client should use.
 func (s *Store) startOwnMember(ctx context.Context) (endpoints []string, err error) {
-	short, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	err = s.startMember(short, s.embeddedOptions())
-	if err == nil {
-		return append(s.member.Endpoints(), s.options.Seeds...), nil
+	if t, err := readMemberConfig(filepath.Join(s.options.Dir, memberFile)); err == nil && (t.Served || t.Join != "") {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
 	}
-	others := s.options.Seeds
-	if t, err := readMemberConfig(filepath.Join(s.options.Dir, memberFile)); err == nil {
-		others = without(others, t.ClientURL)
+	err = s.startMember(ctx, s.options.embedded())
+	others := without(s.options.Seeds, OwnMember(s.options).ClientURL)
+	if err == nil {
+		return append(s.member.Endpoints(), others...), nil
 	}
 	if len(others) == 0 {
 		return nil, err
 	}
 	s.options.Logger.Warn("this node's etcd member failed to start; using the other members", "others", others, "error", err)
 	return others, nil
-}
-
-func (s *Store) embeddedOptions() EmbeddedOptions {
-	return EmbeddedOptions{Dir: s.options.Dir, Name: s.options.Name, Address: s.options.Address, TLS: s.options.TLS, Logger: s.options.Logger}
 }
 
 func (s *Store) dial(endpoints []string) (*Etcd, error) {
@@ -130,14 +142,26 @@ func (s *Store) dial(endpoints []string) (*Etcd, error) {
 			return nil, fmt.Errorf("load TLS files for the metadata store: %w", err)
 		}
 	}
-	var dial []grpc.DialOption
+	o := EtcdOptions{Endpoints: endpoints, TLS: config, Prefix: s.options.Prefix, Timeout: s.options.Timeout, Logger: s.options.Logger}
 	if len(s.options.External) == 0 {
-		dial = append(dial, grpc.WithContextDialer(s.connect))
+		reconnect := backoff.DefaultConfig
+		reconnect.BaseDelay, reconnect.MaxDelay = 100*time.Millisecond, 2*time.Second
+		o.locate = s.locate
+		o.dial = append(clusterID(s.options.ClusterID).dialOptions(), grpc.WithContextDialer(s.connect),
+			grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 5 * time.Second}))
+		if host := s.options.TLS.Host; host != "" {
+			o.dial = append(o.dial, grpc.WithAuthority(host))
+		}
 	}
-	return DialEtcd(EtcdOptions{
-		Endpoints: endpoints, TLS: config, Prefix: s.options.Prefix, Timeout: s.options.Timeout,
-		Follow: len(s.options.External) == 0, Logger: s.options.Logger, dial: dial,
-	})
+	return DialEtcd(o)
+}
+
+// locate returns the current client URL of the member that has the given stored URL.
+func (s *Store) locate(stored string) string {
+	if own := s.ownClientPort.Load(); own != nil && sameMember(own.advertised.String(), stored) {
+		return own.advertised.String()
+	}
+	return s.options.embedded().locate(stored).ClientURL
 }
 
 // connect dials addr. It reaches the node's own member through its listen address, because behind

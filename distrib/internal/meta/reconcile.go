@@ -1,11 +1,15 @@
 package meta
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // desiredMembers returns the nodes that should run etcd members: three of the staying nodes, or one
@@ -25,7 +29,7 @@ func desiredMembers(staying, peers []string) []string {
 // peer is an entry in etcd's member list.
 type peer struct {
 	id        uint64
-	name      string // empty if the member was added but has not started yet
+	name      string
 	peerURL   string
 	clientURL string // empty until the member has started
 	learner   bool
@@ -43,9 +47,13 @@ const (
 	stepNone       stepKind = "none"
 	stepStart      stepKind = "start"    // start the node's member, first adding it as a learner if needed
 	stepPromote    stepKind = "promote"  // make the node's learner a voter
+	stepMove       stepKind = "move"     // store the current peer URL of the node's member
 	stepRemovePeer stepKind = "remove"   // remove a member that will never return
 	stepRemoveSelf stepKind = "leave"    // remove the node's own member and stop it
 	stepCleanUp    stepKind = "clean-up" // stop the node's removed member and delete its files
+	// stepPromotePair makes both learners of a sole voter voters. Two voters are less available
+	// than one, because losing either loses the quorum, so etcd grows straight to three.
+	stepPromotePair stepKind = "promote-pair"
 )
 
 // localMember is the state of a node's own etcd member.
@@ -66,10 +74,20 @@ func nextStep(name string, local localMember, peers []peer, desired []string, in
 	votes := func(name string) bool {
 		return slices.ContainsFunc(peers, func(h peer) bool { return h.name == name && !h.learner })
 	}
-	own := slices.IndexFunc(peers, func(h peer) bool { return local.peerURL != "" && h.peerURL == local.peerURL })
-	stale := slices.IndexFunc(peers, func(h peer) bool { return h.name == name && h.peerURL != local.peerURL })
-	learner := slices.ContainsFunc(peers, func(h peer) bool { return h.learner })
+	isOwn := func(h peer) bool {
+		return local.peerURL != "" && h.name == name && memberKey(h.peerURL) == memberKey(local.peerURL)
+	}
+	own := slices.IndexFunc(peers, isOwn)
+	stale := slices.IndexFunc(peers, func(h peer) bool { return h.name == name && !isOwn(h) })
+	learners := learnersOf(peers)
+	started := !slices.ContainsFunc(learners, func(h peer) bool { return h.clientURL == "" })
 	isDesired := slices.Contains(desired, name)
+	mayJoin := isDesired && len(learners) == 0
+	pairing := len(peers)-len(learners) == 1 && len(desired) >= 3
+	if pairing { // the learners join in turn, because a member that starts must know all others
+		absent := slices.IndexFunc(desired, func(d string) bool { return !slices.ContainsFunc(peers, func(h peer) bool { return h.name == d }) })
+		mayJoin = absent >= 0 && desired[absent] == name && len(learners) < 2 && started
+	}
 	switch {
 	case stale >= 0: // an earlier member of this node, whose directory was lost
 		return step{stepRemovePeer, peers[stale].id}
@@ -77,9 +95,13 @@ func nextStep(name string, local localMember, peers []peer, desired []string, in
 		return step{stepRemovePeer, peers[own].id}
 	case own < 0 && local.added:
 		return step{kind: stepCleanUp}
-	case own >= 0 && !local.running, own < 0 && isDesired && !learner:
+	case own >= 0 && peers[own].peerURL != local.peerURL:
+		return step{stepMove, peers[own].id}
+	case own >= 0 && !local.running, own < 0 && mayJoin:
 		return step{kind: stepStart}
-	case own >= 0 && isDesired && peers[own].learner:
+	case pairing && votes(name) && len(learners) == 2 && started:
+		return step{kind: stepPromotePair}
+	case own >= 0 && isDesired && peers[own].learner && !pairing:
 		return step{stepPromote, peers[own].id}
 	case own >= 0 && !isDesired && !slices.ContainsFunc(desired, func(w string) bool { return !votes(w) }):
 		return step{stepRemoveSelf, peers[own].id}
@@ -90,6 +112,10 @@ func nextStep(name string, local localMember, peers []peer, desired []string, in
 		return step{stepRemovePeer, peers[gone].id}
 	}
 	return step{kind: stepNone}
+}
+
+func learnersOf(peers []peer) []peer {
+	return slices.DeleteFunc(slices.Clone(peers), func(h peer) bool { return !h.learner })
 }
 
 // Reconcile makes at most one change that moves the embedded etcd toward the nodes chosen by
@@ -103,8 +129,13 @@ func (s *Store) Reconcile(ctx context.Context, staying []string, inCluster func(
 	if len(s.options.External) > 0 {
 		return nil, nil
 	}
+	s.changeEndpoints(slices.Clone) // follow the members that have moved
 	peers, err := s.listPeers(ctx)
 	if err != nil {
+		if s.member != nil { // it may have become a voter after the endpoints were last published
+			own := s.member.Endpoints()
+			s.changeEndpoints(func(stored []string) []string { return append(own, without(stored, own[0])...) })
+		}
 		return nil, err
 	}
 	var names []string
@@ -130,6 +161,10 @@ func (s *Store) Reconcile(ctx context.Context, staying []string, inCluster func(
 		err = s.startLearner(ctx)
 	case stepPromote:
 		_, err = s.client.MemberPromote(ctx, next.id)
+	case stepPromotePair:
+		err = s.promotePair(ctx, learnersOf(peers))
+	case stepMove:
+		_, err = s.client.MemberUpdate(ctx, next.id, []string{local.peerURL})
 	case stepRemovePeer:
 		_, err = s.client.MemberRemove(ctx, next.id)
 	case stepRemoveSelf:
@@ -142,6 +177,30 @@ func (s *Store) Reconcile(ctx context.Context, staying []string, inCluster func(
 	}
 	s.options.Logger.Info("changed etcd membership", "node", s.options.Name, "step", next.kind)
 	return nil, nil // the next call returns the new endpoints
+}
+
+// promotePair promotes the learners in quick succession, if all of them respond.
+func (s *Store) promotePair(ctx context.Context, learners []peer) error {
+	for _, h := range learners {
+		short, cancel := context.WithTimeout(ctx, s.Etcd.options.Timeout)
+		_, err := s.client.Status(short, s.locate(h.clientURL))
+		cancel()
+		if err != nil {
+			return fmt.Errorf("reach learner %s: %w", h.name, err)
+		}
+	}
+	for _, h := range learners {
+		_, err := s.client.MemberPromote(ctx, h.id)
+		for errors.Is(err, rpctypes.ErrMemberLearnerNotReady) { // ends with ctx
+			time.Sleep(10 * time.Millisecond)
+			_, err = s.client.MemberPromote(ctx, h.id)
+		}
+		if err != nil {
+			return err
+		}
+		s.options.Logger.Info("promoted an etcd learner", "node", h.name)
+	}
+	return nil
 }
 
 func (s *Store) listPeers(ctx context.Context) (list []peer, err error) {
@@ -161,6 +220,7 @@ func peerOf(m *etcdserverpb.Member) peer {
 	h := peer{id: m.ID, name: m.Name, learner: m.IsLearner}
 	if len(m.PeerURLs) > 0 {
 		h.peerURL = m.PeerURLs[0]
+		h.name = cmp.Or(h.name, memberName(h.peerURL)) // etcd has no name for it until it starts
 	}
 	if len(m.ClientURLs) > 0 {
 		h.clientURL = m.ClientURLs[0]

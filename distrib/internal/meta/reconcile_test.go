@@ -29,8 +29,8 @@ func TestDesiredMembers(t *testing.T) {
 	}
 }
 
-// In TestNextStep, NAME is a voter, NAME* is a learner and ? is a member that has not started. A
-// member's peer URL is its name in upper case.
+// In TestNextStep, NAME is a voter, NAME* is a learner and NAME? is a learner that has not started.
+// The token of each member is "t", and its host is "here".
 func TestNextStep(t *testing.T) {
 	for _, c := range []struct {
 		desc, name, peer, holders, wanted, known string
@@ -40,9 +40,18 @@ func TestNextStep(t *testing.T) {
 	}{
 		{desc: "alone", name: "a", peer: "A", holders: "a", wanted: "a", want: step{kind: stepNone}},
 		{desc: "a second member is needed", name: "b", holders: "a", wanted: "a b c", want: step{kind: stepStart}},
-		{desc: "only one learner at a time", name: "c", holders: "a b*", wanted: "a b c", want: step{kind: stepNone}},
-		{desc: "learner is promoted", name: "b", peer: "B", holders: "a b*", wanted: "a b c", want: step{stepPromote, 2}},
-		{desc: "added, but crashed before starting", name: "b", peer: "?", holders: "a ?*", wanted: "a b c", stopped: true, want: step{kind: stepStart}},
+		{desc: "the third waits for the second", name: "c", holders: "a", wanted: "a b c", want: step{kind: stepNone}},
+		{desc: "and for the second to start", name: "c", holders: "a b?", wanted: "a b c", want: step{kind: stepNone}},
+		{desc: "the third joins", name: "c", holders: "a b*", wanted: "a b c", want: step{kind: stepStart}},
+		{desc: "a single learner does not become the second voter", name: "b", peer: "B", holders: "a b*", wanted: "a b c", want: step{kind: stepNone}},
+		{desc: "the voter waits for both learners to start", name: "a", peer: "A", holders: "a b* c?", wanted: "a b c", want: step{kind: stepNone}},
+		{desc: "the voter promotes both", name: "a", peer: "A", holders: "a b* c*", wanted: "a b c", want: step{kind: stepPromotePair}},
+		{desc: "the only member is replaced", name: "b", peer: "B", holders: "a b*", wanted: "b", want: step{stepPromote, 2}},
+		{desc: "third voter promotes itself", name: "c", peer: "C", holders: "a b c*", wanted: "a b c", want: step{stepPromote, 3}},
+		{desc: "otherwise one learner at a time", name: "e", holders: "a b c d*", wanted: "c d e", want: step{kind: stepNone}},
+		{desc: "added, but crashed before starting", name: "b", peer: "B", holders: "a b?", wanted: "a b c", stopped: true, want: step{kind: stepStart}},
+		{desc: "moved", name: "b", peer: "http://b.t@there:1", holders: "a b c", wanted: "a b c", want: step{stepMove, 2}},
+		{desc: "new member at the old one's address", name: "b", peer: "http://b.u@here:1", holders: "a b c", wanted: "a b c", want: step{stepRemovePeer, 2}},
 		{desc: "directory was wiped", name: "b", holders: "a b c", wanted: "a b c", want: step{stepRemovePeer, 2}},
 		{desc: "data was wiped but the member file remains", name: "b", peer: "B", holders: "a b c", wanted: "a b c", at: localMember{added: true, dataLost: true}, stopped: true, want: step{stepRemovePeer, 2}},
 		{desc: "removed by another node", name: "b", peer: "B", holders: "a c", wanted: "a b c", at: localMember{added: true}, want: step{kind: stepCleanUp}},
@@ -57,12 +66,15 @@ func TestNextStep(t *testing.T) {
 		t.Run(c.desc, func(t *testing.T) {
 			var peers []peer
 			for i, word := range strings.Fields(c.holders) {
-				name, learner := strings.CutSuffix(word, "*")
-				h := peer{id: uint64(i + 1), name: name, peerURL: strings.ToUpper(name), learner: learner}
-				if name == "?" {
-					h.name = ""
+				name := strings.TrimRight(word, "*?")
+				h := peer{id: uint64(i + 1), name: name, peerURL: "http://" + name + ".t@here:1", learner: name != word}
+				if !strings.HasSuffix(word, "?") {
+					h.clientURL = h.peerURL
 				}
 				peers = append(peers, h)
+			}
+			if len(c.peer) == 1 {
+				c.peer = "http://" + c.name + ".t@here:1"
 			}
 			known := func(name string) bool { return c.known == "" || slices.Contains(strings.Fields(c.known), name) }
 			c.at.peerURL, c.at.running = c.peer, c.peer != "" && !c.stopped
@@ -71,43 +83,53 @@ func TestNextStep(t *testing.T) {
 	}
 }
 
-// TestMembersMove grows etcd from one member to three, then removes the first member. The stored
-// topology must survive.
-func TestMembersMove(t *testing.T) {
-	testenv.Slow(t)
+// reconcileUntil calls Reconcile on the stores until done accepts etcd's member list.
+func reconcileUntil(t *testing.T, stores []*Store, staying string, done func([]peer) bool) {
+	t.Helper()
+	require.Eventually(t, func() bool {
+		for _, s := range stores {
+			endpoints, err := s.Reconcile(t.Context(), strings.Fields(staying), func(string) bool { return true })
+			if err != nil {
+				t.Log(err) // expected while a learner lags or a member is new
+			} else if len(endpoints) > 0 {
+				s.setEndpoints(endpoints) // a real node gets these from the topology
+			}
+		}
+		peers, err := stores[0].listPeers(t.Context())
+		return err == nil && done(peers)
+	}, time.Minute, 100*time.Millisecond)
+}
+
+// newTrio returns the stores of the voters a, b and c. It checks that etcd never rests at two
+// voters on the way.
+func newTrio(t *testing.T) []*Store {
 	a := open(t, Options{Dir: t.TempDir(), Name: "a"})
 	_, err := a.Update(t.Context(), topology(1), 0)
 	require.NoError(t, err)
 	stores := []*Store{a}
-	for _, name := range []string{"b", "c", "d"} {
+	for _, name := range []string{"c", "b"} {
 		stores = append(stores, open(t, Options{Dir: t.TempDir(), Name: name, Seeds: a.Endpoints()}))
 	}
-	until := func(staying string, want int, without string) {
-		t.Helper()
-		require.Eventually(t, func() bool {
-			var names []string
-			for _, s := range stores {
-				endpoints, err := s.Reconcile(t.Context(), strings.Fields(staying), func(string) bool { return true })
-				if err != nil {
-					t.Log(err) // expected while a learner lags or a member is new
-					continue
-				}
-				if len(endpoints) > 0 {
-					s.client.SetEndpoints(endpoints...) // a real node gets these from the topology
-				}
-			}
-			peers, err := a.listPeers(t.Context())
-			for _, h := range peers {
-				names = append(names, h.name)
-				if h.learner || h.name == without {
-					return false
-				}
-			}
-			return err == nil && len(names) == want
-		}, time.Minute, 100*time.Millisecond)
-	}
-	until("a b c d", 3, "d")
-	until("b c d", 3, "a")
+	voters := 1
+	reconcileUntil(t, stores, "a b c", func(peers []peer) bool {
+		voters = len(peers) - len(learnersOf(peers))
+		return voters > 1
+	})
+	require.Equal(t, 3, voters)
+	return stores
+}
+
+// TestMembersMove grows etcd from one member to three, then replaces the first member. The stored
+// topology must survive.
+func TestMembersMove(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	stores := newTrio(t)
+	a := stores[0]
+	stores = append(stores, open(t, Options{Dir: t.TempDir(), Name: "d", Seeds: a.Endpoints()}))
+	reconcileUntil(t, stores, "b c d", func(peers []peer) bool {
+		return len(peers) == 3 && !slices.ContainsFunc(peers, func(h peer) bool { return h.learner || h.name == "a" })
+	})
 	require.Nil(t, a.member)
 	require.False(t, HasMember(a.options.Dir))
 	for _, s := range stores {
@@ -145,10 +167,13 @@ func (p *pair) reconcileUntil(member, votes bool) {
 	if member {
 		staying = []string{"a", "b", "x"} // with only two nodes, just one would be a member
 	}
+	if votes {
+		staying = []string{"b"} // b is to replace a, which never gets to leave
+	}
 	require.Eventually(p.t, func() bool {
 		list, err := p.a.listPeers(p.t.Context())
 		if err == nil && len(list) <= 2 {
-			i := slices.IndexFunc(list, func(h peer) bool { return h.name == "b" })
+			i := slices.IndexFunc(list, func(h peer) bool { return h.name == "b" && h.clientURL != "" })
 			if member && i >= 0 && list[i].learner != votes || !member && len(list) == 1 && !HasMember(p.b.options.Dir) {
 				return true
 			}

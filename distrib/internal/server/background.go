@@ -79,8 +79,9 @@ func (s *Server) publishStart(ctx context.Context) {
 // GossipState makes the node gossip its state now, instead of at the next tick.
 func (s *Server) GossipState() { sched.Notify(s.topologyWake) }
 
-// syncWithPeers gossips this node's state. If a peer has a newer topology or is missing from
-// gossip, it also contacts the peers directly to fetch the topology and reconnect gossip.
+// syncWithPeers gossips this node's state. If a peer has a newer topology, has restarted or is
+// missing, it also contacts the peers directly to fetch the topology, learn their addresses and
+// reconnect gossip.
 func (s *Server) syncWithPeers(ctx context.Context) {
 	v := s.View()
 	state := core.NodeState{Epoch: s.Rebalancer.OldestEpoch(), Incarnation: s.Self().Incarnation, DataBytes: uint64(s.Store().DiskBytes())}
@@ -103,8 +104,12 @@ func (s *Server) syncWithPeers(ctx context.Context) {
 	missing := slices.ContainsFunc(v.Others(s.Self().ID), func(m core.Member) bool {
 		return !slices.ContainsFunc(members, func(g core.Peer) bool { return g.Node == m.ID && g.Liveness != core.Down && g.Addr != "" })
 	})
-	lagging := slices.ContainsFunc(members, func(g core.Peer) bool { return g.State.Epoch > v.Topology.Epoch })
-	if !missing && !lagging {
+	lagging := slices.ContainsFunc(members, func(g core.Peer) bool {
+		m, known := v.Members[g.Node]
+		return g.State.Epoch > v.Topology.Epoch ||
+			known && g.Liveness != core.Down && g.State.Incarnation > s.book.lastStart(m).Incarnation
+	})
+	if silent := s.probeFailed.Swap(false); !silent && !missing && !lagging {
 		return
 	}
 	// Failures are retried on the next tick.
@@ -121,6 +126,7 @@ func (s *Server) syncWithPeers(ctx context.Context) {
 func (s *Server) pruneRemovedNodes(v *View) {
 	s.Hints.PruneTargets(v.IsRemoved)
 	s.Gossip.Prune(v.IsRemoved)
+	s.book.prune(v)
 }
 
 // HasLeft reports whether this node has been removed from the cluster and has no etcd member left.

@@ -20,7 +20,14 @@ func (s *Server) newClockMonitor() *clockoffset.Monitor {
 		Read:      func() (time.Time, time.Duration) { return s.opts.Now(), s.sched.Now().Sub(start) },
 		MaxOffset: s.opts.MaxClockOffset, Peers: s.clockPeers, Logger: s.opts.Logger,
 		Send: func(node uint64, done func(core.ClockReply, error)) {
-			s.peers.StartClock(s.sched.Now().Add(clockoffset.ProbeTimeout), node, done)
+			s.peers.StartClock(s.sched.Now().Add(clockoffset.ProbeTimeout), node, func(r core.ClockReply, err error) {
+				// Gossip takes seconds to notice a restart. A node that has come back empty must
+				// hear from its cluster before it creates a new one.
+				if err != nil && !s.probeFailed.Swap(true) && s.Gossip.Liveness(node) != core.Down {
+					sched.Notify(s.topologyWake)
+				}
+				done(r, err)
+			})
 		},
 	})
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -25,26 +26,32 @@ const (
 	helloTimeout = time.Second
 	// startRetryInterval is the delay before a starting node queries the other nodes again.
 	startRetryInterval = 200 * time.Millisecond
+	// attemptsBeforeWarning makes a starting node warn after about 30 seconds. A shorter wait is
+	// normal, because the nodes of a cluster do not start at the same instant.
+	attemptsBeforeWarning = 150
 )
 
 // Hello implements api.MembershipServer. It may be called before and during Start, and reports
 // other nodes' incarnations even before this node has found the cluster. Nodes that start at the
 // same time depend on each other's answers.
 func (s *Server) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloResponse, error) {
-	response := &api.HelloResponse{Self: MemberToAPI(s.Self())}
-	v, last := s.View(), s.cachedView.Load()
-	if v == nil && last == nil {
+	cluster, err := s.admitHello(r)
+	if err != nil {
+		return nil, err
+	}
+	etcd := s.opts.Metadata.Member()
+	response := &api.HelloResponse{
+		Self: MemberToAPI(s.Self()), ClusterId: cluster, BootstrapExpect: uint32(s.opts.BootstrapExpect),
+		EtcdPeerUrl: etcd.PeerURL, EtcdClientUrl: etcd.ClientURL,
+	}
+	last := s.cachedView.Load()
+	v := cmp.Or(s.View(), last) // the cached topology is enough to report other nodes' incarnations
+	if v == nil || cluster == "" {
 		return response, nil
 	}
-	if v == nil { // the cached topology is enough to report other nodes' incarnations
-		v = last
-	}
 	t := v.Topology
-	if r.ClusterId != "" && r.ClusterId != t.ClusterID {
-		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, but node %s belongs to cluster %s: check that node's --join; to move a node to another cluster, start it with an empty directory", t.ClusterID, r.Self.GetName(), r.ClusterId)
-	}
+	response.Moved = s.book.moved(t)
 	response.ReapFloor = topology.MinStoreEpoch(t)
-	var err error
 	if v != last && t.Epoch > r.KnownEpoch {
 		if response.Topology, err = v.encoded(); err != nil {
 			return nil, status.Errorf(codes.Internal, "encode topology: %v", err)
@@ -72,6 +79,51 @@ func (s *Server) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRespon
 	return response, nil
 }
 
+// admitHello returns the ID of this node's cluster, which is empty if it has none, and records the
+// caller. It rejects a caller from another cluster.
+func (s *Server) admitHello(r *api.HelloRequest) (cluster string, err error) {
+	cluster, known := s.clusterID()
+	switch name := s.opts.Self.Name; {
+	case !known: // the node must not pass for empty
+		return "", status.Errorf(codes.Unavailable, "node %s is reading its directory", name)
+	case cluster == "":
+		s.election.onHello(name, r)
+	case r.ClusterId == cluster:
+		s.recordContact(r.Self, r.EtcdPeerUrl, r.EtcdClientUrl)
+	case r.ClusterId != "":
+		if r.Callee == name {
+			s.opts.Logger.Error("another cluster has a member with this node's name and address; if this node lost its disk and created a cluster by mistake, stop it, empty its directory and start it with --join",
+				"cluster", cluster, "other_cluster", r.ClusterId, "join", r.Self.GetAddr())
+		}
+		return "", status.Errorf(codes.FailedPrecondition, "this is cluster %s, but node %s belongs to cluster %s", cluster, r.Self.GetName(), r.ClusterId)
+	}
+	return cluster, nil
+}
+
+// clusterID returns the ID of the node's cluster, or "" if it has none yet. known is false until
+// Start has read the node's directory.
+func (s *Server) clusterID() (id string, known bool) {
+	stored := s.storedCluster.Load() // set after cachedView
+	if v := cmp.Or(s.View(), s.cachedView.Load()); v != nil {
+		return v.Topology.ClusterID, true
+	}
+	if stored == nil {
+		return "", false
+	}
+	return *stored, true
+}
+
+func (s *Server) recordContact(m *api.Member, etcdPeerURL, etcdClientURL string) {
+	if m.GetName() != s.opts.Self.Name {
+		s.book.record(memberFromAPI(m), core.EtcdMember{PeerURL: etcdPeerURL, ClientURL: etcdClientURL})
+	}
+}
+
+// isSelf reports whether a reply came from this node, which an address in Options.Join may lead to.
+func (s *Server) isSelf(h *helloReply) bool {
+	return h.Self.GetName() == s.opts.Self.Name && h.Self.GetAddr() == s.opts.Self.Addr
+}
+
 // helloReply is a peer's response to Hello, with the topology decoded.
 type helloReply struct {
 	*api.HelloResponse
@@ -83,13 +135,23 @@ type helloReply struct {
 func (s *Server) hello(ctx context.Context, addr, cluster string, started bool) (*helloReply, error) {
 	ctx, cancel := s.sched.WithTimeout(ctx, helloTimeout)
 	defer cancel()
-	q := &api.HelloRequest{ClusterId: cluster, Self: MemberToAPI(s.Self()), Started: started}
+	etcd := s.opts.Metadata.Member()
+	q := &api.HelloRequest{
+		ClusterId: cluster, Self: MemberToAPI(s.Self()), Started: started, Callee: s.nameAt(addr), Vote: s.election.ownVote(),
+		EtcdPeerUrl: etcd.PeerURL, EtcdClientUrl: etcd.ClientURL,
+	}
 	if s.View() != nil {
 		q.KnownEpoch = s.epoch()
 	}
 	response, err := s.opts.Network.Hello(ctx, addr, q)
 	if err != nil {
+		if status.Code(err) == codes.FailedPrecondition {
+			s.opts.Logger.Warn("ignoring a node that does not belong to this cluster", "addr", addr, "error", err)
+		}
 		return nil, fmt.Errorf("%s: %w", addr, err)
+	}
+	if cluster != "" && response.ClusterId == cluster {
+		s.recordContact(response.Self, response.EtcdPeerUrl, response.EtcdClientUrl)
 	}
 	h := &helloReply{HelloResponse: response}
 	if len(response.Topology) > 0 {
@@ -101,7 +163,20 @@ func (s *Server) hello(ctx context.Context, addr, cluster string, started bool) 
 	return h, nil
 }
 
-// helloAll calls hello on all addrs concurrently. It returns the replies and the joined errors.
+// nameAt returns the name of the member that has the given address, or "".
+func (s *Server) nameAt(addr string) string {
+	if v := cmp.Or(s.View(), s.cachedView.Load()); v != nil {
+		for _, m := range slices.Concat(v.Topology.Members, v.Topology.Joining) {
+			if m.Addr == addr {
+				return m.Name
+			}
+		}
+	}
+	return ""
+}
+
+// helloAll calls hello on all addrs concurrently. It returns the replies of other nodes, and the
+// joined errors.
 func (s *Server) helloAll(ctx context.Context, addrs []string, cluster string, started bool) (list []*helloReply, failed error) {
 	var mu sync.Mutex // guards list and errs
 	var errs []error
@@ -113,12 +188,15 @@ func (s *Server) helloAll(ctx context.Context, addrs []string, cluster string, s
 			defer mu.Unlock()
 			if err != nil {
 				errs = append(errs, err)
-				return
+			} else if !s.isSelf(h) {
+				list = append(list, h)
 			}
-			list = append(list, h)
 		})
 	}
 	all.Wait(s.sched)
+	if cluster != "" {
+		s.book.setRumors(list)
+	}
 	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return list, errors.Join(errs...)
 }
@@ -134,8 +212,8 @@ func newestTopology(have *core.Topology, list []*helloReply) *core.Topology {
 	return have
 }
 
-// peerAddrs returns the addresses of the other nodes in t, which may be nil, and of those in
-// Options.Join.
+// peerAddrs returns the addresses of the other nodes in t, which may be nil, the addresses that
+// they may have moved to, and those in Options.Join.
 func (s *Server) peerAddrs(t *core.Topology) (list []string) {
 	own := s.Self().Addr
 	add := func(addr string) {
@@ -149,6 +227,9 @@ func (s *Server) peerAddrs(t *core.Topology) (list []string) {
 				add(m.Addr)
 			}
 		}
+		for _, addr := range s.book.hints(t) {
+			add(addr)
+		}
 	}
 	for _, addr := range s.opts.Join {
 		add(addr)
@@ -159,7 +240,11 @@ func (s *Server) peerAddrs(t *core.Topology) (list []string) {
 // waitToRetry sleeps before the next attempt of a startup step, and periodically logs the reason.
 // It returns an error if ctx is done first.
 func (s *Server) waitToRetry(ctx context.Context, attempt int, waiting string, cause error) error {
-	if attempt%25 == 0 {
+	switch {
+	case attempt%25 != 0:
+	case attempt < attemptsBeforeWarning:
+		s.opts.Logger.Info("starting: "+waiting, "reason", cause)
+	default:
 		s.opts.Logger.Warn("starting: "+waiting, "error", cause)
 	}
 	if sched.Sleep(ctx, s.sched, startRetryInterval) != nil {
@@ -173,10 +258,16 @@ func MemberToAPI(m core.Member) *api.Member {
 	return &api.Member{Id: m.ID, Name: m.Name, Addr: m.Addr, Http: m.HTTP, Zone: m.Zone, Weight: m.Weight, Incarnation: m.Incarnation}
 }
 
+func memberFromAPI(m *api.Member) core.Member {
+	return core.Member{
+		ID: m.GetId(), Name: m.GetName(), Addr: m.GetAddr(), HTTP: m.GetHttp(), Zone: m.GetZone(), Weight: m.GetWeight(), Incarnation: m.GetIncarnation(),
+	}
+}
+
 // QueryStage asks another node for its progress in the current rebalance.
 func (s *Server) QueryStage(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error) {
-	if other, known := s.View().Members[m.ID]; known {
-		m = other // use the node's latest address
+	if addr, known := s.AddrOf(m.ID); known {
+		m.Addr = addr
 	}
 	return s.opts.Network.Stage(ctx, m.Addr, r)
 }

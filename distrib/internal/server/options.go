@@ -68,9 +68,10 @@ type Store interface {
 // Metadata is a node's access to the metadata store. It caches the topology on the node's disk, as
 // meta.Cache does, and may include an embedded etcd member. The server never calls Close.
 type Metadata interface {
-	// Open starts the node's etcd member, if it has one, and connects to the store. seeds are the
-	// known endpoints of an embedded etcd. Only Cached, HasMember and MoveAside may precede it.
-	Open(ctx context.Context, seeds []string) error
+	// Open starts the node's etcd member, if it has one, and connects to the store of the given
+	// cluster. seeds are the known endpoints of an embedded etcd. Only Cached, HasMember, Member
+	// and MoveAside may precede it.
+	Open(ctx context.Context, cluster string, seeds []string) error
 	core.MetaStore
 	// Cached returns the topology that is cached on disk, or nil.
 	Cached() *core.Topology
@@ -80,6 +81,8 @@ type Metadata interface {
 	Endpoints() []string
 	// HasMember reports whether the node's directory contains an etcd member.
 	HasMember() bool
+	// Member describes that member, or returns the zero value. It is safe for concurrent use.
+	Member() core.EtcdMember
 	// MoveAside stops a stale etcd member from the given incarnation, and renames its directory.
 	MoveAside(incarnation uint64) error
 }

@@ -54,18 +54,24 @@ type Server struct {
 	Quorum     *quorum.Coordinator
 	Service    *service.Server
 
-	opts       Options
-	sched      sched.Scheduler
-	self       atomic.Pointer[core.Member]
-	store      atomic.Pointer[Store] // nil while a stale store is being replaced
-	view       atomic.Pointer[View]  // nil until the cluster is found
-	cachedView atomic.Pointer[View]  // from Metadata.Cached at startup; nil if there was none
-	rebuild    atomic.Pointer[recovery.Rebuild]
-	started    atomic.Bool // the exported fields are set
-	left       atomic.Bool // the node has been removed from the cluster
+	opts          Options
+	sched         sched.Scheduler
+	self          atomic.Pointer[core.Member]
+	store         atomic.Pointer[Store]  // nil while a stale store is being replaced
+	view          atomic.Pointer[View]   // nil until the cluster is found
+	cachedView    atomic.Pointer[View]   // from Metadata.Cached at startup; nil if there was none
+	storedCluster atomic.Pointer[string] // cluster ID in the store; nil until the directory has been read
+	rebuild       atomic.Pointer[recovery.Rebuild]
+	started       atomic.Bool // the exported fields are set
+	left          atomic.Bool // the node has been removed from the cluster
+
+	election    election
+	book        addressBook
+	probeFailed atomic.Bool // a peer has not answered since syncWithPeers last ran
 
 	stored       recovery.StoredState
 	justJoined   bool // this start added the node to the topology
+	founder      bool // see IsFounder
 	actorEpochs  *replica.ActorEpochs
 	peers        Transport
 	background   core.Transport // for requests that no client is waiting for

@@ -1,16 +1,12 @@
 package server
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
@@ -22,24 +18,38 @@ import (
 
 // findCluster opens the metadata store and sets the node's first view. It prefers the topology in
 // the metadata store. If the store is unavailable, it uses the newest topology from the other nodes
-// or from the cache file. If there is no topology anywhere, it creates a new cluster.
-func (s *Server) findCluster(ctx context.Context) error {
+// or from the cache file. If there is no topology anywhere, see meet.
+func (s *Server) findCluster(ctx context.Context) (err error) {
 	last := s.opts.Metadata.Cached()
 	if last != nil {
 		s.cachedView.Store(newView(last, 0))
 	}
-	addrs := s.peerAddrs(last)
-	replies, err := s.discover(ctx, last, addrs)
+	cluster := ""
+	if s.stored.Identity != nil {
+		cluster = s.stored.Identity.ClusterID
+	}
+	s.storedCluster.Store(new(cluster))
+	var replies []*helloReply
+	var founders []core.Member
+	if cluster, _ = s.clusterID(); cluster == "" {
+		replies, founders, err = s.meet(ctx)
+	} else {
+		replies, err = s.discover(ctx, last, cluster)
+	}
 	if err != nil {
 		return err
 	}
+	s.founder = founders != nil || s.election.ownVote() != "" // startIncarnation confirms it
 	best := newestTopology(last, replies)
 	if s.stored.Identity != nil && best == nil && !s.opts.ExternalEtcd && !s.opts.Metadata.HasMember() {
 		return fmt.Errorf("%s has the data of node %s of cluster %s, but no cluster metadata: set join to the addresses of some nodes of that cluster",
 			s.opts.Dir, s.stored.Identity.Name, s.stored.Identity.ClusterID)
 	}
 	var seeds []string
-	if best != nil {
+	if best == nil { // an interrupted bootstrap has chosen an ID already
+		cluster = cmp.Or(cluster, s.opts.Metadata.Member().ClusterID, newClusterID())
+	} else {
+		cluster = best.ClusterID
 		if seeds = best.MetadataEndpoints; len(seeds) == 0 && !s.opts.ExternalEtcd {
 			return fmt.Errorf("cluster %s stores its metadata in an external etcd: set etcd to its endpoints", best.ClusterID)
 		}
@@ -56,7 +66,7 @@ func (s *Server) findCluster(ctx context.Context) error {
 		defer cancel()
 		opening = short
 	}
-	if err := s.opts.Metadata.Open(opening, seeds); err != nil {
+	if err := s.opts.Metadata.Open(opening, cluster, seeds); err != nil {
 		return err
 	}
 	t, revision, err := s.opts.Metadata.Load(opening)
@@ -67,6 +77,8 @@ func (s *Server) findCluster(ctx context.Context) error {
 		return s.opts.Metadata.Stale()
 	case err != nil, s.opts.Metadata.Stale() != nil: // the other nodes may have a newer topology than the cache file
 		return s.setView(best, 0)
+	case best != nil && t != nil && t.ClusterID != best.ClusterID:
+		return fmt.Errorf("the metadata store belongs to cluster %s, but the other nodes belong to cluster %s: check the etcd endpoints", t.ClusterID, best.ClusterID)
 	// The only etcd member was restored from an old copy.
 	case best != nil && t != nil && t.Epoch < best.Epoch:
 		return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
@@ -78,8 +90,12 @@ func (s *Server) findCluster(ctx context.Context) error {
 	case revision == 0 && best != nil:
 		return fmt.Errorf("the metadata store is empty, but other nodes have epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data",
 			best.Epoch, best.ClusterID)
+	case revision == 0 && s.stored.Identity != nil:
+		return fmt.Errorf("the metadata store is empty, but %s has the data of cluster %s: check the etcd endpoints, or restore etcd's data", s.opts.Dir, cluster)
+	case revision == 0 && founders == nil:
+		return s.errNoCluster()
 	case revision == 0:
-		return s.bootstrap(ctx, s.opts.Metadata.Endpoints())
+		return s.bootstrap(ctx, cluster, founders)
 	}
 	return s.setView(t, revision)
 }
@@ -139,21 +155,18 @@ func (s *Server) etcdUnconfirmed(best *core.Topology, replies []*helloReply) boo
 // unconfirmedEtcdWait limits how long findCluster waits for such a member to become ready.
 const unconfirmedEtcdWait = 500 * time.Millisecond
 
-// discover queries the nodes at addrs and returns their replies. If the node has no cached
-// topology, discover retries until a peer supplies one. If the node has an etcd member, discover
-// also waits up to StaleCheckTimeout for the peers to report whether its directory is stale.
-func (s *Server) discover(ctx context.Context, last *core.Topology, addrs []string) ([]*helloReply, error) {
-	cluster := ""
-	if s.stored.Identity != nil {
-		cluster = s.stored.Identity.ClusterID
-	}
+// discover queries the other nodes of the node's cluster and returns their replies. If the node has
+// no cached topology, discover retries until a peer supplies one. If the node has an etcd member,
+// discover also waits up to StaleCheckTimeout for the peers to report whether its directory is
+// stale. A node of another cluster counts as a node that is down.
+func (s *Server) discover(ctx context.Context, last *core.Topology, cluster string) ([]*helloReply, error) {
 	deadline := s.sched.Now().Add(s.opts.StaleCheckTimeout)
-	for attempt := 0; len(addrs) > 0; attempt++ {
-		list, failed := s.helloAll(ctx, addrs, cluster, false)
-		if isClusterMismatch(failed) || last == nil && errors.Is(failed, version.ErrIncompatible) {
+	for attempt := 0; len(s.peerAddrs(last)) > 0; attempt++ {
+		list, failed := s.helloAll(ctx, s.peerAddrs(last), cluster, false)
+		if last == nil && errors.Is(failed, version.ErrIncompatible) {
 			return nil, failed
 		}
-		waiting := fmt.Sprintf("waiting for a node of the cluster at %v", addrs)
+		waiting := "waiting for a node of the cluster"
 		if best := newestTopology(last, list); best != nil {
 			if s.canStartEtcd(best, list) {
 				return list, nil
@@ -175,41 +188,6 @@ func (s *Server) discover(ctx context.Context, last *core.Topology, addrs []stri
 	return nil, nil
 }
 
-// isClusterMismatch reports whether err, from helloAll, contains a reply that this node belongs to
-// a different cluster.
-func isClusterMismatch(err error) bool {
-	joined, ok := err.(interface{ Unwrap() []error })
-	if !ok {
-		return false
-	}
-	for _, err := range joined.Unwrap() {
-		var s interface{ GRPCStatus() *status.Status }
-		if errors.As(err, &s) && s.GRPCStatus().Code() == codes.FailedPrecondition {
-			return true
-		}
-	}
-	return false
-}
-
-// bootstrap creates a cluster that contains only this node. If another node created one in the same
-// metadata store first, bootstrap adopts that cluster.
-func (s *Server) bootstrap(ctx context.Context, endpoints []string) error {
-	var random [16 + 32]byte
-	_, _ = rand.Read(random[:]) // never fails
-	if s.opts.ExternalEtcd {
-		endpoints = nil // each node gets an external etcd's endpoints from its configuration
-	}
-	t := topology.Bootstrap(hex.EncodeToString(random[:16]), random[16:], s.opts.Replicas, endpoints, s.Self())
-	revision, err := s.opts.Metadata.Update(ctx, t, 0)
-	if errors.Is(err, core.ErrTopologyChanged) {
-		t, revision, err = s.opts.Metadata.Load(ctx)
-	}
-	if err != nil {
-		return fmt.Errorf("create a new cluster: %w", err)
-	}
-	return s.setView(t, revision)
-}
-
 // register adds the node to the topology if it is not there yet, and adopts the member entry for
 // its name. It fails if another running node has that name, or if the node was removed from the
 // cluster.
@@ -219,7 +197,7 @@ func (s *Server) register(ctx context.Context) error {
 		if m, ok := v.ByName(s.opts.Self.Name); ok {
 			own := s.Self()
 			if m.Addr != own.Addr {
-				if h, err := s.hello(ctx, m.Addr, v.Topology.ClusterID, false); err == nil && h.Self.GetName() == m.Name {
+				if h, err := s.hello(ctx, m.Addr, v.Topology.ClusterID, false); err == nil && h.ClusterId != "" && h.Self.GetName() == m.Name && !s.isSelf(h) {
 					return fmt.Errorf("node %s is already running at %s: give this node a different name", m.Name, m.Addr)
 				}
 			}
@@ -252,6 +230,10 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	}
 	if s.Decision, err = recovery.Decide(s.stored, s.opts.Self.Name, info); err != nil {
 		return err
+	}
+	// The cluster was created while this node was running, so the node has nothing to rebuild.
+	if s.founder = s.founder && !s.justJoined && info.Incarnation == 0; s.founder {
+		s.Decision = recovery.Decision{}
 	}
 	if s.Decision.MoveAside {
 		if err := s.moveStoreAside(); err != nil {

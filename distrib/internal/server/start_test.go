@@ -44,10 +44,11 @@ type downMetadata struct {
 	member bool
 }
 
-func (m downMetadata) Open(context.Context, []string) error { return nil }
-func (m downMetadata) Cached() *core.Topology               { return m.cached }
-func (m downMetadata) HasMember() bool                      { return m.member }
-func (m downMetadata) Stale() error                         { return core.ErrMetaDown }
+func (m downMetadata) Open(context.Context, string, []string) error { return nil }
+func (m downMetadata) Member() core.EtcdMember                      { return core.EtcdMember{} }
+func (m downMetadata) Cached() *core.Topology                       { return m.cached }
+func (m downMetadata) HasMember() bool                              { return m.member }
+func (m downMetadata) Stale() error                                 { return core.ErrMetaDown }
 func (m downMetadata) Load(context.Context) (*core.Topology, int64, error) {
 	return m.cached, 1, nil
 }
@@ -70,7 +71,7 @@ func twoNodes() *core.Topology { return topology.AddNode(topology.Bootstrap("c",
 // incarnation, or an old copy would go undetected.
 func TestReplyFromStartingPeerIsNotTrusted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := New(Options{Self: n1, Network: startingPeer()})
+		s := New(Options{Self: n1, Network: startingPeer(), Metadata: downMetadata{}})
 		require.NoError(t, s.setView(twoNodes(), 0))
 		incarnation, minStoreEpoch, err := s.queryLastIncarnation(t.Context())
 		require.NoError(t, err)
@@ -86,11 +87,11 @@ func TestStaleCopyWaitsForPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, last := New(Options{Self: n1, Network: startingPeer(), Metadata: downMetadata{member: true}, StaleCheckTimeout: time.Minute}), twoNodes()
 		s.stored = storedByN1
-		replies, err := s.discover(t.Context(), last, s.peerAddrs(last))
+		replies, err := s.discover(t.Context(), last, "c")
 		require.NoError(t, err)
 		require.True(t, s.isStale(replies))
 
-		other := New(Options{Self: n2, Store: memStore{storetest.NewMem()}})
+		other := New(Options{Self: n2, Store: memStore{storetest.NewMem()}, Metadata: downMetadata{}})
 		last.Reaping.MinStoreEpoch = 2
 		other.cachedView.Store(newView(last, 0))
 		require.NoError(t, recovery.RecordPeerIncarnation(other.Store(), 1, 7))
@@ -105,7 +106,7 @@ func TestStaleCopyWaitsForPeers(t *testing.T) {
 // TestNewerTopologyFromPeer restarts a node while the metadata store is down. The node must prefer
 // a peer's newer topology to its cached one.
 func TestNewerTopologyFromPeer(t *testing.T) {
-	other := New(Options{Self: n2, Store: memStore{storetest.NewMem()}})
+	other := New(Options{Self: n2, Store: memStore{storetest.NewMem()}, Metadata: downMetadata{}})
 	require.NoError(t, other.setView(twoNodes(), 0))
 	old := downMetadata{cached: topology.Bootstrap("c", nil, 3, nil, n1)}
 	s := New(Options{Self: n1, Join: []string{n2.Addr}, ExternalEtcd: true, Metadata: old, Network: fakeNetwork{hello: other.Hello}})

@@ -226,6 +226,14 @@ func NotReady(node string) error {
 	})
 }
 
+// WrongCluster returns the error for a call whose api.ClusterHeader names another cluster.
+func WrongCluster(node, cluster, want string) error {
+	return statusOf(&api.Failure{
+		Code: uint32(codes.Unavailable), Reason: reasonUnavailable, Outcome: api.Failure_FAILED, Suggestion: "another node",
+		Message: fmt.Sprintf("node %s belongs to cluster %s, not to cluster %s: check the address", node, cluster, want),
+	})
+}
+
 // A status is sent as headers. Some gRPC libraries replace a status of over 8 KiB with
 // RESOURCE_EXHAUSTED, which would make an unknown outcome look retryable.
 const (

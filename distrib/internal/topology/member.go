@@ -8,13 +8,18 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
-// Bootstrap returns the first topology of a new cluster, whose only member is m.
-func Bootstrap(cluster string, secret []byte, replicas int, metadata []string, m core.Member) *core.Topology {
-	m.ID = 1
-	return &core.Topology{
-		ClusterID: cluster, Secret: secret, Epoch: 1, Replicas: replicas, VNodes: ring.DefaultVNodes, NextID: 2,
-		Members: []core.Member{m}, MetadataEndpoints: metadata, Version: version.Supported().Min,
+// Bootstrap returns the first topology of a new cluster. It numbers the members from 1.
+func Bootstrap(cluster string, secret []byte, replicas int, metadata []string, members ...core.Member) *core.Topology {
+	t := &core.Topology{
+		ClusterID: cluster, Secret: secret, Epoch: 1, Replicas: replicas, VNodes: ring.DefaultVNodes, NextID: 1,
+		MetadataEndpoints: metadata, Version: version.Supported().Min,
 	}
+	for _, m := range members {
+		m.ID = t.NextID
+		t.NextID++
+		t.Members = append(t.Members, m)
+	}
+	return t
 }
 
 // AddNode returns a copy of t that includes the new node m, with a fresh ID. If the cluster has

@@ -1,0 +1,85 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// lookupTimeout limits each DNS lookup during startup.
+const lookupTimeout = 2 * time.Second
+
+// advertised returns the address at which other machines reach a listener. It replaces a wildcard
+// host with the host of Advertise or Listen, or else with an address of this machine.
+func (c *Config) advertised(ctx context.Context, listener string) string {
+	host, port, _ := net.SplitHostPort(listener) // a listener's address always has a port
+	if isWildcard(host) {
+		host, _, _ = net.SplitHostPort(cmp.Or(c.Advertise, c.Listen))
+	}
+	if isWildcard(host) {
+		host = machineIP(ctx, c.Join).String()
+	}
+	return net.JoinHostPort(host, port)
+}
+
+func isWildcard(host string) bool { return host == "" || net.ParseIP(host).IsUnspecified() }
+
+// gossipAddrs returns the address that gossip listens on. If that is a wildcard, it also returns
+// the IP address to advertise, because gossip cannot use host names.
+func (n *Node) gossipAddrs(ctx context.Context) (bind, advertiseIP string) {
+	bind = cmp.Or(n.cfg.Gossip, net.JoinHostPort(n.listenHost, "0"))
+	if host, _, _ := net.SplitHostPort(bind); !isWildcard(host) {
+		return bind, ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	host, _, _ := net.SplitHostPort(n.Addr())
+	if ip, err := netip.ParseAddr(host); err == nil {
+		return bind, ip.WithZone("").String()
+	}
+	// The name may not resolve yet, or may still have the machine's previous address.
+	ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	own := interfaceIPs()
+	for _, ip := range ips {
+		if slices.Contains(own, ip.Unmap()) {
+			return bind, ip.Unmap().String()
+		}
+	}
+	return bind, machineIP(ctx, n.cfg.Join).String()
+}
+
+// machineIP returns the address that this machine uses to reach one of the peers, or else that of
+// its default route, or else any of its addresses. It returns the loopback address only if there is
+// no other.
+func machineIP(ctx context.Context, peers []string) netip.Addr {
+	// These two addresses are reserved for documentation, so only a default route leads to them.
+	for _, to := range append(slices.Clone(peers), "192.0.2.1:9", "[2001:db8::1]:9") {
+		conn, err := (&net.Dialer{Timeout: lookupTimeout}).DialContext(ctx, "udp", to) // sends nothing
+		if err != nil {
+			continue
+		}
+		ip := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
+		_ = conn.Close() // nothing was sent
+		if ip.IsGlobalUnicast() {
+			return ip
+		}
+	}
+	own := interfaceIPs()
+	if i := slices.IndexFunc(own, netip.Addr.IsGlobalUnicast); i >= 0 {
+		return own[i]
+	}
+	return netip.MustParseAddr("127.0.0.1")
+}
+
+func interfaceIPs() (ips []netip.Addr) {
+	addrs, _ := net.InterfaceAddrs() // the callers have a fallback
+	for _, a := range addrs {
+		if p, err := netip.ParsePrefix(a.String()); err == nil {
+			ips = append(ips, p.Addr())
+		}
+	}
+	return ips
+}

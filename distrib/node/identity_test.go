@@ -1,0 +1,73 @@
+package node
+
+import (
+	"bytes"
+	"fmt"
+	"log/slog"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/internal/freeport"
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+// TestBootstrapExpect starts three nodes at once with the same settings. They must form one cluster
+// without a warning, and have three etcd voters as soon as they are ready.
+func TestBootstrapExpect(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	c := newTestCluster(t, 0)
+	addrs, err := freeport.Find(c.host, 3)
+	require.NoError(t, err)
+	for i, addr := range addrs {
+		c.addrs[fmt.Sprintf("n%d", i+1)] = addr
+	}
+	var warnings bytes.Buffer
+	logger := slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	c.adjust = func(o *Config) {
+		o.Join, o.BootstrapExpect, o.Replicas, o.Logger = addrs, 3, 2, logger
+	}
+	c.startAll()
+	for _, n := range c.nodes {
+		top := n.view().Topology
+		require.Equal(t, c.nodes["n1"].ClusterID(), top.ClusterID)
+		require.Len(t, top.Members, 3, "all founders are members, even beyond the replication factor")
+		require.Len(t, top.MetadataEndpoints, 3)
+		require.True(t, n.server.Rebuilt())
+	}
+	for name := range c.nodes {
+		c.stop(name)
+	}
+	require.Empty(t, warnings.String())
+}
+
+// TestStrangerAtMembersAddress replaces n2 with the only node of another cluster. Clients must not
+// use it, and n1 must still restart.
+func TestStrangerAtMembersAddress(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	c := newTestCluster(t, 2)
+	id, ctx := c.nodes["n1"].ClusterID(), t.Context()
+	c.stop("n2")
+	stranger := newTestCluster(t, 0)
+	stranger.adjust = func(o *Config) { o.Listen = c.addrs["n2"] }
+	stranger.start("other")
+
+	c.stop("n1")
+	require.Equal(t, id, c.start("n1").ClusterID())
+
+	_, err := client.Open(ctx, client.Options{Endpoints: []string{c.addrs["n2"]}, ClusterID: id})
+	require.ErrorContains(t, err, "not to cluster "+id)
+	kv, err := client.Open(ctx, client.Options{Endpoints: []string{c.addrs["n1"]}})
+	require.NoError(t, err)
+	defer kv.Close()
+	require.Equal(t, id, kv.ClusterID())
+	for i := range 20 {
+		key := fmt.Sprint("key", i)
+		_, err := kv.Put(ctx, []byte(key), []byte("v"), client.PutOptions{Level: client.Level{Consistency: client.One}})
+		require.NoError(t, err)
+		require.Empty(t, stranger.values("other", key))
+	}
+}
