@@ -18,7 +18,9 @@ import (
 const reapAfter = 100 * time.Millisecond
 
 // onReap checks a record that a node has reaped. No disk may have a version that it overwrote, not
-// even in a register. Package check verifies that it had no live value.
+// even in a register, unless that register was dead by the round's floor. The owners remove such a
+// register together with the record, one after another. Package check verifies that the record had
+// no live value.
 func (p *process) onReap(key []byte, record core.Record) {
 	w := p.w
 	w.trace("reaped", p.n.id, 0, string(key), recordString(record))
@@ -35,7 +37,11 @@ func (p *process) onReap(key []byte, record core.Record) {
 			continue
 		}
 		disk := n.store.Crash(0)
-		w.history.checkNoZombies(n, key, append(n.everything(disk, key), registerOn(disk, key).Value.Record...))
+		versions, value := n.everything(disk, key), registerOn(disk, key).Value
+		if since, dead := value.DeadSince(); !dead || since > p.View().Topology.Reaping.Floor.Time {
+			versions = append(versions, value.Record...)
+		}
+		w.history.checkNoZombies(n, key, versions)
 	}
 }
 
