@@ -9,6 +9,7 @@ import (
 	"math"
 	"path"
 	"slices"
+	"strings"
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/sidecar"
@@ -123,6 +124,37 @@ func (r *repairer) addPendingReport() (found bool, err error) {
 	slices.SortFunc(p.Ranges, order)
 	p.Ranges = slices.CompactFunc(p.Ranges, func(a, b LostRange) bool { return order(a, b) == 0 })
 	return found, nil
+}
+
+// RepairReports returns the reports that earlier repairs have saved in the subdirectory "lost" of
+// dir, including that of an interrupted repair. A program can use them to find the affected keys
+// after a crash. A report that is damaged itself covers all keys. opts may be nil, and the database
+// may be open.
+func RepairReports(dir string, opts *Options) (reports []RepairReport, err error) {
+	o, err := opts.withDefaults()
+	if err != nil {
+		return nil, err
+	}
+	names, err := o.FS.List(path.Join(dir, filename.LostDir))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("list the repair reports of %s: %w", dir, err)
+	}
+	for _, name := range names {
+		if !strings.HasPrefix(name, "REPAIR-") {
+			continue
+		}
+		var report RepairReport
+		b, err := vfs.ReadFile(o.FS, path.Join(dir, filename.LostDir, name), math.MaxInt64)
+		if err != nil {
+			return nil, fmt.Errorf("read a repair report of %s: %w", dir, err)
+		}
+		if err := sidecar.DecodeJSON(name, reportFormat, b, &report); err != nil {
+			report = RepairReport{Problems: []string{err.Error()}, Ranges: []LostRange{{File: name, Reason: lostReport}}}
+		}
+		report.SavedAs = path.Join(filename.LostDir, name)
+		reports = append(reports, report)
+	}
+	return reports, nil
 }
 
 const reportFormat = "cambium-repair 1"

@@ -234,14 +234,14 @@ func (a *app) hintsCommand() *cobra.Command {
 }
 
 func (a *app) repairCommand() *cobra.Command {
-	all := false
+	request := &api.RepairRequest{}
 	cmd := a.command("repair", "synchronize the replicas of a cluster",
 		"Compares the replicas of every dirty range and copies missing versions. A range is dirty\nif a replica may have missed a write. Runs on one node after another. --timeout does not\nlimit the duration.", 0,
 		func(ctx context.Context, _ []string) error {
 			report := &repairReport{Nodes: []*nodeRepair{}}
 			err := a.forEachNode(ctx, "repair", func(ctx context.Context, c api.ClusterClient, node string) error {
 				n := &nodeRepair{Node: node}
-				err := a.repairNode(ctx, c, all, n)
+				err := a.repairNode(ctx, c, request, n)
 				report.Nodes = append(report.Nodes, n)
 				return err
 			})
@@ -253,13 +253,14 @@ func (a *app) repairCommand() *cobra.Command {
 			}
 			return report.err()
 		})
-	cmd.Flags().BoolVar(&all, "all", false, "repair all ranges, not only the dirty ones")
+	cmd.Flags().BoolVar(&request.All, "all", false, "scrub every node's files, and repair all ranges, not only the dirty ones")
+	cmd.Flags().BoolVar(&request.AcceptLoss, "accept-loss", false, "serve damaged ranges again although too few healthy replicas remain; their keys may be missing or outdated")
 	return cmd
 }
 
 // repairNode runs a repair on one node and records its progress in n.
-func (a *app) repairNode(ctx context.Context, c api.ClusterClient, all bool, n *nodeRepair) error {
-	stream, err := c.Repair(ctx, &api.RepairRequest{All: all})
+func (a *app) repairNode(ctx context.Context, c api.ClusterClient, request *api.RepairRequest, n *nodeRepair) error {
+	stream, err := c.Repair(ctx, request)
 	for err == nil {
 		var m *api.RepairProgress
 		if m, err = stream.Recv(); err == nil {

@@ -1690,8 +1690,11 @@ func (x *HintStats) GetRejected() uint64 {
 
 type RepairRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Repair all ranges, not only the dirty ones.
-	All           bool `protobuf:"varint,1,opt,name=all,proto3" json:"all,omitempty"`
+	// Scrub the node's files, and repair all ranges, not only the dirty ones.
+	All bool `protobuf:"varint,1,opt,name=all,proto3" json:"all,omitempty"`
+	// Resume serving the node's damaged ranges that have too few healthy replicas. Keys in them may
+	// then be missing, have older values, or reappear after a delete.
+	AcceptLoss    bool `protobuf:"varint,10,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1729,6 +1732,13 @@ func (*RepairRequest) Descriptor() ([]byte, []int) {
 func (x *RepairRequest) GetAll() bool {
 	if x != nil {
 		return x.All
+	}
+	return false
+}
+
+func (x *RepairRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
 	}
 	return false
 }
@@ -2637,9 +2647,12 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x05state\x18\x05 \x01(\tR\x05state\x12\x16\n" +
 	"\x06stored\x18\x06 \x01(\x04R\x06stored\x12\x1c\n" +
 	"\tdelivered\x18\a \x01(\x04R\tdelivered\x12\x1a\n" +
-	"\brejected\x18\b \x01(\x04R\brejected\"!\n" +
+	"\brejected\x18\b \x01(\x04R\brejected\"B\n" +
 	"\rRepairRequest\x12\x10\n" +
-	"\x03all\x18\x01 \x01(\bR\x03all\"\xa9\x01\n" +
+	"\x03all\x18\x01 \x01(\bR\x03all\x12\x1f\n" +
+	"\vaccept_loss\x18\n" +
+	" \x01(\bR\n" +
+	"acceptLoss\"\xa9\x01\n" +
 	"\x0eRepairProgress\x12\x16\n" +
 	"\x06ranges\x18\x01 \x01(\x04R\x06ranges\x12!\n" +
 	"\ftotal_ranges\x18\x02 \x01(\x04R\vtotalRanges\x12\x1a\n" +

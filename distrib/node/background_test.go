@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"sync/atomic"
@@ -71,7 +72,7 @@ type blockingStore struct {
 }
 
 func (h *blockingStore) Get(key []byte) ([]byte, error) {
-	if h.blocking.Load() {
+	if h.blocking.Load() && bytes.Contains(key, []byte("run/")) { // only Hello reads this key
 		h.entered <- struct{}{}
 		<-h.release
 	}

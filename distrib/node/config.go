@@ -103,6 +103,17 @@ type Config struct {
 	HintBytes int64
 	// HintRate limits hinted handoff, in bytes per second. The default is 64 MiB.
 	HintRate int64
+	// ScrubInterval is the time between two checks of all of the node's files for corruption. The
+	// first check begins soon after the start. The default is 24 hours.
+	ScrubInterval time.Duration
+	// ScrubRate limits the reads of that check, in bytes per second. The default is 32 MiB.
+	ScrubRate int64
+	// RepairInterval is the time between two comparisons of all replicas, in addition to the repair
+	// of dirty ranges. The default is 7 days.
+	RepairInterval time.Duration
+	// RepairRate limits the data that such a comparison covers, in bytes per second. The default is
+	// 16 MiB.
+	RepairRate int64
 	// ReapAfter is the minimum time for which a deleted or expired key is kept before it is reaped.
 	// It is also the interval between scans for such keys. The default is 6 hours.
 	ReapAfter time.Duration

@@ -35,6 +35,7 @@
 //
 //	DIR/VERSION       the version of the stored formats
 //	DIR/data          the storage engine's directory
+//	DIR/reserve       disk space for deletes and etcd, released when the disk is full
 //	DIR/meta          the embedded etcd member, if the node runs one
 //	DIR/topology      the latest topology, so that the node can start without etcd
 //	DIR/data.aside-N  a stale store from incarnation N, which the node no longer uses
@@ -79,6 +80,7 @@ type Node struct {
 	cfg       Config
 	server    *server.Server // nil until listen has run
 	store     store          // nil if the node failed to replace a stale store
+	reserve   diskReserve
 	meta      metaClient
 	faults    transport.Faults
 	startTime time.Time
@@ -121,7 +123,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1)}
 	n.faults.SetClockOffset(cfg.clockOffset)
-	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.startHTTP, n.listen, n.startServer} {
+	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.startReserve, n.startHTTP, n.listen, n.startServer} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, err), n.close())
 		}
@@ -220,6 +222,7 @@ func (n *Node) options(addr string) server.Options {
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
 		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
+		Disk: &n.reserve, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
 		ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset, StaleCheckTimeout: c.hooks.staleCheckTimeout,
 		Coordinator: coordinator.Options{
 			MaxOperations: c.MaxOperations, MaxBytes: c.MaxOperationBytes,
@@ -240,6 +243,7 @@ func (n *Node) startServer(ctx context.Context) error {
 	n.registerMetrics()
 	s.Every(nil, n.sampleStorage)
 	s.Every(nil, n.monitorMetadata)
+	s.Every(nil, n.reclaimSpace)
 	s.Every(n.reconcileWake, func(ctx context.Context) {
 		n.conns.prune(s.View())
 		if !s.HasLeft() {

@@ -42,7 +42,7 @@ const (
 	maxBootstrapExpect   = 1000
 	minMemory            = 64 << 20
 	minHintBytes         = 1 << 20
-	minHintRate          = 64 << 10
+	minBackgroundRate    = 64 << 10
 	maxOperations        = 1 << 20
 	minOperationBytes    = 16 << 20 // larger than the maximum value size
 	maxBytes             = 1 << 50
@@ -94,7 +94,15 @@ var settings = []setting{
 	sizeSetting("hints.bytes", "1GiB", "maximum size of the hints stored for each unreachable node, at least 1MiB",
 		func(c *Config) *int64 { return &c.HintBytes }, minHintBytes),
 	sizeSetting("hints.rate", "64MiB", "rate limit of hinted handoff in bytes per second, at least 64KiB",
-		func(c *Config) *int64 { return &c.HintRate }, minHintRate),
+		func(c *Config) *int64 { return &c.HintRate }, minBackgroundRate),
+	intervalSetting("scrub.interval", "24h0m0s", "time between two checks of the node's files for corruption",
+		func(c *Config) *time.Duration { return &c.ScrubInterval }),
+	sizeSetting("scrub.rate", "32MiB", "rate limit of the scrub in bytes per second, at least 64KiB",
+		func(c *Config) *int64 { return &c.ScrubRate }, minBackgroundRate),
+	intervalSetting("repair.interval", "168h0m0s", "time between two comparisons of all replicas; dirty ranges are repaired at once",
+		func(c *Config) *time.Duration { return &c.RepairInterval }),
+	sizeSetting("repair.rate", "16MiB", "bytes of data that the periodic repair compares per second, at least 64KiB",
+		func(c *Config) *int64 { return &c.RepairRate }, minBackgroundRate),
 	{"reap-after", "duration", "6h0m0s", "how long a deleted or expired key is kept before it is reaped, and the interval between full scans for such keys; at least 1m",
 		setReapAfter, func(c *Config) string { return c.ReapAfter.String() }},
 	{"max-clock-offset", "duration", "500ms", "how far this node's clock may differ from most other nodes' clocks before it stops coordinating requests; from 10ms to 30s",
@@ -211,6 +219,18 @@ func sizeSetting(key, defaultValue, help string, field func(*Config) *int64, min
 		*field(c) = n
 		return nil
 	}, func(c *Config) string { return cli.Size(*field(c)).String() }}
+}
+
+// intervalSetting returns a setting for a duration of at least a second.
+func intervalSetting(key, defaultValue, help string, field func(*Config) *time.Duration) setting {
+	return setting{key, "duration", defaultValue, help + "; at least 1s", func(c *Config, text string) error {
+		d, err := time.ParseDuration(text)
+		if err != nil || d < time.Second {
+			return errors.New("want a duration of at least 1s, such as 24h")
+		}
+		*field(c) = d
+		return nil
+	}, func(c *Config) string { return field(c).String() }}
 }
 
 func setWeight(c *Config, text string) error {

@@ -31,7 +31,7 @@ func TestTuningSettings(t *testing.T) {
 	}
 	defaults := targets{engine.Options{
 		DisableWALAndL0Compression: true, PaceCompactions: true, AdaptiveCachePrepopulation: true,
-		MaxKeyBytes: core.MaxStoreKeyBytes, MaxValueBytes: core.MaxStoreValueBytes,
+		MaxKeyBytes: core.MaxStoreKeyBytes, MaxValueBytes: core.MaxStoreValueBytes, VerifyRate: 32 << 20,
 	}, 3 * time.Millisecond}
 	require.Equal(t, defaults, targetsOf(Config{Name: "n1", Dir: "d"}))
 
@@ -69,7 +69,7 @@ func TestEngineGetsOptions(t *testing.T) {
 	t.Parallel()
 	c := &testCluster{adjust: func(c *Config) { c.Memory, c.hooks.openStore = 64<<20, nil }}
 	c.init(t, 1)
-	db := c.nodes["n1"].store.(*engineStore).db
+	db := c.nodes["n1"].store.(*engineStore).current.Load()
 	require.LessOrEqual(t, db.Metrics().Cache.Capacity, int64(64<<20), "the block cache must fit in the memory budget")
 }
 

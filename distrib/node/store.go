@@ -1,9 +1,13 @@
 package node
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
@@ -26,36 +30,79 @@ func (c *Config) engineOptions() engine.Options {
 		DisableWALAndL0Compression: !c.CompressWALAndL0,
 		PaceCompactions:            !c.DisableCompactionPacing,
 		AdaptiveCachePrepopulation: !c.AlwaysPrepopulateCache,
+		VerifyRate:                 c.ScrubRate,
 		// Stored records are larger than the user's keys and values.
 		MaxKeyBytes:   core.MaxStoreKeyBytes,
 		MaxValueBytes: core.MaxStoreValueBytes,
 	}
 }
 
-// engineStore implements store with an engine.DB.
+// engineStore implements store and damage.Salvager with an engine.DB.
 type engineStore struct {
-	db      *engine.DB
-	batches sync.Pool // of *engine.Batch
+	dir     string
+	opts    engine.Options
+	current atomic.Pointer[openDB] // replaced by Salvage
 	writes  writeMonitor
+
+	corrupt  atomic.Bool  // the database has met corruption since the last salvage
+	reported atomic.Bool  // the directory has repair reports that were not acknowledged
+	longCall sync.RWMutex // read-locked by the calls that may overlap with Salvage
 }
 
+// openDB is a database with its pool of *engine.Batch.
+type openDB struct {
+	*engine.DB
+	batches sync.Pool
+}
+
+// openEngineStore opens the database in dir. If the database is too damaged for that, it repairs it
+// first, and Damaged then returns true.
 func openEngineStore(dir string, opts engine.Options) (store, error) {
-	db, err := engine.Open(dir, &opts)
+	s := &engineStore{dir: dir, opts: opts}
+	if s.opts.Logger == nil {
+		s.opts.Logger = slog.New(slog.DiscardHandler)
+	}
+	s.opts.Events = &engine.Events{Corruption: func(c engine.CorruptionInfo) { _ = s.readError(c.Err) }}
+	err := s.open()
+	if errors.Is(err, engine.ErrCorruption) {
+		s.opts.Logger.Error("the store is too corrupt to open; salvaging it", "error", err)
+		if err = s.repair(context.Background()); err == nil {
+			err = s.open()
+		}
+	}
 	if err != nil {
 		return nil, err
 	}
-	return &engineStore{db: db}, nil
+	reports, err := engine.RepairReports(dir, &s.opts)
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	s.reported.Store(len(reports) > 0)
+	return s, nil
+}
+
+func (s *engineStore) open() error {
+	db, err := engine.Open(s.dir, &s.opts)
+	if err == nil {
+		s.current.Store(&openDB{DB: db})
+	}
+	return err
 }
 
 // Close implements store.
-func (s *engineStore) Close() error { return s.db.Close() }
+func (s *engineStore) Close() error {
+	if err := s.current.Load().Close(); !errors.Is(err, engine.ErrClosed) { // as after a failed salvage
+		return err
+	}
+	return nil
+}
 
 // DiskBytes implements store.
-func (s *engineStore) DiskBytes() int64 { return s.db.Metrics().Space.Disk }
+func (s *engineStore) DiskBytes() int64 { return s.current.Load().Metrics().Space.Disk }
 
 // Stats implements store.
 func (s *engineStore) Stats() (engine.Metrics, *writeFailure) {
-	return s.db.Metrics(), s.writes.last.Load()
+	return s.current.Load().Metrics(), s.writes.last.Load()
 }
 
 // maxPooledBatchBytes is the size of the largest batch that is reused.
@@ -69,23 +116,24 @@ var writeOptions = map[core.Sync]*engine.WriteOptions{
 
 // Get implements core.Store.
 func (s *engineStore) Get(key []byte) ([]byte, error) {
-	v, err := s.db.Get(key)
+	v, err := s.current.Load().Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
 		return nil, core.ErrNotFound
 	}
-	return v, err
+	return v, s.readError(err)
 }
 
 // Apply implements core.Store.
 func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
-	b, _ := s.batches.Get().(*engine.Batch)
+	db := s.current.Load()
+	b, _ := db.batches.Get().(*engine.Batch)
 	if b == nil {
-		b = s.db.NewBatch()
+		b = db.NewBatch()
 	}
 	defer func() {
 		if b.Size() <= maxPooledBatchBytes {
 			b.Reset()
-			s.batches.Put(b)
+			db.batches.Put(b)
 		}
 	}()
 	bytes := 0
@@ -100,12 +148,12 @@ func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
 			b.Put(op.Key, op.Value)
 		}
 	}
-	return s.writes.observe(s.db.Apply(b, writeOptions[when]))
+	return s.writes.observe(db.Apply(b, writeOptions[when]))
 }
 
 // Scan implements core.Store.
 func (s *engineStore) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
-	it := s.db.NewIterator(&engine.IterOptions{Lower: lower, Upper: upper})
+	it := s.current.Load().NewIterator(&engine.IterOptions{Lower: lower, Upper: upper})
 	for ok := it.First(); ok; ok = it.Next() {
 		value := it.Value()
 		if it.Err() != nil {
@@ -116,10 +164,10 @@ func (s *engineStore) Scan(lower, upper []byte, visit func(key, value []byte) er
 			return err
 		}
 	}
-	return errors.Join(it.Err(), it.Close())
+	return s.readError(cmp.Or(it.Err(), it.Close()))
 }
 
 // DeleteRange implements core.Store.
 func (s *engineStore) DeleteRange(lower, upper []byte, when core.Sync) error {
-	return s.writes.observe(s.db.DeleteRange(lower, upper, writeOptions[when]))
+	return s.writes.observe(s.current.Load().DeleteRange(lower, upper, writeOptions[when]))
 }

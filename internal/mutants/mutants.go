@@ -28,6 +28,7 @@ const (
 	AcceptConflictingOffer        // a replica accepts an overwrite that does not cover its record
 	SkipWriteIntents              // a coordinator does not repair other nodes' keys after a crash
 	ForgetLostHints               // a node that lost its store repairs only its own ranges
+	TrustSalvagedRanges           // a node keeps using the ranges from which it has removed corrupt data
 	FailAmbiguousPut              // a put reports FAILED though a silent node may have stored it
 )
 
@@ -163,6 +164,7 @@ func (m Mutant) String() string {
 		ForgetOverwrittenOps:        "ForgetOverwrittenOps",
 		SkipWriteIntents:            "SkipWriteIntents",
 		ForgetLostHints:             "ForgetLostHints",
+		TrustSalvagedRanges:         "TrustSalvagedRanges",
 		FailAmbiguousPut:            "FailAmbiguousPut",
 		ReadUndecidedValue:          "ReadUndecidedValue",
 		UseFirstAccepted:            "UseFirstAccepted",

@@ -104,6 +104,7 @@ var allowed = map[string][]string{
 		"distrib", "distrib/internal/core", "distrib/internal/peerstats", "distrib/internal/ring",
 		"distrib/internal/sched",
 	},
+	"distrib/internal/damage":  {"distrib/internal/antientropy", "distrib/internal/core", "distrib/internal/sched"},
 	"distrib/internal/gossip":  {"distrib/internal/core", "distrib/internal/version"},
 	"distrib/internal/hlc":     {"distrib", "distrib/internal/core"},
 	"distrib/internal/meta":    {"distrib/internal/core", "distrib/internal/version", "internal/freeport"},
@@ -160,6 +161,7 @@ var allowed = map[string][]string{
 		"distrib/internal/version",
 	},
 	"distrib/internal/server": {
+		"distrib/internal/damage",
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/hint",
 		"distrib/internal/hlc", "distrib/internal/linear", "distrib/internal/observe",
@@ -170,6 +172,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/sched": {},
 	"distrib/internal/testing/sim": {
+		"distrib/internal/damage",
 		"distrib", "distrib/api", "distrib/internal/clockoffset", "distrib/internal/coordinator",
 		"distrib/internal/core", "distrib/internal/register", "distrib/internal/replica",
 		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/server",
@@ -177,6 +180,7 @@ var allowed = map[string][]string{
 		"distrib/internal/topology", "distrib/internal/vclock",
 	},
 	"distrib/node": {
+		"distrib/internal/damage", "internal/filename", "internal/vfs",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gossip",
 		"distrib/internal/hint", "distrib/internal/meta", "distrib/internal/observe",

@@ -344,7 +344,7 @@ func TestDirty(t *testing.T) {
 	d, err = OpenDirty(s, nil)
 	require.NoError(t, err)
 	require.Equal(t, 1<<slotBits, d.Count())
-	require.NoError(t, s.Apply([]core.Op{{Key: dirtyKey, Value: []byte("x")}}, core.SyncNow))
+	require.NoError(t, s.Apply([]core.Op{{Key: DirtyKey, Value: []byte("x")}}, core.SyncNow))
 	_, err = OpenDirty(s, nil)
 	require.ErrorContains(t, err, "dirty slots")
 }

@@ -18,8 +18,8 @@ import (
 // slots.
 const slotBits = 16
 
-// dirtyKey is the store key of the DirtySet.
-var dirtyKey = []byte{byte(core.SpaceMeta), 'd', 'i', 'r', 't', 'y'}
+// DirtyKey is the store key of the DirtySet.
+var DirtyKey = []byte{byte(core.SpaceMeta), 'd', 'i', 'r', 't', 'y'}
 
 // DirtySet is the set of token slots in which replicas may differ, for example because a write
 // missed a replica, a hint was refused or a node crashed. It is persisted in the node's store and
@@ -54,7 +54,7 @@ func OpenDirty(store core.Store, now func() time.Time) (*DirtySet, error) {
 		now = time.Now
 	}
 	d := &DirtySet{store: store, now: now, slots: roaring.New(), recent: [2]*roaring.Bitmap{roaring.New(), roaring.New()}, rotatedAt: now()}
-	b, err := store.Get(dirtyKey)
+	b, err := store.Get(DirtyKey)
 	if errors.Is(err, core.ErrNotFound) {
 		return d, nil
 	}
@@ -199,7 +199,7 @@ func (d *DirtySet) save(added []int, sync core.Sync) error {
 	b, err := slots.ToBytes()
 	d.mu.Unlock()
 	if err == nil {
-		err = d.store.Apply([]core.Op{{Key: dirtyKey, Value: b}}, sync)
+		err = d.store.Apply([]core.Op{{Key: DirtyKey, Value: b}}, sync)
 	}
 	if err != nil {
 		return fmt.Errorf("save dirty slots: %w", err)

@@ -88,6 +88,18 @@ func Exchange(ctx context.Context, t core.Transport, nodes []uint64, first, last
 	return x.report, err
 }
 
+// NodeError is the failure of one node's part in an exchange.
+type NodeError struct {
+	Node uint64
+	Err  error
+}
+
+// Error implements error.
+func (e *NodeError) Error() string { return fmt.Sprintf("node %d: %v", e.Node, e.Err) }
+
+// Unwrap returns the cause.
+func (e *NodeError) Unwrap() error { return e.Err }
+
 type exchange struct {
 	t     core.Transport
 	nodes []uint64
@@ -170,7 +182,7 @@ func (x *exchange) forEachNode(ctx context.Context, f func(ctx context.Context, 
 	for i, node := range x.nodes {
 		g.Go(func() error {
 			if err := f(ctx, i, node); err != nil {
-				return fmt.Errorf("node %d: %w", node, err)
+				return &NodeError{node, err}
 			}
 			return nil
 		})

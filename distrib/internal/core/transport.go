@@ -31,6 +31,11 @@ var (
 	// ErrConflict rejects a conditional merge or a reservation, because the node's record has
 	// versions that the coordinator must read first. It wraps ErrRefused.
 	ErrConflict error = refusal("the record has concurrent versions")
+	// ErrDamaged means that corruption has made the node's copy of the requested keys unusable.
+	// It wraps ErrRefused.
+	ErrDamaged error = refusal("the replica is damaged")
+	// ErrDiskFull rejects a write of a value to a node whose disk is full. It wraps ErrRefused.
+	ErrDiskFull error = refusal("no space left on device: the node accepts only deletes until its disk has space again")
 	// ErrOverloaded means that the node has too many requests in flight. It wraps ErrRefused. See
 	// also OverloadedError.
 	ErrOverloaded error = refusal("overloaded")
@@ -191,6 +196,9 @@ type KeysRequest struct {
 	// Marked, together with Registers, lists the keys that the node has marked for reaping instead.
 	// An entry has dots if the key's record is marked and has not changed since.
 	Marked bool
+	// Restore means that the caller replaces its damaged copy with the reply. A node returns
+	// ErrDamaged while it lacks the data itself, but answers during the rebuild after a crash.
+	Restore bool
 	// Filter selects the keys to list, unless Registers is set. A node that has skipped many keys
 	// ends its reply early, with an entry that has Next set.
 	Filter KeyFilter

@@ -66,7 +66,7 @@ type Hints struct {
 // target holds the hints for one node.
 type target struct {
 	*replica.Replica
-	initialBytes int64         // bytes stored at the time of Open
+	initialBytes atomic.Int64  // bytes stored, less SizeDelta
 	refs         int           // reference count; guarded by Hints.mu
 	idle         chan struct{} // holds one element while no drain is running
 	// oldest is a lower bound on the arrival time of the oldest hint, in Unix milliseconds. It is
@@ -75,7 +75,7 @@ type target struct {
 	stats  counters
 }
 
-func (t *target) bytes() int64 { return t.initialBytes + t.SizeDelta() }
+func (t *target) bytes() int64 { return t.initialBytes.Load() + t.SizeDelta() }
 
 // counters count records since Open.
 type counters struct{ stored, delivered, rejected atomic.Int64 }
@@ -103,7 +103,7 @@ func Open(opts Options) (*Hints, error) {
 		t := h.ref(id)
 		defer h.unref(t)
 		if err := t.Scan(0, 1<<64-1, func(key []byte, head core.Head) error {
-			t.initialBytes += t.SizeOf(key, head)
+			t.initialBytes.Add(t.SizeOf(key, head))
 			if ms := writtenAt(head.Record); t.oldest.Load() == 0 || ms < t.oldest.Load() {
 				t.oldest.Store(ms)
 			}
@@ -116,6 +116,26 @@ func Open(opts Options) (*Hints, error) {
 		}
 	}
 	return h, nil
+}
+
+// Reload counts the hints again after some have been deleted from the store directly. It reads them
+// from unguarded, and Options.Store must reject all writes meanwhile.
+func (h *Hints) Reload(unguarded core.Store) error {
+	for _, c := range h.Counts() {
+		t := h.ref(c.Target)
+		defer h.unref(t)
+		t.DropCaches()
+		bytes := int64(0)
+		stored := replica.New(replica.Options{Store: unguarded, Prefix: core.HintPrefix(c.Target)})
+		if err := stored.Scan(0, math.MaxUint64, func(key []byte, head core.Head) error {
+			bytes += t.SizeOf(key, head)
+			return nil
+		}); err != nil {
+			return fmt.Errorf("load hints for node %d: %w", c.Target, err)
+		}
+		t.initialBytes.Store(bytes - t.SizeDelta())
+	}
+	return nil
 }
 
 // firstTarget returns the lowest target ID with a hint at or after the store key from, or 0 if

@@ -39,15 +39,9 @@ func (r *Replica) DeleteRange(first, last uint64) error {
 		r.deleting.Store(nil)
 		close(f.done)
 	}()
-	// Wait for writes in flight. One that overlapped the deletion could keep a record's head and
-	// lose its separately stored values.
-	for i := range r.locks {
-		await(&r.locks[i].Mutex)
-	}
-	for i := range r.cache {
-		r.cache[i].invalidateRange(f)
-	}
-	r.preempts.invalidateAll()
+	// A write that overlapped the deletion could keep a record's head and lose its separately
+	// stored values.
+	r.dropCaches(f)
 	for _, prefix := range [][]byte{core.RegisterPrefix(), r.opts.Prefix} {
 		lower, upper := core.TokenBounds(prefix, first, last)
 		if err := r.opts.Store.DeleteRange(lower, upper, core.SyncLater); err != nil {
@@ -56,6 +50,17 @@ func (r *Replica) DeleteRange(first, last uint64) error {
 	}
 	r.size.Add(-bytes)
 	return nil
+}
+
+// dropCaches waits for the writes in flight, and forgets the cached state of the keys in f.
+func (r *Replica) dropCaches(f *rangeDeletion) {
+	for i := range r.locks {
+		await(&r.locks[i].Mutex)
+	}
+	for i := range r.cache {
+		r.cache[i].invalidateRange(f)
+	}
+	r.preempts.invalidateAll()
 }
 
 // await waits until the current holder of mu, if any, releases it.

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -22,6 +23,7 @@ func (s *Server) startBackground() {
 	for _, loop := range []func(context.Context){s.monitorClock, s.Rebalancer.Run, s.repairLoop, s.restoreRegisters} {
 		s.loops.Go(s.sched, func() { loop(s.running) })
 	}
+	s.startHealing()
 	s.Every(s.topologyWake, s.syncWithPeers)
 	s.Every(s.hintsWake, s.deliverHints)
 	s.Every(nil, s.publishStart)
@@ -52,9 +54,9 @@ func (s *Server) Every(wake <-chan struct{}, f func(ctx context.Context)) {
 	})
 }
 
-// logError logs err at error level, unless it is nil.
+// logError logs err at error level, unless it is nil or due to corruption, which the healer logs.
 func (s *Server) logError(msg string, err error) {
-	if err != nil {
+	if err != nil && !errors.Is(err, core.ErrDamaged) {
 		s.opts.Logger.Error(msg, "error", err)
 	}
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -24,6 +25,9 @@ func (s *Server) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, err
 		r = new(*r)
 		r.Sync = core.SyncLater
 	}
+	if err := s.checkSpace(func() bool { return !r.Value.Deleted }); err != nil {
+		return nil, err
+	}
 	if r.HintFor != 0 {
 		if err := s.Rebalancer.CanAcceptWrites(); err != nil {
 			return nil, err
@@ -39,6 +43,10 @@ func (s *Server) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, err
 
 // StartMerge implements transport.Handler.
 func (s *Server) StartMerge(r *core.MergeRequest, done func(error)) {
+	if err := s.checkSpace(func() bool { return addsValue(r.Record, nil) }); err != nil {
+		done(err)
+		return
+	}
 	if r.HintFor != 0 {
 		err := s.Rebalancer.CanAcceptWrites()
 		if err == nil {
@@ -140,6 +148,12 @@ func (s *Server) step(v *ring.View, key, request []byte) (reply []byte, durable 
 	if s.Registers.Lost() {
 		return nil, false, replica.ErrRegisterRebuilding
 	}
+	if q.Kind == register.Accept {
+		// A read may have to propose the current value again.
+		if err := s.checkSpace(func() bool { stored, _ := s.Data.Read(key); return addsValue(q.Value.Record, stored) }); err != nil {
+			return nil, false, err
+		}
+	}
 	r, durable, err := s.Data.Step(key, s.Registers.Fence(v.Epoch()), s.Registers.RejoinEpoch(), &q)
 	if err != nil {
 		return nil, false, err
@@ -156,6 +170,11 @@ func (s *Server) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 	if s.Registers.Lost() {
 		return nil, replica.ErrRegisterRebuilding
 	}
+	if err := s.checkSpace(func() bool {
+		return slices.ContainsFunc(list, func(d register.Decision) bool { return addsValue(d.Record, nil) })
+	}); err != nil {
+		return nil, err
+	}
 	lagging, err := s.Data.Learn(list)
 	if err != nil {
 		return nil, err
@@ -170,8 +189,28 @@ func (s *Server) StartOperate(deadline time.Time, key, operation []byte, done fu
 
 // Keys implements transport.Handler.
 func (s *Server) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
+	if r.Restore {
+		return s.keysForRestore(r)
+	}
 	if err := s.checkRebuilt(!r.Records, r.Acceptor); err != nil { // scans request records; repairs do not
 		return nil, err
 	}
 	return s.Data.Keys(r)
+}
+
+// checkSpace returns core.ErrDiskFull if the disk is full and the write stores a new value.
+func (s *Server) checkSpace(storesValue func() bool) error {
+	switch disk := s.opts.Disk; {
+	case disk == nil || !disk.Full():
+	case storesValue():
+		return core.ErrDiskFull
+	default:
+		disk.OnDelete()
+	}
+	return nil
+}
+
+// addsValue reports whether r has a version that is neither a tombstone nor covered by stored.
+func addsValue(r, stored core.Record) bool {
+	return slices.ContainsFunc(r, func(v distrib.Sibling) bool { return !v.Value.Deleted && !vclock.Covers(stored, v.Dot) })
 }

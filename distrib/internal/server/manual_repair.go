@@ -2,65 +2,125 @@ package server
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
 )
 
+// healWait limits how long a manual repair waits for damaged replicas without any progress.
+const healWait = 30 * time.Second
+
 // Repair runs a manual repair of the dirty ranges or of the whole ring. It calls send after each
-// range, and returns a gRPC status.
+// range, and returns a gRPC status. It repairs the ranges that have a damaged replica last, to give
+// that replica time to heal.
 func (s *Server) Repair(ctx context.Context, r *api.RepairRequest, send func(*api.RepairProgress) error) error {
 	began := s.sched.Now()
-	tasks := s.repairTasks(r.All)
-	progress := &api.RepairProgress{TotalRanges: uint64(len(tasks))}
-	// left holds the dirty ranges that are not repaired yet. A slot may span two tasks, and stays
-	// dirty until both have finished.
-	var left []antientropy.TokenRange
-	// A rebuild tracks its progress in the dirty set, and would mistake these ranges for repaired.
-	clears := !r.All && s.RebuildState() == recovery.RebuildNone
-	if clears {
-		for _, task := range tasks {
-			s.Dirty.BeginRepair(task.tokens)
-			left = append(left, task.tokens)
+	if r.All {
+		s.scrub(ctx)
+	}
+	if r.AcceptLoss {
+		for end := s.sched.Now().Add(healWait); errors.Is(s.heal(ctx, true), errNotFenced) && s.sched.Now().Before(end); {
+			_ = sched.Sleep(ctx, s.sched, tick/10) // heal checks ctx
 		}
 	}
-	defer func() {
-		s.logError("failed to mark unrepaired ranges dirty", s.Dirty.EndRepair(false, left...))
-	}()
-	for _, task := range tasks {
-		_, release := s.Rebalancer.View() // records must not move under an outdated topology
-		report, err := antientropy.Exchange(ctx, s.background, task.nodes, task.tokens.First, task.tokens.Last,
-			antientropy.Options{Scheduler: s.sched})
-		release()
-		progress.Compared += uint64(report.Compared)
-		progress.Listed += uint64(report.Listed)
-		progress.Sent += uint64(report.Sent)
-		if err != nil {
-			if r.All {
-				s.logError("failed to mark an unrepaired range dirty", s.Dirty.MarkRange(task.tokens))
-			}
-			progress.Error = err.Error()
-			if err := send(progress); err != nil {
-				return err
-			}
-			return status.Errorf(codes.Unavailable, "repaired %d of %d ranges; the rest can be repaired when all their replicas are up: %v",
-				progress.Ranges, progress.TotalRanges, err)
+	tasks := s.repairTasks(r.All)
+	// A rebuild tracks its progress in the dirty set, and would mistake these ranges for repaired.
+	m := &manualRepair{Server: s, send: send, left: tasks, clears: !r.All && s.RebuildState() == recovery.RebuildNone}
+	m.progress.TotalRanges = uint64(len(tasks))
+	if m.clears {
+		for _, task := range tasks {
+			s.Dirty.BeginRepair(task.tokens)
 		}
-		if clears {
-			s.logError("failed to record the result of a repair", s.Dirty.EndRepair(true, task.tokens))
-			left = left[1:]
+		defer func() {
+			for _, task := range m.left { // a slot may span two tasks, and stays dirty until both have finished
+				s.logError("failed to mark unrepaired ranges dirty", s.Dirty.EndRepair(false, task.tokens))
+			}
+		}()
+	}
+	if err := m.run(ctx); err != nil {
+		m.progress.Error = err.Error()
+		if err := send(&m.progress); err != nil {
+			return err
 		}
-		progress.Ranges++
-		if err := send(progress); err != nil {
+		return status.Errorf(codes.Unavailable, "repaired %d of %d ranges; the rest can be repaired when all their replicas are up and healthy: %v",
+			m.progress.Ranges, m.progress.TotalRanges, err)
+	}
+	s.opts.Logger.Info("manual repair finished", "ranges", m.progress.Ranges, "sent", m.progress.Sent, "took", s.sched.Now().Sub(began))
+	return nil
+}
+
+// manualRepair is the state of one call of Repair.
+type manualRepair struct {
+	*Server
+	send     func(*api.RepairProgress) error
+	left     []repairTask
+	clears   bool // the tasks were passed to Dirty.BeginRepair
+	progress api.RepairProgress
+}
+
+// run repairs the ranges, and waits until this node has healed any damage of its own.
+func (m *manualRepair) run(ctx context.Context) error {
+	for end := (time.Time{}); ; {
+		before := len(m.left)
+		err := m.pass(ctx)
+		if h := m.StorageHealth(); err == nil && h.Damaged {
+			err = fmt.Errorf("%w: %s", core.ErrDamaged, h.Problem)
+		}
+		if end.IsZero() || len(m.left) < before {
+			end = m.sched.Now().Add(healWait)
+		}
+		if !errors.Is(err, core.ErrDamaged) || m.sched.Now().After(end) || sched.Sleep(ctx, m.sched, tick/2) != nil {
 			return err
 		}
 	}
-	s.opts.Logger.Info("manual repair finished", "ranges", progress.Ranges, "sent", progress.Sent, "took", s.sched.Now().Sub(began))
-	return nil
+}
+
+// pass attempts each remaining task once. Only core.ErrDamaged does not end it early.
+func (m *manualRepair) pass(ctx context.Context) (damaged error) {
+	for i := 0; i < len(m.left); {
+		task := m.left[i]
+		report, err := m.repairOrMark(ctx, task)
+		m.progress.Compared += uint64(report.Compared)
+		m.progress.Listed += uint64(report.Listed)
+		m.progress.Sent += uint64(report.Sent)
+		if errors.Is(err, core.ErrDamaged) {
+			i, damaged = i+1, err
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if m.left = slices.Delete(m.left, i, i+1); m.clears {
+			m.logError("failed to record the result of a repair", m.Dirty.EndRepair(true, task.tokens))
+		}
+		m.progress.Ranges++
+		if err := m.send(&m.progress); err != nil {
+			return err
+		}
+	}
+	return damaged
+}
+
+// repairOrMark synchronizes the replicas of a task. If that fails, it marks the range dirty.
+func (s *Server) repairOrMark(ctx context.Context, task repairTask) (antientropy.Report, error) {
+	_, release := s.Rebalancer.View() // records must not move under an outdated topology
+	defer release()
+	report, err := antientropy.Exchange(ctx, s.background, task.nodes, task.tokens.First, task.tokens.Last,
+		antientropy.Options{Scheduler: s.sched})
+	if err != nil {
+		s.logError("failed to mark an unrepaired range dirty", s.Dirty.MarkRange(task.tokens))
+	}
+	return report, err
 }
 
 // repairTask is a token range and its replicas.

@@ -8,6 +8,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/damage"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 )
@@ -20,6 +21,7 @@ type Options struct {
 	Store Store
 	// ReplaceStore moves a stale store from the given incarnation aside, and opens an empty one.
 	ReplaceStore func(incarnation uint64) (Store, error)
+	Disk         Disk // optional
 	Metadata     Metadata
 	Network      Network
 	// Now is the wall clock, which may be wrong and may jump. The default is time.Now. Scheduler
@@ -46,6 +48,9 @@ type Options struct {
 	SyncIntervalLimit   time.Duration
 	HintBytes, HintRate int64
 	ReapAfter           time.Duration
+	ScrubInterval       time.Duration // 0 disables the scrub
+	RepairInterval      time.Duration // 0 disables the periodic repair
+	RepairRate          int64
 	MaxClockOffset      time.Duration
 	StaleCheckTimeout   time.Duration
 	// Coordinator has the limits, timeouts and timers of the coordinators. The server sets the
@@ -58,11 +63,16 @@ type Options struct {
 	OnReap          func(key []byte, record core.Record)
 }
 
-// Store holds all of a node's local data.
-type Store interface {
-	core.Store
-	// DiskBytes returns the disk space that the store uses.
-	DiskBytes() int64
+// Store holds all of a node's local data. It may also be a damage.Salvager.
+type Store = damage.Store
+
+// Disk tracks the free space for a node's store.
+type Disk interface {
+	// Full reports whether the node must refuse new values, to leave the remaining space to deletes
+	// and to its metadata.
+	Full() bool
+	// OnDelete is called for each delete that the node accepts while the disk is full.
+	OnDelete()
 }
 
 // Metadata is a node's access to the metadata store. It caches the topology on the node's disk, as

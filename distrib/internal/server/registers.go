@@ -61,16 +61,24 @@ func (s *Server) tryRestoreRegisters(ctx context.Context) error {
 // state. It starts a new epoch, unless the node has just joined the cluster, which started one.
 func (s *Server) rejoin(ctx context.Context) error {
 	if !s.justJoined {
-		err := s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
-			next := *t
-			next.Epoch++
-			return &next
-		})
-		if err != nil {
-			return fmt.Errorf("start a new topology epoch: %w", err)
+		if err := s.startEpoch(ctx); err != nil {
+			return err
 		}
 	}
 	return s.Registers.Rejoin(s.epoch())
+}
+
+// startEpoch starts a new topology epoch that changes nothing else.
+func (s *Server) startEpoch(ctx context.Context) error {
+	err := s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
+		next := *t
+		next.Epoch++
+		return &next
+	})
+	if err != nil {
+		return fmt.Errorf("start a new topology epoch: %w", err)
+	}
+	return nil
 }
 
 // copyRegisters copies the acceptor state of a segment from the other replicas. It needs enough of
@@ -85,7 +93,7 @@ func (s *Server) copyRegisters(ctx context.Context, segment ring.Segment, fenced
 		}
 		err, asked := fenced[id]
 		if !asked {
-			err = s.checkFenced(ctx, id)
+			err = s.checkFenced(ctx, id, s.Registers.RejoinEpoch())
 			fenced[id] = err
 		}
 		if err == nil {
@@ -108,13 +116,13 @@ func (s *Server) copyRegisters(ctx context.Context, segment ring.Segment, fenced
 
 // checkFenced returns an error if another node may still be running operations from before this
 // node's rejoin epoch.
-func (s *Server) checkFenced(ctx context.Context, id uint64) error {
+func (s *Server) checkFenced(ctx context.Context, id, rejoin uint64) error {
 	v := s.View()
 	m := v.Members[id]
 	ctx, cancel := s.sched.WithTimeout(ctx, 2*tick)
 	defer cancel()
 	r, err := s.QueryStage(ctx, m, &api.StageRequest{ClusterId: v.Topology.ClusterID, Epoch: v.Topology.Epoch})
-	switch rejoin := s.Registers.RejoinEpoch(); {
+	switch {
 	case err != nil:
 		return fmt.Errorf("query the epoch of node %s: %w", m.Name, err)
 	case r.OldestEpoch < rejoin:

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"time"
@@ -198,7 +199,10 @@ func (s *Server) repairRange(ctx context.Context, r antientropy.TokenRange, mode
 		}
 		if _, err := antientropy.Exchange(ctx, s.background, nodes, first, last, antientropy.Options{Scheduler: s.sched}); err != nil {
 			s.opts.Logger.Info("could not repair a dirty range; will retry", "error", err)
-			if all = false; mine || mode == recovery.RebuildNone {
+			if all = false; errors.Is(err, core.ErrDamaged) && mode != recovery.RebuildNone && mine {
+				err = s.rebuildAroundDamage(ctx, nodes, first, last, mode)
+			}
+			if err != nil && mine || mode == recovery.RebuildNone {
 				return false, false
 			}
 		}

@@ -78,6 +78,7 @@ type Server struct {
 	repairs      antientropy.RepairTracker
 	lastSegments atomic.Pointer[viewSegments]
 	dirtyMarks   sched.WaitGroup // goroutines started by OnWrite
+	healer       healer
 
 	topologyWake chan struct{}   // signals that the topology may have changed
 	hintsWake    chan struct{}   // signals that a peer may be reachable again
@@ -97,7 +98,8 @@ func New(opts Options) *Server {
 	s := &Server{opts: opts, sched: sched.OrSystem(opts.Scheduler), topologyWake: make(chan struct{}, 1), hintsWake: make(chan struct{}, 1)}
 	s.running, s.cancel = context.WithCancel(context.Background())
 	s.self.Store(&opts.Self)
-	s.store.Store(&opts.Store)
+	s.setStore(opts.Store)
+	s.healer.init()
 	s.Time = s.newClockMonitor()
 	return s
 }
@@ -112,6 +114,9 @@ func (s *Server) Store() Store { return *s.store.Load() }
 // and the background loops. It waits as long as necessary for the cluster to become reachable, or
 // until ctx is done. If it fails, no goroutine of the server is left running.
 func (s *Server) Start(ctx context.Context) (err error) {
+	if err := s.openGuard(ctx); err != nil {
+		return err
+	}
 	if s.stored, err = recovery.Inspect(s.Store()); err != nil {
 		return err
 	}
@@ -120,7 +125,12 @@ func (s *Server) Start(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err := s.openStorage(); err != nil {
+	if err = s.openStorage(); errors.Is(err, core.ErrDamaged) { // nothing else has read the hints yet
+		if err = s.quarantine(ctx); err == nil {
+			err = s.openStorage()
+		}
+	}
+	if err != nil {
 		return err
 	}
 	if err := s.connectComponents(); err != nil {

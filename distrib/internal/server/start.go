@@ -268,7 +268,7 @@ func (s *Server) moveStoreAside() error {
 	s.store.Store(nil)
 	empty, err := s.opts.ReplaceStore(s.stored.Incarnation)
 	if err == nil {
-		s.store.Store(&empty)
+		s.setStore(empty)
 	}
 	return err
 }

@@ -43,9 +43,10 @@ const (
 	flagRetried
 	flagLinearizable
 
-	// A keys request gives two of the bits another meaning.
+	// A keys request gives some of the bits another meaning.
 	flagMarked    = flagDeleted
 	flagRegisters = flagLinearizable
+	flagRestore   = flagRetried
 )
 
 // The bits of the options field.
@@ -310,6 +311,9 @@ func (r *keysRequest) append(dst []byte) []byte {
 	if r.Marked {
 		flags |= flagMarked
 	}
+	if r.Restore {
+		flags |= flagRestore
+	}
 	dst = append(dst, flags, byte(r.Acceptor))
 	dst = binary.BigEndian.AppendUint64(dst, r.First)
 	dst = binary.BigEndian.AppendUint64(dst, r.Last)
@@ -323,11 +327,11 @@ func decodeKeys(b []byte) (*core.KeysRequest, error) {
 	r := &core.KeysRequest{
 		Records: flags&flagRecords != 0, Registers: flags&flagRegisters != 0, Marked: flags&flagMarked != 0,
 		Acceptor: d.acceptorQuery(), First: d.Uint64(), Last: d.Uint64(), Limit: int(d.Uvarint()),
-		Bytes: int(d.Uvarint()),
+		Bytes: int(d.Uvarint()), Restore: flags&flagRestore != 0,
 	}
 	r.Filter = core.KeyFilter{Prefix: string(d.bytes()), NoNamespace: d.bool()}
 	switch {
-	case flags&^(flagRecords|flagRegisters|flagMarked) != 0:
+	case flags&^(flagRecords|flagRegisters|flagMarked|flagRestore) != 0:
 		d.Fail("unknown flags")
 	case r.Limit < 0 || r.Bytes < 0:
 		d.Fail("negative limit")

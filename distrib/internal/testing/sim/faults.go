@@ -24,12 +24,13 @@ const (
 	wipe        // the node restarts with an empty directory
 	restore     // the node restarts with a copy of its directory from before an earlier start
 	outage      // the metadata store is unavailable
+	corrupt     // a range of the node's store is damaged
 	numFaults
 )
 
 var faultNames = [numFaults]string{
 	"crash", "restart", "power cut", "pause", "isolate", "cut inbound", "cut outbound", "cut link", "wrong status",
-	"wipe", "restore", "outage",
+	"wipe", "restore", "outage", "corrupt",
 }
 
 // injectFaults injects random faults until the load ends.
@@ -77,8 +78,8 @@ func (w *world) canInject(f fault, n *node) bool {
 	case crash, restart:
 		// The unsynced writes of a paused node may be more than a second old.
 		return n.process != nil && (w.sync == core.SyncNow || !n.process.paused)
-	case wipe, restore:
-		return w.allHealthy() && (f == wipe || len(n.backups) >= 2)
+	case wipe, restore, corrupt:
+		return w.allHealthy() && (f != restore || len(n.backups) >= 2)
 	}
 	return true
 }
@@ -127,6 +128,8 @@ func (w *world) inject(f fault, n *node) {
 		w.crashNode(n, n.store.Unsynced(), duration)
 		old := n.backups[w.rng.IntN(len(n.backups)-1)]
 		n.store, n.cached = old.store.Crash(0), old.cached
+	case corrupt:
+		w.corrupt(n)
 	case outage:
 		w.meta.down = true
 		w.after(duration, func() { w.meta.down = false })
@@ -210,7 +213,7 @@ func (w *world) pendingWork() string {
 	here := w.presentNodes()
 	for _, n := range here {
 		if !n.healthy() {
-			return n.name() + " is stopped, paused or rebuilding"
+			return n.name() + " is stopped, paused, rebuilding or damaged"
 		}
 		p := n.process
 		load := p.Quorum.Load()

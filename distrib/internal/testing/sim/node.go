@@ -25,6 +25,8 @@ type node struct {
 	w            *world
 	id           uint64
 	store        *storetest.Mem
+	earlier      *storetest.Mem // a copy of the store from some time ago
+	corruption   *corruption    // nil unless the store has damage that the node has not recorded
 	cached       *core.Topology // last topology from the metadata store, cached on disk
 	backups      []disk         // a copy of the disk from before each start
 	running      *process       // nil while the node is stopped
@@ -51,7 +53,7 @@ type disk struct {
 
 // add creates a node without starting it.
 func (w *world) add() *node {
-	n := &node{w: w, id: uint64(len(w.nodes)) + 1, clockJumps: w.clockJumps, peerStatus: map[uint64]core.Liveness{}}
+	n := &node{w: w, id: uint64(len(w.nodes)) + 1, earlier: storetest.NewMem(), clockJumps: w.clockJumps, peerStatus: map[uint64]core.Liveness{}}
 	w.nodes = append(w.nodes, n)
 	n.store, n.clockOffset, n.drift = n.newStore(), w.goodClockOffset(), int64(w.rng.IntN(2*maxDrift+1)-maxDrift)
 	for len(w.cut) <= len(w.nodes) {
@@ -174,12 +176,12 @@ func (p *process) spawn(f func()) { p.do(func() { scheduler{p}.Go(f) }) }
 func (p *process) options() server.Options {
 	w, n := p.w, p.n
 	o := server.Options{
-		Self: n.member(), Store: store{n.store}, Metadata: &metaClient{p: p}, Network: network{p}, Now: p.now, Scheduler: scheduler{p},
+		Self: n.member(), Store: store{n.store, n}, Metadata: &metaClient{p: p}, Network: network{p}, Now: p.now, Scheduler: scheduler{p},
 		ReplaceStore: func(uint64) (server.Store, error) {
 			n.store = n.newStore()
-			return store{n.store}, nil
+			return store{n.store, n}, nil
 		},
-		ExternalEtcd: true, Sync: w.sync, HintRate: math.MaxInt64,
+		ExternalEtcd: true, Sync: w.sync, HintRate: math.MaxInt64, ScrubInterval: 2 * time.Second,
 		Coordinator: coordinator.Options{
 			ReplicaTimeout: replicaTimeout, BackgroundTimeout: backgroundTimeout,
 			Clock: clock{p}, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) },
@@ -198,11 +200,6 @@ func (p *process) options() server.Options {
 	return o
 }
 
-// store implements server.Store.
-type store struct{ *storetest.Mem }
-
-func (store) DiskBytes() int64 { return 0 }
-
 // onStarted makes a process that has finished its startup visible to clients and peers.
 func (p *process) onStarted() {
 	w, n := p.w, p.n
@@ -217,6 +214,9 @@ func (p *process) onStarted() {
 	}
 	p.every(900*time.Millisecond, func() {
 		mustNot(n.store.Apply(nil, core.SyncNow))
+		if slices.Contains(w.faultKinds, corrupt) && w.chance(300) {
+			n.earlier = n.store.Crash(0)
+		}
 		if !p.left && p.HasLeft() { // the operator stops a node that has left
 			p.left = true
 			w.trace("left", n.id, 0)
@@ -323,9 +323,11 @@ func (w *world) presentNodes() []*node {
 	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.left })
 }
 
-// healthy reports whether the node is running, is not paused, and has finished any rebuild.
+// healthy reports whether the node is running, is not paused, has finished any rebuild, and has
+// no corruption.
 func (n *node) healthy() bool {
-	return n.process != nil && !n.process.paused && !n.process.stopping && n.process.Rebuilt()
+	return n.process != nil && !n.process.paused && !n.process.stopping && n.process.Rebuilt() &&
+		n.corruption == nil && !n.process.StorageHealth().Damaged
 }
 
 func (w *world) allHealthy() bool {

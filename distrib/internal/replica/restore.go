@@ -1,0 +1,101 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// Restorer rewrites the records or the registers of token ranges that the replica cannot access,
+// because its store is a damage.Guard. Call Discard or Keep for each range, Add for each entry from
+// another replica, and then Finish. The writes become durable with the store's next sync.
+//
+// A Restorer must not be used for the same range twice, and is not safe for concurrent use.
+type Restorer struct {
+	live  *Replica
+	raw   *Replica // on the unguarded store; it has its own locks and caches
+	space core.Space
+}
+
+// Restorer returns a Restorer for core.SpaceData or core.SpaceRegister.
+func (r *Replica) Restorer(unguarded core.Store, space core.Space) *Restorer {
+	opts := r.opts
+	opts.Store = unguarded
+	return &Restorer{live: r, raw: New(opts), space: space}
+}
+
+// Discard deletes the entries of a range.
+func (x *Restorer) Discard(first, last uint64) error {
+	lower, upper := core.TokenBounds([]byte{byte(x.space)}, first, last)
+	return x.raw.opts.Store.DeleteRange(lower, upper, core.SyncLater)
+}
+
+// Keep makes the entries of a range usable although they may be old. It deletes the records that
+// lack a separately stored value. The others forget their last dot, which may not be the last one.
+func (x *Restorer) Keep(first, last uint64) error {
+	if x.space == core.SpaceRegister {
+		return nil
+	}
+	return x.raw.Scan(first, last, func(key []byte, h core.Head) error {
+		head, next := x.raw.headKey(key), core.Head{Linearizable: h.Linearizable, Record: h.Record}
+		switch err := x.raw.loadValues(head, &h, h.Record); {
+		case errors.Is(err, core.ErrNotFound):
+			next.Record = nil
+		case err != nil || h.LastDot == vclock.Dot{}:
+			return err
+		}
+		return x.raw.store(key, head, h, next, core.SyncLater)
+	})
+}
+
+// Add merges a record, or adopts a register as Replica.Adopt does.
+func (x *Restorer) Add(k core.KeyDots) error {
+	if x.space == core.SpaceData {
+		_, err := x.raw.Merge(k.Key, k.Record, core.SyncLater)
+		return err
+	}
+	other, err := register.DecodeState(k.Register)
+	if err != nil {
+		return fmt.Errorf("copy register state of %q: %w", k.Key, err)
+	}
+	own, err := x.raw.readState(registerKey(k.Key))
+	next, changed := own.Adopt(&other)
+	if err != nil || !changed {
+		return err
+	}
+	return x.raw.opts.Store.Apply([]core.Op{{Key: registerKey(k.Key), Value: register.AppendState(nil, &next)}}, core.SyncLater)
+}
+
+// Finish marks the records of a range as linearizable if they have a register. When it restores
+// records, the range's registers must be accessible. When it restores registers, it skips the
+// tokens for which recordLost returns true, because their own restore will mark them.
+func (x *Restorer) Finish(first, last uint64, recordLost func(token uint64) bool) error {
+	registers, records := x.live, x.raw
+	if x.space == core.SpaceRegister {
+		registers, records = x.raw, x.live
+	}
+	return registers.scanRegisters(first, last, func(token uint64, key, _ []byte, s *register.State) error {
+		if !s.Linearizable() || records == x.live && recordLost(token) {
+			return nil
+		}
+		return records.markLinearizable(key)
+	})
+}
+
+func (r *Replica) markLinearizable(key []byte) error {
+	defer r.lock(key).Unlock()
+	head := r.headKey(key)
+	h, err := r.readHead(head)
+	if err == nil {
+		_, err = r.storeRegister(key, head, h, core.Head{LastDot: h.LastDot, Linearizable: true, Record: h.Record}, nil)
+	}
+	return err
+}
+
+// DropCaches waits for the writes in flight, and forgets all cached state. Call it before the
+// replica regains access to entries that have changed without its knowledge.
+func (r *Replica) DropCaches() { r.dropCaches(&rangeDeletion{last: math.MaxUint64}) }

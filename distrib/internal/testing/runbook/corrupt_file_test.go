@@ -1,0 +1,181 @@
+package runbook
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/client"
+)
+
+const (
+	foundMessage  = "quarantining corrupt files"
+	healedMessage = "healed: the node serves all of its ranges again"
+)
+
+// largest returns the largest file in the node's directory that matches pattern, and its size.
+func (n *node) largest(pattern string) (path string, size int64) {
+	names, err := filepath.Glob(filepath.Join(n.dir, pattern))
+	require.NoError(n.c.t, err)
+	for _, name := range names {
+		if info, err := os.Stat(name); err == nil && info.Size() > size {
+			path, size = name, info.Size()
+		}
+	}
+	require.NotEmpty(n.c.t, path, "%s has no file %s", n.name, pattern)
+	return path, size
+}
+
+// damage overwrites eight bytes of a file.
+func (n *node) damage(path string, offset int64) {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	require.NoError(n.c.t, err)
+	_, err = f.WriteAt([]byte("XXXXXXXX"), offset)
+	require.NoError(n.c.t, errors.Join(err, f.Close()))
+}
+
+// compact moves all data of a stopped node into one table.
+func (n *node) compact() {
+	succeed(n.c.t, filepath.Join(n.bin, "kvctl"), "db", "compact", "--db", filepath.Join(n.dir, "data"))
+}
+
+// damageTable damages the node's largest table at the given percentage of its size.
+func (n *node) damageTable(percent int64) {
+	path, size := n.largest("data/*.sst")
+	n.damage(path, size*percent/100)
+}
+
+// corruptTable restarts the node with a damaged table, and waits until it has healed.
+func (n *node) corruptTable() {
+	n.stop()
+	n.compact()
+	n.damageTable(50)
+	n.start()
+	n.waitHealed()
+}
+
+func (n *node) waitHealed() {
+	n.c.eventually(n.name+" has healed", func() error { return errors.Join(contains(n.log(), foundMessage), contains(n.log(), healedMessage)) })
+	n.largest("data/quarantine/*/*")
+}
+
+// unreadable requires that no key has a wrong value at the given level, and counts the failures.
+func (d dataset) unreadable(c *cluster, level client.Consistency) int {
+	kv := c.client("")
+	var failed atomic.Int64
+	c.forEach(d.keys, func(ctx context.Context, i int) error {
+		item, err := kv.Get(ctx, d.key(i), client.GetOptions{Level: client.Level{Consistency: level}})
+		if err != nil {
+			failed.Add(1)
+		} else if len(item.Siblings) != 1 || !slices.Equal(item.Siblings[0].Value.Data, d.value(i)) {
+			return errors.New("wrong answer for " + string(d.key(i)))
+		}
+		return nil
+	})
+	return int(failed.Load())
+}
+
+// TestCorruptFile damages another kind of file on each node, under load.
+func TestCorruptFile(t *testing.T) {
+	c := startCluster(t, options{procedure: "Corrupt file", nodes: 3})
+	data, load := c.writeDataset(1000), c.startLoad()
+	c.requireDocumented(foundMessage)
+	c.requireDocumented(healedMessage)
+
+	n1 := c.node("n1")
+	n1.kill()
+	wal, _ := n1.largest("data/*.log")
+	n1.damage(wal, 100_000)
+	n1.start()
+	n1.waitHealed()
+	c.waitHealthy()
+
+	c.node("n2").corruptTable()
+	c.waitHealthy()
+
+	n3 := c.node("n3")
+	n3.stop()
+	n3.compact()
+	n3.start()
+	n3.damageTable(30) // while the node runs
+	c.step("kvctl repair --all")
+	n3.waitHealed()
+
+	load.verify()
+	data.verify(c)
+	require.Zero(t, data.unreadable(c, client.All))
+}
+
+// TestCorruptEverywhere damages all replicas at different places, and crashes one while it heals.
+// It then damages two replicas at the same place.
+func TestCorruptEverywhere(t *testing.T) {
+	c := startCluster(t, options{procedure: "Corrupt file", nodes: 3, flags: []string{"--scrub-interval", "1s"}})
+	data := c.writeDataset(1000)
+	restartDamaged := func(percents ...int64) {
+		for _, n := range c.nodes {
+			n.stop()
+			n.compact()
+		}
+		for i, percent := range percents {
+			c.nodes[i].damageTable(percent)
+		}
+		c.start(c.nodes...)
+	}
+	restartDamaged(20, 50, 80)
+	n1 := c.node("n1")
+	n1.waitLog(foundMessage)
+	n1.kill()
+	n1.start()
+	c.step("kvctl repair --all")
+	c.waitHealthy()
+	require.Zero(t, data.unreadable(c, client.All))
+
+	for _, n := range c.nodes[:2] {
+		n.stop()
+		n.compact()
+		path, _ := n.largest("data/*.sst")
+		for offset := int64(200_000); offset < 240_000; offset += 1000 {
+			n.damage(path, offset)
+		}
+	}
+	c.start(c.nodes[:2]...)
+	n1.waitLog("too few healthy replicas")
+	failed := data.unreadable(c, client.Quorum)
+	require.True(t, 0 < failed && failed < data.keys/4, "%d keys are unreadable", failed)
+	c.step("kvctl repair --accept-loss")
+	c.waitHealthy()
+	require.Zero(t, data.unreadable(c, client.All))
+	data.verify(c)
+}
+
+// TestCorruptOnlyReplica damages a cluster of one node.
+func TestCorruptOnlyReplica(t *testing.T) {
+	c := startCluster(t, options{procedure: "Corrupt file", nodes: 1, flags: []string{"--scrub-interval", "1s"}})
+	data, n := c.writeDataset(300), c.node("n1")
+	n.stop()
+	n.compact()
+	n.damageTable(50)
+	n.start()
+	n.waitLog("too few healthy replicas")
+	failed := data.unreadable(c, client.One)
+	require.True(t, 0 < failed && failed < data.keys/4, "%d keys are unreadable", failed)
+	n.kill()
+	n.start()
+	require.Equal(t, failed, data.unreadable(c, client.One), "after a crash")
+
+	c.step("kvctl repair --accept-loss")
+	c.step("kvctl repair --all")
+	kv := c.client("")
+	c.forEach(data.keys, func(ctx context.Context, i int) error {
+		_, err := kv.Put(ctx, data.key(i), data.value(i), client.PutOptions{})
+		return err
+	})
+	data.verify(c)
+	n.largest("data/quarantine/*/*.sst")
+}

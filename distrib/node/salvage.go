@@ -1,0 +1,118 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/damage"
+	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// The engine's Repair moves damaged files into its directory "lost", and saves a report of the
+// affected key ranges there before it commits. A report in that directory therefore stands for
+// ranges that the node may not know yet, whether the node has crashed or an operator has run the
+// repair. Acknowledge renames the directory to quarantineDir/TIME, where it stays.
+
+// quarantineDir is a subdirectory of the engine's directory.
+const quarantineDir = "quarantine"
+
+var _ damage.Salvager = (*engineStore)(nil)
+
+// readError notes corruption in the error of a read, and makes it match core.ErrDamaged.
+func (s *engineStore) readError(err error) error {
+	if err == nil || !errors.Is(err, engine.ErrCorruption) {
+		return err
+	}
+	s.corrupt.Store(true)
+	return fmt.Errorf("%w: %w", core.ErrDamaged, err)
+}
+
+// Verify implements damage.Salvager.
+func (s *engineStore) Verify(ctx context.Context) error {
+	s.longCall.RLock()
+	defer s.longCall.RUnlock()
+	return s.readError(s.current.Load().Verify(ctx))
+}
+
+// compact reclaims the space of overwritten values.
+func (s *engineStore) compact(ctx context.Context) error {
+	s.longCall.RLock()
+	defer s.longCall.RUnlock()
+	return s.current.Load().CompactContext(ctx, nil, nil)
+}
+
+// Damaged implements damage.Salvager.
+func (s *engineStore) Damaged() bool { return s.corrupt.Load() || s.reported.Load() }
+
+// Salvage implements damage.Salvager. If the repair fails, for example for lack of space, Salvage
+// reopens the database with its damage, and Damaged stays true.
+func (s *engineStore) Salvage(ctx context.Context) (ranges []damage.KeyRange, err error) {
+	if s.corrupt.Load() {
+		if err := s.reopen(ctx); err != nil {
+			s.corrupt.Store(true)
+			return nil, err
+		}
+	}
+	reports, err := engine.RepairReports(s.dir, &s.opts)
+	for _, report := range reports {
+		s.opts.Logger.Error("quarantining corrupt files", "files", report.Moved, "directory", filepath.Join(s.dir, quarantineDir),
+			"damaged_key_ranges", len(report.Ranges), "cause", report.Problems[:min(len(report.Problems), 3)])
+		for _, r := range report.Ranges {
+			ranges = append(ranges, damage.KeyRange{Lower: r.Start, Upper: r.End})
+		}
+	}
+	return ranges, err
+}
+
+// reopen closes, repairs and opens the database. It returns an error if the database stays closed.
+func (s *engineStore) reopen(ctx context.Context) error {
+	const failed = "failed to quarantine corrupt files; reads of their damaged parts fail until a retry succeeds"
+	db := s.current.Load()
+	// Losing unsynced writes would be safe only with a new incarnation.
+	if err := db.Sync(); err != nil && !errors.Is(err, engine.ErrClosed) {
+		s.opts.Logger.Error(failed, "error", err)
+		return nil
+	}
+	_ = db.Close() // all writes are durable, and the repair finds any damage
+	s.longCall.Lock()
+	defer s.longCall.Unlock()
+	if err := s.repair(ctx); err != nil && ctx.Err() == nil {
+		s.opts.Logger.Error(failed, "error", err)
+	}
+	return s.open()
+}
+
+// repair repairs the closed database.
+func (s *engineStore) repair(ctx context.Context) error {
+	opts := s.opts
+	opts.Events = nil
+	if _, err := engine.RepairWith(ctx, s.dir, &opts, engine.RepairOptions{}); err != nil {
+		return fmt.Errorf("%w; check the disk, or move the node's directory aside to rebuild the node from the other replicas", err)
+	}
+	s.corrupt.Store(false)
+	return nil
+}
+
+// Acknowledge implements damage.Salvager.
+func (s *engineStore) Acknowledge() error {
+	lost, parent := filepath.Join(s.dir, filename.LostDir), filepath.Join(s.dir, quarantineDir)
+	if _, err := os.Stat(lost); !errors.Is(err, fs.ErrNotExist) {
+		err := os.MkdirAll(parent, 0o700)
+		if err == nil {
+			err = os.Rename(lost, filepath.Join(parent, time.Now().UTC().Format("20060102T150405.000Z")))
+		}
+		if err = errors.Join(err, vfs.OS(nil).SyncDir(parent), vfs.OS(nil).SyncDir(s.dir)); err != nil {
+			return fmt.Errorf("quarantine corrupt files: %w", err)
+		}
+	}
+	s.reported.Store(false)
+	return nil
+}
