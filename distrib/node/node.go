@@ -234,6 +234,9 @@ func (n *Node) options(addr string) server.Options {
 // startServer runs the server's startup, and adds the background work that concerns gRPC and etcd.
 func (n *Node) startServer(ctx context.Context) error {
 	s := n.server
+	if err := meta.CheckCached(n.meta.cachePath()); err != nil {
+		n.cfg.Logger.Error("the cached topology is corrupt; fetching it again", "file", n.meta.cachePath(), "error", err)
+	}
 	if err := s.Start(ctx); err != nil {
 		return err
 	}

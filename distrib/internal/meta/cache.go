@@ -56,6 +56,14 @@ func OpenCache(store core.MetaStore, path string) (*Cache, error) {
 	return c, nil
 }
 
+// CheckCached returns an error if the cache file at path is corrupt.
+func CheckCached(path string) (err error) {
+	if b, readErr := os.ReadFile(path); readErr == nil {
+		_, err = decodeCacheFile(b)
+	}
+	return err
+}
+
 // ReadCached returns the topology in the cache file at path, or nil if the file is missing,
 // unreadable or corrupt.
 func ReadCached(path string) *core.Topology {

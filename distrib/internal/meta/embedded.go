@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -65,6 +66,7 @@ type Embedded struct {
 	client      binding
 	etcd        *embed.Etcd
 	quiet       *atomic.Bool // set during Close to suppress etcd's log
+	failed      atomic.Bool  // etcd has logged a fatal error
 	once        sync.Once    // makes Close idempotent
 	redirecting sync.WaitGroup
 }
@@ -93,7 +95,7 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 		}
 	}
 	e := &Embedded{client: options.Address.bind(s.ClientURL), quiet: new(atomic.Bool)}
-	if e.etcd, err = startEtcd(etcdConfig(options, s, e.client, options.Address.bind(s.PeerURL), e.quiet)); err == nil {
+	if e.etcd, err = startEtcd(etcdConfig(options, s, e.client, options.Address.bind(s.PeerURL), e)); err == nil {
 		if err = e.awaitReady(ctx, options, s, creating); err != nil {
 			err = errors.Join(err, e.Close())
 		}
@@ -138,16 +140,16 @@ func (e *Embedded) awaitReady(ctx context.Context, options EmbeddedOptions, s me
 }
 
 // startEtcd calls embed.StartEtcd and converts a panic or a fatal log entry into an error, so that
-// the node survives. A fatal entry ends the calling goroutine (see zapLogger), so the call runs on
+// the node survives. A fatal entry ends the calling goroutine (see fatalHook), so the call runs on
 // its own goroutine.
 func startEtcd(config *embed.Config) (etcd *embed.Etcd, err error) {
 	ended := make(chan struct{})
-	err = errors.New("etcd aborted its startup: see the log for the cause")
+	err = fmt.Errorf("%w: etcd aborted its startup: see the log for the cause", errDataDamaged)
 	go func() {
 		defer close(ended)
 		defer func() {
 			if cause := recover(); cause != nil {
-				err = fmt.Errorf("etcd panicked during startup: %v", cause)
+				err = fmt.Errorf("%w: etcd panicked during startup: %v", errDataDamaged, cause)
 			}
 		}()
 		etcd, err = embed.StartEtcd(config)
@@ -163,7 +165,7 @@ func (e *Embedded) stopped() bool {
 	case <-e.etcd.Server.StopNotify():
 		return true
 	default:
-		return false
+		return e.failed.Load()
 	}
 }
 
@@ -175,15 +177,23 @@ func (e *Embedded) Endpoints() []string { return []string{e.client.advertised.St
 func (e *Embedded) Close() error {
 	e.once.Do(func() {
 		e.quiet.Store(true)
-		select {
-		case <-e.etcd.Server.ReadyNotify():
-		default: // Etcd.Close would wait forever for a member without a quorum to start serving
-			e.etcd.Server.HardStop()
+		if e.failed.Load() {
+			e.closeFailed()
+		} else {
+			e.stop()
 		}
-		e.etcd.Close()
-		e.redirecting.Wait()
 	})
 	return nil
+}
+
+func (e *Embedded) stop() {
+	select {
+	case <-e.etcd.Server.ReadyNotify():
+	default: // Etcd.Close would wait forever for a member without a quorum to start serving
+		e.etcd.Server.HardStop()
+	}
+	e.etcd.Close()
+	e.redirecting.Wait()
 }
 
 // recoverPanic is a gRPC interceptor that converts a panic in etcd into an error. A removed member
@@ -203,7 +213,7 @@ var shrinkWALSegments = sync.OnceFunc(func() { wal.SegmentSizeBytes = 4 << 20 })
 
 // etcdConfig returns the configuration of a member. It is sized for one value of a few hundred KB
 // that changes a few times a day.
-func etcdConfig(options EmbeddedOptions, s memberConfig, clientPort, peerPort binding, quiet *atomic.Bool) *embed.Config {
+func etcdConfig(options EmbeddedOptions, s memberConfig, clientPort, peerPort binding, e *Embedded) *embed.Config {
 	shrinkWALSegments()
 	c := embed.NewConfig()
 	c.Dir, c.Name = filepath.Join(options.Dir, "etcd"), s.Name
@@ -214,7 +224,7 @@ func etcdConfig(options EmbeddedOptions, s memberConfig, clientPort, peerPort bi
 		c.InitialCluster, c.ClusterState = s.Join, embed.ClusterStateFlagExisting
 	}
 	c.ClientTLSInfo, c.PeerTLSInfo = options.TLS.info(), options.TLS.info()
-	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zapLogger(options.Logger, quiet))
+	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zapLogger(options.Logger, e.quiet).WithOptions(zap.WithFatalHook(fatalHook{&e.failed})))
 	c.LogLevel = "warn"
 	c.EnableGRPCGateway = false
 	c.GRPCAdditionalServerOptions = append(clusterID(options.ClusterID).serverOptions(), grpc.UnaryInterceptor(recoverPanic))

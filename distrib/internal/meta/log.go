@@ -14,11 +14,8 @@ import (
 // rate-limits each message, because etcd logs every failed attempt while a peer is down. Warnings
 // get the debug level: etcd issues dozens in a healthy start, and the node itself reports an etcd
 // that is unavailable.
-//
-// A fatal entry ends only the calling goroutine, not the process. A member that cannot write its
-// WAL is lost, but the node can still serve its data.
 func zapLogger(to *slog.Logger, quiet *atomic.Bool) *zap.Logger {
-	return zap.New(zapcore.NewSamplerWithOptions(slogCore{to, quiet}, time.Minute, maxRepeatsPerMinute, 0), zap.WithFatalHook(zapcore.WriteThenGoexit))
+	return zap.New(zapcore.NewSamplerWithOptions(slogCore{to, quiet}, time.Minute, maxRepeatsPerMinute, 0))
 }
 
 // maxRepeatsPerMinute limits how often the same message is forwarded.

@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -87,6 +88,10 @@ func loadOrCreateMember(options EmbeddedOptions) (t memberConfig, err error) {
 		return t, fmt.Errorf("the directory belongs to member %s", t.Name)
 	case t.dataLost(options.Dir):
 		return t, errDataMissing
+	case t.Served:
+		if err := checkData(options.Dir); err != nil {
+			return t, err
+		}
 	}
 	return saveWithFreePorts(path, t, options)
 }
@@ -109,7 +114,7 @@ func saveWithFreePorts(path string, t memberConfig, options EmbeddedOptions) (me
 func readMemberConfig(path string) (t memberConfig, err error) {
 	b, err := os.ReadFile(path)
 	if err == nil {
-		if err = json.Unmarshal(b, &t); err != nil {
+		if err = cmp.Or(json.Unmarshal(b, &t), verifyChecksum(b)); err != nil {
 			err = fmt.Errorf("%w: %w", errCorruptMemberFile, err)
 		}
 	}
@@ -127,7 +132,7 @@ func writeMemberConfig(path string, t memberConfig) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return writeFileAtomic(path, b)
+	return writeFileAtomic(path, withChecksum(b))
 }
 
 // localState reads the state of the node's own member from its directory.
@@ -136,7 +141,7 @@ func (s *Store) localState() (localMember, error) {
 		t, err := readMemberConfig(filepath.Join(s.options.Dir, file))
 		if err == nil {
 			return localMember{
-				peerURL: t.relocated(s.options.embedded()).PeerURL, added: file == memberFile, dataLost: t.dataLost(s.options.Dir),
+				peerURL: t.relocated(s.options.embedded()).PeerURL, added: file == memberFile, dataLost: s.damaged || t.dataLost(s.options.Dir),
 				running: s.member != nil && !s.member.stopped(),
 			}, nil
 		}
@@ -207,7 +212,7 @@ func (s *Store) startMember(ctx context.Context, o EmbeddedOptions) error {
 		return err
 	}
 	member, err := StartEmbedded(ctx, o)
-	if err == nil {
+	if s.noteStart(err); err == nil {
 		s.member = member
 		s.ownClientPort.Store(&member.client)
 	}
@@ -275,6 +280,7 @@ func (s *Store) MoveAside(to string) error {
 	if !s.dropEndpoint(t.ClientURL) {
 		return nil
 	}
+	s.damaged = false
 	return errors.Join(s.closeMember(), os.Rename(s.options.Dir, to), syncDir(filepath.Dir(to)))
 }
 
@@ -289,8 +295,13 @@ func (s *Store) cleanUp() error {
 	)
 }
 
-// removeData deletes etcd's data directory.
+// removeData deletes etcd's data directory, or renames it if the member was damaged.
 func (s *Store) removeData() error {
+	if s.damaged {
+		err := quarantineData(s.options.Dir)
+		s.damaged = err != nil
+		return err
+	}
 	return errors.Join(os.RemoveAll(filepath.Join(s.options.Dir, etcdDataDir)), syncDir(s.options.Dir))
 }
 

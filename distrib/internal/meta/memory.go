@@ -18,6 +18,7 @@
 package meta
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -125,7 +126,10 @@ func encode(t *core.Topology) ([]byte, error) {
 	if err == nil && len(b) > maxTopologyBytes {
 		err = fmt.Errorf("encode topology: %d members take %d bytes, the limit is %d", len(t.Members), len(b), maxTopologyBytes)
 	}
-	return b, err
+	if err != nil {
+		return nil, err
+	}
+	return withChecksum(b), nil
 }
 
 // decode refuses a topology of a later version, whose new fields an update would drop.
@@ -135,7 +139,7 @@ func decode(b []byte) (*core.Topology, error) {
 		return nil, version.Supported().Check("the cluster's metadata", head.Version)
 	}
 	t := new(core.Topology)
-	if err := json.Unmarshal(b, t); err != nil {
+	if err := cmp.Or(json.Unmarshal(b, t), verifyChecksum(b)); err != nil {
 		return nil, fmt.Errorf("decode the stored topology (%d bytes): %w", len(b), err)
 	}
 	return t, nil

@@ -55,7 +55,10 @@ type Store struct {
 	options       Options
 	member        *Embedded               // nil if the node runs no member
 	ownClientPort atomic.Pointer[binding] // client port of member, or nil; read by the dialer
-	afterStep     func() error            // test hook; an error aborts runSteps after the current step
+	// damaged means that the member cannot start from its files. failed also covers a member that
+	// has stopped with a fatal error, until it has started again.
+	damaged, failed bool
+	afterStep       func() error // test hook; an error aborts runSteps after the current step
 }
 
 var _ core.MetaStore = (*Store)(nil)
@@ -123,6 +126,9 @@ func (s *Store) startOwnMember(ctx context.Context) (endpoints []string, err err
 	others := without(s.options.Seeds, OwnMember(s.options).ClientURL)
 	if err == nil {
 		return append(s.member.Endpoints(), others...), nil
+	}
+	if s.damaged && len(others) == 0 && len(s.options.Seeds) > 0 { // the node can run on its cached topology
+		return s.options.Seeds, nil
 	}
 	if len(others) == 0 {
 		return nil, err

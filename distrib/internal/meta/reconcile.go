@@ -132,6 +132,7 @@ func (s *Store) Reconcile(ctx context.Context, staying []string, inCluster func(
 	s.changeEndpoints(slices.Clone) // follow the members that have moved
 	peers, err := s.listPeers(ctx)
 	if err != nil {
+		s.restartFailed(ctx)
 		if s.member != nil { // it may have become a voter after the endpoints were last published
 			own := s.member.Endpoints()
 			s.changeEndpoints(func(stored []string) []string { return append(own, without(stored, own[0])...) })

@@ -179,3 +179,31 @@ func TestCorruptOnlyReplica(t *testing.T) {
 	data.verify(c)
 	n.largest("data/quarantine/*/*.sst")
 }
+
+// TestCorruptMetadata damages the cached topology and each file of an etcd member.
+func TestCorruptMetadata(t *testing.T) {
+	c := startCluster(t, options{procedure: "Corrupt file", nodes: 3})
+	data := c.writeDataset(100)
+	for i, damage := range []func(n *node){
+		func(n *node) { path, _ := n.largest("meta/etcd/member/wal/*.wal"); n.damage(path, 1000) },
+		func(n *node) {
+			path, size := n.largest("meta/etcd/member/snap/db")
+			for offset := int64(2 * os.Getpagesize()); offset < size; offset += int64(os.Getpagesize()) {
+				n.damage(path, offset)
+			}
+		},
+		func(n *node) { n.damage(filepath.Join(n.dir, "meta", "seat"), 0) },
+	} {
+		n := c.nodes[i]
+		n.stop()
+		damage(n)
+		n.damage(filepath.Join(n.dir, "topology"), 50)
+		n.start()
+		n.waitLog("the cached topology is corrupt")
+		n.waitLog("this node's etcd member is corrupt or has failed")
+		c.eventually("the member is replaced", func() error { return contains(n.log(), "step=promote") })
+		n.largest("meta/etcd.damaged-*/member/snap/db")
+		c.waitHealthy()
+	}
+	data.verify(c)
+}
