@@ -14,7 +14,7 @@ import (
 const damagedBackupSuggestion = "kvctl db backup verify lists the damaged backups; pick an intact one with --id"
 
 func (a *app) backupCommand() *cobra.Command {
-	cmd := a.command("backup BACKUPS", "add an incremental backup to a backup directory",
+	cmd := a.command("backup BACKUPS", "back up a local database (for a cluster, use kvctl backup)",
 		"Adds a backup of the database to the directory BACKUPS, and copies only the files that BACKUPS\n"+
 			"does not have yet. The database may be open in another process, and is not modified. An\n"+
 			"interrupted backup does not affect earlier ones, and the next one resumes it.", 1,

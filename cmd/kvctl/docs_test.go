@@ -42,7 +42,7 @@ func TestDocs(t *testing.T) {
 			flags[f.Name] = true
 			require.Contains(t, line, "--"+f.Name, "%s", cmd.CommandPath())
 		})
-		for _, word := range regexp.MustCompile(`--([a-z-]+)`).FindAllStringSubmatch(line, -1) {
+		for _, word := range regexp.MustCompile(`--([a-z0-9-]+)`).FindAllStringSubmatch(line, -1) {
 			require.NotNil(t, cmd.Flags().Lookup(word[1]), "%s has no --%s", cmd.CommandPath(), word[1])
 		}
 		require.NotEmpty(t, cmd.Short, cmd.CommandPath())

@@ -40,8 +40,10 @@ func TestMain(m *testing.M) {
 //	dataset               set $DATASET to a generated data set, or to the file of -dataset
 //	scanned               expect a scan of the cluster to return exactly $DATASET
 //	siblings KEY N        give a key of the cluster N siblings
-func TestScripts(t *testing.T) {
-	testscript.Run(t, testscript.Params{
+func TestScripts(t *testing.T) { testscript.Run(t, scriptParams()) }
+
+func scriptParams() testscript.Params {
+	return testscript.Params{
 		Dir:           "testdata/script",
 		UpdateScripts: *update,
 		Setup: func(env *testscript.Env) error {
@@ -109,7 +111,7 @@ func TestScripts(t *testing.T) {
 				ts.Check(os.WriteFile(ts.MkAbs(args[0]), []byte(b[:len(b)-n]), 0o644))
 			},
 		},
-	})
+	}
 }
 
 // kvctl runs one command line in this process and returns its output and exit code.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/grpc"
+
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
@@ -81,9 +83,19 @@ func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name s
 // ClusterAt is like Cluster, but connects to the node with the given name and does not check that
 // it responds.
 func (c *Client) ClusterAt(name string) (api.ClusterClient, error) {
+	conn, err := c.ConnTo(name)
+	if err != nil {
+		return nil, err
+	}
+	return api.NewClusterClient(conn), nil
+}
+
+// ConnTo returns the connection to the node with the given name, for use with any service of
+// package api. Like the result of Cluster, it stops working after Close or a reconnect.
+func (c *Client) ConnTo(name string) (grpc.ClientConnInterface, error) {
 	for _, n := range c.view.Load().nodes {
 		if n.String() == name {
-			return n.clusterClient()
+			return n.connection()
 		}
 	}
 	return nil, fmt.Errorf("cluster: there is no node %q", name)

@@ -172,6 +172,7 @@ func (n *Node) healthMetrics() observe.Health {
 		Problems: n.localProblems(), MetadataReachable: n.metadataError() == nil,
 		Release: release(), ClusterVersion: c.Topology.ClusterVersion(),
 	}
+	h.LastBackup = c.Topology.LastBackup.Start()
 	h.WithoutQuorum, _ = c.WithoutQuorum()
 	return h
 }

@@ -71,6 +71,7 @@ func (n *Node) registerServices() {
 	n.peers.Register(n.nodesOnly())
 	api.RegisterMembershipServer(n.nodesOnly(), membershipServer{s, n})
 	api.RegisterKVServer(n.grpc, &n.kv)
+	api.RegisterBackupServer(n.grpc, s.BackupService())
 	api.RegisterClusterServer(n.grpc, clusterServer{Node: n})
 }
 

@@ -36,14 +36,7 @@ func UseCurrentRocksDB(t testing.TB) {
 	if testing.Short() {
 		t.Skipf("needs RocksDB %s: runs in make test-all", currentRocksDB)
 	}
-	cache := os.Getenv("XDG_CACHE_HOME")
-	if cache == "" {
-		cache = filepath.Join(os.Getenv("HOME"), ".cache")
-	}
-	bin := filepath.Join(cache, "cambium", "rocksdb-"+currentRocksDB, "bin")
-	if _, err := os.Stat(filepath.Join(bin, "ldb")); err != nil {
-		Missing(t, "RocksDB "+currentRocksDB+" (.ci/tools test installs it with micromamba)")
-	}
+	bin := filepath.Dir(condaTool(t, "rocksdb-"+currentRocksDB, "ldb"))
 	t.Setenv("PATH", bin+string(filepath.ListSeparator)+os.Getenv("PATH"))
 }
 

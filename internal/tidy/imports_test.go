@@ -143,7 +143,7 @@ var allowed = map[string][]string{
 	"distrib/internal/quorum": {
 		"distrib", "distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/linear",
 		"distrib/internal/peerstats", "distrib/internal/register",
-		"distrib/internal/ring", "distrib/internal/vclock",
+		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/vclock",
 	},
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
 	"distrib/internal/service": {
@@ -231,10 +231,12 @@ var allowed = map[string][]string{
 	"perf/peers/kvbench-peers": {"perf/internal/child", "perf/internal/loadgen", "perf/internal/workload", "perf/peers"},
 
 	// The commands.
-	"cmd/kvnode/internal/demo": {"distrib/api", "internal/freeport", "internal/proc"},
+	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/zstd"},
+	"cmd/kvnode/internal/demo":  {"distrib/api", "internal/freeport", "internal/proc"},
 	"cmd/kvctl": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/client", "engine", "internal/cli",
 		"internal/dataset", "internal/inspect",
+		"cmd/kvctl/internal/backup",
 	},
 	"cmd/kvnode":  {"cmd/kvnode/internal/demo", "distrib/node", "engine", "internal/cli"},
 	"cmd/kvbench": {"engine", "internal/cli", "perf", "perf/cluster"},

@@ -21,7 +21,8 @@ type Member struct {
 }
 
 // Topology is the cluster's metadata: its members and the parameters of the ring. It is updated
-// atomically, as a whole. Every update increments Epoch, unless it only records new incarnations.
+// atomically, as a whole. Every update increments Epoch, unless it only records new incarnations,
+// a backup or the progress of a restore.
 //
 // A Topology is stored and sent as JSON, so the JSON keys of this type and of the types that it
 // contains must not change. Where a field has a tag, the tag is its stored name.
@@ -41,6 +42,10 @@ type Topology struct {
 	Change *Change
 	// Reaping is the current or most recent round of tombstone reaping.
 	Reaping Reaping `json:",omitzero"`
+	// LastBackup is the latest complete backup. Updating it starts no new epoch.
+	LastBackup BackupInfo `json:",omitzero"`
+	// Restore is the current or most recent restore into this cluster, or nil.
+	Restore *Restore `json:",omitempty"`
 	// Fence is the oldest epoch whose requests nodes accept. A request that started under an older
 	// epoch must no longer take effect.
 	Fence uint64

@@ -52,6 +52,9 @@ func (n *Node) has(kinds ...Kind) bool {
 // quorums. A new node's rebuild is often over before the gossip about it has arrived.
 const rebuildGrace = 5 * time.Second
 
+// oldBackupAge is the age from which the last backup counts as old.
+const oldBackupAge = 7 * 24 * time.Hour
+
 // Problems returns the problems that follow from the state of several nodes. It does not repeat
 // those in Node.Problems.
 func (c Cluster) Problems() (list []Problem) {
@@ -84,6 +87,13 @@ func (c Cluster) Problems() (list []Problem) {
 		if t.Change == nil || !slices.ContainsFunc(t.Change.Next, func(next core.Member) bool { return next.ID == m.ID }) {
 			list = append(list, New(NodeNotAdded, "the node stores no keys until a plan adds it").On(m.Name))
 		}
+	}
+	if t.Restoring() != nil {
+		list = append(list, New(RestoreUnfinished, "the cluster serves no clients until backup %s is restored", t.Restore.Backup))
+	} else if last := t.LastBackup.Start(); last.IsZero() {
+		list = append(list, New(BackupOld, "the cluster has never been backed up"))
+	} else if c.Now.Sub(last) > oldBackupAge {
+		list = append(list, New(BackupOld, "the last backup is from %s", last.UTC().Format(time.RFC3339)))
 	}
 	if len(t.Members) < t.Replicas {
 		list = append(list, New(TooFewNodes, "the replication factor is %d, but each key has only %d of its replicas", t.Replicas, len(t.Members)))

@@ -15,6 +15,7 @@ import (
 // healthy returns a cluster of nodes n1 to nN with three replicas.
 func healthy(t *testing.T, size int) *Cluster {
 	c := &Cluster{Topology: &core.Topology{Replicas: 3}, Now: time.Now(), MaxClockOffset: time.Second}
+	c.Topology.LastBackup = core.BackupInfo{ID: "b", StartMillis: c.Now.UnixMilli()}
 	var nodes []ring.Node
 	for id := range uint64(size) {
 		name := fmt.Sprintf("n%d", id+1)
@@ -55,6 +56,11 @@ func TestClusterProblems(t *testing.T) {
 		"refused":  {func(_ *Cluster, n []Node) { n[0].Liveness, n[0].Refused = core.Down, true }, []string{"incompatible_version n1"}},
 		"joining":  {func(c *Cluster, _ []Node) { c.Topology.Joining = []core.Member{{ID: 4, Name: "n4"}} }, []string{"node_not_added n4"}},
 		"small":    {func(c *Cluster, _ []Node) { c.Topology.Replicas = 5 }, []string{"too_few_nodes "}},
+
+		"no backup":  {func(c *Cluster, _ []Node) { c.Topology.LastBackup = core.BackupInfo{} }, []string{"backup_old "}},
+		"old backup": {func(c *Cluster, _ []Node) { c.Now = c.Now.AddDate(0, 0, 8) }, []string{"backup_old "}},
+		"restoring":  {func(c *Cluster, _ []Node) { c.Topology.Restore = &core.Restore{} }, []string{"restore_unfinished "}},
+		"restored":   {func(c *Cluster, _ []Node) { c.Topology.Restore = &core.Restore{Done: true} }, nil},
 	} {
 		c := healthy(t, 3)
 		test.change(c, c.Nodes)

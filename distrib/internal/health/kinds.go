@@ -19,6 +19,7 @@ const (
 	RangesLost          Kind = "ranges_lost"
 	CertificateExpired  Kind = "certificate_expired"
 	QuorumLost          Kind = "quorum_lost"
+	RestoreUnfinished   Kind = "restore_unfinished"
 	MetadataUnavailable Kind = "metadata_unavailable"
 	Rebuilding          Kind = "rebuilding"
 	DiskLow             Kind = "disk_low"
@@ -63,6 +64,7 @@ var kinds = map[Kind]struct {
 	RangesLost:         {Critical, scopeNode, "bring back a node that has the data; if none is left, restore a backup or accept the loss" + runbook("restore")},
 	CertificateExpired: {Critical, scopeNode, renewCertificate},
 	QuorumLost:         {Critical, scopeCluster, "bring back or repair the named nodes; if they are gone for good, recover the cluster" + runbook("lost-etcd-quorum")},
+	RestoreUnfinished:  {Critical, scopeCluster, "wait for kvctl backup restore, or run it again if it was interrupted" + runbook("restore")},
 
 	MetadataUnavailable: {Warning, scopeCluster, "start a majority of the etcd members; if they are gone for good, recover the cluster" + runbook("lost-etcd-quorum")},
 	Rebuilding:          {Warning, scopeNode, "keep all other nodes running until the rebuild has finished" + runbook("replaced-disk")},

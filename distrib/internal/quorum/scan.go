@@ -35,6 +35,9 @@ type ScanOptions struct {
 	Now int64
 	// PageKeys is the number of keys requested from a replica at a time. The default is 256.
 	PageKeys int
+
+	// missed, if not nil, makes the scan read every replica that answers. It collects the others.
+	missed map[uint64]bool
 }
 
 // maxScanReplyBytes limits the size of the values in one replica's reply.
@@ -48,18 +51,30 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 	if o.Last == 0 {
 		o.Last = math.MaxUint64
 	}
-	if o.PageKeys == 0 {
-		o.PageKeys = 256
-	}
 	after := scanEntry{key: o.After, token: ring.TokenOf(o.After)}
 	if len(o.After) > 0 {
 		o.First = max(o.First, after.token.Hi)
+	}
+	return c.scan(ctx, o, ring.Token{Hi: o.First}, after, func(e scanEntry) error { return visit(e.key, e.record) },
+		func(ring.Token) error {
+			if o.Progress == nil {
+				return nil
+			}
+			return o.Progress()
+		})
+}
+
+// scan implements Scan for the tokens from first to o.Last, and the keys that follow after. It
+// calls endPage with the last token of each page.
+func (c *Coordinator) scan(ctx context.Context, o ScanOptions, first ring.Token, after scanEntry, visit func(scanEntry) error, endPage func(ring.Token) error) error {
+	if o.PageKeys == 0 {
+		o.PageKeys = 256
 	}
 	last := ring.Token{Hi: o.Last, Lo: math.MaxUint64}
 	slow := map[uint64]bool{}
 	var listed *ring.Ring // the ring that segments was computed from
 	var segments []ring.Segment
-	for next, more := (ring.Token{Hi: o.First}), true; more; {
+	for next, more := first, true; more; {
 		if err := c.CanServe(); err != nil {
 			return fmt.Errorf("scan: %w", err)
 		}
@@ -78,7 +93,7 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 		page, covered, err := c.scanPage(ctx, nodes, need, &core.KeysRequest{
 			First: next.Hi, Last: end.Hi, Limit: o.PageKeys, Records: true, Acceptor: acceptorQuery(need, len(nodes)),
 			Bytes: maxScanReplyBytes, Filter: o.Filter,
-		}, slow)
+		}, slow, o.missed)
 		release()
 		if err != nil {
 			return fmt.Errorf("scan of tokens %016x to %016x: %w", next.Hi, end.Hi, err)
@@ -98,14 +113,12 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 			if _, live := core.AsOf(e.record, o.Now); len(e.record) == 0 || o.Now != 0 && live == 0 {
 				continue
 			}
-			if err := visit(e.key, e.record); err != nil {
+			if err := visit(e); err != nil {
 				return err
 			}
 		}
-		if o.Progress != nil {
-			if err := o.Progress(); err != nil {
-				return err
-			}
+		if err := endPage(end); err != nil {
+			return err
 		}
 		next, more = end.Next(), end.Compare(last) < 0
 	}
@@ -135,8 +148,8 @@ func (e scanEntry) compare(f scanEntry) int {
 // scanPage reads the next keys of one ring segment from need of the given nodes, and merges their
 // records. The replies may end at different tokens. The page ends at covered, the highest token
 // (high 64 bits) up to which all replies are complete. Nodes in slow delayed an earlier page and
-// are asked last.
-func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow map[uint64]bool) (page []scanEntry, covered uint64, err error) {
+// are asked last. missed is as in ScanOptions.
+func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow, missed map[uint64]bool) (page []scanEntry, covered uint64, err error) {
 	nodes := make([]ring.Replica, len(ids))
 	for i, id := range ids {
 		nodes[i].Node = id
@@ -151,7 +164,12 @@ func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *c
 		}
 		return -1
 	})
-	answers, err := c.fetchKeys(ctx, nodes, need, q, slow)
+	var answers [][]core.KeyDots
+	if missed != nil {
+		answers, err = c.fetchKeysFromAll(ctx, ids, need, q, missed)
+	} else {
+		answers, err = c.fetchKeys(ctx, nodes, need, q, slow)
+	}
 	if err != nil {
 		return nil, 0, err
 	}

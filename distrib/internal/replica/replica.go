@@ -72,6 +72,13 @@ type ActorEpochs struct {
 // Incarnation returns the number that identifies this start of the node.
 func (b *ActorEpochs) Incarnation() uint64 { return b.incarnation }
 
+// StartFor makes the counter start at a number that depends on the cluster. All clusters have the
+// same node IDs and incarnations. Without this, a context that a client read before a restore could
+// cover a version that the new cluster wrote later. Call it before the first write.
+func (b *ActorEpochs) StartFor(clusterID string) {
+	b.issued.Store(uint32(xxh3.HashString(clusterID)) >> 2)
+}
+
 func (b *ActorEpochs) next() uint64 { return b.incarnation<<32 | uint64(b.issued.Add(1)) }
 
 // Replica holds the records that a node keeps under one prefix of its store.

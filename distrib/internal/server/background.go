@@ -148,20 +148,25 @@ func (s *Server) HasLeft() bool {
 // left the cluster or no longer owns a key, the hint goes to the key's current owners.
 func (s *Server) deliverHints(ctx context.Context) {
 	for _, k := range s.Hints.Backlogs() {
-		v := s.View()
-		_, member := v.Members[k.Target]
-		if member && s.Gossip.Liveness(k.Target) == core.Down {
-			continue
-		}
-		sent, err := s.Hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error {
-			if mutants.Enabled(mutants.DropUndeliveredHint) {
-				s.loops.Go(s.sched, func() { _ = s.Rebalancer.DeliverHint(ctx, k.Target, key, record) })
-				return nil
-			}
-			return s.Rebalancer.DeliverHint(ctx, k.Target, key, record)
-		})
-		if sent > 0 || err != nil {
-			s.opts.Logger.Info("hinted handoff", "node", v.NameOf(k.Target), "records", sent, "error", err)
+		sent, err := s.drainHints(ctx, k.Target)
+		if (sent > 0 || err != nil) && !errors.Is(err, errTargetDown) {
+			s.opts.Logger.Info("hinted handoff", "node", s.NameOf(k.Target), "records", sent, "error", err)
 		}
 	}
+}
+
+var errTargetDown = errors.New("the target of the hints is down")
+
+// drainHints delivers the hints that the node has for target when the call begins.
+func (s *Server) drainHints(ctx context.Context, target uint64) (sent int, err error) {
+	if !s.View().IsRemoved(target) && s.Gossip.Liveness(target) == core.Down {
+		return 0, errTargetDown
+	}
+	return s.Hints.Drain(ctx, target, func(key []byte, record core.Record) error {
+		if mutants.Enabled(mutants.DropUndeliveredHint) {
+			s.loops.Go(s.sched, func() { _ = s.Rebalancer.DeliverHint(ctx, target, key, record) })
+			return nil
+		}
+		return s.Rebalancer.DeliverHint(ctx, target, key, record)
+	})
 }

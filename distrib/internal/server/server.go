@@ -159,6 +159,7 @@ func (s *Server) openStorage() (err error) {
 	if mutants.Enabled(mutants.LoseAcceptorState) {
 		_ = store.DeleteRange([]byte{byte(core.SpaceRegister)}, []byte{byte(core.SpaceRegister) + 1}, core.SyncNow)
 	}
+	s.actorEpochs.StartFor(s.View().Topology.ClusterID)
 	s.Data = replica.New(replica.Options{
 		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs,
 		SyncIntervalLimit: s.opts.SyncIntervalLimit, ScheduleSync: s.opts.ScheduleSync,
@@ -215,6 +216,7 @@ func (s *Server) connectComponents() (err error) {
 		Namespaces: func() core.Namespaces { return s.View().Topology.Namespaces },
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
 		Operations: s.opts.Operations, Logger: s.opts.Logger,
+		CanServe: func() error { return s.View().Topology.Restoring() },
 	})
 	if s.Decision.Dirty {
 		return s.markOwnedDirty()

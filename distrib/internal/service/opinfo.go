@@ -49,8 +49,14 @@ func (s *Server) newOpInfo(op string, q keyRequest, l *api.Level, began time.Tim
 	return a, nil
 }
 
-// namespace looks up a namespace. It returns nil for the empty name.
+// namespace looks up a namespace. It returns nil for the empty name. Every operation calls it, so
+// it also checks Options.CanServe.
 func (s *Server) namespace(name string) (*core.Namespace, error) {
+	if s.opts.CanServe != nil {
+		if err := s.opts.CanServe(); err != nil {
+			return nil, err
+		}
+	}
 	if name == "" {
 		return nil, nil
 	}

@@ -56,6 +56,8 @@ type Options struct {
 	Sync core.Sync
 	// Namespaces returns the current namespaces. If it is nil, there are none.
 	Namespaces func() core.Namespaces
+	// CanServe, if not nil, returns an error while the cluster must reject all operations.
+	CanServe func() error
 	// Now measures how long operations take. The default is time.Now.
 	Now func() time.Time
 	// Time provides the time for TTLs and expiry. While it reports an error, the server rejects all

@@ -1,0 +1,134 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/url"
+	"os"
+	"path"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+
+	"github.com/cambiumdb/cambium/cmd/kvctl/internal/backup"
+)
+
+// openBackupStore returns the store at a location, which is a directory or s3://BUCKET/PREFIX.
+func openBackupStore(location, endpoint string) (backup.Store, error) {
+	switch scheme, rest, isURL := strings.Cut(location, "://"); {
+	case location == "", isURL && scheme != "s3":
+		return nil, usagef("LOCATION is %q, want a directory or s3://BUCKET/PREFIX", location)
+	case isURL:
+		return openS3(rest, cmp.Or(endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL")))
+	case endpoint != "":
+		return nil, usagef("--s3-endpoint is set, but LOCATION is the directory %s; want s3://BUCKET/PREFIX", location)
+	}
+	return backup.Dir(location), nil
+}
+
+// s3Timeout limits one operation of an s3Store, including the library's retries.
+const s3Timeout = 5 * time.Minute
+
+// s3Store is a backup.Store in a bucket of an S3-compatible server.
+type s3Store struct {
+	client         *minio.Client
+	bucket, prefix string
+}
+
+// openS3 returns the store at BUCKET/PREFIX. If endpoint is empty, the server is AWS.
+func openS3(location, endpoint string) (backup.Store, error) {
+	bucket, prefix, _ := strings.Cut(location, "/")
+	if err := s3utils.CheckValidBucketName(bucket); err != nil {
+		return nil, usagef("s3://%s: %w", location, err)
+	}
+	providers := []credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}}
+	if endpoint == "" {
+		endpoint = "https://s3.amazonaws.com"
+	}
+	u, err := url.Parse(endpoint)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || strings.Trim(u.Path, "/") != "" {
+		return nil, usagef("the S3 endpoint is %q, want a URL such as https://s3.example.com:9000", endpoint)
+	}
+	if s3utils.IsAmazonEndpoint(*u) { // elsewhere, the search for an instance role only wastes time
+		providers = append(providers, &credentials.IAM{})
+	}
+	c, err := minio.New(u.Host, &minio.Options{
+		Creds: credentials.NewChainCredentials(providers), Secure: u.Scheme == "https",
+		Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
+	})
+	if err != nil {
+		return nil, usagef("S3 endpoint %s: %w", endpoint, err)
+	}
+	return &s3Store{c, bucket, strings.Trim(prefix, "/")}, nil
+}
+
+// String implements backup.Store.
+func (s *s3Store) String() string { return "s3://" + path.Join(s.bucket, s.prefix) }
+
+// do runs one operation on the object or directory name, and adds context to its error.
+func (s *s3Store) do(ctx context.Context, verb, name string, op func(ctx context.Context, key string) error) error {
+	ctx, cancel := context.WithTimeout(ctx, s3Timeout)
+	defer cancel()
+	err := op(ctx, path.Join(s.prefix, name))
+	if err == nil {
+		return nil
+	}
+	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+		err = fs.ErrNotExist
+	}
+	return &statusError{
+		code: exitUnavailable, err: fmt.Errorf("%s %s/%s: %w", verb, s, name, err),
+		suggestion: "check that the bucket exists, and check --s3-endpoint, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+	}
+}
+
+// Put implements backup.Store.
+func (s *s3Store) Put(ctx context.Context, name string, data []byte) error {
+	return s.do(ctx, "write", name, func(ctx context.Context, key string) error {
+		o := minio.PutObjectOptions{SendContentMd5: true, DisableMultipart: true}
+		_, err := s.client.PutObject(ctx, s.bucket, key, bytes.NewReader(data), int64(len(data)), o)
+		return err
+	})
+}
+
+// Get implements backup.Store.
+func (s *s3Store) Get(ctx context.Context, name string) (data []byte, err error) {
+	err = s.do(ctx, "read", name, func(ctx context.Context, key string) error {
+		body, _, _, err := minio.Core{Client: s.client}.GetObject(ctx, s.bucket, key, minio.GetObjectOptions{})
+		if err != nil {
+			return err
+		}
+		defer body.Close()
+		data, err = io.ReadAll(body)
+		return err
+	})
+	return data, err
+}
+
+// List implements backup.Store.
+func (s *s3Store) List(ctx context.Context, dir string) (names []string, err error) {
+	err = s.do(ctx, "list", dir, func(ctx context.Context, key string) error {
+		for object := range s.client.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: key + "/"}) {
+			if object.Err != nil {
+				return object.Err
+			}
+			names = append(names, path.Base(object.Key))
+		}
+		return ctx.Err() // the iterator ends silently if it is cancelled
+	})
+	return names, err
+}
+
+// Delete implements backup.Store.
+func (s *s3Store) Delete(ctx context.Context, name string) error {
+	return s.do(ctx, "delete", name, func(ctx context.Context, key string) error {
+		return s.client.RemoveObject(ctx, s.bucket, key, minio.RemoveObjectOptions{})
+	})
+}

@@ -1,0 +1,137 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/client"
+)
+
+const (
+	// workTimeout is added to Options.Timeout for a call that does more than answer. It exceeds the
+	// time for which the node waits for a replica.
+	workTimeout = 25 * time.Second
+	retryPause  = 200 * time.Millisecond
+	// avoidFor is how long a node that has failed gets no calls, unless all nodes have failed.
+	avoidFor = time.Minute
+)
+
+// caller spreads calls over the members of a cluster, and retries them.
+type caller struct {
+	client  *client.Client
+	timeout time.Duration
+
+	mu       sync.Mutex // guards the fields below
+	turn     int
+	failedAt map[string]time.Time // by node name
+}
+
+func newCaller(c *client.Client, o Options) *caller {
+	return &caller{client: c, timeout: o.Timeout, failedAt: map[string]time.Time{}}
+}
+
+// nodeError is the error of a call. It unwraps to the gRPC status.
+type nodeError struct {
+	node string
+	err  error
+}
+
+func (e *nodeError) Error() string {
+	return fmt.Sprintf("node %s: %v", e.node, client.SimplifyRPCError(e.err))
+}
+
+func (e *nodeError) Unwrap() error { return e.err }
+
+// callNode runs do once against a node.
+func (c *caller) callNode(ctx context.Context, node string, timeout time.Duration, do func(context.Context, api.BackupClient) error) error {
+	conn, err := c.client.ConnTo(node)
+	if err != nil {
+		return &nodeError{node, status.Error(codes.Unavailable, err.Error())}
+	}
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	switch err := do(limited, api.NewBackupClient(conn)); {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return ctx.Err()
+	default:
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.failedAt[node] = time.Now()
+		return &nodeError{node, err}
+	}
+}
+
+// call runs do against one node after another, until it succeeds or a retry is futile.
+func (c *caller) call(ctx context.Context, do func(context.Context, api.BackupClient) error) error {
+	var firstFailure time.Time
+	var reason error // from a node that answered, if one did
+	for {
+		node := c.nextNode()
+		answered := false
+		err := c.callNode(ctx, node, c.timeout+workTimeout, func(ctx context.Context, b api.BackupClient) error {
+			if !firstFailure.IsZero() {
+				if _, err := describe(ctx, b, c.timeout); err != nil {
+					return err
+				}
+				answered = true
+			}
+			return do(ctx, b)
+		})
+		if !isTransient(err) {
+			return err
+		}
+		if answered || reason == nil {
+			reason = err
+		}
+		if firstFailure.IsZero() {
+			firstFailure = time.Now()
+		} else if time.Since(firstFailure) > 3*c.timeout {
+			return reason
+		}
+		select {
+		case <-time.After(retryPause):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// describe returns a node's description of the cluster. A healthy node answers at once.
+func describe(ctx context.Context, b api.BackupClient, timeout time.Duration) (*api.PrepareResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return b.Prepare(ctx, &api.PrepareRequest{DescribeOnly: true})
+}
+
+func isTransient(err error) bool {
+	switch status.Code(err) {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted, codes.Canceled:
+		return true
+	}
+	return false
+}
+
+// nextNode returns the next member that has not failed recently, or else the next member.
+func (c *caller) nextNode() string {
+	members := c.client.Members()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for range members {
+		c.turn++
+		if name := members[c.turn%len(members)].GetName(); time.Since(c.failedAt[name]) > avoidFor {
+			return name
+		}
+	}
+	if c.turn++; len(members) == 0 {
+		return ""
+	}
+	return members[c.turn%len(members)].GetName()
+}

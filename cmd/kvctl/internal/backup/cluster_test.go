@@ -1,0 +1,123 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/distrib/node"
+)
+
+const waitTimeout, pollInterval = 3 * time.Minute, 50 * time.Millisecond
+
+// testCluster is a cluster whose nodes run in this process.
+type testCluster struct {
+	t     *testing.T
+	nodes map[string]*node.Node
+}
+
+// newTestCluster starts the nodes n1 to nN, and waits until none of them is rebuilding.
+func newTestCluster(t *testing.T, n int) *testCluster {
+	c := &testCluster{t, map[string]*node.Node{}}
+	for i := range n {
+		c.start(fmt.Sprint("n", i+1))
+	}
+	for name := range c.nodes {
+		c.waitFor(func() bool {
+			return len(c.status(name).Ring.Members) == n && !slices.Contains(c.problems(name), "rebuilding")
+		})
+	}
+	return c
+}
+
+func (c *testCluster) addrs() (list []string) {
+	for _, n := range c.nodes {
+		list = append(list, n.Addr())
+	}
+	return list
+}
+
+func (c *testCluster) start(name string) {
+	cfg := node.Config{Name: name, Dir: c.t.TempDir(), Listen: "127.0.0.1:0", Join: c.addrs(), Memory: 64 << 20}
+	if len(c.nodes) == 0 {
+		cfg.BootstrapExpect = 1
+	}
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
+	defer cancel()
+	n, err := node.Start(ctx, cfg)
+	require.NoError(c.t, err)
+	c.nodes[name] = n
+	c.t.Cleanup(func() { c.stop(name) })
+}
+
+func (c *testCluster) stop(name string) {
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	defer cancel()
+	if n := c.nodes[name]; n != nil {
+		delete(c.nodes, name)
+		require.NoError(c.t, n.Close(ctx))
+	}
+}
+
+func (c *testCluster) waitFor(condition func() bool) {
+	c.t.Helper()
+	require.Eventually(c.t, condition, waitTimeout, pollInterval)
+}
+
+// client returns a client for a namespace, which may be empty.
+func (c *testCluster) client(namespace string) *client.Client {
+	kv, err := client.Open(c.t.Context(), client.Options{Endpoints: c.addrs(), Namespace: namespace, Timeout: patient.Timeout})
+	require.NoError(c.t, err)
+	c.t.Cleanup(kv.Close)
+	return kv
+}
+
+func (c *testCluster) conn(name string) *grpc.ClientConn {
+	conn, err := grpc.NewClient(c.nodes[name].Addr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+func (c *testCluster) status(name string) *api.StatusResponse {
+	conn := c.conn(name)
+	defer conn.Close()
+	s, err := api.NewClusterClient(conn).Status(c.t.Context(), &api.StatusRequest{})
+	require.NoError(c.t, err)
+	return s
+}
+
+// problems returns the kinds of the problems that a node reports.
+func (c *testCluster) problems(name string) (kinds []string) {
+	for _, p := range c.status(name).Problems {
+		kinds = append(kinds, p.Kind)
+	}
+	return kinds
+}
+
+// put writes through the named node, with the context of an earlier get if that is not nil.
+func (c *testCluster) put(name, key, value string, after *api.GetResponse) {
+	_, err := api.NewKVClient(c.conn(name)).Put(c.t.Context(), &api.PutRequest{Key: []byte(key), Value: []byte(value), Context: after.GetContext()})
+	require.NoError(c.t, err)
+}
+
+func (c *testCluster) get(name, key string) *api.GetResponse {
+	r, err := api.NewKVClient(c.conn(name)).Get(c.t.Context(), &api.GetRequest{Key: []byte(key)})
+	require.NoError(c.t, err)
+	return r
+}
+
+func (c *testCluster) values(name, key string) (list []string) {
+	for _, s := range c.get(name, key).Siblings {
+		list = append(list, string(s.Value))
+	}
+	return list
+}

@@ -1,0 +1,277 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/client"
+)
+
+// creation is a backup in progress.
+type creation struct {
+	opts   Options
+	store  Store
+	caller *caller
+	meter  progressMeter
+
+	mu       sync.Mutex // guards the fields below
+	manifest manifest
+	quorum   int    // acknowledgements of a QUORUM write
+	epoch    uint64 // of the topology from which the manifest has its namespaces
+	nextSave time.Time
+}
+
+// Create adds a backup of the cluster to store. It writes only the keys that differ from the
+// cluster's latest backup there. If it fails, it leaves an incomplete backup, whose chunks the next
+// call reuses.
+func Create(ctx context.Context, c *client.Client, store Store, o Options) (Info, error) {
+	o = o.withDefaults()
+	b := &creation{opts: o, store: store, caller: newCaller(c, o), meter: progressMeter{phase: "backup", report: o.Progress}}
+	m := &b.manifest
+	began := time.Now()
+	if err := b.begin(ctx); err != nil {
+		return Info{}, fmt.Errorf("back up to %s: %w", store, err)
+	}
+	if err := b.copyCluster(ctx); err != nil {
+		saveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), o.Timeout)
+		defer cancel()
+		_ = m.save(saveCtx, store) // on failure, the next backup has more to write
+		return Info{}, fmt.Errorf("backup %s is incomplete: %w", m.ID, err)
+	}
+	for _, s := range m.Shards {
+		m.Keys, m.Bytes = m.Keys+s.Keys, m.Bytes+s.Bytes
+	}
+	for _, c := range m.chunks() {
+		m.StoredBytes += c.StoredBytes
+	}
+	m.State, m.End = Complete, m.Start.Add(time.Since(began)).Truncate(time.Millisecond)
+	m.MayLackHintedWrites = len(m.Unavailable) >= b.quorum
+	if err := m.save(ctx, store); err != nil {
+		return Info{}, fmt.Errorf("write the manifest of backup %s: %w", m.ID, err)
+	}
+	b.finish(ctx)
+	return m.Info, nil
+}
+
+// begin names the backup, chooses its base and stores the partial manifest.
+func (b *creation) begin(ctx context.Context) error {
+	m := &b.manifest
+	if err := b.survey(ctx, false); err != nil {
+		return err
+	}
+	if m.Start.IsZero() {
+		return errors.New("no node knows the cluster's time; kvctl cluster status shows the clocks")
+	}
+	m.Format, m.State = formatVersion, Incomplete
+	m.ID = m.Start.Format("20060102T150405.000Z-") + strings.ToLower(rand.Text()[:4])
+	refs, err := listManifests(ctx, b.store)
+	if err != nil {
+		return err
+	}
+	for i := len(refs) - 1; i >= 0 && !b.opts.Full; i-- {
+		base, err := refs[i].load(ctx, b.store)
+		if errors.Is(err, ErrDamaged) {
+			b.opts.Warn(fmt.Sprintf("not building on backup %s: %v", refs[i].id, err))
+		} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		if err == nil && base.ClusterID == m.ClusterID {
+			m.Shards = base.Shards
+			break
+		}
+	}
+	return m.save(ctx, b.store)
+}
+
+// survey asks all members to describe the cluster and, if deliver is set, to deliver their hints.
+// It fails if none of them answers.
+func (b *creation) survey(ctx context.Context, deliver bool) error {
+	members := b.caller.client.Members()
+	errs := make([]error, len(members))
+	var all sync.WaitGroup
+	for i, m := range members {
+		all.Go(func() { errs[i] = b.surveyNode(ctx, m.GetName(), deliver) })
+	}
+	all.Wait()
+	for i, err := range errs {
+		if err != nil && !isTransient(err) {
+			return err
+		}
+		if err != nil && deliver {
+			b.noteUnavailable(members[i].GetName())
+		}
+	}
+	if !slices.Contains(errs, nil) {
+		return cmp.Or(errors.Join(errs...), errors.New("the cluster has no members"))
+	}
+	return nil
+}
+
+func (b *creation) surveyNode(ctx context.Context, node string, deliver bool) error {
+	for {
+		var r *api.PrepareResponse
+		err := b.caller.callNode(ctx, node, b.opts.Timeout+workTimeout, func(ctx context.Context, c api.BackupClient) (err error) {
+			if r, err = describe(ctx, c, b.opts.Timeout); err == nil && deliver {
+				r, err = c.Prepare(ctx, &api.PrepareRequest{})
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if !r.More {
+			b.noteUnavailable(r.Unavailable...)
+			return b.noteCluster(node, r)
+		}
+	}
+}
+
+// noteCluster adds a node's description of the cluster to the manifest.
+func (b *creation) noteCluster(node string, r *api.PrepareResponse) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	m := &b.manifest
+	if m.ClusterID = cmp.Or(m.ClusterID, r.ClusterId); m.ClusterID != r.ClusterId {
+		return fmt.Errorf("node %s belongs to cluster %s, but other nodes belong to cluster %s", node, r.ClusterId, m.ClusterID)
+	}
+	if m.Start.IsZero() && r.TimeMs != 0 {
+		m.Start = time.UnixMilli(r.TimeMs).UTC()
+	}
+	if r.Epoch > b.epoch {
+		b.epoch, b.quorum, m.VersionFloor, m.Namespaces = r.Epoch, int(r.Quorum), r.VersionFloor, nil
+		for _, n := range r.Namespaces {
+			m.Namespaces = append(m.Namespaces, distrib.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: distrib.Promote(n.Promote)})
+		}
+	}
+	return nil
+}
+
+func (b *creation) noteUnavailable(nodes ...string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	list := slices.Concat(b.manifest.Unavailable, nodes)
+	slices.Sort(list)
+	b.manifest.Unavailable = slices.Compact(list)
+}
+
+// copyCluster performs the steps in the package comment.
+func (b *creation) copyCluster(ctx context.Context) error {
+	if err := b.survey(ctx, true); err != nil {
+		return err
+	}
+	g, shardCtx := errgroup.WithContext(ctx)
+	g.SetLimit(concurrency)
+	for i, base := range b.manifest.Shards {
+		g.Go(func() error {
+			err := b.copyShard(shardCtx, i, base.reusableLayers())
+			if errors.Is(err, ErrDamaged) {
+				b.opts.Warn(fmt.Sprintf("storing shard %d again instead of building on the previous backup: %v", i, err))
+				err = b.copyShard(shardCtx, i, nil)
+			}
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	return b.survey(ctx, false) // for the namespaces that were created in the meantime
+}
+
+// copyShard adds a layer to base that turns it into the current content of shard i.
+func (b *creation) copyShard(ctx context.Context, i int, base [][]chunk) error {
+	reader, err := readShard(ctx, b.store, base)
+	if err != nil {
+		return err
+	}
+	result := shard{Layers: base}
+	var layer []chunk
+	w := &layerWriter{base: reader, stored: func(c chunk) error {
+		layer = append(layer, c)
+		result.Layers = append(slices.Clip(base), layer)
+		// The keys are not counted yet. This value of Bytes makes the next backup reuse the layers.
+		return b.checkpoint(ctx, i, shard{Layers: result.Layers, Bytes: layerBytes(result.Layers)}, c.StoredBytes)
+	}}
+	first := uint64(i) * shardTokens
+	q := &api.ExportRequest{ClusterId: b.manifest.ClusterID, From: make([]byte, 16), Last: first + (shardTokens - 1)}
+	for binary.BigEndian.PutUint64(q.From, first); len(q.From) > 0; {
+		b.meter.set(i, result.Keys, binary.BigEndian.Uint64(q.From)-first)
+		var page *api.ExportResponse
+		if err := b.caller.call(ctx, func(ctx context.Context, c api.BackupClient) (err error) {
+			page, err = c.Export(ctx, q)
+			return err
+		}); err != nil {
+			return err
+		}
+		b.noteUnavailable(page.Unavailable...)
+		for _, r := range page.Records {
+			result.Keys, result.Bytes = result.Keys+1, result.Bytes+int64(proto.Size(r))
+			if err := w.add(ctx, r); err != nil {
+				return err
+			}
+		}
+		q.From = page.Next
+	}
+	if err := w.finish(ctx); err != nil {
+		return err
+	}
+	b.meter.set(i, result.Keys, shardTokens)
+	return b.checkpoint(ctx, i, result, 0)
+}
+
+// checkpoint sets shard i of the manifest, and stores the partial manifest from time to time.
+func (b *creation) checkpoint(ctx context.Context, i int, s shard, newBytes int64) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.manifest.Shards[i] = s
+	b.manifest.NewBytes += newBytes
+	began := time.Now()
+	if began.Before(b.nextSave) {
+		return nil
+	}
+	err := b.manifest.save(ctx, b.store)
+	b.nextSave = time.Now().Add(time.Second + 20*time.Since(began)) // a large manifest takes long
+	return err
+}
+
+// finish does the work that a complete backup does not depend on, and warns if that fails.
+func (b *creation) finish(ctx context.Context) {
+	m := &b.manifest
+	if err := b.removePartials(ctx); err != nil {
+		b.opts.Warn(fmt.Sprintf("the manifests of incomplete backups could not be removed: %v", err))
+	}
+	q := &api.RecordRequest{ClusterId: m.ClusterID, BackupId: m.ID, StartMs: m.Start.UnixMilli()}
+	if err := b.caller.call(ctx, func(ctx context.Context, c api.BackupClient) error {
+		ctx, cancel := context.WithTimeout(ctx, b.opts.Timeout)
+		defer cancel()
+		_, err := c.Record(ctx, q)
+		return err
+	}); err != nil {
+		b.opts.Warn(fmt.Sprintf("the backup is complete, but the cluster could not record it, so its backup age stays too high: %v", err))
+	}
+}
+
+// removePartials deletes the partial manifests of this backup and of the cluster's earlier ones.
+func (b *creation) removePartials(ctx context.Context) error {
+	m := &b.manifest
+	list, err := List(ctx, b.store)
+	for _, other := range list {
+		if other.ID == m.ID || other.State == Incomplete && other.ClusterID == m.ClusterID && other.ID < m.ID {
+			err = cmp.Or(err, b.store.Delete(ctx, manifestRef{id: other.ID}.name()))
+		}
+	}
+	return err
+}

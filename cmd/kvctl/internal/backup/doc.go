@@ -1,0 +1,87 @@
+// Package backup copies the keys of a running cluster to a Store, and restores them into a new
+// cluster of any size. It implements kvctl backup.
+//
+//	store := backup.Dir("/mnt/backups")
+//	created, err := backup.Create(ctx, oldCluster, store, backup.Options{})
+//	restored, err := backup.Restore(ctx, newCluster, store, created.ID, backup.Options{})
+//
+// All functions are safe for concurrent use, also by several processes on one Store.
+//
+// # Consistency
+//
+// A backup is not a snapshot. It has each key as of some time between its start and its end. It
+// contains every write that a majority acknowledged before it started, or a later write:
+//
+//  1. Create asks every member to deliver its hints. A fallback's acknowledgement then counts for
+//     the replica for which it was given.
+//  2. Create reads each range from all replicas that answer, and fails unless they are a majority.
+//  3. Each node that is unavailable in either step can hide one acknowledgement of a write, as a
+//     replica or as a fallback. While these nodes are fewer than a write quorum, step 2 finds every
+//     write. Otherwise it may miss writes that needed a fallback, and the backup says so.
+//
+// Linearizable writes use no fallbacks. Step 2 finds them as a QUORUM read does.
+//
+// # Format
+//
+//	manifests/ID.json      a complete backup; written last
+//	manifests/ID.partial   a backup that is in progress or was interrupted
+//	chunks/SHA256          an api.BackupChunk, compressed with zstd and named by its hash
+//
+// The token ring is divided into equal shards. For each shard, a manifest lists layers of chunks,
+// oldest first. A layer is sorted by token, and its records replace those of earlier layers. A
+// backup starts with the layers of the previous one and adds a layer with the keys that differ.
+// Chunks alone could not do that: keys are ordered by hash, so a few writes change every chunk.
+//
+// Create always reads the whole cluster and the layers that it builds on. The result therefore
+// never depends on the state of an earlier backup, and any manifest can serve as the base. That
+// is also how Create resumes: it builds on the partial manifest.
+package backup
+
+import (
+	"errors"
+	"time"
+)
+
+var (
+	// ErrDamaged means that an object of a backup is missing or does not match its checksum.
+	ErrDamaged = errors.New("the backup is damaged")
+	// ErrNoBackup means that the store has no complete backup that matches the request, or that the
+	// request is ambiguous.
+	ErrNoBackup = errors.New("no usable backup")
+)
+
+// Options configures Create, Verify and Restore. The zero value is valid.
+type Options struct {
+	// Full makes Create store all keys, without reading or reusing an earlier backup.
+	Full bool
+	// Timeout is the wait for a node's first response. A request that keeps failing is retried on
+	// other nodes for three times as long. The default is 5 seconds.
+	Timeout time.Duration
+	// Progress and Warn, if not nil, are called while the work proceeds. They must be safe for
+	// concurrent use.
+	Progress func(Progress)
+	Warn     func(message string)
+}
+
+// Progress describes how far a phase of the work is.
+type Progress struct {
+	Phase    string  // "backup", "verify" or "restore"
+	Keys     int64   // keys so far; 0 in the verify phase
+	Fraction float64 // from 0 to 1
+}
+
+// concurrency is the number of shards or chunks that are processed at the same time.
+const concurrency = 4
+
+func (o Options) withDefaults() Options {
+	if o.Timeout <= 0 {
+		o.Timeout = 5 * time.Second
+	}
+	if o.Progress == nil {
+		o.Progress = func(Progress) {}
+	}
+	if o.Warn == nil {
+		o.Warn = func(string) {}
+	}
+	return o
+}

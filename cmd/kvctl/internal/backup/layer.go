@@ -1,0 +1,236 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/md5"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/internal/zstd"
+)
+
+// chunkBytes is the size of the records at which a chunk ends.
+const chunkBytes = 4 << 20
+
+// chunk refers to a stored api.BackupChunk.
+type chunk struct {
+	SHA256      string `json:"sha256"` // of the stored bytes
+	StoredBytes int64  `json:"stored_bytes"`
+	Bytes       int64  `json:"bytes"` // before compression
+}
+
+func (c chunk) name() string { return "chunks/" + c.SHA256 }
+
+// writeChunk stores records. It replaces an object of the same name, which may be damaged.
+func writeChunk(ctx context.Context, store Store, records []*api.BackupRecord) (chunk, error) {
+	raw, err := proto.Marshal(&api.BackupChunk{Records: records})
+	if err != nil {
+		return chunk{}, err
+	}
+	stored, err := zstd.Compress(nil, raw, 0, nil)
+	if err != nil {
+		return chunk{}, err
+	}
+	c := chunk{hashOf(stored), int64(len(stored)), int64(len(raw))}
+	return c, store.Put(ctx, c.name(), stored)
+}
+
+// read returns the records of c. The error matches ErrDamaged if c is missing or not intact.
+func (c chunk) read(ctx context.Context, store Store) ([]*api.BackupRecord, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	stored, err := store.Get(ctx, c.name())
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, fmt.Errorf("%w: %s is missing", ErrDamaged, c.name())
+	case err != nil:
+		return nil, err
+	case hashOf(stored) != c.SHA256:
+		return nil, fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, c.name())
+	}
+	var m api.BackupChunk
+	raw, err := zstd.DecompressFrames(nil, stored, int(c.Bytes))
+	if err == nil {
+		err = proto.Unmarshal(raw, &m)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, c.name(), err)
+	}
+	return m.Records, nil
+}
+
+// entry is a record with its position in the order of layers. The zero value follows all records.
+type entry struct {
+	*api.BackupRecord
+	token [md5.Size]byte // the key's position on the ring
+}
+
+func entryOf(r *api.BackupRecord) entry { return entry{r, md5.Sum(r.Key)} }
+
+func (e entry) valid() bool { return e.BackupRecord != nil }
+
+func (e entry) before(f entry) bool {
+	return e.valid() && (!f.valid() || cmp.Or(bytes.Compare(e.token[:], f.token[:]), bytes.Compare(e.Key, f.Key)) < 0)
+}
+
+// layerCursor iterates over one layer, and holds one chunk in memory.
+type layerCursor struct {
+	at      entry
+	records []*api.BackupRecord // the rest of the current chunk
+	chunks  []chunk             // the chunks after it
+}
+
+func (l *layerCursor) advance(ctx context.Context, store Store) (err error) {
+	for len(l.records) == 0 {
+		if l.at = (entry{}); len(l.chunks) == 0 {
+			return nil
+		}
+		if l.records, err = l.chunks[0].read(ctx, store); err != nil {
+			return err
+		}
+		l.chunks = l.chunks[1:]
+	}
+	l.at, l.records = entryOf(l.records[0]), l.records[1:]
+	return nil
+}
+
+// shardReader iterates over the merged layers of a shard.
+type shardReader struct {
+	store  Store
+	layers []layerCursor // oldest first
+	at     entry         // not valid at the end
+}
+
+// readShard returns a reader that is at the first key.
+func readShard(ctx context.Context, store Store, layers [][]chunk) (*shardReader, error) {
+	r := &shardReader{store: store, layers: make([]layerCursor, len(layers))}
+	for i := range layers {
+		r.layers[i].chunks = layers[i]
+		if err := r.layers[i].advance(ctx, store); err != nil {
+			return nil, err
+		}
+	}
+	return r, r.advance(ctx)
+}
+
+// advance moves to the next key that no layer has removed.
+func (r *shardReader) advance(ctx context.Context) error {
+	for {
+		r.at = entry{}
+		for _, l := range r.layers {
+			if !r.at.before(l.at) { // a later layer wins a tie
+				r.at = l.at
+			}
+		}
+		if !r.at.valid() {
+			return nil
+		}
+		for i := range r.layers {
+			if l := &r.layers[i]; !r.at.before(l.at) {
+				if err := l.advance(ctx, r.store); err != nil {
+					return err
+				}
+			}
+		}
+		if len(r.at.Siblings) > 0 {
+			return nil
+		}
+	}
+}
+
+// layerWriter writes the differences between the records that it is given and a base.
+type layerWriter struct {
+	base *shardReader
+	// stored is called with each chunk of the layer once it is in the store.
+	stored func(chunk) error
+
+	pending      []*api.BackupRecord
+	pendingBytes int
+}
+
+// add takes the next record, in the order of layers.
+func (w *layerWriter) add(ctx context.Context, r *api.BackupRecord) error {
+	e := entryOf(r)
+	if err := w.removeBefore(ctx, e); err != nil {
+		return err
+	}
+	old := w.base.at
+	if !e.before(old) { // the same key
+		if err := w.base.advance(ctx); err != nil || proto.Equal(r, old.BackupRecord) {
+			return err
+		}
+	}
+	return w.write(ctx, r)
+}
+
+// removeBefore removes the remaining keys of the base that precede e.
+func (w *layerWriter) removeBefore(ctx context.Context, e entry) error {
+	for w.base.at.before(e) {
+		if err := w.write(ctx, &api.BackupRecord{Key: w.base.at.Key}); err != nil {
+			return err
+		}
+		if err := w.base.advance(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *layerWriter) write(ctx context.Context, r *api.BackupRecord) error {
+	w.pending = append(w.pending, r)
+	if w.pendingBytes += proto.Size(r); w.pendingBytes < chunkBytes {
+		return nil
+	}
+	return w.flush(ctx)
+}
+
+func (w *layerWriter) flush(ctx context.Context) error {
+	if len(w.pending) == 0 {
+		return nil
+	}
+	c, err := writeChunk(ctx, w.base.store, w.pending)
+	if err != nil {
+		return err
+	}
+	w.pending, w.pendingBytes = nil, 0
+	return w.stored(c)
+}
+
+// finish ends the layer.
+func (w *layerWriter) finish(ctx context.Context) error {
+	if err := w.removeBefore(ctx, entry{}); err != nil {
+		return err
+	}
+	return w.flush(ctx)
+}
+
+// maxLayers bounds the memory that reading a shard takes.
+const maxLayers = 8
+
+// reusableLayers returns the layers of s on which the next backup builds. It drops them all if they
+// consist mostly of replaced records.
+func (s shard) reusableLayers() [][]chunk {
+	switch {
+	case layerBytes(s.Layers) > 2*s.Bytes:
+		return nil
+	case len(s.Layers) >= maxLayers:
+		return s.Layers[:1]
+	}
+	return s.Layers
+}
+
+func layerBytes(layers [][]chunk) (n int64) {
+	for _, layer := range layers {
+		for _, c := range layer {
+			n += c.Bytes
+		}
+	}
+	return n
+}

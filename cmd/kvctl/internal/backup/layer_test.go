@@ -1,0 +1,174 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// memStore is a Store for one goroutine, or for concurrent readers.
+type memStore map[string][]byte
+
+func (memStore) String() string { return "memory" }
+
+func (m memStore) Put(_ context.Context, name string, data []byte) error {
+	m[name] = data
+	return nil
+}
+
+func (m memStore) Get(_ context.Context, name string) ([]byte, error) {
+	if b, ok := m[name]; ok {
+		return b, nil
+	}
+	return nil, fs.ErrNotExist
+}
+
+func (m memStore) List(_ context.Context, dir string) (names []string, err error) {
+	for name := range m {
+		if strings.HasPrefix(name, dir+"/") {
+			names = append(names, path.Base(name))
+		}
+	}
+	return names, nil
+}
+
+func (m memStore) Delete(_ context.Context, name string) error {
+	delete(m, name)
+	return nil
+}
+
+// addLayer returns the shard that holds content and builds on base. If stop is not negative, the
+// layer is cut short after that many records, as by an interruption.
+func addLayer(t *testing.T, store Store, base [][]chunk, content map[string][]byte, stop int) shard {
+	ctx := t.Context()
+	reader, err := readShard(ctx, store, base)
+	require.NoError(t, err)
+	s, layer := shard{Layers: base}, []chunk(nil)
+	w := &layerWriter{base: reader, stored: func(c chunk) error {
+		layer = append(layer, c)
+		s.Layers = append(slices.Clip(base), layer)
+		return nil
+	}}
+	var entries []entry
+	for key, value := range content {
+		entries = append(entries, entryOf(&api.BackupRecord{Key: []byte(key), Siblings: []*api.BackupSibling{{Number: 1, Value: value}}}))
+	}
+	slices.SortFunc(entries, func(a, b entry) int { return bytes.Compare(a.token[:], b.token[:]) })
+	for i, e := range entries {
+		if i == stop {
+			require.NoError(t, w.flush(ctx))
+			return shard{Layers: s.Layers, Bytes: layerBytes(s.Layers)}
+		}
+		s.Keys, s.Bytes = s.Keys+1, s.Bytes+int64(proto.Size(e.BackupRecord))
+		require.NoError(t, w.add(ctx, e.BackupRecord))
+		if i%7 == 0 { // several chunks per layer
+			require.NoError(t, w.flush(ctx))
+		}
+	}
+	require.NoError(t, w.finish(ctx))
+	return s
+}
+
+func contentOf(t *testing.T, store Store, s shard) map[string][]byte {
+	content := map[string][]byte{}
+	r, err := readShard(t.Context(), store, s.Layers)
+	for ; err == nil && r.at.valid(); err = r.advance(t.Context()) {
+		require.NotContains(t, content, string(r.at.Key))
+		content[string(r.at.Key)] = r.at.Siblings[0].Value
+	}
+	require.NoError(t, err)
+	return content
+}
+
+// TestLayers changes a map at random and backs it up after each change, with interruptions.
+func TestLayers(t *testing.T) {
+	rng, store := rand.New(rand.NewPCG(1, 2)), memStore{}
+	content, last, mostLayers := map[string][]byte{}, shard{}, 0
+	for round := range 300 {
+		for range rng.IntN(1 << rng.IntN(7)) {
+			if key := fmt.Sprint(rng.IntN(60)); rng.IntN(3) == 0 {
+				delete(content, key)
+			} else {
+				content[key] = fmt.Appendf(nil, "%050d", round)
+			}
+		}
+		if round%100 == 99 {
+			clear(content)
+		}
+		if rng.IntN(4) == 0 {
+			last = addLayer(t, store, last.reusableLayers(), content, rng.IntN(40))
+			continue
+		}
+		last = addLayer(t, store, last.reusableLayers(), content, -1)
+		require.Equal(t, content, contentOf(t, store, last), "round %d", round)
+		require.Equal(t, last, addLayer(t, store, last.Layers, content, -1), "an unchanged shard gets no layer")
+		mostLayers = max(mostLayers, len(last.Layers))
+	}
+	require.Equal(t, maxLayers, mostLayers)
+}
+
+// TestDamage changes and removes each object of a backup in turn.
+func TestDamage(t *testing.T) {
+	ctx, intact := t.Context(), memStore{}
+	m := &manifest{Format: formatVersion, Info: Info{ID: "1", State: Complete, ClusterID: "c"}}
+	m.Shards[3] = addLayer(t, intact, nil, map[string][]byte{"a": {1}, "b": {2}}, -1)
+	require.NoError(t, m.save(ctx, intact))
+	_, err := Verify(ctx, intact, "", Options{})
+	require.NoError(t, err)
+	for name, data := range intact {
+		store := maps.Clone(intact)
+		for i := range data {
+			for _, store[name] = range [][]byte{data[:i], slices.Concat(data[:i], []byte{data[i] ^ 1}, data[i+1:])} {
+				list, err := Verify(ctx, store, "", Options{})
+				require.ErrorIs(t, err, ErrDamaged, "byte %d of %s", i, name)
+				require.Contains(t, list[0].Problems[0], name)
+			}
+		}
+		delete(store, name)
+		_, err := Verify(ctx, store, "", Options{})
+		require.Error(t, err, name)
+	}
+}
+
+func TestChoose(t *testing.T) {
+	ctx, store := t.Context(), memStore{}
+	add := func(id, cluster string, state State, format int) {
+		require.NoError(t, (&manifest{Format: format, Info: Info{ID: id, State: state, ClusterID: cluster}}).save(ctx, store))
+	}
+	chosen := func(id string) string {
+		m, err := choose(ctx, store, id)
+		if err != nil {
+			return err.Error()
+		}
+		return m.ID
+	}
+	require.Contains(t, chosen(""), "has no backups")
+	add("1", "a", Incomplete, 1)
+	require.Contains(t, chosen(""), "backup 1 in memory is incomplete")
+	add("1", "a", Complete, 1)
+	add("2", "a", Complete, 1)
+	add("3", "a", Incomplete, 1)
+	require.Equal(t, "2", chosen(""))
+	require.Equal(t, "1", chosen("1"))
+	require.Contains(t, chosen("3"), "is incomplete")
+	require.Contains(t, chosen("../4"), "has no backup")
+
+	store["manifests/3.json"] = bytes.Clone(store["manifests/3.partial"])
+	require.Contains(t, chosen(""), "holds the incomplete backup 3", "no older backup replaces a damaged one")
+	add("4", "b", Complete, 1)
+	require.Contains(t, chosen(""), "select one with --id")
+	add("5", "b", Complete, formatVersion+1)
+	require.Contains(t, chosen("5"), "use a newer kvctl")
+}

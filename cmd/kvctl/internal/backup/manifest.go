@@ -1,0 +1,193 @@
+package backup
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
+)
+
+const (
+	formatVersion = 1
+	// shardCount is part of the format. A shard is the unit of parallelism, and of resuming a
+	// restore.
+	shardCount  = 32
+	shardTokens = 1 << 64 / shardCount // in the upper 64 bits of tokens
+
+	manifestDir                   = "manifests"
+	completeSuffix, partialSuffix = ".json", ".partial"
+)
+
+// State says whether a backup can be restored.
+type State string
+
+// The states of a backup. Only Verify reads enough to find all damage.
+const (
+	Complete   State = "complete"
+	Incomplete State = "incomplete" // in progress or interrupted
+	Damaged    State = "damaged"
+)
+
+// Info describes a backup. It is stored as JSON.
+type Info struct {
+	// ID starts with the start time, so IDs sort by age.
+	ID        string    `json:"id"`
+	State     State     `json:"state"`
+	ClusterID string    `json:"cluster_id"`
+	Start     time.Time `json:"start,omitzero"` // by the cluster's clock
+	End       time.Time `json:"end,omitzero"`
+	Keys      int64     `json:"keys"`
+	// Bytes is the size of the records before compression. StoredBytes is the size of the chunks
+	// that the backup needs, and NewBytes of those that it wrote itself.
+	Bytes       int64 `json:"bytes"`
+	StoredBytes int64 `json:"stored_bytes"`
+	NewBytes    int64 `json:"new_bytes"`
+	// Unavailable lists the nodes that failed to answer during the backup.
+	Unavailable []string `json:"unavailable,omitempty"`
+	// MayLackHintedWrites means that so many nodes were unavailable that the backup may lack QUORUM
+	// writes that a fallback helped to acknowledge.
+	MayLackHintedWrites bool `json:"may_lack_hinted_writes,omitempty"`
+	// Problems describes the damage, if State is Damaged.
+	Problems []string `json:"problems,omitempty"`
+}
+
+// manifest lists the content of a backup.
+type manifest struct {
+	Format int `json:"format"`
+	Info
+	Namespaces   []distrib.Namespace `json:"namespaces"`
+	VersionFloor uint64              `json:"version_floor"`
+	Shards       [shardCount]shard   `json:"shards"`
+}
+
+// shard holds the keys of one token range. Keys and Bytes describe its merged layers.
+type shard struct {
+	Layers [][]chunk `json:"layers"`
+	Keys   int64     `json:"keys"`
+	Bytes  int64     `json:"bytes"`
+}
+
+// chunks returns the chunks of all layers of all shards.
+func (m *manifest) chunks() (all []chunk) {
+	for _, s := range m.Shards {
+		all = append(all, slices.Concat(s.Layers...)...)
+	}
+	return all
+}
+
+// manifestFile is the stored form of a manifest.
+type manifestFile struct {
+	SHA256   string          `json:"sha256"` // of the bytes of Manifest
+	Manifest json.RawMessage `json:"manifest"`
+}
+
+func hashOf(b []byte) string { return fmt.Sprintf("%x", sha256.Sum256(b)) }
+
+// manifestRef identifies a stored manifest.
+type manifestRef struct {
+	id       string
+	complete bool
+}
+
+func (r manifestRef) name() string {
+	if r.complete {
+		return manifestDir + "/" + r.id + completeSuffix
+	}
+	return manifestDir + "/" + r.id + partialSuffix
+}
+
+func (m *manifest) save(ctx context.Context, store Store) error {
+	body, err := json.Marshal(m)
+	if err != nil {
+		return err
+	}
+	file, err := json.Marshal(manifestFile{hashOf(body), body})
+	if err != nil {
+		return err
+	}
+	return store.Put(ctx, manifestRef{m.ID, m.State == Complete}.name(), file)
+}
+
+// load reads the manifest. The error matches ErrDamaged if it is not intact.
+func (r manifestRef) load(ctx context.Context, store Store) (*manifest, error) {
+	b, err := store.Get(ctx, r.name())
+	if err != nil {
+		return nil, err
+	}
+	var file manifestFile
+	if json.Unmarshal(b, &file) != nil || file.SHA256 != hashOf(file.Manifest) {
+		return nil, fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, r.name())
+	}
+	m := &manifest{}
+	switch err := json.Unmarshal(file.Manifest, m); {
+	case m.Format > formatVersion:
+		return nil, fmt.Errorf("backup %s has format %d, but this release supports only %d; use a newer kvctl", r.id, m.Format, formatVersion)
+	case err != nil:
+		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, r.name(), err)
+	case m.ID != r.id || r.complete != (m.State == Complete):
+		return nil, fmt.Errorf("%w: %s holds the %s backup %s", ErrDamaged, r.name(), m.State, m.ID)
+	}
+	return m, nil
+}
+
+// listManifests returns the manifests in store, oldest first, with one entry for each ID.
+func listManifests(ctx context.Context, store Store) (refs []manifestRef, err error) {
+	names, err := store.List(ctx, manifestDir)
+	slices.Sort(names) // a complete manifest precedes the partial one that it replaced
+	for _, name := range names {
+		id, complete := strings.CutSuffix(name, completeSuffix)
+		if !complete {
+			id = strings.TrimSuffix(name, partialSuffix)
+		}
+		if id != name && !strings.HasPrefix(name, ".") && (len(refs) == 0 || refs[len(refs)-1].id != id) {
+			refs = append(refs, manifestRef{id, complete})
+		}
+	}
+	return refs, err
+}
+
+// List returns the backups in store, oldest first. It reads only their manifests.
+func List(ctx context.Context, store Store) (list []Info, err error) {
+	refs, err := listManifests(ctx, store)
+	for _, ref := range refs {
+		switch m, err := ref.load(ctx, store); {
+		case err == nil:
+			list = append(list, m.Info)
+		case errors.Is(err, ErrDamaged) && !ref.complete:
+			list = append(list, Info{ID: ref.id, State: Incomplete})
+		case errors.Is(err, ErrDamaged):
+			list = append(list, Info{ID: ref.id, State: Damaged, Problems: []string{err.Error()}})
+		case !errors.Is(err, fs.ErrNotExist): // a concurrent Create removes partial manifests
+			return nil, err
+		}
+	}
+	return list, err
+}
+
+// finished returns the backups that Create has finished, oldest first, or only the one with the
+// given ID. The error matches ErrNoBackup if there is none.
+func finished(ctx context.Context, store Store, id string) ([]Info, error) {
+	list, err := List(ctx, store)
+	if err != nil {
+		return nil, err
+	}
+	list = slices.DeleteFunc(list, func(b Info) bool { return id != "" && b.ID != id })
+	switch {
+	case len(list) == 0 && id != "":
+		return nil, fmt.Errorf("%w: %s has no backup %q", ErrNoBackup, store, id)
+	case len(list) == 0:
+		return nil, fmt.Errorf("%w: %s has no backups of a cluster", ErrNoBackup, store)
+	}
+	last := list[len(list)-1].ID
+	if list = slices.DeleteFunc(list, func(b Info) bool { return b.State == Incomplete }); len(list) == 0 {
+		return nil, fmt.Errorf("%w: backup %s in %s is incomplete", ErrNoBackup, last, store)
+	}
+	return list, nil
+}

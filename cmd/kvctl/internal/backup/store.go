@@ -1,0 +1,101 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// Store holds the objects of backups. A name has the form "directory/file". The methods must be
+// safe for concurrent use.
+type Store interface {
+	// Put creates or replaces an object atomically and durably.
+	Put(ctx context.Context, name string, data []byte) error
+	// Get returns an object. The error matches fs.ErrNotExist if there is none.
+	Get(ctx context.Context, name string) ([]byte, error)
+	// List returns the file names of the objects in a directory, in any order.
+	List(ctx context.Context, dir string) ([]string, error)
+	// Delete removes an object if it exists.
+	Delete(ctx context.Context, name string) error
+	// String returns the store's location, for messages.
+	String() string
+}
+
+// Dir is a Store in a local directory, which Put creates if necessary. Only the owner can read the
+// files.
+type Dir string
+
+// String implements Store.
+func (d Dir) String() string { return string(d) }
+
+func (d Dir) path(name string) string { return filepath.Join(string(d), filepath.FromSlash(name)) }
+
+// Put implements Store. A crash can leave a file behind whose name starts with ".tmp".
+func (d Dir) Put(_ context.Context, name string, data []byte) error {
+	path := d.path(name)
+	dir := filepath.Dir(path)
+	if err := makeDir(dir); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(dir, ".tmp")
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name()) // readers ignore it
+		return err
+	}
+	return syncDir(dir)
+}
+
+// makeDir durably creates dir and its parents.
+func makeDir(dir string) error {
+	parent := filepath.Dir(dir)
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
+		return err
+	}
+	if err := makeDir(parent); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return syncDir(parent)
+}
+
+func syncDir(dir string) error {
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// Get implements Store.
+func (d Dir) Get(_ context.Context, name string) ([]byte, error) { return os.ReadFile(d.path(name)) }
+
+// List implements Store.
+func (d Dir) List(_ context.Context, dir string) (names []string, err error) {
+	entries, err := os.ReadDir(d.path(dir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, e := range entries {
+		names = append(names, e.Name())
+	}
+	return names, err
+}
+
+// Delete implements Store.
+func (d Dir) Delete(_ context.Context, name string) error {
+	if err := os.Remove(d.path(name)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,97 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// Verify reads every chunk of the backup with the given ID, or of all complete backups if id is
+// empty. It returns those backups, oldest first, with their State and Problems. If one of them is
+// damaged, it also returns an error that matches ErrDamaged.
+func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, error) {
+	list, err := finished(ctx, store, id)
+	if err != nil {
+		return nil, err
+	}
+	v := &verifier{store: store, problems: map[chunk]string{}}
+	report, damaged := o.withDefaults().Progress, 0
+	for i := range list {
+		b := &list[i]
+		if b.State == Complete {
+			m, err := manifestRef{b.ID, true}.load(ctx, store)
+			if err != nil {
+				return nil, err
+			}
+			b.Problems, err = v.check(ctx, m, func(fraction float64) {
+				report(Progress{Phase: "verify", Fraction: (float64(i) + fraction) / float64(len(list))})
+			})
+			if err != nil {
+				return nil, err
+			}
+		}
+		if len(b.Problems) > 0 {
+			b.State = Damaged
+			damaged++
+		}
+	}
+	if damaged > 0 {
+		return list, &damageError{fmt.Sprintf("verify %s: %d of %d backups are damaged", store, damaged, len(list))}
+	}
+	return list, nil
+}
+
+// damageError matches ErrDamaged without including its text.
+type damageError struct{ text string }
+
+func (e *damageError) Error() string { return e.text }
+func (e *damageError) Unwrap() error { return ErrDamaged }
+
+// verifier checks chunks. It reads a chunk only once, however many backups share it.
+type verifier struct {
+	store Store
+
+	mu       sync.Mutex       // guards problems
+	problems map[chunk]string // empty for an intact chunk
+}
+
+// check returns the problems of the chunks of m, sorted.
+func (v *verifier) check(ctx context.Context, m *manifest, progress func(fraction float64)) (problems []string, err error) {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(concurrency)
+	chunks, done := m.chunks(), 0
+	for _, c := range chunks {
+		g.Go(func() error {
+			problem, known := v.lookUp(c)
+			if !known {
+				if _, err := c.read(ctx, v.store); errors.Is(err, ErrDamaged) {
+					problem = err.Error()
+				} else if err != nil {
+					return err
+				}
+			}
+			v.mu.Lock()
+			defer v.mu.Unlock()
+			if v.problems[c] = problem; problem != "" {
+				problems = append(problems, problem)
+			}
+			done++
+			progress(float64(done) / float64(len(chunks)))
+			return nil
+		})
+	}
+	err = g.Wait()
+	slices.Sort(problems)
+	return problems, err
+}
+
+func (v *verifier) lookUp(c chunk) (problem string, known bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	problem, known = v.problems[c]
+	return problem, known
+}

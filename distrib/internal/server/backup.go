@@ -1,0 +1,163 @@
+package server
+
+import (
+	"context"
+	"encoding/binary"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/quorum"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// backupService implements api.BackupServer. Its client, cmd/kvctl/internal/backup, explains
+// which writes a backup contains.
+type backupService struct {
+	api.UnimplementedBackupServer
+	*Server
+}
+
+// BackupService returns the node's api.BackupServer. It must get no calls until Start has returned.
+func (s *Server) BackupService() api.BackupServer { return backupService{Server: s} }
+
+// unavailable returns err as the status that makes kvctl retry.
+func unavailable(err error) error { return status.Error(codes.Unavailable, err.Error()) }
+
+// checkExportable returns an error unless this node is in the given cluster and that is complete.
+func checkExportable(t *core.Topology, clusterID string) error {
+	if t.ClusterID != clusterID {
+		return status.Errorf(codes.FailedPrecondition, "the node belongs to cluster %s, but the backup is of cluster %s", t.ClusterID, clusterID)
+	}
+	if err := t.Restoring(); err != nil {
+		return status.Error(codes.FailedPrecondition, err.Error())
+	}
+	return nil
+}
+
+// prepareTimeout limits the delivery of hints in one call of Prepare.
+const prepareTimeout = 10 * time.Second
+
+// Prepare implements api.BackupServer.
+func (s backupService) Prepare(ctx context.Context, q *api.PrepareRequest) (*api.PrepareResponse, error) {
+	t := s.View().Topology
+	r := &api.PrepareResponse{
+		ClusterId: t.ClusterID, Epoch: t.Epoch, Quorum: uint32(min(t.Replicas, len(t.Members))/2 + 1),
+		VersionFloor: t.Reaping.Floor.Version,
+	}
+	for _, n := range t.Namespaces {
+		r.Namespaces = append(r.Namespaces, &api.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: string(n.Promote)})
+	}
+	if now, err := s.Time.Now(); err == nil {
+		r.TimeMs = now.Earliest.UnixMilli()
+	}
+	if q.DescribeOnly {
+		return r, nil
+	}
+	ctx, cancel := s.sched.WithTimeout(ctx, prepareTimeout)
+	defer cancel()
+	before := s.hintsDelivered()
+	for _, k := range s.Hints.Backlogs() {
+		if _, err := s.drainHints(ctx, k.Target); err != nil {
+			r.Unavailable = append(r.Unavailable, s.NameOf(k.Target))
+		}
+	}
+	r.More = ctx.Err() != nil && s.hintsDelivered() > before
+	return r, nil
+}
+
+// hintsDelivered returns the number of hints that the node has delivered since it started.
+func (s *Server) hintsDelivered() (n int64) {
+	for _, c := range s.Hints.Counts() {
+		n += c.Delivered
+	}
+	return n
+}
+
+// Export implements api.BackupServer.
+func (s backupService) Export(ctx context.Context, q *api.ExportRequest) (*api.ExportResponse, error) {
+	if len(q.From) != 16 || binary.BigEndian.Uint64(q.From) > q.Last {
+		return nil, status.Errorf(codes.InvalidArgument, "from is %.32x, want a token of 16 bytes that is not after last, %016x", q.From, q.Last)
+	}
+	if err := checkExportable(s.View().Topology, q.ClusterId); err != nil {
+		return nil, err
+	}
+	now := int64(1) // without a checked clock, omit only deleted keys
+	if checked, err := s.Time.Checked(); err == nil {
+		now = checked.Earliest.UnixMilli()
+	}
+	page, err := s.Quorum.Export(ctx, ring.Token{Hi: binary.BigEndian.Uint64(q.From), Lo: binary.BigEndian.Uint64(q.From[8:])}, q.Last, now)
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	r := &api.ExportResponse{}
+	for _, k := range page.Keys {
+		r.Records = append(r.Records, backupRecord(k))
+	}
+	if page.More {
+		r.Next = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, page.Next.Hi), page.Next.Lo)
+	}
+	for _, id := range page.Missed {
+		r.Unavailable = append(r.Unavailable, s.NameOf(id))
+	}
+	return r, nil
+}
+
+// backupRecord converts the siblings of k that a client can see. They include tombstones and
+// expired values, which still count as conflicts and may win under last-write-wins.
+func backupRecord(k quorum.ExportedKey) *api.BackupRecord {
+	r := &api.BackupRecord{Key: k.Key, Linearizable: k.Linearizable}
+	for i, v := range vclock.Visible(k.Record) {
+		s := &api.BackupSibling{Number: uint32(i + 1), Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Time: uint64(v.Value.Time)}
+		if v.Op != (distrib.OpID{}) {
+			s.OpId = v.Op[:]
+		}
+		r.Siblings = append(r.Siblings, s)
+	}
+	return r
+}
+
+// maxBackupIDBytes limits the IDs that the topology stores.
+const maxBackupIDBytes = 64
+
+func checkBackupID(id string) error {
+	if id == "" || len(id) > maxBackupIDBytes {
+		return status.Errorf(codes.InvalidArgument, "backup ID of %d bytes, want 1 to %d", len(id), maxBackupIDBytes)
+	}
+	return nil
+}
+
+// Record implements api.BackupServer. It starts no new epoch, which would end a reaping round and
+// invalidate plans.
+func (s backupService) Record(ctx context.Context, q *api.RecordRequest) (*api.RecordResponse, error) {
+	if err := checkBackupID(q.BackupId); err != nil {
+		return nil, err
+	}
+	return &api.RecordResponse{}, s.update(ctx, func(t *core.Topology) (*core.Topology, error) {
+		// A recorded time in the future came from a wrong clock, and must not hide later backups.
+		last := t.LastBackup.StartMillis
+		if err := checkExportable(t, q.ClusterId); err != nil || q.StartMs <= last && last <= s.Time.Wall().UnixMilli() {
+			return nil, err
+		}
+		next := *t
+		next.LastBackup = core.BackupInfo{ID: q.BackupId, StartMillis: q.StartMs}
+		return &next, nil
+	})
+}
+
+// update is UpdateTopology for a function that may refuse the update with a gRPC status.
+func (s backupService) update(ctx context.Context, next func(t *core.Topology) (*core.Topology, error)) (refused error) {
+	err := s.UpdateTopology(ctx, func(t *core.Topology) (to *core.Topology) {
+		to, refused = next(t)
+		return to
+	})
+	if err != nil {
+		return unavailable(err)
+	}
+	return refused
+}
